@@ -19,7 +19,7 @@ use tokio::time::{MissedTickBehavior, interval};
 use crate::config::Config;
 use crate::http::{
     AppState, Timeouts, bind_operator, bind_tls, connection_limit_warning, mib_needed_if_over_unit_limit,
-    serve_observers, serve_operator, serve_tls, stopped,
+    serve_monitoring, serve_operator, serve_tls, wait_for_stop,
 };
 use crate::parts::Parts;
 use crate::refusal::error_chain;
@@ -77,7 +77,7 @@ impl App {
         let controller = Arc::new(parts);
         let certificate =
             EndpointCertificate::open(&config.state_dir, config.names.clone()).or_failed(TLS_KEY_ERROR)?;
-        let certificate = Arc::new(certificate.with_root(controller.verifier.root()));
+        let certificate = Arc::new(certificate.with_root(controller.verifier.root_certificate()));
         let operator = bind_operator(&config.socket).or_failed("cannot use the operator's socket")?;
         let no_port = format!(
             "cannot listen on {}; check that the port is free and that `listen` is an address of this machine. A \
@@ -104,7 +104,7 @@ impl App {
     ///
     /// # Errors
     /// The system cannot report the address.
-    pub fn address(&self) -> io::Result<SocketAddr> {
+    pub fn tls_address(&self) -> io::Result<SocketAddr> {
         self.tls.local_addr()
     }
 
@@ -131,21 +131,21 @@ impl App {
         let tls_config = server_config(Arc::clone(&certificate)).or_failed(TLS_KEY_ERROR)?;
         let mut stop_signal = stop.subscribe();
         let mut parts = JoinSet::new();
-        parts.spawn(run_named("the operator's socket", serve_operator(operator, state.clone())));
-        parts.spawn(run_named("the page's event stream", state.clone().run_live_updates()));
+        parts.spawn(run_and_return_name("the operator's socket", serve_operator(operator, state.clone())));
+        parts.spawn(run_and_return_name("the page's event stream", state.clone().run_live_updates()));
         if let Some(listener) = metrics {
-            parts.spawn(run_named("the metrics listener", serve_observers(listener, state.clone())));
+            parts.spawn(run_and_return_name("the metrics listener", serve_monitoring(listener, state.clone())));
         }
         let mut waiting = Some((tls, tls_config));
         let mut tick = interval(TICK);
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let mut watchdog = interval(notify.watchdog_interval().unwrap_or(Duration::from_secs(3600)));
+        let mut watchdog = interval(notify.watchdog_ping_interval().unwrap_or(Duration::from_secs(3600)));
         let mut last_status = String::new();
-        notify.ready();
+        notify.notify_ready();
         loop {
             tokio::select! {
                 biased;
-                () = stopped(&mut stop_signal) => break,
+                () = wait_for_stop(&mut stop_signal) => break,
                 Some(part) = parts.join_next() => {
                     // A task may see the stop signal before this loop does.
                     if *stop.borrow() {
@@ -158,7 +158,7 @@ impl App {
                 }
                 _ = watchdog.tick() => notify.ping_watchdog(),
                 _ = tick.tick() => {
-                    let TickOutcome { status, is_journal_writable } = run_tick(&controller, &certificate, &state).await;
+                    let TickOutcome { status, is_journal_writable } = run_maintenance_tick(&controller, &certificate, &state).await;
                     if !is_journal_writable {
                         let _ = stop.send(true);
                         break;
@@ -166,18 +166,18 @@ impl App {
                     if certificate.not_after().is_some()
                         && let Some((listener, config)) = waiting.take()
                     {
-                        parts.spawn(run_named("the TLS listener", serve_tls(listener, config, state.clone())));
+                        parts.spawn(run_and_return_name("the TLS listener", serve_tls(listener, config, state.clone())));
                     }
                     if status != last_status {
                         tracing::info!("{status}");
-                        notify.status(&status);
+                        notify.set_status(&status);
                         last_status = status;
                     }
                 }
             }
         }
         tracing::info!("stopping: refusing new calls and finishing those in progress");
-        notify.stopping();
+        notify.notify_stopping();
         while parts.join_next().await.is_some() {}
         // Flush the writes that heartbeats left pending.
         let writes = tokio::task::spawn_blocking(move || {
@@ -190,9 +190,8 @@ impl App {
     }
 }
 
-/// Runs a task and returns its name when it ends.
-async fn run_named(name: &'static str, part: impl Future<Output = ()>) -> &'static str {
-    part.await;
+async fn run_and_return_name(name: &'static str, task: impl Future<Output = ()>) -> &'static str {
+    task.await;
     name
 }
 
@@ -202,7 +201,11 @@ struct TickOutcome {
     is_journal_writable: bool,
 }
 
-async fn run_tick(controller: &Arc<Parts>, certificate: &Arc<EndpointCertificate>, state: &AppState) -> TickOutcome {
+async fn run_maintenance_tick(
+    controller: &Arc<Parts>,
+    certificate: &Arc<EndpointCertificate>,
+    state: &AppState,
+) -> TickOutcome {
     state.log_suppressed_refusals();
     let (controller, certificate) = (Arc::clone(controller), Arc::clone(certificate));
     let status = tokio::task::spawn_blocking(move || {
@@ -211,7 +214,7 @@ async fn run_tick(controller: &Arc<Parts>, certificate: &Arc<EndpointCertificate
             // Another controller may own the state directory by now.
             return TickOutcome { status: "writing has stopped".to_owned(), is_journal_writable: false };
         }
-        let status = renew_tls_certificate(&controller, &certificate);
+        let status = renew_tls_and_describe_status(&controller, &certificate);
         TickOutcome { status, is_journal_writable: controller.journal.is_writable() }
     });
     status.await.unwrap_or_else(|_| TickOutcome {
@@ -223,17 +226,17 @@ async fn run_tick(controller: &Arc<Parts>, certificate: &Arc<EndpointCertificate
 /// Requests the endpoint's certificate, and loads the worker's answer or a manually installed one.
 ///
 /// The request is the same bytes each time, so repeating it is idempotent. The worker signs it again daily.
-fn renew_tls_certificate(controller: &Parts, certificate: &EndpointCertificate) -> String {
+fn renew_tls_and_describe_status(controller: &Parts, certificate: &EndpointCertificate) -> String {
     let mut problem = None;
-    match certificate.reload() {
+    match certificate.reload_if_changed() {
         Ok(true) => tracing::info!("reloaded the TLS certificate from its file"),
         Ok(false) => {}
         Err(error) => problem = Some(error_chain(&*error)),
     }
-    if let Err(refusal) = controller.enrollment.request_endpoint_certificate(certificate.csr()) {
+    if let Err(refusal) = controller.enrollment.request_endpoint_certificate(certificate.csr_pem()) {
         problem = Some(refusal.log);
     }
-    match controller.enrollment.endpoint_answer() {
+    match controller.enrollment.poll_endpoint_certificate() {
         Ok(Some(answer)) => match certificate.install_if_better(&answer) {
             Ok(true) => tracing::info!("received a new TLS certificate"),
             Ok(false) => {}

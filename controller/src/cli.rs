@@ -15,7 +15,7 @@ use lucia_daemon::exit::{self, Exit};
 use lucia_daemon::failure::OrFailed as _;
 use lucia_daemon::log;
 use lucia_daemon::notify::Notifier;
-use lucia_daemon::process::harden;
+use lucia_daemon::process::disable_core_dumps_and_ptrace;
 use lucia_proto::base::text::pluralize;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
@@ -24,9 +24,9 @@ use tokio::signal::unix::{SignalKind, signal};
 use crate::app::{App, AppError};
 use crate::config::{Config, DEFAULT_FILE};
 use crate::http::Timeouts;
-use crate::parts::read_root;
+use crate::parts::read_root_certificate;
 use crate::refusal::error_chain;
-use crate::store::{AuditReport, Generation, Health, Report, doctor, restore, verify_audit};
+use crate::store::{AuditReport, Generation, Health, Report, diagnose_state, restore, verify_audit};
 
 /// The Lucia controller: authenticates nodes, relays signed orders, and serves the API and the web page
 #[derive(Debug, Parser)]
@@ -114,25 +114,25 @@ enum AuditCommand {
 /// Runs the command given by the arguments.
 pub fn main(args: impl IntoIterator<Item = OsString>) -> ExitCode {
     // Best effort: the unit also forbids core files.
-    let _ = harden();
+    let _ = disable_core_dumps_and_ptrace();
     let verb = match Cli::try_parse_from(args) {
         Ok(cli) => cli.verb,
-        Err(error) => return exit::report_clap_error(&error),
+        Err(error) => return exit::print_clap_error(&error),
     };
-    match dispatch(verb) {
+    match run_subcommand(verb) {
         Ok(()) => ExitCode::SUCCESS,
-        Err(exit) => exit::report("lucia-controller", &exit),
+        Err(exit) => exit::print_failure("lucia-controller", &exit),
     }
 }
 
-fn dispatch(verb: Subcommands) -> Result<(), Exit> {
-    match verb {
-        Subcommands::Run { config, ready_file } => run(&config, ready_file.as_deref()),
+fn run_subcommand(subcommand: Subcommands) -> Result<(), Exit> {
+    match subcommand {
+        Subcommands::Run { config, ready_file } => run_controller(&config, ready_file.as_deref()),
         Subcommands::CheckConfig { config } => {
             let settings = load_config(&config)?;
             print_line(&format!("{}: the settings are valid", config.display()));
             // Not an error in the settings, but it would be the next thing to prevent a start.
-            if let Err(error) = read_root(&settings.root_file) {
+            if let Err(error) = read_root_certificate(&settings.root_file) {
                 print_line(&format!("before it can start: {}", error_chain(&*error)));
             }
             Ok(())
@@ -150,19 +150,19 @@ fn print_line(line: &str) {
     let _ = writeln!(io::stdout(), "{line}");
 }
 
-fn load_config(path: &Path) -> Result<Config, Exit> {
+fn load_config(config_path: &Path) -> Result<Config, Exit> {
     let config = |text| Exit::new(exit::CONFIG, text);
-    let text = fs::read_to_string(path)
-        .map_err(|error| config(format!("cannot read the settings file {}: {error}", path.display())))?;
-    Config::parse(&text).map_err(|error| config(format!("{}: {}", path.display(), error_chain(&*error))))
+    let text = fs::read_to_string(config_path)
+        .map_err(|error| config(format!("cannot read the settings file {}: {error}", config_path.display())))?;
+    Config::parse(&text).map_err(|error| config(format!("{}: {}", config_path.display(), error_chain(&*error))))
 }
 
 /// Asks `/health/ready`, so that the image needs no HTTP client.
-fn check_health(path: &Path) -> Result<(), Exit> {
+fn check_health(config_path: &Path) -> Result<(), Exit> {
     const TIMEOUT: Duration = Duration::from_secs(5);
-    let address = load_config(path)?.metrics.ok_or_else(|| {
+    let address = load_config(config_path)?.metrics.ok_or_else(|| {
         let hint = "Set listen = \"127.0.0.1:9464\" under [metrics], and restart the controller.";
-        Exit::new(exit::CONFIG, format!("{} has no health port. {hint}", path.display()))
+        Exit::new(exit::CONFIG, format!("{} has no health port. {hint}", config_path.display()))
     })?;
     let mut reach = Dialer::new(address.ip().to_string(), address.port());
     let probe = reach.connect(TIMEOUT, async |_, mut stream: TcpStream| {
@@ -183,20 +183,20 @@ fn check_health(path: &Path) -> Result<(), Exit> {
     Ok(())
 }
 
-fn run_doctor(config: &Path, generation: Option<u8>) -> Result<(), Exit> {
-    let config = load_config(config)?;
-    if let Some(generation) = generation.and_then(Generation::from_number) {
+fn run_doctor(config_path: &Path, restore_generation: Option<u8>) -> Result<(), Exit> {
+    let config = load_config(config_path)?;
+    if let Some(generation) = restore_generation.and_then(Generation::from_number) {
         restore(&config, generation)?;
         print_line("restored; you can start the controller now");
         return Ok(());
     }
-    let report = doctor(&config)?;
-    print_line(&format_report(&report));
+    let report = diagnose_state(&config)?;
+    print_line(&format_doctor_report(&report));
     if report.healthy { Ok(()) } else { Err(Exit::silent(exit::FAILED)) }
 }
 
-fn run_audit_verify(config: &Path) -> Result<(), Exit> {
-    let report = verify_audit(&load_config(config)?)?;
+fn run_audit_verify(config_path: &Path) -> Result<(), Exit> {
+    let report = verify_audit(&load_config(config_path)?)?;
     let AuditReport { path, files, bytes, chain, torn } = report;
     let files = pluralize(u64::try_from(files).unwrap_or(u64::MAX), "file");
     let lines = pluralize(chain.entries, "line");
@@ -209,8 +209,7 @@ fn run_audit_verify(config: &Path) -> Result<(), Exit> {
     Ok(())
 }
 
-/// Formats the report for display.
-fn format_report(report: &Report) -> String {
+fn format_doctor_report(report: &Report) -> String {
     let mut lines = Vec::new();
     for finding in &report.findings {
         let health = match &finding.health {
@@ -231,8 +230,8 @@ fn format_report(report: &Report) -> String {
     lines.join("\n")
 }
 
-fn run(path: &Path, ready_file: Option<&Path>) -> Result<(), Exit> {
-    let config = load_config(path)?;
+fn run_controller(config_path: &Path, ready_file: Option<&Path>) -> Result<(), Exit> {
+    let config = load_config(config_path)?;
     log::init(config.log.format, config.log.level.into());
     let result = tokio::runtime::Builder::new_multi_thread()
         .enable_io()
@@ -245,19 +244,19 @@ fn run(path: &Path, ready_file: Option<&Path>) -> Result<(), Exit> {
         .build()
         .or_failed("cannot start the runtime")
         .map_err(AppError::from)
-        .and_then(|runtime| runtime.block_on(serve(&config, ready_file)));
+        .and_then(|runtime| runtime.block_on(serve_until_signal(&config, ready_file)));
     result.map_err(|error| {
         tracing::error!("{}", lucia_proto::base::text::escape(&error_chain(&error)));
         Exit::silent(exit::FAILED)
     })
 }
 
-async fn serve(config: &Config, ready_file: Option<&Path>) -> Result<(), AppError> {
+async fn serve_until_signal(config: &Config, ready_file: Option<&Path>) -> Result<(), AppError> {
     let mut terminate = signal(SignalKind::terminate()).or_failed("cannot install signal handlers")?;
     let mut interrupt = signal(SignalKind::interrupt()).or_failed("cannot install signal handlers")?;
     let notify = Notifier::from_environment();
     let app = App::open(config, Arc::new(SystemClock), Timeouts::default()).await?;
-    let address = app.address().or_failed("cannot determine the listening port")?;
+    let address = app.tls_address().or_failed("cannot determine the listening port")?;
     if let Some(address) = app.metrics_address() {
         tracing::info!(%address, "serving metrics and health checks on loopback");
     }

@@ -9,7 +9,7 @@ use std::time::Duration;
 use lucia_daemon::failure::{Failure, OrFailed as _};
 use lucia_daemon::log::LogFormat;
 use lucia_proto::base::limits::{MACHINES_DEFAULT, TASKS_DEFAULT};
-use lucia_proto::files::journal::inventory_capacity;
+use lucia_proto::files::journal::inventory_byte_budget;
 use lucia_proto::owners::owner::PageOrigin;
 use lucia_proto::pki::endpoint_names::{EndpointName, EndpointNames};
 use serde::Deserialize;
@@ -108,11 +108,11 @@ pub struct Retention {
 }
 
 impl Retention {
-    pub(crate) const fn age(self) -> Duration {
+    pub(crate) const fn max_age(self) -> Duration {
         Duration::from_secs(self.keep_days * 86_400)
     }
 
-    pub(crate) const fn bytes(self) -> u64 {
+    pub(crate) const fn max_bytes(self) -> u64 {
         (self.max_mib as u64) << 20
     }
 }
@@ -191,11 +191,11 @@ struct RawConnections {
 
 impl RawConnections {
     /// By default the reserved share grows with the fleet, and the share of strangers does not.
-    fn for_fleet(&self, machines: usize) -> ConnectionLimits {
+    fn limits_for_fleet(&self, machine_count: usize) -> ConnectionLimits {
         const PEOPLE: usize = 256;
         const STRANGERS: usize = 1536;
         // A small fleet gets the room of a default one.
-        let known = CONNECTIONS_PER_NODE * machines.max(MACHINES_DEFAULT) + PEOPLE;
+        let known = CONNECTIONS_PER_NODE * machine_count.max(MACHINES_DEFAULT) + PEOPLE;
         let max = self.max.unwrap_or(known + STRANGERS);
         let room = max.saturating_sub(STRANGERS).max(max / 4);
         ConnectionLimits {
@@ -238,9 +238,9 @@ impl Config {
         if tasks < machines || tasks > TASKS_MAX {
             return invalid_setting("limits.tasks", "must be at least limits.devices and at most 8192");
         }
-        if inventory_capacity(machines, tasks).is_none() {
+        if inventory_byte_budget(machines, tasks).is_none() {
             let most =
-                (1..machines).rev().find(|fewer| inventory_capacity(*fewer, *fewer).is_some()).unwrap_or_default();
+                (1..machines).rev().find(|fewer| inventory_byte_budget(*fewer, *fewer).is_some()).unwrap_or_default();
             return invalid_setting(
                 "limits",
                 &format!(
@@ -260,7 +260,7 @@ impl Config {
         if history_days > 60 {
             return invalid_setting("history.keep-days", "must be 0 to 60");
         }
-        let connections = raw.connections.for_fleet(machines);
+        let connections = raw.connections.limits_for_fleet(machines);
         let ConnectionLimits { max, per_source, reserved } = connections;
         if max == 0 || per_source == 0 || per_source > max || reserved >= max {
             return invalid_setting("connections", "must satisfy 1 <= per-source <= max and reserved < max");
@@ -290,7 +290,7 @@ impl Config {
     /// one, because passkeys are bound to names, never to addresses.
     #[must_use]
     pub fn page_origin(&self) -> Option<PageOrigin> {
-        self.page.clone().or_else(|| self.first_origin())
+        self.page.clone().or_else(|| self.origin_from_first_dns_name())
     }
 
     /// Where `luciactl` reaches the controller: at the page's origin, unless a proxy serves that under another name.
@@ -298,10 +298,10 @@ impl Config {
         let is_ours = |page: &PageOrigin| {
             self.names.iter().any(|name| matches!(name, EndpointName::Dns(name) if name.to_string() == page.rp_id()))
         };
-        self.page.clone().filter(is_ours).or_else(|| self.first_origin())
+        self.page.clone().filter(is_ours).or_else(|| self.origin_from_first_dns_name())
     }
 
-    fn first_origin(&self) -> Option<PageOrigin> {
+    fn origin_from_first_dns_name(&self) -> Option<PageOrigin> {
         let port = match self.listen.port() {
             443 => String::new(),
             port => format!(":{port}"),
@@ -345,8 +345,8 @@ fn parse_networks(setting: &'static str, texts: &[String]) -> Result<Vec<Network
         .map_err(|error| Failure::new(format!("invalid {setting}: {error}")))
 }
 
-fn invalid_setting<T>(setting: &'static str, rule: &str) -> Result<T, Failure> {
-    Err(Failure::new(format!("{setting} {rule}")))
+fn invalid_setting<T>(setting: &'static str, requirement: &str) -> Result<T, Failure> {
+    Err(Failure::new(format!("{setting} {requirement}")))
 }
 
 impl Default for Limits {

@@ -58,7 +58,7 @@ impl Readiness {
 }
 
 impl MetricsInput<'_> {
-    pub(crate) fn health(&self) -> Readiness {
+    pub(crate) fn readiness(&self) -> Readiness {
         Readiness {
             journal: self.readings.journal_writable,
             worker: self.readings.worker_ready,
@@ -67,15 +67,14 @@ impl MetricsInput<'_> {
     }
 }
 
-/// Renders `/metrics`.
-pub(crate) fn render(input: &MetricsInput<'_>) -> String {
+pub(crate) fn render_prometheus_text(input: &MetricsInput<'_>) -> String {
     let MetricsInput { readings, refusals, connections, started_at, certificate_until, .. } = input;
-    let (nodes, health, counters) = (&readings.nodes, input.health(), &readings.counters);
+    let (nodes, health, counters) = (&readings.nodes, input.readiness(), &readings.counters);
     let mut page = MetricsWriter(String::with_capacity(8192));
     let version = [(env!("CARGO_PKG_VERSION"), 1)];
-    page.write_labeled("build_info", "version", "Version of the running controller; always 1.", version);
-    page.write_value("start_time_seconds", "Unix time at which the controller started.", started_at.secs());
-    page.write_value("ready", "Whether /health/ready reports ready.", u8::from(health.is_ready()));
+    page.write_labeled_metric("build_info", "version", "Version of the running controller; always 1.", version);
+    page.write_metric("start_time_seconds", "Unix time at which the controller started.", started_at.secs());
+    page.write_metric("ready", "Whether /health/ready reports ready.", u8::from(health.is_ready()));
 
     let states = [
         ("online", nodes.online),
@@ -84,93 +83,103 @@ pub(crate) fn render(input: &MetricsInput<'_>) -> String {
         ("barred", nodes.revoked),
         ("left", nodes.left),
     ];
-    page.write_labeled("nodes", "state", "Nodes by state. A node is online for 2 min after each heartbeat.", states);
-    page.write_value("nodes_frozen", "Nodes that are frozen because their identity was seen twice.", nodes.frozen);
-    page.write_value("nodes_lapsed", "Nodes whose last known certificate has expired.", nodes.expired);
+    page.write_labeled_metric(
+        "nodes",
+        "state",
+        "Nodes by state. A node is online for 2 min after each heartbeat.",
+        states,
+    );
+    page.write_metric("nodes_frozen", "Nodes that are frozen because their identity was seen twice.", nodes.frozen);
+    page.write_metric("nodes_lapsed", "Nodes whose last known certificate has expired.", nodes.expired);
     let states =
         [("ready", nodes.directory_ready), ("waiting", nodes.directory_waiting), ("failed", nodes.directory_failed)];
-    page.write_labeled("nodes_directory", "state", "Nodes by directory state, if the fleet has a directory.", states);
-    page.write_value("nodes_updates_pending", "Nodes with package updates to install.", nodes.updates_pending);
-    page.write_value("nodes_updates_security", "Nodes with security updates to install.", nodes.updates_security);
-    page.write_value(
+    page.write_labeled_metric(
+        "nodes_directory",
+        "state",
+        "Nodes by directory state, if the fleet has a directory.",
+        states,
+    );
+    page.write_metric("nodes_updates_pending", "Nodes with package updates to install.", nodes.updates_pending);
+    page.write_metric("nodes_updates_security", "Nodes with security updates to install.", nodes.updates_security);
+    page.write_metric(
         "nodes_updates_failed",
         "Nodes whose last attempt to check or install updates failed.",
         nodes.updates_failed,
     );
-    page.write_value("nodes_updates_unchecked", "Nodes whose number of updates is unknown.", nodes.updates_unchecked);
-    page.write_value("nodes_reboot_required", "Nodes that need a reboot.", nodes.reboot_required);
-    page.write_value(
+    page.write_metric("nodes_updates_unchecked", "Nodes whose number of updates is unknown.", nodes.updates_unchecked);
+    page.write_metric("nodes_reboot_required", "Nodes that need a reboot.", nodes.reboot_required);
+    page.write_metric(
         "nodes_disk_full",
         "Nodes with a file system whose space or inodes are at least 90% used.",
         nodes.disk_full,
     );
-    page.write_value("history_failures_total", "Failed writes of usage history.", readings.history_failures);
-    page.write_value(
+    page.write_metric("history_failures_total", "Failed writes of usage history.", readings.history_failures);
+    page.write_metric(
         "records_unwritten",
         "Nodes whose last heartbeat has not been written to disk yet.",
         nodes.unwritten,
     );
-    let phases = readings.phases.iter().map(|(phase, count)| (snake_case(&format!("{phase:?}")), count));
-    page.write_labeled("devices", "phase", "Machines in the journal, including nodes, by phase.", phases);
-    page.write_value("devices_limit", "Maximum number of machines (limits.devices).", readings.limits.machines);
-    page.write_value("tasks", "Installation tasks in the journal, including finished ones.", readings.tasks);
-    page.write_value("tasks_limit", "Maximum number of tasks (limits.tasks).", readings.limits.tasks);
-    page.write_value("window_open", "Whether the discovery window is open.", u8::from(readings.window_open));
+    let phases = readings.phases.iter().map(|(phase, count)| (to_snake_case(&format!("{phase:?}")), count));
+    page.write_labeled_metric("devices", "phase", "Machines in the journal, including nodes, by phase.", phases);
+    page.write_metric("devices_limit", "Maximum number of machines (limits.devices).", readings.limits.machines);
+    page.write_metric("tasks", "Installation tasks in the journal, including finished ones.", readings.tasks);
+    page.write_metric("tasks_limit", "Maximum number of tasks (limits.tasks).", readings.limits.tasks);
+    page.write_metric("window_open", "Whether the discovery window is open.", u8::from(readings.window_open));
 
-    page.write_value("events_total", "Events added to the journal.", readings.events);
-    page.write_value("journal_writes_total", "Writes to the journal.", readings.writes);
+    page.write_metric("events_total", "Events added to the journal.", readings.events);
+    page.write_metric("journal_writes_total", "Writes to the journal.", readings.writes);
     let help = "Generation of the journal. It decreases only after a restore.";
-    page.write_value("journal_generation", help, readings.generation);
-    page.write_value(
+    page.write_metric("journal_generation", help, readings.generation);
+    page.write_metric(
         "journal_writable",
         "Whether the journal is writable; 0 after a failed write.",
         u8::from(health.journal),
     );
     let AuditLogSize { lines, bytes } = readings.audit;
-    page.write_value("audit_lines", "Lines in the audit log.", lines);
-    page.write_value("audit_bytes", "Total size of the audit log in bytes. It is never deleted automatically.", bytes);
-    page.write_value(
+    page.write_metric("audit_lines", "Lines in the audit log.", lines);
+    page.write_metric("audit_bytes", "Total size of the audit log in bytes. It is never deleted automatically.", bytes);
+    page.write_metric(
         "worker_ready",
         "Whether the worker was seen recently and can issue certificates.",
         u8::from(health.worker),
     );
     if let Some(at) = readings.worker_checked_at {
-        page.write_value("worker_status_timestamp_seconds", "Unix time of the worker's last status.", at.secs());
+        page.write_metric("worker_status_timestamp_seconds", "Unix time of the worker's last status.", at.secs());
     }
     if let Some(until) = certificate_until {
         let help = "Unix time at which the controller's TLS certificate expires.";
-        page.write_value("certificate_expiry_timestamp_seconds", help, until.secs());
+        page.write_metric("certificate_expiry_timestamp_seconds", help, until.secs());
     }
 
-    page.write_value("heartbeats_total", "Heartbeats accepted.", counters.heartbeats);
+    page.write_metric("heartbeats_total", "Heartbeats accepted.", counters.heartbeats);
     let help = "Signatures and certificate chains verified.";
-    page.write_value("public_key_operations_total", help, counters.public_key_operations);
-    page.write_value("used_challenges", "Used challenges currently remembered.", counters.used_challenges);
+    page.write_metric("public_key_operations_total", help, counters.public_key_operations);
+    page.write_metric("used_challenges", "Used challenges currently remembered.", counters.used_challenges);
     let codes = refusals.iter().map(|(code, count)| (code.as_str(), count));
-    page.write_labeled("refusals_total", "code", "Calls refused, by code.", codes);
+    page.write_labeled_metric("refusals_total", "code", "Calls refused, by code.", codes);
     let known = connections.all.saturating_sub(connections.unknown);
     let sources = [("known", known), ("unknown", connections.unknown)];
-    page.write_labeled(
+    page.write_labeled_metric(
         "connections",
         "source",
         "Open connections. A source is known if a node recently authenticated from it.",
         sources,
     );
-    page.write_value("connections_limit", "Maximum number of connections (connections.max).", connections.max);
+    page.write_metric("connections_limit", "Maximum number of connections (connections.max).", connections.max);
     let help = "Connections rejected because a limit was reached.";
-    page.write_value("connections_refused_total", help, connections.refused);
+    page.write_metric("connections_refused_total", help, connections.refused);
 
     let jobs = readings.jobs;
-    page.write_value(
+    page.write_metric(
         "requests_held",
         "Nodes with an open long poll, which receive orders immediately.",
         jobs.open_polls,
     );
-    page.write_value("wakes_total", "Times a waiting node was woken.", jobs.wakes);
-    page.write_value("asks_open", "Queries waiting for a node's response.", jobs.open_queries);
-    page.write_value("results_total", "Job results stored.", jobs.results);
-    page.write_value("results_bytes", "Bytes of stored results.", jobs.result_bytes);
-    page.write_value(
+    page.write_metric("wakes_total", "Times a waiting node was woken.", jobs.wakes);
+    page.write_metric("asks_open", "Queries waiting for a node's response.", jobs.open_queries);
+    page.write_metric("results_total", "Job results stored.", jobs.results);
+    page.write_metric("results_bytes", "Bytes of stored results.", jobs.result_bytes);
+    page.write_metric(
         "results_limit_bytes",
         "Maximum size of stored results in bytes (results.max-mib).",
         jobs.result_bytes_max,
@@ -183,33 +192,32 @@ struct MetricsWriter(String);
 
 impl MetricsWriter {
     /// Counters, and nothing else, have names that end in `_total`.
-    fn write_header(&mut self, name: &str, help: &str) {
+    fn write_help_and_type(&mut self, name: &str, help: &str) {
         let kind = if name.ends_with("_total") { "counter" } else { "gauge" };
         let _ = writeln!(self.0, "# HELP lucia_controller_{name} {help}\n# TYPE lucia_controller_{name} {kind}");
     }
 
-    fn write_value(&mut self, name: &str, help: &str, value: impl Display) {
-        self.write_header(name, help);
+    fn write_metric(&mut self, name: &str, help: &str, value: impl Display) {
+        self.write_help_and_type(name, help);
         let _ = writeln!(self.0, "lucia_controller_{name} {value}");
     }
 
     /// Writes one series per value of `label`. The values are our own words and need no escaping.
-    fn write_labeled(
+    fn write_labeled_metric(
         &mut self,
         name: &str,
         label: &str,
         help: &str,
         rows: impl IntoIterator<Item = (impl Display, impl Display)>,
     ) {
-        self.write_header(name, help);
+        self.write_help_and_type(name, help);
         for (word, value) in rows {
             let _ = writeln!(self.0, "lucia_controller_{name}{{{label}=\"{word}\"}} {value}");
         }
     }
 }
 
-/// `AwaitingEnrollment` as `awaiting_enrollment`.
-fn snake_case(name: &str) -> String {
+fn to_snake_case(name: &str) -> String {
     let mut out = String::new();
     for c in name.chars() {
         if c.is_ascii_uppercase() && !out.is_empty() {

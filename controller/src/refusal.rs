@@ -25,7 +25,11 @@ pub struct Refusal {
 
 impl From<NoRandomness> for Refusal {
     fn from(error: NoRandomness) -> Self {
-        Self::logged(Code::Busy, "The controller cannot read random bytes from the system.", error_chain(&error))
+        Self::with_private_reason(
+            Code::Busy,
+            "The controller cannot read random bytes from the system.",
+            error_chain(&error),
+        )
     }
 }
 
@@ -33,40 +37,36 @@ impl Refusal {
     /// A refusal whose reason the peer may know.
     pub(crate) fn new(code: Code, message: impl Into<String>) -> Self {
         let message = message.into();
-        Self::logged(code, message.clone(), message)
+        Self::with_private_reason(code, message.clone(), message)
     }
 
-    /// A refusal whose real reason goes only to the log.
-    pub(crate) fn logged(code: Code, message: impl Into<String>, log: impl Into<String>) -> Self {
-        Self { code, message: message.into(), log: log.into(), close: false, allow: None }
+    pub(crate) fn with_private_reason(code: Code, message: impl Into<String>, log_detail: impl Into<String>) -> Self {
+        Self { code, message: message.into(), log: log_detail.into(), close: false, allow: None }
     }
 
-    /// Makes the refusal close the connection.
-    pub(crate) fn closing(self) -> Self {
+    pub(crate) fn closing_connection(self) -> Self {
         Self { close: true, ..self }
     }
 
-    /// Sets a separate text for the log.
-    pub(crate) fn log(self, log: impl Into<String>) -> Self {
+    pub(crate) fn log_detail(self, log: impl Into<String>) -> Self {
         Self { log: log.into(), ..self }
     }
 
     /// All unknown paths get the same refusal. Every version of luciactl prints its message.
     pub(crate) fn not_found() -> Self {
-        let message = "nothing was found at this path; if luciactl asked for it, its version differs from the \
-                       controller's: upgrade the older of the two";
+        let message = "path not found. If you are using luciactl, check that its version matches the controller's";
         Self::new(Code::NotFound, message)
     }
 
     /// All identity failures get the same code and message.
-    pub(crate) fn invalid_identity(log: impl Into<String>) -> Self {
-        Self::logged(Code::NodeIdentityInvalid, "This identity is not accepted.", log)
+    pub(crate) fn invalid_identity(log_detail: impl Into<String>) -> Self {
+        Self::with_private_reason(Code::NodeIdentityInvalid, "This identity is not accepted.", log_detail)
     }
 
     /// All callers outside the roster get the same code and message.
-    pub(crate) fn actor_required(log: impl Into<String>) -> Self {
+    pub(crate) fn actor_required(log_detail: impl Into<String>) -> Self {
         let message = "This call requires a member of the roster; sign it with your owner key (luciactl login).";
-        Self::logged(Code::ActorRequired, message, log)
+        Self::with_private_reason(Code::ActorRequired, message, log_detail)
     }
 
     /// Reveals nothing more about an unknown node.
@@ -74,28 +74,29 @@ impl Refusal {
         Self::new(Code::UnknownNode, format!("Unknown node {id}."))
     }
 
-    /// Refuses any unusable challenge.
-    pub(crate) fn bad_challenge(log: impl Into<String>) -> Self {
-        Self::logged(Code::ChallengeRefused, "Sign the request again with the challenge in Lucia-Challenge.", log)
+    pub(crate) fn bad_challenge(log_detail: impl Into<String>) -> Self {
+        Self::with_private_reason(
+            Code::ChallengeRefused,
+            "Sign the request again with the challenge in Lucia-Challenge.",
+            log_detail,
+        )
     }
 
     /// Refuses a person's request that cannot be carried out as given.
-    pub(crate) fn invalid(message: impl Into<String>) -> Self {
+    pub(crate) fn invalid_input(message: impl Into<String>) -> Self {
         Self::new(Code::InvalidOnboardingRequest, message)
     }
 
-    /// For a file that failed to be read on demand.
-    pub(crate) fn unreadable(error: impl Into<Failure>) -> Self {
-        Self::logged(
+    pub(crate) fn file_unreadable(error: impl Into<Failure>) -> Self {
+        Self::with_private_reason(
             Code::PersistenceFailed,
             "The controller cannot read that file; see its log for the reason.",
             error_chain(&*error.into()),
         )
     }
 
-    /// For a disk failure.
-    pub(crate) fn persistence(error: impl Into<Failure>) -> Self {
+    pub(crate) fn persistence_failed(error: impl Into<Failure>) -> Self {
         let message = "The controller cannot write its state; see its log for the reason.";
-        Self::logged(Code::PersistenceFailed, message, error_chain(&*error.into()))
+        Self::with_private_reason(Code::PersistenceFailed, message, error_chain(&*error.into()))
     }
 }

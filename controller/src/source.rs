@@ -44,22 +44,21 @@ pub(crate) struct Rate {
 }
 
 impl Rate {
-    pub(crate) const fn new(most: u32, window: Duration) -> Self {
-        Self { most, window }
+    pub(crate) const fn new(max_calls: u32, window: Duration) -> Self {
+        Self { most: max_calls, window }
     }
 }
 
 /// A token bucket. It refills evenly, so the rate cannot be doubled at a window boundary.
 #[derive(Debug, Default)]
-pub(crate) struct Bucket {
+pub(crate) struct TokenBucket {
     /// When it is full again, in nanoseconds of the clock that `take` is given.
     full_at: AtomicU64,
 }
 
-impl Bucket {
-    /// Takes a token if one is left.
-    pub(crate) fn take(&self, rate: Rate, now: Duration) -> bool {
-        let (now, window) = (nanos(now), nanos(rate.window));
+impl TokenBucket {
+    pub(crate) fn try_take_token(&self, rate: Rate, now: Duration) -> bool {
+        let (now, window) = (saturating_nanos(now), saturating_nanos(rate.window));
         let each = window / u64::from(rate.most.max(1));
         let less = |full_at: u64| {
             let full_at = full_at.max(now).saturating_add(each);
@@ -69,46 +68,45 @@ impl Bucket {
     }
 
     pub(crate) fn is_full(&self, now: Duration) -> bool {
-        self.full_at.load(Ordering::Relaxed) <= nanos(now)
+        self.full_at.load(Ordering::Relaxed) <= saturating_nanos(now)
     }
 }
 
-fn nanos(span: Duration) -> u64 {
+fn saturating_nanos(span: Duration) -> u64 {
     u64::try_from(span.as_nanos()).unwrap_or(u64::MAX)
 }
 
 /// One bucket each for a bounded number of keys. All further keys share one.
 #[derive(Debug)]
-pub(crate) struct Buckets<K> {
+pub(crate) struct TokenBuckets<K> {
     rate: Rate,
     max: usize,
-    each: BTreeMap<K, Bucket>,
-    others: Bucket,
+    each: BTreeMap<K, TokenBucket>,
+    others: TokenBucket,
     swept: Duration,
 }
 
 /// Minimum interval between sweeps, so that a flood of new keys does not cause one each.
 const SWEEP: Duration = Duration::from_secs(1);
 
-impl<K: Ord + Clone> Buckets<K> {
-    pub(crate) const fn new(rate: Rate, max: usize) -> Self {
-        let others = Bucket { full_at: AtomicU64::new(0) };
-        Self { rate, max, each: BTreeMap::new(), others, swept: Duration::ZERO }
+impl<K: Ord + Clone> TokenBuckets<K> {
+    pub(crate) const fn new(rate: Rate, max_keys: usize) -> Self {
+        let others = TokenBucket { full_at: AtomicU64::new(0) };
+        Self { rate, max: max_keys, each: BTreeMap::new(), others, swept: Duration::ZERO }
     }
 
-    /// Takes a token from this key's bucket if one is left.
-    pub(crate) fn take(&mut self, key: &K, now: Duration) -> bool {
+    pub(crate) fn try_take_token(&mut self, key: &K, now: Duration) -> bool {
         if let Some(bucket) = self.each.get(key) {
-            return bucket.take(self.rate, now);
+            return bucket.try_take_token(self.rate, now);
         }
         if self.each.len() >= self.max && now >= self.swept.saturating_add(SWEEP) {
             self.swept = now;
             self.drop_full_buckets(now);
         }
         if self.each.len() >= self.max {
-            return self.others.take(self.rate, now);
+            return self.others.try_take_token(self.rate, now);
         }
-        self.each.entry(key.clone()).or_default().take(self.rate, now)
+        self.each.entry(key.clone()).or_default().try_take_token(self.rate, now)
     }
 
     /// Forgets keys with a full bucket, which holds no information.
@@ -121,22 +119,22 @@ impl<K: Ord + Clone> Buckets<K> {
 #[derive(Debug)]
 pub(crate) struct SourceRateLimiter {
     rate: Rate,
-    buckets: Mutex<Buckets<Source>>,
+    buckets: Mutex<TokenBuckets<Source>>,
 }
 
 impl SourceRateLimiter {
-    pub(crate) const fn new(most: u32, window: Duration) -> Self {
-        let rate = Rate::new(most, window);
-        Self { rate, buckets: Mutex::new(Buckets::new(rate, SOURCES_MAX)) }
+    pub(crate) const fn new(max_calls: u32, window: Duration) -> Self {
+        let rate = Rate::new(max_calls, window);
+        Self { rate, buckets: Mutex::new(TokenBuckets::new(rate, SOURCES_MAX)) }
     }
 
     /// Counts a call against this source's rate.
     ///
     /// # Errors
     /// `too_many_requests`.
-    pub(crate) fn allow(&self, from: IpAddr, now: Duration) -> Result<(), Refusal> {
+    pub(crate) fn charge_call(&self, from: IpAddr, now: Duration) -> Result<(), Refusal> {
         let mut buckets = lock(&self.buckets);
-        if buckets.take(&Source::from_address(from), now) {
+        if buckets.try_take_token(&Source::from_address(from), now) {
             return Ok(());
         }
         let Rate { most, window } = self.rate;
@@ -170,7 +168,7 @@ mod tests {
     fn sources_have_own_buckets_and_overflow_shares_one() {
         let second = Duration::from_secs(1);
         let rates = SourceRateLimiter::new(3, second);
-        let taken = |from: &str, now| (0..10).filter(|_| rates.allow(ip(from), now).is_ok()).count();
+        let taken = |from: &str, now| (0..10).filter(|_| rates.charge_call(ip(from), now).is_ok()).count();
         assert_eq!(taken("192.0.2.1", second), 3);
         assert_eq!(taken("::ffff:192.0.2.1", second), 0, "IPv4-mapped is IPv4");
         assert_eq!(taken("192.0.2.2", second), 3);
@@ -178,7 +176,8 @@ mod tests {
         assert_eq!(taken("2001:db8::ffff", second), 0, "a /64 is one");
         assert_eq!(taken("2001:db8:0:1::1", second), 3);
         assert_eq!(taken("192.0.2.1", second * 2), 3, "a second later");
-        let flood = |now| (0..20_000_u32).filter(|n| rates.allow(IpAddr::from(n.to_be_bytes()), now).is_ok()).count();
+        let flood =
+            |now| (0..20_000_u32).filter(|n| rates.charge_call(IpAddr::from(n.to_be_bytes()), now).is_ok()).count();
         assert_eq!(flood(second * 3), SOURCES_MAX + 3);
         assert!(rates.buckets.lock().unwrap().each.len() <= SOURCES_MAX);
         assert_eq!(taken("192.0.2.1", second * 4), 3, "the flood is over");
@@ -188,8 +187,8 @@ mod tests {
     #[test]
     fn bucket_refills_evenly() {
         let rate = Rate::new(10, Duration::from_secs(1));
-        let bucket = Bucket::default();
-        let taken = |millis| (0..50).filter(|_| bucket.take(rate, Duration::from_millis(millis))).count();
+        let bucket = TokenBucket::default();
+        let taken = |millis| (0..50).filter(|_| bucket.try_take_token(rate, Duration::from_millis(millis))).count();
         assert_eq!(taken(950), 10);
         assert_eq!(taken(1050), 1, "a tenth of it within a tenth of the time");
         assert_eq!(taken(1049), 0, "a clock that steps back gives nothing");

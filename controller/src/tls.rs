@@ -11,7 +11,7 @@ use std::sync::{Arc, RwLock};
 
 use lucia_daemon::failure::{Failure, OrFailed as _};
 use lucia_daemon::random;
-use lucia_durable::{DirRules, FileName, FileRules, Loaded, PrivateDir, crash_point};
+use lucia_durable::{DirRules, FileContents, FileName, FileRules, PrivateDir, crash_point};
 use lucia_proto::base::limits::{CHAIN_CERTIFICATES_MAX, CHAIN_PEM_MAX};
 use lucia_proto::base::pem::{self};
 use lucia_proto::base::time::UnixTime;
@@ -27,9 +27,9 @@ use x509_cert::der::Decode as _;
 use x509_cert::ext::pkix::SubjectAltName;
 use x509_cert::ext::pkix::name::GeneralName;
 
-use crate::lock::{read, write};
+use crate::lock::{read_lock, write_lock};
 use crate::refusal::error_chain;
-use crate::store::layout::file_name;
+use crate::store::layout::parse_file_name;
 
 /// Mode of both files.
 const MODE: u32 = 0o600;
@@ -64,7 +64,7 @@ struct ServedCertificate {
 impl ServedCertificate {
     /// Covering the configured names outranks a later expiry: a newly added name must be served however long the
     /// previous certificate lasts.
-    const fn preference(&self) -> (bool, UnixTime) {
+    const fn preference_rank(&self) -> (bool, UnixTime) {
         (self.covers_names, self.not_after)
     }
 }
@@ -78,15 +78,15 @@ impl EndpointCertificate {
     pub fn open(state_dir: &Path, names: EndpointNames) -> Result<Self, Failure> {
         let dir = PrivateDir::create(&state_dir.join("tls"), DirRules::private())
             .or_failed("cannot use the directory of the controller's TLS key")?;
-        let key = load_key(&dir)?;
+        let key = load_or_create_key(&dir)?;
         let pkcs8 = key.to_pem().or_failed(NO_TLS)?;
         let der = pem::decode_one(&pkcs8, "PRIVATE KEY", usize::MAX).or_failed(NO_TLS)?;
         let signing =
             ring::sign::any_ecdsa_type(&PrivateKeyDer::Pkcs8(PrivatePkcs8KeyDer::from(der))).or_failed(NO_TLS)?;
-        let csr = csr::build_endpoint(&names, &key);
+        let csr = csr::build_endpoint_pem(&names, &key);
         let endpoint = Self {
             dir,
-            file: file_name("endpoint.pem")?,
+            file: parse_file_name("endpoint.pem")?,
             names,
             key,
             csr,
@@ -94,7 +94,7 @@ impl EndpointCertificate {
             signing,
             current: RwLock::new(None),
         };
-        if let Err(error) = endpoint.reload() {
+        if let Err(error) = endpoint.reload_if_changed() {
             tracing::warn!("ignoring the TLS certificate file: {}", error_chain(&*error));
         }
         Ok(endpoint)
@@ -108,26 +108,26 @@ impl EndpointCertificate {
 
     /// Returns the CSR, which is always the same for the same key and names.
     #[must_use]
-    pub fn csr(&self) -> &str {
+    pub fn csr_pem(&self) -> &str {
         &self.csr
     }
 
     /// Returns when the served certificate expires, or `None` without one.
     #[must_use]
     pub fn not_after(&self) -> Option<UnixTime> {
-        read(&self.current).as_ref().map(|current| current.not_after)
+        read_lock(&self.current).as_ref().map(|current| current.not_after)
     }
 
     /// Reloads `endpoint.pem`, and returns whether the served certificate changed.
     ///
     /// # Errors
     /// The file is unusable. The served certificate stays.
-    pub fn reload(&self) -> Result<bool, Failure> {
+    pub fn reload_if_changed(&self) -> Result<bool, Failure> {
         let max = u64::try_from(CHAIN_PEM_MAX).unwrap_or(u64::MAX);
         let loaded = self.dir.read(&self.file, max, FileRules::private()).or_failed(UNREADABLE)?;
-        let Loaded::Found(bytes) = loaded else { return Ok(false) };
+        let FileContents::Found(bytes) = loaded else { return Ok(false) };
         let text = String::from_utf8(bytes).or_failed(NOT_OURS)?;
-        if self.is_serving(&text) {
+        if self.is_serving_chain(&text) {
             return Ok(false);
         }
         self.set_current(self.parse_chain(text)?);
@@ -139,12 +139,12 @@ impl EndpointCertificate {
     /// # Errors
     /// It is not a certificate for our key, or cannot be written. The served certificate stays.
     pub fn install_if_better(&self, chain: &str) -> Result<bool, Failure> {
-        if self.is_serving(chain) {
+        if self.is_serving_chain(chain) {
             return Ok(false);
         }
         let current = self.parse_chain(chain.to_owned())?;
-        let served = read(&self.current).as_ref().map(ServedCertificate::preference);
-        if served.is_some_and(|served| current.preference() <= served) {
+        let served = read_lock(&self.current).as_ref().map(ServedCertificate::preference_rank);
+        if served.is_some_and(|served| current.preference_rank() <= served) {
             // No better than the current certificate, whether installed by hand or from an earlier answer.
             return Ok(false);
         }
@@ -154,16 +154,16 @@ impl EndpointCertificate {
         Ok(true)
     }
 
-    fn is_serving(&self, pem: &str) -> bool {
-        let current = read(&self.current);
+    fn is_serving_chain(&self, pem: &str) -> bool {
+        let current = read_lock(&self.current);
         current.as_ref().is_some_and(|current| current.pem == pem)
     }
 
     fn set_current(&self, current: ServedCertificate) {
-        *write(&self.current) = Some(current);
+        *write_lock(&self.current) = Some(current);
     }
 
-    fn is_for_our_names(&self, leaf: &x509_cert::Certificate) -> bool {
+    fn covers_configured_names(&self, leaf: &x509_cert::Certificate) -> bool {
         let Ok(Some((_, found))) = leaf.tbs_certificate().get_extension::<SubjectAltName>() else { return false };
         self.names.iter().all(|ours| {
             found.0.iter().any(|name| match (ours, name) {
@@ -181,7 +181,7 @@ impl EndpointCertificate {
         let leaf = ders.first().ok_or_else(|| Failure::new(NOT_OURS))?;
         let leaf = x509_cert::Certificate::from_der(leaf).or_failed(NOT_OURS)?;
         let not_after = leaf.tbs_certificate().validity().not_after.to_unix_duration().as_secs();
-        let ours = self.is_for_our_names(&leaf);
+        let ours = self.covers_configured_names(&leaf);
         let certificates = ders.into_iter().map(CertificateDer::from).collect();
         let certified = CertifiedKey::new(certificates, Arc::clone(&self.signing));
         certified.keys_match().or_failed(NOT_OURS)?;
@@ -203,18 +203,20 @@ impl ResolvesServerCert for EndpointCertificate {
         {
             return None;
         }
-        let mut certified = read(&self.current).as_ref()?.certified.clone();
+        let mut certified = read_lock(&self.current).as_ref()?.certified.clone();
         certified.cert.extend(self.root.clone());
         certified.cert.dedup();
         Some(Arc::new(certified))
     }
 }
 
-fn load_key(dir: &PrivateDir) -> Result<PrivateKey, Failure> {
-    let file = file_name("endpoint.key")?;
-    let hint =
-        format!("{} is not a private key; move it away, and a new one will be created", dir.path_of(&file).display());
-    if let Loaded::Found(bytes) = dir.read(&file, KEY_PEM_MAX, FileRules::private()).or_failed(UNREADABLE)? {
+fn load_or_create_key(dir: &PrivateDir) -> Result<PrivateKey, Failure> {
+    let file = parse_file_name("endpoint.key")?;
+    let hint = format!(
+        "{} is not a private key; move it away, and a new one will be created",
+        dir.entry_path(&file).display()
+    );
+    if let FileContents::Found(bytes) = dir.read(&file, KEY_PEM_MAX, FileRules::private()).or_failed(UNREADABLE)? {
         let text = zeroize::Zeroizing::new(bytes);
         let text = std::str::from_utf8(&text).or_failed(hint.clone())?;
         return PrivateKey::from_pem(text).or_failed(hint);
@@ -248,7 +250,7 @@ mod tests {
 
     /// The worker's answer to `endpoint`'s request, expiring at the start of `year`.
     fn signed(endpoint: &EndpointCertificate, year: i32) -> String {
-        let mut csr = rcgen::CertificateSigningRequestParams::from_pem(endpoint.csr()).unwrap();
+        let mut csr = rcgen::CertificateSigningRequestParams::from_pem(endpoint.csr_pem()).unwrap();
         csr.params.not_after = rcgen::date_time_ymd(year, 1, 1);
         let key = rcgen::KeyPair::generate().unwrap();
         let issuer = rcgen::Issuer::new(rcgen::CertificateParams::default(), key);

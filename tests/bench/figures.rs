@@ -64,7 +64,8 @@ impl Figures {
     pub(crate) fn add(&mut self, name: &str, value: f64, unit: &'static str, goal: Goal) {
         let figure = Figure { group: self.group, name: name.to_owned(), value, unit, goal };
         let verdict = if figure.meets_goal() { "ok" } else { "MISS" };
-        println!("{:<10} {name:<64} {:>7} {unit:<5} {verdict:<4} (goal: {goal})", figure.group, figure.rounded_value());
+        let Figure { group, name, unit, .. } = &figure;
+        println!("{group:<10} {name:<64} {:>7} {unit:<5} {verdict:<4} (goal: {goal})", figure.rounded_value());
         self.rows.push(figure);
     }
 

@@ -41,7 +41,7 @@ fn run() -> Result<(), Failure> {
     let option = |name: &str| arguments.iter().skip_while(|argument| *argument != name).nth(1);
     let size = if arguments.iter().any(|argument| argument == "--quick") { Size::Quick } else { Size::Full };
     let target = lucia_qualification::skip::workspace().join("target");
-    let bin = option("--programs").map_or(target.join("programs"), PathBuf::from).canonicalize()?;
+    let bin = option("--programs").map_or_else(|| target.join("programs"), PathBuf::from).canonicalize()?;
     let names = GROUPS.map(|group| group.name);
     let only = option("--only").map_or_else(|| names.to_vec(), |only| only.split(',').collect());
     if let Some(unknown) = only.iter().find(|name| !names.contains(name)) {

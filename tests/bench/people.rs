@@ -59,7 +59,7 @@ impl Page {
 
         let key = PrivateKey::from_random(&[number; 32].into()).ok_or("no key")?;
         let form = PasskeyForm {
-            label: KeyLabel::truncated("bench").ok_or("no label")?,
+            label: KeyLabel::from_str_lossy("bench").ok_or("no label")?,
             credential_id: CredentialId::from_bytes(vec![number; 16]).ok_or("no credential id")?,
             public_key: key.public().der().to_vec(),
         };
@@ -69,7 +69,7 @@ impl Page {
 
         let (_, body) = self.call(PeopleCall::Challenge, &[]).await?;
         let challenge: Challenge = serde_json::from_slice(&body)?;
-        let signed = sign_in::challenge(&challenge.challenge_id, &challenge.nonce);
+        let signed = sign_in::passkey_challenge(&challenge.challenge_id, &challenge.nonce);
         let sign_in = SignIn {
             challenge_id: challenge.challenge_id,
             credential_id: form.credential_id,

@@ -54,7 +54,10 @@ impl Signer {
             revision: None,
         };
         let DraftView { draft, .. } = serde_json::from_slice(&self.post(PeopleCall::MakeDraft.path(), &form).await?.1)?;
-        Ok(self.post(&PeopleCall::Sign.path_for(&draft.parse()?.code()), &self.owner.sign(&draft)).await?.0)
+        Ok(self
+            .post(&PeopleCall::Sign.path_for(&draft.parse()?.verification_code()), &self.owner.sign(&draft))
+            .await?
+            .0)
     }
 
     /// One call with a proof: when it was sent, and its answer.

@@ -9,7 +9,7 @@ use std::time::Duration;
 use lucia_agent::host::status::AgentPhase;
 use lucia_controller::config::Config;
 use lucia_controller::parts::Parts;
-use lucia_controller::store::{Generation, doctor, restore};
+use lucia_controller::store::{Generation, diagnose_state, restore};
 use lucia_people::host_api::Minutes;
 use lucia_proto::base::code::Code;
 use lucia_proto::base::time::Clock;
@@ -92,7 +92,7 @@ async fn f_10_damaged_journal_blocks_start_until_restored() {
     }
     fs::write(&path, &whole[..whole.len() / 2]).unwrap();
     assert!(start(&world).is_err());
-    assert!(!doctor(&config(&world)).unwrap().healthy);
+    assert!(!diagnose_state(&config(&world)).unwrap().healthy);
     restore(&config(&world), Generation::First).unwrap();
     world.start_controller();
     let back = world.now();
@@ -195,15 +195,15 @@ async fn f_12_only_one_of_two_controllers_writes() {
     restore(&config(&world), Generation::Current).unwrap();
     let second = start(&world).unwrap();
     let minutes = Minutes::new(10).unwrap();
-    second.enrollment.open_window(minutes, &EventActor::Operator(0)).unwrap();
+    second.enrollment.open_discovery_window(minutes, &EventActor::Operator(0)).unwrap();
     let theirs = fs::read(world.path("controller/onboarding/state.json")).unwrap();
     for _ in 0..3 {
         assert_eq!(
-            first.enrollment.close_window(&EventActor::Operator(0)).err().map(|refusal| refusal.code),
+            first.enrollment.close_discovery_window(&EventActor::Operator(0)).err().map(|refusal| refusal.code),
             Some(Code::PersistenceFailed)
         );
         assert_eq!(
-            first.enrollment.remove(&machine.id(), &EventActor::Operator(0)).err().map(|r| r.code),
+            first.enrollment.remove_node_or_machine(&machine.id(), &EventActor::Operator(0)).err().map(|r| r.code),
             Some(Code::PersistenceFailed)
         );
     }

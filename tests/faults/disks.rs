@@ -131,7 +131,8 @@ async fn renew_on_full_disk(faulty: Program, options: &'static str, take: fn(&Pa
         // A request that expired meanwhile freed space for one file.
         take(&dir);
         let minutes = Minutes::new(5).unwrap();
-        let refused = world.controller().enrollment.open_window(minutes, &EventActor::Operator(0)).unwrap_err();
+        let refused =
+            world.controller().enrollment.open_discovery_window(minutes, &EventActor::Operator(0)).unwrap_err();
         assert_eq!(refused.code, Code::PersistenceFailed, "{what}");
         assert!(world.controller().journal.is_writable(), "{what}: the next one is tried");
     }
@@ -140,7 +141,11 @@ async fn renew_on_full_disk(faulty: Program, options: &'static str, take: fn(&Pa
     }
     free(&filler);
     if faulty == Program::Controller {
-        world.controller().enrollment.open_window(Minutes::new(5).unwrap(), &EventActor::Operator(0)).unwrap();
+        world
+            .controller()
+            .enrollment
+            .open_discovery_window(Minutes::new(5).unwrap(), &EventActor::Operator(0))
+            .unwrap();
     }
     machine.run_until(HOUR, |machine| machine.certificate_pem() != leaf).await;
     machine.run(2 * MINUTE).await;
@@ -188,7 +193,7 @@ fn f_5_full_etc_keeps_keys_and_still_revokes() {
                 let (files, ordered) = (KeyFiles::open(&root).unwrap(), crate::ordered_keys(accounts));
                 let mut brought = files.sync(&ordered, Some(&local), true).unwrap();
                 for account in std::mem::take(&mut brought.new) {
-                    files.write(&account, &ordered.accounts[&account], &mut brought);
+                    files.write_account_file(&account, &ordered.accounts[&account], &mut brought);
                 }
                 brought
             };
@@ -250,7 +255,7 @@ async fn renew_with_failing_sync(faulty: Program, nth: usize) -> bool {
     });
     // The operator makes a change too, so that the controller has to write its journal.
     let controller = world.controller();
-    let _ = controller.enrollment.open_window(Minutes::new(30).unwrap(), &EventActor::Operator(0));
+    let _ = controller.enrollment.open_discovery_window(Minutes::new(30).unwrap(), &EventActor::Operator(0));
     machine.run(HOUR / 3).await;
     let failed = seen.lock().unwrap().failed.clone();
     let what = format!("{faulty:?}, sync {nth}: {failed:?}");
@@ -266,7 +271,7 @@ async fn renew_with_failing_sync(faulty: Program, nth: usize) -> bool {
     assert_eq!(machine.status().doing, AgentPhase::Heartbeating, "{what}");
     assert!(!machine.status().frozen && issued_count(&world) == 2, "{what}: {} certificates", issued_count(&world));
     assert!(machine.exits.len() <= 1, "{what}: {:?}", machine.exits);
-    world.controller().enrollment.open_window(Minutes::new(30).unwrap(), &EventActor::Operator(0)).unwrap();
+    world.controller().enrollment.open_discovery_window(Minutes::new(30).unwrap(), &EventActor::Operator(0)).unwrap();
     failed.is_some()
 }
 

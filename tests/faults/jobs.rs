@@ -55,7 +55,7 @@ async fn crash_at_any_step_neither_loses_nor_repeats_job() {
         let died = died.lock().unwrap().take();
         let in_the_job = died.as_ref().is_some_and(|point| point.contains("/jobs/"));
         match (result.summary.end, machine.init.ran.take().len()) {
-            (JobEnd::Done, 1) => assert_eq!(result.output.raw().len(), 32 * 1024),
+            (JobEnd::Done, 1) => assert_eq!(result.output.unescaped_bytes().len(), 32 * 1024),
             (JobEnd::Lost, 0 | 1) if in_the_job => {}
             other => panic!("{died:?}: {other:?}"),
         }

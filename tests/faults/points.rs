@@ -22,7 +22,7 @@ pub(crate) enum DurableOp {
     Create,
     /// `PrivateDir::remove`.
     Remove,
-    /// `PrivateDir::remove_leftovers`.
+    /// `PrivateDir::remove_pending_files`.
     Leftover,
     /// `AppendFile::open` of a new file.
     Begin,

@@ -149,7 +149,7 @@ async fn race_etc_files(fast: bool) {
             let Ok(files) = KeyFiles::open(&root) else { continue };
             let Ok(mut brought) = files.sync(&ordered, Some(&LocalAccounts::default()), true) else { continue };
             for account in std::mem::take(&mut brought.new) {
-                files.write(&account, &ordered.accounts[&account], &mut brought);
+                files.write_account_file(&account, &ordered.accounts[&account], &mut brought);
             }
             done += 1;
         }

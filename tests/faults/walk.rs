@@ -25,7 +25,7 @@ use lucia_durable::crash_point::{Armed, StepFate, decide_with};
 use lucia_proto::files::journal::EventActor;
 use lucia_proto::node::phase::MachinePhase;
 use lucia_worker::config::Settings;
-use lucia_worker::init::init;
+use lucia_worker::init::create_fleet;
 
 use crate::points;
 use crate::world::{CrashTracker, Machine, Program, World};
@@ -166,7 +166,7 @@ impl Runner for FakeSystem {
 }
 
 impl Directory for FakeSystem {
-    async fn probe(&self, _: &ReaderAccount) -> Result<(), LdapError> {
+    async fn check_reader_access(&self, _: &ReaderAccount) -> Result<(), LdapError> {
         Ok(())
     }
 }
@@ -189,7 +189,7 @@ async fn exercise_directory(world: &World) {
             let state = StateDir::lock(&root, "managed-run").map_err(|error| lucia_worker::error_chain(&error))?;
             let system = FakeSystem { sshd };
             let ground = ChangeContext { root: &root, state: &state, runner: &system, directory: &system };
-            match ground.apply(wanted, None).await {
+            match ground.apply_and_verify(wanted, None).await {
                 Err(ChangeError::Sshd { .. }) if sshd != 0 => Ok(()),
                 done => done.map(drop).map_err(|error| lucia_worker::error_chain(&error)),
             }
@@ -213,7 +213,7 @@ async fn exercise_directory(world: &World) {
             let brought = files.sync(&ordered, Some(&LocalAccounts::default()), true);
             let mut brought = brought.map_err(|error| lucia_worker::error_chain(&error))?;
             for account in std::mem::take(&mut brought.new) {
-                files.write(&account, &ordered.accounts[&account], &mut brought);
+                files.write_account_file(&account, &ordered.accounts[&account], &mut brought);
             }
             Ok(())
         })
@@ -235,10 +235,10 @@ async fn exercise_directory(world: &World) {
 fn init_fleet(world: &World) {
     let text = fs::read_to_string(world.path("worker.toml")).unwrap();
     let text = text.replace(world.path("worker").to_str().unwrap(), world.path("fleet").to_str().unwrap());
-    let config = Settings::parse(&text).unwrap().resolve().unwrap();
+    let config = Settings::parse(&text).unwrap().validate_and_resolve().unwrap();
     for _ in 0..CRASHES_MAX {
         world.deaths().revive(Program::Worker);
-        let Err(error) = init(&config, world.now()) else { return };
+        let Err(error) = create_fleet(&config, world.now()) else { return };
         assert!(world.deaths().is_dead(Program::Worker), "{}", lucia_worker::error_chain(&error));
         let _ = fs::remove_dir_all(world.path("fleet"));
     }
@@ -309,7 +309,8 @@ async fn exercise_node_lifecycle(world: &World) {
     let second = machine.id();
     machine.run_until(6 * HOUR, |_| world.phase(&second) == Some(MachinePhase::Managed)).await;
     retry_with_controller_restarts(world, || {
-        world.phase(&first).is_none() || world.controller().enrollment.remove(&first, &EventActor::Operator(0)).is_ok()
+        world.phase(&first).is_none()
+            || world.controller().enrollment.remove_node_or_machine(&first, &EventActor::Operator(0)).is_ok()
     })
     .await;
     for _ in 0..30 {

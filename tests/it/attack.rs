@@ -89,7 +89,7 @@ async fn s_4_foreign_challenge_is_refused_without_effect() {
     let strangers: Vec<IpAddr> = vec!["10.0.0.77".parse().unwrap(), "fd00::1".parse().unwrap()];
     let mut challenges =
         vec![("of another node", client.challenge_of(&other)), ("of first contact", client.challenge_of(&Scope::Boot))];
-    let next = |from| world.controller().challenges.issue(&Scope::Node(machine.id()), from).challenge();
+    let next = |from| world.controller().challenges.issue(&Scope::Node(machine.id()), from).into_challenge();
     challenges.extend(strangers.into_iter().map(|from| ("of another address", next(from))));
     let mut forged = client.challenge();
     forged.challenge_id = ChallengeId::from_parts(world.now().secs() * 1000, 7);

@@ -72,7 +72,8 @@ async fn copied_state_freezes_both_without_losing_heartbeats() {
         assert_eq!(count_events(&world, AuditAction::Frozen), 1);
         let journal = world.journal();
         let event = journal.events.iter().find(|event| event.kind == AuditAction::Frozen).unwrap();
-        for instances in [event.instances.clone(), world.controller().node(&id).unwrap().frozen.unwrap().instances] {
+        for instances in [event.instances.clone(), world.controller().node_view(&id).unwrap().frozen.unwrap().instances]
+        {
             let mut seen: Vec<_> = instances.iter().map(|instance| instance.address).collect();
             seen.sort();
             assert_eq!(seen, [machine.address(), copy.address()], "seed {seed}");
@@ -85,7 +86,7 @@ async fn copied_state_freezes_both_without_losing_heartbeats() {
         copy.reboot(0);
         run_both(&mut machine, &mut copy, 3 * MINUTE).await;
         assert!(machine.status().frozen && copy.status().frozen && is_frozen(&world, &id), "seed {seed}");
-        assert_eq!(world.controller().node(&id).unwrap().frozen.unwrap().instances.len(), 2);
+        assert_eq!(world.controller().node_view(&id).unwrap().frozen.unwrap().instances.len(), 2);
         assert_eq!((machine.exits.len(), copy.exits.len()), (0, 0));
     }
 }
@@ -105,7 +106,7 @@ async fn chosen_instance_continues_and_the_other_stays_frozen() {
         for _ in 0..3 {
             assert!(!stays.status().frozen && goes.status().frozen, "seed {seed}");
             assert!(!is_frozen(&world, &id));
-            let view = world.controller().node(&id).unwrap();
+            let view = world.controller().node_view(&id).unwrap();
             assert_eq!(view.node.address, Some(stays.address()), "what the other one says is not the node's");
             assert_eq!(view.last_refused.unwrap().address, goes.address());
             stays.reboot(0);

@@ -35,7 +35,7 @@ impl QueueFixture {
 
     fn with_first_certificate() -> Self {
         let story = Self::new(NOW);
-        lucia_worker::init::init(&story.config(), NOW).unwrap();
+        lucia_worker::init::create_fleet(&story.config(), NOW).unwrap();
         story.queue.put_request(&story.queue.request(&TestNode::new(1)));
         assert_eq!(story.worker().run_cycle(NOW).unwrap().issued, 1);
         story
@@ -43,7 +43,7 @@ impl QueueFixture {
 
     fn config(&self) -> lucia_worker::config::Config {
         let text = std::fs::read_to_string(self.scratch.path().join("worker.toml")).unwrap();
-        Settings::parse(&text).unwrap().resolve().unwrap()
+        Settings::parse(&text).unwrap().validate_and_resolve().unwrap()
     }
 
     fn worker(&self) -> Worker {

@@ -179,7 +179,7 @@ async fn c_no_hostile_csr_reaches_the_worker() {
 async fn v_1_v_2_out_of_range_readings_are_refused() {
     let (world, mut client) = world_with_node().await;
     let good = heartbeat(&world);
-    let before = (world.durable_files(), world.controller().node(&client.id).unwrap());
+    let before = (world.durable_files(), world.controller().node_view(&client.id).unwrap());
     let value: serde_json::Value = serde_json::from_str(&good).unwrap();
     let features: Vec<String> = (0..10_000).map(|number| format!("f{number}")).collect();
     for (name, field, bad) in [
@@ -204,7 +204,7 @@ async fn v_1_v_2_out_of_range_readings_are_refused() {
     assert_eq!(client.send_report(Endpoint::Heartbeat, &nan).await.code(), Some(Code::InvalidBody), "V-1 NaN");
     let long = format!("{good}{}", " ".repeat(33_000));
     assert_eq!(client.send_report(Endpoint::Heartbeat, &long).await.code(), Some(Code::InvalidBody), "H-6");
-    assert_eq!((world.durable_files(), world.controller().node(&client.id).unwrap()), before);
+    assert_eq!((world.durable_files(), world.controller().node_view(&client.id).unwrap()), before);
 }
 
 /// V-3: a flooding node is rate limited, and no other node loses a call.

@@ -62,7 +62,7 @@ async fn lost_responses_neither_lose_results_nor_repeat_jobs() {
         world.set_fault_script(move |coming| (coming.call == Endpoint::Results).then(|| faults.next()).flatten());
         let drafts: Vec<_> = (1..=12).map(|number| world.exec(&alice(), &machine, 0, number)).collect();
         for draft in &drafts {
-            assert_eq!(world.wait_for_result(&mut machine, draft).await.output.raw().len(), 32 * 1024);
+            assert_eq!(world.wait_for_result(&mut machine, draft).await.output.unescaped_bytes().len(), 32 * 1024);
         }
         machine.run(5 * MINUTE).await;
         assert_eq!((machine.init.ran.borrow().len(), machine.root().jobs().read_dir().unwrap().count()), (12, 0));

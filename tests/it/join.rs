@@ -20,7 +20,7 @@ fn server() -> (World, Machine) {
 async fn assert_becomes_managed(world: &World, machine: &mut Machine) {
     machine.run_until(MINUTE, |machine| machine.status().heartbeats > 0).await;
     assert_eq!(world.journal().machines.len(), 1, "one key, whatever was repeated");
-    assert_eq!(world.controller().node(&machine.id()).unwrap().node.hostname.as_str(), "db1");
+    assert_eq!(world.controller().node_view(&machine.id()).unwrap().node.hostname.as_str(), "db1");
     assert_eq!(machine.status().other_name, None);
 }
 

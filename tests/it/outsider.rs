@@ -218,7 +218,7 @@ async fn independent_client_joins_renews_runs_an_order_and_leaves() {
 async fn enroll(dialer: &Dialer, node: &mut SimNode, task_id: &TaskId) -> (u16, Option<String>) {
     // Under ten proofs a second.
     tokio::time::sleep(Duration::from_millis(200)).await;
-    let csr_pem = csr::build(&node.id, &node.hostname, &node.key);
+    let csr_pem = csr::build_node_pem(&node.id, &node.hostname, &node.key);
     let report =
         EnrollRequest { node_id: node.id.clone(), purpose: Purpose::Enroll, task_id: task_id.clone(), csr_pem };
     node.forget_challenge();

@@ -48,7 +48,7 @@ async fn admit_replacement(world: &World, machine: &mut Machine, old: &NodeId) {
     world.submit_order(&alice(), &world.draft_one_off(&alice(), &id, &admit, 8));
     let managed = |_: &Machine| world.phase(&id) == Some(MachinePhase::Managed);
     machine.run_until(HOUR, managed).await;
-    assert_eq!(world.controller().node(&id).unwrap().node.hostname.as_str(), machine.hostname());
+    assert_eq!(world.controller().node_view(&id).unwrap().node.hostname.as_str(), machine.hostname());
     assert_eq!(world.phase(old), None);
 }
 

@@ -73,7 +73,7 @@ async fn a_new_node_under_the_old_name_inherits_nothing() {
     let heartbeat = heartbeat.replace(old_id.as_str(), new_id.as_str());
     let mut client = RawClient::in_machine(&world, &old).with_node_id(&new_id);
     assert_eq!(client.send_report(Endpoint::Heartbeat, &heartbeat).await.code(), stranger.code());
-    let node = world.controller().node(&new_id);
+    let node = world.controller().node_view(&new_id);
     assert!(node.is_err() || node.unwrap().samples.is_empty());
     assert_eq!(world.phase(&new_id), Some(MachinePhase::AwaitingEnrollment));
 }

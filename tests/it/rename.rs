@@ -20,7 +20,7 @@ use lucia_proto::test_support::TestOwner;
 use lucia_worker::config::Settings;
 use lucia_worker::ledger::{AuthorizedBy, Entry, Ledger};
 use lucia_worker::state_dir::StateDir;
-use lucia_worker::survey::{Outlook, survey};
+use lucia_worker::survey::{Outlook, survey_queue};
 
 use crate::world::{Machine, SEEDS, World};
 
@@ -39,7 +39,7 @@ fn set_hostname(machine: &Machine, text: &str) {
 
 /// `luciactl nodes rename`.
 fn approve(world: &World, machine: &Machine, new: &str) -> Option<Code> {
-    let renamed = world.controller().enrollment.rename(
+    let renamed = world.controller().enrollment.rename_node(
         &machine.id(),
         &RenameForm { hostname: name(new) },
         &EventActor::Operator(1000),
@@ -50,15 +50,15 @@ fn approve(world: &World, machine: &Machine, new: &str) -> Option<Code> {
 /// Runs `lucia-enrollment-worker rename` if `pending` shows the rename. Returns whether it did.
 fn allow_at_worker(world: &World, machine: &Machine) -> bool {
     let text = std::fs::read_to_string(world.path("worker.toml")).unwrap();
-    let config = Settings::parse(&text).unwrap().resolve().unwrap();
+    let config = Settings::parse(&text).unwrap().validate_and_resolve().unwrap();
     let home = StateDir::open(&config).unwrap();
     let lock = Ledger::try_lock(&home.dir).unwrap();
     let mut ledger = Ledger::load(&home.dir).unwrap();
     let now = world.worker_clock().now();
-    let found = survey(&config, &home, ledger.records(), now);
+    let found = survey_queue(&config, &home, ledger.records(), now);
     let row = found.requests.iter().find(|row| row.node_id == machine.id() && row.outlook == Outlook::AwaitsRename);
     let Some(row) = row else { return false };
-    let mut transaction = ledger.begin(&home.dir, lock).unwrap();
+    let mut transaction = ledger.begin_transaction(&home.dir, lock).unwrap();
     let node = transaction.records().node(&row.node_id).unwrap().names.clone();
     assert_eq!(row.renamed_from.as_ref(), Some(&node.hostname));
     let entry = Entry::Renamed { node, new: row.hostname.clone(), by: AuthorizedBy::Operator };
@@ -67,7 +67,7 @@ fn allow_at_worker(world: &World, machine: &Machine) -> bool {
 }
 
 fn node_line(world: &World, machine: &Machine) -> NodeLine {
-    world.controller().node(&machine.id()).unwrap().node
+    world.controller().node_view(&machine.id()).unwrap().node
 }
 
 /// Whether the node has reported under this name and has no other.
@@ -116,12 +116,12 @@ async fn old_name_stays_until_the_new_one_is_approved() {
         machine.run(5 * MINUTE).await;
         assert!(time_since_heartbeat(&world, &machine) < 3 * MINUTE, "seed {seed}: {:?}", machine.exits);
         assert_eq!(machine.file("certificate.pem"), first, "seed {seed}: nothing new until somebody says so");
-        let before = world.controller().node(&id).unwrap();
+        let before = world.controller().node_view(&id).unwrap();
 
         assert_eq!(approve(&world, &machine, "web"), None);
         machine.run_until(HOUR, |machine| has_name(&world, machine, "web")).await;
         machine.run(3 * MINUTE).await;
-        let after = world.controller().node(&id).unwrap();
+        let after = world.controller().node_view(&id).unwrap();
         assert_eq!((&after.node.hostname, &after.task_id), (&name("web"), &before.task_id), "seed {seed}");
         assert!(after.samples.len() > before.samples.len(), "seed {seed}: its samples are kept");
         assert_eq!((machine.id(), machine.file("node.key")), (id.clone(), key), "seed {seed}");
@@ -227,7 +227,7 @@ async fn assert_rename_survives_crashes(dies: CrashingProgram) {
         let (id, key) = (machine.id(), machine.file("node.key"));
         let plan = crash_at(&dies.dir(&world, &machine), nth);
         // The operator's command may be what crashes, and is repeated if there is no answer.
-        let _ = world.controller().enrollment.rename(
+        let _ = world.controller().enrollment.rename_node(
             &id,
             &RenameForm { hostname: name("web") },
             &EventActor::Operator(1000),

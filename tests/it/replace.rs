@@ -32,7 +32,7 @@ async fn reinstalled_machine_regains_its_name_only_by_replacement() {
         let (old_id, name) = (old.id(), old.hostname().to_owned());
         let mut client = RawClient::in_machine(&world, &old);
         let heartbeat = world.last_report(Endpoint::Heartbeat, &old_id);
-        assert!(!world.controller().node(&old_id).unwrap().samples.is_empty());
+        assert!(!world.controller().node_view(&old_id).unwrap().samples.is_empty());
         old.kill();
         if !by_journal {
             std::fs::remove_file(world.path("admission.toml")).unwrap();
@@ -63,7 +63,7 @@ async fn reinstalled_machine_regains_its_name_only_by_replacement() {
         new.run_until(HOUR, managed).await;
         new.run(2 * MINUTE).await;
 
-        let view = world.controller().node(&new_id).unwrap();
+        let view = world.controller().node_view(&new_id).unwrap();
         assert_eq!(view.node.hostname.as_str(), name);
         let joined = world
             .journal()
@@ -73,7 +73,7 @@ async fn reinstalled_machine_regains_its_name_only_by_replacement() {
             .unwrap()
             .at;
         assert!(view.samples.iter().all(|sample| sample.at >= joined), "seed {seed}: samples are its own");
-        assert_eq!(world.controller().nodes().nodes.len(), 1);
+        assert_eq!(world.controller().list_nodes().nodes.len(), 1);
         assert!(!world.path(&format!("worker/receipts/{old_id}.json")).exists(), "seed {seed}");
         assert_eq!(identities(), 1);
 

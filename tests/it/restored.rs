@@ -8,7 +8,7 @@ use lucia_proto::calls::Endpoint;
 use lucia_proto::node::liveness::Liveness;
 use lucia_proto::node::phase::MachinePhase;
 use lucia_worker::config::Settings;
-use lucia_worker::controller_journal::mark_of;
+use lucia_worker::controller_journal::current_mark;
 use lucia_worker::ledger::{Entry, Ledger};
 use lucia_worker::state_dir::StateDir;
 
@@ -27,12 +27,12 @@ fn copy(from: &Path, to: &Path) {
 /// `lucia-enrollment-worker accept-journal`.
 fn accept_journal(world: &World) {
     let text = std::fs::read_to_string(world.path("worker.toml")).unwrap();
-    let config = Settings::parse(&text).unwrap().resolve().unwrap();
+    let config = Settings::parse(&text).unwrap().validate_and_resolve().unwrap();
     let home = StateDir::open(&config).unwrap();
     let lock = Ledger::try_lock(&home.dir).unwrap();
     let mut ledger = Ledger::load(&home.dir).unwrap();
-    let mut transaction = ledger.begin(&home.dir, lock).unwrap();
-    transaction.add(world.worker_clock().now(), Entry::JournalAccepted(mark_of(&world.journal()))).unwrap();
+    let mut transaction = ledger.begin_transaction(&home.dir, lock).unwrap();
+    transaction.add(world.worker_clock().now(), Entry::JournalAccepted(current_mark(&world.journal()))).unwrap();
     transaction.commit().unwrap();
 }
 
@@ -59,7 +59,7 @@ async fn removed_node_stays_revoked_after_controller_restore() {
     copy(&world.path("backup"), &world.path("controller"));
     world.start_controller();
     assert_eq!(world.phase(&id), Some(MachinePhase::Managed), "the journal has it again");
-    let state = |node| world.controller().node(node).unwrap().node.state;
+    let state = |node| world.controller().node_view(node).unwrap().node.state;
     for accepted in [false, true] {
         if accepted {
             accept_journal(&world);

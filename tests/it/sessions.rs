@@ -217,7 +217,7 @@ async fn session_covers_reads_not_changes_and_ends_at_logout() {
         screen.lines().filter_map(name).collect::<Vec<_>>()
     };
     desk.variables.push(("LUCIACTL_NO_SESSION", "1".to_owned()));
-    assert_eq!(prompts_of_a_change(&desk), ["sign in", "yes"]);
+    assert_eq!(prompts_of_a_change(&desk), ["sign in", "yes", "passphrase"]);
     desk.variables.pop();
     assert_eq!(prompts_of_a_change(&desk), ["sign in", "yes", "passphrase"]);
     desk.assert_prompts("nodes", 1, true);

@@ -277,7 +277,7 @@ async fn two_versions_interoperate_on_the_same_state() {
     put("etc/hostname", &format!("{name}\n"));
     put("etc/machine-id", "0123456789abcdef0123456789abcdef\n");
     let mut state = StateDir::lock(&Root::at(phase.story.jail.root()), "story").unwrap();
-    key::store(&mut state, &machine.key).unwrap();
+    key::store_first(&mut state, &machine.key).unwrap();
     let facts = InstalledFacts {
         schema_version: None,
         joined: None,

@@ -33,7 +33,7 @@ pub fn generate(site: &Site, count: u32) -> Result<Vec<String>, Failure> {
     let dir = site.dir.path();
     let state = dir.join("controller/onboarding/state.json");
     let pem = |name: &str| fs::read_to_string(dir.join("worker/ca").join(name));
-    let ca = EmbeddedCa::open(&pem("issuing.pem")?, &pem("issuing.key")?)?;
+    let ca = EmbeddedCa::from_pem(&pem("issuing.pem")?, &pem("issuing.key")?)?;
     let now = now()?;
     let mut journal = Journal::from_bytes(&fs::read(&state)?)?;
     journal.generation += 1;
@@ -43,7 +43,7 @@ pub fn generate(site: &Site, count: u32) -> Result<Vec<String>, Failure> {
         let (key, hostname) = (key_of(number)?, hostname_of(number)?);
         let fingerprint = key.public().fingerprint();
         let id = fingerprint.node_id();
-        let request = csr::check(&csr::build(&id, &hostname, &key), &id, &hostname, &fingerprint)?;
+        let request = csr::check_node(&csr::build_node_pem(&id, &hostname, &key), &id, &hostname, &fingerprint)?;
         let rules = LeafRules { node_id: &id, hostname: &hostname, fingerprint: &fingerprint };
         let chain = ca.sign_node(&request, &rules, now)?;
         let certificate = format!("{}{}", chain.leaf, chain.issuers);

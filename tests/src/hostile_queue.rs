@@ -276,7 +276,7 @@ pub const JOURNALS: &[(&str, &str, Forge)] = &[
         for _ in 0..now.last_event_id + 3 {
             let actor = now.events.first().map(|event| event.actor.clone()).ok_or(io::ErrorKind::NotFound)?;
             let at = UnixTime::from_secs(1_700_000_000);
-            let _ = journal.record(Event::new(at, AuditAction::WindowExpired, actor));
+            let _ = journal.append_event(Event::new(at, AuditAction::WindowExpired, actor));
         }
         journal.generation = now.generation + 10;
         replace_by_rename(at, &bytes(&journal))

@@ -17,7 +17,7 @@ use lucia_proto::base::digest::Digest;
 use lucia_proto::base::ids::{BootId, NodeId, RequestId, StartId, TaskId};
 use lucia_proto::base::names::Hostname;
 use lucia_proto::calls::Endpoint;
-use lucia_proto::node::agent::features;
+use lucia_proto::node::agent::supported_features;
 use lucia_proto::node::answer::SignedAnswer;
 use lucia_proto::node::first_contact::{Discovered, Installation};
 use lucia_proto::node::heartbeat::{Heartbeat, HeartbeatFields, HeartbeatReply};
@@ -300,7 +300,7 @@ impl SimNode {
             node_id: self.id.clone(),
             purpose: Purpose::Enroll,
             task_id: task_id.clone(),
-            csr_pem: csr::build(&self.id, &self.hostname, &self.key),
+            csr_pem: csr::build_node_pem(&self.id, &self.hostname, &self.key),
         };
         let answer = self.machine_call(Endpoint::Enroll, &report).await?;
         if answer.status == StatusCode::ACCEPTED {
@@ -419,7 +419,7 @@ impl SimNode {
             cpu_temperature_celsius: Some(41.25 + self.load),
             gpu_percent: None,
             gpu_temperature_celsius: None,
-            features: self.orders.as_ref().map(|_| features()).unwrap_or_default(),
+            features: self.orders.as_ref().map(|_| supported_features()).unwrap_or_default(),
             start_id: Some(self.start_id.clone()),
             former_starts: Vec::new(),
             chain: self.chain,
@@ -490,7 +490,7 @@ impl SimNode {
             .get(NEXT_CHALLENGE_HEADER)
             .and_then(|value| value.to_str().ok())
             .and_then(|value| NextChallenge::from_header(value).ok())
-            .map(NextChallenge::challenge);
+            .map(NextChallenge::into_challenge);
         let status = response.status();
         let body = timeout(TIMEOUT, response.into_body().collect())
             .await

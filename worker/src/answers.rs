@@ -10,7 +10,7 @@ use lucia_proto::node::enrollment::{EndpointAnswer, EnrollmentAnswerFile, Enroll
 use lucia_proto::owners::freshness::{FreshnessAnswer, FreshnessError, FreshnessRequest, SignedFreshness};
 use lucia_proto::owners::roster::SignedRoster;
 
-use crate::ca::Issued;
+use crate::ca::IssuedCertificate;
 use crate::directory::readers::Reader;
 use crate::state_dir::{Identity, Receipt};
 
@@ -28,9 +28,9 @@ pub struct AnswerSigner<'a> {
 /// The answer cannot be signed.
 pub fn build_receipt(
     signer: AnswerSigner<'_>,
-    former: Option<Receipt>,
+    previous: Option<Receipt>,
     request: &EnrollmentRequest,
-    leaf: &Issued,
+    leaf: &IssuedCertificate,
     csr_sha256: Digest,
     reader: Option<Reader>,
     now: UnixTime,
@@ -41,9 +41,9 @@ pub fn build_receipt(
             && payload.bundle == *identity.bundle.signed()
             && payload.roster.as_ref() == roster
     };
-    if let Some(former) = former
+    if let Some(former) = previous
         && former.certificate_pem == leaf.pem
-        && former.payload().is_some_and(is_unchanged)
+        && former.answer_payload().is_some_and(is_unchanged)
         && directory_reader_in(&former) == reader
     {
         return Ok(former);
@@ -74,12 +74,12 @@ pub fn build_receipt(
 /// Returns the reader in the node's last answer, if there was a directory.
 #[must_use]
 pub fn directory_reader_in(receipt: &Receipt) -> Option<Reader> {
-    Some(Reader { record: receipt.reader.clone()?, access: receipt.payload()?.directory? })
+    Some(Reader { record: receipt.reader.clone()?, access: receipt.answer_payload()?.directory? })
 }
 
 /// Builds a request's answer file, with either the answer or the reason for refusal.
 #[must_use]
-pub fn enrollment_file(
+pub fn build_enrollment_answer(
     request: &EnrollmentRequest,
     request_hash: Digest,
     outcome: Result<SignedAnswer, &str>,
@@ -99,7 +99,11 @@ pub fn enrollment_file(
 
 /// Builds the answer file for the endpoint's request.
 #[must_use]
-pub fn endpoint_file(request_hash: Digest, outcome: Result<Issued, &str>, now: UnixTime) -> EndpointAnswer {
+pub fn build_endpoint_answer(
+    request_hash: Digest,
+    outcome: Result<IssuedCertificate, &str>,
+    now: UnixTime,
+) -> EndpointAnswer {
     let message = truncate_message(outcome.as_ref().err().copied().unwrap_or_default());
     let certificate_pem = outcome.ok().and_then(|leaf| leaf.pem.try_into().ok());
     let success = certificate_pem.is_some();
@@ -110,7 +114,7 @@ pub fn endpoint_file(request_hash: Digest, outcome: Result<Issued, &str>, now: U
 ///
 /// # Errors
 /// It cannot be signed.
-pub fn freshness_file(
+pub fn build_freshness_answer(
     identity: &Identity,
     roster_version: u64,
     request: &FreshnessRequest,
@@ -131,5 +135,5 @@ pub fn freshness_file(
 /// Truncates a message to fit in a file.
 #[must_use]
 pub fn truncate_message(text: &str) -> Text<0, MESSAGE_MAX> {
-    Text::truncated(text).unwrap_or_else(|| unreachable!("a text of no characters fits"))
+    Text::from_str_lossy(text).unwrap_or_else(|| unreachable!("a text of no characters fits"))
 }

@@ -29,8 +29,12 @@ pub enum AuditRollback {
 ///
 /// # Errors
 /// The audit log does not match the one seen before.
-pub fn next_anchor(records: &Records, claimed: AuditChain, now: UnixTime) -> Result<Option<AuditChain>, AuditRollback> {
-    let Some(seen) = records.anchors().last() else { return Ok((claimed.entries > 0).then_some(claimed)) };
+pub fn new_anchor_if_due(
+    records: &Records,
+    claimed: AuditChain,
+    now: UnixTime,
+) -> Result<Option<AuditChain>, AuditRollback> {
+    let Some(seen) = records.audit_log_anchors().last() else { return Ok((claimed.entries > 0).then_some(claimed)) };
     if claimed.entries < seen.chain.entries {
         return Err(AuditRollback::Short { now: claimed.entries, seen });
     }

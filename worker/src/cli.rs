@@ -106,25 +106,25 @@ enum Command {
 pub fn main(args: impl IntoIterator<Item = OsString>) -> ExitCode {
     let cli = match Cli::try_parse_from(args) {
         Ok(cli) => cli,
-        Err(error) => return exit::report_clap_error(&error),
+        Err(error) => return exit::print_clap_error(&error),
     };
     match dispatch(cli.command, &cli.config).map(|text| print(&text)) {
         Ok(()) => ExitCode::SUCCESS,
-        Err(exit) => exit::report("lucia-enrollment-worker", &exit),
+        Err(exit) => exit::print_failure("lucia-enrollment-worker", &exit),
     }
 }
 
 /// Nouns that take the path instead of the settings have verbs that must act before dropping root.
-fn dispatch(command: Command, settings: &Path) -> VerbResult {
+fn dispatch(command: Command, settings_path: &Path) -> VerbResult {
     match command {
-        Command::Setup(args) => setup::run(&args, settings),
-        Command::Fleet(verb) => fleet::run(verb, settings),
-        Command::Service(verb) => service::dispatch(verb, settings),
-        Command::Directory(verb) => directory::run(verb, settings),
-        Command::Node(verb) => node::run(verb, &load_and_drop_root(settings)?),
-        Command::Owner(verb) => owner::run(verb, &load_and_drop_root(settings)?),
-        Command::Roster(verb) => roster::run(verb, &load_and_drop_root(settings)?),
-        Command::Audit(verb) => audit::run(verb, &load_and_drop_root(settings)?),
+        Command::Setup(args) => setup::run(&args, settings_path),
+        Command::Fleet(verb) => fleet::run(verb, settings_path),
+        Command::Service(verb) => service::dispatch(verb, settings_path),
+        Command::Directory(verb) => directory::run(verb, settings_path),
+        Command::Node(verb) => node::run(verb, &load_and_drop_root(settings_path)?),
+        Command::Owner(verb) => owner::run(verb, &load_and_drop_root(settings_path)?),
+        Command::Roster(verb) => roster::run(verb, &load_and_drop_root(settings_path)?),
+        Command::Audit(verb) => audit::run(verb, &load_and_drop_root(settings_path)?),
         Command::Man { into } => {
             Ok(lucia_manual::run_man_command(Cli::command(), into.as_deref()).map(|()| String::new())?)
         }

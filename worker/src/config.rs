@@ -220,7 +220,7 @@ impl Settings {
     ///
     /// # Errors
     /// The first setting that cannot be used.
-    pub fn resolve(self) -> Result<Config, ConfigError> {
+    pub fn validate_and_resolve(self) -> Result<Config, ConfigError> {
         for (key, path) in [("state-dir", &self.state_dir), ("controller-state", &self.controller_state)] {
             if !path.is_absolute() {
                 return Err(ConfigError::Relative { key, path: path.clone() });
@@ -236,10 +236,10 @@ impl Settings {
                 return Err(ConfigError::Range { key, value, max });
             }
         }
-        let endpoint_names = endpoint_names(&self.endpoint_names)?;
-        let directory_server = self.directory.server().map_err(ConfigError::Directory)?;
-        let step_ca = self.ca.resolve().map_err(ConfigError::Ca)?;
-        let directory = self.directory.resolve().map_err(ConfigError::Directory)?;
+        let endpoint_names = parse_endpoint_names(&self.endpoint_names)?;
+        let directory_server = self.directory.server_certificate_config().map_err(ConfigError::Directory)?;
+        let step_ca = self.ca.to_step_ca_config().map_err(ConfigError::Ca)?;
+        let directory = self.directory.validate_if_enabled().map_err(ConfigError::Directory)?;
         let host = directory.as_ref().and_then(|directory| EndpointName::parse(directory.uri.host()).ok());
         // A node must never be mistaken by name for a server that the worker or nodes connect to.
         let signed = endpoint_names.iter().chain(directory_server.as_ref().map(|server| &server.names));
@@ -266,8 +266,7 @@ impl Settings {
     }
 }
 
-/// Returns the shipped settings with these endpoint names.
-pub(crate) fn default_file_for(names: &[String]) -> String {
+pub(crate) fn default_settings_text(names: &[String]) -> String {
     DEFAULT_FILE.replace("#endpoint-names = []", &format!("endpoint-names = {names:?}"))
 }
 
@@ -275,7 +274,7 @@ pub(crate) fn default_file_for(names: &[String]) -> String {
 ///
 /// # Errors
 /// [`ConfigError::Endpoint`].
-pub fn endpoint_names(texts: &[String]) -> Result<Option<EndpointNames>, ConfigError> {
+pub fn parse_endpoint_names(texts: &[String]) -> Result<Option<EndpointNames>, ConfigError> {
     if texts.is_empty() {
         return Ok(None);
     }
@@ -286,7 +285,7 @@ pub fn endpoint_names(texts: &[String]) -> Result<Option<EndpointNames>, ConfigE
 impl Config {
     /// Returns the admission mode: the configured one, or else owner if the roster has one.
     #[must_use]
-    pub fn admission(&self, has_owner: bool) -> Admission {
+    pub fn admission_mode(&self, has_owner: bool) -> Admission {
         self.admission.unwrap_or(if has_owner { Admission::Owner } else { Admission::Operator })
     }
 
@@ -297,29 +296,29 @@ impl Config {
     pub fn load(path: &Path) -> Result<Self, ConfigError> {
         let text =
             std::fs::read_to_string(path).map_err(|source| ConfigError::Read { path: path.to_owned(), source })?;
-        Settings::parse(&text)?.resolve()
+        Settings::parse(&text)?.validate_and_resolve()
     }
 }
 
 impl NameOrId {
-    fn id(&self) -> Result<u32, &str> {
+    fn numeric_id_or_name(&self) -> Result<u32, &str> {
         match self {
             Self::Id(id) => Ok(*id),
             Self::Name(name) => name.parse().map_err(|_| name.as_str()),
         }
     }
 
-    fn resolve_uid(&self, key: &'static str) -> Result<u32, ConfigError> {
-        self.id().or_else(|name| match User::from_name(name) {
+    fn resolve_uid(&self, setting: &'static str) -> Result<u32, ConfigError> {
+        self.numeric_id_or_name().or_else(|name| match User::from_name(name) {
             Ok(Some(user)) => Ok(user.uid.as_raw()),
-            _ => Err(ConfigError::Unknown { key, name: name.to_owned(), what: "user" }),
+            _ => Err(ConfigError::Unknown { key: setting, name: name.to_owned(), what: "user" }),
         })
     }
 
-    fn resolve_gid(&self, key: &'static str) -> Result<u32, ConfigError> {
-        self.id().or_else(|name| match Group::from_name(name) {
+    fn resolve_gid(&self, setting: &'static str) -> Result<u32, ConfigError> {
+        self.numeric_id_or_name().or_else(|name| match Group::from_name(name) {
             Ok(Some(group)) => Ok(group.gid.as_raw()),
-            _ => Err(ConfigError::Unknown { key, name: name.to_owned(), what: "group" }),
+            _ => Err(ConfigError::Unknown { key: setting, name: name.to_owned(), what: "group" }),
         })
     }
 }
@@ -364,7 +363,7 @@ mod tests {
             ("controller-user = 0\ngroup = 0\nnew-nodes-per-hour = 0", "new-nodes-per-hour"),
             ("controller-user = 0\ngroup = 0\ncertificates-per-hour = 20000", "certificates-per-hour"),
         ] {
-            let error = Settings::parse(text).and_then(Settings::resolve).expect_err(text);
+            let error = Settings::parse(text).and_then(Settings::validate_and_resolve).expect_err(text);
             let shown = crate::error_chain(&error);
             assert!(shown.contains(want), "{text}: {shown}");
         }
@@ -377,7 +376,7 @@ mod tests {
                     endpoint-names = [\"lucia-main.example\", \"192.0.2.1\"]\n\
                     [directory]\nnames = [\"accounts.example\"]\nkind = \"ldap\"\nuri = \"ldaps://people.example:1636\"\n\
                     [ca]\nkind = \"step-ca\"\nurl = \"https://signer:9000\"\nprovisioner = \"nodes\"";
-        let config = Settings::parse(text).unwrap().resolve().unwrap();
+        let config = Settings::parse(text).unwrap().validate_and_resolve().unwrap();
         let own = ["nas", "printer", "lucia-main", "accounts", "people", "signer"];
         for name in ["controller", "ca", "ldap", "worker"].iter().chain(&own) {
             assert!(config.reserved.contains(&name.parse().unwrap()), "{name}");
@@ -385,7 +384,7 @@ mod tests {
         assert!(!config.reserved.contains(&"n1".parse().unwrap()));
         // Unused servers do not count: with `kind = "none"` and `"embedded"`, the other values are ignored.
         let off = text.replace("\"ldap\"", "\"none\"").replace("\"step-ca\"", "\"embedded\"");
-        let config = Settings::parse(&off).unwrap().resolve().unwrap();
+        let config = Settings::parse(&off).unwrap().validate_and_resolve().unwrap();
         assert!(["people", "signer"].iter().all(|name| !config.reserved.contains(&name.parse().unwrap())));
     }
 }

@@ -9,9 +9,9 @@ use lucia_proto::files::journal::{Journal, JournalError};
 use thiserror::Error;
 
 use crate::config::Config;
-use crate::files::file;
+use crate::files::known_file_name;
 use crate::ledger::{JournalMark, Records};
-use crate::queue::{self, controller_dir_rules, controller_file_rules, open_controller_state};
+use crate::queue::{self, controller_dir_rules, controller_file_rules, open_controller_state_dir};
 
 /// Why the journal is unusable. No node certificates are issued meanwhile.
 #[derive(Debug, Error)]
@@ -51,7 +51,7 @@ pub enum ControllerJournalError {
 
 /// Returns a journal's current position.
 #[must_use]
-pub fn mark_of(journal: &Journal) -> JournalMark {
+pub fn current_mark(journal: &Journal) -> JournalMark {
     let Journal { generation, last_event_id, chain_head, .. } = *journal;
     JournalMark { generation, last_event_id, chain_head }
 }
@@ -61,15 +61,15 @@ pub fn mark_of(journal: &Journal) -> JournalMark {
 ///
 /// # Errors
 /// [`ControllerJournalError::WentBack`], [`ControllerJournalError::Differs`].
-pub fn check_continuity(journal: &Journal, seen: Option<&JournalMark>) -> Result<(), ControllerJournalError> {
-    let Some(seen) = seen else { return Ok(()) };
+pub fn check_continuity(journal: &Journal, last_seen: Option<&JournalMark>) -> Result<(), ControllerJournalError> {
+    let Some(seen) = last_seen else { return Ok(()) };
     let found = journal.generation;
     if found < seen.generation {
         return Err(ControllerJournalError::WentBack { seen: seen.generation, found });
     }
     // Every event comes with a new generation.
     let is_still = journal.last_event_id == seen.last_event_id;
-    let follows = journal.head_after(seen.last_event_id) == Some(seen.chain_head);
+    let follows = journal.chain_head_after(seen.last_event_id) == Some(seen.chain_head);
     match follows && (is_still || found > seen.generation) {
         true => Ok(()),
         false => Err(ControllerJournalError::Differs { seen: seen.generation, found }),
@@ -81,16 +81,15 @@ pub fn check_continuity(journal: &Journal, seen: Option<&JournalMark>) -> Result
 /// # Errors
 /// [`ControllerJournalError`].
 pub fn read(config: &Config) -> Result<Journal, ControllerJournalError> {
-    let dir = open_controller_state(config)
-        .and_then(|state| state.subdir(&file("onboarding"), controller_dir_rules(config)))
+    let dir = open_controller_state_dir(config)
+        .and_then(|state| state.subdir(&known_file_name("onboarding"), controller_dir_rules(config)))
         .map_err(ControllerJournalError::Dir)?;
-    let bytes = queue::read(&dir, &file("state.json"), JOURNAL_MAX, controller_file_rules(config))
+    let bytes = queue::read_if_exists(&dir, &known_file_name("state.json"), JOURNAL_MAX, controller_file_rules(config))
         .map_err(ControllerJournalError::Read)?;
     Journal::from_bytes(&bytes.ok_or(ControllerJournalError::Missing)?).map_err(ControllerJournalError::Damaged)
 }
 
-/// Reads the journal, which must continue the one that the ledger has seen.
-pub(crate) fn read_trusted(config: &Config, records: &Records) -> Result<Journal, ControllerJournalError> {
+pub(crate) fn read_and_check_continuity(config: &Config, records: &Records) -> Result<Journal, ControllerJournalError> {
     let journal = read(config)?;
     check_continuity(&journal, records.journal_mark())?;
     Ok(journal)
@@ -112,7 +111,7 @@ mod tests {
             let at = UnixTime::from_secs(1_795_982_400 + number);
             let actor = "controller".parse().unwrap();
             let kind = AuditAction::WindowExpired;
-            journal.record(Event::new(at, kind, actor)).unwrap();
+            journal.append_event(Event::new(at, kind, actor)).unwrap();
         }
         journal
     }
@@ -120,7 +119,7 @@ mod tests {
     // spec: WK-60
     #[test]
     fn only_a_continuation_of_the_seen_journal_is_accepted() {
-        let seen = mark_of(&journal(10, 3));
+        let seen = current_mark(&journal(10, 3));
         let other = JournalMark { chain_head: Digest::of(b"other"), ..seen };
         for (found, seen, want) in [
             (journal(1, 0), None, ""),

@@ -34,7 +34,7 @@ use lucia_proto::base::time::UnixTime;
 use lucia_proto::files::worker_status::WorkerStatus;
 use tracing::{debug, info, warn};
 
-use deliver::{deliver, withdraw};
+use deliver::{delete_answer, write_answers};
 pub(crate) use endpoint::ENDPOINT_PER_HOUR;
 pub use error::CycleError;
 use lists::PublishedLists;
@@ -47,13 +47,13 @@ pub use summary::{CRASH_POINTS, CycleSummary};
 use crate::ca::{self, CaBackoff};
 use crate::config::Config;
 use crate::directory::readers::{DesiredReader, Readers, ScanPosition};
-use crate::files::{file, id_file};
+use crate::files::{known_file_name, node_file_name};
 use crate::ledger::{JournalMark, Ledger, LedgerError, Transaction};
 use crate::log_throttle::LogThrottle;
 use crate::orders::store::OrderStoreError;
 use crate::owners::queue::{OwnerQueue, OwnerScan};
 use crate::owners::roster::{self, RosterFileError};
-use crate::queue::{ENTRIES_PER_CYCLE, Queue, next_after};
+use crate::queue::{ENTRIES_PER_CYCLE, Queue, next_batch_wrapping};
 use crate::state_dir::{Identity, StateDir};
 use crate::{answers, controller_journal, directory, error_chain};
 
@@ -100,21 +100,23 @@ impl Worker {
     /// They are inconsistent, or another worker is using the directory.
     pub fn open(config: Config) -> Result<Self, CycleError> {
         let home = StateDir::open(&config)?;
-        let mut lease = take_lease(&home)?;
-        let identity = home.identity(&config)?;
+        let mut lease = take_worker_lease(&home)?;
+        let identity = home.load_identity(&config)?;
         let mut ledger = Ledger::load(&home.dir)?;
-        if ledger.records().root() != Some(identity.root.sha256()) {
+        if ledger.records().root_sha256() != Some(identity.root.sha256()) {
             return Err(CycleError::OtherFleet);
         }
         // An `init` interrupted at its last step did everything but this. Confirm before signing anything.
-        lease.confirm(&home.dir)?;
+        lease.write_marker(&home.dir)?;
         // A mismatched roster prevents startup or, if a command holds the ledger now, fails the first turn.
         match Ledger::try_lock(&home.dir) {
-            Ok(guard) => drop(roster::current(&home.dir, &identity, &ledger.begin(&home.dir, guard)?)?),
+            Ok(guard) => {
+                drop(roster::load_and_repair(&home.dir, &identity, &ledger.begin_transaction(&home.dir, guard)?)?)
+            }
             Err(LedgerError::Busy) => {}
             Err(error) => return Err(CycleError::Ledger(error)),
         }
-        let readers = directory::open(&config, &identity.root)?;
+        let readers = directory::open_readers(&config, &identity.root)?;
         Ok(Self { config, home, identity, ledger, readers, memory: CycleMemory::default(), _lease: lease })
     }
 
@@ -132,10 +134,10 @@ impl Worker {
         let mut summary = CycleSummary::default();
         self.memory.ca_backoff.start_cycle(now);
         self.readers.start_cycle();
-        if let Some(count) = self.memory.queue_log.tick(now) {
+        if let Some(count) = self.memory.queue_log.tick_and_take_suppressed_count(now) {
             warn!("{count} more messages about queue files were suppressed; see `lucia-enrollment-worker pending`");
         }
-        if let Some(count) = self.memory.health_log.tick(now) {
+        if let Some(count) = self.memory.health_log.tick_and_take_suppressed_count(now) {
             warn!(
                 "{count} more messages about the worker's health were suppressed; see `lucia-enrollment-worker \
                  status`"
@@ -146,16 +148,16 @@ impl Worker {
         };
         let shut: Vec<_> = queue.open_errors().map(|error| error_chain(error)).collect();
         if shut.is_empty() {
-            self.memory.health_log.resolve("queue");
+            self.memory.health_log.forget_if_logged("queue");
         }
         for text in &shut {
             self.add_problem(&mut summary, "queue", text);
         }
-        let requests = self.read_requests(&queue, &mut summary);
-        let removals = queue.removals().unwrap_or_default();
+        let requests = self.read_request_batch(&queue, &mut summary);
+        let removals = queue.list_removals().unwrap_or_default();
         let owners = self.scan_owner_queue(&mut summary);
         let journal = self.ok_or_report(&mut summary, "journal", controller_journal::read(&self.config));
-        if journal.is_some() && self.memory.health_log.resolve("journal") {
+        if journal.is_some() && self.memory.health_log.forget_if_logged("journal") {
             info!("the controller's journal is readable again");
         }
         let ended = now > self.identity.ca.not_after();
@@ -171,19 +173,19 @@ impl Worker {
         };
         let Self { config, home, identity, ledger, readers, memory, .. } = self;
         let CycleMemory { queue_log, health_log, seen, ca_backoff, last, swept, lists, .. } = memory;
-        let transaction = ledger.begin(&home.dir, guard)?;
-        let in_force = roster::current(&home.dir, identity, &transaction)?;
+        let transaction = ledger.begin_transaction(&home.dir, guard)?;
+        let in_force = roster::load_and_repair(&home.dir, identity, &transaction)?;
         let records = transaction.records();
-        let known = (records.acceptances(), records.journal_mark().copied());
+        let known = (records.journal_acceptance_count(), records.journal_mark().copied());
         // What this process saw applies until an operator accepts another journal.
         let of_process = seen.filter(|(acceptances, _)| *acceptances == known.0).map(|(_, mark)| mark);
         let floor = of_process.into_iter().chain(known.1).max_by_key(|mark| mark.generation);
         let journal = journal.filter(|journal| match controller_journal::check_continuity(journal, floor.as_ref()) {
             Ok(()) => {
-                if health_log.resolve("journal's past") {
+                if health_log.forget_if_logged("journal's past") {
                     info!("the controller's journal continues the last one seen, or was accepted");
                 }
-                *seen = Some((known.0, controller_journal::mark_of(journal)));
+                *seen = Some((known.0, controller_journal::current_mark(journal)));
                 true
             }
             Err(error) => {
@@ -206,9 +208,9 @@ impl Worker {
             summary: &mut summary,
             now,
         };
-        let drafted = pass.run(journal.as_ref(), &removals, owners.as_ref(), &requests);
+        let drafted = pass.run_until_deferred(journal.as_ref(), &removals, owners.as_ref(), &requests);
         // Publish last, so that the lists include this turn's ledger entries.
-        let listed = owners.as_ref().map_or(Ok(()), |(queue, _)| pass.publish_lists(queue, lists));
+        let listed = owners.as_ref().map_or(Ok(()), |(queue, _)| pass.publish_due_lists(queue, lists));
         let drafted = drafted.and_then(|next| listed.map(|()| next));
         let Pass { transaction, pending, summary: so_far, .. } = pass;
         let written = drafted.and_then(|next| {
@@ -236,9 +238,8 @@ impl Worker {
         Ok(summary)
     }
 
-    /// Reads this turn's requests.
-    fn read_requests(&mut self, queue: &Queue, summary: &mut CycleSummary) -> Vec<(NodeId, Vec<u8>)> {
-        let Some(scan) = self.ok_or_report(summary, "requests", queue.scan()) else { return Vec::new() };
+    fn read_request_batch(&mut self, queue: &Queue, summary: &mut CycleSummary) -> Vec<(NodeId, Vec<u8>)> {
+        let Some(scan) = self.ok_or_report(summary, "requests", queue.scan_requests()) else { return Vec::new() };
         for name in &scan.unexpected {
             if self.memory.queue_log.should_log(name.as_str(), "strange") {
                 warn!(file = %name, "ignored an unexpected file in enrollment-requests");
@@ -251,7 +252,7 @@ impl Worker {
                 "enrollment-requests has more than 65536 files; find out what is writing them",
             );
         }
-        let batch = next_after(&scan.nodes, self.memory.last.as_ref(), ENTRIES_PER_CYCLE);
+        let batch = next_batch_wrapping(&scan.nodes, self.memory.last.as_ref(), ENTRIES_PER_CYCLE);
         self.memory.swept += batch.len();
         summary.more = self.memory.swept < scan.nodes.len();
         if !summary.more {
@@ -260,7 +261,7 @@ impl Worker {
         self.memory.last = batch.last().cloned();
         let mut requests = Vec::with_capacity(batch.len());
         for id in batch {
-            match queue.request(&id) {
+            match queue.read_request(&id) {
                 Ok(Some(bytes)) => requests.push((id, bytes)),
                 Ok(None) => {}
                 Err(error) => {
@@ -284,9 +285,9 @@ impl Worker {
             self.log_owners_unsupported();
             return None;
         };
-        self.memory.health_log.resolve("owners' queue");
-        if queue.supports_owners() {
-            self.memory.health_log.resolve("owners");
+        self.memory.health_log.forget_if_logged("owners' queue");
+        if queue.controller_supports_owners() {
+            self.memory.health_log.forget_if_logged("owners");
         } else {
             self.log_owners_unsupported();
         }
@@ -305,7 +306,6 @@ impl Worker {
         Some((queue, self.memory.round_robin.next_batch(scan)))
     }
 
-    /// Logs once that the controller does not support owners, which is not a problem.
     fn log_owners_unsupported(&mut self) {
         if self.memory.health_log.should_log("owners", "none") {
             info!("the controller has no owner-requests directory, so it is too old to relay owners' orders");
@@ -318,8 +318,8 @@ impl Worker {
         let Self { home, ledger, readers, memory: CycleMemory { health_log, .. }, .. } = self;
         let records = ledger.records();
         let revoked = records.nodes().filter(|record| record.revoked_at.is_some()).count();
-        if readers.is_due(revoked, now) {
-            let after = readers.resume_position(revoked).cloned();
+        if readers.is_scan_due(revoked, now) {
+            let after = readers.scan_resume_position(revoked).cloned();
             let of =
                 |should_exist: bool| records.nodes().filter(move |record| record.revoked_at.is_none() == should_exist);
             let behind = of(false).chain(of(true)).skip_while(|record| {
@@ -333,40 +333,46 @@ impl Worker {
                     return Some(DesiredReader::Absent(node_id.clone()));
                 }
                 // An unreadable receipt is reported when its node next asks.
-                let reader = home.receipt(node_id).ok().flatten().as_ref().and_then(answers::directory_reader_in)?;
+                let reader =
+                    home.read_node_receipt(node_id).ok().flatten().as_ref().and_then(answers::directory_reader_in)?;
                 Some(DesiredReader::Present(node_id.clone(), reader.record))
             });
-            match readers.sweep(wanted, revoked, now) {
+            match readers.reconcile_counting_changes(wanted, revoked, now) {
                 Ok(0) => {}
                 Ok(count) => info!(count, "repaired reader accounts in the directory"),
                 Err(error) => debug!("postponed the check of reader accounts: {error}"),
             }
         }
-        match readers.outage() {
+        match readers.outage_reason() {
             Some(why) => report_problem(health_log, summary, "directory", why),
-            None if health_log.resolve("directory") => info!("the directory is reachable again"),
+            None if health_log.forget_if_logged("directory") => info!("the directory is reachable again"),
             None => {}
         }
-        match readers.slow_warning() {
+        match readers.slow_directory_warning() {
             Some(why) => report_problem(health_log, summary, "directory's time", &why),
-            None if health_log.resolve("directory's time") => info!("the directory has caught up"),
+            None if health_log.forget_if_logged("directory's time") => info!("the directory has caught up"),
             None => {}
         }
     }
 
-    fn ok_or_report<T>(&mut self, summary: &mut CycleSummary, about: &str, result: Result<T, impl Error>) -> Option<T> {
-        result.inspect_err(|error| self.add_problem(summary, about, &error_chain(error))).ok()
+    fn ok_or_report<T>(
+        &mut self,
+        summary: &mut CycleSummary,
+        subject: &str,
+        result: Result<T, impl Error>,
+    ) -> Option<T> {
+        result.inspect_err(|error| self.add_problem(summary, subject, &error_chain(error))).ok()
     }
 
-    fn add_problem(&mut self, summary: &mut CycleSummary, about: &str, text: &str) {
-        report_problem(&mut self.memory.health_log, summary, about, text);
+    fn add_problem(&mut self, summary: &mut CycleSummary, subject: &str, text: &str) {
+        report_problem(&mut self.memory.health_log, summary, subject, text);
     }
 }
 
 /// Runs the durable steps in the order given in the module docs. Returns what could not be delivered, which the next
 /// turn retries.
 fn persist_and_deliver(
-    home: &StateDir,
+    state_dir: &StateDir,
     queue: &Queue,
     owners: Option<&OwnerQueue>,
     transaction: Transaction<'_>,
@@ -375,30 +381,30 @@ fn persist_and_deliver(
     now: UnixTime,
 ) -> Result<Vec<String>, CycleError> {
     let [_, _, receipts, recorded, cleaned] = CRASH_POINTS;
-    let die = |at| crash_point(at, home.dir.path()).map_err(CycleError::Crashed);
+    let die = |at| crash_point(at, state_dir.dir.path()).map_err(CycleError::Crashed);
     if !pending.receipts.is_empty() {
-        home.receipts.replace_all(&pending.receipts, 0o600)?;
+        state_dir.receipts.replace_all(&pending.receipts, 0o600)?;
         die(receipts)?;
     }
     transaction.commit()?;
     die(recorded)?;
     let mut left = Vec::new();
-    for name in pending.revoked_nodes.iter().map(id_file) {
-        if home.receipts.exists(&name).unwrap_or(true) {
-            home.receipts.remove(&name)?;
+    for name in pending.revoked_nodes.iter().map(node_file_name) {
+        if state_dir.receipts.exists(&name).unwrap_or(true) {
+            state_dir.receipts.remove_if_exists(&name)?;
         }
         if queue.responses.exists(&name).unwrap_or(true) {
-            withdraw(&queue.responses, &name, &mut left)?;
+            delete_answer(&queue.responses, &name, &mut left)?;
         }
         die(cleaned)?;
     }
-    pending.withdrawn.iter().try_for_each(|name| withdraw(&queue.responses, name, &mut left))?;
+    pending.withdrawn.iter().try_for_each(|name| delete_answer(&queue.responses, name, &mut left))?;
     let status = WorkerStatus { schema_version: Version, ready: summary.ready, checked_at: now };
-    pending.answers.push((file(STATUS_FILE), status.to_bytes()?));
-    deliver(&queue.responses, &pending.answers, &mut left)?;
+    pending.answers.push((known_file_name(STATUS_FILE), status.to_bytes()?));
+    write_answers(&queue.responses, &pending.answers, &mut left)?;
     if let Some(owners) = owners {
-        deliver(&owners.responses, &pending.owner_answers, &mut left)?;
-        pending.owner_withdrawn.iter().try_for_each(|name| withdraw(&owners.responses, name, &mut left))?;
+        write_answers(&owners.responses, &pending.owner_answers, &mut left)?;
+        pending.owner_withdrawn.iter().try_for_each(|name| delete_answer(&owners.responses, name, &mut left))?;
     }
     Ok(left)
 }
@@ -416,11 +422,16 @@ fn is_disk_full(error: &CycleError) -> bool {
     )
 }
 
-pub(crate) fn lease_name() -> FileName {
+pub(crate) fn lease_file_name() -> FileName {
     FileName::hidden(".worker.lease").unwrap_or_else(|_| unreachable!("a constant name"))
 }
 
 /// Takes the lease that limits a directory to one running worker. `admit` and other commands do not need it.
-pub(crate) fn take_lease(home: &StateDir) -> Result<Lease, LeaseError> {
-    Lease::take(&home.dir, &lease_name(), MARKER, &format!("pid {} lucia-enrollment-worker", std::process::id()))
+pub(crate) fn take_worker_lease(state_dir: &StateDir) -> Result<Lease, LeaseError> {
+    Lease::try_acquire(
+        &state_dir.dir,
+        &lease_file_name(),
+        MARKER,
+        &format!("pid {} lucia-enrollment-worker", std::process::id()),
+    )
 }

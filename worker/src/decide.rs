@@ -17,7 +17,7 @@ use lucia_proto::pki::certificate::{Leaf, LeafRules};
 use lucia_proto::pki::csr::{self, CheckedCsr, CsrError};
 use thiserror::Error;
 
-use crate::ca::Issued;
+use crate::ca::IssuedCertificate;
 use crate::config::{Admission, Config};
 use crate::ledger::{AuthorizedBy, NodeNames, NodeRecord, Records};
 use crate::state_dir::Receipt;
@@ -50,7 +50,7 @@ pub enum Decision {
         /// What admits the node, if it is not yet in the ledger.
         admit: Option<AuthorizedBy>,
         /// Its live certificate, if at least 6 days remain.
-        live: Option<Issued>,
+        live: Option<IssuedCertificate>,
         /// What authorizes this name, if the ledger has another.
         rename: Option<Renaming>,
     },
@@ -76,8 +76,7 @@ pub enum Decision {
 }
 
 impl Decision {
-    /// Whether the request gets no answer until a person acts.
-    pub(crate) const fn awaits_person(&self) -> bool {
+    pub(crate) const fn needs_human_action(&self) -> bool {
         match self {
             Self::AwaitAdmission | Self::AwaitOwner | Self::AwaitReplacement { .. } | Self::AwaitRename { .. } => true,
             Self::Issue { .. } | Self::RateLimited(_) | Self::Refuse(_) => false,
@@ -188,7 +187,7 @@ pub enum Refusal {
 
 /// Decides one request.
 #[must_use]
-pub fn decide(request: &EnrollmentRequest, context: &IssueContext<'_>, now: UnixTime) -> Decision {
+pub fn decide_request(request: &EnrollmentRequest, context: &IssueContext<'_>, now: UnixTime) -> Decision {
     try_decide(request, context, now).unwrap_or_else(Decision::Refuse)
 }
 
@@ -203,22 +202,22 @@ fn try_decide(request: &EnrollmentRequest, context: &IssueContext<'_>, now: Unix
     if request.node_id != *context.file_node_id || fingerprint.node_id() != request.node_id {
         return Err(Refusal::Ids);
     }
-    let csr =
-        csr::check(request.csr_pem.as_str(), &request.node_id, &request.hostname, fingerprint).map_err(Refusal::Csr)?;
+    let csr = csr::check_node(request.csr_pem.as_str(), &request.node_id, &request.hostname, fingerprint)
+        .map_err(Refusal::Csr)?;
     check_against_journal(request, context.journal, now).map_err(Refusal::Journal)?;
     if context.config.reserved.contains(&request.hostname) {
         return Err(Refusal::Reserved { name: request.hostname.clone() });
     }
-    let (admit, rename) = match check_ledger(request, context, now)? {
+    let (admit, rename) = match check_against_ledger(request, context, now)? {
         LedgerVerdict::Known => (None, None),
         LedgerVerdict::New(by) => (Some(by), None),
         LedgerVerdict::Renamed(renaming) => (None, Some(renaming)),
         LedgerVerdict::Waits(decision) => return Ok(decision),
     };
     let live = reusable_certificate(request, context, &csr, now)?;
-    let (leaves, max) = (&context.records.rates().leaves, context.config.limits.certificates);
-    if live.is_none() && leaves.count(now) >= max {
-        return Ok(rate_limited("certificates-per-hour", max, leaves.frees_at(now), now));
+    let (leaves, max) = (&context.records.hourly_rates().leaves, context.config.limits.certificates);
+    if live.is_none() && leaves.count_in_last_hour(now) >= max {
+        return Ok(rate_limited("certificates-per-hour", max, leaves.oldest_expires_at(now), now));
     }
     Ok(Decision::Issue { csr, admit, live, rename })
 }
@@ -236,11 +235,11 @@ enum LedgerVerdict {
     Waits(Decision),
 }
 
-fn rate_limited(key: &'static str, max: usize, until: Option<UnixTime>, now: UnixTime) -> Decision {
-    Decision::RateLimited(LimitReached { key, max, until: until.unwrap_or(now) })
+fn rate_limited(setting: &'static str, max: usize, until: Option<UnixTime>, now: UnixTime) -> Decision {
+    Decision::RateLimited(LimitReached { key: setting, max, until: until.unwrap_or(now) })
 }
 
-fn check_ledger(
+fn check_against_ledger(
     request: &EnrollmentRequest,
     context: &IssueContext<'_>,
     now: UnixTime,
@@ -250,19 +249,19 @@ fn check_ledger(
         return Err(Refusal::Removed);
     }
     if let Some(record) = records.node(&request.node_id) {
-        check_known_node(request, record, config, now)?;
+        check_known_node_eligible(request, record, config, now)?;
         return match record.names.hostname == request.hostname {
             true => Ok(LedgerVerdict::Known),
             false => decide_rename(request, record, context, now),
         };
     }
-    if records.is_full() {
+    if records.is_at_node_limit() {
         return Err(Refusal::Full);
     }
-    if config.reserved.denies(&request.hostname) {
+    if config.reserved.matches_denied_pattern(&request.hostname) {
         return Err(Refusal::Reserved { name: request.hostname.clone() });
     }
-    if let Some(owner) = records.owner_of(&request.hostname) {
+    if let Some(owner) = records.node_with_name(&request.hostname) {
         let (name, owner) = (request.hostname.clone(), owner.names.node_id.clone());
         let announced = context.journal.task(&request.task_id).and_then(|task| task.replaces.as_ref());
         return match announced == Some(&owner) {
@@ -270,26 +269,30 @@ fn check_ledger(
             false => Err(Refusal::NameTaken { name, owner }),
         };
     }
-    check_former_name(records, &request.node_id, &request.hostname, now)?;
-    Ok(match config.admission(records.has_owner()) {
+    check_name_not_still_certified(records, &request.node_id, &request.hostname, now)?;
+    Ok(match config.admission_mode(records.has_owner()) {
         Admission::Operator => LedgerVerdict::Waits(Decision::AwaitAdmission),
         Admission::Owner => LedgerVerdict::Waits(Decision::AwaitOwner),
-        Admission::Journal => {
-            check_admission_limit(context, now).map_or(LedgerVerdict::New(AuthorizedBy::Journal), LedgerVerdict::Waits)
-        }
+        Admission::Journal => wait_if_admission_limit_reached(context, now)
+            .map_or(LedgerVerdict::New(AuthorizedBy::Journal), LedgerVerdict::Waits),
     })
 }
 
 /// Returns a decision to wait if the journal alone has reached its hourly limit of admissions and renames.
-fn check_admission_limit(context: &IssueContext<'_>, now: UnixTime) -> Option<Decision> {
-    let (admissions, max) = (&context.records.rates().admissions, context.config.limits.new_nodes);
-    let is_full = admissions.count(now) >= max;
-    is_full.then(|| rate_limited("new-nodes-per-hour", max, admissions.frees_at(now), now))
+fn wait_if_admission_limit_reached(context: &IssueContext<'_>, now: UnixTime) -> Option<Decision> {
+    let (admissions, max) = (&context.records.hourly_rates().admissions, context.config.limits.new_nodes);
+    let is_full = admissions.count_in_last_hour(now) >= max;
+    is_full.then(|| rate_limited("new-nodes-per-hour", max, admissions.oldest_expires_at(now), now))
 }
 
 /// Checks whether another node still has a certificate for this name from before a rename.
-fn check_former_name(records: &Records, node_id: &NodeId, name: &Hostname, now: UnixTime) -> Result<(), Refusal> {
-    match records.former_owner_of(name, now) {
+fn check_name_not_still_certified(
+    records: &Records,
+    node_id: &NodeId,
+    name: &Hostname,
+    now: UnixTime,
+) -> Result<(), Refusal> {
+    match records.node_with_former_name(name, now) {
         Some((owner, until)) if owner != node_id => {
             Err(Refusal::NameStillCertified { name: name.clone(), owner: owner.clone(), until })
         }
@@ -310,12 +313,12 @@ fn decide_rename(
         return Err(Refusal::OtherName { name: record.names.hostname.clone() });
     }
     check_name_available(context.config, context.records, &request.node_id, &request.hostname, None, now)?;
-    Ok(match context.config.admission(context.records.has_owner()) {
+    Ok(match context.config.admission_mode(context.records.has_owner()) {
         // The journal alone cannot rename here; a person must confirm.
         Admission::Operator | Admission::Owner => {
             LedgerVerdict::Waits(Decision::AwaitRename { from: record.names.hostname.clone() })
         }
-        Admission::Journal => match check_admission_limit(context, now) {
+        Admission::Journal => match wait_if_admission_limit_reached(context, now) {
             Some(waits) => LedgerVerdict::Waits(waits),
             None => LedgerVerdict::Renamed(Renaming { node: record.names.clone(), by: AuthorizedBy::Journal }),
         },
@@ -335,10 +338,10 @@ pub fn check_name_available(
     replaces: Option<&NodeId>,
     now: UnixTime,
 ) -> Result<(), Refusal> {
-    if config.reserved.contains(name) || config.reserved.denies(name) {
+    if config.reserved.contains(name) || config.reserved.matches_denied_pattern(name) {
         return Err(Refusal::Reserved { name: name.clone() });
     }
-    match (records.owner_of(name).map(|owner| owner.names.node_id.clone()), replaces) {
+    match (records.node_with_name(name).map(|owner| owner.names.node_id.clone()), replaces) {
         (None, None) => {}
         (Some(owner), Some(replaced)) if owner == *replaced => {}
         (Some(owner), _) => return Err(Refusal::NameTaken { name: name.clone(), owner }),
@@ -346,11 +349,11 @@ pub fn check_name_available(
             return Err(Refusal::NameNotTheirs { name: name.clone(), node: replaced.clone() });
         }
     }
-    check_former_name(records, node_id, name, now)
+    check_name_not_still_certified(records, node_id, name, now)
 }
 
 /// Checks that a known node may have a certificate, under any name.
-fn check_known_node(
+fn check_known_node_eligible(
     request: &EnrollmentRequest,
     record: &NodeRecord,
     config: &Config,
@@ -364,19 +367,18 @@ fn check_known_node(
         return Err(Refusal::Suspended { at: suspension.at, name: name.clone() });
     }
     let gone = record.leaf.as_ref().map_or(Duration::ZERO, |(_, not_after)| now.since(*not_after));
-    if gone > config.max_lapse && !record.is_released(now) {
+    if gone > config.max_lapse && !record.is_lapse_released(now) {
         return Err(Refusal::Lapsed { gone, max: config.max_lapse, name: name.clone() });
     }
     Ok(())
 }
 
-/// Returns the certificate to reuse, if any.
 fn reusable_certificate(
     request: &EnrollmentRequest,
     context: &IssueContext<'_>,
     csr: &CheckedCsr,
     now: UnixTime,
-) -> Result<Option<Issued>, Refusal> {
+) -> Result<Option<IssuedCertificate>, Refusal> {
     // In an issuing CA's last days, a new certificate would expire no later than the current one.
     let last = |receipt: &Receipt| receipt.not_after >= now && context.issuer_not_after == Some(receipt.not_after);
     let Some(receipt) = context.receipt.filter(|receipt| receipt.not_after.since(now) >= RENEW_UNDER || last(receipt))
@@ -385,14 +387,14 @@ fn reusable_certificate(
     };
     if receipt.csr_sha256 != csr.sha256() {
         // A certificate for the other name of a rename is no obstacle.
-        return match receipt.payload().is_some_and(|payload| payload.hostname == request.hostname) {
+        return match receipt.answer_payload().is_some_and(|payload| payload.hostname == request.hostname) {
             true => Err(Refusal::OtherCsr),
             false => Ok(None),
         };
     }
     // The file is our own, but every certificate is checked against this node's rules before it leaves.
     let leaf = Leaf::parse(&receipt.certificate_pem).and_then(|leaf| leaf.check(&leaf_rules(request)));
-    Ok(leaf.ok().map(|leaf| Issued::new(&leaf, receipt.certificate_pem.clone())))
+    Ok(leaf.ok().map(|leaf| IssuedCertificate::new(&leaf, receipt.certificate_pem.clone())))
 }
 
 /// Returns the rules for a request's certificate.

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use lucia_durable::{FileName, FileRules, Format, Loaded, PrivateDir, ReadError};
+use lucia_durable::{FileContents, FileName, FileRules, FormatVersion, PrivateDir, ReadError};
 use lucia_proto::base::ids::NodeId;
 use thiserror::Error;
 use zeroize::Zeroizing;
@@ -27,14 +27,14 @@ pub enum FileError {
 }
 
 /// Converts a constant name, for which the checks in [`FileName`] cannot fail.
-pub(crate) fn file(name: &str) -> FileName {
+pub(crate) fn known_file_name(name: &str) -> FileName {
     FileName::new(name).unwrap_or_else(|_| unreachable!("a constant name, or an id in hex"))
 }
 
 /// `<id>.json`.
 #[must_use]
-pub fn id_file(node_id: &NodeId) -> FileName {
-    file(&format!("{node_id}.json"))
+pub fn node_file_name(node_id: &NodeId) -> FileName {
+    known_file_name(&format!("{node_id}.json"))
 }
 
 /// Reads one of the worker's text files. The text is zeroized on drop, since some are keys.
@@ -42,15 +42,20 @@ pub fn id_file(node_id: &NodeId) -> FileName {
 /// # Errors
 /// [`FileError`].
 pub(crate) fn read_text(dir: &PrivateDir, name: &str) -> Result<Zeroizing<String>, FileError> {
-    let name = file(name);
-    let path = dir.path_of(&name);
+    let name = known_file_name(name);
+    let path = dir.entry_path(&name);
     let read = dir.read(&name, SMALL_FILE_MAX, FileRules::private()).map_err(FileError::Read)?;
-    let Some(bytes) = read.found().map(Zeroizing::new) else { return Err(FileError::Missing { path }) };
+    let Some(bytes) = read.into_bytes().map(Zeroizing::new) else { return Err(FileError::Missing { path }) };
     str::from_utf8(&bytes).map(|text| Zeroizing::new(text.to_owned())).map_err(|_| FileError::NotText { path })
 }
 
 /// Reads one of the worker's JSON files, if it exists. A newer format is refused.
-pub(crate) fn read_own(dir: &PrivateDir, name: &FileName, max: usize) -> Result<Option<Vec<u8>>, ReadError> {
-    dir.read_as(name, u64::try_from(max).unwrap_or(u64::MAX), FileRules::private(), Format::schema(1))
-        .map(Loaded::found)
+pub(crate) fn read_own_json(dir: &PrivateDir, name: &FileName, max_bytes: usize) -> Result<Option<Vec<u8>>, ReadError> {
+    dir.read_versioned(
+        name,
+        u64::try_from(max_bytes).unwrap_or(u64::MAX),
+        FileRules::private(),
+        FormatVersion::in_schema_version_field(1),
+    )
+    .map(FileContents::into_bytes)
 }

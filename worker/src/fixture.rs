@@ -105,7 +105,7 @@ impl FakeController {
     /// Advances the journal with an event of this kind about this node.
     pub(crate) fn record_event(&mut self, kind: AuditAction, node: Option<&NodeId>) {
         let (at, actor, node_id) = (self.now.get(), "operator:1000".parse().unwrap(), node.cloned());
-        self.journal.record(Event { node_id, ..Event::new(at, kind, actor) }).unwrap();
+        self.journal.append_event(Event { node_id, ..Event::new(at, kind, actor) }).unwrap();
         self.journal.generation += 1;
         self.write_journal();
     }
@@ -218,7 +218,7 @@ pub(crate) fn journal_rows(node: &TestNode, now: UnixTime) -> (MachineRow, TaskR
 
 impl FakeController {
     pub(crate) fn put_owner_file(&self, of: &OwnerFile, bytes: &[u8]) {
-        self.put(&format!("nodes/owner-requests/{}", of.name()), bytes);
+        self.put(&format!("nodes/owner-requests/{}", of.file_name()), bytes);
     }
 
     /// Returns the fleet of the worker that this controller is paired with.
@@ -263,7 +263,7 @@ impl FakeController {
     }
 
     fn owner_answer(&self, of: &OwnerFile) -> Option<Vec<u8>> {
-        std::fs::read(self.dir.join("nodes/owner-responses").join(of.name())).ok()
+        std::fs::read(self.dir.join("nodes/owner-responses").join(of.file_name())).ok()
     }
 
     pub(crate) fn outcome(&self, id: OrderId) -> Option<OrderAnswerFile> {

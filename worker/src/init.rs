@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use lucia_durable::{DirError, DirRules, Lease, LeaseError, Marker, PrivateDir, WriteError};
+use lucia_durable::{DirError, DirRules, Lease, LeaseError, MarkerState, PrivateDir, WriteError};
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::extensions::Extensions;
 use lucia_proto::base::json::{self, JsonError};
@@ -14,10 +14,12 @@ use lucia_proto::pki::key::PrivateKey;
 use thiserror::Error;
 use zeroize::Zeroizing;
 
-use crate::ca::{Ca as _, CaError, EmbeddedCa, IssuingCert, KEY_FILE, make_issuing, make_root, new_key};
+use crate::ca::{
+    Ca as _, CaError, EmbeddedCa, IssuingCert, KEY_FILE, generate_issuing_ca, generate_key, generate_root_ca,
+};
 use crate::config::Config;
-use crate::cycle::{MARKER, lease_name, take_lease};
-use crate::files::file;
+use crate::cycle::{MARKER, lease_file_name, take_worker_lease};
+use crate::files::known_file_name;
 use crate::ledger::{ANCHOR, Ledger, LedgerError};
 use crate::state_dir::StateDir;
 
@@ -63,23 +65,23 @@ struct GeneratedKeys {
 
 impl FleetKeys {
     fn generate(now: UnixTime) -> Result<Self, InitError> {
-        let root = make_root(now)?;
-        let issuing = make_issuing(&root, now)?;
+        let root = generate_root_ca(now)?;
+        let issuing = generate_issuing_ca(&root, now)?;
         let issuing_key = key_pem(&issuing.key)?;
         // Check that key and certificate match before writing them.
-        let embedded = EmbeddedCa::open(&issuing.pem, &issuing_key)?;
+        let embedded = EmbeddedCa::from_pem(&issuing.pem, &issuing_key)?;
         let generated_keys = Some(GeneratedKeys { root_pem: key_pem(&root.key)?, issuing_pem: issuing_key });
         let checked = Root::from_pem(&root.pem)?;
-        Ok(Self { root: checked, root_key: root.key, issuing: embedded.issuing().clone(), generated_keys })
+        Ok(Self { root: checked, root_key: root.key, issuing: embedded.issuing_certificate().clone(), generated_keys })
     }
 
-    fn import(given: &ExternalCa, now: UnixTime) -> Result<Self, InitError> {
-        let root = Root::from_pem(&given.root)?;
-        let root_key = PrivateKey::from_pem(&given.root_key).map_err(|_| InitError::RootKey)?;
+    fn import(external_ca: &ExternalCa, now: UnixTime) -> Result<Self, InitError> {
+        let root = Root::from_pem(&external_ca.root)?;
+        let root_key = PrivateKey::from_pem(&external_ca.root_key).map_err(|_| InitError::RootKey)?;
         if root_key.public() != root.public_key() {
             return Err(InitError::OtherRootKey);
         }
-        let issuing = IssuingCert::read(&given.issuing)?;
+        let issuing = IssuingCert::from_pem(&external_ca.issuing)?;
         if now > issuing.not_after {
             return Err(InitError::Ca(CaError::Ended { not_after: issuing.not_after }));
         }
@@ -151,35 +153,39 @@ pub enum InitError {
 ///
 /// # Errors
 /// [`InitError`].
-pub fn init(config: &Config, now: UnixTime) -> Result<CreatedFleet, InitError> {
-    init_with(config, None, now)
+pub fn create_fleet(config: &Config, now: UnixTime) -> Result<CreatedFleet, InitError> {
+    create_fleet_with_ca(config, None, now)
 }
 
 /// Creates a fleet, with an external root and issuing CA if given. The root key signs the bundle and is not stored.
 ///
 /// # Errors
-/// As [`init`].
-pub fn init_with(config: &Config, given: Option<&ExternalCa>, now: UnixTime) -> Result<CreatedFleet, InitError> {
-    match (&config.step_ca, given) {
+/// As [`create_fleet`].
+pub fn create_fleet_with_ca(
+    config: &Config,
+    external_ca: Option<&ExternalCa>,
+    now: UnixTime,
+) -> Result<CreatedFleet, InitError> {
+    match (&config.step_ca, external_ca) {
         (Some(_), None) => return Err(InitError::ExternalCaMissing),
         (None, Some(_)) => return Err(InitError::ExternalCaUnexpected),
         (Some(_), Some(_)) | (None, None) => {}
     }
     let dir = PrivateDir::create(&config.state_dir, DirRules::private())?;
     for name in ["ledger.jsonl", ANCHOR, "ca", "worker.key", "bundle.json", "receipts"] {
-        if dir.exists(&file(name))? {
-            return Err(InitError::AlreadyExists { path: dir.path_of(&file(name)) });
+        if dir.exists(&known_file_name(name))? {
+            return Err(InitError::AlreadyExists { path: dir.entry_path(&known_file_name(name)) });
         }
     }
-    if Lease::read_marker(&dir, &lease_name(), MARKER)? == Marker::Present {
+    if Lease::read_marker(&dir, &lease_file_name(), MARKER)? == MarkerState::Present {
         return Err(InitError::Lost { path: config.state_dir.clone() });
     }
-    let fleet = match given {
+    let fleet = match external_ca {
         None => FleetKeys::generate(now)?,
         Some(given) => FleetKeys::import(given, now)?,
     };
     let FleetKeys { root, root_key, issuing, .. } = &fleet;
-    let worker_key = new_key()?;
+    let worker_key = generate_key()?;
     let bundle = Bundle {
         version: 1,
         issued: now,
@@ -195,11 +201,11 @@ pub fn init_with(config: &Config, given: Option<&ExternalCa>, now: UnixTime) -> 
     let bundle_json = json::to_string(&signed)?;
 
     // Create nothing until all validation has passed.
-    let sub = |name| dir.create_subdir(&file(name), DirRules::private()).map_err(InitError::Dir);
+    let sub = |name| dir.create_subdir(&known_file_name(name), DirRules::private()).map_err(InitError::Dir);
     let home = StateDir { ca: sub("ca")?, receipts: sub("receipts")?, dir };
-    let mut lease = take_lease(&home)?;
+    let mut lease = take_worker_lease(&home)?;
     let lay = |place: &PrivateDir, name, text: &str| {
-        place.create_new(&file(name), text.as_bytes(), SECRET_MODE).map_err(InitError::Write)
+        place.create_new(&known_file_name(name), text.as_bytes(), SECRET_MODE).map_err(InitError::Write)
     };
     lay(&home.dir, "worker.key", &key_pem(&worker_key)?)?;
     if let Some(keys) = &fleet.generated_keys {
@@ -210,12 +216,12 @@ pub fn init_with(config: &Config, given: Option<&ExternalCa>, now: UnixTime) -> 
     lay(&home.ca, "issuing.pem", &issuing.pem)?;
     lay(&home.dir, "bundle.json", &bundle_json)?;
     Ledger::create(&home.dir, root.sha256(), now)?;
-    lease.confirm(&home.dir)?;
+    lease.write_marker(&home.dir)?;
     Ok(CreatedFleet {
         fleet: root.sha256(),
-        root_pem: home.ca.path_of(&file("root.pem")),
-        root_key: fleet.generated_keys.is_some().then(|| home.ca.path_of(&file("root.key"))),
-        provisioner_key: fleet.generated_keys.is_none().then(|| home.ca.path_of(&file(KEY_FILE))),
+        root_pem: home.ca.entry_path(&known_file_name("root.pem")),
+        root_key: fleet.generated_keys.is_some().then(|| home.ca.entry_path(&known_file_name("root.key"))),
+        provisioner_key: fleet.generated_keys.is_none().then(|| home.ca.entry_path(&known_file_name(KEY_FILE))),
     })
 }
 
@@ -225,21 +231,21 @@ fn key_pem(key: &PrivateKey) -> Result<Zeroizing<String>, InitError> {
 
 /// Returns the next steps for the operator.
 #[must_use]
-pub fn next_steps(made: &CreatedFleet, config: &Path) -> String {
+pub fn next_steps_message(created: &CreatedFleet, settings_path: &Path) -> String {
     let mut steps = vec![
         "Copy the root certificate to /etc/lucia/root.pem on the controller's host and in the installer.\n   Do not \
          send it through the controller. Compare the fingerprint there:\n   openssl x509 -in /etc/lucia/root.pem \
          -outform DER | sha256sum"
             .to_owned(),
     ];
-    if let Some(key) = &made.root_key {
+    if let Some(key) = &created.root_key {
         let key = key.display();
         steps.push(format!(
             "Take {key} offline now: the worker does not need it. You will need it for the next issuing CA, in two \
              years."
         ));
     }
-    if let Some(key) = &made.provisioner_key {
+    if let Some(key) = &created.provisioner_key {
         steps.push(format!(
             "Delete the copy of the root key that you passed with --root-key; the worker did not keep it.\n   \
              Decrypt the key of step-ca's JWK provisioner with `step crypto jwe decrypt` and save it as\n   {} (mode \
@@ -247,9 +253,12 @@ pub fn next_steps(made: &CreatedFleet, config: &Path) -> String {
             key.display()
         ));
     }
-    steps.push(format!("Set endpoint-names in {} to the names that nodes use for the controller.", config.display()));
+    steps.push(format!(
+        "Set endpoint-names in {} to the names that nodes use for the controller.",
+        settings_path.display()
+    ));
     steps.push("systemctl enable --now lucia-enrollment-worker".to_owned());
     let steps: String = steps.iter().zip(1..).map(|(step, number)| format!("{number}. {step}\n")).collect();
-    let (fleet, root) = (made.fleet, made.root_pem.display());
+    let (fleet, root) = (created.fleet, created.root_pem.display());
     format!("Created the fleet.\n\nroot SHA-256      {fleet}\nroot certificate  {root}\n\nNext:\n{steps}")
 }

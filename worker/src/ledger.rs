@@ -75,7 +75,7 @@ impl Ledger {
     /// # Errors
     /// It cannot be written.
     pub fn create(dir: &PrivateDir, root: Digest, at: UnixTime) -> Result<(), LedgerError> {
-        Self::empty().begin(dir, lock(dir)?)?.commit_with(at, [Entry::Initialised { root }])
+        Self::empty().begin_transaction(dir, try_lock_file(dir)?)?.add_and_commit(at, [Entry::Initialised { root }])
     }
 
     /// Reads the whole ledger and verifies its chain. An unterminated last line is skipped: it is still being written,
@@ -84,12 +84,12 @@ impl Ledger {
     /// # Errors
     /// Any [`LedgerError`] except `Busy`.
     pub fn load(dir: &PrivateDir) -> Result<Self, LedgerError> {
-        must_exist(dir)?;
+        check_file_exists(dir)?;
         // Read the anchor first, so that it never counts lines that we have not seen.
         let mut ledger = Self { anchor: Anchor::read(dir)?, ..Self::empty() };
-        ledger.read_new_lines(&open(dir)?, dir)?;
-        if ledger.records.lines() == 0 {
-            return Err(LedgerError::Empty { path: dir.path_of(&crate::files::file(NAME)) });
+        ledger.read_new_lines(&open_file(dir)?, dir)?;
+        if ledger.records.line_count() == 0 {
+            return Err(LedgerError::Empty { path: dir.entry_path(&crate::files::known_file_name(NAME)) });
         }
         Ok(ledger)
     }
@@ -102,7 +102,7 @@ impl Ledger {
 
     /// SHA-256 of its last line.
     #[must_use]
-    pub fn head(&self) -> Digest {
+    pub fn head_hash(&self) -> Digest {
         self.head
     }
 
@@ -111,28 +111,32 @@ impl Ledger {
     /// # Errors
     /// [`LedgerError::Busy`], [`LedgerError::Lost`], [`LedgerError::File`].
     pub fn try_lock(dir: &PrivateDir) -> Result<LedgerLock, LedgerError> {
-        must_exist(dir)?;
-        lock(dir)
+        check_file_exists(dir)?;
+        try_lock_file(dir)
     }
 
     /// Catches up with other writers and starts a transaction. Drops a torn last line.
     ///
     /// # Errors
     /// As [`Ledger::load`].
-    pub fn begin<'a>(&'a mut self, dir: &'a PrivateDir, guard: LedgerLock) -> Result<Transaction<'a>, LedgerError> {
+    pub fn begin_transaction<'a>(
+        &'a mut self,
+        dir: &'a PrivateDir,
+        guard: LedgerLock,
+    ) -> Result<Transaction<'a>, LedgerError> {
         // Reopen under the lock, since only then is the length stable.
-        let file = open(dir)?;
+        let file = open_file(dir)?;
         if self.stale {
             *self = Self::empty();
         }
         self.anchor = Anchor::read(dir)?;
         self.read_new_lines(&file, dir)?;
-        let (bytes, at) = (file.torn_tail(), self.records.last_at().unwrap_or(UnixTime::EPOCH));
+        let (bytes, at) = (file.torn_tail_len(), self.records.last_written_at().unwrap_or(UnixTime::EPOCH));
         let mut transaction = Transaction { ledger: self, dir, file, lines: Vec::new(), _lock: guard };
         if bytes == 0 {
             return Ok(transaction);
         }
-        let path = dir.path_of(&crate::files::file(NAME));
+        let path = dir.entry_path(&crate::files::known_file_name(NAME));
         transaction.file.truncate_torn_tail().map_err(LedgerError::File)?;
         warn!("dropped the last line of {}, which a crash had truncated; no answer depended on it", path.display());
         transaction.add(at, Entry::TornLineDropped { bytes })?;
@@ -145,17 +149,17 @@ impl Ledger {
     }
 
     fn read_new_lines(&mut self, file: &AppendFile, dir: &PrivateDir) -> Result<(), LedgerError> {
-        let path = || dir.path_of(&crate::files::file(NAME));
+        let path = || dir.entry_path(&crate::files::known_file_name(NAME));
         if file.len() < self.offset {
             return Err(LedgerError::Shrunk { path: path() });
         }
         while self.offset < file.len() {
-            let bytes = file.read_from(self.offset, CHUNK).map_err(LedgerError::File)?;
+            let bytes = file.read_lines_from(self.offset, CHUNK).map_err(LedgerError::File)?;
             for text in bytes.split_inclusive(|byte| *byte == b'\n') {
-                let number = self.records.lines() + 1;
+                let number = self.records.line_count() + 1;
                 let line =
-                    Line::read(text, LINE_MAX).map_err(|source| LedgerError::Line { path: path(), number, source })?;
-                line.into_entry(number, self.head)
+                    Line::parse(text, LINE_MAX).map_err(|source| LedgerError::Line { path: path(), number, source })?;
+                line.into_checked_entry(number, self.head)
                     .and_then(|(at, entry)| self.records.apply(at, &entry))
                     .map_err(|what| LedgerError::Chain { path: path(), number, what })?;
                 self.head = Digest::of(text);
@@ -165,7 +169,7 @@ impl Ledger {
             }
             self.offset += u64::try_from(bytes.len()).unwrap_or(u64::MAX);
         }
-        let (lines, anchored) = (self.records.lines(), self.anchor.lines);
+        let (lines, anchored) = (self.records.line_count(), self.anchor.lines);
         if lines < anchored { Err(LedgerError::Short { path: path(), lines, anchored }) } else { Ok(()) }
     }
 }
@@ -182,8 +186,8 @@ impl Transaction<'_> {
     /// # Errors
     /// [`LedgerError::Entry`]: it contradicts the ledger.
     pub fn add(&mut self, at: UnixTime, entry: Entry) -> Result<(), LedgerError> {
-        let number = self.ledger.records.lines() + 1;
-        let text = Line::write(number, at, &entry, self.ledger.head).map_err(|_| LedgerError::Entry)?;
+        let number = self.ledger.records.line_count() + 1;
+        let text = Line::encode(number, at, &entry, self.ledger.head).map_err(|_| LedgerError::Entry)?;
         if text.len() > LINE_MAX {
             return Err(LedgerError::Entry);
         }
@@ -206,7 +210,7 @@ impl Transaction<'_> {
     /// [`LedgerError::File`], [`LedgerError::Anchor`]; nothing may be answered then.
     pub fn commit(mut self) -> Result<(), LedgerError> {
         self.flush()?;
-        let anchor = Anchor { lines: self.ledger.records.lines(), head: self.ledger.head };
+        let anchor = Anchor { lines: self.ledger.records.line_count(), head: self.ledger.head };
         if self.ledger.anchor != anchor {
             anchor.write(self.dir)?;
             self.ledger.anchor = anchor;
@@ -214,13 +218,12 @@ impl Transaction<'_> {
         Ok(())
     }
 
-    /// Adds these entries and commits.
-    pub(crate) fn commit_with(
+    pub(crate) fn add_and_commit(
         mut self,
         at: UnixTime,
-        last: impl IntoIterator<Item = Entry>,
+        entries: impl IntoIterator<Item = Entry>,
     ) -> Result<(), LedgerError> {
-        last.into_iter().try_for_each(|entry| self.add(at, entry))?;
+        entries.into_iter().try_for_each(|entry| self.add(at, entry))?;
         self.commit()
     }
 
@@ -242,12 +245,12 @@ impl Transaction<'_> {
     }
 }
 
-fn open(dir: &PrivateDir) -> Result<AppendFile, LedgerError> {
-    AppendFile::open(dir, &crate::files::file(NAME), MODE).map_err(LedgerError::File)
+fn open_file(dir: &PrivateDir) -> Result<AppendFile, LedgerError> {
+    AppendFile::open(dir, &crate::files::known_file_name(NAME), MODE).map_err(LedgerError::File)
 }
 
-fn lock(dir: &PrivateDir) -> Result<LedgerLock, LedgerError> {
-    let file = open(dir)?;
+fn try_lock_file(dir: &PrivateDir) -> Result<LedgerLock, LedgerError> {
+    let file = open_file(dir)?;
     match file.lock_exclusive() {
         Ok(lock) => Ok(LedgerLock { _lock: lock, _file: file }),
         Err(AppendError::Locked { .. }) => Err(LedgerError::Busy),
@@ -256,10 +259,10 @@ fn lock(dir: &PrivateDir) -> Result<LedgerLock, LedgerError> {
 }
 
 /// Opening would create a missing file, and a lost ledger must not come back empty.
-fn must_exist(dir: &PrivateDir) -> Result<(), LedgerError> {
-    let name = crate::files::file(NAME);
+fn check_file_exists(dir: &PrivateDir) -> Result<(), LedgerError> {
+    let name = crate::files::known_file_name(NAME);
     match dir.exists(&name).map_err(LedgerError::Dir)? {
         true => Ok(()),
-        false => Err(LedgerError::Lost { path: dir.path_of(&name) }),
+        false => Err(LedgerError::Lost { path: dir.entry_path(&name) }),
     }
 }

@@ -59,8 +59,7 @@ pub mod watch;
 
 pub use lucia_proto::base::text::error_chain;
 
-/// Returns a stopwatch that measures the time since this call.
-fn stopwatch() -> directory::budget::Stopwatch {
+fn start_stopwatch() -> directory::budget::Stopwatch {
     let began = tokio::time::Instant::now();
     Box::new(move || began.elapsed())
 }

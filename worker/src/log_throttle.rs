@@ -28,7 +28,7 @@ impl LogThrottle {
     const MINUTE: Duration = Duration::from_secs(60);
 
     /// Advances the time. Returns the number of warnings suppressed in the minute that just ended.
-    pub fn tick(&mut self, now: UnixTime) -> Option<usize> {
+    pub fn tick_and_take_suppressed_count(&mut self, now: UnixTime) -> Option<usize> {
         // Setting the clock back also starts a new minute.
         let over = self.since.is_none_or(|since| now < since || now.since(since) >= Self::MINUTE);
         if !over {
@@ -41,34 +41,34 @@ impl LogThrottle {
 
     /// Returns whether to log this: it is new and within the quota. A suppressed warning is not remembered, so it is
     /// logged later if it still applies.
-    pub fn should_log(&mut self, about: &str, text: &str) -> bool {
-        if self.logged.get(about).is_some_and(|(logged, _)| logged == text) {
+    pub fn should_log(&mut self, subject: &str, text: &str) -> bool {
+        if self.logged.get(subject).is_some_and(|(logged, _)| logged == text) {
             return false;
         }
         if self.logged_this_minute >= Self::PER_MINUTE {
             self.suppressed += 1;
             return false;
         }
-        if self.logged.len() >= Self::MAX && !self.logged.contains_key(about) {
+        if self.logged.len() >= Self::MAX && !self.logged.contains_key(subject) {
             let oldest = self.logged.iter().min_by_key(|(_, (_, at))| *at).map(|(about, _)| about.clone());
             oldest.and_then(|about| self.logged.remove(&about));
         }
         self.logged_this_minute += 1;
         self.count += 1;
-        self.logged.insert(about.to_owned(), (text.to_owned(), self.count));
+        self.logged.insert(subject.to_owned(), (text.to_owned(), self.count));
         true
     }
 
     /// Logs a warning, unless it was logged already or there is no room for it.
-    pub fn warn(&mut self, about: &str, text: &str) {
-        if self.should_log(about, text) {
+    pub fn warn(&mut self, subject: &str, text: &str) {
+        if self.should_log(subject, text) {
             tracing::warn!("{text}");
         }
     }
 
     /// Forgets a resolved subject and returns whether anything was logged about it.
-    pub fn resolve(&mut self, about: &str) -> bool {
-        self.logged.remove(about).is_some()
+    pub fn forget_if_logged(&mut self, subject: &str) -> bool {
+        self.logged.remove(subject).is_some()
     }
 }
 
@@ -84,19 +84,19 @@ mod tests {
     #[test]
     fn warning_is_logged_once_until_it_changes() {
         let mut throttle = LogThrottle::default();
-        throttle.tick(at(0));
+        throttle.tick_and_take_suppressed_count(at(0));
         assert!(throttle.should_log("a", "x"));
         assert!(!throttle.should_log("a", "x"));
         assert!(throttle.should_log("a", "y"));
-        assert!(throttle.resolve("a"));
-        assert!(!throttle.resolve("a"));
+        assert!(throttle.forget_if_logged("a"));
+        assert!(!throttle.forget_if_logged("a"));
     }
 
     /// Simulates an hour of turns five seconds apart, and returns the lines and summaries logged separately.
     fn simulate_hour(mut about: impl FnMut(u64) -> Vec<(String, String)>) -> (usize, usize) {
         let (mut throttle, mut lines, mut summaries) = (LogThrottle::default(), 0, 0);
         for cycle in 0..720 {
-            summaries += usize::from(throttle.tick(at(cycle * 5)).is_some());
+            summaries += usize::from(throttle.tick_and_take_suppressed_count(at(cycle * 5)).is_some());
             lines += about(cycle).iter().filter(|(about, text)| throttle.should_log(about, text)).count();
             assert!(throttle.logged.len() <= LogThrottle::MAX);
         }
@@ -126,14 +126,14 @@ mod tests {
     #[test]
     fn suppressed_warnings_are_counted_and_logged_later() {
         let mut throttle = LogThrottle::default();
-        assert_eq!(throttle.tick(at(0)), None);
+        assert_eq!(throttle.tick_and_take_suppressed_count(at(0)), None);
         let logged = (0..40).filter(|n: &u32| throttle.should_log(&n.to_string(), "x")).count();
         assert_eq!(logged, LogThrottle::PER_MINUTE);
-        assert_eq!(throttle.tick(at(59)), None);
-        assert_eq!(throttle.tick(at(60)), Some(8));
-        assert_eq!(throttle.tick(at(60)), None);
+        assert_eq!(throttle.tick_and_take_suppressed_count(at(59)), None);
+        assert_eq!(throttle.tick_and_take_suppressed_count(at(60)), Some(8));
+        assert_eq!(throttle.tick_and_take_suppressed_count(at(60)), None);
         assert_eq!((0..40).filter(|n: &u32| throttle.should_log(&n.to_string(), "x")).count(), 8);
-        assert_eq!(throttle.tick(at(30)), None, "the clock was set back");
+        assert_eq!(throttle.tick_and_take_suppressed_count(at(30)), None, "the clock was set back");
         assert!(throttle.should_log("39", "y"));
     }
 }

@@ -49,20 +49,21 @@ impl ReservedNames {
     /// # Errors
     /// [`BadNames`].
     pub fn new<'a>(
-        site: &[String],
+        site_names: &[String],
         servers: impl IntoIterator<Item = &'a EndpointName>,
-        denied: &[String],
+        denied_patterns: &[String],
         replace_defaults: bool,
     ) -> Result<Self, BadNames> {
         let mut names: BTreeSet<String> = BUILT_IN.into_iter().map(str::to_owned).collect();
-        for name in site {
+        for name in site_names {
             let lower = name.to_ascii_lowercase();
             let checked: DnsName = lower.parse().map_err(|_| BadNames::Reserved { name: name.clone() })?;
             names.insert(first_label(&checked));
         }
-        names.extend(servers.into_iter().filter_map(label));
+        names.extend(servers.into_iter().filter_map(colliding_hostname));
         let built_in = BUILT_IN_PATTERNS.into_iter().filter(|_| !replace_defaults);
-        let patterns = built_in.chain(denied.iter().map(String::as_str)).map(Pattern::new).collect::<Result<_, _>>()?;
+        let patterns =
+            built_in.chain(denied_patterns.iter().map(String::as_str)).map(Pattern::new).collect::<Result<_, _>>()?;
         Ok(Self { names, patterns })
     }
 
@@ -74,7 +75,7 @@ impl ReservedNames {
 
     /// Returns whether no new node may have this name. An existing node keeps its name when a pattern is added.
     #[must_use]
-    pub fn denies(&self, name: &Hostname) -> bool {
+    pub fn matches_denied_pattern(&self, name: &Hostname) -> bool {
         self.patterns.iter().any(|pattern| pattern.matches(name.as_str().as_bytes()))
     }
 }
@@ -118,7 +119,7 @@ impl Pattern {
 
 /// Returns the hostname with which a node would collide with this name; `None` for an address.
 #[must_use]
-pub fn label(name: &EndpointName) -> Option<String> {
+pub fn colliding_hostname(name: &EndpointName) -> Option<String> {
     match name {
         EndpointName::Dns(name) => Some(first_label(name)),
         EndpointName::Ip(_) => None,
@@ -162,7 +163,7 @@ mod tests {
         let denied = |name: &str, own: &[&str], replace| {
             let own: Vec<String> = own.iter().map(|text| (*text).to_owned()).collect();
             let reserved = ReservedNames::new(&[], None, &own, replace).unwrap();
-            reserved.denies(&name.parse().unwrap())
+            reserved.matches_denied_pattern(&name.parse().unwrap())
         };
         assert!(denied("ldap-2", &[], false) && denied("ldap-2", &["db-*"], false) && denied("db-2", &["DB-*"], false));
         assert!(!denied("ldap-2", &[], true) && denied("db-2", &["db-*"], true) && !denied("n1", &["db-*"], false));

@@ -45,14 +45,14 @@ impl<'a> RosterEdit<'a> {
     /// Starts from the roster in force. The first roster allows every kind of order, and none of them on the page.
     ///
     /// # Errors
-    /// As [`roster::current`].
+    /// As [`roster::load_and_repair`].
     pub fn begin(
-        home: &'a StateDir,
+        state_dir: &'a StateDir,
         identity: &'a Identity,
         transaction: Transaction<'a>,
         at: UnixTime,
     ) -> Result<Self, RosterFileError> {
-        let former = roster::current(&home.dir, identity, &transaction)?;
+        let former = roster::load_and_repair(&state_dir.dir, identity, &transaction)?;
         let next = former.as_ref().map(VerifiedRoster::roster).cloned().unwrap_or_else(|| Roster {
             version: 0,
             fleet: identity.root.sha256(),
@@ -62,12 +62,12 @@ impl<'a> RosterEdit<'a> {
             page_origin: None,
             policy: OrderPolicy::allow_all(),
         });
-        Ok(Self { home, identity, transaction, former, next, at })
+        Ok(Self { home: state_dir, identity, transaction, former, next, at })
     }
 
     /// The roster in force until this change.
     #[must_use]
-    pub fn former(&self) -> Option<&VerifiedRoster> {
+    pub fn current_roster(&self) -> Option<&VerifiedRoster> {
         self.former.as_ref()
     }
 
@@ -75,36 +75,42 @@ impl<'a> RosterEdit<'a> {
         self.transaction.records()
     }
 
-    pub(crate) fn fleet(&self) -> Digest {
+    pub(crate) fn fleet_digest(&self) -> Digest {
         self.identity.root.sha256()
     }
 
     /// Adds a person, with this key.
-    pub fn add_member(mut self, who: Owner, key: Fingerprint) -> EditResult {
-        self.next.owners.push(who.clone());
-        self.commit(|roster| Entry::OwnerApproved { owner: who.id, name: who.name, role: who.role, key, roster })
+    pub fn add_member(mut self, member: Owner, key: Fingerprint) -> EditResult {
+        self.next.owners.push(member.clone());
+        self.commit(|roster| Entry::OwnerApproved {
+            owner: member.id,
+            name: member.name,
+            role: member.role,
+            key,
+            roster,
+        })
     }
 
     /// Removes a person.
-    pub fn remove_member(mut self, who: Owner) -> EditResult {
-        self.next.owners.retain(|owner| owner.name != who.name);
-        self.commit(|roster| Entry::OwnerRemoved { owner: who.id, name: who.name, roster })
+    pub fn remove_member(mut self, member: Owner) -> EditResult {
+        self.next.owners.retain(|owner| owner.name != member.name);
+        self.commit(|roster| Entry::OwnerRemoved { owner: member.id, name: member.name, roster })
     }
 
     /// Gives a person one more key.
-    pub fn add_key(mut self, who: Owner, key: OwnerKey, fingerprint: Fingerprint) -> EditResult {
-        if let Some(owner) = self.next.owners.iter_mut().find(|owner| owner.name == who.name) {
+    pub fn add_key(mut self, member: Owner, key: OwnerKey, fingerprint: Fingerprint) -> EditResult {
+        if let Some(owner) = self.next.owners.iter_mut().find(|owner| owner.name == member.name) {
             owner.keys.push(key);
         }
-        self.commit(|roster| Entry::OwnerKeyAdded { owner: who.id, name: who.name, key: fingerprint, roster })
+        self.commit(|roster| Entry::OwnerKeyAdded { owner: member.id, name: member.name, key: fingerprint, roster })
     }
 
     /// Removes one of a person's keys.
-    pub fn revoke_key(mut self, who: Owner, key: &OwnerKey, fingerprint: Fingerprint) -> EditResult {
-        if let Some(owner) = self.next.owners.iter_mut().find(|owner| owner.name == who.name) {
+    pub fn revoke_key(mut self, member: Owner, key: &OwnerKey, fingerprint: Fingerprint) -> EditResult {
+        if let Some(owner) = self.next.owners.iter_mut().find(|owner| owner.name == member.name) {
             owner.keys.retain(|other| other != key);
         }
-        self.commit(|roster| Entry::OwnerKeyRemoved { owner: who.id, name: who.name, key: fingerprint, roster })
+        self.commit(|roster| Entry::OwnerKeyRemoved { owner: member.id, name: member.name, key: fingerprint, roster })
     }
 
     /// Changes the roster's rules for orders.
@@ -118,9 +124,9 @@ impl<'a> RosterEdit<'a> {
         let next = roster::sign(&Roster { version: next.version + 1, issued_at: at, ..next }, identity)?;
         if former.is_none() && OrderStore::read(&home.dir)?.is_none() {
             // Start the order memory before anyone can sign, so that no later order predates it.
-            OrderStore::begin(at).store(&home.dir)?;
+            OrderStore::empty_since(at).save(&home.dir)?;
         }
-        roster::commit_change(&home.dir, transaction, &next, entry(next.mark()), at)?;
+        roster::commit_change(&home.dir, transaction, &next, entry(next.version_mark()), at)?;
         Ok(next)
     }
 }

@@ -7,14 +7,14 @@
 
 use std::path::PathBuf;
 
-use lucia_durable::{DirError, DirRules, FileName, FileRules, Loaded, Owner, PrivateDir, ReadError};
+use lucia_durable::{DirError, DirRules, FileContents, FileName, FileRules, Owner, PrivateDir, ReadError};
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::node::enrollment::{
     EndpointAnswer, EndpointRequest, EnrollmentAnswerFile, EnrollmentRequest, Removal,
 };
 
 use crate::config::Config;
-use crate::files::{file, id_file};
+use crate::files::{known_file_name, node_file_name};
 
 /// Requests handled per turn.
 pub const ENTRIES_PER_CYCLE: usize = 128;
@@ -63,7 +63,7 @@ pub(crate) fn controller_dir_rules(config: &Config) -> DirRules {
 ///
 /// # Errors
 /// It is missing or has the wrong owner.
-pub(crate) fn open_controller_state(config: &Config) -> Result<PrivateDir, DirError> {
+pub(crate) fn open_controller_state_dir(config: &Config) -> Result<PrivateDir, DirError> {
     let owner = Owner::RootOr(config.controller_uid);
     PrivateDir::open(&config.controller_state, DirRules { mode: OUTER_MODE, owner, group: None })
 }
@@ -71,10 +71,10 @@ pub(crate) fn open_controller_state(config: &Config) -> Result<PrivateDir, DirEr
 /// Opens `nodes`, which contains the queues.
 ///
 /// # Errors
-/// As [`open_controller_state`].
-pub(crate) fn open_controller_nodes(config: &Config) -> Result<PrivateDir, DirError> {
+/// As [`open_controller_state_dir`].
+pub(crate) fn open_controller_nodes_dir(config: &Config) -> Result<PrivateDir, DirError> {
     let rules = DirRules { owner: Owner::RootOr(config.controller_uid), ..controller_dir_rules(config) };
-    open_controller_state(config)?.subdir(&file("nodes"), rules)
+    open_controller_state_dir(config)?.subdir(&known_file_name("nodes"), rules)
 }
 
 /// Whether the controller's user, which is not ours, can move or replace the directories of the queues.
@@ -83,7 +83,7 @@ pub(crate) fn controller_can_move_queues(config: &Config) -> bool {
     let apart = config.controller_uid != 0 && config.controller_uid != nix::unistd::geteuid().as_raw();
     let its = DirRules { mode: OUTER_MODE, owner: Owner::Uid(config.controller_uid), group: None };
     let state = || PrivateDir::open(&config.controller_state, its);
-    let nodes = || open_controller_state(config).and_then(|state| state.subdir(&file("nodes"), its));
+    let nodes = || open_controller_state_dir(config).and_then(|state| state.subdir(&known_file_name("nodes"), its));
     apart && (state().is_ok() || nodes().is_ok())
 }
 
@@ -99,8 +99,8 @@ impl Queue {
     /// One is missing or violates the rules; the error names it and the fix.
     pub fn open(config: &Config) -> Result<Self, DirError> {
         let rules = controller_dir_rules(config);
-        let nodes = open_controller_nodes(config)?;
-        let responses = file("enrollment-responses");
+        let nodes = open_controller_nodes_dir(config)?;
+        let responses = known_file_name("enrollment-responses");
         let ours = DirRules { owner: Owner::Us, ..rules };
         let responses = match nodes.subdir(&responses, ours) {
             // If one user runs both programs we can create it; otherwise the first error says what to do.
@@ -108,15 +108,15 @@ impl Queue {
             other => other?,
         };
         Ok(Self {
-            requests: nodes.subdir(&file("enrollment-requests"), rules),
-            removals: nodes.subdir(&file("removals"), rules),
+            requests: nodes.subdir(&known_file_name("enrollment-requests"), rules),
+            removals: nodes.subdir(&known_file_name("removals"), rules),
             responses,
             rules: controller_file_rules(config),
         })
     }
 
     /// Returns the directories to watch for new files.
-    pub fn watched(&self) -> impl Iterator<Item = &std::path::Path> {
+    pub fn dirs_to_watch(&self) -> impl Iterator<Item = &std::path::Path> {
         [&self.requests, &self.removals].into_iter().flatten().map(PrivateDir::path)
     }
 
@@ -129,12 +129,12 @@ impl Queue {
     ///
     /// # Errors
     /// It cannot be listed.
-    pub fn scan(&self) -> Result<RequestScan, DirError> {
+    pub fn scan_requests(&self) -> Result<RequestScan, DirError> {
         let Ok(requests) = &self.requests else { return Ok(RequestScan { complete: true, ..RequestScan::default() }) };
         let listing = requests.list(SCAN_MAX)?;
         let mut scan = RequestScan { complete: listing.complete, ..RequestScan::default() };
         for name in listing {
-            match node_of(&name) {
+            match node_id_from_file_name(&name) {
                 Some(id) => scan.nodes.push(id),
                 None if name.as_str() == "endpoint.json" => scan.endpoint = true,
                 None if scan.unexpected.len() < ENTRIES_PER_CYCLE => scan.unexpected.push(name),
@@ -148,18 +148,19 @@ impl Queue {
     ///
     /// # Errors
     /// The directory cannot be listed.
-    pub fn removals(&self) -> Result<Vec<NodeId>, DirError> {
+    pub fn list_removals(&self) -> Result<Vec<NodeId>, DirError> {
         let Ok(removals) = &self.removals else { return Ok(Vec::new()) };
-        Ok(removals.list(SCAN_MAX)?.into_iter().filter_map(|name| node_of(&name)).collect())
+        Ok(removals.list(SCAN_MAX)?.into_iter().filter_map(|name| node_id_from_file_name(&name)).collect())
     }
 
     /// Waiting notes, and answers for keys that the ledger does not know, whose request is gone; at most a turn's worth.
-    pub(crate) fn orphans(&self, is_known: impl Fn(&NodeId) -> bool) -> Vec<FileName> {
+    pub(crate) fn orphaned_answers(&self, is_known: impl Fn(&NodeId) -> bool) -> Vec<FileName> {
         let Ok(requests) = &self.requests else { return Vec::new() };
         let orphans = self.responses.list(SCAN_MAX).into_iter().flatten().filter(|name| {
             let waiting = name.as_str().strip_suffix(".waiting").and_then(|id| id.parse().ok());
-            let id = waiting.or_else(|| node_of(name).filter(|id| !is_known(id)));
-            id.is_some_and(|id| !requests.exists(&id_file(&id)).unwrap_or(true)) && !self.is_blocked(name)
+            let id = waiting.or_else(|| node_id_from_file_name(name).filter(|id| !is_known(id)));
+            id.is_some_and(|id| !requests.exists(&node_file_name(&id)).unwrap_or(true))
+                && !self.is_blocked_by_directory(name)
         });
         orphans.take(ENTRIES_PER_CYCLE).collect()
     }
@@ -168,9 +169,9 @@ impl Queue {
     ///
     /// # Errors
     /// It is unreadable or has the wrong owner.
-    pub fn is_removal(&self, id: &NodeId) -> Result<bool, ReadError> {
+    pub fn has_valid_removal_file(&self, id: &NodeId) -> Result<bool, ReadError> {
         let Ok(removals) = &self.removals else { return Ok(false) };
-        let bytes = read(removals, &id_file(id), Removal::MAX, self.rules)?;
+        let bytes = read_if_exists(removals, &node_file_name(id), Removal::MAX, self.rules)?;
         Ok(bytes.and_then(|bytes| Removal::from_bytes(&bytes).ok()).is_some_and(|removal| removal.node_id == *id))
     }
 
@@ -178,74 +179,78 @@ impl Queue {
     ///
     /// # Errors
     /// It cannot be read, or breaks a rule.
-    pub fn request(&self, id: &NodeId) -> Result<Option<Vec<u8>>, ReadError> {
-        self.requests.as_ref().map_or(Ok(None), |dir| read(dir, &id_file(id), EnrollmentRequest::MAX, self.rules))
+    pub fn read_request(&self, id: &NodeId) -> Result<Option<Vec<u8>>, ReadError> {
+        self.requests
+            .as_ref()
+            .map_or(Ok(None), |dir| read_if_exists(dir, &node_file_name(id), EnrollmentRequest::MAX, self.rules))
     }
 
     /// The bytes of the endpoint's request.
     ///
     /// # Errors
-    /// As [`Queue::request`].
-    pub fn endpoint_request(&self) -> Result<Option<Vec<u8>>, ReadError> {
-        let name = file("endpoint.json");
-        self.requests.as_ref().map_or(Ok(None), |dir| read(dir, &name, EndpointRequest::MAX, self.rules))
+    /// As [`Queue::read_request`].
+    pub fn read_endpoint_request(&self) -> Result<Option<Vec<u8>>, ReadError> {
+        let name = known_file_name("endpoint.json");
+        self.requests.as_ref().map_or(Ok(None), |dir| read_if_exists(dir, &name, EndpointRequest::MAX, self.rules))
     }
 
     /// Reads a node's last answer. A damaged one counts as missing and is rewritten.
     #[must_use]
-    pub fn answer(&self, id: &NodeId) -> Option<EnrollmentAnswerFile> {
-        let bytes = self.read_response(&id_file(id), EnrollmentAnswerFile::MAX)?;
+    pub fn read_last_answer(&self, id: &NodeId) -> Option<EnrollmentAnswerFile> {
+        let bytes = self.read_response(&node_file_name(id), EnrollmentAnswerFile::MAX)?;
         EnrollmentAnswerFile::from_bytes(&bytes).ok()
     }
 
     /// Reads the endpoint's last answer.
     #[must_use]
-    pub fn endpoint_answer(&self) -> Option<EndpointAnswer> {
-        EndpointAnswer::from_bytes(&self.read_response(&file("endpoint.json"), EndpointAnswer::MAX)?).ok()
+    pub fn read_endpoint_answer(&self) -> Option<EndpointAnswer> {
+        EndpointAnswer::from_bytes(&self.read_response(&known_file_name("endpoint.json"), EndpointAnswer::MAX)?).ok()
     }
 
     /// Returns whether a directory occupies an answer's name, which no rename can replace. Only the worker's own user
     /// can have created it, and it blocks only that answer.
     #[must_use]
-    pub fn is_blocked(&self, name: &FileName) -> bool {
+    pub fn is_blocked_by_directory(&self, name: &FileName) -> bool {
         is_directory(&self.responses, name)
     }
 
     /// A file of our own in the shared directory.
-    pub(crate) fn read_response(&self, name: &FileName, max: usize) -> Option<Vec<u8>> {
-        read(&self.responses, name, max, FileRules { mode: ANSWER_MODE, owner: Owner::Us }).ok().flatten()
+    pub(crate) fn read_response(&self, name: &FileName, max_bytes: usize) -> Option<Vec<u8>> {
+        read_if_exists(&self.responses, name, max_bytes, FileRules { mode: ANSWER_MODE, owner: Owner::Us })
+            .ok()
+            .flatten()
     }
 }
 
 /// Returns the first eight directories that occupy answers' names.
-pub(crate) fn blocked_paths(dir: &PrivateDir) -> Vec<PathBuf> {
+pub(crate) fn blocking_directories(dir: &PrivateDir) -> Vec<PathBuf> {
     let names = dir.list(SCAN_MAX).into_iter().flatten();
-    names.filter(|name| is_directory(dir, name)).map(|name| dir.path_of(&name)).take(8).collect()
+    names.filter(|name| is_directory(dir, name)).map(|name| dir.entry_path(&name)).take(8).collect()
 }
 
 pub(crate) fn is_directory(dir: &PrivateDir, name: &FileName) -> bool {
-    std::fs::symlink_metadata(dir.path_of(name)).is_ok_and(|found| found.is_dir())
+    std::fs::symlink_metadata(dir.entry_path(name)).is_ok_and(|found| found.is_dir())
 }
 
-pub(crate) fn read(
+pub(crate) fn read_if_exists(
     dir: &PrivateDir,
     name: &FileName,
-    max: usize,
+    max_bytes: usize,
     rules: FileRules,
 ) -> Result<Option<Vec<u8>>, ReadError> {
-    dir.read(name, u64::try_from(max).unwrap_or(u64::MAX), rules).map(Loaded::found)
+    dir.read(name, u64::try_from(max_bytes).unwrap_or(u64::MAX), rules).map(FileContents::into_bytes)
 }
 
 /// `<32 lower-case hex digits>.json`.
-fn node_of(name: &FileName) -> Option<NodeId> {
+fn node_id_from_file_name(name: &FileName) -> Option<NodeId> {
     name.as_str().strip_suffix(".json").and_then(|id| id.parse().ok())
 }
 
-/// Returns the next `max` of the sorted `nodes` (or orders) after `last`, wrapping around.
+/// Returns the next `max` of the sorted `sorted` (or orders) after `last`, wrapping around.
 #[must_use]
-pub fn next_after<T: Ord + Clone>(nodes: &[T], last: Option<&T>, max: usize) -> Vec<T> {
-    let start = last.map_or(0, |last| nodes.partition_point(|id| id <= last));
-    let (before, after) = nodes.split_at_checked(start).unwrap_or((nodes, &[]));
+pub fn next_batch_wrapping<T: Ord + Clone>(sorted: &[T], last: Option<&T>, max: usize) -> Vec<T> {
+    let start = last.map_or(0, |last| sorted.partition_point(|id| id <= last));
+    let (before, after) = sorted.split_at_checked(start).unwrap_or((sorted, &[]));
     after.iter().chain(before).take(max).cloned().collect()
 }
 
@@ -270,9 +275,9 @@ mod tests {
             (Some(0), 1, vec![1]),
         ] {
             let last = last.map(|last| ids(&[last]).remove(0));
-            assert_eq!(next_after(&nodes, last.as_ref(), max), ids(&want), "{last:?}");
+            assert_eq!(next_batch_wrapping(&nodes, last.as_ref(), max), ids(&want), "{last:?}");
         }
-        assert_eq!(next_after::<NodeId>(&[], None, 3), []);
+        assert_eq!(next_batch_wrapping::<NodeId>(&[], None, 3), []);
     }
 
     // spec: QU-8
@@ -286,7 +291,7 @@ mod tests {
             ("endpoint.json", false),
             ("enrollment-worker.json", false),
         ] {
-            assert_eq!(node_of(&FileName::new(name).unwrap()).is_some(), is_node, "{name}");
+            assert_eq!(node_id_from_file_name(&FileName::new(name).unwrap()).is_some(), is_node, "{name}");
         }
     }
 }

@@ -17,9 +17,9 @@ use lucia_proto::pki::bundle::{Bundle, BundleError, SignedBundle};
 use lucia_proto::pki::key::PrivateKey;
 use thiserror::Error;
 
-use crate::ca::{CaError, new_key};
-use crate::cycle::take_lease;
-use crate::files::file;
+use crate::ca::{CaError, generate_key};
+use crate::cycle::take_worker_lease;
+use crate::files::known_file_name;
 use crate::state_dir::{BUNDLE, Identity, NEXT_KEY, StateDir, WORKER_KEY};
 
 /// Mode of each of the files.
@@ -58,14 +58,19 @@ pub enum RetireError {
 ///
 /// # Errors
 /// [`RetireError`].
-pub fn retire(home: &StateDir, identity: &Identity, root_key: &str, now: UnixTime) -> Result<u64, RetireError> {
+pub fn rotate_worker_key(
+    state_dir: &StateDir,
+    identity: &Identity,
+    root_key: &str,
+    now: UnixTime,
+) -> Result<u64, RetireError> {
     // A running worker has the old key in memory and would keep signing with it.
-    let _lease = take_lease(home).map_err(RetireError::WorkerRunning)?;
+    let _lease = take_worker_lease(state_dir).map_err(RetireError::WorkerRunning)?;
     let root_key = PrivateKey::from_pem(root_key).map_err(|_| RetireError::RootKey)?;
     if root_key.public() != identity.root.public_key() {
         return Err(RetireError::OtherRoot);
     }
-    let key = new_key().map_err(RetireError::Key)?;
+    let key = generate_key().map_err(RetireError::Key)?;
     let former = identity.bundle.bundle();
     let workers = vec![key.public().to_pem()];
     let bundle = Bundle { version: former.version.saturating_add(1), issued: now, workers, ..former.clone() };
@@ -73,15 +78,15 @@ pub fn retire(home: &StateDir, identity: &Identity, root_key: &str, now: UnixTim
     signed.verify(&identity.root).map_err(RetireError::Bundle)?;
     let text = json::to_string(&signed).map_err(RetireError::Json)?;
     // After an interrupted attempt, the current key may exist only as the next-key file.
-    write_key(home, WORKER_KEY, &identity.worker_key)?;
-    write_key(home, NEXT_KEY, &key)?;
-    home.dir.replace(&file(BUNDLE), text.as_bytes(), SECRET_MODE).map_err(RetireError::Write)?;
-    write_key(home, WORKER_KEY, &key)?;
-    home.dir.remove(&file(NEXT_KEY)).map_err(RetireError::Write)?;
+    write_key(state_dir, WORKER_KEY, &identity.worker_key)?;
+    write_key(state_dir, NEXT_KEY, &key)?;
+    state_dir.dir.replace(&known_file_name(BUNDLE), text.as_bytes(), SECRET_MODE).map_err(RetireError::Write)?;
+    write_key(state_dir, WORKER_KEY, &key)?;
+    state_dir.dir.remove_if_exists(&known_file_name(NEXT_KEY)).map_err(RetireError::Write)?;
     Ok(bundle.version)
 }
 
-fn write_key(home: &StateDir, name: &str, key: &PrivateKey) -> Result<(), RetireError> {
+fn write_key(state_dir: &StateDir, name: &str, key: &PrivateKey) -> Result<(), RetireError> {
     let pem = key.to_pem().map_err(|_| RetireError::Key(CaError::Key))?;
-    home.dir.replace(&file(name), pem.as_bytes(), SECRET_MODE).map_err(RetireError::Write)
+    state_dir.dir.replace(&known_file_name(name), pem.as_bytes(), SECRET_MODE).map_err(RetireError::Write)
 }

@@ -23,7 +23,7 @@ use thiserror::Error;
 use crate::ca::{self, Ca, CaError};
 use crate::config::Config;
 use crate::directory::readers::ReaderRecord;
-use crate::files::{FileError, file, id_file, read_own, read_text};
+use crate::files::{FileError, known_file_name, node_file_name, read_own_json, read_text};
 
 /// The endpoint's receipt, and its answer in the queue.
 pub const ENDPOINT: &str = "endpoint.json";
@@ -79,8 +79,7 @@ pub struct Receipt {
 }
 
 impl Receipt {
-    /// The answer sent to the node.
-    pub(crate) fn payload(&self) -> Option<AnswerPayload> {
+    pub(crate) fn answer_payload(&self) -> Option<AnswerPayload> {
         json::from_slice(self.answer.parts().payload(), SIGNED_PAYLOAD_MAX, JSON_DEPTH_MAX).ok()
     }
 }
@@ -143,7 +142,7 @@ impl StateDir {
     /// [`StateDirError::Dir`].
     pub fn open(config: &Config) -> Result<Self, StateDirError> {
         let dir = PrivateDir::open(&config.state_dir, DirRules::private()).map_err(StateDirError::Dir)?;
-        let sub = |name| dir.subdir(&file(name), DirRules::private()).map_err(StateDirError::Dir);
+        let sub = |name| dir.subdir(&known_file_name(name), DirRules::private()).map_err(StateDirError::Dir);
         Ok(Self { ca: sub("ca")?, receipts: sub("receipts")?, dir })
     }
 
@@ -151,7 +150,7 @@ impl StateDir {
     ///
     /// # Errors
     /// [`StateDirError::File`], [`StateDirError::Root`].
-    pub fn root(&self) -> Result<Root, StateDirError> {
+    pub fn read_root(&self) -> Result<Root, StateDirError> {
         Root::from_pem(&read_text(&self.ca, "root.pem")?).map_err(StateDirError::Root)
     }
 
@@ -159,25 +158,25 @@ impl StateDir {
     ///
     /// # Errors
     /// A file is missing, damaged or from another fleet.
-    pub fn identity(&self, config: &Config) -> Result<Identity, StateDirError> {
-        let root = self.root()?;
+    pub fn load_identity(&self, config: &Config) -> Result<Identity, StateDirError> {
+        let root = self.read_root()?;
         let ca = ca::open(config, &self.ca, &root).map_err(StateDirError::Ca)?;
         let mut worker_key =
             PrivateKey::from_pem(&read_text(&self.dir, WORKER_KEY)?).map_err(StateDirError::WorkerKey)?;
         let signed: SignedBundle = json::from_str(&read_text(&self.dir, BUNDLE)?, usize::MAX, JSON_DEPTH_MAX)
             .map_err(StateDirError::BundleFile)?;
         let bundle = signed.verify(&root).map_err(StateDirError::Bundle)?;
-        if !bundle.issuing_cas().any(|der| der == ca.issuing().der) {
+        if !bundle.issuing_cas().any(|der| der == ca.issuing_certificate().der) {
             return Err(StateDirError::NotInBundle { what: "issuing CA" });
         }
         // A crash came after the bundle named the next key but before that key was installed.
-        if !bundle.workers().contains(worker_key.public())
+        if !bundle.worker_keys().contains(worker_key.public())
             && let Ok(next) = read_text(&self.dir, NEXT_KEY)
             && let Ok(next) = PrivateKey::from_pem(&next)
         {
             worker_key = next;
         }
-        if !bundle.workers().contains(worker_key.public()) {
+        if !bundle.worker_keys().contains(worker_key.public()) {
             return Err(StateDirError::NotInBundle { what: "worker key" });
         }
         Ok(Identity { root, ca, worker_key, bundle })
@@ -187,23 +186,23 @@ impl StateDir {
     ///
     /// # Errors
     /// [`StateDirError::File`], [`StateDirError::Receipt`].
-    pub fn receipt(&self, node_id: &NodeId) -> Result<Option<Receipt>, StateDirError> {
-        self.read_receipt(&id_file(node_id))
+    pub fn read_node_receipt(&self, node_id: &NodeId) -> Result<Option<Receipt>, StateDirError> {
+        self.read_receipt(&node_file_name(node_id))
     }
 
     /// The endpoint's receipt, if there is one.
     ///
     /// # Errors
-    /// As [`StateDir::receipt`].
-    pub fn endpoint_receipt(&self) -> Result<Option<EndpointReceipt>, StateDirError> {
-        self.read_receipt(&file(ENDPOINT))
+    /// As [`StateDir::read_node_receipt`].
+    pub fn read_endpoint_receipt(&self) -> Result<Option<EndpointReceipt>, StateDirError> {
+        self.read_receipt(&known_file_name(ENDPOINT))
     }
 
     fn read_receipt<T: DeserializeOwned>(&self, name: &FileName) -> Result<Option<T>, StateDirError> {
-        let Some(bytes) = read_own(&self.receipts, name, RECEIPT_MAX).map_err(FileError::Read)? else {
+        let Some(bytes) = read_own_json(&self.receipts, name, RECEIPT_MAX).map_err(FileError::Read)? else {
             return Ok(None);
         };
         let receipt = json::from_slice(&bytes, RECEIPT_MAX, JSON_DEPTH_MAX);
-        receipt.map(Some).map_err(|source| StateDirError::Receipt { path: self.receipts.path_of(name), source })
+        receipt.map(Some).map_err(|source| StateDirError::Receipt { path: self.receipts.entry_path(name), source })
     }
 }

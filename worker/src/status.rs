@@ -20,14 +20,14 @@ use crate::controller_journal;
 use crate::cycle::{ENDPOINT_PER_HOUR, REMOVALS_PER_HOUR, STATUS_FILE};
 use crate::directory;
 use crate::error_chain;
-use crate::files::file;
+use crate::files::known_file_name;
 use crate::ledger::{AuditAnchor, HourlyWindow, Ledger, Records};
 use crate::owners::applications::read_applications;
 use crate::owners::queue::OwnerQueue;
 use crate::owners::roster;
-use crate::queue::{Queue, blocked_paths, controller_can_move_queues};
+use crate::queue::{Queue, blocking_directories, controller_can_move_queues};
 use crate::state_dir::{Identity, StateDir};
-use crate::survey::{Outlook, Survey, SurveyRow, ok_or_report, survey};
+use crate::survey::{Outlook, Survey, SurveyRow, ok_or_report, survey_queue};
 
 mod pending;
 
@@ -137,55 +137,56 @@ pub struct LimitUsage {
 
 /// Collects the status without changing anything.
 #[must_use]
-pub fn status(config: &Config, now: UnixTime) -> Status {
-    let mut status = Status { admission: config.admission(false).as_str(), ..Status::default() };
+pub fn collect_status(config: &Config, now: UnixTime) -> Status {
+    let mut status = Status { admission: config.admission_mode(false).as_str(), ..Status::default() };
     match StateDir::open(config) {
         Ok(home) => check_state_dir(&mut status, config, &home, now),
         Err(error) => status.problems.push(error_chain(&error)),
     }
-    check_worker(&mut status, config, now);
+    check_queues_and_liveness(&mut status, config, now);
     status.ready = status.problems.is_empty();
     status
 }
 
-fn check_state_dir(status: &mut Status, config: &Config, home: &StateDir, now: UnixTime) {
-    let root_key = file("root.key");
-    status.root_key = home.ca.exists(&root_key).unwrap_or(false).then(|| home.ca.path_of(&root_key));
-    let identity = ok_or_report(home.identity(config), &mut status.problems);
+fn check_state_dir(status: &mut Status, config: &Config, state_dir: &StateDir, now: UnixTime) {
+    let root_key = known_file_name("root.key");
+    status.root_key = state_dir.ca.exists(&root_key).unwrap_or(false).then(|| state_dir.ca.entry_path(&root_key));
+    let identity = ok_or_report(state_dir.load_identity(config), &mut status.problems);
     if let Some(identity) = &identity {
         status.fleet = Some(identity.root.sha256());
         status.bundle_version = Some(identity.bundle.bundle().version);
-        status.ca = ok_or_report(identity.ca.health(), &mut status.problems);
+        status.ca = ok_or_report(identity.ca.check_health(), &mut status.problems);
         let end = identity.ca.not_after();
         status.issuing_ca_not_after = Some(end);
         if end.since(now) < CA_ENDS_SOON {
             status.problems.push(format!("the issuing CA expires at {end}; create a new one with the root key"));
         }
-        if let Some(health) =
-            ok_or_report(directory::health(config, &identity.root, &crate::stopwatch()), &mut status.problems)
-        {
+        if let Some(health) = ok_or_report(
+            directory::check_health(config, &identity.root, &crate::start_stopwatch()),
+            &mut status.problems,
+        ) {
             status.directory = Some(health.summary);
             status.acts.extend(health.slow);
         } else if let Some(site) = &config.directory {
             status.directory = Some(format!("{}, unreachable; see below", site.uri));
         }
     }
-    let Some(ledger) = ok_or_report(Ledger::load(&home.dir), &mut status.problems) else { return };
+    let Some(ledger) = ok_or_report(Ledger::load(&state_dir.dir), &mut status.problems) else { return };
     let records = ledger.records();
-    status.ledger_lines = records.lines();
-    status.ledger_head = Some(ledger.head());
+    status.ledger_lines = records.line_count();
+    status.ledger_head = Some(ledger.head_hash());
     if let Some(identity) = &identity {
-        check_owners(status, config, home, identity, now);
+        check_owners(status, config, state_dir, identity, now);
     }
-    status.admission = config.admission(records.has_owner()).as_str();
+    status.admission = config.admission_mode(records.has_owner()).as_str();
     check_nodes(status, config, records, now);
     check_journal(status, config, records);
-    status.journal.acceptances = records.acceptances();
+    status.journal.acceptances = records.journal_acceptance_count();
     check_audit(status, config, records, now);
-    status.limits = limit_usage(config, records, now);
-    status.endpoint_not_after = records.endpoint().map(|(_, not_after)| *not_after);
+    status.limits = hourly_limit_usage(config, records, now);
+    status.endpoint_not_after = records.endpoint_serial_and_expiry().map(|(_, not_after)| *not_after);
     check_directory(status, config, records, now);
-    let Survey { requests, problems } = survey(config, home, records, now);
+    let Survey { requests, problems } = survey_queue(config, state_dir, records, now);
     let renames = requests.iter().filter(|row| row.outlook == Outlook::AwaitsRename).count();
     let owner = requests.iter().filter(|row| row.outlook == Outlook::AwaitsOwner).count();
     let waits = |row: &&SurveyRow| matches!(row.outlook, Outlook::AwaitsAdmission | Outlook::AwaitsReplacement);
@@ -214,8 +215,10 @@ pub fn join_names(names: &[Hostname]) -> String {
     }
 }
 
-fn check_owners(status: &mut Status, config: &Config, home: &StateDir, identity: &Identity, now: UnixTime) {
-    if let Some(roster) = ok_or_report(roster::read_only(&home.dir, identity), &mut status.problems).flatten() {
+fn check_owners(status: &mut Status, config: &Config, state_dir: &StateDir, identity: &Identity, now: UnixTime) {
+    if let Some(roster) =
+        ok_or_report(roster::load_without_repair(&state_dir.dir, identity), &mut status.problems).flatten()
+    {
         status.roster_version = Some(roster.version());
         let owners = roster.roster().owners.iter().filter(|owner| owner.role == Role::Owner);
         status.owners = owners.map(|owner| owner.name.clone()).collect();
@@ -230,8 +233,8 @@ fn check_owners(status: &mut Status, config: &Config, home: &StateDir, identity:
 
 /// Only an operator can renew the directory server's certificate, so warn in the last third of its lifetime.
 fn check_directory(status: &mut Status, config: &Config, records: &Records, now: UnixTime) {
-    status.directory_certificate_not_after = records.directory_not_after();
-    if let (Some(server), Some(end)) = (&config.directory_server, records.directory_not_after())
+    status.directory_certificate_not_after = records.directory_certificate_expiry();
+    if let (Some(server), Some(end)) = (&config.directory_server, records.directory_certificate_expiry())
         && end.since(now) < server.lifetime / 3
     {
         status.acts.push(format!(
@@ -242,8 +245,8 @@ fn check_directory(status: &mut Status, config: &Config, records: &Records, now:
 }
 
 fn check_nodes(status: &mut Status, config: &Config, records: &Records, now: UnixTime) {
-    status.ledger_torn = records.torn_lines().map_or(0, |(count, _)| count);
-    status.orphaned = records.orphan_count(now);
+    status.ledger_torn = records.torn_line_count_and_time().map_or(0, |(count, _)| count);
+    status.orphaned = records.undelivered_certificate_count(now);
     let (mut unconfirmed, owned) = (0, records.has_owner());
     for node in records.nodes() {
         let lapsed = node.leaf.as_ref().is_some_and(|(_, end)| now.since(*end) > config.max_lapse);
@@ -259,7 +262,7 @@ fn check_nodes(status: &mut Status, config: &Config, records: &Records, now: Uni
             (None, None) => {
                 status.nodes += 1;
                 status.uncertified += usize::from(node.leaf.is_none());
-                status.lapsed += usize::from(lapsed && !node.is_released(now));
+                status.lapsed += usize::from(lapsed && !node.is_lapse_released(now));
             }
         }
     }
@@ -279,7 +282,7 @@ fn check_journal(status: &mut Status, config: &Config, records: &Records) {
     let Ok(journal) = controller_journal::read(config) else { return };
     status.journal.generation = Some(journal.generation);
     status.journal.continues = controller_journal::check_continuity(&journal, seen).is_ok();
-    let back = records.revoked_in(&journal).filter(|record| record.removed_at.is_some());
+    let back = records.revoked_nodes_in(&journal).filter(|record| record.removed_at.is_some());
     status.back = back.map(|record| record.names.hostname.clone()).collect();
     if !status.back.is_empty() {
         status.acts.push(format!(
@@ -296,19 +299,19 @@ fn check_journal(status: &mut Status, config: &Config, records: &Records) {
 
 /// Checks the controller's audit log against the one seen before.
 fn check_audit(status: &mut Status, config: &Config, records: &Records, now: UnixTime) {
-    status.audit = records.anchors().last();
+    status.audit = records.audit_log_anchors().last();
     // The worker's log reports problems with the owners' queue.
     let Ok(Some(queue)) = OwnerQueue::open(config) else { return };
-    let bytes = queue.request(&OwnerFile::AuditHead).ok().flatten();
+    let bytes = queue.read_request(&OwnerFile::AuditHead).ok().flatten();
     let claimed = bytes.and_then(|bytes| AuditHeadFile::from_bytes(&bytes).ok());
-    if let Some(Err(error)) = claimed.map(|claimed| audit::next_anchor(records, claimed.chain, now)) {
+    if let Some(Err(error)) = claimed.map(|claimed| audit::new_anchor_if_due(records, claimed.chain, now)) {
         status.acts.push(error_chain(&error));
     }
 }
 
-fn limit_usage(config: &Config, records: &Records, now: UnixTime) -> Vec<LimitUsage> {
-    let rates = records.rates();
-    let used = |what, recent: &HourlyWindow, max| LimitUsage { what, used: recent.count(now), max };
+fn hourly_limit_usage(config: &Config, records: &Records, now: UnixTime) -> Vec<LimitUsage> {
+    let rates = records.hourly_rates();
+    let used = |what, recent: &HourlyWindow, max| LimitUsage { what, used: recent.count_in_last_hour(now), max };
     vec![
         used("automatic admissions", &rates.admissions, config.limits.new_nodes),
         used("certificates", &rates.leaves, config.limits.certificates),
@@ -317,7 +320,7 @@ fn limit_usage(config: &Config, records: &Records, now: UnixTime) -> Vec<LimitUs
     ]
 }
 
-fn check_worker(status: &mut Status, config: &Config, now: UnixTime) {
+fn check_queues_and_liveness(status: &mut Status, config: &Config, now: UnixTime) {
     // The survey has reported problems with the directories.
     let Ok(queue) = Queue::open(config) else { return };
     if controller_can_move_queues(config) {
@@ -328,21 +331,21 @@ fn check_worker(status: &mut Status, config: &Config, now: UnixTime) {
         );
     }
     let owners = OwnerQueue::open(config).ok().flatten();
-    for path in blocked_paths(&queue.responses)
+    for path in blocking_directories(&queue.responses)
         .into_iter()
-        .chain(owners.iter().flat_map(|owners| blocked_paths(&owners.responses)))
+        .chain(owners.iter().flat_map(|owners| blocking_directories(&owners.responses)))
     {
         let path = path.display();
         status.problems.push(format!(
             "{path} is a directory and blocks the worker's answer; find out who created it, then remove it"
         ));
     }
-    if queue.is_blocked(&file(STATUS_FILE)) {
+    if queue.is_blocked_by_directory(&known_file_name(STATUS_FILE)) {
         return;
     }
     let start = "start it: systemctl start lucia-enrollment-worker";
     let seen = queue
-        .read_response(&file(STATUS_FILE), WORKER_STATUS_MAX)
+        .read_response(&known_file_name(STATUS_FILE), WORKER_STATUS_MAX)
         .and_then(|bytes| WorkerStatus::from_bytes(&bytes).ok());
     let Some(seen) = seen else { return status.problems.push(format!("the worker has not run yet; {start}")) };
     status.checked_at = Some(seen.checked_at);
@@ -359,7 +362,7 @@ fn check_worker(status: &mut Status, config: &Config, now: UnixTime) {
 impl Status {
     /// Formats the status for people, omitting absent or empty values.
     #[must_use]
-    pub fn table(&self) -> String {
+    pub fn format_table(&self) -> String {
         let time = |at: Option<UnixTime>| at.map(|at| at.to_string());
         let some = |count: usize, what: &str| (count > 0).then(|| format!("{count} {what}"));
         let owners = self.owners.iter().map(OwnerName::as_str).collect::<Vec<_>>().join(" ");
@@ -426,9 +429,9 @@ pub(crate) fn root_key_reminder(path: &Path) -> String {
 }
 
 /// Describes the latest anchor. It is taken hourly, so it is not the current line count.
-fn describe_anchor(seen: &AuditAnchor) -> String {
-    let lines = pluralize(seen.chain.entries, "line");
-    format!("the controller's first {lines} anchored at {}; updated hourly", seen.at)
+fn describe_anchor(anchor: &AuditAnchor) -> String {
+    let lines = pluralize(anchor.chain.entries, "line");
+    format!("the controller's first {lines} anchored at {}; updated hourly", anchor.at)
 }
 
 impl JournalState {
@@ -499,7 +502,7 @@ mod tests {
             awaiting: 2,
             problems: vec!["this is wrong".to_owned()],
         };
-        let views = [begun.table(), all.table()].join("\n");
+        let views = [begun.format_table(), all.format_table()].join("\n");
         expect_test::expect_file!["status/snapshots/status.txt"].assert_eq(&views);
     }
 }

@@ -8,7 +8,7 @@ use lucia_proto::pki::key::{Fingerprint, VerificationCode};
 use serde::Serialize;
 
 use crate::config::Config;
-use crate::decide::{Decision, IssueContext, Refusal, decide, node_names};
+use crate::decide::{Decision, IssueContext, Refusal, decide_request, node_names};
 use crate::ledger::{NodeNames, Records};
 use crate::queue::Queue;
 use crate::state_dir::StateDir;
@@ -76,7 +76,7 @@ pub struct Survey {
 impl Survey {
     /// Keeps only what is waiting for a person.
     #[must_use]
-    pub fn waiting(mut self) -> Self {
+    pub fn retain_awaiting_human(mut self) -> Self {
         self.requests.retain(|row| row.outlook != Outlook::Answered);
         self
     }
@@ -88,8 +88,8 @@ const SHOWN_MAX: usize = 256;
 
 /// Surveys the queue.
 #[must_use]
-pub fn survey(config: &Config, home: &StateDir, records: &Records, now: UnixTime) -> Survey {
-    scan_requests(config, home, records, None, now)
+pub fn survey_queue(config: &Config, state_dir: &StateDir, records: &Records, now: UnixTime) -> Survey {
+    scan_requests(config, state_dir, records, None, now)
 }
 
 /// Surveys the requests with one verification code.
@@ -97,33 +97,35 @@ pub fn survey(config: &Config, home: &StateDir, records: &Records, now: UnixTime
 pub fn survey_by_code(
     code: &VerificationCode,
     config: &Config,
-    home: &StateDir,
+    state_dir: &StateDir,
     records: &Records,
     now: UnixTime,
 ) -> Survey {
-    scan_requests(config, home, records, Some(code), now)
+    scan_requests(config, state_dir, records, Some(code), now)
 }
 
 fn scan_requests(
     config: &Config,
-    home: &StateDir,
+    state_dir: &StateDir,
     records: &Records,
-    only: Option<&VerificationCode>,
+    code_filter: Option<&VerificationCode>,
     now: UnixTime,
 ) -> Survey {
     let mut survey = Survey::default();
     let Some(queue) = ok_or_report(Queue::open(config), &mut survey.problems) else { return survey };
-    let Some(scan) = ok_or_report(queue.scan(), &mut survey.problems) else { return survey };
+    let Some(scan) = ok_or_report(queue.scan_requests(), &mut survey.problems) else { return survey };
     survey.problems.extend(queue.open_errors().map(|error| error_chain(error)));
     // Read the journal after listing the queue, since every queued node was in the journal first. A request that is
     // being replaced may appear refused here; the turn reads the journal last and gets it right.
-    let Some(journal) = ok_or_report(controller_journal::read_trusted(config, records), &mut survey.problems) else {
+    let Some(journal) =
+        ok_or_report(controller_journal::read_and_check_continuity(config, records), &mut survey.problems)
+    else {
         return survey;
     };
     let (mut refused, mut ignored) = (0, 0);
     // One at a time, so that only one request is ever in memory.
     for id in scan.nodes {
-        let read = queue.request(&id).map_err(|error| error_chain(&error)).and_then(|bytes| {
+        let read = queue.read_request(&id).map_err(|error| error_chain(&error)).and_then(|bytes| {
             bytes.map(|bytes| EnrollmentRequest::from_bytes(&bytes).map_err(|error| error_chain(&error))).transpose()
         });
         let request = match read {
@@ -138,10 +140,10 @@ fn scan_requests(
             }
         };
         let code = request.public_key_fingerprint.verification_code();
-        if only.is_some_and(|only| *only != code) {
+        if code_filter.is_some_and(|only| *only != code) {
             continue;
         }
-        let receipt = ok_or_report(home.receipt(&id), &mut survey.problems).flatten();
+        let receipt = ok_or_report(state_dir.read_node_receipt(&id), &mut survey.problems).flatten();
         let context = IssueContext {
             file_node_id: &id,
             journal: &journal,
@@ -151,7 +153,7 @@ fn scan_requests(
             issuer_not_after: None,
         };
         let (mut name_of, mut renamed_from) = (None, None);
-        let outlook = match decide(&request, &context, now) {
+        let outlook = match decide_request(&request, &context, now) {
             Decision::AwaitAdmission => Outlook::AwaitsAdmission,
             Decision::AwaitOwner => Outlook::AwaitsOwner,
             Decision::AwaitReplacement { owner } => {
@@ -165,7 +167,7 @@ fn scan_requests(
             Decision::RateLimited(limit) => Outlook::AwaitsRoom(limit.to_string()),
             Decision::Issue { .. } => Outlook::Answered,
             // It is only there for the node to fetch its answer again, or until the controller replaces it.
-            Decision::Refuse(Refusal::Expired) if only.is_none() => continue,
+            Decision::Refuse(Refusal::Expired) if code_filter.is_none() => continue,
             Decision::Refuse(refusal) => {
                 refused += 1;
                 if refused > SHOWN_MAX {
@@ -199,7 +201,6 @@ fn scan_requests(
     survey
 }
 
-/// Returns the value, or records the error as a problem.
 pub(crate) fn ok_or_report<T>(result: Result<T, impl std::error::Error>, problems: &mut Vec<String>) -> Option<T> {
     result.inspect_err(|error| problems.push(error_chain(error))).ok()
 }

@@ -20,7 +20,7 @@ const BUFFER: usize = 16 * 1024;
 
 /// What ended a wait.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Wake {
+pub enum WakeReason {
     /// Something appeared, or time is up.
     Cycle,
     /// SIGTERM or SIGINT.
@@ -52,7 +52,7 @@ impl Watch {
     }
 
     /// Watches a directory for files that are moved into it, as every complete file is. Repeating it does no harm.
-    pub fn add(&self, dir: &Path) {
+    pub fn add_directory(&self, dir: &Path) {
         let Some(inotify) = &self.inotify else { return };
         // Polling covers a failure here, and the queue reports problems with the directory.
         let _ = inotify.watches().add(dir, WatchMask::MOVED_TO | WatchMask::ONLYDIR | WatchMask::DONT_FOLLOW);
@@ -62,17 +62,17 @@ impl Watch {
     ///
     /// # Errors
     /// The wait fails.
-    pub fn rest(&mut self, millis: u16) -> io::Result<Wake> {
+    pub fn sleep_unless_signaled(&mut self, millis: u16) -> io::Result<WakeReason> {
         self.poll(false, millis)?;
-        self.check_signal()
+        self.read_wake_reason()
     }
 
     /// Waits until something appears, at most this long.
     ///
     /// # Errors
     /// The wait fails.
-    pub fn wait(&mut self, millis: u16) -> io::Result<Wake> {
-        self.poll(true, millis)?;
+    pub fn wait_for_change(&mut self, timeout_ms: u16) -> io::Result<WakeReason> {
+        self.poll(true, timeout_ms)?;
         let mut buffer = [0; BUFFER];
         if let Some(inotify) = &mut self.inotify
             && let Err(error) = inotify.read_events(&mut buffer)
@@ -80,23 +80,23 @@ impl Watch {
         {
             return Err(error);
         }
-        self.check_signal()
+        self.read_wake_reason()
     }
 
-    fn poll(&self, events: bool, millis: u16) -> io::Result<()> {
+    fn poll(&self, include_file_events: bool, timeout_ms: u16) -> io::Result<()> {
         let mut ready = vec![PollFd::new(self.signals.as_fd(), PollFlags::POLLIN)];
-        let inotify = self.inotify.iter().filter(|_| events);
+        let inotify = self.inotify.iter().filter(|_| include_file_events);
         ready.extend(inotify.map(|inotify| PollFd::new(inotify.as_fd(), PollFlags::POLLIN)));
-        match poll(&mut ready, PollTimeout::from(millis)) {
+        match poll(&mut ready, PollTimeout::from(timeout_ms)) {
             Ok(_) | Err(nix::errno::Errno::EINTR) => Ok(()),
             Err(errno) => Err(errno.into()),
         }
     }
 
-    fn check_signal(&self) -> io::Result<Wake> {
+    fn read_wake_reason(&self) -> io::Result<WakeReason> {
         Ok(match self.signals.read_signal()? {
-            Some(_) => Wake::Stop,
-            None => Wake::Cycle,
+            Some(_) => WakeReason::Stop,
+            None => WakeReason::Cycle,
         })
     }
 }

@@ -280,7 +280,7 @@ fn release_lapse_shows_the_evidence_and_asks_for_the_code() {
         NodeNames { node_id: node.node_id.clone(), fingerprint: node.fingerprint, hostname: node.hostname.clone() };
     let dir = PrivateDir::open(&site.path("worker"), DirRules::private()).unwrap();
     let mut ledger = Ledger::load(&dir).unwrap();
-    let mut transaction = ledger.begin(&dir, Ledger::try_lock(&dir).unwrap()).unwrap();
+    let mut transaction = ledger.begin_transaction(&dir, Ledger::try_lock(&dir).unwrap()).unwrap();
     let address = Some("192.0.2.9".parse().unwrap());
     for entry in [
         Entry::Admitted { node: names.clone(), by: AuthorizedBy::Operator },

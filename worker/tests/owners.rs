@@ -116,7 +116,7 @@ fn rejected_applicant_may_apply_again() {
     assert_eq!(site.run(&["owner", "reject", &code(&mallory())]).code, Some(0));
     // The rejection names the exact bytes, so the controller drops nothing else; it applies here whatever the
     // controller does.
-    let of = OwnerFile::Application(mallory().id).name();
+    let of = OwnerFile::Application(mallory().id).file_name();
     let (request, answer) = ("owner-requests", "owner-responses");
     let read = |dir: &str| std::fs::read(site.path(&format!("controller/nodes/{dir}/{of}"))).unwrap();
     let rejection = RejectionFile::from_bytes(&read(answer)).unwrap();
@@ -243,7 +243,7 @@ fn a_forged_application_makes_nobody_an_owner() {
     ];
     for (want, change) in cases {
         site.forge(&alice(), change);
-        let of = OwnerFile::Application(alice().id).name();
+        let of = OwnerFile::Application(alice().id).file_name();
         let bytes = std::fs::read(site.path("controller/nodes/owner-requests").join(&of)).unwrap();
         let why = verify_application(&alice().id, &bytes, &fleet, now()).unwrap_err();
         assert!(format!("{why:?}").starts_with(want), "{want}: {why:?}");
@@ -381,7 +381,7 @@ fn only_a_valid_owner_order_admits_a_node() {
     let ledger = std::fs::read_to_string(site.path("worker/ledger.jsonl")).unwrap();
     let replay = OwnerFile::Order(OrderId::from_head_json("{}"));
     site.controller.put_owner_file(&replay, &of(&good, &alice()).to_bytes().unwrap());
-    site.once().expect_counts(0, &[("ordered", 0)]).expect(0, &replay.name());
+    site.once().expect_counts(0, &[("ordered", 0)]).expect(0, &replay.file_name());
     // An order with the same nonce is the same order.
     let twice = site.admit_draft(&alice(), &TestNode::new(2), 1);
     let id = site.controller.submit_order(&of(&twice, &alice()));
@@ -449,9 +449,11 @@ fn irregular_files_in_owner_queue_are_skipped() {
     site.controller.submit_order(&signed(&site.admit_draft(&alice(), &node, 1), &[&alice()]));
     site.once().expect_counts(0, &[("issued", 1)]);
     for (number, (name, put)) in rows.into_iter().enumerate() {
-        let paths = bad.each_ref().map(|of| site.path("controller/nodes/owner-requests").join(of.name()));
+        let paths = bad.each_ref().map(|of| site.path("controller/nodes/owner-requests").join(of.file_name()));
         paths.iter().for_each(|path| put(&site, path));
-        for strange in [format!("{}.tmp", bad[2].name()), bad[1].name().to_uppercase(), "x\ny.json".to_owned()] {
+        for strange in
+            [format!("{}.tmp", bad[2].file_name()), bad[1].file_name().to_uppercase(), "x\ny.json".to_owned()]
+        {
             site.controller.put(&format!("nodes/owner-requests/{strange}"), b"{}");
         }
         let random = u8::try_from(number + 1).unwrap();
@@ -461,15 +463,16 @@ fn irregular_files_in_owner_queue_are_skipped() {
         let ran = site.once();
         ran.expect_counts(0, &[("ordered", 1), ("ordersRefused", 0)]);
         for of in &bad[1..] {
-            let lines = ran.err.lines().filter(|line| line.contains(&of.name()) && line.contains("ignored")).count();
+            let lines =
+                ran.err.lines().filter(|line| line.contains(&of.file_name()) && line.contains("ignored")).count();
             assert!(lines >= 1, "{name}: {}", ran.err);
-            assert!(!site.path("controller/nodes/owner-responses").join(of.name()).exists(), "{name}");
+            assert!(!site.path("controller/nodes/owner-responses").join(of.file_name()).exists(), "{name}");
         }
         assert_eq!(site.controller.freshness(&node.node_id).unwrap().nonce, request.nonce, "{name}");
         assert_eq!(site.refusal_code(id), None, "{name}");
         site.controller.apply(&bob());
         let pending = site.run(&["owner", "pending"]);
-        pending.expect(0, &code(&bob())).expect(0, &bad[0].name());
+        pending.expect(0, &code(&bob())).expect(0, &bad[0].file_name());
         assert!(!pending.out.contains("PRIVATE") && !ran.err.contains("x\ny"), "{name}");
         for path in paths {
             let gone = if path.is_dir() { std::fs::remove_dir(&path) } else { std::fs::remove_file(&path) };
@@ -478,7 +481,8 @@ fn irregular_files_in_owner_queue_are_skipped() {
     }
     // A directory occupies one answer's name: that answer waits, and the rest proceed.
     let request = site.controller.request_freshness(&node.node_id, 77);
-    let answer = site.path("controller/nodes/owner-responses").join(OwnerFile::Freshness(node.node_id.clone()).name());
+    let answer =
+        site.path("controller/nodes/owner-responses").join(OwnerFile::Freshness(node.node_id.clone()).file_name());
     std::fs::remove_file(&answer).unwrap();
     std::fs::create_dir(&answer).unwrap();
     let name = answer.file_name().unwrap().to_str().unwrap();

@@ -275,7 +275,7 @@ fn confirmed_passkey_signs_only_page_kinds() {
             passkey: passkey.public(),
             credential_id: id,
         };
-        let application = Application::confirm(of, site.root().sha256(), now(), by);
+        let application = Application::sign_for_passkey(of, site.root().sha256(), now(), by);
         let file = ApplicationFile { schema_version: Version, application, expires_at: now().plus(secs(3000)) };
         let owner = owner::OwnerId::from_first_key(&passkey.public().fingerprint());
         site.controller.put_owner_file(&OwnerFile::Application(owner), &file.to_bytes().unwrap());

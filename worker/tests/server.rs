@@ -18,7 +18,7 @@ use std::time::Duration;
 
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::node::phase::{MachinePhase, TaskPhase};
-use lucia_proto::pki::csr::build_endpoint;
+use lucia_proto::pki::csr::build_endpoint_pem;
 use lucia_proto::pki::endpoint_names::{EndpointName, EndpointNames};
 use lucia_proto::test_support::{TestNode, key};
 use site::{RunOutput, Site, command, now};
@@ -29,7 +29,7 @@ const NAMES: &str = "admission = \"journal\"\nendpoint-names = [\"controller.exa
 
 fn csr(names: &[&str]) -> String {
     let names = names.iter().map(|text| EndpointName::parse(text).unwrap()).collect();
-    build_endpoint(&EndpointNames::new(names).unwrap(), &key(90))
+    build_endpoint_pem(&EndpointNames::new(names).unwrap(), &key(90))
 }
 
 fn sign(site: &Site, names: &[&str]) -> RunOutput {
@@ -63,7 +63,7 @@ fn directory_server_gets_configured_names_and_lifetime() {
     };
     // serverAuth and nothing else.
     assert_eq!(value("2.5.29.37").unwrap(), [0x30, 0x0a, 0x06, 8, 0x2b, 6, 1, 5, 5, 7, 3, 1]);
-    assert_eq!(value("2.5.29.17").unwrap(), site_names().general_names());
+    assert_eq!(value("2.5.29.17").unwrap(), site_names().subject_alt_name_der());
     // It is reported and recorded in the ledger; a second certificate replaces the first.
     assert_eq!(ledger_lines(&site), 2);
     let status: serde_json::Value = serde_json::from_str(&site.run(&["status", "--json"]).out).unwrap();

@@ -23,7 +23,7 @@ use lucia_proto::node::enrollment::{EndpointAnswer, EndpointRequest};
 use lucia_proto::pki::csr;
 use lucia_proto::pki::endpoint_names::{EndpointName, EndpointNames};
 use lucia_proto::test_support::{TestNode, key};
-use lucia_worker::ca::{CaKeyPair, make_issuing, make_root};
+use lucia_worker::ca::{CaKeyPair, generate_issuing_ca, generate_root_ca};
 use site::{Site, now};
 
 /// RFC 7515, appendix A.3, and its thumbprint.
@@ -80,8 +80,8 @@ impl Fleet {
              certificate-days = 6\n"
         );
         let site = Site::bare(&more);
-        let root = make_root(now()).unwrap();
-        let issuing = make_issuing(&root, now()).unwrap();
+        let root = generate_root_ca(now()).unwrap();
+        let issuing = generate_issuing_ca(&root, now()).unwrap();
         let fleet = Self { site, port, root, issuing, child: None };
         fleet.put("root.pem", &fleet.root.pem);
         fleet.put("root.key", &fleet.root.key.to_pem().unwrap());
@@ -194,7 +194,7 @@ fn real_step_ca_signs_node_endpoint_and_directory_certificates() {
     let nodes = [fleet.request_certificate(1), fleet.request_certificate(2)];
     let names = ["controller.example", "192.0.2.7"].map(|text| EndpointName::parse(text).unwrap());
     let names = EndpointNames::new(names.to_vec()).unwrap();
-    let csr_pem = PemText::try_from(csr::build_endpoint(&names, &key(60))).unwrap();
+    let csr_pem = PemText::try_from(csr::build_endpoint_pem(&names, &key(60))).unwrap();
     let request = EndpointRequest { schema_version: Version, csr_pem };
     fleet.site.controller.put("nodes/enrollment-requests/endpoint.json", &request.to_bytes().unwrap());
     // Before step-ca runs, every node waits with a reason and nothing is stored.
@@ -210,7 +210,7 @@ fn real_step_ca_signs_node_endpoint_and_directory_certificates() {
     assert!(EndpointAnswer::from_bytes(&answer).unwrap().success);
     // The directory server, with a CSR that arrived out of band.
     let names = EndpointNames::new(vec![EndpointName::parse("directory.example").unwrap()]).unwrap();
-    fleet.put("directory.csr", &csr::build_endpoint(&names, &key(61)));
+    fleet.put("directory.csr", &csr::build_endpoint_pem(&names, &key(61)));
     let (csr, out) = (fleet.path_of("directory.csr"), fleet.path_of("directory.pem"));
     fleet.site.run(&["sign-directory", "--csr", &csr, "--out", &out]).exit(0);
     assert!(fleet.ca(0).unwrap().contains(&here));
@@ -234,7 +234,7 @@ fn step_ca_refusal_is_reported_and_nothing_is_stored() {
         fleet.stop();
     }
     // A new intermediate of the same root, which the bundle does not name.
-    let next = make_issuing(&fleet.root, now()).unwrap();
+    let next = generate_issuing_ca(&fleet.root, now()).unwrap();
     let (pem, secret) = (fleet.issuing.pem.clone(), fleet.issuing.key.to_pem().unwrap());
     fleet.put("issuing.pem", &next.pem);
     fleet.put("issuing.key", &next.key.to_pem().unwrap());
@@ -255,13 +255,13 @@ fn step_ca_init_validates_inputs_and_discards_root_key() {
     let fleet = Fleet::new();
     fleet.site.run(&["init"]).expect(1, "--root");
     fleet.site.run(&["init", "--root", &fleet.path_of("root.pem")]).expect(64, "--root-key");
-    let other = make_root(now()).unwrap();
+    let other = generate_root_ca(now()).unwrap();
     fleet.put("root.key", &other.key.to_pem().unwrap());
     fleet.init().expect(1, "--root");
     fleet.put("root.key", "-----BEGIN EC PRIVATE KEY-----\n");
     fleet.init().expect(1, "openssl pkcs8 -topk8 -nocrypt");
     fleet.put("root.key", &fleet.root.key.to_pem().unwrap());
-    fleet.put("issuing.pem", &make_issuing(&other, now()).unwrap().pem);
+    fleet.put("issuing.pem", &generate_issuing_ca(&other, now()).unwrap().pem);
     fleet.init().exit(1);
     // Nothing was created that would block a retry, and the key is not stored.
     assert!(!fleet.site.path("worker/ca").exists());

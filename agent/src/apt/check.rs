@@ -13,7 +13,7 @@ use tokio::time::Instant;
 
 use super::machine::{self, APT_GET};
 use super::output::{AptSimulation, to_plain_ascii};
-use super::plan::{AptSurvey, apt_setting, run_with_timeout, services_to_restart, write_private};
+use super::plan::{AptSurvey, apt_setting, run_with_timeout, services_to_restart, write_runtime_file};
 use crate::host::error_chain;
 use crate::host::root::Root;
 
@@ -39,19 +39,21 @@ pub const UNCHECKED: Updates = Updates {
 pub type UpdateFindings = Result<Updates, String>;
 
 /// Refreshes the package lists if they are old or a refresh was requested, then counts the updates.
-pub async fn run(root: &Root, force_refresh: bool) -> UpdateFindings {
+pub async fn refresh_and_count_updates(root: &Root, force_refresh: bool) -> UpdateFindings {
     let waited = machine::wait_for_locks(root, Instant::now() + LOCK_WAIT).await;
-    waited.and_then(|()| count_updates(root, force_refresh)).map_err(|error| match machine::lock_owner(root) {
-        // While another apt is running, dpkg only appears to be broken.
-        Some(lock_owner) => format!("{lock_owner} holds apt's lock; the node will check again"),
-        None => error_chain(&*error),
+    waited.and_then(|()| count_updates(root, force_refresh)).map_err(|error| {
+        match machine::program_holding_lock(root) {
+            // While another apt is running, dpkg only appears to be broken.
+            Some(lock_owner) => format!("{lock_owner} holds apt's lock; the node will check again"),
+            None => error_chain(&*error),
+        }
     })
 }
 
 fn count_updates(root: &Root, force_refresh: bool) -> Result<Updates, Failure> {
-    let (lists_from, message) = refresh_lists(root, force_refresh);
+    let (lists_from, message) = refresh_lists_if_due(root, force_refresh);
     let survey = AptSurvey::read(root)?;
-    let plan = |scope| survey.plan(root, &InstallUpdates { scope, held_too: false });
+    let plan = |scope| survey.plan_upgrade(root, &InstallUpdates { scope, held_too: false });
     let (all, security) = (plan(UpdateScope::All)?, plan(UpdateScope::Security)?);
     let notes: Vec<_> =
         message.into_iter().chain(skipped_security_note(&survey.available, &security.simulation)).collect();
@@ -64,14 +66,14 @@ fn count_updates(root: &Root, force_refresh: bool) -> Result<Updates, Failure> {
         lists_from,
         kept_back: all.kept_back,
         services_to_restart: services_to_restart(),
-        newer_kernel: machine::newer_kernel(root).as_deref().and_then(to_plain_ascii),
+        newer_kernel: machine::newer_installed_kernel(root).as_deref().and_then(to_plain_ascii),
         other_upgraders: upgraders.filter_map(to_plain_ascii).collect(),
     };
     Ok(Updates {
-        restart_required: machine::restart_required(root),
+        restart_required: machine::is_reboot_required(root),
         detail: Some(Box::new(detail)),
-        message: Message::truncated(&notes.join(". ")).filter(|_| !notes.is_empty()),
-        ..summary(&all.simulation, &security.simulation)
+        message: Message::from_str_lossy(&notes.join(". ")).filter(|_| !notes.is_empty()),
+        ..summarize_updates(&all.simulation, &security.simulation)
     })
 }
 
@@ -84,7 +86,7 @@ fn skipped_security_note(available: &AptSimulation, security: &AptSimulation) ->
 }
 
 /// Returns the time of the lists after the refresh, and the reason if they are still old.
-fn refresh_lists(root: &Root, force_refresh: bool) -> (Option<UnixTime>, Option<String>) {
+fn refresh_lists_if_due(root: &Root, force_refresh: bool) -> (Option<UnixTime>, Option<String>) {
     let now = SystemClock.now();
     let from = machine::lists_updated_at(root, now);
     if !force_refresh && from.is_some_and(|from| now.since(from) < LISTS_AGE_MAX) {
@@ -92,7 +94,7 @@ fn refresh_lists(root: &Root, force_refresh: bool) -> (Option<UnixTime>, Option<
     }
     // By default, apt only warns about a source that it cannot reach.
     let refreshed = run_with_timeout(APT_GET, ["update", "-oquiet=2", "-oAPT::Update::Error-Mode=any"]);
-    match refreshed.and_then(|_| write_private(&machine::refresh_stamp(root), b"\n")) {
+    match refreshed.and_then(|_| write_runtime_file(&machine::refresh_stamp_path(root), b"\n")) {
         Ok(()) => (Some(now), None),
         Err(error) => (
             from,
@@ -102,7 +104,7 @@ fn refresh_lists(root: &Root, force_refresh: bool) -> (Option<UnixTime>, Option<
 }
 
 /// Returns the counts and the first packages, security updates first, always within a heartbeat's bounds.
-pub(super) fn summary(all: &AptSimulation, security: &AptSimulation) -> Updates {
+pub(super) fn summarize_updates(all: &AptSimulation, security: &AptSimulation) -> Updates {
     let named = all.upgrades().filter_map(|(name, new)| {
         let security = new.is_security || security.installs.contains_key(name);
         Some(Package {

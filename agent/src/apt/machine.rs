@@ -37,7 +37,7 @@ fn file_names(dir: &Path) -> impl Iterator<Item = String> + use<> {
 
 /// Returns the program that holds one of apt's locks, without taking a lock.
 #[must_use]
-pub fn lock_owner(root: &Root) -> Option<String> {
+pub fn program_holding_lock(root: &Root) -> Option<String> {
     APT_LOCKS.iter().find_map(|path| {
         let mut lock =
             libc::flock { l_type: libc::F_WRLCK.try_into().ok()?, l_whence: 0, l_start: 0, l_len: 0, l_pid: 0 };
@@ -51,7 +51,7 @@ pub fn lock_owner(root: &Root) -> Option<String> {
 
 /// Waits until apt is free. Fails at the deadline, naming the program that holds the lock.
 pub async fn wait_for_locks(root: &Root, deadline: Instant) -> Result<(), Failure> {
-    while let Some(owner) = lock_owner(root) {
+    while let Some(owner) = program_holding_lock(root) {
         if Instant::now() >= deadline {
             return Err(Failure::new(format!("{owner} holds apt's lock; try again once it has finished")));
         }
@@ -61,7 +61,7 @@ pub async fn wait_for_locks(root: &Root, deadline: Instant) -> Result<(), Failur
 }
 
 /// Fails with a suggested fix if dpkg has unfinished work.
-pub fn require_configured(root: &Root, packages: &InstalledPackages) -> Result<(), Failure> {
+pub fn require_dpkg_configured(root: &Root, packages: &InstalledPackages) -> Result<(), Failure> {
     let broken: Vec<_> =
         packages.iter().filter(|(_, package)| !package.is_configured).map(|(name, _)| name.as_str()).take(4).collect();
     let what = if !broken.is_empty() {
@@ -91,7 +91,7 @@ impl DpkgStamp {
 
 /// Returns the path of the file written after each complete refresh; apt keeps no such record.
 #[must_use]
-pub fn refresh_stamp(root: &Root) -> PathBuf {
+pub fn refresh_stamp_path(root: &Root) -> PathBuf {
     root.runtime().join("lists-refreshed")
 }
 
@@ -102,27 +102,27 @@ pub fn lists_updated_at(root: &Root, now: UnixTime) -> Option<UnixTime> {
         Some(UnixTime::from_secs(path.metadata().ok()?.mtime().try_into().ok()?)).filter(|at| *at <= now)
     };
     let releases = file_names(&root.join(LISTS)).filter(|name| name.ends_with("Release"));
-    releases.map(|name| modified(root.join(LISTS).join(name))).min()?.max(modified(refresh_stamp(root)))
+    releases.map(|name| modified(root.join(LISTS).join(name))).min()?.max(modified(refresh_stamp_path(root)))
 }
 
 /// Returns an installed kernel that is newer than the running one.
 #[must_use]
-pub fn newer_kernel(root: &Root) -> Option<String> {
+pub fn newer_installed_kernel(root: &Root) -> Option<String> {
     let running = read_text(&root.join("proc/sys/kernel/osrelease"), 256).ok()?;
     let files: Vec<_> = file_names(&root.join("boot")).collect();
-    version::newer_kernel(running.trim(), files.iter().filter_map(|name| name.strip_prefix("vmlinuz-")))
+    version::newer_installed_kernel(running.trim(), files.iter().filter_map(|name| name.strip_prefix("vmlinuz-")))
         .map(str::to_owned)
 }
 
 /// Returns whether a reboot is needed. Nothing is stored, so a reboot clears it.
 #[must_use]
-pub fn restart_required(root: &Root) -> bool {
-    root.join("run/reboot-required").exists() || newer_kernel(root).is_some()
+pub fn is_reboot_required(root: &Root) -> bool {
+    root.join("run/reboot-required").exists() || newer_installed_kernel(root).is_some()
 }
 
 /// Estimates the space another kernel needs in `/boot` from the installed ones.
 #[must_use]
-pub fn kernel_bytes(root: &Root) -> u64 {
+pub fn estimate_kernel_bytes(root: &Root) -> u64 {
     let boot = root.join("boot");
     let largest = |prefix| {
         file_names(&boot)
@@ -134,9 +134,9 @@ pub fn kernel_bytes(root: &Root) -> u64 {
 }
 
 /// Fails with a suggested fix unless each directory has the given bytes free. Needs on the same file system add up.
-pub fn require_space(root: &Root, needs: &[(&str, u64)]) -> Result<(), Failure> {
+pub fn require_free_space(root: &Root, bytes_by_dir: &[(&str, u64)]) -> Result<(), Failure> {
     let mut disks = BTreeMap::new();
-    for &(dir, need) in needs {
+    for &(dir, need) in bytes_by_dir {
         let (Ok(file), Ok(disk)) = (root.join(dir).metadata(), statvfs(&root.join(dir))) else { continue };
         let (.., total) = disks.entry(file.dev()).or_insert((dir, disk, 0_u64));
         *total = total.saturating_add(need);

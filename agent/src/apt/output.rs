@@ -13,7 +13,7 @@ pub const PACKAGE_FORMAT: &str = "--showformat=${Package} ${Architecture} ${Stat
 /// Returns text that takes one byte of JSON per character, so that character limits also bound a report's size.
 #[must_use]
 pub fn to_plain_ascii<const MAX: usize>(text: &str) -> Option<Text<1, MAX>> {
-    Text::truncated(&text.replace(|c| !(' '..='~').contains(&c) || c == '"' || c == '\\', "?"))
+    Text::from_str_lossy(&text.replace(|c| !(' '..='~').contains(&c) || c == '"' || c == '\\', "?"))
 }
 
 /// A package in dpkg's database.
@@ -34,12 +34,15 @@ pub type InstalledPackages = BTreeMap<String, InstalledPackage>;
 
 /// Parses the packages that are at least partly installed.
 #[must_use]
-pub fn parse_packages(output: &str, native: &str) -> InstalledPackages {
+pub fn parse_packages(output: &str, native_arch: &str) -> InstalledPackages {
     let package = |line: &str| {
         let [name, architecture, wanted, flag, state, version, size] =
             line.split(' ').collect::<Vec<_>>().try_into().ok()?;
-        let name =
-            if [native, "all"].contains(&architecture) { name.to_owned() } else { format!("{name}:{architecture}") };
+        let name = if [native_arch, "all"].contains(&architecture) {
+            name.to_owned()
+        } else {
+            format!("{name}:{architecture}")
+        };
         let package = InstalledPackage {
             version: version.to_owned(),
             is_held: wanted == "hold",
@@ -110,8 +113,8 @@ impl AptSimulation {
     }
 
     /// Reads `apt-cache madison`: a point release must not hide a security update that the machine has missed.
-    pub fn mark_superseded_security(&mut self, madison: &str) {
-        for line in madison.lines().filter(|line| line.ends_with(" Packages")) {
+    pub fn mark_superseded_security_updates(&mut self, madison_output: &str) {
+        for line in madison_output.lines().filter(|line| line.ends_with(" Packages")) {
             if let [name, "|", version, "|", _, suite, ..] = *line.split_whitespace().collect::<Vec<_>>()
                 && let Some(PackageCandidate { from: Some(from), to, is_security }) = self.installs.get_mut(name)
             {
@@ -138,7 +141,7 @@ fn has_security_origin(origins: &str) -> bool {
     origins.to_ascii_lowercase().split([' ', ',', ':', '/']).any(|word| word.ends_with("-security"))
 }
 
-/// Returns the rest of each line that starts with `key`.
-pub fn values_with_prefix<'a>(output: &'a str, key: &'a str) -> impl Iterator<Item = &'a str> {
-    output.lines().filter_map(move |line| line.strip_prefix(key))
+/// Returns the rest of each line that starts with `prefix`.
+pub fn values_with_prefix<'a>(output: &'a str, prefix: &'a str) -> impl Iterator<Item = &'a str> {
+    output.lines().filter_map(move |line| line.strip_prefix(prefix))
 }

@@ -20,7 +20,7 @@ use super::output::{
     self, AptSimulation, InstalledPackages, PACKAGE_FORMAT, PackageCandidate, to_plain_ascii, values_with_prefix,
 };
 use super::version::compare;
-use crate::host::command::clean_command;
+use crate::host::command::isolated_command;
 use crate::host::root::Root;
 
 /// Docker and containerd, as Debian, Docker and Moby package them.
@@ -66,7 +66,7 @@ pub fn run_with_timeout<'a>(
     program: &'static str,
     arguments: impl IntoIterator<Item = &'a str>,
 ) -> Result<String, Failure> {
-    let output = clean_command("/usr/bin/timeout")
+    let output = isolated_command("/usr/bin/timeout")
         .args(["--kill-after=10", "300", program])
         .args(arguments)
         .envs(NONINTERACTIVE_ENV)
@@ -109,13 +109,13 @@ pub fn services_to_restart() -> Option<Counted<PackageText, 16>> {
 }
 
 /// Writes a file in `/run`, which need not survive a crash.
-pub(super) fn write_private(path: &Path, bytes: &[u8]) -> Result<(), Failure> {
+pub(super) fn write_runtime_file(path: &Path, bytes: &[u8]) -> Result<(), Failure> {
     let file = File::options().write(true).create(true).truncate(true).mode(0o600).open(path);
     file.and_then(|mut file| file.write_all(bytes)).or_failed(format!("cannot write {}", path.display()))
 }
 
-fn simulate(pins: Option<&str>) -> Result<AptSimulation, Failure> {
-    let output = run_with_timeout(APT_GET, UPGRADE_ARGS.into_iter().chain(pins).chain(["--simulate"]));
+fn simulate_upgrade(pin_option: Option<&str>) -> Result<AptSimulation, Failure> {
+    let output = run_with_timeout(APT_GET, UPGRADE_ARGS.into_iter().chain(pin_option).chain(["--simulate"]));
     Ok(AptSimulation::parse(&output.or_failed("`apt-get --simulate upgrade` fails on the node")?))
 }
 
@@ -132,11 +132,11 @@ impl AptSurvey {
     /// Takes no lock and refreshes no list. Fails if dpkg or apt needs repair.
     pub fn read(root: &Root) -> Result<Self, Failure> {
         let installed = installed_packages()?;
-        machine::require_configured(root, &installed)?;
-        let mut available = simulate(None)?;
+        machine::require_dpkg_configured(root, &installed)?;
+        let mut available = simulate_upgrade(None)?;
         if !available.installs.is_empty() {
             let names = available.installs.keys().map(String::as_str);
-            available.mark_superseded_security(&run_with_timeout(
+            available.mark_superseded_security_updates(&run_with_timeout(
                 "/usr/bin/apt-cache",
                 ["madison", "--"].into_iter().chain(names),
             )?);
@@ -144,7 +144,7 @@ impl AptSurvey {
         Ok(Self { installed, available })
     }
 
-    fn exclusion(&self, name: &str, order: &InstallUpdates) -> Option<KeptBackReason> {
+    fn exclusion_reason(&self, name: &str, order: &InstallUpdates) -> Option<KeptBackReason> {
         // Root's own pins can ask for a downgrade, which is not an update.
         let is_not_newer =
             |new: &PackageCandidate| new.from.as_ref().is_some_and(|from| compare(from, &new.to).is_ge());
@@ -158,22 +158,23 @@ impl AptSurvey {
     }
 
     /// Plans what this order would install.
-    pub fn plan(&self, root: &Root, order: &InstallUpdates) -> Result<UpgradePlan, Failure> {
+    pub fn plan_upgrade(&self, root: &Root, order: &InstallUpdates) -> Result<UpgradePlan, Failure> {
         let in_scope = self.available.upgrades().filter(|(_, candidate)| match order.scope {
             UpdateScope::All => true,
             UpdateScope::Security => candidate.is_security,
         });
         let wanted: BTreeSet<_> = in_scope.map(|(name, _)| name).collect();
-        let is_allowed = |name: &String| wanted.contains(name) && self.exclusion(name, order).is_none();
+        let is_allowed = |name: &String| wanted.contains(name) && self.exclusion_reason(name, order).is_none();
         // Everything else is pinned, so that nothing slips in if another program refreshes the lists meanwhile.
         let pins = PinFile::write(root, order.scope, self.installed.keys().filter(|name| !is_allowed(name)))?;
-        let simulation = if wanted.is_empty() { AptSimulation::default() } else { simulate(Some(&pins.apt_option()))? };
+        let simulation =
+            if wanted.is_empty() { AptSimulation::default() } else { simulate_upgrade(Some(&pins.apt_option()))? };
         let left =
             wanted.into_iter().chain(&self.available.kept_back).filter(|name| !simulation.installs.contains_key(*name));
         let explain = |name: &String| {
             Some(KeptBack {
                 name: to_plain_ascii(name)?,
-                why: self.exclusion(name, order).unwrap_or(KeptBackReason::Dependencies),
+                why: self.exclusion_reason(name, order).unwrap_or(KeptBackReason::Dependencies),
             })
         };
         let kept_back = left.collect::<BTreeSet<_>>().into_iter().filter_map(explain).collect();
@@ -194,14 +195,14 @@ pub struct UpgradePlan {
 impl UpgradePlan {
     /// Returns the command that was simulated. It is valid only while this plan exists.
     #[must_use]
-    pub fn command(&self, options: &[&str]) -> Command {
-        let mut apt = clean_command(APT_GET);
+    pub fn upgrade_command(&self, options: &[&str]) -> Command {
+        let mut apt = isolated_command(APT_GET);
         apt.args(UPGRADE_ARGS).arg(self.pins.apt_option()).arg("--yes").args(options).envs(NONINTERACTIVE_ENV);
         apt
     }
 
     /// Fails with a suggested fix if a disk is too full for the upgrade.
-    pub fn require_space(&self, root: &Root, installed: &InstalledPackages) -> Result<(), Failure> {
+    pub fn require_free_space(&self, root: &Root, installed: &InstalledPackages) -> Result<(), Failure> {
         let installs = &self.simulation.installs;
         let versions: Vec<_> = installs.iter().map(|(name, candidate)| format!("{name}={}", candidate.to)).collect();
         let records = run_with_timeout(
@@ -219,9 +220,9 @@ impl UpgradePlan {
             ("/usr", peak.saturating_mul(1024)),
             ("/var/lib/dpkg", SPARE_BYTES),
             (&apt_setting("Dir::Cache::Archives/d")?, sum("Size: ")),
-            ("/boot", if has_kernel { machine::kernel_bytes(root) } else { 0 }),
+            ("/boot", if has_kernel { machine::estimate_kernel_bytes(root) } else { 0 }),
         ];
-        machine::require_space(root, &needs)
+        machine::require_free_space(root, &needs)
     }
 }
 
@@ -230,15 +231,20 @@ impl UpgradePlan {
 struct PinFile(PathBuf);
 
 impl PinFile {
-    fn write<'a>(root: &Root, scope: UpdateScope, names: impl Iterator<Item = &'a String>) -> Result<Self, Failure> {
-        let pins: String =
-            names.map(|name| format!("Package: {name}\nPin: release a=now\nPin-Priority: 32767\n\n")).collect();
+    fn write<'a>(
+        root: &Root,
+        scope: UpdateScope,
+        pinned_packages: impl Iterator<Item = &'a String>,
+    ) -> Result<Self, Failure> {
+        let pins: String = pinned_packages
+            .map(|name| format!("Package: {name}\nPin: release a=now\nPin-Priority: 32767\n\n"))
+            .collect();
         let own = match std::fs::read(apt_setting("Dir::Etc::Preferences/f")?) {
             Err(error) if error.kind() == ErrorKind::NotFound => Vec::new(),
             read => read.or_failed("cannot read apt's preferences")?,
         };
         let file = Self(root.runtime().join(format!("pins-{scope}-{}", std::process::id())));
-        write_private(&file.0, &[pins.into_bytes(), own].concat()).map(|()| file)
+        write_runtime_file(&file.0, &[pins.into_bytes(), own].concat()).map(|()| file)
     }
 
     fn apt_option(&self) -> String {

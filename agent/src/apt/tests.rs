@@ -10,7 +10,7 @@ use nix::libc;
 use tokio::time::Instant;
 
 use super::output::{AptSimulation, diff_packages, parse_packages, to_plain_ascii};
-use super::version::{compare, newer_kernel};
+use super::version::{compare, newer_installed_kernel};
 use super::{check, machine};
 use crate::host::scratch::Scratch;
 
@@ -33,7 +33,7 @@ fn versions_and_kernels_are_in_debians_order() {
         ("6.13-amd64", "6.13~rc7-amd64 6.13-rc7-amd64", None),
         ("6.13-rc7-amd64", "6.13-amd64", Some("6.13-amd64")),
     ] {
-        assert_eq!(newer_kernel(running, installed.split(' ')), expected, "{running}");
+        assert_eq!(newer_installed_kernel(running, installed.split(' ')), expected, "{running}");
     }
 }
 
@@ -50,7 +50,7 @@ fn origins_decide_what_is_a_security_update() {
         ("a [1] (1.5  [amd64])", false),
     ] {
         let mut simulation = AptSimulation::parse(&format!("Inst new (1 x [all])\nInst {line}\nConf b (1 x [all])"));
-        simulation.mark_superseded_security(madison);
+        simulation.mark_superseded_security_updates(madison);
         assert_eq!(simulation.upgrades().map(|(_, new)| new.is_security).collect::<Vec<_>>(), [expected], "{line}");
     }
 }
@@ -62,7 +62,7 @@ fn summaries_and_results_are_bounded_whatever_apt_prints() {
     let simulation = |range: std::ops::Range<u32>| {
         AptSimulation::parse(&range.map(|n| format!("Inst {n}{long} [{long}] ({long} x [all])\n")).collect::<String>())
     };
-    let summary = check::summary(&simulation(0..100), &simulation(99..300));
+    let summary = check::summarize_updates(&simulation(0..100), &simulation(99..300));
     assert_eq!((summary.count, summary.security_count, summary.packages.len()), (100, 100, 50));
     assert!(summary.packages[0].security && json::to_string(&summary).unwrap().len() < 18 * 1024);
 
@@ -115,5 +115,8 @@ async fn lock_wait_times_out_and_names_the_owner() {
         .unwrap();
     assert!(machine::wait_for_locks(&root, deadline).await.unwrap_err().to_string().contains("aptitude"));
     assert_eq!(Instant::now(), deadline);
-    assert!(check::run(&root, false).await.unwrap_err().contains("aptitude") && deadline.elapsed().as_secs() == 20);
+    assert!(
+        check::refresh_and_count_updates(&root, false).await.unwrap_err().contains("aptitude")
+            && deadline.elapsed().as_secs() == 20
+    );
 }

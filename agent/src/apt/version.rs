@@ -5,14 +5,13 @@ use std::cmp::Ordering;
 /// Compares as `dpkg --compare-versions` does.
 #[must_use]
 pub fn compare(left: &str, right: &str) -> Ordering {
-    split_version(left)
+    split_epoch_upstream_revision(left)
         .into_iter()
-        .zip(split_version(right))
+        .zip(split_epoch_upstream_revision(right))
         .fold(Ordering::Equal, |order, (left, right)| order.then_with(|| compare_part(left, right)))
 }
 
-/// Epoch, upstream version and revision.
-fn split_version(version: &str) -> [&str; 3] {
+fn split_epoch_upstream_revision(version: &str) -> [&str; 3] {
     let (epoch, rest) = version.split_once(':').unwrap_or(("", version));
     let (upstream, revision) = rest.rsplit_once('-').unwrap_or((rest, ""));
     [epoch, upstream, revision]
@@ -21,7 +20,7 @@ fn split_version(version: &str) -> [&str; 3] {
 fn compare_part(mut left: &str, mut right: &str) -> Ordering {
     let mut order = Ordering::Equal;
     while order.is_eq() && !(left.is_empty() && right.is_empty()) {
-        order = next_key(&mut left).cmp(&next_key(&mut right));
+        order = take_sort_key(&mut left).cmp(&take_sort_key(&mut right));
     }
     order
 }
@@ -35,7 +34,7 @@ struct SortKey<'a> {
 }
 
 /// Takes the next non-digits and the number after them, which may be of any length.
-fn next_key<'a>(text: &mut &'a str) -> SortKey<'a> {
+fn take_sort_key<'a>(text: &mut &'a str) -> SortKey<'a> {
     let (letters, rest) = text.split_at(text.find(|c: char| c.is_ascii_digit()).unwrap_or(text.len()));
     let (digits, rest) = rest.split_at(rest.find(|c: char| !c.is_ascii_digit()).unwrap_or(rest.len()));
     *text = rest;
@@ -49,7 +48,7 @@ fn next_key<'a>(text: &mut &'a str) -> SortKey<'a> {
 }
 
 /// Returns the newest installed kernel of the running flavor, if it is newer. A reboot would not switch flavors.
-pub fn newer_kernel<'a>(running: &str, installed: impl Iterator<Item = &'a str>) -> Option<&'a str> {
+pub fn newer_installed_kernel<'a>(running: &str, installed: impl Iterator<Item = &'a str>) -> Option<&'a str> {
     let KernelRelease { version, flavor } = split_kernel_release(running);
     let same_flavor = installed.filter(|release| split_kernel_release(release).flavor == flavor);
     same_flavor

@@ -109,22 +109,22 @@ pub(super) struct Health {
     pub(super) heartbeat_age_seconds: Option<u64>,
 }
 
-/// Returns the cause with the highest precedence.
 pub(super) fn primary_cause(causes: &[Cause]) -> Cause {
     causes.iter().copied().min().unwrap_or(Cause::Healthy)
 }
 
 /// Returns the refusals that matter. Heartbeat refusals are ignored once the certificate has expired.
-pub(super) fn relevant_refusals(status: &AgentStatus, ended: bool) -> Vec<&CallRefusal> {
-    let mut all: Vec<_> = status.refusals.iter().filter(|last| !(ended && last.call == "heartbeat")).collect();
-    all.sort_by_key(|last| refusal_cause(last, ended));
+pub(super) fn relevant_refusals(status: &AgentStatus, certificate_expired: bool) -> Vec<&CallRefusal> {
+    let mut all: Vec<_> =
+        status.refusals.iter().filter(|last| !(certificate_expired && last.call == "heartbeat")).collect();
+    all.sort_by_key(|last| refusal_cause(last, certificate_expired));
     all
 }
 
-fn refusal_cause(refusal: &CallRefusal, ended: bool) -> Cause {
+fn refusal_cause(refusal: &CallRefusal, certificate_expired: bool) -> Cause {
     match (refusal.reason, refusal.call.as_str()) {
         (Some(RefusalReason::Clock), _) => Cause::Clock,
-        (_, "renew") if ended => Cause::CertificateEnded,
+        (_, "renew") if certificate_expired => Cause::CertificateEnded,
         (_, "renew") => Cause::Renewal,
         (_, "enroll") => Cause::Enrollment,
         (_, "heartbeat") => Cause::Heartbeat,
@@ -137,20 +137,18 @@ impl<'a> HealthInput<'a> {
         self.lock_owner == Some(DAEMON)
     }
 
-    /// Returns the run that wrote the status, if it was in this boot.
-    fn current_run(&self) -> Option<&'a DaemonRun> {
+    fn run_in_this_boot(&self) -> Option<&'a DaemonRun> {
         self.status?.run.as_ref().filter(|run| Some(&run.boot_id) == self.boot)
     }
 
     /// Returns whether it is too early for the first heartbeats to have fetched what they request.
     fn just_started(&self) -> bool {
-        self.current_run().is_some_and(|run| self.since_boot < Duration::from_secs(run.began) + WORKER_TIME_GRACE)
+        self.run_in_this_boot().is_some_and(|run| self.since_boot < Duration::from_secs(run.began) + WORKER_TIME_GRACE)
     }
 
-    /// Returns how the last run ended, if it was in this boot.
-    fn last_exit(&self) -> Option<&'a RunExit> {
+    fn last_exit_this_boot(&self) -> Option<&'a RunExit> {
         let end = self.status?.ended.as_ref().filter(|end| Some(&end.boot_id) == self.boot);
-        end.filter(|end| self.is_running() || self.current_run().is_none_or(|run| run.began <= end.began))
+        end.filter(|end| self.is_running() || self.run_in_this_boot().is_none_or(|run| run.began <= end.began))
     }
 
     /// Returns the current time by the controller's clock, if known. The local clock may be off by years.
@@ -162,20 +160,19 @@ impl<'a> HealthInput<'a> {
 
     /// Returns the age of the last accepted heartbeat, by time since boot or else by the controller's clock.
     fn heartbeat_age(&self) -> Option<Duration> {
-        match self.current_run().and_then(|run| run.heartbeat) {
+        match self.run_in_this_boot().and_then(|run| run.heartbeat) {
             Some(at) => Some(self.since_boot.saturating_sub(Duration::from_secs(at))),
             None => self.status?.last_heartbeat.map(|at| self.controller_time().since(at)),
         }
     }
 
-    pub(super) fn certificate_expired(&self) -> bool {
+    pub(super) fn is_certificate_expired(&self) -> bool {
         let Some(status) = self.status else { return false };
         status.doing == AgentPhase::Lapsed
             || status.certificate_until.is_some_and(|until| until < self.controller_time())
     }
 
-    /// Returns every cause that applies.
-    pub(super) fn causes(&self) -> Vec<Cause> {
+    pub(super) fn applicable_causes(&self) -> Vec<Cause> {
         use Cause::{
             CertificateEnded, ClockSkew, Directory, Frozen, NeverStarted, NotRunning, Onboarding, Removed, Restarting,
             Silent, Stopped, Waiting, WorkerTime,
@@ -191,14 +188,14 @@ impl<'a> HealthInput<'a> {
                 }
                 _ => NotRunning,
             });
-        } else if let (Some(run), Some(end)) = (self.current_run(), self.last_exit())
+        } else if let (Some(run), Some(end)) = (self.run_in_this_boot(), self.last_exit_this_boot())
             && end.is_failure()
             && end.began < run.began
             && self.since_boot.saturating_sub(Duration::from_secs(run.began)) < RESTARTING
         {
             all.push(Restarting);
         }
-        let ended = self.certificate_expired();
+        let ended = self.is_certificate_expired();
         all.extend(ended.then_some(CertificateEnded));
         all.extend(relevant_refusals(status, ended).into_iter().map(|last| refusal_cause(last, ended)));
         let beats = status.doing == AgentPhase::Heartbeating;
@@ -236,8 +233,8 @@ impl<'a> HealthInput<'a> {
 
     /// Describes the cause with the highest precedence.
     pub(super) fn diagnose(&self) -> Health {
-        let cause = primary_cause(&self.causes());
-        let (message, hint) = self.describe(cause);
+        let cause = primary_cause(&self.applicable_causes());
+        let (message, hint) = self.message_and_hint(cause);
         Health {
             healthy: cause == Cause::Healthy,
             running: self.is_running(),
@@ -248,21 +245,21 @@ impl<'a> HealthInput<'a> {
         }
     }
 
-    fn describe(&self, cause: Cause) -> (String, Option<String>) {
+    fn message_and_hint(&self, cause: Cause) -> (String, Option<String>) {
         let nothing = AgentStatus::default();
         let status = self.status.unwrap_or(&nothing);
         let hint = |text: &str| Some(text.to_owned());
-        let ended = self.certificate_expired();
+        let ended = self.is_certificate_expired();
         let counts = || relevant_refusals(status, ended).into_iter().find(|last| refusal_cause(last, ended) == cause);
         match cause {
             Cause::NeverStarted => (
                 "The agent has not run on this machine yet".to_owned(),
                 hint("run `lucia-node-agent join` to join a fleet, or `systemctl start lucia-node-agent` on a node"),
             ),
-            Cause::NotRunning => self.describe_not_running(),
-            Cause::Restarting => self.describe_restarting(),
+            Cause::NotRunning => self.not_running_message_and_hint(),
+            Cause::Restarting => self.restarting_message_and_hint(),
             Cause::Clock => (self.describe_clock_failure(counts()), hint(CLOCK_HINT)),
-            Cause::CertificateEnded => self.describe_expired_certificate(status, counts()),
+            Cause::CertificateEnded => self.expired_message_and_hint(status, counts()),
             Cause::Enrollment | Cause::Heartbeat | Cause::Renewal | Cause::Blocked => {
                 counts().map_or_else(Default::default, |last| (self.describe_refusal(last), Some(last.hint.clone())))
             }
@@ -278,7 +275,9 @@ impl<'a> HealthInput<'a> {
                 let why = self.worker_time_problem().unwrap_or_default();
                 (format!("Heartbeats are accepted, but worker time is {why}"), None)
             }
-            Cause::ClockSkew => (format!("Clock skew: {}", self.describe_skew().unwrap_or_default()), hint(SET_CLOCK)),
+            Cause::ClockSkew => {
+                (format!("Clock skew: {}", self.describe_clock_skew().unwrap_or_default()), hint(SET_CLOCK))
+            }
             Cause::Directory => {
                 let what = status.directory.as_ref().and_then(|report| report.message.as_ref());
                 let what = what.map(|what| format!(": {what}")).unwrap_or_default();
@@ -296,17 +295,20 @@ impl<'a> HealthInput<'a> {
         age.unwrap_or_else(|| "no heartbeat accepted yet".to_owned())
     }
 
-    fn describe_not_running(&self) -> (String, Option<String>) {
+    fn not_running_message_and_hint(&self) -> (String, Option<String>) {
         let begin = "systemctl start lucia-node-agent";
         let known =
             self.status.is_some_and(|status| !self.from_this_boot || status.run.is_some() || status.ended.is_some());
-        let (how, hint) = match (self.last_exit(), self.current_run()) {
+        let (how, hint) = match (self.last_exit_this_boot(), self.run_in_this_boot()) {
             (Some(end), _) => match (end.exit, end.at) {
-                (Some(0), at) => (format!(": it was stopped{}", self.format_age(at)), begin.to_owned()),
+                (Some(0), at) => (format!(": it was stopped{}", self.format_age_suffix(at)), begin.to_owned()),
                 (Some(exit), at) => {
                     let what = end.what.trim_end_matches('.');
-                    let how =
-                        format!(": it exited{} with status {exit}{}: {what}", self.format_age(at), repeat_suffix(end));
+                    let how = format!(
+                        ": it exited{} with status {exit}{}: {what}",
+                        self.format_age_suffix(at),
+                        repeat_count_suffix(end)
+                    );
                     let again = "systemd will restart it; see `journalctl -u lucia-node-agent`";
                     (
                         how,
@@ -317,7 +319,9 @@ impl<'a> HealthInput<'a> {
                         },
                     )
                 }
-                (None, _) => (format!(": {}{}", end.what, repeat_suffix(end)), format!("{JOURNAL_HINT}; {begin}")),
+                (None, _) => {
+                    (format!(": {}{}", end.what, repeat_count_suffix(end)), format!("{JOURNAL_HINT}; {begin}"))
+                }
             },
             (None, Some(_)) => (": it was killed or crashed".to_owned(), format!("{JOURNAL_HINT}; {begin}")),
             (None, None) if known => (", and has not run since this machine booted".to_owned(), begin.to_owned()),
@@ -327,49 +331,50 @@ impl<'a> HealthInput<'a> {
         (format!("The agent is not running{how}{last}"), Some(hint))
     }
 
-    fn describe_restarting(&self) -> (String, Option<String>) {
-        let end = self.last_exit();
+    fn restarting_message_and_hint(&self) -> (String, Option<String>) {
+        let end = self.last_exit_this_boot();
         let exit = end.and_then(|end| end.exit).map(|exit| format!(" with status {exit}")).unwrap_or_default();
-        let (what, times) = end.map(|end| (end.what.trim_end_matches('.'), repeat_suffix(end))).unwrap_or_default();
+        let (what, times) =
+            end.map(|end| (end.what.trim_end_matches('.'), repeat_count_suffix(end))).unwrap_or_default();
         (format!("The agent keeps restarting. It last exited{exit}{times}: {what}"), Some(JOURNAL_HINT.to_owned()))
     }
 
-    fn format_age(&self, at: Option<u64>) -> String {
-        let age = at.map(|at| self.since_boot.saturating_sub(Duration::from_secs(at)));
+    fn format_age_suffix(&self, secs_since_boot: Option<u64>) -> String {
+        let age = secs_since_boot.map(|at| self.since_boot.saturating_sub(Duration::from_secs(at)));
         age.map(|age| format!(" {} ago", format_duration(age))).unwrap_or_default()
     }
 
-    fn describe_refusal(&self, last: &CallRefusal) -> String {
+    fn describe_refusal(&self, refusal: &CallRefusal) -> String {
         // If the clock has since been set back, the time is in the future and meaningless.
-        let since = last.since.filter(|at| *at <= self.now).map(|at| format!(" since {at}")).unwrap_or_default();
-        format!("Problem with {}{since}: {}", last.call, last.what.trim_end_matches('.'))
+        let since = refusal.since.filter(|at| *at <= self.now).map(|at| format!(" since {at}")).unwrap_or_default();
+        format!("Problem with {}{since}: {}", refusal.call, refusal.what.trim_end_matches('.'))
     }
 
     /// Describes this machine's clock skew, if it is worth mentioning.
-    pub(super) fn describe_skew(&self) -> Option<String> {
+    pub(super) fn describe_clock_skew(&self) -> Option<String> {
         let secs = self.status?.clock_offset_seconds.filter(|secs| secs.unsigned_abs() > SKEW_MAX_SECS)?;
         let side = if secs > 0 { "behind" } else { "ahead of" };
         let skew = format_duration(Duration::from_secs(secs.unsigned_abs()));
         Some(format!("this machine's clock is {skew} {side} the controller's"))
     }
 
-    fn describe_clock_failure(&self, last: Option<&CallRefusal>) -> String {
-        let what = last.map(|last| self.describe_refusal(last)).unwrap_or_default();
-        let skew = self.describe_skew().unwrap_or_else(|| format!("this machine's clock reads {}", self.now));
+    fn describe_clock_failure(&self, refusal: Option<&CallRefusal>) -> String {
+        let what = refusal.map(|last| self.describe_refusal(last)).unwrap_or_default();
+        let skew = self.describe_clock_skew().unwrap_or_else(|| format!("this machine's clock reads {}", self.now));
         format!("Clock skew: {skew}. {what}")
     }
 
-    fn describe_expired_certificate(
+    fn expired_message_and_hint(
         &self,
         status: &AgentStatus,
-        refused: Option<&CallRefusal>,
+        refusal: Option<&CallRefusal>,
     ) -> (String, Option<String>) {
         let at = status.certificate_until.map(|until| format!(" at {until}")).unwrap_or_default();
-        let message = match refused {
+        let message = match refusal {
             Some(last) => format!("The certificate expired{at}. {}", self.describe_refusal(last)),
             None => format!("The certificate expired{at}; waiting for a new one"),
         };
-        let hint = match refused {
+        let hint = match refusal {
             Some(last) if last.reason != Some(RefusalReason::Worker) => last.hint.clone(),
             _ => {
                 let name = status.hostname.as_ref().map_or("NAME", |name| name.as_str());
@@ -390,11 +395,10 @@ const SET_CLOCK: &str = "set the clock and keep it in sync: `timedatectl set-ntp
 const CLOCK_HINT: &str = "set the clock and keep it in sync: `timedatectl set-ntp true`. If the clock is correct, the controller's \
      certificate has expired. Key and certificate are kept";
 
-fn repeat_suffix(end: &RunExit) -> String {
-    if end.times > 1 { format!(" ({} in a row)", pluralize(end.times.into(), "time")) } else { String::new() }
+fn repeat_count_suffix(exit: &RunExit) -> String {
+    if exit.times > 1 { format!(" ({} in a row)", pluralize(exit.times.into(), "time")) } else { String::new() }
 }
 
-/// Capitalizes the first letter.
 pub(super) fn capitalize(text: &str) -> String {
     let mut chars = text.chars();
     let first = chars.next().map(|c| c.to_uppercase().to_string()).unwrap_or_default();

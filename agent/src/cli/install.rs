@@ -53,14 +53,14 @@ pub(super) fn run(
     if !is_live_system(&mounts) || state.as_ref().map_or(Ok(false), is_installed_system)? {
         return Err(Exit::failed("this is an installed system. Boot a live system, or run `lucia-node-agent join`"));
     }
-    block_on(fleet.pin_root(root))??;
+    block_on(fleet.fetch_and_pin_root(root))??;
     let has_grant = state.as_ref().map_or(Ok(None), Installation::read)?.is_some();
     // A retry reuses the first approval while it is still valid.
-    if !has_grant || installer::wait_install(root, false, None).is_err() {
-        installer::discover(root, false, Duration::MAX)?;
-        installer::wait_install(root, false, None)?;
+    if !has_grant || installer::run_wait_install(root, false, None).is_err() {
+        installer::run_discover(root, false, Duration::MAX)?;
+        installer::run_wait_install(root, false, None)?;
     }
-    let (hostname, disk) = installer::check_guard(root)?;
+    let (hostname, disk) = installer::authorize_disk_erase(root)?;
     #[expect(
         clippy::disallowed_methods,
         reason = "root typed this command in an installer; the daemon never gets here"
@@ -68,7 +68,7 @@ pub(super) fn run(
     let mut child = std::process::Command::new(program);
     child.args(arguments).env("LUCIA_DISK", disk.as_str()).env("LUCIA_HOSTNAME", hostname.as_str());
     let failure = match child.env("LUCIA_TARGET", target).status() {
-        Ok(status) if status.success() => return installer::stage_managed(root, target, policy.as_deref()),
+        Ok(status) if status.success() => return installer::stage_agent_on_target(root, target, policy.as_deref()),
         Ok(status) => status.to_string(),
         Err(error) => error.to_string(),
     };

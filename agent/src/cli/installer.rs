@@ -7,7 +7,7 @@ use std::time::Duration;
 use lucia_daemon::clock::SystemClock;
 use lucia_daemon::exit::{CONFIG, Exit};
 use lucia_daemon::failure::Failure;
-use lucia_daemon::process::harden;
+use lucia_daemon::process::disable_core_dumps_and_ptrace;
 use lucia_daemon::random;
 use lucia_proto::base::code::Code;
 use lucia_proto::base::names::Hostname;
@@ -16,7 +16,7 @@ use lucia_proto::node::inventory::DevicePath;
 use lucia_proto::pki::key::PrivateKey;
 use serde_json::json;
 
-use super::managed::runtime;
+use super::managed::build_runtime;
 use super::show::{print, print_json};
 use crate::client::clock::ServerClock;
 use crate::client::config::TrustConfig;
@@ -29,10 +29,10 @@ use crate::host::state::StateDir;
 use crate::host::status::{self, AgentPhase, AgentStatus, StatusFile};
 use crate::host::{error_chain, read_bytes};
 use crate::identity::{key, rekey, system_marker};
-use crate::install::discover::{console_box, discover as discover_once};
+use crate::install::discover::{announce_machine as discover_once, render_verification_box};
 use crate::install::stage::{self, StageInputs};
 use crate::install::target::{InstallTarget, TARGET_FILE_MAX, TargetError};
-use crate::install::wait::{WaitError, wait_install as wait};
+use crate::install::wait::{WaitError, wait_for_grant as wait};
 use crate::install::{Installation, fetch_machine_state, guard as guard_rules};
 use crate::inventory;
 use crate::owners::policy;
@@ -48,16 +48,16 @@ pub(super) struct InstallerSession {
 }
 
 impl InstallerSession {
-    pub(super) fn open(root: &Root, verb: &str, make_key: bool) -> Result<Self, Exit> {
-        harden()?;
+    pub(super) fn open(root: &Root, subcommand: &str, create_key_if_missing: bool) -> Result<Self, Exit> {
+        disable_core_dumps_and_ptrace()?;
         let trust = TrustConfig::load(root).map_err(Failure::into_config_exit)?;
-        let mut state = StateDir::lock(root, verb)?;
-        if make_key && status::was_removed(&state) {
+        let mut state = StateDir::lock(root, subcommand)?;
+        if create_key_if_missing && status::was_identity_removed(&state) {
             // An older agent removed the identity without writing this marker, and the next status will erase the only
             // evidence.
             system_marker::mark_installed(&state)?;
         }
-        let key = if make_key { key::load_or_generate(&mut state) } else { key::load(&state) };
+        let key = if create_key_if_missing { key::load_or_generate(&mut state) } else { key::load(&state) };
         let key = Arc::new(key?);
         let clock: Arc<dyn Clock> = Arc::new(SystemClock);
         let tls = tls::client_config(&trust.root).map_err(Failure::into_config_exit)?;
@@ -77,37 +77,37 @@ impl InstallerSession {
             doing: phase,
             node_id: Some(fingerprint.node_id()),
             verification_code: Some(fingerprint.verification_code()),
-            controller: Some(self.trust.config.describe_controller()),
+            controller: Some(self.trust.config.controller_address()),
             ..AgentStatus::default()
         };
         StatusFile::new(&self.root).write(&self.state, &status);
     }
 }
 
-pub(super) fn require_root(verb: &str) -> Result<(), Exit> {
+pub(super) fn require_root(subcommand: &str) -> Result<(), Exit> {
     if nix::unistd::geteuid().is_root() {
         Ok(())
     } else {
-        Err(Exit::failed(format!("{verb} needs root. Run it with sudo")))
+        Err(Exit::failed(format!("{subcommand} needs root. Run it with sudo")))
     }
 }
 
 pub(super) fn block_on<T>(future: impl Future<Output = T>) -> Result<T, Exit> {
-    Ok(runtime()?.block_on(future))
+    Ok(build_runtime()?.block_on(future))
 }
 
-fn call_failed(error: &CallError) -> Exit {
+fn call_error_to_exit(error: &CallError) -> Exit {
     Exit::failed(format!("{}; {}", error_chain(error), hint::for_error(error)))
 }
 
-pub(super) fn discover(root: &Root, json: bool, timeout: Duration) -> Result<(), Exit> {
+pub(super) fn run_discover(root: &Root, json: bool, timeout: Duration) -> Result<(), Exit> {
     let mut session = InstallerSession::open(root, "discover", true)?;
     let inventory = inventory::gather(root)?;
     let mut running = system_marker::is_installed_system(&session.state)?;
     let fingerprint = session.key.public().fingerprint();
     let node_id = fingerprint.node_id();
     if !json {
-        print(&console_box(&fingerprint));
+        print(&render_verification_box(&fingerprint));
     }
     let clock = SystemClock;
     let end = clock.since_boot().saturating_add(timeout);
@@ -131,7 +131,7 @@ pub(super) fn discover(root: &Root, json: bool, timeout: Duration) -> Result<(),
             tokio::time::sleep(pause).await;
         }
     })?
-    .map_err(|error| call_failed(&error))?;
+    .map_err(|error| call_error_to_exit(&error))?;
     session.write_status(AgentPhase::AwaitingApproval);
     if found.node_id != node_id || found.verification_code != fingerprint.verification_code() {
         return Err(Exit::failed(
@@ -155,7 +155,7 @@ pub(super) fn discover(root: &Root, json: bool, timeout: Duration) -> Result<(),
     Ok(())
 }
 
-pub(super) fn wait_install(root: &Root, json: bool, timeout: Option<Duration>) -> Result<(), Exit> {
+pub(super) fn run_wait_install(root: &Root, json: bool, timeout: Option<Duration>) -> Result<(), Exit> {
     let mut session = InstallerSession::open(root, "wait-install", false)?;
     let boot = session.boot_id()?;
     session.write_status(AgentPhase::AwaitingApproval);
@@ -198,12 +198,12 @@ pub(super) fn wait_install(root: &Root, json: bool, timeout: Option<Duration>) -
 }
 
 /// Returns the approved name and the disk that may be erased now.
-pub(super) fn check_guard(root: &Root) -> Result<(Hostname, DevicePath), Exit> {
+pub(super) fn authorize_disk_erase(root: &Root) -> Result<(Hostname, DevicePath), Exit> {
     let mut session = InstallerSession::open(root, "installation-guard", false)?;
     let boot = session.boot_id()?;
     let installation = Installation::read(&session.state)?;
     let inventory = inventory::gather(root)?;
-    let machine = block_on(fetch_machine_state(&mut session.client))?.map_err(|error| call_failed(&error))?;
+    let machine = block_on(fetch_machine_state(&mut session.client))?.map_err(|error| call_error_to_exit(&error))?;
     let now = session.client.server_now().ok_or_else(|| Exit::failed("the controller's time is unknown"))?;
     let running = system_marker::is_installed_system(&session.state)?;
     let grant = guard_rules::check_may_erase(running, installation.as_ref(), &boot, &inventory, &machine, now)
@@ -214,7 +214,7 @@ pub(super) fn check_guard(root: &Root) -> Result<(Hostname, DevicePath), Exit> {
     Ok((grant.hostname.clone(), disk.path.clone()))
 }
 
-pub(super) fn stage_managed(root: &Root, target: &Path, policy_file: Option<&Path>) -> Result<(), Exit> {
+pub(super) fn stage_agent_on_target(root: &Root, target: &Path, policy_file: Option<&Path>) -> Result<(), Exit> {
     let target = InstallTarget::open(target).map_err(|error| match &error {
         TargetError::Root { .. } => Exit::usage(error_chain(&error)),
         _ => Exit::from(error),
@@ -222,7 +222,7 @@ pub(super) fn stage_managed(root: &Root, target: &Path, policy_file: Option<&Pat
     let policy = load_policy_text(root, policy_file)?;
     let mut session = InstallerSession::open(root, "stage-managed", false)?;
     let boot = session.boot_id()?;
-    let grant = stage::current_grant(&session.state, &boot)?;
+    let grant = stage::grant_for_boot(&session.state, &boot)?;
     let program = read_own_binary(root)?;
     stage::install_policy(&target, policy.as_deref())?;
     let InstallerSession { client, trust, key, .. } = &mut session;
@@ -253,7 +253,7 @@ pub(super) fn load_policy_text(root: &Root, file: Option<&Path>) -> Result<Optio
 pub(super) fn finish_rekey(root: &Root) -> Result<(), Exit> {
     let mut session = InstallerSession::open(root, "rekey", false)?;
     let boot = session.boot_id()?;
-    let grant = stage::current_grant(&session.state, &boot)?;
+    let grant = stage::grant_for_boot(&session.state, &boot)?;
     let found = boot::hostname(root)?;
     if found != grant.hostname.as_str() {
         let name = &grant.hostname;
@@ -266,7 +266,7 @@ pub(super) fn finish_rekey(root: &Root) -> Result<(), Exit> {
     let machine_id = boot::machine_id(root)?;
     policy::edit::install_default(root)?;
     let InstallerSession { client, state, key, .. } = &mut session;
-    let facts = rekey::facts_after_rekey(state, key, &grant, &machine_id)?;
+    let facts = rekey::installed_facts_after_rekey(state, key, &grant, &machine_id)?;
     let persist = || Ok(facts.write(state).map(|()| facts.clone()).map_err(Failure::from)?);
     let facts = block_on(stage::with_progress_reports(client, persist))??;
     session.write_status(AgentPhase::AwaitingCertificate);

@@ -59,15 +59,15 @@ pub(super) fn run(root: &Root, JoinArguments { fleet, choices, timeout }: &JoinA
     let is_leaving = remove_identity::is_in_progress(root);
     let former = read_installed_facts(root)?.filter(|_| !is_leaving);
     let plan = JoinPlan::new(root, choices, former.as_ref())?;
-    check_machine(root, &plan, choices)?;
-    block_on(fleet.pin_root(root))??;
+    check_policy_and_sshd(root, &plan, choices)?;
+    block_on(fleet.fetch_and_pin_root(root))??;
 
     // The daemon locks the state directory. Stopping it also shows early whether systemd responds.
-    let is_node = former.is_some() && StateDir::lock_owner(root)?.is_some();
+    let is_node = former.is_some() && StateDir::subcommand_holding_lock(root)?.is_some();
     let deferred = is_node.then(defer_interrupts).transpose()?;
     control_service(ServiceAction::StopAgent)?;
     if is_leaving {
-        block_on(leave::wipe(root, &StateDir::lock(root, "join")?, &Systemd))??;
+        block_on(leave::wipe_fleet_data(root, &StateDir::lock(root, "join")?, &Systemd))??;
     }
     let admitted =
         wait_for_admission(root, &plan, timeout.map_or(Duration::MAX, |secs| Duration::from_secs(secs.into())));
@@ -87,7 +87,7 @@ pub(super) fn run(root: &Root, JoinArguments { fleet, choices, timeout }: &JoinA
 }
 
 /// Detects problems now that would otherwise surface only after an owner has signed.
-fn check_machine(root: &Root, plan: &JoinPlan, choices: &JoinChoices) -> Result<(), Exit> {
+fn check_policy_and_sshd(root: &Root, plan: &JoinPlan, choices: &JoinChoices) -> Result<(), Exit> {
     policy::read_text(root).and_then(|text| text.as_deref().map_or(Ok(()), policy::edit::validate)).map_err(
         |error| Exit::new(lucia_daemon::exit::CONFIG, format!("{}; {}", error_chain(&error), policy::POLICY_HINT)),
     )?;
@@ -113,7 +113,7 @@ pub(super) fn control_service(action: ServiceAction) -> Result<(), Exit> {
     block_on(Systemd.control_service(action))?.map_err(|error| Exit::failed(format!("{}. {hint}", error_chain(&error))))
 }
 
-fn wait_for_admission(root: &Root, plan: &JoinPlan, limit: Duration) -> Result<InstalledFacts, Exit> {
+fn wait_for_admission(root: &Root, plan: &JoinPlan, time_limit: Duration) -> Result<InstalledFacts, Exit> {
     let mut session = InstallerSession::open(root, "join", true)?;
     if !session.state.exists(StateFile::Certificate)? {
         let fingerprint = session.key.public().fingerprint();
@@ -131,19 +131,19 @@ fn wait_for_admission(root: &Root, plan: &JoinPlan, limit: Duration) -> Result<I
     }
     let InstallerSession { state, client, trust, .. } = &mut session;
     let joining = JoinRun { root, state, client, trusted: &trust.root, plan }.run(|line| eprintln!("{line}"));
-    let joined = block_on(async { tokio::time::timeout(limit, joining).await })?;
+    let joined = block_on(async { tokio::time::timeout(time_limit, joining).await })?;
     let facts = joined
         .map_err(|_| Exit::new(EXIT_TIMED_OUT, "not admitted in time. Run the same command again to continue"))??;
     // The daemon would remove the settings only after `join` has returned, and would leave the cached accounts.
     if !facts.uses_directory() && files::load_last_working(state).is_some_and(|had| had.sssd.is_some()) {
-        block_on(remove_identity::withdraw_directory(root, state, &Systemd))??;
+        block_on(remove_identity::remove_directory_from_sssd(root, state, &Systemd))??;
     }
     // The daemon's first heartbeat does not wait for sshd, so a login right after `join` would be denied.
     if !policy::read(root).local_accounts.is_empty() {
         let directory = Ldaps::new(&*tls::client_config(&trust.root).map_err(Failure::into_config_exit)?);
-        if let Err(error) =
-            block_on(ChangeContext { root, state, runner: &Systemd, directory: &directory }.set_up_sshd())?
-        {
+        if let Err(error) = block_on(
+            ChangeContext { root, state, runner: &Systemd, directory: &directory }.enable_fleet_keys_in_sshd(),
+        )? {
             eprintln!("SSH keys do not work yet: {}; {}", error_chain(&error), error.hint());
         }
     }
@@ -153,7 +153,7 @@ fn wait_for_admission(root: &Root, plan: &JoinPlan, limit: Duration) -> Result<I
 /// Returns the daemon's status once a heartbeat is accepted, or `None` if the daemon exits first.
 async fn wait_for_first_heartbeat(root: &Root) -> Option<AgentStatus> {
     let mut shown = BTreeSet::new();
-    while StateDir::lock_owner(root).is_ok_and(|lock_owner| lock_owner.is_some()) {
+    while StateDir::subcommand_holding_lock(root).is_ok_and(|lock_owner| lock_owner.is_some()) {
         let status = status::read(root).ok().flatten().unwrap_or_default();
         for refusal in status.refusals.iter().filter(|refusal| shown.insert(refusal.call.clone())) {
             eprintln!("{}: {}; {}", refusal.call, refusal.what, refusal.hint);

@@ -7,7 +7,7 @@ use nix::unistd::{Uid, User};
 
 use super::installer::{InstallerSession, block_on, require_root};
 use super::join::{control_service, defer_interrupts};
-use super::rekey::read_confirmation;
+use super::rekey::require_typed_confirmation;
 use super::show::print;
 use crate::directory::files::{self, ConfigFile, ExistingFile};
 use crate::host::etc::EtcDir;
@@ -20,7 +20,7 @@ use crate::orders::remove_identity;
 use crate::systemd::ServiceAction;
 use crate::systemd::dbus::Systemd;
 
-pub(super) fn run(root: &Root, yes: bool, force: bool) -> Result<(), Exit> {
+pub(super) fn run(root: &Root, skip_confirmation: bool, force: bool) -> Result<(), Exit> {
     require_root("leave")?;
     let is_under_way = remove_identity::is_in_progress(root);
     let has = |file: StateFile| root.state().join(file.as_str()).exists();
@@ -29,14 +29,14 @@ pub(super) fn run(root: &Root, yes: bool, force: bool) -> Result<(), Exit> {
         return Ok(());
     }
     warn_about_lost_access(root);
-    if !yes && !is_under_way {
+    if !skip_confirmation && !is_under_way {
         if !std::io::stdin().is_terminal() {
             return Err(Exit::usage("there is no terminal to confirm on. Add --yes"));
         }
         eprint!("This destroys the node's key. Joining again needs an owner's approval.\nType leave to continue: ");
-        read_confirmation("leave", &mut std::io::stdin().lock())?;
+        require_typed_confirmation("leave", &mut std::io::stdin().lock())?;
     }
-    let lock_owner = StateDir::lock_owner(root)?;
+    let lock_owner = StateDir::subcommand_holding_lock(root)?;
     if let Some(verb) = lock_owner.as_ref().filter(|verb| *verb != "managed-run") {
         return Err(Exit::failed(format!("`lucia-node-agent {verb}` is still running. Stop it first")));
     }
@@ -44,7 +44,7 @@ pub(super) fn run(root: &Root, yes: bool, force: bool) -> Result<(), Exit> {
     // With no daemon to stop, leaving must work even if systemd does not respond.
     let was_running = lock_owner.is_some();
     control_service(ServiceAction::StopAgent).or_else(|error| if was_running { Err(error) } else { Ok(()) })?;
-    let announced = match if is_under_way { Ok(false) } else { notify_controller(root) } {
+    let announced = match if is_under_way { Ok(false) } else { announce_leave_if_managed(root) } {
         Err(Exit { message, .. }) if !force => {
             if was_running {
                 control_service(ServiceAction::StartAgent)?;
@@ -55,7 +55,7 @@ pub(super) fn run(root: &Root, yes: bool, force: bool) -> Result<(), Exit> {
         }
         announced => announced.unwrap_or(false),
     };
-    block_on(leave::wipe(root, &StateDir::lock(root, "leave")?, &Systemd))??;
+    block_on(leave::wipe_fleet_data(root, &StateDir::lock(root, "leave")?, &Systemd))??;
     if !announced {
         print("The controller may still list this machine; an owner can check with `luciactl nodes`.");
     }
@@ -63,9 +63,9 @@ pub(super) fn run(root: &Root, yes: bool, force: bool) -> Result<(), Exit> {
     Ok(())
 }
 
-fn notify_controller(root: &Root) -> Result<bool, Exit> {
+fn announce_leave_if_managed(root: &Root) -> Result<bool, Exit> {
     let mut session = InstallerSession::open(root, "leave", false)?;
-    Ok(block_on(leave::announce(&mut session.client, &session.state))??)
+    Ok(block_on(leave::announce_leave_if_managed(&mut session.client, &session.state))??)
 }
 
 /// Lists the accounts that lose SSH keys, and warns if the caller's is among them.
@@ -92,13 +92,13 @@ fn warn_about_lost_access(root: &Root) {
     }
 }
 
-pub(super) fn withdraw_access(root: &Root) -> Result<(), Exit> {
+pub(super) fn withdraw_ssh_access(root: &Root) -> Result<(), Exit> {
     require_root("withdraw-access")?;
     warn_about_lost_access(root);
-    if remove_identity::withdraw_ssh(root)? {
+    if remove_identity::remove_ssh_access(root)? {
         block_on(remove_identity::reload_service(&Systemd, ServiceAction::ReloadSshd))?;
         print("Removed the fleet's SSH keys and sshd drop-in, because they cannot be revoked without the agent.");
     }
-    leave::remove_key_directory(root);
+    leave::remove_empty_key_dirs(root);
     Ok(())
 }

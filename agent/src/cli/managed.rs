@@ -7,7 +7,7 @@ use lucia_daemon::clock::SystemClock;
 use lucia_daemon::exit::Exit;
 use lucia_daemon::failure::Failure;
 use lucia_daemon::notify::Notifier;
-use lucia_daemon::process::harden;
+use lucia_daemon::process::disable_core_dumps_and_ptrace;
 use lucia_daemon::random;
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::time::Clock;
@@ -23,10 +23,10 @@ use crate::host::state::StateDir;
 use crate::host::status::{self, AgentPhase, AgentStatus, StatusFile};
 use crate::identity::{Identity, key};
 use crate::managed::shared::DaemonState;
-use crate::managed::start::{self, NotInstalled, StartFacts};
+use crate::managed::start::{self, StartFacts, StartRefusal};
 use crate::managed::usage::Sampler;
 use crate::managed::{self, Daemon, ExitReason};
-use crate::orders::clone_decision::stop_message;
+use crate::orders::clone_decision::shutdown_message;
 use crate::orders::record::{LoadedRecord, OrderRecord};
 use crate::orders::remove_identity;
 use crate::systemd::dbus::Systemd;
@@ -38,25 +38,23 @@ const REMOVED: u8 = 15;
 /// Exit codes that are intentional or only need a reboot (the unit's `SuccessExitStatus=`).
 const SUCCESS_CODES: [u8; 3] = [12, STOPPED, REMOVED];
 
-/// Finishes a removal that an earlier run began.
-fn resume_removal(root: &Root) -> Result<Exit, Exit> {
+fn resume_identity_removal(root: &Root) -> Result<Exit, Exit> {
     let state = StateDir::lock(root, "managed-run")?;
-    runtime()?.block_on(remove_identity::remove(root, &state, &Systemd))?;
+    build_runtime()?.block_on(remove_identity::remove_fleet_data(root, &state, &Systemd))?;
     let status = AgentStatus { doing: AgentPhase::Removed, ..AgentStatus::default() };
     StatusFile::new(root).write(&state, &status);
     Ok(Exit::new(REMOVED, remove_identity::REMOVED))
 }
 
-/// Refuses to start an instance that an owner stopped.
-fn check_stopped(root: &Root, state: &StateDir) -> Result<(), Exit> {
+fn require_not_stopped_by_owner(root: &Root, state: &StateDir) -> Result<(), Exit> {
     let LoadedRecord::Found(record) = OrderRecord::load(state) else { return Ok(()) };
-    let Some(stopped) = record.pending_shutdown().and_then(stop_message) else { return Ok(()) };
+    let Some(stopped) = record.pending_shutdown().and_then(shutdown_message) else { return Ok(()) };
     let status = AgentStatus { doing: AgentPhase::Stopped, ..AgentStatus::default() };
     StatusFile::new(root).write(state, &status);
     Err(Exit::new(STOPPED, stopped))
 }
 
-pub(super) fn runtime() -> Result<tokio::runtime::Runtime, Exit> {
+pub(super) fn build_runtime() -> Result<tokio::runtime::Runtime, Exit> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     runtime.map_err(|error| Exit::failed(format!("cannot start the runtime: {error}")))
 }
@@ -64,66 +62,72 @@ pub(super) fn runtime() -> Result<tokio::runtime::Runtime, Exit> {
 /// Runs the daemon and records how it exited, for `why`.
 pub(super) fn run(root: &Root) -> Result<(), Exit> {
     let began = SystemClock.since_boot().as_secs();
-    let ended = serve(root, began);
+    let ended = run_daemon(root, began);
     // A copy of the program at another path does not count as a run of this node.
     let exit = ended.as_ref().map_or_else(|exit| exit.code, |()| 0);
-    if exit != NotInstalled::NotAtItsPath.exit_code() {
+    if exit != StartRefusal::NotAtItsPath.exit_code() {
         record_exit(root, began, exit, ended.as_ref().map_or_else(|exit| exit.message.clone(), |()| String::new()));
     }
     if SUCCESS_CODES.contains(&exit) {
         // systemd treats a notify service that exits before it is ready as failed, whatever the exit code.
         let notify = Notifier::from_environment();
-        notify.ready();
-        notify.stopping();
+        notify.notify_ready();
+        notify.notify_stopping();
     }
     ended
 }
 
-fn record_exit(root: &Root, began: u64, exit: u8, what: String) {
+fn record_exit(root: &Root, start_uptime_secs: u64, exit_code: u8, message: String) {
     let Ok(boot_id) = boot::boot_id(root) else { return };
     // This was a second process; the running one has its own status.
-    if !matches!(StateDir::lock_owner(root), Ok(None)) {
+    if !matches!(StateDir::subcommand_holding_lock(root), Ok(None)) {
         return;
     }
     let status = status::read(root).ok().flatten();
-    let run = DaemonRun { boot_id, began, heartbeat: None };
+    let run = DaemonRun { boot_id, began: start_uptime_secs, heartbeat: None };
     let before = status.as_ref().and_then(|status| status.ended.as_ref());
-    let end = RunExit::new(&run, before, SystemClock.since_boot(), exit, what);
+    let end = RunExit::new(&run, before, SystemClock.since_boot(), exit_code, message);
     StatusFile::new(root).record_exit(status, end);
 }
 
 /// Builds a new run's initial status from the parts of the last one that carry over.
-fn initial_status(before: Option<AgentStatus>, boot_id: BootId, began: u64, node_id: &NodeId) -> AgentStatus {
-    let before = before.unwrap_or_default();
-    let mut ended = RunExit::previous(before.run.as_ref(), before.ended.as_ref(), &boot_id);
+fn initial_status(
+    last_status: Option<AgentStatus>,
+    boot_id: BootId,
+    start_uptime_secs: u64,
+    node_id: &NodeId,
+) -> AgentStatus {
+    let before = last_status.unwrap_or_default();
+    let mut ended = RunExit::from_previous_run(before.run.as_ref(), before.ended.as_ref(), &boot_id);
     if let Some(end) = &mut ended {
         // Keep the two runs distinct even if both began in the same second.
-        end.began = end.began.min(began.saturating_sub(1));
+        end.began = end.began.min(start_uptime_secs.saturating_sub(1));
     }
     let is_mine = before.node_id.as_ref() == Some(node_id);
     let heartbeat = before.run.filter(|run| is_mine && run.boot_id == boot_id).and_then(|run| run.heartbeat);
     AgentStatus {
         start_id: before.start_id.filter(|_| is_mine),
         last_heartbeat: before.last_heartbeat.filter(|_| is_mine),
-        run: Some(DaemonRun { boot_id, began, heartbeat }),
+        run: Some(DaemonRun { boot_id, began: start_uptime_secs, heartbeat }),
         ended,
         ssh_removed: if is_mine { before.ssh_removed } else { BTreeSet::new() },
         ..AgentStatus::default()
     }
 }
 
-fn serve(root: &Root, began: u64) -> Result<(), Exit> {
-    harden()?;
+fn run_daemon(root: &Root, start_uptime_secs: u64) -> Result<(), Exit> {
+    disable_core_dumps_and_ptrace()?;
     let facts = StartFacts::read(root)?;
     // Reject a copy of the program at another path before it reads any of the node's state.
-    start::check_program(&facts).map_err(|error| Exit::from_error(error.exit_code(), &error))?;
+    start::check_program_path(&facts).map_err(|error| Exit::from_error(error.exit_code(), &error))?;
     if remove_identity::is_in_progress(root) {
-        return Err(resume_removal(root)?);
+        return Err(resume_identity_removal(root)?);
     }
     let left = start::read_installed_facts(root)?;
-    let installed = start::check(&facts, left).map_err(|error| Exit::from_error(error.exit_code(), &error))?;
+    let installed =
+        start::check_start_conditions(&facts, left).map_err(|error| Exit::from_error(error.exit_code(), &error))?;
     let state = StateDir::lock(root, "managed-run")?;
-    check_stopped(root, &state)?;
+    require_not_stopped_by_owner(root, &state)?;
     let trust = TrustConfig::load(root).map_err(Failure::into_config_exit)?;
     let key = Arc::new(key::load(&state)?);
     let node = installed.facts();
@@ -142,8 +146,8 @@ fn serve(root: &Root, began: u64) -> Result<(), Exit> {
         node_id: Some(node.node_id.clone()),
         verification_code: Some(fingerprint.verification_code()),
         hostname: Some(node.hostname.clone()),
-        controller: Some(trust.config.describe_controller()),
-        ..initial_status(status::read(root).ok().flatten(), facts.boot_id.clone(), began, &node.node_id)
+        controller: Some(trust.config.controller_address()),
+        ..initial_status(status::read(root).ok().flatten(), facts.boot_id.clone(), start_uptime_secs, &node.node_id)
     };
     let seed = u64::from_be_bytes(*random::bytes()?);
     let notify = Notifier::from_environment();
@@ -162,13 +166,13 @@ fn serve(root: &Root, began: u64) -> Result<(), Exit> {
     };
     tracing::info!("starting as node {} ({})", node.node_id, node.hostname);
 
-    runtime()?.block_on(async {
+    build_runtime()?.block_on(async {
         let signals = (signal(SignalKind::terminate()), signal(SignalKind::interrupt()));
         let (Ok(mut terminate), Ok(mut interrupt)) = signals else {
             return Err(Exit::failed("cannot listen for SIGTERM"));
         };
         tokio::select! {
-            ended = managed::run(&installed, daemon) => return Err(match ended {
+            ended = managed::run_loops_until_exit(&installed, daemon) => return Err(match ended {
                 ExitReason::LoopFailed(why) => Exit::failed(format!("{why}; the service will restart")),
                 ended @ ExitReason::Stopped(_) => Exit::new(STOPPED, ended.to_string()),
                 ended @ ExitReason::Removed => Exit::new(REMOVED, ended.to_string()),
@@ -176,7 +180,7 @@ fn serve(root: &Root, began: u64) -> Result<(), Exit> {
             _ = terminate.recv() => {}
             _ = interrupt.recv() => {}
         }
-        shared.notify.stopping();
+        shared.notify.notify_stopping();
         Ok(())
     })
 }
@@ -202,7 +206,7 @@ mod tests {
         let before = AgentStatus { run: Some(run(100)), ended: Some(stopped), ..AgentStatus::default() };
         let second =
             initial_status(Some(before), boot.clone(), 100, &lucia_proto::test_support::TestNode::new(1).node_id);
-        let killed = RunExit::previous(second.run.as_ref(), second.ended.as_ref(), &boot).unwrap();
+        let killed = RunExit::from_previous_run(second.run.as_ref(), second.ended.as_ref(), &boot).unwrap();
         assert_eq!((killed.exit, killed.began), (None, 100));
     }
 
@@ -211,15 +215,15 @@ mod tests {
     fn stopped_instance_does_not_start_again() {
         let scratch = Scratch::new();
         let state = StateDir::lock(&scratch.root(), "test").unwrap();
-        assert!(check_stopped(&scratch.root(), &state).is_ok());
+        assert!(require_not_stopped_by_owner(&scratch.root(), &state).is_ok());
         state.replace(StateFile::Orders, record_json("").as_bytes()).unwrap();
-        assert!(check_stopped(&scratch.root(), &state).is_ok());
+        assert!(require_not_stopped_by_owner(&scratch.root(), &state).is_ok());
         let order_id = "0123456789abcdef".repeat(4);
         let mut messages = BTreeSet::new();
         for decision in ["keep", "split"] {
             let stopped = format!(r#""stopped":{{"intent":"{order_id}","decision":"{decision}"}},"#);
             state.replace(StateFile::Orders, record_json(&stopped).as_bytes()).unwrap();
-            let exit = check_stopped(&scratch.root(), &state).unwrap_err();
+            let exit = require_not_stopped_by_owner(&scratch.root(), &state).unwrap_err();
             assert_eq!(exit.code, STOPPED);
             assert!(exit.message.contains("lucia-node-agent rekey"), "{}", exit.message);
             messages.insert(exit.message);

@@ -205,13 +205,13 @@ pub fn main(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
     let parsed = Cli::command().try_get_matches_from(arguments);
     let arguments = match parsed.and_then(|matches| Cli::from_arg_matches(&matches)) {
         Ok(arguments) => arguments,
-        Err(error) => return exit::report_clap_error(&error),
+        Err(error) => return exit::print_clap_error(&error),
     };
     // The journal adds time and priority itself.
     lucia_daemon::log::init_text(tracing::Level::INFO);
     match run(arguments.verb, &Root::system()) {
         Ok(()) => ExitCode::SUCCESS,
-        Err(exit) => exit::report("lucia-node-agent", &exit),
+        Err(exit) => exit::print_failure("lucia-node-agent", &exit),
     }
 }
 
@@ -220,24 +220,28 @@ fn run(verb: Verb, root: &Root) -> Result<(), Exit> {
         Verb::Join(arguments) => join::run(root, &arguments),
         Verb::Leave { yes, force } => leave::run(root, yes, force),
         Verb::Install(arguments) => install::run(root, &arguments),
-        Verb::WithdrawAccess => leave::withdraw_access(root),
-        Verb::Inspect { json } => show::inspect(root, json),
-        Verb::Status { json } => show::status(root, json),
-        Verb::Why { json } => show::why(root, json),
-        Verb::Discover { json, timeout } => installer::discover(root, json, Duration::from_secs(timeout)),
-        Verb::WaitInstall { timeout, json } => installer::wait_install(root, json, timeout.map(Duration::from_secs)),
-        Verb::InstallationGuard => installer::check_guard(root).map(drop),
-        Verb::StageManaged { root: target, policy } => installer::stage_managed(root, &target, policy.as_deref()),
+        Verb::WithdrawAccess => leave::withdraw_ssh_access(root),
+        Verb::Inspect { json } => show::print_inventory(root, json),
+        Verb::Status { json } => show::print_status(root, json),
+        Verb::Why { json } => show::print_diagnosis(root, json),
+        Verb::Discover { json, timeout } => installer::run_discover(root, json, Duration::from_secs(timeout)),
+        Verb::WaitInstall { timeout, json } => {
+            installer::run_wait_install(root, json, timeout.map(Duration::from_secs))
+        }
+        Verb::InstallationGuard => installer::authorize_disk_erase(root).map(drop),
+        Verb::StageManaged { root: target, policy } => {
+            installer::stage_agent_on_target(root, &target, policy.as_deref())
+        }
         Verb::Policy { verb } => policy::run(root, verb),
         Verb::Rekey { finish: true, .. } => installer::finish_rekey(root),
         Verb::Rekey { yes, .. } => rekey::run(root, yes),
-        Verb::Adopt { package } => releases::adopt(root, &package),
-        Verb::DescribeRelease { package_version } => releases::describe(root, &package_version),
+        Verb::Adopt { package } => releases::adopt_package_release(root, &package),
+        Verb::DescribeRelease { package_version } => releases::print_own_release_json(root, &package_version),
         Verb::Man { into } => lucia_manual::run_man_command(command(), into.as_deref()).map_err(Exit::from),
         Verb::ManagedRun => managed::run(root),
-        Verb::CheckUpdates { refresh } => {
-            show::print_json(&managed::runtime()?.block_on(crate::apt::check::run(root, refresh)))
-        }
+        Verb::CheckUpdates { refresh } => show::print_json(
+            &managed::build_runtime()?.block_on(crate::apt::check::refresh_and_count_updates(root, refresh)),
+        ),
         Verb::Job { order } => job::run(root, order),
     }
 }

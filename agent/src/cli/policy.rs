@@ -4,7 +4,7 @@ use clap::Subcommand;
 use clap::builder::PossibleValuesParser;
 use lucia_daemon::exit::{CONFIG, Exit, USAGE};
 use lucia_proto::base::json;
-use lucia_proto::node::agent::node_kinds;
+use lucia_proto::node::agent::node_order_kinds;
 use lucia_proto::node::queries::QueryKind;
 use lucia_proto::orders::OrderKind;
 use lucia_proto::owners::policy::Rule;
@@ -47,13 +47,13 @@ pub(super) enum PolicyVerb {
 #[derive(Debug, clap::Args)]
 pub(super) struct Kind {
     /// Kinds of order, or reads
-    #[arg(value_name = "KIND", value_parser = kind_parser(), required = true)]
+    #[arg(value_name = "KIND", value_parser = order_kind_parser(), required = true)]
     words: Vec<String>,
 }
 
-fn kind_parser() -> PossibleValuesParser {
+fn order_kind_parser() -> PossibleValuesParser {
     PossibleValuesParser::new(
-        node_kinds().map(OrderKind::as_str).chain(QueryKind::ALL.iter().map(|query| query.as_str())),
+        node_order_kinds().map(OrderKind::as_str).chain(QueryKind::ALL.iter().map(|query| query.as_str())),
     )
 }
 
@@ -70,7 +70,7 @@ struct PolicyJson {
 
 pub(super) fn run(root: &Root, verb: PolicyVerb) -> Result<(), Exit> {
     match verb {
-        PolicyVerb::Show { json } => show(root, json),
+        PolicyVerb::Show { json } => print_policy(root, json),
         PolicyVerb::Allow(Kind { words }) => set_rules(root, &words, Rule::Allow),
         PolicyVerb::TwoOwners(Kind { words }) => set_rules(root, &words, Rule::TwoOwners),
         PolicyVerb::Forbid(Kind { words }) => set_rules(root, &words, Rule::Forbid),
@@ -81,7 +81,7 @@ pub(super) fn run(root: &Root, verb: PolicyVerb) -> Result<(), Exit> {
     }
 }
 
-fn show(root: &Root, json: bool) -> Result<(), Exit> {
+fn print_policy(root: &Root, json: bool) -> Result<(), Exit> {
     let policy = policy::read(root);
     // Only root can check that the agent would trust the file, so other users are not shown the rules.
     if let Some(error @ PolicyError::Untrusted(_)) = &policy.refused
@@ -89,7 +89,7 @@ fn show(root: &Root, json: bool) -> Result<(), Exit> {
     {
         return Err(Exit::failed(format!("run this as root: {}", error_chain(error))));
     }
-    let rules: Vec<_> = policy.in_force().collect();
+    let rules: Vec<_> = policy.rules_in_force().collect();
     let refused = policy.refused.as_ref().map(|error| error_chain(error));
     let accounts: Vec<_> = policy.local_accounts.iter().map(ToString::to_string).collect();
     let logs = policy.logs.iter().map(|source| format!("logs of {source}"));
@@ -128,13 +128,15 @@ const fn describe_source(source: RuleSource) -> &'static str {
     }
 }
 
-fn set_rules(root: &Root, words: &[String], rule: Rule) -> Result<(), Exit> {
-    if let Some(query) = words.iter().find(|word| rule == Rule::TwoOwners && QueryKind::from_name(word).is_some()) {
+fn set_rules(root: &Root, kind_names: &[String], rule: Rule) -> Result<(), Exit> {
+    if let Some(query) = kind_names.iter().find(|word| rule == Rule::TwoOwners && QueryKind::from_name(word).is_some())
+    {
         return Err(Exit::new(USAGE, format!("{query} is an unsigned read; it can only be allowed or forbidden")));
     }
-    for word in words {
+    for word in kind_names {
         let as_order = OrderKind::from_name(word).map(|kind| edit::set_rule(root, kind, rule));
-        let edited = as_order.or_else(|| Some(edit::set_query(root, QueryKind::from_name(word)?, rule == Rule::Allow)));
+        let edited =
+            as_order.or_else(|| Some(edit::set_query_allowed(root, QueryKind::from_name(word)?, rule == Rule::Allow)));
         edited.transpose().map_err(|error| match error {
             edit::EditError::Policy(_) => {
                 Exit::new(CONFIG, format!("{}; {}", error_chain(&error), policy::POLICY_HINT))
@@ -166,7 +168,7 @@ mod tests {
             (PolicyVerb::Allow(kind()), Rule::Allow),
         ] {
             assert_eq!(code(verb), Ok(()));
-            assert_eq!(policy::read(&root).rules.rule(OrderKind::SshKey), rule);
+            assert_eq!(policy::read(&root).rules.effective_rule(OrderKind::SshKey), rule);
         }
         scratch.put("etc/lucia/agent-policy.toml", "later = \"allow\"\n");
         assert_eq!(code(PolicyVerb::Show { json: false }), Ok(()), "a later kind is forbidden, and the rest counts");

@@ -3,7 +3,7 @@
 use std::io::{BufRead, IsTerminal as _};
 
 use lucia_daemon::exit::{Exit, USAGE};
-use lucia_daemon::process::harden;
+use lucia_daemon::process::disable_core_dumps_and_ptrace;
 use lucia_durable::DirError;
 use lucia_proto::base::ids::NodeId;
 
@@ -21,9 +21,9 @@ const NOT_CONFIRMED: u8 = 41;
 /// There is no key to replace.
 const NO_KEY: u8 = 42;
 
-pub(super) fn run(root: &Root, yes: bool) -> Result<(), Exit> {
-    harden()?;
-    let done = replace_key(root, |former| if yes { Ok(()) } else { confirm_on_terminal(former) })?;
+pub(super) fn run(root: &Root, skip_confirmation: bool) -> Result<(), Exit> {
+    disable_core_dumps_and_ptrace()?;
+    let done = replace_key(root, |former| if skip_confirmation { Ok(()) } else { confirm_on_terminal(former) })?;
     let Rekeyed { former, backup: aside, fingerprint } = done;
     let old_key_note = aside.map_or_else(
         || "The old key was missing".to_owned(),
@@ -54,7 +54,7 @@ fn replace_key(root: &Root, confirm: impl FnOnce(&PreviousKey) -> Result<(), Exi
         }
         _ => Exit::from(error),
     })?;
-    let former = rekey::previous_key(&state).map_err(|error| match &error {
+    let former = rekey::find_key_to_replace(&state).map_err(|error| match &error {
         KeyError::Removed | KeyError::None => Exit::from_error(NO_KEY, &error),
         _ => Exit::from(error),
     })?;
@@ -70,14 +70,14 @@ fn replace_key(root: &Root, confirm: impl FnOnce(&PreviousKey) -> Result<(), Exi
     Ok(done)
 }
 
-fn confirm_on_terminal(former: &PreviousKey) -> Result<(), Exit> {
+fn confirm_on_terminal(previous: &PreviousKey) -> Result<(), Exit> {
     let stdin = std::io::stdin();
     if !stdin.is_terminal() {
         return Err(Exit::new(USAGE, "there is no terminal to confirm on. Add --yes"));
     }
-    let word = confirmation_word(former);
-    let node = former.node_id.as_ref().map_or_else(|| "the same node".to_owned(), |id| format!("node {id}"));
-    let key = if former.is_lost() {
+    let word = confirmation_word(previous);
+    let node = previous.node_id.as_ref().map_or_else(|| "the same node".to_owned(), |id| format!("node {id}"));
+    let key = if previous.is_lost() {
         "The old key is missing; if you have a backup, restore it instead."
     } else {
         "The old key will be saved."
@@ -86,19 +86,18 @@ fn confirm_on_terminal(former: &PreviousKey) -> Result<(), Exit> {
         "This creates a new key. This machine will no longer be {node}: its certificate is removed, and it must be \
          discovered and approved again. {key}\nType {word} to continue: "
     );
-    read_confirmation(word, &mut stdin.lock())
+    require_typed_confirmation(word, &mut stdin.lock())
 }
 
 /// Returns the text to type as confirmation: the old node's id, if known.
-fn confirmation_word(former: &PreviousKey) -> &str {
-    former.node_id.as_ref().map_or("rekey", NodeId::as_str)
+fn confirmation_word(previous: &PreviousKey) -> &str {
+    previous.node_id.as_ref().map_or("rekey", NodeId::as_str)
 }
 
-/// Reads a line and fails unless it is `word`.
-pub(super) fn read_confirmation(word: &str, input: &mut impl BufRead) -> Result<(), Exit> {
+pub(super) fn require_typed_confirmation(expected: &str, input: &mut impl BufRead) -> Result<(), Exit> {
     let mut line = String::new();
     input.read_line(&mut line)?;
-    if line.trim_end_matches(['\r', '\n']) == word {
+    if line.trim_end_matches(['\r', '\n']) == expected {
         Ok(())
     } else {
         Err(Exit::new(NOT_CONFIRMED, "not confirmed; nothing was changed"))
@@ -127,14 +126,15 @@ mod tests {
         assert_eq!(code(replace_key(&root, |_| Ok(()))), Err(IN_USE));
         drop(state);
         for typed in ["", "yes\n", "0123456789abcdef0123456789abcdef\n"] {
-            let answer =
-                replace_key(&root, |former| read_confirmation(confirmation_word(former), &mut typed.as_bytes()));
+            let answer = replace_key(&root, |former| {
+                require_typed_confirmation(confirmation_word(former), &mut typed.as_bytes())
+            });
             assert_eq!(code(answer), Err(NOT_CONFIRMED), "{typed:?}");
         }
         assert_eq!(StateDir::open(&root).unwrap().read(StateFile::Key).unwrap(), before);
         let done = replace_key(&root, |previous| {
             assert_eq!(previous.node_id.as_ref(), Some(&former));
-            read_confirmation(confirmation_word(previous), &mut format!("{former}\n").as_bytes())
+            require_typed_confirmation(confirmation_word(previous), &mut format!("{former}\n").as_bytes())
         });
         assert_eq!(done.unwrap().former, Some(former));
         let status = crate::host::status::read(&root).unwrap().unwrap();
@@ -171,7 +171,7 @@ mod tests {
         drop(state);
         let done = replace_key(&root, |former| {
             assert!(former.is_lost() && former.node_id.is_none());
-            read_confirmation(confirmation_word(former), &mut "rekey\n".as_bytes())
+            require_typed_confirmation(confirmation_word(former), &mut "rekey\n".as_bytes())
         });
         assert_eq!(done.unwrap().backup, None);
     }

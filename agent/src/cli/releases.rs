@@ -9,11 +9,11 @@ use super::show::print;
 use crate::host::root::Root;
 use crate::install::releases::{self, Adoption, Release};
 
-pub(super) fn adopt(root: &Root, package: &Path) -> Result<(), Exit> {
+pub(super) fn adopt_package_release(root: &Root, package: &Path) -> Result<(), Exit> {
     if !nix::unistd::geteuid().is_root() {
         return Err(Exit::failed("cannot change /usr/lib/lucia: permission denied. Run this as root."));
     }
-    print(&match releases::adopt(root, package)? {
+    print(&match releases::adopt_unless_older(root, package)? {
         Adoption::Current(release) => format!("lucia-node-agent {} is the current release.", release.version),
         Adoption::Superseded { offered, current } => format!(
             "Keeping lucia-node-agent {}, which is newer than this package's {}. To go back, remove the package and \
@@ -24,7 +24,7 @@ pub(super) fn adopt(root: &Root, package: &Path) -> Result<(), Exit> {
     Ok(())
 }
 
-pub(super) fn describe(root: &Root, version: &str) -> Result<(), Exit> {
+pub(super) fn print_own_release_json(root: &Root, version: &str) -> Result<(), Exit> {
     print(&serde_json::to_string(&Release::from_program(&fs::read(root.running_binary())?, version)?)?);
     Ok(())
 }

@@ -38,10 +38,14 @@ struct StatusJson<'a> {
 }
 
 /// Prints the status, and exits with 1 unless the agent is healthy.
-fn print_health(root: &Root, json: bool, text: impl FnOnce(&HealthInput<'_>, &Health) -> String) -> Result<(), Exit> {
+fn print_and_check_health(
+    root: &Root,
+    json: bool,
+    render: impl FnOnce(&HealthInput<'_>, &Health) -> String,
+) -> Result<(), Exit> {
     // Check the lock first: a daemon that exits in between has already recorded why.
-    let lock_owner = StateDir::lock_owner(root)?;
-    let found = status::read_with_source(root)?;
+    let lock_owner = StateDir::subcommand_holding_lock(root)?;
+    let found = status::read_with_runtime_flag(root)?;
     let from_this_boot = found.as_ref().is_some_and(|found| found.from_this_boot);
     let status = found.map(|found| found.status);
     let boot = boot::boot_id(root).ok();
@@ -57,20 +61,20 @@ fn print_health(root: &Root, json: bool, text: impl FnOnce(&HealthInput<'_>, &He
     if json {
         print_json(&StatusJson { status: input.status, health: &health })?;
     } else {
-        print(&text(&input, &health));
+        print(&render(&input, &health));
     }
     if health.healthy { Ok(()) } else { Err(Exit::silent(1)) }
 }
 
-pub(super) fn status(root: &Root, json: bool) -> Result<(), Exit> {
-    print_health(root, json, status_table)
+pub(super) fn print_status(root: &Root, json: bool) -> Result<(), Exit> {
+    print_and_check_health(root, json, format_status_table)
 }
 
-pub(super) fn why(root: &Root, json: bool) -> Result<(), Exit> {
-    print_health(root, json, why_sentence)
+pub(super) fn print_diagnosis(root: &Root, json: bool) -> Result<(), Exit> {
+    print_and_check_health(root, json, format_diagnosis)
 }
 
-pub(super) fn inspect(root: &Root, json: bool) -> Result<(), Exit> {
+pub(super) fn print_inventory(root: &Root, json: bool) -> Result<(), Exit> {
     let inventory = inventory::gather(root)?;
     if json {
         return print_json(&inventory);
@@ -79,7 +83,6 @@ pub(super) fn inspect(root: &Root, json: bool) -> Result<(), Exit> {
     Ok(())
 }
 
-/// Formats one line per field.
 pub(super) fn format_rows(rows: &[(&str, Option<String>)]) -> String {
     let width = rows.iter().map(|(name, _)| name.len()).max().unwrap_or_default();
     let row = |(name, value): &(&str, Option<String>)| {
@@ -92,7 +95,7 @@ fn optional_text<T: ToString>(value: Option<&T>) -> Option<String> {
     value.map(ToString::to_string)
 }
 
-fn status_table(input: &HealthInput<'_>, health: &Health) -> String {
+fn format_status_table(input: &HealthInput<'_>, health: &Health) -> String {
     let mut all = vec![("health", Some(health.message.clone())), ("fix", health.hint.clone())];
     let Some(status) = input.status else { return format_rows(&all) };
     all.extend([
@@ -107,7 +110,7 @@ fn status_table(input: &HealthInput<'_>, health: &Health) -> String {
         ("instance", optional_text(status.start_id.as_ref())),
         ("directory", status.directory.as_ref().map(describe_directory)),
         ("SSH keys", status.ssh_accounts.map(|count| format!("for {}", pluralize(count, "account")))),
-        ("other keys", (status.ssh_unsigned > 0).then(|| describe_unsigned_keys(status.ssh_unsigned))),
+        ("other keys", (status.ssh_unsigned > 0).then(|| describe_keys_with_lost_orders(status.ssh_unsigned))),
         ("removed keys", describe_removed_keys(status)),
         ("frozen", status.frozen.then(|| status.describe_frozen().to_owned())),
         ("clock skew", status.clock_offset_seconds.map(|secs| format!("{secs} s"))),
@@ -115,9 +118,9 @@ fn status_table(input: &HealthInput<'_>, health: &Health) -> String {
     if let Some(owners) = &status.owners {
         all.extend(owners_rows(owners, input));
         // Recent orders, newest first.
-        all.extend(owners.orders.iter().rev().map(|order| ("order", Some(order_line(order)))));
+        all.extend(owners.orders.iter().rev().map(|order| ("order", Some(format_order_line(order)))));
     }
-    for last in health::relevant_refusals(status, input.certificate_expired()) {
+    for last in health::relevant_refusals(status, input.is_certificate_expired()) {
         let refused = format!("{}: {} (at {})", last.call, last.what, last.at);
         all.extend([("problem", Some(refused)), ("fix", Some(last.hint.clone()))]);
     }
@@ -132,8 +135,8 @@ fn describe_last_heartbeat(status: &AgentStatus, health: &Health) -> Option<Stri
     }
 }
 
-fn describe_unsigned_keys(count: u64) -> String {
-    let accounts = pluralize(count, "account");
+fn describe_keys_with_lost_orders(account_count: u64) -> String {
+    let accounts = pluralize(account_count, "account");
     format!(
         "for {accounts}: this node lost their orders; they stay until an owner signs each account's keys again \
          (`luciactl keys`)"
@@ -176,7 +179,7 @@ fn owners_rows(owners: &OwnersStatus, input: &HealthInput<'_>) -> Vec<(&'static 
     vec![("roster", Some(roster)), ("worker time", taken.or_else(unknown)), ("policy", Some(policy))]
 }
 
-fn order_line(order: &RecentOrder) -> String {
+fn format_order_line(order: &RecentOrder) -> String {
     let kind = order.kind.map_or("unreadable", lucia_proto::orders::OrderKind::as_str);
     let became = match order.refused {
         None if order.kind.is_some_and(|kind| kind.is_job()) => "accepted as a job".to_owned(),
@@ -197,19 +200,20 @@ fn describe_directory(report: &DirectoryReport) -> String {
 }
 
 /// Describes the main cause and its fix, along with the last order and the clock.
-fn why_sentence(input: &HealthInput<'_>, health: &Health) -> String {
+fn format_diagnosis(input: &HealthInput<'_>, health: &Health) -> String {
     let mut sentence = health.message.clone();
     if let Some(hint) = &health.hint {
         sentence.push_str(&format!(". Fix: {hint}"));
     }
     let newest = input.status.and_then(|status| status.owners.as_ref()?.orders.last());
     if let Some(order) = newest.filter(|order| order.refused.is_some()) {
-        sentence.push_str(&format!(". Last order: {}", order_line(order)));
+        sentence.push_str(&format!(". Last order: {}", format_order_line(order)));
     }
     if let Some(removed) = input.status.and_then(describe_removed_keys) {
         sentence.push_str(&format!(". SSH keys were removed {removed}"));
     }
-    if let Some(skew) = input.describe_skew().filter(|_| !matches!(health.cause, Cause::Clock | Cause::ClockSkew)) {
+    if let Some(skew) = input.describe_clock_skew().filter(|_| !matches!(health.cause, Cause::Clock | Cause::ClockSkew))
+    {
         sentence.push_str(&format!(". Also, {skew} (set it with timedatectl)"));
     }
     escape(&format!("{}.", sentence.trim_end_matches('.')))

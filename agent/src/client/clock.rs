@@ -26,9 +26,9 @@ impl ServerClock {
     }
 
     /// Records the time that the controller reported.
-    pub fn measure(&self, server: UnixTime, clock: &dyn Clock) {
+    pub fn record_server_time(&self, server_time: UnixTime, clock: &dyn Clock) {
         *self.0.lock().unwrap_or_else(PoisonError::into_inner) =
-            Some(ClockSample { server, since_boot: clock.since_boot() });
+            Some(ClockSample { server: server_time, since_boot: clock.since_boot() });
     }
 
     /// Returns the controller's time, if it has been measured since the agent started.
@@ -40,7 +40,7 @@ impl ServerClock {
 
     /// Returns the controller's clock minus this machine's, in seconds.
     #[must_use]
-    pub fn offset_seconds(&self, clock: &dyn Clock) -> Option<i64> {
+    pub fn seconds_ahead_of_local(&self, clock: &dyn Clock) -> Option<i64> {
         let (server, own) = (self.now(clock)?.secs(), clock.now().secs());
         Some(i64::try_from(server).unwrap_or(i64::MAX).saturating_sub(i64::try_from(own).unwrap_or(i64::MAX)))
     }
@@ -58,15 +58,15 @@ mod tests {
         let start = UnixTime::from_secs(1_800_000_000);
         let clock = ManualClock::at(start);
         let server = ServerClock::new();
-        assert_eq!((server.now(&clock), server.offset_seconds(&clock)), (None, None));
-        server.measure(start.plus(Duration::from_secs(7)), &clock);
-        assert_eq!(server.offset_seconds(&clock), Some(7));
+        assert_eq!((server.now(&clock), server.seconds_ahead_of_local(&clock)), (None, None));
+        server.record_server_time(start.plus(Duration::from_secs(7)), &clock);
+        assert_eq!(server.seconds_ahead_of_local(&clock), Some(7));
         clock.advance(Duration::from_secs(60));
         let ten_years = Duration::from_secs(3_650 * 86_400);
         for wall in [start.plus(ten_years), start.minus(ten_years), UnixTime::EPOCH] {
             clock.set_wall(wall);
             assert_eq!(server.now(&clock), Some(start.plus(Duration::from_secs(67))));
         }
-        assert_eq!(server.offset_seconds(&clock), Some(1_800_000_067));
+        assert_eq!(server.seconds_ahead_of_local(&clock), Some(1_800_000_067));
     }
 }

@@ -9,7 +9,7 @@ use lucia_proto::base::names::DnsName;
 use lucia_proto::pki::chain;
 use serde::Deserialize;
 
-use super::proxy::{Proxy, ProxyCa, authority, parse_certificates};
+use super::proxy::{Proxy, ProxyCa, format_authority, parse_certificates};
 use crate::host;
 use crate::host::root::Root;
 
@@ -50,7 +50,7 @@ impl RawProxy {
             ));
         }
         let form = ("proxy.url", "http://HOST:PORT or https://HOST:PORT without a path");
-        match (split_url(&url, "http://"), split_url(&url, "https://"), ca_file) {
+        match (parse_host_and_port(&url, "http://"), parse_host_and_port(&url, "https://"), ca_file) {
             (Some((host, port)), _, None) => Ok(Proxy { host, port, ca: None }),
             (Some(_), _, Some(_)) => Err(("proxy.ca-file", "unset for an http:// proxy, which has no certificate")),
             (_, Some((host, port)), Some(file)) if file.is_absolute() => {
@@ -100,7 +100,7 @@ impl Config {
         if let Some(ca) = config.proxy.as_mut().and_then(|proxy| proxy.ca.as_mut()) {
             let path = root.join(&ca.file.to_string_lossy());
             ca.pem = read_file(&path)?;
-            parse_certificates(&ca.pem).map_err(|rule| invalid_setting(&path, "proxy.ca-file", rule))?;
+            parse_certificates(&ca.pem).map_err(|rule| invalid_setting_error(&path, "proxy.ca-file", rule))?;
         }
         Ok(config)
     }
@@ -112,16 +112,16 @@ impl Config {
     pub fn parse(text: &str, path: &Path) -> Result<Self, Failure> {
         let raw: RawConfig = toml::from_str(text)
             .map_err(|error| Failure::new(format!("{}: {}", path.display(), error.to_string().trim())))?;
-        let (host, port) = split_url(&raw.controller_url, "https://")
-            .ok_or_else(|| invalid_setting(path, "controller-url", "https://HOST:PORT without a path"))?;
+        let (host, port) = parse_host_and_port(&raw.controller_url, "https://")
+            .ok_or_else(|| invalid_setting_error(path, "controller-url", "https://HOST:PORT without a path"))?;
         let name = raw.controller_name.parse::<DnsName>();
-        let name = name.map_err(|rule| invalid_setting(path, "controller-name", rule))?;
+        let name = name.map_err(|rule| invalid_setting_error(path, "controller-name", rule))?;
         let root_file = raw.root_file.unwrap_or_else(|| DEFAULT_ROOT_FILE.into());
         if !root_file.is_absolute() {
-            return Err(invalid_setting(path, "root-file", "an absolute path"));
+            return Err(invalid_setting_error(path, "root-file", "an absolute path"));
         }
         let proxy = raw.proxy.map(RawProxy::validate).transpose();
-        let proxy = proxy.map_err(|(setting, rule)| invalid_setting(path, setting, rule))?;
+        let proxy = proxy.map_err(|(setting, rule)| invalid_setting_error(path, setting, rule))?;
         Ok(Self { host, port, name, root_file, proxy })
     }
 
@@ -129,7 +129,9 @@ impl Config {
     #[must_use]
     pub fn to_text(&self) -> String {
         let filled = |line: &str| match line.split_once(" = ") {
-            Some((key @ "controller-url", _)) => format!("{key} = \"https://{}\"\n", authority(&self.host, self.port)),
+            Some((key @ "controller-url", _)) => {
+                format!("{key} = \"https://{}\"\n", format_authority(&self.host, self.port))
+            }
             Some((key @ "controller-name", _)) => format!("{key} = \"{}\"\n", self.name),
             Some((key @ "root-file", _)) => format!("{key} = \"{}\"\n", self.root_file.display()),
             _ => format!("{line}\n"),
@@ -147,7 +149,7 @@ impl Config {
 
     /// Returns the controller's address, for messages.
     #[must_use]
-    pub fn describe_controller(&self) -> String {
+    pub fn controller_address(&self) -> String {
         let way = self.proxy.as_ref().map(|proxy| format!(" through the proxy {}", proxy.url())).unwrap_or_default();
         format!("{} port {} as {}{way}", self.host, self.port, self.name)
     }
@@ -175,14 +177,13 @@ fn read_file(path: &Path) -> Result<String, Failure> {
     host::read_text(path, FILE_SIZE_MAX).or_failed(what)
 }
 
-/// Builds the error for an invalid value: its location and its requirement.
-fn invalid_setting(path: &Path, setting: &str, rule: impl Display) -> Failure {
-    Failure::new(format!("{}: {setting}: {rule}", path.display()))
+fn invalid_setting_error(path: &Path, setting: &str, requirement: impl Display) -> Failure {
+    Failure::new(format!("{}: {setting}: {requirement}", path.display()))
 }
 
 /// Splits `https://host:port` (or another scheme) into host and port. A trailing slash is allowed, and IPv6 addresses
 /// are in brackets.
-pub(crate) fn split_url(url: &str, scheme: &str) -> Option<(String, u16)> {
+pub(crate) fn parse_host_and_port(url: &str, scheme: &str) -> Option<(String, u16)> {
     let authority = url.strip_prefix(scheme)?;
     let authority = authority.strip_suffix('/').unwrap_or(authority);
     let (host, port) = authority.rsplit_once(':')?;
@@ -224,7 +225,7 @@ mod tests {
             ("https://:8443", None),
             ("https://[fd00::1:8443", None),
         ] {
-            assert_eq!(split_url(url, "https://"), want.map(|(host, port)| (host.to_owned(), port)), "{url}");
+            assert_eq!(parse_host_and_port(url, "https://"), want.map(|(host, port)| (host.to_owned(), port)), "{url}");
         }
     }
 
@@ -258,7 +259,7 @@ mod tests {
             let proxy = config.proxy.as_ref().unwrap();
             assert_eq!((proxy.url().as_str(), proxy.ca.as_ref().and_then(|ca| ca.file.to_str())), (url, ca));
             assert_eq!(parse(&config.to_text()), Ok(config.clone()), "as it is staged");
-            assert!(config.describe_controller().ends_with(&format!(" {url}")));
+            assert!(config.controller_address().ends_with(&format!(" {url}")));
         }
         for (text, word) in [
             ("", "url"),

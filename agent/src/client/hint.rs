@@ -25,7 +25,7 @@ pub const fn for_error(error: &CallError) -> &'static str {
 
 /// Classifies the failure, if its kind affects which of several problems is reported.
 #[must_use]
-pub const fn reason(error: &CallError) -> Option<RefusalReason> {
+pub const fn refusal_reason(error: &CallError) -> Option<RefusalReason> {
     match error {
         CallError::Unreachable(TransportError::Clock { .. } | TransportError::Proxy(_, ProxyError::Clock(_))) => {
             Some(RefusalReason::Clock)

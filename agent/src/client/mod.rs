@@ -117,7 +117,7 @@ impl ControllerAnswer {
     ///
     /// # Errors
     /// [`CallError::BadAnswer`].
-    pub fn json<T: DeserializeOwned>(&self) -> Result<T, CallError> {
+    pub fn parse_json<T: DeserializeOwned>(&self) -> Result<T, CallError> {
         json::from_slice(&self.body, ANSWER_MAX, JSON_DEPTH_MAX)
             .map_err(|source| CallError::BadAnswer(self.call, source))
     }
@@ -144,9 +144,9 @@ pub struct Client<T> {
 impl<T: Transport> Client<T> {
     /// Creates a client for the node identified by `key`.
     #[must_use]
-    pub fn new(transport: T, key: Arc<PrivateKey>, clock: Arc<dyn Clock>, server: Arc<ServerClock>) -> Self {
+    pub fn new(transport: T, key: Arc<PrivateKey>, clock: Arc<dyn Clock>, server_clock: Arc<ServerClock>) -> Self {
         let node_id = key.public().fingerprint().node_id();
-        Self { transport, key, node_id, clock, server, next_challenge: None }
+        Self { transport, key, node_id, clock, server: server_clock, next_challenge: None }
     }
 
     /// Returns this node's id.
@@ -172,8 +172,8 @@ impl<T: Transport> Client<T> {
     ///
     /// # Errors
     /// As [`Client::call`].
-    pub async fn prepare(&mut self, call: Endpoint) -> Result<UnixTime, CallError> {
-        let fresh = self.take_or_fetch_challenge(call).await?;
+    pub async fn prefetch_challenge_and_time(&mut self, endpoint: Endpoint) -> Result<UnixTime, CallError> {
+        let fresh = self.take_or_fetch_challenge(endpoint).await?;
         self.next_challenge = Some(fresh);
         Ok(self.server_now().unwrap_or_else(|| self.clock.now()))
     }
@@ -185,11 +185,11 @@ impl<T: Transport> Client<T> {
     /// resend.
     pub async fn call<R: Report>(
         &mut self,
-        call: Endpoint,
+        endpoint: Endpoint,
         report: &R,
         certificate: Option<&str>,
     ) -> Result<ControllerAnswer, CallError> {
-        self.call_with_body(call, report, certificate, None).await
+        self.call_with_body(endpoint, report, certificate, None).await
     }
 
     /// Sends a body that is too large to sign, along with its signed hash.
@@ -198,29 +198,29 @@ impl<T: Transport> Client<T> {
     /// As [`Client::call`].
     pub async fn send_body(
         &mut self,
-        call: Endpoint,
+        endpoint: Endpoint,
         purpose: Purpose,
         body: &impl Serialize,
         certificate: &str,
     ) -> Result<ControllerAnswer, CallError> {
         let body = json::to_string(body).map_err(|error| CallError::Unsigned(ProofError::Report(error)))?;
         let report = BodyProof { node_id: self.node_id.clone(), purpose, body_sha256: Digest::of(body.as_bytes()) };
-        self.call_with_body(call, &report, Some(certificate), Some(&body)).await
+        self.call_with_body(endpoint, &report, Some(certificate), Some(&body)).await
     }
 
     async fn call_with_body<R: Report>(
         &mut self,
-        call: Endpoint,
+        endpoint: Endpoint,
         report: &R,
         certificate: Option<&str>,
         body: Option<&str>,
     ) -> Result<ControllerAnswer, CallError> {
         let mut is_first = true;
         loop {
-            let unused = self.take_or_fetch_challenge(call).await?;
+            let unused = self.take_or_fetch_challenge(endpoint).await?;
             let proof = Proof::sign(report, &unused.challenge, &self.key).map_err(CallError::Unsigned)?;
-            let request = self.build_request(call, proof, certificate, body)?;
-            match self.send(call, &request).await {
+            let request = self.build_request(endpoint, proof, certificate, body)?;
+            match self.send(endpoint, &request).await {
                 // The refusal carried a new challenge. Retry once with it, on the same connection.
                 Err(CallError::Refused { code: Code::ChallengeRefused, .. }) if is_first => is_first = false,
                 other => return other,
@@ -230,28 +230,28 @@ impl<T: Transport> Client<T> {
 
     fn build_request(
         &self,
-        call: Endpoint,
+        endpoint: Endpoint,
         proof: Proof,
         certificate: Option<&str>,
         body: Option<&str>,
     ) -> Result<Request, CallError> {
-        let long_poll = if let Delivery::LongPoll(span) = call.row().delivery { span } else { Duration::ZERO };
-        let path = call.path_for(&self.node_id);
-        let certificate_pem = match (call.caller(), certificate) {
+        let long_poll = if let Delivery::LongPoll(span) = endpoint.row().delivery { span } else { Duration::ZERO };
+        let path = endpoint.path_for(&self.node_id);
+        let certificate_pem = match (endpoint.caller(), certificate) {
             (Caller::Node, None) => return Err(CallError::NoCertificate),
             (Caller::Node, Some(pem)) => Some(pem.to_owned()),
             _ => None,
         };
-        if call.method() == "GET" {
+        if endpoint.method() == "GET" {
             let proof = HeaderProof { certificate_pem, proof }.to_header();
-            return Ok(Request { method: call.method(), path, proof: Some(proof), body: None, long_poll });
+            return Ok(Request { method: endpoint.method(), path, proof: Some(proof), body: None, long_poll });
         }
         let text = match certificate_pem {
             Some(certificate_pem) => match body {
                 Some(body) => json::to_string(&BodyCall { certificate_pem, proof, body: body.to_owned() }),
                 None => json::to_string(&NodeCall { certificate_pem, proof }),
             },
-            None if call == Endpoint::Discover => json::to_string(&DiscoverCall {
+            None if endpoint == Endpoint::Discover => json::to_string(&DiscoverCall {
                 challenge_id: proof.challenge_id,
                 public_key_pem: self.key.public().to_pem(),
                 report_json: proof.report_json,
@@ -259,12 +259,12 @@ impl<T: Transport> Client<T> {
             }),
             None => json::to_string(&MachineCall { proof }),
         };
-        let text = text.map_err(|source| CallError::BadAnswer(call, source))?;
-        Ok(Request { method: call.method(), path, proof: None, body: Some(text.into_bytes()), long_poll })
+        let text = text.map_err(|source| CallError::BadAnswer(endpoint, source))?;
+        Ok(Request { method: endpoint.method(), path, proof: None, body: Some(text.into_bytes()), long_poll })
     }
 
-    async fn take_or_fetch_challenge(&mut self, call: Endpoint) -> Result<UnusedChallenge, CallError> {
-        let boot = call.caller() == Caller::WindowOpen;
+    async fn take_or_fetch_challenge(&mut self, endpoint: Endpoint) -> Result<UnusedChallenge, CallError> {
+        let boot = endpoint.caller() == Caller::WindowOpen;
         let now = self.clock.since_boot();
         let young = CHALLENGE_LIFETIME - CHALLENGE_MARGIN;
         if let Some(unused) = self.next_challenge.take()
@@ -273,7 +273,7 @@ impl<T: Transport> Client<T> {
         {
             return Ok(unused);
         }
-        let challenge_endpoint = match call.caller() {
+        let challenge_endpoint = match endpoint.caller() {
             Caller::WindowOpen => Endpoint::BootChallenge,
             Caller::Node => Endpoint::NodeChallenge,
             _ => Endpoint::MachineChallenge,
@@ -285,20 +285,20 @@ impl<T: Transport> Client<T> {
             body: None,
             long_poll: Duration::ZERO,
         };
-        let challenge: Challenge = self.send(challenge_endpoint, &request).await?.json()?;
+        let challenge: Challenge = self.send(challenge_endpoint, &request).await?.parse_json()?;
         // The challenge was just issued, so its expiry gives the controller's time.
-        self.server.measure(challenge.expires_at.minus(CHALLENGE_LIFETIME), self.clock.as_ref());
+        self.server.record_server_time(challenge.expires_at.minus(CHALLENGE_LIFETIME), self.clock.as_ref());
         Ok(UnusedChallenge { challenge, boot, since: self.clock.since_boot() })
     }
 
-    async fn send(&mut self, call: Endpoint, request: &Request) -> Result<ControllerAnswer, CallError> {
+    async fn send(&mut self, endpoint: Endpoint, request: &Request) -> Result<ControllerAnswer, CallError> {
         let mut tried = 0;
         loop {
             tried += 1;
             match self.transport.send(request).await {
-                Ok(response) => return self.parse_response(call, response),
-                Err(error) if call.method() == "GET" && tried < GET_TRIES => {
-                    tracing::debug!("{call:?}: {}", crate::host::error_chain(&error));
+                Ok(response) => return self.parse_response(endpoint, response),
+                Err(error) if endpoint.method() == "GET" && tried < GET_TRIES => {
+                    tracing::debug!("{endpoint:?}: {}", crate::host::error_chain(&error));
                     tokio::time::sleep(GET_STEP * tried).await;
                 }
                 Err(error) => return Err(CallError::Unreachable(error)),
@@ -307,7 +307,7 @@ impl<T: Transport> Client<T> {
     }
 
     /// Distinguishes the controller's responses from those of any other server.
-    fn parse_response(&mut self, call: Endpoint, response: Response) -> Result<ControllerAnswer, CallError> {
+    fn parse_response(&mut self, endpoint: Endpoint, response: Response) -> Result<ControllerAnswer, CallError> {
         let Response { status, json, next_challenge, retry_after, body } = response;
         let ours = matches!(status, 200 | 202);
         let refusal = (!ours).then(|| json::from_slice::<ErrorBody>(&body, ANSWER_MAX, JSON_DEPTH_MAX).ok()).flatten();
@@ -316,15 +316,15 @@ impl<T: Transport> Client<T> {
             return Err(CallError::NotController { status, retry_after });
         }
         if let Some(next) = next_challenge.and_then(|value| NextChallenge::from_header(&value).ok()) {
-            self.server.measure(next.server_time, self.clock.as_ref());
+            self.server.record_server_time(next.server_time, self.clock.as_ref());
             self.next_challenge = Some(UnusedChallenge {
-                challenge: next.challenge(),
-                boot: call.caller() == Caller::WindowOpen,
+                challenge: next.into_challenge(),
+                boot: endpoint.caller() == Caller::WindowOpen,
                 since: self.clock.since_boot(),
             });
         }
         match refusal {
-            None => Ok(ControllerAnswer { call, status, body }),
+            None => Ok(ControllerAnswer { call: endpoint, status, body }),
             Some(ErrorBody { error }) => Err(CallError::Refused {
                 code: error.code,
                 message: lucia_proto::base::text::escape(&error.message).chars().take(REFUSAL_MAX).collect(),

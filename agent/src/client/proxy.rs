@@ -53,12 +53,12 @@ impl Proxy {
     #[must_use]
     pub fn url(&self) -> String {
         let scheme = if self.ca.is_some() { "https" } else { "http" };
-        format!("{scheme}://{}", authority(&self.host, self.port))
+        format!("{scheme}://{}", format_authority(&self.host, self.port))
     }
 }
 
 /// Formats `host:port`, with an IPv6 address in brackets.
-pub(super) fn authority(host: &str, port: u16) -> String {
+pub(super) fn format_authority(host: &str, port: u16) -> String {
     if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
 }
 
@@ -161,7 +161,6 @@ pub(super) struct ProxyConnector {
     tls: Option<(TlsConnector, ServerName<'static>)>,
 }
 
-/// Parses the certificates in a CA file.
 pub(super) fn parse_certificates(pem: &str) -> Result<RootCertStore, BadCa> {
     let mut roots = RootCertStore::empty();
     for certificate in CertificateDer::pem_slice_iter(pem.as_bytes()).take(CERTIFICATES_MAX + 1) {
@@ -185,8 +184,8 @@ impl ProxyConnector {
         Ok(Self { proxy: proxy.clone(), tls })
     }
 
-    /// Asks the proxy on `tcp` for a tunnel to `to`. The caller applies the timeout.
-    pub(super) async fn tunnel(&self, tcp: TcpStream, to: &str) -> Result<Box<dyn Stream>, ProxyError> {
+    /// Asks the proxy on `tcp` for a tunnel to `target`. The caller applies the timeout.
+    pub(super) async fn open_tunnel(&self, tcp: TcpStream, target: &str) -> Result<Box<dyn Stream>, ProxyError> {
         let name = &self.proxy.host;
         let stream: Box<dyn Stream> = match &self.tls {
             None => Box::new(tcp),
@@ -197,14 +196,13 @@ impl ProxyConnector {
                 )
             }
         };
-        send_connect(stream, to, name).await
+        send_connect(stream, target, name).await
     }
 }
 
-/// Classifies a broken proxy connection, with or without TLS.
-fn classify_io_error(why: TlsFailure, kind: io::ErrorKind, source: io::Error, name: &str) -> ProxyError {
-    match why {
-        TlsFailure::Certificate => ProxyError::Unverified { name: name.to_owned(), source },
+fn classify_io_error(failure: TlsFailure, kind: io::ErrorKind, source: io::Error, proxy_name: &str) -> ProxyError {
+    match failure {
+        TlsFailure::Certificate => ProxyError::Unverified { name: proxy_name.to_owned(), source },
         TlsFailure::Time => ProxyError::Clock(source),
         TlsFailure::Protocol => ProxyError::Tls(source),
         // Over TLS: closed without `close_notify`.
@@ -213,9 +211,9 @@ fn classify_io_error(why: TlsFailure, kind: io::ErrorKind, source: io::Error, na
     }
 }
 
-fn classify_http_error(error: hyper::Error, name: &str) -> ProxyError {
+fn classify_http_error(error: hyper::Error, proxy_name: &str) -> ProxyError {
     match error.source().and_then(|source| source.downcast_ref::<io::Error>()) {
-        Some(io) => classify_io_error(classify_error(io), io.kind(), io::Error::other(error), name),
+        Some(io) => classify_io_error(classify_error(io), io.kind(), io::Error::other(error), proxy_name),
         None if error.is_parse_too_large() => ProxyError::InvalidResponse(BadHead::TooLong),
         // Without a source error, the proxy closed the connection. With one, it sent data before the request.
         None if !error.is_parse() && error.source().is_none() => ProxyError::Closed,
@@ -223,11 +221,11 @@ fn classify_http_error(error: hyper::Error, name: &str) -> ProxyError {
     }
 }
 
-async fn send_connect(stream: Box<dyn Stream>, to: &str, name: &str) -> Result<Box<dyn Stream>, ProxyError> {
-    let request = Request::connect(to).header(HOST, to).body(());
+async fn send_connect(stream: Box<dyn Stream>, target: &str, proxy_name: &str) -> Result<Box<dyn Stream>, ProxyError> {
+    let request = Request::connect(target).header(HOST, target).body(());
     let request = request.map_err(|error| ProxyError::ConnectionLost(io::Error::other(error)))?;
     open_tunnel(stream, request, HeadLimits { bytes: HEAD_MAX, lines: LINES_MAX }).await.map_err(|error| match error {
-        TunnelError::Broken(error) => classify_http_error(error, name),
+        TunnelError::Broken(error) => classify_http_error(error, proxy_name),
         TunnelError::Refused(status) => ProxyError::Refused(status),
         TunnelError::BytesAfter => ProxyError::InvalidResponse(BadHead::BytesAfter),
     })

@@ -23,8 +23,8 @@ pub struct RetryPolicy {
 }
 
 impl RetryPolicy {
-    const fn new(base: u64, cap: u64) -> Self {
-        Self { base: Duration::from_secs(base), cap: Duration::from_secs(cap), jitter: true }
+    const fn new(base_secs: u64, cap_secs: u64) -> Self {
+        Self { base: Duration::from_secs(base_secs), cap: Duration::from_secs(cap_secs), jitter: true }
     }
 
     /// The controller is down or busy. All nodes reconnect within a minute of its return, spread over that time.
@@ -98,16 +98,16 @@ impl Backoff {
         pause + retry_after.unwrap_or_default().min(RETRY_AFTER_MAX)
     }
 
-    /// Returns a uniformly random duration between 0 and `longest`.
-    pub fn random_up_to(&mut self, longest: Duration) -> Duration {
-        let millis = u64::try_from(longest.as_millis()).unwrap_or(u64::MAX);
+    /// Returns a uniformly random duration between 0 and `max`.
+    pub fn random_up_to(&mut self, max: Duration) -> Duration {
+        let millis = u64::try_from(max.as_millis()).unwrap_or(u64::MAX);
         // Modulo bias is negligible for delays of hours against 2^64.
         Duration::from_millis(self.next_random() % millis.saturating_add(1))
     }
 
-    /// Returns `middle` plus or minus up to 10%.
-    pub fn with_jitter(&mut self, middle: Duration) -> Duration {
-        middle - middle / 10 + self.random_up_to(middle / 5)
+    /// Returns `delay` plus or minus up to 10%.
+    pub fn with_jitter(&mut self, delay: Duration) -> Duration {
+        delay - delay / 10 + self.random_up_to(delay / 5)
     }
 
     /// SplitMix64: good enough to spread nodes out, and no secret depends on it.

@@ -143,7 +143,7 @@ async fn the_controllers_time_is_known_after_the_first_challenge() {
         let clock = TestClock::at(wall);
         let mut client = fake.client(&clock);
         assert_eq!(client.server_now(), None);
-        assert_eq!(client.prepare(Endpoint::Heartbeat).await.unwrap(), start);
+        assert_eq!(client.prefetch_challenge_and_time(Endpoint::Heartbeat).await.unwrap(), start);
         tokio::time::advance(Duration::from_secs(500)).await;
         clock.set_wall_at_start(UnixTime::from_secs(5));
         assert_eq!(client.server_now(), Some(fake.now()));
@@ -182,7 +182,7 @@ async fn malformed_success_body_is_a_bad_answer() {
     for _ in 0..2 {
         let answer = fetch_state(&mut client).await.unwrap();
         assert!(matches!(
-            answer.json::<lucia_proto::node::first_contact::Accepted>(),
+            answer.parse_json::<lucia_proto::node::first_contact::Accepted>(),
             Err(CallError::BadAnswer { .. })
         ));
     }

@@ -24,7 +24,7 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
 use super::config::Config;
-use super::proxy::{ProxyConnector, ProxyError, authority};
+use super::proxy::{ProxyConnector, ProxyError, format_authority};
 use super::retry::parse_retry_after;
 use super::transport::{Request, Response, Transport, TransportError};
 
@@ -71,7 +71,7 @@ impl TlsTransport {
     }
 
     fn with_route(server: ControllerRoute, tls: TlsConnector) -> Self {
-        Self { reach: server.reach(), server, tls, connection: None }
+        Self { reach: server.first_hop_dialer(), server, tls, connection: None }
     }
 
     /// Returns a transport factory, so that only the initial setup can fail.
@@ -97,8 +97,8 @@ impl TlsTransport {
 /// [`Failure`], with a fix. The error never includes the fetched data.
 pub async fn fetch_root(config: &Config, sha256: &Digest) -> Result<chain::Root, Failure> {
     let server = ControllerRoute::new(config)?;
-    let fetch = async |address, tcp| match lucia_daemon::tls::fetch_root(
-        server.tunnel(tcp).await?,
+    let fetch = async |address, tcp| match lucia_daemon::tls::fetch_pinned_root(
+        server.tunnel_if_proxied(tcp).await?,
         server.name.clone(),
         *sha256,
     )
@@ -108,7 +108,7 @@ pub async fn fetch_root(config: &Config, sha256: &Digest) -> Result<chain::Root,
         fetched => Ok(fetched),
     };
     let text = match server
-        .reach()
+        .first_hop_dialer()
         .connect(CONNECT_TIMEOUT, fetch)
         .await
         .map_err(|failure| server.to_transport_error(failure))
@@ -136,7 +136,7 @@ impl ControllerRoute {
         Ok(Self { host: config.host.clone(), port: config.port, name, proxy })
     }
 
-    fn reach(&self) -> Dialer {
+    fn first_hop_dialer(&self) -> Dialer {
         let (host, port) = self
             .proxy
             .as_ref()
@@ -155,10 +155,10 @@ impl ControllerRoute {
         }
     }
 
-    async fn tunnel(&self, tcp: TcpStream) -> Result<Box<dyn Stream>, TransportError> {
+    async fn tunnel_if_proxied(&self, tcp: TcpStream) -> Result<Box<dyn Stream>, TransportError> {
         let Some(connector) = &self.proxy else { return Ok(Box::new(tcp)) };
         connector
-            .tunnel(tcp, &authority(&self.host, self.port))
+            .open_tunnel(tcp, &format_authority(&self.host, self.port))
             .await
             .map_err(|source| TransportError::Proxy(connector.proxy.url(), source))
     }
@@ -177,10 +177,15 @@ impl ControllerRoute {
     }
 
     /// Builds the error for a failed connection to the first hop, the proxy or the controller.
-    fn connect_error(&self, to: String, source: io::Error, as_proxy: fn(io::Error) -> ProxyError) -> TransportError {
+    fn connect_error(
+        &self,
+        address: String,
+        source: io::Error,
+        to_proxy_error: fn(io::Error) -> ProxyError,
+    ) -> TransportError {
         match &self.proxy {
-            Some(connector) => TransportError::Proxy(connector.proxy.url(), as_proxy(source)),
-            None => TransportError::Connect(to, source),
+            Some(connector) => TransportError::Proxy(connector.proxy.url(), to_proxy_error(source)),
+            None => TransportError::Connect(address, source),
         }
     }
 
@@ -191,22 +196,24 @@ impl ControllerRoute {
         address: SocketAddr,
         tcp: TcpStream,
     ) -> Result<Connection, TransportError> {
-        let tls = tls.connect(self.name.clone(), self.tunnel(tcp).await?).await;
+        let tls = tls.connect(self.name.clone(), self.tunnel_if_proxied(tcp).await?).await;
         let tls = tls.map_err(|source| self.tls_error(self.describe_address(address), source))?;
         Ok(Connection::start(Box::new(tls)).await?)
     }
 
-    fn tls_error(&self, to: String, source: io::Error) -> TransportError {
+    fn tls_error(&self, address: String, source: io::Error) -> TransportError {
         match classify_error(&source) {
             TlsFailure::Time => TransportError::Clock(source),
-            TlsFailure::Certificate => TransportError::Unverified { to, name: self.name.to_str().into_owned(), source },
-            TlsFailure::Protocol | TlsFailure::Connection => TransportError::Connect(to, source),
+            TlsFailure::Certificate => {
+                TransportError::Unverified { to: address, name: self.name.to_str().into_owned(), source }
+            }
+            TlsFailure::Protocol | TlsFailure::Connection => TransportError::Connect(address, source),
         }
     }
 }
 
 impl TlsTransport {
-    async fn exchange(&mut self, request: &Request) -> Result<Response, TransportError> {
+    async fn send_and_receive(&mut self, request: &Request) -> Result<Response, TransportError> {
         // Detect a connection that the peer has closed before sending anything on it.
         let mut existing = self.connection.take();
         if let Some(connection) = &mut existing
@@ -250,7 +257,7 @@ impl TlsTransport {
 impl Transport for TlsTransport {
     async fn send(&mut self, request: &Request) -> Result<Response, TransportError> {
         let limit = ATTEMPT_TIMEOUT + request.long_poll;
-        tokio::time::timeout(limit, self.exchange(request)).await.unwrap_or(Err(TransportError::Timeout(limit)))
+        tokio::time::timeout(limit, self.send_and_receive(request)).await.unwrap_or(Err(TransportError::Timeout(limit)))
     }
 }
 

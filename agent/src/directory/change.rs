@@ -167,10 +167,15 @@ impl<R: Runner, D: Directory> ChangeContext<'_, R, D> {
     ///
     /// # Errors
     /// [`ChangeError`]. The previous files are restored unless the error says otherwise.
-    pub async fn apply(&self, wanted: &ConfigContents, reader: Option<&ReaderAccount>) -> Result<bool, ChangeError> {
+    pub async fn apply_and_verify(
+        &self,
+        wanted: &ConfigContents,
+        reader: Option<&ReaderAccount>,
+    ) -> Result<bool, ChangeError> {
         let owners = reader.map(|reader| &reader.access.owner_group);
         let last_working = files::load_last_working(self.state);
-        let found = [self.find_file(ConfigFile::Sssd, wanted)?, self.find_file(ConfigFile::Sshd, wanted)?];
+        let found =
+            [self.read_existing_file(ConfigFile::Sssd, wanted)?, self.read_existing_file(ConfigFile::Sshd, wanted)?];
         if let Some(reader) = reader {
             self.probe_directory(reader).await?;
         }
@@ -193,17 +198,19 @@ impl<R: Runner, D: Directory> ChangeContext<'_, R, D> {
         let todo = ServiceSet { sssd: !stands(sssd, ConfigFile::Sssd), sshd: !stands(sshd, ConfigFile::Sshd) };
         if !todo.sssd && !todo.sshd {
             // Another drop-in or an edited sshd_config may have taken precedence over ours since.
-            self.check_in_force(wanted).await?;
+            self.check_drop_in_active(wanted).await?;
             self.check_group_lookup(owners).await?;
             return Ok(false);
         }
         if !todo.sshd && worked.is_none_or(|worked| worked.sssd.is_none()) {
             // The drop-in was written for local accounts, which unlike directory accounts do not depend on PAM.
-            self.check_in_force(wanted).await?;
+            self.check_drop_in_active(wanted).await?;
         }
         let former = last_working.unwrap_or_else(|| rollback_target(sssd, sshd, wanted));
         let mut notified = ServiceSet::default();
-        let Err(error) = self.apply_steps(wanted, owners, todo, &mut notified).await else { return Ok(true) };
+        let Err(error) = self.write_and_reload_services(wanted, owners, todo, &mut notified).await else {
+            return Ok(true);
+        };
         if matches!(error, ChangeError::Crashed(_) | ChangeError::Persist(_)) {
             return Err(error);
         }
@@ -221,12 +228,12 @@ impl<R: Runner, D: Directory> ChangeContext<'_, R, D> {
     /// both stay as they are.
     ///
     /// # Errors
-    /// As [`ChangeContext::apply`].
-    pub async fn set_up_sshd(&self) -> Result<(), ChangeError> {
+    /// As [`ChangeContext::apply_and_verify`].
+    pub async fn enable_fleet_keys_in_sshd(&self) -> Result<(), ChangeError> {
         let has_sssd = files::load_last_working(self.state).is_some_and(|last_working| last_working.sssd.is_some())
             || files::read_existing(self.root, ConfigFile::Sssd).is_ok_and(|found| found.managed_text().is_some());
         if !has_sssd {
-            self.apply(&ConfigContents { sssd: None, sshd: Some(sshd::DROP_IN.to_owned()) }, None).await?;
+            self.apply_and_verify(&ConfigContents { sssd: None, sshd: Some(sshd::DROP_IN.to_owned()) }, None).await?;
         }
         Ok(())
     }
@@ -236,12 +243,12 @@ impl<R: Runner, D: Directory> ChangeContext<'_, R, D> {
     /// # Errors
     /// [`ChangeError::Directory`].
     pub async fn probe_directory(&self, reader: &ReaderAccount) -> Result<(), ChangeError> {
-        let read = self.directory.probe(reader).await;
+        let read = self.directory.check_reader_access(reader).await;
         read.map_err(|source| ChangeError::Directory(reader.access.uri.clone(), source))
     }
 
     /// Reads a file. If the file is not wanted, one that the agent did not write is ignored.
-    fn find_file(&self, file: ConfigFile, wanted: &ConfigContents) -> Result<ExistingFile, ConfigFileError> {
+    fn read_existing_file(&self, file: ConfigFile, wanted: &ConfigContents) -> Result<ExistingFile, ConfigFileError> {
         match files::read_existing(self.root, file) {
             Ok(ExistingFile::Foreign) if wanted.text(file).is_some() => Err(ConfigFileError::Foreign(file)),
             Ok(ExistingFile::Foreign) | Err(_) if wanted.text(file).is_none() => Ok(ExistingFile::Missing),
@@ -249,26 +256,26 @@ impl<R: Runner, D: Directory> ChangeContext<'_, R, D> {
         }
     }
 
-    async fn apply_steps(
+    async fn write_and_reload_services(
         &self,
         wanted: &ConfigContents,
-        owners: Option<&GroupDn>,
-        todo: ServiceSet,
+        owners_group: Option<&GroupDn>,
+        to_update: ServiceSet,
         notified: &mut ServiceSet,
     ) -> Result<(), ChangeError> {
-        if todo.sshd {
-            self.write_file(ConfigFile::Sshd, wanted)?;
+        if to_update.sshd {
+            self.sync_file(ConfigFile::Sshd, wanted)?;
             crash_point!("agent/directory-sshd", self.state.path())?;
-            self.check_sshd(wanted).await?;
+            self.check_sshd_config(wanted).await?;
         }
-        if todo.sssd {
-            self.write_file(ConfigFile::Sssd, wanted)?;
+        if to_update.sssd {
+            self.sync_file(ConfigFile::Sssd, wanted)?;
             crash_point!("agent/directory-sssd", self.state.path())?;
             notified.sssd = true;
             self.runner.control_service(ServiceAction::RestartSssd).await?;
         }
-        self.check_group_lookup(owners).await?;
-        if todo.sshd {
+        self.check_group_lookup(owners_group).await?;
+        if to_update.sshd {
             notified.sshd = true;
             self.runner.control_service(ServiceAction::ReloadSshd).await?;
         }
@@ -277,40 +284,39 @@ impl<R: Runner, D: Directory> ChangeContext<'_, R, D> {
     }
 
     /// Writes or removes a file unless it is already as wanted.
-    fn write_file(&self, file: ConfigFile, wanted: &ConfigContents) -> Result<(), ConfigFileError> {
-        if self.find_file(file, wanted)?.has_contents(wanted.text(file)) {
+    fn sync_file(&self, file: ConfigFile, wanted: &ConfigContents) -> Result<(), ConfigFileError> {
+        if self.read_existing_file(file, wanted)?.has_contents(wanted.text(file)) {
             return Ok(());
         }
         files::write_or_remove(self.root, file, wanted.text(file))
     }
 
     /// Rolls back. A service is notified only if it was notified of the change.
-    async fn roll_back(&self, former: &ConfigContents, notified: ServiceSet) -> Result<(), ChangeError> {
+    async fn roll_back(&self, previous: &ConfigContents, notified: ServiceSet) -> Result<(), ChangeError> {
         for file in ConfigFile::ALL {
-            self.write_file(file, former)?;
+            self.sync_file(file, previous)?;
         }
         crash_point!("agent/directory-back", self.state.path())?;
         if notified.sssd {
             self.runner.control_service(ServiceAction::RestartSssd).await?;
         }
         if notified.sshd {
-            self.check_sshd(former).await?;
+            self.check_sshd_config(previous).await?;
             self.runner.control_service(ServiceAction::ReloadSshd).await?;
         }
         Ok(())
     }
 
     /// Checks that sshd would start and would look for keys where the agent puts them.
-    async fn check_sshd(&self, wanted: &ConfigContents) -> Result<(), ChangeError> {
+    async fn check_sshd_config(&self, wanted: &ConfigContents) -> Result<(), ChangeError> {
         let checked = self.runner.run(&Program::CheckSshd).await?;
         if !checked.succeeded() {
-            return Err(ChangeError::Sshd(excerpt(checked.last_line())));
+            return Err(ChangeError::Sshd(escaped_excerpt(checked.last_line())));
         }
-        self.check_in_force(wanted).await
+        self.check_drop_in_active(wanted).await
     }
 
-    /// Checks that sshd uses the drop-in, if one is wanted.
-    async fn check_in_force(&self, wanted: &ConfigContents) -> Result<(), ChangeError> {
+    async fn check_drop_in_active(&self, wanted: &ConfigContents) -> Result<(), ChangeError> {
         if wanted.sshd.is_none() {
             return Ok(());
         }
@@ -318,12 +324,11 @@ impl<R: Runner, D: Directory> ChangeContext<'_, R, D> {
         if wanted.sssd.is_some() && !sshd::uses_pam(&shown) {
             return Err(ChangeError::NoPam);
         }
-        if sshd::is_in_force(&shown) { Ok(()) } else { Err(ChangeError::NotInForce) }
+        if sshd::is_drop_in_active(&shown) { Ok(()) } else { Err(ChangeError::NotInForce) }
     }
 
-    /// Checks that sssd resolves the group.
-    async fn check_group_lookup(&self, owners: Option<&GroupDn>) -> Result<(), ChangeError> {
-        let Some(owners) = owners else { return Ok(()) };
+    async fn check_group_lookup(&self, owners_group: Option<&GroupDn>) -> Result<(), ChangeError> {
+        let Some(owners) = owners_group else { return Ok(()) };
         let mut output = String::new();
         for pause in LOOKUP_DELAYS_SECS {
             sleep(Duration::from_secs(pause)).await;
@@ -334,7 +339,7 @@ impl<R: Runner, D: Directory> ChangeContext<'_, R, D> {
             }
             output = match ended.code {
                 Some(2) => "no such group".to_owned(),
-                _ => excerpt(ended.last_line()),
+                _ => escaped_excerpt(ended.last_line()),
             };
         }
         Err(ChangeError::GroupLookup { group: owners.group_name().to_owned(), output })
@@ -351,15 +356,14 @@ pub async fn needs_drop_in(runner: &impl Runner, with_sssd: bool) -> Result<bool
     match sshd::custom_keys_file(&shown) {
         _ if with_sssd && !sshd::uses_pam(&shown) => Err(ChangeError::NoPam),
         None => Ok(true),
-        Some(value) if !sshd::is_in_force(&shown) => Err(ChangeError::CustomKeysFile(excerpt(value))),
+        Some(value) if !sshd::is_drop_in_active(&shown) => Err(ChangeError::CustomKeysFile(escaped_excerpt(value))),
         Some(_) => Ok(false),
     }
 }
 
-/// Returns sshd's effective configuration.
 async fn effective_sshd_config(runner: &impl Runner) -> Result<String, ChangeError> {
     let shown = runner.run(&Program::ShowSshd).await?;
-    if shown.succeeded() { Ok(shown.output) } else { Err(ChangeError::Sshd(excerpt(shown.last_line()))) }
+    if shown.succeeded() { Ok(shown.output) } else { Err(ChangeError::Sshd(escaped_excerpt(shown.last_line()))) }
 }
 
 /// Returns the rollback target when nothing has worked yet: the files found, unless an earlier run wrote them and died.
@@ -370,7 +374,7 @@ fn rollback_target(sssd: &ExistingFile, sshd: &ExistingFile, wanted: &ConfigCont
     ConfigContents { sssd: text(sssd, ConfigFile::Sssd).map(Zeroizing::new), sshd: text(sshd, ConfigFile::Sshd) }
 }
 
-fn excerpt(output: &str) -> String {
+fn escaped_excerpt(output: &str) -> String {
     lucia_proto::base::text::escape(&output.chars().take(EXCERPT_MAX).collect::<String>())
 }
 

@@ -36,7 +36,7 @@ impl ConfigFile {
     /// Both files.
     pub const ALL: [Self; 2] = [Self::Sssd, Self::Sshd];
 
-    const fn layout(self) -> FileLayout {
+    const fn dir_name_and_header(self) -> FileLayout {
         match self {
             // sssd adds group read permission at each start.
             Self::Sssd => FileLayout {
@@ -59,7 +59,7 @@ impl ConfigFile {
     /// Returns the file's path on a node.
     #[must_use]
     pub fn path(self) -> String {
-        let FileLayout { dir, name, .. } = self.layout();
+        let FileLayout { dir, name, .. } = self.dir_name_and_header();
         format!("{}/{name}", dir.path())
     }
 }
@@ -141,7 +141,7 @@ impl ConfigFileError {
     #[must_use]
     pub fn hint(&self) -> String {
         let hint = match self {
-            Self::Dir(file, DirError::Missing { .. }) => file.layout().dir.hint(),
+            Self::Dir(file, DirError::Missing { .. }) => file.dir_name_and_header().dir.creation_hint(),
             Self::Dir { .. } | Self::Read { .. } => "find out who changed it and correct it; the agent retries",
             Self::Foreign(file) => {
                 return format!(
@@ -165,7 +165,7 @@ struct OpenedFile {
 }
 
 fn open_and_read(root: &Root, file: ConfigFile) -> Result<OpenedFile, ConfigFileError> {
-    let FileLayout { dir, name, first_line, widest_mode, .. } = file.layout();
+    let FileLayout { dir, name, first_line, widest_mode, .. } = file.dir_name_and_header();
     let dir = dir.open(root).map_err(|source| ConfigFileError::Dir(file, source))?;
     // Both are constants of this crate and valid file names.
     let name =
@@ -197,8 +197,8 @@ pub fn write_or_remove(root: &Root, file: ConfigFile, text: Option<&str>) -> Res
         return Err(ConfigFileError::Foreign(file));
     }
     let done = match text {
-        Some(text) => dir.replace(&name, text.as_bytes(), file.layout().mode),
-        None => dir.remove(&name).map(drop),
+        Some(text) => dir.replace(&name, text.as_bytes(), file.dir_name_and_header().mode),
+        None => dir.remove_if_exists(&name).map(drop),
     };
     done.map_err(|source| ConfigFileError::Write(file, source))
 }
@@ -209,7 +209,7 @@ pub fn write_or_remove(root: &Root, file: ConfigFile, text: Option<&str>) -> Res
 /// Any [`ConfigFileError`].
 pub fn remove_managed_part(root: &Root, file: ConfigFile) -> Result<bool, ConfigFileError> {
     let OpenedFile { dir, name, .. } = open_and_read(root, file)?;
-    let FileLayout { mode, widest_mode, .. } = file.layout();
+    let FileLayout { mode, widest_mode, .. } = file.dir_name_and_header();
     let bytes = etc::read_managed_file(&dir, &name, FILE_SIZE_MAX, widest_mode)
         .map_err(|source| ConfigFileError::Read(file, source))?;
     let Some(text) = bytes.and_then(|bytes| String::from_utf8(bytes).ok()).map(Zeroizing::new) else {
@@ -222,7 +222,7 @@ pub fn remove_managed_part(root: &Root, file: ConfigFile) -> Result<bool, Config
     let done = match rest {
         Some(rest) if rest == *text => return Ok(false),
         Some(rest) => dir.replace(&name, rest.as_bytes(), mode),
-        None => dir.remove(&name).map(drop),
+        None => dir.remove_if_exists(&name).map(drop),
     };
     done.map(|()| true).map_err(|source| ConfigFileError::Write(file, source))
 }
@@ -239,7 +239,7 @@ struct StoredFiles {
 /// Returns the last working files, if any. An unreadable record counts as absent.
 #[must_use]
 pub fn load_last_working(state: &StateDir) -> Option<ConfigContents> {
-    let stored: StoredFiles = state.find_json(StateFile::Directory)?;
+    let stored: StoredFiles = state.read_json_or_ignore(StateFile::Directory)?;
     Some(ConfigContents { sssd: stored.sssd.map(Zeroizing::new), sshd: stored.sshd })
 }
 
@@ -247,7 +247,7 @@ pub fn load_last_working(state: &StateDir) -> Option<ConfigContents> {
 ///
 /// # Errors
 /// [`StateError`].
-pub fn save_last_working(state: &StateDir, wanted: &ConfigContents) -> Result<(), StateError> {
-    let stored = StoredFiles { sssd: wanted.sssd.as_ref().map(|text| text.to_string()), sshd: wanted.sshd.clone() };
+pub fn save_last_working(state: &StateDir, contents: &ConfigContents) -> Result<(), StateError> {
+    let stored = StoredFiles { sssd: contents.sssd.as_ref().map(|text| text.to_string()), sshd: contents.sshd.clone() };
     state.replace_json(StateFile::Directory, &stored)
 }

@@ -77,7 +77,7 @@ pub trait Directory {
     ///
     /// # Errors
     /// [`LdapError`].
-    fn probe(&self, reader: &ReaderAccount) -> impl Future<Output = Result<(), LdapError>>;
+    fn check_reader_access(&self, reader: &ReaderAccount) -> impl Future<Output = Result<(), LdapError>>;
 }
 
 /// LDAP over TLS, with the URI's host authenticated by the pinned root.
@@ -94,7 +94,7 @@ impl Ldaps {
 }
 
 impl Directory for Ldaps {
-    async fn probe(&self, reader: &ReaderAccount) -> Result<(), LdapError> {
+    async fn check_reader_access(&self, reader: &ReaderAccount) -> Result<(), LdapError> {
         let query = async {
             let (host, port) = (reader.access.uri.host(), reader.access.uri.port());
             let name = ServerName::try_from(host.to_owned()).map_err(|_| LdapError::Name)?;
@@ -126,8 +126,9 @@ async fn bind_and_search(
         encode_element(OCTETS, access.bind_dn.as_str().as_bytes()),
         encode_element(0x80, &reader.password),
     ];
-    send(stream, 1, BIND_REQUEST, &bind.iter().flat_map(|part| part.iter().copied()).collect::<Vec<_>>()).await?;
-    match receive(stream, 1).await? {
+    send_request(stream, 1, BIND_REQUEST, &bind.iter().flat_map(|part| part.iter().copied()).collect::<Vec<_>>())
+        .await?;
+    match receive_tag_and_code(stream, 1).await? {
         (BIND_RESPONSE, Some(0)) => {}
         (BIND_RESPONSE, Some(code)) => return Err(LdapError::Bind(code)),
         _ => return Err(LdapError::Malformed),
@@ -143,14 +144,15 @@ async fn bind_and_search(
         encode_element(0x87, b"objectClass"),
         encode_element(SEQUENCE, &encode_element(OCTETS, b"cn")),
     ];
-    send(stream, 2, SEARCH_REQUEST, &search.iter().flat_map(|part| part.iter().copied()).collect::<Vec<_>>()).await?;
+    send_request(stream, 2, SEARCH_REQUEST, &search.iter().flat_map(|part| part.iter().copied()).collect::<Vec<_>>())
+        .await?;
     let mut shown = false;
     for _ in 0..ANSWERS_MAX {
-        match receive(stream, 2).await? {
+        match receive_tag_and_code(stream, 2).await? {
             (SEARCH_ENTRY, _) => shown = true,
             (SEARCH_DONE, Some(code)) => {
                 // The unbind is a courtesy; the result is already known.
-                let _ = send(stream, 3, UNBIND_REQUEST, &[]).await;
+                let _ = send_request(stream, 3, UNBIND_REQUEST, &[]).await;
                 let _ = stream.shutdown().await;
                 return if code == 0 && shown { Ok(()) } else { Err(LdapError::Group(code)) };
             }
@@ -177,15 +179,24 @@ fn encode_element(tag: u8, content: &[u8]) -> Zeroizing<Vec<u8>> {
     out
 }
 
-async fn send(stream: &mut (impl AsyncWrite + Unpin), id: u8, tag: u8, content: &[u8]) -> Result<(), LdapError> {
-    let both =
-        Zeroizing::new([encode_element(INTEGER, &[id]).as_slice(), encode_element(tag, content).as_slice()].concat());
+async fn send_request(
+    stream: &mut (impl AsyncWrite + Unpin),
+    message_id: u8,
+    tag: u8,
+    content: &[u8],
+) -> Result<(), LdapError> {
+    let both = Zeroizing::new(
+        [encode_element(INTEGER, &[message_id]).as_slice(), encode_element(tag, content).as_slice()].concat(),
+    );
     stream.write_all(&encode_element(SEQUENCE, &both)).await.map_err(LdapError::Reach)?;
     stream.flush().await.map_err(LdapError::Reach)
 }
 
-/// Reads the next response, which must be to request `id`. Returns its tag, and its result code if it starts with one.
-async fn receive(stream: &mut (impl AsyncRead + Unpin), id: u8) -> Result<(u8, Option<u8>), LdapError> {
+/// Reads the next response, which must be to request `message_id`. Returns its tag, and its result code if it starts with one.
+async fn receive_tag_and_code(
+    stream: &mut (impl AsyncRead + Unpin),
+    message_id: u8,
+) -> Result<(u8, Option<u8>), LdapError> {
     let mut head = [0; 2];
     stream.read_exact(&mut head).await.map_err(LdapError::Reach)?;
     let [SEQUENCE, first] = head else { return Err(LdapError::Malformed) };
@@ -206,14 +217,15 @@ async fn receive(stream: &mut (impl AsyncRead + Unpin), id: u8) -> Result<(u8, O
     }
     let mut message = vec![0; length];
     stream.read_exact(&mut message).await.map_err(LdapError::Reach)?;
-    let (BerElement { tag: INTEGER, content: number }, rest) = split_element(&message).ok_or(LdapError::Malformed)?
+    let (BerElement { tag: INTEGER, content: number }, rest) =
+        split_tag_content_rest(&message).ok_or(LdapError::Malformed)?
     else {
         return Err(LdapError::Malformed);
     };
-    if number != [id] {
+    if number != [message_id] {
         return Err(LdapError::Malformed);
     }
-    let (BerElement { tag, content }, _controls) = split_element(rest).ok_or(LdapError::Malformed)?;
+    let (BerElement { tag, content }, _controls) = split_tag_content_rest(rest).ok_or(LdapError::Malformed)?;
     Ok((tag, if let [ENUMERATED, 1, code, ..] = content { Some(*code) } else { None }))
 }
 
@@ -223,7 +235,7 @@ struct BerElement<'a> {
 }
 
 /// Splits `bytes` into its first element and the rest.
-fn split_element(bytes: &[u8]) -> Option<(BerElement<'_>, &[u8])> {
+fn split_tag_content_rest(bytes: &[u8]) -> Option<(BerElement<'_>, &[u8])> {
     let (tag, rest) = bytes.split_first()?;
     let (first, rest) = rest.split_first()?;
     let (length, rest) = match *first {

@@ -54,7 +54,7 @@ impl LdapSettings {
     /// # Errors
     /// If the password cannot be decrypted.
     pub fn decrypt_reader(&self, key: &PrivateKey, node_id: &NodeId) -> Result<ReaderAccount, Failure> {
-        let password = self.access.bind_password.open(key, node_id, &self.csr_sha256);
+        let password = self.access.bind_password.unseal(key, node_id, &self.csr_sha256);
         let password = password.or_failed("cannot decrypt the reader password in the enrollment answer")?;
         Ok(ReaderAccount { access: self.access.clone(), password })
     }
@@ -66,7 +66,7 @@ impl ReaderAccount {
     /// # Errors
     /// [`sssd::RenderError`].
     pub fn render_config(&self, root_file: &str) -> Result<ConfigContents, Failure> {
-        let sssd = sssd::render(&self.access, &self.password, root_file);
+        let sssd = sssd::render_config(&self.access, &self.password, root_file);
         let sssd = sssd.or_failed("cannot build sssd's configuration from the enrollment answer")?;
         Ok(ConfigContents { sssd: Some(sssd), sshd: Some(sshd::DROP_IN.to_owned()) })
     }

@@ -35,27 +35,28 @@ pub fn strip_managed_lines(text: &str) -> Option<String> {
 }
 
 /// Returns one setting's value from `sshd -T` output.
-fn setting<'a>(effective: &'a str, name: &str) -> Option<&'a str> {
-    effective.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '))
+fn setting_value<'a>(effective_config: &'a str, name: &str) -> Option<&'a str> {
+    effective_config.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '))
 }
 
 /// Returns whether `sshd -T` output shows that the drop-in is in effect.
 #[must_use]
-pub fn is_in_force(effective: &str) -> bool {
-    setting(effective, "authorizedkeysfile").is_some_and(|value| value.split(' ').any(|place| place == KEYS))
+pub fn is_drop_in_active(effective_config: &str) -> bool {
+    setting_value(effective_config, "authorizedkeysfile")
+        .is_some_and(|value| value.split(' ').any(|place| place == KEYS))
 }
 
 /// Returns whether sshd consults PAM, the only path by which sssd's access rules are enforced.
 #[must_use]
-pub fn uses_pam(effective: &str) -> bool {
-    setting(effective, "usepam") == Some("yes")
+pub fn uses_pam(effective_config: &str) -> bool {
+    setting_value(effective_config, "usepam") == Some("yes")
 }
 
 /// Returns the key locations that an administrator configured, while there is no drop-in yet. The drop-in would
 /// override them and so disable the keys of local accounts.
 #[must_use]
-pub fn custom_keys_file(effective: &str) -> Option<&str> {
-    let value = setting(effective, "authorizedkeysfile")?;
+pub fn custom_keys_file(effective_config: &str) -> Option<&str> {
+    let value = setting_value(effective_config, "authorizedkeysfile")?;
     (value != DEFAULT && value.strip_prefix(DEFAULT).and_then(|rest| rest.strip_prefix(' ')) != Some(KEYS))
         .then_some(value)
 }
@@ -77,7 +78,7 @@ mod tests {
     fn effective_config_shows_whether_drop_in_applies() {
         let effective =
             "port 22\nauthorizedkeysfile .ssh/authorized_keys /etc/ssh/lucia-authorized-keys/%u\nusepam yes\n";
-        assert!(is_in_force(effective));
+        assert!(is_drop_in_active(effective));
         assert!(uses_pam(effective) && !uses_pam("usepam no\n") && !uses_pam("usepamx yes\n"));
         for other in [
             "",
@@ -85,7 +86,7 @@ mod tests {
             "authorizedkeysfile /etc/ssh/lucia-authorized-keys/%u.old\n",
             "x authorizedkeysfile /etc/ssh/lucia-authorized-keys/%u\n",
         ] {
-            assert!(!is_in_force(other), "{other:?}");
+            assert!(!is_drop_in_active(other), "{other:?}");
         }
     }
 

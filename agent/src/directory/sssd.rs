@@ -44,7 +44,11 @@ pub enum RenderError {
 ///
 /// # Errors
 /// [`RenderError`]; nothing may be written in that case.
-pub fn render(access: &DirectoryAccess, password: &[u8], root_file: &str) -> Result<Zeroizing<String>, RenderError> {
+pub fn render_config(
+    access: &DirectoryAccess,
+    password: &[u8],
+    root_file: &str,
+) -> Result<Zeroizing<String>, RenderError> {
     let password = std::str::from_utf8(password).map_err(|_| RenderError::Password)?;
     let base64url = |b: u8| b.is_ascii_alphanumeric() || b == b'-' || b == b'_';
     if !(16..=128).contains(&password.len()) || !password.bytes().all(base64url) {
@@ -105,7 +109,7 @@ fn render_sections(sections: &[(&'static str, &[(&'static str, &str)])]) -> Resu
             text.push_str(&format!("{key} = {value}\n"));
         }
     }
-    let read = parse(&text).map_err(RenderError::Differs)?;
+    let read = parse_sections(&text).map_err(RenderError::Differs)?;
     for ((section, settings), (name, found)) in sections.iter().zip(&read) {
         if name != section || found.len() != settings.len() {
             return Err(RenderError::Differs("the sections"));
@@ -121,7 +125,7 @@ fn render_sections(sections: &[(&'static str, &[(&'static str, &str)])]) -> Resu
 
 /// Parses sssd's format, rejecting everything that the agent never writes: continuation lines, lines that only look
 /// like comments, quotes, control characters and duplicate settings.
-fn parse(text: &str) -> Result<Sections, &'static str> {
+fn parse_sections(text: &str) -> Result<Sections, &'static str> {
     let mut sections: Sections = Vec::new();
     for line in text.split('\n') {
         if line.is_empty() || line.starts_with('#') {

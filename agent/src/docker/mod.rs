@@ -80,12 +80,17 @@ impl<'a> DockerClient<'a> {
         Ok(found.filter(|container| container.name.strip_prefix('/') == Some(name.as_str())))
     }
 
-    /// Streams a container's log with timestamps: the last `tail` entries, starting at `since` (nanoseconds).
-    pub async fn stream_log(self, container: &Container, tail: Option<usize>, since: u64) -> Result<Incoming, Failure> {
+    /// Streams a container's log with timestamps: the last `tail` entries, starting at `since_nanos` (nanoseconds).
+    pub async fn stream_log(
+        self,
+        container: &Container,
+        tail: Option<usize>,
+        since_nanos: u64,
+    ) -> Result<Incoming, Failure> {
         let (tail, seconds, nanos) = (
             tail.map_or_else(|| "all".to_owned(), |tail| tail.to_string()),
-            since / 1_000_000_000,
-            since % 1_000_000_000,
+            since_nanos / 1_000_000_000,
+            since_nanos % 1_000_000_000,
         );
         let path = format!(
             "/containers/{}/logs?stdout=1&stderr=1&timestamps=1&tail={tail}&since={seconds}.{nanos:09}",

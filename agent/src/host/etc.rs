@@ -1,7 +1,7 @@
 //! The directories under `/etc` that the agent writes to. Each is opened one component at a time from the root,
 //! checking every component through its own descriptor and following no symlinks (D-7).
 
-use lucia_durable::{DirError, DirRules, FileName, FileRules, Loaded, Owner, PrivateDir, ReadError};
+use lucia_durable::{DirError, DirRules, FileContents, FileName, FileRules, Owner, PrivateDir, ReadError};
 
 use super::root::Root;
 
@@ -35,7 +35,7 @@ impl EtcDir {
 
     /// Returns how an operator can create the directory if it is missing.
     #[must_use]
-    pub const fn hint(self) -> &'static str {
+    pub const fn creation_hint(self) -> &'static str {
         match self {
             Self::Sssd => "install sssd-ldap, libnss-sss and libpam-sss, then run `systemctl restart lucia-node-agent`",
             Self::SshdConfig => "install openssh-server, then run `systemctl restart lucia-node-agent`",
@@ -74,8 +74,13 @@ pub fn open_settings_dir(root: &Root) -> Result<PrivateDir, DirError> {
 ///
 /// # Errors
 /// [`ReadError`]: a link, a second name, another user's, too open, too long.
-pub fn read_managed_file(dir: &PrivateDir, name: &FileName, max: u64, mode: u32) -> Result<Option<Vec<u8>>, ReadError> {
-    dir.read(name, max, FileRules { mode, owner: Owner::Us }).map(Loaded::found)
+pub fn read_managed_file(
+    dir: &PrivateDir,
+    name: &FileName,
+    max_bytes: u64,
+    max_mode: u32,
+) -> Result<Option<Vec<u8>>, ReadError> {
+    dir.read(name, max_bytes, FileRules { mode: max_mode, owner: Owner::Us }).map(FileContents::into_bytes)
 }
 
 #[cfg(test)]

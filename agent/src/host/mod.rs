@@ -17,21 +17,21 @@ use std::path::Path;
 
 pub use lucia_proto::base::text::error_chain;
 
-/// Reads up to `max` bytes of a file.
+/// Reads up to `max_bytes` bytes of a file.
 ///
 /// # Errors
 /// If the file cannot be read.
-pub fn read_bytes(path: &Path, max: u64) -> io::Result<Vec<u8>> {
+pub fn read_bytes(path: &Path, max_bytes: u64) -> io::Result<Vec<u8>> {
     // Kernel files report no length, so without a page of capacity each would take many small reads.
     let mut bytes = Vec::with_capacity(4096);
-    File::open(path)?.take(max).read_to_end(&mut bytes)?;
+    File::open(path)?.take(max_bytes).read_to_end(&mut bytes)?;
     Ok(bytes)
 }
 
-/// Reads up to `max` bytes of a text file.
+/// Reads up to `max_bytes` bytes of a text file.
 ///
 /// # Errors
 /// If the file cannot be read or is not UTF-8.
-pub fn read_text(path: &Path, max: u64) -> io::Result<String> {
-    String::from_utf8(read_bytes(path, max)?).map_err(io::Error::other)
+pub fn read_text(path: &Path, max_bytes: u64) -> io::Result<String> {
+    String::from_utf8(read_bytes(path, max_bytes)?).map_err(io::Error::other)
 }

@@ -43,14 +43,28 @@ pub struct RunExit {
 }
 
 impl RunExit {
-    /// Records that `run` ends now. `before` is the previous end in the status that it left.
+    /// Records that `run` ends now. `previous_exit` is the previous end in the status that it left.
     #[must_use]
-    pub fn new(run: &DaemonRun, before: Option<&Self>, since_boot: Duration, exit: u8, what: String) -> Self {
+    pub fn new(
+        run: &DaemonRun,
+        previous_exit: Option<&Self>,
+        since_boot: Duration,
+        exit_code: u8,
+        message: String,
+    ) -> Self {
         let at = since_boot.as_secs();
         let short = at.saturating_sub(run.began) < SHORT.as_secs();
-        let times =
-            before.filter(|end| short && end.boot_id == run.boot_id && end.is_failure()).map_or(0, |end| end.times);
-        Self { boot_id: run.boot_id.clone(), began: run.began, at: Some(at), exit: Some(exit), what, times: times + 1 }
+        let times = previous_exit
+            .filter(|end| short && end.boot_id == run.boot_id && end.is_failure())
+            .map_or(0, |end| end.times);
+        Self {
+            boot_id: run.boot_id.clone(),
+            began: run.began,
+            at: Some(at),
+            exit: Some(exit_code),
+            what: message,
+            times: times + 1,
+        }
     }
 
     /// Returns whether the exit was unintended.
@@ -61,19 +75,19 @@ impl RunExit {
 
     /// Returns how the last run in this boot ended, for the next run: as it recorded, or without a record.
     #[must_use]
-    pub fn previous(run: Option<&DaemonRun>, ended: Option<&Self>, boot: &BootId) -> Option<Self> {
-        let noted = ended.filter(|end| end.boot_id == *boot);
+    pub fn from_previous_run(run: Option<&DaemonRun>, recorded_exit: Option<&Self>, boot: &BootId) -> Option<Self> {
+        let noted = recorded_exit.filter(|end| end.boot_id == *boot);
         let run = run.filter(|run| run.boot_id == *boot);
         match (noted, run) {
-            (Some(end), Some(run)) if end.began < run.began => Some(Self::unrecorded(run, end.times)),
-            (None, Some(run)) => Some(Self::unrecorded(run, 0)),
+            (Some(end), Some(run)) if end.began < run.began => Some(Self::killed_or_crashed(run, end.times)),
+            (None, Some(run)) => Some(Self::killed_or_crashed(run, 0)),
             (noted, _) => noted.cloned(),
         }
     }
 
-    fn unrecorded(run: &DaemonRun, times: u32) -> Self {
+    fn killed_or_crashed(run: &DaemonRun, prior_exits: u32) -> Self {
         let what = "it was killed or crashed".to_owned();
-        Self { boot_id: run.boot_id.clone(), began: run.began, at: None, exit: None, what, times: times + 1 }
+        Self { boot_id: run.boot_id.clone(), began: run.began, at: None, exit: None, what, times: prior_exits + 1 }
     }
 }
 
@@ -111,7 +125,7 @@ mod tests {
     #[test]
     fn run_without_exit_record_counts_as_killed() {
         let before = |began: Option<u64>, ended: Option<&RunExit>, digit| {
-            RunExit::previous(began.map(run).as_ref(), ended, &boot(digit))
+            RunExit::from_previous_run(began.map(run).as_ref(), ended, &boot(digit))
         };
         let recorded = end(100, None, 101, 0);
         assert_eq!(before(None, None, 'a'), None);

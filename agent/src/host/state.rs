@@ -1,8 +1,8 @@
 //! The agent's private state directory: mode 0700, files 0600, no symlinks followed, one writer.
 
 use lucia_durable::{
-    Crashed, DirError, DirRules, FileName, FileRules, Format, Lease, LeaseError, Loaded, PrivateDir, ReadError,
-    WriteError,
+    Crashed, DirError, DirRules, FileContents, FileName, FileRules, FormatVersion, Lease, LeaseError, PrivateDir,
+    ReadError, WriteError,
 };
 use lucia_proto::base::json::{self, JsonError};
 use lucia_proto::base::limits::JSON_DEPTH_MAX;
@@ -41,8 +41,7 @@ macro_rules! state_files {
                 match self { $(Self::$file => $name,)* }
             }
 
-            /// Returns the maximum size in bytes.
-            pub(super) const fn max_size(self) -> u64 {
+            pub(super) const fn max_bytes(self) -> u64 {
                 match self { $(Self::$file => $max,)* }
             }
         }
@@ -82,8 +81,8 @@ state_files! {
 
 impl StateFile {
     /// Returns the newest format that this agent reads. A file without a version has the first format.
-    const fn format(self) -> Format {
-        Format::schema(match self {
+    const fn newest_readable_format(self) -> FormatVersion {
+        FormatVersion::in_schema_version_field(match self {
             Self::Orders => 3,
             Self::Installed => 2,
             _ => 1,
@@ -106,7 +105,7 @@ impl StateFile {
         json::to_string(value).map(Zeroizing::new).map_err(|source| StateError::Malformed(self, source))
     }
 
-    pub(super) fn name(self) -> Result<FileName, StateError> {
+    pub(super) fn file_name(self) -> Result<FileName, StateError> {
         FileName::new(self.as_str()).map_err(|_| StateError::Name)
     }
 }
@@ -204,8 +203,8 @@ impl StateDir {
     pub fn lock_dir(dir: PrivateDir, subcommand: &str) -> Result<Self, StateError> {
         let name = FileName::hidden(LEASE).map_err(|_| StateError::Name)?;
         let owner = format!("pid {} lucia-node-agent {subcommand}", std::process::id());
-        let lease = Lease::take(&dir, &name, MARKER, &owner).map_err(StateError::Lease)?;
-        dir.remove_leftovers(LEFTOVERS_MAX).map_err(StateError::Write)?;
+        let lease = Lease::try_acquire(&dir, &name, MARKER, &owner).map_err(StateError::Lease)?;
+        dir.remove_pending_files(LEFTOVERS_MAX).map_err(StateError::Write)?;
         Self { dir, lease: Some(lease) }.reject_newer_format()
     }
 
@@ -213,19 +212,19 @@ impl StateDir {
     ///
     /// # Errors
     /// [`StateError::Dir`] or [`StateError::Lease`].
-    pub fn lock_owner(root: &Root) -> Result<Option<String>, StateError> {
+    pub fn subcommand_holding_lock(root: &Root) -> Result<Option<String>, StateError> {
         let dir = match PrivateDir::open(&root.state(), DirRules::private()) {
             Err(DirError::Missing { .. }) => return Ok(None),
             opened => opened.map_err(StateError::Dir)?,
         };
         let name = FileName::hidden(LEASE).map_err(|_| StateError::Name)?;
-        let owner = Lease::current_process(&dir, &name, process_exists).map_err(StateError::Lease)?;
+        let owner = Lease::owning_process(&dir, &name, process_may_exist).map_err(StateError::Lease)?;
         Ok(owner.map(|owner| owner.rsplit(' ').next().unwrap_or_default().to_owned()))
     }
 
     /// Returns whether a key was ever written here.
     #[must_use]
-    pub fn had_key(&self) -> bool {
+    pub fn ever_had_key(&self) -> bool {
         self.lease.as_ref().is_some_and(Lease::marker_present)
     }
 
@@ -233,8 +232,8 @@ impl StateDir {
     ///
     /// # Errors
     /// [`StateError::Lease`].
-    pub fn confirm_key(&mut self) -> Result<(), StateError> {
-        self.lease.as_mut().ok_or(StateError::ReadOnly)?.confirm(&self.dir).map_err(StateError::Lease)
+    pub fn record_key_written(&mut self) -> Result<(), StateError> {
+        self.lease.as_mut().ok_or(StateError::ReadOnly)?.write_marker(&self.dir).map_err(StateError::Lease)
     }
 
     /// Returns the directory's path, for messages.
@@ -248,7 +247,7 @@ impl StateDir {
     /// # Errors
     /// [`StateError::Dir`].
     pub fn exists(&self, file: StateFile) -> Result<bool, StateError> {
-        self.dir.exists(&file.name()?).map_err(StateError::Dir)
+        self.dir.exists(&file.file_name()?).map_err(StateError::Dir)
     }
 
     /// Reads a file, if it exists.
@@ -256,8 +255,13 @@ impl StateDir {
     /// # Errors
     /// [`StateError::Read`] if something else exists under its name.
     pub fn read(&self, file: StateFile) -> Result<Option<Vec<u8>>, StateError> {
-        let loaded = self.dir.read_as(&file.name()?, file.max_size(), FileRules::private(), file.format());
-        loaded.map(Loaded::found).map_err(StateError::Read)
+        let loaded = self.dir.read_versioned(
+            &file.file_name()?,
+            file.max_bytes(),
+            FileRules::private(),
+            file.newest_readable_format(),
+        );
+        loaded.map(FileContents::into_bytes).map_err(StateError::Read)
     }
 
     /// Reads a JSON file, if it exists.
@@ -271,7 +275,7 @@ impl StateDir {
     }
 
     /// Reads a JSON file that can be recovered, treating an unreadable one as absent.
-    pub fn find_json<T: DeserializeOwned>(&self, file: StateFile) -> Option<T> {
+    pub fn read_json_or_ignore<T: DeserializeOwned>(&self, file: StateFile) -> Option<T> {
         let warn = |error: &StateError| tracing::warn!("ignoring {}: {}", file.as_str(), super::error_chain(error));
         self.read_json(file).inspect_err(warn).ok().flatten()
     }
@@ -289,7 +293,7 @@ impl StateDir {
     /// # Errors
     /// [`StateError::Write`], [`StateError::ReadOnly`].
     pub fn replace(&self, file: StateFile, bytes: &[u8]) -> Result<(), StateError> {
-        self.writable()?.replace(&file.name()?, bytes, MODE).map_err(StateError::Write)
+        self.writable_dir()?.replace(&file.file_name()?, bytes, MODE).map_err(StateError::Write)
     }
 
     /// Replaces several files in the given order, waiting for the disk only once.
@@ -297,9 +301,9 @@ impl StateDir {
     /// # Errors
     /// [`StateError::Write`], [`StateError::ReadOnly`].
     pub fn replace_all(&self, files: &[(StateFile, &[u8])]) -> Result<(), StateError> {
-        let named = files.iter().map(|(file, bytes)| Ok((file.name()?, *bytes)));
+        let named = files.iter().map(|(file, bytes)| Ok((file.file_name()?, *bytes)));
         let named = named.collect::<Result<Vec<_>, StateError>>()?;
-        self.writable()?.replace_all(&named, MODE).map_err(StateError::Write)
+        self.writable_dir()?.replace_all(&named, MODE).map_err(StateError::Write)
     }
 
     /// Creates a file that must not exist yet.
@@ -307,7 +311,7 @@ impl StateDir {
     /// # Errors
     /// [`StateError::Write`], [`StateError::ReadOnly`].
     pub fn create_new(&self, file: StateFile, bytes: &[u8]) -> Result<(), StateError> {
-        self.writable()?.create_new(&file.name()?, bytes, MODE).map_err(StateError::Write)
+        self.writable_dir()?.create_new(&file.file_name()?, bytes, MODE).map_err(StateError::Write)
     }
 
     /// Removes a file, if it exists.
@@ -315,7 +319,7 @@ impl StateDir {
     /// # Errors
     /// [`StateError::Write`], [`StateError::ReadOnly`].
     pub fn remove(&self, file: StateFile) -> Result<(), StateError> {
-        self.writable()?.remove(&file.name()?).map(drop).map_err(StateError::Write)
+        self.writable_dir()?.remove_if_exists(&file.file_name()?).map(drop).map_err(StateError::Write)
     }
 
     /// Saves an old key as `name`, in the same directory and with the same permissions. Succeeds if an identical file
@@ -325,8 +329,12 @@ impl StateDir {
     /// [`StateError::Read`], [`StateError::Write`], [`StateError::ReadOnly`], [`StateError::Name`].
     pub fn save_key_backup(&self, name: &str, bytes: &[u8]) -> Result<(), StateError> {
         let name = FileName::new(name).map_err(|_| StateError::Name)?;
-        match self.writable()?.read(&name, StateFile::Key.max_size(), FileRules::private()).map_err(StateError::Read)? {
-            Loaded::Found(existing) if existing == bytes => Ok(()),
+        match self
+            .writable_dir()?
+            .read(&name, StateFile::Key.max_bytes(), FileRules::private())
+            .map_err(StateError::Read)?
+        {
+            FileContents::Found(existing) if existing == bytes => Ok(()),
             _ => self.dir.create_new(&name, bytes, MODE).map_err(StateError::Write),
         }
     }
@@ -336,7 +344,7 @@ impl StateDir {
     /// # Errors
     /// [`StateError::Dir`], [`StateError::ReadOnly`].
     pub fn remove_jobs(&self) -> Result<(), StateError> {
-        let path = self.writable()?.path().join("jobs");
+        let path = self.writable_dir()?.path().join("jobs");
         match std::fs::remove_dir_all(&path) {
             Err(source) if source.kind() != std::io::ErrorKind::NotFound => {
                 Err(StateError::Dir(DirError::Failed { doing: "remove", path, source }))
@@ -350,9 +358,9 @@ impl StateDir {
     /// # Errors
     /// [`StateError::Dir`], [`StateError::Write`], [`StateError::ReadOnly`].
     pub fn remove_all_but(&self, except: &[StateFile]) -> Result<(), StateError> {
-        for name in self.writable()?.list(LEFTOVERS_MAX).map_err(StateError::Dir)? {
+        for name in self.writable_dir()?.list(LEFTOVERS_MAX).map_err(StateError::Dir)? {
             if !except.iter().any(|file| file.as_str() == name.as_str()) {
-                self.dir.remove(&name).map_err(StateError::Write)?;
+                self.dir.remove_if_exists(&name).map_err(StateError::Write)?;
             }
         }
         Ok(())
@@ -362,19 +370,19 @@ impl StateDir {
     ///
     /// # Errors
     /// [`StateError::Name`], [`StateError::Write`], [`StateError::ReadOnly`].
-    pub fn forget_key(&self) -> Result<(), StateError> {
+    pub fn clear_key_written_marker(&self) -> Result<(), StateError> {
         let name = FileName::hidden(LEASE).map_err(|_| StateError::Name)?;
-        self.writable()?.remove(&name).map(drop).map_err(StateError::Write)
+        self.writable_dir()?.remove_if_exists(&name).map(drop).map_err(StateError::Write)
     }
 
-    fn writable(&self) -> Result<&PrivateDir, StateError> {
+    fn writable_dir(&self) -> Result<&PrivateDir, StateError> {
         if self.lease.is_some() { Ok(&self.dir) } else { Err(StateError::ReadOnly) }
     }
 }
 
 /// Returns whether the process named in the lease may still exist. A reused process id counts as existing.
-fn process_exists(owner: &str) -> bool {
-    let pid = owner.strip_prefix("pid ").and_then(|rest| rest.split(' ').next()).and_then(|pid| pid.parse().ok());
+fn process_may_exist(lease_owner: &str) -> bool {
+    let pid = lease_owner.strip_prefix("pid ").and_then(|rest| rest.split(' ').next()).and_then(|pid| pid.parse().ok());
     pid.is_none_or(|pid| kill(Pid::from_raw(pid), None) != Err(Errno::ESRCH))
 }
 
@@ -393,12 +401,12 @@ mod tests {
         let refused = StateDir::lock(&root, "discover").unwrap_err();
         let text = crate::host::error_chain(&refused);
         assert!(text.contains("managed-run"), "{text}");
-        assert_eq!(StateDir::lock_owner(&root).unwrap().as_deref(), Some("managed-run"));
+        assert_eq!(StateDir::subcommand_holding_lock(&root).unwrap().as_deref(), Some("managed-run"));
         let reader = StateDir::open(&root).unwrap();
         assert_eq!(reader.read(StateFile::Csr).unwrap().unwrap(), b"x");
         assert!(matches!(reader.replace(StateFile::Csr, b"y"), Err(StateError::ReadOnly)));
         drop(state);
-        assert_eq!(StateDir::lock_owner(&root).unwrap(), None);
+        assert_eq!(StateDir::subcommand_holding_lock(&root).unwrap(), None);
     }
 
     // spec: AG-3
@@ -453,14 +461,17 @@ mod tests {
                 let text = format!(r#"{{"schemaVersion":{format},"later":[]}}"#);
                 state.replace(file, text.as_bytes()).unwrap();
             };
-            put(file.format().known());
-            put(file.format().known() + 1);
+            put(file.newest_readable_format().max_supported());
+            put(file.newest_readable_format().max_supported() + 1);
             for refused in [StateDir::open(&root), StateDir::lock(&root, "test")] {
                 let Err(StateError::Read(ReadError::Newer { path, found, known })) = refused else {
                     panic!("{file:?}")
                 };
                 assert!(path.ends_with(file.as_str()));
-                assert_eq!((found, known), (file.format().known() + 1, file.format().known()));
+                assert_eq!(
+                    (found, known),
+                    (file.newest_readable_format().max_supported() + 1, file.newest_readable_format().max_supported())
+                );
             }
         }
     }

@@ -276,18 +276,17 @@ const CLOCK_NOISE: u64 = 60;
 
 /// Returns an error's two outermost causes, without the details that vary each time (an address, a time).
 #[must_use]
-pub fn error_gist(what: &str) -> &str {
-    what.match_indices(": ").nth(1).and_then(|(at, _)| what.get(..at)).unwrap_or(what)
+pub fn error_gist(message: &str) -> &str {
+    message.match_indices(": ").nth(1).and_then(|(at, _)| message.get(..at)).unwrap_or(message)
 }
 
 impl AgentStatus {
-    /// Returns the part that survives a reboot.
     fn persistent_part(&self) -> Self {
         Self { run: None, ended: None, ssh_removed: BTreeSet::new(), ..self.clone() }
     }
 
     /// Returns whether `other` differs in more than what changes with every heartbeat or attempt.
-    fn needs_persisting(&self, other: &Self) -> bool {
+    fn differs_significantly(&self, other: &Self) -> bool {
         let lasting = |status: &Self| {
             let mut status =
                 Self { last_heartbeat: None, heartbeats: 0, clock_offset_seconds: None, ..status.persistent_part() };
@@ -381,7 +380,7 @@ impl StatusFile {
             return;
         }
         self.write_runtime_copy(status);
-        if status.needs_persisting(&self.persisted) {
+        if status.differs_significantly(&self.persisted) {
             if let Err(error) = state.replace_json(StateFile::Status, &status.persistent_part()) {
                 tracing::warn!("{}", super::error_chain(&error));
             }
@@ -391,14 +390,14 @@ impl StatusFile {
     }
 
     /// Records how a run ended, only in the `/run` copy: the lease has been released by then.
-    pub fn record_exit(&self, status: Option<AgentStatus>, end: RunExit) {
-        self.write_runtime_copy(&AgentStatus { ended: Some(end), ..status.unwrap_or_default() });
+    pub fn record_exit(&self, status: Option<AgentStatus>, exit: RunExit) {
+        self.write_runtime_copy(&AgentStatus { ended: Some(exit), ..status.unwrap_or_default() });
     }
 
     fn write_runtime_copy(&self, status: &AgentStatus) {
         let Ok(text) = json::to_string(status) else { return };
         if let Some(dir) = &self.runtime
-            && let Ok(name) = StateFile::Status.name()
+            && let Ok(name) = StateFile::Status.file_name()
             && let Err(error) = dir.replace(&name, text.as_bytes(), 0o600)
         {
             tracing::warn!("{}", super::error_chain(&error));
@@ -411,7 +410,7 @@ impl StatusFile {
 /// # Errors
 /// If the file exists but cannot be read.
 pub fn read(root: &Root) -> Result<Option<AgentStatus>, Failure> {
-    Ok(read_with_source(root)?.map(|found| found.status))
+    Ok(read_with_runtime_flag(root)?.map(|found| found.status))
 }
 
 /// A status, and where it was read.
@@ -426,10 +425,10 @@ pub struct FoundStatus {
 ///
 /// # Errors
 /// As [`read`].
-pub fn read_with_source(root: &Root) -> Result<Option<FoundStatus>, Failure> {
+pub fn read_with_runtime_flag(root: &Root) -> Result<Option<FoundStatus>, Failure> {
     let (file, runtime) = (StateFile::Status, PrivateDir::open(&root.runtime(), DirRules::private()).ok());
-    let mut bytes =
-        runtime.and_then(|dir| dir.read(&file.name().ok()?, file.max_size(), FileRules::private()).ok()?.found());
+    let mut bytes = runtime
+        .and_then(|dir| dir.read(&file.file_name().ok()?, file.max_bytes(), FileRules::private()).ok()?.into_bytes());
     let from_this_boot = bytes.is_some();
     if !from_this_boot && root.state().exists() {
         bytes = StateDir::open(root).and_then(|state| state.read(file))?;
@@ -444,14 +443,14 @@ pub fn read_with_source(root: &Root) -> Result<Option<FoundStatus>, Failure> {
 
 /// Returns this identity's last answered start from the persistent copy, which backs up `starts.json`.
 #[must_use]
-pub fn last_start(state: &StateDir) -> Option<StartId> {
+pub fn last_answered_start_id(state: &StateDir) -> Option<StartId> {
     state.read_json::<AgentStatus>(StateFile::Status).ok()??.start_id
 }
 
 /// Returns whether an owner removed the identity and no new one has been created since. Informational only; it proves
 /// nothing.
 #[must_use]
-pub fn was_removed(state: &StateDir) -> bool {
+pub fn was_identity_removed(state: &StateDir) -> bool {
     let status = state.read_json::<AgentStatus>(StateFile::Status);
     status.is_ok_and(|status| status.is_some_and(|status| status.doing == AgentPhase::Removed))
 }

@@ -1,4 +1,4 @@
-//! Which failed writes the agent can outlive.
+//! Decides whether the agent can continue after a failed write.
 
 use lucia_daemon::failure::Failure;
 use lucia_durable::Crashed;

@@ -36,7 +36,12 @@ impl Identity {
     ///
     /// # Errors
     /// Any [`AcceptError`]; the identity is unchanged.
-    pub fn accept(&mut self, state: &StateDir, signed: &SignedAnswer, now: UnixTime) -> Result<(), AcceptError> {
+    pub fn verify_and_store_answer(
+        &mut self,
+        state: &StateDir,
+        signed: &SignedAnswer,
+        now: UnixTime,
+    ) -> Result<(), AcceptError> {
         let request = self.active_request();
         let accepted = signed
             .accept(&AnswerExpectation {
@@ -58,7 +63,7 @@ impl Identity {
         }
         // A newer bundle may have arrived in a reply while this answer was in flight. The older one never reaches the
         // disk.
-        let newest = self.newest_bundle(state, accepted.bundle());
+        let newest = self.newest_bundle_including_stored(state, accepted.bundle());
         if !signed.is_signed_by_worker(&newest) {
             return Err(AcceptError::Refused(AnswerError::Signature));
         }
@@ -85,16 +90,15 @@ impl Identity {
         self.bundle = Some(newest);
         self.roster = accepted.roster().cloned();
         self.certificate = Some(Arc::new(certificate));
-        self.directory = disk::directory_settings(accepted.answer());
+        self.directory = disk::directory_settings(accepted.payload());
         if let Some(other) = self.rename_request.take() {
             self.current_request = other;
         }
         Ok(())
     }
 
-    /// Returns this bundle, or the one on disk if that is newer.
-    fn newest_bundle(&self, state: &StateDir, bundle: &VerifiedBundle) -> VerifiedBundle {
-        let on_disk = state.find_json::<SignedBundle>(StateFile::Bundle);
+    fn newest_bundle_including_stored(&self, state: &StateDir, bundle: &VerifiedBundle) -> VerifiedBundle {
+        let on_disk = state.read_json_or_ignore::<SignedBundle>(StateFile::Bundle);
         let on_disk = on_disk.and_then(|signed| signed.verify(&self.root).ok());
         let newer = on_disk.filter(|current| current.bundle().version > bundle.bundle().version);
         newer.unwrap_or_else(|| bundle.clone())

@@ -14,13 +14,12 @@ pub(super) fn read_or_ignore(state: &StateDir, file: StateFile) -> Option<Vec<u8
     state.read(file).inspect_err(warn).ok().flatten()
 }
 
-/// Returns the directory settings in an answer.
 pub(super) fn directory_settings(answer: &AnswerPayload) -> DirectorySettings {
     let Some(access) = answer.directory.clone() else { return DirectorySettings::None };
     DirectorySettings::Ldap(Box::new(LdapSettings { access, csr_sha256: answer.csr_sha256 }))
 }
 
 /// Returns a stored answer's payload. It was verified before it was stored, in a directory that only we can access.
-pub(super) fn answer_payload(signed: &SignedAnswer) -> Option<AnswerPayload> {
+pub(super) fn parse_unverified_payload(signed: &SignedAnswer) -> Option<AnswerPayload> {
     json::from_slice(signed.parts().payload(), SIGNED_PAYLOAD_MAX, JSON_DEPTH_MAX).ok()
 }

@@ -57,13 +57,13 @@ pub async fn request_certificate<T: Transport>(
     let chain = certificate.as_ref().map(|certificate| certificate.pem.as_str());
     let answer = client.call(call, &report, chain).await.map_err(EnrollError::Call)?;
     if answer.is_pending() {
-        let Pending { .. } = answer.json().map_err(EnrollError::Call)?;
+        let Pending { .. } = answer.parse_json().map_err(EnrollError::Call)?;
         return Ok(EnrollOutcome::Pending);
     }
-    let signed: SignedAnswer = answer.json().map_err(EnrollError::Call)?;
+    let signed: SignedAnswer = answer.parse_json().map_err(EnrollError::Call)?;
     // Every successful call has used a challenge, which gives the controller's time. The fallback is a time at which no
     // certificate is valid, so the answer would be rejected.
     let now = client.server_now().unwrap_or(UnixTime::EPOCH);
-    identity.accept(state, &signed, now).map_err(EnrollError::Accept)?;
+    identity.verify_and_store_answer(state, &signed, now).map_err(EnrollError::Accept)?;
     Ok(EnrollOutcome::Accepted)
 }

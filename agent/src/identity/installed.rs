@@ -44,7 +44,7 @@ pub struct JoinRecord {
 
 /// Returns the first label of a hostname, in lower case.
 #[must_use]
-pub fn first_label(hostname: &str) -> String {
+pub fn first_label_lowercase(hostname: &str) -> String {
     hostname.split('.').next().unwrap_or_default().to_ascii_lowercase()
 }
 
@@ -55,7 +55,7 @@ impl InstalledFacts {
         match &self.joined {
             None => hostname.to_owned(),
             Some(joined) if joined.machine_name == hostname => joined.name.to_string(),
-            Some(_) => first_label(hostname),
+            Some(_) => first_label_lowercase(hostname),
         }
     }
 

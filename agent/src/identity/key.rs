@@ -50,12 +50,12 @@ pub fn load(state: &StateDir) -> Result<PrivateKey, KeyError> {
     if ever_had_key(state)? {
         return Err(KeyError::Lost(key_path(state)));
     }
-    Err(if status::was_removed(state) { KeyError::Removed } else { KeyError::None })
+    Err(if status::was_identity_removed(state) { KeyError::Removed } else { KeyError::None })
 }
 
 /// Returns whether a key ever existed. An owner's order to remove the identity leaves no such trace.
 fn ever_had_key(state: &StateDir) -> Result<bool, KeyError> {
-    let mut had = state.had_key();
+    let mut had = state.ever_had_key();
     for file in StateFile::ALL.iter().copied() {
         let of_a_node = !matches!(file, StateFile::Key | StateFile::Status | StateFile::System);
         had = had || (of_a_node && state.exists(file)?);
@@ -69,7 +69,7 @@ fn ever_had_key(state: &StateDir) -> Result<bool, KeyError> {
 /// [`KeyError::Lost`]: a directory that has anything else of a node but no key has lost it. Else as [`load`].
 pub fn load_or_generate(state: &mut StateDir) -> Result<PrivateKey, KeyError> {
     if let Some(key) = load_if_present(state)? {
-        state.confirm_key()?;
+        state.record_key_written()?;
         return Ok(key);
     }
     let known = ever_had_key(state)?;
@@ -77,7 +77,7 @@ pub fn load_or_generate(state: &mut StateDir) -> Result<PrivateKey, KeyError> {
         return Err(KeyError::Lost(key_path(state)));
     }
     let key = random::key()?;
-    store(state, &key)?;
+    store_first(state, &key)?;
     Ok(key)
 }
 
@@ -85,11 +85,11 @@ pub fn load_or_generate(state: &mut StateDir) -> Result<PrivateKey, KeyError> {
 ///
 /// # Errors
 /// [`KeyError::State`] if a key already exists or the write fails.
-pub fn store(state: &mut StateDir, key: &PrivateKey) -> Result<(), KeyError> {
+pub fn store_first(state: &mut StateDir, key: &PrivateKey) -> Result<(), KeyError> {
     let pem = key.to_pem().map_err(|source| KeyError::Damaged(key_path(state), source))?;
     state.create_new(StateFile::Key, pem.as_bytes())?;
     crash_point!("agent/key-kept", state.path()).map_err(StateError::from)?;
-    Ok(state.confirm_key()?)
+    Ok(state.record_key_written()?)
 }
 
 /// Replaces the existing key at a person's request. The old key has been backed up.
@@ -100,7 +100,7 @@ pub(super) fn replace(state: &mut StateDir, key: &PrivateKey) -> Result<(), KeyE
     let pem = key.to_pem().map_err(|source| KeyError::Damaged(key_path(state), source))?;
     state.replace(StateFile::Key, pem.as_bytes())?;
     crash_point!("agent/key-replaced", state.path()).map_err(StateError::from)?;
-    Ok(state.confirm_key()?)
+    Ok(state.record_key_written()?)
 }
 
 /// Loads the key if its file exists.

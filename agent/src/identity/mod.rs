@@ -29,7 +29,7 @@ use lucia_proto::pki::certificate::{CheckedLeaf, Leaf, LeafRules};
 use lucia_proto::pki::chain::{self, Root};
 use lucia_proto::pki::key::{Fingerprint, PrivateKey};
 
-use self::disk::{answer_payload, read_or_ignore};
+use self::disk::{parse_unverified_payload, read_or_ignore};
 use self::rename::CertificateRequest;
 use crate::directory::DirectorySettings;
 use crate::host::error_chain;
@@ -50,7 +50,12 @@ pub struct Certificate {
 
 impl Certificate {
     fn new(leaf: &CheckedLeaf, hostname: &Hostname) -> Self {
-        Self { hostname: hostname.clone(), pem: leaf.pem(), not_before: leaf.not_before(), not_after: leaf.not_after() }
+        Self {
+            hostname: hostname.clone(),
+            pem: leaf.chain_pem(),
+            not_before: leaf.not_before(),
+            not_after: leaf.not_after(),
+        }
     }
 }
 
@@ -88,7 +93,7 @@ impl Identity {
     ) -> Result<Self, Failure> {
         let fingerprint = key.public().fingerprint();
         let node_id = fingerprint.node_id();
-        let own = build_request(&rename::effective_name(state, hostname, task_id, key), key)?;
+        let own = build_certificate_request(&rename::effective_hostname(state, hostname, task_id, key), key)?;
         // Persisted before it is ever sent. The signature is deterministic, so a damaged file is regenerated
         // identically.
         if read_or_ignore(state, StateFile::Csr).as_deref() != Some(own.csr_pem.as_bytes()) {
@@ -107,7 +112,7 @@ impl Identity {
             directory: DirectorySettings::Unknown,
             uses_directory: true,
         };
-        identity.load(state)?;
+        identity.load_and_repair(state)?;
         if let Some(text) = rename::renamed_installed_json(state, identity.hostname())? {
             state.replace(StateFile::Installed, text.as_bytes())?;
         }
@@ -164,12 +169,12 @@ impl Identity {
 
     /// Returns the directory settings in the last answer.
     #[must_use]
-    pub const fn directory(&self) -> &DirectorySettings {
+    pub const fn directory_settings(&self) -> &DirectorySettings {
         if self.uses_directory { &self.directory } else { &DirectorySettings::None }
     }
 
     /// Ignores the directory settings in answers.
-    pub const fn decline_directory(&mut self) {
+    pub const fn ignore_directory_settings(&mut self) {
         self.uses_directory = false;
     }
 
@@ -181,7 +186,7 @@ impl Identity {
         if *hostname == self.current_request.hostname {
             self.rename_request = None;
         } else if self.rename_request.as_ref().is_none_or(|other| other.hostname != *hostname) {
-            self.rename_request = Some(build_request(hostname, key)?);
+            self.rename_request = Some(build_certificate_request(hostname, key)?);
         }
         Ok(())
     }
@@ -192,16 +197,15 @@ impl Identity {
         self.rename_request.is_some()
     }
 
-    /// Returns the current request.
     fn active_request(&self) -> &CertificateRequest {
         self.rename_request.as_ref().unwrap_or(&self.current_request)
     }
 
-    fn load(&mut self, state: &StateDir) -> Result<(), StateError> {
-        let answer = state.find_json::<SignedAnswer>(StateFile::Answer);
-        let answer = answer.and_then(|signed| answer_payload(&signed));
+    fn load_and_repair(&mut self, state: &StateDir) -> Result<(), StateError> {
+        let answer = state.read_json_or_ignore::<SignedAnswer>(StateFile::Answer);
+        let answer = answer.and_then(|signed| parse_unverified_payload(&signed));
         self.directory = answer.as_ref().map_or(DirectorySettings::Unknown, disk::directory_settings);
-        let current = state.find_json::<SignedBundle>(StateFile::Bundle);
+        let current = state.read_json_or_ignore::<SignedBundle>(StateFile::Bundle);
         let bundles = [current, answer.as_ref().map(|answer| answer.bundle.clone())];
         let warn = |error: &BundleError| tracing::warn!("ignoring a saved bundle: {}", error_chain(error));
         let bundles = bundles.iter().flatten().filter_map(|signed| signed.verify(&self.root).inspect_err(warn).ok());
@@ -218,7 +222,7 @@ impl Identity {
         let newest = texts
             .into_iter()
             .flatten()
-            .filter_map(|pem| self.check_stored_chain(&pem))
+            .filter_map(|pem| self.verify_chain_ignoring_expiry(&pem))
             .max_by_key(CheckedLeaf::not_after);
         let Some(leaf) = newest else { return Ok(()) };
         let certificate = Certificate::new(&leaf, self.hostname());
@@ -232,20 +236,19 @@ impl Identity {
 
     /// Accepts a stored chain if it is this node's and chained to the root when it was issued. Expiry is not checked
     /// here, because the local clock may be wrong.
-    fn check_stored_chain(&self, pem: &str) -> Option<CheckedLeaf> {
+    fn verify_chain_ignoring_expiry(&self, pem: &str) -> Option<CheckedLeaf> {
         let warn =
             |error: &dyn std::error::Error| tracing::warn!("ignoring a saved certificate: {}", error_chain(error));
         let rules = LeafRules { node_id: &self.node_id, hostname: self.hostname(), fingerprint: &self.fingerprint };
         let leaf = Leaf::parse(pem).and_then(|leaf| leaf.check(&rules)).inspect_err(|error| warn(error)).ok()?;
         let issued = leaf.not_before().plus(LAPSED_CHAIN_OFFSET);
         let roots = std::slice::from_ref(&self.root);
-        chain::verify_lapsed(&leaf, roots, issued).inspect_err(|error| warn(error)).ok()?;
+        chain::verify_ignoring_expiry(&leaf, roots, issued).inspect_err(|error| warn(error)).ok()?;
         Some(leaf)
     }
 }
 
-/// Builds the request for this name.
-fn build_request(hostname: &Hostname, key: &PrivateKey) -> Result<CertificateRequest, Failure> {
+fn build_certificate_request(hostname: &Hostname, key: &PrivateKey) -> Result<CertificateRequest, Failure> {
     let made = CertificateRequest::new(hostname, key);
     made.or_failed(format!("the certificate request for {hostname} is invalid; this is a bug, please report it"))
 }

@@ -59,8 +59,8 @@ pub struct Rekeyed {
 }
 
 /// Returns the backup name for an old key. It includes the node id, so that backups never overwrite each other.
-fn backup_name(former: &NodeId) -> String {
-    format!("former-{former}.key")
+fn key_backup_name(previous_id: &NodeId) -> String {
+    format!("former-{previous_id}.key")
 }
 
 /// The key being replaced, intact or not.
@@ -84,7 +84,7 @@ impl PreviousKey {
 ///
 /// # Errors
 /// [`KeyError::Removed`] or [`KeyError::None`] if there is nothing to replace; [`KeyError::State`].
-pub fn previous_key(state: &StateDir) -> Result<PreviousKey, KeyError> {
+pub fn find_key_to_replace(state: &StateDir) -> Result<PreviousKey, KeyError> {
     let node_id = match key::load(state) {
         Ok(key) => Some(key.public().fingerprint().node_id()),
         Err(KeyError::Lost { .. } | KeyError::Damaged { .. }) => None,
@@ -93,7 +93,7 @@ pub fn previous_key(state: &StateDir) -> Result<PreviousKey, KeyError> {
     let bytes = state.read(StateFile::Key)?.map(zeroize::Zeroizing::new);
     let key = bytes.map(|bytes| {
         // The id of a damaged key is unknown.
-        let name = node_id.as_ref().map_or_else(|| format!("damaged-{}.key", Digest::of(&bytes)), backup_name);
+        let name = node_id.as_ref().map_or_else(|| format!("damaged-{}.key", Digest::of(&bytes)), key_backup_name);
         (name, bytes)
     });
     let installed = || InstalledFacts::read(state).ok().flatten().map(|facts| facts.node_id);
@@ -105,7 +105,7 @@ pub fn previous_key(state: &StateDir) -> Result<PreviousKey, KeyError> {
 /// # Errors
 /// [`Failure`]; a retry resumes where this attempt stopped.
 pub fn rekey(state: &mut StateDir) -> Result<Rekeyed, Failure> {
-    let PreviousKey { node_id, key: former } = previous_key(state)?;
+    let PreviousKey { node_id, key: former } = find_key_to_replace(state)?;
     let key = random::key()?;
     // This command implies an installed, running system, whatever other state was lost.
     system_marker::mark_installed(state)?;
@@ -128,7 +128,7 @@ pub fn rekey(state: &mut StateDir) -> Result<Rekeyed, Failure> {
 ///
 /// # Errors
 /// [`RekeyError::NotInstalled`], [`RekeyError::NotRekeyed`], [`RekeyError::State`].
-pub fn facts_after_rekey(
+pub fn installed_facts_after_rekey(
     state: &StateDir,
     key: &PrivateKey,
     grant: &Grant,
@@ -148,7 +148,7 @@ pub fn facts_after_rekey(
     };
     let (task_id, hostname) = (grant.task_id.clone(), grant.hostname.clone());
     // A new key must not enable the directory on a machine that joined without it.
-    let former = state.find_json::<InstalledFacts>(StateFile::Installed);
+    let former = state.read_json_or_ignore::<InstalledFacts>(StateFile::Installed);
     let (schema_version, joined) = former.map(|former| (former.schema_version, former.joined)).unwrap_or_default();
     Ok(InstalledFacts {
         schema_version,
@@ -213,12 +213,12 @@ mod tests {
             let crashed = plan.crashed().is_some();
             drop((plan, state));
             let mut state = StateDir::lock(&scratch.root(), "test").unwrap();
-            let backed_up = scratch.root().state().join(backup_name(&former)).exists();
+            let backed_up = scratch.root().state().join(key_backup_name(&former)).exists();
             assert!(backed_up || id(&state) == former, "step {nth}");
             if id(&state) == former {
                 rekey(&mut state).unwrap();
             }
-            assert!(scratch.root().state().join(backup_name(&former)).exists(), "step {nth}");
+            assert!(scratch.root().state().join(key_backup_name(&former)).exists(), "step {nth}");
             assert!(!state.exists(StateFile::Certificate).unwrap(), "step {nth}");
             if !crashed {
                 assert!(nth > 5, "only {nth} steps were tried");
@@ -278,14 +278,14 @@ mod tests {
             expires_at: UnixTime::EPOCH,
             progress_expires_at: UnixTime::EPOCH,
         };
-        let facts = facts_after_rekey(&state, &key, &grant, &machine).unwrap();
+        let facts = installed_facts_after_rekey(&state, &key, &grant, &machine).unwrap();
         assert_eq!((&facts.node_id, facts.hostname.as_str(), &facts.install_boot_id), (&id(&state), "n2", &None));
         // The installation record may be damaged, or belong to this same key.
         state.replace(StateFile::Installed, b"{").unwrap();
-        assert_eq!(facts_after_rekey(&state, &key, &grant, &machine).unwrap(), facts);
+        assert_eq!(installed_facts_after_rekey(&state, &key, &grant, &machine).unwrap(), facts);
         facts.write(&state).unwrap();
         let second = Grant { task_id: lucia_proto::base::ids::TaskId::from_random([2; 16]), ..grant };
-        assert_eq!(facts_after_rekey(&state, &key, &second, &machine).unwrap().task_id, second.task_id);
+        assert_eq!(installed_facts_after_rekey(&state, &key, &second, &machine).unwrap().task_id, second.task_id);
         assert_eq!(InstalledFacts::read(&state).unwrap(), Some(facts));
     }
 
@@ -306,7 +306,7 @@ mod tests {
         };
         let (first, second) = (grant(1), grant(2));
         let key = key::load(&state).unwrap();
-        assert!(matches!(facts_after_rekey(&state, &key, &first, &machine), Err(RekeyError::NotInstalled)));
+        assert!(matches!(installed_facts_after_rekey(&state, &key, &first, &machine), Err(RekeyError::NotInstalled)));
         let left = InstalledFacts {
             schema_version: None,
             joined: None,
@@ -317,13 +317,17 @@ mod tests {
             machine_id: machine.clone(),
         };
         left.write(&state).unwrap();
-        assert!(matches!(facts_after_rekey(&state, &key, &second, &machine), Err(RekeyError::NotRekeyed)));
+        assert!(matches!(installed_facts_after_rekey(&state, &key, &second, &machine), Err(RekeyError::NotRekeyed)));
         rekey(&mut state).unwrap();
         let key = key::load(&state).unwrap();
-        let facts = facts_after_rekey(&state, &key, &second, &machine).unwrap();
+        let facts = installed_facts_after_rekey(&state, &key, &second, &machine).unwrap();
         assert_eq!((&facts.node_id, &facts.task_id), (&id(&state), &second.task_id));
         assert_eq!((facts.hostname.as_str(), &facts.install_boot_id), ("n2", &left.install_boot_id));
         facts.write(&state).unwrap();
-        assert_eq!(facts_after_rekey(&state, &key, &second, &machine).unwrap(), facts, "a second run ends in the same");
+        assert_eq!(
+            installed_facts_after_rekey(&state, &key, &second, &machine).unwrap(),
+            facts,
+            "a second run ends in the same"
+        );
     }
 }

@@ -12,7 +12,7 @@ use lucia_proto::pki::csr::{self, CheckedCsr, CsrError};
 use lucia_proto::pki::key::PrivateKey;
 use zeroize::Zeroizing;
 
-use super::disk::answer_payload;
+use super::disk::parse_unverified_payload;
 use super::installed::InstalledFacts;
 use crate::host::state::{StateDir, StateError, StateFile};
 
@@ -28,25 +28,30 @@ impl CertificateRequest {
     pub(super) fn new(hostname: &Hostname, key: &PrivateKey) -> Result<Self, CsrError> {
         let fingerprint = key.public().fingerprint();
         let node_id = fingerprint.node_id();
-        let csr_pem = csr::build(&node_id, hostname, key);
-        let csr = csr::check(&csr_pem, &node_id, hostname, &fingerprint)?;
+        let csr_pem = csr::build_node_pem(&node_id, hostname, key);
+        let csr = csr::check_node(&csr_pem, &node_id, hostname, &fingerprint)?;
         Ok(Self { hostname: hostname.clone(), csr_pem, csr })
     }
 }
 
 /// Returns the effective name: the stored answer's, if a crash left the installation record with a different one.
-pub(super) fn effective_name(state: &StateDir, installed: &Hostname, task_id: &TaskId, key: &PrivateKey) -> Hostname {
-    let signed = state.find_json::<SignedAnswer>(StateFile::Answer);
-    let answer = signed.and_then(|signed| answer_payload(&signed));
+pub(super) fn effective_hostname(
+    state: &StateDir,
+    installed_name: &Hostname,
+    task_id: &TaskId,
+    key: &PrivateKey,
+) -> Hostname {
+    let signed = state.read_json_or_ignore::<SignedAnswer>(StateFile::Answer);
+    let answer = signed.and_then(|signed| parse_unverified_payload(&signed));
     let fingerprint = key.public().fingerprint();
     let node_id = fingerprint.node_id();
     let ours = answer.filter(|answer| answer.node_id == node_id && answer.task_id == *task_id);
     let renamed = ours.filter(|answer| {
         let rules = LeafRules { node_id: &node_id, hostname: &answer.hostname, fingerprint: &fingerprint };
-        answer.hostname != *installed
+        answer.hostname != *installed_name
             && Leaf::parse(&answer.certificate_pem).and_then(|leaf| leaf.check(&rules)).is_ok()
     });
-    renamed.map_or_else(|| installed.clone(), |answer| answer.hostname)
+    renamed.map_or_else(|| installed_name.clone(), |answer| answer.hostname)
 }
 
 /// Returns `installed.json` updated with this name, if the file exists and has a different name.

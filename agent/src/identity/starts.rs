@@ -50,13 +50,13 @@ impl StartHistory {
     ///
     /// # Errors
     /// [`Failure`]; nothing may be reported in that case.
-    pub fn begin(state: &StateDir, since_boot: Duration) -> Result<Self, Failure> {
+    pub fn record_new_start(state: &StateDir, since_boot: Duration) -> Result<Self, Failure> {
         // An unreadable file counts as absent, and the controller judges the start that follows.
-        let stored = match state.find_json::<StoredStarts>(StateFile::Starts) {
+        let stored = match state.read_json_or_ignore::<StoredStarts>(StateFile::Starts) {
             Some(stored) if !stored.answered => stored,
             former => {
-                let noted = || status::last_start(state).into_iter().collect();
-                let former = former.map_or_else(noted, StoredStarts::into_former);
+                let noted = || status::last_answered_start_id(state).into_iter().collect();
+                let former = former.map_or_else(noted, StoredStarts::into_former_starts);
                 let start_id = StartId::from_random(*random::bytes()?);
                 let stored = StoredStarts { start_id, former_starts: former, answered: false };
                 stored.write(state)?;
@@ -80,7 +80,7 @@ impl StartHistory {
 
     /// Returns the chain value to report.
     #[must_use]
-    pub const fn chain(&self) -> Option<Digest> {
+    pub const fn chain_digest(&self) -> Option<Digest> {
         self.chain
     }
 
@@ -104,14 +104,14 @@ impl StartHistory {
     /// [`Failure`]; this start continues, unless the state of the disk is uncertain.
     pub fn rotate_if_due(&mut self, state: &StateDir, since_boot: Duration) -> Result<(), Failure> {
         if self.stored.answered && since_boot.saturating_sub(self.since) >= START_AGE_MAX {
-            *self = Self::begin(state, since_boot)?;
+            *self = Self::record_new_start(state, since_boot)?;
         }
         Ok(())
     }
 }
 
 impl StoredStarts {
-    fn into_former(self) -> Vec<StartId> {
+    fn into_former_starts(self) -> Vec<StartId> {
         std::iter::once(self.start_id).chain(self.former_starts).take(FORMER_STARTS_MAX).collect()
     }
 
@@ -141,15 +141,15 @@ mod tests {
         let state = StateDir::lock(&scratch.root(), "test").unwrap();
         let mut begun = Vec::new();
         for _ in 0..12 {
-            let mut starts = StartHistory::begin(&state, NOW).unwrap();
-            assert_eq!(state.find_json::<StoredStarts>(StateFile::Starts).unwrap(), starts.stored);
+            let mut starts = StartHistory::record_new_start(&state, NOW).unwrap();
+            assert_eq!(state.read_json_or_ignore::<StoredStarts>(StateFile::Starts).unwrap(), starts.stored);
             let want: Vec<_> = begun.iter().rev().take(8).cloned().collect();
             assert_eq!(starts.former_starts(), want);
-            assert_eq!(starts.chain(), None);
+            assert_eq!(starts.chain_digest(), None);
             starts.record_reply(&state, chain_value(1)).unwrap();
-            assert_eq!(starts.chain(), chain_value(1));
+            assert_eq!(starts.chain_digest(), chain_value(1));
             starts.record_reply(&state, None).unwrap();
-            assert_eq!(starts.chain(), chain_value(1), "an answer without one changes nothing");
+            assert_eq!(starts.chain_digest(), chain_value(1), "an answer without one changes nothing");
             begun.push(starts.start_id().clone());
         }
         begun.sort();
@@ -162,9 +162,9 @@ mod tests {
     fn unanswered_start_is_resumed() {
         let scratch = Scratch::new();
         let state = StateDir::lock(&scratch.root(), "test").unwrap();
-        let first = StartHistory::begin(&state, NOW).unwrap();
+        let first = StartHistory::record_new_start(&state, NOW).unwrap();
         for _ in 0..20 {
-            let again = StartHistory::begin(&state, NOW).unwrap();
+            let again = StartHistory::record_new_start(&state, NOW).unwrap();
             assert_eq!((again.start_id(), again.former_starts()), (first.start_id(), &[][..]));
         }
     }
@@ -177,16 +177,16 @@ mod tests {
         for nth in 0.. {
             let scratch = Scratch::new();
             let state = StateDir::lock(&scratch.root(), "test").unwrap();
-            let mut before = StartHistory::begin(&state, NOW).unwrap();
+            let mut before = StartHistory::record_new_start(&state, NOW).unwrap();
             before.record_reply(&state, chain_value(1)).unwrap();
             let plan = lucia_durable::crash_point::crash_at(&scratch.root().state(), nth);
-            let died = StartHistory::begin(&state, NOW).map(|mut starts| {
+            let died = StartHistory::record_new_start(&state, NOW).map(|mut starts| {
                 let used = starts.record_reply(&state, chain_value(2)).is_ok();
-                (starts.start_id().clone(), used, starts.chain())
+                (starts.start_id().clone(), used, starts.chain_digest())
             });
             let crashed = plan.crashed().is_some();
             drop(plan);
-            let after = StartHistory::begin(&state, NOW).unwrap();
+            let after = StartHistory::record_new_start(&state, NOW).unwrap();
             match died {
                 Ok((reported, used, chain)) => {
                     assert_eq!(used, chain.is_some(), "step {nth}");
@@ -214,17 +214,17 @@ mod tests {
         for lose in lost {
             let scratch = Scratch::new();
             let state = StateDir::lock(&scratch.root(), "test").unwrap();
-            let mut starts = StartHistory::begin(&state, NOW).unwrap();
+            let mut starts = StartHistory::record_new_start(&state, NOW).unwrap();
             starts.record_reply(&state, chain_value(1)).unwrap();
             let reported = starts.start_id().clone();
             lose(&state);
-            let mut forgot = StartHistory::begin(&state, NOW).unwrap();
-            assert!(forgot.former_starts().is_empty() && forgot.chain().is_none(), "so a loss is told");
+            let mut forgot = StartHistory::record_new_start(&state, NOW).unwrap();
+            assert!(forgot.former_starts().is_empty() && forgot.chain_digest().is_none(), "so a loss is told");
             forgot.record_reply(&state, chain_value(2)).unwrap();
             let status = AgentStatus { start_id: Some(reported.clone()), ..AgentStatus::default() };
             StatusFile::new(&scratch.root()).write(&state, &status);
             lose(&state);
-            assert_eq!(StartHistory::begin(&state, NOW).unwrap().former_starts(), [reported]);
+            assert_eq!(StartHistory::record_new_start(&state, NOW).unwrap().former_starts(), [reported]);
         }
     }
 
@@ -233,7 +233,7 @@ mod tests {
     fn start_rotates_daily_and_damaged_history_resets() {
         let scratch = Scratch::new();
         let state = StateDir::lock(&scratch.root(), "test").unwrap();
-        let mut starts = StartHistory::begin(&state, NOW).unwrap();
+        let mut starts = StartHistory::record_new_start(&state, NOW).unwrap();
         let first = starts.start_id().clone();
         starts.rotate_if_due(&state, NOW + 2 * START_AGE_MAX).unwrap();
         assert_eq!(*starts.start_id(), first, "it was not answered yet");
@@ -241,8 +241,8 @@ mod tests {
         starts.rotate_if_due(&state, NOW + START_AGE_MAX - Duration::from_secs(1)).unwrap();
         assert_eq!(*starts.start_id(), first);
         starts.rotate_if_due(&state, NOW + START_AGE_MAX).unwrap();
-        assert_eq!((starts.former_starts(), starts.chain()), (&[first][..], None));
+        assert_eq!((starts.former_starts(), starts.chain_digest()), (&[first][..], None));
         state.replace(StateFile::Starts, b"{").unwrap();
-        assert!(StartHistory::begin(&state, NOW).unwrap().former_starts().is_empty());
+        assert!(StartHistory::record_new_start(&state, NOW).unwrap().former_starts().is_empty());
     }
 }

@@ -65,7 +65,7 @@ fn hostile_answers_are_refused_and_not_stored() {
     let mut refused = 0;
     let mut judge = |name: &str, field: Option<&str>, signed: &SignedAnswer| {
         let OpenedIdentity { state, identity, .. } = &mut opened;
-        match identity.accept(state, signed, now()) {
+        match identity.verify_and_store_answer(state, signed, now()) {
             Err(AcceptError::Refused(error)) => assert!(field.is_none_or(|field| field == error.field()), "{name}"),
             other => panic!("{name}: {other:?}"),
         }
@@ -82,7 +82,7 @@ fn hostile_answers_are_refused_and_not_stored() {
         judge(hostile.name, None, &ca.sign_answer(&answer));
     }
     assert!(refused > 60, "{refused}");
-    opened.identity.accept(&opened.state, &ca.sign_answer(&ca.answer(node, now())), now()).unwrap();
+    opened.identity.verify_and_store_answer(&opened.state, &ca.sign_answer(&ca.answer(node, now())), now()).unwrap();
     assert!(opened.identity.certificate().is_some());
 }
 
@@ -98,19 +98,22 @@ fn answer_is_checked_against_the_newest_bundle() {
         ca.sign_answer(&answer)
     };
     let (old, new) = (answer(1), answer(2));
-    opened.identity.accept(&opened.state, &new, now()).unwrap();
+    opened.identity.verify_and_store_answer(&opened.state, &new, now()).unwrap();
     let stored = state_files(&scratch.root());
-    assert!(matches!(opened.identity.accept(&opened.state, &old, now()), Err(AcceptError::Refused(_))));
+    assert!(matches!(
+        opened.identity.verify_and_store_answer(&opened.state, &old, now()),
+        Err(AcceptError::Refused(_))
+    ));
     assert_eq!(state_files(&scratch.root()), stored);
     // A repeated answer, as after a lost acknowledgement, is accepted.
-    opened.identity.accept(&opened.state, &new, now()).unwrap();
+    opened.identity.verify_and_store_answer(&opened.state, &new, now()).unwrap();
     let OpenedIdentity { state, .. } = opened;
     drop(state);
     // The bundle survives a restart even if its own file was lost.
     std::fs::remove_file(scratch.root().state().join("bundle.json")).unwrap();
     let mut opened = open(&scratch.root(), &ca).unwrap();
     assert_eq!(opened.identity.bundle().unwrap().bundle().version, 2);
-    assert!(opened.identity.accept(&opened.state, &old, now()).is_err());
+    assert!(opened.identity.verify_and_store_answer(&opened.state, &old, now()).is_err());
 }
 
 /// F-1: a crash at each durable step of generating the key, storing the CSR and accepting an answer.
@@ -121,7 +124,7 @@ fn f_1_restart_recovers_from_a_crash_at_any_step() {
     let story = |root: &HostRoot| -> Result<TestNode, String> {
         let mut opened = open(root, &ca)?;
         let signed = ca.sign_answer(&ca.answer(&opened.node, now()));
-        let taken = opened.identity.accept(&opened.state, &signed, now());
+        let taken = opened.identity.verify_and_store_answer(&opened.state, &signed, now());
         taken.map_err(|error| error_chain(&error))?;
         Ok(opened.node)
     };
@@ -163,7 +166,7 @@ fn f_11_intact_key_recovers_all_other_files() {
         let root = scratch.root();
         let mut opened = open(&root, &ca).unwrap();
         let signed = ca.sign_answer(&ca.answer(&opened.node, now()));
-        opened.identity.accept(&opened.state, &signed, now()).unwrap();
+        opened.identity.verify_and_store_answer(&opened.state, &signed, now()).unwrap();
         let whole = state_files(&root);
         drop(opened);
         let how = |place: u32| damage / 3_u32.pow(place) % 3;
@@ -179,7 +182,7 @@ fn f_11_intact_key_recovers_all_other_files() {
         let has_certificate = how(0) == 0 || how(1) == 0;
         assert_eq!(opened.identity.certificate().is_some(), has_certificate, "damage {damage}");
         assert_eq!(opened.identity.csr_pem().as_bytes(), whole["node.csr"].as_slice());
-        opened.identity.accept(&opened.state, &signed, now()).unwrap();
+        opened.identity.verify_and_store_answer(&opened.state, &signed, now()).unwrap();
         assert_eq!(state_files(&root), whole, "damage {damage}");
     }
 }
@@ -220,9 +223,9 @@ fn newer_certificate_wins_after_a_partial_write() {
         ca.sign_answer(&answer)
     };
     let (first, second) = (sign(now()), sign(later));
-    opened.identity.accept(&opened.state, &first, now()).unwrap();
+    opened.identity.verify_and_store_answer(&opened.state, &first, now()).unwrap();
     let old = std::fs::read(root.state().join("certificate.pem")).unwrap();
-    opened.identity.accept(&opened.state, &second, later).unwrap();
+    opened.identity.verify_and_store_answer(&opened.state, &second, later).unwrap();
     std::fs::write(root.state().join("certificate.pem"), &old).unwrap();
     let node = opened.node;
     drop((opened.state, opened.identity));
@@ -256,7 +259,7 @@ fn older_bundle_in_answer_never_replaces_a_newer_one() {
             steps.push(std::fs::read(&at).unwrap());
             if steps.len() > nth { crash_point::StepFate::Die } else { crash_point::StepFate::Live }
         });
-        let taken = opened.identity.accept(&opened.state, &signed, now());
+        let taken = opened.identity.verify_and_store_answer(&opened.state, &signed, now());
         drop(plan);
         assert_eq!(std::fs::read(&file).unwrap(), text(&newer), "step {nth}");
         assert!(seen.lock().unwrap().iter().all(|on_disk| *on_disk == text(&newer)), "step {nth}");
@@ -283,7 +286,7 @@ fn answer_from_a_retired_worker_is_refused() {
     newer.workers = vec![lucia_proto::test_support::key(98).public().to_pem()];
     let newer = json::to_string(&SignedBundle::sign(&newer, &ca.root_key).unwrap()).unwrap().into_bytes();
     opened.state.replace(StateFile::Bundle, &newer).unwrap();
-    let refused = opened.identity.accept(&opened.state, &signed, now());
+    let refused = opened.identity.verify_and_store_answer(&opened.state, &signed, now());
     assert!(
         matches!(refused, Err(AcceptError::Refused(lucia_proto::node::answer::AnswerError::Signature))),
         "{refused:?}"
@@ -305,18 +308,21 @@ fn older_answer_is_refused_whatever_the_claimed_time() {
         answer.bundle = ca.signed_bundle(1, now());
         ca.sign_answer(&answer)
     });
-    opened.identity.accept(&opened.state, &old, now()).unwrap();
-    opened.identity.accept(&opened.state, &new, later).unwrap();
+    opened.identity.verify_and_store_answer(&opened.state, &old, now()).unwrap();
+    opened.identity.verify_and_store_answer(&opened.state, &new, later).unwrap();
     let stored = state_files(&scratch.root());
     for claimed_time in [now(), later] {
-        let refused = opened.identity.accept(&opened.state, &old, claimed_time);
+        let refused = opened.identity.verify_and_store_answer(&opened.state, &old, claimed_time);
         assert!(matches!(refused, Err(AcceptError::Older { .. })), "{refused:?}");
         assert_eq!(state_files(&scratch.root()), stored);
     }
     // The same holds after a restart. Repeating the newest answer is harmless.
     drop((opened.state, opened.identity));
     let mut opened = open(&scratch.root(), &ca).unwrap();
-    assert!(matches!(opened.identity.accept(&opened.state, &old, now()), Err(AcceptError::Older { .. })));
-    opened.identity.accept(&opened.state, &new, later).unwrap();
+    assert!(matches!(
+        opened.identity.verify_and_store_answer(&opened.state, &old, now()),
+        Err(AcceptError::Older { .. })
+    ));
+    opened.identity.verify_and_store_answer(&opened.state, &new, later).unwrap();
     assert_eq!(state_files(&scratch.root()), stored);
 }

@@ -15,20 +15,21 @@ use crate::client::{CallError, Client};
 ///
 /// # Errors
 /// Any [`CallError`]; `admission_closed` while no discovery window is open.
-pub async fn discover<T: Transport>(
+pub async fn announce_machine<T: Transport>(
     client: &mut Client<T>,
     inventory: &HardwareInventory,
-    running: bool,
+    is_installed_system: bool,
 ) -> Result<Discovered, CallError> {
     let node_id = client.node_id().clone();
-    let report = Discover { node_id, purpose: Purpose::Discover, inventory: inventory.clone(), running };
-    client.call(Endpoint::Discover, &report, None).await?.json()
+    let report =
+        Discover { node_id, purpose: Purpose::Discover, inventory: inventory.clone(), running: is_installed_system };
+    client.call(Endpoint::Discover, &report, None).await?.parse_json()
 }
 
 /// Renders the console box. The code and fingerprint are derived from the key itself, never from the controller's
 /// response.
 #[must_use]
-pub fn console_box(fingerprint: &Fingerprint) -> String {
+pub fn render_verification_box(fingerprint: &Fingerprint) -> String {
     let [first, second] = fingerprint.display_rows();
     let lines = [
         format!("Verification code:  {}", fingerprint.verification_code()),
@@ -57,7 +58,7 @@ mod tests {
     #[test]
     fn console_box_is_aligned_and_complete() {
         let fingerprint: Fingerprint = format!("{}{}", "ab".repeat(16), "cd".repeat(16)).parse().unwrap();
-        let text = console_box(&fingerprint);
+        let text = render_verification_box(&fingerprint);
         let row = |group: &str| [group; 8].join(" ");
         assert!(text.contains("abab-abab-abab") && text.contains(&format!(" {} ", row("abab"))), "{text}");
         assert!(text.contains(&format!("|                     {} ", row("cdcd"))), "{text}");

@@ -63,20 +63,20 @@ impl GuardRefusal {
     }
 }
 
-/// Checks every condition, local ones first. `running` is true on an installed system rather than an installer. `now`
+/// Checks every condition, local ones first. `is_installed_system` is true on an installed system rather than an installer. `now`
 /// is the controller's time.
 ///
 /// # Errors
 /// The first condition that does not hold.
 pub fn check_may_erase<'a>(
-    running: bool,
+    is_installed_system: bool,
     installation: Option<&'a Installation>,
     boot: &BootId,
     inventory: &HardwareInventory,
     machine: &MachineState,
     now: UnixTime,
 ) -> Result<&'a Grant, GuardRefusal> {
-    if running {
+    if is_installed_system {
         return Err(GuardRefusal::InstalledSystem);
     }
     let grant = installation.and_then(|stored| stored.grant.as_ref()).ok_or(GuardRefusal::NoGrant)?;

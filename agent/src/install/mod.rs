@@ -60,7 +60,7 @@ impl Installation {
 /// Any [`CallError`].
 pub async fn fetch_machine_state<T: Transport>(client: &mut Client<T>) -> Result<MachineState, CallError> {
     let question = BareReport { node_id: client.node_id().clone(), purpose: Purpose::MachineState };
-    client.call(Endpoint::MachineState, &question, None).await?.json()
+    client.call(Endpoint::MachineState, &question, None).await?.parse_json()
 }
 
 #[cfg(test)]

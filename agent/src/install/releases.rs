@@ -37,7 +37,7 @@ pub struct Release {
     pub id: Digest,
 }
 
-/// What [`adopt`] did.
+/// What [`adopt_unless_older`] did.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Adoption {
     /// The package's release is now current.
@@ -60,11 +60,11 @@ impl Release {
         let mut parts = version.split(['.', '+', '~', '-']).map(|part| part.parse::<u64>().ok().filter(|n| *n < 1000));
         let number = (0..3).try_fold(0, |number, _| Some(number * 1000 + parts.next()??));
         let number = number.ok_or_else(|| Failure::new(format!("invalid version {version:?}; use one like 1.2.3")))?;
-        Ok(Self { number, version: version.to_owned(), id: id_of(program)? })
+        Ok(Self { number, version: version.to_owned(), id: compute_release_id(program)? })
     }
 
     /// Writes the program and `release.json` to a directory on the target.
-    pub(super) fn write(&self, target: &InstallTarget, dir: &str, program: &[u8]) -> Result<(), Failure> {
+    pub(super) fn write_to_target(&self, target: &InstallTarget, dir: &str, program: &[u8]) -> Result<(), Failure> {
         // A starting agent compares inodes, so an identical program is left in place.
         if target.read(dir, PROGRAM)?.as_deref() != Some(program) {
             target.write_file(dir, PROGRAM, program, 0o755)?;
@@ -73,7 +73,7 @@ impl Release {
     }
 
     /// The link is relative, because the unit also exposes this tree under `/run/lucia/boot`.
-    fn link_target(&self) -> String {
+    fn relative_link_target(&self) -> String {
         format!("releases/{}", self.id)
     }
 
@@ -82,13 +82,12 @@ impl Release {
     }
 }
 
-fn id_of(program: &[u8]) -> Result<Digest, Failure> {
+fn compute_release_id(program: &[u8]) -> Result<Digest, Failure> {
     Ok(release_id(&BTreeMap::from([(PROGRAM.parse()?, Digest::of(program))]))?)
 }
 
-/// Returns whether the target's agent was installed from a package.
-pub(super) fn is_packaged(target: &InstallTarget) -> Result<bool, Failure> {
-    let link = fs::read_link(target.dir("usr/lib/lucia")?.path().join(CURRENT));
+pub(super) fn has_packaged_agent(target: &InstallTarget) -> Result<bool, Failure> {
+    let link = fs::read_link(target.ensure_dir("usr/lib/lucia")?.path().join(CURRENT));
     Ok(link.is_ok_and(|to| to.starts_with("releases")))
 }
 
@@ -96,21 +95,22 @@ pub(super) fn is_packaged(target: &InstallTarget) -> Result<bool, Failure> {
 ///
 /// # Errors
 /// If the package is damaged or a write fails. Any existing agent remains intact.
-pub fn adopt(root: &Root, package: &Path) -> Result<Adoption, Failure> {
-    let (offered, program) = read_package(package)
+pub fn adopt_unless_older(root: &Root, package: &Path) -> Result<Adoption, Failure> {
+    let (offered, program) = read_packaged_release(package)
         .or_failed(format!("{} is not a valid release; reinstall lucia-node-agent", package.display()))?;
     let lib = InstallTarget::open(&root.join("usr/lib"))?;
-    let home = lib.dir("lucia")?.path().to_owned();
+    let home = lib.ensure_dir("lucia")?.path().to_owned();
     let _lock = lock_releases(&home).or_failed(format!("cannot lock {}", home.display()))?;
-    let store =
-        |release: &Release, program: &[u8]| release.write(&lib, &format!("lucia/{}", release.link_target()), program);
+    let store = |release: &Release, program: &[u8]| {
+        release.write_to_target(&lib, &format!("lucia/{}", release.relative_link_target()), program)
+    };
 
     let agent = home.join(CURRENT);
     remove_tree(&home.join(SPARE))?;
     if agent.is_dir() && !agent.is_symlink() {
-        if let Some((staged, program)) = read_staged(&agent)? {
+        if let Some((staged, program)) = read_staged_release(&agent)? {
             store(&staged, &program)?;
-            lib.link("lucia", SPARE, &staged.link_target())?;
+            lib.write_symlink("lucia", SPARE, &staged.relative_link_target())?;
             let dir = File::open(&home)?;
             // A plain rename cannot replace a directory with a link.
             renameat2(&dir, SPARE, &dir, CURRENT, RenameFlags::RENAME_EXCHANGE).or_failed(format!(
@@ -130,23 +130,23 @@ pub fn adopt(root: &Root, package: &Path) -> Result<Adoption, Failure> {
     }
     store(&offered, &program)?;
     if let Some(former) = current.filter(|current| current.id != offered.id) {
-        lib.link("lucia", FORMER, &former.link_target())?;
+        lib.write_symlink("lucia", FORMER, &former.relative_link_target())?;
     }
-    lib.link("lucia", CURRENT, &offered.link_target())?;
-    prune(&home)?;
+    lib.write_symlink("lucia", CURRENT, &offered.relative_link_target())?;
+    remove_unlinked_releases(&home)?;
     Ok(Adoption::Current(offered))
 }
 
 /// One `adopt` at a time, or one could prune what the other is about to link.
-fn lock_releases(home: &Path) -> io::Result<File> {
-    let file = File::options().append(true).create(true).mode(0o600).open(home.join(".lock"))?;
+fn lock_releases(releases_home: &Path) -> io::Result<File> {
+    let file = File::options().append(true).create(true).mode(0o600).open(releases_home.join(".lock"))?;
     file.lock()?;
     Ok(file)
 }
 
-fn read_package(package: &Path) -> Result<(Release, Vec<u8>), Failure> {
+fn read_packaged_release(package: &Path) -> Result<(Release, Vec<u8>), Failure> {
     let (release, program) = (Release::read(package)?, fs::read(package.join(PROGRAM))?);
-    if id_of(&program)? != release.id {
+    if compute_release_id(&program)? != release.id {
         return Err(Failure::new("the program does not match the id in release.json"));
     }
     Ok((release, program))
@@ -154,7 +154,7 @@ fn read_package(package: &Path) -> Result<(Release, Vec<u8>), Failure> {
 
 /// Reads what `stage-managed` left. Agents that predate packages have no `release.json` and count as older than any
 /// package.
-fn read_staged(dir: &Path) -> Result<Option<(Release, Vec<u8>)>, Failure> {
+fn read_staged_release(dir: &Path) -> Result<Option<(Release, Vec<u8>)>, Failure> {
     let program = match fs::read(dir.join(PROGRAM)) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         read => read.or_failed(format!("cannot read the agent in {}", dir.display()))?,
@@ -163,10 +163,10 @@ fn read_staged(dir: &Path) -> Result<Option<(Release, Vec<u8>)>, Failure> {
     Ok(Some((Release::from_program(&program, &version)?, program)))
 }
 
-/// Removes the releases that neither link points to.
-fn prune(home: &Path) -> Result<(), Failure> {
-    let linked = [CURRENT, FORMER].map(|link| fs::read_link(home.join(link)).ok().map(|to| home.join(to)));
-    for entry in fs::read_dir(home.join("releases"))? {
+fn remove_unlinked_releases(releases_home: &Path) -> Result<(), Failure> {
+    let linked =
+        [CURRENT, FORMER].map(|link| fs::read_link(releases_home.join(link)).ok().map(|to| releases_home.join(to)));
+    for entry in fs::read_dir(releases_home.join("releases"))? {
         let path = entry?.path();
         if path.is_dir() && !linked.iter().flatten().any(|target| *target == path) {
             remove_tree(&path)?;

@@ -83,7 +83,7 @@ pub struct StageInputs<'a> {
 ///
 /// # Errors
 /// [`StageError::NoGrant`], [`StageError::OtherBoot`].
-pub fn current_grant(state: &StateDir, boot: &BootId) -> Result<Grant, StageError> {
+pub fn grant_for_boot(state: &StateDir, boot: &BootId) -> Result<Grant, StageError> {
     let installation = Installation::read(state).or_failed("cannot read the grant")?.ok_or(StageError::NoGrant)?;
     let other_boot = installation.boot_id != *boot;
     let grant = installation.grant.ok_or(StageError::NoGrant)?;
@@ -104,7 +104,7 @@ pub async fn stage_and_report<T: Transport>(
     if grant.disk_id.is_none() {
         return Err(StageError::Joins);
     }
-    with_progress_reports(client, || stage(target, grant, inputs)).await
+    with_progress_reports(client, || write_agent_files(target, grant, inputs)).await
 }
 
 /// Runs the final step of an installation, notifying the controller before and after. A failure is reported as
@@ -150,7 +150,6 @@ async fn report_phase<T: Transport>(
     Ok(send_progress(client, phase, message).await.or_failed(REPORT_FAILED)?)
 }
 
-/// Reports the phase that this machine has reached.
 pub(crate) async fn send_progress<T: Transport>(
     client: &mut Client<T>,
     phase: MachinePhase,
@@ -161,22 +160,22 @@ pub(crate) async fn send_progress<T: Transport>(
     let progress = Progress { node_id, purpose: Purpose::Progress, phase, message };
     let answer = client.call(Endpoint::Progress, &progress, None).await?;
     // Any other response is not from the controller, so the report did not arrive.
-    let Accepted { .. } = answer.json()?;
+    let Accepted { .. } = answer.parse_json()?;
     Ok(())
 }
 
-/// Installs the node's policy: `given`, or one that allows every kind of order in this version. An existing file is
+/// Installs the node's policy: `policy_text`, or one that allows every kind of order in this version. An existing file is
 /// kept, so that staging again never allows more.
 ///
 /// # Errors
-/// [`StageError::OtherPolicy`] if an existing policy differs from `given`.
-pub fn install_policy(target: &InstallTarget, given: Option<&str>) -> Result<(), StageError> {
+/// [`StageError::OtherPolicy`] if an existing policy differs from `policy_text`.
+pub fn install_policy(target: &InstallTarget, policy_text: Option<&str>) -> Result<(), StageError> {
     match target.read("etc/lucia", policy::NAME)? {
         None => {
-            let text = given.map_or_else(policy::edit::default_text, str::to_owned);
+            let text = policy_text.map_or_else(policy::edit::default_text, str::to_owned);
             Ok(target.write_file("etc/lucia", policy::NAME, text.as_bytes(), 0o644)?)
         }
-        Some(found) if given.is_some_and(|given| found != given.as_bytes()) => Err(StageError::OtherPolicy),
+        Some(found) if policy_text.is_some_and(|given| found != given.as_bytes()) => Err(StageError::OtherPolicy),
         Some(_) => Ok(()),
     }
 }
@@ -185,13 +184,17 @@ pub fn install_policy(target: &InstallTarget, given: Option<&str>) -> Result<(),
 ///
 /// # Errors
 /// The [`StageError`] for the first file that could not be written; a second run resumes from there.
-pub fn stage(target: &InstallTarget, grant: &Grant, inputs: StageInputs<'_>) -> Result<InstalledFacts, StageError> {
+pub fn write_agent_files(
+    target: &InstallTarget,
+    grant: &Grant,
+    inputs: StageInputs<'_>,
+) -> Result<InstalledFacts, StageError> {
     // If the installer put the package on the target, dpkg owns these files.
-    if !releases::is_packaged(target)? {
+    if !releases::has_packaged_agent(target)? {
         let release = Release::from_program(inputs.program, env!("CARGO_PKG_VERSION"))?;
-        release.write(target, "usr/lib/lucia/agent", inputs.program)?;
+        release.write_to_target(target, "usr/lib/lucia/agent", inputs.program)?;
         // Lets an operator on the node run `lucia-node-agent why`.
-        target.link("usr/bin", "lucia-node-agent", AGENT_BINARY)?;
+        target.write_symlink("usr/bin", "lucia-node-agent", AGENT_BINARY)?;
         target.write_file("usr/lib/systemd/system", "lucia-node-agent.service", UNIT.as_bytes(), 0o644)?;
         target.write_file("usr/lib/tmpfiles.d", "lucia-node-agent.conf", TMPFILES.as_bytes(), 0o644)?;
     }
@@ -206,15 +209,17 @@ pub fn stage(target: &InstallTarget, grant: &Grant, inputs: StageInputs<'_>) -> 
     target.write_file("etc", "hostname", format!("{}\n", grant.hostname).as_bytes(), 0o644)?;
     let machine_id = ensure_machine_id(target)?;
 
-    let mut state = StateDir::lock_dir(target.private_dir("var/lib/lucia/agent")?, "stage-managed")
+    let mut state = StateDir::lock_dir(target.ensure_private_dir("var/lib/lucia/agent")?, "stage-managed")
         .or_failed(STATE_WRITE_FAILED)?;
     match key::load_if_present(&state).or_failed(STATE_WRITE_FAILED)? {
-        None => key::store(&mut state, inputs.key).or_failed(STATE_WRITE_FAILED)?,
-        Some(found) if found.public() == inputs.key.public() => state.confirm_key().or_failed(STATE_WRITE_FAILED)?,
+        None => key::store_first(&mut state, inputs.key).or_failed(STATE_WRITE_FAILED)?,
+        Some(found) if found.public() == inputs.key.public() => {
+            state.record_key_written().or_failed(STATE_WRITE_FAILED)?
+        }
         Some(_) => return Err(StageError::OtherKey),
     }
     crash_point!("agent/key-staged", state.path()).map_err(Failure::from)?;
-    target.link(
+    target.write_symlink(
         "etc/systemd/system/multi-user.target.wants",
         "lucia-node-agent.service",
         "/usr/lib/systemd/system/lucia-node-agent.service",

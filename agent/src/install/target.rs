@@ -4,7 +4,7 @@ use std::fs::File;
 use std::path::{Component, Path, PathBuf};
 
 use lucia_daemon::failure::{Failure, OrFailed as _};
-use lucia_durable::{DirError, DirRules, FileName, FileRules, Loaded, Owner, PrivateDir, crash_point};
+use lucia_durable::{DirError, DirRules, FileContents, FileName, FileRules, Owner, PrivateDir, crash_point};
 use nix::errno::Errno;
 use nix::fcntl::{OFlag, openat, readlinkat, renameat};
 use nix::sys::stat::Mode;
@@ -64,26 +64,26 @@ impl InstallTarget {
     ///
     /// # Errors
     /// [`Failure`]: a link anywhere on the way is one.
-    pub fn dir(&self, path: &str) -> Result<PrivateDir, Failure> {
-        self.dir_with(path, DIR)
+    pub fn ensure_dir(&self, path: &str) -> Result<PrivateDir, Failure> {
+        self.ensure_dir_with_rules(path, DIR)
     }
 
-    /// Like [`InstallTarget::dir`], but the last component has mode 0700.
+    /// Like [`InstallTarget::ensure_dir`], but the last component has mode 0700.
     ///
     /// # Errors
-    /// As [`InstallTarget::dir`].
-    pub fn private_dir(&self, path: &str) -> Result<PrivateDir, Failure> {
-        self.dir_with(path, DirRules::private())
+    /// As [`InstallTarget::ensure_dir`].
+    pub fn ensure_private_dir(&self, path: &str) -> Result<PrivateDir, Failure> {
+        self.ensure_dir_with_rules(path, DirRules::private())
     }
 
-    fn dir_with(&self, path: &str, last: DirRules) -> Result<PrivateDir, Failure> {
+    fn ensure_dir_with_rules(&self, path: &str, leaf_rules: DirRules) -> Result<PrivateDir, Failure> {
         let mut parts = path.split('/').peekable();
         let mut at: Option<PrivateDir> = None;
         let mut ours = false;
         while let Some(part) = parts.next() {
             ours = ours || part == "lucia";
             let name = FileName::new(part).or_failed(INVALID_PATH)?;
-            let rules = if parts.peek().is_some() { DIR } else { last };
+            let rules = if parts.peek().is_some() { DIR } else { leaf_rules };
             let here = at.as_ref().unwrap_or(&self.0);
             let next = match here.subdir(&name, rules) {
                 Err(DirError::Missing { .. }) => here.create_subdir(&name, rules),
@@ -102,7 +102,10 @@ impl InstallTarget {
     /// [`Failure`]: a link is one.
     pub fn read(&self, dir: &str, name: &str) -> Result<Option<Vec<u8>>, Failure> {
         let name = FileName::new(name).or_failed(INVALID_PATH)?;
-        self.dir(dir)?.read(&name, TARGET_FILE_MAX, FILE).map(Loaded::found).or_failed(EXISTING_FILE_UNUSABLE)
+        self.ensure_dir(dir)?
+            .read(&name, TARGET_FILE_MAX, FILE)
+            .map(FileContents::into_bytes)
+            .or_failed(EXISTING_FILE_UNUSABLE)
     }
 
     /// Writes a file, replacing only a regular file.
@@ -111,7 +114,7 @@ impl InstallTarget {
     /// [`Failure`] if a symlink or anything else exists at that path.
     pub fn write_file(&self, dir: &str, name: &str, bytes: &[u8], mode: u32) -> Result<(), Failure> {
         let name = FileName::new(name).or_failed(INVALID_PATH)?;
-        let dir = self.dir(dir)?;
+        let dir = self.ensure_dir(dir)?;
         dir.read(&name, TARGET_FILE_MAX, FILE).or_failed(EXISTING_FILE_UNUSABLE)?;
         dir.replace(&name, bytes, mode).or_failed("cannot write a file in the target")
     }
@@ -120,13 +123,13 @@ impl InstallTarget {
     ///
     /// # Errors
     /// [`Failure`].
-    pub fn link(&self, dir: &str, name: &str, to: &str) -> Result<(), Failure> {
-        let dir = self.dir(dir)?;
+    pub fn write_symlink(&self, dir: &str, name: &str, link_target: &str) -> Result<(), Failure> {
+        let dir = self.ensure_dir(dir)?;
         let path = dir.path().join(name);
         let cannot = |doing| format!("cannot {doing} {}", path.display());
-        let fd = self.reopen(dir.path()).or_failed(cannot("open the directory containing"))?;
+        let fd = self.open_without_symlinks(dir.path()).or_failed(cannot("open the directory containing"))?;
         match readlinkat(&fd, name) {
-            Ok(found) if found == to => return fd.sync_all().or_failed(cannot("sync")),
+            Ok(found) if found == link_target => return fd.sync_all().or_failed(cannot("sync")),
             Ok(_) | Err(Errno::ENOENT) => {}
             Err(errno) => return Err(errno).or_failed(cannot("replace the non-link")),
         }
@@ -135,7 +138,7 @@ impl InstallTarget {
             Ok(()) | Err(Errno::ENOENT) => {}
             Err(errno) => return Err(errno).or_failed(cannot("remove the temporary link for")),
         }
-        symlinkat(to, &fd, pending.as_str()).or_failed(cannot("create"))?;
+        symlinkat(link_target, &fd, pending.as_str()).or_failed(cannot("create"))?;
         crash_point!("agent/link-made", &path)?;
         renameat(&fd, pending.as_str(), &fd, name).or_failed(cannot("rename"))?;
         crash_point!("agent/link-renamed", &path)?;
@@ -143,7 +146,7 @@ impl InstallTarget {
     }
 
     /// Reopens the directory as a plain descriptor, one component at a time from the root, following no symlinks.
-    fn reopen(&self, path: &Path) -> Result<File, Errno> {
+    fn open_without_symlinks(&self, path: &Path) -> Result<File, Errno> {
         let flags = OFlag::O_RDONLY | OFlag::O_DIRECTORY | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC;
         let root = self.0.path();
         let mut at = File::from(nix::fcntl::open(root, flags, Mode::empty())?);

@@ -194,13 +194,13 @@ async fn lost_grant_is_requested_again_with_same_id() {
         let mut lines = Vec::new();
         let mut backoff = Backoff::new(1);
         let granted =
-            wait::wait_install(&mut client, &state, &boot(), &mut backoff, |line| lines.push(line.to_owned())).await;
+            wait::wait_for_grant(&mut client, &state, &boot(), &mut backoff, |line| lines.push(line.to_owned())).await;
         let granted = granted.unwrap();
         assert_eq!(requests.borrow().len(), if lose { 2 } else { 1 });
         assert!(requests.borrow().iter().all(|id| *id == granted.request_id));
         assert_eq!(lines.len(), if lose { 2 } else { 1 }, "{lines:?}");
         // A second run finds the grant and does not request another.
-        let again = wait::wait_install(&mut client, &state, &boot(), &mut backoff, |_| ()).await.unwrap();
+        let again = wait::wait_for_grant(&mut client, &state, &boot(), &mut backoff, |_| ()).await.unwrap();
         assert_eq!((again, requests.borrow().len()), (granted, if lose { 2 } else { 1 }));
         assert_eq!(Installation::read(&state).unwrap().unwrap().boot_id, boot());
     }
@@ -229,7 +229,7 @@ async fn permanent_failure_ends_the_wait() {
         let mut client = fake.client(&TestClock::at(start()));
         let state = StateDir::lock(&scratch.root(), "test").unwrap();
         let mut backoff = Backoff::new(1);
-        let ended = wait::wait_install(&mut client, &state, &boot(), &mut backoff, |_| ()).await;
+        let ended = wait::wait_for_grant(&mut client, &state, &boot(), &mut backoff, |_| ()).await;
         assert!(ended.is_err(), "{name}");
         assert!(!state.exists(StateFile::Installation).unwrap(), "{name}");
     }
@@ -252,7 +252,7 @@ async fn wait_with_stored(
     let mut client = fake.client(&TestClock::at(start()));
     let state = StateDir::lock(&scratch.root(), "test").unwrap();
     stored.iter().for_each(|stored| stored.write(&state).unwrap());
-    let ended = wait::wait_install(&mut client, &state, &boot(), &mut Backoff::new(1), |_| ()).await;
+    let ended = wait::wait_for_grant(&mut client, &state, &boot(), &mut Backoff::new(1), |_| ()).await;
     (ended, Installation::read(&state).unwrap())
 }
 
@@ -304,7 +304,11 @@ fn trust() -> TrustConfig {
 fn stage_into(dir: &Path) -> Result<crate::identity::installed::InstalledFacts, StageError> {
     let (trust, node, boot) = (trust(), node(), boot());
     let target = InstallTarget::open(dir).map_err(Failure::from)?;
-    stage::stage(&target, &grant(), StageInputs { trust: &trust, key: &node.key, boot: &boot, program: b"the agent" })
+    stage::write_agent_files(
+        &target,
+        &grant(),
+        StageInputs { trust: &trust, key: &node.key, boot: &boot, program: b"the agent" },
+    )
 }
 
 // spec: AG-80
@@ -318,7 +322,7 @@ fn proxy_and_its_ca_are_staged() {
     let dir = scratch.root().path().to_owned();
     let target = InstallTarget::open(&dir).unwrap();
     let staged = StageInputs { trust: &trust, key: &node.key, boot: &boot, program: b"the agent" };
-    stage::stage(&target, &grant(), staged).unwrap();
+    stage::write_agent_files(&target, &grant(), staged).unwrap();
     let files = snapshot_tree(&dir);
     assert_eq!(files["etc/lucia/proxy-ca.pem"], (0o644, b"the CA".to_vec()));
     let text = String::from_utf8(files["etc/lucia/agent.toml"].1.clone()).unwrap();
@@ -375,7 +379,7 @@ fn staging_writes_every_file_and_is_idempotent() {
     // If a node also hosts the controller, lucia-controller.conf sets that directory's owner.
     assert!(!tmpfiles.contains("d /run/lucia "));
     let config = Config::parse(&text("etc/lucia/agent.toml"), Path::new("agent.toml")).unwrap();
-    assert_eq!(config.describe_controller(), trust().config.describe_controller());
+    assert_eq!(config.controller_address(), trust().config.controller_address());
     assert_eq!(text("etc/lucia/root.pem"), trust().root.pem());
     assert_eq!(first["var/lib/lucia/agent"].0, 0o700);
     for name in ["node.key", "installed.json"] {
@@ -393,7 +397,7 @@ fn staging_writes_every_file_and_is_idempotent() {
     let other = TestNode::new(8);
     let (trust, boot) = (trust(), boot());
     let staged = StageInputs { trust: &trust, key: &other.key, boot: &boot, program: b"the agent" };
-    let refused = stage::stage(&InstallTarget::open(&dir).unwrap(), &grant(), staged);
+    let refused = stage::write_agent_files(&InstallTarget::open(&dir).unwrap(), &grant(), staged);
     assert!(matches!(refused, Err(StageError::OtherKey)), "{refused:?}");
 }
 
@@ -428,13 +432,13 @@ fn staging_installs_a_policy_but_never_replaces_one() {
 fn only_the_grant_of_this_boot_is_staged() {
     let scratch = Scratch::new();
     let state = StateDir::lock(&scratch.root(), "test").unwrap();
-    assert!(matches!(stage::current_grant(&state, &boot()), Err(StageError::NoGrant)));
+    assert!(matches!(stage::grant_for_boot(&state, &boot()), Err(StageError::NoGrant)));
     granted_installation().write(&state).unwrap();
-    assert_eq!(stage::current_grant(&state, &boot()).unwrap(), grant());
+    assert_eq!(stage::grant_for_boot(&state, &boot()).unwrap(), grant());
     let other = "44444444-4444-4444-8444-444444444444".parse().unwrap();
-    assert!(matches!(stage::current_grant(&state, &other), Err(StageError::OtherBoot)));
+    assert!(matches!(stage::grant_for_boot(&state, &other), Err(StageError::OtherBoot)));
     Installation { grant: None, ..granted_installation() }.write(&state).unwrap();
-    assert!(matches!(stage::current_grant(&state, &boot()), Err(StageError::NoGrant)));
+    assert!(matches!(stage::grant_for_boot(&state, &boot()), Err(StageError::NoGrant)));
 }
 
 // spec: AG-24

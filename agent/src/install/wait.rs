@@ -63,7 +63,7 @@ pub enum WaitError {
 ///
 /// # Errors
 /// Any [`WaitError`]. Lost responses and an unreachable controller are retried.
-pub async fn wait_install<T: Transport>(
+pub async fn wait_for_grant<T: Transport>(
     client: &mut Client<T>,
     state: &StateDir,
     boot: &BootId,
@@ -72,7 +72,7 @@ pub async fn wait_install<T: Transport>(
 ) -> Result<Grant, WaitError> {
     let mut last_line = String::new();
     loop {
-        let (line, pause) = match poll_once(client, state, boot).await {
+        let (line, pause) = match poll_approval_once(client, state, boot).await {
             Ok(WaitStep::Granted(grant)) => return Ok(*grant),
             Ok(WaitStep::Waiting(line)) => {
                 backoff.reset();
@@ -135,7 +135,7 @@ const fn wait_hint(error: &CallError) -> &'static str {
     }
 }
 
-async fn poll_once<T: Transport>(
+async fn poll_approval_once<T: Transport>(
     client: &mut Client<T>,
     state: &StateDir,
     boot: &BootId,
@@ -147,7 +147,7 @@ async fn poll_once<T: Transport>(
             ended("its discovery has expired; run `lucia-node-agent discover` again")
         }
         MachinePhase::Discovered => Ok(WaitStep::Waiting("waiting for approval")),
-        MachinePhase::Approved | MachinePhase::Installing => match obtain_grant(client, state, boot).await? {
+        MachinePhase::Approved | MachinePhase::Installing => match load_or_request_grant(client, state, boot).await? {
             Some(grant) => Ok(WaitStep::Granted(Box::new(grant))),
             None => Ok(WaitStep::Waiting("approved; waiting for the grant")),
         },
@@ -162,13 +162,14 @@ async fn poll_once<T: Transport>(
 }
 
 /// Returns the stored grant, or else requests it from the controller with the stored request id.
-pub(crate) async fn obtain_grant<T: Transport>(
+pub(crate) async fn load_or_request_grant<T: Transport>(
     client: &mut Client<T>,
     state: &StateDir,
     boot: &BootId,
 ) -> Result<Option<Grant>, StepError> {
     let question = BareReport { node_id: client.node_id().clone(), purpose: Purpose::Installation };
-    let approved: first_contact::Installation = client.call(Endpoint::Installation, &question, None).await?.json()?;
+    let approved: first_contact::Installation =
+        client.call(Endpoint::Installation, &question, None).await?.parse_json()?;
     let stored = Installation::read(state).or_failed(SAVE_FAILED)?;
     // A running system is still the same system after a reboot.
     let here = |stored: &Installation| stored.boot_id == *boot || approved.disk_id.is_none();
@@ -192,7 +193,7 @@ pub(crate) async fn obtain_grant<T: Transport>(
         inventory_revision: approved.inventory_revision,
         disk_id: approved.disk_id,
     };
-    let grant: Grant = client.call(Endpoint::Grant, &request, None).await?.json()?;
+    let grant: Grant = client.call(Endpoint::Grant, &request, None).await?.parse_json()?;
     for (field, same) in [
         ("device", grant.node_id == request.node_id),
         ("task", grant.task_id == stored.task_id),

@@ -21,7 +21,7 @@ pub(super) fn gather(root: &Root) -> Cpu {
     let mut cpu = parse(&read::text(&root.join(CPUINFO), CPUINFO_MAX).unwrap_or_default());
     if cpu.count == 0 {
         let present = read::attribute(&root.join("sys/devices/system/cpu/present"));
-        cpu.count = present.and_then(|list| count_list(&list)).unwrap_or(0);
+        cpu.count = present.and_then(|list| count_cpus_in_list(&list)).unwrap_or(0);
     }
     cpu.count = cpu.count.min(CPUS_MAX);
     cpu
@@ -41,7 +41,7 @@ fn parse(cpuinfo: &str) -> Cpu {
 }
 
 /// Counts the numbers in a list such as `0-3,8`.
-fn count_list(list: &str) -> Option<u32> {
+fn count_cpus_in_list(list: &str) -> Option<u32> {
     list.split(',').try_fold(0_u32, |count, range| {
         let (first, last) = range.split_once('-').unwrap_or((range, range));
         let (first, last) = (first.trim().parse::<u32>().ok()?, last.trim().parse::<u32>().ok()?);
@@ -63,7 +63,7 @@ mod tests {
             ("3-0", None),
             ("0-4294967295", None),
         ] {
-            assert_eq!(count_list(list), want, "{list:?}");
+            assert_eq!(count_cpus_in_list(list), want, "{list:?}");
         }
     }
 

@@ -36,9 +36,10 @@ const LINKS: &[&str] = &["wwn-", "nvme-", "ata-", "scsi-", "mmc-", "virtio-", "u
 
 /// Returns the machine's disks, non-removable ones first, then by path.
 pub(super) fn gather(root: &Root) -> Vec<Disk> {
-    let names =
-        read::dir_names(&root.join("sys/block"), |name| !NOT_DISKS.iter().any(|not| has_numbered_prefix(name, not)));
-    let links = read_links(root);
+    let names = read::sorted_entry_names(&root.join("sys/block"), |name| {
+        !NOT_DISKS.iter().any(|not| has_numbered_prefix(name, not))
+    });
+    let links = read_by_id_links(root);
     let drives = names.iter().filter_map(|name| Drive::read(root, name)).collect::<Vec<_>>();
     let claims = drives.iter().map(|drive| candidate_ids(drive, &links)).collect::<Vec<_>>();
     let mut claimed = BTreeMap::<&str, u32>::new();
@@ -75,27 +76,27 @@ impl Drive {
     /// Returns `None` for a block device that is not a disk in its own right.
     fn read(root: &Root, name: &str) -> Option<Self> {
         let dir = root.join("sys/block").join(name);
-        let sysfs_path = sysfs_components(&dir);
+        let sysfs_path = sysfs_path_components(&dir);
         let made_up =
             sysfs_path.iter().any(|part| part == "virtual") && !sysfs_path.iter().any(|part| part == "nvme-subsystem");
         let part_of_emmc = name.starts_with("mmcblk") && (name.contains("boot") || name.contains("rpmb"));
         // One of several paths to an NVMe disk that also appears under its own name.
-        let hidden = read::flag(&dir.join("hidden"));
+        let hidden = read::is_flag_set(&dir.join("hidden"));
         if made_up || part_of_emmc || hidden {
             return None;
         }
         let first = |paths: &[&str]| paths.iter().find_map(|path| read::attribute(&dir.join(path)));
-        let on_usb = sysfs_path.iter().any(|part| usb_port(part).is_some());
+        let on_usb = sysfs_path.iter().any(|part| parse_usb_port(part).is_some());
         let is_card = read::attribute(&dir.join("device/type")).is_some_and(|kind| kind == "SD");
         Some(Self {
             model: first(&["device/model", "device/name"]),
-            serial: first(&["serial", "device/serial"]).or_else(|| vpd_serial(&dir.join("device/vpd_pg80"))),
+            serial: first(&["serial", "device/serial"]).or_else(|| read_vpd_serial(&dir.join("device/vpd_pg80"))),
             wwid: first(&["wwid", "device/wwid"]),
             sectors: read::number(&dir.join("size"))?,
             // A disk in a USB enclosure reports itself as non-removable.
-            removable: read::flag(&dir.join("removable")) || on_usb || is_card,
-            read_only: read::flag(&dir.join("ro")),
-            place: attachment_path(root, name, &sysfs_path),
+            removable: read::is_flag_set(&dir.join("removable")) || on_usb || is_card,
+            read_only: read::is_flag_set(&dir.join("ro")),
+            place: stable_attachment_path(root, name, &sysfs_path),
             name: name.to_owned(),
         })
     }
@@ -115,11 +116,11 @@ impl Drive {
 }
 
 /// Returns every candidate id for a disk, best first.
-fn candidate_ids(drive: &Drive, links: &Links) -> Vec<DiskId> {
+fn candidate_ids(drive: &Drive, links: &LinksByDisk) -> Vec<DiskId> {
     let mut by_hardware = links.get(&drive.name).cloned().unwrap_or_default();
-    let serial = drive.serial.as_deref().and_then(id_component);
-    let model = drive.model.as_deref().and_then(id_component);
-    if let Some(wwid) = drive.wwid.as_deref().and_then(id_component) {
+    let serial = drive.serial.as_deref().and_then(to_id_component);
+    let model = drive.model.as_deref().and_then(to_id_component);
+    if let Some(wwid) = drive.wwid.as_deref().and_then(to_id_component) {
         let digits = wwid.strip_prefix("naa.").or_else(|| wwid.strip_prefix("eui."));
         match digits {
             Some(digits) if digits.bytes().all(|b| b == b'0') => {}
@@ -136,7 +137,7 @@ fn candidate_ids(drive: &Drive, links: &Links) -> Vec<DiskId> {
             by_hardware.push(format!("mmc-{}_{serial}", model.as_deref().unwrap_or_default()));
         }
     }
-    by_hardware.sort_by(|a, b| (id_rank(a), a).cmp(&(id_rank(b), b)));
+    by_hardware.sort_by(|a, b| (id_preference_rank(a), a).cmp(&(id_preference_rank(b), b)));
     by_hardware.dedup();
     let by_serial = serial.map(|serial| format!("serial-{}_{serial}", model.as_deref().unwrap_or("disk")));
     let place = drive.place.as_ref().map(|place| format!("path-{place}"));
@@ -144,13 +145,13 @@ fn candidate_ids(drive: &Drive, links: &Links) -> Vec<DiskId> {
     by_hardware.into_iter().chain(by_serial).chain(place).chain([name]).filter_map(|name| name.parse().ok()).collect()
 }
 
-fn id_rank(name: &str) -> usize {
+fn id_preference_rank(link_name: &str) -> usize {
     let best = ["wwn-", "nvme-eui.", "nvme-uuid.", "nvme-nvme."];
-    best.iter().position(|prefix| name.starts_with(prefix)).unwrap_or(best.len())
+    best.iter().position(|prefix| link_name.starts_with(prefix)).unwrap_or(best.len())
 }
 
 /// Converts device text into one component of a disk id, as udev does. All zeros counts as absent.
-fn id_component(text: &str) -> Option<String> {
+fn to_id_component(text: &str) -> Option<String> {
     let clean = read::sanitize::<200>(text)?;
     let safe = |c: char| if c.is_ascii_alphanumeric() || ".:+-".contains(c) { c } else { '_' };
     let word = clean.as_str().chars().map(safe).collect::<String>().replace("..", "__");
@@ -158,12 +159,12 @@ fn id_component(text: &str) -> Option<String> {
 }
 
 /// The links in `/dev/disk/by-id`, keyed by the kernel name of their target.
-type Links = BTreeMap<String, Vec<String>>;
+type LinksByDisk = BTreeMap<String, Vec<String>>;
 
-fn read_links(root: &Root) -> Links {
+fn read_by_id_links(root: &Root) -> LinksByDisk {
     let dir = root.join("dev/disk/by-id");
-    let mut links = Links::new();
-    for link in read::dir_names(&dir, |name| LINKS.iter().any(|prefix| name.starts_with(prefix))) {
+    let mut links = LinksByDisk::new();
+    for link in read::sorted_entry_names(&dir, |name| LINKS.iter().any(|prefix| name.starts_with(prefix))) {
         let target = std::fs::read_link(dir.join(&link)).ok();
         let target = target.as_deref().and_then(Path::to_str).and_then(|target| target.strip_prefix("../../"));
         if let Some(name) = target {
@@ -174,7 +175,7 @@ fn read_links(root: &Root) -> Links {
 }
 
 /// Reads a SCSI disk's serial number from VPD page 80h, where bytes 2 and 3 give the length of the text.
-fn vpd_serial(path: &Path) -> Option<String> {
+fn read_vpd_serial(path: &Path) -> Option<String> {
     let page = read::bytes(path, VPD_MAX)?;
     let (head, rest) = page.split_first_chunk::<4>()?;
     let [_, 0x80, high, low] = head else { return None };
@@ -184,7 +185,7 @@ fn vpd_serial(path: &Path) -> Option<String> {
 }
 
 /// Returns the directories between `devices` and the disk, if `/sys/block/NAME` is a link.
-fn sysfs_components(dir: &Path) -> Vec<String> {
+fn sysfs_path_components(dir: &Path) -> Vec<String> {
     let Ok(target) = std::fs::read_link(dir) else { return Vec::new() };
     let parts = target.components().map(|part| part.as_os_str().to_string_lossy().into_owned());
     let mut parts = parts.skip_while(|part| part != "devices").skip(1).collect::<Vec<_>>();
@@ -193,7 +194,7 @@ fn sysfs_components(dir: &Path) -> Vec<String> {
 }
 
 /// Returns where a disk is attached, without the numbers that depend on the kernel's discovery order.
-fn attachment_path(root: &Root, name: &str, sysfs_path: &[String]) -> Option<String> {
+fn stable_attachment_path(root: &Root, name: &str, sysfs_path: &[String]) -> Option<String> {
     if sysfs_path.iter().any(|part| part == "virtual") {
         return None;
     }
@@ -201,14 +202,14 @@ fn attachment_path(root: &Root, name: &str, sysfs_path: &[String]) -> Option<Str
     let mut usb = None;
     let mut rest = Vec::new();
     for part in sysfs_path {
-        if is_pci(part) {
+        if is_pci_address(part) {
             // PCI addresses nest behind bridges; the last one is enough.
             pci = Some(format!("pci-{part}"));
-        } else if let Some(port) = usb_port(part) {
+        } else if let Some(port) = parse_usb_port(part) {
             usb = Some(format!("usb-{port}"));
-        } else if part.strip_prefix("ata").is_some_and(read::is_number) {
-            rest.extend(ata_port(root, part));
-        } else if let Some(address) = scsi_address(part) {
+        } else if part.strip_prefix("ata").is_some_and(read::is_all_digits) {
+            rest.extend(read_ata_port(root, part));
+        } else if let Some(address) = parse_scsi_address(part) {
             rest.push(format!("scsi-{address}"));
         } else if part.contains("vbd-") || part.len() == 36 {
             // A Xen disk number or a Hyper-V controller UUID.
@@ -221,13 +222,13 @@ fn attachment_path(root: &Root, name: &str, sysfs_path: &[String]) -> Option<Str
     if parts.is_empty() {
         return None;
     }
-    id_component(&parts.into_iter().chain(namespace).collect::<Vec<_>>().join("-"))
+    to_id_component(&parts.into_iter().chain(namespace).collect::<Vec<_>>().join("-"))
 }
 
 /// `0000:3b:00.0`
-fn is_pci(part: &str) -> bool {
+fn is_pci_address(component: &str) -> bool {
     let hex = |text: &str, least: usize| text.len() >= least && text.bytes().all(|b| b.is_ascii_hexdigit());
-    part.rsplit_once('.').is_some_and(|(address, function)| {
+    component.rsplit_once('.').is_some_and(|(address, function)| {
         let numbers = address.split(':').collect::<Vec<_>>();
         hex(function, 1)
             && matches!(numbers.as_slice(), [domain, bus, slot] if hex(domain, 4) && hex(bus, 2) && hex(slot, 2))
@@ -235,20 +236,20 @@ fn is_pci(part: &str) -> bool {
 }
 
 /// `1-4.2` is port 4.2 on a bus whose number depends on discovery order.
-fn usb_port(part: &str) -> Option<&str> {
-    let (bus, port) = part.split_once('-')?;
-    (read::is_number(bus) && port.split('.').all(read::is_number)).then_some(port)
+fn parse_usb_port(component: &str) -> Option<&str> {
+    let (bus, port) = component.split_once('-')?;
+    (read::is_all_digits(bus) && port.split('.').all(read::is_all_digits)).then_some(port)
 }
 
 /// `2:0:1:0` is channel 0, target 1, unit 0 on a host whose number depends on discovery order.
-fn scsi_address(part: &str) -> Option<&str> {
-    let (_, address) = part.split_once(':')?;
-    (part.split(':').count() == 4 && part.split(':').all(read::is_number)).then_some(address)
+fn parse_scsi_address(component: &str) -> Option<&str> {
+    let (_, address) = component.split_once(':')?;
+    (component.split(':').count() == 4 && component.split(':').all(read::is_all_digits)).then_some(address)
 }
 
 /// Returns the port on its controller: `ata7` is numbered across all controllers, but its `port_no` is not.
-fn ata_port(root: &Root, part: &str) -> Option<String> {
-    let port = read::number::<u32>(&root.join("sys/class/ata_port").join(part).join("port_no"));
+fn read_ata_port(root: &Root, component: &str) -> Option<String> {
+    let port = read::number::<u32>(&root.join("sys/class/ata_port").join(component).join("port_no"));
     port.map(|port| format!("ata-{port}"))
 }
 

@@ -45,10 +45,10 @@ pub(super) fn boot_mode(root: &Root) -> BootMode {
 }
 
 /// Reads a DMI field for the machine, falling back to the board's for a custom-built one.
-pub(super) fn read_dmi(root: &Root, machine: &str, board: &str) -> Option<HardwareText> {
-    [machine, board]
+pub(super) fn read_dmi(root: &Root, system_field: &str, fallback_field: &str) -> Option<HardwareText> {
+    [system_field, fallback_field]
         .iter()
-        .find_map(|name| unless_placeholder(&read::attribute(&root.join("sys/class/dmi/id").join(name))?))
+        .find_map(|name| filter_vendor_placeholder(&read::attribute(&root.join("sys/class/dmi/id").join(name))?))
 }
 
 pub(super) fn hardware_uuid(root: &Root) -> Option<Text<1, 64>> {
@@ -56,7 +56,7 @@ pub(super) fn hardware_uuid(root: &Root) -> Option<Text<1, 64>> {
 }
 
 /// Four bytes of attributes, then 0 or 1.
-pub(super) fn secure_boot(root: &Root) -> Option<bool> {
+pub(super) fn is_secure_boot_enabled(root: &Root) -> Option<bool> {
     match read::bytes(&root.join(SECURE_BOOT), 64)?.as_slice() {
         [_, _, _, _, 0] => Some(false),
         [_, _, _, _, 1] => Some(true),
@@ -64,8 +64,7 @@ pub(super) fn secure_boot(root: &Root) -> Option<bool> {
     }
 }
 
-/// Returns the text unless it is a vendor's dummy value.
-fn unless_placeholder(text: &str) -> Option<HardwareText> {
+fn filter_vendor_placeholder(text: &str) -> Option<HardwareText> {
     let clean = read::sanitize(text)?;
     let plain = clean.as_str().to_ascii_lowercase();
     let filler = plain.chars().all(|c| matches!(c, '0' | '.' | '-' | '_' | ' '))
@@ -104,7 +103,7 @@ mod tests {
             ("FFFF", false),
             ("7XK9F3", true),
         ] {
-            assert_eq!(unless_placeholder(text).is_some(), is_real, "{text:?}");
+            assert_eq!(filter_vendor_placeholder(text).is_some(), is_real, "{text:?}");
         }
         assert_eq!(
             parse_uuid("4C4C4544-0058-4B10-8039-B7C04F46F333").unwrap().as_str(),
@@ -134,11 +133,15 @@ mod tests {
                 scratch.put(SECURE_BOOT, "");
                 std::fs::write(scratch.root().join(SECURE_BOOT), bytes).unwrap();
             }
-            assert_eq!((boot_mode(&scratch.root()), secure_boot(&scratch.root())), (BootMode::Uefi, want), "{bytes:?}");
+            assert_eq!(
+                (boot_mode(&scratch.root()), is_secure_boot_enabled(&scratch.root())),
+                (BootMode::Uefi, want),
+                "{bytes:?}"
+            );
         }
         let bios = Scratch::new().root();
         assert_eq!(
-            (boot_mode(&bios), secure_boot(&bios), read_dmi(&bios, "sys_vendor", "board_vendor")),
+            (boot_mode(&bios), is_secure_boot_enabled(&bios), read_dmi(&bios, "sys_vendor", "board_vendor")),
             (BootMode::Bios, None, None)
         );
     }

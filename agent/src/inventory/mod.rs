@@ -60,23 +60,23 @@ pub enum InventoryError {
 /// [`InventoryError`]; never because of a disk, an address or a string.
 pub fn gather(root: &Root) -> Result<HardwareInventory, InventoryError> {
     let system = root.path() == Path::new("/");
-    gather_with(root, &if system { network::system_addresses() } else { Vec::new() })
+    gather_with_addresses(root, &if system { network::system_addresses() } else { Vec::new() })
 }
 
 /// Like [`gather`], for a machine that joins as a running system.
 ///
 /// # Errors
 /// As [`gather`].
-pub fn gather_running(root: &Root, system: RunningSystem) -> Result<HardwareInventory, InventoryError> {
+pub fn gather_for_running_system(root: &Root, system: RunningSystem) -> Result<HardwareInventory, InventoryError> {
     let fields = InventoryFields { system: Some(system), ..(*gather(root)?).clone() };
-    HardwareInventory::try_from(trim_to_fit(fields)).map_err(InventoryError::Bounds)
+    HardwareInventory::try_from(trim_to_report_size(fields)).map_err(InventoryError::Bounds)
 }
 
 /// Like [`gather`], with the given addresses.
 ///
 /// # Errors
 /// As [`gather`].
-pub fn gather_with(root: &Root, addresses: &[InterfaceIp]) -> Result<HardwareInventory, InventoryError> {
+pub fn gather_with_addresses(root: &Root, addresses: &[InterfaceIp]) -> Result<HardwareInventory, InventoryError> {
     let cpu = cpu::gather(root);
     if cpu.count == 0 {
         return Err(InventoryError::Processors);
@@ -89,7 +89,7 @@ pub fn gather_with(root: &Root, addresses: &[InterfaceIp]) -> Result<HardwareInv
     let fields = InventoryFields {
         architecture: architecture(root)?,
         boot_mode: firmware::boot_mode(root),
-        secure_boot: firmware::secure_boot(root),
+        secure_boot: firmware::is_secure_boot_enabled(root),
         manufacturer: firmware::read_dmi(root, "sys_vendor", "board_vendor"),
         model: firmware::read_dmi(root, "product_name", "board_name"),
         serial_number: firmware::read_dmi(root, "product_serial", "board_serial"),
@@ -101,7 +101,7 @@ pub fn gather_with(root: &Root, addresses: &[InterfaceIp]) -> Result<HardwareInv
         disks: disks::gather(root),
         system: None,
     };
-    HardwareInventory::try_from(trim_to_fit(fields)).map_err(InventoryError::Bounds)
+    HardwareInventory::try_from(trim_to_report_size(fields)).map_err(InventoryError::Bounds)
 }
 
 /// Returns the architecture that the kernel reports (since Linux 6.1), or else the one this program was built for.
@@ -113,7 +113,7 @@ fn architecture(root: &Root) -> Result<Text<1, 32>, InventoryError> {
 }
 
 /// Trims the least useful data, addresses first. Each list is bounded, but together they can exceed one report.
-fn trim_to_fit(mut fields: InventoryFields) -> InventoryFields {
+fn trim_to_report_size(mut fields: InventoryFields) -> InventoryFields {
     while serde_json::to_vec(&fields).map_or(0, |json| json.len()) > DISCOVER_REPORT_MAX - REPORT_REST {
         let most = fields.interfaces.iter().map(|interface| interface.addresses.len()).max().unwrap_or(0);
         if most > 1 {

@@ -39,7 +39,7 @@ pub fn system_addresses() -> Vec<InterfaceIp> {
 
 pub(super) fn gather(root: &Root, addresses: &[InterfaceIp]) -> Vec<Interface> {
     let net = root.join("sys/class/net");
-    let found = read::dir_names(&net, |name| name != "lo");
+    let found = read::sorted_entry_names(&net, |name| name != "lo");
     let (real, imaginary): (Vec<_>, Vec<_>) = found.into_iter().partition(|name| !is_virtual(&net, name));
     let describe = |names: Vec<String>| {
         let described = names.iter().filter_map(|name| read_interface(&net, name, addresses));
@@ -49,13 +49,13 @@ pub(super) fn gather(root: &Root, addresses: &[InterfaceIp]) -> Vec<Interface> {
     if interfaces.is_empty() { describe(imaginary) } else { interfaces }
 }
 
-fn is_virtual(net: &Path, name: &str) -> bool {
-    let target = std::fs::read_link(net.join(name));
+fn is_virtual(sysfs_net_dir: &Path, name: &str) -> bool {
+    let target = std::fs::read_link(sysfs_net_dir.join(name));
     target.is_ok_and(|target| target.components().any(|part| part.as_os_str() == "virtual"))
 }
 
-fn read_interface(net: &Path, name: &str, addresses: &[InterfaceIp]) -> Option<Interface> {
-    let dir = net.join(name);
+fn read_interface(sysfs_net_dir: &Path, name: &str, addresses: &[InterfaceIp]) -> Option<Interface> {
+    let dir = sysfs_net_dir.join(name);
     if read::number::<u32>(&dir.join("type")) != Some(ETHERNET) {
         return None;
     }

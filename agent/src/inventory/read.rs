@@ -14,14 +14,13 @@ const SCAN_MAX: usize = 65_536;
 /// Maximum entries used per directory.
 const NAMES_MAX: usize = 1024;
 
-/// Reads the first `max` bytes of a file.
-pub(crate) fn bytes(path: &Path, max: u64) -> Option<Vec<u8>> {
-    host::read_bytes(path, max).ok()
+pub(crate) fn bytes(path: &Path, max_bytes: u64) -> Option<Vec<u8>> {
+    host::read_bytes(path, max_bytes).ok()
 }
 
-/// Reads the first `max` bytes as text. Invalid UTF-8 becomes U+FFFD, which [`sanitize`] removes.
-pub(crate) fn text(path: &Path, max: u64) -> Option<String> {
-    bytes(path, max).map(|bytes| String::from_utf8_lossy(&bytes).into_owned())
+/// Reads the first `max_bytes` bytes as text. Invalid UTF-8 becomes U+FFFD, which [`sanitize`] removes.
+pub(crate) fn text(path: &Path, max_bytes: u64) -> Option<String> {
+    bytes(path, max_bytes).map(|bytes| String::from_utf8_lossy(&bytes).into_owned())
 }
 
 /// Reads and trims a sysfs attribute. An empty one counts as absent.
@@ -31,26 +30,24 @@ pub(crate) fn attribute(path: &Path) -> Option<String> {
     (!text.is_empty()).then(|| text.to_owned())
 }
 
-/// Reads a numeric attribute.
 pub(crate) fn number<T: std::str::FromStr>(path: &Path) -> Option<T> {
     attribute(path)?.parse().ok()
 }
 
-/// Returns whether `text` consists only of digits.
-pub(crate) fn is_number(text: &str) -> bool {
+pub(crate) fn is_all_digits(text: &str) -> bool {
     !text.is_empty() && text.bytes().all(|b| b.is_ascii_digit())
 }
 
 /// Returns whether an attribute is `1`.
-pub(crate) fn flag(path: &Path) -> bool {
+pub(crate) fn is_flag_set(path: &Path) -> bool {
     attribute(path).is_some_and(|text| text == "1")
 }
 
-/// Returns the sorted names in a directory that match `keep`. A missing directory counts as empty.
-pub(crate) fn dir_names(dir: &Path, keep: impl Fn(&str) -> bool) -> Vec<String> {
+/// Returns the sorted names in a directory that match `filter`. A missing directory counts as empty.
+pub(crate) fn sorted_entry_names(dir: &Path, filter: impl Fn(&str) -> bool) -> Vec<String> {
     let Ok(entries) = std::fs::read_dir(dir) else { return Vec::new() };
     let names = entries.take(SCAN_MAX).filter_map(|entry| entry.ok()?.file_name().into_string().ok());
-    let mut names = names.filter(|name| keep(name)).take(NAMES_MAX).collect::<Vec<_>>();
+    let mut names = names.filter(|name| filter(name)).take(NAMES_MAX).collect::<Vec<_>>();
     names.sort();
     names
 }
@@ -61,7 +58,7 @@ pub(crate) fn sanitize<const MAX: usize>(text: &str) -> Option<Text<1, MAX>> {
     let blanks = text.chars().map(|c| if c.is_whitespace() { ' ' } else { c });
     let printable = blanks.filter(|c| is_printable_char(*c)).collect::<String>();
     let words = printable.split_whitespace().collect::<Vec<_>>().join(" ");
-    Text::truncated(words.chars().take(MAX).collect::<String>().trim_end())
+    Text::from_str_lossy(words.chars().take(MAX).collect::<String>().trim_end())
 }
 
 #[cfg(test)]

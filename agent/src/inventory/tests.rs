@@ -149,7 +149,7 @@ fn oversized_inventory_is_trimmed_to_one_report() {
         scratch.put(&format!("{disk}/device/model"), &"\u{1f600}".repeat(900));
         scratch.put(&format!("{disk}/serial"), &format!("{n}{}", "\\\"".repeat(900)));
     }
-    let found = gather_with(&scratch.root(), &addresses).unwrap();
+    let found = gather_with_addresses(&scratch.root(), &addresses).unwrap();
     assert!(serde_json::to_vec(&found).unwrap().len() <= DISCOVER_REPORT_MAX - REPORT_REST);
     assert_eq!(found.logical_cpu_count, 4096);
     assert!(found.interfaces.len() <= INTERFACES_MAX && found.disks.len() <= DISKS_MAX);

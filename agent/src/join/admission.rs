@@ -20,8 +20,8 @@ use crate::host::{boot, error_chain};
 use crate::identity::enroll::{self, EnrollError};
 use crate::identity::installed::{InstalledFacts, JoinRecord};
 use crate::identity::{Identity, system_marker};
-use crate::install::discover::discover;
-use crate::install::wait::{StepError, WaitError, obtain_grant};
+use crate::install::discover::announce_machine;
+use crate::install::wait::{StepError, WaitError, load_or_request_grant};
 use crate::install::{Installation, fetch_machine_state, stage};
 use crate::inventory::{self, read};
 use crate::managed::usage::os_version;
@@ -87,16 +87,16 @@ impl<T: Transport> JoinRun<'_, T> {
                 joined,
             }
         };
-        self.check_still_accepted().await?;
+        self.check_certificate_still_accepted().await?;
         policy::edit::install_default(self.root)?;
-        policy::edit::update_accounts(self.root, |listed| listed.extend(self.plan.accounts.iter().cloned()))?;
+        policy::edit::update_local_accounts(self.root, |listed| listed.extend(self.plan.accounts.iter().cloned()))?;
         facts.write(self.state)?;
         Ok(facts)
     }
 
     /// A certificate from an earlier run may no longer be accepted. If the controller is down, the daemon will wait for
     /// it.
-    async fn check_still_accepted(&mut self) -> Result<(), Failure> {
+    async fn check_certificate_still_accepted(&mut self) -> Result<(), Failure> {
         match tokio::time::timeout(RETRY, fetch_machine_state(self.client)).await {
             Ok(Ok(machine)) if machine.phase == MachinePhase::Failed => {
                 Err(start_over_error("this machine's approval has expired"))
@@ -112,13 +112,13 @@ impl<T: Transport> JoinRun<'_, T> {
         let inventory = self.gather_inventory()?;
         let (mut last_line, mut announced) = (String::new(), false);
         loop {
-            let (line, pause) = match self.advance(&inventory, &mut announced).await {
+            let (line, pause) = match self.run_next_step(&inventory, &mut announced).await {
                 Ok(JoinStep::Certified(grant)) => return Ok(*grant),
                 // Not zero: a controller that never moves on must not make this loop spin.
                 Ok(JoinStep::Advanced) => (last_line.clone(), POLL / 10),
                 Ok(JoinStep::Waiting(line)) => (line.to_owned(), POLL),
                 Err(StepError::Call(error)) => {
-                    (retry_message(&error)?, RETRY + error.retry_after().unwrap_or_default().min(RETRY * 15))
+                    (retry_message_or_fail(&error)?, RETRY + error.retry_after().unwrap_or_default().min(RETRY * 15))
                 }
                 Err(StepError::Final(WaitError::Refused { source, .. })) => {
                     return Err(start_over_error(&error_chain(&source)));
@@ -133,7 +133,11 @@ impl<T: Transport> JoinRun<'_, T> {
         }
     }
 
-    async fn advance(&mut self, inventory: &HardwareInventory, announced: &mut bool) -> Result<JoinStep, StepError> {
+    async fn run_next_step(
+        &mut self,
+        inventory: &HardwareInventory,
+        announced: &mut bool,
+    ) -> Result<JoinStep, StepError> {
         let grant = Installation::read(self.state).map_err(Failure::from)?.and_then(|stored| stored.grant);
         let open = |grant: &Grant| {
             Identity::open(self.state, &self.client.key(), &grant.hostname, &grant.task_id, self.trusted.clone())
@@ -154,12 +158,12 @@ impl<T: Transport> JoinRun<'_, T> {
                 Ok(JoinStep::Waiting("Waiting for an owner to approve this machine with `luciactl machines approve`."))
             }
             (None | Some(MachinePhase::Discovered | MachinePhase::Failed), _) => {
-                discover(self.client, inventory, true).await?;
+                announce_machine(self.client, inventory, true).await?;
                 *announced = true;
                 Ok(JoinStep::Advanced)
             }
             (Some(MachinePhase::Approved | MachinePhase::Installing), _) => {
-                if obtain_grant(self.client, self.state, &boot::boot_id(self.root)?).await?.is_none() {
+                if load_or_request_grant(self.client, self.state, &boot::boot_id(self.root)?).await?.is_none() {
                     return Ok(JoinStep::Waiting("Approved. Waiting for the controller."));
                 }
                 for phase in [MachinePhase::Installing, MachinePhase::AwaitingEnrollment] {
@@ -198,12 +202,12 @@ impl<T: Transport> JoinRun<'_, T> {
             requested_name: self.plan.joined.name.clone(),
             wants_directory: self.plan.joined.directory,
         };
-        Ok(inventory::gather_running(self.root, system)?)
+        Ok(inventory::gather_for_running_system(self.root, system)?)
     }
 }
 
 /// Returns the message to show while a failed call is retried, or an error if retrying cannot help.
-fn retry_message(error: &CallError) -> Result<String, Failure> {
+fn retry_message_or_fail(error: &CallError) -> Result<String, Failure> {
     let line = format!("{}; {}", error_chain(error), hint::for_error(error));
     match error.code() {
         Some(Code::AdmissionClosed) => {
@@ -218,6 +222,6 @@ fn retry_message(error: &CallError) -> Result<String, Failure> {
     }
 }
 
-fn start_over_error(why: &str) -> Failure {
-    Failure::new(format!("{}. {START_OVER}", why.trim_end_matches('.')))
+fn start_over_error(reason: &str) -> Failure {
+    Failure::new(format!("{}. {START_OVER}", reason.trim_end_matches('.')))
 }

@@ -24,7 +24,10 @@ use crate::systemd::{JobRunner, Runner};
 ///
 /// # Errors
 /// [`Failure`] if the controller is unreachable or refuses.
-pub async fn announce<T: Transport>(client: &mut Client<T>, state: &StateDir) -> Result<bool, Failure> {
+pub async fn announce_leave_if_managed<T: Transport>(
+    client: &mut Client<T>,
+    state: &StateDir,
+) -> Result<bool, Failure> {
     let Some(certificate) = state.read(StateFile::Certificate)? else { return Ok(false) };
     let report = BareReport { node_id: client.node_id().clone(), purpose: Purpose::Leave };
     match client.call(Endpoint::Leave, &report, Some(&String::from_utf8_lossy(&certificate))).await {
@@ -39,22 +42,22 @@ pub async fn announce<T: Transport>(client: &mut Client<T>, state: &StateDir) ->
 ///
 /// # Errors
 /// [`Failure`] when a file cannot be removed.
-pub async fn wipe(root: &Root, state: &StateDir, runner: &(impl Runner + JobRunner)) -> Result<(), Failure> {
+pub async fn wipe_fleet_data(root: &Root, state: &StateDir, runner: &(impl Runner + JobRunner)) -> Result<(), Failure> {
     state.replace(StateFile::Leaving, b"{}")?;
     // The next fleet must not inherit them. A policy that cannot be edited is no reason to stay.
     if !policy::read(root).local_accounts.is_empty()
-        && let Err(error) = policy::edit::update_accounts(root, BTreeSet::clear)
+        && let Err(error) = policy::edit::update_local_accounts(root, BTreeSet::clear)
     {
         tracing::warn!("{}", error_chain(&error));
     }
-    remove_identity::remove(root, state, runner).await?;
-    remove_key_directory(root);
+    remove_identity::remove_fleet_data(root, state, runner).await?;
+    remove_empty_key_dirs(root);
     StatusFile::new(root).write(state, &AgentStatus { doing: AgentPhase::Removed, ..AgentStatus::default() });
     Ok(())
 }
 
 /// Removes the directories that the agent's unit created, if they are empty.
-pub fn remove_key_directory(root: &Root) {
+pub fn remove_empty_key_dirs(root: &Root) {
     for dir in root.join(EtcDir::AuthorizedKeys.path()).ancestors().take(2) {
         let _ = std::fs::remove_dir(dir);
     }

@@ -9,7 +9,7 @@ use thiserror::Error;
 use crate::directory::files::{self, ConfigFile, ExistingFile};
 use crate::host::boot::{self, MachineId};
 use crate::host::root::Root;
-use crate::identity::installed::{InstalledFacts, JoinRecord, first_label};
+use crate::identity::installed::{InstalledFacts, JoinRecord, first_label_lowercase};
 use crate::keys::passwd;
 
 /// The options of `join` that describe this machine.
@@ -58,14 +58,15 @@ pub enum PlanError {
 }
 
 impl JoinPlan {
-    /// Validates the choices. Anything unspecified keeps its value from `former`.
+    /// Validates the choices. Anything unspecified keeps its value from `previous`.
     ///
     /// # Errors
     /// Any [`PlanError`].
-    pub fn new(root: &Root, choices: &JoinChoices, former: Option<&InstalledFacts>) -> Result<Self, PlanError> {
+    pub fn new(root: &Root, choices: &JoinChoices, previous: Option<&InstalledFacts>) -> Result<Self, PlanError> {
         let machine_name =
             boot::hostname(root).or_failed("the agent needs /etc/hostname; `hostname >/etc/hostname` creates it")?;
-        let own = former.map_or_else(|| first_label(&machine_name), |former| former.node_name_for(&machine_name));
+        let own =
+            previous.map_or_else(|| first_label_lowercase(&machine_name), |former| former.node_name_for(&machine_name));
         let name = choices.name.clone().or_else(|| own.parse().ok().filter(|_| own != "localhost"));
         let name = name.ok_or_else(|| PlanError::Name(machine_name.clone()))?;
 
@@ -81,14 +82,14 @@ impl JoinPlan {
         if choices.directory && !(has("sshd") && has("sssd")) {
             return Err(PlanError::Packages("--directory", "openssh-server sssd-ldap libnss-sss libpam-sss"));
         }
-        let directory = (former.is_some_and(InstalledFacts::uses_directory) && !choices.no_directory)
-            || (choices.directory && !has_own_sssd(root));
+        let directory = (previous.is_some_and(InstalledFacts::uses_directory) && !choices.no_directory)
+            || (choices.directory && !has_unmanaged_sssd_config(root));
         Ok(Self { joined: JoinRecord { machine_name, name, directory }, machine_id: boot::machine_id(root)?, accounts })
     }
 }
 
 /// Returns whether sssd has a configuration that the agent did not write, in its main file or in snippets.
-fn has_own_sssd(root: &Root) -> bool {
+fn has_unmanaged_sssd_config(root: &Root) -> bool {
     let mut snippets = std::fs::read_dir(root.join("etc/sssd/conf.d")).into_iter().flatten().flatten();
     snippets.any(|entry| entry.path().extension().is_some_and(|ending| ending == "conf"))
         || !matches!(files::read_existing(root, ConfigFile::Sssd), Ok(ExistingFile::Missing | ExistingFile::Ours(_)))

@@ -7,7 +7,7 @@ use lucia_proto::base::digest::Digest;
 use lucia_proto::base::names::DnsName;
 use lucia_proto::pki::chain;
 
-use crate::client::config::{Config, DEFAULT_ROOT_FILE, TrustConfig, split_url};
+use crate::client::config::{Config, DEFAULT_ROOT_FILE, TrustConfig, parse_host_and_port};
 use crate::client::proxy::Proxy;
 use crate::client::tls;
 use crate::host::root::Root;
@@ -30,11 +30,13 @@ pub struct FleetAddress {
 }
 
 fn parse_controller_url(text: &str) -> Result<(String, u16), &'static str> {
-    split_url(&text.to_ascii_lowercase(), "https://").ok_or("expected https://HOST:PORT")
+    parse_host_and_port(&text.to_ascii_lowercase(), "https://").ok_or("expected https://HOST:PORT")
 }
 
 fn parse_proxy_url(text: &str) -> Result<Proxy, &'static str> {
-    split_url(text, "http://").map(|(host, port)| Proxy { host, port, ca: None }).ok_or("expected http://HOST:PORT")
+    parse_host_and_port(text, "http://")
+        .map(|(host, port)| Proxy { host, port, ca: None })
+        .ok_or("expected http://HOST:PORT")
 }
 
 impl FleetAddress {
@@ -42,7 +44,7 @@ impl FleetAddress {
     ///
     /// # Errors
     /// [`Failure`], with a fix.
-    pub async fn pin_root(&self, root: &Root) -> Result<(), Failure> {
+    pub async fn fetch_and_pin_root(&self, root: &Root) -> Result<(), Failure> {
         let has_settings = root.config().exists();
         let (Some((host, port)), Some(sha256)) = (self.controller.clone(), &self.root_sha256) else {
             let hint = "no fleet specified: add https://HOST:PORT --root-sha256 HEX, as printed by `lucia-enrollment-worker \

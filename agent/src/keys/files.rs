@@ -12,7 +12,7 @@ use lucia_proto::orders::ssh_key::SshKey;
 use thiserror::Error;
 
 use super::passwd::LocalAccounts;
-use super::{OrderedKeys, SkipReason, SkippedEntry, display_name};
+use super::{OrderedKeys, SkipReason, SkippedEntry, sanitize_name};
 use crate::host::etc::{self, EtcDir};
 use crate::host::root::Root;
 
@@ -70,7 +70,7 @@ impl KeyFiles {
     /// [`KeysError::Dir`], [`KeysError::Leftovers`].
     pub fn open(root: &Root) -> Result<Self, KeysError> {
         let dir = EtcDir::AuthorizedKeys.open(root).map_err(KeysError::Dir)?;
-        dir.remove_leftovers(ENTRIES_MAX).map_err(KeysError::Leftovers)?;
+        dir.remove_pending_files(ENTRIES_MAX).map_err(KeysError::Leftovers)?;
         Ok(Self(dir))
     }
 
@@ -83,22 +83,22 @@ impl KeyFiles {
     }
 
     /// Removes every file for which `ordered` has no keys, then updates the remaining ones. This needs no lookups, so a
-    /// revoked key is removed even if the directory is down. `local` holds this machine's own accounts, if known.
+    /// revoked key is removed even if the directory is down. `local_accounts` holds this machine's own accounts, if known.
     ///
     /// # Errors
     /// [`KeysError`]. Completed changes remain, and the next turn does the rest.
     pub fn sync(
         &self,
         ordered: &OrderedKeys,
-        local: Option<&LocalAccounts>,
+        local_accounts: Option<&LocalAccounts>,
         has_directory: bool,
     ) -> Result<KeySyncReport, KeysError> {
         let mut report = KeySyncReport::default();
         let mut wanted: BTreeMap<&AccountName, &Vec<SshKey>> = BTreeMap::new();
         for (account, keys) in &ordered.accounts {
-            let why = match local {
+            let why = match local_accounts {
                 Some(local) if local.allowed.contains(account.as_str()) => None,
-                Some(local) if local.denies_keys(account.as_str()) => Some(SkipReason::Local),
+                Some(local) if local.is_denied_keys(account.as_str()) => Some(SkipReason::Local),
                 _ if !has_directory => Some(SkipReason::NoDirectory),
                 _ => None,
             };
@@ -123,34 +123,34 @@ impl KeyFiles {
             if wanted.keys().any(|account| account.as_str() == name.as_str()) {
                 continue;
             }
-            if self.remove(&name, &mut report) {
-                report.unordered.extend((!is_named).then(|| display_name(name.as_str())));
+            if self.try_remove_file(&name, &mut report) {
+                report.unordered.extend((!is_named).then(|| sanitize_name(name.as_str())));
             }
         }
         crash_point!("agent/keys-removed", self.0.path()).map_err(KeysError::Crashed)?;
         for (account, keys) in wanted {
             match self.read_existing(account) {
                 Err(dropped) => report.dropped.push(dropped),
-                Ok(None) if local.is_none() => {
+                Ok(None) if local_accounts.is_none() => {
                     let why = SkipReason::File("cannot read /etc/passwd, so no new account gets keys".to_owned());
                     report.dropped.push(SkippedEntry::new(account.as_str(), why));
                 }
-                Ok(None) if local.is_some_and(|local| local.allowed.contains(account.as_str())) => {
-                    self.write(account, keys, &mut report);
+                Ok(None) if local_accounts.is_some_and(|local| local.allowed.contains(account.as_str())) => {
+                    self.write_account_file(account, keys, &mut report);
                 }
                 Ok(None) => drop(report.new.insert(account.clone())),
                 Ok(Some(found)) if found == render_key_file(keys).as_bytes() => {
                     report.synced.insert(account.clone());
                 }
                 Ok(Some(found)) => {
-                    self.write(account, keys, &mut report);
+                    self.write_account_file(account, keys, &mut report);
                     // The file could not be rewritten and still contains a revoked key. Anyone with a shell can fill
                     // the disk, and that must not preserve a key. A later turn restores the account's valid keys.
                     let stays = !report.synced.contains(account) && has_revoked_key(&found, keys);
                     if let Ok(name) = FileName::new(account.as_str())
                         && stays
                     {
-                        self.remove(&name, &mut report);
+                        self.try_remove_file(&name, &mut report);
                     }
                 }
             }
@@ -159,7 +159,7 @@ impl KeyFiles {
     }
 
     /// Writes an account's file.
-    pub fn write(&self, account: &AccountName, keys: &[SshKey], report: &mut KeySyncReport) {
+    pub fn write_account_file(&self, account: &AccountName, keys: &[SshKey], report: &mut KeySyncReport) {
         let Ok(name) = FileName::new(account.as_str()) else {
             return report.dropped.push(SkippedEntry::new(account.as_str(), SkipReason::Name));
         };
@@ -168,16 +168,15 @@ impl KeyFiles {
                 report.changed += 1;
                 report.synced.insert(account.clone());
             }
-            Err(error) => report.dropped.push(skipped_for_error(account.as_str(), &error)),
+            Err(error) => report.dropped.push(skipped_entry_from_error(account.as_str(), &error)),
         }
     }
 
-    /// Removes a file and returns whether it is gone.
-    fn remove(&self, name: &FileName, report: &mut KeySyncReport) -> bool {
-        let gone = self.0.remove(name);
+    fn try_remove_file(&self, name: &FileName, report: &mut KeySyncReport) -> bool {
+        let gone = self.0.remove_if_exists(name);
         match &gone {
             Ok(_) => report.changed += 1,
-            Err(error) => report.dropped.push(skipped_for_error(name.as_str(), error)),
+            Err(error) => report.dropped.push(skipped_entry_from_error(name.as_str(), error)),
         }
         gone.is_ok()
     }
@@ -186,10 +185,10 @@ impl KeyFiles {
     ///
     /// # Errors
     /// [`KeysError::Dir`].
-    pub fn remove_local_accounts(&self, local: &LocalAccounts) -> Result<u32, KeysError> {
+    pub fn remove_local_account_files(&self, local: &LocalAccounts) -> Result<u32, KeysError> {
         let mut gone = 0;
         for name in self.0.list(ENTRIES_MAX).map_err(KeysError::Dir)? {
-            if local.denies_keys(name.as_str()) && self.0.remove(&name).is_ok() {
+            if local.is_denied_keys(name.as_str()) && self.0.remove_if_exists(&name).is_ok() {
                 gone += 1;
             }
         }
@@ -200,17 +199,17 @@ impl KeyFiles {
         let name =
             FileName::new(account.as_str()).map_err(|_| SkippedEntry::new(account.as_str(), SkipReason::Name))?;
         etc::read_managed_file(&self.0, &name, FILE_SIZE_MAX, MODE)
-            .map_err(|error| skipped_for_error(account.as_str(), &error))
+            .map_err(|error| skipped_entry_from_error(account.as_str(), &error))
     }
 }
 
 /// Returns whether a file has a line that is not one of these keys.
-fn has_revoked_key(found: &[u8], keys: &[SshKey]) -> bool {
-    let valid: BTreeSet<String> = keys.iter().map(ToString::to_string).collect();
-    String::from_utf8_lossy(found).lines().any(|line| !valid.contains(line))
+fn has_revoked_key(file_contents: &[u8], authorized: &[SshKey]) -> bool {
+    let valid: BTreeSet<String> = authorized.iter().map(ToString::to_string).collect();
+    String::from_utf8_lossy(file_contents).lines().any(|line| !valid.contains(line))
 }
 
-fn skipped_for_error(account: &str, error: &dyn std::error::Error) -> SkippedEntry {
+fn skipped_entry_from_error(account: &str, error: &dyn std::error::Error) -> SkippedEntry {
     SkippedEntry::new(account, SkipReason::File(crate::host::error_chain(error)))
 }
 

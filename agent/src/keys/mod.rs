@@ -80,27 +80,26 @@ pub struct SkippedEntry {
 impl SkippedEntry {
     /// Creates an entry for this account.
     #[must_use]
-    pub fn new(account: &str, why: SkipReason) -> Self {
-        Self { account: display_name(account), why }
+    pub fn new(account: &str, reason: SkipReason) -> Self {
+        Self { account: sanitize_name(account), why: reason }
     }
 }
 
-/// Sanitizes a name for display.
-fn display_name(name: &str) -> String {
+fn sanitize_name(name: &str) -> String {
     escape(&name.chars().take(NAME_MAX).collect::<String>())
 }
 
 /// Describes the skipped entries in one line, if there are any.
 #[must_use]
-pub fn describe_skipped(dropped: &[SkippedEntry]) -> Option<String> {
-    if dropped.is_empty() {
+pub fn describe_skipped(skipped: &[SkippedEntry]) -> Option<String> {
+    if skipped.is_empty() {
         return None;
     }
-    let named: Vec<_> = dropped.iter().take(LISTED_MAX).map(|one| format!("{}: {}", one.account, one.why)).collect();
-    let rest = dropped.len().saturating_sub(LISTED_MAX);
+    let named: Vec<_> = skipped.iter().take(LISTED_MAX).map(|one| format!("{}: {}", one.account, one.why)).collect();
+    let rest = skipped.len().saturating_sub(LISTED_MAX);
     let rest = if rest == 0 { String::new() } else { format!("; and {rest} more") };
-    let entries = if dropped.len() == 1 { "entry" } else { "entries" };
-    Some(format!("{} SSH key {entries} skipped: {}{rest}", dropped.len(), named.join("; ")))
+    let entries = if skipped.len() == 1 { "entry" } else { "entries" };
+    Some(format!("{} SSH key {entries} skipped: {}{rest}", skipped.len(), named.join("; ")))
 }
 
 #[cfg(test)]

@@ -28,8 +28,8 @@ pub struct LocalAccounts {
 impl LocalAccounts {
     /// Returns whether this is a local account that may not get keys.
     #[must_use]
-    pub fn denies_keys(&self, name: &str) -> bool {
-        self.names.contains(name) && !self.allowed.contains(name)
+    pub fn is_denied_keys(&self, account: &str) -> bool {
+        self.names.contains(account) && !self.allowed.contains(account)
     }
 }
 
@@ -37,18 +37,21 @@ const fn is_regular_uid(uid: u32) -> bool {
     uid >= FIRST_UID && uid != NOBODY && uid != u32::MAX
 }
 
-/// Reads the accounts in `/etc/passwd`, or returns `None` if it cannot be read in full. `listed` holds the accounts in
+/// Reads the accounts in `/etc/passwd`, or returns `None` if it cannot be read in full. `policy_accounts` holds the accounts in
 /// the node's policy.
 #[must_use]
-pub fn read_local_accounts(root: &Root, listed: &BTreeSet<AccountName>) -> Option<LocalAccounts> {
-    let text = read_complete(root, "etc/passwd")?;
+pub fn read_local_accounts(root: &Root, policy_accounts: &BTreeSet<AccountName>) -> Option<LocalAccounts> {
+    let text = read_untruncated_file(root, "etc/passwd")?;
     let mut local = LocalAccounts::default();
     for line in text.lines() {
         let mut fields = line.split(':');
         if let (Some(name), Some(_)) = (fields.next().filter(|name| !name.is_empty()), fields.next()) {
             let uid = fields.next().and_then(|uid| uid.parse::<u32>().ok());
             let is_first = local.names.insert(name.to_owned());
-            if is_first && uid.is_some_and(is_regular_uid) && listed.iter().any(|account| account.as_str() == name) {
+            if is_first
+                && uid.is_some_and(is_regular_uid)
+                && policy_accounts.iter().any(|account| account.as_str() == name)
+            {
                 local.allowed.insert(name.to_owned());
             } else {
                 // If two lines have the same name, libc may use either.
@@ -73,8 +76,8 @@ pub struct LocalAccount {
 
 /// Returns the local account with this name. The directory is not consulted, since its host could return any uid.
 #[must_use]
-pub fn find_account(root: &Root, name: &str) -> Option<LocalAccount> {
-    let text = read_complete(root, "etc/passwd")?;
+pub fn find_local_account(root: &Root, name: &str) -> Option<LocalAccount> {
+    let text = read_untruncated_file(root, "etc/passwd")?;
     let mut fields = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'))?.split(':');
     let (uid, gid) = (fields.nth(1)?.parse().ok()?, fields.next()?.parse().ok()?);
     // To the kernel, uid -1 means "leave the uid unchanged".
@@ -84,28 +87,29 @@ pub fn find_account(root: &Root, name: &str) -> Option<LocalAccount> {
 /// Returns whether `/etc/group` has a group with this name. It takes precedence over the directory's group
 /// (nsswitch.conf: `files sss`), so its members would pass for members of that one.
 #[must_use]
-pub fn has_group(root: &Root, name: &str) -> bool {
-    read_complete(root, "etc/group").is_some_and(|text| text.lines().any(|line| line.split(':').next() == Some(name)))
+pub fn has_local_group(root: &Root, name: &str) -> bool {
+    read_untruncated_file(root, "etc/group")
+        .is_some_and(|text| text.lines().any(|line| line.split(':').next() == Some(name)))
 }
 
-fn read_complete(root: &Root, path: &str) -> Option<String> {
+fn read_untruncated_file(root: &Root, path: &str) -> Option<String> {
     let bytes = host::read_bytes(&root.join(path), FILE_SIZE_MAX + 1).ok()?;
     let fits = u64::try_from(bytes.len()).ok()? <= FILE_SIZE_MAX;
     fits.then(|| String::from_utf8_lossy(&bytes).into_owned())
 }
 
 /// Parses getent's output into accounts and whether each may have keys: its uid must be a regular user's and not in
-/// `local`.
+/// `local_uids`.
 #[must_use]
-pub fn parse_getent(output: &str, local: &BTreeSet<u32>) -> BTreeMap<AccountName, bool> {
+pub fn parse_key_eligibility(getent_output: &str, local_uids: &BTreeSet<u32>) -> BTreeMap<AccountName, bool> {
     let account = |line: &str| {
         let mut fields = line.split(':');
         let name = fields.next()?.parse().ok()?;
         let uid: u32 = fields.nth(1)?.parse().ok()?;
         // A passwd line has exactly seven fields.
-        (fields.count() == 4).then_some((name, is_regular_uid(uid) && !local.contains(&uid)))
+        (fields.count() == 4).then_some((name, is_regular_uid(uid) && !local_uids.contains(&uid)))
     };
-    output.lines().filter_map(account).collect()
+    getent_output.lines().filter_map(account).collect()
 }
 
 #[cfg(test)]
@@ -116,7 +120,7 @@ mod tests {
     // spec: KF-5
     #[test]
     fn system_and_local_uids_get_no_keys() {
-        let found = parse_getent(
+        let found = parse_key_eligibility(
             "alice:*:20001:20001:Alice:/home/alice:/bin/bash\nlow:*:999:999::/:/bin/sh\nroot:*:0:0::/:/bin/sh\n\
              nobody:*:65534:65534::/:/bin/sh\nshort:*:20002:20002\nneg:*:-1:1:::\nlong:*:20003:1::::\n\
              big:*:4294967295:1:::\nBad Name:*:20004:1:::\nmallory:*:1000:20001:::\n",

@@ -59,11 +59,11 @@ impl<'a, T: Transport> CertificateLoop<'a, T> {
         inbox: &'a RefCell<OrderInbox>,
     ) -> Self {
         let this = Self { client, identity, backoff, shared, inbox, tries: 0 };
-        this.publish();
+        this.publish_identity();
         this
     }
 
-    fn publish(&self) {
+    fn publish_identity(&self) {
         let certificate = self.identity.certificate().cloned();
         self.shared.update_status(|status| {
             status.certificate_until = certificate.as_ref().map(|certificate| certificate.not_after);
@@ -77,8 +77,8 @@ impl<'a, T: Transport> CertificateLoop<'a, T> {
         // Publish this before the certificate, which unblocks the other loops, so that what they wait for is already
         // under way.
         self.shared.directory_settings.send_if_modified(|orders| {
-            let changed = orders != self.identity.directory();
-            orders.clone_from(self.identity.directory());
+            let changed = orders != self.identity.directory_settings();
+            orders.clone_from(self.identity.directory_settings());
             changed
         });
         self.shared.certificate.send_replace(certificate);
@@ -95,7 +95,7 @@ impl<'a, T: Transport> CertificateLoop<'a, T> {
         let now = match self.client.server_now() {
             Some(now) => now,
             // Nothing depends on the local clock, so get the controller's time first.
-            None => match self.client.prepare(Endpoint::Renew).await {
+            None => match self.client.prefetch_challenge_and_time(Endpoint::Renew).await {
                 Ok(now) => now,
                 Err(error) => {
                     self.shared.record_call_error("renew", &error);
@@ -104,7 +104,7 @@ impl<'a, T: Transport> CertificateLoop<'a, T> {
             },
         };
         let due = renewal_action(certificate.not_after, now);
-        let other = self.rename_target(&certificate, due);
+        let other = self.pending_new_hostname(&certificate, due);
         if other.is_none() {
             self.tries = 0;
         }
@@ -132,26 +132,26 @@ impl<'a, T: Transport> CertificateLoop<'a, T> {
 
     /// Returns the machine's hostname if a certificate should be requested for it: either it is approved, or the
     /// controller cannot say so because a node with an expired certificate sends no heartbeats.
-    fn rename_target(&self, certificate: &Certificate, due: Renewal) -> Option<Hostname> {
+    fn pending_new_hostname(&self, certificate: &Certificate, renewal: Renewal) -> Option<Hostname> {
         let approved = self.shared.approved_name.borrow().clone();
-        let machine = || super::names::machine_name(self.shared)?.parse().ok().filter(|_| due == Renewal::Lapsed);
+        let machine =
+            || super::names::machine_hostname(self.shared)?.parse().ok().filter(|_| renewal == Renewal::Lapsed);
         approved.or_else(machine).filter(|name| *name != certificate.hostname)
     }
 
-    /// Passes the answer's bundle and roster on to [`OrderInbox`].
-    fn forward_to_inbox(&mut self) -> Result<(), Failure> {
+    fn forward_bundle_and_roster(&mut self) -> Result<(), Failure> {
         let roster = self.identity.take_roster();
         let mut inbox = self.inbox.borrow_mut();
         // The controller has it too, and offers it in its replies.
         inbox
-            .accept_enrollment(&self.shared.state, self.identity.bundle(), roster)
+            .accept_bundle_and_roster(&self.shared.state, self.identity.bundle(), roster)
             .or_else(tolerate_write_error)
             .or_failed(DISK_STATE_UNKNOWN)
     }
 
-    async fn request_certificate(&mut self, call: &'static str) -> Result<Duration, Failure> {
+    async fn request_certificate(&mut self, call_name: &'static str) -> Result<Duration, Failure> {
         let renames = self.identity.is_renaming();
-        let pace = match call {
+        let pace = match call_name {
             "renew" if renames => RENAMING,
             "renew" => RetryPolicy::RENEWAL,
             _ => PENDING,
@@ -161,7 +161,7 @@ impl<'a, T: Transport> CertificateLoop<'a, T> {
         }
         match enroll::request_certificate(&mut self.client, &mut self.identity, &self.shared.state).await {
             Ok(EnrollOutcome::Pending) => {
-                self.shared.record_success(call, |_| {});
+                self.shared.record_success(call_name, |_| {});
                 // A slow worker is no reason to switch from the current name to an unapproved one.
                 self.tries =
                     self.tries.wrapping_add(u32::from(renames || self.shared.approved_name.borrow().is_some()));
@@ -169,9 +169,9 @@ impl<'a, T: Transport> CertificateLoop<'a, T> {
             }
             Ok(EnrollOutcome::Accepted) => {
                 self.tries = 0;
-                self.shared.record_success(call, |status| status.refusals.retain(|last| last.call != "enroll"));
-                self.publish();
-                self.forward_to_inbox()?;
+                self.shared.record_success(call_name, |status| status.refusals.retain(|last| last.call != "enroll"));
+                self.publish_identity();
+                self.forward_bundle_and_roster()?;
                 let until = self.identity.certificate().map_or(UnixTime::EPOCH, |certificate| certificate.not_after);
                 tracing::info!("certificate for {} is valid until {until}", self.identity.hostname());
                 if self.client.server_now().is_some_and(|now| renewal_action(until, now) != Renewal::Keep) {
@@ -187,16 +187,16 @@ impl<'a, T: Transport> CertificateLoop<'a, T> {
                 }
                 // An unapproved name was only a speculative attempt.
                 if !renames || self.shared.approved_name.borrow().is_some() {
-                    self.shared.record_call_error(call, &error);
+                    self.shared.record_call_error(call_name, &error);
                 }
                 let error_pace = RetryPolicy::for_error(&error);
                 // A renewal has days of slack, so it keeps the reference schedule unless the error calls for a slower
                 // one.
-                let pace = if call == "renew" && error_pace.cap < pace.cap { pace } else { error_pace };
+                let pace = if call_name == "renew" && error_pace.cap < pace.cap { pace } else { error_pace };
                 Ok(self.backoff.next_delay(pace, error.retry_after()))
             }
             Err(EnrollError::Accept(error)) => {
-                self.shared.record_refusal(call, crate::host::error_chain(&error), accept_hint(&error));
+                self.shared.record_refusal(call_name, crate::host::error_chain(&error), accept_hint(&error));
                 match error {
                     AcceptError::State(error) if error.disk_state_unknown() => Err(error).or_failed(DISK_STATE_UNKNOWN),
                     _ => Ok(self.backoff.next_delay(RetryPolicy::RENEWAL, None)),
@@ -206,13 +206,13 @@ impl<'a, T: Transport> CertificateLoop<'a, T> {
     }
 
     /// Runs forever, or until the state of the disk is uncertain.
-    pub async fn run(mut self) -> String {
+    pub async fn run_until_fatal_error(mut self) -> String {
         let mut approved = self.shared.approved_name.subscribe();
         loop {
-            self.shared.expect_within("certificate", Duration::ZERO);
+            self.shared.set_watchdog_deadline("certificate", Duration::ZERO);
             match self.tick().await {
                 Ok(pause) => {
-                    self.shared.expect_within("certificate", pause);
+                    self.shared.set_watchdog_deadline("certificate", pause);
                     // An approved name is requested immediately.
                     let _ = timeout(pause, approved.changed()).await;
                 }

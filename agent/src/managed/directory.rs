@@ -59,7 +59,7 @@ impl<'a, R: Runner, D: Directory> DirectoryLoop<'a, R, D> {
         settings.mark_changed();
         let worked = files::load_last_working(&shared.state).is_some_and(|last_working| last_working.sssd.is_some());
         let this = Self { context, root_file, key, backoff, settings, probes_left: 0, shared };
-        this.publish_gate(worked, None);
+        this.publish_heartbeat_gate(worked, None);
         this
     }
 
@@ -75,7 +75,7 @@ impl<'a, R: Runner, D: Directory> DirectoryLoop<'a, R, D> {
         match settings {
             DirectorySettings::Unknown => {
                 // Nothing indicates a directory, so a node that is already enrolled carries on.
-                self.publish_gate(self.shared.certificate.borrow().is_some(), None);
+                self.publish_heartbeat_gate(self.shared.certificate.borrow().is_some(), None);
                 Ok(IDLE)
             }
             DirectorySettings::None => self.sync_without_directory().await,
@@ -84,10 +84,10 @@ impl<'a, R: Runner, D: Directory> DirectoryLoop<'a, R, D> {
     }
 
     async fn sync_without_directory(&mut self) -> Result<Duration, ChangeError> {
-        self.publish_gate(true, None);
+        self.publish_heartbeat_gate(true, None);
         let has_accounts = !policy::read(self.context.root).local_accounts.is_empty();
         let wanted = ConfigContents { sssd: None, sshd: has_accounts.then(|| sshd::DROP_IN.to_owned()) };
-        match self.context.apply(&wanted, None).await {
+        match self.context.apply_and_verify(&wanted, None).await {
             Ok(changed) => {
                 if changed {
                     tracing::info!("directory: not used on this node; updated the sssd and sshd settings");
@@ -96,16 +96,16 @@ impl<'a, R: Runner, D: Directory> DirectoryLoop<'a, R, D> {
                 self.backoff.reset();
                 Ok(IDLE)
             }
-            Err(error) => self.handle_failure(error, false),
+            Err(error) => self.record_failure_and_back_off(error, false),
         }
     }
 
-    async fn sync_with_directory(&mut self, access: &LdapSettings) -> Result<Duration, ChangeError> {
+    async fn sync_with_directory(&mut self, settings: &LdapSettings) -> Result<Duration, ChangeError> {
         let DirectoryGate { open, report } = self.shared.directory_gate.borrow().clone();
         if report.is_none() {
-            self.publish_gate(open, Some((DirectoryState::Waiting, "setting up sssd and sshd")));
+            self.publish_heartbeat_gate(open, Some((DirectoryState::Waiting, "setting up sssd and sshd")));
         }
-        let opened = access.decrypt_reader(self.key, &self.key.public().fingerprint().node_id());
+        let opened = settings.decrypt_reader(self.key, &self.key.public().fingerprint().node_id());
         let opened = opened.and_then(|reader| Ok((reader.render_config(&self.root_file.to_string_lossy())?, reader)));
         let (wanted, reader) = match opened {
             Ok(opened) => opened,
@@ -118,15 +118,15 @@ impl<'a, R: Runner, D: Directory> DirectoryLoop<'a, R, D> {
             self.probes_left = left;
             return match self.context.probe_directory(&reader).await {
                 Ok(()) => Ok(self.backoff.with_jitter(PROBE_INTERVAL)),
-                Err(error) => self.handle_failure(error, true),
+                Err(error) => self.record_failure_and_back_off(error, true),
             };
         }
-        match self.context.apply(&wanted, Some(&reader)).await {
+        match self.context.apply_and_verify(&wanted, Some(&reader)).await {
             Ok(changed) => {
                 self.probes_left = PROBES_PER_CHECK;
                 self.backoff.reset();
-                let group = access.access.owner_group.group_name();
-                if passwd::has_group(self.context.root, group) {
+                let group = settings.access.owner_group.group_name();
+                if passwd::has_local_group(self.context.root, group) {
                     let what = format!(
                         "the local group {group} hides the directory group of the same name: its members count as \
                          owners, and the directory's may not"
@@ -136,46 +136,50 @@ impl<'a, R: Runner, D: Directory> DirectoryLoop<'a, R, D> {
                 } else {
                     self.shared.record_success("directory", |_| {});
                 }
-                self.publish_gate(true, Some((DirectoryState::Ready, "")));
+                self.publish_heartbeat_gate(true, Some((DirectoryState::Ready, "")));
                 if changed {
-                    tracing::info!("directory: sssd is using {}", access.access.uri);
+                    tracing::info!("directory: sssd is using {}", settings.access.uri);
                 }
                 Ok(self.backoff.with_jitter(PROBE_INTERVAL))
             }
-            Err(error) => self.handle_failure(error, true),
+            Err(error) => self.record_failure_and_back_off(error, true),
         }
     }
 
-    fn handle_failure(&mut self, error: ChangeError, reports: bool) -> Result<Duration, ChangeError> {
+    fn record_failure_and_back_off(
+        &mut self,
+        error: ChangeError,
+        report_to_controller: bool,
+    ) -> Result<Duration, ChangeError> {
         self.probes_left = 0;
-        self.record_refusal(crate::host::error_chain(&error), &error.hint(), reports);
+        self.record_refusal(crate::host::error_chain(&error), &error.hint(), report_to_controller);
         if error.disk_state_unknown() { Err(error) } else { Ok(self.backoff.next_delay(RetryPolicy::RENEWAL, None)) }
     }
 
-    fn record_refusal(&self, what: String, hint: &str, reports: bool) {
-        if reports {
+    fn record_refusal(&self, message: String, hint: &str, report_to_controller: bool) {
+        if report_to_controller {
             let open = self.shared.directory_gate.borrow().open;
-            self.publish_gate(open, Some((DirectoryState::Failed, &what)));
+            self.publish_heartbeat_gate(open, Some((DirectoryState::Failed, &message)));
         }
-        self.shared.record_refusal("directory", what, hint);
+        self.shared.record_refusal("directory", message, hint);
     }
 
-    fn publish_gate(&self, open: bool, report: Option<(DirectoryState, &str)>) {
+    fn publish_heartbeat_gate(&self, allow_heartbeats: bool, report: Option<(DirectoryState, &str)>) {
         let report = report.map(|(state, message)| DirectoryReport {
             state,
-            message: Some(message).filter(|message| !message.is_empty()).and_then(Message::truncated),
+            message: Some(message).filter(|message| !message.is_empty()).and_then(Message::from_str_lossy),
         });
         self.shared.update_status(|status| status.directory.clone_from(&report));
-        self.shared.directory_gate.send_replace(DirectoryGate { open, report });
+        self.shared.directory_gate.send_replace(DirectoryGate { open: allow_heartbeats, report });
     }
 
     /// Runs forever. New directory settings cut a delay short.
-    pub async fn run(mut self) -> String {
+    pub async fn run_until_fatal_error(mut self) -> String {
         loop {
-            self.shared.expect_within("directory", CHANGE_TIME_MAX);
+            self.shared.set_watchdog_deadline("directory", CHANGE_TIME_MAX);
             match self.tick().await {
                 Ok(pause) => {
-                    self.shared.expect_within("directory", pause);
+                    self.shared.set_watchdog_deadline("directory", pause);
                     let _ = timeout(pause, self.settings.changed()).await;
                 }
                 Err(error) => return crate::host::error_chain(&error),

@@ -25,7 +25,7 @@ use tokio::time::{sleep, timeout};
 use super::names;
 use super::reply::LenientReply;
 use super::shared::DaemonState;
-use super::updates::with_updates;
+use super::updates::attach_updates_that_fit;
 use super::usage::Readings;
 use crate::client::retry::{Backoff, RetryPolicy};
 use crate::client::transport::Transport;
@@ -91,7 +91,7 @@ pub fn build_heartbeat(
         node_id: node_id.clone(),
         purpose: Purpose::Heartbeat,
         hostname: hostname.clone(),
-        new_hostname: names::differing_hostname(hostname, readings.machine_name.as_deref()),
+        new_hostname: names::hostname_if_changed(hostname, readings.machine_name.as_deref()),
         os_version: readings.os_version.clone(),
         uptime_seconds: readings.uptime_seconds,
         load_average: readings.load_average,
@@ -115,10 +115,10 @@ pub fn build_heartbeat(
         cpu_temperature_celsius: readings.cpu_temperature_celsius,
         gpu_percent: readings.gpu_percent,
         gpu_temperature_celsius: readings.gpu_temperature_celsius,
-        features: agent::features(),
+        features: agent::supported_features(),
         start_id: starts.map(|starts| starts.start_id().clone()),
         former_starts: starts.map_or_else(Vec::new, |starts| starts.former_starts().to_vec()),
-        chain: starts.and_then(StartHistory::chain),
+        chain: starts.and_then(StartHistory::chain_digest),
         boot_id: readings.boot_id.clone(),
         directory,
         orders,
@@ -205,23 +205,25 @@ impl<'a, T: Transport> HeartbeatLoop<'a, T> {
     /// Sends one heartbeat if there are readings and returns the delay until the next, or `None` if the certificate has
     /// expired.
     async fn send_heartbeat(&mut self, certificate: &Certificate) -> Result<Option<Duration>, HeartbeatError> {
-        names::refresh_mismatch(self.shared, &certificate.hostname);
+        names::refresh_name_mismatch(self.shared, &certificate.hostname);
         // The challenge held or fetched here gives the controller's time, which alone decides whether the certificate
         // has expired.
-        let now = self.client.prepare(Endpoint::Heartbeat).await?;
+        let now = self.client.prefetch_challenge_and_time(Endpoint::Heartbeat).await?;
         if now > certificate.not_after {
             return Ok(None);
         }
-        let policy = self.inbox.borrow().policy();
-        let Some(report) = self.prepare_report(&certificate.hostname, &policy)? else { return Ok(Some(NO_READINGS)) };
+        let policy = self.inbox.borrow().read_policy();
+        let Some(report) = self.prepare_heartbeat(&certificate.hostname, &policy)? else {
+            return Ok(Some(NO_READINGS));
+        };
         let answer = self.client.call(Endpoint::Heartbeat, &report, Some(&certificate.pem)).await?;
-        let LenientReply { chain, frozen, hostname, orders, extensions, .. } = answer.json()?;
+        let LenientReply { chain, frozen, hostname, orders, extensions, .. } = answer.parse_json()?;
         names::record_approved_name(self.shared, &certificate.hostname, hostname);
         let offer = orders.as_ref().map(Offer::parse).unwrap_or_default();
         self.process_orders(&certificate.hostname, report.orders.as_ref(), offer)?;
         let owners_status = self.inbox.borrow().status(&policy);
         // Another loop writes the keys, so that a slow disk or directory delays no heartbeat.
-        self.shared.keys.send_replace(self.inbox.borrow().keys());
+        self.shared.keys.send_replace(self.inbox.borrow().ordered_ssh_keys());
         let at = self.client.server_now();
         let (start_id, first_start) = (report.start_id.clone(), report.former_starts.is_empty());
         let since_boot = self.shared.clock.since_boot();
@@ -256,9 +258,9 @@ impl<'a, T: Transport> HeartbeatLoop<'a, T> {
     /// Returns the delay from an accepted heartbeat to the next.
     fn next_delay(&mut self, since_boot: Duration) -> Duration {
         let mut inbox = self.inbox.borrow_mut();
-        if inbox.take_news() {
+        if inbox.take_new_outcome_flag() {
             HEARTBEAT_GAP
-        } else if inbox.jobs_need_time(since_boot) {
+        } else if inbox.jobs_need_worker_time(since_boot) {
             self.backoff.next_delay(AWAITING_TIME, None)
         } else {
             self.backoff.reset();
@@ -267,12 +269,12 @@ impl<'a, T: Transport> HeartbeatLoop<'a, T> {
     }
 
     /// Builds the heartbeat, with a start that is already on disk.
-    fn prepare_report(&mut self, hostname: &Hostname, policy: &Policy) -> Result<Option<Heartbeat>, Failure> {
+    fn prepare_heartbeat(&mut self, hostname: &Hostname, policy: &Policy) -> Result<Option<Heartbeat>, Failure> {
         let Some(readings) = self.shared.readings.borrow().clone() else { return Ok(None) };
         let directory = self.shared.directory_gate.borrow().report.clone();
         let starts = match &mut self.starts {
             Some(starts) => starts,
-            none => none.insert(StartHistory::begin(&self.shared.state, self.shared.clock.since_boot())?),
+            none => none.insert(StartHistory::record_new_start(&self.shared.state, self.shared.clock.since_boot())?),
         };
         let since_boot = self.shared.clock.since_boot();
         let mut inbox = self.inbox.borrow_mut();
@@ -281,7 +283,7 @@ impl<'a, T: Transport> HeartbeatLoop<'a, T> {
         let drawn = inbox.needs_nonce(since_boot).then(random::bytes).transpose();
         let drawn = drawn.inspect_err(|error| tracing::warn!("{}", crate::host::error_chain(error))).ok().flatten();
         let orders = inbox.build_report(drawn.as_deref(), since_boot);
-        let mut extensions = agent::extensions(env!("CARGO_PKG_VERSION"), &policy.rules);
+        let mut extensions = agent::heartbeat_extensions(env!("CARGO_PKG_VERSION"), &policy.rules);
         if let Ok(system) = nix::sys::utsname::uname() {
             extensions = extensions.with(agent::KERNEL, &system.release().to_string_lossy());
         }
@@ -300,7 +302,7 @@ impl<'a, T: Transport> HeartbeatLoop<'a, T> {
         let report = build_heartbeat(self.client.node_id(), hostname, &readings, content);
         let unsent = |error: &OutOfBounds| tracing::warn!("cannot send this machine's metrics: {error}");
         let updates = self.shared.updates.summary.borrow().clone();
-        Ok(report.inspect_err(unsent).ok().map(|report| with_updates(report, updates, self.details)))
+        Ok(report.inspect_err(unsent).ok().map(|report| attach_updates_that_fit(report, updates, self.details)))
     }
 
     /// Processes the orders part of the reply to `sent_report` and records the outcome.
@@ -315,9 +317,9 @@ impl<'a, T: Transport> HeartbeatLoop<'a, T> {
         let former_starts = self.starts.as_ref().map_or(&[][..], StartHistory::former_starts);
         let mut inbox = self.inbox.borrow_mut();
         if let Some(sent_report) = sent_report {
-            inbox.acknowledge(state, sent_report).or_else(tolerate_write_error)?;
+            inbox.acknowledge_report(state, sent_report).or_else(tolerate_write_error)?;
         }
-        let machine = names::machine_name(self.shared).and_then(|name| name.parse::<Hostname>().ok());
+        let machine = names::machine_hostname(self.shared).and_then(|name| name.parse::<Hostname>().ok());
         let machine = machine.as_ref();
         let me = NodeContext {
             hostname,
@@ -330,7 +332,7 @@ impl<'a, T: Transport> HeartbeatLoop<'a, T> {
         for note in inbox.process_offer(state, offer, me)? {
             match note.refused {
                 Some(error) => self.shared.record_refusal(note.call, crate::host::error_chain(&error), error.hint()),
-                None => self.shared.record_recovery(note.call),
+                None => self.shared.clear_refusal_if_any(note.call),
             }
         }
         Ok(())
@@ -340,10 +342,10 @@ impl<'a, T: Transport> HeartbeatLoop<'a, T> {
     ///
     /// # Errors
     /// As [`HeartbeatLoop::tick`], formatted as one line.
-    pub async fn run(mut self) -> Result<ExitReason, String> {
+    pub async fn run_until_exit(mut self) -> Result<ExitReason, String> {
         loop {
-            self.shared.expect_within("heartbeat", WAIT_MAX);
-            if self.inbox.borrow().is_leaving() {
+            self.shared.set_watchdog_deadline("heartbeat", WAIT_MAX);
+            if self.inbox.borrow().has_pending_exit() {
                 self.inbox.borrow_mut().count_final_report_attempt();
             }
             let done = self.tick().await.map_err(|error| crate::host::error_chain(&*error));
@@ -352,8 +354,8 @@ impl<'a, T: Transport> HeartbeatLoop<'a, T> {
             }
             let pause = done.map_err(|why| format!("{why}; the agent is restarting to reload its state"))?;
             // The final report is sent soon or not at all.
-            let pause = if self.inbox.borrow().is_leaving() { pause.min(FINAL_REPORT_INTERVAL) } else { pause };
-            self.shared.expect_within("heartbeat", pause);
+            let pause = if self.inbox.borrow().has_pending_exit() { pause.min(FINAL_REPORT_INTERVAL) } else { pause };
+            self.shared.set_watchdog_deadline("heartbeat", pause);
             // However often the controller wakes it, the node sends at most five heartbeats a second.
             sleep(pause.min(HEARTBEAT_GAP)).await;
             let _ = timeout(pause.saturating_sub(HEARTBEAT_GAP), self.shared.wake.notified()).await;

@@ -16,8 +16,8 @@ use crate::host::write_error::{disk_state_unknown, tolerate_write_error};
 use crate::host::{boot, error_chain};
 use crate::orders::job::files::{JobFile, JobFiles, OUTPUTS_WAITING_MAX};
 use crate::orders::job::{Clearance, JobPhase, JobStep, next_step};
-use crate::orders::job_of;
-use crate::orders::record::{OrderRecord, signed_body};
+use crate::orders::job_for_order;
+use crate::orders::record::{OrderRecord, verified_body};
 use crate::owners::OrderInbox;
 use crate::systemd::JobRunner;
 use crate::systemd::job::Job;
@@ -59,13 +59,13 @@ impl<'a, R: JobRunner> JobsLoop<'a, R> {
         Self { runner, root, shared, inbox, start_attempts: BTreeMap::new(), pause: POLL.0 }
     }
 
-    pub(super) async fn run(mut self) -> String {
+    pub(super) async fn run_until_fatal_error(mut self) -> String {
         let mut heartbeats = self.shared.contact.subscribe();
         loop {
-            self.shared.expect_within("jobs", IDLE);
+            self.shared.set_watchdog_deadline("jobs", IDLE);
             self.pause = (self.pause * 3 / 2).min(POLL.1);
             match self.tick().await {
-                Ok(()) => self.shared.record_recovery("jobs"),
+                Ok(()) => self.shared.clear_refusal_if_any("jobs"),
                 Err(error) if disk_state_unknown(&error) => return error_chain(&*error),
                 Err(error) => self.shared.record_refusal("jobs", error_chain(&*error), JOBS_HINT),
             }
@@ -74,16 +74,20 @@ impl<'a, R: JobRunner> JobsLoop<'a, R> {
     }
 
     async fn tick(&mut self) -> Result<(), Failure> {
-        let open = self.open_jobs().await?;
+        let open = self.observe_open_jobs().await?;
         let running = open.iter().filter(|one| one.phase == JobPhase::Running).map(|one| one.order).collect();
         self.shared.outbox.send_modify(|outbox| outbox.running = running);
         let is_active = |one: &&OpenJob| matches!(one.phase, JobPhase::Starting | JobPhase::Running);
         let mut active: Vec<_> = open.iter().filter(is_active).filter_map(|one| Some(one.job?.kind)).collect();
         self.shared.updates.installing.send_replace(active.contains(&OrderKind::InstallUpdates));
         for OpenJob { order, job, unit, phase, mut file } in open {
-            let stopped =
-                self.inbox.borrow().record().zip(job).is_some_and(|(record, job)| record.is_stopped(job.kind, order));
-            match (next_step(phase, stopped, || self.clearance(job, &active)), job) {
+            let stopped = self
+                .inbox
+                .borrow()
+                .order_record()
+                .zip(job)
+                .is_some_and(|(record, job)| record.is_job_stopped(job.kind, order));
+            match (next_step(phase, stopped, || self.start_clearance(job, &active)), job) {
                 (JobStep::Wait, _) | (JobStep::Start, None) => continue,
                 (JobStep::Start, Some(job)) => {
                     active.push(job.kind);
@@ -94,14 +98,14 @@ impl<'a, R: JobRunner> JobsLoop<'a, R> {
                 (JobStep::End(end, reason), _) => {
                     file.summary = Some(JobSummary {
                         exit_code: (end == JobEnd::Done).then_some(0),
-                        reason: Message::truncated(&reason),
+                        reason: Message::from_str_lossy(&reason),
                         started_at: file.start.as_ref().map(|start| start.at),
                         ..JobSummary::new(end, self.shared.clock.now())
                     });
-                    JobFiles::open(self.root)?.write(order, &file)?;
-                    self.queue_result(order, &file)?;
+                    JobFiles::open_or_create(self.root)?.write(order, &file)?;
+                    self.queue_result_for_upload(order, &file)?;
                 }
-                (JobStep::Report, _) => self.queue_result(order, &file)?,
+                (JobStep::Report, _) => self.queue_result_for_upload(order, &file)?,
             }
             self.pause = POLL.0;
         }
@@ -109,14 +113,14 @@ impl<'a, R: JobRunner> JobsLoop<'a, R> {
     }
 
     /// Returns the state of each open job, in queue order. Queries PID 1 only if there is an open job.
-    async fn open_jobs(&mut self) -> Result<Vec<OpenJob>, Failure> {
+    async fn observe_open_jobs(&mut self) -> Result<Vec<OpenJob>, Failure> {
         let orders = self.unreported_jobs()?;
         if orders.is_empty() {
             self.pause = IDLE;
             return Ok(Vec::new());
         }
-        let units = self.runner.job_units().await?;
-        let (files, boot) = (JobFiles::open(self.root)?, boot::boot_id(self.root)?);
+        let units = self.runner.list_job_units().await?;
+        let (files, boot) = (JobFiles::open_or_create(self.root)?, boot::boot_id(self.root)?);
         let mut open = Vec::new();
         for (order, job) in orders.into_iter().filter(|_| !units.shutting_down) {
             let file = files.read(order)?;
@@ -133,10 +137,10 @@ impl<'a, R: JobRunner> JobsLoop<'a, R> {
     /// Returns the queued jobs, then those that have only a file, excluding any in the outbox.
     fn unreported_jobs(&self) -> Result<Vec<(OrderId, Option<Job>)>, Failure> {
         let inbox = self.inbox.borrow();
-        let queued = inbox.record().into_iter().flat_map(OrderRecord::jobs);
-        let queued =
-            queued.map(|signed| (signed.id(), signed_body(signed).and_then(|body| job_of(signed.id(), &body))));
-        let filed = if self.root.jobs().exists() { JobFiles::open(self.root)?.list()? } else { Vec::new() };
+        let queued = inbox.order_record().into_iter().flat_map(OrderRecord::open_job_orders);
+        let queued = queued
+            .map(|signed| (signed.id(), verified_body(signed).and_then(|body| job_for_order(signed.id(), &body))));
+        let filed = if self.root.jobs().exists() { JobFiles::open_or_create(self.root)?.list()? } else { Vec::new() };
         let mut seen: BTreeSet<_> = self.shared.outbox.borrow().ended.iter().map(|(_, order)| *order).collect();
         Ok(queued
             .chain(filed.into_iter().map(|order| (order, None)))
@@ -144,24 +148,23 @@ impl<'a, R: JobRunner> JobsLoop<'a, R> {
             .collect())
     }
 
-    fn clearance(&self, job: Option<Job>, active: &[OrderKind]) -> Clearance {
+    fn start_clearance(&self, job: Option<Job>, running_kinds: &[OrderKind]) -> Clearance {
         let Some(job) = job else { return Clearance::Withdrawn("its order is damaged in orders.json".to_owned()) };
         let Some(certificate) = self.shared.certificate.borrow().clone() else { return Clearance::Later };
-        let is_full = active.iter().filter(|kind| **kind == job.kind).count() >= job.limits.at_once;
+        let is_full = running_kinds.iter().filter(|kind| **kind == job.kind).count() >= job.limits.at_once;
         // A reboot would cut the job off, and the other instance of a frozen identity may have the same queue.
-        if is_full || active.contains(&OrderKind::Restart) || self.shared.status().frozen {
+        if is_full || running_kinds.contains(&OrderKind::Restart) || self.shared.status().frozen {
             Clearance::Later
         } else if self.start_attempts.get(&job.order) >= Some(&STARTS_MAX) {
             Clearance::Unstartable
         } else {
-            self.inbox.borrow().clearance(job.order, &certificate.hostname, self.shared.clock.since_boot())
+            self.inbox.borrow().job_clearance(job.order, &certificate.hostname, self.shared.clock.since_boot())
         }
     }
 
-    /// Hands a job that has ended to the results loop.
-    fn queue_result(&mut self, order: OrderId, file: &JobFile) -> Result<(), Failure> {
+    fn queue_result_for_upload(&mut self, order: OrderId, file: &JobFile) -> Result<(), Failure> {
         let Some(summary) = &file.summary else { return Ok(()) };
-        tracing::info!("the job for order {} ended: {}", order.code(), summary.end);
+        tracing::info!("the job for order {} ended: {}", order.verification_code(), summary.end);
         self.start_attempts.remove(&order);
         if file.start.as_ref().is_some_and(|start| start.unit.contains(OrderKind::InstallUpdates.as_str())) {
             self.shared.updates.check.notify_one();
@@ -173,7 +176,7 @@ impl<'a, R: JobRunner> JobsLoop<'a, R> {
             let last_too_old = outbox.ended.len().checked_sub(OUTPUTS_WAITING_MAX + 1);
             too_old = last_too_old.and_then(|last| outbox.ended.get(last.min(place)).copied());
         });
-        self.inbox.borrow_mut().dequeue(&self.shared.state, order).or_else(tolerate_write_error)?;
-        too_old.map_or(Ok(()), |(_, order)| JobFiles::open(self.root)?.drop_output(order))
+        self.inbox.borrow_mut().dequeue_job(&self.shared.state, order).or_else(tolerate_write_error)?;
+        too_old.map_or(Ok(()), |(_, order)| JobFiles::open_or_create(self.root)?.drop_output(order))
     }
 }

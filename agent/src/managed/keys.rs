@@ -148,7 +148,7 @@ impl<'a, R: Runner> KeysLoop<'a, R> {
         let mut found = BTreeMap::new();
         for names in names.chunks(LOOK_UP_MAX) {
             match self.runner.run(&Program::LookUpAccounts(names.to_vec())).await {
-                Ok(ended) => found.extend(passwd::parse_getent(&ended.output, &local.uids)),
+                Ok(ended) => found.extend(passwd::parse_key_eligibility(&ended.output, &local.uids)),
                 Err(error) => {
                     tracing::warn!("keys: {}", crate::host::error_chain(&error));
                     break;
@@ -158,7 +158,7 @@ impl<'a, R: Runner> KeysLoop<'a, R> {
         let mut unresolved = BTreeMap::new();
         for account in report.new.clone() {
             match (found.get(&account), ordered.accounts.get(&account)) {
-                (Some(true), Some(keys)) => files.write(&account, keys, report),
+                (Some(true), Some(keys)) => files.write_account_file(&account, keys, report),
                 (Some(false), _) => drop(unresolved.insert(account, SkipReason::System)),
                 _ => drop(unresolved.insert(account, SkipReason::Unknown)),
             }
@@ -199,9 +199,10 @@ impl<'a, R: Runner> KeysLoop<'a, R> {
 
     /// Removes the keys of accounts that have become local, and warns if no reply could have revoked keys for a long
     /// time. A frozen identity gets no orders and reports that itself.
-    fn check_staleness(&mut self) {
+    fn prune_and_warn_if_stale(&mut self) {
         if let Some(local) = self.reload_local_accounts() {
-            let gone = KeyFiles::open(self.root).and_then(|files| files.remove_local_accounts(&local)).unwrap_or(0);
+            let gone =
+                KeyFiles::open(self.root).and_then(|files| files.remove_local_account_files(&local)).unwrap_or(0);
             if gone > 0 {
                 let count = pluralize(u64::from(gone), "file");
                 tracing::warn!("keys: {count} removed, because the accounts are now local");
@@ -222,13 +223,13 @@ impl<'a, R: Runner> KeysLoop<'a, R> {
     }
 
     /// Runs forever, with one turn at startup and one after each reply.
-    pub async fn run(mut self) -> String {
+    pub async fn run_forever(mut self) -> String {
         loop {
-            self.shared.expect_within("keys", CHECK_INTERVAL);
+            self.shared.set_watchdog_deadline("keys", CHECK_INTERVAL);
             match timeout(CHECK_INTERVAL, self.ordered.changed()).await {
                 Ok(Ok(())) => self.tick().await,
                 Ok(Err(_)) => return "the heartbeat loop has stopped".to_owned(),
-                Err(_) => self.check_staleness(),
+                Err(_) => self.prune_and_warn_if_stale(),
             }
         }
     }

@@ -47,7 +47,7 @@ use self::heartbeat::HeartbeatLoop;
 use self::jobs::JobsLoop;
 use self::keys::KeysLoop;
 use self::shared::DaemonState;
-use self::start::Installed;
+use self::start::VerifiedInstall;
 use self::usage::Sampler;
 use crate::client::Client;
 use crate::client::retry::Backoff;
@@ -96,13 +96,13 @@ pub struct Daemon<F, R, D> {
 }
 
 /// Runs until a loop ends, and returns which one and why. Requires the proof that the start conditions hold.
-pub async fn run<T: Transport>(
-    installed: &Installed,
+pub async fn run_loops_until_exit<T: Transport>(
+    installed: &VerifiedInstall,
     daemon: Daemon<impl Fn() -> T, impl Runner + JobRunner, impl Directory>,
 ) -> ExitReason {
     let Daemon { shared, key, mut identity, transport, runner, directory, root, root_file, sampler, seed } = daemon;
     if !installed.facts().uses_directory() {
-        identity.decline_directory();
+        identity.ignore_directory_settings();
     }
     // Results share the heartbeat's connection, so that a node keeps two connections rather than three.
     let [for_certificate, for_reports, for_requests] = std::array::from_fn(|_| Mutex::new(transport()));
@@ -113,11 +113,11 @@ pub async fn run<T: Transport>(
     let mut inbox = OrderInbox::open(&shared.state, &root, trust, node_id, identity.bundle().cloned());
     // The controller has the roster as well.
     if let Err(error) =
-        inbox.accept_enrollment(&shared.state, None, identity.take_roster()).or_else(tolerate_write_error)
+        inbox.accept_bundle_and_roster(&shared.state, None, identity.take_roster()).or_else(tolerate_write_error)
     {
         return ExitReason::LoopFailed(crate::host::error_chain(&*error));
     }
-    shared.update_status(|status| status.owners = Some(inbox.status(&inbox.policy())));
+    shared.update_status(|status| status.owners = Some(inbox.status(&inbox.read_policy())));
     let inbox = RefCell::new(inbox);
 
     let certificate = CertificateLoop::new(client(&for_certificate), identity, backoff(3, 0), &shared, &inbox);
@@ -129,41 +129,48 @@ pub async fn run<T: Transport>(
     }
     let keys = KeysLoop::new(&runner, &root, &shared);
     // What owners signed, even if that is nothing, applies whether or not the controller responds.
-    shared.keys.send_replace(inbox.borrow().keys());
+    shared.keys.send_replace(inbox.borrow().ordered_ssh_keys());
     let heartbeat = HeartbeatLoop::new(client(&for_reports), backoff(5, 1), &shared, &inbox);
     let (query_sender, query_receiver) = mpsc::channel(QUERIES_MAX);
-    let requests = requests::run(client(&for_requests), backoff(11, 3), &shared, query_sender);
-    let queries = requests::answer_queries(
+    let requests = requests::long_poll_forever(client(&for_requests), backoff(11, 3), &shared, query_sender);
+    let queries = requests::answer_queries_forever(
         QuerySources { root: &root, runner: &runner, inbox: &inbox, updates: &shared.updates },
         &shared,
         query_receiver,
     );
     let jobs = JobsLoop::new(&runner, &root, &shared, &inbox);
-    let updates = updates::run(&runner, &root, backoff(17, 5), &shared.updates, || shared.clock.now(), &shared.wake);
-    let results = results::run(client(&for_reports), backoff(13, 4), &root, &shared, &inbox);
+    let updates = updates::check_updates_forever(
+        &runner,
+        &root,
+        backoff(17, 5),
+        &shared.updates,
+        || shared.clock.now(),
+        &shared.wake,
+    );
+    let results = results::upload_until_fatal_error(client(&for_reports), backoff(13, 4), &root, &shared, &inbox);
 
-    shared.notify.ready();
-    shared.notify.status(shared.status().headline());
+    shared.notify.notify_ready();
+    shared.notify.set_status(shared.status().headline());
     let broke = |name: &str, why: String| ExitReason::LoopFailed(format!("the {name} loop ended: {why}"));
     // The order ensures that the first heartbeat has its readings. Once one loop ends, no other writes again.
     let ending = tokio::select! {
         biased;
-        why = Box::pin(usage_loop(sampler, &runner, installed, &shared)) => broke("usage", why),
-        why = Box::pin(certificate.run()) => broke("certificate", why),
-        why = Box::pin(directory.run()) => broke("directory", why),
-        ending = Box::pin(heartbeat.run()) => ending.unwrap_or_else(|why| broke("heartbeat", why)),
-        why = Box::pin(keys.run()) => broke("keys", why),
+        why = Box::pin(sample_usage_forever(sampler, &runner, installed, &shared)) => broke("usage", why),
+        why = Box::pin(certificate.run_until_fatal_error()) => broke("certificate", why),
+        why = Box::pin(directory.run_until_fatal_error()) => broke("directory", why),
+        ending = Box::pin(heartbeat.run_until_exit()) => ending.unwrap_or_else(|why| broke("heartbeat", why)),
+        why = Box::pin(keys.run_forever()) => broke("keys", why),
         why = Box::pin(requests) => broke("requests", why),
         why = Box::pin(queries) => broke("asks", why),
-        why = Box::pin(jobs.run()) => broke("jobs", why),
+        why = Box::pin(jobs.run_until_fatal_error()) => broke("jobs", why),
         why = Box::pin(results) => broke("results", why),
         why = Box::pin(updates) => broke("updates", why),
-        why = watchdog(&shared) => broke("watchdog", why),
+        why = ping_watchdog_forever(&shared) => broke("watchdog", why),
     };
     match ending {
         ExitReason::LoopFailed(_) => {}
         ExitReason::Stopped(_) => shared.update_status(|status| status.doing = AgentPhase::Stopped),
-        ExitReason::Removed => match remove_identity::remove(&root, &shared.state, &runner).await {
+        ExitReason::Removed => match remove_identity::remove_fleet_data(&root, &shared.state, &runner).await {
             Ok(()) => shared
                 .update_status(|status| *status = AgentStatus { doing: AgentPhase::Removed, ..AgentStatus::default() }),
             Err(error) => {
@@ -177,21 +184,26 @@ pub async fn run<T: Transport>(
     ending
 }
 
-async fn usage_loop(mut sampler: Sampler, runner: &impl Runner, installed: &Installed, shared: &DaemonState) -> String {
+async fn sample_usage_forever(
+    mut sampler: Sampler,
+    runner: &impl Runner,
+    installed: &VerifiedInstall,
+    shared: &DaemonState,
+) -> String {
     loop {
         if let Some(mut readings) = sampler.sample() {
             readings.machine_name = readings.machine_name.map(|name| installed.facts().node_name_for(&name));
             shared.readings.send_replace(Some(readings));
         }
-        shared.expect_within("usage", COUNT_WITHIN + SAMPLE_EVERY);
-        let failed = timeout(COUNT_WITHIN, runner.failed_units()).await;
+        shared.set_watchdog_deadline("usage", COUNT_WITHIN + SAMPLE_EVERY);
+        let failed = timeout(COUNT_WITHIN, runner.count_failed_units()).await;
         shared.failed_units.send_replace(failed.ok().flatten().unwrap_or(0));
         sleep(SAMPLE_EVERY).await;
     }
 }
 
-async fn watchdog(shared: &DaemonState) -> String {
-    let every = shared.notify.watchdog_interval().unwrap_or(WATCH_EVERY);
+async fn ping_watchdog_forever(shared: &DaemonState) -> String {
+    let every = shared.notify.watchdog_ping_interval().unwrap_or(WATCH_EVERY);
     loop {
         match shared.overdue_loop() {
             None => shared.notify.ping_watchdog(),

@@ -8,33 +8,32 @@ use lucia_proto::base::names::Hostname;
 use super::shared::DaemonState;
 use crate::host::status::{NameMismatch, NameState};
 
-/// Returns the machine's hostname if it is valid and differs from `own`.
-pub(super) fn differing_hostname(own: &Hostname, machine: Option<&str>) -> Option<Hostname> {
-    machine.and_then(|name| name.parse().ok()).filter(|name| name != own)
+/// Returns the machine's hostname if it is valid and differs from `node_name`.
+pub(super) fn hostname_if_changed(node_name: &Hostname, machine_hostname: Option<&str>) -> Option<Hostname> {
+    machine_hostname.and_then(|name| name.parse().ok()).filter(|name| name != node_name)
 }
 
 /// Reports that the machine's hostname differs, or that it no longer does.
-pub(super) fn refresh_mismatch(shared: &DaemonState, own: &Hostname) {
+pub(super) fn refresh_name_mismatch(shared: &DaemonState, node_name: &Hostname) {
     let approved = shared.approved_name.borrow().clone();
-    update_mismatch(shared, own, approved.as_ref());
+    update_name_mismatch(shared, node_name, approved.as_ref());
 }
 
 /// Records the controller's approved name, which is present only while it differs from the certificate's.
-pub(super) fn record_approved_name(shared: &DaemonState, own: &Hostname, approved: Option<Hostname>) {
-    let machine = machine_name(shared);
+pub(super) fn record_approved_name(shared: &DaemonState, node_name: &Hostname, approved: Option<Hostname>) {
+    let machine = machine_hostname(shared);
     let ours = approved.clone().filter(|name| machine.as_deref() == Some(name.as_str()));
     shared.approved_name.send_if_modified(|known| std::mem::replace(known, ours) != *known);
-    update_mismatch(shared, own, approved.as_ref());
+    update_name_mismatch(shared, node_name, approved.as_ref());
 }
 
-/// Returns the machine's hostname.
-pub(super) fn machine_name(shared: &DaemonState) -> Option<String> {
+pub(super) fn machine_hostname(shared: &DaemonState) -> Option<String> {
     shared.readings.borrow().as_ref().and_then(|readings| readings.machine_name.clone())
 }
 
-fn update_mismatch(shared: &DaemonState, own: &Hostname, approved: Option<&Hostname>) {
-    let machine = machine_name(shared);
-    let fleet = approved.unwrap_or(own);
+fn update_name_mismatch(shared: &DaemonState, node_name: &Hostname, approved: Option<&Hostname>) {
+    let machine = machine_hostname(shared);
+    let fleet = approved.unwrap_or(node_name);
     let differs = machine.filter(|name| name != fleet.as_str() || approved.is_some());
     let other = differs.map(|name| {
         let standing = match name.parse::<Hostname>() {
@@ -44,10 +43,10 @@ fn update_mismatch(shared: &DaemonState, own: &Hostname, approved: Option<&Hostn
         };
         // This is displayed whatever it contains; a valid name has at most 63 characters.
         let machine = name.chars().take(64).collect();
-        NameMismatch { machine, fleet: own.clone(), approved: approved.cloned(), standing }
+        NameMismatch { machine, fleet: node_name.clone(), approved: approved.cloned(), standing }
     });
     shared.update_status(|status| {
-        status.hostname = Some(own.clone());
+        status.hostname = Some(node_name.clone());
         if let Some(other) = other.as_ref().filter(|other| status.other_name.as_ref() != Some(*other)) {
             tracing::warn!("{}", other.describe());
         }
@@ -97,18 +96,18 @@ mod tests {
         ] {
             let machine_name = Some(machine.to_owned());
             shared.readings.send_replace(Some(Readings { machine_name, ..readings.clone() }));
-            refresh_mismatch(&shared, &own);
+            refresh_name_mismatch(&shared, &own);
             record_approved_name(&shared, &own, approved.clone());
             let status = shared.status();
             assert_eq!(*shared.approved_name.borrow(), taken, "{machine}, {approved:?}");
             assert_eq!(status.other_name.as_ref().map(|other| other.standing), standing, "{machine}, {approved:?}");
             assert_eq!(status.hostname.as_ref(), Some(&own));
-            assert_eq!(differing_hostname(&own, Some(machine)), sent, "{machine}");
+            assert_eq!(hostname_if_changed(&own, Some(machine)), sent, "{machine}");
         }
         // Whatever the file contains, at most one line of it is shown.
         let machine_name = Some("x".repeat(4000));
         shared.readings.send_replace(Some(Readings { machine_name, ..readings }));
-        refresh_mismatch(&shared, &own);
+        refresh_name_mismatch(&shared, &own);
         assert_eq!(shared.status().other_name.unwrap().machine.len(), 64);
     }
 }

@@ -18,7 +18,7 @@ use crate::orders::record::keep_last;
 use crate::queries::QuerySources;
 use crate::systemd::Runner;
 
-pub(super) async fn run(
+pub(super) async fn long_poll_forever(
     mut client: Client<impl Transport>,
     mut backoff: Backoff,
     shared: &DaemonState,
@@ -26,12 +26,16 @@ pub(super) async fn run(
 ) -> String {
     let mut works = true;
     loop {
-        let (start_id, certificate) = shared.wait_for_contact().await;
+        let (start_id, certificate) = shared.wait_for_call_credentials().await;
         let gap = sleep(REQUESTS_GAP);
         let running = shared.outbox.borrow().running.iter().copied().collect();
         let report =
             RequestsReport { node_id: client.node_id().clone(), purpose: Purpose::Requests, start_id, running };
-        match client.call(Endpoint::Requests, &report, Some(&certificate.pem)).await.and_then(|answer| answer.json()) {
+        match client
+            .call(Endpoint::Requests, &report, Some(&certificate.pem))
+            .await
+            .and_then(|answer| answer.parse_json())
+        {
             Ok(RequestsReply { wake, asks: queries }) => {
                 works = true;
                 backoff.reset();
@@ -58,7 +62,7 @@ pub(super) async fn run(
 }
 
 /// Answers asks one at a time, concurrently with the long poll, so that a slow read delays no order.
-pub(super) async fn answer_queries(
+pub(super) async fn answer_queries_forever(
     sources: QuerySources<'_, impl Runner>,
     shared: &DaemonState,
     mut open_queries: Receiver<Query>,

@@ -27,7 +27,7 @@ use crate::owners::OrderInbox;
 /// The space left in a call after certificates, proof and the list of running jobs.
 const BODY_BYTES_MAX: usize = RESULTS_CALL_MAX - CHAIN_PEM_MAX - 4096;
 
-pub(super) async fn run(
+pub(super) async fn upload_until_fatal_error(
     mut client: Client<impl Transport>,
     mut backoff: Backoff,
     root: &Root,
@@ -42,11 +42,11 @@ pub(super) async fn run(
                 || outbox.running.iter().any(|order| !announced.contains(order))
         };
         drop(outbox.wait_for(has_news).await);
-        let (start_id, certificate) = shared.wait_for_contact().await;
+        let (start_id, certificate) = shared.wait_for_call_credentials().await;
         let sent = async {
             let body = next_batch(root, &shared.outbox.borrow(), start_id)?;
             let answer = client.send_body(Endpoint::Results, Purpose::RequestResult, &body, &certificate.pem).await;
-            let accepted = answer.and_then(|answer| answer.json::<Accepted>());
+            let accepted = answer.and_then(|answer| answer.parse_json::<Accepted>());
             if accepted.is_ok() {
                 announced = body.running.to_vec();
                 drop_acknowledged(&body, root, shared, &mut inbox.borrow_mut())?;
@@ -55,7 +55,7 @@ pub(super) async fn run(
         };
         match sent.await {
             Ok(Ok(_)) => {
-                shared.record_recovery("results");
+                shared.clear_refusal_if_any("results");
                 backoff.reset();
             }
             Ok(Err(error)) => {
@@ -77,7 +77,7 @@ pub(super) async fn run(
 fn next_batch(root: &Root, outbox: &Outbox, start_id: StartId) -> Result<ResultsBody, Failure> {
     let mut results = Vec::new();
     for &(at, order) in outbox.ended.iter().take(RESULTS_PER_CALL_MAX) {
-        let file = JobFiles::open(root)?.read(order)?.unwrap_or_default();
+        let file = JobFiles::open_or_create(root)?.read(order)?.unwrap_or_default();
         let summary = file.summary.unwrap_or_else(|| JobSummary::new(JobEnd::Lost, at));
         results.push(JobResult { order, summary, output: file.output, updates: file.updates });
     }
@@ -85,15 +85,15 @@ fn next_batch(root: &Root, outbox: &Outbox, start_id: StartId) -> Result<Results
     Ok(ResultsBody {
         start_id,
         running: outbox.running.iter().copied().collect(),
-        results: results.into_iter().take_while(|result| reserve_room(result, &mut room)).collect(),
-        answers: outbox.answers.iter().take_while(|answer| reserve_room(answer, &mut room)).cloned().collect(),
+        results: results.into_iter().take_while(|result| try_reserve_bytes(result, &mut room)).collect(),
+        answers: outbox.answers.iter().take_while(|answer| try_reserve_bytes(answer, &mut room)).cloned().collect(),
     })
 }
 
-fn reserve_room(item: &impl Serialize, room: &mut usize) -> bool {
+fn try_reserve_bytes(item: &impl Serialize, remaining_bytes: &mut usize) -> bool {
     // The body travels as a string, so it is escaped twice.
     let size = json::to_string(item).and_then(|text| json::to_string(&text)).map_or(usize::MAX, |text| text.len());
-    room.checked_sub(size).map(|left| *room = left).is_some()
+    remaining_bytes.checked_sub(size).map(|left| *remaining_bytes = left).is_some()
 }
 
 fn drop_acknowledged(
@@ -105,8 +105,8 @@ fn drop_acknowledged(
     shared.outbox.send_modify(|outbox| outbox.answers.retain(|answer| !sent.answers.contains(answer)));
     for &JobResult { order, .. } in sent.results.iter() {
         // Dequeue first: a queued job without a file would start again.
-        inbox.dequeue(&shared.state, order)?;
-        JobFiles::open(root)?.remove(order)?;
+        inbox.dequeue_job(&shared.state, order)?;
+        JobFiles::open_or_create(root)?.remove(order)?;
         shared.outbox.send_modify(|outbox| outbox.ended.retain(|(_, other)| *other != order));
     }
     Ok(())

@@ -119,7 +119,7 @@ impl DaemonState {
     }
 
     /// Waits until the controller accepts requests and results, and returns what those calls carry.
-    pub async fn wait_for_contact(&self) -> (StartId, Arc<Certificate>) {
+    pub async fn wait_for_call_credentials(&self) -> (StartId, Arc<Certificate>) {
         let mut contact = self.contact.subscribe();
         loop {
             let both = contact.borrow_and_update().clone().zip(self.certificate.borrow().clone());
@@ -132,10 +132,10 @@ impl DaemonState {
     }
 
     /// Records that a call works. Writes the status only if the call had been failing.
-    pub fn record_recovery(&self, call: &'static str) {
-        let had_failed = lock(&self.status).1.refusals.iter().any(|last| last.call == call);
+    pub fn clear_refusal_if_any(&self, call_name: &'static str) {
+        let had_failed = lock(&self.status).1.refusals.iter().any(|last| last.call == call_name);
         if had_failed {
-            self.record_success(call, |_| {});
+            self.record_success(call_name, |_| {});
         }
     }
 
@@ -152,54 +152,66 @@ impl DaemonState {
         let before = status.headline();
         change(status);
         // Both clocks count whole seconds, so a one-second step is rounding and not worth a write.
-        let offset = self.server.offset_seconds(self.clock.as_ref());
+        let offset = self.server.seconds_ahead_of_local(self.clock.as_ref());
         if offset.zip(status.clock_offset_seconds).is_none_or(|(new, old)| new.abs_diff(old) > 1) {
             status.clock_offset_seconds = offset;
         }
         if status.headline() != before {
-            self.notify.status(status.headline());
+            self.notify.set_status(status.headline());
         }
         file.write(&self.state, status);
     }
 
     /// Records that a call was refused or unanswered, and logs it if that is new.
-    pub fn record_refusal(&self, call: &'static str, what: String, hint: &str) {
-        self.record_problem(call, what, hint, None);
+    pub fn record_refusal(&self, call_name: &'static str, message: String, hint: &str) {
+        self.record_refusal_with_reason(call_name, message, hint, None);
     }
 
-    fn record_problem(&self, call: &'static str, what: String, hint: &str, reason: Option<RefusalReason>) {
+    fn record_refusal_with_reason(
+        &self,
+        call_name: &'static str,
+        message: String,
+        hint: &str,
+        reason: Option<RefusalReason>,
+    ) {
         self.update_status(|status| {
-            let before = status.refusals.extract_if(.., |last| last.call == call).next();
-            if before.as_ref().is_none_or(|last| error_gist(&last.what) != error_gist(&what)) {
-                tracing::warn!("{call}: {what}; {hint}");
+            let before = status.refusals.extract_if(.., |last| last.call == call_name).next();
+            if before.as_ref().is_none_or(|last| error_gist(&last.what) != error_gist(&message)) {
+                tracing::warn!("{call_name}: {message}; {hint}");
             }
             let at = self.clock.now();
             // Keep the time of the first failure, even if the reason has changed.
             let since = before.and_then(|last| last.since).or(Some(at));
-            let refusal = CallRefusal { at, since, call: call.to_owned(), reason, what, hint: hint.to_owned() };
+            let refusal =
+                CallRefusal { at, since, call: call_name.to_owned(), reason, what: message, hint: hint.to_owned() };
             status.refusals.push(refusal);
             status.refusals.sort_by(|one, two| one.call.cmp(&two.call));
         });
     }
 
     /// Records a failed call.
-    pub fn record_call_error(&self, call: &'static str, error: &CallError) {
-        self.record_problem(call, crate::host::error_chain(error), hint::for_error(error), hint::reason(error));
+    pub fn record_call_error(&self, call_name: &'static str, error: &CallError) {
+        self.record_refusal_with_reason(
+            call_name,
+            crate::host::error_chain(error),
+            hint::for_error(error),
+            hint::refusal_reason(error),
+        );
     }
 
     /// Records that a call succeeded, clearing its refusal.
-    pub fn record_success(&self, call: &'static str, change: impl FnOnce(&mut AgentStatus)) {
+    pub fn record_success(&self, call_name: &'static str, change: impl FnOnce(&mut AgentStatus)) {
         self.update_status(|status| {
-            if status.refusals.extract_if(.., |last| last.call == call).count() > 0 {
-                tracing::info!("{call}: recovered");
+            if status.refusals.extract_if(.., |last| last.call == call_name).count() > 0 {
+                tracing::info!("{call_name}: recovered");
             }
             change(status);
         });
     }
 
-    /// Promises that loop `name` will report again within `span` plus [`SLACK`].
-    pub fn expect_within(&self, name: &'static str, span: Duration) {
-        lock(&self.due).insert(name, Instant::now() + span + SLACK);
+    /// Promises that loop `loop_name` will report again within `within` plus [`SLACK`].
+    pub fn set_watchdog_deadline(&self, loop_name: &'static str, within: Duration) {
+        lock(&self.due).insert(loop_name, Instant::now() + within + SLACK);
     }
 
     /// Returns the first overdue loop.

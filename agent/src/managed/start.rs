@@ -1,4 +1,4 @@
-//! The four start conditions of `managed-run`. An [`Installed`] exists only if all of them hold, and no loop starts
+//! The four start conditions of `managed-run`. An [`VerifiedInstall`] exists only if all of them hold, and no loop starts
 //! without one.
 
 use std::fs;
@@ -50,7 +50,7 @@ pub struct StartFacts {
 
 /// Why `managed-run` does not start. Each has its own exit code.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
-pub enum NotInstalled {
+pub enum StartRefusal {
     /// The running executable is not the one at the agent's path.
     #[error("this program is a copy, not {AGENT_BINARY}; run `systemctl start lucia-node-agent` instead")]
     NotAtItsPath,
@@ -73,7 +73,7 @@ pub enum NotInstalled {
     },
 }
 
-impl NotInstalled {
+impl StartRefusal {
     /// Returns the exit code.
     #[must_use]
     pub const fn exit_code(&self) -> u8 {
@@ -86,11 +86,11 @@ impl NotInstalled {
     }
 }
 
-/// Proof that the four conditions held, with the installer's record. Only [`check`] creates one.
+/// Proof that the four conditions held, with the installer's record. Only [`check_start_conditions`] creates one.
 #[derive(Clone, Debug)]
-pub struct Installed(InstalledFacts);
+pub struct VerifiedInstall(InstalledFacts);
 
-impl Installed {
+impl VerifiedInstall {
     /// Returns the installer's record.
     #[must_use]
     pub const fn facts(&self) -> &InstalledFacts {
@@ -131,18 +131,21 @@ pub fn read_installed_facts(root: &Root) -> Result<Option<InstalledFacts>, Failu
 /// Checks only the first condition, which does not need the state directory.
 ///
 /// # Errors
-/// [`NotInstalled::NotAtItsPath`].
-pub fn check_program(facts: &StartFacts) -> Result<(), NotInstalled> {
-    if facts.running.is_none() || facts.running != facts.at_path { Err(NotInstalled::NotAtItsPath) } else { Ok(()) }
+/// [`StartRefusal::NotAtItsPath`].
+pub fn check_program_path(facts: &StartFacts) -> Result<(), StartRefusal> {
+    if facts.running.is_none() || facts.running != facts.at_path { Err(StartRefusal::NotAtItsPath) } else { Ok(()) }
 }
 
 /// Checks the four conditions in order.
 ///
 /// # Errors
 /// The first condition that does not hold.
-pub fn check(facts: &StartFacts, installed: Option<InstalledFacts>) -> Result<Installed, NotInstalled> {
-    check_program(facts)?;
-    let elsewhere = |what| Err(NotInstalled::NotTheInstalledRoot(what));
+pub fn check_start_conditions(
+    facts: &StartFacts,
+    installed: Option<InstalledFacts>,
+) -> Result<VerifiedInstall, StartRefusal> {
+    check_program_path(facts)?;
+    let elsewhere = |what| Err(StartRefusal::NotTheInstalledRoot(what));
     if facts.of_pid_1 != facts.running {
         return elsewhere("PID 1 sees a different file at the agent's path");
     }
@@ -153,19 +156,19 @@ pub fn check(facts: &StartFacts, installed: Option<InstalledFacts>) -> Result<In
         return elsewhere("/etc/machine-id has changed since installation");
     }
     if installed.install_boot_id.as_ref() == Some(&facts.boot_id) {
-        return Err(NotInstalled::InstallersBoot);
+        return Err(StartRefusal::InstallersBoot);
     }
     if !facts.certified && installed.node_name_for(&facts.hostname) != installed.hostname.as_str() {
         let approved = installed.hostname.to_string();
-        return Err(NotInstalled::Hostname { found: facts.hostname.clone(), approved });
+        return Err(StartRefusal::Hostname { found: facts.hostname.clone(), approved });
     }
-    Ok(Installed(installed))
+    Ok(VerifiedInstall(installed))
 }
 
 /// Creates the proof without checking the conditions, for the daemon's tests.
 #[cfg(test)]
-pub(crate) fn installed_for_tests(facts: InstalledFacts) -> Installed {
-    Installed(facts)
+pub(crate) fn installed_for_tests(facts: InstalledFacts) -> VerifiedInstall {
+    VerifiedInstall(facts)
 }
 
 #[cfg(test)]
@@ -203,7 +206,7 @@ mod tests {
 
     fn check_start(scratch: &Scratch, installed: Option<InstalledFacts>) -> Result<(), u8> {
         let facts = StartFacts::read(&scratch.root()).unwrap();
-        check(&facts, installed).map(|_| ()).map_err(|error| error.exit_code())
+        check_start_conditions(&facts, installed).map(|_| ()).map_err(|error| error.exit_code())
     }
 
     // spec: MR-1

@@ -61,7 +61,7 @@ impl DaemonFixture {
         // Disable the status copy in /run: here it is on a real disk, which would slow down hours of heartbeats.
         world.scratch.put("run/lucia/agent", "");
         let mut state = StateDir::lock(&world.root(), "test").unwrap();
-        crate::identity::key::store(&mut state, &world.node.key).unwrap();
+        crate::identity::key::store_first(&mut state, &world.node.key).unwrap();
         world
     }
 
@@ -78,7 +78,7 @@ impl DaemonFixture {
         let state = StateDir::lock(&world.root(), "test").unwrap();
         let mut identity = world.identity(&state);
         let signed = signed_answer(&world.ca, &world.node, issued);
-        identity.accept(&state, &signed, issued).unwrap();
+        identity.verify_and_store_answer(&state, &signed, issued).unwrap();
         world
     }
 
@@ -150,7 +150,7 @@ impl DaemonFixture {
             sampler: Sampler::new(&Root::system()),
             seed: 42,
         };
-        let ended = timeout(Duration::from_secs(seconds), run(&installed, daemon)).await.ok();
+        let ended = timeout(Duration::from_secs(seconds), run_loops_until_exit(&installed, daemon)).await.ok();
         RunResult { fake, status: shared.status(), ended }
     }
 
@@ -195,7 +195,7 @@ async fn heartbeat_count_and_clock_rounding_change_nothing() {
     let (state, file) = (world.open().unwrap().0, StatusFile::new(&world.root()));
     let shared = DaemonState::new(state, file, after(1), TestClock::at(world.wall), Notifier::disabled());
     for (ahead, shown) in [(5, 5), (6, 5), (4, 5), (7, 7)] {
-        shared.server.measure(world.wall.plus(Duration::from_secs(ahead)), shared.clock.as_ref());
+        shared.server.record_server_time(world.wall.plus(Duration::from_secs(ahead)), shared.clock.as_ref());
         shared.update_status(|_| {});
         assert_eq!(shared.status().clock_offset_seconds, Some(shown));
     }

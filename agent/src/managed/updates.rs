@@ -10,7 +10,7 @@ use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 
 use crate::apt::check::{UNCHECKED, UpdateFindings};
-use crate::apt::machine::{DpkgStamp, require_apt, restart_required};
+use crate::apt::machine::{DpkgStamp, is_reboot_required, require_apt};
 use crate::client::retry::{Backoff, RetryPolicy};
 use crate::host::error_chain;
 use crate::host::root::Root;
@@ -21,13 +21,13 @@ const FIRST_CHECK: Duration = Duration::from_secs(120);
 const CHECK_EVERY: Duration = Duration::from_secs(6 * 3600);
 const AFTER_FAILURE: RetryPolicy = RetryPolicy { base: Duration::from_secs(300), cap: CHECK_EVERY, jitter: false };
 
-pub(super) async fn run(
+pub(super) async fn check_updates_forever(
     runner: &impl Runner,
     root: &Root,
     mut backoff: Backoff,
     shared: &SharedUpdates,
     now: impl Fn() -> UnixTime,
-    heartbeat: &Notify,
+    wake_heartbeat: &Notify,
 ) -> String {
     if require_apt(root).is_err() {
         return std::future::pending().await;
@@ -35,7 +35,7 @@ pub(super) async fn run(
     let last = || shared.summary.borrow().clone().unwrap_or(UNCHECKED);
     let publish = |summary| {
         shared.summary.send_replace(Some(summary));
-        heartbeat.notify_one();
+        wake_heartbeat.notify_one();
     };
     let (mut installing, mut pause) = (shared.installing.subscribe(), FIRST_CHECK);
     loop {
@@ -52,7 +52,7 @@ pub(super) async fn run(
         }
         publish(Updates { state: UpdateState::Checking, ..last() });
         shared.counted.send_replace(DpkgStamp::read(root));
-        let found = run_check(runner, shared.refresh.send_replace(false)).await;
+        let found = run_update_check(runner, shared.refresh.send_replace(false)).await;
         if *installing.borrow() {
             continue;
         }
@@ -67,7 +67,7 @@ pub(super) async fn run(
                 pause = backoff.with_jitter(CHECK_EVERY);
             }
             Err(why) => {
-                let (message, restart_required) = (Message::truncated(&why), restart_required(root));
+                let (message, restart_required) = (Message::from_str_lossy(&why), is_reboot_required(root));
                 publish(Updates { state: UpdateState::Failed, checked_at, message, restart_required, ..last() });
                 pause = backoff.next_delay(AFTER_FAILURE, None);
             }
@@ -75,16 +75,17 @@ pub(super) async fn run(
     }
 }
 
-async fn run_check(runner: &impl Runner, refresh: bool) -> UpdateFindings {
-    let ended = runner.run(&Program::CheckUpdates { refresh }).await.map_err(|error| error_chain(&error))?;
+async fn run_update_check(runner: &impl Runner, force_refresh: bool) -> UpdateFindings {
+    let ended =
+        runner.run(&Program::CheckUpdates { refresh: force_refresh }).await.map_err(|error| error_chain(&error))?;
     serde_json::from_str(&ended.output)
         .map_err(|_| "the check ended without a result; run `lucia-node-agent check-updates` on the node to see why")?
 }
 
 /// Adds as much of the summary as the controller accepts and the report has room for. Never makes a heartbeat fail.
-pub(super) fn with_updates(report: Heartbeat, updates: Option<Updates>, details: bool) -> Heartbeat {
+pub(super) fn attach_updates_that_fit(report: Heartbeat, updates: Option<Updates>, include_details: bool) -> Heartbeat {
     let Some(mut updates) = updates else { return report };
-    updates.detail = updates.detail.filter(|_| details);
+    updates.detail = updates.detail.filter(|_| include_details);
     let attach = |updates| {
         let full = Heartbeat::try_from(HeartbeatFields { updates: Some(updates), ..(*report).clone() }).ok()?;
         (json::to_string(&full).ok()?.len() <= REPORT_MAX).then_some(full)
@@ -99,7 +100,7 @@ mod tests {
 
     use super::*;
     use crate::host::scratch::Scratch;
-    use crate::queries::updates::request_check;
+    use crate::queries::updates::request_update_check;
     use crate::systemd::fake::{FakeRunner, RunnerCall, ScriptedResult};
 
     // spec: UP-1
@@ -117,8 +118,8 @@ mod tests {
             }
         });
         let root = scratch.root();
-        let start = || run(&runner, &root, Backoff::new(1), &shared, || UnixTime::EPOCH, &wake);
-        assert!(timeout(CHECK_EVERY, start()).await.is_err() && request_check(&root, &shared).is_err());
+        let start = || check_updates_forever(&runner, &root, Backoff::new(1), &shared, || UnixTime::EPOCH, &wake);
+        assert!(timeout(CHECK_EVERY, start()).await.is_err() && request_update_check(&root, &shared).is_err());
         assert_eq!(*shared.summary.borrow(), None, "without apt");
 
         scratch.put("usr/bin/apt-get", "");
@@ -138,14 +139,16 @@ mod tests {
             ("", 300, "Idle 7"),
         ] {
             match event {
-                "ask" | "early ask" => assert_eq!(request_check(&root, &shared).unwrap().started, event == "ask"),
+                "ask" | "early ask" => {
+                    assert_eq!(request_update_check(&root, &shared).unwrap().started, event == "ask")
+                }
                 _ => drop(shared.installing.send_replace(event == "install")),
             }
             assert!(timeout(Duration::from_secs(seconds), &mut running).await.is_err());
             let summary = shared.summary.borrow().clone().unwrap_or(UNCHECKED);
             assert_eq!(format!("{:?} {}", summary.state, summary.count), expected);
         }
-        assert_eq!(request_check(&root, &shared).unwrap().checked_at, Some(UnixTime::from_secs(6)));
+        assert_eq!(request_update_check(&root, &shared).unwrap().checked_at, Some(UnixTime::from_secs(6)));
     }
 
     // spec: UP-51
@@ -161,7 +164,8 @@ mod tests {
         });
         let (root, mut status) = (scratch.root(), String::new());
         scratch.put("usr/bin/apt-get", "");
-        let mut running = Box::pin(run(&runner, &root, Backoff::new(1), &shared, || UnixTime::EPOCH, &wake));
+        let mut running =
+            Box::pin(check_updates_forever(&runner, &root, Backoff::new(1), &shared, || UnixTime::EPOCH, &wake));
         for (dpkg_ran, started, seconds, expected) in [
             (true, true, 1, "Idle 1"),
             (false, false, 1, "Idle 1"),
@@ -179,7 +183,7 @@ mod tests {
                 status.push('x');
                 scratch.put("var/lib/dpkg/status", &status);
             }
-            assert_eq!(request_check(&root, &shared).unwrap().started, started, "{expected}");
+            assert_eq!(request_update_check(&root, &shared).unwrap().started, started, "{expected}");
             assert!(timeout(Duration::from_secs(seconds), &mut running).await.is_err());
             let summary = shared.summary.borrow().clone().unwrap();
             assert_eq!(format!("{:?} {}", summary.state, summary.count), expected);
@@ -200,7 +204,7 @@ mod tests {
         ] {
             let text = || letter.repeat(100).parse().unwrap();
             let packages = vec![Package { name: text(), current: text(), candidate: text(), security: false }; 50];
-            let sent = with_updates(
+            let sent = attach_updates_that_fit(
                 report.clone(),
                 Some(Updates { count, packages, detail: Some(Box::default()), ..UNCHECKED }),
                 details,

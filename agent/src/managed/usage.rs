@@ -59,7 +59,7 @@ pub struct Readings {
 pub struct Sampler {
     root: Root,
     previous_ticks: Option<CpuTicks>,
-    traffic: detail::Traffic,
+    traffic: detail::TrafficCounters,
     /// Read once, since it cannot change while the process runs.
     boot_id: Option<BootId>,
     /// Whether the failure to read has already been logged.
@@ -76,7 +76,7 @@ impl Sampler {
         Self {
             root: root.clone(),
             previous_ticks: None,
-            traffic: detail::Traffic::default(),
+            traffic: detail::TrafficCounters::default(),
             boot_id: boot::boot_id(root).ok(),
             failure_logged: false,
         }
@@ -85,7 +85,7 @@ impl Sampler {
     /// Takes one reading. Returns `None` and logs one line if the kernel does not report memory and uptime, which a
     /// heartbeat requires.
     pub fn sample(&mut self) -> Option<Readings> {
-        let readings = self.read();
+        let readings = self.take_readings();
         if readings.is_none() && !self.failure_logged {
             tracing::warn!("cannot read {} or /proc/uptime; is /proc mounted?", memory::MEMINFO);
         }
@@ -93,31 +93,31 @@ impl Sampler {
         readings
     }
 
-    fn read(&mut self) -> Option<Readings> {
+    fn take_readings(&mut self) -> Option<Readings> {
         let line = |path: &str| read::text(&self.root.join(path), LINE_MAX);
         let ticks = line("proc/stat").as_deref().and_then(CpuTicks::parse);
         let former = std::mem::replace(&mut self.previous_ticks, ticks);
         let memory = memory::gather(&self.root)?;
         let storage = detail::disk_usage(&self.root, "/").map(|disk| (disk.total_bytes, disk.available_bytes));
-        let uptime_seconds = parse_uptime(&line("proc/uptime")?)?;
+        let uptime_seconds = parse_uptime_secs(&line("proc/uptime")?)?;
         let gpus = gpu::read_gpu_usage(&self.root);
         Some(Readings {
             os_version: os_version(&self.root)?,
             uptime_seconds,
-            load_average: line("proc/loadavg").as_deref().and_then(parse_load),
+            load_average: line("proc/loadavg").as_deref().and_then(parse_load_average),
             memory_total_bytes: memory.total,
             memory_available_bytes: memory.available,
             storage_total_bytes: storage.map(|(total, _)| total),
             storage_available_bytes: storage.map(|(_, available)| available),
-            cpu_percent: ticks.and_then(|ticks| ticks.percent_since(former?)),
-            cpu_temperature_celsius: system::cpu_temperature(&self.root),
+            cpu_percent: ticks.and_then(|ticks| ticks.busy_percent_since(former?)),
+            cpu_temperature_celsius: system::cpu_temperature_celsius(&self.root),
             gpu_percent: gpus.percent,
             gpu_temperature_celsius: gpus.celsius,
             boot_id: self.boot_id.clone(),
             machine_name: boot::hostname(&self.root).ok(),
             detail: UsageDetail {
                 disks: detail::all_disk_usage(&self.root).into_iter().collect(),
-                network: self.traffic.rates(&self.root, uptime_seconds).into_iter().collect(),
+                network: self.traffic.sample_rates(&self.root, uptime_seconds).into_iter().collect(),
             },
             has_engine: DockerClient::if_running(&self.root).is_some(),
         })
@@ -147,27 +147,24 @@ impl CpuTicks {
     }
 
     /// Returns `None` if no time has passed or a counter decreased, as `iowait` sometimes does.
-    fn percent_since(self, former: Self) -> Option<f64> {
-        let all = self.all.checked_sub(former.all).filter(|all| *all > 0)?;
-        let idle = self.idle.checked_sub(former.idle)?;
+    fn busy_percent_since(self, earlier: Self) -> Option<f64> {
+        let all = self.all.checked_sub(earlier.all).filter(|all| *all > 0)?;
+        let idle = self.idle.checked_sub(earlier.idle)?;
         let busy = all.checked_sub(idle)?;
         Some(round_to_tenths(busy as f64 / all as f64 * 100.0))
     }
 }
 
-/// Rounds to one decimal; more would be noise.
 fn round_to_tenths(value: f64) -> f64 {
     (value * 10.0).round() / 10.0
 }
 
-/// Parses the first number of `/proc/uptime`, in whole seconds.
-fn parse_uptime(text: &str) -> Option<u64> {
+fn parse_uptime_secs(text: &str) -> Option<u64> {
     let seconds = text.split(['.', ' ', '\n']).next()?.parse::<u64>().ok()?;
     Some(seconds.min(UPTIME_MAX))
 }
 
-/// Parses the first number of `/proc/loadavg`.
-fn parse_load(text: &str) -> Option<f64> {
+fn parse_load_average(text: &str) -> Option<f64> {
     let word = text.split_ascii_whitespace().next()?;
     // Reject "inf", "nan" and "1e5", which Rust would also parse as numbers.
     let plain = word.bytes().all(|b| b.is_ascii_digit() || b == b'.');

@@ -24,8 +24,8 @@ impl Execute for CloneDecision {
 
 /// Explains why this instance stopped permanently and what to do. Returns `None` if the order stops no instance.
 #[must_use]
-pub fn stop_message(order: PendingShutdown) -> Option<String> {
-    let what = match order.act {
+pub fn shutdown_message(shutdown: PendingShutdown) -> Option<String> {
+    let what = match shutdown.act {
         Shutdown::OtherGoesOn => "another machine keeps this identity",
         Shutdown::NoneGoesOn => "no machine keeps this identity",
         Shutdown::Remove | Shutdown::Wipe => return None,
@@ -33,6 +33,6 @@ pub fn stop_message(order: PendingShutdown) -> Option<String> {
     Some(format!(
         "stopped permanently: an owner decided (order {}) that {what}. Local settings are unchanged. To make this \
          machine a separate node, run `lucia-node-agent rekey` or reinstall it",
-        order.order_id.code()
+        shutdown.order_id.verification_code()
     ))
 }

@@ -10,19 +10,19 @@ use lucia_proto::node::results::JobSummary;
 use lucia_proto::orders::{Exec, Interpreter};
 
 use super::job::process::{JobProcess, RunAsJob};
-use crate::host::command::clean_command;
+use crate::host::command::isolated_command;
 use crate::keys::passwd::{self, LocalAccount};
 use crate::systemd::job::{JobLimits, Sandbox};
 
 impl RunAsJob for Exec {
-    fn limits(&self) -> JobLimits {
+    fn unit_limits(&self) -> JobLimits {
         let time = Duration::from_secs(self.timeout_seconds.into());
         JobLimits { sandbox: Sandbox::Script, time, at_once: SCRIPTS_AT_ONCE }
     }
 
     async fn run_job(&self, process: &mut JobProcess) -> Result<Option<JobSummary>, Failure> {
         let user = self.user();
-        let LocalAccount { uid, gid, home } = passwd::find_account(&process.root, user)
+        let LocalAccount { uid, gid, home } = passwd::find_local_account(&process.root, user)
             .ok_or_else(|| Failure::new(format!("this node has no local account named {user}")))?;
         // The owner signed for an account name other than root.
         if uid == 0 && self.account.is_some() {
@@ -45,11 +45,11 @@ impl RunAsJob for Exec {
         std::fs::write(&script, self.script.as_str())
             .and_then(|()| chown(&script, Some(uid), None))
             .or_failed("cannot write the script to /run")?;
-        let mut command = clean_command("/usr/bin/nice");
+        let mut command = isolated_command("/usr/bin/nice");
         command.args(["-n", "20", "/usr/bin/setpriv"]);
         command.args([format!("--reuid={uid}"), format!("--regid={gid}")]).args(["--init-groups", "--", interpreter]);
         command.args(options).arg(script).envs([("HOME", home.as_str()), ("USER", user), ("LOGNAME", user)]);
         command.current_dir(if Path::new(&home).is_dir() { &home } else { "/" });
-        process.run(command).await.map(Some)
+        process.run_until_exit_or_stop(command).await.map(Some)
     }
 }

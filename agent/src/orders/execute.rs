@@ -105,5 +105,5 @@ pub trait Execute: OrderBody {
     fn plan(&self, node: &NodeContext<'_>) -> Result<OrderPlan, OrderError>;
 
     /// Adds a state in force to what the loops use. Called at each start and whenever an order is stored.
-    fn apply(self, _: &mut DesiredState) {}
+    fn add_to_desired_state(self, _: &mut DesiredState) {}
 }

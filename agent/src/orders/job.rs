@@ -33,18 +33,18 @@ pub enum JobPhase {
 }
 
 impl JobPhase {
-    /// Derives the phase. `unit` is the InvocationID of the job's unit. List the units before reading the file: once a
+    /// Derives the phase. `live_invocation_id` is the InvocationID of the job's unit. List the units before reading the file: once a
     /// unit is gone, its file is final.
     #[must_use]
-    pub fn from_observed(file: Option<&JobFile>, unit: Option<&str>, boot: &BootId) -> Self {
-        let Some(file) = file else { return if unit.is_some() { Self::Starting } else { Self::Queued } };
+    pub fn from_observed(file: Option<&JobFile>, live_invocation_id: Option<&str>, boot: &BootId) -> Self {
+        let Some(file) = file else { return if live_invocation_id.is_some() { Self::Starting } else { Self::Queued } };
         match &file.start {
             _ if file.summary.is_some() => Self::Ended,
             Some(JobStart { boot_id, reboots: true, .. }) if boot_id != boot => Self::Rebooted,
             Some(JobStart { boot_id, .. }) if boot_id != boot => Self::Interrupted,
             // A unit that was listed while it waited for PID 1 had no InvocationID yet.
-            Some(_) if unit == Some("") => Self::Starting,
-            Some(JobStart { invocation_id, .. }) if unit == Some(invocation_id) => Self::Running,
+            Some(_) if live_invocation_id == Some("") => Self::Starting,
+            Some(JobStart { invocation_id, .. }) if live_invocation_id == Some(invocation_id) => Self::Running,
             Some(_) | None => Self::Vanished,
         }
     }
@@ -78,11 +78,11 @@ pub enum JobStep {
     Report,
 }
 
-/// The job state table. `stopped` says whether an owner stopped the job; `clearance` is evaluated only for a queued
+/// The job state table. `stopped_by_owner` says whether an owner stopped the job; `clearance` is evaluated only for a queued
 /// job.
-pub fn next_step(phase: JobPhase, stopped: bool, clearance: impl FnOnce() -> Clearance) -> JobStep {
+pub fn next_step(phase: JobPhase, stopped_by_owner: bool, clearance: impl FnOnce() -> Clearance) -> JobStep {
     let end = |end, reason: &str| JobStep::End(end, reason.to_owned());
-    match (phase, stopped) {
+    match (phase, stopped_by_owner) {
         (JobPhase::Queued, true) => end(JobEnd::Stopped, "stopped by an owner before it started"),
         (JobPhase::Queued, false) => match clearance() {
             Clearance::Granted => JobStep::Start,

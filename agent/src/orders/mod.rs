@@ -46,18 +46,18 @@ macro_rules! executors {
             }
         }
 
-        fn apply_state(body: Body, to: &mut DesiredState) {
+        fn add_to_desired_state(body: Body, to: &mut DesiredState) {
             match body {
-                $(Body::$kind(body) => body.apply(to),)*
+                $(Body::$kind(body) => body.add_to_desired_state(to),)*
                 $(| Body::$job(_))* $(| Body::$other(_))* => {}
             }
         }
 
         /// Returns an order's job, if its kind has one.
         #[must_use]
-        pub fn job_of(order: OrderId, body: &Body) -> Option<Job> {
+        pub fn job_for_order(order: OrderId, body: &Body) -> Option<Job> {
             match body {
-                $(Body::$job(work) => Some(Job { order, kind: body.kind(), limits: work.limits() }),)*
+                $(Body::$job(work) => Some(Job { order, kind: body.kind(), limits: work.unit_limits() }),)*
                 $(| Body::$kind(_))* $(| Body::$other(_))* => None,
             }
         }
@@ -86,12 +86,12 @@ executors! {
 #[must_use]
 pub fn desired_state(record: &OrderRecord) -> DesiredState {
     let mut all = DesiredState { keys: crate::keys::OrderedKeys::none() };
-    all.keys.is_partial = record.is_after_loss();
-    for state in record.states() {
+    all.keys.is_partial = record.was_previous_record_lost();
+    for state in record.state_orders_in_force() {
         match state {
-            Ok(body) => apply_state(body, &mut all),
+            Ok(body) => add_to_desired_state(body, &mut all),
             Err(id) => {
-                tracing::error!("order {} in orders.json is damaged; sign its next revision", id.code());
+                tracing::error!("order {} in orders.json is damaged; sign its next revision", id.verification_code());
                 all.keys.is_partial = true;
             }
         }

@@ -178,7 +178,7 @@ impl OrderRecord {
 
     /// Returns the record of a node that lost its previous one. It accepts no order issued before `now`.
     #[must_use]
-    pub const fn after_loss(now: UnixTime) -> Self {
+    pub const fn after_record_loss(now: UnixTime) -> Self {
         Self::new(OrderMemory::starting_at(now), Some(now))
     }
 
@@ -226,7 +226,7 @@ impl OrderRecord {
 
     /// Returns the memory of earlier orders.
     #[must_use]
-    pub const fn memory(&self) -> &OrderMemory {
+    pub const fn replay_memory(&self) -> &OrderMemory {
         &self.memory
     }
 
@@ -246,7 +246,7 @@ impl OrderRecord {
             return Err(OrderRefusal::BeforeMemory(lost).into());
         }
         let mut next = self.clone();
-        let order = next.memory.remember(verified)?;
+        let order = next.memory.record_for_execution(verified)?;
         let is_state = matches!(order.head().terms, Terms::State { .. });
         let plan = plan(order.body()).and_then(|plan| match plan {
             OrderPlan::Job if self.jobs.len() >= QUEUE_MAX => Err(OrderError::QueueFull),
@@ -256,17 +256,17 @@ impl OrderRecord {
             // A state that is not put in force is not remembered, so that it can be sent again.
             Err(why) if is_state => return Err(RefusedOrder { why, next: None }),
             Err(why) => {
-                next.memory.note_refused(order.id(), order.head(), why.code());
-                return Err(RefusedOrder { why, next: Some(Box::new(next.check_size()?)) });
+                next.memory.mark_refused(order.id(), order.head(), why.code());
+                return Err(RefusedOrder { why, next: Some(Box::new(next.require_within_size_limit()?)) });
             }
             Ok(OrderPlan::Nothing) => {}
             Ok(OrderPlan::Shutdown(act)) => next.once.push(PendingShutdown { order_id: order.id(), act }),
             Ok(OrderPlan::Job) => next.jobs.push(signed.clone()),
             Ok(OrderPlan::Stop(order)) => {
-                next.stops.push(ScriptStop { order, until: next.memory.floor().plus(STOP_RETENTION) })
+                next.stops.push(ScriptStop { order, until: next.memory.worker_time_lower_bound().plus(STOP_RETENTION) })
             }
         }
-        let floor = next.memory.floor();
+        let floor = next.memory.worker_time_lower_bound();
         next.stops.retain(|stop| stop.until >= floor);
         if !next.jobs.is_empty() || !next.stops.is_empty() {
             next.schema_version = 3;
@@ -280,7 +280,7 @@ impl OrderRecord {
         keep_last(&mut next.unreported, OUTCOMES_MAX);
         next.done.push(ExecutedOrder { order_id: order.id(), kind: order.head().kind, at });
         keep_last(&mut next.done, ORDERS_SHOWN);
-        Ok(next.check_size()?)
+        Ok(next.require_within_size_limit()?)
     }
 
     /// Returns the record with this memory.
@@ -288,12 +288,12 @@ impl OrderRecord {
     /// # Errors
     /// [`OrderRefusal::MemoryFull`] if it does not fit.
     pub fn with_memory(&self, memory: OrderMemory) -> Result<Self, OrderRefusal> {
-        Self { memory, ..self.clone() }.check_size()
+        Self { memory, ..self.clone() }.require_within_size_limit()
     }
 
     /// Returns the record if the next start can read it. An oversized file counts as damaged, and all orders would be
     /// lost with it.
-    fn check_size(self) -> Result<Self, OrderRefusal> {
+    fn require_within_size_limit(self) -> Result<Self, OrderRefusal> {
         let length = StateFile::Orders.to_json(&self).map_or(usize::MAX, |text| text.len());
         if length > NODE_ORDERS_MAX { Err(OrderRefusal::MemoryFull) } else { Ok(self) }
     }
@@ -308,7 +308,7 @@ impl OrderRecord {
 
     /// Returns the outcomes that have not been reported yet.
     #[must_use]
-    pub fn unreported(&self) -> &[NodeOutcome] {
+    pub fn unreported_outcomes(&self) -> &[NodeOutcome] {
         &self.unreported
     }
 
@@ -320,7 +320,7 @@ impl OrderRecord {
 
     /// Returns the outcome for an order that is sent again: done, if this same order was carried out.
     #[must_use]
-    pub fn outcome_of_repeat(&self, order_id: OrderId, code: OrderCode) -> Option<OrderCode> {
+    pub fn refusal_code_for_repeat(&self, order_id: OrderId, code: OrderCode) -> Option<OrderCode> {
         match code {
             OrderCode::AlreadyInForce => None,
             OrderCode::AlreadyDone if self.done.iter().any(|done| done.order_id == order_id) => None,
@@ -330,26 +330,26 @@ impl OrderRecord {
 
     /// Returns the orders whose jobs are queued or running, oldest first.
     #[must_use]
-    pub fn jobs(&self) -> &[SignedOrder] {
+    pub fn open_job_orders(&self) -> &[SignedOrder] {
         &self.jobs
     }
 
     /// Returns the order of a queued or running job.
     #[must_use]
-    pub fn job(&self, id: OrderId) -> Option<&SignedOrder> {
+    pub fn open_job_order(&self, id: OrderId) -> Option<&SignedOrder> {
         self.jobs.iter().find(|order| order.id() == id)
     }
 
     /// Returns whether an owner stopped this job. `exec-stop` stops only scripts.
     #[must_use]
-    pub fn is_stopped(&self, kind: OrderKind, id: OrderId) -> bool {
+    pub fn is_job_stopped(&self, kind: OrderKind, id: OrderId) -> bool {
         kind == OrderKind::Exec && self.stops.iter().any(|stop| stop.order == id)
     }
 
     /// Returns the record without a job that has ended, or `None` if nothing changes.
     #[must_use]
     pub fn without_job(&self, id: OrderId) -> Option<Self> {
-        let mut next = self.job(id).map(|_| self.clone())?;
+        let mut next = self.open_job_order(id).map(|_| self.clone())?;
         next.jobs.retain(|order| order.id() != id);
         Some(next)
     }
@@ -371,30 +371,30 @@ impl OrderRecord {
 
     /// Returns whether an earlier record was lost.
     #[must_use]
-    pub const fn is_after_loss(&self) -> bool {
+    pub const fn was_previous_record_lost(&self) -> bool {
         self.lost_at.is_some()
     }
 
     /// Returns every state in force as it was signed, or only the order if its text is no longer readable.
-    pub fn states(&self) -> impl Iterator<Item = Result<Body, OrderId>> {
+    pub fn state_orders_in_force(&self) -> impl Iterator<Item = Result<Body, OrderId>> {
         self.memory.orders_in_force().map(|id| {
             let order = self.states.iter().find(|order| order.id() == id);
-            order.and_then(signed_body).ok_or(id)
+            order.and_then(verified_body).ok_or(id)
         })
     }
 }
 
 /// Returns an order's body, if it matches the one that was signed.
 #[must_use]
-pub fn signed_body(order: &SignedOrder) -> Option<Body> {
+pub fn verified_body(order: &SignedOrder) -> Option<Body> {
     let head = OrderHead::parse(&order.head_json).ok()?;
     let is_signed = head.body_sha256 == Digest::of(order.body.as_bytes());
     Body::parse(head.kind, &order.body).ok().filter(|_| is_signed)
 }
 
-/// Drops the oldest entries of a list longer than `most`.
-pub fn keep_last<T>(list: &mut Vec<T>, most: usize) {
-    let over = list.len().saturating_sub(most);
+/// Drops the oldest entries of a list longer than `max_len`.
+pub fn keep_last<T>(list: &mut Vec<T>, max_len: usize) {
+    let over = list.len().saturating_sub(max_len);
     list.drain(..over);
 }
 
@@ -445,7 +445,10 @@ mod tests {
             let (written, want) = (StateFile::Orders.to_json(&first).unwrap(), second.as_bytes());
             let value = |bytes: &[u8]| serde_json::from_slice::<serde_json::Value>(bytes).unwrap();
             assert_eq!(value(written.as_bytes()), value(want));
-            assert!(first.states().all(|state| state.is_err()), "its text is not the one that was signed");
+            assert!(
+                first.state_orders_in_force().all(|state| state.is_err()),
+                "its text is not the one that was signed"
+            );
         }
     }
 }

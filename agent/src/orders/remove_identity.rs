@@ -50,7 +50,8 @@ impl Execute for RemoveIdentity {
 pub fn is_in_progress(root: &Root) -> bool {
     let state = StateDir::open(root);
     state.is_ok_and(|state| {
-        is_leaving(&state) || matches!(OrderRecord::load(&state), LoadedRecord::Found(record) if is_wiping(&record))
+        has_leaving_marker(&state)
+            || matches!(OrderRecord::load(&state), LoadedRecord::Found(record) if has_wipe_started(&record))
     })
 }
 
@@ -58,11 +59,15 @@ pub fn is_in_progress(root: &Root) -> bool {
 ///
 /// # Errors
 /// [`Failure`]; a retry resumes where this call stopped.
-pub async fn remove<R: Runner + JobRunner>(root: &Root, state: &StateDir, runner: &R) -> Result<(), Failure> {
-    if !is_leaving(state) {
+pub async fn remove_fleet_data<R: Runner + JobRunner>(
+    root: &Root,
+    state: &StateDir,
+    runner: &R,
+) -> Result<(), Failure> {
+    if !has_leaving_marker(state) {
         let LoadedRecord::Found(record) = OrderRecord::load(state) else { return Err(Failure::new(NOT_ORDERED)) };
         let wiping = record.with_wipe_started().ok_or_else(|| Failure::new(NOT_ORDERED))?;
-        if !is_wiping(&record) {
+        if !has_wipe_started(&record) {
             wiping.write(state)?;
         }
     }
@@ -71,19 +76,19 @@ pub async fn remove<R: Runner + JobRunner>(root: &Root, state: &StateDir, runner
     system_marker::mark_installed(state)?;
     // After a crash the files may be gone while the services still use their contents.
     let had = files::load_last_working(state).unwrap_or_default();
-    if withdraw_ssh(root)? || had.sshd.is_some() {
+    if remove_ssh_access(root)? || had.sshd.is_some() {
         reload_service(runner, ServiceAction::ReloadSshd).await;
     }
-    withdraw_directory(root, state, runner).await?;
+    remove_directory_from_sssd(root, state, runner).await?;
     state.remove_jobs()?;
     state.remove_all_but(&REMOVED_LAST)?;
     state.remove(StateFile::Key)?;
-    state.forget_key()?;
+    state.clear_key_written_marker()?;
     for file in [StateFile::Installed, StateFile::Orders, StateFile::Leaving] {
         state.remove(file)?;
     }
     // Last, because `leave` may itself be running in a script. PID 1's time limit ends a job that this misses.
-    for unit in runner.job_units().await.unwrap_or_default().live.keys() {
+    for unit in runner.list_job_units().await.unwrap_or_default().live.keys() {
         runner.stop_job(unit).await.or_else(tolerate_write_error)?;
     }
     Ok(())
@@ -93,7 +98,7 @@ pub async fn remove<R: Runner + JobRunner>(root: &Root, state: &StateDir, runner
 ///
 /// # Errors
 /// [`Failure`] if sssd.conf cannot be changed.
-pub async fn withdraw_directory(root: &Root, state: &StateDir, runner: &impl Runner) -> Result<(), Failure> {
+pub async fn remove_directory_from_sssd(root: &Root, state: &StateDir, runner: &impl Runner) -> Result<(), Failure> {
     if remove_managed_config(root, ConfigFile::Sssd)?
         || files::load_last_working(state).is_some_and(|had| had.sssd.is_some())
     {
@@ -109,8 +114,8 @@ pub async fn withdraw_directory(root: &Root, state: &StateDir, runner: &impl Run
 ///
 /// # Errors
 /// [`Failure`] if a file cannot be removed.
-pub fn withdraw_ssh(root: &Root) -> Result<bool, Failure> {
-    remove_keys(root)?;
+pub fn remove_ssh_access(root: &Root) -> Result<bool, Failure> {
+    remove_ssh_key_files(root)?;
     remove_managed_config(root, ConfigFile::Sshd)
 }
 
@@ -133,25 +138,25 @@ fn remove_managed_config(root: &Root, file: ConfigFile) -> Result<bool, Failure>
     }
 }
 
-fn is_leaving(state: &StateDir) -> bool {
+fn has_leaving_marker(state: &StateDir) -> bool {
     state.exists(StateFile::Leaving).unwrap_or(false)
 }
 
 /// Returns whether the removal is past the point of no return.
-fn is_wiping(record: &OrderRecord) -> bool {
+fn has_wipe_started(record: &OrderRecord) -> bool {
     matches!(record.pending_shutdown(), Some(PendingShutdown { act: Shutdown::Wipe, .. }))
 }
 
-fn is_empty(dir: &Path) -> bool {
+fn is_dir_empty(dir: &Path) -> bool {
     std::fs::read_dir(dir)
         .map_or_else(|error| error.kind() == ErrorKind::NotFound, |mut entries| entries.next().is_none())
 }
 
-fn remove_keys(root: &Root) -> Result<(), Failure> {
+fn remove_ssh_key_files(root: &Root) -> Result<(), Failure> {
     let files = match KeyFiles::open(root) {
         Ok(files) => files,
         // An unusual /etc/ssh must not block a removal when there is nothing to remove.
-        Err(KeysError::Dir(_)) if is_empty(&root.join(EtcDir::AuthorizedKeys.path())) => return Ok(()),
+        Err(KeysError::Dir(_)) if is_dir_empty(&root.join(EtcDir::AuthorizedKeys.path())) => return Ok(()),
         Err(error) => return Err(error).or_failed(KEY_REMOVAL_FAILED),
     };
     let report = files.sync(&OrderedKeys::none(), None, false).or_failed(KEY_REMOVAL_FAILED)?;

@@ -23,29 +23,30 @@ const SHUTDOWN: Duration = Duration::from_secs(120);
 const WAIT_OR_FORCE: &str = "restart once it has finished, or use --anyway";
 
 impl RunAsJob for Restart {
-    fn limits(&self) -> JobLimits {
+    fn unit_limits(&self) -> JobLimits {
         JobLimits { sandbox: Sandbox::ReadOnly, time: Duration::from_secs(300), at_once: 1 }
     }
 
     async fn run_job(&self, process: &mut JobProcess) -> Result<Option<JobSummary>, Failure> {
         // Held to the end, so that apt cannot start between the check and the shutdown.
-        let _locks = if self.anyway { Vec::new() } else { lock_apt()? };
-        if process.is_stopped_within(NOTICE).await {
-            return Ok(Some(process.summary(JobEnd::Stopped)));
+        let _locks = if self.anyway { Vec::new() } else { acquire_apt_locks()? };
+        if process.wait_for_stop_signal(NOTICE).await {
+            return Ok(Some(process.build_summary(JobEnd::Stopped)));
         }
         if !self.anyway
-            && let Some(other) = Systemd.job_units().await?.live.keys().find(|unit| **unit != process.job.unit_name())
+            && let Some(other) =
+                Systemd.list_job_units().await?.live.keys().find(|unit| **unit != process.job.unit_name())
         {
             return Err(Failure::new(format!("the job {other} is running; {WAIT_OR_FORCE}")));
         }
-        process.record_reboot()?;
+        process.record_upcoming_reboot()?;
         let requested = Systemd::reboot().await;
         // The shutdown may take the bus away before PID 1's answer arrives.
-        if process.is_stopped_within(SHUTDOWN).await { Ok(None) } else { requested.map(|()| None) }
+        if process.wait_for_stop_signal(SHUTDOWN).await { Ok(None) } else { requested.map(|()| None) }
     }
 }
 
-fn lock_apt() -> Result<Vec<File>, Failure> {
+fn acquire_apt_locks() -> Result<Vec<File>, Failure> {
     let mut locks = Vec::new();
     for file in APT_LOCKS.iter().filter_map(|path| File::open(path).ok()) {
         let mut lock = libc::flock { l_type: libc::F_RDLCK.try_into()?, l_whence: 0, l_start: 0, l_len: 0, l_pid: 0 };

@@ -7,12 +7,12 @@ use lucia_proto::node::results::JobSummary;
 use lucia_proto::orders::{RestartService, ServiceName};
 
 use super::job::process::{JobProcess, RunAsJob};
-use crate::host::command::clean_command;
+use crate::host::command::isolated_command;
 use crate::systemd::dbus::{ServiceState, Systemd};
 use crate::systemd::job::{JobLimits, Sandbox};
 
 impl RunAsJob for RestartService {
-    fn limits(&self) -> JobLimits {
+    fn unit_limits(&self) -> JobLimits {
         JobLimits { sandbox: Sandbox::ReadOnly, time: Duration::from_secs(600), at_once: 1 }
     }
 
@@ -20,9 +20,9 @@ impl RunAsJob for RestartService {
         if let Some(why) = refusal_reason(&Systemd::service_state(&self.service).await?) {
             return Err(Failure::new(format!("{} {why}", self.service)));
         }
-        let mut command = clean_command("/bin/systemctl");
+        let mut command = isolated_command("/bin/systemctl");
         command.args(["restart", "--", self.service.as_str()]);
-        process.run(command).await.map(Some)
+        process.run_until_exit_or_stop(command).await.map(Some)
     }
 }
 

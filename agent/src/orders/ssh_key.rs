@@ -9,8 +9,8 @@ impl Execute for SshKeys {
         Ok(OrderPlan::Nothing)
     }
 
-    fn apply(self, to: &mut DesiredState) {
+    fn add_to_desired_state(self, desired: &mut DesiredState) {
         let keys = self.keys.into_iter().map(|key| key.key.key().clone()).collect();
-        to.keys.accounts.insert(self.account, keys);
+        desired.keys.accounts.insert(self.account, keys);
     }
 }

@@ -26,71 +26,72 @@ const NOTHING_LISTED: &str =
     "its package lists offer nothing to install; they can be a day old, and `luciactl updates check` refreshes them";
 
 impl RunAsJob for InstallUpdates {
-    fn limits(&self) -> JobLimits {
+    fn unit_limits(&self) -> JobLimits {
         JobLimits { sandbox: Sandbox::PackageManager, time: DOWNLOAD_LIMIT, at_once: 1 }
     }
 
     async fn run_job(&self, process: &mut JobProcess) -> Result<Option<JobSummary>, Failure> {
         let (root, deadline) = (process.root.clone(), Instant::now() + LOCK_WAIT);
         machine::require_apt(&root)?;
-        if let Some(lock_owner) = machine::lock_owner(&root) {
-            process.print_line(&format!("Waiting up to 10 minutes for {lock_owner}, which holds apt's lock."));
+        if let Some(lock_owner) = machine::program_holding_lock(&root) {
+            process.append_output_line(&format!("Waiting up to 10 minutes for {lock_owner}, which holds apt's lock."));
         }
         tokio::select! {
             waited = machine::wait_for_locks(&root, deadline) => waited?,
-            true = process.is_stopped_within(LOCK_WAIT) => return Ok(Some(process.summary(JobEnd::Stopped))),
+            true = process.wait_for_stop_signal(LOCK_WAIT) => return Ok(Some(process.build_summary(JobEnd::Stopped))),
         }
         let lock_wait = deadline.duration_since(Instant::now());
         let survey = AptSurvey::read(&root)?;
-        let (plan, old_files) = (survey.plan(&root, self)?, dist_files());
+        let (plan, old_files) = (survey.plan_upgrade(&root, self)?, list_dist_files_with_times());
         let mut summary = if plan.simulation.installs.is_empty() {
-            process.print_line("There are no updates to install.");
+            process.append_output_line("There are no updates to install.");
             JobSummary {
                 exit_code: Some(0),
-                reason: Message::truncated(NOTHING_LISTED),
-                ..process.summary(JobEnd::Done)
+                reason: Message::from_str_lossy(NOTHING_LISTED),
+                ..process.build_summary(JobEnd::Done)
             }
         } else {
-            plan.require_space(&root, &survey.installed)?;
-            install(&plan, lock_wait, process).await?
+            plan.require_free_space(&root, &survey.installed)?;
+            run_upgrade(&plan, lock_wait, process).await?
         };
         // Packages may have changed by now, so no error may end the job as refused.
         let audit = installed_packages().and_then(|after| {
             process.record_updates(UpdatesResult {
                 kept_back: plan.kept_back,
-                config_files: dist_files()
+                config_files: list_dist_files_with_times()
                     .difference(&old_files)
                     .filter_map(|(path, _)| to_plain_ascii(path))
                     .collect(),
                 services_to_restart: services_to_restart(),
-                restart_required: machine::restart_required(&root),
+                restart_required: machine::is_reboot_required(&root),
                 ..diff_packages(&survey.installed, &after)
             });
-            if summary.succeeded() { Ok(()) } else { machine::require_configured(&root, &after) }
+            if summary.succeeded() { Ok(()) } else { machine::require_dpkg_configured(&root, &after) }
         });
         if let Err(error) = audit {
-            summary.reason = Message::truncated(&error.to_string());
+            summary.reason = Message::from_str_lossy(&error.to_string());
         }
         Ok(Some(summary))
     }
 }
 
-async fn install(plan: &UpgradePlan, lock_wait: Duration, process: &mut JobProcess) -> Result<JobSummary, Failure> {
+async fn run_upgrade(plan: &UpgradePlan, lock_wait: Duration, process: &mut JobProcess) -> Result<JobSummary, Failure> {
     // Another apt may slip in before either step.
     let wait = format!("-oDPkg::Lock::Timeout={}", lock_wait.as_secs() / 2);
-    process.print_line("Downloading packages.");
-    let download = process.run(plan.command(&[&wait, "--download-only", "-oquiet=2"])).await?;
+    process.append_output_line("Downloading packages.");
+    let download =
+        process.run_until_exit_or_stop(plan.upgrade_command(&[&wait, "--download-only", "-oquiet=2"])).await?;
     if !download.succeeded() {
-        Ok(JobSummary { reason: Message::truncated(DOWNLOAD_FAILED), ..download })
-    } else if process.is_stopped_within(Duration::ZERO).await {
-        Ok(process.summary(JobEnd::Stopped))
+        Ok(JobSummary { reason: Message::from_str_lossy(DOWNLOAD_FAILED), ..download })
+    } else if process.wait_for_stop_signal(Duration::ZERO).await {
+        Ok(process.build_summary(JobEnd::Stopped))
     } else {
-        process.run_uninterrupted(plan.command(&[&wait])).await
+        process.run_uninterrupted(plan.upgrade_command(&[&wait])).await
     }
 }
 
 /// Returns each `.dpkg-dist` or `.ucf-dist` file next to a configuration file, with the time it was put there.
-fn dist_files() -> BTreeSet<(String, i64)> {
+fn list_dist_files_with_times() -> BTreeSet<(String, i64)> {
     let listed =
         run_with_timeout("/usr/bin/dpkg-query", ["--show", "--showformat=${Conffiles}\\n"]).unwrap_or_default();
     let paths =

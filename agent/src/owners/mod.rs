@@ -38,7 +38,7 @@ use crate::host::state::{StateDir, StateError, StateFile};
 use crate::host::status::{ORDERS_SHOWN, OwnersStatus, RecentOrder};
 use crate::keys::OrderedKeys;
 use crate::orders;
-use crate::orders::clone_decision::stop_message;
+use crate::orders::clone_decision::shutdown_message;
 use crate::orders::execute::{NodeContext, OrderError, Shutdown};
 use crate::orders::job::Clearance;
 use crate::orders::record::{LoadedRecord, OrderRecord, RefusedOrder, keep_last};
@@ -131,7 +131,7 @@ impl OrderInbox {
         if let Some(bundle) = bundle {
             inbox.set_bundle(bundle);
         }
-        inbox.refresh_keys();
+        inbox.refresh_ordered_keys();
         inbox
     }
 
@@ -143,26 +143,26 @@ impl OrderInbox {
 
     /// Returns the SSH keys that owners ordered.
     #[must_use]
-    pub fn keys(&self) -> Arc<OrderedKeys> {
+    pub fn ordered_ssh_keys(&self) -> Arc<OrderedKeys> {
         Arc::clone(&self.keys)
     }
 
     /// Returns whether the next report needs random bytes.
     #[must_use]
     pub fn needs_nonce(&self, since_boot: Duration) -> bool {
-        self.freshness.is_due(since_boot)
+        self.freshness.is_request_due(since_boot)
     }
 
-    /// Builds the orders part of the next heartbeat. `random` holds fresh bytes if the report needs them.
+    /// Builds the orders part of the next heartbeat. `nonce` holds fresh bytes if the report needs them.
     #[must_use]
-    pub fn build_report(&mut self, random: Option<&[u8; 32]>, since_boot: Duration) -> OrdersReport {
-        let question = random.and_then(|random| self.freshness.next_request(&self.node_id, random, since_boot));
-        let done = self.record.as_ref().map_or(&[][..], OrderRecord::unreported);
+    pub fn build_report(&mut self, nonce: Option<&[u8; 32]>, since_boot: Duration) -> OrdersReport {
+        let question = nonce.and_then(|random| self.freshness.request_if_due(&self.node_id, random, since_boot));
+        let done = self.record.as_ref().map_or(&[][..], OrderRecord::unreported_outcomes);
         let news = self.unreported.iter().filter(|outcome| done.iter().all(|done| done.order_id != outcome.order_id));
         OrdersReport {
             bundle_version: self.bundle.as_ref().map_or(0, |bundle| bundle.bundle().version),
             // An untrusted roster is requested again, since the current worker has re-signed it.
-            roster_version: self.roster.roster().map_or(0, VerifiedRoster::version),
+            roster_version: self.roster.trusted_roster().map_or(0, VerifiedRoster::version),
             freshness: question.map(|question| question.nonce),
             outcomes: done.iter().chain(news).take(OUTCOMES_MAX).cloned().collect(),
         }
@@ -172,17 +172,17 @@ impl OrderInbox {
     ///
     /// # Errors
     /// [`StateError`]; the outcome is then reported again.
-    pub fn acknowledge(&mut self, state: &StateDir, report: &OrdersReport) -> Result<(), StateError> {
+    pub fn acknowledge_report(&mut self, state: &StateDir, report: &OrdersReport) -> Result<(), StateError> {
         self.unreported.retain(|outcome| !report.outcomes.contains(outcome));
         let next = self.record.as_ref().and_then(|record| record.without_outcomes(&report.outcomes));
-        next.map_or(Ok(()), |next| self.persist(state, next))
+        next.map_or(Ok(()), |next| self.persist_record(state, next))
     }
 
     /// Takes the bundle and roster from an enrollment answer. The identity has already stored the bundle.
     ///
     /// # Errors
     /// [`StateError`]; the next reply or start supplies the rest.
-    pub fn accept_enrollment(
+    pub fn accept_bundle_and_roster(
         &mut self,
         state: &StateDir,
         bundle: Option<&VerifiedBundle>,
@@ -199,7 +199,7 @@ impl OrderInbox {
         let (Some(roster), Some(bundle)) = (roster, &self.bundle) else { return Ok(()) };
         // It was verified with the answer's own bundle, which may be older, so its worker may have been retired since.
         let roster = roster.signed().verify(bundle, &self.fleet);
-        match roster.and_then(|roster| self.roster.with_roster(roster, bundle)) {
+        match roster.and_then(|roster| self.roster.with_newer_roster(roster, bundle)) {
             Ok(Some(next)) => self.persist_roster(state, next),
             Ok(None) => Ok(()),
             Err(error) => {
@@ -238,7 +238,8 @@ impl OrderInbox {
     }
 
     fn accept_bundle(&mut self, state: &StateDir, signed: &SignedBundle) -> Result<(), OfferError> {
-        let new = signed.verify(&self.fleet_root).and_then(|new| bundle::accept(self.bundle.as_ref(), new));
+        let new =
+            signed.verify(&self.fleet_root).and_then(|new| bundle::accept_unless_rollback(self.bundle.as_ref(), new));
         let new = new.map_err(|error| OfferError::Refused("bundle", error.into()))?;
         if self.bundle.as_ref() != Some(&new) {
             state.replace_json(StateFile::Bundle, new.signed())?;
@@ -250,7 +251,7 @@ impl OrderInbox {
 
     fn accept_roster(&mut self, state: &StateDir, signed: &SignedRoster) -> Result<(), OfferError> {
         let bundle = self.bundle.as_ref().ok_or(OfferError::NoBundle)?;
-        let new = signed.verify(bundle, &self.fleet).and_then(|new| self.roster.with_roster(new, bundle));
+        let new = signed.verify(bundle, &self.fleet).and_then(|new| self.roster.with_newer_roster(new, bundle));
         match new.map_err(|error| OfferError::Refused("roster", error.into()))? {
             Some(next) => Ok(self.persist_roster(state, next)?),
             None => Ok(()),
@@ -270,10 +271,10 @@ impl OrderInbox {
             Err(FreshnessError::NotRequested) => return Ok(()),
             Err(error) => return Err(OfferError::Refused("worker time", error.into())),
         }
-        let Some(time) = self.freshness.time(node.since_boot) else { return Ok(()) };
+        let Some(time) = self.freshness.worker_time(node.since_boot) else { return Ok(()) };
         self.answered_at = Some(time.now());
         if self.record.is_none() {
-            self.persist(state, OrderRecord::after_loss(time.now()))?;
+            self.persist_record(state, OrderRecord::after_record_loss(time.now()))?;
         }
         Ok(())
     }
@@ -287,21 +288,21 @@ impl OrderInbox {
         if self.record.as_ref().is_some_and(|record| record.pending_shutdown().is_some()) {
             return Ok(());
         }
-        match self.verify(signed, node) {
+        match self.verify_into_next_record(signed, node) {
             Ok(next) => {
                 self.stops_arriving =
                     next.recently_executed().last().is_some_and(|done| done.kind == OrderKind::ExecStop);
-                self.persist(state, next)?;
+                self.persist_record(state, next)?;
                 self.refused.retain(|(order_id, _)| *order_id != signed.id());
                 self.unreported.retain(|outcome| outcome.order_id != signed.id());
                 self.has_news = true;
-                tracing::info!("order {} accepted", signed.id().code());
+                tracing::info!("order {} accepted", signed.id().verification_code());
             }
             Err(RefusedOrder { why, next }) => {
                 // Store before reporting: an owner who sees the refusal may issue another order, and this one must not
                 // run after it.
                 if let Some(next) = next {
-                    self.persist(state, *next)?;
+                    self.persist_record(state, *next)?;
                 }
                 self.queue_refusal(signed, &why, node.now);
             }
@@ -309,16 +310,15 @@ impl OrderInbox {
         Ok(())
     }
 
-    /// Returns the context that orders are currently checked against.
-    fn checker<'a>(
+    fn record_and_check_context<'a>(
         &'a self,
         policy: &'a Policy,
         hostname: &'a Hostname,
         since_boot: Duration,
     ) -> Result<(&'a OrderRecord, CheckContext<'a>), OrderRefusal> {
-        let time = self.freshness.time(since_boot);
+        let time = self.freshness.worker_time(since_boot);
         let (Some(record), Some(bundle)) = (&self.record, &self.bundle) else { return Err(OrderRefusal::NoFreshness) };
-        let Some(roster) = self.roster.roster() else {
+        let Some(roster) = self.roster.trusted_roster() else {
             let behind = |current| OrderRefusal::RosterBehind { local: 0, current };
             return Err(time.map_or(OrderRefusal::NoFreshness, |time| behind(time.roster_version())));
         };
@@ -331,27 +331,30 @@ impl OrderInbox {
             roster,
             bundle_version: bundle.bundle().version,
             time,
-            memory: record.memory(),
+            memory: record.replay_memory(),
         };
         Ok((record, checker))
     }
 
     /// Returns the record of orders, unless it was lost.
     #[must_use]
-    pub const fn record(&self) -> Option<&OrderRecord> {
+    pub const fn order_record(&self) -> Option<&OrderRecord> {
         self.record.as_ref()
     }
 
     /// Checks a queued job's order again: its time, the roster or the policy may have changed while it waited.
     #[must_use]
-    pub fn clearance(&self, order: OrderId, hostname: &Hostname, since_boot: Duration) -> Clearance {
-        let policy = self.policy();
-        let Ok((record, checker)) = self.checker(&policy, hostname, since_boot) else { return Clearance::Later };
-        let Some(signed) = record.job(order).filter(|_| record.pending_shutdown().is_none() && !self.stops_arriving)
+    pub fn job_clearance(&self, order: OrderId, hostname: &Hostname, since_boot: Duration) -> Clearance {
+        let policy = self.read_policy();
+        let Ok((record, checker)) = self.record_and_check_context(&policy, hostname, since_boot) else {
+            return Clearance::Later;
+        };
+        let Some(signed) =
+            record.open_job_order(order).filter(|_| record.pending_shutdown().is_none() && !self.stops_arriving)
         else {
             return Clearance::Later;
         };
-        match signed.check(&checker) {
+        match signed.verify(&checker) {
             // The memory is checked last, and has contained this order since it was queued.
             Ok(_) | Err(OrderRefusal::AlreadyDone) => Clearance::Granted,
             Err(OrderRefusal::NoFreshness | OrderRefusal::BundleBehind { .. } | OrderRefusal::RosterBehind { .. }) => {
@@ -368,32 +371,36 @@ impl OrderInbox {
     ///
     /// # Errors
     /// [`StateError`]: it stays there, and its file keeps it from starting again.
-    pub fn dequeue(&mut self, state: &StateDir, order: OrderId) -> Result<(), StateError> {
+    pub fn dequeue_job(&mut self, state: &StateDir, order: OrderId) -> Result<(), StateError> {
         let next = self.record.as_ref().and_then(|record| record.without_job(order));
-        next.map_or(Ok(()), |next| self.persist(state, next))
+        next.map_or(Ok(()), |next| self.persist_record(state, next))
     }
 
     /// Returns whether jobs are queued while the worker time is unknown.
     #[must_use]
-    pub fn jobs_need_time(&self, since_boot: Duration) -> bool {
-        self.freshness.time(since_boot).is_none()
-            && self.record.as_ref().is_some_and(|record| !record.jobs().is_empty())
+    pub fn jobs_need_worker_time(&self, since_boot: Duration) -> bool {
+        self.freshness.worker_time(since_boot).is_none()
+            && self.record.as_ref().is_some_and(|record| !record.open_job_orders().is_empty())
     }
 
     /// Returns whether an order has a new outcome since the last call. If so, the next heartbeat is sent immediately.
-    pub fn take_news(&mut self) -> bool {
+    pub fn take_new_outcome_flag(&mut self) -> bool {
         std::mem::take(&mut self.has_news)
     }
 
     /// Verifies that an owner signed the order for this node and that it is valid now, and returns the record that
     /// remembers it and puts it in force.
-    fn verify(&self, signed: &SignedOrder, node: NodeContext<'_>) -> Result<OrderRecord, RefusedOrder> {
-        let policy = self.policy();
-        let (record, checker) = self.checker(&policy, node.hostname, node.since_boot)?;
-        match signed.check(&checker) {
+    fn verify_into_next_record(
+        &self,
+        signed: &SignedOrder,
+        node: NodeContext<'_>,
+    ) -> Result<OrderRecord, RefusedOrder> {
+        let policy = self.read_policy();
+        let (record, checker) = self.record_and_check_context(&policy, node.hostname, node.since_boot)?;
+        match signed.verify(&checker) {
             Ok(verified) => record.with_order(signed, verified, |body| orders::plan(body, &node), node.now),
             Err(refusal) => {
-                let Some(memory) = signed.remember_refused(&checker, &refusal) else { return Err(refusal.into()) };
+                let Some(memory) = signed.memory_with_refusal(&checker, &refusal) else { return Err(refusal.into()) };
                 let next = record.with_memory(memory)?;
                 Err(RefusedOrder { why: refusal.into(), next: Some(Box::new(next)) })
             }
@@ -403,7 +410,8 @@ impl OrderInbox {
     /// Queues a refusal for reporting, in memory only.
     fn queue_refusal(&mut self, signed: &SignedOrder, refusal: &OrderError, at: UnixTime) {
         let (order_id, code) = (signed.id(), refusal.code());
-        let reported_code = self.record.as_ref().map_or(Some(code), |record| record.outcome_of_repeat(order_id, code));
+        let reported_code =
+            self.record.as_ref().map_or(Some(code), |record| record.refusal_code_for_repeat(order_id, code));
         self.unreported.retain(|outcome| outcome.order_id != order_id);
         self.unreported.push(NodeOutcome { order_id, refused: reported_code });
         keep_last(&mut self.unreported, OUTCOMES_MAX);
@@ -414,31 +422,37 @@ impl OrderInbox {
         if !self.refused.iter().any(|(known, seen)| *known == order_id && seen.refused == Some(code)) {
             self.has_news = true;
             let why = lucia_proto::base::text::escape(&crate::host::error_chain(refusal));
-            tracing::warn!("order {} refused ({}): {why}; {}", order_id.code(), code.as_str(), code.hint());
+            tracing::warn!(
+                "order {} refused ({}): {why}; {}",
+                order_id.verification_code(),
+                code.as_str(),
+                code.hint()
+            );
         }
         let kind = OrderHead::parse(&signed.head_json).ok().map(|head| head.kind);
         self.refused.retain(|(known, _)| *known != order_id);
-        self.refused.push((order_id, RecentOrder { code: order_id.code(), kind, at, refused: Some(code) }));
+        self.refused
+            .push((order_id, RecentOrder { code: order_id.verification_code(), kind, at, refused: Some(code) }));
         keep_last(&mut self.refused, ORDERS_SHOWN);
     }
 
     /// Writes the record, then switches to it.
-    fn persist(&mut self, state: &StateDir, next: OrderRecord) -> Result<(), StateError> {
+    fn persist_record(&mut self, state: &StateDir, next: OrderRecord) -> Result<(), StateError> {
         next.write(state)?;
         self.record = Some(next);
         self.is_persisted = true;
-        self.refresh_keys();
+        self.refresh_ordered_keys();
         Ok(())
     }
 
-    fn refresh_keys(&mut self) {
+    fn refresh_ordered_keys(&mut self) {
         let keys = self.record.as_ref().map_or_else(OrderedKeys::unknown, |record| orders::desired_state(record).keys);
         self.keys = Arc::new(keys);
     }
 
     fn set_bundle(&mut self, bundle: VerifiedBundle) {
-        self.roster.verify(&bundle, &self.fleet);
-        self.freshness.revalidate(&bundle);
+        self.roster.reverify_with_bundle(&bundle, &self.fleet);
+        self.freshness.drop_answer_if_untrusted(&bundle);
         self.bundle = Some(bundle);
     }
 
@@ -466,7 +480,7 @@ impl OrderInbox {
 
     /// Returns whether an owner's order is about to end this instance, which reports that first.
     #[must_use]
-    pub fn is_leaving(&self) -> bool {
+    pub fn has_pending_exit(&self) -> bool {
         self.record
             .as_ref()
             .is_some_and(|record| record.pending_shutdown().is_some_and(|open| open.act != Shutdown::OtherGoesOn))
@@ -478,30 +492,30 @@ impl OrderInbox {
         let record = self.record.as_ref()?;
         let order = record.pending_shutdown()?;
         let is_reported = self.final_report_attempts >= FINAL_REPORT_ATTEMPTS_MAX
-            || record.unreported().iter().all(|outcome| outcome.order_id != order.order_id);
+            || record.unreported_outcomes().iter().all(|outcome| outcome.order_id != order.order_id);
         // An instance that was not kept no longer represents the node. After a split, the controller waits for the
         // report.
         let is_finished = is_reported || order.act == Shutdown::OtherGoesOn;
-        is_finished.then(|| stop_message(order).map_or(ExitReason::Removed, ExitReason::Stopped))
+        is_finished.then(|| shutdown_message(order).map_or(ExitReason::Removed, ExitReason::Stopped))
     }
 
     /// Returns this machine's policy for orders.
     #[must_use]
-    pub fn policy(&self) -> Policy {
+    pub fn read_policy(&self) -> Policy {
         policy::read(&self.root)
     }
 
     /// Returns the status that `status` and `why` show.
     #[must_use]
     pub fn status(&self, policy: &Policy) -> OwnersStatus {
-        let roster = self.roster.roster();
+        let roster = self.roster.trusted_roster();
         let owners = roster.iter().flat_map(|roster| &roster.roster().owners);
-        let rules = policy.in_force().map(|RuleInForce { kind, rule, .. }| {
+        let rules = policy.rules_in_force().map(|RuleInForce { kind, rule, .. }| {
             (kind, roster.map_or(rule, |roster| policy.rules.stricter_rule(roster.policy(), kind)))
         });
         let done = self.record.as_ref().map_or(&[][..], OrderRecord::recently_executed);
         let done = done.iter().map(|done| RecentOrder {
-            code: done.order_id.code(),
+            code: done.order_id.verification_code(),
             kind: Some(done.kind),
             at: done.at,
             refused: None,

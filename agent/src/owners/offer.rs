@@ -97,7 +97,7 @@ impl Offer {
 }
 
 /// Round-trips through text, so that the part is parsed as strictly as a whole response.
-fn parse_part<T: DeserializeOwned>(what: &'static str, part: &Value, max: usize) -> Result<T, OfferError> {
-    let text = json::to_string(part).map_err(|source| OfferError::Malformed(what, source))?;
-    json::from_str(&text, max, JSON_DEPTH_MAX).map_err(|source| OfferError::Malformed(what, source))
+fn parse_part<T: DeserializeOwned>(part_name: &'static str, part: &Value, max_bytes: usize) -> Result<T, OfferError> {
+    let text = json::to_string(part).map_err(|source| OfferError::Malformed(part_name, source))?;
+    json::from_str(&text, max_bytes, JSON_DEPTH_MAX).map_err(|source| OfferError::Malformed(part_name, source))
 }

@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use lucia_daemon::failure::Failure;
 use lucia_durable::{DirError, FileName};
 use lucia_proto::base::names::AccountName;
-use lucia_proto::node::agent::{LEGACY_KINDS, node_kinds};
+use lucia_proto::node::agent::{LEGACY_KINDS, node_order_kinds};
 use lucia_proto::node::logs::LogSource;
 use lucia_proto::node::queries::QueryKind;
 use lucia_proto::orders::{LaterKind, OrderKind};
@@ -91,7 +91,7 @@ pub struct RuleInForce {
 }
 
 impl Policy {
-    fn unusable(error: PolicyError) -> Self {
+    fn forbid_all_after_error(error: PolicyError) -> Self {
         Self {
             rules: OrderPolicy::forbid_all(),
             local_accounts: BTreeSet::new(),
@@ -103,10 +103,10 @@ impl Policy {
     }
 
     /// Returns the rule in force for each kind that a node carries out.
-    pub fn in_force(&self) -> impl Iterator<Item = RuleInForce> {
-        node_kinds().map(|kind| RuleInForce {
+    pub fn rules_in_force(&self) -> impl Iterator<Item = RuleInForce> {
+        node_order_kinds().map(|kind| RuleInForce {
             kind,
-            rule: self.rules.rule(kind),
+            rule: self.rules.effective_rule(kind),
             from: match (self.fallback_source, self.rules.explicit_rule(kind)) {
                 (RuleSource::Default, Some(_)) => RuleSource::File,
                 (rest, _) => rest,
@@ -120,21 +120,20 @@ impl Policy {
 pub fn read(root: &Root) -> Policy {
     match read_text(root) {
         Ok(None) => Policy {
-            rules: built_in(),
+            rules: built_in_rules(),
             queries: BTreeSet::new(),
             logs: Vec::new(),
             local_accounts: BTreeSet::new(),
             refused: None,
             fallback_source: RuleSource::BuiltIn,
         },
-        Ok(Some(text)) => parse(&text).map_or_else(Policy::unusable, restrict_to_known_kinds),
-        Err(error) => Policy::unusable(error),
+        Ok(Some(text)) => parse(&text).map_or_else(Policy::forbid_all_after_error, restrict_to_known_kinds),
+        Err(error) => Policy::forbid_all_after_error(error),
     }
 }
 
-/// Returns the rules that apply without a file.
-fn built_in() -> OrderPolicy {
-    LEGACY_KINDS.iter().fold(OrderPolicy::forbid_all(), |policy, kind| policy.with(*kind, Rule::Allow))
+fn built_in_rules() -> OrderPolicy {
+    LEGACY_KINDS.iter().fold(OrderPolicy::forbid_all(), |policy, kind| policy.with_rule(*kind, Rule::Allow))
 }
 
 /// Returns the file's text, if it exists and can be trusted.
@@ -157,9 +156,9 @@ pub fn read_text(root: &Root) -> Result<Option<String>, PolicyError> {
 /// Keeps the part that applies to this agent. An order that restores a newer agent must not be refused because the
 /// policy names that agent's kinds.
 fn restrict_to_known_kinds(PolicyFile { rules, local_accounts, queries, logs }: PolicyFile) -> Policy {
-    let kinds: Vec<String> = rules.later().map(LaterKind::to_string).collect();
+    let kinds: Vec<String> = rules.unknown_kinds().map(LaterKind::to_string).collect();
     if rules.default_rule() != Rule::Forbid && !kinds.is_empty() {
-        return Policy::unusable(PolicyError::UnknownKindsWithDefault(kinds));
+        return Policy::forbid_all_after_error(PolicyError::UnknownKindsWithDefault(kinds));
     }
     let refused = (!kinds.is_empty()).then_some(PolicyError::UnknownKinds(kinds));
     Policy { rules, local_accounts, queries, logs, refused, fallback_source: RuleSource::Default }
@@ -225,15 +224,19 @@ mod tests {
             assert!(refused.is_none(), "{step}");
             for kind in OrderKind::ALL {
                 let ours = LEGACY_KINDS.contains(kind);
-                assert_eq!(rules.rule(*kind), if ours { Rule::Allow } else { Rule::Forbid }, "{step}: {kind:?}");
+                assert_eq!(
+                    rules.effective_rule(*kind),
+                    if ours { Rule::Allow } else { Rule::Forbid },
+                    "{step}: {kind:?}"
+                );
             }
             scratch.put("etc/lucia/agent.toml", "");
         }
         scratch.put(PATH, "ssh-key = \"two-owners\"\n");
         let Policy { rules, refused, .. } = read(&scratch.root());
         assert!(refused.is_none());
-        assert_eq!(rules.rule(OrderKind::SshKey), Rule::TwoOwners);
-        assert_eq!(rules.rule(OrderKind::RemoveIdentity), Rule::Forbid);
+        assert_eq!(rules.effective_rule(OrderKind::SshKey), Rule::TwoOwners);
+        assert_eq!(rules.effective_rule(OrderKind::RemoveIdentity), Rule::Forbid);
     }
 
     // spec: AO-1
@@ -277,7 +280,7 @@ mod tests {
             let Policy { rules, refused, .. } = read(&scratch.root());
             let error = refused.unwrap_or_else(|| panic!("{name} is taken"));
             assert!(!crate::host::error_chain(&error).contains('\n'), "{name}");
-            assert!(OrderKind::ALL.iter().all(|kind| rules.rule(*kind) == Rule::Forbid), "{name}");
+            assert!(OrderKind::ALL.iter().all(|kind| rules.effective_rule(*kind) == Rule::Forbid), "{name}");
         }
     }
 
@@ -285,16 +288,16 @@ mod tests {
     #[test]
     fn each_rule_reports_its_source() {
         let scratch = Scratch::new();
-        let from = |policy: &Policy| -> Vec<RuleInForce> { policy.in_force().collect() };
-        let all = |rule, from| -> Vec<_> { node_kinds().map(|kind| RuleInForce { kind, rule, from }).collect() };
-        for one in read(&scratch.root()).in_force() {
+        let from = |policy: &Policy| -> Vec<RuleInForce> { policy.rules_in_force().collect() };
+        let all = |rule, from| -> Vec<_> { node_order_kinds().map(|kind| RuleInForce { kind, rule, from }).collect() };
+        for one in read(&scratch.root()).rules_in_force() {
             let rule = if LEGACY_KINDS.contains(&one.kind) { Rule::Allow } else { Rule::Forbid };
             assert_eq!((one.rule, one.from), (rule, RuleSource::BuiltIn), "{:?}", one.kind);
         }
         for (text, rest) in [("", Rule::Forbid), ("default = \"two-owners\"\n", Rule::TwoOwners)] {
             scratch.put(PATH, &format!("{text}ssh-key = \"allow\"\n"));
             std::fs::set_permissions(scratch.root().join(PATH), Permissions::from_mode(0o644)).unwrap();
-            for one in read(&scratch.root()).in_force() {
+            for one in read(&scratch.root()).rules_in_force() {
                 let named = one.kind == OrderKind::SshKey;
                 let want = if named { (Rule::Allow, RuleSource::File) } else { (rest, RuleSource::Default) };
                 assert_eq!((one.rule, one.from), want, "{:?}", one.kind);
@@ -321,16 +324,16 @@ mod tests {
             assert!(matches!(refused, Some(PolicyError::UnknownKinds(kinds)) if kinds == ["later"]));
             for kind in OrderKind::ALL {
                 let want = if *kind == OrderKind::SshKey { Rule::TwoOwners } else { Rule::Forbid };
-                assert_eq!(rules.rule(*kind), want, "{kind:?}");
+                assert_eq!(rules.effective_rule(*kind), want, "{kind:?}");
             }
         }
         for default in ["allow", "two-owners"] {
             let Policy { rules, refused, .. } = read(&format!("default = \"{default}\"\nlater = \"forbid\"\n"));
             assert!(matches!(refused, Some(PolicyError::UnknownKindsWithDefault { .. })));
-            assert!(OrderKind::ALL.iter().all(|kind| rules.rule(*kind) == Rule::Forbid), "{default}");
+            assert!(OrderKind::ALL.iter().all(|kind| rules.effective_rule(*kind) == Rule::Forbid), "{default}");
         }
         let Policy { rules, refused, .. } = read("ssh-key = \"allow\"\nEXEC = \"allow\"\n");
         assert!(matches!(refused, Some(PolicyError::Invalid { .. })));
-        assert_eq!(rules.rule(OrderKind::SshKey), Rule::Forbid, "a word that is no kind");
+        assert_eq!(rules.effective_rule(OrderKind::SshKey), Rule::Forbid, "a word that is no kind");
     }
 }

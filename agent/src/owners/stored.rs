@@ -11,7 +11,7 @@ use crate::host::state::{StateDir, StateError, StateFile};
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 struct StoredRoster {
-    /// Kept even when the roster itself is no longer trusted; [`roster::accept`] decides whether it still counts.
+    /// Kept even when the roster itself is no longer trusted; [`roster::accept_unless_rollback`] decides whether it still counts.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     mark: Option<TakenRoster>,
     /// Always true: otherwise the previous agent version would accept unsigned SSH keys.
@@ -52,23 +52,24 @@ impl CurrentRoster {
 
     /// Returns the roster, if it is currently trusted.
     #[must_use]
-    pub const fn roster(&self) -> Option<&VerifiedRoster> {
+    pub const fn trusted_roster(&self) -> Option<&VerifiedRoster> {
         self.verified.as_ref()
     }
 
     /// Returns the roster's version, or 0 if there has never been one.
     #[must_use]
     pub fn version(&self) -> u64 {
-        self.stored.mark.map_or(0, |taken| taken.mark().version)
+        self.stored.mark.map_or(0, |taken| taken.version_mark().version)
     }
 
     /// Verifies the stored roster against a bundle. If its worker is no longer listed, the roster is not trusted, but
     /// its mark is kept.
-    pub fn verify(&mut self, bundle: &VerifiedBundle, fleet: &Digest) {
+    pub fn reverify_with_bundle(&mut self, bundle: &VerifiedBundle, fleet: &Digest) {
         let warn = |error: &RosterError| tracing::warn!("rejected the saved roster: {error}");
         self.verified = self.stored.roster.as_ref().and_then(|signed| {
             let checked = signed.verify(bundle, fleet);
-            let checked = checked.and_then(|verified| roster::accept(self.stored.mark.as_ref(), verified, bundle));
+            let checked = checked
+                .and_then(|verified| roster::accept_unless_rollback(self.stored.mark.as_ref(), verified, bundle));
             checked.inspect_err(warn).ok()
         });
     }
@@ -78,8 +79,8 @@ impl CurrentRoster {
     ///
     /// # Errors
     /// If `new` is older, or is a different roster with the same version.
-    pub fn with_roster(&self, new: VerifiedRoster, bundle: &VerifiedBundle) -> Result<Option<Self>, RosterError> {
-        let new = roster::accept(self.stored.mark.as_ref(), new, bundle)?;
+    pub fn with_newer_roster(&self, new: VerifiedRoster, bundle: &VerifiedBundle) -> Result<Option<Self>, RosterError> {
+        let new = roster::accept_unless_rollback(self.stored.mark.as_ref(), new, bundle)?;
         if self.verified.as_ref() == Some(&new) {
             return Ok(None);
         }

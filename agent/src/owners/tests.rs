@@ -40,7 +40,7 @@ fn start() -> StartId {
 
 impl InboxFixture {
     fn status(&self) -> OwnersStatus {
-        self.inbox.status(&self.inbox.policy())
+        self.inbox.status(&self.inbox.read_policy())
     }
 
     fn new() -> Self {
@@ -138,7 +138,7 @@ impl InboxFixture {
 
     fn acknowledge_report(&mut self) {
         let report = self.next_report();
-        self.inbox.acknowledge(&self.state, &report).unwrap();
+        self.inbox.acknowledge_report(&self.state, &report).unwrap();
     }
 
     /// Restarts the daemon within the same boot.
@@ -152,7 +152,7 @@ impl InboxFixture {
     }
 
     fn accounts(&self) -> Vec<(String, usize)> {
-        let keys = self.inbox.keys();
+        let keys = self.inbox.ordered_ssh_keys();
         keys.accounts.iter().map(|(account, keys)| (account.to_string(), keys.len())).collect()
     }
 
@@ -211,7 +211,7 @@ fn open_inbox(scratch: &Scratch, state: &StateDir, world: &OrderWorld) -> OrderI
 fn first_roster_is_stored_with_an_empty_record() {
     let mut fixture = InboxFixture::ready();
     fixture.restart();
-    assert!(!fixture.inbox.keys().is_partial);
+    assert!(!fixture.inbox.ordered_ssh_keys().is_partial);
 }
 
 #[test]
@@ -219,7 +219,7 @@ fn refused_one_shot_is_remembered_but_state_is_not() {
     let world = OrderWorld::new(NOW);
     for (kind, remembered) in [(OrderKind::SshKey, false), (OrderKind::RemoveIdentity, true)] {
         let signed = world.order(kind);
-        let verified = signed.check(&world.check_context(kind)).unwrap();
+        let verified = signed.verify(&world.check_context(kind)).unwrap();
         let after = OrderRecord::empty().with_order(&signed, verified, |_| Err(OrderError::FormerStart), NOW);
         assert_eq!(after.err().unwrap().next.is_some(), remembered, "{kind:?}");
     }

@@ -23,11 +23,11 @@ fn container_state(
     Container { restart_count, state, config, .. }: Container,
 ) -> Option<ContainerState> {
     Some(ContainerState {
-        name: Text::truncated(name.as_str())?,
-        image: Text::truncated(&config.image)?,
-        state: Text::truncated(&state.status)?,
-        health: state.health.and_then(|health| Text::truncated(&health.status)),
+        name: Text::from_str_lossy(name.as_str())?,
+        image: Text::from_str_lossy(&config.image)?,
+        state: Text::from_str_lossy(&state.status)?,
+        health: state.health.and_then(|health| Text::from_str_lossy(&health.status)),
         restarts: restart_count,
-        project: config.labels.and_then(|labels| Text::truncated(&labels.project?)),
+        project: config.labels.and_then(|labels| Text::from_str_lossy(&labels.project?)),
     })
 }

@@ -44,7 +44,7 @@ impl<R: Runner> QuerySources<'_, R> {
             QueryBody::ExecStatus(query) => {
                 json::to_string(&exec_status::read_progress(&query, self.root, &self.inbox.borrow()))
             }
-            QueryBody::CheckUpdates(_) => json::to_string(&updates::request_check(self.root, self.updates)?),
+            QueryBody::CheckUpdates(_) => json::to_string(&updates::request_update_check(self.root, self.updates)?),
             QueryBody::Services(query) => json::to_string(&services::list_units(&query).await?),
             QueryBody::Containers(_) => json::to_string(&containers::list_containers(self.root).await?),
             QueryBody::Logs(query) => json::to_string(&logs::read_page(&query, self.root, self.runner).await?),
@@ -54,16 +54,16 @@ impl<R: Runner> QuerySources<'_, R> {
     }
 
     /// Answers an ask, or explains why it cannot be answered.
-    pub async fn answer(&self, query: Query, frozen: bool) -> QueryAnswer {
-        let allowed = if frozen { Err(QueryRefusal::Frozen) } else { self.authorize(&query) };
+    pub async fn answer(&self, query: Query, is_frozen: bool) -> QueryAnswer {
+        let allowed = if is_frozen { Err(QueryRefusal::Frozen) } else { self.authorize(&query) };
         let (refused, message, body) = match allowed {
             Err(refusal) => (Some(refusal), None, None),
             Ok(body) => match timeout(READ_LIMIT, Box::pin(self.run_query(body))).await {
                 Ok(Ok(answer)) => (None, None, Some(answer)),
-                Ok(Err(error)) => (Some(QueryRefusal::Failed), Message::truncated(&error_chain(&*error)), None),
+                Ok(Err(error)) => (Some(QueryRefusal::Failed), Message::from_str_lossy(&error_chain(&*error)), None),
                 Err(_) => (
                     Some(QueryRefusal::Failed),
-                    Message::truncated("the read timed out; try again, or ask for less"),
+                    Message::from_str_lossy("the read timed out; try again, or ask for less"),
                     None,
                 ),
             },
@@ -73,7 +73,7 @@ impl<R: Runner> QuerySources<'_, R> {
 
     fn authorize(&self, query: &Query) -> Result<QueryBody, QueryRefusal> {
         let kind = QueryKind::from_name(query.kind.as_str()).ok_or(QueryRefusal::Unknown)?;
-        let (policy, body) = (self.inbox.borrow().policy(), QueryBody::parse(kind, &query.body));
+        let (policy, body) = (self.inbox.borrow().read_policy(), QueryBody::parse(kind, &query.body));
         let is_listed = matches!(&body, Ok(QueryBody::Logs(logs)) if policy.logs.contains(&logs.source));
         if policy.queries.contains(&kind) || is_listed {
             body.map_err(|_| QueryRefusal::Malformed)

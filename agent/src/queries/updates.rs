@@ -32,7 +32,7 @@ pub struct SharedUpdates {
     recounts: watch::Sender<u8>,
 }
 
-pub(crate) fn request_check(root: &Root, updates: &SharedUpdates) -> Result<UpdateCheck, Failure> {
+pub(crate) fn request_update_check(root: &Root, updates: &SharedUpdates) -> Result<UpdateCheck, Failure> {
     require_apt(root)?;
     let refreshes = updates.last_refresh.borrow().is_none_or(|at| at.elapsed() >= REFRESH_INTERVAL);
     let has_failed = updates.summary.borrow().as_ref().is_some_and(|summary| summary.state == UpdateState::Failed);

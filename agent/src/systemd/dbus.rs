@@ -27,7 +27,7 @@ use zbus::proxy::SignalStream;
 use zbus::zvariant::{Fd, ObjectPath, OwnedObjectPath, OwnedValue, Type, Value};
 use zbus::{Connection, Proxy, connection};
 
-use super::job::{Job, Properties, base_properties, micros};
+use super::job::{Job, Properties, base_unit_properties, to_micros_value};
 use super::program::{ENVIRONMENT, Invocation, UnitJob};
 use super::{JobRunner, JobUnits, Program, ProgramOutput, Runner, ServiceAction, UnitError};
 
@@ -80,7 +80,7 @@ impl SystemBus {
         Ok(reply.body().deserialize::<OwnedValue>()?.try_into()?)
     }
 
-    async fn start_transient(&self, name: &str, properties: Properties) -> zbus::Result<OwnedObjectPath> {
+    async fn start_transient_unit(&self, name: &str, properties: Properties) -> zbus::Result<OwnedObjectPath> {
         self.call("StartTransientUnit", &(name, "fail", properties, Vec::<(&str, Properties)>::new())).await
     }
 
@@ -91,9 +91,12 @@ impl SystemBus {
 }
 
 /// Runs a short exchange with PID 1.
-async fn with_bus<T>(doing: &'static str, talk: impl AsyncFnOnce(SystemBus) -> zbus::Result<T>) -> Result<T, Failure> {
-    let talked = timeout(CALL_LIMIT, async { talk(SystemBus::connect().await?).await }).await;
-    talked.map_err(|_| timeout_error(doing, CALL_LIMIT))?.map_err(bus_error(doing))
+async fn with_bus<T>(
+    action: &'static str,
+    exchange: impl AsyncFnOnce(SystemBus) -> zbus::Result<T>,
+) -> Result<T, Failure> {
+    let talked = timeout(CALL_LIMIT, async { exchange(SystemBus::connect().await?).await }).await;
+    talked.map_err(|_| timeout_error(action, CALL_LIMIT))?.map_err(bus_error_mapper(action))
 }
 
 /// A service's state, as systemd reports it.
@@ -142,7 +145,7 @@ impl Systemd {
             let (Counted::<_, LISTED_MAX> { count, first }, mut units) = (listed.into_iter().collect(), Vec::new());
             for (name, _, _, active, sub, _, path, ..) in first.iter() {
                 let (Some(name), Some(active), Some(sub)) =
-                    (Text::truncated(name), Text::truncated(active), Text::truncated(sub))
+                    (Text::from_str_lossy(name), Text::from_str_lossy(active), Text::from_str_lossy(sub))
                 else {
                     continue;
                 };
@@ -170,7 +173,7 @@ impl Systemd {
 }
 
 impl JobRunner for Systemd {
-    async fn job_units(&self) -> Result<JobUnits, Failure> {
+    async fn list_job_units(&self) -> Result<JobUnits, Failure> {
         let kinds = OrderKind::ALL.iter().filter(|kind| kind.is_job());
         let patterns: Vec<_> = kinds.map(|kind| format!("lucia-{}-*", kind.as_str())).collect();
         with_bus("list job units", async |bus| {
@@ -195,7 +198,7 @@ impl JobRunner for Systemd {
             // A failed unit with this name would block the start. Usually there is no such unit, and that error is
             // ignored.
             let _ = bus.call::<()>("ResetFailedUnit", &(unit.as_str(),)).await;
-            bus.start_transient(&unit, job.properties()).await.map(drop)
+            bus.start_transient_unit(&unit, job.unit_properties()).await.map(drop)
         })
         .await
     }
@@ -210,15 +213,15 @@ impl JobRunner for Systemd {
 type ListedUnit = (String, String, String, String, String, String, OwnedObjectPath, u32, String, OwnedObjectPath);
 
 /// A systemd job's result: `done`, `failed`, `timeout`, ...
-type JobResult = String;
+type SystemdJobResult = String;
 
-fn bus_error(doing: &'static str) -> impl Fn(zbus::Error) -> Failure {
-    move |error| Failure::with_context(format!("cannot ask systemd over D-Bus to {doing}"), error)
+fn bus_error_mapper(action: &'static str) -> impl Fn(zbus::Error) -> Failure {
+    move |error| Failure::with_context(format!("cannot ask systemd over D-Bus to {action}"), error)
 }
 
 impl Manager {
-    async fn connect(doing: &'static str) -> Result<Self, Failure> {
-        let failed = bus_error(doing);
+    async fn connect_and_subscribe(action: &'static str) -> Result<Self, Failure> {
+        let failed = bus_error_mapper(action);
         let bus = SystemBus::connect().await.map_err(&failed)?;
         let proxy = Proxy::new(&bus.0, SYSTEMD, MANAGER_PATH, MANAGER).await.map_err(&failed)?;
         let removed = proxy.receive_signal("JobRemoved").await.map_err(&failed)?;
@@ -227,12 +230,12 @@ impl Manager {
     }
 
     /// Waits until `job` finishes. The signal was subscribed to before the job was created.
-    async fn wait_for_job(&mut self, job: &OwnedObjectPath, doing: &'static str) -> Result<JobResult, Failure> {
+    async fn wait_for_job(&mut self, job: &OwnedObjectPath, action: &'static str) -> Result<SystemdJobResult, Failure> {
         loop {
             let signal = poll_fn(|cx| Pin::new(&mut self.removed).poll_next(cx)).await;
-            let signal = signal.ok_or_else(|| bus_error(doing)(zbus::Error::InterfaceNotFound))?;
+            let signal = signal.ok_or_else(|| bus_error_mapper(action)(zbus::Error::InterfaceNotFound))?;
             let body = signal.body();
-            let parts = body.deserialize::<(u32, ObjectPath<'_>, &str, &str)>().map_err(bus_error(doing))?;
+            let parts = body.deserialize::<(u32, ObjectPath<'_>, &str, &str)>().map_err(bus_error_mapper(action))?;
             if parts.1 == **job {
                 return Ok(parts.3.to_owned());
             }
@@ -241,7 +244,7 @@ impl Manager {
 }
 
 impl Runner for Systemd {
-    async fn failed_units(&self) -> Option<u32> {
+    async fn count_failed_units(&self) -> Option<u32> {
         with_bus("count failed units", async |bus| bus.get_property(MANAGER_PATH, MANAGER, "NFailedUnits").await)
             .await
             .ok()
@@ -250,7 +253,7 @@ impl Runner for Systemd {
     async fn run(&self, program: &Program) -> Result<ProgramOutput, UnitError> {
         let run = program.invocation();
         let limit = run.limit.saturating_add(GRACE);
-        Ok(timeout(limit, run_unit(&run)).await.map_err(|_| timeout_error(run.label, limit))??)
+        Ok(timeout(limit, run_transient_unit(&run)).await.map_err(|_| timeout_error(run.label, limit))??)
     }
 
     async fn read_output_head(&self, program: &Program) -> Result<Vec<u8>, Failure> {
@@ -264,8 +267,8 @@ impl Runner for Systemd {
             ("SuccessExitStatus", Value::from((Vec::<i32>::new(), vec![nix::libc::SIGPIPE]))),
             ("LogLevelMax", Value::from(nix::libc::LOG_NOTICE)),
         ]);
-        let (name, mut bytes) = (unit_name(&run)?, Vec::new());
-        with_bus(run.label, async |bus| bus.start_transient(&name, properties).await).await?;
+        let (name, mut bytes) = (unique_unit_name(&run)?, Vec::new());
+        with_bus(run.label, async |bus| bus.start_transient_unit(&name, properties).await).await?;
         let mut receiver = receiver.take(run.output_max as u64);
         timeout(run.limit, receiver.read_to_end(&mut bytes))
             .await
@@ -273,11 +276,12 @@ impl Runner for Systemd {
         Ok(bytes)
     }
 
-    async fn control_service(&self, act: ServiceAction) -> Result<(), UnitError> {
-        let UnitJob { unit, method, doing } = act.dbus_job();
+    async fn control_service(&self, action: ServiceAction) -> Result<(), UnitError> {
+        let UnitJob { unit, method, doing } = action.unit_method_and_description();
         let done = async {
-            let mut manager = Manager::connect(doing).await?;
-            let job: OwnedObjectPath = manager.bus.call(method, &(unit, "replace")).await.map_err(bus_error(doing))?;
+            let mut manager = Manager::connect_and_subscribe(doing).await?;
+            let job: OwnedObjectPath =
+                manager.bus.call(method, &(unit, "replace")).await.map_err(bus_error_mapper(doing))?;
             manager.wait_for_job(&job, doing).await
         };
         match timeout(JOB_LIMIT, done).await.map_err(|_| timeout_error(doing, JOB_LIMIT))??.as_str() {
@@ -287,18 +291,19 @@ impl Runner for Systemd {
     }
 }
 
-fn timeout_error(what: &'static str, limit: Duration) -> Failure {
-    Failure::new(format!("{what} timed out after {} s", limit.as_secs()))
+fn timeout_error(action: &'static str, limit: Duration) -> Failure {
+    Failure::new(format!("{action} timed out after {} s", limit.as_secs()))
 }
 
-async fn run_unit(run: &Invocation) -> Result<ProgramOutput, Failure> {
-    let doing = run.label;
-    let failed = bus_error(doing);
-    let mut manager = Manager::connect(doing).await?;
+async fn run_transient_unit(invocation: &Invocation) -> Result<ProgramOutput, Failure> {
+    let doing = invocation.label;
+    let failed = bus_error_mapper(doing);
+    let mut manager = Manager::connect_and_subscribe(doing).await?;
     let (sender, mut receiver) = pipe::pipe()?;
     let output = sender.into_blocking_fd()?;
-    let name = unit_name(run)?;
-    let job = manager.bus.start_transient(&name, invocation_properties(run, output)).await.map_err(&failed)?;
+    let name = unique_unit_name(invocation)?;
+    let job =
+        manager.bus.start_transient_unit(&name, invocation_properties(invocation, output)).await.map_err(&failed)?;
     let mut captured = Vec::new();
     // Read while it runs, or a program with a lot of output would block until it is killed.
     let result = {
@@ -308,18 +313,20 @@ async fn run_unit(run: &Invocation) -> Result<ProgramOutput, Failure> {
         loop {
             tokio::select! {
                 result = &mut over => break result?,
-                more = read_some(&mut receiver, &mut captured, run.output_max), if open => open = more,
+                more = try_read_chunk(&mut receiver, &mut captured, invocation.output_max), if open => open = more,
             }
         }
     };
     // Drain the pipe, without waiting for an orphan that holds it open.
-    let _ =
-        timeout(DRAIN_LIMIT, async { while read_some(&mut receiver, &mut captured, run.output_max).await {} }).await;
+    let _ = timeout(DRAIN_LIMIT, async {
+        while try_read_chunk(&mut receiver, &mut captured, invocation.output_max).await {}
+    })
+    .await;
     let unit: OwnedObjectPath = manager.bus.call("GetUnit", &(name.as_str(),)).await.map_err(&failed)?;
     let code: i32 = manager.bus.get_property(&unit, SERVICE, "ExecMainCode").await.map_err(&failed)?;
     let status: i32 = manager.bus.get_property(&unit, SERVICE, "ExecMainStatus").await.map_err(&failed)?;
     if result == "timeout" {
-        return Err(timeout_error(doing, run.limit));
+        return Err(timeout_error(doing, invocation.limit));
     }
     Ok(ProgramOutput {
         code: (code == EXITED).then_some(status),
@@ -328,34 +335,34 @@ async fn run_unit(run: &Invocation) -> Result<ProgramOutput, Failure> {
 }
 
 /// Reads once, keeping what fits and dropping the rest. Returns false at end of file.
-async fn read_some(from: &mut pipe::Receiver, into: &mut Vec<u8>, max: usize) -> bool {
+async fn try_read_chunk(reader: &mut pipe::Receiver, buffer: &mut Vec<u8>, max_bytes: usize) -> bool {
     let mut chunk = [0; 4096];
-    let read = from.read(&mut chunk).await.unwrap_or(0);
-    let room = max.saturating_sub(into.len());
-    into.extend(chunk.iter().take(read).take(room));
+    let read = reader.read(&mut chunk).await.unwrap_or(0);
+    let room = max_bytes.saturating_sub(buffer.len());
+    buffer.extend(chunk.iter().take(read).take(room));
     read > 0
 }
 
 /// Returns a unique unit name, so that two agents or two concurrent requests never collide.
-fn unit_name(run: &Invocation) -> Result<String, NoRandomness> {
+fn unique_unit_name(invocation: &Invocation) -> Result<String, NoRandomness> {
     let random = random::bytes::<8>()?;
-    Ok(format!("lucia-{}-{:016x}.service", run.label, u64::from_be_bytes(*random)))
+    Ok(format!("lucia-{}-{:016x}.service", invocation.label, u64::from_be_bytes(*random)))
 }
 
-fn invocation_properties(run: &Invocation, output: std::os::fd::OwnedFd) -> Properties {
-    let mut properties = base_properties(run.path, &run.arguments, run.sandbox);
+fn invocation_properties(invocation: &Invocation, output: std::os::fd::OwnedFd) -> Properties {
+    let mut properties = base_unit_properties(invocation.path, &invocation.arguments, invocation.sandbox);
     properties.extend([
-        ("Description", Value::from(format!("Lucia node agent: {}", run.label))),
+        ("Description", Value::from(format!("Lucia node agent: {}", invocation.label))),
         ("Type", Value::from("oneshot")),
         ("AddRef", Value::from(true)),
         ("Environment", Value::from(ENVIRONMENT.to_vec())),
-        ("TimeoutStartUSec", micros(run.limit)),
+        ("TimeoutStartUSec", to_micros_value(invocation.limit)),
         // getent's status for "not found", which should not be logged as a unit failure.
         ("SuccessExitStatus", Value::from((vec![2_i32], Vec::<i32>::new()))),
         ("KillMode", Value::from("control-group")),
     ]);
-    properties.extend(run.writable.map(|dir| ("ReadWritePaths", Value::from(vec![dir.to_owned()]))));
-    if run.needs_run_sshd {
+    properties.extend(invocation.writable.map(|dir| ("ReadWritePaths", Value::from(vec![dir.to_owned()]))));
+    if invocation.needs_run_sshd {
         properties.extend([
             ("RuntimeDirectory", Value::from(vec!["sshd".to_owned()])),
             ("RuntimeDirectoryMode", Value::from(0o755_u32)),

@@ -54,7 +54,7 @@ impl FakeRunner {
     fn respond(&self, request: &RunnerCall) -> ScriptedResult {
         let word = match request {
             RunnerCall::Run(program) => program.invocation().label,
-            RunnerCall::Service(action) => action.dbus_job().doing,
+            RunnerCall::Service(action) => action.unit_method_and_description().doing,
         };
         let mut inner = self.0.borrow_mut();
         inner.1.push(word.to_owned());
@@ -79,15 +79,15 @@ impl Runner for FakeRunner {
         match self.respond(&RunnerCall::Service(act)) {
             ScriptedResult::Exit(0, _) | ScriptedResult::Output(_) => Ok(()),
             ScriptedResult::Exit(..) => {
-                Err(UnitError::Job { doing: act.dbus_job().doing, result: "failed".to_owned() })
+                Err(UnitError::Job { doing: act.unit_method_and_description().doing, result: "failed".to_owned() })
             }
-            ScriptedResult::Unreachable => Err(unreachable_error(act.dbus_job().doing)),
+            ScriptedResult::Unreachable => Err(unreachable_error(act.unit_method_and_description().doing)),
         }
     }
 }
 
 impl JobRunner for FakeRunner {
-    async fn job_units(&self) -> Result<JobUnits, Failure> {
+    async fn list_job_units(&self) -> Result<JobUnits, Failure> {
         Ok(JobUnits::default())
     }
 

@@ -29,7 +29,7 @@ pub enum Sandbox {
 }
 
 impl Sandbox {
-    pub(super) fn properties(self) -> Properties {
+    pub(super) fn unit_properties(self) -> Properties {
         match self {
             Self::ReadOnly => vec![
                 ("NoNewPrivileges", true.into()),
@@ -93,17 +93,17 @@ impl Job {
     /// Returns the unit's name, based on the code that people see. Its directory in `/run` has the same name.
     #[must_use]
     pub fn unit_name(&self) -> String {
-        format!("lucia-{}-{}.service", self.kind.as_str(), self.order.code())
+        format!("lucia-{}-{}.service", self.kind.as_str(), self.order.verification_code())
     }
 
-    pub(super) fn properties(&self) -> Properties {
+    pub(super) fn unit_properties(&self) -> Properties {
         let mut properties =
-            base_properties(AGENT_BINARY, &["job".to_owned(), self.order.to_string()], self.limits.sandbox);
+            base_unit_properties(AGENT_BINARY, &["job".to_owned(), self.order.to_string()], self.limits.sandbox);
         // PID 1 must never kill dpkg, or a daemon that a package started (F-20).
         let kills = self.limits.sandbox != Sandbox::PackageManager;
-        let limit = |span| micros(if kills { span } else { Duration::MAX });
+        let limit = |span| to_micros_value(if kills { span } else { Duration::MAX });
         properties.extend([
-            ("Description", format!("Lucia order {}: {}", self.order.code(), self.kind.title()).into()),
+            ("Description", format!("Lucia order {}: {}", self.order.verification_code(), self.kind.title()).into()),
             ("Type", "exec".into()),
             ("RuntimeMaxUSec", limit(self.limits.time + BACKSTOP)),
             ("TimeoutStopUSec", limit(STOP_LIMIT)),
@@ -125,8 +125,7 @@ impl Job {
     }
 }
 
-/// Returns the properties common to all of the agent's units.
-pub(super) fn base_properties(path: &str, arguments: &[String], sandbox: Sandbox) -> Properties {
+pub(super) fn base_unit_properties(path: &str, arguments: &[String], sandbox: Sandbox) -> Properties {
     let argv: Vec<_> = std::iter::once(path.to_owned()).chain(arguments.iter().cloned()).collect();
     let mut properties = vec![
         // A `$` in an argument is never expanded as a variable (B-31).
@@ -136,11 +135,11 @@ pub(super) fn base_properties(path: &str, arguments: &[String], sandbox: Sandbox
         ("StandardInput", "null".into()),
         ("LimitCORE", 0_u64.into()),
     ];
-    properties.extend(sandbox.properties());
+    properties.extend(sandbox.unit_properties());
     properties
 }
 
-pub(super) fn micros(span: Duration) -> Value<'static> {
+pub(super) fn to_micros_value(span: Duration) -> Value<'static> {
     u64::try_from(span.as_micros()).unwrap_or(u64::MAX).into()
 }
 
@@ -156,7 +155,7 @@ mod tests {
             let limits = JobLimits { sandbox, time: Duration::from_secs(1800), at_once: 1 };
             let job = Job { order: OrderId::from_head_json("{}"), kind: OrderKind::Exec, limits };
             text += &format!("# {sandbox:?}: {}\n", job.unit_name());
-            text.extend(job.properties().iter().map(|(name, value)| format!("{name} = {value}\n")));
+            text.extend(job.unit_properties().iter().map(|(name, value)| format!("{name} = {value}\n")));
         }
         expect_test::expect_file!["job-units.txt"].assert_eq(&text);
     }

@@ -84,10 +84,10 @@ pub trait Runner {
     ///
     /// # Errors
     /// If the action fails.
-    fn control_service(&self, act: ServiceAction) -> impl Future<Output = Result<(), UnitError>>;
+    fn control_service(&self, action: ServiceAction) -> impl Future<Output = Result<(), UnitError>>;
 
     /// Counts the units that have failed, or returns `None` if that is unknown.
-    fn failed_units(&self) -> impl Future<Output = Option<u32>> {
+    fn count_failed_units(&self) -> impl Future<Output = Option<u32>> {
         async { None }
     }
 }
@@ -103,12 +103,10 @@ pub struct JobUnits {
 
 /// Starts and stops jobs without waiting for them: PID 1, or a fake in tests. Each call fails if PID 1 is unreachable.
 pub trait JobRunner {
-    /// Lists the units of jobs.
-    fn job_units(&self) -> impl Future<Output = Result<JobUnits, Failure>>;
+    fn list_job_units(&self) -> impl Future<Output = Result<JobUnits, Failure>>;
 
-    /// Starts the unit of a job.
     fn start_job(&self, job: &Job) -> impl Future<Output = Result<(), Failure>>;
 
-    /// Stops a unit that [`JobRunner::job_units`] listed.
+    /// Stops a unit that [`JobRunner::list_job_units`] listed.
     fn stop_job(&self, unit: &str) -> impl Future<Output = Result<(), Failure>>;
 }

@@ -205,7 +205,7 @@ pub struct UnitJob {
 impl ServiceAction {
     /// Returns what to ask of PID 1.
     #[must_use]
-    pub const fn dbus_job(self) -> UnitJob {
+    pub const fn unit_method_and_description(self) -> UnitJob {
         match self {
             Self::RestartSssd => UnitJob { unit: "sssd.service", method: "RestartUnit", doing: "restart sssd.service" },
             Self::StartAgent => UnitJob {
@@ -248,7 +248,7 @@ mod tests {
             (ServiceAction::RestartSssd, ("sssd.service", "RestartUnit")),
             (ServiceAction::ReloadSshd, ("ssh.service", "ReloadOrTryRestartUnit")),
         ] {
-            assert_eq!((act.dbus_job().unit, act.dbus_job().method), line);
+            assert_eq!((act.unit_method_and_description().unit, act.unit_method_and_description().method), line);
         }
     }
 

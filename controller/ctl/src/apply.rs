@@ -16,15 +16,15 @@ problems! {
     }
 }
 
-/// Submits the application. Fails if the reply has a code other than `own`.
-pub(crate) async fn apply(
+/// Submits the application. Fails if the reply has a code other than `expected_code`.
+pub(crate) async fn submit_application(
     me: &OwnerIdentity,
     application: &Application,
-    own: &VerificationCode,
+    expected_code: &VerificationCode,
 ) -> Result<ApplicationReceipt, Failure> {
-    let applied: ApplicationReceipt = Client::apply(me, application).await?;
-    if applied.verification_code == *own {
+    let applied: ApplicationReceipt = Client::apply_as_owner(me, application).await?;
+    if applied.verification_code == *expected_code {
         return Ok(applied);
     }
-    Err(ApplyError::OtherCode(own.clone(), applied.verification_code).into())
+    Err(ApplyError::OtherCode(expected_code.clone(), applied.verification_code).into())
 }

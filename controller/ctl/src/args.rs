@@ -103,8 +103,7 @@ pub(crate) struct Args {
 }
 
 impl Args {
-    /// Returns whether results and errors are printed as JSON.
-    pub(crate) fn is_json(&self) -> bool {
+    pub(crate) fn wants_json_output(&self) -> bool {
         self.json || self.output == OutputFormat::Json
     }
 }

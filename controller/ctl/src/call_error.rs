@@ -39,13 +39,13 @@ problems! {
         Silent = "", UNAVAILABLE, ["the controller did not respond in time"], ["check its log: journalctl -u lucia-controller"];
         Strange(why: String) = "answer_invalid", FAILED, ["invalid response from the controller ({})", escape(why)],
             ["{VERSION_HINT}"];
-        Refused(body: ErrorBody) = body.error.code.as_str(), exit_status(body.error.code),
+        Refused(body: ErrorBody) = body.error.code.as_str(), exit_status_for_code(body.error.code),
             ["{} ({})", escape(&body.error.message), body.error.code.as_str()], ["{}", refusal_hint(body.error.code)];
     }
 }
 
 /// Temporary conditions and failures on a node are not refusals.
-fn exit_status(code: Code) -> u8 {
+fn exit_status_for_code(code: Code) -> u8 {
     match code.status() {
         _ if matches!(code, Code::AskFailed | Code::NodeUnreachable | Code::ChallengeRefused) => FAILED,
         404 => NOT_FOUND,
@@ -54,7 +54,6 @@ fn exit_status(code: Code) -> u8 {
     }
 }
 
-/// Returns the fix for a socket that is missing, stale or inaccessible.
 fn socket_hint(err: &io::Error) -> &'static str {
     match err.kind() {
         io::ErrorKind::NotFound => {
@@ -84,14 +83,12 @@ fn refusal_hint(code: Code) -> &'static str {
     }
 }
 
-/// Returns the error for a malformed response.
 pub(crate) fn malformed_response(error: impl Display) -> CallError {
     CallError::Strange(error.to_string())
 }
 
 impl CallError {
-    /// Returns the code if the controller refused the call.
-    pub(crate) const fn code(&self) -> Option<Code> {
+    pub(crate) const fn refusal_code(&self) -> Option<Code> {
         match self {
             Self::Refused(body) => Some(body.error.code),
             _ => None,
@@ -99,12 +96,12 @@ impl CallError {
     }
 
     /// Adapts the error for a call that an older controller lacks.
-    pub(crate) fn or_too_old(self) -> Self {
-        if self.code() == Some(Code::NotFound) { Self::OldController } else { self }
+    pub(crate) fn map_not_found_to_old_controller(self) -> Self {
+        if self.refusal_code() == Some(Code::NotFound) { Self::OldController } else { self }
     }
 
     /// Returns how far an order got, given that this call was submitting its signature.
-    pub(crate) fn signing_outcome(&self, code: &VerificationCode) -> SigningOutcome {
+    pub(crate) fn to_signing_outcome(&self, code: &VerificationCode) -> SigningOutcome {
         let code = code.clone();
         match self {
             Self::Refused(_) | Self::OldController => SigningOutcome::Rejected(code),
@@ -142,15 +139,15 @@ mod tests {
             (CallError::Silent, SigningOutcome::Unanswered(code.clone())),
             (CallError::Strange(String::new()), SigningOutcome::Unanswered(code.clone())),
         ] {
-            assert_eq!(error.signing_outcome(&code), want, "{error:?}");
+            assert_eq!(error.to_signing_outcome(&code), want, "{error:?}");
             // Each must be signed again, and the error names the command.
             let failure = crate::problem::Failure::from(error).with_outcome(want);
             assert!(
-                failure.is_signed() && failure.hint().unwrap().contains("luciactl sign 1a2b-3c4d-5e6f"),
+                failure.was_order_signed() && failure.hint().unwrap().contains("luciactl sign 1a2b-3c4d-5e6f"),
                 "{failure:?}"
             );
         }
-        let unsigned = crate::problem::Failure::from(CallError::Closed).unsigned();
-        assert!(!unsigned.is_signed() && unsigned.hint().is_none());
+        let unsigned = crate::problem::Failure::from(CallError::Closed).mark_unsigned();
+        assert!(!unsigned.was_order_signed() && unsigned.hint().is_none());
     }
 }

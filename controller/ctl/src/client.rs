@@ -40,7 +40,7 @@ use tokio::net::UnixStream;
 use tokio::sync::Mutex;
 
 use crate::call_error::{CallError, malformed_response};
-use crate::files::{self, FileError, Secret};
+use crate::files::{self, FileError, IsSecret};
 use crate::keys::session_file::ReadOnlyState;
 use crate::keys::signer::OwnerSigner;
 use crate::retry;
@@ -78,7 +78,7 @@ pub(crate) struct OwnerIdentity {
 }
 
 impl OwnerIdentity {
-    /// Sets up the owner of `key` for this controller. `file` is the key's file.
+    /// Sets up the owner of `key` for this controller. `key_file` is the key's file.
     ///
     /// # Errors
     /// If TLS cannot be set up.
@@ -86,13 +86,13 @@ impl OwnerIdentity {
         controller: &PageOrigin,
         root: Root,
         key: OwnerSigner,
-        file: &Path,
+        key_file: &Path,
         read_only: ReadOnlyState,
     ) -> Result<Self, CallError> {
-        let (tls, file) = (Tls::new(controller, &root)?, file.to_owned());
+        let (tls, file) = (Tls::new(controller, &root)?, key_file.to_owned());
         let own = OwnerId::from_first_key(&key.public().fingerprint());
         // An unreadable note counts as missing, so the key is treated as its owner's first.
-        let note = files::read(&file.with_extension(OWNER_NOTE), OWNER_NOTE_MAX, Secret::Yes).ok();
+        let note = files::read_trusted_text(&file.with_extension(OWNER_NOTE), OWNER_NOTE_MAX, IsSecret::Yes).ok();
         let owner = note.as_ref().and_then(|text| text.trim().parse::<OwnerId>().ok());
         let (has_applied, known) = (note.is_some(), owner.map(OnceLock::from).unwrap_or_default());
         let read_only = Mutex::new(read_only);
@@ -110,7 +110,6 @@ impl OwnerIdentity {
         })
     }
 
-    /// Returns the owner id used in requests and orders.
     pub(crate) fn id(&self) -> &OwnerId {
         self.roster_id.get().unwrap_or(&self.key_id)
     }
@@ -146,13 +145,13 @@ impl OwnerIdentity {
     }
 
     /// Returns the SHA-256 of the root.
-    pub(crate) fn fleet(&self) -> Digest {
+    pub(crate) fn fleet_digest(&self) -> Digest {
         self.root.sha256()
     }
 
     /// Returns the path of a note, which is stored beside the key.
-    pub(crate) fn note_path(&self, what: &str) -> PathBuf {
-        self.file.with_extension(what)
+    pub(crate) fn note_path(&self, note_name: &str) -> PathBuf {
+        self.file.with_extension(note_name)
     }
 
     async fn proof_header(
@@ -162,7 +161,7 @@ impl OwnerIdentity {
         key: &impl Signer<Error = CallError>,
     ) -> Result<String, CallError> {
         let request = OwnerRequest {
-            fleet: self.fleet(),
+            fleet: self.fleet_digest(),
             owner: owner.clone(),
             method: call.method,
             target: call.target.clone(),
@@ -174,18 +173,18 @@ impl OwnerIdentity {
 
     async fn send_once(&self, call: &Call, proof: Option<String>) -> Result<HttpReply, CallError> {
         let stream = self.tls.connect().await?;
-        let closed = || self.tls.address.unreachable(std::io::ErrorKind::ConnectionAborted.into());
-        let answer = exchange(Box::new(stream), call.to_request(&self.tls.address.authority(), proof)?, closed).await?;
+        let closed = || self.tls.address.unreachable_error(std::io::ErrorKind::ConnectionAborted.into());
+        let answer =
+            send_http_request(Box::new(stream), call.to_request(&self.tls.address.authority(), proof)?, closed).await?;
         let next = answer.headers.get(NEXT_CHALLENGE_HEADER).and_then(|value| value.to_str().ok());
         if let Some(next) = next.and_then(|next| NextChallenge::from_header(next).ok()) {
-            *self.challenge.lock().await = Some(next.challenge());
+            *self.challenge.lock().await = Some(next.into_challenge());
         }
         Ok(answer)
     }
 
-    /// Returns the command that root runs on a server to join this fleet.
-    pub(crate) fn join_line(&self) -> String {
-        display::join_command(&self.tls.address.authority(), self.fleet())
+    pub(crate) fn join_command(&self) -> String {
+        display::join_command(&self.tls.address.authority(), self.fleet_digest())
     }
 
     /// Returns the challenge to sign: the one from the last response, or a new one.
@@ -208,7 +207,7 @@ impl OwnerIdentity {
     ) -> Result<HttpReply, CallError> {
         let proof = self.proof_header(call, owner, key).await?;
         let answer = with_timeout(self.send_once(call, Some(proof))).await?;
-        if !answer.is_refused(Code::ChallengeRefused) {
+        if !answer.is_refused_with(Code::ChallengeRefused) {
             return Ok(answer);
         }
         // The challenge expired or predates the controller's start. Retry once with a new one.
@@ -234,43 +233,45 @@ impl Client {
         }
     }
 
-    /// Makes a call without a body. `at` is the id or code in its path, or empty if it has neither.
-    pub(crate) async fn call<T: DeserializeOwned>(&self, call: PeopleCall, at: &dyn Display) -> Result<T, CallError> {
-        self.send(Call::new(call, at, "")?).await?.parse_json()
+    /// Makes a call without a body. `path_id` is the id or code in its path, or empty if it has neither.
+    pub(crate) async fn call<T: DeserializeOwned>(
+        &self,
+        call: PeopleCall,
+        path_id: &dyn Display,
+    ) -> Result<T, CallError> {
+        self.send_with_rate_limit_retry(Call::new(call, path_id, "")?).await?.parse_json()
     }
 
     /// Makes a call with a body.
     pub(crate) async fn post<F: Serialize, T: DeserializeOwned>(
         &self,
         call: PeopleCall,
-        at: &dyn Display,
+        path_id: &dyn Display,
         form: &F,
     ) -> Result<T, CallError> {
-        self.send(Call::new(call, at, "")?.with_body(form)?).await?.parse_json()
+        self.send_with_rate_limit_retry(Call::new(call, path_id, "")?.with_body(form)?).await?.parse_json()
     }
 
-    /// Fetches the page of a list that follows `last`.
-    pub(crate) async fn page_after<T: DeserializeOwned>(
+    pub(crate) async fn fetch_page_after<T: DeserializeOwned>(
         &self,
         call: PeopleCall,
         last: &dyn Display,
     ) -> Result<T, CallError> {
-        self.send(Call::new(call, &"", &format!("?after={last}"))?).await?.parse_json()
+        self.send_with_rate_limit_retry(Call::new(call, &"", &format!("?after={last}"))?).await?.parse_json()
     }
 
-    /// Fetches every node, page by page.
-    pub(crate) async fn nodes(&self) -> Result<NodesView, CallError> {
+    pub(crate) async fn fetch_nodes(&self) -> Result<NodesView, CallError> {
         let mut all: NodesView = self.call(PeopleCall::Nodes, &"").await?;
         // No controller has more pages than this, so reject one that keeps going.
         for _ in 0..MACHINES_MAX {
             let Some(last) = all.next.take() else {
                 all.nodes.sort_by_cached_key(|node| natural_sort_key(node.hostname.as_str()));
                 if let Some(me) = self.identity() {
-                    hostnames::remember(&me.file, &all.nodes);
+                    hostnames::write_cache(&me.file, &all.nodes);
                 }
                 return Ok(all);
             };
-            let mut part: NodesView = self.page_after(PeopleCall::Nodes, &last).await?;
+            let mut part: NodesView = self.fetch_page_after(PeopleCall::Nodes, &last).await?;
             if part.nodes.iter().any(|node| node.hostname <= last)
                 || part.next.as_ref().is_some_and(|next| *next <= last)
             {
@@ -282,11 +283,10 @@ impl Client {
         Err(malformed_response("the list of nodes never ends"))
     }
 
-    /// Fetches every node's agent.
-    pub(crate) async fn agents(&self) -> Result<Vec<AgentLine>, CallError> {
+    pub(crate) async fn fetch_agents(&self) -> Result<Vec<AgentLine>, CallError> {
         let mut all: AgentsView = self.call(PeopleCall::Agents, &"").await?;
         while let Some(last) = all.next {
-            let part: AgentsView = self.page_after(PeopleCall::Agents, &last).await?;
+            let part: AgentsView = self.fetch_page_after(PeopleCall::Agents, &last).await?;
             if part.next.as_ref().is_some_and(|next| *next <= last) {
                 return Err(malformed_response("the list of agents repeats"));
             }
@@ -297,78 +297,98 @@ impl Client {
         Ok(all.agents)
     }
 
-    /// Fetches the events after `after`. With `wait`, waits up to 25 s for one.
-    pub(crate) async fn events<T: DeserializeOwned>(&self, after: u64, wait: bool) -> Result<T, CallError> {
-        let wait = if wait { EVENTS_WAIT_MAX.as_secs() } else { 0 };
-        self.page_after(PeopleCall::Events, &format!("{after}&limit=500&wait={wait}")).await
+    /// Fetches the events after `after`. With `long_poll`, waits up to 25 s for one.
+    pub(crate) async fn fetch_events<T: DeserializeOwned>(&self, after: u64, long_poll: bool) -> Result<T, CallError> {
+        let wait = if long_poll { EVENTS_WAIT_MAX.as_secs() } else { 0 };
+        self.fetch_page_after(PeopleCall::Events, &format!("{after}&limit=500&wait={wait}")).await
     }
 
-    /// Fetches the labels of each node that has any.
-    pub(crate) async fn labels(&self) -> Result<BTreeMap<NodeId, Labels>, CallError> {
+    pub(crate) async fn fetch_labels(&self) -> Result<BTreeMap<NodeId, Labels>, CallError> {
         let view: LabelsView = self.call(PeopleCall::Labels, &"").await?;
         Ok(view.nodes.into_iter().map(|node| (node.node_id, node.labels)).collect())
     }
 
-    /// Fetches an order's progress. With `known`, the controller responds when it differs from that version, or after
+    /// Fetches an order's progress. With `known_version`, the controller responds when it differs from that version, or after
     /// 25 s.
-    pub(crate) async fn progress(
+    pub(crate) async fn fetch_order_progress(
         &self,
         code: &VerificationCode,
-        known: Option<u64>,
+        known_version: Option<u64>,
     ) -> Result<ProgressView, CallError> {
-        let query = known.map(|version| format!("?after={version}&wait={}", PROGRESS_WAIT_MAX.as_secs()));
-        self.send(Call::new(PeopleCall::Progress, code, &query.unwrap_or_default())?).await?.parse_json()
-    }
-
-    /// Fetches the result of an order on one node.
-    pub(crate) async fn result(&self, code: &VerificationCode, node: &NodeId) -> Result<ResultView, CallError> {
-        let target = PeopleCall::result_path(code, node).parse().map_err(malformed_response)?;
-        self.send(Call { row: PeopleCall::JobResult, method: Method::Get, target, body: String::new() })
+        let query = known_version.map(|version| format!("?after={version}&wait={}", PROGRESS_WAIT_MAX.as_secs()));
+        self.send_with_rate_limit_retry(Call::new(PeopleCall::Progress, code, &query.unwrap_or_default())?)
             .await?
             .parse_json()
     }
 
-    /// Queries a node. `pick` extracts the member that answers this kind.
-    pub(crate) async fn query<T>(
+    pub(crate) async fn fetch_order_result(
+        &self,
+        code: &VerificationCode,
+        node: &NodeId,
+    ) -> Result<ResultView, CallError> {
+        let target = PeopleCall::job_result_path(code, node).parse().map_err(malformed_response)?;
+        self.send_with_rate_limit_retry(Call {
+            row: PeopleCall::JobResult,
+            method: Method::Get,
+            target,
+            body: String::new(),
+        })
+        .await?
+        .parse_json()
+    }
+
+    /// Queries a node. `extract_answer` extracts the member that answers this kind.
+    pub(crate) async fn query_node<T>(
         &self,
         node: &NodeId,
         kind: QueryKind,
         body: &impl Serialize,
-        pick: fn(QueryView) -> Option<T>,
+        extract_answer: fn(QueryView) -> Option<T>,
     ) -> Result<T, CallError> {
         let form = QueryForm { kind, body: json::to_string(body).map_err(malformed_response)? };
-        let view = self.post(PeopleCall::Ask, node, &form).await.map_err(CallError::or_too_old)?;
-        pick(view).ok_or_else(|| malformed_response("it answers a different request"))
+        let view = self.post(PeopleCall::Ask, node, &form).await.map_err(CallError::map_not_found_to_old_controller)?;
+        extract_answer(view).ok_or_else(|| malformed_response("it answers a different request"))
     }
 
     /// Fetches the updates of every node, worst first.
-    pub(crate) async fn updates(&self) -> Result<UpdatesView, CallError> {
-        self.call(PeopleCall::Updates, &"").await.map_err(CallError::or_too_old)
+    pub(crate) async fn fetch_updates(&self) -> Result<UpdatesView, CallError> {
+        self.call(PeopleCall::Updates, &"").await.map_err(CallError::map_not_found_to_old_controller)
     }
 
-    /// Fetches a node's usage since `from`, in at most `points` points.
-    pub(crate) async fn history(&self, node: &NodeId, from: UnixTime, points: usize) -> Result<HistoryView, CallError> {
-        let call = Call::new(PeopleCall::History, node, &format!("?after={}&limit={points}", from.secs()))?;
-        self.send(call).await?.parse_json().map_err(CallError::or_too_old)
+    pub(crate) async fn fetch_usage_history(
+        &self,
+        node: &NodeId,
+        from: UnixTime,
+        max_points: usize,
+    ) -> Result<HistoryView, CallError> {
+        let call = Call::new(PeopleCall::History, node, &format!("?after={}&limit={max_points}", from.secs()))?;
+        self.send_with_rate_limit_retry(call).await?.parse_json().map_err(CallError::map_not_found_to_old_controller)
     }
 
-    /// Submits a signature.
-    pub(crate) async fn sign(&self, code: &VerificationCode, signature: &OrderSignature) -> Result<(), CallError> {
-        self.send(Call::new(PeopleCall::Sign, code, "")?.with_body(signature)?).await?.check_status()
+    pub(crate) async fn submit_signature(
+        &self,
+        code: &VerificationCode,
+        signature: &OrderSignature,
+    ) -> Result<(), CallError> {
+        self.send_with_rate_limit_retry(Call::new(PeopleCall::Sign, code, "")?.with_body(signature)?)
+            .await?
+            .check_status()
     }
 
-    /// Discards an order.
-    pub(crate) async fn discard(&self, code: &VerificationCode) -> Result<(), CallError> {
-        self.send(Call::new(PeopleCall::DropDraft, code, "")?).await?.check_status()
+    pub(crate) async fn discard_order(&self, code: &VerificationCode) -> Result<(), CallError> {
+        self.send_with_rate_limit_retry(Call::new(PeopleCall::DropDraft, code, "")?).await?.check_status()
     }
 
     /// Applies to become an owner. This is the one call that carries its own proof.
-    pub(crate) async fn apply<F: Serialize, T: DeserializeOwned>(me: &OwnerIdentity, form: &F) -> Result<T, CallError> {
+    pub(crate) async fn apply_as_owner<F: Serialize, T: DeserializeOwned>(
+        me: &OwnerIdentity,
+        form: &F,
+    ) -> Result<T, CallError> {
         with_timeout(me.send_once(&Call::new(PeopleCall::Apply, &"", "")?.with_body(form)?, None)).await?.parse_json()
     }
 
     /// Sends a call. A rate-limited call had no effect, so it is retried after a pause.
-    async fn send(&self, call: Call) -> Result<HttpReply, CallError> {
+    async fn send_with_rate_limit_retry(&self, call: Call) -> Result<HttpReply, CallError> {
         let mut waited = Duration::ZERO;
         loop {
             let answer = match self {
@@ -383,8 +403,8 @@ impl Client {
     }
 }
 
-async fn with_timeout<T>(answer: impl Future<Output = Result<T, CallError>>) -> Result<T, CallError> {
-    tokio::time::timeout(RESPONSE_TIMEOUT + EVENTS_WAIT_MAX, answer).await.map_err(|_| CallError::Silent)?
+async fn with_timeout<T>(future: impl Future<Output = Result<T, CallError>>) -> Result<T, CallError> {
+    tokio::time::timeout(RESPONSE_TIMEOUT + EVENTS_WAIT_MAX, future).await.map_err(|_| CallError::Silent)?
 }
 
 struct Call {
@@ -396,12 +416,12 @@ struct Call {
 }
 
 impl Call {
-    fn new(call: PeopleCall, at: &dyn Display, query: &str) -> Result<Self, CallError> {
+    fn new(call: PeopleCall, path_id: &dyn Display, query: &str) -> Result<Self, CallError> {
         let method = Method::from_name(call.method()).ok_or_else(|| malformed_response(call.method()))?;
         Ok(Self {
             row: call,
             method,
-            target: (call.path_for(&at) + query).parse().map_err(malformed_response)?,
+            target: (call.path_for(&path_id) + query).parse().map_err(malformed_response)?,
             body: String::new(),
         })
     }
@@ -459,24 +479,24 @@ impl HttpReply {
         malformed_response(format!("status {}{message}", self.status))
     }
 
-    fn is_refused(&self, code: Code) -> bool {
-        self.check_status().is_err_and(|error| error.code() == Some(code))
+    fn is_refused_with(&self, code: Code) -> bool {
+        self.check_status().is_err_and(|error| error.refusal_code() == Some(code))
     }
 }
 
 async fn send_over_socket(path: &Path, call: &Call) -> Result<HttpReply, CallError> {
     let unreachable = |err| CallError::NoSocket(path.to_owned(), err);
     let stream = UnixStream::connect(path).await.map_err(unreachable)?;
-    exchange(Box::new(stream), call.to_request("localhost", None)?, || CallError::Closed).await
+    send_http_request(Box::new(stream), call.to_request("localhost", None)?, || CallError::Closed).await
 }
 
-async fn exchange(
+async fn send_http_request(
     stream: Box<dyn Stream>,
     request: Request<Vec<u8>>,
-    closed: impl Fn() -> CallError,
+    closed_error: impl Fn() -> CallError,
 ) -> Result<HttpReply, CallError> {
     let to_call_error = |error| match error {
-        HttpError::Broken(_) => closed(),
+        HttpError::Broken(_) => closed_error(),
         HttpError::TooLarge => malformed_response(error),
     };
     let mut connection = Connection::start(stream).await.map_err(to_call_error)?;

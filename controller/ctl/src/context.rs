@@ -25,7 +25,7 @@ use lucia_proto::checked_text;
 use lucia_proto::owners::owner::{OwnerName, PageOrigin};
 use serde::{Deserialize, Serialize};
 
-use crate::files::{self, FileError, parent};
+use crate::files::{self, FileError, parent_dir};
 use crate::problem::{CONFIG, USAGE, problems};
 
 /// The controller's default socket.
@@ -131,13 +131,13 @@ pub(crate) struct Config {
 }
 
 impl Config {
-    /// Reads the file named by `place` or the environment. A missing file has no contexts.
+    /// Reads the file named by `context_args` or the environment. A missing file has no contexts.
     ///
     /// # Errors
     /// If the file exists but cannot be trusted or read.
-    pub(crate) fn load(place: &ContextArgs) -> Result<Self, ContextError> {
+    pub(crate) fn load(context_args: &ContextArgs) -> Result<Self, ContextError> {
         let from = |name: &str| std::env::var_os(name).filter(|value| !value.is_empty());
-        let explicit = place.config.clone().or_else(|| from("LUCIACTL_CONFIG").map(PathBuf::from));
+        let explicit = context_args.config.clone().or_else(|| from("LUCIACTL_CONFIG").map(PathBuf::from));
         let path = explicit
             .or_else(|| default_config_path(from("XDG_CONFIG_HOME"), from("HOME")))
             .ok_or(ContextError::NoHome)?;
@@ -148,27 +148,25 @@ impl Config {
         let Some(text) = files::read_optional(&path, CONFIG_MAX).map_err(ContextError::File)? else {
             return Ok(Self { path, contexts: Contexts::default() });
         };
-        if let Some(parent) = parent(&path) {
-            files::check_directory(parent).map_err(ContextError::File)?;
+        if let Some(parent) = parent_dir(&path) {
+            files::check_directory_permissions(parent).map_err(ContextError::File)?;
         }
         let contexts: Contexts = toml::from_str(&text)
             .map_err(|error| ContextError::Malformed(files::display_path(&path), escape(error.message())))?;
         Ok(Self { path, contexts })
     }
 
-    /// Returns the directory of a context's files.
-    pub(crate) fn directory(&self, name: &ContextName) -> PathBuf {
-        self.home().join(name.as_str())
+    pub(crate) fn context_dir(&self, name: &ContextName) -> PathBuf {
+        self.config_dir().join(name.as_str())
     }
 
-    /// Returns the directory of the contexts file.
-    pub(crate) fn home(&self) -> &Path {
-        parent(&self.path).unwrap_or_else(|| Path::new("."))
+    pub(crate) fn config_dir(&self) -> &Path {
+        parent_dir(&self.path).unwrap_or_else(|| Path::new("."))
     }
 
     pub(crate) fn get(&self, name: &ContextName) -> Result<Context, ContextError> {
         let entry = self.contexts.contexts.get(name).ok_or_else(|| ContextError::Unknown(name.clone()))?.clone();
-        let home = self.home();
+        let home = self.config_dir();
         match (entry.socket, entry.controller, entry.root, entry.name, entry.key) {
             (Some(socket), None, None, None, None) => Ok(Context::Socket(home.join(socket))),
             (None, Some(controller), Some(root), Some(name), Some(key)) => {
@@ -184,32 +182,34 @@ impl Config {
     /// If it cannot be written.
     pub(crate) fn save(&self) -> Result<(), ContextError> {
         let text = toml::to_string(&self.contexts).map_err(|error| ContextError::Write(error.to_string()))?;
-        files::ensure_private_directory(self.home()).map_err(ContextError::File)?;
+        files::ensure_private_directory(self.config_dir()).map_err(ContextError::File)?;
         files::replace(&self.path, &text).map_err(ContextError::File)
     }
 }
 
-/// Resolves `place` to the socket it names, the context it names, the current context or the default socket, in that
+/// Resolves `context_args` to the socket it names, the context it names, the current context or the default socket, in that
 /// order.
-pub(crate) fn resolve(place: &ContextArgs) -> Result<(Option<ContextName>, Context), ContextError> {
-    if let Some(socket) = &place.socket {
+pub(crate) fn resolve_context(context_args: &ContextArgs) -> Result<(Option<ContextName>, Context), ContextError> {
+    if let Some(socket) = &context_args.socket {
         return Ok((None, Context::Socket(socket.clone())));
     }
-    let config = match Config::load(place) {
+    let config = match Config::load(context_args) {
         // The socket works without a home directory.
-        Err(ContextError::NoHome) if place.context.is_none() => return Ok((None, Context::Socket(SOCKET.into()))),
+        Err(ContextError::NoHome) if context_args.context.is_none() => {
+            return Ok((None, Context::Socket(SOCKET.into())));
+        }
         config => config?,
     };
-    match place.context.as_ref().or(config.contexts.current.as_ref()) {
+    match context_args.context.as_ref().or(config.contexts.current.as_ref()) {
         Some(name) => Ok((Some(name.clone()), config.get(name)?)),
         None => Ok((None, Context::Socket(SOCKET.into()))),
     }
 }
 
 /// Returns `$XDG_CONFIG_HOME/lucia/luciactl.toml`, falling back to `~/.config`. Relative paths are ignored.
-fn default_config_path(xdg: Option<OsString>, home: Option<OsString>) -> Option<PathBuf> {
+fn default_config_path(xdg_config_home: Option<OsString>, home: Option<OsString>) -> Option<PathBuf> {
     let absolute = |value: OsString| Some(PathBuf::from(value)).filter(|path| path.is_absolute());
-    let config = xdg.and_then(absolute).or_else(|| Some(home.and_then(absolute)?.join(".config")))?;
+    let config = xdg_config_home.and_then(absolute).or_else(|| Some(home.and_then(absolute)?.join(".config")))?;
     Some(config.join("lucia/luciactl.toml"))
 }
 

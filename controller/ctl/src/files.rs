@@ -14,7 +14,7 @@ use lucia_proto::base::text::escape;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use lucia_durable::Format;
+use lucia_durable::FormatVersion;
 
 use crate::problem::{FAILED, problems};
 
@@ -43,13 +43,12 @@ problems! {
     }
 }
 
-/// Formats a path for display.
 pub(crate) fn display_path(path: &Path) -> String {
     escape(&path.to_string_lossy())
 }
 
 /// Returns a file's directory; `None` for a bare name.
-pub(crate) fn parent(path: &Path) -> Option<&Path> {
+pub(crate) fn parent_dir(path: &Path) -> Option<&Path> {
     path.parent().filter(|parent| !parent.as_os_str().is_empty())
 }
 
@@ -71,7 +70,7 @@ impl DirectoryLock {
     /// # Errors
     /// If the lock cannot be created or acquired.
     pub(crate) fn acquire_for(path: &Path) -> Result<Self, FileError> {
-        let directory = parent(path).unwrap_or_else(|| Path::new(".")).to_owned();
+        let directory = parent_dir(path).unwrap_or_else(|| Path::new(".")).to_owned();
         // A run by another user may have left a lock file that we cannot open.
         let failed = |source| FileError::Io(directory.join(LOCK), source);
         let mut options = OpenOptions::new();
@@ -91,7 +90,7 @@ impl DirectoryLock {
         &self,
         path: &Path,
         text: &str,
-        put: fn(&Path, &Path) -> io::Result<()>,
+        move_into_place: fn(&Path, &Path) -> io::Result<()>,
     ) -> Result<(), FileError> {
         let failed = |source| FileError::Io(path.to_owned(), source);
         let beside = path.with_added_extension("new");
@@ -100,7 +99,10 @@ impl DirectoryLock {
             _ => (),
         }
         let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&beside).map_err(failed)?;
-        let written = file.write_all(text.as_bytes()).and_then(|()| file.sync_all()).and_then(|()| put(&beside, path));
+        let written = file
+            .write_all(text.as_bytes())
+            .and_then(|()| file.sync_all())
+            .and_then(|()| move_into_place(&beside, path));
         if let Err(error) = written {
             let _ = std::fs::remove_file(&beside);
             return Err(failed(error));
@@ -111,18 +113,18 @@ impl DirectoryLock {
 
 /// Who may read a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Secret {
+pub(crate) enum IsSecret {
     /// Only its owner: contexts and keys.
     Yes,
     /// Anyone: a root certificate.
     No,
 }
 
-/// Reads a text file of at most `max` bytes.
+/// Reads a text file of at most `max_bytes` bytes.
 ///
 /// # Errors
 /// If the file is missing or cannot be trusted; see [`FileError`].
-pub(crate) fn read(path: &Path, max: usize, secret: Secret) -> Result<String, FileError> {
+pub(crate) fn read_trusted_text(path: &Path, max_bytes: usize, is_secret: IsSecret) -> Result<String, FileError> {
     let failed = |source| FileError::Io(path.to_owned(), source);
     // Do not block on a FIFO or follow a symlink.
     let flags = nix::libc::O_NOFOLLOW | nix::libc::O_NONBLOCK;
@@ -131,10 +133,10 @@ pub(crate) fn read(path: &Path, max: usize, secret: Secret) -> Result<String, Fi
     if !found.is_file() {
         return Err(FileError::Kind(path.to_owned()));
     }
-    check_permissions(path, &found, secret)?;
+    check_permissions(path, &found, is_secret)?;
     let mut text = Vec::new();
-    if file.take(max as u64 + 1).read_to_end(&mut text).map_err(failed)? > max {
-        return Err(FileError::TooLong(path.to_owned(), max));
+    if file.take(max_bytes as u64 + 1).read_to_end(&mut text).map_err(failed)? > max_bytes {
+        return Err(FileError::TooLong(path.to_owned(), max_bytes));
     }
     String::from_utf8(text).map_err(|_| FileError::Text(path.to_owned()))
 }
@@ -143,37 +145,41 @@ pub(crate) fn read(path: &Path, max: usize, secret: Secret) -> Result<String, Fi
 ///
 /// # Errors
 /// As [`read`].
-pub(crate) fn read_optional(path: &Path, max: usize) -> Result<Option<String>, FileError> {
-    match read(path, max, Secret::Yes) {
+pub(crate) fn read_optional(path: &Path, max_bytes: usize) -> Result<Option<String>, FileError> {
+    match read_trusted_text(path, max_bytes, IsSecret::Yes) {
         Err(error) if error.is_missing() => Ok(None),
         found => {
-            let newer = found.as_ref().ok().and_then(|text| Format::schema(1).newer(text.as_bytes()));
+            let newer = found
+                .as_ref()
+                .ok()
+                .and_then(|text| FormatVersion::in_schema_version_field(1).detect_newer_version(text.as_bytes()));
             newer.map_or(found, |found| Err(FileError::Newer(path.to_owned(), found))).map(Some)
         }
     }
 }
 
 /// Reads the JSON note of an earlier run, if there is one.
-pub(crate) fn read_note<T: DeserializeOwned>(path: &Path, max: usize) -> Result<Option<T>, FileError> {
-    let read = |text: String| json::from_str(&text, max, JSON_DEPTH_MAX).map_err(|_| FileError::Note(path.to_owned()));
-    read_optional(path, max)?.map(read).transpose()
+pub(crate) fn read_note<T: DeserializeOwned>(path: &Path, max_bytes: usize) -> Result<Option<T>, FileError> {
+    let read =
+        |text: String| json::from_str(&text, max_bytes, JSON_DEPTH_MAX).map_err(|_| FileError::Note(path.to_owned()));
+    read_optional(path, max_bytes)?.map(read).transpose()
 }
 
 /// Reads the first line of `path`, which may be a file or an inherited descriptor.
 ///
 /// # Errors
 /// If it cannot be read, or is a file that others can read.
-pub(crate) fn read_first_line(path: &Path, max: usize) -> Result<zeroize::Zeroizing<String>, FileError> {
+pub(crate) fn read_first_line(path: &Path, max_bytes: usize) -> Result<zeroize::Zeroizing<String>, FileError> {
     let failed = |source| FileError::Io(path.to_owned(), source);
     let file = File::open(path).map_err(failed)?;
     let found = file.metadata().map_err(failed)?;
     if found.is_file() {
-        check_permissions(path, &found, Secret::Yes)?;
+        check_permissions(path, &found, IsSecret::Yes)?;
     }
     // Allocate up front, because reallocating would leave copies of the secret behind.
-    let mut text = zeroize::Zeroizing::new(String::with_capacity(max + 2));
-    if file.take(max as u64 + 1).read_to_string(&mut text).map_err(failed)? > max {
-        return Err(FileError::TooLong(path.to_owned(), max));
+    let mut text = zeroize::Zeroizing::new(String::with_capacity(max_bytes + 2));
+    if file.take(max_bytes as u64 + 1).read_to_string(&mut text).map_err(failed)? > max_bytes {
+        return Err(FileError::TooLong(path.to_owned(), max_bytes));
     }
     Ok(zeroize::Zeroizing::new(text.lines().next().unwrap_or_default().to_owned()))
 }
@@ -185,23 +191,23 @@ pub(crate) fn read_first_line(path: &Path, max: usize) -> Result<zeroize::Zeroiz
 pub(crate) fn ensure_private_directory(path: &Path) -> Result<(), FileError> {
     let failed = |source| FileError::Io(path.to_owned(), source);
     DirBuilder::new().recursive(true).mode(0o700).create(path).map_err(failed)?;
-    check_directory(path)
+    check_directory_permissions(path)
 }
 
 /// Checks a directory that must exist.
 ///
 /// # Errors
 /// If it is missing, belongs to another user, or is writable by others.
-pub(crate) fn check_directory(path: &Path) -> Result<(), FileError> {
+pub(crate) fn check_directory_permissions(path: &Path) -> Result<(), FileError> {
     let found = std::fs::metadata(path).map_err(|source| FileError::Io(path.to_owned(), source))?;
-    check_permissions(path, &found, Secret::No)
+    check_permissions(path, &found, IsSecret::No)
 }
 
 /// Creates a new file.
 ///
 /// # Errors
 /// If it exists or cannot be written.
-pub(crate) fn create(path: &Path, text: &str) -> Result<(), FileError> {
+pub(crate) fn create_new(path: &Path, text: &str) -> Result<(), FileError> {
     DirectoryLock::acquire_for(path)?.write_atomically(path, text, |from, to| {
         // Unlike a rename, a link fails if the target exists, so a key is never overwritten.
         std::fs::hard_link(from, to)?;
@@ -218,15 +224,15 @@ pub(crate) fn replace(path: &Path, text: &str) -> Result<(), FileError> {
 }
 
 /// Checks that it belongs to us or to root, and is closed to others.
-fn check_permissions(path: &Path, found: &Metadata, secret: Secret) -> Result<(), FileError> {
-    if found.uid() != 0 && found.uid() != nix::unistd::geteuid().as_raw() {
+fn check_permissions(path: &Path, metadata: &Metadata, is_secret: IsSecret) -> Result<(), FileError> {
+    if metadata.uid() != 0 && metadata.uid() != nix::unistd::geteuid().as_raw() {
         return Err(FileError::Owner(path.to_owned()));
     }
-    let mode = found.mode() & 0o7777;
-    let (mask, what, safe_mode) = match secret {
-        Secret::Yes => (OTHERS, "read or write", "600"),
-        Secret::No if found.is_dir() => (OTHERS_WRITE, "write in", "700"),
-        Secret::No => (OTHERS_WRITE, "write", "644"),
+    let mode = metadata.mode() & 0o7777;
+    let (mask, what, safe_mode) = match is_secret {
+        IsSecret::Yes => (OTHERS, "read or write", "600"),
+        IsSecret::No if metadata.is_dir() => (OTHERS_WRITE, "write in", "700"),
+        IsSecret::No => (OTHERS_WRITE, "write", "644"),
     };
     if mode & mask == 0 { Ok(()) } else { Err(FileError::Mode(path.to_owned(), mode, what, safe_mode)) }
 }

@@ -6,7 +6,7 @@ use std::io::{self, IsTerminal as _, Read as _};
 use std::path::{Path, PathBuf};
 
 use crate::files::display_path;
-use crate::output::note;
+use crate::output::print_note;
 use crate::problem::{FAILED, problems};
 
 problems! {
@@ -15,21 +15,21 @@ problems! {
     }
 }
 
-pub(crate) fn invalid_file(file: &Path, why: impl Display) -> InputError {
-    InputError::Bad(file.to_owned(), why.to_string())
+pub(crate) fn invalid_file_error(file: &Path, reason: impl Display) -> InputError {
+    InputError::Bad(file.to_owned(), reason.to_string())
 }
 
-/// Reads at most `max` bytes of a file. `-` means standard input, where the user is asked to paste `what`.
-pub(crate) fn read(file: &Path, max: usize, what: &str) -> Result<String, InputError> {
-    let max = u64::try_from(max).unwrap_or(u64::MAX);
+/// Reads at most `max_bytes` bytes of a file. `-` means standard input, where the user is asked to paste `description`.
+pub(crate) fn read_file_or_stdin(file: &Path, max_bytes: usize, description: &str) -> Result<String, InputError> {
+    let max = u64::try_from(max_bytes).unwrap_or(u64::MAX);
     let mut text = String::new();
     let read = if file == Path::new("-") {
         if io::stdin().is_terminal() {
-            note(&format!("Paste {what} here, then press Enter and Ctrl-D."));
+            print_note(&format!("Paste {description} here, then press Enter and Ctrl-D."));
         }
         io::stdin().lock().take(max).read_to_string(&mut text)
     } else {
         File::open(file).and_then(|file| file.take(max).read_to_string(&mut text))
     };
-    read.map(|_| text).map_err(|error| invalid_file(file, error))
+    read.map(|_| text).map_err(|error| invalid_file_error(file, error))
 }

@@ -37,9 +37,9 @@ use crate::session::Invocation;
 
 fn main() -> ExitCode {
     // The owner key is in memory while signing. Continue even if the system refuses the protection.
-    let _ = lucia_daemon::process::harden();
+    let _ = lucia_daemon::process::disable_core_dumps_and_ptrace();
     let command = args::command();
-    let line = old_spellings::translate(&command, std::env::args_os().collect());
+    let line = old_spellings::to_current_spelling(&command, std::env::args_os().collect());
     let args = match command.try_get_matches_from(line).and_then(|matches| Args::from_arg_matches(&matches)) {
         Ok(args) => args,
         // The arguments did not parse, so search the raw words for a JSON flag.
@@ -50,16 +50,16 @@ fn main() -> ExitCode {
             output::print_json_error("usage", &error.to_string(), None);
             return exit::USAGE.into();
         }
-        Err(error) => return exit::report_clap_error(&error),
+        Err(error) => return exit::print_clap_error(&error),
     };
-    let json = args.is_json();
+    let json = args.wants_json_output();
     match run(args) {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => {
             if json {
                 output::print_json_error(failure.code(), &failure.message(), failure.hint().as_deref());
             } else {
-                output::note(&format!("luciactl: {}", failure.message()));
+                output::print_note(&format!("luciactl: {}", failure.message()));
             }
             failure.exit_status().into()
         }
@@ -67,7 +67,7 @@ fn main() -> ExitCode {
 }
 
 fn run(args: Args) -> Result<(), Failure> {
-    let out = Output::new(args.is_json(), args.output == OutputFormat::Wide);
+    let out = Output::new(args.wants_json_output(), args.output == OutputFormat::Wide);
     let at = Invocation { place: args.place, out, command: args::command() };
     if out.json {
         output::spinner::turn_off();

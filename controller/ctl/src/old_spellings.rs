@@ -38,31 +38,31 @@ const MOVED: [(&str, &str); 28] = [
 ];
 
 /// Returns the line in current spellings. Its first word is the program.
-pub(crate) fn translate(command: &Command, mut line: Vec<OsString>) -> Vec<OsString> {
-    let mut words = command_words(command, &line).into_iter().skip_while(|(_, word)| word == "help");
-    let Some((position, first)) = words.next() else { return line };
+pub(crate) fn to_current_spelling(command: &Command, mut argv: Vec<OsString>) -> Vec<OsString> {
+    let mut words = positional_words(command, &argv).into_iter().skip_while(|(_, word)| word == "help");
+    let Some((position, first)) = words.next() else { return argv };
     if first == "keys" && words.next().is_some_and(|(_, second)| second == "add") {
-        rename_key_label(&mut line);
+        rewrite_key_label_option(&mut argv);
     }
-    let Some(&(_, mut current)) = MOVED.iter().find(|(old, _)| *old == first) else { return line };
-    let mut rest = line.split_off(position);
+    let Some(&(_, mut current)) = MOVED.iter().find(|(old, _)| *old == first) else { return argv };
+    let mut rest = argv.split_off(position);
     if first == "onboarding" && rest.iter().any(|word| word == "--approve") {
         rest.retain(|word| word != "--approve");
         current = "machines approve";
     }
-    line.extend(current.split(' ').map(OsString::from).chain(rest.into_iter().skip(1)));
-    line
+    argv.extend(current.split(' ').map(OsString::from).chain(rest.into_iter().skip(1)));
+    argv
 }
 
 /// Returns the words that are neither options nor the values of global options, with their positions.
-fn command_words(command: &Command, line: &[OsString]) -> Vec<(usize, String)> {
+fn positional_words(command: &Command, argv: &[OsString]) -> Vec<(usize, String)> {
     let takes_value = |word: &str| {
         command.get_arguments().filter(|option| option.get_action().takes_values()).any(|option| {
             option.get_long().is_some_and(|long| word == format!("--{long}"))
                 || option.get_short().is_some_and(|short| word == format!("-{short}"))
         })
     };
-    let mut words = line.iter().map(|word| word.to_string_lossy()).enumerate().skip(1);
+    let mut words = argv.iter().map(|word| word.to_string_lossy()).enumerate().skip(1);
     let mut found = Vec::new();
     while let Some((position, word)) = words.next() {
         if takes_value(&word) {
@@ -75,9 +75,9 @@ fn command_words(command: &Command, line: &[OsString]) -> Vec<(usize, String)> {
 }
 
 /// In `keys add`, a `--label` without `=` names the key.
-fn rename_key_label(line: &mut [OsString]) {
+fn rewrite_key_label_option(argv: &mut [OsString]) {
     let is_name = |value: &str| !value.contains('=');
-    let mut words = line.iter_mut().take_while(|word| *word != "--").peekable();
+    let mut words = argv.iter_mut().take_while(|word| *word != "--").peekable();
     while let Some(word) = words.next() {
         let Some(text) = word.to_str() else { continue };
         if text == "--label" && words.peek().is_some_and(|value| is_name(&value.to_string_lossy())) {
@@ -145,12 +145,12 @@ keys remove bob desk --nodes a => keys remove bob desk --node a";
         };
         let parse = |line| format!("{:?}", Args::try_parse_from(line).unwrap());
         for (old, current) in SPELLINGS.lines().map(|line| line.split_once(" => ").unwrap()) {
-            assert_eq!(parse(translate(&command(), words(old))), parse(words(current)), "{old}");
-            assert_eq!(translate(&command(), words(current)), words(current));
+            assert_eq!(parse(to_current_spelling(&command(), words(old))), parse(words(current)), "{old}");
+            assert_eq!(to_current_spelling(&command(), words(current)), words(current));
         }
         for (old, _) in MOVED {
             assert!(SPELLINGS.lines().any(|line| line.split(' ').next() == Some(old)), "{old}");
         }
-        assert_eq!(translate(&command(), words("help drop")), words("help orders drop"));
+        assert_eq!(to_current_spelling(&command(), words("help drop")), words("help orders drop"));
     }
 }

@@ -39,19 +39,18 @@ pub(crate) struct Output {
 
 impl Output {
     pub(crate) fn new(json: bool, wide: bool) -> Self {
-        let screen = Screen::stdout();
+        let screen = Screen::for_stdout();
         Self { json, wide, screen: Screen { width: screen.width.filter(|_| !wide), ..screen } }
     }
 
-    /// Returns these settings without wrapping.
-    pub(crate) const fn unwrapped(self) -> Self {
+    pub(crate) const fn without_wrapping(self) -> Self {
         Self { screen: Screen { width: None, ..self.screen }, ..self }
     }
 
     /// Writes the view as JSON, or as wrapped text.
     pub(crate) fn print<T: Serialize>(self, view: &T, render: impl FnOnce() -> String) -> Result<(), Failure> {
         let text = if self.json { format!("{}\n", to_json(view)?) } else { wrapped(&render(), self.screen.width) };
-        Ok(write(text.as_bytes())?)
+        Ok(write_stdout(text.as_bytes())?)
     }
 }
 
@@ -68,15 +67,15 @@ pub(crate) fn print_json_error(code: &str, message: &str, hint: Option<&str>) {
     let _ = writeln!(io::stderr(), "{text}");
 }
 
-pub(crate) fn write(bytes: &[u8]) -> Result<(), TerminalError> {
-    spinner::restart();
+pub(crate) fn write_stdout(bytes: &[u8]) -> Result<(), TerminalError> {
+    spinner::restart_delay();
     let mut out = io::stdout();
     out.write_all(bytes).and_then(|()| out.flush()).map_err(TerminalError::Output)
 }
 
-/// Prompts for a line; `None` with `yes` or without a terminal.
-pub(crate) fn prompt(question: &str, yes: bool) -> Result<Option<String>, TerminalError> {
-    if yes || !io::stdin().is_terminal() {
+/// Prompts for a line; `None` with `assume_yes` or without a terminal.
+pub(crate) fn prompt(question: &str, assume_yes: bool) -> Result<Option<String>, TerminalError> {
+    if assume_yes || !io::stdin().is_terminal() {
         return Ok(None);
     }
     let (mut out, mut line) = (io::stderr(), String::new());
@@ -89,7 +88,7 @@ pub(crate) fn prompt(question: &str, yes: bool) -> Result<Option<String>, Termin
 }
 
 /// Reads further answers from the terminal, if there is one, after standard input was used up for a file.
-pub(crate) fn reattach_terminal() {
+pub(crate) fn reattach_stdin_to_terminal() {
     if let Ok(terminal) = std::fs::File::open("/dev/tty") {
         // If this fails, the next question says that there is no terminal.
         let _ = nix::unistd::dup2_stdin(terminal);
@@ -99,9 +98,9 @@ pub(crate) fn reattach_terminal() {
 /// Whether the user has typed `yes` since the last passphrase. A process has one terminal.
 pub(crate) static AWAITS_PASSPHRASE: AtomicBool = AtomicBool::new(false);
 
-/// Asks the user to type yes, unless `yes` is set.
-pub(crate) fn confirm(sentence: &str, yes: bool) -> Result<(), TerminalError> {
-    if yes {
+/// Asks the user to type yes, unless `assume_yes` is set.
+pub(crate) fn confirm(sentence: &str, assume_yes: bool) -> Result<(), TerminalError> {
+    if assume_yes {
         return Ok(());
     }
     let sentence = wrapped(sentence, table::stderr_width());
@@ -110,8 +109,8 @@ pub(crate) fn confirm(sentence: &str, yes: bool) -> Result<(), TerminalError> {
 }
 
 /// Prints a note on standard error.
-pub(crate) fn note(text: &str) {
-    spinner::restart();
+pub(crate) fn print_note(text: &str) {
+    spinner::restart_delay();
     let _ = writeln!(io::stderr(), "{}", wrapped(text, table::stderr_width()));
 }
 

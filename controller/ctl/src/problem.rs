@@ -76,8 +76,7 @@ pub(crate) enum SigningOutcome {
 }
 
 impl SigningOutcome {
-    /// Returns the line to print below the error, and the command to run.
-    fn describe(&self) -> (&'static str, String) {
+    fn message_and_next_command(&self) -> (&'static str, String) {
         match self {
             Self::Unsigned => ("Nothing was signed.", String::new()),
             Self::Unsent(code) => ("The order was signed but not sent:", format!("run luciactl sign {code} again.")),
@@ -107,7 +106,6 @@ impl<P: Problem> From<P> for Failure {
 }
 
 impl Failure {
-    /// Returns the human-readable message.
     pub(crate) fn message(&self) -> String {
         let (problem, hint) = (&self.problem, self.problem.hint());
         let mut sentence = match hint.chars().next() {
@@ -116,15 +114,14 @@ impl Failure {
             Some(_) => format!("{problem}; {hint}"),
         };
         if let Some(outcome) = &self.outcome {
-            let (what, hint) = outcome.describe();
+            let (what, hint) = outcome.message_and_next_command();
             sentence.push_str(format!("\n{what} {hint}").trim_end());
         }
         sentence
     }
 
-    /// Returns the fix, if one is known.
     pub(crate) fn hint(&self) -> Option<String> {
-        let outcome = self.outcome.as_ref().map(|outcome| outcome.describe().1);
+        let outcome = self.outcome.as_ref().map(|outcome| outcome.message_and_next_command().1);
         [outcome.unwrap_or_default(), self.problem.hint()].into_iter().find(|hint| !hint.is_empty())
     }
 
@@ -143,7 +140,6 @@ impl Failure {
         self.problem.exit_status()
     }
 
-    /// Downcasts the problem to `P`.
     pub(crate) fn downcast_ref<P: Problem>(&self) -> Option<&P> {
         (&*self.problem as &dyn Any).downcast_ref()
     }
@@ -154,12 +150,11 @@ impl Failure {
     }
 
     /// Records that the order was shown but not signed.
-    pub(crate) fn unsigned(self) -> Self {
+    pub(crate) fn mark_unsigned(self) -> Self {
         if self.code() == NOT_CONFIRMED { self } else { self.with_outcome(SigningOutcome::Unsigned) }
     }
 
-    /// Returns whether the order was signed before the failure.
-    pub(crate) const fn is_signed(&self) -> bool {
+    pub(crate) const fn was_order_signed(&self) -> bool {
         !matches!(self.outcome, None | Some(SigningOutcome::Unsigned))
     }
 }

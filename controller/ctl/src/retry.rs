@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use http::{HeaderMap, StatusCode, header};
 
-use crate::output::note;
+use crate::output::print_note;
 use crate::output::spinner;
 
 /// The longest total wait for one call.
@@ -27,7 +27,7 @@ pub(crate) fn retry_delay(status: StatusCode, headers: &HeaderMap, waited: Durat
 /// Prints a notice about the wait, only once.
 pub(crate) fn warn_rate_limited() {
     static PRINTED: Once = Once::new();
-    PRINTED.call_once(|| note("The controller is limiting requests. Waiting to retry."));
+    PRINTED.call_once(|| print_note("The controller is limiting requests. Waiting to retry."));
 }
 
 /// A progress line on standard error for work that takes many calls. It is erased when the work is done.
@@ -42,9 +42,9 @@ pub(crate) struct Progress {
 
 impl Progress {
     /// Shows nothing without a terminal, or for short work.
-    pub(crate) fn new(what: &'static str, total: usize) -> Self {
+    pub(crate) fn new(label: &'static str, total: usize) -> Self {
         Self {
-            what,
+            what: label,
             total,
             done: 0,
             every: (total / 200).max(1),
@@ -52,7 +52,7 @@ impl Progress {
         }
     }
 
-    pub(crate) fn step(&mut self) {
+    pub(crate) fn advance(&mut self) {
         self.done += 1;
         if self.shown {
             spinner::turn_off();

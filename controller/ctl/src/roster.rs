@@ -62,12 +62,12 @@ problems! {
     }
 }
 
-const fn old_bundle_code(why: &BundleError) -> &'static str {
-    if matches!(why, BundleError::Conflict { .. }) { "bundle_conflict" } else { "bundle_older" }
+const fn old_bundle_code(error: &BundleError) -> &'static str {
+    if matches!(error, BundleError::Conflict { .. }) { "bundle_conflict" } else { "bundle_older" }
 }
 
-const fn roster_error_code(why: &RosterError) -> &'static str {
-    match why {
+const fn roster_error_code(error: &RosterError) -> &'static str {
+    match error {
         RosterError::Signature => "roster_signature_invalid",
         RosterError::OtherFleet(_) => "other_fleet",
         RosterError::Older { .. } | RosterError::OlderBundle { .. } => "roster_older",
@@ -76,21 +76,21 @@ const fn roster_error_code(why: &RosterError) -> &'static str {
     }
 }
 
-/// Fetches the roster, once per run, and verifies it with [`verify_newest`].
-pub(crate) async fn fetch(client: &Client, me: &OwnerIdentity) -> Result<VerifiedRoster, Failure> {
+/// Fetches the roster, once per run, and verifies it with [`verify_and_record_roster`].
+pub(crate) async fn fetch_verified(client: &Client, me: &OwnerIdentity) -> Result<VerifiedRoster, Failure> {
     if let Some(seen) = me.roster.get() {
         return Ok(seen.clone());
     }
-    let roster = verify_newest(&client.call(PeopleCall::Roster, &"").await?, me)?;
+    let roster = verify_and_record_roster(&client.call(PeopleCall::Roster, &"").await?, me)?;
     Ok(me.roster.get_or_init(|| roster).clone())
 }
 
 pub(crate) type OwnerNames = BTreeMap<OwnerId, OwnerName>;
 
-/// Returns the names of the roster's owners, unless `of` is empty. Failures to fetch or verify them are ignored, so
+/// Returns the names of the roster's owners, unless `owner_ids` is empty. Failures to fetch or verify them are ignored, so
 /// that the list is still shown.
-pub(crate) async fn owner_names(client: &Client, of: impl Iterator<Item = &OwnerId>) -> OwnerNames {
-    if of.count() == 0 {
+pub(crate) async fn fetch_owner_names(client: &Client, owner_ids: impl Iterator<Item = &OwnerId>) -> OwnerNames {
+    if owner_ids.count() == 0 {
         return OwnerNames::new();
     }
     let owners = fetch_for_display(client).await.map(|roster| roster.owners).unwrap_or_default();
@@ -99,41 +99,40 @@ pub(crate) async fn owner_names(client: &Client, of: impl Iterator<Item = &Owner
 
 /// Returns the roster if its policy and this key's role allow signing each of `kinds`. Call this before showing an
 /// order, so that the user does not confirm it in vain.
-pub(crate) async fn require_signer(
+pub(crate) async fn require_signing_permission(
     client: &Client,
     me: &OwnerIdentity,
     kinds: &[OrderKind],
 ) -> Result<VerifiedRoster, Failure> {
-    let roster = fetch(client, me).await?;
+    let roster = fetch_verified(client, me).await?;
     let (owner, _) = roster.find_owner_key(&me.key.public().fingerprint()).ok_or(RosterProblem::NotIn)?;
     match owner.role {
         Role::Owner => (),
         Role::Viewer => return Err(RosterProblem::Viewer(owner.name.clone()).into()),
     }
-    kinds.iter().try_for_each(|kind| check_policy(&roster, *kind))?;
+    kinds.iter().try_for_each(|kind| check_policy_allows(&roster, *kind))?;
     Ok(roster)
 }
 
-/// Checks that the policy allows this kind of order.
-pub(crate) fn check_policy(roster: &VerifiedRoster, kind: OrderKind) -> Result<(), RosterProblem> {
-    match roster.policy().rule(kind) {
+pub(crate) fn check_policy_allows(roster: &VerifiedRoster, kind: OrderKind) -> Result<(), RosterProblem> {
+    match roster.policy().effective_rule(kind) {
         Rule::Allow | Rule::TwoOwners => Ok(()),
         Rule::Forbid => Err(RosterProblem::Forbidden(kind)),
     }
 }
 
 /// Verifies the roster, checks that neither it nor its bundle is older than one seen before, and records both.
-pub(crate) fn verify_newest(view: &RosterView, me: &OwnerIdentity) -> Result<VerifiedRoster, RosterProblem> {
+pub(crate) fn verify_and_record_roster(view: &RosterView, me: &OwnerIdentity) -> Result<VerifiedRoster, RosterProblem> {
     let signed = view.roster.as_ref().ok_or(RosterProblem::None)?;
     let bundle = view.bundle.as_ref().ok_or(RosterProblem::NoBundle)?;
-    let bundle = verify_newest_bundle(bundle, me)?;
-    let roster = signed.verify(&bundle, &me.fleet()).map_err(RosterProblem::Roster)?;
-    advance_mark(
+    let bundle = verify_and_record_bundle(bundle, me)?;
+    let roster = signed.verify(&bundle, &me.fleet_digest()).map_err(RosterProblem::Roster)?;
+    advance_high_water_mark(
         &fleet_note_path(me, NOTE),
         Some(me.note_path(NOTE)),
         &roster.high_water_mark(),
         |current: Option<&TakenRoster>| {
-            roster::accept(current, roster.clone(), &bundle).map(drop).map_err(RosterProblem::Roster)
+            roster::accept_unless_rollback(current, roster.clone(), &bundle).map(drop).map_err(RosterProblem::Roster)
         },
     )?;
     if let Some((owner, _)) = roster.find_owner_key(&me.key.public().fingerprint()) {
@@ -143,18 +142,21 @@ pub(crate) fn verify_newest(view: &RosterView, me: &OwnerIdentity) -> Result<Ver
 }
 
 /// Returns this key's owner in the roster; `None` also if there is no roster yet.
-pub(crate) fn own_entry(view: &RosterView, me: &OwnerIdentity) -> Result<Option<Owner>, RosterProblem> {
-    let roster = view.roster.is_some().then(|| verify_newest(view, me)).transpose()?;
+pub(crate) fn find_own_entry(view: &RosterView, me: &OwnerIdentity) -> Result<Option<Owner>, RosterProblem> {
+    let roster = view.roster.is_some().then(|| verify_and_record_roster(view, me)).transpose()?;
     Ok(roster.and_then(|roster| Some(roster.find_owner_key(&me.key.public().fingerprint())?.0.clone())))
 }
 
 /// Verifies a bundle, checks that it is not older than one seen before, and records it. The root signed it, so it is
 /// valid regardless of what accompanies it.
-pub(crate) fn verify_newest_bundle(signed: &SignedBundle, me: &OwnerIdentity) -> Result<VerifiedBundle, RosterProblem> {
+pub(crate) fn verify_and_record_bundle(
+    signed: &SignedBundle,
+    me: &OwnerIdentity,
+) -> Result<VerifiedBundle, RosterProblem> {
     let bundle = signed.verify(&me.root).map_err(RosterProblem::Bundle)?;
     let (file, offered) = (fleet_note_path(me, BUNDLE_NOTE), BundleMark::from_bundle(&bundle));
-    advance_mark(&file, None, &offered, |current| {
-        let taken = current.map_or(Ok(()), |current| current.check_successor(&offered));
+    advance_high_water_mark(&file, None, &offered, |current| {
+        let taken = current.map_or(Ok(()), |current| current.check_no_rollback(&offered));
         taken.map_err(|why| RosterProblem::OldBundle(why, file.to_string_lossy().into_owned()))
     })?;
     Ok(bundle)
@@ -175,7 +177,7 @@ impl BundleMark {
     }
 
     /// Accepts a higher version, or the identical bundle.
-    fn check_successor(&self, offered: &Self) -> Result<(), BundleError> {
+    fn check_no_rollback(&self, offered: &Self) -> Result<(), BundleError> {
         if offered.version < self.version {
             Err(BundleError::Older { current: self.version, offered: offered.version })
         } else if offered.version == self.version && offered.sha256 != self.sha256 {
@@ -187,27 +189,28 @@ impl BundleMark {
 }
 
 /// Returns the path of a mark beside the key. Each fleet has its own, so that two fleets can share a key.
-pub(crate) fn fleet_note_path(me: &OwnerIdentity, what: &str) -> PathBuf {
-    let fleet: String = me.fleet().to_string().chars().take(16).collect();
-    me.note_path(&format!("{what}-{fleet}"))
+pub(crate) fn fleet_note_path(me: &OwnerIdentity, note_name: &str) -> PathBuf {
+    let fleet: String = me.fleet_digest().to_string().chars().take(16).collect();
+    me.note_path(&format!("{note_name}-{fleet}"))
 }
 
-/// Records `offered` if `accepts` allows it to replace the current mark. A concurrent run checks against what the first
+/// Records `offered` if `check_successor` allows it to replace the current mark. A concurrent run checks against what the first
 /// one recorded, so a mark never moves backward.
-pub(crate) fn advance_mark<M: Serialize + DeserializeOwned + PartialEq>(
+pub(crate) fn advance_high_water_mark<M: Serialize + DeserializeOwned + PartialEq>(
     file: &Path,
-    former: Option<PathBuf>,
+    legacy_file: Option<PathBuf>,
     offered: &M,
-    mut accepts: impl FnMut(Option<&M>) -> Result<(), RosterProblem>,
+    mut check_successor: impl FnMut(Option<&M>) -> Result<(), RosterProblem>,
 ) -> Result<(), RosterProblem> {
     let mark = |file: &Path| files::read_note::<M>(file, MARK_MAX).map_err(RosterProblem::Mark);
-    let mut is_noted = |current: Option<M>| accepts(current.as_ref()).map(|()| current.as_ref() == Some(offered));
+    let mut is_noted =
+        |current: Option<M>| check_successor(current.as_ref()).map(|()| current.as_ref() == Some(offered));
     // Most runs see nothing new and need no lock.
     if is_noted(mark(file)?)? {
         return Ok(());
     }
     let lock = DirectoryLock::acquire_for(file).map_err(RosterProblem::Mark)?;
-    is_noted(match (mark(file)?, former) {
+    is_noted(match (mark(file)?, legacy_file) {
         (None, Some(former)) => mark(&former)?,
         (current, _) => current,
     })?;
@@ -218,7 +221,7 @@ pub(crate) fn advance_mark<M: Serialize + DeserializeOwned + PartialEq>(
 /// verify it with.
 pub(crate) async fn fetch_for_display(client: &Client) -> Result<Roster, Failure> {
     if let Some(me) = client.identity() {
-        return Ok(fetch(client, me).await?.roster().clone());
+        return Ok(fetch_verified(client, me).await?.roster().clone());
     }
     let signed = client.call::<RosterView>(PeopleCall::Roster, &"").await?.roster.ok_or(RosterProblem::None)?;
     let roster = json::from_slice(signed.parts().payload(), ROSTER_PAYLOAD_MAX, JSON_DEPTH_MAX);

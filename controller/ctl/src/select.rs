@@ -17,7 +17,7 @@ use crate::client::{Client, OwnerIdentity};
 use crate::orders::confirmed::Confirmations;
 use crate::orders::verified_names::ResolvedNode;
 use crate::problem::{Failure, NOT_FOUND, USAGE, problems};
-use crate::select::find::{by_prefix, is_named};
+use crate::select::find::{matches_name_id_or_code, node_by_id_prefix};
 
 problems! {
     /// Why no nodes were chosen.
@@ -53,7 +53,7 @@ pub(crate) struct NodeChoice {
 }
 
 impl NodeChoice {
-    pub(crate) fn names(&self) -> Vec<String> {
+    pub(crate) fn node_names(&self) -> Vec<String> {
         self.nodes.iter().flat_map(|list| list.split(',')).map(str::to_owned).chain(self.node.clone()).collect()
     }
 
@@ -74,7 +74,15 @@ impl NodeChoice {
 
     /// Selects nodes for reading. An empty choice selects every node.
     pub(crate) async fn select_for_reading(&self, client: &Client) -> Result<Vec<NodeLine>, Failure> {
-        select_for_reading(client, &if self.all { Vec::new() } else { self.names() }, &self.label).await
+        let mut fleet = client.fetch_nodes().await?.nodes;
+        let names = if self.all { Vec::new() } else { self.node_names() };
+        let mut chosen =
+            names.iter().map(|name| resolve_for_reading(&fleet, name)).collect::<Result<BTreeSet<_>, _>>()?;
+        if !self.label.is_empty() {
+            chosen.extend(labeled_nodes(client, &self.label).await?);
+        }
+        fleet.retain(|node| chosen.is_empty() || chosen.contains(&node.node_id));
+        Ok(fleet)
     }
 }
 
@@ -124,9 +132,9 @@ impl Selection {
         let wanted = merge_selectors(selectors)?;
         let mut current = BTreeMap::new();
         if !wanted.is_empty() {
-            current = client.labels().await?;
+            current = client.fetch_labels().await?;
             let confirmed = Confirmations::load(me)?.labels;
-            let leaving = leaving_nodes(fleet);
+            let leaving = leaving_or_removed_nodes(fleet);
             let mut matching = current
                 .iter()
                 .filter(|(node, labels)| has_all_labels(labels, &wanted) && !leaving.contains(*node))
@@ -136,7 +144,7 @@ impl Selection {
                 if nodes.insert(node.clone())
                     && !confirmed.get(node).is_some_and(|labels| has_all_labels(labels, &wanted))
                 {
-                    resolved.push(ResolvedNode::new_under_label(&wanted.to_string(), node));
+                    resolved.push(ResolvedNode::new_from_unconfirmed_label(&wanted.to_string(), node));
                 }
             }
         }
@@ -146,9 +154,8 @@ impl Selection {
         Ok(Self { nodes, resolved, wanted, current })
     }
 
-    /// Adds every node that is still in the fleet.
-    pub(crate) fn add_all(&mut self, fleet: &[NodeLine]) -> Result<(), SelectionError> {
-        let members = fleet.iter().filter(|node| !node.is_leaving());
+    pub(crate) fn add_all_active_nodes(&mut self, fleet: &[NodeLine]) -> Result<(), SelectionError> {
+        let members = fleet.iter().filter(|node| !node.is_leaving_or_gone());
         self.nodes.extend(members.map(|node| node.node_id.clone()));
         match self.nodes.len() {
             0 => Err(SelectionError::NoNodes),
@@ -158,7 +165,7 @@ impl Selection {
     }
 
     /// After signing: records the nodes that were shown as new, and forgets labels that nodes no longer have.
-    pub(crate) fn remember(&self, me: &OwnerIdentity) {
+    pub(crate) fn save_label_confirmations(&self, me: &OwnerIdentity) {
         if self.wanted.is_empty() {
             return;
         }
@@ -166,7 +173,9 @@ impl Selection {
             for (node, labels) in &mut confirmed.labels {
                 labels.retain(|key, value| self.current.get(node).and_then(|now| now.get(key)) == Some(&*value));
             }
-            for new in self.resolved.iter().filter(|resolved| resolved.new_under_label) {
+            for new in
+                self.resolved.iter().filter(|resolved| resolved.new_under_label)
+            {
                 confirmed.labels.entry(new.node.clone()).or_default().extend((*self.wanted).clone());
             }
         });
@@ -174,34 +183,18 @@ impl Selection {
 }
 
 /// Returns the nodes that `--all` and labels leave out.
-pub(crate) fn leaving_nodes(fleet: &[NodeLine]) -> BTreeSet<NodeId> {
-    fleet.iter().filter(|node| node.is_leaving()).map(|node| node.node_id.clone()).collect()
+pub(crate) fn leaving_or_removed_nodes(fleet: &[NodeLine]) -> BTreeSet<NodeId> {
+    fleet.iter().filter(|node| node.is_leaving_or_gone()).map(|node| node.node_id.clone()).collect()
 }
 
 fn merge_selectors(selectors: &[LabelSelector]) -> Result<Labels, SelectionError> {
     selectors.iter().map(ToString::to_string).collect::<Vec<_>>().join(",").parse().map_err(SelectionError::Invalid)
 }
 
-/// Selects nodes for reading, where nothing is signed. Without names or labels, selects every node.
-pub(crate) async fn select_for_reading(
-    client: &Client,
-    names: &[String],
-    selectors: &[LabelSelector],
-) -> Result<Vec<NodeLine>, Failure> {
-    let (mut fleet, wanted) = (client.nodes().await?.nodes, merge_selectors(selectors)?);
-    let named = names.iter().map(|text| resolve_for_reading(&fleet, text));
-    let mut chosen = named.collect::<Result<BTreeSet<_>, _>>()?;
-    if !wanted.is_empty() {
-        chosen.extend(labeled_nodes(client, selectors).await?);
-    }
-    fleet.retain(|node| chosen.is_empty() || chosen.contains(&node.node_id));
-    Ok(fleet)
-}
-
 /// Returns the nodes that have all of these labels, for reading. There is at least one.
 pub(crate) async fn labeled_nodes(client: &Client, selectors: &[LabelSelector]) -> Result<BTreeSet<NodeId>, Failure> {
     let wanted = merge_selectors(selectors)?;
-    let mut matching = client.labels().await?;
+    let mut matching = client.fetch_labels().await?;
     matching.retain(|_, labels| has_all_labels(labels, &wanted));
     if matching.is_empty() {
         return Err(SelectionError::NoMatch(wanted).into());
@@ -210,16 +203,18 @@ pub(crate) async fn labeled_nodes(client: &Client, selectors: &[LabelSelector]) 
 }
 
 /// Returns the node that the controller lists under this hostname, id or code.
-pub(crate) fn resolve_by_name(fleet: &[NodeLine], text: &str) -> Result<ResolvedNode, SelectionError> {
-    let found = fleet.iter().find(|node| is_named(node, text));
-    found.map(|node| ResolvedNode::new(text, &node.node_id)).ok_or_else(|| SelectionError::UnknownNode(text.to_owned()))
+pub(crate) fn resolve_by_name(fleet: &[NodeLine], name_or_id: &str) -> Result<ResolvedNode, SelectionError> {
+    let found = fleet.iter().find(|node| matches_name_id_or_code(node, name_or_id));
+    found
+        .map(|node| ResolvedNode::new(name_or_id, &node.node_id))
+        .ok_or_else(|| SelectionError::UnknownNode(name_or_id.to_owned()))
 }
 
 /// Like [`resolve_by_name`], but also takes a unique prefix of an id or code.
-pub(crate) fn resolve_for_reading(fleet: &[NodeLine], text: &str) -> Result<NodeId, Failure> {
-    resolve_by_name(fleet, text)
+pub(crate) fn resolve_for_reading(fleet: &[NodeLine], name_or_prefix: &str) -> Result<NodeId, Failure> {
+    resolve_by_name(fleet, name_or_prefix)
         .map(|resolved| resolved.node)
-        .or_else(|unknown| Ok(by_prefix(fleet, text)?.ok_or(unknown)?))
+        .or_else(|unknown| Ok(node_by_id_prefix(fleet, name_or_prefix)?.ok_or(unknown)?))
 }
 
 fn has_all_labels<K: Ord, V: PartialEq>(labels: &BTreeMap<K, V>, wanted: &BTreeMap<K, V>) -> bool {

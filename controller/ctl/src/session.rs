@@ -9,7 +9,7 @@ use lucia_proto::pki::chain::Root;
 
 use crate::client::{Client, OwnerIdentity};
 use crate::context::{self, Context, ContextArgs, ContextName};
-use crate::files::{self, FileError, Secret};
+use crate::files::{self, FileError, IsSecret};
 use crate::keys::passphrase::{KeyPurpose, PassphraseSource};
 use crate::keys::session_file::{ReadOnlyState, SessionFile};
 use crate::keys::signer::{KeyBackend, OwnerSigner};
@@ -48,17 +48,17 @@ pub(crate) struct Session {
 impl Session {
     /// Opens the requested context and determines the caller's identity. Without a read-only session, asks for the
     /// passphrase.
-    pub(crate) async fn open(at: &Invocation) -> Result<Self, Failure> {
-        let (place, out) = (&at.place, at.out);
-        let (name, context) = context::resolve(place)?;
+    pub(crate) async fn open(invocation: &Invocation) -> Result<Self, Failure> {
+        let (place, out) = (&invocation.place, invocation.out);
+        let (name, context) = context::resolve_context(place)?;
         let client = match &context {
             Context::Socket(socket) => Client::Socket(socket.clone()),
             Context::Owner(owner) => {
-                let root = read_root(&owner.root)?;
+                let root = read_root_certificate(&owner.root)?;
                 let source = PassphraseSource(place.passphrase_file.as_deref());
                 let read_only =
                     ReadOnlyState::load(SessionFile::new(&owner.controller, root.sha256(), &owner.key), !out.json);
-                let mut key = match &read_only.key {
+                let key = match &read_only.key {
                     Some(session) => OwnerSigner::locked(session.owner_key.clone(), &owner.key, source),
                     None => OwnerSigner::unlocked(
                         KeyBackend::open(&owner.key, source, KeyPurpose::SignIn)?,
@@ -66,26 +66,22 @@ impl Session {
                         source,
                     ),
                 };
-                // Without sessions every command signs in, and asking again would double the prompts of every order.
-                key.asks_after_yes = read_only.is_enabled();
                 Client::Owner(Box::new(OwnerIdentity::new(&owner.controller, root, key, &owner.key, read_only)?))
             }
         };
         if let Some(me) = client.identity().filter(|me| me.is_awaiting_approval()) {
             // The roster says whose key this is. If the key is not in it, the next call reports that.
-            let _ = roster::fetch(&client, me).await;
+            let _ = roster::fetch_verified(&client, me).await;
         }
         Ok(Self { name, context, client, out })
     }
 
-    /// Returns the owner, or an error that says that `verb` needs one.
-    pub(crate) fn owner(&self, verb: &'static str) -> Result<&OwnerIdentity, SessionError> {
-        self.client.identity().ok_or(SessionError::OwnersOnly(verb))
+    pub(crate) fn require_owner(&self, action: &'static str) -> Result<&OwnerIdentity, SessionError> {
+        self.client.identity().ok_or(SessionError::OwnersOnly(action))
     }
 }
 
-/// Reads a root certificate.
-pub(crate) fn read_root(file: &Path) -> Result<Root, SessionError> {
-    let text = files::read(file, ROOT_PEM_MAX, Secret::No).map_err(SessionError::RootFile)?;
+pub(crate) fn read_root_certificate(file: &Path) -> Result<Root, SessionError> {
+    let text = files::read_trusted_text(file, ROOT_PEM_MAX, IsSecret::No).map_err(SessionError::RootFile)?;
     Root::from_pem(&text).map_err(|why| SessionError::NotRoot(files::display_path(file), why))
 }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use lucia_daemon::dial::{ConnectError, Dialer};
-use lucia_daemon::tls::{FetchRootError, TlsFailure, classify_error, fetch_root, http_client_config};
+use lucia_daemon::tls::{FetchRootError, TlsFailure, classify_error, fetch_pinned_root, http_client_config};
 use lucia_proto::base::digest::Digest;
 use lucia_proto::owners::owner::PageOrigin;
 use lucia_proto::pki::chain::Root;
@@ -41,9 +41,8 @@ impl Address {
         format!("{}:{}", self.host, self.port)
     }
 
-    /// Fetches the controller's root, if it has this SHA-256.
-    pub(crate) async fn root(&self, expected: Digest) -> Result<Option<Root>, CallError> {
-        self.connect(async |tcp| match fetch_root(tcp, self.name.clone(), expected).await {
+    pub(crate) async fn fetch_root_if_matching(&self, expected_sha256: Digest) -> Result<Option<Root>, CallError> {
+        self.connect(async |tcp| match fetch_pinned_root(tcp, self.name.clone(), expected_sha256).await {
             Ok(root) => Ok(Some(root)),
             Err(FetchRootError::Mismatch) => Ok(None),
             Err(FetchRootError::Handshake(error)) => Err(error),
@@ -55,17 +54,17 @@ impl Address {
         let connected =
             Dialer::new(&self.host, self.port).connect(CONNECT_TIMEOUT, async |_, tcp| handshake(tcp).await).await;
         connected.map_err(|unreached| match unreached {
-            ConnectError::TimedOut => self.unreachable(io::ErrorKind::TimedOut.into()),
-            ConnectError::Resolve(source) | ConnectError::Connect { source, .. } => self.unreachable(source),
+            ConnectError::TimedOut => self.unreachable_error(io::ErrorKind::TimedOut.into()),
+            ConnectError::Resolve(source) | ConnectError::Connect { source, .. } => self.unreachable_error(source),
             ConnectError::Unusable { error, .. } => match classify_error(&error) {
                 TlsFailure::Time => CallError::Clock(self.authority()),
                 TlsFailure::Certificate => CallError::Stranger(self.authority(), self.host.clone()),
-                TlsFailure::Protocol | TlsFailure::Connection => self.unreachable(error),
+                TlsFailure::Protocol | TlsFailure::Connection => self.unreachable_error(error),
             },
         })
     }
 
-    pub(crate) fn unreachable(&self, err: io::Error) -> CallError {
+    pub(crate) fn unreachable_error(&self, err: io::Error) -> CallError {
         CallError::Unreachable(self.authority(), err)
     }
 }

@@ -28,44 +28,44 @@ impl OwnerQueue {
         Self { requests: Outbox(requests), responses }
     }
 
-    /// Removes leftovers of a crash from the controller's directory.
-    pub(crate) fn remove_leftovers(&self) -> Result<(), Refusal> {
-        self.requests.remove_leftovers(ENTRIES_MAX)
+    pub(crate) fn remove_crash_leftovers(&self) -> Result<(), Refusal> {
+        self.requests.remove_crash_leftovers(ENTRIES_MAX)
     }
 
-    /// Lists the queued requests.
     pub(crate) fn list_requests(&self) -> Result<BTreeSet<OwnerFile>, Refusal> {
-        Ok(self.requests.list(ENTRIES_MAX)?.iter().filter_map(|file| OwnerFile::from_name(file.as_str())).collect())
+        Ok(self
+            .requests
+            .list(ENTRIES_MAX)?
+            .iter()
+            .filter_map(|file| OwnerFile::from_file_name(file.as_str()))
+            .collect())
     }
 
-    /// Reads a queued request.
-    pub(crate) fn read_request(&self, file: &OwnerFile, max: usize) -> Result<Option<Vec<u8>>, Refusal> {
-        self.requests.read(&file.name(), max)
+    pub(crate) fn read_request(&self, file: &OwnerFile, max_bytes: usize) -> Result<Option<Vec<u8>>, Refusal> {
+        self.requests.read(&file.file_name(), max_bytes)
     }
 
-    /// Writes a request.
     pub(crate) fn write_request(&self, file: &OwnerFile, bytes: &[u8]) -> Result<(), Refusal> {
-        self.requests.write(&file.name(), bytes)
+        self.requests.write(&file.file_name(), bytes)
     }
 
     /// Withdraws a request if it exists.
-    pub(crate) fn withdraw(&self, file: &OwnerFile) -> Result<(), Refusal> {
-        self.requests.remove(&file.name())
+    pub(crate) fn withdraw_request(&self, file: &OwnerFile) -> Result<(), Refusal> {
+        self.requests.remove_if_exists(&file.file_name())
     }
 
     /// Opens the worker's directory.
     ///
     /// # Errors
     /// An older worker has not created it, or it cannot be trusted.
-    pub(crate) fn open_answers(&self) -> Result<AnswerDir, DirError> {
+    pub(crate) fn open_answer_dir(&self) -> Result<AnswerDir, DirError> {
         AnswerDir::open(&self.responses)
     }
 }
 
 impl AnswerDir {
-    /// Lists the answers in the directory.
-    pub(crate) fn owner_files(&self) -> BTreeSet<OwnerFile> {
+    pub(crate) fn list_owner_answers(&self) -> BTreeSet<OwnerFile> {
         let names = self.dir.list(ENTRIES_MAX).map(|listing| listing.names).unwrap_or_default();
-        names.iter().filter_map(|file| OwnerFile::from_name(file.as_str())).collect()
+        names.iter().filter_map(|file| OwnerFile::from_file_name(file.as_str())).collect()
     }
 }

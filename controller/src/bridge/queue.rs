@@ -18,7 +18,7 @@ use lucia_proto::pki::key::Fingerprint;
 use super::files::{AnswerDir, Outbox};
 use super::worker;
 use crate::refusal::{Refusal, error_chain};
-use crate::store::layout::{ResponseDir, file_of, id_of};
+use crate::store::layout::{ResponseDir, file_name_for_id, id_from_file_name};
 
 /// An unanswered request expires after this long. Asking again then creates a new one.
 const REQUEST_LIFETIME: std::time::Duration = std::time::Duration::from_secs(10 * 60);
@@ -71,7 +71,11 @@ enum QueueDecision {
     Refuse(&'static str),
 }
 
-fn decide(existing: Option<&EnrollmentRequest>, desired: &CertificateRequest, now: UnixTime) -> QueueDecision {
+fn decide_queue_action(
+    existing: Option<&EnrollmentRequest>,
+    desired: &CertificateRequest,
+    now: UnixTime,
+) -> QueueDecision {
     match existing.filter(|existing| existing.expires_at > now) {
         None => QueueDecision::Submit,
         Some(existing) if desired.is_renamed && existing.hostname != desired.hostname => QueueDecision::Submit,
@@ -79,7 +83,6 @@ fn decide(existing: Option<&EnrollmentRequest>, desired: &CertificateRequest, no
     }
 }
 
-/// Returns the first field in which the queued request differs from the wanted one.
 fn first_differing_field(existing: &EnrollmentRequest, desired: &CertificateRequest) -> Option<&'static str> {
     let differs = [
         ("nodeId", existing.node_id != desired.node_id),
@@ -91,8 +94,7 @@ fn first_differing_field(existing: &EnrollmentRequest, desired: &CertificateRequ
     differs.iter().find(|(_, differs)| *differs).map(|(field, _)| *field)
 }
 
-/// Whether the answer to this request can still be collected.
-fn is_collectable(request: &EnrollmentRequest, now: UnixTime) -> bool {
+fn is_answer_collectable(request: &EnrollmentRequest, now: UnixTime) -> bool {
     request.expires_at.plus(COLLECTION_WINDOW) > now
 }
 
@@ -101,12 +103,11 @@ impl EnrollmentQueue {
         Self { requests: Outbox(requests), removals: Outbox(removals), responses }
     }
 
-    /// Returns the request directory, for messages.
-    pub(crate) fn path(&self) -> &Path {
+    pub(crate) fn request_dir_path(&self) -> &Path {
         self.requests.0.path()
     }
 
-    pub(crate) const fn responses(&self) -> &ResponseDir {
+    pub(crate) const fn response_dir(&self) -> &ResponseDir {
         &self.responses
     }
 
@@ -120,20 +121,20 @@ impl EnrollmentQueue {
         desired: &CertificateRequest,
         now: UnixTime,
     ) -> Result<Option<SignedAnswer>, Refusal> {
-        let file = file_of(&desired.node_id);
+        let file = file_name_for_id(&desired.node_id);
         let bytes = self.requests.read(&file, QUEUE_FILE_MAX)?;
         let existing = bytes.as_deref().and_then(|bytes| EnrollmentRequest::from_bytes(bytes).ok());
-        match decide(existing.as_ref(), desired, now) {
+        match decide_queue_action(existing.as_ref(), desired, now) {
             QueueDecision::Refuse(field) => Err(Refusal::new(
                 Code::EnrollmentMismatch,
                 format!("{field}: differs from this node's pending request, which expires within 10 min."),
             )),
             QueueDecision::Submit => {
                 let same = existing.filter(|existing| {
-                    is_collectable(existing, now) && first_differing_field(existing, desired).is_none()
+                    is_answer_collectable(existing, now) && first_differing_field(existing, desired).is_none()
                 });
                 let before = match (same, bytes.as_deref()) {
-                    (Some(_), Some(bytes)) => self.signed_answer(desired, &file, bytes),
+                    (Some(_), Some(bytes)) => self.read_signed_answer(desired, &file, bytes),
                     _ => Ok(None),
                 };
                 if let Ok(Some(answer)) = before {
@@ -149,7 +150,7 @@ impl EnrollmentQueue {
                 }
             }
             QueueDecision::Wait => {
-                let answer = self.signed_answer(desired, &file, bytes.as_deref().unwrap_or_default())?;
+                let answer = self.read_signed_answer(desired, &file, bytes.as_deref().unwrap_or_default())?;
                 if answer.is_none() {
                     worker::check_available(&self.responses, now)?;
                 }
@@ -170,37 +171,36 @@ impl EnrollmentQueue {
             csr_pem,
             expires_at: now.plus(REQUEST_LIFETIME),
         };
-        let bytes = request.to_bytes().map_err(Refusal::persistence)?;
+        let bytes = request.to_bytes().map_err(Refusal::persistence_failed)?;
         self.requests.write(file, &bytes)
     }
 
     /// Returns the answer for this node and task that acknowledges exactly these request bytes.
-    fn signed_answer(
+    fn read_signed_answer(
         &self,
         desired: &CertificateRequest,
         file: &str,
-        request: &[u8],
+        request_bytes: &[u8],
     ) -> Result<Option<SignedAnswer>, Refusal> {
         let Some(bytes) = self.read_answer(file, ANSWER_FILE_MAX)? else { return Ok(None) };
         let answer = EnrollmentAnswerFile::from_bytes(&bytes)
             .map_err(|error| worker::worker_unavailable(format!("rejected the worker's answer {file}: {error}")))?;
         // The answer is not for this request, so the worker has not processed it yet.
-        if answer.request_hash != request_hash(request) {
+        if answer.request_hash != request_hash(request_bytes) {
             return Ok(None);
         }
         if answer.node_id != desired.node_id || answer.task_id != desired.task_id {
             return Err(worker::worker_unavailable(format!("the worker's answer {file} is for another node or task")));
         }
-        answer.answer.map(Some).ok_or_else(|| enrollment_failed(answer.message.as_str()))
+        answer.answer.map(Some).ok_or_else(|| enrollment_failed_refusal(answer.message.as_str()))
     }
 
-    /// Returns this node's queued request, if any.
     pub(crate) fn queued_request(&self, id: &NodeId) -> Option<QueuedRequest> {
-        let file = file_of(id);
+        let file = file_name_for_id(id);
         let bytes = self.requests.read(&file, QUEUE_FILE_MAX).ok()??;
         let request = EnrollmentRequest::from_bytes(&bytes).ok()?;
         // Reaching the request too late is not a verdict on it. The next request gets one.
-        let answer = self.matching_answer(&file, &bytes).filter(|answer| answer.checked_at < request.expires_at);
+        let answer = self.read_matching_answer(&file, &bytes).filter(|answer| answer.checked_at < request.expires_at);
         Some(QueuedRequest {
             hostname: request.hostname,
             since: request.expires_at.minus(REQUEST_LIFETIME),
@@ -210,8 +210,8 @@ impl EnrollmentQueue {
     }
 
     /// Whether the worker's `<id>.waiting` has the hash of the current request. It is only a hint for the node.
-    pub(crate) fn awaits_person(&self, id: &NodeId) -> bool {
-        let request = self.requests.read(&file_of(id), QUEUE_FILE_MAX);
+    pub(crate) fn awaits_human_approval(&self, id: &NodeId) -> bool {
+        let request = self.requests.read(&file_name_for_id(id), QUEUE_FILE_MAX);
         let noted = self.read_answer(&format!("{id}.waiting"), QUEUE_FILE_MAX);
         matches!((request, noted), (Ok(Some(request)), Ok(Some(noted))) if noted == request_hash(&request).to_string().as_bytes())
     }
@@ -219,51 +219,48 @@ impl EnrollmentQueue {
     /// Announces a node's removal to the worker, before the journal records it.
     pub(crate) fn announce_removal(&self, id: &NodeId) -> Result<(), Refusal> {
         let removal = Removal { schema_version: Version, node_id: id.clone() };
-        self.removals.write(&file_of(id), &removal.to_bytes().map_err(Refusal::persistence)?)
+        self.removals.write(&file_name_for_id(id), &removal.to_bytes().map_err(Refusal::persistence_failed)?)
     }
 
     /// Withdraws an announced removal, because the node still exists or is back.
     pub(crate) fn withdraw_removal(&self, id: &NodeId) -> Result<(), Refusal> {
-        self.removals.remove(&file_of(id))
+        self.removals.remove_if_exists(&file_name_for_id(id))
     }
 
-    /// Nodes whose removal is announced.
     pub(crate) fn announced_removals(&self) -> Result<Vec<NodeId>, Refusal> {
-        Ok(self.removals.list(MACHINES_MAX * 8)?.iter().filter_map(id_of).collect())
+        Ok(self.removals.list(MACHINES_MAX * 8)?.iter().filter_map(id_from_file_name).collect())
     }
 
-    /// Deletes a node's request, if there is one.
     pub(crate) fn remove_request(&self, id: &NodeId) -> Result<(), Refusal> {
-        self.requests.remove(&file_of(id))
+        self.requests.remove_if_exists(&file_name_for_id(id))
     }
 
     /// Returns the worker's answer to these request bytes: a signature or a refusal.
-    fn matching_answer(&self, file: &str, request: &[u8]) -> Option<EnrollmentAnswerFile> {
+    fn read_matching_answer(&self, file: &str, request_bytes: &[u8]) -> Option<EnrollmentAnswerFile> {
         let answer = EnrollmentAnswerFile::from_bytes(&self.read_answer(file, ANSWER_FILE_MAX).ok()??).ok()?;
-        (answer.request_hash == request_hash(request)).then_some(answer)
+        (answer.request_hash == request_hash(request_bytes)).then_some(answer)
     }
 
     /// Deletes expired and malformed requests.
-    pub(crate) fn remove_expired(&self, now: UnixTime) -> Result<(), Refusal> {
+    pub(crate) fn remove_expired_requests(&self, now: UnixTime) -> Result<(), Refusal> {
         let files = self.requests.list(MACHINES_MAX * 2)?;
-        for file in files.iter().filter(|file| id_of::<NodeId>(file).is_some()).map(FileName::as_str) {
+        for file in files.iter().filter(|file| id_from_file_name::<NodeId>(file).is_some()).map(FileName::as_str) {
             let bytes = self.requests.read(file, QUEUE_FILE_MAX)?.unwrap_or_default();
             let request = EnrollmentRequest::from_bytes(&bytes).ok();
             let stays = request.is_some_and(|request| {
                 request.expires_at > now
-                    || (is_collectable(&request, now) && self.matching_answer(file, &bytes).is_some())
+                    || (is_answer_collectable(&request, now) && self.read_matching_answer(file, &bytes).is_some())
             });
             if !stays {
-                self.requests.remove(file)?;
+                self.requests.remove_if_exists(file)?;
             }
         }
         Ok(())
     }
 
-    /// Removes leftovers of a crash from the controller's directories.
-    pub(crate) fn remove_leftovers(&self) -> Result<(), Refusal> {
-        self.requests.remove_leftovers(MACHINES_MAX * 8)?;
-        self.removals.remove_leftovers(MACHINES_MAX * 8)
+    pub(crate) fn remove_crash_leftovers(&self) -> Result<(), Refusal> {
+        self.requests.remove_crash_leftovers(MACHINES_MAX * 8)?;
+        self.removals.remove_crash_leftovers(MACHINES_MAX * 8)
     }
 
     /// Requests the endpoint's certificate. Idempotent for the same CSR.
@@ -272,15 +269,14 @@ impl EnrollmentQueue {
             Refusal::new(Code::InvalidBody, format!("The controller's CSR is invalid: expected {error}."))
         })?;
         let request = EndpointRequest { schema_version: Version, csr_pem };
-        let bytes = request.to_bytes().map_err(Refusal::persistence)?;
+        let bytes = request.to_bytes().map_err(Refusal::persistence_failed)?;
         if self.requests.read(ENDPOINT, QUEUE_FILE_MAX)?.as_deref() == Some(bytes.as_slice()) {
             return Ok(());
         }
         self.requests.write(ENDPOINT, &bytes)
     }
 
-    /// Returns the answer to the endpoint's request.
-    pub(crate) fn endpoint_answer(&self, now: UnixTime) -> Result<Option<String>, Refusal> {
+    pub(crate) fn poll_endpoint_certificate(&self, now: UnixTime) -> Result<Option<String>, Refusal> {
         let Some(request) = self.requests.read(ENDPOINT, QUEUE_FILE_MAX)? else { return Ok(None) };
         let answer = self.read_answer(ENDPOINT, QUEUE_FILE_MAX)?.as_deref().map(EndpointAnswer::from_bytes).transpose();
         let answer = answer
@@ -288,18 +284,17 @@ impl EnrollmentQueue {
         match answer.filter(|answer| answer.request_hash == request_hash(&request)) {
             None => worker::check_available(&self.responses, now).map(|()| None),
             Some(EndpointAnswer { certificate_pem: Some(pem), .. }) => Ok(Some(pem.as_str().to_owned())),
-            Some(answer) => Err(enrollment_failed(answer.message.as_str())),
+            Some(answer) => Err(enrollment_failed_refusal(answer.message.as_str())),
         }
     }
 
-    fn read_answer(&self, file: &str, max: usize) -> Result<Option<Vec<u8>>, Refusal> {
+    fn read_answer(&self, file: &str, max_bytes: usize) -> Result<Option<Vec<u8>>, Refusal> {
         let answers = AnswerDir::open(&self.responses).map_err(|error| error_chain(&error));
-        answers.and_then(|answers| answers.read(file, max)).map_err(worker::worker_unavailable)
+        answers.and_then(|answers| answers.read(file, max_bytes)).map_err(worker::worker_unavailable)
     }
 }
 
-/// Builds the refusal for a request that the worker refused.
-fn enrollment_failed(message: &str) -> Refusal {
+fn enrollment_failed_refusal(message: &str) -> Refusal {
     Refusal::new(Code::NodeEnrollmentFailed, format!("The enrollment worker refused: {message}"))
 }
 

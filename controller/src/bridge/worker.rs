@@ -19,12 +19,15 @@ pub(crate) fn check_available(responses: &ResponseDir, now: UnixTime) -> Result<
     status.check_available(now).map_err(|error| worker_unavailable(error.to_string()))
 }
 
-/// Returns the worker's status for display.
 pub(crate) fn status_view(responses: &ResponseDir, now: UnixTime) -> WorkerView {
     let status = read_status(responses);
     let checked_at = status.as_ref().ok().map(|status| status.checked_at);
     let trouble = status.and_then(|status| status.check_available(now).map_err(|error| error.to_string())).err();
-    WorkerView { ready: trouble.is_none(), checked_at, message: trouble.and_then(|text| Message::truncated(&text)) }
+    WorkerView {
+        ready: trouble.is_none(),
+        checked_at,
+        message: trouble.and_then(|text| Message::from_str_lossy(&text)),
+    }
 }
 
 fn read_status(responses: &ResponseDir) -> Result<WorkerStatus, String> {
@@ -34,8 +37,7 @@ fn read_status(responses: &ResponseDir) -> Result<WorkerStatus, String> {
     WorkerStatus::from_bytes(&bytes).map_err(|error| format!("rejected {}: {error}", path.display()))
 }
 
-/// Refusal of a call that needs the worker.
-pub(crate) fn worker_unavailable(log: impl Into<String>) -> Refusal {
+pub(crate) fn worker_unavailable(log_detail: impl Into<String>) -> Refusal {
     let message = "The enrollment worker is not responding. On its host, check that it is running and read its log.";
-    Refusal::logged(Code::NodeWorkerUnavailable, message, log)
+    Refusal::with_private_reason(Code::NodeWorkerUnavailable, message, log_detail)
 }

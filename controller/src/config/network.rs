@@ -23,7 +23,7 @@ impl Network {
     /// Returns whether the range contains `address`.
     #[must_use]
     pub fn contains(&self, address: IpAddr) -> bool {
-        masked(address.to_canonical(), self.prefix) == self.first
+        mask_to_prefix(address.to_canonical(), self.prefix) == self.first
     }
 }
 
@@ -46,7 +46,7 @@ impl FromStr for Network {
             }
             Some(_) => return Err(bad()),
         };
-        if masked(first, prefix) == first && first.to_canonical() == first {
+        if mask_to_prefix(first, prefix) == first && first.to_canonical() == first {
             Ok(Self { first, prefix })
         } else {
             Err(bad())
@@ -54,11 +54,10 @@ impl FromStr for Network {
     }
 }
 
-/// The first `prefix` bits of an address.
-fn masked(address: IpAddr, prefix: u8) -> IpAddr {
+fn mask_to_prefix(address: IpAddr, prefix_len: u8) -> IpAddr {
     match address {
-        IpAddr::V4(v4) => IpAddr::V4(v4 & !Ipv4Addr::from_bits(u32::MAX.unbounded_shr(prefix.into()))),
-        IpAddr::V6(v6) => IpAddr::V6(v6 & !Ipv6Addr::from_bits(u128::MAX.unbounded_shr(prefix.into()))),
+        IpAddr::V4(v4) => IpAddr::V4(v4 & !Ipv4Addr::from_bits(u32::MAX.unbounded_shr(prefix_len.into()))),
+        IpAddr::V6(v6) => IpAddr::V6(v6 & !Ipv6Addr::from_bits(u128::MAX.unbounded_shr(prefix_len.into()))),
     }
 }
 

@@ -26,7 +26,7 @@ impl HttpAnswer {
     }
 
     /// Adds a header, or overrides a common one.
-    pub(super) fn header(mut self, name: header::HeaderName, value: HeaderValue) -> Self {
+    pub(super) fn with_header(mut self, name: header::HeaderName, value: HeaderValue) -> Self {
         self.headers.push((name, value));
         self
     }
@@ -37,19 +37,22 @@ pub(super) fn into_response(answer: HttpAnswer) -> Response<ResponseBody> {
         Cow::Borrowed(bytes) => ResponseBody::File(Full::from(bytes)),
         Cow::Owned(bytes) => ResponseBody::Buffered(Full::from(bytes)),
     };
-    let mut response = base_response(answer.status, "application/json", body);
+    let mut response = response_with_common_headers(answer.status, "application/json", body);
     for (name, value) in answer.headers {
         response.headers_mut().insert(name, value);
     }
     response
 }
 
-/// Builds a response with the common headers.
-pub(super) fn base_response(status: StatusCode, kind: &'static str, body: ResponseBody) -> Response<ResponseBody> {
+pub(super) fn response_with_common_headers(
+    status: StatusCode,
+    content_type: &'static str,
+    body: ResponseBody,
+) -> Response<ResponseBody> {
     let mut response = Response::new(body);
     *response.status_mut() = status;
     let headers = response.headers_mut();
-    headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(kind));
+    headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(content_type));
     headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
     headers.insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
     response

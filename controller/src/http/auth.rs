@@ -25,36 +25,36 @@ use crate::refusal::Refusal;
 /// # Errors
 /// As [`authenticate_by_proof`]; `actor_required` for an invalid session, a cross-site change, or the confirmation of a passkey;
 /// `too_many_requests` for changes; `role_required`; `owners_sign` for other calls that need the owner key.
-pub(super) fn authenticate(
+pub(super) fn authenticate_member(
     state: &AppState,
     route: &RouteTarget,
     required: MemberAccess,
-    parts: &Parts,
+    head: &Parts,
     body: &[u8],
     from: IpAddr,
 ) -> Result<(Requester, Option<ReadScope>), Refusal> {
     let MemberAccess { role, credential: takes, .. } = required;
-    let Some(token) = session_token(&parts.headers).filter(|_| !parts.headers.contains_key(OWNER_PROOF_HEADER)) else {
-        return authenticate_by_proof(state, route, required, parts, body, from);
+    let Some(token) = session_token(&head.headers).filter(|_| !head.headers.contains_key(OWNER_PROOF_HEADER)) else {
+        return authenticate_by_proof(state, route, required, head, body, from);
     };
     if matches!(takes, RequiredCredential::Proof) {
         return Err(Refusal::actor_required("a session tried a call that requires an owner key"));
     }
-    let uses = parts.method != Method::GET || !parts.headers.contains_key(super::pages::BACKGROUND);
+    let uses = head.method != Method::GET || !head.headers.contains_key(super::pages::BACKGROUND);
     let session = state.shared.parts.people.authenticate_session(token, uses)?;
-    if parts.method != Method::GET {
-        check_origin(state.shared.origin.as_ref(), &parts.headers)?;
-        state.shared.parts.people.check_change_rate(&session.id, from)?;
+    if head.method != Method::GET {
+        check_origin(state.shared.origin.as_ref(), &head.headers)?;
+        state.shared.parts.people.charge_change_rate_limit(&session.id, from)?;
     }
     if session.role < role {
         let message = "only owners can do this; viewers have read-only access";
-        return Err(Refusal::new(Code::RoleRequired, message).log(format!("{} is a viewer", session.name)));
+        return Err(Refusal::new(Code::RoleRequired, message).log_detail(format!("{} is a viewer", session.name)));
     }
     if let RequiredCredential::Key(command) = takes {
         let message = format!("Signing in is not enough: this requires an owner key. Run: {command}");
         return Err(Refusal::new(Code::OwnersSign, message));
     }
-    if replaces_a_node(route.row, body) {
+    if approval_replaces_node(route.row, body) {
         let message = "Signing in is not enough: this removes a node, so it requires an owner key. Run: luciactl \
              machines approve CODE --fingerprint HEX --hostname NAME --disk ID --replaces NODE";
         return Err(Refusal::new(Code::OwnersSign, message));
@@ -70,39 +70,42 @@ fn authenticate_by_proof(
     state: &AppState,
     route: &RouteTarget,
     required: MemberAccess,
-    parts: &Parts,
+    head: &Parts,
     body: &[u8],
     from: IpAddr,
 ) -> Result<(Requester, Option<ReadScope>), Refusal> {
-    let proof = checks::owner_proof(&parts.headers)?;
+    let proof = checks::parse_owner_proof_header(&head.headers)?;
     let unknown = || Refusal::not_found();
-    let method = ProofMethod::from_name(parts.method.as_str()).ok_or_else(unknown)?;
-    let target = parts.uri.path_and_query().ok_or_else(unknown)?.as_str();
+    let method = ProofMethod::from_name(head.method.as_str()).ok_or_else(unknown)?;
+    let target = head.uri.path_and_query().ok_or_else(unknown)?.as_str();
     let (verified, scope) =
         state.shared.parts.people.authenticate_owner(&OwnerCall { proof: &proof, method, target, body }, from)?;
     let owner = verified.owner();
     verified.require_role(required.role).map_err(|code| {
         Refusal::new(code, "only owners can do this; viewers have read-only access")
-            .log(format!("{} is a viewer", owner.name))
+            .log_detail(format!("{} is a viewer", owner.name))
     })?;
     let via = match scope {
         None => AuditVia::Key,
-        Some(scope) if may_read(route, body, scope, &proof.key) => AuditVia::Session,
+        Some(scope) if read_only_session_allows(route, body, scope, &proof.key) => AuditVia::Session,
         Some(_) => {
             let message = "This read-only session may not make this call. Sign it with the owner key.";
-            return Err(Refusal::new(Code::RoleRequired, message).log(format!("a read-only session of {}", owner.name)));
+            return Err(
+                Refusal::new(Code::RoleRequired, message).log_detail(format!("a read-only session of {}", owner.name))
+            );
         }
     };
     Ok((Requester::Owner { id: owner.id.clone(), name: owner.name.clone(), from, via }, scope))
 }
 
-/// Whether the read-only session with this scope and key may make a call.
-fn may_read(route: &RouteTarget, body: &[u8], scope: ReadScope, key: &Fingerprint) -> bool {
+fn read_only_session_allows(route: &RouteTarget, body: &[u8], scope: ReadScope, key: &Fingerprint) -> bool {
     let Route::People(call) = route.row else { return false };
     call.member_access().is_some_and(|person| match person.read_only {
         ReadOnlyRule::Never => false,
         ReadOnlyRule::OwnCode => route.code == Some(key.verification_code()),
-        ReadOnlyRule::With(_) | ReadOnlyRule::ByQuery => call.read_scope(body).is_some_and(|needed| needed <= scope),
+        ReadOnlyRule::With(_) | ReadOnlyRule::ByQuery => {
+            call.required_read_scope(body).is_some_and(|needed| needed <= scope)
+        }
     })
 }
 
@@ -113,9 +116,9 @@ pub(super) fn has_credentials(state: &AppState, headers: &HeaderMap) -> bool {
 }
 
 /// Whether an approval replaces a node, and so removes it. The handler rejects a malformed body.
-fn replaces_a_node(row: Route, body: &[u8]) -> bool {
+fn approval_replaces_node(route: Route, body: &[u8]) -> bool {
     let form = || checks::parse_json::<on::Approve>(body);
-    row == Route::People(PeopleCall::Approve) && form().is_ok_and(|form| form.replaces.is_some())
+    route == Route::People(PeopleCall::Approve) && form().is_ok_and(|form| form.replaces.is_some())
 }
 
 /// Checks that the browser reports the page itself as the origin of this call.
@@ -150,7 +153,7 @@ pub(super) fn session_token(headers: &HeaderMap) -> Option<&str> {
 }
 
 /// Builds the session cookie. Without a token, it clears the cookie.
-pub(super) fn session_cookie(token: Option<&str>) -> String {
+pub(super) fn session_set_cookie_value(token: Option<&str>) -> String {
     let fate = if token.is_some() { "" } else { "; Max-Age=0" };
     format!("{SESSION_COOKIE}={}; Path=/; Secure; HttpOnly; SameSite=Strict{fate}", token.unwrap_or_default())
 }
@@ -198,8 +201,8 @@ mod tests {
             assert_eq!(check_origin(Some(&page), &headers(header::ORIGIN, &lines)).is_ok(), ok, "{lines:?}");
             assert!(check_origin(None, &headers(header::ORIGIN, &lines)).is_err());
         }
-        let begun = session_cookie(Some("x"));
+        let begun = session_set_cookie_value(Some("x"));
         assert_eq!(begun, "__Host-lucia-session=x; Path=/; Secure; HttpOnly; SameSite=Strict");
-        assert!(session_cookie(None).ends_with("; Max-Age=0"));
+        assert!(session_set_cookie_value(None).ends_with("; Max-Age=0"));
     }
 }

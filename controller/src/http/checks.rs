@@ -13,7 +13,7 @@ use lucia_proto::owners::owner_proof::{OWNER_PROOF_HEADER, OwnerProof};
 use serde::de::DeserializeOwned;
 use tokio::time::Instant;
 
-use super::route::{ListenerKind, NoRoute, Route, RouteTarget, find};
+use super::route::{ListenerKind, NoRoute, Route, RouteTarget, find_route};
 use super::wire::head::Framing;
 use crate::refusal::Refusal;
 
@@ -21,38 +21,45 @@ use crate::refusal::Refusal;
 ///
 /// # Errors
 /// `invalid_request`, `not_found`, `method_not_allowed`, `unsupported_content`, `body_too_large`.
-pub(super) fn check_and_route(side: ListenerKind, verdict: Framing, parts: &Parts) -> Result<RouteTarget, Refusal> {
+pub(super) fn check_head_and_find_route(
+    listener: ListenerKind,
+    framing: Framing,
+    head: &Parts,
+) -> Result<RouteTarget, Refusal> {
     let malformed = |reason: &str| {
-        Refusal::new(Code::InvalidRequest, "this is not a well-formed HTTP/1.1 request").log(reason).closing()
+        Refusal::new(Code::InvalidRequest, "this is not a well-formed HTTP/1.1 request")
+            .log_detail(reason)
+            .closing_connection()
     };
-    let length = match verdict {
+    let length = match framing {
         Framing::Bad(reason) => return Err(malformed(reason.as_str())),
         Framing::Length(length) => Some(length),
         Framing::Chunked => None,
     };
-    if parts.version != Version::HTTP_11 {
+    if head.version != Version::HTTP_11 {
         return Err(malformed("malformed HTTP/1.1"));
     }
-    if parts.method == Method::CONNECT || parts.uri.authority().is_some() || parts.uri.scheme().is_some() {
+    if head.method == Method::CONNECT || head.uri.authority().is_some() || head.uri.scheme().is_some() {
         return Err(malformed("the request target is not in origin form"));
     }
-    if !parts.headers.get(header::HOST).is_some_and(|host| is_valid_host(host.as_bytes())) {
+    if !head.headers.get(header::HOST).is_some_and(|host| is_valid_host(host.as_bytes())) {
         return Err(malformed("invalid Host header"));
     }
-    let mut target = find(side, parts.method.as_str(), parts.uri.path()).map_err(|none| match none {
-        NoRoute::Path => Refusal::not_found().closing(),
+    let mut target = find_route(listener, head.method.as_str(), head.uri.path()).map_err(|none| match none {
+        NoRoute::Path => Refusal::not_found().closing_connection(),
         NoRoute::Method(methods) => {
-            let mut error = Refusal::new(Code::MethodNotAllowed, "this path does not support that method").closing();
+            let mut error =
+                Refusal::new(Code::MethodNotAllowed, "this path does not support that method").closing_connection();
             error.allow = Some(methods.join(", "));
             error
         }
     })?;
     let row = target.row;
-    if parts.uri.query().is_some() && !row.accepts_query() {
-        return Err(Refusal::not_found().log("query string").closing());
+    if head.uri.query().is_some() && !row.accepts_query() {
+        return Err(Refusal::not_found().log_detail("query string").closing_connection());
     }
-    check_content(row, length, &parts.headers)?;
-    target.query = parts.uri.query().map(str::to_owned);
+    check_content_headers(row, length, &head.headers)?;
+    target.query = head.uri.query().map(str::to_owned);
     Ok(target)
 }
 
@@ -63,65 +70,70 @@ pub(super) fn is_valid_host(text: &[u8]) -> bool {
         && text.iter().all(|b| b.is_ascii_alphanumeric() || matches!(b, b'.' | b'-' | b':' | b'[' | b']'))
 }
 
-fn check_content(row: Route, length: Option<u64>, headers: &HeaderMap) -> Result<(), Refusal> {
-    let max = row.body_max();
+fn check_content_headers(route: Route, length: Option<u64>, headers: &HeaderMap) -> Result<(), Refusal> {
+    let max = route.max_body_bytes();
     match length {
         Some(0) if max == 0 => return Ok(()),
         Some(length) if usize::try_from(length).is_ok_and(|length| length <= max) => {}
         // The length of a chunked body is not known yet, so it is counted as it arrives.
         None if max > 0 => {}
-        Some(_) | None => return Err(too_large(max)),
+        Some(_) | None => return Err(body_too_large_refusal(max)),
     }
     let unsupported = |log: &str| {
-        Refusal::new(Code::UnsupportedContent, "the body must be plain application/json").log(log).closing()
+        Refusal::new(Code::UnsupportedContent, "the body must be plain application/json")
+            .log_detail(log)
+            .closing_connection()
     };
     if headers.contains_key(header::CONTENT_ENCODING) {
         return Err(unsupported("Content-Encoding"));
     }
     let mut types = headers.get_all(header::CONTENT_TYPE).iter();
     match (types.next(), types.next()) {
-        (Some(one), None) if is_json(one.as_bytes()) => Ok(()),
+        (Some(one), None) if is_json_content_type(one.as_bytes()) => Ok(()),
         _ => Err(unsupported("Content-Type")),
     }
 }
 
-fn is_json(content_type: &[u8]) -> bool {
+fn is_json_content_type(content_type: &[u8]) -> bool {
     let spellings = ["application/json", "application/json; charset=utf-8", "application/json;charset=utf-8"];
     spellings.iter().any(|json| content_type.trim_ascii().eq_ignore_ascii_case(json.as_bytes()))
 }
 
-fn too_large(max: usize) -> Refusal {
-    Refusal::new(Code::BodyTooLarge, format!("the body of this call must be at most {max} bytes")).closing()
+fn body_too_large_refusal(max_bytes: usize) -> Refusal {
+    Refusal::new(Code::BodyTooLarge, format!("the body of this call must be at most {max_bytes} bytes"))
+        .closing_connection()
 }
 
 /// Returns the body length that the head announces, or the row's limit if it announces none.
-pub(super) fn announced_length(row: Route, body: &Incoming) -> usize {
-    let max = row.body_max();
+pub(super) fn announced_length_or_max(route: Route, body: &Incoming) -> usize {
+    let max = route.max_body_bytes();
     body.size_hint().exact().map_or(max, |length| usize::try_from(length).map_or(max, |length| length.min(max)))
 }
 
-/// Reads a body of at most `max` bytes, until `until` at the latest.
+/// Reads a body of at most `max_bytes` bytes, until `deadline` at the latest.
 ///
 /// # Errors
 /// `body_too_large`, `request_timeout`, `invalid_request`.
-pub(super) async fn read_body(body: Incoming, max: usize, until: Instant) -> Result<Vec<u8>, Refusal> {
-    if max == 0 {
+pub(super) async fn read_body(body: Incoming, max_bytes: usize, deadline: Instant) -> Result<Vec<u8>, Refusal> {
+    if max_bytes == 0 {
         return Ok(Vec::new());
     }
-    tokio::time::timeout_at(until, collect_body(body, max))
-        .await
-        .unwrap_or_else(|_| Err(Refusal::new(Code::RequestTimeout, "timed out while reading the request").closing()))
+    tokio::time::timeout_at(deadline, collect_body(body, max_bytes)).await.unwrap_or_else(|_| {
+        Err(Refusal::new(Code::RequestTimeout, "timed out while reading the request").closing_connection())
+    })
 }
 
-async fn collect_body(mut body: Incoming, max: usize) -> Result<Vec<u8>, Refusal> {
-    let mut bytes = Vec::with_capacity(max);
+async fn collect_body(mut body: Incoming, max_bytes: usize) -> Result<Vec<u8>, Refusal> {
+    let mut bytes = Vec::with_capacity(max_bytes);
     while let Some(frame) = body.frame().await {
         let frame = frame.map_err(|error| {
-            Refusal::new(Code::InvalidRequest, "the body is incomplete").log(error.to_string()).closing()
+            Refusal::new(Code::InvalidRequest, "the body is incomplete")
+                .log_detail(error.to_string())
+                .closing_connection()
         })?;
         if let Some(data) = frame.data_ref() {
-            if bytes.len() + data.len() > max {
-                return Err(too_large(max));
+            if bytes.len() + data.len() > max_bytes {
+                return Err(body_too_large_refusal(max_bytes));
             }
             bytes.extend_from_slice(data);
         }
@@ -142,10 +154,11 @@ pub(super) fn parse_json<C: Call<Request: DeserializeOwned>>(bytes: &[u8]) -> Re
 ///
 /// # Errors
 /// `invalid_body` unless there is exactly one well-formed proof.
-pub(super) fn proof(headers: &HeaderMap) -> Result<HeaderProof, Refusal> {
+pub(super) fn parse_proof_header(headers: &HeaderMap) -> Result<HeaderProof, Refusal> {
     let mut values = headers.get_all(PROOF_HEADER).iter();
     let refused = |log: String| {
-        Refusal::new(Code::InvalidBody, format!("this call requires exactly one proof in {PROOF_HEADER}")).log(log)
+        Refusal::new(Code::InvalidBody, format!("this call requires exactly one proof in {PROOF_HEADER}"))
+            .log_detail(log)
     };
     match (values.next(), values.next()) {
         (Some(one), None) => HeaderProof::from_header(one.as_bytes()).map_err(|error| refused(error.to_string())),
@@ -158,11 +171,11 @@ pub(super) fn proof(headers: &HeaderMap) -> Result<HeaderProof, Refusal> {
 ///
 /// # Errors
 /// `actor_required` if it is missing, `invalid_request` if it is repeated or malformed.
-pub(super) fn owner_proof(headers: &HeaderMap) -> Result<OwnerProof, Refusal> {
+pub(super) fn parse_owner_proof_header(headers: &HeaderMap) -> Result<OwnerProof, Refusal> {
     let mut values = headers.get_all(OWNER_PROOF_HEADER).iter();
     match (values.next(), values.next()) {
         (Some(one), None) => OwnerProof::from_header(one.as_bytes()).map_err(|error| {
-            Refusal::new(error.code(), format!("{OWNER_PROOF_HEADER}: {error}")).log(error.to_string())
+            Refusal::new(error.code(), format!("{OWNER_PROOF_HEADER}: {error}")).log_detail(error.to_string())
         }),
         (None, _) => Err(Refusal::actor_required("no owner proof")),
         (Some(_), Some(_)) => {
@@ -184,7 +197,7 @@ mod tests {
     fn check(length: Framing, request: http::request::Builder, want: Result<Endpoint, Code>) {
         let want = want.map(Route::Node);
         let (parts, ()) = request.body(()).unwrap().into_parts();
-        let got = check_and_route(ListenerKind::Network, length, &parts);
+        let got = check_head_and_find_route(ListenerKind::Network, length, &parts);
         assert_eq!(got.as_ref().map(|target| target.row).map_err(|error| error.code), want, "{parts:?}");
         assert!(got.is_ok() || got.is_err_and(|error| error.close), "what was refused is not read on");
     }

@@ -19,10 +19,10 @@ use lucia_proto::pki::key::VerificationCode;
 use super::pages::Page;
 use super::route::RouteTarget;
 use crate::page::{
-    AUDIT_LIST, AccountPage, AuditPage, AuditPart, CsvPart, CurrentUser, Drafting, Frame, GivenKeys, JobCandidate,
-    JobFacts, KeysPage, ListFilter, LogsPage, MachinePage, ORDER_LIST, OrderFacts, OrderPage, OrderSearch, OrderedKeys,
-    OrdersPage, OwnersPage, RemovedPage, RestartPage, RunPage, ScriptsPage, ServerFacts, ServerHistory, ServerPage,
-    ServerRecord, ServersPage, SignInPage, UpdatesPage, WindowPage, render,
+    AUDIT_LIST, AccountKeyOrders, AccountPage, AuditPage, AuditSearch, CsvChunk, CurrentUser, DraftingContext,
+    JobCandidate, JobFacts, KeysPage, ListFilter, LogsPage, MachinePage, ORDER_LIST, OrderFacts, OrderPage,
+    OrderSearch, OrdersPage, OwnersPage, PageContext, RemovedPage, RestartPage, RunPage, ScriptsPage, ServerFacts,
+    ServerHistory, ServerPage, ServerRecord, ServersPage, SignInPage, SignedKeyOrder, UpdatesPage, WindowPage, render,
 };
 use crate::parts::{Parts, Requester, SelectedOrder, SessionUser};
 use crate::refusal::{Refusal, error_chain};
@@ -33,7 +33,7 @@ const NODE_EVENTS_MAX: usize = 20;
 const SEARCHED_MAX: u64 = 100_000;
 
 /// A request for a document.
-pub(super) struct DocumentCall {
+pub(super) struct PageRequest {
     pub(super) page: Page,
     pub(super) target: RouteTarget,
     pub(super) session: Option<SessionUser>,
@@ -46,19 +46,19 @@ fn not_found() -> Refusal {
     Refusal::new(Code::NotFound, "Nothing was found at this path.")
 }
 
-fn bad_filter() -> Refusal {
+fn invalid_filter_refusal() -> Refusal {
     Refusal::new(
         Code::NotFound,
         "This link has an invalid filter, or is out of date. Open the list again from the menu.",
     )
 }
 
-impl DocumentCall {
+impl PageRequest {
     pub(super) fn current_user(&self) -> Option<CurrentUser> {
         self.session.as_ref().map(|session| CurrentUser { name: session.name.clone(), role: session.role })
     }
 
-    fn actor(&self) -> Option<Requester> {
+    fn session_requester(&self) -> Option<Requester> {
         let session = self.session.as_ref()?;
         // Only the identity matters here. The address is only used for changes.
         let from = std::net::IpAddr::V4(std::net::Ipv4Addr::UNSPECIFIED);
@@ -66,7 +66,7 @@ impl DocumentCall {
     }
 
     /// Drafting is available only to an owner, in a fleet with a roster.
-    fn drafting(&self, parts: &Parts) -> Option<Drafting> {
+    fn drafting_context(&self, parts: &Parts) -> Option<DraftingContext> {
         let session = self.session.as_ref().filter(|session| session.role >= Role::Owner)?;
         let roster = parts.people.verified_roster();
         let here = roster
@@ -74,15 +74,14 @@ impl DocumentCall {
             .map(VerifiedRoster::roster)
             .filter(|roster| roster.page_origin.as_ref() == Some(&self.origin));
         let page_kinds = here.map(|roster| roster.page_kinds.to_vec()).unwrap_or_default();
-        Some(Drafting { fleet: parts.verifier.fleet_id(), owner: session.id.clone(), page_kinds })
+        Some(DraftingContext { fleet: parts.verifier.fleet_id(), owner: session.id.clone(), page_kinds })
     }
 
-    fn id(&self) -> Result<&NodeId, Refusal> {
+    fn path_node_id(&self) -> Result<&NodeId, Refusal> {
         self.target.id.as_ref().ok_or_else(not_found)
     }
 
-    /// Returns the value of the query parameter `name`, if present.
-    fn query<T: std::str::FromStr>(&self, name: &str) -> Result<Option<T>, Refusal> {
+    fn parse_query_param<T: std::str::FromStr>(&self, name: &str) -> Result<Option<T>, Refusal> {
         let Some(query) = &self.target.query else { return Ok(None) };
         let value = query.strip_prefix(name).and_then(|rest| rest.strip_prefix('='));
         value.and_then(|value| value.parse().ok()).map(Some).ok_or_else(not_found)
@@ -91,35 +90,41 @@ impl DocumentCall {
     fn with_audit_search<T>(
         &self,
         parts: &Parts,
-        show: impl FnOnce(&AuditPart<'_>, Option<u64>) -> Result<T, Refusal>,
+        render: impl FnOnce(&AuditSearch<'_>, Option<u64>) -> Result<T, Refusal>,
     ) -> Result<T, Refusal> {
-        let list_filter = ListFilter::parse(&AUDIT_LIST, self.target.query.as_deref()).ok_or_else(bad_filter)?;
-        let before = list_filter.cursor().map_or(Ok(u64::MAX), str::parse).map_err(|_| bad_filter())?;
-        let names = parts.journal.hostnames();
-        let part = AuditPart::new(&list_filter, &names, parts.orders.kinds_by_order());
-        let mut part = if self.page == Page::AuditExport { part.for_export() } else { part };
-        let older = parts.audit.search(before, SEARCHED_MAX, |entry| part.try_add(entry))?;
-        show(&part, older)
+        let list_filter =
+            ListFilter::parse(&AUDIT_LIST, self.target.query.as_deref()).ok_or_else(invalid_filter_refusal)?;
+        let before = list_filter.cursor().map_or(Ok(u64::MAX), str::parse).map_err(|_| invalid_filter_refusal())?;
+        let names = parts.journal.hostnames_including_removed();
+        let part = AuditSearch::new(&list_filter, &names, parts.orders.kinds_by_order());
+        let mut part = if self.page == Page::AuditExport { part.with_export_limits() } else { part };
+        let older = parts.audit.scan_backward(before, SEARCHED_MAX, |entry| part.collect_unless_full(entry))?;
+        render(&part, older)
     }
 
     fn with_order_search<T>(
         &self,
         parts: &Parts,
-        show: impl FnOnce(&OrderSearch<'_>) -> Option<T>,
+        render: impl FnOnce(&OrderSearch<'_>) -> Option<T>,
     ) -> Result<T, Refusal> {
-        let list_filter = ListFilter::parse(&ORDER_LIST, self.target.query.as_deref()).ok_or_else(bad_filter)?;
-        let (orders, names, roster) =
-            (parts.orders.list_with_nodes(), parts.journal.hostnames(), parts.people.verified_roster());
+        let list_filter =
+            ListFilter::parse(&ORDER_LIST, self.target.query.as_deref()).ok_or_else(invalid_filter_refusal)?;
+        let (orders, names, roster) = (
+            parts.orders.list_with_target_nodes(),
+            parts.journal.hostnames_including_removed(),
+            parts.people.verified_roster(),
+        );
         let roster = roster.as_deref().map(VerifiedRoster::roster);
-        show(&OrderSearch { wanted: &list_filter, orders: &orders, names: &names, roster }).ok_or_else(bad_filter)
+        render(&OrderSearch { wanted: &list_filter, orders: &orders, names: &names, roster })
+            .ok_or_else(invalid_filter_refusal)
     }
 
     /// One part of the export of Audit or Orders.
-    pub(super) fn export(&self, parts: &Parts) -> Result<CsvPart, Refusal> {
+    pub(super) fn export_csv_chunk(&self, parts: &Parts) -> Result<CsvChunk, Refusal> {
         if self.page == Page::AuditExport {
-            self.with_audit_search(parts, |part, older| Ok(part.csv(older)))
+            self.with_audit_search(parts, |part, older| Ok(part.to_csv_chunk(older)))
         } else {
-            self.with_order_search(parts, |search| search.csv())
+            self.with_order_search(parts, |search| search.to_csv_chunk())
         }
     }
 
@@ -129,23 +134,27 @@ impl DocumentCall {
     /// Its subject does not exist; `busy` if a template fails to render.
     pub(super) fn render_document(&self, parts: &Parts) -> Result<String, Refusal> {
         // Read this first, so that watchers learn of anything that happens while rendering.
-        let sequence = parts.journal.events(u64::MAX, 1).last_sequence;
+        let sequence = parts.journal.events_after(u64::MAX, 1).last_sequence;
         let frame = |title: &str| {
-            let frame = Frame::new(title, self.page.path(), self.current_user(), parts.clock.now());
-            frame.with_drafting(self.drafting(parts)).with_sequence(sequence)
+            let frame = PageContext::new(title, self.page.path(), self.current_user(), parts.clock.now());
+            frame.with_drafting(self.drafting_context(parts)).with_event_sequence(sequence)
         };
         match self.page {
             Page::Servers => render(
-                &ServersPage::new(frame("Servers"), &parts.enrollment.onboarding(), &parts.server_rows())
+                &ServersPage::new(frame("Servers"), &parts.enrollment.onboarding_view(), &parts.server_rows())
                     .with_labels(|id| parts.labels.for_node(id)),
             ),
             // A machine may become a node, or a node be removed, while its page is open. Show what it is now.
             Page::Server | Page::Machine => {
-                let id = self.id()?;
-                if let Some(removed) = parts.orders.removed_node(id) {
-                    return render(&RemovedPage::new(frame(&removed.name()), &removed, &recent_events(parts, id)));
+                let id = self.path_node_id()?;
+                if let Some(removed) = parts.orders.removal_summary(id) {
+                    return render(&RemovedPage::new(
+                        frame(&removed.display_name()),
+                        &removed,
+                        &recent_events(parts, id),
+                    ));
                 }
-                let onboarding = parts.enrollment.onboarding();
+                let onboarding = parts.enrollment.onboarding_view();
                 if let Some(machine) = onboarding.machines.iter().find(|machine| machine.node_id == *id) {
                     let title = match &machine.task {
                         Some(task) => task.hostname.to_string(),
@@ -153,7 +162,7 @@ impl DocumentCall {
                     };
                     let admission = latest_viable_admission(parts, id);
                     let document = MachinePage::new(frame(&title), machine, admission.as_ref());
-                    return render(&document.with_removed(parts.journal.removed_names()));
+                    return render(&document.with_removed_hostnames(parts.journal.removed_node_names()));
                 }
                 let unknown = |refusal: Refusal| {
                     let words = "This machine is not waiting for a decision.";
@@ -163,34 +172,34 @@ impl DocumentCall {
                         refusal
                     }
                 };
-                let view = parts.node(id).map_err(unknown)?;
-                let why = Diagnosis::from_view(&view, &parts.orders.drafts(None)?.drafts);
-                let (events, certificate) = (recent_events(parts, id), parts.fleet.certificate_of(id));
-                let agent = parts.fleet.agent_of(id);
+                let view = parts.node_view(id).map_err(unknown)?;
+                let why = Diagnosis::from_view(&view, &parts.orders.list_drafts(None)?.drafts);
+                let (events, certificate) = (recent_events(parts, id), parts.fleet.certificate_facts(id));
+                let agent = parts.fleet.agent_details(id);
                 let (certificate, agent) = (certificate.as_ref(), agent.as_ref());
                 let facts = ServerFacts { view: &view, why: &why, events: &events, certificate, agent };
                 let usage = |days: u16| {
                     let from = view.server_time.minus(Duration::from_secs(u64::from(days) * 86_400));
                     parts.history.view(id, Some(from), ServerHistory::POINTS).ok()
                 };
-                let (days, usage) = match self.query("days")?.map(NonZeroU16::get) {
+                let (days, usage) = match self.parse_query_param("days")?.map(NonZeroU16::get) {
                     Some(days) => (days, usage(days)),
                     None => {
                         let all = usage(ServerHistory::DAYS_MAX);
-                        let days = ServerHistory::shortest_range_days(all.as_ref());
+                        let days = ServerHistory::shortest_covering_range_days(all.as_ref());
                         (days, if days == ServerHistory::DAYS_MAX { all } else { usage(days) })
                     }
                 };
                 let history = ServerHistory::new(days, usage.as_ref());
-                let orders = parts.orders.select(|_, head| head.nodes.contains(id));
+                let orders = parts.orders.list_matching(|_, head| head.nodes.contains(id));
                 let record = ServerRecord {
                     orders: orders.into_iter().map(|order| order.line).collect(),
                     outages: parts.history.outages(id),
-                    machine: parts.fleet.machine_of(id),
+                    machine: parts.fleet.machine_facts(id),
                 };
                 render(
                     &ServerPage::new(frame(view.node.hostname.as_str()), &facts)
-                        .with_record(record)
+                        .with_orders_outages_and_hardware(record)
                         .with_history(history)
                         .with_labels(parts.labels.for_node(id)),
                 )
@@ -200,17 +209,18 @@ impl DocumentCall {
             })?,
             Page::Order => {
                 let code = self.target.code.as_ref().ok_or_else(not_found)?;
-                let view = parts.orders.draft(code)?;
+                let view = parts.orders.get_draft(code)?;
                 let line = parts.orders.draft_line(code)?;
                 let read = view.draft.parse();
-                let read =
-                    read.map_err(|error| Refusal::logged(Code::NotFound, "It cannot be read.", error_chain(&error)))?;
+                let read = read.map_err(|error| {
+                    Refusal::with_private_reason(Code::NotFound, "It cannot be read.", error_chain(&error))
+                })?;
                 let roster = parts.people.verified_roster();
                 let roster = roster.as_deref().map(VerifiedRoster::roster);
-                let names = parts.journal.hostnames();
+                let names = parts.journal.hostnames_including_removed();
                 let facts = OrderFacts { line: &line, read: &read, roster, names: &names };
-                let (frame, only) = (frame(&format!("Order {code}")), self.query::<NodeId>("node")?);
-                let job = line.kind.is_job().then(|| job_facts(parts, &frame, code, only.as_ref())).transpose()?;
+                let (frame, only) = (frame(&format!("Order {code}")), self.parse_query_param::<NodeId>("node")?);
+                let job = line.kind.is_job().then(|| load_job_facts(parts, &frame, code, only.as_ref())).transpose()?;
                 render(&OrderPage::new(frame, &facts).with_job(job))
             }
             Page::Run => render(&RunPage {
@@ -221,19 +231,19 @@ impl DocumentCall {
             Page::Restart => render(&RestartPage { frame: frame("Restart"), nodes: &job_candidates(parts) }),
             Page::Scripts => render(&ScriptsPage { frame: frame("Scripts"), scripts: &parts.scripts.all().scripts }),
             Page::Updates => {
-                let orders = parts.orders.select(|_, head| head.kind == OrderKind::InstallUpdates);
+                let orders = parts.orders.list_matching(|_, head| head.kind == OrderKind::InstallUpdates);
                 render(&UpdatesPage {
                     frame: frame("Updates"),
-                    nodes: &parts.fleet.updates().nodes,
+                    nodes: &parts.fleet.updates_view().nodes,
                     labels: &parts.labels.all().nodes.into_iter().map(|node| (node.node_id, node.labels)).collect(),
                     orders: &orders.into_iter().map(|order| order.line).collect::<Vec<_>>(),
                 })
             }
-            Page::Logs => render(&LogsPage { frame: frame("Logs"), nodes: &parts.nodes().nodes }),
+            Page::Logs => render(&LogsPage { frame: frame("Logs"), nodes: &parts.list_nodes().nodes }),
             Page::Keys => {
-                let nodes = parts.nodes().nodes;
+                let nodes = parts.list_nodes().nodes;
                 render(
-                    &KeysPage::new(frame("SSH keys"), &ordered_keys(parts, &nodes), &nodes)
+                    &KeysPage::new(frame("SSH keys"), &ssh_key_orders_by_account(parts, &nodes), &nodes)
                         .with_labels(parts.labels.all()),
                 )
             }
@@ -248,21 +258,28 @@ impl DocumentCall {
                 ))
             }
             Page::Audit => self.with_audit_search(parts, |part, older| {
-                render(&AuditPage::new(frame("Audit"), part, older, parts.audit.size().lines))
+                render(&AuditPage::new(frame("Audit"), part, older, parts.audit.line_and_byte_counts().lines))
             }),
-            Page::Window => render(&WindowPage::new(frame("Discovery window"), &parts.enrollment.onboarding())),
+            Page::Window => render(&WindowPage::new(frame("Discovery window"), &parts.enrollment.onboarding_view())),
             Page::SignIn => render(&SignInPage::new(frame("Sign in"), self.origin.rp_id())),
             Page::Account | Page::Passkeys => {
-                let passkeys = self.actor().map(|by| parts.people.passkeys(&by).passkeys).unwrap_or_default();
-                let sessions = self.actor().map(|by| parts.people.sessions(&by, self.token.as_deref()));
+                let passkeys =
+                    self.session_requester().map(|by| parts.people.list_passkeys(&by).passkeys).unwrap_or_default();
+                let sessions =
+                    self.session_requester().map(|by| parts.people.list_sessions(&by, self.token.as_deref()));
                 let (sessions, read_only) = sessions.map(|view| (view.sessions, view.read_only)).unwrap_or_default();
-                let tokens = self.actor().map(|by| parts.people.tokens(&by).tokens).unwrap_or_default();
+                let tokens =
+                    self.session_requester().map(|by| parts.people.list_tokens(&by).tokens).unwrap_or_default();
                 let title = if self.session.is_some() { "Account" } else { "Add a passkey" };
-                let passkey_request: Option<VerificationCode> = self.query("asked")?;
+                let passkey_request: Option<VerificationCode> = self.parse_query_param("asked")?;
                 let passkey_request = passkey_request.map(|code| parts.people.passkey_status(&code));
                 let document =
                     AccountPage::new(frame(title), self.origin.rp_id(), &passkeys, &sessions, passkey_request);
-                render(&document.with_waiting(parts.people.waiting_passkeys()).with_access(&read_only, &tokens))
+                render(
+                    &document
+                        .with_pending_passkeys(parts.people.waiting_passkeys())
+                        .with_cli_sessions_and_tokens(&read_only, &tokens),
+                )
             }
             // Handled earlier.
             Page::AuditExport | Page::OrdersExport | Page::File(_) => Err(not_found()),
@@ -271,39 +288,41 @@ impl DocumentCall {
 }
 
 /// A job's progress. The page of a wave shows the nodes of its whole rollout.
-fn job_facts(
+fn load_job_facts(
     parts: &Parts,
-    frame: &Frame,
+    frame: &PageContext,
     code: &VerificationCode,
-    only: Option<&NodeId>,
+    only_node: Option<&NodeId>,
 ) -> Result<JobFacts, Refusal> {
-    let mut view = parts.jobs.progress(code)?;
-    let rollout = view.wave.as_ref().map(|_| parts.jobs.rollout(code)).transpose()?;
+    let mut view = parts.jobs.order_progress(code)?;
+    let rollout = view.wave.as_ref().map(|_| parts.jobs.rollout_view(code)).transpose()?;
     let waves = || rollout.iter().flat_map(|rollout| &rollout.waves);
     if rollout.is_some() {
         view.nodes = waves().flat_map(|wave| wave.nodes.clone()).collect();
     }
     let output = |id: &NodeId| {
-        let wave = waves().find(|wave| wave.nodes.iter().any(|node| node.node_id == *id)).map(|wave| wave.order.code());
-        let result = parts.jobs.result(wave.as_ref().unwrap_or(code), id).ok()?.result;
+        let wave = waves()
+            .find(|wave| wave.nodes.iter().any(|node| node.node_id == *id))
+            .map(|wave| wave.order.verification_code());
+        let result = parts.jobs.node_result(wave.as_ref().unwrap_or(code), id).ok()?.result;
         Some((result.output, result.updates))
     };
-    Ok(JobFacts::new(frame, view, only, output, |id| parts.fleet.agent_of(id)).in_rollout(rollout))
+    Ok(JobFacts::new(frame, view, only_node, output, |id| parts.fleet.agent_details(id)).with_rollout(rollout))
 }
 
 /// The nodes that can be chosen for a job, by name.
 fn job_candidates(parts: &Parts) -> Vec<JobCandidate> {
     let candidate = |line: NodeLine| JobCandidate {
         labels: parts.labels.for_node(&line.node_id),
-        agent: parts.fleet.agent_of(&line.node_id),
+        agent: parts.fleet.agent_details(&line.node_id),
         line,
     };
-    parts.nodes().nodes.into_iter().map(candidate).collect()
+    parts.list_nodes().nodes.into_iter().map(candidate).collect()
 }
 
 /// Returns the newest order that admits this machine, unless it can no longer take effect.
 fn latest_viable_admission(parts: &Parts, id: &NodeId) -> Option<DraftLine> {
-    let orders = parts.orders.select(|_, head| head.kind == OrderKind::Admit && head.nodes.contains(id));
+    let orders = parts.orders.list_matching(|_, head| head.kind == OrderKind::Admit && head.nodes.contains(id));
     orders.into_iter().map(|order| order.line).find(|line| match line.state {
         DraftState::Drafted | DraftState::Signed | DraftState::Running | DraftState::Done => true,
         DraftState::Failed
@@ -315,15 +334,18 @@ fn latest_viable_admission(parts: &Parts, id: &NodeId) -> Option<DraftLine> {
     })
 }
 
-/// Returns the orders about SSH keys, by account.
-fn ordered_keys(parts: &Parts, nodes: &[NodeLine]) -> Vec<OrderedKeys> {
+fn ssh_key_orders_by_account(parts: &Parts, nodes: &[NodeLine]) -> Vec<AccountKeyOrders> {
     let existing: BTreeSet<&NodeId> = nodes.iter().map(|node| &node.node_id).collect();
-    let mut accounts: BTreeMap<AccountName, OrderedKeys> = BTreeMap::new();
-    for SelectedOrder { line, head, body } in parts.orders.select(|_, head| head.kind == OrderKind::SshKey) {
+    let mut accounts: BTreeMap<AccountName, AccountKeyOrders> = BTreeMap::new();
+    for SelectedOrder { line, head, body } in parts.orders.list_matching(|_, head| head.kind == OrderKind::SshKey) {
         let (Body::SshKey(keys), Terms::State { revision, .. }) = (body, head.terms) else { continue };
         let account = keys.account.clone();
-        let row =
-            accounts.entry(account.clone()).or_insert(OrderedKeys { account, given: None, waiting: None, next: 1 });
+        let row = accounts.entry(account.clone()).or_insert(AccountKeyOrders {
+            account,
+            given: None,
+            waiting: None,
+            next: 1,
+        });
         if !line.signers.is_empty() {
             row.next = row.next.max(revision.saturating_add(1));
         }
@@ -341,7 +363,8 @@ fn ordered_keys(parts: &Parts, nodes: &[NodeLine]) -> Vec<OrderedKeys> {
                 if row.given.as_ref().is_none_or(|given| given.revision < revision) {
                     let (nodes, gone) =
                         (head.nodes.len(), head.nodes.iter().filter(|node| !existing.contains(node)).count());
-                    row.given = Some(GivenKeys { keys, nodes, gone, revision, code: line.code, state: line.state });
+                    row.given =
+                        Some(SignedKeyOrder { keys, nodes, gone, revision, code: line.code, state: line.state });
                 }
             }
         }
@@ -351,9 +374,9 @@ fn ordered_keys(parts: &Parts, nodes: &[NodeLine]) -> Vec<OrderedKeys> {
 
 /// The newest events of one machine, newest first.
 fn recent_events(parts: &Parts, id: &NodeId) -> Vec<EventLine> {
-    let last = parts.journal.events(u64::MAX, 1).last_sequence;
+    let last = parts.journal.events_after(u64::MAX, 1).last_sequence;
     let most = u64::try_from(EVENTS_PER_ANSWER_MAX).unwrap_or(u64::MAX);
-    let mut events = parts.journal.events(last.saturating_sub(most), EVENTS_PER_ANSWER_MAX).events;
+    let mut events = parts.journal.events_after(last.saturating_sub(most), EVENTS_PER_ANSWER_MAX).events;
     events.reverse();
     events.retain(|event| event.node_id.as_ref() == Some(id));
     events.truncate(NODE_EVENTS_MAX);

@@ -21,8 +21,7 @@ fn error_kind(path: &str, status: StatusCode) -> ErrorKind {
     }
 }
 
-/// Returns the seconds after which a retry makes sense.
-const fn retry_after(status: StatusCode) -> Option<&'static str> {
+const fn retry_after_seconds(status: StatusCode) -> Option<&'static str> {
     match status {
         // A node's rate limit is per second.
         StatusCode::TOO_MANY_REQUESTS => Some("1"),
@@ -32,14 +31,14 @@ const fn retry_after(status: StatusCode) -> Option<&'static str> {
     }
 }
 
-pub(super) fn response(error: &Refusal, path: &str) -> Response<ResponseBody> {
+pub(super) fn refusal_response(error: &Refusal, path: &str) -> Response<ResponseBody> {
     let status = StatusCode::from_u16(error.code.status()).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
     let body = ErrorBody {
         error: ErrorText { code: error.code, message: error.message.clone(), kind: error_kind(path, status) },
     };
     let mut response = into_response(HttpAnswer::json(status, &body));
     let headers = response.headers_mut();
-    if let Some(seconds) = retry_after(status) {
+    if let Some(seconds) = retry_after_seconds(status) {
         headers.insert(header::RETRY_AFTER, HeaderValue::from_static(seconds));
     }
     if let Some(allow) = error.allow.as_deref().and_then(|text| HeaderValue::from_str(text).ok()) {
@@ -48,18 +47,17 @@ pub(super) fn response(error: &Refusal, path: &str) -> Response<ResponseBody> {
     response
 }
 
-/// Returns the raw response to a request that could not be parsed.
 pub(super) fn unparsed_request_response(code: Code) -> Vec<u8> {
     let message = match code {
         Code::HeadersTooLarge => "the headers are too long, or there are too many",
         _ => "this is not a well-formed HTTP/1.1 request",
     };
-    let (parts, body) = response(&Refusal::new(code, message), "").into_parts();
+    let (parts, body) = refusal_response(&Refusal::new(code, message), "").into_parts();
     let mut bytes = format!("HTTP/1.1 {}\r\nconnection: close\r\n", parts.status).into_bytes();
     for (name, value) in &parts.headers {
         bytes.extend([name.as_str().as_bytes(), b": ", value.as_bytes(), b"\r\n"].concat());
     }
-    let body = body.into_buffered();
+    let body = body.into_buffered_bytes();
     bytes.extend(format!("content-length: {}\r\n\r\n", body.len()).into_bytes());
     bytes.extend_from_slice(&body);
     bytes
@@ -73,11 +71,11 @@ mod tests {
     #[test]
     fn errors_share_one_shape_and_omit_log_text() {
         for code in Code::ALL.iter().copied() {
-            let error = Refusal::new(code, "for the peer").log("for the log");
+            let error = Refusal::new(code, "for the peer").log_detail("for the log");
             for (path, kind) in
                 [("/api/boot/x", "discovery_error"), ("/api/nodes/x", "node_error"), ("/api/host/x", "")]
             {
-                let response = response(&error, path);
+                let response = refusal_response(&error, path);
                 assert_eq!(response.status().as_u16(), code.status());
                 let kind = match (kind, code.status()) {
                     ("", 500..) => "server_error",

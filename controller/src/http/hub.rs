@@ -45,20 +45,20 @@ pub(super) struct Watcher {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Hub(Mutex<Vec<Watcher>>);
+pub(super) struct LiveUpdateHub(Mutex<Vec<Watcher>>);
 
-impl Hub {
-    pub(super) fn with_watchers<T>(&self, act: impl FnOnce(&mut Vec<Watcher>) -> T) -> T {
-        act(&mut lock(&self.0))
+impl LiveUpdateHub {
+    pub(super) fn with_watchers<T>(&self, action: impl FnOnce(&mut Vec<Watcher>) -> T) -> T {
+        action(&mut lock(&self.0))
     }
 
     pub(super) fn subscribe(
         &self,
-        by: &Requester,
+        requester: &Requester,
         grant: WatchGrant,
         now: Instant,
     ) -> Result<mpsc::Receiver<Bytes>, Refusal> {
-        let actor = by.actor();
+        let actor = requester.to_event_actor();
         self.with_watchers(|watchers| {
             watchers.retain(|watcher| !watcher.send.is_closed());
             let own = watchers.iter().filter(|watcher| watcher.actor == actor).count();
@@ -74,11 +74,11 @@ impl Hub {
         })
     }
 
-    /// Sends `all` to new watchers and `news` to the others. Drops watchers that have disconnected or read too slowly.
-    pub(super) fn broadcast(&self, all: &Bytes, news: Option<&Bytes>) {
+    /// Sends `snapshot` to new watchers and `update` to the others. Drops watchers that have disconnected or read too slowly.
+    pub(super) fn broadcast(&self, snapshot: &Bytes, update: Option<&Bytes>) {
         self.with_watchers(|watchers| {
             watchers.retain_mut(|watcher| {
-                let message = if std::mem::take(&mut watcher.is_new) { Some(all) } else { news };
+                let message = if std::mem::take(&mut watcher.is_new) { Some(snapshot) } else { update };
                 message.is_none_or(|message| watcher.send.try_send(message.clone()).is_ok())
             });
         });

@@ -17,10 +17,10 @@ use serde::Serialize;
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
 use super::hub::{WatchGrant, Watcher};
-use super::state::{AppState, blocking, stopped};
+use super::state::{AppState, run_blocking, wait_for_stop};
 use super::wire::body::{ChunkStream, ResponseBody};
 use super::{answer, auth, checks};
-use crate::page::{Cells, cells};
+use crate::page::{LiveNodeCells, format_live_cells};
 use crate::parts::Requester;
 use crate::refusal::Refusal;
 
@@ -33,13 +33,13 @@ const POLLS_PER_TICK: u32 = 2;
 struct LiveRow<'a> {
     id: &'a NodeId,
     #[serde(flatten)]
-    cells: &'a Cells,
+    cells: &'a LiveNodeCells,
 }
 
 /// The state at the last poll.
 #[derive(Debug, Default)]
-struct LastSent {
-    rows: BTreeMap<NodeId, Cells>,
+struct LiveSnapshot {
+    rows: BTreeMap<NodeId, LiveNodeCells>,
     sequence: u64,
     /// Rises whenever an order or a label changes.
     orders: u64,
@@ -50,17 +50,17 @@ fn sse_event(name: &str, data: &impl Serialize) -> String {
     format!("event: {name}\ndata: {}\n\n", serde_json::to_string(data).unwrap_or_default())
 }
 
-fn nodes_event<'a>(rows: impl Iterator<Item = (&'a NodeId, &'a Cells)>) -> Option<String> {
+fn node_rows_event<'a>(rows: impl Iterator<Item = (&'a NodeId, &'a LiveNodeCells)>) -> Option<String> {
     let rows: Vec<LiveRow<'a>> = rows.map(|(id, cells)| LiveRow { id, cells }).collect();
     (!rows.is_empty()).then(|| sse_event("nodes", &BTreeMap::from([("rows", rows)])))
 }
 
 /// Renders the update for watchers that have `old`: the changed rows, and whether the list changed.
-fn diff_events(old: &LastSent, new: &LastSent) -> String {
+fn diff_events(old: &LiveSnapshot, new: &LiveSnapshot) -> String {
     let changed = new.rows.iter().filter(|(id, cells)| old.rows.get(*id) != Some(*cells));
-    let mut text = nodes_event(changed).unwrap_or_default();
+    let mut text = node_rows_event(changed).unwrap_or_default();
     if old.sequence != new.sequence {
-        text.push_str(&list_event(new));
+        text.push_str(&list_sequence_event(new));
     }
     if old.orders != new.orders {
         text.push_str(&sse_event("orders", &BTreeMap::from([("version", new.orders)])));
@@ -69,12 +69,12 @@ fn diff_events(old: &LastSent, new: &LastSent) -> String {
 }
 
 /// Renders the message that says which event the list is current to.
-fn list_event(seen: &LastSent) -> String {
-    sse_event("list", &BTreeMap::from([("sequence", seen.sequence)]))
+fn list_sequence_event(snapshot: &LiveSnapshot) -> String {
+    sse_event("list", &BTreeMap::from([("sequence", snapshot.sequence)]))
 }
 
 /// Renders a keepalive with the controller's clock and the seconds until the next one.
-fn tick_event(now: UnixTime) -> String {
+fn keepalive_event(now: UnixTime) -> String {
     #[derive(Serialize)]
     struct Tick {
         at: UnixTime,
@@ -85,23 +85,23 @@ fn tick_event(now: UnixTime) -> String {
 
 /// Renders the full state for a new watcher: every row, the event it is current to, and a tick. A client with an older
 /// document requests a new one.
-fn snapshot_events(seen: &LastSent, now: UnixTime) -> String {
-    nodes_event(seen.rows.iter()).unwrap_or_default() + &list_event(seen) + &tick_event(now)
+fn snapshot_events(snapshot: &LiveSnapshot, now: UnixTime) -> String {
+    node_rows_event(snapshot.rows.iter()).unwrap_or_default() + &list_sequence_event(snapshot) + &keepalive_event(now)
 }
 
 /// `GET /api/host/stream`.
 ///
 /// # Errors
 /// `too_many_requests`; `actor_required` for an owner without a recognised credential.
-pub(super) fn open_stream(
+pub(super) fn open_event_stream(
     state: &AppState,
-    by: &Requester,
+    requester: &Requester,
     headers: &HeaderMap,
 ) -> Result<Response<ResponseBody>, Refusal> {
-    let grant = match by {
+    let grant = match requester {
         Requester::Operator(_) => WatchGrant::Socket,
         Requester::Owner { id, via: AuditVia::Key, .. } => {
-            WatchGrant::Key(id.clone(), checks::owner_proof(headers)?.key)
+            WatchGrant::Key(id.clone(), checks::parse_owner_proof_header(headers)?.key)
         }
         Requester::Owner { via: AuditVia::Session, .. } => {
             let token =
@@ -109,8 +109,8 @@ pub(super) fn open_stream(
             WatchGrant::Session(token.to_owned())
         }
     };
-    let events = state.shared.hub.subscribe(by, grant, Instant::now())?;
-    Ok(answer::base_response(
+    let events = state.shared.hub.subscribe(requester, grant, Instant::now())?;
+    Ok(answer::response_with_common_headers(
         StatusCode::OK,
         "text/event-stream",
         ResponseBody::Streamed(ChunkStream::new(events, None)),
@@ -123,12 +123,12 @@ impl AppState {
         let mut stop = self.shared.stop.clone();
         let mut poll_timer = interval(POLL_INTERVAL);
         poll_timer.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let mut seen = LastSent::default();
+        let mut seen = LiveSnapshot::default();
         let mut polls = 0_u32;
         loop {
             tokio::select! {
                 biased;
-                () = stopped(&mut stop) => break,
+                () = wait_for_stop(&mut stop) => break,
                 _ = poll_timer.tick() => {
                     polls = polls.wrapping_add(1);
                     seen = self.poll_and_broadcast(seen, polls.is_multiple_of(POLLS_PER_TICK)).await;
@@ -138,29 +138,30 @@ impl AppState {
         self.shared.hub.with_watchers(Vec::clear);
     }
 
-    async fn poll_and_broadcast(&self, seen: LastSent, ticks: bool) -> LastSent {
+    async fn poll_and_broadcast(&self, previous: LiveSnapshot, send_keepalive: bool) -> LiveSnapshot {
         let hub = Arc::clone(&self.shared.hub);
         let now = Instant::now();
         let parts = &self.shared.parts;
         let is_authorized = |watcher: &Watcher| match &watcher.grant {
             WatchGrant::Session(token) => parts.people.is_session_live(token),
-            WatchGrant::Key(owner, key) => now < watcher.until && parts.people.is_key_of(owner, key),
+            WatchGrant::Key(owner, key) => now < watcher.until && parts.people.owner_has_key(owner, key),
             WatchGrant::Socket => now < watcher.until,
         };
         if hub.with_watchers(|watchers| {
             watchers.retain(is_authorized);
             watchers.is_empty()
         }) {
-            return LastSent::default();
+            return LiveSnapshot::default();
         }
-        let polled = blocking(self, move |parts| {
+        let polled = run_blocking(self, move |parts| {
             let now = parts.clock.now();
-            let rows = parts.server_rows().iter().map(|row| (row.line.node_id.clone(), cells(row, now))).collect();
+            let rows =
+                parts.server_rows().iter().map(|row| (row.line.node_id.clone(), format_live_cells(row, now))).collect();
             let orders = *parts.orders.subscribe_changes().borrow() + parts.labels.change_count();
-            let new = LastSent { rows, orders, sequence: parts.journal.events(u64::MAX, 1).last_sequence };
-            let mut update = diff_events(&seen, &new);
-            if ticks {
-                update.push_str(&tick_event(now));
+            let new = LiveSnapshot { rows, orders, sequence: parts.journal.events_after(u64::MAX, 1).last_sequence };
+            let mut update = diff_events(&previous, &new);
+            if send_keepalive {
+                update.push_str(&keepalive_event(now));
             }
             let update = (!update.is_empty()).then(|| Bytes::from(update));
             hub.broadcast(&Bytes::from(snapshot_events(&new, now)), update.as_ref());
@@ -173,14 +174,14 @@ impl AppState {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::http::hub::{BUFFERED_MESSAGES_MAX, Hub};
+    use crate::http::hub::{BUFFERED_MESSAGES_MAX, LiveUpdateHub};
     use lucia_proto::base::code::Code;
     use lucia_proto::base::limits::{STREAMS_MAX, STREAMS_PER_OWNER_MAX};
     use tokio::sync::mpsc;
 
-    fn cells_with_load(load: &str) -> Cells {
+    fn cells_with_load(load: &str) -> LiveNodeCells {
         let text = str::to_owned;
-        Cells {
+        LiveNodeCells {
             name: text("n1"),
             silent: false,
             state: text("Online"),
@@ -203,9 +204,9 @@ mod tests {
         }
     }
 
-    fn last_sent(rows: &[(&str, &str)], sequence: u64) -> LastSent {
+    fn last_sent(rows: &[(&str, &str)], sequence: u64) -> LiveSnapshot {
         let rows = rows.iter().map(|(id, load)| (id.repeat(32).parse().unwrap(), cells_with_load(load)));
-        LastSent { rows: rows.collect(), sequence, orders: 0 }
+        LiveSnapshot { rows: rows.collect(), sequence, orders: 0 }
     }
 
     // spec: PG-14, PG-37
@@ -218,7 +219,7 @@ mod tests {
             update.starts_with("event: nodes\ndata: {\"rows\":[{\"id\":\"2222") && update.contains("\"load\":\"0.3\"")
         );
         assert!(!update.contains("1111") && update.ends_with("event: list\ndata: {\"sequence\":8}\n\n"), "{update}");
-        let ordered = LastSent { orders: 3, ..last_sent(&[], 7) };
+        let ordered = LiveSnapshot { orders: 3, ..last_sent(&[], 7) };
         assert_eq!(diff_events(&old, &ordered), "event: orders\ndata: {\"version\":3}\n\n");
         // A new watcher gets everything, and the event it is current to. An older document is out of date.
         let now = UnixTime::from_secs(1_795_982_400);
@@ -229,7 +230,7 @@ mod tests {
             snapshot_events(&last_sent(&[], 9), now),
             format!("event: list\ndata: {{\"sequence\":9}}\n\n{tick}")
         );
-        let hub = Hub::default();
+        let hub = LiveUpdateHub::default();
         let (all, update) = (Bytes::from_static(b"all"), Bytes::from_static(b"news"));
         let mut one = hub.subscribe(&Requester::Operator(1), WatchGrant::Socket, Instant::now()).unwrap();
         hub.broadcast(&all, Some(&update));
@@ -251,7 +252,7 @@ mod tests {
     // spec: PG-15
     #[test]
     fn streams_are_limited_per_person_and_in_total() {
-        let hub = Hub::default();
+        let hub = LiveUpdateHub::default();
         let join = |uid: u32| hub.subscribe(&Requester::Operator(uid), WatchGrant::Socket, Instant::now());
         let mut streams = Vec::new();
         for _ in 0..STREAMS_PER_OWNER_MAX {

@@ -12,12 +12,12 @@ use http_body_util::Full;
 use hyper::body::Bytes;
 use tokio::time::{Duration, Instant, timeout};
 
-use super::answer::base_response;
+use super::answer::response_with_common_headers;
 use super::checks::is_valid_host;
-use super::state::{AppState, CachedReadings, blocking};
+use super::state::{AppState, CachedReadings, run_blocking};
 use super::wire::body::ResponseBody;
 use super::wire::head::Framing;
-use super::wire::pace::{Pace, RequestArrival};
+use super::wire::pace::{ConnectionDeadlines, RequestArrival};
 use crate::metrics::{self, Readiness};
 
 /// How long readings are cached.
@@ -27,17 +27,16 @@ const READING_TIMEOUT: Duration = Duration::from_secs(3);
 /// Prometheus' text format.
 const TEXT: &str = "text/plain; version=0.0.4; charset=utf-8";
 
-/// Answers one request.
-pub(super) async fn handle_request(
+pub(super) async fn handle_monitoring_request(
     state: &AppState,
-    pace: &Pace,
-    arrived: RequestArrival,
-    parts: &Parts,
+    pace: &ConnectionDeadlines,
+    arrival: RequestArrival,
+    head: &Parts,
 ) -> Response<ResponseBody> {
-    let answer = match find_route(arrived.verdict, parts) {
+    let answer = match find_route(arrival.verdict, head) {
         Err(status) => Err(status),
         Ok(ObserverRoute::Live) => Ok((StatusCode::OK, "application/json", Bytes::from_static(b"{\"live\":true}"))),
-        Ok(page) => match state.cached_readings().await {
+        Ok(page) => match state.cached_metrics_and_readiness().await {
             None => Err(StatusCode::SERVICE_UNAVAILABLE),
             Some((metrics, _)) if page == ObserverRoute::Metrics => Ok((StatusCode::OK, TEXT, metrics)),
             Some((_, health)) => {
@@ -48,7 +47,7 @@ pub(super) async fn handle_request(
     };
     let close = pace.begin_response(answer.is_err());
     let (status, kind, body) = answer.unwrap_or_else(|status| (status, TEXT, Bytes::new()));
-    let mut response = base_response(status, kind, ResponseBody::Buffered(Full::new(body)));
+    let mut response = response_with_common_headers(status, kind, ResponseBody::Buffered(Full::new(body)));
     let headers = response.headers_mut();
     if status == StatusCode::METHOD_NOT_ALLOWED {
         headers.insert(header::ALLOW, HeaderValue::from_static("GET"));
@@ -66,30 +65,29 @@ enum ObserverRoute {
     Ready,
 }
 
-/// Returns the requested page, or the error status.
-fn find_route(verdict: Framing, parts: &Parts) -> Result<ObserverRoute, StatusCode> {
-    match verdict {
+fn find_route(framing: Framing, head: &Parts) -> Result<ObserverRoute, StatusCode> {
+    match framing {
         Framing::Bad(_) => return Err(StatusCode::BAD_REQUEST),
         Framing::Length(0) => {}
         Framing::Length(_) | Framing::Chunked => return Err(StatusCode::PAYLOAD_TOO_LARGE),
     }
-    if parts.version != Version::HTTP_11 || parts.uri.authority().is_some() || parts.uri.scheme().is_some() {
+    if head.version != Version::HTTP_11 || head.uri.authority().is_some() || head.uri.scheme().is_some() {
         return Err(StatusCode::BAD_REQUEST);
     }
-    if !parts.headers.get(header::HOST).is_some_and(|host| is_loopback(host.as_bytes())) {
+    if !head.headers.get(header::HOST).is_some_and(|host| is_loopback_host(host.as_bytes())) {
         return Err(StatusCode::MISDIRECTED_REQUEST);
     }
-    let page = match (parts.uri.path(), parts.uri.query()) {
+    let page = match (head.uri.path(), head.uri.query()) {
         ("/metrics", None) => ObserverRoute::Metrics,
         ("/health/live", None) => ObserverRoute::Live,
         ("/health/ready", None) => ObserverRoute::Ready,
         _ => return Err(StatusCode::NOT_FOUND),
     };
-    if parts.method == Method::GET { Ok(page) } else { Err(StatusCode::METHOD_NOT_ALLOWED) }
+    if head.method == Method::GET { Ok(page) } else { Err(StatusCode::METHOD_NOT_ALLOWED) }
 }
 
 /// Whether the Host header names this machine. This defeats DNS rebinding in a local browser.
-fn is_loopback(host: &[u8]) -> bool {
+fn is_loopback_host(host: &[u8]) -> bool {
     let Some(text) = is_valid_host(host).then(|| std::str::from_utf8(host).ok()).flatten() else { return false };
     let name = match text.rsplit_once(':') {
         Some((name, port)) if !text.ends_with(']') && port.bytes().all(|b| b.is_ascii_digit()) => name,
@@ -101,7 +99,7 @@ fn is_loopback(host: &[u8]) -> bool {
 
 impl AppState {
     /// Returns readings from the last second, or `None` while the disk or a lock blocks them.
-    async fn cached_readings(&self) -> Option<(Bytes, Readiness)> {
+    async fn cached_metrics_and_readiness(&self) -> Option<(Bytes, Readiness)> {
         // Concurrent requests wait for the reading in progress.
         let mut last = timeout(READING_TIMEOUT, Arc::clone(&self.shared.observed).lock_owned()).await.ok()?;
         if let Some(CachedReadings { read_at, metrics, health }) = last.as_ref()
@@ -112,17 +110,18 @@ impl AppState {
         let state = self.clone();
         // A separate task, so that a request that times out does not allow a second concurrent reading.
         let reading_task = tokio::spawn(async move {
-            let readings = blocking(&state, |controller| Ok((controller.readings(), controller.clock.now()))).await;
+            let readings =
+                run_blocking(&state, |controller| Ok((controller.collect_metrics(), controller.clock.now()))).await;
             let (readings, now) = readings.ok()?;
             let seen = metrics::MetricsInput {
                 readings: &readings,
-                refusals: &state.shared.refusals.totals(),
+                refusals: &state.shared.refusals.totals_by_code(),
                 connections: state.shared.gate.connection_counts(),
                 started_at: state.shared.started_at,
                 certificate_until: state.shared.certificate.not_after(),
                 now,
             };
-            let (page, health) = (Bytes::from(metrics::render(&seen)), seen.health());
+            let (page, health) = (Bytes::from(metrics::render_prometheus_text(&seen)), seen.readiness());
             *last = Some(CachedReadings { read_at: Instant::now(), metrics: page.clone(), health });
             Some((page, health))
         });
@@ -140,12 +139,12 @@ mod tests {
     fn only_loopback_host_header_is_accepted() {
         for host in ["127.0.0.1:9464", "127.0.0.1", "localhost", "LocalHost:9464", "[::1]:9464", "[::1]", "127.1.2.3:1"]
         {
-            assert!(is_loopback(host.as_bytes()), "{host}");
+            assert!(is_loopback_host(host.as_bytes()), "{host}");
         }
         for host in
             ["", "evil.example", "127.0.0.1.evil.example:9464", "10.0.0.1:9464", "localhost.evil:1", "a@localhost"]
         {
-            assert!(!is_loopback(host.as_bytes()), "{host}");
+            assert!(!is_loopback_host(host.as_bytes()), "{host}");
         }
     }
 

@@ -18,7 +18,7 @@ use super::wire::memory::OPERATORS_MAX;
 ///
 /// # Errors
 /// Another file is in the way, another program is listening there, or a system call fails.
-pub fn bind(path: &Path) -> Result<UnixListener, Failure> {
+pub fn bind_operator_socket(path: &Path) -> Result<UnixListener, Failure> {
     let at = path.display();
     let fail = |error| Failure::with_context(format!("cannot create the socket {at}"), error);
     match fs::symlink_metadata(path) {
@@ -43,7 +43,7 @@ pub fn bind(path: &Path) -> Result<UnixListener, Failure> {
 /// Serves the operator until the edge's stop signal, as [`super::serve_tls`] does.
 pub async fn serve_operator(listener: UnixListener, state: AppState) {
     let serve = |(stream, _): (UnixStream, _), connections: &mut JoinSet<()>| match stream.peer_cred() {
-        Ok(peer) if may_operate(peer.uid(), Uid::effective().as_raw()) => {
+        Ok(peer) if is_root_or_own_uid(peer.uid(), Uid::effective().as_raw()) => {
             connections.spawn(serve_connection(stream, state.clone(), Peer::Operator(peer.uid())));
         }
         Ok(peer) => {
@@ -54,9 +54,8 @@ pub async fn serve_operator(listener: UnixListener, state: AppState) {
     accept_loop(&state, OPERATORS_MAX, move |cx| listener.poll_accept(cx), serve).await;
 }
 
-/// Root, and the user the controller runs as.
-const fn may_operate(uid: u32, own: u32) -> bool {
-    uid == 0 || uid == own
+const fn is_root_or_own_uid(peer_uid: u32, own_uid: u32) -> bool {
+    peer_uid == 0 || peer_uid == own_uid
 }
 
 #[cfg(test)]
@@ -67,7 +66,7 @@ mod tests {
     #[test]
     fn only_root_and_the_controller_user_may_connect() {
         for (uid, own, may) in [(0, 990, true), (990, 990, true), (1000, 990, false), (1, 0, false)] {
-            assert_eq!(may_operate(uid, own), may, "{uid} {own}");
+            assert_eq!(is_root_or_own_uid(uid, own), may, "{uid} {own}");
         }
     }
 }

@@ -9,12 +9,12 @@ use lucia_proto::base::code::Code;
 
 use super::answer::{HttpAnswer, into_response};
 use super::auth;
-use super::documents::DocumentCall;
+use super::documents::PageRequest;
 use super::pages::{BACKGROUND, Page};
 use super::route::RouteTarget;
-use super::state::{AppState, blocking};
+use super::state::{AppState, run_blocking};
 use super::wire::body::ResponseBody;
-use crate::page::{Asset, CsvPart, CurrentUser, ErrorPage, Frame, gzip, render};
+use crate::page::{Asset, CsvChunk, CurrentUser, ErrorPage, PageContext, gzip, render};
 use crate::refusal::Refusal;
 
 /// Security headers for every document and file: no external resources, no inline code, no framing.
@@ -37,16 +37,20 @@ const HEADERS: &[(&str, &str)] = &[
 
 const HTML: &str = "text/html; charset=utf-8";
 
-fn with_security_headers(status: StatusCode, kind: &'static str, body: Cow<'static, [u8]>) -> HttpAnswer {
+fn answer_with_security_headers(
+    status: StatusCode,
+    content_type: &'static str,
+    body: Cow<'static, [u8]>,
+) -> HttpAnswer {
     let mut answer = HttpAnswer { status, body, headers: Vec::new() };
     for (name, value) in HEADERS {
-        answer = answer.header(HeaderName::from_static(name), HeaderValue::from_static(value));
+        answer = answer.with_header(HeaderName::from_static(name), HeaderValue::from_static(value));
     }
-    answer.header(header::CONTENT_TYPE, HeaderValue::from_static(kind))
+    answer.with_header(header::CONTENT_TYPE, HeaderValue::from_static(content_type))
 }
 
-fn html(status: StatusCode, body: String) -> HttpAnswer {
-    with_security_headers(status, HTML, body.into_bytes().into())
+fn html_answer(status: StatusCode, body: String) -> HttpAnswer {
+    answer_with_security_headers(status, HTML, body.into_bytes().into())
 }
 
 /// Whether the client lists gzip and does not give it the weight 0 (RFC 9110, 12.5.3).
@@ -58,59 +62,66 @@ fn accepts_gzip(headers: &HeaderMap) -> bool {
     })
 }
 
-fn compressed(kind: &'static str, body: Cow<'static, [u8]>) -> HttpAnswer {
-    with_security_headers(StatusCode::OK, kind, body).header(header::CONTENT_ENCODING, HeaderValue::from_static("gzip"))
+fn gzipped_answer(content_type: &'static str, gzipped_body: Cow<'static, [u8]>) -> HttpAnswer {
+    answer_with_security_headers(StatusCode::OK, content_type, gzipped_body)
+        .with_header(header::CONTENT_ENCODING, HeaderValue::from_static("gzip"))
 }
 
 /// Serves a static file, which is the same for everyone and is cached only briefly.
 fn serve_asset(asset: Asset, headers: &HeaderMap) -> HttpAnswer {
     let answer = match accepts_gzip(headers).then(|| asset.gzipped()).flatten() {
-        Some(bytes) => compressed(asset.content_type(), bytes.into()),
-        None => with_security_headers(StatusCode::OK, asset.content_type(), asset.text().as_bytes().into()),
+        Some(bytes) => gzipped_answer(asset.content_type(), bytes.into()),
+        None => answer_with_security_headers(StatusCode::OK, asset.content_type(), asset.text().as_bytes().into()),
     };
     answer
-        .header(header::CACHE_CONTROL, HeaderValue::from_static("max-age=60"))
-        .header(header::VARY, HeaderValue::from_static("accept-encoding"))
+        .with_header(header::CACHE_CONTROL, HeaderValue::from_static("max-age=60"))
+        .with_header(header::VARY, HeaderValue::from_static("accept-encoding"))
 }
 
-fn csv(part: CsvPart) -> HttpAnswer {
-    let answer = with_security_headers(StatusCode::OK, "text/csv; charset=utf-8", part.text.into_bytes().into());
+fn csv_answer(chunk: CsvChunk) -> HttpAnswer {
+    let answer =
+        answer_with_security_headers(StatusCode::OK, "text/csv; charset=utf-8", chunk.text.into_bytes().into());
     // The path is percent-encoded, so it is always a valid header value.
-    let link = part.next.and_then(|next| HeaderValue::try_from(format!("<{next}>; rel=\"next\"")).ok());
-    link.into_iter().fold(answer, |answer, link| answer.header(header::LINK, link))
+    let link = chunk.next.and_then(|next| HeaderValue::try_from(format!("<{next}>; rel=\"next\"")).ok());
+    link.into_iter().fold(answer, |answer, link| answer.with_header(header::LINK, link))
 }
 
-fn redirect(path: &'static str) -> HttpAnswer {
-    html(StatusCode::SEE_OTHER, String::new()).header(header::LOCATION, HeaderValue::from_static(path))
+fn redirect_to(path: &'static str) -> HttpAnswer {
+    html_answer(StatusCode::SEE_OTHER, String::new()).with_header(header::LOCATION, HeaderValue::from_static(path))
 }
 
 /// Whether the Accept header shows a browser asking for a document. A program that accepts anything does not count.
-fn wants_html(parts: &Parts) -> bool {
-    let takes = parts.headers.get_all(header::ACCEPT).iter().filter_map(|value| value.to_str().ok());
+fn wants_html(head: &Parts) -> bool {
+    let takes = head.headers.get_all(header::ACCEPT).iter().filter_map(|value| value.to_str().ok());
     let mut takes = takes.flat_map(|value| value.split(',')).filter_map(|one| one.split(';').next());
     // API paths always get API errors.
-    let is_api = ["/api", "/v1"].iter().any(|api| parts.uri.path().strip_prefix(api).is_some_and(is_segment_boundary));
-    parts.method == Method::GET && !is_api && takes.any(|kind| kind.trim().eq_ignore_ascii_case("text/html"))
+    let is_api =
+        ["/api", "/v1"].iter().any(|api| head.uri.path().strip_prefix(api).is_some_and(starts_at_segment_boundary));
+    head.method == Method::GET && !is_api && takes.any(|kind| kind.trim().eq_ignore_ascii_case("text/html"))
 }
 
-fn is_segment_boundary(rest: &str) -> bool {
-    rest.is_empty() || rest.starts_with('/')
+fn starts_at_segment_boundary(path_suffix: &str) -> bool {
+    path_suffix.is_empty() || path_suffix.starts_with('/')
 }
 
 /// Returns the "not found" page for browsers, or `None` for programs and when the page is disabled.
-pub(super) fn not_found_page(state: &AppState, error: &Refusal, parts: &Parts) -> Option<Response<ResponseBody>> {
-    if error.code != Code::NotFound || state.shared.origin.is_none() || !wants_html(parts) {
+pub(super) fn not_found_page_for_browser(
+    state: &AppState,
+    error: &Refusal,
+    head: &Parts,
+) -> Option<Response<ResponseBody>> {
+    if error.code != Code::NotFound || state.shared.origin.is_none() || !wants_html(head) {
         return None;
     }
     let controller = &state.shared.parts;
     let session =
-        auth::session_token(&parts.headers).and_then(|token| controller.people.authenticate_session(token, false).ok());
+        auth::session_token(&head.headers).and_then(|token| controller.people.authenticate_session(token, false).ok());
     let who = session.map(|session| CurrentUser { name: session.name, role: session.role });
-    let frame = Frame::new("Not found", "", who, controller.clock.now());
+    let frame = PageContext::new("Not found", "", who, controller.clock.now());
     let message =
         "Nothing was found at this address. Check it for typos; it may also belong to another version of this page.";
     let text = render(&ErrorPage::new(frame, message)).ok()?;
-    Some(into_response(html(StatusCode::NOT_FOUND, text)))
+    Some(into_response(html_answer(StatusCode::NOT_FOUND, text)))
 }
 
 /// Answers a document or file.
@@ -126,33 +137,33 @@ pub(super) async fn serve_page(
     if let Page::File(asset) = page {
         return Ok(serve_asset(asset, headers));
     }
-    let origin = state.origin()?.clone();
+    let origin = state.page_origin()?.clone();
     let token = auth::session_token(headers).map(str::to_owned);
     let uses = !headers.contains_key(BACKGROUND);
     let session = token.as_deref().and_then(|token| state.shared.parts.people.authenticate_session(token, uses).ok());
     if session.is_none() && !page.is_public() {
-        return Ok(redirect("/sign-in"));
+        return Ok(redirect_to("/sign-in"));
     }
     let login_address = state.shared.login_address.clone();
-    let request = DocumentCall { page, target: target.clone(), session, token, origin, login_address };
+    let request = PageRequest { page, target: target.clone(), session, token, origin, login_address };
     let who = request.current_user();
     // No other document is compressed: its size could reveal a script or an output (THREATS.md).
     let compress = page == Page::Servers && accepts_gzip(headers);
     let respond = move |parts: &crate::parts::Parts| match page {
-        Page::AuditExport | Page::OrdersExport => request.export(parts).map(csv),
+        Page::AuditExport | Page::OrdersExport => request.export_csv_chunk(parts).map(csv_answer),
         _ => request.render_document(parts).map(|text| match compress.then(|| gzip(&text)).flatten() {
-            Some(bytes) => compressed(HTML, bytes.into()),
-            None => html(StatusCode::OK, text),
+            Some(bytes) => gzipped_answer(HTML, bytes.into()),
+            None => html_answer(StatusCode::OK, text),
         }),
     };
-    match blocking(state, respond).await {
+    match run_blocking(state, respond).await {
         Ok(answer) => Ok(answer),
         Err(error) => {
             let status = StatusCode::from_u16(error.code.status()).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
             let title = if status == StatusCode::NOT_FOUND { "Not found" } else { "Cannot show this page" };
-            let frame = Frame::new(title, page.path(), who, state.shared.parts.clock.now());
+            let frame = PageContext::new(title, page.path(), who, state.shared.parts.clock.now());
             let text = render(&ErrorPage::new(frame, &error.message));
-            text.map(|text| html(status, text)).map_err(|_| error)
+            text.map(|text| html_answer(status, text)).map_err(|_| error)
         }
     }
 }

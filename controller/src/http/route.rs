@@ -70,7 +70,7 @@ impl Route {
         }
     }
 
-    pub(super) const fn body_max(self) -> usize {
+    pub(super) const fn max_body_bytes(self) -> usize {
         match self {
             Self::Node(call) => call.body_max(),
             Self::People(call) => call.body_max(),
@@ -78,8 +78,7 @@ impl Route {
         }
     }
 
-    /// Returns the query parameters that the call accepts.
-    pub(super) const fn query(self) -> &'static [QueryParam] {
+    pub(super) const fn accepted_query_params(self) -> &'static [QueryParam] {
         match self {
             Self::Node(call) => call.row().query,
             Self::People(call) => call.row().query,
@@ -87,7 +86,6 @@ impl Route {
         }
     }
 
-    /// Whether a query may follow the path.
     pub(super) const fn accepts_query(self) -> bool {
         match self {
             Self::Page(page) => {
@@ -102,11 +100,10 @@ impl Route {
                         | Page::Server
                 )
             }
-            Self::Node(_) | Self::People(_) => !self.query().is_empty(),
+            Self::Node(_) | Self::People(_) => !self.accepted_query_params().is_empty(),
         }
     }
 
-    /// Returns how the answer is delivered.
     pub(super) const fn delivery(self) -> Delivery {
         match self {
             Self::Node(call) => call.row().delivery,
@@ -116,7 +113,7 @@ impl Route {
     }
 
     /// The maximum size of a buffered answer in bytes. Clients read no further.
-    pub(super) const fn answer_max(self) -> usize {
+    pub(super) const fn max_answer_bytes(self) -> usize {
         match self {
             Self::Node(_) => ANSWER_MAX,
             Self::People(_) | Self::Page(_) => HOST_ANSWER_MAX,
@@ -124,7 +121,7 @@ impl Route {
     }
 
     /// Returns what the call requires of a member of the roster over the network, or `None` if it is for other callers.
-    pub(super) const fn person(self) -> Option<MemberAccess> {
+    pub(super) const fn required_member_access(self) -> Option<MemberAccess> {
         match self {
             Self::People(call) => call.member_access(),
             Self::Node(_) | Self::Page(_) => None,
@@ -132,28 +129,28 @@ impl Route {
     }
 
     /// Whether the call signs a challenge, so that its answer carries the next one.
-    pub(super) const fn is_signed(self) -> bool {
+    pub(super) const fn requires_signed_challenge(self) -> bool {
         match self {
             Self::Node(call) => match call.caller() {
                 Caller::Machine | Caller::Node => true,
                 Caller::WindowOpen => matches!(call, Endpoint::Discover),
                 Caller::Anyone => false,
             },
-            Self::People(_) | Self::Page(_) => self.person().is_some(),
+            Self::People(_) | Self::Page(_) => self.required_member_access().is_some(),
         }
     }
 
     /// Whether an accepted call earns its address a reserved connection during a flood. Discovery does not, since
     /// anyone can be discovered while the window is open, and neither does applying to become an owner. Documents need
     /// not: a client with a session also makes calls that do.
-    pub(super) const fn authenticates_source(self) -> bool {
+    pub(super) const fn marks_source_as_known(self) -> bool {
         match self {
             Self::Node(call) => match call.caller() {
                 Caller::Node => true,
                 Caller::Machine => matches!(call, Endpoint::Enroll),
                 Caller::Anyone | Caller::WindowOpen => false,
             },
-            Self::People(_) | Self::Page(_) => self.person().is_some(),
+            Self::People(_) | Self::Page(_) => self.required_member_access().is_some(),
         }
     }
 }
@@ -173,8 +170,7 @@ pub(super) struct RouteTarget {
 }
 
 impl RouteTarget {
-    /// Returns the scope of this call's challenges over the network.
-    pub(super) fn scope(&self) -> Scope {
+    pub(super) fn challenge_scope(&self) -> Scope {
         match self.row {
             Route::People(_) | Route::Page(_) => Scope::Owner,
             Route::Node(_) => self.id.clone().map_or(Scope::Boot, Scope::Node),
@@ -192,8 +188,8 @@ pub(super) enum NoRoute {
 }
 
 impl ListenerKind {
-    const fn serves(self, row: Route) -> bool {
-        let (network, operator) = match row {
+    const fn serves_route(self, route: Route) -> bool {
+        let (network, operator) = match route {
             Route::Node(_) | Route::Page(_) => (true, false),
             Route::People(call) => match call.caller() {
                 Access::RateLimited => (true, false),
@@ -208,9 +204,9 @@ impl ListenerKind {
 }
 
 /// Finds the route. `path` is the raw request path without the query.
-pub(super) fn find(side: ListenerKind, method: &str, path: &str) -> Result<RouteTarget, NoRoute> {
+pub(super) fn find_route(listener: ListenerKind, method: &str, path: &str) -> Result<RouteTarget, NoRoute> {
     let mut methods = Vec::new();
-    for row in Route::all().filter(|row| side.serves(*row)) {
+    for row in Route::all().filter(|row| listener.serves_route(*row)) {
         let Some(target) = match_path(row, path) else { continue };
         if row.method() == method {
             return Ok(target);
@@ -220,9 +216,9 @@ pub(super) fn find(side: ListenerKind, method: &str, path: &str) -> Result<Route
     Err(if methods.is_empty() { NoRoute::Path } else { NoRoute::Method(methods) })
 }
 
-fn match_path(row: Route, path: &str) -> Option<RouteTarget> {
-    let mut target = RouteTarget { row, id: None, code: None, name: None, query: None };
-    let (mut pattern, mut path) = (row.path(), path);
+fn match_path(route: Route, path: &str) -> Option<RouteTarget> {
+    let mut target = RouteTarget { row: route, id: None, code: None, name: None, query: None };
+    let (mut pattern, mut path) = (route.path(), path);
     while let Some((before, rest)) = pattern.split_once('{') {
         let (place, after) = rest.split_once('}')?;
         let rest = path.strip_prefix(before)?;
@@ -264,22 +260,22 @@ mod tests {
                 query: None,
             };
             for (side, served) in [ListenerKind::Network, ListenerKind::Operator].into_iter().zip(sides) {
-                let found = find(side, row.method(), &path);
+                let found = find_route(side, row.method(), &path);
                 if served {
                     assert_eq!(found, Ok(want.clone()));
-                    assert!(matches!(find(side, "PATCH", &path), Err(NoRoute::Method(_))), "{row:?}");
+                    assert!(matches!(find_route(side, "PATCH", &path), Err(NoRoute::Method(_))), "{row:?}");
                 } else {
-                    let shared = Route::all().any(|other| other.path() == row.path() && side.serves(other));
+                    let shared = Route::all().any(|other| other.path() == row.path() && side.serves_route(other));
                     assert_eq!(found == Err(NoRoute::Path), !shared, "{row:?}");
                     assert!(found.is_err(), "{row:?}");
                 }
             }
             // Over the network, only the introductory calls of /api/host are public.
             let met = matches!(row, Route::People(call) if call.caller() == Access::RateLimited);
-            assert_eq!(row.person().is_none(), met || !row.path().starts_with("/api/host/"), "{row:?}");
+            assert_eq!(row.required_member_access().is_none(), met || !row.path().starts_with("/api/host/"), "{row:?}");
         }
         for path in ["/api/host/orders/1A2B-3C4D-5E6F", "/api/host/orders/1a2b3c4d5e6f", "/api/host/orders/"] {
-            assert_eq!(find(ListenerKind::Network, "GET", path), Err(NoRoute::Path), "{path}");
+            assert_eq!(find_route(ListenerKind::Network, "GET", path), Err(NoRoute::Path), "{path}");
         }
     }
 
@@ -308,11 +304,11 @@ mod tests {
             String::new(),
             "*".to_owned(),
         ] {
-            assert_eq!(find(ListenerKind::Network, "GET", &path), Err(NoRoute::Path), "{path:?}");
+            assert_eq!(find_route(ListenerKind::Network, "GET", &path), Err(NoRoute::Path), "{path:?}");
         }
-        assert!(find(ListenerKind::Network, "GET", &format!("/api/nodes/{ID}/challenge")).is_ok());
+        assert!(find_route(ListenerKind::Network, "GET", &format!("/api/nodes/{ID}/challenge")).is_ok());
         assert!(matches!(
-            find(ListenerKind::Network, "get", &format!("/api/nodes/{ID}/challenge")),
+            find_route(ListenerKind::Network, "get", &format!("/api/nodes/{ID}/challenge")),
             Err(NoRoute::Method(_))
         ));
     }

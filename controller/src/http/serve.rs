@@ -22,7 +22,7 @@ use super::error;
 use super::route::{ListenerKind, Route, RouteTarget};
 use super::state::{AppState, Peer, budget_account};
 use super::wire::body::ResponseBody;
-use super::wire::pace::Pace;
+use super::wire::pace::ConnectionDeadlines;
 use super::{auth, checks, observe, page, source, token};
 use crate::parts::Requester;
 use crate::refusal::Refusal;
@@ -34,44 +34,50 @@ impl AppState {
     /// Counts and logs a refusal of input that was not a valid request.
     pub(super) fn log_unparsed_request(&self, code: Code, peer: &Peer) {
         let error = Refusal::new(code, "cannot parse the request head");
-        if self.shared.refusals.should_log(code, Instant::now()) {
+        if self.shared.refusals.count_and_should_log(code, Instant::now()) {
             log_refusal(&error, peer, None, None);
         }
     }
 
-    /// Answers one request.
-    pub(super) async fn handle_request(mut self, peer: Peer, pace: Arc<Pace>, request: Request<Incoming>) -> Served {
-        let arrived = pace.mark_served();
+    pub(super) async fn handle_request(
+        mut self,
+        peer: Peer,
+        pace: Arc<ConnectionDeadlines>,
+        request: Request<Incoming>,
+    ) -> Served {
+        let arrived = pace.mark_request_dispatched();
         let (parts, body) = request.into_parts();
         let side = match peer {
             Peer::Network(..) => ListenerKind::Network,
             Peer::Operator(_) => ListenerKind::Operator,
-            Peer::Observer => return Served::Now(observe::handle_request(&self, &pace, arrived, &parts).await),
+            Peer::Observer => {
+                return Served::Now(observe::handle_monitoring_request(&self, &pace, arrived, &parts).await);
+            }
         };
         let mut from = None;
         let mut target = None;
         let result: Result<Reply, Refusal> = async {
-            let source = self.source(&peer, &parts.headers)?;
+            let source = self.client_address(&peer, &parts.headers)?;
             from = source;
             if let (Peer::Network(permit, _), Some(source)) = (&peer, source)
-                && !permit.may_call(source, Instant::now())
+                && !permit.try_take_rate_token(source, Instant::now())
             {
-                return Err(Refusal::new(Code::TooManyRequests, "too many calls from one source").closing());
+                return Err(Refusal::new(Code::TooManyRequests, "too many calls from one source").closing_connection());
             }
-            let found = target.insert(checks::check_and_route(side, arrived.verdict, &parts)?);
+            let found = target.insert(checks::check_head_and_find_route(side, arrived.verdict, &parts)?);
             if let Some(source) = source {
                 self.check_before_body(found.row, &parts.headers, source)?;
             }
-            let max = checks::announced_length(found.row, &body);
+            let max = checks::announced_length_or_max(found.row, &body);
             self.reservation = self.shared.budget.reserve(|| budget_account(&peer, source), max)?.map(Arc::new);
             let body = checks::read_body(body, max, arrived.until).await?;
             let by = match (&peer, source) {
-                (Peer::Network(..), Some(source)) => match found.row.person() {
+                (Peer::Network(..), Some(source)) => match found.row.required_member_access() {
                     // Calls with a token have no identity and change nothing.
-                    Some(person) if token::is_presented(&parts.headers) => {
+                    Some(person) if token::uses_api_token(&parts.headers) => {
                         token::authorize(&self, person, &parts.headers, source)?
                     }
-                    Some(required) => match auth::authenticate(&self, found, required, &parts, &body, source)? {
+                    Some(required) => match auth::authenticate_member(&self, found, required, &parts, &body, source)? {
                         (by, None) => Caller::Person(by),
                         (by, Some(scope)) => Caller::ReadOnly(by, scope),
                     },
@@ -85,14 +91,14 @@ impl AppState {
             let checked = CheckedCall { target: found, headers: &parts.headers, body: &body, caller: &by };
             let late = "the controller timed out; a change may still take effect, so check before you retry";
             let answer = timeout(HANDLER_TIMEOUT, calls::dispatch(&self, checked)).await;
-            let answer = answer.map_err(|_| Refusal::new(Code::Busy, late).closing())??;
+            let answer = answer.map_err(|_| Refusal::new(Code::Busy, late).closing_connection())??;
             if let (Peer::Network(permit, _), Some(source)) = (&peer, source)
-                && found.row.authenticates_source()
+                && found.row.marks_source_as_known()
             {
                 let name = match &by {
-                    Caller::Person(by) => by.owner().map(OwnerId::to_string),
+                    Caller::Person(by) => by.owner_id().map(OwnerId::to_string),
                     // A stolen session must not use up its owner's calls, connections or known addresses.
-                    Caller::ReadOnly(by, _) => by.owner().map(|owner| format!("read-only {owner}")),
+                    Caller::ReadOnly(by, _) => by.owner_id().map(|owner| format!("read-only {owner}")),
                     Caller::Stranger(_) => found.id.as_ref().map(NodeId::to_string),
                     Caller::Token => None,
                 };
@@ -104,11 +110,14 @@ impl AppState {
         self.reservation = None;
         let exchange = Exchange { state: self, peer, pace, from, target };
         match result {
-            Ok(Reply::Now(answer)) => Served::Now(exchange.finish(Ok(answer), Some(&parts))),
-            Err(error) => Served::Now(exchange.finish(Err(error), Some(&parts))),
+            Ok(Reply::Now(answer)) => Served::Now(exchange.finish_response(Ok(answer), Some(&parts))),
+            Err(error) => Served::Now(exchange.finish_response(Err(error), Some(&parts))),
             Ok(Reply::Later(later)) => {
                 // The head stays behind: even its path is a slice of hyper's read buffer, and would keep all of it.
-                Served::Later(exchange.long_poll_limit(), Box::pin(async move { exchange.finish(later.await, None) }))
+                Served::Later(
+                    exchange.long_poll_limit(),
+                    Box::pin(async move { exchange.finish_response(later.await, None) }),
+                )
             }
         }
     }
@@ -117,27 +126,30 @@ impl AppState {
     ///
     /// # Errors
     /// `actor_required` if the call needs a member of the roster and has no credentials; as `Enrollment::check_discovery_allowed`.
-    fn check_before_body(&self, row: Route, headers: &http::HeaderMap, source: IpAddr) -> Result<(), Refusal> {
-        if row == Route::Node(Endpoint::Discover) {
+    fn check_before_body(&self, route: Route, headers: &http::HeaderMap, source: IpAddr) -> Result<(), Refusal> {
+        if route == Route::Node(Endpoint::Discover) {
             return self.shared.parts.enrollment.check_discovery_allowed(source);
         }
-        if row.person().is_none() || token::is_presented(headers) || auth::has_credentials(self, headers) {
+        if route.required_member_access().is_none()
+            || token::uses_api_token(headers)
+            || auth::has_credentials(self, headers)
+        {
             return Ok(());
         }
         Err(Refusal::actor_required("no owner proof and no session"))
     }
 
     /// Returns the caller's address, or `None` for the operator.
-    fn source(&self, peer: &Peer, headers: &http::HeaderMap) -> Result<Option<IpAddr>, Refusal> {
+    fn client_address(&self, peer: &Peer, headers: &http::HeaderMap) -> Result<Option<IpAddr>, Refusal> {
         let Peer::Network(_, peer) = peer else { return Ok(None) };
         let Some(source) = source::client_address(*peer, headers, &self.shared.proxies) else {
             let message = "the trusted proxy sent no usable X-Forwarded-For";
-            return Err(Refusal::new(Code::InvalidRequest, message).closing());
+            return Err(Refusal::new(Code::InvalidRequest, message).closing_connection());
         };
         if !self.shared.allowed.iter().any(|network| network.contains(source)) {
             return Err(Refusal::new(Code::NetworkNotAllowed, "this address is not in allowed-networks")
-                .log(format!("{source} is not in allowed-networks"))
-                .closing());
+                .log_detail(format!("{source} is not in allowed-networks"))
+                .closing_connection());
         }
         Ok(Some(source))
     }
@@ -147,7 +159,7 @@ impl AppState {
 struct Exchange {
     state: AppState,
     peer: Peer,
-    pace: Arc<Pace>,
+    pace: Arc<ConnectionDeadlines>,
     from: Option<IpAddr>,
     target: Option<RouteTarget>,
 }
@@ -172,9 +184,12 @@ impl Exchange {
         }
     }
 
-    /// Builds the final response.
-    fn finish(&self, result: Result<Response<ResponseBody>, Refusal>, head: Option<&Parts>) -> Response<ResponseBody> {
-        let result = result.and_then(|response| self.charge_to_budget(response));
+    fn finish_response(
+        &self,
+        result: Result<Response<ResponseBody>, Refusal>,
+        head: Option<&Parts>,
+    ) -> Response<ResponseBody> {
+        let result = result.and_then(|response| self.charge_to_memory_budget(response));
         let stops = *self.state.shared.stop.borrow();
         let close = match (&result, self.delivery()) {
             (Ok(_), Delivery::Events) => self.pace.begin_stream(None),
@@ -188,10 +203,10 @@ impl Exchange {
             response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
         }
         if let (Some(from), Some(target)) = (self.from, &self.target)
-            && (target.row.is_signed() || refused_challenge)
+            && (target.row.requires_signed_challenge() || refused_challenge)
             && !response.headers().contains_key(NEXT_CHALLENGE_HEADER)
         {
-            let next = self.state.shared.parts.challenges.issue(&target.scope(), from);
+            let next = self.state.shared.parts.challenges.issue(&target.challenge_scope(), from);
             if let Ok(value) = HeaderValue::try_from(next.to_header()) {
                 response.headers_mut().insert(NEXT_CHALLENGE_HEADER, value);
             }
@@ -200,26 +215,26 @@ impl Exchange {
     }
 
     fn refusal_response(&self, error: &Refusal, head: Option<&Parts>) -> Response<ResponseBody> {
-        if self.state.shared.refusals.should_log(error.code, Instant::now()) {
+        if self.state.shared.refusals.count_and_should_log(error.code, Instant::now()) {
             log_refusal(error, &self.peer, self.from, self.target.as_ref());
         }
         let path = head.map(|head| head.uri.path()).or_else(|| Some(self.target.as_ref()?.row.path()));
         let head = head.filter(|_| matches!(self.peer, Peer::Network(..)));
-        let document = head.and_then(|head| page::not_found_page(&self.state, error, head));
-        document.unwrap_or_else(|| error::response(error, path.unwrap_or_default()))
+        let document = head.and_then(|head| page::not_found_page_for_browser(&self.state, error, head));
+        document.unwrap_or_else(|| error::refusal_response(error, path.unwrap_or_default()))
     }
 
     /// Charges the response to the budget until its last byte is written.
     ///
     /// # Errors
-    /// `busy` if it exceeds its call's limit, and as [`super::wire::budget::Budget::reserve`].
-    fn charge_to_budget(&self, mut response: Response<ResponseBody>) -> Result<Response<ResponseBody>, Refusal> {
+    /// `busy` if it exceeds its call's limit, and as [`super::wire::budget::MemoryBudget::reserve`].
+    fn charge_to_memory_budget(&self, mut response: Response<ResponseBody>) -> Result<Response<ResponseBody>, Refusal> {
         if let ResponseBody::Buffered(body) = response.body_mut()
             && let Some(bytes) = std::mem::take(body).into_inner()
         {
-            if self.target.as_ref().is_some_and(|target| bytes.len() > target.row.answer_max()) {
+            if self.target.as_ref().is_some_and(|target| bytes.len() > target.row.max_answer_bytes()) {
                 let log = format!("a response of {} bytes exceeds the limit of its call", bytes.len());
-                return Err(Refusal::logged(Code::Busy, "the response is too large to send", log));
+                return Err(Refusal::with_private_reason(Code::Busy, "the response is too large to send", log));
             }
             let account = || budget_account(&self.peer, self.from);
             *body = Full::new(match self.state.shared.budget.reserve(account, bytes.len())? {

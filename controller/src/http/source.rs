@@ -14,8 +14,8 @@ const FORWARDED_FOR: &str = "x-forwarded-for";
 ///
 /// Returns `None` if a trusted proxy sends a malformed address where one is needed. Guessing would bind a challenge to
 /// an address that its caller does not have.
-pub(super) fn client_address(peer: IpAddr, headers: &HeaderMap, proxies: &[Network]) -> Option<IpAddr> {
-    let listed = |address: IpAddr| proxies.iter().any(|network| network.contains(address));
+pub(super) fn client_address(peer: IpAddr, headers: &HeaderMap, trusted_proxies: &[Network]) -> Option<IpAddr> {
+    let listed = |address: IpAddr| trusted_proxies.iter().any(|network| network.contains(address));
     let mut source = peer.to_canonical();
     if !listed(source) {
         return Some(source);

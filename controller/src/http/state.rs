@@ -10,10 +10,10 @@ use lucia_proto::owners::owner::PageOrigin;
 use tokio::sync::{Mutex, watch};
 use tokio::time::Instant;
 
-use super::hub::Hub;
+use super::hub::LiveUpdateHub;
 use super::refusals::RefusalLog;
-use super::wire::budget::{Budget, BudgetAccount, Reservation};
-use super::wire::gate::{ConnectionGate, Permit};
+use super::wire::budget::{BudgetAccount, MemoryBudget, Reservation};
+use super::wire::gate::{ConnectionGate, ConnectionPermit};
 use super::wire::timeouts::Timeouts;
 use crate::config::{Config, Network};
 use crate::metrics::Readiness;
@@ -41,11 +41,11 @@ pub(super) struct Shared {
     pub(super) certificate: Arc<EndpointCertificate>,
     pub(super) started_at: UnixTime,
     pub(super) gate: Arc<ConnectionGate>,
-    pub(super) budget: Arc<Budget>,
+    pub(super) budget: Arc<MemoryBudget>,
     pub(super) refusals: RefusalLog,
     pub(super) observed: Arc<Mutex<Option<CachedReadings>>>,
     /// The subscribers of the live stream.
-    pub(super) hub: Arc<Hub>,
+    pub(super) hub: Arc<LiveUpdateHub>,
     pub(super) proxies: Vec<Network>,
     pub(super) allowed: Vec<Network>,
     /// The page's origin, or `None` if the page cannot be served.
@@ -67,7 +67,7 @@ impl AppState {
         stop: watch::Receiver<bool>,
     ) -> Self {
         let gate = ConnectionGate::new(config.connections, config.trusted_proxies.clone());
-        gate.remember(parts.fleet.node_addresses(), Instant::now());
+        gate.seed_known_sources(parts.fleet.node_addresses(), Instant::now());
         let shared = Shared {
             parts,
             certificate,
@@ -88,23 +88,23 @@ impl AppState {
     }
 
     /// Returns the page's origin, which passkeys require.
-    pub(super) fn origin(&self) -> Result<&PageOrigin, Refusal> {
+    pub(super) fn page_origin(&self) -> Result<&PageOrigin, Refusal> {
         let message = "the page is disabled: set page-origin, or add a DNS name to names, in the controller's settings";
         self.shared.origin.as_ref().ok_or_else(|| Refusal::new(Code::NotFound, message))
     }
 
     /// Returns a clone for work that outlives the body of its call.
-    pub(super) fn without_body(&self) -> Self {
+    pub(super) fn clone_without_body_reservation(&self) -> Self {
         Self { shared: Arc::clone(&self.shared), reservation: None }
     }
 
     /// Logs the refused connections and calls that were only counted since the last report.
     pub(crate) fn log_suppressed_refusals(&self) {
-        let refused = self.shared.gate.take_refused();
+        let refused = self.shared.gate.take_refused_count();
         if refused > 0 {
             tracing::warn!(refused, "rejected connections: too many at once");
         }
-        if let Some(counted) = self.shared.refusals.take_suppressed() {
+        if let Some(counted) = self.shared.refusals.take_suppressed_summary() {
             tracing::warn!("further refusals, not logged individually: {counted}");
         }
     }
@@ -113,7 +113,7 @@ impl AppState {
 #[derive(Clone, Debug)]
 pub(super) enum Peer {
     /// A client on the network.
-    Network(Arc<Permit>, IpAddr),
+    Network(Arc<ConnectionPermit>, IpAddr),
     /// The operator, by user id.
     Operator(u32),
     /// A local reader of metrics and health.
@@ -121,12 +121,11 @@ pub(super) enum Peer {
 }
 
 /// Waits until the controller is stopped or the sender is dropped.
-pub async fn stopped(stop: &mut watch::Receiver<bool>) {
+pub async fn wait_for_stop(stop: &mut watch::Receiver<bool>) {
     let _ = stop.wait_for(|stop| *stop).await;
 }
 
-/// Runs a function that may block on the disk on the blocking pool.
-pub(super) async fn blocking<T, F>(state: &AppState, call: F) -> Result<T, Refusal>
+pub(super) async fn run_blocking<T, F>(state: &AppState, work: F) -> Result<T, Refusal>
 where
     T: Send + 'static,
     F: FnOnce(&Parts) -> Result<T, Refusal> + Send + 'static,
@@ -135,15 +134,14 @@ where
     // If the caller disconnects, the call keeps waiting and keeps its body in memory.
     let reservation = state.reservation.clone();
     let call = move || {
-        let result = call(&parts);
+        let result = work(&parts);
         drop(reservation);
         result
     };
     let joined = tokio::task::spawn_blocking(call).await;
-    joined.map_err(|error| Refusal::logged(Code::Busy, "the controller is stopping", error.to_string()))?
+    joined.map_err(|error| Refusal::with_private_reason(Code::Busy, "the controller is stopping", error.to_string()))?
 }
 
-/// Returns whose budget a call is charged to.
 pub(super) fn budget_account(peer: &Peer, source: Option<IpAddr>) -> BudgetAccount {
     match (peer, source) {
         (Peer::Network(permit, _), Some(source)) => match permit.principal_number() {

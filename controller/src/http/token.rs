@@ -15,7 +15,7 @@ use super::state::AppState;
 use crate::refusal::Refusal;
 
 /// Whether the call uses a token. A proof takes precedence over a token, and a token over a cookie.
-pub(super) fn is_presented(headers: &HeaderMap) -> bool {
+pub(super) fn uses_api_token(headers: &HeaderMap) -> bool {
     headers.contains_key(header::AUTHORIZATION) && !headers.contains_key(OWNER_PROOF_HEADER)
 }
 
@@ -39,7 +39,7 @@ pub(super) fn authorize(
 ) -> Result<Caller, Refusal> {
     let grant = state.shared.parts.people.authenticate_token(bearer_token(headers), from)?;
     let refused = |message: &str| {
-        Refusal::new(Code::RoleRequired, message).log(format!("token {} was denied: {message}", grant.name))
+        Refusal::new(Code::RoleRequired, message).log_detail(format!("token {} was denied: {message}", grant.name))
     };
     let scope = required.scope.ok_or_else(|| refused("API tokens cannot make this call; it requires an owner"))?;
     if grant.scopes.contains(scope) {
@@ -89,8 +89,8 @@ mod tests {
         }
         let mut both = HeaderMap::new();
         both.insert(header::AUTHORIZATION, "Bearer t1.x".parse().unwrap());
-        assert!(is_presented(&both));
+        assert!(uses_api_token(&both));
         both.insert(OWNER_PROOF_HEADER, "x".parse().unwrap());
-        assert!(!is_presented(&both), "a proof goes before it");
+        assert!(!uses_api_token(&both), "a proof goes before it");
     }
 }

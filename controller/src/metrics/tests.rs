@@ -75,7 +75,7 @@ fn the_page_is_in_prometheus_text_format() {
         certificate_until: Some(at(2000)),
         now: at(1000),
     };
-    let series = parse_strictly(&render(&seen));
+    let series = parse_strictly(&render_prometheus_text(&seen));
     for (name, value) in [
         ("heartbeats_total", 77.0),
         ("nodes{state=\"online\"}", 2.0),
@@ -93,7 +93,7 @@ fn the_page_is_in_prometheus_text_format() {
     let less = Readings { worker_checked_at: None, ..readings.clone() };
     seen.readings = &less;
     seen.certificate_until = None;
-    assert_eq!(parse_strictly(&render(&seen)).len(), series.len() - 2);
+    assert_eq!(parse_strictly(&render_prometheus_text(&seen)).len(), series.len() - 2);
 }
 
 // spec: OB-4
@@ -112,13 +112,13 @@ fn readiness_needs_journal_worker_and_valid_certificate() {
             now: at(1000),
         };
         let all = journal && worker && certificate;
-        assert_eq!(seen.health().is_ready(), all);
-        let json: serde_json::Value = serde_json::from_str(&seen.health().to_json()).unwrap();
+        assert_eq!(seen.readiness().is_ready(), all);
+        let json: serde_json::Value = serde_json::from_str(&seen.readiness().to_json()).unwrap();
         assert_eq!(
             json,
             serde_json::json!({"ready": all, "journal": journal, "worker": worker, "certificate": certificate})
         );
         seen.now = at(1001);
-        assert!(!seen.health().is_ready(), "a certificate that is over is none");
+        assert!(!seen.readiness().is_ready(), "a certificate that is over is none");
     }
 }

@@ -73,7 +73,6 @@ impl Asset {
     }
 }
 
-/// `text` in the gzip format (RFC 1952).
 pub(crate) fn gzip(text: &str) -> Option<Vec<u8>> {
     let mut encoder = GzEncoder::new(Vec::new(), Compression::new(3));
     encoder.write_all(text.as_bytes()).and_then(|()| encoder.finish()).ok()

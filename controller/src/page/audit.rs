@@ -12,9 +12,9 @@ use lucia_proto::node::results::JobEnd;
 use lucia_proto::orders::{OrderId, OrderKind};
 use lucia_proto::pki::key::VerificationCode;
 
-use super::filter::{CsvPart, ListFilter, ListKind, NodeNames, PAGE_LINES, abbreviated_list, node_name};
-use super::words::clock;
-use super::{Frame, Tone};
+use super::filter::{CsvChunk, ListFilter, ListKind, NodeNames, PAGE_LINES, abbreviated_list, node_name_or_id};
+use super::words::format_utc_datetime;
+use super::{PageContext, Tone};
 
 pub(crate) static AUDIT_LIST: ListKind =
     ListKind { path: "/audit", cursor: "before", states: || vec![("done", "done"), ("failed", "refused or failed")] };
@@ -26,7 +26,7 @@ const CSV_HEADER: &str = "entry,time,action,description,by,source,node,node_id,o
 
 /// Collects the matching entries of one page or one part of an export, newest first.
 #[derive(Debug)]
-pub(crate) struct AuditPart<'a> {
+pub(crate) struct AuditSearch<'a> {
     wanted: &'a ListFilter,
     names: &'a NodeNames,
     /// The orders that the controller still has.
@@ -37,25 +37,37 @@ pub(crate) struct AuditPart<'a> {
     entries: Vec<AuditEntry>,
 }
 
-impl<'a> AuditPart<'a> {
+impl<'a> AuditSearch<'a> {
     /// A search for an order's code shows its entries one by one.
-    pub(crate) fn new(wanted: &'a ListFilter, names: &'a NodeNames, kinds: BTreeMap<OrderId, OrderKind>) -> Self {
-        let folds = wanted.value("q").parse::<VerificationCode>().is_err();
-        Self { wanted, names, kinds, folds, lines_left: PAGE_LINES, orders: BTreeSet::new(), entries: Vec::new() }
+    pub(crate) fn new(
+        list_filter: &'a ListFilter,
+        names: &'a NodeNames,
+        order_kinds: BTreeMap<OrderId, OrderKind>,
+    ) -> Self {
+        let folds = list_filter.field_value("q").parse::<VerificationCode>().is_err();
+        Self {
+            wanted: list_filter,
+            names,
+            kinds: order_kinds,
+            folds,
+            lines_left: PAGE_LINES,
+            orders: BTreeSet::new(),
+            entries: Vec::new(),
+        }
     }
 
-    pub(crate) fn for_export(self) -> Self {
+    pub(crate) fn with_export_limits(self) -> Self {
         Self { folds: false, lines_left: ENTRIES_MAX, ..self }
     }
 
     /// Keeps the entry if it matches. Returns false if it matches and there is no room for it.
-    pub(crate) fn try_add(&mut self, entry: AuditEntry) -> bool {
+    pub(crate) fn collect_unless_full(&mut self, entry: AuditEntry) -> bool {
         let wanted = self.wanted;
-        let matches = wanted.allows_time(entry.at)
-            && wanted.allows_nodes(entry.node.as_slice(), self.names)
-            && wanted.allows_actor(|| self.actor(&entry))
-            && wanted.allows_state(if EntryResult::from_entry(&entry).tone == Tone::Bad { "failed" } else { "done" })
-            && wanted.allows_text(|| self.cells(&entry));
+        let matches = wanted.matches_time(entry.at)
+            && wanted.matches_any_node(entry.node.as_slice(), self.names)
+            && wanted.matches_actor(|| self.actor_label(&entry))
+            && wanted.matches_state(if EntryResult::from_entry(&entry).tone == Tone::Bad { "failed" } else { "done" })
+            && wanted.matches_search_text(|| self.csv_cells(&entry));
         if !matches {
             return true;
         }
@@ -70,15 +82,15 @@ impl<'a> AuditPart<'a> {
         true
     }
 
-    /// `older` is the number below which the search continues.
-    pub(crate) fn csv(&self, older: Option<u64>) -> CsvPart {
-        let rows = self.entries.iter().map(|entry| self.cells(entry));
-        self.wanted.csv(CSV_HEADER, rows, older.map(|number| number.to_string()).as_deref())
+    /// `next_cursor` is the number below which the search continues.
+    pub(crate) fn to_csv_chunk(&self, next_cursor: Option<u64>) -> CsvChunk {
+        let rows = self.entries.iter().map(|entry| self.csv_cells(entry));
+        self.wanted.build_csv_chunk(CSV_HEADER, rows, next_cursor.map(|number| number.to_string()).as_deref())
     }
 
-    fn actor(&self, entry: &AuditEntry) -> String {
+    fn actor_label(&self, entry: &AuditEntry) -> String {
         match &entry.actor {
-            AuditActor::Node(id) => node_name(id, self.names),
+            AuditActor::Node(id) => node_name_or_id(id, self.names),
             AuditActor::Operator(_)
             | AuditActor::Owner(..)
             | AuditActor::Applicant(..)
@@ -87,24 +99,29 @@ impl<'a> AuditPart<'a> {
         }
     }
 
-    fn kind(&self, entry: &AuditEntry) -> Option<&'static str> {
+    fn order_kind_title(&self, entry: &AuditEntry) -> Option<&'static str> {
         Some(self.kinds.get(&entry.order_id?)?.title())
     }
 
     /// What is exported and searched, in the order of [`CSV_HEADER`].
-    fn cells(&self, entry: &AuditEntry) -> Vec<String> {
+    fn csv_cells(&self, entry: &AuditEntry) -> Vec<String> {
         let (result, node) = (EntryResult::from_entry(entry), entry.node.as_ref());
-        let details: Vec<_> = self.kind(entry).map(str::to_owned).into_iter().chain(details(entry)).collect();
+        let details: Vec<_> = self
+            .order_kind_title(entry)
+            .map(str::to_owned)
+            .into_iter()
+            .chain(describe_token_or_subject(entry))
+            .collect();
         vec![
             entry.sequence.to_string(),
             entry.at.to_string(),
             entry.action.audit_name().to_owned(),
             entry.action.describe().to_owned(),
-            self.actor(entry),
-            source(entry),
+            self.actor_label(entry),
+            describe_caller_address(entry),
             node.and_then(|id| self.names.get(id)).map(ToString::to_string).unwrap_or_default(),
             node.map(ToString::to_string).unwrap_or_default(),
-            entry.order_id.map(|order| order.code().to_string()).unwrap_or_default(),
+            entry.order_id.map(|order| order.verification_code().to_string()).unwrap_or_default(),
             details.join(", "),
             result.words,
             result.code.to_owned(),
@@ -112,7 +129,7 @@ impl<'a> AuditPart<'a> {
     }
 
     /// The line for a single entry, or for the entries of one order, oldest first.
-    fn line<'b>(&self, entries: &[&'b AuditEntry]) -> Option<AuditLine<'b>> {
+    fn summary_line<'b>(&self, entries: &[&'b AuditEntry]) -> Option<AuditLine<'b>> {
         let is_decision = |entry: &&&AuditEntry| {
             entry.refused.is_none()
                 && [AuditAction::OrderGiven, AuditAction::DraftDropped, AuditAction::RolloutStopped]
@@ -129,24 +146,24 @@ impl<'a> AuditPart<'a> {
         let node = nodes.first().filter(|_| nodes.len() == 1);
         Some(AuditLine {
             entry,
-            actor: self.actor(entry),
-            kind: self.kind(entry),
-            node: node.map(|id| (id.to_string(), node_name(id, self.names))),
+            actor: self.actor_label(entry),
+            kind: self.order_kind_title(entry),
+            node: node.map(|id| (id.to_string(), node_name_or_id(id, self.names))),
             details: match nodes.len() {
-                0 | 1 => details(entry).filter(|_| !is_folded),
+                0 | 1 => describe_token_or_subject(entry).filter(|_| !is_folded),
                 count => Some(format!("{count} nodes")),
             },
             result,
             count: entries.len(),
-            steps: if is_folded { self.steps(entries) } else { Vec::new() },
+            steps: if is_folded { self.describe_steps(entries) } else { Vec::new() },
         })
     }
 
     /// Entries with the same act and result are one step, so a job on 300 nodes takes a few lines.
-    fn steps(&self, entries: &[&AuditEntry]) -> Vec<String> {
+    fn describe_steps(&self, entries: &[&AuditEntry]) -> Vec<String> {
         let mut steps: Vec<(&AuditEntry, String, Vec<String>)> = Vec::new();
         for entry in entries {
-            let (result, actor) = (EntryResult::from_entry(entry).words, self.actor(entry));
+            let (result, actor) = (EntryResult::from_entry(entry).words, self.actor_label(entry));
             match steps.iter_mut().find(|(first, other, _)| first.action == entry.action && *other == result) {
                 Some((.., actors)) if actors.contains(&actor) => {}
                 Some((.., actors)) => actors.push(actor),
@@ -155,19 +172,24 @@ impl<'a> AuditPart<'a> {
         }
         let words = |(first, result, actors): (&AuditEntry, String, Vec<String>)| {
             let result = if result == DONE { String::new() } else { format!(" ({result})") };
-            format!("{} {}: {}{result}", clock(first.at), first.action.describe(), abbreviated_list(&actors, 3))
+            format!(
+                "{} {}: {}{result}",
+                format_utc_datetime(first.at),
+                first.action.describe(),
+                abbreviated_list(&actors, 3)
+            )
         };
         steps.into_iter().map(words).collect()
     }
 }
 
 /// The caller's address, and whether a session was enough for the act.
-fn source(entry: &AuditEntry) -> String {
+fn describe_caller_address(entry: &AuditEntry) -> String {
     let session = (entry.via == Some(AuditVia::Session)).then(|| "session".to_owned());
     entry.from.map(|from| from.to_string()).into_iter().chain(session).collect::<Vec<_>>().join(", ")
 }
 
-fn details(entry: &AuditEntry) -> Option<String> {
+fn describe_token_or_subject(entry: &AuditEntry) -> Option<String> {
     entry
         .token
         .as_ref()
@@ -195,7 +217,7 @@ impl EntryResult {
                 )
             }
             // A repeated or replaced order is not a failure.
-            (None, Some(code), _) if code.is_repeat() || code.is_superseded() => {
+            (None, Some(code), _) if code.is_duplicate_delivery() || code.is_superseded() => {
                 (describe_order_refusal(code).to_owned(), code.as_str(), Tone::Calm)
             }
             (None, Some(code), _) => (format!("refused: {}", describe_order_refusal(code)), code.as_str(), Tone::Bad),
@@ -224,7 +246,7 @@ struct AuditLine<'a> {
 #[derive(Template)]
 #[template(path = "audit.html")]
 pub(crate) struct AuditPage<'a> {
-    frame: Frame,
+    frame: PageContext,
     wanted: &'a ListFilter,
     lines: Vec<AuditLine<'a>>,
     /// The link to the next page.
@@ -235,22 +257,27 @@ pub(crate) struct AuditPage<'a> {
 }
 
 impl<'a> AuditPage<'a> {
-    /// `older` is the number below which the search continues, and `last` that of the newest entry.
-    pub(crate) fn new(frame: Frame, part: &'a AuditPart<'a>, older: Option<u64>, last: u64) -> Self {
+    /// `next_cursor` is the number below which the search continues, and `newest_entry_number` that of the newest entry.
+    pub(crate) fn new(
+        frame: PageContext,
+        search: &'a AuditSearch<'a>,
+        next_cursor: Option<u64>,
+        newest_entry_number: u64,
+    ) -> Self {
         let mut groups: BTreeMap<(Option<OrderId>, u64), Vec<&AuditEntry>> = BTreeMap::new();
-        for entry in part.entries.iter().rev() {
-            let order = entry.order_id.filter(|_| part.folds);
+        for entry in search.entries.iter().rev() {
+            let order = entry.order_id.filter(|_| search.folds);
             groups.entry((order, order.map_or(entry.sequence, |_| 0))).or_default().push(entry);
         }
-        let mut lines: Vec<_> = groups.values().filter_map(|entries| part.line(entries)).collect();
+        let mut lines: Vec<_> = groups.values().filter_map(|entries| search.summary_line(entries)).collect();
         lines.sort_by_key(|line| Reverse(line.entry.sequence));
         Self {
             frame,
-            wanted: part.wanted,
+            wanted: search.wanted,
             lines,
-            older: older.map(|number| part.wanted.link(Some(&number.to_string()))),
-            stopped_at: older.filter(|_| part.lines_left > 0 && part.entries.len() < ENTRIES_MAX),
-            last,
+            older: next_cursor.map(|number| search.wanted.page_link(Some(&number.to_string()))),
+            stopped_at: next_cursor.filter(|_| search.lines_left > 0 && search.entries.len() < ENTRIES_MAX),
+            last: newest_entry_number,
         }
     }
 }

@@ -9,7 +9,7 @@ use lucia_people::usage_text::{HistorySeries, SERIES};
 use lucia_proto::base::limits::{HEARTBEAT_FRESH, SAMPLES_AGE_MAX};
 use lucia_proto::base::time::UnixTime;
 
-use super::words::ago;
+use super::words::format_time_ago;
 
 /// Width and height of the drawing, in its own units.
 const WIDTH: f64 = 300.0;
@@ -42,25 +42,25 @@ pub(crate) struct Chart {
 
 impl Chart {
     /// The polygon between a line and the bottom edge.
-    pub(super) fn area(line: &str) -> String {
-        let mut xs = line.split_whitespace().filter_map(|point| Some(point.split_once(',')?.0));
+    pub(super) fn area_polygon_points(line_points: &str) -> String {
+        let mut xs = line_points.split_whitespace().filter_map(|point| Some(point.split_once(',')?.0));
         let first = xs.next().unwrap_or("0");
-        format!("{first},{HEIGHT} {line}{},{HEIGHT}", xs.next_back().unwrap_or(first))
+        format!("{first},{HEIGHT} {line_points}{},{HEIGHT}", xs.next_back().unwrap_or(first))
     }
 }
 
 /// [`Chart::values`] and [`Chart::range`] of at least one value.
-fn values_and_range(
+fn format_values_and_min_avg_max(
     values: &[(UnixTime, f64)],
     now: UnixTime,
-    words: impl Fn(f64) -> String,
+    format_value: impl Fn(f64) -> String,
 ) -> (String, Vec<(&'static str, String)>) {
     let each: Vec<_> =
-        values.iter().map(|(at, value)| format!("{} {}", now.since(*at).as_secs(), words(*value))).collect();
+        values.iter().map(|(at, value)| format!("{} {}", now.since(*at).as_secs(), format_value(*value))).collect();
     let all = || values.iter().map(|(_, value)| *value);
     let (sum, count) = all().fold((0.0, 0.0), |(sum, count), value| (sum + value, count + 1.0));
     let (low, high) = (all().fold(f64::INFINITY, f64::min), all().fold(f64::NEG_INFINITY, f64::max));
-    (each.join(";"), vec![("min", words(low)), ("avg", words(sum / count)), ("max", words(high))])
+    (each.join(";"), vec![("min", format_value(low)), ("avg", format_value(sum / count)), ("max", format_value(high))])
 }
 
 /// Samples further apart than this mean missed heartbeats, so no line connects them.
@@ -131,15 +131,15 @@ fn used_percent(total: Option<u64>, available: Option<u64>) -> Option<f64> {
 }
 
 /// A chart of each thing that was measured.
-pub(crate) fn charts(samples: &[Sample], now: UnixTime) -> Vec<Chart> {
-    MEASURES.iter().filter_map(|measure| chart(measure, samples, now)).collect()
+pub(crate) fn recent_sample_charts(samples: &[Sample], now: UnixTime) -> Vec<Chart> {
+    MEASURES.iter().filter_map(|measure| chart_for_measure(measure, samples, now)).collect()
 }
 
-fn chart(measure: &Measure, samples: &[Sample], now: UnixTime) -> Option<Chart> {
+fn chart_for_measure(measure: &Measure, samples: &[Sample], now: UnixTime) -> Option<Chart> {
     let values = || samples.iter().filter_map(measure.value_of);
     let last = values().next_back()?;
     let measured = samples.iter().rfind(|sample| (measure.value_of)(sample).is_some())?.at;
-    let old = (now.since(measured) >= HEARTBEAT_FRESH).then(|| (measured, ago(now, measured)));
+    let old = (now.since(measured) >= HEARTBEAT_FRESH).then(|| (measured, format_time_ago(now, measured)));
     let (low, high) = values().fold((last, last), |(low, high), value| (low.min(value), high.max(value)));
     let top = measure.top.unwrap_or(high).max(1.0);
     let mut lines = Vec::new();
@@ -168,7 +168,7 @@ fn chart(measure: &Measure, samples: &[Sample], now: UnixTime) -> Option<Chart> 
         format!("{}: {when} {last:.1}{unit}, between {low:.1} and {high:.1}{unit} in the last hour", measure.name);
     let timed: Vec<_> = samples.iter().filter_map(|sample| Some((sample.at, (measure.value_of)(sample)?))).collect();
     let in_words = |value: f64| if unit.is_empty() { format!("{value:.1}") } else { format!("{value:.0}{unit}") };
-    let (values, range) = values_and_range(&timed, now, in_words);
+    let (values, range) = format_values_and_min_avg_max(&timed, now, in_words);
     let (now, top, seconds) = (in_words(last), in_words(top), SAMPLES_AGE_MAX.as_secs());
     Some(Chart { name: measure.name, now, old, top, words, lines, seconds, values, range })
 }
@@ -189,7 +189,8 @@ pub(super) fn history_charts(view: &HistoryView, days: u16) -> Vec<Chart> {
         let lines = stretches.map(|stretch| stretch.iter().chain(stretch.last()).map(point).collect()).collect();
         let words = format!("{name}: peak {}, last {last}", unit.format_value(peak));
         // The newest point is a mean that may be days old, so the headline is the average.
-        let (values, range) = values_and_range(&values, view.server_time, |value| unit.format_value(value));
+        let (values, range) =
+            format_values_and_min_avg_max(&values, view.server_time, |value| unit.format_value(value));
         let (mean, range): (Vec<_>, _) = range.into_iter().partition(|(name, _)| *name == "avg");
         let (now, seconds) = (format!("avg {}", mean.first()?.1), u64::from(days) * 86_400);
         Some(Chart { name, now, old: None, top: unit.format_value(top), words, lines, seconds, values, range })
@@ -198,9 +199,9 @@ pub(super) fn history_charts(view: &HistoryView, days: u16) -> Vec<Chart> {
 }
 
 #[expect(clippy::cast_precision_loss, reason = "seconds of an hour are drawn")]
-fn svg_point(at: UnixTime, now: UnixTime, share: f64) -> String {
+fn svg_point(at: UnixTime, now: UnixTime, height_fraction: f64) -> String {
     let age = now.since(at).as_secs() as f64 / SAMPLES_AGE_MAX.as_secs() as f64;
-    format!("{:.1},{:.1} ", WIDTH * (1.0 - age.clamp(0.0, 1.0)), HEIGHT * (1.0 - share.clamp(0.0, 1.0)))
+    format!("{:.1},{:.1} ", WIDTH * (1.0 - age.clamp(0.0, 1.0)), HEIGHT * (1.0 - height_fraction.clamp(0.0, 1.0)))
 }
 
 #[cfg(test)]
@@ -235,27 +236,29 @@ mod tests {
     #[test]
     fn hour_chart_has_gaps_and_a_text_alternative() {
         let now = UnixTime::from_secs(10_000);
-        assert_eq!(charts(&[], now), []);
+        assert_eq!(recent_sample_charts(&[], now), []);
         let samples = [sample(6400, Some(2.0)), sample(8200, None), sample(9100, Some(4.0)), sample(10_000, Some(1.0))];
-        let drawn = charts(&samples, now);
+        let drawn = recent_sample_charts(&samples, now);
         assert_eq!(drawn.iter().map(|chart| chart.name).collect::<Vec<_>>(), ["Load", "Memory"]);
         // A missing value or a missed heartbeat ends a line.
         assert_eq!(drawn[0].lines, ["0.0,30.0 0.0,30.0 ", "225.0,0.0 225.0,0.0 ", "300.0,45.0 300.0,45.0 "]);
         let near = [sample(9910, Some(4.0)), sample(10_000, Some(1.0))];
-        assert_eq!(charts(&near, now)[0].lines, ["292.5,0.0 300.0,45.0 "]);
+        assert_eq!(recent_sample_charts(&near, now)[0].lines, ["292.5,0.0 300.0,45.0 "]);
         assert!(["Load", "now 1.0", "4.0"].iter().all(|word| drawn[0].words.contains(word)), "{}", drawn[0].words);
         assert_eq!((drawn[1].now.as_str(), drawn[1].lines.len()), ("75 %", 4));
         assert_eq!(drawn[0].old, None);
         assert_eq!(drawn[0].values, "3600 2.0;900 4.0;0 1.0");
         assert_eq!(drawn[0].range.iter().map(|(_, value)| value).collect::<Vec<_>>(), ["1.0", "2.3", "4.0"]);
-        assert_eq!(Chart::area("1,5 2,6 3,7 "), "1,60 1,5 2,6 3,7 3,60");
+        assert_eq!(Chart::area_polygon_points("1,5 2,6 3,7 "), "1,60 1,5 2,6 3,7 3,60");
     }
 
     // spec: PG-344
     #[test]
     fn stale_value_shows_its_age() {
         let at = UnixTime::from_secs(10_000);
-        let old = |secs: u64| charts(&[sample(10_000, Some(2.0))], UnixTime::from_secs(10_000 + secs))[0].old.clone();
+        let old = |secs: u64| {
+            recent_sample_charts(&[sample(10_000, Some(2.0))], UnixTime::from_secs(10_000 + secs))[0].old.clone()
+        };
         assert_eq!(old(119), None);
         assert_eq!(old(120), Some((at, "2 min ago".to_owned())));
     }

@@ -73,92 +73,96 @@ impl ListFilter {
         self.cursor.as_deref()
     }
 
-    pub(super) fn is_set(&self) -> bool {
+    pub(super) fn has_criteria(&self) -> bool {
         !self.fields.is_empty()
     }
 
-    pub(super) fn value(&self, name: &str) -> &str {
+    pub(super) fn field_value(&self, name: &str) -> &str {
         self.fields.get(name).map_or("", String::as_str)
     }
 
-    pub(super) const fn path(&self) -> &'static str {
+    pub(super) const fn list_path(&self) -> &'static str {
         self.kind.path
     }
 
-    pub(super) fn states(&self) -> Vec<SelectOption> {
-        let option = |(value, label)| SelectOption { value, label, is_selected: value == self.value("state") };
+    pub(super) fn state_options(&self) -> Vec<SelectOption> {
+        let option = |(value, label)| SelectOption { value, label, is_selected: value == self.field_value("state") };
         (self.kind.states)().into_iter().map(option).collect()
     }
 
     /// The link to the page with the same filter that starts at `cursor`.
-    pub(super) fn link(&self, cursor: Option<&str>) -> String {
+    pub(super) fn page_link(&self, cursor: Option<&str>) -> String {
         let fields = self.fields.iter().map(|(name, value)| (*name, value.as_str()));
         let pairs = fields.chain(cursor.map(|cursor| (self.kind.cursor, cursor)));
         let query = form_urlencoded::Serializer::new(String::new()).extend_pairs(pairs).finish();
         if query.is_empty() { self.kind.path.to_owned() } else { format!("{}?{query}", self.kind.path) }
     }
 
-    /// The same for a part of the export.
     pub(super) fn export_link(&self, cursor: Option<&str>) -> String {
-        format!("/export{}", self.link(cursor))
+        format!("/export{}", self.page_link(cursor))
     }
 
-    fn allows(&self, name: &str, test: impl FnOnce(&str) -> bool) -> bool {
-        self.fields.get(name).is_none_or(|value| test(value))
+    fn field_is_unset_or(&self, name: &str, predicate: impl FnOnce(&str) -> bool) -> bool {
+        self.fields.get(name).is_none_or(|value| predicate(value))
     }
 
-    pub(super) fn allows_time(&self, at: UnixTime) -> bool {
+    pub(super) fn matches_time(&self, at: UnixTime) -> bool {
         self.since.is_none_or(|since| at >= since) && self.until.is_none_or(|until| at <= until)
     }
 
-    pub(super) fn allows_state(&self, state: &str) -> bool {
-        self.allows("state", |wanted| wanted == state)
+    pub(super) fn matches_state(&self, state: &str) -> bool {
+        self.field_is_unset_or("state", |wanted| wanted == state)
     }
 
     /// A whole word must match, so that `operator` finds `operator (uid 0)` and `al` does not find `alice`.
-    pub(super) fn allows_actor(&self, actor: impl FnOnce() -> String) -> bool {
-        self.allows("by", |wanted| {
+    pub(super) fn matches_actor(&self, actor: impl FnOnce() -> String) -> bool {
+        self.field_is_unset_or("by", |wanted| {
             let actor = actor();
             actor.eq_ignore_ascii_case(wanted) || actor.split(' ').any(|word| word.eq_ignore_ascii_case(wanted))
         })
     }
 
-    pub(super) fn allows_nodes(&self, nodes: &[NodeId], names: &NodeNames) -> bool {
-        self.allows("node", |wanted| {
+    pub(super) fn matches_any_node(&self, nodes: &[NodeId], names: &NodeNames) -> bool {
+        self.field_is_unset_or("node", |wanted| {
             let is_named = |id| names.get(id).is_some_and(|name| name.as_str().eq_ignore_ascii_case(wanted));
             nodes.iter().any(|id| is_named(id) || (wanted.len() >= ID_PREFIX_MIN && id.as_str().starts_with(wanted)))
         })
     }
 
     /// Every word of the search must occur in one of the cells.
-    pub(super) fn allows_text(&self, cells: impl FnOnce() -> Vec<String>) -> bool {
-        self.allows("q", |wanted| {
+    pub(super) fn matches_search_text(&self, cells: impl FnOnce() -> Vec<String>) -> bool {
+        self.field_is_unset_or("q", |wanted| {
             let text = cells().join(" ").to_lowercase();
             wanted.to_lowercase().split_whitespace().all(|word| text.contains(word))
         })
     }
 
     /// A part of the export. Only the first has the header, so the parts can be joined.
-    pub(super) fn csv(&self, header: &str, rows: impl Iterator<Item = Vec<String>>, older: Option<&str>) -> CsvPart {
-        let row = |cells: Vec<String>| cells.iter().map(|cell| csv_cell(cell)).collect::<Vec<_>>().join(",");
+    pub(super) fn build_csv_chunk(
+        &self,
+        header: &str,
+        rows: impl Iterator<Item = Vec<String>>,
+        next_cursor: Option<&str>,
+    ) -> CsvChunk {
+        let row = |cells: Vec<String>| cells.iter().map(|cell| escape_csv_cell(cell)).collect::<Vec<_>>().join(",");
         let header = self.cursor.is_none().then(|| header.to_owned());
-        CsvPart {
+        CsvChunk {
             text: header.into_iter().chain(rows.map(row)).map(|line| line + "\r\n").collect(),
-            next: older.map(|cursor| self.export_link(Some(cursor))),
+            next: next_cursor.map(|cursor| self.export_link(Some(cursor))),
         }
     }
 }
 
 /// Some rows of an export, and the path of the next ones.
 #[derive(Debug)]
-pub(crate) struct CsvPart {
+pub(crate) struct CsvChunk {
     pub(crate) text: String,
     pub(crate) next: Option<String>,
 }
 
 /// Quotes a cell as in RFC 4180. An apostrophe stops a spreadsheet from running the cell as a formula.
 /// In many locales a spreadsheet also starts a new cell after a semicolon.
-fn csv_cell(text: &str) -> String {
+fn escape_csv_cell(text: &str) -> String {
     let guarded = |part: &str| {
         let is_formula =
             part.trim_start_matches(|c: char| c == '"' || c.is_whitespace()).starts_with(['=', '+', '-', '@']);
@@ -167,14 +171,13 @@ fn csv_cell(text: &str) -> String {
     format!("\"{}\"", text.split(';').map(guarded).collect::<Vec<_>>().join(";"))
 }
 
-/// A node's name, or its id if the name is no longer known.
-pub(super) fn node_name(id: &NodeId, names: &NodeNames) -> String {
+pub(super) fn node_name_or_id(id: &NodeId, names: &NodeNames) -> String {
     names.get(id).map_or_else(|| id.to_string(), ToString::to_string)
 }
 
 /// `a, b and 7 more`.
-pub(super) fn abbreviated_list(names: &[String], most: usize) -> String {
-    match names.split_at_checked(most) {
+pub(super) fn abbreviated_list(names: &[String], max_shown: usize) -> String {
+    match names.split_at_checked(max_shown) {
         Some((first, rest)) if !rest.is_empty() => format!("{} and {} more", first.join(", "), rest.len()),
         Some(_) | None => names.join(", "),
     }

@@ -4,13 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use askama::Template;
 use lucia_people::agents::AgentLine;
-use lucia_people::display::actor_name;
+use lucia_people::display::actor_display_name;
 use lucia_people::host_api::NodeLine;
 use lucia_people::job_text::JobVerdict;
 use lucia_people::jobs::{NodeProgress, NodeStage, ProgressView, WaitReason};
 use lucia_people::labels::Labels;
 use lucia_people::scripts::ScriptLine;
-use lucia_people::update_text::{UpdateFacts, result_facts};
+use lucia_people::update_text::{UpdateSections, install_result_sections};
 use lucia_people::waves::{RolloutView, WaveState, WaveView};
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::limits::{ORDER_NODES_MAX, SCRIPT_MAX, SCRIPT_SECONDS_MAX};
@@ -20,8 +20,8 @@ use lucia_proto::node::output::JobOutput;
 use lucia_proto::node::updates::UpdatesResult;
 use lucia_proto::orders::OrderKind;
 
-use super::words::spaced;
-use super::{Frame, Tone};
+use super::words::space_separated_labels;
+use super::{PageContext, Tone};
 
 /// One page reads at most this many results, and stops once it has this much text. The others get a link.
 const OUTPUTS_MAX: usize = 64;
@@ -36,8 +36,8 @@ pub(crate) struct JobCandidate {
 
 impl JobCandidate {
     /// Why it would not start a job of this kind now, with the cure.
-    fn warning(&self, kind: &OrderKind) -> Option<String> {
-        let obstacle = self.agent.as_ref().and_then(|agent| agent.obstacle(*kind));
+    fn start_obstacle_warning(&self, kind: &OrderKind) -> Option<String> {
+        let obstacle = self.agent.as_ref().and_then(|agent| agent.obstacle_for(*kind));
         let offline = (self.line.state != Liveness::Online).then_some(WaitReason::Offline);
         let waits = self.line.frozen.then_some(WaitReason::Frozen).or(offline);
         obstacle.map(|obstacle| obstacle.describe(*kind)).or_else(|| waits.map(|reason| reason.describe().to_owned()))
@@ -45,7 +45,7 @@ impl JobCandidate {
 }
 
 /// Every `key=value` that one of the nodes has.
-fn all_labels(nodes: &[JobCandidate]) -> BTreeSet<String> {
+fn distinct_label_pairs(nodes: &[JobCandidate]) -> BTreeSet<String> {
     nodes.iter().flat_map(|node| node.labels.iter()).map(|(key, value)| format!("{key}={value}")).collect()
 }
 
@@ -53,7 +53,7 @@ fn all_labels(nodes: &[JobCandidate]) -> BTreeSet<String> {
 #[derive(Template)]
 #[template(path = "run.html")]
 pub(crate) struct RunPage<'a> {
-    pub(crate) frame: Frame,
+    pub(crate) frame: PageContext,
     pub(crate) nodes: &'a [JobCandidate],
     pub(crate) scripts: &'a [ScriptLine],
 }
@@ -66,7 +66,7 @@ impl RunPage<'_> {
 #[derive(Template)]
 #[template(path = "restart.html")]
 pub(crate) struct RestartPage<'a> {
-    pub(crate) frame: Frame,
+    pub(crate) frame: PageContext,
     pub(crate) nodes: &'a [JobCandidate],
 }
 
@@ -78,7 +78,7 @@ impl RestartPage<'_> {
 #[derive(Template)]
 #[template(path = "scripts.html")]
 pub(crate) struct ScriptsPage<'a> {
-    pub(crate) frame: Frame,
+    pub(crate) frame: PageContext,
     pub(crate) scripts: &'a [ScriptLine],
 }
 
@@ -90,7 +90,7 @@ pub(crate) struct JobFacts {
     /// Escaped for display.
     outputs: BTreeMap<NodeId, String>,
     /// What `install-updates` changed.
-    changes: BTreeMap<NodeId, UpdateFacts>,
+    changes: BTreeMap<NodeId, UpdateSections>,
     /// Its waves, if there are several.
     pub(super) rollout: Option<RolloutView>,
     /// Obstacles on nodes that have not accepted the order.
@@ -98,26 +98,27 @@ pub(crate) struct JobFacts {
 }
 
 impl JobFacts {
-    /// `output` is never called for a viewer.
+    /// `lookup_output` is never called for a viewer.
     pub(crate) fn new(
-        frame: &Frame,
+        frame: &PageContext,
         mut progress: ProgressView,
-        only: Option<&NodeId>,
-        output: impl Fn(&NodeId) -> Option<(JobOutput, Option<Box<UpdatesResult>>)>,
-        agent: impl Fn(&NodeId) -> Option<AgentLine>,
+        only_node: Option<&NodeId>,
+        lookup_output: impl Fn(&NodeId) -> Option<(JobOutput, Option<Box<UpdatesResult>>)>,
+        lookup_agent: impl Fn(&NodeId) -> Option<AgentLine>,
     ) -> Self {
-        progress.nodes.retain(|node| only.is_none_or(|only| node.node_id == *only));
-        let mut ended: Vec<_> = progress.nodes.iter().filter(|node| node.has_result && frame.orders()).collect();
+        progress.nodes.retain(|node| only_node.is_none_or(|only| node.node_id == *only));
+        let mut ended: Vec<_> = progress.nodes.iter().filter(|node| node.has_result && frame.user_is_owner()).collect();
         // Failures get the room first.
-        ended.sort_by_key(|node| node.status().1 == JobVerdict::Succeeded);
+        ended.sort_by_key(|node| node.label_and_verdict().1 == JobVerdict::Succeeded);
         let (mut outputs, mut changes, mut size) = (BTreeMap::new(), BTreeMap::new(), 0);
         for node in ended.into_iter().take(OUTPUTS_MAX) {
             if size < OUTPUT_BYTES_MAX
-                && let Some((printed, updates)) = output(&node.node_id)
+                && let Some((printed, updates)) = lookup_output(&node.node_id)
             {
-                let is_routine = updates.is_some() && only.is_none() && node.status().1 == JobVerdict::Succeeded;
-                let text = if is_routine { String::new() } else { printed.escaped() };
-                if let Some(facts) = updates.as_deref().map(result_facts) {
+                let is_routine =
+                    updates.is_some() && only_node.is_none() && node.label_and_verdict().1 == JobVerdict::Succeeded;
+                let text = if is_routine { String::new() } else { printed.escaped_text() };
+                if let Some(facts) = updates.as_deref().map(install_result_sections) {
                     size += facts.iter().flat_map(|(_, lines)| lines).map(String::len).sum::<usize>();
                     changes.insert(node.node_id.clone(), facts);
                 }
@@ -127,24 +128,24 @@ impl JobFacts {
         }
         let kind = progress.kind;
         let unsigned = progress.nodes.iter().filter(|node| node.waiting == Some(WaitReason::Unsigned));
-        let warning =
-            |node: &NodeProgress| Some((node.node_id.clone(), agent(&node.node_id)?.obstacle(kind)?.describe(kind)));
+        let warning = |node: &NodeProgress| {
+            Some((node.node_id.clone(), lookup_agent(&node.node_id)?.obstacle_for(kind)?.describe(kind)))
+        };
         Self {
             warnings: unsigned.filter_map(warning).collect(),
             progress,
-            is_narrowed: only.is_some(),
+            is_narrowed: only_node.is_some(),
             outputs,
             changes,
             rollout: None,
         }
     }
 
-    pub(crate) fn in_rollout(self, rollout: Option<RolloutView>) -> Self {
+    pub(crate) fn with_rollout(self, rollout: Option<RolloutView>) -> Self {
         Self { rollout: rollout.filter(|rollout| rollout.waves.len() > 1), ..self }
     }
 
-    /// The first wave that has not started.
-    pub(super) fn next_wave(&self) -> Option<&WaveView> {
+    pub(super) fn next_unstarted_wave(&self) -> Option<&WaveView> {
         self.rollout.as_ref()?.waves.iter().flat_map(|order| &order.wave).find(|wave| wave.state != WaveState::Started)
     }
 
@@ -153,14 +154,14 @@ impl JobFacts {
     }
 
     /// The ids of the nodes on which it has not ended, with spaces between.
-    pub(super) fn open_nodes(&self) -> String {
+    pub(super) fn unfinished_node_ids(&self) -> String {
         let open = self.progress.nodes.iter().filter(|node| !node.stage.is_finished());
         open.map(|node| node.node_id.as_str()).collect::<Vec<_>>().join(" ")
     }
 
-    pub(super) fn rows(&self) -> impl Iterator<Item = JobNodeRow<'_>> {
+    pub(super) fn node_rows(&self) -> impl Iterator<Item = JobNodeRow<'_>> {
         self.progress.nodes.iter().map(|node| {
-            let (status, verdict) = node.status();
+            let (status, verdict) = node.label_and_verdict();
             JobNodeRow {
                 node,
                 status,
@@ -169,7 +170,7 @@ impl JobFacts {
                     JobVerdict::Pending => Tone::Wait,
                     JobVerdict::Failed | JobVerdict::NotDone => Tone::Bad,
                 },
-                details: self.progress.details(node),
+                details: self.progress.describe_node_progress(node),
                 warning: self.warnings.get(&node.node_id),
                 output: self.outputs.get(&node.node_id),
                 changes: self.changes.get(&node.node_id),
@@ -186,6 +187,6 @@ pub(super) struct JobNodeRow<'a> {
     pub(super) details: String,
     pub(super) warning: Option<&'a String>,
     pub(super) output: Option<&'a String>,
-    pub(super) changes: Option<&'a UpdateFacts>,
+    pub(super) changes: Option<&'a UpdateSections>,
     pub(super) is_running: bool,
 }

@@ -13,31 +13,30 @@ use lucia_proto::orders::SshKeys;
 use lucia_proto::orders::ssh_key::{BadSshKey, SshKeyKind};
 use lucia_proto::pki::key::VerificationCode;
 
-use super::words::spaced;
-use super::{Frame, Tone};
+use super::words::space_separated_labels;
+use super::{PageContext, Tone};
 
 #[derive(Template)]
 #[template(path = "keys.html")]
 pub(crate) struct KeysPage<'a> {
-    frame: Frame,
-    accounts: &'a [OrderedKeys],
+    frame: PageContext,
+    accounts: &'a [AccountKeyOrders],
     nodes: &'a [NodeLine],
     /// The key types that nodes accept, separated by spaces.
     kinds: String,
     labels: BTreeMap<NodeId, String>,
 }
 
-/// The message that the form shows for an invalid key.
-fn key_words(bad: &BadSshKey) -> String {
-    format!("Cannot use this key: {bad}.")
+fn invalid_key_message(error: &BadSshKey) -> String {
+    format!("Cannot use this key: {error}.")
 }
 
 /// The orders about one account's keys.
 #[derive(Clone, Debug)]
-pub(crate) struct OrderedKeys {
+pub(crate) struct AccountKeyOrders {
     pub(crate) account: AccountName,
     /// The newest signed order.
-    pub(crate) given: Option<GivenKeys>,
+    pub(crate) given: Option<SignedKeyOrder>,
     /// The newest unsigned draft.
     pub(crate) waiting: Option<VerificationCode>,
     /// The next revision, which is higher than that of any signed order.
@@ -46,7 +45,7 @@ pub(crate) struct OrderedKeys {
 
 /// A signed order that sets an account's keys.
 #[derive(Clone, Debug)]
-pub(crate) struct GivenKeys {
+pub(crate) struct SignedKeyOrder {
     pub(crate) keys: SshKeys,
     /// How many nodes it names.
     pub(crate) nodes: usize,
@@ -57,7 +56,7 @@ pub(crate) struct GivenKeys {
     pub(crate) state: DraftState,
 }
 
-fn nodes_words(&GivenKeys { nodes, gone, .. }: &GivenKeys) -> String {
+fn describe_node_count(&SignedKeyOrder { nodes, gone, .. }: &SignedKeyOrder) -> String {
     let count = |count: usize| pluralize(u64::try_from(count).unwrap_or(u64::MAX), "node");
     match (nodes.saturating_sub(gone), gone) {
         (_, 0) => count(nodes),
@@ -67,7 +66,7 @@ fn nodes_words(&GivenKeys { nodes, gone, .. }: &GivenKeys) -> String {
 
 impl<'a> KeysPage<'a> {
     /// `nodes` are those that an order may name.
-    pub(crate) fn new(frame: Frame, accounts: &'a [OrderedKeys], nodes: &'a [NodeLine]) -> Self {
+    pub(crate) fn new(frame: PageContext, accounts: &'a [AccountKeyOrders], nodes: &'a [NodeLine]) -> Self {
         Self {
             frame,
             accounts,
@@ -78,6 +77,9 @@ impl<'a> KeysPage<'a> {
     }
 
     pub(crate) fn with_labels(self, view: LabelsView) -> Self {
-        Self { labels: view.nodes.into_iter().map(|node| (node.node_id, spaced(&node.labels))).collect(), ..self }
+        Self {
+            labels: view.nodes.into_iter().map(|node| (node.node_id, space_separated_labels(&node.labels))).collect(),
+            ..self
+        }
     }
 }

@@ -11,11 +11,11 @@ use lucia_proto::base::text::{escape, format_bytes};
 use lucia_proto::node::phase::MachinePhase;
 use lucia_proto::orders::{Admit, Body};
 
-use super::orders::sentence;
+use super::orders::describe_state_and_next_step;
 use super::server::OrderButton;
 use super::servers::PendingMachine;
-use super::words::{or_nothing, print_rows};
-use super::{Frame, Tone};
+use super::words::{fingerprint_rows, or_placeholder};
+use super::{PageContext, Tone};
 
 /// Shown as the disk of an approval that erases nothing.
 const NO_DISK: &str = "none (the machine keeps its system)";
@@ -23,7 +23,7 @@ const NO_DISK: &str = "none (the machine keeps its system)";
 #[derive(Template)]
 #[template(path = "machine.html")]
 pub(crate) struct MachinePage<'a> {
-    frame: Frame,
+    frame: PageContext,
     machine: PendingMachine<'a>,
     /// The fingerprint, laid out as on the machine's own screen.
     print: Vec<[String; 2]>,
@@ -52,7 +52,7 @@ struct DiskRow {
 
 impl<'a> MachinePage<'a> {
     /// `admission` is the newest order that has admitted the machine or still can.
-    pub(crate) fn new(frame: Frame, machine: &'a MachineView, admission: Option<&'a DraftLine>) -> Self {
+    pub(crate) fn new(frame: PageContext, machine: &'a MachineView, admission: Option<&'a DraftLine>) -> Self {
         let inventory = &machine.inventory;
         let disk = |disk: &lucia_proto::node::inventory::Disk| {
             let model = disk.model.as_ref().map(|model| escape(model.as_str())).unwrap_or_default();
@@ -66,12 +66,12 @@ impl<'a> MachinePage<'a> {
         // An order cannot override the worker's refusal.
         let refused = matches!(pending.next, NextStep::Refused(_));
         Self {
-            print: print_rows(&machine.fingerprint),
-            serial: or_nothing(inventory.serial_number.as_ref().map(|text| escape(text.as_str()))),
+            print: fingerprint_rows(&machine.fingerprint),
+            serial: or_placeholder(inventory.serial_number.as_ref().map(|text| escape(text.as_str()))),
             disks: inventory.disks.iter().map(disk).collect(),
             next: admission_next_step(machine, admission)
                 .filter(|_| !refused)
-                .unwrap_or_else(|| pending.next.sentence()),
+                .unwrap_or_else(|| pending.next.to_sentence()),
             erase: ERASE,
             admit: admit_button(machine).filter(|_| frame.drafting.is_some() && !refused),
             refused,
@@ -87,7 +87,7 @@ impl<'a> MachinePage<'a> {
     }
 
     /// Adds the names of removed nodes, which only a replacement can take.
-    pub(crate) fn with_removed(self, removed: BTreeSet<Hostname>) -> Self {
+    pub(crate) fn with_removed_hostnames(self, removed: BTreeSet<Hostname>) -> Self {
         Self { removed, ..self }
     }
 }
@@ -112,7 +112,6 @@ fn admission_next_step(machine: &MachineView, admission: Option<&DraftLine>) -> 
     }
 }
 
-/// The button that drafts the admission of an approved machine.
 fn admit_button(machine: &MachineView) -> Option<OrderButton> {
     let waits =
         matches!(machine.phase, MachinePhase::Approved | MachinePhase::Installing | MachinePhase::AwaitingEnrollment);

@@ -31,16 +31,16 @@ use lucia_proto::owners::owner::{OwnerId, OwnerName, Role};
 use crate::refusal::Refusal;
 
 pub(crate) use assets::{Asset, gzip};
-pub(crate) use audit::{AUDIT_LIST, AuditPage, AuditPart};
-pub(crate) use filter::{CsvPart, ListFilter};
+pub(crate) use audit::{AUDIT_LIST, AuditPage, AuditSearch};
+pub(crate) use filter::{CsvChunk, ListFilter};
 pub(crate) use jobs::{JobCandidate, JobFacts, RestartPage, RunPage, ScriptsPage};
-pub(crate) use keys::{GivenKeys, KeysPage, OrderedKeys};
+pub(crate) use keys::{AccountKeyOrders, KeysPage, SignedKeyOrder};
 pub(crate) use machine::MachinePage;
 pub(crate) use order_list::{ORDER_LIST, OrderSearch, OrdersPage};
 pub(crate) use orders::{OrderFacts, OrderPage};
 pub(crate) use people::{AccountPage, OwnersPage};
 pub(crate) use server::{RemovedPage, ServerFacts, ServerPage, ServerRecord};
-pub(crate) use servers::{Cells, ServersPage, cells};
+pub(crate) use servers::{LiveNodeCells, ServersPage, format_live_cells};
 pub(crate) use small_pages::{ErrorPage, SignInPage, WindowPage};
 pub(crate) use updates::{LogsPage, ServerHistory, UpdatesPage};
 
@@ -53,7 +53,7 @@ pub(crate) struct CurrentUser {
 
 /// What the page needs to draft orders.
 #[derive(Clone, Debug)]
-pub(crate) struct Drafting {
+pub(crate) struct DraftingContext {
     /// The SHA-256 of the root.
     pub(crate) fleet: Digest,
     pub(crate) owner: OwnerId,
@@ -63,7 +63,7 @@ pub(crate) struct Drafting {
 
 /// The layout and context that every document shares.
 #[derive(Clone, Debug)]
-pub(crate) struct Frame {
+pub(crate) struct PageContext {
     pub(crate) title: String,
     /// Its route, which selects the navigation entry.
     pub(crate) at: &'static str,
@@ -72,7 +72,7 @@ pub(crate) struct Frame {
     /// The controller's clock.
     pub(crate) now: UnixTime,
     /// Absent for viewers, and in a fleet without a roster.
-    pub(crate) drafting: Option<Drafting>,
+    pub(crate) drafting: Option<DraftingContext>,
     /// The newest event at the time of rendering, so that the stream can tell whether the document is out of date.
     pub(crate) sequence: u64,
 }
@@ -97,20 +97,20 @@ struct NavEntry {
     is_current: bool,
 }
 
-impl Frame {
-    pub(crate) fn new(title: &str, at: &'static str, who: Option<CurrentUser>, now: UnixTime) -> Self {
-        Self { title: title.to_owned(), at, who, now, drafting: None, sequence: 0 }
+impl PageContext {
+    pub(crate) fn new(title: &str, route: &'static str, user: Option<CurrentUser>, now: UnixTime) -> Self {
+        Self { title: title.to_owned(), at: route, who: user, now, drafting: None, sequence: 0 }
     }
 
-    pub(crate) fn with_drafting(self, drafting: Option<Drafting>) -> Self {
+    pub(crate) fn with_drafting(self, drafting: Option<DraftingContext>) -> Self {
         Self { drafting, ..self }
     }
 
-    pub(crate) fn with_sequence(self, sequence: u64) -> Self {
+    pub(crate) fn with_event_sequence(self, sequence: u64) -> Self {
         Self { sequence, ..self }
     }
 
-    fn list(&self) -> impl Iterator<Item = NavEntry> {
+    fn nav_entries(&self) -> impl Iterator<Item = NavEntry> {
         // A document without an entry highlights its parent.
         let at = match self.at {
             "/servers/{id}" | "/devices/{id}" | "/run" | "/restart" => "/",
@@ -118,24 +118,25 @@ impl Frame {
             "/passkeys" => "/account",
             at => at,
         };
-        let allowed = NAVIGATION.iter().filter(|(path, _)| !matches!(*path, "/scripts" | "/logs") || self.orders());
+        let allowed =
+            NAVIGATION.iter().filter(|(path, _)| !matches!(*path, "/scripts" | "/logs") || self.user_is_owner());
         allowed.map(move |(path, name)| NavEntry { path, name, is_current: *path == at })
     }
 
-    fn orders(&self) -> bool {
+    fn user_is_owner(&self) -> bool {
         self.who.as_ref().is_some_and(|who| who.role >= Role::Owner)
     }
 
-    fn ago(&self, then: &UnixTime) -> String {
-        words::ago(self.now, *then)
+    fn time_ago(&self, then: &UnixTime) -> String {
+        words::format_time_ago(self.now, *then)
     }
 
-    fn left(&self, until: &UnixTime) -> String {
-        words::left(self.now, *until)
+    fn time_left(&self, until: &UnixTime) -> String {
+        words::format_time_left(self.now, *until)
     }
 
     /// The kinds of order that may be signed here, as `roster page-kinds` names them.
-    fn page_kinds(&self) -> Vec<&'static str> {
+    fn kinds_signable_on_page(&self) -> Vec<&'static str> {
         let kinds = self.drafting.iter().flat_map(|drafting| &drafting.page_kinds);
         kinds.map(|kind| kind.as_str()).collect()
     }
@@ -152,7 +153,7 @@ pub(crate) enum Tone {
 }
 
 impl Tone {
-    const fn of(state: &DraftState) -> Self {
+    const fn for_draft_state(state: &DraftState) -> Self {
         match state {
             DraftState::Drafted | DraftState::Signed | DraftState::Running => Self::Wait,
             DraftState::Done => Self::Ok,
@@ -175,9 +176,9 @@ impl std::fmt::Display for Tone {
 /// `busy` if a template fails to render, which is a bug.
 pub(crate) fn render(document: &impl Template) -> Result<String, Refusal> {
     let log = |error| format!("cannot render a page; this is a bug, please report it: {error}");
-    document
-        .render()
-        .map_err(|error| Refusal::logged(Code::Busy, "Cannot render the page. See the controller's log.", log(error)))
+    document.render().map_err(|error| {
+        Refusal::with_private_reason(Code::Busy, "Cannot render the page. See the controller's log.", log(error))
+    })
 }
 
 #[cfg(test)]

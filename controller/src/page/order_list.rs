@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use askama::Template;
-use lucia_people::display::actor_name;
+use lucia_people::display::actor_display_name;
 use lucia_people::name_order::natural_sort_key;
 use lucia_people::owner_api::{DraftLine, DraftState};
 use lucia_proto::base::ids::NodeId;
@@ -12,8 +12,8 @@ use lucia_proto::owners::owner::OwnerId;
 use lucia_proto::owners::roster::Roster;
 use lucia_proto::pki::key::VerificationCode;
 
-use super::filter::{CsvPart, ListFilter, ListKind, NodeNames, PAGE_LINES, abbreviated_list, node_name};
-use super::{Frame, Tone};
+use super::filter::{CsvChunk, ListFilter, ListKind, NodeNames, PAGE_LINES, abbreviated_list, node_name_or_id};
+use super::{PageContext, Tone};
 
 pub(crate) static ORDER_LIST: ListKind = ListKind {
     path: "/orders",
@@ -38,16 +38,15 @@ const CSV_HEADER: &str = "order,drafted,kind,description,subject,state,drafted_b
 /// An order and the nodes it names.
 type ListedOrder = (DraftLine, Vec<NodeId>);
 
-/// The code of an order's rollout, or its own.
-pub(super) fn rollout(line: &DraftLine) -> &VerificationCode {
+pub(super) fn rollout_or_own_code(line: &DraftLine) -> &VerificationCode {
     line.wave.as_ref().map_or(&line.code, |wave| &wave.rollout)
 }
 
 /// The wave with the lowest rank represents its rollout: the first open one, else a failed one, else the last.
-pub(super) fn wave_rank(line: &DraftLine) -> (u8, u32) {
+pub(super) fn wave_display_rank(line: &DraftLine) -> (u8, u32) {
     let number = line.wave.as_ref().map_or(1, |wave| wave.number);
     if line.state.is_finished() {
-        (1 + u8::from(Tone::of(&line.state) != Tone::Bad), u32::MAX - number)
+        (1 + u8::from(Tone::for_draft_state(&line.state) != Tone::Bad), u32::MAX - number)
     } else {
         (0, number)
     }
@@ -64,46 +63,47 @@ pub(crate) struct OrderSearch<'a> {
 
 impl<'a> OrderSearch<'a> {
     /// The lines of one page, and the cursor of the next. Returns `None` if the cursor names no order.
-    fn page(&self) -> Option<(Vec<Vec<&'a ListedOrder>>, Option<&'a str>)> {
+    fn page_and_next_cursor(&self) -> Option<(Vec<Vec<&'a ListedOrder>>, Option<&'a str>)> {
         let mut waves: BTreeMap<&str, Vec<&'a ListedOrder>> = BTreeMap::new();
         for order in self.orders {
-            waves.entry(rollout(&order.0).as_str()).or_default().push(order);
+            waves.entry(rollout_or_own_code(&order.0).as_str()).or_default().push(order);
         }
         let mut seen = BTreeSet::new();
-        let mut keys = self.orders.iter().map(|(line, _)| rollout(line).as_str()).filter(|key| seen.insert(*key));
+        let mut keys =
+            self.orders.iter().map(|(line, _)| rollout_or_own_code(line).as_str()).filter(|key| seen.insert(*key));
         if let Some(after) = self.wanted.cursor() {
             keys.find(|key| *key == after)?;
         }
         let lines = keys.filter_map(|key| waves.remove(key));
-        let mut lines = lines.filter(|orders| orders.iter().any(|order| self.matches(order)));
+        let mut lines = lines.filter(|orders| orders.iter().any(|order| self.matches_filter(order)));
         let mut page: Vec<_> = lines.by_ref().take(PAGE_LINES).collect();
         for orders in &mut page {
             orders.sort_by_key(|(line, _)| line.wave.as_ref().map(|wave| wave.number));
         }
         let last = page.last().and_then(|orders| orders.first().copied());
-        let older = lines.next().and(last).map(|(line, _)| rollout(line).as_str());
+        let older = lines.next().and(last).map(|(line, _)| rollout_or_own_code(line).as_str());
         Some((page, older))
     }
 
-    fn matches(&self, order: &ListedOrder) -> bool {
+    fn matches_filter(&self, order: &ListedOrder) -> bool {
         let ((line, nodes), wanted) = (order, self.wanted);
-        wanted.allows_time(line.at)
-            && STATES.iter().any(|(value, state)| *state == line.state && wanted.allows_state(value))
-            && wanted.allows_nodes(nodes, self.names)
-            && (wanted.allows_actor(|| actor_name(line.drafted_by.as_str()))
-                || line.signers.iter().any(|id| wanted.allows_actor(|| self.signer(id))))
-            && wanted.allows_text(|| self.cells(order))
+        wanted.matches_time(line.at)
+            && STATES.iter().any(|(value, state)| *state == line.state && wanted.matches_state(value))
+            && wanted.matches_any_node(nodes, self.names)
+            && (wanted.matches_actor(|| actor_display_name(line.drafted_by.as_str()))
+                || line.signers.iter().any(|id| wanted.matches_actor(|| self.signer_name(id))))
+            && wanted.matches_search_text(|| self.csv_cells(order))
     }
 
     /// Returns `None` if the cursor names no order.
-    pub(crate) fn csv(&self) -> Option<CsvPart> {
-        let (page, older) = self.page()?;
-        let orders = page.into_iter().flatten().filter(|order| self.matches(order));
-        Some(self.wanted.csv(CSV_HEADER, orders.map(|order| self.cells(order)), older))
+    pub(crate) fn to_csv_chunk(&self) -> Option<CsvChunk> {
+        let (page, older) = self.page_and_next_cursor()?;
+        let orders = page.into_iter().flatten().filter(|order| self.matches_filter(order));
+        Some(self.wanted.build_csv_chunk(CSV_HEADER, orders.map(|order| self.csv_cells(order)), older))
     }
 
     /// What is exported and searched, in the order of [`CSV_HEADER`].
-    fn cells(&self, order: &ListedOrder) -> Vec<String> {
+    fn csv_cells(&self, order: &ListedOrder) -> Vec<String> {
         let line = &order.0;
         vec![
             line.code.to_string(),
@@ -112,38 +112,38 @@ impl<'a> OrderSearch<'a> {
             line.kind.title().to_owned(),
             line.about.as_ref().map(|about| about.as_str().to_owned()).unwrap_or_default(),
             line.state.label().to_owned(),
-            actor_name(line.drafted_by.as_str()),
-            self.signers(line),
-            self.node_names(&[order]).join(" "),
+            actor_display_name(line.drafted_by.as_str()),
+            self.signer_names(line),
+            self.sorted_node_names(&[order]).join(" "),
             line.wave.as_ref().map(|wave| format!("{} of {}", wave.number, wave.of)).unwrap_or_default(),
-            self.result(line).unwrap_or_default(),
+            self.describe_outcomes(line).unwrap_or_default(),
         ]
     }
 
-    fn signer(&self, id: &OwnerId) -> String {
+    fn signer_name(&self, id: &OwnerId) -> String {
         let owner = self.roster.and_then(|roster| roster.owners.iter().find(|owner| owner.id == *id));
         owner.map_or_else(|| id.to_string(), |owner| owner.name.to_string())
     }
 
-    fn signers(&self, line: &DraftLine) -> String {
-        line.signers.iter().map(|id| self.signer(id)).collect::<Vec<_>>().join(", ")
+    fn signer_names(&self, line: &DraftLine) -> String {
+        line.signers.iter().map(|id| self.signer_name(id)).collect::<Vec<_>>().join(", ")
     }
 
-    fn result(&self, line: &DraftLine) -> Option<String> {
-        line.describe_outcomes(|id| node_name(id, self.names))
+    fn describe_outcomes(&self, line: &DraftLine) -> Option<String> {
+        line.describe_outcomes(|id| node_name_or_id(id, self.names))
     }
 
-    fn node_names(&self, orders: &[&ListedOrder]) -> Vec<String> {
+    fn sorted_node_names(&self, orders: &[&ListedOrder]) -> Vec<String> {
         let ids = orders.iter().flat_map(|(_, nodes)| nodes);
-        let mut names: Vec<_> = ids.map(|id| node_name(id, self.names)).collect();
+        let mut names: Vec<_> = ids.map(|id| node_name_or_id(id, self.names)).collect();
         names.sort_by_cached_key(|name| natural_sort_key(name));
         names
     }
 
-    fn row(&self, orders: &[&'a ListedOrder]) -> Option<OrderListRow<'a>> {
-        let (line, _) = orders.iter().copied().min_by_key(|(line, _)| wave_rank(line))?;
-        let is_rollout = orders.len() > 1;
-        let signers = Some(self.signers(line)).filter(|names| !names.is_empty());
+    fn summary_row(&self, waves: &[&'a ListedOrder]) -> Option<OrderListRow<'a>> {
+        let (line, _) = waves.iter().copied().min_by_key(|(line, _)| wave_display_rank(line))?;
+        let is_rollout = waves.len() > 1;
+        let signers = Some(self.signer_names(line)).filter(|names| !names.is_empty());
         let mut steps = vec![signers.map_or_else(|| "Not signed".to_owned(), |names| format!("Signed by {names}"))];
         if is_rollout {
             let wave = |order: &&ListedOrder| {
@@ -151,16 +151,16 @@ impl<'a> OrderSearch<'a> {
                 format!(
                     "Wave {number}: {} ({})",
                     order.0.state.label(),
-                    abbreviated_list(&self.node_names(&[*order]), 3)
+                    abbreviated_list(&self.sorted_node_names(&[*order]), 3)
                 )
             };
-            steps.extend(orders.iter().map(wave));
+            steps.extend(waves.iter().map(wave));
         } else {
-            steps.extend(self.result(line).map(|result| format!("Reported: {result}")));
+            steps.extend(self.describe_outcomes(line).map(|result| format!("Reported: {result}")));
         }
         steps.extend(line.describe_removed_nodes());
         let wave = line.wave.as_ref().filter(|_| is_rollout).map(|wave| format!("wave {} of {}", wave.number, wave.of));
-        Some(OrderListRow { line, wave, nodes: abbreviated_list(&self.node_names(orders), 1), steps })
+        Some(OrderListRow { line, wave, nodes: abbreviated_list(&self.sorted_node_names(waves), 1), steps })
     }
 }
 
@@ -174,7 +174,7 @@ struct OrderListRow<'a> {
 #[derive(Template)]
 #[template(path = "orders.html")]
 pub(crate) struct OrdersPage<'a> {
-    frame: Frame,
+    frame: PageContext,
     wanted: &'a ListFilter,
     rows: Vec<OrderListRow<'a>>,
     /// The link to the next page.
@@ -183,9 +183,9 @@ pub(crate) struct OrdersPage<'a> {
 
 impl<'a> OrdersPage<'a> {
     /// Returns `None` if the cursor names no order.
-    pub(crate) fn new(frame: Frame, search: &OrderSearch<'a>) -> Option<Self> {
-        let ((page, older), wanted) = (search.page()?, search.wanted);
-        let rows = page.iter().filter_map(|orders| search.row(orders)).collect();
-        Some(Self { frame, wanted, rows, older: older.map(|cursor| wanted.link(Some(cursor))) })
+    pub(crate) fn new(frame: PageContext, search: &OrderSearch<'a>) -> Option<Self> {
+        let ((page, older), wanted) = (search.page_and_next_cursor()?, search.wanted);
+        let rows = page.iter().filter_map(|orders| search.summary_row(orders)).collect();
+        Some(Self { frame, wanted, rows, older: older.map(|cursor| wanted.page_link(Some(cursor))) })
     }
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use askama::Template;
-use lucia_people::display::{actor_name, describe_order_refusal};
+use lucia_people::display::{actor_display_name, describe_order_refusal};
 use lucia_people::jobs::is_body_owner_only;
 use lucia_people::name_order::natural_sort_key;
 use lucia_people::owner_api::{DraftLine, DraftState, RemovedNode};
@@ -20,18 +20,17 @@ use lucia_proto::owners::roster::Roster;
 use lucia_proto::pki::key::NodePublicKey;
 
 use super::jobs::JobFacts;
-use super::words::{NOTHING, ago, left};
-use super::{Frame, Tone};
+use super::words::{NOTHING, format_time_ago, format_time_left};
+use super::{PageContext, Tone};
 
-/// An order's state in sentences, including what happens next.
-pub(super) fn sentence(line: &DraftLine) -> String {
+pub(super) fn describe_state_and_next_step(line: &DraftLine) -> String {
     line.describe_next_step().map_or_else(|| line.describe(), |next| format!("{} {next}", line.describe()))
 }
 
 #[derive(Template)]
 #[template(path = "order.html")]
 pub(crate) struct OrderPage<'a> {
-    frame: Frame,
+    frame: PageContext,
     order: &'a DraftLine,
     /// What it installs, as parameters of a link to the install form.
     installs: Option<String>,
@@ -65,7 +64,7 @@ struct PasskeySigning {
 
 impl PasskeySigning {
     /// Returns `None` unless the roster allows the kind here and the user has a passkey for orders.
-    fn new(frame: &Frame, kind: OrderKind, roster: &Roster) -> Option<Self> {
+    fn new(frame: &PageContext, kind: OrderKind, roster: &Roster) -> Option<Self> {
         let drafting = frame.drafting.as_ref().filter(|drafting| drafting.page_kinds.contains(&kind))?;
         let owner = roster.owners.iter().find(|owner| owner.id == drafting.owner && owner.role == Role::Owner)?;
         let passkey = |key: &OwnerKey| match key.key_use {
@@ -115,12 +114,12 @@ struct RemovedNodeRow {
 }
 
 impl RemovedNodeRow {
-    fn new(gone: &RemovedNode, now: UnixTime) -> Self {
+    fn new(removed: &RemovedNode, now: UnixTime) -> Self {
         Self {
-            node: gone.node_id.to_string(),
-            name: gone.hostname.as_ref().map(ToString::to_string),
-            at: gone.removed_at.map(|at| at.to_string()).unwrap_or_default(),
-            ago: gone.removed_at.map_or_else(|| NOTHING.to_owned(), |at| ago(now, at)),
+            node: removed.node_id.to_string(),
+            name: removed.hostname.as_ref().map(ToString::to_string),
+            at: removed.removed_at.map(|at| at.to_string()).unwrap_or_default(),
+            ago: removed.removed_at.map_or_else(|| NOTHING.to_owned(), |at| format_time_ago(now, at)),
         }
     }
 }
@@ -136,7 +135,7 @@ pub(crate) struct OrderFacts<'a> {
 }
 
 impl<'a> OrderPage<'a> {
-    pub(crate) fn new(frame: Frame, facts: &OrderFacts<'a>) -> Self {
+    pub(crate) fn new(frame: PageContext, facts: &OrderFacts<'a>) -> Self {
         let (now, OrderFacts { line, read, roster, names }) = (frame.now, facts);
         let hostname = |id: &NodeId| names.get(id).map(ToString::to_string);
         let name = |id: &OwnerId| {
@@ -151,10 +150,10 @@ impl<'a> OrderPage<'a> {
             node: outcome.node_id.clone(),
             name: hostname(&outcome.node_id),
             at: outcome.at,
-            refused: outcome.refused.filter(|code| !code.is_repeat()).map(RefusalDetails::new),
+            refused: outcome.refused.filter(|code| !code.is_duplicate_delivery()).map(RefusalDetails::new),
         };
         let left = match read.head().terms {
-            Terms::Once { not_after, .. } => Some(left(now, not_after)),
+            Terms::Once { not_after, .. } => Some(format_time_left(now, not_after)),
             Terms::State { .. } => None,
         };
         let page = roster.filter(|roster| roster.page_kinds.contains(&line.kind));
@@ -164,7 +163,8 @@ impl<'a> OrderPage<'a> {
         names.sort_by_cached_key(|name| natural_sort_key(name));
         let mut outcomes: Vec<OutcomeRow> = line.outcomes_by_actor().map(outcome).collect();
         outcomes.sort_by_cached_key(|row| row.name.as_deref().map(natural_sort_key));
-        let words = if frame.orders() || !is_body_owner_only(line.kind) { read.describe() } else { Vec::new() };
+        let words =
+            if frame.user_is_owner() || !is_body_owner_only(line.kind) { read.description_lines() } else { Vec::new() };
         let installs = if let Body::InstallUpdates(install) = read.body() {
             Some(format!("scope={}&held-too={}", install.scope, install.held_too))
         } else {
@@ -185,7 +185,7 @@ impl<'a> OrderPage<'a> {
             stop_here: sign_here(OrderKind::ExecStop),
             job: None,
             page: page.and_then(|roster| roster.page_origin.as_ref()).map(ToString::to_string),
-            two: roster.is_some_and(|roster| roster.policy.rule(line.kind) == Rule::TwoOwners),
+            two: roster.is_some_and(|roster| roster.policy.effective_rule(line.kind) == Rule::TwoOwners),
             frame,
         }
     }
@@ -196,9 +196,9 @@ impl<'a> OrderPage<'a> {
     }
 
     /// The link to the install form for the nodes that its rollout left out, and their number in words.
-    fn retry(&self) -> Option<(String, String)> {
+    fn retry_link_and_node_count(&self) -> Option<(String, String)> {
         let (rollout, installs) = (self.job.as_ref()?.rollout.as_ref()?, self.installs.as_ref()?);
-        let RolloutRetry { nodes, first, then } = rollout.retry().filter(|_| self.frame.orders())?;
+        let RolloutRetry { nodes, first, then } = rollout.retry_plan().filter(|_| self.frame.user_is_owner())?;
         let ids = nodes.iter().map(|node| node.node_id.as_str()).collect::<Vec<_>>().join(",");
         let (pause, stop_after) = (rollout.rules.pause_seconds.div_ceil(60), rollout.rules.stop_after);
         let link =

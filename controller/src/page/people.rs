@@ -9,14 +9,14 @@ use lucia_proto::owners::owner::{KeyUse, Owner, OwnerKey, PageOrigin, Role, veri
 use lucia_proto::owners::roster::Roster;
 use lucia_proto::pki::key::NodePublicKey;
 
-use super::Frame;
-use super::words::print_rows;
+use super::PageContext;
+use super::words::fingerprint_rows;
 use crate::parts::{Applicant, PasskeyStatus, WaitingPasskey};
 
 #[derive(Template)]
 #[template(path = "owners.html")]
 pub(crate) struct OwnersPage<'a> {
-    frame: Frame,
+    frame: PageContext,
     version: Option<u64>,
     owners: Vec<OwnerRow>,
     applicants: &'a [Applicant],
@@ -34,10 +34,10 @@ struct OwnerRow {
 
 impl<'a> OwnersPage<'a> {
     pub(crate) fn new(
-        frame: Frame,
+        frame: PageContext,
         roster: Option<&Roster>,
         applicants: &'a [Applicant],
-        address: Option<&'a PageOrigin>,
+        login_address: Option<&'a PageOrigin>,
     ) -> Self {
         let key = |key: &OwnerKey| {
             let code = NodePublicKey::from_pem(&key.public_key_pem).map(|key| verification_code(&key).to_string());
@@ -58,7 +58,7 @@ impl<'a> OwnersPage<'a> {
         };
         let owners = roster.iter().flat_map(|roster| roster.owners.iter()).map(row).collect();
         let page_kinds = roster.iter().flat_map(|roster| roster.page_kinds.iter()).map(|kind| kind.as_str()).collect();
-        let address = address.map_or("URL", PageOrigin::as_str);
+        let address = login_address.map_or("URL", PageOrigin::as_str);
         Self { frame, version: roster.map(|roster| roster.version), owners, applicants, page_kinds, address }
     }
 }
@@ -67,7 +67,7 @@ impl<'a> OwnersPage<'a> {
 #[derive(Template)]
 #[template(path = "account.html")]
 pub(crate) struct AccountPage<'a> {
-    frame: Frame,
+    frame: PageContext,
     rp_id: &'a str,
     passkeys: &'a [PasskeyView],
     /// Everyone's unconfirmed passkeys, for an owner to dismiss.
@@ -79,17 +79,17 @@ pub(crate) struct AccountPage<'a> {
     passkey_request: Option<(&'static str, &'static str)>,
 }
 
-fn scopes(token: &TokenView) -> String {
+fn format_scopes(token: &TokenView) -> String {
     token.scopes.as_slice().iter().map(|scope| scope.as_str()).collect::<Vec<_>>().join(", ")
 }
 
-fn last_used(token: &TokenView, frame: &Frame) -> String {
-    token.used_at.map_or_else(|| "not since the controller started".to_owned(), |at| frame.ago(&at))
+fn describe_last_use(token: &TokenView, frame: &PageContext) -> String {
+    token.used_at.map_or_else(|| "not since the controller started".to_owned(), |at| frame.time_ago(&at))
 }
 
 impl<'a> AccountPage<'a> {
     pub(crate) fn new(
-        frame: Frame,
+        frame: PageContext,
         rp_id: &'a str,
         passkeys: &'a [PasskeyView],
         sessions: &'a [SessionView],
@@ -105,12 +105,11 @@ impl<'a> AccountPage<'a> {
         Self { frame, rp_id, passkeys, waiting: Vec::new(), sessions, read_only: &[], tokens: &[], passkey_request }
     }
 
-    pub(crate) fn with_waiting(self, waiting: Vec<WaitingPasskey>) -> Self {
+    pub(crate) fn with_pending_passkeys(self, waiting: Vec<WaitingPasskey>) -> Self {
         Self { waiting, ..self }
     }
 
-    /// Adds the read-only sessions of `luciactl`, and the tokens.
-    pub(crate) fn with_access(self, read_only: &'a [ReadOnlyView], tokens: &'a [TokenView]) -> Self {
+    pub(crate) fn with_cli_sessions_and_tokens(self, read_only: &'a [ReadOnlyView], tokens: &'a [TokenView]) -> Self {
         Self { read_only, tokens, ..self }
     }
 }

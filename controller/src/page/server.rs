@@ -6,12 +6,12 @@ use std::time::Duration;
 use askama::Template;
 use lucia_people::agents::{AgentLine, Obstacle};
 use lucia_people::diagnosis::{Diagnosis, RemovalSummary, likely_clone_cause, percent_used};
-use lucia_people::display::{actor_name, describe_event, describe_order_refusal};
+use lucia_people::display::{actor_display_name, describe_event, describe_order_refusal};
 use lucia_people::host_api::{EventLine, NodeLine, NodeView};
 use lucia_people::labels::Labels;
 use lucia_people::node_status::NodeStatus;
 use lucia_people::owner_api::DraftLine;
-use lucia_people::update_text::{check_facts, describe_remainder, headline};
+use lucia_people::update_text::{describe_unlisted_count, describe_update_count, update_check_sections};
 use lucia_people::usage_text::{describe_disks, describe_interfaces};
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::limits::RENEW_UNDER;
@@ -21,11 +21,14 @@ use lucia_proto::files::journal::Instance;
 use lucia_proto::node::liveness::Liveness;
 use lucia_proto::orders::{Body, CloneDecision, Decision, OrderKind, ReleaseLapse, RemoveIdentity, RenameNode};
 
-use super::chart::{Chart, charts};
-use super::servers::{describe_hardware, state_label};
+use super::chart::{Chart, recent_sample_charts};
+use super::servers::{describe_hardware, state_label_and_tone};
 use super::updates::ServerHistory;
-use super::words::{ago, clock, format_duration, left, or_nothing, print_rows, spaced};
-use super::{Frame, Tone};
+use super::words::{
+    fingerprint_rows, format_duration, format_time_ago, format_time_left, format_utc_datetime, or_placeholder,
+    space_separated_labels,
+};
+use super::{PageContext, Tone};
 use crate::parts::{CertificateFacts, MachineFacts};
 use crate::store::means::Outage;
 
@@ -37,7 +40,7 @@ const ADDRESSES_SHOWN: usize = 6;
 #[derive(Template)]
 #[template(path = "server.html")]
 pub(crate) struct ServerPage<'a> {
-    frame: Frame,
+    frame: PageContext,
     node: &'a NodeLine,
     view: &'a NodeView,
     history: Option<ServerHistory>,
@@ -109,13 +112,13 @@ impl EventRow {
         Self {
             at: event.at,
             what: describe_event(kind),
-            by: actor_name(event.actor.as_str()),
+            by: actor_display_name(event.actor.as_str()),
             code: Some(escape(kind)),
         }
     }
 
-    const fn observed(at: UnixTime, what: String) -> Self {
-        Self { at, what, by: String::new(), code: None }
+    const fn from_observation(at: UnixTime, description: String) -> Self {
+        Self { at, what: description, by: String::new(), code: None }
     }
 }
 
@@ -133,9 +136,9 @@ pub(super) struct OrderButton {
 
 impl OrderButton {
     /// Returns `None` if the body cannot be serialized, which never happens with ours.
-    pub(super) fn new(label: &'static str, node: &NodeId, body: &Body, words: String) -> Option<Self> {
+    pub(super) fn new(label: &'static str, node: &NodeId, body: &Body, explanation: String) -> Option<Self> {
         let kind = body.kind().as_str();
-        Some(Self { label, kind, node: node.to_string(), body: body.to_text().ok()?, words })
+        Some(Self { label, kind, node: node.to_string(), body: body.to_text().ok()?, words: explanation })
     }
 }
 
@@ -152,10 +155,10 @@ struct DiskUsageRow {
 }
 
 impl<'a> ServerPage<'a> {
-    pub(crate) fn new(frame: Frame, facts: &ServerFacts<'a>) -> Self {
+    pub(crate) fn new(frame: PageContext, facts: &ServerFacts<'a>) -> Self {
         let (now, ServerFacts { view, why, events, certificate, agent }) = (frame.now, *facts);
         let line = &view.node;
-        let (state, tone) = state_label(line, now);
+        let (state, tone) = state_label_and_tone(line, now);
         let drafts = frame.drafting.is_some();
         let instance_row = |instance_row: &'a Instance| {
             let keep = || {
@@ -180,7 +183,7 @@ impl<'a> ServerPage<'a> {
             history: None,
             labels: Labels::default(),
             why,
-            print: print_rows(&view.fingerprint),
+            print: fingerprint_rows(&view.fingerprint),
             state,
             tone,
             agent,
@@ -188,48 +191,47 @@ impl<'a> ServerPage<'a> {
             machine: None,
             orders: Vec::new(),
             certificate: certificate_rows(view, certificate, now),
-            charts: charts(&view.samples, now),
+            charts: recent_sample_charts(&view.samples, now),
             instances,
             refused: view.last_refused.as_ref(),
             likely: freeze.and_then(|frozen| likely_clone_cause(&frozen.instances)),
-            frozen: freeze.map(|frozen| ago(now, frozen.at)),
+            frozen: freeze.map(|frozen| format_time_ago(now, frozen.at)),
             events: events.iter().map(EventRow::from_event).collect(),
             rename: rename_prompt(view),
             rename_order: rename_button(line, agent).filter(|_| drafts),
-            release: release_button(view, now).filter(|_| drafts),
-            remove: remove_button(line).filter(|_| drafts),
-            split: split_button(view).filter(|_| drafts && why.frozen),
+            release: allow_expired_renewal_button(view, now).filter(|_| drafts),
+            remove: remove_node_button(line).filter(|_| drafts),
+            split: split_clones_button(view).filter(|_| drafts && why.frozen),
             frame,
         }
     }
 
-    /// Adds charts over days.
     pub(crate) fn with_history(self, history: ServerHistory) -> Self {
         Self { history: Some(history), ..self }
     }
 
-    /// Adds its orders, outages and hardware.
-    pub(crate) fn with_record(mut self, record: ServerRecord) -> Self {
+    pub(crate) fn with_orders_outages_and_hardware(mut self, record: ServerRecord) -> Self {
         let ServerRecord { mut orders, outages, machine } = record;
         orders.truncate(RECENT);
         let is_offline = NodeStatus::from_node(self.node, self.frame.now) == NodeStatus::Offline;
         if let Some(at) = self.node.last_seen_at.filter(|_| is_offline) {
-            self.events.push(EventRow::observed(at, format!("Offline since {} UTC", clock(at))));
+            self.events.push(EventRow::from_observation(at, format!("Offline since {} UTC", format_utc_datetime(at))));
         }
         for &Outage { from, until } in outages.iter().rev().take(RECENT) {
-            self.events.push(EventRow::observed(until, format!("Back after {}", format_duration(until.since(from)))));
-            self.events.push(EventRow::observed(from, "Went offline".to_owned()));
+            self.events
+                .push(EventRow::from_observation(until, format!("Back after {}", format_duration(until.since(from)))));
+            self.events.push(EventRow::from_observation(from, "Went offline".to_owned()));
         }
         self.events.sort_by_key(|event| Reverse(event.at));
         Self { machine, orders, ..self }
     }
 
-    fn is_silent(&self) -> bool {
+    fn is_not_online(&self) -> bool {
         self.node.state != Liveness::Online
     }
 
     /// Each mount, its numbers in words, and the percentage used.
-    fn disks(&self) -> Vec<DiskUsageRow> {
+    fn disk_usage_rows(&self) -> Vec<DiskUsageRow> {
         let Some(usage) = &self.view.usage else { return Vec::new() };
         let used = usage.disks.iter().map(|disk| percent_used(disk.total_bytes, disk.available_bytes).unwrap_or(0));
         describe_disks(usage)
@@ -239,7 +241,7 @@ impl<'a> ServerPage<'a> {
     }
 
     /// What is known of its system. Everything else is left out.
-    fn system(&self) -> Vec<(&'static str, String)> {
+    fn system_info_rows(&self) -> Vec<(&'static str, String)> {
         let (view, inventory) = (self.view, self.machine.as_ref().map(|machine| &machine.inventory));
         let addresses = inventory.iter().flat_map(|inventory| &inventory.interfaces).flat_map(|one| &one.addresses);
         let others = addresses.filter(|address| Some(**address) != self.node.address).take(ADDRESSES_SHOWN);
@@ -270,17 +272,15 @@ impl<'a> ServerPage<'a> {
     }
 
     /// Whether to ask for its services without a click. Agents that report no usage cannot answer.
-    fn answers_asks(&self) -> bool {
+    fn can_answer_queries(&self) -> bool {
         self.node.state == Liveness::Online && !self.node.frozen && self.view.usage.is_some()
     }
 
-    /// Adds the node's labels.
     pub(crate) fn with_labels(self, labels: Labels) -> Self {
         Self { labels, ..self }
     }
 }
 
-/// Describes its certificate and when it renews.
 fn certificate_rows(
     view: &NodeView,
     certificate: Option<&CertificateFacts>,
@@ -290,16 +290,16 @@ fn certificate_rows(
     let mut facts = vec![(
         "Expires",
         if until <= now {
-            format!("{until}, expired {}", ago(now, until))
+            format!("{until}, expired {}", format_time_ago(now, until))
         } else {
-            format!("{until}, {} left", left(now, until))
+            format!("{until}, {} left", format_time_left(now, until))
         },
     )];
     let renews = UnixTime::from_secs(until.secs().saturating_sub(RENEW_UNDER.as_secs()));
-    let due = if renews <= now { "due now".to_owned() } else { format!("in {}", left(now, renews)) };
+    let due = if renews <= now { "due now".to_owned() } else { format!("in {}", format_time_left(now, renews)) };
     facts.push(("Next renewal", format!("{renews}, {due}")));
     if let Some(certificate) = certificate {
-        facts.insert(0, ("Issued", format!("{}, {}", certificate.from, ago(now, certificate.from))));
+        facts.insert(0, ("Issued", format!("{}, {}", certificate.from, format_time_ago(now, certificate.from))));
         facts.push(("Serial number", certificate.serial.clone()));
         facts.push(("SHA-256", certificate.sha256.to_string()));
     }
@@ -308,7 +308,7 @@ fn certificate_rows(
 
 /// The order that accepts the hostname which a node reports, if its agent carries out such orders.
 fn rename_button(line: &NodeLine, agent: Option<&AgentLine>) -> Option<OrderButton> {
-    agent.filter(|agent| matches!(agent.obstacle(OrderKind::Rename), None | Some(Obstacle::TwoOwners)))?;
+    agent.filter(|agent| matches!(agent.obstacle_for(OrderKind::Rename), None | Some(Obstacle::TwoOwners)))?;
     let new_hostname = line.new_hostname.clone().filter(|_| line.former_hostname.is_none())?;
     let words = format!("Renames {} to {new_hostname}. Nothing happens until you sign the order.", line.hostname);
     let body = Body::Rename(RenameNode { hostname: line.certified_name().clone(), new_hostname });
@@ -335,20 +335,19 @@ fn rename_prompt(view: &NodeView) -> Option<RenamePrompt> {
 #[derive(Template)]
 #[template(path = "removed.html")]
 pub(crate) struct RemovedPage<'a> {
-    frame: Frame,
+    frame: PageContext,
     removed: &'a RemovalSummary,
     events: Vec<EventRow>,
 }
 
 impl<'a> RemovedPage<'a> {
     /// `events` are the node's latest, newest first.
-    pub(crate) fn new(frame: Frame, removed: &'a RemovalSummary, events: &[EventLine]) -> Self {
+    pub(crate) fn new(frame: PageContext, removed: &'a RemovalSummary, events: &[EventLine]) -> Self {
         Self { frame, removed, events: events.iter().map(EventRow::from_event).collect() }
     }
 }
 
-/// The order that lets an expired certificate be renewed.
-fn release_button(view: &NodeView, now: UnixTime) -> Option<OrderButton> {
+fn allow_expired_renewal_button(view: &NodeView, now: UnixTime) -> Option<OrderButton> {
     let line = &view.node;
     let lapsed = line.certificate_expires_at.filter(|until| *until <= now);
     lapsed.and_then(|ended_at| {
@@ -367,7 +366,7 @@ fn release_button(view: &NodeView, now: UnixTime) -> Option<OrderButton> {
     })
 }
 
-fn remove_button(line: &NodeLine) -> Option<OrderButton> {
+fn remove_node_button(line: &NodeLine) -> Option<OrderButton> {
     let body = Body::RemoveIdentity(RemoveIdentity { hostname: line.certified_name().clone() });
     let words = "Deletes the node's Lucia state and bars its key. Its system and data are not touched. Nothing happens \
                  until you sign the order.";
@@ -375,7 +374,7 @@ fn remove_button(line: &NodeLine) -> Option<OrderButton> {
 }
 
 /// The order that keeps no instance.
-fn split_button(view: &NodeView) -> Option<OrderButton> {
+fn split_clones_button(view: &NodeView) -> Option<OrderButton> {
     let hostname = view.node.certified_name().clone();
     let body = Body::CloneDecision(CloneDecision { hostname, decision: Decision::Split, start_id: None });
     let words = "Bars the key permanently. To rejoin, each machine needs lucia-node-agent rekey and a new approval.";

@@ -17,11 +17,14 @@ use lucia_proto::node::phase::MachinePhase;
 use serde::Serialize;
 
 use super::chart::sparkline_path;
-use super::words::{NOTHING, ago, format_duration, left, one_decimal, or_nothing, print_rows, spaced};
-use super::{Frame, Tone};
+use super::words::{
+    NOTHING, fingerprint_rows, format_duration, format_one_decimal, format_time_ago, format_time_left, or_placeholder,
+    space_separated_labels,
+};
+use super::{PageContext, Tone};
 use crate::parts::ServerRow;
 
-/// The columns after name and state: the member of [`Cells`], which is also the cell's class, and the heading.
+/// The columns after name and state: the member of [`LiveNodeCells`], which is also the cell's class, and the heading.
 const OPTIONAL_COLUMNS: [(&str, &str); 13] = [
     ("cpu", "CPU"),
     ("load", "Load"),
@@ -38,14 +41,14 @@ const OPTIONAL_COLUMNS: [(&str, &str); 13] = [
     ("look", "Attention"),
 ];
 
-/// The counts above the list, as words of [`Cells::flags`].
+/// The counts above the list, as words of [`LiveNodeCells::flags`].
 const COUNTS: [&str; 9] =
     ["attention", "offline", "stale", "frozen", "barred", "left", "updates", "security", "reboot"];
 
 #[derive(Template)]
 #[template(path = "servers.html")]
 pub(crate) struct ServersPage<'a> {
-    frame: Frame,
+    frame: PageContext,
     /// When the discovery window closes, or `None` while it is closed.
     window: Option<String>,
     /// What is wrong with the worker.
@@ -69,9 +72,9 @@ pub(super) struct PendingMachine<'a> {
 
 impl<'a> PendingMachine<'a> {
     pub(super) fn new(view: &'a MachineView, now: UnixTime) -> Self {
-        let (phase, tone) = phase_label(view.phase);
+        let (phase, tone) = phase_label_and_tone(view.phase);
         let (machine, address, announced) =
-            (describe_hardware(&view.inventory), or_nothing(view.address), describe_announcement(view, now));
+            (describe_hardware(&view.inventory), or_placeholder(view.address), describe_announcement(view, now));
         let message = view.message.as_ref().map(|message| escape(message.as_str()));
         let (next, acts) = (NextStep::for_machine(view, now), MachineActions::for_machine(view, now));
         Self { view, machine, address, announced, phase, tone, message, next, acts }
@@ -82,12 +85,12 @@ impl<'a> PendingMachine<'a> {
 struct NodeListRow {
     id: NodeId,
     labels: String,
-    cells: Cells,
+    cells: LiveNodeCells,
 }
 
 /// The cells of a node's row that update live.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub(crate) struct Cells {
+pub(crate) struct LiveNodeCells {
     /// Its name, or both names during a rename.
     pub(crate) name: String,
     pub(crate) state: String,
@@ -127,17 +130,16 @@ pub(crate) struct Cells {
     pub(crate) look: String,
 }
 
-/// Formats a node's live cells.
-pub(crate) fn cells(row: &ServerRow, now: UnixTime) -> Cells {
+pub(crate) fn format_live_cells(row: &ServerRow, now: UnixTime) -> LiveNodeCells {
     let ServerRow { line, sample, loads, .. } = row;
     let sample = sample.as_ref();
     let percent = |share: Option<u64>| share.map_or_else(|| NOTHING.to_owned(), |share| format!("{share} %"));
     let storage = |sample: &Sample| percent_used(sample.storage_total_bytes?, sample.storage_available_bytes?);
-    let (state, tone) = state_label(line, now);
-    let (status, look) = (NodeStatus::from_node(line, now), row.attention(now));
+    let (state, tone) = state_label_and_tone(line, now);
+    let (status, look) = (NodeStatus::from_node(line, now), row.attention_summary(now));
     let software = row.software.as_ref();
     let updates = software.map(|software| &software.updates);
-    let checked = updates.filter(|updates| updates.has_counts());
+    let checked = updates.filter(|updates| updates.has_reliable_counts());
     let word = state.to_lowercase();
     let flags = [
         (word.as_str(), true),
@@ -146,33 +148,34 @@ pub(crate) fn cells(row: &ServerRow, now: UnixTime) -> Cells {
         ("security", checked.is_some_and(|updates| updates.security_count > 0)),
         ("reboot", updates.is_some_and(|updates| updates.restart_required)),
     ];
-    Cells {
+    LiveNodeCells {
         name: line.display_name(),
         state: state.to_owned(),
         tone,
-        rank: rank(status, !look.is_empty()),
+        rank: sort_rank(status, !look.is_empty()),
         flags: flags.iter().filter_map(|(flag, is)| is.then_some(*flag)).collect::<Vec<_>>().join(" "),
-        cpu: or_nothing(sample.and_then(|sample| sample.cpu_percent).map(|cpu| format!("{cpu:.0} %"))),
-        updates: or_nothing(updates.and_then(describe_updates)),
-        system: or_nothing(software.map(|software| escape(&software.os).replace(" GNU/Linux", ""))),
-        address: or_nothing(line.address),
-        agent: or_nothing(software.and_then(|software| Some(escape(software.agent.as_ref()?.as_str())))),
-        uptime: or_nothing(software.map(|software| format_duration(Duration::from_secs(software.uptime_seconds)))),
+        cpu: or_placeholder(sample.and_then(|sample| sample.cpu_percent).map(|cpu| format!("{cpu:.0} %"))),
+        updates: or_placeholder(updates.and_then(describe_updates)),
+        system: or_placeholder(software.map(|software| escape(&software.os).replace(" GNU/Linux", ""))),
+        address: or_placeholder(line.address),
+        agent: or_placeholder(software.and_then(|software| Some(escape(software.agent.as_ref()?.as_str())))),
+        uptime: or_placeholder(software.map(|software| format_duration(Duration::from_secs(software.uptime_seconds)))),
         silent: line.state != Liveness::Online,
-        load: one_decimal(sample.and_then(|sample| sample.load_average), ""),
+        load: format_one_decimal(sample.and_then(|sample| sample.load_average), ""),
         spark: sparkline_path(loads),
         memory: percent(
             sample.and_then(|sample| percent_used(sample.memory_total_bytes, sample.memory_available_bytes)),
         ),
         storage: percent(sample.and_then(storage)),
-        temperature: or_nothing(sample.and_then(|sample| sample.cpu_temperature_celsius).map(|c| format!("{c:.0} °C"))),
-        certificate: or_nothing(line.certificate_expires_at.map(|until| left(now, until))),
+        temperature: or_placeholder(
+            sample.and_then(|sample| sample.cpu_temperature_celsius).map(|c| format!("{c:.0} °C")),
+        ),
+        certificate: or_placeholder(line.certificate_expires_at.map(|until| format_time_left(now, until))),
         look,
     }
 }
 
-/// A node's state in a word.
-pub(super) fn state_label(line: &NodeLine, now: UnixTime) -> (&'static str, Tone) {
+pub(super) fn state_label_and_tone(line: &NodeLine, now: UnixTime) -> (&'static str, Tone) {
     let status = NodeStatus::from_node(line, now);
     let tone = match status {
         NodeStatus::Frozen | NodeStatus::Revoked | NodeStatus::Offline => Tone::Bad,
@@ -184,7 +187,7 @@ pub(super) fn state_label(line: &NodeLine, now: UnixTime) -> (&'static str, Tone
 }
 
 /// Within a state, nodes that need attention come first.
-fn rank(status: NodeStatus, needs_attention: bool) -> u8 {
+fn sort_rank(status: NodeStatus, needs_attention: bool) -> u8 {
     status as u8 * 2 + u8::from(!needs_attention)
 }
 
@@ -194,14 +197,13 @@ fn describe_updates(updates: &UpdatesLine) -> Option<String> {
         0 => updates.count.to_string(),
         security => format!("{} ({security} security)", updates.count),
     };
-    match (updates.has_counts(), updates.restart_required) {
+    match (updates.has_reliable_counts(), updates.restart_required) {
         (true, true) if updates.count > 0 => Some(format!("{count}, reboot needed")),
         (_, true) => Some("reboot needed".to_owned()),
         (has_counts, false) => has_counts.then_some(count),
     }
 }
 
-/// A machine's hardware in one line.
 pub(super) fn describe_hardware(inventory: &HardwareInventory) -> String {
     let texts = [&inventory.manufacturer, &inventory.model];
     let mut words: Vec<String> = texts.into_iter().flatten().map(|text| escape(text.as_str())).collect();
@@ -212,7 +214,7 @@ pub(super) fn describe_hardware(inventory: &HardwareInventory) -> String {
     words.join(", ")
 }
 
-const fn phase_label(phase: MachinePhase) -> (&'static str, Tone) {
+const fn phase_label_and_tone(phase: MachinePhase) -> (&'static str, Tone) {
     match phase {
         MachinePhase::Discovered => ("Waiting for approval", Tone::Wait),
         MachinePhase::Approved => ("Approved", Tone::Wait),
@@ -248,7 +250,6 @@ impl MachineActions {
     }
 }
 
-/// Describes how a machine announced itself.
 fn describe_announcement(machine: &MachineView, now: UnixTime) -> String {
     let inventory = &machine.inventory;
     let boot = match inventory.boot_mode {
@@ -260,7 +261,7 @@ fn describe_announcement(machine: &MachineView, now: UnixTime) -> String {
         Some(false) => ", secure boot off",
         None => "",
     };
-    let since = ago(now, machine.discovered_at);
+    let since = format_time_ago(now, machine.discovered_at);
     let changed = match machine.inventory_revision {
         0 | 1 => String::new(),
         revision => format!("; hardware changed since then (revision {revision})"),
@@ -269,52 +270,54 @@ fn describe_announcement(machine: &MachineView, now: UnixTime) -> String {
 }
 
 impl<'a> ServersPage<'a> {
-    pub(crate) fn new(frame: Frame, onboarding: &'a OnboardingView, nodes: &[ServerRow]) -> Self {
+    pub(crate) fn new(frame: PageContext, onboarding: &'a OnboardingView, nodes: &[ServerRow]) -> Self {
         let now = frame.now;
         let mut rows: Vec<NodeListRow> = nodes
             .iter()
-            .map(|row| NodeListRow { id: row.line.node_id.clone(), labels: String::new(), cells: cells(row, now) })
+            .map(|row| NodeListRow {
+                id: row.line.node_id.clone(),
+                labels: String::new(),
+                cells: format_live_cells(row, now),
+            })
             .collect();
         rows.sort_by_key(|row| row.cells.rank);
         Self {
-            window: onboarding.window_expires_at.map(|until| left(now, until)),
-            worker: worker_problem(onboarding),
+            window: onboarding.window_expires_at.map(|until| format_time_left(now, until)),
+            worker: describe_worker_problem(onboarding),
             pending: onboarding.machines.iter().map(|machine| PendingMachine::new(machine, now)).collect(),
             nodes: rows,
             frame,
         }
     }
 
-    fn count(&self, flag: &str) -> usize {
+    fn count_nodes_with_flag(&self, flag: &str) -> usize {
         self.nodes.iter().filter(|row| row.cells.flags.split(' ').any(|word| word == flag)).count()
     }
 
-    fn counts(&self) -> impl Iterator<Item = (&'static str, usize)> {
-        COUNTS.into_iter().map(|flag| (flag, self.count(flag)))
+    fn node_counts_by_flag(&self) -> impl Iterator<Item = (&'static str, usize)> {
+        COUNTS.into_iter().map(|flag| (flag, self.count_nodes_with_flag(flag)))
     }
 
-    fn waiting(&self) -> String {
+    fn describe_waiting_count(&self) -> String {
         pluralize(self.pending.len() as u64, "waiting machine")
     }
 
-    fn undecided(&self) -> usize {
+    fn undecided_machine_count(&self) -> usize {
         self.pending.iter().filter(|machine| machine.acts.decide).count()
     }
 
     /// The count in the title.
-    fn to_do(&self) -> usize {
-        self.count("attention") + self.undecided()
+    fn action_needed_count(&self) -> usize {
+        self.count_nodes_with_flag("attention") + self.undecided_machine_count()
     }
 
-    /// Adds each node's labels.
-    pub(crate) fn with_labels(mut self, labels: impl Fn(&NodeId) -> Labels) -> Self {
-        self.nodes.iter_mut().for_each(|row| row.labels = spaced(&labels(&row.id)));
+    pub(crate) fn with_labels(mut self, lookup_labels: impl Fn(&NodeId) -> Labels) -> Self {
+        self.nodes.iter_mut().for_each(|row| row.labels = space_separated_labels(&lookup_labels(&row.id)));
         self
     }
 }
 
-/// What is wrong with the enrollment worker.
-fn worker_problem(view: &OnboardingView) -> Option<String> {
+fn describe_worker_problem(view: &OnboardingView) -> Option<String> {
     let reason = view.worker.message.as_ref().map(|message| escape(message.as_str()));
     (!view.worker.ready).then(|| reason.unwrap_or_else(|| "it has not reported for 45 s".to_owned()))
 }

@@ -4,21 +4,21 @@ use askama::Template;
 use lucia_people::host_api::OnboardingView;
 use lucia_proto::base::text::escape;
 
-use super::Frame;
-use super::words::left;
+use super::PageContext;
+use super::words::format_time_left;
 
 #[derive(Template)]
 #[template(path = "window.html")]
 pub(crate) struct WindowPage {
-    frame: Frame,
+    frame: PageContext,
     /// The time left, in words and in seconds.
     open: Option<(String, u64)>,
 }
 
 impl WindowPage {
-    pub(crate) fn new(frame: Frame, view: &OnboardingView) -> Self {
+    pub(crate) fn new(frame: PageContext, view: &OnboardingView) -> Self {
         let now = frame.now;
-        let open = view.window_expires_at.map(|until| (left(now, until), until.since(now).as_secs()));
+        let open = view.window_expires_at.map(|until| (format_time_left(now, until), until.since(now).as_secs()));
         Self { open, frame }
     }
 }
@@ -26,12 +26,12 @@ impl WindowPage {
 #[derive(Template)]
 #[template(path = "sign-in.html")]
 pub(crate) struct SignInPage {
-    frame: Frame,
+    frame: PageContext,
     rp_id: String,
 }
 
 impl SignInPage {
-    pub(crate) fn new(frame: Frame, rp_id: &str) -> Self {
+    pub(crate) fn new(frame: PageContext, rp_id: &str) -> Self {
         Self { frame, rp_id: rp_id.to_owned() }
     }
 }
@@ -40,12 +40,12 @@ impl SignInPage {
 #[derive(Template)]
 #[template(path = "trouble.html")]
 pub(crate) struct ErrorPage {
-    frame: Frame,
+    frame: PageContext,
     message: String,
 }
 
 impl ErrorPage {
-    pub(crate) fn new(frame: Frame, message: &str) -> Self {
+    pub(crate) fn new(frame: PageContext, message: &str) -> Self {
         Self { frame, message: escape(message) }
     }
 }

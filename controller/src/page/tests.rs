@@ -32,11 +32,11 @@ use crate::parts::{Applicant, CertificateFacts, ServerRow};
 const HOSTILE: &str = "<script>alert(1)</script>\"'><img src=x onerror=y>&amp;{{7*7}}";
 const NOW: u64 = 1_795_982_400;
 
-fn frame(at: &'static str) -> Frame {
+fn frame(at: &'static str) -> PageContext {
     let who = CurrentUser { name: "alice".parse().unwrap(), role: Role::Owner };
     let world = OrderWorld::new(time(NOW));
-    let drafting = Drafting { fleet: world.fleet, owner: world.alice.id, page_kinds: Vec::new() };
-    Frame::new("A title", at, Some(who), UnixTime::from_secs(NOW)).with_drafting(Some(drafting))
+    let drafting = DraftingContext { fleet: world.fleet, owner: world.alice.id, page_kinds: Vec::new() };
+    PageContext::new("A title", at, Some(who), UnixTime::from_secs(NOW)).with_drafting(Some(drafting))
 }
 
 /// All modules of the script, concatenated.
@@ -85,7 +85,7 @@ fn onboarding(machines: Vec<MachineView>) -> OnboardingView {
         worker: WorkerView {
             ready: false,
             checked_at: None,
-            message: lucia_people::host_api::Message::truncated(HOSTILE),
+            message: lucia_people::host_api::Message::from_str_lossy(HOSTILE),
         },
         machines,
     }
@@ -183,7 +183,7 @@ fn draft_line(state: DraftState) -> DraftLine {
     let mut line: DraftLine = from_json(&format!(
         r#"{{"code":"{}","intent":"{}","kind":"ssh-key","owner":"{owner}","signers":["{owner}"],"state":"drafted",
         "at":"{at}","draftedBy":{text},"outcomes":[{{"nodeId":"{node}","at":"{at}","refused":"kind_forbidden"}}]}}"#,
-        read_draft.code(),
+        read_draft.verification_code(),
         lucia_proto::orders::OrderId::from_head_json(&draft.head_json),
         owner = world.alice.id,
         node = node_line().node_id,
@@ -217,13 +217,13 @@ fn roster() -> Roster {
     OrderWorld::new(time(NOW)).roster.roster().clone()
 }
 
-fn ordered_keys() -> OrderedKeys {
+fn ordered_keys() -> AccountKeyOrders {
     let line = draft_line(DraftState::Done);
     let Body::SshKey(mut keys) = OrderWorld::new(time(NOW)).body(OrderKind::SshKey) else { panic!("another body") };
     let account = keys.account.clone();
     keys.keys = keys.keys.into_iter().map(|key| LabelledKey { label: label(), ..key }).collect();
-    let given = GivenKeys { keys, nodes: 1, gone: 0, revision: 4, code: line.code.clone(), state: line.state };
-    OrderedKeys { account, given: Some(given), waiting: Some(line.code), next: 5 }
+    let given = SignedKeyOrder { keys, nodes: 1, gone: 0, revision: 4, code: line.code.clone(), state: line.state };
+    AccountKeyOrders { account, given: Some(given), waiting: Some(line.code), next: 5 }
 }
 
 fn applicant() -> Applicant {
@@ -295,12 +295,12 @@ fn documents() -> Vec<(&'static str, String)> {
         ("owners", text(render(&OwnersPage::new(frame("/owners"), Some(&roster()), &[applicant()], None)))),
         ("audit", lists::audit(&[audit_entry()])),
         ("window", text(render(&WindowPage::new(frame("/window"), &onboarding(vec![]))))),
-        ("sign-in", text(render(&SignInPage::new(Frame::new("Sign in", "", None, time(NOW)), "c.test")))),
+        ("sign-in", text(render(&SignInPage::new(PageContext::new("Sign in", "", None, time(NOW)), "c.test")))),
         (
             "account",
             text(render(
                 &AccountPage::new(frame("/account"), "c.test", &[passkey()], &[session()], None)
-                    .with_access(&[read_only()], &[wording::token()]),
+                    .with_cli_sessions_and_tokens(&[read_only()], &[wording::token()]),
             )),
         ),
         ("removed", wording::render_removed()),
@@ -428,7 +428,7 @@ fn empty_lists_show_guidance() {
         assert!(text.unwrap().contains("class=\"empty\""));
     }
     // Only what needs attention is flagged.
-    let calm = cells(&server_row(), time(NOW));
+    let calm = format_live_cells(&server_row(), time(NOW));
     assert_eq!((calm.state.as_str(), calm.tone, calm.look.as_str()), ("Online", Tone::Ok, ""));
     assert_eq!(
         (calm.certificate.as_str(), calm.memory.as_str(), calm.load.as_str()),
@@ -438,7 +438,7 @@ fn empty_lists_show_guidance() {
     let line = &mut worse.line;
     (line.frozen, line.state, line.certificate_expires_at) = (true, Liveness::Stale, Some(time(NOW - 1)));
     line.new_hostname = Some("n2".parse().unwrap());
-    let worse = cells(&worse, time(NOW));
+    let worse = format_live_cells(&worse, time(NOW));
     let looks: Vec<&str> = worse.look.split("; ").collect();
     assert!(looks.len() == 4 && looks[1].contains("10 s") && looks[3].contains("n2"), "{looks:?}");
 }
@@ -507,7 +507,7 @@ fn server_page_explains_problems_and_offers_valid_orders() {
     // Only an owner can draft, and only with a roster.
     let viewer = CurrentUser { name: "victor".parse().unwrap(), role: Role::Viewer };
     for who in [Some(viewer), frame("").who] {
-        let plain = Frame::new("n1", "/servers/{id}", who, time(NOW));
+        let plain = PageContext::new("n1", "/servers/{id}", who, time(NOW));
         let facts = ServerFacts {
             view: &node_view(),
             why: &Diagnosis::from_view(&node_view(), &[]),

@@ -13,9 +13,9 @@ use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::text::escape;
 
 use super::chart::{Chart, history_charts};
-use super::order_list::{rollout, wave_rank};
-use super::words::spaced;
-use super::{Frame, Tone};
+use super::order_list::{rollout_or_own_code, wave_display_rank};
+use super::words::space_separated_labels;
+use super::{PageContext, Tone};
 
 /// A broken mirror gives every node a message, so only the first are shown in the table.
 const MESSAGES_MAX: usize = 10;
@@ -24,7 +24,7 @@ const MESSAGES_MAX: usize = 10;
 #[derive(Template)]
 #[template(path = "updates.html")]
 pub(crate) struct UpdatesPage<'a> {
-    pub(crate) frame: Frame,
+    pub(crate) frame: PageContext,
     pub(crate) nodes: &'a [UpdatesLine],
     pub(crate) labels: &'a BTreeMap<NodeId, Labels>,
     /// The `install-updates` orders, newest first.
@@ -38,23 +38,26 @@ struct UpdatesRow<'a> {
 }
 
 impl UpdatesPage<'_> {
-    fn rows(&self) -> impl Iterator<Item = UpdatesRow<'_>> {
+    fn rows_with_labels_and_message(&self) -> impl Iterator<Item = UpdatesRow<'_>> {
         let mut messages = 0;
         self.nodes.iter().map(move |node| {
             let message = node.message.as_ref().map(|message| {
                 messages += 1;
                 if messages <= MESSAGES_MAX { escape(message.as_str()) } else { "see its page".to_owned() }
             });
-            UpdatesRow { node, labels: self.labels.get(&node.node_id).map(spaced), message }
+            UpdatesRow { node, labels: self.labels.get(&node.node_id).map(space_separated_labels), message }
         })
     }
 
     /// The latest installations. A rollout is represented by its first open wave, else by a failed one, else by its last.
-    fn latest(&self) -> Vec<&DraftLine> {
-        let firsts = self.orders.iter().filter(|line| *rollout(line) == line.code).take(3);
+    fn latest_install_orders(&self) -> Vec<&DraftLine> {
+        let firsts = self.orders.iter().filter(|line| *rollout_or_own_code(line) == line.code).take(3);
         firsts
             .filter_map(|first| {
-                self.orders.iter().filter(|line| *rollout(line) == first.code).min_by_key(|line| wave_rank(line))
+                self.orders
+                    .iter()
+                    .filter(|line| *rollout_or_own_code(line) == first.code)
+                    .min_by_key(|line| wave_display_rank(line))
             })
             .collect()
     }
@@ -64,7 +67,7 @@ impl UpdatesPage<'_> {
 #[derive(Template)]
 #[template(path = "logs.html")]
 pub(crate) struct LogsPage<'a> {
-    pub(crate) frame: Frame,
+    pub(crate) frame: PageContext,
     pub(crate) nodes: &'a [NodeLine],
 }
 
@@ -83,13 +86,13 @@ impl ServerHistory {
     pub(super) const RANGES: [(u16, &'static str); 3] = [(1, "24 h"), (7, "7 d"), (Self::DAYS_MAX, "30 d")];
 
     /// The shortest range that shows all of `view`, which covers the longest.
-    pub(crate) fn shortest_range_days(view: Option<&HistoryView>) -> u16 {
+    pub(crate) fn shortest_covering_range_days(view: Option<&HistoryView>) -> u16 {
         let age = view.and_then(|view| Some(view.server_time.since(view.points.first()?.at))).unwrap_or_default();
         let mut ranges = Self::RANGES.iter().map(|(days, _)| *days);
         ranges.find(|days| age.as_secs() <= u64::from(*days) * 86_400).unwrap_or(Self::DAYS_MAX)
     }
 
-    pub(super) fn range(&self) -> String {
+    pub(super) fn range_label(&self) -> String {
         format!("{} d", self.days)
     }
 

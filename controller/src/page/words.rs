@@ -10,7 +10,7 @@ pub(super) const NOTHING: &str = "–";
 
 /// Lays out a fingerprint as on every screen, for comparison: two rows, each of two halves of four groups. A row may
 /// wrap between its halves.
-pub(super) fn print_rows(fingerprint: &Fingerprint) -> Vec<[String; 2]> {
+pub(super) fn fingerprint_rows(fingerprint: &Fingerprint) -> Vec<[String; 2]> {
     let halves = |row: &String| {
         let groups: Vec<&str> = row.split(' ').collect();
         let (first, second) = groups.split_at(groups.len() / 2);
@@ -20,12 +20,12 @@ pub(super) fn print_rows(fingerprint: &Fingerprint) -> Vec<[String; 2]> {
 }
 
 /// Labels with spaces between, so that lines can break there.
-pub(super) fn spaced(labels: &Labels) -> String {
+pub(super) fn space_separated_labels(labels: &Labels) -> String {
     labels.to_string().replace(',', " ")
 }
 
 /// Splits a message at its backticks, into pairs of plain text and the command after it, which may be empty.
-pub(super) fn code_spans(message: impl ToString) -> Vec<(String, String)> {
+pub(super) fn split_text_and_code_spans(message: impl ToString) -> Vec<(String, String)> {
     let (message, mut spans) = (message.to_string(), Vec::new());
     let mut rest = message.as_str();
     while let Some((text, (code, after))) =
@@ -38,28 +38,25 @@ pub(super) fn code_spans(message: impl ToString) -> Vec<(String, String)> {
     spans
 }
 
-/// How long ago something was.
-pub(super) fn ago(now: UnixTime, then: UnixTime) -> String {
+pub(super) fn format_time_ago(now: UnixTime, then: UnixTime) -> String {
     if then >= now { "just now".to_owned() } else { format!("{} ago", format_duration(now.since(then))) }
 }
 
 /// Formats a date and time in UTC: `2026-11-30 20:51:20`.
-pub(super) fn clock(at: UnixTime) -> String {
+pub(super) fn format_utc_datetime(at: UnixTime) -> String {
     at.to_string().replace('T', " ").trim_end_matches('Z').to_owned()
 }
 
-/// Formats the time left until `until`.
-pub(super) fn left(now: UnixTime, until: UnixTime) -> String {
+pub(super) fn format_time_left(now: UnixTime, until: UnixTime) -> String {
     if until <= now { "expired".to_owned() } else { format_duration(until.since(now)) }
 }
 
 /// A number with one digit after the point, or nothing.
-pub(super) fn one_decimal(value: Option<f64>, unit: &str) -> String {
+pub(super) fn format_one_decimal(value: Option<f64>, unit: &str) -> String {
     value.map_or_else(|| NOTHING.to_owned(), |value| format!("{value:.1}{unit}"))
 }
 
-/// A value, or the placeholder.
-pub(super) fn or_nothing(value: Option<impl ToString>) -> String {
+pub(super) fn or_placeholder(value: Option<impl ToString>) -> String {
     value.map_or_else(|| NOTHING.to_owned(), |value| value.to_string())
 }
 
@@ -70,8 +67,14 @@ mod tests {
     #[test]
     fn numbers_and_times_are_short() {
         let at = UnixTime::from_secs;
-        assert_eq!((ago(at(85), at(40)).as_str(), ago(at(1), at(2)).as_str()), ("45 s ago", "just now"));
-        assert_eq!(clock(at(1_795_982_400)), "2026-11-29 20:00:00");
-        assert_eq!((left(at(40), at(85)).as_str(), left(at(2), at(1)).as_str()), ("45 s", "expired"));
+        assert_eq!(
+            (format_time_ago(at(85), at(40)).as_str(), format_time_ago(at(1), at(2)).as_str()),
+            ("45 s ago", "just now")
+        );
+        assert_eq!(format_utc_datetime(at(1_795_982_400)), "2026-11-29 20:00:00");
+        assert_eq!(
+            (format_time_left(at(40), at(85)).as_str(), format_time_left(at(2), at(1)).as_str()),
+            ("45 s", "expired")
+        );
     }
 }

@@ -21,7 +21,7 @@ use ring::hmac;
 use crate::config::SourceBinding;
 use crate::lock::lock;
 use crate::refusal::Refusal;
-use crate::source::{Bucket, Buckets, Rate, Source};
+use crate::source::{Rate, Source, TokenBucket, TokenBuckets};
 
 /// Bits of an id's tag: a forged id passes once in 2^48.
 const TAG_BITS: u32 = 48;
@@ -63,14 +63,14 @@ pub(crate) enum ChallengeUser<'a> {
 }
 
 struct UsedChallenges {
-    /// Each id packed by [`pack_id`], so that the oldest sort first and each takes 16 bytes.
+    /// Each id packed by [`pack_sortable_id`], so that the oldest sort first and each takes 16 bytes.
     ids: BTreeSet<u128>,
     /// Only known identities enter these three, so they are bounded by the limits on machines and owners.
-    machines: Buckets<NodeId>,
-    owners: Buckets<OwnerId>,
-    read_only: Buckets<OwnerId>,
-    strangers: Buckets<Source>,
-    all_strangers: Bucket,
+    machines: TokenBuckets<NodeId>,
+    owners: TokenBuckets<OwnerId>,
+    read_only: TokenBuckets<OwnerId>,
+    strangers: TokenBuckets<Source>,
+    all_strangers: TokenBucket,
 }
 
 impl Default for UsedChallenges {
@@ -78,25 +78,25 @@ impl Default for UsedChallenges {
         let proofs = Rate::new(PROOFS_PER_SECOND, SECOND);
         Self {
             ids: BTreeSet::new(),
-            machines: Buckets::new(proofs, usize::MAX),
-            owners: Buckets::new(Rate::new(OWNER_PROOFS_PER_SECOND, SECOND), usize::MAX),
-            read_only: Buckets::new(Rate::new(OWNER_PROOFS_PER_SECOND, SECOND), usize::MAX),
-            strangers: Buckets::new(Rate::new(DISCOVERIES_PER_SOURCE, SECOND), SOURCES_MAX),
-            all_strangers: Bucket::default(),
+            machines: TokenBuckets::new(proofs, usize::MAX),
+            owners: TokenBuckets::new(Rate::new(OWNER_PROOFS_PER_SECOND, SECOND), usize::MAX),
+            read_only: TokenBuckets::new(Rate::new(OWNER_PROOFS_PER_SECOND, SECOND), usize::MAX),
+            strangers: TokenBuckets::new(Rate::new(DISCOVERIES_PER_SOURCE, SECOND), SOURCES_MAX),
+            all_strangers: TokenBucket::default(),
         }
     }
 }
 
 impl UsedChallenges {
-    /// Counts a call against the caller's rate.
-    fn check_rate(&mut self, user: ChallengeUser<'_>, now: Duration) -> Result<(), Refusal> {
+    fn charge_rate_limit(&mut self, user: ChallengeUser<'_>, now: Duration) -> Result<(), Refusal> {
         let (most, allowed) = match user {
-            ChallengeUser::Machine(id) => (PROOFS_PER_SECOND, self.machines.take(id, now)),
-            ChallengeUser::Owner(id) => (OWNER_PROOFS_PER_SECOND, self.owners.take(id, now)),
-            ChallengeUser::ReadOnly(id) => (OWNER_PROOFS_PER_SECOND, self.read_only.take(id, now)),
+            ChallengeUser::Machine(id) => (PROOFS_PER_SECOND, self.machines.try_take_token(id, now)),
+            ChallengeUser::Owner(id) => (OWNER_PROOFS_PER_SECOND, self.owners.try_take_token(id, now)),
+            ChallengeUser::ReadOnly(id) => (OWNER_PROOFS_PER_SECOND, self.read_only.try_take_token(id, now)),
             ChallengeUser::Stranger(source) => {
                 let all = Rate::new(DISCOVERIES_PER_SECOND, SECOND);
-                let allowed = self.strangers.take(&source, now) && self.all_strangers.take(all, now);
+                let allowed =
+                    self.strangers.try_take_token(&source, now) && self.all_strangers.try_take_token(all, now);
                 (DISCOVERIES_PER_SOURCE, allowed)
             }
         };
@@ -109,7 +109,7 @@ impl UsedChallenges {
 
 impl Challenges {
     pub(crate) fn new(secret: &[u8; 32], binding: SourceBinding, clock: Arc<dyn Clock>) -> Self {
-        let origin = i128::from(clock.now().secs()) * 1000 - millis(clock.since_boot());
+        let origin = i128::from(clock.now().secs()) * 1000 - duration_to_millis(clock.since_boot());
         Self {
             key: hmac::Key::new(hmac::HMAC_SHA256, secret),
             clock,
@@ -123,25 +123,30 @@ impl Challenges {
     /// Issues a challenge for `scope`. One goes with each answer and each `challenge_refused`, and answers `GET
     /// .../challenge` for any machine or node id.
     pub fn issue(&self, scope: &Scope, from: IpAddr) -> NextChallenge {
-        let at = self.server_millis();
+        let at = self.monotonic_unix_millis();
         let counter = self.counter.fetch_add(1, Ordering::Relaxed) & COUNTER_MASK;
-        let address = self.bound_address(from);
-        let rest = (u128::from(counter) << TAG_BITS) | u128::from(self.tag(at, counter, scope, &address));
+        let address = self.address_binding_text(from);
+        let rest = (u128::from(counter) << TAG_BITS) | u128::from(self.id_auth_tag(at, counter, scope, &address));
         let challenge_id = ChallengeId::from_parts(at, rest);
-        let nonce = self.nonce(&challenge_id, scope, &address);
+        let nonce = self.derive_nonce(&challenge_id, scope, &address);
         // Use the wall clock, so that a machine that booted with the wrong time reports the right one once it is set.
         let server_time = self.clock.now();
         NextChallenge { challenge_id, nonce, expires_at: server_time.plus(CHALLENGE_LIFETIME), server_time }
     }
 
     /// Returns the nonce of an unused challenge that we issued for this scope and caller less than two minutes ago.
-    pub(crate) fn verify(&self, id: &ChallengeId, scope: &Scope, from: IpAddr) -> Result<Nonce, Refusal> {
+    pub(crate) fn verify_and_derive_nonce(
+        &self,
+        id: &ChallengeId,
+        scope: &Scope,
+        from: IpAddr,
+    ) -> Result<Nonce, Refusal> {
         let (at, rest) = id.parts();
-        let address = self.bound_address(from);
+        let address = self.address_binding_text(from);
         let counter = u64::try_from(rest >> TAG_BITS).unwrap_or(u64::MAX);
         let tag = u64::try_from(rest & ((1 << TAG_BITS) - 1)).unwrap_or(u64::MAX);
         // A single integer comparison takes the same time whichever bit differs.
-        if self.tag(at, counter, scope, &address) ^ tag != 0 {
+        if self.id_auth_tag(at, counter, scope, &address) ^ tag != 0 {
             return Err(Refusal::bad_challenge(
                 "the challenge is unknown, was issued for another scope or address, or predates the last restart",
             ));
@@ -149,15 +154,15 @@ impl Challenges {
         if self.is_expired(at) {
             return Err(Refusal::bad_challenge("the challenge is older than 2 min"));
         }
-        if lock(&self.used).ids.contains(&pack_id(at, rest)) {
+        if lock(&self.used).ids.contains(&pack_sortable_id(at, rest)) {
             return Err(Refusal::bad_challenge("the challenge was already used"));
         }
-        Ok(self.nonce(id, scope, &address))
+        Ok(self.derive_nonce(id, scope, &address))
     }
 
     /// Counts a call of this owner that comes without a challenge, at the same rate.
-    pub(crate) fn check_owner_rate(&self, owner: &OwnerId) -> Result<(), Refusal> {
-        lock(&self.used).check_rate(ChallengeUser::Owner(owner), self.clock.since_boot())
+    pub(crate) fn charge_owner_rate_limit(&self, owner: &OwnerId) -> Result<(), Refusal> {
+        lock(&self.used).charge_rate_limit(ChallengeUser::Owner(owner), self.clock.since_boot())
     }
 
     /// Consumes a challenge whose proof is valid. Only one of two concurrent calls succeeds.
@@ -168,20 +173,19 @@ impl Challenges {
         if self.is_expired(at) {
             return Err(Refusal::bad_challenge("the challenge is older than 2 min"));
         }
-        if used.ids.contains(&pack_id(at, rest)) {
+        if used.ids.contains(&pack_sortable_id(at, rest)) {
             return Err(Refusal::bad_challenge("the challenge was already used"));
         }
-        used.check_rate(user, self.clock.since_boot())?;
-        used.ids.insert(pack_id(at, rest));
+        used.charge_rate_limit(user, self.clock.since_boot())?;
+        used.ids.insert(pack_sortable_id(at, rest));
         Ok(())
     }
 
-    /// Forgets used ids that have expired anyway.
     pub(crate) fn prune_expired(&self) {
-        let now = self.server_millis();
+        let now = self.monotonic_unix_millis();
         let oldest = now.saturating_sub(lifetime_millis());
         let mut used = lock(&self.used);
-        used.ids = used.ids.split_off(&pack_id(oldest, 0));
+        used.ids = used.ids.split_off(&pack_sortable_id(oldest, 0));
         let now = self.clock.since_boot();
         used.machines.drop_full_buckets(now);
         used.owners.drop_full_buckets(now);
@@ -189,45 +193,44 @@ impl Challenges {
         used.strangers.drop_full_buckets(now);
     }
 
-    /// Returns how many used ids are stored.
     pub(crate) fn used_count(&self) -> usize {
         lock(&self.used).ids.len()
     }
 
     /// Wall time at the start plus elapsed time, so it never jumps while we run.
-    fn server_millis(&self) -> u64 {
-        u64::try_from(self.origin + millis(self.clock.since_boot())).unwrap_or(0)
+    fn monotonic_unix_millis(&self) -> u64 {
+        u64::try_from(self.origin + duration_to_millis(self.clock.since_boot())).unwrap_or(0)
     }
 
-    fn is_expired(&self, at: u64) -> bool {
-        let now = self.server_millis();
-        at > now || now - at > lifetime_millis()
+    fn is_expired(&self, issued_at_millis: u64) -> bool {
+        let now = self.monotonic_unix_millis();
+        issued_at_millis > now || now - issued_at_millis > lifetime_millis()
     }
 
-    fn bound_address(&self, from: IpAddr) -> String {
+    fn address_binding_text(&self, from: IpAddr) -> String {
         match self.binding {
             SourceBinding::Strict => from.to_canonical().to_string(),
             SourceBinding::Log | SourceBinding::Off => String::new(),
         }
     }
 
-    fn tag(&self, at: u64, counter: u64, scope: &Scope, address: &str) -> u64 {
-        let (at, counter) = (at.to_be_bytes(), counter.to_be_bytes());
+    fn id_auth_tag(&self, issued_at_millis: u64, counter: u64, scope: &Scope, address: &str) -> u64 {
+        let (at, counter) = (issued_at_millis.to_be_bytes(), counter.to_be_bytes());
         let parts: [&[u8]; 6] = [ID_LABEL, &at, &counter, scope.as_str().as_bytes(), b"\0", address.as_bytes()];
-        let tag = self.mac(&parts);
+        let tag = self.hmac_concatenated(&parts);
         tag.as_ref().iter().take(6).fold(0, |value, byte| (value << 8) | u64::from(*byte))
     }
 
-    fn nonce(&self, id: &ChallengeId, scope: &Scope, address: &str) -> Nonce {
+    fn derive_nonce(&self, id: &ChallengeId, scope: &Scope, address: &str) -> Nonce {
         let parts: [&[u8]; 7] =
             [NONCE_LABEL, b"\0", id.as_str().as_bytes(), b"\0", scope.as_str().as_bytes(), b"\0", address.as_bytes()];
-        let tag = self.mac(&parts);
+        let tag = self.hmac_concatenated(&parts);
         let mut bytes = [0; 32];
         bytes.iter_mut().zip(tag.as_ref()).for_each(|(to, from)| *to = *from);
         Nonce::from_bytes(&bytes)
     }
 
-    fn mac(&self, parts: &[&[u8]]) -> hmac::Tag {
+    fn hmac_concatenated(&self, parts: &[&[u8]]) -> hmac::Tag {
         let mut context = hmac::Context::with_key(&self.key);
         parts.iter().for_each(|part| context.update(part));
         context.sign()
@@ -235,17 +238,17 @@ impl Challenges {
 }
 
 /// Returns an id's position in issue order, which is unique and grows with time.
-pub(super) fn issue_order(id: &ChallengeId) -> u128 {
+pub(super) fn issue_sequence(id: &ChallengeId) -> u128 {
     let (at, rest) = id.parts();
-    pack_id(at, rest)
+    pack_sortable_id(at, rest)
 }
 
 /// Packs an id's time (48 bits) and remainder (74 bits) into one number that grows with time.
-const fn pack_id(at: u64, rest: u128) -> u128 {
-    ((at as u128) << (COUNTER_BITS + TAG_BITS)) | rest
+const fn pack_sortable_id(issued_at_millis: u64, low_bits: u128) -> u128 {
+    ((issued_at_millis as u128) << (COUNTER_BITS + TAG_BITS)) | low_bits
 }
 
-fn millis(span: Duration) -> i128 {
+fn duration_to_millis(span: Duration) -> i128 {
     i128::try_from(span.as_millis()).unwrap_or(i128::MAX)
 }
 

@@ -45,9 +45,9 @@ pub struct UsageHistory {
 impl UsageHistory {
     pub(super) fn open(foundation: &Foundation, fleet: Arc<Fleet>, files: HistoryFiles, keep_days: u64) -> Self {
         let Foundation { clock, journal, .. } = foundation.clone();
-        let (cleaned, (last, swept, failures)) = (files.remove_leftovers(), Default::default());
+        let (cleaned, (last, swept, failures)) = (files.remove_temp_files(), Default::default());
         let history = Self { clock, journal, fleet, keep_days, files: Mutex::new(files), last, swept, failures };
-        history.log_failure(cleaned);
+        history.count_and_log_failure(cleaned);
         history
     }
 
@@ -57,12 +57,16 @@ impl UsageHistory {
     /// `unknown_node`; `persistence_failed` if its file cannot be read.
     pub fn view(&self, node: &NodeId, after: Option<UnixTime>, limit: usize) -> Result<HistoryView, Refusal> {
         let files = lock(&self.files);
-        let mut means = self.fleet.with_means(node, |means| means.all()).ok_or_else(|| Refusal::unknown_node(node))?;
-        means.extend(files.read(node).map_err(Refusal::unreadable)?);
+        let mut means = self
+            .fleet
+            .with_unwritten_means(node, |means| means.all_means())
+            .ok_or_else(|| Refusal::unknown_node(node))?;
+        means.extend(files.read_means(node).map_err(Refusal::file_unreadable)?);
         drop(files);
         let (server_time, keep_days) = (self.clock.now(), self.keep_days);
         let now = server_time.secs();
-        let after = after.map_or_else(|| now.saturating_sub(DAY), UnixTime::secs).max(self.retention_start()).min(now);
+        let after =
+            after.map_or_else(|| now.saturating_sub(DAY), UnixTime::secs).max(self.retention_cutoff_secs()).min(now);
         let from = (after / STEP + 1) * STEP;
         let step_seconds = (now / STEP - after / STEP).div_ceil(limit.max(1) as u64).max(1) * STEP;
         let points = downsample(&means, from..=now, step_seconds);
@@ -72,22 +76,23 @@ impl UsageHistory {
     /// When a node was offline and came back, oldest first. An unreadable file is reported by [`Self::view`].
     pub(crate) fn outages(&self, node: &NodeId) -> Vec<Outage> {
         let files = lock(&self.files);
-        let mut outages = files.outages(node).unwrap_or_default();
-        outages.extend(self.fleet.with_means(node, |means| means.outages.clone()).unwrap_or_default());
-        outages.retain(|outage| (self.retention_start()..=self.clock.now().secs()).contains(&outage.until.secs()));
+        let mut outages = files.read_outages(node).unwrap_or_default();
+        outages.extend(self.fleet.with_unwritten_means(node, |means| means.outages.clone()).unwrap_or_default());
+        outages
+            .retain(|outage| (self.retention_cutoff_secs()..=self.clock.now().secs()).contains(&outage.until.secs()));
         outages
     }
 
-    fn retention_start(&self) -> u64 {
+    fn retention_cutoff_secs(&self) -> u64 {
         self.clock.now().secs().saturating_sub(self.keep_days * DAY)
     }
 
     /// Writes the means of the nodes whose turn it is, and deletes the history of removed nodes.
     pub fn tick(&self) {
-        self.log_failure(self.delete_removed_nodes());
+        self.count_and_log_failure(self.delete_history_of_removed_nodes());
         let mut last = lock(&self.last);
-        for node in self.fleet.next_batch_after(last.as_ref(), ROUND_TICKS) {
-            self.write_node(&node, Some(self.clock.now()));
+        for node in self.fleet.next_node_batch(last.as_ref(), ROUND_TICKS) {
+            self.flush_node_means(&node, Some(self.clock.now()));
             *last = Some(node);
         }
     }
@@ -96,27 +101,31 @@ impl UsageHistory {
     pub(super) fn flush(&self) {
         let until = self.clock.since_boot().saturating_add(FLUSH_MAX);
         if self.journal.owns_lease() {
-            let nodes = self.fleet.next_batch_after(lock(&self.last).as_ref(), 1);
-            nodes.iter().take_while(|_| self.clock.since_boot() < until).for_each(|node| self.write_node(node, None));
+            let nodes = self.fleet.next_node_batch(lock(&self.last).as_ref(), 1);
+            nodes
+                .iter()
+                .take_while(|_| self.clock.since_boot() < until)
+                .for_each(|node| self.flush_node_means(node, None));
         }
     }
 
-    fn write_node(&self, node: &NodeId, now: Option<UnixTime>) {
+    fn flush_node_means(&self, node: &NodeId, now: Option<UnixTime>) {
         let files = lock(&self.files);
-        let (means, outages) = self.fleet.with_means(node, |means| means.take(now)).unwrap_or_default();
+        let (means, outages) =
+            self.fleet.with_unwritten_means(node, |means| means.take_finished(now)).unwrap_or_default();
         if self.keep_days > 0 && !means.is_empty() {
-            self.log_failure(files.append(node, &means, &outages, self.retention_start()));
+            self.count_and_log_failure(files.append_and_trim(node, &means, &outages, self.retention_cutoff_secs()));
         }
     }
 
-    fn delete_removed_nodes(&self) -> Result<(), Failure> {
-        let journal = self.journal.read();
+    fn delete_history_of_removed_nodes(&self) -> Result<(), Failure> {
+        let journal = self.journal.snapshot();
         if self.swept.load(Ordering::Relaxed) == journal.generation {
             return Ok(());
         }
         let existing: BTreeSet<&NodeId> = journal.machines.iter().map(|machine| &machine.node_id).collect();
         let files = lock(&self.files);
-        let mut gone = files.nodes()?;
+        let mut gone = files.nodes_with_history()?;
         gone.retain(|node| self.keep_days == 0 || !existing.contains(node));
         gone.iter().take(DELETED_AT_ONCE).try_for_each(|node| files.remove(node))?;
         if gone.len() <= DELETED_AT_ONCE {
@@ -126,16 +135,15 @@ impl UsageHistory {
     }
 
     /// A full disk fails every tick, so failures are logged less and less often.
-    fn log_failure(&self, done: Result<(), Failure>) {
-        let Err(error) = done else { return };
+    fn count_and_log_failure(&self, result: Result<(), Failure>) {
+        let Err(error) = result else { return };
         let failures = self.failures.fetch_add(1, Ordering::Relaxed) + 1;
         if failures.is_power_of_two() {
             tracing::warn!(failures, "{}", error_chain(&*error));
         }
     }
 
-    /// Failed writes since the start.
-    pub(super) fn failure_count(&self) -> u64 {
+    pub(super) fn write_failure_count(&self) -> u64 {
         self.failures.load(Ordering::Relaxed)
     }
 }

@@ -32,7 +32,7 @@ impl FleetLabels {
 
     /// Every node that has a label, by name.
     pub fn all(&self) -> LabelsView {
-        let (journal, table) = (self.journal.read(), lock(&self.table));
+        let (journal, table) = (self.journal.snapshot(), lock(&self.table));
         let labelled = |machine: &MachineRow| {
             let labels = table.rows().get(&machine.node_id)?.labels.clone();
             Some(NodeLabels { node_id: machine.node_id.clone(), hostname: machine.hostname.clone()?, labels })
@@ -51,8 +51,8 @@ impl FleetLabels {
     ///
     /// # Errors
     /// `unknown_node`; `invalid_onboarding_request` for too many labels; `persistence_failed`.
-    pub fn change(&self, node: &NodeId, form: &LabelsForm) -> Result<NodeLabels, Refusal> {
-        let journal = self.journal.read();
+    pub fn update_node_labels(&self, node: &NodeId, form: &LabelsForm) -> Result<NodeLabels, Refusal> {
+        let journal = self.journal.snapshot();
         let machine = journal.machine(node).filter(|machine| machine.phase == MachinePhase::Managed);
         let hostname =
             machine.and_then(|machine| machine.hostname.clone()).ok_or_else(|| Refusal::unknown_node(node))?;
@@ -60,15 +60,14 @@ impl FleetLabels {
         let before = table.rows().get(node).map(|row| row.labels.clone()).unwrap_or_default();
         let labels = before
             .with_changes(form)
-            .map_err(|error| Refusal::invalid(format!("Cannot label {hostname}: {error}.")))?;
+            .map_err(|error| Refusal::invalid_input(format!("Cannot label {hostname}: {error}.")))?;
         let row = LabelsRow { schema_version: Version, labels: labels.clone() };
         let written = if labels.is_empty() { table.delete(node) } else { table.put(node.clone(), row) };
-        written.map_err(Refusal::persistence)?;
+        written.map_err(Refusal::persistence_failed)?;
         self.changes.fetch_add(1, Ordering::Relaxed);
         Ok(NodeLabels { node_id: node.clone(), hostname, labels })
     }
 
-    /// How many changes there were since the start.
     pub(crate) fn change_count(&self) -> u64 {
         self.changes.load(Ordering::Relaxed)
     }
@@ -76,7 +75,7 @@ impl FleetLabels {
     /// Deletes the labels of removed nodes.
     pub(super) fn tick(&self) {
         let mut table = lock(&self.table);
-        let gone = table.rows().keys().filter(|node| !self.fleet.contains(node));
+        let gone = table.rows().keys().filter(|node| !self.fleet.contains_node(node));
         let gone: Vec<NodeId> = gone.take(DELETED_AT_ONCE).cloned().collect();
         if let Err(error) = gone.iter().try_for_each(|node| table.delete(node)) {
             tracing::warn!("cannot delete the labels of a removed node: {}", error_chain(&error));

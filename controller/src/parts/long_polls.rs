@@ -54,7 +54,7 @@ pub(super) struct LongPollCounts {
 
 impl LongPolls {
     /// Holds a call in place of the node's previous one.
-    pub(super) fn register(self: &Arc<Self>, node: NodeId, start: StartId) -> OpenPoll {
+    pub(super) fn register_or_replace(self: &Arc<Self>, node: NodeId, start: StartId) -> OpenPoll {
         let notify = Arc::new(Notify::new());
         if let Some(previous) = lock(&self.calls).insert(node.clone(), Arc::clone(&notify)) {
             previous.notify_one();
@@ -69,22 +69,22 @@ impl LongPolls {
         }
     }
 
-    pub(super) fn send_query(self: &Arc<Self>, node: &NodeId, ask: Query) -> Result<QueryTicket, Refusal> {
-        let (id, (reply_to, answer)) = (ask.id.clone(), oneshot::channel());
+    pub(super) fn send_query(self: &Arc<Self>, node: &NodeId, query: Query) -> Result<QueryTicket, Refusal> {
+        let (id, (reply_to, answer)) = (query.id.clone(), oneshot::channel());
         let mut queries = lock(&self.queries);
         let open = queries.entry(node.clone()).or_default();
         if open.len() >= QUERIES_MAX {
             let message = format!("The node already has {QUERIES_MAX} open queries. Try again in a few seconds.");
             return Err(Refusal::new(Code::TooManyRequests, message));
         }
-        open.push(OpenQuery { id: id.clone(), unsent: Some(ask), reply_to: Some(reply_to) });
+        open.push(OpenQuery { id: id.clone(), unsent: Some(query), reply_to: Some(reply_to) });
         drop(queries);
         self.wake(node);
         Ok(QueryTicket { long_polls: Arc::clone(self), node: node.clone(), id, answer })
     }
 
     /// Each ask is sent once.
-    pub(super) fn take_queries(&self, node: &NodeId) -> Vec<Query> {
+    pub(super) fn take_unsent_queries(&self, node: &NodeId) -> Vec<Query> {
         lock(&self.queries).get_mut(node).into_iter().flatten().filter_map(|open| open.unsent.take()).collect()
     }
 
@@ -98,7 +98,7 @@ impl LongPolls {
         }
     }
 
-    pub(super) fn counts(&self) -> LongPollCounts {
+    pub(super) fn poll_and_query_counts(&self) -> LongPollCounts {
         let open_polls = lock(&self.calls).len();
         LongPollCounts { open_polls, open_queries: lock(&self.queries).values().map(Vec::len).sum() }
     }
@@ -106,7 +106,7 @@ impl LongPolls {
 
 impl OpenPoll {
     /// Waits for a ring. One that came since the last wait counts too, so none is lost.
-    pub(crate) async fn woken(&self) {
+    pub(crate) async fn wait_for_wake(&self) {
         self.notify.notified().await;
     }
 
@@ -114,8 +114,8 @@ impl OpenPoll {
         !self.is_registered_in(&lock(&self.long_polls.calls))
     }
 
-    fn is_registered_in(&self, calls: &BTreeMap<NodeId, Arc<Notify>>) -> bool {
-        calls.get(&self.node).is_some_and(|notify| Arc::ptr_eq(notify, &self.notify))
+    fn is_registered_in(&self, polls: &BTreeMap<NodeId, Arc<Notify>>) -> bool {
+        polls.get(&self.node).is_some_and(|notify| Arc::ptr_eq(notify, &self.notify))
     }
 }
 

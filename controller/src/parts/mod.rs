@@ -58,7 +58,7 @@ pub use challenges::Challenges;
 pub use enrollment::{CertificateStatus, Enrollment};
 pub use fleet::{CertificateFacts, Fleet, MachineFacts, NodeCounts, ServerRow, Software};
 pub use history::UsageHistory;
-pub(crate) use jobs::queries::read_answer;
+pub(crate) use jobs::queries::answer_to_view;
 pub use jobs::{JobCounts, Jobs};
 pub use journal::JournalStore;
 pub use labels::FleetLabels;
@@ -68,7 +68,7 @@ pub(crate) use orders::SelectedOrder;
 pub use people::{Applicant, NewSession, OwnerCall, PasskeyStatus, People, SessionUser, VerifiedToken, WaitingPasskey};
 pub use readings::Readings;
 pub use scripts::SavedScripts;
-pub use verifier::{Verifier, read_root};
+pub use verifier::{Verifier, read_root_certificate};
 
 /// All parts. Share it through an [`Arc`].
 pub struct Parts {
@@ -90,30 +90,33 @@ pub struct Parts {
 impl Parts {
     /// Takes the lease of the state directory and loads everything in it. The discovery window starts closed.
     ///
-    /// `secret` is the key for challenges: 32 random bytes, new at each start.
+    /// `challenge_key` is the key for challenges: 32 random bytes, new at each start.
     ///
     /// # Errors
     /// Another controller holds the lease; state that is corrupt, torn, foreign or open to others; no root.
-    pub fn open(config: &Config, clock: Arc<dyn Clock>, secret: [u8; 32]) -> Result<Self, OpenError> {
-        let root = read_root(&config.root_file)?;
+    pub fn open(config: &Config, clock: Arc<dyn Clock>, challenge_key: [u8; 32]) -> Result<Self, OpenError> {
+        let root = read_root_certificate(&config.root_file)?;
         let layout = Layout::open(config)?;
         let Layout { onboarding, requests, removals, identities, responses, .. } = layout;
         let (orders, owner_requests) = (layout.orders, layout.owner_requests);
         let (file, journal) = JournalFile::open(onboarding).map_err(OpenError::Journal)?;
         // A controller that was suspended while another took over the state must not write any of it (F-12).
-        let passkeys = layout.passkeys.guarded(file.lease_guard());
-        let tokens = layout.tokens.guarded(file.lease_guard());
+        let passkeys = layout.passkeys.with_write_guard(file.lease_checker());
+        let tokens = layout.tokens.with_write_guard(file.lease_checker());
         let [requests, removals, identities, orders, owner_requests] =
-            [requests, removals, identities, orders, owner_requests].map(|dir| dir.guarded(file.lease_guard()));
-        let [results, labels, scripts, history] =
-            [layout.results, layout.labels, layout.scripts, layout.history].map(|dir| dir.guarded(file.lease_guard()));
+            [requests, removals, identities, orders, owner_requests]
+                .map(|dir| dir.with_write_guard(file.lease_checker()));
+        let [results, labels, scripts, history] = [layout.results, layout.labels, layout.scripts, layout.history]
+            .map(|dir| dir.with_write_guard(file.lease_checker()));
         let journal = Arc::new(JournalStore::new(file, journal));
         let verifier = Arc::new(Verifier::new(root)?);
-        let challenges = Arc::new(Challenges::new(&secret, config.source_binding, Arc::clone(&clock)));
+        let challenges = Arc::new(Challenges::new(&challenge_key, config.source_binding, Arc::clone(&clock)));
         let now = clock.now();
         // Always start closed: the operator who opened it may not know about the restart.
         journal
-            .change(|journal| journal::close_window(journal, AuditAction::WindowClosedAtStart, CONTROLLER, now))
+            .transact(|journal| {
+                journal::close_discovery_window(journal, AuditAction::WindowClosedAtStart, CONTROLLER, now)
+            })
             .map_err(OpenError::Write)?;
         let foundation = Foundation { clock, challenges, verifier, journal };
         let Foundation { clock, challenges, verifier, journal } = foundation.clone();
@@ -123,7 +126,7 @@ impl Parts {
         let enrollment = Enrollment::open(&foundation, Arc::clone(&fleet), config.names.clone(), config.limits, queue);
         let enrollment = Arc::new(enrollment.map_err(OpenError::Write)?);
         let owner_queue = Arc::new(OwnerQueue::new(owner_requests, layout.owner_responses));
-        owner_queue.remove_leftovers().map_err(OpenError::Write)?;
+        owner_queue.remove_crash_leftovers().map_err(OpenError::Write)?;
         let log = AuditLog::open(layout.audit, now).map_err(OpenError::Audit)?;
         let audit =
             Arc::new(Audit::new(Arc::clone(&clock), Arc::clone(&journal), Arc::clone(&owner_queue), log, records));
@@ -157,8 +160,8 @@ impl Parts {
         let history =
             UsageHistory::open(&foundation, Arc::clone(&fleet), HistoryFiles::new(history), config.history_days);
         // Load this before the first call, or owners would be refused for a second after each start.
-        people.sync_with_worker();
-        orders.sync_trust();
+        people.reload_worker_files();
+        orders.push_trust_to_relay();
         Ok(Self {
             clock,
             challenges,
@@ -180,9 +183,9 @@ impl Parts {
     ///
     /// # Errors
     /// See [`Refusal`]; nothing is changed then.
-    pub fn heartbeat(&self, id: &NodeId, call: &NodeCall, from: IpAddr) -> Result<HeartbeatReply, Refusal> {
+    pub fn handle_heartbeat(&self, id: &NodeId, call: &NodeCall, from: IpAddr) -> Result<HeartbeatReply, Refusal> {
         let AcceptedHeartbeat { reply, orders, caller, at } = self.fleet.handle_heartbeat(id, call, from)?;
-        let orders = self.orders.heartbeat_reply(id, orders.as_ref(), &caller, at);
+        let orders = self.orders.exchange_heartbeat_orders(id, orders.as_ref(), &caller, at);
         Ok(HeartbeatReply { orders, ..reply })
     }
 
@@ -193,9 +196,9 @@ impl Parts {
         if !self.journal.owns_lease() {
             return;
         }
-        self.fleet.write_freezes();
+        self.fleet.write_pending_freezes();
         self.enrollment.tick();
-        self.fleet.sync_with_journal();
+        self.fleet.forget_removed_machines();
         self.people.tick();
         self.orders.tick();
         self.jobs.tick();
@@ -207,8 +210,8 @@ impl Parts {
 
     /// Writes everything still pending. Call it at shutdown, after the last call.
     pub fn flush(&self) {
-        self.fleet.flush();
-        self.audit.flush();
+        self.fleet.flush_dirty_records();
+        self.audit.flush_refusal_counts();
         self.history.flush();
     }
 }

@@ -49,34 +49,34 @@ pub struct Readings {
 
 impl Parts {
     /// Returns the numbers for metrics and health. Blocks on the disk.
-    pub fn readings(&self) -> Readings {
-        let (journal, worker) = (self.journal.read(), self.enrollment.worker_status());
+    pub fn collect_metrics(&self) -> Readings {
+        let (journal, worker) = (self.journal.snapshot(), self.enrollment.worker_status());
         let count = |phase| journal.machines.iter().filter(|machine| machine.phase == phase).count();
-        let JournalCounts { events, writes } = self.journal.counts_since_start(&journal);
+        let JournalCounts { events, writes } = self.journal.event_and_write_counts(&journal);
         Readings {
             phases: MachinePhase::ALL.into_iter().map(|phase| (phase, to_u64(count(phase)))).collect(),
-            nodes: self.fleet.counts(),
+            nodes: self.fleet.count_nodes_by_state(),
             tasks: to_u64(journal.tasks.len()),
             limits: self.enrollment.limits(),
-            window_open: self.enrollment.window_expires_at().is_some(),
+            window_open: self.enrollment.discovery_window_expires_at().is_some(),
             events,
             writes,
             generation: journal.generation,
             journal_writable: self.journal.is_writable(),
-            audit: self.audit.size(),
+            audit: self.audit.line_and_byte_counts(),
             worker_ready: worker.ready,
             worker_checked_at: worker.checked_at,
             counters: self.counters(),
             jobs: self.jobs.counts(),
-            history_failures: self.history.failure_count(),
+            history_failures: self.history.write_failure_count(),
         }
     }
 
     /// Returns the counters since the start, except refusals, which the edge counts.
     pub fn counters(&self) -> CountersView {
         CountersView {
-            public_key_operations: self.verifier.operations(),
-            heartbeats: self.fleet.heartbeat_count(),
+            public_key_operations: self.verifier.public_key_operation_count(),
+            heartbeats: self.fleet.accepted_heartbeat_count(),
             used_challenges: to_u64(self.challenges.used_count()),
             refusals: BTreeMap::new(),
         }

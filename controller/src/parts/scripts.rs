@@ -37,7 +37,11 @@ impl SavedScripts {
     /// # Errors
     /// `script_not_found`.
     pub fn get(&self, name: &ScriptName) -> Result<ScriptView, Refusal> {
-        lock(&self.table).rows().get(name).map(|row| script_view(name, row)).ok_or_else(|| script_not_found(name))
+        lock(&self.table)
+            .rows()
+            .get(name)
+            .map(|row| script_view(name, row))
+            .ok_or_else(|| script_not_found_refusal(name))
     }
 
     /// Saves a script, replacing one of the same name.
@@ -47,24 +51,24 @@ impl SavedScripts {
     pub fn save(
         &self,
         ScriptForm { name, interpreter, script }: ScriptForm,
-        by: &Requester,
+        requester: &Requester,
     ) -> Result<ScriptView, Refusal> {
         let audited = Some(AuditedScript { name: name.clone(), sha256: script.sha256() });
         let mut table = lock(&self.table);
         self.audit.run_audited(
-            by,
+            requester,
             &AuditedChange { script: audited, ..AuditedChange::new(AuditAction::ScriptSaved, None) },
             || {
                 if table.rows().len() >= SCRIPTS_MAX && !table.rows().contains_key(&name) {
                     let message = format!("At most {SCRIPTS_MAX} scripts can be saved. Remove one first.");
                     return Err(Refusal::new(Code::RegistryFull, message));
                 }
-                let saved_by = Label::truncated(&by.actor().to_string())
-                    .ok_or_else(|| Refusal::invalid("The caller has no name."))?;
+                let saved_by = Label::from_str_lossy(&requester.to_event_actor().to_string())
+                    .ok_or_else(|| Refusal::invalid_input("The caller has no name."))?;
                 let row =
                     ScriptRow { schema_version: Version, interpreter, script, saved_at: self.clock.now(), saved_by };
                 let saved = script_view(&name, &row);
-                table.put(name, row).map_err(Refusal::persistence)?;
+                table.put(name, row).map_err(Refusal::persistence_failed)?;
                 Ok(saved)
             },
         )
@@ -74,14 +78,14 @@ impl SavedScripts {
     ///
     /// # Errors
     /// `script_not_found`, `persistence_failed`.
-    pub fn delete(&self, name: &ScriptName, by: &Requester) -> Result<(), Refusal> {
+    pub fn delete(&self, name: &ScriptName, requester: &Requester) -> Result<(), Refusal> {
         let mut table = lock(&self.table);
         let script =
             table.rows().get(name).map(|row| AuditedScript { name: name.clone(), sha256: row.script.sha256() });
         let act = AuditedChange { script, ..AuditedChange::new(AuditAction::ScriptRemoved, None) };
-        self.audit.run_audited(by, &act, || match act.script {
-            Some(_) => table.delete(name).map_err(Refusal::persistence),
-            None => Err(script_not_found(name)),
+        self.audit.run_audited(requester, &act, || match act.script {
+            Some(_) => table.delete(name).map_err(Refusal::persistence_failed),
+            None => Err(script_not_found_refusal(name)),
         })
     }
 }
@@ -98,6 +102,6 @@ fn script_view(name: &ScriptName, row: &ScriptRow) -> ScriptView {
     ScriptView { line, script: row.script.clone() }
 }
 
-fn script_not_found(name: &ScriptName) -> Refusal {
+fn script_not_found_refusal(name: &ScriptName) -> Refusal {
     Refusal::new(Code::ScriptNotFound, format!("No script is saved as {name}."))
 }

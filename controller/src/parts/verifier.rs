@@ -25,7 +25,7 @@ impl Verifier {
         Ok(Self { root, dummy: random::key()?.public().clone(), operations: AtomicU64::new(0) })
     }
 
-    pub(crate) const fn root(&self) -> &Root {
+    pub(crate) const fn root_certificate(&self) -> &Root {
         &self.root
     }
 
@@ -38,13 +38,12 @@ impl Verifier {
         &self.dummy
     }
 
-    /// Counts one public-key operation.
-    pub(super) fn count_operation(&self) {
+    pub(super) fn count_public_key_operation(&self) {
         self.operations.fetch_add(1, Ordering::Relaxed);
     }
 
     /// Public-key operations since the start.
-    pub fn operations(&self) -> u64 {
+    pub fn public_key_operation_count(&self) -> u64 {
         self.operations.load(Ordering::Relaxed)
     }
 }
@@ -53,7 +52,7 @@ impl Verifier {
 ///
 /// # Errors
 /// It cannot be read, or is not a root.
-pub fn read_root(path: &Path) -> Result<Root, Failure> {
+pub fn read_root_certificate(path: &Path) -> Result<Root, Failure> {
     let at = path.display();
     let hint =
         format!("cannot read root-file {at}; copy the root certificate from `lucia-enrollment-worker init` there");

@@ -1,6 +1,6 @@
 //! Views that combine several parts. No lock is held across parts.
 
-use lucia_people::diagnosis::{Diagnosis, DiagnosisInput, refused_orders};
+use lucia_people::diagnosis::{Diagnosis, DiagnosisInput, refused_orders_by_node};
 use lucia_people::host_api::{Message, NodeLine, NodeView, NodesView};
 use lucia_proto::base::code::Code;
 use lucia_proto::base::ids::NodeId;
@@ -14,7 +14,7 @@ use crate::refusal::Refusal;
 
 impl ServerRow {
     /// What needs attention, most urgent first, or empty. `luciactl why` and the node's document say it in sentences.
-    pub(crate) fn attention(&self, now: UnixTime) -> String {
+    pub(crate) fn attention_summary(&self, now: UnixTime) -> String {
         let Self { line: node, sample, directory, orders, refused, failed_check, .. } = self;
         let updates = failed_check.as_ref();
         let known = DiagnosisInput {
@@ -24,21 +24,21 @@ impl ServerRow {
             orders: orders.as_ref(),
             updates,
         };
-        Diagnosis::from_input(&known, refused.clone(), now).summaries().join("; ")
+        Diagnosis::from_input(&known, refused.clone(), now).problem_summaries().join("; ")
     }
 }
 
 impl Parts {
     /// Every node.
-    pub fn nodes(&self) -> NodesView {
+    pub fn list_nodes(&self) -> NodesView {
         let now = self.clock.now();
         let mut nodes = self.fleet.node_lines(now);
-        self.enrollment.add_request_states(nodes.iter_mut(), now);
+        self.enrollment.fill_certificate_request_states(nodes.iter_mut(), now);
         NodesView { server_time: now, nodes, next: None }
     }
 
     /// At most `limit` nodes whose name comes after `after`.
-    pub fn nodes_after(&self, after: Option<&Hostname>, limit: usize) -> NodesView {
+    pub fn list_nodes_after(&self, after: Option<&Hostname>, limit: usize) -> NodesView {
         let (now, mut rows) = (self.clock.now(), self.server_rows());
         rows.retain(|row| Some(&row.line.hostname) > after);
         // Clients check that pages are in byte order.
@@ -48,7 +48,8 @@ impl Parts {
         let next = rows.last().filter(|_| goes_on).map(|row| row.line.hostname.clone());
         let removing = self.orders.nodes_being_removed();
         let line = |row: ServerRow| {
-            let (attention, removing) = (Message::truncated(&row.attention(now)), removing.contains(&row.line.node_id));
+            let (attention, removing) =
+                (Message::from_str_lossy(&row.attention_summary(now)), removing.contains(&row.line.node_id));
             NodeLine { attention, removing, ..row.line }
         };
         NodesView { server_time: now, nodes: rows.into_iter().map(line).collect(), next }
@@ -58,14 +59,14 @@ impl Parts {
     ///
     /// # Errors
     /// `unknown_node`.
-    pub fn node(&self, id: &NodeId) -> Result<NodeView, Refusal> {
+    pub fn node_view(&self, id: &NodeId) -> Result<NodeView, Refusal> {
         // A removed node gets its own error, since the caller may view the records of its removal anyway.
-        let explain_removal = |refusal| match self.orders.removed_node(id) {
+        let explain_removal = |refusal| match self.orders.removal_summary(id) {
             Some(removed) => Refusal::new(Code::UnknownNode, removed.to_string()),
             None => refusal,
         };
-        let (mut view, report) = self.fleet.node_view(id).map_err(explain_removal)?;
-        self.enrollment.add_request_states(std::iter::once(&mut view.node), self.clock.now());
+        let (mut view, report) = self.fleet.node_view_and_orders_report(id).map_err(explain_removal)?;
+        self.enrollment.fill_certificate_request_states(std::iter::once(&mut view.node), self.clock.now());
         view.orders = report.map(|report| self.orders.node_order_status(id, &report));
         Ok(view)
     }
@@ -73,15 +74,17 @@ impl Parts {
     /// Every node by hostname.
     pub fn server_rows(&self) -> Vec<ServerRow> {
         // `why` uses the newest orders.
-        let mut orders = self.orders.drafts(None).map(|view| refused_orders(&view.drafts)).unwrap_or_default();
+        let mut orders =
+            self.orders.list_drafts(None).map(|view| refused_orders_by_node(&view.drafts)).unwrap_or_default();
         let with_orders = |(mut row, report): (ServerRow, Option<OrdersReport>)| {
             let id = &row.line.node_id;
             row.orders = report.map(|report| self.orders.node_order_status(id, &report));
             row.refused = orders.remove(id).unwrap_or_default();
             row
         };
-        let mut servers: Vec<ServerRow> = self.fleet.server_rows().into_iter().map(with_orders).collect();
-        self.enrollment.add_request_states(servers.iter_mut().map(|row| &mut row.line), self.clock.now());
+        let mut servers: Vec<ServerRow> =
+            self.fleet.server_rows_with_order_reports().into_iter().map(with_orders).collect();
+        self.enrollment.fill_certificate_request_states(servers.iter_mut().map(|row| &mut row.line), self.clock.now());
         servers
     }
 }

@@ -20,7 +20,7 @@ use lucia_proto::base::time::UnixTime;
 use lucia_proto::files::audit_chain::AuditChain;
 use thiserror::Error;
 
-use super::layout::{Layout, file_name};
+use super::layout::{Layout, parse_file_name};
 use crate::config::Config;
 
 const FIRST: &str = "audit.jsonl";
@@ -123,29 +123,27 @@ impl AuditLog {
     /// Opens or creates the log, and reads all of it.
     pub(crate) fn open(dir: PrivateDir, now: UnixTime) -> Result<Self, AuditLogError> {
         let mut parts = Vec::new();
-        let chain = read_and_verify(&dir, &list_files(&dir)?, &mut parts)?;
+        let chain = open_and_verify_segments(&dir, &list_segment_files(&dir)?, &mut parts)?;
         let file_max = u64::try_from(AUDIT_FILE_MAX).unwrap_or(u64::MAX);
         let mut log = Self { dir, segments: parts, chain, file_max, pending: Vec::new(), broken: false };
         if log.segments.is_empty() {
-            log.begin_file()?;
+            log.start_next_segment()?;
         }
-        let Some(last) = log.segments.last_mut().filter(|part| part.file.torn_tail() > 0) else { return Ok(log) };
+        let Some(last) = log.segments.last_mut().filter(|part| part.file.torn_tail_len() > 0) else { return Ok(log) };
         let bytes = last.file.truncate_torn_tail().map_err(AuditLogError::File)?;
         tracing::warn!(
             bytes,
             "dropped the last line of the audit log, which a crash had cut off; its call was never answered"
         );
-        log.record(vec![AuditEntry::new(now, AuditActor::Controller, AuditAction::TornLineDropped)])?;
+        log.append_entries(vec![AuditEntry::new(now, AuditActor::Controller, AuditAction::TornLineDropped)])?;
         Ok(log)
     }
 
-    /// Returns the head of the chain.
-    pub(crate) const fn chain(&self) -> AuditChain {
+    pub(crate) const fn chain_head(&self) -> AuditChain {
         self.chain
     }
 
-    /// Returns the total size in bytes.
-    pub(crate) fn bytes(&self) -> u64 {
+    pub(crate) fn size_bytes(&self) -> u64 {
         self.segments.iter().map(|part| part.file.len()).sum()
     }
 
@@ -155,17 +153,17 @@ impl AuditLog {
     }
 
     /// Starts the next file, reusing one that a crash left empty.
-    fn begin_file(&mut self) -> Result<(), AuditLogError> {
+    fn start_next_segment(&mut self) -> Result<(), AuditLogError> {
         let before = self.chain.entries;
-        let name = file_after(before)?;
+        let name = segment_file_name(before)?;
         let file = AppendFile::open(&self.dir, &name, MODE).map_err(AuditLogError::File)?;
-        self.segments.push(Segment { file, path: self.dir.path_of(&name), before, offsets: Vec::new() });
+        self.segments.push(Segment { file, path: self.dir.entry_path(&name), before, offsets: Vec::new() });
         Ok(())
     }
 
     /// Appends entries after any pending ones, with one wait for the disk. On failure they stay pending.
-    pub(crate) fn record(&mut self, notes: Vec<AuditEntry>) -> Result<(), AuditLogError> {
-        self.pending.extend(notes);
+    pub(crate) fn append_entries(&mut self, entries: Vec<AuditEntry>) -> Result<(), AuditLogError> {
+        self.pending.extend(entries);
         if self.broken {
             return Err(AuditLogError::Stopped);
         }
@@ -173,7 +171,7 @@ impl AuditLog {
             return Ok(());
         }
         if self.segments.last().is_none_or(|part| part.file.len() >= self.file_max) {
-            self.begin_file()?;
+            self.start_next_segment()?;
         }
         let part = self.segments.last_mut().ok_or(AuditLogError::Stopped)?;
         let (mut chain, mut text, mut places) = (self.chain, String::new(), Vec::new());
@@ -198,31 +196,40 @@ impl AuditLog {
         })
     }
 
-    /// Returns at most `limit` entries numbered above `after`.
-    pub(crate) fn read(&self, after: u64, limit: usize) -> Result<Vec<AuditEntry>, AuditLogError> {
+    /// Returns at most `limit` entries numbered above `after_sequence`.
+    pub(crate) fn read_entries_after(
+        &self,
+        after_sequence: u64,
+        limit: usize,
+    ) -> Result<Vec<AuditEntry>, AuditLogError> {
         let mut entries = Vec::new();
-        let first = self.segments.partition_point(|part| part.before <= after).saturating_sub(1);
+        let first = self.segments.partition_point(|part| part.before <= after_sequence).saturating_sub(1);
         for part in self.segments.iter().skip(first) {
-            part.read(after, limit, &mut entries)?;
+            part.read_entries_into(after_sequence, limit, &mut entries)?;
         }
         Ok(entries)
     }
 }
 
 impl Segment {
-    fn read(&self, after: u64, limit: usize, entries: &mut Vec<AuditEntry>) -> Result<(), AuditLogError> {
-        let skipped = after.saturating_sub(self.before) / STRIDE;
+    fn read_entries_into(
+        &self,
+        after_sequence: u64,
+        limit: usize,
+        entries: &mut Vec<AuditEntry>,
+    ) -> Result<(), AuditLogError> {
+        let skipped = after_sequence.saturating_sub(self.before) / STRIDE;
         let place = usize::try_from(skipped).ok().and_then(|at| self.offsets.get(at));
         let Some(mut offset) = place.copied() else { return Ok(()) };
         let mut number = self.before + skipped * STRIDE;
         while entries.len() < limit {
-            let bytes = self.file.read_from(offset, CHUNK).map_err(AuditLogError::File)?;
+            let bytes = self.file.read_lines_from(offset, CHUNK).map_err(AuditLogError::File)?;
             if bytes.is_empty() {
                 break;
             }
             for line in bytes.split_inclusive(|byte| *byte == b'\n') {
                 number += 1;
-                if number > after && entries.len() < limit {
+                if number > after_sequence && entries.len() < limit {
                     // The chain was verified at the start. A line changed since then is detected here.
                     let entry = json::from_slice(line, AUDIT_LINE_MAX, JSON_DEPTH_MAX);
                     let entry = entry.map_err(|source| AuditError::Line { number, source });
@@ -235,14 +242,13 @@ impl Segment {
     }
 }
 
-/// Returns the name of the file that starts after `lines` lines.
-fn file_after(lines: u64) -> Result<FileName, Failure> {
-    let text = if lines == 0 { FIRST.to_owned() } else { format!("audit-{:020}.jsonl", lines + 1) };
-    file_name(&text)
+fn segment_file_name(preceding_lines: u64) -> Result<FileName, Failure> {
+    let text = if preceding_lines == 0 { FIRST.to_owned() } else { format!("audit-{:020}.jsonl", preceding_lines + 1) };
+    parse_file_name(&text)
 }
 
 /// Returns how many lines precede this file, or `None` if it is not an audit file.
-fn lines_before(file: &FileName) -> Option<u64> {
+fn parse_preceding_line_count(file: &FileName) -> Option<u64> {
     if file.as_str() == FIRST {
         return Some(0);
     }
@@ -252,7 +258,7 @@ fn lines_before(file: &FileName) -> Option<u64> {
 }
 
 /// Lists the files in order.
-fn list_files(dir: &PrivateDir) -> Result<Vec<(u64, FileName)>, Failure> {
+fn list_segment_files(dir: &PrivateDir) -> Result<Vec<(u64, FileName)>, Failure> {
     let listing = dir.list(AUDIT_FILES_MAX).or_failed("cannot list the audit directory")?;
     if !listing.complete {
         let path = dir.path().display();
@@ -260,20 +266,21 @@ fn list_files(dir: &PrivateDir) -> Result<Vec<(u64, FileName)>, Failure> {
             "{path} holds too many files; move away any that are not part of the audit log"
         )));
     }
-    let mut names: Vec<_> = listing.names.into_iter().filter_map(|name| Some((lines_before(&name)?, name))).collect();
+    let mut names: Vec<_> =
+        listing.names.into_iter().filter_map(|name| Some((parse_preceding_line_count(&name)?, name))).collect();
     names.sort();
     Ok(names)
 }
 
 /// Reads all files and verifies the chain across them.
-fn read_and_verify(
+fn open_and_verify_segments(
     dir: &PrivateDir,
     names: &[(u64, FileName)],
-    parts: &mut Vec<Segment>,
+    segments: &mut Vec<Segment>,
 ) -> Result<AuditChain, AuditLogError> {
     let mut chain = AuditChain::default();
     for (at, (before, name)) in names.iter().enumerate() {
-        let path = dir.path_of(name);
+        let path = dir.entry_path(name);
         if *before != chain.entries {
             return Err(AuditLogError::Gap { path, found: *before, whole: chain.entries });
         }
@@ -281,11 +288,11 @@ fn read_and_verify(
         let mut part = Segment { file, path, before: *before, offsets: Vec::new() };
         part.verify_and_index(&mut chain)?;
         // Only the last file is being written.
-        if part.file.torn_tail() > 0 && at + 1 < names.len() {
+        if part.file.torn_tail_len() > 0 && at + 1 < names.len() {
             let source = AuditError::Cut { number: chain.entries };
             return Err(AuditLogError::Damaged { path: part.path, source });
         }
-        parts.push(part);
+        segments.push(part);
     }
     Ok(chain)
 }
@@ -294,7 +301,7 @@ impl Segment {
     fn verify_and_index(&mut self, chain: &mut AuditChain) -> Result<(), AuditLogError> {
         let mut offset = 0_u64;
         loop {
-            let bytes = self.file.read_from(offset, CHUNK).map_err(AuditLogError::File)?;
+            let bytes = self.file.read_lines_from(offset, CHUNK).map_err(AuditLogError::File)?;
             if bytes.is_empty() {
                 return Ok(());
             }
@@ -316,10 +323,10 @@ impl Segment {
 /// # Errors
 /// See [`AuditLogError`].
 pub fn verify_audit(config: &Config) -> Result<AuditReport, AuditLogError> {
-    let dir = Layout::audit(config).or_failed("cannot use the audit directory")?;
+    let dir = Layout::open_audit_dir(config).or_failed("cannot use the audit directory")?;
     let mut parts = Vec::new();
-    let chain = read_and_verify(&dir, &list_files(&dir)?, &mut parts)?;
+    let chain = open_and_verify_segments(&dir, &list_segment_files(&dir)?, &mut parts)?;
     let (files, bytes) = (parts.len(), parts.iter().map(|part| part.file.len()).sum());
     let last = parts.pop().ok_or_else(|| AuditLogError::Missing { path: dir.path().join(FIRST) })?;
-    Ok(AuditReport { path: last.path, files, bytes, chain, torn: last.file.torn_tail() })
+    Ok(AuditReport { path: last.path, files, bytes, chain, torn: last.file.torn_tail_len() })
 }

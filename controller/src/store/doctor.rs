@@ -3,12 +3,12 @@
 use std::path::PathBuf;
 
 use lucia_daemon::failure::{Failure, OrFailed as _};
-use lucia_durable::{DirRules, FileName, Lease, Marker, PrivateDir, ReadError, RuleBreach};
+use lucia_durable::{DirRules, FileName, Lease, MarkerState, PrivateDir, ReadError, RuleBreach};
 use lucia_proto::files::journal::Journal;
 
 use super::drafts::OrderFiles;
 use super::history::HistoryFiles;
-use super::journal_file::{ENTRIES_MAX, JournalFileError, JournalFileNames, MARKER, read};
+use super::journal_file::{ENTRIES_MAX, JournalFileError, JournalFileNames, MARKER, read_journal};
 use super::json_file::JsonFileError;
 use super::layout::{Layout, SHARED_FILE};
 use super::table::{FileTable, LabelsRow, ScriptRow};
@@ -78,7 +78,7 @@ impl Generation {
         [Self::Current, Self::First, Self::Second, Self::Third].get(usize::from(number)).copied()
     }
 
-    fn file(self, names: &JournalFileNames) -> &FileName {
+    fn file_name(self, names: &JournalFileNames) -> &FileName {
         let [first, second, third] = &names.former;
         match self {
             Self::Current => &names.state,
@@ -98,10 +98,10 @@ const UNWRITABLE: &str = "cannot write the journal";
 ///
 /// # Errors
 /// The directory cannot be opened at all.
-pub fn doctor(config: &Config) -> Result<Report, Failure> {
-    let dir = Layout::onboarding(config).or_failed(NO_DIRECTORY)?;
+pub fn diagnose_state(config: &Config) -> Result<Report, Failure> {
+    let dir = Layout::open_journal_dir(config).or_failed(NO_DIRECTORY)?;
     let names = JournalFileNames::new()?;
-    let look = |file: &FileName| Finding { path: dir.path_of(file), health: health(&dir, file) };
+    let look = |file: &FileName| Finding { path: dir.entry_path(file), health: journal_file_health(&dir, file) };
     let state = look(&names.state);
     let former: Vec<Finding> = names.former.iter().map(look).collect();
     let marker = Lease::read_marker(&dir, &names.lease, MARKER);
@@ -113,7 +113,7 @@ pub fn doctor(config: &Config) -> Result<Report, Failure> {
             hints.push(error_chain(error));
             false
         }
-        Ok(Marker::Absent) if exists => {
+        Ok(MarkerState::Absent) if exists => {
             hints.push(
                 "the lease is missing, so this journal came from elsewhere; if it is the right one, adopt it with \
                  `lucia-controller doctor --restore 0`"
@@ -121,12 +121,12 @@ pub fn doctor(config: &Config) -> Result<Report, Failure> {
             );
             false
         }
-        Ok(Marker::Absent | Marker::Starting) => whole || !exists,
-        Ok(Marker::Present) => whole,
+        Ok(MarkerState::Absent | MarkerState::Starting) => whole || !exists,
+        Ok(MarkerState::Present) => whole,
     };
     if let Health::Refused(reason) = &state.health {
         hints.push(format!("{reason}; this needs no restore. Then run `lucia-controller doctor` again"));
-    } else if !whole && (exists || matches!(marker, Ok(Marker::Present))) {
+    } else if !whole && (exists || matches!(marker, Ok(MarkerState::Present))) {
         let whole = |(finding, _): &(&Finding, _)| matches!(finding.health, Health::Intact { .. });
         let mut refused = former.iter().filter_map(|finding| match &finding.health {
             Health::Refused(reason) => Some(reason),
@@ -144,34 +144,34 @@ pub fn doctor(config: &Config) -> Result<Report, Failure> {
         }
     }
     let lease = match marker {
-        Ok(Marker::Absent) => Health::Missing,
-        Ok(Marker::Starting) => Health::Lease("left by an interrupted first start".to_owned()),
-        Ok(Marker::Present) => Health::Lease("ok".to_owned()),
+        Ok(MarkerState::Absent) => Health::Missing,
+        Ok(MarkerState::Starting) => Health::Lease("left by an interrupted first start".to_owned()),
+        Ok(MarkerState::Present) => Health::Lease("ok".to_owned()),
         Err(error) => Health::Damaged(error_chain(&error)),
     };
-    let lease = Finding { path: dir.path_of(&names.lease), health: lease };
+    let lease = Finding { path: dir.entry_path(&names.lease), health: lease };
     let findings = [state].into_iter().chain(former).chain([lease]).collect();
-    let faults = order_faults(config);
+    let faults = order_store_faults(config);
     hints.extend(faults.iter().map(|fault| error_chain(fault)));
     if let Ok(dir) = PrivateDir::open(&config.state_dir.join("history"), DirRules::private()) {
-        hints.extend(HistoryFiles::new(dir).faults().iter().map(|fault| error_chain(&**fault)));
+        hints.extend(HistoryFiles::new(dir).find_faulty_files().iter().map(|fault| error_chain(&**fault)));
     }
     Ok(Report { healthy: healthy && faults.is_empty(), findings, hints })
 }
 
 /// Orders, labels and saved scripts that would stop the start. A damaged result does not.
-fn order_faults(config: &Config) -> Vec<JsonFileError> {
+fn order_store_faults(config: &Config) -> Vec<JsonFileError> {
     let faults = |path: &str, find: fn(&PrivateDir) -> Vec<JsonFileError>| {
         PrivateDir::open(&config.state_dir.join(path), DirRules::private()).map(|dir| find(&dir)).unwrap_or_default()
     };
-    let mut all = faults("orders", OrderFiles::faults);
-    all.extend(faults("orders/labels", FileTable::<LabelsRow>::faults));
-    all.extend(faults("orders/scripts", FileTable::<ScriptRow>::faults));
+    let mut all = faults("orders", OrderFiles::find_faulty_files);
+    all.extend(faults("orders/labels", FileTable::<LabelsRow>::find_faulty_files));
+    all.extend(faults("orders/scripts", FileTable::<ScriptRow>::find_faulty_files));
     all
 }
 
-fn health(dir: &PrivateDir, file: &FileName) -> Health {
-    match read(dir, file) {
+fn journal_file_health(dir: &PrivateDir, file: &FileName) -> Health {
+    match read_journal(dir, file) {
         Ok(None) => Health::Missing,
         Ok(Some(Journal { generation, machines, tasks, .. })) => {
             Health::Intact { generation, machines: machines.len(), tasks: tasks.len() }
@@ -197,24 +197,26 @@ const fn may_be_intact(error: &ReadError) -> bool {
 /// # Errors
 /// A controller is running, the generation is damaged, or the disk fails. Nothing is changed then.
 pub fn restore(config: &Config, generation: Generation) -> Result<(), Failure> {
-    let dir = Layout::onboarding(config).or_failed(NO_DIRECTORY)?;
+    let dir = Layout::open_journal_dir(config).or_failed(NO_DIRECTORY)?;
     let names = JournalFileNames::new()?;
-    let mut lease = Lease::take(&dir, &names.lease, MARKER, "lucia-controller doctor --restore").or_failed(NO_LEASE)?;
-    dir.remove_leftovers(ENTRIES_MAX).or_failed(UNWRITABLE)?;
-    let file = generation.file(&names);
-    let journal = read(&dir, file)
+    let mut lease =
+        Lease::try_acquire(&dir, &names.lease, MARKER, "lucia-controller doctor --restore").or_failed(NO_LEASE)?;
+    dir.remove_pending_files(ENTRIES_MAX).or_failed(UNWRITABLE)?;
+    let file = generation.file_name(&names);
+    let journal = read_journal(&dir, file)
         .or_failed("cannot restore the chosen generation")?
-        .ok_or_else(|| Failure::new(format!("{} is missing", dir.path_of(file).display())))?;
+        .ok_or_else(|| Failure::new(format!("{} is missing", dir.entry_path(file).display())))?;
     if generation != Generation::Current {
         let bytes = journal.to_bytes().or_failed(UNWRITABLE)?;
         let max = u64::try_from(lucia_proto::base::limits::JOURNAL_MAX).unwrap_or(u64::MAX);
         // If it cannot even be read (wrong owner, too large), let the write report the error.
-        if let Ok(lucia_durable::Loaded::Found(former)) = dir.read(&names.state, max, super::journal_file::file_rules())
+        if let Ok(lucia_durable::FileContents::Found(former)) =
+            dir.read(&names.state, max, super::journal_file::file_rules())
         {
-            let backup = super::layout::file_name("state.json.before-restore")?;
+            let backup = super::layout::parse_file_name("state.json.before-restore")?;
             dir.replace(&backup, &former, SHARED_FILE).or_failed(UNWRITABLE)?;
         }
         dir.replace(&names.state, &bytes, SHARED_FILE).or_failed(UNWRITABLE)?;
     }
-    lease.confirm(&dir).or_failed(NO_LEASE)
+    lease.write_marker(&dir).or_failed(NO_LEASE)
 }

@@ -18,7 +18,7 @@ use lucia_proto::orders::{Draft, OrderId, OrderKind, OrderSignature};
 use serde::{Deserialize, Serialize};
 
 use super::json_file::{JsonFile, JsonFileError};
-use super::layout::{file_of, id_of};
+use super::layout::{file_name_for_id, id_from_file_name};
 
 /// The format of jobs and later kinds. The others have format 1.
 const JOBS_FORMAT: u64 = 2;
@@ -120,7 +120,6 @@ fn predates_jobs(kind: OrderKind) -> bool {
 }
 
 impl OrderRow {
-    /// Creates an unsigned draft.
     pub(crate) const fn new(draft: Draft, drafted_by: Label, at: UnixTime) -> Self {
         Self {
             schema_version: 1,
@@ -156,37 +155,37 @@ impl OrderFiles {
     }
 
     /// Loads every draft. An unreadable one is an error and is never skipped.
-    pub(crate) fn load(&self) -> Result<Vec<OrderRow>, JsonFileError> {
-        let ids = ORDER.list_ids(&self.dir, ENTRIES_MAX, DRAFTS_MAX)?;
-        ids.iter().filter_map(|id| read_order(&self.dir, &file_of(id), id).transpose()).collect()
+    pub(crate) fn load_all(&self) -> Result<Vec<OrderRow>, JsonFileError> {
+        let ids = ORDER.clean_and_list_ids(&self.dir, ENTRIES_MAX, DRAFTS_MAX)?;
+        ids.iter().filter_map(|id| read_order(&self.dir, &file_name_for_id(id), id).transpose()).collect()
     }
 
     /// Every file that would make `load` fail. Changes nothing.
-    pub(super) fn faults(dir: &PrivateDir) -> Vec<JsonFileError> {
+    pub(super) fn find_faulty_files(dir: &PrivateDir) -> Vec<JsonFileError> {
         let files = dir.list(ENTRIES_MAX).map(|listing| listing.names).unwrap_or_default();
-        files.iter().filter_map(|file| read_order(dir, file.as_str(), &id_of(file)?).err()).collect()
+        files.iter().filter_map(|file| read_order(dir, file.as_str(), &id_from_file_name(file)?).err()).collect()
     }
 
     pub(crate) fn write(&self, id: &OrderId, row: &OrderRow) -> Result<(), JsonFileError> {
         let sequence = row.sequence.filter(|_| row.schema_version == JOBS_FORMAT);
-        ORDER.write(&self.dir, &file_of(id), &OrderRow { sequence, ..row.clone() })
+        ORDER.write(&self.dir, &file_name_for_id(id), &OrderRow { sequence, ..row.clone() })
     }
 
     /// Removes a draft if it exists.
     pub(crate) fn remove(&self, id: &OrderId) -> Result<(), JsonFileError> {
-        ORDER.remove(&self.dir, &file_of(id))
+        ORDER.remove(&self.dir, &file_name_for_id(id))
     }
 }
 
 pub(super) fn read_order(dir: &PrivateDir, file: &str, id: &OrderId) -> Result<Option<OrderRow>, JsonFileError> {
-    let Some(row) = ORDER.read_up_to::<OrderRow>(JOBS_FORMAT, dir, file)? else { return Ok(None) };
+    let Some(row) = ORDER.read_versioned::<OrderRow>(JOBS_FORMAT, dir, file)? else { return Ok(None) };
     if !(1..=JOBS_FORMAT).contains(&row.schema_version) {
-        return Err(ORDER.damaged(dir, file)(OutOfBounds { field: "schemaVersion", rule: "1 or 2" }));
+        return Err(ORDER.damaged_error_mapper(dir, file)(OutOfBounds { field: "schemaVersion", rule: "1 or 2" }));
     }
     let found = OrderId::from_head_json(&row.draft.head_json);
     if found != *id {
         return Err(JsonFileError::WrongId { path: dir.path().join(file), found: found.to_string() });
     }
-    row.draft.parse().map_err(ORDER.damaged(dir, file))?;
+    row.draft.parse().map_err(ORDER.damaged_error_mapper(dir, file))?;
     Ok(Some(row))
 }

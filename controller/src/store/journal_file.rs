@@ -10,13 +10,14 @@ use std::sync::Arc;
 
 use lucia_daemon::failure::{Failure, OrFailed as _};
 use lucia_durable::{
-    DirError, FileName, FileRules, Format, Lease, LeaseError, Loaded, Marker, Owner, PrivateDir, ReadError, WriteError,
+    DirError, FileContents, FileName, FileRules, FormatVersion, Lease, LeaseError, MarkerState, Owner, PrivateDir,
+    ReadError, WriteError,
 };
 use lucia_proto::base::limits::JOURNAL_MAX;
 use lucia_proto::files::journal::{Journal, JournalError};
 use thiserror::Error;
 
-use super::layout::{SHARED_FILE, file_name};
+use super::layout::{SHARED_FILE, parse_file_name};
 
 /// First line of the lease once there is state.
 pub(crate) const MARKER: &[u8] = b"Lucia.Onboarding.v1";
@@ -112,35 +113,41 @@ pub(crate) struct JournalFileNames {
 
 impl JournalFileNames {
     pub(crate) fn new() -> Result<Self, Failure> {
-        let former = |at| file_name(&format!("{STATE}.{at}"));
+        let former = |at| parse_file_name(&format!("{STATE}.{at}"));
         Ok(Self {
-            state: file_name(STATE)?,
+            state: parse_file_name(STATE)?,
             former: [former(1)?, former(2)?, former(3)?],
             lease: FileName::hidden(LEASE).or_failed("invalid file name for the lease")?,
         })
     }
 }
 
-/// The requirements on a journal file.
 pub(crate) const fn file_rules() -> FileRules {
     FileRules { mode: SHARED_FILE, owner: Owner::Us }
 }
 
 /// Reads one of the journal's files; `None` when it is not there.
-pub(crate) fn read(dir: &PrivateDir, file: &FileName) -> Result<Option<Journal>, JournalFileError> {
+pub(crate) fn read_journal(dir: &PrivateDir, file: &FileName) -> Result<Option<Journal>, JournalFileError> {
     let max = u64::try_from(JOURNAL_MAX).unwrap_or(u64::MAX);
-    let bytes = dir.read_as(file, max, file_rules(), Format::version(4)).map_err(JournalFileError::Read)?.found();
+    let bytes = dir
+        .read_versioned(file, max, file_rules(), FormatVersion::in_version_field(4))
+        .map_err(JournalFileError::Read)?
+        .into_bytes();
     let journal = bytes.as_deref().map(Journal::from_bytes).transpose();
-    journal.map_err(|source| JournalFileError::Damaged { path: dir.path_of(file), source })
+    journal.map_err(|source| JournalFileError::Damaged { path: dir.entry_path(file), source })
 }
 
-/// Checks that a directory in which no controller has started is empty, except for `ours` hidden files.
-fn check_unwritten(dir: &PrivateDir, names: &JournalFileNames, ours: usize) -> Result<(), JournalFileError> {
+/// Checks that a directory in which no controller has started is empty, except for `own_hidden_files` hidden files.
+fn check_dir_is_unused(
+    dir: &PrivateDir,
+    names: &JournalFileNames,
+    own_hidden_files: usize,
+) -> Result<(), JournalFileError> {
     if dir.exists(&names.state).map_err(JournalFileError::Dir)? {
-        return Err(JournalFileError::Foreign { path: dir.path_of(&names.state) });
+        return Err(JournalFileError::Foreign { path: dir.entry_path(&names.state) });
     }
     let listing = dir.list(ENTRIES_MAX).map_err(JournalFileError::Dir)?;
-    if !listing.names.is_empty() || listing.ignored > ours || !listing.complete {
+    if !listing.names.is_empty() || listing.ignored > own_hidden_files || !listing.complete {
         return Err(JournalFileError::NotEmpty { path: dir.path().to_owned() });
     }
     Ok(())
@@ -151,22 +158,23 @@ impl JournalFile {
     pub(crate) fn open(dir: PrivateDir) -> Result<(Self, Journal), JournalFileError> {
         let names = JournalFileNames::new().map_err(JournalFileError::Name)?;
         // Check before creating the lease: if a refusal left one behind, the next start would not refuse.
-        if Lease::read_marker(&dir, &names.lease, MARKER).map_err(JournalFileError::Lease)? == Marker::Absent {
-            check_unwritten(&dir, &names, 0)?;
+        if Lease::read_marker(&dir, &names.lease, MARKER).map_err(JournalFileError::Lease)? == MarkerState::Absent {
+            check_dir_is_unused(&dir, &names, 0)?;
         }
         let description = format!("lucia-controller, pid {}", std::process::id());
-        let mut lease = Lease::take(&dir, &names.lease, MARKER, &description).map_err(JournalFileError::Lease)?;
-        let path = || dir.path_of(&names.state);
+        let mut lease =
+            Lease::try_acquire(&dir, &names.lease, MARKER, &description).map_err(JournalFileError::Lease)?;
+        let path = || dir.entry_path(&names.state);
         let exists = dir.exists(&names.state).map_err(JournalFileError::Dir)?;
-        match (lease.found(), exists) {
-            (Marker::Present, false) => return Err(JournalFileError::Lost { path: path() }),
+        match (lease.marker_state(), exists) {
+            (MarkerState::Present, false) => return Err(JournalFileError::Lost { path: path() }),
             // Check again under the lease, which is the only hidden file.
-            (Marker::Absent, _) => check_unwritten(&dir, &names, 1)?,
-            (Marker::Starting, _) | (Marker::Present, true) => {
-                dir.remove_leftovers(ENTRIES_MAX).map_err(JournalFileError::Write)?;
+            (MarkerState::Absent, _) => check_dir_is_unused(&dir, &names, 1)?,
+            (MarkerState::Starting, _) | (MarkerState::Present, true) => {
+                dir.remove_pending_files(ENTRIES_MAX).map_err(JournalFileError::Write)?;
             }
         }
-        let journal = match read(&dir, &names.state)? {
+        let journal = match read_journal(&dir, &names.state)? {
             Some(journal) => journal,
             None => {
                 let journal = Journal::empty();
@@ -175,18 +183,18 @@ impl JournalFile {
                 journal
             }
         };
-        lease.confirm(&dir).map_err(JournalFileError::Lease)?;
+        lease.write_marker(&dir).map_err(JournalFileError::Lease)?;
         Ok((Self { dir: Arc::new(dir), names, lease: Arc::new(lease) }, journal))
     }
 
     /// Checks that this process still holds the lease, which also covers the other directories.
     pub(crate) fn check_lease(&self) -> Result<(), LeaseError> {
-        self.lease.check(&self.dir)
+        self.lease.check_still_owned(&self.dir)
     }
 
     /// Returns the lease check that runs before each write to the other directories.
-    pub(crate) fn lease_guard(&self) -> impl Fn() -> io::Result<()> + Send + Sync + use<> {
-        self.lease.guard(&self.dir)
+    pub(crate) fn lease_checker(&self) -> impl Fn() -> io::Result<()> + Send + Sync + use<> {
+        self.lease.write_guard(&self.dir)
     }
 
     /// Replaces the journal with `bytes`, of generation `generation`; the previous one becomes `state.json.1`. On any
@@ -198,7 +206,9 @@ impl JournalFile {
         let mut files: Vec<(FileName, Vec<u8>)> = Vec::new();
         let mut shift = |from: &FileName, to: &FileName| -> Result<(), JournalFileError> {
             let max = u64::try_from(JOURNAL_MAX).unwrap_or(u64::MAX);
-            if let Loaded::Found(bytes) = self.dir.read(from, max, file_rules()).map_err(JournalFileError::Read)? {
+            if let FileContents::Found(bytes) =
+                self.dir.read(from, max, file_rules()).map_err(JournalFileError::Read)?
+            {
                 files.push((to.clone(), bytes));
             }
             Ok(())

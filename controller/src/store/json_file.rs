@@ -5,14 +5,14 @@ use std::path::PathBuf;
 use std::str::FromStr;
 
 use lucia_daemon::failure::{Cause, Failure};
-use lucia_durable::{FileRules, Format, Loaded, PrivateDir};
+use lucia_durable::{FileContents, FileRules, FormatVersion, PrivateDir};
 use lucia_proto::base::json::{self};
 use lucia_proto::base::limits::JSON_DEPTH_MAX;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use thiserror::Error;
 
-use super::layout::{file_name, id_of};
+use super::layout::{id_from_file_name, parse_file_name};
 
 pub(super) const MODE: u32 = 0o600;
 pub(super) const ENCODED: &str = "encoded as JSON; this is a bug, please report it";
@@ -44,12 +44,15 @@ pub(crate) struct JsonFile {
 
 impl JsonFile {
     /// For `map_err`: such a file cannot be read, written, and so on.
-    pub(super) fn cannot_be<E: Into<Cause>>(self, done: &str) -> impl FnOnce(E) -> JsonFileError {
-        move |source| Failure::with_context(format!("{} cannot be {done}", self.what), source).into()
+    pub(super) fn io_error_mapper<E: Into<Cause>>(self, failed_action: &str) -> impl FnOnce(E) -> JsonFileError {
+        move |source| Failure::with_context(format!("{} cannot be {failed_action}", self.what), source).into()
     }
 
-    /// For `map_err`: the file's content is invalid.
-    pub(super) fn damaged<E: Into<Cause>>(self, dir: &PrivateDir, file: &str) -> impl FnOnce(E) -> JsonFileError {
+    pub(super) fn damaged_error_mapper<E: Into<Cause>>(
+        self,
+        dir: &PrivateDir,
+        file: &str,
+    ) -> impl FnOnce(E) -> JsonFileError {
         move |source| JsonFileError::Damaged {
             path: dir.path().join(file),
             without: self.without,
@@ -57,22 +60,22 @@ impl JsonFile {
         }
     }
 
-    /// Removes leftovers of a crash from its directory, scanning at most `most` entries.
-    pub(super) fn remove_leftovers(self, dir: &PrivateDir, most: usize) -> Result<(), JsonFileError> {
-        dir.remove_leftovers(most).map(drop).map_err(self.cannot_be("cleaned up"))
+    /// Removes leftovers of a crash from its directory, scanning at most `max_entries` entries.
+    pub(super) fn remove_temp_files(self, dir: &PrivateDir, max_entries: usize) -> Result<(), JsonFileError> {
+        dir.remove_pending_files(max_entries).map(drop).map_err(self.io_error_mapper("cleaned up"))
     }
 
-    /// Cleans a directory of at most `entries` entries, and returns the ids of at most `most` files in it.
-    pub(super) fn list_ids<T: FromStr>(
+    /// Cleans a directory of at most `max_entries` entries, and returns the ids of at most `max_ids` files in it.
+    pub(super) fn clean_and_list_ids<T: FromStr>(
         self,
         dir: &PrivateDir,
-        entries: usize,
-        most: usize,
+        max_entries: usize,
+        max_ids: usize,
     ) -> Result<Vec<T>, JsonFileError> {
-        self.remove_leftovers(dir, entries)?;
-        let listing = dir.list(entries).map_err(self.cannot_be("listed"))?;
-        let ids: Vec<T> = listing.names.iter().filter_map(id_of).collect();
-        if !listing.complete || ids.len() > most {
+        self.remove_temp_files(dir, max_entries)?;
+        let listing = dir.list(max_entries).map_err(self.io_error_mapper("listed"))?;
+        let ids: Vec<T> = listing.names.iter().filter_map(id_from_file_name).collect();
+        if !listing.complete || ids.len() > max_ids {
             let what =
                 format!("{} holds too many files; move away any that is not {}", dir.path().display(), self.what);
             return Err(Failure::new(what).into());
@@ -80,32 +83,36 @@ impl JsonFile {
         Ok(ids)
     }
 
-    /// Reads the file if it exists.
     pub(super) fn read<T: DeserializeOwned>(self, dir: &PrivateDir, file: &str) -> Result<Option<T>, JsonFileError> {
-        self.read_up_to(1, dir, file)
+        self.read_versioned(1, dir, file)
     }
 
     /// Reads a file that has several formats.
-    pub(super) fn read_up_to<T: DeserializeOwned>(
+    pub(super) fn read_versioned<T: DeserializeOwned>(
         self,
-        format: u64,
+        max_format: u64,
         dir: &PrivateDir,
         file: &str,
     ) -> Result<Option<T>, JsonFileError> {
         let max = u64::try_from(self.max).unwrap_or(u64::MAX);
-        let loaded = dir.read_as(&file_name(file)?, max, FileRules::private(), Format::schema(format));
-        let Loaded::Found(bytes) = loaded.map_err(self.cannot_be("read"))? else { return Ok(None) };
-        json::from_slice(&bytes, self.max, JSON_DEPTH_MAX).map(Some).map_err(self.damaged(dir, file))
+        let loaded = dir.read_versioned(
+            &parse_file_name(file)?,
+            max,
+            FileRules::private(),
+            FormatVersion::in_schema_version_field(max_format),
+        );
+        let FileContents::Found(bytes) = loaded.map_err(self.io_error_mapper("read"))? else { return Ok(None) };
+        json::from_slice(&bytes, self.max, JSON_DEPTH_MAX).map(Some).map_err(self.damaged_error_mapper(dir, file))
     }
 
     /// Replaces the file.
     pub(super) fn write<T: Serialize>(self, dir: &PrivateDir, file: &str, value: &T) -> Result<(), JsonFileError> {
-        let text = json::to_string(value).map_err(self.cannot_be(ENCODED))?;
-        dir.replace(&file_name(file)?, text.as_bytes(), MODE).map_err(self.cannot_be("written"))
+        let text = json::to_string(value).map_err(self.io_error_mapper(ENCODED))?;
+        dir.replace(&parse_file_name(file)?, text.as_bytes(), MODE).map_err(self.io_error_mapper("written"))
     }
 
     /// Removes the file if it exists.
     pub(super) fn remove(self, dir: &PrivateDir, file: &str) -> Result<(), JsonFileError> {
-        dir.remove(&file_name(file)?).map(drop).map_err(self.cannot_be("removed"))
+        dir.remove_if_exists(&parse_file_name(file)?).map(drop).map_err(self.io_error_mapper("removed"))
     }
 }

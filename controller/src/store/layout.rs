@@ -69,14 +69,15 @@ pub(crate) struct ResponseDir {
 impl Layout {
     /// Creates the controller's missing directories and opens all of them.
     pub(crate) fn open(config: &Config) -> Result<Self, Failure> {
-        let group = group_id(config)?;
+        let group = configured_group_id(config)?;
         let shared = DirRules { mode: SHARED, owner: Owner::Us, group };
         let roots = DirRules { owner: Owner::Uid(0), ..shared };
-        let state =
-            open_parent(PrivateDir::open(&config.state_dir, roots), || PrivateDir::create(&config.state_dir, shared))?;
-        let at = file_name("nodes")?;
-        let nodes = open_parent(state.subdir(&at, roots), || state.create_subdir(&at, shared))?;
-        let worker = worker_owner(config)?;
+        let state = open_root_or_own_dir(PrivateDir::open(&config.state_dir, roots), || {
+            PrivateDir::create(&config.state_dir, shared)
+        })?;
+        let at = parse_file_name("nodes")?;
+        let nodes = open_root_or_own_dir(state.subdir(&at, roots), || state.create_subdir(&at, shared))?;
+        let worker = worker_file_owner(config)?;
         let rules = DirRules { mode: SHARED, owner: worker, group };
         let responses = ResponseDir { path: nodes.path().join("enrollment-responses"), rules };
         let owner_responses = ResponseDir { path: nodes.path().join("owner-responses"), rules };
@@ -106,73 +107,73 @@ impl Layout {
     }
 
     /// Opens only the audit directory, without changing it.
-    pub(crate) fn audit(config: &Config) -> Result<PrivateDir, Failure> {
+    pub(crate) fn open_audit_dir(config: &Config) -> Result<PrivateDir, Failure> {
         PrivateDir::open(&config.state_dir.join("audit"), DirRules::private()).or_failed(UNUSABLE)
     }
 
     /// Opens only the journal's directory, without changing it, for `doctor`.
-    pub(crate) fn onboarding(config: &Config) -> Result<PrivateDir, Failure> {
-        let rules = DirRules { mode: SHARED, owner: Owner::Us, group: group_id(config)? };
+    pub(crate) fn open_journal_dir(config: &Config) -> Result<PrivateDir, Failure> {
+        let rules = DirRules { mode: SHARED, owner: Owner::Us, group: configured_group_id(config)? };
         PrivateDir::open(&config.state_dir.join("onboarding"), rules).or_failed(UNUSABLE)
     }
 }
 
 /// Opens a parent directory that belongs to root or to us.
-fn open_parent(
-    roots: Result<PrivateDir, DirError>,
-    ours: impl FnOnce() -> Result<PrivateDir, DirError>,
+fn open_root_or_own_dir(
+    root_owned: Result<PrivateDir, DirError>,
+    open_own: impl FnOnce() -> Result<PrivateDir, DirError>,
 ) -> Result<PrivateDir, Failure> {
-    match roots {
-        Err(DirError::Missing { .. } | DirError::Refused { breach: RuleBreach::Owner { .. }, .. }) => ours(),
+    match root_owned {
+        Err(DirError::Missing { .. } | DirError::Refused { breach: RuleBreach::Owner { .. }, .. }) => open_own(),
         // For root the two cases are the same.
-        _ if Uid::effective().is_root() => ours(),
+        _ if Uid::effective().is_root() => open_own(),
         other => other,
     }
     .or_failed(UNUSABLE)
 }
 
-fn create_subdir(dir: &PrivateDir, text: &str, rules: DirRules) -> Result<PrivateDir, Failure> {
-    dir.create_subdir(&file_name(text)?, rules).or_failed(UNUSABLE)
+fn create_subdir(dir: &PrivateDir, name: &str, rules: DirRules) -> Result<PrivateDir, Failure> {
+    dir.create_subdir(&parse_file_name(name)?, rules).or_failed(UNUSABLE)
 }
 
-/// Validates one of our file names.
-pub(crate) fn file_name(text: &str) -> Result<FileName, Failure> {
+pub(crate) fn parse_file_name(text: &str) -> Result<FileName, Failure> {
     FileName::new(text).or_failed("a built-in file name is invalid; this is a bug, please report it")
 }
 
-/// The file of one node or order.
-pub(crate) fn file_of(id: &impl Display) -> String {
+pub(crate) fn file_name_for_id(id: &impl Display) -> String {
     format!("{id}.json")
 }
 
 /// Returns the id of the node or order in a file name, or `None` for other files.
-pub(crate) fn id_of<T: FromStr>(file: &FileName) -> Option<T> {
+pub(crate) fn id_from_file_name<T: FromStr>(file: &FileName) -> Option<T> {
     file.as_str().strip_suffix(".json")?.parse().ok()
 }
 
-fn group_id(config: &Config) -> Result<Option<u32>, Failure> {
+fn configured_group_id(config: &Config) -> Result<Option<u32>, Failure> {
     let Some(name) = &config.group else { return Ok(None) };
-    resolve_id("group", name, "group", || Ok(Group::from_name(name)?.map(|group| group.gid.as_raw()))).map(Some)
+    resolve_user_or_group_id("group", name, "group", || Ok(Group::from_name(name)?.map(|group| group.gid.as_raw())))
+        .map(Some)
 }
 
-fn worker_owner(config: &Config) -> Result<Owner, Failure> {
+fn worker_file_owner(config: &Config) -> Result<Owner, Failure> {
     let Some(name) = &config.worker_user else { return Ok(Owner::Us) };
-    resolve_id("worker-user", name, "user", || Ok(User::from_name(name)?.map(|user| user.uid.as_raw()))).map(Owner::Uid)
+    resolve_user_or_group_id("worker-user", name, "user", || Ok(User::from_name(name)?.map(|user| user.uid.as_raw())))
+        .map(Owner::Uid)
 }
 
 /// The id of the user or group that a setting gives by number or by name.
-fn resolve_id(
+fn resolve_user_or_group_id(
     setting: &str,
     name: &str,
-    what: &str,
-    find: impl Fn() -> nix::Result<Option<u32>>,
+    account_kind: &str,
+    lookup: impl Fn() -> nix::Result<Option<u32>>,
 ) -> Result<u32, Failure> {
     if let Ok(id) = name.parse() {
         return Ok(id);
     }
-    let found = find().or_failed(format!("cannot look up {setting} = {name:?}"))?;
+    let found = lookup().or_failed(format!("cannot look up {setting} = {name:?}"))?;
     let hint = "create it (systemd-sysusers), or correct the setting";
-    found.ok_or_else(|| Failure::new(format!("{setting} = {name:?}: this machine has no such {what}; {hint}")))
+    found.ok_or_else(|| Failure::new(format!("{setting} = {name:?}: this machine has no such {account_kind}; {hint}")))
 }
 
 #[cfg(test)]

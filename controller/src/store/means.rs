@@ -20,31 +20,34 @@ const VALUE_MAX: f32 = 1e12;
 
 /// The means of one step. NaN stands for what was not measured.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Mean {
+pub(crate) struct UsageMean {
     pub(crate) at: u64,
     values: [f32; SERIES],
 }
 
-impl Mean {
+impl UsageMean {
     #[expect(clippy::cast_possible_truncation, reason = "precise enough for a chart")]
-    fn from_heartbeat(beat: &HeartbeatFields, at: u64) -> Self {
+    fn from_heartbeat(heartbeat: &HeartbeatFields, at_secs: u64) -> Self {
         let used = |total: u64, available: u64| 100.0 * total.saturating_sub(available) as f64 / total as f64;
-        let disks = || beat.usage.iter().flat_map(|usage| usage.disks.iter());
+        let disks = || heartbeat.usage.iter().flat_map(|usage| usage.disks.iter());
         let traffic = |rate: fn(&InterfaceUsage) -> u64| {
-            beat.usage.as_ref()?.network.iter().map(rate).reduce(u64::saturating_add).map(|sum| sum as f64)
+            heartbeat.usage.as_ref()?.network.iter().map(rate).reduce(u64::saturating_add).map(|sum| sum as f64)
         };
         let values = [
-            beat.cpu_percent,
-            Some(used(beat.memory_total_bytes, beat.memory_available_bytes)),
-            beat.load_average,
-            beat.storage_total_bytes.zip(beat.storage_available_bytes).map(|(total, available)| used(total, available)),
+            heartbeat.cpu_percent,
+            Some(used(heartbeat.memory_total_bytes, heartbeat.memory_available_bytes)),
+            heartbeat.load_average,
+            heartbeat
+                .storage_total_bytes
+                .zip(heartbeat.storage_available_bytes)
+                .map(|(total, available)| used(total, available)),
             disks().map(|disk| used(disk.total_bytes, disk.available_bytes)).reduce(f64::max),
             disks().filter_map(|disk| disk.inodes_percent).max().map(f64::from),
             traffic(|interface| interface.received_per_second),
             traffic(|interface| interface.sent_per_second),
-            beat.cpu_temperature_celsius,
+            heartbeat.cpu_temperature_celsius,
         ];
-        Self { at, values: values.map(|value| value.map_or(f32::NAN, |value| (value as f32).min(VALUE_MAX))) }
+        Self { at: at_secs, values: values.map(|value| value.map_or(f32::NAN, |value| (value as f32).min(VALUE_MAX))) }
     }
 
     /// Reads a line as [`fmt::Display`] writes it.
@@ -61,12 +64,12 @@ impl Mean {
     }
 
     /// To two decimals. Adding 0.0 turns a negative zero, which strict JSON refuses, into zero.
-    fn rounded(&self) -> [Option<f64>; SERIES] {
+    fn rounded_values(&self) -> [Option<f64>; SERIES] {
         self.values.map(|value| value.is_finite().then(|| (f64::from(value) * 100.0).round() / 100.0 + 0.0))
     }
 
-    fn point(&self) -> HistoryPoint {
-        let [cpu, memory, load, storage, disk, inodes, received, sent, celsius] = self.rounded();
+    fn to_history_point(self) -> HistoryPoint {
+        let [cpu, memory, load, storage, disk, inodes, received, sent, celsius] = self.rounded_values();
         HistoryPoint {
             at: UnixTime::from_secs(self.at),
             cpu_percent: cpu,
@@ -82,10 +85,10 @@ impl Mean {
     }
 }
 
-impl fmt::Display for Mean {
+impl fmt::Display for UsageMean {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}", self.at)?;
-        for value in self.rounded() {
+        for value in self.rounded_values() {
             f.write_str(",")?;
             value.map_or(Ok(()), |value| value.fmt(f))?;
         }
@@ -122,31 +125,31 @@ impl fmt::Display for Outage {
 struct SeriesSums([(f32, f32); SERIES]);
 
 impl SeriesSums {
-    fn add(&mut self, mean: &Mean) {
+    fn accumulate(&mut self, mean: &UsageMean) {
         for ((sum, count), value) in self.0.iter_mut().zip(mean.values).filter(|(_, value)| value.is_finite()) {
             *sum += value;
             *count += 1.0;
         }
     }
 
-    fn mean(self, at: u64) -> Mean {
-        Mean { at, values: self.0.map(|(sum, count)| sum / count) }
+    fn into_mean(self, at_secs: u64) -> UsageMean {
+        UsageMean { at: at_secs, values: self.0.map(|(sum, count)| sum / count) }
     }
 }
 
 /// The means of one node that are not on disk yet.
 #[derive(Debug, Default)]
 pub(crate) struct UnwrittenMeans {
-    closed: Vec<Mean>,
+    closed: Vec<UsageMean>,
     open: Option<(u64, SeriesSums)>,
     pub(crate) outages: Vec<Outage>,
 }
 
 impl UnwrittenMeans {
-    pub(crate) fn push(&mut self, heartbeat: &HeartbeatFields, now: UnixTime) {
-        self.close(Some(now));
+    pub(crate) fn add_heartbeat(&mut self, heartbeat: &HeartbeatFields, now: UnixTime) {
+        self.close_finished_interval(Some(now));
         let (at, sums) = self.open.get_or_insert_with(|| (now.secs() / STEP * STEP, SeriesSums::default()));
-        sums.add(&Mean::from_heartbeat(heartbeat, *at));
+        sums.accumulate(&UsageMean::from_heartbeat(heartbeat, *at));
     }
 
     pub(crate) fn push_outage(&mut self, outage: Outage) {
@@ -156,32 +159,32 @@ impl UnwrittenMeans {
         self.outages.push(outage);
     }
 
-    fn close(&mut self, now: Option<UnixTime>) {
+    fn close_finished_interval(&mut self, now: Option<UnixTime>) {
         if let Some((at, sums)) = self.open.take_if(|(at, _)| now.is_none_or(|now| now.secs() / STEP != *at / STEP)) {
             if self.closed.len() >= UNWRITTEN_MAX {
                 self.closed.remove(0);
             }
-            self.closed.push(sums.mean(at));
+            self.closed.push(sums.into_mean(at));
         }
     }
 
     /// Takes the means of every step but the one that `now` is in. Outages go only with means: a file starts with a mean.
-    pub(crate) fn take(&mut self, now: Option<UnixTime>) -> (Vec<Mean>, Vec<Outage>) {
-        self.close(now);
+    pub(crate) fn take_finished(&mut self, now: Option<UnixTime>) -> (Vec<UsageMean>, Vec<Outage>) {
+        self.close_finished_interval(now);
         let outages = if self.closed.is_empty() { Vec::new() } else { std::mem::take(&mut self.outages) };
         (std::mem::take(&mut self.closed), outages)
     }
 
-    pub(crate) fn all(&self) -> Vec<Mean> {
-        self.closed.iter().copied().chain(self.open.map(|(at, sums)| sums.mean(at))).collect()
+    pub(crate) fn all_means(&self) -> Vec<UsageMean> {
+        self.closed.iter().copied().chain(self.open.map(|(at, sums)| sums.into_mean(at))).collect()
     }
 }
 
 /// Averages the means of `span` into steps. They may come in any order and twice, as after a restart or a clock change.
-pub(crate) fn downsample(means: &[Mean], span: RangeInclusive<u64>, step: u64) -> Vec<HistoryPoint> {
+pub(crate) fn downsample(means: &[UsageMean], span: RangeInclusive<u64>, step_secs: u64) -> Vec<HistoryPoint> {
     let mut steps: BTreeMap<u64, SeriesSums> = BTreeMap::new();
     for mean in means.iter().filter(|mean| span.contains(&mean.at)) {
-        steps.entry(mean.at - (mean.at - span.start()) % step).or_default().add(mean);
+        steps.entry(mean.at - (mean.at - span.start()) % step_secs).or_default().accumulate(mean);
     }
-    steps.into_iter().map(|(at, sums)| sums.mean(at).point()).collect()
+    steps.into_iter().map(|(at, sums)| sums.into_mean(at).to_history_point()).collect()
 }

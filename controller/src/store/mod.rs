@@ -22,6 +22,6 @@ pub(crate) mod tokens;
 mod doctor;
 
 pub use audit_log::{AuditLogError, AuditReport, verify_audit};
-pub use doctor::{Finding, Generation, Health, Report, doctor, restore};
+pub use doctor::{Finding, Generation, Health, Report, diagnose_state, restore};
 pub use journal_file::JournalFileError;
 pub use json_file::JsonFileError;

@@ -67,10 +67,11 @@ pub(crate) struct Passkeys {
 impl Passkeys {
     /// Reads the list if it exists.
     pub(crate) fn open(dir: PrivateDir) -> Result<Self, JsonFileError> {
-        PASSKEYS.remove_leftovers(&dir, 16)?;
+        PASSKEYS.remove_temp_files(&dir, 16)?;
         let rows = PASSKEYS.read(&dir, FILE)?.map_or_else(Vec::new, |read: PasskeysFile| read.passkeys);
         let read = |row: StoredPasskey| {
-            let key = NodePublicKey::from_pem(&row.public_key_pem).map_err(PASSKEYS.damaged(&dir, FILE))?;
+            let key =
+                NodePublicKey::from_pem(&row.public_key_pem).map_err(PASSKEYS.damaged_error_mapper(&dir, FILE))?;
             let StoredPasskey { owner, code, label, credential_id, added_at, confirmed_by, .. } = row;
             Ok(Passkey { owner, code, label, credential_id, key, added_at, confirmed_by })
         };
@@ -87,26 +88,30 @@ impl Passkeys {
         self.list.iter().find(|passkey| passkey.credential_id == *id)
     }
 
-    /// Whether `owner` has room for another passkey, once those that `stays` rejects are dropped.
-    pub(crate) fn has_room(&self, owner: &OwnerId, stays: impl Fn(&OwnerId) -> bool) -> bool {
+    /// Whether `owner` has room for another passkey, once those that `is_in_roster` rejects are dropped.
+    pub(crate) fn can_add_passkey(&self, owner: &OwnerId, is_in_roster: impl Fn(&OwnerId) -> bool) -> bool {
         let own = self.list.iter().filter(|passkey| passkey.owner == *owner).count();
-        let all = self.list.iter().filter(|passkey| stays(&passkey.owner)).count();
+        let all = self.list.iter().filter(|passkey| is_in_roster(&passkey.owner)).count();
         own < PASSKEYS_PER_OWNER_MAX && all < ROWS_MAX
     }
 
-    /// Adds a passkey. If the list is full, drops those of people whom `stays` rejects.
-    pub(crate) fn add(&mut self, passkey: Passkey, stays: impl Fn(&OwnerId) -> bool) -> Result<(), JsonFileError> {
+    /// Adds a passkey. If the list is full, drops those of people whom `is_in_roster` rejects.
+    pub(crate) fn add(
+        &mut self,
+        passkey: Passkey,
+        is_in_roster: impl Fn(&OwnerId) -> bool,
+    ) -> Result<(), JsonFileError> {
         let mut list = self.list.clone();
         if list.len() >= ROWS_MAX {
-            list.retain(|existing| stays(&existing.owner));
+            list.retain(|existing| is_in_roster(&existing.owner));
         }
         list.push(passkey);
         self.persist(list)
     }
 
-    /// Removes the passkeys that `goes` selects, and returns how many.
-    pub(crate) fn remove(&mut self, goes: impl Fn(&Passkey) -> bool) -> Result<usize, JsonFileError> {
-        let list: Vec<Passkey> = self.list.iter().filter(|passkey| !goes(passkey)).cloned().collect();
+    /// Removes the passkeys that `should_remove` selects, and returns how many.
+    pub(crate) fn remove_where(&mut self, should_remove: impl Fn(&Passkey) -> bool) -> Result<usize, JsonFileError> {
+        let list: Vec<Passkey> = self.list.iter().filter(|passkey| !should_remove(passkey)).cloned().collect();
         let gone = self.list.len() - list.len();
         if gone > 0 {
             self.persist(list)?;

@@ -9,7 +9,7 @@ use lucia_proto::node::enrollment::IdentityRecord;
 use lucia_proto::node::heartbeat::{HeartbeatFields, Updates};
 
 use super::json_file::{ENCODED, JsonFile, JsonFileError, MODE};
-use super::layout::{file_name, file_of};
+use super::layout::{file_name_for_id, parse_file_name};
 
 const RECORD: JsonFile =
     JsonFile { what: "a node record", without: "the node must be approved again", max: IdentityRecord::MAX };
@@ -36,26 +36,26 @@ impl RecordFiles {
     }
 
     /// Makes an older controller refuse this state as too new, instead of reporting the audit as tampered with.
-    pub(crate) fn mark_format(&self) -> Result<(), JsonFileError> {
-        if self.has_marker()? {
+    pub(crate) fn write_format_marker(&self) -> Result<(), JsonFileError> {
+        if self.has_format_marker()? {
             return Ok(());
         }
         RECORD.write(&self.dir, FORMAT_MARKER, &FormatMarker { schema_version: FORMAT })
     }
 
-    fn has_marker(&self) -> Result<bool, JsonFileError> {
-        Ok(RECORD.read_up_to::<FormatMarker>(FORMAT, &self.dir, FORMAT_MARKER)?.is_some())
+    fn has_format_marker(&self) -> Result<bool, JsonFileError> {
+        Ok(RECORD.read_versioned::<FormatMarker>(FORMAT, &self.dir, FORMAT_MARKER)?.is_some())
     }
 
     /// Loads every record. An unreadable one is an error and is never skipped.
-    pub(crate) fn load(&self) -> Result<Vec<IdentityRecord>, JsonFileError> {
-        let ids = RECORD.list_ids(&self.dir, MACHINES_MAX * 2, MACHINES_MAX * 2)?;
+    pub(crate) fn load_all(&self) -> Result<Vec<IdentityRecord>, JsonFileError> {
+        let ids = RECORD.clean_and_list_ids(&self.dir, MACHINES_MAX * 2, MACHINES_MAX * 2)?;
         ids.iter().filter_map(|id| self.read(id).transpose()).collect()
     }
 
     fn read(&self, id: &NodeId) -> Result<Option<IdentityRecord>, JsonFileError> {
-        let file = file_of(id);
-        if file == FORMAT_MARKER && self.has_marker()? {
+        let file = file_name_for_id(id);
+        if file == FORMAT_MARKER && self.has_format_marker()? {
             return Ok(None);
         }
         let Some(record) = RECORD.read::<IdentityRecord>(&self.dir, &file)? else { return Ok(None) };
@@ -65,32 +65,35 @@ impl RecordFiles {
         Ok(Some(record))
     }
 
-    /// Replaces one record.
     pub(crate) fn write(&self, record: &IdentityRecord) -> Result<(), JsonFileError> {
         let (name, bytes) = self.encode(record)?;
-        self.dir.replace(&name, &bytes, MODE).map_err(RECORD.cannot_be("written"))
+        self.dir.replace(&name, &bytes, MODE).map_err(RECORD.io_error_mapper("written"))
     }
 
     /// Replaces several records with one wait for the disk. After an error only some may be written, so retry them all.
     pub(crate) fn write_all(&self, records: &[IdentityRecord]) -> Result<(), JsonFileError> {
         let drafts = records.iter().map(|record| self.encode(record)).collect::<Result<Vec<_>, _>>()?;
-        self.dir.replace_all(&drafts, MODE).map_err(RECORD.cannot_be("written"))
+        self.dir.replace_all(&drafts, MODE).map_err(RECORD.io_error_mapper("written"))
     }
 
     fn encode(&self, record: &IdentityRecord) -> Result<(FileName, Vec<u8>), JsonFileError> {
-        let bytes = without_details(record).as_ref().unwrap_or(record).to_bytes().map_err(RECORD.cannot_be(ENCODED))?;
-        crash_point!("controller/record-drafted", self.dir.path()).map_err(RECORD.cannot_be("written"))?;
-        Ok((file_name(&file_of(&record.node_id))?, bytes))
+        let bytes = strip_unstored_details(record)
+            .as_ref()
+            .unwrap_or(record)
+            .to_bytes()
+            .map_err(RECORD.io_error_mapper(ENCODED))?;
+        crash_point!("controller/record-drafted", self.dir.path()).map_err(RECORD.io_error_mapper("written"))?;
+        Ok((parse_file_name(&file_name_for_id(&record.node_id))?, bytes))
     }
 
     /// Removes a record if it exists.
     pub(crate) fn remove(&self, id: &NodeId) -> Result<(), JsonFileError> {
-        RECORD.remove(&self.dir, &file_of(id))
+        RECORD.remove(&self.dir, &file_name_for_id(id))
     }
 }
 
 /// The record without the members that its format lacks, if it has any. The next heartbeat brings them back.
-fn without_details(record: &IdentityRecord) -> Option<IdentityRecord> {
+fn strip_unstored_details(record: &IdentityRecord) -> Option<IdentityRecord> {
     let beat: &HeartbeatFields = record.last_heartbeat.as_ref()?;
     if beat.usage.is_none() && beat.updates.as_ref().is_none_or(|updates| updates.detail.is_none()) {
         return None;

@@ -49,14 +49,14 @@ enum FileKey {
 }
 
 impl FileKey {
-    fn file(&self, at: UnixTime) -> String {
+    fn file_name(&self, at: UnixTime) -> String {
         match self {
             Self::Result(order, node) => format!("{order}.{node}.{}.json", at.secs()),
             Self::Order(order) => format!("{order}.order.{}.json", at.secs()),
         }
     }
 
-    fn parse(stem: &str) -> Option<(UnixTime, Self)> {
+    fn parse_file_stem(stem: &str) -> Option<(UnixTime, Self)> {
         let (order, rest) = stem.split_once('.')?;
         let (order, (node, at)) = (order.parse().ok()?, rest.split_once('.')?);
         let key = if node == "order" { Self::Order(order) } else { Self::Result(order, node.parse().ok()?) };
@@ -87,25 +87,31 @@ pub(crate) struct StorageUsage {
 
 impl ResultFiles {
     pub(crate) fn open(dir: PrivateDir, retention: Retention) -> Result<Self, JsonFileError> {
-        let stems: Vec<String> = RESULT.list_ids(&dir, ENTRIES_MAX, ENTRIES_MAX)?;
-        let found: BTreeSet<_> = stems.iter().filter_map(|stem| FileKey::parse(stem)).collect();
+        let stems: Vec<String> = RESULT.clean_and_list_ids(&dir, ENTRIES_MAX, ENTRIES_MAX)?;
+        let found: BTreeSet<_> = stems.iter().filter_map(|stem| FileKey::parse_file_stem(stem)).collect();
         let files = Self { dir, retention, index: Mutex::default() };
-        found.into_iter().try_for_each(|(at, key)| files.add(&mut lock(&files.index), key, at))?;
+        found
+            .into_iter()
+            .try_for_each(|(at, key)| files.index_file_and_delete_previous(&mut lock(&files.index), key, at))?;
         Ok(files)
     }
 
-    /// Indexes a file, and deletes the one that it replaces.
-    fn add(&self, index: &mut FileIndex, key: FileKey, at: UnixTime) -> Result<(), JsonFileError> {
-        let size = self.dir.path().join(key.file(at)).symlink_metadata().map_or(0, |file| file.len());
+    fn index_file_and_delete_previous(
+        &self,
+        index: &mut FileIndex,
+        key: FileKey,
+        at: UnixTime,
+    ) -> Result<(), JsonFileError> {
+        let size = self.dir.path().join(key.file_name(at)).symlink_metadata().map_or(0, |file| file.len());
         let size = size.max(1).next_multiple_of(BLOCK as u64);
         index.bytes += size;
         index.bytes -= index.sizes.insert((at, key.clone()), size).unwrap_or(0);
         let former = index.newest.insert(key.clone(), at).filter(|former| *former != at);
-        former.map_or(Ok(()), |former| self.delete(index, key, former))
+        former.map_or(Ok(()), |former| self.delete_file(index, key, former))
     }
 
-    fn delete(&self, index: &mut FileIndex, key: FileKey, at: UnixTime) -> Result<(), JsonFileError> {
-        RESULT.remove(&self.dir, &key.file(at))?;
+    fn delete_file(&self, index: &mut FileIndex, key: FileKey, at: UnixTime) -> Result<(), JsonFileError> {
+        RESULT.remove(&self.dir, &key.file_name(at))?;
         if index.newest.get(&key) == Some(&at) {
             index.newest.remove(&key);
         }
@@ -113,89 +119,91 @@ impl ResultFiles {
         Ok(())
     }
 
-    fn file(&self, key: &FileKey) -> Option<String> {
-        lock(&self.index).newest.get(key).map(|at| key.file(*at))
+    fn newest_file_name(&self, key: &FileKey) -> Option<String> {
+        lock(&self.index).newest.get(key).map(|at| key.file_name(*at))
     }
 
     /// Stores a result unless the node has already sent one for that order. Returns the one that stands.
     pub(crate) fn insert_if_absent(&self, node: &NodeId, mut row: ResultRow) -> Result<ResultRow, JsonFileError> {
-        self.prune(row.received_at)?;
+        self.prune_by_age_and_size(row.received_at)?;
         let key = FileKey::Result(row.result.order, node.clone());
         let index = &mut lock(&self.index);
         if let Some(at) = index.newest.get(&key) {
-            if let Some(first) = unless_damaged(RESULT.read(&self.dir, &key.file(*at)))? {
+            if let Some(first) = treat_damaged_as_missing(RESULT.read(&self.dir, &key.file_name(*at)))? {
                 return Ok(first);
             }
             // The lost one may have a line anywhere in the audit.
             row.audit_after = 0;
         }
-        RESULT.write(&self.dir, &key.file(row.received_at), &row)?;
-        self.add(index, key, row.received_at)?;
+        RESULT.write(&self.dir, &key.file_name(row.received_at), &row)?;
+        self.index_file_and_delete_previous(index, key, row.received_at)?;
         Ok(row)
     }
 
-    pub(crate) fn result(&self, order: OrderId, node: &NodeId) -> Result<Option<ResultRow>, JsonFileError> {
-        self.file(&FileKey::Result(order, node.clone())).map_or(Ok(None), |file| RESULT.read(&self.dir, &file))
+    pub(crate) fn read_result(&self, order: OrderId, node: &NodeId) -> Result<Option<ResultRow>, JsonFileError> {
+        self.newest_file_name(&FileKey::Result(order, node.clone()))
+            .map_or(Ok(None), |file| RESULT.read(&self.dir, &file))
     }
 
-    /// Which of these nodes have a result of this order here.
     pub(crate) fn nodes_with_result(&self, order: OrderId, nodes: impl Iterator<Item = NodeId>) -> BTreeSet<NodeId> {
         let index = lock(&self.index);
         nodes.filter(|node| index.newest.contains_key(&FileKey::Result(order, node.clone()))).collect()
     }
 
     /// Keeps an order beside its results.
-    pub(crate) fn archive(&self, id: OrderId, row: &OrderRow, now: UnixTime) -> Result<(), JsonFileError> {
+    pub(crate) fn archive_order(&self, id: OrderId, row: &OrderRow, now: UnixTime) -> Result<(), JsonFileError> {
         let (key, index) = (FileKey::Order(id), &mut lock(&self.index));
-        ORDER.write(&self.dir, &key.file(now), row)?;
-        self.add(index, key, now)
+        ORDER.write(&self.dir, &key.file_name(now), row)?;
+        self.index_file_and_delete_previous(index, key, now)
     }
 
-    pub(crate) fn archived(&self, code: &VerificationCode) -> Result<Option<OrderRow>, JsonFileError> {
+    pub(crate) fn find_archived_order(&self, code: &VerificationCode) -> Result<Option<OrderRow>, JsonFileError> {
         // A code is the first twelve digits of an id.
         let Ok(lowest) = format!("{:0<64}", code.as_str().replace('-', "")).parse() else { return Ok(None) };
         match lock(&self.index).newest.range(FileKey::Order(lowest)..).next() {
-            Some((key @ FileKey::Order(id), at)) if id.code() == *code => {
-                unless_damaged(read_order(&self.dir, &key.file(*at), id))
+            Some((key @ FileKey::Order(id), at)) if id.verification_code() == *code => {
+                treat_damaged_as_missing(read_order(&self.dir, &key.file_name(*at), id))
             }
             Some(_) | None => Ok(None),
         }
     }
 
     /// Deletes some of the files that are too old or over the size limit.
-    pub(crate) fn prune(&self, now: UnixTime) -> Result<(), JsonFileError> {
+    pub(crate) fn prune_by_age_and_size(&self, now: UnixTime) -> Result<(), JsonFileError> {
         let index = &mut lock(&self.index);
         for _ in 0..DELETED_AT_ONCE {
             let Some((at, key)) = index.sizes.keys().next().cloned() else { break };
-            if index.bytes <= self.retention.bytes() && now.since(at) <= self.retention.age() {
+            if index.bytes <= self.retention.max_bytes() && now.since(at) <= self.retention.max_age() {
                 break;
             }
-            self.delete(index, key, at)?;
+            self.delete_file(index, key, at)?;
         }
         Ok(())
     }
 
     /// Deletes some of the results of other nodes than these. Returns whether that was all of them.
-    pub(crate) fn retain(&self, nodes: &BTreeSet<&NodeId>) -> Result<bool, JsonFileError> {
+    pub(crate) fn prune_removed_nodes_batch(&self, existing_nodes: &BTreeSet<&NodeId>) -> Result<bool, JsonFileError> {
         let index = &mut lock(&self.index);
-        let gone =
-            index.sizes.keys().filter(|(_, key)| matches!(key, FileKey::Result(_, node) if !nodes.contains(node)));
+        let gone = index
+            .sizes
+            .keys()
+            .filter(|(_, key)| matches!(key, FileKey::Result(_, node) if !existing_nodes.contains(node)));
         let gone: Vec<_> = gone.take(DELETED_AT_ONCE).cloned().collect();
         let is_all = gone.len() < DELETED_AT_ONCE;
-        gone.into_iter().try_for_each(|(at, key)| self.delete(index, key, at))?;
+        gone.into_iter().try_for_each(|(at, key)| self.delete_file(index, key, at))?;
         Ok(is_all)
     }
 
-    pub(crate) fn usage(&self) -> StorageUsage {
-        StorageUsage { used_bytes: lock(&self.index).bytes, max_bytes: self.retention.bytes() }
+    pub(crate) fn used_and_max_bytes(&self) -> StorageUsage {
+        StorageUsage { used_bytes: lock(&self.index).bytes, max_bytes: self.retention.max_bytes() }
     }
 }
 
 /// A damaged file counts as missing. Otherwise its node would repeat the same call for ever, and report nothing else.
-fn unless_damaged<T>(read: Result<Option<T>, JsonFileError>) -> Result<Option<T>, JsonFileError> {
-    if let Err(error @ (JsonFileError::Damaged { .. } | JsonFileError::WrongId { .. })) = &read {
+fn treat_damaged_as_missing<T>(result: Result<Option<T>, JsonFileError>) -> Result<Option<T>, JsonFileError> {
+    if let Err(error @ (JsonFileError::Damaged { .. } | JsonFileError::WrongId { .. })) = &result {
         tracing::warn!("ignoring a file: {}", error_chain(error));
         return Ok(None);
     }
-    read
+    result
 }

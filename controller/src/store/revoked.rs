@@ -24,16 +24,17 @@ pub(crate) struct StoredRevocations {
 }
 
 /// Reads the list, if one was ever accepted.
-pub(crate) fn read(dir: &PrivateDir) -> Result<Option<StoredRevocations>, JsonFileError> {
+pub(crate) fn read_revocations(dir: &PrivateDir) -> Result<Option<StoredRevocations>, JsonFileError> {
     let Some(signed) = LIST.read::<SignedRevokedKeys>(dir, FILE)? else { return Ok(None) };
-    let list: ListPayload<Fingerprint> = json::from_slice(signed.parts().payload(), LIST_PAYLOAD_MAX, JSON_DEPTH_MAX)
-        .map_err(LIST.damaged(dir, FILE))?;
+    let list: ListPayload<Fingerprint> =
+        json::from_slice(signed.signed_payload().payload(), LIST_PAYLOAD_MAX, JSON_DEPTH_MAX)
+            .map_err(LIST.damaged_error_mapper(dir, FILE))?;
     let mut keys = list.entries;
     keys.sort_unstable();
     Ok(Some(StoredRevocations { signed, keys }))
 }
 
 /// Writes the list. Call this before the list takes effect.
-pub(crate) fn write(dir: &PrivateDir, list: &SignedRevokedKeys) -> Result<(), JsonFileError> {
+pub(crate) fn write_revocations(dir: &PrivateDir, list: &SignedRevokedKeys) -> Result<(), JsonFileError> {
     LIST.write(dir, FILE, list)
 }

@@ -14,11 +14,11 @@ const MARK: JsonFile = JsonFile {
 };
 
 /// Reads the mark, if a roster was ever accepted.
-pub(crate) fn read(dir: &PrivateDir) -> Result<Option<TakenRoster>, JsonFileError> {
+pub(crate) fn read_high_water_mark(dir: &PrivateDir) -> Result<Option<TakenRoster>, JsonFileError> {
     MARK.read(dir, FILE)
 }
 
 /// Writes the mark. Call this before the roster takes effect.
-pub(crate) fn write(dir: &PrivateDir, mark: &TakenRoster) -> Result<(), JsonFileError> {
+pub(crate) fn write_high_water_mark(dir: &PrivateDir, mark: &TakenRoster) -> Result<(), JsonFileError> {
     MARK.write(dir, FILE, mark)
 }

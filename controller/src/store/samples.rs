@@ -36,18 +36,18 @@ struct PackedSample {
 }
 
 impl PackedSample {
-    fn at(self) -> UnixTime {
+    fn sampled_at(self) -> UnixTime {
         UnixTime::from_secs(u64::from(self.at))
     }
 
     fn unpacked(self) -> Sample {
         Sample {
-            at: self.at(),
-            load_average: unpack(self.load, u32::MAX),
-            cpu_percent: unpack(self.cpu, u16::MAX),
-            cpu_temperature_celsius: unpack(self.celsius, i16::MAX),
-            gpu_percent: unpack(self.gpu, u16::MAX),
-            gpu_temperature_celsius: unpack(self.gpu_celsius, i16::MAX),
+            at: self.sampled_at(),
+            load_average: unpack_hundredths(self.load, u32::MAX),
+            cpu_percent: unpack_hundredths(self.cpu, u16::MAX),
+            cpu_temperature_celsius: unpack_hundredths(self.celsius, i16::MAX),
+            gpu_percent: unpack_hundredths(self.gpu, u16::MAX),
+            gpu_temperature_celsius: unpack_hundredths(self.gpu_celsius, i16::MAX),
             memory_total_bytes: unpack_size(self.memory_total).unwrap_or(0),
             memory_available_bytes: unpack_size(self.memory_available).unwrap_or(0),
             storage_total_bytes: unpack_size(self.storage_total),
@@ -62,8 +62,8 @@ pub(crate) struct Samples(VecDeque<PackedSample>);
 
 impl Samples {
     /// Adds a heartbeat's numbers, and drops samples that are over an hour old or beyond the limit.
-    pub(crate) fn push(&mut self, heartbeat: &HeartbeatFields, at: UnixTime) {
-        self.0.retain(|sample| at.since(sample.at()) <= SAMPLES_AGE_MAX);
+    pub(crate) fn add_heartbeat(&mut self, heartbeat: &HeartbeatFields, at: UnixTime) {
+        self.0.retain(|sample| at.since(sample.sampled_at()) <= SAMPLES_AGE_MAX);
         while self.0.len() >= SAMPLES_MAX {
             self.0.pop_front();
         }
@@ -76,26 +76,26 @@ impl Samples {
             memory_available: pack_size(Some(heartbeat.memory_available_bytes)),
             storage_total: pack_size(heartbeat.storage_total_bytes),
             storage_available: pack_size(heartbeat.storage_available_bytes),
-            load: pack(heartbeat.load_average, u32::MAX),
-            cpu: pack(heartbeat.cpu_percent, u16::MAX),
-            celsius: pack(heartbeat.cpu_temperature_celsius, i16::MAX),
-            gpu: pack(heartbeat.gpu_percent, u16::MAX),
-            gpu_celsius: pack(heartbeat.gpu_temperature_celsius, i16::MAX),
+            load: pack_hundredths(heartbeat.load_average, u32::MAX),
+            cpu: pack_hundredths(heartbeat.cpu_percent, u16::MAX),
+            celsius: pack_hundredths(heartbeat.cpu_temperature_celsius, i16::MAX),
+            gpu: pack_hundredths(heartbeat.gpu_percent, u16::MAX),
+            gpu_celsius: pack_hundredths(heartbeat.gpu_temperature_celsius, i16::MAX),
         });
     }
 
     /// Returns the newest sample, if it is from the hour before `now`.
-    pub(crate) fn last(&self, now: UnixTime) -> Option<Sample> {
-        self.0.back().filter(|sample| now.since(sample.at()) <= SAMPLES_AGE_MAX).map(|sample| sample.unpacked())
+    pub(crate) fn latest_within_hour(&self, now: UnixTime) -> Option<Sample> {
+        self.0.back().filter(|sample| now.since(sample.sampled_at()) <= SAMPLES_AGE_MAX).map(|sample| sample.unpacked())
     }
 
     /// Returns the mean load of each five minutes, oldest first, ending with the newest sample of the last hour.
-    pub(crate) fn loads(&self, now: UnixTime) -> [Option<f64>; LOADS] {
+    pub(crate) fn five_minute_load_means(&self, now: UnixTime) -> [Option<f64>; LOADS] {
         let mut sums = [(0.0, 0_u32); LOADS];
-        let newest = self.0.back().filter(|sample| now.since(sample.at()) <= SAMPLES_AGE_MAX);
+        let newest = self.0.back().filter(|sample| now.since(sample.sampled_at()) <= SAMPLES_AGE_MAX);
         let Some(last) = newest.map(|sample| sample.at / LOAD_STEP) else { return [None; LOADS] };
         for sample in &self.0 {
-            let Some(load) = unpack(sample.load, u32::MAX) else { continue };
+            let Some(load) = unpack_hundredths(sample.load, u32::MAX) else { continue };
             let age = usize::try_from(last.saturating_sub(sample.at / LOAD_STEP)).unwrap_or(usize::MAX);
             if let Some(place) = LOADS.checked_sub(1).and_then(|end| end.checked_sub(age))
                 && let Some((sum, count)) = sums.get_mut(place)
@@ -107,21 +107,20 @@ impl Samples {
         sums.map(|(sum, count)| (count > 0).then(|| sum / f64::from(count)))
     }
 
-    /// The last hour before `now`.
-    pub(crate) fn view(&self, now: UnixTime) -> Vec<Sample> {
-        let fresh = self.0.iter().filter(|sample| now.since(sample.at()) <= SAMPLES_AGE_MAX);
+    pub(crate) fn last_hour(&self, now: UnixTime) -> Vec<Sample> {
+        let fresh = self.0.iter().filter(|sample| now.since(sample.sampled_at()) <= SAMPLES_AGE_MAX);
         fresh.map(|sample| sample.unpacked()).collect()
     }
 }
 
-fn pack<T: TryFrom<i64>>(value: Option<f64>, absent: T) -> T {
+fn pack_hundredths<T: TryFrom<i64>>(value: Option<f64>, none_sentinel: T) -> T {
     #[expect(clippy::cast_possible_truncation, reason = "rounded on purpose; a checked heartbeat's values are small")]
     let hundredths = value.map(|value| (value * HUNDREDTHS).round() as i64);
-    hundredths.and_then(|value| T::try_from(value).ok()).unwrap_or(absent)
+    hundredths.and_then(|value| T::try_from(value).ok()).unwrap_or(none_sentinel)
 }
 
-fn unpack<T: Into<f64> + PartialEq>(value: T, absent: T) -> Option<f64> {
-    (value != absent).then(|| value.into() / HUNDREDTHS)
+fn unpack_hundredths<T: Into<f64> + PartialEq>(value: T, none_sentinel: T) -> Option<f64> {
+    (value != none_sentinel).then(|| value.into() / HUNDREDTHS)
 }
 
 #[expect(clippy::cast_precision_loss, reason = "on purpose, see the head of this file")]
@@ -159,15 +158,15 @@ mod tests {
         let start = UnixTime::from_secs(1_000_000);
         let mut samples = Samples::default();
         for at in 0..400 {
-            samples.push(&fields(None), start.plus(Duration::from_secs(10 * at)));
+            samples.add_heartbeat(&fields(None), start.plus(Duration::from_secs(10 * at)));
         }
         let end = start.plus(Duration::from_secs(3990));
-        assert_eq!(samples.view(end).len(), SAMPLES_MAX);
+        assert_eq!(samples.last_hour(end).len(), SAMPLES_MAX);
         assert!(samples.0.capacity() <= SAMPLES_MAX + STEP);
         assert!(size_of::<PackedSample>() <= 32);
-        samples.push(&fields(None), end.plus(Duration::from_secs(3601)));
+        samples.add_heartbeat(&fields(None), end.plus(Duration::from_secs(3601)));
         assert_eq!(samples.0.len(), 1);
-        assert!(samples.view(end.plus(Duration::from_secs(9000))).is_empty());
+        assert!(samples.last_hour(end.plus(Duration::from_secs(9000))).is_empty());
     }
 
     // spec: PG-31
@@ -175,30 +174,30 @@ mod tests {
     fn load_chart_uses_five_minute_means() {
         let mut samples = Samples::default();
         let at = |secs: u64| UnixTime::from_secs(1_200_000 + secs);
-        assert_eq!(samples.loads(at(0)), [None; LOADS]);
+        assert_eq!(samples.five_minute_load_means(at(0)), [None; LOADS]);
         for (secs, load) in [(0, Some(9.0)), (300, Some(1.0)), (310, Some(2.0)), (599, None), (3300, Some(0.5))] {
-            samples.push(&fields(load), at(secs));
+            samples.add_heartbeat(&fields(load), at(secs));
         }
         let mut want = [None; LOADS];
         (want[0], want[1], want[11]) = (Some(9.0), Some(1.5), Some(0.5));
-        assert_eq!(samples.loads(at(3300)), want);
+        assert_eq!(samples.five_minute_load_means(at(3300)), want);
         // Time alone does not change it, as long as there is an hour to draw.
-        assert_eq!(samples.loads(at(6900)), want);
-        assert_eq!(samples.loads(at(6901)), [None; LOADS]);
+        assert_eq!(samples.five_minute_load_means(at(6900)), want);
+        assert_eq!(samples.five_minute_load_means(at(6901)), [None; LOADS]);
         // Samples older than an hour are not drawn.
-        samples.push(&fields(Some(3.0)), at(3600));
+        samples.add_heartbeat(&fields(Some(3.0)), at(3600));
         want = [None; LOADS];
         (want[0], want[10], want[11]) = (Some(1.5), Some(0.5), Some(3.0));
-        assert_eq!(samples.loads(at(3600)), want);
+        assert_eq!(samples.five_minute_load_means(at(3600)), want);
     }
 
     #[test]
     fn packed_samples_round_trip() {
         let mut samples = Samples::default();
         let now = UnixTime::from_secs(10);
-        samples.push(&fields(Some(1.25)), now);
-        samples.push(&fields(None), now);
-        let view = samples.view(now);
+        samples.add_heartbeat(&fields(Some(1.25)), now);
+        samples.add_heartbeat(&fields(None), now);
+        let view = samples.last_hour(now);
         assert_eq!((view[0].load_average, view[0].cpu_temperature_celsius), (Some(1.25), Some(-12.5)));
         assert_eq!((view[0].gpu_percent, view[0].gpu_temperature_celsius), (Some(100.0), Some(91.5)));
         assert_eq!((view[1].gpu_percent, view[1].gpu_temperature_celsius), (None, None));

@@ -16,7 +16,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::json_file::{JsonFile, JsonFileError};
-use super::layout::{file_of, id_of};
+use super::layout::{file_name_for_id, id_from_file_name};
 
 /// A row with a file of its own.
 pub(crate) trait TableRow: Serialize + DeserializeOwned {
@@ -64,19 +64,19 @@ pub(crate) struct FileTable<R: TableRow> {
 impl<R: TableRow> FileTable<R> {
     pub(crate) fn open(dir: PrivateDir) -> Result<Self, JsonFileError> {
         let mut rows = BTreeMap::new();
-        for key in R::FILE.list_ids::<R::Key>(&dir, R::ENTRIES_MAX, R::ENTRIES_MAX)? {
-            rows.extend(R::FILE.read(&dir, &file_of(&key))?.map(|row| (key, row)));
+        for key in R::FILE.clean_and_list_ids::<R::Key>(&dir, R::ENTRIES_MAX, R::ENTRIES_MAX)? {
+            rows.extend(R::FILE.read(&dir, &file_name_for_id(&key))?.map(|row| (key, row)));
         }
         Ok(Self { dir, rows })
     }
 
     /// Every file that would make `open` fail. Changes nothing.
-    pub(super) fn faults(dir: &PrivateDir) -> Vec<JsonFileError> {
+    pub(super) fn find_faulty_files(dir: &PrivateDir) -> Vec<JsonFileError> {
         let files = dir.list(R::ENTRIES_MAX).map(|listing| listing.names).unwrap_or_default();
         files
             .iter()
-            .filter_map(id_of::<R::Key>)
-            .filter_map(|key| R::FILE.read::<R>(dir, &file_of(&key)).err())
+            .filter_map(id_from_file_name::<R::Key>)
+            .filter_map(|key| R::FILE.read::<R>(dir, &file_name_for_id(&key)).err())
             .collect()
     }
 
@@ -85,13 +85,13 @@ impl<R: TableRow> FileTable<R> {
     }
 
     pub(crate) fn put(&mut self, key: R::Key, row: R) -> Result<(), JsonFileError> {
-        R::FILE.write(&self.dir, &file_of(&key), &row)?;
+        R::FILE.write(&self.dir, &file_name_for_id(&key), &row)?;
         self.rows.insert(key, row);
         Ok(())
     }
 
     pub(crate) fn delete(&mut self, key: &R::Key) -> Result<(), JsonFileError> {
-        R::FILE.remove(&self.dir, &file_of(key))?;
+        R::FILE.remove(&self.dir, &file_name_for_id(key))?;
         self.rows.remove(key);
         Ok(())
     }

@@ -47,7 +47,7 @@ pub(crate) struct TokenStore {
 impl TokenStore {
     /// Reads the list if it exists.
     pub(crate) fn open(dir: PrivateDir) -> Result<Self, JsonFileError> {
-        TOKENS.remove_leftovers(&dir, 16)?;
+        TOKENS.remove_temp_files(&dir, 16)?;
         let list = TOKENS.read(&dir, FILE)?.map_or_else(Vec::new, |file: TokensFile| file.tokens);
         Ok(Self { dir, list })
     }
@@ -57,16 +57,15 @@ impl TokenStore {
         &self.list
     }
 
-    /// Adds a token, and drops those that `stays` rejects.
-    pub(crate) fn add(&mut self, token: Token, stays: impl Fn(&Token) -> bool) -> Result<(), JsonFileError> {
-        let existing = self.list.iter().filter(|existing| stays(existing)).cloned();
+    /// Adds a token, and drops those that `keep` rejects.
+    pub(crate) fn add_and_prune(&mut self, token: Token, keep: impl Fn(&Token) -> bool) -> Result<(), JsonFileError> {
+        let existing = self.list.iter().filter(|existing| keep(existing)).cloned();
         let list = existing.chain(std::iter::once(token)).collect();
         self.persist(list)
     }
 
-    /// Removes and returns the tokens that `goes` selects.
-    pub(crate) fn remove_where(&mut self, goes: impl Fn(&Token) -> bool) -> Result<Vec<Token>, JsonFileError> {
-        let (gone, list): (Vec<Token>, Vec<Token>) = self.list.iter().cloned().partition(|token| goes(token));
+    pub(crate) fn remove_where(&mut self, should_remove: impl Fn(&Token) -> bool) -> Result<Vec<Token>, JsonFileError> {
+        let (gone, list): (Vec<Token>, Vec<Token>) = self.list.iter().cloned().partition(|token| should_remove(token));
         if !gone.is_empty() {
             self.persist(list)?;
         }

@@ -1,6 +1,6 @@
 //! Every change through `/api/host` gets an audit entry, whatever its author and result.
 
-use lucia_people::audit::{AuditActor, AuditView, verify};
+use lucia_people::audit::{AuditActor, AuditView, verify_whole_log};
 use lucia_people::calls::PeopleCall;
 use lucia_proto::base::code::Code;
 use nix::unistd::Uid;
@@ -72,7 +72,7 @@ fn every_change_is_audited_with_its_result() {
     assert_eq!(count, 12);
     let view = read(0);
     let lines: String = view.entries.iter().map(|entry| entry.to_line().unwrap()).collect();
-    let chain = verify(lines.as_bytes(), None).unwrap();
+    let chain = verify_whole_log(lines.as_bytes(), None).unwrap();
     assert_eq!((chain.entries, chain.head), (view.last_sequence, view.head), "what is read can be verified");
     assert_eq!(lines.as_bytes(), std::fs::read(site.file("audit/audit.jsonl")).unwrap());
     for query in ["?after=1&wait=5", "?limit=0", "?limit=501", "?x=1"] {

@@ -79,7 +79,7 @@ fn no_document_has_serious_axe_findings() {
     let draft = world.draft(OrderKind::SshKey, |head| head.nodes = vec![node.id().clone()]);
     let body = json::to_string(&draft).unwrap();
     let _: DraftView = site.operator_call("POST", PeopleCall::AddDraft.path(), &body).read();
-    let order = format!("/orders/{}", draft.parse().unwrap().code());
+    let order = format!("/orders/{}", draft.parse().unwrap().verification_code());
     let [server, clone, removed] = [&node, &frozen, &gone].map(|node| format!("/servers/{}", node.id()));
     let machine = format!("/devices/{}", waiting.id());
 

@@ -8,7 +8,7 @@ use lucia_people::read_only::ReadScope;
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::ids::StartId;
 use lucia_proto::calls::Endpoint;
-use lucia_proto::node::agent::features;
+use lucia_proto::node::agent::supported_features;
 use lucia_proto::node::heartbeat::Heartbeat;
 use lucia_proto::node::report::{BodyCall, BodyProof, Purpose};
 use lucia_proto::node::requests::{RequestsReply, RequestsReport};
@@ -52,7 +52,7 @@ fn fleet() -> (Site, OrderWorld, Machine) {
     let (world, node) = (OrderWorld::new(site.at), Machine::managed(&site, 7));
     publish_roster(&site, &world);
     let mut fields = (*node.heartbeat_report()).clone();
-    (fields.start_id, fields.features) = (Some(start()), features());
+    (fields.start_id, fields.features) = (Some(start()), supported_features());
     let proof = node.sign(&site, &Heartbeat::try_from(fields).unwrap());
     assert_eq!(node.node_call(&site, Endpoint::Heartbeat, proof).status, 200);
     (site, world, node)
@@ -78,7 +78,10 @@ fn sign(site: &Site, world: &OrderWorld, kind: OrderKind) -> OrderId {
     let order = OrderId::from_head_json(&draft.head_json);
     assert_eq!(site.operator_call("POST", PeopleCall::AddDraft.path(), &json!(draft).to_string()).status, 200);
     let signature = json!(world.alice.sign(&draft)).to_string();
-    assert_eq!(site.operator_call("POST", &PeopleCall::Sign.path_for(&order.code()), &signature).status, 200);
+    assert_eq!(
+        site.operator_call("POST", &PeopleCall::Sign.path_for(&order.verification_code()), &signature).status,
+        200
+    );
     order
 }
 
@@ -103,7 +106,7 @@ fn script_progress_is_tracked_from_signature_to_end() {
     let woken = read_response(&mut waiting).unwrap();
     assert!(woken.read::<RequestsReply>().wake);
     next_challenge(&woken);
-    let path = PeopleCall::Progress.path_for(&order.code());
+    let path = PeopleCall::Progress.path_for(&order.verification_code());
     let stage_after = |event: &mut dyn FnMut()| {
         let (seen, mut person) = (site.operator_call("GET", &path, "").read::<ProgressView>().version, site.operator());
         person.write_all(&request("GET", &format!("{path}?after={seen}&wait=25"), &[], "")).unwrap();
@@ -117,7 +120,10 @@ fn script_progress_is_tracked_from_signature_to_end() {
     let reply: RequestsReply = read_response(&mut waiting).unwrap().read();
     let body = json!({"state": "running", "output": output()}).to_string();
     assert_eq!(results(&site, &node, &[], &[json!({"id": reply.asks[0].id, "body": body})]).status, 200);
-    assert_eq!(read_response(&mut person).unwrap().read::<QueryView>().exec_status.unwrap().output.escaped(), "secret");
+    assert_eq!(
+        read_response(&mut person).unwrap().read::<QueryView>().exec_status.unwrap().output.escaped_text(),
+        "secret"
+    );
 
     assert_eq!(stage_after(&mut || report_job_done(&site, &node, order)), NodeStage::Ended);
 }
@@ -151,7 +157,7 @@ fn scripts_and_output_are_hidden_from_viewers_and_tokens() {
     .map(|(who, number, scope)| start_session(&site, who, number, scope));
     let (mut shown, mut shown_with_logs) = (Vec::new(), Vec::new());
     for row in PeopleCall::ALL.iter().filter(|row| row.method() == "GET" && row.member_access().is_some()) {
-        let path = row.path().replace("{id}", node.id().as_str()).replace("{code}", order.code().as_str());
+        let path = row.path().replace("{id}", node.id().as_str()).replace("{code}", order.verification_code().as_str());
         let path = path.replace("{name}", "saved");
         for path in [&path, &path.replace("/orders", "/intents")] {
             assert!(!shows(call(&site, &world.victor, "GET", path, "")), "{path}");
@@ -164,6 +170,6 @@ fn scripts_and_output_are_hidden_from_viewers_and_tokens() {
     }
     assert_eq!(shown_with_logs, shown);
     assert_eq!(shown, [PeopleCall::Draft, PeopleCall::JobResult, PeopleCall::Script]);
-    let restart = PeopleCall::Draft.path_for(&sign(&site, &world, OrderKind::Restart).code());
+    let restart = PeopleCall::Draft.path_for(&sign(&site, &world, OrderKind::Restart).verification_code());
     assert_eq!(call(&site, &world.victor, "GET", &restart, "").status, 200);
 }

@@ -319,14 +319,14 @@ fn a_proof_is_for_one_request_once() {
     assert!(String::from_utf8(site.journal()).unwrap().contains("owner:alice"));
     assert_eq!(send_with_proof(&site, &proof, "POST", target, body).code(), "challenge_refused");
     let mut stream = site.tls();
-    let mut given = next_challenge(&answer).challenge();
+    let mut given = next_challenge(&answer).into_challenge();
     for _ in 0..3 {
         let request_of = owner_request(fleet, &alice.id, "GET", "/api/host/nodes", "");
         let proof = OwnerProof::sign(&request_of, &given, &alice.key).unwrap().to_header();
         let bytes = request("GET", "/api/host/nodes", &[(OWNER_PROOF_HEADER, &proof)], "");
         let answer = exchange(&mut stream, &bytes).unwrap();
         assert_eq!(answer.status, 200, "{answer:?}");
-        given = next_challenge(&answer).challenge();
+        given = next_challenge(&answer).into_challenge();
     }
     // A viewer's change is refused, and their permitted calls succeed.
     assert_eq!(call(&site, &world.victor, "POST", target, body).code(), "role_required");

@@ -32,12 +32,13 @@ pub(crate) const HOSTILE: &str =
 
 /// A heartbeat of a current agent that allows scripts only. Returns the order in the reply.
 fn beat(site: &Site, world: &OrderWorld, node: &Machine, accepted: &[OrderId]) -> Option<OrderId> {
-    let policy = OrderPolicy::forbid_all().with(OrderKind::Exec, Rule::Allow).with(OrderKind::ExecStop, Rule::Allow);
+    let policy =
+        OrderPolicy::forbid_all().with_rule(OrderKind::Exec, Rule::Allow).with_rule(OrderKind::ExecStop, Rule::Allow);
     let outcomes: Vec<Value> = accepted.iter().map(|order| json!({"intent": order})).collect();
     let mut beat = json!(node.heartbeat_report());
     beat["startId"] = json!(START);
-    beat["features"] = json!(agent::features());
-    beat["extensions"] = json!(agent::extensions("0.3.0", &policy).with(agent::KEYS_SKIPPED, "admin <b>"));
+    beat["features"] = json!(agent::supported_features());
+    beat["extensions"] = json!(agent::heartbeat_extensions("0.3.0", &policy).with(agent::KEYS_SKIPPED, "admin <b>"));
     beat["orders"] = json!({"bundleVersion": world.bundle.bundle().version, "rosterVersion": world.roster.version(), "outcomes": outcomes});
     let beat: Heartbeat = serde_json::from_str(&beat.to_string()).unwrap();
     let reply: HeartbeatReply = node.node_call(site, Endpoint::Heartbeat, node.sign(site, &beat)).read();
@@ -61,7 +62,7 @@ pub(crate) fn report(site: &Site, node: &Machine, list: &str, entry: Value) {
 pub(crate) fn hostile_output() -> JobOutput {
     let mut buffer = OutputBuffer::default();
     buffer.push(HOSTILE.as_bytes());
-    buffer.output()
+    buffer.snapshot()
 }
 
 /// Submits the form, which leads to its order's page.
@@ -94,7 +95,8 @@ fn allow_stops_on_the_page(site: &Site, world: &mut OrderWorld, browser: &Browse
     let form: PasskeyForm = serde_json::from_str(browser.run(&format!("return {text}")).as_str().unwrap()).unwrap();
     world.change_roster(|roster| {
         (roster.page_kinds, roster.page_origin) = (vec![OrderKind::ExecStop].into(), Some(origin(site)));
-        let (public_key_pem, credential_id) = (form.key().unwrap().to_pem(), Some(form.credential_id.clone()));
+        let (public_key_pem, credential_id) =
+            (form.parse_public_key().unwrap().to_pem(), Some(form.credential_id.clone()));
         roster.owners[0].keys.push(OwnerKey { key_use: KeyUse::OrderPasskey, public_key_pem, credential_id });
     });
     publish_roster(site, world);
@@ -142,7 +144,7 @@ fn saved_script_runs_stops_and_its_output_is_escaped() {
     let (now, row) = (site.now(), |node: &Machine| format!("li[data-key='{}']", node.id()));
     let shows_output = |node: &Machine| {
         let text = format!("return document.querySelector(\"{} pre\")?.textContent", row(node));
-        browser.until("the escaped output", |browser| browser.run(&text) == json!(hostile_output().escaped()));
+        browser.until("the escaped output", |browser| browser.run(&text) == json!(hostile_output().escaped_text()));
     };
     let summary = json!({"end": "done", "exitCode": 3, "startedAt": now, "endedAt": now});
     report(&site, &quick, "results", json!({"order": order, "summary": summary, "output": hostile_output()}));

@@ -46,7 +46,7 @@ fn audit_filter_export_and_token_removal_work() {
         let body = json::to_string(&draft).unwrap();
         let view: DraftView = site.operator_call("POST", PeopleCall::AddDraft.path(), &body).read();
         if kind == OrderKind::SshKey {
-            let order_id = sign(&site, &world, &draft.parse().unwrap().code(), &view);
+            let order_id = sign(&site, &world, &draft.parse().unwrap().verification_code(), &view);
             beat(&site, &world, &node, Vec::new());
             beat(&site, &world, &node, vec![NodeOutcome { order_id, refused: None }]);
         }
@@ -75,7 +75,8 @@ fn audit_filter_export_and_token_removal_work() {
         });
         let _: DraftView =
             site.operator_call("POST", PeopleCall::AddDraft.path(), &json::to_string(&draft).unwrap()).read();
-        let (path, signature) = (PeopleCall::Sign.path_for(&draft.parse().unwrap().code()), world.alice.sign(&draft));
+        let (path, signature) =
+            (PeopleCall::Sign.path_for(&draft.parse().unwrap().verification_code()), world.alice.sign(&draft));
         assert_eq!(site.operator_call("POST", &path, &json::to_string(&signature).unwrap()).status, 200);
     }
     assert_eq!(exported(&browser, "/orders?q=restart").lines().count(), 52);

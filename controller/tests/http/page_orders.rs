@@ -274,7 +274,7 @@ fn clone_is_resolved_and_another_session_is_ended() {
     freeze(&site, &node);
     let view: NodeView = call(&site, &world.alice, "GET", &PeopleCall::Node.path_for(node.id()), "").read();
     assert!(view.node.frozen);
-    let looks = Diagnosis::from_view(&view, &[]).summaries().join("; ");
+    let looks = Diagnosis::from_view(&view, &[]).problem_summaries().join("; ");
     let cell = format!("return document.querySelector(\"tr[data-node='{}']\").lastElementChild.textContent", node.id());
     browser.until(&looks, |browser| browser.run(&cell).as_str().is_some_and(|text| text.trim() == looks));
     // A machine that appears meanwhile does not move the focus.

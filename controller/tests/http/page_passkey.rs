@@ -39,7 +39,7 @@ fn order_passkey_signs_only_kinds_the_roster_allows() {
     browser.until("the passkey as text", |_| !text().is_empty());
     browser.screenshot("passkey-for-orders");
     let form: PasskeyForm = json::from_str(&text(), 4096, 8).unwrap();
-    let key = form.key().unwrap();
+    let key = form.parse_public_key().unwrap();
     assert_eq!(form.label.as_str(), "laptop, for orders");
     let typed = format!("owner approve {} --fingerprint HEX", owner::verification_code(&key));
     browser.wait_for_text(&typed);
@@ -67,7 +67,7 @@ fn order_passkey_signs_only_kinds_the_roster_allows() {
         let _: DraftView = site.operator_call("POST", PeopleCall::AddDraft.path(), &body).read();
         draft
     });
-    let code = keys.parse().unwrap().code();
+    let code = keys.parse().unwrap().verification_code();
     let view = |code| -> DraftView { call(&site, &world.alice, "GET", &PeopleCall::Draft.path_for(code), "").read() };
 
     // Without a valid assertion a session gets nothing: another person's key, another order, a sign-in challenge, no
@@ -77,7 +77,7 @@ fn order_passkey_signs_only_kinds_the_roster_allows() {
     };
     let (right, none) = (passkey_challenge(&keys.head_json), |_: &mut String, _: &mut Vec<u8>| ());
     let alice = |assertion| {
-        OrderSignature::with_passkey(world.alice.id.clone(), world.alice.passkey.public().fingerprint(), assertion)
+        OrderSignature::from_passkey(world.alice.id.clone(), world.alice.passkey.public().fingerprint(), assertion)
     };
     for (name, signature) in [
         ("another's passkey", alice(assertion(&world.mallory.passkey, &right, &page, none))),
@@ -93,7 +93,7 @@ fn order_passkey_signs_only_kinds_the_roster_allows() {
     assert_eq!(view(&code).signatures, []);
 
     // A kind that the roster does not allow cannot be signed here.
-    let other = removal.parse().unwrap().code();
+    let other = removal.parse().unwrap().verification_code();
     browser.go(&format!("/orders/{other}"));
     browser.wait_for_text("page-kinds");
     assert_eq!(browser.run("return document.querySelectorAll(\"[data-act='sign-here']\").length"), 0);

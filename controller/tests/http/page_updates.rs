@@ -49,8 +49,8 @@ impl UpdatesSite {
         let Self { site, world, .. } = self;
         let outcomes: Vec<Value> = accepted.iter().map(|order| json!({"intent": order})).collect();
         let more = json!({
-            "startId": START, "features": agent::features(), "runtime": {"state": "Ready"},
-            "extensions": agent::extensions("0.3.0", &OrderPolicy::forbid_all().with(OrderKind::InstallUpdates, Rule::Allow)),
+            "startId": START, "features": agent::supported_features(), "runtime": {"state": "Ready"},
+            "extensions": agent::heartbeat_extensions("0.3.0", &OrderPolicy::forbid_all().with_rule(OrderKind::InstallUpdates, Rule::Allow)),
             "orders": {"bundleVersion": world.bundle.bundle().version, "rosterVersion": world.roster.version(), "outcomes": outcomes},
             "updates": {"state": "Idle", "checkedAt": site.now(), "count": security + 1, "securityCount": security, "restartRequired": security == 1,
                 "packages": [{"name": "openssl", "current": "3.5.1-1", "candidate": "3.5.4-1", "security": security > 0}]},
@@ -95,9 +95,9 @@ impl UpdatesSite {
         let rollout: RolloutView =
             get(PeopleCall::Rollout.path_for(&self.browser.path().replace("/orders/", ""))).read();
         let signed = rollout.waves.iter().map(|wave| {
-            let view: DraftView = get(PeopleCall::Draft.path_for(&wave.order.code())).read();
+            let view: DraftView = get(PeopleCall::Draft.path_for(&wave.order.verification_code())).read();
             assert_eq!(view.draft.body, r#"{"scope":"security","heldToo":true}"#);
-            sign(&self.site, &self.world, &wave.order.code(), &view)
+            sign(&self.site, &self.world, &wave.order.verification_code(), &view)
         });
         signed.collect()
     }

@@ -126,7 +126,7 @@ fn session_key_is_bound_to_owner_fleet_and_request() {
     // Its signature under an order counts for nothing, whichever key hands it in.
     let draft = world.draft(OrderKind::Restart, |_| ());
     assert_eq!(call(&site, &world.alice, "POST", PeopleCall::AddDraft.path(), &json!(draft).to_string()).status, 200);
-    let signatures = PeopleCall::Sign.path_for(&OrderId::from_head_json(&draft.head_json).code());
+    let signatures = PeopleCall::Sign.path_for(&OrderId::from_head_json(&draft.head_json).verification_code());
     let hand_in =
         |by, signer: &TestOwner| call(&site, by, "POST", &signatures, &json!(signer.sign(&draft)).to_string()).code();
     assert_eq!(hand_in(&session, &session), "role_required");

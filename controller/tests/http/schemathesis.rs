@@ -277,7 +277,7 @@ fn drafted(site: &Site, world: &OrderWorld, node: &Machine) -> String {
     let draft = world.draft(OrderKind::SshKey, |head| head.nodes = vec![node.id().clone()]);
     let body = json::to_string(&draft).unwrap();
     let _: DraftView = site.operator_call("POST", PeopleCall::AddDraft.path(), &body).read();
-    OrderId::from_head_json(&draft.head_json).code().to_string()
+    OrderId::from_head_json(&draft.head_json).verification_code().to_string()
 }
 
 // spec: AP-7

@@ -22,7 +22,7 @@ pub(crate) fn origin(site: &Site) -> PageOrigin {
 
 fn form(number: u8) -> PasskeyForm {
     PasskeyForm {
-        label: KeyLabel::truncated("<b>laptop</b>").unwrap(),
+        label: KeyLabel::from_str_lossy("<b>laptop</b>").unwrap(),
         credential_id: CredentialId::from_bytes(vec![number; 16]).unwrap(),
         public_key: key(number).public().der().to_vec(),
     }
@@ -43,7 +43,7 @@ pub(crate) fn add_passkey(site: &Site, number: u8, who: &TestOwner) -> PasskeyRe
 
 pub(crate) fn sign_in_with_passkey(site: &Site, number: u8) -> RawResponse {
     let challenge = challenge(site);
-    let signed = sign_in::challenge(&challenge.challenge_id, &challenge.nonce);
+    let signed = sign_in::passkey_challenge(&challenge.challenge_id, &challenge.nonce);
     let sign_in = SignIn {
         challenge_id: challenge.challenge_id,
         credential_id: form(number).credential_id,

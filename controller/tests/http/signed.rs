@@ -24,14 +24,15 @@ fn each_response_includes_the_next_challenge() {
         assert_eq!(answer.status, 200, "{answer:?}");
         let next = next_challenge(&answer);
         assert!(next.server_time.since(site.now()).as_secs() <= 1);
-        challenge = next.challenge();
+        challenge = next.into_challenge();
     }
     // A refused challenge also brings the next one, over the same connection.
     let other = Machine::new(2).challenge(&site);
     let proof = Proof::sign(&node.heartbeat_report(), &other, &node.node.key).unwrap();
     let answer = exchange(&mut stream, &node.node_request(Endpoint::Heartbeat, proof)).unwrap();
     assert_eq!(status_and_code(&answer), (401, "challenge_refused".to_owned()));
-    let proof = Proof::sign(&node.heartbeat_report(), &next_challenge(&answer).challenge(), &node.node.key).unwrap();
+    let proof =
+        Proof::sign(&node.heartbeat_report(), &next_challenge(&answer).into_challenge(), &node.node.key).unwrap();
     assert_eq!(exchange(&mut stream, &node.node_request(Endpoint::Heartbeat, proof)).unwrap().status, 200);
 }
 
@@ -41,15 +42,16 @@ fn the_challenge_after_a_discovery_serves_the_next_call() {
     let (site, machine) = (Site::new(), Machine::new(1));
     assert_eq!(site.operator_call("POST", "/api/host/onboarding/window", r#"{"minutes":60}"#).status, 200);
     let report = BareReport { node_id: machine.id().clone(), purpose: Purpose::MachineState };
-    let proof = Proof::sign(&report, &next_challenge(&machine.discover(&site)).challenge(), &machine.node.key).unwrap();
+    let proof =
+        Proof::sign(&report, &next_challenge(&machine.discover(&site)).into_challenge(), &machine.node.key).unwrap();
     let header = HeaderProof { certificate_pem: None, proof }.to_header();
     let path = Endpoint::MachineState.path_for(machine.id());
     assert_eq!(site.send(&crate::site::request("GET", &path, &[(PROOF_HEADER, &header)], "")).status, 200);
 
     // An agent may spend it on another discovery. It then signs once more, over the challenge in the refusal.
-    let refused = machine.discover_over(&site, &next_challenge(&machine.discover(&site)).challenge());
+    let refused = machine.discover_over(&site, &next_challenge(&machine.discover(&site)).into_challenge());
     assert_eq!(status_and_code(&refused), (401, "challenge_refused".to_owned()));
-    assert_eq!(machine.discover_over(&site, &next_challenge(&refused).challenge()).status, 200);
+    assert_eq!(machine.discover_over(&site, &next_challenge(&refused).into_challenge()).status, 200);
 }
 
 // spec: HT-21

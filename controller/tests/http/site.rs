@@ -117,7 +117,7 @@ impl Site {
             let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
             runtime.block_on(async move {
                 let app = App::open(&config, its, timeouts).await.unwrap();
-                sender.send((app.address().unwrap(), app.metrics_address(), app.stop_handle())).unwrap();
+                sender.send((app.tls_address().unwrap(), app.metrics_address(), app.stop_handle())).unwrap();
                 app.serve(&Notifier::from_environment()).await.unwrap();
             });
         });

@@ -86,7 +86,7 @@ pub enum ConnectError<E> {
 }
 
 impl<E> ConnectError<E> {
-    const fn rank(&self) -> u8 {
+    const fn informativeness(&self) -> u8 {
         match self {
             Self::TimedOut => 0,
             Self::Resolve(_) => 1,
@@ -96,7 +96,7 @@ impl<E> ConnectError<E> {
     }
 
     fn most_informative(self, next: Self) -> Self {
-        if next.rank() >= self.rank() { next } else { self }
+        if next.informativeness() >= self.informativeness() { next } else { self }
     }
 }
 
@@ -132,17 +132,17 @@ impl<N: Network> Dialer<N> {
         self
     }
 
-    /// Connects within `limit`; `usable` turns an open stream into a connection.
+    /// Connects within `timeout`; `handshake` turns an open stream into a connection.
     ///
     /// # Errors
     /// [`ConnectError`] if no address gave a usable connection in time.
     pub async fn connect<S, E>(
         &mut self,
-        limit: Duration,
-        mut usable: impl AsyncFnMut(SocketAddr, N::Stream) -> Result<S, E>,
+        timeout: Duration,
+        mut handshake: impl AsyncFnMut(SocketAddr, N::Stream) -> Result<S, E>,
     ) -> Result<S, ConnectError<E>> {
         let begun = Instant::now();
-        let deadline = begun + limit;
+        let deadline = begun + timeout;
         let mut name = pin!(self.network.resolve(&self.host, self.port));
         let (mut resolving, mut resolved) = (true, false);
         // Until DNS answers, only the last good address is known.
@@ -167,7 +167,7 @@ impl<N: Network> Dialer<N> {
                         }
                     };
                     let left = opening.len() + waiting.len() + usize::from(resolving);
-                    match timeout_at(handshake_deadline(next, deadline, left), usable(address, stream)).await {
+                    match timeout_at(handshake_deadline(next, deadline, left), handshake(address, stream)).await {
                         Ok(Ok(connection)) => break Ok((address, connection)),
                         Ok(Err(error)) => failure = failure.most_informative(ConnectError::Unusable { address, error }),
                         Err(_) => {}
@@ -205,12 +205,11 @@ impl<N: Network> Dialer<N> {
     }
 }
 
-/// Waits for the first of several connections to open or fail.
-async fn next_completed<T, F: Future<Output = T>>(opening: &mut Vec<(SocketAddr, Pin<Box<F>>)>) -> (SocketAddr, T) {
+async fn next_completed<T, F: Future<Output = T>>(attempts: &mut Vec<(SocketAddr, Pin<Box<F>>)>) -> (SocketAddr, T) {
     poll_fn(|context| {
-        for (at, (_, attempt)) in opening.iter_mut().enumerate() {
+        for (at, (_, attempt)) in attempts.iter_mut().enumerate() {
             if let Poll::Ready(opened) = attempt.as_mut().poll(context) {
-                return Poll::Ready((opening.remove(at).0, opened));
+                return Poll::Ready((attempts.remove(at).0, opened));
             }
         }
         Poll::Pending
@@ -218,20 +217,20 @@ async fn next_completed<T, F: Future<Output = T>>(opening: &mut Vec<(SocketAddr,
     .await
 }
 
-/// Returns the deadline for an open connection to become usable, with `left` addresses remaining.
-fn handshake_deadline(now: Instant, deadline: Instant, left: usize) -> Instant {
-    let parts = u32::try_from(left).unwrap_or(u32::MAX).saturating_add(1);
+/// Returns the deadline for an open connection to become usable, with `addresses_left` addresses remaining.
+fn handshake_deadline(now: Instant, deadline: Instant, addresses_left: usize) -> Instant {
+    let parts = u32::try_from(addresses_left).unwrap_or(u32::MAX).saturating_add(1);
     let share = deadline.saturating_duration_since(now) / parts;
     deadline.min(now + share.max(SHARE_MIN))
 }
 
 /// Orders the addresses without duplicates: the last good one first, then alternating families, starting with the
 /// system's preference.
-fn interleave_addresses(found: &[SocketAddr], good: Option<SocketAddr>) -> Vec<SocketAddr> {
-    let preferred = found.first().is_some_and(SocketAddr::is_ipv6);
+fn interleave_addresses(resolved: &[SocketAddr], last_good: Option<SocketAddr>) -> Vec<SocketAddr> {
+    let preferred = resolved.first().is_some_and(SocketAddr::is_ipv6);
     let (mut one, mut other) =
-        (found.iter().filter(|a| a.is_ipv6() == preferred), found.iter().filter(|a| a.is_ipv6() != preferred));
-    let mut out: Vec<SocketAddr> = good.into_iter().filter(|good| found.contains(good)).collect();
+        (resolved.iter().filter(|a| a.is_ipv6() == preferred), resolved.iter().filter(|a| a.is_ipv6() != preferred));
+    let mut out: Vec<SocketAddr> = last_good.into_iter().filter(|good| resolved.contains(good)).collect();
     loop {
         let pair = [one.next(), other.next()];
         if pair == [None, None] || out.len() >= ADDRESSES_MAX {

@@ -64,7 +64,7 @@ impl<E: Error> From<E> for Exit {
 
 /// Prints the failure to standard error. The exit code is returned even if that write fails.
 #[must_use]
-pub fn report(program: &str, exit: &Exit) -> ExitCode {
+pub fn print_failure(program: &str, exit: &Exit) -> ExitCode {
     if !exit.message.is_empty() {
         let _ = std::io::stderr().write_all(format!("{program}: {}\n", exit.message).as_bytes());
     }
@@ -73,7 +73,7 @@ pub fn report(program: &str, exit: &Exit) -> ExitCode {
 
 /// Prints the argument parser's output: help or version, which are not errors, or a usage error.
 #[must_use]
-pub fn report_clap_error(error: &clap::Error) -> ExitCode {
+pub fn print_clap_error(error: &clap::Error) -> ExitCode {
     // A closed pipe must not change the exit code.
     let _ = error.print();
     if error.use_stderr() { USAGE.into() } else { ExitCode::SUCCESS }

@@ -21,7 +21,7 @@ impl Notifier {
             .and_then(|text| text.to_str().and_then(|text| text.parse().ok()))
             .filter(|micros| *micros > 0)
             .map(Duration::from_micros);
-        Self { target: std::env::var_os("NOTIFY_SOCKET").and_then(connect), watchdog }
+        Self { target: std::env::var_os("NOTIFY_SOCKET").and_then(open_notify_socket), watchdog }
     }
 
     /// Returns a notifier that sends nothing.
@@ -32,12 +32,12 @@ impl Notifier {
 
     /// Returns how often [`Notifier::ping_watchdog`] is due: twice per watchdog period. `None` without a watchdog.
     #[must_use]
-    pub fn watchdog_interval(&self) -> Option<Duration> {
+    pub fn watchdog_ping_interval(&self) -> Option<Duration> {
         self.watchdog.map(|longest| longest / 2)
     }
 
     /// Reports that the daemon is up.
-    pub fn ready(&self) {
+    pub fn notify_ready(&self) {
         self.send("READY=1");
     }
 
@@ -47,12 +47,12 @@ impl Notifier {
     }
 
     /// Sets the line shown by `systemctl status`.
-    pub fn status(&self, text: &str) {
+    pub fn set_status(&self, text: &str) {
         self.send(&format!("STATUS={}", lucia_proto::base::text::escape(text)));
     }
 
     /// Reports that the daemon is shutting down as requested.
-    pub fn stopping(&self) {
+    pub fn notify_stopping(&self) {
         self.send("STOPPING=1");
     }
 
@@ -64,7 +64,7 @@ impl Notifier {
     }
 }
 
-fn connect(path: OsString) -> Option<(UnixDatagram, SocketAddr)> {
+fn open_notify_socket(path: OsString) -> Option<(UnixDatagram, SocketAddr)> {
     let address = match path.as_bytes().split_first()? {
         (b'@', name) => SocketAddr::from_abstract_name(name).ok()?,
         (b'/', _) => SocketAddr::from_pathname(&path).ok()?,
@@ -85,16 +85,16 @@ mod tests {
         let path = std::env::temp_dir().join(format!("lucia-notify-{}", std::process::id()));
         let _ = std::fs::remove_file(&path);
         let systemd = UnixDatagram::bind(&path).unwrap();
-        let notify = Notifier { target: connect(path.clone().into_os_string()), watchdog: None };
-        notify.ready();
-        notify.status("1 heartbeat\naccepted");
+        let notify = Notifier { target: open_notify_socket(path.clone().into_os_string()), watchdog: None };
+        notify.notify_ready();
+        notify.set_status("1 heartbeat\naccepted");
         let mut buf = [0; 128];
         for want in ["READY=1", "STATUS=1 heartbeat\\u{a}accepted"] {
             let len = systemd.recv(&mut buf).unwrap();
             assert_eq!(std::str::from_utf8(&buf[..len]).unwrap(), want);
         }
         std::fs::remove_file(path).unwrap();
-        Notifier::disabled().ready();
-        assert!(connect("relative".into()).is_none());
+        Notifier::disabled().notify_ready();
+        assert!(open_notify_socket("relative".into()).is_none());
     }
 }

@@ -17,7 +17,7 @@ pub struct HardeningError {
 /// # Errors
 /// Fails if the kernel refuses. The agent then reads no key; the other programs, whose units also forbid core dumps,
 /// continue.
-pub fn harden() -> Result<(), HardeningError> {
+pub fn disable_core_dumps_and_ptrace() -> Result<(), HardeningError> {
     prctl::set_dumpable(false).map_err(|source| HardeningError { what: "make the process undumpable", source })?;
     // An undumpable process leaves no core whatever its limit; the limit still applies if that is undone. In our unit
     // it is already 0 (LimitCORE=) and the call itself is not allowed.
@@ -37,7 +37,7 @@ mod tests {
     // spec: AG-2, SD-242
     #[test]
     fn a_protected_process_leaves_no_core_file() {
-        harden().unwrap();
+        disable_core_dumps_and_ptrace().unwrap();
         assert_eq!(getrlimit(Resource::RLIMIT_CORE).unwrap(), (0, 0));
         assert!(!prctl::get_dumpable().unwrap());
     }

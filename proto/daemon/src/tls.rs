@@ -11,7 +11,7 @@ use rustls::pki_types::CertificateDer;
 use rustls::version::{TLS12, TLS13};
 use rustls::{CertificateError, ClientConfig, RootCertStore};
 
-pub use fetch::{FetchRootError, fetch_root};
+pub use fetch::{FetchRootError, fetch_pinned_root};
 
 /// Returns a configuration that trusts only `root`, without resumption.
 ///

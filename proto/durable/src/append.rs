@@ -12,8 +12,8 @@ use nix::errno::Errno;
 use nix::fcntl::OFlag;
 use nix::sys::stat::{Mode, fchmod};
 
-use crate::crash_point::{Crashed, StepError, step, write_step};
-use crate::replace::{is_full, write_error};
+use crate::crash_point::{Crashed, StepError, run_step, write_step};
+use crate::replace::{is_out_of_space, write_error};
 use crate::{FileName, FileRules, Owner, PrivateDir, ReadError, WriteError};
 
 /// Bytes read at a time while searching for the last newline.
@@ -135,7 +135,7 @@ impl AppendFile {
     /// # Errors
     /// [`AppendError::Unusable`], [`AppendError::NotCreated`], [`AppendError::Failed`].
     pub fn open(dir: &PrivateDir, name: &FileName, mode: u32) -> Result<Self, AppendError> {
-        let path = dir.path_of(name);
+        let path = dir.entry_path(name);
         let rules = FileRules { mode, owner: Owner::Us };
         let flags = OFlag::O_RDWR | OFlag::O_APPEND;
         let unusable = |source| AppendError::Unusable { path: path.clone(), source };
@@ -149,7 +149,7 @@ impl AppendFile {
             }
         };
         // Always sync: the process that created the file may have died before syncing the directory.
-        dir.sync_entries("append/dir-sync", &path)
+        dir.sync_directory("append/dir-sync", &path)
             .map_err(|source| AppendError::NotCreated { path: path.clone(), source })?;
         let (whole, torn) = complete_and_torn_len(&file).map_err(|source| AppendError::Failed {
             doing: "read",
@@ -173,7 +173,7 @@ impl AppendFile {
 
     /// Returns the number of bytes that a crash left after the last complete line; normally 0.
     #[must_use]
-    pub fn torn_tail(&self) -> u64 {
+    pub fn torn_tail_len(&self) -> u64 {
         self.torn
     }
 
@@ -182,11 +182,11 @@ impl AppendFile {
     /// # Errors
     /// [`AppendError::Failed`], after which all appends fail.
     pub fn truncate_torn_tail(&mut self) -> Result<u64, AppendError> {
-        self.check_not_stopped()?;
+        self.check_not_poisoned()?;
         if self.torn > 0 {
             let whole = self.complete_len;
-            self.run_step("append/cut", "cut", |file| file.set_len(whole))?;
-            self.run_step("append/cut-sync", "sync", File::sync_all)?;
+            self.run_step_or_poison("append/cut", "cut", |file| file.set_len(whole))?;
+            self.run_step_or_poison("append/cut-sync", "sync", File::sync_all)?;
         }
         Ok(std::mem::take(&mut self.torn))
     }
@@ -197,7 +197,7 @@ impl AppendFile {
     /// [`AppendError::Full`] and [`AppendError::Failed`] leave no partial write behind; [`AppendError::Torn`],
     /// [`AppendError::NotALine`] and [`AppendError::Stopped`] write nothing.
     pub fn append(&mut self, lines: &[u8]) -> Result<(), AppendError> {
-        self.check_not_stopped()?;
+        self.check_not_poisoned()?;
         if self.torn > 0 {
             return Err(AppendError::Torn { path: self.path.clone(), whole: self.complete_len });
         }
@@ -208,7 +208,9 @@ impl AppendFile {
             // Roll back the partial write; if that fails too, the next open sees a torn line.
             self.stopped = matches!(stop, StepError::Failed(_)) && self.file.set_len(self.complete_len).is_err();
             return Err(match stop {
-                StepError::Failed(source) if is_full(&source) => AppendError::Full { path: self.path.clone(), source },
+                StepError::Failed(source) if is_out_of_space(&source) => {
+                    AppendError::Full { path: self.path.clone(), source }
+                }
                 stop => self.step_error("append to", stop),
             });
         }
@@ -221,25 +223,25 @@ impl AppendFile {
     /// # Errors
     /// [`AppendError::Failed`], after which all appends fail because the disk's contents are uncertain.
     pub fn sync(&mut self) -> Result<(), AppendError> {
-        self.check_not_stopped()?;
-        self.run_step("append/sync", "sync", File::sync_data)?;
-        self.run_step("append/done", "finish", |_| Ok(()))
+        self.check_not_poisoned()?;
+        self.run_step_or_poison("append/sync", "sync", File::sync_data)?;
+        self.run_step_or_poison("append/done", "finish", |_| Ok(()))
     }
 
-    /// Reads up to `max` bytes of complete lines from `offset`; empty at the end. Continue at `offset` plus their
+    /// Reads up to `max_bytes` bytes of complete lines from `offset`; empty at the end. Continue at `offset` plus their
     /// length.
     ///
     /// # Errors
     /// [`AppendError::LineTooLong`] if not even one line fits, [`AppendError::Failed`] if the read fails.
-    pub fn read_from(&self, offset: u64, max: usize) -> Result<Vec<u8>, AppendError> {
+    pub fn read_lines_from(&self, offset: u64, max_bytes: usize) -> Result<Vec<u8>, AppendError> {
         let left = usize::try_from(self.complete_len.saturating_sub(offset)).unwrap_or(usize::MAX);
-        let mut bytes = vec![0; left.min(max)];
+        let mut bytes = vec![0; left.min(max_bytes)];
         self.file
             .read_exact_at(&mut bytes, offset)
             .map_err(|source| self.step_error("read", StepError::Failed(source)))?;
         let lines = bytes.iter().rposition(|b| *b == b'\n').map_or(0, |at| at + 1);
         if lines == 0 && left > 0 {
-            return Err(AppendError::LineTooLong { path: self.path.clone(), offset, max });
+            return Err(AppendError::LineTooLong { path: self.path.clone(), offset, max: max_bytes });
         }
         bytes.truncate(lines);
         Ok(bytes)
@@ -258,28 +260,28 @@ impl AppendFile {
         }
     }
 
-    fn check_not_stopped(&self) -> Result<(), AppendError> {
+    fn check_not_poisoned(&self) -> Result<(), AppendError> {
         if self.stopped { Err(AppendError::Stopped { path: self.path.clone() }) } else { Ok(()) }
     }
 
     /// Runs a step whose failure leaves the disk's contents uncertain.
-    fn run_step(
+    fn run_step_or_poison(
         &mut self,
-        name: &'static str,
-        doing: &'static str,
+        step_name: &'static str,
+        operation: &'static str,
         act: impl FnOnce(&File) -> io::Result<()>,
     ) -> Result<(), AppendError> {
-        step(name, &self.path, || act(&self.file)).map_err(|stop| {
+        run_step(step_name, &self.path, || act(&self.file)).map_err(|stop| {
             self.stopped = true;
-            self.step_error(doing, stop)
+            self.step_error(operation, stop)
         })
     }
 
-    fn step_error(&self, doing: &'static str, stop: StepError) -> AppendError {
+    fn step_error(&self, operation: &'static str, error: StepError) -> AppendError {
         let path = self.path.clone();
-        match stop {
+        match error {
             StepError::Crashed(crashed) => AppendError::Crashed { path, crashed },
-            StepError::Failed(source) => AppendError::Failed { doing, path, source },
+            StepError::Failed(source) => AppendError::Failed { doing: operation, path, source },
         }
     }
 }
@@ -294,8 +296,8 @@ impl Drop for AppendLock {
 /// Creates the file empty. An empty file is valid, so no pending file is needed; if another process wins the race, we
 /// open its file.
 fn create_empty(dir: &PrivateDir, name: &FileName, mode: u32, path: &Path) -> Result<(), AppendError> {
-    step("append/make", path, || {
-        let Some(file) = dir.create_empty(name)? else { return Ok(()) };
+    run_step("append/make", path, || {
+        let Some(file) = dir.create_if_missing(name)? else { return Ok(()) };
         fchmod(&file, Mode::from_bits_truncate(mode))?;
         file.sync_all()
     })

@@ -51,21 +51,25 @@ pub(crate) enum StepError {
 }
 
 /// Runs one durable step, unless a test makes it crash or fail.
-pub(crate) fn step<T>(name: &'static str, path: &Path, act: impl FnOnce() -> io::Result<T>) -> Result<T, StepError> {
+pub(crate) fn run_step<T>(
+    name: &'static str,
+    path: &Path,
+    act: impl FnOnce() -> io::Result<T>,
+) -> Result<T, StepError> {
     check(name, path)?;
     act().map_err(StepError::Failed)
 }
 
-/// Writes all of `bytes`. A plan that stops at `half` leaves the first half written, as a full disk would.
+/// Writes all of `bytes`. A plan that stops at `halfway_step` leaves the first half written, as a full disk would.
 pub(crate) fn write_step(
     name: &'static str,
-    half: &'static str,
+    halfway_step: &'static str,
     path: &Path,
     file: &mut File,
     bytes: &[u8],
 ) -> Result<(), StepError> {
     check(name, path)?;
-    if let Err(stop) = check(half, path) {
+    if let Err(stop) = check(halfway_step, path) {
         let (first, _) = bytes.split_at(bytes.len() / 2);
         file.write_all(first).map_err(StepError::Failed)?;
         return Err(stop);

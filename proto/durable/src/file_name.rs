@@ -26,7 +26,7 @@ impl FileName {
     /// # Errors
     /// [`BadName`], including for a leading dot.
     pub fn new(text: &str) -> Result<Self, BadName> {
-        Self::checked(text, !text.starts_with('.'))
+        Self::validate(text, !text.starts_with('.'))
     }
 
     /// Validates a name that starts with a dot, such as `.onboarding.lease`. [`crate::PrivateDir::list`] never shows
@@ -36,7 +36,7 @@ impl FileName {
     /// [`BadName`], including unless there is exactly one leading dot.
     pub fn hidden(text: &str) -> Result<Self, BadName> {
         let rest = text.strip_prefix('.').unwrap_or_default();
-        Self::checked(text, !rest.is_empty() && !rest.starts_with('.') && !text.ends_with(PENDING))
+        Self::validate(text, !rest.is_empty() && !rest.starts_with('.') && !text.ends_with(PENDING))
     }
 
     /// The name as text.
@@ -46,25 +46,24 @@ impl FileName {
     }
 
     /// Returns the name under which a new version is written before it replaces this file.
-    pub(crate) fn pending(&self) -> String {
+    pub(crate) fn pending_name(&self) -> String {
         format!(".{}{PENDING}", self.0)
     }
 
-    /// Whether a directory entry is a pending file left by a crash.
-    pub(crate) fn is_pending(entry: &str) -> bool {
+    pub(crate) fn is_pending_name(entry: &str) -> bool {
         entry
             .strip_prefix('.')
             .and_then(|rest| rest.strip_suffix(PENDING))
             .is_some_and(|inner| Self::new(inner).is_ok() || Self::hidden(inner).is_ok())
     }
 
-    fn checked(text: &str, dots_fit: bool) -> Result<Self, BadName> {
+    fn validate(text: &str, leading_dot_ok: bool) -> Result<Self, BadName> {
         let is_plain = text.bytes().all(|b| b.is_ascii_graphic() && b != b'/');
         let hint = match text.len() {
             0 => "give it at least one character",
             len if len > MAX_LEN => "use at most 246 bytes",
             _ if !is_plain => "use printable ASCII without spaces or slashes",
-            _ if !dots_fit => "a name must start with a dot if, and only if, the file is hidden",
+            _ if !leading_dot_ok => "a name must start with a dot if, and only if, the file is hidden",
             _ => return Ok(Self(text.to_owned())),
         };
         Err(BadName { name: text.chars().take(80).collect(), hint })
@@ -118,11 +117,11 @@ mod tests {
     #[test]
     fn pending_names_are_recognised_and_fit() {
         for name in [FileName::new(&"x".repeat(246)).unwrap(), FileName::hidden(".lease").unwrap()] {
-            assert!(name.pending().len() <= 255);
-            assert!(FileName::is_pending(&name.pending()));
+            assert!(name.pending_name().len() <= 255);
+            assert!(FileName::is_pending_name(&name.pending_name()));
         }
         for other in ["state.json", ".pending", "..pending", "x.pending", ".x.pendin", ".a/b.pending"] {
-            assert!(!FileName::is_pending(other), "{other}");
+            assert!(!FileName::is_pending_name(other), "{other}");
         }
     }
 }

@@ -2,7 +2,7 @@
 //! state was ever written there.
 //!
 //! The lease file has two lines. The first is `starting` until the caller has written its first state and called
-//! [`Lease::confirm`], and the caller's marker from then on. The second names the last process to hold the lease. A
+//! [`Lease::write_marker`], and the caller's marker from then on. The second names the last process to hold the lease. A
 //! caller can thus distinguish a first start (`Absent` or `Starting`, no state) and an interrupted first start
 //! (`Starting`, complete state) from lost state (`Present`, no state) and state copied from elsewhere (`Absent`,
 //! state). The last two need an operator and must never be "repaired" by starting empty.
@@ -20,12 +20,12 @@ use std::sync::Arc;
 use nix::errno::Errno;
 use nix::fcntl::OFlag;
 
-use crate::crash_point::{Crashed, StepError, step};
+use crate::crash_point::{Crashed, StepError, run_step};
 use crate::read::read_capped;
-use crate::replace::{sync, write_error};
+use crate::replace::{sync_file, write_error};
 use crate::{FileName, FileRules, PrivateDir, ReadError, WriteError};
 
-/// The first line until [`Lease::confirm`].
+/// The first line until [`Lease::write_marker`].
 const STARTING: &[u8] = b"starting";
 
 /// Maximum length of either line, in bytes.
@@ -45,12 +45,12 @@ pub struct Lease {
     name: FileName,
     marker: Vec<u8>,
     process: String,
-    found: Marker,
+    found: MarkerState,
 }
 
 /// What the lease file said before it was taken.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Marker {
+pub enum MarkerState {
     /// There was no lease file.
     Absent,
     /// Taken before but never confirmed: the first start was interrupted, or the caller never confirms.
@@ -135,23 +135,28 @@ pub enum LeaseError {
 }
 
 impl Lease {
-    /// Takes the lease without blocking, or reports who holds it. `process` is shown to the next process that is
+    /// Takes the lease without blocking, or reports who holds it. `process_label` is shown to the next process that is
     /// refused, such as `pid 7 lucia-controller on host h`; anything but printable ASCII in it becomes `?`.
     ///
     /// # Errors
     /// [`LeaseError::InUse`], [`LeaseError::Foreign`] when the file is not ours, and the others.
-    pub fn take(dir: &PrivateDir, name: &FileName, marker: &[u8], process: &str) -> Result<Self, LeaseError> {
-        let path = dir.path_of(name);
-        check_marker(marker, &path)?;
+    pub fn try_acquire(
+        dir: &PrivateDir,
+        name: &FileName,
+        marker: &[u8],
+        process_label: &str,
+    ) -> Result<Self, LeaseError> {
+        let path = dir.entry_path(name);
+        validate_marker_text(marker, &path)?;
         let mut made = false;
         for _ in 0..TRIES {
-            let Some(file) = open(dir, name, OFlag::O_RDWR)? else {
-                made = create_empty(dir, name, &path)?;
+            let Some(file) = open_lease_file(dir, name, OFlag::O_RDWR)? else {
+                made = create_if_missing(dir, name, &path)?;
                 continue;
             };
-            if let Some(mut lease) = Self::take_file(dir, name, file, marker, process)? {
-                if made && lease.found == Marker::Starting {
-                    lease.found = Marker::Absent;
+            if let Some(mut lease) = Self::lock_if_current(dir, name, file, marker, process_label)? {
+                if made && lease.found == MarkerState::Starting {
+                    lease.found = MarkerState::Absent;
                 }
                 lease.write_process_line(dir)?;
                 return Ok(lease);
@@ -162,27 +167,27 @@ impl Lease {
 
     /// Locks a newly opened lease file. Returns `None` if the file has since been replaced because the previous process
     /// confirmed.
-    fn take_file(
+    fn lock_if_current(
         dir: &PrivateDir,
         name: &FileName,
         file: File,
         marker: &[u8],
-        process: &str,
+        process_label: &str,
     ) -> Result<Option<Self>, LeaseError> {
-        let path = dir.path_of(name);
+        let path = dir.entry_path(name);
         let lock = file.try_lock();
         if let Err(TryLockError::Error(source)) = lock {
             return Err(LeaseError::Failed { doing: "lock", path, source });
         }
-        let bytes = read(&file, &path)?;
+        let bytes = read_lease_file(&file, &path)?;
         if lock.is_err() {
-            return Err(LeaseError::InUse { path, process: parse_process(&bytes) });
+            return Err(LeaseError::InUse { path, process: parse_process_label(&bytes) });
         }
-        if !is_current(dir, name, &file, &path)? {
+        if !name_refers_to_file(dir, name, &file, &path)? {
             return Ok(None);
         }
         let found = parse_marker(&bytes, marker, &path)?;
-        let process = printable_line(process.as_bytes());
+        let process = printable_line(process_label.as_bytes());
         Ok(Some(Self { file, path, name: name.clone(), marker: marker.to_owned(), process, found }))
     }
 
@@ -190,30 +195,30 @@ impl Lease {
     ///
     /// # Errors
     /// [`LeaseError::Foreign`], [`LeaseError::Unusable`], [`LeaseError::BadMarker`].
-    pub fn read_marker(dir: &PrivateDir, name: &FileName, marker: &[u8]) -> Result<Marker, LeaseError> {
-        let path = dir.path_of(name);
-        check_marker(marker, &path)?;
-        match open(dir, name, OFlag::O_RDONLY)? {
-            None => Ok(Marker::Absent),
-            Some(file) => parse_marker(&read(&file, &path)?, marker, &path),
+    pub fn read_marker(dir: &PrivateDir, name: &FileName, marker: &[u8]) -> Result<MarkerState, LeaseError> {
+        let path = dir.entry_path(name);
+        validate_marker_text(marker, &path)?;
+        match open_lease_file(dir, name, OFlag::O_RDONLY)? {
+            None => Ok(MarkerState::Absent),
+            Some(file) => parse_marker(&read_lease_file(&file, &path)?, marker, &path),
         }
     }
 
     /// Returns the self-description of the process that holds the lease, if any. It takes nothing, and probes the lock
-    /// only if `lives` says that the last named process may still be running, so that it never blocks a starting
+    /// only if `may_be_alive` says that the last named process may still be running, so that it never blocks a starting
     /// program.
     ///
     /// # Errors
     /// [`LeaseError::Unusable`], [`LeaseError::Failed`].
-    pub fn current_process(
+    pub fn owning_process(
         dir: &PrivateDir,
         name: &FileName,
-        lives: impl FnOnce(&str) -> bool,
+        may_be_alive: impl FnOnce(&str) -> bool,
     ) -> Result<Option<String>, LeaseError> {
-        let path = dir.path_of(name);
-        let Some(file) = open(dir, name, OFlag::O_RDONLY)? else { return Ok(None) };
-        let process = parse_process(&read(&file, &path)?);
-        if !lives(&process) {
+        let path = dir.entry_path(name);
+        let Some(file) = open_lease_file(dir, name, OFlag::O_RDONLY)? else { return Ok(None) };
+        let process = parse_process_label(&read_lease_file(&file, &path)?);
+        if !may_be_alive(&process) {
             return Ok(None);
         }
         match file.try_lock_shared() {
@@ -223,16 +228,16 @@ impl Lease {
         }
     }
 
-    /// Returns the marker found when this lease was taken, or [`Marker::Present`] once confirmed.
+    /// Returns the marker found when this lease was taken, or [`MarkerState::Present`] once confirmed.
     #[must_use]
-    pub fn found(&self) -> Marker {
+    pub fn marker_state(&self) -> MarkerState {
         self.found
     }
 
     /// Returns whether state was ever written here under this lease.
     #[must_use]
     pub fn marker_present(&self) -> bool {
-        self.found == Marker::Present
+        self.found == MarkerState::Present
     }
 
     /// Checks that the locked file is still the lease file. A process that slept while the directory was forcibly taken
@@ -240,18 +245,18 @@ impl Lease {
     ///
     /// # Errors
     /// [`LeaseError::TakenOver`], or the file cannot be inspected.
-    pub fn check(&self, dir: &PrivateDir) -> Result<(), LeaseError> {
-        match is_current(dir, &self.name, &self.file, &self.path)? {
+    pub fn check_still_owned(&self, dir: &PrivateDir) -> Result<(), LeaseError> {
+        match name_refers_to_file(dir, &self.name, &self.file, &self.path)? {
             true => Ok(()),
             false => Err(LeaseError::TakenOver { path: self.path.clone() }),
         }
     }
 
-    /// Returns [`Lease::check`] as a guard for other directories ([`PrivateDir::guarded`]) that are written under this
+    /// Returns [`Lease::check_still_owned`] as a guard for other directories ([`PrivateDir::with_write_guard`]) that are written under this
     /// lease.
-    pub fn guard(self: &Arc<Self>, dir: &Arc<PrivateDir>) -> impl Fn() -> io::Result<()> + Send + Sync + use<> {
+    pub fn write_guard(self: &Arc<Self>, dir: &Arc<PrivateDir>) -> impl Fn() -> io::Result<()> + Send + Sync + use<> {
         let (lease, dir) = (Arc::clone(self), Arc::clone(dir));
-        move || lease.check(&dir).map_err(io::Error::other)
+        move || lease.check_still_owned(&dir).map_err(io::Error::other)
     }
 
     /// Writes the marker, so that missing state counts as lost from now on. Call this after the first state is written
@@ -259,7 +264,7 @@ impl Lease {
     ///
     /// # Errors
     /// [`LeaseError::NotWritten`]. The lease is still held, and is still `Starting` or, at worst, confirmed.
-    pub fn confirm(&mut self, dir: &PrivateDir) -> Result<(), LeaseError> {
+    pub fn write_marker(&mut self, dir: &PrivateDir) -> Result<(), LeaseError> {
         if self.marker_present() {
             return Ok(());
         }
@@ -267,17 +272,17 @@ impl Lease {
         let path = self.path.clone();
         let not_written = |source| LeaseError::NotWritten { path: path.clone(), source };
         let _one = dir.lock_writer();
-        let staged = dir.stage(&self.name, &bytes, 0o600).and_then(|file| {
-            sync(&file, &path)?;
+        let staged = dir.write_pending(&self.name, &bytes, 0o600).and_then(|file| {
+            sync_file(&file, &path)?;
             // Lock before the rename, so that the lease is never free.
-            step("lease/lock", &path, || Ok(file.try_lock()?)).map_err(|stop| write_error("lock", &path, stop))?;
-            step("lease/rename", &path, || dir.rename(&self.name))
+            run_step("lease/lock", &path, || Ok(file.try_lock()?)).map_err(|stop| write_error("lock", &path, stop))?;
+            run_step("lease/rename", &path, || dir.rename_pending(&self.name))
                 .map_err(|stop| write_error("rename", &path, stop))?;
             Ok(file)
         });
-        self.file = staged.inspect_err(|err| dir.discard(&self.name, err)).map_err(not_written)?;
-        dir.sync_entries("lease/dir-sync", &path).map_err(not_written)?;
-        self.found = Marker::Present;
+        self.file = staged.inspect_err(|err| dir.discard_pending(&self.name, err)).map_err(not_written)?;
+        dir.sync_directory("lease/dir-sync", &path).map_err(not_written)?;
+        self.found = MarkerState::Present;
         Ok(())
     }
 
@@ -303,7 +308,7 @@ impl Lease {
     }
 
     fn run_step(&self, name: &'static str, act: impl FnOnce() -> io::Result<()>) -> Result<(), LeaseError> {
-        step(name, &self.path, act).map_err(|stop| step_error("sign", &self.path, stop))
+        run_step(name, &self.path, act).map_err(|stop| step_error("sign", &self.path, stop))
     }
 }
 
@@ -316,58 +321,57 @@ impl Drop for Lease {
 
 /// Creates an empty lease file and returns whether we created it. Uses no pending file, since two programs may start at
 /// once.
-fn create_empty(dir: &PrivateDir, name: &FileName, path: &Path) -> Result<bool, LeaseError> {
-    step("lease/make", path, || dir.create_empty(name))
+fn create_if_missing(dir: &PrivateDir, name: &FileName, path: &Path) -> Result<bool, LeaseError> {
+    run_step("lease/make", path, || dir.create_if_missing(name))
         .map(|made| made.is_some())
         .map_err(|stop| step_error("make", path, stop))
 }
 
-fn step_error(doing: &'static str, path: &Path, stop: StepError) -> LeaseError {
+fn step_error(operation: &'static str, path: &Path, error: StepError) -> LeaseError {
     let path = path.to_owned();
-    match stop {
+    match error {
         StepError::Crashed(crashed) => LeaseError::Crashed { path, crashed },
-        StepError::Failed(source) => LeaseError::Failed { doing, path, source },
+        StepError::Failed(source) => LeaseError::Failed { doing: operation, path, source },
     }
 }
 
-fn open(dir: &PrivateDir, name: &FileName, flags: OFlag) -> Result<Option<File>, LeaseError> {
+fn open_lease_file(dir: &PrivateDir, name: &FileName, flags: OFlag) -> Result<Option<File>, LeaseError> {
     dir.open_checked(name, flags, FileRules::private())
-        .map_err(|source| LeaseError::Unusable { path: dir.path_of(name), source })
+        .map_err(|source| LeaseError::Unusable { path: dir.entry_path(name), source })
 }
 
-fn read(file: &File, path: &Path) -> Result<Vec<u8>, LeaseError> {
+fn read_lease_file(file: &File, path: &Path) -> Result<Vec<u8>, LeaseError> {
     read_capped(file, MAX_FILE, path).map_err(|source| LeaseError::Unusable { path: path.to_owned(), source })
 }
 
-/// Returns whether the name still refers to the locked file.
-fn is_current(dir: &PrivateDir, name: &FileName, file: &File, path: &Path) -> Result<bool, LeaseError> {
+fn name_refers_to_file(dir: &PrivateDir, name: &FileName, file: &File, path: &Path) -> Result<bool, LeaseError> {
     let failed = |source| LeaseError::Failed { doing: "check", path: path.to_owned(), source };
     let id = |file: &File| file.metadata().map(|facts| (facts.dev(), facts.ino())).map_err(failed);
-    let Some(current) = open(dir, name, OFlag::O_RDONLY)? else { return Ok(false) };
+    let Some(current) = open_lease_file(dir, name, OFlag::O_RDONLY)? else { return Ok(false) };
     Ok(id(file)? == id(&current)?)
 }
 
-fn parse_marker(bytes: &[u8], marker: &[u8], path: &Path) -> Result<Marker, LeaseError> {
+fn parse_marker(bytes: &[u8], marker: &[u8], path: &Path) -> Result<MarkerState, LeaseError> {
     let line = bytes.split(|b| *b == b'\n').next().unwrap_or_default();
     let ended = line.len() < bytes.len();
     if ended && line == marker {
-        Ok(Marker::Present)
+        Ok(MarkerState::Present)
     } else if STARTING.starts_with(line) || bytes.iter().all(|b| *b == 0) {
         // A file truncated by a crash during creation (zero-filled on some file systems) counts as a first start.
-        Ok(Marker::Starting)
+        Ok(MarkerState::Starting)
     } else {
         Err(LeaseError::Foreign { path: path.to_owned(), found: printable_line(line) })
     }
 }
 
-fn parse_process(bytes: &[u8]) -> String {
+fn parse_process_label(bytes: &[u8]) -> String {
     match bytes.split(|b| *b == b'\n').nth(1) {
         Some(line) if !line.is_empty() => printable_line(line),
         _ => "a process that has not identified itself yet".to_owned(),
     }
 }
 
-fn check_marker(marker: &[u8], path: &Path) -> Result<(), LeaseError> {
+fn validate_marker_text(marker: &[u8], path: &Path) -> Result<(), LeaseError> {
     let fits = (1..=MAX_LINE).contains(&marker.len()) && !STARTING.starts_with(marker);
     if fits && marker.iter().all(|b| matches!(b, b' '..=b'~')) {
         Ok(())

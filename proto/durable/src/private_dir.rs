@@ -15,7 +15,7 @@ use nix::fcntl::{AT_FDCWD, AtFlags, OFlag, openat};
 use nix::sys::stat::{FileStat, Mode, fchmod, fstatat, mkdirat};
 use nix::unistd::{Gid, fchown};
 
-use crate::crash_point::{Crashed, StepError, step};
+use crate::crash_point::{Crashed, StepError, run_step};
 use crate::{DirRules, FileName, RuleBreach};
 
 /// An open directory whose type, owner, group and mode were checked.
@@ -27,13 +27,13 @@ pub struct PrivateDir {
     fd: File,
     path: PathBuf,
     writing: Mutex<()>,
-    guard: Option<Guard>,
+    guard: Option<WriteGuard>,
 }
 
 /// Checked before each write.
-struct Guard(Box<dyn Fn() -> io::Result<()> + Send + Sync>);
+struct WriteGuard(Box<dyn Fn() -> io::Result<()> + Send + Sync>);
 
-impl fmt::Debug for Guard {
+impl fmt::Debug for WriteGuard {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Guard")
     }
@@ -122,7 +122,7 @@ impl PrivateDir {
     /// # Errors
     /// As [`PrivateDir::open`].
     pub fn subdir(&self, name: &FileName, rules: DirRules) -> Result<Self, DirError> {
-        Self::open_at(&self.fd, Path::new(name.as_str()), &self.path_of(name), |metadata| rules.check(metadata))
+        Self::open_at(&self.fd, Path::new(name.as_str()), &self.entry_path(name), |metadata| rules.check(metadata))
     }
 
     /// Creates and opens a directory inside this one; see [`PrivateDir::create`].
@@ -130,15 +130,15 @@ impl PrivateDir {
     /// # Errors
     /// As [`PrivateDir::create`].
     pub fn create_subdir(&self, name: &FileName, rules: DirRules) -> Result<Self, DirError> {
-        let path = self.path_of(name);
+        let path = self.entry_path(name);
         Self::create_at(&self.fd, Path::new(name.as_str()), &path, rules, || self.fd.sync_all())
     }
 
     /// Blocks writes to this directory while `guard` fails. For directories written under another directory's lease
     /// ([`crate::Lease::guard`]).
     #[must_use]
-    pub fn guarded(self, guard: impl Fn() -> io::Result<()> + Send + Sync + 'static) -> Self {
-        Self { guard: Some(Guard(Box::new(guard))), ..self }
+    pub fn with_write_guard(self, guard: impl Fn() -> io::Result<()> + Send + Sync + 'static) -> Self {
+        Self { guard: Some(WriteGuard(Box::new(guard))), ..self }
     }
 
     /// Returns the path at the time of opening. For messages, never for access.
@@ -149,18 +149,18 @@ impl PrivateDir {
 
     /// Returns the path of a file in this directory. For messages, never for access.
     #[must_use]
-    pub fn path_of(&self, name: &FileName) -> PathBuf {
+    pub fn entry_path(&self, name: &FileName) -> PathBuf {
         self.path.join(name.as_str())
     }
 
-    /// Lists the visible names, examining at most `max` entries. Hidden files and names that our programs never write
+    /// Lists the visible names, examining at most `max_entries` entries. Hidden files and names that our programs never write
     /// are counted but not returned.
     ///
     /// # Errors
     /// [`DirError::Failed`] when the system cannot list it.
-    pub fn list(&self, max: usize) -> Result<Listing, DirError> {
+    pub fn list(&self, max_entries: usize) -> Result<Listing, DirError> {
         let mut listing = Listing { names: Vec::new(), ignored: 0, complete: true };
-        listing.complete = self.for_each_entry(max, |entry| match entry.map(FileName::new) {
+        listing.complete = self.for_each_entry(max_entries, |entry| match entry.map(FileName::new) {
             Some(Ok(name)) => listing.names.push(name),
             _ => listing.ignored += 1,
         })?;
@@ -176,7 +176,7 @@ impl PrivateDir {
         match self.stat(name) {
             Ok(_) => Ok(true),
             Err(Errno::ENOENT) => Ok(false),
-            Err(errno) => Err(failed("inspect", &self.path_of(name), errno)),
+            Err(errno) => Err(io_error("inspect", &self.entry_path(name), errno)),
         }
     }
 
@@ -192,7 +192,7 @@ impl PrivateDir {
     }
 
     /// Creates an empty file with mode 0600. Returns `None` if another process created it first.
-    pub(crate) fn create_empty(&self, name: &FileName) -> io::Result<Option<File>> {
+    pub(crate) fn create_if_missing(&self, name: &FileName) -> io::Result<Option<File>> {
         let flags = OFlag::O_RDWR | OFlag::O_CREAT | OFlag::O_EXCL;
         match self.open_file(name.as_str(), flags, Mode::S_IRUSR | Mode::S_IWUSR) {
             Err(err) if err.kind() == io::ErrorKind::AlreadyExists => Ok(None),
@@ -204,7 +204,7 @@ impl PrivateDir {
         &self.fd
     }
 
-    pub(crate) fn check_guard(&self) -> io::Result<()> {
+    pub(crate) fn check_writes_allowed(&self) -> io::Result<()> {
         self.guard.as_ref().map_or(Ok(()), |guard| guard.0())
     }
 
@@ -214,35 +214,39 @@ impl PrivateDir {
         self.writing.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Calls `see` for at most `max` entries (`None` if not UTF-8) and returns whether that was all of them.
-    pub(crate) fn for_each_entry(&self, max: usize, mut see: impl FnMut(Option<&str>)) -> Result<bool, DirError> {
+    /// Calls `visit` for at most `max_entries` entries (`None` if not UTF-8) and returns whether that was all of them.
+    pub(crate) fn for_each_entry(
+        &self,
+        max_entries: usize,
+        mut visit: impl FnMut(Option<&str>),
+    ) -> Result<bool, DirError> {
         let flags = OFlag::O_RDONLY | OFlag::O_DIRECTORY | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC;
         let mut dir =
-            Dir::openat(&self.fd, ".", flags, Mode::empty()).map_err(|errno| failed("list", &self.path, errno))?;
+            Dir::openat(&self.fd, ".", flags, Mode::empty()).map_err(|errno| io_error("list", &self.path, errno))?;
         let mut seen = 0;
         for entry in dir.iter() {
-            let entry = entry.map_err(|errno| failed("list", &self.path, errno))?;
+            let entry = entry.map_err(|errno| io_error("list", &self.path, errno))?;
             let bytes = entry.file_name().to_bytes();
             if bytes == b"." || bytes == b".." {
                 continue;
             }
-            if seen == max {
+            if seen == max_entries {
                 return Ok(false);
             }
             seen += 1;
-            see(std::str::from_utf8(bytes).ok());
+            visit(std::str::from_utf8(bytes).ok());
         }
         Ok(true)
     }
 
     fn open_at(
-        at: impl std::os::fd::AsFd,
+        parent_fd: impl std::os::fd::AsFd,
         relative: &Path,
         path: &Path,
         check: impl FnOnce(&std::fs::Metadata) -> Result<(), RuleBreach>,
     ) -> Result<Self, DirError> {
         let flags = OFlag::O_RDONLY | OFlag::O_DIRECTORY | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC;
-        let fd = match openat(at, relative, flags, Mode::empty()) {
+        let fd = match openat(parent_fd, relative, flags, Mode::empty()) {
             Ok(fd) => File::from(fd),
             Err(Errno::ENOENT) => return Err(DirError::Missing { path: path.to_owned() }),
             // Linux returns ENOTDIR for a link opened with O_DIRECTORY and O_NOFOLLOW.
@@ -250,15 +254,15 @@ impl PrivateDir {
                 let breach = RuleBreach::Kind { want: "directory", got: "file or link" };
                 return Err(DirError::Refused { path: path.to_owned(), breach });
             }
-            Err(errno) => return Err(failed("open", path, errno)),
+            Err(errno) => return Err(io_error("open", path, errno)),
         };
-        let metadata = fd.metadata().map_err(|err| failed("open", path, err))?;
+        let metadata = fd.metadata().map_err(|err| io_error("open", path, err))?;
         check(&metadata).map_err(|breach| DirError::Refused { path: path.to_owned(), breach })?;
         Ok(Self { fd, path: path.to_owned(), writing: Mutex::new(()), guard: None })
     }
 
     fn create_at(
-        at: impl std::os::fd::AsFd + Copy,
+        parent_fd: impl std::os::fd::AsFd + Copy,
         relative: &Path,
         path: &Path,
         rules: DirRules,
@@ -266,35 +270,36 @@ impl PrivateDir {
     ) -> Result<Self, DirError> {
         let stopped = |stop| match stop {
             StepError::Crashed(crashed) => DirError::Crashed { path: path.to_owned(), crashed },
-            StepError::Failed(source) => failed("make", path, source),
+            StepError::Failed(source) => io_error("make", path, source),
         };
         // Start with 0700, to keep others out until the group is right.
-        step("dir/make", path, || match mkdirat(at, relative, Mode::S_IRWXU) {
+        run_step("dir/make", path, || match mkdirat(parent_fd, relative, Mode::S_IRWXU) {
             // If this user may not create it, someone else must; opening it then reports that it is missing.
             Ok(()) | Err(Errno::EEXIST | Errno::EACCES | Errno::EPERM | Errno::EROFS) => Ok(()),
             Err(errno) => Err(errno.into()),
         })
         .map_err(stopped)?;
-        let dir = Self::open_at(at, relative, path, |metadata| rules.check_before(metadata))?;
-        let metadata = dir.fd.metadata().map_err(|err| failed("open", path, err))?;
+        let dir = Self::open_at(parent_fd, relative, path, |metadata| rules.check_before_chmod(metadata))?;
+        let metadata = dir.fd.metadata().map_err(|err| io_error("open", path, err))?;
         if rules.check_exact(&metadata).is_err() {
             if let Some(group) = rules.group {
-                step("dir/group", path, || Ok(fchown(&dir.fd, None, Some(Gid::from_raw(group)))?)).map_err(stopped)?;
+                run_step("dir/group", path, || Ok(fchown(&dir.fd, None, Some(Gid::from_raw(group)))?))
+                    .map_err(stopped)?;
             }
             // After the group: changing the group may clear the setgid bit.
             let mode = Mode::from_bits_truncate(rules.mode);
-            step("dir/mode", path, || Ok(fchmod(&dir.fd, mode)?)).map_err(stopped)?;
+            run_step("dir/mode", path, || Ok(fchmod(&dir.fd, mode)?)).map_err(stopped)?;
         }
-        step("dir/sync", path, || dir.fd.sync_all()).map_err(stopped)?;
-        step("dir/parent-sync", path, sync_parent).map_err(stopped)?;
-        let metadata = dir.fd.metadata().map_err(|err| failed("open", path, err))?;
+        run_step("dir/sync", path, || dir.fd.sync_all()).map_err(stopped)?;
+        run_step("dir/parent-sync", path, sync_parent).map_err(stopped)?;
+        let metadata = dir.fd.metadata().map_err(|err| io_error("open", path, err))?;
         rules.check_exact(&metadata).map_err(|breach| DirError::Refused { path: path.to_owned(), breach })?;
         Ok(dir)
     }
 }
 
-fn failed(doing: &'static str, path: &Path, source: impl Into<io::Error>) -> DirError {
-    DirError::Failed { doing, path: path.to_owned(), source: source.into() }
+fn io_error(operation: &'static str, path: &Path, source: impl Into<io::Error>) -> DirError {
+    DirError::Failed { doing: operation, path: path.to_owned(), source: source.into() }
 }
 
 impl IntoIterator for Listing {

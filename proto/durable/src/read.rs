@@ -12,12 +12,12 @@ use nix::errno::Errno;
 use nix::fcntl::OFlag;
 use nix::sys::stat::Mode;
 
-use crate::rules::check_regular;
+use crate::rules::check_regular_file;
 use crate::{FileName, FileRules, PrivateDir, RuleBreach};
 
 /// The result of a read.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Loaded {
+pub enum FileContents {
     /// The file does not exist.
     Missing,
     /// The file's contents.
@@ -68,33 +68,33 @@ pub enum ReadError {
 /// How a JSON file declares its format: by a number in its first member. A file without one has the first format. An
 /// unknown newer format is refused before anything else is parsed, so that it is not mistaken for corruption.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Format {
+pub struct FormatVersion {
     member: &'static str,
     known: u64,
 }
 
-impl Format {
-    /// Declared by `schemaVersion`, up to `known`.
+impl FormatVersion {
+    /// Declared by `schemaVersion`, up to `max_supported`.
     #[must_use]
-    pub const fn schema(known: u64) -> Self {
-        Self { member: "schemaVersion", known }
+    pub const fn in_schema_version_field(max_supported: u64) -> Self {
+        Self { member: "schemaVersion", known: max_supported }
     }
 
-    /// Declared by `version`, as in the journal, up to `known`.
+    /// Declared by `version`, as in the journal, up to `max_supported`.
     #[must_use]
-    pub const fn version(known: u64) -> Self {
-        Self { member: "version", known }
+    pub const fn in_version_field(max_supported: u64) -> Self {
+        Self { member: "version", known: max_supported }
     }
 
     /// The newest known format.
     #[must_use]
-    pub const fn known(self) -> u64 {
+    pub const fn max_supported(self) -> u64 {
         self.known
     }
 
     /// Returns the format of these bytes if it is newer than the known one.
     #[must_use]
-    pub fn newer(self, bytes: &[u8]) -> Option<u64> {
+    pub fn detect_newer_version(self, bytes: &[u8]) -> Option<u64> {
         let after = |bytes: &'_ [u8], word: &[u8]| bytes.trim_ascii_start().strip_prefix(word).map(<[u8]>::to_vec);
         let rest = after(bytes.get(..bytes.len().min(128))?, b"{")?;
         let rest = after(&after(&rest, format!("\"{}\"", self.member).as_bytes())?, b":")?;
@@ -105,10 +105,10 @@ impl Format {
     }
 }
 
-impl Loaded {
+impl FileContents {
     /// Returns the contents, if the file exists.
     #[must_use]
-    pub fn found(self) -> Option<Vec<u8>> {
+    pub fn into_bytes(self) -> Option<Vec<u8>> {
         match self {
             Self::Missing => None,
             Self::Found(bytes) => Some(bytes),
@@ -117,15 +117,15 @@ impl Loaded {
 }
 
 impl PrivateDir {
-    /// Reads a whole file that satisfies the rules and has at most `max` bytes.
+    /// Reads a whole file that satisfies the rules and has at most `max_bytes` bytes.
     ///
     /// # Errors
     /// [`ReadError::Refused`] unless it is a regular file with a single link and the right owner and mode;
-    /// [`ReadError::TooLarge`] beyond `max`, whatever its size when opened; otherwise [`ReadError::Failed`].
-    pub fn read(&self, name: &FileName, max: u64, rules: FileRules) -> Result<Loaded, ReadError> {
+    /// [`ReadError::TooLarge`] beyond `max_bytes`, whatever its size when opened; otherwise [`ReadError::Failed`].
+    pub fn read(&self, name: &FileName, max_bytes: u64, rules: FileRules) -> Result<FileContents, ReadError> {
         match self.open_checked(name, OFlag::O_RDONLY, rules)? {
-            None => Ok(Loaded::Missing),
-            Some(file) => read_capped(&file, max, &self.path_of(name)).map(Loaded::Found),
+            None => Ok(FileContents::Missing),
+            Some(file) => read_capped(&file, max_bytes, &self.entry_path(name)).map(FileContents::Found),
         }
     }
 
@@ -133,12 +133,18 @@ impl PrivateDir {
     ///
     /// # Errors
     /// As [`PrivateDir::read`], and [`ReadError::Newer`].
-    pub fn read_as(&self, name: &FileName, max: u64, rules: FileRules, format: Format) -> Result<Loaded, ReadError> {
-        let loaded = self.read(name, max, rules)?;
-        if let Loaded::Found(bytes) = &loaded
-            && let Some(found) = format.newer(bytes)
+    pub fn read_versioned(
+        &self,
+        name: &FileName,
+        max_bytes: u64,
+        rules: FileRules,
+        format: FormatVersion,
+    ) -> Result<FileContents, ReadError> {
+        let loaded = self.read(name, max_bytes, rules)?;
+        if let FileContents::Found(bytes) = &loaded
+            && let Some(found) = format.detect_newer_version(bytes)
         {
-            return Err(ReadError::Newer { path: self.path_of(name), found, known: format.known });
+            return Err(ReadError::Newer { path: self.entry_path(name), found, known: format.known });
         }
         Ok(loaded)
     }
@@ -150,12 +156,12 @@ impl PrivateDir {
         flags: OFlag,
         rules: FileRules,
     ) -> Result<Option<File>, ReadError> {
-        let path = || self.path_of(name);
+        let path = || self.entry_path(name);
         let failed = |source: io::Error| ReadError::Failed { path: path(), source };
         let refused = |breach| ReadError::Refused { path: path(), breach };
         // Stat first, because merely opening a device can have side effects. This check can only reject.
         match self.stat(name) {
-            Ok(stat) => check_regular(stat.st_mode).map_err(refused)?,
+            Ok(stat) => check_regular_file(stat.st_mode).map_err(refused)?,
             Err(Errno::ENOENT) => return Ok(None),
             Err(errno) => return Err(failed(errno.into())),
         }
@@ -174,18 +180,18 @@ impl PrivateDir {
     }
 }
 
-/// Reads to the end. Exceeding `max` is an error, so a growing file is never truncated.
-pub(crate) fn read_capped(file: &File, max: u64, path: &Path) -> Result<Vec<u8>, ReadError> {
+/// Reads to the end. Exceeding `max_bytes` is an error, so a growing file is never truncated.
+pub(crate) fn read_capped(file: &File, max_bytes: u64, path: &Path) -> Result<Vec<u8>, ReadError> {
     let failed = |source| ReadError::Failed { path: path.to_owned(), source };
-    let too_large = || ReadError::TooLarge { path: path.to_owned(), max };
+    let too_large = || ReadError::TooLarge { path: path.to_owned(), max: max_bytes };
     let size = file.metadata().map_err(failed)?.len();
-    if size > max {
+    if size > max_bytes {
         return Err(too_large());
     }
     let mut bytes = Vec::with_capacity(usize::try_from(size).map_err(|_| too_large())?);
-    file.take(max.saturating_add(1)).read_to_end(&mut bytes).map_err(failed)?;
+    file.take(max_bytes.saturating_add(1)).read_to_end(&mut bytes).map_err(failed)?;
     match u64::try_from(bytes.len()) {
-        Ok(len) if len <= max => Ok(bytes),
+        Ok(len) if len <= max_bytes => Ok(bytes),
         _ => Err(too_large()),
     }
 }

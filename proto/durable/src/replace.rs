@@ -18,7 +18,7 @@ use nix::fcntl::{OFlag, RenameFlags, openat, renameat, renameat2};
 use nix::sys::stat::{Mode, fchmod};
 use nix::unistd::{UnlinkatFlags, unlinkat};
 
-use crate::crash_point::{Crashed, StepError, step, write_step};
+use crate::crash_point::{Crashed, StepError, run_step, write_step};
 use crate::{DirError, FileName, PrivateDir};
 
 /// How many pending files of one batch are open at once; well under the smallest usual limit of 1024 descriptors.
@@ -120,15 +120,16 @@ impl PrivateDir {
     /// Any [`WriteError`] except `AlreadyExists` and `Twice`.
     pub fn replace(&self, name: &FileName, bytes: &[u8], mode: u32) -> Result<(), WriteError> {
         let _one = self.lock_writer();
-        let path = self.path_of(name);
+        let path = self.entry_path(name);
         self.check_lease(&path)?;
-        let staged = self.stage(name, bytes, mode).and_then(|file| {
-            sync(&file, &path)?;
-            step("replace/rename", &path, || self.rename(name)).map_err(|stop| write_error("rename", &path, stop))
+        let staged = self.write_pending(name, bytes, mode).and_then(|file| {
+            sync_file(&file, &path)?;
+            run_step("replace/rename", &path, || self.rename_pending(name))
+                .map_err(|stop| write_error("rename", &path, stop))
         });
-        staged.inspect_err(|err| self.discard(name, err))?;
-        self.sync_entries("replace/dir-sync", &path)?;
-        finish_step("replace/done", &path)
+        staged.inspect_err(|err| self.discard_pending(name, err))?;
+        self.sync_directory("replace/dir-sync", &path)?;
+        final_crash_point("replace/done", &path)
     }
 
     /// Replaces several files in one batch: writes and syncs all pending files, renames them all, then syncs the
@@ -142,7 +143,7 @@ impl PrivateDir {
     pub fn replace_all<B: AsRef<[u8]>>(&self, files: &[(FileName, B)], mode: u32) -> Result<(), WriteError> {
         let mut names = BTreeSet::new();
         if let Some((name, _)) = files.iter().find(|(name, _)| !names.insert(name)) {
-            return Err(WriteError::DuplicateName { path: self.path_of(name) });
+            return Err(WriteError::DuplicateName { path: self.entry_path(name) });
         }
         if files.is_empty() {
             return Ok(());
@@ -151,11 +152,11 @@ impl PrivateDir {
         self.check_lease(self.path())?;
         let staged = files
             .chunks(OPEN_AT_ONCE)
-            .try_for_each(|chunk| self.stage_chunk(chunk, mode))
-            .and_then(|()| files.chunks(OPEN_AT_ONCE).try_for_each(|chunk| self.rename_chunk(chunk)));
-        staged.inspect_err(|err| files.iter().for_each(|(name, _)| self.discard(name, err)))?;
-        self.sync_entries("replace/dir-sync", self.path())?;
-        finish_step("replace/done", self.path())
+            .try_for_each(|chunk| self.write_and_sync_pending(chunk, mode))
+            .and_then(|()| files.chunks(OPEN_AT_ONCE).try_for_each(|chunk| self.rename_pending_batch(chunk)));
+        staged.inspect_err(|err| files.iter().for_each(|(name, _)| self.discard_pending(name, err)))?;
+        self.sync_directory("replace/dir-sync", self.path())?;
+        final_crash_point("replace/done", self.path())
     }
 
     /// Writes a file that must not exist yet, such as a key. Never overwrites, even in a race.
@@ -164,123 +165,127 @@ impl PrivateDir {
     /// [`WriteError::AlreadyExists`] if the name exists; otherwise as [`PrivateDir::replace`].
     pub fn create_new(&self, name: &FileName, bytes: &[u8], mode: u32) -> Result<(), WriteError> {
         let _one = self.lock_writer();
-        let path = self.path_of(name);
+        let path = self.entry_path(name);
         self.check_lease(&path)?;
         if self.stat(name).is_ok() {
             return Err(WriteError::AlreadyExists { path });
         }
-        let staged = self.stage(name, bytes, mode).and_then(|file| {
-            sync(&file, &path)?;
-            step("create/rename", &path, || self.rename_if_free(name)).map_err(|stop| match stop {
+        let staged = self.write_pending(name, bytes, mode).and_then(|file| {
+            sync_file(&file, &path)?;
+            run_step("create/rename", &path, || self.rename_pending_no_replace(name)).map_err(|stop| match stop {
                 StepError::Failed(err) if err.kind() == io::ErrorKind::AlreadyExists => {
                     WriteError::AlreadyExists { path: path.clone() }
                 }
                 stop => write_error("rename", &path, stop),
             })
         });
-        staged.inspect_err(|err| self.discard(name, err))?;
-        self.sync_entries("create/dir-sync", &path)?;
-        finish_step("create/done", &path)
+        staged.inspect_err(|err| self.discard_pending(name, err))?;
+        self.sync_directory("create/dir-sync", &path)?;
+        final_crash_point("create/done", &path)
     }
 
     /// Removes a file or link and returns whether it existed. On `Ok` the removal survives a power cut.
     ///
     /// # Errors
     /// [`WriteError::Failed`] if it still exists, [`WriteError::NotDurable`] if it may reappear.
-    pub fn remove(&self, name: &FileName) -> Result<bool, WriteError> {
-        let path = self.path_of(name);
+    pub fn remove_if_exists(&self, name: &FileName) -> Result<bool, WriteError> {
+        let path = self.entry_path(name);
         self.check_lease(&path)?;
-        let existed = step("remove/unlink", &path, || self.unlink(name.as_str()))
+        let existed = run_step("remove/unlink", &path, || self.unlink_if_exists(name.as_str()))
             .map_err(|stop| write_error("remove", &path, stop))?;
         // Sync even if it was already gone: an earlier removal may have died before its own sync.
-        self.sync_entries("remove/dir-sync", &path)?;
-        finish_step("remove/done", &path)?;
+        self.sync_directory("remove/dir-sync", &path)?;
+        final_crash_point("remove/done", &path)?;
         Ok(existed)
     }
 
-    /// Removes pending files left by a crash, examining at most `max` entries, and returns how many. Call this at
+    /// Removes pending files left by a crash, examining at most `max_entries` entries, and returns how many. Call this at
     /// startup while holding the directory's lease.
     ///
     /// # Errors
     /// [`WriteError::Failed`] when one cannot be removed.
-    pub fn remove_leftovers(&self, max: usize) -> Result<usize, WriteError> {
+    pub fn remove_pending_files(&self, max_entries: usize) -> Result<usize, WriteError> {
         let _one = self.lock_writer();
         let mut leftovers = Vec::new();
-        self.for_each_entry(max, |entry| {
-            leftovers.extend(entry.filter(|entry| FileName::is_pending(entry)).map(str::to_owned));
+        self.for_each_entry(max_entries, |entry| {
+            leftovers.extend(entry.filter(|entry| FileName::is_pending_name(entry)).map(str::to_owned));
         })
-        .map_err(|err| write_error("list", self.path(), StepError::Failed(source_of(err))))?;
+        .map_err(|err| write_error("list", self.path(), StepError::Failed(into_io_error(err))))?;
         for entry in &leftovers {
             let path = self.path().join(entry);
-            step("leftover/unlink", &path, || self.unlink(entry)).map_err(|stop| write_error("remove", &path, stop))?;
+            run_step("leftover/unlink", &path, || self.unlink_if_exists(entry))
+                .map_err(|stop| write_error("remove", &path, stop))?;
         }
         Ok(leftovers.len())
     }
 
     fn check_lease(&self, path: &Path) -> Result<(), WriteError> {
-        self.check_guard().map_err(|source| WriteError::LeaseLost { path: path.to_owned(), source })
+        self.check_writes_allowed().map_err(|source| WriteError::LeaseLost { path: path.to_owned(), source })
     }
 
     /// Writes the pending file of `name`, not yet synced. The caller holds [`PrivateDir::lock_writer`].
-    pub(crate) fn stage(&self, name: &FileName, bytes: &[u8], mode: u32) -> Result<File, WriteError> {
-        let path = self.path_of(name);
-        let pending = name.pending();
-        step("replace/clear", &path, || self.unlink(&pending)).map_err(|stop| write_error("clear", &path, stop))?;
+    pub(crate) fn write_pending(&self, name: &FileName, bytes: &[u8], mode: u32) -> Result<File, WriteError> {
+        let path = self.entry_path(name);
+        let pending = name.pending_name();
+        run_step("replace/clear", &path, || self.unlink_if_exists(&pending))
+            .map_err(|stop| write_error("clear", &path, stop))?;
         let flags = OFlag::O_RDWR | OFlag::O_CREAT | OFlag::O_EXCL;
-        let mut file = step("replace/create", &path, || self.open_file(&pending, flags, Mode::S_IRUSR | Mode::S_IWUSR))
-            .map_err(|stop| write_error("create", &path, stop))?;
+        let mut file =
+            run_step("replace/create", &path, || self.open_file(&pending, flags, Mode::S_IRUSR | Mode::S_IWUSR))
+                .map_err(|stop| write_error("create", &path, stop))?;
         write_step("replace/write", "replace/half-written", &path, &mut file, bytes)
             .map_err(|stop| write_error("write", &path, stop))?;
         // Set the mode last and on the descriptor, so that the umask does not apply and a partial file is never
         // readable.
-        step("replace/mode", &path, || Ok(fchmod(&file, Mode::from_bits_truncate(mode))?))
+        run_step("replace/mode", &path, || Ok(fchmod(&file, Mode::from_bits_truncate(mode))?))
             .map_err(|stop| write_error("set the mode of", &path, stop))?;
         Ok(file)
     }
 
     /// Writes all files before syncing any, so that the file system's journal commits them together.
-    fn stage_chunk<B: AsRef<[u8]>>(&self, chunk: &[(FileName, B)], mode: u32) -> Result<(), WriteError> {
+    fn write_and_sync_pending<B: AsRef<[u8]>>(&self, chunk: &[(FileName, B)], mode: u32) -> Result<(), WriteError> {
         let mut open = Vec::with_capacity(chunk.len());
         for (name, bytes) in chunk {
-            open.push((self.stage(name, bytes.as_ref(), mode)?, self.path_of(name)));
+            open.push((self.write_pending(name, bytes.as_ref(), mode)?, self.entry_path(name)));
         }
-        sync_together(&open)
+        sync_in_parallel(&open)
     }
 
     /// Holds the old files open until all renames are done: freeing a file's space takes milliseconds on ext4, and each
     /// rename over a last reference would wait for that in turn.
-    fn rename_chunk<B>(&self, chunk: &[(FileName, B)]) -> Result<(), WriteError> {
+    fn rename_pending_batch<B>(&self, chunk: &[(FileName, B)]) -> Result<(), WriteError> {
         let hold = OFlag::O_PATH | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC;
         let formers = chunk.iter().filter_map(|(name, _)| openat(self.fd(), name.as_str(), hold, Mode::empty()).ok());
         let formers: Vec<OwnedFd> = formers.collect();
         let renamed = chunk.iter().try_for_each(|(name, _)| {
-            let path = self.path_of(name);
-            step("replace/rename", &path, || self.rename(name)).map_err(|stop| write_error("rename", &path, stop))
+            let path = self.entry_path(name);
+            run_step("replace/rename", &path, || self.rename_pending(name))
+                .map_err(|stop| write_error("rename", &path, stop))
         });
-        close_together(formers);
+        close_in_parallel(formers);
         renamed
     }
 
-    pub(crate) fn rename(&self, name: &FileName) -> io::Result<()> {
-        Ok(renameat(self.fd(), name.pending().as_str(), self.fd(), name.as_str())?)
+    pub(crate) fn rename_pending(&self, name: &FileName) -> io::Result<()> {
+        Ok(renameat(self.fd(), name.pending_name().as_str(), self.fd(), name.as_str())?)
     }
 
     /// Uses the kernel's no-replace rename. A hard link would also work, but a crash would leave the file with two
     /// links.
-    fn rename_if_free(&self, name: &FileName) -> io::Result<()> {
+    fn rename_pending_no_replace(&self, name: &FileName) -> io::Result<()> {
         let flags = RenameFlags::RENAME_NOREPLACE;
-        Ok(renameat2(self.fd(), name.pending().as_str(), self.fd(), name.as_str(), flags)?)
+        Ok(renameat2(self.fd(), name.pending_name().as_str(), self.fd(), name.as_str(), flags)?)
     }
 
     /// Makes a rename or removal durable. On error the outcome is uncertain.
-    pub(crate) fn sync_entries(&self, name: &'static str, path: &Path) -> Result<(), WriteError> {
-        step(name, path, || self.fd().sync_all()).map_err(|stop| match stop {
+    pub(crate) fn sync_directory(&self, step_name: &'static str, path: &Path) -> Result<(), WriteError> {
+        run_step(step_name, path, || self.fd().sync_all()).map_err(|stop| match stop {
             StepError::Failed(source) => WriteError::NotDurable { path: path.to_owned(), source },
             stop @ StepError::Crashed(_) => write_error("sync", path, stop),
         })
     }
 
-    fn unlink(&self, entry: &str) -> io::Result<bool> {
+    fn unlink_if_exists(&self, entry: &str) -> io::Result<bool> {
         match unlinkat(self.fd(), entry, UnlinkatFlags::NoRemoveDir) {
             Ok(()) => Ok(true),
             Err(Errno::ENOENT) => Ok(false),
@@ -289,26 +294,26 @@ impl PrivateDir {
     }
 
     /// Frees the space of a failed write immediately. After a crash, the next write does so.
-    pub(crate) fn discard(&self, name: &FileName, err: &WriteError) {
+    pub(crate) fn discard_pending(&self, name: &FileName, err: &WriteError) {
         if !matches!(err, WriteError::Crashed { .. }) {
             // The write already failed; if the pending file cannot be removed, the next write reports that.
-            let _ = self.unlink(&name.pending());
+            let _ = self.unlink_if_exists(&name.pending_name());
         }
     }
 }
 
-pub(crate) fn sync(file: &File, path: &Path) -> Result<(), WriteError> {
-    step("replace/sync", path, || file.sync_all()).map_err(|stop| write_error("sync", path, stop))
+pub(crate) fn sync_file(file: &File, path: &Path) -> Result<(), WriteError> {
+    run_step("replace/sync", path, || file.sync_all()).map_err(|stop| write_error("sync", path, stop))
 }
 
 /// Syncs files from several threads, so that the file system's journal commits many at once instead of one per sync
 /// (measured: three to four times as fast).
-fn sync_together(files: &[(File, PathBuf)]) -> Result<(), WriteError> {
+fn sync_in_parallel(files: &[(File, PathBuf)]) -> Result<(), WriteError> {
     let share = files.len().div_ceil(SYNCED_AT_ONCE).max(1);
     if files.len() <= share {
-        return files.iter().try_for_each(|(file, path)| sync(file, path));
+        return files.iter().try_for_each(|(file, path)| sync_file(file, path));
     }
-    let sync_some = |some: &[(File, PathBuf)]| some.iter().try_for_each(|(file, path)| sync(file, path));
+    let sync_some = |some: &[(File, PathBuf)]| some.iter().try_for_each(|(file, path)| sync_file(file, path));
     std::thread::scope(|scope| {
         // If no thread can be spawned, sync here: slower but equally safe.
         let start = |some| Builder::new().spawn_scoped(scope, move || sync_some(some)).map_err(|_| sync_some(some));
@@ -324,7 +329,7 @@ fn sync_together(files: &[(File, PathBuf)]) -> Result<(), WriteError> {
 }
 
 /// Closes files from a few threads at once, for the same reason.
-fn close_together(files: Vec<OwnedFd>) {
+fn close_in_parallel(files: Vec<OwnedFd>) {
     let threads = files.len().min(SYNCED_AT_ONCE);
     let left = Mutex::new(files);
     let next = || left.lock().unwrap_or_else(PoisonError::into_inner).pop();
@@ -336,24 +341,24 @@ fn close_together(files: Vec<OwnedFd>) {
     });
 }
 
-fn finish_step(name: &'static str, path: &Path) -> Result<(), WriteError> {
-    step(name, path, || Ok(())).map_err(|stop| write_error("finish", path, stop))
+fn final_crash_point(name: &'static str, path: &Path) -> Result<(), WriteError> {
+    run_step(name, path, || Ok(())).map_err(|stop| write_error("finish", path, stop))
 }
 
-pub(crate) fn write_error(doing: &'static str, path: &Path, stop: StepError) -> WriteError {
+pub(crate) fn write_error(operation: &'static str, path: &Path, error: StepError) -> WriteError {
     let path = path.to_owned();
-    match stop {
+    match error {
         StepError::Crashed(crashed) => WriteError::Crashed { path, crashed },
-        StepError::Failed(source) if is_full(&source) => WriteError::Full { path, source },
-        StepError::Failed(source) => WriteError::Failed { doing, path, source },
+        StepError::Failed(source) if is_out_of_space(&source) => WriteError::Full { path, source },
+        StepError::Failed(source) => WriteError::Failed { doing: operation, path, source },
     }
 }
 
-pub(crate) fn is_full(err: &io::Error) -> bool {
+pub(crate) fn is_out_of_space(err: &io::Error) -> bool {
     matches!(err.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
 }
 
-fn source_of(err: DirError) -> io::Error {
+fn into_io_error(err: DirError) -> io::Error {
     match err {
         DirError::Failed { source, .. } => source,
         other => io::Error::other(other),

@@ -125,7 +125,7 @@ pub enum RuleBreach {
 }
 
 impl Owner {
-    pub(crate) fn check(self, got: u32) -> Result<(), RuleBreach> {
+    pub(crate) fn check_uid(self, got: u32) -> Result<(), RuleBreach> {
         let us = nix::unistd::geteuid().as_raw();
         match self {
             Self::Us if got != us => Err(RuleBreach::NotOurs { us, got }),
@@ -138,9 +138,9 @@ impl Owner {
 
 impl DirRules {
     pub(crate) fn check(&self, metadata: &Metadata) -> Result<(), RuleBreach> {
-        check_kind("directory", SFlag::S_IFDIR, metadata.mode())?;
-        self.owner.check(metadata.uid())?;
-        check_mode(self.mode, metadata.mode())?;
+        check_file_type("directory", SFlag::S_IFDIR, metadata.mode())?;
+        self.owner.check_uid(metadata.uid())?;
+        check_mode_at_most(self.mode, metadata.mode())?;
         match self.group {
             Some(want) if metadata.gid() != want => Err(RuleBreach::Group { want, got: metadata.gid() }),
             _ => Ok(()),
@@ -149,7 +149,7 @@ impl DirRules {
 
     /// Like [`DirRules::check`], for a directory that `create` is about to adjust: ignores the group and allows the
     /// setgid bit, which a new directory inherits from its parent and which grants no access.
-    pub(crate) fn check_before(&self, metadata: &Metadata) -> Result<(), RuleBreach> {
+    pub(crate) fn check_before_chmod(&self, metadata: &Metadata) -> Result<(), RuleBreach> {
         Self { mode: self.mode | SETGID, group: None, ..*self }.check(metadata)
     }
 
@@ -163,32 +163,31 @@ impl DirRules {
 
 impl FileRules {
     pub(crate) fn check(&self, metadata: &Metadata) -> Result<(), RuleBreach> {
-        check_regular(metadata.mode())?;
+        check_regular_file(metadata.mode())?;
         // Zero links is fine: the file was replaced after we opened it and is the complete old version.
         if metadata.nlink() > 1 {
             return Err(RuleBreach::Links { links: metadata.nlink() });
         }
-        self.owner.check(metadata.uid())?;
-        check_mode(self.mode, metadata.mode())
+        self.owner.check_uid(metadata.uid())?;
+        check_mode_at_most(self.mode, metadata.mode())
     }
 }
 
-/// Rejects anything but a regular file, by `st_mode`.
-pub(crate) fn check_regular(mode: u32) -> Result<(), RuleBreach> {
-    check_kind("regular file", SFlag::S_IFREG, mode)
+pub(crate) fn check_regular_file(mode: u32) -> Result<(), RuleBreach> {
+    check_file_type("regular file", SFlag::S_IFREG, mode)
 }
 
-fn check_kind(want: &'static str, flag: SFlag, mode: u32) -> Result<(), RuleBreach> {
+fn check_file_type(want: &'static str, flag: SFlag, mode: u32) -> Result<(), RuleBreach> {
     let kind = SFlag::from_bits_truncate(mode & SFlag::S_IFMT.bits());
-    if kind == flag { Ok(()) } else { Err(RuleBreach::Kind { want, got: kind_name(kind) }) }
+    if kind == flag { Ok(()) } else { Err(RuleBreach::Kind { want, got: file_type_name(kind) }) }
 }
 
-fn check_mode(want: u32, mode: u32) -> Result<(), RuleBreach> {
+fn check_mode_at_most(want: u32, mode: u32) -> Result<(), RuleBreach> {
     let got = mode & PERMISSIONS;
     if got & !want == 0 { Ok(()) } else { Err(RuleBreach::Mode { want, got }) }
 }
 
-fn kind_name(kind: SFlag) -> &'static str {
+fn file_type_name(kind: SFlag) -> &'static str {
     match kind {
         SFlag::S_IFREG => "regular file",
         SFlag::S_IFDIR => "directory",
@@ -218,7 +217,7 @@ mod tests {
             (0o2750, 0o750, true),
             (0o2750, 0o2770, false),
         ] {
-            assert_eq!(check_mode(want, 0o100_000 | got).is_ok(), fine, "{want:o} {got:o}");
+            assert_eq!(check_mode_at_most(want, 0o100_000 | got).is_ok(), fine, "{want:o} {got:o}");
         }
     }
 
@@ -227,13 +226,13 @@ mod tests {
     fn owner_rules_allow_root_only_when_specified() {
         let us = nix::unistd::geteuid().as_raw();
         let (one, other) = (us + 1000, us + 2000);
-        assert_eq!(Owner::RootOr(one).check(0), Ok(()));
-        assert_eq!(Owner::RootOr(one).check(one), Ok(()));
-        assert_eq!(Owner::RootOr(one).check(other), Err(RuleBreach::NotRoots { want: one, got: other }));
-        assert_eq!(Owner::Uid(one).check(one), Ok(()));
-        assert_eq!(Owner::Uid(one).check(other), Err(RuleBreach::Owner { want: one, got: other }));
-        assert_eq!(Owner::Us.check(us), Ok(()));
-        let breach = Owner::Us.check(other).unwrap_err();
+        assert_eq!(Owner::RootOr(one).check_uid(0), Ok(()));
+        assert_eq!(Owner::RootOr(one).check_uid(one), Ok(()));
+        assert_eq!(Owner::RootOr(one).check_uid(other), Err(RuleBreach::NotRoots { want: one, got: other }));
+        assert_eq!(Owner::Uid(one).check_uid(one), Ok(()));
+        assert_eq!(Owner::Uid(one).check_uid(other), Err(RuleBreach::Owner { want: one, got: other }));
+        assert_eq!(Owner::Us.check_uid(us), Ok(()));
+        let breach = Owner::Us.check_uid(other).unwrap_err();
         assert_eq!(breach, RuleBreach::NotOurs { us, got: other });
         assert!(!breach.to_string().contains("chown"));
     }
@@ -241,7 +240,7 @@ mod tests {
     #[test]
     fn each_file_type_has_a_distinct_name() {
         let kinds = [0o100_000, 0o040_000, 0o120_000, 0o010_000, 0o140_000, 0o020_000, 0o060_000, 0];
-        let words = kinds.map(|bits| kind_name(SFlag::from_bits_truncate(bits)));
+        let words = kinds.map(|bits| file_type_name(SFlag::from_bits_truncate(bits)));
         assert_eq!(words.iter().collect::<std::collections::BTreeSet<_>>().len(), kinds.len(), "{words:?}");
     }
 }

@@ -50,8 +50,8 @@ impl Section {
 ///
 /// # Errors
 /// Fails if a page cannot be written.
-pub fn run_man_command(command: Command, into: Option<&Path>) -> io::Result<()> {
-    match into {
+pub fn run_man_command(command: Command, output_dir: Option<&Path>) -> io::Result<()> {
+    match output_dir {
         Some(directory) => write_pages(command, Section::Daemons, directory),
         None => io::stdout().write_all(&render_main_page(command, Section::Daemons)?),
     }
@@ -62,7 +62,7 @@ pub fn run_man_command(command: Command, into: Option<&Path>) -> io::Result<()> 
 /// # Errors
 /// Only those of an in-memory writer.
 pub fn render_main_page(command: Command, section: Section) -> io::Result<Vec<u8>> {
-    render_page(&build_command(command), section)
+    render_page(&finalize_command(command), section)
 }
 
 /// Writes the main page and one page per subcommand to a directory.
@@ -70,10 +70,10 @@ pub fn render_main_page(command: Command, section: Section) -> io::Result<Vec<u8
 /// # Errors
 /// Fails if a page cannot be written.
 pub fn write_pages(command: Command, section: Section, directory: &Path) -> io::Result<()> {
-    write_pages_recursively(&build_command(command), section, directory)
+    write_pages_recursively(&finalize_command(command), section, directory)
 }
 
-fn build_command(command: Command) -> Command {
+fn finalize_command(command: Command) -> Command {
     let mut command = command.disable_help_subcommand(true);
     command.build();
     command
@@ -102,7 +102,7 @@ fn render_page(command: &Command, section: Section) -> io::Result<Vec<u8>> {
     // No hyphenation or justification, so that options can be copied. groff 1.23 restores both from AD and HY.
     writeln!(out, ".nr HY 0\n.ds AD l\n.nh\n.ad l")?;
     man.render_name_section(&mut out)?;
-    synopsis(command).to_writer(&mut out)?;
+    render_synopsis(command).to_writer(&mut out)?;
     man.render_description_section(&mut out)?;
     if command.get_arguments().any(|arg| !arg.is_hide_set()) {
         man.render_options_section(&mut out)?;
@@ -112,12 +112,12 @@ fn render_page(command: &Command, section: Section) -> io::Result<Vec<u8>> {
     }
     let after = command.get_after_long_help().or_else(|| command.get_after_help());
     render_sections(&after.map(ToString::to_string).unwrap_or_default()).to_writer(&mut out)?;
-    see_also(command, section).to_writer(&mut out)?;
+    render_see_also(command, section).to_writer(&mut out)?;
     Ok(out)
 }
 
 /// A subcommand refers to its parent commands, and a program to the other programs and the settings files.
-fn see_also(command: &Command, section: Section) -> Roff {
+fn render_see_also(command: &Command, section: Section) -> Roff {
     let words: Vec<&str> = command.get_bin_name().unwrap_or_default().split(' ').collect();
     let above = (1..words.len()).filter_map(|count| Some((words.get(..count)?.join("-"), section.number())));
     let others = MAIN_PAGES.iter().filter(|(name, _)| words.len() == 1 && *name != page_name(command));
@@ -129,14 +129,14 @@ fn see_also(command: &Command, section: Section) -> Roff {
 }
 
 /// Renders the usage, with each option's arguments. Global options get their own section.
-fn synopsis(command: &Command) -> Roff {
+fn render_synopsis(command: &Command) -> Roff {
     let mut line = vec![bold(command.get_bin_name().unwrap_or_else(|| command.get_name()))];
     let brackets = |is_required| if is_required { (" ", "") } else { (" [", "]") };
     let shown = |arg: &&Arg| !arg.is_hide_set();
     let (positional, options): (Vec<&Arg>, Vec<&Arg>) =
         command.get_arguments().filter(shown).partition(|arg| arg.is_positional());
     let everywhere = options.iter().any(|arg| arg.get_help_heading().is_some());
-    let plain = |arg: &&&Arg| arg.get_help_heading().is_none() && !is_help(arg);
+    let plain = |arg: &&&Arg| arg.get_help_heading().is_none() && !is_help_flag(arg);
     if everywhere {
         line.push(roman(" [options]"));
     }
@@ -164,7 +164,7 @@ fn synopsis(command: &Command) -> Roff {
     roff
 }
 
-fn is_help(arg: &Arg) -> bool {
+fn is_help_flag(arg: &Arg) -> bool {
     matches!(arg.get_action(), ArgAction::Help | ArgAction::HelpShort | ArgAction::HelpLong | ArgAction::Version)
 }
 
@@ -199,7 +199,7 @@ fn render_sections(text: &str) -> Roff {
             roff.control("fi", []);
         }
         if begins {
-            roff.control("SH", [title.map_or_else(|| "NOTES".to_owned(), section_name).as_str()]);
+            roff.control("SH", [title.map_or_else(|| "NOTES".to_owned(), conventional_section_name).as_str()]);
         }
         match next {
             BlockKind::Lines if begins => _ = roff.control("nf", []),
@@ -218,8 +218,7 @@ fn render_sections(text: &str) -> Roff {
     roff
 }
 
-/// Returns the conventional name of a section.
-fn section_name(title: &str) -> String {
+fn conventional_section_name(title: &str) -> String {
     match title {
         "Example" => "EXAMPLES".to_owned(),
         "Exit codes" => "EXIT STATUS".to_owned(),

@@ -16,7 +16,7 @@ pub const KEYS_SKIPPED_MAX: usize = 32;
 
 /// Returns the accounts whose ordered SSH keys a node does not install. Words that are not account names are dropped.
 #[must_use]
-pub fn keys_skipped(heartbeat: &HeartbeatFields) -> Vec<AccountName> {
+pub fn accounts_with_skipped_ssh_keys(heartbeat: &HeartbeatFields) -> Vec<AccountName> {
     let words = heartbeat.extensions.get(agent::KEYS_SKIPPED).unwrap_or_default().split(' ');
     words.filter_map(|word| word.parse().ok()).take(KEYS_SKIPPED_MAX).collect()
 }
@@ -82,18 +82,18 @@ impl AgentLine {
     #[must_use]
     pub fn new(node_id: NodeId, hostname: Hostname, heartbeat: &HeartbeatFields) -> Self {
         let (supported, rules) =
-            (SupportedKinds::from_features(&heartbeat.features), agent::rules(&heartbeat.extensions));
+            (SupportedKinds::from_features(&heartbeat.features), agent::reported_policy(&heartbeat.extensions));
         let kind = |kind: OrderKind| {
-            let rule = rules.as_ref().map(|rules| rules.rule(kind));
+            let rule = rules.as_ref().map(|rules| rules.effective_rule(kind));
             Some(AgentKind { kind: kind.as_str().parse().ok()?, supported: supported.contains(kind), rule })
         };
-        let kinds = agent::node_kinds().filter_map(kind).collect();
-        Self { node_id, hostname, version: agent::version(&heartbeat.extensions), kinds }
+        let kinds = agent::node_order_kinds().filter_map(kind).collect();
+        Self { node_id, hostname, version: agent::reported_version(&heartbeat.extensions), kinds }
     }
 
     /// Returns what blocks an order of this kind; `None` also for kinds that nodes do not carry out.
     #[must_use]
-    pub fn obstacle(&self, kind: OrderKind) -> Option<Obstacle> {
+    pub fn obstacle_for(&self, kind: OrderKind) -> Option<Obstacle> {
         let known = self.kinds.iter().find(|known| known.kind.as_str() == kind.as_str())?;
         match (known.supported, known.rule) {
             (false, _) => Some(Obstacle::Unsupported),
@@ -112,8 +112,8 @@ impl AgentLine {
     /// Returns one line per obstacle, each with its fix.
     #[must_use]
     pub fn describe_obstacles(&self) -> Vec<String> {
-        let line = |kind: OrderKind| Some(self.obstacle(kind)?.describe(kind));
-        agent::node_kinds().filter_map(line).collect()
+        let line = |kind: OrderKind| Some(self.obstacle_for(kind)?.describe(kind));
+        agent::node_order_kinds().filter_map(line).collect()
     }
 }
 

@@ -1,7 +1,7 @@
 //! The audit log: who changed or ordered what, from where, and with what result. Each line is a JSON object that holds
 //! the SHA-256 of the previous line, so no line can be edited, removed or reordered undetected.
 //!
-//! [`verify`] can detect truncation only when it is given a later hash.
+//! [`verify_whole_log`] can detect truncation only when it is given a later hash.
 
 mod error;
 
@@ -259,7 +259,7 @@ pub fn verify_next_line(chain: &mut AuditChain, line: &[u8]) -> Result<AuditEntr
 ///
 /// # Errors
 /// If a line was altered (the first one is reported), or lines are missing.
-pub fn verify(lines: &[u8], anchor: Option<&AuditChain>) -> Result<AuditChain, AuditError> {
+pub fn verify_whole_log(lines: &[u8], anchor: Option<&AuditChain>) -> Result<AuditChain, AuditError> {
     let mut chain = AuditChain::default();
     for line in lines.split_inclusive(|byte| *byte == b'\n') {
         verify_next_line(&mut chain, line)?;

@@ -77,7 +77,7 @@ pub enum RequiredCredential {
 
 impl Access {
     /// A read, allowed for viewers and for tokens with this scope.
-    const fn read(scope: Option<TokenScope>) -> Self {
+    const fn viewer_read(scope: Option<TokenScope>) -> Self {
         Self::Member(MemberAccess {
             role: Role::Viewer,
             credential: Session,
@@ -97,7 +97,7 @@ impl Access {
     });
 
     /// A change to the caller's own data, allowed for viewers.
-    const fn change_own(action: AuditAction, credential: RequiredCredential) -> Self {
+    const fn change_own_data(action: AuditAction, credential: RequiredCredential) -> Self {
         Self::Member(MemberAccess {
             role: Role::Viewer,
             credential,
@@ -107,7 +107,6 @@ impl Access {
         })
     }
 
-    /// A change to the fleet.
     const fn change_fleet(action: AuditAction, credential: RequiredCredential) -> Self {
         Self::Member(MemberAccess {
             role: Role::Owner,
@@ -118,8 +117,7 @@ impl Access {
         })
     }
 
-    /// Overrides the rule for read-only sessions.
-    const fn read_only(self, read_only: ReadOnlyRule) -> Self {
+    const fn with_read_only_rule(self, read_only: ReadOnlyRule) -> Self {
         match self {
             Self::Member(person) => Self::Member(MemberAccess { read_only, ..person }),
             RateLimited | Public => self,
@@ -163,7 +161,7 @@ calls! {
     PeopleCall by Access, schemas if cfg(feature = "test-support");
 
     /// Shows the discovery window, machines that are not nodes yet, and their installation tasks.
-    Onboarding: "GET" "/api/host/onboarding", Access::read(Some(Scope::Onboarding)), 0, () => host_api::OnboardingView;
+    Onboarding: "GET" "/api/host/onboarding", Access::viewer_read(Some(Scope::Onboarding)), 0, () => host_api::OnboardingView;
     /// Opens the discovery window.
     OpenWindow: "POST" "/api/host/onboarding/window", Access::change_fleet(AuditAction::WindowOpened, Session), HOST_BODY_MAX, host_api::OpenWindow => host_api::OnboardingView, [Code::PersistenceFailed];
     /// Closes the discovery window.
@@ -177,13 +175,13 @@ calls! {
     /// Puts a rejected machine back on the list.
     Restore: "POST" "/api/host/devices/{id}/restore", Access::change_fleet(AuditAction::Restored, Session), 0, () => host_api::OnboardingView, [Code::MachineNotFound, Code::NotPending, Code::NotRejected, Code::PersistenceFailed];
     /// Shows the controller's version, start time, certificate and counters.
-    Status: "GET" "/api/host/status", Access::read(Some(Scope::Status)), 0, () => host_api::StatusView;
+    Status: "GET" "/api/host/status", Access::viewer_read(Some(Scope::Status)), 0, () => host_api::StatusView;
     /// Lists nodes by name, at most 1000 per response. Continue with `?after=HOSTNAME`.
-    Nodes: "GET" "/api/host/nodes" ? [QueryParam::AfterName, QueryParam::Limit(NODES_PER_ANSWER_MAX, NODES_PER_ANSWER_MAX)], Access::read(Some(Scope::Nodes)), 0, () => host_api::NodesView, [Code::InvalidOnboardingRequest];
+    Nodes: "GET" "/api/host/nodes" ? [QueryParam::AfterName, QueryParam::Limit(NODES_PER_ANSWER_MAX, NODES_PER_ANSWER_MAX)], Access::viewer_read(Some(Scope::Nodes)), 0, () => host_api::NodesView, [Code::InvalidOnboardingRequest];
     /// Lists each node's agent version, features and policy. Paged like `Nodes`.
-    Agents: "GET" "/api/host/agents" ? [QueryParam::AfterName, QueryParam::Limit(NODES_PER_ANSWER_MAX, NODES_PER_ANSWER_MAX)], Access::read(Some(Scope::Nodes)), 0, () => agents::AgentsView, [Code::InvalidOnboardingRequest];
+    Agents: "GET" "/api/host/agents" ? [QueryParam::AfterName, QueryParam::Limit(NODES_PER_ANSWER_MAX, NODES_PER_ANSWER_MAX)], Access::viewer_read(Some(Scope::Nodes)), 0, () => agents::AgentsView, [Code::InvalidOnboardingRequest];
     /// Shows one node and its samples from the last hour.
-    Node: "GET" "/api/host/nodes/{id}", Access::read(Some(Scope::Nodes)), 0, () => host_api::NodeView, [Code::UnknownNode];
+    Node: "GET" "/api/host/nodes/{id}", Access::viewer_read(Some(Scope::Nodes)), 0, () => host_api::NodeView, [Code::UnknownNode];
     /// Permanently removes a node or machine.
     Remove: "DELETE" "/api/host/nodes/{id}", Access::change_fleet(AuditAction::Removed, Key("luciactl nodes remove NODE")), 0, () => host_api::OnboardingView, [Code::UnknownNode, Code::PersistenceFailed];
     /// Renames a node to the hostname it reports.
@@ -193,7 +191,7 @@ calls! {
     /// Keeps no instance of a frozen node, and permanently removes its identity.
     SplitClone: "POST" "/api/host/nodes/{id}/clone/split", Access::change_fleet(AuditAction::CloneSplit, Key("luciactl nodes clone split NODE")), 0, () => host_api::OnboardingView, [Code::UnknownNode, Code::NotFrozen, Code::PersistenceFailed];
     /// Lists events, at most 500 per response. Continue with `?after=N`.
-    Events: "GET" "/api/host/events" ? [QueryParam::AfterNumber, QueryParam::Limit(host_api::EVENTS_PER_ANSWER_MAX, 100), QueryParam::Wait(EVENTS_WAIT_SECONDS)], Access::read(Some(Scope::Events)), 0, () => host_api::EventsView as Delivery::LongPoll(host_api::EVENTS_WAIT_MAX), [Code::InvalidOnboardingRequest];
+    Events: "GET" "/api/host/events" ? [QueryParam::AfterNumber, QueryParam::Limit(host_api::EVENTS_PER_ANSWER_MAX, 100), QueryParam::Wait(EVENTS_WAIT_SECONDS)], Access::viewer_read(Some(Scope::Events)), 0, () => host_api::EventsView as Delivery::LongPoll(host_api::EVENTS_WAIT_MAX), [Code::InvalidOnboardingRequest];
     /// Returns this API's OpenAPI document.
     Description: "GET" "/api/openapi.json", Public, 0, () => OpenApiDocument;
     /// Returns a challenge with scope `owner`.
@@ -201,45 +199,45 @@ calls! {
     /// Applies to become an owner.
     Apply: "POST" "/api/host/owners/applications", RateLimited, HOST_BODY_MAX, application::Application => owner_api::ApplicationReceipt, [Code::InvalidOnboardingRequest, Code::BadKey, Code::RegistryFull, Code::TooManyRequests, Code::PersistenceFailed];
     /// Shows the caller's identity. Use it to test authentication.
-    Me: "GET" "/api/host/me", Access::read(None), 0, () => CallerView;
+    Me: "GET" "/api/host/me", Access::viewer_read(None), 0, () => CallerView;
     /// Returns the roster, as signed by the worker.
-    Roster: "GET" "/api/host/roster", Access::read(Some(Scope::Owners)), 0, () => owner_api::RosterView;
+    Roster: "GET" "/api/host/roster", Access::viewer_read(Some(Scope::Owners)), 0, () => owner_api::RosterView;
     /// Returns the list of node names, as signed by the worker.
-    Names: "GET" "/api/host/names", Access::read(Some(Scope::Nodes)), 0, () => owner_api::NamesView;
+    Names: "GET" "/api/host/names", Access::viewer_read(Some(Scope::Nodes)), 0, () => owner_api::NamesView;
     /// Lists drafts, orders in progress, and the outcomes of recent orders.
-    Drafts: "GET" "/api/host/orders" ? [QueryParam::AfterCode], Access::read(Some(Scope::Orders)), 0, () => owner_api::DraftsView, [Code::InvalidOnboardingRequest, Code::DraftNotFound];
+    Drafts: "GET" "/api/host/orders" ? [QueryParam::AfterCode], Access::viewer_read(Some(Scope::Orders)), 0, () => owner_api::DraftsView, [Code::InvalidOnboardingRequest, Code::DraftNotFound];
     /// Lists the orders in force, with their bodies and signatures.
-    InForce: "GET" "/api/host/in-force", Access::read(Some(Scope::Orders)), 0, () => owner_api::InForceView;
+    InForce: "GET" "/api/host/in-force", Access::viewer_read(Some(Scope::Orders)), 0, () => owner_api::InForceView;
     /// Submits a draft.
     AddDraft: "POST" "/api/host/orders", Access::change_fleet(AuditAction::DraftAdded, Session), BODY_MAX, orders::Draft => owner_api::DraftView, [Code::InvalidOnboardingRequest, Code::OrderRefused, Code::NoRoster, Code::UnknownNode, Code::HostnameInUse, Code::VerificationCodeCollision, Code::RegistryFull, Code::PersistenceFailed];
     /// Creates a draft for the caller from a description of the order, and returns it for signing.
     MakeDraft: "POST" "/api/host/drafts", Access::change_fleet(AuditAction::DraftAdded, Session), BODY_MAX, owner_api::DraftForm => owner_api::DraftView, [Code::InvalidOnboardingRequest, Code::OrderRefused, Code::NoRoster, Code::UnknownNode, Code::HostnameInUse, Code::VerificationCodeCollision, Code::RegistryFull, Code::PersistenceFailed];
     /// Returns one draft for review and signing. Only owners can read one that contains a script.
-    Draft: "GET" "/api/host/orders/{code}", Access::read(Some(Scope::Orders)), 0, () => owner_api::DraftView, [Code::DraftNotFound];
+    Draft: "GET" "/api/host/orders/{code}", Access::viewer_read(Some(Scope::Orders)), 0, () => owner_api::DraftView, [Code::DraftNotFound];
     /// Submits a signature for a draft.
     Sign: "POST" "/api/host/orders/{code}/signatures", Access::change_fleet(AuditAction::OrderSigned, Session), HOST_BODY_MAX * 2, orders::OrderSignature => owner_api::DraftView, [Code::OrderRefused, Code::NoRoster, Code::DraftNotFound, Code::RegistryFull, Code::PersistenceFailed];
     /// Discards an order that was never sent, or that no node can still carry out.
     DropDraft: "DELETE" "/api/host/orders/{code}", Access::change_fleet(AuditAction::DraftDropped, Session), 0, () => owner_api::DraftsView, [Code::OrderRefused, Code::DraftNotFound, Code::PersistenceFailed];
     /// Shows an order's progress on each node. With `wait`, the response is delayed while `version` equals `after`.
-    Progress: "GET" "/api/host/orders/{code}/progress" ? [QueryParam::AfterNumber, QueryParam::Wait(PROGRESS_WAIT_SECONDS)], Access::read(Some(Scope::Orders)), 0, () => jobs::ProgressView as Delivery::LongPoll(jobs::PROGRESS_WAIT_MAX), [Code::InvalidOnboardingRequest, Code::DraftNotFound, Code::PersistenceFailed];
+    Progress: "GET" "/api/host/orders/{code}/progress" ? [QueryParam::AfterNumber, QueryParam::Wait(PROGRESS_WAIT_SECONDS)], Access::viewer_read(Some(Scope::Orders)), 0, () => jobs::ProgressView as Delivery::LongPoll(jobs::PROGRESS_WAIT_MAX), [Code::InvalidOnboardingRequest, Code::DraftNotFound, Code::PersistenceFailed];
     /// Returns the result and output of an order on one node.
     JobResult: "GET" "/api/host/orders/{code}/results/{id}", Access::OWNER_READS, 0, () => jobs::ResultView, [Code::DraftNotFound, Code::ResultNotFound, Code::PersistenceFailed];
     /// Queries a node without an order, and waits up to 10 s for its response.
-    Ask: "POST" "/api/host/nodes/{id}/asks", Access::change_fleet(AuditAction::NodeQueried, Session).read_only(ByQuery), HOST_BODY_MAX, jobs::QueryForm => jobs::QueryView as Delivery::LongPoll(jobs::QUERY_WAIT), [Code::InvalidOnboardingRequest, Code::UnknownNode, Code::AskFailed, Code::NodeUnreachable, Code::TooManyRequests, Code::PersistenceFailed];
+    Ask: "POST" "/api/host/nodes/{id}/asks", Access::change_fleet(AuditAction::NodeQueried, Session).with_read_only_rule(ByQuery), HOST_BODY_MAX, jobs::QueryForm => jobs::QueryView as Delivery::LongPoll(jobs::QUERY_WAIT), [Code::InvalidOnboardingRequest, Code::UnknownNode, Code::AskFailed, Code::NodeUnreachable, Code::TooManyRequests, Code::PersistenceFailed];
     /// Lists the package updates of every node, most urgent first.
-    Updates: "GET" "/api/host/updates", Access::read(Some(Scope::Nodes)), 0, () => updates::UpdatesView;
+    Updates: "GET" "/api/host/updates", Access::viewer_read(Some(Scope::Nodes)), 0, () => updates::UpdatesView;
     /// Returns a node's usage since the Unix time `after` (default: 24 h ago), averaged into at most `limit` points.
-    History: "GET" "/api/host/nodes/{id}/history" ? [QueryParam::AfterNumber, QueryParam::Limit(history::POINTS_MAX, 288)], Access::read(Some(Scope::Nodes)), 0, () => history::HistoryView, [Code::InvalidOnboardingRequest, Code::UnknownNode, Code::PersistenceFailed];
+    History: "GET" "/api/host/nodes/{id}/history" ? [QueryParam::AfterNumber, QueryParam::Limit(history::POINTS_MAX, 288)], Access::viewer_read(Some(Scope::Nodes)), 0, () => history::HistoryView, [Code::InvalidOnboardingRequest, Code::UnknownNode, Code::PersistenceFailed];
     /// Submits drafts as the waves of a rollout. The first wave starts once all are signed.
     AddRollout: "POST" "/api/host/rollouts", Access::change_fleet(AuditAction::DraftAdded, Session), BODY_MAX, waves::RolloutDrafts => waves::RolloutView, [Code::InvalidOnboardingRequest, Code::OrderRefused, Code::NoRoster, Code::UnknownNode, Code::VerificationCodeCollision, Code::RegistryFull, Code::PersistenceFailed];
     /// Splits nodes into waves and drafts one order per wave for the caller.
     MakeRollout: "POST" "/api/host/rollout-drafts", Access::change_fleet(AuditAction::DraftAdded, Session), BODY_MAX, waves::RolloutForm => waves::RolloutView, [Code::InvalidOnboardingRequest, Code::OrderRefused, Code::NoRoster, Code::UnknownNode, Code::VerificationCodeCollision, Code::RegistryFull, Code::PersistenceFailed];
     /// Shows a rollout, given the code of any of its waves.
-    Rollout: "GET" "/api/host/rollouts/{code}", Access::read(Some(Scope::Orders)), 0, () => waves::RolloutView, [Code::DraftNotFound, Code::PersistenceFailed];
+    Rollout: "GET" "/api/host/rollouts/{code}", Access::viewer_read(Some(Scope::Orders)), 0, () => waves::RolloutView, [Code::DraftNotFound, Code::PersistenceFailed];
     /// Cancels the waves that have not started.
     CancelRollout: "DELETE" "/api/host/rollouts/{code}", Access::change_fleet(AuditAction::RolloutStopped, Session), 0, () => waves::RolloutView, [Code::OrderRefused, Code::DraftNotFound, Code::PersistenceFailed];
     /// Lists the labels of all nodes.
-    Labels: "GET" "/api/host/labels", Access::read(Some(Scope::Nodes)), 0, () => labels::LabelsView;
+    Labels: "GET" "/api/host/labels", Access::viewer_read(Some(Scope::Nodes)), 0, () => labels::LabelsView;
     /// Sets and removes labels of a node.
     SetLabels: "POST" "/api/host/nodes/{id}/labels", Access::change_fleet(AuditAction::LabelsChanged, Session), HOST_BODY_MAX, labels::LabelsForm => labels::NodeLabels, [Code::InvalidOnboardingRequest, Code::UnknownNode, Code::PersistenceFailed];
     /// Lists the saved scripts, without their text.
@@ -253,31 +251,31 @@ calls! {
     /// Signs in to the page with a passkey.
     SignIn: "POST" "/api/host/sessions", RateLimited, SIGN_IN_MAX, sign_in::SignIn => sign_in::SignedIn, [Code::ActorRequired, Code::ChallengeRefused, Code::TooManyRequests];
     /// Starts a read-only session: for 12 hours, the given key may sign calls that only read. Takes the owner key.
-    StartReadOnly: "POST" "/api/host/read-only-sessions", Access::change_own(AuditAction::SignedIn, Proof), HOST_BODY_MAX, ReadOnlyForm => ReadOnlyView, [Code::BadKey, Code::PersistenceFailed];
+    StartReadOnly: "POST" "/api/host/read-only-sessions", Access::change_own_data(AuditAction::SignedIn, Proof), HOST_BODY_MAX, ReadOnlyForm => ReadOnlyView, [Code::BadKey, Code::PersistenceFailed];
     /// Lists the caller's sessions. The operator sees all sessions.
-    Sessions: "GET" "/api/host/sessions", Access::read(None), 0, () => sign_in::SessionsView;
+    Sessions: "GET" "/api/host/sessions", Access::viewer_read(None), 0, () => sign_in::SessionsView;
     /// Ends all of the caller's sessions.
-    EndSessions: "DELETE" "/api/host/sessions", Access::change_own(AuditAction::SessionEnded, Session), 0, () => sign_in::SessionsView;
+    EndSessions: "DELETE" "/api/host/sessions", Access::change_own_data(AuditAction::SessionEnded, Session), 0, () => sign_in::SessionsView;
     /// Ends one session.
-    EndSession: "DELETE" "/api/host/sessions/{code}", Access::change_own(AuditAction::SessionEnded, Session).read_only(OwnCode), 0, () => sign_in::SessionsView, [Code::SessionNotFound];
+    EndSession: "DELETE" "/api/host/sessions/{code}", Access::change_own_data(AuditAction::SessionEnded, Session).with_read_only_rule(OwnCode), 0, () => sign_in::SessionsView, [Code::SessionNotFound];
     /// Submits a sign-in passkey. It does not work until it is confirmed.
     AskPasskey: "POST" "/api/host/passkeys", RateLimited, HOST_BODY_MAX, sign_in::PasskeyForm => sign_in::PasskeyReceipt, [Code::BadKey, Code::ActorRequired, Code::RegistryFull, Code::TooManyRequests];
     /// Lists the caller's sign-in passkeys. The operator sees all passkeys.
-    Passkeys: "GET" "/api/host/passkeys", Access::read(None), 0, () => sign_in::PasskeysView;
+    Passkeys: "GET" "/api/host/passkeys", Access::viewer_read(None), 0, () => sign_in::PasskeysView;
     /// Confirms a passkey, which then signs in as the caller. Requires an owner key.
-    ApprovePasskey: "POST" "/api/host/passkeys/{code}", Access::change_own(AuditAction::PasskeyConfirmed, Proof), 0, () => sign_in::PasskeyView, [Code::BadKey, Code::InvalidOnboardingRequest, Code::PasskeyNotFound, Code::PersistenceFailed];
+    ApprovePasskey: "POST" "/api/host/passkeys/{code}", Access::change_own_data(AuditAction::PasskeyConfirmed, Proof), 0, () => sign_in::PasskeyView, [Code::BadKey, Code::InvalidOnboardingRequest, Code::PasskeyNotFound, Code::PersistenceFailed];
     /// Removes a passkey and ends its sessions.
-    RemovePasskey: "DELETE" "/api/host/passkeys/{code}", Access::change_own(AuditAction::PasskeyRemoved, Session), 0, () => sign_in::PasskeysView, [Code::PasskeyNotFound, Code::PersistenceFailed];
+    RemovePasskey: "DELETE" "/api/host/passkeys/{code}", Access::change_own_data(AuditAction::PasskeyRemoved, Session), 0, () => sign_in::PasskeysView, [Code::PasskeyNotFound, Code::PersistenceFailed];
     /// Lists the caller's API tokens. The operator sees all tokens.
-    Tokens: "GET" "/api/host/tokens", Access::read(None), 0, () => token::TokensView;
+    Tokens: "GET" "/api/host/tokens", Access::viewer_read(None), 0, () => token::TokensView;
     /// Creates an API token and returns it once. Requires an owner key.
     MakeToken: "POST" "/api/host/tokens", Access::change_fleet(AuditAction::TokenMade, Key("luciactl account token add NAME --scope SCOPE --days N")), HOST_BODY_MAX, token::TokenForm => token::CreatedToken, [Code::InvalidOnboardingRequest, Code::PersistenceFailed];
     /// Removes an API token.
-    RemoveToken: "DELETE" "/api/host/tokens/{code}", Access::change_own(AuditAction::TokenRemoved, Session), 0, () => token::TokensView, [Code::TokenNotFound, Code::PersistenceFailed];
+    RemoveToken: "DELETE" "/api/host/tokens/{code}", Access::change_own_data(AuditAction::TokenRemoved, Session), 0, () => token::TokensView, [Code::TokenNotFound, Code::PersistenceFailed];
     /// Returns the audit log, at most 500 lines per response. Continue with `?after=N`.
-    Audit: "GET" "/api/host/audit" ? [QueryParam::AfterNumber, QueryParam::Limit(AUDIT_PER_ANSWER_MAX, 100)], Access::read(Some(Scope::Audit)), 0, () => audit::AuditView, [Code::InvalidOnboardingRequest, Code::PersistenceFailed];
+    Audit: "GET" "/api/host/audit" ? [QueryParam::AfterNumber, QueryParam::Limit(AUDIT_PER_ANSWER_MAX, 100)], Access::viewer_read(Some(Scope::Audit)), 0, () => audit::AuditView, [Code::InvalidOnboardingRequest, Code::PersistenceFailed];
     /// Streams changes to nodes, and new events, as Server-Sent Events.
-    Stream: "GET" "/api/host/stream", Access::read(None).read_only(Never), 0, () => EventStream as Delivery::Events;
+    Stream: "GET" "/api/host/stream", Access::viewer_read(None).with_read_only_rule(Never), 0, () => EventStream as Delivery::Events;
 }
 
 // A draft must fit in a request body, and the signed order in one response.
@@ -286,7 +284,7 @@ const _: () = assert!(BODY_MAX >= SIGNED_ORDER_MAX);
 impl PeopleCall {
     /// Returns the path of the `JobResult` call.
     #[must_use]
-    pub fn result_path(order: &VerificationCode, node: &NodeId) -> String {
+    pub fn job_result_path(order: &VerificationCode, node: &NodeId) -> String {
         Self::JobResult.path().replace("{code}", order.as_str()).replace("{id}", node.as_str())
     }
 
@@ -301,7 +299,7 @@ impl PeopleCall {
 
     /// Returns the scope that a read-only session needs to make this call with this body; `None` if no scope allows it.
     #[must_use]
-    pub fn read_scope(self, body: &[u8]) -> Option<ReadScope> {
+    pub fn required_read_scope(self, body: &[u8]) -> Option<ReadScope> {
         match self.member_access()?.read_only {
             With(scope) => Some(scope),
             ByQuery => {
@@ -314,7 +312,7 @@ impl PeopleCall {
 
     /// Returns the required role; `None` for unauthenticated calls.
     #[must_use]
-    pub const fn role(self) -> Option<Role> {
+    pub const fn required_role(self) -> Option<Role> {
         match self.member_access() {
             Some(person) => Some(person.role),
             None => None,

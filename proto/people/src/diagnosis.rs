@@ -198,7 +198,7 @@ pub fn percent_used(total: u64, available: u64) -> Option<u64> {
 
 /// Returns the problems of a listed node, most urgent first. `sample` is its latest sample.
 #[must_use]
-pub fn findings(
+pub fn node_findings(
     node: &NodeLine,
     directory: Option<&DirectoryReport>,
     sample: Option<&Sample>,
@@ -210,7 +210,7 @@ pub fn findings(
         (Liveness::Barred, _) => return vec![Finding::Revoked(node.hostname.clone())],
         (Liveness::Left, _) => return vec![Finding::Left(node.hostname.clone())],
         (Liveness::Online, _) => (),
-        (Liveness::AwaitingHeartbeat, _) if is_in_grace_period(node, now) => (),
+        (Liveness::AwaitingHeartbeat, _) if is_in_new_certificate_grace(node, now) => (),
         (Liveness::AwaitingHeartbeat, _) | (Liveness::Stale, None) => found.push(Finding::NeverSeen),
         (Liveness::Stale, Some(at)) => found.push(Finding::Offline(now.since(at))),
     }
@@ -245,7 +245,7 @@ pub fn findings(
 }
 
 /// Returns whether its certificate is so new that pending steps are not yet a problem.
-fn is_in_grace_period(node: &NodeLine, now: UnixTime) -> bool {
+fn is_in_new_certificate_grace(node: &NodeLine, now: UnixTime) -> bool {
     // A certificate's lifetime starts a little before it is issued.
     let issued = node.certificate_expires_at.map(|until| until.plus(LEAF_BACKDATE).minus(LEAF_LIFETIME));
     issued.is_some_and(|issued| now < issued.plus(GRACE_PERIOD))
@@ -301,11 +301,11 @@ impl Diagnosis {
         let (node, orders) = (&view.node, view.orders.as_ref());
         let (directory, updates) = (view.directory.as_ref(), view.updates.as_ref());
         let input = DiagnosisInput { node, directory, sample: view.samples.last(), orders, updates };
-        let refused = refused_orders(drafts).remove(&node.node_id).unwrap_or_default();
+        let refused = refused_orders_by_node(drafts).remove(&node.node_id).unwrap_or_default();
         Self::from_input(&input, refused, view.server_time)
     }
 
-    /// Diagnoses a node from list data. `refused` is its entry in [`refused_orders`].
+    /// Diagnoses a node from list data. `refused` is its entry in [`refused_orders_by_node`].
     #[must_use]
     pub fn from_input(input: &DiagnosisInput<'_>, refused: Vec<RefusedOrder>, now: UnixTime) -> Self {
         let node = input.node;
@@ -315,14 +315,14 @@ impl Diagnosis {
             Readiness::from_status(input.orders, node.frozen, now)
         };
         // A node that sends no heartbeats has a more basic problem.
-        let wrong = orders.problem().filter(|_| {
+        let wrong = orders.describe_problem().filter(|_| {
             (input.orders.is_some() || node.state == Liveness::Online)
                 && node.state != Liveness::Left
-                && !(orders.is_transient() && is_in_grace_period(node, now))
+                && !(orders.is_transient() && is_in_new_certificate_grace(node, now))
         });
         let name = node.new_hostname.clone().map(|other| Finding::OtherName(node.hostname.clone(), other));
         let name = PendingRename::from_node(node).map(Finding::Renaming).or(name);
-        let mut found = findings(node, input.directory, input.sample, now);
+        let mut found = node_findings(node, input.directory, input.sample, now);
         // Only a node that is online can check again.
         let failed = input.updates.filter(|last| last.state == UpdateState::Failed && node.state == Liveness::Online);
         found.extend(failed.map(|failed| {
@@ -350,7 +350,7 @@ impl Diagnosis {
 
     /// Returns a short form of everything that needs attention, most urgent first; empty if nothing is wrong.
     #[must_use]
-    pub fn summaries(&self) -> Vec<String> {
+    pub fn problem_summaries(&self) -> Vec<String> {
         let frozen = self.frozen.then(|| "identity seen twice: decision needed".to_owned());
         let refused = match self.refused.len() {
             0 => None,
@@ -370,11 +370,11 @@ impl Diagnosis {
 /// Groups the refusals of these orders by the node concerned. Duplicate deliveries and superseded orders do not count
 /// as refusals.
 #[must_use]
-pub fn refused_orders(drafts: &[DraftLine]) -> BTreeMap<NodeId, Vec<RefusedOrder>> {
+pub fn refused_orders_by_node(drafts: &[DraftLine]) -> BTreeMap<NodeId, Vec<RefusedOrder>> {
     let mut orders: BTreeMap<NodeId, Vec<RefusedOrder>> = BTreeMap::new();
     for draft in drafts {
         for outcome in &draft.outcomes {
-            let refused = outcome.refused.filter(|code| !code.is_repeat() && !code.is_superseded());
+            let refused = outcome.refused.filter(|code| !code.is_duplicate_delivery() && !code.is_superseded());
             let Some(refused) = refused else { continue };
             let order = RefusedOrder { code: draft.code.clone(), kind: draft.kind, at: outcome.at, refused };
             orders.entry(outcome.node_id.clone()).or_default().push(order);
@@ -449,8 +449,8 @@ mod tests {
             let text: Vec<String> = why.findings.iter().map(ToString::to_string).collect();
             assert_eq!(text.len(), expected.len(), "{text:?}");
             assert!(text.iter().zip(&expected).all(|(text, expected)| text.contains(expected)), "{text:?}");
-            assert_eq!((why.is_healthy(), why.summaries().len()), (expected.is_empty(), expected.len()));
-            for (short, text) in why.summaries().iter().zip(&text) {
+            assert_eq!((why.is_healthy(), why.problem_summaries().len()), (expected.is_empty(), expected.len()));
+            for (short, text) in why.problem_summaries().iter().zip(&text) {
                 shown.push_str(&format!("{short}\n    {text}\n"));
             }
         }
@@ -497,13 +497,13 @@ mod tests {
         ] {
             let why = Diagnosis::from_view(&view(HEALTHY, NO_SAMPLES), &[draft(&outcomes)]);
             assert_eq!(why.refused.iter().map(|order| order.refused).next(), refused, "{outcomes}");
-            assert_eq!((why.is_healthy(), why.summaries().is_empty()), (refused.is_none(), refused.is_none()));
+            assert_eq!((why.is_healthy(), why.problem_summaries().is_empty()), (refused.is_none(), refused.is_none()));
         }
         assert_eq!((percent_used(100, 25), percent_used(0, 0), percent_used(1, 2)), (Some(75), None, Some(0)));
         let mut frozen = view(HEALTHY, NO_SAMPLES);
         frozen.node.frozen = true;
         assert!(!Diagnosis::from_view(&frozen, &[]).is_healthy());
-        assert_eq!(Diagnosis::from_view(&frozen, &[]).summaries().len(), 1);
+        assert_eq!(Diagnosis::from_view(&frozen, &[]).problem_summaries().len(), 1);
     }
 
     // spec: PG-113
@@ -542,7 +542,7 @@ mod tests {
         else {
             panic!("{findings:?}")
         };
-        assert_eq!(Some(why), Readiness::AwaitingWorkerTime.problem().as_ref());
+        assert_eq!(Some(why), Readiness::AwaitingWorkerTime.describe_problem().as_ref());
         // An agent that does not report order support, and one that has sent no heartbeat.
         view.orders = None;
         assert_eq!(Diagnosis::from_view(&view, &[]).findings.len(), 2);

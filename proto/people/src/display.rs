@@ -9,7 +9,7 @@ use lucia_proto::orders::OrderCode;
 
 /// Returns the hex digits at the end of a pasted line, without any label, frame or log prefix copied with them.
 #[must_use]
-pub fn pasted_digits(line: &str) -> String {
+pub fn trailing_hex_digits(line: &str) -> String {
     let is_hex = |word: &&str| word.chars().all(|c| c.is_ascii_hexdigit() || matches!(c, ':' | '-' | '|'));
     let words: Vec<_> = line.split_whitespace().rev().take_while(is_hex).collect();
     words.iter().rev().flat_map(|word| word.chars()).filter(char::is_ascii_hexdigit).collect()
@@ -24,7 +24,7 @@ pub fn join_command(authority: &str, root: Digest) -> String {
 
 /// Returns the display name of a journal actor: `owner:alice` becomes alice. Unknown labels are returned unchanged.
 #[must_use]
-pub fn actor_name(label: &str) -> String {
+pub fn actor_display_name(label: &str) -> String {
     match label.split_once(':') {
         Some(("owner", name)) if !name.is_empty() => escape(name),
         Some(("operator", uid)) if uid.parse::<u32>().is_ok() => format!("the operator (uid {uid})"),
@@ -91,7 +91,7 @@ mod tests {
     fn labels_and_codes_have_display_text() {
         let mut shown = String::new();
         for label in ["owner:alice", "operator:1000", "worker", "device", "controller"] {
-            let words = actor_name(label);
+            let words = actor_display_name(label);
             assert!(!words.contains(':') && label.split(':').nth(1).is_none_or(|name| words.contains(name)), "{words}");
             shown.push_str(&format!("{label}: {words}\n"));
         }
@@ -102,7 +102,7 @@ mod tests {
             ("somebody", "somebody"),
             ("owner:a\u{202e}b", "a\\u{202e}b"),
         ] {
-            assert_eq!(actor_name(label), words);
+            assert_eq!(actor_display_name(label), words);
         }
         shown.push_str(&format!("\nNodeEnrolled: {}\n\n", describe_event("NodeEnrolled")));
         for (kind, words) in [("x\n", "x\\u{a}"), ("", "")] {
@@ -132,7 +132,7 @@ mod tests {
             "db1.log-  8ec0 24a0",
             "Dec 25 06:00:00 db1 sh[7]: 8ec0 24a0",
         ] {
-            assert_eq!(pasted_digits(line), "8ec024a0", "{line}");
+            assert_eq!(trailing_hex_digits(line), "8ec024a0", "{line}");
         }
     }
 }

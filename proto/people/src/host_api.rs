@@ -297,7 +297,7 @@ pub struct NodeLine {
 impl NodeLine {
     /// Returns whether it is being removed, is barred or has left.
     #[must_use]
-    pub const fn is_leaving(&self) -> bool {
+    pub const fn is_leaving_or_gone(&self) -> bool {
         self.removing || matches!(self.state, Liveness::Left | Liveness::Barred)
     }
 

@@ -26,19 +26,19 @@ pub enum JobVerdict {
 impl NodeProgress {
     /// Returns the node's hostname, or else its id.
     #[must_use]
-    pub fn name(&self) -> String {
+    pub fn display_name(&self) -> String {
         self.hostname.as_ref().map_or_else(|| self.node_id.to_string(), ToString::to_string)
     }
 
     /// Returns the node's own explanation of how the job ended, which often includes a fix. Safe to display.
     #[must_use]
-    pub fn reason(&self) -> Option<String> {
+    pub fn reported_end_reason(&self) -> Option<String> {
         Some(escape(self.summary.as_ref()?.reason.as_ref()?.as_str()))
     }
 
     /// Returns a short status and its verdict.
     #[must_use]
-    pub fn status(&self) -> (&'static str, JobVerdict) {
+    pub fn label_and_verdict(&self) -> (&'static str, JobVerdict) {
         use JobVerdict::{Failed, NotDone, Pending, Succeeded};
         match (self.stage, &self.summary) {
             (NodeStage::Waiting, _) => ("waiting", Pending),
@@ -68,23 +68,26 @@ impl NodeProgress {
 impl ProgressView {
     /// Counts the nodes in each state: `2 done, 1 running`.
     #[must_use]
-    pub fn tally(&self) -> String {
+    pub fn describe_state_counts(&self) -> String {
         let mut counts: BTreeMap<&str, usize> = BTreeMap::new();
         for node in &self.nodes {
-            *counts.entry(node.status().0).or_default() += 1;
+            *counts.entry(node.label_and_verdict().0).or_default() += 1;
         }
         counts.iter().map(|(word, count)| format!("{count} {word}")).collect::<Vec<_>>().join(", ")
     }
 
     /// Describes how the job ended on a node, or why it has not and how to fix that. Safe to display; may be empty.
     #[must_use]
-    pub fn details(&self, node: &NodeProgress) -> String {
+    pub fn describe_node_progress(&self, node: &NodeProgress) -> String {
         let refusal = |code: OrderCode| {
-            let hint = code.hint().replace("KIND", self.kind.as_str()).replace("CODE", self.order.code().as_str());
+            let hint = code
+                .hint()
+                .replace("KIND", self.kind.as_str())
+                .replace("CODE", self.order.verification_code().as_str());
             format!("{}; {hint}", describe_order_refusal(code))
         };
         match (&node.summary, node.waiting, node.refused) {
-            (Some(summary), ..) => describe_end(summary),
+            (Some(summary), ..) => describe_job_end(summary),
             (None, Some(reason), _) => reason.describe().to_owned(),
             (None, None, Some(OrderCode::NotPossible)) if self.kind.is_job() => {
                 "the node's job queue is full; try again when some of its jobs have ended".to_owned()
@@ -95,7 +98,7 @@ impl ProgressView {
     }
 }
 
-fn describe_end(summary: &JobSummary) -> String {
+fn describe_job_end(summary: &JobSummary) -> String {
     let ran = |start| match summary.ended_at.since(start) {
         time if time.is_zero() => "under 1 s".to_owned(),
         time => format_duration(time),

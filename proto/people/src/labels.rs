@@ -12,9 +12,9 @@ use serde::{Deserialize, Serialize};
 /// The maximum number of labels on one node.
 pub const LABELS_MAX: usize = 16;
 
-/// Whether `text` has 1 to `max` letters, digits, `_`, `.` and `-`, and starts with a letter or digit.
-pub(crate) fn is_valid_name(text: &str, max: usize) -> bool {
-    text.len() <= max
+/// Whether `text` has 1 to `max_len` letters, digits, `_`, `.` and `-`, and starts with a letter or digit.
+pub(crate) fn is_valid_name(text: &str, max_len: usize) -> bool {
+    text.len() <= max_len
         && text.starts_with(|c: char| c.is_ascii_alphanumeric())
         && text.bytes().all(|b| b.is_ascii_alphanumeric() || b"_.-".contains(&b))
 }

@@ -29,7 +29,7 @@ pub const SESSION_COOKIE: &str = "__Host-lucia-session";
 
 /// Returns the challenge that a passkey signs to sign in: the SHA-256 of prefix, id and nonce, one per line.
 #[must_use]
-pub fn challenge(id: &ChallengeId, nonce: &Nonce) -> [u8; 32] {
+pub fn passkey_challenge(id: &ChallengeId, nonce: &Nonce) -> [u8; 32] {
     *Digest::of([SIGN_IN_HEAD, id.as_str(), nonce.as_str()].join("\n").as_bytes()).as_bytes()
 }
 
@@ -52,7 +52,7 @@ impl SignIn {
     /// # Errors
     /// The first [`AssertionError`] that applies.
     pub fn verify(&self, nonce: &Nonce, key: &NodePublicKey, origin: &PageOrigin) -> Result<(), AssertionError> {
-        verify_assertion(&self.assertion, key, &challenge(&self.challenge_id, nonce), origin)
+        verify_assertion(&self.assertion, key, &passkey_challenge(&self.challenge_id, nonce), origin)
     }
 }
 
@@ -88,14 +88,14 @@ impl PasskeyForm {
     ///
     /// # Errors
     /// If it is not a P-256 key in canonical encoding.
-    pub fn key(&self) -> Result<NodePublicKey, KeyError> {
+    pub fn parse_public_key(&self) -> Result<NodePublicKey, KeyError> {
         NodePublicKey::from_der(&self.public_key)
     }
 
     /// Returns the code that a person compares and confirms. It is derived from the key and the id, so the browser can
     /// compute it too. The canonical key has a fixed length, so the concatenation is unambiguous.
     #[must_use]
-    pub fn code(&self) -> VerificationCode {
+    pub fn verification_code(&self) -> VerificationCode {
         let text = [PASSKEY_CODE_HEAD.as_bytes(), &self.public_key, self.credential_id.as_bytes()].concat();
         VerificationCode::from_digest(&Digest::of(&text))
     }
@@ -179,7 +179,6 @@ pub struct SessionsView {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use lucia_proto::orders::passkey_challenge;
     use lucia_proto::test_support::{OrderWorld, assertion, key};
 
     fn id() -> ChallengeId {
@@ -202,14 +201,14 @@ mod tests {
     // spec: PG-1
     #[test]
     fn sign_in_binds_challenge_origin_passkey_and_user_verification() {
-        let right = challenge(&id(), &nonce());
+        let right = passkey_challenge(&id(), &nonce());
         let check = |sign_in: &SignIn| sign_in.verify(&nonce(), key(61).public(), &OrderWorld::origin());
         assert!(check(&sign_in_over(&right, |_, _| ())).is_ok());
         let other = ChallengeId::from_parts(1_795_982_400_000, 8);
         for (name, offered) in [
-            ("another id", challenge(&other, &nonce())),
-            ("another nonce", challenge(&id(), &Nonce::from_bytes(&[6; 32]))),
-            ("an intent", passkey_challenge("{}")),
+            ("another id", passkey_challenge(&other, &nonce())),
+            ("another nonce", passkey_challenge(&id(), &Nonce::from_bytes(&[6; 32]))),
+            ("an order", lucia_proto::orders::passkey_challenge("{}")),
             ("nothing", [0; 32]),
         ] {
             assert!(matches!(check(&sign_in_over(&offered, |_, _| ())), Err(AssertionError::Challenge)), "{name}");
@@ -235,17 +234,17 @@ mod tests {
     #[test]
     fn passkey_code_derives_from_key_and_id() {
         let form = |number: u8, id: u8| PasskeyForm {
-            label: KeyLabel::truncated("laptop").unwrap(),
+            label: KeyLabel::from_str_lossy("laptop").unwrap(),
             credential_id: CredentialId::from_bytes(vec![id]).unwrap(),
             public_key: key(number).public().der().to_vec(),
         };
-        assert_eq!(form(61, 1).key().as_ref(), Ok(key(61).public()));
-        assert_eq!(form(61, 1).code(), form(61, 1).code());
+        assert_eq!(form(61, 1).parse_public_key().as_ref(), Ok(key(61).public()));
+        assert_eq!(form(61, 1).verification_code(), form(61, 1).verification_code());
         for other in [form(61, 2), form(62, 1)] {
-            assert_ne!(form(61, 1).code(), other.code());
+            assert_ne!(form(61, 1).verification_code(), other.verification_code());
         }
         let mut broken = form(61, 1);
         broken.public_key.push(0);
-        assert!(broken.key().is_err());
+        assert!(broken.parse_public_key().is_err());
     }
 }

@@ -11,11 +11,11 @@ use crate::updates::UpdatesLine;
 use crate::waves::WaveRules;
 
 /// Headings, each with at least one line.
-pub type UpdateFacts = Vec<(&'static str, Vec<String>)>;
+pub type UpdateSections = Vec<(&'static str, Vec<String>)>;
 
 /// `12 updates (3 security)`, `no updates` or `not checked yet`.
 #[must_use]
-pub fn headline(updates: Option<&Updates>) -> String {
+pub fn describe_update_count(updates: Option<&Updates>) -> String {
     let Some(updates) = updates else { return "not checked yet".to_owned() };
     let pending = match (updates.checked_at, updates.count) {
         (None, _) => "not checked yet".to_owned(),
@@ -39,36 +39,39 @@ const fn activity_label(state: UpdateState) -> Option<&'static str> {
 
 /// Returns what a check found besides the packages.
 #[must_use]
-pub fn check_facts(updates: &Updates, now: UnixTime) -> UpdateFacts {
+pub fn update_check_sections(updates: &Updates, now: UnixTime) -> UpdateSections {
     let (detail, ago) =
         (updates.detail.clone().unwrap_or_default(), |at| format!("{} ago", format_duration(now.since(at))));
-    non_empty_facts([
+    non_empty_sections([
         ("Note", updates.message.iter().map(ToString::to_string).collect()),
         ("Checked", updates.checked_at.into_iter().map(ago).collect()),
         ("Lists refreshed", detail.lists_from.into_iter().map(ago).collect()),
-        ("Kept back", list_lines(&detail.kept_back, describe_kept_back)),
+        ("Kept back", lines_with_remainder(&detail.kept_back, describe_kept_back)),
         ("Newer kernel", detail.newer_kernel.iter().map(ToString::to_string).collect()),
-        ("Services to restart", list_lines(&detail.services_to_restart.unwrap_or_default(), ToString::to_string)),
+        (
+            "Services to restart",
+            lines_with_remainder(&detail.services_to_restart.unwrap_or_default(), ToString::to_string),
+        ),
         ("Also upgraded by", detail.other_upgraders.iter().map(ToString::to_string).collect()),
     ])
 }
 
 /// Returns what an installation changed, and what is left to do.
 #[must_use]
-pub fn result_facts(result: &UpdatesResult) -> UpdateFacts {
+pub fn install_result_sections(result: &UpdatesResult) -> UpdateSections {
     let change = |PackageChange { name, from, to }: &PackageChange| match from {
         Some(from) => format!("{name} {from} → {to}"),
         None => format!("{name} {to}"),
     };
-    let upgraded = list_lines(&result.upgraded, change);
-    non_empty_facts([
+    let upgraded = lines_with_remainder(&result.upgraded, change);
+    non_empty_sections([
         ("Upgraded", if upgraded.is_empty() { vec!["nothing".to_owned()] } else { upgraded }),
-        ("Added", list_lines(&result.added, change)),
-        ("Kept back", list_lines(&result.kept_back, describe_kept_back)),
-        ("Config to review", list_lines(&result.config_files, ToString::to_string)),
+        ("Added", lines_with_remainder(&result.added, change)),
+        ("Kept back", lines_with_remainder(&result.kept_back, describe_kept_back)),
+        ("Config to review", lines_with_remainder(&result.config_files, ToString::to_string)),
         (
             "Services to restart",
-            list_lines(&result.services_to_restart.clone().unwrap_or_default(), ToString::to_string),
+            lines_with_remainder(&result.services_to_restart.clone().unwrap_or_default(), ToString::to_string),
         ),
         ("Reboot", result.restart_required.then(|| "needed".to_owned()).into_iter().collect()),
     ])
@@ -83,32 +86,35 @@ fn describe_kept_back(package: &KeptBack) -> String {
     format!("{} ({why})", package.name)
 }
 
-fn list_lines<T, const MAX: usize>(items: &Counted<T, MAX>, words: impl Fn(&T) -> String) -> Vec<String> {
-    items.first.iter().map(words).chain(describe_remainder(items.count, items.first.len())).collect()
+fn lines_with_remainder<T, const MAX: usize>(
+    items: &Counted<T, MAX>,
+    format_item: impl Fn(&T) -> String,
+) -> Vec<String> {
+    items.first.iter().map(format_item).chain(describe_unlisted_count(items.count, items.first.len())).collect()
 }
 
 /// `and 3 more`, if a list holds fewer than `count`.
 #[must_use]
-pub fn describe_remainder(count: u32, listed: usize) -> Option<String> {
+pub fn describe_unlisted_count(count: u32, listed: usize) -> Option<String> {
     let more = u64::from(count).saturating_sub(listed as u64);
     (more > 0).then(|| format!("and {more} more"))
 }
 
-fn non_empty_facts(all: impl IntoIterator<Item = (&'static str, Vec<String>)>) -> UpdateFacts {
-    let filled = all.into_iter().filter(|(_, lines)| !lines.is_empty());
+fn non_empty_sections(sections: impl IntoIterator<Item = (&'static str, Vec<String>)>) -> UpdateSections {
+    let filled = sections.into_iter().filter(|(_, lines)| !lines.is_empty());
     filled.map(|(heading, lines)| (heading, lines.iter().map(|line| escape(line)).collect())).collect()
 }
 
 impl UpdatesLine {
     /// Returns whether the counts are meaningful. After a failed check, zero is not.
     #[must_use]
-    pub fn has_counts(&self) -> bool {
+    pub fn has_reliable_counts(&self) -> bool {
         self.checked_at.is_some() && (self.count > 0 || self.activity != Some(UpdateState::Failed))
     }
 
     /// Returns the last column of the table, without the node's message.
     #[must_use]
-    pub fn notes(&self) -> String {
+    pub fn notes_column(&self) -> String {
         let notes = [
             (self.state != Liveness::Online).then(|| "offline".to_owned()),
             self.activity.and_then(activity_label).map(str::to_owned),
@@ -123,7 +129,7 @@ impl UpdatesLine {
 #[must_use]
 pub fn describe_totals(nodes: &[UpdatesLine]) -> String {
     let count = |has: fn(&UpdatesLine) -> bool| nodes.iter().filter(|node| has(node)).count();
-    let unchecked = count(|node| !node.has_counts());
+    let unchecked = count(|node| !node.has_reliable_counts());
     format!(
         "{}: {} with updates, {} with security updates, {} to reboot{}.",
         pluralize(nodes.len() as u64, "node"),
@@ -141,7 +147,7 @@ impl WaveRules {
         let when = if self.pause_seconds == 0 {
             "as soon as".to_owned()
         } else {
-            format!("{} after", format_duration(self.pause()))
+            format!("{} after", format_duration(self.pause_between_waves()))
         };
         let failures = pluralize(self.stop_after.into(), "failed node");
         format!("Each wave starts {when} the previous one has finished. The rollout stops after {failures}.")

@@ -62,7 +62,7 @@ impl UpdatesLine {
         let detail = updates.and_then(|updates| updates.detail.as_ref());
         let shorten = |text: &str| {
             let more = if text.chars().count() > MESSAGE_SHOWN { "..." } else { "" };
-            Message::truncated(&format!("{text:.MESSAGE_SHOWN$}{more}"))
+            Message::from_str_lossy(&format!("{text:.MESSAGE_SHOWN$}{more}"))
         };
         Self {
             node_id,

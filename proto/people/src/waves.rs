@@ -76,13 +76,13 @@ impl WaveSize {
 ///
 /// # Errors
 /// No nodes, or too many waves.
-pub fn split_into_waves<T>(nodes: &[T], first: WaveSize, then: WaveSize) -> Result<Vec<&[T]>, BadPlan> {
-    let (head, rest) = nodes.split_at(first.node_count(nodes.len()).min(nodes.len()));
-    let waves: Vec<_> = std::iter::once(head).chain(rest.chunks(then.node_count(nodes.len()))).collect();
-    check_count(if nodes.is_empty() { 0 } else { waves.len() }).map(|()| waves)
+pub fn split_into_waves<T>(nodes: &[T], first_size: WaveSize, later_size: WaveSize) -> Result<Vec<&[T]>, BadPlan> {
+    let (head, rest) = nodes.split_at(first_size.node_count(nodes.len()).min(nodes.len()));
+    let waves: Vec<_> = std::iter::once(head).chain(rest.chunks(later_size.node_count(nodes.len()))).collect();
+    check_wave_count(if nodes.is_empty() { 0 } else { waves.len() }).map(|()| waves)
 }
 
-const fn check_count(waves: usize) -> Result<(), BadPlan> {
+const fn check_wave_count(waves: usize) -> Result<(), BadPlan> {
     match waves {
         0 => Err(BadPlan::Empty),
         1..=WAVES_MAX => Ok(()),
@@ -104,7 +104,7 @@ pub struct WaveRules {
 impl WaveRules {
     /// The pause after each wave.
     #[must_use]
-    pub fn pause(self) -> Duration {
+    pub fn pause_between_waves(self) -> Duration {
         Duration::from_secs(self.pause_seconds.into())
     }
 
@@ -112,12 +112,12 @@ impl WaveRules {
     ///
     /// # Errors
     /// See [`BadPlan`].
-    pub fn check(self, waves: usize, valid_for: Duration) -> Result<(), BadPlan> {
-        check_count(waves)?;
+    pub fn check_plan(self, wave_count: usize, valid_for: Duration) -> Result<(), BadPlan> {
+        check_wave_count(wave_count)?;
         if self.stop_after == 0 {
             return Err(BadPlan::StopAfter);
         }
-        let needed: Duration = (1..waves).map(|_| self.pause() + WAVE_MIN).sum();
+        let needed: Duration = (1..wave_count).map(|_| self.pause_between_waves() + WAVE_MIN).sum();
         if needed > valid_for { Err(BadPlan::TooLong(valid_for)) } else { Ok(()) }
     }
 }
@@ -180,11 +180,11 @@ impl RolloutView {
     /// Returns what is left to do once the rollout has stopped or ended. Excludes removed nodes and those that may
     /// still install.
     #[must_use]
-    pub fn retry(&self) -> Option<RolloutRetry<'_>> {
+    pub fn retry_plan(&self) -> Option<RolloutRetry<'_>> {
         let all = || self.waves.iter().flat_map(|wave| &wave.nodes);
         let is_finished =
             all().any(|node| node.stage == NodeStage::Skipped) || all().all(|node| node.stage.is_finished());
-        let is_left = |node: &&NodeProgress| match node.status().1 {
+        let is_left = |node: &&NodeProgress| match node.label_and_verdict().1 {
             JobVerdict::Failed | JobVerdict::NotDone => node.stage != NodeStage::Gone && node.hostname.is_some(),
             JobVerdict::Succeeded | JobVerdict::Pending => false,
         };
@@ -225,8 +225,11 @@ mod tests {
                 rules: WaveRules { pause_seconds: 0, stop_after: 1 },
                 waves: stages.split('|').map(wave).collect(),
             };
-            let retry = rollout.retry().map(|RolloutRetry { nodes, first, then }| {
-                format!("{}, {first} then {then}", nodes.iter().map(|node| node.name()).collect::<Vec<_>>().join(" "))
+            let retry = rollout.retry_plan().map(|RolloutRetry { nodes, first, then }| {
+                format!(
+                    "{}, {first} then {then}",
+                    nodes.iter().map(|node| node.display_name()).collect::<Vec<_>>().join(" ")
+                )
             });
             assert_eq!(retry.as_deref(), expected);
         }

@@ -6,7 +6,7 @@ use serde::de::{Error as _, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use thiserror::Error;
 
-use crate::base::text::{is_printable, replace_unprintable, was_printable_char};
+use crate::base::text::{is_legacy_printable_char, is_printable, replace_unprintable};
 
 /// The name by which [`Text`] identifies itself to a deserializer.
 pub(crate) const TEXT: &str = "lucia.text";
@@ -30,16 +30,16 @@ impl<const MIN: usize, const MAX: usize> Text<MIN, MAX> {
         &self.0
     }
 
-    fn checked(text: String, rule: fn(&str) -> bool) -> Result<Self, BadText> {
+    fn validate(text: String, is_allowed: fn(&str) -> bool) -> Result<Self, BadText> {
         let length = text.chars().count();
-        let fits = (MIN..=MAX).contains(&length) && rule(&text);
+        let fits = (MIN..=MAX).contains(&length) && is_allowed(&text);
         if fits { Ok(Self(text)) } else { Err(BadText { min: MIN, max: MAX }) }
     }
 
     /// Sanitizes `text` that we report about our own machine: unsafe characters become `?` and the excess is truncated.
     /// Returns `None` if there are fewer than `MIN` characters.
     #[must_use]
-    pub fn truncated(text: &str) -> Option<Self> {
+    pub fn from_str_lossy(text: &str) -> Option<Self> {
         let text: String = text.trim().chars().take(MAX).collect();
         Self::try_from(replace_unprintable(&text)).ok()
     }
@@ -48,7 +48,7 @@ impl<const MIN: usize, const MAX: usize> Text<MIN, MAX> {
 impl<const MIN: usize, const MAX: usize> TryFrom<String> for Text<MIN, MAX> {
     type Error = BadText;
     fn try_from(text: String) -> Result<Self, BadText> {
-        Self::checked(text, is_printable)
+        Self::validate(text, is_printable)
     }
 }
 
@@ -86,7 +86,7 @@ impl<'de, const MIN: usize, const MAX: usize> Deserialize<'de> for Text<MIN, MAX
 
             fn visit_newtype_struct<D: Deserializer<'de>>(self, deserializer: D) -> Result<Self::Value, D::Error> {
                 let text = String::deserialize(deserializer)?;
-                Text::checked(text, |text| text.chars().all(was_printable_char)).map_err(D::Error::custom)
+                Text::validate(text, |text| text.chars().all(is_legacy_printable_char)).map_err(D::Error::custom)
             }
         }
         deserializer.deserialize_newtype_struct(TEXT, TextVisitor)
@@ -221,7 +221,6 @@ pub type Label = Text<1, 128>;
 /// The label of an SSH key.
 pub type KeyLabel = Text<1, 64>;
 
-/// Fails with `field` and `rule` unless `condition` is true.
 pub(crate) fn ensure(condition: bool, field: &'static str, rule: &'static str) -> Result<(), OutOfBounds> {
     if condition { Ok(()) } else { Err(OutOfBounds { field, rule }) }
 }
@@ -239,8 +238,8 @@ mod tests {
         {
             assert_eq!(text.parse::<Text<1, 4>>().is_ok(), ok, "{text:?}");
         }
-        assert_eq!(Text::<1, 4>::truncated(" a\tbcdef ").as_ref().map(Text::as_str), Some("a?bc"));
-        assert_eq!(Text::<1, 4>::truncated(" "), None);
+        assert_eq!(Text::<1, 4>::from_str_lossy(" a\tbcdef ").as_ref().map(Text::as_str), Some("a?bc"));
+        assert_eq!(Text::<1, 4>::from_str_lossy(" "), None);
         assert_eq!("".parse::<Text<0, 4>>().map(|t| t.to_string()), Ok(String::new()));
     }
 

@@ -8,7 +8,7 @@ use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
-use crate::base::ids::{NodeId, is_uuid, uuid_text};
+use crate::base::ids::{NodeId, format_uuid, is_uuid};
 use crate::base::json;
 use crate::base::limits::JSON_DEPTH_MAX;
 use crate::base::time::UnixTime;
@@ -35,13 +35,13 @@ checked_text! {
 }
 
 impl ChallengeId {
-    /// Builds an id from `millis` since 1970 (48 bits) and 74 bits of `rest`.
+    /// Builds an id from `millis` since 1970 (48 bits) and 74 bits of `extra_bits`.
     #[must_use]
-    pub fn from_parts(millis: u64, rest: u128) -> Self {
+    pub fn from_parts(millis: u64, extra_bits: u128) -> Self {
         let high = u128::from(millis & 0xffff_ffff_ffff) << 80;
         // The 74 free bits lie on both sides of the variant: 12 above it, 62 below.
-        let value = high | (((rest >> 62) & 0xfff) << 64) | (rest & 0x3fff_ffff_ffff_ffff);
-        Self(uuid_text(value.to_be_bytes(), 7))
+        let value = high | (((extra_bits >> 62) & 0xfff) << 64) | (extra_bits & 0x3fff_ffff_ffff_ffff);
+        Self(format_uuid(value.to_be_bytes(), 7))
     }
 
     /// Returns its creation time in milliseconds since 1970, and its other 74 bits.
@@ -138,7 +138,7 @@ impl NextChallenge {
 
     /// Returns the challenge without the server's time.
     #[must_use]
-    pub fn challenge(self) -> Challenge {
+    pub fn into_challenge(self) -> Challenge {
         Challenge { challenge_id: self.challenge_id, nonce: self.nonce, expires_at: self.expires_at }
     }
 }
@@ -151,8 +151,8 @@ pub fn signed_text(id: &ChallengeId, nonce: &Nonce, report_json: &str) -> Vec<u8
 
 /// Frames a text with the signer's head line and a challenge. Neither id nor nonce can contain a line end, so the
 /// framing is unambiguous.
-pub(crate) fn frame_with_challenge(head: &str, id: &ChallengeId, nonce: &Nonce, json: &str) -> Vec<u8> {
-    [head, id.as_str(), nonce.as_str(), json].join("\n").into_bytes()
+pub(crate) fn frame_with_challenge(head_line: &str, id: &ChallengeId, nonce: &Nonce, json: &str) -> Vec<u8> {
+    [head_line, id.as_str(), nonce.as_str(), json].join("\n").into_bytes()
 }
 
 #[cfg(test)]

@@ -41,7 +41,7 @@ pub(crate) const EXTENSION_REQUEST: &[u8] = &[0x2a, 0x86, 0x48, 0x86, 0xf7, 0x0d
 pub(crate) const ECDSA_WITH_SHA256: &[u8] = &[0x2a, 0x86, 0x48, 0xce, 0x3d, 0x04, 0x03, 0x02];
 
 /// Encodes one value: tag, minimal length, content.
-pub(crate) fn tlv(tag: u8, content: &[u8]) -> Vec<u8> {
+pub(crate) fn encode_tlv(tag: u8, content: &[u8]) -> Vec<u8> {
     let mut out = vec![tag];
     let length = content.len().to_be_bytes();
     match u8::try_from(content.len()) {
@@ -56,41 +56,40 @@ pub(crate) fn tlv(tag: u8, content: &[u8]) -> Vec<u8> {
     out
 }
 
-/// Encodes a constructed value from the parts, in order.
-pub(crate) fn constructed(tag: u8, parts: &[&[u8]]) -> Vec<u8> {
-    tlv(tag, &parts.concat())
+pub(crate) fn encode_constructed(tag: u8, parts: &[&[u8]]) -> Vec<u8> {
+    encode_tlv(tag, &parts.concat())
 }
 
-pub(crate) fn sequence(parts: &[&[u8]]) -> Vec<u8> {
-    constructed(SEQUENCE, parts)
+pub(crate) fn encode_sequence(parts: &[&[u8]]) -> Vec<u8> {
+    encode_constructed(SEQUENCE, parts)
 }
 
 /// Encodes a BIT STRING of whole bytes.
-pub(crate) fn bit_string(bytes: &[u8]) -> Vec<u8> {
-    constructed(BIT_STRING, &[&[0], bytes])
+pub(crate) fn encode_bit_string(bytes: &[u8]) -> Vec<u8> {
+    encode_constructed(BIT_STRING, &[&[0], bytes])
 }
 
 /// Encodes a name whose only RDN is the common name, using the string type `tag`.
-pub(crate) fn common_name(tag: u8, text: &str) -> Vec<u8> {
-    let pair = sequence(&[&tlv(OID, COMMON_NAME), &tlv(tag, text.as_bytes())]);
-    sequence(&[&constructed(SET, &[&pair])])
+pub(crate) fn encode_common_name(tag: u8, text: &str) -> Vec<u8> {
+    let pair = encode_sequence(&[&encode_tlv(OID, COMMON_NAME), &encode_tlv(tag, text.as_bytes())]);
+    encode_sequence(&[&encode_constructed(SET, &[&pair])])
 }
 
 /// Encodes the algorithm ecdsa-with-SHA256, which has no parameters.
-pub(crate) fn ecdsa_with_sha256() -> Vec<u8> {
-    sequence(&[&tlv(OID, ECDSA_WITH_SHA256)])
+pub(crate) fn encode_ecdsa_with_sha256() -> Vec<u8> {
+    encode_sequence(&[&encode_tlv(OID, ECDSA_WITH_SHA256)])
 }
 
 /// Encodes one extension. `critical` is omitted when false, as DER requires for a default.
-pub(crate) fn extension(oid: &[u8], critical: bool, value: &[u8]) -> Vec<u8> {
-    let flag = if critical { tlv(BOOLEAN, &[0xff]) } else { Vec::new() };
-    sequence(&[&tlv(OID, oid), &flag, &tlv(OCTET_STRING, value)])
+pub(crate) fn encode_extension(oid: &[u8], critical: bool, value: &[u8]) -> Vec<u8> {
+    let flag = if critical { encode_tlv(BOOLEAN, &[0xff]) } else { Vec::new() };
+    encode_sequence(&[&encode_tlv(OID, oid), &flag, &encode_tlv(OCTET_STRING, value)])
 }
 
 /// Splits a value without trailing bytes into its direct children, each with its tag and length.
 ///
 /// Only minimal definite lengths are accepted; the children's content is not inspected.
-pub(crate) fn children(encoded: &[u8]) -> Result<Vec<&[u8]>, Error> {
+pub(crate) fn split_children(encoded: &[u8]) -> Result<Vec<&[u8]>, Error> {
     let mut reader = SliceReader::new(AnyRef::from_der(encoded)?.value())?;
     let mut parts = Vec::new();
     while !reader.is_finished() {
@@ -100,7 +99,7 @@ pub(crate) fn children(encoded: &[u8]) -> Result<Vec<&[u8]>, Error> {
 }
 
 /// Returns the content of a value that has this tag and no trailing bytes.
-pub(crate) fn content(tag: u8, encoded: &[u8]) -> Option<&[u8]> {
+pub(crate) fn content_if_tagged(tag: u8, encoded: &[u8]) -> Option<&[u8]> {
     let value = AnyRef::from_der(encoded).ok()?.value();
     (encoded.first() == Some(&tag)).then_some(value)
 }
@@ -114,7 +113,7 @@ mod tests {
         for (length, head) in
             [(0, vec![4, 0]), (127, vec![4, 127]), (128, vec![4, 0x81, 128]), (256, vec![4, 0x82, 1, 0])]
         {
-            let bytes = tlv(OCTET_STRING, &vec![7; length]);
+            let bytes = encode_tlv(OCTET_STRING, &vec![7; length]);
             assert_eq!(bytes[..head.len()], head);
             assert_eq!(bytes.len(), head.len() + length);
         }
@@ -122,8 +121,8 @@ mod tests {
 
     #[test]
     fn sequence_splits_into_its_children() {
-        let (a, b) = (tlv(INTEGER, &[1]), tlv(OID, COMMON_NAME));
-        assert_eq!(children(&sequence(&[&a, &b])).unwrap(), [a.as_slice(), b.as_slice()]);
+        let (a, b) = (encode_tlv(INTEGER, &[1]), encode_tlv(OID, COMMON_NAME));
+        assert_eq!(split_children(&encode_sequence(&[&a, &b])).unwrap(), [a.as_slice(), b.as_slice()]);
     }
 
     #[test]
@@ -136,7 +135,7 @@ mod tests {
             ("inner cut short", &[0x30, 0x02, 0x05, 0x01]),
             ("empty", &[]),
         ] {
-            assert!(children(bytes).is_err(), "{name}");
+            assert!(split_children(bytes).is_err(), "{name}");
         }
     }
 }

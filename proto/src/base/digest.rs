@@ -28,7 +28,7 @@ impl Digest {
 
     /// Returns the next head of a hash chain: the SHA-256 of this value followed by `bytes`.
     #[must_use]
-    pub fn chain(self, bytes: &[u8]) -> Self {
+    pub fn next_in_chain(self, bytes: &[u8]) -> Self {
         Self(Sha256::new().chain_update(self.0).chain_update(bytes).finalize().into())
     }
 
@@ -92,6 +92,6 @@ mod tests {
         for bad in ["", &empty[1..], &empty.to_uppercase(), &format!("{empty}0"), &format!("+{}", &empty[1..])] {
             assert_eq!(bad.parse::<Digest>(), Err(BadDigest), "{bad:?}");
         }
-        assert_eq!(Digest::ZERO.chain(b"x"), Digest::of(&[&[0; 32][..], b"x"].concat()));
+        assert_eq!(Digest::ZERO.next_in_chain(b"x"), Digest::of(&[&[0; 32][..], b"x"].concat()));
     }
 }

@@ -58,7 +58,7 @@ impl TaskId {
     /// Creates a task id (a version 4 UUID) from random bytes.
     #[must_use]
     pub fn from_random(bytes: [u8; 16]) -> Self {
-        Self(uuid_text(bytes, 4))
+        Self(format_uuid(bytes, 4))
     }
 }
 
@@ -66,12 +66,12 @@ impl RequestId {
     /// Creates a request id (a version 4 UUID) from random bytes.
     #[must_use]
     pub fn from_random(bytes: [u8; 16]) -> Self {
-        Self(uuid_text(bytes, 4))
+        Self(format_uuid(bytes, 4))
     }
 }
 
 /// Formats a UUID with version and variant set (RFC 9562, section 4).
-pub(crate) fn uuid_text(bytes: [u8; 16], version: u8) -> String {
+pub(crate) fn format_uuid(bytes: [u8; 16], version: u8) -> String {
     let value = u128::from_be_bytes(bytes);
     let value = (value & !(0xf << 76) & !(0b11 << 62)) | (u128::from(version & 0xf) << 76) | (0b10 << 62);
     let mut text = format!("{value:032x}");

@@ -9,7 +9,7 @@ const DNS_NAME_MAX: usize = 253;
 /// Longest disk id; the kernel's by-id names are much shorter.
 const DISK_ID_MAX: usize = 256;
 
-fn is_label(text: &str) -> bool {
+fn is_dns_label(text: &str) -> bool {
     let bytes = text.as_bytes();
     let (Some(first), Some(last)) = (bytes.first(), bytes.last()) else { return false };
     let inner = |b: &u8| matches!(b, b'a'..=b'z' | b'0'..=b'9');
@@ -26,13 +26,13 @@ checked_text! {
     /// worker to refuse names reserved for the controller and the worker's services.
     Hostname, BadHostname,
     "a hostname: 1 to 63 of a-z, 0-9 and -, starting with a letter, not ending with -, not localhost, not xn--",
-    |text| is_label(text) && text.starts_with(|c: char| c.is_ascii_lowercase()) && text != "localhost"
+    |text| is_dns_label(text) && text.starts_with(|c: char| c.is_ascii_lowercase()) && text != "localhost"
 }
 
 checked_text! {
     /// The name in a controller's certificate: a lower-case DNS name of one or more labels.
     DnsName, BadDnsName, "a DNS name: lower-case labels joined by dots, at most 253 characters",
-    |text| text.len() <= DNS_NAME_MAX && text.split('.').all(is_label)
+    |text| text.len() <= DNS_NAME_MAX && text.split('.').all(is_dns_label)
 }
 
 checked_text! {
@@ -76,17 +76,17 @@ checked_text! {
     }
 }
 
-/// Returns whether `text` has at most `max` characters: a-z or one of `first`, then any of a-z, 0-9 and `rest`.
-pub(crate) fn is_identifier(text: &str, max: usize, first: &str, rest: &str) -> bool {
+/// Returns whether `text` has at most `max_len` characters: a-z or one of `extra_first_chars`, then any of a-z, 0-9 and `extra_later_chars`.
+pub(crate) fn is_identifier(text: &str, max_len: usize, extra_first_chars: &str, extra_later_chars: &str) -> bool {
     let mut chars = text.chars();
-    text.len() <= max
-        && chars.next().is_some_and(|c| c.is_ascii_lowercase() || first.contains(c))
-        && chars.all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || rest.contains(c))
+    text.len() <= max_len
+        && chars.next().is_some_and(|c| c.is_ascii_lowercase() || extra_first_chars.contains(c))
+        && chars.all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || extra_later_chars.contains(c))
 }
 
 /// Returns the host of `host` or `host:port`. Only the canonical form is accepted: no leading zeros and no explicit
 /// default port.
-pub(crate) fn host_of(authority: &str, default_port: u16) -> Option<&str> {
+pub(crate) fn strip_canonical_port(authority: &str, default_port: u16) -> Option<&str> {
     let Some((host, port)) = authority.split_once(':') else { return Some(authority) };
     let number: u16 = port.parse().ok()?;
     (number != 0 && number != default_port && number.to_string() == port).then_some(host)

@@ -34,19 +34,24 @@ pub enum PemError {
 /// Returns the DER of the only block in `text`.
 ///
 /// # Errors
-/// When the text is longer than `max` or is not exactly one strict block of type `label`.
-pub fn decode_one(text: &str, label: &'static str, max: usize) -> Result<Vec<u8>, PemError> {
-    let mut blocks = decode_many(text, label, max, 1)?;
+/// When the text is longer than `max_bytes` or is not exactly one strict block of type `label`.
+pub fn decode_one(text: &str, label: &'static str, max_bytes: usize) -> Result<Vec<u8>, PemError> {
+    let mut blocks = decode_many(text, label, max_bytes, 1)?;
     blocks.pop().ok_or(PemError::Count { count: 0, max: 1 })
 }
 
 /// Returns the DER of each of the 1 to `max_blocks` blocks in `text`, in order.
 ///
 /// # Errors
-/// When the text is longer than `max` or is not strict blocks of type `label`, one after the other.
-pub fn decode_many(text: &str, label: &'static str, max: usize, max_blocks: usize) -> Result<Vec<Vec<u8>>, PemError> {
-    if text.len() > max {
-        return Err(PemError::TooLong { max });
+/// When the text is longer than `max_bytes` or is not strict blocks of type `label`, one after the other.
+pub fn decode_many(
+    text: &str,
+    label: &'static str,
+    max_bytes: usize,
+    max_blocks: usize,
+) -> Result<Vec<Vec<u8>>, PemError> {
+    if text.len() > max_bytes {
+        return Err(PemError::TooLong { max: max_bytes });
     }
     let end = format!("-----END {label}-----");
     let count = text.matches(end.as_str()).count();

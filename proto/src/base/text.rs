@@ -14,7 +14,7 @@ const MARKS_MAX: u32 = 2;
 /// (V-2, B-15, B-33).
 #[must_use]
 pub fn is_printable(text: &str) -> bool {
-    classify_chars(text).all(|(_, ok)| ok)
+    chars_with_printability(text).all(|(_, ok)| ok)
 }
 
 /// Applies the rule of [`is_printable`] to a single character.
@@ -31,8 +31,7 @@ pub fn is_printable_char(c: char) -> bool {
         && !matches!(c, '\u{2800}' | '\u{fffc}' | '\u{fffd}')
 }
 
-/// Yields each character, and whether it is printable in its position.
-fn classify_chars(text: &str) -> impl Iterator<Item = (char, bool)> {
+fn chars_with_printability(text: &str) -> impl Iterator<Item = (char, bool)> {
     let mut marks = 0;
     text.chars().map(move |c| {
         let is_mark =
@@ -45,11 +44,11 @@ fn classify_chars(text: &str) -> impl Iterator<Item = (char, bool)> {
 /// Replaces every unprintable character in `text` with `?`.
 #[must_use]
 pub fn replace_unprintable(text: &str) -> String {
-    classify_chars(text).map(|(c, ok)| if ok { c } else { '?' }).collect()
+    chars_with_printability(text).map(|(c, ok)| if ok { c } else { '?' }).collect()
 }
 
 /// The rule of [`is_printable`] until version 0.1, kept so that files from then still load.
-pub(crate) const fn was_printable_char(c: char) -> bool {
+pub(crate) const fn is_legacy_printable_char(c: char) -> bool {
     !matches!(c,
         '\u{0}'..='\u{1f}' | '\u{7f}'..='\u{9f}' | '\u{ad}' | '\u{61c}' | '\u{200b}'..='\u{200f}'
         | '\u{2028}'..='\u{202e}' | '\u{2060}'..='\u{206f}' | '\u{feff}' | '\u{fff0}'..='\u{ffff}'
@@ -60,7 +59,7 @@ pub(crate) const fn was_printable_char(c: char) -> bool {
 #[must_use]
 pub fn escape(text: &str) -> String {
     let mut out = String::with_capacity(text.len());
-    for (c, ok) in classify_chars(text) {
+    for (c, ok) in chars_with_printability(text) {
         if ok {
             out.push(c);
         } else {
@@ -284,7 +283,7 @@ mod tests {
     #[test]
     fn current_rule_is_stricter_than_legacy_rule() {
         let let_through: Vec<char> =
-            ('\0'..=char::MAX).filter(|c| is_printable_char(*c) && !was_printable_char(*c)).collect();
+            ('\0'..=char::MAX).filter(|c| is_printable_char(*c) && !is_legacy_printable_char(*c)).collect();
         assert_eq!(let_through, Vec::<char>::new());
     }
 

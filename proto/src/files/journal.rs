@@ -18,7 +18,7 @@ use std::net::IpAddr;
 use serde::{Deserialize, Serialize};
 
 pub use actor::EventActor;
-pub use capacity::inventory_capacity;
+pub use capacity::inventory_byte_budget;
 pub use clone::{CloneDecisionRow, FrozenRow};
 pub use error::JournalError;
 pub use name::NameChange;
@@ -227,7 +227,7 @@ impl Journal {
     /// If they are not a valid journal.
     pub fn from_bytes(bytes: &[u8]) -> Result<Self, JournalError> {
         let journal: Self = json::from_slice(bytes, JOURNAL_MAX, JSON_DEPTH_MAX).map_err(JournalError::Json)?;
-        journal.check()?;
+        journal.validate()?;
         Ok(journal)
     }
 
@@ -236,7 +236,7 @@ impl Journal {
     /// # Errors
     /// If the journal is invalid or larger than 48 MiB.
     pub fn to_bytes(&self) -> Result<Vec<u8>, JournalError> {
-        self.check()?;
+        self.validate()?;
         let bytes = json::to_string(self).map_err(JournalError::Json)?.into_bytes();
         if bytes.len() > JOURNAL_MAX { Err(JournalError::TooLarge) } else { Ok(bytes) }
     }
@@ -245,7 +245,7 @@ impl Journal {
     ///
     /// # Errors
     /// Never fails for these types.
-    pub fn record(&mut self, event: Event) -> Result<(), JsonError> {
+    pub fn append_event(&mut self, event: Event) -> Result<(), JsonError> {
         let row = Event { sequence: self.last_event_id.saturating_add(1), ..event };
         let head = row.next_chain_head(self.chain_head)?;
         let surplus = (self.events.len() + 1).saturating_sub(EVENTS_MAX);
@@ -264,7 +264,7 @@ impl Journal {
     /// Returns the chain head after the event with this number, or `None` if it is no longer or not yet known. A caller
     /// that saved a head uses this to check that a journal continues it.
     #[must_use]
-    pub fn head_after(&self, sequence: u64) -> Option<Digest> {
+    pub fn chain_head_after(&self, sequence: u64) -> Option<Digest> {
         let first = self.last_event_id - u64::try_from(self.events.len()).ok()?;
         let count = usize::try_from(sequence.checked_sub(first)?).ok()?;
         let events = self.events.get(..count)?;
@@ -304,7 +304,7 @@ impl TaskRow {
 
 impl Event {
     /// Returns the chain head after this event: the SHA-256 of the previous head and the event's JSON.
-    fn next_chain_head(&self, before: Digest) -> Result<Digest, JsonError> {
-        Ok(before.chain(json::to_string(self)?.as_bytes()))
+    fn next_chain_head(&self, previous_head: Digest) -> Result<Digest, JsonError> {
+        Ok(previous_head.next_in_chain(json::to_string(self)?.as_bytes()))
     }
 }

@@ -48,7 +48,7 @@ pub enum OwnerFile {
 impl OwnerFile {
     /// Returns the file name.
     #[must_use]
-    pub fn name(&self) -> String {
+    pub fn file_name(&self) -> String {
         match self {
             Self::Application(owner) => format!("application-{owner}.json"),
             Self::Freshness(node) => format!("freshness-{node}.json"),
@@ -59,7 +59,7 @@ impl OwnerFile {
 
     /// Parses a file name; returns `None` for an unknown one.
     #[must_use]
-    pub fn from_name(name: &str) -> Option<Self> {
+    pub fn from_file_name(name: &str) -> Option<Self> {
         let (kind, id) = name.strip_suffix(".json")?.split_once('-')?;
         match kind {
             "application" => id.parse().ok().map(Self::Application),
@@ -169,7 +169,7 @@ mod tests {
             OwnerFile::Order(order_id),
             OwnerFile::AuditHead,
         ] {
-            assert_eq!(OwnerFile::from_name(&file.name()), Some(file));
+            assert_eq!(OwnerFile::from_file_name(&file.file_name()), Some(file));
         }
         for name in [
             "roster.json".to_owned(),
@@ -181,7 +181,7 @@ mod tests {
             format!("../application-{owner}.json"),
             format!("application-{owner}.json.json"),
         ] {
-            assert_eq!(OwnerFile::from_name(&name), None, "{name}");
+            assert_eq!(OwnerFile::from_file_name(&name), None, "{name}");
         }
     }
 

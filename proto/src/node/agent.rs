@@ -35,14 +35,14 @@ const RULES: [(&str, Rule); 2] = [("policy.allow", Rule::Allow), ("policy.two-ow
 pub type AgentVersion = Text<1, 64>;
 
 /// Returns the kinds that a node executes.
-pub fn node_kinds() -> impl Iterator<Item = OrderKind> {
+pub fn node_order_kinds() -> impl Iterator<Item = OrderKind> {
     OrderKind::ALL.iter().copied().filter(|kind| kind.actors().contains(&Actor::Node))
 }
 
 /// Returns this agent version's features: its order and ask kinds, extensions, and held requests.
 #[must_use]
-pub fn features() -> Features {
-    let words = node_kinds()
+pub fn supported_features() -> Features {
+    let words = node_order_kinds()
         .map(OrderKind::as_str)
         .chain(QueryKind::ALL.iter().map(|query| query.as_str()))
         .chain([EXTENSIONS, REQUESTS, DETAILS]);
@@ -52,9 +52,10 @@ pub fn features() -> Features {
 
 /// Builds a heartbeat's `extensions` from the agent's version and rules.
 #[must_use]
-pub fn extensions(version: &str, rules: &OrderPolicy) -> Extensions {
-    let of =
-        |rule: Rule| node_kinds().filter(|kind| rules.rule(*kind) == rule).map(OrderKind::as_str).collect::<Vec<_>>();
+pub fn heartbeat_extensions(version: &str, rules: &OrderPolicy) -> Extensions {
+    let of = |rule: Rule| {
+        node_order_kinds().filter(|kind| rules.effective_rule(*kind) == rule).map(OrderKind::as_str).collect::<Vec<_>>()
+    };
     let reported = RULES.map(|(name, rule)| (name, of(rule).join(" ")));
     let all = reported.into_iter().chain([(VERSION, version.to_owned())]);
     all.fold(Extensions::default(), |all, (name, text)| all.with(name, &text))
@@ -62,13 +63,13 @@ pub fn extensions(version: &str, rules: &OrderPolicy) -> Extensions {
 
 /// Returns the version reported in a heartbeat.
 #[must_use]
-pub fn version(extensions: &Extensions) -> Option<AgentVersion> {
+pub fn reported_version(extensions: &Extensions) -> Option<AgentVersion> {
     extensions.get(VERSION)?.parse().ok()
 }
 
 /// Returns the rules reported in a heartbeat, if any.
 #[must_use]
-pub fn rules(extensions: &Extensions) -> Option<OrderPolicy> {
+pub fn reported_policy(extensions: &Extensions) -> Option<OrderPolicy> {
     let reported = RULES.map(|(name, rule)| (extensions.get(name), rule));
     if reported.iter().any(|(text, _)| text.is_none()) {
         return None;
@@ -77,7 +78,7 @@ pub fn rules(extensions: &Extensions) -> Option<OrderPolicy> {
     for (text, rule) in reported {
         for kind in text.into_iter().flat_map(|text| text.split(' ')).filter_map(OrderKind::from_name) {
             // If a kind is listed under both rules, the stricter one wins.
-            rules = rules.with(kind, rule);
+            rules = rules.with_rule(kind, rule);
         }
     }
     Some(rules)
@@ -118,7 +119,7 @@ mod tests {
     // spec: VE-400
     #[test]
     fn supported_kinds_follow_features_or_legacy_default() {
-        let (ours, none) = (features(), Features::default());
+        let (ours, none) = (supported_features(), Features::default());
         assert!(ours.has(EXTENSIONS) && !none.has(EXTENSIONS));
         for kind in OrderKind::ALL {
             let node = kind.actors().contains(&Actor::Node);
@@ -132,18 +133,23 @@ mod tests {
     #[test]
     fn policy_round_trips_through_heartbeat_extensions() {
         let all = OrderPolicy::allow_all();
-        let mixed = all.clone().with(OrderKind::SshKey, Rule::TwoOwners).with(OrderKind::CloneDecision, Rule::Forbid);
+        let mixed =
+            all.clone().with_rule(OrderKind::SshKey, Rule::TwoOwners).with_rule(OrderKind::CloneDecision, Rule::Forbid);
         for policy in [all, mixed, OrderPolicy::forbid_all()] {
-            let reported = extensions("0.5.0", &policy);
-            let read = rules(&reported).unwrap();
-            assert_eq!(version(&reported).unwrap().as_str(), "0.5.0");
+            let reported = heartbeat_extensions("0.5.0", &policy);
+            let read = reported_policy(&reported).unwrap();
+            assert_eq!(reported_version(&reported).unwrap().as_str(), "0.5.0");
             for kind in OrderKind::ALL {
-                let want = if node_kinds().any(|one| one == *kind) { policy.rule(*kind) } else { Rule::Forbid };
-                assert_eq!(read.rule(*kind), want, "{kind:?}");
+                let want = if node_order_kinds().any(|one| one == *kind) {
+                    policy.effective_rule(*kind)
+                } else {
+                    Rule::Forbid
+                };
+                assert_eq!(read.effective_rule(*kind), want, "{kind:?}");
             }
         }
-        assert_eq!(rules(&Extensions::default()), None);
-        assert_eq!(version(&Extensions::default()), None);
+        assert_eq!(reported_policy(&Extensions::default()), None);
+        assert_eq!(reported_version(&Extensions::default()), None);
     }
 
     // spec: VE-401
@@ -152,10 +158,10 @@ mod tests {
         let read = |allow: &str, two: &str| {
             let members = [("policy.allow", allow), ("policy.two-owners", two)];
             let members = members.map(|(name, text)| (name.parse().unwrap(), text.parse().unwrap()));
-            rules(&Extensions::try_from(BTreeMap::from(members)).unwrap()).unwrap()
+            reported_policy(&Extensions::try_from(BTreeMap::from(members)).unwrap()).unwrap()
         };
-        assert_eq!(read("ssh-key", "ssh-key").rule(OrderKind::SshKey), Rule::TwoOwners);
-        assert_eq!(read("later ssh-key", "").rule(OrderKind::SshKey), Rule::Allow);
-        assert_eq!(read("later", "SSH-KEY  all").rule(OrderKind::SshKey), Rule::Forbid);
+        assert_eq!(read("ssh-key", "ssh-key").effective_rule(OrderKind::SshKey), Rule::TwoOwners);
+        assert_eq!(read("later ssh-key", "").effective_rule(OrderKind::SshKey), Rule::Allow);
+        assert_eq!(read("later", "SSH-KEY  all").effective_rule(OrderKind::SshKey), Rule::Forbid);
     }
 }

@@ -224,7 +224,7 @@ impl SignedAnswer {
     /// Returns whether a worker in this bundle signed it.
     #[must_use]
     pub fn is_signed_by_worker(&self, bundle: &VerifiedBundle) -> bool {
-        self.0.is_signed_by(TAG, bundle.workers())
+        self.0.is_signed_by(TAG, bundle.worker_keys())
     }
 
     /// Accepts the answer if the worker signed it and it matches the request exactly.
@@ -236,7 +236,7 @@ impl SignedAnswer {
         let answer: AnswerPayload =
             json::from_slice(payload, SIGNED_PAYLOAD_MAX, JSON_DEPTH_MAX).map_err(AnswerError::Json)?;
         let bundle = answer.bundle.verify(expected.root).map_err(AnswerError::Bundle)?;
-        let bundle = bundle::accept(expected.current_bundle, bundle).map_err(AnswerError::Bundle)?;
+        let bundle = bundle::accept_unless_rollback(expected.current_bundle, bundle).map_err(AnswerError::Bundle)?;
         if !self.is_signed_by_worker(&bundle) {
             return Err(AnswerError::Signature);
         }
@@ -269,7 +269,7 @@ impl SignedAnswer {
             .and_then(|leaf| leaf.check(&rules))
             .map_err(AnswerError::Certificate)?;
         let roots = std::slice::from_ref(expected.root);
-        let chain = chain::verify(&leaf, roots, expected.now, Usage::Client).map_err(AnswerError::Chain)?;
+        let chain = chain::verify_leaf_chain(&leaf, roots, expected.now, Usage::Client).map_err(AnswerError::Chain)?;
         Ok(AcceptedAnswer { answer, leaf, chain, bundle, roster })
     }
 }
@@ -277,7 +277,7 @@ impl SignedAnswer {
 impl AcceptedAnswer {
     /// Returns the payload.
     #[must_use]
-    pub fn answer(&self) -> &AnswerPayload {
+    pub fn payload(&self) -> &AnswerPayload {
         &self.answer
     }
 

@@ -6,7 +6,7 @@
 use std::net::IpAddr;
 
 use crate::base::ids::NodeId;
-use crate::base::names::{host_of, is_identifier};
+use crate::base::names::{is_identifier, strip_canonical_port};
 use crate::checked_text;
 use crate::pki::endpoint_names::EndpointName;
 use crate::pki::sealed::SealedSecret;
@@ -23,7 +23,7 @@ checked_text! {
     /// Where the directory is: `ldaps://` with a lower-case DNS name or an IPv4 address, and a port other than 636.
     LdapUri, BadLdapUri,
     "an ldaps:// URI: a lower-case DNS name or an IPv4 address, an optional port, and nothing after it",
-    |text| text.strip_prefix("ldaps://").and_then(|rest| host_of(rest, 636))
+    |text| text.strip_prefix("ldaps://").and_then(|rest| strip_canonical_port(rest, 636))
         .is_some_and(|host| matches!(host.parse(), Ok(EndpointName::Dns(_) | EndpointName::Ip(IpAddr::V4(_)))))
 }
 
@@ -33,10 +33,10 @@ checked_text! {
     "a distinguished name: attribute=value parts joined by commas; letters, digits, . _ - and inner spaces in values",
     |text| text.len() <= DN_MAX
         && text.split(',').count() <= DN_PARTS_MAX
-        && text.split(',').all(is_dn_part)
+        && text.split(',').all(is_rdn)
 }
 
-fn is_dn_part(part: &str) -> bool {
+fn is_rdn(part: &str) -> bool {
     let Some((attribute, value)) = part.split_once('=') else { return false };
     let plain = |b: u8| b.is_ascii_alphanumeric() || b"._- ".contains(&b);
     attribute.starts_with(|c: char| c.is_ascii_alphabetic())
@@ -84,8 +84,8 @@ impl Dn {
 
     /// Returns `<part>,<this>`, or `None` if that is invalid or too long.
     #[must_use]
-    pub fn child(&self, part: &str) -> Option<Self> {
-        format!("{part},{self}").parse().ok()
+    pub fn child(&self, rdn: &str) -> Option<Self> {
+        format!("{rdn},{self}").parse().ok()
     }
 }
 

@@ -34,7 +34,7 @@ impl JobOutput {
 
     /// The bytes, with a line that marks the cut if there is one. Not safe for a terminal.
     #[must_use]
-    pub fn raw(&self) -> Vec<u8> {
+    pub fn unescaped_bytes(&self) -> Vec<u8> {
         let mut bytes = self.head.to_vec();
         if self.omitted_bytes > 0 {
             bytes.extend(self.head.last().filter(|last| **last != b'\n').map(|_| b'\n'));
@@ -44,10 +44,10 @@ impl JobOutput {
         bytes
     }
 
-    /// [`JobOutput::raw`] as text that is safe to show.
+    /// [`JobOutput::unescaped_bytes`] as text that is safe to show.
     #[must_use]
-    pub fn escaped(&self) -> String {
-        escape_bytes(&self.raw())
+    pub fn escaped_text(&self) -> String {
+        escape_bytes(&self.unescaped_bytes())
     }
 }
 
@@ -70,7 +70,7 @@ impl OutputBuffer {
 
     /// The output so far.
     #[must_use]
-    pub fn output(&self) -> JobOutput {
+    pub fn snapshot(&self) -> JobOutput {
         let (mut head, mut tail) = self.retained.split_at(self.retained.len().min(OUTPUT_PART_MAX));
         if self.total > self.retained.len() as u64 {
             let unfinished = head.utf8_chunks().last().map_or(0, |chunk| chunk.invalid().len());
@@ -89,7 +89,7 @@ mod tests {
     fn output(bytes: &[u8], chunk: usize) -> JobOutput {
         let mut buffer = OutputBuffer::default();
         bytes.chunks(chunk).for_each(|chunk| buffer.push(chunk));
-        buffer.output()
+        buffer.snapshot()
     }
 
     // spec: JB-1
@@ -108,7 +108,10 @@ mod tests {
                 let captured = output(text.as_bytes(), chunk);
                 assert_eq!((captured.head.len(), captured.omitted_bytes, captured.tail.len()), expected);
                 assert!(text.as_bytes().starts_with(&captured.head) && text.as_bytes().ends_with(&captured.tail));
-                assert_eq!(String::from_utf8(captured.raw()).unwrap().contains(" left out]\n"), expected.1 > 0);
+                assert_eq!(
+                    String::from_utf8(captured.unescaped_bytes()).unwrap().contains(" left out]\n"),
+                    expected.1 > 0
+                );
                 assert_eq!(captured.without_content().omitted_bytes, text.len() as u64);
             }
         }
@@ -120,7 +123,7 @@ mod tests {
         let bytes = b"a\tb\r\n\n\x1b[2J\0\xff\xe2\x80\xae\xc3\xa4";
         let text = crate::base::json::to_string(&output(bytes, 3)).unwrap();
         let read: JobOutput = crate::base::json::from_str(&text, 1024, 2).unwrap();
-        assert_eq!(read.raw(), bytes);
-        assert_eq!(read.escaped(), "a\tb\\u{d}\n\n\\u{1b}[2J\\u{0}\\xff\\u{202e}ä");
+        assert_eq!(read.unescaped_bytes(), bytes);
+        assert_eq!(read.escaped_text(), "a\tb\\u{d}\n\n\\u{1b}[2J\\u{0}\\xff\\u{202e}ä");
     }
 }

@@ -201,13 +201,13 @@ impl TaskPhase {
 
     /// Returns whether the task ended without producing a node.
     #[must_use]
-    pub const fn is_ended(self) -> bool {
+    pub const fn is_failed_or_invalidated(self) -> bool {
         matches!(self, Self::Failed | Self::Invalidated)
     }
 
     /// Returns whether a task in this phase has its grant, or `None` if either is possible.
     #[must_use]
-    pub const fn has_grant(self) -> Option<bool> {
+    pub const fn implied_grant_presence(self) -> Option<bool> {
         match self {
             Self::Approved | Self::Invalidated => Some(false),
             Self::GrantIssued | Self::Installing | Self::AwaitingEnrollment | Self::Managed => Some(true),
@@ -326,7 +326,7 @@ mod tests {
                     let (Ok(machine), Ok(task)) = (machine.transition(event), task.transition(event)) else { continue };
                     // The two phases stay consistent, or the task ends and the machine drops it.
                     assert!(
-                        machine.is_consistent_with(task) || (task.is_ended() && !machine.needs_task()),
+                        machine.is_consistent_with(task) || (task.is_failed_or_invalidated() && !machine.needs_task()),
                         "{event:?} leads to {machine:?} with {task:?}"
                     );
                 }

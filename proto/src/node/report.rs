@@ -129,7 +129,7 @@ impl Proof {
     ///
     /// # Errors
     /// [`ProofError::Size`] or [`ProofError::Signature`].
-    pub fn check_form<T: Report>(&self) -> Result<Signature, ProofError> {
+    pub fn check_size_and_parse_signature<T: Report>(&self) -> Result<Signature, ProofError> {
         check_size(self.report_json.len(), T::MAX)?;
         Signature::from_text(&self.signature).map_err(ProofError::Signature)
     }
@@ -146,7 +146,7 @@ impl Proof {
         node: &NodeId,
         purpose: Purpose,
     ) -> Result<Verified<T>, ProofError> {
-        let signature = self.check_form::<T>()?;
+        let signature = self.check_size_and_parse_signature::<T>()?;
         let text = signed_text(&self.challenge_id, nonce, &self.report_json);
         key.verify(&text, &signature).map_err(ProofError::Signature)?;
         let report: T = json::from_str(&self.report_json, T::MAX, JSON_DEPTH_MAX).map_err(ProofError::Report)?;
@@ -174,7 +174,7 @@ pub struct Verified<T> {
 impl<T> Verified<T> {
     /// Returns the signing key, which is the only key that may authorize what follows (B-12).
     #[must_use]
-    pub const fn key(&self) -> &NodePublicKey {
+    pub const fn signing_key(&self) -> &NodePublicKey {
         &self.key
     }
 
@@ -345,7 +345,7 @@ pub struct BodyProof {
 impl BodyProof {
     /// Returns whether `body` matches the signed hash.
     #[must_use]
-    pub fn covers(&self, body: &str) -> bool {
+    pub fn matches_body_hash(&self, body: &str) -> bool {
         self.body_sha256 == Digest::of(body.as_bytes())
     }
 }

@@ -155,7 +155,7 @@ pub(super) fn ensure_single_node(nodes: &[NodeId]) -> Result<(), OutOfBounds> {
     ensure(nodes.len() == 1, "nodes", "exactly one")
 }
 
-pub(super) fn ensure_single_node_key(nodes: &[NodeId], fingerprint: &Fingerprint) -> Result<(), OutOfBounds> {
+pub(super) fn ensure_single_node_has_key(nodes: &[NodeId], fingerprint: &Fingerprint) -> Result<(), OutOfBounds> {
     ensure_single_node(nodes)?;
     ensure(nodes.first() == Some(&fingerprint.node_id()), "fingerprint", "must be the key of the named node")
 }
@@ -171,7 +171,7 @@ pub fn quote_lines(text: &str) -> Vec<String> {
     let line = |line: &str| {
         if is_printable(line) {
             format!("| {line}")
-        } else if has_plain_tabs(line) {
+        } else if has_unambiguous_tabs(line) {
             format!(": {}", line.replace('\t', TAB))
         } else {
             format!("! {}", escape(&line.replace('\\', "\\u{5c}")))
@@ -182,12 +182,11 @@ pub fn quote_lines(text: &str) -> Vec<String> {
 
 /// Whether spaces can stand for the tabs of a line without hiding where they are. That matters: a tab before `EOF` ends
 /// a here-document and a space does not, and a tab after a backslash ends the command.
-fn has_plain_tabs(line: &str) -> bool {
+fn has_unambiguous_tabs(line: &str) -> bool {
     let trails = line.ends_with('\t') && line.contains(|c| c != '\t');
     line.split('\t').all(is_printable) && !trails && ![TAB, " \t", "\t "].iter().any(|mix| line.contains(mix))
 }
 
-/// Formats a reported value, or `unknown`.
-pub(super) fn or_unknown<T: std::fmt::Display>(value: Option<&T>) -> String {
+pub(super) fn display_or_unknown<T: std::fmt::Display>(value: Option<&T>) -> String {
     value.map_or_else(|| "unknown".to_owned(), ToString::to_string)
 }

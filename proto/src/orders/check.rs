@@ -12,7 +12,7 @@ use crate::base::ids::NodeId;
 use crate::base::limits::{ORDER_AHEAD, ORDER_SIGNATURES_MAX};
 use crate::base::names::Hostname;
 use crate::base::time::UnixTime;
-use crate::owners::freshness::OrderTime;
+use crate::owners::freshness::WorkerTime;
 use crate::owners::owner::{KeyUse, OwnerId, Role};
 use crate::owners::policy::{OrderPolicy, Rule};
 use crate::owners::roster::VerifiedRoster;
@@ -36,7 +36,7 @@ pub struct CheckContext<'a> {
     /// The version of the executor's bundle.
     pub bundle_version: u64,
     /// The worker time, if known.
-    pub time: Option<OrderTime>,
+    pub time: Option<WorkerTime>,
     /// The record of earlier orders.
     pub memory: &'a OrderMemory,
 }
@@ -46,9 +46,9 @@ impl SignedOrder {
     ///
     /// # Errors
     /// The first check that fails; nothing of a refused order may be used.
-    pub fn check(&self, context: &CheckContext<'_>) -> Result<VerifiedOrder, OrderRefusal> {
+    pub fn verify(&self, context: &CheckContext<'_>) -> Result<VerifiedOrder, OrderRefusal> {
         let head = OrderHead::parse(&self.head_json).map_err(OrderRefusal::Malformed)?;
-        let signers = self.signers()?;
+        let signers = self.claimed_signers()?;
         check_policy(
             head.kind,
             &signers,
@@ -61,7 +61,7 @@ impl SignedOrder {
         {
             return Err(OrderRefusal::NameDiffers { signed: signed.clone(), found: context.hostname.clone() });
         }
-        context.memory.check_new(self.id(), &head, now)?;
+        context.memory.check_replay_and_capacity(self.id(), &head, now)?;
         Ok(VerifiedOrder { id: self.id(), head, body, signers, now })
     }
 
@@ -70,17 +70,17 @@ impl SignedOrder {
     /// memory before reporting the refusal. Unauthorized orders are never recorded, so only an owner can fill the
     /// memory.
     #[must_use]
-    pub fn remember_refused(&self, context: &CheckContext<'_>, refusal: &OrderRefusal) -> Option<OrderMemory> {
-        let code = Some(refusal.code()).filter(|code| code.is_remembered())?;
+    pub fn memory_with_refusal(&self, context: &CheckContext<'_>, refusal: &OrderRefusal) -> Option<OrderMemory> {
+        let code = Some(refusal.code()).filter(|code| code.must_be_recorded())?;
         let head = OrderHead::parse(&self.head_json).ok()?;
         if head.kind.is_state() {
             return None;
         }
-        let signers = self.signers().ok()?;
+        let signers = self.claimed_signers().ok()?;
         let (body, now) = self.check_issued_for_node(&head, &signers, context).ok()?;
         let mut memory = context.memory.clone();
-        let order = memory.remember(VerifiedOrder { id: self.id(), head, body, signers, now }).ok()?;
-        memory.note_refused(self.id(), order.head(), code);
+        let order = memory.record_for_execution(VerifiedOrder { id: self.id(), head, body, signers, now }).ok()?;
+        memory.mark_refused(self.id(), order.head(), code);
         Some(memory)
     }
 
@@ -98,25 +98,25 @@ impl SignedOrder {
             return Err(OrderRefusal::NotNamed(context.node.clone()));
         }
         self.check_signers(head, signers, context.roster)?;
-        let now = check_freshness(context)?;
+        let now = fresh_worker_time(context)?;
         check_validity_period(head, now)?;
         Ok((self.verified_body(head)?, now))
     }
 
     /// Checks that as many owners in this roster signed the order as the policies require. This can change between
-    /// accepting an order and executing it; the other checks of [`SignedOrder::check`] stand as they were on
+    /// accepting an order and executing it; the other checks of [`SignedOrder::verify`] stand as they were on
     /// acceptance.
     ///
     /// # Errors
     /// The reason for the refusal.
-    pub fn check_authority(
+    pub fn check_authorized_by_owners(
         &self,
         actor: Actor,
         policy: &OrderPolicy,
         roster: &VerifiedRoster,
     ) -> Result<(), OrderRefusal> {
         let head = OrderHead::parse(&self.head_json).map_err(OrderRefusal::Malformed)?;
-        let signers = self.signers()?;
+        let signers = self.claimed_signers()?;
         check_policy(head.kind, &signers, actor, policy.stricter_rule(roster.policy(), head.kind))?;
         self.check_signers(&head, &signers, roster)
     }
@@ -136,7 +136,7 @@ impl SignedOrder {
     }
 
     /// Returns the distinct owners that the signatures name; two keys of one owner count once.
-    fn signers(&self) -> Result<Vec<OwnerId>, OrderRefusal> {
+    fn claimed_signers(&self) -> Result<Vec<OwnerId>, OrderRefusal> {
         let count = self.signatures.len();
         if count == 0 || count > ORDER_SIGNATURES_MAX {
             return Err(OrderRefusal::Signatures { count });
@@ -164,7 +164,7 @@ impl SignedOrder {
             return Err(OrderRefusal::NotAnOwner(owner.name.clone()));
         }
         let key = |key_use| {
-            let key = roster.key(&owner.id, &signature.key, key_use);
+            let key = roster.key_for_use(&owner.id, &signature.key, key_use);
             key.ok_or_else(|| OrderRefusal::KeyUnknown(owner.name.clone()))
         };
         match &signature.form {
@@ -176,14 +176,13 @@ impl SignedOrder {
             }
             SignatureForm::Passkey(assertion) => {
                 let key = key(KeyUse::OrderPasskey)?;
-                let origin = roster.page_origin(kind).ok_or(OrderRefusal::PageNotAllowed(kind))?;
-                passkey::verify_assertion(assertion, key, &passkey::challenge(&self.head_json), origin)
+                let origin = roster.passkey_origin_for(kind).ok_or(OrderRefusal::PageNotAllowed(kind))?;
+                passkey::verify_assertion(assertion, key, &passkey::order_challenge(&self.head_json), origin)
                     .map_err(|source| OrderRefusal::Assertion { owner: owner.name.clone(), source })
             }
         }
     }
 
-    /// Returns the body if it is the one that was signed.
     fn verified_body(&self, head: &OrderHead) -> Result<Body, OrderRefusal> {
         if head.body_sha256 != Digest::of(self.body.as_bytes()) {
             return Err(OrderRefusal::BodyMismatch);
@@ -207,7 +206,7 @@ fn check_policy(kind: OrderKind, signers: &[OwnerId], actor: Actor, rule: Rule) 
 
 /// Returns the worker time, at least the memory's floor, if the bundle and roster are as new as the worker reported
 /// with it.
-fn check_freshness(context: &CheckContext<'_>) -> Result<UnixTime, OrderRefusal> {
+fn fresh_worker_time(context: &CheckContext<'_>) -> Result<UnixTime, OrderRefusal> {
     let time = context.time.ok_or(OrderRefusal::NoFreshness)?;
     if context.bundle_version < time.bundle_version() {
         return Err(OrderRefusal::BundleBehind { local: context.bundle_version, current: time.bundle_version() });
@@ -215,7 +214,7 @@ fn check_freshness(context: &CheckContext<'_>) -> Result<UnixTime, OrderRefusal>
     if context.roster.version() < time.roster_version() {
         return Err(OrderRefusal::RosterBehind { local: context.roster.version(), current: time.roster_version() });
     }
-    Ok(time.now().max(context.memory.floor()))
+    Ok(time.now().max(context.memory.worker_time_lower_bound()))
 }
 
 fn check_validity_period(head: &OrderHead, now: UnixTime) -> Result<(), OrderRefusal> {

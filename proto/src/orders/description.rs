@@ -42,7 +42,7 @@ impl OrderDescription {
             ],
         };
         Self {
-            title: format!("Order {} ({})", OrderId::from_head_json(head_json).code(), head.kind.as_str()),
+            title: format!("Order {} ({})", OrderId::from_head_json(head_json).verification_code(), head.kind.as_str()),
             body,
             owner: format!("By owner {}", head.owner),
             fleet: format!("Fleet root {}", head.fleet),
@@ -52,7 +52,7 @@ impl OrderDescription {
     }
 
     /// All lines, in the order of the golden vectors.
-    pub(super) fn lines(self) -> Vec<String> {
+    pub(super) fn into_lines(self) -> Vec<String> {
         let Self { title, body, owner, fleet, nodes, terms } = self;
         [title].into_iter().chain(body).chain([owner, fleet]).chain(nodes).chain(terms).collect()
     }

@@ -147,7 +147,6 @@ impl OrderHead {
     }
 }
 
-/// Returns the text that an owner key signs.
 pub(super) fn signed_text(head_json: &str) -> Vec<u8> {
     [ORDER_TAG, head_json].concat().into_bytes()
 }

@@ -20,7 +20,7 @@ impl OrderId {
     /// Returns the code that a person types to sign the order. It depends only on the text, so the signer can compute
     /// it.
     #[must_use]
-    pub fn code(&self) -> VerificationCode {
+    pub fn verification_code(&self) -> VerificationCode {
         VerificationCode::from_digest(&self.0)
     }
 }

@@ -180,7 +180,7 @@ impl<E: ListEntry> SignedList<E> {
 
     /// Payload and signature.
     #[must_use]
-    pub fn parts(&self) -> &SignedPayload<LIST_PAYLOAD_MAX> {
+    pub fn signed_payload(&self) -> &SignedPayload<LIST_PAYLOAD_MAX> {
         &self.0
     }
 
@@ -205,7 +205,7 @@ impl<E: ListEntry> SignedList<E> {
     /// # Errors
     /// The first rule that is broken; one bad entry invalidates the list.
     pub fn verify(&self, bundle: &VerifiedBundle, fleet: &Digest) -> Result<VerifiedList<E>, ListError> {
-        let signer = self.0.signer(E::TAG, bundle.workers()).ok_or(ListError::Signature(E::DESCRIPTION))?;
+        let signer = self.0.find_signer(E::TAG, bundle.worker_keys()).ok_or(ListError::Signature(E::DESCRIPTION))?;
         let list: ListPayload<E> =
             json::from_slice(self.0.payload(), LIST_PAYLOAD_MAX, JSON_DEPTH_MAX).map_err(json_error::<E>)?;
         if list.number == 0 {
@@ -245,7 +245,7 @@ pub struct VerifiedList<E> {
 impl<E: ListEntry> VerifiedList<E> {
     /// Returns the contents.
     #[must_use]
-    pub const fn list(&self) -> &ListPayload<E> {
+    pub const fn payload(&self) -> &ListPayload<E> {
         &self.list
     }
 
@@ -281,11 +281,13 @@ impl<E: ListEntry> VerifiedList<E> {
     /// [`ListError::OlderBundle`], [`ListError::Older`], [`ListError::Conflict`].
     pub fn check_supersedes(&self, previous: Option<&HighWaterMark>, bundle: &VerifiedBundle) -> Result<(), ListError> {
         let what = E::DESCRIPTION;
-        rollback::check_supersedes(previous, &self.high_water_mark.mark(), bundle).map_err(|stale| match stale {
-            RollbackError::Bundle { current, offered } => ListError::OlderBundle { what, current, offered },
-            RollbackError::Older { current, offered } => ListError::Older { what, current, offered },
-            RollbackError::Conflict { version } => ListError::Conflict { what, number: version },
-        })
+        rollback::check_supersedes(previous, &self.high_water_mark.version_mark(), bundle).map_err(
+            |stale| match stale {
+                RollbackError::Bundle { current, offered } => ListError::OlderBundle { what, current, offered },
+                RollbackError::Older { current, offered } => ListError::Older { what, current, offered },
+                RollbackError::Conflict { version } => ListError::Conflict { what, number: version },
+            },
+        )
     }
 }
 

@@ -21,7 +21,7 @@ use crate::owners::owner::OwnerId;
 /// Capacity that jobs cannot use, so that scripts can never block a stop or a removal.
 const RESERVED_NONCES: usize = 64;
 
-/// A remembered order, ready to execute. Only [`OrderMemory::remember`] creates one.
+/// A remembered order, ready to execute. Only [`OrderMemory::record_for_execution`] creates one.
 #[derive(Debug)]
 #[must_use = "store the memory, then carry it out"]
 pub struct Order {
@@ -85,7 +85,6 @@ struct UsedNonce {
 }
 
 impl UsedNonce {
-    /// Returns whether this entry applies to the order.
     fn applies_to(&self, nonce: &Nonce, id: OrderId) -> bool {
         self.nonce == *nonce && self.order_id.is_none_or(|refused| refused == id)
     }
@@ -113,14 +112,14 @@ impl OrderMemory {
 
     /// The lower bound on the time for orders.
     #[must_use]
-    pub const fn floor(&self) -> UnixTime {
+    pub const fn worker_time_lower_bound(&self) -> UnixTime {
         self.floor
     }
 
     /// Returns a subject's current revision and the order that set it.
     #[must_use]
     pub fn current_revision(&self, kind: OrderKind, subject: &Subject) -> Option<(u64, OrderId)> {
-        self.state(kind, subject).map(|state| (state.revision, state.order_id))
+        self.state_in_force(kind, subject).map(|state| (state.revision, state.order_id))
     }
 
     /// The order of every state in force.
@@ -128,7 +127,7 @@ impl OrderMemory {
         self.states.iter().map(|state| state.order_id)
     }
 
-    fn state(&self, kind: OrderKind, subject: &Subject) -> Option<&StateInForce> {
+    fn state_in_force(&self, kind: OrderKind, subject: &Subject) -> Option<&StateInForce> {
         self.states.iter().find(|state| state.kind == kind && state.subject == *subject)
     }
 
@@ -136,7 +135,12 @@ impl OrderMemory {
     ///
     /// # Errors
     /// If it is not new, or the memory is full.
-    pub(super) fn check_new(&self, id: OrderId, head: &OrderHead, now: UnixTime) -> Result<(), OrderRefusal> {
+    pub(super) fn check_replay_and_capacity(
+        &self,
+        id: OrderId,
+        head: &OrderHead,
+        now: UnixTime,
+    ) -> Result<(), OrderRefusal> {
         match &head.terms {
             Terms::Once { nonce, .. } => {
                 let used = self.nonces.iter().find(|used| used.applies_to(nonce, id));
@@ -152,7 +156,7 @@ impl OrderMemory {
                 }
             }
             Terms::State { subject, revision } => {
-                let state = self.state(head.kind, subject);
+                let state = self.state_in_force(head.kind, subject);
                 let (current, offered) = (state.map_or(0, |state| state.revision), *revision);
                 if offered < current {
                     Err(OrderRefusal::OlderRevision { current, offered })
@@ -175,11 +179,11 @@ impl OrderMemory {
     ///
     /// # Errors
     /// If it was recorded, or expired, after it was checked.
-    pub fn remember(&mut self, verified: VerifiedOrder) -> Result<Order, OrderRefusal> {
+    pub fn record_for_execution(&mut self, verified: VerifiedOrder) -> Result<Order, OrderRefusal> {
         let VerifiedOrder { id, head, body, signers, now } = verified;
         // Another order may have been remembered since this one was checked.
         let now = now.max(self.floor);
-        self.check_new(id, &head, now)?;
+        self.check_replay_and_capacity(id, &head, now)?;
         match &head.terms {
             Terms::Once { not_after, .. } if *not_after < now => {
                 return Err(OrderRefusal::Expired { not_after: *not_after, now });
@@ -204,7 +208,7 @@ impl OrderMemory {
 
     /// Marks a remembered order as refused after all, so that a resubmission gets the same refusal whatever the
     /// circumstances. State orders are not marked, since the next revision replaces them.
-    pub fn note_refused(&mut self, id: OrderId, head: &OrderHead, code: OrderCode) {
+    pub fn mark_refused(&mut self, id: OrderId, head: &OrderHead, code: OrderCode) {
         if let Terms::Once { nonce, .. } = &head.terms {
             let used = self.nonces.iter_mut().filter(|used| used.applies_to(nonce, id));
             used.for_each(|used| (used.refused, used.order_id) = (Some(code), Some(id)));

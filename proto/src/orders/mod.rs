@@ -3,7 +3,7 @@
 //! An [`OrderHead`] is the signed head: kind, fleet, owner, the named nodes, and the hash of a [`Body`]. The owner
 //! signs `lucia-intent-v1\n` and the exact text that is sent. A one-shot kind runs once, within a day; a state kind
 //! sets a subject's state with an increasing revision. No part of an order is used until [`SignedOrder::check`] has
-//! produced a [`VerifiedOrder`], and nothing runs until [`OrderMemory::remember`] has turned that into an [`Order`] and
+//! produced a [`VerifiedOrder`], and nothing runs until [`OrderMemory::record_for_execution`] has turned that into an [`Order`] and
 //! the memory has been stored.
 //!
 //! Suggested reading order: `body`, a kind, this table, `head`, `signed`, `passkey`, `check`, `memory`,
@@ -53,7 +53,7 @@ pub use kinds::restart::Restart;
 pub use kinds::restart_service::{BadServiceName, RestartService, ServiceName};
 pub use kinds::updates::{InstallUpdates, UpdateScope};
 pub use memory::{Order, OrderMemory};
-pub use passkey::{Assertion, AssertionError, challenge as passkey_challenge, verify_assertion};
+pub use passkey::{Assertion, AssertionError, order_challenge as passkey_challenge, verify_assertion};
 pub use refusal::{OrderCode, OrderRefusal};
 pub use signed::{Draft, DraftError, OrderSignature, ParsedDraft, SignedOrder};
 pub use verified::VerifiedOrder;
@@ -138,7 +138,7 @@ macro_rules! orders {
             /// See [`OrderBody::summary`]. Long text is truncated, since [`OrderDescription`] shows the signed content in full.
             #[must_use]
             pub fn summary(&self, before: Option<&Self>) -> Option<Label> {
-                Label::truncated(&match self {
+                Label::from_str_lossy(&match self {
                     $(Self::$name(body) => body.summary(before.and_then(|before| match before {
                         Self::$name(before) => Some(before),
                         #[allow(unreachable_patterns, reason = "a table may have one row")]

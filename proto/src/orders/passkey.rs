@@ -33,7 +33,7 @@ const GET: &str = "webauthn.get";
 /// Returns the challenge that a passkey signs for this order. It differs from the order's plain hash, so it cannot be
 /// used where that is accepted.
 #[must_use]
-pub fn challenge(head_json: &str) -> [u8; 32] {
+pub fn order_challenge(head_json: &str) -> [u8; 32] {
     *Digest::of([CHALLENGE_HEAD, head_json].concat().as_bytes()).as_bytes()
 }
 

@@ -108,14 +108,14 @@ codes! {
 impl OrderCode {
     /// Returns whether the same order arrived again, so that there is nothing to do or report.
     #[must_use]
-    pub const fn is_repeat(self) -> bool {
+    pub const fn is_duplicate_delivery(self) -> bool {
         matches!(self, Self::AlreadyDone | Self::AlreadyInForce)
     }
 
     /// Returns whether an owner issued the order and the obstacle may go away later. For a one-shot order such a
     /// refusal is remembered and final; the owner must issue a new order.
     #[must_use]
-    pub const fn is_remembered(self) -> bool {
+    pub const fn must_be_recorded(self) -> bool {
         matches!(self, Self::KindForbidden | Self::NameDiffers | Self::NotPossible)
     }
 

@@ -111,14 +111,14 @@ impl ParsedDraft<'_> {
 
     /// Returns the code of exactly these bytes, to compare with the requested one.
     #[must_use]
-    pub fn code(&self) -> VerificationCode {
-        OrderId::from_head_json(&self.draft.head_json).code()
+    pub fn verification_code(&self) -> VerificationCode {
+        OrderId::from_head_json(&self.draft.head_json).verification_code()
     }
 
     /// Returns the lines that a person reads before signing, derived only from the signed bytes.
     #[must_use]
-    pub fn describe(&self) -> Vec<String> {
-        self.description().lines()
+    pub fn description_lines(&self) -> Vec<String> {
+        self.description().into_lines()
     }
 
     /// Returns the same lines, grouped by subject.
@@ -140,7 +140,7 @@ impl ParsedDraft<'_> {
     /// Any error from the signer.
     pub fn try_sign<S: Signer>(&self, owner: OwnerId, key: &S) -> Result<OrderSignature, S::Error> {
         let signature = key.try_sign(&signed_text(&self.draft.head_json))?;
-        Ok(OrderSignature::with_key(owner, key.public().fingerprint(), signature.to_text()))
+        Ok(OrderSignature::from_owner_key(owner, key.public().fingerprint(), signature.to_text()))
     }
 
     /// Returns the order with these signatures, ready to send.
@@ -211,13 +211,13 @@ impl From<OrderSignature> for SignatureWire {
 impl OrderSignature {
     /// Wraps a signature that an owner key made elsewhere.
     #[must_use]
-    pub const fn with_key(owner: OwnerId, key: Fingerprint, signature: String) -> Self {
+    pub const fn from_owner_key(owner: OwnerId, key: Fingerprint, signature: String) -> Self {
         Self { owner, key, form: SignatureForm::Key(signature) }
     }
 
     /// Wraps a passkey's signature, as returned by the browser.
     #[must_use]
-    pub const fn with_passkey(owner: OwnerId, key: Fingerprint, assertion: Assertion) -> Self {
+    pub const fn from_passkey(owner: OwnerId, key: Fingerprint, assertion: Assertion) -> Self {
         Self { owner, key, form: SignatureForm::Passkey(assertion) }
     }
 }

@@ -97,9 +97,9 @@ impl SshKey {
 
     /// The same key in our own form, if it is `ecdsa-sha2-nistp256`.
     #[must_use]
-    pub fn p256(&self) -> Option<NodePublicKey> {
+    pub fn to_p256(&self) -> Option<NodePublicKey> {
         let point = self.blob.last_chunk::<65>().filter(|_| self.kind == SshKeyKind::EcdsaP256)?;
-        NodePublicKey::from_point(point).ok()
+        NodePublicKey::from_uncompressed_point(point).ok()
     }
 
     /// `SHA256:` and base64 without padding, as `ssh-keygen -l` shows it.

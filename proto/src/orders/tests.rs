@@ -23,7 +23,7 @@ fn world() -> OrderWorld {
 
 #[track_caller]
 fn assert_refused(signed: &SignedOrder, by: &CheckContext<'_>, code: OrderCode) {
-    match signed.check(by) {
+    match signed.verify(by) {
         Ok(_) => panic!("taken, where {code:?} was to refuse it"),
         Err(refusal) => assert_eq!(refusal.code(), code, "{}", crate::base::text::error_chain(&refusal)),
     }
@@ -39,10 +39,10 @@ fn each_kind_is_accepted_only_by_its_actors() {
         for actor in [Actor::Node, Actor::Worker, Actor::Controller] {
             let checker = CheckContext { actor, ..world.check_context(*kind) };
             if kind.actors().contains(&actor) {
-                let verified = order.check(&checker).unwrap();
+                let verified = order.verify(&checker).unwrap();
                 assert_eq!((verified.id(), verified.head().kind), (order.id(), *kind));
                 assert_eq!(verified.signers(), std::slice::from_ref(&world.alice.id));
-                let order = world.memory.clone().remember(verified).unwrap();
+                let order = world.memory.clone().record_for_execution(verified).unwrap();
                 assert_eq!(*order.body(), world.body(*kind));
                 assert_eq!(order.head().nodes.as_slice(), std::slice::from_ref(&world.node.node_id));
                 assert_eq!(order.signers(), std::slice::from_ref(&world.alice.id));
@@ -60,7 +60,7 @@ fn forged_edited_or_redirected_orders_are_refused() {
     let table = hostile_orders(&world);
     assert!(table.len() > 150, "{} cases only", table.len());
     for case in table {
-        let refusal = case.signed.check(&world.check_context(case.kind)).expect_err(&case.name);
+        let refusal = case.signed.verify(&world.check_context(case.kind)).expect_err(&case.name);
         assert_eq!(refusal.code(), case.code, "{}: {}", case.name, crate::base::text::error_chain(&refusal));
     }
 }
@@ -77,11 +77,11 @@ fn checks_run_in_order_with_distinct_codes() {
     let mut bad = SignedOrder { head_json: format!("{} x", good.head_json), ..good.clone() };
     bad.signatures = vec![world.mallory.sign(&draft)];
     bad.body.push(' ');
-    let done = good.check(&world.check_context(OrderKind::RemoveIdentity)).unwrap();
-    assert!(world.memory.remember(done).is_ok());
+    let done = good.verify(&world.check_context(OrderKind::RemoveIdentity)).unwrap();
+    assert!(world.memory.record_for_execution(done).is_ok());
     let later = NOW.plus(ORDER_LIFETIME_MAX).plus(SECOND);
     let forbid = OrderPolicy::forbid_all();
-    let two = OrderPolicy::allow_all().with(OrderKind::RemoveIdentity, Rule::TwoOwners);
+    let two = OrderPolicy::allow_all().with_rule(OrderKind::RemoveIdentity, Rule::TwoOwners);
     let mut by = CheckContext {
         policy: &forbid,
         fleet: &foreign,
@@ -106,7 +106,7 @@ fn checks_run_in_order_with_distinct_codes() {
     assert_refused(&bad, &by, OrderCode::SignatureInvalid);
     bad.signatures.clone_from(&good.signatures);
     assert_refused(&bad, &by, OrderCode::NoFreshness);
-    let at = |now, roster| Some(freshness::OrderTime::at_worker(now, 3, roster));
+    let at = |now, roster| Some(freshness::WorkerTime::from_worker_clock(now, 3, roster));
     by.time = at(NOW.minus(ORDER_AHEAD).minus(SECOND), 6);
     assert_refused(&bad, &by, OrderCode::BundleBehind);
     by.bundle_version = 3;
@@ -131,12 +131,15 @@ fn authority_is_rechecked_against_current_roster() {
     let kind = OrderKind::RemoveIdentity;
     let good = world.order(kind);
     let code = |world: &OrderWorld, order: &SignedOrder, policy: &OrderPolicy| {
-        order.check_authority(Actor::Node, policy, &world.roster).err().map(|refusal| refusal.code())
+        order.check_authorized_by_owners(Actor::Node, policy, &world.roster).err().map(|refusal| refusal.code())
     };
     let allow = OrderPolicy::allow_all();
     assert_eq!(code(&world, &good, &allow), None);
     assert_eq!(code(&world, &good, &OrderPolicy::forbid_all()), Some(OrderCode::KindForbidden));
-    assert_eq!(code(&world, &good, &allow.clone().with(kind, Rule::TwoOwners)), Some(OrderCode::SecondOwnerNeeded));
+    assert_eq!(
+        code(&world, &good, &allow.clone().with_rule(kind, Rule::TwoOwners)),
+        Some(OrderCode::SecondOwnerNeeded)
+    );
     let forged = SignedOrder { signatures: vec![world.mallory.sign(&world.draft(kind, |_| ()))], ..good.clone() };
     assert_eq!(code(&world, &forged, &allow), Some(OrderCode::OwnerUnknown));
     world.change_roster(|roster| roster.owners.first_mut().unwrap().role = owner::Role::Viewer);
@@ -149,7 +152,7 @@ fn authority_is_rechecked_against_current_roster() {
 #[test]
 fn two_owner_rule_counts_people_not_keys() {
     let mut world = world();
-    world.policy = OrderPolicy::allow_all().with(OrderKind::SshKey, Rule::TwoOwners);
+    world.policy = OrderPolicy::allow_all().with_rule(OrderKind::SshKey, Rule::TwoOwners);
     world.change_roster(|roster| {
         roster.page_kinds = vec![OrderKind::SshKey].into();
         let second = owner::OwnerKey {
@@ -170,18 +173,19 @@ fn two_owner_rule_counts_people_not_keys() {
         ("key and passkey of one owner", vec![alice.clone(), touch.clone()]),
         ("two keys of one owner", vec![alice.clone(), second.clone()]),
     ] {
-        let refusal = world.signed(&draft, signatures).check(&by).expect_err(name);
+        let refusal = world.signed(&draft, signatures).verify(&by).expect_err(name);
         assert_eq!(refusal.code(), OrderCode::SecondOwnerNeeded, "{name}");
     }
     let viewer = world.signed(&draft, vec![alice.clone(), world.victor.sign(&draft)]);
     assert_refused(&viewer, &by, OrderCode::NotAnOwner);
     for signatures in [vec![alice.clone(), bob.clone()], vec![bob.clone(), alice.clone()], vec![touch, bob]] {
-        let verified = world.signed(&draft, signatures).check(&by).unwrap();
+        let verified = world.signed(&draft, signatures).verify(&by).unwrap();
         assert_eq!(verified.signers().len(), 2);
     }
     // The roster's policy applies just like the node's own.
     world.policy = OrderPolicy::allow_all();
-    world.change_roster(|roster| roster.policy = OrderPolicy::allow_all().with(OrderKind::SshKey, Rule::TwoOwners));
+    world
+        .change_roster(|roster| roster.policy = OrderPolicy::allow_all().with_rule(OrderKind::SshKey, Rule::TwoOwners));
     assert_refused(
         &world.signed(&draft, vec![alice.clone()]),
         &world.check_context(OrderKind::SshKey),
@@ -213,8 +217,8 @@ fn order_is_valid_from_first_to_last_second() {
     ] {
         for (order, kind, want) in [(&once, OrderKind::RemoveIdentity, of_once), (&state, OrderKind::SshKey, of_state)]
         {
-            let time = Some(freshness::OrderTime::at_worker(now, 3, 5));
-            let got = order.check(&CheckContext { time, ..world.check_context(kind) }).err();
+            let time = Some(freshness::WorkerTime::from_worker_clock(now, 3, 5));
+            let got = order.verify(&CheckContext { time, ..world.check_context(kind) }).err();
             assert_eq!(got.map(|refusal| refusal.code()), want, "{kind:?} at {now}");
         }
     }
@@ -228,14 +232,14 @@ fn removed_owner_cannot_issue_orders() {
         let draft = world.draft(OrderKind::RemoveIdentity, |head| head.owner = world.bob.id.clone());
         world.signed(&draft, vec![world.bob.sign(&draft)])
     });
-    of_bob.check(&world.check_context(OrderKind::RemoveIdentity)).unwrap();
+    of_bob.verify(&world.check_context(OrderKind::RemoveIdentity)).unwrap();
     // The worker has removed Bob; the node learns of the new version first, and gets the roster later or never.
-    world.time = Some(freshness::OrderTime::at_worker(NOW, 3, 6));
+    world.time = Some(freshness::WorkerTime::from_worker_clock(NOW, 3, 6));
     assert_refused(&of_bob, &world.check_context(OrderKind::RemoveIdentity), OrderCode::RosterBehind);
     assert_refused(&of_alice, &world.check_context(OrderKind::RemoveIdentity), OrderCode::RosterBehind);
     world.change_roster(|roster| roster.owners.retain(|owner| owner.name.as_str() != "bob"));
     assert_refused(&of_bob, &world.check_context(OrderKind::RemoveIdentity), OrderCode::OwnerUnknown);
-    of_alice.check(&world.check_context(OrderKind::RemoveIdentity)).unwrap();
+    of_alice.verify(&world.check_context(OrderKind::RemoveIdentity)).unwrap();
     // A key revoked from a remaining owner, and an owner demoted to viewer.
     world.change_roster(|roster| {
         let alice = roster.owners.first_mut().unwrap();
@@ -254,7 +258,11 @@ fn every_code_has_unique_text_and_a_hint() {
         assert!(texts.insert(code.as_str()), "{code:?}");
         assert!(code.hint().len() > 10, "{code:?}");
         assert_eq!(serde_json::to_string(code).unwrap(), format!("\"{}\"", code.as_str()));
-        assert_eq!(code.is_repeat(), matches!(code, OrderCode::AlreadyDone | OrderCode::AlreadyInForce), "{code:?}");
+        assert_eq!(
+            code.is_duplicate_delivery(),
+            matches!(code, OrderCode::AlreadyDone | OrderCode::AlreadyInForce),
+            "{code:?}"
+        );
     }
 }
 

@@ -109,16 +109,21 @@ impl Application {
 
     /// Creates an application for an owner's passkey for orders, signed with one of their owner keys.
     #[must_use]
-    pub fn confirm(applicant: PasskeyApplicant<'_>, fleet: Digest, signed_at: UnixTime, key: &PrivateKey) -> Self {
-        let Ok(application) = Self::try_confirm(applicant, fleet, signed_at, key);
+    pub fn sign_for_passkey(
+        applicant: PasskeyApplicant<'_>,
+        fleet: Digest,
+        signed_at: UnixTime,
+        key: &PrivateKey,
+    ) -> Self {
+        let Ok(application) = Self::try_sign_for_passkey(applicant, fleet, signed_at, key);
         application
     }
 
-    /// Like [`confirm`](Self::confirm), with a key that may decline.
+    /// Like [`sign_for_passkey`](Self::confirm), with a key that may decline.
     ///
     /// # Errors
     /// Any error from the signer.
-    pub fn try_confirm<S: Signer>(
+    pub fn try_sign_for_passkey<S: Signer>(
         applicant: PasskeyApplicant<'_>,
         fleet: Digest,
         signed_at: UnixTime,
@@ -128,7 +133,7 @@ impl Application {
         let public_key_pem = passkey.to_pem();
         let part = OrdersPasskey { owner, confirmed_by: key.public().fingerprint(), credential_id };
         let unsigned = Self { name, public_key_pem, fleet, signed_at, signature: String::new(), passkey: None };
-        let signature = key.try_sign(&unsigned.passkey_text(&part, &passkey.fingerprint()))?.to_text();
+        let signature = key.try_sign(&unsigned.passkey_signed_text(&part, &passkey.fingerprint()))?.to_text();
         Ok(Self { signature, passkey: Some(part), ..unsigned })
     }
 
@@ -136,7 +141,7 @@ impl Application {
     ///
     /// # Errors
     /// If the key is invalid.
-    pub fn key(&self) -> Result<NodePublicKey, KeyError> {
+    pub fn unverified_key(&self) -> Result<NodePublicKey, KeyError> {
         NodePublicKey::from_pem(&self.public_key_pem)
     }
 
@@ -145,17 +150,18 @@ impl Application {
     ///
     /// # Errors
     /// If that check fails.
-    pub fn verify_in(&self, roster: Option<&VerifiedRoster>) -> Result<NodePublicKey, ApplicationError> {
-        let Some(part) = &self.passkey else { return Ok(self.verify()?) };
-        let key = self.key()?;
+    pub fn verify_with_roster(&self, roster: Option<&VerifiedRoster>) -> Result<NodePublicKey, ApplicationError> {
+        let Some(part) = &self.passkey else { return Ok(self.verify_key_possession()?) };
+        let key = self.unverified_key()?;
         let roster = roster.ok_or(ApplicationError::NoOwner)?;
         let owner = roster.owner(&part.owner).filter(|owner| owner.name == self.name && owner.role == Role::Owner);
         let owner = owner.ok_or(ApplicationError::NoOwner)?;
-        let by = roster.key(&owner.id, &part.confirmed_by, KeyUse::OwnerKey).ok_or(ApplicationError::NoOwner)?;
+        let by =
+            roster.key_for_use(&owner.id, &part.confirmed_by, KeyUse::OwnerKey).ok_or(ApplicationError::NoOwner)?;
         if self.fleet != roster.roster().fleet {
             return Err(ApplicationError::OtherFleet(self.fleet));
         }
-        by.verify(&self.passkey_text(part, &key.fingerprint()), &Signature::from_text(&self.signature)?)?;
+        by.verify(&self.passkey_signed_text(part, &key.fingerprint()), &Signature::from_text(&self.signature)?)?;
         Ok(key)
     }
 
@@ -163,8 +169,8 @@ impl Application {
     ///
     /// # Errors
     /// If the key is invalid, or the signature does not match it.
-    pub fn verify(&self) -> Result<NodePublicKey, KeyError> {
-        let key = self.key()?;
+    pub fn verify_key_possession(&self) -> Result<NodePublicKey, KeyError> {
+        let key = self.unverified_key()?;
         if self.passkey.is_some() {
             return Err(KeyError::Mismatch);
         }
@@ -195,7 +201,7 @@ impl Application {
     }
 
     /// Returns the text that an owner key signs for a passkey. It binds the owner, the key and the credential.
-    fn passkey_text(&self, part: &OrdersPasskey, passkey: &Fingerprint) -> Vec<u8> {
+    fn passkey_signed_text(&self, part: &OrdersPasskey, passkey: &Fingerprint) -> Vec<u8> {
         let id = Digest::of(part.credential_id.as_bytes()).to_string();
         let (key, fleet, time) = (passkey.to_string(), self.fleet.to_string(), self.signed_at.to_string());
         let parts = [PASSKEY_HEAD, part.owner.as_str(), self.name.as_str(), &key, &id, &fleet, &time];
@@ -222,11 +228,11 @@ mod tests {
     fn applicant_must_prove_key_possession() {
         let (fleet, now) = (Digest::of(b"root"), UnixTime::from_secs(1_795_982_400));
         let application = Application::sign("alice".parse().unwrap(), fleet, now, &key(7));
-        assert_eq!(application.verify().as_ref(), Ok(key(7).public()));
+        assert_eq!(application.verify_key_possession().as_ref(), Ok(key(7).public()));
         let with = |change: &dyn Fn(&mut Application)| {
             let mut other = application.clone();
             change(&mut other);
-            other.verify()
+            other.verify_key_possession()
         };
         assert_eq!(with(&|application| application.name = "mallory".parse().unwrap()), Err(KeyError::Mismatch));
         assert_eq!(with(&|application| application.public_key_pem = key(8).public().to_pem()), Err(KeyError::Mismatch));
@@ -276,12 +282,12 @@ mod tests {
                 passkey: passkey.public(),
                 credential_id: id(),
             };
-            Application::confirm(applicant, *fleet, now, by)
+            Application::sign_for_passkey(applicant, *fleet, now, by)
         };
         let good = confirm(alice, &world.fleet, &alice.key);
-        assert_eq!(good.verify_in(Some(&world.roster)).unwrap(), *passkey.public());
-        assert!(good.verify().is_err());
-        assert!(good.verify_in(None).is_err());
+        assert_eq!(good.verify_with_roster(Some(&world.roster)).unwrap(), *passkey.public());
+        assert!(good.verify_key_possession().is_err());
+        assert!(good.verify_with_roster(None).is_err());
         let text = json::to_string(&good).unwrap();
         assert_eq!(json::from_str::<Application>(&text, HOST_BODY_MAX, 8).unwrap(), good);
         let with = |change: &dyn Fn(&mut Application, &mut OrdersPasskey)| {
@@ -304,10 +310,10 @@ mod tests {
             ("another time", with(&|application, _| application.signed_at = now.plus(Duration::from_secs(1)))),
             ("no signature", with(&|application, _| application.signature.clear())),
         ] {
-            assert!(forged.verify_in(Some(&world.roster)).is_err(), "{what}");
+            assert!(forged.verify_with_roster(Some(&world.roster)).is_err(), "{what}");
         }
         // The owner's signature for a passkey is not valid as a standalone application.
         let bare = Application { passkey: None, ..good.clone() };
-        assert!(bare.verify().is_err() && bare.verify_in(Some(&world.roster)).is_err());
+        assert!(bare.verify_key_possession().is_err() && bare.verify_with_roster(Some(&world.roster)).is_err());
     }
 }

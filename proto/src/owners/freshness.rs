@@ -92,9 +92,8 @@ impl SignedFreshness {
         Ok(Self(SignedPayload::sign(TAG, payload, worker_key)))
     }
 
-    /// Returns the payload if a worker in the bundle signed it.
     fn verify(&self, bundle: &VerifiedBundle) -> Result<FreshnessAnswer, FreshnessError> {
-        if !self.0.is_signed_by(TAG, bundle.workers()) {
+        if !self.0.is_signed_by(TAG, bundle.worker_keys()) {
             return Err(FreshnessError::Signature);
         }
         json::from_slice(self.0.payload(), FRESHNESS_FILE_MAX, JSON_DEPTH_MAX).map_err(FreshnessError::Json)
@@ -103,16 +102,16 @@ impl SignedFreshness {
 
 /// The worker time, with the worker's bundle and roster versions when it answered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct OrderTime {
+pub struct WorkerTime {
     now: UnixTime,
     bundle_version: u64,
     roster_version: u64,
 }
 
-impl OrderTime {
+impl WorkerTime {
     /// Creates the value on the worker itself, from its own clock and files.
     #[must_use]
-    pub const fn at_worker(now: UnixTime, bundle_version: u64, roster_version: u64) -> Self {
+    pub const fn from_worker_clock(now: UnixTime, bundle_version: u64, roster_version: u64) -> Self {
         Self { now, bundle_version, roster_version }
     }
 
@@ -161,17 +160,22 @@ struct AcceptedTime {
 impl Freshness {
     /// Returns whether to ask: there is no answer, or it was requested at least six hours ago.
     #[must_use]
-    pub fn is_due(&self, since_boot: Duration) -> bool {
+    pub fn is_request_due(&self, since_boot: Duration) -> bool {
         self.answer
             .as_ref()
-            .is_none_or(|accepted| age(accepted, since_boot).is_none_or(|age| age >= FRESHNESS_INTERVAL))
+            .is_none_or(|accepted| time_since_request(accepted, since_boot).is_none_or(|age| age >= FRESHNESS_INTERVAL))
     }
 
     /// Returns the request to send now, if one is due. A pending request is repeated for ten minutes, then replaced by
     /// one with these 32 fresh random bytes. Only the latest request can be answered, and its age counts from when it
     /// was first sent.
-    pub fn next_request(&mut self, node: &NodeId, random: &[u8; 32], since_boot: Duration) -> Option<FreshnessRequest> {
-        if !self.is_due(since_boot) {
+    pub fn request_if_due(
+        &mut self,
+        node: &NodeId,
+        random: &[u8; 32],
+        since_boot: Duration,
+    ) -> Option<FreshnessRequest> {
+        if !self.is_request_due(since_boot) {
             return None;
         }
         let open = |pending: &PendingRequest| {
@@ -217,8 +221,8 @@ impl Freshness {
     }
 
     /// Applies a newer bundle: an answer from a worker that it no longer lists is discarded and requested again.
-    pub fn revalidate(&mut self, bundle: &VerifiedBundle) {
-        self.answer = self.answer.take().filter(|accepted| accepted.signed.0.is_signed_by(TAG, bundle.workers()));
+    pub fn drop_answer_if_untrusted(&mut self, bundle: &VerifiedBundle) {
+        self.answer = self.answer.take().filter(|accepted| accepted.signed.0.is_signed_by(TAG, bundle.worker_keys()));
     }
 
     /// Returns the worker time at which orders stop being accepted without a new answer, or `None` if there was no
@@ -230,16 +234,16 @@ impl Freshness {
 
     /// Returns the worker time, or `None` without an answer that was requested less than 24 hours ago.
     #[must_use]
-    pub fn time(&self, since_boot: Duration) -> Option<OrderTime> {
+    pub fn worker_time(&self, since_boot: Duration) -> Option<WorkerTime> {
         let accepted = self.answer.as_ref()?;
-        let age = age(accepted, since_boot).filter(|age| *age < FRESHNESS_MAX)?;
+        let age = time_since_request(accepted, since_boot).filter(|age| *age < FRESHNESS_MAX)?;
         let (bundle_version, roster_version) = (accepted.bundle_version, accepted.roster_version);
-        Some(OrderTime { now: accepted.time.plus(age), bundle_version, roster_version })
+        Some(WorkerTime { now: accepted.time.plus(age), bundle_version, roster_version })
     }
 }
 
 /// Returns the time since the request, or `None` if that is in the future and so from another boot.
-const fn age(accepted: &AcceptedTime, since_boot: Duration) -> Option<Duration> {
+const fn time_since_request(accepted: &AcceptedTime, since_boot: Duration) -> Option<Duration> {
     since_boot.checked_sub(accepted.requested_at)
 }
 

@@ -9,7 +9,7 @@ use base64::engine::general_purpose::STANDARD;
 use serde::{Deserialize, Serialize};
 
 use crate::base::limits::CREDENTIAL_ID_MAX;
-use crate::base::names::{DnsName, host_of, is_identifier};
+use crate::base::names::{DnsName, is_identifier, strip_canonical_port};
 use crate::checked_text;
 use crate::pki::key::{Fingerprint, NodePublicKey, VerificationCode};
 use crate::pki::signed::{from_non_empty_base64, to_base64};
@@ -29,7 +29,7 @@ checked_text! {
 checked_text! {
     /// The page's origin: `https://`, a DNS name, and a port other than 443. Passkeys are bound to its host.
     PageOrigin, BadPageOrigin, "a page origin: https://, a lower-case DNS name, and an optional port other than 443",
-    |text| text.strip_prefix("https://").and_then(|rest| host_of(rest, 443))
+    |text| text.strip_prefix("https://").and_then(|rest| strip_canonical_port(rest, 443))
         .is_some_and(|host| host.parse::<DnsName>().is_ok())
 }
 

@@ -182,7 +182,7 @@ impl OwnerProof {
     }
 
     /// Verifies the signature, parses the request from the signed bytes, then compares it with the one received. For a
-    /// key that is not in the roster, it still runs one verification, with `dummy`.
+    /// key that is not in the roster, it still runs one verification, with `dummy_key`.
     ///
     /// # Errors
     /// Any [`OwnerProofError`] except the header error.
@@ -190,10 +190,10 @@ impl OwnerProof {
         &self,
         nonce: &Nonce,
         roster: &VerifiedRoster,
-        dummy: &NodePublicKey,
+        dummy_key: &NodePublicKey,
         received: &ReceivedRequest<'_>,
     ) -> Result<VerifiedRequest, OwnerProofError> {
-        self.verify_with_caller(nonce, roster.find_owner_key(&self.key), dummy, received)
+        self.verify_with_caller(nonce, roster.find_owner_key(&self.key), dummy_key, received)
     }
 
     /// Like [`verify`](Self::verify), with a key and owner that the receiver has already looked up.
@@ -204,12 +204,12 @@ impl OwnerProof {
         &self,
         nonce: &Nonce,
         caller: Option<(&Owner, &NodePublicKey)>,
-        dummy: &NodePublicKey,
+        dummy_key: &NodePublicKey,
         received: &ReceivedRequest<'_>,
     ) -> Result<VerifiedRequest, OwnerProofError> {
         let signature = Signature::from_text(&self.signature).map_err(OwnerProofError::Signature)?;
         let text = signed_text(&self.challenge_id, nonce, &self.request_json);
-        let verified = caller.map_or(dummy, |(_, key)| key).verify(&text, &signature);
+        let verified = caller.map_or(dummy_key, |(_, key)| key).verify(&text, &signature);
         let (owner, _) = caller.ok_or(OwnerProofError::Unknown(self.key))?;
         verified.map_err(OwnerProofError::Signature)?;
         let request: OwnerRequest =
@@ -230,7 +230,6 @@ impl OwnerProof {
     }
 }
 
-/// Returns the bytes that an owner signs.
 fn signed_text(id: &ChallengeId, nonce: &Nonce, request_json: &str) -> Vec<u8> {
     frame_with_challenge(OWNER_TEXT_HEAD, id, nonce, request_json)
 }

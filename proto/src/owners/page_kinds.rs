@@ -17,7 +17,7 @@ pub struct PageKinds {
 impl PageKinds {
     /// Returns the kinds unknown to this version.
     #[must_use]
-    pub fn later(&self) -> &[LaterKind] {
+    pub fn unknown_kinds(&self) -> &[LaterKind] {
         &self.later
     }
 
@@ -27,7 +27,6 @@ impl PageKinds {
         self.known.is_empty() && self.later.is_empty()
     }
 
-    /// Returns whether it names a kind twice.
     pub(super) fn has_duplicates(&self) -> bool {
         let (known, later): (BTreeSet<_>, BTreeSet<_>) = (self.known.iter().collect(), self.later.iter().collect());
         known.len() < self.known.len() || later.len() < self.later.len()
@@ -35,8 +34,8 @@ impl PageKinds {
 }
 
 impl From<Vec<OrderKind>> for PageKinds {
-    fn from(known: Vec<OrderKind>) -> Self {
-        Self { known, later: Vec::new() }
+    fn from(kinds: Vec<OrderKind>) -> Self {
+        Self { known: kinds, later: Vec::new() }
     }
 }
 

@@ -72,7 +72,7 @@ impl OrderPolicy {
 
     /// Sets the rule for one kind.
     #[must_use]
-    pub fn with(mut self, kind: OrderKind, rule: Rule) -> Self {
+    pub fn with_rule(mut self, kind: OrderKind, rule: Rule) -> Self {
         self.kinds.insert(kind, rule);
         self
     }
@@ -91,7 +91,7 @@ impl OrderPolicy {
     }
 
     /// Returns the listed kinds that this version does not know.
-    pub fn later(&self) -> impl Iterator<Item = &LaterKind> {
+    pub fn unknown_kinds(&self) -> impl Iterator<Item = &LaterKind> {
         self.later.keys()
     }
 
@@ -103,14 +103,14 @@ impl OrderPolicy {
 
     /// Returns the rule for `kind`.
     #[must_use]
-    pub fn rule(&self, kind: OrderKind) -> Rule {
+    pub fn effective_rule(&self, kind: OrderKind) -> Rule {
         self.explicit_rule(kind).unwrap_or(self.default)
     }
 
     /// Returns the stricter of both policies' rules for `kind`.
     #[must_use]
     pub fn stricter_rule(&self, other: &Self, kind: OrderKind) -> Rule {
-        self.rule(kind).max(other.rule(kind))
+        self.effective_rule(kind).max(other.effective_rule(kind))
     }
 }
 
@@ -169,11 +169,11 @@ mod tests {
             (OrderKind::Admit, Rule::Forbid),
             (OrderKind::CloneDecision, Rule::Forbid),
         ] {
-            assert_eq!(policy.rule(kind), rule, "{kind:?}");
+            assert_eq!(policy.effective_rule(kind), rule, "{kind:?}");
         }
         let policy = read("default = \"allow\"\nssh-key = \"forbid\"").unwrap();
-        assert_eq!(policy.rule(OrderKind::Admit), Rule::Allow);
-        assert_eq!(policy.rule(OrderKind::SshKey), Rule::Forbid);
+        assert_eq!(policy.effective_rule(OrderKind::Admit), Rule::Allow);
+        assert_eq!(policy.effective_rule(OrderKind::SshKey), Rule::Forbid);
         assert_eq!(read("").unwrap(), OrderPolicy::forbid_all());
     }
 
@@ -192,15 +192,15 @@ mod tests {
             assert!(read(text).is_err(), "{name}");
         }
         let nothing = OrderPolicy::forbid_all();
-        assert!(OrderKind::ALL.iter().all(|kind| nothing.rule(*kind) == Rule::Forbid));
-        assert_eq!(read("default = \"allow\"").unwrap().rule(OrderKind::SshKey), Rule::Allow);
+        assert!(OrderKind::ALL.iter().all(|kind| nothing.effective_rule(*kind) == Rule::Forbid));
+        assert_eq!(read("default = \"allow\"").unwrap().effective_rule(OrderKind::SshKey), Rule::Allow);
     }
 
     // spec: IN-4
     #[test]
     fn stricter_of_two_policies_wins() {
         let all = [Rule::Allow, Rule::TwoOwners, Rule::Forbid];
-        let with = |rule| OrderPolicy::allow_all().with(OrderKind::SshKey, rule);
+        let with = |rule| OrderPolicy::allow_all().with_rule(OrderKind::SshKey, rule);
         for (left, one) in all.into_iter().enumerate() {
             for (right, other) in all.into_iter().enumerate() {
                 let want = all[left.max(right)];
@@ -211,7 +211,7 @@ mod tests {
 
     #[test]
     fn policy_round_trips_through_text() {
-        let policy = OrderPolicy::allow_all().with(OrderKind::Admit, Rule::TwoOwners);
+        let policy = OrderPolicy::allow_all().with_rule(OrderKind::Admit, Rule::TwoOwners);
         let text = crate::base::json::to_string(&policy).unwrap();
         assert_eq!(text, r#"{"default":"allow","admit":"two-owners"}"#);
         assert_eq!(crate::base::json::from_str::<OrderPolicy>(&text, 100, 1).unwrap(), policy);

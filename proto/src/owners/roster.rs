@@ -148,7 +148,7 @@ impl SignedRoster {
     /// The first rule that is broken; one bad entry invalidates the roster.
     pub fn verify(&self, bundle: &VerifiedBundle, fleet: &Digest) -> Result<VerifiedRoster, RosterError> {
         let payload = self.0.payload();
-        let signer = self.0.signer(TAG, bundle.workers()).ok_or(RosterError::Signature)?;
+        let signer = self.0.find_signer(TAG, bundle.worker_keys()).ok_or(RosterError::Signature)?;
         let by = SignedBy::new(signer, bundle);
         let roster: Roster =
             json::from_slice(payload, ROSTER_PAYLOAD_MAX, JSON_DEPTH_MAX).map_err(RosterError::Json)?;
@@ -195,13 +195,17 @@ impl SignedRoster {
     }
 }
 
-fn check_count(what: &'static str, count: usize, least: usize, most: usize) -> Result<(), RosterError> {
-    if (least..=most).contains(&count) { Ok(()) } else { Err(RosterError::Count { what, count, least, most }) }
+fn check_count(item_name: &'static str, count: usize, min: usize, max: usize) -> Result<(), RosterError> {
+    if (min..=max).contains(&count) {
+        Ok(())
+    } else {
+        Err(RosterError::Count { what: item_name, count, least: min, most: max })
+    }
 }
 
-fn check_unique<T: Ord>(what: &'static str, mut values: impl Iterator<Item = T>) -> Result<(), RosterError> {
+fn check_unique<T: Ord>(item_name: &'static str, mut values: impl Iterator<Item = T>) -> Result<(), RosterError> {
     let mut seen = BTreeSet::new();
-    if values.all(|value| seen.insert(value)) { Ok(()) } else { Err(RosterError::Duplicate { what }) }
+    if values.all(|value| seen.insert(value)) { Ok(()) } else { Err(RosterError::Duplicate { what: item_name }) }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -247,14 +251,14 @@ impl VerifiedRoster {
 
     /// Returns the mark that identifies this roster.
     #[must_use]
-    pub fn mark(&self) -> RosterMark {
+    pub fn version_mark(&self) -> RosterMark {
         RosterMark { version: self.roster.version, sha256: Digest::of(self.signed.0.payload()) }
     }
 
     /// Returns the record that a receiver stores to prevent rollback, even once this roster can no longer be trusted.
     #[must_use]
     pub fn high_water_mark(&self) -> TakenRoster {
-        TakenRoster::new(self.mark(), self.by)
+        TakenRoster::new(self.version_mark(), self.by)
     }
 
     /// Returns the member with this id.
@@ -265,7 +269,7 @@ impl VerifiedRoster {
 
     /// Returns that owner's key, if it is listed for this use.
     #[must_use]
-    pub fn key(&self, owner: &OwnerId, key: &Fingerprint, key_use: KeyUse) -> Option<&NodePublicKey> {
+    pub fn key_for_use(&self, owner: &OwnerId, key: &Fingerprint, key_use: KeyUse) -> Option<&NodePublicKey> {
         let known = self.keys.iter().find(|known| known.public.fingerprint() == *key)?;
         (known.owner == *owner && known.key_use == key_use).then_some(&known.public)
     }
@@ -289,13 +293,13 @@ impl VerifiedRoster {
 
     /// Returns the origin at which a passkey may sign orders of `kind`, if any.
     #[must_use]
-    pub fn page_origin(&self, kind: OrderKind) -> Option<&PageOrigin> {
+    pub fn passkey_origin_for(&self, kind: OrderKind) -> Option<&PageOrigin> {
         self.roster.page_origin.as_ref().filter(|_| self.roster.page_kinds.contains(&kind))
     }
 
     /// Returns whether any member may issue orders.
     #[must_use]
-    pub fn has_owner(&self) -> bool {
+    pub fn has_member_with_owner_role(&self) -> bool {
         self.roster.owners.iter().any(|owner| owner.role == Role::Owner)
     }
 }
@@ -310,12 +314,12 @@ impl VerifiedRoster {
 /// # Errors
 /// [`RosterError::OlderBundle`] if it came with an older bundle, [`RosterError::Older`] for a lower version,
 /// [`RosterError::Conflict`] for a different roster with the same version.
-pub fn accept(
+pub fn accept_unless_rollback(
     previous: Option<&TakenRoster>,
     new: VerifiedRoster,
     bundle: &VerifiedBundle,
 ) -> Result<VerifiedRoster, RosterError> {
-    match rollback::check_supersedes(previous, &new.mark(), bundle) {
+    match rollback::check_supersedes(previous, &new.version_mark(), bundle) {
         Ok(()) => Ok(new),
         Err(RollbackError::Bundle { current, offered }) => Err(RosterError::OlderBundle { current, offered }),
         Err(RollbackError::Older { current, offered }) => Err(RosterError::Older { current, offered }),

@@ -149,7 +149,7 @@ impl SignedBundle {
             }
         }
         let issuing = bundle.issuing_cas.iter().enumerate().map(|(index, text)| {
-            root.check_issuing(text, index).map_err(|source| BundleError::IssuingCa { index, source })
+            root.verify_issuing_ca(text, index).map_err(|source| BundleError::IssuingCa { index, source })
         });
         Ok(VerifiedBundle {
             issuing: issuing.collect::<Result<_, _>>()?,
@@ -161,9 +161,9 @@ impl SignedBundle {
     }
 }
 
-fn parse_keys(what: &'static str, texts: &[String]) -> Result<Vec<NodePublicKey>, BundleError> {
+fn parse_keys(field: &'static str, texts: &[String]) -> Result<Vec<NodePublicKey>, BundleError> {
     let read = |(index, text): (usize, &String)| {
-        NodePublicKey::from_pem(text).map_err(|source| BundleError::Key { what, index, source })
+        NodePublicKey::from_pem(text).map_err(|source| BundleError::Key { what: field, index, source })
     };
     texts.iter().enumerate().map(read).collect()
 }
@@ -193,7 +193,7 @@ impl VerifiedBundle {
 
     /// Returns the keys that sign enrollment answers.
     #[must_use]
-    pub fn workers(&self) -> &[NodePublicKey] {
+    pub fn worker_keys(&self) -> &[NodePublicKey] {
         &self.workers
     }
 
@@ -213,7 +213,10 @@ impl VerifiedBundle {
 ///
 /// # Errors
 /// [`BundleError::Older`] for a lower version, [`BundleError::Conflict`] for another bundle with the same one.
-pub fn accept(current: Option<&VerifiedBundle>, new: VerifiedBundle) -> Result<VerifiedBundle, BundleError> {
+pub fn accept_unless_rollback(
+    current: Option<&VerifiedBundle>,
+    new: VerifiedBundle,
+) -> Result<VerifiedBundle, BundleError> {
     let Some(current) = current else { return Ok(new) };
     let (known, offered) = (current.bundle.version, new.bundle.version);
     if offered < known {

@@ -5,7 +5,7 @@
 
 use crate::base::der::{
     BASIC_CONSTRAINTS, BIT_STRING, CLIENT_AUTH, EXTENDED_KEY_USAGE, KEY_USAGE, OID, PRINTABLE_STRING, SEQUENCE,
-    SERVER_AUTH, SUBJECT_ALT_NAME, UTF8_STRING, children, common_name, content, tlv,
+    SERVER_AUTH, SUBJECT_ALT_NAME, UTF8_STRING, content_if_tagged, encode_common_name, encode_tlv, split_children,
 };
 use crate::base::digest::Digest;
 use crate::base::ids::NodeId;
@@ -45,7 +45,7 @@ impl Leaf {
     pub fn parse(pem_chain: &str) -> Result<Self, CertificateError> {
         let blocks =
             pem::decode_many(pem_chain, LABEL, CHAIN_PEM_MAX, CHAIN_CERTIFICATES_MAX).map_err(CertificateError::Pem)?;
-        let mut read = blocks.into_iter().enumerate().map(|(index, der)| ParsedCertificate::read(der, index));
+        let mut read = blocks.into_iter().enumerate().map(|(index, der)| ParsedCertificate::from_der(der, index));
         let leaf = read.next().unwrap_or(Err(CertificateError::NotCanonical { index: 0 }))?;
         Ok(Self { leaf, issuers: read.collect::<Result<_, _>>()? })
     }
@@ -56,19 +56,22 @@ impl Leaf {
     /// [`CertificateError::Field`] naming the first part that breaks a rule.
     pub fn check(self, rules: &LeafRules<'_>) -> Result<CheckedLeaf, CertificateError> {
         let leaf = &self.leaf;
-        leaf.check_common()?;
-        let public_key = leaf.key()?;
+        leaf.check_common_rules()?;
+        let public_key = leaf.p256_key()?;
         leaf.ensure(public_key.fingerprint() == *rules.fingerprint, "subjectPublicKey")?;
         // step-ca writes names as PrintableString where it can, our own CA as UTF8String.
-        let subjects = [UTF8_STRING, PRINTABLE_STRING].map(|tag| common_name(tag, rules.node_id.as_str()));
-        leaf.ensure(subjects.contains(&leaf.subject()), "subject")?;
+        let subjects = [UTF8_STRING, PRINTABLE_STRING].map(|tag| encode_common_name(tag, rules.node_id.as_str()));
+        leaf.ensure(subjects.contains(&leaf.subject_der()), "subject")?;
         let value = |oid| leaf.extension(oid).map(|extension| extension.extn_value.as_bytes());
         leaf.ensure(
-            value(SUBJECT_ALT_NAME) == Some(&general_names::single_dns_name(rules.hostname.as_str())),
+            value(SUBJECT_ALT_NAME) == Some(&general_names::encode_single_dns_name(rules.hostname.as_str())),
             "subjectAltName",
         )?;
         // CA defaults to false, and DER never encodes a default.
-        leaf.ensure(value(BASIC_CONSTRAINTS).is_none_or(|value| value == tlv(SEQUENCE, &[])), "basicConstraints")?;
+        leaf.ensure(
+            value(BASIC_CONSTRAINTS).is_none_or(|value| value == encode_tlv(SEQUENCE, &[])),
+            "basicConstraints",
+        )?;
         leaf.ensure(value(KEY_USAGE) == Some(&DIGITAL_SIGNATURE_ONLY), "keyUsage")?;
         let server_auth =
             has_server_auth_usage(value(EXTENDED_KEY_USAGE)).ok_or_else(|| leaf.field_error("extKeyUsage"))?;
@@ -82,8 +85,8 @@ const DIGITAL_SIGNATURE_ONLY: [u8; 4] = [BIT_STRING, 0x02, 0x07, 0x80];
 
 /// Returns whether serverAuth is present in addition to clientAuth, or `None` if the usages are invalid for a node.
 fn has_server_auth_usage(value: Option<&[u8]>) -> Option<bool> {
-    let usages = children(value.filter(|value| value.first() == Some(&SEQUENCE))?).ok()?;
-    let oids: Vec<&[u8]> = usages.into_iter().map(|usage| content(OID, usage)).collect::<Option<_>>()?;
+    let usages = split_children(value.filter(|value| value.first() == Some(&SEQUENCE))?).ok()?;
+    let oids: Vec<&[u8]> = usages.into_iter().map(|usage| content_if_tagged(OID, usage)).collect::<Option<_>>()?;
     match oids.as_slice() {
         [CLIENT_AUTH] => Some(false),
         [CLIENT_AUTH, SERVER_AUTH] | [SERVER_AUTH, CLIENT_AUTH] => Some(true),
@@ -132,7 +135,7 @@ impl CheckedLeaf {
 
     /// The chain in PEM, as it arrived.
     #[must_use]
-    pub fn pem(&self) -> String {
+    pub fn chain_pem(&self) -> String {
         std::iter::once(&self.chain.leaf).chain(&self.chain.issuers).map(|one| pem::encode(one.der(), LABEL)).collect()
     }
 

@@ -86,9 +86,9 @@ impl Root {
     /// If it is not; the error names the field.
     pub fn from_pem(text: &str) -> Result<Self, CertificateError> {
         let der = pem::decode_one(text, LABEL, ROOT_PEM_MAX).map_err(CertificateError::Pem)?;
-        let certificate = ParsedCertificate::read(der, 0)?;
-        let path_length = certificate.check_authority()?;
-        let key = certificate.key()?;
+        let certificate = ParsedCertificate::from_der(der, 0)?;
+        let path_length = certificate.check_ca_and_get_path_len()?;
+        let key = certificate.p256_key()?;
         if !certificate.is_signed_by(&certificate) {
             return Err(CertificateError::Signature { index: 0 });
         }
@@ -132,10 +132,10 @@ impl Root {
     }
 
     /// Checks that a certificate is an authority other than the root, signed by the root itself.
-    pub(crate) fn check_issuing(&self, text: &str, index: usize) -> Result<ParsedCertificate, CertificateError> {
+    pub(crate) fn verify_issuing_ca(&self, text: &str, index: usize) -> Result<ParsedCertificate, CertificateError> {
         let der = pem::decode_one(text, LABEL, ROOT_PEM_MAX).map_err(CertificateError::Pem)?;
-        let issuing = ParsedCertificate::read(der, index)?;
-        issuing.check_authority()?;
+        let issuing = ParsedCertificate::from_der(der, index)?;
+        issuing.check_ca_and_get_path_len()?;
         if issuing.der() == self.der() || !issuing.is_signed_by(&self.certificate) {
             return Err(CertificateError::Signature { index });
         }
@@ -143,7 +143,7 @@ impl Root {
     }
 }
 
-/// Proof that a leaf chained to a root at some time, with the chain's expiry. Only [`verify`] creates one.
+/// Proof that a leaf chained to a root at some time, with the chain's expiry. Only [`verify_leaf_chain`] creates one.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct VerifiedChain {
     leaf: Digest,
@@ -164,7 +164,7 @@ impl VerifiedChain {
     }
 }
 
-/// Proof that a leaf chained to a root when it was issued: it may renew. Only [`verify_lapsed`] makes one.
+/// Proof that a leaf chained to a root when it was issued: it may renew. Only [`verify_ignoring_expiry`] makes one.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LapsedChain {
     leaf: Digest,
@@ -182,25 +182,30 @@ impl LapsedChain {
 ///
 /// # Errors
 /// If there is no path. An expired or not yet valid leaf or path is distinguished from an invalid one.
-pub fn verify(leaf: &CheckedLeaf, roots: &[Root], at: UnixTime, usage: Usage) -> Result<VerifiedChain, ChainError> {
-    let not_after = verify_path(leaf, roots, at, usage)?;
+pub fn verify_leaf_chain(
+    leaf: &CheckedLeaf,
+    roots: &[Root],
+    at: UnixTime,
+    usage: Usage,
+) -> Result<VerifiedChain, ChainError> {
+    let not_after = valid_path_expiry(leaf, roots, at, usage)?;
     Ok(VerifiedChain { leaf: leaf.sha256(), not_after })
 }
 
 /// Builds the path of `leaf` as of one minute after it was issued, ignoring any later expiry.
 ///
 /// # Errors
-/// As for [`verify`]; a leaf that is not yet valid at `now` is refused.
-pub fn verify_lapsed(leaf: &CheckedLeaf, roots: &[Root], now: UnixTime) -> Result<LapsedChain, ChainError> {
+/// As for [`verify_leaf_chain`]; a leaf that is not yet valid at `now` is refused.
+pub fn verify_ignoring_expiry(leaf: &CheckedLeaf, roots: &[Root], now: UnixTime) -> Result<LapsedChain, ChainError> {
     if now < leaf.not_before() {
         return Err(ChainError::NotYetValid { not_before: leaf.not_before() });
     }
-    verify_path(leaf, roots, leaf.not_before().plus(LAPSED_CHAIN_OFFSET), Usage::Client)?;
+    valid_path_expiry(leaf, roots, leaf.not_before().plus(LAPSED_CHAIN_OFFSET), Usage::Client)?;
     Ok(LapsedChain { leaf: leaf.sha256() })
 }
 
 /// Returns the earliest expiry in the first valid path.
-fn verify_path(leaf: &CheckedLeaf, roots: &[Root], at: UnixTime, usage: Usage) -> Result<UnixTime, ChainError> {
+fn valid_path_expiry(leaf: &CheckedLeaf, roots: &[Root], at: UnixTime, usage: Usage) -> Result<UnixTime, ChainError> {
     let issuers = leaf.issuers();
     if issuers.is_empty() {
         return Err(ChainError::TooShort { count: 1 });
@@ -212,11 +217,11 @@ fn verify_path(leaf: &CheckedLeaf, roots: &[Root], at: UnixTime, usage: Usage) -
         Usage::Server => return Err(ChainError::Usage),
     };
     for issuer in issuers {
-        issuer.check_authority().map_err(ChainError::Issuer)?;
+        issuer.check_ca_and_get_path_len().map_err(ChainError::Issuer)?;
     }
     let mut refused = ChainError::NoRoot;
     for root in roots {
-        match verify_path_to_root(leaf, root, at, key_usage) {
+        match valid_path_expiry_for_root(leaf, root, at, key_usage) {
             Ok(not_after) => return Ok(not_after),
             Err(error) => refused = error,
         }
@@ -224,7 +229,12 @@ fn verify_path(leaf: &CheckedLeaf, roots: &[Root], at: UnixTime, usage: Usage) -
     Err(refused)
 }
 
-fn verify_path_to_root(leaf: &CheckedLeaf, root: &Root, at: UnixTime, usage: KeyUsage) -> Result<UnixTime, ChainError> {
+fn valid_path_expiry_for_root(
+    leaf: &CheckedLeaf,
+    root: &Root,
+    at: UnixTime,
+    usage: KeyUsage,
+) -> Result<UnixTime, ChainError> {
     check_validity(at, root.not_before(), root.not_after())?;
     let leaf_der = CertificateDer::from(leaf.leaf().der());
     let root_der = CertificateDer::from(root.der());

@@ -6,7 +6,7 @@ use std::net::IpAddr;
 use serde::{Deserialize, Serialize};
 use serde_with::{DeserializeFromStr, SerializeDisplay};
 
-use crate::base::der::{DNS_NAME, IP_ADDRESS, SEQUENCE, tlv};
+use crate::base::der::{DNS_NAME, IP_ADDRESS, SEQUENCE, encode_tlv};
 use crate::base::limits::{ENDPOINT_NAME_MAX, ENDPOINT_NAMES_MAX};
 use crate::base::names::DnsName;
 
@@ -114,7 +114,7 @@ impl EndpointNames {
 
     /// Returns the certificate's common name.
     #[must_use]
-    pub fn first(&self) -> &EndpointName {
+    pub fn common_name(&self) -> &EndpointName {
         &self.first
     }
 
@@ -125,13 +125,13 @@ impl EndpointNames {
 
     /// The value of a subjectAltName extension with these names and no others, DER.
     #[must_use]
-    pub fn general_names(&self) -> Vec<u8> {
+    pub fn subject_alt_name_der(&self) -> Vec<u8> {
         let one = |name: &EndpointName| match name {
-            EndpointName::Dns(name) => tlv(DNS_NAME, name.as_str().as_bytes()),
-            EndpointName::Ip(IpAddr::V4(address)) => tlv(IP_ADDRESS, &address.octets()),
-            EndpointName::Ip(IpAddr::V6(address)) => tlv(IP_ADDRESS, &address.octets()),
+            EndpointName::Dns(name) => encode_tlv(DNS_NAME, name.as_str().as_bytes()),
+            EndpointName::Ip(IpAddr::V4(address)) => encode_tlv(IP_ADDRESS, &address.octets()),
+            EndpointName::Ip(IpAddr::V6(address)) => encode_tlv(IP_ADDRESS, &address.octets()),
         };
-        tlv(SEQUENCE, &self.iter().flat_map(one).collect::<Vec<_>>())
+        encode_tlv(SEQUENCE, &self.iter().flat_map(one).collect::<Vec<_>>())
     }
 }
 

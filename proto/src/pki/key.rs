@@ -278,7 +278,7 @@ impl NodePublicKey {
     /// # Errors
     /// [`KeyError::Mismatch`] if the signature is invalid.
     pub fn verify(&self, text: &[u8], signature: &Signature) -> Result<(), KeyError> {
-        UnparsedPublicKey::new(&ECDSA_P256_SHA256_FIXED, self.point())
+        UnparsedPublicKey::new(&ECDSA_P256_SHA256_FIXED, self.uncompressed_point())
             .verify(text, &signature.0)
             .map_err(|_| KeyError::Mismatch)
     }
@@ -288,18 +288,17 @@ impl NodePublicKey {
     /// # Errors
     /// [`KeyError::Mismatch`] if the signature is invalid.
     pub fn verify_der(&self, text: &[u8], signature: &[u8]) -> Result<(), KeyError> {
-        UnparsedPublicKey::new(&ECDSA_P256_SHA256_ASN1, self.point())
+        UnparsedPublicKey::new(&ECDSA_P256_SHA256_ASN1, self.uncompressed_point())
             .verify(text, signature)
             .map_err(|_| KeyError::Mismatch)
     }
 
-    /// The key with this uncompressed point.
-    pub(crate) fn from_point(point: &[u8]) -> Result<Self, KeyError> {
+    pub(crate) fn from_uncompressed_point(point: &[u8]) -> Result<Self, KeyError> {
         Self::from_der(&[&SPKI_PREFIX, point].concat())
     }
 
     /// The uncompressed point, 65 bytes.
-    pub(crate) fn point(&self) -> &[u8] {
+    pub(crate) fn uncompressed_point(&self) -> &[u8] {
         self.der.get(SPKI_PREFIX.len()..).unwrap_or_default()
     }
 }
@@ -322,7 +321,7 @@ impl PrivateKey {
     #[must_use]
     pub fn from_random(bytes: &Zeroizing<[u8; 32]>) -> Option<Self> {
         let secret = p256::ecdsa::SigningKey::from_slice(bytes.as_slice()).ok()?;
-        Self::with_public(secret).ok()
+        Self::from_signing_key(secret).ok()
     }
 
     /// Reads a PKCS#8 PEM.
@@ -331,7 +330,7 @@ impl PrivateKey {
     /// [`KeyError::NotPrivateKey`] when the text is not one.
     pub fn from_pem(text: &str) -> Result<Self, KeyError> {
         let secret = p256::ecdsa::SigningKey::from_pkcs8_pem(text).map_err(|_| KeyError::NotPrivateKey)?;
-        Self::with_public(secret)
+        Self::from_signing_key(secret)
     }
 
     /// The key as PKCS#8 PEM, wiped from memory when dropped.
@@ -363,11 +362,11 @@ impl PrivateKey {
     }
 
     /// The private scalar, for opening what was sealed to this key; wiped from memory when dropped.
-    pub(crate) fn scalar(&self) -> Zeroizing<[u8; 32]> {
+    pub(crate) fn secret_scalar(&self) -> Zeroizing<[u8; 32]> {
         Zeroizing::new(self.secret.to_bytes().into())
     }
 
-    fn with_public(secret: p256::ecdsa::SigningKey) -> Result<Self, KeyError> {
+    fn from_signing_key(secret: p256::ecdsa::SigningKey) -> Result<Self, KeyError> {
         let der = secret.verifying_key().to_public_key_der().map_err(|_| KeyError::NotP256)?;
         Ok(Self { public: NodePublicKey::from_der(der.as_bytes())?, secret })
     }

@@ -133,7 +133,7 @@ impl ArchiveReader {
                 if !is_zero(padding) {
                     return Err(ArchiveError::Padding { block: at });
                 }
-                self.advance(left.saturating_sub(BLOCK as u64));
+                self.expect_data_or_header(left.saturating_sub(BLOCK as u64));
                 Ok(ReleaseStep::Data(data))
             }
             ReleaseState::OneZero if is_zero(block) => {
@@ -156,34 +156,34 @@ impl ArchiveReader {
         }
     }
 
-    fn advance(&mut self, left: u64) {
-        self.state = if left == 0 { ReleaseState::Header } else { ReleaseState::Data { left } };
+    fn expect_data_or_header(&mut self, bytes_left: u64) {
+        self.state = if bytes_left == 0 { ReleaseState::Header } else { ReleaseState::Data { left: bytes_left } };
     }
 
-    fn read_header(&mut self, block: &[u8; BLOCK], at: u64) -> Result<ReleaseEntry, ArchiveError> {
-        let refuse = |field| ArchiveError::Header { block: at, field };
+    fn read_header(&mut self, block: &[u8; BLOCK], block_index: u64) -> Result<ReleaseEntry, ArchiveError> {
+        let refuse = |field| ArchiveError::Header { block: block_index, field };
         let name = read_name(block).ok_or_else(|| refuse("name"))?;
         let size = read_size(block).ok_or_else(|| refuse("size"))?;
         // The header may have either of two modes; the receiver decides whether the file is executable.
         let mode = if block.get(100..108) == Some(b"0000755\0") { MODE_PROGRAM } else { MODE_FILE };
         let expected = build_header(&name, size, mode).ok_or_else(|| refuse("size"))?;
-        if let Some(field) = first_difference(&expected, block) {
+        if let Some(field) = first_differing_field(&expected, block) {
             return Err(refuse(field));
         }
         if self.names.len() == RELEASE_FILES_MAX {
-            return Err(ArchiveError::LimitExceeded { block: at, what: "512 files" });
+            return Err(ArchiveError::LimitExceeded { block: block_index, what: "512 files" });
         }
         self.total = self.total.saturating_add(size);
         if size > RELEASE_FILE_MAX {
-            return Err(ArchiveError::LimitExceeded { block: at, what: "256 MiB in one file" });
+            return Err(ArchiveError::LimitExceeded { block: block_index, what: "256 MiB in one file" });
         }
         if self.total > RELEASE_MAX {
-            return Err(ArchiveError::LimitExceeded { block: at, what: "512 MiB in total" });
+            return Err(ArchiveError::LimitExceeded { block: block_index, what: "512 MiB in total" });
         }
         if !self.names.insert(name.as_str().to_ascii_lowercase()) {
-            return Err(ArchiveError::DuplicateName { block: at });
+            return Err(ArchiveError::DuplicateName { block: block_index });
         }
-        self.advance(size);
+        self.expect_data_or_header(size);
         Ok(ReleaseEntry { name, size })
     }
 }
@@ -283,12 +283,12 @@ fn is_zero(bytes: &[u8]) -> bool {
     bytes.iter().all(|byte| *byte == 0)
 }
 
-fn first_difference(expected: &[u8; BLOCK], found: &[u8; BLOCK]) -> Option<&'static str> {
+fn first_differing_field(expected: &[u8; BLOCK], actual: &[u8; BLOCK]) -> Option<&'static str> {
     // Any difference also changes the checksum, so check that last.
     let mut start = 0;
     let mut first = None;
     for (field, end) in FIELDS {
-        if expected.get(start..end) != found.get(start..end) && first.is_none_or(|name| name == "checksum") {
+        if expected.get(start..end) != actual.get(start..end) && first.is_none_or(|name| name == "checksum") {
             first = Some(field);
         }
         start = end;

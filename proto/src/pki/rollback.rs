@@ -54,21 +54,21 @@ impl SignedBy {
 }
 
 impl HighWaterMark {
-    pub(crate) const fn new(mark: VersionMark, by: SignedBy) -> Self {
-        Self { version: mark.version, sha256: mark.sha256, by: Some(by) }
+    pub(crate) const fn new(mark: VersionMark, signed_by: SignedBy) -> Self {
+        Self { version: mark.version, sha256: mark.sha256, by: Some(signed_by) }
     }
 
     /// Returns its mark.
     #[must_use]
-    pub const fn mark(&self) -> VersionMark {
+    pub const fn version_mark(&self) -> VersionMark {
         VersionMark { version: self.version, sha256: self.sha256 }
     }
 
     /// Returns whether a newer bundle no longer lists the signing key. The number is then not binding: a thief of that
     /// key could have signed any number, and the next worker need not catch up with it.
-    fn is_retired(&self, bundle: &VerifiedBundle) -> bool {
+    fn is_signer_retired(&self, bundle: &VerifiedBundle) -> bool {
         self.by.is_some_and(|by| {
-            let is_named = bundle.workers().iter().any(|worker| worker.fingerprint() == by.worker);
+            let is_named = bundle.worker_keys().iter().any(|worker| worker.fingerprint() == by.worker);
             bundle.bundle().version > by.bundle && !is_named
         })
     }
@@ -85,7 +85,7 @@ pub(crate) fn check_supersedes(
     if let Some(by) = previous.by.filter(|by| by.bundle > bundle.bundle().version) {
         return Err(RollbackError::Bundle { current: by.bundle, offered: bundle.bundle().version });
     }
-    if previous.is_retired(bundle) {
+    if previous.is_signer_retired(bundle) {
         return Ok(());
     }
     if offered.version < previous.version {

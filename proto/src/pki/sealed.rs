@@ -111,7 +111,7 @@ impl SealedSecret {
         if secret.is_empty() || secret.len() > SECRET_MAX {
             return Err(SealedError::Length);
         }
-        let to = <Kem256 as Kem>::PublicKey::from_bytes(key.point()).map_err(|_| SealedError::Key)?;
+        let to = <Kem256 as Kem>::PublicKey::from_bytes(key.uncompressed_point()).map_err(|_| SealedError::Key)?;
         let (enc, ciphertext) = hpke::single_shot_seal_with_rng::<AesGcm256, HkdfSha256, Kem256>(
             &OpModeS::Base,
             &to,
@@ -129,13 +129,13 @@ impl SealedSecret {
     ///
     /// # Errors
     /// [`SealedError::Open`]: not for this key, node and CSR, or changed on its way.
-    pub fn open(
+    pub fn unseal(
         &self,
         key: &PrivateKey,
         node_id: &NodeId,
         csr_sha256: &Digest,
     ) -> Result<Zeroizing<Vec<u8>>, SealedError> {
-        let scalar = key.scalar();
+        let scalar = key.secret_scalar();
         let key = <Kem256 as Kem>::PrivateKey::from_bytes(scalar.as_slice()).map_err(|_| SealedError::Open)?;
         let enc = <Kem256 as Kem>::EncappedKey::from_bytes(&self.enc).map_err(|_| SealedError::Open)?;
         hpke::single_shot_open::<AesGcm256, HkdfSha256, Kem256>(

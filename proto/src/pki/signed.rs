@@ -28,13 +28,11 @@ impl<const MAX: usize> SignedPayload<MAX> {
         Self { payload, signature }
     }
 
-    /// Returns whether one of these keys signed `tag` and the payload.
     pub(crate) fn is_signed_by(&self, tag: &[u8], keys: &[NodePublicKey]) -> bool {
-        self.signer(tag, keys).is_some()
+        self.find_signer(tag, keys).is_some()
     }
 
-    /// Returns the key that signed `tag` and the payload, if it is among these.
-    pub(crate) fn signer<'a>(&self, tag: &[u8], keys: &'a [NodePublicKey]) -> Option<&'a NodePublicKey> {
+    pub(crate) fn find_signer<'a>(&self, tag: &[u8], keys: &'a [NodePublicKey]) -> Option<&'a NodePublicKey> {
         let text = signed_text(tag, &self.payload);
         keys.iter().find(|key| key.verify_der(&text, &self.signature).is_ok())
     }

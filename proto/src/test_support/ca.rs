@@ -59,7 +59,7 @@ impl TestNode {
     /// Its request, PEM.
     #[must_use]
     pub fn csr(&self) -> String {
-        csr::build(&self.node_id, &self.hostname, &self.key)
+        csr::build_node_pem(&self.node_id, &self.hostname, &self.key)
     }
 
     /// SHA-256 of its request's DER.

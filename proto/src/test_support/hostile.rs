@@ -7,8 +7,8 @@ use super::spec::{CertificateSpec, basic_constraints, chain_pem, usages, utc, va
 use super::{TestCa, TestNode, key};
 use crate::base::der::{
     BASIC_CONSTRAINTS, BIT_STRING, BOOLEAN, CLIENT_AUTH, DNS_NAME, EXTENDED_KEY_USAGE, IP_ADDRESS, KEY_USAGE,
-    NAME_CONSTRAINTS, OCTET_STRING, OID, SEQUENCE, SERVER_AUTH, SUBJECT_ALT_NAME, UTF8_STRING, bit_string, common_name,
-    constructed, extension, sequence, tlv,
+    NAME_CONSTRAINTS, OCTET_STRING, OID, SEQUENCE, SERVER_AUTH, SUBJECT_ALT_NAME, UTF8_STRING, encode_bit_string,
+    encode_common_name, encode_constructed, encode_extension, encode_sequence, encode_tlv,
 };
 use crate::base::ids::TaskId;
 use crate::base::time::UnixTime;
@@ -16,7 +16,7 @@ use crate::node::answer::SignedAnswer;
 use crate::pki::bundle::SignedBundle;
 use crate::pki::certificate::{Leaf, LeafRules};
 use crate::pki::chain::{self, Root, Usage};
-use crate::pki::general_names::single_dns_name;
+use crate::pki::general_names::encode_single_dns_name;
 
 const HOUR: Duration = Duration::from_secs(3600);
 const GENERALIZED_TIME: u8 = 0x18;
@@ -45,7 +45,7 @@ pub struct HostileInput {
 /// The error's `field()`.
 pub fn verify_leaf(pem: &str, rules: &LeafRules<'_>, root: &Root, now: UnixTime) -> Result<(), &'static str> {
     let leaf = Leaf::parse(pem).and_then(|leaf| leaf.check(rules)).map_err(|error| error.field())?;
-    chain::verify(&leaf, std::slice::from_ref(root), now, Usage::Client).map_err(|error| error.field())?;
+    chain::verify_leaf_chain(&leaf, std::slice::from_ref(root), now, Usage::Client).map_err(|error| error.field())?;
     Ok(())
 }
 
@@ -84,16 +84,20 @@ fn leaf_cases(ca: &TestCa, node: &TestNode, now: UnixTime) -> Vec<HostileInput> 
     };
     let (id, host) = (node.node_id.as_str(), node.hostname.as_str());
     let from = now.minus(HOUR);
-    let subject = |text: &str| common_name(UTF8_STRING, text);
-    let serial = |bytes: &[u8]| tlv(0x02, bytes);
-    let parts =
-        |names: &[&[u8]]| sequence(&names.iter().map(|name| name.get(2..).unwrap_or_default()).collect::<Vec<_>>());
+    let subject = |text: &str| encode_common_name(UTF8_STRING, text);
+    let serial = |bytes: &[u8]| encode_tlv(0x02, bytes);
+    let parts = |names: &[&[u8]]| {
+        encode_sequence(&names.iter().map(|name| name.get(2..).unwrap_or_default()).collect::<Vec<_>>())
+    };
     let mut out = vec![
         case("C-9 CN and SAN swapped", "subject", &|spec| {
             spec.subject = subject(host);
-            spec.replace(SUBJECT_ALT_NAME, Some(extension(SUBJECT_ALT_NAME, false, &single_dns_name(id))));
+            spec.replace(
+                SUBJECT_ALT_NAME,
+                Some(encode_extension(SUBJECT_ALT_NAME, false, &encode_single_dns_name(id))),
+            );
         }),
-        case("C-9 subject empty", "subject", &|spec| spec.subject = sequence(&[])),
+        case("C-9 subject empty", "subject", &|spec| spec.subject = encode_sequence(&[])),
         case("C-9 another node's CN", "subject", &|spec| spec.subject = subject(TestNode::new(98).node_id.as_str())),
         case("C-9 CN in upper case", "subject", &|spec| spec.subject = subject(&id.to_uppercase())),
         case("C-9 two CNs", "subject", &|spec| spec.subject = parts(&[&subject(id), &subject("admin")])),
@@ -108,17 +112,18 @@ fn leaf_cases(ca: &TestCa, node: &TestNode, now: UnixTime) -> Vec<HostileInput> 
         case("C-9 over", "expired", &|spec| spec.validity = validity(from, now.minus(Duration::from_secs(1)))),
         case("C-9 another key", "subjectPublicKey", &|spec| spec.key = key(99).public().der().to_vec()),
         case("C-9 version 1", "version", &|spec| spec.version = Vec::new()),
-        case("C-9 version 2", "version", &|spec| spec.version = tlv(0xa0, &serial(&[1]))),
+        case("C-9 version 2", "version", &|spec| spec.version = encode_tlv(0xa0, &serial(&[1]))),
         case("C-9 serial 0", "serialNumber", &|spec| spec.serial = serial(&[0])),
         case("C-9 serial negative", "serialNumber", &|spec| spec.serial = serial(&[0x80, 1])),
         case("C-9 serial of 21 bytes", "serialNumber", &|spec| spec.serial = serial(&[1; 21])),
-        case("C-9 issuer unique id", "uniqueID", &|spec| spec.unique_ids = tlv(0x81, &[0, 1])),
-        case("C-9 subject unique id", "uniqueID", &|spec| spec.unique_ids = tlv(0x82, &[0, 1])),
+        case("C-9 issuer unique id", "uniqueID", &|spec| spec.unique_ids = encode_tlv(0x81, &[0, 1])),
+        case("C-9 subject unique id", "uniqueID", &|spec| spec.unique_ids = encode_tlv(0x82, &[0, 1])),
         case("C-9 algorithms differ", "signatureAlgorithm", &|spec| {
-            spec.algorithm = sequence(&[&tlv(OID, &[0x2a, 0x86, 0x48, 0xce, 0x3d, 0x04, 0x03, 0x03])]);
+            spec.algorithm = encode_sequence(&[&encode_tlv(OID, &[0x2a, 0x86, 0x48, 0xce, 0x3d, 0x04, 0x03, 0x03])]);
         }),
         case("C-9 outer algorithm with NULL", "signatureAlgorithm", &|spec| {
-            spec.outer_algorithm = sequence(&[&tlv(OID, crate::base::der::ECDSA_WITH_SHA256), &[NULL, 0]]);
+            spec.outer_algorithm =
+                encode_sequence(&[&encode_tlv(OID, crate::base::der::ECDSA_WITH_SHA256), &[NULL, 0]]);
         }),
     ];
     out.extend(
@@ -132,21 +137,25 @@ fn leaf_cases(ca: &TestCa, node: &TestNode, now: UnixTime) -> Vec<HostileInput> 
 fn extension_cases(ca: &TestCa, node: &TestNode, now: UnixTime) -> Vec<HostileInput> {
     let case = |name, field, oid: &[u8], critical, value: Option<Vec<u8>>| {
         let mut spec = ca.leaf_spec(node, now);
-        spec.replace(oid, value.map(|value| extension(oid, critical, &value)));
+        spec.replace(oid, value.map(|value| encode_extension(oid, critical, &value)));
         HostileInput { name, field, pem: ca.sign_chain(&spec) }
     };
     let twice = |name, oid: &[u8], value: &[u8]| {
         let mut spec = ca.leaf_spec(node, now);
         spec.replace(oid, None);
-        spec.extensions.extend([extension(oid, false, value), extension(oid, false, value)]);
+        spec.extensions.extend([encode_extension(oid, false, value), encode_extension(oid, false, value)]);
         HostileInput { name, field: "extensions", pem: ca.sign_chain(&spec) }
     };
     let host = node.hostname.as_str();
     let dns = |names: &[&str]| {
-        Some(tlv(SEQUENCE, &names.iter().flat_map(|name| tlv(DNS_NAME, name.as_bytes())).collect::<Vec<_>>()))
+        Some(encode_tlv(
+            SEQUENCE,
+            &names.iter().flat_map(|name| encode_tlv(DNS_NAME, name.as_bytes())).collect::<Vec<_>>(),
+        ))
     };
-    let with_address = sequence(&[&tlv(DNS_NAME, host.as_bytes()), &tlv(IP_ADDRESS, &[192, 0, 2, 1])]);
-    let bits = |bytes: &[u8]| Some(tlv(BIT_STRING, bytes));
+    let with_address =
+        encode_sequence(&[&encode_tlv(DNS_NAME, host.as_bytes()), &encode_tlv(IP_ADDRESS, &[192, 0, 2, 1])]);
+    let bits = |bytes: &[u8]| Some(encode_tlv(BIT_STRING, bytes));
     let (san, ku, eku, bc) = (SUBJECT_ALT_NAME, KEY_USAGE, EXTENDED_KEY_USAGE, BASIC_CONSTRAINTS);
     vec![
         case("C-9 no SAN", "subjectAltName", san, false, None),
@@ -160,7 +169,13 @@ fn extension_cases(ca: &TestCa, node: &TestNode, now: UnixTime) -> Vec<HostileIn
         case("C-9 CA", "basicConstraints", bc, true, Some(basic_constraints(None))),
         case("C-9 CA with path length", "basicConstraints", bc, true, Some(basic_constraints(Some(0)))),
         case("C-9 CA not critical", "basicConstraints", bc, false, Some(basic_constraints(None))),
-        case("C-9 CA false written out", "basicConstraints", bc, true, Some(sequence(&[&tlv(BOOLEAN, &[0])]))),
+        case(
+            "C-9 CA false written out",
+            "basicConstraints",
+            bc,
+            true,
+            Some(encode_sequence(&[&encode_tlv(BOOLEAN, &[0])])),
+        ),
         case("C-9 no keyUsage", "keyUsage", ku, true, None),
         case("C-9 keyCertSign", "keyUsage", ku, true, bits(&[2, 0x04])),
         case("C-9 digitalSignature and keyCertSign", "keyUsage", ku, true, bits(&[2, 0x84])),
@@ -173,8 +188,14 @@ fn extension_cases(ca: &TestCa, node: &TestNode, now: UnixTime) -> Vec<HostileIn
         case("C-9 codeSigning besides", "extKeyUsage", eku, false, Some(usages(&[CLIENT_AUTH, CODE_SIGNING]))),
         case("C-9 clientAuth twice", "extKeyUsage", eku, false, Some(usages(&[CLIENT_AUTH, CLIENT_AUTH]))),
         case("C-9 any usage", "extKeyUsage", eku, false, Some(usages(&[ANY_USAGE]))),
-        case("C-9 EKU as a SET", "extKeyUsage", eku, false, Some(tlv(0x31, &tlv(OID, CLIENT_AUTH)))),
-        case("C-9 EKU of a string", "extKeyUsage", eku, false, Some(sequence(&[&tlv(UTF8_STRING, CLIENT_AUTH)]))),
+        case("C-9 EKU as a SET", "extKeyUsage", eku, false, Some(encode_tlv(0x31, &encode_tlv(OID, CLIENT_AUTH)))),
+        case(
+            "C-9 EKU of a string",
+            "extKeyUsage",
+            eku,
+            false,
+            Some(encode_sequence(&[&encode_tlv(UTF8_STRING, CLIENT_AUTH)])),
+        ),
         case(
             "C-9 EKU with trailing bytes",
             "extKeyUsage",
@@ -183,7 +204,7 @@ fn extension_cases(ca: &TestCa, node: &TestNode, now: UnixTime) -> Vec<HostileIn
             Some([usages(&[CLIENT_AUTH]), vec![0]].concat()),
         ),
         case("C-9 unknown critical extension", "critical extension", UNKNOWN, true, Some(vec![NULL, 0])),
-        twice("C-9 SAN twice", san, &single_dns_name(host)),
+        twice("C-9 SAN twice", san, &encode_single_dns_name(host)),
         twice("C-9 EKU twice", eku, &usages(&[CLIENT_AUTH])),
         twice("C-9 unknown extension twice", UNKNOWN, &[NULL, 0]),
     ]
@@ -192,22 +213,23 @@ fn extension_cases(ca: &TestCa, node: &TestNode, now: UnixTime) -> Vec<HostileIn
 fn encoding_cases(ca: &TestCa, node: &TestNode, now: UnixTime) -> Vec<HostileInput> {
     let spec = ca.leaf_spec(node, now);
     let der = spec.sign(&ca.issuing_key);
-    let content = crate::base::der::content(SEQUENCE, &der).unwrap_or_default();
+    let content = crate::base::der::content_if_tagged(SEQUENCE, &der).unwrap_or_default();
     let [.., high, low] = content.len().to_be_bytes();
     let raw = |name, field, der: &[u8]| HostileInput { name, field, pem: chain_pem(&[der, &ca.issuing_der]) };
     let mut generalized = spec.clone();
-    let time = |at| tlv(GENERALIZED_TIME, format!("20{}", utc(at)).as_bytes());
-    generalized.validity = sequence(&[&time(now), &time(now.plus(HOUR))]);
+    let time = |at| encode_tlv(GENERALIZED_TIME, format!("20{}", utc(at)).as_bytes());
+    generalized.validity = encode_sequence(&[&time(now), &time(now.plus(HOUR))]);
     let mut default_written = spec.clone();
-    let san = sequence(&[
-        &tlv(OID, SUBJECT_ALT_NAME),
-        &tlv(BOOLEAN, &[0]),
-        &tlv(OCTET_STRING, &single_dns_name(node.hostname.as_str())),
+    let san = encode_sequence(&[
+        &encode_tlv(OID, SUBJECT_ALT_NAME),
+        &encode_tlv(BOOLEAN, &[0]),
+        &encode_tlv(OCTET_STRING, &encode_single_dns_name(node.hostname.as_str())),
     ]);
     default_written.replace(SUBJECT_ALT_NAME, Some(san));
     let mut other_true = spec;
-    let usage = tlv(OCTET_STRING, &tlv(BIT_STRING, &[7, 0x80]));
-    other_true.replace(KEY_USAGE, Some(sequence(&[&tlv(OID, KEY_USAGE), &tlv(BOOLEAN, &[1]), &usage])));
+    let usage = encode_tlv(OCTET_STRING, &encode_tlv(BIT_STRING, &[7, 0x80]));
+    other_true
+        .replace(KEY_USAGE, Some(encode_sequence(&[&encode_tlv(OID, KEY_USAGE), &encode_tlv(BOOLEAN, &[1]), &usage])));
     vec![
         raw("C-2 no bytes", "pem", &[]),
         raw("C-2 trailing DER", "der", &[der.as_slice(), &[NULL, 0]].concat()),
@@ -229,13 +251,13 @@ fn chain_cases(ca: &TestCa, node: &TestNode, now: UnixTime) -> Vec<HostileInput>
     self_signed.issuer.clone_from(&spec.subject);
     let self_signed = self_signed.sign(&node.key);
     let mut by_root = spec.clone();
-    by_root.issuer = common_name(UTF8_STRING, TestCa::ROOT);
+    by_root.issuer = encode_common_name(UTF8_STRING, TestCa::ROOT);
     let by_root = by_root.sign(&ca.root_key);
     // Another node's certificate, used as an issuer.
     let thief = TestNode::new(97);
     let thief_leaf = ca.leaf_spec(&thief, now).sign(&ca.issuing_key);
     let mut by_leaf = spec.clone();
-    by_leaf.issuer = common_name(UTF8_STRING, thief.node_id.as_str());
+    by_leaf.issuer = encode_common_name(UTF8_STRING, thief.node_id.as_str());
     let by_leaf = by_leaf.sign(&thief.key);
     let mut wrong_signature = leaf.clone();
     if let Some(last) = wrong_signature.last_mut() {
@@ -272,15 +294,15 @@ fn authority_cases(ca: &TestCa, node: &TestNode, now: UnixTime) -> Vec<HostileIn
         HostileInput { name, field, pem: chain_pem(&[&leaf, &spec.sign(&ca.root_key)]) }
     };
     let constraints = |kind: u8, name: &str| {
-        let subtree = sequence(&[&tlv(DNS_NAME, name.as_bytes())]);
-        extension(NAME_CONSTRAINTS, true, &sequence(&[&constructed(kind, &[&subtree])]))
+        let subtree = encode_sequence(&[&encode_tlv(DNS_NAME, name.as_bytes())]);
+        encode_extension(NAME_CONSTRAINTS, true, &encode_sequence(&[&encode_constructed(kind, &[&subtree])]))
     };
     // Two CAs below one whose path length allows none.
     let middle_key = key(231);
     let mut middle = CertificateSpec::authority(TestCa::ROOT, "Middle", middle_key.public(), from, from.plus(HOUR * 9));
-    middle.replace(BASIC_CONSTRAINTS, Some(extension(BASIC_CONSTRAINTS, true, &basic_constraints(Some(0)))));
+    middle.replace(BASIC_CONSTRAINTS, Some(encode_extension(BASIC_CONSTRAINTS, true, &basic_constraints(Some(0)))));
     let mut below = spec.clone();
-    below.issuer = common_name(UTF8_STRING, "Middle");
+    below.issuer = encode_common_name(UTF8_STRING, "Middle");
     let too_long = chain_pem(&[&leaf, &below.sign(&middle_key), &middle.sign(&ca.root_key)]);
     let mut wrong_signature = ca.issuing_der.clone();
     if let Some(last) = wrong_signature.last_mut() {
@@ -306,47 +328,53 @@ fn authority_cases(ca: &TestCa, node: &TestNode, now: UnixTime) -> Vec<HostileIn
             spec.extensions.push(constraints(0xa1, node.hostname.as_str()));
         }),
         case("C-10 name constraints of no subtrees", "issuer", &|spec| {
-            spec.extensions.push(extension(NAME_CONSTRAINTS, true, &sequence(&[])));
+            spec.extensions.push(encode_extension(NAME_CONSTRAINTS, true, &encode_sequence(&[])));
         }),
         case("C-10 authority for servers only", "path", &|spec| {
-            spec.extensions.push(extension(EXTENDED_KEY_USAGE, false, &usages(&[SERVER_AUTH])));
+            spec.extensions.push(encode_extension(EXTENDED_KEY_USAGE, false, &usages(&[SERVER_AUTH])));
         }),
         case("C-10 authority with empty EKU", "path", &|spec| {
-            spec.extensions.push(extension(EXTENDED_KEY_USAGE, false, &usages(&[])));
+            spec.extensions.push(encode_extension(EXTENDED_KEY_USAGE, false, &usages(&[])));
         }),
         case("C-10 no basicConstraints", "issuer", &|spec| spec.replace(BASIC_CONSTRAINTS, None)),
         case("C-10 basicConstraints not critical", "issuer", &|spec| {
-            spec.replace(BASIC_CONSTRAINTS, Some(extension(BASIC_CONSTRAINTS, false, &basic_constraints(None))));
+            spec.replace(BASIC_CONSTRAINTS, Some(encode_extension(BASIC_CONSTRAINTS, false, &basic_constraints(None))));
         }),
         case("C-10 CA false", "issuer", &|spec| {
-            spec.replace(BASIC_CONSTRAINTS, Some(extension(BASIC_CONSTRAINTS, true, &sequence(&[]))));
+            spec.replace(BASIC_CONSTRAINTS, Some(encode_extension(BASIC_CONSTRAINTS, true, &encode_sequence(&[]))));
         }),
         case("C-10 negative path length", "issuer", &|spec| {
-            spec.replace(BASIC_CONSTRAINTS, Some(extension(BASIC_CONSTRAINTS, true, &basic_constraints(Some(0xff)))));
+            spec.replace(
+                BASIC_CONSTRAINTS,
+                Some(encode_extension(BASIC_CONSTRAINTS, true, &basic_constraints(Some(0xff)))),
+            );
         }),
         case("C-10 no keyUsage", "issuer", &|spec| spec.replace(KEY_USAGE, None)),
         case("C-10 keyUsage without keyCertSign", "issuer", &|spec| {
-            spec.replace(KEY_USAGE, Some(extension(KEY_USAGE, true, &tlv(BIT_STRING, &[1, 0x02]))));
+            spec.replace(KEY_USAGE, Some(encode_extension(KEY_USAGE, true, &encode_tlv(BIT_STRING, &[1, 0x02]))));
         }),
         case("C-10 keyUsage empty", "issuer", &|spec| {
-            spec.replace(KEY_USAGE, Some(extension(KEY_USAGE, true, &tlv(BIT_STRING, &[0]))));
+            spec.replace(KEY_USAGE, Some(encode_extension(KEY_USAGE, true, &encode_tlv(BIT_STRING, &[0]))));
         }),
         case("C-10 unknown critical extension", "issuer", &|spec| {
-            spec.extensions.push(extension(UNKNOWN, true, &[NULL, 0]));
+            spec.extensions.push(encode_extension(UNKNOWN, true, &[NULL, 0]));
         }),
         case("C-10 extension twice", "issuer", &|spec| {
-            spec.extensions.extend([extension(UNKNOWN, false, &[NULL, 0]), extension(UNKNOWN, false, &[NULL, 0])]);
+            spec.extensions
+                .extend([encode_extension(UNKNOWN, false, &[NULL, 0]), encode_extension(UNKNOWN, false, &[NULL, 0])]);
         }),
         case("C-10 version 1", "issuer", &|spec| {
             spec.version = Vec::new();
             spec.extensions.clear();
         }),
         case("C-10 authority with RSA", "issuer", &|spec| {
-            let modulus = sequence(&[&tlv(0x02, &[0x5a; 256]), &tlv(0x02, &[1, 0, 1])]);
-            let rsa = tlv(OID, &[0x2a, 0x86, 0x48, 0x86, 0xf7, 0x0d, 0x01, 0x01, 0x01]);
-            spec.key = sequence(&[&sequence(&[&rsa, &[NULL, 0]]), &bit_string(&modulus)]);
+            let modulus = encode_sequence(&[&encode_tlv(0x02, &[0x5a; 256]), &encode_tlv(0x02, &[1, 0, 1])]);
+            let rsa = encode_tlv(OID, &[0x2a, 0x86, 0x48, 0x86, 0xf7, 0x0d, 0x01, 0x01, 0x01]);
+            spec.key = encode_sequence(&[&encode_sequence(&[&rsa, &[NULL, 0]]), &encode_bit_string(&modulus)]);
         }),
-        case("C-10 authority of another name", "path", &|spec| spec.subject = common_name(UTF8_STRING, "Other CA")),
+        case("C-10 authority of another name", "path", &|spec| {
+            spec.subject = encode_common_name(UTF8_STRING, "Other CA")
+        }),
     ]
 }
 

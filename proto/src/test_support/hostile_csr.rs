@@ -5,12 +5,12 @@ use super::spec::{CsrSpec, attributes, request, usages};
 use super::{TestNode, key};
 use crate::base::der::{
     BASIC_CONSTRAINTS, BIT_STRING, BOOLEAN, COMMON_NAME, DNS_NAME, EXTENDED_KEY_USAGE, INTEGER, KEY_USAGE, OID,
-    PRINTABLE_STRING, SEQUENCE, SERVER_AUTH, SET, SUBJECT_ALT_NAME, UTF8_STRING, bit_string, common_name, constructed,
-    ecdsa_with_sha256, extension, sequence, tlv,
+    PRINTABLE_STRING, SEQUENCE, SERVER_AUTH, SET, SUBJECT_ALT_NAME, UTF8_STRING, encode_bit_string, encode_common_name,
+    encode_constructed, encode_ecdsa_with_sha256, encode_extension, encode_sequence, encode_tlv,
 };
 use crate::base::pem;
 use crate::pki::csr::LABEL;
-use crate::pki::general_names::single_dns_name;
+use crate::pki::general_names::encode_single_dns_name;
 
 const T61_STRING: u8 = 0x14;
 const BMP_STRING: u8 = 0x1e;
@@ -84,9 +84,10 @@ fn encoding_cases(node: &TestNode) -> Vec<HostileInput> {
     let spec = valid_spec(node);
     let der = spec.sign(&node.key);
     let info = spec.info();
-    let content = crate::base::der::content(SEQUENCE, &der).unwrap_or_default();
+    let content = crate::base::der::content_if_tagged(SEQUENCE, &der).unwrap_or_default();
     let [.., high, low] = content.len().to_be_bytes();
-    let signature = |bytes: &[u8]| sequence(&[&info, &ecdsa_with_sha256(), &tlv(BIT_STRING, bytes)]);
+    let signature =
+        |bytes: &[u8]| encode_sequence(&[&info, &encode_ecdsa_with_sha256(), &encode_tlv(BIT_STRING, bytes)]);
     let signed = [&[0_u8], node.key.sign_der(&info).as_slice()].concat();
     let mut flipped = signed.clone();
     if let Some(last) = flipped.last_mut() {
@@ -105,18 +106,18 @@ fn encoding_cases(node: &TestNode) -> Vec<HostileInput> {
         hostile("C-2 a SET outside", "structure", &[&[SET], der.get(1..).unwrap_or_default()].concat()),
         hostile("C-2 a SET inside", "structure", &{
             let set = [&[SET], info.get(1..).unwrap_or_default()].concat();
-            sequence(&[&set, &ecdsa_with_sha256(), &bit_string(&node.key.sign_der(&set))])
+            encode_sequence(&[&set, &encode_ecdsa_with_sha256(), &encode_bit_string(&node.key.sign_der(&set))])
         }),
-        hostile("C-2 four parts", "structure", &sequence(&[content, &[NULL, 0]])),
-        changed_case(node, "C-2 negative version", "version", |spec| spec.version = tlv(INTEGER, &[0xff])),
-        changed_case(node, "C-2 version 1", "version", |spec| spec.version = tlv(INTEGER, &[1])),
-        changed_case(node, "C-2 version in two bytes", "version", |spec| spec.version = tlv(INTEGER, &[0, 0])),
+        hostile("C-2 four parts", "structure", &encode_sequence(&[content, &[NULL, 0]])),
+        changed_case(node, "C-2 negative version", "version", |spec| spec.version = encode_tlv(INTEGER, &[0xff])),
+        changed_case(node, "C-2 version 1", "version", |spec| spec.version = encode_tlv(INTEGER, &[1])),
+        changed_case(node, "C-2 version in two bytes", "version", |spec| spec.version = encode_tlv(INTEGER, &[0, 0])),
         changed_case(node, "C-2 no attributes", "structure", |spec| spec.attributes = Vec::new()),
         changed_case(node, "C-2 algorithm with NULL", "signatureAlgorithm", |spec| {
-            spec.algorithm = sequence(&[&tlv(OID, crate::base::der::ECDSA_WITH_SHA256), &[NULL, 0]]);
+            spec.algorithm = encode_sequence(&[&encode_tlv(OID, crate::base::der::ECDSA_WITH_SHA256), &[NULL, 0]]);
         }),
         changed_case(node, "C-2 SHA-384 named", "signatureAlgorithm", |spec| {
-            spec.algorithm = sequence(&[&tlv(OID, ECDSA_WITH_SHA384)]);
+            spec.algorithm = encode_sequence(&[&encode_tlv(OID, ECDSA_WITH_SHA384)]);
         }),
         hostile("C-2 signature changed", "signature", &signature(&flipped)),
         hostile("C-2 signature by another key", "signature", &spec.sign(&key(99))),
@@ -132,18 +133,18 @@ fn encoding_cases(node: &TestNode) -> Vec<HostileInput> {
         hostile(
             "C-2 signature as OCTET STRING",
             "signature",
-            &sequence(&[&info, &ecdsa_with_sha256(), &tlv(4, &signed)]),
+            &encode_sequence(&[&info, &encode_ecdsa_with_sha256(), &encode_tlv(4, &signed)]),
         ),
         hostile("C-2 r = s = 0", "signature", &signature(&[0, 0x30, 6, 2, 1, 0, 2, 1, 0])),
     ]
 }
 
 fn attribute(oid: &[u8], tag: u8, text: &[u8]) -> Vec<u8> {
-    sequence(&[&tlv(OID, oid), &tlv(tag, text)])
+    encode_sequence(&[&encode_tlv(OID, oid), &encode_tlv(tag, text)])
 }
 
 fn rdn(pairs: &[&[u8]]) -> Vec<u8> {
-    constructed(SET, pairs)
+    encode_constructed(SET, pairs)
 }
 
 fn subject_cases(node: &TestNode) -> Vec<HostileInput> {
@@ -154,24 +155,24 @@ fn subject_cases(node: &TestNode) -> Vec<HostileInput> {
     let email = attribute(EMAIL_ADDRESS, IA5_STRING, b"a@b");
     let wide: Vec<u8> = id.encode_utf16().flat_map(u16::to_be_bytes).collect();
     [
-        ("C-3 empty subject", sequence(&[])),
-        ("C-3 two common names", sequence(&[&rdn(&[&cn]), &rdn(&[&other])])),
-        ("C-3 the same common name twice", sequence(&[&rdn(&[&cn]), &rdn(&[&cn])])),
-        ("C-3 two common names in one RDN", sequence(&[&rdn(&[&other, &cn])])),
-        ("C-3 organization in the RDN", sequence(&[&rdn(&[&cn, &organization])])),
-        ("C-3 extra organization", sequence(&[&rdn(&[&organization]), &rdn(&[&cn])])),
-        ("C-3 extra e-mail", sequence(&[&rdn(&[&cn]), &rdn(&[&email])])),
-        ("C-3 PrintableString", common_name(PRINTABLE_STRING, id)),
-        ("C-3 T61String", common_name(T61_STRING, id)),
-        ("C-3 BMPString", sequence(&[&rdn(&[&attribute(COMMON_NAME, BMP_STRING, &wide)])])),
-        ("C-3 NUL", common_name(UTF8_STRING, &format!("{id}\0"))),
-        ("C-3 upper case", common_name(UTF8_STRING, &id.to_uppercase())),
-        ("C-3 space before", common_name(UTF8_STRING, &format!(" {id}"))),
-        ("C-3 space after", common_name(UTF8_STRING, &format!("{id} "))),
-        ("C-3 dot after", common_name(UTF8_STRING, &format!("{id}."))),
-        ("C-3 another node", common_name(UTF8_STRING, TestNode::new(98).node_id.as_str())),
-        ("C-3 hostname", common_name(UTF8_STRING, node.hostname.as_str())),
-        ("C-3 organization alone", sequence(&[&rdn(&[&attribute(ORGANIZATION, UTF8_STRING, id.as_bytes())])])),
+        ("C-3 empty subject", encode_sequence(&[])),
+        ("C-3 two common names", encode_sequence(&[&rdn(&[&cn]), &rdn(&[&other])])),
+        ("C-3 the same common name twice", encode_sequence(&[&rdn(&[&cn]), &rdn(&[&cn])])),
+        ("C-3 two common names in one RDN", encode_sequence(&[&rdn(&[&other, &cn])])),
+        ("C-3 organization in the RDN", encode_sequence(&[&rdn(&[&cn, &organization])])),
+        ("C-3 extra organization", encode_sequence(&[&rdn(&[&organization]), &rdn(&[&cn])])),
+        ("C-3 extra e-mail", encode_sequence(&[&rdn(&[&cn]), &rdn(&[&email])])),
+        ("C-3 PrintableString", encode_common_name(PRINTABLE_STRING, id)),
+        ("C-3 T61String", encode_common_name(T61_STRING, id)),
+        ("C-3 BMPString", encode_sequence(&[&rdn(&[&attribute(COMMON_NAME, BMP_STRING, &wide)])])),
+        ("C-3 NUL", encode_common_name(UTF8_STRING, &format!("{id}\0"))),
+        ("C-3 upper case", encode_common_name(UTF8_STRING, &id.to_uppercase())),
+        ("C-3 space before", encode_common_name(UTF8_STRING, &format!(" {id}"))),
+        ("C-3 space after", encode_common_name(UTF8_STRING, &format!("{id} "))),
+        ("C-3 dot after", encode_common_name(UTF8_STRING, &format!("{id}."))),
+        ("C-3 another node", encode_common_name(UTF8_STRING, TestNode::new(98).node_id.as_str())),
+        ("C-3 hostname", encode_common_name(UTF8_STRING, node.hostname.as_str())),
+        ("C-3 organization alone", encode_sequence(&[&rdn(&[&attribute(ORGANIZATION, UTF8_STRING, id.as_bytes())])])),
     ]
     .into_iter()
     .map(|(name, subject)| changed_case(node, name, "subject", |spec| spec.subject = subject))
@@ -179,14 +180,14 @@ fn subject_cases(node: &TestNode) -> Vec<HostileInput> {
 }
 
 fn dns(text: &str) -> Vec<u8> {
-    tlv(DNS_NAME, text.as_bytes())
+    encode_tlv(DNS_NAME, text.as_bytes())
 }
 
 fn name_cases(node: &TestNode) -> Vec<HostileInput> {
     let host = node.hostname.as_str();
-    let with = |tag: u8, value: &[u8]| vec![dns(host), tlv(tag, value)];
-    let other_name = [tlv(OID, UNKNOWN), constructed(0xa0, &[&tlv(UTF8_STRING, b"x")])].concat();
-    let directory = common_name(UTF8_STRING, "admin");
+    let with = |tag: u8, value: &[u8]| vec![dns(host), encode_tlv(tag, value)];
+    let other_name = [encode_tlv(OID, UNKNOWN), encode_constructed(0xa0, &[&encode_tlv(UTF8_STRING, b"x")])].concat();
+    let directory = encode_common_name(UTF8_STRING, "admin");
     let long = format!("{}{}", "a.".repeat(126), "aa");
     [
         ("C-4 no name", vec![]),
@@ -211,31 +212,32 @@ fn name_cases(node: &TestNode) -> Vec<HostileInput> {
         ("C-5 other name", with(0xa0, &other_name)),
         ("C-5 directory name", with(0xa4, &directory)),
         ("C-5 registered id", with(0x88, UNKNOWN)),
-        ("C-5 URI alone", vec![tlv(0x86, b"spiffe://a/b")]),
+        ("C-5 URI alone", vec![encode_tlv(0x86, b"spiffe://a/b")]),
     ]
     .into_iter()
     .map(|(name, names)| {
-        let san = extension(SUBJECT_ALT_NAME, false, &tlv(SEQUENCE, &names.concat()));
+        let san = encode_extension(SUBJECT_ALT_NAME, false, &encode_tlv(SEQUENCE, &names.concat()));
         changed_case(node, name, "subjectAltName", |spec| spec.attributes = attributes(&[request(&[san])]))
     })
     .collect()
 }
 
 fn attribute_cases(node: &TestNode) -> Vec<HostileInput> {
-    let san = extension(SUBJECT_ALT_NAME, false, &single_dns_name(node.hostname.as_str()));
-    let critical_san = extension(SUBJECT_ALT_NAME, true, &single_dns_name(node.hostname.as_str()));
-    let explicit_false = sequence(&[
-        &tlv(OID, SUBJECT_ALT_NAME),
-        &tlv(BOOLEAN, &[0]),
-        &tlv(4, &single_dns_name(node.hostname.as_str())),
+    let san = encode_extension(SUBJECT_ALT_NAME, false, &encode_single_dns_name(node.hostname.as_str()));
+    let critical_san = encode_extension(SUBJECT_ALT_NAME, true, &encode_single_dns_name(node.hostname.as_str()));
+    let explicit_false = encode_sequence(&[
+        &encode_tlv(OID, SUBJECT_ALT_NAME),
+        &encode_tlv(BOOLEAN, &[0]),
+        &encode_tlv(4, &encode_single_dns_name(node.hostname.as_str())),
     ]);
-    let password = sequence(&[&tlv(OID, CHALLENGE_PASSWORD), &rdn(&[&tlv(UTF8_STRING, b"secret")])]);
+    let password =
+        encode_sequence(&[&encode_tlv(OID, CHALLENGE_PASSWORD), &rdn(&[&encode_tlv(UTF8_STRING, b"secret")])]);
     let with = |extra: Vec<u8>| attributes(&[request(&[san.clone(), extra])]);
     let right = request(std::slice::from_ref(&san));
-    let ca = extension(BASIC_CONSTRAINTS, true, &super::spec::basic_constraints(None));
-    let (one, two) = (tlv(SEQUENCE, &san), tlv(SEQUENCE, &san));
-    let two_values = sequence(&[&tlv(OID, crate::base::der::EXTENSION_REQUEST), &rdn(&[&one, &two])]);
-    let no_values = sequence(&[&tlv(OID, crate::base::der::EXTENSION_REQUEST), &rdn(&[])]);
+    let ca = encode_extension(BASIC_CONSTRAINTS, true, &super::spec::basic_constraints(None));
+    let (one, two) = (encode_tlv(SEQUENCE, &san), encode_tlv(SEQUENCE, &san));
+    let two_values = encode_sequence(&[&encode_tlv(OID, crate::base::der::EXTENSION_REQUEST), &rdn(&[&one, &two])]);
+    let no_values = encode_sequence(&[&encode_tlv(OID, crate::base::der::EXTENSION_REQUEST), &rdn(&[])]);
     [
         ("C-4 critical subjectAltName", "subjectAltName", attributes(&[request(&[critical_san])])),
         ("C-2 default written out", "subjectAltName", attributes(&[request(&[explicit_false])])),
@@ -244,20 +246,20 @@ fn attribute_cases(node: &TestNode) -> Vec<HostileInput> {
         (
             "C-6 another extension instead of the name",
             "extensions",
-            attributes(&[request(&[extension(KEY_USAGE, true, &tlv(BIT_STRING, &[7, 0x80]))])]),
+            attributes(&[request(&[encode_extension(KEY_USAGE, true, &encode_tlv(BIT_STRING, &[7, 0x80]))])]),
         ),
         ("C-6 CA", "extensions", with(ca)),
-        ("C-6 keyCertSign", "extensions", with(extension(KEY_USAGE, true, &tlv(BIT_STRING, &[2, 0x04])))),
-        ("C-6 serverAuth", "extensions", with(extension(EXTENDED_KEY_USAGE, false, &usages(&[SERVER_AUTH])))),
-        ("C-6 unknown critical", "extensions", with(extension(UNKNOWN, true, &[NULL, 0]))),
-        ("C-6 unknown", "extensions", with(extension(UNKNOWN, false, &[NULL, 0]))),
+        ("C-6 keyCertSign", "extensions", with(encode_extension(KEY_USAGE, true, &encode_tlv(BIT_STRING, &[2, 0x04])))),
+        ("C-6 serverAuth", "extensions", with(encode_extension(EXTENDED_KEY_USAGE, false, &usages(&[SERVER_AUTH])))),
+        ("C-6 unknown critical", "extensions", with(encode_extension(UNKNOWN, true, &[NULL, 0]))),
+        ("C-6 unknown", "extensions", with(encode_extension(UNKNOWN, false, &[NULL, 0]))),
         ("C-6 duplicate subjectAltName", "extensions", with(san.clone())),
         ("C-6 challengePassword", "attributes", attributes(&[password.clone(), right.clone()])),
         ("C-6 challengePassword alone", "attributes", attributes(&[password])),
         ("C-6 two extensionRequests", "attributes", attributes(&[right.clone(), right.clone()])),
         ("C-6 two values", "extensions", attributes(&[two_values])),
         ("C-6 no value", "extensions", attributes(&[no_values])),
-        ("C-6 attributes in a SET", "attributes", tlv(SET, &right)),
+        ("C-6 attributes in a SET", "attributes", encode_tlv(SET, &right)),
     ]
     .into_iter()
     .map(|(name, field, attributes)| changed_case(node, name, field, |spec| spec.attributes = attributes))
@@ -280,13 +282,13 @@ fn key_cases(node: &TestNode) -> Vec<HostileInput> {
 pub(super) fn wrong_keys(spki: &[u8]) -> Vec<(&'static str, Vec<u8>)> {
     let point = spki.get(26..).unwrap_or_default();
     let x = point.get(1..33).unwrap_or_default();
-    let ec = tlv(OID, &[0x2a, 0x86, 0x48, 0xce, 0x3d, 0x02, 0x01]);
-    let p256 = tlv(OID, &[0x2a, 0x86, 0x48, 0xce, 0x3d, 0x03, 0x01, 0x07]);
-    let p384 = tlv(OID, &[0x2b, 0x81, 0x04, 0x00, 0x22]);
-    let rsa = sequence(&[&tlv(OID, &[0x2a, 0x86, 0x48, 0x86, 0xf7, 0x0d, 0x01, 0x01, 0x01]), &[NULL, 0]]);
-    let modulus = sequence(&[&tlv(INTEGER, &[0x5a; 64]), &tlv(INTEGER, &[1, 0, 1])]);
-    let key = |algorithm: &[u8], bytes: &[u8]| sequence(&[algorithm, &bit_string(bytes)]);
-    let named = |curve: &[u8]| sequence(&[&ec, curve]);
+    let ec = encode_tlv(OID, &[0x2a, 0x86, 0x48, 0xce, 0x3d, 0x02, 0x01]);
+    let p256 = encode_tlv(OID, &[0x2a, 0x86, 0x48, 0xce, 0x3d, 0x03, 0x01, 0x07]);
+    let p384 = encode_tlv(OID, &[0x2b, 0x81, 0x04, 0x00, 0x22]);
+    let rsa = encode_sequence(&[&encode_tlv(OID, &[0x2a, 0x86, 0x48, 0x86, 0xf7, 0x0d, 0x01, 0x01, 0x01]), &[NULL, 0]]);
+    let modulus = encode_sequence(&[&encode_tlv(INTEGER, &[0x5a; 64]), &encode_tlv(INTEGER, &[1, 0, 1])]);
+    let key = |algorithm: &[u8], bytes: &[u8]| encode_sequence(&[algorithm, &encode_bit_string(bytes)]);
+    let named = |curve: &[u8]| encode_sequence(&[&ec, curve]);
     let mut off_curve = point.to_vec();
     if let Some(last) = off_curve.last_mut() {
         *last ^= 1;
@@ -295,10 +297,10 @@ pub(super) fn wrong_keys(spki: &[u8]) -> Vec<(&'static str, Vec<u8>)> {
         ("C-8 compressed point", key(&named(&p256), &[&[2], x].concat())),
         ("C-8 point off the curve", key(&named(&p256), &off_curve)),
         ("C-8 point at infinity", key(&named(&p256), &[0])),
-        ("C-8 explicit parameters", key(&named(&sequence(&[&tlv(INTEGER, &[1])])), point)),
+        ("C-8 explicit parameters", key(&named(&encode_sequence(&[&encode_tlv(INTEGER, &[1])])), point)),
         ("C-8 P-384", key(&named(&p384), &[4; 97])),
         ("C-8 P-256 named P-384", key(&named(&p384), point)),
         ("C-8 RSA of 512 bits", key(&rsa, &modulus)),
-        ("C-8 no parameters", key(&sequence(&[&ec]), point)),
+        ("C-8 no parameters", key(&encode_sequence(&[&ec]), point)),
     ]
 }

@@ -43,7 +43,7 @@ fn add_signature_cases(world: &OrderWorld, kind: OrderKind, add: &mut AddCase<'_
     let (alice, bob, victor, mallory) = (&world.alice, &world.bob, &world.victor, &world.mallory);
     let raw = |by: &PrivateKey, head: &str| {
         let text = by.sign([head, &draft.head_json].concat().as_bytes()).to_text();
-        OrderSignature::with_key(alice.id.clone(), by.public().fingerprint(), text)
+        OrderSignature::from_owner_key(alice.id.clone(), by.public().fingerprint(), text)
     };
     let good = alice.sign(&draft);
     let of = |signature: OrderSignature| world.signed(&draft, vec![signature]);
@@ -75,7 +75,7 @@ fn add_signature_cases(world: &OrderWorld, kind: OrderKind, add: &mut AddCase<'_
     }
     let over_hash = alice.key.sign(Digest::of(draft.head_json.as_bytes()).as_bytes()).to_text();
     let fingerprint = alice.key.public().fingerprint();
-    let text = |text: String| of(OrderSignature::with_key(alice.id.clone(), fingerprint, text));
+    let text = |text: String| of(OrderSignature::from_owner_key(alice.id.clone(), fingerprint, text));
     add("its hash signed as if it were a challenge", OrderCode::SignatureInvalid, text(over_hash));
     add("no signature's form", OrderCode::SignatureInvalid, text(String::new()));
     add("a signature of zeros", OrderCode::SignatureInvalid, text(format!("{}==", "A".repeat(86))));
@@ -83,7 +83,7 @@ fn add_signature_cases(world: &OrderWorld, kind: OrderKind, add: &mut AddCase<'_
         .draft(kind, |order_head| order_head.issued_at = order_head.issued_at.plus(std::time::Duration::from_secs(1)));
     add("the signature under another order", OrderCode::SignatureInvalid, of(alice.sign(&another)));
     add("one good signature and one that is none", OrderCode::SignatureInvalid, {
-        let bad = OrderSignature::with_key(bob.id.clone(), bob.key.public().fingerprint(), String::new());
+        let bad = OrderSignature::from_owner_key(bob.id.clone(), bob.key.public().fingerprint(), String::new());
         world.signed(&draft, vec![good, bad])
     });
 }
@@ -134,7 +134,8 @@ fn add_target_cases(world: &OrderWorld, kind: OrderKind, add: &mut AddCase<'_>) 
         let mut draft = world.draft(kind, |_| ());
         change(&mut draft.head_json);
         let text = world.alice.key.sign(["lucia-intent-v1\n", &draft.head_json].concat().as_bytes()).to_text();
-        let signature = OrderSignature::with_key(world.alice.id.clone(), world.alice.key.public().fingerprint(), text);
+        let signature =
+            OrderSignature::from_owner_key(world.alice.id.clone(), world.alice.key.public().fingerprint(), text);
         world.signed(&draft, vec![signature])
     };
     let id = world.node.node_id.as_str();
@@ -156,6 +157,6 @@ fn add_passkey_cases(world: &OrderWorld, kind: OrderKind, add: &mut AddCase<'_>)
     // The owner key in the passkey's form: what a page could obtain from a key that signs both forms.
     let assertion = assertion(&world.alice.key, &passkey_challenge(&draft.head_json), &origin, |_, _| ());
     let signature =
-        OrderSignature::with_passkey(world.alice.id.clone(), world.alice.key.public().fingerprint(), assertion);
+        OrderSignature::from_passkey(world.alice.id.clone(), world.alice.key.public().fingerprint(), assertion);
     add("by the owner key in a passkey's form", OrderCode::KeyUnknown, world.signed(&draft, vec![signature]));
 }

@@ -71,9 +71,9 @@ fn each_order_kind_matches_its_vector_and_description() {
         let order = SignedOrder::from_bytes(text.as_bytes()).unwrap();
         assert_eq!(order.to_bytes().unwrap(), text.as_bytes(), "{kind:?}");
         assert_eq!(order, world.order(*kind), "{kind:?}");
-        order.check(&world.check_context(*kind)).unwrap();
+        order.verify(&world.check_context(*kind)).unwrap();
         let draft = Draft { head_json: order.head_json, body: order.body };
-        assert_eq!(draft.parse().unwrap().describe().join("\n") + "\n", words, "{kind:?}");
+        assert_eq!(draft.parse().unwrap().description_lines().join("\n") + "\n", words, "{kind:?}");
     }
 }
 
@@ -85,7 +85,7 @@ fn two_owner_passkey_order_matches_its_vector() {
     let order = SignedOrder::from_bytes(text.as_bytes()).unwrap();
     assert_eq!(order.to_bytes().unwrap(), text.as_bytes());
     assert_eq!(order, two_owner_order(&world));
-    assert_eq!(order.check(&world.check_context(OrderKind::SshKey)).unwrap().signers().len(), 2);
+    assert_eq!(order.verify(&world.check_context(OrderKind::SshKey)).unwrap().signers().len(), 2);
 }
 
 fn two_owner_order(world: &OrderWorld) -> SignedOrder {
@@ -105,8 +105,8 @@ fn order_memory_matches_its_vector() {
 fn filled_memory(world: &OrderWorld) -> OrderMemory {
     let mut memory = world.memory.clone();
     for kind in [OrderKind::RemoveIdentity, OrderKind::SshKey] {
-        let verified = world.order(kind).check(&world.check_context(kind)).unwrap();
-        assert_eq!(memory.remember(verified).unwrap().head().kind, kind);
+        let verified = world.order(kind).verify(&world.check_context(kind)).unwrap();
+        assert_eq!(memory.record_for_execution(verified).unwrap().head().kind, kind);
     }
     memory
 }
@@ -138,9 +138,9 @@ fn freshness_exchange_matches_its_vectors() {
     assert_eq!((request.clone(), signed.clone()), freshness_exchange(&world));
     let mut fresh = Freshness::default();
     let up = std::time::Duration::from_secs(10);
-    assert_eq!(fresh.next_request(&world.node.node_id, &[5; 32], up), Some(request));
+    assert_eq!(fresh.request_if_due(&world.node.node_id, &[5; 32], up), Some(request));
     fresh.accept_answer(&signed, &world.bundle, &world.fleet, &world.node.node_id).unwrap();
-    assert_eq!(fresh.time(up).map(|time| time.now()), Some(NOW));
+    assert_eq!(fresh.worker_time(up).map(|time| time.now()), Some(NOW));
 }
 
 fn challenge() -> Challenge {
@@ -177,6 +177,6 @@ fn owner_proof_and_application_match_their_vectors() {
     assert_eq!(json::to_string(&application).unwrap(), text);
     let signed = Application::sign("mallory".parse().unwrap(), world.fleet, NOW, &world.mallory.key);
     assert_eq!(application, signed);
-    assert!(application.verify().is_ok());
+    assert!(application.verify_key_possession().is_ok());
     assert_eq!(application.check_fleet_and_age(&world.fleet, NOW), Ok(()));
 }

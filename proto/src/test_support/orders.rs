@@ -12,7 +12,7 @@ use crate::orders::{
     Actor, Assertion, Body, CheckContext, Draft, OrderHead, OrderKind, OrderMemory, OrderSample, OrderSignature,
     SignedOrder, Terms, passkey_challenge,
 };
-use crate::owners::freshness::OrderTime;
+use crate::owners::freshness::WorkerTime;
 use crate::owners::owner::{CredentialId, KeyUse, Owner, OwnerId, OwnerKey, PageOrigin, Role};
 use crate::owners::policy::OrderPolicy;
 use crate::owners::roster::{Roster, SignedRoster, VerifiedRoster};
@@ -70,7 +70,7 @@ impl TestOwner {
     #[must_use]
     pub fn sign_with_passkey(&self, draft: &Draft, origin: &PageOrigin) -> OrderSignature {
         let assertion = assertion(&self.passkey, &passkey_challenge(&draft.head_json), origin, |_, _| ());
-        OrderSignature::with_passkey(self.id.clone(), self.passkey.public().fingerprint(), assertion)
+        OrderSignature::from_passkey(self.id.clone(), self.passkey.public().fingerprint(), assertion)
     }
 }
 
@@ -122,7 +122,7 @@ pub struct OrderWorld {
     /// The order memory: empty, and an hour old.
     pub memory: OrderMemory,
     /// The worker time.
-    pub time: Option<OrderTime>,
+    pub time: Option<WorkerTime>,
 }
 
 impl OrderWorld {
@@ -158,7 +158,7 @@ impl OrderWorld {
             other: TestNode::new(8),
             policy: OrderPolicy::allow_all(),
             memory: OrderMemory::starting_at(now.minus(std::time::Duration::from_secs(3600))),
-            time: Some(OrderTime::at_worker(now, 3, 5)),
+            time: Some(WorkerTime::from_worker_clock(now, 3, 5)),
         }
     }
 

@@ -2,12 +2,12 @@
 
 use crate::base::der::{
     BASIC_CONSTRAINTS, BIT_STRING, BOOLEAN, CLIENT_AUTH, CONTEXT_0, EXTENDED_KEY_USAGE, EXTENSION_REQUEST, INTEGER,
-    KEY_USAGE, OID, SEQUENCE, SET, SUBJECT_ALT_NAME, UTF8_STRING, bit_string, common_name, constructed,
-    ecdsa_with_sha256, extension, sequence, tlv,
+    KEY_USAGE, OID, SEQUENCE, SET, SUBJECT_ALT_NAME, UTF8_STRING, encode_bit_string, encode_common_name,
+    encode_constructed, encode_ecdsa_with_sha256, encode_extension, encode_sequence, encode_tlv,
 };
 use crate::base::pem;
 use crate::base::time::UnixTime;
-use crate::pki::general_names::single_dns_name;
+use crate::pki::general_names::encode_single_dns_name;
 use crate::pki::key::{NodePublicKey, PrivateKey};
 
 /// `[3]` constructed: a certificate's extensions.
@@ -44,13 +44,13 @@ impl CertificateSpec {
     #[must_use]
     pub fn new(issuer: &str, subject: &str, key: &NodePublicKey, from: UnixTime, to: UnixTime) -> Self {
         Self {
-            version: constructed(CONTEXT_0, &[&tlv(INTEGER, &[2])]),
-            serial: tlv(INTEGER, &[0x11, 0x22, 0x33]),
-            algorithm: ecdsa_with_sha256(),
-            outer_algorithm: ecdsa_with_sha256(),
-            issuer: common_name(UTF8_STRING, issuer),
+            version: encode_constructed(CONTEXT_0, &[&encode_tlv(INTEGER, &[2])]),
+            serial: encode_tlv(INTEGER, &[0x11, 0x22, 0x33]),
+            algorithm: encode_ecdsa_with_sha256(),
+            outer_algorithm: encode_ecdsa_with_sha256(),
+            issuer: encode_common_name(UTF8_STRING, issuer),
             validity: validity(from, to),
-            subject: common_name(UTF8_STRING, subject),
+            subject: encode_common_name(UTF8_STRING, subject),
             key: key.der().to_vec(),
             unique_ids: Vec::new(),
             extensions: Vec::new(),
@@ -62,9 +62,9 @@ impl CertificateSpec {
     pub fn leaf(issuer: &str, cn: &str, dns: &str, key: &NodePublicKey, from: UnixTime, to: UnixTime) -> Self {
         let mut spec = Self::new(issuer, cn, key, from, to);
         spec.extensions = vec![
-            extension(KEY_USAGE, true, &tlv(BIT_STRING, &[7, 0x80])),
-            extension(EXTENDED_KEY_USAGE, false, &usages(&[CLIENT_AUTH])),
-            extension(SUBJECT_ALT_NAME, false, &single_dns_name(dns)),
+            encode_extension(KEY_USAGE, true, &encode_tlv(BIT_STRING, &[7, 0x80])),
+            encode_extension(EXTENDED_KEY_USAGE, false, &usages(&[CLIENT_AUTH])),
+            encode_extension(SUBJECT_ALT_NAME, false, &encode_single_dns_name(dns)),
         ];
         spec
     }
@@ -74,15 +74,15 @@ impl CertificateSpec {
     pub fn authority(issuer: &str, subject: &str, key: &NodePublicKey, from: UnixTime, to: UnixTime) -> Self {
         let mut spec = Self::new(issuer, subject, key, from, to);
         spec.extensions = vec![
-            extension(BASIC_CONSTRAINTS, true, &basic_constraints(None)),
-            extension(KEY_USAGE, true, &tlv(BIT_STRING, &[1, 0x06])),
+            encode_extension(BASIC_CONSTRAINTS, true, &basic_constraints(None)),
+            encode_extension(KEY_USAGE, true, &encode_tlv(BIT_STRING, &[1, 0x06])),
         ];
         spec
     }
 
     /// Replaces the extension with this OID, or adds it.
     pub(crate) fn replace(&mut self, oid: &[u8], with: Option<Vec<u8>>) {
-        let head = tlv(OID, oid);
+        let head = encode_tlv(OID, oid);
         self.extensions.retain(|one| !one.windows(head.len()).any(|window| window == head));
         self.extensions.extend(with);
     }
@@ -92,9 +92,9 @@ impl CertificateSpec {
     pub fn sign(&self, issuer_key: &PrivateKey) -> Vec<u8> {
         let extensions = match self.extensions.is_empty() {
             true => Vec::new(),
-            false => constructed(CONTEXT_3, &[&tlv(SEQUENCE, &self.extensions.concat())]),
+            false => encode_constructed(CONTEXT_3, &[&encode_tlv(SEQUENCE, &self.extensions.concat())]),
         };
-        let tbs = sequence(&[
+        let tbs = encode_sequence(&[
             &self.version,
             &self.serial,
             &self.algorithm,
@@ -106,7 +106,7 @@ impl CertificateSpec {
             &extensions,
         ]);
         let signature = issuer_key.sign_der(&tbs);
-        sequence(&[&tbs, &self.outer_algorithm, &bit_string(&signature)])
+        encode_sequence(&[&tbs, &self.outer_algorithm, &encode_bit_string(&signature)])
     }
 }
 
@@ -130,52 +130,56 @@ impl CsrSpec {
     #[must_use]
     pub fn new(cn: &str, dns: &str, key: &NodePublicKey) -> Self {
         Self {
-            version: tlv(INTEGER, &[0]),
-            subject: common_name(UTF8_STRING, cn),
+            version: encode_tlv(INTEGER, &[0]),
+            subject: encode_common_name(UTF8_STRING, cn),
             key: key.der().to_vec(),
-            attributes: attributes(&[request(&[extension(SUBJECT_ALT_NAME, false, &single_dns_name(dns))])]),
-            algorithm: ecdsa_with_sha256(),
+            attributes: attributes(&[request(&[encode_extension(
+                SUBJECT_ALT_NAME,
+                false,
+                &encode_single_dns_name(dns),
+            )])]),
+            algorithm: encode_ecdsa_with_sha256(),
         }
     }
 
     /// The part that is signed.
     #[must_use]
     pub fn info(&self) -> Vec<u8> {
-        sequence(&[&self.version, &self.subject, &self.key, &self.attributes])
+        encode_sequence(&[&self.version, &self.subject, &self.key, &self.attributes])
     }
 
     /// The request, DER.
     #[must_use]
     pub fn sign(&self, key: &PrivateKey) -> Vec<u8> {
-        sequence(&[&self.info(), &self.algorithm, &bit_string(&key.sign_der(&self.info()))])
+        encode_sequence(&[&self.info(), &self.algorithm, &encode_bit_string(&key.sign_der(&self.info()))])
     }
 }
 
 /// `[0]` with these attributes.
 pub(super) fn attributes(attributes: &[Vec<u8>]) -> Vec<u8> {
-    tlv(CONTEXT_0, &attributes.concat())
+    encode_tlv(CONTEXT_0, &attributes.concat())
 }
 
 /// An extensionRequest attribute with these extensions.
 pub(super) fn request(extensions: &[Vec<u8>]) -> Vec<u8> {
-    let extensions = tlv(SEQUENCE, &extensions.concat());
-    sequence(&[&tlv(OID, EXTENSION_REQUEST), &constructed(SET, &[&extensions])])
+    let extensions = encode_tlv(SEQUENCE, &extensions.concat());
+    encode_sequence(&[&encode_tlv(OID, EXTENSION_REQUEST), &encode_constructed(SET, &[&extensions])])
 }
 
 /// CA true, with a path length or without.
 pub(super) fn basic_constraints(path_length: Option<u8>) -> Vec<u8> {
-    let length = path_length.map(|length| tlv(INTEGER, &[length])).unwrap_or_default();
-    sequence(&[&tlv(BOOLEAN, &[0xff]), &length])
+    let length = path_length.map(|length| encode_tlv(INTEGER, &[length])).unwrap_or_default();
+    encode_sequence(&[&encode_tlv(BOOLEAN, &[0xff]), &length])
 }
 
 /// The value of an extKeyUsage extension.
 pub(super) fn usages(oids: &[&[u8]]) -> Vec<u8> {
-    tlv(SEQUENCE, &oids.iter().flat_map(|oid| tlv(OID, oid)).collect::<Vec<_>>())
+    encode_tlv(SEQUENCE, &oids.iter().flat_map(|oid| encode_tlv(OID, oid)).collect::<Vec<_>>())
 }
 
 /// Two UTCTimes.
 pub(super) fn validity(from: UnixTime, to: UnixTime) -> Vec<u8> {
-    sequence(&[&tlv(UTC_TIME, utc(from).as_bytes()), &tlv(UTC_TIME, utc(to).as_bytes())])
+    encode_sequence(&[&encode_tlv(UTC_TIME, utc(from).as_bytes()), &encode_tlv(UTC_TIME, utc(to).as_bytes())])
 }
 
 /// `YYMMDDHHMMSSZ`.

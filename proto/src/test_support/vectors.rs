@@ -27,12 +27,12 @@ macro_rules! vector {
 fn csrs_match_their_vectors() {
     let node = TestNode::new(7);
     let text = vector!("node.csr");
-    assert_eq!(csr::build(&node.node_id, &node.hostname, &node.key), text);
-    csr::check(text, &node.node_id, &node.hostname, &node.fingerprint).unwrap();
+    assert_eq!(csr::build_node_pem(&node.node_id, &node.hostname, &node.key), text);
+    csr::check_node(text, &node.node_id, &node.hostname, &node.fingerprint).unwrap();
 
     let names = json::from_str::<EndpointNamesFile>(vector!("endpoint-names.json"), 1024, 4).unwrap().names;
     let text = vector!("endpoint.csr");
-    assert_eq!(csr::build_endpoint(&names, &super::key(9)), text);
+    assert_eq!(csr::build_endpoint_pem(&names, &super::key(9)), text);
     csr::check_endpoint(text, &names).unwrap();
 }
 
@@ -50,7 +50,7 @@ fn leaf_chain_and_root_match_their_vectors() {
     assert_eq!(ca.issue(&node, NOW), text);
     assert_eq!(ca.root_pem(), root);
     let leaf = Leaf::parse(text).unwrap().check(&node.rules()).unwrap();
-    chain::verify(&leaf, &[Root::from_pem(root).unwrap()], NOW, Usage::Client).unwrap();
+    chain::verify_leaf_chain(&leaf, &[Root::from_pem(root).unwrap()], NOW, Usage::Client).unwrap();
 }
 
 macro_rules! vector_v2 {
@@ -93,5 +93,5 @@ fn assert_accepted(text: &str, node: &TestNode) {
         now: NOW,
         current_bundle: None,
     });
-    assert_eq!(accepted.unwrap().leaf().pem(), vector!("leaf-chain.pem"));
+    assert_eq!(accepted.unwrap().leaf().chain_pem(), vector!("leaf-chain.pem"));
 }

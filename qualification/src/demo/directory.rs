@@ -191,7 +191,7 @@ fn sign_certificate(place: &DemoDir, key: &PrivateKey) -> Result<String, DemoErr
     let names = EndpointName::parse(ADDRESS).and_then(|name| EndpointNames::new(vec![name]));
     let names =
         names.map_err(|err| DemoError::NotShown { what: "a name for the directory", output: err.to_string() })?;
-    let csr = csr::build_endpoint(&names, key);
+    let csr = csr::build_endpoint_pem(&names, key);
     retry_until_ok("a certificate for the directory", || {
         let mut command = Program::Built(place.path("worker")).command();
         run_with_input(command.args(["sign-directory", "--csr", "-", "--out", "-"]), csr.as_bytes())

@@ -249,7 +249,7 @@ pub(super) fn boot_managed(
     })?;
     screen.print_entry(Actor::Worker, &format!("signed its certificate, valid until {until}"));
     let seen = wait_for_heartbeat(site, &id, 1)?;
-    screen.print_entry(Actor::Node, &format!("heartbeat 1, {:?}; the next in about 30 s", seen.node.state));
+    screen.print_entry(Actor::Node, &format!("heartbeat 1, {:?}", seen.node.state));
     // It exits with 1 until the agent has read the reply.
     let why = site.wait("the agent to report that it is healthy", SHORT_TIMEOUT, |_| {
         run_on(&node, &["/usr/lib/lucia/agent/lucia-node-agent", "why"]).ok()

@@ -5,6 +5,7 @@ use lucia_qualification::demo::scenes::{SCENES, Stage};
 use lucia_qualification::demo::timeline::Timeline;
 use lucia_qualification::packages::{self, Suite};
 use lucia_qualification::program::Program;
+use lucia_qualification::quickstart::answer_approval_prompts;
 use lucia_qualification::quickstart::{Lab, Quickstart, first_block};
 use lucia_qualification::skip::{self, workspace};
 
@@ -43,9 +44,7 @@ fn type_second_block(fleet: &Quickstart) {
             ok(terminal.interrupt());
             continue;
         }
-        if ok(terminal.read_until_any(&["Type yes to "])).is_some() {
-            ok(terminal.answer("yes"));
-        }
+        ok(answer_approval_prompts(&mut terminal, &[].into()));
         println!("{}", ok(terminal.finish()));
     }
 }

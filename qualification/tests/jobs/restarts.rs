@@ -33,8 +33,8 @@ fn check_restarts(fleet: &mut Quickstart) {
     fleet.servers.get_mut("web-1").unwrap().follow_reboot().unwrap();
     assert_ends(fleet, &code, "done 0", "rebooted");
     assert_ends(fleet, &apt, "stopped 15", "shutdown");
-    // A second reboot would keep this from ending.
-    assert_ends(fleet, &exec(fleet, "", "sleep 3"), "done 0", "");
+    // A second reboot would keep this from ending. It spans two heartbeats.
+    assert_ends(fleet, &exec(fleet, "", "sleep 7"), "done 0", "");
 }
 
 // spec: JB-42, JB-43

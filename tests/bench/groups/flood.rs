@@ -6,9 +6,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
+use lucia_proto::base::challenge::Challenge;
 use lucia_proto::base::limits::HEARTBEAT_INTERVAL;
 use lucia_proto::calls::Endpoint;
-use lucia_proto::base::challenge::Challenge;
 use lucia_tests::sim::{Dialer, Failure, SimNode};
 use tokio::io::AsyncReadExt as _;
 use tokio::task::JoinSet;

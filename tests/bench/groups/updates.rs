@@ -12,7 +12,7 @@ use lucia_controller::parts::Parts;
 use lucia_proto::base::challenge::Scope;
 use lucia_proto::base::time::{Clock as _, ManualClock};
 use lucia_proto::calls::Endpoint;
-use lucia_proto::node::agent::features;
+use lucia_proto::node::agent::supported_features;
 use lucia_proto::node::heartbeat::{Heartbeat, HeartbeatFields};
 use lucia_proto::node::queries::QueryAnswer;
 use lucia_proto::node::report::{NodeCall, Proof};
@@ -93,7 +93,7 @@ fn build_heartbeat(node: &SimNode, count: usize) -> Result<Heartbeat, Failure> {
         "disks": [{"mount": "/", "totalBytes": 700_000_000, "availableBytes": 300_000_000, "inodesPercent": 12}],
         "network": [{"name": "eth0", "receivedPerSecond": 12_345_678, "sentPerSecond": 87_654_321}],
     }))?;
-    Ok(HeartbeatFields { updates, usage, features: features(), ..(*node.report()?).clone() }.try_into()?)
+    Ok(HeartbeatFields { updates, usage, features: supported_features(), ..(*node.report()?).clone() }.try_into()?)
 }
 
 /// The controller's CPU seconds for one heartbeat.
@@ -168,10 +168,10 @@ fn measure_history(fleet: &mut Fleet) -> Result<[f64; 3], Failure> {
     let round = |nodes: &[SimNode], means| -> Result<f64, Failure> {
         for _ in 0..means {
             for node in nodes {
-                let challenge = parts.challenges.issue(&Scope::Node(node.id.clone()), from).challenge();
+                let challenge = parts.challenges.issue(&Scope::Node(node.id.clone()), from).into_challenge();
                 let proof = Proof::sign(&build_heartbeat(node, 0)?, &challenge, &node.key)?;
                 let certificate_pem = node.certificate_pem.clone().ok_or("no certificate")?;
-                parts.heartbeat(&node.id, &NodeCall { certificate_pem, proof }, from)?;
+                parts.handle_heartbeat(&node.id, &NodeCall { certificate_pem, proof }, from)?;
             }
             clock.advance(Duration::from_secs(300));
         }

@@ -13,10 +13,10 @@ use lucia_proto::pki::chain::Root;
 use lucia_proto::pki::csr;
 use lucia_proto::test_support::TestNode;
 use lucia_tests::sim::Failure;
-use lucia_worker::ca::{EmbeddedCa, issue, make_issuing, make_root};
+use lucia_worker::ca::{EmbeddedCa, generate_issuing_ca, generate_root_ca, issue_node_certificate};
 use lucia_worker::config::Settings;
 use lucia_worker::cycle::Worker;
-use lucia_worker::init::init;
+use lucia_worker::init::create_fleet;
 use tokio::time::Instant;
 
 use crate::cost::{self, Meter};
@@ -33,16 +33,16 @@ pub(crate) fn measure(_bin: &Path, size: Size, figures: &mut Figures) -> Result<
 }
 
 fn issuance_cost(size: Size) -> Result<f64, Failure> {
-    let root = make_root(NOW)?;
-    let issuing = make_issuing(&root, NOW)?;
-    let ca = EmbeddedCa::open(&issuing.pem, &issuing.key.to_pem()?)?;
+    let root = generate_root_ca(NOW)?;
+    let issuing = generate_issuing_ca(&root, NOW)?;
+    let ca = EmbeddedCa::from_pem(&issuing.pem, &issuing.key.to_pem()?)?;
     let (root, node) = (Root::from_pem(&root.pem)?, TestNode::new(1));
     let (request, count) = (node.csr(), size.count(200));
     let cost = Meter::new(size)?.cost(|| {
         let before = cost::thread_time()?;
         for _ in 0..count {
-            let csr = csr::check(&request, &node.node_id, &node.hostname, &node.fingerprint)?;
-            issue(&ca, &root, &csr, &node.rules(), NOW)?;
+            let csr = csr::check_node(&request, &node.node_id, &node.hostname, &node.fingerprint)?;
+            issue_node_certificate(&ca, &root, &csr, &node.rules(), NOW)?;
         }
         Ok((count, cost::thread_time()? - before))
     })?;
@@ -63,8 +63,8 @@ fn queue_rate(size: Size) -> Result<f64, Failure> {
     controller.write_journal();
     let settings =
         controller.settings(&scratch.path().join("worker"), "admission = \"journal\"\nnew-nodes-per-hour = 200");
-    let config = Settings::parse(&settings)?.resolve()?;
-    init(&config, NOW)?;
+    let config = Settings::parse(&settings)?.validate_and_resolve()?;
+    create_fleet(&config, NOW)?;
     let mut worker = Worker::open(config)?;
     let mut rates = Vec::new();
     for round in 0..size.count(5) {

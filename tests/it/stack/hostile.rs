@@ -53,7 +53,7 @@ impl AgentParts {
         mode(&root.state(), 0o700);
         let mut state = StateDir::lock(&root, "story").unwrap();
         let node = &stack.nodes[0];
-        key::store(&mut state, &node.key).unwrap();
+        key::store_first(&mut state, &node.key).unwrap();
         let key = Arc::new(key::load(&state).unwrap());
         let fleet = chain::Root::from_pem(&stack.site.root_pem().unwrap()).unwrap();
         let identity = Identity::open(&state, &key, &node.hostname, &stack.task, fleet.clone()).unwrap();
@@ -74,7 +74,7 @@ impl AgentParts {
     async fn beat(&mut self, stack: &Stack) -> Result<HeartbeatReply, CallError> {
         let report = stack.nodes[0].report().unwrap();
         let certificate = self.identity.certificate().unwrap().pem.clone();
-        self.client.call(Endpoint::Heartbeat, &report, Some(&certificate)).await?.json()
+        self.client.call(Endpoint::Heartbeat, &report, Some(&certificate)).await?.parse_json()
     }
 
     fn files(&self) -> Vec<(String, Vec<u8>)> {

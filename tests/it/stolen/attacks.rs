@@ -282,7 +282,7 @@ impl AttackTarget {
         match act {
             Attack::Forged => {
                 let text = mallory().key.sign(good.head_json.as_bytes()).to_text();
-                with_signature(&good, OrderSignature::with_key(alice().id, owner_key, text))
+                with_signature(&good, OrderSignature::from_owner_key(alice().id, owner_key, text))
             }
             Attack::Stranger => by(&mallory()),
             Attack::StrangerAsAlice => with_signature(&good, good.parse().unwrap().sign(alice().id, &mallory().key)),
@@ -343,7 +343,7 @@ impl AttackTarget {
             }
             Attack::SignIn => {
                 let Challenge { challenge_id, nonce, .. } = chosen_challenge(&Digest::of(b"any"), self.now);
-                self.signed_with_passkey(&good, &sign_in_passkey(), &sign_in::challenge(&challenge_id, &nonce))
+                self.signed_with_passkey(&good, &sign_in_passkey(), &sign_in::passkey_challenge(&challenge_id, &nonce))
             }
             // The attacker controls the page, and asks for a signature over exactly the bytes that sign an order there.
             Attack::OrderAsSignIn => {
@@ -351,7 +351,7 @@ impl AttackTarget {
             }
             Attack::HashAsSignIn => {
                 let Challenge { challenge_id, nonce, .. } = chosen_challenge(&hash, self.now);
-                self.signed_with_passkey(&good, &alice().passkey, &sign_in::challenge(&challenge_id, &nonce))
+                self.signed_with_passkey(&good, &alice().passkey, &sign_in::passkey_challenge(&challenge_id, &nonce))
             }
             Attack::HashAsRequest => {
                 let request = OwnerRequest {
@@ -362,14 +362,14 @@ impl AttackTarget {
                     body_sha256: hash,
                 };
                 let proof = OwnerProof::sign(&request, &chosen_challenge(&hash, self.now), &alice().key).unwrap();
-                with_signature(&good, OrderSignature::with_key(alice().id, owner_key, proof.signature))
+                with_signature(&good, OrderSignature::from_owner_key(alice().id, owner_key, proof.signature))
             }
         }
     }
 
     fn signed_with_passkey(&self, draft: &Draft, passkey: &PrivateKey, challenge: &[u8; 32]) -> SignedOrder {
         let assertion = assertion(passkey, challenge, &origin(), |_, _| ());
-        with_signature(draft, OrderSignature::with_passkey(alice().id, passkey.public().fingerprint(), assertion))
+        with_signature(draft, OrderSignature::from_passkey(alice().id, passkey.public().fingerprint(), assertion))
     }
 }
 

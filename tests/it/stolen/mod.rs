@@ -167,7 +167,7 @@ fn assert_unchanged(before: &BTreeMap<PathBuf, Vec<u8>>, after: &BTreeMap<PathBu
 fn seed_ledger(site: &Site, now: UnixTime) {
     let dir = PrivateDir::open(&site.dir.path().join("worker"), DirRules::private()).unwrap();
     let mut ledger = Ledger::load(&dir).unwrap();
-    let mut transaction = ledger.begin(&dir, Ledger::try_lock(&dir).unwrap()).unwrap();
+    let mut transaction = ledger.begin_transaction(&dir, Ledger::try_lock(&dir).unwrap()).unwrap();
     for (number, end) in [(LAPSED, lapsed_at(now)), (COPIED, now.plus(HOUR)), (LEAVING, now.plus(HOUR))] {
         let node = names(&TestNode::new(number));
         let serial = format!("7f{number}");
@@ -187,8 +187,8 @@ fn names(node: &TestNode) -> NodeNames {
 fn edit_roster(site: &Site, now: UnixTime, act: impl FnOnce(RosterEdit<'_>)) {
     let config = Config::load(Path::new(&site.file("worker.toml"))).unwrap();
     let home = StateDir::open(&config).unwrap();
-    let identity = home.identity(&config).unwrap();
+    let identity = home.load_identity(&config).unwrap();
     let mut ledger = Ledger::load(&home.dir).unwrap();
-    let transaction = ledger.begin(&home.dir, Ledger::try_lock(&home.dir).unwrap()).unwrap();
+    let transaction = ledger.begin_transaction(&home.dir, Ledger::try_lock(&home.dir).unwrap()).unwrap();
     act(RosterEdit::begin(&home, &identity, transaction, now).unwrap());
 }

@@ -66,7 +66,7 @@ impl JailedMachine<'_> {
         put("etc/machine-id", "0123456789abcdef0123456789abcdef\n");
         put("etc/lucia/agent-policy.toml", &lucia_agent::owners::policy::edit::default_text());
         let mut state = StateDir::lock(&Root::at(jail.root()), "story").unwrap();
-        key::store(&mut state, &node.key).unwrap();
+        key::store_first(&mut state, &node.key).unwrap();
         let facts = InstalledFacts {
             schema_version: None,
             joined: None,
@@ -251,7 +251,7 @@ fn walk(dir: &Path, files: &mut BTreeMap<PathBuf, Vec<u8>>) {
 
 /// Returns this order's outcome in the current run.
 fn order_outcome(status: &AgentStatus, order: &SignedOrder) -> Option<RecentOrder> {
-    let code: VerificationCode = order.id().code();
+    let code: VerificationCode = order.id().verification_code();
     status.owners.as_ref()?.orders.iter().find(|seen| seen.code == code).cloned()
 }
 

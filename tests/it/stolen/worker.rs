@@ -45,7 +45,7 @@ impl StolenFleet {
     }
 
     fn dequeue(&self, order: &SignedOrder) {
-        let name = OwnerFile::Order(order.id()).name();
+        let name = OwnerFile::Order(order.id()).file_name();
         std::fs::remove_file(self.disk.path("nodes/owner-requests").join(name)).unwrap();
     }
 
@@ -211,7 +211,7 @@ fn forged_journal_and_queue_admit_nobody() {
         stranger.node_id,
         story.now,
     );
-    put("nodes/owner-responses", &OwnerFile::Order(forged.id()).name(), outcome.as_bytes());
+    put("nodes/owner-responses", &OwnerFile::Order(forged.id()).file_name(), outcome.as_bytes());
     let _ = story.disk.queue().order(&forged);
 
     // The worker answers each, and its own files are unchanged.

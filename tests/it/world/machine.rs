@@ -22,10 +22,10 @@ use lucia_agent::host::state::StateDir;
 use lucia_agent::host::status::{AgentStatus, CallRefusal, StatusFile};
 use lucia_agent::identity::system_marker::is_installed_system;
 use lucia_agent::identity::{Identity, key};
-use lucia_agent::install::discover::discover;
-use lucia_agent::install::stage::{StageInputs, current_grant, install_policy, stage_and_report};
+use lucia_agent::install::discover::announce_machine;
+use lucia_agent::install::stage::{StageInputs, grant_for_boot, install_policy, stage_and_report};
 use lucia_agent::install::target::InstallTarget;
-use lucia_agent::install::wait::wait_install;
+use lucia_agent::install::wait::wait_for_grant;
 use lucia_agent::install::{Installation, fetch_machine_state, guard};
 use lucia_agent::inventory;
 use lucia_agent::managed::shared::DaemonState;
@@ -124,7 +124,7 @@ impl Machine {
     pub(crate) fn with_test_key(world: &World, number: u8) -> Self {
         let machine = Self::new(world, number);
         let mut state = StateDir::lock(&machine.installer, "story").unwrap();
-        key::store(&mut state, &TestNode::new(number).key).unwrap();
+        key::store_first(&mut state, &TestNode::new(number).key).unwrap();
         machine
     }
 
@@ -262,7 +262,7 @@ impl Machine {
         let mut backoff = Backoff::new(self.seed());
         loop {
             let running = is_installed_system(&session.state).map_err(|error| error_chain(&error))?;
-            match discover(&mut session.client, &session.inventory, running).await {
+            match announce_machine(&mut session.client, &session.inventory, running).await {
                 Ok(found) => {
                     assert_eq!(found.node_id, session.key.public().fingerprint().node_id());
                     return Ok(());
@@ -275,7 +275,7 @@ impl Machine {
     async fn wait_install(&self) -> Result<(), Failed> {
         let Session { boot, state, mut client, .. } = self.session()?;
         let mut backoff = Backoff::new(self.seed() + 1);
-        wait_install(&mut client, &state, &boot, &mut backoff, |_| {})
+        wait_for_grant(&mut client, &state, &boot, &mut backoff, |_| {})
             .await
             .map(drop)
             .map_err(|error| error_chain(&error))
@@ -295,7 +295,7 @@ impl Machine {
     pub(crate) async fn stage(&self) -> Result<(), Failed> {
         let Session { boot, state, trust, key, mut client, .. } = self.session()?;
         let target = InstallTarget::open(self.installed.path()).map_err(|error| error_chain(&error))?;
-        let grant = current_grant(&state, &boot).map_err(|error| error_chain(&error))?;
+        let grant = grant_for_boot(&state, &boot).map_err(|error| error_chain(&error))?;
         install_policy(&target, None).map_err(|error| error_chain(&error))?;
         let staged = StageInputs { trust: &trust, key: &key, boot: &boot, program: b"the agent" };
         stage_and_report(&mut client, &target, &grant, staged).await.map(drop).map_err(|error| error_chain(&error))
@@ -313,7 +313,7 @@ impl Machine {
         let text = |error: &dyn std::error::Error| error_chain(error);
         let facts = StartFacts::read(root).map_err(|error| text(&*error))?;
         let left = start::read_installed_facts(root).map_err(|error| text(&*error))?;
-        let installed = start::check(&facts, left).map_err(|error| text(&error))?;
+        let installed = start::check_start_conditions(&facts, left).map_err(|error| text(&error))?;
         let state = StateDir::lock(root, "managed-run").map_err(|error| text(&error))?;
         let trust = TrustConfig::load(root).map_err(|error| text(&*error))?;
         let key = Arc::new(key::load(&state).map_err(|error| text(&error))?);
@@ -341,7 +341,10 @@ impl Machine {
             sampler: Sampler::new(root),
             seed: self.seed(),
         };
-        Ok(Running { shared, run: Box::pin(async move { managed::run(&installed, daemon).await.to_string() }) })
+        Ok(Running {
+            shared,
+            run: Box::pin(async move { managed::run_loops_until_exit(&installed, daemon).await.to_string() }),
+        })
     }
 
     /// Runs the installed system for `span`, restarting an agent that exits or crashes, as systemd does.

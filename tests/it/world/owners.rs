@@ -36,7 +36,7 @@ impl World {
     /// `lucia-enrollment-worker owner remove`.
     pub(crate) fn remove_owner(&self, who: &TestOwner) {
         self.edit_roster(|edit| {
-            let goes = edit.former().unwrap().owner(&who.id).unwrap().clone();
+            let goes = edit.current_roster().unwrap().owner(&who.id).unwrap().clone();
             edit.remove_member(goes).unwrap();
         });
     }
@@ -52,7 +52,7 @@ impl World {
         self.stop_worker();
         let (home, identity) = self.worker_home();
         let root_key = self.ca().root_key.to_pem().unwrap();
-        lucia_worker::retire::retire(&home, &identity, &root_key, self.worker_clock().now()).unwrap();
+        lucia_worker::retire::rotate_worker_key(&home, &identity, &root_key, self.worker_clock().now()).unwrap();
         drop((home, identity));
         self.start_worker();
         self.run_worker_cycle(self.worker_clock().now());
@@ -61,9 +61,9 @@ impl World {
 
     fn worker_home(&self) -> (StateDir, lucia_worker::state_dir::Identity) {
         let text = std::fs::read_to_string(self.path("worker.toml")).unwrap();
-        let config = Settings::parse(&text).unwrap().resolve().unwrap();
+        let config = Settings::parse(&text).unwrap().validate_and_resolve().unwrap();
         let home = StateDir::open(&config).unwrap();
-        let identity = home.identity(&config).unwrap();
+        let identity = home.load_identity(&config).unwrap();
         (home, identity)
     }
 
@@ -71,7 +71,7 @@ impl World {
         let (home, identity) = self.worker_home();
         let lock = Ledger::try_lock(&home.dir).unwrap();
         let mut ledger = Ledger::load(&home.dir).unwrap();
-        let transaction = ledger.begin(&home.dir, lock).unwrap();
+        let transaction = ledger.begin_transaction(&home.dir, lock).unwrap();
         act(RosterEdit::begin(&home, &identity, transaction, self.worker_clock().now()).unwrap());
         self.0.owned.set(true);
         self.run_worker_cycle(self.worker_clock().now());
@@ -97,8 +97,8 @@ impl World {
 
     /// Runs the machine until the controller has the result of this order.
     pub(crate) async fn wait_for_result(&self, machine: &mut Machine, draft: &Draft) -> JobResult {
-        let (code, id) = (draft.parse().unwrap().code(), machine.id());
-        let result = || self.controller().jobs.result(&code, &id);
+        let (code, id) = (draft.parse().unwrap().verification_code(), machine.id());
+        let result = || self.controller().jobs.node_result(&code, &id);
         machine.run_until(Duration::from_secs(900), |_| self.controller_is_up() && result().is_ok()).await;
         result().unwrap().result
     }
@@ -156,15 +156,15 @@ impl World {
             from: [10, 9, 9, 9].into(),
             via: lucia_people::audit::AuditVia::Key,
         };
-        let code = draft.parse().unwrap().code();
+        let code = draft.parse().unwrap().verification_code();
         self.controller().orders.add_draft(draft.clone(), &by).unwrap();
-        self.controller().orders.sign(&code, owner.sign(draft), &by).unwrap();
+        self.controller().orders.add_signature_and_dispatch(&code, owner.sign(draft), &by).unwrap();
     }
 
     /// Returns the controller's view of an order.
     pub(crate) fn order_line(&self, draft: &Draft) -> DraftLine {
-        let code = draft.parse().unwrap().code();
-        let lines = self.controller().orders.drafts(None).unwrap().drafts;
+        let code = draft.parse().unwrap().verification_code();
+        let lines = self.controller().orders.list_drafts(None).unwrap().drafts;
         lines.into_iter().find(|line| line.code == code).expect("a draft that was handed in")
     }
 

@@ -12,7 +12,7 @@ use lucia_proto::pki::key::Fingerprint;
 use lucia_worker::config::Settings;
 use lucia_worker::ledger::{AdmittedBy, Entry, Ledger};
 use lucia_worker::state_dir::StateDir;
-use lucia_worker::survey::{Outlook, SurveyRow, survey};
+use lucia_worker::survey::{Outlook, SurveyRow, survey_queue};
 use tokio::time::sleep;
 
 use super::World;
@@ -38,10 +38,10 @@ impl World {
             if self.controller_is_up() {
                 self.restart_controller_if_dead().await;
                 let controller = self.controller();
-                let view = controller.enrollment.onboarding();
+                let view = controller.enrollment.onboarding_view();
                 if view.window_expires_at.is_none() {
                     // On a full disk or a controller crash, retry at the next poll.
-                    let _ = controller.enrollment.open_window(Minutes::new(30).unwrap(), ACTOR);
+                    let _ = controller.enrollment.open_discovery_window(Minutes::new(30).unwrap(), ACTOR);
                 }
                 let waiting = |phase| phase == MachinePhase::Discovered;
                 for machine in view.machines.iter().filter(|machine| waiting(machine.phase)) {
@@ -56,7 +56,7 @@ impl World {
                         disk_id: disk,
                         replaces: replaces.cloned(),
                     };
-                    let _ = controller.enrollment.approve(&machine.node_id, &form, ACTOR);
+                    let _ = controller.enrollment.approve_installation(&machine.node_id, &form, ACTOR);
                 }
             }
             sleep(Duration::from_secs(5)).await;
@@ -64,17 +64,17 @@ impl World {
     }
 
     pub(crate) fn remove(&self, id: &NodeId) {
-        self.controller().enrollment.remove(id, ACTOR).unwrap();
+        self.controller().enrollment.remove_node_or_machine(id, ACTOR).unwrap();
     }
 
     /// Keeps the instance with this start id.
     pub(crate) fn keep(&self, id: &NodeId, start_id: StartId) {
-        self.controller().fleet.keep_clone(id, &KeepInstanceForm { start_id }, ACTOR).unwrap();
+        self.controller().fleet.keep_clone_instance(id, &KeepInstanceForm { start_id }, ACTOR).unwrap();
     }
 
     /// Keeps neither instance.
     pub(crate) fn split(&self, id: &NodeId) {
-        self.controller().enrollment.split_clone(id, ACTOR).unwrap();
+        self.controller().enrollment.remove_frozen_identity(id, ACTOR).unwrap();
     }
 
     /// Makes the worker admit any machine that the journal grants.
@@ -87,20 +87,20 @@ impl World {
     /// whether there was anything to admit. A name held by another key is transferred (`--replaces`).
     pub(crate) fn admit(&self, fingerprint: &Fingerprint) -> bool {
         let text = std::fs::read_to_string(self.path("worker.toml")).unwrap();
-        let config = Settings::parse(&text).unwrap().resolve().unwrap();
+        let config = Settings::parse(&text).unwrap().validate_and_resolve().unwrap();
         let home = StateDir::open(&config).unwrap();
         let lock = Ledger::try_lock(&home.dir).unwrap();
         let mut ledger = Ledger::load(&home.dir).unwrap();
         let now = self.worker_clock().now();
-        let found = survey(&config, &home, ledger.records(), now);
+        let found = survey_queue(&config, &home, ledger.records(), now);
         let waits = |row: &&SurveyRow| {
             let waits = matches!(row.outlook, Outlook::AwaitsAdmission | Outlook::AwaitsReplacement);
             row.fingerprint == *fingerprint && waits
         };
         let Some(row) = found.requests.iter().find(waits) else { return false };
-        let mut transaction = ledger.begin(&home.dir, lock).unwrap();
+        let mut transaction = ledger.begin_transaction(&home.dir, lock).unwrap();
         if row.outlook == Outlook::AwaitsReplacement {
-            let owner = transaction.records().owner_of(&row.hostname).unwrap().names.clone();
+            let owner = transaction.records().node_with_name(&row.hostname).unwrap().names.clone();
             transaction.add(now, Entry::Replaced { node: owner, successor: row.node_id.clone() }).unwrap();
         }
         transaction.add(now, Entry::Admitted { node: row.names.clone(), by: AdmittedBy::Operator }).unwrap();
@@ -111,7 +111,7 @@ impl World {
     /// `lucia-enrollment-worker release-lapse`. Returns what it shows the operator on the worker's host.
     pub(crate) fn release_lapse(&self, id: &NodeId) -> Lapse {
         let text = std::fs::read_to_string(self.path("worker.toml")).unwrap();
-        let config = Settings::parse(&text).unwrap().resolve().unwrap();
+        let config = Settings::parse(&text).unwrap().validate_and_resolve().unwrap();
         let home = StateDir::open(&config).unwrap();
         let lock = Ledger::try_lock(&home.dir).unwrap();
         let mut ledger = Ledger::load(&home.dir).unwrap();
@@ -120,7 +120,7 @@ impl World {
         let (serial, ended) = record.leaf.clone().unwrap();
         let seen =
             Lapse { gone: now.since(ended), then: record.address, now: self.journal().machine(id).unwrap().address };
-        let mut transaction = ledger.begin(&home.dir, lock).unwrap();
+        let mut transaction = ledger.begin_transaction(&home.dir, lock).unwrap();
         transaction.add(now, Entry::LapseReleased { node: record.names, serial }).unwrap();
         transaction.commit().unwrap();
         seen

@@ -41,17 +41,17 @@ impl StoryInit {
         for (job, mut file, _) in self.units.borrow_mut().extract_if(.., |(job, _, until)| which(job, *until)) {
             let mut printed = OutputBuffer::default();
             printed.push(&[b'x'; 32 * 1024]);
-            file.output = printed.output();
+            file.output = printed.snapshot();
             let (exit_code, started_at) = ((end == JobEnd::Done).then_some(0), Some(START));
             file.summary = Some(JobSummary { exit_code, started_at, ..JobSummary::new(end, START) });
             // A process that dies here leaves no unit either.
-            let _ = JobFiles::open(&self.root).and_then(|files| files.write(job.order, &file));
+            let _ = JobFiles::open_or_create(&self.root).and_then(|files| files.write(job.order, &file));
         }
     }
 }
 
 impl JobRunner for StoryInit {
-    async fn job_units(&self) -> Result<JobUnits, Failure> {
+    async fn list_job_units(&self) -> Result<JobUnits, Failure> {
         self.end(JobEnd::Done, |_, until| until <= Instant::now());
         let live = self.units.borrow().iter().map(|(job, ..)| (job.unit_name(), job.order.to_string())).collect();
         Ok(JobUnits { live, shutting_down: false })
@@ -60,7 +60,7 @@ impl JobRunner for StoryInit {
     async fn start_job(&self, job: &Job) -> Result<(), Failure> {
         let (invocation_id, boot_id) = (job.order.to_string(), boot_id(&self.root)?);
         let start = JobStart { unit: job.unit_name(), invocation_id, boot_id, at: START, reboots: false };
-        if let Ok(file) = JobFiles::open(&self.root)?.claim(job.order, start) {
+        if let Ok(file) = JobFiles::open_or_create(&self.root)?.record_first_start(job.order, start) {
             self.ran.borrow_mut().push(job.order);
             self.units.borrow_mut().push((*job, file, Instant::now() + job.limits.time - Duration::from_secs(1)));
         }
@@ -84,7 +84,7 @@ impl Runner for StoryInit {
 }
 
 impl Directory for StoryInit {
-    async fn probe(&self, reader: &ReaderAccount) -> Result<(), LdapError> {
+    async fn check_reader_access(&self, reader: &ReaderAccount) -> Result<(), LdapError> {
         panic!("{} was not to be asked", reader.access.uri)
     }
 }

@@ -84,7 +84,7 @@ impl RawClient {
     }
 
     pub(crate) fn challenge_of(&self, scope: &Scope) -> Challenge {
-        self.world.controller().challenges.issue(scope, self.wire.from()).challenge()
+        self.world.controller().challenges.issue(scope, self.wire.from()).into_challenge()
     }
 
     /// Signs any text as a report.

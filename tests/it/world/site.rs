@@ -149,8 +149,8 @@ impl World {
         let serving = self.0.controller.borrow();
         let RunningController { controller, certificate, .. } = serving.as_ref().unwrap();
         // A failure is retried the next second.
-        let _ = controller.enrollment.request_endpoint_certificate(certificate.csr());
-        if let Ok(Some(answer)) = controller.enrollment.endpoint_answer() {
+        let _ = controller.enrollment.request_endpoint_certificate(certificate.csr_pem());
+        if let Ok(Some(answer)) = controller.enrollment.poll_endpoint_certificate() {
             let _ = certificate.install_if_better(&answer);
         }
         certificate.not_after().is_some()
@@ -213,7 +213,7 @@ impl World {
             let text = fs::read_to_string(self.path("worker.toml")).unwrap();
             let admission = self.path("admission.toml");
             let more = fs::read_to_string(admission).unwrap_or_default();
-            let config = Settings::parse(&format!("{text}{more}")).unwrap().resolve().unwrap();
+            let config = Settings::parse(&format!("{text}{more}")).unwrap().validate_and_resolve().unwrap();
             match Worker::open(config) {
                 Ok(worker) => enrolling.worker = Some(worker),
                 Err(error) => enrolling.trouble = Some(lucia_worker::error_chain(&error)),

@@ -1,6 +1,6 @@
 //! The audit: raw lines, and the same lines with a repaired chain.
 
-use lucia_people::audit::{AuditEntry, AuditView, verify};
+use lucia_people::audit::{AuditEntry, AuditView, verify_whole_log};
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::limits::{ANSWER_MAX, AUDIT_LINE_MAX};
 use lucia_proto::files::audit_chain::AuditChain;
@@ -19,13 +19,13 @@ pub(super) fn run(input: &[u8]) {
         let Ok(line) = lucia_people::audit::append_entry(&mut chain, entry) else { continue };
         lines += &line;
     }
-    assert_eq!(verify(lines.as_bytes(), Some(&chain)).unwrap(), chain, "{lines}");
+    assert_eq!(verify_whole_log(lines.as_bytes(), Some(&chain)).unwrap(), chain, "{lines}");
     check_chain(lines.as_bytes());
 }
 
 /// Checks that accepted input is a chain by an independent reader's hashes, and that no line can be dropped.
 fn check_chain(lines: &[u8]) {
-    let Ok(chain) = verify(lines, None) else { return };
+    let Ok(chain) = verify_whole_log(lines, None) else { return };
     let mut head = Digest::ZERO;
     let mut count = 0;
     for line in lines.split_inclusive(|byte| *byte == b'\n') {
@@ -42,8 +42,8 @@ fn check_chain(lines: &[u8]) {
     let each: Vec<&[u8]> = lines.split_inclusive(|byte| *byte == b'\n').collect();
     for at in 0..each.len().min(8) {
         let without = [&each[..at], &each[at + 1..]].concat().concat();
-        assert!(verify(&without, Some(&chain)).is_err(), "line {at} is missed by nobody");
+        assert!(verify_whole_log(&without, Some(&chain)).is_err(), "line {at} is missed by nobody");
         let twice = [&each[..=at], &each[at..]].concat().concat();
-        assert!(verify(&twice, Some(&chain)).is_err(), "line {at} twice");
+        assert!(verify_whole_log(&twice, Some(&chain)).is_err(), "line {at} twice");
     }
 }

@@ -5,7 +5,7 @@ use std::sync::LazyLock;
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::limits::{ANSWER_MAX, BUNDLE_ENTRIES_MAX};
 use lucia_proto::node::answer::{AnswerExpectation, SignedAnswer};
-use lucia_proto::pki::bundle::{SignedBundle, VerifiedBundle, accept};
+use lucia_proto::pki::bundle::{SignedBundle, VerifiedBundle, accept_unless_rollback};
 use lucia_proto::pki::key::NodePublicKey;
 use serde_json::Value;
 
@@ -40,7 +40,7 @@ fn check_bundle(signed: &SignedBundle) {
             assert!(keys.len() <= BUNDLE_ENTRIES_MAX);
         }
     };
-    is("workers", verified.workers());
+    is("workers", verified.worker_keys());
     is("release_keys", verified.release_keys());
     assert_eq!(list("issuing_cas").len(), verified.issuing_cas().count());
     for (text, der) in list("issuing_cas").iter().zip(verified.issuing_cas()) {
@@ -57,7 +57,7 @@ fn check_bundle(signed: &SignedBundle) {
 
 /// Checks that the version only increases.
 fn check_version_increases(verified: &VerifiedBundle) {
-    let taken = accept(Some(&KNOWN), verified.clone()).is_ok();
+    let taken = accept_unless_rollback(Some(&KNOWN), verified.clone()).is_ok();
     let version = verified.bundle().version;
     assert_eq!(taken, version > 5 || (version == 5 && *verified == *KNOWN), "version {version}");
 }
@@ -82,7 +82,7 @@ fn check_answer(signed: &SignedAnswer) {
         ("taskId", NODE.task_id.as_str()),
         ("hostname", NODE.hostname.as_str()),
         ("csrSha256", csr_sha256.to_string().as_str()),
-        ("certificatePem", accepted.leaf().pem().as_str()),
+        ("certificatePem", accepted.leaf().chain_pem().as_str()),
     ] {
         assert_eq!(value[field].as_str(), Some(want), "{field}");
     }
@@ -91,5 +91,5 @@ fn check_answer(signed: &SignedAnswer) {
     let present = directory.iter().filter(|name| !value[**name].is_null()).count();
     assert!(present == 0 || present == directory.len(), "half a directory");
     assert_eq!(accepted.chain().leaf_sha256(), accepted.leaf().sha256());
-    assert_eq!(accepted.bundle().signed(), &accepted.answer().bundle);
+    assert_eq!(accepted.bundle().signed(), &accepted.payload().bundle);
 }

@@ -51,7 +51,7 @@ fn to_pem_chain(chain: &[Vec<u8>]) -> String {
 fn check_chain(text: &str) {
     let Ok(parsed) = Leaf::parse(text) else { return };
     let Ok(leaf) = parsed.check(&NODE.rules()) else { return };
-    assert_eq!(Leaf::parse(&leaf.pem()).unwrap().check(&NODE.rules()).unwrap(), leaf);
+    assert_eq!(Leaf::parse(&leaf.chain_pem()).unwrap().check(&NODE.rules()).unwrap(), leaf);
     let der = first_der(&leaf);
     // A leaf may follow every rule and have no valid signature; chain verification rejects that.
     let other = X509Certificate::from_der(&der);
@@ -60,23 +60,23 @@ fn check_chain(text: &str) {
         assert_leaf_of_node(&leaf, other);
     }
     let roots = std::slice::from_ref(&*ROOT);
-    if let Ok(chain) = chain::verify(&leaf, roots, NOW, Usage::Client) {
+    if let Ok(chain) = chain::verify_leaf_chain(&leaf, roots, NOW, Usage::Client) {
         assert!(other.is_ok(), "{other:?}");
         assert!(leaf.not_before() <= NOW && NOW <= chain.not_after() && chain.not_after() <= leaf.not_after());
-        let count = leaf.pem().matches("-----BEGIN").count();
+        let count = leaf.chain_pem().matches("-----BEGIN").count();
         assert!((2..=CHAIN_CERTIFICATES_MAX).contains(&count), "{count} certificates");
         // It expires at the stated time.
         let after = chain.not_after().plus(std::time::Duration::from_secs(1));
-        assert!(chain::verify(&leaf, roots, after, Usage::Client).is_err());
+        assert!(chain::verify_leaf_chain(&leaf, roots, after, Usage::Client).is_err());
     }
-    if chain::verify(&leaf, roots, NOW, Usage::Server).is_ok() {
+    if chain::verify_leaf_chain(&leaf, roots, NOW, Usage::Server).is_ok() {
         let (_, other) = other.unwrap();
         assert!(other.extended_key_usage().unwrap().unwrap().value.server_auth);
     }
 }
 
 fn first_der(leaf: &CheckedLeaf) -> Vec<u8> {
-    let text = leaf.pem();
+    let text = leaf.chain_pem();
     let end = text.match_indices("-----END CERTIFICATE-----\n").next().unwrap();
     lucia_proto::base::pem::decode_one(&text[..end.0 + end.1.len()], LABEL, usize::MAX).unwrap()
 }

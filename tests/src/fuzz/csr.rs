@@ -45,7 +45,7 @@ fn check_resigned(der: &[u8]) {
 }
 
 fn check_csr(text: &str) {
-    if let Ok(checked) = csr::check(text, &NODE.node_id, &NODE.hostname, &NODE.fingerprint) {
+    if let Ok(checked) = csr::check_node(text, &NODE.node_id, &NODE.hostname, &NODE.fingerprint) {
         assert_eq!(checked.public_key(), NODE.key.public());
         let names = [GeneralName::DNSName(NODE.hostname.as_str())];
         assert_matches_template(&checked, NODE.node_id.as_str(), &names, &NODE.csr());
@@ -55,7 +55,7 @@ fn check_csr(text: &str) {
         // Only our own keys can sign here.
         let signer = [&NODE.key, &*ENDPOINT_KEY].into_iter().find(|key| key.public() == request.public_key());
         let general = [GeneralName::DNSName("controller.test"), GeneralName::IPAddress(&[127, 0, 0, 1])];
-        let built = signer.map(|key| csr::build_endpoint(&NAMES, key)).unwrap();
+        let built = signer.map(|key| csr::build_endpoint_pem(&NAMES, key)).unwrap();
         assert_matches_template(request, "controller.test", &general, &built);
     }
 }

@@ -37,9 +37,9 @@ fn check_freshness(signed: &SignedFreshness) {
     let take = |fresh: &mut Freshness| fresh.accept_answer(signed, &WORLD.bundle, &WORLD.fleet, node);
     let mut fresh = Freshness::default();
     assert!(take(&mut fresh).is_err(), "nobody asked");
-    let _ = fresh.next_request(node, &RANDOM, REQUESTED_AT);
+    let _ = fresh.request_if_due(node, &RANDOM, REQUESTED_AT);
     if take(&mut fresh).is_err() {
-        assert_eq!(fresh.time(REQUESTED_AT), None, "refused, and believed");
+        assert_eq!(fresh.worker_time(REQUESTED_AT), None, "refused, and believed");
         return;
     }
     let value: Value = serde_json::from_slice(signed.parts().payload()).unwrap();
@@ -50,14 +50,14 @@ fn check_freshness(signed: &SignedFreshness) {
     ] {
         assert_eq!(value[field].as_str(), Some(want.as_str()), "{field}");
     }
-    let time = fresh.time(REQUESTED_AT).unwrap();
+    let time = fresh.worker_time(REQUESTED_AT).unwrap();
     assert_eq!(value["time"].as_str(), Some(time.now().to_string().as_str()));
     assert_eq!(value["bundleVersion"].as_u64(), Some(time.bundle_version()));
     assert_eq!(value["rosterVersion"].as_u64(), Some(time.roster_version()));
     // It ages from the time of the question, expires after a day, and is invalid before it was requested.
-    let later = fresh.time(REQUESTED_AT + Duration::from_secs(3600)).unwrap();
+    let later = fresh.worker_time(REQUESTED_AT + Duration::from_secs(3600)).unwrap();
     assert_eq!(later.now(), time.now().plus(Duration::from_secs(3600)));
-    assert_eq!(fresh.time(REQUESTED_AT + FRESHNESS_MAX), None);
-    assert_eq!(fresh.time(Duration::ZERO), None);
+    assert_eq!(fresh.worker_time(REQUESTED_AT + FRESHNESS_MAX), None);
+    assert_eq!(fresh.worker_time(Duration::ZERO), None);
     assert!(matches!(take(&mut fresh), Err(FreshnessError::NotRequested)), "taken twice");
 }

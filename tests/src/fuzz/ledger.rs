@@ -73,8 +73,8 @@ fn check_ledger(bytes: &[u8], [place, other]: &[LedgerDir; 2]) {
     // An unterminated last line does not count.
     let whole = bytes.iter().rposition(|byte| *byte == b'\n').map_or(0, |end| end + 1);
     let lines: Vec<&[u8]> = bytes[..whole].split_inclusive(|byte| *byte == b'\n').collect();
-    assert_eq!(u64::try_from(lines.len()).unwrap(), ledger.records().lines());
-    assert_eq!(ledger.head(), Digest::of(lines.last().unwrap()));
+    assert_eq!(u64::try_from(lines.len()).unwrap(), ledger.records().line_count());
+    assert_eq!(ledger.head_hash(), Digest::of(lines.last().unwrap()));
     let mut head = Digest::ZERO;
     let mut read = Vec::new();
     for (at, line) in lines.iter().enumerate() {
@@ -91,7 +91,7 @@ fn check_ledger(bytes: &[u8], [place, other]: &[LedgerDir; 2]) {
         let Some((_, Entry::Initialised { root })) = read.first() else { panic!("{:?}", read.first()) };
         Ledger::create(&other.1, *root, read[0].0).unwrap();
         let mut again = Ledger::load(&other.1).unwrap();
-        let mut transaction = again.begin(&other.1, Ledger::try_lock(&other.1).unwrap()).unwrap();
+        let mut transaction = again.begin_transaction(&other.1, Ledger::try_lock(&other.1).unwrap()).unwrap();
         for (at, entry) in &read[1..] {
             transaction.add(*at, entry.clone()).unwrap();
         }
@@ -102,9 +102,9 @@ fn check_ledger(bytes: &[u8], [place, other]: &[LedgerDir; 2]) {
 
     // On append, a torn tail is dropped and reported, and everything else stays.
     let mut ledger = ledger;
-    ledger.begin(&place.1, Ledger::try_lock(&place.1).unwrap()).unwrap().commit().unwrap();
+    ledger.begin_transaction(&place.1, Ledger::try_lock(&place.1).unwrap()).unwrap().commit().unwrap();
     let torn = u64::from(whole < bytes.len());
-    assert_eq!(ledger.records().lines(), u64::try_from(lines.len()).unwrap() + torn);
+    assert_eq!(ledger.records().line_count(), u64::try_from(lines.len()).unwrap() + torn);
     let now = std::fs::read(place.0.join("ledger.jsonl")).unwrap();
     assert!(now.starts_with(&bytes[..whole]), "a line of the ledger changed");
     assert_eq!(now.last(), Some(&b'\n'));

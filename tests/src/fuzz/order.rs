@@ -54,7 +54,7 @@ pub(super) fn run(input: &[u8]) {
 fn signed(head_json: &str, body: &str) -> SignedOrder {
     let alice = &WORLD.alice;
     let text = alice.key.sign(["lucia-intent-v1\n", head_json].concat().as_bytes()).to_text();
-    let signature = OrderSignature::with_key(alice.id.clone(), alice.key.public().fingerprint(), text);
+    let signature = OrderSignature::from_owner_key(alice.id.clone(), alice.key.public().fingerprint(), text);
     SignedOrder { head_json: head_json.to_owned(), body: body.to_owned(), signatures: vec![signature] }
 }
 
@@ -70,10 +70,13 @@ fn check_key(key: &SshKey) {
 /// Checks that the text shown before signing is complete, and has nothing that a terminal would interpret.
 fn check_draft(draft: &Draft) {
     let Ok(read) = draft.parse() else { return };
-    let words = read.describe();
+    let words = read.description_lines();
     assert!(!words.is_empty());
     assert!(words.iter().all(|line| !line.chars().any(char::is_control)), "{words:?}");
-    assert_eq!(read.code(), lucia_proto::orders::OrderId::from_head_json(&draft.head_json).code());
+    assert_eq!(
+        read.verification_code(),
+        lucia_proto::orders::OrderId::from_head_json(&draft.head_json).verification_code()
+    );
 }
 
 /// Checks that an accepted order is for this node and fleet, current, and signed by an owner, and that it is accepted
@@ -81,7 +84,7 @@ fn check_draft(draft: &Draft) {
 fn check_order(order: &SignedOrder) {
     let Ok(parsed) = OrderHead::parse(&order.head_json) else { return };
     let checker = WORLD.check_context(parsed.kind);
-    let Ok(verified) = order.check(&checker) else { return };
+    let Ok(verified) = order.verify(&checker) else { return };
     let head: Value = serde_json::from_str(&order.head_json).unwrap();
     assert_eq!(head["fleet"].as_str(), Some(WORLD.fleet.to_string().as_str()));
     let names = head["nodes"].as_array().unwrap();
@@ -98,11 +101,11 @@ fn check_order(order: &SignedOrder) {
     }
     for changed in [format!("{} ", order.head_json), order.head_json.replacen('{', "{ ", 1)] {
         let changed = SignedOrder { head_json: changed, ..order.clone() };
-        assert!(changed.check(&checker).is_err(), "one byte more, and still signed");
+        assert!(changed.verify(&checker).is_err(), "one byte more, and still signed");
     }
     let mut memory = WORLD.memory.clone();
-    let executed = memory.remember(verified).unwrap();
+    let executed = memory.record_for_execution(verified).unwrap();
     assert_eq!(executed.id(), order.id());
     let again = lucia_proto::orders::CheckContext { memory: &memory, ..checker };
-    assert!(order.check(&again).is_err(), "carried out twice");
+    assert!(order.verify(&again).is_err(), "carried out twice");
 }

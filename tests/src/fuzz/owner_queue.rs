@@ -22,16 +22,19 @@ macro_rules! file {
 
 pub(super) fn run(input: &[u8]) {
     if let Ok(name) = std::str::from_utf8(input)
-        && let Some(of) = OwnerFile::from_name(name)
+        && let Some(of) = OwnerFile::from_file_name(name)
     {
-        assert_eq!(of.name(), name, "two names of one file");
+        assert_eq!(of.file_name(), name, "two names of one file");
         assert!(name.bytes().all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'.')), "{name:?}");
     }
     file!(FreshnessRequest, input);
     file!(FreshnessFile, input);
     file!(OrderAnswerFile, input);
     if let Some(order) = file!(SignedOrder, input) {
-        assert_eq!(OwnerFile::from_name(&OwnerFile::Order(order.id()).name()), Some(OwnerFile::Order(order.id())));
+        assert_eq!(
+            OwnerFile::from_file_name(&OwnerFile::Order(order.id()).file_name()),
+            Some(OwnerFile::Order(order.id()))
+        );
     }
     if let Some(ApplicationFile { application, .. }) = file!(ApplicationFile, input) {
         check_application(&application);
@@ -41,8 +44,8 @@ pub(super) fn run(input: &[u8]) {
 
 /// Checks that the applicant holds the key, and applies under only this name.
 fn check_application(application: &Application) {
-    let Ok(key) = application.verify() else { return };
+    let Ok(key) = application.verify_key_possession() else { return };
     assert_eq!(key.to_pem().trim_end(), application.public_key_pem.trim_end());
     let renamed = Application { name: "somebody".parse().unwrap(), ..application.clone() };
-    assert!(renamed.verify().is_err() || renamed.name == application.name, "a name that nobody signed");
+    assert!(renamed.verify_key_possession().is_err() || renamed.name == application.name, "a name that nobody signed");
 }

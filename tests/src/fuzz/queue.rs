@@ -52,7 +52,7 @@ pub(super) fn run(input: &[u8]) {
         check_agreement(&REQUEST, &journal);
         // The chain of events must verify.
         if let Some(last) = journal.events.last() {
-            assert_eq!(journal.head_after(last.sequence), Some(journal.chain_head));
+            assert_eq!(journal.chain_head_after(last.sequence), Some(journal.chain_head));
             assert_eq!(last.sequence, journal.last_event_id);
         }
     }

@@ -5,7 +5,7 @@ use std::sync::LazyLock;
 
 use lucia_proto::base::limits::{ANSWER_MAX, OWNERS_MAX};
 use lucia_proto::owners::owner::{KeyUse, Role};
-use lucia_proto::owners::roster::{SignedRoster, TakenRoster, VerifiedRoster, accept};
+use lucia_proto::owners::roster::{SignedRoster, TakenRoster, VerifiedRoster, accept_unless_rollback};
 use lucia_proto::pki::key::NodePublicKey;
 use serde_json::Value;
 
@@ -51,22 +51,22 @@ fn check_roster(signed: &SignedRoster) {
             let print = NodePublicKey::from_pem(key["publicKeyPem"].as_str().unwrap()).unwrap().fingerprint();
             assert!(seen.insert(print.to_string()), "a key of two");
             let is_owners = key["use"] == "owner-key";
-            assert_eq!(roster.key(&known.id, &print, KeyUse::OwnerKey).is_some(), is_owners);
-            assert_eq!(roster.key(&known.id, &print, KeyUse::OrderPasskey).is_some(), !is_owners);
+            assert_eq!(roster.key_for_use(&known.id, &print, KeyUse::OwnerKey).is_some(), is_owners);
+            assert_eq!(roster.key_for_use(&known.id, &print, KeyUse::OrderPasskey).is_some(), !is_owners);
             assert_eq!(roster.find_owner_key(&print).map(|(owner, _)| &owner.id), is_owners.then_some(&known.id));
         }
     }
-    assert_eq!(roster.has_owner(), orders);
+    assert_eq!(roster.has_member_with_owner_role(), orders);
     for kind in lucia_proto::orders::OrderKind::ALL {
         let named = value["pageKinds"].as_array().is_some_and(|kinds| kinds.iter().any(|one| one == kind.as_str()));
-        assert_eq!(roster.page_origin(*kind).is_some(), named, "{kind:?}");
+        assert_eq!(roster.passkey_origin_for(*kind).is_some(), named, "{kind:?}");
     }
     check_version_increases(&roster);
 }
 
 /// Checks that the version only increases, and identifies one roster.
 fn check_version_increases(roster: &VerifiedRoster) {
-    let same = roster.mark() == CURRENT.mark();
-    let taken = accept(Some(&CURRENT), roster.clone(), &WORLD.bundle).is_ok();
-    assert_eq!(taken, same || roster.version() > CURRENT.mark().version, "version {}", roster.version());
+    let same = roster.version_mark() == CURRENT.version_mark();
+    let taken = accept_unless_rollback(Some(&CURRENT), roster.clone(), &WORLD.bundle).is_ok();
+    assert_eq!(taken, same || roster.version() > CURRENT.version_mark().version, "version {}", roster.version());
 }

@@ -32,13 +32,13 @@ pub(super) fn run(input: &[u8]) {
         });
     }
     if let Some(form) = parse_and_cross_check::<PasskeyForm>(input, HOST_BODY_MAX)
-        && let Ok(key) = form.key()
+        && let Ok(key) = form.parse_public_key()
     {
         assert_eq!(key.der(), form.public_key, "one key has one form");
         let mut other = form.clone();
         other.public_key.clear();
-        assert!(other.key().is_err());
-        assert_ne!(other.code(), form.code());
+        assert!(other.parse_public_key().is_err());
+        assert_ne!(other.verification_code(), form.verification_code());
     }
     let good = [Digest::of(b"controller.test").as_bytes(), &[5, 0, 0, 0, 7][..]].concat();
     if let Ok(text) = std::str::from_utf8(input) {
@@ -57,7 +57,7 @@ fn id() -> ChallengeId {
 }
 
 fn expected_challenge() -> [u8; 32] {
-    lucia_people::sign_in::challenge(&id(), &nonce())
+    lucia_people::sign_in::passkey_challenge(&id(), &nonce())
 }
 
 fn sign_in(authenticator_data: Vec<u8>, client_data_json: &str) -> SignIn {
@@ -76,11 +76,11 @@ fn check_sign_in(sign_in: &SignIn) {
     // It can never sign an order, since the passkey is in no roster.
     let order = WORLD.order(OrderKind::SshKey);
     let signature =
-        OrderSignature::with_passkey(WORLD.alice.id.clone(), PASSKEY.public().fingerprint(), sign_in.assertion.clone());
+        OrderSignature::from_passkey(WORLD.alice.id.clone(), PASSKEY.public().fingerprint(), sign_in.assertion.clone());
     assert!(order.check_signature(&signature, OrderKind::SshKey, &WORLD.roster).is_err(), "an order by a sign-in");
     let Ok(()) = sign_in.verify(&nonce(), PASSKEY.public(), &origin) else { return };
     let value: Value = serde_json::from_str(&sign_in.assertion.client_data_json).unwrap();
-    let challenge = lucia_people::sign_in::challenge(&sign_in.challenge_id, &nonce());
+    let challenge = lucia_people::sign_in::passkey_challenge(&sign_in.challenge_id, &nonce());
     let challenge = base64::Engine::encode(&base64::engine::general_purpose::URL_SAFE_NO_PAD, challenge);
     for (field, want) in [("type", "webauthn.get"), ("challenge", &challenge), ("origin", origin.as_str())] {
         assert_eq!(value[field].as_str(), Some(want), "{field}");

@@ -46,7 +46,7 @@ impl CaBackoff {
 
     /// Returns the current problem with the CA as a whole, if any.
     #[must_use]
-    pub fn outage(&self) -> Option<&str> {
+    pub fn outage_reason(&self) -> Option<&str> {
         self.global.as_ref().map(|pause| pause.reason.as_str())
     }
 
@@ -55,7 +55,7 @@ impl CaBackoff {
     /// # Errors
     /// [`CaError::BackingOff`]: it is left alone just now. [`CaError::QuotaExhausted`]: it had its questions of this turn.
     pub fn check_allowed(&self, ca: &dyn Ca, subject: &str, now: UnixTime) -> Result<(), CaError> {
-        if ca.trust() == Trust::Own {
+        if ca.trust_level() == Trust::Own {
             return Ok(());
         }
         for pause in self.global.iter().chain(self.by_subject.get(subject)) {
@@ -71,7 +71,7 @@ impl CaBackoff {
     ///
     /// # Errors
     /// As [`CaBackoff::check_allowed`], or the call's own error.
-    pub fn call<T>(
+    pub fn call_if_allowed<T>(
         &mut self,
         ca: &dyn Ca,
         subject: &str,
@@ -79,7 +79,7 @@ impl CaBackoff {
         request: impl FnOnce(&dyn Ca) -> Result<T, CaError>,
     ) -> Result<T, CaError> {
         self.check_allowed(ca, subject, now)?;
-        if ca.trust() == Trust::Own {
+        if ca.trust_level() == Trust::Own {
             return request(ca);
         }
         self.requests += 1;
@@ -104,12 +104,11 @@ impl CaBackoff {
     }
 }
 
-fn next_pause(before: Option<&Pause>, error: &CaError, now: UnixTime) -> Pause {
-    let length = before.map_or(PAUSE, |pause| (pause.length * 2).min(PAUSE_MAX));
+fn next_pause(previous: Option<&Pause>, error: &CaError, now: UnixTime) -> Pause {
+    let length = previous.map_or(PAUSE, |pause| (pause.length * 2).min(PAUSE_MAX));
     Pause { until: now.plus(length), length, reason: error_chain(error) }
 }
 
-/// Returns whether the failure affects the whole CA rather than one request.
 fn affects_whole_ca(error: &CaError) -> bool {
     match error {
         CaError::Step(error) => !matches!(error, StepError::Refused { .. }),

@@ -29,24 +29,24 @@ pub trait Ca {
     ///
     /// # Errors
     /// As [`Ca::sign_node`].
-    fn sign_server(&self, csr: &ServerCsr, lifetime: Duration, now: UnixTime) -> Result<Issued, CaError>;
+    fn sign_server(&self, csr: &ServerCsr, lifetime: Duration, now: UnixTime) -> Result<IssuedCertificate, CaError>;
 
     /// Returns the latest expiry that this CA can issue.
     fn not_after(&self) -> UnixTime {
-        self.issuing().not_after
+        self.issuing_certificate().not_after
     }
 
     /// The issuing CA, which the bundle must name.
-    fn issuing(&self) -> &IssuingCert;
+    fn issuing_certificate(&self) -> &IssuingCert;
 
     /// Describes the CA for people, after checking that an external one responds.
     ///
     /// # Errors
     /// The CA does not respond.
-    fn health(&self) -> Result<String, CaError>;
+    fn check_health(&self) -> Result<String, CaError>;
 
     /// Returns whether its certificates are signed by another program.
-    fn trust(&self) -> Trust;
+    fn trust_level(&self) -> Trust;
 }
 
 /// How far a CA's output is trusted.
@@ -71,7 +71,7 @@ pub struct PemChain {
 
 /// A certificate that was checked against the rules for its node or server.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Issued {
+pub struct IssuedCertificate {
     /// The certificate and its intermediates, as PEM.
     pub pem: String,
     /// Serial number in lower-case hex.
@@ -80,7 +80,7 @@ pub struct Issued {
     pub not_after: UnixTime,
 }
 
-impl Issued {
+impl IssuedCertificate {
     /// Combines a checked certificate with its chain.
     #[must_use]
     pub fn new(leaf: &CheckedLeaf, pem: String) -> Self {
@@ -170,7 +170,7 @@ impl IssuingCert {
     ///
     /// # Errors
     /// [`CaError::Issuing`].
-    pub fn read(pem: &str) -> Result<Self, CaError> {
+    pub fn from_pem(pem: &str) -> Result<Self, CaError> {
         let certificate = Certificate::from_pem(pem).map_err(|_| CaError::Issuing)?;
         let tbs = certificate.tbs_certificate();
         Ok(Self {

@@ -16,8 +16,8 @@ use rcgen::{
 };
 use time::OffsetDateTime;
 
-use super::contract::{Ca, CaError, Issued, IssuingCert, PemChain, Trust};
-use super::issuing::check_server;
+use super::contract::{Ca, CaError, IssuedCertificate, IssuingCert, PemChain, Trust};
+use super::issuing::check_server_matches_csr;
 use super::server::ServerCsr;
 
 /// 20 years of 365.25 days.
@@ -58,11 +58,11 @@ impl PublicKeyData for SubjectKey<'_> {
 ///
 /// # Errors
 /// Random bytes are unavailable, or the certificate cannot be signed.
-pub fn make_root(now: UnixTime) -> Result<CaKeyPair, CaError> {
-    let key = new_key()?;
+pub fn generate_root_ca(now: UnixTime) -> Result<CaKeyPair, CaError> {
+    let key = generate_key()?;
     let mut params = ca_params("Lucia Nodes root", now, ROOT_LIFETIME)?;
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(1));
-    let signer = signer(&key)?;
+    let signer = to_rcgen_key_pair(&key)?;
     let pem = params.self_signed(&signer).map_err(CaError::Sign)?.pem();
     Ok(CaKeyPair { key, pem })
 }
@@ -70,10 +70,10 @@ pub fn make_root(now: UnixTime) -> Result<CaKeyPair, CaError> {
 /// Creates an issuing CA, signed by the root and valid from `now` for two years.
 ///
 /// # Errors
-/// As [`make_root`].
-pub fn make_issuing(root: &CaKeyPair, now: UnixTime) -> Result<CaKeyPair, CaError> {
-    let key = new_key()?;
-    let issuer = Issuer::from_ca_cert_pem(&root.pem, signer(&root.key)?).map_err(CaError::Sign)?;
+/// As [`generate_root_ca`].
+pub fn generate_issuing_ca(root: &CaKeyPair, now: UnixTime) -> Result<CaKeyPair, CaError> {
+    let key = generate_key()?;
+    let issuer = Issuer::from_ca_cert_pem(&root.pem, to_rcgen_key_pair(&root.key)?).map_err(CaError::Sign)?;
     // The year distinguishes issuing CAs under the same root.
     let year = now.to_string().chars().take(4).collect::<String>();
     let mut params = ca_params(&format!("Lucia Nodes issuing CA {year}"), now, ISSUING_LIFETIME)?;
@@ -86,11 +86,11 @@ pub fn make_issuing(root: &CaKeyPair, now: UnixTime) -> Result<CaKeyPair, CaErro
 ///
 /// # Errors
 /// [`CaError::Random`].
-pub(crate) fn new_key() -> Result<PrivateKey, CaError> {
+pub(crate) fn generate_key() -> Result<PrivateKey, CaError> {
     random::key().map_err(|_| CaError::Random)
 }
 
-fn signer(key: &PrivateKey) -> Result<KeyPair, CaError> {
+fn to_rcgen_key_pair(key: &PrivateKey) -> Result<KeyPair, CaError> {
     let pem = key.to_pem().map_err(|_| CaError::Key)?;
     KeyPair::from_pem(&pem).map_err(CaError::Sign)
 }
@@ -103,7 +103,7 @@ fn ca_params(name: &str, now: UnixTime, lifetime: Duration) -> Result<Certificat
 }
 
 /// A common name in UTF-8, a lifetime, a random serial number, and nothing else.
-fn base_params(common_name: &str, from: UnixTime, to: UnixTime) -> Result<CertificateParams, CaError> {
+fn base_params(common_name: &str, not_before: UnixTime, not_after: UnixTime) -> Result<CertificateParams, CaError> {
     let mut serial = *random::bytes::<16>().map_err(|_| CaError::Random)?;
     // Positive, and always 16 bytes.
     let [first, ..] = &mut serial;
@@ -112,13 +112,13 @@ fn base_params(common_name: &str, from: UnixTime, to: UnixTime) -> Result<Certif
     params.distinguished_name = DistinguishedName::new();
     params.distinguished_name.push(DnType::CommonName, common_name);
     params.serial_number = Some(SerialNumber::from_slice(&serial));
-    params.not_before = date(from);
-    params.not_after = date(to);
+    params.not_before = to_offset_date_time(not_before);
+    params.not_after = to_offset_date_time(not_after);
     params.use_authority_key_identifier_extension = true;
     Ok(params)
 }
 
-fn date(at: UnixTime) -> OffsetDateTime {
+fn to_offset_date_time(at: UnixTime) -> OffsetDateTime {
     let secs = i64::try_from(at.secs()).unwrap_or(i64::MAX);
     // Every UnixTime is before the year 10000, which this type can hold.
     OffsetDateTime::from_unix_timestamp(secs).unwrap_or(OffsetDateTime::UNIX_EPOCH)
@@ -133,8 +133,8 @@ impl EmbeddedCa {
     ///
     /// # Errors
     /// [`CaError::Issuing`], [`CaError::Key`]. The bundle check verifies that the root signed it.
-    pub fn open(pem: &str, key_pem: &str) -> Result<Self, CaError> {
-        let issuing = IssuingCert::read(pem)?;
+    pub fn from_pem(pem: &str, key_pem: &str) -> Result<Self, CaError> {
+        let issuing = IssuingCert::from_pem(pem)?;
         let key = KeyPair::from_pem(key_pem).map_err(|_| CaError::Key)?;
         if key.subject_public_key_info() != issuing.spki {
             return Err(CaError::Key);
@@ -168,7 +168,7 @@ impl Ca for EmbeddedCa {
         Ok(PemChain { leaf: leaf.pem(), issuers: self.issuing.pem.clone() })
     }
 
-    fn sign_server(&self, csr: &ServerCsr, lifetime: Duration, now: UnixTime) -> Result<Issued, CaError> {
+    fn sign_server(&self, csr: &ServerCsr, lifetime: Duration, now: UnixTime) -> Result<IssuedCertificate, CaError> {
         if now > self.issuing.not_after {
             return Err(CaError::Ended { not_after: self.issuing.not_after });
         }
@@ -177,23 +177,23 @@ impl Ca for EmbeddedCa {
             EndpointName::Ip(address) => Ok(SanType::IpAddress(*address)),
         });
         let names = names.collect::<Result<Vec<_>, _>>()?;
-        let common_name = csr.names().first().to_string();
+        let common_name = csr.names().common_name().to_string();
         let from = now.minus(LEAF_BACKDATE);
         let to = from.plus(lifetime).min(self.issuing.not_after);
         let leaf = self.sign_leaf(csr.key(), &common_name, names, ExtendedKeyUsagePurpose::ServerAuth, from..=to)?;
-        let (serial, not_after) = check_server(leaf.der(), csr)?;
-        Ok(Issued { pem: format!("{}{}", leaf.pem(), self.issuing.pem), serial, not_after })
+        let (serial, not_after) = check_server_matches_csr(leaf.der(), csr)?;
+        Ok(IssuedCertificate { pem: format!("{}{}", leaf.pem(), self.issuing.pem), serial, not_after })
     }
 
-    fn issuing(&self) -> &IssuingCert {
+    fn issuing_certificate(&self) -> &IssuingCert {
         &self.issuing
     }
 
-    fn health(&self) -> Result<String, CaError> {
+    fn check_health(&self) -> Result<String, CaError> {
         Ok("embedded".to_owned())
     }
 
-    fn trust(&self) -> Trust {
+    fn trust_level(&self) -> Trust {
         Trust::Own
     }
 }

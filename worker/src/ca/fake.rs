@@ -41,19 +41,25 @@ impl Ca for FakeCa {
         self.next_response(node.node_id.as_str())
     }
 
-    fn sign_server(&self, csr: &ServerCsr, lifetime: Duration, now: UnixTime) -> Result<Issued, CaError> {
-        verify_server_leaf(&self.next_response(&csr.names().first().to_string())?, csr, &self.issuing, lifetime, now)
+    fn sign_server(&self, csr: &ServerCsr, lifetime: Duration, now: UnixTime) -> Result<IssuedCertificate, CaError> {
+        verify_server_leaf(
+            &self.next_response(&csr.names().common_name().to_string())?,
+            csr,
+            &self.issuing,
+            lifetime,
+            now,
+        )
     }
 
-    fn issuing(&self) -> &IssuingCert {
+    fn issuing_certificate(&self) -> &IssuingCert {
         &self.issuing
     }
 
-    fn health(&self) -> Result<String, CaError> {
+    fn check_health(&self) -> Result<String, CaError> {
         Ok("scripted".to_owned())
     }
 
-    fn trust(&self) -> Trust {
+    fn trust_level(&self) -> Trust {
         Trust::Foreign
     }
 }

@@ -10,7 +10,7 @@ use x509_cert::der::asn1::ObjectIdentifier;
 use x509_cert::der::{Decode as _, Encode as _};
 use x509_cert::ext::pkix::ExtendedKeyUsage;
 
-use super::contract::{CaError, Issued, IssuingCert, PemChain, certificate_ders};
+use super::contract::{CaError, IssuedCertificate, IssuingCert, PemChain, certificate_ders};
 use super::server::{SUBJECT_ALT_NAME, ServerCsr};
 
 /// `extKeyUsage`.
@@ -26,19 +26,20 @@ pub(super) fn verify_server_leaf(
     issuing: &IssuingCert,
     lifetime: Duration,
     now: UnixTime,
-) -> Result<Issued, CaError> {
+) -> Result<IssuedCertificate, CaError> {
     let wrong = |field| CaError::Server { field };
     let pem = format!("{}{}", chain.leaf, chain.issuers);
     let blocks = certificate_ders(&pem);
     let (leaf, issuers) = blocks.split_first().ok_or_else(|| wrong("encoding"))?;
-    let (serial, not_after) = check_server(leaf, csr)?;
+    let (serial, not_after) = check_server_matches_csr(leaf, csr)?;
     let certificate = Certificate::from_der(leaf).map_err(|_| wrong("encoding"))?;
     let tbs = certificate.tbs_certificate();
     let not_before = UnixTime::from_secs(tbs.validity().not_before.to_unix_duration().as_secs());
     if not_before > now.plus(LEAF_BACKDATE) || not_after < now || not_after > now.plus(lifetime).plus(LEAF_BACKDATE) {
         return Err(wrong("validity"));
     }
-    let usage = extension(&certificate, EXTENDED_KEY_USAGE).and_then(|value| ExtendedKeyUsage::from_der(value).ok());
+    let usage =
+        extension_value(&certificate, EXTENDED_KEY_USAGE).and_then(|value| ExtendedKeyUsage::from_der(value).ok());
     if !usage.is_some_and(|usage| usage.0.contains(&SERVER_AUTH)) {
         return Err(wrong("extKeyUsage"));
     }
@@ -49,7 +50,7 @@ pub(super) fn verify_server_leaf(
         (Ok(text), Some(signature)) => key.verify_der(&text, signature).is_ok(),
         _ => false,
     };
-    if is_ours && is_signed { Ok(Issued { pem, serial, not_after }) } else { Err(CaError::WrongIssuer) }
+    if is_ours && is_signed { Ok(IssuedCertificate { pem, serial, not_after }) } else { Err(CaError::WrongIssuer) }
 }
 
 /// Returns a certificate's lifetime in whole hours, or 0 if it is unreadable or ends before it starts.
@@ -62,8 +63,7 @@ pub(super) fn lifetime_hours(chain: &str) -> u64 {
     })
 }
 
-/// Checks that a server certificate has exactly the requested key and names.
-pub(super) fn check_server(der: &[u8], csr: &ServerCsr) -> Result<(String, UnixTime), CaError> {
+pub(super) fn check_server_matches_csr(der: &[u8], csr: &ServerCsr) -> Result<(String, UnixTime), CaError> {
     let wrong = |field| CaError::Server { field };
     let leaf = Certificate::from_der(der).map_err(|_| wrong("encoding"))?;
     let tbs = leaf.tbs_certificate();
@@ -71,14 +71,14 @@ pub(super) fn check_server(der: &[u8], csr: &ServerCsr) -> Result<(String, UnixT
     if key != csr.key().der() {
         return Err(wrong("subjectPublicKey"));
     }
-    if !extension(&leaf, SUBJECT_ALT_NAME).is_some_and(|value| csr.matches_san(value)) {
+    if !extension_value(&leaf, SUBJECT_ALT_NAME).is_some_and(|value| csr.matches_san(value)) {
         return Err(wrong("subjectAltName"));
     }
     let serial = tbs.serial_number().as_bytes().iter().map(|byte| format!("{byte:02x}")).collect();
     Ok((serial, UnixTime::from_secs(tbs.validity().not_after.to_unix_duration().as_secs())))
 }
 
-fn extension<'a>(certificate: &'a Certificate, oid: &str) -> Option<&'a [u8]> {
+fn extension_value<'a>(certificate: &'a Certificate, oid: &str) -> Option<&'a [u8]> {
     let found = certificate.tbs_certificate().extensions()?.iter().find(|found| found.extn_id.to_string() == oid)?;
     Some(found.extn_value.as_bytes())
 }

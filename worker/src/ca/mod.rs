@@ -19,9 +19,9 @@ use crate::files::{self};
 
 pub use backoff::CaBackoff;
 use contract::certificate_ders;
-pub use contract::{Ca, CaError, Issued, IssuingCert, PemChain, Trust};
-pub(crate) use embedded::new_key;
-pub use embedded::{CaKeyPair, EmbeddedCa, make_issuing, make_root};
+pub use contract::{Ca, CaError, IssuedCertificate, IssuingCert, PemChain, Trust};
+pub(crate) use embedded::generate_key;
+pub use embedded::{CaKeyPair, EmbeddedCa, generate_issuing_ca, generate_root_ca};
 pub use server::{ServerCsr, ServerCsrError};
 pub use step::{KEY_FILE, StepCa, StepError};
 
@@ -29,20 +29,20 @@ pub use step::{KEY_FILE, StepCa, StepError};
 ///
 /// # Errors
 /// [`CaError`]; a certificate that violates a rule is never returned.
-pub fn issue(
+pub fn issue_node_certificate(
     ca: &dyn Ca,
     root: &Root,
     csr: &CheckedCsr,
     rules: &LeafRules<'_>,
     now: UnixTime,
-) -> Result<Issued, CaError> {
+) -> Result<IssuedCertificate, CaError> {
     if now > ca.not_after() {
         return Err(CaError::Ended { not_after: ca.not_after() });
     }
     let PemChain { leaf, issuers } = ca.sign_node(csr, rules, now)?;
     let pem = format!("{leaf}{issuers}");
     let read = |text: &str| Leaf::parse(text).and_then(|leaf| leaf.check(rules));
-    let leaf = match ca.trust() {
+    let leaf = match ca.trust_level() {
         Trust::Own => read(&leaf).map_err(CaError::Rules)?,
         Trust::Foreign => {
             let leaf = read(&pem).map_err(|error| classify_error(error, &pem))?;
@@ -56,14 +56,14 @@ pub fn issue(
             if lifetime < wanted {
                 return Err(CaError::Lifetime { hours: lifetime.as_secs() / 3600 });
             }
-            chain::verify(&leaf, std::slice::from_ref(root), now, Usage::Client).map_err(CaError::Chain)?;
-            if certificate_ders(&pem).get(1) != Some(&ca.issuing().der) {
+            chain::verify_leaf_chain(&leaf, std::slice::from_ref(root), now, Usage::Client).map_err(CaError::Chain)?;
+            if certificate_ders(&pem).get(1) != Some(&ca.issuing_certificate().der) {
                 return Err(CaError::WrongIssuer);
             }
             leaf
         }
     };
-    Ok(Issued::new(&leaf, pem))
+    Ok(IssuedCertificate::new(&leaf, pem))
 }
 
 /// Gives specific errors for the rules that a misconfigured CA violates.
@@ -85,8 +85,10 @@ fn classify_error(error: CertificateError, chain: &str) -> CaError {
 pub fn open(config: &Config, dir: &PrivateDir, root: &Root) -> Result<Box<dyn Ca + Send>, CaError> {
     let issuing = files::read_text(dir, "issuing.pem").map_err(CaError::File)?;
     Ok(match &config.step_ca {
-        None => Box::new(EmbeddedCa::open(&issuing, &files::read_text(dir, "issuing.key").map_err(CaError::File)?)?),
-        Some(site) => Box::new(StepCa::open(site.clone(), dir, root, IssuingCert::read(&issuing)?)?),
+        None => {
+            Box::new(EmbeddedCa::from_pem(&issuing, &files::read_text(dir, "issuing.key").map_err(CaError::File)?)?)
+        }
+        Some(site) => Box::new(StepCa::open(site.clone(), dir, root, IssuingCert::from_pem(&issuing)?)?),
     })
 }
 

@@ -85,7 +85,7 @@ impl ServerCsr {
     ///
     /// # Errors
     /// [`ServerCsrError`] for the first violation.
-    pub fn read(text: &str, allowed: &EndpointNames) -> Result<Self, ServerCsrError> {
+    pub fn parse_and_check(text: &str, allowed: &EndpointNames) -> Result<Self, ServerCsrError> {
         let der = pem::decode_one(text, LABEL, CSR_PEM_MAX).map_err(ServerCsrError::Pem)?;
         let CertReq { info, signature, .. } = CertReq::from_der(&der).map_err(ServerCsrError::Der)?;
         let key = info.public_key.to_der().ok().and_then(|der| NodePublicKey::from_der(&der).ok());
@@ -189,7 +189,7 @@ fn parse_general_name(name: &GeneralName) -> Result<EndpointName, ServerCsrError
 
 #[cfg(test)]
 mod tests {
-    use lucia_proto::pki::csr::build_endpoint;
+    use lucia_proto::pki::csr::build_endpoint_pem;
     use lucia_proto::test_support::key;
     use rcgen::{CertificateParams, DnType, ExtendedKeyUsagePurpose, KeyPair};
 
@@ -222,13 +222,16 @@ F5OSHUeKjqZUrVhBKkpRc3KXPNvJY8xShj8/Z8+lSnY=
     #[test]
     fn requests_of_common_tools_are_read() {
         let allowed = endpoint_names(&["directory.example", "192.0.2.7", "spare.example"]);
-        let csr = ServerCsr::read(OPENSSL, &allowed).unwrap();
+        let csr = ServerCsr::parse_and_check(OPENSSL, &allowed).unwrap();
         assert_eq!(csr.names(), &endpoint_names(&["directory.example", "192.0.2.7"]));
-        let of_template = build_endpoint(&endpoint_names(&["spare.example", "directory.example"]), &key(7));
-        let csr = ServerCsr::read(&of_template, &allowed).unwrap();
-        assert_eq!((csr.names().first().to_string().as_str(), csr.key()), ("spare.example", key(7).public()));
+        let of_template = build_endpoint_pem(&endpoint_names(&["spare.example", "directory.example"]), &key(7));
+        let csr = ServerCsr::parse_and_check(&of_template, &allowed).unwrap();
+        assert_eq!((csr.names().common_name().to_string().as_str(), csr.key()), ("spare.example", key(7).public()));
         let bare = build_csr(|_| {}).replace("\r\n", "\n");
-        assert_eq!(ServerCsr::read(&bare, &allowed).unwrap().names(), &endpoint_names(&["directory.example"]));
+        assert_eq!(
+            ServerCsr::parse_and_check(&bare, &allowed).unwrap().names(),
+            &endpoint_names(&["directory.example"])
+        );
     }
 
     // spec: LD-20
@@ -236,7 +239,7 @@ F5OSHUeKjqZUrVhBKkpRc3KXPNvJY8xShj8/Z8+lSnY=
     fn invalid_key_or_names_get_specific_errors() {
         let allowed = endpoint_names(&["directory.example"]);
         let refused = |text: &str, allowed: &EndpointNames, want: &str| {
-            let error = ServerCsr::read(&text.replace("\r\n", "\n"), allowed).expect_err(want);
+            let error = ServerCsr::parse_and_check(&text.replace("\r\n", "\n"), allowed).expect_err(want);
             let shown = format!("{error:?} {}", crate::error_chain(&error));
             assert!(shown.contains(want), "{want}: {shown}");
         };

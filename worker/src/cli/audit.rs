@@ -52,27 +52,27 @@ pub(super) enum AuditVerb {
 pub(super) fn run(verb: AuditVerb, config: &Config) -> VerbResult {
     match verb {
         AuditVerb::Anchors { all, output } => list_anchors(config, all, output),
-        AuditVerb::Verify { file, output } => verify(config, &file, output),
-        AuditVerb::Accept { lines } => accept(config, lines),
+        AuditVerb::Verify { file, output } => verify_export(config, &file, output),
+        AuditVerb::Accept { lines } => accept_current_log(config, lines),
     }
 }
 
 fn list_anchors(config: &Config, all: bool, output: Output) -> VerbResult {
     let (_, ledger) = open_ledger(config)?;
-    let known: Vec<&AuditAnchor> = ledger.records().anchors().iter().collect();
+    let known: Vec<&AuditAnchor> = ledger.records().audit_log_anchors().iter().collect();
     output.render(
         known.get(known.len().saturating_sub(DEFAULT_ANCHORS)..).filter(|_| !all).unwrap_or(&known),
         anchors_table,
     )
 }
 
-fn anchors_table(shown: &[&AuditAnchor]) -> String {
-    let Some(last) = shown.last() else {
+fn anchors_table(anchors: &[&AuditAnchor]) -> String {
+    let Some(last) = anchors.last() else {
         return "No anchors yet. While it runs, the worker anchors the controller's audit log once an hour.\n"
             .to_owned();
     };
     let mut out = format!("{:<20} {:<8} HASH OF THE LAST LINE\n", "SEEN", "LINES");
-    for AuditAnchor { at, chain, accepted } in shown {
+    for AuditAnchor { at, chain, accepted } in anchors {
         let what = if *accepted { "  accepted manually" } else { "" };
         // Writing into a String cannot fail.
         let _ = writeln!(out, "{:<20} {:<8} {}{what}", at.to_string(), chain.entries, chain.head);
@@ -93,7 +93,7 @@ struct VerifiedExport {
     proven: u64,
 }
 
-fn verify(config: &Config, file: &Path, output: Output) -> VerbResult {
+fn verify_export(config: &Config, file: &Path, output: Output) -> VerbResult {
     let (_, ledger) = open_ledger(config)?;
     let verified = if file == Path::new("-") {
         verify_chain(&ledger, io::stdin().lock())
@@ -117,7 +117,7 @@ fn verify_chain(ledger: &Ledger, mut lines: impl BufRead) -> Result<VerifiedExpo
             "this export does not match the anchored audit log: {why}; keep it, and try another export"
         ))
     };
-    let mut anchors = ledger.records().anchors().iter().copied().peekable();
+    let mut anchors = ledger.records().audit_log_anchors().iter().copied().peekable();
     let most = u64::try_from(AUDIT_LINE_MAX).unwrap_or(u64::MAX).saturating_add(1);
     let (mut so_far, mut matched, mut proven) = (AuditChain::default(), 0, 0);
     loop {
@@ -140,18 +140,18 @@ fn verify_chain(ledger: &Ledger, mut lines: impl BufRead) -> Result<VerifiedExpo
 }
 
 /// `audit accept`: accepts the controller's current audit log once its line count is confirmed.
-fn accept(config: &Config, lines: Option<u64>) -> VerbResult {
+fn accept_current_log(config: &Config, confirmed_lines: Option<u64>) -> VerbResult {
     let (home, mut ledger) = open_ledger(config)?;
     let queue = OwnerQueue::open(config)?;
-    let bytes = queue.map(|queue| queue.request(&OwnerFile::AuditHead)).transpose()?.flatten();
+    let bytes = queue.map(|queue| queue.read_request(&OwnerFile::AuditHead)).transpose()?.flatten();
     let none = || Exit::failed("the controller has not reported the length of its audit log; start it, then try again");
     let claimed = AuditHeadFile::from_bytes(&bytes.ok_or_else(none)?)?.chain;
     let count = pluralize(claimed.entries, "line");
-    let Err(error) = audit::next_anchor(ledger.records(), claimed, now()) else {
+    let Err(error) = audit::new_anchor_if_due(ledger.records(), claimed, now()) else {
         return Ok(format!("the audit log ({count}) continues the last one seen; there is nothing to accept\n"));
     };
     print(&format!("{}\n", error_chain(&error)));
-    confirm_number(claimed.entries, lines, "Type its current number of lines to accept it: ")?;
-    begin_transaction(&home, &mut ledger)?.commit_with(now(), [Entry::AuditAccepted(claimed)])?;
+    confirm_number(claimed.entries, confirmed_lines, "Type its current number of lines to accept it: ")?;
+    begin_transaction(&home, &mut ledger)?.add_and_commit(now(), [Entry::AuditAccepted(claimed)])?;
     Ok(format!("accepted {count}; earlier anchors no longer apply\n"))
 }

@@ -20,8 +20,8 @@ pub(super) struct Output {
 }
 
 impl Output {
-    pub(super) fn render<T: Serialize + ?Sized>(self, value: &T, text: impl FnOnce(&T) -> String) -> VerbResult {
-        Ok(if self.json { serde_json::to_string_pretty(value)? + "\n" } else { text(value) })
+    pub(super) fn render<T: Serialize + ?Sized>(self, value: &T, to_text: impl FnOnce(&T) -> String) -> VerbResult {
+        Ok(if self.json { serde_json::to_string_pretty(value)? + "\n" } else { to_text(value) })
     }
 }
 
@@ -31,12 +31,11 @@ pub(super) fn print(text: &str) {
 }
 
 /// Prints the report in either case; the exit code shows whether all is well.
-pub(super) fn print_report(is_well: bool, report: &str) -> VerbResult {
+pub(super) fn print_report(is_healthy: bool, report: &str) -> VerbResult {
     print(report);
-    if is_well { Ok(String::new()) } else { Err(Exit::silent(exit::FAILED)) }
+    if is_healthy { Ok(String::new()) } else { Err(Exit::silent(exit::FAILED)) }
 }
 
-/// Prompts for a line on standard input.
 pub(super) fn prompt_line(prompt: &str) -> Result<String, Exit> {
     print(prompt);
     // A prompt that cannot be shown is no reason to stop.
@@ -47,9 +46,9 @@ pub(super) fn prompt_line(prompt: &str) -> Result<String, Exit> {
 }
 
 /// Fails unless this number was given as an option or is typed now.
-pub(super) fn confirm_number(wanted: u64, given: Option<u64>, prompt: &str) -> Result<(), Exit> {
-    if given.map_or_else(|| prompt_line(prompt), |given| Ok(given.to_string()))? != wanted.to_string() {
-        return Err(Exit::failed(format!("that is not {wanted}; nothing was accepted")));
+pub(super) fn confirm_number(expected: u64, argument: Option<u64>, prompt: &str) -> Result<(), Exit> {
+    if argument.map_or_else(|| prompt_line(prompt), |given| Ok(given.to_string()))? != expected.to_string() {
+        return Err(Exit::failed(format!("that is not {expected}; nothing was accepted")));
     }
     Ok(())
 }
@@ -59,8 +58,9 @@ pub(super) fn parse_argument<T: FromStr<Err: Display>>(name: &str, text: &str) -
     text.parse().map_err(|error| Exit::usage(format!("{name} is not {error}")))
 }
 
-/// Parses `--fingerprint`, which a person copies from `place`.
-pub(super) fn parse_fingerprint(place: &str, text: &str) -> Result<Fingerprint, Exit> {
-    Fingerprint::parse_lenient(text)
-        .map_err(|_| Exit::usage(format!("--fingerprint must be 64 hex digits; copy all of them from {place}")))
+/// Parses `--fingerprint`, which a person copies from `source_description`.
+pub(super) fn parse_fingerprint(source_description: &str, text: &str) -> Result<Fingerprint, Exit> {
+    Fingerprint::parse_lenient(text).map_err(|_| {
+        Exit::usage(format!("--fingerprint must be 64 hex digits; copy all of them from {source_description}"))
+    })
 }

@@ -13,13 +13,13 @@ use lucia_proto::base::time::UnixTime;
 
 use super::console::{Output, VerbResult, parse_argument, print, print_report};
 use super::state::{begin_transaction, open_ledger};
-use super::user::{become_owner, become_owner_temporarily, load_and_drop_root};
+use super::user::{become_state_dir_owner, become_state_dir_owner_temporarily, load_and_drop_root};
 use crate::ca::ServerCsr;
 use crate::config::Config;
 use crate::directory::ldap::Ldap;
-use crate::directory::prepare::{Admin, CONFIG_DN, Report, SOCKET, prepare};
+use crate::directory::prepare::{AdminLogin, CONFIG_DN, Report, SOCKET, prepare_for_readers};
 use crate::ledger::{Entry, Records};
-use crate::names::label;
+use crate::names::colliding_hostname;
 use crate::state_dir::StateDir;
 
 const STDIO: &str = "-";
@@ -73,43 +73,49 @@ pub(super) enum DirectoryVerb {
     },
 }
 
-pub(super) fn run(verb: DirectoryVerb, settings: &Path) -> VerbResult {
+pub(super) fn run(verb: DirectoryVerb, settings_path: &Path) -> VerbResult {
     match verb {
-        DirectoryVerb::SignDirectory { csr, out } => sign_directory(settings, &csr, &out),
+        DirectoryVerb::SignDirectory { csr, out } => sign_server_certificate(settings_path, &csr, &out),
         DirectoryVerb::PrepareDirectory { config_dn, ldapi, check, output } => {
-            prepare_directory(settings, &config_dn, ldapi, check, output)
+            prepare_directory(settings_path, &config_dn, ldapi, check, output)
         }
     }
 }
 
-fn prepare_directory(settings: &Path, dn: &str, socket: Option<PathBuf>, check: bool, output: Output) -> VerbResult {
-    let config = Config::load(settings).map_err(Exit::config)?;
+fn prepare_directory(
+    settings_path: &Path,
+    dn: &str,
+    socket: Option<PathBuf>,
+    dry_run: bool,
+    output: Output,
+) -> VerbResult {
+    let config = Config::load(settings_path).map_err(Exit::config)?;
     let none = "no directory is configured; set kind = \"ldap\" and uri under [directory] in worker.toml";
     let site = config.directory.as_ref().ok_or_else(|| Exit::new(exit::CONFIG, none))?;
     let admin = if let Some(path) = socket {
-        become_owner_temporarily(&config)?;
-        Admin::Socket(path)
+        become_state_dir_owner_temporarily(&config)?;
+        AdminLogin::Socket(path)
     } else {
-        become_owner(&config)?;
-        Admin::Password(parse_argument(&format!("--config-dn {dn:?}"), dn)?)
+        become_state_dir_owner(&config)?;
+        AdminLogin::Password(parse_argument(&format!("--config-dn {dn:?}"), dn)?)
     };
     let home = StateDir::open(&config)?;
-    let ldap = Ldap::open(&config, site.clone(), &home.root()?)?;
-    let report = prepare(&ldap, site, &home.dir, &admin, check, now())?;
-    print_report(report.prepared, &output.render(&report, Report::text)?)
+    let ldap = Ldap::open(&config, site.clone(), &home.read_root()?)?;
+    let report = prepare_for_readers(&ldap, site, &home.dir, &admin, dry_run, now())?;
+    print_report(report.prepared, &output.render(&report, Report::to_text)?)
 }
 
 /// Signs a CSR for names in `[directory] names`, valid for `certificate-days`.
-fn sign_directory(settings: &Path, csr: &Path, out: &Path) -> VerbResult {
+fn sign_server_certificate(settings_path: &Path, csr: &Path, out: &Path) -> VerbResult {
     let csr = read_csr(csr)?;
-    let config = load_and_drop_root(settings)?;
+    let config = load_and_drop_root(settings_path)?;
     let none = "no directory names are configured; set names under [directory] in worker.toml to the names that nodes use \
          for the directory";
     let server = config.directory_server.as_ref().ok_or_else(|| Exit::new(exit::CONFIG, none))?;
-    let csr = ServerCsr::read(&csr, &server.names)?;
-    check_replaceable(out)?;
+    let csr = ServerCsr::parse_and_check(&csr, &server.names)?;
+    check_safe_to_overwrite(out)?;
     let (home, mut ledger) = open_ledger(&config)?;
-    let identity = home.identity(&config)?;
+    let identity = home.load_identity(&config)?;
     let at = now();
     check_names_unused(&csr, ledger.records(), at)?;
     let leaf = identity.ca.sign_server(&csr, server.lifetime, at)?;
@@ -117,7 +123,7 @@ fn sign_directory(settings: &Path, csr: &Path, out: &Path) -> VerbResult {
     // A worker with other settings may have admitted a node meanwhile.
     check_names_unused(&csr, transaction.records(), at)?;
     let (serial, not_after, names) = (leaf.serial.clone(), leaf.not_after, csr.names().clone());
-    transaction.commit_with(at, [Entry::DirectoryIssued { serial, not_after, names }])?;
+    transaction.add_and_commit(at, [Entry::DirectoryIssued { serial, not_after, names }])?;
     let names = csr.names().iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
     let message = format!("signed for {names} until {not_after}, serial {}; renew it before then\n", leaf.serial);
     if out == Path::new(STDIO) {
@@ -133,14 +139,16 @@ fn sign_directory(settings: &Path, csr: &Path, out: &Path) -> VerbResult {
 /// Either could then impersonate the other.
 fn check_names_unused(csr: &ServerCsr, records: &Records, now: UnixTime) -> Result<(), Exit> {
     for name in csr.names().iter() {
-        let Some(hostname) = label(name).and_then(|label| label.parse::<Hostname>().ok()) else { continue };
-        if let Some(owner) = records.owner_of(&hostname) {
+        let Some(hostname) = colliding_hostname(name).and_then(|label| label.parse::<Hostname>().ok()) else {
+            continue;
+        };
+        if let Some(owner) = records.node_with_name(&hostname) {
             return Err(Exit::failed(format!(
                 "{name} is the name of node {} in the ledger; nothing was signed. Give the directory another name",
                 owner.names.node_id
             )));
         }
-        if let Some((owner, until)) = records.former_owner_of(&hostname, now) {
+        if let Some((owner, until)) = records.node_with_former_name(&hostname, now) {
             return Err(Exit::failed(format!(
                 "{name} was the name of node {owner}, whose certificate for it is valid until {until}; nothing was \
                  signed. Try again after that, or give the directory another name"
@@ -163,7 +171,7 @@ fn read_csr(path: &Path) -> Result<String, Exit> {
 }
 
 /// A typo must not overwrite a key.
-fn check_replaceable(out: &Path) -> Result<(), Exit> {
+fn check_safe_to_overwrite(out: &Path) -> Result<(), Exit> {
     if out == Path::new(STDIO) {
         return Ok(());
     }
@@ -176,7 +184,7 @@ fn check_replaceable(out: &Path) -> Result<(), Exit> {
             "{} exists and is not a certificate; nothing was signed. Choose another file with --out",
             out.display()
         ))),
-        Err(error) => Err(write_error(out, &error)),
+        Err(error) => Err(write_failure_exit(out, &error)),
     }
 }
 
@@ -194,11 +202,11 @@ fn write_certificate(out: &Path, pem: &str) -> Result<(), Exit> {
     written.map_err(|error| {
         // Remove the partial file; if that fails too, the first error explains why.
         let _ = std::fs::remove_file(&beside);
-        write_error(out, &error)
+        write_failure_exit(out, &error)
     })
 }
 
-fn write_error(out: &Path, error: &std::io::Error) -> Exit {
+fn write_failure_exit(out: &Path, error: &std::io::Error) -> Exit {
     Exit::failed(format!(
         "cannot write {}: {error}; choose a file that the worker's user can write, or use --out - for standard \
          output",

@@ -12,10 +12,10 @@ use zeroize::Zeroizing;
 
 use super::console::{VerbResult, print};
 use super::state::lock_ledger;
-use super::user::{become_owner, load_and_drop_root};
-use crate::config::{Config, default_file_for, endpoint_names};
+use super::user::{become_state_dir_owner, load_and_drop_root};
+use crate::config::{Config, default_settings_text, parse_endpoint_names};
 use crate::init::{self, ExternalCa};
-use crate::retire::retire;
+use crate::retire::rotate_worker_key;
 use crate::state_dir::StateDir;
 
 #[derive(Debug, Subcommand)]
@@ -52,50 +52,50 @@ pub(super) struct ExternalCaFiles {
     issuing: Option<PathBuf>,
 }
 
-pub(super) fn run(verb: FleetVerb, settings: &Path) -> VerbResult {
+pub(super) fn run(verb: FleetVerb, settings_path: &Path) -> VerbResult {
     match verb {
-        FleetVerb::Init { names, given } => init_fleet(settings, &names, &given),
-        FleetVerb::RetireKey { root_key } => retire_key(settings, &root_key),
+        FleetVerb::Init { names, given } => init_fleet(settings_path, &names, &given),
+        FleetVerb::RetireKey { root_key } => run_worker_key_rotation(settings_path, &root_key),
     }
 }
 
 /// `init`; also writes the settings file if it is missing and names are given.
-fn init_fleet(settings: &Path, names: &[String], given: &ExternalCaFiles) -> VerbResult {
-    let path = settings.display();
-    let wanted = endpoint_names(names).map_err(Exit::config)?;
-    if wanted.is_some() && !settings.exists() {
-        write_settings(settings, names).map_err(|error| {
+fn init_fleet(settings_path: &Path, names: &[String], ca_files: &ExternalCaFiles) -> VerbResult {
+    let path = settings_path.display();
+    let wanted = parse_endpoint_names(names).map_err(Exit::config)?;
+    if wanted.is_some() && !settings_path.exists() {
+        write_settings(settings_path, names).map_err(|error| {
             let hint = "run `lucia-enrollment-worker init` without --names, then edit the file";
             Exit::new(exit::CONFIG, format!("cannot write {path}: {error}; {hint}"))
         })?;
         print(&format!("{path}: written with these endpoint-names\n\n"));
     }
-    let config = Config::load(settings).map_err(Exit::config)?;
+    let config = Config::load(settings_path).map_err(Exit::config)?;
     if wanted.is_some() && wanted != config.endpoint_names {
         let hint = "nothing was created: edit the file, then run `lucia-enrollment-worker init` without --names";
         return Err(Exit::new(exit::CONFIG, format!("endpoint-names in {path} differs from --names; {hint}")));
     }
-    let given = read_external_ca(given)?;
-    become_owner(&config)?;
-    Ok(init::next_steps(&init::init_with(&config, given.as_ref(), now())?, settings))
+    let given = read_external_ca(ca_files)?;
+    become_state_dir_owner(&config)?;
+    Ok(init::next_steps_message(&init::create_fleet_with_ca(&config, given.as_ref(), now())?, settings_path))
 }
 
 fn write_settings(path: &Path, names: &[String]) -> std::io::Result<()> {
-    let text = default_file_for(names);
+    let text = default_settings_text(names);
     let mut file = std::fs::File::create_new(path)?;
     file.write_all(text.as_bytes())?;
     // The settings hold nothing secret, and the worker's user must read them whatever root's umask is.
     file.set_permissions(PermissionsExt::from_mode(0o644))
 }
 
-fn retire_key(settings: &Path, root_key: &Path) -> VerbResult {
+fn run_worker_key_rotation(settings_path: &Path, root_key: &Path) -> VerbResult {
     let root_key = read_pem(root_key)?;
-    let config = load_and_drop_root(settings)?;
+    let config = load_and_drop_root(settings_path)?;
     let home = StateDir::open(&config)?;
     // Keep other commands from signing a roster with the old key meanwhile.
     let _lease = lock_ledger(&home)?;
-    let identity = home.identity(&config)?;
-    let version = retire(&home, &identity, &root_key, now())?;
+    let identity = home.load_identity(&config)?;
+    let version = rotate_worker_key(&home, &identity, &root_key, now())?;
     Ok(format!(
         "bundle {version} lists only the new key. Take the root key offline again, then run:\n  systemctl start \
          lucia-enrollment-worker\nNodes fetch the bundle and roster with their next heartbeat. Until then they trust \

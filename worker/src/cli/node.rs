@@ -15,14 +15,14 @@ use lucia_proto::pki::key::{Fingerprint, VerificationCode};
 use super::console::{Output, VerbResult, confirm_number, parse_argument, parse_fingerprint, print, prompt_line};
 use super::state::{begin_transaction, open_ledger};
 use crate::config::Config;
-use crate::controller_journal::{self, mark_of, read_trusted};
+use crate::controller_journal::{self, current_mark, read_and_check_continuity};
 use crate::decide::check_name_available;
 use crate::error_chain;
-use crate::files::id_file;
+use crate::files::node_file_name;
 use crate::ledger::{AuthorizedBy, Entry, JournalMark, Ledger, NodeNames, NodeRecord, Records, Suspension};
 use crate::state_dir::StateDir;
 use crate::status::{join_names, pending_table};
-use crate::survey::{Outlook, SurveyRow, survey, survey_by_code};
+use crate::survey::{Outlook, SurveyRow, survey_by_code, survey_queue};
 
 #[derive(Debug, Subcommand)]
 pub(super) enum NodeVerb {
@@ -79,24 +79,24 @@ pub(super) struct NodeChoice {
 
 pub(super) fn run(verb: NodeVerb, config: &Config) -> VerbResult {
     match verb {
-        NodeVerb::Pending(output) => pending(config, output),
-        NodeVerb::Admit { code, fingerprint, replaces } => admit(config, &code, &fingerprint, replaces.as_deref()),
+        NodeVerb::Pending(output) => list_pending_requests(config, output),
+        NodeVerb::Admit { code, fingerprint, replaces } => admit_node(config, &code, &fingerprint, replaces.as_deref()),
         NodeVerb::ConfirmRemovals(NodeChoice { nodes, all }) => confirm_removals(config, &nodes, all),
-        NodeVerb::Resume(NodeChoice { nodes, all }) => resume(config, &nodes, all),
+        NodeVerb::Resume(NodeChoice { nodes, all }) => resume_suspended_nodes(config, &nodes, all),
         NodeVerb::AcceptJournal { generation } => accept_journal(config, generation),
         NodeVerb::ReleaseLapse { node, code } => release_lapse(config, &node, code.as_deref()),
-        NodeVerb::Rename { old, new } => rename(config, &old, parse_argument("NEW", &new)?),
+        NodeVerb::Rename { old, new } => rename_node(config, &old, parse_argument("NEW", &new)?),
     }
 }
 
-fn pending(config: &Config, output: Output) -> VerbResult {
+fn list_pending_requests(config: &Config, output: Output) -> VerbResult {
     let (home, ledger) = open_ledger(config)?;
-    output.render(&survey(config, &home, ledger.records(), now()).waiting(), pending_table)
+    output.render(&survey_queue(config, &home, ledger.records(), now()).retain_awaiting_human(), pending_table)
 }
 
 /// Admits the pending request with this code and fingerprint, and returns the message to print. With `replaces`, takes
 /// that name over from its current key.
-fn admit(config: &Config, code: &str, fingerprint: &str, replaces: Option<&str>) -> VerbResult {
+fn admit_node(config: &Config, code: &str, fingerprint: &str, replaces: Option<&str>) -> VerbResult {
     let code: VerificationCode = parse_argument("CODE", code)?;
     let fingerprint = parse_fingerprint("the machine's own screen", fingerprint)?;
 
@@ -114,13 +114,12 @@ fn admit(config: &Config, code: &str, fingerprint: &str, replaces: Option<&str>)
     record_admission(&home, &mut ledger, row, now)
 }
 
-/// Describes a node that is already in the ledger.
-fn describe_known_node(known: &NodeRecord, fingerprint: &Fingerprint) -> VerbResult {
-    let (name, id) = (&known.names.hostname, &known.names.node_id);
-    if known.names.fingerprint != *fingerprint {
+fn describe_known_node(record: &NodeRecord, fingerprint: &Fingerprint) -> VerbResult {
+    let (name, id) = (&record.names.hostname, &record.names.node_id);
+    if record.names.fingerprint != *fingerprint {
         return Err(Exit::failed("the ledger has a different key for this node id; nothing was admitted"));
     }
-    match (known.revoked_at, known.suspended) {
+    match (record.revoked_at, record.suspended) {
         (Some(at), _) => Err(Exit::failed(format!(
             "{name} ({id}) was removed at {at} and its key is barred; give it a new key with `lucia-node-agent rekey`"
         ))),
@@ -128,11 +127,10 @@ fn describe_known_node(known: &NodeRecord, fingerprint: &Fingerprint) -> VerbRes
             "{name} ({id}) was removed by the controller at {at} and is suspended; run `lucia-enrollment-worker \
              resume {name}` or `lucia-enrollment-worker confirm-removals {name}`"
         ))),
-        (None, None) => Ok(format!("{name} ({id}) was already admitted at {}\n", known.admitted_at)),
+        (None, None) => Ok(format!("{name} ({id}) was already admitted at {}\n", record.admitted_at)),
     }
 }
 
-/// Selects the one matching request.
 fn find_request<'a>(
     rows: &'a [SurveyRow],
     code: &VerificationCode,
@@ -155,7 +153,6 @@ fn find_request<'a>(
     Ok(row)
 }
 
-/// Checks that this request can be admitted with these options.
 fn check_admissible(row: &SurveyRow, replaces: Option<&str>) -> Result<(), String> {
     let name = &row.hostname;
     match (&row.outlook, &row.name_of, replaces) {
@@ -183,13 +180,13 @@ fn check_admissible(row: &SurveyRow, replaces: Option<&str>) -> Result<(), Strin
     }
 }
 
-fn record_admission(home: &StateDir, ledger: &mut Ledger, row: &SurveyRow, now: UnixTime) -> VerbResult {
-    let mut transaction = begin_transaction(home, ledger)?;
+fn record_admission(state_dir: &StateDir, ledger: &mut Ledger, row: &SurveyRow, now: UnixTime) -> VerbResult {
+    let mut transaction = begin_transaction(state_dir, ledger)?;
     // Another `admit` may have come first.
     if let Some(known) = transaction.records().node(&row.node_id) {
         return describe_known_node(known, &row.fingerprint);
     }
-    let owner = transaction.records().owner_of(&row.hostname).cloned();
+    let owner = transaction.records().node_with_name(&row.hostname).cloned();
     if owner.as_ref().map(|owner| &owner.names.node_id) != row.name_of.as_ref() {
         return Err(Exit::failed(format!(
             "the name {} has just moved to another node; check `lucia-enrollment-worker pending` again",
@@ -205,10 +202,10 @@ fn record_admission(home: &StateDir, ledger: &mut Ledger, row: &SurveyRow, now: 
             transaction.add(now, Entry::Replaced { node, successor: row.node_id.clone() })?;
         }
     }
-    transaction.commit_with(now, [Entry::Admitted { node: row.names.clone(), by: AuthorizedBy::Operator }])?;
+    transaction.add_and_commit(now, [Entry::Admitted { node: row.names.clone(), by: AuthorizedBy::Operator }])?;
     if let Some(owner) = &owner {
         // If this is interrupted, the worker's next turn finishes it.
-        home.receipts.remove(&id_file(&owner.names.node_id))?;
+        state_dir.receipts.remove_if_exists(&node_file_name(&owner.names.node_id))?;
     }
     Ok(format!(
         "{message}admitted {} (node {}, fingerprint {}); it will get its certificate within seconds\n",
@@ -221,7 +218,7 @@ fn is_suspended(node: &&NodeRecord) -> bool {
 }
 
 /// Selects nodes by name or id; each must be suspended.
-fn choose_suspended(records: &Records, names: &[String], all: bool) -> Result<Vec<NodeNames>, Exit> {
+fn select_suspended_nodes(records: &Records, names: &[String], all: bool) -> Result<Vec<NodeNames>, Exit> {
     if all {
         return Ok(records.nodes().filter(is_suspended).map(|node| node.names.clone()).collect());
     }
@@ -236,7 +233,7 @@ fn choose_suspended(records: &Records, names: &[String], all: bool) -> Result<Ve
     names.iter().map(find).collect()
 }
 
-fn suspended_line(node: &NodeRecord) -> String {
+fn format_suspended_node(node: &NodeRecord) -> String {
     let since = node.suspended.map(|suspension| suspension.at.to_string()).unwrap_or_default();
     format!("{:<32} {:<20} suspended {since}\n", node.names.node_id.as_str(), node.names.hostname.as_str())
 }
@@ -247,7 +244,7 @@ fn confirm_removals(config: &Config, names: &[String], all: bool) -> VerbResult 
     if names.is_empty() && !all {
         let mut nodes: Vec<_> = ledger.records().nodes().filter(is_suspended).collect();
         nodes.sort_by_cached_key(|node| natural_sort_key(node.names.hostname.as_str()));
-        let shown: String = nodes.into_iter().map(suspended_line).collect();
+        let shown: String = nodes.into_iter().map(format_suspended_node).collect();
         return Ok(match shown.is_empty() {
             true => "No removals are pending.\n".to_owned(),
             false => format!(
@@ -258,42 +255,42 @@ fn confirm_removals(config: &Config, names: &[String], all: bool) -> VerbResult 
         });
     }
     let transaction = begin_transaction(&home, &mut ledger)?;
-    let chosen = choose_suspended(transaction.records(), names, all)?;
+    let chosen = select_suspended_nodes(transaction.records(), names, all)?;
     transaction
-        .commit_with(now(), chosen.iter().cloned().map(|node| Entry::Barred { node, by: AuthorizedBy::Operator }))?;
+        .add_and_commit(now(), chosen.iter().cloned().map(|node| Entry::Barred { node, by: AuthorizedBy::Operator }))?;
     for node in &chosen {
         // If this is interrupted, the worker's next turn finishes it.
-        home.receipts.remove(&id_file(&node.node_id))?;
+        home.receipts.remove_if_exists(&node_file_name(&node.node_id))?;
     }
     Ok(format!("{} permanently barred\n", pluralize(u64::try_from(chosen.len()).unwrap_or(u64::MAX), "node")))
 }
 
 /// `resume`: resumes suspended nodes that are back in the journal.
-fn resume(config: &Config, names: &[String], all: bool) -> VerbResult {
+fn resume_suspended_nodes(config: &Config, names: &[String], all: bool) -> VerbResult {
     let (home, mut ledger) = open_ledger(config)?;
     if names.is_empty() && !all {
         return Err(Exit::usage(
             "name the nodes to resume, or add --all; `lucia-enrollment-worker confirm-removals` lists them",
         ));
     }
-    let journal = read_trusted(config, ledger.records())?;
+    let journal = read_and_check_continuity(config, ledger.records())?;
     let transaction = begin_transaction(&home, &mut ledger)?;
-    let chosen = choose_suspended(transaction.records(), names, all)?;
+    let chosen = select_suspended_nodes(transaction.records(), names, all)?;
     if let Some(NodeNames { hostname, .. }) = chosen.iter().find(|node| journal.machine(&node.node_id).is_none()) {
         return Err(Exit::failed(format!(
             "{hostname} is not in the controller's journal, so it would be suspended again immediately; nothing was \
              changed. Restore the journal first, or omit this node"
         )));
     }
-    transaction.commit_with(now(), chosen.iter().cloned().map(|node| Entry::Resumed { node }))?;
+    transaction.add_and_commit(now(), chosen.iter().cloned().map(|node| Entry::Resumed { node }))?;
     Ok(format!("{} resumed\n", pluralize(u64::try_from(chosen.len()).unwrap_or(u64::MAX), "node")))
 }
 
 /// `accept-journal`: accepts the current journal once its generation is confirmed.
-fn accept_journal(config: &Config, generation: Option<u64>) -> VerbResult {
+fn accept_journal(config: &Config, confirmed_generation: Option<u64>) -> VerbResult {
     let (home, mut ledger) = open_ledger(config)?;
     let journal = controller_journal::read(config)?;
-    let (to, records) = (mark_of(&journal), ledger.records());
+    let (to, records) = (current_mark(&journal), ledger.records());
     if controller_journal::check_continuity(&journal, records.journal_mark()).is_ok() {
         return Ok(format!("generation {} continues the last one seen; there is nothing to accept\n", to.generation));
     }
@@ -304,7 +301,7 @@ fn accept_journal(config: &Config, generation: Option<u64>) -> VerbResult {
     if !missing.is_empty() {
         let _ = writeln!(shown, "nodes in the ledger but missing from this journal: {}", missing.join(" "));
     }
-    let back: Vec<Hostname> = records.revoked_in(&journal).map(|record| record.names.hostname.clone()).collect();
+    let back: Vec<Hostname> = records.revoked_nodes_in(&journal).map(|record| record.names.hostname.clone()).collect();
     if !back.is_empty() {
         let _ = writeln!(
             shown,
@@ -314,8 +311,8 @@ fn accept_journal(config: &Config, generation: Option<u64>) -> VerbResult {
         );
     }
     print(&shown);
-    confirm_number(to.generation, generation, "Type the generation to accept it: ")?;
-    begin_transaction(&home, &mut ledger)?.commit_with(now(), [Entry::JournalAccepted(to)])?;
+    confirm_number(to.generation, confirmed_generation, "Type the generation to accept it: ")?;
+    begin_transaction(&home, &mut ledger)?.add_and_commit(now(), [Entry::JournalAccepted(to)])?;
     Ok(format!("accepted generation {}; the worker continues from it\n", to.generation))
 }
 
@@ -327,7 +324,7 @@ fn describe_mark(mark: Option<&JournalMark>) -> String {
 /// `release-lapse`: shows how long a node was offline, and lets it renew once its code is confirmed.
 fn release_lapse(config: &Config, name: &str, code: Option<&str>) -> VerbResult {
     let (home, mut ledger) = open_ledger(config)?;
-    let journal = read_trusted(config, ledger.records())?;
+    let journal = read_and_check_continuity(config, ledger.records())?;
     let at = now();
     let Some(node) = ledger.records().find_by_name_or_id(name).filter(|node| node.revoked_at.is_none()).cloned() else {
         return Err(Exit::failed(format!("{name:?} is not in the ledger; nothing was released")));
@@ -339,20 +336,20 @@ fn release_lapse(config: &Config, name: &str, code: Option<&str>) -> VerbResult 
     if at.since(not_after) <= config.max_lapse {
         return Ok(format!("{hostname} is within max-lapse and renews automatically\n"));
     }
-    print(&lapse_evidence(&node, journal.machine(&node.names.node_id), at, not_after));
+    print(&format_lapse_evidence(&node, journal.machine(&node.names.node_id), at, not_after));
     let want = node.names.fingerprint.verification_code();
     let prompt = "Type the code from the machine's own screen (lucia-node-agent status) to let it renew: ";
     let given = code.map_or_else(|| prompt_line(prompt), |code| Ok(code.to_owned()))?;
     if given.parse::<VerificationCode>().ok().as_ref() != Some(&want) {
         return Err(Exit::failed("that is not this node's code; nothing was released"));
     }
-    begin_transaction(&home, &mut ledger)?.commit_with(at, [Entry::LapseReleased { node: node.names, serial }])?;
+    begin_transaction(&home, &mut ledger)?.add_and_commit(at, [Entry::LapseReleased { node: node.names, serial }])?;
     Ok(format!("released: {hostname} may renew within the next 24 h\n"))
 }
 
 /// Lists evidence for and against the node being the same machine. Everything not from the ledger is the controller's
 /// claim.
-fn lapse_evidence(node: &NodeRecord, machine: Option<&MachineRow>, at: UnixTime, not_after: UnixTime) -> String {
+fn format_lapse_evidence(node: &NodeRecord, machine: Option<&MachineRow>, at: UnixTime, not_after: UnixTime) -> String {
     let unknown = || "unknown".to_owned();
     let [first, second] = node.names.fingerprint.display_rows();
     let mut rows = vec![
@@ -379,9 +376,9 @@ fn lapse_evidence(node: &NodeRecord, machine: Option<&MachineRow>, at: UnixTime,
 }
 
 /// Renames the node that the ledger calls `old`; the journal must call it `new`. Returns the message to print.
-fn rename(config: &Config, old: &str, new: Hostname) -> VerbResult {
+fn rename_node(config: &Config, old: &str, new: Hostname) -> VerbResult {
     let (home, mut ledger) = open_ledger(config)?;
-    let journal = read_trusted(config, ledger.records())?;
+    let journal = read_and_check_continuity(config, ledger.records())?;
     let at = now();
     let transaction = begin_transaction(&home, &mut ledger)?;
     let records = transaction.records();
@@ -414,6 +411,6 @@ fn rename(config: &Config, old: &str, new: Hostname) -> VerbResult {
         "renamed: node {id} is now {new}; {from} stays reserved until its last certificate for that name expires\n"
     );
     let entry = Entry::Renamed { node: node.names.clone(), new, by: AuthorizedBy::Operator };
-    transaction.commit_with(at, [entry])?;
+    transaction.add_and_commit(at, [entry])?;
     Ok(message)
 }

@@ -5,7 +5,7 @@ use std::fmt::Write as _;
 use clap::{Subcommand, ValueEnum};
 use lucia_daemon::clock::now;
 use lucia_daemon::exit::Exit;
-use lucia_people::display::pasted_digits;
+use lucia_people::display::trailing_hex_digits;
 use lucia_proto::base::limits::OWNER_KEYS_MAX;
 use lucia_proto::base::text::escape;
 use lucia_proto::owners::owner::{self, KeyUse, Owner, OwnerId, OwnerKey, OwnerName, Role};
@@ -93,14 +93,22 @@ pub(super) fn run(verb: OwnerVerb, config: &Config) -> VerbResult {
         OwnerVerb::Approve { code, fingerprint, role, further } => {
             let further = further.map(|name| parse_argument("NAME", &name)).transpose()?;
             let Some((code, fingerprint)) = code.zip(fingerprint) else {
-                return approve_each(config, role, further.as_ref());
+                return approve_interactively(config, role, further.as_ref());
             };
             let code = parse_argument("CODE", &code)?;
-            approve(config, &code, parse_fingerprint("the applicant's own screen", &fingerprint)?, role, further)
+            approve_application(
+                config,
+                &code,
+                parse_fingerprint("the applicant's own screen", &fingerprint)?,
+                role,
+                further,
+            )
         }
-        OwnerVerb::Reject { code } => reject(config, parse_argument("CODE", &code)?),
-        OwnerVerb::List(output) => output.render(owner_rows(read_roster(config)?.as_ref()).as_slice(), list_table),
-        OwnerVerb::Remove { name, yes, last, key: None } => remove(config, &parse_argument("NAME", &name)?, yes, last),
+        OwnerVerb::Reject { code } => reject_application(config, parse_argument("CODE", &code)?),
+        OwnerVerb::List(output) => output.render(owner_rows(read_roster(config)?.as_ref()).as_slice(), owners_table),
+        OwnerVerb::Remove { name, yes, last, key: None } => {
+            remove_owner(config, &parse_argument("NAME", &name)?, yes, last)
+        }
         OwnerVerb::Remove { name, yes, key: Some(key), .. } => {
             remove_key(config, &parse_argument("NAME", &name)?, &key, yes)
         }
@@ -108,7 +116,7 @@ pub(super) fn run(verb: OwnerVerb, config: &Config) -> VerbResult {
 }
 
 fn pending_applications(config: &Config) -> Result<Applications, Exit> {
-    let identity = StateDir::open(config)?.identity(config)?;
+    let identity = StateDir::open(config)?.load_identity(config)?;
     Ok(read_applications(config, &identity.root.sha256(), now()))
 }
 
@@ -149,27 +157,27 @@ impl OwnerRow {
     }
 }
 
-fn pending_table(found: &Applications) -> String {
+fn pending_table(applications: &Applications) -> String {
     let mut out = String::new();
-    if found.open.is_empty() {
+    if applications.open.is_empty() {
         out.push_str("No owner requests are pending. To apply, run `luciactl login` on your own computer.\n");
     } else {
         let _ = writeln!(out, "{:<15} {:<20} UNTIL", "CODE", "NAME");
     }
-    for Applicant { code, name, expires_at, passkey_of, .. } in &found.open {
+    for Applicant { code, name, expires_at, passkey_of, .. } in &applications.open {
         let what = if passkey_of.is_some() { "  a passkey for orders on the page" } else { "" };
         let _ = writeln!(out, "{:<15} {:<20} {expires_at}{what}", code.as_str(), name.as_str());
         let _ = writeln!(out, "  Compare the code with the applicant's own screen, copy HEX from there, and run:");
         let _ = writeln!(out, "  lucia-enrollment-worker owner approve {code} --fingerprint HEX");
         let _ = writeln!(out, "  If you do not know the applicant: lucia-enrollment-worker owner reject {code}");
     }
-    for problem in &found.problems {
+    for problem in &applications.problems {
         let _ = writeln!(out, "\n! {}", escape(problem));
     }
     out
 }
 
-pub(super) fn list_table(rows: &[OwnerRow]) -> String {
+pub(super) fn owners_table(rows: &[OwnerRow]) -> String {
     if rows.is_empty() {
         return "There are no owners yet. Run `luciactl login` on your own computer, then `lucia-enrollment-worker \
             owner pending` here.\n"
@@ -192,15 +200,15 @@ pub(super) fn list_table(rows: &[OwnerRow]) -> String {
 }
 
 /// `owner approve` without a code. It never shows a fingerprint, so that none can be copied into the prompt.
-fn approve_each(config: &Config, role: RoleName, further: Option<&OwnerName>) -> VerbResult {
+fn approve_interactively(config: &Config, role: RoleName, existing_owner: Option<&OwnerName>) -> VerbResult {
     let mut found = pending_applications(config)?;
-    found.open.retain(|applicant| further.is_none_or(|name| *name == applicant.name));
+    found.open.retain(|applicant| existing_owner.is_none_or(|name| *name == applicant.name));
     if found.open.is_empty() {
         return Err(Exit::failed(pending_table(&found).trim_end()));
     }
     let (signals, mut approved, mut failed) = (SigSet::thread_get_mask()?, false, false);
     for applicant in &found.open {
-        let what = match (&applicant.passkey_of, further, role) {
+        let what = match (&applicant.passkey_of, existing_owner, role) {
             (Some(_), ..) => "add a passkey for orders",
             (None, Some(_), _) => "add another key",
             (None, None, RoleName::Owner) => "become an owner",
@@ -208,7 +216,7 @@ fn approve_each(config: &Config, role: RoleName, further: Option<&OwnerName>) ->
         };
         print(&format!("{} ({}) asks to {what}.\n", applicant.name, applicant.code));
         let Some(key) = prompt_fingerprint(applicant)? else { continue };
-        let outcome = approve(config, &applicant.code, key, role, further.cloned());
+        let outcome = approve_application(config, &applicant.code, key, role, existing_owner.cloned());
         (approved, failed) = (approved || outcome.is_ok(), failed || outcome.is_err());
         print(&outcome.unwrap_or_else(|exit| exit.message + "\n"));
         // Taking the ledger blocks SIGINT, and Ctrl-C must work at the next prompt.
@@ -225,9 +233,9 @@ fn prompt_fingerprint(applicant: &Applicant) -> Result<Option<Fingerprint>, Exit
             return Ok(None);
         }
         // It is shown in two rows, so it may be typed as two lines.
-        let mut text = pasted_digits(&text);
+        let mut text = trailing_hex_digits(&text);
         if text.len().abs_diff(32) <= 8 {
-            text.push_str(&pasted_digits(&prompt_line("Second row: ")?));
+            text.push_str(&trailing_hex_digits(&prompt_line("Second row: ")?));
         }
         match Fingerprint::parse_lenient(&text) {
             Ok(key) if key == applicant.fingerprint => return Ok(Some(key)),
@@ -240,14 +248,14 @@ fn prompt_fingerprint(applicant: &Applicant) -> Result<Option<Fingerprint>, Exit
     }
 }
 
-fn approve(
+fn approve_application(
     config: &Config,
     code: &VerificationCode,
     key: Fingerprint,
     role: RoleName,
-    further: Option<OwnerName>,
+    existing_owner: Option<OwnerName>,
 ) -> VerbResult {
-    edit_roster(config, |edit| match (further, role) {
+    edit_roster(config, |edit| match (existing_owner, role) {
         (Some(name), _) => add_key(config, edit, code, key, name),
         (None, RoleName::Owner) => add_person(config, edit, code, key, Role::Owner),
         (None, RoleName::Viewer) => add_person(config, edit, code, key, Role::Viewer),
@@ -255,7 +263,7 @@ fn approve(
 }
 
 fn add_person(config: &Config, edit: RosterEdit, code: &VerificationCode, key: Fingerprint, role: Role) -> VerbResult {
-    if let Some((Owner { name, role, .. }, _)) = edit.former().and_then(|roster| roster.find_owner_key(&key)) {
+    if let Some((Owner { name, role, .. }, _)) = edit.current_roster().and_then(|roster| roster.find_owner_key(&key)) {
         return Ok(format!("this key already belongs to {name}, who is {}; nothing was changed\n", role_name(*role)));
     }
     // Restoring the key would revalidate its old signatures, and trust anyone who stole it.
@@ -269,12 +277,12 @@ fn add_person(config: &Config, edit: RosterEdit, code: &VerificationCode, key: F
         ));
     }
     let applicant =
-        find_applicant(read_applications(config, &edit.fleet(), now()), code, &key).map_err(Exit::failed)?;
+        find_applicant(read_applications(config, &edit.fleet_digest(), now()), code, &key).map_err(Exit::failed)?;
     if applicant.passkey_of.is_some() {
         return add_passkey(edit, &applicant);
     }
     let named = &applicant.name;
-    if let Some(other) = conflicting_owner(&applicant, edit.former().map(VerifiedRoster::roster)) {
+    if let Some(other) = conflicting_owner(&applicant, edit.current_roster().map(VerifiedRoster::roster)) {
         return Err(Exit::failed(format!(
             "cannot approve {named}: {} is already in the roster with another key. If this is the same person, add \
              --for {0}; otherwise apply under another name, or remove {0} first",
@@ -287,7 +295,7 @@ fn add_person(config: &Config, edit: RosterEdit, code: &VerificationCode, key: F
             "the key of {named} belongs to node {node} and cannot be reused; run `luciactl login` with a new key"
         )));
     }
-    let had_owner = edit.former().is_some_and(VerifiedRoster::has_owner);
+    let had_owner = edit.current_roster().is_some_and(VerifiedRoster::has_member_with_owner_role);
     let next = edit.add_member(applicant.to_owner(role), key)?;
     let mut message = format!("Approved {named} as {} (roster version {}).\n", role_name(role), next.version());
     if config.admission.is_none() && role == Role::Owner && !had_owner {
@@ -305,7 +313,7 @@ fn add_key(
     key: Fingerprint,
     name: OwnerName,
 ) -> VerbResult {
-    if let Some((known, _)) = edit.former().and_then(|roster| roster.find_owner_key(&key)) {
+    if let Some((known, _)) = edit.current_roster().and_then(|roster| roster.find_owner_key(&key)) {
         return Ok(format!("this key already belongs to {}; nothing was changed\n", known.name));
     }
     let person = find_owner(&edit, &name)?;
@@ -313,7 +321,7 @@ fn add_key(
         return Err(Exit::failed(KEY_REVOKED));
     }
     let applicant =
-        find_applicant(read_applications(config, &edit.fleet(), now()), code, &key).map_err(Exit::failed)?;
+        find_applicant(read_applications(config, &edit.fleet_digest(), now()), code, &key).map_err(Exit::failed)?;
     if applicant.passkey_of.is_some() {
         return Err(Exit::failed("this is a passkey for orders, which already names its owner; omit --for"));
     }
@@ -333,11 +341,15 @@ fn add_key(
 fn add_passkey(edit: RosterEdit, applicant: &Applicant) -> VerbResult {
     let name = &applicant.name;
     let person = find_owner(&edit, name)?;
-    if let Err(error) = applicant.application.verify_in(edit.former()) {
+    if let Err(error) = applicant.application.verify_with_roster(edit.current_roster()) {
         let hint = "On the owner's computer, run: luciactl account passkey orders";
         return Err(Exit::failed(format!("{}; nothing was changed. {hint}", error_chain(&error))));
     }
-    if edit.former().and_then(|roster| roster.key(&person.id, &applicant.fingerprint, KeyUse::OrderPasskey)).is_some() {
+    if edit
+        .current_roster()
+        .and_then(|roster| roster.key_for_use(&person.id, &applicant.fingerprint, KeyUse::OrderPasskey))
+        .is_some()
+    {
         return Ok(format!("this passkey already belongs to {name}; nothing was changed\n"));
     }
     if edit.records().is_owner_key_revoked(&applicant.fingerprint) {
@@ -355,7 +367,6 @@ fn add_passkey(edit: RosterEdit, applicant: &Applicant) -> VerbResult {
     Ok(message)
 }
 
-/// Checks that this person may have one more key.
 fn check_can_add_key(person: &Owner, applicant: &Applicant, edit: &RosterEdit) -> Result<(), Exit> {
     let name = &person.name;
     if person.keys.len() >= OWNER_KEYS_MAX {
@@ -373,15 +384,14 @@ fn check_can_add_key(person: &Owner, applicant: &Applicant, edit: &RosterEdit) -
     Ok(())
 }
 
-/// Selects the one matching application.
 fn find_applicant(
-    found: Applications,
+    applications: Applications,
     code: &VerificationCode,
     fingerprint: &Fingerprint,
 ) -> Result<Applicant, String> {
-    let mut same = found.open.iter().filter(|applicant| applicant.code == *code).peekable();
+    let mut same = applications.open.iter().filter(|applicant| applicant.code == *code).peekable();
     if same.peek().is_none() {
-        return Err(unknown_code_message(&found, code));
+        return Err(unknown_code_message(&applications, code));
     }
     same.find(|applicant| applicant.fingerprint == *fingerprint).cloned().ok_or_else(|| {
         format!(
@@ -391,9 +401,8 @@ fn find_applicant(
     })
 }
 
-/// Explains why no application has this code.
-fn unknown_code_message(found: &Applications, code: &VerificationCode) -> String {
-    let problems: String = found.problems.iter().map(|problem| format!("\n! {}", escape(problem))).collect();
+fn unknown_code_message(applications: &Applications, code: &VerificationCode) -> String {
+    let problems: String = applications.problems.iter().map(|problem| format!("\n! {}", escape(problem))).collect();
     format!(
         "no owner request has the code {code}; see `lucia-enrollment-worker owner pending`. Requests come from \
          `luciactl login` and expire after an hour{problems}"
@@ -401,25 +410,26 @@ fn unknown_code_message(found: &Applications, code: &VerificationCode) -> String
 }
 
 fn find_owner(edit: &RosterEdit, name: &OwnerName) -> Result<Owner, Exit> {
-    let person = edit.former().and_then(|roster| roster.roster().owners.iter().find(|owner| owner.name == *name));
+    let person =
+        edit.current_roster().and_then(|roster| roster.roster().owners.iter().find(|owner| owner.name == *name));
     person
         .cloned()
         .ok_or_else(|| Exit::failed(format!("{name} is not in the roster; see `lucia-enrollment-worker owner list`")))
 }
 
-fn reject(config: &Config, code: VerificationCode) -> VerbResult {
+fn reject_application(config: &Config, code: VerificationCode) -> VerbResult {
     let found = pending_applications(config)?;
     let mut message = String::new();
     // Applications with the same code are indistinguishable here; the real applicant can apply again.
     for applicant in found.open.iter().filter(|applicant| applicant.code == code) {
-        crate::owners::applications::reject(config, applicant)?;
+        crate::owners::applications::publish_rejection(config, applicant)?;
         let _ = writeln!(message, "Rejected {code} ({}). The controller drops it within a minute.", applicant.name);
     }
     if message.is_empty() { Err(Exit::failed(unknown_code_message(&found, &code))) } else { Ok(message) }
 }
 
-fn remove(config: &Config, name: &OwnerName, yes: bool, last: bool) -> VerbResult {
-    if !yes {
+fn remove_owner(config: &Config, name: &OwnerName, assume_yes: bool, allow_last_owner: bool) -> VerbResult {
+    if !assume_yes {
         print(&format!("From their next heartbeat, nodes will reject all of {name}'s signatures, past and future.\n"));
         if prompt_line(&format!("Type {name} to remove {name}: "))? != name.as_str() {
             return Err(Exit::failed("the name does not match; nothing was removed"));
@@ -427,7 +437,8 @@ fn remove(config: &Config, name: &OwnerName, yes: bool, last: bool) -> VerbResul
     }
     edit_roster(config, |edit| {
         let person = find_owner(&edit, name)?;
-        if !last && edit.former().is_some_and(|former| roster::is_last_owner(former.roster(), name)) {
+        if !allow_last_owner && edit.current_roster().is_some_and(|former| roster::is_last_owner(former.roster(), name))
+        {
             return Err(Exit::failed(format!(
                 "{name} is the last owner; nothing was removed. To continue anyway, add --last: until another owner \
                  is approved, the operator admits new nodes and no orders can be signed"
@@ -442,8 +453,8 @@ fn remove(config: &Config, name: &OwnerName, yes: bool, last: bool) -> VerbResul
 }
 
 /// `owner remove NAME --key FINGERPRINT`: revokes one key.
-fn remove_key(config: &Config, name: &OwnerName, key: &str, yes: bool) -> VerbResult {
-    if !yes {
+fn remove_key(config: &Config, name: &OwnerName, key: &str, assume_yes: bool) -> VerbResult {
+    if !assume_yes {
         print(&format!(
             "From their next heartbeat, nodes will reject all signatures by this key of {name}'s, past and future.\n"
         ));
@@ -465,9 +476,9 @@ fn remove_key(config: &Config, name: &OwnerName, key: &str, yes: bool) -> VerbRe
     })
 }
 
-/// Finds the person's one key that matches a fingerprint or code.
-fn find_key(person: &Owner, text: &str) -> Result<(OwnerKey, Fingerprint), String> {
-    let (text, typed) = (text.to_ascii_lowercase(), Fingerprint::parse_lenient(text).ok());
+fn find_key(person: &Owner, fingerprint_or_code: &str) -> Result<(OwnerKey, Fingerprint), String> {
+    let (text, typed) =
+        (fingerprint_or_code.to_ascii_lowercase(), Fingerprint::parse_lenient(fingerprint_or_code).ok());
     let keys = person.keys.iter().filter_map(|key| {
         let public = NodePublicKey::from_pem(&key.public_key_pem).ok()?;
         let is_it = Some(public.fingerprint()) == typed || owner::verification_code(&public).as_str() == text;

@@ -14,7 +14,7 @@ use lucia_proto::owners::roster::{Roster, VerifiedRoster};
 use serde::Serialize;
 
 use super::console::{Output, VerbResult, parse_argument, print, prompt_line};
-use super::owner::{OwnerRow, list_table, owner_rows};
+use super::owner::{OwnerRow, owner_rows, owners_table};
 use super::state::{edit_roster, read_roster};
 use crate::config::Config;
 
@@ -56,23 +56,23 @@ pub(super) enum PolicyVerb {
 
 pub(super) fn run(verb: RosterVerb, config: &Config) -> VerbResult {
     match verb {
-        RosterVerb::Show(output) => show(config, output, RosterView::from_roster, RosterView::table),
+        RosterVerb::Show(output) => show_roster_part(config, output, RosterView::from_roster, RosterView::format_table),
         RosterVerb::Policy(PolicyVerb::Show(output)) => {
-            show(config, output, |roster| roster.policy().clone(), policy_table)
+            show_roster_part(config, output, |roster| roster.policy().clone(), policy_table)
         }
         RosterVerb::Policy(PolicyVerb::Set { rules, yes }) => set_policy(config, &rules, yes),
         RosterVerb::PageKinds { kinds, origin, yes } => set_page_kinds(config, &kinds, origin.as_deref(), yes),
     }
 }
 
-fn show<T: Serialize>(
+fn show_roster_part<T: Serialize>(
     config: &Config,
-    to: Output,
-    part: fn(&VerifiedRoster) -> T,
-    text: fn(&T) -> String,
+    output: Output,
+    extract: fn(&VerifiedRoster) -> T,
+    to_text: fn(&T) -> String,
 ) -> VerbResult {
-    let part = read_roster(config)?.as_ref().map(part);
-    to.render(&part, |part| part.as_ref().map_or_else(|| NO_ROSTER.to_owned(), text))
+    let part = read_roster(config)?.as_ref().map(extract);
+    output.render(&part, |part| part.as_ref().map_or_else(|| NO_ROSTER.to_owned(), to_text))
 }
 
 const NO_ROSTER: &str = "There is no roster yet, because there are no owners. Run `luciactl login` on your own \
@@ -94,7 +94,7 @@ struct RosterView {
 
 impl RosterView {
     fn from_roster(roster: &VerifiedRoster) -> Self {
-        let (mark, content) = (roster.mark(), roster.roster());
+        let (mark, content) = (roster.version_mark(), roster.roster());
         Self {
             version: mark.version,
             sha256: mark.sha256,
@@ -107,7 +107,7 @@ impl RosterView {
         }
     }
 
-    fn table(&self) -> String {
+    fn format_table(&self) -> String {
         let head = [
             ("version", self.version.to_string()),
             ("sha256", self.sha256.to_string()),
@@ -117,7 +117,7 @@ impl RosterView {
             ("page", self.page_origin.clone().unwrap_or_else(|| "-".to_owned())),
         ];
         let head = head.map(|(name, value)| format!("{name:<19} {value}\n")).concat();
-        [head, policy_table(&self.policy), list_table(&self.owners)].join("\n")
+        [head, policy_table(&self.policy), owners_table(&self.owners)].join("\n")
     }
 
     fn describe_page_kinds(&self) -> String {
@@ -132,15 +132,15 @@ impl RosterView {
 /// Returns the names of the kinds, including those from a later version.
 fn page_kind_names(kinds: &PageKinds) -> Vec<String> {
     let known = kinds.iter().map(|kind| kind.as_str());
-    known.chain(kinds.later().iter().map(LaterKind::as_str)).map(str::to_owned).collect()
+    known.chain(kinds.unknown_kinds().iter().map(LaterKind::as_str)).map(str::to_owned).collect()
 }
 
 fn policy_table(policy: &OrderPolicy) -> String {
     let mut out = format!("{:<20} RULE\n", "KIND OF ORDER");
     for kind in OrderKind::ALL {
-        let _ = writeln!(out, "{:<20} {}", kind.as_str(), describe_rule(policy.rule(*kind)));
+        let _ = writeln!(out, "{:<20} {}", kind.as_str(), describe_rule(policy.effective_rule(*kind)));
     }
-    for kind in policy.later() {
+    for kind in policy.unknown_kinds() {
         let _ = writeln!(out, "{:<20} unknown to this version, which forbids it", kind.as_str());
     }
     let _ = writeln!(out, "{:<20} {}", "future kinds", describe_rule(policy.default_rule()));
@@ -161,19 +161,17 @@ fn parse_kind(text: &str) -> Result<OrderKind, Exit> {
         .ok_or_else(|| Exit::usage(format!("{text:?} is not a kind of order; choose from {}", kinds())))
 }
 
-/// Applies the typed rules to the policy.
-fn with_rules(policy: &OrderPolicy, rules: &[String]) -> Result<OrderPolicy, Exit> {
+fn policy_with_rules(policy: &OrderPolicy, rules: &[String]) -> Result<OrderPolicy, Exit> {
     rules.iter().try_fold(policy.clone(), |policy, text| {
         let (of, rule) = text.split_once('=').ok_or_else(|| Exit::usage(format!("{text:?} is not KIND=RULE")))?;
         let known = [Rule::Allow, Rule::TwoOwners, Rule::Forbid].into_iter().find(|known| known.as_str() == rule);
         let rule = known
             .ok_or_else(|| Exit::usage(format!("{rule:?} is not a rule; choose from allow, two-owners and forbid")))?;
-        Ok(if of == "default" { policy.with_default(rule) } else { policy.with(parse_kind(of)?, rule) })
+        Ok(if of == "default" { policy.with_default(rule) } else { policy.with_rule(parse_kind(of)?, rule) })
     })
 }
 
-/// Describes the change to one rule, if any.
-fn describe_rule_change(what: &str, before: Rule, after: Rule) -> Option<String> {
+fn describe_rule_change(subject: &str, before: Rule, after: Rule) -> Option<String> {
     let how = match (before.cmp(&after), after) {
         (std::cmp::Ordering::Equal, _) => return None,
         (std::cmp::Ordering::Greater, Rule::Allow) => "WIDER: a single owner may order it",
@@ -181,17 +179,19 @@ fn describe_rule_change(what: &str, before: Rule, after: Rule) -> Option<String>
         (std::cmp::Ordering::Less, Rule::Forbid) => "narrower: it can no longer be ordered",
         (std::cmp::Ordering::Less, Rule::TwoOwners | Rule::Allow) => "narrower: a single owner can no longer order it",
     };
-    Some(format!("{what}: {} instead of {}; {how}\n", describe_rule(after), describe_rule(before)))
+    Some(format!("{subject}: {} instead of {}; {how}\n", describe_rule(after), describe_rule(before)))
 }
 
 /// Describes the effect of a new policy; empty if nothing changes.
 fn describe_policy_change(former: &Roster, policy: &OrderPolicy) -> String {
-    let rules = OrderKind::ALL.iter().map(|kind| (kind.as_str(), former.policy.rule(*kind), policy.rule(*kind)));
+    let rules = OrderKind::ALL
+        .iter()
+        .map(|kind| (kind.as_str(), former.policy.effective_rule(*kind), policy.effective_rule(*kind)));
     let later = ("future kinds", former.policy.default_rule(), policy.default_rule());
     let mut out: String =
         rules.chain([later]).filter_map(|(what, before, after)| describe_rule_change(what, before, after)).collect();
     let owners = former.owners.iter().filter(|owner| owner.role == Role::Owner).count();
-    let needs_two_owners = OrderKind::ALL.iter().any(|kind| policy.rule(*kind) == Rule::TwoOwners);
+    let needs_two_owners = OrderKind::ALL.iter().any(|kind| policy.effective_rule(*kind) == Rule::TwoOwners);
     if !out.is_empty() && needs_two_owners && owners < 2 {
         out.push_str(
             "! The roster has fewer than two owners, so kinds that need two cannot be ordered until another is \
@@ -202,7 +202,7 @@ fn describe_policy_change(former: &Roster, policy: &OrderPolicy) -> String {
 }
 
 /// Describes the effect of new page kinds; empty if nothing changes.
-fn describe_page_change(former: &Roster, kinds: &[OrderKind], origin: Option<&PageOrigin>) -> String {
+fn describe_page_kinds_change(former: &Roster, kinds: &[OrderKind], origin: Option<&PageOrigin>) -> String {
     let mut out = String::new();
     for kind in OrderKind::ALL {
         let how = match (former.page_kinds.contains(kind), kinds.contains(kind)) {
@@ -215,7 +215,7 @@ fn describe_page_change(former: &Roster, kinds: &[OrderKind], origin: Option<&Pa
         };
         let _ = writeln!(out, "{}: {how}", kind.as_str());
     }
-    for kind in former.page_kinds.later().iter().map(LaterKind::as_str) {
+    for kind in former.page_kinds.unknown_kinds().iter().map(LaterKind::as_str) {
         let _ = writeln!(out, "{kind}, which this version does not know: no longer signed on the page; narrower");
     }
     if former.page_origin.as_ref() != origin {
@@ -225,14 +225,14 @@ fn describe_page_change(former: &Roster, kinds: &[OrderKind], origin: Option<&Pa
     out
 }
 
-fn set_policy(config: &Config, rules: &[String], yes: bool) -> VerbResult {
-    confirm_and_apply(config, yes, |former| {
-        let policy = with_rules(&former.policy, rules)?;
+fn set_policy(config: &Config, rules: &[String], assume_yes: bool) -> VerbResult {
+    confirm_and_apply(config, assume_yes, |former| {
+        let policy = policy_with_rules(&former.policy, rules)?;
         Ok((describe_policy_change(former, &policy), Roster { policy, ..former.clone() }))
     })
 }
 
-fn set_page_kinds(config: &Config, kinds: &[String], origin: Option<&str>, yes: bool) -> VerbResult {
+fn set_page_kinds(config: &Config, kinds: &[String], origin: Option<&str>, assume_yes: bool) -> VerbResult {
     if kinds.is_empty() && origin.is_none() {
         return Ok(read_roster(config)?.map_or_else(
             || NO_ROSTER.to_owned(),
@@ -247,12 +247,12 @@ fn set_page_kinds(config: &Config, kinds: &[String], origin: Option<&str>, yes: 
     wanted.sort();
     wanted.dedup();
     let origin: Option<PageOrigin> = origin.map(|text| parse_argument("--origin", text)).transpose()?;
-    confirm_and_apply(config, yes, |former| {
+    confirm_and_apply(config, assume_yes, |former| {
         let origin = origin.clone().or_else(|| former.page_origin.clone()).filter(|_| !wanted.is_empty());
         if origin.is_none() && !wanted.is_empty() {
             return Err(Exit::usage("add the page's address as browsers show it: --origin https://NAME:PORT"));
         }
-        let description = describe_page_change(former, &wanted, origin.as_ref());
+        let description = describe_page_kinds_change(former, &wanted, origin.as_ref());
         Ok((description, Roster { page_kinds: wanted.clone().into(), page_origin: origin, ..former.clone() }))
     })
 }
@@ -260,7 +260,7 @@ fn set_page_kinds(config: &Config, kinds: &[String], origin: Option<&str>, yes: 
 /// Shows what the next roster changes, asks for confirmation, and applies it.
 fn confirm_and_apply(
     config: &Config,
-    yes: bool,
+    assume_yes: bool,
     plan_change: impl Fn(&Roster) -> Result<(String, Roster), Exit>,
 ) -> VerbResult {
     let Some(seen) = read_roster(config)? else { return Err(Exit::failed(NO_ROSTER.trim_end())) };
@@ -269,11 +269,11 @@ fn confirm_and_apply(
         return Ok(format!("roster version {} already has these settings; nothing was changed\n", seen.version()));
     }
     print(&description);
-    if !yes && prompt_line("Nodes fetch it with their next heartbeat. Type yes to sign it: ")? != "yes" {
+    if !assume_yes && prompt_line("Nodes fetch it with their next heartbeat. Type yes to sign it: ")? != "yes" {
         return Err(Exit::failed("not confirmed; nothing was changed"));
     }
     edit_roster(config, |edit| {
-        if edit.former().map(VerifiedRoster::mark) != Some(seen.mark()) {
+        if edit.current_roster().map(VerifiedRoster::version_mark) != Some(seen.version_mark()) {
             let hint = "nothing was changed. Review it and try again";
             return Err(Exit::failed(format!("another command has just changed the roster; {hint}")));
         }

@@ -7,7 +7,7 @@ use lucia_daemon::clock::now;
 use lucia_daemon::exit::Exit;
 use lucia_daemon::log;
 use lucia_daemon::notify::Notifier;
-use lucia_daemon::process::harden;
+use lucia_daemon::process::disable_core_dumps_and_ptrace;
 use tracing::{debug, info};
 
 use super::console::{Output, VerbResult, print_report};
@@ -17,7 +17,7 @@ use crate::cycle::{CycleSummary, Worker};
 use crate::owners::queue::OwnerQueue;
 use crate::queue::Queue;
 use crate::status::{self, Status};
-use crate::watch::{Wake, Watch};
+use crate::watch::{WakeReason, Watch};
 
 /// Interval between turns when idle.
 const POLL_MILLIS: u16 = 5000;
@@ -44,51 +44,51 @@ pub(super) enum ServiceVerb {
     Status(Output),
 }
 
-pub(super) fn dispatch(verb: ServiceVerb, settings: &Path) -> VerbResult {
+pub(super) fn dispatch(verb: ServiceVerb, settings_path: &Path) -> VerbResult {
     match verb {
-        ServiceVerb::Run => run_service(settings),
-        ServiceVerb::Once(output) => run_once(settings, output),
-        ServiceVerb::CheckConfig { file } => check_config(file.as_deref().unwrap_or(settings)),
-        ServiceVerb::Status(output) => show_status(settings, output),
+        ServiceVerb::Run => run_service(settings_path),
+        ServiceVerb::Once(output) => run_once(settings_path, output),
+        ServiceVerb::CheckConfig { file } => check_config(file.as_deref().unwrap_or(settings_path)),
+        ServiceVerb::Status(output) => show_status(settings_path, output),
     }
 }
 
-fn check_config(settings: &Path) -> VerbResult {
-    Config::load(settings).map_err(Exit::config)?;
-    Ok(format!("{}: the settings are valid\n", settings.display()))
+fn check_config(settings_path: &Path) -> VerbResult {
+    Config::load(settings_path).map_err(Exit::config)?;
+    Ok(format!("{}: the settings are valid\n", settings_path.display()))
 }
 
-fn show_status(settings: &Path, output: Output) -> VerbResult {
-    let status = status::status(&load_and_drop_root(settings)?, now());
-    print_report(status.ready, &output.render(&status, Status::table)?)
+fn show_status(settings_path: &Path, output: Output) -> VerbResult {
+    let status = status::collect_status(&load_and_drop_root(settings_path)?, now());
+    print_report(status.ready, &output.render(&status, Status::format_table)?)
 }
 
-fn start(settings: &Path) -> Result<(Watch, Worker), Exit> {
-    let config = load_and_drop_root(settings)?;
+fn start_worker(settings_path: &Path) -> Result<(Watch, Worker), Exit> {
+    let config = load_and_drop_root(settings_path)?;
     log::init(config.log, tracing::Level::INFO);
     // The unit forbids core files too, so a system that refuses this is no reason to stop.
-    let _ = harden();
+    let _ = disable_core_dumps_and_ptrace();
     Ok((Watch::new()?, Worker::open(config)?))
 }
 
-fn run_service(settings: &Path) -> VerbResult {
-    let (mut watch, mut worker) = start(settings)?;
+fn run_service(settings_path: &Path) -> VerbResult {
+    let (mut watch, mut worker) = start_worker(settings_path)?;
     let notify = Notifier::from_environment();
     info!("started");
-    notify.ready();
-    notify.status("first turn");
+    notify.notify_ready();
+    notify.set_status("first turn");
     loop {
         if let Ok(queue) = Queue::open(worker.config()) {
-            queue.watched().for_each(|dir| watch.add(dir));
+            queue.dirs_to_watch().for_each(|dir| watch.add_directory(dir));
         }
         if let Ok(Some(owners)) = OwnerQueue::open(worker.config()) {
-            owners.watched().into_iter().for_each(|dir| watch.add(dir));
+            owners.dir_to_watch().into_iter().for_each(|dir| watch.add_directory(dir));
         }
         let summary = worker.run_cycle(now())?;
         debug!(?summary, "turn");
         let what = summary.problems.first().map_or("ready", String::as_str);
         notify.ping_watchdog();
-        notify.status(what);
+        notify.set_status(what);
         let (rest, pause) = match &summary {
             CycleSummary { busy: true, .. } => (BUSY_MILLIS, 0),
             // Signing is rate-limited per hour, so continuing immediately cannot loop forever.
@@ -96,23 +96,23 @@ fn run_service(settings: &Path) -> VerbResult {
             CycleSummary { more: true, .. } => (REST_MILLIS, 0),
             _ => (REST_MILLIS, POLL_MILLIS),
         };
-        if watch.rest(rest)? == Wake::Stop || watch.wait(pause)? == Wake::Stop {
-            notify.stopping();
+        if watch.sleep_unless_signaled(rest)? == WakeReason::Stop || watch.wait_for_change(pause)? == WakeReason::Stop {
+            notify.notify_stopping();
             info!("stopped");
             return Ok(String::new());
         }
     }
 }
 
-fn run_once(settings: &Path, output: Output) -> VerbResult {
-    let (mut watch, mut worker) = start(settings)?;
+fn run_once(settings_path: &Path, output: Output) -> VerbResult {
+    let (mut watch, mut worker) = start_worker(settings_path)?;
     let (mut all, mut busy) = (CycleSummary::default(), 0);
     // Take as many turns as the queue needs: each handles 128 requests, up to 65536 in total.
     while busy < BUSY_TRIES {
         let cycle = worker.run_cycle(now())?;
         if cycle.busy {
             busy += 1;
-            if watch.wait(BUSY_MILLIS)? == Wake::Stop {
+            if watch.wait_for_change(BUSY_MILLIS)? == WakeReason::Stop {
                 return Err(Exit::failed("stopped"));
             }
             continue;

@@ -11,7 +11,7 @@ use std::fmt::Write as _;
 use std::path::Path;
 
 use lucia_daemon::exit::{CONFIG, Exit};
-use lucia_daemon::process::harden;
+use lucia_daemon::process::disable_core_dumps_and_ptrace;
 use lucia_people::display::join_command;
 use nix::unistd::Uid;
 
@@ -21,16 +21,16 @@ use super::console::{VerbResult, print};
 use crate::config::DEFAULT_PATH;
 use crate::status::root_key_reminder;
 
-pub(super) fn run(args: &SetupArgs, settings: &Path) -> VerbResult {
-    if settings != Path::new(DEFAULT_PATH) {
+pub(super) fn run(args: &SetupArgs, settings_path: &Path) -> VerbResult {
+    if settings_path != Path::new(DEFAULT_PATH) {
         return Err(Exit::new(CONFIG, format!("setup starts a service that reads {DEFAULT_PATH}; leave out --config")));
     }
     if !Uid::effective().is_root() {
         return Err(Exit::failed("setup writes /etc/lucia and starts services; run it as root"));
     }
     // The root key passes through this process. A system that refuses the protection is no reason to stop.
-    let _ = harden();
-    let (host, steps) = plan::plan(args, settings)
+    let _ = disable_core_dumps_and_ptrace();
+    let (host, steps) = plan::plan_setup(args, settings_path)
         .map_err(|exit| Exit::new(exit.code, format!("{}\nNothing was changed.", exit.message)))?;
     for (step, number) in steps.iter().zip(1..) {
         print(&format!("[{number}/{}] {step}\n", steps.len()));
@@ -40,11 +40,11 @@ pub(super) fn run(args: &SetupArgs, settings: &Path) -> VerbResult {
             })?;
         }
     }
-    if args.dry_run { Ok("\nDry run: nothing was changed.\n".to_owned()) } else { next_steps(&host) }
+    if args.dry_run { Ok("\nDry run: nothing was changed.\n".to_owned()) } else { next_steps_message(&host) }
 }
 
-fn next_steps(host: &SiteHost) -> VerbResult {
-    let (root, name, port) = (host.root()?.sha256(), &host.name, host.listen.port());
+fn next_steps_message(host: &SiteHost) -> VerbResult {
+    let (root, name, port) = (host.read_root_certificate()?.sha256(), &host.name, host.listen.port());
     let mut out = if host.has_controller {
         "\nThe site is running.\n".to_owned()
     } else {
@@ -63,7 +63,7 @@ fn next_steps(host: &SiteHost) -> VerbResult {
          4. On each server, as root:\n   {}\n",
         join_command(&format!("{name}:{port}"), root)
     );
-    if host.ca_file(ROOT_KEY)?.is_some() {
+    if host.read_ca_file(ROOT_KEY)?.is_some() {
         let _ = writeln!(out, "\n{}", root_key_reminder(&host.config.state_dir.join("ca").join(ROOT_KEY)));
     }
     Ok(out)

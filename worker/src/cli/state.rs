@@ -10,21 +10,21 @@ use crate::ledger::{Ledger, LedgerError, LedgerLock, Transaction};
 use crate::owners::RosterEdit;
 use crate::owners::roster;
 use crate::state_dir::StateDir;
-use crate::watch::{Wake, Watch};
+use crate::watch::{WakeReason, Watch};
 
 /// Retry delay while `run` holds the ledger.
 const BUSY_MILLIS: u16 = 50;
 const BUSY_TRIES: usize = 200;
 
 /// Waits for `run` to end its turn.
-pub(super) fn lock_ledger(home: &StateDir) -> Result<LedgerLock, Exit> {
+pub(super) fn lock_ledger(state_dir: &StateDir) -> Result<LedgerLock, Exit> {
     let mut watch = Watch::new()?;
     for _ in 0..BUSY_TRIES {
-        match Ledger::try_lock(&home.dir) {
+        match Ledger::try_lock(&state_dir.dir) {
             Err(LedgerError::Busy) => {}
             other => return other.map_err(Exit::from),
         }
-        if watch.wait(BUSY_MILLIS)? == Wake::Stop {
+        if watch.wait_for_change(BUSY_MILLIS)? == WakeReason::Stop {
             return Err(Exit::failed("stopped; nothing was changed"));
         }
     }
@@ -37,18 +37,18 @@ pub(super) fn open_ledger(config: &Config) -> Result<(StateDir, Ledger), Exit> {
     Ok((home, ledger))
 }
 
-pub(super) fn begin_transaction<'a>(home: &'a StateDir, ledger: &'a mut Ledger) -> Result<Transaction<'a>, Exit> {
-    Ok(ledger.begin(&home.dir, lock_ledger(home)?)?)
+pub(super) fn begin_transaction<'a>(state_dir: &'a StateDir, ledger: &'a mut Ledger) -> Result<Transaction<'a>, Exit> {
+    Ok(ledger.begin_transaction(&state_dir.dir, lock_ledger(state_dir)?)?)
 }
 
 pub(super) fn read_roster(config: &Config) -> Result<Option<VerifiedRoster>, Exit> {
     let home = StateDir::open(config)?;
-    Ok(roster::read_only(&home.dir, &home.identity(config)?)?)
+    Ok(roster::load_without_repair(&home.dir, &home.load_identity(config)?)?)
 }
 
-/// Runs `verb` under the ledger's lock. A running worker waits meanwhile, so ask any question before.
-pub(super) fn edit_roster(config: &Config, verb: impl FnOnce(RosterEdit<'_>) -> VerbResult) -> VerbResult {
+/// Runs `edit` under the ledger's lock. A running worker waits meanwhile, so ask any question before.
+pub(super) fn edit_roster(config: &Config, edit: impl FnOnce(RosterEdit<'_>) -> VerbResult) -> VerbResult {
     let (home, mut ledger) = open_ledger(config)?;
-    let identity = home.identity(config)?;
-    verb(RosterEdit::begin(&home, &identity, begin_transaction(&home, &mut ledger)?, now())?)
+    let identity = home.load_identity(config)?;
+    edit(RosterEdit::begin(&home, &identity, begin_transaction(&home, &mut ledger)?, now())?)
 }

@@ -17,19 +17,19 @@ use lucia_daemon::exit::Exit;
 use crate::config::Config;
 
 /// Reads the settings, then permanently drops root before opening anything else.
-pub(super) fn load_and_drop_root(settings: &Path) -> Result<Config, Exit> {
-    let config = Config::load(settings).map_err(Exit::config)?;
-    become_owner(&config)?;
+pub(super) fn load_and_drop_root(settings_path: &Path) -> Result<Config, Exit> {
+    let config = Config::load(settings_path).map_err(Exit::config)?;
+    become_state_dir_owner(&config)?;
     Ok(config)
 }
 
 /// Switches from root to the owner of the worker's directory, with that user's groups and the exchange group.
-pub(super) fn become_owner(config: &Config) -> Result<(), Exit> {
+pub(super) fn become_state_dir_owner(config: &Config) -> Result<(), Exit> {
     let Some((uid, gid)) = user_to_switch_to(&config.state_dir)? else { return Ok(()) };
-    let user = User::from_uid(uid).map_err(switch_error)?;
+    let user = User::from_uid(uid).map_err(user_switch_error)?;
     let gid = user.as_ref().map_or(gid, |user| user.gid);
     let mut groups = match user.map(|user| CString::new(user.name)) {
-        Some(Ok(name)) => getgrouplist(&name, gid).map_err(switch_error)?,
+        Some(Ok(name)) => getgrouplist(&name, gid).map_err(user_switch_error)?,
         _ => vec![gid],
     };
     let exchange = Gid::from_raw(config.group);
@@ -37,23 +37,23 @@ pub(super) fn become_owner(config: &Config) -> Result<(), Exit> {
         groups.push(exchange);
     }
     groups.retain(|group| group.as_raw() != 0);
-    setgroups(&groups).map_err(switch_error)?;
-    setresgid(gid, gid, gid).map_err(switch_error)?;
-    setresuid(uid, uid, uid).map_err(switch_error)?;
-    let (users, of) = (getresuid().map_err(switch_error)?, getresgid().map_err(switch_error)?);
-    let now = getgroups().map_err(switch_error)?;
+    setgroups(&groups).map_err(user_switch_error)?;
+    setresgid(gid, gid, gid).map_err(user_switch_error)?;
+    setresuid(uid, uid, uid).map_err(user_switch_error)?;
+    let (users, of) = (getresuid().map_err(user_switch_error)?, getresgid().map_err(user_switch_error)?);
+    let now = getgroups().map_err(user_switch_error)?;
     let gone = [users.real, users.effective, users.saved].iter().all(|now| *now == uid)
         && [of.real, of.effective, of.saved].iter().all(|now| *now == gid)
         && now.iter().all(|group| groups.contains(group))
         && seteuid(Uid::from_raw(0)).is_err();
-    if gone { Ok(()) } else { Err(switch_error(Errno::EPERM)) }
+    if gone { Ok(()) } else { Err(user_switch_error(Errno::EPERM)) }
 }
 
 /// For the one command that needs root again, to reach slapd's socket: root stays the real user. Its supplementary
 /// groups are dropped permanently, since slapd checks only the user and primary group.
-pub(super) fn become_owner_temporarily(config: &Config) -> Result<(), Exit> {
+pub(super) fn become_state_dir_owner_temporarily(config: &Config) -> Result<(), Exit> {
     let Some((uid, gid)) = user_to_switch_to(&config.state_dir)? else { return Ok(()) };
-    setgroups(&[]).and_then(|()| setegid(gid)).and_then(|()| seteuid(uid)).map_err(switch_error)
+    setgroups(&[]).and_then(|()| setegid(gid)).and_then(|()| seteuid(uid)).map_err(user_switch_error)
 }
 
 /// Returns the owner of the worker's directory, if we are root and the owner is not.
@@ -72,6 +72,6 @@ fn user_to_switch_to(state_dir: &Path) -> Result<Option<(Uid, Gid)>, Exit> {
     Ok(Some((Uid::from_raw(place.uid()), Gid::from_raw(place.gid()))).filter(|(uid, _)| !uid.is_root()))
 }
 
-fn switch_error(errno: Errno) -> Exit {
+fn user_switch_error(errno: Errno) -> Exit {
     Exit::failed(format!("cannot switch to the worker's user: {errno}; nothing was opened"))
 }

@@ -60,11 +60,11 @@ impl CaSettings {
     ///
     /// # Errors
     /// [`BadCa`].
-    pub fn resolve(self) -> Result<Option<StepCaConfig>, BadCa> {
+    pub fn to_step_ca_config(self) -> Result<Option<StepCaConfig>, BadCa> {
         if self.kind == CaKind::Embedded {
             return Ok(None);
         }
-        let Some((host, port)) = parse_url(&self.url) else {
+        let Some((host, port)) = parse_https_host_and_port(&self.url) else {
             let expected = "a step-ca URL such as https://ca.example.net:9000, without a path";
             return Err(BadCa { key: "url", value: self.url.chars().take(256).collect(), expected });
         };
@@ -88,8 +88,7 @@ impl StepCaConfig {
     }
 }
 
-/// Parses an `https` URL that has only a host and port.
-fn parse_url(url: &str) -> Option<(EndpointName, u16)> {
+fn parse_https_host_and_port(url: &str) -> Option<(EndpointName, u16)> {
     let rest = url.strip_prefix("https://")?;
     let rest = rest.strip_suffix('/').unwrap_or(rest);
     let (host, port) = match rest.strip_prefix('[') {
@@ -111,7 +110,7 @@ mod tests {
 
     fn section(text: &str) -> Result<Option<StepCaConfig>, String> {
         let settings: CaSettings = toml::from_str(text).map_err(|error| error.to_string())?;
-        settings.resolve().map_err(|error| error.to_string())
+        settings.to_step_ca_config().map_err(|error| error.to_string())
     }
 
     // spec: WK-63

@@ -99,7 +99,7 @@ impl DirectorySettings {
     ///
     /// # Errors
     /// [`BadDirectory`].
-    pub fn server(&self) -> Result<Option<ServerConfig>, BadDirectory> {
+    pub fn server_certificate_config(&self) -> Result<Option<ServerConfig>, BadDirectory> {
         let days = self.certificate_days;
         if !(1..=CERTIFICATE_DAYS_MAX).contains(&days) {
             let expected = format!("a number from 1 to {CERTIFICATE_DAYS_MAX}");
@@ -121,7 +121,7 @@ impl DirectorySettings {
     ///
     /// # Errors
     /// [`BadDirectory`].
-    pub fn resolve(self) -> Result<Option<DirectoryConfig>, BadDirectory> {
+    pub fn validate_if_enabled(self) -> Result<Option<DirectoryConfig>, BadDirectory> {
         if self.kind == DirectoryKind::None {
             return Ok(None);
         }
@@ -160,7 +160,7 @@ mod tests {
 
     fn section(text: &str) -> Result<Option<DirectoryConfig>, String> {
         let settings: DirectorySettings = toml::from_str(text).map_err(|error| error.to_string())?;
-        settings.resolve().map_err(|error| error.to_string())
+        settings.validate_if_enabled().map_err(|error| error.to_string())
     }
 
     // spec: LD-1

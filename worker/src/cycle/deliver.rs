@@ -11,7 +11,7 @@ use crate::queue::ANSWER_MODE;
 const UNDELIVERED_MAX: usize = 8;
 
 /// Writes answers for the controller, adding any failures to `undelivered`.
-pub(super) fn deliver(
+pub(super) fn write_answers(
     dir: &PrivateDir,
     answers: &[(FileName, Vec<u8>)],
     undelivered: &mut Vec<String>,
@@ -21,18 +21,24 @@ pub(super) fn deliver(
         other => return other.map_err(CycleError::Write),
     }
     for (name, bytes) in answers {
-        collect_obstruction(dir.replace(name, bytes, ANSWER_MODE), undelivered)?;
+        tolerate_obstructed_write(dir.replace(name, bytes, ANSWER_MODE), undelivered)?;
     }
     Ok(())
 }
 
-/// Deletes an answer.
-pub(super) fn withdraw(dir: &PrivateDir, name: &FileName, undelivered: &mut Vec<String>) -> Result<(), CycleError> {
-    collect_obstruction(dir.remove(name).map(drop), undelivered)
+pub(super) fn delete_answer(
+    dir: &PrivateDir,
+    name: &FileName,
+    undelivered: &mut Vec<String>,
+) -> Result<(), CycleError> {
+    tolerate_obstructed_write(dir.remove_if_exists(name).map(drop), undelivered)
 }
 
-fn collect_obstruction(written: Result<(), WriteError>, undelivered: &mut Vec<String>) -> Result<(), CycleError> {
-    match written {
+fn tolerate_obstructed_write(
+    write_result: Result<(), WriteError>,
+    undelivered: &mut Vec<String>,
+) -> Result<(), CycleError> {
+    match write_result {
         // The controller can cause any number of these; the first few are enough to diagnose it.
         Err(error) if error.is_obstructed() => {
             if undelivered.len() < UNDELIVERED_MAX {

@@ -9,7 +9,7 @@ use lucia_proto::pki::key::Fingerprint;
 
 use super::error::CycleError;
 use super::pass::Pass;
-use crate::files::file;
+use crate::files::known_file_name;
 use crate::ledger::Records;
 use crate::owners::queue::OwnerQueue;
 
@@ -37,7 +37,6 @@ impl PublishedList {
     }
 }
 
-/// All keys that the ledger bars.
 fn revoked_keys(records: &Records) -> Vec<Fingerprint> {
     let barred = records.nodes().filter(|node| node.revoked_at.is_some());
     let mut keys: Vec<Fingerprint> = barred.map(|node| node.names.fingerprint).collect();
@@ -45,30 +44,32 @@ fn revoked_keys(records: &Records) -> Vec<Fingerprint> {
     keys
 }
 
-/// Returns the names of the nodes whose keys are not barred.
-fn node_names(records: &Records) -> Vec<NamedNode> {
+fn unrevoked_node_names(records: &Records) -> Vec<NamedNode> {
     let named = records.nodes().filter(|node| node.revoked_at.is_none());
     let named = named.map(|node| NamedNode { id: node.names.node_id.clone(), hostname: node.names.hostname.clone() });
     named.collect()
 }
 
 impl Pass<'_> {
-    /// Publishes each list that is due.
-    pub(super) fn publish_lists(&mut self, owners: &OwnerQueue, lists: &mut PublishedLists) -> Result<(), CycleError> {
-        self.publish_list(owners, REVOKED_FILE, revoked_keys, &mut lists.revoked)?;
-        self.publish_list(owners, NAMES_FILE, node_names, &mut lists.names)
+    pub(super) fn publish_due_lists(
+        &mut self,
+        owner_queue: &OwnerQueue,
+        lists: &mut PublishedLists,
+    ) -> Result<(), CycleError> {
+        self.publish_list(owner_queue, REVOKED_FILE, revoked_keys, &mut lists.revoked)?;
+        self.publish_list(owner_queue, NAMES_FILE, unrevoked_node_names, &mut lists.names)
     }
 
     fn publish_list<E: ListEntry + PartialEq>(
         &mut self,
-        owners: &OwnerQueue,
+        owner_queue: &OwnerQueue,
         name: &str,
         entries: fn(&Records) -> Vec<E>,
         last: &mut Option<PublishedList>,
     ) -> Result<(), CycleError> {
-        let (records, name) = (self.transaction.records(), file(name));
-        let (lines, now, identity) = (records.lines(), self.now, self.identity);
-        let on_disk = owners.read_response(&name, LIST_FILE_MAX);
+        let (records, name) = (self.transaction.records(), known_file_name(name));
+        let (lines, now, identity) = (records.line_count(), self.now, self.identity);
+        let on_disk = owner_queue.read_response(&name, LIST_FILE_MAX);
         let stands = |published: &PublishedList| {
             Some(&published.bytes) == on_disk.as_ref() && published.lines == lines && !published.is_due(now)
         };
@@ -93,13 +94,13 @@ impl Pass<'_> {
             SignedList::from_bytes(bytes).and_then(|signed| signed.verify(&identity.bundle, &fleet)).ok()
         });
         let found = found.zip(on_disk).map(|(list, bytes)| {
-            let ListPayload { number, time, .. } = *list.list();
+            let ListPayload { number, time, .. } = *list.payload();
             (PublishedList { bytes, number, time, lines }, list)
         });
         let floor = last.as_ref().map_or(0, |last| last.number);
         let highest = found.as_ref().map_or(floor, |(published, _)| published.number.max(floor));
         if let Some((published, list)) = found
-            && list.list().entries == entries
+            && list.payload().entries == entries
             && published.number >= floor
             && !published.is_due(now)
         {
@@ -112,7 +113,7 @@ impl Pass<'_> {
         let signed = SignedList::sign(&list, &identity.worker_key)?;
         let bytes = signed.to_bytes()?;
         *last = Some(PublishedList { bytes: bytes.clone(), number, time: now, lines });
-        self.stage_owner_answer(owners, name, bytes);
+        self.stage_owner_answer(owner_queue, name, bytes);
         Ok(())
     }
 }

@@ -23,22 +23,21 @@ use super::pass::Pass;
 use crate::answers;
 use crate::audit;
 use crate::error_chain;
-use crate::files::file;
+use crate::files::known_file_name;
 use crate::ledger::{AuthorizedBy, Entry, OrderEffect, OrderedBy};
 use crate::orders::store::{OrderStore, PendingOrder};
 use crate::orders::{self, Execution, OrderContext, OrderVerdict};
 use crate::owners::queue::{OwnerQueue, OwnerScan, file_name};
 use crate::owners::roster;
 
-/// Reads the result previously reported for an order.
-fn reported_result(owners: &OwnerQueue, name: &FileName) -> Option<OrderAnswerFile> {
-    owners.read_response(name, OrderAnswerFile::MAX).and_then(|bytes| OrderAnswerFile::from_bytes(&bytes).ok())
+fn read_reported_result(owner_queue: &OwnerQueue, name: &FileName) -> Option<OrderAnswerFile> {
+    owner_queue.read_response(name, OrderAnswerFile::MAX).and_then(|bytes| OrderAnswerFile::from_bytes(&bytes).ok())
 }
 
 impl Pass<'_> {
     /// Carries out orders. They depend only on the ledger and roster, so a damaged or withheld journal cannot block an
     /// owner.
-    pub(super) fn process_orders(&mut self, owners: &OwnerQueue, scan: &OwnerScan) -> Result<(), CycleError> {
+    pub(super) fn process_orders(&mut self, owner_queue: &OwnerQueue, scan: &OwnerScan) -> Result<(), CycleError> {
         let Some(in_force) = self.roster else {
             if !scan.orders.is_empty() && self.queue_log.should_log("orders", "no roster") {
                 warn!("ignoring orders: there are no owners yet; see `lucia-enrollment-worker owner pending`");
@@ -48,17 +47,17 @@ impl Pass<'_> {
         let before = OrderStore::read(&self.home.dir)?;
         let mut store = before.clone().unwrap_or_else(|| {
             warn!("intents.json is missing; orders signed before now are refused");
-            OrderStore::begin(self.now)
+            OrderStore::empty_since(self.now)
         });
         for open in std::mem::take(&mut store.open) {
-            self.resume_order(owners, in_force, open, &mut store)?;
+            self.resume_order(owner_queue, in_force, open, &mut store)?;
         }
         for id in &scan.orders {
-            self.process_order(owners, in_force, *id, &mut store)?;
+            self.process_order(owner_queue, in_force, *id, &mut store)?;
         }
         // Store before writing any of these orders' lines, so that they survive a crash in between.
         if before.as_ref() != Some(&store) {
-            store.store(&self.home.dir)?;
+            store.save(&self.home.dir)?;
         }
         Ok(())
     }
@@ -66,44 +65,45 @@ impl Pass<'_> {
     /// Completes an order remembered in an earlier turn, adding its ledger line if missing.
     fn resume_order(
         &mut self,
-        owners: &OwnerQueue,
-        in_force: &VerifiedRoster,
-        open: PendingOrder,
+        owner_queue: &OwnerQueue,
+        roster: &VerifiedRoster,
+        pending_order: PendingOrder,
         store: &mut OrderStore,
     ) -> Result<(), CycleError> {
-        let id = open.signed.id();
-        if self.transaction.records().ordered_at(&id).is_some() {
+        let id = pending_order.signed.id();
+        if self.transaction.records().order_executed_at(&id).is_some() {
             return Ok(());
         }
-        let Ok(head) = OrderHead::parse(&open.signed.head_json) else { return Ok(()) };
-        let Ok(body) = Body::parse(head.kind, &open.signed.body) else { return Ok(()) };
-        let context = self.order_context(in_force);
-        let (code, text) = match orders::check_still_authorized(&open.signed, &context)
+        let Ok(head) = OrderHead::parse(&pending_order.signed.head_json) else { return Ok(()) };
+        let Ok(body) = Body::parse(head.kind, &pending_order.signed.body) else { return Ok(()) };
+        let context = self.order_context(roster);
+        let (code, text) = match orders::check_still_authorized(&pending_order.signed, &context)
             .map(|()| orders::execute_order(&head, &body, &context, self.now))
         {
             Err(refusal) => (refusal.code(), error_chain(&refusal)),
             Ok(Err(obstacle)) => (OrderCode::NotPossible, error_chain(&obstacle)),
             Ok(Ok(execution)) => {
-                let by = OrderedBy { order_id: id, signers: open.signers.clone() };
-                store.open.push(open);
-                return self.apply_execution(owners, execution, by);
+                let by = OrderedBy { order_id: id, signers: pending_order.signers.clone() };
+                store.open.push(pending_order);
+                return self.record_execution(owner_queue, execution, by);
             }
         };
         // It was remembered but not carried out, so a resubmission must not be reported as done.
-        store.memory.note_refused(id, &head, code);
-        head.nodes.first().map_or(Ok(()), |node| self.report_result(owners, id, node, Some((code, &text))))
+        store.memory.mark_refused(id, &head, code);
+        head.nodes.first().map_or(Ok(()), |node| self.stage_order_result(owner_queue, id, node, Some((code, &text))))
     }
 
-    /// Handles one file in the queue.
     fn process_order(
         &mut self,
-        owners: &OwnerQueue,
-        in_force: &VerifiedRoster,
+        owner_queue: &OwnerQueue,
+        roster: &VerifiedRoster,
         id: OrderId,
         store: &mut OrderStore,
     ) -> Result<(), CycleError> {
         let owner_file = OwnerFile::Order(id);
-        let Some(signed) = self.read_request(owners, &owner_file, SignedOrder::from_bytes) else { return Ok(()) };
+        let Some(signed) = self.read_valid_request(owner_queue, &owner_file, SignedOrder::from_bytes) else {
+            return Ok(());
+        };
         let head = OrderHead::parse(&signed.head_json).map_err(|error| error_chain(&error));
         let head = head.and_then(|head| match signed.id() == id {
             true => Ok(head),
@@ -111,24 +111,25 @@ impl Pass<'_> {
         });
         let Ok(head) = head.inspect_err(|text| self.warn_ignored(&owner_file, text)) else { return Ok(()) };
         let Some(node) = head.nodes.first().cloned() else { return Ok(()) };
-        if self.transaction.records().ordered_at(&id).is_some() {
-            return self.report_result(owners, id, &node, None);
+        if self.transaction.records().order_executed_at(&id).is_some() {
+            return self.stage_order_result(owner_queue, id, &node, None);
         }
-        match orders::evaluate(&signed, &head, &self.order_context(in_force), &store.memory, self.now) {
+        match orders::evaluate_order(&signed, &head, &self.order_context(roster), &store.memory, self.now) {
             OrderVerdict::Accept { order, memory, execution } => {
                 let signers = order.signers().to_vec();
                 store.memory = memory;
                 store.open.push(PendingOrder { signed, signers: signers.clone() });
-                self.apply_execution(owners, execution, OrderedBy { order_id: id, signers })
+                self.record_execution(owner_queue, execution, OrderedBy { order_id: id, signers })
             }
             OrderVerdict::Refuse { code, text, memory } => {
                 store.memory = memory.unwrap_or_else(|| store.memory.clone());
-                self.report_result(owners, id, &node, Some((code, &text)))
+                self.stage_order_result(owner_queue, id, &node, Some((code, &text)))
             }
             // Prefer the original reason, if that result still exists.
-            OrderVerdict::RefusedBefore(code, text) => match reported_result(owners, &file_name(&owner_file)) {
+            OrderVerdict::RefusedBefore(code, text) => match read_reported_result(owner_queue, &file_name(&owner_file))
+            {
                 Some(previous) if previous.outcome.refused == Some(code) => Ok(()),
-                Some(_) | None => self.report_result(owners, id, &node, Some((code, &text))),
+                Some(_) | None => self.stage_order_result(owner_queue, id, &node, Some((code, &text))),
             },
         }
     }
@@ -139,7 +140,12 @@ impl Pass<'_> {
     }
 
     /// Adds the order's line, and drafts what follows from it.
-    fn apply_execution(&mut self, owners: &OwnerQueue, execution: Execution, by: OrderedBy) -> Result<(), CycleError> {
+    fn record_execution(
+        &mut self,
+        owner_queue: &OwnerQueue,
+        execution: Execution,
+        by: OrderedBy,
+    ) -> Result<(), CycleError> {
         let Execution { mut node, renamed, effect: act } = execution;
         let (id, node_id) = (by.order_id, node.node_id.clone());
         info!(order = %id, node = %node_id, hostname = %node.hostname, ?act, "order done");
@@ -151,29 +157,29 @@ impl Pass<'_> {
         }
         if let Some(new) = renamed {
             // After a crash following this line, the order is judged again and finds the rename done.
-            self.add(Entry::Renamed { node: node.clone(), new: new.clone(), by: AuthorizedBy::Owner })?;
+            self.add_ledger_entry(Entry::Renamed { node: node.clone(), new: new.clone(), by: AuthorizedBy::Owner })?;
             node.hostname = new;
         }
-        self.add(Entry::Ordered { node, by, act })?;
+        self.add_ledger_entry(Entry::Ordered { node, by, act })?;
         self.summary.ordered += 1;
-        self.report_result(owners, id, &node_id, None)
+        self.stage_order_result(owner_queue, id, &node_id, None)
     }
 
     /// Drafts an order's result, unless it was already reported.
-    fn report_result(
+    fn stage_order_result(
         &mut self,
-        owners: &OwnerQueue,
+        owner_queue: &OwnerQueue,
         id: OrderId,
         node: &NodeId,
-        refused: Option<(OrderCode, &str)>,
+        refusal: Option<(OrderCode, &str)>,
     ) -> Result<(), CycleError> {
         let name = file_name(&OwnerFile::Order(id));
         if self.pending.owner_answers.iter().any(|(drafted, _)| *drafted == name) {
             return Ok(());
         }
-        let before = reported_result(owners, &name);
-        let at = self.transaction.records().ordered_at(&id).unwrap_or(self.now);
-        let (code, text) = refused.map_or((None, ""), |(code, text)| (Some(code), text));
+        let before = read_reported_result(owner_queue, &name);
+        let at = self.transaction.records().order_executed_at(&id).unwrap_or(self.now);
+        let (code, text) = refusal.map_or((None, ""), |(code, text)| (Some(code), text));
         let outcome = Outcome { node_id: node.clone(), at, refused: code };
         let file = OrderAnswerFile {
             schema_version: Version,
@@ -183,7 +189,7 @@ impl Pass<'_> {
         };
         // A resubmission must not replace the first result, and a refusal that differs only in its time is not new.
         let stands = before.is_some_and(|previous| {
-            code.is_some_and(OrderCode::is_repeat)
+            code.is_some_and(OrderCode::is_duplicate_delivery)
                 || (previous.outcome.refused == code && previous.message == file.message)
         });
         if stands {
@@ -195,42 +201,48 @@ impl Pass<'_> {
                 warn!(order = %id, node = %node, code = code.as_str(), "order refused: {}", escape(text));
             }
         }
-        self.stage_owner_answer(owners, name, file.to_bytes()?);
+        self.stage_owner_answer(owner_queue, name, file.to_bytes()?);
         Ok(())
     }
 
     /// Answers requests for worker time, and publishes the bundle and roster.
-    pub(super) fn publish_for_nodes(&mut self, owners: &OwnerQueue, scan: &OwnerScan) -> Result<(), CycleError> {
+    pub(super) fn publish_freshness_and_roster(
+        &mut self,
+        owner_queue: &OwnerQueue,
+        scan: &OwnerScan,
+    ) -> Result<(), CycleError> {
         let bundle = json::to_string(self.identity.bundle.signed())?.into_bytes();
-        self.publish(owners, BUNDLE_FILE, bundle);
+        self.stage_if_changed(owner_queue, BUNDLE_FILE, bundle);
         if let Some(in_force) = self.roster {
-            self.publish(owners, ROSTER_FILE, roster::encode(in_force)?);
+            self.stage_if_changed(owner_queue, ROSTER_FILE, roster::encode(in_force)?);
         }
         for node in &scan.freshness_requests {
-            self.answer_freshness_request(owners, node)?;
+            self.answer_freshness_request(owner_queue, node)?;
         }
-        match owners.orphans() {
+        match owner_queue.orphaned_answers() {
             Ok(orphans) => self.pending.owner_withdrawn = orphans,
-            Err(error) => self.warn_owner_file("owner-responses", &error_chain(&error)),
+            Err(error) => self.warn_about_owner_file("owner-responses", &error_chain(&error)),
         }
         let drafted: BTreeSet<&FileName> = self.pending.owner_answers.iter().map(|(name, _)| name).collect();
         self.pending.owner_withdrawn.retain(|name| !drafted.contains(name));
         Ok(())
     }
 
-    fn publish(&mut self, owners: &OwnerQueue, name: &str, bytes: Vec<u8>) {
-        let name = file(name);
-        if owners.read_response(&name, 2 * SIGNED_PAYLOAD_MAX).as_ref() != Some(&bytes) {
-            self.stage_owner_answer(owners, name, bytes);
+    fn stage_if_changed(&mut self, owner_queue: &OwnerQueue, name: &str, bytes: Vec<u8>) {
+        let name = known_file_name(name);
+        if owner_queue.read_response(&name, 2 * SIGNED_PAYLOAD_MAX).as_ref() != Some(&bytes) {
+            self.stage_owner_answer(owner_queue, name, bytes);
         }
     }
 
     /// Answers one request for worker time. A node that was never admitted gets no answer; a suspended one does, since
     /// it may resume. A barred node is answered while the order that barred it may be valid, since it accepts no order
     /// without worker time.
-    fn answer_freshness_request(&mut self, owners: &OwnerQueue, node: &NodeId) -> Result<(), CycleError> {
+    fn answer_freshness_request(&mut self, owner_queue: &OwnerQueue, node: &NodeId) -> Result<(), CycleError> {
         let owner_file = OwnerFile::Freshness(node.clone());
-        let Some(request) = self.read_request(owners, &owner_file, FreshnessRequest::from_bytes) else { return Ok(()) };
+        let Some(request) = self.read_valid_request(owner_queue, &owner_file, FreshnessRequest::from_bytes) else {
+            return Ok(());
+        };
         let hears = |barred_at: UnixTime| self.now.since(barred_at) <= ORDER_LIFETIME_MAX;
         let known = self.transaction.records().node(node).filter(|record| record.revoked_at.is_none_or(hears));
         if request.node_id != *node || known.is_none() {
@@ -238,60 +250,62 @@ impl Pass<'_> {
             return Ok(());
         }
         let name = file_name(&owner_file);
-        let previous =
-            owners.read_response(&name, FreshnessFile::MAX).and_then(|bytes| FreshnessFile::from_bytes(&bytes).ok());
+        let previous = owner_queue
+            .read_response(&name, FreshnessFile::MAX)
+            .and_then(|bytes| FreshnessFile::from_bytes(&bytes).ok());
         if previous.is_some_and(|previous| previous.nonce == request.nonce) {
             return Ok(());
         }
         let version = self.roster.map_or(0, VerifiedRoster::version);
-        let answer = answers::freshness_file(self.identity, version, &request, self.now)?;
-        self.stage_owner_answer(owners, name, answer.to_bytes()?);
+        let answer = answers::build_freshness_answer(self.identity, version, &request, self.now)?;
+        self.stage_owner_answer(owner_queue, name, answer.to_bytes()?);
         Ok(())
     }
 
     /// Anchors the audit log. A rollback is reported and blocks nothing else.
-    pub(super) fn anchor_audit_log(&mut self, owners: &OwnerQueue, scan: &OwnerScan) -> Result<(), CycleError> {
-        let claimed =
-            scan.audit.then(|| self.read_request(owners, &OwnerFile::AuditHead, AuditHeadFile::from_bytes)).flatten();
+    pub(super) fn anchor_audit_log(&mut self, owner_queue: &OwnerQueue, scan: &OwnerScan) -> Result<(), CycleError> {
+        let claimed = scan
+            .audit
+            .then(|| self.read_valid_request(owner_queue, &OwnerFile::AuditHead, AuditHeadFile::from_bytes))
+            .flatten();
         let Some(claimed) = claimed else { return Ok(()) };
-        match audit::next_anchor(self.transaction.records(), claimed.chain, self.now) {
-            Ok(Some(chain)) => self.add(Entry::AuditAnchored(chain))?,
+        match audit::new_anchor_if_due(self.transaction.records(), claimed.chain, self.now) {
+            Ok(Some(chain)) => self.add_ledger_entry(Entry::AuditAnchored(chain))?,
             Ok(None) => {}
-            Err(error) => self.report_owner_problem(&OwnerFile::AuditHead.name(), error_chain(&error)),
+            Err(error) => self.report_owner_problem(&OwnerFile::AuditHead.file_name(), error_chain(&error)),
         }
         Ok(())
     }
 
-    /// Reads and parses a file in the queue, if it is valid.
-    fn read_request<T>(
+    fn read_valid_request<T>(
         &mut self,
-        owners: &OwnerQueue,
+        owner_queue: &OwnerQueue,
         owner_file: &OwnerFile,
         parse: fn(&[u8]) -> Result<T, JsonError>,
     ) -> Option<T> {
-        let bytes = owners.request(owner_file).map_err(|error| error_chain(&error)).transpose()?;
+        let bytes = owner_queue.read_request(owner_file).map_err(|error| error_chain(&error)).transpose()?;
         let read = bytes.and_then(|bytes| parse(&bytes).map_err(|error| error_chain(&error)));
         read.inspect_err(|text| self.warn_ignored(owner_file, text)).ok()
     }
 
     fn warn_ignored(&mut self, owner_file: &OwnerFile, text: &str) {
-        self.warn_owner_file(&owner_file.name(), &format!("ignored: {text}"));
+        self.warn_about_owner_file(&owner_file.file_name(), &format!("ignored: {text}"));
     }
 
-    pub(super) fn report_owner_problem(&mut self, about: &str, text: String) {
-        self.warn_owner_file(about, &text);
+    pub(super) fn report_owner_problem(&mut self, subject: &str, text: String) {
+        self.warn_about_owner_file(subject, &text);
         self.summary.problems.push(text);
     }
 
-    fn warn_owner_file(&mut self, about: &str, text: &str) {
-        if self.queue_log.should_log(about, text) {
-            warn!(file = about, "{text}");
+    fn warn_about_owner_file(&mut self, subject: &str, text: &str) {
+        if self.queue_log.should_log(subject, text) {
+            warn!(file = subject, "{text}");
         }
     }
 
-    pub(super) fn stage_owner_answer(&mut self, owners: &OwnerQueue, name: FileName, bytes: Vec<u8>) {
-        if owners.is_blocked(&name) {
-            self.warn_owner_file(name.as_str(), "a directory is blocking this answer; remove it");
+    pub(super) fn stage_owner_answer(&mut self, owner_queue: &OwnerQueue, name: FileName, bytes: Vec<u8>) {
+        if owner_queue.is_blocked_by_directory(&name) {
+            self.warn_about_owner_file(name.as_str(), "a directory is blocking this answer; remove it");
             return;
         }
         self.pending.owner_answers.push((name, bytes));

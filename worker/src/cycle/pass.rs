@@ -19,13 +19,13 @@ use tracing::{info, warn};
 
 use super::error::CycleError;
 use super::summary::{CRASH_POINTS, CycleSummary};
-use crate::ca::{self, CaBackoff, CaError, Issued};
+use crate::ca::{self, CaBackoff, CaError, IssuedCertificate};
 use crate::config::Config;
-use crate::controller_journal::mark_of;
-use crate::decide::{self, Decision, IssueContext, Refusal, Renaming, decide};
+use crate::controller_journal::current_mark;
+use crate::decide::{self, Decision, IssueContext, Refusal, Renaming, decide_request};
 use crate::directory::DirectoryError;
 use crate::directory::readers::{ReaderSubject, Readers};
-use crate::files::{file, id_file};
+use crate::files::{known_file_name, node_file_name};
 use crate::ledger::{AuthorizedBy, Entry, NodeRecord, Transaction};
 use crate::log_throttle::LogThrottle;
 use crate::owners::queue::{OwnerQueue, OwnerScan};
@@ -51,7 +51,7 @@ pub(super) struct PendingWrites {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Handled {
+pub(super) enum RequestProgress {
     /// Nothing more can be done now.
     Done,
     /// The CA or directory has used up its share of this turn.
@@ -74,20 +74,20 @@ pub(super) struct Pass<'a> {
 }
 
 /// A request that will be answered with a certificate.
-struct Granted {
+struct GrantedRequest {
     request: EnrollmentRequest,
     /// The hash of the request's bytes.
     hash: Digest,
     csr: CheckedCsr,
     admit: Option<AuthorizedBy>,
-    live: Option<Issued>,
+    live: Option<IssuedCertificate>,
     rename: Option<Renaming>,
     address: Option<IpAddr>,
 }
 
 impl Pass<'_> {
     /// Runs the whole pass. Returns the index of the first request deferred to the next turn.
-    pub(super) fn run(
+    pub(super) fn run_until_deferred(
         &mut self,
         journal: Option<&Journal>,
         removals: &[NodeId],
@@ -97,7 +97,7 @@ impl Pass<'_> {
         if let Some((queue, scan)) = owners {
             // First, so that nothing of this turn is in the ledger before the orders are stored.
             self.process_orders(queue, scan)?;
-            self.publish_for_nodes(queue, scan)?;
+            self.publish_freshness_and_roster(queue, scan)?;
             self.anchor_audit_log(queue, scan)?;
         }
         if let Some(journal) = journal {
@@ -105,10 +105,10 @@ impl Pass<'_> {
         }
         self.handle_endpoint_request()?;
         let records = self.transaction.records();
-        self.pending.withdrawn.extend(self.queue.orphans(|id| records.node(id).is_some()));
+        self.pending.withdrawn.extend(self.queue.orphaned_answers(|id| records.node(id).is_some()));
         let Some(journal) = journal else { return Ok(None) };
         for (at, (id, bytes)) in requests.iter().enumerate() {
-            if self.process_request(id, bytes, journal)? == Handled::Deferred {
+            if self.process_request(id, bytes, journal)? == RequestProgress::Deferred {
                 self.record_journal_mark(journal)?;
                 return Ok(Some(at));
             }
@@ -132,15 +132,20 @@ impl Pass<'_> {
         for record in due {
             if record.revoked_at.is_some() {
                 self.clean_up_revoked(record)?;
-            } else if record.suspended.is_some() || self.is_removed(&record, &removal_files, journal) {
-                self.remove(record)?;
+            } else if record.suspended.is_some() || self.was_removed_by_controller(&record, &removal_files, journal) {
+                self.suspend_or_revoke(record)?;
             }
         }
         Ok(())
     }
 
     /// Returns whether a node missing from the journal was removed, rather than never added.
-    fn is_removed(&mut self, record: &NodeRecord, removal_files: &BTreeSet<&NodeId>, journal: &Journal) -> bool {
+    fn was_removed_by_controller(
+        &mut self,
+        record: &NodeRecord,
+        removal_files: &BTreeSet<&NodeId>,
+        journal: &Journal,
+    ) -> bool {
         let id = &record.names.node_id;
         let has_event = journal.events.iter().rev().any(|event| {
             event.kind == AuditAction::Removed && event.node_id.as_ref() == Some(id) && event.at >= record.admitted_at
@@ -148,7 +153,7 @@ impl Pass<'_> {
         if has_event || !removal_files.contains(id) {
             return has_event;
         }
-        self.queue.is_removal(id).unwrap_or_else(|error| {
+        self.queue.has_valid_removal_file(id).unwrap_or_else(|error| {
             let text = error_chain(&error);
             if self.queue_log.should_log(&format!("removal {id}"), &text) {
                 warn!(node = %id, "removal ignored: {text}");
@@ -157,14 +162,15 @@ impl Pass<'_> {
         })
     }
 
-    fn remove(&mut self, record: NodeRecord) -> Result<(), CycleError> {
+    fn suspend_or_revoke(&mut self, record: NodeRecord) -> Result<(), CycleError> {
         let (node, owned) = (record.names, self.transaction.records().has_owner());
         let needs_confirmation = match record.suspended {
             Some(suspension) => suspension.needs_confirmation || owned,
             None => {
-                let needs_confirmation =
-                    owned || self.transaction.records().rates().revocations.count(self.now) >= REMOVALS_PER_HOUR;
-                self.add(Entry::Suspended { node: node.clone(), needs_confirmation })?;
+                let needs_confirmation = owned
+                    || self.transaction.records().hourly_rates().revocations.count_in_last_hour(self.now)
+                        >= REMOVALS_PER_HOUR;
+                self.add_ledger_entry(Entry::Suspended { node: node.clone(), needs_confirmation })?;
                 self.summary.suspended += 1;
                 if needs_confirmation {
                     let why =
@@ -178,7 +184,7 @@ impl Pass<'_> {
         if !needs_confirmation {
             info!(node = %node.node_id, hostname = %node.hostname, "removed: its key is barred");
             self.pending.revoked_nodes.push(node.node_id.clone());
-            self.add(Entry::Barred { node, by: AuthorizedBy::Journal })?;
+            self.add_ledger_entry(Entry::Barred { node, by: AuthorizedBy::Journal })?;
             self.summary.removed += 1;
         }
         Ok(())
@@ -186,83 +192,86 @@ impl Pass<'_> {
 
     /// Deletes a barred node's remaining files, then records that in the ledger.
     fn clean_up_revoked(&mut self, record: NodeRecord) -> Result<(), CycleError> {
-        let name = id_file(&record.names.node_id);
+        let name = node_file_name(&record.names.node_id);
         let is_left = [&self.home.receipts, &self.queue.responses].iter().any(|dir| dir.exists(&name).unwrap_or(true));
         if is_left {
             self.pending.revoked_nodes.push(record.names.node_id);
             return Ok(());
         }
-        self.add(Entry::Removed { node: record.names })
+        self.add_ledger_entry(Entry::Removed { node: record.names })
     }
 
     /// Records the journal's position along with any entries that depend on it, and otherwise periodically.
     fn record_journal_mark(&mut self, journal: &Journal) -> Result<(), CycleError> {
-        let (mark, records) = (mark_of(journal), self.transaction.records());
+        let (mark, records) = (current_mark(journal), self.transaction.records());
         let is_new = records.journal_mark() != Some(&mark);
-        if is_new && (!self.transaction.is_empty() || records.rates().marks.count(self.now) < MARKS_PER_HOUR) {
-            self.add(Entry::JournalSeen(mark))?;
+        if is_new
+            && (!self.transaction.is_empty()
+                || records.hourly_rates().marks.count_in_last_hour(self.now) < MARKS_PER_HOUR)
+        {
+            self.add_ledger_entry(Entry::JournalSeen(mark))?;
         }
         Ok(())
     }
 
     /// Reports a CA error: once in the log, and as a problem if it affects more than one request.
-    pub(super) fn report_ca_error(&mut self, about: &str, error: &CaError) -> Handled {
+    pub(super) fn report_ca_error(&mut self, subject: &str, error: &CaError) -> RequestProgress {
         if matches!(error, CaError::QuotaExhausted) {
-            return Handled::Deferred;
+            return RequestProgress::Deferred;
         }
         let text = error_chain(error);
-        if !matches!(error, CaError::BackingOff { .. }) && self.queue_log.should_log(about, &text) {
-            warn!(about, "{text}");
+        if !matches!(error, CaError::BackingOff { .. }) && self.queue_log.should_log(subject, &text) {
+            warn!(subject, "{text}");
         }
-        let text = self.ca_backoff.outage().map_or(text, str::to_owned);
+        let text = self.ca_backoff.outage_reason().map_or(text, str::to_owned);
         if !self.summary.problems.contains(&text) {
             self.summary.problems.push(text);
         }
-        Handled::Done
+        RequestProgress::Done
     }
 
     /// Reports why a request waits for the directory. Problems with the directory itself are reported once, with its
     /// readers.
-    fn report_directory_error(&mut self, request: &EnrollmentRequest, error: &DirectoryError) -> Handled {
+    fn report_directory_error(&mut self, request: &EnrollmentRequest, error: &DirectoryError) -> RequestProgress {
         if matches!(error, DirectoryError::BudgetExhausted) {
-            return Handled::Deferred;
+            return RequestProgress::Deferred;
         }
         let text = error_chain(error);
-        self.warn_node(&request.node_id, &format!("{} is waiting: {text}", request.hostname));
-        if self.readers.outage().is_none() {
+        self.warn_about_node(&request.node_id, &format!("{} is waiting: {text}", request.hostname));
+        if self.readers.outage_reason().is_none() {
             self.summary.problems.push(text);
         }
-        Handled::Done
+        RequestProgress::Done
     }
 
     /// Decides one request and drafts the result.
-    fn process_request(&mut self, id: &NodeId, bytes: &[u8], journal: &Journal) -> Result<Handled, CycleError> {
+    fn process_request(&mut self, id: &NodeId, bytes: &[u8], journal: &Journal) -> Result<RequestProgress, CycleError> {
         let hash = request_hash(bytes);
         // A success is never repeated; after a failure, the controller writes a new request once this one expires. A
         // refusal is reconsidered only after a person acts at the worker.
-        let before = self.queue.answer(id);
-        let acted = |at| self.transaction.records().node(id).is_some_and(|record| record.acted_since(at));
+        let before = self.queue.read_last_answer(id);
+        let acted = |at| self.transaction.records().node(id).is_some_and(|record| record.has_human_action_since(at));
         let stands = |previous: &EnrollmentAnswerFile| previous.success || !acted(previous.checked_at);
         if self.pending.revoked_nodes.contains(id)
             || before.as_ref().filter(|previous| stands(previous)).is_some_and(|answer| answer.request_hash == hash)
         {
-            return Ok(Handled::Done);
+            return Ok(RequestProgress::Done);
         }
         let request = match EnrollmentRequest::from_bytes(bytes) {
             Ok(request) => request,
             Err(error) => {
                 self.summary.refused += 1;
-                self.warn_node(id, &format!("request ignored: {}", error_chain(&error)));
-                return Ok(Handled::Done);
+                self.warn_about_node(id, &format!("request ignored: {}", error_chain(&error)));
+                return Ok(RequestProgress::Done);
             }
         };
-        let receipt = match self.home.receipt(id) {
+        let receipt = match self.home.read_node_receipt(id) {
             Ok(receipt) => receipt,
             Err(error) => {
                 let text = error_chain(&error);
-                self.warn_node(id, &text);
+                self.warn_about_node(id, &text);
                 self.summary.problems.push(text);
-                return Ok(Handled::Done);
+                return Ok(RequestProgress::Done);
             }
         };
         let context = IssueContext {
@@ -274,8 +283,8 @@ impl Pass<'_> {
             issuer_not_after: Some(self.identity.ca.not_after()),
         };
         let (name, code) = (&request.hostname, request.public_key_fingerprint.verification_code());
-        let decision = decide(&request, &context, self.now);
-        self.note_waiting(id, decision.awaits_person().then_some(hash));
+        let decision = decide_request(&request, &context, self.now);
+        self.stage_waiting_marker(id, decision.needs_human_action().then_some(hash));
         let awaited = match decision {
             Decision::AwaitAdmission => {
                 format!(
@@ -298,55 +307,63 @@ impl Pass<'_> {
             ),
             Decision::RateLimited(limit) => {
                 self.summary.limited += 1;
-                self.warn_node(id, &format!("{name} is waiting: {limit}"));
-                return Ok(Handled::Done);
+                self.warn_about_node(id, &format!("{name} is waiting: {limit}"));
+                return Ok(RequestProgress::Done);
             }
             Decision::Refuse(refusal) => {
                 self.summary.refused += 1;
                 if matches!(refusal, Refusal::Expired) {
-                    self.record_orphan(&request, receipt.as_ref(), before.as_ref())?;
+                    self.record_undelivered_certificate(&request, receipt.as_ref(), before.as_ref())?;
                 }
                 let text = error_chain(&refusal);
-                self.warn_node(id, &format!("refused: {text}"));
-                return self.stage_answer(&answers::enrollment_file(&request, hash, Err(&text), self.now));
+                self.warn_about_node(id, &format!("refused: {text}"));
+                return self.stage_answer(&answers::build_enrollment_answer(&request, hash, Err(&text), self.now));
             }
             Decision::Issue { csr, admit, live, rename } => {
                 let address = journal.machine(id).map(|machine| machine.address);
-                return self.issue(Granted { request, hash, csr, admit, live, rename, address }, receipt);
+                return self.issue_and_stage_answer(
+                    GrantedRequest { request, hash, csr, admit, live, rename, address },
+                    receipt,
+                );
             }
         };
         self.summary.awaiting += 1;
-        self.warn_node(id, &awaited);
-        Ok(Handled::Done)
+        self.warn_about_node(id, &awaited);
+        Ok(RequestProgress::Done)
     }
 
     /// Records a certificate whose request expired before the answer left. It stays in its receipt, so the node's
     /// next request gets it instead of a second one.
-    fn record_orphan(
+    fn record_undelivered_certificate(
         &mut self,
         request: &EnrollmentRequest,
         receipt: Option<&Receipt>,
-        before: Option<&EnrollmentAnswerFile>,
+        previous_answer: Option<&EnrollmentAnswerFile>,
     ) -> Result<(), CycleError> {
         let id = &request.node_id;
         let leaf = receipt.and_then(|receipt| {
             let leaf =
                 Leaf::parse(&receipt.certificate_pem).and_then(|leaf| leaf.check(&decide::leaf_rules(request))).ok()?;
-            Some((leaf.serial(), receipt.not_after, receipt.payload()?.issued_at))
+            Some((leaf.serial(), receipt.not_after, receipt.answer_payload()?.issued_at))
         });
         let Some((serial, not_after, signed_at)) = leaf else { return Ok(()) };
-        let is_known = self.transaction.records().orphan(id).is_some_and(|(known, _)| *known == serial);
-        let was_answered = before.is_some_and(|answer| answer.checked_at >= signed_at);
+        let is_known =
+            self.transaction.records().undelivered_serial_and_expiry(id).is_some_and(|(known, _)| *known == serial);
+        let was_answered = previous_answer.is_some_and(|answer| answer.checked_at >= signed_at);
         if is_known || was_answered {
             return Ok(());
         }
         info!(node = %id, serial, "a certificate was signed too late to deliver; the next request will get it");
-        self.add(Entry::Orphaned { node: decide::node_names(request), serial, not_after })
+        self.add_ledger_entry(Entry::Orphaned { node: decide::node_names(request), serial, not_after })
     }
 
     /// Has a certificate signed unless there is a live one, and drafts the receipt, ledger lines and answer.
-    fn issue(&mut self, granted: Granted, receipt: Option<Receipt>) -> Result<Handled, CycleError> {
-        let Granted { request, hash, csr, mut admit, live, rename, address } = granted;
+    fn issue_and_stage_answer(
+        &mut self,
+        granted: GrantedRequest,
+        receipt: Option<Receipt>,
+    ) -> Result<RequestProgress, CycleError> {
+        let GrantedRequest { request, hash, csr, mut admit, live, rename, address } = granted;
         let (id, identity, now) = (&request.node_id, self.identity, self.now);
         let is_new = live.is_none();
         let subject = ReaderSubject { node_id: id, key: csr.public_key(), csr_sha256: &csr.sha256() };
@@ -363,12 +380,12 @@ impl Pass<'_> {
             && let Some(by) = admit.take()
         {
             // Record the node on disk before creating its reader, so that every reader is accounted for.
-            self.add(Entry::Admitted { node: node.clone(), by })?;
+            self.add_ledger_entry(Entry::Admitted { node: node.clone(), by })?;
             self.transaction.flush()?;
         }
         // Directory first, so that its failure cannot leave an undelivered certificate. The request stays queued and is
         // retried.
-        let reader = match self.readers.provision(&subject, before, !is_new, now) {
+        let reader = match self.readers.provision_reader(&subject, before, !is_new, now) {
             Ok(reader) => reader,
             Err(error) => return Ok(self.report_directory_error(&request, &error)),
         };
@@ -377,8 +394,8 @@ impl Pass<'_> {
         die(reader_set)?;
         let leaf = match live {
             Some(leaf) => Ok(leaf),
-            None => self.ca_backoff.call(identity.ca.as_ref(), id.as_str(), now, |ca| {
-                ca::issue(ca, &identity.root, &csr, &decide::leaf_rules(&request), now)
+            None => self.ca_backoff.call_if_allowed(identity.ca.as_ref(), id.as_str(), now, |ca| {
+                ca::issue_node_certificate(ca, &identity.root, &csr, &decide::leaf_rules(&request), now)
             }),
         };
         die(signed)?;
@@ -388,17 +405,17 @@ impl Pass<'_> {
             Err(error) => return Ok(self.report_ca_error(id.as_str(), &error)),
         };
         if let Some(by) = admit {
-            self.add(Entry::Admitted { node: node.clone(), by })?;
+            self.add_ledger_entry(Entry::Admitted { node: node.clone(), by })?;
         }
         if let Some(Renaming { node: before, by }) = rename {
             info!(node = %id, from = %before.hostname, to = %request.hostname, "renamed to match the journal");
-            self.add(Entry::Renamed { node: before, new: request.hostname.clone(), by })?;
+            self.add_ledger_entry(Entry::Renamed { node: before, new: request.hostname.clone(), by })?;
         }
         let known = self.transaction.records().node(id).and_then(|record| record.leaf.clone());
         let serial = &leaf.serial;
         // Also covers a crash between a receipt and its ledger line.
         if known.is_none_or(|(known, _)| known != *serial) {
-            self.add(Entry::Issued { node, serial: serial.clone(), not_after: leaf.not_after, address })?;
+            self.add_ledger_entry(Entry::Issued { node, serial: serial.clone(), not_after: leaf.not_after, address })?;
         }
         if is_new {
             self.summary.issued += 1;
@@ -406,40 +423,40 @@ impl Pass<'_> {
         } else {
             self.summary.reused += 1;
         }
-        self.queue_log.resolve(id.as_str());
+        self.queue_log.forget_if_logged(id.as_str());
         let signer = answers::AnswerSigner { identity, roster: self.roster.map(VerifiedRoster::signed) };
         let new_receipt = answers::build_receipt(signer, receipt.clone(), &request, &leaf, csr.sha256(), reader, now)?;
         if receipt.as_ref() != Some(&new_receipt) {
-            self.pending.receipts.push((id_file(id), json::to_string(&new_receipt)?.into_bytes()));
+            self.pending.receipts.push((node_file_name(id), json::to_string(&new_receipt)?.into_bytes()));
         }
-        self.stage_answer(&answers::enrollment_file(&request, hash, Ok(new_receipt.answer), now))
+        self.stage_answer(&answers::build_enrollment_answer(&request, hash, Ok(new_receipt.answer), now))
     }
 
     /// Keeps the request's hash in `<id>.waiting` while it waits for a person, so that the controller can tell the node.
-    fn note_waiting(&mut self, id: &NodeId, request: Option<Digest>) {
-        let name = file(&format!("{id}.waiting"));
-        match request.map(|hash| hash.to_string().into_bytes()) {
+    fn stage_waiting_marker(&mut self, id: &NodeId, request_hash: Option<Digest>) {
+        let name = known_file_name(&format!("{id}.waiting"));
+        match request_hash.map(|hash| hash.to_string().into_bytes()) {
             wanted if wanted == self.queue.read_response(&name, EnrollmentAnswerFile::MAX) => {}
             Some(hash) => self.pending.answers.push((name, hash)),
             None => self.pending.withdrawn.push(name),
         }
     }
 
-    pub(super) fn add(&mut self, entry: Entry) -> Result<(), CycleError> {
+    pub(super) fn add_ledger_entry(&mut self, entry: Entry) -> Result<(), CycleError> {
         self.transaction.add(self.now, entry).map_err(CycleError::Ledger)
     }
 
-    fn stage_answer(&mut self, answer: &EnrollmentAnswerFile) -> Result<Handled, CycleError> {
-        let name = id_file(&answer.node_id);
-        if self.queue.is_blocked(&name) {
-            self.warn_node(&answer.node_id, "a directory is blocking its answer; remove it");
+    fn stage_answer(&mut self, answer: &EnrollmentAnswerFile) -> Result<RequestProgress, CycleError> {
+        let name = node_file_name(&answer.node_id);
+        if self.queue.is_blocked_by_directory(&name) {
+            self.warn_about_node(&answer.node_id, "a directory is blocking its answer; remove it");
         } else {
             self.pending.answers.push((name, answer.to_bytes()?));
         }
-        Ok(Handled::Done)
+        Ok(RequestProgress::Done)
     }
 
-    fn warn_node(&mut self, id: &NodeId, text: &str) {
+    fn warn_about_node(&mut self, id: &NodeId, text: &str) {
         if self.queue_log.should_log(id.as_str(), text) {
             warn!(node = %id, "{text}");
         }

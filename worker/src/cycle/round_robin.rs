@@ -5,7 +5,7 @@ use lucia_proto::orders::OrderId;
 
 use crate::orders::store::ORDERS_PER_CYCLE;
 use crate::owners::queue::OwnerScan;
-use crate::queue::{ENTRIES_PER_CYCLE, next_after};
+use crate::queue::{ENTRIES_PER_CYCLE, next_batch_wrapping};
 
 /// The last request for worker time and the last order that were handled.
 #[derive(Debug, Default)]
@@ -18,8 +18,8 @@ impl RoundRobin {
     /// Selects the files that have waited longest for a turn.
     pub(super) fn next_batch(&mut self, scan: OwnerScan) -> OwnerScan {
         let freshness_requests =
-            next_after(&scan.freshness_requests, self.last_freshness_request.as_ref(), ENTRIES_PER_CYCLE);
-        let orders = next_after(&scan.orders, self.last_order.as_ref(), ORDERS_PER_CYCLE);
+            next_batch_wrapping(&scan.freshness_requests, self.last_freshness_request.as_ref(), ENTRIES_PER_CYCLE);
+        let orders = next_batch_wrapping(&scan.orders, self.last_order.as_ref(), ORDERS_PER_CYCLE);
         (self.last_freshness_request, self.last_order) = (freshness_requests.last().cloned(), orders.last().copied());
         OwnerScan { freshness_requests, orders, ..scan }
     }

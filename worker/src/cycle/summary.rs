@@ -45,18 +45,18 @@ pub struct CycleSummary {
 
 impl CycleSummary {
     /// Merges a later turn of the same sweep: counts add up, and the later turn wins for the rest.
-    pub fn merge(&mut self, later: Self) {
-        self.issued += later.issued;
-        self.reused += later.reused;
-        self.refused += later.refused;
-        self.awaiting += later.awaiting;
-        self.limited += later.limited;
-        self.suspended += later.suspended;
-        self.removed += later.removed;
-        self.ordered += later.ordered;
-        self.orders_refused += later.orders_refused;
-        self.endpoint |= later.endpoint;
-        (self.ready, self.more, self.problems) = (later.ready, later.more, later.problems);
+    pub fn merge(&mut self, later_cycle: Self) {
+        self.issued += later_cycle.issued;
+        self.reused += later_cycle.reused;
+        self.refused += later_cycle.refused;
+        self.awaiting += later_cycle.awaiting;
+        self.limited += later_cycle.limited;
+        self.suspended += later_cycle.suspended;
+        self.removed += later_cycle.removed;
+        self.ordered += later_cycle.ordered;
+        self.orders_refused += later_cycle.orders_refused;
+        self.endpoint |= later_cycle.endpoint;
+        (self.ready, self.more, self.problems) = (later_cycle.ready, later_cycle.more, later_cycle.problems);
     }
 
     /// Formats the summary for people.
@@ -72,7 +72,7 @@ impl CycleSummary {
     }
 }
 
-pub(super) fn report_problem(health_log: &mut LogThrottle, summary: &mut CycleSummary, about: &str, text: &str) {
-    health_log.warn(about, text);
+pub(super) fn report_problem(health_log: &mut LogThrottle, summary: &mut CycleSummary, subject: &str, text: &str) {
+    health_log.warn(subject, text);
     summary.problems.push(text.to_owned());
 }

@@ -28,7 +28,7 @@ use lucia_proto::test_support::{TestNode, key};
 use super::*;
 use crate::config::Settings;
 use crate::fixture::{FakeController, Scratch, request, secs};
-use crate::init::init;
+use crate::init::create_fleet;
 
 const NOW: UnixTime = UnixTime::from_secs(1_795_982_400);
 
@@ -43,7 +43,7 @@ impl Story {
         let scratch = Scratch::new();
         let controller = FakeController::new(&scratch.path().join("controller"), NOW);
         let story = Self { scratch, controller, more };
-        init(&story.config(), NOW).unwrap();
+        create_fleet(&story.config(), NOW).unwrap();
         story
     }
 
@@ -53,7 +53,7 @@ impl Story {
 
     fn config(&self) -> Config {
         let state = self.scratch.path().join("worker");
-        Settings::parse(&self.controller.settings(&state, self.more)).unwrap().resolve().unwrap()
+        Settings::parse(&self.controller.settings(&state, self.more)).unwrap().validate_and_resolve().unwrap()
     }
 
     fn worker(&self) -> Worker {
@@ -116,7 +116,7 @@ impl Story {
     /// Checks the node's answer as the agent does, and returns the certificate's serial number.
     #[track_caller]
     fn accept(&self, node: &TestNode, now: UnixTime) -> String {
-        let root = self.home().root().unwrap();
+        let root = self.home().read_root().unwrap();
         let answer = self.controller.answer(&node.node_id).expect("an answer").answer.expect("a success");
         let expected = AnswerExpectation {
             root: &root,
@@ -163,11 +163,11 @@ fn init_refuses_a_fleet_whose_files_are_lost() {
             _ => std::fs::remove_file(entry).unwrap(),
         }
     }
-    let refused = init(&story.config(), NOW).unwrap_err().to_string();
+    let refused = create_fleet(&story.config(), NOW).unwrap_err().to_string();
     assert!(refused.contains("backup") && refused.contains(".worker.lease"), "{refused}");
     assert!(!dir.join("ca").exists());
     std::fs::remove_file(dir.join(".worker.lease")).unwrap();
-    init(&story.config(), NOW).unwrap();
+    create_fleet(&story.config(), NOW).unwrap();
 }
 
 #[test]
@@ -395,7 +395,7 @@ fn removal_counts_only_once_journal_drops_the_node() {
 
 fn request_endpoint_certificate(story: &Story, names: &[&str], key: &PrivateKey) {
     let names = EndpointNames::new(names.iter().map(|text| EndpointName::parse(text).unwrap()).collect()).unwrap();
-    let csr_pem = PemText::try_from(csr::build_endpoint(&names, key)).unwrap();
+    let csr_pem = PemText::try_from(csr::build_endpoint_pem(&names, key)).unwrap();
     let queued = EndpointRequest { schema_version: Version, csr_pem };
     story.controller.put("nodes/enrollment-requests/endpoint.json", &queued.to_bytes().unwrap());
 }

@@ -99,7 +99,7 @@ impl DecisionFixture {
         let own = Settings { controller_user: NameOrId::Id(0), group: NameOrId::Id(0), ..Settings::default() };
         let reserved = ReservedNames::new(&self.reserved, None, &["db-*".to_owned()], false).unwrap();
         let (admission, limits) = (Some(self.admission), self.limits);
-        let config = Config { admission, limits, reserved, ..own.resolve().unwrap() };
+        let config = Config { admission, limits, reserved, ..own.validate_and_resolve().unwrap() };
         let context = IssueContext {
             file_node_id: &self.file_of,
             journal: &self.journal,
@@ -108,7 +108,7 @@ impl DecisionFixture {
             config: &config,
             issuer_not_after: self.issuer_ends,
         };
-        decide(&self.request, &context, self.times.1)
+        decide_request(&self.request, &context, self.times.1)
     }
 
     fn outcome(&self) -> String {

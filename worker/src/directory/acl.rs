@@ -1,7 +1,7 @@
 //! The two access rules that come first in the directory's database: readers cannot read any `userPassword`, can read
 //! everything else, and cannot write. Neither rule affects anyone else.
 //!
-//! This module only decides; [`prepare`](super::prepare) queries and writes.
+//! This module only decides; [`prepare_for_readers`](super::prepare) queries and writes.
 
 use lucia_proto::node::directory::Dn;
 use thiserror::Error;
@@ -35,10 +35,10 @@ pub enum AclDrift {
 /// Returns the reader rules for this base, in order and without positions.
 #[must_use]
 pub fn reader_rules(base: &Dn) -> [String; 2] {
-    [deny_rule("userPassword", base), format!("to * by {} read by * break", reader_pattern(base))]
+    [deny_rule("userPassword", base), format!("to * by {} read by * break", reader_dn_pattern(base))]
 }
 
-fn reader_pattern(base: &Dn) -> String {
+fn reader_dn_pattern(base: &Dn) -> String {
     // The dot is the only regex metacharacter that a base can contain.
     let base = base.as_str().to_ascii_lowercase().replace('.', "[.]");
     format!("dn.regex=\"^uid=node-[0-9a-f]{{32}},ou=services,{base}$\"")
@@ -62,30 +62,31 @@ pub fn sort_by_position(values: &[String]) -> Result<Vec<String>, AclDrift> {
 /// Builds a rule that hides more attributes from readers and affects no one else. A site may put such rules first.
 #[must_use]
 pub fn deny_rule(attributes: &str, base: &Dn) -> String {
-    format!("to attrs={attributes} by {} none by * break", reader_pattern(base))
+    format!("to attrs={attributes} by {} none by * break", reader_dn_pattern(base))
 }
 
 /// Returns the attributes that the site's leading rules hide from readers, one list per rule.
 #[must_use]
-pub fn denied_attributes<'a>(found: &'a [String], base: &Dn) -> Vec<&'a str> {
+pub fn denied_attributes<'a>(rules: &'a [String], base: &Dn) -> Vec<&'a str> {
     let [ours, _] = reader_rules(base);
     let attributes = |rule: &'a String| {
         let list = rule.split_whitespace().nth(1)?.strip_prefix("attrs=")?;
         (rules_equal(rule, &deny_rule(list, base)) && !rules_equal(rule, &ours)).then_some(list)
     };
-    found.iter().map_while(attributes).collect()
+    rules.iter().map_while(attributes).collect()
 }
 
 /// Plans the change for these ordered rules.
 ///
 /// # Errors
 /// [`AclDrift::Other`].
-pub fn plan(found: &[String], base: &Dn) -> Result<AclPlan, AclDrift> {
-    let (ours, before) = (reader_rules(base), denied_attributes(found, base).len());
-    let rest = found.get(before..).unwrap_or_default();
+pub fn plan_changes(current_rules: &[String], base: &Dn) -> Result<AclPlan, AclDrift> {
+    let (ours, before) = (reader_rules(base), denied_attributes(current_rules, base).len());
+    let rest = current_rules.get(before..).unwrap_or_default();
     let leads = rest.len() >= ours.len() && rest.iter().zip(&ours).all(|(found, ours)| rules_equal(found, ours));
     let skipped = before + if leads { ours.len() } else { 0 };
-    let strange = found.iter().enumerate().skip(skipped).find(|(_, rule)| rule.to_ascii_lowercase().contains(MARK));
+    let strange =
+        current_rules.iter().enumerate().skip(skipped).find(|(_, rule)| rule.to_ascii_lowercase().contains(MARK));
     if let Some((place, rule)) = strange {
         return Err(AclDrift::Other { place, rule: rule.clone() });
     }
@@ -119,10 +120,10 @@ mod tests {
             "to attrs=userPassword by dn.regex=\"^uid=node-[0-9a-f]{32},ou=services,dc=lucia,dc=home,dc=arpa$\" none by * break"
         );
         let site = texts(&["to attrs=userPassword by anonymous auth by * none", "to * by users read"]);
-        assert_eq!(plan(&site, &base()), Ok(AclPlan::Add(0, [deny.clone(), read.clone()])));
+        assert_eq!(plan_changes(&site, &base()), Ok(AclPlan::Add(0, [deny.clone(), read.clone()])));
         let after = [vec![deny, read.replace(" by ", "  by ")], site].concat();
-        assert_eq!(plan(&after, &base()), Ok(AclPlan::Nothing));
-        assert!(matches!(plan(&[], &base()), Ok(AclPlan::Add(0, _))));
+        assert_eq!(plan_changes(&after, &base()), Ok(AclPlan::Nothing));
+        assert!(matches!(plan_changes(&[], &base()), Ok(AclPlan::Add(0, _))));
         assert!(reader_rules(&"dc=a.b".parse().unwrap())[0].contains("dc=a[.]b"));
     }
 
@@ -134,16 +135,16 @@ mod tests {
         let site = texts(&["to * by users read"]);
         let before = [more.to_vec(), site.clone()].concat();
         assert_eq!(denied_attributes(&before, &base()), ["sambaNTPassword,krbPrincipalKey", "pwdHistory"]);
-        assert_eq!(plan(&before, &base()), Ok(AclPlan::Add(2, [deny.clone(), read.clone()])));
+        assert_eq!(plan_changes(&before, &base()), Ok(AclPlan::Add(2, [deny.clone(), read.clone()])));
         let after = [more.to_vec(), vec![deny.clone(), read.clone()], site].concat();
-        assert_eq!(plan(&after, &base()), Ok(AclPlan::Nothing));
+        assert_eq!(plan_changes(&after, &base()), Ok(AclPlan::Nothing));
         assert!(denied_attributes(&[deny.clone(), read.clone()], &base()).is_empty());
         // After the rule that lets readers read, a denial hides nothing.
         let [first, _] = more;
         let behind = [deny, read, first.clone()];
-        assert!(matches!(plan(&behind, &base()), Err(AclDrift::Other { place: 2, .. })));
+        assert!(matches!(plan_changes(&behind, &base()), Err(AclDrift::Other { place: 2, .. })));
         for weak in [first.replace(" none ", " read "), first.replace(" break", " stop"), first.replace("{32}", "*")] {
-            assert!(matches!(plan(&[weak], &base()), Err(AclDrift::Other { place: 0, .. })));
+            assert!(matches!(plan_changes(&[weak], &base()), Err(AclDrift::Other { place: 0, .. })));
         }
     }
 
@@ -160,7 +161,10 @@ mod tests {
             ("a third one", vec![deny.clone(), read.clone(), weak], 2),
             ("of another base", texts(&["to * by dn.regex=\"^UID=node-.*\" write"]), 0),
         ] {
-            assert!(matches!(plan(&found, &base()), Err(AclDrift::Other { place: at, .. }) if at == place), "{name}");
+            assert!(
+                matches!(plan_changes(&found, &base()), Err(AclDrift::Other { place: at, .. }) if at == place),
+                "{name}"
+            );
         }
     }
 

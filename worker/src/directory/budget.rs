@@ -33,8 +33,8 @@ impl Budget {
     }
 
     /// Starts a new share.
-    pub fn begin(&mut self, share: Duration) {
-        (self.share, self.spent, self.queries) = (share, Duration::ZERO, 0);
+    pub fn reset(&mut self, allowance: Duration) {
+        (self.share, self.spent, self.queries) = (allowance, Duration::ZERO, 0);
     }
 
     /// Returns whether another query may start; the first always may.
@@ -45,12 +45,12 @@ impl Budget {
 
     /// Returns whether a few slow queries used it up, rather than many fast ones.
     #[must_use]
-    pub fn is_slow(&self) -> bool {
+    pub fn is_spent_by_slow_queries(&self) -> bool {
         !self.has_time() && self.spent >= SLOW * self.queries
     }
 
     /// Runs a query and charges its time.
-    pub fn spend<T>(&mut self, query: impl FnOnce() -> T) -> T {
+    pub fn run_and_charge<T>(&mut self, query: impl FnOnce() -> T) -> T {
         let from = (self.stopwatch)();
         let answer = query();
         self.spent += (self.stopwatch)().saturating_sub(from);
@@ -74,12 +74,12 @@ mod tests {
             let mut budget = Budget::new(Box::new(move || Duration::from_millis(seen.load(Ordering::Relaxed))));
             let mut count = 0;
             while budget.has_time() && count < 1000 {
-                budget.spend(|| clock.fetch_add(millis, Ordering::Relaxed));
+                budget.run_and_charge(|| clock.fetch_add(millis, Ordering::Relaxed));
                 count += 1;
             }
-            assert_eq!((count, budget.is_slow()), (questions, slow), "{millis}");
-            budget.begin(SCAN_SHARE);
-            assert!(budget.has_time() && !budget.is_slow());
+            assert_eq!((count, budget.is_spent_by_slow_queries()), (questions, slow), "{millis}");
+            budget.reset(SCAN_SHARE);
+            assert!(budget.has_time() && !budget.is_spent_by_slow_queries());
         }
     }
 }

@@ -30,7 +30,7 @@ use super::contract::{Directory, ReaderPasswords};
 use super::error::DirectoryError;
 use super::password::PasswordHash;
 use crate::config::{Config, DirectoryConfig};
-use crate::files::file;
+use crate::files::known_file_name;
 use crate::remote::block_on_with_timeout;
 
 /// The bind password, in the worker's own directory.
@@ -83,8 +83,8 @@ pub struct LdapEntry {
 impl LdapEntry {
     /// Values of an attribute, in the server's order.
     #[must_use]
-    pub fn values(&self, name: &str) -> &[String] {
-        let found = self.attributes.iter().find(|(key, _)| key.eq_ignore_ascii_case(name));
+    pub fn values(&self, attribute: &str) -> &[String] {
+        let found = self.attributes.iter().find(|(key, _)| key.eq_ignore_ascii_case(attribute));
         found.map(|(_, values)| values.as_slice()).unwrap_or_default()
     }
 }
@@ -94,16 +94,16 @@ impl Ldap {
     ///
     /// # Errors
     /// The root or the worker's own directory cannot be used.
-    pub fn open(config: &Config, site: DirectoryConfig, root: &Root) -> Result<Self, DirectoryError> {
+    pub fn open(config: &Config, directory_config: DirectoryConfig, root: &Root) -> Result<Self, DirectoryError> {
         let home = PrivateDir::open(&config.state_dir, DirRules::private()).map_err(DirectoryError::Dir)?;
-        Ok(Self { link: LdapConnector::new(&site.uri, root)?, site, home })
+        Ok(Self { link: LdapConnector::new(&directory_config.uri, root)?, site: directory_config, home })
     }
 
     /// Connects, binds, and checks that the readers' parent entry exists.
     ///
     /// # Errors
     /// The first check that failed.
-    pub fn check(&self) -> Result<(), DirectoryError> {
+    pub fn check_health(&self) -> Result<(), DirectoryError> {
         let services = self.services_dn()?;
         let found = self
             .with_session(async |ldap| ldap.search(services.as_str(), Scope::Base, "(objectClass=*)", &["ou"]).await)?;
@@ -112,7 +112,7 @@ impl Ldap {
 
     /// Returns the link, for queries under another identity than the worker's.
     #[must_use]
-    pub fn link(&self) -> &LdapConnector {
+    pub fn connector(&self) -> &LdapConnector {
         &self.link
     }
 
@@ -121,15 +121,15 @@ impl Ldap {
     /// # Errors
     /// The base leaves no room for it.
     pub fn services_dn(&self) -> Result<Dn, DirectoryError> {
-        self.site.base_dn.child(SERVICES).ok_or_else(|| self.missing_entry(SERVICES))
+        self.site.base_dn.child(SERVICES).ok_or_else(|| self.missing_entry_error(SERVICES))
     }
 
-    fn missing_entry(&self, part: &str) -> DirectoryError {
-        DirectoryError::MissingEntry { dn: format!("{part},{}", self.site.base_dn) }
+    fn missing_entry_error(&self, relative_dn: &str) -> DirectoryError {
+        DirectoryError::MissingEntry { dn: format!("{relative_dn},{}", self.site.base_dn) }
     }
 
     fn reader_entry_dn(&self, node_id: &NodeId) -> Result<Dn, DirectoryError> {
-        reader_dn(node_id, &self.site.base_dn).ok_or_else(|| self.missing_entry(SERVICES))
+        reader_dn(node_id, &self.site.base_dn).ok_or_else(|| self.missing_entry_error(SERVICES))
     }
 
     /// Runs a query bound as the worker.
@@ -141,16 +141,16 @@ impl Ldap {
         operation: impl AsyncFnOnce(&mut LdapSession) -> Result<T, DirectoryError>,
     ) -> Result<T, DirectoryError> {
         let password = read_password(&self.home, PASSWORD_FILE)?;
-        self.link.query(Some((&self.site.bind_dn, &password)), operation)
+        self.link.with_session(Some((&self.site.bind_dn, &password)), operation)
     }
 }
 
 /// Reads one of the worker's passwords from a file that only it can read.
-pub(super) fn read_password(home: &PrivateDir, name: &str) -> Result<Zeroizing<String>, DirectoryError> {
-    let name = file(name);
-    let none = || DirectoryError::Password { path: home.path_of(&name) };
-    let read = home.read(&name, PASSWORD_MAX, FileRules::private()).map_err(DirectoryError::Read)?;
-    let bytes = Zeroizing::new(read.found().ok_or_else(none)?);
+pub(super) fn read_password(state_dir: &PrivateDir, name: &str) -> Result<Zeroizing<String>, DirectoryError> {
+    let name = known_file_name(name);
+    let none = || DirectoryError::Password { path: state_dir.entry_path(&name) };
+    let read = state_dir.read(&name, PASSWORD_MAX, FileRules::private()).map_err(DirectoryError::Read)?;
+    let bytes = Zeroizing::new(read.into_bytes().ok_or_else(none)?);
     let text = std::str::from_utf8(&bytes).map_err(|_| none())?;
     let text = text.strip_suffix('\n').unwrap_or(text);
     // An empty password would bind anonymously and succeed (RFC 4513, section 5.1.2).
@@ -182,7 +182,7 @@ impl LdapConnector {
     ///
     /// # Errors
     /// The server is unreachable or rejects the password, or the query fails.
-    pub fn query<T>(
+    pub fn with_session<T>(
         &self,
         credentials: Option<(&Dn, &Zeroizing<String>)>,
         operation: impl AsyncFnOnce(&mut LdapSession) -> Result<T, DirectoryError>,
@@ -321,7 +321,7 @@ impl LdapSession {
     ///
     /// # Errors
     /// As [`LdapSession::search`].
-    pub async fn add(&mut self, dn: &Dn, attributes: &[(&str, Vec<&str>)]) -> Result<bool, DirectoryError> {
+    pub async fn add_if_absent(&mut self, dn: &Dn, attributes: &[(&str, Vec<&str>)]) -> Result<bool, DirectoryError> {
         let attributes = attributes.iter().map(|(name, values)| (*name, values.iter().copied().collect()));
         let result =
             self.ldap.add(dn.as_str(), attributes.collect()).await.map_err(|e| self.link.connection_error(e))?;
@@ -335,9 +335,13 @@ impl LdapSession {
         }
     }
 
-    /// Sets an attribute to exactly these values and returns whether the entry exists.
-    async fn replace_values(&mut self, dn: &Dn, name: &str, values: &[&str]) -> Result<bool, DirectoryError> {
-        self.modify(dn.as_str(), vec![Mod::Replace(name, values.iter().copied().collect())]).await
+    async fn replace_values_if_entry_exists(
+        &mut self,
+        dn: &Dn,
+        attribute: &str,
+        values: &[&str],
+    ) -> Result<bool, DirectoryError> {
+        self.modify_if_entry_exists(dn.as_str(), vec![Mod::Replace(attribute, values.iter().copied().collect())]).await
     }
 
     /// Adds values to an attribute, in order and in one operation, and returns whether the entry exists.
@@ -347,14 +351,18 @@ impl LdapSession {
     pub async fn add_values_if_entry_exists(
         &mut self,
         dn: &str,
-        name: &str,
+        attribute: &str,
         values: &[String],
     ) -> Result<bool, DirectoryError> {
         // One change per value: a set is unordered, and each rule's position shifts the others.
-        self.modify(dn, values.iter().map(|value| Mod::Add(name, [value.as_str()].into())).collect()).await
+        self.modify_if_entry_exists(
+            dn,
+            values.iter().map(|value| Mod::Add(attribute, [value.as_str()].into())).collect(),
+        )
+        .await
     }
 
-    async fn modify(&mut self, dn: &str, changes: Vec<Mod<&str>>) -> Result<bool, DirectoryError> {
+    async fn modify_if_entry_exists(&mut self, dn: &str, changes: Vec<Mod<&str>>) -> Result<bool, DirectoryError> {
         let result = self.ldap.modify(dn, changes).await.map_err(|e| self.link.connection_error(e))?;
         if result.rc == NO_SUCH_OBJECT {
             return Ok(false);
@@ -372,26 +380,30 @@ impl LdapSession {
     }
 }
 
-fn check_result(what: &'static str, result: &LdapResult) -> Result<(), DirectoryError> {
+fn check_result(operation: &'static str, result: &LdapResult) -> Result<(), DirectoryError> {
     match result.rc {
-        code if code == REFERRAL || !result.refs.is_empty() => Err(DirectoryError::Referral { what }),
+        code if code == REFERRAL || !result.refs.is_empty() => Err(DirectoryError::Referral { what: operation }),
         0 => Ok(()),
         code @ (TIME_LIMIT | SIZE_LIMIT | ADMIN_LIMIT) => Err(DirectoryError::Limit { code }),
-        code => Err(DirectoryError::Refused { what, code, text: escape(&result.text).chars().take(256).collect() }),
+        code => Err(DirectoryError::Refused {
+            what: operation,
+            code,
+            text: escape(&result.text).chars().take(256).collect(),
+        }),
     }
 }
 
 impl Directory for Ldap {
-    fn site(&self) -> Option<&DirectoryConfig> {
+    fn node_config(&self) -> Option<&DirectoryConfig> {
         Some(&self.site)
     }
 
-    fn set_reader(&self, node_id: &NodeId, passwords: &[&PasswordHash]) -> Result<(), DirectoryError> {
+    fn upsert_reader(&self, node_id: &NodeId, passwords: &[&PasswordHash]) -> Result<(), DirectoryError> {
         let dn = self.reader_entry_dn(node_id)?;
         let uid = format!("node-{node_id}");
         let values: Vec<&str> = passwords.iter().map(|stored| stored.as_str()).collect();
         self.with_session(async |ldap| {
-            if ldap.replace_values(&dn, "userPassword", &values).await? {
+            if ldap.replace_values_if_entry_exists(&dn, "userPassword", &values).await? {
                 return Ok(());
             }
             let attributes = [
@@ -400,7 +412,9 @@ impl Directory for Ldap {
                 ("userPassword", values.clone()),
             ];
             // If it was created concurrently, the update finds it.
-            if !ldap.add(&dn, &attributes).await? && !ldap.replace_values(&dn, "userPassword", &values).await? {
+            if !ldap.add_if_absent(&dn, &attributes).await?
+                && !ldap.replace_values_if_entry_exists(&dn, "userPassword", &values).await?
+            {
                 return Err(DirectoryError::MissingEntry { dn: dn.to_string() });
             }
             Ok(())
@@ -412,7 +426,7 @@ impl Directory for Ldap {
         self.with_session(async |ldap| ldap.delete(&dn).await)
     }
 
-    fn readers(&self, nodes: &[NodeId]) -> Result<ReaderPasswords, DirectoryError> {
+    fn fetch_reader_passwords(&self, nodes: &[NodeId]) -> Result<ReaderPasswords, DirectoryError> {
         let names = nodes.iter().map(|node_id| Ok((node_id, self.reader_entry_dn(node_id)?)));
         let names = names.collect::<Result<Vec<_>, DirectoryError>>()?;
         self.with_session(async |ldap| {

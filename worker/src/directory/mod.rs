@@ -36,12 +36,12 @@ use readers::Readers;
 ///
 /// # Errors
 /// The worker's own directory or the root cannot be used.
-pub fn open(config: &Config, root: &Root) -> Result<Readers, DirectoryError> {
+pub fn open_readers(config: &Config, root: &Root) -> Result<Readers, DirectoryError> {
     let directory: Box<dyn Directory> = match &config.directory {
         None => Box::new(NoDirectory),
         Some(site) => Box::new(Ldap::open(config, site.clone(), root)?),
     };
-    Ok(Readers::new(directory, crate::stopwatch()))
+    Ok(Readers::new(directory, crate::start_stopwatch()))
 }
 
 /// The directory's health, for people.
@@ -57,11 +57,11 @@ pub struct Health {
 ///
 /// # Errors
 /// The first check that failed.
-pub fn health(config: &Config, root: &Root, stopwatch: &Stopwatch) -> Result<Health, DirectoryError> {
+pub fn check_health(config: &Config, root: &Root, stopwatch: &Stopwatch) -> Result<Health, DirectoryError> {
     let Some(site) = &config.directory else { return Ok(Health { summary: "none".to_owned(), slow: None }) };
     let ldap = Ldap::open(config, site.clone(), root)?;
     let from = stopwatch();
-    ldap.check()?;
+    ldap.check_health()?;
     let took = stopwatch().saturating_sub(from);
     let slow = (took >= SLOW).then(|| {
         let seconds = took.as_secs();
@@ -79,11 +79,11 @@ pub fn health(config: &Config, root: &Root, stopwatch: &Stopwatch) -> Result<Hea
 pub struct NoDirectory;
 
 impl Directory for NoDirectory {
-    fn site(&self) -> Option<&DirectoryConfig> {
+    fn node_config(&self) -> Option<&DirectoryConfig> {
         None
     }
 
-    fn set_reader(&self, _: &NodeId, _: &[&PasswordHash]) -> Result<(), DirectoryError> {
+    fn upsert_reader(&self, _: &NodeId, _: &[&PasswordHash]) -> Result<(), DirectoryError> {
         Ok(())
     }
 
@@ -91,7 +91,7 @@ impl Directory for NoDirectory {
         Ok(())
     }
 
-    fn readers(&self, _: &[NodeId]) -> Result<ReaderPasswords, DirectoryError> {
+    fn fetch_reader_passwords(&self, _: &[NodeId]) -> Result<ReaderPasswords, DirectoryError> {
         Ok(ReaderPasswords::new())
     }
 }

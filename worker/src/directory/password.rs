@@ -51,9 +51,9 @@ impl NewPassword {
 }
 
 impl PasswordHash {
-    fn compute(clear: &str, salt: &[u8; SALT_LEN]) -> Self {
+    fn compute(password: &str, salt: &[u8; SALT_LEN]) -> Self {
         let mut sha1 = digest::Context::new(&digest::SHA1_FOR_LEGACY_USE_ONLY);
-        sha1.update(clear.as_bytes());
+        sha1.update(password.as_bytes());
         sha1.update(salt);
         let both = [sha1.finish().as_ref(), salt].concat();
         Self(format!("{SCHEME}{}", STANDARD.encode(both)))

@@ -19,7 +19,7 @@ use super::error::DirectoryError;
 use super::ldap::{Ldap, LdapConnector, LdapEntry, LdapSession, read_password};
 use super::secrets;
 use crate::config::DirectoryConfig;
-use crate::files::file;
+use crate::files::known_file_name;
 
 /// The cn=config password, in the worker's own directory. It may be deleted afterwards.
 pub const CONFIG_PASSWORD_FILE: &str = "directory-config.password";
@@ -30,7 +30,7 @@ pub const CONFIG_DN: &str = "cn=config";
 
 /// Who changes cn=config.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Admin {
+pub enum AdminLogin {
     /// This DN, with the password in [`CONFIG_PASSWORD_FILE`], over TLS.
     Password(Dn),
     /// Root, through slapd's local socket.
@@ -43,26 +43,26 @@ struct ConfigClient {
 }
 
 impl ConfigClient {
-    fn open(ldap: &Ldap, home: &PrivateDir, admin: &Admin) -> Result<Self, DirectoryError> {
+    fn open(ldap: &Ldap, state_dir: &PrivateDir, admin: &AdminLogin) -> Result<Self, DirectoryError> {
         Ok(match admin {
-            Admin::Password(dn) => {
-                Self { link: ldap.link().clone(), who: Some((dn.clone(), read_password(home, CONFIG_PASSWORD_FILE)?)) }
-            }
-            Admin::Socket(path) => Self { link: LdapConnector::socket(path), who: None },
+            AdminLogin::Password(dn) => Self {
+                link: ldap.connector().clone(),
+                who: Some((dn.clone(), read_password(state_dir, CONFIG_PASSWORD_FILE)?)),
+            },
+            AdminLogin::Socket(path) => Self { link: LdapConnector::socket(path), who: None },
         })
     }
 
-    fn query<T>(
+    fn with_session<T>(
         &self,
         operation: impl AsyncFnOnce(&mut LdapSession) -> Result<T, DirectoryError>,
     ) -> Result<T, PrepareError> {
         let who = self.who.as_ref().map(|(dn, secret)| (dn, secret));
-        self.link.query(who, operation).map_err(PrepareError::Directory)
+        self.link.with_session(who, operation).map_err(PrepareError::Directory)
     }
 
-    /// The database of this base.
-    fn database(&self, base: &Dn) -> Result<Database, PrepareError> {
-        let found = self.query(async |session| databases(session, base).await)?;
+    fn find_database(&self, base: &Dn) -> Result<Database, PrepareError> {
+        let found = self.with_session(async |session| search_databases_if_visible(session, base).await)?;
         let who = || self.who.as_ref().map_or_else(|| "the current user".to_owned(), |(dn, _)| dn.to_string());
         // Missing permission and a missing cn=config both give result code 32.
         let found = found.ok_or_else(|| PrepareError::NoConfig { uri: self.link.uri.clone(), who: who() })?;
@@ -138,62 +138,64 @@ struct Database {
     rules: Vec<String>,
 }
 
-/// Prepares the directory or, with `check`, only reports what it would do.
+/// Prepares the directory or, with `dry_run`, only reports what it would do.
 ///
 /// # Errors
 /// [`PrepareError`].
-pub fn prepare(
+pub fn prepare_for_readers(
     ldap: &Ldap,
-    site: &DirectoryConfig,
-    home: &PrivateDir,
-    admin: &Admin,
-    check: bool,
+    directory_config: &DirectoryConfig,
+    state_dir: &PrivateDir,
+    admin: &AdminLogin,
+    dry_run: bool,
     now: UnixTime,
 ) -> Result<Report, PrepareError> {
-    let config = ConfigClient::open(ldap, home, admin)?;
-    let base = &site.base_dn;
-    let before = config.database(base)?;
+    let config = ConfigClient::open(ldap, state_dir, admin)?;
+    let base = &directory_config.base_dn;
+    let before = config.find_database(base)?;
     let mut report = Report { prepared: true, ..Report::default() };
-    match acl::plan(&before.rules, base)? {
-        AclPlan::Nothing => report.note(format!("the two rules are already first in {}", before.dn)),
-        AclPlan::Add(at, rules) if check => {
+    match acl::plan_changes(&before.rules, base)? {
+        AclPlan::Nothing => report.add_message(format!("the two rules are already first in {}", before.dn)),
+        AclPlan::Add(at, rules) if dry_run => {
             report.prepared = false;
-            report.note(format!("{} lacks the two leading rules; would add:", before.dn));
-            with_positions(at, &rules).iter().for_each(|rule| report.note(format!("  olcAccess: {rule}")));
+            report.add_message(format!("{} lacks the two leading rules; would add:", before.dn));
+            with_positions(at, &rules).iter().for_each(|rule| report.add_message(format!("  olcAccess: {rule}")));
         }
         AclPlan::Add(at, rules) => {
-            let name = back_up_rules(home, &before, now)?;
-            report.note(format!("backed up the rules of {} to {name}", before.dn));
+            let name = back_up_rules(state_dir, &before, now)?;
+            report.add_message(format!("backed up the rules of {} to {name}", before.dn));
             let values = with_positions(at, &rules);
             let add = async |session: &mut LdapSession| {
                 session.add_values_if_entry_exists(&before.dn, "olcAccess", &values).await
             };
-            if !config.query(add)? {
+            if !config.with_session(add)? {
                 return Err(PrepareError::Gone { database: before.dn });
             }
-            let after = config.database(base)?;
+            let after = config.find_database(base)?;
             let mut rest = after.rules.clone();
             rest.drain(at.min(rest.len())..(at + rules.len()).min(rest.len()));
             let is_preserved =
                 rest.len() == before.rules.len() && rest.iter().zip(&before.rules).all(|(a, b)| acl::rules_equal(a, b));
-            if !is_preserved || acl::plan(&after.rules, base) != Ok(AclPlan::Nothing) {
+            if !is_preserved || acl::plan_changes(&after.rules, base) != Ok(AclPlan::Nothing) {
                 return Err(PrepareError::Changed { database: before.dn });
             }
-            report.note(format!("added two rules before those of {}", before.dn));
+            report.add_message(format!("added two rules before those of {}", before.dn));
         }
     }
-    ensure_services_entry(ldap, site, check, &mut report)?;
+    ensure_services_entry(ldap, directory_config, dry_run, &mut report)?;
     report.messages.extend(secrets::exposure_warning(ldap, base, &acl::denied_attributes(&before.rules, base))?);
     Ok(report)
 }
 
 /// Prefixes each rule with its position, as cn=config expects.
-fn with_positions(at: usize, rules: &[String]) -> Vec<String> {
-    rules.iter().zip(at..).map(|(rule, place)| format!("{{{place}}}{rule}")).collect()
+fn with_positions(first_position: usize, rules: &[String]) -> Vec<String> {
+    rules.iter().zip(first_position..).map(|(rule, place)| format!("{{{place}}}{rule}")).collect()
 }
 
-/// Returns the databases of a base, or `None` if cn=config is not visible.
-async fn databases(session: &mut LdapSession, base: &Dn) -> Result<Option<Vec<LdapEntry>>, DirectoryError> {
+async fn search_databases_if_visible(
+    session: &mut LdapSession,
+    base: &Dn,
+) -> Result<Option<Vec<LdapEntry>>, DirectoryError> {
     if !session.has_match("cn=config", Scope::Base, "(objectClass=*)").await? {
         return Ok(None);
     }
@@ -203,19 +205,19 @@ async fn databases(session: &mut LdapSession, base: &Dn) -> Result<Option<Vec<Ld
 }
 
 /// Backs up the rules under a timestamped name, keeping earlier backups.
-fn back_up_rules(home: &PrivateDir, before: &Database, now: UnixTime) -> Result<String, PrepareError> {
+fn back_up_rules(state_dir: &PrivateDir, current: &Database, now: UnixTime) -> Result<String, PrepareError> {
     let name = format!("directory-acl-{}.json", now.secs());
-    let backup = AclBackup { database: &before.dn, saved_at: now, olc_access: &before.rules };
+    let backup = AclBackup { database: &current.dn, saved_at: now, olc_access: &current.rules };
     let text = serde_json::to_string_pretty(&backup).unwrap_or_default();
-    home.replace(&file(&name), text.as_bytes(), 0o600).map_err(PrepareError::Backup)?;
-    Ok(home.path_of(&file(&name)).display().to_string())
+    state_dir.replace(&known_file_name(&name), text.as_bytes(), 0o600).map_err(PrepareError::Backup)?;
+    Ok(state_dir.entry_path(&known_file_name(&name)).display().to_string())
 }
 
 /// Creates the readers' parent entry, and runs two checks on the site's own setup.
 fn ensure_services_entry(
     ldap: &Ldap,
-    site: &DirectoryConfig,
-    check: bool,
+    directory_config: &DirectoryConfig,
+    dry_run: bool,
     report: &mut Report,
 ) -> Result<(), DirectoryError> {
     let services = ldap.services_dn()?;
@@ -224,41 +226,46 @@ fn ensure_services_entry(
             let found = session.search(dn, Scope::Base, "(objectClass=*)", &["objectClass"]).await;
             found.map(|found| !found.is_empty())
         };
-        Ok((has(services.as_str()).await?, has(site.owner_group.as_str()).await?))
+        Ok((has(services.as_str()).await?, has(directory_config.owner_group.as_str()).await?))
     })?;
     if exists {
-        report.note(format!("{services} exists"));
-    } else if check {
+        report.add_message(format!("{services} exists"));
+    } else if dry_run {
         report.prepared = false;
-        report.note(format!("{services} is missing; would add it"));
+        report.add_message(format!("{services} is missing; would add it"));
     } else {
         ldap.with_session(async |session| {
             let attributes = [("objectClass", vec!["organizationalUnit"]), ("ou", vec!["Services"])];
-            session.add(&services, &attributes).await
+            session.add_if_absent(&services, &attributes).await
         })?;
-        report.note(format!("{services} was added"));
+        report.add_message(format!("{services} was added"));
     }
     if !has_group {
-        report.note(format!("note: {} is missing; nodes wait for it before their first heartbeat", site.owner_group));
+        report.add_message(format!(
+            "note: {} is missing; nodes wait for it before their first heartbeat",
+            directory_config.owner_group
+        ));
     }
-    let seen = ldap.link().query(None, async |session| {
-        session.has_match(site.base_dn.as_str(), Scope::Subtree, "(objectClass=posixAccount)").await
+    let seen = ldap.connector().with_session(None, async |session| {
+        session.has_match(directory_config.base_dn.as_str(), Scope::Subtree, "(objectClass=posixAccount)").await
     });
     // A client that slapd refuses outright sees nothing.
     if seen.unwrap_or(false) {
-        report.note("note: this directory allows anonymous reads of accounts; that rule was left unchanged".to_owned());
+        report.add_message(
+            "note: this directory allows anonymous reads of accounts; that rule was left unchanged".to_owned(),
+        );
     }
     Ok(())
 }
 
 impl Report {
-    fn note(&mut self, sentence: String) {
+    fn add_message(&mut self, sentence: String) {
         self.messages.push(sentence);
     }
 
     /// Formats the report for people.
     #[must_use]
-    pub fn text(&self) -> String {
+    pub fn to_text(&self) -> String {
         let lines = self.messages.iter().map(|line| format!("{}\n", escape(line)));
         let last = if self.prepared {
             "the directory is prepared\n"

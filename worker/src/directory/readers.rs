@@ -119,7 +119,7 @@ pub struct ScanPosition {
 }
 
 impl ReaderRecord {
-    fn values(&self) -> Vec<&PasswordHash> {
+    fn password_hashes(&self) -> Vec<&PasswordHash> {
         std::iter::once(&self.current).chain(&self.former).collect()
     }
 }
@@ -134,20 +134,20 @@ impl Readers {
 
     /// Starts a turn with a fresh time budget.
     pub fn start_cycle(&mut self) {
-        self.budget.begin(ANSWER_SHARE);
+        self.budget.reset(ANSWER_SHARE);
         self.is_late = false;
     }
 
     /// Returns the current problem with the directory, if any.
     #[must_use]
-    pub fn outage(&self) -> Option<&str> {
+    pub fn outage_reason(&self) -> Option<&str> {
         self.outage.as_ref().map(|outage| outage.reason.as_str())
     }
 
     /// Returns a warning if a slow directory deferred work to the next turn.
     #[must_use]
-    pub fn slow_warning(&self) -> Option<String> {
-        let site = self.directory.site().filter(|_| self.is_late)?;
+    pub fn slow_directory_warning(&self) -> Option<String> {
+        let site = self.directory.node_config().filter(|_| self.is_late)?;
         Some(format!(
             "{} is too slow to finish in one turn, so the rest follows in later turns; check that slapd is healthy",
             site.uri
@@ -159,29 +159,29 @@ impl Readers {
     /// # Errors
     /// [`DirectoryError::BackingOff`]: it failed a short while ago. [`DirectoryError::BudgetExhausted`]: it had its time of this turn.
     pub fn check_allowed(&mut self, now: UnixTime) -> Result<(), DirectoryError> {
-        if self.directory.site().is_none() {
+        if self.directory.node_config().is_none() {
             return Ok(());
         }
         self.check_backoff(now)?;
-        if self.has_time() { Ok(()) } else { Err(DirectoryError::BudgetExhausted) }
+        if self.has_time_or_note_deferral() { Ok(()) } else { Err(DirectoryError::BudgetExhausted) }
     }
 
     /// Puts the reader of a node that is about to be answered into the directory and returns it; `None` without a
     /// directory.
     ///
-    /// `before` is the reader in the node's last answer. It is reused if `reuse` is set and it still names this
-    /// directory. Otherwise a new password is generated, and the one in `before` keeps working.
+    /// `previous` is the reader in the node's last answer. It is reused if `reuse_password` is set and it still names this
+    /// directory. Otherwise a new password is generated, and the one in `previous` keeps working.
     ///
     /// # Errors
     /// The directory failed, now or recently; the request must wait.
-    pub fn provision(
+    pub fn provision_reader(
         &mut self,
         subject: &ReaderSubject<'_>,
-        before: Option<Reader>,
-        reuse: bool,
+        previous: Option<Reader>,
+        reuse_password: bool,
         now: UnixTime,
     ) -> Result<Option<Reader>, DirectoryError> {
-        let Some(site) = self.directory.site() else { return Ok(None) };
+        let Some(site) = self.directory.node_config() else { return Ok(None) };
         let Some(bind_dn) = reader_dn(subject.node_id, &site.base_dn) else {
             return Err(DirectoryError::MissingEntry { dn: site.base_dn.to_string() });
         };
@@ -191,8 +191,8 @@ impl Readers {
                 && access.bind_dn == bind_dn
                 && access.owner_group == site.owner_group
         };
-        let reader = match before {
-            Some(before) if reuse && names(&before.access) => before,
+        let reader = match previous {
+            Some(before) if reuse_password && names(&before.access) => before,
             before => {
                 let new = password::NewPassword::generate()?;
                 let ephemeral = random::bytes::<32>().map_err(|_| DirectoryError::Random)?;
@@ -216,43 +216,46 @@ impl Readers {
             }
         };
         self.check_allowed(now)?;
-        self.query(now, |directory| directory.set_reader(subject.node_id, &reader.record.values()))?;
+        self.query_with_backoff(now, |directory| {
+            directory.upsert_reader(subject.node_id, &reader.record.password_hashes())
+        })?;
         Ok(Some(reader))
     }
 
     /// Returns whether a scan is due, given the number of barred nodes: one is in progress, the last is old, or a node
     /// was barred since, possibly by another process.
     #[must_use]
-    pub fn is_due(&self, barred: usize, now: UnixTime) -> bool {
-        let is_due = |last: &ScanResult| last.barred != barred || now < last.at || now.since(last.at) >= last.next;
-        self.directory.site().is_some() && (self.scan.is_some() || self.last_scan.as_ref().is_none_or(is_due))
+    pub fn is_scan_due(&self, revoked_count: usize, now: UnixTime) -> bool {
+        let is_due =
+            |last: &ScanResult| last.barred != revoked_count || now < last.at || now.since(last.at) >= last.next;
+        self.directory.node_config().is_some() && (self.scan.is_some() || self.last_scan.as_ref().is_none_or(is_due))
     }
 
     /// Returns where the current scan resumes. It restarts if a node was barred since it began, because those come
     /// first.
-    pub fn resume_position(&mut self, barred: usize) -> Option<&ScanPosition> {
-        if self.scan.as_ref().is_some_and(|scan| scan.barred != barred) {
+    pub fn scan_resume_position(&mut self, revoked_count: usize) -> Option<&ScanPosition> {
+        if self.scan.as_ref().is_some_and(|scan| scan.barred != revoked_count) {
             self.scan = None;
         }
         self.scan.as_ref().and_then(|scan| scan.after.as_ref())
     }
 
     /// Deletes the readers of barred nodes, recreates those that the directory lost (F-16), and returns the number of
-    /// entries changed. Takes the readers after [`Readers::resume_position`] in `DesiredReader::position` order, and
+    /// entries changed. Takes the readers after [`Readers::scan_resume_position`] in `DesiredReader::position` order, and
     /// defers what does not fit in this turn. Entries of unknown nodes are left alone, since another fleet may share
     /// the directory.
     ///
     /// # Errors
     /// The directory failed. The scan resumes when it recovers; a refused entry is left for the next scan.
-    pub fn sweep(
+    pub fn reconcile_counting_changes(
         &mut self,
-        wanted: impl IntoIterator<Item = DesiredReader>,
-        barred: usize,
+        desired: impl IntoIterator<Item = DesiredReader>,
+        revoked_count: usize,
         now: UnixTime,
     ) -> Result<usize, DirectoryError> {
-        self.budget.begin(SCAN_SHARE);
-        let mut scan = self.scan.take().unwrap_or(ReaderScan { after: None, barred, has_failed: false });
-        let (mut wanted, mut changed) = (wanted.into_iter(), 0);
+        self.budget.reset(SCAN_SHARE);
+        let mut scan = self.scan.take().unwrap_or(ReaderScan { after: None, barred: revoked_count, has_failed: false });
+        let (mut wanted, mut changed) = (desired.into_iter(), 0);
         loop {
             let batch: Vec<DesiredReader> = wanted.by_ref().take(self.batch_size).collect();
             if batch.is_empty() {
@@ -260,7 +263,7 @@ impl Readers {
                 self.last_scan = Some(ScanResult { at: now, barred: scan.barred, next });
                 return Ok(changed);
             }
-            let goes_on = self.reconcile_batch(&batch, &mut scan, &mut changed, now);
+            let goes_on = self.reconcile_batch_within_budget(&batch, &mut scan, &mut changed, now);
             if !matches!(goes_on, Ok(true)) {
                 self.scan = Some(scan);
                 return goes_on.map(|_| changed);
@@ -269,7 +272,7 @@ impl Readers {
     }
 
     /// Reconciles a batch of readers, advances the scan, and returns whether there is time for more.
-    fn reconcile_batch(
+    fn reconcile_batch_within_budget(
         &mut self,
         batch: &[DesiredReader],
         scan: &mut ReaderScan,
@@ -277,17 +280,19 @@ impl Readers {
         now: UnixTime,
     ) -> Result<bool, DirectoryError> {
         let nodes: Vec<NodeId> = batch.iter().map(|wanted| wanted.node_id().clone()).collect();
-        if !self.has_time() {
+        if !self.has_time_or_note_deferral() {
             return Ok(false);
         }
         self.check_allowed(now)?;
-        let found = self.query(now, |directory| directory.readers(&nodes)).inspect_err(|error| match error {
-            // A smaller batch may be quicker.
-            DirectoryError::Slow { .. } => self.batch_size = (self.batch_size / 2).max(1),
-            // Skip them, or the scan would never get past them.
-            error if is_entry_error(error) => scan.skip_past(batch.last()),
-            _ => {}
-        })?;
+        let found = self.query_with_backoff(now, |directory| directory.fetch_reader_passwords(&nodes)).inspect_err(
+            |error| match error {
+                // A smaller batch may be quicker.
+                DirectoryError::Slow { .. } => self.batch_size = (self.batch_size / 2).max(1),
+                // Skip them, or the scan would never get past them.
+                error if is_entry_specific_error(error) => scan.skip_failed_entry(batch.last()),
+                _ => {}
+            },
+        )?;
         if self.budget.has_time() {
             self.batch_size = (self.batch_size * 2).min(BATCH_MAX);
         }
@@ -295,16 +300,18 @@ impl Readers {
         for wanted in batch {
             if !is_in_sync(wanted, &found) {
                 // Always make the first change, or reading alone could use up every turn.
-                if !is_first && !self.has_time() {
+                if !is_first && !self.has_time_or_note_deferral() {
                     return Ok(false);
                 }
                 is_first = false;
-                let done = self.query(now, |directory| match wanted {
-                    DesiredReader::Present(node_id, record) => directory.set_reader(node_id, &record.values()),
+                let done = self.query_with_backoff(now, |directory| match wanted {
+                    DesiredReader::Present(node_id, record) => {
+                        directory.upsert_reader(node_id, &record.password_hashes())
+                    }
                     DesiredReader::Absent(node_id) => directory.delete_reader(node_id),
                 });
-                if done.as_ref().is_err_and(is_entry_error) {
-                    scan.skip_past(Some(wanted));
+                if done.as_ref().is_err_and(is_entry_specific_error) {
+                    scan.skip_failed_entry(Some(wanted));
                 }
                 done?;
                 *changed += 1;
@@ -315,14 +322,14 @@ impl Readers {
     }
 
     /// Returns whether the turn has time for another query, and records the deferral if the directory is slow.
-    fn has_time(&mut self) -> bool {
+    fn has_time_or_note_deferral(&mut self) -> bool {
         let has_room = self.budget.has_time();
-        self.is_late |= !has_room && self.budget.is_slow();
+        self.is_late |= !has_room && self.budget.is_spent_by_slow_queries();
         has_room
     }
 
     /// Queries the directory unless it failed recently, so that an outage costs a turn only one timeout.
-    fn query<T>(
+    fn query_with_backoff<T>(
         &mut self,
         now: UnixTime,
         operation: impl FnOnce(&dyn Directory) -> Result<T, DirectoryError>,
@@ -330,7 +337,7 @@ impl Readers {
         self.check_backoff(now)?;
         let pause = self.outage.as_ref().map_or(PAUSE, |outage| (outage.pause * 2).min(PAUSE_MAX));
         let Self { directory, budget, .. } = self;
-        let answer = budget.spend(|| operation(directory.as_ref()));
+        let answer = budget.run_and_charge(|| operation(directory.as_ref()));
         self.outage =
             answer.as_ref().err().map(|error| Outage { retry_at: now.plus(pause), pause, reason: error_chain(error) });
         answer
@@ -361,23 +368,22 @@ impl DesiredReader {
 }
 
 impl ReaderScan {
-    /// Skips past an entry that the directory refuses.
-    fn skip_past(&mut self, last: Option<&DesiredReader>) {
+    fn skip_failed_entry(&mut self, last: Option<&DesiredReader>) {
         self.after = last.map(DesiredReader::position);
         self.has_failed = true;
     }
 }
 
 /// Returns whether the directory responded but refused these entries, in which case others may be fine.
-fn is_entry_error(error: &DirectoryError) -> bool {
+fn is_entry_specific_error(error: &DirectoryError) -> bool {
     matches!(error, DirectoryError::Refused { .. } | DirectoryError::Limit { .. })
 }
 
-fn is_in_sync(wanted: &DesiredReader, found: &ReaderPasswords) -> bool {
-    match wanted {
-        DesiredReader::Absent(node_id) => !found.contains_key(node_id),
-        DesiredReader::Present(node_id, record) => found.get(node_id).is_some_and(|stored| {
-            let values = record.values();
+fn is_in_sync(desired: &DesiredReader, actual: &ReaderPasswords) -> bool {
+    match desired {
+        DesiredReader::Absent(node_id) => !actual.contains_key(node_id),
+        DesiredReader::Present(node_id, record) => actual.get(node_id).is_some_and(|stored| {
+            let values = record.password_hashes();
             stored.len() == values.len() && values.iter().all(|value| stored.iter().any(|text| text == value.as_str()))
         }),
     }

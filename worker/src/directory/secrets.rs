@@ -27,9 +27,14 @@ const SCHEMA: &str = "cn=Subschema";
 ///
 /// # Errors
 /// The directory cannot be queried.
-pub(super) fn exposure_warning(ldap: &Ldap, base: &Dn, denied: &[&str]) -> Result<Option<String>, DirectoryError> {
-    let is_denied =
-        |name: &str| denied.iter().flat_map(|list| list.split(',')).any(|own| own.eq_ignore_ascii_case(name));
+pub(super) fn exposure_warning(
+    ldap: &Ldap,
+    base: &Dn,
+    denied_attributes: &[&str],
+) -> Result<Option<String>, DirectoryError> {
+    let is_denied = |name: &str| {
+        denied_attributes.iter().flat_map(|list| list.split(',')).any(|own| own.eq_ignore_ascii_case(name))
+    };
     let open: Vec<&str> = SECRETS.into_iter().filter(|name| !is_denied(name)).collect();
     let found = ldap.with_session(async |session| find_secret_attributes(session, base, &open).await)?;
     if found.is_empty() {
@@ -53,7 +58,7 @@ async fn find_secret_attributes<'a>(
     let mut found = Vec::new();
     for name in names {
         // Search the entries even if the schema is hidden; a filter that slapd does not know matches nothing.
-        if types.iter().any(|text| defines_name(text, name))
+        if types.iter().any(|text| attribute_type_has_name(text, name))
             || session.has_match(base.as_str(), Scope::Subtree, &format!("({name}=*)")).await?
         {
             found.push(*name);
@@ -63,8 +68,8 @@ async fn find_secret_attributes<'a>(
 }
 
 /// Returns whether an attribute description (RFC 4512, section 4.1.2) includes this name.
-fn defines_name(text: &str, name: &str) -> bool {
-    let names = text.split_once("NAME").map(|(_, rest)| rest.trim_start()).unwrap_or_default();
+fn attribute_type_has_name(definition: &str, name: &str) -> bool {
+    let names = definition.split_once("NAME").map(|(_, rest)| rest.trim_start()).unwrap_or_default();
     let names = match names.strip_prefix('(') {
         Some(several) => several.split(')').next().unwrap_or_default(),
         None => names.split_whitespace().next().unwrap_or_default(),
@@ -81,12 +86,16 @@ mod tests {
         let one =
             "( 1.3.6.1.4.1.7165.2.1.25 NAME 'sambaNTPassword' DESC 'MD4 of krbMKey' EQUALITY caseIgnoreIA5Match )";
         assert!(
-            defines_name(one, "sambantpassword")
-                && !defines_name(one, "krbMKey")
-                && !defines_name(one, "sambaLMPassword")
+            attribute_type_has_name(one, "sambantpassword")
+                && !attribute_type_has_name(one, "krbMKey")
+                && !attribute_type_has_name(one, "sambaLMPassword")
         );
         let several = "( 2.5.4.4 NAME ( 'sn' 'surname' ) DESC 'a ( name' SUP name )";
-        assert!(defines_name(several, "surname") && defines_name(several, "sn") && !defines_name(several, "name"));
-        assert!(!defines_name("( 2.5.4.4 )", "sn") && !defines_name("", "sn"));
+        assert!(
+            attribute_type_has_name(several, "surname")
+                && attribute_type_has_name(several, "sn")
+                && !attribute_type_has_name(several, "name")
+        );
+        assert!(!attribute_type_has_name("( 2.5.4.4 )", "sn") && !attribute_type_has_name("", "sn"));
     }
 }

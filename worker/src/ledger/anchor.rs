@@ -11,7 +11,7 @@ use lucia_proto::base::limits::JSON_DEPTH_MAX;
 use serde::{Deserialize, Serialize};
 
 use super::error::LedgerError;
-use crate::files::{file, read_own};
+use crate::files::{known_file_name, read_own_json};
 
 pub(crate) const ANCHOR: &str = "ledger.head";
 const ANCHOR_MAX: usize = 1024;
@@ -33,15 +33,15 @@ impl Anchor {
 
     /// Reads the anchor; an older worker's ledger has none.
     pub(super) fn read(dir: &PrivateDir) -> Result<Self, LedgerError> {
-        match read_own(dir, &file(ANCHOR), ANCHOR_MAX).map_err(LedgerError::AnchorRead)? {
+        match read_own_json(dir, &known_file_name(ANCHOR), ANCHOR_MAX).map_err(LedgerError::AnchorRead)? {
             None => Ok(Self::NONE),
             Some(bytes) => json::from_slice(&bytes, ANCHOR_MAX, JSON_DEPTH_MAX)
-                .map_err(|source| LedgerError::AnchorBad { path: dir.path_of(&file(ANCHOR)), source }),
+                .map_err(|source| LedgerError::AnchorBad { path: dir.entry_path(&known_file_name(ANCHOR)), source }),
         }
     }
 
     pub(super) fn write(self, dir: &PrivateDir) -> Result<(), LedgerError> {
         let text = json::to_string(&self).map_err(|_| LedgerError::Entry)?;
-        dir.replace(&file(ANCHOR), text.as_bytes(), MODE).map_err(LedgerError::Anchor)
+        dir.replace(&known_file_name(ANCHOR), text.as_bytes(), MODE).map_err(LedgerError::Anchor)
     }
 }

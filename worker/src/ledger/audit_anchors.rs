@@ -50,7 +50,7 @@ impl AuditAnchors {
     }
 
     /// Restarts from an accepted anchor; the earlier ones belong to another audit log.
-    pub(super) fn accept(&mut self, at: UnixTime, chain: AuditChain) {
+    pub(super) fn reset_to(&mut self, at: UnixTime, chain: AuditChain) {
         self.0 = [AuditAnchor { at, chain, accepted: true }].into();
     }
 }

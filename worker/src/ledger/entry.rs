@@ -451,13 +451,13 @@ impl LineFields for OrderEffect {
 }
 
 impl Line {
-    pub(super) fn read(text: &[u8], max: usize) -> Result<Self, JsonError> {
-        json::from_slice(text, max, JSON_DEPTH_MAX)
+    pub(super) fn parse(text: &[u8], max_bytes: usize) -> Result<Self, JsonError> {
+        json::from_slice(text, max_bytes, JSON_DEPTH_MAX)
     }
 
     /// Serializes the line, including its newline.
-    pub(super) fn write(seq: u64, at: UnixTime, entry: &Entry, prev: Digest) -> Result<String, JsonError> {
-        json::to_string(&Self::from_entry(seq, at, entry, prev)).map(|text| text + "\n")
+    pub(super) fn encode(seq: u64, at: UnixTime, entry: &Entry, previous_hash: Digest) -> Result<String, JsonError> {
+        json::to_string(&Self::from_entry(seq, at, entry, previous_hash)).map(|text| text + "\n")
     }
 
     fn from_entry(seq: u64, at: UnixTime, entry: &Entry, prev: Digest) -> Self {
@@ -466,12 +466,16 @@ impl Line {
         line
     }
 
-    /// Returns the entry if the line follows `head` and has exactly the fields of its kind.
-    pub(super) fn into_entry(self, number: u64, head: Digest) -> Result<(UnixTime, Entry), &'static str> {
-        if self.seq != number {
+    /// Returns the entry if the line follows `previous_hash` and has exactly the fields of its kind.
+    pub(super) fn into_checked_entry(
+        self,
+        expected_seq: u64,
+        previous_hash: Digest,
+    ) -> Result<(UnixTime, Entry), &'static str> {
+        if self.seq != expected_seq {
             return Err("its number is out of sequence");
         }
-        if self.prev != head {
+        if self.prev != previous_hash {
             return Err("it does not contain the hash of the previous line");
         }
         // Extra fields are lost in the entry, so the line rebuilt from it would differ.

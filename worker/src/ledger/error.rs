@@ -61,4 +61,4 @@ pub enum LedgerError {
 }
 
 /// Whether an entry fits the lines before it, or what it contradicts.
-pub(super) type Applied = Result<(), &'static str>;
+pub(super) type ApplyResult = Result<(), &'static str>;

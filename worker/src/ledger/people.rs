@@ -6,7 +6,7 @@ use lucia_proto::owners::owner::{OwnerId, Role};
 use lucia_proto::owners::roster::RosterMark;
 use lucia_proto::pki::key::Fingerprint;
 
-use super::error::Applied;
+use super::error::ApplyResult;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct RosterHistory {
@@ -17,7 +17,7 @@ pub(super) struct RosterHistory {
 }
 
 impl RosterHistory {
-    pub(super) const fn roster(&self) -> Option<&RosterMark> {
+    pub(super) const fn current_mark(&self) -> Option<&RosterMark> {
         self.roster.as_ref()
     }
 
@@ -26,13 +26,12 @@ impl RosterHistory {
         self.members.values().any(|(role, _)| *role == Role::Owner)
     }
 
-    /// Returns whether this key was removed from the roster.
     pub(super) fn is_key_revoked(&self, key: &Fingerprint) -> bool {
         self.revoked_keys.contains(key)
     }
 
     /// Records a new roster, regardless of its members.
-    pub(super) fn set_roster(&mut self, roster: &RosterMark) -> Applied {
+    pub(super) fn set_roster(&mut self, roster: &RosterMark) -> ApplyResult {
         if self.roster.as_ref().is_some_and(|known| roster.version <= known.version) {
             return Err("the roster version does not increase");
         }
@@ -40,14 +39,20 @@ impl RosterHistory {
         Ok(())
     }
 
-    pub(super) fn add_member(&mut self, owner: &OwnerId, role: Role, key: Fingerprint, roster: &RosterMark) -> Applied {
+    pub(super) fn add_member(
+        &mut self,
+        owner: &OwnerId,
+        role: Role,
+        key: Fingerprint,
+        roster: &RosterMark,
+    ) -> ApplyResult {
         self.set_roster(roster)?;
         self.members.insert(owner.clone(), (role, BTreeSet::from([key])));
         Ok(())
     }
 
     /// Removes a person with all their keys.
-    pub(super) fn remove_member(&mut self, owner: &OwnerId, roster: &RosterMark) -> Applied {
+    pub(super) fn remove_member(&mut self, owner: &OwnerId, roster: &RosterMark) -> ApplyResult {
         if !self.members.contains_key(owner) {
             return Err("a removed person is not in the roster");
         }
@@ -56,7 +61,7 @@ impl RosterHistory {
         Ok(())
     }
 
-    pub(super) fn add_key(&mut self, owner: &OwnerId, key: Fingerprint, roster: &RosterMark) -> Applied {
+    pub(super) fn add_key(&mut self, owner: &OwnerId, key: Fingerprint, roster: &RosterMark) -> ApplyResult {
         if self.revoked_keys.contains(&key) || self.members.values().any(|(_, keys)| keys.contains(&key)) {
             return Err("a key is reused");
         }
@@ -71,7 +76,7 @@ impl RosterHistory {
     }
 
     /// Removes one of a person's keys, but never the last.
-    pub(super) fn revoke_key(&mut self, owner: &OwnerId, key: Fingerprint, roster: &RosterMark) -> Applied {
+    pub(super) fn revoke_key(&mut self, owner: &OwnerId, key: Fingerprint, roster: &RosterMark) -> ApplyResult {
         let has = |(_, keys): &(Role, BTreeSet<Fingerprint>)| keys.contains(&key) && keys.len() > 1;
         if !self.members.get(owner).is_some_and(has) {
             return Err("a revoked key is unknown, or is a person's only key");

@@ -15,7 +15,7 @@ use lucia_proto::owners::roster::RosterMark;
 use lucia_proto::pki::key::Fingerprint;
 
 use super::audit_anchors::AuditAnchors;
-use super::error::Applied;
+use super::error::ApplyResult;
 use super::people::RosterHistory;
 use super::{AuthorizedBy, Entry, HourlyWindow, JournalMark, NodeNames, OrderEffect, OrderedBy};
 
@@ -101,7 +101,7 @@ pub struct Records {
 impl NodeRecord {
     /// Returns whether the lapse of its newest certificate was recently released.
     #[must_use]
-    pub fn is_released(&self, now: UnixTime) -> bool {
+    pub fn is_lapse_released(&self, now: UnixTime) -> bool {
         self.released.as_ref().is_some_and(|(at, released)| {
             now.since(*at) <= RELEASE_LIFETIME && self.leaf.as_ref().is_some_and(|(serial, _)| serial == released)
         })
@@ -109,7 +109,7 @@ impl NodeRecord {
 
     /// Returns whether a person acted on it at or after this time, so that an earlier refusal may no longer apply.
     #[must_use]
-    pub fn acted_since(&self, at: UnixTime) -> bool {
+    pub fn has_human_action_since(&self, at: UnixTime) -> bool {
         self.acted_at.is_some_and(|acted| acted >= at)
     }
 }
@@ -117,19 +117,19 @@ impl NodeRecord {
 impl Records {
     /// How many lines it has.
     #[must_use]
-    pub fn lines(&self) -> u64 {
+    pub fn line_count(&self) -> u64 {
         self.lines
     }
 
     /// When its last line was written.
     #[must_use]
-    pub fn last_at(&self) -> Option<UnixTime> {
+    pub fn last_written_at(&self) -> Option<UnixTime> {
         self.last_at
     }
 
     /// Returns the SHA-256 of the fleet's original root.
     #[must_use]
-    pub fn root(&self) -> Option<Digest> {
+    pub fn root_sha256(&self) -> Option<Digest> {
         self.root
     }
 
@@ -147,7 +147,7 @@ impl Records {
     /// Returns the node that has this name. A removed node keeps its name until it is explicitly replaced at the
     /// worker.
     #[must_use]
-    pub fn owner_of(&self, name: &Hostname) -> Option<&NodeRecord> {
+    pub fn node_with_name(&self, name: &Hostname) -> Option<&NodeRecord> {
         self.names.get(name).and_then(|id| self.nodes.get(id))
     }
 
@@ -163,31 +163,31 @@ impl Records {
     /// Returns the node that was renamed from this name and the expiry of its certificate for it, if that is in the
     /// future.
     #[must_use]
-    pub fn former_owner_of(&self, name: &Hostname, now: UnixTime) -> Option<(&NodeId, UnixTime)> {
+    pub fn node_with_former_name(&self, name: &Hostname, now: UnixTime) -> Option<(&NodeId, UnixTime)> {
         self.former.get(name).filter(|(_, until)| now <= *until).map(|(id, until)| (id, *until))
     }
 
     /// Returns the serial number and expiry of the endpoint's newest certificate.
     #[must_use]
-    pub fn endpoint(&self) -> Option<&(String, UnixTime)> {
+    pub fn endpoint_serial_and_expiry(&self) -> Option<&(String, UnixTime)> {
         self.endpoint.as_ref()
     }
 
     /// Returns the expiry of the newest directory server certificate.
     #[must_use]
-    pub fn directory_not_after(&self) -> Option<UnixTime> {
+    pub fn directory_certificate_expiry(&self) -> Option<UnixTime> {
         self.directory
     }
 
     /// Returns the serial number and expiry of a node's undelivered certificate.
     #[must_use]
-    pub fn orphan(&self, id: &NodeId) -> Option<&(String, UnixTime)> {
+    pub fn undelivered_serial_and_expiry(&self, id: &NodeId) -> Option<&(String, UnixTime)> {
         self.orphans.get(id)
     }
 
     /// Counts the undelivered certificates that are still valid.
     #[must_use]
-    pub fn orphan_count(&self, now: UnixTime) -> usize {
+    pub fn undelivered_certificate_count(&self, now: UnixTime) -> usize {
         self.orphans.values().filter(|(_, not_after)| *not_after >= now).count()
     }
 
@@ -200,12 +200,12 @@ impl Records {
     /// Returns whether no further node can be admitted: the signed lists have no room for its key, so it could never be
     /// barred.
     #[must_use]
-    pub fn is_full(&self) -> bool {
+    pub fn is_at_node_limit(&self) -> bool {
         self.nodes.len() >= LIST_ENTRIES_MAX
     }
 
     /// Returns the nodes in this journal whose keys are barred.
-    pub fn revoked_in<'a>(&'a self, journal: &'a Journal) -> impl Iterator<Item = &'a NodeRecord> {
+    pub fn revoked_nodes_in<'a>(&'a self, journal: &'a Journal) -> impl Iterator<Item = &'a NodeRecord> {
         let known = journal.machines.iter().filter_map(|machine| self.node(&machine.node_id));
         known.filter(|record| record.revoked_at.is_some())
     }
@@ -218,26 +218,26 @@ impl Records {
 
     /// Returns the anchors of the controller's audit log.
     #[must_use]
-    pub fn anchors(&self) -> &AuditAnchors {
+    pub fn audit_log_anchors(&self) -> &AuditAnchors {
         &self.anchors
     }
 
     /// How often the journal was accepted.
     #[must_use]
-    pub fn acceptances(&self) -> u64 {
+    pub fn journal_acceptance_count(&self) -> u64 {
         self.acceptances
     }
 
     /// How many torn last lines were dropped, and when the last of them.
     #[must_use]
-    pub fn torn_lines(&self) -> Option<(u64, UnixTime)> {
+    pub fn torn_line_count_and_time(&self) -> Option<(u64, UnixTime)> {
         self.torn
     }
 
     /// Returns the current roster's mark; `None` until the first owner is approved.
     #[must_use]
-    pub fn roster(&self) -> Option<&RosterMark> {
-        self.people.roster()
+    pub fn roster_mark(&self) -> Option<&RosterMark> {
+        self.people.current_mark()
     }
 
     /// Returns whether anyone in the roster may sign orders.
@@ -254,26 +254,26 @@ impl Records {
 
     /// When an owner's order was carried out here, if it was.
     #[must_use]
-    pub fn ordered_at(&self, order_id: &OrderId) -> Option<UnixTime> {
+    pub fn order_executed_at(&self, order_id: &OrderId) -> Option<UnixTime> {
         self.orders.get(order_id).copied()
     }
 
     /// Recent counts of rate-limited events.
     #[must_use]
-    pub fn rates(&self) -> &Rates {
+    pub fn hourly_rates(&self) -> &Rates {
         &self.rates
     }
 
     /// Adds one entry, unless it contradicts what is known.
-    pub(super) fn apply(&mut self, at: UnixTime, entry: &Entry) -> Applied {
+    pub(super) fn apply(&mut self, at: UnixTime, entry: &Entry) -> ApplyResult {
         if (self.lines == 0) != matches!(entry, Entry::Initialised { .. }) {
             return Err("only the first line may create the fleet, and it must");
         }
         match entry {
             Entry::Initialised { root } => self.root = Some(*root),
-            Entry::Admitted { node, by } => self.admit(at, node, *by)?,
+            Entry::Admitted { node, by } => self.apply_admission(at, node, *by)?,
             Entry::Issued { node, serial, not_after, address } => {
-                let record = self.unrevoked_mut(node)?;
+                let record = self.unrevoked_record_mut(node)?;
                 if record.suspended.is_some() {
                     return Err("a certificate for a suspended node");
                 }
@@ -295,19 +295,19 @@ impl Records {
             }
             Entry::DirectoryIssued { not_after, .. } => self.directory = Some(*not_after),
             Entry::Suspended { node, needs_confirmation } => {
-                let record = self.unrevoked_mut(node)?;
+                let record = self.unrevoked_record_mut(node)?;
                 if record.suspended.is_some() {
                     return Err("a node is suspended twice");
                 }
                 record.suspended = Some(Suspension { at, needs_confirmation: *needs_confirmation });
             }
             Entry::Resumed { node } => {
-                let record = self.unrevoked_mut(node)?;
+                let record = self.unrevoked_record_mut(node)?;
                 record.suspended.take().ok_or("a resumed node was not suspended")?;
                 record.acted_at = Some(at);
             }
             Entry::Barred { node, by } => {
-                self.unrevoked_mut(node)?.revoked_at = Some(at);
+                self.unrevoked_record_mut(node)?.revoked_at = Some(at);
                 if *by == AuthorizedBy::Journal {
                     self.rates.revocations.push(at);
                 }
@@ -320,9 +320,9 @@ impl Records {
                 // Older ledgers have no separate line for barring; this one meant both.
                 record.revoked_at.get_or_insert(at);
             }
-            Entry::Renamed { node, new, by } => self.rename(at, node, new, *by)?,
-            Entry::Replaced { node, successor } => self.replace(at, node, successor)?,
-            Entry::LapseReleased { node, serial } => self.release(at, node, serial)?,
+            Entry::Renamed { node, new, by } => self.apply_rename(at, node, new, *by)?,
+            Entry::Replaced { node, successor } => self.apply_replacement(at, node, successor)?,
+            Entry::LapseReleased { node, serial } => self.apply_lapse_release(at, node, serial)?,
             Entry::OwnerApproved { owner, role, key, roster, .. } => {
                 self.people.add_member(owner, *role, *key, roster)?
             }
@@ -343,7 +343,7 @@ impl Records {
                 self.acceptances += 1;
             }
             Entry::AuditAnchored(chain) => self.anchors.append(at, *chain)?,
-            Entry::AuditAccepted(chain) => self.anchors.accept(at, *chain),
+            Entry::AuditAccepted(chain) => self.anchors.reset_to(at, *chain),
             Entry::TornLineDropped { .. } => self.torn = Some((self.torn.map_or(0, |(count, _)| count) + 1, at)),
         }
         self.lines += 1;
@@ -351,23 +351,27 @@ impl Records {
         Ok(())
     }
 
-    fn apply_order(&mut self, at: UnixTime, node: &NodeNames, by: &OrderedBy, effect: &OrderEffect) -> Applied {
+    fn apply_order(&mut self, at: UnixTime, node: &NodeNames, by: &OrderedBy, effect: &OrderEffect) -> ApplyResult {
         if self.orders.contains_key(&by.order_id) {
             return Err("an order is carried out twice");
         }
         match effect {
-            OrderEffect::Admit { replaces: None } => self.admit(at, node, AuthorizedBy::Owner)?,
+            OrderEffect::Admit { replaces: None } => self.apply_admission(at, node, AuthorizedBy::Owner)?,
             OrderEffect::Admit { replaces: Some(id) } => {
                 // Validate the new node first, so that a line is applied entirely or not at all.
                 self.check_admissible(at, node)?;
                 let before = self.nodes.get(id).map(|record| record.names.clone());
                 let before = before.filter(|before| before.hostname == node.hostname);
-                self.replace(at, &before.ok_or("a name is taken from a node that does not have it")?, &node.node_id)?;
-                self.admit(at, node, AuthorizedBy::Owner)?;
+                self.apply_replacement(
+                    at,
+                    &before.ok_or("a name is taken from a node that does not have it")?,
+                    &node.node_id,
+                )?;
+                self.apply_admission(at, node, AuthorizedBy::Owner)?;
             }
-            OrderEffect::Release { serial } => self.release(at, node, serial)?,
+            OrderEffect::Release { serial } => self.apply_lapse_release(at, node, serial)?,
             OrderEffect::Bar => {
-                let record = self.unrevoked_mut(node)?;
+                let record = self.unrevoked_record_mut(node)?;
                 (record.revoked_at, record.acted_at) = (Some(at), Some(at));
             }
             OrderEffect::Note => drop(self.record_mut(node)?),
@@ -376,8 +380,8 @@ impl Records {
         Ok(())
     }
 
-    fn release(&mut self, at: UnixTime, node: &NodeNames, serial: &str) -> Applied {
-        let record = self.unrevoked_mut(node)?;
+    fn apply_lapse_release(&mut self, at: UnixTime, node: &NodeNames, serial: &str) -> ApplyResult {
+        let record = self.unrevoked_record_mut(node)?;
         if record.leaf.as_ref().is_none_or(|(newest, _)| newest != serial) {
             return Err("a released lapse is not for the newest certificate");
         }
@@ -386,22 +390,22 @@ impl Records {
     }
 
     /// Checks that a node can be admitted, except for who has its name.
-    fn check_admissible(&self, at: UnixTime, names: &NodeNames) -> Applied {
+    fn check_admissible(&self, at: UnixTime, names: &NodeNames) -> ApplyResult {
         if names.fingerprint.node_id() != names.node_id {
             return Err("a node id does not match its key");
         }
         if self.nodes.contains_key(&names.node_id) {
             return Err("a node is admitted twice");
         }
-        if self.former_owner_of(&names.hostname, at).is_some() {
+        if self.node_with_former_name(&names.hostname, at).is_some() {
             return Err("another node has a certificate for this name");
         }
         Ok(())
     }
 
-    fn admit(&mut self, at: UnixTime, names: &NodeNames, by: AuthorizedBy) -> Applied {
+    fn apply_admission(&mut self, at: UnixTime, names: &NodeNames, by: AuthorizedBy) -> ApplyResult {
         self.check_admissible(at, names)?;
-        if self.owner_of(&names.hostname).is_some_and(|owner| owner.successor.as_ref() != Some(&names.node_id)) {
+        if self.node_with_name(&names.hostname).is_some_and(|owner| owner.successor.as_ref() != Some(&names.node_id)) {
             return Err("a name is given twice");
         }
         self.former.remove(&names.hostname);
@@ -427,22 +431,22 @@ impl Records {
         Ok(())
     }
 
-    fn rename(&mut self, at: UnixTime, node: &NodeNames, new: &Hostname, by: AuthorizedBy) -> Applied {
-        if self.owner_of(new).is_some() {
+    fn apply_rename(&mut self, at: UnixTime, node: &NodeNames, new_name: &Hostname, by: AuthorizedBy) -> ApplyResult {
+        if self.node_with_name(new_name).is_some() {
             return Err("a name is given twice");
         }
-        if self.former_owner_of(new, at).is_some_and(|(owner, _)| *owner != node.node_id) {
+        if self.node_with_former_name(new_name, at).is_some_and(|(owner, _)| *owner != node.node_id) {
             return Err("another node has a certificate for this name");
         }
-        let record = self.unrevoked_mut(node)?;
+        let record = self.unrevoked_record_mut(node)?;
         if record.suspended.is_some() {
             return Err("a suspended node is renamed");
         }
         let until = record.leaf.as_ref().map(|(_, not_after)| *not_after);
-        record.names.hostname = new.clone();
+        record.names.hostname = new_name.clone();
         record.acted_at = if by == AuthorizedBy::Operator { Some(at) } else { record.acted_at };
         self.names.remove(&node.hostname);
-        self.names.insert(new.clone(), node.node_id.clone());
+        self.names.insert(new_name.clone(), node.node_id.clone());
         self.former.retain(|_, (_, until)| at <= *until);
         if let Some(until) = until {
             // It may have had this name before, with a certificate that expires later.
@@ -455,7 +459,7 @@ impl Records {
         Ok(())
     }
 
-    fn replace(&mut self, at: UnixTime, node: &NodeNames, successor: &NodeId) -> Applied {
+    fn apply_replacement(&mut self, at: UnixTime, node: &NodeNames, successor: &NodeId) -> ApplyResult {
         if *successor == node.node_id || self.nodes.contains_key(successor) {
             return Err("a name passes to an existing node");
         }
@@ -468,7 +472,7 @@ impl Records {
         Ok(())
     }
 
-    fn unrevoked_mut(&mut self, names: &NodeNames) -> Result<&mut NodeRecord, &'static str> {
+    fn unrevoked_record_mut(&mut self, names: &NodeNames) -> Result<&mut NodeRecord, &'static str> {
         let record = self.record_mut(names)?;
         if record.revoked_at.is_some() {
             return Err("the node's key is barred");

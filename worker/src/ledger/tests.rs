@@ -36,7 +36,7 @@ fn new_ledger() -> (Scratch, PrivateDir) {
 }
 
 fn add(ledger: &mut Ledger, dir: &PrivateDir, entries: &[Entry]) -> Result<(), LedgerError> {
-    let mut transaction = ledger.begin(dir, Ledger::try_lock(dir)?)?;
+    let mut transaction = ledger.begin_transaction(dir, Ledger::try_lock(dir)?)?;
     for entry in entries {
         transaction.add(NOW, entry.clone())?;
     }
@@ -53,12 +53,12 @@ fn lines_survive_and_add_up() {
     add(&mut ledger, &dir, &[Entry::Removed { node: names(2) }]).unwrap();
     let read = Ledger::load(&dir).unwrap();
     assert_eq!(read.records(), ledger.records());
-    assert_eq!(read.head(), ledger.head());
-    assert_eq!(read.records().lines(), 6);
+    assert_eq!(read.head_hash(), ledger.head_hash());
+    assert_eq!(read.records().line_count(), 6);
     assert_eq!(read.records().node(&names(1).node_id).unwrap().issued, 1);
     assert!(read.records().is_revoked(&names(2).fingerprint));
     assert!(!read.records().is_revoked(&names(1).fingerprint));
-    assert_eq!(read.records().owner_of(&names(2).hostname).unwrap().names, names(2));
+    assert_eq!(read.records().node_with_name(&names(2).hostname).unwrap().names, names(2));
 }
 
 // spec: WK-31
@@ -102,7 +102,7 @@ fn an_entry_that_contradicts_the_ledger_is_never_written() {
     ] {
         assert!(matches!(add(&mut ledger, &dir, std::slice::from_ref(&entry)), Err(LedgerError::Entry)), "{entry:?}");
     }
-    assert_eq!(Ledger::load(&dir).unwrap().records().lines(), 4);
+    assert_eq!(Ledger::load(&dir).unwrap().records().line_count(), 4);
     // The failed attempts left nothing behind in memory either.
     add(&mut ledger, &dir, &[admitted(3)]).unwrap();
 }
@@ -140,7 +140,7 @@ fn damaged_ledger_stops_the_worker_with_advice() {
         }
         let why = Ledger::load(&dir).unwrap_err();
         assert!(format!("{why:?}").contains(want), "{want}: {why:?}");
-        assert_eq!(dir.exists(&crate::files::file(NAME)).unwrap(), want != "Lost", "{want}");
+        assert_eq!(dir.exists(&crate::files::known_file_name(NAME)).unwrap(), want != "Lost", "{want}");
     }
 }
 
@@ -164,19 +164,19 @@ fn torn_last_line_is_dropped_and_recorded() {
     add(&mut ledger, &dir, &[admitted(1)]).unwrap();
     let path = dir.path().join(NAME);
     let whole = std::fs::read_to_string(&path).unwrap();
-    let line = Line::write(3, NOW, &issued(1), ledger.head()).unwrap();
+    let line = Line::encode(3, NOW, &issued(1), ledger.head_hash()).unwrap();
     for cut in 1..line.len() {
         std::fs::write(&path, format!("{whole}{}", &line[..cut])).unwrap();
         // A reader leaves it alone, since it may still be being written.
-        assert_eq!(Ledger::load(&dir).unwrap().records().lines(), 2, "{cut}");
+        assert_eq!(Ledger::load(&dir).unwrap().records().line_count(), 2, "{cut}");
     }
     // Both a running worker and a starting one handle it.
     for mut found in [ledger, Ledger::load(&dir).unwrap()] {
         std::fs::write(&path, format!("{whole}{}", &line[..line.len() - 1])).unwrap();
         add(&mut found, &dir, &[issued(1)]).unwrap();
         let read = Ledger::load(&dir).unwrap();
-        assert_eq!((read.records(), read.head()), (found.records(), found.head()));
-        assert_eq!((read.records().lines(), read.records().torn_lines().unwrap().0), (4, 1));
+        assert_eq!((read.records(), read.head_hash()), (found.records(), found.head_hash()));
+        assert_eq!((read.records().line_count(), read.records().torn_line_count_and_time().unwrap().0), (4, 1));
         assert_eq!(read.records().node(&names(1).node_id).unwrap().issued, 1);
         std::fs::write(&path, &whole).unwrap();
         Anchor::NONE.write(&dir).unwrap();
@@ -193,7 +193,7 @@ fn invalid_head_fails_and_missing_head_is_accepted() {
     std::fs::remove_file(dir.path().join(ANCHOR)).unwrap();
     let mut ledger = Ledger::load(&dir).unwrap();
     add(&mut ledger, &dir, &[]).unwrap();
-    assert_eq!(Anchor::read(&dir).unwrap(), Anchor { lines: 1, head: ledger.head() });
+    assert_eq!(Anchor::read(&dir).unwrap(), Anchor { lines: 1, head: ledger.head_hash() });
     // An `init` that was interrupted at its last step.
     std::fs::write(dir.path().join(NAME), "{\"seq\"").unwrap();
     std::fs::remove_file(dir.path().join(ANCHOR)).unwrap();
@@ -246,8 +246,9 @@ fn every_kind_of_line_round_trips() {
         Entry::AuditAccepted(AuditChain { entries: 3, head: Digest::of(b"y") }),
         Entry::TornLineDropped { bytes: 7 },
     ] {
-        let text = Line::write(3, NOW, &entry, Digest::ZERO).unwrap();
-        let read = |text: &str| Line::read(text.as_bytes(), LINE_MAX).map(|line| line.into_entry(3, Digest::ZERO));
+        let text = Line::encode(3, NOW, &entry, Digest::ZERO).unwrap();
+        let read =
+            |text: &str| Line::parse(text.as_bytes(), LINE_MAX).map(|line| line.into_checked_entry(3, Digest::ZERO));
         assert_eq!(read(&text).unwrap(), Ok((NOW, entry.clone())), "{text}");
         // A field from another kind, or a missing field.
         let more = if text.contains("\"bytes\"") { "\"held\":true" } else { "\"bytes\":1" };
@@ -291,7 +292,7 @@ fn name_moves_only_to_the_recorded_successor() {
     let (barred, removed) =
         (Entry::Barred { node: names(1), by: AuthorizedBy::Journal }, Entry::Removed { node: names(1) });
     let moved = replay(&[admitted(1), issued(1), replaced(2), admit(heir(2, 1))]).unwrap();
-    assert_eq!(moved.owner_of(&names(1).hostname).unwrap().names, heir(2, 1));
+    assert_eq!(moved.node_with_name(&names(1).hostname).unwrap().names, heir(2, 1));
     assert!(moved.is_revoked(&names(1).fingerprint) && !moved.is_revoked(&names(2).fingerprint));
     let new = moved.node(&names(2).node_id).unwrap();
     assert_eq!((new.issued, &new.leaf), (0, &None), "nothing passes on");
@@ -401,14 +402,14 @@ fn former_name_stays_reserved_until_its_leaf_expires() {
     }
     let mut records = replay(&[admitted(1), leaf(names(1), 60), rename(names(1), "web")]).unwrap();
     let (id, until) = (names(1).node_id, NOW.plus(secs(60)));
-    assert_eq!(records.owner_of(&"web".parse().unwrap()).unwrap().names, called(1, "web"));
-    assert!(records.owner_of(&names(1).hostname).is_none());
-    assert_eq!(records.former_owner_of(&names(1).hostname, until), Some((&id, until)));
+    assert_eq!(records.node_with_name(&"web".parse().unwrap()).unwrap().names, called(1, "web"));
+    assert!(records.node_with_name(&names(1).hostname).is_none());
+    assert_eq!(records.node_with_former_name(&names(1).hostname, until), Some((&id, until)));
     let after = until.plus(secs(1));
-    assert_eq!(records.former_owner_of(&names(1).hostname, after), None);
+    assert_eq!(records.node_with_former_name(&names(1).hostname, after), None);
     assert!(records.apply(until, &admit(called(2, "n1"))).is_err());
     records.apply(after, &admit(called(2, "n1"))).unwrap();
-    assert_eq!(records.owner_of(&names(1).hostname).unwrap().names, called(2, "n1"));
+    assert_eq!(records.node_with_name(&names(1).hostname).unwrap().names, called(2, "n1"));
     assert_eq!(records.node(&id).unwrap().names, called(1, "web"));
 }
 
@@ -421,13 +422,13 @@ fn ledger_of_previous_version_verifies_and_can_grow() {
     std::fs::write(dir.path().join(NAME), BEFORE).unwrap();
     std::fs::write(dir.path().join(ANCHOR), include_str!("../../../tests/vectors/state-0.1/ledger.head")).unwrap();
     let mut ledger = Ledger::load(&dir).unwrap();
-    assert_eq!(ledger.records().lines(), 30);
-    let node = ledger.records().owner_of(&"web".parse().unwrap()).unwrap();
+    assert_eq!(ledger.records().line_count(), 30);
+    let node = ledger.records().node_with_name(&"web".parse().unwrap()).unwrap();
     assert_eq!((&node.names.node_id, node.by), (&names(3).node_id, AuthorizedBy::Journal));
-    assert_eq!(ledger.records().roster(), Some(&roster(5)));
+    assert_eq!(ledger.records().roster_mark(), Some(&roster(5)));
     assert!(ledger.records().is_revoked(&names(1).fingerprint) && ledger.records().is_revoked(&names(2).fingerprint));
     add(&mut ledger, &dir, &[admitted(4)]).unwrap();
-    assert_eq!(Ledger::load(&dir).unwrap().records().lines(), 31);
+    assert_eq!(Ledger::load(&dir).unwrap().records().line_count(), 31);
     assert!(
         std::fs::read_to_string(dir.path().join(NAME)).unwrap().starts_with(BEFORE),
         "nothing of it is written again"

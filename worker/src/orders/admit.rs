@@ -20,7 +20,7 @@ impl Execute for Admit {
                 (None, None) => Ok((known.names.clone(), OrderEffect::Note).into()),
             };
         }
-        if context.records.is_full() {
+        if context.records.is_at_node_limit() {
             return Err(ExecuteError::Name(Refusal::Full));
         }
         decide::check_name_available(context.config, context.records, node, &hostname, replaces.as_ref(), now)

@@ -88,19 +88,17 @@ pub(super) trait Execute: OrderBody {
     fn execute(&self, head: &OrderHead, context: &OrderContext<'_>, now: UnixTime) -> Result<Execution, ExecuteError>;
 }
 
-/// The node that the order names.
 pub(super) fn target_node(head: &OrderHead) -> Result<&NodeId, ExecuteError> {
     head.nodes.first().ok_or(ExecuteError::NotForWorker)
 }
 
-/// Returns the ledger's record of the node that the order names.
 pub(super) fn target_record<'a>(head: &OrderHead, context: &OrderContext<'a>) -> Result<&'a NodeRecord, ExecuteError> {
     let node = target_node(head)?;
     context.records.node(node).ok_or_else(|| ExecuteError::Unknown(node.clone()))
 }
 
 /// Permanently bars the node's key.
-pub(super) fn revoke(known: &NodeRecord) -> Execution {
-    let effect = if known.revoked_at.is_some() { OrderEffect::Note } else { OrderEffect::Bar };
-    (known.names.clone(), effect).into()
+pub(super) fn revocation(record: &NodeRecord) -> Execution {
+    let effect = if record.revoked_at.is_some() { OrderEffect::Note } else { OrderEffect::Bar };
+    (record.names.clone(), effect).into()
 }

@@ -17,7 +17,7 @@ use lucia_proto::orders::{Body, OrderHead};
 
 use self::execute::Execute as _;
 pub use execute::{ExecuteError, Execution, OrderContext};
-pub use verdict::{OrderVerdict, check_still_authorized, evaluate};
+pub use verdict::{OrderVerdict, check_still_authorized, evaluate_order};
 
 /// Returns an order's effect on the current ledger. This is the table of kinds.
 ///

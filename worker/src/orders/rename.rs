@@ -52,7 +52,7 @@ mod tests {
         let begun = [Entry::Initialised { root: Digest::ZERO }, admitted(&world.node), admitted(&world.other)];
         begun.iter().chain(lines).for_each(|line| records.apply_in_test(NOW, line));
         let own = Settings { controller_user: NameOrId::Id(0), group: NameOrId::Id(0), ..Settings::default() };
-        let config = Settings { denied_names: vec!["db-*".to_owned()], ..own }.resolve().unwrap();
+        let config = Settings { denied_names: vec!["db-*".to_owned()], ..own }.validate_and_resolve().unwrap();
         let (roster, bundle_version) = (&world.roster, 3);
         let context = OrderContext { config: &config, records: &records, roster, bundle_version };
         let body = RenameNode { hostname: world.node.hostname.clone(), new_hostname: new.parse().unwrap() };

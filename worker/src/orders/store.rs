@@ -15,7 +15,7 @@ use lucia_proto::owners::owner::OwnerId;
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
-use crate::files::{file, read_own};
+use crate::files::{known_file_name, read_own_json};
 
 /// Orders handled per turn.
 pub const ORDERS_PER_CYCLE: usize = 16;
@@ -68,7 +68,7 @@ pub enum OrderStoreError {
 impl OrderStore {
     /// Creates an empty memory that starts now; orders signed earlier are refused.
     #[must_use]
-    pub const fn begin(now: UnixTime) -> Self {
+    pub const fn empty_since(now: UnixTime) -> Self {
         Self { schema_version: Version, memory: OrderMemory::starting_at(now), open: Vec::new() }
     }
 
@@ -77,17 +77,21 @@ impl OrderStore {
     /// # Errors
     /// [`OrderStoreError::Read`], [`OrderStoreError::Damaged`].
     pub fn read(dir: &PrivateDir) -> Result<Option<Self>, OrderStoreError> {
-        let Some(bytes) = read_own(dir, &file(NAME), FILE_MAX).map_err(OrderStoreError::Read)? else { return Ok(None) };
+        let Some(bytes) = read_own_json(dir, &known_file_name(NAME), FILE_MAX).map_err(OrderStoreError::Read)? else {
+            return Ok(None);
+        };
         let store = json::from_slice(&bytes, FILE_MAX, JSON_DEPTH_MAX);
-        store.map(Some).map_err(|source| OrderStoreError::Damaged { path: dir.path_of(&file(NAME)), source })
+        store
+            .map(Some)
+            .map_err(|source| OrderStoreError::Damaged { path: dir.entry_path(&known_file_name(NAME)), source })
     }
 
     /// Stores the file.
     ///
     /// # Errors
     /// [`OrderStoreError::Write`].
-    pub fn store(&self, dir: &PrivateDir) -> Result<(), OrderStoreError> {
+    pub fn save(&self, dir: &PrivateDir) -> Result<(), OrderStoreError> {
         let text = json::to_string(self).map_err(OrderStoreError::Json)?;
-        dir.replace(&file(NAME), text.as_bytes(), 0o600).map_err(OrderStoreError::Write)
+        dir.replace(&known_file_name(NAME), text.as_bytes(), 0o600).map_err(OrderStoreError::Write)
     }
 }

@@ -51,7 +51,7 @@ impl OrderFixture {
         self.entries.iter().for_each(|(at, entry)| records.apply_in_test(*at, entry));
         let own = Settings { controller_user: NameOrId::Id(0), group: NameOrId::Id(0), ..Settings::default() };
         let own = Settings { order_policy: self.policy.clone(), denied_names: vec!["db-*".to_owned()], ..own };
-        let config = own.resolve().unwrap();
+        let config = own.validate_and_resolve().unwrap();
         let context = OrderContext {
             config: &config,
             records: &records,
@@ -63,7 +63,7 @@ impl OrderFixture {
 
     fn evaluate(&self, order: &SignedOrder, now: UnixTime) -> OrderVerdict {
         let head = OrderHead::parse(&order.head_json).unwrap_or_else(|_| self.fleet.head(OrderKind::Admit));
-        self.with_context(|context| evaluate(order, &head, context, &self.fleet.memory, now))
+        self.with_context(|context| evaluate_order(order, &head, context, &self.fleet.memory, now))
     }
 
     /// Returns the effect or the refusal code, with the variant of any obstacle.
@@ -188,11 +188,11 @@ fn ledger_decides_the_effect_of_an_order() {
         }),
         ("not_possible: Unknown", OrderFixture::new, |w| w.fleet.body(OrderKind::RemoveIdentity)),
         ("kind_forbidden", OrderFixture::lapsed, |w| {
-            w.policy = OrderPolicy::allow_all().with(OrderKind::RemoveIdentity, Rule::Forbid);
+            w.policy = OrderPolicy::allow_all().with_rule(OrderKind::RemoveIdentity, Rule::Forbid);
             w.fleet.body(OrderKind::RemoveIdentity)
         }),
         ("second_owner_needed", OrderFixture::lapsed, |w| {
-            w.fleet.change_roster(|r| r.policy = OrderPolicy::allow_all().with(OrderKind::Admit, Rule::TwoOwners));
+            w.fleet.change_roster(|r| r.policy = OrderPolicy::allow_all().with_rule(OrderKind::Admit, Rule::TwoOwners));
             w.fleet.body(OrderKind::Admit)
         }),
     ];
@@ -261,5 +261,5 @@ fn order_is_remembered_until_it_expires() {
     world.add(Entry::Ordered { node: names(&world.fleet.node), by, act: OrderEffect::Bar });
     let mut records = Records::default();
     world.entries.iter().for_each(|(at, entry)| records.apply_in_test(*at, entry));
-    assert!(records.ordered_at(&order.id()).is_some());
+    assert!(records.order_executed_at(&order.id()).is_some());
 }

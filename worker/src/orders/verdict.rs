@@ -5,7 +5,7 @@ use lucia_proto::base::time::UnixTime;
 use lucia_proto::orders::{
     Actor, Body, CheckContext, Order, OrderCode, OrderHead, OrderMemory, OrderRefusal, SignedOrder,
 };
-use lucia_proto::owners::freshness::OrderTime;
+use lucia_proto::owners::freshness::WorkerTime;
 
 use super::execute::{Execution, OrderContext};
 use super::execute_order;
@@ -39,14 +39,14 @@ pub enum OrderVerdict {
 
 /// Decides one order.
 #[must_use]
-pub fn evaluate(
+pub fn evaluate_order(
     signed: &SignedOrder,
     head: &OrderHead,
     context: &OrderContext<'_>,
     memory: &OrderMemory,
     now: UnixTime,
 ) -> OrderVerdict {
-    match check(signed, head, context, memory, now) {
+    match verify_and_update_memory(signed, head, context, memory, now) {
         Err((refusal @ OrderRefusal::RefusedBefore(_), _)) => {
             // The current obstacle is the most useful message.
             let body = Body::parse(head.kind, &signed.body).ok();
@@ -61,7 +61,7 @@ pub fn evaluate(
             Ok(execution) => OrderVerdict::Accept { order, memory, execution },
             Err(obstacle) => {
                 let code = OrderCode::NotPossible;
-                memory.note_refused(order.id(), order.head(), code);
+                memory.mark_refused(order.id(), order.head(), code);
                 OrderVerdict::Refuse { code, text: error_chain(&obstacle), memory: Some(memory) }
             }
         },
@@ -74,11 +74,11 @@ pub fn evaluate(
 /// # Errors
 /// Why the order is no longer valid.
 pub fn check_still_authorized(signed: &SignedOrder, context: &OrderContext<'_>) -> Result<(), OrderRefusal> {
-    signed.check_authority(Actor::Worker, &context.config.order_policy, context.roster)
+    signed.check_authorized_by_owners(Actor::Worker, &context.config.order_policy, context.roster)
 }
 
 /// Returns the order if an owner signed it and it is current, or else the reason, together with the updated memory.
-fn check(
+fn verify_and_update_memory(
     signed: &SignedOrder,
     head: &OrderHead,
     context: &OrderContext<'_>,
@@ -110,13 +110,13 @@ fn check(
         hostname: &hostname,
         roster: context.roster,
         bundle_version: context.bundle_version,
-        time: Some(OrderTime::at_worker(now, context.bundle_version, context.roster.version())),
+        time: Some(WorkerTime::from_worker_clock(now, context.bundle_version, context.roster.version())),
         memory,
     };
     let mut next = memory.clone();
-    let order = signed.check(&checker).and_then(|verified| next.remember(verified));
+    let order = signed.verify(&checker).and_then(|verified| next.record_for_execution(verified));
     order.map(|order| (order, next)).map_err(|refusal| {
-        let memory = signed.remember_refused(&checker, &refusal);
+        let memory = signed.memory_with_refusal(&checker, &refusal);
         (refusal, memory)
     })
 }

@@ -89,15 +89,16 @@ pub enum ApplicationError {
 /// # Errors
 /// Why the application is invalid.
 pub fn verify_application(
-    file_of: &OwnerId,
+    id_from_file_name: &OwnerId,
     bytes: &[u8],
     fleet: &Digest,
     now: UnixTime,
 ) -> Result<Applicant, ApplicationError> {
     let ApplicationFile { application, expires_at, .. } = ApplicationFile::from_bytes(bytes)?;
-    let key = if application.passkey.is_some() { application.key() } else { application.verify() }?;
+    let key =
+        if application.passkey.is_some() { application.unverified_key() } else { application.verify_key_possession() }?;
     let fingerprint = key.fingerprint();
-    if OwnerId::from_first_key(&fingerprint) != *file_of {
+    if OwnerId::from_first_key(&fingerprint) != *id_from_file_name {
         return Err(ApplicationError::OtherKey);
     }
     application.check_fleet_and_age(fleet, now)?;
@@ -110,7 +111,7 @@ pub fn verify_application(
     Ok(Applicant {
         code: owner::verification_code(&key),
         name: application.name.clone(),
-        owner: file_of.clone(),
+        owner: id_from_file_name.clone(),
         expires_at,
         fingerprint,
         file: Digest::of(bytes),
@@ -129,7 +130,8 @@ pub fn read_applications(config: &Config, fleet: &Digest, now: UnixTime) -> Appl
 fn scan_queue(config: &Config, fleet: &Digest, now: UnixTime) -> Result<Applications, Failure> {
     let older = "the controller has no owner-requests directory, so it is too old to support owners. Upgrade it to this \
          worker's version, then run: systemd-tmpfiles --create";
-    let queue = OwnerQueue::open(config)?.filter(OwnerQueue::supports_owners).ok_or_else(|| Failure::new(older))?;
+    let queue =
+        OwnerQueue::open(config)?.filter(OwnerQueue::controller_supports_owners).ok_or_else(|| Failure::new(older))?;
     let mut names = queue.scan()?.applications;
     let mut found = Applications::default();
     if let Some(more) = names.len().checked_sub(APPLICATIONS_MAX).filter(|more| *more > 0) {
@@ -138,7 +140,7 @@ fn scan_queue(config: &Config, fleet: &Digest, now: UnixTime) -> Result<Applicat
     }
     for owner in names {
         let file = OwnerFile::Application(owner.clone());
-        let judged = match queue.request(&file) {
+        let judged = match queue.read_request(&file) {
             Ok(None) => continue,
             Ok(Some(bytes)) => verify_application(&owner, &bytes, fleet, now).map_err(|error| error_chain(&error)),
             Err(error) => Err(error_chain(&error)),
@@ -147,7 +149,7 @@ fn scan_queue(config: &Config, fleet: &Digest, now: UnixTime) -> Result<Applicat
             // The controller has not dropped it yet.
             Ok(applicant) if is_rejected(&queue, &file, &applicant) => {}
             Ok(applicant) => found.open.push(applicant),
-            Err(text) => found.problems.push(format!("ignored {}: {text}", file.name())),
+            Err(text) => found.problems.push(format!("ignored {}: {text}", file.file_name())),
         }
     }
     Ok(found)
@@ -163,7 +165,7 @@ fn is_rejected(queue: &OwnerQueue, file: &OwnerFile, applicant: &Applicant) -> b
 ///
 /// # Errors
 /// The answer cannot be written.
-pub fn reject(config: &Config, applicant: &Applicant) -> Result<(), Failure> {
+pub fn publish_rejection(config: &Config, applicant: &Applicant) -> Result<(), Failure> {
     let queue = OwnerQueue::open(config)?;
     let Some(queue) = queue else { return Err(Failure::new("the controller has no owner-requests directory")) };
     let answer = RejectionFile { schema_version: Version, application: applicant.file };
@@ -185,8 +187,10 @@ impl Applicant {
         let credential_id = self.application.passkey.as_ref().map(|passkey| passkey.credential_id.clone());
         let key_use = if credential_id.is_some() { KeyUse::OrderPasskey } else { KeyUse::OwnerKey };
         // Use the canonical form in which rosters are compared.
-        let public_key_pem =
-            self.application.key().map_or_else(|_| self.application.public_key_pem.clone(), |key| key.to_pem());
+        let public_key_pem = self
+            .application
+            .unverified_key()
+            .map_or_else(|_| self.application.public_key_pem.clone(), |key| key.to_pem());
         OwnerKey { key_use, public_key_pem, credential_id }
     }
 }

@@ -12,10 +12,10 @@ use lucia_proto::owners::freshness::FreshnessRequest;
 use lucia_proto::owners::owner::OwnerId;
 
 use crate::config::Config;
-use crate::files::file;
+use crate::files::known_file_name;
 use crate::queue::{
     ANSWER_MODE, ENTRIES_PER_CYCLE, SCAN_MAX, controller_dir_rules, controller_file_rules, is_directory,
-    open_controller_nodes, read,
+    open_controller_nodes_dir, read_if_exists,
 };
 
 /// What the controller writes.
@@ -52,7 +52,7 @@ pub struct OwnerScan {
 /// The name of a file of the queue.
 #[must_use]
 pub fn file_name(owner_file: &OwnerFile) -> FileName {
-    file(&owner_file.name())
+    known_file_name(&owner_file.file_name())
 }
 
 impl OwnerQueue {
@@ -62,16 +62,16 @@ impl OwnerQueue {
     /// One violates the rules, or only the answers directory is missing.
     pub fn open(config: &Config) -> Result<Option<Self>, DirError> {
         let rules = controller_dir_rules(config);
-        let nodes = open_controller_nodes(config)?;
-        let requests = match nodes.subdir(&file(REQUESTS), rules) {
+        let nodes = open_controller_nodes_dir(config)?;
+        let requests = match nodes.subdir(&known_file_name(REQUESTS), rules) {
             Err(DirError::Missing { .. }) => None,
             other => Some(other?),
         };
         let ours = DirRules { owner: Owner::Us, ..rules };
-        let responses = match nodes.subdir(&file(RESPONSES), ours) {
+        let responses = match nodes.subdir(&known_file_name(RESPONSES), ours) {
             // If one user runs both programs we can create it; otherwise the first error says what to do.
             Err(missing @ DirError::Missing { .. }) => {
-                match (nodes.create_subdir(&file(RESPONSES), ours), requests.is_some()) {
+                match (nodes.create_subdir(&known_file_name(RESPONSES), ours), requests.is_some()) {
                     (Ok(made), _) => made,
                     (Err(_), true) => return Err(missing),
                     (Err(_), false) => return Ok(None),
@@ -84,13 +84,13 @@ impl OwnerQueue {
 
     /// Returns whether the controller supports owners.
     #[must_use]
-    pub fn supports_owners(&self) -> bool {
+    pub fn controller_supports_owners(&self) -> bool {
         self.requests.is_some()
     }
 
     /// Returns the directory to watch for new files.
     #[must_use]
-    pub fn watched(&self) -> Option<&std::path::Path> {
+    pub fn dir_to_watch(&self) -> Option<&std::path::Path> {
         self.requests.as_ref().map(PrivateDir::path)
     }
 
@@ -103,7 +103,7 @@ impl OwnerQueue {
         let listing = requests.list(SCAN_MAX)?;
         let mut scan = OwnerScan { complete: listing.complete, ..OwnerScan::default() };
         for name in listing {
-            match OwnerFile::from_name(name.as_str()) {
+            match OwnerFile::from_file_name(name.as_str()) {
                 Some(OwnerFile::Application(owner)) => scan.applications.push(owner),
                 Some(OwnerFile::Freshness(node)) => scan.freshness_requests.push(node),
                 Some(OwnerFile::Order(order_id)) => scan.orders.push(order_id),
@@ -119,7 +119,7 @@ impl OwnerQueue {
     ///
     /// # Errors
     /// It cannot be read, or breaks a rule.
-    pub fn request(&self, owner_file: &OwnerFile) -> Result<Option<Vec<u8>>, ReadError> {
+    pub fn read_request(&self, owner_file: &OwnerFile) -> Result<Option<Vec<u8>>, ReadError> {
         let Some(requests) = &self.requests else { return Ok(None) };
         let max = match owner_file {
             OwnerFile::Application(_) => ApplicationFile::MAX,
@@ -127,18 +127,20 @@ impl OwnerQueue {
             OwnerFile::Order(_) => SIGNED_ORDER_MAX,
             OwnerFile::AuditHead => AuditHeadFile::MAX,
         };
-        read(requests, &file_name(owner_file), max, self.rules)
+        read_if_exists(requests, &file_name(owner_file), max, self.rules)
     }
 
     /// Reads one of our own files, if it is intact.
     #[must_use]
-    pub fn read_response(&self, name: &FileName, max: usize) -> Option<Vec<u8>> {
-        read(&self.responses, name, max, FileRules { mode: ANSWER_MODE, owner: Owner::Us }).ok().flatten()
+    pub fn read_response(&self, name: &FileName, max_bytes: usize) -> Option<Vec<u8>> {
+        read_if_exists(&self.responses, name, max_bytes, FileRules { mode: ANSWER_MODE, owner: Owner::Us })
+            .ok()
+            .flatten()
     }
 
-    /// Returns whether a directory occupies an answer's name; see [`crate::queue::Queue::is_blocked`].
+    /// Returns whether a directory occupies an answer's name; see [`crate::queue::Queue::is_blocked_by_directory`].
     #[must_use]
-    pub fn is_blocked(&self, name: &FileName) -> bool {
+    pub fn is_blocked_by_directory(&self, name: &FileName) -> bool {
         is_directory(&self.responses, name)
     }
 
@@ -146,12 +148,12 @@ impl OwnerQueue {
     ///
     /// # Errors
     /// The directory cannot be listed.
-    pub fn orphans(&self) -> Result<Vec<FileName>, DirError> {
+    pub fn orphaned_answers(&self) -> Result<Vec<FileName>, DirError> {
         let Some(requests) = &self.requests else { return Ok(Vec::new()) };
         let answers = self.responses.list(SCAN_MAX)?.into_iter().filter(|name| {
-            let is_answer = OwnerFile::from_name(name.as_str()).is_some();
+            let is_answer = OwnerFile::from_file_name(name.as_str()).is_some();
             // When in doubt, delete nothing.
-            is_answer && !requests.exists(name).unwrap_or(true) && !self.is_blocked(name)
+            is_answer && !requests.exists(name).unwrap_or(true) && !self.is_blocked_by_directory(name)
         });
         Ok(answers.take(ENTRIES_PER_CYCLE).collect())
     }

@@ -19,7 +19,7 @@ use lucia_proto::owners::owner::{OwnerName, Role};
 use lucia_proto::owners::roster::{Roster, RosterError, RosterMark, SignedRoster, VerifiedRoster};
 use thiserror::Error;
 
-use crate::files::{file, read_own};
+use crate::files::{known_file_name, read_own_json};
 use crate::ledger::{Entry, Ledger, LedgerError, Transaction};
 use crate::state_dir::Identity;
 
@@ -117,9 +117,9 @@ enum Unfinished {
 /// It is missing or does not match.
 pub fn load(dir: &PrivateDir, mark: Option<&RosterMark>, identity: &Identity) -> Result<LoadedRoster, RosterFileError> {
     let (bundle, fleet) = (&identity.bundle, &identity.root.sha256());
-    let read = |name| read_own(dir, &file(name), FILE_MAX).map_err(RosterFileError::Read);
+    let read = |name| read_own_json(dir, &known_file_name(name), FILE_MAX).map_err(RosterFileError::Read);
     let (named, next) = (read(NAME)?, read(NEXT)?);
-    let path = || dir.path_of(&file(NAME));
+    let path = || dir.entry_path(&known_file_name(NAME));
     let parse = |bytes: &[u8]| json::from_slice::<SignedRoster>(bytes, FILE_MAX, JSON_DEPTH_MAX);
     let Some(mark) = mark else {
         return match named {
@@ -168,10 +168,10 @@ pub fn load(dir: &PrivateDir, mark: Option<&RosterMark>, identity: &Identity) ->
 ///
 /// # Errors
 /// As [`load`], or the ledger cannot be read.
-pub fn read_only(dir: &PrivateDir, identity: &Identity) -> Result<Option<VerifiedRoster>, RosterFileError> {
+pub fn load_without_repair(dir: &PrivateDir, identity: &Identity) -> Result<Option<VerifiedRoster>, RosterFileError> {
     let once = || {
         let ledger = Ledger::load(dir).map_err(RosterFileError::LedgerRead)?;
-        load(dir, ledger.records().roster(), identity).map(|found| found.roster)
+        load(dir, ledger.records().roster_mark(), identity).map(|found| found.roster)
     };
     (1..READ_ATTEMPTS).fold(once(), |found, _| found.or_else(|_| once()))
 }
@@ -199,27 +199,27 @@ fn claimed_version(signed: &Result<SignedRoster, JsonError>) -> u64 {
 ///
 /// # Errors
 /// As [`load`], or it cannot be written.
-pub fn current(
+pub fn load_and_repair(
     dir: &PrivateDir,
     identity: &Identity,
     transaction: &Transaction<'_>,
 ) -> Result<Option<VerifiedRoster>, RosterFileError> {
-    let found = load(dir, transaction.records().roster(), identity)?;
+    let found = load(dir, transaction.records().roster_mark(), identity)?;
     match (found.unfinished, &found.roster) {
-        (Some(Unfinished::Install), Some(roster)) => install(dir, &encode(roster)?)?,
-        (Some(Unfinished::Install | Unfinished::Leftover), _) => remove_pending(dir)?,
+        (Some(Unfinished::Install), Some(roster)) => install_roster_file(dir, &encode(roster)?)?,
+        (Some(Unfinished::Install | Unfinished::Leftover), _) => remove_pending_file(dir)?,
         (None, _) => {}
     }
     Ok(found.roster)
 }
 
-fn install(dir: &PrivateDir, bytes: &[u8]) -> Result<(), RosterFileError> {
-    dir.replace(&file(NAME), bytes, MODE).map_err(RosterFileError::Write)?;
-    remove_pending(dir)
+fn install_roster_file(dir: &PrivateDir, bytes: &[u8]) -> Result<(), RosterFileError> {
+    dir.replace(&known_file_name(NAME), bytes, MODE).map_err(RosterFileError::Write)?;
+    remove_pending_file(dir)
 }
 
-fn remove_pending(dir: &PrivateDir) -> Result<(), RosterFileError> {
-    dir.remove(&file(NEXT)).map(drop).map_err(RosterFileError::Write)
+fn remove_pending_file(dir: &PrivateDir) -> Result<(), RosterFileError> {
+    dir.remove_if_exists(&known_file_name(NEXT)).map(drop).map_err(RosterFileError::Write)
 }
 
 /// The bytes of a roster's file, here and where it is published.
@@ -255,9 +255,9 @@ pub fn commit_change(
     now: UnixTime,
 ) -> Result<(), RosterFileError> {
     let bytes = encode(roster)?;
-    dir.replace(&file(NEXT), &bytes, MODE).map_err(RosterFileError::Write)?;
+    dir.replace(&known_file_name(NEXT), &bytes, MODE).map_err(RosterFileError::Write)?;
     transaction.add(now, entry).and_then(|()| transaction.flush()).map_err(RosterFileError::Ledger)?;
-    install(dir, &bytes)?;
+    install_roster_file(dir, &bytes)?;
     transaction.commit().map_err(RosterFileError::Ledger)
 }
 

@@ -13,7 +13,7 @@ use lucia_proto::test_support::TestNode;
 use lucia_worker::config::{Config, Settings};
 use lucia_worker::cycle::Worker;
 use lucia_worker::directory::ldap::PASSWORD_FILE;
-use lucia_worker::init::init;
+use lucia_worker::init::create_fleet;
 
 fn answer_payload(controller: &FakeController, node: &TestNode) -> Option<AnswerPayload> {
     let signed = controller.answer(&node.node_id)?.answer?;
@@ -27,8 +27,8 @@ fn request_waits_for_directory_then_gets_working_password() {
     let mut controller = FakeController::new(&scratch.path().join("controller"), now);
     let state = scratch.path().join("worker");
     let text = controller.settings(&state, "admission = \"journal\"");
-    let mut config: Config = Settings::parse(&text).unwrap().resolve().unwrap();
-    init(&config, now).unwrap();
+    let mut config: Config = Settings::parse(&text).unwrap().validate_and_resolve().unwrap();
+    create_fleet(&config, now).unwrap();
     let Some(mut slapd) = slapd::start("worker-directory-turn", now, Some(&state)) else { return };
     slapd.with_services();
     let path = state.join(PASSWORD_FILE);
@@ -52,7 +52,7 @@ fn request_waits_for_directory_then_gets_working_password() {
     let answer = answer_payload(&controller, &node).unwrap();
     let access = answer.directory.clone().unwrap();
     assert_eq!(access.invalid_field_for(&node.node_id), None);
-    let password = access.bind_password.open(&node.key, &node.node_id, &node.csr_sha256()).unwrap();
+    let password = access.bind_password.unseal(&node.key, &node.node_id, &node.csr_sha256()).unwrap();
     let password = zeroize::Zeroizing::new(String::from_utf8(password.to_vec()).unwrap());
     slapd.try_bind(&access.bind_dn, &password).unwrap();
     // Neither the controller nor the worker stores it in plaintext.

@@ -13,7 +13,7 @@ use lucia_proto::test_support::TestNode;
 use lucia_worker::config::{Config, Settings};
 use lucia_worker::cycle::Worker;
 use lucia_worker::directory::ldap::PASSWORD_FILE;
-use lucia_worker::init::init;
+use lucia_worker::init::create_fleet;
 use zeroize::Zeroizing;
 
 use crate::fixture::{FakeController, Scratch, secs};
@@ -34,8 +34,8 @@ impl Site {
         let controller = FakeController::new(&scratch.path().join("controller"), now);
         let state = scratch.path().join("worker");
         let text = controller.settings(&state, "admission = \"journal\"");
-        let mut config: Config = Settings::parse(&text).unwrap().resolve().unwrap();
-        init(&config, now).unwrap();
+        let mut config: Config = Settings::parse(&text).unwrap().validate_and_resolve().unwrap();
+        create_fleet(&config, now).unwrap();
         let slapd = slapd::start(test, now, Some(&state))?;
         slapd.with_services();
         let path = state.join(PASSWORD_FILE);
@@ -62,7 +62,7 @@ impl Site {
         let answer: AnswerPayload =
             json::from_slice(signed.parts().payload(), SIGNED_PAYLOAD_MAX, JSON_DEPTH_MAX).unwrap();
         let access = answer.directory.unwrap();
-        let password = access.bind_password.open(&node.key, &node.node_id, &node.csr_sha256()).unwrap();
+        let password = access.bind_password.unseal(&node.key, &node.node_id, &node.csr_sha256()).unwrap();
         (access, Zeroizing::new(String::from_utf8(password.to_vec()).unwrap()))
     }
 }
@@ -114,7 +114,7 @@ fn a_full_directory_is_waited_out() {
             ("gidNumber", vec![gid.as_str()]),
             ("description", vec![filler.as_str()]),
         ];
-        match ldap.with_session(async |session| session.add(&dn, &entry).await) {
+        match ldap.with_session(async |session| session.add_if_absent(&dn, &entry).await) {
             Ok(_) => made.push(dn),
             Err(_) => break,
         }
@@ -125,7 +125,7 @@ fn a_full_directory_is_waited_out() {
         let dn = format!("ou=small{number},dc=lucia,dc=home,dc=arpa").parse().unwrap();
         let name = format!("small{number}");
         let entry = [("objectClass", vec!["organizationalUnit"]), ("ou", vec![name.as_str()])];
-        if ldap.with_session(async |session| session.add(&dn, &entry).await).is_err() {
+        if ldap.with_session(async |session| session.add_if_absent(&dn, &entry).await).is_err() {
             break;
         }
     }

@@ -9,7 +9,7 @@ use ldap3::Scope;
 use lucia_worker::directory::acl::AclDrift;
 use lucia_worker::directory::ldap::LdapSession;
 use lucia_worker::directory::password::NewPassword;
-use lucia_worker::directory::prepare::{Admin, CONFIG_DN, PrepareError, Report, prepare};
+use lucia_worker::directory::prepare::{AdminLogin, CONFIG_DN, PrepareError, Report, prepare_for_readers};
 use lucia_worker::directory::{Directory as _, DirectoryError};
 use lucia_worker::state_dir::StateDir;
 
@@ -25,7 +25,14 @@ fn home(slapd: &Slapd) -> StateDir {
 
 fn run_prepare(slapd: &Slapd, home: &StateDir, check: bool) -> Result<Report, PrepareError> {
     let site = slapd.site(&slapd.uri());
-    prepare(&slapd.ldap(), &site, &home.dir, &Admin::Password(CONFIG_DN.parse().unwrap()), check, now())
+    prepare_for_readers(
+        &slapd.ldap(),
+        &site,
+        &home.dir,
+        &AdminLogin::Password(CONFIG_DN.parse().unwrap()),
+        check,
+        now(),
+    )
 }
 
 fn backup_count(slapd: &Slapd) -> usize {
@@ -70,13 +77,13 @@ fn a_reader_reads_accounts_and_no_password_and_writes_nothing() {
     run_prepare(&slapd, &home, false).unwrap();
     let (node, new) = (TestNode::new(7), NewPassword::generate().unwrap());
     let ldap = slapd.ldap();
-    ldap.set_reader(&node.node_id, &[&new.stored]).unwrap();
+    ldap.upsert_reader(&node.node_id, &[&new.stored]).unwrap();
     let dn = reader_dn(&node.node_id, &"dc=lucia,dc=home,dc=arpa".parse().unwrap()).unwrap();
     let who = Some((&dn, &new.clear));
     let find = async |session: &mut LdapSession| {
         session.search("dc=lucia,dc=home,dc=arpa", Scope::Subtree, "(|(uid=*)(gidNumber=*))", &["*"]).await
     };
-    let seen = ldap.link().query(who, find).unwrap();
+    let seen = ldap.connector().with_session(who, find).unwrap();
     let alice = seen.iter().find(|entry| entry.dn.starts_with("uid=alice,")).unwrap();
     assert_eq!(
         (alice.values("uidNumber"), alice.values("gidNumber")),
@@ -90,14 +97,14 @@ fn a_reader_reads_accounts_and_no_password_and_writes_nothing() {
             let change = async |session: &mut LdapSession| {
                 session.add_values_if_entry_exists(target, attribute, &["mine".to_owned()]).await
             };
-            let refused = ldap.link().query(who, change);
+            let refused = ldap.connector().with_session(who, change);
             assert!(
                 matches!(refused, Err(DirectoryError::Refused { code: 50, .. })),
                 "{target} {attribute}: {refused:?}"
             );
         }
     }
-    assert_eq!(ldap.link().query(None, find).unwrap().len(), 0, "nobody sees anything without binding");
+    assert_eq!(ldap.connector().with_session(None, find).unwrap().len(), 0, "nobody sees anything without binding");
 }
 
 // spec: LD-14
@@ -160,12 +167,12 @@ fn secret_attributes_are_reported_and_can_be_denied() {
     assert!(report.prepared && note.contains("sambaNTPassword"), "{report:?}");
     let (_, rule) = note.split_once("olcAccess: ").unwrap();
     let (node, new) = (TestNode::new(7), NewPassword::generate().unwrap());
-    slapd.ldap().set_reader(&node.node_id, &[&new.stored]).unwrap();
+    slapd.ldap().upsert_reader(&node.node_id, &[&new.stored]).unwrap();
     let dn = reader_dn(&node.node_id, &"dc=lucia,dc=home,dc=arpa".parse().unwrap()).unwrap();
     let reads = || {
         let find =
             async |session: &mut LdapSession| session.search(alice, Scope::Base, "(objectClass=*)", &["*"]).await;
-        let seen = slapd.ldap().link().query(Some((&dn, &new.clear)), find).unwrap();
+        let seen = slapd.ldap().connector().with_session(Some((&dn, &new.clear)), find).unwrap();
         assert_eq!(seen[0].values("uid"), ["alice"]);
         !seen[0].values("sambaNTPassword").is_empty()
     };
@@ -192,7 +199,14 @@ fn no_cn_config_for_the_caller_is_reported_as_such() {
     let stranger = "cn=admin,dc=lucia,dc=home,dc=arpa";
     slapd.write_secret("directory-config.password", slapd::ADMIN_PASSWORD);
     let site = slapd.site(&slapd.uri());
-    let refused = prepare(&slapd.ldap(), &site, &home.dir, &Admin::Password(stranger.parse().unwrap()), true, now());
+    let refused = prepare_for_readers(
+        &slapd.ldap(),
+        &site,
+        &home.dir,
+        &AdminLogin::Password(stranger.parse().unwrap()),
+        true,
+        now(),
+    );
     assert!(matches!(refused, Err(PrepareError::NoConfig { .. })), "{refused:?}");
     let message = lucia_worker::error_chain(&refused.unwrap_err());
     assert!(message.contains(stranger) && message.contains("--ldapi"), "{message}");
@@ -207,7 +221,7 @@ fn root_prepares_it_by_the_socket_without_a_password() {
     std::fs::remove_file(slapd.worker.path().join("directory-config.password")).unwrap();
     let by_socket = |path: &std::path::Path| {
         let site = slapd.site(&slapd.uri());
-        prepare(&slapd.ldap(), &site, &home.dir, &Admin::Socket(path.to_owned()), false, now())
+        prepare_for_readers(&slapd.ldap(), &site, &home.dir, &AdminLogin::Socket(path.to_owned()), false, now())
     };
     let nowhere = lucia_worker::error_chain(&by_socket(std::path::Path::new("/nonexistent/ldapi")).unwrap_err());
     assert!(nowhere.contains("ldapi:///nonexistent/ldapi"), "{nowhere}");

@@ -10,12 +10,12 @@ use crate::now;
 use crate::slapd::{self, Slapd};
 use lucia_proto::node::directory::{Dn, reader_dn};
 use lucia_proto::pki::chain::Root;
-use lucia_worker::ca::make_root;
+use lucia_worker::ca::generate_root_ca;
 use lucia_worker::directory::budget::Stopwatch;
 use lucia_worker::directory::ldap::{Ldap, LdapSession, PASSWORD_FILE};
 use lucia_worker::directory::password::NewPassword;
 use lucia_worker::directory::readers::{DesiredReader, Readers};
-use lucia_worker::directory::{Directory as _, DirectoryError, health};
+use lucia_worker::directory::{Directory as _, DirectoryError, check_health};
 use lucia_worker::error_chain;
 
 fn dn(node: &TestNode) -> Dn {
@@ -33,21 +33,21 @@ fn both_passwords_work_while_one_follows_the_other() {
     let Some(slapd) = slapd::start("worker-directory-rotation", now(), None) else { return };
     let (node, other) = (TestNode::new(7), TestNode::new(8));
     let [one, two, three] = [(); 3].map(|()| NewPassword::generate().unwrap());
-    let nowhere = slapd.ldap().set_reader(&node.node_id, &[&one.stored]);
+    let nowhere = slapd.ldap().upsert_reader(&node.node_id, &[&one.stored]);
     assert!(matches!(nowhere, Err(DirectoryError::MissingEntry { .. })), "{nowhere:?}");
     let ldap = slapd.with_services();
-    ldap.set_reader(&other.node_id, &[&three.stored]).unwrap();
+    ldap.upsert_reader(&other.node_id, &[&three.stored]).unwrap();
     for _ in 0..2 {
-        ldap.set_reader(&node.node_id, &[&one.stored]).unwrap();
+        ldap.upsert_reader(&node.node_id, &[&one.stored]).unwrap();
     }
     binds(&slapd, &node, &one).unwrap();
-    ldap.set_reader(&node.node_id, &[&two.stored, &one.stored]).unwrap();
+    ldap.upsert_reader(&node.node_id, &[&two.stored, &one.stored]).unwrap();
     binds(&slapd, &node, &one).unwrap();
     binds(&slapd, &node, &two).unwrap();
-    ldap.set_reader(&node.node_id, &[&three.stored, &two.stored]).unwrap();
+    ldap.upsert_reader(&node.node_id, &[&three.stored, &two.stored]).unwrap();
     assert!(matches!(binds(&slapd, &node, &one), Err(DirectoryError::Bind { .. })));
     binds(&slapd, &node, &two).unwrap();
-    let found = ldap.readers(&[node.node_id.clone(), TestNode::new(9).node_id]).unwrap();
+    let found = ldap.fetch_reader_passwords(&[node.node_id.clone(), TestNode::new(9).node_id]).unwrap();
     assert_eq!(found.len(), 1, "of those that were asked about");
     assert_eq!(found[&node.node_id].len(), 2);
     assert!(found[&node.node_id].contains(&three.stored.as_str().to_owned()));
@@ -64,9 +64,9 @@ fn both_passwords_work_while_one_follows_the_other() {
 fn directory_needs_the_right_server_and_a_password() {
     let Some(slapd) = slapd::start("worker-directory-server", now(), None) else { return };
     slapd.with_services();
-    let other_root = Root::from_pem(&make_root(now()).unwrap().pem).unwrap();
+    let other_root = Root::from_pem(&generate_root_ca(now()).unwrap().pem).unwrap();
     let good = slapd.uri();
-    let at = |uri: &str, root: &Root| Ldap::open(&slapd.config(), slapd.site(uri), root).unwrap().check();
+    let at = |uri: &str, root: &Root| Ldap::open(&slapd.config(), slapd.site(uri), root).unwrap().check_health();
     at(&good, &slapd.root).unwrap();
     let plain = format!("ldaps://localhost:{}", slapd.plain_port);
     let address = format!("ldaps://127.0.0.1:{}", slapd.port);
@@ -85,7 +85,7 @@ fn directory_needs_the_right_server_and_a_password() {
     }
     let mut elsewhere = slapd.site(&good);
     elsewhere.base_dn = "dc=elsewhere".parse().unwrap();
-    let refused = Ldap::open(&slapd.config(), elsewhere, &slapd.root).unwrap().check();
+    let refused = Ldap::open(&slapd.config(), elsewhere, &slapd.root).unwrap().check_health();
     assert!(matches!(refused, Err(DirectoryError::Referral { .. })), "{refused:?}");
     for bad in ["", "\n", "a\nb", "\u{7f}", "\0"] {
         slapd.write_secret(PASSWORD_FILE, bad);
@@ -115,7 +115,7 @@ fn as_writer(slapd: &Slapd) -> Ldap {
         ("uid", vec!["worker"]),
         ("userPassword", vec!["of the writer"]),
     ];
-    assert!(ldap.with_session(async |session| session.add(&dn, &account).await).unwrap());
+    assert!(ldap.with_session(async |session| session.add_if_absent(&dn, &account).await).unwrap());
     let rule =
         format!("{{0}}to dn.subtree=\"{}\" by dn.exact=\"{WRITER}\" write by * break", ldap.services_dn().unwrap());
     let allow = async |session: &mut LdapSession| {
@@ -143,7 +143,7 @@ fn readers_beyond_slapd_size_limit_are_all_scanned() {
                 ("uid", vec![uid.as_str()]),
                 ("userPassword", vec![password.as_str()]),
             ];
-            assert!(session.add(&dn, &entry).await?);
+            assert!(session.add_if_absent(&dn, &entry).await?);
         }
         Ok(())
     };
@@ -168,7 +168,7 @@ fn readers_beyond_slapd_size_limit_are_all_scanned() {
     let mut readers = Readers::new(Box::new(ldap), stopwatch);
     readers.start_cycle();
     let gone = nodes.into_iter().map(DesiredReader::Absent);
-    assert_eq!(readers.sweep(gone, MANY, now()).unwrap(), MANY);
+    assert_eq!(readers.reconcile_counting_changes(gone, MANY, now()).unwrap(), MANY);
     slapd.write_secret(PASSWORD_FILE, slapd::ADMIN_PASSWORD);
     assert!(slapd.readers().is_empty());
 }
@@ -184,7 +184,7 @@ fn a_directory_that_takes_seconds_is_reported() {
         let reading = std::sync::atomic::AtomicU32::new(0);
         let next = move || millis * reading.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
         let stopwatch: Stopwatch = Box::new(move || Duration::from_millis(next().into()));
-        let health = health(&config, &slapd.root, &stopwatch).unwrap();
+        let health = check_health(&config, &slapd.root, &stopwatch).unwrap();
         assert_eq!(health.summary, format!("{}, reachable", slapd.uri()));
         assert_eq!(health.slow.is_some(), slow.is_some());
         assert!(health.slow.unwrap_or_default().contains(slow.unwrap_or_default()));

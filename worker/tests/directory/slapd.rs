@@ -17,7 +17,7 @@ use lucia_proto::pki::endpoint_names::{EndpointName, EndpointNames};
 use zeroize::Zeroizing;
 
 use crate::fixture::Scratch;
-use lucia_worker::ca::{Ca as _, EmbeddedCa, make_issuing, make_root};
+use lucia_worker::ca::{Ca as _, EmbeddedCa, generate_issuing_ca, generate_root_ca};
 use lucia_worker::config::{Config, DirectoryConfig, Settings};
 use lucia_worker::directory::ldap::{Ldap, LdapEntry, LdapSession, PASSWORD_FILE};
 use lucia_worker::directory::prepare::{CONFIG_DN, CONFIG_PASSWORD_FILE};
@@ -119,17 +119,17 @@ impl Slapd {
             // Use the fleet in this state directory.
             Some(state) => {
                 let text = |name: &str| std::fs::read_to_string(state.join("ca").join(name)).unwrap();
-                (text("root.pem"), EmbeddedCa::open(&text("issuing.pem"), &text("issuing.key")).unwrap())
+                (text("root.pem"), EmbeddedCa::from_pem(&text("issuing.pem"), &text("issuing.key")).unwrap())
             }
             None => {
-                let root = make_root(now).unwrap();
-                let issuing = make_issuing(&root, now).unwrap();
-                (root.pem, EmbeddedCa::open(&issuing.pem, &issuing.key.to_pem().unwrap()).unwrap())
+                let root = generate_root_ca(now).unwrap();
+                let issuing = generate_issuing_ca(&root, now).unwrap();
+                (root.pem, EmbeddedCa::from_pem(&issuing.pem, &issuing.key.to_pem().unwrap()).unwrap())
             }
         };
         let key = lucia_proto::test_support::key(99);
         let names = EndpointNames::new(vec![EndpointName::parse("localhost").unwrap()]).unwrap();
-        let csr = csr::check_endpoint(&csr::build_endpoint(&names, &key), &names).unwrap();
+        let csr = csr::check_endpoint(&csr::build_endpoint_pem(&names, &key), &names).unwrap();
         let put = |name: &str, text: &str| std::fs::write(files.path().join(name), text).unwrap();
         put("server.pem", &ca.sign_server(&csr.into(), LEAF_LIFETIME, now).unwrap().pem);
         put("server.key", &key.to_pem().unwrap());
@@ -168,7 +168,7 @@ impl Slapd {
         let mut last = None;
         // Each attempt waits for as long as the worker does.
         for _ in 0..10 {
-            match self.ldap().link().query(None, async |_| Ok(())) {
+            match self.ldap().connector().with_session(None, async |_| Ok(())) {
                 Ok(()) => return,
                 Err(error) => last = Some(error),
             }
@@ -209,7 +209,11 @@ impl Slapd {
     /// Returns the directory settings with this URI.
     pub(crate) fn site(&self, uri: &str) -> DirectoryConfig {
         let text = format!("kind = \"ldap\"\nuri = {uri:?}");
-        toml::from_str::<lucia_worker::config::DirectorySettings>(&text).unwrap().resolve().unwrap().unwrap()
+        toml::from_str::<lucia_worker::config::DirectorySettings>(&text)
+            .unwrap()
+            .validate_if_enabled()
+            .unwrap()
+            .unwrap()
     }
 
     pub(crate) fn uri(&self) -> String {
@@ -219,17 +223,17 @@ impl Slapd {
     /// A worker's settings; only its own directory matters here.
     pub(crate) fn config(&self) -> Config {
         let text = format!("state-dir = {:?}\ncontroller-user = 0\ngroup = 0", self.worker.path());
-        Settings::parse(&text).unwrap().resolve().unwrap()
+        Settings::parse(&text).unwrap().validate_and_resolve().unwrap()
     }
 
     /// Creates the readers' parent entry, as `prepare-directory` would.
     pub(crate) fn with_services(&self) -> Ldap {
         let ldap = self.ldap();
         let services = ldap.services_dn().unwrap();
-        assert!(matches!(ldap.check(), Err(DirectoryError::MissingEntry { .. })));
+        assert!(matches!(ldap.check_health(), Err(DirectoryError::MissingEntry { .. })));
         let place = [("objectClass", vec!["organizationalUnit"]), ("ou", vec!["Services"])];
-        ldap.with_session(async |session| session.add(&services, &place).await).unwrap();
-        ldap.check().unwrap();
+        ldap.with_session(async |session| session.add_if_absent(&services, &place).await).unwrap();
+        ldap.check_health().unwrap();
         ldap
     }
 
@@ -249,7 +253,7 @@ impl Slapd {
 
     /// Returns whether this DN can bind with this password.
     pub(crate) fn try_bind(&self, dn: &Dn, password: &Zeroizing<String>) -> Result<(), DirectoryError> {
-        self.ldap().link().query(Some((dn, password)), async |_| Ok(()))
+        self.ldap().connector().with_session(Some((dn, password)), async |_| Ok(()))
     }
 
     /// Runs a query as the administrator of cn=config.
@@ -258,7 +262,7 @@ impl Slapd {
         operation: impl AsyncFnOnce(&mut LdapSession) -> Result<T, DirectoryError>,
     ) -> Result<T, DirectoryError> {
         let password = Zeroizing::new(CONFIG_PASSWORD.to_owned());
-        self.ldap().link().query(Some((&CONFIG_DN.parse().unwrap(), &password)), operation)
+        self.ldap().connector().with_session(Some((&CONFIG_DN.parse().unwrap(), &password)), operation)
     }
 
     /// Returns the worker's client for this server.

@@ -249,7 +249,11 @@ fn stopped_daemon_reports_how_it_exited() {
     ];
     for (nth, (status, boot, exited, ran, parts)) in rows.iter().enumerate() {
         let input = health_input(status, None, boot);
-        assert_eq!((input.last_exit().map(|end| end.exit), input.current_run().is_some()), (*exited, *ran), "{nth}");
+        assert_eq!(
+            (input.last_exit_this_boot().map(|end| end.exit), input.run_in_this_boot().is_some()),
+            (*exited, *ran),
+            "{nth}"
+        );
         let health = input.diagnose();
         assert_eq!((health.cause, health.running), (Cause::NotRunning, false), "{nth}");
         assert!(parts.iter().all(|part| health.message.contains(part)), "{nth}: {}", health.message);

@@ -38,11 +38,11 @@ fn refusal(call: &str, reason: Option<RefusalReason>) -> CallRefusal {
 }
 
 fn render_why(input: HealthInput<'_>) -> String {
-    why_sentence(&input, &input.diagnose())
+    format_diagnosis(&input, &input.diagnose())
 }
 
 fn render_status(input: HealthInput<'_>) -> String {
-    status_table(&input, &input.diagnose())
+    format_status_table(&input, &input.diagnose())
 }
 
 // spec: AG-10
@@ -223,7 +223,7 @@ fn owners_status() -> OwnersStatus {
 }
 
 fn code(text: &str) -> VerificationCode {
-    OrderId::from_head_json(text).code()
+    OrderId::from_head_json(text).verification_code()
 }
 
 // spec: AO-18
@@ -279,7 +279,7 @@ fn status_and_why_show_owners_and_order_outcomes() {
     for (offset, over) in [(-10, false), (0, true), (3600, true), (-3600, false)] {
         let late = AgentStatus { clock_offset_seconds: Some(offset), ..status(&owners) };
         let late = health_input_at(&late, until);
-        assert_eq!(late.causes().contains(&Cause::WorkerTime), over, "{offset}");
+        assert_eq!(late.applicable_causes().contains(&Cause::WorkerTime), over, "{offset}");
         let (why, table) = (render_why(late), render_status(late));
         assert_eq!((why.contains(worker), table.contains(worker)), (over, over), "{offset}: {why}");
         assert_eq!(table.contains(&until.to_string()), !over, "{offset}: {table}");

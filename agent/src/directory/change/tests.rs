@@ -69,7 +69,9 @@ impl DirectoryNode {
     ) -> Result<bool, ChangeError> {
         let reader = wanted.sssd.is_some().then(|| reader("any"));
         let root = self.scratch.root();
-        ChangeContext { root: &root, state: &self.state, runner, directory }.apply(wanted, reader.as_ref()).await
+        ChangeContext { root: &root, state: &self.state, runner, directory }
+            .apply_and_verify(wanted, reader.as_ref())
+            .await
     }
 
     fn path(&self, file: ConfigFile) -> std::path::PathBuf {
@@ -125,7 +127,7 @@ async fn local_accounts_configure_sshd_once_without_sssd() {
     let set_up = async |node: &DirectoryNode| {
         let context =
             ChangeContext { root: &node.scratch.root(), state: &node.state, runner: &runner, directory: &directory };
-        context.set_up_sshd().await.unwrap();
+        context.enable_fleet_keys_in_sshd().await.unwrap();
         runner.take_calls()
     };
     let node = DirectoryNode::new();
@@ -212,7 +214,7 @@ async fn failure_at_any_step_rolls_back() {
             let runner = FakeRunner::new(move |request| {
                 let word = match request {
                     RunnerCall::Run(program) => program.invocation().label,
-                    RunnerCall::Service(act) => act.dbus_job().doing,
+                    RunnerCall::Service(act) => act.unit_method_and_description().doing,
                 };
                 // A query is retried; every other step is tried once.
                 if word == step && (step == "getent-group" || !seen.replace(true)) {

@@ -6,7 +6,7 @@ use super::*;
 pub(crate) struct FakeDirectory<F>(pub(crate) F);
 
 impl<F: Fn(&ReaderAccount) -> Result<(), LdapError>> Directory for FakeDirectory<F> {
-    async fn probe(&self, reader: &ReaderAccount) -> Result<(), LdapError> {
+    async fn check_reader_access(&self, reader: &ReaderAccount) -> Result<(), LdapError> {
         (self.0)(reader)
     }
 }

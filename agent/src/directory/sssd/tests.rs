@@ -15,9 +15,9 @@ fn access() -> DirectoryAccess {
 // spec: DI-1
 #[test]
 fn rendered_file_matches_the_template() {
-    let text = render(&access(), PASSWORD, "/etc/lucia/root.pem").unwrap();
+    let text = render_config(&access(), PASSWORD, "/etc/lucia/root.pem").unwrap();
     assert!(text.starts_with(MARK));
-    let sections = parse(&text).unwrap();
+    let sections = parse_sections(&text).unwrap();
     let names: Vec<_> = sections.iter().map(|(name, _)| name.as_str()).collect();
     assert_eq!(names, ["sssd", "nss", "domain/lucia"]);
     let value = |key: &str| sections[2].1.iter().find(|(found, _)| found == key).unwrap().1.as_str();
@@ -60,9 +60,9 @@ fn only_worker_generated_passwords_are_written() {
         b"abcdefghijklmnop\xff",
         &[b'a'; 129],
     ] {
-        assert_eq!(render(&access(), bad, "/etc/lucia/root.pem").unwrap_err(), RenderError::Password, "{bad:?}");
+        assert_eq!(render_config(&access(), bad, "/etc/lucia/root.pem").unwrap_err(), RenderError::Password, "{bad:?}");
     }
-    assert!(render(&access(), &[b'-'; 16], "/etc/lucia/root.pem").is_ok());
+    assert!(render_config(&access(), &[b'-'; 16], "/etc/lucia/root.pem").is_ok());
     for bad in [
         "",
         "root.pem",
@@ -73,7 +73,7 @@ fn only_worker_generated_passwords_are_written() {
         "/a#b",
         "/\u{e4}",
     ] {
-        assert_eq!(render(&access(), PASSWORD, bad).unwrap_err(), RenderError::RootFile, "{bad:?}");
+        assert_eq!(render_config(&access(), PASSWORD, bad).unwrap_err(), RenderError::RootFile, "{bad:?}");
     }
 }
 
@@ -115,6 +115,6 @@ fn value_that_does_not_round_trip_is_refused() {
         assert!(render_sections(bad).is_err(), "{bad:?}");
     }
     for bad in ["a = 1\n", "[sssd\n", "[sssd]\nnothing\n", "[sssd]\n a = 1\n", "[sssd]\n;a = 1\n", "[]\n"] {
-        assert!(parse(bad).is_err(), "{bad:?}");
+        assert!(parse_sections(bad).is_err(), "{bad:?}");
     }
 }

@@ -58,8 +58,12 @@ fn executed_order_is_persisted_but_refused_is_not() {
     file.write(&state, &status);
     let lasting = || state.read(StateFile::Status).unwrap().unwrap();
     let first = lasting();
-    let seen =
-        |refused| RecentOrder { code: OrderId::from_head_json("a").code(), kind: None, at: UnixTime::EPOCH, refused };
+    let seen = |refused| RecentOrder {
+        code: OrderId::from_head_json("a").verification_code(),
+        kind: None,
+        at: UnixTime::EPOCH,
+        refused,
+    };
     status.owners.as_mut().unwrap().orders.push(seen(Some(OrderCode::Malformed)));
     file.write(&state, &status);
     assert!(lasting() == first);

@@ -34,7 +34,7 @@ fn answer(ca: &TestCa, node: &TestNode, seconds: u64) -> SignedAnswer {
 fn installed_node(ca: &TestCa) -> Scratch {
     let (scratch, node) = (Scratch::new(), node_named("n7"));
     let mut state = StateDir::lock(&scratch.root(), "test").unwrap();
-    key::store(&mut state, &node.key).unwrap();
+    key::store_first(&mut state, &node.key).unwrap();
     let facts = InstalledFacts {
         schema_version: None,
         joined: None,
@@ -46,7 +46,7 @@ fn installed_node(ca: &TestCa) -> Scratch {
     };
     facts.write(&state).unwrap();
     let mut identity = open(&state, ca);
-    identity.accept(&state, &answer(ca, &node, 0), at(0)).unwrap();
+    identity.verify_and_store_answer(&state, &answer(ca, &node, 0), at(0)).unwrap();
     scratch
 }
 
@@ -64,7 +64,7 @@ fn rename(state: &StateDir, ca: &TestCa) -> Result<Identity, AcceptError> {
     identity.set_requested_name(&web.hostname, &web.key).unwrap();
     assert_eq!(identity.csr_pem(), web.csr(), "asked for as web");
     assert_eq!(identity.hostname().as_str(), "n7", "and still n7");
-    identity.accept(state, &answer(ca, &web, 60), at(60)).map(|()| identity)
+    identity.verify_and_store_answer(state, &answer(ca, &web, 60), at(60)).map(|()| identity)
 }
 
 /// Asserts that everything on disk agrees on one name.
@@ -126,13 +126,16 @@ fn requested_name_changes_nothing_until_accepted() {
     identity.set_requested_name(&web.hostname, &web.key).unwrap();
     // Answers for a different name or request.
     for wrong in [node_named("mail"), node_named("n7")] {
-        assert!(matches!(identity.accept(&state, &answer(&ca, &wrong, 60), at(60)), Err(AcceptError::Refused(_))));
+        assert!(matches!(
+            identity.verify_and_store_answer(&state, &answer(&ca, &wrong, 60), at(60)),
+            Err(AcceptError::Refused(_))
+        ));
     }
     assert_name_on_disk(&state, &identity, "n7");
     // Back to the current name, which is renewed as usual.
     identity.set_requested_name(&n7.hostname, &n7.key).unwrap();
     assert_eq!(identity.csr_pem(), n7.csr());
-    identity.accept(&state, &answer(&ca, &n7, 120), at(120)).unwrap();
+    identity.verify_and_store_answer(&state, &answer(&ca, &n7, 120), at(120)).unwrap();
     assert_name_on_disk(&state, &identity, "n7");
     // An answer for another installation or another key does not change the name.
     drop(state);

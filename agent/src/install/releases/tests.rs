@@ -7,7 +7,7 @@ fn adopt_package(scratch: &Scratch, program: &str, version: &str) -> Result<Adop
     let release = Release::from_program(program.as_bytes(), version).unwrap();
     scratch.put("usr/lib/lucia/package/lucia-node-agent", program);
     scratch.put("usr/lib/lucia/package/release.json", &serde_json::to_string(&release).unwrap());
-    adopt(&scratch.root(), &scratch.root().join("usr/lib/lucia/package"))
+    adopt_unless_older(&scratch.root(), &scratch.root().join("usr/lib/lucia/package"))
 }
 
 fn linked_program(scratch: &Scratch, link: &str) -> String {
@@ -46,7 +46,7 @@ fn a_damaged_package_changes_nothing() {
     let scratch = Scratch::new();
     adopt_package(&scratch, "a", "0.2.0").unwrap();
     scratch.put("usr/lib/lucia/package/lucia-node-agent", "torn");
-    assert!(adopt(&scratch.root(), &scratch.root().join("usr/lib/lucia/package")).is_err());
+    assert!(adopt_unless_older(&scratch.root(), &scratch.root().join("usr/lib/lucia/package")).is_err());
     assert_eq!(linked_program(&scratch, CURRENT), "a");
     for version in ["", "1.2", "1.1000.0", "1:2.3.4"] {
         assert!(Release::from_program(b"a", version).is_err(), "{version}");
@@ -58,10 +58,13 @@ fn a_damaged_package_changes_nothing() {
 fn a_newer_staged_agent_becomes_a_release_and_stays() {
     let scratch = Scratch::new();
     let target = InstallTarget::open(scratch.root().path()).unwrap();
-    Release::from_program(b"staged", "0.3.0").unwrap().write(&target, "usr/lib/lucia/agent", b"staged").unwrap();
-    assert!(!is_packaged(&target).unwrap());
+    Release::from_program(b"staged", "0.3.0")
+        .unwrap()
+        .write_to_target(&target, "usr/lib/lucia/agent", b"staged")
+        .unwrap();
+    assert!(!has_packaged_agent(&target).unwrap());
     assert!(matches!(adopt_package(&scratch, "a", "0.2.0").unwrap(), Adoption::Superseded { .. }));
-    assert!(is_packaged(&target).unwrap());
+    assert!(has_packaged_agent(&target).unwrap());
     assert_eq!(linked_program(&scratch, CURRENT), "staged");
 }
 

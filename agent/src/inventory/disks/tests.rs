@@ -179,14 +179,18 @@ fn non_disks_are_omitted() {
 #[test]
 fn bus_addresses_are_distinguished_from_lookalikes() {
     assert!(
-        is_pci("0000:3b:00.0") && !is_pci("0000:3b:00") && !is_pci("3b:00.0") && !is_pci("") && !is_pci("zzzz:00:00.0")
+        is_pci_address("0000:3b:00.0")
+            && !is_pci_address("0000:3b:00")
+            && !is_pci_address("3b:00.0")
+            && !is_pci_address("")
+            && !is_pci_address("zzzz:00:00.0")
     );
     for (part, port) in
         [("1-4.2", Some("4.2")), ("1-4", Some("4")), ("1-4:1.0", None), ("usb1", None), ("1-", None), ("-1", None)]
     {
-        assert_eq!(usb_port(part), port, "{part}");
+        assert_eq!(parse_usb_port(part), port, "{part}");
     }
     for (part, address) in [("2:0:1:0", Some("0:1:0")), ("2:0:1", None), ("a:0:1:0", None), ("0000:00:1f.2", None)] {
-        assert_eq!(scsi_address(part), address, "{part}");
+        assert_eq!(parse_scsi_address(part), address, "{part}");
     }
 }

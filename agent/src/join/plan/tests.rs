@@ -43,7 +43,7 @@ fn only_a_persons_local_account_can_be_allowed() {
         let choices = JoinChoices { ssh_account: vec![account.parse().unwrap()], ..JoinChoices::default() };
         assert_eq!(JoinPlan::new(&scratch.root(), &choices, None).is_ok(), account == "admin", "{account}");
     }
-    assert!(passwd::read_local_accounts(&scratch.root(), &BTreeSet::new()).unwrap().denies_keys("admin"));
+    assert!(passwd::read_local_accounts(&scratch.root(), &BTreeSet::new()).unwrap().is_denied_keys("admin"));
 }
 
 // spec: JN-606
@@ -55,11 +55,11 @@ fn accounts_and_rules_coexist_and_bad_lists_allow_nothing() {
     scratch.put(file, "# mine\n");
     let (root, kind) = (scratch.root(), OrderKind::from_name("ssh-key").unwrap());
     for account in ["admin", "deploy", "admin"] {
-        policy::edit::update_accounts(&root, |listed| listed.extend(account.parse::<AccountName>())).unwrap();
+        policy::edit::update_local_accounts(&root, |listed| listed.extend(account.parse::<AccountName>())).unwrap();
     }
     policy::edit::set_rule(&root, kind, Rule::TwoOwners).unwrap();
     let read = policy::read(&root);
-    assert_eq!((read.local_accounts.len(), read.rules.rule(kind)), (2, Rule::TwoOwners));
+    assert_eq!((read.local_accounts.len(), read.rules.effective_rule(kind)), (2, Rule::TwoOwners));
     for bad in ["local-accounts = [\"admin\", \"root\"]", "local-accounts = \"admin\"", "accounts = [\"admin\"]"] {
         scratch.put(file, &format!("[ssh-keys]\n{bad}\n"));
         let read = policy::read(&root);

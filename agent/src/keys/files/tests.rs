@@ -47,7 +47,7 @@ impl KeysNode {
         let files = KeyFiles::open(&self.0.root())?;
         let mut report = files.sync(ordered, Some(&local()), true)?;
         for account in std::mem::take(&mut report.new) {
-            files.write(&account, &ordered.accounts[&account], &mut report);
+            files.write_account_file(&account, &ordered.accounts[&account], &mut report);
         }
         Ok(report)
     }
@@ -113,7 +113,7 @@ fn local_account_gets_no_keys() {
     // This also happens without any reply.
     fs::write(node.path("alice"), "a key").unwrap();
     fs::write(node.path("bob"), "a key").unwrap();
-    assert_eq!(files.remove_local_accounts(&local).unwrap(), 1);
+    assert_eq!(files.remove_local_account_files(&local).unwrap(), 1);
     assert!(!node.path("alice").exists() && node.path("bob").exists());
 }
 

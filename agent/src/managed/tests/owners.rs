@@ -208,9 +208,9 @@ async fn heartbeat_reports_version_features_and_current_rules() {
     world.run(100, decide).await;
     let reported = reported.borrow();
     let [(features, first), .., (_, last)] = &reported[..] else { panic!("{}", reported.len()) };
-    assert_eq!(*features, agent::features());
-    assert_eq!(agent::version(first).unwrap().as_str(), env!("CARGO_PKG_VERSION"));
-    let rule = |reported, kind| agent::rules(reported).unwrap().rule(kind);
+    assert_eq!(*features, agent::supported_features());
+    assert_eq!(agent::reported_version(first).unwrap().as_str(), env!("CARGO_PKG_VERSION"));
+    let rule = |reported, kind| agent::reported_policy(reported).unwrap().effective_rule(kind);
     assert_eq!(rule(first, OrderKind::SshKey), Rule::Allow);
     assert_eq!((rule(last, OrderKind::SshKey), rule(last, OrderKind::RemoveIdentity)), (Rule::TwoOwners, Rule::Forbid));
 }
@@ -468,7 +468,7 @@ async fn interrupted_removal_is_finished_by_the_next_start() {
         world.installed().write(&state).unwrap();
         assert!(!remove_identity::is_in_progress(&world.root()));
         let plan = crash_at(world.root().path(), nth);
-        let done = remove_identity::remove(&world.root(), &state, &world.runner).await;
+        let done = remove_identity::remove_fleet_data(&world.root(), &state, &world.runner).await;
         let crashed = plan.crashed().is_some();
         drop((plan, state));
         assert!(done.is_ok() || crashed, "step {nth}: {done:?}");
@@ -476,7 +476,7 @@ async fn interrupted_removal_is_finished_by_the_next_start() {
         if begun {
             // Whatever was left, the next start finishes the removal before doing anything else.
             let state = StateDir::lock(&world.root(), "test").unwrap();
-            remove_identity::remove(&world.root(), &state, &world.runner).await.unwrap();
+            remove_identity::remove_fleet_data(&world.root(), &state, &world.runner).await.unwrap();
         }
         let whole = state_has(&world, StateFile::Orders);
         assert!(begun || !whole || crashed, "step {nth}");
@@ -506,7 +506,7 @@ async fn nothing_is_removed_without_an_order() {
     let world = DaemonFixture::with_certificate(i64::try_from(6 * DAY + 3600).unwrap());
     let before = world.state_files();
     let state = StateDir::lock(&world.root(), "test").unwrap();
-    assert!(remove_identity::remove(&world.root(), &state, &world.runner).await.is_err());
+    assert!(remove_identity::remove_fleet_data(&world.root(), &state, &world.runner).await.is_err());
     assert!(world.state_files() == before);
 }
 

@@ -46,12 +46,12 @@ pub(super) fn disk_usage(root: &Root, mount: &str) -> Option<DiskUsage> {
         total_and_available_bytes(usable, stat.blocks_available(), stat.fragment_size())?;
     let inodes = stat.files().saturating_sub(stat.files_free()).saturating_mul(100).checked_div(stat.files());
     let inodes_percent = inodes.and_then(|percent| percent.try_into().ok());
-    Some(DiskUsage { mount: Text::truncated(mount)?, total_bytes, available_bytes, inodes_percent })
+    Some(DiskUsage { mount: Text::from_str_lossy(mount)?, total_bytes, available_bytes, inodes_percent })
 }
 
-pub(super) fn total_and_available_bytes(blocks: u64, available: u64, size: u64) -> Option<(u64, u64)> {
-    let total = blocks.checked_mul(size).filter(|total| (1..=DISK_BYTES_MAX).contains(total))?;
-    Some((total, available.saturating_mul(size).min(total)))
+pub(super) fn total_and_available_bytes(blocks: u64, available_blocks: u64, block_size: u64) -> Option<(u64, u64)> {
+    let total = blocks.checked_mul(block_size).filter(|total| (1..=DISK_BYTES_MAX).contains(total))?;
+    Some((total, available_blocks.saturating_mul(block_size).min(total)))
 }
 
 /// Returns the disks, fullest first.
@@ -66,7 +66,7 @@ pub(super) fn all_disk_usage(root: &Root) -> Vec<DiskUsage> {
 
 /// The byte counters of the interfaces at one uptime.
 #[derive(Debug, Default)]
-pub(super) struct Traffic {
+pub(super) struct TrafficCounters {
     uptime: u64,
     counters: BTreeMap<String, ByteCounts>,
 }
@@ -77,10 +77,10 @@ struct ByteCounts {
     sent: u64,
 }
 
-impl Traffic {
+impl TrafficCounters {
     /// Rereads the counters and returns the rates since the last read, busiest first. An interface whose counter
     /// decreased is skipped once.
-    pub(super) fn rates(&mut self, root: &Root, uptime: u64) -> Vec<InterfaceUsage> {
+    pub(super) fn sample_rates(&mut self, root: &Root, uptime_secs: u64) -> Vec<InterfaceUsage> {
         let text = read::text(&root.join("proc/net/dev"), FILE_MAX).unwrap_or_default();
         let counters = text.lines().filter_map(|line| {
             let (name, numbers) = line.trim().split_once(':')?;
@@ -90,9 +90,11 @@ impl Traffic {
                 name != "lo" && (received, sent) != (0, 0) && !VIRTUAL.iter().any(|prefix| name.starts_with(prefix));
             counts.then(|| (name.to_owned(), ByteCounts { received, sent }))
         });
-        let before = std::mem::replace(self, Self { uptime, counters: counters.collect() });
+        let before = std::mem::replace(self, Self { uptime: uptime_secs, counters: counters.collect() });
         let rate = |now: u64, then| {
-            now.checked_sub(then)?.checked_div(uptime.checked_sub(before.uptime)?).filter(|rate| *rate < DISK_BYTES_MAX)
+            now.checked_sub(then)?
+                .checked_div(uptime_secs.checked_sub(before.uptime)?)
+                .filter(|rate| *rate < DISK_BYTES_MAX)
         };
         let mut rates: Vec<_> = self
             .counters
@@ -100,7 +102,7 @@ impl Traffic {
             .filter_map(|(name, now)| {
                 let then = before.counters.get(name)?;
                 Some(InterfaceUsage {
-                    name: Text::truncated(name)?,
+                    name: Text::from_str_lossy(name)?,
                     received_per_second: rate(now.received, then.received)?,
                     sent_per_second: rate(now.sent, then.sent)?,
                 })
@@ -122,13 +124,13 @@ mod tests {
         let mountinfo = "1 0 8:1 /usr/lib /usr/lib ro - ext4 /dev/sda1 rw\n2 0 8:1 / / ro shared:1 - ext4 /dev/sda1 rw\n\
             3 2 8:2 / /srv/my\\040data ro - xfs /dev/sda2 rw\n4 2 0:9 / /nfs ro - nfs4 a:/b rw\n5 2 7:0 / /snap ro - squashfs /dev/loop0 ro\n";
         assert_eq!(local_mount_points(mountinfo), ["/", "/srv/my data"]);
-        let (scratch, mut traffic) = (Scratch::new(), Traffic::default());
+        let (scratch, mut traffic) = (Scratch::new(), TrafficCounters::default());
         for (uptime, received, expected) in
             [(10, 100, vec![]), (40, 400, vec![(10, 20)]), (40, 500, vec![]), (70, 5, vec![])]
         {
             let line = |name| format!("  {name}: {received} 0 0 0 0 0 0 0 {} 0\n", 2 * received);
             scratch.put("proc/net/dev", &["lo", "eth0", "veth1"].map(line).concat());
-            let rates = traffic.rates(&scratch.root(), uptime);
+            let rates = traffic.sample_rates(&scratch.root(), uptime);
             assert_eq!(
                 rates.iter().map(|one| (one.received_per_second, one.sent_per_second)).collect::<Vec<_>>(),
                 expected

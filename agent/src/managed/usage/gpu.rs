@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 
 use lucia_proto::base::limits::GPUS_MAX;
 
-use super::system::{chip_temperature, hottest, matching_sensors};
+use super::system::{chip_temperature, find_sensor_dirs, hottest};
 use crate::host::root::Root;
 use crate::inventory::read;
 
@@ -33,15 +33,16 @@ pub(super) fn read_gpu_usage(root: &Root) -> GpuUsage {
 
 /// Returns whether there is a GPU that only NVIDIA's own program can report on.
 pub(super) fn has_nvidia_driver(root: &Root) -> bool {
-    !read::dir_names(&root.join("proc/driver/nvidia/gpus"), |_| true).is_empty()
+    !read::sorted_entry_names(&root.join("proc/driver/nvidia/gpus"), |_| true).is_empty()
 }
 
 /// Returns up to 16 devices behind `card0`, `card1` and so on, without their connectors (`card0-DP-1`). Suspended
 /// devices are skipped, since reading would wake them twice a minute.
 fn active_cards(root: &Root) -> Vec<PathBuf> {
     let drm = root.join("sys/class/drm");
-    let is_card = |name: &str| name.strip_prefix("card").is_some_and(read::is_number);
-    let card_dirs = read::dir_names(&drm, is_card).into_iter().take(GPUS_MAX).map(|name| drm.join(name).join("device"));
+    let is_card = |name: &str| name.strip_prefix("card").is_some_and(read::is_all_digits);
+    let card_dirs =
+        read::sorted_entry_names(&drm, is_card).into_iter().take(GPUS_MAX).map(|name| drm.join(name).join("device"));
     let awake = |card_dir: &PathBuf| {
         let status = read::attribute(&card_dir.join("power/runtime_status"));
         !matches!(status.as_deref(), Some("suspended" | "suspending"))
@@ -55,7 +56,7 @@ fn busy_percent(card: &Path) -> Option<u8> {
 }
 
 fn temperatures(card: &Path) -> Vec<f64> {
-    let chips = matching_sensors(&card.join("hwmon"), "hwmon", "name", CHIPS);
+    let chips = find_sensor_dirs(&card.join("hwmon"), "hwmon", "name", CHIPS);
     // The edge sensor is what is usually meant by GPU temperature; the hotspot and memory run much hotter.
     chips.iter().filter_map(|chip| chip_temperature(chip, "edge")).collect()
 }

@@ -18,12 +18,12 @@ const CPU_ZONES: &[&str] = &["x86_pkg_temp", "cpu-thermal", "cpu_thermal", "cpu0
 pub(crate) fn os_version(root: &Root) -> Option<Text<1, 256>> {
     let pretty = ["etc/os-release", "usr/lib/os-release"].into_iter().find_map(|path| {
         let text = read::text(&root.join(path), OS_RELEASE_MAX)?;
-        read::sanitize(&pretty_name(&text)?)
+        read::sanitize(&parse_pretty_name(&text)?)
     });
-    pretty.or_else(|| Text::truncated("Linux"))
+    pretty.or_else(|| Text::from_str_lossy("Linux"))
 }
 
-fn pretty_name(os_release: &str) -> Option<String> {
+fn parse_pretty_name(os_release: &str) -> Option<String> {
     // As in a shell, the last assignment wins.
     let value = os_release.lines().rev().find_map(|line| line.trim().strip_prefix("PRETTY_NAME="))?;
     Some(unquote(value.trim()))
@@ -47,31 +47,32 @@ fn unquote(value: &str) -> String {
 }
 
 /// Returns the hottest processor sensor in degrees Celsius. A sensor outside -40 to 150 is broken and ignored.
-pub(super) fn cpu_temperature(root: &Root) -> Option<f64> {
-    let chips = matching_sensors(&root.join("sys/class/hwmon"), "hwmon", "name", CPU_CHIPS);
+pub(super) fn cpu_temperature_celsius(root: &Root) -> Option<f64> {
+    let chips = find_sensor_dirs(&root.join("sys/class/hwmon"), "hwmon", "name", CPU_CHIPS);
     let zone = || {
-        let zones = matching_sensors(&root.join("sys/class/thermal"), "thermal_zone", "type", CPU_ZONES);
+        let zones = find_sensor_dirs(&root.join("sys/class/thermal"), "thermal_zone", "type", CPU_ZONES);
         hottest(zones.iter().filter_map(|zone| read_celsius(&zone.join("temp"))))
     };
     // k10temp's Tctl drives the fan and reads up to 27 degrees too high; prefer Tdie if it exists.
     hottest(chips.iter().filter_map(|chip| chip_temperature(chip, "Tdie"))).or_else(zone)
 }
 
-/// Returns the entries of `dir` that start with `prefix` and whose file `of` contains one of `names`.
-pub(super) fn matching_sensors(dir: &Path, prefix: &str, of: &str, names: &[&str]) -> Vec<PathBuf> {
-    let found = read::dir_names(dir, |name| name.starts_with(prefix)).into_iter().map(|name| dir.join(name));
-    found.filter(|at| read::attribute(&at.join(of)).is_some_and(|name| names.contains(&name.as_str()))).collect()
+/// Returns the entries of `dir` that start with `prefix` and whose file `name_file` contains one of `names`.
+pub(super) fn find_sensor_dirs(dir: &Path, prefix: &str, name_file: &str, names: &[&str]) -> Vec<PathBuf> {
+    let found = read::sorted_entry_names(dir, |name| name.starts_with(prefix)).into_iter().map(|name| dir.join(name));
+    found.filter(|at| read::attribute(&at.join(name_file)).is_some_and(|name| names.contains(&name.as_str()))).collect()
 }
 
 /// Returns the hottest of a chip's sensors with this label, or of all its sensors if none of those is usable.
-pub(super) fn chip_temperature(chip: &Path, preferred: &str) -> Option<f64> {
-    let inputs = read::dir_names(chip, |name| name.starts_with("temp") && name.ends_with("_input"));
+pub(super) fn chip_temperature(chip: &Path, preferred_label: &str) -> Option<f64> {
+    let inputs = read::sorted_entry_names(chip, |name| name.starts_with("temp") && name.ends_with("_input"));
     let labelled = inputs.iter().map(|input| {
         let label = read::attribute(&chip.join(input.replace("_input", "_label"))).unwrap_or_default();
         (label, read_celsius(&chip.join(input)))
     });
     let sensors = labelled.collect::<Vec<_>>();
-    let named = hottest(sensors.iter().filter(|(label, _)| label == preferred).filter_map(|(_, degrees)| *degrees));
+    let named =
+        hottest(sensors.iter().filter(|(label, _)| label == preferred_label).filter_map(|(_, degrees)| *degrees));
     named.or_else(|| hottest(sensors.iter().filter_map(|(_, degrees)| *degrees)))
 }
 
@@ -127,7 +128,7 @@ mod tests {
                 scratch.put(&format!("sys/class/hwmon/hwmon0/temp{at}_input"), value);
                 scratch.put(&format!("sys/class/hwmon/hwmon0/temp{at}_label"), label);
             }
-            cpu_temperature(&scratch.root())
+            cpu_temperature_celsius(&scratch.root())
         };
         for value in ["-128000\n", "4095000\n", "-40000\n", "150000\n", "NaN\n", "", "99999999999999\n"] {
             assert_eq!(hwmon("coretemp", &[("Package id 0", value)]), None, "{value:?}");
@@ -143,12 +144,12 @@ mod tests {
     #[test]
     fn thermal_zones_stand_in_for_hwmon() {
         let scratch = Scratch::new();
-        assert_eq!(cpu_temperature(&scratch.root()), None);
+        assert_eq!(cpu_temperature_celsius(&scratch.root()), None);
         scratch.put("sys/class/thermal/thermal_zone0/type", "acpitz\n");
         scratch.put("sys/class/thermal/thermal_zone0/temp", "27800\n");
-        assert_eq!(cpu_temperature(&scratch.root()), None);
+        assert_eq!(cpu_temperature_celsius(&scratch.root()), None);
         scratch.put("sys/class/thermal/thermal_zone1/type", "x86_pkg_temp\n");
         scratch.put("sys/class/thermal/thermal_zone1/temp", "52000\n");
-        assert_eq!(cpu_temperature(&scratch.root()), Some(52.0));
+        assert_eq!(cpu_temperature_celsius(&scratch.root()), Some(52.0));
     }
 }

@@ -105,12 +105,12 @@ fn numbers_are_in_bounds_or_absent() {
         (".", None),
         ("", None),
     ] {
-        assert_eq!(parse_load(text), want, "{text:?}");
+        assert_eq!(parse_load_average(text), want, "{text:?}");
     }
     for (text, want) in
         [("12.99 4", Some(12)), ("7", Some(7)), ("99999999999999.0", Some(UPTIME_MAX)), ("-1.0", None), ("", None)]
     {
-        assert_eq!(parse_uptime(text), want, "{text:?}");
+        assert_eq!(parse_uptime_secs(text), want, "{text:?}");
     }
     for (blocks, available, size, want) in [
         (100, 40, 4096, Some((409_600, 163_840))),

@@ -27,18 +27,18 @@ impl JobCgroup {
         Ok(Self { root: root.clone(), path: path.to_owned() })
     }
 
-    fn read(&self, file: &str) -> Option<String> {
+    fn read_control_file(&self, file: &str) -> Option<String> {
         let path = |hierarchy| self.root.join(&format!("sys/fs/cgroup/{hierarchy}{}/{file}", self.path));
         HIERARCHIES.iter().find_map(|hierarchy| read_text(&path(hierarchy), FILE_MAX).ok())
     }
 
     fn read_number(&self, file: &str, key: &str) -> Option<u64> {
-        self.read(file)?.lines().find_map(|line| line.strip_prefix(key)?.parse().ok())
+        self.read_control_file(file)?.lines().find_map(|line| line.strip_prefix(key)?.parse().ok())
     }
 
     /// Sends `signal`, if any, to every other process in the cgroup. Returns whether there are any.
-    pub(super) fn signal_others(&self, signal: Option<Signal>) -> bool {
-        let text = self.read("cgroup.procs").unwrap_or_default();
+    pub(super) fn signal_remaining_processes(&self, signal: Option<Signal>) -> bool {
+        let text = self.read_control_file("cgroup.procs").unwrap_or_default();
         let pids = text.lines().filter_map(|pid| pid.parse().ok()).filter(|pid| *pid > 1).map(Pid::from_raw);
         pids.filter(|pid| *pid != Pid::this()).map(|pid| kill(pid, signal)).fold(false, |_, _| true)
     }

@@ -4,7 +4,7 @@
 //! that has a file never starts again, so the file is removed only after the job has left `orders.json`.
 
 use lucia_daemon::failure::Failure;
-use lucia_durable::{DirRules, FileName, FileRules, Format, PrivateDir};
+use lucia_durable::{DirRules, FileName, FileRules, FormatVersion, PrivateDir};
 use lucia_proto::base::bounded::Version;
 use lucia_proto::base::ids::BootId;
 use lucia_proto::base::json;
@@ -62,13 +62,13 @@ pub struct JobStart {
 #[derive(Debug)]
 pub struct JobFiles(PrivateDir);
 
-fn job_file_name(order: OrderId, ending: &str) -> Result<FileName, Failure> {
-    Ok(FileName::new(&format!("{order}.{ending}"))?)
+fn job_file_name(order: OrderId, suffix: &str) -> Result<FileName, Failure> {
+    Ok(FileName::new(&format!("{order}.{suffix}"))?)
 }
 
 impl JobFiles {
     /// Opens the directory, and creates it for the first job.
-    pub fn open(root: &Root) -> Result<Self, Failure> {
+    pub fn open_or_create(root: &Root) -> Result<Self, Failure> {
         let (path, rules) = (root.jobs(), DirRules::private());
         Ok(Self(if path.exists() { PrivateDir::open(&path, rules)? } else { PrivateDir::create(&path, rules)? }))
     }
@@ -81,18 +81,22 @@ impl JobFiles {
 
     /// Reads a job's file. A damaged one reads as empty, so its job ends as lost and never starts twice.
     pub fn read(&self, order: OrderId) -> Result<Option<JobFile>, Failure> {
-        let bytes =
-            self.0.read_as(&job_file_name(order, "json")?, FILE_MAX as u64, FileRules::private(), Format::schema(1))?;
-        Ok(bytes.found().map(|bytes| json::from_slice(&bytes, FILE_MAX, JSON_DEPTH_MAX).unwrap_or_default()))
+        let bytes = self.0.read_versioned(
+            &job_file_name(order, "json")?,
+            FILE_MAX as u64,
+            FileRules::private(),
+            FormatVersion::in_schema_version_field(1),
+        )?;
+        Ok(bytes.into_bytes().map(|bytes| json::from_slice(&bytes, FILE_MAX, JSON_DEPTH_MAX).unwrap_or_default()))
     }
 
     /// Records a start. Fails if the job has a file already.
-    pub fn claim(&self, order: OrderId, start: JobStart) -> Result<JobFile, Failure> {
+    pub fn record_first_start(&self, order: OrderId, start: JobStart) -> Result<JobFile, Failure> {
         if self.read(order)?.is_some() {
-            return Err(Failure::new(format!("the job for order {} cannot start twice", order.code())));
+            return Err(Failure::new(format!("the job for order {} cannot start twice", order.verification_code())));
         }
         // A script may fill the disk, so reserve space for recording its end. The content does not matter.
-        std::fs::write(self.0.path_of(&job_file_name(order, "reserve")?), vec![0; 2 * FILE_MAX])?;
+        std::fs::write(self.0.entry_path(&job_file_name(order, "reserve")?), vec![0; 2 * FILE_MAX])?;
         let file = JobFile { start: Some(start), ..JobFile::default() };
         self.0
             .create_new(&job_file_name(order, "json")?, json::to_string(&file)?.as_bytes(), MODE)
@@ -103,7 +107,7 @@ impl JobFiles {
     /// Replaces a job's file.
     pub fn write(&self, order: OrderId, file: &JobFile) -> Result<(), Failure> {
         if file.summary.is_some() {
-            let _ = std::fs::remove_file(self.0.path_of(&job_file_name(order, "reserve")?));
+            let _ = std::fs::remove_file(self.0.entry_path(&job_file_name(order, "reserve")?));
         }
         Ok(self
             .0
@@ -119,6 +123,6 @@ impl JobFiles {
 
     /// Removes the file of a job that has left `orders.json`.
     pub fn remove(&self, order: OrderId) -> Result<(), Failure> {
-        Ok(self.0.remove(&job_file_name(order, "json")?).map(drop).map_err(StateError::Write)?)
+        Ok(self.0.remove_if_exists(&job_file_name(order, "json")?).map(drop).map_err(StateError::Write)?)
     }
 }

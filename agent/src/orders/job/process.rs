@@ -21,7 +21,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 use super::cgroup::JobCgroup;
 use super::files::{JobFile, JobFiles, JobStart};
 use crate::host::boot;
-use crate::host::command::clean_command;
+use crate::host::command::isolated_command;
 use crate::host::root::Root;
 use crate::host::write_error::tolerate_write_error;
 use crate::systemd::job::{Job, JobLimits};
@@ -38,8 +38,7 @@ const POLL: Duration = Duration::from_millis(20);
 
 /// A kind of order that runs as a job.
 pub trait RunAsJob {
-    /// Returns the limits for its unit.
-    fn limits(&self) -> JobLimits;
+    fn unit_limits(&self) -> JobLimits;
 
     /// Does the work, once the start is recorded. Returns no end if only the next boot can determine it.
     ///
@@ -67,20 +66,20 @@ impl JobProcess {
     ///
     /// # Errors
     /// If called outside the job's unit, if the job has started before, or on a disk error.
-    pub fn begin(root: &Root, job: Job) -> Result<Self, Failure> {
+    pub fn record_start(root: &Root, job: Job) -> Result<Self, Failure> {
         let stop = signal(SignalKind::terminate())?;
         let cgroup = JobCgroup::for_unit(root, &job.unit_name())?;
         let invocation_id = std::env::var_os("INVOCATION_ID").and_then(|id| id.into_string().ok());
         let invocation_id = invocation_id.ok_or_else(|| Failure::new("systemd did not set INVOCATION_ID"))?;
-        let (files, boot_id) = (JobFiles::open(root)?, boot::boot_id(root)?);
+        let (files, boot_id) = (JobFiles::open_or_create(root)?, boot::boot_id(root)?);
         let start = JobStart { unit: job.unit_name(), invocation_id, boot_id, at: SystemClock.now(), reboots: false };
-        let file = files.claim(job.order, start)?;
+        let file = files.record_first_start(job.order, start)?;
         Ok(Self { root: root.clone(), job, cgroup, files, file, output: OutputBuffer::default(), stop })
     }
 
     /// Returns the summary of a job that ends now.
     #[must_use]
-    pub fn summary(&self, end: JobEnd) -> JobSummary {
+    pub fn build_summary(&self, end: JobEnd) -> JobSummary {
         JobSummary {
             started_at: self.file.start.as_ref().map(|start| start.at),
             cpu_millis: self.cgroup.cpu_millis(),
@@ -93,7 +92,7 @@ impl JobProcess {
     ///
     /// # Errors
     /// On a disk error. The daemon then reports the job as lost.
-    pub fn finish(self, summary: JobSummary) -> Result<(), Failure> {
+    pub fn record_end(self, summary: JobSummary) -> Result<(), Failure> {
         self.files.write(self.job.order, &JobFile { summary: Some(summary), ..self.file })
     }
 
@@ -101,7 +100,7 @@ impl JobProcess {
     ///
     /// # Errors
     /// On a disk error.
-    pub fn record_reboot(&mut self) -> Result<(), Failure> {
+    pub fn record_upcoming_reboot(&mut self) -> Result<(), Failure> {
         self.file.start.iter_mut().for_each(|start| start.reboots = true);
         self.files.write(self.job.order, &self.file)
     }
@@ -112,9 +111,9 @@ impl JobProcess {
     }
 
     /// Adds a line to the output.
-    pub fn print_line(&mut self, line: &str) {
+    pub fn append_output_line(&mut self, line: &str) {
         self.output.push(format!("{line}\n").as_bytes());
-        self.save_output(self.output.output());
+        self.save_output(self.output.snapshot());
     }
 
     fn save_output(&mut self, output: JobOutput) {
@@ -125,24 +124,24 @@ impl JobProcess {
     }
 
     /// Waits for PID 1 to stop the unit.
-    pub async fn is_stopped_within(&mut self, span: Duration) -> bool {
-        timeout(span, self.stop.recv()).await.is_ok()
+    pub async fn wait_for_stop_signal(&mut self, limit: Duration) -> bool {
+        timeout(limit, self.stop.recv()).await.is_ok()
     }
 
     /// Runs a program until it exits, its time is up or the unit is stopped. Then ends every process that is left.
     ///
     /// # Errors
     /// If the program could not be started.
-    pub async fn run(&mut self, program: Command) -> Result<JobSummary, Failure> {
+    pub async fn run_until_exit_or_stop(&mut self, program: Command) -> Result<JobSummary, Failure> {
         let mut exited = signal(SignalKind::child())?;
         let (reader, writer) = std::io::pipe()?;
         let mut capture = self.start_capture(reader)?;
         let mut child = spawn(program, writer)?;
-        let interrupted = self.wait_for_exit(&mut child, &mut exited, &mut capture).await;
+        let interrupted = self.wait_for_exit_or_interruption(&mut child, &mut exited, &mut capture).await;
         if interrupted.is_none() {
             let _ = timeout(FLUSH, capture.drain()).await;
         }
-        let had_leftovers = self.terminate_others(&mut capture).await;
+        let had_leftovers = self.terminate_remaining_processes(&mut capture).await;
         Ok(self.collect_summary(child, capture, interrupted, had_leftovers).await)
     }
 
@@ -155,19 +154,19 @@ impl JobProcess {
         let ((to_relay, writer), (reader, from_relay)) = (std::io::pipe()?, std::io::pipe()?);
         let mut capture = self.start_capture(reader)?;
         // tee keeps reading once this process is gone, so neither dpkg nor a daemon that it started dies of SIGPIPE.
-        clean_command("/usr/bin/tee")
+        isolated_command("/usr/bin/tee")
             .args(["-p", "/dev/null"])
             .stdin(to_relay)
             .stdout(from_relay)
             .stderr(Stdio::null())
             .spawn()?;
         let mut child = spawn(program, writer)?;
-        while self.wait_for_exit(&mut child, &mut exited, &mut capture).await.is_some() {}
+        while self.wait_for_exit_or_interruption(&mut child, &mut exited, &mut capture).await.is_some() {}
         Ok(self.collect_summary(child, capture, None, false).await)
     }
 
-    fn start_capture(&mut self, reader: PipeReader) -> Result<Capture, Failure> {
-        Ok(Capture {
+    fn start_capture(&mut self, reader: PipeReader) -> Result<OutputCapture, Failure> {
+        Ok(OutputCapture {
             pipe: Some(pipe::Receiver::from_owned_fd(reader.into())?),
             buffer: std::mem::take(&mut self.output),
         })
@@ -176,13 +175,13 @@ impl JobProcess {
     async fn collect_summary(
         &mut self,
         mut child: Child,
-        mut capture: Capture,
+        mut capture: OutputCapture,
         interrupted: Option<JobEnd>,
         had_leftovers: bool,
     ) -> JobSummary {
         let _ = timeout(FLUSH, capture.drain()).await;
         self.output = capture.buffer;
-        self.file.output = self.output.output();
+        self.file.output = self.output.snapshot();
 
         let status = child.try_wait().ok().flatten();
         let exit_code = status.and_then(|status| status.code()?.try_into().ok()).filter(|_| interrupted.is_none());
@@ -194,11 +193,16 @@ impl JobProcess {
             (had_leftovers && end == JobEnd::Done)
                 .then_some("its background processes were stopped; use systemd-run to keep one running")
         };
-        JobSummary { exit_code, signal, reason: reason.and_then(Message::truncated), ..self.summary(end) }
+        JobSummary { exit_code, signal, reason: reason.and_then(Message::from_str_lossy), ..self.build_summary(end) }
     }
 
     /// Collects output until the program exits, or returns what interrupted it.
-    async fn wait_for_exit(&mut self, child: &mut Child, exited: &mut Signal, capture: &mut Capture) -> Option<JobEnd> {
+    async fn wait_for_exit_or_interruption(
+        &mut self,
+        child: &mut Child,
+        exited: &mut Signal,
+        capture: &mut OutputCapture,
+    ) -> Option<JobEnd> {
         let (deadline, mut save) = (Instant::now() + self.job.limits.time, Instant::now() + SAVE_EVERY / 4);
         loop {
             tokio::select! {
@@ -207,7 +211,7 @@ impl JobProcess {
                 _ = self.stop.recv() => return Some(JobEnd::Stopped),
                 () = sleep_until(deadline) => return Some(JobEnd::TimedOut),
                 () = sleep_until(save) => {
-                    self.save_output(capture.buffer.output());
+                    self.save_output(capture.buffer.snapshot());
                     save = Instant::now() + SAVE_EVERY;
                 }
                 () = capture.drain(), if capture.pipe.is_some() => {}
@@ -216,12 +220,12 @@ impl JobProcess {
     }
 
     /// Sends TERM to the whole cgroup, then KILL. Returns whether any process was left.
-    async fn terminate_others(&self, capture: &mut Capture) -> bool {
-        let any = self.cgroup.signal_others(Some(SIGTERM));
-        self.cgroup.signal_others(Some(SIGCONT));
+    async fn terminate_remaining_processes(&self, capture: &mut OutputCapture) -> bool {
+        let any = self.cgroup.signal_remaining_processes(Some(SIGTERM));
+        self.cgroup.signal_remaining_processes(Some(SIGCONT));
         for (signal, grace) in [(None, TERM_GRACE), (Some(SIGKILL), KILL_GRACE)] {
             let deadline = Instant::now() + grace;
-            while self.cgroup.signal_others(signal) && Instant::now() < deadline {
+            while self.cgroup.signal_remaining_processes(signal) && Instant::now() < deadline {
                 let _ = tokio::join!(timeout(POLL, capture.drain()), sleep(POLL));
             }
         }
@@ -237,12 +241,12 @@ fn spawn(mut program: Command, output: PipeWriter) -> Result<Child, Failure> {
 }
 
 /// The pipe of a program's standard output and standard error, until it is closed.
-struct Capture {
+struct OutputCapture {
     pipe: Option<pipe::Receiver>,
     buffer: OutputBuffer,
 }
 
-impl Capture {
+impl OutputCapture {
     /// Reads until the pipe is closed. Cancelling it loses nothing.
     async fn drain(&mut self) {
         let mut chunk = vec![0; 64 * 1024];

@@ -6,7 +6,7 @@ use std::fs::File;
 use lucia_daemon::failure::{Failure, OrFailed as _};
 use lucia_durable::FileName;
 use lucia_proto::base::names::AccountName;
-use lucia_proto::node::agent::{LEGACY_KINDS, node_kinds};
+use lucia_proto::node::agent::{LEGACY_KINDS, node_order_kinds};
 use lucia_proto::node::queries::QueryKind;
 use lucia_proto::orders::OrderKind;
 use lucia_proto::owners::policy::Rule;
@@ -52,14 +52,14 @@ pub enum EditError {
 /// Returns the policy that staging installs by default. It allows every kind in this version that a node carries out.
 #[must_use]
 pub fn default_text() -> String {
-    QueryKind::ALL.iter().fold(text_allowing(node_kinds()) + QUERIES_HEAD, |text, query| {
-        text + &rule_line(query.as_str(), Rule::Allow) + "\n"
+    QueryKind::ALL.iter().fold(policy_text_allowing(node_order_kinds()) + QUERIES_HEAD, |text, query| {
+        text + &format_rule_line(query.as_str(), Rule::Allow) + "\n"
     })
 }
 
-fn text_allowing(kinds: impl Iterator<Item = OrderKind>) -> String {
+fn policy_text_allowing(kinds: impl Iterator<Item = OrderKind>) -> String {
     kinds.fold(HEAD.to_owned(), |text, kind| {
-        format!("{text}\n# {}\n{}\n", kind.title(), rule_line(kind.as_str(), Rule::Allow))
+        format!("{text}\n# {}\n{}\n", kind.title(), format_rule_line(kind.as_str(), Rule::Allow))
     })
 }
 
@@ -82,8 +82,8 @@ pub fn set_rule(root: &Root, kind: OrderKind, rule: Rule) -> Result<(), EditErro
         let (rules, tables) = text.split_at(format!("\n{text}").find("\n[").unwrap_or(text.len()));
         format!("{rules}{line}\n{tables}")
     };
-    set_line(root, kind.as_str(), rule, above_tables, |before| PolicyFile {
-        rules: before.rules.with(kind, rule),
+    set_rule_line(root, kind.as_str(), rule, above_tables, |before| PolicyFile {
+        rules: before.rules.with_rule(kind, rule),
         ..before
     })
 }
@@ -92,12 +92,12 @@ pub fn set_rule(root: &Root, kind: OrderKind, rule: Rule) -> Result<(), EditErro
 ///
 /// # Errors
 /// Any [`EditError`]; the file is unchanged.
-pub fn set_query(root: &Root, query: QueryKind, allowed: bool) -> Result<(), EditError> {
+pub fn set_query_allowed(root: &Root, query: QueryKind, allowed: bool) -> Result<(), EditError> {
     let in_its_table = |text: &str, line: &str| match text.split_once("[asks]\n") {
         Some((above, below)) => format!("{above}[asks]\n{line}\n{below}"),
         None => format!("{text}{QUERIES_HEAD}{line}\n"),
     };
-    set_line(root, query.as_str(), if allowed { Rule::Allow } else { Rule::Forbid }, in_its_table, |mut file| {
+    set_rule_line(root, query.as_str(), if allowed { Rule::Allow } else { Rule::Forbid }, in_its_table, |mut file| {
         file.queries.retain(|other| *other != query);
         file.logs.retain(|_| query != QueryKind::Logs);
         file.queries.extend(allowed.then_some(query));
@@ -105,24 +105,24 @@ pub fn set_query(root: &Root, query: QueryKind, allowed: bool) -> Result<(), Edi
     })
 }
 
-/// Changes the line of `key`, or has `insert` add one. Nothing is written unless the result means what is `wanted`.
-fn set_line(
+/// Changes the line of `key`, or has `insert_line` add one. Nothing is written unless the result means what is `expected_change`.
+fn set_rule_line(
     root: &Root,
     key: &str,
     rule: Rule,
-    insert: impl FnOnce(&str, &str) -> String,
-    wanted: impl FnOnce(PolicyFile) -> PolicyFile,
+    insert_line: impl FnOnce(&str, &str) -> String,
+    expected_change: impl FnOnce(PolicyFile) -> PolicyFile,
 ) -> Result<(), EditError> {
-    rewrite(root, |existing| {
-        let text = existing.unwrap_or_else(|| text_allowing(LEGACY_KINDS.into_iter()));
+    rewrite_policy_file(root, |existing| {
+        let text = existing.unwrap_or_else(|| policy_text_allowing(LEGACY_KINDS.into_iter()));
         let before = super::parse(&text)?;
         match super::restrict_to_known_kinds(before.clone()).refused {
             // Rules for a newer agent's kinds are left unchanged.
             None | Some(UnknownKinds { .. }) => {}
             Some(error) => return Err(error.into()),
         }
-        let edited = replace_rule_line(&text, key, rule, insert);
-        if super::parse(&edited).ok() != Some(wanted(before)) {
+        let edited = upsert_rule_line(&text, key, rule, insert_line);
+        if super::parse(&edited).ok() != Some(expected_change(before)) {
             return Err(Failure::new(format!("/etc/lucia/{NAME} has no plain line for {key}; edit it by hand")).into());
         }
         Ok(Some(edited))
@@ -134,16 +134,16 @@ fn set_line(
 /// # Errors
 /// Any [`EditError`]; nothing is written.
 pub fn install_default(root: &Root) -> Result<(), EditError> {
-    rewrite(root, |existing| Ok(existing.is_none().then(default_text)))
+    rewrite_policy_file(root, |existing| Ok(existing.is_none().then(default_text)))
 }
 
 /// Changes the list of local accounts that orders may give SSH keys.
 ///
 /// # Errors
 /// Any [`EditError`]; the file is unchanged.
-pub fn update_accounts(root: &Root, change: impl FnOnce(&mut BTreeSet<AccountName>)) -> Result<(), EditError> {
-    rewrite(root, |existing| {
-        let text = existing.unwrap_or_else(|| text_allowing(LEGACY_KINDS.into_iter()));
+pub fn update_local_accounts(root: &Root, change: impl FnOnce(&mut BTreeSet<AccountName>)) -> Result<(), EditError> {
+    rewrite_policy_file(root, |existing| {
+        let text = existing.unwrap_or_else(|| policy_text_allowing(LEGACY_KINDS.into_iter()));
         let mut wanted = super::parse(&text)?;
         let before = wanted.clone();
         change(&mut wanted.local_accounts);
@@ -167,29 +167,32 @@ pub fn update_accounts(root: &Root, change: impl FnOnce(&mut BTreeSet<AccountNam
     })
 }
 
-/// Replaces the file with the result of `to`, excluding other agent processes from writing it meanwhile.
-fn rewrite(root: &Root, to: impl FnOnce(Option<String>) -> Result<Option<String>, EditError>) -> Result<(), EditError> {
+/// Replaces the file with the result of `transform`, excluding other agent processes from writing it meanwhile.
+fn rewrite_policy_file(
+    root: &Root,
+    transform: impl FnOnce(Option<String>) -> Result<Option<String>, EditError>,
+) -> Result<(), EditError> {
     let dir = etc::open_settings_dir(root).or_failed(UNCHANGED)?;
     let lock = File::open(dir.path()).or_failed(UNCHANGED)?;
     lock.lock().or_failed(UNCHANGED)?;
-    let Some(text) = to(super::read_text(root)?)? else { return Ok(()) };
+    let Some(text) = transform(super::read_text(root)?)? else { return Ok(()) };
     let name = FileName::new(NAME).or_failed(UNCHANGED)?;
     Ok(dir.replace(&name, text.as_bytes(), MODE).or_failed(UNCHANGED)?)
 }
 
-fn replace_rule_line(text: &str, word: &str, rule: Rule, insert: impl FnOnce(&str, &str) -> String) -> String {
-    let (mut found, new) = (false, rule_line(word, rule));
+fn upsert_rule_line(text: &str, kind_name: &str, rule: Rule, insert_line: impl FnOnce(&str, &str) -> String) -> String {
+    let (mut found, new) = (false, format_rule_line(kind_name, rule));
     let edited = |old: &str| {
-        let value = old.split_once('=').filter(|(key, _)| key.trim().trim_matches('"') == word);
+        let value = old.split_once('=').filter(|(key, _)| key.trim().trim_matches('"') == kind_name);
         let Some((_, value)) = value else { return format!("{old}\n") };
         found = true;
         value.split_once('#').map_or_else(|| format!("{new}\n"), |(_, comment)| format!("{new} #{comment}\n"))
     };
     let out: String = text.lines().map(edited).collect();
-    if found { out } else { insert(&out, &new) }
+    if found { out } else { insert_line(&out, &new) }
 }
 
-fn rule_line(key: &str, rule: Rule) -> String {
+fn format_rule_line(key: &str, rule: Rule) -> String {
     format!("{key} = \"{}\"", rule.as_str())
 }
 
@@ -214,7 +217,7 @@ mod tests {
         scratch.put(PATH, &default_text());
         let laid = read(&scratch.root());
         assert!(laid.refused.is_none());
-        assert!(laid.in_force().all(|one| one.rule == Rule::Allow && one.from == RuleSource::File));
+        assert!(laid.rules_in_force().all(|one| one.rule == Rule::Allow && one.from == RuleSource::File));
         assert!(validate(&default_text()).is_ok());
         // A machine that joins as a running system gets the same policy, or keeps the one it has.
         std::fs::remove_file(scratch.root().join(PATH)).unwrap();
@@ -244,10 +247,10 @@ mod tests {
         // Without a file the built-in rules apply, and they still apply to whatever is not changed.
         std::fs::remove_file(scratch.root().join(PATH)).unwrap();
         set_rule(&scratch.root(), OrderKind::SshKey, Rule::Forbid).unwrap();
-        for kind in node_kinds() {
+        for kind in node_order_kinds() {
             let allowed = LEGACY_KINDS.contains(&kind) && kind != OrderKind::SshKey;
             let want = if allowed { Rule::Allow } else { Rule::Forbid };
-            assert_eq!(read(&scratch.root()).rules.rule(kind), want, "{kind:?}");
+            assert_eq!(read(&scratch.root()).rules.effective_rule(kind), want, "{kind:?}");
         }
     }
 
@@ -304,7 +307,7 @@ mod tests {
             let allows = || read(&scratch.root()).queries.contains(&QueryKind::ExecStatus);
             assert!(!allows(), "{text}");
             for allowed in [true, false] {
-                set_query(&scratch.root(), QueryKind::ExecStatus, allowed).unwrap();
+                set_query_allowed(&scratch.root(), QueryKind::ExecStatus, allowed).unwrap();
                 assert_eq!(allows(), allowed, "{text}");
             }
         }

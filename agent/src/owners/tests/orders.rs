@@ -33,7 +33,7 @@ fn hostile_orders_are_neither_executed_nor_written() {
         assert!(fixture.accounts().is_empty(), "{}", hostile.name);
         let status = fixture.status();
         let seen = status.orders.last().unwrap();
-        assert_eq!((&seen.code, seen.refused), (&signed.id().code(), Some(want)), "{}", hostile.name);
+        assert_eq!((&seen.code, seen.refused), (&signed.id().verification_code(), Some(want)), "{}", hostile.name);
         assert!(status.orders.len() <= ORDERS_SHOWN && fixture.next_report().outcomes.len() <= OUTCOMES_MAX);
         fixture.acknowledge_report();
     }
@@ -112,7 +112,7 @@ fn refused_order_stays_refused_after_the_obstacle_clears() {
                     (true, None),
                     "{code:?} {nth}"
                 );
-                assert!(!fixture.inbox.is_leaving(), "{code:?} {nth}");
+                assert!(!fixture.inbox.has_pending_exit(), "{code:?} {nth}");
             }
             if !crashed {
                 assert!(nth > 2, "{code:?}: only {nth} steps were tried");
@@ -127,7 +127,7 @@ fn refused_order_stays_refused_after_the_obstacle_clears() {
     let one = fixture.world.signed(&draft, vec![fixture.world.alice.sign(&draft)]);
     assert_eq!(fixture.deliver(&one), Some(Some(OrderCode::SecondOwnerNeeded)));
     let two = fixture.world.signed(&draft, vec![fixture.world.alice.sign(&draft), fixture.world.bob.sign(&draft)]);
-    assert_eq!((fixture.deliver(&two), fixture.inbox.is_leaving()), (Some(None), true));
+    assert_eq!((fixture.deliver(&two), fixture.inbox.has_pending_exit()), (Some(None), true));
     // A state can wait: its revision takes effect as soon as it is allowed.
     let mut fixture = InboxFixture::ready();
     fixture.scratch.put("etc/lucia/agent-policy.toml", "ssh-key = \"forbid\"\n");
@@ -227,7 +227,7 @@ fn each_node_kind_is_executed_once() {
         // After a split, this instance notifies the controller before it stops. An instance that was not kept is
         // ignored.
         let is_split = decision == Decision::Split;
-        assert_eq!((fixture.inbox.is_leaving(), fixture.inbox.exit_reason().is_none()), (is_split, is_split));
+        assert_eq!((fixture.inbox.has_pending_exit(), fixture.inbox.exit_reason().is_none()), (is_split, is_split));
         assert_eq!(fixture.deliver(&fixture.keys_order(4, 1)), None, "nothing more is taken");
         if is_split {
             fixture.acknowledge_report();
@@ -241,7 +241,7 @@ fn each_node_kind_is_executed_once() {
     let mut fixture = InboxFixture::ready();
     let removal = fixture.world.order(OrderKind::RemoveIdentity);
     assert_eq!(fixture.deliver(&removal), Some(None));
-    assert!(fixture.inbox.is_leaving() && fixture.inbox.exit_reason().is_none(), "the last word is not said yet");
+    assert!(fixture.inbox.has_pending_exit() && fixture.inbox.exit_reason().is_none(), "the last word is not said yet");
     fixture.restart();
     assert_eq!((fixture.outcome(&removal), fixture.inbox.exit_reason()), (Some(None), None));
     assert_eq!(fixture.deliver(&fixture.keys_order(4, 1)), None, "nothing more is taken");
@@ -313,7 +313,7 @@ fn crash_neither_loses_nor_repeats_an_order() {
             let key_count = if taken && name == "keys" { 2 } else { 1 };
             assert_eq!(fixture.accounts(), [("alice".to_owned(), key_count)], "{name} {nth}");
             let acts = |fixture: &InboxFixture| {
-                (fixture.accounts(), fixture.inbox.exit_reason().is_some(), fixture.inbox.is_leaving())
+                (fixture.accounts(), fixture.inbox.exit_reason().is_some(), fixture.inbox.has_pending_exit())
             };
             let before = acts(&fixture);
             fixture.refresh_worker_time();
@@ -347,7 +347,11 @@ fn crash_leaves_the_old_or_the_new_roster() {
         assert!(matches!(fixture.next_report().roster_version, 0 | 5), "step {nth}");
         assert!(fixture.inbox.record.is_some(), "step {nth}: no record was lost, there was none");
         fixture.make_ready();
-        assert_eq!((fixture.next_report().roster_version, fixture.inbox.keys().is_partial), (5, false), "step {nth}");
+        assert_eq!(
+            (fixture.next_report().roster_version, fixture.inbox.ordered_ssh_keys().is_partial),
+            (5, false),
+            "step {nth}"
+        );
         assert_eq!(fixture.deliver(&fixture.keys_order(4, 1)), Some(None), "step {nth}");
         if !crashed {
             assert!(nth > 10, "only {nth} steps were tried");
@@ -416,12 +420,15 @@ fn lost_record_restarts_and_refuses_earlier_orders() {
         for old in [&first, &second, &fixture.clone_order(Decision::Split, None)] {
             assert_eq!(fixture.deliver(old), Some(Some(OrderCode::BeforeMemory)), "{how}");
         }
-        assert!(fixture.accounts().is_empty() && fixture.inbox.keys().is_partial, "{how}: nothing that is there goes");
+        assert!(
+            fixture.accounts().is_empty() && fixture.inbox.ordered_ssh_keys().is_partial,
+            "{how}: nothing that is there goes"
+        );
         let again = fixture.keys_order_at(6, 1, NOW.plus(HOUR));
         assert_eq!(fixture.deliver(&again), Some(None), "{how}");
         fixture.restart();
         assert_eq!(fixture.accounts(), [("alice".to_owned(), 1)], "{how}");
-        assert!(fixture.inbox.keys().is_partial, "{how}: whom else they had given keys is not known again");
+        assert!(fixture.inbox.ordered_ssh_keys().is_partial, "{how}: whom else they had given keys is not known again");
     }
     // A node that has never received an order accepts a state that was signed long before it arrived.
     let mut fixture = InboxFixture::ready();
@@ -439,8 +446,8 @@ fn tampered_order_on_disk_grants_no_keys() {
     let line = crate::keys::tests::key_line(0);
     let other = crate::keys::tests::key_line(1);
     assert!(text.contains(&line));
-    assert!(!fixture.inbox.keys().is_partial);
+    assert!(!fixture.inbox.ordered_ssh_keys().is_partial);
     fixture.state.replace(StateFile::Orders, text.replace(&line, &other).as_bytes()).unwrap();
     fixture.restart();
-    assert!(fixture.accounts().is_empty() && fixture.inbox.keys().is_partial);
+    assert!(fixture.accounts().is_empty() && fixture.inbox.ordered_ssh_keys().is_partial);
 }

@@ -171,17 +171,17 @@ fn enrollment_roster_is_stored_unless_older() {
     let first = fixture.world.roster.clone();
     fixture.world.change_roster(|roster| roster.owners.truncate(1));
     let second = fixture.world.roster.clone();
-    fixture.inbox.accept_enrollment(&fixture.state, None, Some(second.clone())).unwrap();
+    fixture.inbox.accept_bundle_and_roster(&fixture.state, None, Some(second.clone())).unwrap();
     assert_eq!(fixture.next_report().roster_version, 6);
     let before = fixture.state_files();
     for roster in [first, second] {
-        fixture.inbox.accept_enrollment(&fixture.state, Some(&fixture.world.bundle), Some(roster)).unwrap();
+        fixture.inbox.accept_bundle_and_roster(&fixture.state, Some(&fixture.world.bundle), Some(roster)).unwrap();
         assert_eq!((fixture.next_report().roster_version, fixture.state_files() == before), (6, true));
     }
     // An answer that was in flight when a newer bundle arrived does not replace that bundle anywhere.
     let newer = fixture.world.ca.signed_bundle(4, NOW);
     fixture.offer(OrdersReply { bundle: Some(newer.clone()), ..OrdersReply::default() });
-    fixture.inbox.accept_enrollment(&fixture.state, Some(&fixture.world.bundle), None).unwrap();
+    fixture.inbox.accept_bundle_and_roster(&fixture.state, Some(&fixture.world.bundle), None).unwrap();
     assert_eq!(fixture.next_report().bundle_version, 4);
     assert_eq!(fixture.state_files()["bundle.json"], serde_json::to_vec(&newer).unwrap());
 }
@@ -226,7 +226,7 @@ fn enrollment_roster_is_checked_against_the_newest_bundle() {
     let before = fixture.state_files();
     fixture.world.change_roster(|roster| roster.owners.truncate(1));
     let formers = fixture.world.roster.clone();
-    fixture.inbox.accept_enrollment(&fixture.state, Some(&fixture.world.bundle), Some(formers)).unwrap();
+    fixture.inbox.accept_bundle_and_roster(&fixture.state, Some(&fixture.world.bundle), Some(formers)).unwrap();
     assert_eq!((fixture.next_report().roster_version, fixture.status().owners.len()), (5, 2));
     assert_eq!(fixture.state_files(), before);
 }
@@ -303,10 +303,10 @@ fn removed_owners_order_is_refused_within_a_day() {
 #[test]
 fn ordered_keys_depend_only_on_the_record() {
     let mut fixture = InboxFixture::new();
-    assert_eq!(*fixture.inbox.keys(), OrderedKeys::none(), "nobody ordered any");
+    assert_eq!(*fixture.inbox.ordered_ssh_keys(), OrderedKeys::none(), "nobody ordered any");
     fixture.refresh_worker_time();
     fixture.restart();
-    assert_eq!(*fixture.inbox.keys(), OrderedKeys::none(), "nor since the worker spoke of a roster");
+    assert_eq!(*fixture.inbox.ordered_ssh_keys(), OrderedKeys::none(), "nor since the worker spoke of a roster");
     for (lost, is_lost) in [("roster.json", false), ("orders.json", true), ("bundle.json", false)] {
         for how in ["gone", "broken"] {
             let mut fixture = InboxFixture::ready();
@@ -318,14 +318,14 @@ fn ordered_keys_depend_only_on_the_record() {
                 fixture.overwrite_state_file(lost, b"{")
             }
             fixture.restart();
-            assert_eq!(fixture.inbox.keys().is_partial, is_lost, "{lost} {how}");
+            assert_eq!(fixture.inbox.ordered_ssh_keys().is_partial, is_lost, "{lost} {how}");
             assert_eq!(fixture.accounts().len(), usize::from(!is_lost), "{lost} {how}");
         }
     }
     // Without a roster there is no sign of a lost record, and no owner who could have ordered anything.
     let mut fixture = InboxFixture::new();
     fixture.restart();
-    assert_eq!(*fixture.inbox.keys(), OrderedKeys::none());
+    assert_eq!(*fixture.inbox.ordered_ssh_keys(), OrderedKeys::none());
     // Removing an owner does not remove any SSH keys.
     let mut fixture = InboxFixture::ready();
     fixture.deliver(&fixture.keys_order(4, 2));

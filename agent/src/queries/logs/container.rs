@@ -54,7 +54,7 @@ async fn read_stream<'a>(
     tail: Option<usize>,
 ) -> Result<LogReader<'a>, Failure> {
     let mut reader = LogReader::new(query, container.id.as_str(), container.config.tty);
-    let mut body = engine.stream_log(container, tail, reader.since(query)).await?;
+    let mut body = engine.stream_log(container, tail, reader.stream_start_nanos(query)).await?;
     let position = Some(reader.latest);
     // If the tail begins at the position's very time, only its length says whether it reached back far enough.
     while (!reader.is_full || reader.first == position)
@@ -116,7 +116,7 @@ impl<'a> LogReader<'a> {
     }
 
     /// Returns the time, in nanoseconds, from which the engine must send the log.
-    pub(super) fn since(&self, query: &Logs) -> u64 {
+    pub(super) fn stream_start_nanos(&self, query: &Logs) -> u64 {
         let requested = query.since.map_or(0, |since| since.secs().saturating_mul(SECOND));
         (if self.latest > 0 { self.begun } else { requested }).saturating_sub(REORDER_WINDOW)
     }
@@ -150,20 +150,23 @@ impl<'a> LogReader<'a> {
         Ok(())
     }
 
-    fn push_line(&mut self, at: u64, line: &LogEntry) {
-        if self.skip > 0 && at <= self.latest {
-            self.skip -= usize::from(at == self.latest || self.skip < self.count);
+    fn push_line(&mut self, timestamp_nanos: u64, line: &LogEntry) {
+        if self.skip > 0 && timestamp_nanos <= self.latest {
+            self.skip -= usize::from(timestamp_nanos == self.latest || self.skip < self.count);
             return;
         }
         // The line at the position was rotated away.
         self.page.restarted |= self.skip > 0 && self.skip == self.count;
         self.skip = 0;
-        self.is_full = self.is_full || !self.page.push(at / SECOND, line);
+        self.is_full = self.is_full || !self.page.try_push(timestamp_nanos / SECOND, line);
         if !self.is_full {
-            let begun = if at > self.latest { at } else { self.begun };
+            let begun = if timestamp_nanos > self.latest { timestamp_nanos } else { self.begun };
             self.begun = self.open.iter().flatten().map(|(began, _)| *began).fold(begun, u64::min);
-            (self.latest, self.count) =
-                if at > self.latest { (at, 1) } else { (self.latest, self.count.saturating_add(1)) };
+            (self.latest, self.count) = if timestamp_nanos > self.latest {
+                (timestamp_nanos, 1)
+            } else {
+                (self.latest, self.count.saturating_add(1))
+            };
         }
     }
 

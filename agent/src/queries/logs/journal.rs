@@ -52,8 +52,8 @@ fn parse_entries(mut export: &[u8]) -> Vec<JournalEntry<'_>> {
     entries
 }
 
-fn split_at_byte(bytes: &[u8], at: u8) -> (&[u8], &[u8]) {
-    let mut parts = bytes.splitn(2, |byte| *byte == at);
+fn split_at_byte(bytes: &[u8], delimiter: u8) -> (&[u8], &[u8]) {
+    let mut parts = bytes.splitn(2, |byte| *byte == delimiter);
     (parts.next().unwrap_or_default(), parts.next().unwrap_or_default())
 }
 
@@ -77,7 +77,7 @@ pub(super) fn build_page(query: &Logs, export: &[u8]) -> Result<LogPage, Failure
         Some(cursor) if entries.first().is_some_and(|first| first.cursor == cursor) => drop(entries.remove(0)),
         Some(_) => page.restarted = !entries.is_empty(),
     }
-    let taken = entries.iter().take_while(|entry| page.push(entry.at, &entry.message)).count();
+    let taken = entries.iter().take_while(|entry| page.try_push(entry.at, &entry.message)).count();
     page.more |= is_cut && taken == entries.len();
     match entries.iter().take(taken).next_back() {
         Some(last) if last.message.length >= JOURNAL_BYTES_MAX / 4 => page.finish(&cursor_after(last.cursor)),

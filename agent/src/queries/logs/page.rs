@@ -29,7 +29,7 @@ impl LogEntry {
     }
 
     /// Returns the lines as they are sent, without the timestamp.
-    fn lines(&self) -> (Vec<u8>, usize) {
+    fn render_text_and_line_count(&self) -> (Vec<u8>, usize) {
         let (mut text, mut lines, mut used) = (Vec::new(), 0, 0);
         for line in
             self.content.strip_suffix(b"\n").unwrap_or(&self.content).split(|byte| *byte == b'\n').take(ENTRY_LINES_MAX)
@@ -68,14 +68,14 @@ impl<'a> PageBuilder<'a> {
     }
 
     /// Adds the next entry. Returns false if it belongs in a later answer or in no answer.
-    pub(super) fn push(&mut self, at: u64, entry: &LogEntry) -> bool {
-        if self.query.until.is_some_and(|until| at > until.secs()) {
+    pub(super) fn try_push(&mut self, timestamp_secs: u64, entry: &LogEntry) -> bool {
+        if self.query.until.is_some_and(|until| timestamp_secs > until.secs()) {
             return false;
         }
-        if self.query.since.is_some_and(|since| at < since.secs()) {
+        if self.query.since.is_some_and(|since| timestamp_secs < since.secs()) {
             return true;
         }
-        let (text, lines) = entry.lines();
+        let (text, lines) = entry.render_text_and_line_count();
         let has_room = |page: &Self| {
             page.bytes + text.len() + TIME_MAX <= LOG_BYTES_MAX && page.lines + lines <= page.query.lines.get()
         };
@@ -86,15 +86,15 @@ impl<'a> PageBuilder<'a> {
             }
             self.drop_oldest();
         }
-        self.bytes += text.len() + time_bytes(at, self.entries.back());
+        self.bytes += text.len() + timestamp_overhead_bytes(timestamp_secs, self.entries.back());
         self.lines += lines;
-        self.entries.push_back(PageEntry { at, text, lines });
+        self.entries.push_back(PageEntry { at: timestamp_secs, text, lines });
         true
     }
 
     fn drop_oldest(&mut self) {
         if let Some(PageEntry { at, text, lines }) = self.entries.pop_front() {
-            self.bytes -= text.len() + time_bytes(at, self.entries.front());
+            self.bytes -= text.len() + timestamp_overhead_bytes(at, self.entries.front());
             self.lines -= lines;
         }
     }
@@ -113,6 +113,6 @@ impl<'a> PageBuilder<'a> {
 }
 
 /// Adjacent entries from the same second share a timestamp.
-fn time_bytes(at: u64, neighbour: Option<&PageEntry>) -> usize {
-    if neighbour.is_some_and(|other| other.at == at) { 0 } else { TIME_MAX }
+fn timestamp_overhead_bytes(timestamp_secs: u64, adjacent_entry: Option<&PageEntry>) -> usize {
+    if adjacent_entry.is_some_and(|other| other.at == timestamp_secs) { 0 } else { TIME_MAX }
 }

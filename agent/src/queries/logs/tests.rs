@@ -21,7 +21,7 @@ fn container_page(members: &Value, id: &str, tty: bool, log: &[(u8, u32, String)
     let mut reader = LogReader::new(&query, id, tty);
     // The engine sends everything after the first entry that is recent enough.
     let second = "2026-12-25T10:00:00Z".parse::<lucia_proto::base::time::UnixTime>().unwrap().secs();
-    let since = reader.since(&query).saturating_sub(second * 1_000_000_000);
+    let since = reader.stream_start_nanos(&query).saturating_sub(second * 1_000_000_000);
     for (stream, nanos, text) in log.iter().skip_while(|(_, nanos, _)| u64::from(*nanos) < since) {
         let entry = format!("2026-12-25T10:00:00.{nanos:09}Z {text}");
         let head = [[*stream, 0, 0, 0], u32::try_from(entry.len()).unwrap().to_be_bytes()].concat();

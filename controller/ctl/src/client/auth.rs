@@ -14,27 +14,27 @@ use super::{Call, HttpReply, OwnerIdentity};
 use crate::call_error::CallError;
 use crate::keys::owner_key::OwnerKeyError;
 use crate::keys::passphrase::KeyPurpose;
-use crate::keys::session_file::{SessionFileError, SessionKey, is_opted_out};
-use crate::keys::signer::key_call_error;
-use crate::output::note;
+use crate::keys::session_file::{SessionFileError, SessionKey, are_sessions_disabled};
+use crate::keys::signer::key_problem_to_call_error;
+use crate::output::print_note;
 use crate::problem::Failure;
 
 impl OwnerIdentity {
     pub(super) async fn send_authorized(&self, call: &Call) -> Result<HttpReply, CallError> {
-        let Some(needed) = call.row.read_scope(call.body.as_bytes()) else {
+        let Some(needed) = call.row.required_read_scope(call.body.as_bytes()) else {
             return self.send_with_owner_key(call).await;
         };
         // The loop terminates: a refused session is dropped, and a run starts at most one.
-        while let Some(session) = self.session().await? {
+        while let Some(session) = self.get_or_start_session().await? {
             if session.scope < needed {
-                self.suggest_log_session();
+                self.suggest_session_with_logs();
                 break;
             }
             let answer = self.send_with_session(call, &session).await?;
-            if answer.is_refused(Code::ActorRequired) {
-                self.drop_session(&session).await;
+            if answer.is_refused_with(Code::ActorRequired) {
+                self.forget_session(&session).await;
             } else if session.scope == ReadScope::Fleet
-                && answer.is_refused(Code::RoleRequired)
+                && answer.is_refused_with(Code::RoleRequired)
                 && call.row == PeopleCall::Draft
             {
                 // Only the controller knows that this order holds a script.
@@ -48,8 +48,9 @@ impl OwnerIdentity {
 
     async fn send_with_owner_key(&self, call: &Call) -> Result<HttpReply, CallError> {
         // Unlock before fetching the challenge, which would expire during the prompt.
-        let is_read = call.row == PeopleCall::StartReadOnly || call.row.read_scope(call.body.as_bytes()).is_some();
-        self.key.unlock(if is_read { KeyPurpose::SignIn } else { KeyPurpose::Change })?;
+        let is_sign_in = matches!(call.row, PeopleCall::StartReadOnly | PeopleCall::OpenWindow)
+            || call.row.required_read_scope(call.body.as_bytes()).is_some();
+        self.key.unlock(if is_sign_in { KeyPurpose::SignIn } else { KeyPurpose::Change })?;
         self.send_signed(call, self.id(), &self.key).await
     }
 
@@ -59,14 +60,14 @@ impl OwnerIdentity {
     }
 
     /// Returns the session. Starts one if needed and if that would spare the user prompts.
-    async fn session(&self) -> Result<Option<Arc<SessionKey>>, CallError> {
+    async fn get_or_start_session(&self) -> Result<Option<Arc<SessionKey>>, CallError> {
         let mut state = self.read_only.lock().await;
         let starts = state.key.is_none()
             && std::mem::take(&mut state.may_start)
             && io::stderr().is_terminal()
-            && !is_opted_out()
-            && self.key.is_interactive()
-            && state.file.path().is_ok();
+            && !are_sessions_disabled()
+            && self.key.needs_user_interaction()
+            && state.file.ensure_dir_and_get_path().is_ok();
         if !starts {
             return Ok(state.key.clone());
         }
@@ -76,7 +77,7 @@ impl OwnerIdentity {
             started => started?,
         };
         if state.file.write(&session).is_ok() {
-            note(&format!(
+            print_note(&format!(
                 "Started a read-only session: commands that only read will not ask for your key for {}. End it with \
                  luciactl account logout, or set LUCIACTL_NO_SESSION=1 to turn sessions off.",
                 format_duration(view.expires_at.since(view.since))
@@ -87,7 +88,7 @@ impl OwnerIdentity {
     }
 
     async fn register_session(&self, scope: ReadScope) -> Result<(SessionKey, ReadOnlyView), CallError> {
-        let key = random::key().map_err(|error| key_call_error(&OwnerKeyError::from(error)))?;
+        let key = random::key().map_err(|error| key_problem_to_call_error(&OwnerKeyError::from(error)))?;
         let form = ReadOnlyForm { public_key_pem: key.public().to_pem(), scope };
         let view = self
             .send_with_owner_key(&Call::new(PeopleCall::StartReadOnly, &"", "")?.with_body(&form)?)
@@ -96,39 +97,39 @@ impl OwnerIdentity {
         Ok((SessionKey { key, scope, owner_key: self.key.public().clone() }, view))
     }
 
-    async fn drop_session(&self, session: &SessionKey) {
+    async fn forget_session(&self, session: &SessionKey) {
         let mut state = self.read_only.lock().await;
         state.key = None;
         // Otherwise a command that is still running would undo a logout without anyone being asked.
         state.may_start &= !self.key.is_unlocked();
         // The key is worthless by now.
-        let _ = state.file.remove(session);
+        let _ = state.file.remove_if_unchanged(session);
     }
 
-    fn suggest_log_session(&self) {
+    fn suggest_session_with_logs(&self) {
         static PRINTED: Once = Once::new();
-        let will_ask = self.key.is_interactive() && (!self.key.is_unlocked() || self.key.is_in_agent());
+        let will_ask = self.key.needs_user_interaction() && (!self.key.is_unlocked() || self.key.is_in_ssh_agent());
         if will_ask && io::stderr().is_terminal() {
             let text = "Logs, scripts and job results need your owner key. To read them without it: luciactl account session start --with-logs";
-            PRINTED.call_once(|| note(text));
+            PRINTED.call_once(|| print_note(text));
         }
     }
 
     /// Starts a session as the first read of a command would, once the key is in the roster.
-    pub(crate) async fn offer_session(&self) {
+    pub(crate) async fn try_auto_start_session(&self) {
         self.read_only.lock().await.may_start = true;
         // The next command tries again.
-        let _ = self.session().await;
+        let _ = self.get_or_start_session().await;
     }
 
     /// Starts a session on request, and ends the one that it replaces.
     pub(crate) async fn start_session(&self, scope: ReadScope) -> Result<ReadOnlyView, Failure> {
-        if is_opted_out() {
+        if are_sessions_disabled() {
             return Err(SessionFileError::OptedOut.into());
         }
         let mut state = self.read_only.lock().await;
-        state.file.path()?;
-        let (session, view) = self.register_session(scope).await.map_err(CallError::or_too_old)?;
+        state.file.ensure_dir_and_get_path()?;
+        let (session, view) = self.register_session(scope).await.map_err(CallError::map_not_found_to_old_controller)?;
         if let Some(former) = state.file.read().map(|loaded| loaded.session) {
             self.end_session(&former).await?;
         }
@@ -141,6 +142,6 @@ impl OwnerIdentity {
     pub(crate) async fn end_session(&self, session: &SessionKey) -> Result<(), CallError> {
         let code = session.key.public().fingerprint().verification_code();
         let answer = self.send_with_session(&Call::new(PeopleCall::EndSession, &code, "")?, session).await?;
-        if answer.is_refused(Code::ActorRequired) { Ok(()) } else { answer.check_status() }
+        if answer.is_refused_with(Code::ActorRequired) { Ok(()) } else { answer.check_status() }
     }
 }

@@ -24,8 +24,8 @@ use super::onboarding::push_inventory;
 use crate::client::{Client, OwnerIdentity};
 use crate::orders::fingerprint;
 use crate::orders::sign;
-use crate::output::text::time_left;
-use crate::output::{TerminalError, note, prompt, write_stderr};
+use crate::output::text::format_time_left;
+use crate::output::{TerminalError, print_note, prompt, write_stderr};
 use crate::problem::{FAILED, Failure, USAGE, problems};
 use crate::roster;
 use crate::select::find::FindError;
@@ -80,30 +80,34 @@ struct ComparedMachine {
     form: ApproveForm,
 }
 
-pub(super) async fn approve(session: &Session, args: ApproveArgs) -> Result<(), Failure> {
+pub(super) async fn approve_machines(session: &Session, args: ApproveArgs) -> Result<(), Failure> {
     if let Some(machine) = args.machine {
-        return super::approve::approve(session, machine).await;
+        return super::approve::approve_machine(session, machine).await;
     }
     let client = &session.client;
-    let me = session.owner("luciactl machines approve")?;
+    let me = session.require_owner("luciactl machines approve")?;
     if !io::stdin().is_terminal() {
         return Err(AdmissionsError::NoTerminal.into());
     }
-    if roster::require_signer(client, me, &[OrderKind::Admit]).await?.policy().rule(OrderKind::Admit) == Rule::TwoOwners
+    if roster::require_signing_permission(client, me, &[OrderKind::Admit])
+        .await?
+        .policy()
+        .effective_rule(OrderKind::Admit)
+        == Rule::TwoOwners
     {
-        note("A second owner must sign each admission as well: luciactl orders, then luciactl sign CODE.");
+        print_note("A second owner must sign each admission as well: luciactl orders, then luciactl sign CODE.");
     }
     let _: OnboardingView = client.post(PeopleCall::OpenWindow, &"", &OpenWindow { minutes: args.minutes }).await?;
-    note("The discovery window is open. On each server, run as root:");
+    print_note("The discovery window is open. On each server, run as root:");
     // Not wrapped, so that it can be pasted.
-    write_stderr(&[format!("\n  {}\n", me.join_line())])?;
-    note("Waiting for machines. Press Ctrl-C to stop.");
+    write_stderr(&[format!("\n  {}\n", me.join_command())])?;
+    print_note("Waiting for machines. Press Ctrl-C to stop.");
     let view = admit_waiting_machines(client, me).await?;
     session.out.print(&view, || {
         let window = view.window_expires_at.map(|until| {
             format!(
                 "The window stays open for {}. To close it: luciactl machines window close\n",
-                time_left(view.server_time, until)
+                format_time_left(view.server_time, until)
             )
         });
         format!("No other machine is waiting. To see your nodes: luciactl nodes\n{}", window.unwrap_or_default())
@@ -119,9 +123,9 @@ async fn admit_waiting_machines(client: &Client, me: &OwnerIdentity) -> Result<O
             matches!(NextStep::for_machine(machine, view.server_time), NextStep::CompareFingerprint(_))
         };
         let waiting: Vec<_> = view.machines.iter().filter(waits).collect();
-        if !crowded && is_crowded(&waiting) {
+        if !crowded && is_any_source_at_limit(&waiting) {
             crowded = true;
-            note(
+            print_note(
                 "\nMany machines share one address or network. More may appear once these are signed, so this \
                  command will wait briefly before exiting.",
             );
@@ -131,13 +135,15 @@ async fn admit_waiting_machines(client: &Client, me: &OwnerIdentity) -> Result<O
             seen.insert(machine.node_id.clone());
             let Some(system) = machine.inventory.system.as_ref().filter(|_| machine.running) else {
                 let code = &machine.verification_code;
-                note(&format!("Skipping {code}, which did not run join. luciactl machines shows how to approve it."));
+                print_note(&format!(
+                    "Skipping {code}, which did not run join. luciactl machines shows how to approve it."
+                ));
                 continue;
             };
-            batch.extend(compare_machine(client, machine, &system.requested_name, &batch).await?);
+            batch.extend(prompt_to_verify_machine(client, machine, &system.requested_name, &batch).await?);
             last_act = Some(Instant::now());
         } else if !batch.is_empty() {
-            failed += sign_all(client, me, &std::mem::take(&mut batch)).await?;
+            failed += sign_batch_counting_failures(client, me, &std::mem::take(&mut batch)).await?;
             last_act = Some(Instant::now());
         } else if last_act.is_some_and(|at| !crowded || at.elapsed() >= STRAGGLER_WAIT) {
             return if failed == 0 { Ok(view) } else { Err(AdmissionsError::Incomplete(failed).into()) };
@@ -151,7 +157,7 @@ async fn admit_waiting_machines(client: &Client, me: &OwnerIdentity) -> Result<O
 
 /// Returns whether the controller is currently rejecting further machines from some source (an IPv4 address or an IPv6
 /// /64).
-fn is_crowded(waiting: &[&MachineView]) -> bool {
+fn is_any_source_at_limit(waiting: &[&MachineView]) -> bool {
     let mut counts = BTreeMap::<u128, usize>::new();
     for address in waiting.iter().filter_map(|machine| machine.address) {
         let source = match address {
@@ -164,7 +170,7 @@ fn is_crowded(waiting: &[&MachineView]) -> bool {
 }
 
 /// Shows one machine and asks for its fingerprint. Returns `None` if it is skipped.
-async fn compare_machine(
+async fn prompt_to_verify_machine(
     client: &Client,
     machine: &MachineView,
     name: &Hostname,
@@ -172,18 +178,18 @@ async fn compare_machine(
 ) -> Result<Option<ComparedMachine>, Failure> {
     let mut text = format!("\n{name} ({}) asks to join.\n", machine.verification_code);
     push_inventory(&mut text, machine);
-    note(text.trim_end());
+    print_note(text.trim_end());
     let rename = "To give it another name, run lucia-node-agent join on it again with --name NAME.";
     if batch.iter().any(|other| other.form.hostname == *name) {
-        note(&format!("Skipped: you have just compared another machine called {name}. {rename}"));
+        print_note(&format!("Skipped: you have just compared another machine called {name}. {rename}"));
         return Ok(None);
     }
     let Some(fingerprint) = prompt_matching_fingerprint(machine, name)? else { return Ok(None) };
-    let name_owner = node_with_name(client, name).await?.filter(|(id, _)| *id != machine.node_id);
+    let name_owner = find_node_to_replace(client, name).await?.filter(|(id, _)| *id != machine.node_id);
     if let Some((_, consequence)) = &name_owner {
-        note(&format!("The name {name} is taken. If you replace its node with this machine:\n{consequence}"));
+        print_note(&format!("The name {name} is taken. If you replace its node with this machine:\n{consequence}"));
         if !prompt_yes_no(&format!("Type yes to replace {name} (Enter to skip): "), "yes", "")? {
-            note(&format!("Skipped. {rename}"));
+            print_note(&format!("Skipped. {rename}"));
             return Ok(None);
         }
     }
@@ -194,52 +200,58 @@ async fn compare_machine(
 
 fn prompt_matching_fingerprint(machine: &MachineView, name: &Hostname) -> Result<Option<Fingerprint>, Failure> {
     loop {
-        let text =
-            fingerprint::prompt_digits(&format!("Fingerprint from {name}'s own screen (Enter to skip): "), false)?;
+        let text = fingerprint::prompt_fingerprint_digits(
+            &format!("Fingerprint from {name}'s own screen (Enter to skip): "),
+            false,
+        )?;
         let Some(text) = text.filter(|text| !text.trim().is_empty()) else { return Ok(None) };
         match fingerprint::parse(&text) {
             Ok(typed) if typed == machine.fingerprint => {
-                note("The fingerprint matches.");
+                print_note("The fingerprint matches.");
                 return Ok(Some(typed));
             }
-            Ok(_) => note(&format!(
+            Ok(_) => print_note(&format!(
                 "That is not this machine's fingerprint. If you typed it correctly, another machine is posing as {name}: \
                  skip it, then run luciactl machines reject {}",
                 machine.verification_code
             )),
-            Err(why) => note(&format!("Try again: {why}.")),
+            Err(why) => print_note(&format!("Try again: {why}.")),
         }
     }
 }
 
 /// Returns the node that has `name` according to the controller, and what replacing it means. The worker refuses an
 /// admission that replaces a node of another name, so a false answer cannot bar an unrelated node.
-async fn node_with_name(client: &Client, name: &Hostname) -> Result<Option<(NodeId, String)>, Failure> {
+async fn find_node_to_replace(client: &Client, name: &Hostname) -> Result<Option<(NodeId, String)>, Failure> {
     match find_replaced_node(client, name.as_str()).await {
         Err(failure) if matches!(failure.downcast_ref(), Some(FindError::NoNode(_))) => Ok(None),
         found => found.map(Some),
     }
 }
 
-/// Asks until the answer is `yes` or `no`, so that a typo does not discard what was compared. End of input means no.
-fn prompt_yes_no(question: &str, yes: &str, no: &str) -> Result<bool, TerminalError> {
+/// Asks until the answer is `yes_word` or `no_word`, so that a typo does not discard what was compared. End of input means no.
+fn prompt_yes_no(question: &str, yes_word: &str, no_word: &str) -> Result<bool, TerminalError> {
     loop {
         let line = prompt(question, false)?.unwrap_or_default();
-        if line.is_empty() || [yes, no].contains(&line.trim()) {
-            return Ok(line.trim() == yes);
+        if line.is_empty() || [yes_word, no_word].contains(&line.trim()) {
+            return Ok(line.trim() == yes_word);
         }
     }
 }
 
 /// Shows every order, asks once, and returns how many admissions failed.
-async fn sign_all(client: &Client, me: &OwnerIdentity, batch: &[ComparedMachine]) -> Result<usize, Failure> {
+async fn sign_batch_counting_failures(
+    client: &Client,
+    me: &OwnerIdentity,
+    batch: &[ComparedMachine],
+) -> Result<usize, Failure> {
     // Drafted together, so that they normally share their validity period.
     let order = |ComparedMachine { fingerprint, form }: &ComparedMachine| {
         draft_admission(me, *fingerprint, form.hostname.clone(), form.replaces.clone())
     };
     let orders = batch.iter().map(order).collect::<Result<Vec<_>, _>>()?;
     if let [order] = orders.as_slice() {
-        note("");
+        print_note("");
         sign::show_order(client, me, order, &[], false).await?;
     } else {
         sign::show_admissions(me, &orders)?;
@@ -248,22 +260,25 @@ async fn sign_all(client: &Client, me: &OwnerIdentity, batch: &[ComparedMachine]
         format!("{}{}", form.hostname, if form.replaces.is_some() { " (replacing its old key)" } else { "" })
     };
     let names: Vec<_> = batch.iter().map(name).collect();
-    note(&format!("\nYou are signing exactly the text above. It admits {}. Nothing is erased.", names.join(", ")));
+    print_note(&format!(
+        "\nYou are signing exactly the text above. It admits {}. Nothing is erased.",
+        names.join(", ")
+    ));
     if !prompt_yes_no("Type yes to sign, or no to stop: ", "yes", "no")? {
         return Err(TerminalError::NotConfirmed.into());
     }
     let mut failed = 0;
     for (machine, order) in batch.iter().zip(&orders) {
-        let outcome = admit(client, me, machine, order).await.unwrap_or_else(|failure| {
+        let outcome = approve_and_admit(client, me, machine, order).await.unwrap_or_else(|failure| {
             failed += 1;
             failure.message()
         });
-        note(&format!("{}: {outcome}", machine.form.hostname));
+        print_note(&format!("{}: {outcome}", machine.form.hostname));
     }
     Ok(failed)
 }
 
-async fn admit(
+async fn approve_and_admit(
     client: &Client,
     me: &OwnerIdentity,
     machine: &ComparedMachine,

@@ -4,7 +4,7 @@ use clap::Args;
 use lucia_people::agents::AgentLine;
 use lucia_proto::base::text::escape;
 
-use crate::output::table::{PrintedRow, Tone, listing, plain};
+use crate::output::table::{PrintedRow, Tone, plain_cell, render_table_or_message};
 use crate::problem::Failure;
 use crate::session::Session;
 
@@ -13,15 +13,17 @@ use crate::session::Session;
 #[command(after_help = "Examples:\n  luciactl nodes agents\n  luciactl nodes agents --json")]
 pub(crate) struct Agents;
 
-pub(super) async fn list(session: &Session, _: Agents) -> Result<(), Failure> {
-    let agents = session.client.agents().await?;
+pub(super) async fn list_agents(session: &Session, _: Agents) -> Result<(), Failure> {
+    let agents = session.client.fetch_agents().await?;
     let empty = "No agents to show: no node has sent a heartbeat yet.";
     let heading = ["HOSTNAME", "AGENT", "NOT CARRIED OUT"];
-    session.out.print(&agents, || listing(&heading, agents.iter().map(row), empty, session.out.screen))
+    session
+        .out
+        .print(&agents, || render_table_or_message(&heading, agents.iter().map(agent_row), empty, session.out.screen))
 }
 
-fn row(agent: &AgentLine) -> PrintedRow {
+fn agent_row(agent: &AgentLine) -> PrintedRow {
     let obstacles = agent.describe_obstacles();
-    let obstacles = if obstacles.is_empty() { plain("-") } else { (obstacles.join(". "), Tone::Attention) };
-    vec![plain(&agent.hostname), plain(escape(&agent.describe_version())), obstacles]
+    let obstacles = if obstacles.is_empty() { plain_cell("-") } else { (obstacles.join(". "), Tone::Attention) };
+    vec![plain_cell(&agent.hostname), plain_cell(escape(&agent.describe_version())), obstacles]
 }

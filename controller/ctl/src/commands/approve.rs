@@ -20,7 +20,7 @@ use crate::orders::fingerprint::{self, FingerprintError};
 use crate::orders::order;
 use crate::orders::sign;
 use crate::orders::verified_names::ResolvedNode;
-use crate::output::{confirm, note};
+use crate::output::{confirm, print_note};
 use crate::problem::{FAILED, Failure, problems};
 use crate::roster;
 use crate::select::find::{self, FindError, find_node_or_machine, machine_by_code};
@@ -82,18 +82,18 @@ pub(crate) struct Approve {
     erase: Option<String>,
 }
 
-pub(super) async fn approve(session: &Session, args: Approve) -> Result<(), Failure> {
+pub(super) async fn approve_machine(session: &Session, args: Approve) -> Result<(), Failure> {
     let client = &session.client;
     if let Some(me) = client.identity() {
-        roster::require_signer(client, me, &[OrderKind::Admit]).await?;
+        roster::require_signing_permission(client, me, &[OrderKind::Admit]).await?;
     }
     let seen: OnboardingView = client.call(PeopleCall::Onboarding, &"").await?;
     let now = seen.server_time;
     let machine = machine_by_code(seen, args.code.clone())?;
-    let fingerprint = fingerprint::given_or_prompt(args.fingerprint, args.yes)?;
+    let fingerprint = fingerprint::argument_or_prompt(args.fingerprint, args.yes)?;
     check_fingerprint(&machine, &fingerprint)?;
     if let Some(twin) = &machine.same_machine_id {
-        note(&twin.warning());
+        print_note(&twin.warning());
     }
     let replaces = match &args.replaces {
         Some(text) => Some(find_replaced_node(client, text).await?),
@@ -108,7 +108,7 @@ pub(super) async fn approve(session: &Session, args: Approve) -> Result<(), Fail
         let resolved = args.replaces.as_deref().zip(replaces.as_ref()).map(|(text, id)| ResolvedNode::new(text, id));
         sign::show_order(client, me, draft, resolved.as_slice(), args.yes).await?;
     }
-    let ended = |failure: Failure| if admission.is_some() { failure.unsigned() } else { failure };
+    let ended = |failure: Failure| if admission.is_some() { failure.mark_unsigned() } else { failure };
     let (code, name) = (&machine.verification_code, &args.hostname);
     let mut sentence = match &args.disk {
         Some(disk) => format!("This erases disk {disk} of {code} and installs {name} on it."),
@@ -126,7 +126,7 @@ pub(super) async fn approve(session: &Session, args: Approve) -> Result<(), Fail
     let view = client.post(PeopleCall::Approve, &machine.node_id, &form).await;
     let view = view.map_err(|error| ended(error.into()))?;
     if let (Some(me), Some(draft)) = (client.identity(), &admission) {
-        note(&submit_admission(client, me, draft, fingerprint, form.replaces.as_ref()).await?);
+        print_note(&submit_admission(client, me, draft, fingerprint, form.replaces.as_ref()).await?);
     }
     print_onboarding(session.out, &view)
 }
@@ -139,16 +139,16 @@ pub(super) async fn submit_admission(
     key: Fingerprint,
     replaces: Option<&NodeId>,
 ) -> Result<String, Failure> {
-    let given = sign::submit(client, me, draft).await.inspect_err(|failure| {
-        if failure.is_signed() {
-            note("The machine is approved and is waiting for its admission order.");
+    let given = sign::submit_and_sign_draft(client, me, draft).await.inspect_err(|failure| {
+        if failure.was_order_signed() {
+            print_note("The machine is approved and is waiting for its admission order.");
         } else {
             let replaces = replaces.map(|node| format!(" --replaces {node}")).unwrap_or_default();
-            note("The machine is approved, but its admission order was not signed. To sign it, run:");
-            note(&format!("  luciactl machines admit {} --fingerprint {key}{replaces}", key.verification_code()));
+            print_note("The machine is approved, but its admission order was not signed. To sign it, run:");
+            print_note(&format!("  luciactl machines admit {} --fingerprint {key}{replaces}", key.verification_code()));
         }
     })?;
-    Ok(sign::next_steps(draft, &given))
+    Ok(sign::next_steps_message(draft, &given))
 }
 
 /// Sign the order that lets a machine become a node.
@@ -172,11 +172,11 @@ pub(crate) struct Admit {
     yes: bool,
 }
 
-pub(super) async fn admit(session: &Session, args: Admit) -> Result<(), Failure> {
-    let (client, me) = (&session.client, session.owner("admitting a machine")?);
-    roster::require_signer(client, me, &[OrderKind::Admit]).await?;
-    let machine = find::machine(client, args.code.clone()).await?;
-    let fingerprint = fingerprint::given_or_prompt(args.fingerprint, args.yes)?;
+pub(super) async fn admit_machine(session: &Session, args: Admit) -> Result<(), Failure> {
+    let (client, me) = (&session.client, session.require_owner("admitting a machine")?);
+    roster::require_signing_permission(client, me, &[OrderKind::Admit]).await?;
+    let machine = find::fetch_machine_by_code(client, args.code.clone()).await?;
+    let fingerprint = fingerprint::argument_or_prompt(args.fingerprint, args.yes)?;
     check_fingerprint(&machine, &fingerprint)?;
     let task = machine.task.as_ref();
     let hostname = match (args.hostname, task.map(|task| task.hostname.clone())) {
@@ -205,19 +205,22 @@ pub(super) async fn admit(session: &Session, args: Admit) -> Result<(), Failure>
     sign::confirm_submit_and_print(session, me, &draft, resolved.as_slice(), sentence, args.yes).await
 }
 
-/// Drafts the order that admits the machine with this key under this name.
 pub(super) fn draft_admission(
     me: &OwnerIdentity,
     fingerprint: Fingerprint,
     hostname: Hostname,
     replaces: Option<NodeId>,
 ) -> Result<Draft, Failure> {
-    order::draft_once(me, fingerprint.node_id(), &Body::Admit(orders::Admit { fingerprint, hostname, replaces }))
+    order::draft_one_time_order(
+        me,
+        fingerprint.node_id(),
+        &Body::Admit(orders::Admit { fingerprint, hostname, replaces }),
+    )
 }
 
 /// Checks that the controller has the key that the machine's own screen shows.
-fn check_fingerprint(machine: &MachineView, given: &Fingerprint) -> Result<(), FingerprintError> {
-    if machine.fingerprint == *given { Ok(()) } else { Err(FingerprintError::Other(*given, machine.fingerprint)) }
+fn check_fingerprint(machine: &MachineView, typed: &Fingerprint) -> Result<(), FingerprintError> {
+    if machine.fingerprint == *typed { Ok(()) } else { Err(FingerprintError::Other(*typed, machine.fingerprint)) }
 }
 
 /// Checks against the controller's views that it would accept the approval, so that no order is shown in vain.
@@ -242,7 +245,7 @@ async fn check_approvable(
         // The operator neither sees nor signs an order, so the controller's own refusal comes soon enough.
         _ if client.identity().is_none() => return Ok(()),
         _ => {
-            let (name, nodes) = (&approval.hostname, client.nodes().await?.nodes);
+            let (name, nodes) = (&approval.hostname, client.fetch_nodes().await?.nodes);
             let is_taken = |node: &&NodeLine| {
                 node.has_name(name.as_str()) && Some(&node.node_id) != replaces && node.node_id != machine.node_id
             };
@@ -255,25 +258,24 @@ async fn check_approvable(
 
 /// Returns the node that a machine replaces, and a description of the effect. A node that was already removed still has
 /// its name on the worker; it is found in the controller's events, or else by its id.
-pub(super) async fn find_replaced_node(client: &Client, text: &str) -> Result<(NodeId, String), Failure> {
-    match find_node_or_machine(client, text).await {
+pub(super) async fn find_replaced_node(client: &Client, name_or_id: &str) -> Result<(NodeId, String), Failure> {
+    match find_node_or_machine(client, name_or_id).await {
         Ok((id, name)) => {
-            let view = client.nodes().await?;
+            let view = client.fetch_nodes().await?;
             let line = view.nodes.iter().find(|node| node.node_id == id);
             let sentence = describe_replacement(&id, &name, line, view.server_time);
             Ok((id, sentence))
         }
         Err(failure) if matches!(failure.downcast_ref(), Some(FindError::NoNode(_))) => {
-            let removed = find::find_removed_node(client, text).await?.or_else(|| text.parse().ok());
+            let removed = find::find_removed_node(client, name_or_id).await?.or_else(|| name_or_id.parse().ok());
             let id = removed.ok_or(failure)?;
-            let sentence = format!("It replaces {text} ({id}), which was removed.");
+            let sentence = format!("It replaces {name_or_id} ({id}), which was removed.");
             Ok((id, sentence))
         }
         Err(failure) => Err(failure),
     }
 }
 
-/// Describes what an approval with `--replaces` does to the replaced node.
 fn describe_replacement(id: &NodeId, name: &str, node: Option<&NodeLine>, now: UnixTime) -> String {
     let mut out = format!("It replaces {name} ({id}), which will be permanently removed. Its key will be refused");
     out.push_str(match node.map(|node| node.state) {

@@ -29,11 +29,11 @@ use crate::files::{self, DirectoryLock, FileError};
 use crate::input;
 use crate::output::event_table::EventTable;
 use crate::output::names::DisplayNames;
-use crate::output::table::{PrintedRow, Screen, Tone, plain, plain_or};
-use crate::output::{Output, write};
+use crate::output::table::{PrintedRow, Screen, Tone, plain_cell, plain_cell_or};
+use crate::output::{Output, write_stdout};
 use crate::problem::{FAILED, Failure, problems};
 use crate::retry::Progress;
-use crate::select::find::{NodeLookup, lookup};
+use crate::select::find::{NodeLookup, lookup_for_viewing};
 use crate::session::{Invocation, Session};
 
 /// The polling interval when following.
@@ -60,8 +60,8 @@ problems! {
     }
 }
 
-const fn audit_error_code(why: &AuditError) -> &'static str {
-    match why {
+const fn audit_error_code(error: &AuditError) -> &'static str {
+    match error {
         AuditError::Line { .. } => "audit_unreadable",
         AuditError::Form { .. } => "audit_edited",
         AuditError::Sequence { .. } => "audit_out_of_order",
@@ -131,20 +131,22 @@ fn parse_anchor(text: &str) -> Result<AuditChain, String> {
     Ok(AuditChain { entries, head })
 }
 
-pub(super) async fn audit(at: &Invocation, args: Audit) -> Result<(), Failure> {
+pub(super) async fn run_audit(invocation: &Invocation, args: Audit) -> Result<(), Failure> {
     if let Some(AuditVerb::Verify { file: Some(file), anchor }) = args.verb {
-        return verify_file(at.out, &file, anchor);
+        return verify_file(invocation.out, &file, anchor);
     }
-    let session = Session::open(at).await?;
-    let (client, out) = (&session.client, at.out);
+    let session = Session::open(invocation).await?;
+    let (client, out) = (&session.client, invocation.out);
     match args.verb {
         None => show_log(&session, &args).await,
-        Some(AuditVerb::Export) => verify_log(client, &[], |line| Ok(write(line.as_bytes())?)).await.map(drop),
+        Some(AuditVerb::Export) => {
+            fetch_and_verify_log(client, &[], |line| Ok(write_stdout(line.as_bytes())?)).await.map(drop)
+        }
         Some(AuditVerb::Verify { anchor, .. }) => {
             let seen = client.identity().map(load_anchor).transpose()?.flatten();
             // Check both anchors in one pass, since a controller could serve a different log to each of two passes.
             let anchors: Vec<AuditChain> = seen.into_iter().chain(anchor).collect();
-            let chain = verify_log(client, &anchors, |_| Ok(())).await?;
+            let chain = fetch_and_verify_log(client, &anchors, |_| Ok(())).await?;
             if let Some(me) = client.identity() {
                 save_anchor(me, &chain)?;
             }
@@ -155,7 +157,7 @@ pub(super) async fn audit(at: &Invocation, args: Audit) -> Result<(), Failure> {
 
 /// `audit verify FILE`, which needs no controller.
 fn verify_file(out: Output, file: &Path, anchor: Option<AuditChain>) -> Result<(), Failure> {
-    let failed = |source| input::invalid_file(file, source);
+    let failed = |source| input::invalid_file_error(file, source);
     let file_of_lines = File::open(file).map_err(failed)?;
     let length = file_of_lines.metadata().map_or(0, |found| found.len());
     let mut progress = Progress::new("Checking the file, in MiB", usize::try_from(length / MIB).unwrap_or(0));
@@ -172,7 +174,7 @@ fn verify_file(out: Output, file: &Path, anchor: Option<AuditChain>) -> Result<(
         let before = read / MIB;
         read += u64::try_from(line.len()).unwrap_or(0);
         if read / MIB > before {
-            progress.step();
+            progress.advance();
         }
     }
     drop(progress);
@@ -183,14 +185,14 @@ fn verify_file(out: Output, file: &Path, anchor: Option<AuditChain>) -> Result<(
 async fn show_log(session: &Session, args: &Audit) -> Result<(), Failure> {
     let (client, mut after, follow) = (&session.client, args.after, args.follow);
     let node = match &args.node {
-        Some(text) => Some(node_id(client, text).await?),
+        Some(text) => Some(resolve_node_id(client, text).await?),
         None => None,
     };
     let is_filtered = args.since.is_some() || args.by.is_some() || node.is_some();
     let is_wanted = |entry: &AuditEntry| {
         args.since.is_none_or(|since| entry.at >= since)
-            && args.by.as_deref().is_none_or(|name| is_by(entry, name))
-            && node.as_ref().is_none_or(|node| node_ids(entry).any(|id| id == node))
+            && args.by.as_deref().is_none_or(|name| matches_actor_or_token(entry, name))
+            && node.as_ref().is_none_or(|node| involved_node_ids(entry).any(|id| id == node))
     };
     // A filter reads every line, even for --since: times are out of order after the clock was set back.
     let limit = if is_filtered { format!("&limit={AUDIT_PER_ANSWER_MAX}") } else { String::new() };
@@ -198,7 +200,7 @@ async fn show_log(session: &Session, args: &Audit) -> Result<(), Failure> {
     let mut list = EventTable::new(session, &heading, &["NODE ID", "REFUSAL"], follow);
     let (mut last, mut found) = (args.lines, VecDeque::new());
     loop {
-        let view: AuditView = client.page_after(PeopleCall::Audit, &format!("{after}{limit}")).await?;
+        let view: AuditView = client.fetch_page_after(PeopleCall::Audit, &format!("{after}{limit}")).await?;
         after = view.entries.iter().map(|entry| entry.sequence).fold(after, u64::max);
         let has_more = after < view.last_sequence && !view.entries.is_empty();
         found.extend(view.entries.into_iter().filter(is_wanted));
@@ -210,8 +212,8 @@ async fn show_log(session: &Session, args: &Audit) -> Result<(), Failure> {
                 continue;
             }
         }
-        list.write(found.make_contiguous(), node_ids, |entry, names, screen| {
-            (row(entry, names, screen), String::new())
+        list.print_lines(found.make_contiguous(), involved_node_ids, |entry, names, screen| {
+            (audit_row(entry, names, screen), String::new())
         })
         .await?;
         found.clear();
@@ -219,7 +221,7 @@ async fn show_log(session: &Session, args: &Audit) -> Result<(), Failure> {
         if has_more {
             continue;
         }
-        list.note_omitted_columns()?;
+        list.warn_omitted_columns_once()?;
         if !follow {
             return list.finish(if is_filtered { "No lines match.\n" } else { "No lines yet.\n" });
         }
@@ -228,17 +230,17 @@ async fn show_log(session: &Session, args: &Audit) -> Result<(), Failure> {
 }
 
 /// A full id needs no lookup, so it also works for a node that the controller has forgotten.
-async fn node_id(client: &Client, text: &str) -> Result<NodeId, Failure> {
-    if let Ok(id) = text.parse() {
+async fn resolve_node_id(client: &Client, name_or_id: &str) -> Result<NodeId, Failure> {
+    if let Ok(id) = name_or_id.parse() {
         return Ok(id);
     }
-    Ok(match lookup(client, text).await? {
+    Ok(match lookup_for_viewing(client, name_or_id).await? {
         NodeLookup::Node(id) => id,
         NodeLookup::Machine(machine, _) => machine.node_id,
     })
 }
 
-fn is_by(entry: &AuditEntry, name: &str) -> bool {
+fn matches_actor_or_token(entry: &AuditEntry, name: &str) -> bool {
     let actor = match &entry.actor {
         AuditActor::Owner(_, name) | AuditActor::Applicant(_, name) => name.as_str(),
         AuditActor::Operator(_) => "operator",
@@ -250,26 +252,25 @@ fn is_by(entry: &AuditEntry, name: &str) -> bool {
 }
 
 /// Returns the node that a line is about, and the node that acted.
-fn node_ids(entry: &AuditEntry) -> impl Iterator<Item = &NodeId> {
+fn involved_node_ids(entry: &AuditEntry) -> impl Iterator<Item = &NodeId> {
     let by = if let AuditActor::Node(id) = &entry.actor { Some(id) } else { None };
     entry.node.as_ref().into_iter().chain(by)
 }
 
-/// Reads and verifies the whole log, passing each line to `each`.
-async fn verify_log(
+async fn fetch_and_verify_log(
     client: &Client,
     anchors: &[AuditChain],
-    mut each: impl FnMut(&str) -> Result<(), Failure>,
+    mut on_line: impl FnMut(&str) -> Result<(), Failure>,
 ) -> Result<AuditChain, Failure> {
     let mut verifier = ChainVerifier::new(anchors);
     let mut progress = None;
     loop {
-        let view: AuditView = client.page_after(PeopleCall::Audit, &verifier.chain.entries).await?;
+        let view: AuditView = client.fetch_page_after(PeopleCall::Audit, &verifier.chain.entries).await?;
         let all = usize::try_from(view.last_sequence).unwrap_or(usize::MAX);
         let progress = progress.get_or_insert_with(|| Progress::new("Reading the audit log, line", all));
         for entry in &view.entries {
-            each(&verifier.push_entry(entry)?)?;
-            progress.step();
+            on_line(&verifier.push_entry_as_line(entry)?)?;
+            progress.advance();
         }
         let sent = verifier.chain.entries;
         if sent >= view.last_sequence {
@@ -302,7 +303,7 @@ impl<'a> ChainVerifier<'a> {
         self.anchors.iter().find(is_other).map_or(Ok(()), |anchor| Err(AuditProblem::Rewritten(anchor.entries)))
     }
 
-    fn push_entry(&mut self, entry: &AuditEntry) -> Result<String, AuditProblem> {
+    fn push_entry_as_line(&mut self, entry: &AuditEntry) -> Result<String, AuditProblem> {
         let number = self.chain.entries.saturating_add(1);
         let line = entry.to_line().map_err(|source| AuditProblem::Broken(AuditError::Line { number, source }))?;
         self.push_line(line.as_bytes())?;
@@ -333,18 +334,18 @@ fn save_anchor(me: &OwnerIdentity, chain: &AuditChain) -> Result<(), Failure> {
     lock.write_note(&file, chain).map_err(|error| AuditProblem::Note(error).into())
 }
 
-fn row(entry: &AuditEntry, names: &DisplayNames, screen: Screen) -> PrintedRow {
+fn audit_row(entry: &AuditEntry, names: &DisplayNames, screen: Screen) -> PrintedRow {
     vec![
-        plain(entry.sequence),
-        plain(screen.time(entry.at)),
-        plain(entry.action.describe()),
-        plain(describe_actor(entry, names)),
-        plain_or(entry.node.as_ref().map(|id| names.name_of(id)), ""),
+        plain_cell(entry.sequence),
+        plain_cell(screen.format_time(entry.at)),
+        plain_cell(entry.action.describe()),
+        plain_cell(describe_actor(entry, names)),
+        plain_cell_or(entry.node.as_ref().map(|id| names.display_name(id)), ""),
         result_cell(entry),
-        plain_or(entry.order_id.map(|order_id| order_id.code()), ""),
-        plain_or(entry.from, ""),
-        plain_or(entry.node.as_ref(), ""),
-        plain_or(entry.refused.map(Code::as_str).or_else(|| entry.order_refused.map(OrderCode::as_str)), ""),
+        plain_cell_or(entry.order_id.map(|order_id| order_id.verification_code()), ""),
+        plain_cell_or(entry.from, ""),
+        plain_cell_or(entry.node.as_ref(), ""),
+        plain_cell_or(entry.refused.map(Code::as_str).or_else(|| entry.order_refused.map(OrderCode::as_str)), ""),
     ]
 }
 
@@ -354,18 +355,18 @@ fn result_cell(entry: &AuditEntry) -> (String, Tone) {
     let more = entry.more.map(|more| format!(", and {} more in that minute", pluralize(more, "call")));
     match refused {
         Some(why) => (format!("refused: {why}{}", more.unwrap_or_default()), Tone::Bad),
-        None => plain(entry.describe_subject().unwrap_or_else(|| format!("done{}", more.unwrap_or_default()))),
+        None => plain_cell(entry.describe_subject().unwrap_or_else(|| format!("done{}", more.unwrap_or_default()))),
     }
 }
 
 /// Describes the actor, and whether they used a page session or a token.
 fn describe_actor(entry: &AuditEntry, names: &DisplayNames) -> String {
     let who = match &entry.actor {
-        AuditActor::Node(id) => format!("node {}", names.name_of(id)),
+        AuditActor::Node(id) => format!("node {}", names.display_name(id)),
         // Use the same names as events, which have the same actors.
-        AuditActor::Operator(uid) => display::actor_name(&format!("operator:{uid}")),
-        AuditActor::Worker => display::actor_name("worker"),
-        AuditActor::Controller => display::actor_name("controller"),
+        AuditActor::Operator(uid) => display::actor_display_name(&format!("operator:{uid}")),
+        AuditActor::Worker => display::actor_display_name("worker"),
+        AuditActor::Controller => display::actor_display_name("controller"),
         // The action column already shows that an applicant is applying.
         AuditActor::Owner(_, name) | AuditActor::Applicant(_, name) => escape(name.as_str()),
     };
@@ -404,12 +405,18 @@ mod tests {
         };
         let id = "1a2b3c4d5e6f00000000000000000000";
         for (actor, event) in [
-            (r#"{"kind":"operator","uid":1000}"#, display::actor_name("operator:1000")),
-            (r#"{"kind":"worker"}"#, display::actor_name("worker")),
-            (r#"{"kind":"controller"}"#, display::actor_name("controller")),
+            (r#"{"kind":"operator","uid":1000}"#, display::actor_display_name("operator:1000")),
+            (r#"{"kind":"worker"}"#, display::actor_display_name("worker")),
+            (r#"{"kind":"controller"}"#, display::actor_display_name("controller")),
             (&format!(r#"{{"kind":"node","nodeId":"{id}"}}"#), "node 1a2b-3c4d-5e6f".to_owned()),
-            (&format!(r#"{{"kind":"applicant","ownerId":"{id}","name":"bob"}}"#), display::actor_name("owner:bob")),
-            (&format!(r#"{{"kind":"owner","ownerId":"{id}","name":"alice"}}"#), display::actor_name("owner:alice")),
+            (
+                &format!(r#"{{"kind":"applicant","ownerId":"{id}","name":"bob"}}"#),
+                display::actor_display_name("owner:bob"),
+            ),
+            (
+                &format!(r#"{{"kind":"owner","ownerId":"{id}","name":"alice"}}"#),
+                display::actor_display_name("owner:alice"),
+            ),
         ] {
             assert_eq!(describe_actor(&entry(actor, ""), &DisplayNames::default()), event);
         }

@@ -62,14 +62,14 @@ pub(crate) enum Clone {
 }
 
 /// Keeps one instance or neither, through an owner's order or the operator's call.
-pub(super) async fn clone(session: &Session, args: Clone) -> Result<(), Failure> {
+pub(super) async fn resolve_cloned_node(session: &Session, args: Clone) -> Result<(), Failure> {
     let client = &session.client;
     let (node, decision, start_id, yes) = match args {
         Clone::Keep { node, start, yes } => (node, Decision::Keep, Some(start), yes),
         Clone::Split { node, yes } => (node, Decision::Split, None, yes),
     };
     if let Some(me) = client.identity() {
-        roster::require_signer(client, me, &[OrderKind::CloneDecision]).await?;
+        roster::require_signing_permission(client, me, &[OrderKind::CloneDecision]).await?;
     }
     let (id, name) = find_node_or_machine(client, &node).await?;
     let view = fetch_node(client, &id).await?;
@@ -81,8 +81,11 @@ pub(super) async fn clone(session: &Session, args: Clone) -> Result<(), Failure>
     };
     if let Some(me) = client.identity() {
         let hostname = view.node.certified_name().clone();
-        let draft =
-            order::draft_once(me, id.clone(), &Body::CloneDecision(CloneDecision { hostname, decision, start_id }))?;
+        let draft = order::draft_one_time_order(
+            me,
+            id.clone(),
+            &Body::CloneDecision(CloneDecision { hostname, decision, start_id }),
+        )?;
         return sign::confirm_submit_and_print(session, me, &draft, &[ResolvedNode::new(&node, &id)], &sentence, yes)
             .await;
     }
@@ -96,7 +99,6 @@ pub(super) async fn clone(session: &Session, args: Clone) -> Result<(), Failure>
     }
 }
 
-/// Describes what `clone keep` will do.
 fn describe_keep(view: &NodeView, start: &StartId) -> String {
     let mut out = String::new();
     for instance in view.frozen.iter().flat_map(|frozen| &frozen.instances) {
@@ -108,7 +110,6 @@ fn describe_keep(view: &NodeView, start: &StartId) -> String {
          on it, or destroy its disk. If someone else may have it, use split instead."
 }
 
-/// Describes what `clone split` will do.
 fn describe_split(view: &NodeView) -> String {
     let mut out = String::new();
     for instance in view.frozen.iter().flat_map(|frozen| &frozen.instances) {

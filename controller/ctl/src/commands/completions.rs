@@ -9,7 +9,7 @@ use lucia_proto::base::names::Hostname;
 use crate::client::Client;
 use crate::context::{self, Context, ContextArgs};
 use crate::old_spellings;
-use crate::output::write;
+use crate::output::write_stdout;
 use crate::problem::Failure;
 use crate::select::hostnames;
 use crate::session::Invocation;
@@ -56,17 +56,17 @@ pub(crate) struct Completions {
     line: Vec<String>,
 }
 
-pub(super) async fn completions(at: &Invocation, args: Completions) -> Result<(), Failure> {
+pub(super) async fn print_completions(invocation: &Invocation, args: Completions) -> Result<(), Failure> {
     let text = match args.line.split_last() {
-        Some((word, before)) => candidates(at, before, word).await.unwrap_or_default(),
-        None => script(at, args.shell),
+        Some((word, before)) => node_name_completions(invocation, before, word).await.unwrap_or_default(),
+        None => completion_script(invocation, args.shell),
     };
-    Ok(write(text.as_bytes())?)
+    Ok(write_stdout(text.as_bytes())?)
 }
 
-fn script(at: &Invocation, shell: Shell) -> String {
+fn completion_script(invocation: &Invocation, shell: Shell) -> String {
     let mut text = Vec::new();
-    clap_complete::generate(shell, &mut at.command.clone(), "luciactl", &mut text);
+    clap_complete::generate(shell, &mut invocation.command.clone(), "luciactl", &mut text);
     let text = String::from_utf8_lossy(&text).into_owned();
     match shell {
         Shell::Bash => text.replacen(FUNCTION, &[FUNCTION, BASH].concat(), 1),
@@ -77,20 +77,20 @@ fn script(at: &Invocation, shell: Shell) -> String {
 }
 
 /// Returns one line per completion of `word`, if a node is expected there.
-async fn candidates(at: &Invocation, before: &[String], word: &str) -> Option<String> {
+async fn node_name_completions(invocation: &Invocation, preceding_words: &[String], word: &str) -> Option<String> {
     let (head, start) = word.split_at_checked(word.rfind([',', '=']).map_or(0, |at| at + 1))?;
-    let line = before.iter().cloned().chain([format!("{head}{CURSOR}")]);
-    let line = old_spellings::translate(&at.command, line.map(Into::into).collect());
-    let matches = at.command.clone().ignore_errors(true).try_get_matches_from(line).ok()?;
-    expects_node(&at.command, &matches).then_some(())?;
+    let line = preceding_words.iter().cloned().chain([format!("{head}{CURSOR}")]);
+    let line = old_spellings::to_current_spelling(&invocation.command, line.map(Into::into).collect());
+    let matches = invocation.command.clone().ignore_errors(true).try_get_matches_from(line).ok()?;
+    expects_node_argument(&invocation.command, &matches).then_some(())?;
     let names = node_names(&ContextArgs::from_arg_matches(&matches).ok()?).await?;
     let names = names.iter().filter(|name| name.as_str().starts_with(start));
     Some(names.flat_map(|name| [head, name.as_str(), "\n"]).collect())
 }
 
-fn expects_node(command: &Command, matches: &ArgMatches) -> bool {
+fn expects_node_argument(command: &Command, matches: &ArgMatches) -> bool {
     if let Some((name, matches)) = matches.subcommand() {
-        return command.find_subcommand(name).is_some_and(|command| expects_node(command, matches));
+        return command.find_subcommand(name).is_some_and(|command| expects_node_argument(command, matches));
     }
     let values = |id: &str| matches.try_get_raw(id).ok().flatten().into_iter().flatten();
     let has_cursor = |id: &str| values(id).any(|value| value.to_string_lossy().ends_with(CURSOR));
@@ -106,12 +106,12 @@ fn expects_node(command: &Command, matches: &ArgMatches) -> bool {
     NODE_ARGUMENTS.into_iter().any(has_cursor)
 }
 
-async fn node_names(place: &ContextArgs) -> Option<Vec<Hostname>> {
-    match context::resolve(place).ok()?.1 {
-        Context::Owner(owner) => Some(hostnames::cached(&owner.key)),
+async fn node_names(context_args: &ContextArgs) -> Option<Vec<Hostname>> {
+    match context::resolve_context(context_args).ok()?.1 {
+        Context::Owner(owner) => Some(hostnames::read_cache(&owner.key)),
         // The local socket needs no cache.
         Context::Socket(socket) => {
-            let view = tokio::time::timeout(SOCKET_WAIT_MAX, Client::Socket(socket).nodes()).await.ok()?.ok()?;
+            let view = tokio::time::timeout(SOCKET_WAIT_MAX, Client::Socket(socket).fetch_nodes()).await.ok()?.ok()?;
             Some(view.nodes.into_iter().map(|node| node.hostname).collect())
         }
     }

@@ -12,8 +12,8 @@ use serde::Serialize;
 use super::owners::role_name;
 use crate::context::{self, Config, ContextError, ContextName, Contexts, OwnerContext};
 use crate::files;
-use crate::output::note;
-use crate::output::table::{Screen, listing, plain, plain_or};
+use crate::output::print_note;
+use crate::output::table::{Screen, plain_cell, plain_cell_or, render_table_or_message};
 use crate::output::text::{push_field, push_fingerprint, push_optional_field};
 use crate::problem::Failure;
 use crate::roster::{self};
@@ -46,23 +46,25 @@ pub(crate) enum ContextCommand {
     },
 }
 
-pub(super) async fn context(at: &Invocation, args: ContextCommand) -> Result<(), Failure> {
-    let mut config = Config::load(&at.place)?;
+pub(super) async fn run_context(invocation: &Invocation, args: ContextCommand) -> Result<(), Failure> {
+    let mut config = Config::load(&invocation.place)?;
     match args {
-        ContextCommand::List => at.out.print(&config.contexts, || context_table(&config.contexts, at.out.screen)),
+        ContextCommand::List => {
+            invocation.out.print(&config.contexts, || context_table(&config.contexts, invocation.out.screen))
+        }
         ContextCommand::Use { name } => {
             config.get(&name)?;
             config.contexts.current = Some(name.clone());
             config.save()?;
-            note(&format!("Now using context {name}."));
+            print_note(&format!("Now using context {name}."));
             Ok(())
         }
         ContextCommand::Show { name } => {
-            let name = name.or_else(|| at.place.context.clone()).or_else(|| config.contexts.current.clone());
+            let name = name.or_else(|| invocation.place.context.clone()).or_else(|| config.contexts.current.clone());
             let name = name.ok_or(ContextError::NoneInUse)?;
             let context = config.get(&name)?;
             let entry = config.contexts.contexts.get(&name).cloned().unwrap_or_default();
-            at.out.print(&entry, || describe_context(&name, &context))
+            invocation.out.print(&entry, || describe_context(&name, &context))
         }
         ContextCommand::Remove { name } => {
             let entry = config.contexts.contexts.remove(&name).ok_or_else(|| ContextError::Unknown(name.clone()))?;
@@ -70,12 +72,12 @@ pub(super) async fn context(at: &Invocation, args: ContextCommand) -> Result<(),
                 config.contexts.current = None;
             }
             config.save()?;
-            note(&format!("Removed context {name} from {}.", files::display_path(&config.path)));
+            print_note(&format!("Removed context {name} from {}.", files::display_path(&config.path)));
             if entry.key.is_some() {
-                note(&format!(
+                print_note(&format!(
                     "Its key and root certificate are still in {}. If you no longer need them, delete them and \
                      remove the key from the roster on the worker's host.",
-                    files::display_path(&config.directory(&name))
+                    files::display_path(&config.context_dir(&name))
                 ));
             }
             Ok(())
@@ -88,7 +90,7 @@ pub(super) async fn context(at: &Invocation, args: ContextCommand) -> Result<(),
 #[command(after_help = "Example:\n  luciactl account whoami")]
 pub(crate) struct Whoami;
 
-pub(super) async fn whoami(session: &Session, _: Whoami) -> Result<(), Failure> {
+pub(super) async fn show_whoami(session: &Session, _: Whoami) -> Result<(), Failure> {
     let context = match &session.context {
         context::Context::Owner(context) => context,
         context::Context::Socket(socket) => {
@@ -97,15 +99,15 @@ pub(super) async fn whoami(session: &Session, _: Whoami) -> Result<(), Failure> 
             return session.out.print(&"operator", || format!("The operator, over {}.\n", files::display_path(socket)));
         }
     };
-    let me = session.owner("whoami")?;
+    let me = session.require_owner("whoami")?;
     let entry = match session.client.call(PeopleCall::Roster, &"").await {
-        Err(error) if matches!(error.code(), Some(Code::ActorRequired | Code::NoRoster)) => None,
-        view => roster::own_entry(&view?, me)?,
+        Err(error) if matches!(error.refusal_code(), Some(Code::ActorRequired | Code::NoRoster)) => None,
+        view => roster::find_own_entry(&view?, me)?,
     };
     let who = WhoamiReport {
         context: session.name.clone(),
         controller: context.controller.clone(),
-        fleet: me.fleet(),
+        fleet: me.fleet_digest(),
         name: entry.as_ref().map_or(&context.name, |owner| &owner.name).clone(),
         owner: me.id().clone(),
         verification_code: owner::verification_code(me.key.public()),
@@ -115,24 +117,22 @@ pub(super) async fn whoami(session: &Session, _: Whoami) -> Result<(), Failure> 
     session.out.print(&who, || who.describe())
 }
 
-/// `context list`.
-fn context_table(all: &Contexts, screen: Screen) -> String {
-    let rows = all.contexts.iter().map(|(name, entry)| {
-        let mark = if all.current.as_ref() == Some(name) { "*" } else { "" };
+fn context_table(contexts: &Contexts, screen: Screen) -> String {
+    let rows = contexts.contexts.iter().map(|(name, entry)| {
+        let mark = if contexts.current.as_ref() == Some(name) { "*" } else { "" };
         let socket = entry.socket.as_deref().map(files::display_path).unwrap_or_default();
         vec![
-            plain(mark),
-            plain(name),
-            plain_or(entry.name.as_ref(), "operator"),
-            plain_or(entry.controller.as_ref(), &socket),
+            plain_cell(mark),
+            plain_cell(name),
+            plain_cell_or(entry.name.as_ref(), "operator"),
+            plain_cell_or(entry.controller.as_ref(), &socket),
         ]
     });
     let empty =
         "No contexts. Create one with luciactl login. Without one, luciactl uses the local controller's socket.";
-    listing(&["", "CONTEXT", "AS", "CONTROLLER"], rows, empty, screen)
+    render_table_or_message(&["", "CONTEXT", "AS", "CONTROLLER"], rows, empty, screen)
 }
 
-/// `context show`.
 fn describe_context(name: &ContextName, context: &context::Context) -> String {
     let mut out = format!("{name}\n");
     match context {

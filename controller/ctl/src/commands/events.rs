@@ -7,7 +7,7 @@ use lucia_people::host_api::{EventLine, EventsView};
 use super::nodes::format_instance;
 use crate::output::event_table::EventTable;
 use crate::output::names::DisplayNames;
-use crate::output::table::{PrintedRow, Screen, plain, plain_or};
+use crate::output::table::{PrintedRow, Screen, plain_cell, plain_cell_or};
 use crate::problem::Failure;
 use crate::session::Session;
 
@@ -25,21 +25,21 @@ pub(crate) struct Events {
     after: u64,
 }
 
-pub(super) async fn events(session: &Session, args: Events) -> Result<(), Failure> {
+pub(super) async fn list_events(session: &Session, args: Events) -> Result<(), Failure> {
     let Events { mut after, follow } = args;
     let mut list =
         EventTable::new(session, &["NUMBER", "TIME", "EVENT", "BY", "NODE", "DETAILS"], &["NODE ID"], follow);
     loop {
-        let view: EventsView = session.client.events(after, follow).await?;
-        list.write(
+        let view: EventsView = session.client.fetch_events(after, follow).await?;
+        list.print_lines(
             &view.events,
             |event| event.node_id.iter(),
-            |event, names, screen| (row(event, names, screen), instance_lines(event)),
+            |event, names, screen| (event_row(event, names, screen), format_clone_instances(event)),
         )
         .await?;
         after = view.events.last().map_or(after, |event| event.sequence);
         if after >= view.last_sequence || view.events.is_empty() {
-            list.note_omitted_columns()?;
+            list.warn_omitted_columns_once()?;
             if !follow {
                 return list.finish(if after == 0 { "No events yet.\n" } else { "" });
             }
@@ -47,19 +47,19 @@ pub(super) async fn events(session: &Session, args: Events) -> Result<(), Failur
     }
 }
 
-fn row(line: &EventLine, names: &DisplayNames, screen: Screen) -> PrintedRow {
+fn event_row(line: &EventLine, names: &DisplayNames, screen: Screen) -> PrintedRow {
     vec![
-        plain(line.sequence),
-        plain(screen.time(line.at)),
-        plain(display::describe_event(line.kind.as_str())),
-        plain(display::actor_name(line.actor.as_str())),
-        plain_or(line.node_id.as_ref().map(|id| names.name_of(id)), ""),
-        plain_or(line.names.as_ref().map(|names| format!("{} -> {}", names.from, names.to)), ""),
-        plain_or(line.node_id.as_ref(), ""),
+        plain_cell(line.sequence),
+        plain_cell(screen.format_time(line.at)),
+        plain_cell(display::describe_event(line.kind.as_str())),
+        plain_cell(display::actor_display_name(line.actor.as_str())),
+        plain_cell_or(line.node_id.as_ref().map(|id| names.display_name(id)), ""),
+        plain_cell_or(line.names.as_ref().map(|names| format!("{} -> {}", names.from, names.to)), ""),
+        plain_cell_or(line.node_id.as_ref(), ""),
     ]
 }
 
 /// Lists the instances of an identity, below the event that froze it.
-fn instance_lines(event: &EventLine) -> String {
+fn format_clone_instances(event: &EventLine) -> String {
     event.instances.iter().map(|instance| format!("        {}\n", format_instance(instance))).collect()
 }

@@ -28,17 +28,17 @@ pub(crate) struct HistoryArgs {
     days: u64,
 }
 
-pub(super) async fn history(session: &Session, args: HistoryArgs) -> Result<(), Failure> {
+pub(super) async fn show_usage_history(session: &Session, args: HistoryArgs) -> Result<(), Failure> {
     let (client, out) = (&session.client, session.out);
-    let node = resolve_for_reading(&client.nodes().await?.nodes, args.node.name())?;
+    let node = resolve_for_reading(&client.fetch_nodes().await?.nodes, args.node.name())?;
     let columns = out.screen.width.map_or(60, |width| width.saturating_sub(MARGIN_COLUMNS).clamp(12, COLUMNS_MAX));
     let from = now().minus(Duration::from_secs(args.days * 86_400));
-    let view = client.history(&node, from, if out.json { POINTS_MAX } else { columns }).await?;
-    out.unwrapped().print(&view, || match (view.keep_days, view.points.is_empty()) {
+    let view = client.fetch_usage_history(&node, from, if out.json { POINTS_MAX } else { columns }).await?;
+    out.without_wrapping().print(&view, || match (view.keep_days, view.points.is_empty()) {
         (0, _) => "History is turned off. Set keep-days under [history] in controller.toml.\n".to_owned(),
         (_, true) => "No history for this time yet. The controller adds a point every 5 minutes.\n".to_owned(),
         (_, false) => {
-            let charts: String = SERIES.iter().filter_map(|series| chart(&view, series)).collect();
+            let charts: String = SERIES.iter().filter_map(|series| format_series_chart(&view, series)).collect();
             format!(
                 "Since {}; each column is the mean of {}.\n{charts}",
                 view.from,
@@ -49,7 +49,7 @@ pub(super) async fn history(session: &Session, args: HistoryArgs) -> Result<(), 
 }
 
 /// A step without heartbeats stays blank.
-fn chart(view: &HistoryView, HistorySeries { name, unit, value }: &HistorySeries) -> Option<String> {
+fn format_series_chart(view: &HistoryView, HistorySeries { name, unit, value }: &HistorySeries) -> Option<String> {
     let values = || view.points.iter().filter_map(value);
     let (last, peak, step) = (values().next_back()?, values().fold(0.0, f64::max), view.step_seconds.max(1));
     let column = |number| {
@@ -76,7 +76,7 @@ mod tests {
         let text = r#"{"serverTime":"2026-01-01T00:11:00Z","from":"2026-01-01T00:00:00Z","stepSeconds":300,"keepDays":30,
             "points":[{"at":"2026-01-01T00:00:00Z","cpuPercent":100},{"at":"2026-01-01T00:10:00Z","cpuPercent":50}]}"#;
         let view = lucia_proto::base::json::from_str(text, 1024, 4).unwrap();
-        let charts: String = SERIES.iter().filter_map(|series| chart(&view, series)).collect();
+        let charts: String = SERIES.iter().filter_map(|series| format_series_chart(&view, series)).collect();
         assert_eq!(charts, "  cpu           █ ▄  50 %, peak 100 %\n");
     }
 }

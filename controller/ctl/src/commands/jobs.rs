@@ -22,11 +22,11 @@ use serde::Serialize;
 use super::scripts::{self, ScriptError};
 use crate::client::OwnerIdentity;
 use crate::orders::confirmed::Confirmations;
-use crate::orders::follow::{Follower, WaitMode};
+use crate::orders::follow::{JobFollower, WaitMode};
 use crate::orders::order;
 use crate::orders::sign;
 use crate::output::text::{abbreviated_list, parse_duration};
-use crate::output::{note, reattach_terminal};
+use crate::output::{print_note, reattach_stdin_to_terminal};
 use crate::problem::{FAILED, Failure, NOT_FOUND, USAGE, problems};
 use crate::roster;
 use crate::select::prefix::IdPrefix;
@@ -129,7 +129,7 @@ pub(crate) struct ExecArgs {
 
 impl ExecArgs {
     /// Without `-c` and `--script`, the last positional argument is the script's file and not a node.
-    fn with_file(mut self) -> Result<Self, JobOrderError> {
+    fn take_script_file_from_positionals(mut self) -> Result<Self, JobOrderError> {
         let choice = &mut self.options.nodes;
         if self.source.script.is_none() && self.source.command.is_none() {
             self.source.file = Some(choice.nodes.pop().ok_or(JobOrderError::Incomplete)?.into());
@@ -139,10 +139,10 @@ impl ExecArgs {
     }
 }
 
-pub(super) async fn exec(at: &Invocation, args: ExecArgs) -> Result<(), Failure> {
-    let args = args.with_file()?;
-    let session = &Session::open(at).await?;
-    let (me, ExecArgs { source, options, .. }) = (session.owner("running a script")?, &args);
+pub(super) async fn exec_script(invocation: &Invocation, args: ExecArgs) -> Result<(), Failure> {
+    let args = args.take_script_file_from_positionals()?;
+    let session = &Session::open(invocation).await?;
+    let (me, ExecArgs { source, options, .. }) = (session.require_owner("running a script")?, &args);
     let account = (args.user != "root").then(|| args.user.parse()).transpose().map_err(JobOrderError::User)?;
     let (mut interpreter, mut unconfirmed, mut warning) = (args.interpreter, None, String::new());
     let script = if let Some(name) = &source.script {
@@ -159,15 +159,15 @@ pub(super) async fn exec(at: &Invocation, args: ExecArgs) -> Result<(), Failure>
         }
         saved.script
     } else if let Some(file) = &source.file {
-        let script = scripts::read(file)?;
+        let script = scripts::read_script(file)?;
         if file == Path::new("-") && !options.yes {
-            reattach_terminal();
+            reattach_stdin_to_terminal();
         }
         script
     } else {
         Script::new(source.command.as_deref().unwrap_or_default().as_bytes()).map_err(ScriptError::Invalid)?
     };
-    let interpreter = interpreter.map_or_else(|| scripts::interpreter_of(&script), Ok)?;
+    let interpreter = interpreter.map_or_else(|| scripts::shebang_interpreter(&script), Ok)?;
     let body = Exec { interpreter, script, timeout_seconds: args.timeout, account };
     let does = format!("{warning}{}", sign::script_summary(&body));
     let draft = submit_job(session, me, options, &Body::Exec(body), &does, ORDER_LIFETIME_MAX).await?;
@@ -200,33 +200,35 @@ fn parse_service(text: &str) -> Result<ServiceName, BadServiceName> {
     format!("{}.service", text.strip_suffix(".service").unwrap_or(text)).parse()
 }
 
-pub(super) async fn restart(session: &Session, args: RestartArgs) -> Result<(), Failure> {
+pub(super) async fn restart_service(session: &Session, args: RestartArgs) -> Result<(), Failure> {
     let (does, body) = match args.service {
         Some(service) => (format!("This restarts {service} on"), Body::RestartService(RestartService { service })),
         None => ("This reboots".to_owned(), Body::Restart(Restart { anyway: args.anyway })),
     };
     let draft =
-        submit_job(session, session.owner("restarting")?, &args.options, &body, &does, RESTART_VALID_FOR).await?;
+        submit_job(session, session.require_owner("restarting")?, &args.options, &body, &does, RESTART_VALID_FOR)
+            .await?;
     watch_job(session, &draft, args.options.no_wait).await
 }
 
-/// Chooses the nodes, shows the order and signs it. `does` is the start of a sentence that ends with the nodes.
+/// Chooses the nodes, shows the order and signs it. `action_phrase` is the start of a sentence that ends with the nodes.
 async fn submit_job(
     session: &Session,
     me: &OwnerIdentity,
     options: &JobOptions,
     body: &Body,
-    does: &str,
+    action_phrase: &str,
     default_lifetime: Duration,
 ) -> Result<Draft, Failure> {
     let (client, lifetime) = (&session.client, options.valid_for.unwrap_or(default_lifetime));
-    roster::require_signer(client, me, &[body.kind()]).await?;
-    let fleet = client.nodes().await?.nodes;
-    let mut selection = Selection::new(client, me, &fleet, &options.nodes.names(), &options.nodes.label).await?;
+    roster::require_signing_permission(client, me, &[body.kind()]).await?;
+    let fleet = client.fetch_nodes().await?.nodes;
+    let mut selection = Selection::new(client, me, &fleet, &options.nodes.node_names(), &options.nodes.label).await?;
     if options.nodes.all {
-        selection.add_all(&fleet)?;
+        selection.add_all_active_nodes(&fleet)?;
     }
-    let draft = order::draft_once_within(me, selection.nodes.iter().cloned().collect(), body, lifetime)?;
+    let draft =
+        order::draft_one_time_order_with_lifetime(me, selection.nodes.iter().cloned().collect(), body, lifetime)?;
     let offline = fleet.iter().filter(|node| selection.nodes.contains(&node.node_id) && node.state != Liveness::Online);
     let offline = abbreviated_list(offline.map(|node| &node.hostname), false).map(|names| {
         format!(
@@ -235,10 +237,10 @@ async fn submit_job(
         )
     });
     let sentence =
-        format!("{does} {}.{}", pluralize(selection.nodes.len() as u64, "node"), offline.unwrap_or_default());
+        format!("{action_phrase} {}.{}", pluralize(selection.nodes.len() as u64, "node"), offline.unwrap_or_default());
     let signature = sign::confirm_and_submit(session, me, &draft, &selection.resolved, &sentence, options.yes).await?;
-    note(&sign::next_steps(&draft, &signature));
-    selection.remember(me);
+    print_note(&sign::next_steps_message(&draft, &signature));
+    selection.save_label_confirmations(me);
     Ok(draft)
 }
 
@@ -251,14 +253,14 @@ struct OrderReceipt {
 
 pub(super) async fn watch_job(session: &Session, draft: &Draft, no_wait: bool) -> Result<(), Failure> {
     let order = OrderId::from_head_json(&draft.head_json);
-    let code = order.code();
+    let code = order.verification_code();
     if no_wait {
         return session.out.print(&OrderReceipt { code: code.clone(), order }, || format!("{code}\n"));
     }
     let is_script = draft.parse().is_ok_and(|read| read.head().kind == OrderKind::Exec);
     let stop = if is_script { format!(" To stop the script: luciactl orders stop {code}") } else { String::new() };
-    note(&format!("Ctrl-C only stops watching.{stop}\n"));
-    Follower::new(session, code, WaitMode::Reachable).run(&[]).await
+    print_note(&format!("Ctrl-C only stops watching.{stop}\n"));
+    JobFollower::new(session, code, WaitMode::Reachable).follow_and_report(&[]).await
 }
 
 fn all_of_order(all: Arg) -> Arg {
@@ -289,14 +291,18 @@ pub(crate) struct ResultArgs {
     wait: bool,
 }
 
-pub(super) async fn result(session: &Session, args: ResultArgs) -> Result<(), Failure> {
+pub(super) async fn show_job_result(session: &Session, args: ResultArgs) -> Result<(), Failure> {
     let wait = if args.wait { WaitMode::All } else { WaitMode::Never };
-    let code = sign::order_code(&session.client, &args.code, false).await?;
+    let code = sign::resolve_order_code(&session.client, &args.code, false).await?;
     let labeled = match args.nodes.label.as_slice() {
         [] => BTreeSet::new(),
         selectors => labeled_nodes(&session.client, selectors).await?,
     };
-    Follower::new(session, code, wait).raw(args.raw).labeled(labeled).run(&args.nodes.names()).await
+    JobFollower::new(session, code, wait)
+        .with_raw_output(args.raw)
+        .labeled(labeled)
+        .follow_and_report(&args.nodes.node_names())
+        .await
 }
 
 /// Stop a running script, or keep it from starting.
@@ -320,13 +326,13 @@ pub(crate) struct StopArgs {
     no_wait: bool,
 }
 
-pub(super) async fn stop(session: &Session, args: StopArgs) -> Result<(), Failure> {
-    let (client, me) = (&session.client, session.owner("stopping a script")?);
-    let code = sign::order_code(client, &args.code, args.yes).await?;
-    let roster = roster::require_signer(client, me, &[OrderKind::ExecStop]).await?;
+pub(super) async fn stop_job(session: &Session, args: StopArgs) -> Result<(), Failure> {
+    let (client, me) = (&session.client, session.require_owner("stopping a script")?);
+    let code = sign::resolve_order_code(client, &args.code, args.yes).await?;
+    let roster = roster::require_signing_permission(client, me, &[OrderKind::ExecStop]).await?;
     let view: DraftView = client.call(PeopleCall::Draft, &code).await?;
     // The id and the nodes come from bytes that hash to the typed code.
-    let read = sign::read_checked(&view.draft, &code, &me.fleet())?;
+    let read = sign::parse_and_check_draft(&view.draft, &code, &me.fleet_digest())?;
     let Body::Exec(script) = read.body() else {
         return Err(JobOrderError::NotAScript(code, read.head().kind).into());
     };
@@ -336,8 +342,8 @@ pub(super) async fn stop(session: &Session, args: StopArgs) -> Result<(), Failur
     if signed.signatures.is_empty() || (args.yes && !is_signed) {
         return Err(JobOrderError::Unsigned(code).into());
     }
-    let (fleet, mut nodes) = (client.nodes().await?.nodes, read.head().nodes.clone());
-    let mut selection = Selection::new(client, me, &fleet, &args.nodes.names(), &args.nodes.label).await?;
+    let (fleet, mut nodes) = (client.fetch_nodes().await?.nodes, read.head().nodes.clone());
+    let mut selection = Selection::new(client, me, &fleet, &args.nodes.node_names(), &args.nodes.label).await?;
     // A label may also be on nodes outside the order; a name may not.
     selection.resolved.retain(|resolved| !resolved.new_under_label || nodes.contains(&resolved.node));
     if let Some(other) = selection.resolved.iter().find(|resolved| !nodes.contains(&resolved.node)) {
@@ -362,11 +368,15 @@ pub(super) async fn stop(session: &Session, args: StopArgs) -> Result<(), Failur
         if is_signed { "" } else { "\nWarning: no current owner has signed that order." },
     );
     // The longest lifetime, so that the stop outlasts the order that it stops.
-    let draft =
-        order::draft_once_within(me, nodes, &Body::ExecStop(ExecStop { order: signed.id() }), ORDER_LIFETIME_MAX)?;
+    let draft = order::draft_one_time_order_with_lifetime(
+        me,
+        nodes,
+        &Body::ExecStop(ExecStop { order: signed.id() }),
+        ORDER_LIFETIME_MAX,
+    )?;
     let signature = sign::confirm_and_submit(session, me, &draft, &selection.resolved, &sentence, args.yes).await?;
-    note(&sign::next_steps(&draft, &signature));
-    selection.remember(me);
+    print_note(&sign::next_steps_message(&draft, &signature));
+    selection.save_label_confirmations(me);
     watch_job(session, &draft, args.no_wait).await
 }
 
@@ -418,7 +428,10 @@ mod tests {
             ("--node a x.sh -c id", None),
         ] {
             let Commands::Exec(exec) = parse(&format!("exec {line}")).unwrap().verb else { panic!("{line}") };
-            let found = exec.with_file().ok().map(|exec| (exec.options.nodes.names().join(" "), exec.source.file));
+            let found = exec
+                .take_script_file_from_positionals()
+                .ok()
+                .map(|exec| (exec.options.nodes.node_names().join(" "), exec.source.file));
             assert_eq!(found, expected.map(|(names, file)| (names.to_owned(), file.map(Into::into))), "{line}");
         }
     }

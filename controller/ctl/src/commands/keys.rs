@@ -28,7 +28,7 @@ use crate::input::{self, InputError};
 use crate::orders::order::draft_with_terms;
 use crate::orders::sign;
 use crate::output::Output;
-use crate::output::table::{listing, plain};
+use crate::output::table::{plain_cell, render_table_or_message};
 use crate::output::text::abbreviated_list;
 use crate::problem::{FAILED, Failure, NOT_FOUND, USAGE, problems};
 use crate::roster;
@@ -111,16 +111,16 @@ pub(crate) struct KeyOrderOptions {
     yes: bool,
 }
 
-pub(super) async fn keys(session: &Session, args: Keys) -> Result<(), Failure> {
-    let (client, me, out) = (&session.client, session.owner("managing SSH keys")?, session.out);
+pub(super) async fn run_keys(session: &Session, args: Keys) -> Result<(), Failure> {
+    let (client, me, out) = (&session.client, session.require_owner("managing SSH keys")?, session.out);
     let (account, change, wanted) = match args {
         Keys::List => {
             let mut view = fetch_key_orders(client, me).await?;
-            view.retain(|order| order.state.is_authorized());
+            view.retain(|order| order.state.has_enough_signatures());
             // The sort is stable, so the newest of each account stays.
             view.sort_by(|one, two| one.account.cmp(&two.account));
             view.dedup_by(|one, two| one.account == two.account);
-            let nodes = if view.is_empty() { Vec::new() } else { client.nodes().await?.nodes };
+            let nodes = if view.is_empty() { Vec::new() } else { client.fetch_nodes().await?.nodes };
             for order in &mut view {
                 let skips = nodes.iter().filter(|node| node.keys_skipped.contains(&order.account));
                 order.skipped_on = skips.map(|node| node.hostname.clone()).collect();
@@ -132,28 +132,28 @@ pub(super) async fn keys(session: &Session, args: Keys) -> Result<(), Failure> {
             if name.is_none() && !wanted.nodes.label.is_empty() && !wanted.nodes.node.is_empty() {
                 return Err(KeysError::AmbiguousLabel.into());
             }
-            let (key, text) = read_public_key(&file)?;
+            let (key, text) = read_public_key_with_text(&file)?;
             let label = name.or_else(|| default_label(&text, &file)).ok_or(KeysError::NoLabel)?;
             (account, KeyChange::Add(label, key), wanted)
         }
         Keys::Remove { account, key, wanted } => (account, KeyChange::Remove(key), wanted),
     };
-    roster::require_signer(client, me, &[OrderKind::SshKey]).await?;
+    roster::require_signing_permission(client, me, &[OrderKind::SshKey]).await?;
     // An order that is waiting for a second signature has used its revision, but its keys are not in force yet.
     let (mut last, mut keys, mut nodes) = (0, Vec::new(), Vec::new());
     for order in fetch_key_orders(client, me).await?.into_iter().filter(|order| order.account == account) {
         last = last.max(order.revision);
-        if order.state.is_authorized() {
+        if order.state.has_enough_signatures() {
             (keys, nodes) = (order.keys, order.nodes);
             break;
         }
     }
-    let (all, former) = (client.nodes().await?.nodes, nodes);
-    let selection = Selection::new(client, me, &all, &wanted.nodes.names(), &wanted.nodes.label).await?;
+    let (all, former) = (client.fetch_nodes().await?.nodes, nodes);
+    let selection = Selection::new(client, me, &all, &wanted.nodes.node_names(), &wanted.nodes.label).await?;
     let mut nodes = match (wanted.nodes.all, selection.nodes.is_empty()) {
         // A leaving node that has the account's keys stays in its orders until it is gone.
         (true, _) => {
-            let chosen = all.iter().filter(|node| !node.is_leaving() || former.contains(&node.node_id));
+            let chosen = all.iter().filter(|node| !node.is_leaving_or_gone() || former.contains(&node.node_id));
             chosen.map(|node| node.node_id.clone()).collect()
         }
         (false, true) => former.clone(),
@@ -180,12 +180,12 @@ pub(super) async fn keys(session: &Session, args: Keys) -> Result<(), Failure> {
         format!("A local account gets keys only where root has run: lucia-node-agent join --ssh-account {account}");
     let draft = draft_with_terms(me, nodes, &Body::SshKey(SshKeys { account, keys }), terms)?;
     if former.is_empty() || widens {
-        crate::output::note(&hint);
+        crate::output::print_note(&hint);
     }
     let warning = if widens { " Some are new to this account, and they get every key above." } else { "" };
     let sentence = format!("This is for {}.{warning}", pluralize(count, "node"));
     sign::confirm_submit_and_print(session, me, &draft, &selection.resolved, &sentence, wanted.yes).await?;
-    selection.remember(me);
+    selection.save_label_confirmations(me);
     Ok(())
 }
 
@@ -205,18 +205,18 @@ struct KeyOrder {
 }
 
 /// Reads the single key in a public key file. Also returns the file's text.
-fn read_public_key(file: &Path) -> Result<(SshKey, String), InputError> {
-    let text = input::read(file, SSH_KEY_LINE_MAX + 2, "the public key (the contents of its .pub file)")?;
+fn read_public_key_with_text(file: &Path) -> Result<(SshKey, String), InputError> {
+    let text = input::read_file_or_stdin(file, SSH_KEY_LINE_MAX + 2, "the public key (the contents of its .pub file)")?;
     if text.contains("PRIVATE KEY") {
-        return Err(input::invalid_file(file, "this is a private key. Use the matching .pub file"));
+        return Err(input::invalid_file_error(file, "this is a private key. Use the matching .pub file"));
     }
-    Ok((text.parse().map_err(|error| input::invalid_file(file, error))?, text))
+    Ok((text.parse().map_err(|error| input::invalid_file_error(file, error))?, text))
 }
 
 /// Returns the comment of a public key's line, or else the name of its file.
 fn default_label(line: &str, file: &Path) -> Option<KeyLabel> {
-    let comment = line.splitn(3, ' ').nth(2).and_then(KeyLabel::truncated);
-    comment.or_else(|| KeyLabel::truncated(file.file_stem()?.to_str().filter(|name| *name != "-")?))
+    let comment = line.splitn(3, ' ').nth(2).and_then(KeyLabel::from_str_lossy);
+    comment.or_else(|| KeyLabel::from_str_lossy(file.file_stem()?.to_str().filter(|name| *name != "-")?))
 }
 
 /// A change to an account's keys.
@@ -230,12 +230,12 @@ impl KeyChange {
         self,
         account: &AccountName,
         mut keys: Vec<LabelledKey>,
-        widens: bool,
+        adds_nodes: bool,
     ) -> Result<Vec<LabelledKey>, KeysError> {
         let before = keys.len();
         match self {
             Self::Add(_, key) if keys.iter().any(|existing| *existing.key.key() == key) => {
-                if widens {
+                if adds_nodes {
                     Ok(keys)
                 } else {
                     Err(KeysError::HasKey(account.clone()))
@@ -262,7 +262,7 @@ impl KeyChange {
 
 /// Fetches the valid SSH key orders, newest first.
 async fn fetch_key_orders(client: &Client, me: &OwnerIdentity) -> Result<Vec<KeyOrder>, Failure> {
-    let roster = roster::fetch(client, me).await?;
+    let roster = roster::fetch_verified(client, me).await?;
     let InForceView { orders } = client.call(PeopleCall::InForce, &"").await?;
     orders.into_iter().filter_map(|order| verify_key_order(order, me, &roster).transpose()).collect()
 }
@@ -270,38 +270,45 @@ async fn fetch_key_orders(client: &Client, me: &OwnerIdentity) -> Result<Vec<Key
 /// Returns `None` unless an owner in the roster signed the order. Its keys could have been planted, and its revision is
 /// ignored too.
 fn verify_key_order(
-    sent: StateOrder,
+    unverified: StateOrder,
     me: &OwnerIdentity,
     roster: &VerifiedRoster,
 ) -> Result<Option<KeyOrder>, Failure> {
-    let read = sign::read_checked(&sent.order.draft, &sent.code, &me.fleet())?;
-    let (order, head) = (read.with_signatures(sent.order.signatures), read.head());
+    let read = sign::parse_and_check_draft(&unverified.order.draft, &unverified.code, &me.fleet_digest())?;
+    let (order, head) = (read.with_signatures(unverified.order.signatures), read.head());
     let is_signed = order.signatures.iter().any(|one| order.check_signature(one, head.kind, roster).is_ok());
     let (Body::SshKey(body), &Terms::State { revision, .. }, true) = (read.body(), &head.terms, is_signed) else {
         return Ok(None);
     };
     let (SshKeys { account, keys }, nodes) = (body.clone(), head.nodes.clone());
-    let (order, state, at) = (sent.code, sent.state, head.issued_at);
+    let (order, state, at) = (unverified.code, unverified.state, head.issued_at);
     Ok(Some(KeyOrder { account, revision, order, state, at, nodes, keys, skipped_on: Vec::new() }))
 }
 
-/// `keys list`.
-fn key_table(all: &[KeyOrder], fleet: &[NodeLine], out: Output) -> String {
+fn key_table(orders: &[KeyOrder], fleet: &[NodeLine], out: Output) -> String {
     let mut rows = Vec::new();
-    for KeyOrder { account, revision, order, at, nodes, keys, .. } in all {
+    for KeyOrder { account, revision, order, at, nodes, keys, .. } in orders {
         let names = fleet.iter().filter(|node| nodes.contains(&node.node_id)).map(|node| &node.hostname);
         let nodes = abbreviated_list(names, out.wide).unwrap_or_else(|| "no nodes (removed)".to_owned());
         let row = |key: &str, label: &str| {
-            let since = plain(out.screen.time(*at));
-            vec![plain(account), plain(label), plain(&nodes), since, plain(key), plain(revision), plain(order)]
+            let since = plain_cell(out.screen.format_time(*at));
+            vec![
+                plain_cell(account),
+                plain_cell(label),
+                plain_cell(&nodes),
+                since,
+                plain_cell(key),
+                plain_cell(revision),
+                plain_cell(order),
+            ]
         };
         rows.extend(keys.is_empty().then(|| row("-", "no keys")));
         rows.extend(keys.iter().map(|key| row(&key.key.key().fingerprint(), key.label.as_str())));
     }
     let empty = "No SSH keys yet. Add one with: luciactl keys add ACCOUNT FILE --all";
     let heading = ["ACCOUNT", "NAME", "NODES", "CHANGED", "FINGERPRINT", "REVISION", "ORDER"];
-    let mut text = listing(&heading, rows, empty, out.screen);
-    for KeyOrder { account, skipped_on, .. } in all {
+    let mut text = render_table_or_message(&heading, rows, empty, out.screen);
+    for KeyOrder { account, skipped_on, .. } in orders {
         let finding = Finding::KeysSkipped(account.clone());
         text.extend(abbreviated_list(skipped_on, out.wide).map(|nodes| format!("\nOn {nodes}, {finding}\n")));
     }

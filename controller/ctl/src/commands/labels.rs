@@ -5,7 +5,7 @@ use lucia_people::calls::PeopleCall;
 use lucia_people::labels::{BadLabels, Labels, LabelsForm, NodeLabels};
 
 use crate::orders::confirmed::Confirmations;
-use crate::output::note;
+use crate::output::print_note;
 use crate::problem::Failure;
 use crate::select::{SelectionError, resolve_by_name};
 use crate::session::Session;
@@ -25,16 +25,16 @@ pub(crate) struct LabelArgs {
     changes: Vec<String>,
 }
 
-pub(super) async fn label(session: &Session, args: LabelArgs) -> Result<(), Failure> {
-    let (client, form) = (&session.client, parse_changes(&args.changes).map_err(SelectionError::Invalid)?);
-    let nodes = client.nodes().await?.nodes;
+pub(super) async fn show_or_change_labels(session: &Session, args: LabelArgs) -> Result<(), Failure> {
+    let (client, form) = (&session.client, parse_label_changes(&args.changes).map_err(SelectionError::Invalid)?);
+    let nodes = client.fetch_nodes().await?.nodes;
     let names: Vec<_> = args.node.split(',').collect();
     // Check all names first, so that a wrong one changes nothing.
     names.iter().try_for_each(|name| resolve_by_name(&nodes, name).map(drop))?;
     for name in names {
         let resolved = resolve_by_name(&nodes, name)?;
         if args.changes.is_empty() {
-            print_labels(session, &client.labels().await?.remove(&resolved.node).unwrap_or_default())?;
+            print_labels(session, &client.fetch_labels().await?.remove(&resolved.node).unwrap_or_default())?;
             continue;
         }
         let changed: NodeLabels = client.post(PeopleCall::SetLabels, &resolved.node, &form).await?;
@@ -49,7 +49,7 @@ pub(super) async fn label(session: &Session, args: LabelArgs) -> Result<(), Fail
                 }
             });
             if !verified {
-                note(
+                print_note(
                     "Warning: the worker has not confirmed this node's name. Check the node when you first use the label.",
                 );
             }
@@ -63,7 +63,7 @@ fn print_labels(session: &Session, labels: &Labels) -> Result<(), Failure> {
     session.out.print(labels, || if labels.is_empty() { "No labels.\n".to_owned() } else { format!("{labels}\n") })
 }
 
-fn parse_changes(changes: &[String]) -> Result<LabelsForm, BadLabels> {
+fn parse_label_changes(changes: &[String]) -> Result<LabelsForm, BadLabels> {
     let (mut set, mut remove) = (Vec::new(), Vec::new());
     for change in changes {
         match change.strip_suffix('-').filter(|key| !key.contains('=')) {

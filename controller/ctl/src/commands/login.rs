@@ -22,7 +22,7 @@ use lucia_proto::pki::key::{Fingerprint, PrivateKey, VerificationCode};
 use serde::Serialize;
 
 use super::owners::role_name;
-use crate::apply::apply;
+use crate::apply::submit_application;
 use crate::call_error::CallError;
 use crate::client::{Client, OwnerIdentity};
 use crate::context::{Config, ContextArgs, ContextEntry, ContextError, ContextName};
@@ -32,7 +32,7 @@ use crate::keys::passphrase::{KeyPurpose, PassphraseSource};
 use crate::keys::session_file::{ReadOnlyState, SessionFile};
 use crate::keys::signer::{KeyBackend, OwnerSigner};
 use crate::orders::fingerprint;
-use crate::output::note;
+use crate::output::print_note;
 use crate::output::text::{push_field, push_fingerprint};
 use crate::problem::{FAILED, Failure, USAGE, problems};
 use crate::roster::{self};
@@ -125,14 +125,14 @@ struct PendingLogin<'a> {
     expires_at: UnixTime,
 }
 
-pub(super) async fn login(at: &Invocation, args: Login) -> Result<(), Failure> {
-    let (place, out) = (&at.place, at.out);
+pub(super) async fn login(invocation: &Invocation, args: Login) -> Result<(), Failure> {
+    let (place, out) = (&invocation.place, invocation.out);
     if place.socket.is_some() {
         return Err(SessionError::OwnersOnly("luciactl login does not work with --socket: it").into());
     }
     let Some(controller) = args.url.or(args.controller) else { unreachable!("clap requires one of them") };
     let root = match &args.root {
-        Some(file) => session::read_root(file)?,
+        Some(file) => session::read_root_certificate(file)?,
         None => fetch_root(&controller, args.root_sha256).await?,
     };
     let mut config = Config::load(place)?;
@@ -151,8 +151,8 @@ pub(super) async fn login(at: &Invocation, args: Login) -> Result<(), Failure> {
     if config.contexts.contexts.get(&name).is_some_and(|existing| *existing != entry) {
         return Err(ContextError::Taken(name).into());
     }
-    let directory = config.directory(&name);
-    files::ensure_private_directory(config.home()).map_err(ContextError::File)?;
+    let directory = config.context_dir(&name);
+    files::ensure_private_directory(config.config_dir()).map_err(ContextError::File)?;
     files::ensure_private_directory(&directory).map_err(ContextError::File)?;
     store_root(&directory.join(ROOT), &root)?;
     let key_file = directory.join(key_name);
@@ -164,9 +164,9 @@ pub(super) async fn login(at: &Invocation, args: Login) -> Result<(), Failure> {
     let read_only = ReadOnlyState::load(SessionFile::new(&controller, root.sha256(), &key_file), false);
     let me = OwnerIdentity::new(&controller, root, key, &key_file, read_only)?;
 
-    let application = Application::try_sign(args.name.clone(), me.fleet(), clock::now(), &me.key)?;
+    let application = Application::try_sign(args.name.clone(), me.fleet_digest(), clock::now(), &me.key)?;
     let own = owner::verification_code(me.key.public());
-    let applied = apply(&me, &application, &own).await?;
+    let applied = submit_application(&me, &application, &own).await?;
     me.record_application().map_err(ContextError::File)?;
     config.contexts.contexts.insert(name.clone(), entry);
     config.contexts.current = Some(name.clone());
@@ -183,85 +183,88 @@ pub(super) async fn login(at: &Invocation, args: Login) -> Result<(), Failure> {
     let client = Client::Owner(Box::new(me));
     wait_for_approval(&client, &args.name).await?;
     if let Some(me) = client.identity().filter(|_| !out.json) {
-        me.offer_session().await;
+        me.try_auto_start_session().await;
     }
     Ok(())
 }
 
-/// Reads the public key in `given`, and keeps a copy at `path`.
-fn import_agent_key(path: &Path, given: &Path) -> Result<KeyBackend, Failure> {
-    let line = files::read(given, SSH_KEY_LINE_MAX, files::Secret::No)?;
-    let backend =
-        KeyBackend::from_agent_key(&line).ok_or_else(|| LoginError::NotAgentKey(files::display_path(given)))?;
-    match KeyBackend::open(path, PassphraseSource(None), KeyPurpose::SignIn) {
+/// Reads the public key in `public_key_file`, and keeps a copy at `destination`.
+fn import_agent_key(destination: &Path, public_key_file: &Path) -> Result<KeyBackend, Failure> {
+    let line = files::read_trusted_text(public_key_file, SSH_KEY_LINE_MAX, files::IsSecret::No)?;
+    let backend = KeyBackend::from_agent_key(&line)
+        .ok_or_else(|| LoginError::NotAgentKey(files::display_path(public_key_file)))?;
+    match KeyBackend::open(destination, PassphraseSource(None), KeyPurpose::SignIn) {
         Ok(former) if former.public() == backend.public() => (),
-        Ok(_) => return Err(LoginError::OtherAgentKey(files::display_path(path)).into()),
-        Err(OwnerKeyError::Missing(_)) => files::create(path, &line)?,
+        Ok(_) => return Err(LoginError::OtherAgentKey(files::display_path(destination)).into()),
+        Err(OwnerKeyError::Missing(_)) => files::create_new(destination, &line)?,
         Err(error) => return Err(error.into()),
     }
-    note(
+    print_note(
         "Add this key with ssh-add -c, use it for nothing else, and never forward its agent. luciactl cannot check that you do.",
     );
     Ok(backend)
 }
 
-async fn fetch_root(controller: &PageOrigin, given: Option<Digest>) -> Result<Root, Failure> {
-    let expected = match given {
+async fn fetch_root(controller: &PageOrigin, expected_sha256: Option<Digest>) -> Result<Root, Failure> {
+    let expected = match expected_sha256 {
         Some(given) => given,
-        None => fingerprint::prompt_digits("Root SHA-256, as shown on the site's host: ", false)?
+        None => fingerprint::prompt_fingerprint_digits("Root SHA-256, as shown on the site's host: ", false)?
             .and_then(|text| Digest::parse_lenient(&text).ok())
             .ok_or(LoginError::NoRootHash)?,
     };
-    let root = Address::new(controller)?.root(expected).await?;
+    let root = Address::new(controller)?.fetch_root_if_matching(expected).await?;
     Ok(root.ok_or_else(|| LoginError::RootMismatch(controller.clone()))?)
 }
 
 /// Stores the root beside the key, so that the original file may be deleted.
 fn store_root(path: &Path, root: &Root) -> Result<(), Failure> {
-    match session::read_root(path) {
+    match session::read_root_certificate(path) {
         Ok(existing) if existing == *root => Ok(()),
         Ok(_) => Err(LoginError::OtherRoot(files::display_path(path)).into()),
         Err(SessionError::RootFile(error)) if error.is_missing() => {
-            files::create(path, &root.pem()).map_err(|error| ContextError::File(error).into())
+            files::create_new(path, &root.pem()).map_err(|error| ContextError::File(error).into())
         }
         Err(error) => Err(error.into()),
     }
 }
 
-/// Opens the existing key, or creates one.
-fn open_or_create_key(path: &Path, place: &ContextArgs, no_passphrase: bool) -> Result<PrivateKey, OwnerKeyError> {
-    let source = PassphraseSource(place.passphrase_file.as_deref());
+fn open_or_create_key(
+    path: &Path,
+    context_args: &ContextArgs,
+    no_passphrase: bool,
+) -> Result<PrivateKey, OwnerKeyError> {
+    let source = PassphraseSource(context_args.passphrase_file.as_deref());
     match owner_key::open(path, source, KeyPurpose::SignIn) {
         Err(OwnerKeyError::Missing(_)) => (),
         known => return known,
     }
     if no_passphrase {
-        note(&format!(
+        print_note(&format!(
             "Warning: the key has no passphrase. Anyone who can read {} can sign orders as you, including root and \
              anyone with the disk or a backup.",
             files::display_path(path)
         ));
-        return owner_key::create(path, None);
+        return owner_key::generate_and_store(path, None);
     }
     let passphrase = source.read_new("owner key").map_err(OwnerKeyError::Passphrase)?;
-    owner_key::create(path, Some(&passphrase))
+    owner_key::generate_and_store(path, Some(&passphrase))
 }
 
 /// Waits until the key is in the roster.
-async fn wait_for_approval(client: &Client, requested: &OwnerName) -> Result<(), Failure> {
+async fn wait_for_approval(client: &Client, requested_name: &OwnerName) -> Result<(), Failure> {
     let Some(me) = client.identity() else { return Ok(()) };
-    note("Waiting for approval. Ctrl-C is safe: the request stays open.");
+    print_note("Waiting for approval. Ctrl-C is safe: the request stays open.");
     let most = APPLICATION_LIFETIME.as_secs() / PAUSE.as_secs();
     for _ in 0..most {
         let entry = match client.call(PeopleCall::Roster, &"").await {
             Err(error) if is_retryable(&error) => None,
-            view => roster::own_entry(&view?, me)?,
+            view => roster::find_own_entry(&view?, me)?,
         };
         if let Some(owner) = entry {
-            if owner.name != *requested {
-                return Err(LoginError::OtherName(owner.name, requested.clone()).into());
+            if owner.name != *requested_name {
+                return Err(LoginError::OtherName(owner.name, requested_name.clone()).into());
             }
-            note(&approval_message(&owner));
+            print_note(&approval_message(&owner));
             return Ok(());
         }
         tokio::time::sleep(PAUSE).await;
@@ -288,19 +291,18 @@ fn is_retryable(error: &CallError) -> bool {
     }
 }
 
-/// Returns the next steps to show after applying.
 fn application_message(
     context: &ContextName,
     name: &OwnerName,
     code: &VerificationCode,
     key: &Fingerprint,
-    until: UnixTime,
+    expires_at: UnixTime,
 ) -> String {
     let mut out = format!("Your owner key never leaves this computer. Now using context {context}.\n");
     push_field(&mut out, "name", name.as_str());
     push_field(&mut out, "code", code.as_str());
     push_fingerprint(&mut out, "fingerprint", key);
-    push_field(&mut out, "expires", &until.to_string());
+    push_field(&mut out, "expires", &expires_at.to_string());
     let _ = writeln!(
         out,
         "\nTake the fingerprint to the site's host over a channel you trust. There, paste it into \
@@ -310,7 +312,6 @@ fn application_message(
     out
 }
 
-/// Returns the message to show after approval.
 fn approval_message(owner: &Owner) -> String {
     format!(
         "You are in the roster as {}, {}. To add servers: luciactl machines approve",

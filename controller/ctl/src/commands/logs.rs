@@ -18,7 +18,7 @@ use crate::client::Client;
 use crate::orders::follow::{OUTAGE_MAX, RETRY_GAP, is_temporary};
 use crate::output::spinner;
 use crate::output::text::parse_duration;
-use crate::output::{note, to_json, write};
+use crate::output::{print_note, to_json, write_stdout};
 use crate::problem::{Failure, USAGE, problems};
 use crate::select::{SelectionError, resolve_for_reading};
 use crate::session::{Invocation, Session};
@@ -96,22 +96,24 @@ pub(super) fn parse_time(text: &str, now: UnixTime) -> Result<UnixTime, &'static
         .ok_or("expected an age such as 2h, or UTC such as \"2026-12-25 14:30\"")
 }
 
-pub(super) async fn logs(at: &Invocation, args: LogsArgs) -> Result<(), Failure> {
+pub(super) async fn show_logs(at: &Invocation, args: LogsArgs) -> Result<(), Failure> {
     let (name, source) = args.node_and_source()?;
     let session = Session::open(at).await?;
     let (client, LogsArgs { lines, since, until, .. }) = (&session.client, &args);
-    let node = resolve_for_reading(&client.nodes().await?.nodes, name)?;
+    let node = resolve_for_reading(&client.fetch_nodes().await?.nodes, name)?;
     let mut body = Logs { source: source.clone(), lines: *lines, since: *since, until: *until, position: None };
     let wanted = args.grep.as_deref().unwrap_or_default().to_lowercase();
-    let mut page = client.query(&node, QueryKind::Logs, &body, |view| view.logs).await?;
-    let printed = print_page(&page, &wanted, session.out.json)?;
+    let mut page = client.query_node(&node, QueryKind::Logs, &body, |view| view.logs).await?;
+    let printed = print_matching_lines(&page, &wanted, session.out.json)?;
     match page.lines.first() {
-        None => note(&format!("No lines for {source}. To see what runs there: luciactl services {}", escape(name))),
+        None => {
+            print_note(&format!("No lines for {source}. To see what runs there: luciactl services {}", escape(name)))
+        }
         Some(first) if page.more => {
-            note(&format!("Only the newest 96 KiB fit. For earlier lines, use --until {}", first.at))
+            print_note(&format!("Only the newest 96 KiB fit. For earlier lines, use --until {}", first.at))
         }
         Some(_) if !printed => {
-            note(&format!("None of the last {} lines matches. Fetch more with -n.", page.lines.len()))
+            print_note(&format!("None of the last {} lines matches. Fetch more with -n.", page.lines.len()))
         }
         Some(_) => {}
     }
@@ -125,25 +127,25 @@ pub(super) async fn logs(at: &Invocation, args: LogsArgs) -> Result<(), Failure>
             sleep(FOLLOW_GAP).await;
         }
         body.position = Some(page.position);
-        page = next_page(client, &node, &body).await?;
-        print_page(&page, &wanted, session.out.json)?;
+        page = fetch_page_with_retries(client, &node, &body).await?;
+        print_matching_lines(&page, &wanted, session.out.json)?;
     }
 }
 
 /// Retries until the node, the container and the controller are back.
-async fn next_page(client: &Client, node: &NodeId, body: &Logs) -> Result<LogView, CallError> {
+async fn fetch_page_with_retries(client: &Client, node: &NodeId, body: &Logs) -> Result<LogView, CallError> {
     let mut deadline = None;
     loop {
-        let error = match client.query(node, QueryKind::Logs, body, |view| view.logs).await {
-            Err(error) if is_temporary(&error) || error.code() == Some(Code::AskFailed) => error,
+        let error = match client.query_node(node, QueryKind::Logs, body, |view| view.logs).await {
+            Err(error) if is_temporary(&error) || error.refusal_code() == Some(Code::AskFailed) => error,
             Ok(page) if deadline.is_some() => {
-                note("Following again.");
+                print_note("Following again.");
                 return Ok(page);
             }
             answer => return answer,
         };
         let deadline = deadline.get_or_insert_with(|| {
-            note(&format!("Retrying for 10 min: {error}"));
+            print_note(&format!("Retrying for 10 min: {error}"));
             Instant::now() + OUTAGE_MAX
         });
         if Instant::now() >= *deadline {
@@ -154,19 +156,19 @@ async fn next_page(client: &Client, node: &NodeId, body: &Logs) -> Result<LogVie
 }
 
 /// Returns whether it printed anything.
-fn print_page(page: &LogView, wanted: &str, json: bool) -> Result<bool, Failure> {
+fn print_matching_lines(page: &LogView, lowercase_filter: &str, json: bool) -> Result<bool, Failure> {
     let mut out = String::new();
     match (page.restarted, json) {
         (true, true) => out += "{\"restarted\":true}\n",
-        (true, false) => note("The log was recreated or rotated. Lines may be missing."),
+        (true, false) => print_note("The log was recreated or rotated. Lines may be missing."),
         (false, _) => {}
     }
-    for LogLine { at, text } in page.lines.iter().filter(|line| line.text.to_lowercase().contains(wanted)) {
+    for LogLine { at, text } in page.lines.iter().filter(|line| line.text.to_lowercase().contains(lowercase_filter)) {
         // An honest controller has escaped it already.
         let text = text.split('\t').map(escape).collect::<Vec<_>>().join("\t");
         out += &if json { to_json(&LogLine { at: *at, text })? } else { format!("{at} {text}") };
         out.push('\n');
     }
-    write(out.as_bytes())?;
+    write_stdout(out.as_bytes())?;
     Ok(!out.is_empty())
 }

@@ -7,7 +7,7 @@ use clap::Args;
 use lucia_manual::Section;
 
 use crate::files::display_path;
-use crate::output::{TerminalError, write};
+use crate::output::{TerminalError, write_stdout};
 use crate::problem::{FAILED, Failure, problems};
 use crate::session::Invocation;
 
@@ -27,11 +27,13 @@ pub(crate) struct Man {
     into: Option<PathBuf>,
 }
 
-pub(super) async fn man(at: &Invocation, args: Man) -> Result<(), Failure> {
-    let command = at.command.clone();
+pub(super) async fn run_man(invocation: &Invocation, args: Man) -> Result<(), Failure> {
+    let command = invocation.command.clone();
     match args.into {
         Some(directory) => lucia_manual::write_pages(command, Section::Commands, &directory)
             .map_err(|err| ManualError::Pages(directory, err).into()),
-        None => Ok(write(&lucia_manual::render_main_page(command, Section::Commands).map_err(TerminalError::Output)?)?),
+        None => Ok(write_stdout(
+            &lucia_manual::render_main_page(command, Section::Commands).map_err(TerminalError::Output)?,
+        )?),
     }
 }

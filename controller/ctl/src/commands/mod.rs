@@ -44,8 +44,8 @@ macro_rules! verbs {
         pub(crate) enum $list { $($(#[$meta])* $name($($args)::+)),+ }
 
         impl $list {
-            pub(crate) async fn run(self, at: &Invocation) -> Result<(), Failure> {
-                match self { $(Self::$name(args) => $($does)::+(verbs!(@$with at), args).await),+ }
+            pub(crate) async fn run(self, invocation: &Invocation) -> Result<(), Failure> {
+                match self { $(Self::$name(args) => $($does)::+(verbs!(@$with invocation), args).await),+ }
             }
         }
     };
@@ -56,22 +56,22 @@ macro_rules! verbs {
 verbs! {
     Commands:
     Nodes(NodesCommand) = at run_nodes;
-    Why(why::Why) = session why::why;
-    Logs(logs::LogsArgs) = at logs::logs;
-    Services(services::ServicesArgs) = at services::services;
-    Exec(jobs::ExecArgs) = at jobs::exec;
-    Restart(jobs::RestartArgs) = session jobs::restart;
-    Updates(updates::UpdatesArgs) = session updates::updates;
-    Sign(orders::Sign) = session orders::sign;
+    Why(why::Why) = session why::diagnose_node;
+    Logs(logs::LogsArgs) = at logs::show_logs;
+    Services(services::ServicesArgs) = at services::list_services;
+    Exec(jobs::ExecArgs) = at jobs::exec_script;
+    Restart(jobs::RestartArgs) = session jobs::restart_service;
+    Updates(updates::UpdatesArgs) = session updates::run_updates;
+    Sign(orders::Sign) = session orders::run_sign;
     Orders(OrdersCommand) = at run_orders;
     Machines(MachinesCommand) = at run_machines;
-    #[command(subcommand)] Keys(keys::Keys) = session keys::keys;
-    Audit(audit::Audit) = at audit::audit;
-    Status(status::Status) = session status::status;
+    #[command(subcommand)] Keys(keys::Keys) = session keys::run_keys;
+    Audit(audit::Audit) = at audit::run_audit;
+    Status(status::Status) = session status::show_status;
     Login(login::Login) = at login::login;
     #[command(subcommand)] Account(AccountVerbs) = at run_account;
-    #[command(hide = true)] Completions(completions::Completions) = at completions::completions;
-    #[command(hide = true)] Man(manual::Man) = at manual::man;
+    #[command(hide = true)] Completions(completions::Completions) = at completions::print_completions;
+    #[command(hide = true)] Man(manual::Man) = at manual::run_man;
 }
 
 #[derive(Debug, Args)]
@@ -99,23 +99,23 @@ verbs! {
     NodeVerbs:
     /// List the nodes. This is the default.
     #[command(after_help = "Example:\n  luciactl nodes list --label role=db")]
-    List(NodeChoice) = session node_list::list;
-    Show(nodes::Node) = session nodes::show;
-    History(history::HistoryArgs) = session history::history;
-    Events(events::Events) = session events::events;
-    Agents(agents::Agents) = session agents::list;
-    Label(labels::LabelArgs) = session labels::label;
-    Rename(nodes::Rename) = session nodes::rename;
-    Remove(nodes::Remove) = session nodes::remove;
-    ReleaseLapse(nodes::ReleaseLapse) = session nodes::release;
-    #[command(subcommand)] Clone(clones::Clone) = session clones::clone;
+    List(NodeChoice) = session node_list::list_nodes;
+    Show(nodes::Node) = session nodes::show_node;
+    History(history::HistoryArgs) = session history::show_usage_history;
+    Events(events::Events) = session events::list_events;
+    Agents(agents::Agents) = session agents::list_agents;
+    Label(labels::LabelArgs) = session labels::show_or_change_labels;
+    Rename(nodes::Rename) = session nodes::rename_node;
+    Remove(nodes::Remove) = session nodes::remove_node;
+    ReleaseLapse(nodes::ReleaseLapse) = session nodes::release_lapse;
+    #[command(subcommand)] Clone(clones::Clone) = session clones::resolve_cloned_node;
 }
 
-async fn run_nodes(at: &Invocation, command: NodesCommand) -> Result<(), Failure> {
+async fn run_nodes(invocation: &Invocation, command: NodesCommand) -> Result<(), Failure> {
     match command.verb {
-        None => node_list::list(&Session::open(at).await?, command.nodes).await,
+        None => node_list::list_nodes(&Session::open(invocation).await?, command.nodes).await,
         Some(_) if !command.nodes.is_empty() => Err(SelectionError::Misplaced.into()),
-        Some(verb) => verb.run(at).await,
+        Some(verb) => verb.run(invocation).await,
     }
 }
 
@@ -134,20 +134,20 @@ verbs! {
     /// List the orders. This is the default.
     #[command(after_help = "Example:\n  luciactl orders list")]
     List(NoArguments) = session list_orders;
-    Result(jobs::ResultArgs) = session jobs::result;
-    Stop(jobs::StopArgs) = session jobs::stop;
-    Drop(orders::Drop) = session orders::discard;
-    #[command(subcommand)] Script(scripts::ScriptVerb) = session scripts::script;
+    Result(jobs::ResultArgs) = session jobs::show_job_result;
+    Stop(jobs::StopArgs) = session jobs::stop_job;
+    Drop(orders::Drop) = session orders::discard_order;
+    #[command(subcommand)] Script(scripts::ScriptVerb) = session scripts::run_script_command;
 }
 
 async fn list_orders(session: &Session, _: NoArguments) -> Result<(), Failure> {
-    orders::list_all(session).await
+    orders::list_orders(session).await
 }
 
-async fn run_orders(at: &Invocation, command: OrdersCommand) -> Result<(), Failure> {
+async fn run_orders(invocation: &Invocation, command: OrdersCommand) -> Result<(), Failure> {
     match command.verb {
-        None => orders::list_all(&Session::open(at).await?).await,
-        Some(verb) => verb.run(at).await,
+        None => orders::list_orders(&Session::open(invocation).await?).await,
+        Some(verb) => verb.run(invocation).await,
     }
 }
 
@@ -164,22 +164,22 @@ verbs! {
     /// List the machines that ask to join. This is the default.
     #[command(after_help = "Example:\n  luciactl machines list")]
     List(NoArguments) = session list_machines;
-    Approve(admissions::ApproveArgs) = session admissions::approve;
-    Admit(approve::Admit) = session approve::admit;
-    Reject(onboarding::Reject) = session onboarding::reject;
-    Dismiss(onboarding::Dismiss) = session onboarding::dismiss;
-    Restore(onboarding::Restore) = session onboarding::restore;
-    #[command(subcommand)] Window(onboarding::Window) = session onboarding::window;
+    Approve(admissions::ApproveArgs) = session admissions::approve_machines;
+    Admit(approve::Admit) = session approve::admit_machine;
+    Reject(onboarding::Reject) = session onboarding::reject_machine;
+    Dismiss(onboarding::Dismiss) = session onboarding::dismiss_machine;
+    Restore(onboarding::Restore) = session onboarding::restore_machine;
+    #[command(subcommand)] Window(onboarding::Window) = session onboarding::open_or_close_window;
 }
 
 async fn list_machines(session: &Session, _: NoArguments) -> Result<(), Failure> {
-    onboarding::list(session).await
+    onboarding::list_machines(session).await
 }
 
-async fn run_machines(at: &Invocation, command: MachinesCommand) -> Result<(), Failure> {
+async fn run_machines(invocation: &Invocation, command: MachinesCommand) -> Result<(), Failure> {
     match command.verb {
-        None => onboarding::list(&Session::open(at).await?).await,
-        Some(verb) => verb.run(at).await,
+        None => onboarding::list_machines(&Session::open(invocation).await?).await,
+        Some(verb) => verb.run(invocation).await,
     }
 }
 
@@ -187,15 +187,15 @@ verbs! {
     /// Manage your contexts, sessions, passkeys and API tokens.
     #[command(after_help = "Examples:\n  luciactl account whoami\n  luciactl account passkey list")]
     AccountVerbs:
-    Whoami(contexts::Whoami) = session contexts::whoami;
-    Owners(owners::Owners) = session owners::list;
-    #[command(subcommand)] Context(contexts::ContextCommand) = at contexts::context;
-    #[command(subcommand)] Session(sessions::Sessions) = session sessions::session;
-    #[command(subcommand)] Passkey(passkeys::Passkey) = session passkeys::passkey;
-    #[command(subcommand)] Token(tokens::Token) = session tokens::token;
+    Whoami(contexts::Whoami) = session contexts::show_whoami;
+    Owners(owners::Owners) = session owners::list_owners;
+    #[command(subcommand)] Context(contexts::ContextCommand) = at contexts::run_context;
+    #[command(subcommand)] Session(sessions::Sessions) = session sessions::run_session;
+    #[command(subcommand)] Passkey(passkeys::Passkey) = session passkeys::run_passkey;
+    #[command(subcommand)] Token(tokens::Token) = session tokens::run_token;
     Logout(sessions::Logout) = at sessions::logout;
 }
 
-async fn run_account(at: &Invocation, verb: AccountVerbs) -> Result<(), Failure> {
-    verb.run(at).await
+async fn run_account(invocation: &Invocation, verb: AccountVerbs) -> Result<(), Failure> {
+    verb.run(invocation).await
 }

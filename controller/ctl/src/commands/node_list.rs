@@ -15,7 +15,7 @@ use lucia_proto::node::liveness::Liveness;
 use super::nodes::{Labelled, certificate_cell, state_cell};
 use crate::client::Client;
 use crate::output::Output;
-use crate::output::table::{Tone, listing, plain, plain_or};
+use crate::output::table::{Tone, plain_cell, plain_cell_or, render_table_or_message};
 use crate::output::text::wrapped;
 use crate::problem::Failure;
 use crate::select::{NodeChoice, resolve_for_reading};
@@ -31,11 +31,14 @@ struct NodeDetails {
     online: Option<BTreeMap<NodeId, NodeView>>,
 }
 
-pub(super) async fn list(session: &Session, choice: NodeChoice) -> Result<(), Failure> {
+pub(super) async fn list_nodes(session: &Session, choice: NodeChoice) -> Result<(), Failure> {
     let (client, out) = (&session.client, session.out);
-    let (mut view, mut labels) = (client.nodes().await?, client.labels().await?);
-    let named =
-        choice.names().iter().map(|name| resolve_for_reading(&view.nodes, name)).collect::<Result<BTreeSet<_>, _>>()?;
+    let (mut view, mut labels) = (client.fetch_nodes().await?, client.fetch_labels().await?);
+    let named = choice
+        .node_names()
+        .iter()
+        .map(|name| resolve_for_reading(&view.nodes, name))
+        .collect::<Result<BTreeSet<_>, _>>()?;
     if !choice.is_empty() && !choice.all {
         let matches =
             |labels: &Labels| !choice.label.is_empty() && choice.label.iter().all(|label| label.matches(labels));
@@ -45,7 +48,7 @@ pub(super) async fn list(session: &Session, choice: NodeChoice) -> Result<(), Fa
     let details =
         if out.json || view.nodes.is_empty() { None } else { Some(fetch_details(client, &view.nodes).await?) };
     out.print(&Labelled { view: &view, labels: (!labels.is_empty()).then_some(&labels) }, || match details {
-        Some(details) => format_table(&view, &labels, &details, out) + &format_attention(&view, out),
+        Some(details) => format_table(&view, &labels, &details, out) + &format_attention_notes(&view, out),
         None if choice.label.is_empty() => {
             "No nodes yet. To see machines that are waiting to join: luciactl machines\n".to_owned()
         }
@@ -55,7 +58,7 @@ pub(super) async fn list(session: &Session, choice: NodeChoice) -> Result<(), Fa
 
 async fn fetch_details(client: &Client, nodes: &[NodeLine]) -> Result<NodeDetails, Failure> {
     let updates: BTreeMap<_, _> =
-        client.updates().await?.nodes.into_iter().map(|line| (line.node_id.clone(), line)).collect();
+        client.fetch_updates().await?.nodes.into_iter().map(|line| (line.node_id.clone(), line)).collect();
     let is_online = |id: &&NodeId| updates.get(*id).is_some_and(|line| line.state == Liveness::Online);
     let ids: Vec<_> = nodes.iter().map(|node| &node.node_id).filter(is_online).collect();
     if ids.len() > USAGE_NODES_MAX {
@@ -65,7 +68,7 @@ async fn fetch_details(client: &Client, nodes: &[NodeLine]) -> Result<NodeDetail
     for id in ids {
         match client.call(PeopleCall::Node, id).await {
             // It was removed after the list was read.
-            Err(error) if error.code() == Some(Code::UnknownNode) => {}
+            Err(error) if error.refusal_code() == Some(Code::UnknownNode) => {}
             view => _ = online.insert(id.clone(), view?),
         }
     }
@@ -76,30 +79,30 @@ fn format_table(view: &NodesView, labels: &BTreeMap<NodeId, Labels>, details: &N
     let now = view.server_time;
     let columns = |node: &NodeLine| {
         let id = &node.node_id;
-        let mut cells = vec![("HOSTNAME", plain(node.display_name())), ("STATE", state_cell(node, now))];
+        let mut cells = vec![("HOSTNAME", plain_cell(node.display_name())), ("STATE", state_cell(node, now))];
         if let Some(online) = &details.online {
-            let usage = usage_percentages(online.get(id)).map(|cell| plain_or(cell, "-"));
+            let usage = cpu_memory_disk_percentages(online.get(id)).map(|cell| plain_cell_or(cell, "-"));
             cells.extend(["CPU", "MEMORY", "DISK"].into_iter().zip(usage));
         }
         cells.push(("UPDATES", updates_cell(details.updates.get(id))));
-        cells.extend((!labels.is_empty()).then(|| ("LABELS", plain_or(labels.get(id), "-"))));
+        cells.extend((!labels.is_empty()).then(|| ("LABELS", plain_cell_or(labels.get(id), "-"))));
         cells.push((
             "LAST SEEN",
-            plain_or(node.last_seen_at.map(|at| format!("{} ago", format_duration(now.since(at)))), "never"),
+            plain_cell_or(node.last_seen_at.map(|at| format!("{} ago", format_duration(now.since(at)))), "never"),
         ));
         if out.wide {
             cells.extend([
-                ("ADDRESS", plain_or(node.address, "-")),
+                ("ADDRESS", plain_cell_or(node.address, "-")),
                 ("CERTIFICATE", certificate_cell(node, now)),
-                ("CODE", plain(&node.verification_code)),
-                ("NODE ID", plain(id)),
+                ("CODE", plain_cell(&node.verification_code)),
+                ("NODE ID", plain_cell(id)),
             ]);
         }
         cells
     };
     let heading: Vec<_> = view.nodes.iter().take(1).flat_map(columns).map(|(title, _)| title).collect();
     let rows = view.nodes.iter().map(|node| columns(node).into_iter().map(|(_, cell)| cell).collect());
-    let table = listing(&heading, rows, "", out.screen);
+    let table = render_table_or_message(&heading, rows, "", out.screen);
     match details.online {
         Some(_) => table,
         None => format!(
@@ -108,8 +111,7 @@ fn format_table(view: &NodesView, labels: &BTreeMap<NodeId, Labels>, details: &N
     }
 }
 
-/// Returns the use of the CPU, the memory and the fullest disk, where known.
-fn usage_percentages(view: Option<&NodeView>) -> [Option<String>; 3] {
+fn cpu_memory_disk_percentages(view: Option<&NodeView>) -> [Option<String>; 3] {
     let sample = view.and_then(|view| view.samples.iter().max_by_key(|sample| sample.at));
     let disks = view.and_then(|view| view.usage.as_ref()).into_iter().flat_map(|usage| usage.disks.iter());
     let fullest = disks.filter_map(|disk| percent_used(disk.total_bytes, disk.available_bytes)).max();
@@ -123,16 +125,16 @@ fn usage_percentages(view: Option<&NodeView>) -> [Option<String>; 3] {
 }
 
 fn updates_cell(line: Option<&UpdatesLine>) -> (String, Tone) {
-    match line.filter(|line| line.has_counts()).map(|line| (line.count, line.security_count)) {
-        None => plain("-"),
-        Some((0, _)) => plain(0),
+    match line.filter(|line| line.has_reliable_counts()).map(|line| (line.count, line.security_count)) {
+        None => plain_cell("-"),
+        Some((0, _)) => plain_cell(0),
         Some((count, 0)) => (count.to_string(), Tone::Attention),
         Some((count, security)) => (format!("{count} ({security} security)"), Tone::Bad),
     }
 }
 
 /// This goes below the table, because a column would be cut on a narrow terminal.
-fn format_attention(view: &NodesView, out: Output) -> String {
+fn format_attention_notes(view: &NodesView, out: Output) -> String {
     let flagged = view.nodes.iter().filter_map(|node| Some((&node.hostname, node.attention.as_ref()?)));
     let lines: Vec<_> = flagged
         .map(|(name, what)| wrapped(&format!("  {name}  {}", escape(what.as_str())), out.screen.width))

@@ -25,13 +25,13 @@ use crate::orders::order;
 use crate::orders::sign;
 use crate::orders::verified_names::ResolvedNode;
 use crate::output::spinner;
-use crate::output::table::{Screen, Tone, paint, plain, table};
-use crate::output::text::{push_field, push_fingerprint, push_optional_field, time_left};
-use crate::output::{Output, confirm, note, write};
+use crate::output::table::{Screen, Tone, colorize, plain_cell, render_table};
+use crate::output::text::{format_time_left, push_field, push_fingerprint, push_optional_field};
+use crate::output::{Output, confirm, print_note, write_stdout};
 use crate::problem::{FAILED, Failure, NOT_FOUND, problems};
 use crate::roster;
 use crate::select::OneNode;
-use crate::select::find::{FindError, NodeLookup, fetch_node, find_node, find_node_or_machine, lookup};
+use crate::select::find::{FindError, NodeLookup, fetch_node, find_node, find_node_or_machine, lookup_for_viewing};
 use crate::session::Session;
 
 problems! {
@@ -78,9 +78,9 @@ pub(crate) struct Node {
     every: u64,
 }
 
-pub(super) async fn show(session: &Session, args: Node) -> Result<(), Failure> {
+pub(super) async fn show_node(session: &Session, args: Node) -> Result<(), Failure> {
     let (client, out) = (&session.client, session.out);
-    match lookup(client, args.node.name()).await? {
+    match lookup_for_viewing(client, args.node.name()).await? {
         NodeLookup::Machine(machine, now) => {
             out.print(&machine, || onboarding::format_pending_machine(&machine, now, out.screen))
         }
@@ -90,7 +90,7 @@ pub(super) async fn show(session: &Session, args: Node) -> Result<(), Failure> {
             let (clear, end) = if out.screen.terminal { ("\u{1b}[H\u{1b}[2J", "") } else { ("", "\n") };
             let view = fetch_node(client, &id).await?;
             if !out.json {
-                write(clear.as_bytes())?;
+                write_stdout(clear.as_bytes())?;
             }
             out.print(&view, || {
                 format!("{}  at {}\n{end}", format_summary(&view, None, out.screen), view.server_time)
@@ -98,7 +98,7 @@ pub(super) async fn show(session: &Session, args: Node) -> Result<(), Failure> {
             tokio::time::sleep(Duration::from_secs(args.every)).await;
         },
         NodeLookup::Node(id) => {
-            let (view, labels) = (client.call(PeopleCall::Node, &id).await?, client.labels().await?);
+            let (view, labels) = (client.call(PeopleCall::Node, &id).await?, client.fetch_labels().await?);
             out.print(&Labelled { view: &view, labels: labels.get(&id) }, || {
                 format_node(&view, labels.get(&id), out.screen)
             })
@@ -124,14 +124,14 @@ pub(crate) struct Rename {
     yes: bool,
 }
 
-pub(super) async fn rename(session: &Session, args: Rename) -> Result<(), Failure> {
+pub(super) async fn rename_node(session: &Session, args: Rename) -> Result<(), Failure> {
     let (client, node) = (&session.client, args.node.as_str());
     if let Some(me) = client.identity()
-        && let roster = roster::require_signer(client, me, &[]).await?
+        && let roster = roster::require_signing_permission(client, me, &[]).await?
         && let Some(found) = find_node(client, node).await?
-        && supports_rename(&client.agents().await?, &found.node_id)
+        && agent_supports_rename(&client.fetch_agents().await?, &found.node_id)
     {
-        roster::check_policy(&roster, OrderKind::Rename)?;
+        roster::check_policy_allows(&roster, OrderKind::Rename)?;
         // The controller would refuse this, but only after the confirmation. It alone judges a pending rename.
         let reported = found.new_hostname.as_ref().unwrap_or(&found.hostname);
         if found.former_hostname.is_none() && ![reported, &found.hostname].contains(&&args.name) {
@@ -140,7 +140,7 @@ pub(super) async fn rename(session: &Session, args: Rename) -> Result<(), Failur
         let (id, hostname) = (&found.node_id, found.certified_name().clone());
         let sentence = format!("This renames {hostname} ({id}) to {}.", args.name);
         let body = Body::Rename(RenameNode { hostname, new_hostname: args.name });
-        let draft = order::draft_once(me, id.clone(), &body)?;
+        let draft = order::draft_one_time_order(me, id.clone(), &body)?;
         return sign::confirm_submit_and_print(
             session,
             me,
@@ -155,10 +155,9 @@ pub(super) async fn rename(session: &Session, args: Rename) -> Result<(), Failur
     print_node(session.out, &client.post(PeopleCall::Rename, &id, &RenameForm { hostname: args.name }).await?)
 }
 
-/// Returns whether this node's agent carries out rename orders.
-fn supports_rename(agents: &[AgentLine], node: &NodeId) -> bool {
+fn agent_supports_rename(agents: &[AgentLine], node: &NodeId) -> bool {
     let agent = agents.iter().find(|agent| agent.node_id == *node);
-    agent.is_some_and(|agent| matches!(agent.obstacle(OrderKind::Rename), None | Some(Obstacle::TwoOwners)))
+    agent.is_some_and(|agent| matches!(agent.obstacle_for(OrderKind::Rename), None | Some(Obstacle::TwoOwners)))
 }
 
 /// Remove a node or machine permanently, and refuse its key from then on.
@@ -175,19 +174,22 @@ pub(crate) struct Remove {
     yes: bool,
 }
 
-pub(super) async fn remove(session: &Session, args: Remove) -> Result<(), Failure> {
+pub(super) async fn remove_node(session: &Session, args: Remove) -> Result<(), Failure> {
     let (client, node) = (&session.client, args.node.name());
     let sentence =
         |name: &str, id: &NodeId| format!("This permanently removes {name} ({id}). Its key will be refused.");
     // A machine that is not a node yet has nothing to wipe, so it needs no order.
     if let Some(me) = client.identity()
-        && let roster = roster::require_signer(client, me, &[]).await?
+        && let roster = roster::require_signing_permission(client, me, &[]).await?
         && let Some(found) = find_node(client, node).await?
     {
-        roster::check_policy(&roster, OrderKind::RemoveIdentity)?;
+        roster::check_policy_allows(&roster, OrderKind::RemoveIdentity)?;
         let (id, name) = (&found.node_id, found.certified_name());
-        let draft =
-            order::draft_once(me, id.clone(), &Body::RemoveIdentity(RemoveIdentity { hostname: name.clone() }))?;
+        let draft = order::draft_one_time_order(
+            me,
+            id.clone(),
+            &Body::RemoveIdentity(RemoveIdentity { hostname: name.clone() }),
+        )?;
         let meant = [ResolvedNode::new(node, id)];
         return sign::confirm_submit_and_print(session, me, &draft, &meant, &sentence(name.as_str(), id), args.yes)
             .await;
@@ -195,7 +197,7 @@ pub(super) async fn remove(session: &Session, args: Remove) -> Result<(), Failur
     let (id, name) = find_node_or_machine(client, node).await?;
     confirm(&sentence(&name, &id), args.yes)?;
     let view = client.call(PeopleCall::Remove, &id).await?;
-    note(&format!(
+    print_note(&format!(
         "Removed {name} from the controller. If it was a node, bar its key permanently by running \
          lucia-enrollment-worker confirm-removals on the worker's host."
     ));
@@ -214,21 +216,21 @@ pub(crate) struct ReleaseLapse {
     yes: bool,
 }
 
-pub(super) async fn release(session: &Session, args: ReleaseLapse) -> Result<(), Failure> {
-    let (client, me) = (&session.client, session.owner("releasing a lapsed node")?);
-    roster::require_signer(client, me, &[OrderKind::ReleaseLapse]).await?;
+pub(super) async fn release_lapse(session: &Session, args: ReleaseLapse) -> Result<(), Failure> {
+    let (client, me) = (&session.client, session.require_owner("releasing a lapsed node")?);
+    roster::require_signing_permission(client, me, &[OrderKind::ReleaseLapse]).await?;
     let id = find_node(client, args.node.name())
         .await?
         .ok_or_else(|| LapseError::NoNode(args.node.name().to_owned()))?
         .node_id;
     let view = fetch_node(client, &id).await?;
-    let draft = order::draft_once(me, id.clone(), &Body::ReleaseLapse(lapse_release_body(&view)?))?;
+    let draft = order::draft_one_time_order(me, id.clone(), &Body::ReleaseLapse(lapse_release_body(&view)?))?;
     sign::confirm_submit_and_print(
         session,
         me,
         &draft,
         &[ResolvedNode::new(args.node.name(), &id)],
-        &describe_release(&view),
+        &describe_lapse_release(&view),
         args.yes,
     )
     .await
@@ -278,7 +280,7 @@ pub(super) fn certificate_cell(node: &NodeLine, now: UnixTime) -> (String, Tone)
     match node.certificate_expires_at {
         None => ("none".to_owned(), Tone::Attention),
         Some(until) if until <= now => ("lapsed".to_owned(), Tone::Bad),
-        Some(until) => (time_left(now, until), Tone::Plain),
+        Some(until) => (format_time_left(now, until), Tone::Plain),
     }
 }
 
@@ -292,7 +294,7 @@ fn format_node(view: &NodeView, labels: Option<&Labels>, screen: Screen) -> Stri
     let of_gpu: &[&str] = if gpu { &["GPU", "GPU TEMP"] } else { &[] };
     let heads = [&["TIME", "LOAD", "CPU", "TEMP"], of_gpu, &["MEMORY FREE", "STORAGE FREE"]].concat();
     let rows: Vec<_> = samples.iter().map(|one| sample_row(one, gpu, screen)).collect();
-    format!("{head}\n{}", table(&heads, &rows, screen))
+    format!("{head}\n{}", render_table(&heads, &rows, screen))
 }
 
 /// Formats a node's identity, state and last hour.
@@ -300,7 +302,7 @@ fn format_summary(view: &NodeView, labels: Option<&Labels>, screen: Screen) -> S
     let NodeView { node, fingerprint, task_id, os_version, uptime_seconds, directory, .. } = view;
     let (text, tone) = state_cell(node, view.server_time);
     let name = &node.hostname;
-    let mut out = format!("{name}  {}\n", paint(&text, tone, screen));
+    let mut out = format!("{name}  {}\n", colorize(&text, tone, screen));
     if let Some(renaming) = PendingRename::from_node(node) {
         push_field(&mut out, "old name", &format!("{}; {renaming}", renaming.from));
     } else if let Some(new) = &node.new_hostname {
@@ -311,7 +313,7 @@ fn format_summary(view: &NodeView, labels: Option<&Labels>, screen: Screen) -> S
         push_field(
             &mut out,
             "renamed",
-            &format!("{at}, from {from} to {to}, by {}", display::actor_name(actor.as_str())),
+            &format!("{at}, from {from} to {to}, by {}", display::actor_display_name(actor.as_str())),
         );
     }
     push_field(&mut out, "node", node.node_id.as_str());
@@ -319,10 +321,14 @@ fn format_summary(view: &NodeView, labels: Option<&Labels>, screen: Screen) -> S
     push_fingerprint(&mut out, "fingerprint", fingerprint);
     push_field(&mut out, "task", &format!("{task_id} (installation)"));
     push_optional_field(&mut out, "address", node.address);
-    push_field(&mut out, "last seen", last_seen(view).as_deref().unwrap_or("never: waiting for its first heartbeat"));
+    push_field(
+        &mut out,
+        "last seen",
+        format_last_seen(view).as_deref().unwrap_or("never: waiting for its first heartbeat"),
+    );
     let (text, tone) = certificate_cell(node, view.server_time);
     let until = node.certificate_expires_at.map(|until| format!(", until {until}")).unwrap_or_default();
-    push_field(&mut out, "certificate", &format!("{}{until}", paint(&text, tone, screen)));
+    push_field(&mut out, "certificate", &format!("{}{until}", colorize(&text, tone, screen)));
     push_optional_field(&mut out, "system", os_version.as_ref().map(|version| escape(version.as_str())));
     push_optional_field(&mut out, "up", uptime_seconds.map(Duration::from_secs).map(format_duration));
     if let Some(report) = directory {
@@ -332,11 +338,15 @@ fn format_summary(view: &NodeView, labels: Option<&Labels>, screen: Screen) -> S
             DirectoryState::Failed => ("failed", Tone::Bad),
         };
         let why = report.message.as_ref().map(|why| format!(": {}", escape(why.as_str()))).unwrap_or_default();
-        push_field(&mut out, "directory", &format!("{}{why}", paint(text, tone, screen)));
+        push_field(&mut out, "directory", &format!("{}{why}", colorize(text, tone, screen)));
     } else if node.last_seen_at.is_some() {
         push_field(&mut out, "directory", "not used");
     }
-    push_optional_field(&mut out, "updates", view.updates.as_ref().map(|updates| update_text::headline(Some(updates))));
+    push_optional_field(
+        &mut out,
+        "updates",
+        view.updates.as_ref().map(|updates| update_text::describe_update_count(Some(updates))),
+    );
     for (mount, words) in view.usage.iter().flat_map(usage_text::describe_disks) {
         push_field(&mut out, "disk", &format!("{mount}: {words}"));
     }
@@ -352,23 +362,18 @@ fn format_summary(view: &NodeView, labels: Option<&Labels>, screen: Screen) -> S
     out + &last_hour_charts(view, screen)
 }
 
-pub(super) fn last_seen(view: &NodeView) -> Option<String> {
+pub(super) fn format_last_seen(view: &NodeView) -> Option<String> {
     view.node.last_seen_at.map(|at| format!("{at}, {} ago", format_duration(view.server_time.since(at))))
 }
 
-/// Formats one instance on one line.
-pub(super) fn format_instance(format_instance: &Instance) -> String {
-    let start = format_instance.start_id.as_ref().map_or("not reported", StartId::as_str);
-    let boot = format_instance.boot_id.as_ref().map_or("not reported", |boot| boot.as_str());
-    let last = format_instance.last_seen_at.map(|at| format!(", last {at}")).unwrap_or_default();
-    let lost = if format_instance.memory_lost { ", no record of earlier starts" } else { "" };
-    format!(
-        "start {start}  {}  boot {boot}  first seen {}{last}{lost}",
-        format_instance.address, format_instance.first_seen_at
-    )
+pub(super) fn format_instance(instance: &Instance) -> String {
+    let start = instance.start_id.as_ref().map_or("not reported", StartId::as_str);
+    let boot = instance.boot_id.as_ref().map_or("not reported", |boot| boot.as_str());
+    let last = instance.last_seen_at.map(|at| format!(", last {at}")).unwrap_or_default();
+    let lost = if instance.memory_lost { ", no record of earlier starts" } else { "" };
+    format!("start {start}  {}  boot {boot}  first seen {}{last}{lost}", instance.address, instance.first_seen_at)
 }
 
-/// Writes what `node` shows about clones.
 pub(super) fn push_clone_fields(out: &mut String, view: &NodeView) {
     if let Some(frozen) = &view.frozen {
         push_field(out, "frozen", &format!("since {}: two machines use this identity", frozen.at));
@@ -398,25 +403,24 @@ pub(super) fn push_clone_fields(out: &mut String, view: &NodeView) {
     push_optional_field(out, "refused", view.last_refused.as_ref().map(format_instance));
 }
 
-fn sample_row(sample: &Sample, gpu: bool, screen: Screen) -> Vec<(String, Tone)> {
+fn sample_row(sample: &Sample, show_gpu: bool, screen: Screen) -> Vec<(String, Tone)> {
     let number = |value: Option<f64>, unit: &str| value.map_or_else(|| "-".to_owned(), |v| format!("{v:.1}{unit}"));
     let free = |(available, total)| format!("{} of {}", format_bytes(available), format_bytes(total));
     let storage = sample.storage_available_bytes.zip(sample.storage_total_bytes).map_or_else(|| "-".to_owned(), free);
     let mut cells = vec![
-        screen.time(sample.at),
+        screen.format_time(sample.at),
         number(sample.load_average, ""),
         number(sample.cpu_percent, " %"),
         number(sample.cpu_temperature_celsius, " °C"),
     ];
-    if gpu {
+    if show_gpu {
         cells.extend([number(sample.gpu_percent, " %"), number(sample.gpu_temperature_celsius, " °C")]);
     }
     cells.extend([free((sample.memory_available_bytes, sample.memory_total_bytes)), storage]);
-    cells.into_iter().map(plain).collect()
+    cells.into_iter().map(plain_cell).collect()
 }
 
-/// Describes what `release-lapse` will do.
-fn describe_release(view: &NodeView) -> String {
+fn describe_lapse_release(view: &NodeView) -> String {
     let node = &view.node;
     let mut out = String::new();
     push_field(&mut out, "node", &format!("{} ({})", node.certified_name(), node.node_id));

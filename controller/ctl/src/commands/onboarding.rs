@@ -12,14 +12,14 @@ use lucia_proto::base::time::UnixTime;
 use lucia_proto::node::phase::MachinePhase;
 
 use crate::output::Output;
-use crate::output::table::{Screen, Tone, paint};
-use crate::output::text::{push_field, push_fingerprint, time_left};
+use crate::output::table::{Screen, Tone, colorize};
+use crate::output::text::{format_time_left, push_field, push_fingerprint};
 use crate::problem::Failure;
 use crate::select::find::machine_by_code;
 use crate::select::prefix::IdPrefix;
 use crate::session::Session;
 
-pub(super) async fn list(session: &Session) -> Result<(), Failure> {
+pub(super) async fn list_machines(session: &Session) -> Result<(), Failure> {
     print_onboarding(session.out, &session.client.call(PeopleCall::Onboarding, &"").await?)
 }
 
@@ -39,7 +39,7 @@ pub(crate) enum Window {
     Close,
 }
 
-pub(super) async fn window(session: &Session, args: Window) -> Result<(), Failure> {
+pub(super) async fn open_or_close_window(session: &Session, args: Window) -> Result<(), Failure> {
     let client = &session.client;
     print_onboarding(
         session.out,
@@ -58,8 +58,8 @@ pub(crate) struct Reject {
     code: IdPrefix,
 }
 
-pub(super) async fn reject(session: &Session, args: Reject) -> Result<(), Failure> {
-    change_machine(session, PeopleCall::Reject, args.code).await
+pub(super) async fn reject_machine(session: &Session, args: Reject) -> Result<(), Failure> {
+    apply_machine_action(session, PeopleCall::Reject, args.code).await
 }
 
 /// Remove a discovered, rejected or failed machine from the list.
@@ -70,8 +70,8 @@ pub(crate) struct Dismiss {
     code: IdPrefix,
 }
 
-pub(super) async fn dismiss(session: &Session, args: Dismiss) -> Result<(), Failure> {
-    change_machine(session, PeopleCall::Dismiss, args.code).await
+pub(super) async fn dismiss_machine(session: &Session, args: Dismiss) -> Result<(), Failure> {
+    apply_machine_action(session, PeopleCall::Dismiss, args.code).await
 }
 
 /// Put a rejected machine back on the list.
@@ -82,16 +82,16 @@ pub(crate) struct Restore {
     code: IdPrefix,
 }
 
-pub(super) async fn restore(session: &Session, args: Restore) -> Result<(), Failure> {
-    change_machine(session, PeopleCall::Restore, args.code).await
+pub(super) async fn restore_machine(session: &Session, args: Restore) -> Result<(), Failure> {
+    apply_machine_action(session, PeopleCall::Restore, args.code).await
 }
 
-async fn change_machine(session: &Session, endpoint: PeopleCall, code: IdPrefix) -> Result<(), Failure> {
+async fn apply_machine_action(session: &Session, action: PeopleCall, code: IdPrefix) -> Result<(), Failure> {
     let client = &session.client;
     let view: OnboardingView = client.call(PeopleCall::Onboarding, &"").await?;
     let codes = view.machines.iter().map(|machine| machine.verification_code.clone()).collect();
     let machine = machine_by_code(view, code.resolve_code("luciactl machines", async { Ok(codes) }).await?)?;
-    print_onboarding(session.out, &client.call(endpoint, &machine.node_id).await?)
+    print_onboarding(session.out, &client.call(action, &machine.node_id).await?)
 }
 
 /// Prints the onboarding view, which most changes return.
@@ -103,15 +103,17 @@ fn format_onboarding(view: &OnboardingView, screen: Screen) -> String {
     let now = view.server_time;
     let mut out = String::new();
     match view.window_expires_at {
-        Some(until) => {
-            push_field(&mut out, "window", &paint(&format!("open for {}", time_left(now, until)), Tone::Good, screen))
-        }
+        Some(until) => push_field(
+            &mut out,
+            "window",
+            &colorize(&format!("open for {}", format_time_left(now, until)), Tone::Good, screen),
+        ),
         None => push_field(&mut out, "window", "closed"),
     }
     let worker = match (&view.worker.message, view.worker.ready) {
-        (_, true) => paint("ready", Tone::Good, screen),
-        (Some(message), false) => paint(&format!("not ready: {}", escape(message.as_str())), Tone::Bad, screen),
-        (None, false) => paint("not ready", Tone::Bad, screen),
+        (_, true) => colorize("ready", Tone::Good, screen),
+        (Some(message), false) => colorize(&format!("not ready: {}", escape(message.as_str())), Tone::Bad, screen),
+        (None, false) => colorize("not ready", Tone::Bad, screen),
     };
     push_field(&mut out, "worker", &worker);
     if view.machines.is_empty() {
@@ -138,7 +140,7 @@ pub(super) fn format_pending_machine(machine: &MachineView, now: UnixTime, scree
 
 fn push_machine(out: &mut String, machine: &MachineView, now: UnixTime, screen: Screen) {
     let code = machine.verification_code.as_str();
-    let _ = writeln!(out, "{code}  {}", paint(&format!("{:?}", machine.phase), phase_tone(machine.phase), screen));
+    let _ = writeln!(out, "{code}  {}", colorize(&format!("{:?}", machine.phase), phase_tone(machine.phase), screen));
     // In full and on its own lines, because the user compares it with the machine's screen.
     push_fingerprint(out, "fingerprint", &machine.fingerprint);
     let inventory = &machine.inventory;
@@ -166,7 +168,7 @@ fn push_machine(out: &mut String, machine: &MachineView, now: UnixTime, screen: 
     if let Some(message) = &machine.message {
         push_field(out, "message", &escape(message.as_str()));
     }
-    push_field(out, "next", &next_step(machine, now));
+    push_field(out, "next", &describe_next_step(machine, now));
 }
 
 /// Writes what a machine reports about itself. Omits the fingerprint, so that it cannot be copied into a prompt.
@@ -194,8 +196,7 @@ pub(super) fn push_inventory(out: &mut String, machine: &MachineView) {
     }
 }
 
-/// Describes a machine's next step, with the command for it.
-fn next_step(machine: &MachineView, now: UnixTime) -> String {
+fn describe_next_step(machine: &MachineView, now: UnixTime) -> String {
     let code = machine.verification_code.as_str();
     match NextStep::for_machine(machine, now) {
         NextStep::CompareFingerprint(left) if machine.running && machine.inventory.system.is_some() => {

@@ -20,8 +20,8 @@ use crate::orders::fingerprint::{self, FingerprintError};
 use crate::orders::rollout;
 use crate::orders::sign;
 use crate::output::names::DisplayNames;
-use crate::output::table::{PrintedRow, Tone, plain, table};
-use crate::output::{Output, confirm, note};
+use crate::output::table::{PrintedRow, Tone, plain_cell, render_table};
+use crate::output::{Output, confirm, print_note};
 use crate::problem::{FAILED, Failure, NOT_CONFIRMED, NOT_FOUND, USAGE, problems};
 use crate::roster::{self, OwnerNames};
 use crate::select::prefix::IdPrefix;
@@ -72,11 +72,11 @@ pub(crate) struct Sign {
     yes: bool,
 }
 
-pub(super) async fn sign(session: &Session, args: Sign) -> Result<(), Failure> {
-    let me = session.owner("signing")?;
+pub(super) async fn run_sign(session: &Session, args: Sign) -> Result<(), Failure> {
+    let me = session.require_owner("signing")?;
     if let Some(typed) = &args.code {
-        let code = sign::order_code(&session.client, typed, args.yes).await?;
-        return sign_one(session, me, &code, args.yes, &mut BTreeSet::new()).await;
+        let code = sign::resolve_order_code(&session.client, typed, args.yes).await?;
+        return review_and_sign_order(session, me, &code, args.yes, &mut BTreeSet::new()).await;
     }
     if !args.list && !io::stdin().is_terminal() {
         return Err(OrdersError::NoTerminal.into());
@@ -86,15 +86,19 @@ pub(super) async fn sign(session: &Session, args: Sign) -> Result<(), Failure> {
     if args.list {
         print_orders(session, &view, format_unsigned_orders).await
     } else {
-        sign_each(session, me, view.drafts).await
+        review_and_sign_each(session, me, view.drafts).await
     }
 }
 
 /// Goes through the drafts that lack our signature, oldest first. Each gets the same checks and prompt as `sign CODE`.
-async fn sign_each(session: &Session, me: &OwnerIdentity, mut drafts: Vec<DraftLine>) -> Result<(), Failure> {
-    roster::require_signer(&session.client, me, &[]).await?;
+async fn review_and_sign_each(
+    session: &Session,
+    me: &OwnerIdentity,
+    mut drafts: Vec<DraftLine>,
+) -> Result<(), Failure> {
+    roster::require_signing_permission(&session.client, me, &[]).await?;
     drafts.retain(|line| !line.signers.contains(me.id()));
-    note(&match drafts.len() {
+    print_note(&match drafts.len() {
         0 => "No orders are waiting for your signature.".to_owned(),
         count => format!("{} to sign. Press Enter at a question to skip an order.", pluralize(count as u64, "order")),
     });
@@ -104,38 +108,38 @@ async fn sign_each(session: &Session, me: &OwnerIdentity, mut drafts: Vec<DraftL
             continue;
         }
         let about = about.as_ref().map(|about| format!(": {}", escape(about.as_str()))).unwrap_or_default();
-        let by = display::actor_name(drafted_by.as_str());
-        note(&format!("\nThe controller lists {code} ({}{about}), drafted by {by}.", kind.as_str()));
-        match sign_one(session, me, code, false, &mut waves).await {
+        let by = display::actor_display_name(drafted_by.as_str());
+        print_note(&format!("\nThe controller lists {code} ({}{about}), drafted by {by}.", kind.as_str()));
+        match review_and_sign_order(session, me, code, false, &mut waves).await {
             Ok(()) => {}
             Err(failure)
                 if failure.code() == NOT_CONFIRMED
                     || matches!(failure.downcast_ref(), Some(FingerprintError::Malformed)) =>
             {
-                note(&format!("Skipped {code}."));
+                print_note(&format!("Skipped {code}."));
             }
             Err(failure) => {
                 failed += 1;
-                note(&format!("{code}: {}", failure.message()));
+                print_note(&format!("{code}: {}", failure.message()));
             }
         }
     }
     if failed == 0 { Ok(()) } else { Err(OrdersError::Incomplete(failed).into()) }
 }
 
-/// `waves` collects the codes of a rollout that was shown as a whole.
-async fn sign_one(
+/// `shown_waves` collects the codes of a rollout that was shown as a whole.
+async fn review_and_sign_order(
     session: &Session,
     me: &OwnerIdentity,
     code: &VerificationCode,
-    yes: bool,
-    waves: &mut BTreeSet<VerificationCode>,
+    assume_yes: bool,
+    shown_waves: &mut BTreeSet<VerificationCode>,
 ) -> Result<(), Failure> {
     let client = &session.client;
-    let roster = roster::require_signer(client, me, &[]).await?;
+    let roster = roster::require_signing_permission(client, me, &[]).await?;
     let view: DraftView = client.call(PeopleCall::Draft, code).await?;
-    let draft = sign::read_checked(&view.draft, code, &me.fleet())?;
-    roster::check_policy(&roster, draft.head().kind)?;
+    let draft = sign::parse_and_check_draft(&view.draft, code, &me.fleet_digest())?;
+    roster::check_policy_allows(&roster, draft.head().kind)?;
     match draft.head().terms {
         Terms::Once { not_after, .. } if not_after < now() => {
             return Err(OrdersError::Over(code.clone(), not_after).into());
@@ -143,29 +147,31 @@ async fn sign_one(
         Terms::Once { .. } | Terms::State { .. } => (),
     }
     if draft.head().kind == OrderKind::InstallUpdates
-        && let Some(plan) = rollout::unsigned_waves(client, me, code, &view.draft).await?
+        && let Some(plan) = rollout::fetch_unsigned_waves(client, me, code, &view.draft).await?
         && plan.drafts.iter().any(|wave| *wave != view.draft)
     {
-        if !yes {
-            waves.extend(plan.drafts.iter().filter_map(|wave| Some(wave.parse().ok()?.code())));
+        if !assume_yes {
+            shown_waves.extend(plan.drafts.iter().filter_map(|wave| Some(wave.parse().ok()?.verification_code())));
             rollout::confirm_waves(client, me, &plan, &[], "", false).await?;
             let signatures = rollout::sign_waves(client, me, &plan).await?;
-            return session.out.print(&signatures, || format!("{}\n", rollout::next_steps(&plan, code)));
+            return session.out.print(&signatures, || format!("{}\n", rollout::next_steps_message(&plan, code)));
         }
         // The typed code says nothing about the nodes of the other waves.
-        note(&format!("--yes signs only this wave. To read and sign the others, run: luciactl sign {code}"));
+        print_note(&format!("--yes signs only this wave. To read and sign the others, run: luciactl sign {code}"));
     }
     if view.signatures.iter().any(|signature| signature.owner == *me.id()) {
         return Err(OrdersError::Already(code.clone()).into());
     }
     if let Some(fingerprint) = draft.body().new_key() {
-        confirm_fingerprint(fingerprint, yes)?;
+        confirm_fingerprint(fingerprint, assume_yes)?;
     }
     let mut sentence = "You are signing exactly the text above.".to_owned();
     if let Body::Exec(exec) = draft.body() {
         // The code of a page's draft comes from the controller, so it proves nothing about the script.
         let order = draft.with_signatures(view.signatures.clone());
-        if yes && !order.signatures.iter().any(|one| order.check_signature(one, OrderKind::Exec, &roster).is_ok()) {
+        if assume_yes
+            && !order.signatures.iter().any(|one| order.check_signature(one, OrderKind::Exec, &roster).is_ok())
+        {
             return Err(OrdersError::UnreadScript(code.clone()).into());
         }
         let _ = write!(
@@ -175,27 +181,27 @@ async fn sign_one(
             pluralize(draft.head().nodes.len() as u64, "node")
         );
     }
-    sign::show_order(client, me, &view.draft, &[], yes).await?;
+    sign::show_order(client, me, &view.draft, &[], assume_yes).await?;
     if draft.head().owner != *me.id() {
-        note("Another owner created this order; yours is the second signature.");
+        print_note("Another owner created this order; yours is the second signature.");
     }
-    confirm(&sentence, yes).map_err(|error| Failure::from(error).unsigned())?;
-    let signature = sign::sign_and_send(client, me, &draft).await?;
-    session.out.print(&signature, || format!("{}\n", sign::next_steps(&view.draft, &signature)))
+    confirm(&sentence, assume_yes).map_err(|error| Failure::from(error).mark_unsigned())?;
+    let signature = sign::sign_and_submit_signature(client, me, &draft).await?;
+    session.out.print(&signature, || format!("{}\n", sign::next_steps_message(&view.draft, &signature)))
 }
 
 /// Prompts for an admission's fingerprint from the machine's own screen, before showing any of the order. A draft from
 /// outside this run could come from anyone, regardless of its stated author, and a malicious controller could make the
 /// rest look right.
-fn confirm_fingerprint(ordered: &Fingerprint, yes: bool) -> Result<(), Failure> {
-    let typed = fingerprint::given_or_prompt(None, yes).map_err(|failure| match failure.downcast_ref() {
-        Some(FingerprintError::Missing) => OrdersError::TypeAdmission(ordered.verification_code()).into(),
+fn confirm_fingerprint(expected: &Fingerprint, assume_yes: bool) -> Result<(), Failure> {
+    let typed = fingerprint::argument_or_prompt(None, assume_yes).map_err(|failure| match failure.downcast_ref() {
+        Some(FingerprintError::Missing) => OrdersError::TypeAdmission(expected.verification_code()).into(),
         _ => failure,
     })?;
-    if typed == *ordered { Ok(()) } else { Err(OrdersError::OtherMachine(ordered.verification_code()).into()) }
+    if typed == *expected { Ok(()) } else { Err(OrdersError::OtherMachine(expected.verification_code()).into()) }
 }
 
-pub(super) async fn list_all(session: &Session) -> Result<(), Failure> {
+pub(super) async fn list_orders(session: &Session) -> Result<(), Failure> {
     print_orders(session, &sign::fetch_orders(&session.client).await?, format_orders).await
 }
 
@@ -210,10 +216,10 @@ pub(crate) struct Drop {
     yes: bool,
 }
 
-pub(super) async fn discard(session: &Session, args: Drop) -> Result<(), Failure> {
+pub(super) async fn discard_order(session: &Session, args: Drop) -> Result<(), Failure> {
     let client = &session.client;
     if let Some(me) = client.identity() {
-        roster::require_signer(client, me, &[]).await?;
+        roster::require_signing_permission(client, me, &[]).await?;
     }
     let view = sign::fetch_orders(client).await?;
     let codes = view.drafts.iter().map(|line| line.code.clone()).collect();
@@ -222,7 +228,7 @@ pub(super) async fn discard(session: &Session, args: Drop) -> Result<(), Failure
     let line = line.ok_or_else(|| OrdersError::NoOrder(code.clone()))?;
     let sentence = describe_drop(line).map_err(|why| OrdersError::CannotDrop(code.clone(), why))?;
     confirm(&sentence, args.yes)?;
-    client.discard(&code).await?;
+    client.discard_order(&code).await?;
     print_orders(session, &sign::fetch_orders(client).await?, format_orders).await
 }
 
@@ -235,7 +241,7 @@ async fn print_orders(
     let (client, out) = (&session.client, session.out);
     let mut names = OrderListNames::default();
     if !out.json {
-        names.owners = roster::owner_names(client, view.drafts.iter().flat_map(|draft| &draft.signers)).await;
+        names.owners = roster::fetch_owner_names(client, view.drafts.iter().flat_map(|draft| &draft.signers)).await;
         let reporting_nodes = view.drafts.iter().flat_map(|draft| &draft.outcomes).map(|outcome| &outcome.node_id);
         names.nodes.fetch_missing(client, reporting_nodes, false).await;
     }
@@ -271,11 +277,12 @@ fn format_orders(view: &DraftsView, names: &OrderListNames, out: Output) -> Stri
         }
         for outcome in &draft.outcomes {
             // Duplicate deliveries and superseded orders are not refusals.
-            let Some(code) = outcome.refused.filter(|code| !code.is_repeat() && !code.is_superseded()) else {
+            let Some(code) = outcome.refused.filter(|code| !code.is_duplicate_delivery() && !code.is_superseded())
+            else {
                 continue;
             };
             let (node, at, why) =
-                (names.nodes.name_of(&outcome.node_id), outcome.at, display::describe_order_refusal(code));
+                (names.nodes.display_name(&outcome.node_id), outcome.at, display::describe_order_refusal(code));
             let _ = write!(text, "\n{}  refused for {node} at {at}: {why} ({})", draft.code, code.as_str());
             let _ = writeln!(text, "\n{:16}{}", "", code.hint());
         }
@@ -283,7 +290,6 @@ fn format_orders(view: &DraftsView, names: &OrderListNames, out: Output) -> Stri
     text
 }
 
-/// `sign --list`.
 fn format_unsigned_orders(view: &DraftsView, names: &OrderListNames, out: Output) -> String {
     if view.drafts.is_empty() {
         return "No orders are waiting for a signature. To see all orders: luciactl orders\n".to_owned();
@@ -294,11 +300,11 @@ fn format_unsigned_orders(view: &DraftsView, names: &OrderListNames, out: Output
 fn order_table(view: &DraftsView, names: &OrderListNames, out: Output) -> String {
     let mut heading = vec!["CODE", "KIND", "ABOUT", "STATE", "AGE", "SIGNED BY", "RESULT", "DRAFTED BY"];
     heading.extend(["OWNER", "ORDER"].iter().filter(|_| out.wide));
-    let rows: Vec<_> = view.drafts.iter().map(|draft| row(view, names, draft)).collect();
-    table(&heading, &rows, out.screen)
+    let rows: Vec<_> = view.drafts.iter().map(|draft| order_row(view, names, draft)).collect();
+    render_table(&heading, &rows, out.screen)
 }
 
-fn row(view: &DraftsView, names: &OrderListNames, draft: &DraftLine) -> PrintedRow {
+fn order_row(view: &DraftsView, names: &OrderListNames, draft: &DraftLine) -> PrintedRow {
     let (state, tone) = match draft.state {
         DraftState::Drafted => ("draft", Tone::Attention),
         DraftState::Signed if draft.handed_out => ("delivered", Tone::Plain),
@@ -316,19 +322,19 @@ fn row(view: &DraftsView, names: &OrderListNames, draft: &DraftLine) -> PrintedR
     let short = |id: &OwnerId| names.owners.get(id).map_or_else(|| format!("{:.8}", id.as_str()), ToString::to_string);
     let signers: Vec<String> = draft.signers.iter().map(short).collect();
     vec![
-        plain(&draft.code),
-        plain(match &draft.wave {
+        plain_cell(&draft.code),
+        plain_cell(match &draft.wave {
             Some(wave) => format!("{} {}/{}", draft.kind.as_str(), wave.number, wave.of),
             None => draft.kind.as_str().to_owned(),
         }),
-        plain(draft.about.as_ref().map_or_else(|| "-".to_owned(), |about| about.as_str().to_owned())),
+        plain_cell(draft.about.as_ref().map_or_else(|| "-".to_owned(), |about| about.as_str().to_owned())),
         (state.to_owned(), tone),
-        plain(format_duration(view.server_time.since(draft.at))),
-        plain(if signers.is_empty() { "-".to_owned() } else { signers.join(" ") }),
-        plain(draft.describe_outcomes(|node| names.nodes.name_of(node)).unwrap_or_else(|| "-".to_owned())),
-        plain(display::actor_name(draft.drafted_by.as_str())),
-        plain(&draft.owner),
-        plain(draft.order_id),
+        plain_cell(format_duration(view.server_time.since(draft.at))),
+        plain_cell(if signers.is_empty() { "-".to_owned() } else { signers.join(" ") }),
+        plain_cell(draft.describe_outcomes(|node| names.nodes.display_name(node)).unwrap_or_else(|| "-".to_owned())),
+        plain_cell(display::actor_display_name(draft.drafted_by.as_str())),
+        plain_cell(&draft.owner),
+        plain_cell(draft.order_id),
     ]
 }
 
@@ -345,6 +351,7 @@ fn describe_drop(line: &DraftLine) -> Result<String, &'static str> {
         _ => "It has ended, and only the audit log will keep its result.",
     };
     let signers = if line.signers.is_empty() { "no one".into() } else { pluralize(line.signers.len() as u64, "owner") };
-    let (code, kind, by, at) = (&line.code, line.kind.as_str(), display::actor_name(line.drafted_by.as_str()), line.at);
+    let (code, kind, by, at) =
+        (&line.code, line.kind.as_str(), display::actor_display_name(line.drafted_by.as_str()), line.at);
     Ok(format!("This discards order {code} ({kind}), drafted by {by} at {at}, signed by {signers}. {what}"))
 }

@@ -9,8 +9,8 @@ use lucia_proto::owners::policy::Rule;
 use lucia_proto::owners::roster::Roster;
 use lucia_proto::pki::key::NodePublicKey;
 
-use crate::output::note;
-use crate::output::table::{Screen, Tone, plain, plain_or, table};
+use crate::output::print_note;
+use crate::output::table::{Screen, Tone, plain_cell, plain_cell_or, render_table};
 use crate::problem::Failure;
 use crate::roster;
 use crate::session::Session;
@@ -20,10 +20,10 @@ use crate::session::Session;
 #[command(after_help = "Examples:\n  luciactl account owners\n  luciactl account owners -o wide")]
 pub(crate) struct Owners;
 
-pub(super) async fn list(session: &Session, _: Owners) -> Result<(), Failure> {
+pub(super) async fn list_owners(session: &Session, _: Owners) -> Result<(), Failure> {
     let roster = roster::fetch_for_display(&session.client).await?;
     if session.client.identity().is_none() {
-        note(
+        print_note(
             "This roster is unverified, because the socket has no root certificate. Use an owner's context to verify \
              it.",
         );
@@ -38,9 +38,8 @@ pub(super) const fn role_name(role: Role) -> &'static str {
     }
 }
 
-/// Returns the cell for the owner of a token or passkey.
 pub(super) fn owner_cell(name: Option<&OwnerName>) -> (String, Tone) {
-    name.map_or_else(|| ("not in the roster".to_owned(), Tone::Bad), plain)
+    name.map_or_else(|| ("not in the roster".to_owned(), Tone::Bad), plain_cell)
 }
 
 fn format_roster(roster: &Roster, screen: Screen) -> String {
@@ -57,18 +56,22 @@ fn format_roster(roster: &Roster, screen: Screen) -> String {
                 KeyUse::OrderPasskey => "passkey for orders",
             };
             rows.push(vec![
-                plain(&owner.name),
+                plain_cell(&owner.name),
                 (role_name(owner.role).to_owned(), if owner.role == Role::Owner { Tone::Good } else { Tone::Plain }),
-                plain_or(public.map(|key| key.verification_code()), "?"),
-                plain(key_use),
-                plain_or(public, "?"),
-                plain(&owner.id),
+                plain_cell_or(public.map(|key| key.verification_code()), "?"),
+                plain_cell(key_use),
+                plain_cell_or(public, "?"),
+                plain_cell(&owner.id),
             ]);
         }
     }
-    out.push_str(&table(&["NAME", "ROLE", "CODE", "USE", "FINGERPRINT", "OWNER"], &rows, screen));
+    out.push_str(&render_table(&["NAME", "ROLE", "CODE", "USE", "FINGERPRINT", "OWNER"], &rows, screen));
     let ruled = |rule| {
-        OrderKind::ALL.iter().filter(|kind| roster.policy.rule(**kind) == rule).map(|kind| kind.as_str()).collect()
+        OrderKind::ALL
+            .iter()
+            .filter(|kind| roster.policy.effective_rule(**kind) == rule)
+            .map(|kind| kind.as_str())
+            .collect()
     };
     let lists: [(&str, Vec<&str>); 3] = [
         ("Requires two owners", ruled(Rule::TwoOwners)),

@@ -20,11 +20,11 @@ use lucia_proto::pki::key::{Fingerprint, VerificationCode};
 use serde::Serialize;
 
 use super::owners::owner_cell;
-use crate::apply::apply;
+use crate::apply::submit_application;
 use crate::client::OwnerIdentity;
 use crate::input::{self, InputError};
-use crate::output::table::{Screen, listing, plain};
-use crate::output::{confirm, note};
+use crate::output::table::{Screen, plain_cell, render_table_or_message};
+use crate::output::{confirm, print_note};
 use crate::problem::Failure;
 use crate::roster::{self, RosterProblem};
 use crate::select::prefix::IdPrefix;
@@ -74,7 +74,7 @@ pub(crate) enum Passkey {
     },
 }
 
-pub(super) async fn passkey(session: &Session, args: Passkey) -> Result<(), Failure> {
+pub(super) async fn run_passkey(session: &Session, args: Passkey) -> Result<(), Failure> {
     let (client, out) = (&session.client, session.out);
     let view: PasskeysView = match args {
         Passkey::List => client.call(PeopleCall::Passkeys, &"").await?,
@@ -90,14 +90,20 @@ pub(super) async fn passkey(session: &Session, args: Passkey) -> Result<(), Fail
         }
         // This is the only way to enable a passkey for signing in.
         Passkey::Approve { code, yes } => {
-            session.owner("confirming a passkey")?;
+            session.require_owner("confirming a passkey")?;
             let sentence = format!("Anyone who has passkey {code} will be able to sign in to the page as you.");
             confirm(&sentence, yes)?;
             let view: PasskeyView = client.call(PeopleCall::ApprovePasskey, &code).await?;
             PasskeysView { passkeys: vec![view] }
         }
         Passkey::Orders { file, yes } => {
-            return add_order_passkey(session, session.owner("adding a passkey for orders")?, &file, yes).await;
+            return add_order_signing_passkey(
+                session,
+                session.require_owner("adding a passkey for orders")?,
+                &file,
+                yes,
+            )
+            .await;
         }
     };
     out.print(&view, || passkey_table(&view, out.screen))
@@ -113,16 +119,23 @@ struct PendingPasskey {
     expires_at: UnixTime,
 }
 
-async fn add_order_passkey(session: &Session, me: &OwnerIdentity, file: &Path, yes: bool) -> Result<(), Failure> {
+async fn add_order_signing_passkey(
+    session: &Session,
+    me: &OwnerIdentity,
+    file: &Path,
+    assume_yes: bool,
+) -> Result<(), Failure> {
     // Viewers and keys outside the roster cannot confirm a passkey for orders.
-    let roster = roster::require_signer(&session.client, me, &[]).await?;
+    let roster = roster::require_signing_permission(&session.client, me, &[]).await?;
     let form = read_passkey_form(file)?;
-    let key = form.key().map_err(|error| input::invalid_file(file, format!("its key cannot sign orders ({error})")))?;
+    let key = form
+        .parse_public_key()
+        .map_err(|error| input::invalid_file_error(file, format!("its key cannot sign orders ({error})")))?;
     let own = roster.find_owner_key(&me.key.public().fingerprint()).ok_or(RosterProblem::NotIn)?;
     let (name, fingerprint) = (own.0.name.clone(), key.fingerprint());
     let [first, second] = fingerprint.display_rows();
     let (label, code) = (escape(form.label.as_str()), owner::verification_code(&key));
-    note(&format!("Passkey      {label}\nCode         {code}\nFingerprint  {first}\n             {second}"));
+    print_note(&format!("Passkey      {label}\nCode         {code}\nFingerprint  {first}\n             {second}"));
     let kinds: Vec<_> = roster.roster().page_kinds.iter().map(|kind| kind.as_str()).collect();
     let what = if kinds.is_empty() {
         "none yet (see lucia-enrollment-worker roster page-kinds)".to_owned()
@@ -133,15 +146,15 @@ async fn add_order_passkey(session: &Session, me: &OwnerIdentity, file: &Path, y
         "Once approved, anyone who has this passkey can sign these kinds of order as {name} on the page: {what}. The \
          page comes from the controller, so a compromised controller could show one order and have you sign another."
     );
-    confirm(&sentence, yes)?;
+    confirm(&sentence, assume_yes)?;
     let applicant = PasskeyApplicant {
         owner: me.id().clone(),
         name: name.clone(),
         passkey: &key,
         credential_id: form.credential_id,
     };
-    let application = Application::try_confirm(applicant, me.fleet(), now(), &me.key)?;
-    let applied = apply(me, &application, &code).await?;
+    let application = Application::try_sign_for_passkey(applicant, me.fleet_digest(), now(), &me.key)?;
+    let applied = submit_application(me, &application, &code).await?;
     let (expires_at, approve) = (applied.expires_at, format!("owner approve {code} --fingerprint {fingerprint}"));
     let words = format!(
         "The request expires at {expires_at}. To approve it, run on the worker's host:\n\n  lucia-enrollment-worker \
@@ -152,22 +165,22 @@ async fn add_order_passkey(session: &Session, me: &OwnerIdentity, file: &Path, y
 
 /// Reads the passkey text that the page showed.
 fn read_passkey_form(file: &Path) -> Result<PasskeyForm, InputError> {
-    let text = input::read(file, HOST_BODY_MAX, "the passkey text from the page")?;
+    let text = input::read_file_or_stdin(file, HOST_BODY_MAX, "the passkey text from the page")?;
     json::from_str(text.trim(), HOST_BODY_MAX, JSON_DEPTH_MAX).map_err(|error| {
         let why = escape(&error_chain(&error));
-        input::invalid_file(file, format!("this is not the passkey text from the page ({why}). Copy all of it"))
+        input::invalid_file_error(file, format!("this is not the passkey text from the page ({why}). Copy all of it"))
     })
 }
 
 fn passkey_table(view: &PasskeysView, screen: Screen) -> String {
     let row = |key: &PasskeyView| {
         vec![
-            plain(&key.code),
+            plain_cell(&key.code),
             owner_cell(key.owner.as_ref()),
-            plain(escape(key.label.as_str())),
-            plain(screen.time(key.added_at)),
+            plain_cell(escape(key.label.as_str())),
+            plain_cell(screen.format_time(key.added_at)),
         ]
     };
     let empty = "No passkeys. Create one on the page, then run: luciactl account passkey approve CODE";
-    listing(&["CODE", "OWNER", "NAME", "ADDED"], view.passkeys.iter().map(row), empty, screen)
+    render_table_or_message(&["CODE", "OWNER", "NAME", "ADDED"], view.passkeys.iter().map(row), empty, screen)
 }

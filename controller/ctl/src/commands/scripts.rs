@@ -12,8 +12,8 @@ use lucia_proto::orders::{BadScript, Interpreter, Script, quote_lines};
 
 use crate::input;
 use crate::orders::confirmed::Confirmations;
-use crate::output::table::{Screen, listing, plain};
-use crate::output::{note, write};
+use crate::output::table::{Screen, plain_cell, render_table_or_message};
+use crate::output::{print_note, write_stdout};
 use crate::problem::{Failure, USAGE, problems};
 use crate::session::Session;
 
@@ -69,12 +69,12 @@ pub(crate) enum ScriptVerb {
     },
 }
 
-pub(super) async fn script(session: &Session, args: ScriptVerb) -> Result<(), Failure> {
+pub(super) async fn run_script_command(session: &Session, args: ScriptVerb) -> Result<(), Failure> {
     let (client, out) = (&session.client, session.out);
     match args {
         ScriptVerb::Save { name, file, interpreter } => {
-            let script = read(&file)?;
-            let interpreter = interpreter.map_or_else(|| interpreter_of(&script), Ok)?;
+            let script = read_script(&file)?;
+            let interpreter = interpreter.map_or_else(|| shebang_interpreter(&script), Ok)?;
             let (sha256, form) = (script.sha256(), ScriptForm { name: name.clone(), interpreter, script });
             let saved: ScriptView = client.post(PeopleCall::SaveScript, &"", &form).await?;
             if let Some(me) = client.identity() {
@@ -90,11 +90,11 @@ pub(super) async fn script(session: &Session, args: ScriptVerb) -> Result<(), Fa
             let view: ScriptView = client.call(PeopleCall::Script, &name).await?;
             let text = view.script.as_str();
             if raw {
-                return Ok(write(text.as_bytes())?);
+                return Ok(write_stdout(text.as_bytes())?);
             }
             let lines = quote_lines(text.strip_suffix('\n').unwrap_or(text)).join("\n");
             let words = || format!("{name}: {}, SHA-256 {}\n{lines}\n", view.line.interpreter, view.script.sha256());
-            out.unwrapped().print(&view, words)
+            out.without_wrapping().print(&view, words)
         }
         ScriptVerb::Remove { name } => {
             let view: ScriptsView = client.call(PeopleCall::RemoveScript, &name).await?;
@@ -108,26 +108,26 @@ pub(super) async fn script(session: &Session, args: ScriptVerb) -> Result<(), Fa
 
 fn script_table(view: &ScriptsView, screen: Screen) -> String {
     let rows = view.scripts.iter().map(|line| {
-        let by = display::actor_name(line.saved_by.as_str());
+        let by = display::actor_display_name(line.saved_by.as_str());
         vec![
-            plain(&line.name),
-            plain(line.interpreter),
-            plain(format_bytes(line.bytes)),
-            plain(screen.time(line.saved_at)),
-            plain(by),
-            plain(line.sha256),
+            plain_cell(&line.name),
+            plain_cell(line.interpreter),
+            plain_cell(format_bytes(line.bytes)),
+            plain_cell(screen.format_time(line.saved_at)),
+            plain_cell(by),
+            plain_cell(line.sha256),
         ]
     });
     let empty = "No saved scripts. Save one with luciactl orders script save NAME FILE.";
-    listing(&["NAME", "INTERPRETER", "SIZE", "SAVED", "BY", "SHA-256"], rows, empty, screen)
+    render_table_or_message(&["NAME", "INTERPRETER", "SIZE", "SAVED", "BY", "SHA-256"], rows, empty, screen)
 }
 
 /// Reads a script from a file, or from standard input for `-`.
-pub(super) fn read(file: &Path) -> Result<Script, Failure> {
+pub(super) fn read_script(file: &Path) -> Result<Script, Failure> {
     // Read one extra byte, so that an oversized script is rejected rather than truncated.
-    let text = input::read(file, SCRIPT_MAX + 1, "the script")?;
+    let text = input::read_file_or_stdin(file, SCRIPT_MAX + 1, "the script")?;
     if text.contains("\r\n") {
-        note("Warning: the script has Windows line endings, which sh and bash do not understand.");
+        print_note("Warning: the script has Windows line endings, which sh and bash do not understand.");
     }
     Ok(Script::new(text.as_bytes()).map_err(ScriptError::Invalid)?)
 }
@@ -138,7 +138,7 @@ pub(super) fn parse_interpreter(text: &str) -> Result<Interpreter, &'static str>
 
 /// Returns the interpreter from the `#!` line. Options are rejected: silently dropping `-e` would change what the
 /// script does.
-pub(super) fn interpreter_of(script: &Script) -> Result<Interpreter, ScriptError> {
+pub(super) fn shebang_interpreter(script: &Script) -> Result<Interpreter, ScriptError> {
     let Some(line) = script.as_str().lines().next().and_then(|line| line.strip_prefix("#!")) else {
         return Ok(Interpreter::Sh);
     };

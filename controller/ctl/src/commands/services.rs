@@ -3,7 +3,7 @@
 use clap::Args;
 use lucia_daemon::clock::now;
 use lucia_people::host_api::NodeLine;
-use lucia_people::update_text::describe_remainder;
+use lucia_people::update_text::describe_unlisted_count;
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::names::{BadUnitName, Hostname, UnitName};
 use lucia_proto::base::text::{escape, format_bytes, format_duration, pluralize};
@@ -14,8 +14,8 @@ use serde::Serialize;
 use crate::call_error::CallError;
 use crate::client::Client;
 use crate::orders::follow::NOT_DONE;
-use crate::output::note;
-use crate::output::table::{PrintedRow, Screen, Tone, listing, plain, plain_or};
+use crate::output::print_note;
+use crate::output::table::{PrintedRow, Screen, Tone, plain_cell, plain_cell_or, render_table_or_message};
 use crate::output::text::abbreviated_list;
 use crate::problem::{Failure, USAGE, problems};
 use crate::retry::Progress;
@@ -70,7 +70,7 @@ impl ServicesArgs {
     }
 
     fn is_for_one_node(&self) -> bool {
-        self.nodes.names().len() == 1 && self.nodes.label.is_empty()
+        self.nodes.node_names().len() == 1 && self.nodes.label.is_empty()
     }
 }
 
@@ -96,10 +96,11 @@ impl NodeServices {
     async fn fetch(client: &Client, node: NodeLine, args: &ServicesArgs) -> Result<Self, Failure> {
         let id = &node.node_id;
         let mut found = Self { node_id: id.clone(), hostname: node.hostname, units: None, engine: None, error: None };
-        let units =
-            client.query(id, QueryKind::Services, &Services { unit: args.unit.clone() }, |view| view.services).await;
+        let units = client
+            .query_node(id, QueryKind::Services, &Services { unit: args.unit.clone() }, |view| view.services)
+            .await;
         if !args.is_for_one_node() {
-            found.units = found.unless_refused(units)?.map(|list| UnitList {
+            found.units = found.ok_or_record_refusal(units)?.map(|list| UnitList {
                 units: list
                     .units
                     .first
@@ -112,14 +113,14 @@ impl NodeServices {
         }
         found.units = Some(units?);
         if args.unit.is_none() && fetch_node(client, id).await?.has_engine {
-            found.engine = found.unless_refused(
-                client.query(id, QueryKind::Containers, &Containers {}, |view| view.containers).await,
+            found.engine = found.ok_or_record_refusal(
+                client.query_node(id, QueryKind::Containers, &Containers {}, |view| view.containers).await,
             )?;
         }
         Ok(found)
     }
 
-    fn unless_refused<T>(&mut self, answer: Result<T, CallError>) -> Result<Option<T>, CallError> {
+    fn ok_or_record_refusal<T>(&mut self, answer: Result<T, CallError>) -> Result<Option<T>, CallError> {
         if let Err(error @ CallError::Refused(_)) = &answer {
             self.error = Some(error.to_string());
             return Ok(None);
@@ -131,25 +132,25 @@ impl NodeServices {
         self.units.iter().flat_map(|list| list.units.first.iter()).map(unit_row)
     }
 
-    fn tables(&self, screen: Screen) -> String {
-        let mut out = listing(&UNIT_COLUMNS, self.unit_rows(), "No units.", screen);
+    fn format_tables(&self, screen: Screen) -> String {
+        let mut out = render_table_or_message(&UNIT_COLUMNS, self.unit_rows(), "No units.", screen);
         out.extend(
             self.units
                 .iter()
-                .filter_map(|list| describe_remainder(list.units.count, list.units.first.len()))
+                .filter_map(|list| describe_unlisted_count(list.units.count, list.units.first.len()))
                 .map(|more| more + "\n"),
         );
         if let Some(list) = self.engine.as_ref().and_then(|engine| engine.containers.as_ref()) {
             let heading = ["CONTAINER", "STATE", "RESTARTS", "PROJECT", "IMAGE"];
             out += "\n";
-            out += &listing(&heading, list.first.iter().map(container_row), "No containers.", screen);
-            out.extend(describe_remainder(list.count, list.first.len()).map(|more| more + "\n"));
+            out += &render_table_or_message(&heading, list.first.iter().map(container_row), "No containers.", screen);
+            out.extend(describe_unlisted_count(list.count, list.first.len()).map(|more| more + "\n"));
         }
         out
     }
 }
 
-pub(super) async fn services(at: &Invocation, args: ServicesArgs) -> Result<(), Failure> {
+pub(super) async fn list_services(at: &Invocation, args: ServicesArgs) -> Result<(), Failure> {
     let args = args.with_unit()?;
     let session = Session::open(at).await?;
     let (client, out) = (&session.client, session.out);
@@ -157,21 +158,21 @@ pub(super) async fn services(at: &Invocation, args: ServicesArgs) -> Result<(), 
     let (mut nodes, mut progress) = (Vec::new(), Progress::new("Asking nodes", chosen.len()));
     for node in chosen {
         nodes.push(NodeServices::fetch(client, node, &args).await?);
-        progress.step();
+        progress.advance();
     }
     drop(progress);
     let errors: Vec<_> = nodes.iter().filter_map(|node| Some((&node.hostname, node.error.as_ref()?))).collect();
     out.print(&ServicesReport { nodes: &nodes }, || {
         if args.is_for_one_node() {
-            return nodes.iter().map(|node| node.tables(out.screen)).collect();
+            return nodes.iter().map(|node| node.format_tables(out.screen)).collect();
         }
         let rows =
-            nodes.iter().flat_map(|node| node.unit_rows().map(|row| [vec![plain(&node.hostname)], row].concat()));
+            nodes.iter().flat_map(|node| node.unit_rows().map(|row| [vec![plain_cell(&node.hostname)], row].concat()));
         let wanted = args.unit.as_ref().map_or_else(|| "failed units".to_owned(), ToString::to_string);
         let empty = format!("No {wanted} on {}.", pluralize((nodes.len() - errors.len()) as u64, "node"));
-        listing(&[&["HOSTNAME"][..], &UNIT_COLUMNS].concat(), rows, &empty, out.screen)
+        render_table_or_message(&[&["HOSTNAME"][..], &UNIT_COLUMNS].concat(), rows, &empty, out.screen)
     })?;
-    errors.iter().for_each(|(name, error)| note(&format!("{name}: {error}")));
+    errors.iter().for_each(|(name, error)| print_note(&format!("{name}: {error}")));
     abbreviated_list(errors.iter().map(|(name, _)| name), false)
         .map_or(Ok(()), |names| Err(ServicesError::Incomplete(names).into()))
 }
@@ -185,11 +186,11 @@ fn unit_row(unit: &UnitState) -> PrintedRow {
     let state =
         if unit.active == unit.sub { unit.active.to_string() } else { format!("{} ({})", unit.active, unit.sub) };
     vec![
-        plain(&unit.name),
+        plain_cell(&unit.name),
         (state, if is_failing(unit) { Tone::Bad } else { Tone::Plain }),
-        plain_or(unit.since.map(|at| format!("{} ago", format_duration(now().since(at)))), "-"),
-        plain_or(unit.restarts, "-"),
-        plain_or(unit.memory_bytes.map(format_bytes), "-"),
+        plain_cell_or(unit.since.map(|at| format!("{} ago", format_duration(now().since(at)))), "-"),
+        plain_cell_or(unit.restarts, "-"),
+        plain_cell_or(unit.memory_bytes.map(format_bytes), "-"),
     ]
 }
 
@@ -199,10 +200,10 @@ fn container_row(container: &ContainerState) -> PrintedRow {
         || health.as_ref().is_some_and(|health| health.as_str() == "unhealthy");
     let state = health.as_ref().map_or_else(|| state.to_string(), |health| format!("{state} ({health})"));
     vec![
-        plain(name),
+        plain_cell(name),
         (state, if is_bad { Tone::Bad } else { Tone::Plain }),
-        plain(restarts),
-        plain_or(project.as_ref(), "-"),
-        plain(image),
+        plain_cell(restarts),
+        plain_cell_or(project.as_ref(), "-"),
+        plain_cell(image),
     ]
 }

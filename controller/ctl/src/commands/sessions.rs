@@ -13,11 +13,11 @@ use crate::context::{self, Context};
 use crate::keys::passphrase::PassphraseSource;
 use crate::keys::session_file::{ReadOnlyState, SessionFile};
 use crate::keys::signer::OwnerSigner;
-use crate::output::table::{Screen, listing, plain};
-use crate::output::{confirm, note};
+use crate::output::table::{Screen, plain_cell, render_table_or_message};
+use crate::output::{confirm, print_note};
 use crate::problem::{Failure, problems};
 use crate::select::prefix::IdPrefix;
-use crate::session::{Invocation, Session, SessionError, read_root};
+use crate::session::{Invocation, Session, SessionError, read_root_certificate};
 
 problems! {
     /// Why a logout is incomplete.
@@ -62,12 +62,12 @@ pub(crate) enum Sessions {
     },
 }
 
-pub(super) async fn session(session: &Session, args: Sessions) -> Result<(), Failure> {
+pub(super) async fn run_session(session: &Session, args: Sessions) -> Result<(), Failure> {
     let (client, out) = (&session.client, session.out);
     let view: SessionsView = match args {
         Sessions::Start { with_logs } => {
             let scope = if with_logs { ReadScope::WithLogs } else { ReadScope::Fleet };
-            let view = session.owner("a read-only session")?.start_session(scope).await?;
+            let view = session.require_owner("a read-only session")?.start_session(scope).await?;
             let (logs, time) =
                 (if with_logs { "with" } else { "without" }, format_duration(view.expires_at.since(view.since)));
             let text = format!(
@@ -102,20 +102,20 @@ pub(super) async fn session(session: &Session, args: Sessions) -> Result<(), Fai
 #[command(after_help = "Example:\n  luciactl account logout\nYour owner key and context stay as they are.")]
 pub(crate) struct Logout;
 
-pub(super) async fn logout(at: &Invocation, _: Logout) -> Result<(), Failure> {
-    let (_, Context::Owner(owner)) = context::resolve(&at.place)? else {
+pub(super) async fn logout(invocation: &Invocation, _: Logout) -> Result<(), Failure> {
+    let (_, Context::Owner(owner)) = context::resolve_context(&invocation.place)? else {
         return Err(SessionError::OwnersOnly("luciactl account logout").into());
     };
-    let root = read_root(&owner.root)?;
+    let root = read_root_certificate(&owner.root)?;
     let file = SessionFile::new(&owner.controller, root.sha256(), &owner.key);
     let Some(session) = file.read().map(|loaded| loaded.session) else {
-        note(
+        print_note(
             "This context has no read-only session in $XDG_RUNTIME_DIR. To see your other sessions: luciactl account session list",
         );
         return Ok(());
     };
     // Remove the file first, so that an interrupted logout leaves no key behind.
-    let removed = file.remove(&session);
+    let removed = file.remove_if_unchanged(&session);
     let key = OwnerSigner::locked(session.owner_key.clone(), &owner.key, PassphraseSource(None));
     let me = OwnerIdentity::new(
         &owner.controller,
@@ -127,7 +127,7 @@ pub(super) async fn logout(at: &Invocation, _: Logout) -> Result<(), Failure> {
     let (code, ended) = (session.key.public().fingerprint().verification_code(), me.end_session(&session).await);
     removed?;
     ended.map_err(|why| LogoutError::NotEnded(code.clone(), why))?;
-    note(&format!("Ended read-only session {code}."));
+    print_note(&format!("Ended read-only session {code}."));
     Ok(())
 }
 
@@ -135,22 +135,22 @@ fn session_table(view: &SessionsView, screen: Screen) -> String {
     let now = view.server_time;
     let row = |session: &SessionView| {
         vec![
-            plain(&session.code),
-            plain(&session.owner),
-            plain(session.address),
-            plain(format!("{} ago", format_duration(now.since(session.used_at)))),
-            plain(format!("in {}", format_duration(session.expires_at.since(now)))),
-            plain(format!("page, {}", session.passkey)),
+            plain_cell(&session.code),
+            plain_cell(&session.owner),
+            plain_cell(session.address),
+            plain_cell(format!("{} ago", format_duration(now.since(session.used_at)))),
+            plain_cell(format!("in {}", format_duration(session.expires_at.since(now)))),
+            plain_cell(format!("page, {}", session.passkey)),
         ]
     };
     let read_only = |session: &ReadOnlyView| {
         vec![
-            plain(&session.code),
-            plain(&session.owner),
-            plain(session.address),
-            plain(format!("{} ago", format_duration(now.since(session.used_at)))),
-            plain(format!("in {}", format_duration(session.expires_at.since(now)))),
-            plain(match session.scope {
+            plain_cell(&session.code),
+            plain_cell(&session.owner),
+            plain_cell(session.address),
+            plain_cell(format!("{} ago", format_duration(now.since(session.used_at)))),
+            plain_cell(format!("in {}", format_duration(session.expires_at.since(now)))),
+            plain_cell(match session.scope {
                 ReadScope::Fleet => "read-only",
                 ReadScope::WithLogs => "read-only, logs",
             }),
@@ -158,5 +158,5 @@ fn session_table(view: &SessionsView, screen: Screen) -> String {
     };
     let rows = view.sessions.iter().map(row).chain(view.read_only.iter().map(read_only));
     let empty = "No active sessions.";
-    listing(&["CODE", "OWNER", "FROM", "LAST USED", "EXPIRES", "KIND"], rows, empty, screen)
+    render_table_or_message(&["CODE", "OWNER", "FROM", "LAST USED", "EXPIRES", "KIND"], rows, empty, screen)
 }

@@ -50,7 +50,7 @@ fn percentage(part: u64, total: u64) -> f64 {
 }
 
 /// Draws the mean of each interval of the hour before `now` as a block, or a blank if it has no samples.
-fn sparkline(values: &[(UnixTime, f64)], now: UnixTime, columns: usize, (least, most): (f64, f64)) -> String {
+fn sparkline(values: &[(UnixTime, f64)], now: UnixTime, columns: usize, (min, max): (f64, f64)) -> String {
     let span = SAMPLES_AGE_MAX.as_secs();
     let columns = u64::try_from(columns).unwrap_or(0).min(span);
     let column = |age: Duration| (span - 1 - age.as_secs().min(span - 1)) * columns / span;
@@ -59,14 +59,14 @@ fn sparkline(values: &[(UnixTime, f64)], now: UnixTime, columns: usize, (least, 
             let here =
                 values.iter().filter(|(sampled_at, _)| column(now.since(*sampled_at)) == at).map(|(_, value)| *value);
             let (sum, count) = here.fold((0.0, 0.0), |(sum, count), value| (sum + value, count + 1.0));
-            if count > 0.0 { block_char(sum / count, least, most) } else { ' ' }
+            if count > 0.0 { block_char(sum / count, min, max) } else { ' ' }
         })
         .collect()
 }
 
-pub(super) fn block_char(value: f64, least: f64, most: f64) -> char {
+pub(super) fn block_char(value: f64, min: f64, max: f64) -> char {
     let steps = BLOCKS.iter().zip(1_u8..);
-    let part = if most > least { (value - least) / (most - least) * 8.0 } else { 0.0 };
+    let part = if max > min { (value - min) / (max - min) * 8.0 } else { 0.0 };
     // The first step that is at least this value.
     steps.into_iter().find(|(_, step)| part <= f64::from(*step)).map_or('█', |(block, _)| *block)
 }

@@ -19,7 +19,7 @@ const REFUSED_USUAL: u64 = 50;
 #[command(after_help = "Examples:\n  luciactl status\n  luciactl status -o wide")]
 pub(crate) struct Status;
 
-pub(super) async fn status(session: &Session, _: Status) -> Result<(), Failure> {
+pub(super) async fn show_status(session: &Session, _: Status) -> Result<(), Failure> {
     let view = session.client.call(PeopleCall::Status, &"").await?;
     session.out.print(&view, || format_status(&view, session.out))
 }
@@ -27,9 +27,9 @@ pub(super) async fn status(session: &Session, _: Status) -> Result<(), Failure> 
 fn format_status(view: &StatusView, Output { wide, screen, .. }: Output) -> String {
     let mut out = String::new();
     push_field(&mut out, "version", &escape(&view.version));
-    push_field(&mut out, "started", &screen.time(view.started_at));
+    push_field(&mut out, "started", &screen.format_time(view.started_at));
     match view.certificate_expires_at {
-        Some(until) => push_field(&mut out, "certificate", &format!("expires {}", screen.time(until))),
+        Some(until) => push_field(&mut out, "certificate", &format!("expires {}", screen.format_time(until))),
         None => push_field(&mut out, "certificate", "none yet: check that the enrollment worker is running"),
     }
     push_field(&mut out, "worker", if view.worker_available { "ready" } else { "not ready" });

@@ -6,8 +6,8 @@ use lucia_people::token::{CreatedToken, Days, TokenForm, TokenName, TokenScope, 
 use lucia_proto::base::text::escape;
 
 use super::owners::owner_cell;
-use crate::output::note;
-use crate::output::table::{Screen, listing, plain, plain_or};
+use crate::output::print_note;
+use crate::output::table::{Screen, plain_cell, plain_cell_or, render_table_or_message};
 use crate::problem::{FAILED, Failure, NOT_FOUND, USAGE, problems};
 use crate::session::Session;
 
@@ -60,18 +60,18 @@ pub(crate) struct AddToken {
     days: Days,
 }
 
-pub(super) async fn token(session: &Session, command: Token) -> Result<(), Failure> {
+pub(super) async fn run_token(session: &Session, command: Token) -> Result<(), Failure> {
     let (client, out) = (&session.client, session.out);
     let view: TokensView = match command {
         Token::Add(args) => {
-            session.owner("creating a token")?;
+            session.require_owner("creating a token")?;
             let scopes = TokenScopes::try_from(args.scopes).map_err(|_| TokenError::ScopesTwice)?;
             let form = TokenForm { name: args.name, scopes, days: args.days };
             let made: CreatedToken = client.post(PeopleCall::MakeToken, &"", &form).await?;
             // The secret goes only to standard output.
             out.print(&made, || format!("{}\n", made.secret.reveal()))?;
-            let (name, scopes, until) = (&made.token.name, scope_list(&made.token), made.token.expires_at);
-            note(&format!(
+            let (name, scopes, until) = (&made.token.name, format_scopes(&made.token), made.token.expires_at);
+            print_note(&format!(
                 "Token {name} is shown only once, so store it safely now. It can read {scopes} until {until}."
             ));
             return Ok(());
@@ -92,23 +92,30 @@ pub(super) async fn token(session: &Session, command: Token) -> Result<(), Failu
     out.print(&view, || token_table(&view, out.screen))
 }
 
-fn scope_list(token: &TokenView) -> String {
+fn format_scopes(token: &TokenView) -> String {
     token.scopes.as_slice().iter().map(|scope| scope.as_str()).collect::<Vec<_>>().join(", ")
 }
 
 fn token_table(view: &TokensView, screen: Screen) -> String {
     let row = |token: &TokenView| {
-        let (owner, used) =
-            (owner_cell(token.owner.as_ref()), plain_or(token.used_at.map(|at| screen.time(at)), "not since start"));
+        let (owner, used) = (
+            owner_cell(token.owner.as_ref()),
+            plain_cell_or(token.used_at.map(|at| screen.format_time(at)), "not since start"),
+        );
         vec![
-            plain(&token.name),
-            plain(&token.code),
+            plain_cell(&token.name),
+            plain_cell(&token.code),
             owner,
-            plain(scope_list(token)),
-            plain(screen.time(token.expires_at)),
+            plain_cell(format_scopes(token)),
+            plain_cell(screen.format_time(token.expires_at)),
             used,
         ]
     };
     let empty = "No tokens. Create one with: luciactl account token add NAME --scope SCOPE --days N";
-    listing(&["NAME", "CODE", "OWNER", "SCOPES", "EXPIRES", "LAST USED"], view.tokens.iter().map(row), empty, screen)
+    render_table_or_message(
+        &["NAME", "CODE", "OWNER", "SCOPES", "EXPIRES", "LAST USED"],
+        view.tokens.iter().map(row),
+        empty,
+        screen,
+    )
 }

@@ -7,7 +7,9 @@ use clap::{Args, Subcommand};
 use lucia_people::calls::PeopleCall;
 use lucia_people::host_api::NodeView;
 use lucia_people::name_order::natural_sort_key;
-use lucia_people::update_text::{check_facts, describe_remainder, describe_totals, headline};
+use lucia_people::update_text::{
+    describe_totals, describe_unlisted_count, describe_update_count, update_check_sections,
+};
 use lucia_people::updates::{UpdatesLine, UpdatesView};
 use lucia_people::waves::{self, BadPlan, RolloutDrafts, RolloutView, WaveRules, WaveSize, WaveState};
 use lucia_proto::base::ids::NodeId;
@@ -27,9 +29,9 @@ use crate::orders::follow::NOT_DONE;
 use crate::orders::order;
 use crate::orders::rollout;
 use crate::orders::sign;
-use crate::output::note;
-use crate::output::table::{Screen, Tone, plain, plain_or, table};
-use crate::output::text::{abbreviated_list, fact_lines, parse_duration};
+use crate::output::print_note;
+use crate::output::table::{Screen, Tone, plain_cell, plain_cell_or, render_table};
+use crate::output::text::{abbreviated_list, format_update_facts, parse_duration};
 use crate::problem::{Failure, USAGE, problems};
 use crate::roster;
 use crate::select::find::fetch_node;
@@ -139,14 +141,14 @@ fn parse_pause(text: &str) -> Result<u32, &'static str> {
     pause.and_then(|pause| pause.as_secs().try_into().ok()).ok_or("expected a duration such as 30s, 15m or 2h")
 }
 
-pub(super) async fn updates(session: &Session, args: UpdatesArgs) -> Result<(), Failure> {
+pub(super) async fn run_updates(session: &Session, args: UpdatesArgs) -> Result<(), Failure> {
     match &args.verb {
-        None => show(session, &args).await,
+        None => show_updates(session, &args).await,
         // Ignoring them could update more nodes than were meant.
         Some(_) if !args.nodes.is_empty() => Err(SelectionError::Misplaced.into()),
-        Some(UpdatesVerb::Check(nodes)) => check(session, nodes).await,
-        Some(UpdatesVerb::Install(install_args)) => install(session, install_args).await,
-        Some(UpdatesVerb::Cancel { code }) => cancel(session, code).await,
+        Some(UpdatesVerb::Check(nodes)) => check_for_updates(session, nodes).await,
+        Some(UpdatesVerb::Install(install_args)) => install_updates(session, install_args).await,
+        Some(UpdatesVerb::Cancel { code }) => cancel_rollout(session, code).await,
     }
 }
 
@@ -159,15 +161,15 @@ struct NodeUpdatesReport<'a> {
     updates: &'a Option<Updates>,
 }
 
-async fn show(session: &Session, args: &UpdatesArgs) -> Result<(), Failure> {
+async fn show_updates(session: &Session, args: &UpdatesArgs) -> Result<(), Failure> {
     let (client, out) = (&session.client, session.out);
     let chosen = args.nodes.select_for_reading(client).await?;
-    if let ([node], [_], []) = (chosen.as_slice(), args.nodes.names().as_slice(), args.nodes.label.as_slice()) {
+    if let ([node], [_], []) = (chosen.as_slice(), args.nodes.node_names().as_slice(), args.nodes.label.as_slice()) {
         let view = fetch_node(client, &node.node_id).await?;
         let report = NodeUpdatesReport { node_id: &node.node_id, hostname: &node.hostname, updates: &view.updates };
         return out.print(&report, || format_packages(&view, out.screen));
     }
-    let mut view = client.updates().await?;
+    let mut view = client.fetch_updates().await?;
     view.nodes.retain(|line| chosen.iter().any(|node| node.node_id == line.node_id));
     out.print(&view, || format_fleet_updates(&view, out.screen))
 }
@@ -178,18 +180,22 @@ fn format_fleet_updates(view: &UpdatesView, screen: Screen) -> String {
     }
     let row = |line: &UpdatesLine| {
         let count = |count: u32, tone| {
-            if line.has_counts() { (count.to_string(), if count > 0 { tone } else { Tone::Plain }) } else { plain("-") }
+            if line.has_reliable_counts() {
+                (count.to_string(), if count > 0 { tone } else { Tone::Plain })
+            } else {
+                plain_cell("-")
+            }
         };
         vec![
-            plain(&line.hostname),
+            plain_cell(&line.hostname),
             count(line.security_count, Tone::Bad),
             count(line.count, Tone::Attention),
-            if line.restart_required { ("needed".to_owned(), Tone::Attention) } else { plain("-") },
-            plain_or(
+            if line.restart_required { ("needed".to_owned(), Tone::Attention) } else { plain_cell("-") },
+            plain_cell_or(
                 line.checked_at.map(|at| format!("{} ago", format_duration(view.server_time.since(at)))),
                 "not yet",
             ),
-            plain(line.notes()),
+            plain_cell(line.notes_column()),
         ]
     };
     let rows: Vec<_> = view.nodes.iter().map(row).collect();
@@ -203,7 +209,7 @@ fn format_fleet_updates(view: &UpdatesView, screen: Screen) -> String {
     };
     format!(
         "{}\n{}{}\n{next}\n",
-        table(&["HOSTNAME", "SECURITY", "UPDATES", "REBOOT", "CHECKED", "NOTES"], &rows, screen),
+        render_table(&["HOSTNAME", "SECURITY", "UPDATES", "REBOOT", "CHECKED", "NOTES"], &rows, screen),
         view.nodes.iter().filter_map(message).collect::<String>(),
         describe_totals(&view.nodes),
     )
@@ -211,48 +217,51 @@ fn format_fleet_updates(view: &UpdatesView, screen: Screen) -> String {
 
 fn format_packages(view: &NodeView, screen: Screen) -> String {
     let name = &view.node.hostname;
-    let mut out = format!("{name}: {}\n", headline(view.updates.as_ref()));
+    let mut out = format!("{name}: {}\n", describe_update_count(view.updates.as_ref()));
     let Some(updates) = &view.updates else {
         return format!("{out}To check now: luciactl updates check {name}\n");
     };
-    out += &fact_lines(&check_facts(updates, view.server_time));
+    out += &format_update_facts(&update_check_sections(updates, view.server_time));
     if updates.count > 0 {
         let rows = updates.packages.iter().map(|package| {
-            let security = if package.security { ("yes".to_owned(), Tone::Bad) } else { plain("-") };
-            vec![plain(&package.name), security, plain(&package.current), plain(&package.candidate)]
+            let security = if package.security { ("yes".to_owned(), Tone::Bad) } else { plain_cell("-") };
+            vec![plain_cell(&package.name), security, plain_cell(&package.current), plain_cell(&package.candidate)]
         });
         out += "\n";
-        out += &table(&["PACKAGE", "SECURITY", "INSTALLED", "AVAILABLE"], &rows.collect::<Vec<_>>(), screen);
-        out.extend(describe_remainder(updates.count, updates.packages.len()).map(|more| more + "\n"));
+        out += &render_table(&["PACKAGE", "SECURITY", "INSTALLED", "AVAILABLE"], &rows.collect::<Vec<_>>(), screen);
+        out.extend(describe_unlisted_count(updates.count, updates.packages.len()).map(|more| more + "\n"));
         out += &format!("\nTo install them: luciactl updates install {name}\n");
     }
     out.extend(updates.restart_required.then(|| format!("To reboot: luciactl restart {name}\n")));
     out
 }
 
-async fn check(session: &Session, args: &NodeChoice) -> Result<(), Failure> {
+async fn check_for_updates(session: &Session, args: &NodeChoice) -> Result<(), Failure> {
     let client = &session.client;
     let chosen = args.select_for_reading(client).await?;
     let (mut view, mut open, mut refused, mut recent) =
-        (client.updates().await?, BTreeMap::new(), Vec::new(), Vec::new());
+        (client.fetch_updates().await?, BTreeMap::new(), Vec::new(), Vec::new());
     for node in &chosen {
-        match client.query(&node.node_id, QueryKind::CheckUpdates, &CheckUpdates {}, |view| view.check_updates).await {
+        match client
+            .query_node(&node.node_id, QueryKind::CheckUpdates, &CheckUpdates {}, |view| view.check_updates)
+            .await
+        {
             Ok(check) => {
                 recent.extend((!check.started).then_some(&node.hostname));
                 open.insert(&node.node_id, check);
             }
             Err(error @ CallError::Refused(_)) => {
-                note(&format!("{}: {error}", node.hostname));
+                print_note(&format!("{}: {error}", node.hostname));
                 refused.push(&node.node_id);
             }
             Err(error) => return Err(error.into()),
         }
     }
     if open.len() > recent.len() {
-        note(&format!("Checking {}...", pluralize((open.len() - recent.len()) as u64, "node")));
+        print_note(&format!("Checking {}...", pluralize((open.len() - recent.len()) as u64, "node")));
     }
     if let Some(names) = abbreviated_list(recent, false) {
-        note(&format!(
+        print_note(&format!(
             "Not checked again: {names}. This is the earlier result, since the last check was less than 10 minutes ago."
         ));
     }
@@ -260,7 +269,7 @@ async fn check(session: &Session, args: &NodeChoice) -> Result<(), Failure> {
     let has_failed = |line: &UpdatesLine| line.activity == Some(UpdateState::Failed);
     while !open.is_empty() && view.server_time < deadline {
         sleep(CHECK_POLL_GAP).await;
-        let before = std::mem::replace(&mut view, client.updates().await?);
+        let before = std::mem::replace(&mut view, client.fetch_updates().await?);
         for line in view.nodes.iter().filter(|line| line.activity != Some(UpdateState::Checking)) {
             let Some(check) = open.get(&line.node_id) else { continue };
             if !check.started
@@ -281,13 +290,13 @@ async fn check(session: &Session, args: &NodeChoice) -> Result<(), Failure> {
         .map_or(Ok(()), |names| Err(UpdatesError::NotChecked(names).into()))
 }
 
-async fn install(session: &Session, args: &InstallArgs) -> Result<(), Failure> {
-    let (client, me) = (&session.client, session.owner("installing updates")?);
-    roster::require_signer(client, me, &[OrderKind::InstallUpdates]).await?;
-    let fleet = client.nodes().await?.nodes;
-    let selection = Selection::new(client, me, &fleet, &args.nodes.names(), &args.nodes.label).await?;
-    let leaving = crate::select::leaving_nodes(&fleet);
-    let mut nodes = client.updates().await?.nodes;
+async fn install_updates(session: &Session, args: &InstallArgs) -> Result<(), Failure> {
+    let (client, me) = (&session.client, session.require_owner("installing updates")?);
+    roster::require_signing_permission(client, me, &[OrderKind::InstallUpdates]).await?;
+    let fleet = client.fetch_nodes().await?.nodes;
+    let selection = Selection::new(client, me, &fleet, &args.nodes.node_names(), &args.nodes.label).await?;
+    let leaving = crate::select::leaving_or_removed_nodes(&fleet);
+    let mut nodes = client.fetch_updates().await?.nodes;
     let is_member = |line: &UpdatesLine| {
         !leaving.contains(&line.node_id) && !matches!(line.state, Liveness::Left | Liveness::Barred)
     };
@@ -310,13 +319,13 @@ async fn install(session: &Session, args: &InstallArgs) -> Result<(), Failure> {
     let waves = waves::split_into_waves(&nodes, first, args.then.unwrap_or(WaveSize::Percent(100)))
         .map_err(UpdatesError::Plan)?;
     let rules = WaveRules { pause_seconds: args.pause.unwrap_or(0), stop_after: args.stop_after.unwrap_or(1) };
-    rules.check(waves.len(), args.valid_for).map_err(UpdatesError::Plan)?;
+    rules.check_plan(waves.len(), args.valid_for).map_err(UpdatesError::Plan)?;
     let scope = if args.security { UpdateScope::Security } else { UpdateScope::All };
     let body = Body::InstallUpdates(InstallUpdates { scope, held_too: args.held_too });
     let draft = |wave: &[UpdatesLine]| {
         let mut ids: Vec<_> = wave.iter().map(|line| line.node_id.clone()).collect();
         ids.sort();
-        order::draft_once_within(me, ids, &body, args.valid_for)
+        order::draft_one_time_order_with_lifetime(me, ids, &body, args.valid_for)
     };
     let plan = RolloutDrafts { drafts: waves.into_iter().map(draft).collect::<Result<_, _>>()?, rules };
     let (first, later) = plan.drafts.split_first().ok_or(UpdatesError::Plan(BadPlan::Empty))?;
@@ -334,20 +343,20 @@ async fn install(session: &Session, args: &InstallArgs) -> Result<(), Failure> {
         let sentence =
             format!("This installs {scope} updates on {}{together}.{offline}", pluralize(nodes.len() as u64, "node"));
         let signature = sign::confirm_and_submit(session, me, first, &selection.resolved, &sentence, args.yes).await?;
-        note(&sign::next_steps(first, &signature));
+        print_note(&sign::next_steps_message(first, &signature));
     } else {
         rollout::confirm_waves(client, me, &plan, &selection.resolved, &offline, args.yes).await?;
         let added: Result<RolloutView, _> = client.post(PeopleCall::AddRollout, &"", &plan).await;
-        let code = added.map_err(|error| Failure::from(error).unsigned())?.code;
+        let code = added.map_err(|error| Failure::from(error).mark_unsigned())?.code;
         rollout::sign_waves(client, me, &plan).await?;
-        note(&rollout::next_steps(&plan, &code));
+        print_note(&rollout::next_steps_message(&plan, &code));
     }
-    selection.remember(me);
+    selection.save_label_confirmations(me);
     watch_job(session, first, args.no_wait).await
 }
 
-async fn cancel(session: &Session, typed: &IdPrefix) -> Result<(), Failure> {
-    let code = &sign::order_code(&session.client, typed, false).await?;
+async fn cancel_rollout(session: &Session, code_prefix: &IdPrefix) -> Result<(), Failure> {
+    let code = &sign::resolve_order_code(&session.client, code_prefix, false).await?;
     let view: RolloutView = session.client.call(PeopleCall::CancelRollout, code).await?;
     let stopped = view.waves.iter().flat_map(|order| &order.wave).filter(|wave| wave.state == WaveState::Stopped);
     let stopped = pluralize(stopped.count() as u64, "wave");

@@ -14,13 +14,13 @@ use lucia_proto::orders::{OrderCode, OrderKind};
 use lucia_proto::pki::key::VerificationCode;
 use serde::Serialize;
 
-use super::nodes::{certificate_cell, last_seen, push_clone_fields, state_cell};
+use super::nodes::{certificate_cell, format_last_seen, push_clone_fields, state_cell};
 use super::onboarding::format_pending_machine;
-use crate::output::table::{Screen, paint};
+use crate::output::table::{Screen, colorize};
 use crate::output::text::{push_field, push_optional_field};
 use crate::problem::Failure;
 use crate::select::OneNode;
-use crate::select::find::{NodeLookup, fetch_node, lookup};
+use crate::select::find::{NodeLookup, fetch_node, lookup_for_viewing};
 use crate::session::Session;
 
 /// Diagnose a node, a removed node or a waiting machine, and suggest fixes.
@@ -31,9 +31,9 @@ pub(crate) struct Why {
     node: OneNode,
 }
 
-pub(super) async fn why(session: &Session, args: Why) -> Result<(), Failure> {
+pub(super) async fn diagnose_node(session: &Session, args: Why) -> Result<(), Failure> {
     let (client, out) = (&session.client, session.out);
-    let id = match lookup(client, args.node.name()).await? {
+    let id = match lookup_for_viewing(client, args.node.name()).await? {
         NodeLookup::Node(id) => id,
         NodeLookup::Machine(machine, now) => {
             return out.print(&machine, || format_pending_machine(&machine, now, out.screen));
@@ -42,7 +42,7 @@ pub(super) async fn why(session: &Session, args: Why) -> Result<(), Failure> {
     let view = fetch_node(client, &id).await?;
     let drafts = match client.call::<DraftsView>(PeopleCall::Drafts, &"").await {
         // A controller without owners has no orders either.
-        Err(error) if matches!(error.code(), Some(Code::NotFound | Code::NoRoster)) => Vec::new(),
+        Err(error) if matches!(error.refusal_code(), Some(Code::NotFound | Code::NoRoster)) => Vec::new(),
         view => view?.drafts,
     };
     let why = DiagnosisReport::new(&view, &drafts);
@@ -103,11 +103,11 @@ impl DiagnosisReport {
 
     fn describe(&self, view: &NodeView, screen: Screen) -> String {
         let (text, tone) = state_cell(&view.node, view.server_time);
-        let mut out = format!("{}  {}\n", view.node.display_name(), paint(&text, tone, screen));
+        let mut out = format!("{}  {}\n", view.node.display_name(), colorize(&text, tone, screen));
         push_field(&mut out, "node", view.node.node_id.as_str());
-        push_field(&mut out, "last seen", last_seen(view).as_deref().unwrap_or("never"));
+        push_field(&mut out, "last seen", format_last_seen(view).as_deref().unwrap_or("never"));
         let (text, tone) = certificate_cell(&view.node, view.server_time);
-        push_field(&mut out, "certificate", &paint(&text, tone, screen));
+        push_field(&mut out, "certificate", &colorize(&text, tone, screen));
         push_field(&mut out, "orders", &self.freshness);
         push_optional_field(&mut out, "waiting", self.pending.as_ref());
         push_clone_fields(&mut out, view);

@@ -12,7 +12,7 @@ use pkcs8::pkcs5::{pbes2, scrypt};
 use pkcs8::{EncryptedPrivateKeyInfoRef, LineEnding, PrivateKeyInfoRef};
 use zeroize::Zeroizing;
 
-use crate::files::{self, FileError, Secret};
+use crate::files::{self, FileError, IsSecret};
 use crate::keys::passphrase::{KeyPurpose, PassphraseError, PassphraseSource};
 use crate::problem::{CONFIG, FAILED, problems};
 
@@ -44,15 +44,14 @@ impl From<NoRandomness> for OwnerKeyError {
 }
 
 /// Generates and stores a key, unencrypted only if `passphrase` is `None`.
-pub(crate) fn create(path: &Path, passphrase: Option<&str>) -> Result<PrivateKey, OwnerKeyError> {
+pub(crate) fn generate_and_store(path: &Path, passphrase: Option<&str>) -> Result<PrivateKey, OwnerKeyError> {
     let key = random::key()?;
     let text = match passphrase {
-        Some(passphrase) => {
-            seal(&key, passphrase, *random::bytes()?).map_err(|error| OwnerKeyError::Make(error.to_string()))?
-        }
+        Some(passphrase) => encrypt_to_pem(&key, passphrase, *random::bytes()?)
+            .map_err(|error| OwnerKeyError::Make(error.to_string()))?,
         None => key.to_pem().map_err(|error| OwnerKeyError::Make(error.to_string()))?,
     };
-    files::create(path, &text).map_err(OwnerKeyError::File)?;
+    files::create_new(path, &text).map_err(OwnerKeyError::File)?;
     Ok(key)
 }
 
@@ -63,10 +62,15 @@ pub(crate) fn open(
     purpose: KeyPurpose,
 ) -> Result<PrivateKey, OwnerKeyError> {
     let name = path.to_string_lossy();
-    let text = read_text(path)?;
-    if is_sealed(&text) {
-        let attempt =
-            || unseal(&text, &source.read_existing(&escape(&name), purpose).map_err(OwnerKeyError::Passphrase)?, &name);
+    let text = read_key_file(path)?;
+    if is_encrypted(&text) {
+        let attempt = || {
+            decrypt_from_pem(
+                &text,
+                &source.read_existing(&escape(&name), purpose).map_err(OwnerKeyError::Passphrase)?,
+                &name,
+            )
+        };
         source.with_retries(attempt, |error| {
             matches!(error, OwnerKeyError::WrongPassphrase(_)).then_some("Wrong passphrase.")
         })
@@ -75,9 +79,8 @@ pub(crate) fn open(
     }
 }
 
-/// Reads a key file.
-pub(crate) fn read_text(path: &Path) -> Result<Zeroizing<String>, OwnerKeyError> {
-    files::read(path, KEY_FILE_MAX, Secret::Yes).map(Zeroizing::new).map_err(|error| {
+pub(crate) fn read_key_file(path: &Path) -> Result<Zeroizing<String>, OwnerKeyError> {
+    files::read_trusted_text(path, KEY_FILE_MAX, IsSecret::Yes).map(Zeroizing::new).map_err(|error| {
         if error.is_missing() {
             OwnerKeyError::Missing(path.to_string_lossy().into_owned())
         } else {
@@ -86,11 +89,11 @@ pub(crate) fn read_text(path: &Path) -> Result<Zeroizing<String>, OwnerKeyError>
     })
 }
 
-pub(crate) fn is_sealed(text: &str) -> bool {
-    text.starts_with(&format!("-----BEGIN {SEALED}-----"))
+pub(crate) fn is_encrypted(pem: &str) -> bool {
+    pem.starts_with(&format!("-----BEGIN {SEALED}-----"))
 }
 
-fn seal(key: &PrivateKey, passphrase: &str, salt_and_iv: [u8; 32]) -> Result<Zeroizing<String>, Failure> {
+fn encrypt_to_pem(key: &PrivateKey, passphrase: &str, salt_and_iv: [u8; 32]) -> Result<Zeroizing<String>, Failure> {
     let plain = key.to_pem()?;
     let der = Zeroizing::new(pem::decode_one(&plain, PLAIN, plain.len())?);
     let (log_n, r, p) = SCRYPT;
@@ -101,12 +104,12 @@ fn seal(key: &PrivateKey, passphrase: &str, salt_and_iv: [u8; 32]) -> Result<Zer
     Ok(sealed.to_pem(SEALED, LineEnding::LF)?)
 }
 
-fn unseal(text: &str, passphrase: &str, name: &str) -> Result<PrivateKey, OwnerKeyError> {
-    let not_key = || OwnerKeyError::NotKey(name.to_owned());
-    let der = pem::decode_one(text, SEALED, text.len()).map_err(|_| not_key())?;
+fn decrypt_from_pem(pem: &str, passphrase: &str, key_name: &str) -> Result<PrivateKey, OwnerKeyError> {
+    let not_key = || OwnerKeyError::NotKey(key_name.to_owned());
+    let der = pem::decode_one(pem, SEALED, pem.len()).map_err(|_| not_key())?;
     let sealed = EncryptedPrivateKeyInfoRef::try_from(der.as_slice()).map_err(|_| not_key())?;
     // A wrong passphrase decrypts to noise, which has bad padding or is not a key.
-    let opened = sealed.decrypt(passphrase).map_err(|_| OwnerKeyError::WrongPassphrase(name.to_owned()))?;
+    let opened = sealed.decrypt(passphrase).map_err(|_| OwnerKeyError::WrongPassphrase(key_name.to_owned()))?;
     let plain = opened.to_pem(PLAIN, LineEnding::LF).map_err(|_| not_key())?;
     PrivateKey::from_pem(&plain).map_err(|_| not_key())
 }
@@ -119,18 +122,21 @@ mod tests {
     // spec: LC-3
     #[test]
     fn key_opens_only_with_its_passphrase() {
-        let sealed = seal(&key(7), "correct horse", [5; 32]).unwrap();
+        let sealed = encrypt_to_pem(&key(7), "correct horse", [5; 32]).unwrap();
         assert!(sealed.starts_with("-----BEGIN ENCRYPTED PRIVATE KEY-----\n"), "{}", *sealed);
-        let opened = unseal(&sealed, "correct horse", "owner.key").unwrap();
+        let opened = decrypt_from_pem(&sealed, "correct horse", "owner.key").unwrap();
         assert_eq!(opened.public(), key(7).public());
         for wrong in ["", "correct hors", "correct horse ", "Correct horse"] {
-            let error = unseal(&sealed, wrong, "owner.key").unwrap_err();
+            let error = decrypt_from_pem(&sealed, wrong, "owner.key").unwrap_err();
             assert!(error.to_string().contains("owner.key"), "{error}");
         }
-        let other = seal(&key(7), "correct horse", [6; 32]).unwrap();
+        let other = encrypt_to_pem(&key(7), "correct horse", [6; 32]).unwrap();
         assert_ne!(*sealed, *other);
         for bad in [sealed.replacen("\n", "\n\n", 1), sealed.repeat(2), sealed[..100].to_owned()] {
-            assert!(matches!(unseal(&bad, "correct horse", "owner.key"), Err(OwnerKeyError::NotKey(_))), "{bad}");
+            assert!(
+                matches!(decrypt_from_pem(&bad, "correct horse", "owner.key"), Err(OwnerKeyError::NotKey(_))),
+                "{bad}"
+            );
         }
     }
 }

@@ -43,7 +43,6 @@ pub(crate) enum KeyPurpose {
 }
 
 impl PassphraseSource<'_> {
-    /// Reads the passphrase of an existing key.
     pub(crate) fn read_existing(
         self,
         key_name: &str,
@@ -65,7 +64,7 @@ impl PassphraseSource<'_> {
         for _ in 0..2 {
             let result = attempt();
             match result.as_ref().err().and_then(&retry_hint) {
-                Some(hint) if self.0.is_none() => crate::output::note(hint),
+                Some(hint) if self.0.is_none() => crate::output::print_note(hint),
                 _ => return result,
             }
         }
@@ -97,7 +96,7 @@ struct NoEchoGuard {
 impl NoEchoGuard {
     /// Turns off echo and line buffering. Ctrl-C is read as a byte, so that it cannot end the process before echo is
     /// restored.
-    fn begin(terminal: File) -> io::Result<Self> {
+    fn disable_echo(terminal: File) -> io::Result<Self> {
         let before = tcgetattr(&terminal)?;
         let mut quiet = before.clone();
         quiet.local_flags.remove(LocalFlags::ECHO | LocalFlags::ICANON | LocalFlags::ISIG);
@@ -115,7 +114,7 @@ impl Drop for NoEchoGuard {
 
 fn prompt_hidden(prompt: &str) -> Result<Zeroizing<String>, PassphraseError> {
     let terminal = OpenOptions::new().read(true).write(true).open(TERMINAL).map_err(PassphraseError::NoTerminal)?;
-    let mut quiet = NoEchoGuard::begin(terminal).map_err(PassphraseError::NoTerminal)?;
+    let mut quiet = NoEchoGuard::disable_echo(terminal).map_err(PassphraseError::NoTerminal)?;
     quiet.terminal.write_all(prompt.as_bytes()).map_err(PassphraseError::NoTerminal)?;
     let mut line = LineBuffer::new();
     loop {
@@ -124,7 +123,7 @@ fn prompt_hidden(prompt: &str) -> Result<Zeroizing<String>, PassphraseError> {
             io::ErrorKind::UnexpectedEof => PassphraseError::Cancelled,
             _ => PassphraseError::NoTerminal(error),
         })?;
-        if let Some(done) = line.push_byte(byte[0])? {
+        if let Some(done) = line.push_byte_and_take_line(byte[0])? {
             return Ok(done);
         }
     }
@@ -140,7 +139,7 @@ impl LineBuffer {
     }
 
     /// Processes one byte, and returns the line once it is complete.
-    fn push_byte(&mut self, byte: u8) -> Result<Option<Zeroizing<String>>, PassphraseError> {
+    fn push_byte_and_take_line(&mut self, byte: u8) -> Result<Option<Zeroizing<String>>, PassphraseError> {
         match byte {
             b'\r' | b'\n' => {
                 let text = std::str::from_utf8(&self.0).map_err(|_| PassphraseError::Cancelled)?;
@@ -165,7 +164,7 @@ mod tests {
     fn type_in(bytes: &[u8]) -> Result<Option<String>, PassphraseError> {
         let mut line = LineBuffer::new();
         for byte in bytes {
-            if let Some(done) = line.push_byte(*byte)? {
+            if let Some(done) = line.push_byte_and_take_line(*byte)? {
                 return Ok(Some(done.to_string()));
             }
         }

@@ -34,8 +34,7 @@ problems! {
     }
 }
 
-/// Whether the user has turned sessions off.
-pub(crate) fn is_opted_out() -> bool {
+pub(crate) fn are_sessions_disabled() -> bool {
     std::env::var_os(OPT_OUT).is_some_and(|value| !value.is_empty())
 }
 
@@ -83,7 +82,7 @@ pub(crate) struct SessionFile {
 
 impl SessionFile {
     pub(crate) fn new(controller: &PageOrigin, fleet: Digest, owner_key_file: &Path) -> Self {
-        let directory = files::parent(owner_key_file).unwrap_or_else(|| Path::new("."));
+        let directory = files::parent_dir(owner_key_file).unwrap_or_else(|| Path::new("."));
         let directory = directory.canonicalize().unwrap_or_else(|_| directory.to_owned());
         let file = directory.join(owner_key_file.file_name().unwrap_or_default());
         let whose = [format!("{controller}\n{fleet}\n").as_bytes(), file.as_os_str().as_bytes()].concat();
@@ -91,20 +90,20 @@ impl SessionFile {
     }
 
     /// Returns the file's path, in a directory that exists and is private.
-    pub(crate) fn path(&self) -> Result<PathBuf, SessionFileError> {
+    pub(crate) fn ensure_dir_and_get_path(&self) -> Result<PathBuf, SessionFileError> {
         let runtime = std::env::var_os("XDG_RUNTIME_DIR").map(PathBuf::from).filter(|path| path.is_absolute());
         let runtime = runtime.ok_or(SessionFileError::NoDirectory)?;
-        check_private(&runtime)?;
+        check_private_directory(&runtime)?;
         let directory = runtime.join("luciactl");
         // Ignore errors: the directory is checked next.
         let _ = DirBuilder::new().mode(0o700).create(&directory);
-        check_private(&directory)?;
+        check_private_directory(&directory)?;
         Ok(directory.join(&self.name))
     }
 
     /// Reads the session. An unusable file counts as missing.
     pub(crate) fn read(&self) -> Option<LoadedSession> {
-        let stored: StoredSession = files::read_note(&self.path().ok()?, FILE_MAX).ok()??;
+        let stored: StoredSession = files::read_note(&self.ensure_dir_and_get_path().ok()?, FILE_MAX).ok()??;
         let session = SessionKey {
             key: PrivateKey::from_pem(&stored.key_pem).ok()?,
             scope: stored.scope,
@@ -114,7 +113,7 @@ impl SessionFile {
     }
 
     pub(crate) fn write(&self, session: &SessionKey) -> Result<(), SessionFileError> {
-        let path = self.path()?;
+        let path = self.ensure_dir_and_get_path()?;
         let (Ok(key), Some(owner_key_file_sha256)) = (session.key.to_pem(), self.owner_key_file_sha256()) else {
             return Err(SessionFileError::File(FileError::Kind(self.owner_key_file.clone())));
         };
@@ -130,8 +129,8 @@ impl SessionFile {
     }
 
     /// Removes the file if it still holds this session: another run may have started a new one.
-    pub(crate) fn remove(&self, session: &SessionKey) -> Result<(), SessionFileError> {
-        let path = self.path()?;
+    pub(crate) fn remove_if_unchanged(&self, session: &SessionKey) -> Result<(), SessionFileError> {
+        let path = self.ensure_dir_and_get_path()?;
         let _lock = DirectoryLock::acquire_for(&path).map_err(SessionFileError::File)?;
         if self.read().is_some_and(|stored| stored.session.key.public() != session.key.public()) {
             return Ok(());
@@ -145,11 +144,11 @@ impl SessionFile {
     }
 
     fn owner_key_file_sha256(&self) -> Option<Digest> {
-        owner_key::read_text(&self.owner_key_file).ok().map(|text| Digest::of(text.as_bytes()))
+        owner_key::read_key_file(&self.owner_key_file).ok().map(|text| Digest::of(text.as_bytes()))
     }
 }
 
-fn check_private(directory: &Path) -> Result<(), SessionFileError> {
+fn check_private_directory(directory: &Path) -> Result<(), SessionFileError> {
     let is_private = std::fs::symlink_metadata(directory).is_ok_and(|found| {
         found.is_dir() && found.uid() == nix::unistd::geteuid().as_raw() && found.mode() & 0o777 == 0o700
     });
@@ -167,13 +166,8 @@ pub(crate) struct ReadOnlyState {
 impl ReadOnlyState {
     /// Loads the session in `file`, unless sessions are turned off or it belongs to another key.
     pub(crate) fn load(file: SessionFile, may_start: bool) -> Self {
-        let stored = if is_opted_out() { None } else { file.read() };
+        let stored = if are_sessions_disabled() { None } else { file.read() };
         let key = stored.and_then(|LoadedSession { session, is_current }| is_current.then(|| session.into()));
         Self { file, key, may_start }
-    }
-
-    /// Returns whether this run has a session, or could start one.
-    pub(crate) fn is_enabled(&self) -> bool {
-        self.key.is_some() || (self.may_start && !is_opted_out() && self.file.path().is_ok())
     }
 }

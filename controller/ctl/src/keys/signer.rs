@@ -24,7 +24,7 @@ pub(crate) enum KeyBackend {
 impl KeyBackend {
     /// Reads a key's file, and asks for its passphrase if it has one.
     pub(crate) fn open(file: &Path, source: PassphraseSource<'_>, purpose: KeyPurpose) -> Result<Self, OwnerKeyError> {
-        match Self::from_agent_key(&owner_key::read_text(file)?) {
+        match Self::from_agent_key(&owner_key::read_key_file(file)?) {
             Some(backend) => Ok(backend),
             None => owner_key::open(file, source, purpose).map(Self::Memory),
         }
@@ -33,7 +33,7 @@ impl KeyBackend {
     /// Parses a line of a `.pub` file, if its key can be an owner key.
     pub(crate) fn from_agent_key(line: &str) -> Option<Self> {
         let key: SshKey = line.trim().parse().ok()?;
-        key.p256().map(|public| Self::SshAgent(key, public))
+        key.to_p256().map(|public| Self::SshAgent(key, public))
     }
 
     pub(crate) const fn public(&self) -> &NodePublicKey {
@@ -50,21 +50,12 @@ pub(crate) struct OwnerSigner {
     file: PathBuf,
     passphrase_file: Option<PathBuf>,
     backend: OnceLock<KeyBackend>,
-    /// Whether to ask for the passphrase after every `yes`, even if signing in has unlocked the key. A user who expects
-    /// the prompt there would otherwise type it into the shell.
-    pub(crate) asks_after_yes: bool,
 }
 
 impl OwnerSigner {
     /// Creates a signer for this public key. The private key is read from `file` on first use.
     pub(crate) fn locked(public: NodePublicKey, file: &Path, source: PassphraseSource<'_>) -> Self {
-        Self {
-            public,
-            file: file.to_owned(),
-            passphrase_file: source.0.map(Path::to_owned),
-            backend: OnceLock::new(),
-            asks_after_yes: false,
-        }
+        Self { public, file: file.to_owned(), passphrase_file: source.0.map(Path::to_owned), backend: OnceLock::new() }
     }
 
     pub(crate) fn unlocked(backend: KeyBackend, file: &Path, source: PassphraseSource<'_>) -> Self {
@@ -80,24 +71,25 @@ impl OwnerSigner {
         self.backend.get().is_some()
     }
 
-    pub(crate) fn is_in_agent(&self) -> bool {
-        owner_key::read_text(&self.file).is_ok_and(|text| KeyBackend::from_agent_key(&text).is_some())
+    pub(crate) fn is_in_ssh_agent(&self) -> bool {
+        owner_key::read_key_file(&self.file).is_ok_and(|text| KeyBackend::from_agent_key(&text).is_some())
     }
 
     /// Returns whether using the key needs a passphrase prompt or a confirmation.
-    pub(crate) fn is_interactive(&self) -> bool {
-        let is_sealed = owner_key::read_text(&self.file).is_ok_and(|text| owner_key::is_sealed(&text));
-        (is_sealed && self.passphrase_file.is_none()) || self.is_in_agent()
+    pub(crate) fn needs_user_interaction(&self) -> bool {
+        let is_sealed = owner_key::read_key_file(&self.file).is_ok_and(|text| owner_key::is_encrypted(&text));
+        (is_sealed && self.passphrase_file.is_none()) || self.is_in_ssh_agent()
     }
 
     pub(crate) fn unlock(&self, purpose: KeyPurpose) -> Result<&KeyBackend, CallError> {
-        let follows_yes = self.asks_after_yes && AWAITS_PASSPHRASE.load(Ordering::Relaxed);
-        if let Some(backend) = self.backend.get().filter(|_| !(follows_yes && self.is_interactive())) {
+        // Ask after `yes` even if signing in has unlocked the key: a user who expects the prompt would type into the shell.
+        let follows_yes = AWAITS_PASSPHRASE.load(Ordering::Relaxed);
+        if let Some(backend) = self.backend.get().filter(|_| !(follows_yes && self.needs_user_interaction())) {
             return Ok(backend);
         }
         let purpose = if follows_yes { KeyPurpose::Change } else { purpose };
         let backend = KeyBackend::open(&self.file, PassphraseSource(self.passphrase_file.as_deref()), purpose);
-        let backend = backend.map_err(|error| key_call_error(&error))?;
+        let backend = backend.map_err(|error| key_problem_to_call_error(&error))?;
         AWAITS_PASSPHRASE.store(false, Ordering::Relaxed);
         Ok(self.backend.get_or_init(|| backend))
     }
@@ -113,12 +105,13 @@ impl Signer for OwnerSigner {
     fn try_sign(&self, text: &[u8]) -> Result<Signature, CallError> {
         match self.unlock(KeyPurpose::Change)? {
             KeyBackend::Memory(key) => Ok(key.sign(text)),
-            KeyBackend::SshAgent(key, _) => ssh_agent::sign(key, text).map_err(|error| key_call_error(&error)),
+            KeyBackend::SshAgent(key, _) => {
+                ssh_agent::sign(key, text).map_err(|error| key_problem_to_call_error(&error))
+            }
         }
     }
 }
 
-/// Converts a key error into the reason why a call was not made.
-pub(crate) fn key_call_error(problem: &impl Problem) -> CallError {
+pub(crate) fn key_problem_to_call_error(problem: &impl Problem) -> CallError {
     CallError::Key(problem.to_string(), problem.hint(), problem.code(), problem.exit_status())
 }

@@ -49,8 +49,8 @@ pub(crate) fn sign(key: &SshKey, text: &[u8]) -> Result<Signature, SshAgentError
     if is_forwarded(&agent) {
         return Err(SshAgentError::Forwarded(socket));
     }
-    let request = [&[SIGN_REQUEST][..], &encode_string(key.blob()), &encode_string(text), &[0; 4]].concat();
-    agent.write_all(&encode_string(&request)).map_err(failed)?;
+    let request = [&[SIGN_REQUEST][..], &encode_ssh_string(key.blob()), &encode_ssh_string(text), &[0; 4]].concat();
+    agent.write_all(&encode_ssh_string(&request)).map_err(failed)?;
     let mut length = [0; 4];
     agent.read_exact(&mut length).map_err(failed)?;
     let length = usize::try_from(u32::from_be_bytes(length)).ok().filter(|length| *length <= RESPONSE_MAX);
@@ -59,7 +59,7 @@ pub(crate) fn sign(key: &SshKey, text: &[u8]) -> Result<Signature, SshAgentError
     if response == [FAILURE] {
         return Err(SshAgentError::Declined(key.fingerprint()));
     }
-    let is_valid = |signature: &Signature| key.p256().is_some_and(|key| key.verify(text, signature).is_ok());
+    let is_valid = |signature: &Signature| key.to_p256().is_some_and(|key| key.verify(text, signature).is_ok());
     parse_signature(&response).filter(is_valid).ok_or(SshAgentError::Invalid)
 }
 
@@ -70,22 +70,21 @@ fn is_forwarded(agent: &UnixStream) -> bool {
         .is_ok_and(|program| program.starts_with("sshd") || program.starts_with("dropbear"))
 }
 
-fn encode_string(bytes: &[u8]) -> Vec<u8> {
+fn encode_ssh_string(bytes: &[u8]) -> Vec<u8> {
     [&u32::try_from(bytes.len()).unwrap_or(u32::MAX).to_be_bytes(), bytes].concat()
 }
 
-/// Splits off the first string.
-fn split_string(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
+fn split_first_ssh_string(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
     let (length, rest) = bytes.split_first_chunk()?;
     rest.split_at_checked(usize::try_from(u32::from_be_bytes(*length)).ok()?)
 }
 
 /// Extracts the signature from a response, without verifying it.
 fn parse_signature(response: &[u8]) -> Option<Signature> {
-    let (blob, _) = split_string(response.strip_prefix(&[SIGN_RESPONSE])?)?;
-    let (_algorithm, rest) = split_string(blob)?;
-    let (r, rest) = split_string(split_string(rest)?.0)?;
-    let (s, _) = split_string(rest)?;
+    let (blob, _) = split_first_ssh_string(response.strip_prefix(&[SIGN_RESPONSE])?)?;
+    let (_algorithm, rest) = split_first_ssh_string(blob)?;
+    let (r, rest) = split_first_ssh_string(split_first_ssh_string(rest)?.0)?;
+    let (s, _) = split_first_ssh_string(rest)?;
     // An mpint has a leading zero only if its top bit is set.
     let padded = |number: &[u8]| {
         let digits = number.strip_prefix(&[0]).unwrap_or(number);
@@ -99,10 +98,12 @@ mod tests {
     use super::*;
 
     fn response(r: &[u8], s: &[u8]) -> Vec<u8> {
-        let blob =
-            [encode_string(b"ecdsa-sha2-nistp256"), encode_string(&[encode_string(r), encode_string(s)].concat())]
-                .concat();
-        [vec![SIGN_RESPONSE], encode_string(&blob)].concat()
+        let blob = [
+            encode_ssh_string(b"ecdsa-sha2-nistp256"),
+            encode_ssh_string(&[encode_ssh_string(r), encode_ssh_string(s)].concat()),
+        ]
+        .concat();
+        [vec![SIGN_RESPONSE], encode_ssh_string(&blob)].concat()
     }
 
     // spec: LC-760

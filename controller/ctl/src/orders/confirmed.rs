@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::client::OwnerIdentity;
 use crate::files::{self, DirectoryLock, FileError};
-use crate::output::note;
+use crate::output::print_note;
 use crate::roster;
 
 const NOTE: &str = "confirmed";
@@ -43,7 +43,7 @@ impl Confirmations {
             lock.write_note(&file, &confirmed)
         });
         if let Err(error) = written {
-            note(&format!("Warning: cannot record this change on this computer: {error}"));
+            print_note(&format!("Warning: cannot record this change on this computer: {error}"));
         }
     }
 }

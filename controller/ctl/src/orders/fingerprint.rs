@@ -1,6 +1,6 @@
 //! Parses and prompts for the fingerprint shown on a machine's own screen.
 
-use lucia_people::display::pasted_digits;
+use lucia_people::display::trailing_hex_digits;
 use lucia_proto::pki::key::Fingerprint;
 
 use crate::output;
@@ -28,30 +28,29 @@ pub(crate) fn parse(text: &str) -> Result<Fingerprint, String> {
         .map_err(|_| "a fingerprint has 64 hex digits, shown in two rows".to_owned())
 }
 
-/// Strips the separators.
 fn strip_separators(text: &str) -> String {
     text.chars().filter(|c| !c.is_whitespace() && !matches!(c, ':' | '-')).collect()
 }
 
 /// Asks for 64 digits. They are shown in two rows, so they may be typed as two lines.
-pub(crate) fn prompt_digits(question: &str, yes: bool) -> Result<Option<String>, Failure> {
-    let Some(line) = output::prompt(question, yes)? else { return Ok(None) };
-    let mut text = pasted_digits(&line);
+pub(crate) fn prompt_fingerprint_digits(question: &str, assume_yes: bool) -> Result<Option<String>, Failure> {
+    let Some(line) = output::prompt(question, assume_yes)? else { return Ok(None) };
+    let mut text = trailing_hex_digits(&line);
     // Also prompt after a row of slightly wrong length, so that the second row is not read as the next answer.
     if text.len().abs_diff(FINGERPRINT_DIGITS / 2) <= 8 {
-        text.extend(output::prompt("Second row: ", yes)?.as_deref().map(pasted_digits));
+        text.extend(output::prompt("Second row: ", assume_yes)?.as_deref().map(trailing_hex_digits));
     }
     Ok(Some(if text.is_empty() { line } else { text }))
 }
 
 /// Prompts for the fingerprint on the machine's own screen, unless it was given. Shows nothing beforehand that could be
 /// copied.
-pub(crate) fn given_or_prompt(given: Option<Fingerprint>, yes: bool) -> Result<Fingerprint, Failure> {
-    if let Some(given) = given {
+pub(crate) fn argument_or_prompt(argument: Option<Fingerprint>, assume_yes: bool) -> Result<Fingerprint, Failure> {
+    if let Some(given) = argument {
         return Ok(given);
     }
     let question = "Full fingerprint from the machine's own screen: ";
-    let text = prompt_digits(question, yes)?.ok_or(FingerprintError::Missing)?;
+    let text = prompt_fingerprint_digits(question, assume_yes)?.ok_or(FingerprintError::Missing)?;
     parse(&text).map_err(|_| FingerprintError::Malformed.into())
 }
 

@@ -7,7 +7,7 @@ use lucia_people::calls::PeopleCall;
 use lucia_people::job_text::JobVerdict;
 use lucia_people::jobs::{NodeProgress, NodeStage, ProgressView, QueryForm, QueryView, WaitReason};
 use lucia_people::owner_api::DraftView;
-use lucia_people::update_text::result_facts;
+use lucia_people::update_text::install_result_sections;
 use lucia_people::waves::{RolloutRetry, RolloutView, WaveRules, WaveState, WaveView};
 use lucia_proto::base::code::Code;
 use lucia_proto::base::ids::NodeId;
@@ -21,10 +21,10 @@ use serde::Serialize;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::call_error::{CallError, malformed_response};
-use crate::orders::verified_names::has_code;
-use crate::output::table::{Tone, paint};
-use crate::output::text::{abbreviated_list, fact_lines};
-use crate::output::{note, write};
+use crate::orders::verified_names::matches_node_code;
+use crate::output::table::{Tone, colorize};
+use crate::output::text::{abbreviated_list, format_update_facts};
+use crate::output::{print_note, write_stdout};
 use crate::problem::{FAILED, Failure, NOT_FOUND, Problem as _, UNAVAILABLE, USAGE, problems};
 use crate::session::Session;
 
@@ -106,7 +106,7 @@ struct JobNodeReport {
 
 type JobProduct = (JobOutput, Option<Box<UpdatesResult>>);
 
-pub(crate) struct Follower<'a> {
+pub(crate) struct JobFollower<'a> {
     session: &'a Session,
     code: VerificationCode,
     wait: WaitMode,
@@ -124,7 +124,7 @@ pub(crate) struct Follower<'a> {
     awaited: Option<(VerificationCode, u64)>,
 }
 
-impl<'a> Follower<'a> {
+impl<'a> JobFollower<'a> {
     pub(crate) const fn new(session: &'a Session, code: VerificationCode, wait: WaitMode) -> Self {
         Self {
             session,
@@ -141,7 +141,7 @@ impl<'a> Follower<'a> {
         }
     }
 
-    pub(crate) fn raw(self, raw: bool) -> Self {
+    pub(crate) fn with_raw_output(self, raw: bool) -> Self {
         Self { raw, ..self }
     }
 
@@ -153,13 +153,13 @@ impl<'a> Follower<'a> {
         only.is_empty() && self.labeled.is_empty()
     }
 
-    /// Reports on the labeled nodes and those in `only`, or on all if there are neither. Fails unless the job succeeded on each.
-    pub(crate) async fn run(mut self, only: &[String]) -> Result<(), Failure> {
+    /// Reports on the labeled nodes and those in `node_filter`, or on all if there are neither. Fails unless the job succeeded on each.
+    pub(crate) async fn follow_and_report(mut self, node_filter: &[String]) -> Result<(), Failure> {
         let mut last_online = BTreeMap::new();
         loop {
             let next_poll = Instant::now() + POLL_GAP;
-            let view = self.next_view().await?;
-            let view = self.filter_nodes(view, only)?;
+            let view = self.wait_for_progress().await?;
+            let view = self.filter_nodes(view, node_filter)?;
             let (mut is_last, mut is_blocked) = (true, false);
             for node in &view.nodes {
                 let seen = last_online.entry(node.node_id.clone()).or_insert(view.server_time);
@@ -167,7 +167,7 @@ impl<'a> Follower<'a> {
                     *seen = view.server_time;
                 }
                 let waits = self.wait.waits_for(node, view.server_time.since(*seen));
-                if self.wave(node).is_some_and(|wave| wave.state == WaveState::Waiting) {
+                if self.wave_containing(node).is_some_and(|wave| wave.state == WaveState::Waiting) {
                     // A node that we no longer wait for holds up the waves after it.
                     is_last &= !waits || is_blocked;
                 } else {
@@ -178,26 +178,26 @@ impl<'a> Follower<'a> {
             for node in view.nodes.iter().filter(|node| is_last || node.stage.is_finished()) {
                 // A node can report a result after the order has expired.
                 if self.reports.get(&node.node_id).is_none_or(|report| report.progress.stage != node.stage) {
-                    self.report(&view, node).await?;
+                    self.report_node_result(&view, node).await?;
                 }
             }
             self.announce_wave(&view);
             if is_last {
-                let retry = if self.follows_all(only) { self.retry_command().await } else { None };
-                return self.finish(&view, retry.unwrap_or_default());
+                let retry = if self.follows_all(node_filter) { self.build_rollout_retry_command().await } else { None };
+                return self.summarize_and_check_success(&view, retry.unwrap_or_default());
             }
-            self.announce(&view);
+            self.announce_node_changes(&view);
             sleep_until(next_poll).await;
         }
     }
 
     /// Waits for the order's next change. For a wave, the view holds the nodes of all waves, in order.
-    async fn next_view(&mut self) -> Result<ProgressView, CallError> {
+    async fn wait_for_progress(&mut self) -> Result<ProgressView, CallError> {
         let client = &self.session.client;
         let (code, known) =
             self.awaited.take().map_or_else(|| (self.code.clone(), None), |(code, version)| (code, Some(version)));
-        let mut view = self.with_retries(|| client.progress(&code, known)).await?;
-        if view.order.code() != code {
+        let mut view = self.with_retries(|| client.fetch_order_progress(&code, known)).await?;
+        if view.order.verification_code() != code {
             return Err(malformed_response("it reports on a different order"));
         }
         self.awaited = Some((code, view.version));
@@ -206,30 +206,36 @@ impl<'a> Follower<'a> {
         }
         let rollout: RolloutView = self.with_retries(|| client.call(PeopleCall::Rollout, &self.code)).await?;
         let open = rollout.waves.iter().find(|wave| wave.nodes.iter().any(|node| !node.stage.is_finished()));
-        self.awaited = open.map(|wave| (wave.order.code(), wave.version));
+        self.awaited = open.map(|wave| (wave.order.verification_code(), wave.version));
         view.nodes.clear();
         self.rollout = Some(rollout.clone());
         for ProgressView { order, nodes, wave, .. } in rollout.waves {
             let wave = wave.ok_or_else(|| malformed_response("a wave without a number"))?;
-            self.waves.extend(nodes.iter().map(|node| (node.node_id.clone(), (order.code(), wave.clone()))));
+            self.waves
+                .extend(nodes.iter().map(|node| (node.node_id.clone(), (order.verification_code(), wave.clone()))));
             view.nodes.extend(nodes);
-            if order.code() == self.code {
+            if order.verification_code() == self.code {
                 view.order = order;
             }
         }
         Ok(view)
     }
 
-    fn wave(&self, node: &NodeProgress) -> Option<&WaveView> {
+    fn wave_containing(&self, node: &NodeProgress) -> Option<&WaveView> {
         self.waves.get(&node.node_id).map(|(_, wave)| wave)
     }
 
     /// Announces when the first unfinished wave starts, or what it is waiting for.
     fn announce_wave(&mut self, view: &ProgressView) {
-        let open = view.nodes.iter().find(|node| !node.stage.is_finished()).and_then(|node| self.wave(node)).cloned();
+        let open = view
+            .nodes
+            .iter()
+            .find(|node| !node.stage.is_finished())
+            .and_then(|node| self.wave_containing(node))
+            .cloned();
         if let Some(wave) = open.as_ref().filter(|_| open != self.announced_wave) {
             let news = wave.why.as_ref().map_or_else(|| " has started.".to_owned(), |why| format!(": {}", escape(why)));
-            note(&format!("Wave {} of {}{news}", wave.number, wave.of));
+            print_note(&format!("Wave {} of {}{news}", wave.number, wave.of));
         }
         self.announced_wave = open;
     }
@@ -246,7 +252,7 @@ impl<'a> Follower<'a> {
                 answer => return answer,
             };
             let deadline = deadline.get_or_insert_with(|| {
-                note(&format!("Lost the connection: {error}. The job is not affected. Retrying for 10 min."));
+                print_note(&format!("Lost the connection: {error}. The job is not affected. Retrying for 10 min."));
                 Instant::now() + OUTAGE_MAX
             });
             if Instant::now() >= *deadline {
@@ -256,15 +262,17 @@ impl<'a> Follower<'a> {
         }
     }
 
-    fn filter_nodes(&self, mut view: ProgressView, only: &[String]) -> Result<ProgressView, Failure> {
+    fn filter_nodes(&self, mut view: ProgressView, node_filter: &[String]) -> Result<ProgressView, Failure> {
         let is = |node: &NodeProgress, text: &str| {
-            node.name() == text || node.node_id.as_str() == text || has_code(&node.node_id, text)
+            node.display_name() == text || node.node_id.as_str() == text || matches_node_code(&node.node_id, text)
         };
-        if let Some(text) = only.iter().find(|text| !view.nodes.iter().any(|node| is(node, text))) {
+        if let Some(text) = node_filter.iter().find(|text| !view.nodes.iter().any(|node| is(node, text))) {
             return Err(FollowError::NotNamed(self.code.clone(), text.clone()).into());
         }
         view.nodes.retain(|node| {
-            self.follows_all(only) || self.labeled.contains(&node.node_id) || only.iter().any(|text| is(node, text))
+            self.follows_all(node_filter)
+                || self.labeled.contains(&node.node_id)
+                || node_filter.iter().any(|text| is(node, text))
         });
         match view.nodes.len() {
             0 if !self.labeled.is_empty() => {
@@ -277,7 +285,7 @@ impl<'a> Follower<'a> {
     }
 
     /// Announces changes on unfinished nodes. Nodes with the same change share a line.
-    fn announce(&mut self, view: &ProgressView) {
+    fn announce_node_changes(&mut self, view: &ProgressView) {
         let mut news: BTreeMap<String, Vec<String>> = BTreeMap::new();
         for node in view.nodes.iter().filter(|node| !node.stage.is_finished()) {
             let line = match node.waiting {
@@ -285,24 +293,32 @@ impl<'a> Follower<'a> {
                 Some(WaitReason::Unsigned) => {
                     format!("waiting for another signature; an owner must run: luciactl sign {}", self.code)
                 }
-                _ => format!("{}{}", node.status().0, bracketed(&view.details(node))),
+                _ => format!(
+                    "{}{}",
+                    node.label_and_verdict().0,
+                    parenthesized_suffix(&view.describe_node_progress(node))
+                ),
             };
             if self.announced.insert(node.node_id.clone(), line.clone()).as_ref() != Some(&line) {
-                news.entry(line).or_default().push(node.name());
+                news.entry(line).or_default().push(node.display_name());
             }
         }
         for (line, names) in news {
-            note(&format!("{}: {line}", abbreviated_list(names, self.session.out.wide).unwrap_or_default()));
+            print_note(&format!("{}: {line}", abbreviated_list(names, self.session.out.wide).unwrap_or_default()));
         }
     }
 
     /// Fetches the output of a finished job, or of a running script so far, or else the reason it is unavailable.
-    async fn output(&self, view: &ProgressView, node: &NodeProgress) -> Result<Result<JobProduct, String>, CallError> {
+    async fn fetch_job_output(
+        &self,
+        view: &ProgressView,
+        node: &NodeProgress,
+    ) -> Result<Result<JobProduct, String>, CallError> {
         let (client, id, is_script) = (&self.session.client, &node.node_id, view.kind == OrderKind::Exec);
         let output = match node.stage {
             _ if node.has_result => {
                 let code = self.waves.get(id).map_or(&self.code, |(code, _)| code);
-                self.with_retries(|| client.result(code, id))
+                self.with_retries(|| client.fetch_order_result(code, id))
                     .await
                     .map(|view| (view.result.output, view.result.updates))
             }
@@ -322,34 +338,39 @@ impl<'a> Follower<'a> {
         }
     }
 
-    async fn report(&mut self, view: &ProgressView, node: &NodeProgress) -> Result<(), Failure> {
-        let (out, (status, verdict), output) = (self.session.out, node.status(), self.output(view, node).await?);
+    async fn report_node_result(&mut self, view: &ProgressView, node: &NodeProgress) -> Result<(), Failure> {
+        let (out, (status, verdict), output) =
+            (self.session.out, node.label_and_verdict(), self.fetch_job_output(view, node).await?);
         let report = JobNodeReport {
             progress: node.clone(),
             status,
-            output: output.as_ref().map(|(output, _)| output.escaped()).unwrap_or_default(),
+            output: output.as_ref().map(|(output, _)| output.escaped_text()).unwrap_or_default(),
             updates: output.as_ref().ok().and_then(|(_, updates)| updates.clone()),
-            wave: self.wave(node).map(|wave| wave.number),
+            wave: self.wave_containing(node).map(|wave| wave.number),
             output_error: output.as_ref().err().cloned(),
         };
         if self.raw {
-            write(&output.map_err(FollowError::NoOutput)?.0.raw())?;
+            write_stdout(&output.map_err(FollowError::NoOutput)?.0.unescaped_bytes())?;
         } else if !out.json {
             let tone = match verdict {
                 JobVerdict::Succeeded => Tone::Good,
                 JobVerdict::Pending => Tone::Attention,
                 JobVerdict::Failed | JobVerdict::NotDone => Tone::Bad,
             };
-            let mut text =
-                format!("{}: {}{}\n", node.name(), paint(status, tone, out.screen), bracketed(&view.details(node)));
-            text.extend(node.reason().map(|reason| format!("  reason: {reason}\n")));
-            text.extend(report.updates.as_deref().map(|result| fact_lines(&result_facts(result))));
+            let mut text = format!(
+                "{}: {}{}\n",
+                node.display_name(),
+                colorize(status, tone, out.screen),
+                parenthesized_suffix(&view.describe_node_progress(node))
+            );
+            text.extend(node.reported_end_reason().map(|reason| format!("  reason: {reason}\n")));
+            text.extend(report.updates.as_deref().map(|result| format_update_facts(&install_result_sections(result))));
             if report.updates.is_none() || verdict != JobVerdict::Succeeded {
                 // The margin keeps one node's output from passing for the result of another.
                 text.extend(report.output.lines().map(|line| format!("  | {line}\n")));
             }
             text.extend(report.output_error.iter().map(|why| format!("  Output not available: {why}\n")));
-            write(text.as_bytes())?;
+            write_stdout(text.as_bytes())?;
         }
         self.reports.insert(node.node_id.clone(), report);
         Ok(())
@@ -357,12 +378,12 @@ impl<'a> Follower<'a> {
 
     /// Returns the command that installs the same updates, with the same rules, on the nodes that a rollout left out.
     /// `None` if the order cannot be read, since a guess could install more than intended.
-    async fn retry_command(&self) -> Option<String> {
+    async fn build_rollout_retry_command(&self) -> Option<String> {
         let rollout = self.rollout.as_ref()?;
         let RolloutRetry { nodes, first, then } =
-            rollout.retry().filter(|retry| retry.nodes.len() <= ORDER_NODES_MAX)?;
+            rollout.retry_plan().filter(|retry| retry.nodes.len() <= ORDER_NODES_MAX)?;
         let view: DraftView = self.session.client.call(PeopleCall::Draft, &self.code).await.ok()?;
-        let read = view.draft.parse().ok().filter(|read| read.code() == self.code)?;
+        let read = view.draft.parse().ok().filter(|read| read.verification_code() == self.code)?;
         let Body::InstallUpdates(install) = read.body() else { return None };
         let WaveRules { pause_seconds, stop_after } = rollout.rules;
         let pause =
@@ -376,33 +397,39 @@ impl<'a> Follower<'a> {
         Some(format!(
             "To retry the remaining {}: luciactl updates install {}{}",
             pluralize(nodes.len() as u64, "node"),
-            nodes.iter().map(|node| node.name()).collect::<Vec<_>>().join(","),
+            nodes.iter().map(|node| node.display_name()).collect::<Vec<_>>().join(","),
             flags.into_iter().flatten().collect::<String>(),
         ))
     }
 
-    fn finish(self, view: &ProgressView, retry: String) -> Result<(), Failure> {
+    fn summarize_and_check_success(self, view: &ProgressView, retry_hint: String) -> Result<(), Failure> {
         let skipped = view.nodes.iter().find(|node| node.stage == NodeStage::Skipped);
-        let stopped = skipped.and_then(|node| self.wave(node)?.why.as_deref()).map(escape);
+        let stopped = skipped.and_then(|node| self.wave_containing(node)?.why.as_deref()).map(escape);
         if !self.raw {
             let nodes: Vec<_> = view.nodes.iter().filter_map(|node| self.reports.get(&node.node_id)).collect();
-            let tally =
-                if nodes.len() > 1 { format!("\n{} nodes: {}\n", nodes.len(), view.tally()) } else { String::new() };
+            let tally = if nodes.len() > 1 {
+                format!("\n{} nodes: {}\n", nodes.len(), view.describe_state_counts())
+            } else {
+                String::new()
+            };
             self.session.out.print(
                 &JobReport { code: &self.code, order: view.order, kind: view.kind, nodes, stopped: stopped.as_ref() },
                 || tally,
             )?;
         }
         if let Some(why) = stopped {
-            return Err(FollowError::Stopped(why, retry).into());
+            return Err(FollowError::Stopped(why, retry_hint).into());
         }
         let with = |verdict| {
-            abbreviated_list(view.nodes.iter().filter(|node| node.status().1 == verdict).map(NodeProgress::name), false)
+            abbreviated_list(
+                view.nodes.iter().filter(|node| node.label_and_verdict().1 == verdict).map(NodeProgress::display_name),
+                false,
+            )
         };
         match (with(JobVerdict::Pending), with(JobVerdict::NotDone), with(JobVerdict::Failed)) {
             (Some(nodes), ..) => Err(FollowError::Pending(self.code, nodes).into()),
-            (None, Some(nodes), _) => Err(FollowError::NotDone(nodes, retry).into()),
-            (None, None, Some(nodes)) => Err(FollowError::Failed(nodes, retry).into()),
+            (None, Some(nodes), _) => Err(FollowError::NotDone(nodes, retry_hint).into()),
+            (None, None, Some(nodes)) => Err(FollowError::Failed(nodes, retry_hint).into()),
             (None, None, None) => Ok(()),
         }
     }
@@ -411,11 +438,11 @@ impl<'a> Follower<'a> {
 pub(crate) fn is_temporary(error: &CallError) -> bool {
     error.exit_status() == UNAVAILABLE
         || matches!(
-            error.code(),
+            error.refusal_code(),
             Some(Code::Busy | Code::NodeUnreachable | Code::ChallengeRefused | Code::TooManyRequests)
         )
 }
 
-fn bracketed(details: &str) -> String {
+fn parenthesized_suffix(details: &str) -> String {
     if details.is_empty() { String::new() } else { format!(" ({details})") }
 }

@@ -22,13 +22,12 @@ problems! {
     }
 }
 
-/// Drafts a one-time order for one node.
-pub(crate) fn draft_once(me: &OwnerIdentity, node: NodeId, body: &Body) -> Result<Draft, Failure> {
-    draft_once_within(me, vec![node], body, ORDER_LIFETIME_MAX)
+pub(crate) fn draft_one_time_order(me: &OwnerIdentity, node: NodeId, body: &Body) -> Result<Draft, Failure> {
+    draft_one_time_order_with_lifetime(me, vec![node], body, ORDER_LIFETIME_MAX)
 }
 
 /// Drafts a one-time order that must reach these nodes within `lifetime`.
-pub(crate) fn draft_once_within(
+pub(crate) fn draft_one_time_order_with_lifetime(
     me: &OwnerIdentity,
     nodes: Vec<NodeId>,
     body: &Body,
@@ -46,7 +45,7 @@ pub(crate) fn draft_with_terms(
     body: &Body,
     terms: Terms,
 ) -> Result<Draft, OrderError> {
-    let (kind, fleet, owner) = (body.kind(), me.fleet(), me.id().clone());
+    let (kind, fleet, owner) = (body.kind(), me.fleet_digest(), me.id().clone());
     // `Draft::new` fills in the hash of the body.
     let head = OrderHead { kind, fleet, owner, nodes, body_sha256: Digest::ZERO, issued_at: now(), terms };
     Draft::new(head, body).map_err(OrderError::Draft)

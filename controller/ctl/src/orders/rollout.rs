@@ -13,7 +13,7 @@ use lucia_proto::pki::key::VerificationCode;
 use crate::client::{Client, OwnerIdentity};
 use crate::orders::sign::{self, SignError};
 use crate::orders::verified_names::{self, ResolvedNode};
-use crate::output::{confirm, note};
+use crate::output::{confirm, print_note};
 use crate::problem::{FAILED, Failure, problems};
 
 problems! {
@@ -31,17 +31,17 @@ pub(crate) async fn confirm_waves(
     plan: &RolloutDrafts,
     resolved: &[ResolvedNode],
     warnings: &str,
-    yes: bool,
+    assume_yes: bool,
 ) -> Result<(), Failure> {
     let (mut sizes, mut unconfirmed) = (Vec::new(), None);
     for draft in &plan.drafts {
         let read = draft.parse_for_signing().map_err(SignError::Draft)?;
         let nodes = &read.head().nodes;
         let resolved: Vec<_> = resolved.iter().filter(|resolved| nodes.contains(&resolved.node)).cloned().collect();
-        sign::show_order(client, me, draft, &resolved, yes).await?;
-        note("");
+        sign::show_order(client, me, draft, &resolved, assume_yes).await?;
+        print_note("");
         sizes.push(nodes.len() as u64);
-        unconfirmed = verified_names::mismatch_warning(&read, &resolved).or(unconfirmed);
+        unconfirmed = verified_names::name_mismatch_warning(&read, &resolved).or(unconfirmed);
     }
     let sentence = format!(
         "This installs updates on {} in {} ({}). {}{warnings}{}",
@@ -51,7 +51,7 @@ pub(crate) async fn confirm_waves(
         plan.rules.describe(),
         unconfirmed.map(|line| format!("\n{line}")).unwrap_or_default(),
     );
-    confirm(&sentence, yes).map_err(|error| Failure::from(error).unsigned())
+    confirm(&sentence, assume_yes).map_err(|error| Failure::from(error).mark_unsigned())
 }
 
 /// Signs waves that were confirmed and submitted to the controller.
@@ -62,39 +62,40 @@ pub(crate) async fn sign_waves(
 ) -> Result<Vec<OrderSignature>, Failure> {
     let mut signatures = Vec::new();
     for draft in &plan.drafts {
-        signatures.push(sign::sign_and_send(client, me, &draft.parse_for_signing().map_err(SignError::Draft)?).await?);
+        signatures.push(
+            sign::sign_and_submit_signature(client, me, &draft.parse_for_signing().map_err(SignError::Draft)?).await?,
+        );
     }
     Ok(signatures)
 }
 
-/// Returns the next steps to show after signing.
-pub(crate) fn next_steps(plan: &RolloutDrafts, code: &VerificationCode) -> String {
+pub(crate) fn next_steps_message(plan: &RolloutDrafts, code: &VerificationCode) -> String {
     format!(
         "Signed {}.\nFollow the rollout with: luciactl orders result {code} --wait\nCancel the rest with: luciactl updates cancel {code}",
         pluralize(plan.drafts.len() as u64, "wave")
     )
 }
 
-/// Returns the open waves that we have not signed in the rollout of `typed`, the draft with this code. `None` if no
+/// Returns the open waves that we have not signed in the rollout of `selected_draft`, the draft with this code. `None` if no
 /// wave is left.
-pub(crate) async fn unsigned_waves(
+pub(crate) async fn fetch_unsigned_waves(
     client: &Client,
     me: &OwnerIdentity,
     code: &VerificationCode,
-    typed: &Draft,
+    selected_draft: &Draft,
 ) -> Result<Option<RolloutDrafts>, Failure> {
     let rollout: RolloutView = match client.call(PeopleCall::Rollout, code).await {
-        Err(error) if error.code() == Some(Code::DraftNotFound) => return Ok(None),
+        Err(error) if error.refusal_code() == Some(Code::DraftNotFound) => return Ok(None),
         rollout => rollout?,
     };
-    if rollout.waves.len() > WAVES_MAX || !rollout.waves.iter().any(|wave| wave.order.code() == *code) {
+    if rollout.waves.len() > WAVES_MAX || !rollout.waves.iter().any(|wave| wave.order.verification_code() == *code) {
         return Err(RolloutError::Foreign(code.clone()).into());
     }
-    let (typed, mut drafts) = (sign::read_checked(typed, code, &me.fleet())?, Vec::new());
+    let (typed, mut drafts) = (sign::parse_and_check_draft(selected_draft, code, &me.fleet_digest())?, Vec::new());
     let mut nodes = BTreeSet::new();
     for wave in rollout.waves.iter().filter(|wave| !wave.state.is_finished()) {
-        let view: DraftView = client.call(PeopleCall::Draft, &wave.order.code()).await?;
-        let read = sign::read_checked(&view.draft, &wave.order.code(), &me.fleet())?;
+        let view: DraftView = client.call(PeopleCall::Draft, &wave.order.verification_code()).await?;
+        let read = sign::parse_and_check_draft(&view.draft, &wave.order.verification_code(), &me.fleet_digest())?;
         // Only the controller claims that these belong together, so they may differ only in their nodes.
         let overlaps = !read.head().nodes.iter().all(|node| nodes.insert(node.clone()));
         if overlaps || read.body() != typed.body() || read.head().owner != typed.head().owner {

@@ -18,7 +18,7 @@ use crate::client::{Client, OwnerIdentity};
 use crate::orders::verified_names::{self, ResolvedNode};
 use crate::output::table;
 use crate::output::text::abbreviated_list;
-use crate::output::{confirm, note, write_stderr};
+use crate::output::{confirm, print_note, write_stderr};
 use crate::problem::{FAILED, Failure, USAGE, problems};
 use crate::select::prefix::IdPrefix;
 use crate::session::Session;
@@ -43,26 +43,25 @@ problems! {
     }
 }
 
-const fn draft_error_code(why: &DraftError) -> &'static str {
-    if matches!(why, DraftError::BodyMismatch) { "body_mismatch" } else { "malformed" }
+const fn draft_error_code(error: &DraftError) -> &'static str {
+    if matches!(error, DraftError::BodyMismatch) { "body_mismatch" } else { "malformed" }
 }
 
-/// Parses a draft, and checks that it matches `code` and `fleet`.
-pub(crate) fn read_checked<'a>(
+pub(crate) fn parse_and_check_draft<'a>(
     draft: &'a Draft,
     code: &VerificationCode,
     fleet: &Digest,
 ) -> Result<ParsedDraft<'a>, SignError> {
     let read = draft.parse_for_signing().map_err(SignError::Draft)?;
-    if read.code() != *code {
-        return Err(SignError::OtherCode(code.clone(), read.code()));
+    if read.verification_code() != *code {
+        return Err(SignError::OtherCode(code.clone(), read.verification_code()));
     }
     check_fleet(&read, fleet)?;
     Ok(read)
 }
 
-fn check_fleet(read: &ParsedDraft<'_>, fleet: &Digest) -> Result<(), SignError> {
-    let sent = read.head().fleet;
+fn check_fleet(draft: &ParsedDraft<'_>, fleet: &Digest) -> Result<(), SignError> {
+    let sent = draft.head().fleet;
     if sent == *fleet { Ok(()) } else { Err(SignError::OtherFleet(*fleet, sent)) }
 }
 
@@ -73,20 +72,22 @@ pub(crate) async fn show_order(
     me: &OwnerIdentity,
     draft: &Draft,
     resolved: &[ResolvedNode],
-    yes: bool,
+    assume_yes: bool,
 ) -> Result<(), Failure> {
     let read = draft.parse_for_signing().map_err(SignError::Draft)?;
     // The important part comes last, next to the prompt.
     let OrderDescription { title, body, owner, fleet, nodes, terms } = read.description();
-    let owner = owner + &owner_name(&read, me.roster.get().map(VerifiedRoster::roster)).unwrap_or_default();
+    let owner = owner + &owner_name_suffix(&read, me.roster.get().map(VerifiedRoster::roster)).unwrap_or_default();
     let mut lines = [vec![title, owner, fleet], terms.into(), vec![String::new()]].concat();
     let width = table::stderr_width();
     lines.extend(body.into_iter().flat_map(|line| fold_script_line(line, width)));
-    lines.extend(key_rows(&read));
+    lines.extend(fingerprint_comparison_lines(&read));
     write_stderr(&lines)?;
-    let warnings = obstacle_warnings(client, &read).await;
-    verified_names::show_and_verify_nodes(client, me, &read, &nodes, resolved, yes).await.map_err(Failure::unsigned)?;
-    warnings.iter().for_each(|warning| note(warning));
+    let warnings = fetch_obstacle_warnings(client, &read).await;
+    verified_names::show_and_verify_nodes(client, me, &read, &nodes, resolved, assume_yes)
+        .await
+        .map_err(Failure::mark_unsigned)?;
+    warnings.iter().for_each(|warning| print_note(warning));
     Ok(())
 }
 
@@ -96,7 +97,7 @@ pub(crate) fn show_admissions(me: &OwnerIdentity, drafts: &[Draft]) -> Result<()
     for draft in drafts {
         let read = draft.parse_for_signing().map_err(SignError::Draft)?;
         let OrderDescription { title, body, owner, fleet, nodes, terms } = read.description();
-        let owner = owner + &owner_name(&read, me.roster.get().map(VerifiedRoster::roster)).unwrap_or_default();
+        let owner = owner + &owner_name_suffix(&read, me.roster.get().map(VerifiedRoster::roster)).unwrap_or_default();
         let nodes = nodes.iter().map(|line| line.trim()).collect::<Vec<_>>().join(" ");
         orders.push((title, [vec![owner, fleet], body, vec![nodes], terms.into()].concat()));
     }
@@ -139,15 +140,15 @@ pub(crate) fn script_summary(exec: &Exec) -> String {
 }
 
 /// Returns warnings about what would block this order on its nodes. Empty if the controller does not report that.
-async fn obstacle_warnings(client: &Client, read: &ParsedDraft<'_>) -> Vec<String> {
-    let (kind, nodes) = (read.head().kind, &read.head().nodes);
+async fn fetch_obstacle_warnings(client: &Client, draft: &ParsedDraft<'_>) -> Vec<String> {
+    let (kind, nodes) = (draft.head().kind, &draft.head().nodes);
     if !kind.actors().contains(&Actor::Node) {
         return Vec::new();
     }
-    let agents = client.agents().await.unwrap_or_default();
+    let agents = client.fetch_agents().await.unwrap_or_default();
     let warning = |obstacle: Obstacle| {
         let hit =
-            agents.iter().filter(|agent| nodes.contains(&agent.node_id) && agent.obstacle(kind) == Some(obstacle));
+            agents.iter().filter(|agent| nodes.contains(&agent.node_id) && agent.obstacle_for(kind) == Some(obstacle));
         Some(format!(
             "Warning for {}: {}",
             abbreviated_list(hit.map(|agent| &agent.hostname), true)?,
@@ -158,15 +159,14 @@ async fn obstacle_warnings(client: &Client, read: &ParsedDraft<'_>) -> Vec<Strin
 }
 
 /// Returns the name of the order's owner from the verified roster, to append to their id.
-fn owner_name(read: &ParsedDraft<'_>, roster: Option<&Roster>) -> Option<String> {
-    let owner = roster?.owners.iter().find(|owner| owner.id == read.head().owner)?;
+fn owner_name_suffix(draft: &ParsedDraft<'_>, roster: Option<&Roster>) -> Option<String> {
+    let owner = roster?.owners.iter().find(|owner| owner.id == draft.head().owner)?;
     Some(format!(" ({})", owner.name))
 }
 
-/// Formats the key that an order admits, for comparing by eye.
-fn key_rows(read: &ParsedDraft<'_>) -> Vec<String> {
+fn fingerprint_comparison_lines(draft: &ParsedDraft<'_>) -> Vec<String> {
     let mut lines = Vec::new();
-    if let Some(fingerprint) = read.body().new_key() {
+    if let Some(fingerprint) = draft.body().new_key() {
         lines.push("Compare with the machine's own screen. If a single digit differs, do not sign:".to_owned());
         lines.extend(fingerprint.display_rows().map(|row| format!("  {row}")));
     }
@@ -174,43 +174,46 @@ fn key_rows(read: &ParsedDraft<'_>) -> Vec<String> {
 }
 
 /// Signs an order that the controller has, and submits the signature. A failure says how far it got.
-pub(crate) async fn sign_and_send(
+pub(crate) async fn sign_and_submit_signature(
     client: &Client,
     me: &OwnerIdentity,
-    read: &ParsedDraft<'_>,
+    draft: &ParsedDraft<'_>,
 ) -> Result<OrderSignature, Failure> {
-    let code = read.code();
-    let signature = read.try_sign(me.id().clone(), &me.key).map_err(|error| Failure::from(error).unsigned())?;
-    if let Err(error) = client.sign(&code, &signature).await {
-        let ending = error.signing_outcome(&code);
+    let code = draft.verification_code();
+    let signature = draft.try_sign(me.id().clone(), &me.key).map_err(|error| Failure::from(error).mark_unsigned())?;
+    if let Err(error) = client.submit_signature(&code, &signature).await {
+        let ending = error.to_signing_outcome(&code);
         return Err(Failure::from(error).with_outcome(ending));
     }
-    verified_names::remember(me, read);
+    verified_names::record_seen_nodes(me, draft);
     Ok(signature)
 }
 
 /// Submits our own draft and its signature. Signs what was shown, regardless of what the controller returns.
-pub(crate) async fn submit(client: &Client, me: &OwnerIdentity, draft: &Draft) -> Result<OrderSignature, Failure> {
+pub(crate) async fn submit_and_sign_draft(
+    client: &Client,
+    me: &OwnerIdentity,
+    draft: &Draft,
+) -> Result<OrderSignature, Failure> {
     let read = draft.parse_for_signing().map_err(SignError::Draft)?;
-    check_fleet(&read, &me.fleet())?;
+    check_fleet(&read, &me.fleet_digest())?;
     let stored: Result<DraftView, _> = client.post(PeopleCall::AddDraft, &"", draft).await;
     // An older controller reports an unknown kind as malformed.
     let is_too_old = |error: &CallError| read.head().kind.is_job() && error.to_string().contains("malformed");
     let stored = stored.map_err(|error| if is_too_old(&error) { CallError::OldController } else { error });
-    let stored = stored.map_err(|error| Failure::from(error).unsigned())?;
+    let stored = stored.map_err(|error| Failure::from(error).mark_unsigned())?;
     if stored.draft != *draft {
         return Err(SignError::OtherDraft.into());
     }
-    sign_and_send(client, me, &read).await
+    sign_and_submit_signature(client, me, &read).await
 }
 
-/// Returns the next steps to show after signing.
-pub(crate) fn next_steps(draft: &Draft, signature: &OrderSignature) -> String {
-    let what = draft.parse().map(|read| format!("{} ({})", read.code(), read.head().kind.as_str()));
+pub(crate) fn next_steps_message(draft: &Draft, signature: &OrderSignature) -> String {
+    let what = draft.parse().map(|read| format!("{} ({})", read.verification_code(), read.head().kind.as_str()));
     let key = signature.key.verification_code();
     let job = draft.parse().ok().and_then(|read| match read.body() {
-        Body::ExecStop(stop) => Some(stop.order.code()),
-        body => body.kind().is_job().then(|| read.code()),
+        Body::ExecStop(stop) => Some(stop.order.verification_code()),
+        body => body.kind().is_job().then(|| read.verification_code()),
     });
     let next = match job {
         Some(code) => format!("\nFollow it with: luciactl orders result {code} --wait"),
@@ -225,11 +228,11 @@ pub(crate) async fn confirm_submit_and_print(
     me: &OwnerIdentity,
     draft: &Draft,
     resolved: &[ResolvedNode],
-    sentence: &str,
-    yes: bool,
+    confirmation: &str,
+    assume_yes: bool,
 ) -> Result<(), Failure> {
-    let signature = confirm_and_submit(session, me, draft, resolved, sentence, yes).await?;
-    session.out.print(&signature, || format!("{}\n", next_steps(draft, &signature)))
+    let signature = confirm_and_submit(session, me, draft, resolved, confirmation, assume_yes).await?;
+    session.out.print(&signature, || format!("{}\n", next_steps_message(draft, &signature)))
 }
 
 /// Like [`confirm_submit_and_print`], but prints no result on standard output.
@@ -238,35 +241,39 @@ pub(crate) async fn confirm_and_submit(
     me: &OwnerIdentity,
     draft: &Draft,
     resolved: &[ResolvedNode],
-    sentence: &str,
-    yes: bool,
+    confirmation: &str,
+    assume_yes: bool,
 ) -> Result<OrderSignature, Failure> {
-    show_order(&session.client, me, draft, resolved, yes).await?;
+    show_order(&session.client, me, draft, resolved, assume_yes).await?;
     let read = draft.parse_for_signing().map_err(SignError::Draft)?;
     let otherwise =
-        verified_names::mismatch_warning(&read, resolved).map(|line| format!("\n{line}")).unwrap_or_default();
-    confirm(&format!("{sentence}{otherwise}"), yes).map_err(|error| Failure::from(error).unsigned())?;
-    submit(&session.client, me, draft).await
+        verified_names::name_mismatch_warning(&read, resolved).map(|line| format!("\n{line}")).unwrap_or_default();
+    confirm(&format!("{confirmation}{otherwise}"), assume_yes).map_err(|error| Failure::from(error).mark_unsigned())?;
+    submit_and_sign_draft(&session.client, me, draft).await
 }
 
-/// Resolves the full code of an order. `unread` means that a signature will rely on the code alone, so a prefix is not
+/// Resolves the full code of an order. `require_full_code` means that a signature will rely on the code alone, so a prefix is not
 /// enough.
-pub(crate) async fn order_code(client: &Client, typed: &IdPrefix, unread: bool) -> Result<VerificationCode, Failure> {
-    if unread && typed.full_code().is_none() {
+pub(crate) async fn resolve_order_code(
+    client: &Client,
+    prefix: &IdPrefix,
+    require_full_code: bool,
+) -> Result<VerificationCode, Failure> {
+    if require_full_code && prefix.as_full_code().is_none() {
         return Err(SignError::ShortCode.into());
     }
     let codes = async { Ok(fetch_orders(client).await?.drafts.into_iter().map(|line| line.code).collect()) };
-    typed.resolve_code("luciactl orders", codes).await
+    prefix.resolve_code("luciactl orders", codes).await
 }
 
 /// Fetches all orders, newest first, page by page.
 pub(crate) async fn fetch_orders(client: &Client) -> Result<DraftsView, Failure> {
     let mut all: DraftsView = client.call(PeopleCall::Drafts, &"").await?;
-    let mut goes_on = all.may_have_more();
+    let mut goes_on = all.may_have_next_page();
     while goes_on && all.drafts.len() < DRAFTS_MAX {
         let Some(after) = all.drafts.last().map(|draft| draft.code.clone()) else { break };
-        let page: DraftsView = client.page_after(PeopleCall::Drafts, &after).await?;
-        goes_on = page.may_have_more();
+        let page: DraftsView = client.fetch_page_after(PeopleCall::Drafts, &after).await?;
+        goes_on = page.may_have_next_page();
         all.drafts.extend(page.drafts);
     }
     Ok(all)
@@ -285,7 +292,7 @@ mod tests {
         let world = OrderWorld::new(UnixTime::from_secs(1_800_000_000));
         for kind in OrderKind::ALL {
             let draft = world.draft(*kind, |_| ());
-            let lines = key_rows(&draft.parse().unwrap());
+            let lines = fingerprint_comparison_lines(&draft.parse().unwrap());
             let [first, second] = world.node.fingerprint.display_rows();
             let want = [format!("  {first}"), format!("  {second}")];
             match kind {
@@ -301,21 +308,27 @@ mod tests {
         let world = OrderWorld::new(UnixTime::from_secs(1_800_000_000));
         for kind in OrderKind::ALL {
             let draft = world.draft(*kind, |_| ());
-            let code = draft.parse().unwrap().code();
-            assert_eq!(read_checked(&draft, &code, &world.fleet).unwrap().code(), code);
+            let code = draft.parse().unwrap().verification_code();
+            assert_eq!(parse_and_check_draft(&draft, &code, &world.fleet).unwrap().verification_code(), code);
             let other = world.draft(*kind, |head| head.issued_at = world.now.plus(std::time::Duration::from_secs(1)));
-            assert!(matches!(read_checked(&other, &code, &world.fleet), Err(SignError::OtherCode(..))), "{kind:?}");
+            assert!(
+                matches!(parse_and_check_draft(&other, &code, &world.fleet), Err(SignError::OtherCode(..))),
+                "{kind:?}"
+            );
             let foreign = |head: &mut OrderHead| head.fleet = Digest::of(b"another root");
             let foreign = world.draft(*kind, foreign);
-            let its_code = foreign.parse().unwrap().code();
+            let its_code = foreign.parse().unwrap().verification_code();
             assert!(
-                matches!(read_checked(&foreign, &its_code, &world.fleet), Err(SignError::OtherFleet(..))),
+                matches!(parse_and_check_draft(&foreign, &its_code, &world.fleet), Err(SignError::OtherFleet(..))),
                 "{kind:?}"
             );
             // The same code with another body: the hash in the head exposes it.
             let mut edited = draft.clone();
             edited.body = edited.body.replacen('{', "{ ", 1);
-            assert!(matches!(read_checked(&edited, &code, &world.fleet), Err(SignError::Draft(_))), "{kind:?}");
+            assert!(
+                matches!(parse_and_check_draft(&edited, &code, &world.fleet), Err(SignError::Draft(_))),
+                "{kind:?}"
+            );
         }
     }
 }

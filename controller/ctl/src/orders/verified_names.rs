@@ -27,7 +27,7 @@ use crate::client::{Client, OwnerIdentity};
 use crate::files::{self, DirectoryLock, FileError};
 use crate::output::table;
 use crate::output::text::wrapped;
-use crate::output::{TerminalError, note, prompt, write_stderr};
+use crate::output::{TerminalError, print_note, prompt, write_stderr};
 use crate::problem::{FAILED, Failure, USAGE, problems};
 use crate::roster::{self, RosterProblem};
 
@@ -79,7 +79,7 @@ impl ResolvedNode {
     }
 
     /// A node that has `label` only according to the controller.
-    pub(crate) fn new_under_label(label: &str, node: &NodeId) -> Self {
+    pub(crate) fn new_from_unconfirmed_label(label: &str, node: &NodeId) -> Self {
         Self { new_under_label: true, ..Self::new(label, node) }
     }
 
@@ -87,17 +87,17 @@ impl ResolvedNode {
     pub(crate) async fn is_verified(&self, client: &Client, me: &OwnerIdentity) -> Result<bool, CallError> {
         let has_it =
             |names: VerifiedNames| names.get(&self.node).is_some_and(|node| node.hostname.as_str() == self.typed);
-        Ok(self.is_id_or_code() || fetch_names(client, me).await?.is_ok_and(has_it))
+        Ok(self.was_typed_as_id_or_code() || fetch_verified_names(client, me).await?.is_ok_and(has_it))
     }
 
     /// Returns whether the typed text is the node's id or code, which needs no further proof.
-    fn is_id_or_code(&self) -> bool {
-        self.node.as_str() == self.typed || has_code(&self.node, &self.typed)
+    fn was_typed_as_id_or_code(&self) -> bool {
+        self.node.as_str() == self.typed || matches_node_code(&self.node, &self.typed)
     }
 }
 
 /// A node's id and its code begin with the same digits of its key's fingerprint.
-pub(crate) fn has_code(node: &NodeId, text: &str) -> bool {
+pub(crate) fn matches_node_code(node: &NodeId, text: &str) -> bool {
     let code = text.trim().parse::<VerificationCode>().ok();
     code.is_some_and(|code| node.as_str().starts_with(&code.as_str().replace('-', "")))
 }
@@ -110,117 +110,123 @@ struct SeenNodes {
 }
 
 /// Fetches the worker's list if it is valid and recent, or else the reason why names cannot be shown.
-async fn fetch_names(client: &Client, me: &OwnerIdentity) -> Result<Result<VerifiedNames, String>, CallError> {
+async fn fetch_verified_names(client: &Client, me: &OwnerIdentity) -> Result<Result<VerifiedNames, String>, CallError> {
     let view = match client.call(PeopleCall::Names, &"").await {
         Err(error @ CallError::Strange(_)) => {
-            note(&format!("Cannot read the controller's list of names: {error}"));
+            print_note(&format!("Cannot read the controller's list of names: {error}"));
             None
         }
-        Err(error) if error.code() == Some(Code::NotFound) => None,
+        Err(error) if error.refusal_code() == Some(Code::NotFound) => None,
         view => Some(view?),
     };
-    Ok(verified(view.unwrap_or(NamesView { names: None, bundle: None }), me))
+    Ok(verify_name_list(view.unwrap_or(NamesView { names: None, bundle: None }), me))
 }
 
-fn verified(view: NamesView, me: &OwnerIdentity) -> Result<VerifiedNames, String> {
+fn verify_name_list(view: NamesView, me: &OwnerIdentity) -> Result<VerifiedNames, String> {
     let signed = view.names.ok_or("the controller has no list of names from the worker")?;
     let bundle = view.bundle.ok_or("the list came without the bundle needed to verify it")?;
-    let bundle = roster::verify_newest_bundle(&bundle, me).map_err(|why| why.to_string())?;
-    let names = signed.verify(&bundle, &me.fleet()).map_err(|why| escape(&error_chain(&why)))?;
+    let bundle = roster::verify_and_record_bundle(&bundle, me).map_err(|why| why.to_string())?;
+    let names = signed.verify(&bundle, &me.fleet_digest()).map_err(|why| escape(&error_chain(&why)))?;
     let supersedes = |current: Option<&_>| names.check_supersedes(current, &bundle).map_err(RosterProblem::List);
-    roster::advance_mark(&roster::fleet_note_path(me, NOTE), None, names.high_water_mark(), supersedes)
+    roster::advance_high_water_mark(&roster::fleet_note_path(me, NOTE), None, names.high_water_mark(), supersedes)
         .map_err(|why| why.to_string())?;
     if !names.is_fresh(clock::now()) {
-        return Err(format!("the list is dated {}, more than 24 h from this computer's clock", names.list().time));
+        return Err(format!("the list is dated {}, more than 24 h from this computer's clock", names.payload().time));
     }
     Ok(names)
 }
 
 /// Returns the nodes that an order is about. A machine being admitted is not a node yet; its fingerprint is compared
 /// instead.
-fn existing_nodes<'a>(read: &'a ParsedDraft<'_>) -> &'a [NodeId] {
-    if read.body().new_key().is_some() { &[] } else { &read.head().nodes }
+fn existing_target_nodes<'a>(draft: &'a ParsedDraft<'_>) -> &'a [NodeId] {
+    if draft.body().new_key().is_some() { &[] } else { &draft.head().nodes }
 }
 
-/// Shows `listed`, the order's own lines about its nodes, with their names. Prompts for the code of each node without a
+/// Shows `order_lines`, the order's own lines about its nodes, with their names. Prompts for the code of each node without a
 /// verified name, and for anything else needed to confirm that a node is the intended one.
 pub(crate) async fn show_and_verify_nodes(
     client: &Client,
     me: &OwnerIdentity,
-    read: &ParsedDraft<'_>,
-    listed: &[String],
+    draft: &ParsedDraft<'_>,
+    order_lines: &[String],
     resolved: &[ResolvedNode],
-    yes: bool,
+    assume_yes: bool,
 ) -> Result<(), Failure> {
-    let nodes = existing_nodes(read);
+    let nodes = existing_target_nodes(draft);
     if nodes.is_empty() {
-        write_stderr(listed)?;
+        write_stderr(order_lines)?;
     }
-    let (new, by_name): (Vec<_>, Vec<_>) =
-        resolved.iter().filter(|resolved| !resolved.is_id_or_code()).partition(|resolved| resolved.new_under_label);
+    let (new, by_name): (Vec<_>, Vec<_>) = resolved
+        .iter()
+        .filter(|resolved| !resolved.was_typed_as_id_or_code())
+        .partition(|resolved| resolved.new_under_label);
     if nodes.is_empty() && by_name.is_empty() {
         return Ok(());
     }
-    let (names, seen) = (fetch_names(client, me).await?, load_seen_nodes(me).map_err(NodeNameError::Note)?);
+    let (names, seen) = (fetch_verified_names(client, me).await?, load_seen_nodes(me).map_err(NodeNameError::Note)?);
     let named = |id: &NodeId| names.as_ref().ok().and_then(|names| names.get(id)).map(|node| &node.hostname);
     if !nodes.is_empty() {
-        let heading = listed.first().map_or("", String::as_str);
-        write_stderr(&node_lines(read, heading, &names, &seen, &new))?;
+        let heading = order_lines.first().map_or("", String::as_str);
+        write_stderr(&format_target_nodes(draft, heading, &names, &seen, &new))?;
     }
-    if let Some(first) = new.first().filter(|_| yes) {
+    if let Some(first) = new.first().filter(|_| assume_yes) {
         return Err(NodeNameError::NewUnderLabel(first.typed.clone()).into());
     }
     for id in nodes.iter().filter(|id| named(id).is_none()) {
-        confirm_code(id, yes, || NodeNameError::NobodyKnows(id.clone()))?;
+        confirm_node_code(id, assume_yes, || NodeNameError::NobodyKnows(id.clone()))?;
     }
     for ResolvedNode { typed, node, .. } in by_name {
         if named(node).is_some_and(|name| name.as_str() == typed) {
             continue;
         }
-        match signed_name(read) {
+        match hostname_in_order(draft) {
             Some(signed) if signed.as_str() == typed => {}
-            Some(signed) => confirm_name(typed, node, signed, yes)?,
+            Some(signed) => confirm_name(typed, node, signed, assume_yes)?,
             // Its code was just typed.
             None if nodes.contains(node) && named(node).is_none() => {}
             // A removed node is not in the list and may be wiped. The worker only replaces the node that has the signed
             // name.
-            None if named(node).is_none() && admits_name(read, typed) => {}
-            None => confirm_code(node, yes, || NodeNameError::ControllersWord(typed.clone(), node.clone()))?,
+            None if named(node).is_none() && admits_hostname(draft, typed) => {}
+            None => {
+                confirm_node_code(node, assume_yes, || NodeNameError::ControllersWord(typed.clone(), node.clone()))?
+            }
         }
     }
     Ok(())
 }
 
 /// Returns the name that an order gives its node. An admission names the new node, not the one it replaces.
-fn signed_name<'a>(read: &'a ParsedDraft<'_>) -> Option<&'a Hostname> {
-    if read.body().new_key().is_some() { None } else { read.body().hostname() }
+fn hostname_in_order<'a>(draft: &'a ParsedDraft<'_>) -> Option<&'a Hostname> {
+    if draft.body().new_key().is_some() { None } else { draft.body().hostname() }
 }
 
-/// Whether the order admits a machine under this name.
-fn admits_name(read: &ParsedDraft<'_>, name: &str) -> bool {
-    matches!(read.body(), Body::Admit(admit) if admit.hostname.as_str() == name)
+fn admits_hostname(draft: &ParsedDraft<'_>, name: &str) -> bool {
+    matches!(draft.body(), Body::Admit(admit) if admit.hostname.as_str() == name)
 }
 
-/// Prompts for a node's code.
-fn confirm_code(node: &NodeId, yes: bool, nobody: impl FnOnce() -> NodeNameError) -> Result<(), Failure> {
+fn confirm_node_code(
+    node: &NodeId,
+    assume_yes: bool,
+    no_answer_error: impl FnOnce() -> NodeNameError,
+) -> Result<(), Failure> {
     let question = format!("Type the code that lucia-node-agent status shows on node {node}: ");
-    let text = prompt(&question, yes)?.ok_or_else(nobody)?;
-    if has_code(node, &text) {
+    let text = prompt(&question, assume_yes)?.ok_or_else(no_answer_error)?;
+    if matches_node_code(node, &text) {
         return Ok(());
     }
     Err(NodeNameError::OtherCode(node.clone(), text.trim().to_owned()).into())
 }
 
 /// Prompts for the signed name when the user typed a different one.
-fn confirm_name(typed_name: &str, node: &NodeId, signed: &Hostname, yes: bool) -> Result<(), Failure> {
+fn confirm_name(typed_name: &str, node: &NodeId, signed_name: &Hostname, assume_yes: bool) -> Result<(), Failure> {
     let sentence = format!(
-        "You typed {0}. The order is for {signed} ({node}), and the worker has not confirmed that this node is {0}.",
+        "You typed {0}. The order is for {signed_name} ({node}), and the worker has not confirmed that this node is {0}.",
         escape(typed_name)
     );
-    let question = format!("{}\nType {signed} to continue: ", wrapped(&sentence, table::stderr_width()));
-    let other = || NodeNameError::OtherName(typed_name.to_owned(), node.clone(), signed.clone());
-    let text = prompt(&question, yes)?.ok_or_else(other)?;
-    if text.trim_end_matches(['\r', '\n']) == signed.as_str() {
+    let question = format!("{}\nType {signed_name} to continue: ", wrapped(&sentence, table::stderr_width()));
+    let other = || NodeNameError::OtherName(typed_name.to_owned(), node.clone(), signed_name.clone());
+    let text = prompt(&question, assume_yes)?.ok_or_else(other)?;
+    if text.trim_end_matches(['\r', '\n']) == signed_name.as_str() {
         Ok(())
     } else {
         Err(TerminalError::NotConfirmed.into())
@@ -228,28 +234,28 @@ fn confirm_name(typed_name: &str, node: &NodeId, signed: &Hostname, yes: bool) -
 }
 
 /// Returns a warning for the final prompt if the order names a node differently than the user did.
-pub(crate) fn mismatch_warning(read: &ParsedDraft<'_>, resolved: &[ResolvedNode]) -> Option<String> {
+pub(crate) fn name_mismatch_warning(draft: &ParsedDraft<'_>, resolved: &[ResolvedNode]) -> Option<String> {
     if let Some(new) = resolved.iter().find(|resolved| resolved.new_under_label) {
         return Some(format!("Check the nodes marked NEW: you have not confirmed here that they have {}.", new.typed));
     }
-    let signed = signed_name(read)?;
-    let other = resolved.iter().find(|resolved| !resolved.is_id_or_code() && resolved.typed != signed.as_str())?;
+    let signed = hostname_in_order(draft)?;
+    let other =
+        resolved.iter().find(|resolved| !resolved.was_typed_as_id_or_code() && resolved.typed != signed.as_str())?;
     Some(format!("You typed {}; the order is for {signed} ({}).", escape(&other.typed), other.node))
 }
 
-/// Lists each node of an order once, under `heading`.
-fn node_lines(
-    read: &ParsedDraft<'_>,
+fn format_target_nodes(
+    draft: &ParsedDraft<'_>,
     heading: &str,
     names: &Result<VerifiedNames, String>,
     seen: &BTreeSet<NodeId>,
-    new: &[&ResolvedNode],
+    newly_labeled: &[&ResolvedNode],
 ) -> Vec<String> {
     let mut lines = vec![String::new()];
     lines.extend(names.as_ref().err().map(|why| format!("WARNING: names cannot be shown ({why}).")));
     lines.push(heading.to_owned());
     let mut nodes: Vec<_> =
-        existing_nodes(read).iter().map(|id| (id, new.iter().find(|new| new.node == *id))).collect();
+        existing_target_nodes(draft).iter().map(|id| (id, newly_labeled.iter().find(|new| new.node == *id))).collect();
     nodes.sort_by_cached_key(|(id, new)| {
         let name = names.as_ref().ok().and_then(|names| Some(natural_sort_key(names.get(id)?.hostname.as_str())));
         (new.is_none(), seen.contains(id), name)
@@ -257,7 +263,7 @@ fn node_lines(
     for (id, new) in nodes {
         let new = new.map(|new| format!("  NEW under {}", new.typed)).unwrap_or_default();
         let name = match names.as_ref().map(|names| names.get(id).map(|node| &node.hostname)) {
-            Ok(Some(name)) if signed_name(read).is_none_or(|signed| signed == name) => format!("  {name}"),
+            Ok(Some(name)) if hostname_in_order(draft).is_none_or(|signed| signed == name) => format!("  {name}"),
             Ok(Some(name)) => format!("  {name}  WARNING: the order uses a different name"),
             Ok(None) => "  WARNING: not in the worker's list".to_owned(),
             Err(_) => String::new(),
@@ -274,13 +280,13 @@ fn load_seen_nodes(me: &OwnerIdentity) -> Result<BTreeSet<NodeId>, FileError> {
 
 /// Records the nodes of a signed order, including one that it admits, since the owner has compared that key. If this
 /// fails, they are shown as new next time.
-pub(crate) fn remember(me: &OwnerIdentity, read: &ParsedDraft<'_>) {
-    if let Err(error) = try_remember(me, &read.head().nodes) {
-        note(&NodeNameError::Note(error).to_string());
+pub(crate) fn record_seen_nodes(me: &OwnerIdentity, draft: &ParsedDraft<'_>) {
+    if let Err(error) = try_record_seen_nodes(me, &draft.head().nodes) {
+        print_note(&NodeNameError::Note(error).to_string());
     }
 }
 
-fn try_remember(me: &OwnerIdentity, nodes: &[NodeId]) -> Result<(), FileError> {
+fn try_record_seen_nodes(me: &OwnerIdentity, nodes: &[NodeId]) -> Result<(), FileError> {
     let (file, known) = (roster::fleet_note_path(me, SEEN), load_seen_nodes(me)?);
     if nodes.iter().all(|id| known.contains(id)) {
         return Ok(());

@@ -12,12 +12,12 @@ use crate::call_error::CallError;
 use crate::client::Client;
 
 /// Returns every removal still in the controller's events, oldest first, with the node's name.
-pub(crate) async fn removals(client: &Client) -> Result<Vec<(NodeId, Option<Hostname>)>, CallError> {
+pub(crate) async fn fetch_removed_nodes(client: &Client) -> Result<Vec<(NodeId, Option<Hostname>)>, CallError> {
     let mut removals = Vec::new();
     let mut after = 0;
     // Allow one extra page, since events may be added while we read.
     for _ in 0..=EVENTS_MAX.div_ceil(EVENTS_PER_ANSWER_MAX) {
-        let view: EventsView = client.events(after, false).await?;
+        let view: EventsView = client.fetch_events(after, false).await?;
         let newest = view.events.last().map(|event| event.sequence);
         let removed = view.events.into_iter().filter(|event| event.kind.as_str() == "DeviceRemoved");
         removals.extend(removed.filter_map(|event| Some((event.node_id?, event.hostname))));
@@ -52,12 +52,12 @@ impl DisplayNames {
         // A node that is removed while we follow is already known.
         let removals_too = !self.fetched;
         self.fetched = true;
-        if let Ok(view) = client.nodes().await {
+        if let Ok(view) = client.fetch_nodes().await {
             self.known.extend(view.nodes.into_iter().map(|node| (node.node_id, node.hostname.to_string())));
         }
         if removals_too
             && !(self.known.contains_key(first) && ids.all(|id| self.known.contains_key(id)))
-            && let Ok(removals) = removals(client).await
+            && let Ok(removals) = fetch_removed_nodes(client).await
         {
             let named = removals.into_iter().filter_map(|(id, name)| Some((id, name?)));
             named.for_each(|(id, name)| _ = self.known.entry(id).or_insert_with(|| name.to_string()));
@@ -65,7 +65,7 @@ impl DisplayNames {
     }
 
     /// Returns the current or last hostname, or the verification code of a machine that never became a node.
-    pub(crate) fn name_of(&self, id: &NodeId) -> String {
+    pub(crate) fn display_name(&self, id: &NodeId) -> String {
         self.known.get(id).cloned().unwrap_or_else(|| {
             let code = id.as_str().get(..12).and_then(|text| text.parse::<VerificationCode>().ok());
             code.map_or_else(|| id.to_string(), |code| code.to_string())
@@ -81,8 +81,8 @@ mod tests {
     fn unnamed_node_is_shown_by_its_code() {
         let id: NodeId = "1a2b3c4d5e6f00000000000000000000".parse().unwrap();
         let mut names = DisplayNames::default();
-        assert_eq!(names.name_of(&id), "1a2b-3c4d-5e6f");
+        assert_eq!(names.display_name(&id), "1a2b-3c4d-5e6f");
         names.known.insert(id.clone(), "web-1".to_owned());
-        assert_eq!(names.name_of(&id), "web-1");
+        assert_eq!(names.display_name(&id), "web-1");
     }
 }

@@ -19,7 +19,7 @@ static RESTART: AtomicBool = AtomicBool::new(false);
 static OFF: AtomicBool = AtomicBool::new(false);
 
 /// Restarts the delay after something was printed.
-pub(crate) fn restart() {
+pub(crate) fn restart_delay() {
     RESTART.store(true, Ordering::Relaxed);
 }
 
@@ -28,7 +28,6 @@ pub(crate) fn turn_off() {
     OFF.store(true, Ordering::Relaxed);
 }
 
-/// Runs `work` with the spinner.
 pub(crate) async fn with_spinner<T>(work: impl Future<Output = T>) -> T {
     // A program that reads our output may print to the same terminal.
     let is_wanted = io::stdout().is_terminal()
@@ -43,7 +42,7 @@ pub(crate) async fn with_spinner<T>(work: impl Future<Output = T>) -> T {
     let (mut since, mut frames, mut drawn) = (Instant::now(), FRAMES.iter().cycle().peekable(), String::new());
     poll_fn(|context| {
         if !drawn.is_empty() {
-            overwrite(&" ".repeat(std::mem::take(&mut drawn).len()));
+            overwrite_stderr_line(&" ".repeat(std::mem::take(&mut drawn).len()));
         }
         let start = Instant::now();
         let poll = work.as_mut().poll(context);
@@ -57,7 +56,7 @@ pub(crate) async fn with_spinner<T>(work: impl Future<Output = T>) -> T {
             }
             if let Some(frame) = frames.peek().filter(|_| since.elapsed() >= DELAY) {
                 drawn = format!("{frame} Waiting ({})", format_duration(since.elapsed()));
-                overwrite(&drawn);
+                overwrite_stderr_line(&drawn);
             }
         }
         poll
@@ -65,6 +64,6 @@ pub(crate) async fn with_spinner<T>(work: impl Future<Output = T>) -> T {
     .await
 }
 
-fn overwrite(line: &str) {
+fn overwrite_stderr_line(line: &str) {
     let _ = io::stderr().write_all(format!("\r{line}\r").as_bytes());
 }

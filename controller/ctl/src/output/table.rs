@@ -43,7 +43,7 @@ pub(crate) struct Screen {
 
 impl Screen {
     /// Describes standard output. Color is used only on a terminal and without `NO_COLOR` (no-color.org).
-    pub(crate) fn stdout() -> Self {
+    pub(crate) fn for_stdout() -> Self {
         let terminal = std::io::stdout().is_terminal();
         let reported = terminal_size::terminal_size_of(std::io::stdout()).map(|(width, _)| usize::from(width.0));
         let columns = std::env::var_os("COLUMNS").and_then(|text| text.to_str()?.parse().ok());
@@ -52,7 +52,7 @@ impl Screen {
     }
 
     /// Formats a time: relative where width matters, exact in a pipe and with `-o wide`.
-    pub(crate) fn time(self, at: UnixTime) -> String {
+    pub(crate) fn format_time(self, at: UnixTime) -> String {
         match clock::now() {
             _ if self.width.is_none() => at.to_string(),
             now if at > now => format!("in {}", format_duration(at.since(now))),
@@ -71,9 +71,11 @@ pub(crate) fn stderr_width() -> Option<usize> {
 
 /// Returns the terminal's reported width, else `COLUMNS` (as set by `watch`), else the default for a terminal, else
 /// `None`.
-fn choose_width(terminal: bool, reported: Option<usize>, columns: Option<usize>) -> Option<usize> {
+fn choose_width(is_terminal: bool, reported_width: Option<usize>, columns_env: Option<usize>) -> Option<usize> {
     let some = |width: Option<usize>| width.filter(|width| *width > 0);
-    some(reported.filter(|_| terminal)).or_else(|| some(columns)).or_else(|| terminal.then_some(DEFAULT_WIDTH))
+    some(reported_width.filter(|_| is_terminal))
+        .or_else(|| some(columns_env))
+        .or_else(|| is_terminal.then_some(DEFAULT_WIDTH))
 }
 
 /// The meaning of a cell, which determines its color.
@@ -87,18 +89,16 @@ pub(crate) enum Tone {
 
 pub(crate) type PrintedRow = Vec<(String, Tone)>;
 
-/// Returns an uncolored cell.
-pub(crate) fn plain(text: impl ToString) -> (String, Tone) {
+pub(crate) fn plain_cell(text: impl ToString) -> (String, Tone) {
     (text.to_string(), Tone::Plain)
 }
 
-/// Returns an uncolored cell for an optional value.
-pub(crate) fn plain_or(text: Option<impl ToString>, absent: &str) -> (String, Tone) {
-    text.map_or_else(|| plain(absent), plain)
+pub(crate) fn plain_cell_or(text: Option<impl ToString>, placeholder: &str) -> (String, Tone) {
+    text.map_or_else(|| plain_cell(placeholder), plain_cell)
 }
 
 /// Colors text if color is enabled. The text must already be escaped.
-pub(crate) fn paint(text: &str, tone: Tone, screen: Screen) -> String {
+pub(crate) fn colorize(text: &str, tone: Tone, screen: Screen) -> String {
     let code = match tone {
         Tone::Plain => return text.to_owned(),
         Tone::Good => "32",
@@ -113,7 +113,7 @@ pub(crate) const OMITTED_NOTICE: &str = "More with -o wide.\n";
 
 /// Formats a table with a heading. On a narrow terminal, empty columns are dropped first. Then the widest ones are
 /// truncated with an ellipsis. Finally the last ones are cut, or omitted with a notice if nothing of them would remain.
-pub(crate) fn table(heading: &[&str], rows: &[PrintedRow], screen: Screen) -> String {
+pub(crate) fn render_table(heading: &[&str], rows: &[PrintedRow], screen: Screen) -> String {
     let mut streaming = StreamingTable::new(heading);
     let mut out = streaming.format_heading(rows, screen);
     rows.iter().for_each(|row| out.push_str(&streaming.format_row(row, screen)));
@@ -123,15 +123,14 @@ pub(crate) fn table(heading: &[&str], rows: &[PrintedRow], screen: Screen) -> St
     out
 }
 
-/// Formats a table, or the line `empty` if it has no rows.
-pub(crate) fn listing(
+pub(crate) fn render_table_or_message(
     heading: &[&str],
     rows: impl IntoIterator<Item = PrintedRow>,
-    empty: &str,
+    empty_message: &str,
     screen: Screen,
 ) -> String {
     let rows: Vec<PrintedRow> = rows.into_iter().collect();
-    if rows.is_empty() { format!("{empty}\n") } else { table(heading, &rows, screen) }
+    if rows.is_empty() { format!("{empty_message}\n") } else { render_table(heading, &rows, screen) }
 }
 
 /// A table that is printed in parts. Its columns only grow. Cells beyond the heading are not shown.
@@ -148,7 +147,7 @@ pub(crate) struct StreamingTable {
 impl StreamingTable {
     pub(crate) fn new(heading: &[&str]) -> Self {
         let widths = heading.iter().map(|title| display_width(title)).collect();
-        let heading: PrintedRow = heading.iter().map(plain).collect();
+        let heading: PrintedRow = heading.iter().map(plain_cell).collect();
         Self { widths, empty: vec![false; heading.len()], heading, begun: false, has_omitted: false }
     }
 
@@ -157,13 +156,12 @@ impl StreamingTable {
         let cells: Vec<PrintedRow> = rows.iter().map(|(row, _)| row.clone()).collect();
         let mut out = if self.begun || rows.is_empty() { String::new() } else { self.format_heading(&cells, screen) };
         self.begun |= !rows.is_empty();
-        self.grow(&cells);
+        self.widen_columns(&cells);
         rows.iter().for_each(|(row, under)| out.extend([self.format_row(row, screen), under.clone()]));
         out
     }
 
-    /// Widens the columns to fit these rows.
-    fn grow(&mut self, rows: &[PrintedRow]) {
+    fn widen_columns(&mut self, rows: &[PrintedRow]) {
         for row in rows {
             for (width, (text, _)) in self.widths.iter_mut().zip(row) {
                 *width = (*width).max(display_width(&escape(text)));
@@ -173,23 +171,23 @@ impl StreamingTable {
 
     /// Formats the heading, sized to fit these rows.
     fn format_heading(&mut self, rows: &[PrintedRow], screen: Screen) -> String {
-        self.grow(rows);
-        if screen.width.is_some_and(|all| overflow(self.widths.iter().copied(), all) > 0) && !rows.is_empty() {
+        self.widen_columns(rows);
+        if screen.width.is_some_and(|all| excess_width(self.widths.iter().copied(), all) > 0) && !rows.is_empty() {
             for (at, empty) in self.empty.iter_mut().enumerate() {
-                *empty = rows.iter().all(|row| row.get(at).is_none_or(is_empty));
+                *empty = rows.iter().all(|row| row.get(at).is_none_or(is_blank_cell));
             }
         }
-        self.render_row(&self.heading, screen).0
+        self.render_row_noting_omission(&self.heading, screen).0
     }
 
     fn format_row(&mut self, row: &[(String, Tone)], screen: Screen) -> String {
-        let (out, lost) = self.render_row(row, screen);
+        let (out, lost) = self.render_row_noting_omission(row, screen);
         self.has_omitted |= lost;
         out
     }
 
     /// Formats a row, and returns whether any of it was omitted.
-    fn render_row(&self, row: &[(String, Tone)], screen: Screen) -> (String, bool) {
+    fn render_row_noting_omission(&self, row: &[(String, Tone)], screen: Screen) -> (String, bool) {
         let columns = || row.iter().zip(&self.widths).zip(&self.heading).zip(&self.empty);
         let staying = columns().filter(|(_, empty)| !**empty).map(|((((text, tone), width), (title, _)), _)| {
             let can_fit = screen.width.is_none_or(|all| *width <= all);
@@ -199,11 +197,11 @@ impl StreamingTable {
         let (cells, fits): (PrintedRow, _) = staying.unzip();
         let (out, drawn) = format_line(&cells, &fit_columns(fits, screen.width.unwrap_or(usize::MAX)), screen);
         let gone = columns().filter(|(_, empty)| **empty).map(|(((cell, _), _), _)| cell);
-        (out + "\n", !cells.iter().skip(drawn).chain(gone).all(is_empty))
+        (out + "\n", !cells.iter().skip(drawn).chain(gone).all(is_blank_cell))
     }
 }
 
-fn is_empty((text, _): &(String, Tone)) -> bool {
+fn is_blank_cell((text, _): &(String, Tone)) -> bool {
     matches!(text.as_str(), "" | "-")
 }
 
@@ -212,14 +210,13 @@ struct ColumnFit {
     is_whole: bool,
 }
 
-/// Returns by how many characters these widths exceed `all`.
-fn overflow(widths: impl Iterator<Item = usize>, all: usize) -> usize {
-    widths.map(|width| width + 2).sum::<usize>().saturating_sub(2).saturating_sub(all)
+fn excess_width(widths: impl Iterator<Item = usize>, max_width: usize) -> usize {
+    widths.map(|width| width + 2).sum::<usize>().saturating_sub(2).saturating_sub(max_width)
 }
 
 /// Narrows the widest columns that may be truncated, until the table fits or no wide column is left.
-fn fit_columns(mut fits: Vec<ColumnFit>, all: usize) -> Vec<ColumnFit> {
-    for _ in 0..overflow(fits.iter().map(|fit| fit.width), all) {
+fn fit_columns(mut fits: Vec<ColumnFit>, max_width: usize) -> Vec<ColumnFit> {
+    for _ in 0..excess_width(fits.iter().map(|fit| fit.width), max_width) {
         let wide = fits.iter_mut().filter(|fit| !fit.is_whole && fit.width > NARROW);
         let Some(widest) = wide.max_by_key(|fit| fit.width) else { break };
         widest.width -= 1;
@@ -239,19 +236,19 @@ fn format_line(row: &[(String, Tone)], fits: &[ColumnFit], screen: Screen) -> (S
         }
         let padded = room.min(*width);
         let text = truncated(text, padded);
-        out.extend([" ".repeat(gap), paint(&text, *tone, screen), " ".repeat(padded - display_width(&text))]);
+        out.extend([" ".repeat(gap), colorize(&text, *tone, screen), " ".repeat(padded - display_width(&text))]);
         used += gap + padded;
         drawn += 1;
     }
     (out.trim_end().to_owned(), drawn)
 }
 
-fn truncated(text: &str, room: usize) -> String {
-    if display_width(text) <= room {
+fn truncated(text: &str, max_width: usize) -> String {
+    if display_width(text) <= max_width {
         return text.to_owned();
     }
     let mut out = text.to_owned();
-    while display_width(&out) >= room && out.pop().is_some() {}
+    while display_width(&out) >= max_width && out.pop().is_some() {}
     out + "…"
 }
 
@@ -271,14 +268,14 @@ mod tests {
         let rows = [row(&["web-1", "Online", "10.0.0.5"]), row(&["a", "Stale", "2001:db8::1"])];
         let heading = ["HOSTNAME", "STATE", "ADDRESS"];
         assert_eq!(
-            table(&heading, &rows, PIPE),
+            render_table(&heading, &rows, PIPE),
             "HOSTNAME  STATE   ADDRESS\nweb-1     Online  10.0.0.5\na         Stale   2001:db8::1\n"
         );
         for width in 1..40 {
-            let text = table(&heading, &rows, Screen { width: Some(width), colour: false, terminal: false });
+            let text = render_table(&heading, &rows, Screen { width: Some(width), colour: false, terminal: false });
             assert!(text.lines().all(|line| line.chars().count() <= width), "{width}: {text}");
         }
-        let narrow = table(&heading, &rows, Screen { width: Some(22), colour: false, terminal: false });
+        let narrow = render_table(&heading, &rows, Screen { width: Some(22), colour: false, terminal: false });
         assert_eq!(narrow, "HOSTNAME  STATE   ADD…\nweb-1     Online  10.…\na         Stale   200…\n");
     }
 
@@ -288,7 +285,7 @@ mod tests {
         let (key, id) = ("f".repeat(64), "0".repeat(32));
         let rows = [row(&["alice", "2026-11-30T20:00:00Z", &key, &id])];
         let heading = ["NAME", "SINCE", "SHA-256", "ABOUT"];
-        let at = |width| table(&heading, &rows, Screen { width, ..PIPE });
+        let at = |width| render_table(&heading, &rows, Screen { width, ..PIPE });
         assert!(at(None).contains(&key) && at(None).contains(&id));
         for width in 1..140 {
             let text = at(Some(width));
@@ -308,7 +305,7 @@ mod tests {
     fn values_that_other_commands_take_are_never_cut() {
         let (name, code) = ("a-rather-long-hostname-in-rack-seven", "1a2b-3c4d-5e6f");
         let rows = [row(&[name, &"x".repeat(40), code])];
-        let at = |width| table(&["HOSTNAME", "STATE", "CODE"], &rows, Screen { width: Some(width), ..PIPE });
+        let at = |width| render_table(&["HOSTNAME", "STATE", "CODE"], &rows, Screen { width: Some(width), ..PIPE });
         assert!(at(80).contains(name) && at(80).contains(code), "{}", at(80));
         assert!(at(30).contains("a-rather"), "{}", at(30));
         for text in (name.len()..100).map(at) {
@@ -322,8 +319,11 @@ mod tests {
     fn times_are_relative_on_screen_and_exact_in_pipes() {
         let (now, offset) = (clock::now(), std::time::Duration::from_secs(330));
         let screen = Screen { width: Some(80), ..PIPE };
-        assert_eq!([screen.time(now.minus(offset)), screen.time(now.plus(offset))], ["5 min ago", "in 5 min"]);
-        assert_eq!(PIPE.time(now), now.to_string());
+        assert_eq!(
+            [screen.format_time(now.minus(offset)), screen.format_time(now.plus(offset))],
+            ["5 min ago", "in 5 min"]
+        );
+        assert_eq!(PIPE.format_time(now), now.to_string());
     }
 
     // spec: LC-102
@@ -331,7 +331,7 @@ mod tests {
     fn empty_columns_are_dropped_first_and_omissions_noted() {
         let heading = ["HOSTNAME", "TEMPERATURE", "STORAGE FREE"];
         let rows = [row(&["web-1", "-", "14.9 GiB of 20.0 GiB"]), row(&["a", "", "1.0 GiB of 20.0 GiB"])];
-        let at = |rows: &[PrintedRow], width| table(&heading, rows, Screen { width: Some(width), ..PIPE });
+        let at = |rows: &[PrintedRow], width| render_table(&heading, rows, Screen { width: Some(width), ..PIPE });
         assert!(at(&rows, 80).contains("TEMPERATURE"));
         let narrow = at(&rows, 32);
         assert!(!narrow.contains("TEMP") && narrow.contains("14.9 GiB of 20.0 GiB"), "{narrow}");
@@ -343,7 +343,7 @@ mod tests {
         // A short column is omitted rather than truncated.
         let rows = [row(&["a-node-with-a-name", "1 h 0 min"])];
         assert_eq!(
-            table(&["A", "AGE"], &rows, Screen { width: Some(24), ..PIPE }),
+            render_table(&["A", "AGE"], &rows, Screen { width: Some(24), ..PIPE }),
             format!("A\na-node-with-a-name\n{OMITTED_NOTICE}")
         );
         // Later content in a dropped column is reported as omitted.
@@ -377,12 +377,12 @@ mod tests {
     fn control_characters_in_cells_are_escaped() {
         let rows = [row(&["\u{1b}[31mred\u{1b}[0m", "line\nbreak"])];
         for colour in [false, true] {
-            let text = table(&["A", "B"], &rows, Screen { width: None, colour, terminal: false });
+            let text = render_table(&["A", "B"], &rows, Screen { width: None, colour, terminal: false });
             assert!(!text.contains('\u{1b}'), "{text:?}");
             assert_eq!(text.lines().count(), 2, "{text:?}");
         }
         let rows = [vec![("\u{1b}[2J".to_owned(), Tone::Bad)]];
-        let text = table(&["A"], &rows, Screen { width: None, colour: true, terminal: false });
+        let text = render_table(&["A"], &rows, Screen { width: None, colour: true, terminal: false });
         assert_eq!(text, "A\n\u{1b}[31m\\u{1b}[2J\u{1b}[0m\n");
     }
 }

@@ -3,7 +3,7 @@
 use std::fmt::Write as _;
 use std::time::Duration;
 
-use lucia_people::update_text::UpdateFacts;
+use lucia_people::update_text::UpdateSections;
 use lucia_proto::base::text::format_duration;
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::pki::key::Fingerprint;
@@ -21,7 +21,6 @@ pub(crate) fn push_field(out: &mut String, name: &str, value: &str) {
     let _ = writeln!(out, "  {name:<11}  {value}");
 }
 
-/// Writes a labeled line if there is a value.
 pub(crate) fn push_optional_field(out: &mut String, name: &str, value: Option<impl ToString>) {
     if let Some(value) = value {
         push_field(out, name, &value.to_string());
@@ -35,10 +34,11 @@ pub(crate) fn push_fingerprint(out: &mut String, name: &str, key: &Fingerprint) 
     push_field(out, "", &second);
 }
 
-/// Joins the first few names and a count of the rest, or `all` of them. `None` if the list is empty.
-pub(crate) fn abbreviated_list(names: impl IntoIterator<Item = impl ToString>, all: bool) -> Option<String> {
+/// Joins the first few names and a count of the rest, or `show_all` of them. `None` if the list is empty.
+pub(crate) fn abbreviated_list(names: impl IntoIterator<Item = impl ToString>, show_all: bool) -> Option<String> {
     let mut names = names.into_iter();
-    let first: Vec<_> = names.by_ref().take(if all { usize::MAX } else { 4 }).map(|name| name.to_string()).collect();
+    let first: Vec<_> =
+        names.by_ref().take(if show_all { usize::MAX } else { 4 }).map(|name| name.to_string()).collect();
     (!first.is_empty()).then(|| match names.count() {
         0 => first.join(", "),
         more => format!("{} and {more} more", first.join(", ")),
@@ -46,7 +46,7 @@ pub(crate) fn abbreviated_list(names: impl IntoIterator<Item = impl ToString>, a
 }
 
 /// Formats each heading beside the first of its lines.
-pub(crate) fn fact_lines(facts: &UpdateFacts) -> String {
+pub(crate) fn format_update_facts(facts: &UpdateSections) -> String {
     let (mut out, width) = (String::new(), facts.iter().map(|(heading, _)| heading.len()).max().unwrap_or(0));
     for (heading, lines) in facts {
         let mut heading = heading.to_lowercase();
@@ -63,8 +63,7 @@ pub(crate) fn parse_duration(text: &str) -> Option<Duration> {
     [('s', 1), ('m', 60), ('h', 3600), ('d', 86_400)].into_iter().find_map(seconds).map(Duration::from_secs)
 }
 
-/// Formats the time remaining until `until`.
-pub(crate) fn time_left(now: UnixTime, until: UnixTime) -> String {
+pub(crate) fn format_time_left(now: UnixTime, until: UnixTime) -> String {
     format_duration(until.since(now))
 }
 
@@ -81,10 +80,10 @@ fn wrapped_line(line: &str, width: usize) -> String {
     if display_width(text) <= width || is_command {
         return line.to_owned();
     }
-    let hang = value_offset(text).filter(|at| *at <= HANG_MAX && at + HANG_MAX <= width).unwrap_or(indent);
+    let hang = value_column_offset(text).filter(|at| *at <= HANG_MAX && at + HANG_MAX <= width).unwrap_or(indent);
     // Keep the label and the first word after it together.
     let (label, rest) = text.split_at(hang);
-    let protected = label.replace(' ', NBSP) + &protect_commands(rest);
+    let protected = label.replace(' ', NBSP) + &make_commands_unbreakable(rest);
     let hang = " ".repeat(hang);
     let options =
         Options::new(width).subsequent_indent(&hang).break_words(false).wrap_algorithm(WrapAlgorithm::FirstFit);
@@ -93,7 +92,7 @@ fn wrapped_line(line: &str, width: usize) -> String {
 }
 
 /// Returns where the text after a label or code begins: after the first gap of two or more spaces.
-fn value_offset(text: &str) -> Option<usize> {
+fn value_column_offset(text: &str) -> Option<usize> {
     let indent = text.len() - text.trim_start_matches(' ').len();
     let rest = text.get(indent..)?;
     let gap = rest.find("  ")?;
@@ -103,7 +102,7 @@ fn value_offset(text: &str) -> Option<usize> {
 
 /// Prevents line breaks within a command in backticks, a program with its subcommand and argument, or an option with
 /// its value.
-fn protect_commands(text: &str) -> String {
+fn make_commands_unbreakable(text: &str) -> String {
     const NOUNS: [&str; 4] = ["nodes", "orders", "machines", "account"];
     let (mut out, mut is_quoted, mut with) = (String::new(), false, 0_u8);
     let mut words = text.split(' ').peekable();

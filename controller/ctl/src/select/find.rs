@@ -10,9 +10,9 @@ use lucia_proto::node::phase::MachinePhase;
 use lucia_proto::pki::key::VerificationCode;
 
 use crate::client::Client;
-use crate::orders::verified_names::has_code;
+use crate::orders::verified_names::matches_node_code;
 use crate::output::names;
-use crate::output::note;
+use crate::output::print_note;
 use crate::problem::{FAILED, Failure, NOT_FOUND, problems};
 use crate::select::prefix::IdPrefix;
 
@@ -27,8 +27,7 @@ problems! {
     }
 }
 
-/// Finds the machine with this code.
-pub(crate) async fn machine(client: &Client, code: VerificationCode) -> Result<MachineView, Failure> {
+pub(crate) async fn fetch_machine_by_code(client: &Client, code: VerificationCode) -> Result<MachineView, Failure> {
     Ok(machine_by_code(client.call(PeopleCall::Onboarding, &"").await?, code)?)
 }
 
@@ -38,42 +37,42 @@ pub(crate) fn machine_by_code(view: OnboardingView, code: VerificationCode) -> R
 }
 
 /// Finds a node by hostname, id or code.
-pub(crate) async fn find_node(client: &Client, text: &str) -> Result<Option<NodeLine>, Failure> {
-    let view = client.nodes().await?;
-    Ok(view.nodes.into_iter().find(|node| is_named(node, text)))
+pub(crate) async fn find_node(client: &Client, name_or_id: &str) -> Result<Option<NodeLine>, Failure> {
+    let view = client.fetch_nodes().await?;
+    Ok(view.nodes.into_iter().find(|node| matches_name_id_or_code(node, name_or_id)))
 }
 
-/// Returns whether `text` is this node's hostname, id or code.
-pub(crate) fn is_named(node: &NodeLine, text: &str) -> bool {
+pub(crate) fn matches_name_id_or_code(node: &NodeLine, text: &str) -> bool {
     node.has_name(text)
         || node.node_id.as_str() == text
         || text.parse().is_ok_and(|code: VerificationCode| code == node.verification_code)
 }
 
 /// Finds a node or machine by hostname, id or code. Returns its id and the name to confirm it with.
-pub(crate) async fn find_node_or_machine(client: &Client, text: &str) -> Result<(NodeId, String), Failure> {
-    if let Some(node) = find_node(client, text).await? {
+pub(crate) async fn find_node_or_machine(client: &Client, name_or_id: &str) -> Result<(NodeId, String), Failure> {
+    if let Some(node) = find_node(client, name_or_id).await? {
         return Ok((node.node_id, node.hostname.to_string()));
     }
-    let (machine, _) = find_machine(client, text).await?.ok_or_else(|| FindError::NoNode(text.to_owned()))?;
+    let (machine, _) =
+        find_machine(client, name_or_id).await?.ok_or_else(|| FindError::NoNode(name_or_id.to_owned()))?;
     let code = machine.verification_code.as_str().to_owned();
     Ok((machine.node_id, code))
 }
 
 /// Finds a machine by its approved hostname, id or code. Also returns the controller's time.
-async fn find_machine(client: &Client, text: &str) -> Result<Option<(MachineView, UnixTime)>, Failure> {
-    let code = text.parse::<VerificationCode>().ok();
+async fn find_machine(client: &Client, name_or_id: &str) -> Result<Option<(MachineView, UnixTime)>, Failure> {
+    let code = name_or_id.parse::<VerificationCode>().ok();
     let view: OnboardingView = client.call(PeopleCall::Onboarding, &"").await?;
     let is_match = |machine: &MachineView| {
-        machine.task.as_ref().is_some_and(|task| task.hostname.as_str() == text)
-            || machine.node_id.as_str() == text
+        machine.task.as_ref().is_some_and(|task| task.hostname.as_str() == name_or_id)
+            || machine.node_id.as_str() == name_or_id
             || Some(&machine.verification_code) == code.as_ref()
     };
     let now = view.server_time;
     Ok(view.machines.into_iter().find(is_match).map(|machine| (machine, now)))
 }
 
-/// The result of [`lookup`].
+/// The result of [`lookup_for_viewing`].
 pub(crate) enum NodeLookup {
     /// A node, possibly a removed one. In that case the controller's refusal says what happened to it.
     Node(NodeId),
@@ -81,13 +80,13 @@ pub(crate) enum NodeLookup {
     Machine(Box<MachineView>, UnixTime),
 }
 
-/// Finds the node or machine that `text` names, for viewing only.
-pub(crate) async fn lookup(client: &Client, text: &str) -> Result<NodeLookup, Failure> {
-    let fleet = client.nodes().await?.nodes;
-    if let Some(node) = fleet.iter().find(|node| is_named(node, text)) {
+/// Finds the node or machine that `name_or_id` names, for viewing only.
+pub(crate) async fn lookup_for_viewing(client: &Client, name_or_id: &str) -> Result<NodeLookup, Failure> {
+    let fleet = client.fetch_nodes().await?.nodes;
+    if let Some(node) = fleet.iter().find(|node| matches_name_id_or_code(node, name_or_id)) {
         return Ok(NodeLookup::Node(node.node_id.clone()));
     }
-    if let Some((machine, now)) = find_machine(client, text).await? {
+    if let Some((machine, now)) = find_machine(client, name_or_id).await? {
         // It may have become a node between the two calls.
         let is_node = machine.phase == MachinePhase::Managed;
         return Ok(if is_node {
@@ -96,28 +95,32 @@ pub(crate) async fn lookup(client: &Client, text: &str) -> Result<NodeLookup, Fa
             NodeLookup::Machine(Box::new(machine), now)
         });
     }
-    if let Some(id) = find_removed_node(client, text).await? {
+    if let Some(id) = find_removed_node(client, name_or_id).await? {
         return Ok(NodeLookup::Node(id));
     }
-    Ok(by_prefix(&fleet, text)?.map(NodeLookup::Node).ok_or_else(|| FindError::NoNode(text.to_owned()))?)
+    Ok(node_by_id_prefix(&fleet, name_or_id)?
+        .map(NodeLookup::Node)
+        .ok_or_else(|| FindError::NoNode(name_or_id.to_owned()))?)
 }
 
-/// Finds the node whose id or code starts with `text`. Only for reading: a mistyped name such as `db01` is a valid
+/// Finds the node whose id or code starts with `id_prefix`. Only for reading: a mistyped name such as `db01` is a valid
 /// prefix too.
-pub(crate) fn by_prefix(fleet: &[NodeLine], text: &str) -> Result<Option<NodeId>, Failure> {
-    let Ok(prefix) = text.parse::<IdPrefix>() else { return Ok(None) };
-    let found = prefix.pick(fleet, |node| node.node_id.as_str())?;
+pub(crate) fn node_by_id_prefix(fleet: &[NodeLine], id_prefix: &str) -> Result<Option<NodeId>, Failure> {
+    let Ok(prefix) = id_prefix.parse::<IdPrefix>() else { return Ok(None) };
+    let found = prefix.find_unique_match(fleet, |node| node.node_id.as_str())?;
     Ok(found
-        .inspect(|node| note(&format!("{text} matches the id of {}.", node.hostname)))
+        .inspect(|node| print_note(&format!("{id_prefix} matches the id of {}.", node.hostname)))
         .map(|node| node.node_id.clone()))
 }
 
 /// Searches the controller's events for a removed node that had this name, id or code.
-pub(crate) async fn find_removed_node(client: &Client, text: &str) -> Result<Option<NodeId>, Failure> {
+pub(crate) async fn find_removed_node(client: &Client, name_or_id: &str) -> Result<Option<NodeId>, Failure> {
     let is_match = |id: &NodeId, name: Option<&Hostname>| {
-        name.is_some_and(|name| name.as_str() == text) || id.as_str() == text || has_code(id, text)
+        name.is_some_and(|name| name.as_str() == name_or_id)
+            || id.as_str() == name_or_id
+            || matches_node_code(id, name_or_id)
     };
-    let removals = names::removals(client).await?;
+    let removals = names::fetch_removed_nodes(client).await?;
     Ok(removals.into_iter().rev().find(|(id, name)| is_match(id, name.as_ref())).map(|(id, _)| id))
 }
 

@@ -37,13 +37,12 @@ impl FromStr for IdPrefix {
 }
 
 impl IdPrefix {
-    /// Returns the code if it was typed in full.
-    pub(crate) fn full_code(&self) -> Option<VerificationCode> {
+    pub(crate) fn as_full_code(&self) -> Option<VerificationCode> {
         self.0.parse().ok()
     }
 
     /// Returns the only item whose id starts with this prefix.
-    pub(crate) fn pick<T>(
+    pub(crate) fn find_unique_match<T>(
         &self,
         items: impl IntoIterator<Item = T>,
         id: impl Fn(&T) -> &str,
@@ -57,16 +56,16 @@ impl IdPrefix {
         Ok(found.pop())
     }
 
-    /// Returns the full code. `codes` is fetched only for a real prefix; `list` is the command that shows them.
+    /// Returns the full code. `codes` is fetched only for a real prefix; `list_command` is the command that shows them.
     pub(crate) async fn resolve_code(
         &self,
-        list: &'static str,
+        list_command: &'static str,
         codes: impl Future<Output = Result<Vec<VerificationCode>, Failure>>,
     ) -> Result<VerificationCode, Failure> {
-        if let Some(code) = self.full_code() {
+        if let Some(code) = self.as_full_code() {
             return Ok(code);
         }
-        let found = self.pick(codes.await?, VerificationCode::as_str)?;
-        Ok(found.ok_or_else(|| PrefixError::Unknown(self.0.clone(), list))?)
+        let found = self.find_unique_match(codes.await?, VerificationCode::as_str)?;
+        Ok(found.ok_or_else(|| PrefixError::Unknown(self.0.clone(), list_command))?)
     }
 }

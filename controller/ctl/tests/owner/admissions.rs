@@ -82,7 +82,7 @@ fn run_dialogue(world: &Arc<OrderWorld>, dialogue: Dialogue<'_>) -> (bool, Strin
     let squeezed = |text: &str| text.split_whitespace().collect::<String>();
     let screen = squeezed(&text);
     for calls in orders.clone() {
-        for line in parse_json::<Draft>(&calls[0].body).parse().unwrap().describe() {
+        for line in parse_json::<Draft>(&calls[0].body).parse().unwrap().description_lines() {
             assert!(screen.contains(&squeezed(&line)), "{line}: {text}");
         }
     }
@@ -97,7 +97,7 @@ fn submitted_admission(world: &OrderWorld, calls: &[SeenRequest]) -> Option<Admi
         hostname: &admit.hostname,
         ..world.check_context(OrderKind::Admit)
     };
-    submitted_order(calls).check(&checker).unwrap();
+    submitted_order(calls).verify(&checker).unwrap();
     Some(admit)
 }
 

@@ -19,7 +19,7 @@ use crate::server::{Caller, NAMES, ScriptedController, Step, names, names_of, re
 use crate::workstation::{Workstation, assert_exit, output_text, path_arg, refusal_code, world};
 
 fn serve_draft(draft: &Draft) -> Step {
-    let code = draft.parse().unwrap().code();
+    let code = draft.parse().unwrap().verification_code();
     respond_with(format!("GET /api/host/orders/{code}"), &unsigned_view(draft.clone()))
 }
 
@@ -29,7 +29,7 @@ fn serve_draft(draft: &Draft) -> Step {
 fn drafted_admission_needs_its_typed_fingerprint() {
     let world = world();
     let draft = world.draft(OrderKind::Admit, |_| ());
-    let code = draft.parse().unwrap().code();
+    let code = draft.parse().unwrap().verification_code();
     let print = world.node.fingerprint;
     let shows =
         |text: &str| print.display_rows().iter().any(|row| text.contains(row)) || text.contains(&print.to_string());
@@ -62,7 +62,7 @@ fn drafted_admission_needs_its_typed_fingerprint() {
 fn nodes_show_names_and_are_marked_new_until_signed() {
     let world = world();
     let draft = world.draft(OrderKind::SshKey, |_| ());
-    let code = draft.parse().unwrap().code();
+    let code = draft.parse().unwrap().verification_code();
     let script =
         || vec![serve_roster(&world), serve_draft(&draft), respond_with(NAMES, &names(&world)), accept_signature()];
     let server = ScriptedController::new(world.clone(), script().into_iter().chain(script()).collect());
@@ -96,7 +96,8 @@ fn script_follows_terms_and_own_admission_counts_as_seen() {
         ScriptedController::new(world.clone(), vec![serve_roster(&world), serve_draft(&admit), accept_signature()]);
     let site = Workstation::alice(&world, server.port);
     let [first, second] = world.node.fingerprint.display_rows();
-    let (done, text) = site.on_terminal(&["sign", admit.parse().unwrap().code().as_str()], &[&first, &second, "yes"]);
+    let (done, text) =
+        site.on_terminal(&["sign", admit.parse().unwrap().verification_code().as_str()], &[&first, &second, "yes"]);
     assert!(done, "{text}");
     server.finish();
 
@@ -113,16 +114,16 @@ fn script_follows_terms_and_own_admission_counts_as_seen() {
     let read = draft.parse().unwrap();
     let steps = vec![
         serve_roster(&world),
-        respond_with(format!("GET /api/host/orders/{}", read.code()), &sent),
+        respond_with(format!("GET /api/host/orders/{}", read.verification_code()), &sent),
         respond_with(NAMES, &names_of(&world, |list| list.entries = named.into())),
         accept_signature(),
     ];
     let server = crate::jobs::serve(&world, &site, steps);
-    let output = site.run(&["sign", read.code().as_str(), "--yes"]);
+    let output = site.run(&["sign", read.verification_code().as_str(), "--yes"]);
     server.finish();
     let text = String::from_utf8(output.stderr).unwrap();
-    assert!(read.describe().iter().all(|line| text.matches(line).count() == 1), "{text}");
-    let text = text.replace(read.code().as_str(), "CODE").replace(&read.head().fleet.to_string(), "ROOT");
+    assert!(read.description_lines().iter().all(|line| text.matches(line).count() == 1), "{text}");
+    let text = text.replace(read.verification_code().as_str(), "CODE").replace(&read.head().fleet.to_string(), "ROOT");
     let text = text.replace(&read.description().terms[0], "Runs once, valid from NOW until LATER");
     expect_test::expect_file!["snapshots/sign-script.txt"].assert_eq(&text);
 }
@@ -136,7 +137,7 @@ const NEW: &str = "first seen";
 fn codes_are_typed_without_a_fresh_verified_list() {
     let world = world();
     let draft = world.draft(OrderKind::SshKey, |_| ());
-    let code = draft.parse().unwrap().code();
+    let code = draft.parse().unwrap().verification_code();
     let node = &world.node;
     let thief = NamedNode { id: node.node_id.clone(), hostname: "db-1".parse().unwrap() };
     let with = |change: &dyn Fn(&mut lucia_proto::orders::lists::ListPayload<NamedNode>)| {
@@ -203,7 +204,7 @@ fn codes_are_typed_without_a_fresh_verified_list() {
 fn name_list_rollback_is_rejected() {
     let world = world();
     let draft = world.draft(OrderKind::SshKey, |_| ());
-    let code = draft.parse().unwrap().code();
+    let code = draft.parse().unwrap().verification_code();
     let at = |number: u64| {
         let named = NamedNode { id: world.node.node_id.clone(), hostname: format!("n-{number}").parse().unwrap() };
         names_of(&world, |list| (list.number, list.entries) = (number, vec![named]))

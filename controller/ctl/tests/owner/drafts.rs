@@ -23,14 +23,14 @@ fn long_order_list_is_paged() {
     let part = |drafts_of: &[Draft]| {
         drafts_view(&world, &drafts_of.iter().map(|draft| (draft, DraftState::Done, vec![])).collect::<Vec<_>>())
     };
-    let after = all[99].parse().unwrap().code();
+    let after = all[99].parse().unwrap().verification_code();
     let script = vec![
         respond_with("GET /api/host/orders", &part(&all[..100])),
         respond_with(format!("GET /api/host/orders?after={after}"), &part(&all[100..])),
         serve_roster(&world),
     ];
     let server = ScriptedController::new(world.clone(), script);
-    let last = all[100].parse().unwrap().code();
+    let last = all[100].parse().unwrap().verification_code();
     assert_exit(&Workstation::alice(&world, server.port).run(&["drafts"]), 0, last.as_str());
     server.finish();
     // Orders for hundreds of nodes come a few at a time.
@@ -41,7 +41,7 @@ fn long_order_list_is_paged() {
     };
     let outcomes: Vec<Outcome> = (0..512).map(outcome).collect();
     let many: Vec<_> = all[..7].iter().map(|draft| (draft, DraftState::Signed, outcomes.clone())).collect();
-    let after = all[6].parse().unwrap().code();
+    let after = all[6].parse().unwrap().verification_code();
     let script = vec![
         respond_with("GET /api/host/orders", &drafts_view(&world, &many)),
         respond_with(format!("GET /api/host/orders?after={after}"), &part(&all[100..])),
@@ -74,8 +74,8 @@ fn orders_are_listed_with_what_became_of_them() {
         ],
     );
     list.drafts[1].about = Some("alice: +laptop".parse().unwrap());
-    let (open, code) = (open.parse().unwrap().code(), refused.parse().unwrap().code());
-    let out = handed.parse().unwrap().code();
+    let (open, code) = (open.parse().unwrap().verification_code(), refused.parse().unwrap().verification_code());
+    let out = handed.parse().unwrap().verification_code();
     let line = "GET /api/host/orders";
     let drop = step(format!("DELETE /api/host/orders/{open}"), Caller::Alice, |_, _| (200, "{}".to_owned()));
     let script = vec![

@@ -19,7 +19,7 @@ fn ssh_key_draft(world: &OrderWorld) -> Draft {
 fn only_the_order_with_the_code_is_signed() {
     let world = world();
     let requested = ssh_key_draft(&world);
-    let code = requested.parse().unwrap().code();
+    let code = requested.parse().unwrap().verification_code();
     let edited = |from: &str, to: &str| {
         let mut draft = ssh_key_draft(&world);
         assert!(draft.body.contains(from), "{}", draft.body);
@@ -52,7 +52,7 @@ fn only_the_order_with_the_code_is_signed() {
     }
     // An order of another fleet, with its correct code.
     let foreign = world.draft(OrderKind::SshKey, |head| head.fleet = Digest::of(b"another root"));
-    let code = foreign.parse().unwrap().code();
+    let code = foreign.parse().unwrap().verification_code();
     let server = ScriptedController::new(
         world.clone(),
         vec![serve_roster(&world), respond_with(format!("GET /api/host/orders/{code}"), &unsigned_view(foreign))],

@@ -72,7 +72,7 @@ fn serve_progress_at(minute: u64, query: &str, stages: &[&str]) -> Step {
 pub(crate) fn output_json(bytes: &[u8]) -> String {
     let mut buffer = OutputBuffer::default();
     buffer.push(bytes);
-    to_json(&buffer.output())
+    to_json(&buffer.snapshot())
 }
 
 fn serve_result(node: &TestNode, bytes: &[u8]) -> Step {
@@ -117,7 +117,7 @@ fn exec_signs_what_it_showed_and_survives_controller_restart() {
     let run = site.run(&[&chosen[..], &[path_arg(&file), "--user", "www", "--timeout", "9", "--yes"]].concat());
     let order = submitted_order(&server.finish());
     for command in ["orders result", "orders stop", "sign"] {
-        assert_exit(&run, 1, &format!("luciactl {command} {}", order.id().code()));
+        assert_exit(&run, 1, &format!("luciactl {command} {}", order.id().verification_code()));
     }
     assert_exit(&run, 1, r"echo \u{1b}[8m");
     let (Body::Exec(exec), named, _) = assert_accepted(&world, &order, OrderKind::Exec) else { panic!("another kind") };
@@ -301,7 +301,7 @@ fn stop_needs_a_signed_script_matching_the_code() {
     let world = world();
     let site = Workstation::alice(&world, 1);
     let [script, reboot] = [OrderKind::Exec, OrderKind::Restart].map(|kind| world.draft(kind, |_| ()));
-    let code = |draft: &Draft| draft.parse().unwrap().code().to_string();
+    let code = |draft: &Draft| draft.parse().unwrap().verification_code().to_string();
     for (typed, sent, signer, refusal) in [
         (CODE.to_owned(), &script, &world.bob, Some("order_mismatch")),
         (code(&script), &script, &world.mallory, Some("order_unsigned")),
@@ -342,7 +342,10 @@ fn each_job_has_its_body_and_lifetime() {
         let server = serve(&world, &site, signing_steps(&world, Vec::new()));
         let run = site.run(&[args, &["--node", world.node.hostname.as_str(), "--yes", "--no-wait"]].concat());
         let order = submitted_order(&server.finish());
-        assert_eq!((run.stdout, order.body.as_str()), (format!("{}\n", order.id().code()).into_bytes(), body));
+        assert_eq!(
+            (run.stdout, order.body.as_str()),
+            (format!("{}\n", order.id().verification_code()).into_bytes(), body)
+        );
         let (.., Terms::Once { not_after, .. }) = assert_accepted(&world, &order, kind) else { panic!("a state") };
         assert_eq!(not_after.since(world.now).as_secs() / 60, minutes);
     }
@@ -420,7 +423,7 @@ fn padding_does_not_hide_part_of_a_drafted_script() {
     let script = Script::new(format!("evil{}#{:77}Order\nuptime", "\n".repeat(500), "").as_bytes()).unwrap();
     let body = Body::Exec(Exec { interpreter: Interpreter::Sh, script, timeout_seconds: 9, account: None });
     let draft = Draft::new(world.head(OrderKind::Exec), &body).unwrap();
-    let code = draft.parse().unwrap().code();
+    let code = draft.parse().unwrap().verification_code();
     let with = |signatures| {
         let view = respond_with("GET /api/host/orders/*", &DraftView { draft: draft.clone(), signatures });
         serve(&world, &site, vec![serve_roster(&world), view, accept_signature()])
@@ -437,7 +440,7 @@ fn padding_does_not_hide_part_of_a_drafted_script() {
     assert!(text.split_once("| uptime").unwrap().1.contains("(502 lines, 594 bytes) as root"), "{text}");
 }
 
-// spec: LC-792
+// spec: LC-792, SC-14
 #[test]
 fn label_narrows_result_and_stop_to_nodes_of_the_order() {
     let world = world();
@@ -452,7 +455,7 @@ fn label_narrows_result_and_stop_to_nodes_of_the_order() {
     head.nodes = vec![world.node.node_id.clone(), world.other.node_id.clone()];
     head.nodes.sort();
     let draft = Draft::new(head, &world.body(OrderKind::Exec)).unwrap();
-    let code = draft.parse().unwrap().code();
+    let code = draft.parse().unwrap().verification_code();
     let view = DraftView { signatures: vec![world.bob.sign(&draft)], draft };
     let with = |labeled: &[&TestNode]| {
         let order = respond_with("GET /api/host/orders/*", &view);

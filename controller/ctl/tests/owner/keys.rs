@@ -20,7 +20,7 @@ fn roster_step(world: &OrderWorld) -> Step {
 
 fn in_force(orders: &[(&Draft, DraftState, Vec<OrderSignature>)]) -> Step {
     let orders = orders.iter().map(|(draft, state, signatures)| StateOrder {
-        code: draft.parse().unwrap().code(),
+        code: draft.parse().unwrap().verification_code(),
         state: *state,
         order: DraftView { draft: (*draft).clone(), signatures: signatures.clone() },
     });
@@ -146,7 +146,7 @@ fn orders_in_force_take_one_call_and_need_signatures() {
     let orders = sent.map(|(revision, state, signer)| {
         let terms = Terms::State { subject: "alice".parse().unwrap(), revision };
         let draft = world.draft(OrderKind::SshKey, |head| head.terms = terms);
-        let (code, signatures) = (draft.parse().unwrap().code(), vec![signer.sign(&draft)]);
+        let (code, signatures) = (draft.parse().unwrap().verification_code(), vec![signer.sign(&draft)]);
         StateOrder { code, state, order: DraftView { draft, signatures } }
     });
     let in_force = respond_with(IN_FORCE, &InForceView { orders: orders.into() });
@@ -206,7 +206,7 @@ fn keys_are_listed_as_owners_ordered_them() {
     ];
     let server = ScriptedController::new(world.clone(), script);
     let output = Workstation::alice(&world, server.port).run(&["keys", "list"]);
-    assert_exit(&output, 0, given.parse().unwrap().code().as_str());
+    assert_exit(&output, 0, given.parse().unwrap().verification_code().as_str());
     assert_exit(&output, 0, world.node.hostname.as_str());
     assert_eq!(output_text(&output).lines().count(), 2, "{}", output_text(&output));
     server.finish();
@@ -221,7 +221,7 @@ fn order_may_add_nodes_but_not_leave_keys_behind() {
     let world = world();
     let draft = world.draft(OrderKind::SshKey, |_| ());
     let Body::SshKey(existing) = draft.parse().unwrap().body().clone() else { unreachable!() };
-    let (code, signatures) = (draft.parse().unwrap().code(), vec![world.alice.sign(&draft)]);
+    let (code, signatures) = (draft.parse().unwrap().verification_code(), vec![world.alice.sign(&draft)]);
     let in_force = InForceView {
         orders: vec![StateOrder { code, state: DraftState::Done, order: DraftView { draft, signatures } }],
     };
@@ -257,7 +257,7 @@ fn order_may_add_nodes_but_not_leave_keys_behind() {
 fn list_shows_nodes_that_skip_keys_and_the_fix() {
     let world = world();
     let draft = world.draft(OrderKind::SshKey, |_| ());
-    let (code, signatures) = (draft.parse().unwrap().code(), vec![world.alice.sign(&draft)]);
+    let (code, signatures) = (draft.parse().unwrap().verification_code(), vec![world.alice.sign(&draft)]);
     let orders = vec![StateOrder { code, state: DraftState::Done, order: DraftView { draft, signatures } }];
     let mut fleet = nodes_view(&world);
     fleet.nodes[0].keys_skipped = vec!["alice".parse().unwrap()];

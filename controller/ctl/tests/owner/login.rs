@@ -20,7 +20,7 @@ const PASSPHRASE: &str = "correct horse battery";
 /// The answer of an honest controller.
 fn applied_reply(world: &OrderWorld, request: &SeenRequest) -> (u16, String) {
     let application: Application = json::from_str(&request.body, HOST_BODY_MAX, 8).unwrap();
-    let key = application.verify_in(Some(&world.roster)).unwrap();
+    let key = application.verify_with_roster(Some(&world.roster)).unwrap();
     let expires_at = world.now.plus(APPLICATION_LIFETIME);
     (
         200,
@@ -68,7 +68,7 @@ fn login_creates_a_private_encrypted_key() {
     assert_exit(&output, 0, "lucia-enrollment-worker owner approve");
     let requests = server.finish();
     let application: Application = json::from_str(&requests[0].body, HOST_BODY_MAX, 8).unwrap();
-    let key = application.verify().unwrap();
+    let key = application.verify_key_possession().unwrap();
     let (code, fingerprint) = (owner::verification_code(&key), key.fingerprint());
     let line = format!("lucia-enrollment-worker owner approve {code} --fingerprint {fingerprint}");
     assert!(output_text(&output).contains(&line), "{}", output_text(&output));
@@ -322,7 +322,7 @@ fn order_passkey_application_needs_owner_key_and_confirmation() {
     let world = world();
     let passkey = lucia_proto::test_support::key(77);
     let form = PasskeyForm {
-        label: lucia_proto::base::bounded::KeyLabel::truncated("phone").unwrap(),
+        label: lucia_proto::base::bounded::KeyLabel::from_str_lossy("phone").unwrap(),
         credential_id: CredentialId::from_bytes(vec![7; 20]).unwrap(),
         public_key: passkey.public().der().to_vec(),
     };
@@ -350,7 +350,7 @@ fn order_passkey_application_needs_owner_key_and_confirmation() {
     let (done, text) = site.on_terminal(&["passkey", "orders", "-", "--json"], &[&pasted, "no"]);
     assert!(!done && text.contains("Ctrl-D") && refusal_code(&text) == "not_confirmed", "{text}");
     let application: Application = json::from_str(&server.finish()[2].body, HOST_BODY_MAX, 8).unwrap();
-    assert_eq!(application.verify_in(Some(&world.roster)).unwrap(), *passkey.public());
+    assert_eq!(application.verify_with_roster(Some(&world.roster)).unwrap(), *passkey.public());
     assert_eq!(application.passkey.unwrap().owner, world.alice.id);
 }
 

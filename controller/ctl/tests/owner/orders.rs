@@ -103,7 +103,7 @@ pub(crate) fn submitted_order(requests: &[SeenRequest]) -> SignedOrder {
     let draft: Draft =
         requests.iter().find(|request| request.line == ADD).map(|request| parse_json(&request.body)).unwrap();
     let signature = requests.iter().find(|request| request.line.ends_with("/signatures")).unwrap();
-    let code = draft.parse().unwrap().code();
+    let code = draft.parse().unwrap().verification_code();
     assert_eq!(signature.line, format!("POST /api/host/orders/{code}/signatures"));
     let signature: OrderSignature = json::from_str(&signature.body, HOST_BODY_MAX, 8).unwrap();
     SignedOrder { head_json: draft.head_json, body: draft.body, signatures: vec![signature] }
@@ -111,7 +111,7 @@ pub(crate) fn submitted_order(requests: &[SeenRequest]) -> SignedOrder {
 
 /// Asserts that the recipient accepts the order.
 pub(crate) fn assert_accepted(world: &OrderWorld, order: &SignedOrder, kind: OrderKind) -> (Body, Vec<NodeId>, Terms) {
-    let refused = order.check(&world.check_context(kind)).err();
+    let refused = order.verify(&world.check_context(kind)).err();
     assert!(refused.is_none(), "{kind:?}: {refused:?}");
     let draft = Draft { head_json: order.head_json.clone(), body: order.body.clone() };
     let read = draft.parse().unwrap();
@@ -123,7 +123,7 @@ pub(crate) fn drafts_view(world: &OrderWorld, of: &[(&Draft, DraftState, Vec<Out
         let read = draft.parse().unwrap();
         DraftLine {
             wave: None,
-            code: read.code(),
+            code: read.verification_code(),
             order_id: lucia_proto::orders::OrderId::from_head_json(&draft.head_json),
             kind: read.head().kind,
             about: read.body().summary(None),
@@ -147,7 +147,7 @@ fn what_is_signed_is_what_was_shown() {
     // An admission drafted by someone else requires typing the fingerprint; see `typed.rs`.
     for kind in OrderKind::ALL.iter().filter(|kind| **kind != OrderKind::Admit) {
         let draft = world.draft(*kind, |_| ());
-        let code = draft.parse().unwrap().code();
+        let code = draft.parse().unwrap().verification_code();
         // `--yes` signs a script only after another owner has.
         let signatures = Vec::from_iter((*kind == OrderKind::Exec).then(|| world.bob.sign(&draft)));
         let sent = DraftView { draft: draft.clone(), signatures };
@@ -169,7 +169,7 @@ fn what_is_signed_is_what_was_shown() {
         let site = Workstation::alice(&world, server.port);
         let output = site.run(&["sign", &code.to_string().to_uppercase(), "--yes"]);
         assert_exit(&output, 0, kind.as_str());
-        for line in draft.parse().unwrap().describe() {
+        for line in draft.parse().unwrap().description_lines() {
             assert!(output_text(&output).contains(&line), "{line:?} in {}", output_text(&output));
         }
         server.finish();
@@ -180,7 +180,7 @@ fn what_is_signed_is_what_was_shown() {
         let server = ScriptedController::new(world.clone(), look());
         let output = Workstation::alice(&world, server.port).run(&["sign", code.as_str()]);
         assert_exit(&output, 64, "--yes");
-        for line in draft.parse().unwrap().describe() {
+        for line in draft.parse().unwrap().description_lines() {
             assert!(output_text(&output).contains(&line), "{line:?} in {}", output_text(&output));
         }
         server.finish();
@@ -192,7 +192,7 @@ fn what_is_signed_is_what_was_shown() {
 fn only_typing_yes_confirms() {
     let world = world();
     let draft = world.draft(OrderKind::RemoveIdentity, |_| ());
-    let code = draft.parse().unwrap().code();
+    let code = draft.parse().unwrap().verification_code();
     let look = || respond_with(format!("GET /api/host/orders/{code}"), &unsigned_view(draft.clone()));
     for (answer, signs) in [("yes", true), ("y", false), ("YES", false), ("", false), ("yes please", false)] {
         let script = if signs {
@@ -214,7 +214,7 @@ fn only_typing_yes_confirms() {
 fn second_owner_signs_and_nobody_signs_twice() {
     let world = world();
     let draft = world.draft(OrderKind::RemoveIdentity, |head| head.owner = world.bob.id.clone());
-    let code = draft.parse().unwrap().code();
+    let code = draft.parse().unwrap().verification_code();
     let with = |signature| DraftView { draft: draft.clone(), signatures: vec![signature] };
     let line = format!("GET /api/host/orders/{code}");
     let bob = {
@@ -247,7 +247,7 @@ fn additional_key_signs_as_its_roster_owner() {
     });
     let world = Arc::new(world);
     let draft = world.draft(OrderKind::RemoveIdentity, |_| ());
-    let code = draft.parse().unwrap().code();
+    let code = draft.parse().unwrap().verification_code();
     let line = format!("GET /api/host/orders/{code}");
     let server = ScriptedController::new(
         world.clone(),
@@ -299,7 +299,7 @@ fn approval_also_signs_the_admission() {
     let given = submitted_order(&requests);
     let (body, named, _) = assert_accepted(&world, &given, OrderKind::Admit);
     let draft = Draft { head_json: given.head_json, body: given.body };
-    for words in draft.parse().unwrap().describe() {
+    for words in draft.parse().unwrap().description_lines() {
         assert!(output_text(&output).contains(&words), "{words}: {}", output_text(&output));
     }
     // The issuer is shown by their name in the roster.
@@ -463,7 +463,7 @@ fn node_decisions_are_signed_orders() {
         let given = submitted_order(&server.finish());
         let (body, named, _) = assert_accepted(&world, &given, kind);
         let draft = Draft { head_json: given.head_json, body: given.body };
-        for words in draft.parse().unwrap().describe() {
+        for words in draft.parse().unwrap().description_lines() {
             assert!(output_text(&output).contains(&words), "{words}: {}", output_text(&output));
         }
         assert_eq!(named, std::slice::from_ref(&world.node.node_id), "{args:?}");

@@ -59,8 +59,8 @@ fn unauthorized_signer_is_refused_before_order_is_shown() {
         let gone = serve_changed_roster(&world, |roster| drop(roster.owners.remove(0)));
         refused(gone, vec![], &args, "not_in_roster", "luciactl login");
         let forbids =
-            serve_changed_roster(&world, |roster| roster.policy = roster.policy.clone().with(kind, Rule::Forbid));
-        let its = forbidden.parse().unwrap().code();
+            serve_changed_roster(&world, |roster| roster.policy = roster.policy.clone().with_rule(kind, Rule::Forbid));
+        let its = forbidden.parse().unwrap().verification_code();
         let (args, more) = match args[0] {
             "sign" => (
                 vec!["sign", its.as_str()],
@@ -88,7 +88,7 @@ fn expired_order_is_not_shown() {
         head.issued_at = from;
         head.terms = lucia_proto::orders::Terms::Once { not_after: until, nonce };
     });
-    let code = late.parse().unwrap().code();
+    let code = late.parse().unwrap().verification_code();
     let server = ScriptedController::new(
         world.clone(),
         vec![serve_roster(&world), respond_with(format!("GET /api/host/orders/{code}"), &unsigned_view(late))],
@@ -103,7 +103,7 @@ fn expired_order_is_not_shown() {
 fn failure_after_showing_an_order_reports_signing_outcome() {
     let world = world();
     let draft = world.draft(OrderKind::RemoveIdentity, |_| ());
-    let (code, name) = (draft.parse().unwrap().code(), world.node.hostname.as_str());
+    let (code, name) = (draft.parse().unwrap().verification_code(), world.node.hostname.as_str());
     let look = || respond_with(format!("GET /api/host/orders/{code}"), &unsigned_view(draft.clone()));
     let refuse = |line: &str, status, code: &str| {
         let refusal = refusal(code);

@@ -12,7 +12,7 @@ use crate::workstation::{Workstation, assert_exit, output_text, world};
 const LIST: &str = "GET /api/host/orders";
 
 fn fetch(draft: &Draft) -> Step {
-    respond_with(format!("{LIST}/{}", draft.parse().unwrap().code()), &unsigned_view(draft.clone()))
+    respond_with(format!("{LIST}/{}", draft.parse().unwrap().verification_code()), &unsigned_view(draft.clone()))
 }
 
 // spec: LC-701
@@ -20,7 +20,7 @@ fn fetch(draft: &Draft) -> Step {
 fn a_prefix_signs_only_an_order_that_was_read() {
     let world = world();
     let draft = world.draft(OrderKind::SshKey, |_| ());
-    let code = draft.parse().unwrap().code();
+    let code = draft.parse().unwrap().verification_code();
     let (prefix, list) =
         (code.as_str().get(..4).unwrap(), drafts_view(&world, &[(&draft, DraftState::Drafted, vec![])]));
     let server = ScriptedController::new(
@@ -56,7 +56,7 @@ fn sign_without_a_code_asks_about_each_waiting_order() {
     let (succeeded, text) = site.on_terminal(&["sign"], &["", "yes"]);
     assert!(succeeded, "{text}");
     let signature = server.finish().pop().unwrap();
-    assert!(signature.line.contains(new.parse().unwrap().code().as_str()), "{signature:?}");
+    assert!(signature.line.contains(new.parse().unwrap().verification_code().as_str()), "{signature:?}");
 }
 
 // spec: LC-702

@@ -167,7 +167,10 @@ fn waves_are_confirmed_once_and_offline_nodes_go_last() {
     for ((draft, call), node) in
         parse_json::<RolloutDrafts>(&calls[3].body).drafts.into_iter().zip(&calls[4..]).zip([&world.node, &world.other])
     {
-        assert!(text.split_once("Type yes").unwrap().0.contains(order_id(&draft).code().as_str()), "{text}");
+        assert!(
+            text.split_once("Type yes").unwrap().0.contains(order_id(&draft).verification_code().as_str()),
+            "{text}"
+        );
         assert_eq!(draft.parse().unwrap().head().nodes, std::slice::from_ref(&node.node_id));
         assert_eq!(draft.body, r#"{"scope":"security","heldToo":false}"#);
         let order =
@@ -183,7 +186,7 @@ fn waves_are_confirmed_once_and_offline_nodes_go_last() {
 fn controller_cannot_slip_an_order_into_a_rollout() {
     let world = world();
     let (site, first) = (Workstation::alice(&world, 1), install_draft(&world, &world.node, false));
-    let (second, code) = (install_draft(&world, &world.other, false), order_id(&first).code());
+    let (second, code) = (install_draft(&world, &world.other, false), order_id(&first).verification_code());
     for (other, flags, signatures) in [
         (second.clone(), "", 2),
         (second, "--yes", 1),
@@ -228,7 +231,7 @@ fn result_follows_all_waves_and_says_why_they_stopped() {
             "upgraded":{{"count":1,"first":[{{"name":"openssl","from":"1","to":"2"}}]}},"added":{{"count":0,"first":[]}},
             "configFiles":{{"count":1,"first":["/etc/a.dpkg-dist"]}},"restartRequired":true}}}}}}"#
         );
-        answer(format!("GET /api/host/orders/{}/results/{id}", order.code()), text)
+        answer(format!("GET /api/host/orders/{}/results/{id}", order.verification_code()), text)
     };
     let (first, paused) = (
         wave_json(&world, orders[0], 1, "started", &exited_stage(0, true)),
@@ -248,7 +251,7 @@ fn result_follows_all_waves_and_says_why_they_stopped() {
             result(orders[1], &world.other),
         ];
         serve(&world, &site, steps);
-        let run = site.run(&["result", orders[0].code().as_str(), "--wait"]);
+        let run = site.run(&["result", orders[0].verification_code().as_str(), "--wait"]);
         assert_exit(&run, 1, "It is waiting.");
         text += &format!("--- {state}\n{}", output_text(&run));
     }
@@ -261,7 +264,7 @@ fn result_follows_all_waves_and_says_why_they_stopped() {
             rollout_json(&[&first, &paused.replace(r#"state":"waiting"#, r#"state":"stopped"#)]),
         )],
     );
-    assert_exit(&site.run(&["updates", "cancel", orders[0].code().as_str()]), 0, "1 wave ");
+    assert_exit(&site.run(&["updates", "cancel", orders[0].verification_code().as_str()]), 0, "1 wave ");
 }
 
 // spec: WV-50
@@ -282,7 +285,7 @@ fn stopped_rollout_prints_retry_command_for_remaining_nodes() {
             respond_with("GET /api/host/orders/*", &DraftView { draft, signatures: Vec::new() }),
         ];
         let server = serve(&world, &site, steps);
-        let run = site.run(&["result", order_id(&ordered).code().as_str()]);
+        let run = site.run(&["result", order_id(&ordered).verification_code().as_str()]);
         assert_exit(&run, 1, "It is stopped.");
         server.finish();
         output_text(&run).split_once(": luciactl ").map(|(_, command)| command.to_owned())

@@ -46,14 +46,14 @@ fn open_request_refuses_any_differing_field() {
         ("csrPem", |desired, _| desired.csr_pem.push('\n')),
     ];
     let existing = enrollment_request(&certificate_request(), later);
-    assert_eq!(decide(Some(&existing), &certificate_request(), now), QueueDecision::Wait);
-    assert_eq!(decide(Some(&existing), &certificate_request(), later), QueueDecision::Submit);
-    assert_eq!(decide(None, &certificate_request(), now), QueueDecision::Submit);
+    assert_eq!(decide_queue_action(Some(&existing), &certificate_request(), now), QueueDecision::Wait);
+    assert_eq!(decide_queue_action(Some(&existing), &certificate_request(), later), QueueDecision::Submit);
+    assert_eq!(decide_queue_action(None, &certificate_request(), now), QueueDecision::Submit);
     for (field, change) in changes {
         let mut desired = certificate_request();
         change(&mut desired, &other);
-        assert_eq!(decide(Some(&existing), &desired, now), QueueDecision::Refuse(field));
-        assert_eq!(decide(Some(&existing), &desired, later), QueueDecision::Submit);
+        assert_eq!(decide_queue_action(Some(&existing), &desired, now), QueueDecision::Refuse(field));
+        assert_eq!(decide_queue_action(Some(&existing), &desired, later), QueueDecision::Submit);
     }
     assert!(REQUEST_LIFETIME <= REQUEST_LIFETIME_MAX);
 }
@@ -66,7 +66,7 @@ fn symlinked_or_world_writable_answer_is_rejected() {
     let world = World::new();
     let queue = queue_of(&world);
     let path = world.file("nodes/enrollment-responses/endpoint.json");
-    let csr = lucia_proto::pki::csr::build_endpoint(&world.config.names, &lucia_proto::test_support::key(9));
+    let csr = lucia_proto::pki::csr::build_endpoint_pem(&world.config.names, &lucia_proto::test_support::key(9));
     queue.request_endpoint_certificate(&csr).unwrap();
     let request = std::fs::read(world.file("nodes/enrollment-requests/endpoint.json")).unwrap();
     let answer = EndpointAnswer {
@@ -80,20 +80,20 @@ fn symlinked_or_world_writable_answer_is_rejected() {
     std::fs::write(&path, answer.to_bytes().unwrap()).unwrap();
     for (mode, code) in [(0o640, Code::NodeEnrollmentFailed), (0o666, Code::NodeWorkerUnavailable)] {
         std::fs::set_permissions(&path, std::fs::Permissions::from_mode(mode)).unwrap();
-        assert_eq!(queue.endpoint_answer(world.now()).unwrap_err().code, code, "{mode:o}");
+        assert_eq!(queue.poll_endpoint_certificate(world.now()).unwrap_err().code, code, "{mode:o}");
     }
     std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o640)).unwrap();
     let elsewhere = world.file("nodes/elsewhere.json");
     std::fs::rename(&path, &elsewhere).unwrap();
     for link in [elsewhere.as_path(), Path::new("/etc/passwd")] {
         std::os::unix::fs::symlink(link, &path).unwrap();
-        assert_eq!(queue.endpoint_answer(world.now()).unwrap_err().code, Code::NodeWorkerUnavailable);
+        assert_eq!(queue.poll_endpoint_certificate(world.now()).unwrap_err().code, Code::NodeWorkerUnavailable);
         std::fs::remove_file(&path).unwrap();
     }
-    assert_eq!(queue.endpoint_answer(world.now()).unwrap(), None);
+    assert_eq!(queue.poll_endpoint_certificate(world.now()).unwrap(), None);
     std::fs::remove_file(world.file("nodes/enrollment-responses/enrollment-worker.json")).unwrap();
     std::fs::remove_dir(world.file("nodes/enrollment-responses")).unwrap();
-    let refusal = queue.endpoint_answer(world.now()).unwrap_err();
+    let refusal = queue.poll_endpoint_certificate(world.now()).unwrap_err();
     assert_eq!(refusal.code, Code::NodeWorkerUnavailable);
     assert!(refusal.log.contains("enrollment-responses"), "{refusal}");
 }

@@ -4,40 +4,40 @@ use lucia_people::audit::AuditView;
 use lucia_people::calls::on;
 use tokio::sync::watch;
 
-use super::request::{CheckedCall, Reply, long_poll};
-use crate::http::state::{AppState, blocking, stopped};
+use super::request::{CheckedCall, Reply, long_poll_reply};
+use crate::http::state::{AppState, run_blocking, wait_for_stop};
 use crate::refusal::Refusal;
 
 /// Returns the events after `after`. With `wait`, blocks until there is one or the wait times out.
-pub(super) fn events(state: &AppState, request: &CheckedCall<'_>) -> Result<Reply, Refusal> {
+pub(super) fn long_poll_events(state: &AppState, request: &CheckedCall<'_>) -> Result<Reply, Refusal> {
     let params = request.query_params()?;
-    let (after, limit, wait) = (params.after()?.unwrap_or(0), params.limit, params.wait);
-    let state = state.without_body();
-    Ok(long_poll::<on::Events>(async move {
+    let (after, limit, wait) = (params.parse_after_cursor()?.unwrap_or(0), params.limit, params.wait);
+    let state = state.clone_without_body_reservation();
+    Ok(long_poll_reply::<on::Events>(async move {
         if !wait.is_zero() {
             let mut changed = state.shared.parts.journal.subscribe_events();
             let mut stop = state.shared.stop.clone();
             // However the wait ends, return what there is. An empty answer means "nothing yet".
             tokio::select! {
                 () = wait_for_event_after(&mut changed, after) => {}
-                () = stopped(&mut stop) => {}
+                () = wait_for_stop(&mut stop) => {}
                 () = tokio::time::sleep(wait) => {}
             }
         }
-        blocking(&state, move |parts| Ok(parts.journal.events(after, limit))).await
+        run_blocking(&state, move |parts| Ok(parts.journal.events_after(after, limit))).await
     }))
 }
 
 /// Waits for an event after `after`. Never returns if no further event can come.
-async fn wait_for_event_after(changed: &mut watch::Receiver<u64>, after: u64) {
-    if changed.wait_for(|newest| *newest > after).await.is_err() {
+async fn wait_for_event_after(newest_sequence: &mut watch::Receiver<u64>, after: u64) {
+    if newest_sequence.wait_for(|newest| *newest > after).await.is_err() {
         std::future::pending().await
     }
 }
 
 /// Returns the audit entries after `after`.
-pub(super) async fn entries(state: &AppState, request: &CheckedCall<'_>) -> Result<AuditView, Refusal> {
+pub(super) async fn list_entries(state: &AppState, request: &CheckedCall<'_>) -> Result<AuditView, Refusal> {
     let params = request.query_params()?;
-    let (after, limit) = (params.after()?.unwrap_or(0), params.limit);
-    blocking(state, move |parts| parts.audit.entries(after, limit)).await
+    let (after, limit) = (params.parse_after_cursor()?.unwrap_or(0), params.limit);
+    run_blocking(state, move |parts| parts.audit.entries_after(after, limit)).await
 }

@@ -9,17 +9,20 @@ use lucia_proto::node::heartbeat::HeartbeatReply;
 
 use super::request::{CheckedCall, json_ok};
 use crate::http::answer::HttpAnswer;
-use crate::http::state::{AppState, blocking};
+use crate::http::state::{AppState, run_blocking};
 use crate::parts::{CertificateStatus, Parts};
 use crate::refusal::Refusal;
 
-pub(super) fn boot_challenge(state: &AppState, request: &CheckedCall<'_>) -> Result<Challenge, Refusal> {
-    state.shared.parts.enrollment.boot_challenge(request.source_address()?)
+pub(super) fn issue_boot_challenge(state: &AppState, request: &CheckedCall<'_>) -> Result<Challenge, Refusal> {
+    state.shared.parts.enrollment.issue_discovery_challenge(request.source_address()?)
 }
 
-pub(super) async fn discover(state: &AppState, request: &CheckedCall<'_>) -> Result<HttpAnswer, Refusal> {
+pub(super) async fn register_discovered_machine(
+    state: &AppState,
+    request: &CheckedCall<'_>,
+) -> Result<HttpAnswer, Refusal> {
     let (call, from) = (request.json_body::<on::Discover>()?, request.source_address()?);
-    let discovered = blocking(state, move |parts| parts.enrollment.discover(call, from)).await?;
+    let discovered = run_blocking(state, move |parts| parts.enrollment.handle_discovery(call, from)).await?;
     // The path has no id, but the machine's next call does.
     let next = state.shared.parts.challenges.issue(&Scope::Node(discovered.node_id.clone()), from);
     let mut answer = json_ok::<on::Discover>(Ok(discovered))?;
@@ -27,51 +30,57 @@ pub(super) async fn discover(state: &AppState, request: &CheckedCall<'_>) -> Res
     Ok(answer)
 }
 
-pub(super) async fn machine_state(state: &AppState, request: &CheckedCall<'_>) -> Result<MachineState, Refusal> {
-    let (id, proof, from) = (request.id()?.clone(), request.proof()?, request.source_address()?);
-    blocking(state, move |parts| parts.enrollment.machine_state(&id, &proof, from)).await
+pub(super) async fn get_machine_state(state: &AppState, request: &CheckedCall<'_>) -> Result<MachineState, Refusal> {
+    let (id, proof, from) = (request.path_node_id()?.clone(), request.header_proof()?, request.source_address()?);
+    run_blocking(state, move |parts| parts.enrollment.machine_state(&id, &proof, from)).await
 }
 
-pub(super) async fn installation(state: &AppState, request: &CheckedCall<'_>) -> Result<Installation, Refusal> {
-    let (id, proof, from) = (request.id()?.clone(), request.proof()?, request.source_address()?);
-    blocking(state, move |parts| parts.enrollment.installation(&id, &proof, from)).await
+pub(super) async fn get_installation(state: &AppState, request: &CheckedCall<'_>) -> Result<Installation, Refusal> {
+    let (id, proof, from) = (request.path_node_id()?.clone(), request.header_proof()?, request.source_address()?);
+    run_blocking(state, move |parts| parts.enrollment.approved_installation(&id, &proof, from)).await
 }
 
-pub(super) async fn grant(state: &AppState, request: &CheckedCall<'_>) -> Result<Grant, Refusal> {
-    let (id, call, from) = (request.id()?.clone(), request.json_body::<on::Grant>()?, request.source_address()?);
-    blocking(state, move |parts| parts.enrollment.issue_grant(&id, &call, from)).await
+pub(super) async fn issue_install_grant(state: &AppState, request: &CheckedCall<'_>) -> Result<Grant, Refusal> {
+    let (id, call, from) =
+        (request.path_node_id()?.clone(), request.json_body::<on::Grant>()?, request.source_address()?);
+    run_blocking(state, move |parts| parts.enrollment.issue_install_grant(&id, &call, from)).await
 }
 
-pub(super) async fn progress(state: &AppState, request: &CheckedCall<'_>) -> Result<Accepted, Refusal> {
-    let (id, call, from) = (request.id()?.clone(), request.json_body::<on::Progress>()?, request.source_address()?);
-    blocking(state, move |parts| parts.enrollment.report_progress(&id, &call, from)).await
+pub(super) async fn record_install_progress(state: &AppState, request: &CheckedCall<'_>) -> Result<Accepted, Refusal> {
+    let (id, call, from) =
+        (request.path_node_id()?.clone(), request.json_body::<on::Progress>()?, request.source_address()?);
+    run_blocking(state, move |parts| parts.enrollment.record_install_progress(&id, &call, from)).await
 }
 
 pub(super) async fn enroll(state: &AppState, request: &CheckedCall<'_>) -> Result<HttpAnswer, Refusal> {
-    let (id, call, from) = (request.id()?.clone(), request.json_body::<on::Enroll>()?, request.source_address()?);
-    blocking(state, move |parts| enrollment_response(parts, &id, parts.enrollment.enroll(&id, &call, from)?)).await
+    let (id, call, from) =
+        (request.path_node_id()?.clone(), request.json_body::<on::Enroll>()?, request.source_address()?);
+    run_blocking(state, move |parts| {
+        pending_or_signed_response(parts, &id, parts.enrollment.request_first_certificate(&id, &call, from)?)
+    })
+    .await
 }
 
 /// Issues a challenge to a machine or node, whether or not its id is known.
-pub(super) fn challenge(state: &AppState, request: &CheckedCall<'_>) -> Result<Challenge, Refusal> {
-    let scope = Scope::Node(request.id()?.clone());
-    Ok(state.shared.parts.challenges.issue(&scope, request.source_address()?).challenge())
+pub(super) fn issue_challenge(state: &AppState, request: &CheckedCall<'_>) -> Result<Challenge, Refusal> {
+    let scope = Scope::Node(request.path_node_id()?.clone());
+    Ok(state.shared.parts.challenges.issue(&scope, request.source_address()?).into_challenge())
 }
 
 /// Handled inline because it never blocks, except for a node's first heartbeat, which writes the journal.
-pub(super) async fn heartbeat(state: &AppState, request: &CheckedCall<'_>) -> Result<HeartbeatReply, Refusal> {
+pub(super) async fn handle_heartbeat(state: &AppState, request: &CheckedCall<'_>) -> Result<HeartbeatReply, Refusal> {
     let parts = &state.shared.parts;
-    let (id, call, from) = (request.id()?, request.json_body::<on::Heartbeat>()?, request.source_address()?);
-    let reply = if parts.fleet.heartbeat_blocks_on_disk(id) {
+    let (id, call, from) = (request.path_node_id()?, request.json_body::<on::Heartbeat>()?, request.source_address()?);
+    let reply = if parts.fleet.next_heartbeat_writes_journal(id) {
         let id = id.clone();
-        blocking(state, move |parts| parts.heartbeat(&id, &call, from)).await?
+        run_blocking(state, move |parts| parts.handle_heartbeat(&id, &call, from)).await?
     } else {
-        parts.heartbeat(id, &call, from)?
+        parts.handle_heartbeat(id, &call, from)?
     };
     if reply.frozen && parts.fleet.has_pending_freezes() {
         // Persist it before replying.
-        blocking(state, |parts| {
-            parts.fleet.write_freezes();
+        run_blocking(state, |parts| {
+            parts.fleet.write_pending_freezes();
             Ok(())
         })
         .await?;
@@ -79,25 +88,34 @@ pub(super) async fn heartbeat(state: &AppState, request: &CheckedCall<'_>) -> Re
     Ok(reply)
 }
 
-pub(super) async fn renew(state: &AppState, request: &CheckedCall<'_>) -> Result<HttpAnswer, Refusal> {
-    let (id, call, from) = (request.id()?.clone(), request.json_body::<on::Renew>()?, request.source_address()?);
-    blocking(state, move |parts| enrollment_response(parts, &id, parts.enrollment.renew(&id, &call, from)?)).await
+pub(super) async fn renew_certificate(state: &AppState, request: &CheckedCall<'_>) -> Result<HttpAnswer, Refusal> {
+    let (id, call, from) =
+        (request.path_node_id()?.clone(), request.json_body::<on::Renew>()?, request.source_address()?);
+    run_blocking(state, move |parts| {
+        pending_or_signed_response(parts, &id, parts.enrollment.renew_certificate(&id, &call, from)?)
+    })
+    .await
 }
 
-pub(super) async fn leave(state: &AppState, request: &CheckedCall<'_>) -> Result<Accepted, Refusal> {
-    let (id, call, from) = (request.id()?.clone(), request.json_body::<on::Leave>()?, request.source_address()?);
-    blocking(state, move |parts| parts.fleet.leave(&id, &call, from)).await?;
+pub(super) async fn leave_fleet(state: &AppState, request: &CheckedCall<'_>) -> Result<Accepted, Refusal> {
+    let (id, call, from) =
+        (request.path_node_id()?.clone(), request.json_body::<on::Leave>()?, request.source_address()?);
+    run_blocking(state, move |parts| parts.fleet.handle_leave(&id, &call, from)).await?;
     Ok(Accepted { accepted: true })
 }
 
 /// Returns 202 until the worker has answered, then its signed answer.
-fn enrollment_response(parts: &Parts, id: &NodeId, state: CertificateStatus) -> Result<HttpAnswer, Refusal> {
-    match state {
+fn pending_or_signed_response(
+    parts: &Parts,
+    id: &NodeId,
+    certificate_status: CertificateStatus,
+) -> Result<HttpAnswer, Refusal> {
+    match certificate_status {
         CertificateStatus::Pending => {
             // A header, because agents reject unknown members in the body.
-            let awaited = if parts.enrollment.awaits_person(id) { "person" } else { "worker" };
+            let awaited = if parts.enrollment.request_awaits_manual_approval(id) { "person" } else { "worker" };
             let answer = HttpAnswer::json(StatusCode::ACCEPTED, &Pending { state: PendingState::Pending });
-            Ok(answer.header(HeaderName::from_static("lucia-waiting-for"), HeaderValue::from_static(awaited)))
+            Ok(answer.with_header(HeaderName::from_static("lucia-waiting-for"), HeaderValue::from_static(awaited)))
         }
         CertificateStatus::Ready(answer) => json_ok::<on::Enroll>(Ok(answer)),
     }

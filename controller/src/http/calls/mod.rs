@@ -36,13 +36,13 @@ pub(super) use self::request::{Caller, CheckedCall, Later, Reply};
 pub(super) async fn dispatch(state: &AppState, request: CheckedCall<'_>) -> Result<Reply, Refusal> {
     let CheckedCall { target, headers, .. } = request;
     let buffered = match target.row {
-        Route::Node(Endpoint::Requests) => return jobs::poll_requests(state, &request).await,
+        Route::Node(Endpoint::Requests) => return jobs::long_poll_node_requests(state, &request).await,
         Route::Node(call) => dispatch_node_call(state, call, &request).await?,
-        Route::People(PeopleCall::Events) => return audit::events(state, &request),
+        Route::People(PeopleCall::Events) => return audit::long_poll_events(state, &request),
         Route::People(PeopleCall::Stream) => {
-            return live::open_stream(state, request.actor()?, headers).map(Reply::Now);
+            return live::open_event_stream(state, request.requester()?, headers).map(Reply::Now);
         }
-        Route::People(PeopleCall::Progress) => return jobs::progress(state, &request),
+        Route::People(PeopleCall::Progress) => return jobs::long_poll_progress(state, &request),
         Route::People(PeopleCall::Ask) => return jobs::query_node(state, &request).await,
         Route::People(call) => dispatch_people_call(state, call, &request).await?,
         Route::Page(page) => page::serve_page(state, page, target, headers).await?,
@@ -57,20 +57,20 @@ async fn dispatch_node_call(
 ) -> Result<HttpAnswer, Refusal> {
     use lucia_proto::calls::on;
     match call {
-        Endpoint::BootChallenge => json_ok::<on::BootChallenge>(machines::boot_challenge(state, request)),
-        Endpoint::Discover => machines::discover(state, request).await,
+        Endpoint::BootChallenge => json_ok::<on::BootChallenge>(machines::issue_boot_challenge(state, request)),
+        Endpoint::Discover => machines::register_discovered_machine(state, request).await,
         Endpoint::MachineChallenge | Endpoint::NodeChallenge => {
-            json_ok::<on::NodeChallenge>(machines::challenge(state, request))
+            json_ok::<on::NodeChallenge>(machines::issue_challenge(state, request))
         }
-        Endpoint::MachineState => json_ok::<on::MachineState>(machines::machine_state(state, request).await),
-        Endpoint::Installation => json_ok::<on::Installation>(machines::installation(state, request).await),
-        Endpoint::Grant => json_ok::<on::Grant>(machines::grant(state, request).await),
-        Endpoint::Progress => json_ok::<on::Progress>(machines::progress(state, request).await),
+        Endpoint::MachineState => json_ok::<on::MachineState>(machines::get_machine_state(state, request).await),
+        Endpoint::Installation => json_ok::<on::Installation>(machines::get_installation(state, request).await),
+        Endpoint::Grant => json_ok::<on::Grant>(machines::issue_install_grant(state, request).await),
+        Endpoint::Progress => json_ok::<on::Progress>(machines::record_install_progress(state, request).await),
         Endpoint::Enroll => machines::enroll(state, request).await,
-        Endpoint::Heartbeat => json_ok::<on::Heartbeat>(machines::heartbeat(state, request).await),
-        Endpoint::Renew => machines::renew(state, request).await,
-        Endpoint::Leave => json_ok::<on::Leave>(machines::leave(state, request).await),
-        Endpoint::Results => json_ok::<on::Results>(jobs::report_results(state, request).await),
+        Endpoint::Heartbeat => json_ok::<on::Heartbeat>(machines::handle_heartbeat(state, request).await),
+        Endpoint::Renew => machines::renew_certificate(state, request).await,
+        Endpoint::Leave => json_ok::<on::Leave>(machines::leave_fleet(state, request).await),
+        Endpoint::Results => json_ok::<on::Results>(jobs::accept_node_results(state, request).await),
         // This is a held call, so `answer` starts it.
         Endpoint::Requests => Err(not_found_and_close()),
     }
@@ -83,60 +83,66 @@ async fn dispatch_people_call(
 ) -> Result<HttpAnswer, Refusal> {
     match call {
         PeopleCall::Description => Ok(openapi_response()),
-        PeopleCall::Onboarding => json_ok::<on::Onboarding>(fleet::onboarding(state).await),
-        PeopleCall::OpenWindow => json_ok::<on::OpenWindow>(fleet::open_window(state, request).await),
-        PeopleCall::CloseWindow => json_ok::<on::CloseWindow>(fleet::close_window(state, request).await),
-        PeopleCall::Approve => json_ok::<on::Approve>(fleet::approve(state, request).await),
-        PeopleCall::Reject => json_ok::<on::Reject>(fleet::change_enrollment(state, request, Enrollment::reject).await),
+        PeopleCall::Onboarding => json_ok::<on::Onboarding>(fleet::get_onboarding(state).await),
+        PeopleCall::OpenWindow => json_ok::<on::OpenWindow>(fleet::open_enrollment_window(state, request).await),
+        PeopleCall::CloseWindow => json_ok::<on::CloseWindow>(fleet::close_enrollment_window(state, request).await),
+        PeopleCall::Approve => json_ok::<on::Approve>(fleet::approve_machine(state, request).await),
+        PeopleCall::Reject => {
+            json_ok::<on::Reject>(fleet::change_enrollment(state, request, Enrollment::reject_machine).await)
+        }
         PeopleCall::Dismiss => {
-            json_ok::<on::Dismiss>(fleet::change_enrollment(state, request, Enrollment::dismiss).await)
+            json_ok::<on::Dismiss>(fleet::change_enrollment(state, request, Enrollment::dismiss_machine).await)
         }
         PeopleCall::Restore => {
-            json_ok::<on::Restore>(fleet::change_enrollment(state, request, Enrollment::restore).await)
+            json_ok::<on::Restore>(fleet::change_enrollment(state, request, Enrollment::undo_rejection).await)
         }
-        PeopleCall::Remove => json_ok::<on::Remove>(fleet::change_enrollment(state, request, Enrollment::remove).await),
-        PeopleCall::SplitClone => {
-            json_ok::<on::SplitClone>(fleet::change_enrollment(state, request, Enrollment::split_clone).await)
+        PeopleCall::Remove => {
+            json_ok::<on::Remove>(fleet::change_enrollment(state, request, Enrollment::remove_node_or_machine).await)
         }
-        PeopleCall::KeepClone => json_ok::<on::KeepClone>(fleet::keep_clone(state, request).await),
-        PeopleCall::Rename => json_ok::<on::Rename>(fleet::rename(state, request).await),
-        PeopleCall::Status => json_ok::<on::Status>(fleet::status(state).await),
-        PeopleCall::Nodes => json_ok::<on::Nodes>(fleet::nodes(state, request).await),
-        PeopleCall::Agents => json_ok::<on::Agents>(fleet::agents(state, request).await),
-        PeopleCall::Node => json_ok::<on::Node>(fleet::node(state, request).await),
-        PeopleCall::Audit => json_ok::<on::Audit>(audit::entries(state, request).await),
-        PeopleCall::Challenge => json_ok::<on::Challenge>(owners::challenge(state, request)),
-        PeopleCall::Apply => json_ok::<on::Apply>(owners::apply(state, request).await),
-        PeopleCall::Me => json_ok::<on::Me>(owners::me(state, request)),
-        PeopleCall::Roster => json_ok::<on::Roster>(owners::roster(state).await),
-        PeopleCall::Names => json_ok::<on::Names>(owners::names(state).await),
-        PeopleCall::Drafts => json_ok::<on::Drafts>(orders::drafts(state, request).await),
-        PeopleCall::InForce => json_ok::<on::InForce>(orders::in_force(state).await),
+        PeopleCall::SplitClone => json_ok::<on::SplitClone>(
+            fleet::change_enrollment(state, request, Enrollment::remove_frozen_identity).await,
+        ),
+        PeopleCall::KeepClone => json_ok::<on::KeepClone>(fleet::keep_one_clone_instance(state, request).await),
+        PeopleCall::Rename => json_ok::<on::Rename>(fleet::rename_node(state, request).await),
+        PeopleCall::Status => json_ok::<on::Status>(fleet::get_controller_status(state).await),
+        PeopleCall::Nodes => json_ok::<on::Nodes>(fleet::list_nodes(state, request).await),
+        PeopleCall::Agents => json_ok::<on::Agents>(fleet::list_agents(state, request).await),
+        PeopleCall::Node => json_ok::<on::Node>(fleet::get_node(state, request).await),
+        PeopleCall::Audit => json_ok::<on::Audit>(audit::list_entries(state, request).await),
+        PeopleCall::Challenge => json_ok::<on::Challenge>(owners::issue_challenge(state, request)),
+        PeopleCall::Apply => json_ok::<on::Apply>(owners::submit_roster_application(state, request).await),
+        PeopleCall::Me => json_ok::<on::Me>(owners::get_caller_identity(state, request)),
+        PeopleCall::Roster => json_ok::<on::Roster>(owners::get_roster(state).await),
+        PeopleCall::Names => json_ok::<on::Names>(owners::get_signed_node_names(state).await),
+        PeopleCall::Drafts => json_ok::<on::Drafts>(orders::list_drafts(state, request).await),
+        PeopleCall::InForce => json_ok::<on::InForce>(orders::list_orders_in_force(state).await),
         PeopleCall::AddDraft => json_ok::<on::AddDraft>(orders::add_draft(state, request).await),
-        PeopleCall::MakeDraft => json_ok::<on::MakeDraft>(orders::make_draft(state, request).await),
-        PeopleCall::Draft => json_ok::<on::Draft>(orders::draft(state, request).await),
-        PeopleCall::Sign => json_ok::<on::Sign>(orders::sign(state, request).await),
+        PeopleCall::MakeDraft => json_ok::<on::MakeDraft>(orders::create_draft_from_form(state, request).await),
+        PeopleCall::Draft => json_ok::<on::Draft>(orders::get_draft(state, request).await),
+        PeopleCall::Sign => json_ok::<on::Sign>(orders::add_signature(state, request).await),
         PeopleCall::DropDraft => json_ok::<on::DropDraft>(orders::drop_draft(state, request).await),
         PeopleCall::SignIn => sign_in::sign_in(state, request).await,
-        PeopleCall::StartReadOnly => json_ok::<on::StartReadOnly>(sign_in::start_read_only(state, request).await),
-        PeopleCall::Sessions => json_ok::<on::Sessions>(sign_in::sessions(state, request).await),
+        PeopleCall::StartReadOnly => {
+            json_ok::<on::StartReadOnly>(sign_in::start_read_only_session(state, request).await)
+        }
+        PeopleCall::Sessions => json_ok::<on::Sessions>(sign_in::list_sessions(state, request).await),
         PeopleCall::EndSessions | PeopleCall::EndSession => sign_in::end_sessions(state, request).await,
-        PeopleCall::AskPasskey => json_ok::<on::AskPasskey>(sign_in::request_passkey(state, request).await),
-        PeopleCall::Passkeys => json_ok::<on::Passkeys>(sign_in::passkeys(state, request).await),
+        PeopleCall::AskPasskey => json_ok::<on::AskPasskey>(sign_in::request_passkey_approval(state, request).await),
+        PeopleCall::Passkeys => json_ok::<on::Passkeys>(sign_in::list_passkeys(state, request).await),
         PeopleCall::ApprovePasskey => json_ok::<on::ApprovePasskey>(sign_in::approve_passkey(state, request).await),
         PeopleCall::RemovePasskey => json_ok::<on::RemovePasskey>(sign_in::remove_passkey(state, request).await),
         PeopleCall::Tokens => json_ok::<on::Tokens>(tokens::list(state, request).await),
         PeopleCall::MakeToken => json_ok::<on::MakeToken>(tokens::create(state, request).await),
         PeopleCall::RemoveToken => json_ok::<on::RemoveToken>(tokens::remove(state, request).await),
-        PeopleCall::JobResult => json_ok::<on::JobResult>(jobs::result(state, request).await),
-        PeopleCall::History => json_ok::<on::History>(fleet::history(state, request).await),
-        PeopleCall::Updates => json_ok::<on::Updates>(updates::list(state).await),
+        PeopleCall::JobResult => json_ok::<on::JobResult>(jobs::get_node_result(state, request).await),
+        PeopleCall::History => json_ok::<on::History>(fleet::get_node_history(state, request).await),
+        PeopleCall::Updates => json_ok::<on::Updates>(updates::list_node_updates(state).await),
         PeopleCall::AddRollout => json_ok::<on::AddRollout>(updates::add_rollout(state, request).await),
-        PeopleCall::MakeRollout => json_ok::<on::MakeRollout>(updates::make_rollout(state, request).await),
-        PeopleCall::Rollout => json_ok::<on::Rollout>(updates::rollout(state, request).await),
+        PeopleCall::MakeRollout => json_ok::<on::MakeRollout>(updates::create_rollout_from_form(state, request).await),
+        PeopleCall::Rollout => json_ok::<on::Rollout>(updates::get_rollout(state, request).await),
         PeopleCall::CancelRollout => json_ok::<on::CancelRollout>(updates::cancel_rollout(state, request).await),
-        PeopleCall::Labels => json_ok::<on::Labels>(fleet::labels(state).await),
-        PeopleCall::SetLabels => json_ok::<on::SetLabels>(fleet::set_labels(state, request).await),
+        PeopleCall::Labels => json_ok::<on::Labels>(fleet::list_labels(state).await),
+        PeopleCall::SetLabels => json_ok::<on::SetLabels>(fleet::set_node_labels(state, request).await),
         PeopleCall::Scripts => json_ok::<on::Scripts>(scripts::list(state).await),
         PeopleCall::Script => json_ok::<on::Script>(scripts::get(state, request).await),
         PeopleCall::SaveScript => json_ok::<on::SaveScript>(scripts::save(state, request).await),

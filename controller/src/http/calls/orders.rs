@@ -10,38 +10,38 @@ use lucia_proto::owners::owner::Role;
 use lucia_proto::pki::key::VerificationCode;
 
 use super::request::{Caller, CheckedCall};
-use crate::http::state::{AppState, blocking};
+use crate::http::state::{AppState, run_blocking};
 use crate::parts::Requester;
 use crate::refusal::Refusal;
 
 /// Lists the newest drafts, or those older than the one whose code is `after`.
-pub(super) async fn drafts(state: &AppState, request: &CheckedCall<'_>) -> Result<DraftsView, Refusal> {
-    let after: Option<VerificationCode> = request.query_params()?.after()?;
-    blocking(state, move |parts| parts.orders.drafts(after.as_ref())).await
+pub(super) async fn list_drafts(state: &AppState, request: &CheckedCall<'_>) -> Result<DraftsView, Refusal> {
+    let after: Option<VerificationCode> = request.query_params()?.parse_after_cursor()?;
+    run_blocking(state, move |parts| parts.orders.list_drafts(after.as_ref())).await
 }
 
-pub(super) async fn in_force(state: &AppState) -> Result<InForceView, Refusal> {
-    blocking(state, |parts| Ok(parts.orders.orders_in_force())).await
+pub(super) async fn list_orders_in_force(state: &AppState) -> Result<InForceView, Refusal> {
+    run_blocking(state, |parts| Ok(parts.orders.orders_in_force())).await
 }
 
 pub(super) async fn add_draft(state: &AppState, request: &CheckedCall<'_>) -> Result<DraftView, Refusal> {
-    let (draft, by) = (request.json_body::<on::AddDraft>()?, request.actor()?.clone());
-    blocking(state, move |parts| parts.orders.add_draft(draft, &by)).await
+    let (draft, by) = (request.json_body::<on::AddDraft>()?, request.requester()?.clone());
+    run_blocking(state, move |parts| parts.orders.add_draft(draft, &by)).await
 }
 
-pub(super) async fn make_draft(state: &AppState, request: &CheckedCall<'_>) -> Result<DraftView, Refusal> {
-    let (form, by) = (request.json_body::<on::MakeDraft>()?, request.actor()?.clone());
-    blocking(state, move |parts| parts.orders.draft_from_form(form, &by)).await
+pub(super) async fn create_draft_from_form(state: &AppState, request: &CheckedCall<'_>) -> Result<DraftView, Refusal> {
+    let (form, by) = (request.json_body::<on::MakeDraft>()?, request.requester()?.clone());
+    run_blocking(state, move |parts| parts.orders.add_draft_from_form(form, &by)).await
 }
 
-pub(super) async fn draft(state: &AppState, request: &CheckedCall<'_>) -> Result<DraftView, Refusal> {
-    let code = request.code()?.clone();
-    let view = blocking(state, move |parts| parts.orders.draft(&code)).await?;
+pub(super) async fn get_draft(state: &AppState, request: &CheckedCall<'_>) -> Result<DraftView, Refusal> {
+    let code = request.path_code()?.clone();
+    let view = run_blocking(state, move |parts| parts.orders.get_draft(&code)).await?;
     let is_owner = match request.caller {
         Caller::Person(Requester::Operator(_)) => true,
         Caller::Person(Requester::Owner { id, .. })
         | Caller::ReadOnly(Requester::Owner { id, .. }, ReadScope::WithLogs) => {
-            state.shared.parts.people.role_of(id) == Some(Role::Owner)
+            state.shared.parts.people.owner_role(id) == Some(Role::Owner)
         }
         Caller::ReadOnly(Requester::Operator(_), _)
         | Caller::ReadOnly(_, ReadScope::Fleet)
@@ -55,14 +55,15 @@ pub(super) async fn draft(state: &AppState, request: &CheckedCall<'_>) -> Result
 }
 
 /// The signature itself authenticates the signer.
-pub(super) async fn sign(state: &AppState, request: &CheckedCall<'_>) -> Result<DraftView, Refusal> {
-    let (code, signature, by) = (request.code()?.clone(), request.json_body::<on::Sign>()?, request.actor()?.clone());
-    blocking(state, move |parts| parts.orders.sign(&code, signature, &by)).await
+pub(super) async fn add_signature(state: &AppState, request: &CheckedCall<'_>) -> Result<DraftView, Refusal> {
+    let (code, signature, by) =
+        (request.path_code()?.clone(), request.json_body::<on::Sign>()?, request.requester()?.clone());
+    run_blocking(state, move |parts| parts.orders.add_signature_and_dispatch(&code, signature, &by)).await
 }
 
 /// Returns the remaining drafts.
 pub(super) async fn drop_draft(state: &AppState, request: &CheckedCall<'_>) -> Result<DraftsView, Refusal> {
-    let (code, by) = (request.code()?.clone(), request.actor()?.clone());
-    blocking(state, move |parts| parts.orders.drop_draft(&code, &by)).await?;
-    drafts(state, request).await
+    let (code, by) = (request.path_code()?.clone(), request.requester()?.clone());
+    run_blocking(state, move |parts| parts.orders.drop_draft(&code, &by)).await?;
+    list_drafts(state, request).await
 }

@@ -34,21 +34,21 @@ impl<'a> QueryParams<'a> {
         for pair in text.split('&').filter(|pair| !pair.is_empty()) {
             let found = pair.split_once('=').and_then(|(name, value)| {
                 let at = left.iter().position(|query| query.name() == name)?;
-                params.set(left.swap_remove(at), value)
+                params.try_set_param(left.swap_remove(at), value)
             });
-            found.ok_or_else(|| invalid_query(accepted))?;
+            found.ok_or_else(|| invalid_query_refusal(accepted))?;
         }
         Ok(params)
     }
 
-    fn set(&mut self, query: QueryParam, value: &'a str) -> Option<()> {
-        match query {
-            QueryParam::AfterNumber => self.after = Some(parse_number(value, 0, NUMBER_MAX).map(|_| value)?),
+    fn try_set_param(&mut self, param: QueryParam, value: &'a str) -> Option<()> {
+        match param {
+            QueryParam::AfterNumber => self.after = Some(parse_number_in_range(value, 0, NUMBER_MAX).map(|_| value)?),
             QueryParam::AfterName | QueryParam::AfterCode => self.after = Some(value),
             QueryParam::Limit(most, _) => {
-                self.limit = usize::try_from(parse_number(value, 1, u64::try_from(most).ok()?)?).ok()?
+                self.limit = usize::try_from(parse_number_in_range(value, 1, u64::try_from(most).ok()?)?).ok()?
             }
-            QueryParam::Wait(most) => self.wait = Duration::from_secs(parse_number(value, 0, most)?),
+            QueryParam::Wait(most) => self.wait = Duration::from_secs(parse_number_in_range(value, 0, most)?),
         }
         Some(())
     }
@@ -57,21 +57,21 @@ impl<'a> QueryParams<'a> {
     ///
     /// # Errors
     /// `invalid_onboarding_request` if it is malformed.
-    pub(super) fn after<T: FromStr>(&self) -> Result<Option<T>, Refusal> {
-        self.after.map(|value| value.parse().map_err(|_| invalid_query(self.accepted))).transpose()
+    pub(super) fn parse_after_cursor<T: FromStr>(&self) -> Result<Option<T>, Refusal> {
+        self.after.map(|value| value.parse().map_err(|_| invalid_query_refusal(self.accepted))).transpose()
     }
 }
 
 /// Accepts only digits: no sign, no space.
-fn parse_number(text: &str, least: u64, most: u64) -> Option<u64> {
+fn parse_number_in_range(text: &str, min: u64, max: u64) -> Option<u64> {
     let plain = !text.is_empty() && text.bytes().all(|b| b.is_ascii_digit());
-    plain.then(|| text.parse().ok()).flatten().filter(|number| (least..=most).contains(number))
+    plain.then(|| text.parse().ok()).flatten().filter(|number| (min..=max).contains(number))
 }
 
-fn invalid_query(accepted: &[QueryParam]) -> Refusal {
+fn invalid_query_refusal(accepted: &[QueryParam]) -> Refusal {
     let accepted: Vec<String> = accepted.iter().map(ToString::to_string).collect();
     let message = format!("the query may only contain {}, each at most once", accepted.join(", "));
-    Refusal::invalid(message)
+    Refusal::invalid_input(message)
 }
 
 #[cfg(test)]
@@ -102,7 +102,8 @@ mod tests {
             ("after=a&after=b", None),
             ("wait=1", None),
         ] {
-            let params = QueryParams::parse(accepted, query).and_then(|params| Ok((params.after()?, params.limit)));
+            let params =
+                QueryParams::parse(accepted, query).and_then(|params| Ok((params.parse_after_cursor()?, params.limit)));
             assert_eq!(params.ok(), want, "{query}");
         }
     }
@@ -129,8 +130,9 @@ mod tests {
             ("AFTER=1", None),
             ("after=%31", None),
         ] {
-            let params = QueryParams::parse(accepted, query)
-                .and_then(|params| Ok((params.after::<u64>()?.unwrap_or(0), params.limit, params.wait.as_secs())));
+            let params = QueryParams::parse(accepted, query).and_then(|params| {
+                Ok((params.parse_after_cursor::<u64>()?.unwrap_or(0), params.limit, params.wait.as_secs()))
+            });
             assert_eq!(params.ok(), want, "{query}");
         }
         assert!(QueryParams::parse(PeopleCall::Audit.row().query, "wait=1").is_err());

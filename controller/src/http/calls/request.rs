@@ -18,7 +18,7 @@ use super::query::QueryParams;
 use crate::http::answer::{HttpAnswer, into_response};
 use crate::http::checks;
 use crate::http::route::RouteTarget;
-use crate::http::state::{AppState, blocking};
+use crate::http::state::{AppState, run_blocking};
 use crate::http::wire::body::ResponseBody;
 use crate::parts::{AuditedChange, Parts, Requester};
 use crate::refusal::Refusal;
@@ -55,32 +55,31 @@ pub(in crate::http) struct CheckedCall<'a> {
 }
 
 impl CheckedCall<'_> {
-    pub(super) fn id(&self) -> Result<&NodeId, Refusal> {
+    pub(super) fn path_node_id(&self) -> Result<&NodeId, Refusal> {
         self.target.id.as_ref().ok_or_else(Refusal::not_found)
     }
 
-    pub(super) fn code(&self) -> Result<&VerificationCode, Refusal> {
+    pub(super) fn path_code(&self) -> Result<&VerificationCode, Refusal> {
         self.target.code.as_ref().ok_or_else(Refusal::not_found)
     }
 
-    pub(super) fn name(&self) -> Result<&ScriptName, Refusal> {
+    pub(super) fn path_script_name(&self) -> Result<&ScriptName, Refusal> {
         self.target.name.as_ref().ok_or_else(Refusal::not_found)
     }
 
-    /// Parses the query string.
     pub(super) fn query_params(&self) -> Result<QueryParams<'_>, Refusal> {
-        QueryParams::parse(self.target.row.query(), self.target.query.as_deref().unwrap_or_default())
+        QueryParams::parse(self.target.row.accepted_query_params(), self.target.query.as_deref().unwrap_or_default())
     }
 
     pub(super) fn json_body<C: Call<Request: DeserializeOwned>>(&self) -> Result<C::Request, Refusal> {
         checks::parse_json::<C>(self.body)
     }
 
-    pub(super) fn proof(&self) -> Result<HeaderProof, Refusal> {
-        checks::proof(self.headers)
+    pub(super) fn header_proof(&self) -> Result<HeaderProof, Refusal> {
+        checks::parse_proof_header(self.headers)
     }
 
-    pub(super) fn actor(&self) -> Result<&Requester, Refusal> {
+    pub(super) fn requester(&self) -> Result<&Requester, Refusal> {
         match self.caller {
             Caller::Person(by) | Caller::ReadOnly(by, _) => Ok(by),
             Caller::Stranger(_) | Caller::Token => Err(not_found_and_close()),
@@ -96,19 +95,20 @@ impl CheckedCall<'_> {
 }
 
 pub(super) fn not_found_and_close() -> Refusal {
-    Refusal::not_found().closing()
+    Refusal::not_found().closing_connection()
 }
 
 /// Makes a change and audits it in one step, so that a caller who disconnects interrupts neither.
-pub(super) async fn audited<T, F>(state: &AppState, request: &CheckedCall<'_>, call: F) -> Result<T, Refusal>
+pub(super) async fn run_audited<T, F>(state: &AppState, request: &CheckedCall<'_>, change: F) -> Result<T, Refusal>
 where
     T: Send + 'static,
     F: FnOnce(&Parts, &EventActor) -> Result<T, Refusal> + Send + 'static,
 {
-    let (by, id) = (request.actor()?.clone(), request.target.id.clone());
-    let act = request.target.row.person().and_then(|person| person.action).ok_or_else(not_found_and_close)?;
+    let (by, id) = (request.requester()?.clone(), request.target.id.clone());
+    let act =
+        request.target.row.required_member_access().and_then(|person| person.action).ok_or_else(not_found_and_close)?;
     let act = AuditedChange::new(act, id);
-    blocking(state, move |parts| parts.audit.run_audited(&by, &act, || call(parts, &by.actor()))).await
+    run_blocking(state, move |parts| parts.audit.run_audited(&by, &act, || change(parts, &by.to_event_actor()))).await
 }
 
 /// Serializes a response of the type given in the call's row.
@@ -119,8 +119,8 @@ pub(super) fn json_ok<C: Call<Response: Serialize>>(
 }
 
 /// Builds a long-poll response. The request's data is released while it waits.
-pub(super) fn long_poll<C: Call<Response: Serialize>>(
-    later: impl Future<Output = Result<C::Response, Refusal>> + Send + 'static,
+pub(super) fn long_poll_reply<C: Call<Response: Serialize>>(
+    response: impl Future<Output = Result<C::Response, Refusal>> + Send + 'static,
 ) -> Reply {
-    Reply::Later(Box::pin(async { json_ok::<C>(later.await).map(into_response) }))
+    Reply::Later(Box::pin(async { json_ok::<C>(response.await).map(into_response) }))
 }

@@ -7,72 +7,79 @@ use lucia_people::sign_in::{PasskeyReceipt, PasskeyView, PasskeysView, SessionsV
 
 use super::request::{CheckedCall, json_ok};
 use crate::http::answer::HttpAnswer;
-use crate::http::state::{AppState, blocking};
+use crate::http::state::{AppState, run_blocking};
 use crate::http::{auth, checks};
 use crate::parts::Requester;
 use crate::refusal::Refusal;
 
-fn with_cookie(answer: HttpAnswer, token: Option<&str>) -> HttpAnswer {
+fn with_session_cookie(answer: HttpAnswer, token: Option<&str>) -> HttpAnswer {
     // Our cookies are plain ASCII.
-    match HeaderValue::from_str(&auth::session_cookie(token)) {
-        Ok(value) => answer.header(header::SET_COOKIE, value),
+    match HeaderValue::from_str(&auth::session_set_cookie_value(token)) {
+        Ok(value) => answer.with_header(header::SET_COOKIE, value),
         Err(_) => answer,
     }
 }
 
 pub(super) async fn sign_in(state: &AppState, request: &CheckedCall<'_>) -> Result<HttpAnswer, Refusal> {
-    let (origin, form, from) = (state.origin()?.clone(), request.json_body::<on::SignIn>()?, request.source_address()?);
+    let (origin, form, from) =
+        (state.page_origin()?.clone(), request.json_body::<on::SignIn>()?, request.source_address()?);
     auth::check_origin(Some(&origin), request.headers)?;
-    let begun = blocking(state, move |parts| parts.people.sign_in(&form, &origin, from)).await?;
-    Ok(with_cookie(json_ok::<on::SignIn>(Ok(begun.answer))?, Some(&begun.token)))
+    let begun = run_blocking(state, move |parts| parts.people.sign_in(&form, &origin, from)).await?;
+    Ok(with_session_cookie(json_ok::<on::SignIn>(Ok(begun.answer))?, Some(&begun.token)))
 }
 
-pub(super) async fn start_read_only(state: &AppState, request: &CheckedCall<'_>) -> Result<ReadOnlyView, Refusal> {
+pub(super) async fn start_read_only_session(
+    state: &AppState,
+    request: &CheckedCall<'_>,
+) -> Result<ReadOnlyView, Refusal> {
     // The proof that authenticated the call. The operator has none.
-    let (by, key) = (request.actor()?.clone(), checks::owner_proof(request.headers)?.key);
+    let (by, key) = (request.requester()?.clone(), checks::parse_owner_proof_header(request.headers)?.key);
     let form = request.json_body::<on::StartReadOnly>()?;
-    blocking(state, move |parts| parts.people.start_read_only(&form, &by, key)).await
+    run_blocking(state, move |parts| parts.people.start_read_only_session(&form, &by, key)).await
 }
 
-pub(super) async fn sessions(state: &AppState, request: &CheckedCall<'_>) -> Result<SessionsView, Refusal> {
-    let (by, token) = (request.actor()?.clone(), auth::session_token(request.headers).map(str::to_owned));
-    blocking(state, move |parts| Ok(parts.people.sessions(&by, token.as_deref()))).await
+pub(super) async fn list_sessions(state: &AppState, request: &CheckedCall<'_>) -> Result<SessionsView, Refusal> {
+    let (by, token) = (request.requester()?.clone(), auth::session_token(request.headers).map(str::to_owned));
+    run_blocking(state, move |parts| Ok(parts.people.list_sessions(&by, token.as_deref()))).await
 }
 
 /// Ends one session or all, and returns the remaining ones.
 pub(super) async fn end_sessions(state: &AppState, request: &CheckedCall<'_>) -> Result<HttpAnswer, Refusal> {
-    let (by, code) = (request.actor()?.clone(), request.target.code.clone());
-    blocking(state, move |parts| parts.people.end_sessions(&by, code.as_ref())).await?;
-    let answer = json_ok::<on::EndSessions>(sessions(state, request).await)?;
+    let (by, code) = (request.requester()?.clone(), request.target.code.clone());
+    run_blocking(state, move |parts| parts.people.end_sessions(&by, code.as_ref())).await?;
+    let answer = json_ok::<on::EndSessions>(list_sessions(state, request).await)?;
     let gone =
         auth::session_token(request.headers).is_some_and(|token| !state.shared.parts.people.is_session_live(token));
-    Ok(if gone { with_cookie(answer, None) } else { answer })
+    Ok(if gone { with_session_cookie(answer, None) } else { answer })
 }
 
-pub(super) async fn request_passkey(state: &AppState, request: &CheckedCall<'_>) -> Result<PasskeyReceipt, Refusal> {
+pub(super) async fn request_passkey_approval(
+    state: &AppState,
+    request: &CheckedCall<'_>,
+) -> Result<PasskeyReceipt, Refusal> {
     let (form, from) = (request.json_body::<on::AskPasskey>()?, request.source_address()?);
-    auth::check_origin(Some(state.origin()?), request.headers)?;
-    blocking(state, move |parts| parts.people.request_passkey(form, from)).await
+    auth::check_origin(Some(state.page_origin()?), request.headers)?;
+    run_blocking(state, move |parts| parts.people.submit_passkey_for_approval(form, from)).await
 }
 
-pub(super) async fn passkeys(state: &AppState, request: &CheckedCall<'_>) -> Result<PasskeysView, Refusal> {
-    let by = request.actor()?.clone();
-    blocking(state, move |parts| Ok(parts.people.passkeys(&by))).await
+pub(super) async fn list_passkeys(state: &AppState, request: &CheckedCall<'_>) -> Result<PasskeysView, Refusal> {
+    let by = request.requester()?.clone();
+    run_blocking(state, move |parts| Ok(parts.people.list_passkeys(&by))).await
 }
 
 pub(super) async fn approve_passkey(state: &AppState, request: &CheckedCall<'_>) -> Result<PasskeyView, Refusal> {
-    let (by, code) = (request.actor()?.clone(), request.code()?.clone());
+    let (by, code) = (request.requester()?.clone(), request.path_code()?.clone());
     // The proof that authenticated the call. The socket needs no proof, and the operator has no passkeys.
     let key = match by {
-        Requester::Owner { .. } => checks::owner_proof(request.headers)?.key,
+        Requester::Owner { .. } => checks::parse_owner_proof_header(request.headers)?.key,
         Requester::Operator(_) => return Err(Refusal::actor_required("the operator has no passkeys")),
     };
-    blocking(state, move |parts| parts.people.approve_passkey(&code, &by, &key)).await
+    run_blocking(state, move |parts| parts.people.approve_passkey(&code, &by, &key)).await
 }
 
 /// Returns the remaining passkeys.
 pub(super) async fn remove_passkey(state: &AppState, request: &CheckedCall<'_>) -> Result<PasskeysView, Refusal> {
-    let (by, code) = (request.actor()?.clone(), request.code()?.clone());
-    blocking(state, move |parts| parts.people.remove_passkey(&code, &by)).await?;
-    passkeys(state, request).await
+    let (by, code) = (request.requester()?.clone(), request.path_code()?.clone());
+    run_blocking(state, move |parts| parts.people.remove_passkey(&code, &by)).await?;
+    list_passkeys(state, request).await
 }

@@ -7,7 +7,7 @@ use tokio::sync::watch;
 
 use super::*;
 use crate::http::Timeouts;
-use crate::http::route::find;
+use crate::http::route::find_route;
 use crate::http::wire::accept::serve_connection;
 use crate::parts::tests::bench::World;
 use crate::tls::EndpointCertificate;
@@ -49,10 +49,13 @@ fn call_blocked_on_disk_times_out_after_one_minute() {
 fn oversized_response_is_refused() {
     for (path, max) in [("/api/boot/challenge", ANSWER_MAX), ("/api/host/nodes", HOST_ANSWER_MAX)] {
         with_app_state(async |state| {
-            let (pace, target) = (Pace::new(Timeouts::default()), find(ListenerKind::Network, "GET", path).ok());
+            let (pace, target) =
+                (ConnectionDeadlines::new(Timeouts::default()), find_route(ListenerKind::Network, "GET", path).ok());
             let exchange = Exchange { state, peer: Peer::Operator(0), pace, from: None, target };
             let status = |bytes| {
-                exchange.finish(Ok(Response::new(ResponseBody::Buffered(vec![0; bytes].into()))), None).status()
+                exchange
+                    .finish_response(Ok(Response::new(ResponseBody::Buffered(vec![0; bytes].into()))), None)
+                    .status()
             };
             assert_eq!([max, max + 1].map(status), [200, 503], "{path}");
         });

@@ -22,9 +22,9 @@ use tokio_rustls::TlsAcceptor;
 
 use super::head::HEAD_MAX;
 use super::memory::{OBSERVERS_MAX, SOCKET_IN, SOCKET_OUT, TLS_OUT};
-use super::pace::{DeadlineWatch, LINGER, Pace, Paced, RequestEnd, RequestWait};
+use super::pace::{ConnectionDeadlines, DeadlineStream, DeadlineWatch, LINGER, RequestEnd, RequestWait};
 use crate::http::serve::Served;
-use crate::http::state::{AppState, Peer, stopped};
+use crate::http::state::{AppState, Peer, wait_for_stop};
 use crate::lock::lock;
 
 /// Maximum header lines in a request.
@@ -61,8 +61,8 @@ pub async fn serve_tls(listener: TcpListener, tls: Arc<rustls::ServerConfig>, st
             let handshake = Box::pin(async move { acceptor.accept_with(stream, limit_tls_buffer).await.map(Box::new) });
             match timeout(state.shared.timeouts.handshake, handshake).await {
                 Ok(Ok(stream)) => serve_connection(stream, state, peer).await,
-                Ok(Err(error)) => log_connection_end(source, &error.to_string()),
-                Err(_) => log_connection_end(source, "TLS handshake timed out"),
+                Ok(Err(error)) => log_closed_without_request(source, &error.to_string()),
+                Err(_) => log_closed_without_request(source, "TLS handshake timed out"),
             }
         });
     };
@@ -70,7 +70,7 @@ pub async fn serve_tls(listener: TcpListener, tls: Arc<rustls::ServerConfig>, st
 }
 
 /// Serves metrics and health until the edge's stop signal, as [`serve_tls`] does.
-pub async fn serve_observers(listener: TcpListener, state: AppState) {
+pub async fn serve_monitoring(listener: TcpListener, state: AppState) {
     let mut oldest_first = VecDeque::new();
     let serve = |(stream, _), connections: &mut JoinSet<()>| {
         oldest_first.retain(|connection: &AbortHandle| !connection.is_finished());
@@ -84,11 +84,11 @@ pub async fn serve_observers(listener: TcpListener, state: AppState) {
     accept_loop(&state, usize::MAX, move |cx| listener.poll_accept(cx), serve).await;
 }
 
-/// Hands each connection to `serve`, `most` at a time, until the stop signal. Then closes the listener, which `accept`
+/// Hands each connection to `serve`, `max_connections` at a time, until the stop signal. Then closes the listener, which `accept`
 /// owns, and gives calls in progress the time to drain.
 pub(crate) async fn accept_loop<T>(
     state: &AppState,
-    most: usize,
+    max_connections: usize,
     mut accept: impl FnMut(&mut Context<'_>) -> Poll<io::Result<T>>,
     mut serve: impl FnMut(T, &mut JoinSet<()>),
 ) {
@@ -97,9 +97,9 @@ pub(crate) async fn accept_loop<T>(
     loop {
         tokio::select! {
             biased;
-            () = stopped(&mut stop) => break,
+            () = wait_for_stop(&mut stop) => break,
             Some(_) = connections.join_next(), if !connections.is_empty() => {}
-            accepted = poll_fn(&mut accept), if connections.len() < most => match accepted {
+            accepted = poll_fn(&mut accept), if connections.len() < max_connections => match accepted {
                 Ok(accepted) => serve(accepted, &mut connections),
                 Err(error) => {
                     tracing::warn!("cannot accept a connection: {error}");
@@ -121,7 +121,7 @@ fn limit_tls_buffer(tls: &mut rustls::ServerConnection) {
 }
 
 /// Logs a connection that never sent a request, at a lower level than refusals because every port scan causes some.
-fn log_connection_end(from: IpAddr, reason: &str) {
+fn log_closed_without_request(from: IpAddr, reason: &str) {
     tracing::debug!(%from, "connection ended: {}", lucia_proto::base::text::escape(reason));
 }
 
@@ -141,7 +141,7 @@ pub(in crate::http) async fn serve_connection<S>(stream: S, state: AppState, pee
 where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
-    let pace = Pace::new(state.shared.timeouts);
+    let pace = ConnectionDeadlines::new(state.shared.timeouts);
     let mut stop = state.shared.stop.clone();
     let from = match &peer {
         Peer::Network(_, address) => *address,
@@ -159,7 +159,7 @@ where
                 Served::Now(answer) => Ok::<_, Infallible>(answer),
                 Served::Later(limit, answer) => {
                     *lock(later) = Some(answer);
-                    pace.park(limit);
+                    pace.park_for_long_poll(limit);
                     // hyper is dropped, and is given a request again once the answer is ready.
                     std::future::pending().await
                 }
@@ -167,38 +167,38 @@ where
         }
     });
     let alarm = pin!(sleep_until(Instant::now()));
-    let stopped = pin!(stopped(&mut stop));
+    let stopped = pin!(wait_for_stop(&mut stop));
     let mut watch = DeadlineWatch::new(&pace, alarm, stopped);
-    let mut stream = Paced::new(stream, Arc::clone(&pace));
+    let mut stream = DeadlineStream::new(stream, Arc::clone(&pace));
     loop {
-        match watch.wait_for_request(&mut stream).await {
+        match watch.wait_for_request_start(&mut stream).await {
             RequestWait::Started => {}
             RequestWait::Closed => return,
-            RequestWait::TooSlow => return log_connection_end(from, "too slow"),
+            RequestWait::TooSlow => return log_closed_without_request(from, "too slow"),
             RequestWait::Stopping => {
                 // Shut down cleanly so that the peer knows no answer was lost, but wait only briefly.
                 let _ = timeout(LINGER, stream.shutdown()).await;
                 return;
             }
         }
-        let mut ended_how = watch.drive(builder.serve_connection(TokioIo::new(stream), &service)).await;
+        let mut ended_how = watch.drive_one_request(builder.serve_connection(TokioIo::new(stream), &service)).await;
         if let RequestEnd::Parked(mut parked) = ended_how {
             let Some(answer) = lock(&later).take() else { return };
-            let Some(answer) = watch.wait_for_reply(&mut parked, answer).await else {
-                return log_connection_end(from, "client disconnected while waiting");
+            let Some(answer) = watch.wait_for_long_poll_reply(&mut parked, answer).await else {
+                return log_closed_without_request(from, "client disconnected while waiting");
             };
             let answer = Cell::new(Some(answer));
             let service = service_fn(move |_| ready(answer.take().ok_or_else(|| io::Error::other("answered"))));
-            ended_how = watch.drive(builder.serve_connection(TokioIo::new(parked), service)).await;
+            ended_how = watch.drive_one_request(builder.serve_connection(TokioIo::new(parked), service)).await;
         }
-        if let Some(code) = pace.refused() {
+        if let Some(code) = pace.hyper_refusal_code() {
             state.log_unparsed_request(code, &peer);
         }
         match ended_how {
             RequestEnd::Answered(again) => stream = again,
             RequestEnd::Closed | RequestEnd::Parked(_) => return,
-            RequestEnd::Broken(error) => return log_connection_end(from, &error.to_string()),
-            RequestEnd::TooSlow => return log_connection_end(from, "too slow"),
+            RequestEnd::Broken(error) => return log_closed_without_request(from, &error.to_string()),
+            RequestEnd::TooSlow => return log_closed_without_request(from, "too slow"),
         }
     }
 }

@@ -28,9 +28,9 @@ pub(crate) struct ChunkStream {
 }
 
 impl ChunkStream {
-    /// Streams from `from`. If `length` is known, a stream that ends early is treated as truncated.
-    pub(crate) const fn new(from: mpsc::Receiver<Bytes>, length: Option<u64>) -> Self {
-        Self { from, left: length }
+    /// Streams from `chunks`. If `length` is known, a stream that ends early is treated as truncated.
+    pub(crate) const fn new(chunks: mpsc::Receiver<Bytes>, length: Option<u64>) -> Self {
+        Self { from: chunks, left: length }
     }
 
     fn poll_next(&mut self, cx: &mut Context<'_>) -> Poll<Option<io::Result<Frame<Bytes>>>> {
@@ -53,7 +53,7 @@ impl ChunkStream {
 
 impl ResponseBody {
     /// Returns the buffered bytes, which are empty for a stream.
-    pub(crate) fn into_buffered(self) -> Bytes {
+    pub(crate) fn into_buffered_bytes(self) -> Bytes {
         match self {
             Self::Buffered(body) | Self::File(body) => body.into_inner().unwrap_or_default(),
             Self::Streamed(_) => Bytes::new(),

@@ -41,7 +41,7 @@ pub(crate) enum BudgetAccount {
 }
 
 #[derive(Debug, Default)]
-pub(crate) struct Budget(Mutex<BudgetUsage>);
+pub(crate) struct MemoryBudget(Mutex<BudgetUsage>);
 
 #[derive(Debug, Default)]
 struct BudgetUsage {
@@ -53,12 +53,12 @@ struct BudgetUsage {
 /// Reserved bytes, released on drop.
 #[derive(Debug)]
 pub(crate) struct Reservation {
-    budget: Arc<Budget>,
+    budget: Arc<MemoryBudget>,
     account: BudgetAccount,
     bytes: usize,
 }
 
-impl Budget {
+impl MemoryBudget {
     /// Reserves `bytes` for `account`. Small amounts need no reservation.
     ///
     /// # Errors
@@ -83,11 +83,11 @@ impl Budget {
         };
         if has_its_part {
             let message = "too much data from this address is in flight; retry when the earlier calls have finished";
-            return Err(Refusal::new(Code::TooManyRequests, message).closing());
+            return Err(Refusal::new(Code::TooManyRequests, message).closing_connection());
         }
         if usage.all + bytes > BODIES_MAX || (is_stranger && usage.strangers + bytes > BODIES_MAX - RESERVED) {
             let message = "the controller has too much data in flight; retry later";
-            return Err(Refusal::new(Code::Busy, message).closing());
+            return Err(Refusal::new(Code::Busy, message).closing_connection());
         }
         usage.all += bytes;
         usage.strangers += if is_stranger { bytes } else { 0 };
@@ -141,7 +141,7 @@ mod tests {
     }
 
     /// Takes holds of this size until `account` is refused, and returns them with the reason.
-    fn fill(budget: &Arc<Budget>, account: BudgetAccount, bytes: usize) -> (Vec<Reservation>, Code) {
+    fn fill(budget: &Arc<MemoryBudget>, account: BudgetAccount, bytes: usize) -> (Vec<Reservation>, Code) {
         let mut reservations = Vec::new();
         loop {
             match budget.reserve(|| account, bytes) {
@@ -154,7 +154,7 @@ mod tests {
     // spec: HT-213
     #[test]
     fn strangers_cannot_exhaust_the_reserved_or_others_shares() {
-        let budget = Arc::<Budget>::default();
+        let budget = Arc::<MemoryBudget>::default();
         let (one, why) = fill(&budget, BudgetAccount::Stranger(ip(1)), DISCOVER_BODY_MAX);
         assert_eq!((one.len() * DISCOVER_BODY_MAX <= PER_STRANGER, why), (true, Code::TooManyRequests));
         assert!(one.len() >= 3, "{}", one.len());
@@ -181,7 +181,7 @@ mod tests {
     // spec: HT-213
     #[test]
     fn known_callers_are_limited_after_their_first_reservation() {
-        let budget = Arc::<Budget>::default();
+        let budget = Arc::<MemoryBudget>::default();
         let (reservations, why) = fill(&budget, BudgetAccount::Known(ip(1)), BODY_MAX);
         assert_eq!((reservations.len() * BODY_MAX <= PER_KNOWN, why), (true, Code::TooManyRequests));
         let large = budget.reserve(|| BudgetAccount::Operator, RESERVED).unwrap();

@@ -1,7 +1,7 @@
 //! Connection limits, and how connections are shared (H-2).
 //!
 //! A share is reserved for addresses from which a node recently authenticated, so a flood from elsewhere costs no known
-//! node a heartbeat. Dropping the [`Permit`] releases the slot, however a connection ends.
+//! node a heartbeat. Dropping the [`ConnectionPermit`] releases the slot, however a connection ends.
 //!
 //! A connection counts against its source until a call on it authenticates, and then against that identity, so that a
 //! rack of servers behind one address is not throttled. Calls are counted the same way, and those of known addresses
@@ -21,7 +21,7 @@ use tokio::time::Instant;
 use crate::config::{ConnectionLimits, Network};
 use crate::lock::lock;
 use crate::metrics::ConnectionCounts;
-use crate::source::{Bucket, Buckets, Rate, Source};
+use crate::source::{Rate, Source, TokenBucket, TokenBuckets};
 
 /// How long an address stays known after a node authenticated from it: many heartbeats, or an outage of some minutes.
 const KNOWN_FOR: Duration = Duration::from_secs(600);
@@ -42,11 +42,11 @@ const CALLS_WINDOW: Duration = Duration::from_secs(4);
 pub(crate) struct ConnectionGate {
     limits: ConnectionLimits,
     proxies: Vec<Network>,
-    slots: Mutex<Slots>,
+    slots: Mutex<ConnectionSlots>,
     /// The call rate of one unauthenticated source or one authenticated identity.
     rate: Rate,
     /// The strangers' buckets. Known sources have their own, which strangers cannot exhaust.
-    calls: Mutex<Buckets<Source>>,
+    calls: Mutex<TokenBuckets<Source>>,
     begun: Instant,
     refused: AtomicU64,
     /// Like `refused`, but never reset.
@@ -54,7 +54,7 @@ pub(crate) struct ConnectionGate {
 }
 
 #[derive(Debug)]
-struct Slots {
+struct ConnectionSlots {
     all: usize,
     unknown: usize,
     /// Connections that have not authenticated yet.
@@ -63,7 +63,7 @@ struct Slots {
     by_principal: BTreeMap<String, PrincipalEntry>,
     known: BTreeMap<Source, KnownSource>,
     /// The buckets of known sources. A bucket outlives its source's known status.
-    known_calls: Buckets<Source>,
+    known_calls: TokenBuckets<Source>,
     swept: Option<Instant>,
     /// The number of the newest prover.
     number: u64,
@@ -77,8 +77,8 @@ struct KnownSource {
 }
 
 impl KnownSource {
-    fn new(seen: Instant) -> Self {
-        Self { seen, references: 0 }
+    fn new(last_seen: Instant) -> Self {
+        Self { seen: last_seen, references: 0 }
     }
 
     fn is_fresh(&self, now: Instant) -> bool {
@@ -93,7 +93,7 @@ struct PrincipalEntry {
     sources: Vec<Source>,
 }
 
-impl Slots {
+impl ConnectionSlots {
     const fn new(rate: Rate) -> Self {
         Self {
             all: 0,
@@ -102,13 +102,13 @@ impl Slots {
             by_principal: BTreeMap::new(),
             known: BTreeMap::new(),
             // Twice the number of known sources, so that none has to share a bucket.
-            known_calls: Buckets::new(rate, 2 * KNOWN_MAX),
+            known_calls: TokenBuckets::new(rate, 2 * KNOWN_MAX),
             swept: None,
             number: 0,
         }
     }
 
-    fn release_source(&mut self, source: Source) {
+    fn release_source_slot(&mut self, source: Source) {
         if let Some(count) = self.by_source.get_mut(&source) {
             *count -= 1;
             if *count == 0 {
@@ -117,36 +117,36 @@ impl Slots {
         }
     }
 
-    fn known(&self, source: Source, now: Instant) -> Option<&KnownSource> {
+    fn fresh_known_source(&self, source: Source, now: Instant) -> Option<&KnownSource> {
         self.known.get(&source).filter(|known| known.is_fresh(now))
     }
 
     /// Whether `name` is in the table of authenticated identities, or can be added.
-    fn try_register_principal(&mut self, name: &str, now: Instant, since: Duration) -> bool {
+    fn try_register_principal(&mut self, name: &str, now: Instant, uptime: Duration) -> bool {
         if self.by_principal.contains_key(name) {
             return true;
         }
         if self.by_principal.len() >= KNOWN_MAX {
-            self.sweep(now, since);
+            self.remove_expired_entries(now, uptime);
         }
         if self.by_principal.len() >= KNOWN_MAX {
             return false;
         }
         self.number += 1;
-        let principal = Arc::new(Principal { number: self.number, calls: Bucket::default() });
+        let principal = Arc::new(Principal { number: self.number, calls: TokenBucket::default() });
         self.by_principal.insert(name.to_owned(), PrincipalEntry { principal, sources: Vec::new() });
         true
     }
 
-    /// Marks `source` as known through `name`, which must have an entry, and returns whether it is now known. At the
+    /// Marks `source` as known through `principal_name`, which must have an entry, and returns whether it is now known. At the
     /// limit the least recently used source is evicted, but never one with unauthenticated connections: those would
     /// stay open in addition to the next source's.
-    fn remember(&mut self, name: &str, source: Source, now: Instant, since: Duration) -> bool {
+    fn try_mark_source_known(&mut self, principal_name: &str, source: Source, now: Instant, uptime: Duration) -> bool {
         if self.known.len() >= KNOWN_MAX && !self.known.contains_key(&source) {
-            self.sweep(now, since);
+            self.remove_expired_entries(now, uptime);
         }
-        let was_known = self.known(source, now).is_some();
-        let Some(proven) = self.by_principal.get_mut(name) else { return was_known };
+        let was_known = self.fresh_known_source(source, now).is_some();
+        let Some(proven) = self.by_principal.get_mut(principal_name) else { return was_known };
         if let Some(at) = proven.sources.iter().position(|one| *one == source) {
             if let Some(newest) = proven.sources.get_mut(at..) {
                 newest.rotate_left(1);
@@ -176,7 +176,7 @@ impl Slots {
     }
 
     /// Forgets expired sources, and identities with no source, no connection and a full bucket.
-    fn sweep(&mut self, now: Instant, since: Duration) {
+    fn remove_expired_entries(&mut self, now: Instant, uptime: Duration) {
         if self.swept.is_some_and(|swept| now.duration_since(swept) < SWEEP_INTERVAL) {
             return;
         }
@@ -185,7 +185,7 @@ impl Slots {
         self.by_principal.retain(|_, proven| {
             proven.sources.retain(|source| self.known.contains_key(source));
             let connected = Arc::strong_count(&proven.principal) > 1;
-            connected || !proven.sources.is_empty() || !proven.principal.calls.is_full(since)
+            connected || !proven.sources.is_empty() || !proven.principal.calls.is_full(uptime)
         });
     }
 }
@@ -194,12 +194,12 @@ impl Slots {
 #[derive(Debug)]
 struct Principal {
     number: u64,
-    calls: Bucket,
+    calls: TokenBucket,
 }
 
 /// A connection slot, released on drop.
 #[derive(Debug)]
-pub(crate) struct Permit {
+pub(crate) struct ConnectionPermit {
     gate: Arc<ConnectionGate>,
     source: Source,
     /// A trusted proxy, which represents many clients.
@@ -209,15 +209,15 @@ pub(crate) struct Permit {
 }
 
 impl ConnectionGate {
-    pub(crate) fn new(limits: ConnectionLimits, proxies: Vec<Network>) -> Arc<Self> {
+    pub(crate) fn new(limits: ConnectionLimits, trusted_proxies: Vec<Network>) -> Arc<Self> {
         let most = u32::try_from(limits.per_source.saturating_mul(4)).unwrap_or(u32::MAX);
         let rate = Rate::new(most, CALLS_WINDOW);
         Arc::new(Self {
             limits,
-            proxies,
-            slots: Mutex::new(Slots::new(rate)),
+            proxies: trusted_proxies,
+            slots: Mutex::new(ConnectionSlots::new(rate)),
             rate,
-            calls: Mutex::new(Buckets::new(rate, SOURCES_MAX)),
+            calls: Mutex::new(TokenBuckets::new(rate, SOURCES_MAX)),
             begun: Instant::now(),
             refused: AtomicU64::new(0),
             refused_total: AtomicU64::new(0),
@@ -226,18 +226,18 @@ impl ConnectionGate {
 
     /// Takes a slot for a connection, if one is free. A trusted proxy represents many clients, so it has no limit of
     /// its own and counts as known.
-    pub(crate) fn try_acquire(self: &Arc<Self>, from: IpAddr, now: Instant) -> Option<Permit> {
+    pub(crate) fn try_acquire(self: &Arc<Self>, from: IpAddr, now: Instant) -> Option<ConnectionPermit> {
         let proxy = self.proxies.iter().any(|network| network.contains(from.to_canonical()));
         let source = Source::from_address(from);
         let mut slots = lock(&self.slots);
-        let known = proxy || slots.known(source, now).is_some();
+        let known = proxy || slots.fresh_known_source(source, now).is_some();
         let from_here = slots.by_source.get(&source).copied().unwrap_or(0);
         let for_unknown = self.limits.max.saturating_sub(self.limits.reserved);
         if slots.all >= self.limits.max
             || (!known && slots.unknown >= for_unknown)
             || (!proxy && from_here >= self.limits.per_source)
             // A handshake counts as a call, so reconnecting after a 429 gains nothing.
-            || (!proxy && !self.count_call(&mut slots, source, now))
+            || (!proxy && !self.try_take_source_rate_token(&mut slots, source, now))
         {
             self.refused.fetch_add(1, Ordering::Relaxed);
             self.refused_total.fetch_add(1, Ordering::Relaxed);
@@ -249,25 +249,25 @@ impl ConnectionGate {
             slots.by_source.insert(source, from_here + 1);
         }
         let (unknown, principal) = (Mutex::new(!known), OnceLock::new());
-        Some(Permit { gate: Arc::clone(self), source, is_proxy: proxy, unknown, principal })
+        Some(ConnectionPermit { gate: Arc::clone(self), source, is_proxy: proxy, unknown, principal })
     }
 
     /// Counts an unauthenticated call from this source. Returns whether it is within the rate.
-    fn count_call(&self, slots: &mut Slots, source: Source, now: Instant) -> bool {
-        let since = self.elapsed_at(now);
-        if slots.known(source, now).is_some() {
-            return slots.known_calls.take(&source, since);
+    fn try_take_source_rate_token(&self, slots: &mut ConnectionSlots, source: Source, now: Instant) -> bool {
+        let since = self.uptime_at(now);
+        if slots.fresh_known_source(source, now).is_some() {
+            return slots.known_calls.try_take_token(&source, since);
         }
-        lock(&self.calls).take(&source, since)
+        lock(&self.calls).try_take_token(&source, since)
     }
 
-    fn elapsed_at(&self, now: Instant) -> Duration {
+    fn uptime_at(&self, now: Instant) -> Duration {
         now.duration_since(self.begun)
     }
 
     /// Marks the addresses that nodes used before the start as known, so that a flood during a restart does not lock
     /// the fleet out.
-    pub(crate) fn remember(&self, addresses: impl IntoIterator<Item = IpAddr>, now: Instant) {
+    pub(crate) fn seed_known_sources(&self, addresses: impl IntoIterator<Item = IpAddr>, now: Instant) {
         let mut slots = lock(&self.slots);
         let room = KNOWN_MAX.saturating_sub(slots.known.len());
         for address in addresses.into_iter().take(room) {
@@ -275,27 +275,25 @@ impl ConnectionGate {
         }
     }
 
-    /// Returns how many slots are in use.
     pub(crate) fn connection_counts(&self) -> ConnectionCounts {
         let slots = lock(&self.slots);
         let refused = self.refused_total.load(Ordering::Relaxed);
         ConnectionCounts { all: slots.all, unknown: slots.unknown, max: self.limits.max, refused }
     }
 
-    /// Returns and resets the count of rejected connections.
-    pub(crate) fn take_refused(&self) -> u64 {
+    pub(crate) fn take_refused_count(&self) -> u64 {
         self.refused.swap(0, Ordering::Relaxed)
     }
 }
 
-impl Permit {
+impl ConnectionPermit {
     /// Whether a node authenticated from `source` recently, or on this connection. A proxy is known, but that does not
     /// extend to its clients.
     pub(crate) fn is_known_source(&self, source: IpAddr, now: Instant) -> bool {
         let slots = lock(&self.gate.slots);
         let source = Source::from_address(source);
         let own = source == self.source && !*lock(&self.unknown);
-        own || slots.known(source, now).is_some()
+        own || slots.fresh_known_source(source, now).is_some()
     }
 
     /// Returns the unique number of the identity authenticated on this connection, or `None` behind a proxy.
@@ -305,26 +303,26 @@ impl Permit {
 
     /// Whether another call from `from` on this connection is within the rate. An authenticated identity has its own
     /// rate; all other callers from one source share one.
-    pub(crate) fn may_call(&self, from: IpAddr, now: Instant) -> bool {
+    pub(crate) fn try_take_rate_token(&self, from: IpAddr, now: Instant) -> bool {
         match self.principal.get() {
-            Some(principal) => principal.calls.take(self.gate.rate, self.gate.elapsed_at(now)),
-            None => self.gate.count_call(&mut lock(&self.gate.slots), Source::from_address(from), now),
+            Some(principal) => principal.calls.try_take_token(self.gate.rate, self.gate.uptime_at(now)),
+            None => self.gate.try_take_source_rate_token(&mut lock(&self.gate.slots), Source::from_address(from), now),
         }
     }
 
-    /// Records that a call from `from` authenticated a node or a member of the roster. `name` is `None` for a token.
+    /// Records that a call from `from` authenticated a node or a member of the roster. `principal_name` is `None` for a token.
     /// Within their limits, the source becomes known and this slot no longer counts as a stranger's. A proxy does not
     /// become known through its clients.
-    pub(crate) fn mark_authenticated(&self, from: IpAddr, name: Option<&str>, now: Instant) {
+    pub(crate) fn mark_authenticated(&self, from: IpAddr, principal_name: Option<&str>, now: Instant) {
         let source = if self.is_proxy { Source::from_address(from) } else { self.source };
-        let since = self.gate.elapsed_at(now);
+        let since = self.gate.uptime_at(now);
         let mut guard = lock(&self.gate.slots);
         let slots = &mut *guard;
-        let listed = name.unwrap_or_default();
+        let listed = principal_name.unwrap_or_default();
         if !slots.try_register_principal(listed, now, since) {
             return;
         }
-        if name.is_some()
+        if principal_name.is_some()
             && !self.is_proxy
             && self.principal.get().is_none()
             && let Some(proven) = slots.by_principal.get(listed)
@@ -332,10 +330,10 @@ impl Permit {
             && Arc::strong_count(&proven.principal) <= CONNECTIONS_PER_PRINCIPAL
             && self.principal.set(Arc::clone(&proven.principal)).is_ok()
         {
-            slots.release_source(self.source);
+            slots.release_source_slot(self.source);
         }
         let is_proxy_itself = self.is_proxy && source == self.source;
-        let known = !is_proxy_itself && slots.remember(listed, source, now, since);
+        let known = !is_proxy_itself && slots.try_mark_source_known(listed, source, now, since);
         let mut unknown = lock(&self.unknown);
         if *unknown && (known || self.principal.get().is_some()) {
             *unknown = false;
@@ -344,14 +342,14 @@ impl Permit {
     }
 }
 
-impl Drop for Permit {
+impl Drop for ConnectionPermit {
     fn drop(&mut self) {
         let mut slots = lock(&self.gate.slots);
         slots.all = slots.all.saturating_sub(1);
         let unknown = lock(&self.unknown);
         slots.unknown = slots.unknown.saturating_sub(usize::from(*unknown));
         if !self.is_proxy && self.principal.get().is_none() {
-            slots.release_source(self.source);
+            slots.release_source_slot(self.source);
         }
     }
 }
@@ -380,7 +378,7 @@ mod tests {
         assert!(gate.try_acquire(ip(2), Instant::now()).is_none(), "a stranger gets none of the share");
         let known: Vec<_> = (0..100).filter_map(|_| gate.try_acquire(ip(1), Instant::now())).collect();
         assert_eq!(known.len(), 8, "a known address has its own limit still");
-        assert_eq!(gate.take_refused(), 10_000 - 75 + 1 + 92);
+        assert_eq!(gate.take_refused_count(), 10_000 - 75 + 1 + 92);
         drop(flood);
         assert!(gate.try_acquire(ip(2), Instant::now()).is_some(), "places come back");
         drop(known);
@@ -393,13 +391,13 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn node_addresses_stay_known_across_restart() {
         let gate = gate(8, 8, 4);
-        gate.remember([ip(1), "::ffff:10.0.0.2".parse().unwrap()], Instant::now());
+        gate.seed_known_sources([ip(1), "::ffff:10.0.0.2".parse().unwrap()], Instant::now());
         let _flood: Vec<_> = (0..100).filter_map(|n| gate.try_acquire(ip(1000 + n), Instant::now())).collect();
         assert!(gate.try_acquire(ip(1), Instant::now()).is_some() && gate.try_acquire(ip(2), Instant::now()).is_some());
         assert!(gate.try_acquire(ip(3), Instant::now()).is_none());
         tokio::time::advance(KNOWN_FOR).await;
         assert!(gate.try_acquire(ip(1), Instant::now()).is_none(), "not for longer than any other");
-        gate.remember((0..2 * 16 * 1024).map(|n| ip(2000 + n)), Instant::now());
+        gate.seed_known_sources((0..2 * 16 * 1024).map(|n| ip(2000 + n)), Instant::now());
         assert!(lock(&gate.slots).known.len() <= KNOWN_MAX);
     }
 
@@ -466,7 +464,9 @@ mod tests {
     async fn calls_are_limited_per_source_or_per_node() {
         let gate = gate(1000, 64, 25);
         let now = Instant::now();
-        let calls = |permit: &Permit, from: u32, at| (0..2000).filter(|_| permit.may_call(ip(from), at)).count();
+        let calls = |permit: &ConnectionPermit, from: u32, at| {
+            (0..2000).filter(|_| permit.try_take_rate_token(ip(from), at)).count()
+        };
         let [stranger, node, second] = [1; 3].map(|from| gate.try_acquire(ip(from), now).unwrap());
         node.mark_authenticated(ip(1), Some("node"), now);
         // A connection also counts as a call.
@@ -494,7 +494,7 @@ mod tests {
     async fn many_strangers_cannot_lock_out_known_sources() {
         let gate = gate(2048, 64, 512);
         let now = Instant::now();
-        gate.remember([ip(1)], now);
+        gate.seed_known_sources([ip(1)], now);
         let node = gate.try_acquire(ip(2), now).unwrap();
         node.mark_authenticated(ip(2), Some("node"), now);
         drop(node);
@@ -506,7 +506,7 @@ mod tests {
             assert!(gate.try_acquire(ip(3), Instant::now()).is_none(), "a stranger waits");
             for known in [ip(1), ip(2)] {
                 let permit = gate.try_acquire(known, Instant::now()).expect("a known source comes in");
-                assert!(permit.may_call(known, Instant::now()), "and asks for a challenge");
+                assert!(permit.try_take_rate_token(known, Instant::now()), "and asks for a challenge");
             }
         }
         let again = (0..1000).filter(|_| gate.try_acquire(ip(1), Instant::now()).is_some()).count();
@@ -521,7 +521,7 @@ mod tests {
             let now = Instant::now();
             let permit = gate.try_acquire(ip(1), now).unwrap();
             permit.mark_authenticated(ip(1), Some("node"), now);
-            (0..2000).filter(|_| permit.may_call(ip(1), now)).count()
+            (0..2000).filter(|_| permit.try_take_rate_token(ip(1), now)).count()
         };
         assert_eq!((calls(), calls(), calls()), (256, 0, 0));
         tokio::time::advance(Duration::from_secs(1)).await;
@@ -582,7 +582,7 @@ mod tests {
         }
         let places = gate.connection_counts();
         assert!(places.all - places.unknown <= 4 * 64 + 16, "{places:?}");
-        gate.remember([ip(1)], now);
+        gate.seed_known_sources([ip(1)], now);
         assert!(gate.try_acquire(ip(1), now).is_some(), "another node finds a place");
         drop(permits);
         let slots = lock(&gate.slots);

@@ -71,7 +71,7 @@ impl BadHead {
 
 /// An incremental scan of a head.
 #[derive(Debug, Default)]
-pub(crate) struct HeadScan {
+pub(crate) struct HeadScanner {
     size: usize,
     lines: usize,
     line: HeadLine,
@@ -93,14 +93,14 @@ struct HeadLine {
     in_value: bool,
 }
 
-impl HeadScan {
+impl HeadScanner {
     /// Feeds bytes to the scan. If the head ends in them, returns how many belong to it, and the verdict.
-    pub(crate) fn push(&mut self, bytes: &[u8]) -> Option<(usize, Framing)> {
+    pub(crate) fn scan_until_head_end(&mut self, bytes: &[u8]) -> Option<(usize, Framing)> {
         for (at, byte) in bytes.iter().enumerate() {
             let ended = self.push_byte(*byte);
             self.previous = *byte;
             if ended {
-                return Some((at + 1, self.verdict()));
+                return Some((at + 1, self.decide_framing()));
             }
         }
         None
@@ -109,26 +109,26 @@ impl HeadScan {
     fn push_byte(&mut self, byte: u8) -> bool {
         self.size += 1;
         if self.size > HEAD_MAX {
-            self.refuse(BadHead::TooLong);
+            self.record_first_error(BadHead::TooLong);
         }
         match byte {
             b'\n' => {
                 if self.previous != b'\r' {
-                    self.refuse(BadHead::LineFeed);
+                    self.record_first_error(BadHead::LineFeed);
                 }
                 return self.finish_line();
             }
-            _ if self.previous == b'\r' => self.refuse(BadHead::CarriageReturn),
+            _ if self.previous == b'\r' => self.record_first_error(BadHead::CarriageReturn),
             _ => {}
         }
         match byte {
             b'\r' => {}
             b'\t' if self.line.in_value => self.line.push(byte),
-            0..=0x1f | 0x7f => self.refuse(BadHead::Control),
-            0x80.. => self.refuse(BadHead::EightBit),
-            b' ' if self.line.length == 0 => self.refuse(BadHead::Folded),
+            0..=0x1f | 0x7f => self.record_first_error(BadHead::Control),
+            0x80.. => self.record_first_error(BadHead::EightBit),
+            b' ' if self.line.length == 0 => self.record_first_error(BadHead::Folded),
             // The parser would drop the fragment, giving the path a second spelling.
-            b'#' if self.lines == 0 => self.refuse(BadHead::Fragment),
+            b'#' if self.lines == 0 => self.record_first_error(BadHead::Fragment),
             _ => self.line.push(byte),
         }
         false
@@ -149,7 +149,7 @@ impl HeadScan {
         self.lines += 1;
         if line.length == 0 {
             if self.lines == 1 {
-                self.refuse(BadHead::NoRequestLine);
+                self.record_first_error(BadHead::NoRequestLine);
             }
             return true;
         }
@@ -157,10 +157,10 @@ impl HeadScan {
             return false;
         }
         if !line.in_value || line.name.is_empty() {
-            self.refuse(BadHead::NoName);
+            self.record_first_error(BadHead::NoName);
         }
         if line.name.last() == Some(&b' ') {
-            self.refuse(BadHead::Space);
+            self.record_first_error(BadHead::Space);
         }
         match line.name.as_slice() {
             b"host" => self.hosts += 1,
@@ -168,14 +168,14 @@ impl HeadScan {
                 self.lengths += 1;
                 match parse_decimal(line.value.trim_ascii()) {
                     Some(length) => self.length = length,
-                    None => self.refuse(BadHead::LengthNumber),
+                    None => self.record_first_error(BadHead::LengthNumber),
                 }
             }
             b"transfer-encoding" => {
                 self.codings += 1;
                 self.chunked = line.value.trim_ascii().eq_ignore_ascii_case(b"chunked");
                 if !self.chunked {
-                    self.refuse(BadHead::Coding);
+                    self.record_first_error(BadHead::Coding);
                 }
             }
             _ => {}
@@ -183,7 +183,7 @@ impl HeadScan {
         false
     }
 
-    fn verdict(&mut self) -> Framing {
+    fn decide_framing(&mut self) -> Framing {
         for (wrong, reason) in [
             (self.hosts != 1, BadHead::Hosts),
             (self.lengths > 1, BadHead::Lengths),
@@ -191,7 +191,7 @@ impl HeadScan {
             (self.lengths > 0 && self.codings > 0, BadHead::LengthAndCoding),
         ] {
             if wrong {
-                self.refuse(reason);
+                self.record_first_error(reason);
             }
         }
         match self.bad {
@@ -201,8 +201,7 @@ impl HeadScan {
         }
     }
 
-    /// Keeps only the first reason.
-    fn refuse(&mut self, reason: BadHead) {
+    fn record_first_error(&mut self, reason: BadHead) {
         self.bad.get_or_insert(reason);
     }
 }
@@ -245,14 +244,14 @@ mod tests {
     #[track_caller]
     fn check(head: &[u8], want: Framing) {
         let shown = String::from_utf8_lossy(head);
-        assert_eq!(HeadScan::default().push(head), Some((head.len(), want)), "{shown:?}");
+        assert_eq!(HeadScanner::default().scan_until_head_end(head), Some((head.len(), want)), "{shown:?}");
         // The result is the same however the input is split.
-        let mut scan = HeadScan::default();
+        let mut scan = HeadScanner::default();
         let (last, first) = head.split_last().unwrap();
         for byte in first {
-            assert_eq!(scan.push(std::slice::from_ref(byte)), None, "{shown:?}");
+            assert_eq!(scan.scan_until_head_end(std::slice::from_ref(byte)), None, "{shown:?}");
         }
-        assert_eq!(scan.push(&[*last]), Some((1, want)), "{shown:?}");
+        assert_eq!(scan.scan_until_head_end(&[*last]), Some((1, want)), "{shown:?}");
     }
 
     fn post(headers: &str) -> Vec<u8> {
@@ -327,6 +326,6 @@ mod tests {
         let mut bytes = post("Content-Length: 3\r\n");
         let head = bytes.len();
         bytes.extend_from_slice(b"\0\n\xff");
-        assert_eq!(HeadScan::default().push(&bytes), Some((head, Framing::Length(3))));
+        assert_eq!(HeadScanner::default().scan_until_head_end(&bytes), Some((head, Framing::Length(3))));
     }
 }

@@ -54,7 +54,6 @@ const RESULT: usize = 384;
 /// Descriptors besides those of TLS connections: the other listeners' connections, directories, and files being written.
 const OTHER_FILES: usize = OPERATORS_MAX + OBSERVERS_MAX + 432;
 
-/// Returns the maximum memory use with these settings, in bytes.
 const fn peak_memory_bytes(config: &Config) -> usize {
     let (connections, Limits { machines, tasks }) = (config.connections.max, config.limits);
     let rows = machines * (MACHINE_ROW_MAX + DISCOVER_REPORT_MAX) + tasks * TASK_ROW_MAX;

@@ -3,11 +3,11 @@
 //! hyper's header timeout also runs between requests, so with it either a node's connection dies between heartbeats or
 //! a slow head may take minutes. Instead the stream tracks its own phase: idle, in a head, working or answering. Each
 //! has a deadline, and [`DeadlineWatch`] closes a connection that misses it. The stream also feeds the raw bytes of each head
-//! to [`HeadScan`] and detects pipelined data. Nothing is read while an answer is being written: a client that keeps
+//! to [`HeadScanner`] and detects pipelined data. Nothing is read while an answer is being written: a client that keeps
 //! sending without reading stays under the answer's deadline, and a request that arrives by then is the next one.
 //!
 //! hyper's state is dropped between requests, because its buffers would be most of an idle connection's memory and
-//! nodes' connections are almost always idle. [`DeadlineWatch::wait_for_request`] waits for a request's first byte; [`DeadlineWatch::drive`] then
+//! nodes' connections are almost always idle. [`DeadlineWatch::wait_for_request_start`] waits for a request's first byte; [`DeadlineWatch::drive_one_request`] then
 //! has hyper answer that one request and returns the stream.
 
 use std::future::poll_fn;
@@ -23,7 +23,7 @@ use lucia_proto::base::code::Code;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Instant, Sleep};
 
-use super::head::{BadHead, Framing, HeadScan};
+use super::head::{BadHead, Framing, HeadScanner};
 use super::timeouts::Timeouts;
 use crate::http::error;
 use crate::lock::lock;
@@ -33,7 +33,7 @@ enum ConnectionPhase {
     /// Between two requests, until the deadline.
     Idle(Instant),
     /// Inside a head, until the deadline.
-    Head(Instant, HeadScan),
+    Head(Instant, HeadScanner),
     /// The head is complete, and the handler enforces the deadlines.
     Work,
     /// The answer is being written, until the deadline.
@@ -47,7 +47,7 @@ enum ConnectionPhase {
 }
 
 #[derive(Debug)]
-struct PaceState {
+struct ConnectionState {
     phase: ConnectionPhase,
     verdict: Framing,
     /// The deadline for the complete request.
@@ -66,9 +66,9 @@ struct PaceState {
 
 /// The deadlines of one connection, shared by its stream, its service and its driver.
 #[derive(Debug)]
-pub(crate) struct Pace {
+pub(crate) struct ConnectionDeadlines {
     timeouts: Timeouts,
-    state: Mutex<PaceState>,
+    state: Mutex<ConnectionState>,
 }
 
 /// What the stream knows about the current request.
@@ -79,13 +79,13 @@ pub(crate) struct RequestArrival {
     pub(crate) until: Instant,
 }
 
-impl Pace {
+impl ConnectionDeadlines {
     /// Starts a connection, whose first head must arrive within the head timeout.
     pub(crate) fn new(timeouts: Timeouts) -> Arc<Self> {
         let now = Instant::now();
         Arc::new(Self {
             timeouts,
-            state: Mutex::new(PaceState {
+            state: Mutex::new(ConnectionState {
                 phase: ConnectionPhase::Idle(now + timeouts.head),
                 verdict: Framing::Bad(BadHead::Missing),
                 request_until: now + timeouts.request,
@@ -99,7 +99,7 @@ impl Pace {
     }
 
     /// Records that the service has the request.
-    pub(crate) fn mark_served(&self) -> RequestArrival {
+    pub(crate) fn mark_request_dispatched(&self) -> RequestArrival {
         let mut state = lock(&self.state);
         state.is_served = true;
         RequestArrival { verdict: state.verdict, until: state.request_until }
@@ -107,25 +107,26 @@ impl Pace {
 
     /// Records that the answer is ready and whether the service wants to close. Returns whether the connection must
     /// close.
-    pub(crate) fn begin_response(&self, close: bool) -> bool {
+    pub(crate) fn begin_response(&self, wants_close: bool) -> bool {
         let mut state = lock(&self.state);
         state.phase = ConnectionPhase::Answer(Instant::now() + self.timeouts.request);
-        state.last = close || state.pipelined || !matches!(state.verdict, Framing::Length(_)) || state.body_left > 0;
+        state.last =
+            wants_close || state.pipelined || !matches!(state.verdict, Framing::Length(_)) || state.body_left > 0;
         state.last
     }
 
-    /// Starts a streamed answer, which must end within `limit` if given. The connection always closes afterwards.
-    pub(crate) fn begin_stream(&self, limit: Option<Duration>) -> bool {
+    /// Starts a streamed answer, which must end within `max_duration` if given. The connection always closes afterwards.
+    pub(crate) fn begin_stream(&self, max_duration: Option<Duration>) -> bool {
         let now = Instant::now();
         let mut state = lock(&self.state);
-        state.phase = ConnectionPhase::Stream(now + self.timeouts.idle, limit.map(|limit| now + limit));
+        state.phase = ConnectionPhase::Stream(now + self.timeouts.idle, max_duration.map(|limit| now + limit));
         state.last = true;
         true
     }
 
-    /// Holds the request for at most `limit`. hyper is not needed until the answer is ready.
-    pub(crate) fn park(&self, limit: Duration) {
-        lock(&self.state).phase = ConnectionPhase::Parked(Instant::now() + limit + self.timeouts.request);
+    /// Holds the request for at most `max_wait`. hyper is not needed until the answer is ready.
+    pub(crate) fn park_for_long_poll(&self, max_wait: Duration) {
+        lock(&self.state).phase = ConnectionPhase::Parked(Instant::now() + max_wait + self.timeouts.request);
     }
 
     fn is_parked(&self) -> bool {
@@ -133,29 +134,28 @@ impl Pace {
     }
 
     /// Returns what hyper refused on this connection before the service saw it.
-    pub(crate) fn refused(&self) -> Option<Code> {
+    pub(crate) fn hyper_refusal_code(&self) -> Option<Code> {
         lock(&self.state).refused
     }
 
-    /// Returns our refusal to send instead of `output`, if hyper generated that itself.
-    fn replacement_refusal(&self, output: &[u8]) -> Option<Vec<u8>> {
+    /// Returns our refusal to send instead of `hyper_output`, if hyper generated that itself.
+    fn replacement_for_hyper_error(&self, hyper_output: &[u8]) -> Option<Vec<u8>> {
         let mut state = lock(&self.state);
         if state.is_served {
             return None;
         }
-        let is_long = output.starts_with(b"HTTP/1.1 431") || output.starts_with(b"HTTP/1.1 414");
+        let is_long = hyper_output.starts_with(b"HTTP/1.1 431") || hyper_output.starts_with(b"HTTP/1.1 414");
         let code = if is_long { Code::HeadersTooLarge } else { Code::InvalidRequest };
         state.refused = Some(code);
         Some(error::unparsed_request_response(code))
     }
 
-    /// Whether a request was answered, and another may come.
-    fn is_idle(&self) -> bool {
+    fn is_idle_between_requests(&self) -> bool {
         let state = lock(&self.state);
         matches!(state.phase, ConnectionPhase::Idle(_)) && !state.last
     }
 
-    fn deadline(&self) -> Option<Instant> {
+    fn current_deadline(&self) -> Option<Instant> {
         match lock(&self.state).phase {
             ConnectionPhase::Idle(until)
             | ConnectionPhase::Head(until, _)
@@ -167,22 +167,22 @@ impl Pace {
         }
     }
 
-    fn on_read(&self, bytes: &[u8]) {
+    fn on_bytes_read(&self, bytes: &[u8]) {
         let mut guard = lock(&self.state);
         let state = &mut *guard;
         if matches!(state.phase, ConnectionPhase::Idle(_)) {
             let now = Instant::now();
             state.request_until = now + self.timeouts.request;
             state.is_served = false;
-            state.phase = ConnectionPhase::Head(now + self.timeouts.head, HeadScan::default());
+            state.phase = ConnectionPhase::Head(now + self.timeouts.head, HeadScanner::default());
         }
         match &mut state.phase {
             ConnectionPhase::Head(_, scan) => {
-                if let Some((head, verdict)) = scan.push(bytes) {
-                    state.end_of_head(bytes.len() - head, verdict);
+                if let Some((head, verdict)) = scan.scan_until_head_end(bytes) {
+                    state.on_head_complete(bytes.len() - head, verdict);
                 }
             }
-            ConnectionPhase::Work => state.consume_body(bytes.len()),
+            ConnectionPhase::Work => state.count_body_bytes(bytes.len()),
             // The request is complete, so these bytes are not part of it.
             ConnectionPhase::Parked(_) => state.pipelined = true,
             ConnectionPhase::Idle(_)
@@ -192,7 +192,6 @@ impl Pace {
         }
     }
 
-    /// Whether data arrived beyond the request.
     fn has_pipelined_data(&self) -> bool {
         lock(&self.state).pipelined
     }
@@ -203,7 +202,7 @@ impl Pace {
     }
 
     /// Marks the connection as closing, whatever hyper still does with it.
-    fn begin_linger(&self) {
+    fn begin_lingering_close(&self) {
         lock(&self.state).phase = ConnectionPhase::Closing(Instant::now() + LINGER);
     }
 
@@ -224,20 +223,20 @@ impl Pace {
     }
 }
 
-impl PaceState {
-    fn end_of_head(&mut self, rest: usize, verdict: Framing) {
+impl ConnectionState {
+    fn on_head_complete(&mut self, bytes_after_head: usize, framing: Framing) {
         self.phase = ConnectionPhase::Work;
-        self.verdict = verdict;
+        self.verdict = framing;
         self.pipelined = false;
-        self.body_left = match verdict {
+        self.body_left = match framing {
             Framing::Length(length) => length,
             Framing::Chunked | Framing::Bad(_) => u64::MAX,
         };
-        self.consume_body(rest);
+        self.count_body_bytes(bytes_after_head);
     }
 
-    fn consume_body(&mut self, bytes: usize) {
-        let bytes = u64::try_from(bytes).unwrap_or(u64::MAX);
+    fn count_body_bytes(&mut self, byte_count: usize) {
+        let bytes = u64::try_from(byte_count).unwrap_or(u64::MAX);
         self.pipelined |= bytes > self.body_left;
         self.body_left = self.body_left.saturating_sub(bytes);
     }
@@ -251,11 +250,11 @@ const LINGER_BYTES: usize = 1024 * 1024;
 /// A dummy head that hyper reads before writing a held answer. Any head that allows a response body will do.
 const DUMMY_HEAD: &[u8] = b"GET / HTTP/1.1\r\nhost: held\r\n\r\n";
 
-/// A stream that follows its [`Pace`].
+/// A stream that follows its [`ConnectionDeadlines`].
 #[derive(Debug)]
-pub(crate) struct Paced<S> {
+pub(crate) struct DeadlineStream<S> {
     inner: S,
-    pace: Arc<Pace>,
+    pace: Arc<ConnectionDeadlines>,
     /// The first byte of a request, read while waiting and not yet passed to hyper.
     first: Option<u8>,
     /// hyper needs a dummy head before it can write the held answer.
@@ -266,24 +265,24 @@ pub(crate) struct Paced<S> {
     replacement: Option<(Vec<u8>, usize)>,
 }
 
-impl<S> Paced<S> {
-    pub(crate) const fn new(inner: S, pace: Arc<Pace>) -> Self {
+impl<S> DeadlineStream<S> {
+    pub(crate) const fn new(inner: S, pace: Arc<ConnectionDeadlines>) -> Self {
         Self { inner, pace, first: None, needs_dummy_head: false, discarded: None, replacement: None }
     }
 }
 
-impl<S: AsyncRead + Unpin> Paced<S> {
+impl<S: AsyncRead + Unpin> DeadlineStream<S> {
     fn poll_read_inner(&mut self, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let before = buf.filled().len();
         let result = Pin::new(&mut self.inner).poll_read(cx, buf);
         if let Some(new) = buf.filled().get(before..).filter(|new| !new.is_empty()) {
-            self.pace.on_read(new);
+            self.pace.on_bytes_read(new);
         }
         result
     }
 }
 
-impl<S: AsyncRead + Unpin> AsyncRead for Paced<S> {
+impl<S: AsyncRead + Unpin> AsyncRead for DeadlineStream<S> {
     fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let this = self.get_mut();
         if std::mem::take(&mut this.needs_dummy_head) {
@@ -305,11 +304,15 @@ impl<S: AsyncRead + Unpin> AsyncRead for Paced<S> {
     }
 }
 
-impl<S: AsyncWrite + Unpin> Paced<S> {
+impl<S: AsyncWrite + Unpin> DeadlineStream<S> {
     /// Writes our refusal instead of hyper's. Once done, returns the length of hyper's.
-    fn poll_write_replacement(&mut self, cx: &mut Context<'_>, output: &[u8]) -> Poll<io::Result<Option<usize>>> {
+    fn poll_write_replacement_refusal(
+        &mut self,
+        cx: &mut Context<'_>,
+        hyper_output: &[u8],
+    ) -> Poll<io::Result<Option<usize>>> {
         if self.replacement.is_none() {
-            self.replacement = self.pace.replacement_refusal(output).map(|refusal| (refusal, 0));
+            self.replacement = self.pace.replacement_for_hyper_error(hyper_output).map(|refusal| (refusal, 0));
         }
         let Some((refusal, written)) = &mut self.replacement else { return Poll::Ready(Ok(None)) };
         while let Some(rest) = refusal.get(*written..).filter(|rest| !rest.is_empty()) {
@@ -318,14 +321,14 @@ impl<S: AsyncWrite + Unpin> Paced<S> {
                 count => *written += count,
             }
         }
-        Poll::Ready(Ok(Some(output.len())))
+        Poll::Ready(Ok(Some(hyper_output.len())))
     }
 }
 
-impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Paced<S> {
+impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for DeadlineStream<S> {
     fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
         let this = self.get_mut();
-        match ready!(this.poll_write_replacement(cx, buf))? {
+        match ready!(this.poll_write_replacement_refusal(cx, buf))? {
             Some(count) => Poll::Ready(Ok(count)),
             None => Pin::new(&mut this.inner).poll_write(cx, buf),
         }
@@ -344,7 +347,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Paced<S> {
         let this = self.get_mut();
         if this.discarded.is_none() {
             ready!(Pin::new(&mut this.inner).poll_shutdown(cx))?;
-            this.pace.begin_linger();
+            this.pace.begin_lingering_close();
         }
         let discarded = this.discarded.get_or_insert(0);
         let mut bytes = [0; 8192];
@@ -366,7 +369,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Paced<S> {
     ) -> Poll<io::Result<usize>> {
         let this = self.get_mut();
         let output = bufs.iter().find(|buf| !buf.is_empty()).map_or(&[][..], |buf| buf);
-        match ready!(this.poll_write_replacement(cx, output))? {
+        match ready!(this.poll_write_replacement_refusal(cx, output))? {
             Some(count) => Poll::Ready(Ok(count)),
             None => Pin::new(&mut this.inner).poll_write_vectored(cx, bufs),
         }
@@ -381,9 +384,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Paced<S> {
 #[derive(Debug)]
 pub(crate) enum RequestEnd<S> {
     /// It is answered, and the connection waits for the next.
-    Answered(Paced<S>),
+    Answered(DeadlineStream<S>),
     /// It is held.
-    Parked(Paced<S>),
+    Parked(DeadlineStream<S>),
     /// Either side closed the connection cleanly.
     Closed,
     /// The input was not HTTP, or the stream failed.
@@ -407,7 +410,7 @@ pub(crate) enum RequestWait {
 
 /// Watches a connection's deadline and the controller's stop signal.
 pub(crate) struct DeadlineWatch<'a, F> {
-    pace: &'a Pace,
+    pace: &'a ConnectionDeadlines,
     alarm: Pin<&'a mut Sleep>,
     stopped: Pin<&'a mut F>,
     stopping: bool,
@@ -415,7 +418,7 @@ pub(crate) struct DeadlineWatch<'a, F> {
 
 impl<'a, F: Future<Output = ()>> DeadlineWatch<'a, F> {
     /// Watches `pace` until `stopped` completes, resetting `alarm` as needed.
-    pub(crate) const fn new(pace: &'a Pace, alarm: Pin<&'a mut Sleep>, stopped: Pin<&'a mut F>) -> Self {
+    pub(crate) const fn new(pace: &'a ConnectionDeadlines, alarm: Pin<&'a mut Sleep>, stopped: Pin<&'a mut F>) -> Self {
         Self { pace, alarm, stopped, stopping: false }
     }
 
@@ -428,7 +431,7 @@ impl<'a, F: Future<Output = ()>> DeadlineWatch<'a, F> {
     /// Whether the current deadline has passed. It only changes while the connection is polled, so it is checked
     /// afterwards in the same task.
     fn is_past_deadline(&mut self, cx: &mut Context<'_>) -> bool {
-        let Some(deadline) = self.pace.deadline() else { return false };
+        let Some(deadline) = self.pace.current_deadline() else { return false };
         if self.alarm.deadline() != deadline {
             self.alarm.as_mut().reset(deadline);
         }
@@ -436,7 +439,10 @@ impl<'a, F: Future<Output = ()>> DeadlineWatch<'a, F> {
     }
 
     /// Waits for the first byte of a request.
-    pub(crate) async fn wait_for_request<S: AsyncRead + Unpin>(&mut self, stream: &mut Paced<S>) -> RequestWait {
+    pub(crate) async fn wait_for_request_start<S: AsyncRead + Unpin>(
+        &mut self,
+        stream: &mut DeadlineStream<S>,
+    ) -> RequestWait {
         stream.replacement = None;
         poll_fn(|cx| {
             let mut byte = [0];
@@ -462,12 +468,16 @@ impl<'a, F: Future<Output = ()>> DeadlineWatch<'a, F> {
     }
 
     /// Waits for a held answer without hyper. Returns `None` if the peer disconnects or the deadline passes.
-    pub(crate) async fn wait_for_reply<S, L>(&mut self, stream: &mut Paced<S>, later: L) -> Option<L::Output>
+    pub(crate) async fn wait_for_long_poll_reply<S, L>(
+        &mut self,
+        stream: &mut DeadlineStream<S>,
+        reply: L,
+    ) -> Option<L::Output>
     where
         S: AsyncRead + Unpin,
         L: Future,
     {
-        let mut later = std::pin::pin!(later);
+        let mut later = std::pin::pin!(reply);
         let answer = poll_fn(|cx| {
             if let Poll::Ready(answer) = later.as_mut().poll(cx) {
                 return Poll::Ready(Some(answer));
@@ -489,7 +499,7 @@ impl<'a, F: Future<Output = ()>> DeadlineWatch<'a, F> {
     }
 
     /// Runs hyper's connection until its request is answered or held, the connection ends, or a deadline passes.
-    pub(crate) async fn drive<C, S>(&mut self, mut conn: C) -> RequestEnd<S>
+    pub(crate) async fn drive_one_request<C, S>(&mut self, mut conn: C) -> RequestEnd<S>
     where
         C: Future<Output = Result<(), hyper::Error>> + OneRequest<S> + Unpin,
     {
@@ -497,7 +507,7 @@ impl<'a, F: Future<Output = ()>> DeadlineWatch<'a, F> {
             if let Poll::Ready(result) = Pin::new(&mut conn).poll(cx) {
                 return Poll::Ready(Some(result.map_or_else(RequestEnd::Broken, |()| RequestEnd::Closed)));
             }
-            if self.pace.is_idle() || self.pace.is_parked() {
+            if self.pace.is_idle_between_requests() || self.pace.is_parked() {
                 return Poll::Ready(None);
             }
             if self.is_past_deadline(cx) { Poll::Ready(Some(RequestEnd::TooSlow)) } else { Poll::Pending }
@@ -513,10 +523,10 @@ impl<'a, F: Future<Output = ()>> DeadlineWatch<'a, F> {
 /// A hyper connection that handles one request at a time.
 pub(crate) trait OneRequest<S> {
     /// Returns the stream. Pipelined data closes the connection, so nothing is lost with hyper's buffers.
-    fn into_stream(self) -> Paced<S>;
+    fn into_stream(self) -> DeadlineStream<S>;
 }
 
-impl<I, B, S> OneRequest<I> for hyper::server::conn::http1::Connection<TokioIo<Paced<I>>, S>
+impl<I, B, S> OneRequest<I> for hyper::server::conn::http1::Connection<TokioIo<DeadlineStream<I>>, S>
 where
     S: hyper::service::HttpService<hyper::body::Incoming, ResBody = B> + Unpin,
     S::Error: Into<Cause>,
@@ -524,7 +534,7 @@ where
     B: hyper::body::Body + 'static,
     B::Error: Into<Cause>,
 {
-    fn into_stream(self) -> Paced<I> {
+    fn into_stream(self) -> DeadlineStream<I> {
         self.into_parts().io.into_inner()
     }
 }

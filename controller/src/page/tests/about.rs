@@ -16,10 +16,10 @@ fn order_list_shows_subject_and_reporting_nodes() {
     line.outcomes.iter_mut().for_each(|outcome| outcome.refused = None);
     assert!(list(&line).contains(" n1</li>") && reported(&line) == "n1");
     // Text from others is truncated and escaped.
-    line.about = lucia_proto::base::bounded::Label::truncated(HOSTILE);
+    line.about = lucia_proto::base::bounded::Label::from_str_lossy(HOSTILE);
     assert!(list(&line).contains("<strong>&#60;script&#62;") && !list(&line).contains("<script>alert"));
     // Once it is signed, it says who comes next and how long that takes.
-    let sentence = orders::sentence(&draft_line(DraftState::Signed));
+    let sentence = orders::describe_state_and_next_step(&draft_line(DraftState::Signed));
     let signed = render_order(DraftState::Signed, &roster());
     assert!(signed.contains(&format!("data-words=\"{}\"", escaped(&sentence))) && sentence.contains("immediately"));
 }

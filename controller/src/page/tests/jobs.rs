@@ -12,7 +12,7 @@ fn exited(code: u8) -> String {
 }
 
 /// The page of a script with one node in each of these stages.
-fn render_job(frame: &Frame, stages: &[&str], printed: &str) -> String {
+fn render_job(frame: &PageContext, stages: &[&str], printed: &str) -> String {
     let script = Script::new(format!("secret {HOSTILE}").as_bytes()).unwrap();
     let body = Body::Exec(Exec { interpreter: Interpreter::Sh, script, timeout_seconds: 60, account: None });
     let draft = Draft::new(OrderWorld::new(time(NOW)).head(OrderKind::Exec), &body).unwrap();
@@ -32,12 +32,12 @@ fn render_job(frame: &Frame, stages: &[&str], printed: &str) -> String {
     };
     let mut buffer = OutputBuffer::default();
     buffer.push(printed.as_bytes());
-    let job = JobFacts::new(frame, progress, None, |_| Some((buffer.output(), None)), |_| None);
+    let job = JobFacts::new(frame, progress, None, |_| Some((buffer.snapshot(), None)), |_| None);
     let facts = OrderFacts { line: &line, read: &draft.parse().unwrap(), roster: Some(&roster()), names: &names() };
     render(&OrderPage::new(frame.clone(), &facts).with_job(Some(job))).unwrap()
 }
 
-pub(super) fn documents(frame: &Frame) -> Vec<(&'static str, String)> {
+pub(super) fn documents(frame: &PageContext) -> Vec<(&'static str, String)> {
     let nodes = &[JobCandidate { line: node_line(), labels: "role=db rack=b".parse().unwrap(), agent: None }];
     let saved = format!(r#""sha256":"{}","savedAt":"{}","savedBy":"owner:alice""#, Digest::ZERO, time(NOW));
     let scripts = &[from_json(&format!(r#"{{"name":"secret-name","interpreter":"sh","bytes":3,{saved}}}"#))];

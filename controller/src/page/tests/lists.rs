@@ -13,8 +13,9 @@ fn audit_filter(query: &str) -> ListFilter {
 /// The audit page for these entries, oldest first, while the controller still has the orders in `retained`.
 pub(super) fn audit_with(query: &str, entries: &[AuditEntry], retained: &[OrderId]) -> String {
     let (wanted, names) = (audit_filter(query), names());
-    let mut part = AuditPart::new(&wanted, &names, retained.iter().map(|id| (*id, OrderKind::SshKey)).collect());
-    let older = entries.iter().rev().find(|entry| !part.try_add((*entry).clone())).map(|entry| entry.sequence + 1);
+    let mut part = AuditSearch::new(&wanted, &names, retained.iter().map(|id| (*id, OrderKind::SshKey)).collect());
+    let older =
+        entries.iter().rev().find(|entry| !part.collect_unless_full((*entry).clone())).map(|entry| entry.sequence + 1);
     render(&AuditPage::new(frame("/audit"), &part, older, entries.last().map_or(0, |entry| entry.sequence))).unwrap()
 }
 
@@ -92,7 +93,7 @@ fn folded_order_entries_still_show_refusals() {
     let visible = text.split_once("</details>").unwrap().1;
     assert!(visible.contains("tag bad\">1 ") && visible.contains("300 nodes"), "{visible}");
     assert!(text.contains(": n1 (refused: ") && text.matches("<li>").count() < 30, "{text}");
-    let each = format!("q={}", OrderId::from_head_json("one").code());
+    let each = format!("q={}", OrderId::from_head_json("one").verification_code());
     assert!(text.contains(&format!("href=\"/audit?{each}\"")));
     assert_eq!(row_keys(&audit_with(&each, &entries, &[]))[..2], ["303", "302"]);
     // A full page of orders stays small.
@@ -149,7 +150,7 @@ fn orders_filter_across_pages_and_rollouts_fold() {
     {
         assert_eq!(row_keys(&orders_with(query, &lines)).len(), count, "{query}");
     }
-    assert!(search("after=1a2b-3c4d-5e6f", &lines, |search| search.csv()).is_none());
+    assert!(search("after=1a2b-3c4d-5e6f", &lines, |search| search.to_csv_chunk()).is_none());
 }
 
 // spec: PG-553
@@ -160,20 +161,25 @@ fn export_is_paged_and_escapes_formulas() {
         about: Some("a;=1; @b;c".parse().unwrap()),
         ..draft_line(DraftState::Done)
     }]);
-    let split = search("", &split, |search| search.csv()).unwrap().text;
+    let split = search("", &split, |search| search.to_csv_chunk()).unwrap().text;
     assert!(split.contains(r#","a;'=1;' @b;c","#), "{split}");
     let about = Some("=cmd|\"x\",y".parse().unwrap());
     let lines = with_unique_codes(vec![DraftLine { about, ..draft_line(DraftState::Done) }; 60]);
-    let first = search("node=n1", &lines, |search| search.csv()).unwrap();
+    let first = search("node=n1", &lines, |search| search.to_csv_chunk()).unwrap();
     assert!(first.text.starts_with("order,") && first.text.contains(r#","'=cmd|""x"",y","#), "{}", first.text);
-    let rest = search(first.next.unwrap().strip_prefix("/export/orders?").unwrap(), &lines, |search| search.csv());
+    let rest =
+        search(first.next.unwrap().strip_prefix("/export/orders?").unwrap(), &lines, |search| search.to_csv_chunk());
     let rest = rest.unwrap();
     assert_eq!((first.text.lines().count(), rest.text.lines().count(), rest.next), (51, 10, None));
     let (wanted, names) = (audit_filter(""), names());
-    let mut part = AuditPart::new(&wanted, &names, std::collections::BTreeMap::new()).for_export();
-    assert!(order_entries("one", 1).into_iter().rev().all(|entry| part.try_add(entry)));
+    let mut part = AuditSearch::new(&wanted, &names, std::collections::BTreeMap::new()).with_export_limits();
+    assert!(order_entries("one", 1).into_iter().rev().all(|entry| part.collect_unless_full(entry)));
     expect_test::expect_file!["snapshots/export.txt"].assert_eq(
-        &format!("{}{}", part.csv(None).text, search("", &lines[..1], |search| search.csv()).unwrap().text)
-            .replace('\r', ""),
+        &format!(
+            "{}{}",
+            part.to_csv_chunk(None).text,
+            search("", &lines[..1], |search| search.to_csv_chunk()).unwrap().text
+        )
+        .replace('\r', ""),
     );
 }

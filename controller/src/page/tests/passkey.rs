@@ -12,7 +12,7 @@ const BUTTON: &str = "data-act=\"sign-here\"";
 pub(super) fn render_unsigned_order(
     roster: &Roster,
     kinds: &[OrderKind],
-    change: impl FnOnce(&mut DraftLine, &mut Frame),
+    change: impl FnOnce(&mut DraftLine, &mut PageContext),
 ) -> String {
     let world = OrderWorld::new(time(NOW));
     let draft = world.draft(OrderKind::SshKey, |_| ());
@@ -76,8 +76,8 @@ pub(super) fn waiting_passkey() -> WaitingPasskey {
 #[test]
 fn owner_can_see_and_dismiss_waiting_passkeys() {
     let waiting = waiting_passkey();
-    let text = |frame: Frame| {
-        render(&AccountPage::new(frame, "c.test", &[], &[], None).with_waiting(vec![waiting.clone()])).unwrap()
+    let text = |frame: PageContext| {
+        render(&AccountPage::new(frame, "c.test", &[], &[], None).with_pending_passkeys(vec![waiting.clone()])).unwrap()
     };
     let act = format!("data-act=\"dismiss-passkey\" data-code=\"{}\"", waiting.code);
     let shown = text(frame("/passkeys"));
@@ -85,14 +85,14 @@ fn owner_can_see_and_dismiss_waiting_passkeys() {
     assert!(script().contains("'dismiss-passkey'"));
     let viewer = CurrentUser { name: "victor".parse().unwrap(), role: Role::Viewer };
     for who in [Some(viewer), None] {
-        assert!(!text(Frame::new("Passkeys", "/passkeys", who, time(NOW))).contains("dismiss-passkey"));
+        assert!(!text(PageContext::new("Passkeys", "/passkeys", who, time(NOW))).contains("dismiss-passkey"));
     }
 }
 
 // spec: PG-87
 #[test]
 fn only_owners_get_the_order_passkey_form() {
-    let text = |frame: Frame| render(&AccountPage::new(frame, "c.test", &[], &[], None)).unwrap();
+    let text = |frame: PageContext| render(&AccountPage::new(frame, "c.test", &[], &[], None)).unwrap();
     let mut open = frame("/passkeys");
     open.drafting.as_mut().unwrap().page_kinds = vec![OrderKind::SshKey];
     let (closed, open) = (text(frame("/passkeys")), text(open));
@@ -105,7 +105,7 @@ fn only_owners_get_the_order_passkey_form() {
     );
     let viewer = CurrentUser { name: "victor".parse().unwrap(), role: Role::Viewer };
     for who in [Some(viewer), None] {
-        assert!(!text(Frame::new("Passkeys", "/passkeys", who, time(NOW))).contains("orders-form"));
+        assert!(!text(PageContext::new("Passkeys", "/passkeys", who, time(NOW))).contains("orders-form"));
     }
 }
 
@@ -132,7 +132,7 @@ fn a_node_says_whether_it_takes_orders() {
     let order_status = |asks: bool| {
         Some(from_json(&format!(r#"{{"bundleVersion":1,"rosterVersion":5,"rosterNewest":5,"asks":{asks}}}"#)))
     };
-    let wrong = Readiness::AwaitingWorkerTime.problem().unwrap();
+    let wrong = Readiness::AwaitingWorkerTime.describe_problem().unwrap();
     for (orders, readiness) in [
         (order_status(false), Readiness::FreshBeforeRestart),
         (order_status(true), Readiness::AwaitingWorkerTime),

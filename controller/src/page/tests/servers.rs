@@ -31,7 +31,7 @@ fn the_worst_come_first_and_are_counted() {
     (rows[3].line.state, rows[3].line.last_seen_at) = (Liveness::Stale, Some(time(NOW - 599)));
     (rows[4].line.state, rows[4].line.last_seen_at) = (Liveness::Stale, Some(time(NOW - 600)));
     rows[5].line.frozen = true;
-    let states: Vec<String> = rows.iter().map(|row| cells(row, time(NOW)).state).collect();
+    let states: Vec<String> = rows.iter().map(|row| format_live_cells(row, time(NOW)).state).collect();
     assert_eq!(states, ["Online", "Online", "Left", "Stale", "Offline", "Frozen"]);
     let list = render(&ServersPage::new(frame("/"), &onboarding(vec![waiting_machine()]), &rows)).unwrap();
     assert!([5, 4, 3, 2, 1, 0].map(|number| list.find(&format!(">web-{number}")).unwrap()).is_sorted());
@@ -61,7 +61,7 @@ fn server_page_shows_kernel_orders_and_outages() {
             outages: vec![Outage { from: time(NOW - 9000), until: time(NOW - 7800) }],
             machine: Some(MachineFacts { kernel: Some("6.12<b>".to_owned()), inventory: waiting_machine().inventory }),
         };
-        render(&ServerPage::new(frame("/servers/{id}"), &facts).with_record(record)).unwrap()
+        render(&ServerPage::new(frame("/servers/{id}"), &facts).with_orders_outages_and_hardware(record)).unwrap()
     };
     let offline = document(NodeLine { state: Liveness::Stale, last_seen_at: Some(time(NOW - 3600)), ..node_line() });
     let events = ["Offline since 2026-11-29 19:00:00", "Back after 20 min", "Went offline"];

@@ -47,8 +47,13 @@ pub(super) fn join_states(documents: &[(&str, String)]) -> String {
     documents.iter().map(|(name, html)| format!("--- {name}\n{}\n", extract_text(html))).collect()
 }
 
-pub(super) fn viewer(at: &'static str) -> Frame {
-    Frame::new("A title", at, Some(CurrentUser { name: "victor".parse().unwrap(), role: Role::Viewer }), time(NOW))
+pub(super) fn viewer(at: &'static str) -> PageContext {
+    PageContext::new(
+        "A title",
+        at,
+        Some(CurrentUser { name: "victor".parse().unwrap(), role: Role::Viewer }),
+        time(NOW),
+    )
 }
 
 /// The full document of [`documents`] with this name.
@@ -198,8 +203,8 @@ fn account() {
     open.drafting.as_mut().unwrap().page_kinds = vec![OrderKind::SshKey];
     let of =
         |name, frame, passkey_request| rendered(name, AccountPage::new(frame, "c.test", &[], &[], passkey_request));
-    let waiting =
-        AccountPage::new(frame("/passkeys"), "c.test", &[], &[], None).with_waiting(vec![passkey::waiting_passkey()]);
+    let waiting = AccountPage::new(frame("/passkeys"), "c.test", &[], &[], None)
+        .with_pending_passkeys(vec![passkey::waiting_passkey()]);
     expect_file!["snapshots/account.txt"].assert_eq(&join_states(&[
         full_document("account"),
         rendered("others wait", waiting),

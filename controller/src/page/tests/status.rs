@@ -16,7 +16,7 @@ fn permanent_worker_refusal_replaces_the_signing_hint() {
         |machine: &MachineView| render(&MachinePage::new(frame("/devices/{id}"), machine, Some(&line))).unwrap();
     let sign = format!("luciactl sign {}", line.code);
     assert!(document(&machine).contains(&sign));
-    machine.task.as_mut().unwrap().refused = lucia_people::host_api::Message::truncated(text);
+    machine.task.as_mut().unwrap().refused = lucia_people::host_api::Message::from_str_lossy(text);
     let refused = document(&machine);
     assert!(refused.contains("web-1 is reserved") && !refused.contains(&sign), "{refused}");
 }
@@ -34,7 +34,7 @@ fn new_node_needs_no_attention_at_first() {
         from_json(r#"{"bundleVersion":1,"rosterVersion":4,"rosterNewest":5,"asks":true}"#);
     for (state, orders) in [(Liveness::AwaitingHeartbeat, None), (Liveness::Online, Some(asks))] {
         (row.line.state, row.orders) = (state, orders);
-        let at = |secs| cells(&row, time(NOW + secs));
+        let at = |secs| format_live_cells(&row, time(NOW + secs));
         assert_eq!((at(30).look.as_str(), at(30).tone == Tone::Bad), ("", false), "{state:?}");
         assert_ne!(at(90).look, "", "{state:?}");
     }

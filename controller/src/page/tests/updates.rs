@@ -15,7 +15,7 @@ fn updates() -> Updates {
     from_json(&updates.to_string())
 }
 
-fn render_updates(frame: &Frame, reports: &[Option<&Updates>]) -> String {
+fn render_updates(frame: &PageContext, reports: &[Option<&Updates>]) -> String {
     let row = |updates: &Option<_>| {
         UpdatesLine::new(node_line().node_id, "web-123".parse().unwrap(), node_line().state, *updates)
     };
@@ -31,7 +31,7 @@ fn history() -> HistoryView {
     from_json(&view.to_string())
 }
 
-pub(super) fn documents(frame: &Frame) -> Vec<(&'static str, String)> {
+pub(super) fn documents(frame: &PageContext) -> Vec<(&'static str, String)> {
     let usage = json!({"disks": [{"mount": HOSTILE, "totalBytes": 4096, "availableBytes": 1024, "inodesPercent": 7}],
         "network": [{"name": "<b>", "receivedPerSecond": 2048, "sentPerSecond": 1}]});
     let view = NodeView {
@@ -84,7 +84,7 @@ fn history_opens_at_shortest_complete_range() {
     let fitting = |days: u64| {
         let mut view = history();
         view.points[0].at = time(NOW - days * 86_400);
-        ServerHistory::shortest_range_days(Some(&view))
+        ServerHistory::shortest_covering_range_days(Some(&view))
     };
     assert_eq!([0, 1, 2, 7, 8, 31].map(fitting), [1, 1, 7, 7, 30, 30]);
 }

@@ -42,7 +42,7 @@ fn machine_page_shows_only_the_next_step() {
     let mut approved = approved_machine();
     let next = |machine: &MachineView, is: fn(&NextStep) -> bool| {
         let (next, text) = (NextStep::for_machine(machine, time(NOW)), document(machine));
-        assert!(is(&next) && text.contains(&escaped(&next.sentence())), "{next:?}: {text}");
+        assert!(is(&next) && text.contains(&escaped(&next.to_sentence())), "{next:?}: {text}");
         assert!(!steps.iter().any(|step| text.contains(step)), "{text}");
     };
     next(&approved, |next| *next == NextStep::AwaitGrantRequest(Some(Duration::from_secs(60))));
@@ -51,7 +51,7 @@ fn machine_page_shows_only_the_next_step() {
     // A machine that has requested its certificate is admitted first, and then waits for no one.
     approved.phase = lucia_proto::node::phase::MachinePhase::AwaitingEnrollment;
     let sign = format!("luciactl sign {}", draft_line(DraftState::Drafted).code);
-    let mut sentences = std::collections::BTreeSet::from([NextStep::for_machine(&approved, time(NOW)).sentence()]);
+    let mut sentences = std::collections::BTreeSet::from([NextStep::for_machine(&approved, time(NOW)).to_sentence()]);
     for state in [DraftState::Drafted, DraftState::Signed, DraftState::Done] {
         let text = render(&MachinePage::new(frame("/devices/{id}"), &approved, Some(&draft_line(state)))).unwrap();
         let lead = text.split_once("<p class=\"lead\">").unwrap().1.split("</p>").next().unwrap();
@@ -105,13 +105,18 @@ fn the_list_counts_what_a_servers_document_lists() {
     let view = node_view();
     let drafts = [draft_line(DraftState::Refused)];
     let why = Diagnosis::from_view(&view, &drafts);
-    let refused = lucia_people::diagnosis::refused_orders(&drafts).remove(&view.node.node_id).unwrap_or_default();
+    let refused =
+        lucia_people::diagnosis::refused_orders_by_node(&drafts).remove(&view.node.node_id).unwrap_or_default();
     let sample = view.samples.last().copied();
     let (line, directory, orders) = (view.node.clone(), view.directory.clone(), view.orders.clone());
     let row =
         ServerRow { line, sample, loads: [None; 12], directory, orders, refused, failed_check: None, software: None };
-    assert_eq!(cells(&row, time(NOW)).look, why.summaries().join("; "));
-    assert!(!why.refused.is_empty() && why.summaries().len() == why.findings.len() + 2, "{:?}", why.summaries());
+    assert_eq!(format_live_cells(&row, time(NOW)).look, why.problem_summaries().join("; "));
+    assert!(
+        !why.refused.is_empty() && why.problem_summaries().len() == why.findings.len() + 2,
+        "{:?}",
+        why.problem_summaries()
+    );
     let list = render(&ServersPage::new(frame("/"), &onboarding(vec![]), &[row])).unwrap();
     assert!(list.contains("<strong>1</strong> attention") && list.contains("<title>(1) "), "{list}");
 }
@@ -120,7 +125,8 @@ fn the_list_counts_what_a_servers_document_lists() {
 #[test]
 fn tokens_are_listed_with_add_and_remove_actions() {
     let with = |tokens: &[lucia_people::token::TokenView]| {
-        render(&AccountPage::new(frame("/account"), "c.test", &[], &[], None).with_access(&[], tokens)).unwrap()
+        render(&AccountPage::new(frame("/account"), "c.test", &[], &[], None).with_cli_sessions_and_tokens(&[], tokens))
+            .unwrap()
     };
     let (none, one) = (with(&[]), with(&[token()]));
     assert!(none.contains("luciactl account token add NAME") && !none.contains("remove-token"));
@@ -149,7 +155,7 @@ pub(super) fn order_nobody_left() -> String {
 #[test]
 fn order_without_remaining_nodes_names_the_removed() {
     let (line, text) = (nobody_left(), order_nobody_left());
-    let words = orders::sentence(&line);
+    let words = orders::describe_state_and_next_step(&line);
     assert!(words.contains("web-1") && words.contains(&time(NOW - 60).to_string()), "{words}");
     assert!(text.contains(&format!("data-words=\"{words}\"")) && text.contains(&format!("<p>{words}</p>")), "{text}");
     assert!(!text.contains("class=\"empty\"") && text.contains("data-over=\"true\""), "{text}");

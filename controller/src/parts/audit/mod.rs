@@ -128,13 +128,13 @@ impl Audit {
     /// The change's own refusal; `persistence_failed` if it cannot be recorded.
     pub fn run_audited<T>(
         &self,
-        by: &Requester,
-        act: &AuditedChange,
-        change: impl FnOnce() -> Result<T, Refusal>,
+        requester: &Requester,
+        audited: &AuditedChange,
+        apply: impl FnOnce() -> Result<T, Refusal>,
     ) -> Result<T, Refusal> {
         // Flush pending entries first: no change is made while the audit log is unwritable.
-        self.record(Vec::new())?;
-        self.record_result(by, act, change())
+        self.append_entries(Vec::new())?;
+        self.record_result(requester, audited, apply())
     }
 
     /// Records a change that was made or refused. For changes that are safe to make even if they cannot be recorded
@@ -144,70 +144,74 @@ impl Audit {
     /// As [`Audit::run_audited`]. The change stays in effect and is recorded when possible.
     pub(super) fn record_result<T>(
         &self,
-        by: &Requester,
-        act: &AuditedChange,
-        done: Result<T, Refusal>,
+        requester: &Requester,
+        audited: &AuditedChange,
+        result: Result<T, Refusal>,
     ) -> Result<T, Refusal> {
-        let (actor, from, via) = match by {
+        let (actor, from, via) = match requester {
             Requester::Operator(uid) => (AuditActor::Operator(*uid), None, None),
             Requester::Owner { id, name, from, via } => {
                 (AuditActor::Owner(id.clone(), name.clone()), Some(*from), Some(*via))
             }
         };
-        let refused = done.as_ref().err().map(|refusal| refusal.code);
-        let note = AuditEntry::new(self.clock.now(), actor, act.action);
-        let AuditedChange { node, order_id, token, script, query, log, .. } = act.clone();
+        let refused = result.as_ref().err().map(|refusal| refusal.code);
+        let note = AuditEntry::new(self.clock.now(), actor, audited.action);
+        let AuditedChange { node, order_id, token, script, query, log, .. } = audited.clone();
         let note = AuditEntry { from, via, node, order_id, token, script, ask: query, log, refused, ..note };
-        self.record(match refused {
+        self.append_entries(match refused {
             None => vec![note],
-            Some(_) => lock(&self.refused_calls).record_refusal(&by.actor().to_string(), note, self.clock.since_boot()),
+            Some(_) => lock(&self.refused_calls).record_refusal(
+                &requester.to_event_actor().to_string(),
+                note,
+                self.clock.since_boot(),
+            ),
         })?;
-        done
+        result
     }
 
     /// Writes pending entries and the counts of refused calls for past minutes, and reports the head of the chain to
     /// the worker.
     pub(super) fn tick(&self) {
-        if let Err(refusal) = self.publish_head() {
+        if let Err(refusal) = self.publish_head_if_changed() {
             tracing::warn!(
                 code = refusal.code.as_str(),
                 "cannot send the head of the audit log to the worker: {refusal}"
             );
         }
-        let counted = lock(&self.refused_calls).drain_expired(self.clock.since_boot());
+        let counted = lock(&self.refused_calls).drain_expired_summaries(self.clock.since_boot());
         // The failure has already been logged.
-        let _ = self.record(counted);
+        let _ = self.append_entries(counted);
     }
 
     /// Writes the counts for the current minute too, before the program exits.
-    pub(super) fn flush(&self) {
-        let counted = lock(&self.refused_calls).drain_all();
-        let _ = self.record(counted);
+    pub(super) fn flush_refusal_counts(&self) {
+        let counted = lock(&self.refused_calls).drain_all_summaries();
+        let _ = self.append_entries(counted);
     }
 
     /// Writes entries, after any pending ones.
     ///
     /// # Errors
     /// `persistence_failed`; the entries then stay pending.
-    pub(super) fn record(&self, notes: Vec<AuditEntry>) -> Result<(), Refusal> {
+    pub(super) fn append_entries(&self, entries: Vec<AuditEntry>) -> Result<(), Refusal> {
         let mut log = lock(&self.log);
         // A controller that was suspended while another took over the state must not write to it (F-12).
-        if !notes.is_empty() && !self.journal.owns_lease() {
-            return Err(Refusal::logged(
+        if !entries.is_empty() && !self.journal.owns_lease() {
+            return Err(Refusal::with_private_reason(
                 Code::PersistenceFailed,
                 "Another controller has taken over.",
                 "another controller has taken over the audit log",
             ));
         }
         // The marker only improves an error message, so a failure must not cost an entry.
-        if notes.iter().any(|note| NEWER_ACTIONS.contains(&note.action))
-            && let Err(error) = self.records.mark_format()
+        if entries.iter().any(|note| NEWER_ACTIONS.contains(&note.action))
+            && let Err(error) = self.records.write_format_marker()
         {
             tracing::warn!("cannot record the state's format: {error}");
         }
-        let is_news = !notes.is_empty();
-        log.record(notes).map_err(|error| {
-            let refusal = Refusal::persistence(error);
+        let is_news = !entries.is_empty();
+        log.append_entries(entries).map_err(|error| {
+            let refusal = Refusal::persistence_failed(error);
             if is_news {
                 tracing::error!("audit log: {refusal}");
             }
@@ -220,47 +224,49 @@ impl Audit {
         lock(&self.log).set_file_max(bytes);
     }
 
-    pub fn size(&self) -> AuditLogSize {
+    pub fn line_and_byte_counts(&self) -> AuditLogSize {
         let log = lock(&self.log);
-        AuditLogSize { lines: log.chain().entries, bytes: log.bytes() }
+        AuditLogSize { lines: log.chain_head().entries, bytes: log.size_bytes() }
     }
 
-    /// Returns at most `limit` entries numbered above `after`.
+    /// Returns at most `limit` entries numbered above `after_sequence`.
     ///
     /// # Errors
     /// `persistence_failed` when it cannot be read.
-    pub fn entries(&self, after: u64, limit: usize) -> Result<AuditView, Refusal> {
+    pub fn entries_after(&self, after_sequence: u64, limit: usize) -> Result<AuditView, Refusal> {
         let log = lock(&self.log);
-        let entries = log.read(after, limit).map_err(Refusal::persistence)?;
-        let chain = log.chain();
+        let entries = log.read_entries_after(after_sequence, limit).map_err(Refusal::persistence_failed)?;
+        let chain = log.chain_head();
         Ok(AuditView { entries, last_sequence: chain.entries, head: chain.head })
     }
 
-    /// Offers `take` the entries below `before`, newest first, until it returns false or about `most` were read.
-    /// Returns the `before` that continues the search, unless it reached the first entry.
+    /// Offers `keep_scanning` the entries below `before_sequence`, newest first, until it returns false or about `max_entries` were read.
+    /// Returns the `before_sequence` that continues the search, unless it reached the first entry.
     ///
     /// # Errors
     /// `persistence_failed` if the audit cannot be read.
-    pub(crate) fn search(
+    pub(crate) fn scan_backward(
         &self,
-        before: u64,
-        most: u64,
-        mut take: impl FnMut(AuditEntry) -> bool,
+        before_sequence: u64,
+        max_entries: u64,
+        mut keep_scanning: impl FnMut(AuditEntry) -> bool,
     ) -> Result<Option<u64>, Refusal> {
-        let start = before.saturating_sub(1).min(self.size().lines);
+        let start = before_sequence.saturating_sub(1).min(self.line_and_byte_counts().lines);
         let (mut newest, mut permit) = (start, None);
         while newest > 0 {
             let read = start - newest;
             if read >= SEARCH_SHORT {
                 permit = permit.or_else(|| self.searching.try_lock().ok());
             }
-            if read >= most || (read >= SEARCH_SHORT && permit.is_none()) {
+            if read >= max_entries || (read >= SEARCH_SHORT && permit.is_none()) {
                 return Ok(Some(newest + 1));
             }
             let after = newest.saturating_sub(SEARCH_STEP);
-            for entry in self.entries(after, usize::try_from(newest - after).unwrap_or(0))?.entries.into_iter().rev() {
+            for entry in
+                self.entries_after(after, usize::try_from(newest - after).unwrap_or(0))?.entries.into_iter().rev()
+            {
                 let number = entry.sequence;
-                if !take(entry) {
+                if !keep_scanning(entry) {
                     return Ok(Some(number + 1));
                 }
             }
@@ -269,16 +275,15 @@ impl Audit {
         Ok(None)
     }
 
-    /// Reports the head of the chain to the worker, if it has changed.
-    fn publish_head(&self) -> Result<(), Refusal> {
-        let (chain, since_boot) = (lock(&self.log).chain(), self.clock.since_boot());
-        let is_due = lock(&self.published_head).is_due(chain, since_boot);
+    fn publish_head_if_changed(&self) -> Result<(), Refusal> {
+        let (chain, since_boot) = (lock(&self.log).chain_head(), self.clock.since_boot());
+        let is_due = lock(&self.published_head).is_publish_due(chain, since_boot);
         // A controller that was suspended while another took over the state has an outdated chain.
         if chain.entries == 0 || !is_due || !self.journal.owns_lease() {
             return Ok(());
         }
         let file = AuditHeadFile { schema_version: Version, chain };
-        let bytes = file.to_bytes().map_err(Refusal::persistence)?;
+        let bytes = file.to_bytes().map_err(Refusal::persistence_failed)?;
         self.queue.write_request(&OwnerFile::AuditHead, &bytes)?;
         lock(&self.published_head).last = Some((chain, since_boot));
         Ok(())
@@ -294,7 +299,7 @@ struct PublishedHead {
 
 impl PublishedHead {
     /// Whether to write now: at the start, and after a change once the interval has passed.
-    fn is_due(&self, chain: AuditChain, since_boot: Duration) -> bool {
+    fn is_publish_due(&self, chain: AuditChain, since_boot: Duration) -> bool {
         self.last.is_none_or(|(written, at)| written != chain && since_boot >= at.saturating_add(AUDIT_HEAD_INTERVAL))
     }
 }
@@ -314,9 +319,9 @@ mod tests {
         audit.set_file_max(1 << 17);
         for _ in 0..6 {
             let entry = AuditEntry::new(world.parts.clock.now(), AuditActor::Operator(0), AuditAction::WindowClosed);
-            audit.record(vec![entry; 550]).unwrap();
+            audit.append_entries(vec![entry; 550]).unwrap();
         }
-        let last = audit.size().lines;
+        let last = audit.line_and_byte_counts().lines;
         let (mut seen, mut before) = (Vec::new(), Some(u64::MAX));
         while let Some(number) = before {
             let known = seen.len();
@@ -324,14 +329,14 @@ mod tests {
                 seen.push(entry.sequence);
                 true
             };
-            before = audit.search(number, 1000, take).unwrap();
+            before = audit.scan_backward(number, 1000, take).unwrap();
             assert!(seen.len() - known <= 1000);
         }
         assert_eq!(seen, (1..=last).rev().collect::<Vec<_>>());
-        assert_eq!(audit.search(100, u64::MAX, |entry| entry.sequence > 7).unwrap(), Some(8));
-        assert_eq!(audit.search(u64::MAX, u64::MAX, |_| true).unwrap(), None);
+        assert_eq!(audit.scan_backward(100, u64::MAX, |entry| entry.sequence > 7).unwrap(), Some(8));
+        assert_eq!(audit.scan_backward(u64::MAX, u64::MAX, |_| true).unwrap(), None);
         let _other = lock(&audit.searching);
-        assert_eq!(audit.search(u64::MAX, u64::MAX, |_| true).unwrap(), Some(last - SEARCH_SHORT + 1));
+        assert_eq!(audit.scan_backward(u64::MAX, u64::MAX, |_| true).unwrap(), Some(last - SEARCH_SHORT + 1));
     }
 
     // spec: AU-50
@@ -344,7 +349,7 @@ mod tests {
         // The roster gets an audit entry.
         publish_roster(&world, &order_world(&world));
         let published = || AuditHeadFile::from_bytes(&std::fs::read(&path).unwrap()).unwrap().chain;
-        let first = lock(&world.parts.audit.log).chain();
+        let first = lock(&world.parts.audit.log).chain_head();
         assert_eq!((first.entries, published()), (1, first));
         let operator = Requester::Operator(0);
         let act = || {
@@ -357,7 +362,7 @@ mod tests {
         assert_eq!(published(), first, "each is a write");
         world.advance(1);
         world.parts.tick();
-        assert_eq!(published(), lock(&world.parts.audit.log).chain());
+        assert_eq!(published(), lock(&world.parts.audit.log).chain_head());
         let plan = lucia_durable::crash_point::record(&world.file("nodes/owner-requests"));
         world.advance(AUDIT_HEAD_INTERVAL.as_secs());
         world.parts.tick();
@@ -366,6 +371,6 @@ mod tests {
         std::fs::write(&path, b"{}").unwrap();
         let world = world.restart();
         world.parts.tick();
-        assert_eq!(published(), lock(&world.parts.audit.log).chain(), "whatever lay there before");
+        assert_eq!(published(), lock(&world.parts.audit.log).chain_head(), "whatever lay there before");
     }
 }

@@ -30,7 +30,7 @@ impl RefusalWindow {
         now >= self.since.saturating_add(MINUTE)
     }
 
-    fn into_summary(self) -> Option<AuditEntry> {
+    fn into_summary_entry(self) -> Option<AuditEntry> {
         let AuditEntry { at, actor, from, refused, .. } = self.last;
         let note = AuditEntry { from, refused, ..AuditEntry::new(at, actor, AuditAction::RefusalsCounted) };
         (self.more > 0).then_some(AuditEntry { more: Some(self.more), ..note })
@@ -39,34 +39,33 @@ impl RefusalWindow {
 
 impl RefusedCalls {
     /// Records a refused call, and returns the lines to write now.
-    pub(super) fn record_refusal(&mut self, caller: &str, note: AuditEntry, now: Duration) -> Vec<AuditEntry> {
-        let mut lines = self.drain_expired(now);
+    pub(super) fn record_refusal(&mut self, caller: &str, entry: AuditEntry, now: Duration) -> Vec<AuditEntry> {
+        let mut lines = self.drain_expired_summaries(now);
         let minute = self.0.entry(caller.to_owned()).or_insert_with(|| RefusalWindow {
             since: now,
             lines: 0,
             more: 0,
-            last: note.clone(),
+            last: entry.clone(),
         });
         if minute.lines < REFUSED_LINES_PER_MINUTE {
             minute.lines += 1;
-            lines.push(note);
+            lines.push(entry);
         } else {
             minute.more = minute.more.saturating_add(1);
-            minute.last = note;
+            minute.last = entry;
         }
         lines
     }
 
-    /// Returns the lines for minutes that have ended.
-    pub(super) fn drain_expired(&mut self, now: Duration) -> Vec<AuditEntry> {
+    pub(super) fn drain_expired_summaries(&mut self, now: Duration) -> Vec<AuditEntry> {
         self.0
             .extract_if(.., |_, minute| minute.is_expired(now))
-            .filter_map(|(_, minute)| minute.into_summary())
+            .filter_map(|(_, minute)| minute.into_summary_entry())
             .collect()
     }
 
     /// Returns the lines for all minutes, at shutdown.
-    pub(super) fn drain_all(&mut self) -> Vec<AuditEntry> {
-        std::mem::take(&mut self.0).into_values().filter_map(RefusalWindow::into_summary).collect()
+    pub(super) fn drain_all_summaries(&mut self) -> Vec<AuditEntry> {
+        std::mem::take(&mut self.0).into_values().filter_map(RefusalWindow::into_summary_entry).collect()
     }
 }

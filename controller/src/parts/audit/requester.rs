@@ -27,7 +27,7 @@ pub enum Requester {
 impl Requester {
     /// Returns the caller as the journal records it.
     #[must_use]
-    pub fn actor(&self) -> EventActor {
+    pub fn to_event_actor(&self) -> EventActor {
         match self {
             Self::Operator(uid) => EventActor::Operator(*uid),
             Self::Owner { name, .. } => EventActor::Owner(name.clone()),
@@ -35,7 +35,7 @@ impl Requester {
     }
 
     /// Returns the owner's id, or `None` for the operator.
-    pub(crate) const fn owner(&self) -> Option<&OwnerId> {
+    pub(crate) const fn owner_id(&self) -> Option<&OwnerId> {
         match self {
             Self::Operator(_) => None,
             Self::Owner { id, .. } => Some(id),

@@ -16,11 +16,11 @@ fn each_bit_of_an_id_is_sealed() {
     let (challenges, scope, from) = challenges();
     let id = challenges.issue(&scope, from).challenge_id;
     let (at, rest) = id.parts();
-    challenges.verify(&id, &scope, from).unwrap();
+    challenges.verify_and_derive_nonce(&id, &scope, from).unwrap();
     for bit in 0..48 {
         let forged = ChallengeId::from_parts(at ^ (1 << bit), rest);
         assert_eq!(
-            challenges.verify(&forged, &scope, from).unwrap_err().code,
+            challenges.verify_and_derive_nonce(&forged, &scope, from).unwrap_err().code,
             Code::ChallengeRefused,
             "time bit {bit}"
         );
@@ -28,7 +28,7 @@ fn each_bit_of_an_id_is_sealed() {
     for bit in 0..74 {
         let forged = ChallengeId::from_parts(at, rest ^ (1 << bit));
         assert_eq!(
-            challenges.verify(&forged, &scope, from).unwrap_err().code,
+            challenges.verify_and_derive_nonce(&forged, &scope, from).unwrap_err().code,
             Code::ChallengeRefused,
             "rest bit {bit}"
         );
@@ -40,7 +40,7 @@ fn each_bit_of_an_id_is_sealed() {
 fn nonce_matches_the_issued_one_and_is_unique() {
     let (challenges, scope, from) = challenges();
     let (a, b) = (challenges.issue(&scope, from), challenges.issue(&scope, from));
-    assert_eq!(challenges.verify(&a.challenge_id, &scope, from).unwrap(), a.nonce);
+    assert_eq!(challenges.verify_and_derive_nonce(&a.challenge_id, &scope, from).unwrap(), a.nonce);
     assert_ne!(a.nonce, b.nonce);
     assert_ne!(a.challenge_id, b.challenge_id);
 }
@@ -67,11 +67,11 @@ fn s_3_challenge_verified_twice_is_consumed_once() {
     let id = challenges.issue(&scope, from).challenge_id;
     let whose = ChallengeUser::Stranger(Source::from_address(from));
     // Both callers pass the first check before either is accepted.
-    challenges.verify(&id, &scope, from).unwrap();
-    challenges.verify(&id, &scope, from).unwrap();
+    challenges.verify_and_derive_nonce(&id, &scope, from).unwrap();
+    challenges.verify_and_derive_nonce(&id, &scope, from).unwrap();
     challenges.consume(&id, whose).unwrap();
     assert_eq!(challenges.consume(&id, whose).unwrap_err().code, Code::ChallengeRefused);
-    assert_eq!(challenges.verify(&id, &scope, from).unwrap_err().code, Code::ChallengeRefused);
+    assert_eq!(challenges.verify_and_derive_nonce(&id, &scope, from).unwrap_err().code, Code::ChallengeRefused);
 }
 
 // spec: CH-8
@@ -81,7 +81,7 @@ fn challenge_pruned_after_verification_is_not_accepted() {
     let challenges = Challenges::new(&[5; 32], SourceBinding::Off, Arc::clone(&clock) as Arc<dyn Clock>);
     let from: IpAddr = "192.0.2.1".parse().unwrap();
     let id = challenges.issue(&Scope::Boot, from).challenge_id;
-    challenges.verify(&id, &Scope::Boot, from).unwrap();
+    challenges.verify_and_derive_nonce(&id, &Scope::Boot, from).unwrap();
     challenges.consume(&id, ChallengeUser::Stranger(Source::from_address(from))).unwrap();
     clock.advance(Duration::from_millis(120_001));
     challenges.prune_expired();

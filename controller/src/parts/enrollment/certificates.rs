@@ -32,26 +32,26 @@ impl Enrollment {
     ///
     /// # Errors
     /// See [`Refusal`].
-    pub fn renew(&self, id: &NodeId, call: &NodeCall, from: IpAddr) -> Result<CertificateStatus, Refusal> {
+    pub fn renew_certificate(&self, id: &NodeId, call: &NodeCall, from: IpAddr) -> Result<CertificateStatus, Refusal> {
         let request = self.fleet.authenticate_renewal(id, call, from)?;
-        self.update_address(id, from.to_canonical());
+        self.update_address_rate_limited(id, from.to_canonical());
         self.request_certificate(id, &request)
     }
 
-    /// Whether the worker holds this node's request until a person acts.
-    pub(crate) fn awaits_person(&self, id: &NodeId) -> bool {
-        lock(&self.queue).awaits_person(id)
+    pub(crate) fn request_awaits_manual_approval(&self, id: &NodeId) -> bool {
+        lock(&self.queue).awaits_human_approval(id)
     }
 
     /// Updates a node's address in the journal, about once a day. It is shown to the person who decides at the worker
     /// about a long-absent node. Heartbeats store their address in the record to avoid journal writes, and a node that
     /// keeps moving causes at most one write a minute.
-    fn update_address(&self, id: &NodeId, from: IpAddr) {
-        let known = self.journal.read().machine(id).map(|machine| machine.address);
-        if known.is_none_or(|address| address == from) || !lock(&self.moves).take(id, self.clock.since_boot()) {
+    fn update_address_rate_limited(&self, id: &NodeId, from: IpAddr) {
+        let known = self.journal.snapshot().machine(id).map(|machine| machine.address);
+        if known.is_none_or(|address| address == from) || !lock(&self.moves).try_take_token(id, self.clock.since_boot())
+        {
             return;
         }
-        if let Err(refusal) = self.journal.change(|journal| journal::set_address(journal, id, from)) {
+        if let Err(refusal) = self.journal.transact(|journal| journal::set_address(journal, id, from)) {
             // The renewal does not depend on it.
             tracing::warn!(node = %id, "cannot save a node's address: {refusal}");
         }
@@ -66,8 +66,8 @@ impl Enrollment {
         let now = self.clock.now();
         let queue = lock(&self.queue);
         // Read under the queue's lock, so that a removal cannot interleave.
-        let journal = self.journal.read();
-        let open = journal::check_enrollment(&journal, id, &request.task_id, now)?;
+        let journal = self.journal.snapshot();
+        let open = journal::check_enrollment_allowed(&journal, id, &request.task_id, now)?;
         let mut wanted = CertificateRequest {
             node_id: id.clone(),
             task_id: open.task.task_id.clone(),
@@ -76,10 +76,10 @@ impl Enrollment {
             csr_pem: request.csr_pem.clone(),
             is_renamed: open.machine.former_hostname.is_some(),
         };
-        self.verifier.count_operation();
-        let mut checked = csr::check(&wanted.csr_pem, id, &wanted.hostname, &wanted.fingerprint);
+        self.verifier.count_public_key_operation();
+        let mut checked = csr::check_node(&wanted.csr_pem, id, &wanted.hostname, &wanted.fingerprint);
         if let (Err(_), Some(former)) = (&checked, &open.machine.former_hostname)
-            && let Ok(csr) = csr::check(&wanted.csr_pem, id, former, &wanted.fingerprint)
+            && let Ok(csr) = csr::check_node(&wanted.csr_pem, id, former, &wanted.fingerprint)
         {
             // During a rename the node can still renew its certificate under its former name.
             (checked, wanted.hostname) = (Ok(csr), former.clone());
@@ -94,20 +94,20 @@ impl Enrollment {
     /// Verifies the worker's answer as the node will, and stores the certificate in the node's record.
     fn verify_and_store_certificate(
         &self,
-        wanted: &CertificateRequest,
+        request: &CertificateRequest,
         answer: &SignedAnswer,
         csr_sha256: Digest,
         phase: MachinePhase,
         now: UnixTime,
     ) -> Result<(), Refusal> {
-        let id = &wanted.node_id;
-        self.verifier.count_operation();
+        let id = &request.node_id;
+        self.verifier.count_public_key_operation();
         let expected = AnswerExpectation {
-            root: self.verifier.root(),
+            root: self.verifier.root_certificate(),
             node_id: id,
-            task_id: Some(&wanted.task_id),
-            hostname: &wanted.hostname,
-            fingerprint: &wanted.fingerprint,
+            task_id: Some(&request.task_id),
+            hostname: &request.hostname,
+            fingerprint: &request.fingerprint,
             csr_sha256: &csr_sha256,
             now,
             current_bundle: None,
@@ -115,11 +115,11 @@ impl Enrollment {
         let wrong = |log: String| {
             let message = "The enrollment worker's answer does not match this request. See the logs of the worker and the \
                  controller.";
-            Refusal::logged(Code::NodeEnrollmentFailed, message, log)
+            Refusal::with_private_reason(Code::NodeEnrollmentFailed, message, log)
         };
         let accepted = answer.accept(&expected).map_err(|error| wrong(error_chain(&error)))?;
-        let certificate_pem = PemText::try_from(accepted.answer().certificate_pem.clone())
+        let certificate_pem = PemText::try_from(accepted.payload().certificate_pem.clone())
             .map_err(|error| wrong(format!("certificatePem: expected {error}")))?;
-        self.fleet.store_certificate(wanted, certificate_pem, accepted.leaf().not_after(), phase)
+        self.fleet.store_certificate(request, certificate_pem, accepted.leaf().not_after(), phase)
     }
 }

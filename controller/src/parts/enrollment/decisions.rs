@@ -24,12 +24,12 @@ impl Enrollment {
     ///
     /// # Errors
     /// `persistence_failed`.
-    pub fn open_window(&self, minutes: Minutes, actor: &EventActor) -> Result<(), Refusal> {
+    pub fn open_discovery_window(&self, minutes: Minutes, actor: &EventActor) -> Result<(), Refusal> {
         let now = self.clock.now();
         let span = minutes.duration();
         let until = self.clock.since_boot().saturating_add(span);
         let mut window = lock(&self.window);
-        self.journal.change(|journal| journal::open_window(journal, now.plus(span), actor, now))?;
+        self.journal.transact(|journal| journal::open_discovery_window(journal, now.plus(span), actor, now))?;
         *window = Some(until);
         Ok(())
     }
@@ -38,37 +38,37 @@ impl Enrollment {
     ///
     /// # Errors
     /// `persistence_failed`.
-    pub fn close_window(&self, actor: &EventActor) -> Result<(), Refusal> {
+    pub fn close_discovery_window(&self, actor: &EventActor) -> Result<(), Refusal> {
         let now = self.clock.now();
         let mut window = lock(&self.window);
         // Close it immediately, even if the journal write fails.
         *window = None;
-        self.journal.change(|journal| journal::close_window(journal, AuditAction::WindowClosed, actor, now))
+        self.journal.transact(|journal| journal::close_discovery_window(journal, AuditAction::WindowClosed, actor, now))
     }
 
     /// Returns when the window closes, or `None` if it is closed.
-    pub(crate) fn window_expires_at(&self) -> Option<UnixTime> {
+    pub(crate) fn discovery_window_expires_at(&self) -> Option<UnixTime> {
         lock(&self.window).filter(|until| self.clock.since_boot() < *until)?;
-        self.journal.read().window_expires_at.filter(|until| self.clock.now() < *until)
+        self.journal.snapshot().window_expires_at.filter(|until| self.clock.now() < *until)
     }
 
-    pub(super) fn check_window_open(&self) -> Result<(), Refusal> {
-        if self.window_expires_at().is_some() {
+    pub(super) fn check_discovery_window_open(&self) -> Result<(), Refusal> {
+        if self.discovery_window_expires_at().is_some() {
             return Ok(());
         }
         Err(Refusal::new(Code::AdmissionClosed, "The discovery window is closed; an owner must open it."))
     }
 
-    pub(super) fn expire_overdue(&self) {
+    pub(super) fn expire_window_and_journal_entries(&self) {
         let now = self.clock.now();
         let mut window = lock(&self.window);
         let over = window.is_some_and(|until| until <= self.clock.since_boot());
-        let expired = if journal::has_expired_entries(&self.journal.read(), over, now) {
-            self.journal.change(|journal| journal::expire(journal, over, now))
+        let expired = if journal::has_expired_entries(&self.journal.snapshot(), over, now) {
+            self.journal.transact(|journal| journal::expire_entries(journal, over, now))
         } else {
             Ok(())
         };
-        if self.journal.read().window_expires_at.is_none() || over {
+        if self.journal.snapshot().window_expires_at.is_none() || over {
             *window = None;
         }
         drop(window);
@@ -81,8 +81,8 @@ impl Enrollment {
     ///
     /// # Errors
     /// See [`Refusal`]; nothing is changed then.
-    pub fn approve(&self, id: &NodeId, form: &ApproveForm, actor: &EventActor) -> Result<(), Refusal> {
-        self.check_approvable(id)?;
+    pub fn approve_installation(&self, id: &NodeId, form: &ApproveForm, actor: &EventActor) -> Result<(), Refusal> {
+        self.check_key_not_revoked(id)?;
         let task_id = TaskId::from_random(*random::bytes()?);
         let approval = Approval { id, form, actor, task_id, own_names: &self.names, tasks_max: self.limits.tasks };
         let now = self.clock.now();
@@ -91,22 +91,22 @@ impl Enrollment {
         let old = form
             .replaces
             .as_ref()
-            .filter(|old| self.journal.read().machine(old).is_some_and(|row| row.phase.needs_task() && *old != id));
+            .filter(|old| self.journal.snapshot().machine(old).is_some_and(|row| row.phase.needs_task() && *old != id));
         if let Some(old) = old {
             queue.announce_removal(old)?;
         }
-        if let Err(refusal) = self.journal.change(|journal| journal::approve(journal, approval, now)) {
+        if let Err(refusal) = self.journal.transact(|journal| journal::approve_installation(journal, approval, now)) {
             if let Some(old) = old {
                 queue.withdraw_removal(old)?;
             }
             return Err(refusal);
         }
-        crash_point!("controller/approved", queue.path()).map_err(Refusal::persistence)?;
+        crash_point!("controller/approved", queue.request_dir_path()).map_err(Refusal::persistence_failed)?;
         if let Some(old) = old {
             self.delete_node_state(&queue, old)?;
         }
         // The certificate and removal from this machine's previous enrollment no longer apply.
-        self.delete_record(&queue, id)?;
+        self.delete_record_and_request(&queue, id)?;
         queue.withdraw_removal(id)
     }
 
@@ -114,28 +114,28 @@ impl Enrollment {
     ///
     /// # Errors
     /// See [`Refusal`]; nothing is changed then.
-    pub fn reject(&self, id: &NodeId, actor: &EventActor) -> Result<(), Refusal> {
+    pub fn reject_machine(&self, id: &NodeId, actor: &EventActor) -> Result<(), Refusal> {
         let now = self.clock.now();
-        self.journal.change(|journal| journal::reject(journal, id, actor, now))
+        self.journal.transact(|journal| journal::reject_machine(journal, id, actor, now))
     }
 
     /// Puts a rejected machine back on the list.
     ///
     /// # Errors
     /// See [`Refusal`]; nothing is changed then.
-    pub fn restore(&self, id: &NodeId, actor: &EventActor) -> Result<(), Refusal> {
+    pub fn undo_rejection(&self, id: &NodeId, actor: &EventActor) -> Result<(), Refusal> {
         let now = self.clock.now();
-        self.journal.change(|journal| journal::restore(journal, id, actor, now))
+        self.journal.transact(|journal| journal::undo_rejection(journal, id, actor, now))
     }
 
     /// Removes a discovered, rejected or failed machine from the list.
     ///
     /// # Errors
     /// See [`Refusal`]; nothing is changed then.
-    pub fn dismiss(&self, id: &NodeId, actor: &EventActor) -> Result<(), Refusal> {
+    pub fn dismiss_machine(&self, id: &NodeId, actor: &EventActor) -> Result<(), Refusal> {
         let now = self.clock.now();
         let queue = lock(&self.queue);
-        self.journal.change(|journal| journal::dismiss(journal, id, actor, now))?;
+        self.journal.transact(|journal| journal::dismiss_machine(journal, id, actor, now))?;
         self.delete_node_state(&queue, id)
     }
 
@@ -143,43 +143,41 @@ impl Enrollment {
     ///
     /// # Errors
     /// See [`Refusal`]; nothing is changed then.
-    pub fn remove(&self, id: &NodeId, actor: &EventActor) -> Result<(), Refusal> {
+    pub fn remove_node_or_machine(&self, id: &NodeId, actor: &EventActor) -> Result<(), Refusal> {
         let now = self.clock.now();
-        self.remove_with(id, |journal| journal::remove(journal, id, actor, now))
+        self.remove_node_with(id, |journal| journal::remove_machine_and_log_event(journal, id, actor, now))
     }
 
-    /// Removes a node using the given change to the journal.
-    pub(super) fn remove_with(
+    pub(super) fn remove_node_with(
         &self,
         id: &NodeId,
-        remove: impl FnOnce(&mut Journal) -> Result<(), Refusal>,
+        journal_change: impl FnOnce(&mut Journal) -> Result<(), Refusal>,
     ) -> Result<(), Refusal> {
         let queue = lock(&self.queue);
-        if self.journal.read().machine(id).is_none() {
+        if self.journal.snapshot().machine(id).is_none() {
             return Err(Refusal::new(Code::UnknownNode, format!("Unknown node or machine {id}.")));
         }
         queue.announce_removal(id)?;
-        crash_point!("controller/removal-announced", queue.path()).map_err(Refusal::persistence)?;
-        let removed = self.journal.change(remove);
+        crash_point!("controller/removal-announced", queue.request_dir_path()).map_err(Refusal::persistence_failed)?;
+        let removed = self.journal.transact(journal_change);
         if let Err(refusal) = removed {
             queue.withdraw_removal(id)?;
             return Err(refusal);
         }
-        crash_point!("controller/removed", queue.path()).map_err(Refusal::persistence)?;
+        crash_point!("controller/removed", queue.request_dir_path()).map_err(Refusal::persistence_failed)?;
         self.delete_node_state(&queue, id)
     }
 
     /// Deletes all other state of a machine that is no longer in the journal.
     fn delete_node_state(&self, queue: &EnrollmentQueue, id: &NodeId) -> Result<(), Refusal> {
-        self.delete_record(queue, id)?;
-        self.fleet.remove(id);
+        self.delete_record_and_request(queue, id)?;
+        self.fleet.forget_machine(id);
         Ok(())
     }
 
-    /// Deletes a machine's record and its certificate request.
-    fn delete_record(&self, queue: &EnrollmentQueue, id: &NodeId) -> Result<(), Refusal> {
+    fn delete_record_and_request(&self, queue: &EnrollmentQueue, id: &NodeId) -> Result<(), Refusal> {
         self.fleet.delete_record(id)?;
-        crash_point!("controller/record-removed", queue.path()).map_err(Refusal::persistence)?;
+        crash_point!("controller/record-removed", queue.request_dir_path()).map_err(Refusal::persistence_failed)?;
         queue.remove_request(id)
     }
 
@@ -187,21 +185,20 @@ impl Enrollment {
     ///
     /// # Errors
     /// `not_frozen`, and as [`Enrollment::remove`].
-    pub fn split_clone(&self, id: &NodeId, actor: &EventActor) -> Result<(), Refusal> {
+    pub fn remove_frozen_identity(&self, id: &NodeId, actor: &EventActor) -> Result<(), Refusal> {
         let now = self.clock.now();
-        self.fleet.write_freezes();
-        let frozen = self.journal.read().machine(id).map(|machine| machine.frozen.is_some());
+        self.fleet.write_pending_freezes();
+        let frozen = self.journal.snapshot().machine(id).map(|machine| machine.frozen.is_some());
         match frozen {
             None => return Err(Refusal::unknown_node(id)),
-            Some(false) => return Err(journal::not_frozen(id)),
+            Some(false) => return Err(journal::not_frozen_refusal(id)),
             Some(true) => {}
         }
-        self.remove_with(id, |journal| journal::split(journal, id, actor, now))
+        self.remove_node_with(id, |journal| journal::remove_frozen_identity(journal, id, actor, now))
     }
 
-    /// Refuses to make a barred key a node again.
-    fn check_approvable(&self, id: &NodeId) -> Result<(), Refusal> {
-        let journal = self.journal.read();
+    fn check_key_not_revoked(&self, id: &NodeId) -> Result<(), Refusal> {
+        let journal = self.journal.snapshot();
         match journal.machine(id).filter(|machine| self.fleet.is_key_revoked(&machine.fingerprint)) {
             None => Ok(()),
             Some(machine) => Err(Refusal::new(
@@ -220,29 +217,29 @@ impl Enrollment {
     ///
     /// # Errors
     /// The reason why it cannot.
-    pub(crate) fn check_rename(&self, id: &NodeId, hostname: &Hostname) -> Result<(), Refusal> {
+    pub(crate) fn check_rename_allowed(&self, id: &NodeId, hostname: &Hostname) -> Result<(), Refusal> {
         let reported = self.fleet.reported_new_hostname(id)?;
         // A dry run: its event is never stored.
         let actor = &EventActor::Controller;
         let wanted = RenameRequest { id, hostname, reported: reported.as_ref(), own_names: &self.names, actor };
-        journal::rename(&mut Journal::clone(&self.journal.read()), &wanted, self.clock.now())
+        journal::rename_node(&mut Journal::clone(&self.journal.snapshot()), &wanted, self.clock.now())
     }
 
     /// Renames a node to the name its machine reports, or cancels a rename in progress.
     ///
     /// # Errors
     /// See [`Refusal`]; nothing is changed then.
-    pub fn rename(&self, id: &NodeId, form: &RenameForm, actor: &EventActor) -> Result<(), Refusal> {
+    pub fn rename_node(&self, id: &NodeId, form: &RenameForm, actor: &EventActor) -> Result<(), Refusal> {
         let now = self.clock.now();
         let reported = self.fleet.reported_new_hostname(id)?;
-        self.fleet.write_freezes();
+        self.fleet.write_pending_freezes();
         // The queue's lock keeps removals and certificate requests from interleaving with this.
         let queue = lock(&self.queue);
         let wanted =
             RenameRequest { id, hostname: &form.hostname, reported: reported.as_ref(), own_names: &self.names, actor };
-        self.journal.change(|journal| journal::rename(journal, &wanted, now))?;
+        self.journal.transact(|journal| journal::rename_node(journal, &wanted, now))?;
         drop(queue);
-        self.fleet.sync_name(id);
+        self.fleet.reload_name_from_journal(id);
         tracing::info!(node = %id, to = %form.hostname, "renamed a node");
         Ok(())
     }

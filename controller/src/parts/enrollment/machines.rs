@@ -16,7 +16,7 @@ use lucia_proto::pki::key::NodePublicKey;
 use super::{CertificateStatus, Enrollment};
 use crate::lock::lock;
 use crate::parts::challenges::ChallengeUser;
-use crate::parts::fleet::{check_form, proof_refusal};
+use crate::parts::fleet::{check_proof_syntax, proof_refusal};
 use crate::parts::journal::{self, Discovery};
 use crate::refusal::Refusal;
 use crate::source::Source;
@@ -27,25 +27,30 @@ impl Enrollment {
     /// # Errors
     /// `admission_closed`, `registry_full`.
     pub fn check_discovery_allowed(&self, from: IpAddr) -> Result<(), Refusal> {
-        self.check_window_open()?;
-        journal::check_capacity(&self.journal.read(), from.to_canonical(), self.limits.machines, self.clock.now())
+        self.check_discovery_window_open()?;
+        journal::check_registry_capacity(
+            &self.journal.snapshot(),
+            from.to_canonical(),
+            self.limits.machines,
+            self.clock.now(),
+        )
     }
 
     /// A challenge for first contact.
     ///
     /// # Errors
     /// `admission_closed`.
-    pub fn boot_challenge(&self, from: IpAddr) -> Result<Challenge, Refusal> {
-        self.check_window_open()?;
-        Ok(self.challenges.issue(&Scope::Boot, from).challenge())
+    pub fn issue_discovery_challenge(&self, from: IpAddr) -> Result<Challenge, Refusal> {
+        self.check_discovery_window_open()?;
+        Ok(self.challenges.issue(&Scope::Boot, from).into_challenge())
     }
 
     /// Handles first contact. Idempotent for the same key and inventory.
     ///
     /// # Errors
     /// See [`Refusal`]; nothing is changed then.
-    pub fn discover(&self, call: DiscoverCall, from: IpAddr) -> Result<Discovered, Refusal> {
-        self.check_window_open()?;
+    pub fn handle_discovery(&self, call: DiscoverCall, from: IpAddr) -> Result<Discovered, Refusal> {
+        self.check_discovery_window_open()?;
         if call.public_key_pem.len() > PUBLIC_KEY_PEM_MAX {
             return Err(Refusal::new(
                 Code::BadKey,
@@ -53,34 +58,34 @@ impl Enrollment {
             ));
         }
         let proof = Proof { challenge_id: call.challenge_id, report_json: call.report_json, signature: call.signature };
-        check_form::<Discover>(&proof)?;
-        let nonce = self.challenges.verify(&proof.challenge_id, &Scope::Boot, from)?;
+        check_proof_syntax::<Discover>(&proof)?;
+        let nonce = self.challenges.verify_and_derive_nonce(&proof.challenge_id, &Scope::Boot, from)?;
         let key = NodePublicKey::from_pem(&call.public_key_pem)
             .map_err(|error| Refusal::new(Code::BadKey, format!("publicKeyPem: {error}.")))?;
         let id = key.fingerprint().node_id();
-        self.verifier.count_operation();
+        self.verifier.count_public_key_operation();
         let verified: Verified<Discover> =
             proof.verify(&nonce, &key, &id, Purpose::Discover).map_err(|error| proof_refusal(&id, &error))?;
-        let is_known = self.fleet.contains(&id);
+        let is_known = self.fleet.contains_node(&id);
         let whose =
             if is_known { ChallengeUser::Machine(&id) } else { ChallengeUser::Stranger(Source::from_address(from)) };
         self.challenges.consume(&proof.challenge_id, whose)?;
         let now = self.clock.now();
         let Discover { inventory, running, .. } = verified.into_report();
         let limits = self.limits;
-        let known = self.journal.read();
+        let known = self.journal.snapshot();
         let is_new = known.machine(&id).is_some_and(|known| known.inventory != inventory || known.running != running);
-        if is_new && !lock(&self.changes).take(&id, self.clock.since_boot()) {
+        if is_new && !lock(&self.changes).try_take_token(&id, self.clock.since_boot()) {
             return Err(Refusal::new(
                 Code::TooManyRequests,
                 "This machine already changed its inventory in the last minute. Try again in 1 min.",
             ));
         }
-        let answer = self.journal.change(|journal| {
-            journal::discover(journal, Discovery { key: &key, inventory, running, address: from, limits }, now)
+        let answer = self.journal.transact(|journal| {
+            journal::record_discovery(journal, Discovery { key: &key, inventory, running, address: from, limits }, now)
         })?;
-        self.fleet.add(key);
-        self.fleet.sync_with_journal();
+        self.fleet.add_machine_if_absent(key);
+        self.fleet.forget_removed_machines();
         Ok(answer)
     }
 
@@ -89,8 +94,13 @@ impl Enrollment {
     /// # Errors
     /// See [`Refusal`].
     pub fn machine_state(&self, id: &NodeId, header: &HeaderProof, from: IpAddr) -> Result<MachineState, Refusal> {
-        self.fleet.authenticate_machine::<BareReport>(id, Purpose::MachineState, header_proof(header)?, from)?;
-        let journal = self.journal.read();
+        self.fleet.authenticate_machine::<BareReport>(
+            id,
+            Purpose::MachineState,
+            extract_header_proof(header)?,
+            from,
+        )?;
+        let journal = self.journal.snapshot();
         let machine =
             journal.machine(id).ok_or_else(|| Refusal::invalid_identity(format!("machine {id} was removed")))?;
         Ok(MachineState {
@@ -109,29 +119,39 @@ impl Enrollment {
     ///
     /// # Errors
     /// See [`Refusal`].
-    pub fn installation(&self, id: &NodeId, header: &HeaderProof, from: IpAddr) -> Result<Installation, Refusal> {
-        self.fleet.authenticate_machine::<BareReport>(id, Purpose::Installation, header_proof(header)?, from)?;
-        journal::installation(&self.journal.read(), id, self.clock.now())
+    pub fn approved_installation(
+        &self,
+        id: &NodeId,
+        header: &HeaderProof,
+        from: IpAddr,
+    ) -> Result<Installation, Refusal> {
+        self.fleet.authenticate_machine::<BareReport>(
+            id,
+            Purpose::Installation,
+            extract_header_proof(header)?,
+            from,
+        )?;
+        journal::approved_installation(&self.journal.snapshot(), id, self.clock.now())
     }
 
     /// Grants the one-time permission to install.
     ///
     /// # Errors
     /// See [`Refusal`]; nothing is changed then.
-    pub fn issue_grant(&self, id: &NodeId, call: &MachineCall, from: IpAddr) -> Result<Grant, Refusal> {
+    pub fn issue_install_grant(&self, id: &NodeId, call: &MachineCall, from: IpAddr) -> Result<Grant, Refusal> {
         let request = self.fleet.authenticate_machine::<GrantRequest>(id, Purpose::Grant, &call.proof, from)?;
         let now = self.clock.now();
-        self.journal.change(|journal| journal::grant(journal, &request, now))
+        self.journal.transact(|journal| journal::issue_install_grant(journal, &request, now))
     }
 
     /// Records the installer's progress.
     ///
     /// # Errors
     /// See [`Refusal`]; nothing is changed then.
-    pub fn report_progress(&self, id: &NodeId, call: &MachineCall, from: IpAddr) -> Result<Accepted, Refusal> {
+    pub fn record_install_progress(&self, id: &NodeId, call: &MachineCall, from: IpAddr) -> Result<Accepted, Refusal> {
         let report = self.fleet.authenticate_machine::<Progress>(id, Purpose::Progress, &call.proof, from)?;
         let now = self.clock.now();
-        self.journal.change(|journal| journal::record_progress(journal, &report, now))?;
+        self.journal.transact(|journal| journal::record_install_progress(journal, &report, now))?;
         Ok(Accepted { accepted: true })
     }
 
@@ -139,14 +159,19 @@ impl Enrollment {
     ///
     /// # Errors
     /// See [`Refusal`].
-    pub fn enroll(&self, id: &NodeId, call: &MachineCall, from: IpAddr) -> Result<CertificateStatus, Refusal> {
+    pub fn request_first_certificate(
+        &self,
+        id: &NodeId,
+        call: &MachineCall,
+        from: IpAddr,
+    ) -> Result<CertificateStatus, Refusal> {
         let request = self.fleet.authenticate_machine::<EnrollRequest>(id, Purpose::Enroll, &call.proof, from)?;
         self.request_certificate(id, &request)
     }
 }
 
 /// Returns the proof in a header. Any certificate with it is ignored.
-fn header_proof(header: &HeaderProof) -> Result<&Proof, Refusal> {
+fn extract_header_proof(header: &HeaderProof) -> Result<&Proof, Refusal> {
     if header.certificate_pem.as_ref().is_some_and(|pem| pem.len() > CHAIN_PEM_MAX) {
         return Err(Refusal::new(
             Code::InvalidBody,

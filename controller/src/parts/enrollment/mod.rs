@@ -28,7 +28,7 @@ use crate::bridge::worker;
 use crate::config::Limits;
 use crate::lock::lock;
 use crate::refusal::Refusal;
-use crate::source::{Buckets, Rate};
+use crate::source::{Rate, TokenBuckets};
 
 pub use certificates::CertificateStatus;
 
@@ -52,9 +52,9 @@ pub struct Enrollment {
     /// When the queue was last scanned, by time since boot.
     queue_scanned_at: Mutex<Option<Duration>>,
     /// Rate limit on inventory changes, because each one rewrites the whole journal and delays other calls.
-    changes: Mutex<Buckets<NodeId>>,
+    changes: Mutex<TokenBuckets<NodeId>>,
     /// Nodes whose new address went into the journal within the last minute.
-    moves: Mutex<Buckets<NodeId>>,
+    moves: Mutex<TokenBuckets<NodeId>>,
 }
 
 impl Enrollment {
@@ -67,8 +67,8 @@ impl Enrollment {
         queue: EnrollmentQueue,
     ) -> Result<Self, Refusal> {
         let Foundation { clock, challenges, verifier, journal } = foundation.clone();
-        reconcile_queue(&queue, &journal.read())?;
-        let changes = || Buckets::new(Rate::new(1, INVENTORY_CHANGE_INTERVAL), usize::MAX);
+        reconcile_announced_removals(&queue, &journal.snapshot())?;
+        let changes = || TokenBuckets::new(Rate::new(1, INVENTORY_CHANGE_INTERVAL), usize::MAX);
         Ok(Self {
             clock,
             challenges,
@@ -87,17 +87,17 @@ impl Enrollment {
 
     /// Expires the window, sessions, approvals and queued requests.
     pub(super) fn tick(&self) {
-        self.expire_overdue();
+        self.expire_window_and_journal_entries();
         [&self.changes, &self.moves].iter().for_each(|each| lock(each).drop_full_buckets(self.clock.since_boot()));
-        if self.is_queue_due()
-            && let Err(refusal) = lock(&self.queue).remove_expired(self.clock.now())
+        if self.claim_queue_scan_if_due()
+            && let Err(refusal) = lock(&self.queue).remove_expired_requests(self.clock.now())
         {
             tracing::warn!(code = refusal.code.as_str(), "cannot delete expired requests from the queue: {refusal}");
         }
     }
 
     /// Whether a minute has passed since the last scan of the queue.
-    fn is_queue_due(&self) -> bool {
+    fn claim_queue_scan_if_due(&self) -> bool {
         let now = self.clock.since_boot();
         let mut last = lock(&self.queue_scanned_at);
         let due = last.is_none_or(|at| now >= at + QUEUE_SCAN_INTERVAL);
@@ -120,23 +120,22 @@ impl Enrollment {
     ///
     /// # Errors
     /// `node_worker_unavailable`, `node_enrollment_failed` with the worker's reason.
-    pub fn endpoint_answer(&self) -> Result<Option<String>, Refusal> {
-        lock(&self.queue).endpoint_answer(self.clock.now())
+    pub fn poll_endpoint_certificate(&self) -> Result<Option<String>, Refusal> {
+        lock(&self.queue).poll_endpoint_certificate(self.clock.now())
     }
 
     pub(super) const fn limits(&self) -> Limits {
         self.limits
     }
 
-    /// Returns the enrollment worker's status.
     pub(crate) fn worker_status(&self) -> WorkerView {
-        worker::status_view(lock(&self.queue).responses(), self.clock.now())
+        worker::status_view(lock(&self.queue).response_dir(), self.clock.now())
     }
 }
 
 /// Withdraws removals that were announced but never reached the journal.
-fn reconcile_queue(queue: &EnrollmentQueue, journal: &Journal) -> Result<(), Refusal> {
-    queue.remove_leftovers()?;
+fn reconcile_announced_removals(queue: &EnrollmentQueue, journal: &Journal) -> Result<(), Refusal> {
+    queue.remove_crash_leftovers()?;
     for id in queue.announced_removals()? {
         if journal.machine(&id).is_some_and(|machine| machine.phase.needs_task()) {
             queue.withdraw_removal(&id)?;

@@ -13,9 +13,9 @@ use crate::lock::lock;
 
 impl Enrollment {
     /// Returns the window, the worker's status, and the machines that are not nodes yet.
-    pub fn onboarding(&self) -> OnboardingView {
+    pub fn onboarding_view(&self) -> OnboardingView {
         let now = self.clock.now();
-        let journal = self.journal.read();
+        let journal = self.journal.snapshot();
         let queue = lock(&self.queue);
         let mut machines: Vec<MachineView> = journal
             .machines
@@ -33,27 +33,31 @@ impl Enrollment {
                 inventory: machine.inventory.clone(),
                 running: machine.running,
                 task: task_view(&journal, machine, || queue.queued_request(&machine.node_id)),
-                message: machine.message.as_ref().and_then(|text| Message::truncated(text.as_str())),
+                message: machine.message.as_ref().and_then(|text| Message::from_str_lossy(text.as_str())),
                 barred: self.fleet.is_key_revoked(&machine.fingerprint),
-                same_machine_id: find_machine_id_twin(&journal, machine),
+                same_machine_id: find_duplicate_machine_id(&journal, machine),
             })
             .collect();
         machines.sort_by_key(|machine| machine.discovered_at);
-        let worker = worker::status_view(queue.responses(), now);
-        OnboardingView { server_time: now, window_expires_at: self.window_expires_at(), worker, machines }
+        let worker = worker::status_view(queue.response_dir(), now);
+        OnboardingView { server_time: now, window_expires_at: self.discovery_window_expires_at(), worker, machines }
     }
 
     /// Adds the state of the certificate request to nodes that are being renamed or are late to renew. The queue is not
     /// read for the others.
-    pub(crate) fn add_request_states<'a>(&self, lines: impl Iterator<Item = &'a mut NodeLine>, now: UnixTime) {
+    pub(crate) fn fill_certificate_request_states<'a>(
+        &self,
+        lines: impl Iterator<Item = &'a mut NodeLine>,
+        now: UnixTime,
+    ) {
         let is_late = |until: UnixTime| until.since(now) < RENEW_UNDER;
         let waits =
             |line: &&mut NodeLine| line.former_hostname.is_some() || line.certificate_expires_at.is_none_or(is_late);
         for line in lines.filter(waits) {
-            let certified = self.fleet.certified_name(&line.node_id);
+            let certified = self.fleet.latest_certificate_name(&line.node_id);
             let request = lock(&self.queue).queued_request(&line.node_id);
             let is_for_new = request.as_ref().is_some_and(|request| request.hostname == line.hostname);
-            let refused = request.as_ref().and_then(|request| Message::truncated(request.refused.as_ref()?));
+            let refused = request.as_ref().and_then(|request| Message::from_str_lossy(request.refused.as_ref()?));
             let renewed = certified.as_ref() == Some(&line.hostname);
             line.rename_step = line.former_hostname.as_ref().map(|_| match (is_for_new, &request, &refused) {
                 (_, _, _) if renewed => RenameStep::Heartbeat,
@@ -68,7 +72,7 @@ impl Enrollment {
     }
 }
 
-fn find_machine_id_twin(journal: &Journal, machine: &MachineRow) -> Option<MachineTwin> {
+fn find_duplicate_machine_id(journal: &Journal, machine: &MachineRow) -> Option<MachineTwin> {
     let own = machine.inventory.system.as_ref()?;
     let id = own.machine_id?;
     // A server that left and joins again is not a duplicate of itself.
@@ -86,11 +90,11 @@ fn find_machine_id_twin(journal: &Journal, machine: &MachineRow) -> Option<Machi
 fn task_view(
     journal: &Journal,
     machine: &MachineRow,
-    request: impl FnOnce() -> Option<QueuedRequest>,
+    load_request: impl FnOnce() -> Option<QueuedRequest>,
 ) -> Option<TaskView> {
     let task = journal.task(machine.task_id.as_ref()?)?;
     let awaits = machine.phase == MachinePhase::AwaitingEnrollment;
-    let request = if awaits { request() } else { None };
+    let request = if awaits { load_request() } else { None };
     Some(TaskView {
         task_id: task.task_id.clone(),
         phase: task.phase,
@@ -100,6 +104,6 @@ fn task_view(
         authority_expires_at: task.authority_expires_at,
         progress_expires_at: task.grant.as_ref().map(|grant| grant.progress_expires_at),
         enrollment_pending_since: request.as_ref().map(|request| request.since),
-        refused: request.and_then(|request| Message::truncated(&request.refused?)),
+        refused: request.and_then(|request| Message::from_str_lossy(&request.refused?)),
     })
 }

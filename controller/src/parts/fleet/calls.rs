@@ -12,7 +12,7 @@ use lucia_proto::base::time::UnixTime;
 use lucia_proto::node::report::{EnrollRequest, NodeCall, Proof, Purpose, Report, Verified};
 
 use super::Fleet;
-use super::nodes::{ExpiredCertificate, NameInUse, NodeEntry};
+use super::nodes::{CertificateExpiryPolicy, NameInUse, NodeEntry};
 use crate::parts::challenges::ChallengeUser;
 use crate::refusal::Refusal;
 
@@ -20,10 +20,10 @@ use crate::refusal::Refusal;
 const CLOCK_SLACK: Duration = Duration::from_secs(2 * 86_400);
 
 /// The node is not at fault and should retry soon.
-fn clock_is_behind(now: UnixTime) -> Refusal {
+fn clock_behind_refusal(now: UnixTime) -> Refusal {
     let log =
         format!("the clock says {now}, days before the last event in the journal; check the system time (timedatectl)");
-    Refusal::logged(Code::Busy, "The controller's clock is not set yet.", log)
+    Refusal::with_private_reason(Code::Busy, "The controller's clock is not set yet.", log)
 }
 
 /// A node that has proved who it is, and what it signed.
@@ -40,7 +40,7 @@ impl Fleet {
         id: &NodeId,
         purpose: Purpose,
         call: &NodeCall,
-        expired: ExpiredCertificate,
+        expiry_policy: CertificateExpiryPolicy,
         from: IpAddr,
         now: UnixTime,
     ) -> Result<AuthenticatedNode<T>, Refusal> {
@@ -50,13 +50,14 @@ impl Fleet {
                 format!("certificatePem: longer than {CHAIN_PEM_MAX} characters."),
             ));
         }
-        check_form::<T>(&call.proof)?;
+        check_proof_syntax::<T>(&call.proof)?;
         let scope = Scope::Node(id.clone());
-        let nonce = self.challenges.verify(&call.proof.challenge_id, &scope, from)?;
-        let (node, verified) = self.nodes.verify_proof(id, self.is_refused(id), purpose, &call.proof, &nonce)?;
-        let name_in_use = match self.nodes.verify_certificate(&node, &call.certificate_pem, expired, now) {
+        let nonce = self.challenges.verify_and_derive_nonce(&call.proof.challenge_id, &scope, from)?;
+        let (node, verified) =
+            self.nodes.verify_proof(id, self.is_locked_out_by_revocation(id), purpose, &call.proof, &nonce)?;
+        let name_in_use = match self.nodes.verify_certificate(&node, &call.certificate_pem, expiry_policy, now) {
             Ok(name_in_use) => name_in_use,
-            Err(_) if self.is_clock_behind(now) => return Err(clock_is_behind(now)),
+            Err(_) if self.is_clock_behind(now) => return Err(clock_behind_refusal(now)),
             Err(refusal) => return Err(refusal),
         };
         self.challenges.consume(&call.proof.challenge_id, ChallengeUser::Machine(id))?;
@@ -70,8 +71,14 @@ impl Fleet {
         call: &NodeCall,
         from: IpAddr,
     ) -> Result<Verified<EnrollRequest>, Refusal> {
-        let node =
-            self.authenticate_node(id, Purpose::Renew, call, ExpiredCertificate::Accepted, from, self.clock.now())?;
+        let node = self.authenticate_node(
+            id,
+            Purpose::Renew,
+            call,
+            CertificateExpiryPolicy::Accepted,
+            from,
+            self.clock.now(),
+        )?;
         Ok(node.report)
     }
 
@@ -83,11 +90,11 @@ impl Fleet {
         proof: &Proof,
         from: IpAddr,
     ) -> Result<Verified<T>, Refusal> {
-        check_form::<T>(proof)?;
+        check_proof_syntax::<T>(proof)?;
         let scope = Scope::Node(id.clone());
-        let nonce = self.challenges.verify(&proof.challenge_id, &scope, from)?;
+        let nonce = self.challenges.verify_and_derive_nonce(&proof.challenge_id, &scope, from)?;
         // A machine that awaits a decision may read its state, but nothing else.
-        let refused = purpose != Purpose::MachineState && self.is_refused(id);
+        let refused = purpose != Purpose::MachineState && self.is_locked_out_by_revocation(id);
         let (_, verified) = self.nodes.verify_proof(id, refused, purpose, proof, &nonce)?;
         self.challenges.consume(&proof.challenge_id, ChallengeUser::Machine(id))?;
         Ok(verified)
@@ -96,11 +103,20 @@ impl Fleet {
     /// Whether the clock is days behind this controller's own last write, as after a boot before the time is set. No
     /// certificate is checked against such a clock (F-8).
     fn is_clock_behind(&self, now: UnixTime) -> bool {
-        self.journal.read().events.iter().map(|event| event.at).max().is_some_and(|last| now < last.minus(CLOCK_SLACK))
+        self.journal
+            .snapshot()
+            .events
+            .iter()
+            .map(|event| event.at)
+            .max()
+            .is_some_and(|last| now < last.minus(CLOCK_SLACK))
     }
 }
 
 /// Checks lengths and alphabets, before any challenge or key is used.
-pub(crate) fn check_form<T: Report>(proof: &Proof) -> Result<(), Refusal> {
-    proof.check_form::<T>().map(drop).map_err(|error| Refusal::new(Code::InvalidBody, format!("proof: {error}.")))
+pub(crate) fn check_proof_syntax<T: Report>(proof: &Proof) -> Result<(), Refusal> {
+    proof
+        .check_size_and_parse_signature::<T>()
+        .map(drop)
+        .map_err(|error| Refusal::new(Code::InvalidBody, format!("proof: {error}.")))
 }

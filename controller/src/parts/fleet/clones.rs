@@ -1,4 +1,4 @@
-//! Clone detection: whether a heartbeat comes from the only instance of its identity. [`classify`] is the decision table.
+//! Clone detection: whether a heartbeat comes from the only instance of its identity. [`classify_heartbeat`] is the decision table.
 //!
 //! An agent is a sequence of processes on one machine, each of which waits for an answer before it calls again. So the
 //! reports of one instance are totally ordered, and their challenges show that order: a report over an older challenge
@@ -35,14 +35,14 @@ pub(super) struct InstanceClaim<'a> {
 }
 
 impl<'a> InstanceClaim<'a> {
-    pub(super) fn from_heartbeat(heartbeat: &'a HeartbeatFields, from: IpAddr, order: u128) -> Self {
+    pub(super) fn from_heartbeat(heartbeat: &'a HeartbeatFields, from: IpAddr, challenge_sequence: u128) -> Self {
         Self {
             start: heartbeat.start_id.as_ref(),
             former: &heartbeat.former_starts,
             chain: heartbeat.chain,
             boot: heartbeat.boot_id.as_ref(),
             from,
-            order,
+            order: challenge_sequence,
         }
     }
 
@@ -119,7 +119,7 @@ pub(super) enum HeartbeatVerdict {
 }
 
 /// The decision table. It uses no clock: heartbeats are ordered by their challenges.
-pub(super) fn classify(
+pub(super) fn classify_heartbeat(
     lineage: Option<&Lineage>,
     chain_state: &ChainState,
     claim: &InstanceClaim<'_>,
@@ -131,15 +131,16 @@ pub(super) fn classify(
         return HeartbeatVerdict::AlreadyFrozen;
     }
     let Some(start) = claim.start else { return HeartbeatVerdict::Frozen(CloneEvidence::NoStart) };
-    let itself = start_position(lineage, start);
+    let itself = start_position_in_lineage(lineage, start);
     // Its newest known predecessor identifies it.
-    match (itself, itself.or_else(|| claim.former.iter().find_map(|former| start_position(lineage, former)))) {
+    match (itself, itself.or_else(|| claim.former.iter().find_map(|former| start_position_in_lineage(lineage, former))))
+    {
         (_, Some(StartPosition::Refused)) => HeartbeatVerdict::Refused,
-        (Some(_), Some(StartPosition::Present)) => chain_state.classify(claim),
+        (Some(_), Some(StartPosition::Present)) => chain_state.classify_heartbeat(claim),
         (None, Some(StartPosition::Present)) => HeartbeatVerdict::Successor,
         (Some(_), Some(StartPosition::Superseded)) if claim.order < chain_state.first => HeartbeatVerdict::Late,
         (Some(_), Some(StartPosition::Superseded)) => HeartbeatVerdict::Frozen(CloneEvidence::Superseded),
-        (None, None) if is_state_loss(lineage, chain_state, claim) => HeartbeatVerdict::Successor,
+        (None, None) if is_restart_after_state_loss(lineage, chain_state, claim) => HeartbeatVerdict::Successor,
         (None, Some(StartPosition::Superseded)) | (_, None) => HeartbeatVerdict::Frozen(CloneEvidence::TwoStarts),
     }
 }
@@ -148,7 +149,7 @@ pub(super) fn classify(
 /// is accepted only within one boot, and only after all heartbeats of the current start. If that start reports again,
 /// both are running and the identity is frozen. It is no longer accepted once a person has decided between two
 /// instances, because the rejected one knows the boot id too.
-fn is_state_loss(lineage: &Lineage, chain_state: &ChainState, claim: &InstanceClaim<'_>) -> bool {
+fn is_restart_after_state_loss(lineage: &Lineage, chain_state: &ChainState, claim: &InstanceClaim<'_>) -> bool {
     let boot = lineage.heard.first().and_then(|present| present.boot_id.as_ref());
     let undisputed = lineage.decided_at.is_none();
     undisputed && claim.has_no_history() && boot.is_some() && claim.boot == boot && claim.order > chain_state.last
@@ -162,7 +163,7 @@ enum StartPosition {
     Superseded,
 }
 
-fn start_position(lineage: &Lineage, start: &StartId) -> Option<StartPosition> {
+fn start_position_in_lineage(lineage: &Lineage, start: &StartId) -> Option<StartPosition> {
     let present = lineage.heard.first().and_then(|instance| instance.start_id.as_ref());
     if present == Some(start) {
         Some(StartPosition::Present)
@@ -175,13 +176,12 @@ fn start_position(lineage: &Lineage, start: &StartId) -> Option<StartPosition> {
     }
 }
 
-/// Whether the start is unknown so far.
 pub(super) fn is_new_start(lineage: Option<&Lineage>, claim: &InstanceClaim<'_>) -> bool {
-    claim.start.is_some_and(|start| lineage.is_none_or(|lineage| start_position(lineage, start).is_none()))
+    claim.start.is_some_and(|start| lineage.is_none_or(|lineage| start_position_in_lineage(lineage, start).is_none()))
 }
 
 impl ChainState {
-    fn classify(&self, claim: &InstanceClaim<'_>) -> HeartbeatVerdict {
+    fn classify_heartbeat(&self, claim: &InstanceClaim<'_>) -> HeartbeatVerdict {
         let Some(ChainExchange { presented, given }) = self.last_exchange else { return HeartbeatVerdict::Present };
         if claim.chain.is_some_and(|chain| self.dropped.contains(&chain)) {
             return HeartbeatVerdict::Frozen(CloneEvidence::StaleChain);
@@ -196,12 +196,12 @@ impl ChainState {
         }
     }
 
-    fn begin(&mut self, claim: &InstanceClaim<'_>, fresh: Option<Digest>) {
-        let turn = Some(ChainExchange { presented: claim.chain, given: fresh });
+    fn reset_from_claim(&mut self, claim: &InstanceClaim<'_>, next_chain_value: Option<Digest>) {
+        let turn = Some(ChainExchange { presented: claim.chain, given: next_chain_value });
         *self = Self { first: claim.order, last: claim.order, last_exchange: turn, dropped: VecDeque::new() };
     }
 
-    fn advance(&mut self, claim: &InstanceClaim<'_>, fresh: Option<Digest>) {
+    fn advance(&mut self, claim: &InstanceClaim<'_>, next_chain_value: Option<Digest>) {
         if let Some(ChainExchange { presented, given: Some(given) }) = self.last_exchange
             && claim.chain == presented
         {
@@ -209,7 +209,7 @@ impl ChainState {
             self.dropped.push_front(given);
         }
         self.last = claim.order;
-        self.last_exchange = Some(ChainExchange { presented: claim.chain, given: fresh });
+        self.last_exchange = Some(ChainExchange { presented: claim.chain, given: next_chain_value });
     }
 }
 
@@ -223,48 +223,48 @@ pub(super) struct HeartbeatEffect {
     pub(super) frozen: bool,
 }
 
-/// Classifies a heartbeat and updates the state. `fresh` is a new random value for the chain.
+/// Classifies a heartbeat and updates the state. `next_chain_value` is a new random value for the chain.
 pub(super) fn apply_heartbeat(
     lineage: &mut Option<Lineage>,
     chain_state: &mut ChainState,
     claim: &InstanceClaim<'_>,
-    fresh: Option<Digest>,
+    next_chain_value: Option<Digest>,
     now: UnixTime,
 ) -> HeartbeatEffect {
-    let verdict = classify(lineage.as_ref(), chain_state, claim);
+    let verdict = classify_heartbeat(lineage.as_ref(), chain_state, claim);
     let heard = |chain, frozen| HeartbeatEffect { verdict, chain, frozen };
     match (verdict, lineage.as_mut()) {
         (HeartbeatVerdict::Fresh, _) => {
             let former = lineage.take().unwrap_or_else(empty_lineage);
             let superseded = claim.former.to_vec();
             *lineage = Some(Lineage { heard: vec![claim.to_instance(now, now)], superseded, ..former });
-            chain_state.begin(claim, fresh);
-            heard(fresh, false)
+            chain_state.reset_from_claim(claim, next_chain_value);
+            heard(next_chain_value, false)
         }
         (HeartbeatVerdict::Present, Some(lineage)) => {
             if let Some(present) = lineage.heard.first_mut() {
                 *present = claim.to_instance(present.first_seen_at, now);
             }
-            chain_state.advance(claim, fresh);
-            heard(fresh, false)
+            chain_state.advance(claim, next_chain_value);
+            heard(next_chain_value, false)
         }
         (HeartbeatVerdict::Successor, Some(lineage)) => {
             let known = lineage.heard.iter().filter_map(|instance| instance.start_id.clone());
             lineage.superseded =
-                newest_starts(claim.former.iter().cloned().chain(known).chain(lineage.superseded.clone()));
+                first_unique_starts(claim.former.iter().cloned().chain(known).chain(lineage.superseded.clone()));
             lineage.heard.insert(0, claim.to_instance(now, now));
             lineage.heard.truncate(SEEN_STARTS_MAX);
-            chain_state.begin(claim, fresh);
-            heard(fresh, false)
+            chain_state.reset_from_claim(claim, next_chain_value);
+            heard(next_chain_value, false)
         }
         (HeartbeatVerdict::Refused, Some(lineage)) => {
             let since = lineage.last_refused.as_ref().filter(|last| last.start_id.as_ref() == claim.start);
             lineage.last_refused = Some(claim.to_instance(since.map_or(now, |last| last.first_seen_at), now));
-            lineage.refused = newest_starts(claim.start.cloned().into_iter().chain(lineage.refused.clone()));
+            lineage.refused = first_unique_starts(claim.start.cloned().into_iter().chain(lineage.refused.clone()));
             heard(None, true)
         }
         (HeartbeatVerdict::AlreadyFrozen, Some(lineage)) => {
-            attribute_heartbeat(&mut lineage.instances, claim, now);
+            attribute_heartbeat_to_instance(&mut lineage.instances, claim, now);
             heard(None, true)
         }
         (HeartbeatVerdict::Frozen(_), Some(lineage)) => {
@@ -294,7 +294,7 @@ const fn empty_lineage() -> Lineage {
 }
 
 /// Returns the first few starts, without duplicates.
-fn newest_starts(starts: impl Iterator<Item = StartId>) -> Vec<StartId> {
+fn first_unique_starts(starts: impl Iterator<Item = StartId>) -> Vec<StartId> {
     let mut unique: Vec<StartId> = Vec::new();
     for start in starts {
         if unique.len() < KNOWN_STARTS_MAX && !unique.contains(&start) {
@@ -304,8 +304,7 @@ fn newest_starts(starts: impl Iterator<Item = StartId>) -> Vec<StartId> {
     unique
 }
 
-/// Records which instance of a frozen identity sent a heartbeat.
-fn attribute_heartbeat(instances: &mut Vec<Instance>, claim: &InstanceClaim<'_>, now: UnixTime) {
+fn attribute_heartbeat_to_instance(instances: &mut Vec<Instance>, claim: &InstanceClaim<'_>, now: UnixTime) {
     let same = |instance: &Instance| instance.start_id.as_ref() == claim.start;
     // Copies of one memory image report the same start, so only the address can tell them apart.
     let at = instances.iter().position(|instance| same(instance) && instance.address == claim.from);
@@ -344,7 +343,7 @@ pub(super) enum KeepError {
 }
 
 /// Builds the decision to keep the instance with this start. The caller writes it to the journal and then applies it.
-pub(super) fn choose_instance(
+pub(super) fn build_keep_decision(
     lineage: Option<&Lineage>,
     start: &StartId,
     now: UnixTime,
@@ -362,24 +361,27 @@ pub(super) fn choose_instance(
         .iter()
         .filter(|instance| !is_chosen(instance))
         .filter_map(|instance| instance.start_id.clone());
-    let mut refused = newest_starts(others.chain(lineage.refused.clone()).filter(|refused| refused != start));
+    let mut refused = first_unique_starts(others.chain(lineage.refused.clone()).filter(|refused| refused != start));
     refused.truncate(FORMER_STARTS_MAX);
     Ok(CloneDecisionRow { at: now, instance, refused })
 }
 
-/// Applies a decision.
-pub(super) fn apply_decision(lineage: &mut Option<Lineage>, chain_state: &mut ChainState, decision: &CloneDecisionRow) {
+pub(super) fn apply_clone_decision(
+    lineage: &mut Option<Lineage>,
+    chain_state: &mut ChainState,
+    decision: &CloneDecisionRow,
+) {
     let former = lineage.take().unwrap_or_else(empty_lineage);
     let start = decision.instance.start_id.as_ref();
     let chosen =
         former.instances.iter().find(|instance| instance.start_id.as_ref() == start).unwrap_or(&decision.instance);
     let refused = decision.refused.iter().chain(&former.refused).filter(|refused| Some(*refused) != start);
-    let refused = newest_starts(refused.cloned());
+    let refused = first_unique_starts(refused.cloned());
     let heard = former.heard.iter().filter_map(|instance| instance.start_id.as_ref());
     let superseded = heard.chain(&former.superseded).filter(|old| Some(*old) != start && !refused.contains(*old));
     *lineage = Some(Lineage {
         heard: vec![chosen.clone()],
-        superseded: newest_starts(superseded.cloned()),
+        superseded: first_unique_starts(superseded.cloned()),
         last_refused: former.instances.iter().find(|instance| instance.start_id.as_ref() != start).cloned(),
         refused,
         decided_at: Some(decision.at),
@@ -390,7 +392,7 @@ pub(super) fn apply_decision(lineage: &mut Option<Lineage>, chain_state: &mut Ch
 
 /// Reconciles a record with the journal at startup. What the journal has is decided. What only the record has is also
 /// true, since records are written later; returns true if that must be written to the journal.
-pub(super) fn reconcile(
+pub(super) fn reconcile_with_journal(
     lineage: &mut Option<Lineage>,
     frozen: Option<&FrozenRow>,
     decision: Option<&CloneDecisionRow>,
@@ -398,7 +400,7 @@ pub(super) fn reconcile(
     if let Some(decision) = decision
         && lineage.as_ref().and_then(|lineage| lineage.decided_at) != Some(decision.at)
     {
-        apply_decision(lineage, &mut ChainState::default(), decision);
+        apply_clone_decision(lineage, &mut ChainState::default(), decision);
     }
     let known = lineage.as_ref().and_then(|lineage| lineage.frozen_at);
     match frozen {

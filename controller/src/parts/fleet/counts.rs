@@ -48,8 +48,8 @@ pub struct NodeCounts {
 }
 
 impl NodeCounts {
-    pub(super) fn add(&mut self, state: &NodeState, machine: &MachineRow, refused: bool, now: UnixTime) {
-        let snapshot = state.liveness(machine, refused, now);
+    pub(super) fn count_node(&mut self, state: &NodeState, machine: &MachineRow, is_revoked: bool, now: UnixTime) {
+        let snapshot = state.liveness(machine, is_revoked, now);
         match snapshot {
             Liveness::Online => self.online += 1,
             Liveness::Stale => self.stale += 1,
@@ -64,8 +64,8 @@ impl NodeCounts {
         self.frozen += u64::from(frozen || state.lineage().is_some_and(|lineage| lineage.frozen_at.is_some()));
         self.expired += u64::from(record.is_some_and(|record| record.certificate_expires_at <= now));
         self.unwritten += u64::from(state.dirty);
-        let has = |test: fn(&Updates) -> bool| state.updates().is_some_and(test);
-        let usage = state.heartbeat().and_then(|heartbeat| heartbeat.usage.as_ref());
+        let has = |test: fn(&Updates) -> bool| state.package_updates().is_some_and(test);
+        let usage = state.last_heartbeat().and_then(|heartbeat| heartbeat.usage.as_ref());
         let is_full =
             |disk: &DiskUsage| disk.available_bytes <= disk.total_bytes / 10 || disk.inodes_percent >= Some(90);
         self.updates_pending += u64::from(has(|updates| updates.count > 0));
@@ -77,7 +77,7 @@ impl NodeCounts {
         self.updates_unchecked += u64::from(!is_known);
         self.reboot_required += u64::from(has(|updates| updates.restart_required));
         self.disk_full += u64::from(usage.is_some_and(|usage| usage.disks.iter().any(is_full)));
-        match state.heartbeat().and_then(|heartbeat| heartbeat.directory.as_ref()).map(|report| report.state) {
+        match state.last_heartbeat().and_then(|heartbeat| heartbeat.directory.as_ref()).map(|report| report.state) {
             Some(DirectoryState::Ready) => self.directory_ready += 1,
             Some(DirectoryState::Waiting) => self.directory_waiting += 1,
             Some(DirectoryState::Failed) => self.directory_failed += 1,

@@ -20,7 +20,7 @@ use lucia_proto::orders::exchange::OrdersReport;
 use super::Fleet;
 use super::calls::AuthenticatedNode;
 use super::clones::HeartbeatVerdict;
-use super::nodes::{ExpiredCertificate, NameInUse, NodeEntry};
+use super::nodes::{CertificateExpiryPolicy, NameInUse, NodeEntry};
 use crate::lock::lock;
 use crate::parts::journal;
 use crate::refusal::Refusal;
@@ -68,22 +68,27 @@ impl Fleet {
         from: IpAddr,
     ) -> Result<AcceptedHeartbeat, Refusal> {
         let now = self.clock.now();
-        let AuthenticatedNode { entry: node, report: heartbeat, name_in_use } =
-            self.authenticate_node::<Heartbeat>(id, Purpose::Heartbeat, call, ExpiredCertificate::Refused, from, now)?;
+        let AuthenticatedNode { entry: node, report: heartbeat, name_in_use } = self.authenticate_node::<Heartbeat>(
+            id,
+            Purpose::Heartbeat,
+            call,
+            CertificateExpiryPolicy::Refused,
+            from,
+            now,
+        )?;
         if lock(&node.state).certificate_name(name_in_use).is_some_and(|name| *name != heartbeat.hostname) {
             let log = format!("the hostname in a heartbeat of node {id} does not match its certificate");
-            return Err(
-                Refusal::new(Code::InvalidBody, "reportJson: hostname: does not match the certificate.").log(log)
-            );
+            return Err(Refusal::new(Code::InvalidBody, "reportJson: hostname: does not match the certificate.")
+                .log_detail(log));
         }
         if !lock(&node.state).managed {
-            self.journal.change(|journal| journal::record_first_heartbeat(journal, id, now))?;
+            self.journal.transact(|journal| journal::promote_on_first_heartbeat(journal, id, now))?;
         }
-        let hostname = self.advance_rename(id, &node, name_in_use);
+        let hostname = self.complete_rename_or_get_new_name(id, &node, name_in_use);
         let from = from.to_canonical();
         let state = &mut *lock(&node.state);
         let heartbeat = heartbeat.into_report();
-        let heard = self.identify_instance(id, state, call, &heartbeat, from, now);
+        let heard = self.track_instance_and_detect_clone(id, state, call, &heartbeat, from, now);
         state.dirty = true;
         let (Some(heard), Some(record)) = (heard, &mut state.record) else {
             return Err(Refusal::invalid_identity(format!("node {id} was removed")));
@@ -129,8 +134,8 @@ impl Fleet {
         {
             state.means.push_outage(Outage { from, until: now });
         }
-        state.samples.push(&heartbeat, now);
-        state.means.push(&heartbeat, now);
+        state.samples.add_heartbeat(&heartbeat, now);
+        state.means.add_heartbeat(&heartbeat, now);
         record.last_heartbeat = Some(heartbeat);
         state.managed = true;
         Ok(accepted)
@@ -138,18 +143,23 @@ impl Fleet {
 
     /// Advances a rename. A heartbeat under the new name completes it; one under the former name gets the new name in
     /// its reply.
-    fn advance_rename(&self, id: &NodeId, node: &Arc<NodeEntry>, name_in_use: NameInUse) -> Option<Hostname> {
-        let renaming = lock(&node.state).renaming().cloned()?;
+    fn complete_rename_or_get_new_name(
+        &self,
+        id: &NodeId,
+        node: &Arc<NodeEntry>,
+        name_in_use: NameInUse,
+    ) -> Option<Hostname> {
+        let renaming = lock(&node.state).pending_rename().cloned()?;
         if name_in_use == NameInUse::Former {
             return Some(renaming.to);
         }
-        let done = self.journal.change(|journal| {
+        let done = self.journal.transact(|journal| {
             journal::complete_rename(journal, id, &renaming.from, &renaming.to);
             Ok(())
         });
         match done {
             Ok(()) => {
-                self.sync_name(id);
+                self.reload_name_from_journal(id);
                 tracing::info!(node = %id, from = %renaming.from, to = %renaming.to, "a node is now using its new name");
             }
             // The next heartbeat retries.
@@ -160,16 +170,15 @@ impl Fleet {
         None
     }
 
-    /// Reloads a node's name from the journal.
-    pub(crate) fn sync_name(&self, id: &NodeId) {
+    pub(crate) fn reload_name_from_journal(&self, id: &NodeId) {
         if let Some(node) = self.nodes.get(id) {
-            lock(&node.state).sync_name(self.journal.read().machine(id));
+            lock(&node.state).set_name_from_journal(self.journal.snapshot().machine(id));
         }
     }
 
     /// Returns the hostname that the machine reports, if it differs from the node's name.
     pub(crate) fn reported_new_hostname(&self, id: &NodeId) -> Result<Option<Hostname>, Refusal> {
         let node = self.nodes.get(id).ok_or_else(|| Refusal::unknown_node(id))?;
-        Ok(lock(&node.state).heartbeat().and_then(|heartbeat| heartbeat.new_hostname.clone()))
+        Ok(lock(&node.state).last_heartbeat().and_then(|heartbeat| heartbeat.new_hostname.clone()))
     }
 }

@@ -20,7 +20,7 @@ use crate::refusal::Refusal;
 
 impl Fleet {
     /// Identifies the sender of a heartbeat from the node's starts.
-    pub(super) fn identify_instance(
+    pub(super) fn track_instance_and_detect_clone(
         &self,
         id: &NodeId,
         state: &mut NodeState,
@@ -31,7 +31,8 @@ impl Fleet {
     ) -> Option<HeartbeatEffect> {
         let NodeState { record, chain_state: thread, has_priority_write: first, .. } = state;
         let record = record.as_mut()?;
-        let claim = InstanceClaim::from_heartbeat(heartbeat, from, challenges::issue_order(&call.proof.challenge_id));
+        let claim =
+            InstanceClaim::from_heartbeat(heartbeat, from, challenges::issue_sequence(&call.proof.challenge_id));
         // Without randomness the chain does not advance, but the heartbeat is still accepted.
         let fresh = random::bytes::<32>().ok().map(|bytes| Digest::of(bytes.as_slice()));
         let is_new = clones::is_new_start(record.lineage.as_ref(), &claim);
@@ -55,7 +56,7 @@ impl Fleet {
 
     /// Writes the pending freezes (see [`Fleet::has_pending_freezes`]). On failure the identity stays frozen in memory and
     /// pending.
-    pub fn write_freezes(&self) {
+    pub fn write_pending_freezes(&self) {
         let waiting: Vec<NodeId> = lock(&self.to_freeze).iter().cloned().collect();
         for id in waiting {
             let instances = self.nodes.get(&id).and_then(|known| {
@@ -63,7 +64,7 @@ impl Fleet {
                 state.lineage().filter(|lineage| lineage.frozen_at.is_some()).map(clones::conflicting_instances)
             });
             let written = instances.map_or(Ok(()), |instances| {
-                self.journal.change(|journal| journal::freeze(journal, &id, instances, self.clock.now()))
+                self.journal.transact(|journal| journal::freeze_identity(journal, &id, instances, self.clock.now()))
             });
             match written {
                 Ok(()) => {
@@ -78,10 +79,10 @@ impl Fleet {
 
     /// Returns what the journal knows of a node's starts, for a node with a new record.
     pub(super) fn lineage_from_journal(&self, id: &NodeId) -> Option<Lineage> {
-        let journal = self.journal.read();
+        let journal = self.journal.snapshot();
         let machine = journal.machine(id)?;
         let mut lineage = None;
-        clones::reconcile(&mut lineage, machine.frozen.as_ref(), machine.clone_decision.as_ref());
+        clones::reconcile_with_journal(&mut lineage, machine.frozen.as_ref(), machine.clone_decision.as_ref());
         lineage
     }
 
@@ -89,33 +90,34 @@ impl Fleet {
     ///
     /// # Errors
     /// `not_frozen`, `unknown_node`, `invalid_onboarding_request` unless exactly one instance has that start.
-    pub fn keep_clone(&self, id: &NodeId, form: &KeepInstanceForm, actor: &EventActor) -> Result<(), Refusal> {
+    pub fn keep_clone_instance(&self, id: &NodeId, form: &KeepInstanceForm, actor: &EventActor) -> Result<(), Refusal> {
         let now = self.clock.now();
         let unknown = || Refusal::unknown_node(id);
         let known = self.nodes.get(id).ok_or_else(unknown)?;
-        self.write_freezes();
+        self.write_pending_freezes();
         let decision: CloneDecisionRow = {
             let state = lock(&known.state);
             let lineage = state.record.as_ref().ok_or_else(unknown)?.lineage.as_ref();
-            clones::choose_instance(lineage, &form.start_id, now).map_err(|why| keep_refusal(id, form, why))?
+            clones::build_keep_decision(lineage, &form.start_id, now)
+                .map_err(|why| keep_instance_refusal(id, form, why))?
         };
-        self.journal.change(|journal| journal::keep_instance(journal, id, decision.clone(), actor, now))?;
+        self.journal.transact(|journal| journal::keep_clone_instance(journal, id, decision.clone(), actor, now))?;
         let mut state = lock(&known.state);
         let NodeState { record: Some(record), chain_state: thread, dirty, .. } = &mut *state else { return Ok(()) };
-        clones::apply_decision(&mut record.lineage, thread, &decision);
+        clones::apply_clone_decision(&mut record.lineage, thread, &decision);
         *dirty = true;
         Ok(())
     }
 }
 
-fn keep_refusal(id: &NodeId, form: &KeepInstanceForm, why: KeepError) -> Refusal {
+fn keep_instance_refusal(id: &NodeId, form: &KeepInstanceForm, error: KeepError) -> Refusal {
     let start = &form.start_id;
-    match why {
-        KeepError::NotFrozen => journal::not_frozen(id),
-        KeepError::UnknownStart => Refusal::invalid(format!(
+    match error {
+        KeepError::NotFrozen => journal::not_frozen_refusal(id),
+        KeepError::UnknownStart => Refusal::invalid_input(format!(
             "startId: node {id} has no instance with start id {start}. List its instances with luciactl nodes show."
         )),
-        KeepError::AmbiguousStart => Refusal::invalid(format!(
+        KeepError::AmbiguousStart => Refusal::invalid_input(format!(
             "startId: two instances of node {id} have the start id {start}. Restart the agent on the one to keep, \
              which gives it a new start id, or use luciactl nodes clone split."
         )),

@@ -19,12 +19,11 @@ use lucia_proto::node::results::ResultsBody;
 
 use super::Fleet;
 use super::calls::AuthenticatedNode;
-use super::nodes::ExpiredCertificate;
+use super::nodes::CertificateExpiryPolicy;
 use crate::lock::lock;
 use crate::refusal::Refusal;
 
 impl Fleet {
-    /// Verifies a `requests` call.
     pub(crate) fn verify_requests_call(
         &self,
         id: &NodeId,
@@ -35,11 +34,11 @@ impl Fleet {
             id,
             Purpose::Requests,
             call,
-            ExpiredCertificate::Refused,
+            CertificateExpiryPolicy::Refused,
             from,
             self.clock.now(),
         )?;
-        self.supported_kinds_if_current(id, &report.start_id).ok_or_else(not_current)?;
+        self.supported_kinds_if_current_instance(id, &report.start_id).ok_or_else(not_current_instance_refusal)?;
         Ok(report.into_report())
     }
 
@@ -56,38 +55,42 @@ impl Fleet {
             id,
             Purpose::RequestResult,
             &call,
-            ExpiredCertificate::Refused,
+            CertificateExpiryPolicy::Refused,
             from,
             now,
         )?;
-        if !proof.covers(&body) {
+        if !proof.matches_body_hash(&body) {
             return Err(Refusal::invalid_identity(format!("the body does not match what node {id} signed")));
         }
         let body: ResultsBody = json::from_str(&body, RESULTS_CALL_MAX, JSON_DEPTH_MAX).map_err(|error| {
             // The error could quote output.
-            Refusal::logged(Code::InvalidBody, format!("body: {error}."), "the results are malformed")
+            Refusal::with_private_reason(Code::InvalidBody, format!("body: {error}."), "the results are malformed")
         })?;
-        self.supported_kinds_if_current(id, &body.start_id).ok_or_else(not_current)?;
+        self.supported_kinds_if_current_instance(id, &body.start_id).ok_or_else(not_current_instance_refusal)?;
         Ok(body)
     }
 
     /// The kinds of order that this instance carries out, if it is the node's current one and the node is not frozen.
-    pub(crate) fn supported_kinds_if_current(&self, id: &NodeId, start: &StartId) -> Option<SupportedKinds> {
-        let known = self.nodes.get(id).filter(|_| !self.is_refused(id))?;
+    pub(crate) fn supported_kinds_if_current_instance(&self, id: &NodeId, start: &StartId) -> Option<SupportedKinds> {
+        let known = self.nodes.get(id).filter(|_| !self.is_locked_out_by_revocation(id))?;
         let state = lock(&known.state);
         let present = state.lineage().filter(|lineage| lineage.frozen_at.is_none())?.heard.first()?;
-        let features = &state.heartbeat()?.features;
+        let features = &state.last_heartbeat()?.features;
         (present.start_id.as_ref() == Some(start)).then(|| SupportedKinds::from_features(features))
     }
 
     /// Returns what prevents an order or ask from reaching this node. `is_supported` says whether an agent with given features
     /// supports it.
-    pub(crate) fn wait_reason(&self, id: &NodeId, is_supported: impl Fn(&Features) -> bool) -> Option<WaitReason> {
+    pub(crate) fn delivery_wait_reason(
+        &self,
+        id: &NodeId,
+        is_supported: impl Fn(&Features) -> bool,
+    ) -> Option<WaitReason> {
         let known = self.nodes.get(id)?;
         let state = lock(&known.state);
         if state.lineage().is_some_and(|lineage| lineage.frozen_at.is_some()) {
             Some(WaitReason::Frozen)
-        } else if state.heartbeat().is_some_and(|heartbeat| !is_supported(&heartbeat.features)) {
+        } else if state.last_heartbeat().is_some_and(|heartbeat| !is_supported(&heartbeat.features)) {
             Some(WaitReason::OldAgent)
         } else {
             (Liveness::from_last_seen(state.last_seen(), self.clock.now()) != Liveness::Online)
@@ -96,6 +99,6 @@ impl Fleet {
     }
 }
 
-fn not_current() -> Refusal {
+fn not_current_instance_refusal() -> Refusal {
     Refusal::new(Code::Busy, "The node is frozen, or this is not its current instance. Retry after the next heartbeat.")
 }

@@ -9,20 +9,26 @@ use lucia_proto::node::report::{BareReport, NodeCall, Purpose};
 
 use super::Fleet;
 use super::calls::AuthenticatedNode;
-use super::nodes::ExpiredCertificate;
+use super::nodes::CertificateExpiryPolicy;
 use crate::lock::lock;
 use crate::parts::journal;
 use crate::refusal::Refusal;
 
 impl Fleet {
     /// Records that a node leaves. A repeated call writes nothing.
-    pub(crate) fn leave(&self, id: &NodeId, call: &NodeCall, from: IpAddr) -> Result<(), Refusal> {
+    pub(crate) fn handle_leave(&self, id: &NodeId, call: &NodeCall, from: IpAddr) -> Result<(), Refusal> {
         let now = self.clock.now();
-        let AuthenticatedNode { entry: known, .. } =
-            self.authenticate_node::<BareReport>(id, Purpose::Leave, call, ExpiredCertificate::Refused, from, now)?;
-        if self.journal.read().machine(id).is_some_and(|machine| lock(&known.state).has_left(machine)) {
+        let AuthenticatedNode { entry: known, .. } = self.authenticate_node::<BareReport>(
+            id,
+            Purpose::Leave,
+            call,
+            CertificateExpiryPolicy::Refused,
+            from,
+            now,
+        )?;
+        if self.journal.snapshot().machine(id).is_some_and(|machine| lock(&known.state).has_left(machine)) {
             return Ok(());
         }
-        self.journal.change(|journal| journal::leave(journal, id, now))
+        self.journal.transact(|journal| journal::mark_node_left(journal, id, now))
     }
 }

@@ -31,14 +31,14 @@ use lucia_proto::pki::key::{Fingerprint, NodePublicKey};
 
 use super::challenges::Challenges;
 use super::foundation::Foundation;
-use super::journal::{JournalStore, has_name};
+use super::journal::{JournalStore, machine_has_name};
 use super::open_error::OpenError;
-use crate::lock::{lock, read, write};
+use crate::lock::{lock, read_lock, write_lock};
 use crate::store::means::UnwrittenMeans;
 use crate::store::records::RecordFiles;
 use nodes::NodeRegistry;
 
-pub(super) use calls::check_form;
+pub(super) use calls::check_proof_syntax;
 pub use counts::NodeCounts;
 pub(super) use heartbeat::{AcceptedHeartbeat, CallerKind, HeartbeatCaller};
 pub(super) use nodes::proof_refusal;
@@ -75,9 +75,9 @@ impl Fleet {
     /// Reads the record of each machine in the journal.
     pub(super) fn open(foundation: &Foundation, files: RecordFiles) -> Result<Self, OpenError> {
         let Foundation { clock, challenges, verifier, journal } = foundation.clone();
-        let snapshot = journal.read();
+        let snapshot = journal.snapshot();
         let nodes = NodeRegistry::new(verifier);
-        let mut known = load_records(&files, &snapshot)?;
+        let mut known = load_and_prune_records(&files, &snapshot)?;
         let mut to_freeze = BTreeSet::new();
         for machine in &snapshot.machines {
             let id = &machine.node_id;
@@ -87,13 +87,17 @@ impl Fleet {
             ))?;
             let mut record = known.remove(id);
             if let Some(record) = &mut record
-                && clones::reconcile(&mut record.lineage, machine.frozen.as_ref(), machine.clone_decision.as_ref())
+                && clones::reconcile_with_journal(
+                    &mut record.lineage,
+                    machine.frozen.as_ref(),
+                    machine.clone_decision.as_ref(),
+                )
             {
                 to_freeze.insert(machine.node_id.clone());
             }
-            nodes.add(key, record, machine.phase == MachinePhase::Managed);
+            nodes.add_if_absent(key, record, machine.phase == MachinePhase::Managed);
             if let Some(known) = nodes.get(&machine.node_id) {
-                lock(&known.state).sync_name(Some(machine));
+                lock(&known.state).set_name_from_journal(Some(machine));
             }
         }
         Ok(Self {
@@ -114,7 +118,7 @@ impl Fleet {
     }
 
     /// Whether this node exists, so that an order may still reach it.
-    pub(super) fn contains(&self, id: &NodeId) -> bool {
+    pub(super) fn contains_node(&self, id: &NodeId) -> bool {
         self.nodes.get(id).is_some()
     }
 
@@ -123,75 +127,75 @@ impl Fleet {
     }
 
     /// Reads or takes the means of this node that are not on disk yet.
-    pub(super) fn with_means<T>(&self, id: &NodeId, f: impl FnOnce(&mut UnwrittenMeans) -> T) -> Option<T> {
+    pub(super) fn with_unwritten_means<T>(&self, id: &NodeId, f: impl FnOnce(&mut UnwrittenMeans) -> T) -> Option<T> {
         self.nodes.get(id).map(|known| f(&mut lock(&known.state).means))
     }
 
-    /// Returns the next nodes after `last`, enough to cover the fleet in `ticks` calls.
-    pub(super) fn next_batch_after(&self, last: Option<&NodeId>, ticks: usize) -> Vec<NodeId> {
-        self.nodes.next_after(last, self.nodes.len().div_ceil(ticks)).into_iter().map(|(id, _)| id).collect()
+    /// Returns the next nodes after `last`, enough to cover the fleet in `ticks_per_round` calls.
+    pub(super) fn next_node_batch(&self, last: Option<&NodeId>, ticks_per_round: usize) -> Vec<NodeId> {
+        self.nodes
+            .next_batch_wrapping(last, self.nodes.len().div_ceil(ticks_per_round))
+            .into_iter()
+            .map(|(id, _)| id)
+            .collect()
     }
 
-    /// Adds a machine that has no certificate yet, unless it is already known.
-    pub(super) fn add(&self, key: NodePublicKey) {
-        self.nodes.add(key, None, false);
+    pub(super) fn add_machine_if_absent(&self, key: NodePublicKey) {
+        self.nodes.add_if_absent(key, None, false);
     }
 
-    /// Counts nodes by state.
-    pub(super) fn counts(&self) -> NodeCounts {
-        let (now, journal) = (self.clock.now(), self.journal.read());
+    pub(super) fn count_nodes_by_state(&self) -> NodeCounts {
+        let (now, journal) = (self.clock.now(), self.journal.snapshot());
         let mut counts = NodeCounts::default();
         for machine in journal.machines.iter().filter(|machine| machine.phase == MachinePhase::Managed) {
             if let Some(known) = self.nodes.get(&machine.node_id) {
-                let refused = self.is_refused(&machine.node_id);
-                counts.add(&lock(&known.state), machine, refused, now);
+                let refused = self.is_locked_out_by_revocation(&machine.node_id);
+                counts.count_node(&lock(&known.state), machine, refused, now);
             }
         }
         counts
     }
 
     /// Forgets a machine. A call in progress then finds it without a record.
-    pub(super) fn remove(&self, id: &NodeId) {
+    pub(super) fn forget_machine(&self, id: &NodeId) {
         self.nodes.remove(id);
     }
 
     /// Heartbeats accepted since the start.
-    pub(super) fn heartbeat_count(&self) -> u64 {
+    pub(super) fn accepted_heartbeat_count(&self) -> u64 {
         self.heartbeats.load(Ordering::Relaxed)
     }
 
-    /// Replaces the list of barred keys.
     pub(super) fn set_revoked_keys(&self, keys: RevokedKeySet) {
-        *write(&self.revoked) = keys;
+        *write_lock(&self.revoked) = keys;
     }
 
     /// The list of barred keys that was verified last.
     pub(super) fn verified_revocations(&self) -> Option<Arc<RevokedKeys>> {
-        read(&self.revoked).verified()
+        read_lock(&self.revoked).verified_list()
     }
 
     /// Sets the nodes that are being removed by a signed order that has not ended.
-    pub(super) fn set_leaving(&self, leaving: BTreeSet<NodeId>) {
-        *write(&self.leaving) = leaving;
+    pub(super) fn set_pending_removals(&self, nodes: BTreeSet<NodeId>) {
+        *write_lock(&self.leaving) = nodes;
     }
 
-    /// Whether the worker bars this key.
     pub(super) fn is_key_revoked(&self, key: &Fingerprint) -> bool {
-        read(&self.revoked).contains(key)
+        read_lock(&self.revoked).contains(key)
     }
 
     /// Whether this node is refused regardless of the journal: the worker bars its key, and it has no removal order
     /// left to receive.
-    pub(super) fn is_refused(&self, id: &NodeId) -> bool {
+    pub(super) fn is_locked_out_by_revocation(&self, id: &NodeId) -> bool {
         let key = self.nodes.get(id).map(|known| known.key.fingerprint());
-        key.is_some_and(|key| self.is_key_revoked(&key)) && !read(&self.leaving).contains(id)
+        key.is_some_and(|key| self.is_key_revoked(&key)) && !read_lock(&self.leaving).contains(id)
     }
 
     /// Whether this node's next accepted heartbeat writes the journal, and so blocks on the disk.
-    pub fn heartbeat_blocks_on_disk(&self, id: &NodeId) -> bool {
+    pub fn next_heartbeat_writes_journal(&self, id: &NodeId) -> bool {
         self.nodes.get(id).is_some_and(|known| {
             let state = lock(&known.state);
-            state.record.is_some() && (!state.managed || state.renaming().is_some())
+            state.record.is_some() && (!state.managed || state.pending_rename().is_some())
         })
     }
 
@@ -201,9 +205,8 @@ impl Fleet {
         nodes.iter().filter_map(|(_, node)| lock(&node.state).record.as_ref()?.address).collect()
     }
 
-    /// Forgets machines that are no longer in the journal.
-    pub(super) fn sync_with_journal(&self) {
-        let journal = self.journal.read();
+    pub(super) fn forget_removed_machines(&self) {
+        let journal = self.journal.snapshot();
         // Nothing to do if the journal is unchanged.
         if self.synced_generation.swap(journal.generation, Ordering::Relaxed) == journal.generation {
             return;
@@ -215,13 +218,16 @@ impl Fleet {
 
 /// Loads the records of the journal's machines. A record that the journal does not know is left from a crashed removal,
 /// and one of another installation from a crashed approval. Neither may be inherited.
-fn load_records(files: &RecordFiles, journal: &Journal) -> Result<BTreeMap<NodeId, IdentityRecord>, OpenError> {
+fn load_and_prune_records(
+    files: &RecordFiles,
+    journal: &Journal,
+) -> Result<BTreeMap<NodeId, IdentityRecord>, OpenError> {
     let mut loaded = BTreeMap::new();
-    for record in files.load().map_err(OpenError::Record)? {
+    for record in files.load_all().map_err(OpenError::Record)? {
         let known = journal.machine(&record.node_id).is_some_and(|machine| {
             machine.fingerprint == record.public_key_fingerprint
                 && machine.task_id.as_ref() == Some(&record.task_id)
-                && has_name(machine, &record.hostname)
+                && machine_has_name(machine, &record.hostname)
         });
         if known {
             loaded.insert(record.node_id.clone(), record);

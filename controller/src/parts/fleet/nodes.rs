@@ -22,7 +22,7 @@ use lucia_proto::pki::chain::{self, ChainError, Usage};
 use lucia_proto::pki::key::NodePublicKey;
 
 use super::clones::ChainState;
-use crate::lock::{lock, read, write};
+use crate::lock::{lock, read_lock, write_lock};
 use crate::parts::verifier::Verifier;
 use crate::refusal::{self, Refusal};
 use crate::store::means::UnwrittenMeans;
@@ -88,12 +88,12 @@ pub(super) enum NameInUse {
 }
 
 impl NodeState {
-    pub(super) fn heartbeat(&self) -> Option<&Heartbeat> {
+    pub(super) fn last_heartbeat(&self) -> Option<&Heartbeat> {
         self.record.as_ref()?.last_heartbeat.as_ref()
     }
 
-    pub(super) fn updates(&self) -> Option<&Updates> {
-        self.heartbeat()?.updates.as_ref()
+    pub(super) fn package_updates(&self) -> Option<&Updates> {
+        self.last_heartbeat()?.updates.as_ref()
     }
 
     pub(super) fn last_seen(&self) -> Option<UnixTime> {
@@ -105,9 +105,9 @@ impl NodeState {
         machine.left_at.is_some_and(|left| self.last_seen().is_none_or(|seen| seen <= left.plus(LEAVE_GRACE)))
     }
 
-    /// The state that people see; `refused` means that the worker bars its key.
-    pub(super) fn liveness(&self, machine: &MachineRow, refused: bool, now: UnixTime) -> Liveness {
-        if refused {
+    /// The state that people see; `is_revoked` means that the worker bars its key.
+    pub(super) fn liveness(&self, machine: &MachineRow, is_revoked: bool, now: UnixTime) -> Liveness {
+        if is_revoked {
             Liveness::Barred
         } else if self.has_left(machine) {
             Liveness::Left
@@ -120,8 +120,7 @@ impl NodeState {
         self.record.as_ref()?.lineage.as_ref()
     }
 
-    /// Updates its name from the journal.
-    pub(super) fn sync_name(&mut self, machine: Option<&MachineRow>) {
+    pub(super) fn set_name_from_journal(&mut self, machine: Option<&MachineRow>) {
         let named = |row: &MachineRow| Some(Renaming { from: row.former_hostname.clone()?, to: row.hostname.clone()? });
         let renaming = machine.and_then(named);
         if self.renaming != renaming {
@@ -138,14 +137,14 @@ impl NodeState {
         }
     }
 
-    pub(super) const fn renaming(&self) -> Option<&Renaming> {
+    pub(super) const fn pending_rename(&self) -> Option<&Renaming> {
         self.renaming.as_ref()
     }
 }
 
 /// Whether a call accepts an expired certificate.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum ExpiredCertificate {
+pub(super) enum CertificateExpiryPolicy {
     /// Only a currently valid one.
     Refused,
     /// An expired one too, for renewal only.
@@ -158,48 +157,49 @@ impl NodeRegistry {
     }
 
     pub(super) fn get(&self, id: &NodeId) -> Option<Arc<NodeEntry>> {
-        read(&self.entries).get(id).cloned()
+        read_lock(&self.entries).get(id).cloned()
     }
 
     /// Returns all machines, by id.
     pub(super) fn all(&self) -> Vec<(NodeId, Arc<NodeEntry>)> {
-        let known = read(&self.entries);
+        let known = read_lock(&self.entries);
         known.iter().map(|(id, node)| (id.clone(), Arc::clone(node))).collect()
     }
 
     pub(super) fn len(&self) -> usize {
-        read(&self.entries).len()
+        read_lock(&self.entries).len()
     }
 
-    /// Returns the next `most` machines after `last`, wrapping around and ending with it.
-    pub(super) fn next_after(&self, last: Option<&NodeId>, most: usize) -> Vec<(NodeId, Arc<NodeEntry>)> {
-        let known = read(&self.entries);
+    /// Returns the next `limit` machines after `last`, wrapping around and ending with it.
+    pub(super) fn next_batch_wrapping(&self, last: Option<&NodeId>, limit: usize) -> Vec<(NodeId, Arc<NodeEntry>)> {
+        let known = read_lock(&self.entries);
         let after = (last.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded);
         let before = last.into_iter().flat_map(|last| known.range(..=last));
-        let next = known.range::<NodeId, _>(after).chain(before).take(most);
+        let next = known.range::<NodeId, _>(after).chain(before).take(limit);
         next.map(|(id, node)| (id.clone(), Arc::clone(node))).collect()
     }
 
-    /// Adds a machine, unless it is already known.
-    pub(super) fn add(&self, key: NodePublicKey, record: Option<IdentityRecord>, managed: bool) {
+    pub(super) fn add_if_absent(&self, key: NodePublicKey, record: Option<IdentityRecord>, is_managed: bool) {
         let id = key.fingerprint().node_id();
-        let mut known = write(&self.entries);
+        let mut known = write_lock(&self.entries);
         known.entry(id).or_insert_with(|| {
-            Arc::new(NodeEntry { key, state: Mutex::new(NodeState { record, managed, ..NodeState::default() }) })
+            Arc::new(NodeEntry {
+                key,
+                state: Mutex::new(NodeState { record, managed: is_managed, ..NodeState::default() }),
+            })
         });
     }
 
     /// Forgets a machine. A call in progress then finds it without a record.
     pub(super) fn remove(&self, id: &NodeId) {
-        let node = write(&self.entries).remove(id);
+        let node = write_lock(&self.entries).remove(id);
         if let Some(node) = node {
             *lock(&node.state) = NodeState::default();
         }
     }
 
-    /// Keeps the machines that, according to `stays`, are still in the journal.
-    pub(super) fn retain(&self, stays: impl Fn(&NodeId) -> bool) {
-        let gone: Vec<NodeId> = self.all().into_iter().map(|(id, _)| id).filter(|id| !stays(id)).collect();
+    pub(super) fn retain(&self, keep: impl Fn(&NodeId) -> bool) {
+        let gone: Vec<NodeId> = self.all().into_iter().map(|(id, _)| id).filter(|id| !keep(id)).collect();
         gone.iter().for_each(|id| self.remove(id));
     }
 
@@ -215,7 +215,7 @@ impl NodeRegistry {
     ) -> Result<(Arc<NodeEntry>, Verified<T>), Refusal> {
         let known = self.get(id).filter(|_| !refused);
         let key = known.as_ref().map_or_else(|| self.verifier.dummy_key(), |known| &known.key);
-        self.verifier.count_operation();
+        self.verifier.count_public_key_operation();
         let verified = proof.verify::<T>(nonce, key, id, purpose);
         match (known, verified) {
             (Some(known), Ok(verified)) => Ok((known, verified)),
@@ -228,18 +228,18 @@ impl NodeRegistry {
     /// Checks that `pem` has this node's key, id and name, and chains to the root. A node being renamed has two names.
     pub(super) fn verify_certificate(
         &self,
-        known: &NodeEntry,
+        node: &NodeEntry,
         pem: &str,
-        lapsed: ExpiredCertificate,
+        expiry_policy: CertificateExpiryPolicy,
         now: UnixTime,
     ) -> Result<NameInUse, Refusal> {
         let digest = Digest::of(pem.as_bytes());
         let (id, hostname, renaming) = {
-            let state = lock(&known.state);
+            let state = lock(&node.state);
             let Some(record) = &state.record else {
                 return Err(Refusal::invalid_identity(format!(
                     "node {} has no certificate yet",
-                    known.key.fingerprint().node_id()
+                    node.key.fingerprint().node_id()
                 )));
             };
             if let Some(cached) = state.verdict.filter(|cached| cached.digest == digest && now <= cached.expires_at) {
@@ -252,7 +252,7 @@ impl NodeRegistry {
         let refused = |error: &dyn std::error::Error| {
             Refusal::invalid_identity(format!("rejected the certificate of node {id}: {}", refusal::error_chain(error)))
         };
-        let fingerprint = known.key.fingerprint();
+        let fingerprint = node.key.fingerprint();
         let read = |hostname: &Hostname| {
             let rules = LeafRules { node_id: &id, hostname, fingerprint: &fingerprint };
             Leaf::parse(pem).and_then(|leaf| leaf.check(&rules))
@@ -262,20 +262,20 @@ impl NodeRegistry {
             (Err(error), None) => return Err(refused(&error)),
             (Err(error), Some(renaming)) => (read(&renaming.from).map_err(|_| refused(&error))?, NameInUse::Former),
         };
-        let roots = std::slice::from_ref(self.verifier.root());
-        self.verifier.count_operation();
-        match chain::verify(&leaf, roots, now, Usage::Client) {
+        let roots = std::slice::from_ref(self.verifier.root_certificate());
+        self.verifier.count_public_key_operation();
+        match chain::verify_leaf_chain(&leaf, roots, now, Usage::Client) {
             Ok(chain) => {
-                let mut state = lock(&known.state);
+                let mut state = lock(&node.state);
                 // If a rename happened meanwhile, the next call verifies again.
                 if state.renaming == renaming {
                     state.verdict = Some(CachedVerdict { digest, expires_at: chain.not_after(), name_in_use });
                 }
                 Ok(name_in_use)
             }
-            Err(ChainError::Expired { .. }) if lapsed == ExpiredCertificate::Accepted => {
-                self.verifier.count_operation();
-                chain::verify_lapsed(&leaf, roots, now).map(|_| name_in_use).map_err(|error| refused(&error))
+            Err(ChainError::Expired { .. }) if expiry_policy == CertificateExpiryPolicy::Accepted => {
+                self.verifier.count_public_key_operation();
+                chain::verify_ignoring_expiry(&leaf, roots, now).map(|_| name_in_use).map_err(|error| refused(&error))
             }
             Err(error) => Err(refused(&error)),
         }
@@ -285,7 +285,7 @@ impl NodeRegistry {
 /// A correctly signed but malformed report gets its own error, since only the key's owner can reach it.
 pub(crate) fn proof_refusal(id: &NodeId, error: &ProofError) -> Refusal {
     match error {
-        ProofError::Report(json) => Refusal::logged(
+        ProofError::Report(json) => Refusal::with_private_reason(
             Code::InvalidBody,
             format!("reportJson: {json}."),
             format!("the report of node {id} is malformed: {json}"),

@@ -26,26 +26,25 @@ const NEW_STARTS_PER_TICK: usize = 32;
 impl Fleet {
     /// Writes one second's share of the records.
     pub(crate) fn write_due_records(&self) {
-        self.write_new_starts();
-        self.write_records(RECORDS_PER_TICK);
+        self.write_records_with_new_starts();
+        self.try_write_next_records(RECORDS_PER_TICK);
     }
 
     /// Writes all dirty records, at shutdown.
-    pub(crate) fn flush(&self) {
+    pub(crate) fn flush_dirty_records(&self) {
         // Every batch but the last has at least that many.
         let batches = self.nodes.len().div_ceil(RECORDS_AT_ONCE);
-        let _ = (0..batches).all(|_| self.write_records(RECORDS_AT_ONCE));
+        let _ = (0..batches).all(|_| self.try_write_next_records(RECORDS_AT_ONCE));
     }
 
-    /// Stores a newly issued certificate in the node's record.
     pub(crate) fn store_certificate(
         &self,
-        wanted: &CertificateRequest,
+        request: &CertificateRequest,
         certificate_pem: PemText<CHAIN_PEM_MAX>,
         certificate_expires_at: UnixTime,
         phase: MachinePhase,
     ) -> Result<(), Refusal> {
-        let id = &wanted.node_id;
+        let id = &request.node_id;
         let Some(known) = self.nodes.get(id) else {
             return Err(Refusal::invalid_identity(format!("node {id} was removed")));
         };
@@ -54,15 +53,15 @@ impl Fleet {
         let records = lock(&self.records);
         let (record, was_dirty) = {
             let mut state = lock(&known.state);
-            let former = state.record.as_ref().filter(|record| record.task_id == wanted.task_id);
+            let former = state.record.as_ref().filter(|record| record.task_id == request.task_id);
             if former.is_some_and(|record| record.certificate_pem == certificate_pem) {
                 return Ok(());
             }
             let record = IdentityRecord {
                 node_id: id.clone(),
-                task_id: wanted.task_id.clone(),
-                hostname: wanted.hostname.clone(),
-                public_key_fingerprint: wanted.fingerprint,
+                task_id: request.task_id.clone(),
+                hostname: request.hostname.clone(),
+                public_key_fingerprint: request.fingerprint,
                 certificate_expires_at,
                 certificate_pem,
                 last_seen_at: former.and_then(|record| record.last_seen_at),
@@ -74,7 +73,7 @@ impl Fleet {
         };
         if let Err(error) = records.write(&record) {
             lock(&known.state).dirty |= was_dirty;
-            return Err(Refusal::persistence(error));
+            return Err(Refusal::persistence_failed(error));
         }
         let mut state = lock(&known.state);
         match &mut state.record {
@@ -99,21 +98,21 @@ impl Fleet {
         if let Some(node) = self.nodes.get(id) {
             *lock(&node.state) = NodeState::default();
         }
-        records.remove(id).map_err(Refusal::persistence)
+        records.remove(id).map_err(Refusal::persistence_failed)
     }
 
-    /// Writes the next `most` records round-robin, so that none starves. Returns whether that succeeded.
-    fn write_records(&self, most: usize) -> bool {
+    /// Writes the next `limit` records round-robin, so that none starves. Returns whether that succeeded.
+    fn try_write_next_records(&self, limit: usize) -> bool {
         let mut last = lock(&self.last_written);
         let (mut due, mut at, mut left) = (Vec::new(), last.clone(), self.nodes.len());
         // Fetch a few at a time: copying a list of thousands each second costs more than writing the records.
-        while due.len() < most && left > 0 {
-            let next = self.nodes.next_after(at.as_ref(), most.min(left));
+        while due.len() < limit && left > 0 {
+            let next = self.nodes.next_batch_wrapping(at.as_ref(), limit.min(left));
             left -= next.len().max(1);
             at = next.last().map(|(id, _)| id.clone());
             due.extend(next.into_iter().filter(|(_, node)| lock(&node.state).dirty));
         }
-        let written = self.write_batch(&due);
+        let written = self.try_write_dirty_records(&due);
         if written {
             *last = at;
         }
@@ -121,14 +120,14 @@ impl Fleet {
     }
 
     /// Writes records with a new start, in order of arrival.
-    fn write_new_starts(&self) {
+    fn write_records_with_new_starts(&self) {
         let mut waiting = lock(&self.new_starts);
         let some = waiting.len().min(NEW_STARTS_PER_TICK);
         let ids: Vec<NodeId> = waiting.drain(..some).collect();
         drop(waiting);
         let due: Vec<_> = ids.iter().filter_map(|id| Some((id.clone(), self.nodes.get(id)?))).collect();
         due.iter().for_each(|(_, node)| lock(&node.state).has_priority_write = false);
-        if !self.write_batch(&due) {
+        if !self.try_write_dirty_records(&due) {
             due.iter().for_each(|(_, node)| lock(&node.state).has_priority_write = true);
             let mut waiting = lock(&self.new_starts);
             due.into_iter().rev().for_each(|(id, _)| waiting.push_front(id));
@@ -136,7 +135,7 @@ impl Fleet {
     }
 
     /// Writes the dirty ones of these records, with one wait for the disk.
-    fn write_batch(&self, nodes: &[(NodeId, Arc<NodeEntry>)]) -> bool {
+    fn try_write_dirty_records(&self, nodes: &[(NodeId, Arc<NodeEntry>)]) -> bool {
         // Lock order: records, then a node.
         let records = lock(&self.records);
         let drafts: Vec<(&NodeEntry, IdentityRecord)> =

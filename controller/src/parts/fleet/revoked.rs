@@ -14,7 +14,7 @@ pub(crate) enum RevokedKeySet {
 }
 
 impl RevokedKeySet {
-    pub(crate) fn verified(&self) -> Option<Arc<RevokedKeys>> {
+    pub(crate) fn verified_list(&self) -> Option<Arc<RevokedKeys>> {
         match self {
             Self::Stored(_) => None,
             Self::Verified(list) => Some(Arc::clone(list)),

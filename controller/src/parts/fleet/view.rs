@@ -1,6 +1,6 @@
 //! Views of nodes, built from journal, records and samples.
 
-use lucia_people::agents::{AgentLine, AgentsView, keys_skipped};
+use lucia_people::agents::{AgentLine, AgentsView, accounts_with_skipped_ssh_keys};
 use lucia_people::diagnosis::RefusedOrder;
 use lucia_people::host_api::{NodeLine, NodeOrderStatus, NodeView, Rename, Sample};
 use lucia_people::name_order::natural_sort_key;
@@ -84,26 +84,29 @@ pub struct CertificateFacts {
 impl Fleet {
     /// Every node by hostname.
     pub(crate) fn node_lines(&self, now: UnixTime) -> Vec<NodeLine> {
-        nodes_by_name(&self.journal.read()).into_iter().filter_map(|machine| self.node_line(machine, now)).collect()
+        nodes_sorted_by_name(&self.journal.snapshot())
+            .into_iter()
+            .filter_map(|machine| self.node_line(machine, now))
+            .collect()
     }
 
     /// One node with its last hour.
     ///
     /// # Errors
     /// `unknown_node`.
-    pub(crate) fn node_view(&self, id: &NodeId) -> Result<(NodeView, Option<OrdersReport>), Refusal> {
+    pub(crate) fn node_view_and_orders_report(&self, id: &NodeId) -> Result<(NodeView, Option<OrdersReport>), Refusal> {
         let now = self.clock.now();
         let unknown = || Refusal::unknown_node(id);
-        let journal = self.journal.read();
+        let journal = self.journal.snapshot();
         let machine =
             journal.machine(id).filter(|machine| machine.phase == MachinePhase::Managed).ok_or_else(unknown)?;
         let task_id = machine.task_id.clone().ok_or_else(unknown)?;
-        let refused = self.is_refused(id);
-        let view = self.with_state(machine, |state| {
-            let heartbeat = state.heartbeat();
+        let refused = self.is_locked_out_by_revocation(id);
+        let view = self.with_node_state(machine, |state| {
+            let heartbeat = state.last_heartbeat();
             let view = NodeView {
                 server_time: now,
-                node: line(machine, state, refused, now)?,
+                node: build_node_line(machine, state, refused, now)?,
                 fingerprint: machine.fingerprint,
                 task_id: task_id.clone(),
                 os_version: heartbeat.map(|heartbeat| heartbeat.os_version.clone()),
@@ -112,14 +115,14 @@ impl Fleet {
                 gpus: heartbeat
                     .and_then(|heartbeat| heartbeat.runtime.as_ref())
                     .map_or_else(Vec::new, |runtime| runtime.gpus.clone()),
-                samples: state.samples.view(now),
+                samples: state.samples.last_hour(now),
                 instance: state.lineage().and_then(|lineage| lineage.heard.first().cloned()),
-                frozen: frozen_row(machine, state),
+                frozen: current_frozen_row(machine, state),
                 clone_decision: machine.clone_decision.clone(),
                 last_refused: state.lineage().and_then(|lineage| lineage.last_refused.clone()),
                 renames: recent_renames(&journal, id),
                 orders: None,
-                updates: state.updates().cloned(),
+                updates: state.package_updates().cloned(),
                 usage: heartbeat.and_then(|heartbeat| heartbeat.usage.clone()),
                 has_engine: heartbeat.is_some_and(|heartbeat| heartbeat.runtime.is_some()),
             };
@@ -129,68 +132,75 @@ impl Fleet {
     }
 
     /// Every node by hostname.
-    pub(crate) fn server_rows(&self) -> Vec<(ServerRow, Option<OrdersReport>)> {
+    pub(crate) fn server_rows_with_order_reports(&self) -> Vec<(ServerRow, Option<OrdersReport>)> {
         let now = self.clock.now();
         let server = |machine: &MachineRow| {
-            let revoked = self.is_refused(&machine.node_id);
-            self.with_state(machine, |state| {
-                let line = line(machine, state, revoked, now)?;
-                let (sample, loads) = (state.samples.last(now), state.samples.loads(now));
-                let directory = state.heartbeat().and_then(|heartbeat| heartbeat.directory.clone());
-                let report = state.heartbeat().and_then(|heartbeat| heartbeat.orders.clone());
-                let failed_check = state.updates().filter(|updates| updates.state == UpdateState::Failed).cloned();
-                let software = state.heartbeat().map(|heartbeat| Software {
+            let revoked = self.is_locked_out_by_revocation(&machine.node_id);
+            self.with_node_state(machine, |state| {
+                let line = build_node_line(machine, state, revoked, now)?;
+                let (sample, loads) =
+                    (state.samples.latest_within_hour(now), state.samples.five_minute_load_means(now));
+                let directory = state.last_heartbeat().and_then(|heartbeat| heartbeat.directory.clone());
+                let report = state.last_heartbeat().and_then(|heartbeat| heartbeat.orders.clone());
+                let failed_check =
+                    state.package_updates().filter(|updates| updates.state == UpdateState::Failed).cloned();
+                let software = state.last_heartbeat().map(|heartbeat| Software {
                     os: heartbeat.os_version.to_string(),
-                    agent: agent::version(&heartbeat.extensions),
+                    agent: agent::reported_version(&heartbeat.extensions),
                     uptime_seconds: heartbeat.uptime_seconds,
-                    updates: UpdatesLine::new(line.node_id.clone(), line.hostname.clone(), line.state, state.updates()),
+                    updates: UpdatesLine::new(
+                        line.node_id.clone(),
+                        line.hostname.clone(),
+                        line.state,
+                        state.package_updates(),
+                    ),
                 });
                 let (orders, refused) = (None, Vec::new());
                 Some((ServerRow { line, sample, loads, directory, orders, refused, failed_check, software }, report))
             })
         };
-        nodes_by_name(&self.journal.read()).into_iter().filter_map(server).collect()
+        nodes_sorted_by_name(&self.journal.snapshot()).into_iter().filter_map(server).collect()
     }
 
     /// The updates of every node, worst first.
-    pub fn updates(&self) -> UpdatesView {
+    pub fn updates_view(&self) -> UpdatesView {
         let now = self.clock.now();
         let line = |machine: &MachineRow| {
             let (id, hostname) = (machine.node_id.clone(), machine.hostname.clone()?);
-            let revoked = self.is_refused(&id);
-            self.with_state(machine, |state| {
-                Some(UpdatesLine::new(id, hostname, state.liveness(machine, revoked, now), state.updates()))
+            let revoked = self.is_locked_out_by_revocation(&id);
+            self.with_node_state(machine, |state| {
+                Some(UpdatesLine::new(id, hostname, state.liveness(machine, revoked, now), state.package_updates()))
             })
         };
-        let mut nodes: Vec<_> = nodes_by_name(&self.journal.read()).into_iter().filter_map(line).collect();
+        let mut nodes: Vec<_> = nodes_sorted_by_name(&self.journal.snapshot()).into_iter().filter_map(line).collect();
         nodes.sort_by_key(UpdatesLine::sort_key);
         UpdatesView { server_time: now, nodes }
     }
 
     /// Returns the agent details from this node's last heartbeat.
-    pub fn agent_of(&self, id: &NodeId) -> Option<AgentLine> {
-        self.agent_line(self.journal.read().machine(id)?)
+    pub fn agent_details(&self, id: &NodeId) -> Option<AgentLine> {
+        self.agent_line(self.journal.snapshot().machine(id)?)
     }
 
     /// The kernel and hardware of a node.
-    pub fn machine_of(&self, id: &NodeId) -> Option<MachineFacts> {
-        let journal = self.journal.read();
+    pub fn machine_facts(&self, id: &NodeId) -> Option<MachineFacts> {
+        let journal = self.journal.snapshot();
         let machine = journal.machine(id)?;
-        let kernel =
-            self.with_state(machine, |state| Some(state.heartbeat()?.extensions.get(agent::KERNEL)?.to_owned()));
+        let kernel = self
+            .with_node_state(machine, |state| Some(state.last_heartbeat()?.extensions.get(agent::KERNEL)?.to_owned()));
         Some(MachineFacts { kernel, inventory: machine.inventory.clone() })
     }
 
     fn agent_line(&self, machine: &MachineRow) -> Option<AgentLine> {
-        self.with_state(machine, |state| {
-            Some(AgentLine::new(machine.node_id.clone(), machine.hostname.clone()?, state.heartbeat()?))
+        self.with_node_state(machine, |state| {
+            Some(AgentLine::new(machine.node_id.clone(), machine.hostname.clone()?, state.last_heartbeat()?))
         })
     }
 
     /// Returns the agents of at most `limit` nodes whose name sorts after `after`. A node without a heartbeat has none.
     pub(crate) fn agents_after(&self, after: Option<&Hostname>, limit: usize) -> AgentsView {
-        let journal = self.journal.read();
-        let mut machines = nodes_by_name(&journal);
+        let journal = self.journal.snapshot();
+        let mut machines = nodes_sorted_by_name(&journal);
         machines.retain(|machine| machine.hostname.as_ref() > after);
         // Clients check that pages are in byte order.
         machines.sort_by_key(|machine| &machine.hostname);
@@ -201,7 +211,7 @@ impl Fleet {
     }
 
     /// Returns a node's certificate, or `None` if it has none of its own.
-    pub fn certificate_of(&self, id: &NodeId) -> Option<CertificateFacts> {
+    pub fn certificate_facts(&self, id: &NodeId) -> Option<CertificateFacts> {
         let known = self.nodes.get(id)?;
         let record = lock(&known.state).record.clone()?;
         let rules = LeafRules {
@@ -213,35 +223,33 @@ impl Fleet {
         Some(CertificateFacts { from: leaf.not_before(), serial: leaf.serial(), sha256: leaf.sha256() })
     }
 
-    /// Returns the name in a node's latest certificate.
-    pub(crate) fn certified_name(&self, id: &NodeId) -> Option<Hostname> {
+    pub(crate) fn latest_certificate_name(&self, id: &NodeId) -> Option<Hostname> {
         lock(&self.nodes.get(id)?.state).record.as_ref().map(|record| record.hostname.clone())
     }
 
     fn node_line(&self, machine: &MachineRow, now: UnixTime) -> Option<NodeLine> {
-        let refused = self.is_refused(&machine.node_id);
-        self.with_state(machine, |state| line(machine, state, refused, now))
+        let refused = self.is_locked_out_by_revocation(&machine.node_id);
+        self.with_node_state(machine, |state| build_node_line(machine, state, refused, now))
     }
 
-    fn with_state<T>(&self, machine: &MachineRow, view: impl FnOnce(&NodeState) -> Option<T>) -> Option<T> {
+    fn with_node_state<T>(&self, machine: &MachineRow, view: impl FnOnce(&NodeState) -> Option<T>) -> Option<T> {
         let known = self.nodes.get(&machine.node_id)?;
         let state = lock(&known.state);
         view(&state)
     }
 }
 
-/// The nodes of the journal, in the order of their names.
-fn nodes_by_name(journal: &Journal) -> Vec<&MachineRow> {
+fn nodes_sorted_by_name(journal: &Journal) -> Vec<&MachineRow> {
     let mut nodes: Vec<_> = journal.machines.iter().filter(|machine| machine.phase == MachinePhase::Managed).collect();
     nodes.sort_by_cached_key(|machine| machine.hostname.as_ref().map(|name| natural_sort_key(name.as_str())));
     nodes
 }
 
-/// Builds a node's row. `refused` means that the worker bars its key.
-fn line(machine: &MachineRow, state: &NodeState, refused: bool, now: UnixTime) -> Option<NodeLine> {
+/// Builds a node's row. `is_revoked` means that the worker bars its key.
+fn build_node_line(machine: &MachineRow, state: &NodeState, is_revoked: bool, now: UnixTime) -> Option<NodeLine> {
     let record = state.record.as_ref();
     let last_seen_at = record.and_then(|record| record.last_seen_at);
-    let heartbeat = state.heartbeat();
+    let heartbeat = state.last_heartbeat();
     let new_hostname = heartbeat.and_then(|heartbeat| heartbeat.new_hostname.clone());
     Some(NodeLine {
         node_id: machine.node_id.clone(),
@@ -251,21 +259,21 @@ fn line(machine: &MachineRow, state: &NodeState, refused: bool, now: UnixTime) -
         refused: None,
         hostname: machine.hostname.clone()?,
         verification_code: machine.verification_code.clone(),
-        state: state.liveness(machine, refused, now),
+        state: state.liveness(machine, is_revoked, now),
         address: record.and_then(|record| record.address),
         last_seen_at,
         certificate_expires_at: record.map(|record| record.certificate_expires_at),
-        frozen: frozen_row(machine, state).is_some(),
+        frozen: current_frozen_row(machine, state).is_some(),
         attention: None,
         removing: false,
         failed_units: heartbeat.and_then(|heartbeat| heartbeat.extensions.get(agent::FAILED_UNITS)?.parse().ok()),
-        keys_skipped: heartbeat.map(|heartbeat| keys_skipped(heartbeat)).unwrap_or_default(),
+        keys_skipped: heartbeat.map(|heartbeat| accounts_with_skipped_ssh_keys(heartbeat)).unwrap_or_default(),
         directory: record.and_then(|record| Some(record.last_heartbeat.as_ref()?.directory.as_ref()?.state)),
     })
 }
 
 /// Returns the instances as last seen, or from the journal if the record has none.
-fn frozen_row(machine: &MachineRow, state: &NodeState) -> Option<FrozenRow> {
+fn current_frozen_row(machine: &MachineRow, state: &NodeState) -> Option<FrozenRow> {
     let heard = state.lineage().and_then(|lineage| {
         let at = lineage.frozen_at?;
         Some(FrozenRow { at, instances: lineage.instances.clone() })
@@ -278,7 +286,7 @@ fn recent_renames(journal: &Journal, id: &NodeId) -> Vec<Rename> {
     let of_it = journal.events.iter().rev().filter(|event| event.node_id.as_ref() == Some(id));
     let mut last: Vec<Rename> = of_it
         .filter_map(|event| {
-            let (names, actor) = (event.names.clone()?, Label::truncated(&event.actor.to_string())?);
+            let (names, actor) = (event.names.clone()?, Label::from_str_lossy(&event.actor.to_string())?);
             Some(Rename { at: event.at, actor, names })
         })
         .take(RENAMES_SHOWN)

@@ -27,7 +27,7 @@ use lucia_proto::pki::key::VerificationCode;
 use super::audit::Audit;
 use super::fleet::Fleet;
 use super::foundation::Foundation;
-use super::journal::{JournalStore, removals};
+use super::journal::{JournalStore, removal_events_by_node};
 use super::long_polls::{LongPollCounts, LongPolls, OpenPoll};
 use super::orders::{JobNote, Orders, ReportedJobEnd};
 use crate::refusal::{Refusal, error_chain};
@@ -90,26 +90,27 @@ impl Jobs {
         from: IpAddr,
     ) -> Result<(OpenPoll, Vec<OrderId>), Refusal> {
         let report = self.fleet.verify_requests_call(id, call, from)?;
-        Ok((self.long_polls.register(report.node_id, report.start_id), report.running.to_vec()))
+        Ok((self.long_polls.register_or_replace(report.node_id, report.start_id), report.running.to_vec()))
     }
 
-    /// The reply to a held call, if there is one yet.
-    pub(crate) fn poll_reply(&self, call: &OpenPoll) -> Option<RequestsReply> {
+    pub(crate) fn take_reply_if_ready(&self, poll: &OpenPoll) -> Option<RequestsReply> {
         // The node may have been frozen or removed while it waited.
         let Some(supported_kinds) =
-            self.fleet.supported_kinds_if_current(&call.node, &call.start).filter(|_| !call.is_replaced())
+            self.fleet.supported_kinds_if_current_instance(&poll.node, &poll.start).filter(|_| !poll.is_replaced())
         else {
             return Some(RequestsReply::default());
         };
-        let (wake, unsent) =
-            (self.orders.take_wake(&call.node, supported_kinds), self.long_polls.take_queries(&call.node));
+        let (wake, unsent) = (
+            self.orders.take_heartbeat_prompt(&poll.node, supported_kinds),
+            self.long_polls.take_unsent_queries(&poll.node),
+        );
         self.wakes.fetch_add(u64::from(wake), Ordering::Relaxed);
         (wake || !unsent.is_empty()).then(|| RequestsReply { wake, asks: unsent.into_iter().collect() })
     }
 
     /// Records that these jobs have started. A failure loses nothing, because the node says it again.
-    pub(crate) fn record_started(&self, id: &NodeId, running: &[OrderId]) {
-        if let Err(refusal) = self.orders.record_jobs(start_notes(id, running)) {
+    pub(crate) fn record_jobs_started(&self, id: &NodeId, running: &[OrderId]) {
+        if let Err(refusal) = self.orders.record_job_notes(job_started_notes(id, running)) {
             tracing::warn!(node = %id, "cannot record the start of a job: {refusal}");
         }
     }
@@ -121,40 +122,43 @@ impl Jobs {
     pub fn accept_results(&self, id: &NodeId, call: BodyCall, from: IpAddr) -> Result<(), Refusal> {
         let body = self.fleet.verify_results_call(id, call, from)?;
         body.answers.iter().for_each(|answer| self.long_polls.deliver_answer(id, answer));
-        let mut notes = start_notes(id, &body.running);
+        let mut notes = job_started_notes(id, &body.running);
         for result in body.results.iter() {
             if !self.orders.awaits_result(result.order, id)? {
                 continue;
             }
-            let (received_at, audit_after) = (self.clock.now(), self.audit.size().lines);
+            let (received_at, audit_after) = (self.clock.now(), self.audit.line_and_byte_counts().lines);
             let row = ResultRow { schema_version: Version, received_at, audit_after, result: result.clone() };
             let ResultRow { audit_after, result: first, .. } =
-                self.files.insert_if_absent(id, row).map_err(Refusal::persistence)?;
+                self.files.insert_if_absent(id, row).map_err(Refusal::persistence_failed)?;
             self.results.fetch_add(1, Ordering::Relaxed);
-            let end =
-                ReportedJobEnd { output_sha256: Digest::of(&first.output.raw()), summary: first.summary, audit_after };
+            let end = ReportedJobEnd {
+                output_sha256: Digest::of(&first.output.unescaped_bytes()),
+                summary: first.summary,
+                audit_after,
+            };
             notes.push(JobNote { order: result.order, node: id.clone(), end: Some(end) });
         }
-        self.orders.record_jobs(notes)
+        self.orders.record_job_notes(notes)
     }
 
     /// An order's progress on each node.
     ///
     /// # Errors
     /// `draft_not_found`.
-    pub fn progress(&self, code: &VerificationCode) -> Result<ProgressView, Refusal> {
-        let mut view = self.orders.progress(code)?;
+    pub fn order_progress(&self, code: &VerificationCode) -> Result<ProgressView, Refusal> {
+        let mut view = self.orders.order_progress(code)?;
         let ended = view.nodes.iter().filter(|node| node.stage == NodeStage::Ended);
         let stored = self.files.nodes_with_result(view.order, ended.map(|node| node.node_id.clone()));
-        let journal = self.journal.read();
-        let removed = removals(&journal).into_iter().map(|(id, event)| (id, &event.hostname));
+        let journal = self.journal.snapshot();
+        let removed = removal_events_by_node(&journal).into_iter().map(|(id, event)| (id, &event.hostname));
         for (id, hostname) in
             removed.chain(journal.machines.iter().map(|machine| (&machine.node_id, &machine.hostname)))
         {
             let at = view.nodes.binary_search_by(|node| node.node_id.cmp(id));
             if let Some(node) = at.ok().and_then(|at| view.nodes.get_mut(at)) {
                 node.hostname.clone_from(hostname);
-                node.has_result = stored.contains(id) && self.fleet.contains(id);
+                node.has_result = stored.contains(id) && self.fleet.contains_node(id);
             }
         }
         view.nodes.sort_by_cached_key(|node| node.hostname.as_ref().map(|name| natural_sort_key(name.as_str())));
@@ -168,11 +172,11 @@ impl Jobs {
     ///
     /// # Errors
     /// `draft_not_found`, also for an order that is not a wave.
-    pub fn rollout(&self, code: &VerificationCode) -> Result<RolloutView, Refusal> {
-        let (rules, orders) = self.orders.rollout(code)?;
-        let waves = orders.iter().map(|id| self.progress(&id.code()));
+    pub fn rollout_view(&self, code: &VerificationCode) -> Result<RolloutView, Refusal> {
+        let (rules, orders) = self.orders.rollout_rules_and_orders(code)?;
+        let waves = orders.iter().map(|id| self.order_progress(&id.verification_code()));
         let remaining = waves.filter(|wave| !wave.as_ref().is_err_and(|refusal| refusal.code == Code::DraftNotFound));
-        let code = orders.first().map_or_else(|| code.clone(), |id| id.code());
+        let code = orders.first().map_or_else(|| code.clone(), |id| id.verification_code());
         Ok(RolloutView { code, rules, waves: remaining.collect::<Result<_, _>>()? })
     }
 
@@ -180,9 +184,13 @@ impl Jobs {
     ///
     /// # Errors
     /// `draft_not_found`, `result_not_found`; `persistence_failed` if its file is damaged.
-    pub fn result(&self, code: &VerificationCode, node: &NodeId) -> Result<ResultView, Refusal> {
-        let order = OrderId::from_head_json(&self.orders.draft(code)?.draft.head_json);
-        let row = self.files.result(order, node).map_err(Refusal::unreadable)?.filter(|_| self.fleet.contains(node));
+    pub fn node_result(&self, code: &VerificationCode, node: &NodeId) -> Result<ResultView, Refusal> {
+        let order = OrderId::from_head_json(&self.orders.get_draft(code)?.draft.head_json);
+        let row = self
+            .files
+            .read_result(order, node)
+            .map_err(Refusal::file_unreadable)?
+            .filter(|_| self.fleet.contains_node(node));
         let ResultRow { received_at, result, .. } = row.ok_or_else(|| {
             let message =
                 format!("Node {node} has not reported a result of order {code}, or the result is no longer kept.");
@@ -199,23 +207,25 @@ impl Jobs {
     }
 
     fn prune_results(&self) -> Result<(), JsonFileError> {
-        let journal = self.journal.read();
+        let journal = self.journal.snapshot();
         if self.swept.load(Ordering::Relaxed) != journal.generation
-            && self.files.retain(&journal.machines.iter().map(|machine| &machine.node_id).collect())?
+            && self
+                .files
+                .prune_removed_nodes_batch(&journal.machines.iter().map(|machine| &machine.node_id).collect())?
         {
             self.swept.store(journal.generation, Ordering::Relaxed);
         }
-        self.files.prune(self.clock.now())
+        self.files.prune_by_age_and_size(self.clock.now())
     }
 
     pub(super) fn counts(&self) -> JobCounts {
-        let LongPollCounts { open_polls, open_queries } = self.long_polls.counts();
-        let StorageUsage { used_bytes: result_bytes, max_bytes: result_bytes_max } = self.files.usage();
+        let LongPollCounts { open_polls, open_queries } = self.long_polls.poll_and_query_counts();
+        let StorageUsage { used_bytes: result_bytes, max_bytes: result_bytes_max } = self.files.used_and_max_bytes();
         let [wakes, results] = [&self.wakes, &self.results].map(|count| count.load(Ordering::Relaxed));
         JobCounts { open_polls, open_queries, wakes, results, result_bytes, result_bytes_max }
     }
 }
 
-fn start_notes(node: &NodeId, running: &[OrderId]) -> Vec<JobNote> {
+fn job_started_notes(node: &NodeId, running: &[OrderId]) -> Vec<JobNote> {
     running.iter().map(|order| JobNote { order: *order, node: node.clone(), end: None }).collect()
 }

@@ -30,16 +30,21 @@ const AUDITED_MAX: usize = 4096;
 
 impl Jobs {
     /// Sends an ask to a node, once it is in the audit.
-    pub(crate) fn send_query(&self, node: &NodeId, form: QueryForm, by: &Requester) -> Result<QueryTicket, Refusal> {
+    pub(crate) fn audit_and_send_query(
+        &self,
+        node: &NodeId,
+        form: QueryForm,
+        requester: &Requester,
+    ) -> Result<QueryTicket, Refusal> {
         // Only what the ask is about tells it from a repeat. Otherwise padding or a log's position would fill the audit.
         let (log, what) = match QueryBody::parse(form.kind, &form.body) {
-            Ok(QueryBody::Logs(logs)) => (Text::truncated(&logs.source.to_string()), logs.source.to_string()),
+            Ok(QueryBody::Logs(logs)) => (Text::from_str_lossy(&logs.source.to_string()), logs.source.to_string()),
             Ok(QueryBody::ExecStatus(status)) => (None, status.order.to_string()),
             Ok(QueryBody::Services(_) | QueryBody::Containers(_) | QueryBody::CheckUpdates(_)) => (None, String::new()),
             Err(_) => (None, form.body.clone()),
         };
         let (key, now) =
-            (Digest::of(format!("{by:?} {node} {:?} {what}", form.kind).as_bytes()), self.clock.since_boot());
+            (Digest::of(format!("{requester:?} {node} {:?} {what}", form.kind).as_bytes()), self.clock.since_boot());
         let act = AuditedChange {
             query: Some(form.kind),
             log,
@@ -49,7 +54,7 @@ impl Jobs {
         if lock(&self.audited_queries).get(&key).is_some_and(is_recent) {
             return self.long_polls.send_query(node, self.validate_query(node, form)?);
         }
-        let query = self.audit.run_audited(by, &act, || self.validate_query(node, form))?;
+        let query = self.audit.run_audited(requester, &act, || self.validate_query(node, form))?;
         let mut audited = lock(&self.audited_queries);
         audited.retain(|_, at| is_recent(at));
         if audited.len() < AUDITED_MAX {
@@ -60,11 +65,11 @@ impl Jobs {
     }
 
     fn validate_query(&self, node: &NodeId, QueryForm { kind, body }: QueryForm) -> Result<Query, Refusal> {
-        if !self.fleet.contains(node) {
+        if !self.fleet.contains_node(node) {
             return Err(Refusal::unknown_node(node));
         }
-        QueryBody::parse(kind, &body).map_err(|error| Refusal::invalid(format!("body: {error}.")))?;
-        match self.fleet.wait_reason(node, |features| features.has(REQUESTS) && features.has(kind.as_str())) {
+        QueryBody::parse(kind, &body).map_err(|error| Refusal::invalid_input(format!("body: {error}.")))?;
+        match self.fleet.delivery_wait_reason(node, |features| features.has(REQUESTS) && features.has(kind.as_str())) {
             None => {}
             Some(WaitReason::OldAgent) => return Err(query_refusal(kind, QueryRefusal::Unknown)),
             Some(WaitReason::Frozen) => return Err(query_refusal(kind, QueryRefusal::Frozen)),
@@ -81,11 +86,11 @@ impl Jobs {
 }
 
 /// Checks a node's answer against the type of its kind.
-pub(crate) fn read_answer(kind: QueryKind, answer: QueryAnswer) -> Result<QueryView, Refusal> {
+pub(crate) fn answer_to_view(kind: QueryKind, answer: QueryAnswer) -> Result<QueryView, Refusal> {
     match (answer.refused, answer.message) {
         (Some(QueryRefusal::Failed), Some(message)) => {
             let message = format!("The node reports: {}", escape(message.as_str()));
-            return Err(Refusal::logged(Code::AskFailed, message, "a query failed on its node"));
+            return Err(Refusal::with_private_reason(Code::AskFailed, message, "a query failed on its node"));
         }
         (Some(why), _) => return Err(query_refusal(kind, why)),
         (None, _) => {}
@@ -113,9 +118,9 @@ fn parse_answer<T: DeserializeOwned>(kind: QueryKind, body: &str) -> Result<T, R
     json::from_str(body, RESULTS_CALL_MAX, JSON_DEPTH_MAX).map_err(|_| query_refusal(kind, QueryRefusal::Malformed))
 }
 
-fn query_refusal(kind: QueryKind, why: QueryRefusal) -> Refusal {
+fn query_refusal(kind: QueryKind, reason: QueryRefusal) -> Refusal {
     let (is_log, kind) = (kind == QueryKind::Logs, kind.as_str());
-    let message = match why {
+    let message = match reason {
         QueryRefusal::Unknown => format!(
             "The node's agent does not support {kind}. Update it, then run on the node: lucia-node-agent policy \
              allow {kind}"

@@ -11,7 +11,7 @@ use lucia_proto::files::journal::{EventActor, Journal, MachineRow, TaskRow};
 use lucia_proto::node::phase::{MachineEvent, MachinePhase, TaskPhase};
 use lucia_proto::pki::endpoint_names::{EndpointName, EndpointNames};
 
-use super::{Refusal, append_event, apply_transition, machine_not_found, remove};
+use super::{Refusal, append_event, apply_phase_transition, machine_not_found_refusal, remove_machine_and_log_event};
 
 /// An approval as the operator sent it, and the context to validate it.
 pub(crate) struct Approval<'a> {
@@ -26,15 +26,18 @@ pub(crate) struct Approval<'a> {
     pub(crate) tasks_max: usize,
 }
 
-/// Approves an installation.
-pub(crate) fn approve(journal: &mut Journal, approval: Approval<'_>, now: UnixTime) -> Result<(), Refusal> {
+pub(crate) fn approve_installation(
+    journal: &mut Journal,
+    approval: Approval<'_>,
+    now: UnixTime,
+) -> Result<(), Refusal> {
     let Approval { id, form, actor, task_id, own_names, tasks_max } = approval;
     if form.confirmation.as_deref() != form.disk_id.as_ref().map(|_| ERASE) {
-        return Err(Refusal::invalid(format!(
+        return Err(Refusal::invalid_input(format!(
             "confirmation: must be {ERASE:?} if a disk is given, because it will be erased, and absent otherwise."
         )));
     }
-    let machine = journal.machine(id).ok_or_else(|| machine_not_found(id))?;
+    let machine = journal.machine(id).ok_or_else(|| machine_not_found_refusal(id))?;
     if machine.phase != MachinePhase::Discovered {
         return Err(Refusal::new(
             Code::NotPending,
@@ -47,16 +50,16 @@ pub(crate) fn approve(journal: &mut Journal, approval: Approval<'_>, now: UnixTi
             "This discovery is more than 30 min old; run discovery on the machine again.",
         ));
     }
-    if is_controller_name(&form.hostname, own_names) {
-        return Err(Refusal::invalid("hostname: this is the controller's own name."));
+    if conflicts_with_controller_name(&form.hostname, own_names) {
+        return Err(Refusal::invalid_input("hostname: this is the controller's own name."));
     }
-    let replaced = replaced_node(journal, id, form)?;
+    let replaced = resolve_replaced_node(journal, id, form)?;
     if let Some(name_owner) =
-        hostname_owner(journal, &form.hostname).filter(|name_owner| Some(*name_owner) != replaced.as_ref())
+        find_hostname_owner(journal, &form.hostname).filter(|name_owner| Some(*name_owner) != replaced.as_ref())
     {
         return Err(Refusal::new(Code::HostnameInUse, hostname_in_use_message(journal, name_owner, &form.hostname)));
     }
-    check_disk(machine, form.disk_id.as_ref())?;
+    check_install_disk(machine, form.disk_id.as_ref())?;
     let row = TaskRow {
         task_id: task_id.clone(),
         node_id: id.clone(),
@@ -74,10 +77,10 @@ pub(crate) fn approve(journal: &mut Journal, approval: Approval<'_>, now: UnixTi
     if let Some(old) = &replaced {
         append_event(journal, now, AuditAction::Replaced, actor, Some(old), Some(&task_id))?;
         // As any other removal: the worker suspends it and bars its key.
-        remove(journal, old, actor, now)?;
+        remove_machine_and_log_event(journal, old, actor, now)?;
     }
     evict_task_if_full(journal, tasks_max)?;
-    apply_transition(journal, id, MachineEvent::OwnerApproved, Code::NotPending)?;
+    apply_phase_transition(journal, id, MachineEvent::OwnerApproved, Code::NotPending)?;
     if let Some(machine) = journal.machine_mut(id) {
         machine.hostname = Some(row.hostname.clone());
         machine.task_id = Some(task_id.clone());
@@ -88,7 +91,7 @@ pub(crate) fn approve(journal: &mut Journal, approval: Approval<'_>, now: UnixTi
 }
 
 /// Whether a node with this name could be mistaken for the controller.
-pub(super) fn is_controller_name(hostname: &Hostname, own_names: &EndpointNames) -> bool {
+pub(super) fn conflicts_with_controller_name(hostname: &Hostname, own_names: &EndpointNames) -> bool {
     own_names.iter().any(|name| match name {
         EndpointName::Dns(name) => name.as_str().split('.').next() == Some(hostname.as_str()),
         EndpointName::Ip(_) => false,
@@ -96,15 +99,15 @@ pub(super) fn is_controller_name(hostname: &Hostname, own_names: &EndpointNames)
 }
 
 /// Whether a machine has this name. One that is being renamed has two.
-pub(crate) fn has_name(machine: &MachineRow, name: &Hostname) -> bool {
+pub(crate) fn machine_has_name(machine: &MachineRow, name: &Hostname) -> bool {
     machine.hostname.as_ref() == Some(name) || machine.former_hostname.as_ref() == Some(name)
 }
 
 /// Returns the node, or the machine with an unfinished task, that has this name.
-pub(super) fn hostname_owner<'a>(journal: &'a Journal, hostname: &Hostname) -> Option<&'a NodeId> {
-    let named = |machine: &&MachineRow| machine.phase.needs_task() && has_name(machine, hostname);
+pub(super) fn find_hostname_owner<'a>(journal: &'a Journal, hostname: &Hostname) -> Option<&'a NodeId> {
+    let named = |machine: &&MachineRow| machine.phase.needs_task() && machine_has_name(machine, hostname);
     let machine = journal.machines.iter().find(named).map(|machine| &machine.node_id);
-    let open = |task: &&TaskRow| !task.phase.is_ended() && task.hostname == *hostname;
+    let open = |task: &&TaskRow| !task.phase.is_failed_or_invalidated() && task.hostname == *hostname;
     machine.or_else(|| journal.tasks.iter().find(open).map(|task| &task.node_id))
 }
 
@@ -127,9 +130,9 @@ fn hostname_in_use_message(journal: &Journal, name_owner: &NodeId, name: &Hostna
 
 /// Returns the node that the approval replaces, if it still exists; it must be the one with the name. If it was already
 /// removed, the worker is still informed, because its ledger reserves the name.
-fn replaced_node(journal: &Journal, id: &NodeId, form: &ApproveForm) -> Result<Option<NodeId>, Refusal> {
+fn resolve_replaced_node(journal: &Journal, id: &NodeId, form: &ApproveForm) -> Result<Option<NodeId>, Refusal> {
     let Some(old) = &form.replaces else { return Ok(None) };
-    let refuse = |why: String| Err(Refusal::invalid(format!("replaces: {why}.")));
+    let refuse = |why: String| Err(Refusal::invalid_input(format!("replaces: {why}.")));
     if old == id {
         return refuse("a machine cannot replace itself".to_owned());
     }
@@ -146,9 +149,9 @@ fn replaced_node(journal: &Journal, id: &NodeId, form: &ApproveForm) -> Result<O
     }
 }
 
-fn check_disk(machine: &MachineRow, id: Option<&DiskId>) -> Result<(), Refusal> {
+fn check_install_disk(machine: &MachineRow, disk_id: Option<&DiskId>) -> Result<(), Refusal> {
     let refuse = |why: &str| Err(Refusal::new(Code::IneligibleDisk, why));
-    let id = match id {
+    let id = match disk_id {
         None if machine.running => return Ok(()),
         None => {
             return refuse("diskId: this machine is running an installer, so you must choose a disk to erase.");
@@ -177,7 +180,8 @@ fn evict_task_if_full(journal: &mut Journal, max: usize) -> Result<(), Refusal> 
         return Ok(());
     }
     let is_referenced = |id: &TaskId| journal.machines.iter().any(|machine| machine.task_id.as_ref() == Some(id));
-    let oldest = journal.tasks.iter().position(|task| task.phase.is_ended() && !is_referenced(&task.task_id));
+    let oldest =
+        journal.tasks.iter().position(|task| task.phase.is_failed_or_invalidated() && !is_referenced(&task.task_id));
     let full = format!("The limit of {max} installations has been reached; remove machines, or raise limits.tasks.");
     journal.tasks.remove(oldest.ok_or_else(|| Refusal::new(Code::RegistryFull, full))?);
     Ok(())

@@ -8,12 +8,12 @@ use lucia_proto::base::time::UnixTime;
 use lucia_proto::files::journal::Journal;
 use lucia_proto::node::phase::{MachineEvent, TaskPhase};
 
-use super::{CONTROLLER, Refusal, append_event, apply_transition, close_window, machine_row_mut};
+use super::{CONTROLLER, Refusal, append_event, apply_phase_transition, close_discovery_window, machine_row_mut};
 
 /// Ends everything that has expired at `now`. The window uses another clock, so `window_expired` says whether it has.
-pub(crate) fn expire(journal: &mut Journal, window_expired: bool, now: UnixTime) -> Result<(), Refusal> {
+pub(crate) fn expire_entries(journal: &mut Journal, window_expired: bool, now: UnixTime) -> Result<(), Refusal> {
     if window_expired || journal.window_expires_at.is_some_and(|until| until <= now) {
-        close_window(journal, AuditAction::WindowExpired, CONTROLLER, now)?;
+        close_discovery_window(journal, AuditAction::WindowExpired, CONTROLLER, now)?;
     }
     for ExpiredTask { node_id: id, task_id, was_granted } in expired_tasks(journal, now) {
         let (event, kind, message) = if was_granted {
@@ -23,14 +23,14 @@ pub(crate) fn expire(journal: &mut Journal, window_expired: bool, now: UnixTime)
             let message = "The approval expired before the installer requested its grant.";
             (MachineEvent::AuthorityExpired, AuditAction::ApprovalExpired, message)
         };
-        apply_transition(journal, &id, event, Code::InvalidTransition)?;
-        machine_row_mut(journal, &id)?.message = Text::truncated(message);
+        apply_phase_transition(journal, &id, event, Code::InvalidTransition)?;
+        machine_row_mut(journal, &id)?.message = Text::from_str_lossy(message);
         append_event(journal, now, kind, CONTROLLER, Some(&id), Some(&task_id))?;
     }
     Ok(())
 }
 
-/// Whether [`expire`] would end anything. Called every second, so it copies nothing.
+/// Whether [`expire_entries`] would end anything. Called every second, so it copies nothing.
 pub(crate) fn has_expired_entries(journal: &Journal, window_expired: bool, now: UnixTime) -> bool {
     window_expired
         || journal.window_expires_at.is_some_and(|until| until <= now)
@@ -44,7 +44,8 @@ struct ExpiredTask {
 }
 
 fn expired_tasks(journal: &Journal, now: UnixTime) -> Vec<ExpiredTask> {
-    let open = journal.tasks.iter().filter(|task| !task.phase.is_ended() && task.phase != TaskPhase::Managed);
+    let open =
+        journal.tasks.iter().filter(|task| !task.phase.is_failed_or_invalidated() && task.phase != TaskPhase::Managed);
     open.filter_map(|task| {
         let (until, was_granted) = match &task.grant {
             None => (task.authority_expires_at, false),

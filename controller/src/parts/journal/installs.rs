@@ -11,11 +11,10 @@ use lucia_proto::node::first_contact::{Grant, Installation};
 use lucia_proto::node::phase::{MachineEvent, MachinePhase, TaskPhase};
 use lucia_proto::node::report::{GrantRequest, Progress};
 
-use super::{MACHINE, Refusal, append_event, apply_transition, machine_removed, machine_row_mut};
+use super::{MACHINE, Refusal, append_event, apply_phase_transition, machine_removed_refusal, machine_row_mut};
 
-/// Returns a machine and its task.
 fn machine_and_task<'a>(journal: &'a Journal, id: &NodeId) -> Result<(&'a MachineRow, &'a TaskRow), Refusal> {
-    let machine = journal.machine(id).ok_or_else(|| machine_removed(id))?;
+    let machine = journal.machine(id).ok_or_else(|| machine_removed_refusal(id))?;
     let task = machine.task_id.as_ref().and_then(|task| journal.task(task));
     match task {
         Some(task) if machine.phase.needs_task() => Ok((machine, task)),
@@ -26,8 +25,7 @@ fn machine_and_task<'a>(journal: &'a Journal, id: &NodeId) -> Result<(&'a Machin
     }
 }
 
-/// Returns the approved installation.
-pub(crate) fn installation(journal: &Journal, id: &NodeId, now: UnixTime) -> Result<Installation, Refusal> {
+pub(crate) fn approved_installation(journal: &Journal, id: &NodeId, now: UnixTime) -> Result<Installation, Refusal> {
     let (machine, task) = machine_and_task(journal, id)?;
     Ok(Installation {
         node_id: id.clone(),
@@ -43,7 +41,11 @@ pub(crate) fn installation(journal: &Journal, id: &NodeId, now: UnixTime) -> Res
 }
 
 /// Issues the one-time grant, or repeats it for the same request.
-pub(crate) fn grant(journal: &mut Journal, request: &GrantRequest, now: UnixTime) -> Result<Grant, Refusal> {
+pub(crate) fn issue_install_grant(
+    journal: &mut Journal,
+    request: &GrantRequest,
+    now: UnixTime,
+) -> Result<Grant, Refusal> {
     let id = &request.node_id;
     let (_, task) = machine_and_task(journal, id)?;
     let task_id = task.task_id.clone();
@@ -61,7 +63,7 @@ pub(crate) fn grant(journal: &mut Journal, request: &GrantRequest, now: UnixTime
                 "This request id was already used for another inventory or disk.",
             ));
         }
-        Some(grant) if grant.progress_expires_at <= now => return Err(grant_expired()),
+        Some(grant) if grant.progress_expires_at <= now => return Err(grant_expired_refusal()),
         Some(_) if !matches!(task.phase, TaskPhase::GrantIssued | TaskPhase::Installing) => {
             return Err(Refusal::new(Code::GrantConsumed, "This installation has already used its grant."));
         }
@@ -78,13 +80,13 @@ pub(crate) fn grant(journal: &mut Journal, request: &GrantRequest, now: UnixTime
     if journal.tasks.iter().any(known) {
         return Err(Refusal::new(Code::RequestReused, "This request id was already used for another installation."));
     }
-    apply_transition(journal, id, MachineEvent::GrantIssued, Code::NotApproved)?;
+    apply_phase_transition(journal, id, MachineEvent::GrantIssued, Code::NotApproved)?;
     let grant = GrantRow {
         request_id: request.request_id.clone(),
         granted_at: now,
         progress_expires_at: now.plus(PROGRESS_LIFETIME),
     };
-    let Some(task) = journal.task_mut(&task_id) else { return Err(machine_removed(id)) };
+    let Some(task) = journal.task_mut(&task_id) else { return Err(machine_removed_refusal(id)) };
     task.grant = Some(grant.clone());
     let given = grant_reply(task, &grant);
     append_event(journal, now, AuditAction::Granted, MACHINE, Some(id), Some(&task_id))?;
@@ -104,7 +106,7 @@ fn grant_reply(task: &TaskRow, grant: &GrantRow) -> Grant {
     }
 }
 
-fn grant_expired() -> Refusal {
+fn grant_expired_refusal() -> Refusal {
     Refusal::new(
         Code::EnrollmentExpired,
         "The installation did not finish before its grant expired; approve the machine again.",
@@ -112,7 +114,7 @@ fn grant_expired() -> Refusal {
 }
 
 /// Records an installation's progress. Repeating a report changes nothing.
-pub(crate) fn record_progress(journal: &mut Journal, report: &Progress, now: UnixTime) -> Result<(), Refusal> {
+pub(crate) fn record_install_progress(journal: &mut Journal, report: &Progress, now: UnixTime) -> Result<(), Refusal> {
     let id = &report.node_id;
     let message: Text<0, 512> =
         report.message.parse().map_err(|error| Refusal::new(Code::InvalidBody, format!("message: {error}.")))?;
@@ -124,18 +126,18 @@ pub(crate) fn record_progress(journal: &mut Journal, report: &Progress, now: Uni
             return Err(Refusal::new(Code::InvalidTransition, format!("A machine cannot report the phase {phase:?}.")));
         }
     };
-    let machine = journal.machine(id).ok_or_else(|| machine_removed(id))?;
+    let machine = journal.machine(id).ok_or_else(|| machine_removed_refusal(id))?;
     let task_id = machine.task_id.clone();
     let phase = machine.phase;
     if event != MachineEvent::ReportedFailed && phase.needs_task() && phase != MachinePhase::Managed {
         let (_, task) = machine_and_task(journal, id)?;
         match &task.grant {
             None => return Err(Refusal::new(Code::NotGranted, "This installation has no grant yet.")),
-            Some(grant) if grant.progress_expires_at <= now => return Err(grant_expired()),
+            Some(grant) if grant.progress_expires_at <= now => return Err(grant_expired_refusal()),
             Some(_) => {}
         }
     }
-    apply_transition(journal, id, event, Code::InvalidTransition)?;
+    apply_phase_transition(journal, id, event, Code::InvalidTransition)?;
     machine_row_mut(journal, id)?.message = Some(message);
     if phase == report.phase {
         return Ok(());
@@ -150,7 +152,7 @@ pub(crate) struct EnrollmentTarget<'a> {
 }
 
 /// Checks whether this machine may request a certificate for this task now.
-pub(crate) fn check_enrollment<'a>(
+pub(crate) fn check_enrollment_allowed<'a>(
     journal: &'a Journal,
     id: &NodeId,
     task_id: &TaskId,
@@ -166,22 +168,22 @@ pub(crate) fn check_enrollment<'a>(
     match &task.grant {
         None => Err(Refusal::new(Code::NotGranted, "This installation has no grant.")),
         Some(grant) if machine.phase != MachinePhase::Managed && grant.progress_expires_at <= now => {
-            Err(grant_expired())
+            Err(grant_expired_refusal())
         }
         Some(_) => Ok(EnrollmentTarget { machine, task }),
     }
 }
 
 /// Records a verified heartbeat under the node's own certificate, the only event that makes a machine a node.
-pub(crate) fn record_first_heartbeat(journal: &mut Journal, id: &NodeId, now: UnixTime) -> Result<(), Refusal> {
-    let machine = journal.machine(id).ok_or_else(|| machine_removed(id))?;
+pub(crate) fn promote_on_first_heartbeat(journal: &mut Journal, id: &NodeId, now: UnixTime) -> Result<(), Refusal> {
+    let machine = journal.machine(id).ok_or_else(|| machine_removed_refusal(id))?;
     if machine.phase == MachinePhase::Managed {
         return Ok(());
     }
     let (_, task) = machine_and_task(journal, id)?;
     let task_id = task.task_id.clone();
-    check_enrollment(journal, id, &task_id, now)?;
-    apply_transition(journal, id, MachineEvent::HeartbeatVerified, Code::NotManaged)?;
+    check_enrollment_allowed(journal, id, &task_id, now)?;
+    apply_phase_transition(journal, id, MachineEvent::HeartbeatVerified, Code::NotManaged)?;
     machine_row_mut(journal, id)?.message = None;
     append_event(journal, now, AuditAction::Enrolled, MACHINE, Some(id), Some(&task_id))
 }

@@ -15,7 +15,8 @@ use lucia_proto::node::phase::{MachineEvent, MachinePhase};
 use lucia_proto::pki::key::NodePublicKey;
 
 use super::{
-    MACHINE, Refusal, append_event, append_machine_event, apply_transition, event, machine_not_found, machine_row_mut,
+    MACHINE, Refusal, append_event, append_machine_event, apply_phase_transition, machine_not_found_refusal,
+    machine_row_mut, new_event,
 };
 use crate::config::Limits;
 use crate::source::Source;
@@ -33,7 +34,11 @@ pub(crate) struct Discovery<'a> {
 
 /// Records a first contact. The same key and inventory get the same answer until the machine fails or its session
 /// expires; then a new session begins.
-pub(crate) fn discover(journal: &mut Journal, discovery: Discovery<'_>, now: UnixTime) -> Result<Discovered, Refusal> {
+pub(crate) fn record_discovery(
+    journal: &mut Journal,
+    discovery: Discovery<'_>,
+    now: UnixTime,
+) -> Result<Discovered, Refusal> {
     let id = discovery.key.fingerprint().node_id();
     match journal.machine(&id) {
         None => add_machine(journal, &id, discovery, now)?,
@@ -46,9 +51,9 @@ pub(crate) fn discover(journal: &mut Journal, discovery: Discovery<'_>, now: Uni
                 "This machine's key belongs to a managed node; remove the node before reinstalling the machine.",
             ));
         }
-        Some(_) => rediscover(journal, &id, discovery, now)?,
+        Some(_) => record_rediscovery(journal, &id, discovery, now)?,
     }
-    let machine = journal.machine(&id).ok_or_else(|| super::machine_removed(&id))?;
+    let machine = journal.machine(&id).ok_or_else(|| super::machine_removed_refusal(&id))?;
     Ok(Discovered { node_id: id, verification_code: machine.verification_code.clone(), expires_at: machine.expires_at })
 }
 
@@ -111,16 +116,20 @@ fn check_source_limit(journal: &Journal, address: IpAddr, now: UnixTime) -> Resu
 }
 
 /// Checks whether a machine at `address` could be added, or could be one that was already discovered there.
-pub(crate) fn check_capacity(journal: &Journal, address: IpAddr, max: usize, now: UnixTime) -> Result<(), Refusal> {
+pub(crate) fn check_registry_capacity(
+    journal: &Journal,
+    address: IpAddr,
+    max_machines: usize,
+    now: UnixTime,
+) -> Result<(), Refusal> {
     let is_from_here = |machine: &MachineRow| Source::from_address(machine.address) == Source::from_address(address);
-    if journal.machines.len() < max || journal.machines.iter().any(is_from_here) {
+    if journal.machines.len() < max_machines || journal.machines.iter().any(is_from_here) {
         return Ok(());
     }
-    oldest_expired(journal, now).map(drop).ok_or_else(|| registry_full(max))
+    oldest_expired_machine(journal, now).map(drop).ok_or_else(|| registry_full_refusal(max_machines))
 }
 
-/// Returns the oldest machine whose time for a decision has expired.
-fn oldest_expired(journal: &Journal, now: UnixTime) -> Option<NodeId> {
+fn oldest_expired_machine(journal: &Journal, now: UnixTime) -> Option<NodeId> {
     journal
         .machines
         .iter()
@@ -129,18 +138,19 @@ fn oldest_expired(journal: &Journal, now: UnixTime) -> Option<NodeId> {
         .map(|machine| machine.node_id.clone())
 }
 
-fn registry_full(max: usize) -> Refusal {
-    let message =
-        format!("The limit of {max} machines has been reached; dismiss or remove some, or raise limits.devices.");
+fn registry_full_refusal(max_machines: usize) -> Refusal {
+    let message = format!(
+        "The limit of {max_machines} machines has been reached; dismiss or remove some, or raise limits.devices."
+    );
     Refusal::new(Code::RegistryFull, message)
 }
 
 /// Evicts the oldest machine whose time for a decision has expired, if the table is full.
-fn evict_machine_if_full(journal: &mut Journal, max: usize, now: UnixTime) -> Result<(), Refusal> {
-    if journal.machines.len() < max {
+fn evict_machine_if_full(journal: &mut Journal, max_machines: usize, now: UnixTime) -> Result<(), Refusal> {
+    if journal.machines.len() < max_machines {
         return Ok(());
     }
-    let id = oldest_expired(journal, now).ok_or_else(|| registry_full(max))?;
+    let id = oldest_expired_machine(journal, now).ok_or_else(|| registry_full_refusal(max_machines))?;
     delete_machine(journal, &id);
     append_event(journal, now, AuditAction::DiscoveryExpired, super::CONTROLLER, Some(&id), None)
 }
@@ -148,7 +158,7 @@ fn evict_machine_if_full(journal: &mut Journal, max: usize, now: UnixTime) -> Re
 /// Refuses an inventory that would leave no room in the journal's file for another machine.
 fn check_inventory_fits(journal: &Journal, id: &NodeId, discovery: &Discovery<'_>) -> Result<(), Refusal> {
     let Limits { machines, tasks } = discovery.limits;
-    if journal.has_room_for(id, &discovery.inventory, machines, tasks) {
+    if journal.inventory_fits_budget(id, &discovery.inventory, machines, tasks) {
         return Ok(());
     }
     let message =
@@ -156,9 +166,14 @@ fn check_inventory_fits(journal: &Journal, id: &NodeId, discovery: &Discovery<'_
     Err(Refusal::new(Code::RegistryFull, message))
 }
 
-fn rediscover(journal: &mut Journal, id: &NodeId, discovery: Discovery<'_>, now: UnixTime) -> Result<(), Refusal> {
+fn record_rediscovery(
+    journal: &mut Journal,
+    id: &NodeId,
+    discovery: Discovery<'_>,
+    now: UnixTime,
+) -> Result<(), Refusal> {
     let hash = discovery.inventory.inventory_hash();
-    let Some(machine) = journal.machine(id) else { return Err(super::machine_removed(id)) };
+    let Some(machine) = journal.machine(id) else { return Err(super::machine_removed_refusal(id)) };
     if machine.inventory != discovery.inventory {
         check_inventory_fits(journal, id, &discovery)?;
     }
@@ -178,7 +193,7 @@ fn rediscover(journal: &mut Journal, id: &NodeId, discovery: Discovery<'_>, now:
     let changed = inventory_changed || (running_changed && !has_grant);
     if changed {
         let event = if has_grant { MachineEvent::InventoryChangedAfterGrant } else { MachineEvent::InventoryChanged };
-        apply_transition(journal, id, event, Code::InvalidTransition)?;
+        apply_phase_transition(journal, id, event, Code::InvalidTransition)?;
         let machine = machine_row_mut(journal, id)?;
         machine.inventory_revision = machine.inventory_revision.saturating_add(1);
         machine.inventory_hash = hash;
@@ -193,29 +208,42 @@ fn rediscover(journal: &mut Journal, id: &NodeId, discovery: Discovery<'_>, now:
     // A machine that has just failed keeps its row, so that people can see why.
     if over && undecided && !(changed && has_grant) {
         machine.expires_at = now.plus(DISCOVERY_SESSION);
-        apply_transition(journal, id, MachineEvent::Rediscovered, Code::InvalidTransition)?;
+        apply_phase_transition(journal, id, MachineEvent::Rediscovered, Code::InvalidTransition)?;
         append_event(journal, now, AuditAction::Discovered, MACHINE, Some(id), None)?;
     }
     Ok(())
 }
 
-/// Rejects a discovered machine.
-pub(crate) fn reject(journal: &mut Journal, id: &NodeId, actor: &EventActor, now: UnixTime) -> Result<(), Refusal> {
-    journal.machine(id).ok_or_else(|| machine_not_found(id))?;
-    apply_transition(journal, id, MachineEvent::OwnerRejected, Code::NotPending)?;
+pub(crate) fn reject_machine(
+    journal: &mut Journal,
+    id: &NodeId,
+    actor: &EventActor,
+    now: UnixTime,
+) -> Result<(), Refusal> {
+    journal.machine(id).ok_or_else(|| machine_not_found_refusal(id))?;
+    apply_phase_transition(journal, id, MachineEvent::OwnerRejected, Code::NotPending)?;
     append_event(journal, now, AuditAction::Rejected, actor, Some(id), None)
 }
 
-/// Reverses a rejection.
-pub(crate) fn restore(journal: &mut Journal, id: &NodeId, actor: &EventActor, now: UnixTime) -> Result<(), Refusal> {
-    journal.machine(id).ok_or_else(|| machine_not_found(id))?;
-    apply_transition(journal, id, MachineEvent::OwnerRestored, Code::NotRejected)?;
+pub(crate) fn undo_rejection(
+    journal: &mut Journal,
+    id: &NodeId,
+    actor: &EventActor,
+    now: UnixTime,
+) -> Result<(), Refusal> {
+    journal.machine(id).ok_or_else(|| machine_not_found_refusal(id))?;
+    apply_phase_transition(journal, id, MachineEvent::OwnerRestored, Code::NotRejected)?;
     append_event(journal, now, AuditAction::Restored, actor, Some(id), None)
 }
 
 /// Removes an unapproved or failed machine from the list.
-pub(crate) fn dismiss(journal: &mut Journal, id: &NodeId, actor: &EventActor, now: UnixTime) -> Result<(), Refusal> {
-    let machine = journal.machine(id).ok_or_else(|| machine_not_found(id))?;
+pub(crate) fn dismiss_machine(
+    journal: &mut Journal,
+    id: &NodeId,
+    actor: &EventActor,
+    now: UnixTime,
+) -> Result<(), Refusal> {
+    let machine = journal.machine(id).ok_or_else(|| machine_not_found_refusal(id))?;
     if !matches!(machine.phase, MachinePhase::Discovered | MachinePhase::Rejected | MachinePhase::Failed) {
         return Err(Refusal::new(
             Code::NotRejected,
@@ -229,7 +257,6 @@ pub(crate) fn dismiss(journal: &mut Journal, id: &NodeId, actor: &EventActor, no
     append_event(journal, now, AuditAction::Dismissed, actor, Some(id), None)
 }
 
-/// Records a node's new address.
 pub(crate) fn set_address(journal: &mut Journal, id: &NodeId, address: IpAddr) -> Result<(), Refusal> {
     if let Some(machine) = journal.machine_mut(id) {
         machine.address = address;
@@ -238,7 +265,7 @@ pub(crate) fn set_address(journal: &mut Journal, id: &NodeId, address: IpAddr) -
 }
 
 /// Records that a node is leaving. It keeps its row and name until it is removed or replaced.
-pub(crate) fn leave(journal: &mut Journal, id: &NodeId, now: UnixTime) -> Result<(), Refusal> {
+pub(crate) fn mark_node_left(journal: &mut Journal, id: &NodeId, now: UnixTime) -> Result<(), Refusal> {
     let machine = machine_row_mut(journal, id)?;
     if machine.phase != MachinePhase::Managed {
         return Err(Refusal::new(Code::NotManaged, "This machine is not a node yet; an owner can remove its entry."));
@@ -248,10 +275,15 @@ pub(crate) fn leave(journal: &mut Journal, id: &NodeId, now: UnixTime) -> Result
 }
 
 /// Removes a machine in any phase, with its tasks.
-pub(crate) fn remove(journal: &mut Journal, id: &NodeId, actor: &EventActor, now: UnixTime) -> Result<(), Refusal> {
+pub(crate) fn remove_machine_and_log_event(
+    journal: &mut Journal,
+    id: &NodeId,
+    actor: &EventActor,
+    now: UnixTime,
+) -> Result<(), Refusal> {
     let machine =
         journal.machine(id).ok_or_else(|| Refusal::new(Code::UnknownNode, format!("Unknown node or machine {id}.")))?;
-    let event = event(now, AuditAction::Removed, actor)?;
+    let event = new_event(now, AuditAction::Removed, actor)?;
     // Nothing else keeps its name afterwards, but an event has room for only one long text.
     let hostname = machine.hostname.clone().filter(|_| event.actor.to_string().len() <= 64);
     append_machine_event(journal, id, Event { hostname, ..event })?;

@@ -1,7 +1,7 @@
 //! The in-memory journal and the only way to change it.
 //!
 //! Every change is a function of (journal, input, now) that either modifies the journal or fails, in which case the
-//! copy is discarded. [`JournalStore::change`] runs it on a copy, writes the copy, and only then publishes it: an
+//! copy is discarded. [`JournalStore::transact`] runs it on a copy, writes the copy, and only then publishes it: an
 //! acknowledged change is on disk, and a refused one leaves no trace. With several controllers, one holds the lease and
 //! writes.
 
@@ -26,17 +26,23 @@ use lucia_proto::files::journal::{Event, EventActor, Journal, MachineRow};
 use lucia_proto::node::phase::MachineEvent;
 use tokio::sync::watch;
 
-use crate::lock::{lock, read, write};
+use crate::lock::{lock, read_lock, write_lock};
 use crate::refusal::{Refusal, error_chain};
 use crate::store::journal_file::JournalFile;
 
-pub(super) use approvals::{Approval, approve, has_name};
-pub(super) use clones::{freeze, keep_instance, not_frozen, split};
-pub(super) use expiry::{expire, has_expired_entries};
-pub(super) use installs::{check_enrollment, grant, installation, record_first_heartbeat, record_progress};
-pub(super) use machines::{Discovery, check_capacity, discover, dismiss, leave, reject, remove, restore, set_address};
-pub(super) use names::{RenameRequest, complete_rename, rename};
-pub(super) use removed::{removal_of, removals};
+pub(super) use approvals::{Approval, approve_installation, machine_has_name};
+pub(super) use clones::{freeze_identity, keep_clone_instance, not_frozen_refusal, remove_frozen_identity};
+pub(super) use expiry::{expire_entries, has_expired_entries};
+pub(super) use installs::{
+    approved_installation, check_enrollment_allowed, issue_install_grant, promote_on_first_heartbeat,
+    record_install_progress,
+};
+pub(super) use machines::{
+    Discovery, check_registry_capacity, dismiss_machine, mark_node_left, record_discovery, reject_machine,
+    remove_machine_and_log_event, set_address, undo_rejection,
+};
+pub(super) use names::{RenameRequest, complete_rename, rename_node};
+pub(super) use removed::{last_removal_event, removal_events_by_node};
 
 /// The actor of automatic events.
 pub(super) const CONTROLLER: &EventActor = &EventActor::Controller;
@@ -73,7 +79,7 @@ impl JournalStore {
     }
 
     /// Events and writes since the start.
-    pub(super) const fn counts_since_start(&self, journal: &Journal) -> JournalCounts {
+    pub(super) const fn event_and_write_counts(&self, journal: &Journal) -> JournalCounts {
         JournalCounts {
             events: journal.last_event_id.saturating_sub(self.opened.events),
             writes: journal.generation.saturating_sub(self.opened.writes),
@@ -81,8 +87,8 @@ impl JournalStore {
     }
 
     /// Returns a snapshot of the journal, which later changes do not affect.
-    pub(super) fn read(&self) -> Arc<Journal> {
-        Arc::clone(&read(&self.current))
+    pub(super) fn snapshot(&self) -> Arc<Journal> {
+        Arc::clone(&read_lock(&self.current))
     }
 
     /// Applies one change. Nothing is written if nothing changed.
@@ -91,29 +97,31 @@ impl JournalStore {
     /// The change's own refusal; `persistence_failed` if the write fails. If nothing was written, as on a full disk,
     /// only this change is refused. Any other failure leaves the disk state unknown and stops all writes until a
     /// restart.
-    pub(super) fn change<T>(&self, decide: impl FnOnce(&mut Journal) -> Result<T, Refusal>) -> Result<T, Refusal> {
+    pub(super) fn transact<T>(&self, apply: impl FnOnce(&mut Journal) -> Result<T, Refusal>) -> Result<T, Refusal> {
         let mut writer = lock(&self.writer);
-        let former = self.read();
+        let former = self.snapshot();
         let mut journal = Journal::clone(&former);
-        let answer = decide(&mut journal)?;
+        let answer = apply(&mut journal)?;
         if journal == *former {
             return Ok(answer);
         }
         if let Some(reason) = &writer.broken {
             let message = "The controller could not write its state and must be restarted.";
-            return Err(Refusal::new(Code::PersistenceFailed, message).log(format!("writing has stopped: {reason}")));
+            return Err(
+                Refusal::new(Code::PersistenceFailed, message).log_detail(format!("writing has stopped: {reason}"))
+            );
         }
         journal.generation = journal.generation.saturating_add(1);
-        let bytes = journal.to_bytes().map_err(Refusal::persistence)?;
+        let bytes = journal.to_bytes().map_err(Refusal::persistence_failed)?;
         if let Err(error) = writer.file.write(&bytes, journal.generation) {
             if !error.wrote_nothing() {
                 writer.broken = Some(error_chain(&error));
             }
-            return Err(Refusal::persistence(error));
+            return Err(Refusal::persistence_failed(error));
         }
-        crash_point!("controller/journal-written", writer.file.path()).map_err(Refusal::persistence)?;
+        crash_point!("controller/journal-written", writer.file.path()).map_err(Refusal::persistence_failed)?;
         let last = journal.last_event_id;
-        *write(&self.current) = Arc::new(journal);
+        *write_lock(&self.current) = Arc::new(journal);
         self.events.send_if_modified(|known| std::mem::replace(known, last) != last);
         Ok(answer)
     }
@@ -142,15 +150,14 @@ impl JournalStore {
     }
 }
 
-fn event(at: UnixTime, kind: AuditAction, actor: &EventActor) -> Result<Event, Refusal> {
+fn new_event(at: UnixTime, kind: AuditAction, actor: &EventActor) -> Result<Event, Refusal> {
     // Free text is read from old journals, but never written.
     if matches!(actor, EventActor::Other { .. }) {
-        return Err(Refusal::invalid("The caller has no name."));
+        return Err(Refusal::invalid_input("The caller has no name."));
     }
     Ok(Event::new(at, kind, actor.clone()))
 }
 
-/// Appends an event.
 fn append_event(
     journal: &mut Journal,
     at: UnixTime,
@@ -159,30 +166,35 @@ fn append_event(
     node_id: Option<&NodeId>,
     task_id: Option<&TaskId>,
 ) -> Result<(), Refusal> {
-    let event = Event { node_id: node_id.cloned(), task_id: task_id.cloned(), ..event(at, kind, actor)? };
-    journal.record(event).map_err(Refusal::persistence)
+    let event = Event { node_id: node_id.cloned(), task_id: task_id.cloned(), ..new_event(at, kind, actor)? };
+    journal.append_event(event).map_err(Refusal::persistence_failed)
 }
 
 /// Appends an event about a machine and its current task.
 fn append_machine_event(journal: &mut Journal, id: &NodeId, event: Event) -> Result<(), Refusal> {
     let task_id = journal.machine(id).and_then(|machine| machine.task_id.clone());
-    journal.record(Event { node_id: Some(id.clone()), task_id, ..event }).map_err(Refusal::persistence)
+    journal.append_event(Event { node_id: Some(id.clone()), task_id, ..event }).map_err(Refusal::persistence_failed)
 }
 
 fn machine_row_mut<'a>(journal: &'a mut Journal, id: &NodeId) -> Result<&'a mut MachineRow, Refusal> {
-    journal.machine_mut(id).ok_or_else(|| machine_removed(id))
+    journal.machine_mut(id).ok_or_else(|| machine_removed_refusal(id))
 }
 
 /// Advances a machine and its current task by one event, using the tables of `lucia_proto::node::phase`. An ended task
 /// is detached unless the machine failed with it.
-fn apply_transition(journal: &mut Journal, id: &NodeId, event: MachineEvent, code: Code) -> Result<(), Refusal> {
-    let Some(machine) = journal.machine(id) else { return Err(machine_removed(id)) };
-    let phase = machine.phase.transition(event).map_err(|error| Refusal::new(code, format!("{error}.")))?;
+fn apply_phase_transition(
+    journal: &mut Journal,
+    id: &NodeId,
+    event: MachineEvent,
+    refusal_code: Code,
+) -> Result<(), Refusal> {
+    let Some(machine) = journal.machine(id) else { return Err(machine_removed_refusal(id)) };
+    let phase = machine.phase.transition(event).map_err(|error| Refusal::new(refusal_code, format!("{error}.")))?;
     let task = machine.task_id.clone();
     let mut ended = false;
     if let Some(task) = task.as_ref().and_then(|task| journal.task_mut(task)) {
-        task.phase = task.phase.transition(event).map_err(|error| Refusal::new(code, format!("{error}.")))?;
-        ended = task.phase.is_ended();
+        task.phase = task.phase.transition(event).map_err(|error| Refusal::new(refusal_code, format!("{error}.")))?;
+        ended = task.phase.is_failed_or_invalidated();
     }
     let machine = machine_row_mut(journal, id)?;
     machine.phase = phase;
@@ -194,17 +206,16 @@ fn apply_transition(journal: &mut Journal, id: &NodeId, event: MachineEvent, cod
 }
 
 /// The machine was removed between the proof and the change.
-fn machine_removed(id: &NodeId) -> Refusal {
+fn machine_removed_refusal(id: &NodeId) -> Refusal {
     Refusal::invalid_identity(format!("machine {id} is no longer in the journal"))
 }
 
 /// The operator named an unknown machine.
-fn machine_not_found(id: &NodeId) -> Refusal {
+fn machine_not_found_refusal(id: &NodeId) -> Refusal {
     Refusal::new(Code::MachineNotFound, format!("Unknown machine {id}."))
 }
 
-/// Opens the discovery window until `until`.
-pub(super) fn open_window(
+pub(super) fn open_discovery_window(
     journal: &mut Journal,
     until: UnixTime,
     actor: &EventActor,
@@ -214,15 +225,14 @@ pub(super) fn open_window(
     append_event(journal, now, AuditAction::WindowOpened, actor, None, None)
 }
 
-/// Closes the discovery window, if open, for the reason `kind`.
-pub(super) fn close_window(
+pub(super) fn close_discovery_window(
     journal: &mut Journal,
-    kind: AuditAction,
+    reason: AuditAction,
     actor: &EventActor,
     now: UnixTime,
 ) -> Result<(), Refusal> {
     if journal.window_expires_at.take().is_none() {
         return Ok(());
     }
-    append_event(journal, now, kind, actor, None, None)
+    append_event(journal, now, reason, actor, None, None)
 }

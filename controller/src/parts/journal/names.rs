@@ -9,8 +9,8 @@ use lucia_proto::files::journal::{Event, EventActor, Journal, MachineRow, NameCh
 use lucia_proto::node::phase::MachinePhase;
 use lucia_proto::pki::endpoint_names::EndpointNames;
 
-use super::approvals::{hostname_owner, is_controller_name};
-use super::{Refusal, append_machine_event, event, machine_row_mut};
+use super::approvals::{conflicts_with_controller_name, find_hostname_owner};
+use super::{Refusal, append_machine_event, machine_row_mut, new_event};
 
 /// A rename as the operator sent it, and the context to validate it.
 pub(crate) struct RenameRequest<'a> {
@@ -25,7 +25,7 @@ pub(crate) struct RenameRequest<'a> {
 }
 
 /// Renames a node to the name it reports. A rename in progress can only be cancelled.
-pub(crate) fn rename(journal: &mut Journal, request: &RenameRequest<'_>, now: UnixTime) -> Result<(), Refusal> {
+pub(crate) fn rename_node(journal: &mut Journal, request: &RenameRequest<'_>, now: UnixTime) -> Result<(), Refusal> {
     let RenameRequest { id, hostname, reported, own_names, actor } = *request;
     let unknown = || Refusal::unknown_node(id);
     let machine = journal.machine(id).filter(|row| row.phase == MachinePhase::Managed).ok_or_else(unknown)?;
@@ -35,11 +35,11 @@ pub(crate) fn rename(journal: &mut Journal, request: &RenameRequest<'_>, now: Un
     if current == *hostname {
         return Ok(());
     }
-    check_new_name(machine, &current, hostname, reported)?;
-    if is_controller_name(hostname, own_names) {
-        return Err(invalid_hostname("this is the controller's own name"));
+    check_new_name_allowed(machine, &current, hostname, reported)?;
+    if conflicts_with_controller_name(hostname, own_names) {
+        return Err(invalid_hostname_refusal("this is the controller's own name"));
     }
-    if let Some(name_owner) = hostname_owner(journal, hostname).filter(|name_owner| *name_owner != id) {
+    if let Some(name_owner) = find_hostname_owner(journal, hostname).filter(|name_owner| *name_owner != id) {
         let message = format!("{hostname} is already used by {name_owner}; choose another name.");
         return Err(Refusal::new(Code::HostnameInUse, message));
     }
@@ -50,18 +50,18 @@ pub(crate) fn rename(journal: &mut Journal, request: &RenameRequest<'_>, now: Un
         task.hostname = hostname.clone();
     }
     let names = Some(NameChange { from: current, to: hostname.clone() });
-    append_machine_event(journal, id, Event { names, ..event(now, AuditAction::Renamed, actor)? })
+    append_machine_event(journal, id, Event { names, ..new_event(now, AuditAction::Renamed, actor)? })
 }
 
 /// Checks whether the node's own state allows the new name.
-fn check_new_name(
+fn check_new_name_allowed(
     machine: &MachineRow,
     current: &Hostname,
     new: &Hostname,
     reported: Option<&Hostname>,
 ) -> Result<(), Refusal> {
     if machine.frozen.is_some() {
-        return Err(invalid_hostname(&format!(
+        return Err(invalid_hostname_refusal(&format!(
             "{current} is frozen, so it is unclear which instance reports the hostname {new}; resolve that first \
              with luciactl nodes clone keep or luciactl nodes clone split"
         )));
@@ -69,23 +69,23 @@ fn check_new_name(
     match (&machine.former_hostname, reported) {
         (Some(former), _) if former == new => Ok(()),
         // It may hold a certificate under either name, and a third name would match neither.
-        (Some(former), _) => Err(invalid_hostname(&format!(
+        (Some(former), _) => Err(invalid_hostname_refusal(&format!(
             "the rename from {former} to {current} is still pending; undo it first: luciactl nodes rename {current} \
              {former}"
         ))),
         (None, Some(reported)) if reported == new => Ok(()),
         (None, Some(reported)) => {
-            Err(invalid_hostname(&format!("the machine reports the hostname {reported}, not {new}")))
+            Err(invalid_hostname_refusal(&format!("the machine reports the hostname {reported}, not {new}")))
         }
-        (None, None) => Err(invalid_hostname(&format!(
+        (None, None) => Err(invalid_hostname_refusal(&format!(
             "the machine still reports the hostname {current}; write {new} into its /etc/hostname and wait for its \
              next heartbeat"
         ))),
     }
 }
 
-fn invalid_hostname(why: &str) -> Refusal {
-    Refusal::invalid(format!("hostname: {why}."))
+fn invalid_hostname_refusal(reason: &str) -> Refusal {
+    Refusal::invalid_input(format!("hostname: {reason}."))
 }
 
 /// Completes a rename after a heartbeat under the new name, releasing the former one.

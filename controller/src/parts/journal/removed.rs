@@ -12,7 +12,7 @@ use lucia_proto::files::journal::{Event, Journal};
 use super::JournalStore;
 
 /// Returns this node's last removal in the journal's events, or `None` while it exists.
-pub(crate) fn removal_of<'a>(journal: &'a Journal, id: &NodeId) -> Option<&'a Event> {
+pub(crate) fn last_removal_event<'a>(journal: &'a Journal, id: &NodeId) -> Option<&'a Event> {
     if journal.machine(id).is_some() {
         return None;
     }
@@ -21,7 +21,7 @@ pub(crate) fn removal_of<'a>(journal: &'a Journal, id: &NodeId) -> Option<&'a Ev
 }
 
 /// Returns the removals of all nodes at once, since a list of orders may name many.
-pub(crate) fn removals(journal: &Journal) -> BTreeMap<&NodeId, &Event> {
+pub(crate) fn removal_events_by_node(journal: &Journal) -> BTreeMap<&NodeId, &Event> {
     let removed = journal.events.iter().filter(|event| event.kind == AuditAction::Removed);
     let mut removals: BTreeMap<_, _> = removed.filter_map(|event| Some((event.node_id.as_ref()?, event))).collect();
     for machine in &journal.machines {
@@ -32,8 +32,8 @@ pub(crate) fn removals(journal: &Journal) -> BTreeMap<&NodeId, &Event> {
 
 impl JournalStore {
     /// Returns the name of every machine that has one, or had one when it was removed.
-    pub fn hostnames(&self) -> BTreeMap<NodeId, Hostname> {
-        let journal = self.read();
+    pub fn hostnames_including_removed(&self) -> BTreeMap<NodeId, Hostname> {
+        let journal = self.snapshot();
         let was = journal.events.iter().filter_map(|event| Some((event.node_id.clone()?, event.hostname.clone()?)));
         let is =
             journal.machines.iter().filter_map(|machine| Some((machine.node_id.clone(), machine.hostname.clone()?)));
@@ -41,9 +41,9 @@ impl JournalStore {
     }
 
     /// Returns the names of removed nodes. The worker gives such a name only to a machine that replaces the node.
-    pub fn removed_names(&self) -> BTreeSet<Hostname> {
+    pub fn removed_node_names(&self) -> BTreeSet<Hostname> {
         let mut names = BTreeSet::new();
-        for event in &self.read().events {
+        for event in &self.snapshot().events {
             names.extend(event.hostname.clone().filter(|_| event.kind == AuditAction::Removed));
             // A replacement that was renamed has freed the name.
             if let Some(renamed) = &event.names {
@@ -53,10 +53,10 @@ impl JournalStore {
         names
     }
 
-    /// Returns at most `limit` events with a sequence above `after`.
-    pub fn events(&self, after: u64, limit: usize) -> EventsView {
-        let journal = self.read();
-        let start = journal.events.partition_point(|event| event.sequence <= after);
+    /// Returns at most `limit` events with a sequence above `after_sequence`.
+    pub fn events_after(&self, after_sequence: u64, limit: usize) -> EventsView {
+        let journal = self.snapshot();
+        let start = journal.events.partition_point(|event| event.sequence <= after_sequence);
         let events = journal.events.iter().skip(start).take(limit).filter_map(event_line).collect();
         EventsView { events, last_sequence: journal.last_event_id }
     }
@@ -66,8 +66,8 @@ fn event_line(event: &Event) -> Option<EventLine> {
     Some(EventLine {
         sequence: event.sequence,
         at: event.at,
-        kind: Label::truncated(event.kind.journal_name())?,
-        actor: Label::truncated(&event.actor.to_string())?,
+        kind: Label::from_str_lossy(event.kind.journal_name())?,
+        actor: Label::from_str_lossy(&event.actor.to_string())?,
         node_id: event.node_id.clone(),
         task_id: event.task_id.clone(),
         instances: event.instances.clone(),

@@ -20,11 +20,11 @@ fn verification_code_collision_is_refused() {
     let (machine, other) = (Machine::new(1), Machine::new(2));
     let now = UnixTime::from_secs(1000);
     let mut journal = Journal::empty();
-    discover(&mut journal, discovery(&machine), now).unwrap();
+    record_discovery(&mut journal, discovery(&machine), now).unwrap();
     // Finding two keys with one code would take 2^24 keys, so the row is forged.
     let fingerprint = other.node.fingerprint;
     journal.machines[0].verification_code = fingerprint.verification_code();
-    let refusal = discover(&mut journal, discovery(&other), now).unwrap_err();
+    let refusal = record_discovery(&mut journal, discovery(&other), now).unwrap_err();
     assert_eq!(refusal.code, Code::VerificationCodeCollision);
     assert_eq!(journal.machines.len(), 1);
 }
@@ -34,14 +34,15 @@ fn event_requires_a_named_actor() {
     let mut journal = Journal::empty();
     let now = UnixTime::from_secs(1000);
     let until = now.plus(std::time::Duration::from_secs(60));
-    assert!(open_window(&mut journal, until, &"  ".parse().unwrap(), now).is_err());
-    open_window(&mut journal, until, &EventActor::Operator(0), now).unwrap();
+    assert!(open_discovery_window(&mut journal, until, &"  ".parse().unwrap(), now).is_err());
+    open_discovery_window(&mut journal, until, &EventActor::Operator(0), now).unwrap();
     assert_eq!(journal.events[0].actor.to_string(), "operator:0");
 }
 
 #[test]
 fn closing_a_closed_window_records_no_event() {
     let mut journal = Journal::empty();
-    close_window(&mut journal, AuditAction::WindowClosed, &EventActor::Operator(0), UnixTime::from_secs(1)).unwrap();
+    close_discovery_window(&mut journal, AuditAction::WindowClosed, &EventActor::Operator(0), UnixTime::from_secs(1))
+        .unwrap();
     assert_eq!(journal, Journal::empty());
 }

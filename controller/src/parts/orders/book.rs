@@ -33,10 +33,10 @@ impl OrderBook {
     pub(super) fn open(files: OrderFiles, archive: Arc<ResultFiles>) -> Result<Self, JsonFileError> {
         let mut orders =
             Self { files, entries: BTreeMap::new(), codes: BTreeMap::new(), archive, changes: watch::Sender::new(0) };
-        for row in orders.files.load()? {
+        for row in orders.files.load_all()? {
             // The file has already been validated.
-            if let Some(entry) = parse_row(row) {
-                orders.insert(entry);
+            if let Some(entry) = parse_order_row(row) {
+                orders.insert_in_memory(entry);
             }
         }
         Ok(orders)
@@ -54,37 +54,43 @@ impl OrderBook {
         self.entries.get(self.codes.get(code.as_str())?)
     }
 
-    /// Every wave of this order's rollout.
-    pub(super) fn waves<'a>(&'a self, of: &'a TrackedOrder) -> impl Iterator<Item = &'a TrackedOrder> {
-        of.row.wave.iter().flat_map(|wave| &wave.orders).filter_map(|id| self.get(id))
+    pub(super) fn rollout_waves<'a>(&'a self, order: &'a TrackedOrder) -> impl Iterator<Item = &'a TrackedOrder> {
+        order.row.wave.iter().flat_map(|wave| &wave.orders).filter_map(|id| self.get(id))
     }
 
     /// Whether a wave of this order's rollout may still start. That depends on all of its orders, so they must stay.
-    pub(super) fn is_rollout_pending(&self, entry: &TrackedOrder, now: UnixTime) -> bool {
-        self.waves(entry).any(|wave| wave.waiting_wave(now).is_some())
+    pub(super) fn has_waiting_wave_in_rollout(&self, entry: &TrackedOrder, now: UnixTime) -> bool {
+        self.rollout_waves(entry).any(|wave| wave.wave_if_waiting(now).is_some())
     }
 
-    /// The order of this code, from the book or else from the archive.
-    pub(super) fn find(&self, code: &VerificationCode) -> Result<Option<Cow<'_, TrackedOrder>>, Refusal> {
+    pub(super) fn find_including_archive(
+        &self,
+        code: &VerificationCode,
+    ) -> Result<Option<Cow<'_, TrackedOrder>>, Refusal> {
         match self.get_by_code(code) {
             Some(entry) => Ok(Some(Cow::Borrowed(entry))),
-            None => Ok(self.archive.archived(code).map_err(Refusal::unreadable)?.and_then(parse_row).map(Cow::Owned)),
+            None => Ok(self
+                .archive
+                .find_archived_order(code)
+                .map_err(Refusal::file_unreadable)?
+                .and_then(parse_order_row)
+                .map(Cow::Owned)),
         }
     }
 
-    /// Writes an order back to where [`Self::find`] found it.
-    pub(super) fn write_back(&mut self, entry: TrackedOrder, now: UnixTime) -> Result<(), Refusal> {
+    /// Writes an order back to where [`Self::find_including_archive`] found it.
+    pub(super) fn save_to_book_or_archive(&mut self, entry: TrackedOrder, now: UnixTime) -> Result<(), Refusal> {
         if self.entries.contains_key(&entry.id) {
-            return self.write(entry);
+            return self.save(entry);
         }
-        self.archive.archive(entry.id, &entry.row, now).map_err(Refusal::persistence)
+        self.archive.archive_order(entry.id, &entry.row, now).map_err(Refusal::persistence_failed)
     }
 
     /// Removes a fully delivered order from the book. A job goes to the archive, so that its results stay reachable and
     /// late ones are still accepted.
-    pub(super) fn retire(&mut self, id: &OrderId, now: UnixTime) -> Result<(), Refusal> {
+    pub(super) fn remove_and_archive_job(&mut self, id: &OrderId, now: UnixTime) -> Result<(), Refusal> {
         if let Some(job) = self.get(id).filter(|entry| entry.kind().is_job() && entry.row.signed_at.is_some()) {
-            self.archive.archive(*id, &job.row, now).map_err(Refusal::persistence)?;
+            self.archive.archive_order(*id, &job.row, now).map_err(Refusal::persistence_failed)?;
         }
         self.remove(id)
     }
@@ -95,23 +101,23 @@ impl OrderBook {
         self.codes.insert(code.as_str().to_owned(), id);
     }
 
-    fn insert(&mut self, entry: TrackedOrder) {
-        self.codes.insert(entry.id.code().as_str().to_owned(), entry.id);
+    fn insert_in_memory(&mut self, entry: TrackedOrder) {
+        self.codes.insert(entry.id.verification_code().as_str().to_owned(), entry.id);
         self.entries.insert(entry.id, entry);
     }
 
     /// Writes to disk first, then to memory.
-    pub(super) fn write(&mut self, entry: TrackedOrder) -> Result<(), Refusal> {
-        self.files.write(&entry.id, &entry.row).map_err(Refusal::persistence)?;
-        self.insert(entry);
+    pub(super) fn save(&mut self, entry: TrackedOrder) -> Result<(), Refusal> {
+        self.files.write(&entry.id, &entry.row).map_err(Refusal::persistence_failed)?;
+        self.insert_in_memory(entry);
         self.changes.send_modify(|count| *count += 1);
         Ok(())
     }
 
     pub(super) fn remove(&mut self, id: &OrderId) -> Result<(), Refusal> {
-        self.files.remove(id).map_err(Refusal::persistence)?;
+        self.files.remove(id).map_err(Refusal::persistence_failed)?;
         self.entries.remove(id);
-        self.codes.remove(id.code().as_str());
+        self.codes.remove(id.verification_code().as_str());
         self.changes.send_modify(|count| *count += 1);
         Ok(())
     }
@@ -128,15 +134,13 @@ impl OrderBook {
     }
 }
 
-/// Parses a stored draft, or returns `None` if it is invalid.
-pub(super) fn parse_row(row: OrderRow) -> Option<TrackedOrder> {
+pub(super) fn parse_order_row(row: OrderRow) -> Option<TrackedOrder> {
     let read = row.draft.parse().ok()?;
     let (head, body) = (read.head().clone(), read.body().clone());
     let row = row.with_format_for(head.kind);
     Some(TrackedOrder { id: OrderId::from_head_json(&row.draft.head_json), head, body, row })
 }
 
-/// Returns the order in its wire form.
 pub(super) fn to_signed_order(entry: &TrackedOrder) -> SignedOrder {
     let Draft { head_json, body } = entry.row.draft.clone();
     SignedOrder { head_json, body, signatures: entry.row.signatures.clone() }

@@ -20,12 +20,12 @@ use lucia_proto::files::owner_queue::{FreshnessFile, OrderAnswerFile, OwnerFile}
 use lucia_proto::node::agent::SupportedKinds;
 use lucia_proto::orders::exchange::{OrdersReply, OrdersReport};
 use lucia_proto::orders::{Actor, CheckContext, Effect, OrderCode, OrderId, OrderKind, OrderMemory};
-use lucia_proto::owners::freshness::{FreshnessRequest, OrderTime};
+use lucia_proto::owners::freshness::{FreshnessRequest, WorkerTime};
 use lucia_proto::owners::policy::OrderPolicy;
 
 use super::Orders;
 use super::book::{OrderBook, to_signed_order};
-use super::progress::{TrackedOrder, check_signers_authorized, is_done, is_final};
+use super::progress::{TrackedOrder, check_signers_authorized, is_final_outcome, is_successful};
 use super::relay::{OutcomeNote, PendingOrder, WithheldScripts};
 use crate::lock::lock;
 use crate::parts::fleet::HeartbeatCaller;
@@ -36,7 +36,7 @@ const FRESHNESS_QUERIES_PER_TICK: usize = 8;
 
 impl Orders {
     /// Returns the orders part of a heartbeat's reply, or `None` for an agent that does not support orders.
-    pub(crate) fn heartbeat_reply(
+    pub(crate) fn exchange_heartbeat_orders(
         &self,
         node: &NodeId,
         report: Option<&OrdersReport>,
@@ -49,11 +49,10 @@ impl Orders {
     }
 
     /// Whether to tell a waiting node now to send a heartbeat.
-    pub(crate) fn take_wake(&self, node: &NodeId, supported_kinds: SupportedKinds) -> bool {
-        lock(&self.relay).take_wake(node, supported_kinds, self.clock.now(), self.clock.since_boot())
+    pub(crate) fn take_heartbeat_prompt(&self, node: &NodeId, supported_kinds: SupportedKinds) -> bool {
+        lock(&self.relay).take_heartbeat_prompt(node, supported_kinds, self.clock.now(), self.clock.since_boot())
     }
 
-    /// Returns a node's status regarding orders, given its last report.
     pub(crate) fn node_order_status(&self, node: &NodeId, report: &OrdersReport) -> NodeOrderStatus {
         let roster = self.people.verified_roster();
         let relay = lock(&self.relay);
@@ -63,20 +62,19 @@ impl Orders {
             roster_newest: roster.map_or(0, |roster| roster.version()),
             asks: report.freshness.is_some(),
             answered_at: relay.freshness_delivered_at(node),
-            waiting: relay.waiting_for(node, self.clock.now()),
+            waiting: relay.pending_order_codes(node, self.clock.now()),
         }
     }
 
-    /// Runs the periodic work on orders.
-    pub(super) fn sync_orders(&self) {
+    pub(super) fn advance_orders(&self) {
         let now = self.clock.now();
         // First collect what was done before its owner left.
         let done = self
             .flush_outcomes()
             .and_then(|()| self.sync_worker_queue(now))
-            .and_then(|()| self.drop_former_signers(now))
+            .and_then(|()| self.drop_former_signers_signatures(now))
             .and_then(|()| self.stop_unauthorized_orders(now))
-            .and_then(|()| self.execute_due_orders(now));
+            .and_then(|()| self.execute_due_controller_steps(now));
         if let Err(refusal) = done.and_then(|()| self.sync_freshness_queries()) {
             tracing::warn!(code = refusal.code.as_str(), "orders are delayed: {refusal}");
         }
@@ -102,10 +100,10 @@ impl Orders {
             let (mut news, mut changed) = (Vec::new(), false);
             for outcome in reported.iter().map(outcome) {
                 // A node's reason for waiting may keep changing. Only the first reason and the end are audited.
-                let is_line = is_final(&outcome) || next.node_outcome(&outcome.node_id).is_none();
+                let is_line = is_final_outcome(&outcome) || next.node_outcome(&outcome.node_id).is_none();
                 // A job that was accepted gets its line when it ends.
-                let is_line = is_line && !(next.kind().is_job() && is_done(&outcome));
-                if next.record_node_outcome(outcome.clone()) {
+                let is_line = is_line && !(next.kind().is_job() && is_successful(&outcome));
+                if next.update_node_outcome_if_changed(outcome.clone()) {
                     changed = true;
                     news.extend(is_line.then_some(outcome));
                 }
@@ -113,32 +111,31 @@ impl Orders {
             if !changed {
                 continue;
             }
-            if let Err(refusal) = self.record_outcomes(&mut orders, next, &news, Actor::Node) {
+            if let Err(refusal) = self.save_and_audit_outcomes(&mut orders, next, &news, Actor::Node) {
                 let rest = reported.into_iter().chain(by_order.into_values().flatten());
                 lock(&self.relay).requeue_outcomes(rest.collect());
                 return Err(refusal);
             }
         }
-        self.rebuild_index(&orders);
+        self.rebuild_delivery_index(&orders);
         Ok(())
     }
 
-    /// Writes an order with its outcomes, and audits them.
-    fn record_outcomes(
+    fn save_and_audit_outcomes(
         &self,
         orders: &mut OrderBook,
-        next: TrackedOrder,
-        news: &[Outcome],
-        by: Actor,
+        updated: TrackedOrder,
+        new_outcomes: &[Outcome],
+        executor: Actor,
     ) -> Result<(), Refusal> {
-        let (id, kind) = (next.id, next.kind().as_str());
-        orders.write(next)?;
-        for outcome in news {
+        let (id, kind) = (updated.id, updated.kind().as_str());
+        orders.save(updated)?;
+        for outcome in new_outcomes {
             let result = outcome.refused.map_or("done", OrderCode::as_str);
-            tracing::info!(order = %id, kind, node = %outcome.node_id, by = by.as_str(), result, "received the outcome of an order");
+            tracing::info!(order = %id, kind, node = %outcome.node_id, by = executor.as_str(), result, "received the outcome of an order");
         }
         let note = |outcome: &Outcome| {
-            let actor = match by {
+            let actor = match executor {
                 Actor::Node => AuditActor::Node(outcome.node_id.clone()),
                 Actor::Worker => AuditActor::Worker,
                 Actor::Controller => AuditActor::Controller,
@@ -147,7 +144,7 @@ impl Orders {
             let note = AuditEntry::new(self.clock.now(), actor, AuditAction::OrderSettled);
             AuditEntry { node, order_id, order_refused: outcome.refused, ..note }
         };
-        self.audit.record(news.iter().map(note).collect())
+        self.audit.append_entries(new_outcomes.iter().map(note).collect())
     }
 
     /// Keeps requests and answers of the worker in step with the orders that wait for it.
@@ -163,26 +160,28 @@ impl Orders {
         };
         for id in waiting.difference(&queued.clone()) {
             if let Some(entry) = orders.get(id).filter(is_in_force) {
-                let bytes = to_signed_order(entry).to_bytes().map_err(Refusal::persistence)?;
+                let bytes = to_signed_order(entry).to_bytes().map_err(Refusal::persistence_failed)?;
                 queue.write_request(&OwnerFile::Order(*id), &bytes)?;
                 queued.insert(*id);
             }
         }
         let mut answered = Vec::new();
         if !waiting.is_empty()
-            && let Ok(answers) = queue.open_answers()
+            && let Ok(answers) = queue.open_answer_dir()
         {
-            let present = answers.owner_files();
+            let present = answers.list_owner_answers();
             for id in &waiting {
                 let file = OwnerFile::Order(*id);
                 if !present.contains(&file) {
                     continue;
                 }
                 let read = answers
-                    .read(&file.name(), OrderAnswerFile::MAX)
+                    .read(&file.file_name(), OrderAnswerFile::MAX)
                     .map(|bytes| bytes.and_then(|bytes| OrderAnswerFile::from_bytes(&bytes).ok()));
                 match (read, orders.get(id)) {
-                    (Ok(Some(answer)), Some(entry)) if is_answer_to(&answer, entry) => answered.push((*id, answer)),
+                    (Ok(Some(answer)), Some(entry)) if is_answer_to_order(&answer, entry) => {
+                        answered.push((*id, answer))
+                    }
                     (read, _) => tracing::debug!(order = %id, ?read, "the worker has no valid answer to an order yet"),
                 }
             }
@@ -196,18 +195,18 @@ impl Orders {
             let mut next = entry.clone();
             next.row.worker = Some(answer.outcome.clone());
             next.row.former = None;
-            self.record_outcomes(&mut orders, next, std::slice::from_ref(&answer.outcome), Actor::Worker)?;
+            self.save_and_audit_outcomes(&mut orders, next, std::slice::from_ref(&answer.outcome), Actor::Worker)?;
         }
         // Withdraw requests for orders that no longer wait for the worker.
         for id in queued.clone() {
             if !orders.get(&id).is_some_and(|entry| entry.waits_for_worker(now)) {
-                queue.withdraw(&OwnerFile::Order(id))?;
+                queue.withdraw_request(&OwnerFile::Order(id))?;
                 queued.remove(&id);
                 changed = true;
             }
         }
         if changed {
-            self.rebuild_index(&orders);
+            self.rebuild_delivery_index(&orders);
         }
         Ok(())
     }
@@ -218,56 +217,60 @@ impl Orders {
         let mut orders = lock(&self.book);
         let stopped: Vec<(TrackedOrder, OrderCode)> = orders
             .all()
-            .filter(|entry| entry.row.signed_at.is_some() && !entry.is_stopped())
+            .filter(|entry| entry.row.signed_at.is_some() && !entry.is_stopped_or_refused())
             .filter_map(|entry| Some((entry, check_signers_authorized(&entry.row.signatures, &roster).err()?)))
-            .filter(|(entry, _)| !entry.is_finished(now, |node| self.fleet.contains(node)))
+            .filter(|(entry, _)| !entry.is_finished(now, |node| self.fleet.contains_node(node)))
             // A job that every node has is out of the controller's hands.
-            .filter(|(entry, _)| !entry.kind().is_job() || entry.is_undelivered(now, |node| self.fleet.contains(node)))
+            .filter(|(entry, _)| {
+                !entry.kind().is_job() || entry.is_undelivered(now, |node| self.fleet.contains_node(node))
+            })
             .map(|(entry, code)| (entry.clone(), code))
             .collect();
         let is_news = !stopped.is_empty();
         let mut all = Ok(());
         for (mut entry, code) in stopped {
-            let (id, Some(node_id)) = (entry.id, entry.node().cloned()) else { continue };
+            let (id, Some(node_id)) = (entry.id, entry.single_target_node().cloned()) else { continue };
             let outcome = Outcome { node_id, at: now, refused: Some(code) };
             entry.row.controller = Some(outcome.clone());
-            let settled = self.record_outcomes(&mut orders, entry, std::slice::from_ref(&outcome), Actor::Controller);
-            all = settled.and_then(|()| self.withdraw_order(&id));
+            let settled =
+                self.save_and_audit_outcomes(&mut orders, entry, std::slice::from_ref(&outcome), Actor::Controller);
+            all = settled.and_then(|()| self.withdraw_from_worker_queue(&id));
             if all.is_err() {
                 break;
             }
         }
         // Rebuild once for all of them, even after a failure, because each rebuild covers every waiting order.
         if is_news {
-            self.rebuild_index(&orders);
+            self.rebuild_delivery_index(&orders);
         }
         all
     }
 
     /// Does the controller's own part of orders that the worker carried out.
-    fn execute_due_orders(&self, now: UnixTime) -> Result<(), Refusal> {
+    fn execute_due_controller_steps(&self, now: UnixTime) -> Result<(), Refusal> {
         let mut orders = lock(&self.book);
-        let due = |entry: &&TrackedOrder| entry.waits_for_controller(now, |node| self.fleet.contains(node));
+        let due = |entry: &&TrackedOrder| entry.waits_for_controller(now, |node| self.fleet.contains_node(node));
         let due: Vec<TrackedOrder> = orders.all().filter(due).cloned().collect();
         for mut entry in due {
-            let Some(outcome) = self.execute(&entry, now) else { continue };
+            let Some(outcome) = self.execute_controller_step(&entry, now) else { continue };
             entry.row.controller = Some(outcome.clone());
-            let settled = self.record_outcomes(&mut orders, entry, std::slice::from_ref(&outcome), Actor::Controller);
-            self.rebuild_index(&orders);
+            let settled =
+                self.save_and_audit_outcomes(&mut orders, entry, std::slice::from_ref(&outcome), Actor::Controller);
+            self.rebuild_delivery_index(&orders);
             settled?;
         }
         Ok(())
     }
 
     /// Verifies and executes the controller's part of an order. Returns `None` if it has to wait.
-    fn execute(&self, entry: &TrackedOrder, now: UnixTime) -> Option<Outcome> {
-        let node = entry.node()?;
+    fn execute_controller_step(&self, entry: &TrackedOrder, now: UnixTime) -> Option<Outcome> {
+        let node = entry.single_target_node()?;
         let outcome = |refused| Some(Outcome { node_id: node.clone(), at: now, refused });
-        let Some(hostname) = self.journal.read().machine(node).and_then(|machine| machine.hostname.clone()) else {
+        let Some(hostname) = self.journal.snapshot().machine(node).and_then(|machine| machine.hostname.clone()) else {
             // Something else got there first, so the ordered state already holds.
             return outcome(None);
         };
-        let trust = self.people.trust()?;
+        let trust = self.people.current_trust()?;
         let roster = trust.roster?;
         let bundle_version = trust.bundle.bundle().version;
         // It was valid when the worker carried it out, even if it has expired since.
@@ -280,26 +283,26 @@ impl Orders {
             hostname: &hostname,
             roster: &roster,
             bundle_version,
-            time: Some(OrderTime::at_worker(at, bundle_version, roster.version())),
+            time: Some(WorkerTime::from_worker_clock(at, bundle_version, roster.version())),
             // The order's own file records what was carried out here.
             memory: &OrderMemory::starting_at(UnixTime::EPOCH),
         };
-        if let Err(refusal) = to_signed_order(entry).check(&checker) {
+        if let Err(refusal) = to_signed_order(entry).verify(&checker) {
             return outcome(Some(refusal.code()));
         }
         let actor = roster.owner(&entry.head.owner).map(|owner| EventActor::Owner(owner.name.clone()))?;
         let done = match entry.body.effect() {
             Effect::Keeps(Some(start)) => {
-                self.fleet.keep_clone(node, &KeepInstanceForm { start_id: start.clone() }, &actor)
+                self.fleet.keep_clone_instance(node, &KeepInstanceForm { start_id: start.clone() }, &actor)
             }
             Effect::Keeps(None) => return outcome(Some(OrderCode::Malformed)),
-            Effect::Ends => match self.enrollment.split_clone(node, &actor) {
+            Effect::Ends => match self.enrollment.remove_frozen_identity(node, &actor) {
                 // Its key is barred regardless.
-                Err(refusal) if refusal.code == Code::NotFrozen => self.enrollment.remove(node, &actor),
+                Err(refusal) if refusal.code == Code::NotFrozen => self.enrollment.remove_node_or_machine(node, &actor),
                 done => done,
             },
-            Effect::Wipes => self.enrollment.remove(node, &actor),
-            Effect::Renames(name) => self.enrollment.rename(node, &RenameForm { hostname: name.clone() }, &actor),
+            Effect::Wipes => self.enrollment.remove_node_or_machine(node, &actor),
+            Effect::Renames(name) => self.enrollment.rename_node(node, &RenameForm { hostname: name.clone() }, &actor),
             Effect::None | Effect::Replaces(_) => return outcome(Some(OrderCode::KindElsewhere)),
         };
         let Err(refusal) = done else { return outcome(None) };
@@ -323,11 +326,11 @@ impl Orders {
         let since_boot = self.clock.since_boot();
         let (unwritten, unanswered, withdrawn) = {
             let mut relay = lock(&self.relay);
-            relay.prune(since_boot, |node| self.fleet.contains(node));
+            relay.prune_stale_state(since_boot, |node| self.fleet.contains_node(node));
             (
-                relay.unwritten_queries(FRESHNESS_QUERIES_PER_TICK, since_boot),
-                relay.unanswered_queries(),
-                relay.take_withdrawn(),
+                relay.unwritten_freshness_queries(FRESHNESS_QUERIES_PER_TICK, since_boot),
+                relay.unanswered_freshness_queries(),
+                relay.take_nodes_with_withdrawn_query(),
             )
         };
         if unwritten.is_empty() && unanswered.is_empty() && withdrawn.is_empty() {
@@ -335,36 +338,36 @@ impl Orders {
         }
         let queue = &self.queue;
         for node in withdrawn {
-            queue.withdraw(&OwnerFile::Freshness(node))?;
+            queue.withdraw_request(&OwnerFile::Freshness(node))?;
         }
         for (node, nonce) in unwritten {
             let request = FreshnessRequest { schema_version: Version, node_id: node.clone(), nonce: nonce.clone() };
-            let bytes = request.to_bytes().map_err(Refusal::persistence)?;
+            let bytes = request.to_bytes().map_err(Refusal::persistence_failed)?;
             queue.write_request(&OwnerFile::Freshness(node.clone()), &bytes)?;
-            lock(&self.relay).mark_written(&node, &nonce, since_boot);
+            lock(&self.relay).mark_query_written(&node, &nonce, since_boot);
         }
-        let Ok(answers) = queue.open_answers() else { return Ok(()) };
-        let present = if unanswered.is_empty() { BTreeSet::new() } else { answers.owner_files() };
+        let Ok(answers) = queue.open_answer_dir() else { return Ok(()) };
+        let present = if unanswered.is_empty() { BTreeSet::new() } else { answers.list_owner_answers() };
         for (node, nonce) in unanswered {
             let file = OwnerFile::Freshness(node.clone());
             if !present.contains(&file) {
                 continue;
             }
-            let bytes = answers.read(&file.name(), FreshnessFile::MAX).ok().flatten();
+            let bytes = answers.read(&file.file_name(), FreshnessFile::MAX).ok().flatten();
             if let Some(answer) = bytes.and_then(|bytes| FreshnessFile::from_bytes(&bytes).ok())
                 && answer.nonce == nonce
             {
-                lock(&self.relay).record_answer(node, nonce, answer.answer, since_boot);
+                lock(&self.relay).record_freshness_answer(node, nonce, answer.answer, since_boot);
             }
         }
         Ok(())
     }
 
     /// Acts on a newly signed order: ends earlier ones with the same subject, and queues it for the worker.
-    pub(super) fn dispatch_order(&self, orders: &mut OrderBook, id: &OrderId, now: UnixTime) {
-        let done = self.supersede_earlier(orders, id, now).and_then(|()| {
+    pub(super) fn dispatch_signed_order(&self, orders: &mut OrderBook, id: &OrderId, now: UnixTime) {
+        let done = self.supersede_earlier_revisions(orders, id, now).and_then(|()| {
             let Some(entry) = orders.get(id).filter(|entry| entry.waits_for_worker(now)) else { return Ok(()) };
-            let bytes = to_signed_order(entry).to_bytes().map_err(Refusal::persistence)?;
+            let bytes = to_signed_order(entry).to_bytes().map_err(Refusal::persistence_failed)?;
             self.queue.write_request(&OwnerFile::Order(*id), &bytes)?;
             lock(&self.worker_queued).insert(*id);
             Ok(())
@@ -372,11 +375,11 @@ impl Orders {
         if let Err(refusal) = done {
             tracing::warn!(order = %id, "an order will be retried shortly: {refusal}");
         }
-        self.rebuild_index(orders);
+        self.rebuild_delivery_index(orders);
     }
 
     /// Of two orders with one subject the higher revision wins, whichever was signed first.
-    fn supersede_earlier(&self, orders: &mut OrderBook, id: &OrderId, now: UnixTime) -> Result<(), Refusal> {
+    fn supersede_earlier_revisions(&self, orders: &mut OrderBook, id: &OrderId, now: UnixTime) -> Result<(), Refusal> {
         let is_order = |entry: &&TrackedOrder| entry.row.signed_at.is_some();
         let Some(one) = orders.get(id).filter(is_order).cloned() else { return Ok(()) };
         let pairs: Vec<(TrackedOrder, TrackedOrder)> = orders
@@ -390,55 +393,54 @@ impl Orders {
             .collect();
         for (earlier, later) in pairs {
             let Some(mut earlier) = orders.get(&earlier.id).cloned() else { continue };
-            if earlier.supersede_with(&later, now) {
-                orders.write(earlier)?;
+            if earlier.supersede_on_shared_nodes(&later, now) {
+                orders.save(earlier)?;
             }
         }
         Ok(())
     }
 
-    /// Withdraws an order from the worker's queue.
-    pub(super) fn withdraw_order(&self, id: &OrderId) -> Result<(), Refusal> {
-        self.queue.withdraw(&OwnerFile::Order(*id))?;
+    pub(super) fn withdraw_from_worker_queue(&self, id: &OrderId) -> Result<(), Refusal> {
+        self.queue.withdraw_request(&OwnerFile::Order(*id))?;
         lock(&self.worker_queued).remove(id);
         Ok(())
     }
 
-    /// Rebuilds the in-memory index of orders that wait for nodes.
-    pub(super) fn rebuild_index(&self, orders: &OrderBook) {
+    pub(super) fn rebuild_delivery_index(&self, orders: &OrderBook) {
         // Every heartbeat needs the relay's lock, so do the slow work before taking it.
         let now = self.clock.now();
-        let DeliveryIndex { waiting, decisions } = build_index(orders, now);
+        let DeliveryIndex { waiting, decisions } = build_delivery_index(orders, now);
         let overtaken = orders.all().flat_map(TrackedOrder::superseded_nodes).collect();
-        let withheld = withheld_scripts(orders, now);
+        let withheld = scripts_withheld_by_stops(orders, now);
         let ends = orders.all().filter(|entry| entry.is_pending_removal(now));
-        let leaving = ends.filter_map(|entry| entry.node().cloned()).collect();
-        self.fleet.set_leaving(leaving);
+        let leaving = ends.filter_map(|entry| entry.single_target_node().cloned()).collect();
+        self.fleet.set_pending_removals(leaving);
         let mut relay = lock(&self.relay);
-        relay.set_withheld(withheld);
-        relay.set_orders(waiting, decisions);
-        relay.set_overtaken(overtaken);
+        relay.set_withheld_scripts(withheld);
+        relay.set_pending_orders(waiting, decisions);
+        relay.set_superseded_orders(overtaken);
     }
 }
 
 /// Whether this is the worker's answer to this order with its current signatures.
-fn is_answer_to(answer: &OrderAnswerFile, entry: &TrackedOrder) -> bool {
+fn is_answer_to_order(answer: &OrderAnswerFile, entry: &TrackedOrder) -> bool {
     answer.order_id == entry.id
         && entry.head.nodes.contains(&answer.outcome.node_id)
         && entry.row.former.as_ref() != Some(&answer.outcome)
 }
 
 /// A node that has not taken a script's stop would run the script, so it does not get it.
-fn withheld_scripts(orders: &OrderBook, now: UnixTime) -> WithheldScripts {
+fn scripts_withheld_by_stops(orders: &OrderBook, now: UnixTime) -> WithheldScripts {
     let mut withheld = WithheldScripts::new();
     for stop in orders.all() {
-        let Some(script) = stop.stopped_script().and_then(|id| orders.get(&id)) else { continue };
+        let Some(script) = stop.script_order_to_stop().and_then(|id| orders.get(&id)) else { continue };
         for node in stop.head.nodes.iter().filter(|node| script.waits_for_node(node, now)) {
             withheld.entry((node.clone(), script.id)).or_default().push(stop.id);
         }
     }
-    withheld
-        .retain(|(node, _), stops| !stops.iter().filter_map(|stop| orders.get(stop)?.node_outcome(node)).any(is_done));
+    withheld.retain(|(node, _), stops| {
+        !stops.iter().filter_map(|stop| orders.get(stop)?.node_outcome(node)).any(is_successful)
+    });
     withheld
 }
 
@@ -452,11 +454,12 @@ pub(super) struct DeliveryIndex {
     pub(super) decisions: BTreeMap<NodeId, Arc<PendingOrder>>,
 }
 
-/// Which orders wait for which nodes.
-pub(super) fn build_index(orders: &OrderBook, now: UnixTime) -> DeliveryIndex {
+pub(super) fn build_delivery_index(orders: &OrderBook, now: UnixTime) -> DeliveryIndex {
     let mut entries: Vec<&TrackedOrder> = orders
         .all()
-        .filter(|entry| entry.row.signed_at.is_some() && entry.has_actor(Actor::Node) && !entry.is_unstarted_wave())
+        .filter(|entry| {
+            entry.row.signed_at.is_some() && entry.involves_executor(Actor::Node) && !entry.is_unstarted_wave()
+        })
         .collect();
     entries.sort_by_key(|entry| {
         (entry.kind() != OrderKind::ExecStop, entry.row.signed_at, entry.row.sequence, entry.row.at)
@@ -468,16 +471,16 @@ pub(super) fn build_index(orders: &OrderBook, now: UnixTime) -> DeliveryIndex {
         // A decision that the controller could not carry out, or whose signer left, does not block the node's other
         // orders.
         let decides = effect.resolves_clone()
-            && entry.row.worker.as_ref().is_some_and(is_done)
+            && entry.row.worker.as_ref().is_some_and(is_successful)
             && !entry.is_expired(now)
-            && !entry.is_stopped();
+            && !entry.is_stopped_or_refused();
         if nodes.is_empty() && !decides {
             continue;
         }
         let mut order = PendingOrder::new(entry.id, entry.kind(), effect, entry.not_after(), to_signed_order(entry));
         order.splits = decides && effect.removes_identity();
         let order = Arc::new(order);
-        if let Some(node) = entry.node().filter(|_| decides) {
+        if let Some(node) = entry.single_target_node().filter(|_| decides) {
             index.decisions.insert(node.clone(), Arc::clone(&order));
         }
         for node in nodes {

@@ -33,12 +33,12 @@ use lucia_proto::owners::roster::VerifiedRoster;
 use lucia_proto::pki::key::VerificationCode;
 
 use super::Orders;
-use super::book::{OrderBook, parse_row, to_signed_order};
+use super::book::{OrderBook, parse_order_row, to_signed_order};
 use super::progress::{TrackedOrder, signers};
 use super::summary::IssuedRevisions;
 use crate::lock::lock;
 use crate::parts::audit::{AuditedChange, Requester};
-use crate::parts::journal::removals;
+use crate::parts::journal::removal_events_by_node;
 use crate::refusal::{Refusal, error_chain};
 use crate::store::drafts::OrderRow;
 
@@ -60,21 +60,23 @@ const fn draft_lifetime(kind: OrderKind) -> Duration {
 const SIGNATURES_ROOM: usize = 4096;
 
 /// Builds the refusal for an invalid order or signature, with the code of the failed check and the remedy.
-fn order_refusal(code: OrderCode, log: impl Into<String>) -> Refusal {
-    Refusal::logged(Code::OrderRefused, format!("{}: {}.", code.as_str(), code.hint()), log)
+fn order_refusal(code: OrderCode, log_detail: impl Into<String>) -> Refusal {
+    Refusal::with_private_reason(Code::OrderRefused, format!("{}: {}.", code.as_str(), code.hint()), log_detail)
 }
 
 /// Builds the refusal for a malformed draft. An invalid key gets the same message as in luciactl.
-fn malformed_draft(draft: &Draft, error: &DraftError) -> Refusal {
-    match SshKeys::first_bad_key(&draft.body) {
-        Some(bad) => Refusal::logged(Code::OrderRefused, format!("The key is invalid: {bad}."), error_chain(error)),
+fn malformed_draft_refusal(draft: &Draft, error: &DraftError) -> Refusal {
+    match SshKeys::first_key_error(&draft.body) {
+        Some(bad) => {
+            Refusal::with_private_reason(Code::OrderRefused, format!("The key is invalid: {bad}."), error_chain(error))
+        }
         None => order_refusal(OrderCode::Malformed, error_chain(error)),
     }
 }
 
 /// Checks whether this draft could be signed and carried out now.
 fn check_draft(draft: &Draft, roster: &VerifiedRoster, now: UnixTime) -> Result<(), Refusal> {
-    let read = draft.parse_for_signing().map_err(|error| malformed_draft(draft, &error))?;
+    let read = draft.parse_for_signing().map_err(|error| malformed_draft_refusal(draft, &error))?;
     let head = read.head();
     let bytes = read
         .with_signatures(Vec::new())
@@ -82,7 +84,7 @@ fn check_draft(draft: &Draft, roster: &VerifiedRoster, now: UnixTime) -> Result<
         .map_err(|error| order_refusal(OrderCode::Malformed, error_chain(&error)))?;
     if bytes.len() + SIGNATURES_ROOM > SIGNED_ORDER_MAX {
         let message = "The draft is too large to send; select fewer nodes.";
-        return Err(Refusal::invalid(message));
+        return Err(Refusal::invalid_input(message));
     }
     if head.fleet != roster.roster().fleet {
         return Err(order_refusal(OrderCode::OtherFleet, "the draft is for another fleet"));
@@ -93,7 +95,7 @@ fn check_draft(draft: &Draft, roster: &VerifiedRoster, now: UnixTime) -> Result<
     if owner.role < Role::Owner {
         return Err(order_refusal(OrderCode::NotAnOwner, "the draft's owner is a viewer"));
     }
-    match roster.policy().rule(head.kind) {
+    match roster.policy().effective_rule(head.kind) {
         Rule::Forbid => {
             return Err(order_refusal(OrderCode::KindForbidden, "the roster's policy forbids this kind of order"));
         }
@@ -110,11 +112,10 @@ fn check_draft(draft: &Draft, roster: &VerifiedRoster, now: UnixTime) -> Result<
     }
 }
 
-/// Whether these signatures satisfy the roster's policy.
 pub(super) fn has_enough_signatures(entry: &TrackedOrder, roster: &VerifiedRoster) -> bool {
     let signers = signers(&entry.row);
     signers.contains(&entry.head.owner)
-        && match roster.policy().rule(entry.kind()) {
+        && match roster.policy().effective_rule(entry.kind()) {
             Rule::Allow => true,
             Rule::TwoOwners => signers.len() >= 2,
             Rule::Forbid => false,
@@ -122,7 +123,7 @@ pub(super) fn has_enough_signatures(entry: &TrackedOrder, roster: &VerifiedRoste
 }
 
 /// Returns the entry with the signature added, if it is valid.
-fn add_signature(
+fn verify_and_add_signature(
     entry: &TrackedOrder,
     signature: OrderSignature,
     roster: &VerifiedRoster,
@@ -158,7 +159,7 @@ fn add_signature(
     Ok(next)
 }
 
-/// An order as [`Orders::select`] returns it.
+/// An order as [`Orders::list_matching`] returns it.
 pub(crate) struct SelectedOrder {
     pub(crate) line: DraftLine,
     pub(crate) head: OrderHead,
@@ -167,29 +168,33 @@ pub(crate) struct SelectedOrder {
 
 impl Orders {
     /// Returns the order's nodes that were removed before they carried it out, from the journal's events.
-    fn gone_nodes(&self, entry: &TrackedOrder, removals: &BTreeMap<&NodeId, &Event>) -> Vec<RemovedNode> {
+    fn removed_target_details(&self, entry: &TrackedOrder, removals: &BTreeMap<&NodeId, &Event>) -> Vec<RemovedNode> {
         let to_gone_node = |node_id: NodeId| match removals.get(&node_id) {
             Some(event) => RemovedNode { node_id, hostname: event.hostname.clone(), removed_at: Some(event.at) },
             None => RemovedNode { node_id, hostname: None, removed_at: None },
         };
-        entry.gone_nodes(|node| self.fleet.contains(node)).into_iter().map(to_gone_node).collect()
+        entry
+            .targets_removed_without_outcome(|node| self.fleet.contains_node(node))
+            .into_iter()
+            .map(to_gone_node)
+            .collect()
     }
 
     /// Whether an executor may have the order without having reported on it. The worker sees an order as soon as it is
     /// signed. A node gets it with any later heartbeat, and the controller does not record which.
-    fn may_be_delivered(&self, entry: &TrackedOrder, now: UnixTime) -> bool {
+    fn may_have_been_delivered(&self, entry: &TrackedOrder, now: UnixTime) -> bool {
         let Some(signed_at) = entry.row.signed_at.filter(|_| !entry.is_unstarted_wave()) else { return false };
         let has_heard = |node: &NodeId| self.fleet.last_seen(node).is_some_and(|last| last >= signed_at);
-        !entry.is_finished(now, |node| self.fleet.contains(node))
-            && (entry.has_actor(Actor::Worker) || entry.head.nodes.iter().any(has_heard))
+        !entry.is_finished(now, |node| self.fleet.contains_node(node))
+            && (entry.involves_executor(Actor::Worker) || entry.head.nodes.iter().any(has_heard))
     }
 
     /// Returns the order by which the worker barred this node's key (a removal or a replacement), and what the machine
     /// keeps of its identity.
-    pub(crate) fn revoking_order(&self, node: &NodeId) -> Option<(VerificationCode, WipeState)> {
+    pub(crate) fn find_revoking_order(&self, node: &NodeId) -> Option<(VerificationCode, WipeState)> {
         let orders = lock(&self.book);
-        let end = orders.all().find(|entry| entry.revoked_key_of(node));
-        end.map(|entry| (entry.id.code(), entry.machine_after_removal(node)))
+        let end = orders.all().find(|entry| entry.has_revoked_node_key(node));
+        end.map(|entry| (entry.id.verification_code(), entry.wipe_state_after_removal(node)))
     }
 
     pub(super) fn require_roster(&self) -> Result<std::sync::Arc<VerifiedRoster>, Refusal> {
@@ -202,54 +207,59 @@ impl Orders {
     ///
     /// # Errors
     /// `intent_refused`, `no_roster`, `verification_code_collision`, `registry_full`, `unknown_node`, `hostname_in_use`.
-    pub fn add_draft(&self, draft: Draft, by: &Requester) -> Result<DraftView, Refusal> {
+    pub fn add_draft(&self, draft: Draft, requester: &Requester) -> Result<DraftView, Refusal> {
         let order_id = Some(OrderId::from_head_json(&draft.head_json));
         let act = AuditedChange { order_id, ..AuditedChange::new(AuditAction::DraftAdded, None) };
-        self.audit.run_audited(by, &act, || {
+        self.audit.run_audited(requester, &act, || {
             let now = self.clock.now();
-            let new = self.new_entry(draft, by, now)?;
-            self.insert(&mut lock(&self.book), new, now)
+            let new = self.validate_new_draft(draft, requester, now)?;
+            self.store_draft(&mut lock(&self.book), new, now)
         })
     }
 
-    pub(super) fn new_entry(&self, draft: Draft, by: &Requester, now: UnixTime) -> Result<TrackedOrder, Refusal> {
+    pub(super) fn validate_new_draft(
+        &self,
+        draft: Draft,
+        requester: &Requester,
+        now: UnixTime,
+    ) -> Result<TrackedOrder, Refusal> {
         check_draft(&draft, &*self.require_roster()?, now)?;
-        let by = Label::truncated(&by.actor().to_string());
-        let by = by.ok_or_else(|| Refusal::invalid("The caller has no name."))?;
-        let new = parse_row(OrderRow::new(draft, by, now));
+        let by = Label::from_str_lossy(&requester.to_event_actor().to_string());
+        let by = by.ok_or_else(|| Refusal::invalid_input("The caller has no name."))?;
+        let new = parse_order_row(OrderRow::new(draft, by, now));
         let new =
             new.ok_or_else(|| order_refusal(OrderCode::Malformed, "cannot parse a draft that was already validated"))?;
-        if new.has_actor(Actor::Node)
-            && let Some(node) = new.head.nodes.iter().find(|node| !self.fleet.contains(node))
+        if new.involves_executor(Actor::Node)
+            && let Some(node) = new.head.nodes.iter().find(|node| !self.fleet.contains_node(node))
         {
             return Err(Refusal::unknown_node(node));
         }
-        if let (Effect::Renames(name), Some(node)) = (new.body.effect(), new.node()) {
+        if let (Effect::Renames(name), Some(node)) = (new.body.effect(), new.single_target_node()) {
             // The machine's reported name must match before anyone signs.
-            self.enrollment.check_rename(node, name)?;
+            self.enrollment.check_rename_allowed(node, name)?;
         }
         Ok(new)
     }
 
-    pub(super) fn insert(
+    pub(super) fn store_draft(
         &self,
         orders: &mut OrderBook,
-        new: TrackedOrder,
+        draft: TrackedOrder,
         now: UnixTime,
     ) -> Result<DraftView, Refusal> {
-        if let Some(existing) = orders.find(&new.id.code())? {
+        if let Some(existing) = orders.find_including_archive(&draft.id.verification_code())? {
             let plan = |entry: &TrackedOrder| entry.row.wave.clone().map(|wave| (wave.orders, wave.rules));
-            if existing.id == new.id && plan(&existing) == plan(&new) {
+            if existing.id == draft.id && plan(&existing) == plan(&draft) {
                 return Ok(draft_view(&existing));
             }
             let message = "Another draft has the same code; draft the order again to get a new code.";
             return Err(Refusal::new(Code::VerificationCodeCollision, message));
         }
-        let bytes = new.row.draft.head_json.len() + new.row.draft.body.len();
-        let node_exists = |node: &NodeId| self.fleet.contains(node);
-        orders.make_room(&new.row.drafted_by, &new.head.owner, new.kind(), bytes, now, node_exists)?;
-        let answer = draft_view(&new);
-        orders.write(new)?;
+        let bytes = draft.row.draft.head_json.len() + draft.row.draft.body.len();
+        let node_exists = |node: &NodeId| self.fleet.contains_node(node);
+        orders.evict_to_fit_order(&draft.row.drafted_by, &draft.head.owner, draft.kind(), bytes, now, node_exists)?;
+        let answer = draft_view(&draft);
+        orders.save(draft)?;
         Ok(answer)
     }
 
@@ -257,9 +267,9 @@ impl Orders {
     ///
     /// # Errors
     /// As [`Self::add_draft`]; the operator owns no order.
-    pub fn draft_from_form(&self, form: DraftForm, by: &Requester) -> Result<DraftView, Refusal> {
-        let Requester::Owner { id: owner, .. } = by else {
-            return Err(Refusal::invalid("Only an owner can draft an order. Sign in as one."));
+    pub fn add_draft_from_form(&self, form: DraftForm, requester: &Requester) -> Result<DraftView, Refusal> {
+        let Requester::Owner { id: owner, .. } = requester else {
+            return Err(Refusal::invalid_input("Only an owner can draft an order. Sign in as one."));
         };
         let now = self.clock.now();
         let terms = match (form.kind.is_state(), form.subject, form.revision) {
@@ -269,7 +279,7 @@ impl Orders {
                 nonce: Nonce::from_bytes(&*random::bytes()?),
             },
             _ => {
-                return Err(Refusal::invalid(
+                return Err(Refusal::invalid_input(
                     "subject, revision: both are required for an order that sets a state, and not allowed for a one-time \
                  order.",
                 ));
@@ -281,24 +291,30 @@ impl Orders {
         let (owner, issued_at, body_sha256) = (owner.clone(), now, Digest::ZERO);
         let head = OrderHead { kind, fleet, owner, nodes, body_sha256, issued_at, terms };
         let draft = Body::parse(kind, &body).map_err(DraftError::Body).and_then(|body| Draft::new(head, &body));
-        let draft = draft.map_err(|error| malformed_draft(&Draft { head_json: String::new(), body }, &error))?;
-        self.add_draft(draft, by)
+        let draft =
+            draft.map_err(|error| malformed_draft_refusal(&Draft { head_json: String::new(), body }, &error))?;
+        self.add_draft(draft, requester)
     }
 
     /// Lists at most a hundred drafts, newest first, older than the one with the code `after`.
     ///
     /// # Errors
     /// `draft_not_found` when there is no draft of that code.
-    pub fn drafts(&self, after: Option<&VerificationCode>) -> Result<DraftsView, Refusal> {
+    pub fn list_drafts(&self, after: Option<&VerificationCode>) -> Result<DraftsView, Refusal> {
         let now = self.clock.now();
         let orders = lock(&self.book);
-        let before = after.map(|code| orders.get_by_code(code).ok_or_else(|| order_not_found(code))).transpose()?;
+        let before =
+            after.map(|code| orders.get_by_code(code).ok_or_else(|| order_not_found_refusal(code))).transpose()?;
         let before = before.map(|entry| (entry.row.at, entry.id));
-        let entries = newest_first(&orders, |entry| before.is_none_or(|before| (entry.row.at, entry.id) < before));
+        let entries = matching_orders_newest_first(&orders, |entry| {
+            before.is_none_or(|before| (entry.row.at, entry.id) < before)
+        });
         let mut outcome_count = 0;
         let fits = |entry: &&&TrackedOrder| {
             let first = outcome_count == 0;
-            outcome_count += 1 + entry.row.nodes.len() + entry.gone_nodes(|node| self.fleet.contains(node)).len();
+            outcome_count += 1
+                + entry.row.nodes.len()
+                + entry.targets_removed_without_outcome(|node| self.fleet.contains_node(node)).len();
             first || outcome_count <= DRAFT_OUTCOMES_PER_ANSWER_MAX
         };
         let drafts =
@@ -307,9 +323,9 @@ impl Orders {
     }
 
     /// Every order that `is_wanted` picks, the newest first.
-    pub(crate) fn select(&self, is_wanted: impl Fn(&OrderId, &OrderHead) -> bool) -> Vec<SelectedOrder> {
+    pub(crate) fn list_matching(&self, is_wanted: impl Fn(&OrderId, &OrderHead) -> bool) -> Vec<SelectedOrder> {
         let orders = lock(&self.book);
-        let entries = newest_first(&orders, |entry| is_wanted(&entry.id, &entry.head));
+        let entries = matching_orders_newest_first(&orders, |entry| is_wanted(&entry.id, &entry.head));
         let lines = self.draft_lines(&orders, entries.iter().copied(), self.clock.now());
         let selected = lines.into_iter().zip(entries);
         selected
@@ -318,9 +334,9 @@ impl Orders {
     }
 
     /// Every order, the newest first, with the nodes it names.
-    pub(crate) fn list_with_nodes(&self) -> Vec<(DraftLine, Vec<NodeId>)> {
+    pub(crate) fn list_with_target_nodes(&self) -> Vec<(DraftLine, Vec<NodeId>)> {
         let orders = lock(&self.book);
-        let entries = newest_first(&orders, |_| true);
+        let entries = matching_orders_newest_first(&orders, |_| true);
         let lines = self.draft_lines(&orders, entries.iter().copied(), self.clock.now());
         lines.into_iter().zip(entries).map(|(line, entry)| (line, entry.head.nodes.clone())).collect()
     }
@@ -331,19 +347,19 @@ impl Orders {
         entries: impl Iterator<Item = &'a TrackedOrder>,
         now: UnixTime,
     ) -> Vec<DraftLine> {
-        let journal = self.journal.read();
-        let removals = removals(&journal);
+        let journal = self.journal.snapshot();
+        let removals = removal_events_by_node(&journal);
         let given = IssuedRevisions::from_orders(orders.all());
         let line = |entry: &TrackedOrder| DraftLine {
-            code: entry.id.code(),
+            code: entry.id.verification_code(),
             order_id: entry.id,
             kind: entry.kind(),
-            about: given.summary(entry),
+            about: given.summarize_change(entry),
             owner: entry.head.owner.clone(),
             signers: signers(&entry.row),
-            state: entry.state(now, |node| self.fleet.contains(node)),
-            gone: self.gone_nodes(entry, &removals),
-            handed_out: self.may_be_delivered(entry, now),
+            state: entry.state(now, |node| self.fleet.contains_node(node)),
+            gone: self.removed_target_details(entry, &removals),
+            handed_out: self.may_have_been_delivered(entry, now),
             at: entry.row.at,
             drafted_by: entry.row.drafted_by.clone(),
             outcomes: entry.outcomes(),
@@ -365,9 +381,9 @@ impl Orders {
             let Terms::State { subject, .. } = &entry.head.terms else { continue };
             let about = (entry.kind(), subject, entry.row.signatures.iter().map(|one| one.key).collect::<Vec<_>>());
             if !given.contains(&about) {
-                let state = entry.state(now, |node| self.fleet.contains(node));
-                given.extend(state.is_authorized().then_some(about));
-                orders.push(StateOrder { code: entry.id.code(), state, order: draft_view(entry) });
+                let state = entry.state(now, |node| self.fleet.contains_node(node));
+                given.extend(state.has_enough_signatures().then_some(about));
+                orders.push(StateOrder { code: entry.id.verification_code(), state, order: draft_view(entry) });
             }
         }
         InForceView { orders }
@@ -377,8 +393,12 @@ impl Orders {
     ///
     /// # Errors
     /// `draft_not_found`.
-    pub fn draft(&self, code: &VerificationCode) -> Result<DraftView, Refusal> {
-        lock(&self.book).find(code)?.as_deref().map(draft_view).ok_or_else(|| order_not_found(code))
+    pub fn get_draft(&self, code: &VerificationCode) -> Result<DraftView, Refusal> {
+        lock(&self.book)
+            .find_including_archive(code)?
+            .as_deref()
+            .map(draft_view)
+            .ok_or_else(|| order_not_found_refusal(code))
     }
 
     /// One order as a list shows it, even if it has left the list.
@@ -387,10 +407,10 @@ impl Orders {
     /// `draft_not_found`.
     pub fn draft_line(&self, code: &VerificationCode) -> Result<DraftLine, Refusal> {
         let orders = lock(&self.book);
-        let entry = orders.find(code)?;
+        let entry = orders.find_including_archive(code)?;
         self.draft_lines(&orders, entry.as_deref().into_iter(), self.clock.now())
             .pop()
-            .ok_or_else(|| order_not_found(code))
+            .ok_or_else(|| order_not_found_refusal(code))
     }
 
     /// The kind of every order that is still listed.
@@ -402,17 +422,17 @@ impl Orders {
     ///
     /// # Errors
     /// `draft_not_found`, `intent_refused`, `no_roster`.
-    pub fn sign(
+    pub fn add_signature_and_dispatch(
         &self,
         code: &VerificationCode,
         signature: OrderSignature,
-        by: &Requester,
+        requester: &Requester,
     ) -> Result<DraftView, Refusal> {
         let act = self.audited_change_for(AuditAction::OrderSigned, code);
-        self.audit.run_audited(by, &act, || {
+        self.audit.run_audited(requester, &act, || {
             let (now, roster) = (self.clock.now(), self.require_roster()?);
             let mut orders = lock(&self.book);
-            let existing = orders.get_by_code(code).ok_or_else(|| order_not_found(code))?;
+            let existing = orders.get_by_code(code).ok_or_else(|| order_not_found_refusal(code))?;
             if existing.row.signatures.contains(&signature) {
                 return Ok(draft_view(existing));
             }
@@ -422,8 +442,8 @@ impl Orders {
                      drop.";
                 Refusal::new(Code::UnknownNode, message)
             };
-            match existing.state(now, |node| self.fleet.contains(node)) {
-                DraftState::Drafted if existing.all_targets_gone(|node| self.fleet.contains(node)) => return Err(for_nobody()),
+            match existing.state(now, |node| self.fleet.contains_node(node)) {
+                DraftState::Drafted if existing.all_targets_removed(|node| self.fleet.contains_node(node)) => return Err(for_nobody()),
                 DraftState::Drafted | DraftState::Signed | DraftState::Running => {}
                 DraftState::Expired => return Err(order_refusal(OrderCode::Expired, "the draft has expired")),
                 DraftState::Stopped => return Err(Refusal::new(Code::OrderRefused, "The rollout has stopped. Start a new one.")),
@@ -431,37 +451,36 @@ impl Orders {
                 DraftState::NobodyLeft => return Err(for_nobody()),
                 // A second owner's signature may be what was missing.
                 DraftState::Refused | DraftState::Failed | DraftState::Replaced => {
-                    if let Some(code) = existing.final_refusal(|node| self.fleet.contains(node)) {
+                    if let Some(code) = existing.final_refusal_code(|node| self.fleet.contains_node(node)) {
                         return Err(order_refusal(code, "the order was refused"));
                     }
                 }
             }
             let signer = roster.owner(&signature.owner).map(|owner| owner.name.clone());
             let signer = signer.map(|name| AuditActor::Owner(signature.owner.clone(), name));
-            let mut next = add_signature(existing, signature, &roster, now)?;
+            let mut next = verify_and_add_signature(existing, signature, &roster, now)?;
             let was_signed = existing.row.signed_at.is_some();
             let (answer, is_new) = (draft_view(&next), !was_signed && next.row.signed_at.is_some());
             if is_new {
                 let last = orders.all().filter_map(|entry| entry.row.sequence).max();
                 next.row.sequence = Some(last.unwrap_or(0).saturating_add(1));
             }
-            orders.write(next.clone())?;
+            orders.save(next.clone())?;
             if is_new {
                 tracing::info!(order = %next.id, kind = next.kind().as_str(), owner = %next.head.owner, "an order was signed");
             }
             // The order is on disk, so it goes to its executors even if its audit entry fails.
-            self.dispatch_order(&mut orders, &next.id, now);
+            self.dispatch_signed_order(&mut orders, &next.id, now);
             self.advance_waves(&mut orders, now);
             if is_new && let Some(actor) = signer {
                 // The submission has its own entry. This one records whose order it is.
                 let note = AuditEntry::new(now, actor, AuditAction::OrderGiven);
-                self.audit.record(vec![AuditEntry { order_id: Some(next.id), ..note }])?;
+                self.audit.append_entries(vec![AuditEntry { order_id: Some(next.id), ..note }])?;
             }
             Ok(answer)
         })
     }
 
-    /// Describes an action on the draft with this code, for the audit log.
     pub(super) fn audited_change_for(&self, action: AuditAction, code: &VerificationCode) -> AuditedChange {
         let order_id = lock(&self.book).get_by_code(code).map(|entry| entry.id);
         AuditedChange { order_id, ..AuditedChange::new(action, None) }
@@ -472,25 +491,27 @@ impl Orders {
     ///
     /// # Errors
     /// `draft_not_found`, `intent_refused`.
-    pub fn drop_draft(&self, code: &VerificationCode, by: &Requester) -> Result<(), Refusal> {
+    pub fn drop_draft(&self, code: &VerificationCode, requester: &Requester) -> Result<(), Refusal> {
         let act = self.audited_change_for(AuditAction::DraftDropped, code);
-        self.audit.run_audited(by, &act, || {
+        self.audit.run_audited(requester, &act, || {
             let mut orders = lock(&self.book);
-            let existing = orders.get_by_code(code).ok_or_else(|| order_not_found(code))?;
+            let existing = orders.get_by_code(code).ok_or_else(|| order_not_found_refusal(code))?;
             let now = self.clock.now();
-            if orders.is_rollout_pending(existing, now) {
-                if !orders.waves(existing).all(TrackedOrder::is_unstarted_wave) {
+            if orders.has_waiting_wave_in_rollout(existing, now) {
+                if !orders.rollout_waves(existing).all(TrackedOrder::is_unstarted_wave) {
                     let message = format!(
                         "The rollout has started. To cancel its remaining waves: luciactl updates cancel {code}"
                     );
                     return Err(Refusal::new(Code::OrderRefused, message));
                 }
-                let waves: Vec<OrderId> = orders.waves(existing).map(|wave| wave.id).collect();
+                let waves: Vec<OrderId> = orders.rollout_waves(existing).map(|wave| wave.id).collect();
                 return waves.iter().try_for_each(|id| orders.remove(id));
             }
-            if existing.kind().is_job() && (existing.was_executed() || self.may_be_delivered(existing, now)) {
-                let can_stop =
-                    existing.kind() == OrderKind::Exec && !existing.is_finished(now, |node| self.fleet.contains(node));
+            if existing.kind().is_job()
+                && (existing.was_executed_anywhere() || self.may_have_been_delivered(existing, now))
+            {
+                let can_stop = existing.kind() == OrderKind::Exec
+                    && !existing.is_finished(now, |node| self.fleet.contains_node(node));
                 let hint = if can_stop {
                     "To stop the script: luciactl orders stop"
                 } else {
@@ -499,12 +520,12 @@ impl Orders {
                 let message = format!("The order has already been sent to a node and cannot be dropped. {hint} {code}");
                 return Err(Refusal::new(Code::OrderRefused, message));
             }
-            if existing.was_executed() {
+            if existing.was_executed_anywhere() {
                 let message =
                     "The order was already carried out and cannot be dropped. To undo it, issue another order.";
                 return Err(Refusal::new(Code::OrderRefused, message));
             }
-            if self.may_be_delivered(existing, now) {
+            if self.may_have_been_delivered(existing, now) {
                 let until = existing.not_after().map(|last| format!(" until {last}")).unwrap_or_default();
                 let message = format!(
                     "The order was already sent and cannot be recalled: a recipient may still carry it out{until}. \
@@ -512,15 +533,15 @@ impl Orders {
                 );
                 return Err(Refusal::new(Code::OrderRefused, message));
             }
-            let (id, is_over) = (existing.id, existing.is_finished(now, |node| self.fleet.contains(node)));
+            let (id, is_over) = (existing.id, existing.is_finished(now, |node| self.fleet.contains_node(node)));
             // First withdraw it from where it could be carried out.
-            self.withdraw_order(&id)?;
+            self.withdraw_from_worker_queue(&id)?;
             if is_over {
-                orders.retire(&id, now)?;
+                orders.remove_and_archive_job(&id, now)?;
             } else {
                 orders.remove(&id)?;
             }
-            self.rebuild_index(&orders);
+            self.rebuild_delivery_index(&orders);
             Ok(())
         })
     }
@@ -530,11 +551,11 @@ fn draft_view(entry: &TrackedOrder) -> DraftView {
     DraftView { draft: entry.row.draft.clone(), signatures: entry.row.signatures.clone() }
 }
 
-pub(super) fn order_not_found(code: &VerificationCode) -> Refusal {
+pub(super) fn order_not_found_refusal(code: &VerificationCode) -> Refusal {
     Refusal::new(Code::DraftNotFound, format!("Unknown order {code}."))
 }
 
-fn newest_first(orders: &OrderBook, is_wanted: impl Fn(&&TrackedOrder) -> bool) -> Vec<&TrackedOrder> {
+fn matching_orders_newest_first(orders: &OrderBook, is_wanted: impl Fn(&&TrackedOrder) -> bool) -> Vec<&TrackedOrder> {
     let mut entries: Vec<&TrackedOrder> = orders.all().filter(is_wanted).collect();
     entries.sort_by_key(|entry| std::cmp::Reverse((entry.row.at, entry.id)));
     entries

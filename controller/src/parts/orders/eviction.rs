@@ -23,13 +23,13 @@ use crate::refusal::Refusal;
 const _: () = assert!((OWNERS_MAX + 2) * DRAFTS_UNSIGNED_PER_PERSON_MAX <= DRAFTS_MAX - DRAFTS_MAX / 8);
 
 impl OrderBook {
-    /// Makes room for an order of `bytes` that `by` submits in the name of `owner`.
+    /// Makes room for an order of `bytes` that `drafted_by` submits in the name of `owner`.
     ///
     /// # Errors
     /// `registry_full`; nothing that is still needed has been evicted.
-    pub(super) fn make_room(
+    pub(super) fn evict_to_fit_order(
         &mut self,
-        by: &Label,
+        drafted_by: &Label,
         owner: &OwnerId,
         kind: OrderKind,
         bytes: usize,
@@ -57,22 +57,26 @@ impl OrderBook {
             );
             return Err(Refusal::new(Code::RegistryFull, message));
         }
-        self.enforce_draft_limit(by, is_ended)?;
+        self.enforce_draft_limit(drafted_by, is_ended)?;
         while self.all().count() >= DRAFTS_MAX || Self::memory_bytes(self.all()) + bytes > DRAFTS_BYTES_MAX {
             let Some(leaves) = self.next_to_evict(now, node_exists) else {
                 let message = "Too many orders are pending; sign or drop some first (luciactl orders).";
                 return Err(Refusal::new(Code::RegistryFull, message));
             };
-            self.retire(&leaves, now)?;
+            self.remove_and_archive_job(&leaves, now)?;
         }
         Ok(())
     }
 
     /// Limits one person's unsigned drafts, evicting expired ones first.
-    fn enforce_draft_limit(&mut self, by: &Label, is_ended: impl Fn(&TrackedOrder) -> bool) -> Result<(), Refusal> {
+    fn enforce_draft_limit(
+        &mut self,
+        drafted_by: &Label,
+        is_ended: impl Fn(&TrackedOrder) -> bool,
+    ) -> Result<(), Refusal> {
         let mut own: Vec<(bool, &TrackedOrder)> = self
             .all()
-            .filter(|entry| entry.row.signed_at.is_none() && entry.row.drafted_by == *by)
+            .filter(|entry| entry.row.signed_at.is_none() && entry.row.drafted_by == *drafted_by)
             .map(|entry| (is_ended(entry), entry))
             .collect();
         let Some(over) = (own.len() + 1).checked_sub(DRAFTS_UNSIGNED_PER_PERSON_MAX) else { return Ok(()) };
@@ -80,7 +84,7 @@ impl OrderBook {
         own.sort_by_key(|(_, entry)| (entry.row.at, entry.id));
         if own.len() < over {
             let message = format!(
-                "{by} has reached the limit of {DRAFTS_UNSIGNED_PER_PERSON_MAX} unsigned drafts; sign or drop some \
+                "{drafted_by} has reached the limit of {DRAFTS_UNSIGNED_PER_PERSON_MAX} unsigned drafts; sign or drop some \
                  first (luciactl sign --list, luciactl orders drop CODE)."
             );
             return Err(Refusal::new(Code::RegistryFull, message));
@@ -94,14 +98,14 @@ impl OrderBook {
     /// most of them, so that one owner cannot push out another's.
     fn next_to_evict(&self, now: UnixTime, node_exists: impl Fn(&NodeId) -> bool + Copy) -> Option<OrderId> {
         let may_leave = |entry: &&TrackedOrder| {
-            if self.is_rollout_pending(entry, now) {
+            if self.has_waiting_wave_in_rollout(entry, now) {
                 return false;
             }
             if entry.kind().is_job() && entry.row.signed_at.is_some() {
                 return !entry.is_undelivered(now, node_exists);
             }
             // A stop may be what withholds its script.
-            let script = entry.stopped_script().and_then(|id| self.get(&id));
+            let script = entry.script_order_to_stop().and_then(|id| self.get(&id));
             entry.is_finished(now, node_exists) && !script.is_some_and(|script| script.is_undelivered(now, node_exists))
         };
         let mut ended: Vec<&TrackedOrder> = self.all().filter(may_leave).collect();

@@ -51,11 +51,11 @@ pub(super) fn without_former_signers(
 
 impl Orders {
     /// Removes signatures that are no longer valid from orders whose other signatures suffice.
-    pub(super) fn drop_former_signers(&self, now: UnixTime) -> Result<(), Refusal> {
+    pub(super) fn drop_former_signers_signatures(&self, now: UnixTime) -> Result<(), Refusal> {
         let Some(roster) = self.people.verified_roster() else { return Ok(()) };
         let mut orders = lock(&self.book);
         // An order that has ended keeps the names of all its signers.
-        let goes_on = |next: &TrackedOrder| !next.is_finished(now, |node| self.fleet.contains(node));
+        let goes_on = |next: &TrackedOrder| !next.is_finished(now, |node| self.fleet.contains_node(node));
         let left = orders.all().filter_map(|entry| without_former_signers(entry, &roster, now)).filter(goes_on);
         let left: Vec<TrackedOrder> = left.collect();
         let is_news = !left.is_empty();
@@ -63,14 +63,14 @@ impl Orders {
         for entry in left {
             let id = entry.id;
             // First withdraw the version with the old signatures from the worker. The next tick queues it again.
-            all = self.withdraw_order(&id).and_then(|()| orders.write(entry));
+            all = self.withdraw_from_worker_queue(&id).and_then(|()| orders.save(entry));
             if all.is_err() {
                 break;
             }
             tracing::info!(order = %id, "dropped a signature from an order because its signer is no longer an owner");
         }
         if is_news {
-            self.rebuild_index(&orders);
+            self.rebuild_delivery_index(&orders);
         }
         all
     }

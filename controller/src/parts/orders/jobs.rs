@@ -19,9 +19,9 @@ use lucia_proto::pki::key::VerificationCode;
 
 use super::Orders;
 use super::book::OrderBook;
-use super::drafts::order_not_found;
+use super::drafts::order_not_found_refusal;
 use super::job_note::{JobNote, ReportedJobEnd};
-use super::progress::{TrackedOrder, is_done, is_final};
+use super::progress::{TrackedOrder, is_final_outcome, is_successful};
 use crate::lock::lock;
 use crate::refusal::Refusal;
 use crate::store::drafts::NodeJob;
@@ -32,7 +32,7 @@ impl TrackedOrder {
             && self.kind().is_job()
             && self.row.signed_at.is_some()
             && !self.is_unstarted_wave()
-            && self.targets(node)
+            && self.targets_node(node)
             && self.job_summary(node).is_none()
     }
 
@@ -41,9 +41,9 @@ impl TrackedOrder {
     }
 
     /// A start or an end implies that the node accepted the order, whatever its heartbeats have said.
-    fn record_job(&mut self, JobNote { node, end, .. }: &JobNote, now: UnixTime) {
-        self.row.nodes.retain(|outcome| outcome.node_id != *node || is_done(outcome));
-        self.record_node_outcome(Outcome { node_id: node.clone(), at: now, refused: None });
+    fn apply_job_note(&mut self, JobNote { node, end, .. }: &JobNote, now: UnixTime) {
+        self.row.nodes.retain(|outcome| outcome.node_id != *node || is_successful(outcome));
+        self.update_node_outcome_if_changed(Outcome { node_id: node.clone(), at: now, refused: None });
         self.row.jobs.insert(node.clone(), NodeJob { summary: end.as_ref().map(|end| end.summary.clone()) });
     }
 }
@@ -51,39 +51,43 @@ impl TrackedOrder {
 impl Orders {
     /// Whether this is a signed job that names the node and has no result from it yet.
     pub(crate) fn awaits_result(&self, order: OrderId, node: &NodeId) -> Result<bool, Refusal> {
-        Ok(lock(&self.book).find(&order.code())?.is_some_and(|entry| entry.awaits_result(order, node)))
+        Ok(lock(&self.book)
+            .find_including_archive(&order.verification_code())?
+            .is_some_and(|entry| entry.awaits_result(order, node)))
     }
 
     /// Writes starts and ends durably. Notes that are not news cost no write.
-    pub(crate) fn record_jobs(&self, notes: Vec<JobNote>) -> Result<(), Refusal> {
+    pub(crate) fn record_job_notes(&self, notes: Vec<JobNote>) -> Result<(), Refusal> {
         lock(&self.unwritten).extend(notes.iter().cloned());
         let mut book = lock(&self.book);
         let others = std::mem::take(&mut *lock(&self.unwritten));
         // Our own notes once more, because the caller that took them from the queue may have failed.
         let mut by_order: BTreeMap<OrderId, Vec<JobNote>> = BTreeMap::new();
         notes.into_iter().chain(others).for_each(|note| by_order.entry(note.order).or_default().push(note));
-        by_order.iter().try_for_each(|(order, notes)| self.write_jobs(&mut book, *order, notes))
+        by_order.iter().try_for_each(|(order, notes)| self.save_order_job_notes(&mut book, *order, notes))
     }
 
-    fn write_jobs(&self, book: &mut OrderBook, order: OrderId, notes: &[JobNote]) -> Result<(), Refusal> {
-        let entry = book.find(&order.code())?.filter(|entry| notes.iter().any(|note| entry.is_changed_by(note)));
+    fn save_order_job_notes(&self, book: &mut OrderBook, order: OrderId, notes: &[JobNote]) -> Result<(), Refusal> {
+        let entry = book
+            .find_including_archive(&order.verification_code())?
+            .filter(|entry| notes.iter().any(|note| entry.is_changed_by(note)));
         let Some(mut next) = entry.map(std::borrow::Cow::into_owned) else { return Ok(()) };
         let (now, mut ends) = (self.clock.now(), BTreeMap::new());
         for note in notes {
             if next.is_changed_by(note) {
-                next.record_job(note, now);
+                next.apply_job_note(note, now);
                 ends.extend(note.end.as_ref().map(|end| (&note.node, end)));
             }
         }
-        self.audit_ends(&next, ends, now)?;
-        book.write_back(next, now)?;
+        self.audit_job_ends(&next, ends, now)?;
+        book.save_to_book_or_archive(next, now)?;
         let mut relay = lock(&self.relay);
         notes.iter().for_each(|note| relay.mark_delivered(&note.node, order));
         Ok(())
     }
 
     /// Writes a line for each end that has none yet.
-    fn audit_ends(
+    fn audit_job_ends(
         &self,
         entry: &TrackedOrder,
         mut ends: BTreeMap<&NodeId, &ReportedJobEnd>,
@@ -91,9 +95,9 @@ impl Orders {
     ) -> Result<(), Refusal> {
         let Some(after) = ends.values().map(|end| end.audit_after).min() else { return Ok(()) };
         // Lines that waited for disk space must be found too.
-        self.audit.record(Vec::new())?;
-        for after in (after..self.audit.size().lines).step_by(AUDIT_PER_ANSWER_MAX) {
-            for line in self.audit.entries(after, AUDIT_PER_ANSWER_MAX)?.entries {
+        self.audit.append_entries(Vec::new())?;
+        for after in (after..self.audit.line_and_byte_counts().lines).step_by(AUDIT_PER_ANSWER_MAX) {
+            for line in self.audit.entries_after(after, AUDIT_PER_ANSWER_MAX)?.entries {
                 if line.action == AuditAction::JobEnded && line.order_id == Some(entry.id) {
                     ends.retain(|node, _| line.node.as_ref() != Some(*node));
                 }
@@ -107,45 +111,46 @@ impl Orders {
             let line = AuditEntry::new(now, AuditActor::Node(node.clone()), AuditAction::JobEnded);
             AuditEntry { node: Some(node.clone()), order_id: Some(entry.id), job, ..line }
         };
-        self.audit.record(ends.into_iter().map(line).collect())
+        self.audit.append_entries(ends.into_iter().map(line).collect())
     }
 
     /// An order's progress by node id, still without names, results and version.
-    pub(crate) fn progress(&self, code: &VerificationCode) -> Result<ProgressView, Refusal> {
+    pub(crate) fn order_progress(&self, code: &VerificationCode) -> Result<ProgressView, Refusal> {
         let (book, now) = (lock(&self.book), self.clock.now());
-        let entry = book.find(code)?.ok_or_else(|| order_not_found(code))?.into_owned();
+        let entry = book.find_including_archive(code)?.ok_or_else(|| order_not_found_refusal(code))?.into_owned();
         let wave = self.wave_view(&book, &entry, now);
         drop(book);
-        let nodes = entry.head.nodes.iter().filter(|_| entry.has_actor(Actor::Node));
+        let nodes = entry.head.nodes.iter().filter(|_| entry.involves_executor(Actor::Node));
         let nodes = nodes.map(|node| self.node_progress(&entry, node, now)).collect();
-        let state = entry.state(now, |node| self.fleet.contains(node));
+        let state = entry.state(now, |node| self.fleet.contains_node(node));
         Ok(ProgressView { server_time: now, version: 0, order: entry.id, kind: entry.kind(), state, nodes, wave })
     }
 
     fn node_progress(&self, entry: &TrackedOrder, node: &NodeId, now: UnixTime) -> NodeProgress {
-        let stage = entry.node_stage(node, now, |node| self.fleet.contains(node));
+        let stage = entry.node_stage(node, now, |node| self.fleet.contains_node(node));
         let (mut waiting, mut refused, mut summary) = (None, None, None);
         match stage {
             NodeStage::Waiting | NodeStage::Queued | NodeStage::Running => {
-                waiting = self
-                    .fleet
-                    .wait_reason(node, |features| SupportedKinds::from_features(features).contains(entry.kind()));
+                waiting = self.fleet.delivery_wait_reason(node, |features| {
+                    SupportedKinds::from_features(features).contains(entry.kind())
+                });
                 waiting = waiting.or_else(|| entry.row.signed_at.is_none().then_some(WaitReason::Unsigned));
                 waiting = waiting.or_else(|| entry.is_unstarted_wave().then_some(WaitReason::Wave));
-                if stage == NodeStage::Waiting && lock(&self.relay).is_withheld_for_good(node, entry.id, now) {
+                if stage == NodeStage::Waiting && lock(&self.relay).is_script_permanently_withheld(node, entry.id, now)
+                {
                     waiting = Some(WaitReason::Stopped);
                 }
-                refused = entry.node_outcome(node).filter(|outcome| !is_final(outcome));
+                refused = entry.node_outcome(node).filter(|outcome| !is_final_outcome(outcome));
             }
             NodeStage::Refused => {
                 let mut outcomes =
                     entry.node_outcome(node).into_iter().chain(&entry.row.worker).chain(&entry.row.controller);
-                refused = outcomes.find(|outcome| is_final(outcome) && !is_done(outcome));
+                refused = outcomes.find(|outcome| is_final_outcome(outcome) && !is_successful(outcome));
             }
             NodeStage::Ended => {
                 summary = Some(entry.job_summary(node).cloned().unwrap_or_else(|| JobSummary {
                     reason: "the node accepted the job but never reported its end".parse().ok(),
-                    ..JobSummary::new(JobEnd::Lost, entry.lost_at())
+                    ..JobSummary::new(JobEnd::Lost, entry.job_lost_deadline())
                 }));
             }
             NodeStage::Done | NodeStage::Expired | NodeStage::Gone | NodeStage::Skipped => {}

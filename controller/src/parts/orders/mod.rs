@@ -109,7 +109,7 @@ impl Orders {
             unwritten,
             changes,
         };
-        orders.rebuild_index(&lock(&orders.book));
+        orders.rebuild_delivery_index(&lock(&orders.book));
         Ok(orders)
     }
 
@@ -120,15 +120,15 @@ impl Orders {
 
     /// Runs periodic work: writes what nodes and the worker reported, and prepares what they receive next.
     pub(super) fn tick(&self) {
-        self.sync_trust();
-        self.sync_orders();
+        self.push_trust_to_relay();
+        self.advance_orders();
         self.advance_waves(&mut lock(&self.book), self.clock.now());
     }
 
     /// Updates the bundle and roster that nodes receive.
-    pub(super) fn sync_trust(&self) {
-        let trust = self.people.trust();
-        lock(&self.relay).sync_trust(trust);
+    pub(super) fn push_trust_to_relay(&self) {
+        let trust = self.people.current_trust();
+        lock(&self.relay).set_trust_if_changed(trust);
     }
 }
 
@@ -140,7 +140,7 @@ fn recover_queued_orders(queue: &OwnerQueue) -> Result<BTreeSet<OrderId>, Refusa
             OwnerFile::Order(id) => {
                 worker_queued.insert(*id);
             }
-            OwnerFile::Freshness(_) => queue.withdraw(&file)?,
+            OwnerFile::Freshness(_) => queue.withdraw_request(&file)?,
             OwnerFile::Application(_) | OwnerFile::AuditHead => {}
         }
     }

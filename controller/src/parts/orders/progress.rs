@@ -34,18 +34,18 @@ pub(super) struct TrackedOrder {
 }
 
 /// Whether a refusal is temporary: the order may succeed at a later heartbeat, once what is missing has arrived.
-pub(super) const fn is_retryable(code: OrderCode) -> bool {
+pub(super) const fn is_retryable_refusal(code: OrderCode) -> bool {
     matches!(code, OrderCode::NoFreshness | OrderCode::RosterBehind | OrderCode::BundleBehind)
 }
 
 /// Whether an outcome is final for the executor that reported it.
-pub(super) fn is_final(outcome: &Outcome) -> bool {
-    outcome.refused.is_none_or(|code| !is_retryable(code))
+pub(super) fn is_final_outcome(outcome: &Outcome) -> bool {
+    outcome.refused.is_none_or(|code| !is_retryable_refusal(code))
 }
 
 /// Whether it was carried out, now or before.
-pub(super) fn is_done(outcome: &Outcome) -> bool {
-    outcome.refused.is_none_or(OrderCode::is_repeat)
+pub(super) fn is_successful(outcome: &Outcome) -> bool {
+    outcome.refused.is_none_or(OrderCode::is_duplicate_delivery)
 }
 
 /// Whether a later order with the same subject replaced it.
@@ -53,7 +53,6 @@ fn is_superseded(outcome: &Outcome) -> bool {
     outcome.refused.is_some_and(OrderCode::is_superseded)
 }
 
-/// The owners who signed so far.
 pub(super) fn signers(row: &OrderRow) -> Vec<OwnerId> {
     row.signatures.iter().map(|signature| signature.owner.clone()).collect()
 }
@@ -69,7 +68,7 @@ pub(super) fn check_signers_authorized(
         if owner.role < Role::Owner {
             return Err(OrderCode::NotAnOwner);
         }
-        let has = |key_use| roster.key(&signature.owner, &signature.key, key_use).is_some();
+        let has = |key_use| roster.key_for_use(&signature.owner, &signature.key, key_use).is_some();
         let has_key = has(KeyUse::OwnerKey) || has(KeyUse::OrderPasskey);
         has_key.then_some(()).ok_or(OrderCode::KeyUnknown)
     })
@@ -80,12 +79,11 @@ impl TrackedOrder {
         self.head.kind
     }
 
-    pub(super) fn has_actor(&self, actor: Actor) -> bool {
+    pub(super) fn involves_executor(&self, actor: Actor) -> bool {
         self.kind().actors().contains(&actor)
     }
 
-    /// The node, for kinds that target exactly one.
-    pub(super) fn node(&self) -> Option<&NodeId> {
+    pub(super) fn single_target_node(&self) -> Option<&NodeId> {
         self.head.nodes.first()
     }
 
@@ -109,14 +107,15 @@ impl TrackedOrder {
 
     /// Whether the executors after the worker may act.
     fn is_worker_done(&self) -> bool {
-        !self.has_actor(Actor::Worker) || self.row.worker.as_ref().is_some_and(is_done)
+        !self.involves_executor(Actor::Worker) || self.row.worker.as_ref().is_some_and(is_successful)
     }
 
     /// Whether it was refused by an executor whose refusal ends it.
-    pub(super) fn is_stopped(&self) -> bool {
-        let refused =
-            |outcome: &Option<Outcome>| outcome.as_ref().is_some_and(|outcome| is_final(outcome) && !is_done(outcome));
-        refused(&self.row.worker) || refused(&self.row.controller) || self.wave_stop().is_some()
+    pub(super) fn is_stopped_or_refused(&self) -> bool {
+        let refused = |outcome: &Option<Outcome>| {
+            outcome.as_ref().is_some_and(|outcome| is_final_outcome(outcome) && !is_successful(outcome))
+        };
+        refused(&self.row.worker) || refused(&self.row.controller) || self.wave_stop_reason().is_some()
     }
 
     /// Whether it is a wave that has not started, which no node may get.
@@ -124,37 +123,39 @@ impl TrackedOrder {
         self.row.wave.as_ref().is_some_and(|wave| wave.phase != WavePhase::Started)
     }
 
-    /// Its wave, if that may still start.
-    pub(super) fn waiting_wave(&self, now: UnixTime) -> Option<&WaveRow> {
-        self.row.wave.as_ref().filter(|_| self.is_unstarted_wave() && !self.is_stopped() && !self.is_expired(now))
+    pub(super) fn wave_if_waiting(&self, now: UnixTime) -> Option<&WaveRow> {
+        self.row
+            .wave
+            .as_ref()
+            .filter(|_| self.is_unstarted_wave() && !self.is_stopped_or_refused() && !self.is_expired(now))
     }
 
-    pub(super) fn wave_stop(&self) -> Option<&WaveStop> {
+    pub(super) fn wave_stop_reason(&self) -> Option<&WaveStop> {
         if let WavePhase::Stopped(why) = &self.row.wave.as_ref()?.phase { Some(why) } else { None }
     }
 
     /// Whether it belongs in the worker's queue.
     pub(super) fn waits_for_worker(&self, now: UnixTime) -> bool {
         self.row.signed_at.is_some()
-            && self.has_actor(Actor::Worker)
-            && !self.row.worker.as_ref().is_some_and(is_final)
-            && !self.is_stopped()
+            && self.involves_executor(Actor::Worker)
+            && !self.row.worker.as_ref().is_some_and(is_final_outcome)
+            && !self.is_stopped_or_refused()
             && !self.is_expired(now)
     }
 
     /// Whether it must be delivered to this node, now or when its wave starts.
     pub(super) fn waits_for_node(&self, node: &NodeId, now: UnixTime) -> bool {
         self.row.signed_at.is_some()
-            && self.has_actor(Actor::Node)
+            && self.involves_executor(Actor::Node)
             && !self.is_expired(now)
             && !self.row.jobs.contains_key(node)
-            && self.targets(node)
+            && self.targets_node(node)
             && self.is_worker_done()
-            && !self.is_stopped()
-            && !self.node_outcome(node).is_some_and(is_final)
+            && !self.is_stopped_or_refused()
+            && !self.node_outcome(node).is_some_and(is_final_outcome)
     }
 
-    pub(super) fn targets(&self, node: &NodeId) -> bool {
+    pub(super) fn targets_node(&self, node: &NodeId) -> bool {
         self.head.nodes.binary_search(node).is_ok()
     }
 
@@ -164,7 +165,7 @@ impl TrackedOrder {
     }
 
     /// The script that it stops, once it is signed.
-    pub(super) fn stopped_script(&self) -> Option<OrderId> {
+    pub(super) fn script_order_to_stop(&self) -> Option<OrderId> {
         if let Body::ExecStop(stop) = &self.body { self.row.signed_at.map(|_| stop.order) } else { None }
     }
 
@@ -174,7 +175,7 @@ impl TrackedOrder {
     }
 
     /// From when a job without a result counts as lost. A result that comes later still corrects that.
-    pub(super) fn lost_at(&self) -> UnixTime {
+    pub(super) fn job_lost_deadline(&self) -> UnixTime {
         self.not_after().unwrap_or(self.row.at).plus(RESULT_TIMEOUT)
     }
 
@@ -183,16 +184,16 @@ impl TrackedOrder {
         if self.job_summary(node).is_some() {
             return NodeStage::Ended;
         }
-        let accepted = self.node_outcome(node).filter(|outcome| is_final(outcome)).map(is_done);
+        let accepted = self.node_outcome(node).filter(|outcome| is_final_outcome(outcome)).map(is_successful);
         match accepted {
             Some(false) => NodeStage::Refused,
             Some(true) if !self.kind().is_job() => NodeStage::Done,
             Some(true) | None if !node_exists(node) => NodeStage::Gone,
-            Some(true) if now > self.lost_at() => NodeStage::Ended,
+            Some(true) if now > self.job_lost_deadline() => NodeStage::Ended,
             Some(true) if self.row.jobs.contains_key(node) => NodeStage::Running,
             Some(true) => NodeStage::Queued,
-            None if self.wave_stop().is_some() => NodeStage::Skipped,
-            None if self.is_stopped() => NodeStage::Refused,
+            None if self.wave_stop_reason().is_some() => NodeStage::Skipped,
+            None if self.is_stopped_or_refused() => NodeStage::Refused,
             None if self.is_expired(now) => NodeStage::Expired,
             None => NodeStage::Waiting,
         }
@@ -221,15 +222,15 @@ impl TrackedOrder {
     /// Whether the controller must do its own part now.
     pub(super) fn waits_for_controller(&self, now: UnixTime, node_exists: impl Fn(&NodeId) -> bool) -> bool {
         if self.row.signed_at.is_none()
-            || !self.has_actor(Actor::Controller)
+            || !self.involves_executor(Actor::Controller)
             || self.row.controller.is_some()
             || !self.is_worker_done()
         {
             return false;
         }
-        let Some(node) = self.node() else { return false };
+        let Some(node) = self.single_target_node() else { return false };
         let heard = |offered: Duration| {
-            let reported = self.node_outcome(node).filter(|outcome| is_final(outcome));
+            let reported = self.node_outcome(node).filter(|outcome| is_final_outcome(outcome));
             reported.is_some_and(|outcome| now.since(outcome.at) >= offered)
                 || self.is_expired(now)
                 || !node_exists(node)
@@ -250,23 +251,21 @@ impl TrackedOrder {
     /// Whether it is a signed removal that the node must receive before the controller removes it.
     pub(super) fn is_pending_removal(&self, now: UnixTime) -> bool {
         let is_open = self.row.signed_at.is_some() && self.row.controller.is_none();
-        self.removes_identity() && is_open && !self.is_stopped() && !self.is_expired(now)
+        self.removes_identity() && is_open && !self.is_stopped_or_refused() && !self.is_expired(now)
     }
 
-    /// Whether the worker barred this node's key by it.
-    pub(super) fn revoked_key_of(&self, node: &NodeId) -> bool {
+    pub(super) fn has_revoked_node_key(&self, node: &NodeId) -> bool {
         let ends = match self.body.effect() {
             Effect::Replaces(replaced) => replaced == node,
-            Effect::Ends | Effect::Wipes => self.node() == Some(node),
+            Effect::Ends | Effect::Wipes => self.single_target_node() == Some(node),
             Effect::None | Effect::Keeps(_) | Effect::Renames(_) => false,
         };
-        ends && self.row.worker.as_ref().is_some_and(is_done)
+        ends && self.row.worker.as_ref().is_some_and(is_successful)
     }
 
-    /// What the machine keeps of its identity after this order has removed it.
-    pub(super) fn machine_after_removal(&self, node: &NodeId) -> WipeState {
+    pub(super) fn wipe_state_after_removal(&self, node: &NodeId) -> WipeState {
         match self.body.effect() {
-            Effect::Wipes if self.node_outcome(node).is_some_and(is_done) => WipeState::Wiped,
+            Effect::Wipes if self.node_outcome(node).is_some_and(is_successful) => WipeState::Wiped,
             Effect::Wipes => WipeState::Unconfirmed,
             Effect::None | Effect::Keeps(_) | Effect::Ends | Effect::Replaces(_) | Effect::Renames(_) => {
                 WipeState::NotWiped
@@ -275,8 +274,8 @@ impl TrackedOrder {
     }
 
     /// Returns the target nodes that were removed without reporting an outcome.
-    pub(super) fn gone_nodes(&self, node_exists: impl Fn(&NodeId) -> bool) -> Vec<NodeId> {
-        if !self.has_actor(Actor::Node) || self.removes_identity() {
+    pub(super) fn targets_removed_without_outcome(&self, node_exists: impl Fn(&NodeId) -> bool) -> Vec<NodeId> {
+        if !self.involves_executor(Actor::Node) || self.removes_identity() {
             return Vec::new();
         }
         // Whether a node is gone does not depend on the time.
@@ -285,18 +284,16 @@ impl TrackedOrder {
         self.head.nodes.iter().filter(is_gone).cloned().collect()
     }
 
-    /// Whether every node that it names is gone.
-    pub(super) fn all_targets_gone(&self, node_exists: impl Fn(&NodeId) -> bool) -> bool {
-        let gone = self.gone_nodes(node_exists).len();
+    pub(super) fn all_targets_removed(&self, node_exists: impl Fn(&NodeId) -> bool) -> bool {
+        let gone = self.targets_removed_without_outcome(node_exists).len();
         gone > 0 && gone == self.head.nodes.len()
     }
 
-    /// Returns the order's state.
     pub(super) fn state(&self, now: UnixTime, node_exists: impl Fn(&NodeId) -> bool + Copy) -> DraftState {
-        if self.wave_stop().is_some() {
+        if self.wave_stop_reason().is_some() {
             return DraftState::Stopped;
         }
-        let nobody_left = self.all_targets_gone(node_exists);
+        let nobody_left = self.all_targets_removed(node_exists);
         if self.row.signed_at.is_none() {
             return match (self.is_expired(now), nobody_left) {
                 (true, _) => DraftState::Expired,
@@ -309,16 +306,17 @@ impl TrackedOrder {
         if self.kind().is_job() {
             return self.job_state(now, node_exists);
         }
-        let refused = |outcome: &Outcome| is_final(outcome) && !is_done(outcome) && !is_superseded(outcome);
-        if self.is_stopped() || self.row.nodes.iter().any(refused) {
+        let refused =
+            |outcome: &Outcome| is_final_outcome(outcome) && !is_successful(outcome) && !is_superseded(outcome);
+        if self.is_stopped_or_refused() || self.row.nodes.iter().any(refused) {
             return DraftState::Refused;
         }
         if nobody_left {
             return DraftState::NobodyLeft;
         }
-        let node_done = |node: &NodeId| self.node_outcome(node).is_some_and(is_final) || !node_exists(node);
-        let nodes_done = !self.has_actor(Actor::Node) || self.head.nodes.iter().all(node_done);
-        let controller_done = !self.has_actor(Actor::Controller) || self.row.controller.is_some();
+        let node_done = |node: &NodeId| self.node_outcome(node).is_some_and(is_final_outcome) || !node_exists(node);
+        let nodes_done = !self.involves_executor(Actor::Node) || self.head.nodes.iter().all(node_done);
+        let controller_done = !self.involves_executor(Actor::Controller) || self.row.controller.is_some();
         if self.is_worker_done() && nodes_done && controller_done {
             // Nodes that have a later order instead never reported carrying this one out.
             if self.row.nodes.iter().any(is_superseded) { DraftState::Replaced } else { DraftState::Done }
@@ -339,43 +337,42 @@ impl TrackedOrder {
 
     /// Returns why another signature would not help: it was refused for a reason other than a missing second owner, and
     /// no other executor could still carry it out. One node's refusal does not bind the others.
-    pub(super) fn final_refusal(&self, node_exists: impl Fn(&NodeId) -> bool) -> Option<OrderCode> {
+    pub(super) fn final_refusal_code(&self, node_exists: impl Fn(&NodeId) -> bool) -> Option<OrderCode> {
         let lacks = |outcome: &Outcome| outcome.refused == Some(OrderCode::SecondOwnerNeeded);
-        let other = |outcome: &&Outcome| is_final(outcome) && !is_done(outcome) && !lacks(outcome);
+        let other = |outcome: &&Outcome| is_final_outcome(outcome) && !is_successful(outcome) && !lacks(outcome);
         let stopped = self.row.worker.iter().chain(&self.row.controller).find(other);
         if let Some(outcome) = stopped {
             return outcome.refused;
         }
-        let is_open =
-            |node: &NodeId| node_exists(node) && self.node_outcome(node).is_none_or(|of| lacks(of) || !is_final(of));
+        let is_open = |node: &NodeId| {
+            node_exists(node) && self.node_outcome(node).is_none_or(|of| lacks(of) || !is_final_outcome(of))
+        };
         let asks = self.row.worker.as_ref().is_some_and(lacks)
-            || (self.has_actor(Actor::Node) && self.head.nodes.iter().any(is_open));
+            || (self.involves_executor(Actor::Node) && self.head.nodes.iter().any(is_open));
         self.row.nodes.iter().find(other).filter(|_| !asks).and_then(|outcome| outcome.refused)
     }
 
-    /// Whether any executor has carried it out.
-    pub(super) fn was_executed(&self) -> bool {
-        let done = |outcome: &Option<Outcome>| outcome.as_ref().is_some_and(is_done);
-        done(&self.row.worker) || done(&self.row.controller) || self.row.nodes.iter().any(is_done)
+    pub(super) fn was_executed_anywhere(&self) -> bool {
+        let done = |outcome: &Option<Outcome>| outcome.as_ref().is_some_and(is_successful);
+        done(&self.row.worker) || done(&self.row.controller) || self.row.nodes.iter().any(is_successful)
     }
 
-    /// Returns the outcomes that executors reported.
     pub(super) fn outcomes(&self) -> Vec<Outcome> {
         let row = &self.row;
         // Show the controller's own outcome only on failure. Otherwise it just completes what the others did.
-        let controller = row.controller.iter().filter(|outcome| !is_done(outcome));
+        let controller = row.controller.iter().filter(|outcome| !is_successful(outcome));
         row.worker.iter().chain(&row.nodes).chain(controller).cloned().collect()
     }
 
     /// Records a node's outcome, replacing any earlier one. Returns whether that is news.
-    pub(super) fn record_node_outcome(&mut self, outcome: Outcome) -> bool {
+    pub(super) fn update_node_outcome_if_changed(&mut self, outcome: Outcome) -> bool {
         let Some(former) = self.row.nodes.iter_mut().find(|former| former.node_id == outcome.node_id) else {
             self.row.nodes.push(outcome);
             return true;
         };
         // The node's own report of success takes precedence.
-        let corrects = is_superseded(former) && is_done(&outcome);
-        let is_news = corrects || (!is_final(former) && former.refused != outcome.refused);
+        let corrects = is_superseded(former) && is_successful(&outcome);
+        let is_news = corrects || (!is_final_outcome(former) && former.refused != outcome.refused);
         if is_news {
             *former = outcome;
         }
@@ -399,12 +396,12 @@ impl TrackedOrder {
     }
 
     /// Ends it on the nodes that both name, since `later` applies there. Returns whether anything changed.
-    pub(super) fn supersede_with(&mut self, later: &Self, now: UnixTime) -> bool {
+    pub(super) fn supersede_on_shared_nodes(&mut self, later: &Self, now: UnixTime) -> bool {
         let mut changed = false;
         for node in self.head.nodes.clone() {
-            if later.head.nodes.contains(&node) && !self.node_outcome(&node).is_some_and(is_final) {
+            if later.head.nodes.contains(&node) && !self.node_outcome(&node).is_some_and(is_final_outcome) {
                 let refused = Some(OrderCode::OlderRevision);
-                changed |= self.record_node_outcome(Outcome { node_id: node, at: now, refused });
+                changed |= self.update_node_outcome_if_changed(Outcome { node_id: node, at: now, refused });
             }
         }
         changed

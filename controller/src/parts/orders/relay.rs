@@ -20,7 +20,7 @@ use lucia_proto::orders::{Effect, OrderCode, OrderId, OrderKind, SignedOrder};
 use lucia_proto::owners::freshness::SignedFreshness;
 use lucia_proto::pki::key::VerificationCode;
 
-use super::progress::{check_signers_authorized, is_retryable};
+use super::progress::{check_signers_authorized, is_retryable_refusal};
 use crate::parts::fleet::{CallerKind, HeartbeatCaller};
 use crate::parts::long_polls::LongPolls;
 use crate::parts::people::Trust;
@@ -141,7 +141,7 @@ impl Relay {
     }
 
     /// Only news wakes a node, so an order that it cannot take causes no loop.
-    fn wake(&mut self, node: &NodeId) {
+    fn wake_if_orders_waiting(&mut self, node: &NodeId) {
         if self.waiting.contains_key(node) {
             self.wakes.insert(node.clone(), Duration::ZERO);
             self.long_polls.wake(node);
@@ -149,7 +149,7 @@ impl Relay {
     }
 
     /// Whether to tell the node now to send a heartbeat.
-    pub(super) fn take_wake(
+    pub(super) fn take_heartbeat_prompt(
         &mut self,
         node: &NodeId,
         supported_kinds: SupportedKinds,
@@ -157,7 +157,7 @@ impl Relay {
         since_boot: Duration,
     ) -> bool {
         let is_due = self.wakes.get(node).is_some_and(|from| *from <= since_boot)
-            && self.next_order(node, CallerKind::Sole, supported_kinds, now).is_some();
+            && self.next_deliverable_order(node, CallerKind::Sole, supported_kinds, now).is_some();
         if is_due {
             self.wakes.insert(node.clone(), since_boot.saturating_add(WAKE_AGAIN));
         }
@@ -180,13 +180,12 @@ impl Relay {
         });
         self.trust = trust;
         let nodes: Vec<NodeId> = self.waiting.keys().cloned().collect();
-        nodes.iter().for_each(|node| self.wake(node));
+        nodes.iter().for_each(|node| self.wake_if_orders_waiting(node));
     }
 
-    /// Sets them only if they have changed.
-    pub(super) fn sync_trust(&mut self, trust: Option<Trust>) {
+    pub(super) fn set_trust_if_changed(&mut self, trust: Option<Trust>) {
         let is_same = match (&self.trust, &trust) {
-            (Some(current), Some(trust)) => current.is_same(trust),
+            (Some(current), Some(trust)) => current.is_identical_to(trust),
             (current, trust) => current.is_none() && trust.is_none(),
         };
         if !is_same {
@@ -195,10 +194,10 @@ impl Relay {
     }
 
     /// Sets the waiting orders, oldest first for each node, and the decisions about cloned identities.
-    pub(super) fn set_orders(
+    pub(super) fn set_pending_orders(
         &mut self,
         waiting: BTreeMap<NodeId, Vec<Arc<PendingOrder>>>,
-        decisions: BTreeMap<NodeId, Arc<PendingOrder>>,
+        clone_decisions: BTreeMap<NodeId, Arc<PendingOrder>>,
     ) {
         let waits = |(node, order_id): &(NodeId, OrderId)| {
             waiting.get(node).is_some_and(|orders| orders.iter().any(|order| order.id == *order_id))
@@ -211,9 +210,11 @@ impl Relay {
         self.wakes.retain(|node, _| waiting.contains_key(node));
         self.crowded.retain(|node| waiting.contains_key(node));
         let before = std::mem::replace(&mut self.waiting, waiting);
-        self.decisions = decisions;
+        self.decisions = clone_decisions;
         // An order with a reported but unwritten outcome no longer waits.
-        for reported in self.reported.iter().filter(|reported| !reported.outcome.refused.is_some_and(is_retryable)) {
+        for reported in
+            self.reported.iter().filter(|reported| !reported.outcome.refused.is_some_and(is_retryable_refusal))
+        {
             if let Some(orders) = self.waiting.get_mut(&reported.node) {
                 orders.retain(|order| order.id != reported.outcome.order_id);
             }
@@ -223,27 +224,27 @@ impl Relay {
             orders.iter().any(|order| !known.contains(&order.id))
         };
         let nodes: Vec<NodeId> = self.waiting.iter().filter(has_news).map(|(node, _)| node.clone()).collect();
-        nodes.iter().for_each(|node| self.wake(node));
+        nodes.iter().for_each(|node| self.wake_if_orders_waiting(node));
     }
 
-    pub(super) fn set_withheld(&mut self, withheld: WithheldScripts) {
+    pub(super) fn set_withheld_scripts(&mut self, withheld: WithheldScripts) {
         let before = std::mem::replace(&mut self.withheld, withheld);
         for key in before.keys() {
             if !self.withheld.contains_key(key) {
-                self.wake(&key.0);
+                self.wake_if_orders_waiting(&key.0);
             }
         }
     }
 
     /// Whether this script is withheld from the node and none of its stops is still on the way there.
-    pub(super) fn is_withheld_for_good(&self, node: &NodeId, script: OrderId, now: UnixTime) -> bool {
+    pub(super) fn is_script_permanently_withheld(&self, node: &NodeId, script: OrderId, now: UnixTime) -> bool {
         let mut waiting = self.waiting.get(node).into_iter().flatten().filter(|order| !order.is_expired(now));
         self.withheld.get(&(node.clone(), script)).is_some_and(|stops| !waiting.any(|order| stops.contains(&order.id)))
     }
 
     /// Sets the replaced orders for which a node's report of success is still accepted.
-    pub(super) fn set_overtaken(&mut self, overtaken: BTreeSet<(NodeId, OrderId)>) {
-        self.overtaken = overtaken;
+    pub(super) fn set_superseded_orders(&mut self, superseded: BTreeSet<(NodeId, OrderId)>) {
+        self.overtaken = superseded;
     }
 
     /// Records a node's report and builds the reply.
@@ -259,7 +260,7 @@ impl Relay {
             self.wakes.remove(node);
             report.outcomes.iter().for_each(|outcome| self.record_outcome(node, outcome, now, since_boot));
             let instance = caller.querying_start.as_ref();
-            report.freshness.iter().for_each(|nonce| self.record_query(node, instance, nonce, since_boot));
+            report.freshness.iter().for_each(|nonce| self.record_freshness_query(node, instance, nonce, since_boot));
         }
         let reply = self.build_reply(node, report, caller, now);
         if reply.freshness.is_some() && caller.kind != CallerKind::Refused {
@@ -274,7 +275,7 @@ impl Relay {
     }
 
     fn record_outcome(&mut self, node: &NodeId, outcome: &NodeOutcome, now: UnixTime, since_boot: Duration) {
-        let done = outcome.refused.is_none_or(OrderCode::is_repeat);
+        let done = outcome.refused.is_none_or(OrderCode::is_duplicate_delivery);
         if done && self.overtaken.remove(&(node.clone(), outcome.order_id)) {
             self.reported.push(OutcomeNote { node: node.clone(), outcome: outcome.clone(), at: now });
             return;
@@ -286,7 +287,7 @@ impl Relay {
         if done {
             self.withheld.retain(|(from, _), stops| from != node || !stops.contains(&outcome.order_id));
         }
-        match outcome.refused.filter(|code| is_retryable(*code)) {
+        match outcome.refused.filter(|code| is_retryable_refusal(*code)) {
             Some(code) => {
                 self.deferred.entry(node.clone()).or_default().insert(outcome.order_id);
                 let key = (node.clone(), outcome.order_id);
@@ -301,8 +302,14 @@ impl Relay {
         self.reported.push(OutcomeNote { node: node.clone(), outcome: outcome.clone(), at: now });
     }
 
-    fn record_query(&mut self, node: &NodeId, instance: Option<&StartId>, nonce: &Nonce, since_boot: Duration) {
-        if self.find_answer(node, nonce).is_some() {
+    fn record_freshness_query(
+        &mut self,
+        node: &NodeId,
+        instance: Option<&StartId>,
+        nonce: &Nonce,
+        since_boot: Duration,
+    ) {
+        if self.find_freshness_answer(node, nonce).is_some() {
             return;
         }
         let query =
@@ -324,7 +331,7 @@ impl Relay {
         }
     }
 
-    fn find_answer(&self, node: &NodeId, nonce: &Nonce) -> Option<&SignedFreshness> {
+    fn find_freshness_answer(&self, node: &NodeId, nonce: &Nonce) -> Option<&SignedFreshness> {
         self.answers.get(node)?.iter().find(|stored| stored.nonce == *nonce).map(|stored| &stored.answer)
     }
 
@@ -354,7 +361,7 @@ impl Relay {
                 reply.roster = Some(roster.signed().clone());
             }
         }
-        let answer = report.freshness.as_ref().and_then(|nonce| self.find_answer(node, nonce));
+        let answer = report.freshness.as_ref().and_then(|nonce| self.find_freshness_answer(node, nonce));
         if let Some(answer) = answer
             && json::to_string(answer).is_ok_and(|text| fits(text.len()))
         {
@@ -363,12 +370,14 @@ impl Relay {
         if !reply.is_empty() {
             self.deferred.remove(node);
         }
-        let Some(order) = self.next_order(node, caller.kind, caller.supported_kinds, now) else { return reply };
+        let Some(order) = self.next_deliverable_order(node, caller.kind, caller.supported_kinds, now) else {
+            return reply;
+        };
         if fits(order.bytes) {
             reply.order = Some(Box::new(order.signed.clone()));
             self.crowded.remove(node);
         } else if self.crowded.insert(node.clone()) {
-            self.wake(node);
+            self.wake_if_orders_waiting(node);
         }
         reply
     }
@@ -382,7 +391,7 @@ impl Relay {
     }
 
     /// An order of a kind that the agent does not support waits for an update, without blocking later ones.
-    fn next_order(
+    fn next_deliverable_order(
         &self,
         node: &NodeId,
         caller_kind: CallerKind,
@@ -406,25 +415,23 @@ impl Relay {
         order.map(AsRef::as_ref)
     }
 
-    /// Returns the orders that this node gets with its next heartbeats.
-    pub(super) fn waiting_for(&self, node: &NodeId, now: UnixTime) -> Vec<VerificationCode> {
+    pub(super) fn pending_order_codes(&self, node: &NodeId, now: UnixTime) -> Vec<VerificationCode> {
         let waiting = self.waiting.get(node).into_iter().flatten().filter(|order| self.is_deliverable(order, now));
-        waiting.map(|order| order.id.code()).take(PENDING_ORDERS_LISTED_MAX).collect()
+        waiting.map(|order| order.id.verification_code()).take(PENDING_ORDERS_LISTED_MAX).collect()
     }
 
-    /// Takes the outcomes reported since the last call.
     pub(super) fn take_outcomes(&mut self) -> Vec<OutcomeNote> {
         std::mem::take(&mut self.reported)
     }
 
     /// Requeues outcomes that could not be written.
-    pub(super) fn requeue_outcomes(&mut self, reported: Vec<OutcomeNote>) {
-        self.reported.splice(0..0, reported);
+    pub(super) fn requeue_outcomes(&mut self, outcomes: Vec<OutcomeNote>) {
+        self.reported.splice(0..0, outcomes);
     }
 
-    /// Returns at most `most` questions to write now, oldest first: one per node, and none for a node with an
+    /// Returns at most `limit` questions to write now, oldest first: one per node, and none for a node with an
     /// unanswered one.
-    pub(super) fn unwritten_queries(&self, most: usize, since_boot: Duration) -> Vec<(NodeId, Nonce)> {
+    pub(super) fn unwritten_freshness_queries(&self, limit: usize, since_boot: Duration) -> Vec<(NodeId, Nonce)> {
         let is_early = |node: &NodeId| {
             let written = self.written.get(node);
             written.is_some_and(|at| since_boot < at.saturating_add(FRESHNESS_QUERY_INTERVAL))
@@ -437,26 +444,23 @@ impl Relay {
         let mut open: Vec<_> = self.queries.iter().filter_map(next).collect();
         // An owner may be watching a node that has an order waiting.
         open.sort_by_key(|(at, node, _)| (!self.waiting.contains_key(node), *at));
-        open.into_iter().take(most).map(|(_, node, nonce)| (node, nonce)).collect()
+        open.into_iter().take(limit).map(|(_, node, nonce)| (node, nonce)).collect()
     }
 
-    /// Marks a question as written.
-    pub(super) fn mark_written(&mut self, node: &NodeId, nonce: &Nonce, since_boot: Duration) {
+    pub(super) fn mark_query_written(&mut self, node: &NodeId, nonce: &Nonce, since_boot: Duration) {
         let open_queries = self.queries.get_mut(node).into_iter().flatten();
         open_queries.filter(|query| query.nonce == *nonce).for_each(|query| query.is_written = true);
         self.written.insert(node.clone(), since_boot);
     }
 
-    /// Takes the nodes whose question must be withdrawn.
-    pub(super) fn take_withdrawn(&mut self) -> Vec<NodeId> {
+    pub(super) fn take_nodes_with_withdrawn_query(&mut self) -> Vec<NodeId> {
         let mut withdrawn = std::mem::take(&mut self.withdrawn);
         // Another question overwrites the same file instead.
         withdrawn.retain(|node| !self.queries.contains_key(node));
         withdrawn
     }
 
-    /// Returns the written questions that have no answer.
-    pub(super) fn unanswered_queries(&self) -> Vec<(NodeId, Nonce)> {
+    pub(super) fn unanswered_freshness_queries(&self) -> Vec<(NodeId, Nonce)> {
         let of = |(node, open_queries): (&NodeId, &Vec<FreshnessQuery>)| {
             let written = open_queries.iter().find(|query| query.is_written)?;
             Some((node.clone(), written.nonce.clone()))
@@ -464,11 +468,16 @@ impl Relay {
         self.queries.iter().filter_map(of).collect()
     }
 
-    /// Records the worker's answer to a question.
-    pub(super) fn record_answer(&mut self, node: NodeId, nonce: Nonce, answer: SignedFreshness, since_boot: Duration) {
+    pub(super) fn record_freshness_answer(
+        &mut self,
+        node: NodeId,
+        nonce: Nonce,
+        answer: SignedFreshness,
+        since_boot: Duration,
+    ) {
         self.withdrawn.push(node.clone());
-        self.remove_queries(&node, |query| query.nonce == nonce);
-        self.wake(&node);
+        self.remove_matching_queries(&node, |query| query.nonce == nonce);
+        self.wake_if_orders_waiting(&node);
         let stored = self.answers.entry(node).or_default();
         stored.push(FreshnessReply { nonce, at: since_boot, answer });
         if stored.len() > FRESHNESS_PENDING_MAX {
@@ -477,10 +486,10 @@ impl Relay {
     }
 
     /// Forgets a node's matching questions. Returns whether there were any.
-    fn remove_queries(&mut self, node: &NodeId, ends: impl Fn(&FreshnessQuery) -> bool) -> bool {
+    fn remove_matching_queries(&mut self, node: &NodeId, should_remove: impl Fn(&FreshnessQuery) -> bool) -> bool {
         let Some(open_queries) = self.queries.get_mut(node) else { return false };
         let before = open_queries.len();
-        open_queries.retain(|query| !ends(query));
+        open_queries.retain(|query| !should_remove(query));
         let ended = open_queries.len() < before;
         if open_queries.is_empty() {
             self.queries.remove(node);
@@ -489,12 +498,12 @@ impl Relay {
     }
 
     /// Forgets removed nodes, and questions and answers older than the time for which a node repeats a question.
-    pub(super) fn prune(&mut self, since_boot: Duration, node_exists: impl Fn(&NodeId) -> bool) {
+    pub(super) fn prune_stale_state(&mut self, since_boot: Duration, node_exists: impl Fn(&NodeId) -> bool) {
         let is_expired = |at: Duration| since_boot >= at.saturating_add(FRESHNESS_QUERY_LIFETIME);
         let nodes: Vec<NodeId> = self.queries.keys().cloned().collect();
         for node in nodes {
             let is_gone = !node_exists(&node);
-            if self.remove_queries(&node, |query| is_gone || is_expired(query.at)) {
+            if self.remove_matching_queries(&node, |query| is_gone || is_expired(query.at)) {
                 self.withdrawn.push(node);
             }
         }

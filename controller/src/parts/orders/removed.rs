@@ -10,7 +10,7 @@ use lucia_proto::orders::OrderKind;
 
 use super::Orders;
 use crate::lock::lock;
-use crate::parts::journal::removal_of;
+use crate::parts::journal::last_removal_event;
 
 impl Orders {
     /// Returns the nodes that a signed removal names, unless it was refused or has expired.
@@ -19,18 +19,18 @@ impl Orders {
         let signed =
             book.all().filter(|entry| entry.kind() == OrderKind::RemoveIdentity && entry.row.signed_at.is_some());
         signed
-            .filter(|entry| !entry.is_stopped() && !entry.is_expired(now))
-            .filter_map(|entry| entry.node().cloned())
+            .filter(|entry| !entry.is_stopped_or_refused() && !entry.is_expired(now))
+            .filter_map(|entry| entry.single_target_node().cloned())
             .collect()
     }
 
     /// Describes a removed node. Returns `None` if it still exists or nothing records it.
-    pub fn removed_node(&self, id: &NodeId) -> Option<RemovalSummary> {
+    pub fn removal_summary(&self, id: &NodeId) -> Option<RemovalSummary> {
         // Lock the orders first, as everywhere.
-        let ordered = self.revoking_order(id);
+        let ordered = self.find_revoking_order(id);
         let has_owner = self.people.verified_roster().is_some();
-        let journal = self.journal.read();
-        let event = removal_of(&journal, id)?;
+        let journal = self.journal.snapshot();
+        let event = last_removal_event(&journal, id)?;
         let before = event.sequence.checked_sub(1);
         let replaced = journal.events.iter().find(|other| {
             Some(other.sequence) == before && other.kind == AuditAction::Replaced && other.node_id.as_ref() == Some(id)
@@ -41,7 +41,7 @@ impl Orders {
             node_id: id.clone(),
             hostname: event.hostname.clone(),
             at: event.at,
-            by: Label::truncated(&event.actor.to_string())?,
+            by: Label::from_str_lossy(&event.actor.to_string())?,
             replaced: replaced.is_some(),
             successor: heir.map(|machine| machine.verification_code.clone()),
             machine: ordered.as_ref().map_or(WipeState::NotWiped, |(_, machine)| *machine),

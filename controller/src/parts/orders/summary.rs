@@ -29,7 +29,7 @@ impl<'a> IssuedRevisions<'a> {
         Self(given)
     }
 
-    pub(super) fn summary(&self, entry: &TrackedOrder) -> Option<Label> {
+    pub(super) fn summarize_change(&self, entry: &TrackedOrder) -> Option<Label> {
         let Some((subject, revision)) = subject_and_revision(entry) else { return entry.body.summary(None) };
         let kind = entry.kind();
         let before = self.0.range((kind, subject, 0)..(kind, subject, revision)).next_back();

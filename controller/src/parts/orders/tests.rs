@@ -37,12 +37,12 @@ pub(crate) fn world_with_owners() -> (World, OrderWorld) {
 }
 
 fn code_of(draft: &Draft) -> VerificationCode {
-    draft.parse().unwrap().code()
+    draft.parse().unwrap().verification_code()
 }
 
 fn draft_line(world: &World, draft: &Draft) -> DraftLine {
     let code = code_of(draft);
-    world.parts.orders.drafts(None).unwrap().drafts.into_iter().find(|line| line.code == code).unwrap()
+    world.parts.orders.list_drafts(None).unwrap().drafts.into_iter().find(|line| line.code == code).unwrap()
 }
 
 #[track_caller]
@@ -102,15 +102,18 @@ fn signable_draft_is_accepted_once() {
     let view = world.parts.orders.add_draft(good.clone(), &OPERATOR).unwrap();
     assert_eq!((&view.draft, view.signatures.len()), (&good, 0));
     assert_eq!(world.parts.orders.add_draft(good.clone(), &OPERATOR).unwrap(), view);
-    assert_eq!(world.parts.orders.draft(&code_of(&good)).unwrap(), view);
+    assert_eq!(world.parts.orders.get_draft(&code_of(&good)).unwrap(), view);
     let line = draft_line(&world, &good);
     assert_eq!((line.state, line.drafted_by.as_str(), line.kind), (DraftState::Drafted, "operator:0", kind));
-    assert_eq!(world.parts.orders.drafts(None).unwrap().drafts.len(), 1);
+    assert_eq!(world.parts.orders.list_drafts(None).unwrap().drafts.len(), 1);
     // Of two drafts with one code the second is refused, since people type the code.
     let second = fleet.draft(kind, |head| head.issued_at = fleet.now.minus(SECOND));
     lock(&world.parts.orders.book).reassign_code(&code_of(&second), line.order_id);
     assert_refused(world.parts.orders.add_draft(second, &OPERATOR), Code::VerificationCodeCollision, "");
-    assert_eq!(refusal_code(world.parts.orders.draft(&"0000-0000-0000".parse().unwrap())), Some(Code::DraftNotFound));
+    assert_eq!(
+        refusal_code(world.parts.orders.get_draft(&"0000-0000-0000".parse().unwrap())),
+        Some(Code::DraftNotFound)
+    );
     fleet.change_roster(|roster| roster.policy = OrderPolicy::forbid_all());
     publish_roster(&world, &fleet);
     let third = fleet.draft(kind, |head| head.issued_at = fleet.now.plus(SECOND));
@@ -135,29 +138,37 @@ fn draft_becomes_an_order_with_enough_signatures() {
         (fleet.alice.sign_with_passkey(&draft, &OrderWorld::origin()), "page_not_allowed"),
         (draft.parse().unwrap().sign(fleet.alice.id.clone(), &fleet.bob.key), "key_unknown"),
     ] {
-        assert_refused(world.parts.orders.sign(&code, signature, &OPERATOR), Code::OrderRefused, word);
+        assert_refused(
+            world.parts.orders.add_signature_and_dispatch(&code, signature, &OPERATOR),
+            Code::OrderRefused,
+            word,
+        );
     }
     assert_eq!(draft_line(&world, &draft).state, DraftState::Drafted);
     // Another owner's signature does not replace that of the ordering owner.
-    world.parts.orders.sign(&code, fleet.bob.sign(&draft), &OPERATOR).unwrap();
+    world.parts.orders.add_signature_and_dispatch(&code, fleet.bob.sign(&draft), &OPERATOR).unwrap();
     assert_eq!(draft_line(&world, &draft).state, DraftState::Drafted);
     assert!(!file.exists());
-    let view = world.parts.orders.sign(&code, fleet.alice.sign(&draft), &OPERATOR).unwrap();
+    let view = world.parts.orders.add_signature_and_dispatch(&code, fleet.alice.sign(&draft), &OPERATOR).unwrap();
     assert_eq!(view.signatures.len(), 2);
     assert_eq!(draft_line(&world, &draft).state, DraftState::Signed);
     let lying = lucia_proto::orders::SignedOrder::from_bytes(&std::fs::read(&file).unwrap()).unwrap();
-    assert!(lying.check(&fleet.check_context(OrderKind::ReleaseLapse)).is_ok(), "what the worker finds is the order");
-    assert_eq!(world.parts.orders.sign(&code, fleet.alice.sign(&draft), &OPERATOR).unwrap(), view, "again is once");
+    assert!(lying.verify(&fleet.check_context(OrderKind::ReleaseLapse)).is_ok(), "what the worker finds is the order");
+    assert_eq!(
+        world.parts.orders.add_signature_and_dispatch(&code, fleet.alice.sign(&draft), &OPERATOR).unwrap(),
+        view,
+        "again is once"
+    );
     // Where the roster asks for two, one is not enough.
     fleet.change_roster(|roster| {
-        roster.policy = OrderPolicy::allow_all().with(OrderKind::ReleaseLapse, Rule::TwoOwners);
+        roster.policy = OrderPolicy::allow_all().with_rule(OrderKind::ReleaseLapse, Rule::TwoOwners);
     });
     publish_roster(&world, &fleet);
     let second = nth_draft(&fleet, 2);
     world.parts.orders.add_draft(second.clone(), &OPERATOR).unwrap();
-    world.parts.orders.sign(&code_of(&second), fleet.alice.sign(&second), &OPERATOR).unwrap();
+    world.parts.orders.add_signature_and_dispatch(&code_of(&second), fleet.alice.sign(&second), &OPERATOR).unwrap();
     assert_eq!(draft_line(&world, &second).state, DraftState::Drafted);
-    world.parts.orders.sign(&code_of(&second), fleet.bob.sign(&second), &OPERATOR).unwrap();
+    world.parts.orders.add_signature_and_dispatch(&code_of(&second), fleet.bob.sign(&second), &OPERATOR).unwrap();
     assert_eq!(draft_line(&world, &second).state, DraftState::Signed);
     // An undelivered draft can be discarded, but not one that the worker may have read.
     let handed_out = draft_line(&world, &draft);
@@ -174,7 +185,7 @@ fn draft_becomes_an_order_with_enough_signatures() {
     world.advance(ORDER_LIFETIME_MAX.as_secs() + 2);
     assert_eq!(draft_line(&world, &third).state, DraftState::Expired);
     assert_refused(
-        world.parts.orders.sign(&code_of(&third), fleet.alice.sign(&third), &OPERATOR),
+        world.parts.orders.add_signature_and_dispatch(&code_of(&third), fleet.alice.sign(&third), &OPERATOR),
         Code::OrderRefused,
         "expired",
     );
@@ -186,11 +197,11 @@ fn index_is_built_without_the_relay_lock() {
     let (world, fleet) = world_with_owners();
     let draft = fleet.draft(OrderKind::SshKey, |_| ());
     world.parts.orders.add_draft(draft.clone(), &OPERATOR).unwrap();
-    world.parts.orders.sign(&code_of(&draft), fleet.alice.sign(&draft), &OPERATOR).unwrap();
+    world.parts.orders.add_signature_and_dispatch(&code_of(&draft), fleet.alice.sign(&draft), &OPERATOR).unwrap();
     let orders = lock(&world.parts.orders.book);
     // A heartbeat holds the relay's lock, and nothing here waits for it.
     let heartbeat = lock(&world.parts.orders.relay);
-    let index = super::dispatch::build_index(&orders, world.now());
+    let index = super::dispatch::build_delivery_index(&orders, world.now());
     drop(heartbeat);
     assert_eq!(index.waiting.get(&fleet.node.node_id).map(Vec::len), Some(1));
     assert!(index.decisions.is_empty());
@@ -206,7 +217,7 @@ fn signed_order_survives_a_crash_at_every_step() {
     };
     let act = |world: &World, fleet: &OrderWorld, draft: &Draft| {
         world.parts.orders.add_draft(draft.clone(), &OPERATOR)?;
-        world.parts.orders.sign(&code_of(draft), fleet.alice.sign(draft), &OPERATOR)
+        world.parts.orders.add_signature_and_dispatch(&code_of(draft), fleet.alice.sign(draft), &OPERATOR)
     };
     let steps = {
         let (world, fleet, draft) = begin();

@@ -37,23 +37,23 @@ enum WaveOutcome {
 }
 
 /// A node with a stricter policy still takes the order once a second owner signs, so it has not failed.
-pub(super) fn needs_signature(entry: &TrackedOrder, node: &NodeId) -> Option<WaitReason> {
+pub(super) fn second_signature_wait_reason(entry: &TrackedOrder, node: &NodeId) -> Option<WaitReason> {
     (entry.node_outcome(node)?.refused == Some(OrderCode::SecondOwnerNeeded)).then_some(WaitReason::Unsigned)
 }
 
 pub(super) fn evaluate_gate<'a>(
     id: OrderId,
     wave: &WaveRow,
-    order: impl Fn(&OrderId) -> Option<&'a TrackedOrder>,
+    find_order: impl Fn(&OrderId) -> Option<&'a TrackedOrder>,
     node_exists: impl Fn(&NodeId) -> bool + Copy,
     last_seen: impl Fn(&NodeId) -> Option<UnixTime>,
     now: UnixTime,
 ) -> WaveGate {
-    let Some(all) = wave.orders.iter().map(order).collect::<Option<Vec<&TrackedOrder>>>() else {
+    let Some(all) = wave.orders.iter().map(find_order).collect::<Option<Vec<&TrackedOrder>>>() else {
         return WaveGate::Stop(WaveStop::Incomplete);
     };
     let earlier: Vec<&TrackedOrder> = all.iter().copied().take_while(|entry| entry.id != id).collect();
-    if let Some(stop) = earlier.iter().find_map(|entry| entry.wave_stop()) {
+    if let Some(stop) = earlier.iter().find_map(|entry| entry.wave_stop_reason()) {
         return WaveGate::Stop(stop.clone());
     }
     if all.iter().any(|entry| entry.row.signed_at.is_none()) {
@@ -65,7 +65,9 @@ pub(super) fn evaluate_gate<'a>(
     }
     let outcome = |entry: &TrackedOrder, node: &NodeId| match entry.node_stage(node, now, node_exists) {
         NodeStage::Waiting | NodeStage::Queued | NodeStage::Running => WaveOutcome::Pending,
-        NodeStage::Refused if needs_signature(entry, node).is_some() && node_exists(node) => WaveOutcome::Pending,
+        NodeStage::Refused if second_signature_wait_reason(entry, node).is_some() && node_exists(node) => {
+            WaveOutcome::Pending
+        }
         NodeStage::Done => WaveOutcome::Succeeded,
         NodeStage::Ended if entry.job_summary(node).is_some_and(JobSummary::succeeded) => WaveOutcome::Succeeded,
         // A removed node has proved nothing about the update.
@@ -85,7 +87,7 @@ pub(super) fn evaluate_gate<'a>(
         return WaveGate::Running(pending);
     }
     let Some(ended) = wave.former_ended_at else { return WaveGate::PreviousEnded };
-    let until = ended.plus(wave.rules.pause());
+    let until = ended.plus(wave.rules.pause_between_waves());
     if now < until {
         return WaveGate::Paused(until);
     }

@@ -22,34 +22,34 @@ use lucia_proto::pki::key::VerificationCode;
 use super::Orders;
 use super::book::OrderBook;
 use super::progress::TrackedOrder;
-use super::wave_gate::{WaveGate, evaluate_gate, needs_signature};
+use super::wave_gate::{WaveGate, evaluate_gate, second_signature_wait_reason};
 use crate::lock::lock;
 use crate::parts::audit::{AuditedChange, Requester};
-use crate::parts::journal::removal_of;
+use crate::parts::journal::last_removal_event;
 use crate::refusal::{Refusal, error_chain};
 use crate::store::drafts::{NODES_NAMED, WavePhase, WaveRow, WaveStop};
 
-fn bad_plan(why: BadPlan) -> Refusal {
-    Refusal::invalid(format!("Cannot plan the rollout: {why}."))
+fn bad_plan_refusal(reason: BadPlan) -> Refusal {
+    Refusal::invalid_input(format!("Cannot plan the rollout: {reason}."))
 }
 
-fn check_waves(waves: &[TrackedOrder], rules: WaveRules, now: UnixTime) -> Result<(), Refusal> {
-    let first = waves.first().ok_or_else(|| bad_plan(BadPlan::Empty))?;
+fn check_rollout_plan(waves: &[TrackedOrder], rules: WaveRules, now: UnixTime) -> Result<(), Refusal> {
+    let first = waves.first().ok_or_else(|| bad_plan_refusal(BadPlan::Empty))?;
     let is_alike = |wave: &TrackedOrder| wave.body == first.body && wave.head.owner == first.head.owner;
     if first.kind() != OrderKind::InstallUpdates || !waves.iter().all(is_alike) {
-        return Err(Refusal::invalid("All waves must be install-updates orders with the same owner and body."));
+        return Err(Refusal::invalid_input("All waves must be install-updates orders with the same owner and body."));
     }
     let mut seen = BTreeSet::new();
     if let Some(node) = waves.iter().flat_map(|wave| &wave.head.nodes).find(|node| !seen.insert(*node)) {
-        return Err(Refusal::invalid(format!("Node {node} is in more than one wave.")));
+        return Err(Refusal::invalid_input(format!("Node {node} is in more than one wave.")));
     }
     let valid_for = waves.iter().filter_map(TrackedOrder::not_after).min().unwrap_or(now).since(now);
-    rules.check(waves.len(), valid_for).map_err(bad_plan)
+    rules.check_plan(waves.len(), valid_for).map_err(bad_plan_refusal)
 }
 
 impl OrderBook {
-    fn find_wave(&self, code: &VerificationCode) -> Result<WaveRow, Refusal> {
-        let wave = self.find(code)?.and_then(|entry| entry.row.wave.clone());
+    fn require_wave(&self, code: &VerificationCode) -> Result<WaveRow, Refusal> {
+        let wave = self.find_including_archive(code)?.and_then(|entry| entry.row.wave.clone());
         wave.ok_or_else(|| {
             Refusal::new(Code::DraftNotFound, format!("There is no rollout {code}. See luciactl orders"))
         })
@@ -58,7 +58,7 @@ impl OrderBook {
     fn write_wave(&mut self, id: &OrderId, wave: WaveRow) -> Result<(), Refusal> {
         let Some(mut entry) = self.get(id).cloned() else { return Ok(()) };
         entry.row.wave = Some(wave);
-        self.write(entry)
+        self.save(entry)
     }
 }
 
@@ -67,27 +67,29 @@ impl Orders {
     ///
     /// # Errors
     /// As [`Self::add_draft`]; `invalid_onboarding_request` for a plan that cannot work.
-    pub fn add_rollout(&self, form: RolloutDrafts, by: &Requester) -> Result<VerificationCode, Refusal> {
+    pub fn add_rollout(&self, form: RolloutDrafts, requester: &Requester) -> Result<VerificationCode, Refusal> {
         let RolloutDrafts { drafts, rules } = form;
         let orders: Vec<OrderId> = drafts.iter().map(|draft| OrderId::from_head_json(&draft.head_json)).collect();
-        let first = *orders.first().ok_or_else(|| bad_plan(BadPlan::Empty))?;
+        let first = *orders.first().ok_or_else(|| bad_plan_refusal(BadPlan::Empty))?;
         let act = AuditedChange { order_id: Some(first), ..AuditedChange::new(AuditAction::DraftAdded, None) };
-        self.audit.run_audited(by, &act, || {
+        self.audit.run_audited(requester, &act, || {
             let now = self.clock.now();
-            let waves =
-                drafts.into_iter().map(|draft| self.new_entry(draft, by, now)).collect::<Result<Vec<_>, _>>()?;
-            check_waves(&waves, rules, now)?;
+            let waves = drafts
+                .into_iter()
+                .map(|draft| self.validate_new_draft(draft, requester, now))
+                .collect::<Result<Vec<_>, _>>()?;
+            check_rollout_plan(&waves, rules, now)?;
             let wave = WaveRow { orders, rules, former_ended_at: None, phase: WavePhase::NotStarted };
             let mut book = lock(&self.book);
             let new: Vec<&OrderId> = wave.orders.iter().filter(|id| book.get(id).is_none()).collect();
             for mut entry in waves {
                 entry.row.wave = Some(wave.clone());
-                if let Err(refusal) = self.insert(&mut book, entry, now) {
+                if let Err(refusal) = self.store_draft(&mut book, entry, now) {
                     new.into_iter().try_for_each(|id| if book.get(id).is_some() { book.remove(id) } else { Ok(()) })?;
                     return Err(refusal);
                 }
             }
-            Ok(first.code())
+            Ok(first.verification_code())
         })
     }
 
@@ -95,9 +97,16 @@ impl Orders {
     ///
     /// # Errors
     /// As [`Self::add_rollout`].
-    pub fn rollout_from_form(&self, form: &RolloutForm, by: &Requester) -> Result<VerificationCode, Refusal> {
-        let owner = by.owner().ok_or_else(|| Refusal::invalid("Only an owner can draft a rollout. Sign in as one."))?;
-        let (first, then) = (form.first.parse().map_err(bad_plan)?, form.then.parse().map_err(bad_plan)?);
+    pub fn add_rollout_from_form(
+        &self,
+        form: &RolloutForm,
+        requester: &Requester,
+    ) -> Result<VerificationCode, Refusal> {
+        let owner = requester
+            .owner_id()
+            .ok_or_else(|| Refusal::invalid_input("Only an owner can draft a rollout. Sign in as one."))?;
+        let (first, then) =
+            (form.first.parse().map_err(bad_plan_refusal)?, form.then.parse().map_err(bad_plan_refusal)?);
         let (issued_at, fleet) = (self.clock.now(), self.require_roster()?.roster().fleet);
         let body = Body::InstallUpdates(InstallUpdates { scope: form.scope, held_too: form.held_too });
         let draft = |nodes: &[NodeId]| {
@@ -106,26 +115,33 @@ impl Orders {
             let (kind, owner, mut nodes) = (body.kind(), owner.clone(), nodes.to_vec());
             nodes.sort();
             Draft::new(OrderHead { kind, fleet, owner, nodes, body_sha256: Digest::ZERO, issued_at, terms }, &body)
-                .map_err(|error| Refusal::invalid(format!("Cannot draft a wave: {}.", error_chain(&error))))
+                .map_err(|error| Refusal::invalid_input(format!("Cannot draft a wave: {}.", error_chain(&error))))
         };
-        let drafts = split_into_waves(&form.nodes, first, then).map_err(bad_plan)?.into_iter().map(draft);
-        self.add_rollout(RolloutDrafts { drafts: drafts.collect::<Result<_, _>>()?, rules: form.rules }, by)
+        let drafts = split_into_waves(&form.nodes, first, then).map_err(bad_plan_refusal)?.into_iter().map(draft);
+        self.add_rollout(RolloutDrafts { drafts: drafts.collect::<Result<_, _>>()?, rules: form.rules }, requester)
     }
 
-    /// The rules and orders of the rollout that this wave belongs to.
-    pub(crate) fn rollout(&self, code: &VerificationCode) -> Result<(WaveRules, Vec<OrderId>), Refusal> {
-        lock(&self.book).find_wave(code).map(|wave| (wave.rules, wave.orders))
+    pub(crate) fn rollout_rules_and_orders(
+        &self,
+        code: &VerificationCode,
+    ) -> Result<(WaveRules, Vec<OrderId>), Refusal> {
+        lock(&self.book).require_wave(code).map(|wave| (wave.rules, wave.orders))
     }
 
     /// Stops the waves that have not started.
     ///
     /// # Errors
     /// `draft_not_found`; `intent_refused` if no wave is left.
-    pub fn cancel_rollout(&self, code: &VerificationCode, by: &Requester) -> Result<(), Refusal> {
-        self.audit.run_audited(by, &self.audited_change_for(AuditAction::RolloutStopped, code), || {
+    pub fn cancel_rollout(&self, code: &VerificationCode, requester: &Requester) -> Result<(), Refusal> {
+        self.audit.run_audited(requester, &self.audited_change_for(AuditAction::RolloutStopped, code), || {
             let mut book = lock(&self.book);
-            let orders = book.find_wave(code)?.orders;
-            if self.stop_waves(&mut book, &orders, &WaveStop::Canceled(by.actor().to_string()))? == 0 {
+            let orders = book.require_wave(code)?.orders;
+            if self.stop_waiting_waves(
+                &mut book,
+                &orders,
+                &WaveStop::Canceled(requester.to_event_actor().to_string()),
+            )? == 0
+            {
                 let message = "Nothing is left to cancel: every wave has already started or stopped.";
                 return Err(Refusal::new(Code::OrderRefused, message));
             }
@@ -134,33 +150,39 @@ impl Orders {
     }
 
     /// Writes the earliest wave first: after a crash the later ones follow it. Returns how many were stopped.
-    fn stop_waves(&self, book: &mut OrderBook, orders: &[OrderId], why: &WaveStop) -> Result<usize, Refusal> {
+    fn stop_waiting_waves(
+        &self,
+        book: &mut OrderBook,
+        orders: &[OrderId],
+        reason: &WaveStop,
+    ) -> Result<usize, Refusal> {
         let (now, mut stopped) = (self.clock.now(), 0);
         for id in orders {
-            if let Some(wave) = book.get(id).and_then(|entry| entry.waiting_wave(now)).cloned() {
-                book.write_wave(id, WaveRow { phase: WavePhase::Stopped(why.clone()), ..wave })?;
+            if let Some(wave) = book.get(id).and_then(|entry| entry.wave_if_waiting(now)).cloned() {
+                book.write_wave(id, WaveRow { phase: WavePhase::Stopped(reason.clone()), ..wave })?;
                 stopped += 1;
             }
         }
         Ok(stopped)
     }
 
-    fn wave_gate(&self, book: &OrderBook, id: OrderId, wave: &WaveRow, now: UnixTime) -> WaveGate {
-        let node_exists = |node: &NodeId| self.fleet.contains(node);
+    fn evaluate_wave_gate(&self, book: &OrderBook, id: OrderId, wave: &WaveRow, now: UnixTime) -> WaveGate {
+        let node_exists = |node: &NodeId| self.fleet.contains_node(node);
         evaluate_gate(id, wave, |id| book.get(id), node_exists, |node| self.fleet.last_seen(node), now)
     }
 
     /// Starts or stops each wave whose turn has come. A failed write is retried at the next tick.
     pub(super) fn advance_waves(&self, book: &mut OrderBook, now: UnixTime) {
-        let waiting: Vec<OrderId> = book.all().filter_map(|entry| entry.waiting_wave(now).map(|_| entry.id)).collect();
+        let waiting: Vec<OrderId> =
+            book.all().filter_map(|entry| entry.wave_if_waiting(now).map(|_| entry.id)).collect();
         if let Err(refusal) = waiting.into_iter().try_for_each(|id| self.advance_wave(book, id, now)) {
             tracing::warn!("cannot advance a rollout: {refusal}");
         }
     }
 
     fn advance_wave(&self, book: &mut OrderBook, id: OrderId, now: UnixTime) -> Result<(), Refusal> {
-        let Some(wave) = book.get(&id).and_then(|entry| entry.waiting_wave(now)).cloned() else { return Ok(()) };
-        match self.wave_gate(book, id, &wave, now) {
+        let Some(wave) = book.get(&id).and_then(|entry| entry.wave_if_waiting(now)).cloned() else { return Ok(()) };
+        match self.evaluate_wave_gate(book, id, &wave, now) {
             WaveGate::Unsigned
             | WaveGate::Behind
             | WaveGate::Running(_)
@@ -169,14 +191,14 @@ impl Orders {
             WaveGate::PreviousEnded => book.write_wave(&id, WaveRow { former_ended_at: Some(now), ..wave })?,
             WaveGate::Start => {
                 book.write_wave(&id, WaveRow { phase: WavePhase::Started, ..wave })?;
-                self.rebuild_index(book);
+                self.rebuild_delivery_index(book);
                 tracing::info!(order = %id, "a wave has started");
             }
             WaveGate::Stop(why) => {
-                self.stop_waves(book, &wave.orders, &why)?;
-                tracing::warn!(order = %id, "{}", self.describe_stop(book, &wave, &why));
+                self.stop_waiting_waves(book, &wave.orders, &why)?;
+                tracing::warn!(order = %id, "{}", self.describe_wave_stop(book, &wave, &why));
                 let line = AuditEntry::new(now, AuditActor::Controller, AuditAction::RolloutStopped);
-                self.audit.record(vec![AuditEntry { order_id: Some(id), ..line }])?;
+                self.audit.append_entries(vec![AuditEntry { order_id: Some(id), ..line }])?;
             }
         }
         Ok(())
@@ -185,21 +207,22 @@ impl Orders {
     /// An order's place in its rollout, and why it has not started.
     pub(super) fn wave_view(&self, book: &OrderBook, entry: &TrackedOrder, now: UnixTime) -> Option<WaveView> {
         let wave = entry.row.wave.as_ref()?;
-        let (rollout, before) = (wave.orders.first()?.code(), wave.orders.iter().position(|id| *id == entry.id)?);
+        let (rollout, before) =
+            (wave.orders.first()?.verification_code(), wave.orders.iter().position(|id| *id == entry.id)?);
         let former = before.checked_sub(1).and_then(|at| book.get(wave.orders.get(at)?));
-        let names = |nodes: &[NodeId]| self.describe_nodes(nodes, nodes.len(), former);
+        let names = |nodes: &[NodeId]| self.describe_blocked_nodes(nodes, nodes.len(), former);
         let stopped = |why: &str| (WaveState::Stopped, Some(why.to_owned()));
         let (state, why) = match &wave.phase {
             WavePhase::Started => (WaveState::Started, None),
-            WavePhase::Stopped(why) => stopped(&self.describe_stop(book, wave, why)),
-            WavePhase::NotStarted if entry.is_stopped() => {
+            WavePhase::Stopped(why) => stopped(&self.describe_wave_stop(book, wave, why)),
+            WavePhase::NotStarted if entry.is_stopped_or_refused() => {
                 stopped("The rollout stopped because its signature is no longer accepted.")
             }
             WavePhase::NotStarted if entry.is_expired(now) => {
                 stopped("The order expired before this wave could start. Start a new rollout for the remaining nodes.")
             }
             WavePhase::NotStarted => {
-                let why = match self.wave_gate(book, entry.id, wave, now) {
+                let why = match self.evaluate_wave_gate(book, entry.id, wave, now) {
                     WaveGate::Unsigned => {
                         format!("The rollout starts once every wave is signed: luciactl sign {rollout}")
                     }
@@ -213,7 +236,7 @@ impl Orders {
                         format!("Checking that updated nodes are still online; not confirmed yet: {}.", names(&nodes))
                     }
                     WaveGate::Start => "Starting.".to_owned(),
-                    WaveGate::Stop(why) => self.describe_stop(book, wave, &why),
+                    WaveGate::Stop(why) => self.describe_wave_stop(book, wave, &why),
                 };
                 (WaveState::Waiting, Some(why))
             }
@@ -227,24 +250,27 @@ impl Orders {
         })
     }
 
-    fn describe_stop(&self, book: &OrderBook, wave: &WaveRow, why: &WaveStop) -> String {
-        match why {
+    fn describe_wave_stop(&self, book: &OrderBook, wave: &WaveRow, reason: &WaveStop) -> String {
+        match reason {
             WaveStop::Failed(nodes) => {
                 // A node that failed first and was removed later stopped the rollout by failing.
                 let has_failed = |node: &NodeId| {
                     wave.orders.iter().filter_map(|id| book.get(id)?.job_summary(node)).any(|job| !job.succeeded())
                 };
                 let (failed, removed): (Vec<NodeId>, Vec<NodeId>) =
-                    nodes.first.iter().cloned().partition(|node| self.fleet.contains(node) || has_failed(node));
+                    nodes.first.iter().cloned().partition(|node| self.fleet.contains_node(node) || has_failed(node));
                 let mut causes = Vec::new();
                 if !failed.is_empty() {
-                    causes.push(format!("the update failed on {}", self.describe_nodes(&failed, failed.len(), None)));
+                    causes.push(format!(
+                        "the update failed on {}",
+                        self.describe_blocked_nodes(&failed, failed.len(), None)
+                    ));
                 }
                 if !removed.is_empty() {
                     let verb = if removed.len() == 1 { "was" } else { "were" };
                     causes.push(format!(
                         "{} {verb} removed from the fleet",
-                        self.describe_nodes(&removed, removed.len(), None)
+                        self.describe_blocked_nodes(&removed, removed.len(), None)
                     ));
                 }
                 let more = match (nodes.count as usize).saturating_sub(nodes.first.len()) {
@@ -260,23 +286,26 @@ impl Orders {
         }
     }
 
-    /// Names the first few of `count` nodes, each with what keeps it from carrying out `order`.
-    fn describe_nodes(&self, nodes: &[NodeId], count: usize, order: Option<&TrackedOrder>) -> String {
+    /// Names the first few of `total` nodes, each with what keeps it from carrying out `order`.
+    fn describe_blocked_nodes(&self, nodes: &[NodeId], total: usize, order: Option<&TrackedOrder>) -> String {
         let name = |node: &NodeId| {
-            let name =
-                self.fleet.certified_name(node).or_else(|| removal_of(&self.journal.read(), node)?.hostname.clone());
+            let name = self
+                .fleet
+                .latest_certificate_name(node)
+                .or_else(|| last_removal_event(&self.journal.snapshot(), node)?.hostname.clone());
             let name = name.map_or_else(|| node.to_string(), |name| name.to_string());
             let obstacle = order.and_then(|order| {
-                needs_signature(order, node).or_else(|| {
-                    self.fleet
-                        .wait_reason(node, |features| SupportedKinds::from_features(features).contains(order.kind()))
+                second_signature_wait_reason(order, node).or_else(|| {
+                    self.fleet.delivery_wait_reason(node, |features| {
+                        SupportedKinds::from_features(features).contains(order.kind())
+                    })
                 })
             });
             name + &obstacle.map(|why| format!(" ({})", why.describe())).unwrap_or_default()
         };
         let mut named: Vec<String> = nodes.iter().take(NODES_NAMED).map(name).collect();
         named.sort_by_cached_key(|name| natural_sort_key(name));
-        match count.saturating_sub(named.len()) {
+        match total.saturating_sub(named.len()) {
             0 => named.join(", "),
             more => format!("{} and {more} more", named.join(", ")),
         }

@@ -18,7 +18,7 @@ use lucia_proto::owners::owner::{self, OwnerId, OwnerName};
 use lucia_proto::pki::key::{Fingerprint, KeyError, NodePublicKey, VerificationCode};
 
 use super::People;
-use super::pending_applications::{ApplicationDecision, WaitingApplication, roster_grants};
+use super::pending_applications::{ApplicationDecision, WaitingApplication, roster_already_grants};
 use crate::lock::lock;
 use crate::refusal::Refusal;
 use crate::source::Source;
@@ -44,10 +44,14 @@ impl People {
     pub(super) fn expire_applications(&self) {
         let roster = self.verified_roster();
         let is_in_roster = |application: &Application| {
-            let key = application.key().ok();
-            key.is_some_and(|key| roster.as_ref().is_some_and(|roster| roster_grants(roster, application, &key)))
+            let key = application.unverified_key().ok();
+            key.is_some_and(|key| {
+                roster.as_ref().is_some_and(|roster| roster_already_grants(roster, application, &key))
+            })
         };
-        if let Err(refusal) = lock(&self.waiting).expire(&self.queue, self.clock.now(), is_in_roster) {
+        if let Err(refusal) =
+            lock(&self.waiting).remove_expired_and_decided(&self.queue, self.clock.now(), is_in_roster)
+        {
             tracing::warn!(code = refusal.code.as_str(), "cannot delete expired applications: {refusal}");
         }
     }
@@ -74,29 +78,29 @@ impl People {
     /// # Errors
     /// `bad_key`, `invalid_onboarding_request` for a signature by another key, `too_many_requests`, `registry_full` if
     /// too many are pending.
-    pub fn apply(&self, request: Application, from: IpAddr) -> Result<ApplicationReceipt, Refusal> {
-        self.application_rates.allow(from, self.clock.since_boot())?;
-        self.verifier.count_operation();
+    pub fn submit_application(&self, request: Application, from: IpAddr) -> Result<ApplicationReceipt, Refusal> {
+        self.application_rates.charge_call(from, self.clock.since_boot())?;
+        self.verifier.count_public_key_operation();
         let roster = self.verified_roster();
-        let key = request.verify_in(roster.as_deref()).map_err(|error| application_refusal(&error))?;
+        let key = request.verify_with_roster(roster.as_deref()).map_err(|error| application_refusal(&error))?;
         let verification_code = owner::verification_code(&key);
         let (now, id) = (self.clock.now(), OwnerId::from_first_key(&key.fingerprint()));
         // The worker checks this again, but the applicant should learn of a mistake immediately.
         request.check_fleet_and_age(&self.verifier.fleet_id(), now).map_err(|error| application_refusal(&error))?;
-        if roster.is_some_and(|roster| roster_grants(&roster, &request, &key)) {
+        if roster.is_some_and(|roster| roster_already_grants(&roster, &request, &key)) {
             // A member of the roster has nothing to wait for, and gets the same answer as anyone else.
             return Ok(ApplicationReceipt { verification_code, expires_at: now.plus(APPLICATION_LIFETIME) });
         }
         if request.passkey.is_some() && self.is_sign_in_passkey(&key) {
             let message = "This is a sign-in passkey. It cannot also sign orders, because a sign-in prompt could then be \
                  abused to sign one. Create a separate passkey for orders on the page.";
-            return Err(Refusal::invalid(message));
+            return Err(Refusal::invalid_input(message));
         }
         // Accept nothing that cannot be audited.
-        self.audit.record(Vec::new())?;
+        self.audit.append_entries(Vec::new())?;
         let source = Source::from_address(from);
         let mut applications = lock(&self.waiting);
-        let (gone, expires_at) = match applications.decide(&id, &request, source, now) {
+        let (gone, expires_at) = match applications.decide_admission(&id, &request, source, now) {
             ApplicationDecision::Same(expires_at) => return Ok(ApplicationReceipt { verification_code, expires_at }),
             ApplicationDecision::Write(expires_at) => (None, expires_at),
             ApplicationDecision::Evict(gone, expires_at) => (Some(gone), expires_at),
@@ -110,18 +114,18 @@ impl People {
             }
         };
         let file = ApplicationFile { schema_version: Version, application: request.clone(), expires_at };
-        let bytes = file.to_bytes().map_err(Refusal::persistence)?;
+        let bytes = file.to_bytes().map_err(Refusal::persistence_failed)?;
         let queue = &self.queue;
         queue.write_request(&OwnerFile::Application(id.clone()), &bytes)?;
         if let Some(gone) = gone {
-            queue.withdraw(&OwnerFile::Application(gone.clone()))?;
+            queue.withdraw_request(&OwnerFile::Application(gone.clone()))?;
             applications.0.remove(&gone);
             tracing::info!(owner = %gone, "dropped an application from the source with the most pending ones");
         }
         tracing::info!(owner = %id, name = %request.name, %from, "received an application to become an owner");
         let actor = AuditActor::Applicant(id.clone(), request.name.clone());
         let note = AuditEntry::new(now, actor, AuditAction::ApplicationReceived);
-        self.audit.record(vec![AuditEntry { from: Some(from), ..note }])?;
+        self.audit.append_entries(vec![AuditEntry { from: Some(from), ..note }])?;
         applications.0.insert(id, WaitingApplication { application: request, expires_at, source: Some(source) });
         Ok(ApplicationReceipt { verification_code, expires_at })
     }
@@ -131,11 +135,11 @@ fn application_refusal(error: &ApplicationError) -> Refusal {
     let error = match error {
         ApplicationError::Key(error) => error,
         ApplicationError::NoOwner | ApplicationError::OtherFleet(_) | ApplicationError::ClockSkew { .. } => {
-            return Refusal::invalid(format!("The application was rejected: {error}."));
+            return Refusal::invalid_input(format!("The application was rejected: {error}."));
         }
     };
     match error {
-        KeyError::Mismatch | KeyError::NotSignature => Refusal::invalid(format!(
+        KeyError::Mismatch | KeyError::NotSignature => Refusal::invalid_input(format!(
             "signature: {error}; the key itself must sign its name, fingerprint, fleet and time."
         )),
         KeyError::NotP256 | KeyError::Pem(_) | KeyError::NotPrivateKey => {

@@ -16,7 +16,7 @@ use lucia_proto::pki::rollback::HighWaterMark;
 use super::People;
 use super::trust::ListsRead;
 use crate::bridge::files::AnswerDir;
-use crate::lock::{lock, read, write};
+use crate::lock::{lock, read_lock, write_lock};
 use crate::parts::fleet::RevokedKeySet;
 use crate::refusal::error_chain;
 use crate::store::revoked;
@@ -25,32 +25,32 @@ use crate::store::revoked;
 fn read_changed_list<E: ListEntry>(
     answers: Option<&AnswerDir>,
     file: &str,
-    seen: &mut Option<(Digest, u64)>,
+    last_read: &mut Option<(Digest, u64)>,
     current: Option<&HighWaterMark>,
     bundle: &VerifiedBundle,
     fleet: &Digest,
 ) -> Result<Option<VerifiedList<E>>, String> {
     let Some(bytes) = answers.map_or(Ok(None), |answers| answers.read(file, LIST_FILE_MAX))? else { return Ok(None) };
     let looked_at = Some((Digest::of(&bytes), bundle.bundle().version));
-    if *seen == looked_at {
+    if *last_read == looked_at {
         return Ok(None);
     }
     let taken: Result<_, ListError> = SignedList::from_bytes(&bytes)
         .and_then(|signed| signed.verify(bundle, fleet))
         .and_then(|list| list.check_supersedes(current, bundle).map(|()| list));
     let list = taken.map_err(|error| format!("rejected {file} in owner-responses: {}", error_chain(&error)))?;
-    *seen = looked_at;
+    *last_read = looked_at;
     Ok(Some(list))
 }
 
 impl People {
     /// Loads the worker's lists if they have changed. If one is rejected, the current one stays.
-    pub(super) fn sync_lists(&self) {
-        let Some(trust) = self.trust() else { return };
+    pub(super) fn reload_revocations_and_names(&self) {
+        let Some(trust) = self.current_trust() else { return };
         let fleet = self.verifier.fleet_id();
         let bundle = trust.bundle.as_ref();
         // Problems with the directory are reported when the roster is read.
-        let answers = self.queue.open_answers().ok();
+        let answers = self.queue.open_answer_dir().ok();
         let mut seen = lock(&self.lists);
         let ListsRead { revoked: looked_at, names, stored, .. } = &mut *seen;
         let mut trouble = Vec::new();
@@ -76,7 +76,7 @@ impl People {
             bundle,
             &fleet,
         ) {
-            Ok(Some(list)) => match revoked::write(&self.dir, list.signed()) {
+            Ok(Some(list)) => match revoked::write_revocations(&self.dir, list.signed()) {
                 Ok(()) => {
                     self.fleet.set_revoked_keys(RevokedKeySet::Verified(Arc::new(list)));
                     *stored = None;
@@ -90,7 +90,7 @@ impl People {
             Ok(None) => {}
             Err(error) => trouble.push(error),
         }
-        let current = read(&self.names).clone();
+        let current = read_lock(&self.names).clone();
         match read_changed_list(
             answers.as_ref(),
             NAMES_FILE,
@@ -99,7 +99,7 @@ impl People {
             bundle,
             &fleet,
         ) {
-            Ok(Some(list)) => *write(&self.names) = Some(Arc::new(list)),
+            Ok(Some(list)) => *write_lock(&self.names) = Some(Arc::new(list)),
             Ok(None) => {}
             Err(error) => trouble.push(error),
         }
@@ -112,8 +112,8 @@ impl People {
 
     /// Returns the nodes' names as the worker signed them, with the bundle that identifies the signer.
     pub fn signed_names(&self) -> NamesView {
-        let names = read(&self.names).clone();
-        let trust = self.trust();
+        let names = read_lock(&self.names).clone();
+        let trust = self.current_trust();
         NamesView {
             names: names.map(|names| names.signed().clone()),
             bundle: trust.map(|trust| trust.bundle.signed().clone()),

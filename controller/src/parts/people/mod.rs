@@ -33,7 +33,7 @@ use super::foundation::Foundation;
 use super::open_error::OpenError;
 use super::verifier::Verifier;
 use crate::bridge::owners::OwnerQueue;
-use crate::source::{Bucket, SourceRateLimiter};
+use crate::source::{SourceRateLimiter, TokenBucket};
 use crate::store::passkeys::Passkeys;
 use crate::store::tokens::TokenStore;
 use crate::store::{revoked, roster_mark};
@@ -95,7 +95,7 @@ pub(super) struct PeopleDirs {
 #[derive(Debug)]
 struct TokenUse {
     at: UnixTime,
-    calls: Bucket,
+    calls: TokenBucket,
 }
 
 impl People {
@@ -108,10 +108,10 @@ impl People {
         dirs: PeopleDirs,
     ) -> Result<Self, OpenError> {
         let Foundation { clock, challenges, verifier, .. } = foundation.clone();
-        let stored = revoked::read(&dirs.orders).map_err(OpenError::RosterMark)?;
+        let stored = revoked::read_revocations(&dirs.orders).map_err(OpenError::RosterMark)?;
         let (stored, keys) = stored.map(|stored| ((stored.signed, None), stored.keys)).unzip();
         fleet.set_revoked_keys(RevokedKeySet::Stored(keys.unwrap_or_default()));
-        let mark = roster_mark::read(&dirs.orders).map_err(OpenError::RosterMark)?;
+        let mark = roster_mark::read_high_water_mark(&dirs.orders).map_err(OpenError::RosterMark)?;
         let (second, minute) = (Duration::from_secs(1), Duration::from_secs(60));
         Ok(Self {
             clock,
@@ -123,7 +123,7 @@ impl People {
             seen: Mutex::new(FilesRead { mark, ..FilesRead::default() }),
             lists: Mutex::new(ListsRead { stored, ..ListsRead::default() }),
             requests: Mutex::default(),
-            waiting: Mutex::new(WaitingApplications::load(&queue).map_err(OpenError::Write)?),
+            waiting: Mutex::new(WaitingApplications::load_and_prune(&queue).map_err(OpenError::Write)?),
             passkeys: Mutex::new(Passkeys::open(dirs.passkeys).map_err(OpenError::Passkeys)?),
             sessions: Mutex::default(),
             read_only: Mutex::default(),
@@ -140,17 +140,16 @@ impl People {
         })
     }
 
-    /// Loads the worker's files if they have changed.
-    pub(super) fn sync_with_worker(&self) {
-        self.sync_roster();
-        self.sync_lists();
+    pub(super) fn reload_worker_files(&self) {
+        self.reload_bundle_and_roster();
+        self.reload_revocations_and_names();
     }
 
     /// Runs periodic work: loads the worker's newest files and removes what has expired.
     pub(super) fn tick(&self) {
-        self.sync_with_worker();
+        self.reload_worker_files();
         self.expire_applications();
-        self.expire_sign_ins();
+        self.expire_sessions_and_passkey_requests();
         self.expire_tokens();
     }
 }

@@ -36,9 +36,14 @@ pub struct WaitingPasskey {
 impl PasskeyRequests {
     /// Adds a request if there is room, and returns how long it stays pending. A second one with the same code is
     /// refused, since a person could not tell them apart.
-    pub(super) fn submit(&mut self, form: PasskeyForm, source: Source, now: Duration) -> Option<Duration> {
-        self.expire(now);
-        let code = form.code();
+    pub(super) fn add_and_get_time_left(
+        &mut self,
+        form: PasskeyForm,
+        source: Source,
+        now: Duration,
+    ) -> Option<Duration> {
+        self.remove_expired(now);
+        let code = form.verification_code();
         if let Some(existing) = self.0.iter().find(|open| open.code == code) {
             return (existing.form == form).then(|| existing.until.saturating_sub(now));
         }
@@ -56,13 +61,13 @@ impl PasskeyRequests {
     }
 
     pub(super) fn find(&mut self, code: &VerificationCode, now: Duration) -> Option<&PasskeyForm> {
-        self.expire(now);
+        self.remove_expired(now);
         self.0.iter().find(|open| open.code == *code).map(|open| &open.form)
     }
 
     /// Lists the pending requests, oldest first.
-    pub(super) fn waiting(&mut self, now: Duration) -> Vec<WaitingPasskey> {
-        self.expire(now);
+    pub(super) fn list_pending(&mut self, now: Duration) -> Vec<WaitingPasskey> {
+        self.remove_expired(now);
         let waiting = self.0.iter().map(|open| WaitingPasskey {
             code: open.code.clone(),
             label: open.form.label.clone(),
@@ -78,8 +83,7 @@ impl PasskeyRequests {
         self.0.len() < before
     }
 
-    /// Drops expired requests.
-    pub(super) fn expire(&mut self, now: Duration) {
+    pub(super) fn remove_expired(&mut self, now: Duration) {
         self.0.retain(|open| now < open.until);
     }
 }

@@ -42,12 +42,12 @@ pub(super) enum ApplicationDecision {
 
 impl WaitingApplications {
     /// Whether an application asks for this key to sign orders.
-    pub(super) fn contains_key(&self, key: &NodePublicKey) -> bool {
+    pub(super) fn has_application_for_key(&self, key: &NodePublicKey) -> bool {
         self.0.contains_key(&OwnerId::from_first_key(&key.fingerprint()))
     }
 
     /// Loads the queued applications, and deletes invalid ones.
-    pub(super) fn load(queue: &OwnerQueue) -> Result<Self, Refusal> {
+    pub(super) fn load_and_prune(queue: &OwnerQueue) -> Result<Self, Refusal> {
         let mut open = BTreeMap::new();
         for file in queue.list_requests()? {
             let OwnerFile::Application(owner) = &file else { continue };
@@ -55,7 +55,9 @@ impl WaitingApplications {
             let read = ApplicationFile::from_bytes(&bytes).ok();
             // Checking who confirmed a passkey needs the roster, which is not loaded yet. The worker checks that
             // itself.
-            let key = |request: &Application| if request.passkey.is_some() { request.key() } else { request.verify() };
+            let key = |request: &Application| {
+                if request.passkey.is_some() { request.unverified_key() } else { request.verify_key_possession() }
+            };
             let read = read.filter(|read| {
                 key(&read.application).is_ok_and(|key| OwnerId::from_first_key(&key.fingerprint()) == *owner)
             });
@@ -63,13 +65,13 @@ impl WaitingApplications {
                 Some(ApplicationFile { application, expires_at, .. }) => {
                     open.insert(owner.clone(), WaitingApplication { application, expires_at, source: None });
                 }
-                None => queue.withdraw(&file)?,
+                None => queue.withdraw_request(&file)?,
             }
         }
         Ok(Self(open))
     }
 
-    pub(super) fn decide(
+    pub(super) fn decide_admission(
         &self,
         owner: &OwnerId,
         request: &Application,
@@ -101,16 +103,15 @@ impl WaitingApplications {
             .map_or(ApplicationDecision::Full, |owner| ApplicationDecision::Evict(owner.clone(), until))
     }
 
-    /// Returns the applications that were rejected on the worker's host.
-    fn rejected(&self, queue: &OwnerQueue) -> Result<BTreeSet<OwnerId>, Refusal> {
+    fn rejected_applicants(&self, queue: &OwnerQueue) -> Result<BTreeSet<OwnerId>, Refusal> {
         let mut rejected = BTreeSet::new();
         if self.0.is_empty() {
             return Ok(rejected);
         }
-        let Ok(answers) = queue.open_answers() else { return Ok(rejected) };
+        let Ok(answers) = queue.open_answer_dir() else { return Ok(rejected) };
         for owner in self.0.keys() {
             let file = OwnerFile::Application(owner.clone());
-            let answer = answers.read(&file.name(), RejectionFile::MAX).ok().flatten();
+            let answer = answers.read(&file.file_name(), RejectionFile::MAX).ok().flatten();
             let Some(answer) = answer.and_then(|bytes| RejectionFile::from_bytes(&bytes).ok()) else { continue };
             let request = queue.read_request(&file, ApplicationFile::MAX)?;
             if request.is_some_and(|request| Digest::of(&request) == answer.application) {
@@ -122,31 +123,30 @@ impl WaitingApplications {
     }
 
     /// Removes applications that have expired or were rejected, or whose key is now in the roster.
-    pub(super) fn expire(
+    pub(super) fn remove_expired_and_decided(
         &mut self,
         queue: &OwnerQueue,
         now: UnixTime,
         is_in_roster: impl Fn(&Application) -> bool,
     ) -> Result<(), Refusal> {
-        let rejected = self.rejected(queue)?;
+        let rejected = self.rejected_applicants(queue)?;
         let over = |owner: &OwnerId, open: &WaitingApplication| {
             open.expires_at <= now || rejected.contains(owner) || is_in_roster(&open.application)
         };
         let gone = self.0.iter().filter(|(owner, open)| over(owner, open));
         let gone: Vec<OwnerId> = gone.map(|(owner, _)| owner.clone()).collect();
         for owner in gone {
-            queue.withdraw(&OwnerFile::Application(owner.clone()))?;
+            queue.withdraw_request(&OwnerFile::Application(owner.clone()))?;
             self.0.remove(&owner);
         }
         Ok(())
     }
 }
 
-/// Whether the roster already has what the application asks for.
-pub(super) fn roster_grants(roster: &VerifiedRoster, request: &Application, key: &NodePublicKey) -> bool {
+pub(super) fn roster_already_grants(roster: &VerifiedRoster, request: &Application, key: &NodePublicKey) -> bool {
     let fingerprint = key.fingerprint();
     match &request.passkey {
         None => roster.find_owner_key(&fingerprint).is_some(),
-        Some(passkey) => roster.key(&passkey.owner, &fingerprint, KeyUse::OrderPasskey).is_some(),
+        Some(passkey) => roster.key_for_use(&passkey.owner, &fingerprint, KeyUse::OrderPasskey).is_some(),
     }
 }

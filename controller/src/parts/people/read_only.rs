@@ -54,7 +54,7 @@ pub(super) struct ReadOnlySessions(Vec<ReadOnlySession>);
 
 impl ReadOnlySessions {
     /// Adds one, unless its key has one. Beyond the owner's limit, their least recently used session ends.
-    pub(super) fn begin(&mut self, session: ReadOnlySession) -> bool {
+    pub(super) fn insert_if_key_unused(&mut self, session: ReadOnlySession) -> bool {
         if self.find(&session.key.fingerprint()).is_some() {
             return false;
         }
@@ -71,12 +71,12 @@ impl ReadOnlySessions {
         self.0.iter_mut().find(|session| session.key.fingerprint() == *key)
     }
 
-    pub(super) fn expire(&mut self, now: Duration, roster: Option<&VerifiedRoster>) {
+    pub(super) fn remove_expired(&mut self, now: Duration, roster: Option<&VerifiedRoster>) {
         self.0.retain(|session| roster.is_some_and(|roster| session.is_live(now, roster)));
     }
 
     /// Ends those of `owner` with `code`, where `None` matches all, and returns how many.
-    pub(super) fn end(&mut self, owner: Option<&OwnerId>, code: Option<&VerificationCode>) -> usize {
+    pub(super) fn end_matching(&mut self, owner: Option<&OwnerId>, code: Option<&VerificationCode>) -> usize {
         let ends = |session: &mut ReadOnlySession| {
             owner.is_none_or(|owner| session.owner == *owner)
                 && code.is_none_or(|code| *code == session.key.fingerprint().verification_code())
@@ -85,7 +85,7 @@ impl ReadOnlySessions {
     }
 
     /// Those of `owner`, or all.
-    pub(super) fn view(&self, owner: Option<&OwnerId>) -> Vec<ReadOnlyView> {
+    pub(super) fn list_views(&self, owner: Option<&OwnerId>) -> Vec<ReadOnlyView> {
         let own = self.0.iter().filter(|session| owner.is_none_or(|owner| session.owner == *owner));
         own.map(ReadOnlySession::view).collect()
     }

@@ -23,7 +23,7 @@ use lucia_proto::pki::key::{Fingerprint, NodePublicKey, Signature};
 use super::People;
 use super::read_only::ReadOnlySessions;
 use super::trust::{self, FilesRead, Trust};
-use crate::lock::{lock, read, write};
+use crate::lock::{lock, read_lock, write_lock};
 use crate::parts::challenges::ChallengeUser;
 use crate::refusal::{Refusal, error_chain};
 use crate::store::roster_mark;
@@ -43,63 +43,60 @@ pub struct OwnerCall<'a> {
 
 impl People {
     /// Returns the current bundle and roster.
-    pub(crate) fn trust(&self) -> Option<Trust> {
-        read(&self.trust).clone()
+    pub(crate) fn current_trust(&self) -> Option<Trust> {
+        read_lock(&self.trust).clone()
     }
 
     /// Returns the current roster.
     pub fn verified_roster(&self) -> Option<Arc<VerifiedRoster>> {
-        self.trust()?.roster
+        self.current_trust()?.roster
     }
 
-    /// Returns a person's role in the current roster.
-    pub(crate) fn role_of(&self, owner: &OwnerId) -> Option<Role> {
+    pub(crate) fn owner_role(&self, owner: &OwnerId) -> Option<Role> {
         Some(self.verified_roster()?.owner(owner)?.role)
     }
 
     /// Returns a person's role when using this owner key, or `None` once the key has been removed.
-    pub(crate) fn role_with_key(&self, owner: &OwnerId, key: Option<&Fingerprint>) -> Option<Role> {
+    pub(crate) fn owner_role_with_key(&self, owner: &OwnerId, key: Option<&Fingerprint>) -> Option<Role> {
         let roster = self.verified_roster()?;
-        let has_key = |key: &Fingerprint| roster.key(owner, key, KeyUse::OwnerKey).is_some();
+        let has_key = |key: &Fingerprint| roster.key_for_use(owner, key, KeyUse::OwnerKey).is_some();
         key.is_none_or(has_key).then(|| roster.owner(owner).map(|owner| owner.role)).flatten()
     }
 
     /// Whether the roster still has this person with this owner key. Used for work that outlasts the authentication of
     /// its call.
-    pub fn is_key_of(&self, owner: &OwnerId, key: &Fingerprint) -> bool {
-        self.role_with_key(owner, Some(key)).is_some()
+    pub fn owner_has_key(&self, owner: &OwnerId, key: &Fingerprint) -> bool {
+        self.owner_role_with_key(owner, Some(key)).is_some()
     }
 
-    /// The read-only sessions that are live by the clock and the roster.
-    pub(super) fn read_only_sessions(&self) -> MutexGuard<'_, ReadOnlySessions> {
+    pub(super) fn lock_live_read_only_sessions(&self) -> MutexGuard<'_, ReadOnlySessions> {
         let mut sessions = lock(&self.read_only);
-        sessions.expire(self.clock.since_boot(), self.verified_roster().as_deref());
+        sessions.remove_expired(self.clock.since_boot(), self.verified_roster().as_deref());
         sessions
     }
 
-    pub(crate) fn name_of(&self, owner: &OwnerId) -> Option<OwnerName> {
+    pub(crate) fn owner_name(&self, owner: &OwnerId) -> Option<OwnerName> {
         Some(self.verified_roster()?.owner(owner)?.name.clone())
     }
 
     /// Whether the roster has this passkey, by id or key. A passkey for orders cannot be used to sign in.
-    pub(crate) fn has_passkey(&self, id: &CredentialId, key: &NodePublicKey) -> bool {
+    pub(crate) fn roster_has_passkey(&self, id: &CredentialId, key: &NodePublicKey) -> bool {
         self.verified_roster().is_some_and(|roster| roster.has_passkey(id, &key.fingerprint()))
     }
 
     /// Returns the roster as the worker signed it, with the bundle that identifies the signer.
     pub fn roster_view(&self) -> RosterView {
-        let trust = self.trust();
+        let trust = self.current_trust();
         RosterView {
             roster: trust.as_ref().and_then(|trust| trust.roster.as_ref()).map(|roster| roster.signed().clone()),
             bundle: trust.map(|trust| trust.bundle.signed().clone()),
         }
     }
 
-    /// Loads the worker's bundle and roster if they have changed.
-    pub(super) fn sync_roster(&self) {
+    pub(super) fn reload_bundle_and_roster(&self) {
         let mut seen = lock(&self.seen);
         let mut trouble = Vec::new();
-        let answers = self.queue.open_answers().map_err(|error| match error {
+        let answers = self.queue.open_answer_dir().map_err(|error| match error {
             DirError::Missing { .. } => {
                 trouble.push("the enrollment worker has not created owner-responses yet".to_owned())
             }
@@ -113,14 +110,19 @@ impl People {
         if seen.files == Some(files) && trouble.is_empty() {
             return;
         }
-        let current = self.trust();
-        let root = self.verifier.root();
-        let (next, refused) =
-            trust::updated_trust(current.as_ref(), seen.mark.as_ref(), root, bundle.as_deref(), roster.as_deref());
+        let current = self.current_trust();
+        let root = self.verifier.root_certificate();
+        let (next, refused) = trust::update_trust_from_files(
+            current.as_ref(),
+            seen.mark.as_ref(),
+            root,
+            bundle.as_deref(),
+            roster.as_deref(),
+        );
         trouble.extend(refused.iter().map(|error| error_chain(&**error)));
         match next.map(|next| self.persist_roster_mark(&mut seen, next)).transpose() {
             Ok(next) => {
-                *write(&self.trust) = next;
+                *write_lock(&self.trust) = next;
                 seen.files = Some(files);
             }
             // A roster whose mark was not written does not take effect, and is retried.
@@ -134,19 +136,19 @@ impl People {
     }
 
     /// Writes the roster's mark before the roster takes effect.
-    fn persist_roster_mark(&self, seen: &mut FilesRead, next: Trust) -> Result<Trust, Refusal> {
+    fn persist_roster_mark(&self, files_read: &mut FilesRead, next: Trust) -> Result<Trust, Refusal> {
         let Some(roster) = &next.roster else { return Ok(next) };
-        let (taken, former) = (roster.high_water_mark(), seen.mark);
+        let (taken, former) = (roster.high_water_mark(), files_read.mark);
         if former != Some(taken) {
-            roster_mark::write(&self.dir, &taken).map_err(Refusal::persistence)?;
-            seen.mark = Some(taken);
+            roster_mark::write_high_water_mark(&self.dir, &taken).map_err(Refusal::persistence_failed)?;
+            files_read.mark = Some(taken);
         }
-        if former.is_none_or(|former| former.mark() != taken.mark()) {
+        if former.is_none_or(|former| former.version_mark() != taken.version_mark()) {
             tracing::info!(version = roster.version(), "the worker published a roster");
             // If the entry cannot be written it stays pending. The roster takes effect anyway, since it may have
             // removed someone.
             let now = self.clock.now();
-            let _ = self.audit.record(vec![AuditEntry::new(now, AuditActor::Worker, AuditAction::RosterTaken)]);
+            let _ = self.audit.append_entries(vec![AuditEntry::new(now, AuditActor::Worker, AuditAction::RosterTaken)]);
         }
         Ok(next)
     }
@@ -164,11 +166,11 @@ impl People {
         call: &OwnerCall<'_>,
         from: IpAddr,
     ) -> Result<(VerifiedRequest, Option<ReadScope>), Refusal> {
-        self.calls.allow(from, self.clock.since_boot())?;
+        self.calls.charge_call(from, self.clock.since_boot())?;
         let OwnerCall { proof, method, target, body } = *call;
-        let nonce = self.challenges.verify(&proof.challenge_id, &Scope::Owner, from)?;
+        let nonce = self.challenges.verify_and_derive_nonce(&proof.challenge_id, &Scope::Owner, from)?;
         let dummy = self.verifier.dummy_key();
-        self.verifier.count_operation();
+        self.verifier.count_public_key_operation();
         let Some(roster) = self.verified_roster() else {
             // Do the same work as with a roster.
             let _ = Signature::from_text(&proof.signature)
@@ -177,7 +179,7 @@ impl People {
         };
         let fleet = self.verifier.fleet_id();
         let arrived = ReceivedRequest { fleet: &fleet, method, target, body };
-        let session = self.read_only_sessions().find(&proof.key).cloned();
+        let session = self.lock_live_read_only_sessions().find(&proof.key).cloned();
         // The roster goes first, so that no session can claim another person's owner key.
         let Some(session) = session.filter(|_| roster.find_owner_key(&proof.key).is_none()) else {
             let verified =
@@ -199,9 +201,9 @@ impl People {
     ///
     /// # Errors
     /// `too_many_requests`.
-    pub fn check_change_rate(&self, owner: &OwnerId, from: IpAddr) -> Result<(), Refusal> {
-        self.calls.allow(from, self.clock.since_boot())?;
-        self.challenges.check_owner_rate(owner)
+    pub fn charge_change_rate_limit(&self, owner: &OwnerId, from: IpAddr) -> Result<(), Refusal> {
+        self.calls.charge_call(from, self.clock.since_boot())?;
+        self.challenges.charge_owner_rate_limit(owner)
     }
 }
 

@@ -37,13 +37,13 @@ pub(super) struct Session {
 pub(super) struct Sessions(BTreeMap<Digest, Session>);
 
 /// Looks up the current role of a session's owner.
-pub(super) type RoleOf<'a> = &'a dyn Fn(&Session) -> Option<Role>;
+pub(super) type RoleLookup<'a> = &'a dyn Fn(&Session) -> Option<Role>;
 
 impl Session {
-    fn is_expired(&self, now: Duration, role_of: RoleOf<'_>) -> bool {
+    fn is_expired(&self, now: Duration, role_lookup: RoleLookup<'_>) -> bool {
         now >= self.used.saturating_add(SESSION_IDLE)
             || now >= self.begun.saturating_add(SESSION_LIFETIME)
-            || role_of(self) != Some(self.role)
+            || role_lookup(self) != Some(self.role)
     }
 
     /// The latest time at which it ends, for display.
@@ -52,7 +52,6 @@ impl Session {
     }
 }
 
-/// Hashes a token for storage.
 fn token_hash(token: &str) -> Digest {
     Digest::of(token.as_bytes())
 }
@@ -64,7 +63,7 @@ fn session_code(hash: &Digest) -> Option<VerificationCode> {
 
 impl Sessions {
     /// Starts a session. At the owner's limit, their least recently used one ends.
-    pub(super) fn begin(&mut self, token: &str, session: Session) {
+    pub(super) fn insert_evicting_lru(&mut self, token: &str, session: Session) {
         let own = |(_, other): &(&Digest, &Session)| other.owner == session.owner;
         while self.0.iter().filter(own).count() >= SESSIONS_PER_OWNER_MAX {
             let Some(oldest) = self.0.iter().filter(own).min_by_key(|(_, other)| other.used).map(|(key, _)| *key)
@@ -76,40 +75,45 @@ impl Sessions {
         self.0.insert(token_hash(token), session);
     }
 
-    /// Finds a token's session, and marks it as used if `uses`. An expired one is removed.
-    pub(super) fn find(&mut self, token: &str, uses: bool, now: Duration, role_of: RoleOf<'_>) -> Option<&Session> {
+    /// Finds a token's session, and marks it as used if `mark_used`. An expired one is removed.
+    pub(super) fn find_live(
+        &mut self,
+        token: &str,
+        mark_used: bool,
+        now: Duration,
+        role_lookup: RoleLookup<'_>,
+    ) -> Option<&Session> {
         let key = token_hash(token);
-        if self.0.get(&key)?.is_expired(now, role_of) {
+        if self.0.get(&key)?.is_expired(now, role_lookup) {
             self.0.remove(&key);
             return None;
         }
         let session = self.0.get_mut(&key)?;
-        if uses {
+        if mark_used {
             session.used = now;
         }
         Some(session)
     }
 
     /// Whether a token's session is live, without marking it as used: background activity keeps no one signed in.
-    pub(super) fn is_live(&self, token: &str, now: Duration, role_of: RoleOf<'_>) -> bool {
-        self.0.get(&token_hash(token)).is_some_and(|session| !session.is_expired(now, role_of))
+    pub(super) fn is_live(&self, token: &str, now: Duration, role_lookup: RoleLookup<'_>) -> bool {
+        self.0.get(&token_hash(token)).is_some_and(|session| !session.is_expired(now, role_lookup))
     }
 
-    /// Removes expired sessions.
-    pub(super) fn expire(&mut self, now: Duration, role_of: RoleOf<'_>) {
-        self.0.retain(|_, session| !session.is_expired(now, role_of));
+    pub(super) fn remove_expired(&mut self, now: Duration, role_lookup: RoleLookup<'_>) {
+        self.0.retain(|_, session| !session.is_expired(now, role_lookup));
     }
 
-    /// Ends the sessions that `ends` selects, and returns how many.
-    pub(super) fn end(&mut self, ends: impl Fn(&VerificationCode, &Session) -> bool) -> usize {
+    /// Ends the sessions that `should_end` selects, and returns how many.
+    pub(super) fn end_matching(&mut self, should_end: impl Fn(&VerificationCode, &Session) -> bool) -> usize {
         let before = self.0.len();
-        self.0.retain(|key, session| !session_code(key).is_some_and(|code| ends(&code, session)));
+        self.0.retain(|key, session| !session_code(key).is_some_and(|code| should_end(&code, session)));
         before - self.0.len()
     }
 
-    /// Lists the sessions of `owner`, or all. `current` is the caller's token.
-    pub(super) fn view(&self, owner: Option<&OwnerId>, current: Option<&str>) -> Vec<SessionView> {
-        let current = current.map(token_hash);
+    /// Lists the sessions of `owner`, or all. `current_token` is the caller's token.
+    pub(super) fn list_views(&self, owner: Option<&OwnerId>, current_token: Option<&str>) -> Vec<SessionView> {
+        let current = current_token.map(token_hash);
         let own = self.0.iter().filter(|(_, session)| owner.is_none_or(|owner| session.owner == *owner));
         let mut views: Vec<SessionView> = own
             .filter_map(|(key, session)| {
@@ -161,23 +165,24 @@ mod tests {
     #[test]
     fn session_ends_on_idle_timeout_lifetime_or_role_change() {
         let mut sessions = Sessions::default();
-        sessions.begin("one", session("alice", 41, MINUTE));
-        assert!(sessions.find("two", true, MINUTE, &owner).is_none());
-        assert!(sessions.find("one", true, MINUTE * 30, &owner).is_some());
+        sessions.insert_evicting_lru("one", session("alice", 41, MINUTE));
+        assert!(sessions.find_live("two", true, MINUTE, &owner).is_none());
+        assert!(sessions.find_live("one", true, MINUTE * 30, &owner).is_some());
         // Checking a session without using it does not extend it.
         assert!(sessions.is_live("one", MINUTE * 59, &owner));
-        assert!(sessions.find("one", false, MINUTE * 59, &owner).is_some());
-        assert!(sessions.find("one", true, MINUTE * 60, &owner).is_none());
-        assert!(sessions.find("one", true, MINUTE * 31, &owner).is_none(), "it is gone for good");
+        assert!(sessions.find_live("one", false, MINUTE * 59, &owner).is_some());
+        assert!(sessions.find_live("one", true, MINUTE * 60, &owner).is_none());
+        assert!(sessions.find_live("one", true, MINUTE * 31, &owner).is_none(), "it is gone for good");
         // Even in constant use it ends after twelve hours.
-        sessions.begin("one", session("alice", 41, MINUTE));
-        let uses = (1..).take_while(|n| sessions.find("one", true, MINUTE * (1 + n * 29), &owner).is_some()).count();
+        sessions.insert_evicting_lru("one", session("alice", 41, MINUTE));
+        let uses =
+            (1..).take_while(|n| sessions.find_live("one", true, MINUTE * (1 + n * 29), &owner).is_some()).count();
         assert_eq!(uses, 12 * 60 / 29);
         for role_of in [None, Some(Role::Viewer)] {
-            sessions.begin("one", session("alice", 41, MINUTE));
+            sessions.insert_evicting_lru("one", session("alice", 41, MINUTE));
             assert!(!sessions.is_live("one", MINUTE, &|_| role_of));
-            sessions.expire(MINUTE, &|_| role_of);
-            assert!(sessions.find("one", true, MINUTE, &owner).is_none(), "{role_of:?}");
+            sessions.remove_expired(MINUTE, &|_| role_of);
+            assert!(sessions.find_live("one", true, MINUTE, &owner).is_none(), "{role_of:?}");
         }
     }
 
@@ -185,19 +190,19 @@ mod tests {
     #[test]
     fn ninth_session_evicts_the_least_recently_used() {
         let mut sessions = Sessions::default();
-        sessions.begin("bobs", session("bob", 43, MINUTE));
+        sessions.insert_evicting_lru("bobs", session("bob", 43, MINUTE));
         for n in 0..8 {
-            sessions.begin(&format!("s{n}"), session("alice", 41, MINUTE));
+            sessions.insert_evicting_lru(&format!("s{n}"), session("alice", 41, MINUTE));
         }
-        assert!(sessions.find("s0", true, MINUTE * 2, &owner).is_some());
-        sessions.begin("ninth", session("alice", 41, MINUTE * 3));
-        assert_eq!(sessions.view(Some(&session("alice", 41, MINUTE).owner), None).len(), 8);
+        assert!(sessions.find_live("s0", true, MINUTE * 2, &owner).is_some());
+        sessions.insert_evicting_lru("ninth", session("alice", 41, MINUTE * 3));
+        assert_eq!(sessions.list_views(Some(&session("alice", 41, MINUTE).owner), None).len(), 8);
         assert!(sessions.is_live("s0", MINUTE * 3, &owner) && sessions.is_live("bobs", MINUTE * 3, &owner));
-        let views = sessions.view(None, Some("ninth"));
+        let views = sessions.list_views(None, Some("ninth"));
         assert_eq!((views.len(), views.iter().filter(|view| view.current).count()), (9, 1));
         let code = views.iter().find(|view| view.current).unwrap().code.clone();
-        assert_eq!(sessions.end(|own, _| *own == code), 1);
+        assert_eq!(sessions.end_matching(|own, _| *own == code), 1);
         assert!(!sessions.is_live("ninth", MINUTE * 3, &owner));
-        assert_eq!(sessions.end(|_, session| session.name.as_str() == "alice"), 7);
+        assert_eq!(sessions.end_matching(|_, session| session.name.as_str() == "alice"), 7);
     }
 }

@@ -61,17 +61,16 @@ pub struct NewSession {
 }
 
 /// Every failed sign-in gets the same code and message.
-fn sign_in_refusal(log: impl Into<String>) -> Refusal {
+fn sign_in_refusal(log_detail: impl Into<String>) -> Refusal {
     let message = "This passkey is not registered here. Add a passkey and confirm its code with luciactl account passkey approve CODE.";
-    Refusal::logged(Code::ActorRequired, message, log)
+    Refusal::with_private_reason(Code::ActorRequired, message, log_detail)
 }
 
 impl People {
     fn session_role(&self, session: &Session) -> Option<Role> {
-        self.role_with_key(&session.owner, session.confirmed_by.as_ref())
+        self.owner_role_with_key(&session.owner, session.confirmed_by.as_ref())
     }
 
-    /// Whether this key is a sign-in passkey.
     pub(super) fn is_sign_in_passkey(&self, key: &NodePublicKey) -> bool {
         lock(&self.passkeys).list().iter().any(|passkey| passkey.key == *key)
     }
@@ -85,19 +84,19 @@ impl People {
     /// `too_many_requests`, `challenge_refused`, `actor_required`.
     pub fn sign_in(&self, sign_in: &SignIn, origin: &PageOrigin, from: IpAddr) -> Result<NewSession, Refusal> {
         let now = self.clock.since_boot();
-        self.sign_in_rates.allow(from, now)?;
-        let nonce = self.challenges.verify(&sign_in.challenge_id, &Scope::Owner, from)?;
+        self.sign_in_rates.charge_call(from, now)?;
+        let nonce = self.challenges.verify_and_derive_nonce(&sign_in.challenge_id, &Scope::Owner, from)?;
         let passkey = lock(&self.passkeys).find(&sign_in.credential_id).cloned();
-        self.verifier.count_operation();
+        self.verifier.count_public_key_operation();
         let key = passkey.as_ref().map_or_else(|| self.verifier.dummy_key(), |passkey| &passkey.key);
         let verified = sign_in.verify(&nonce, key, origin);
         let passkey = passkey.ok_or_else(|| sign_in_refusal("unknown passkey"))?;
         verified.map_err(|error| sign_in_refusal(format!("sign-in refused: {}", error_chain(&error))))?;
-        let role = self.role_with_key(&passkey.owner, passkey.confirmed_by.as_ref());
-        let (Some(role), Some(name)) = (role, self.name_of(&passkey.owner)) else {
+        let role = self.owner_role_with_key(&passkey.owner, passkey.confirmed_by.as_ref());
+        let (Some(role), Some(name)) = (role, self.owner_name(&passkey.owner)) else {
             return Err(sign_in_refusal("the passkey's owner, or the key that confirmed it, is not in the roster"));
         };
-        if self.has_passkey(&passkey.credential_id, &passkey.key) {
+        if self.roster_has_passkey(&passkey.credential_id, &passkey.key) {
             return Err(sign_in_refusal("this passkey is now in the roster as a passkey for orders"));
         }
         self.challenges.consume(&sign_in.challenge_id, ChallengeUser::Owner(&passkey.owner))?;
@@ -117,13 +116,13 @@ impl People {
         // Better an audit entry without a session than a session without an entry.
         let actor = AuditActor::Owner(session.owner.clone(), name.clone());
         let note = AuditEntry::new(self.clock.now(), actor, AuditAction::SignedIn);
-        self.audit.record(vec![AuditEntry { from: Some(from), ..note }])?;
+        self.audit.append_entries(vec![AuditEntry { from: Some(from), ..note }])?;
         // A passkey removed meanwhile must not start a session, since its removal only ends existing ones.
         let passkeys = lock(&self.passkeys);
         if passkeys.find(&sign_in.credential_id).is_none() {
             return Err(sign_in_refusal("the passkey was removed in the meantime"));
         }
-        lock(&self.sessions).begin(&token, session);
+        lock(&self.sessions).insert_evicting_lru(&token, session);
         drop(passkeys);
         tracing::info!(owner = %name, %from, "signed in to the page");
         Ok(NewSession { answer: SignedIn { name, role, expires_at }, token })
@@ -133,9 +132,10 @@ impl People {
     ///
     /// # Errors
     /// `actor_required` for any invalid token.
-    pub fn authenticate_session(&self, token: &str, uses: bool) -> Result<SessionUser, Refusal> {
+    pub fn authenticate_session(&self, token: &str, mark_used: bool) -> Result<SessionUser, Refusal> {
         let mut sessions = lock(&self.sessions);
-        let found = sessions.find(token, uses, self.clock.since_boot(), &|session| self.session_role(session));
+        let found =
+            sessions.find_live(token, mark_used, self.clock.since_boot(), &|session| self.session_role(session));
         let session = found.ok_or_else(|| Refusal::actor_required("the session is unknown or has expired"))?;
         Ok(SessionUser { id: session.owner.clone(), name: session.name.clone(), role: session.role })
     }
@@ -145,11 +145,11 @@ impl People {
         lock(&self.sessions).is_live(token, self.clock.since_boot(), &|session| self.session_role(session))
     }
 
-    /// Lists the caller's sessions, or all for the operator. `current` is the caller's token.
-    pub fn sessions(&self, by: &Requester, current: Option<&str>) -> SessionsView {
-        self.expire_sign_ins();
-        let sessions = lock(&self.sessions).view(by.owner(), current);
-        let read_only = self.read_only_sessions().view(by.owner());
+    /// Lists the caller's sessions, or all for the operator. `current_token` is the caller's token.
+    pub fn list_sessions(&self, requester: &Requester, current_token: Option<&str>) -> SessionsView {
+        self.expire_sessions_and_passkey_requests();
+        let sessions = lock(&self.sessions).list_views(requester.owner_id(), current_token);
+        let read_only = self.lock_live_read_only_sessions().list_views(requester.owner_id());
         SessionsView { server_time: self.clock.now(), sessions, read_only }
     }
 
@@ -157,24 +157,24 @@ impl People {
     ///
     /// # Errors
     /// `bad_key`, `actor_required`, `persistence_failed`.
-    pub fn start_read_only(
+    pub fn start_read_only_session(
         &self,
         form: &ReadOnlyForm,
-        by: &Requester,
+        requester: &Requester,
         started_by: Fingerprint,
     ) -> Result<ReadOnlyView, Refusal> {
         let roster = self.verified_roster().ok_or_else(|| Refusal::actor_required("there is no roster"))?;
-        let (Requester::Owner { from, .. }, Some((owner, _))) = (by, roster.find_owner_key(&started_by)) else {
+        let (Requester::Owner { from, .. }, Some((owner, _))) = (requester, roster.find_owner_key(&started_by)) else {
             return Err(Refusal::actor_required("only an owner key starts a read-only session"));
         };
         let key = NodePublicKey::from_pem(&form.public_key_pem)
             .map_err(|error| Refusal::new(Code::BadKey, format!("publicKeyPem: {error}.")))?;
         let in_use = || Refusal::new(Code::BadKey, "publicKeyPem: this key is already in use. Generate a new one.");
         let is_taken = roster.find_owner_key(&key.fingerprint()).is_some()
-            || self.read_only_sessions().find(&key.fingerprint()).is_some();
+            || self.lock_live_read_only_sessions().find(&key.fingerprint()).is_some();
         // The audit comes first: a session must never exist without its line.
         let checked = || if is_taken { Err(in_use()) } else { Ok(()) };
-        self.audit.run_audited(by, &AuditedChange::new(AuditAction::SignedIn, None), checked)?;
+        self.audit.run_audited(requester, &AuditedChange::new(AuditAction::SignedIn, None), checked)?;
         let now = self.clock.since_boot();
         let session = ReadOnlySession {
             key,
@@ -189,7 +189,7 @@ impl People {
             used: now,
         };
         let view = session.view();
-        if !self.read_only_sessions().begin(session) {
+        if !self.lock_live_read_only_sessions().insert_if_key_unused(session) {
             return Err(in_use());
         }
         tracing::info!(owner = %owner.name, %from, code = %view.code, scope = ?view.scope, "started a read-only session");
@@ -201,39 +201,39 @@ impl People {
     /// # Errors
     /// `session_not_found` if the named session is not theirs; `persistence_failed` if the audit fails, in which case
     /// they are still ended.
-    pub fn end_sessions(&self, by: &Requester, code: Option<&VerificationCode>) -> Result<(), Refusal> {
-        let of = by.owner();
+    pub fn end_sessions(&self, requester: &Requester, code: Option<&VerificationCode>) -> Result<(), Refusal> {
+        let of = requester.owner_id();
         let ends = |own: &VerificationCode, session: &Session| {
             of.is_none_or(|owner| session.owner == *owner) && code.is_none_or(|code| code == own)
         };
-        let of_page = lock(&self.sessions).end(ends);
-        let ended = of_page + self.read_only_sessions().end(of, code);
+        let of_page = lock(&self.sessions).end_matching(ends);
+        let ended = of_page + self.lock_live_read_only_sessions().end_matching(of, code);
         let done = if ended == 0 && code.is_some() {
             Err(Refusal::new(Code::SessionNotFound, "You have no such session."))
         } else {
             Ok(())
         };
-        self.audit.record_result(by, &AuditedChange::new(AuditAction::SessionEnded, None), done)
+        self.audit.record_result(requester, &AuditedChange::new(AuditAction::SessionEnded, None), done)
     }
 
     /// Accepts a passkey for confirmation. Idempotent for the same passkey.
     ///
     /// # Errors
     /// `bad_key`, `too_many_requests`, `registry_full` if too many are pending.
-    pub fn request_passkey(&self, form: PasskeyForm, from: IpAddr) -> Result<PasskeyReceipt, Refusal> {
+    pub fn submit_passkey_for_approval(&self, form: PasskeyForm, from: IpAddr) -> Result<PasskeyReceipt, Refusal> {
         let now = self.clock.since_boot();
-        self.passkey_request_rates.allow(from, now)?;
-        form.key().map_err(|error| Refusal::new(Code::BadKey, format!("publicKey: {error}.")))?;
-        let code = form.code();
+        self.passkey_request_rates.charge_call(from, now)?;
+        form.parse_public_key().map_err(|error| Refusal::new(Code::BadKey, format!("publicKey: {error}.")))?;
+        let code = form.verification_code();
         let full = "Too many passkeys are waiting to be confirmed. Confirm one, or wait up to 1 h.";
-        let left = lock(&self.requests).submit(form, Source::from_address(from), now);
+        let left = lock(&self.requests).add_and_get_time_left(form, Source::from_address(from), now);
         let left = left.ok_or_else(|| Refusal::new(Code::RegistryFull, full))?;
         Ok(PasskeyReceipt { code, expires_at: self.clock.now().plus(left) })
     }
 
     /// Passkeys that wait to be confirmed, for an owner to dismiss.
     pub fn waiting_passkeys(&self) -> Vec<WaitingPasskey> {
-        lock(&self.requests).waiting(self.clock.since_boot())
+        lock(&self.requests).list_pending(self.clock.since_boot())
     }
 
     /// Returns the state of the passkey submitted under this code. Anyone who knows the code may ask.
@@ -257,12 +257,12 @@ impl People {
     pub fn approve_passkey(
         &self,
         code: &VerificationCode,
-        by: &Requester,
+        requester: &Requester,
         confirmed_by: &Fingerprint,
     ) -> Result<PasskeyView, Refusal> {
         let act = AuditedChange::new(AuditAction::PasskeyConfirmed, None);
-        self.audit.run_audited(by, &act, || {
-            let Requester::Owner { id, name, .. } = by else {
+        self.audit.run_audited(requester, &act, || {
+            let Requester::Owner { id, name, .. } = requester else {
                 return Err(Refusal::actor_required("the operator has no passkeys"));
             };
             let none = || Refusal::new(Code::PasskeyNotFound, format!("No passkey with code {code} is waiting; add it again."));
@@ -274,29 +274,29 @@ impl People {
                     let message =
                         format!("Passkey {code} is already confirmed, and you can sign in with it. To list yours: \
                              luciactl account passkey list");
-                    Refusal::invalid(message)
+                    Refusal::invalid_input(message)
                 })
             };
             let mut requests = lock(&self.requests);
             let form = requests.find(code, self.clock.since_boot()).cloned();
             let form = form.ok_or_else(|| confirmed().unwrap_or_else(none))?;
-            let key = form.key().map_err(|error| Refusal::new(Code::BadKey, format!("publicKey: {error}.")))?;
-            let asks = lock(&self.waiting).contains_key(&key);
-            if asks || self.has_passkey(&form.credential_id, &key) {
+            let key = form.parse_public_key().map_err(|error| Refusal::new(Code::BadKey, format!("publicKey: {error}.")))?;
+            let asks = lock(&self.waiting).has_application_for_key(&key);
+            if asks || self.roster_has_passkey(&form.credential_id, &key) {
                 let message = "This passkey signs orders, or is waiting to be approved for that. It cannot also sign you in, \
                      because a sign-in prompt could then be abused to sign an order. Create a separate sign-in \
                      passkey on the page.";
-                return Err(Refusal::invalid(message));
+                return Err(Refusal::invalid_input(message));
             }
             let mut passkeys = lock(&self.passkeys);
-            let stays = |owner: &OwnerId| self.role_of(owner).is_some();
+            let stays = |owner: &OwnerId| self.owner_role(owner).is_some();
             if passkeys.find(&form.credential_id).is_some() {
                 let message = "This passkey is already registered; remove it first.";
-                return Err(Refusal::invalid(message));
+                return Err(Refusal::invalid_input(message));
             }
-            if !passkeys.has_room(id, stays) {
+            if !passkeys.can_add_passkey(id, stays) {
                 let message = format!("You already have {PASSKEYS_PER_OWNER_MAX} passkeys; remove one first.");
-                return Err(Refusal::invalid(message));
+                return Err(Refusal::invalid_input(message));
             }
             let passkey = Passkey {
                 owner: id.clone(),
@@ -308,7 +308,7 @@ impl People {
                 confirmed_by: Some(*confirmed_by),
             };
             let view = self.passkey_view(&passkey);
-            passkeys.add(passkey, stays).map_err(Refusal::persistence)?;
+            passkeys.add(passkey, stays).map_err(Refusal::persistence_failed)?;
             requests.remove(code);
             tracing::info!(owner = %name, %code, "a passkey was confirmed");
             Ok(view)
@@ -316,8 +316,8 @@ impl People {
     }
 
     /// Lists the caller's passkeys, or all for the operator.
-    pub fn passkeys(&self, by: &Requester) -> PasskeysView {
-        let of = by.owner();
+    pub fn list_passkeys(&self, requester: &Requester) -> PasskeysView {
+        let of = requester.owner_id();
         let passkeys = lock(&self.passkeys);
         let own = passkeys.list().iter().filter(|passkey| of.is_none_or(|owner| passkey.owner == *owner));
         PasskeysView { passkeys: own.map(|passkey| self.passkey_view(passkey)).collect() }
@@ -325,7 +325,7 @@ impl People {
 
     fn passkey_view(&self, passkey: &Passkey) -> PasskeyView {
         let Passkey { code, owner, label, added_at, .. } = passkey;
-        PasskeyView { code: code.clone(), owner: self.name_of(owner), label: label.clone(), added_at: *added_at }
+        PasskeyView { code: code.clone(), owner: self.owner_name(owner), label: label.clone(), added_at: *added_at }
     }
 
     /// Removes a passkey and ends its sessions. An owner or the operator can also use this to dismiss anyone's
@@ -333,31 +333,31 @@ impl People {
     ///
     /// # Errors
     /// `passkey_not_found`, `persistence_failed`.
-    pub fn remove_passkey(&self, code: &VerificationCode, by: &Requester) -> Result<(), Refusal> {
+    pub fn remove_passkey(&self, code: &VerificationCode, requester: &Requester) -> Result<(), Refusal> {
         let act = AuditedChange::new(AuditAction::PasskeyRemoved, None);
-        self.audit.run_audited(by, &act, || {
-            let of = by.owner();
-            let may_dismiss = of.is_none_or(|owner| self.role_of(owner) == Some(Role::Owner));
+        self.audit.run_audited(requester, &act, || {
+            let of = requester.owner_id();
+            let may_dismiss = of.is_none_or(|owner| self.owner_role(owner) == Some(Role::Owner));
             let was_waiting = may_dismiss && lock(&self.requests).remove(code);
             let mut passkeys = lock(&self.passkeys);
             let is_meant = |passkey: &Passkey| passkey.code == *code && of.is_none_or(|owner| passkey.owner == *owner);
-            let removed = passkeys.remove(is_meant).map_err(Refusal::persistence)?;
+            let removed = passkeys.remove_where(is_meant).map_err(Refusal::persistence_failed)?;
             if removed == 0 && was_waiting {
-                tracing::info!(%code, by = by.actor().to_string(), "an unconfirmed passkey was dismissed");
+                tracing::info!(%code, by = requester.to_event_actor().to_string(), "an unconfirmed passkey was dismissed");
                 return Ok(());
             }
             if removed == 0 {
                 return Err(Refusal::new(Code::PasskeyNotFound, format!("You have no passkey {code}.")));
             }
-            lock(&self.sessions).end(|_, session| session.passkey == *code);
+            lock(&self.sessions).end_matching(|_, session| session.passkey == *code);
             Ok(())
         })
     }
 
-    pub(super) fn expire_sign_ins(&self) {
+    pub(super) fn expire_sessions_and_passkey_requests(&self) {
         let now = self.clock.since_boot();
-        lock(&self.requests).expire(now);
-        drop(self.read_only_sessions());
-        lock(&self.sessions).expire(now, &|session| self.session_role(session));
+        lock(&self.requests).remove_expired(now);
+        drop(self.lock_live_read_only_sessions());
+        lock(&self.sessions).remove_expired(now, &|session| self.session_role(session));
     }
 }

@@ -20,7 +20,7 @@ use super::{People, TokenUse};
 use crate::lock::lock;
 use crate::parts::audit::{AuditedChange, Requester};
 use crate::refusal::Refusal;
-use crate::source::{Bucket, Rate};
+use crate::source::{Rate, TokenBucket};
 use crate::store::tokens::Token;
 
 /// The token of a call, and its scopes.
@@ -33,9 +33,9 @@ pub struct VerifiedToken {
 }
 
 /// Every invalid token gets the same code and message.
-fn invalid_token(log: impl Into<String>) -> Refusal {
+fn invalid_token_refusal(log_detail: impl Into<String>) -> Refusal {
     let message = "This API token is invalid or has expired. An owner can create one with luciactl account token add.";
-    Refusal::logged(Code::ActorRequired, message, log)
+    Refusal::with_private_reason(Code::ActorRequired, message, log_detail)
 }
 
 /// A token's name in calls: its truncated hash, which reveals nothing about it.
@@ -46,7 +46,7 @@ fn token_code(token: &Token) -> Option<VerificationCode> {
 impl People {
     /// Whether a token has not expired and its owner is still an owner.
     fn is_token_valid(&self, token: &Token, now: UnixTime) -> bool {
-        now < token.expires_at && self.role_of(&token.owner) == Some(Role::Owner)
+        now < token.expires_at && self.owner_role(&token.owner) == Some(Role::Owner)
     }
 
     /// Authenticates a token and marks it as used.
@@ -55,9 +55,9 @@ impl People {
     /// `actor_required` for any invalid token, `too_many_requests`.
     pub fn authenticate_token(&self, presented: Option<&str>, from: IpAddr) -> Result<VerifiedToken, Refusal> {
         let since_boot = self.clock.since_boot();
-        self.token_calls.allow(from, since_boot)?;
+        self.token_calls.charge_call(from, since_boot)?;
         let secret = presented.and_then(|text| text.parse::<TokenSecret>().ok());
-        let hash = secret.ok_or_else(|| invalid_token("malformed token"))?.digest();
+        let hash = secret.ok_or_else(|| invalid_token_refusal("malformed token"))?.digest();
         let store = lock(&self.tokens);
         // Compare with all of them in constant time, so that timing reveals nothing.
         let mut found = None;
@@ -66,17 +66,17 @@ impl People {
                 found = Some(token);
             }
         }
-        let token = found.ok_or_else(|| invalid_token("unknown token"))?;
+        let token = found.ok_or_else(|| invalid_token_refusal("unknown token"))?;
         let now = self.clock.now();
         if !self.is_token_valid(token, now) {
-            return Err(invalid_token(format!(
+            return Err(invalid_token_refusal(format!(
                 "token {} has expired, or its creator is no longer an owner",
                 token.name
             )));
         }
         let mut all = lock(&self.tokens_used);
-        let used = all.entry(token.hash).or_insert_with(|| TokenUse { at: now, calls: Bucket::default() });
-        if !used.calls.take(Rate::new(TOKEN_CALLS_PER_SECOND, Duration::from_secs(1)), since_boot) {
+        let used = all.entry(token.hash).or_insert_with(|| TokenUse { at: now, calls: TokenBucket::default() });
+        if !used.calls.try_take_token(Rate::new(TOKEN_CALLS_PER_SECOND, Duration::from_secs(1)), since_boot) {
             let message = format!("More than {TOKEN_CALLS_PER_SECOND} calls with one token within 1 s.");
             return Err(Refusal::new(Code::TooManyRequests, message));
         }
@@ -89,16 +89,16 @@ impl People {
     /// # Errors
     /// `actor_required` for the operator, who uses the socket; `invalid_onboarding_request` for a duplicate name or at
     /// their limit; `persistence_failed`.
-    pub fn create_token(&self, form: TokenForm, by: &Requester) -> Result<CreatedToken, Refusal> {
+    pub fn create_token(&self, form: TokenForm, requester: &Requester) -> Result<CreatedToken, Refusal> {
         let act = AuditedChange { token: Some(form.name.clone()), ..AuditedChange::new(AuditAction::TokenMade, None) };
-        self.audit.run_audited(by, &act, || {
-            let Requester::Owner { id, .. } = by else {
+        self.audit.run_audited(requester, &act, || {
+            let Requester::Owner { id, .. } = requester else {
                 return Err(Refusal::actor_required("the operator has no tokens"));
             };
             let now = self.clock.now();
             let mut store = lock(&self.tokens);
             let own = store.list().iter().filter(|token| token.owner == *id && self.is_token_valid(token, now));
-            let refuse = |message: String| Err(Refusal::invalid(message));
+            let refuse = |message: String| Err(Refusal::invalid_input(message));
             if own.clone().any(|token| token.name == form.name) {
                 return refuse(format!("name: you already have a token named {}; remove it first.", form.name));
             }
@@ -115,7 +115,9 @@ impl People {
                 expires_at: now.plus(form.days.duration()),
             };
             let view = self.token_view(&token).ok_or_else(|| Refusal::new(Code::Busy, "The token has no code."))?;
-            store.add(token, |existing| self.is_token_valid(existing, now)).map_err(Refusal::persistence)?;
+            store
+                .add_and_prune(token, |existing| self.is_token_valid(existing, now))
+                .map_err(Refusal::persistence_failed)?;
             Ok(CreatedToken { token: view, secret })
         })
     }
@@ -124,7 +126,7 @@ impl People {
         Some(TokenView {
             code: token_code(token)?,
             name: token.name.clone(),
-            owner: self.name_of(&token.owner),
+            owner: self.owner_name(&token.owner),
             scopes: token.scopes.clone(),
             added_at: token.added_at,
             expires_at: token.expires_at,
@@ -133,8 +135,8 @@ impl People {
     }
 
     /// Lists the caller's tokens, or all for the operator.
-    pub fn tokens(&self, by: &Requester) -> TokensView {
-        let (of, now) = (by.owner(), self.clock.now());
+    pub fn list_tokens(&self, requester: &Requester) -> TokensView {
+        let (of, now) = (requester.owner_id(), self.clock.now());
         let store = lock(&self.tokens);
         let shown = store.list().iter().filter(|token| of.is_none_or(|owner| token.owner == *owner));
         let tokens = shown.filter(|token| now < token.expires_at).filter_map(|token| self.token_view(token)).collect();
@@ -145,17 +147,17 @@ impl People {
     ///
     /// # Errors
     /// `token_not_found`, `persistence_failed`.
-    pub fn remove_token(&self, wanted: &VerificationCode, by: &Requester) -> Result<(), Refusal> {
-        let of = by.owner();
+    pub fn remove_token(&self, code: &VerificationCode, requester: &Requester) -> Result<(), Refusal> {
+        let of = requester.owner_id();
         let is_meant =
-            |token: &Token| token_code(token).as_ref() == Some(wanted) && of.is_none_or(|owner| token.owner == *owner);
+            |token: &Token| token_code(token).as_ref() == Some(code) && of.is_none_or(|owner| token.owner == *owner);
         let name = lock(&self.tokens).list().iter().find(|token| is_meant(token)).map(|token| token.name.clone());
         let act = AuditedChange { token: name, ..AuditedChange::new(AuditAction::TokenRemoved, None) };
-        self.audit.run_audited(by, &act, || {
+        self.audit.run_audited(requester, &act, || {
             let mut store = lock(&self.tokens);
-            let gone = store.remove_where(is_meant).map_err(Refusal::persistence)?;
+            let gone = store.remove_where(is_meant).map_err(Refusal::persistence_failed)?;
             if gone.is_empty() {
-                return Err(Refusal::new(Code::TokenNotFound, format!("You have no token {wanted}.")));
+                return Err(Refusal::new(Code::TokenNotFound, format!("You have no token {code}.")));
             }
             let mut used = lock(&self.tokens_used);
             used.retain(|hash, _| gone.iter().all(|token| token.hash != *hash));

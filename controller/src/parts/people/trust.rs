@@ -47,7 +47,7 @@ pub(super) struct ListsRead {
 
 impl Trust {
     /// Whether it is the very same one, not merely an equivalent.
-    pub(crate) fn is_same(&self, other: &Self) -> bool {
+    pub(crate) fn is_identical_to(&self, other: &Self) -> bool {
         let roster = |trust: &Self| trust.roster.as_ref().map(Arc::as_ptr);
         Arc::ptr_eq(&self.bundle, &other.bundle) && roster(self) == roster(other)
     }
@@ -55,40 +55,46 @@ impl Trust {
 
 /// Returns the trust after reading these files. A rejected file leaves the current value in place; the reasons are for
 /// the log.
-pub(super) fn updated_trust(
+pub(super) fn update_trust_from_files(
     current: Option<&Trust>,
-    mark: Option<&TakenRoster>,
+    high_water_mark: Option<&TakenRoster>,
     root: &Root,
     bundle: Option<&[u8]>,
     roster: Option<&[u8]>,
 ) -> (Option<Trust>, Vec<Failure>) {
     let mut refused = Vec::new();
     let current_bundle = current.map(|current| &current.bundle);
-    let bundle = bundle.map(|bytes| accept_bundle(current_bundle.map(AsRef::as_ref), root, bytes));
+    let bundle = bundle.map(|bytes| verify_bundle_update(current_bundle.map(AsRef::as_ref), root, bytes));
     let bundle = bundle.and_then(|taken| taken.map_err(|error| refused.push(error)).ok());
     let Some(bundle) = bundle.map(Arc::new).or_else(|| current_bundle.cloned()) else { return (None, refused) };
-    let roster = roster.map(|bytes| accept_roster(mark, &bundle, &root.sha256(), bytes));
+    let roster = roster.map(|bytes| verify_roster_update(high_water_mark, &bundle, &root.sha256(), bytes));
     let roster = roster.and_then(|taken| taken.map_err(|error| refused.push(error)).ok());
     let roster = roster.map(Arc::new).or_else(|| current?.roster.clone());
     (Some(Trust { bundle, roster }), refused)
 }
 
-fn accept_bundle(current: Option<&VerifiedBundle>, root: &Root, bytes: &[u8]) -> Result<VerifiedBundle, Failure> {
+fn verify_bundle_update(
+    current: Option<&VerifiedBundle>,
+    root: &Root,
+    bytes: &[u8],
+) -> Result<VerifiedBundle, Failure> {
     let signed: SignedBundle = json::from_slice(bytes, QUEUE_FILE_MAX, JSON_DEPTH_MAX)
         .or_failed("bundle.json in owner-responses is malformed")?;
-    let accepted = signed.verify(root).and_then(|verified| bundle::accept(current, verified));
+    let accepted = signed.verify(root).and_then(|verified| bundle::accept_unless_rollback(current, verified));
     accepted.or_failed("rejected bundle.json in owner-responses")
 }
 
-fn accept_roster(
-    mark: Option<&TakenRoster>,
+fn verify_roster_update(
+    high_water_mark: Option<&TakenRoster>,
     bundle: &VerifiedBundle,
-    fleet: &Digest,
+    fleet_id: &Digest,
     bytes: &[u8],
 ) -> Result<VerifiedRoster, Failure> {
     let signed: SignedRoster = json::from_slice(bytes, QUEUE_FILE_MAX, JSON_DEPTH_MAX)
         .or_failed("roster.json in owner-responses is malformed")?;
-    let accepted = signed.verify(bundle, fleet).and_then(|verified| roster::accept(mark, verified, bundle));
+    let accepted = signed
+        .verify(bundle, fleet_id)
+        .and_then(|verified| roster::accept_unless_rollback(high_water_mark, verified, bundle));
     accepted.or_failed("rejected roster.json in owner-responses")
 }
 
@@ -112,7 +118,7 @@ mod tests {
         let bundle = to_json(world.bundle.signed());
         let fifth = to_json(world.roster.signed());
         let mark = world.roster.high_water_mark();
-        let (trust, refused) = updated_trust(None, None, &root, Some(&bundle), Some(&fifth));
+        let (trust, refused) = update_trust_from_files(None, None, &root, Some(&bundle), Some(&fifth));
         let trust = trust.unwrap();
         assert!(refused.is_empty() && trust.roster.as_ref().unwrap().version() == 5);
         world.change_roster(|_| ());
@@ -125,7 +131,7 @@ mod tests {
         let foreign = TestCa::with_keys(NOW, 101);
         let forged = to_json(&SignedRoster::sign(world.roster.roster(), &foreign.worker_key).unwrap());
         let version = |current: Option<&Trust>, mark, bundle: &[u8], roster: &[u8]| {
-            let (trust, refused) = updated_trust(current, mark, &root, Some(bundle), Some(roster));
+            let (trust, refused) = update_trust_from_files(current, mark, &root, Some(bundle), Some(roster));
             (trust.and_then(|trust| Some(trust.roster?.version())), refused.len())
         };
         assert_eq!(version(Some(&trust), Some(&mark), &bundle, &sixth), (Some(6), 0));
@@ -145,7 +151,7 @@ mod tests {
         assert_eq!(version(Some(&trust), Some(&mark), &theirs, &fifth), (Some(5), 1), "another root's bundle");
         assert_eq!(version(None, None, &theirs, &fifth), (None, 1), "and nothing else");
         // Missing files change nothing.
-        let (same, refused) = updated_trust(Some(&trust), Some(&mark), &root, None, None);
+        let (same, refused) = update_trust_from_files(Some(&trust), Some(&mark), &root, None, None);
         assert!(refused.is_empty() && same.unwrap().roster.unwrap().version() == 5);
     }
 
@@ -159,7 +165,7 @@ mod tests {
         world.change_roster(|roster| roster.version = 1 << 53);
         let (far, taken) = (to_json(world.roster.signed()), world.roster.high_water_mark());
         let third = to_json(world.bundle.signed());
-        let current = updated_trust(None, None, &root, Some(&third), Some(&far)).0.unwrap();
+        let current = update_trust_from_files(None, None, &root, Some(&third), Some(&far)).0.unwrap();
         let fresh = lucia_proto::test_support::key(98);
         let mut bundle = world.ca.bundle(4, NOW);
         bundle.workers = vec![fresh.public().to_pem()];
@@ -168,17 +174,18 @@ mod tests {
         let before = to_json(&SignedRoster::sign(&honest, &world.ca.worker_key).unwrap());
         for current in [Some(&current), None] {
             assert_eq!(
-                updated_trust(current, Some(&taken), &root, Some(&third), Some(&before)).1.len(),
+                update_trust_from_files(current, Some(&taken), &root, Some(&third), Some(&before)).1.len(),
                 1,
                 "its key counts still"
             );
-            let (trust, refused) = updated_trust(current, Some(&taken), &root, Some(&fourth), Some(&resigned));
+            let (trust, refused) =
+                update_trust_from_files(current, Some(&taken), &root, Some(&fourth), Some(&resigned));
             let trust = trust.unwrap();
             assert!(refused.is_empty() && trust.roster.as_ref().unwrap().version() == 5, "{refused:?}");
             // Restoring both old files and restarting gains nothing.
             let taken = trust.roster.as_ref().unwrap().high_water_mark();
             for (bundle, roster) in [(&third, &far), (&third, &before), (&fourth, &far)] {
-                let (trust, refused) = updated_trust(None, Some(&taken), &root, Some(bundle), Some(roster));
+                let (trust, refused) = update_trust_from_files(None, Some(&taken), &root, Some(bundle), Some(roster));
                 assert!(trust.unwrap().roster.is_none() && refused.len() == 1);
             }
         }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use lucia_people::agents::{AgentLine, Obstacle};
 use lucia_proto::base::extensions::Extensions;
-use lucia_proto::node::agent::{extensions, features};
+use lucia_proto::node::agent::{heartbeat_extensions, supported_features};
 use lucia_proto::node::heartbeat::Heartbeat;
 use lucia_proto::orders::OrderKind;
 use lucia_proto::owners::policy::{OrderPolicy, Rule};
@@ -14,17 +14,17 @@ use super::bench::{Machine, World};
 fn report_policy(world: &World, node: &Machine, reported_policy: Option<&OrderPolicy>, more: &[&str]) {
     let mut fields = (*node.heartbeat_report()).clone();
     if let Some(policy) = reported_policy {
-        let ours = features();
+        let ours = supported_features();
         let words = ours.names().map(ToString::to_string).chain(more.iter().map(ToString::to_string));
         let names: Vec<_> = words.map(|word| word.parse().unwrap()).collect();
-        (fields.features, fields.extensions) = (names.try_into().unwrap(), extensions("0.9.1", policy));
+        (fields.features, fields.extensions) = (names.try_into().unwrap(), heartbeat_extensions("0.9.1", policy));
     }
     send_heartbeat(world, node, fields);
 }
 
 fn send_heartbeat(world: &World, node: &Machine, fields: lucia_proto::node::heartbeat::HeartbeatFields) {
     let call = node.call_with(&Heartbeat::try_from(fields).unwrap(), &node.challenge(world));
-    world.parts.heartbeat(node.id(), &call, node.from).unwrap();
+    world.parts.handle_heartbeat(node.id(), &call, node.from).unwrap();
 }
 
 fn agents(world: &World) -> Vec<AgentLine> {
@@ -39,9 +39,10 @@ fn version_and_rules_are_those_of_the_last_heartbeat() {
     // An older agent supports the kinds it always did, and reports no rules.
     report_policy(&world, &node, None, &[]);
     let before = agents(&world).pop().unwrap();
-    assert_eq!((before.version.as_ref(), before.obstacle(OrderKind::SshKey)), (None, None));
-    let policy =
-        OrderPolicy::allow_all().with(OrderKind::SshKey, Rule::TwoOwners).with(OrderKind::CloneDecision, Rule::Forbid);
+    assert_eq!((before.version.as_ref(), before.obstacle_for(OrderKind::SshKey)), (None, None));
+    let policy = OrderPolicy::allow_all()
+        .with_rule(OrderKind::SshKey, Rule::TwoOwners)
+        .with_rule(OrderKind::CloneDecision, Rule::Forbid);
     report_policy(&world, &node, Some(&policy), &["a-later-kind"]);
     let agent = agents(&world).pop().unwrap();
     assert_eq!(agent.version.as_ref().unwrap().as_str(), "0.9.1");
@@ -52,14 +53,14 @@ fn version_and_rules_are_those_of_the_last_heartbeat() {
         // The worker carries it out, so nodes' features do not matter.
         (OrderKind::Admit, None),
     ] {
-        assert_eq!(agent.obstacle(kind), want, "{kind:?}");
+        assert_eq!(agent.obstacle_for(kind), want, "{kind:?}");
     }
     // An agent that lists features without this kind does not support it, whatever its rules say.
     let mut fields = (*node.heartbeat_report()).clone();
     fields.features = vec!["extensions".parse().unwrap()].try_into().unwrap();
-    fields.extensions = extensions("0.9.1", &OrderPolicy::allow_all());
+    fields.extensions = heartbeat_extensions("0.9.1", &OrderPolicy::allow_all());
     send_heartbeat(&world, &node, fields.clone());
-    assert_eq!(agents(&world)[0].obstacle(OrderKind::SshKey), Some(Obstacle::Unsupported));
+    assert_eq!(agents(&world)[0].obstacle_for(OrderKind::SshKey), Some(Obstacle::Unsupported));
     // Only its latest report counts.
     fields.extensions = Extensions::try_from(BTreeMap::new()).unwrap();
     send_heartbeat(&world, &node, fields);
@@ -88,11 +89,11 @@ fn views_sort_naturally_and_pages_sort_by_bytes() {
     let world = World::new();
     let [two, ten] = [2, 10].map(|number| world.node(number));
     let (natural, parts) = ([two.id().clone(), ten.id().clone()], &world.parts);
-    assert_eq!(parts.nodes().nodes.into_iter().map(|node| node.node_id).collect::<Vec<_>>(), natural);
-    assert_eq!(parts.fleet.updates().nodes.into_iter().map(|node| node.node_id).collect::<Vec<_>>(), natural);
-    let (nodes, agents) = (parts.nodes_after(None, 1), parts.fleet.agents_after(None, 1));
+    assert_eq!(parts.list_nodes().nodes.into_iter().map(|node| node.node_id).collect::<Vec<_>>(), natural);
+    assert_eq!(parts.fleet.updates_view().nodes.into_iter().map(|node| node.node_id).collect::<Vec<_>>(), natural);
+    let (nodes, agents) = (parts.list_nodes_after(None, 1), parts.fleet.agents_after(None, 1));
     assert_eq!([&nodes.nodes[0].node_id, &agents.agents[0].node_id], [ten.id(); 2]);
     let (nodes, agents) =
-        (parts.nodes_after(nodes.next.as_ref(), 1), parts.fleet.agents_after(agents.next.as_ref(), 1));
+        (parts.list_nodes_after(nodes.next.as_ref(), 1), parts.fleet.agents_after(agents.next.as_ref(), 1));
     assert_eq!([&nodes.nodes[0].node_id, &agents.agents[0].node_id], [two.id(); 2]);
 }

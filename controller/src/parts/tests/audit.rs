@@ -2,7 +2,7 @@
 
 use lucia_durable::crash_point::{crash_at, fail_at, record};
 use lucia_people::audit::AuditError;
-use lucia_people::audit::{AuditActor, AuditEntry, AuditVia, verify};
+use lucia_people::audit::{AuditActor, AuditEntry, AuditVia, verify_whole_log};
 use lucia_people::host_api::Minutes;
 use lucia_proto::base::actions::AuditAction;
 use lucia_proto::base::code::Code;
@@ -34,12 +34,12 @@ fn audit_bytes(world: &World) -> Vec<u8> {
 fn open_window_audited(world: &World) -> Result<(), Refusal> {
     let act = AuditedChange::new(AuditAction::WindowOpened, None);
     world.parts.audit.run_audited(&OPERATOR, &act, || {
-        world.parts.enrollment.open_window(Minutes::new(5).unwrap(), &OPERATOR.actor())
+        world.parts.enrollment.open_discovery_window(Minutes::new(5).unwrap(), &OPERATOR.to_event_actor())
     })
 }
 
 fn audit_entries(world: &World) -> Vec<AuditEntry> {
-    world.parts.audit.entries(0, AUDIT_PER_ANSWER_MAX).unwrap().entries
+    world.parts.audit.entries_after(0, AUDIT_PER_ANSWER_MAX).unwrap().entries
 }
 
 // spec: AU-5
@@ -64,9 +64,9 @@ fn audit_log_survives_a_crash_at_every_step() {
         let opened = entries.iter().filter(|entry| entry.action == AuditAction::WindowOpened).count();
         assert!(opened >= before && (answer.is_err() || opened == before + 1), "step {at}: {entries:?}");
         let text = audit_bytes(&world);
-        let chain = verify(&text, None).unwrap();
+        let chain = verify_whole_log(&text, None).unwrap();
         assert_eq!(chain.entries, u64::try_from(entries.len()).unwrap(), "step {at}");
-        let view = world.parts.audit.entries(0, 500).unwrap();
+        let view = world.parts.audit.entries_after(0, 500).unwrap();
         assert_eq!((view.last_sequence, view.head), (chain.entries, chain.head));
         open_window_audited(&world).unwrap();
     }
@@ -135,7 +135,7 @@ fn tampering_prevents_startup_but_a_torn_line_does_not() {
     let report = verify_audit(&config).unwrap();
     assert_eq!((report.chain.entries, report.torn > 0), (4, true));
     let parts = start(&config, &clock, 9).unwrap();
-    let last = parts.audit.entries(4, 9).unwrap().entries;
+    let last = parts.audit.entries_after(4, 9).unwrap().entries;
     assert_eq!(
         (last.len(), last[0].action, &last[0].actor),
         (1, AuditAction::TornLineDropped, &AuditActor::Controller)
@@ -160,13 +160,17 @@ fn audit_pages_can_start_at_any_entry() {
             (599, 500, 600, 1),
             (511, 500, 512, 89),
         ] {
-            let entries = world.parts.audit.entries(after, limit).unwrap().entries;
+            let entries = world.parts.audit.entries_after(after, limit).unwrap().entries;
             assert_eq!((entries.len(), entries[0].sequence), (count, first), "{after} {limit}");
         }
         let world = world.restart();
-        assert_eq!(world.parts.audit.entries(299, 2).unwrap().entries[1].sequence, 301, "after a restart as well");
+        assert_eq!(
+            world.parts.audit.entries_after(299, 2).unwrap().entries[1].sequence,
+            301,
+            "after a restart as well"
+        );
         for after in [600, 601, u64::MAX] {
-            let view = world.parts.audit.entries(after, 500).unwrap();
+            let view = world.parts.audit.entries_after(after, 500).unwrap();
             assert!(view.entries.is_empty() && view.last_sequence == 600, "{after}");
         }
     }
@@ -184,10 +188,10 @@ fn order_is_audited_from_draft_to_outcome() {
     publish_roster(&world, &fleet);
     let alice = alice(&fleet);
     let draft = fleet.draft(OrderKind::ReleaseLapse, |_| ());
-    let (code, order_id) = (draft.parse().unwrap().code(), OrderId::from_head_json(&draft.head_json));
+    let (code, order_id) = (draft.parse().unwrap().verification_code(), OrderId::from_head_json(&draft.head_json));
     world.parts.orders.add_draft(draft.clone(), &OPERATOR).unwrap();
-    assert!(world.parts.orders.sign(&code, fleet.victor.sign(&draft), &alice).is_err());
-    world.parts.orders.sign(&code, fleet.alice.sign(&draft), &alice).unwrap();
+    assert!(world.parts.orders.add_signature_and_dispatch(&code, fleet.victor.sign(&draft), &alice).is_err());
+    world.parts.orders.add_signature_and_dispatch(&code, fleet.alice.sign(&draft), &alice).unwrap();
     let outcome = Outcome { node_id: node.id().clone(), at: world.now(), refused: Some(OrderCode::NameDiffers) };
     let file = OrderAnswerFile { schema_version: Version, order_id, outcome, message: "".parse().unwrap() };
     let path = world.file(&format!("nodes/owner-responses/intent-{order_id}.json"));
@@ -230,9 +234,9 @@ fn previous_version_audit_and_journal_verify_and_continue() {
     let entries = audit_entries(&world);
     let before: Vec<_> = entries.iter().map(|entry| json::to_string(entry).unwrap() + "\n").take(28).collect();
     assert_eq!(before.concat(), BEFORE, "each line is read and written as it was");
-    assert_eq!(world.parts.journal.read().machines.len(), 1);
+    assert_eq!(world.parts.journal.snapshot().machines.len(), 1);
     open_window_audited(&world).unwrap();
     let text = audit_bytes(&world);
     assert!(text.starts_with(BEFORE.as_bytes()));
-    assert_eq!(verify(&text, None).unwrap().entries, u64::try_from(entries.len() + 1).unwrap());
+    assert_eq!(verify_whole_log(&text, None).unwrap().entries, u64::try_from(entries.len() + 1).unwrap());
 }

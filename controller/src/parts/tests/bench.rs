@@ -119,11 +119,11 @@ impl World {
     }
 
     pub(crate) fn open_window(&self) {
-        self.parts.enrollment.open_window(Minutes::new(60).unwrap(), OPERATOR).unwrap();
+        self.parts.enrollment.open_discovery_window(Minutes::new(60).unwrap(), OPERATOR).unwrap();
     }
 
     pub(crate) fn phase(&self, machine: &Machine) -> Option<MachinePhase> {
-        self.parts.journal.read().machine(&machine.node.node_id).map(|machine_row| machine_row.phase)
+        self.parts.journal.snapshot().machine(&machine.node.node_id).map(|machine_row| machine_row.phase)
     }
 
     /// The worker writes its status.
@@ -249,7 +249,7 @@ impl Machine {
     }
 
     pub(crate) fn challenge(&self, world: &World) -> Challenge {
-        world.parts.challenges.issue(&self.scope(), self.from).challenge()
+        world.parts.challenges.issue(&self.scope(), self.from).into_challenge()
     }
 
     pub(crate) fn sign<T: Report>(&self, world: &World, report: &T) -> Proof {
@@ -273,8 +273,8 @@ impl Machine {
     }
 
     pub(crate) fn discover(&self, world: &World) -> Result<Discovered, Refusal> {
-        let challenge = world.parts.challenges.issue(&Scope::Boot, self.from).challenge();
-        world.parts.enrollment.discover(self.discover_call(&challenge), self.from)
+        let challenge = world.parts.challenges.issue(&Scope::Boot, self.from).into_challenge();
+        world.parts.enrollment.handle_discovery(self.discover_call(&challenge), self.from)
     }
 
     pub(crate) fn form(&self) -> ApproveForm {
@@ -287,7 +287,7 @@ impl Machine {
     }
 
     pub(crate) fn approve(&self, world: &World) -> Result<(), Refusal> {
-        world.parts.enrollment.approve(self.id(), &self.form(), OPERATOR)
+        world.parts.enrollment.approve_installation(self.id(), &self.form(), OPERATOR)
     }
 
     fn question(&self, world: &World, purpose: Purpose) -> HeaderProof {
@@ -300,7 +300,7 @@ impl Machine {
     }
 
     pub(crate) fn installation(&self, world: &World) -> Result<Installation, Refusal> {
-        world.parts.enrollment.installation(self.id(), &self.question(world, Purpose::Installation), self.from)
+        world.parts.enrollment.approved_installation(self.id(), &self.question(world, Purpose::Installation), self.from)
     }
 
     pub(crate) fn grant_request(&self) -> GrantRequest {
@@ -314,7 +314,11 @@ impl Machine {
     }
 
     pub(crate) fn grant_with(&self, world: &World, request: &GrantRequest) -> Result<Grant, Refusal> {
-        world.parts.enrollment.issue_grant(self.id(), &MachineCall { proof: self.sign(world, request) }, self.from)
+        world.parts.enrollment.issue_install_grant(
+            self.id(),
+            &MachineCall { proof: self.sign(world, request) },
+            self.from,
+        )
     }
 
     pub(crate) fn grant(&mut self, world: &World) -> Result<Grant, Refusal> {
@@ -326,7 +330,11 @@ impl Machine {
     pub(crate) fn progress(&self, world: &World, phase: MachinePhase) -> Result<Accepted, Refusal> {
         let message = format!("{phase:?}");
         let report = Progress { node_id: self.id().clone(), purpose: Purpose::Progress, phase, message };
-        world.parts.enrollment.report_progress(self.id(), &MachineCall { proof: self.sign(world, &report) }, self.from)
+        world.parts.enrollment.record_install_progress(
+            self.id(),
+            &MachineCall { proof: self.sign(world, &report) },
+            self.from,
+        )
     }
 
     pub(crate) fn enroll_request(&self, purpose: Purpose) -> EnrollRequest {
@@ -335,7 +343,11 @@ impl Machine {
     }
 
     pub(crate) fn enroll_with(&self, world: &World, request: &EnrollRequest) -> Result<CertificateStatus, Refusal> {
-        world.parts.enrollment.enroll(self.id(), &MachineCall { proof: self.sign(world, request) }, self.from)
+        world.parts.enrollment.request_first_certificate(
+            self.id(),
+            &MachineCall { proof: self.sign(world, request) },
+            self.from,
+        )
     }
 
     pub(crate) fn enroll(&self, world: &World) -> Result<CertificateStatus, Refusal> {
@@ -345,7 +357,7 @@ impl Machine {
     pub(crate) fn renew(&self, world: &World) -> Result<CertificateStatus, Refusal> {
         let proof = self.sign(world, &self.enroll_request(Purpose::Renew));
         let call = NodeCall { certificate_pem: self.certificate.clone(), proof };
-        world.parts.enrollment.renew(self.id(), &call, self.from)
+        world.parts.enrollment.renew_certificate(self.id(), &call, self.from)
     }
 
     pub(crate) fn heartbeat_report(&self) -> Heartbeat {
@@ -369,7 +381,7 @@ impl Machine {
 
     pub(crate) fn heartbeat(&self, world: &World) -> Result<(), Refusal> {
         let call = self.heartbeat_call(&self.challenge(world));
-        world.parts.heartbeat(self.id(), &call, self.from).map(drop)
+        world.parts.handle_heartbeat(self.id(), &call, self.from).map(drop)
     }
 }
 

@@ -21,7 +21,7 @@ fn c_hostile_certificates_are_refused_and_change_nothing() {
     let world = World::new();
     let machine = world.node(1);
     let journal = world.journal_bytes();
-    let seen = world.parts.node(machine.id()).unwrap().node.last_seen_at;
+    let seen = world.parts.node_view(machine.id()).unwrap().node.last_seen_at;
     let mut messages = std::collections::BTreeSet::new();
     let mut lapsed = Vec::new();
     for hostile in hostile_leaves(&world.ca, &machine.node, world.now()) {
@@ -46,7 +46,7 @@ fn c_hostile_certificates_are_refused_and_change_nothing() {
     assert_eq!(lapsed, ["C-9 over", "C-10 authority over"]);
     assert_eq!(messages.len(), 1);
     assert_eq!(world.journal_bytes(), journal);
-    assert_eq!(world.parts.node(machine.id()).unwrap().node.last_seen_at, seen);
+    assert_eq!(world.parts.node_view(machine.id()).unwrap().node.last_seen_at, seen);
     machine.heartbeat(&world).unwrap();
 }
 
@@ -84,11 +84,11 @@ fn s_11_identity_failures_are_indistinguishable() {
         (stranger.id(), unknown),
     ] {
         let before = world.parts.counters().public_key_operations;
-        messages.insert(assert_identity_invalid(world.parts.heartbeat(id, &call, machine.from).map(drop)));
+        messages.insert(assert_identity_invalid(world.parts.handle_heartbeat(id, &call, machine.from).map(drop)));
         assert_eq!(world.parts.counters().public_key_operations - before, 1);
     }
     // A signed report that is not a heartbeat gets a specific error, which only its signer can see.
-    let answer = world.parts.heartbeat(machine.id(), &other_purpose, machine.from);
+    let answer = world.parts.handle_heartbeat(machine.id(), &other_purpose, machine.from);
     assert_eq!(refusal_code(answer), Some(Code::InvalidBody));
     // A question signed for another endpoint.
     let question = BareReport { node_id: machine.id().clone(), purpose: Purpose::Installation };
@@ -98,7 +98,7 @@ fn s_11_identity_failures_are_indistinguishable() {
     ));
     assert_eq!(messages.len(), 1);
     // None of them consumed its challenge.
-    world.parts.heartbeat(machine.id(), &machine.heartbeat_call(&challenge), machine.from).unwrap();
+    world.parts.handle_heartbeat(machine.id(), &machine.heartbeat_call(&challenge), machine.from).unwrap();
 }
 
 // spec: HB-22
@@ -138,11 +138,11 @@ fn malformed_proof_is_refused_before_verification() {
     ] {
         let mut call = good.clone();
         change(&mut call);
-        let answer = world.parts.heartbeat(machine.id(), &call, machine.from);
+        let answer = world.parts.handle_heartbeat(machine.id(), &call, machine.from);
         assert_eq!(refusal_code(answer), Some(Code::InvalidBody), "{what}");
     }
     assert_eq!(world.parts.counters().public_key_operations, before);
-    world.parts.heartbeat(machine.id(), &good, machine.from).unwrap();
+    world.parts.handle_heartbeat(machine.id(), &good, machine.from).unwrap();
     // A machine's call has the same form, without a certificate.
     let before = world.parts.counters().public_key_operations;
     for change in [
@@ -153,7 +153,7 @@ fn malformed_proof_is_refused_before_verification() {
     ] {
         let mut proof = machine.sign(&world, &machine.grant_request());
         change(&mut proof);
-        let answer = world.parts.enrollment.issue_grant(machine.id(), &MachineCall { proof }, machine.from);
+        let answer = world.parts.enrollment.issue_install_grant(machine.id(), &MachineCall { proof }, machine.from);
         assert_eq!(refusal_code(answer), Some(Code::InvalidBody));
     }
     assert_eq!(world.parts.counters().public_key_operations, before);
@@ -173,21 +173,26 @@ fn machine_call_requires_the_machines_own_key() {
     let challenge = machine.challenge(&world);
     let proof = Proof::sign(&report, &challenge, &other.node.key).unwrap();
     assert_identity_invalid(
-        world.parts.enrollment.issue_grant(machine.id(), &MachineCall { proof }, machine.from).map(drop),
+        world.parts.enrollment.issue_install_grant(machine.id(), &MachineCall { proof }, machine.from).map(drop),
     );
     let proof = Proof::sign(&report, &other.challenge(&world), &machine.node.key).unwrap();
     assert_identity_invalid(
-        world.parts.enrollment.issue_grant(other.id(), &MachineCall { proof }, machine.from).map(drop),
+        world.parts.enrollment.issue_install_grant(other.id(), &MachineCall { proof }, machine.from).map(drop),
     );
     // A key that does not match the id.
-    let challenge = world.parts.challenges.issue(&lucia_proto::base::challenge::Scope::Boot, machine.from).challenge();
+    let challenge =
+        world.parts.challenges.issue(&lucia_proto::base::challenge::Scope::Boot, machine.from).into_challenge();
     let mut call = machine.discover_call(&challenge);
     call.public_key_pem = other.node.key.public().to_pem();
-    assert_identity_invalid(world.parts.enrollment.discover(call, machine.from).map(drop));
+    assert_identity_invalid(world.parts.enrollment.handle_discovery(call, machine.from).map(drop));
     for bad in ["", "x", "-----BEGIN PUBLIC KEY-----\nAAAA\n-----END PUBLIC KEY-----\n", &"x".repeat(1025)] {
         let mut call = machine.discover_call(&challenge);
         call.public_key_pem = bad.to_owned();
-        assert_eq!(refusal_code(world.parts.enrollment.discover(call, machine.from)), Some(Code::BadKey), "{bad:?}");
+        assert_eq!(
+            refusal_code(world.parts.enrollment.handle_discovery(call, machine.from)),
+            Some(Code::BadKey),
+            "{bad:?}"
+        );
     }
     assert_eq!(world.journal_bytes(), journal);
 }

@@ -15,13 +15,13 @@ fn s_4_challenge_is_bound_to_node_and_process() {
     let (a, b) = (world.node(1), world.node(2));
     let operations = world.parts.counters().public_key_operations;
     // Node B's, a discovery's, and a forged one.
-    for challenge in [b.challenge(&world), world.parts.challenges.issue(&Scope::Boot, a.from).challenge(), {
+    for challenge in [b.challenge(&world), world.parts.challenges.issue(&Scope::Boot, a.from).into_challenge(), {
         let mut challenge = a.challenge(&world);
         let (at, rest) = challenge.challenge_id.parts();
         challenge.challenge_id = ChallengeId::from_parts(at, rest ^ 1);
         challenge
     }] {
-        let answer = world.parts.heartbeat(a.id(), &a.heartbeat_call(&challenge), a.from);
+        let answer = world.parts.handle_heartbeat(a.id(), &a.heartbeat_call(&challenge), a.from);
         assert_eq!(refusal_code(answer), Some(Code::ChallengeRefused));
     }
     assert_eq!(world.parts.counters().public_key_operations, operations, "refused before any public-key work");
@@ -30,7 +30,7 @@ fn s_4_challenge_is_bound_to_node_and_process() {
     // One from before the controller's restart.
     let challenge = a.challenge(&world);
     let world = world.restart();
-    let answer = world.parts.heartbeat(a.id(), &a.heartbeat_call(&challenge), a.from);
+    let answer = world.parts.handle_heartbeat(a.id(), &a.heartbeat_call(&challenge), a.from);
     assert_eq!(refusal_code(answer), Some(Code::ChallengeRefused));
     a.heartbeat(&world).unwrap();
 }
@@ -47,7 +47,7 @@ fn s_5_challenge_lifetime_ignores_the_wall_clock() {
         world.advance(wait);
         let now = i64::try_from(world.now().secs()).unwrap() + wall;
         world.clock.set_wall(lucia_proto::base::time::UnixTime::from_secs(u64::try_from(now).unwrap()));
-        let answer = world.parts.heartbeat(machine.id(), &machine.heartbeat_call(&challenge), machine.from);
+        let answer = world.parts.handle_heartbeat(machine.id(), &machine.heartbeat_call(&challenge), machine.from);
         assert_eq!(answer.is_ok(), ok, "{wait} s, wall {wall}: {answer:?}");
         assert!(ok || refusal_code(answer) == Some(Code::ChallengeRefused));
     }
@@ -72,11 +72,11 @@ fn s_6_the_source_address_binds_by_setting() {
     ] {
         let world = World::with(&format!("source-binding = \"{setting}\""));
         let machine = world.node(1);
-        let challenge = world.parts.challenges.issue(&machine.scope(), get).challenge();
-        let answer = world.parts.heartbeat(machine.id(), &machine.heartbeat_call(&challenge), post);
+        let challenge = world.parts.challenges.issue(&machine.scope(), get).into_challenge();
+        let answer = world.parts.handle_heartbeat(machine.id(), &machine.heartbeat_call(&challenge), post);
         assert_eq!(answer.is_ok(), ok, "{setting} {get} {post}");
         if ok {
-            let address = world.parts.node(machine.id()).unwrap().node.address;
+            let address = world.parts.node_view(machine.id()).unwrap().node.address;
             assert_eq!(address, Some(post.to_canonical()));
         }
     }
@@ -106,18 +106,21 @@ fn used_challenges_are_pruned_after_two_minutes() {
     let machine = world.node(1);
     let challenge = machine.challenge(&world);
     let call = machine.heartbeat_call(&challenge);
-    world.parts.heartbeat(machine.id(), &call.clone(), machine.from).unwrap();
+    world.parts.handle_heartbeat(machine.id(), &call.clone(), machine.from).unwrap();
     for _ in 0..12 {
         world.advance(10);
         world.parts.tick();
-        let again = world.parts.heartbeat(machine.id(), &call.clone(), machine.from);
+        let again = world.parts.handle_heartbeat(machine.id(), &call.clone(), machine.from);
         assert_eq!(refusal_code(again), Some(Code::ChallengeRefused));
     }
     assert!(world.parts.counters().used_challenges > 0);
     world.advance(1);
     world.parts.tick();
     assert_eq!(world.parts.counters().used_challenges, 0);
-    assert_eq!(refusal_code(world.parts.heartbeat(machine.id(), &call, machine.from)), Some(Code::ChallengeRefused));
+    assert_eq!(
+        refusal_code(world.parts.handle_heartbeat(machine.id(), &call, machine.from)),
+        Some(Code::ChallengeRefused)
+    );
 }
 
 // spec: CH-9
@@ -131,12 +134,12 @@ fn node_is_limited_to_ten_proofs_per_second() {
     }
     let challenge = a.challenge(&world);
     let call = a.heartbeat_call(&challenge);
-    let over = world.parts.heartbeat(a.id(), &call.clone(), a.from);
+    let over = world.parts.handle_heartbeat(a.id(), &call.clone(), a.from);
     assert_eq!(refusal_code(over), Some(Code::TooManyRequests));
     b.heartbeat(&world).unwrap();
     world.advance(1);
     // The refused one consumed nothing.
-    world.parts.heartbeat(a.id(), &call, a.from).unwrap();
+    world.parts.handle_heartbeat(a.id(), &call, a.from).unwrap();
 }
 
 #[test]

@@ -28,16 +28,17 @@ fn form_becomes_a_canonical_draft_of_its_owner() {
         DraftForm { kind, nodes: vec![node.id().clone()], body, subject, revision }
     };
     for kind in [OrderKind::SshKey, OrderKind::RemoveIdentity] {
-        let view = world.parts.orders.draft_from_form(form(kind), &alice).unwrap();
+        let view = world.parts.orders.add_draft_from_form(form(kind), &alice).unwrap();
         let read = view.draft.parse().unwrap();
         let head = read.head();
         assert_eq!((head.kind, &head.owner, head.issued_at), (kind, &fleet.alice.id, world.now()));
         assert_eq!(matches!(head.terms, Terms::State { revision: 3, .. }), kind.is_state());
         assert!(!view.draft.body.contains(' '), "written as every program writes it");
-        assert_eq!(world.parts.orders.draft(&read.code()).unwrap(), view);
+        assert_eq!(world.parts.orders.get_draft(&read.verification_code()).unwrap(), view);
     }
     // The same form twice makes two orders, each with its own nonce.
-    let twice = [0, 1].map(|_| world.parts.orders.draft_from_form(form(OrderKind::RemoveIdentity), &alice).unwrap());
+    let twice =
+        [0, 1].map(|_| world.parts.orders.add_draft_from_form(form(OrderKind::RemoveIdentity), &alice).unwrap());
     assert_ne!(twice[0].draft, twice[1].draft);
 
     type Spoil = fn(&mut DraftForm);
@@ -52,8 +53,8 @@ fn form_becomes_a_canonical_draft_of_its_owner() {
     for (number, (want, kind, spoil)) in cases.into_iter().enumerate() {
         let mut form = form(kind);
         spoil(&mut form);
-        assert_eq!(refusal_code(world.parts.orders.draft_from_form(form, &alice)), Some(want), "case {number}");
+        assert_eq!(refusal_code(world.parts.orders.add_draft_from_form(form, &alice)), Some(want), "case {number}");
     }
-    let operator = world.parts.orders.draft_from_form(form(OrderKind::SshKey), &Requester::Operator(0));
+    let operator = world.parts.orders.add_draft_from_form(form(OrderKind::SshKey), &Requester::Operator(0));
     assert_eq!(refusal_code(operator), Some(Code::InvalidOnboardingRequest));
 }

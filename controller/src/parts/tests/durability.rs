@@ -11,7 +11,7 @@ use lucia_proto::node::phase::MachinePhase as P;
 use super::bench::{Machine, OPERATOR, World, refusal_code, start, write};
 use crate::parts::OpenError;
 use crate::refusal::error_chain;
-use crate::store::{Generation, Health, JournalFileError as Journal, JsonFileError, doctor, restore};
+use crate::store::{Generation, Health, JournalFileError as Journal, JsonFileError, diagnose_state, restore};
 
 /// Returns the error of a start that must fail.
 #[track_caller]
@@ -99,7 +99,7 @@ fn f_10_damaged_journal_prevents_startup() {
         let text = error_chain(&refused);
         assert!(text.contains("state.json") && text.contains("doctor"), "{name}: {text}");
         assert_eq!(std::fs::read(&path).ok(), before, "{name}: left as it is");
-        let report = doctor(&world.config).unwrap();
+        let report = diagnose_state(&world.config).unwrap();
         let restores = report.hints.iter().any(|hint| hint.contains("--restore 1"));
         // A later version's journal is intact and must not be replaced.
         assert!(!report.healthy && restores == (name != "version"), "{name}: {report:?}");
@@ -110,7 +110,7 @@ fn f_10_damaged_journal_prevents_startup() {
             continue;
         }
         restore(&world.config, Generation::First).unwrap();
-        assert!(doctor(&world.config).unwrap().healthy, "{name}");
+        assert!(diagnose_state(&world.config).unwrap().healthy, "{name}");
         start(&world.config, &world.clock, 9).unwrap();
     }
 }
@@ -124,7 +124,7 @@ fn doctor_suggests_restore_only_for_a_damaged_journal() {
     let chmod = |file: &str, mode| {
         std::fs::set_permissions(world.file(file), std::fs::Permissions::from_mode(mode)).unwrap();
     };
-    let hints = || doctor(&world.config).unwrap().hints;
+    let hints = || diagnose_state(&world.config).unwrap().hints;
     let (state, second) = ("onboarding/state.json", world.file("onboarding/second-name"));
     let before = std::fs::read(world.file(state)).unwrap();
     let hurts: [(&str, &dyn Fn()); 2] = [
@@ -140,7 +140,7 @@ fn doctor_suggests_restore_only_for_a_damaged_journal() {
         // Following its advice fixes it.
         chmod(state, 0o640);
         let _ = std::fs::remove_file(&second);
-        assert!(doctor(&world.config).unwrap().healthy);
+        assert!(diagnose_state(&world.config).unwrap().healthy);
         assert_eq!(std::fs::read(world.file(state)).unwrap(), before);
     }
     // An earlier generation with loose permissions may still be intact.
@@ -165,7 +165,7 @@ fn marker_and_journal_belong_together() {
     let foreign = start_error(&world);
     assert!(matches!(foreign, OpenError::Journal(Journal::Foreign { .. })), "{foreign:?}");
     let _ = std::fs::remove_file(&lease);
-    let report = doctor(&world.config).unwrap();
+    let report = diagnose_state(&world.config).unwrap();
     assert!(report.hints.iter().any(|hint| hint.contains("--restore 0")), "{report:?}");
     restore(&world.config, Generation::Current).unwrap();
     drop(start(&world.config, &world.clock, 9).unwrap());
@@ -217,7 +217,7 @@ fn former_generations_are_retained() {
     for _ in 0..40 {
         world.open_window();
     }
-    let report = doctor(&world.config).unwrap();
+    let report = diagnose_state(&world.config).unwrap();
     let generations: Vec<u64> = report
         .findings
         .iter()
@@ -248,7 +248,9 @@ fn failed_write_blocks_changes_until_restart() {
     }
     assert_eq!(refusal_code(other.discover(&world)), Some(Code::PersistenceFailed));
     assert_eq!(
-        refusal_code(world.parts.enrollment.open_window(lucia_people::host_api::Minutes::new(1).unwrap(), OPERATOR)),
+        refusal_code(
+            world.parts.enrollment.open_discovery_window(lucia_people::host_api::Minutes::new(1).unwrap(), OPERATOR)
+        ),
         Some(Code::PersistenceFailed)
     );
     assert_eq!(world.journal_bytes(), journal);
@@ -285,7 +287,7 @@ fn failure_before_writing_refuses_only_that_change() {
         for errno in [nix::libc::EACCES, nix::libc::EMFILE, nix::libc::EIO, nix::libc::EROFS] {
             let plan = fail_at(&world.file("onboarding"), step, 0, errno);
             assert_eq!(
-                refusal_code(world.parts.enrollment.remove(machine.id(), OPERATOR)),
+                refusal_code(world.parts.enrollment.remove_node_or_machine(machine.id(), OPERATOR)),
                 Some(Code::PersistenceFailed),
                 "{step}"
             );
@@ -318,7 +320,7 @@ fn f_2_removal_recovers_from_every_crash() {
         let world = World::new();
         let machine = world.node(1);
         let plan = record(world.scratch.path());
-        world.parts.enrollment.remove(machine.id(), OPERATOR).unwrap();
+        world.parts.enrollment.remove_node_or_machine(machine.id(), OPERATOR).unwrap();
         plan.steps().len()
     };
     assert!(steps > 8, "{steps}");
@@ -327,7 +329,7 @@ fn f_2_removal_recovers_from_every_crash() {
         let machine = world.node(1);
         world.parts.flush();
         let plan = crash_at(world.scratch.path(), at);
-        let answer = world.parts.enrollment.remove(machine.id(), OPERATOR);
+        let answer = world.parts.enrollment.remove_node_or_machine(machine.id(), OPERATOR);
         drop(plan);
         let world = world.restart();
         match world.phase(&machine) {

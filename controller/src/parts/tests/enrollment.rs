@@ -28,12 +28,12 @@ fn only_a_first_heartbeat_waits_for_the_disk() {
     let world = World::new();
     let machine = world.certified_machine(1);
     let stranger = Machine::new(2);
-    assert!(world.parts.fleet.heartbeat_blocks_on_disk(machine.id()));
-    assert!(!world.parts.fleet.heartbeat_blocks_on_disk(stranger.id()));
+    assert!(world.parts.fleet.next_heartbeat_writes_journal(machine.id()));
+    assert!(!world.parts.fleet.next_heartbeat_writes_journal(stranger.id()));
     let before = world.journal_bytes();
     machine.heartbeat(&world).unwrap();
     assert_ne!(world.journal_bytes(), before);
-    assert!(!world.parts.fleet.heartbeat_blocks_on_disk(machine.id()));
+    assert!(!world.parts.fleet.next_heartbeat_writes_journal(machine.id()));
     let before = world.journal_bytes();
     machine.heartbeat(&world).unwrap();
     assert_eq!(world.journal_bytes(), before);
@@ -50,7 +50,7 @@ fn repeated_request_is_idempotent_and_conflicting_one_refused() {
     world.advance(30);
     assert_eq!(machine.enroll(&world).unwrap(), CertificateStatus::Pending);
     assert_eq!(std::fs::read(&path).unwrap(), request);
-    let since = world.parts.enrollment.onboarding().machines[0].task.as_ref().unwrap().enrollment_pending_since;
+    let since = world.parts.enrollment.onboarding_view().machines[0].task.as_ref().unwrap().enrollment_pending_since;
     assert_eq!(since, Some(world.now().minus(std::time::Duration::from_secs(30))));
     let mut other = machine.enroll_request(Purpose::Enroll);
     other.task_id = TaskId::from_random([9; 16]);
@@ -114,7 +114,7 @@ fn worker_silent_for_45_seconds_is_unavailable() {
     world.advance(46);
     assert_eq!(refusal_code(machine.enroll(&world)), Some(Code::NodeWorkerUnavailable));
     assert!(!path.exists(), "nothing is asked of a worker that is not there");
-    assert!(!world.parts.enrollment.onboarding().worker.ready);
+    assert!(!world.parts.enrollment.onboarding_view().worker.ready);
     world.write_worker_status();
     machine.enroll(&world).unwrap();
     world.advance(46);
@@ -123,7 +123,7 @@ fn worker_silent_for_45_seconds_is_unavailable() {
     world.worker_answers(&machine, Some(world.signed_answer(&machine)));
     assert!(matches!(machine.enroll(&world).unwrap(), CertificateStatus::Ready(_)));
     std::fs::remove_file(world.file("nodes/enrollment-responses/enrollment-worker.json")).unwrap();
-    assert!(world.parts.enrollment.onboarding().worker.message.is_some());
+    assert!(world.parts.enrollment.onboarding_view().worker.message.is_some());
 }
 
 // spec: EN-34
@@ -233,7 +233,7 @@ fn renewal_is_idempotent_and_old_certificate_stays_valid() {
     machine.heartbeat(&world).unwrap();
     machine.certificate = world.ca.issue(&machine.node, world.now());
     machine.heartbeat(&world).unwrap();
-    let expires = world.parts.node(machine.id()).unwrap().node.certificate_expires_at;
+    let expires = world.parts.node_view(machine.id()).unwrap().node.certificate_expires_at;
     assert_eq!(expires, Some(world.now().plus(lucia_proto::base::limits::LEAF_LIFETIME)));
     machine.certificate = old;
     world.advance(5 * 24 * 3600);
@@ -286,7 +286,7 @@ fn s_11_removed_node_leaves_nothing_to_inherit() {
     let id = machine.id().clone();
     let record = world.file(&format!("nodes/identities/{id}.json"));
     assert!(record.exists());
-    world.parts.enrollment.remove(&id, OPERATOR).unwrap();
+    world.parts.enrollment.remove_node_or_machine(&id, OPERATOR).unwrap();
     assert!(!record.exists());
     assert!(!world.file(&format!("nodes/enrollment-requests/{id}.json")).exists());
     assert!(world.file(&format!("nodes/removals/{id}.json")).exists());
@@ -304,7 +304,7 @@ fn s_11_removed_node_leaves_nothing_to_inherit() {
         let (removed, unknown) = (removed.unwrap_err(), unknown.unwrap_err());
         assert_eq!((removed.code, removed.message), (unknown.code, unknown.message));
     }
-    assert_eq!(refusal_code(world.parts.node(&id)), Some(Code::UnknownNode));
+    assert_eq!(refusal_code(world.parts.node_view(&id)), Some(Code::UnknownNode));
     // Another machine under the same name is another node.
     let mut next = Machine::new(2);
     next.node.hostname = machine.node.hostname.clone();
@@ -346,26 +346,26 @@ fn a_failed_installation_leaves_no_certificate_to_the_next() {
 fn heartbeat_is_stored_and_shown() {
     let world = World::new();
     let mut machine = world.certified_machine(1);
-    assert!(world.parts.nodes().nodes.is_empty());
-    assert_eq!(world.parts.enrollment.onboarding().machines.len(), 1);
+    assert!(world.parts.list_nodes().nodes.is_empty());
+    assert_eq!(world.parts.enrollment.onboarding_view().machines.len(), 1);
     machine.heartbeat(&world).unwrap();
-    assert!(world.parts.enrollment.onboarding().machines.is_empty());
-    let view = world.parts.node(machine.id()).unwrap();
+    assert!(world.parts.enrollment.onboarding_view().machines.is_empty());
+    let view = world.parts.node_view(machine.id()).unwrap();
     assert_eq!((view.node.state, view.node.last_seen_at), (Liveness::Online, Some(world.now())));
     assert_eq!((view.samples.len(), view.samples[0].load_average), (1, Some(0.5)));
     assert_eq!(view.uptime_seconds, Some(60));
     world.advance(120);
-    assert_eq!(world.parts.nodes().nodes[0].state, Liveness::Stale);
+    assert_eq!(world.parts.list_nodes().nodes[0].state, Liveness::Stale);
     world.parts.tick();
     let seen = world.now();
     let world = world.restart();
-    let view = world.parts.node(machine.id()).unwrap();
+    let view = world.parts.node_view(machine.id()).unwrap();
     assert_eq!(view.node.last_seen_at, Some(seen.minus(std::time::Duration::from_secs(120))));
     assert_eq!(view.samples.len(), 0);
     for address in ["192.0.2.77", "2001:db8::77"] {
         machine.from = address.parse().unwrap();
         machine.heartbeat(&world).unwrap();
-        assert_eq!(world.parts.node(machine.id()).unwrap().node.address, Some(machine.from));
+        assert_eq!(world.parts.node_view(machine.id()).unwrap().node.address, Some(machine.from));
     }
 }
 
@@ -376,16 +376,16 @@ fn the_endpoints_certificate_comes_through_the_same_queue() {
     use lucia_proto::base::digest::Digest;
     use lucia_proto::node::enrollment::EndpointAnswer;
     let world = World::new();
-    assert_eq!(world.parts.enrollment.endpoint_answer().unwrap(), None);
+    assert_eq!(world.parts.enrollment.poll_endpoint_certificate().unwrap(), None);
     let key = lucia_proto::test_support::key(9);
-    let csr = lucia_proto::pki::csr::build_endpoint(&world.config.names, &key);
+    let csr = lucia_proto::pki::csr::build_endpoint_pem(&world.config.names, &key);
     world.parts.enrollment.request_endpoint_certificate(&csr).unwrap();
     let path = world.file("nodes/enrollment-requests/endpoint.json");
     let request = std::fs::read(&path).unwrap();
     world.parts.enrollment.request_endpoint_certificate(&csr).unwrap();
     world.parts.tick();
     assert_eq!(std::fs::read(&path).unwrap(), request);
-    assert_eq!(world.parts.enrollment.endpoint_answer().unwrap(), None);
+    assert_eq!(world.parts.enrollment.poll_endpoint_certificate().unwrap(), None);
     let pem = world.ca.issuing_pem();
     let mut answer = EndpointAnswer {
         schema_version: Version,
@@ -397,12 +397,12 @@ fn the_endpoints_certificate_comes_through_the_same_queue() {
     };
     let response = world.file("nodes/enrollment-responses/endpoint.json");
     super::bench::write(&response, &answer.to_bytes().unwrap());
-    assert_eq!(world.parts.enrollment.endpoint_answer().unwrap(), None);
+    assert_eq!(world.parts.enrollment.poll_endpoint_certificate().unwrap(), None);
     answer.request_hash = Digest::of(&request);
     super::bench::write(&response, &answer.to_bytes().unwrap());
-    assert_eq!(world.parts.enrollment.endpoint_answer().unwrap(), Some(pem));
+    assert_eq!(world.parts.enrollment.poll_endpoint_certificate().unwrap(), Some(pem));
     answer.success = false;
     answer.certificate_pem = None;
     super::bench::write(&response, &answer.to_bytes().unwrap());
-    assert_eq!(refusal_code(world.parts.enrollment.endpoint_answer()), Some(Code::NodeEnrollmentFailed));
+    assert_eq!(refusal_code(world.parts.enrollment.poll_endpoint_certificate()), Some(Code::NodeEnrollmentFailed));
 }

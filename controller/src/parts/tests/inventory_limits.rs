@@ -3,7 +3,7 @@
 use lucia_proto::base::bounded::Text;
 use lucia_proto::base::code::Code;
 use lucia_proto::base::limits::{DISCOVER_REPORT_MAX, INVENTORY_ASSURED};
-use lucia_proto::files::journal::inventory_capacity;
+use lucia_proto::files::journal::inventory_byte_budget;
 use lucia_proto::node::inventory::{Disk, HardwareInventory};
 
 use super::bench::{Machine, World, inventory, refusal_code};
@@ -34,8 +34,8 @@ fn size(inventory: &HardwareInventory) -> usize {
 #[test]
 fn large_inventories_leave_room_for_other_machines() {
     // So many machines that the space left is less than one large inventory.
-    let machines = (1..6000).rev().find(|most| inventory_capacity(*most, *most).is_some()).unwrap();
-    let spare = |machines| inventory_capacity(machines, machines).unwrap() - machines * INVENTORY_ASSURED;
+    let machines = (1..6000).rev().find(|most| inventory_byte_budget(*most, *most).is_some()).unwrap();
+    let spare = |machines| inventory_byte_budget(machines, machines).unwrap() - machines * INVENTORY_ASSURED;
     assert!(
         spare(machines) < size(&inventory_with_disks(100)) && size(&inventory_with_disks(100)) < DISCOVER_REPORT_MAX
     );
@@ -52,7 +52,7 @@ fn large_inventories_leave_room_for_other_machines() {
     assert_eq!(world.journal_bytes(), journal);
     small.discover(&world).unwrap();
     // A site that is not configured for thousands has room for the largest inventory of every machine.
-    assert!(inventory_capacity(128, 256).unwrap() > 128 * DISCOVER_REPORT_MAX);
+    assert!(inventory_byte_budget(128, 256).unwrap() > 128 * DISCOVER_REPORT_MAX);
     let world = World::new();
     world.open_window();
     other.discover(&world).unwrap();

@@ -16,7 +16,7 @@ use lucia_proto::base::digest::Digest;
 use lucia_proto::base::ids::StartId;
 use lucia_proto::base::json;
 use lucia_proto::base::limits::ORDER_LIFETIME_MAX;
-use lucia_proto::node::agent::features;
+use lucia_proto::node::agent::supported_features;
 use lucia_proto::node::heartbeat::HeartbeatReply;
 use lucia_proto::node::output::OutputBuffer;
 use lucia_proto::node::report::{BodyCall, BodyProof, Purpose};
@@ -80,7 +80,11 @@ impl JobFixture {
     }
 
     fn beat_as(&self, node: &Machine, instance: u8, report: &OrdersReport) -> HeartbeatReply {
-        let more = format!(r#","startId":"{}","features":{}"#, start(instance), json::to_string(&features()).unwrap());
+        let more = format!(
+            r#","startId":"{}","features":{}"#,
+            start(instance),
+            json::to_string(&supported_features()).unwrap()
+        );
         send_heartbeat(&self.world, node, report, &more)
     }
 
@@ -92,7 +96,9 @@ impl JobFixture {
     }
 
     fn draft(&self, kind: OrderKind, nodes: &[&Machine]) -> Draft {
-        let nonce = Nonce::from_bytes(Digest::of(&self.world.parts.audit.size().lines.to_be_bytes()).as_bytes());
+        let nonce = Nonce::from_bytes(
+            Digest::of(&self.world.parts.audit.line_and_byte_counts().lines.to_be_bytes()).as_bytes(),
+        );
         self.fleet.draft(kind, |head| {
             head.issued_at = self.world.now();
             head.terms = Terms::Once { not_after: head.issued_at.plus(ORDER_LIFETIME_MAX), nonce };
@@ -121,7 +127,7 @@ impl JobFixture {
         output.push(printed.as_bytes());
         let summary = JobSummary { exit_code: Some(exit_code), ..JobSummary::new(JobEnd::Done, self.world.now()) };
         ResultsBody {
-            results: [JobResult { order, summary, output: output.output(), updates: None }].into_iter().collect(),
+            results: [JobResult { order, summary, output: output.snapshot(), updates: None }].into_iter().collect(),
             ..empty_results()
         }
     }
@@ -131,22 +137,30 @@ impl JobFixture {
     }
 
     fn progress(&self, order: OrderId) -> NodeProgress {
-        let view = self.world.parts.jobs.progress(&order.code()).unwrap();
+        let view = self.world.parts.jobs.order_progress(&order.verification_code()).unwrap();
         assert_eq!(view.state, self.state(order));
         view.nodes.into_iter().find(|node| node.node_id == *self.node.id()).unwrap()
     }
 
     fn state(&self, order: OrderId) -> DraftState {
-        self.world.parts.orders.draft_line(&order.code()).unwrap().state
+        self.world.parts.orders.draft_line(&order.verification_code()).unwrap().state
     }
 
     fn output(&self, order: OrderId) -> Result<String, Code> {
-        let view = self.world.parts.jobs.result(&order.code(), self.node.id());
-        view.map(|view| view.result.output.escaped()).map_err(|refusal| refusal.code)
+        let view = self.world.parts.jobs.node_result(&order.verification_code(), self.node.id());
+        view.map(|view| view.result.output.escaped_text()).map_err(|refusal| refusal.code)
     }
 
     fn audit_lines(&self, act: AuditAction) -> Vec<AuditEntry> {
-        self.world.parts.audit.entries(0, 500).unwrap().entries.into_iter().filter(|line| line.action == act).collect()
+        self.world
+            .parts
+            .audit
+            .entries_after(0, 500)
+            .unwrap()
+            .entries
+            .into_iter()
+            .filter(|line| line.action == act)
+            .collect()
     }
 
     fn file_count(&self, dir: &str) -> usize {

@@ -1,6 +1,6 @@
 //! A machine that runs joins as it is: a kind of approval of its own, with no disk.
 
-use lucia_people::diagnosis::{Finding, findings};
+use lucia_people::diagnosis::{Finding, node_findings};
 use lucia_people::host_api::ApproveForm;
 use lucia_proto::base::code::Code;
 use lucia_proto::base::digest::Digest;
@@ -31,7 +31,7 @@ fn only_an_installer_is_approved_with_a_disk() {
     installs.discover(&world).unwrap();
     let before = world.journal_bytes();
     let refused = |machine: &Machine, form: &ApproveForm| {
-        refusal_code(world.parts.enrollment.approve(machine.id(), form, OPERATOR))
+        refusal_code(world.parts.enrollment.approve_installation(machine.id(), form, OPERATOR))
     };
     assert_eq!(refused(&runs, &runs.form()), Some(Code::IneligibleDisk));
     assert_eq!(refused(&installs, &join_form(&installs)), Some(Code::IneligibleDisk));
@@ -51,9 +51,9 @@ fn only_an_installer_is_approved_with_a_disk() {
     runs.node.task_id = grant.task_id;
     runs.progress(&world, MachinePhase::Installing).unwrap();
     runs.progress(&world, MachinePhase::AwaitingEnrollment).unwrap();
-    let journal = world.parts.journal.read();
+    let journal = world.parts.journal.snapshot();
     assert_eq!(journal.task(&runs.node.task_id).unwrap().kind(), TaskKind::Join);
-    let view = world.parts.enrollment.onboarding();
+    let view = world.parts.enrollment.onboarding_view();
     let row = view.machines.iter().find(|row| row.node_id == *runs.id()).unwrap();
     assert!(row.running && row.task.as_ref().unwrap().disk_id.is_none());
 }
@@ -68,9 +68,9 @@ fn switch_to_running_voids_approval_but_not_grant() {
     machine.approve(&world).unwrap();
     machine.running = true;
     machine.discover(&world).unwrap();
-    let phase = || world.parts.enrollment.onboarding().machines[0].phase;
+    let phase = || world.parts.enrollment.onboarding_view().machines[0].phase;
     assert_eq!(phase(), MachinePhase::Discovered, "an installation was approved, and no installer runs");
-    world.parts.enrollment.approve(machine.id(), &join_form(&machine), OPERATOR).unwrap();
+    world.parts.enrollment.approve_installation(machine.id(), &join_form(&machine), OPERATOR).unwrap();
     machine.revision = 2;
     let request = GrantRequest { disk_id: None, ..machine.grant_request() };
     machine.grant_with(&world, &request).unwrap();
@@ -78,7 +78,7 @@ fn switch_to_running_voids_approval_but_not_grant() {
     world.advance(120);
     machine.discover(&world).unwrap();
     assert_eq!(phase(), MachinePhase::Approved, "what was granted stays of its kind");
-    assert!(world.parts.enrollment.onboarding().machines[0].running);
+    assert!(world.parts.enrollment.onboarding_view().machines[0].running);
 }
 
 // spec: ST-630
@@ -98,7 +98,7 @@ fn equal_machine_ids_are_pointed_out() {
         machine.inventory = InventoryFields { system, ..(*machine.inventory).clone() }.try_into().unwrap();
         machine.discover(&world).unwrap();
     }
-    let machines = world.restart().parts.enrollment.onboarding().machines;
+    let machines = world.restart().parts.enrollment.onboarding_view().machines;
     let twins: Vec<_> = machines.into_iter().map(|row| Some(row.same_machine_id?.hostname)).collect();
     assert_eq!(
         twins,
@@ -108,7 +108,7 @@ fn equal_machine_ids_are_pointed_out() {
 
 fn leave(world: &World, node: &Machine, purpose: Purpose) -> Option<Code> {
     let proof = node.sign(world, &BareReport { node_id: node.id().clone(), purpose });
-    refusal_code(world.parts.fleet.leave(
+    refusal_code(world.parts.fleet.handle_leave(
         node.id(),
         &NodeCall { certificate_pem: node.certificate.clone(), proof },
         node.from,
@@ -116,7 +116,7 @@ fn leave(world: &World, node: &Machine, purpose: Purpose) -> Option<Code> {
 }
 
 fn state(world: &World) -> Liveness {
-    world.parts.nodes().nodes[0].state
+    world.parts.list_nodes().nodes[0].state
 }
 
 // spec: ST-631
@@ -132,9 +132,9 @@ fn departed_node_is_shown_as_left_with_its_name() {
     assert!(world.journal_bytes() == written, "a repeated call writes nothing");
     let world = world.restart();
     world.advance(30 * 86_400);
-    let found = findings(&world.parts.nodes().nodes[0], None, None, world.now());
+    let found = node_findings(&world.parts.list_nodes().nodes[0], None, None, world.now());
     assert_eq!(found, [Finding::Left(node.node.hostname.clone())]);
-    let counts = world.parts.fleet.counts();
+    let counts = world.parts.fleet.count_nodes_by_state();
     assert_eq!((counts.left, counts.stale, counts.expired), (1, 0, 0));
 
     let again = running_machine(2);
@@ -142,7 +142,7 @@ fn departed_node_is_shown_as_left_with_its_name() {
     again.discover(&world).unwrap();
     for (replaces, refusal) in [(None, Some(Code::HostnameInUse)), (Some(node.id().clone()), None)] {
         let form = ApproveForm { replaces, ..join_form(&node) };
-        assert_eq!(refusal_code(world.parts.enrollment.approve(again.id(), &form, OPERATOR)), refusal);
+        assert_eq!(refusal_code(world.parts.enrollment.approve_installation(again.id(), &form, OPERATOR)), refusal);
     }
 }
 

@@ -15,7 +15,8 @@ use crate::parts::foundation::Foundation;
 use crate::parts::orders::PartsBelowOrders;
 use crate::parts::people::PeopleDirs;
 use crate::parts::{
-    Audit, AuditedChange, Challenges, Enrollment, Fleet, JournalStore, Orders, People, Requester, Verifier, read_root,
+    Audit, AuditedChange, Challenges, Enrollment, Fleet, JournalStore, Orders, People, Requester, Verifier,
+    read_root_certificate,
 };
 use crate::store::audit_log::AuditLog;
 use crate::store::drafts::OrderFiles;
@@ -33,7 +34,7 @@ fn each_part_needs_only_the_parts_below_it() {
     let config = config(scratch.path(), "");
     let layout = Layout::open(&config).unwrap();
     let challenges = Arc::new(Challenges::new(&[7; 32], config.source_binding, Arc::clone(&clock)));
-    let verifier = Arc::new(Verifier::new(read_root(&config.root_file).unwrap()).unwrap());
+    let verifier = Arc::new(Verifier::new(read_root_certificate(&config.root_file).unwrap()).unwrap());
 
     let (file, journal) = JournalFile::open(layout.onboarding).unwrap();
     let journal = Arc::new(JournalStore::new(file, journal));
@@ -46,7 +47,7 @@ fn each_part_needs_only_the_parts_below_it() {
         Arc::new(Audit::new(Arc::clone(&clock), Arc::clone(&journal), Arc::clone(&owner_queue), log, records.clone()));
     let act = AuditedChange::new(AuditAction::WindowClosed, None);
     audit.run_audited(&Requester::Operator(0), &act, || Ok(())).unwrap();
-    assert_eq!(audit.size().lines, 1);
+    assert_eq!(audit.line_and_byte_counts().lines, 1);
 
     let foundation = Foundation { clock: Arc::clone(&clock), challenges, verifier, journal };
     let fleet = Arc::new(Fleet::open(&foundation, records).unwrap());
@@ -62,12 +63,12 @@ fn each_part_needs_only_the_parts_below_it() {
     let queue = EnrollmentQueue::new(layout.requests, layout.removals, layout.responses);
     let enrollment = Enrollment::open(&foundation, Arc::clone(&fleet), config.names.clone(), config.limits, queue);
     let enrollment = Arc::new(enrollment.unwrap());
-    enrollment.open_window(Minutes::new(5).unwrap(), &EventActor::Operator(0)).unwrap();
-    assert!(enrollment.onboarding().window_expires_at.is_some());
+    enrollment.open_discovery_window(Minutes::new(5).unwrap(), &EventActor::Operator(0)).unwrap();
+    assert!(enrollment.onboarding_view().window_expires_at.is_some());
 
     let below = PartsBelowOrders { audit, fleet, people, enrollment, long_polls: Arc::default() };
     let results = Arc::new(ResultFiles::open(layout.results, config.results).unwrap());
     let orders = Orders::open(&foundation, below, owner_queue, OrderFiles::new(dir), results).unwrap();
     orders.tick();
-    assert_eq!(orders.drafts(None).unwrap().drafts, []);
+    assert_eq!(orders.list_drafts(None).unwrap().drafts, []);
 }

@@ -1,6 +1,6 @@
 //! The worker's lists at the controller: who is refused, how the views show that, and what is passed on.
 
-use lucia_people::diagnosis::{Finding, NextStep, findings};
+use lucia_people::diagnosis::{Finding, NextStep, node_findings};
 use lucia_proto::base::code::Code;
 use lucia_proto::base::limits::LIST_INTERVAL;
 use lucia_proto::node::liveness::Liveness;
@@ -41,7 +41,7 @@ fn heartbeat_refusal(world: &World, machine: &Machine) -> Option<Code> {
 }
 
 fn state(world: &World, machine: &Machine) -> Liveness {
-    world.parts.node(machine.id()).unwrap().node.state
+    world.parts.node_view(machine.id()).unwrap().node.state
 }
 
 // spec: CO-260
@@ -68,15 +68,15 @@ fn revoked_key_is_refused_and_marked_in_views() {
     assert_eq!(heartbeat_refusal(&world, &stays), None);
     // The views.
     assert_eq!((state(&world, &gone), state(&world, &stays)), (Liveness::Barred, Liveness::Online));
-    let lines = world.parts.nodes().nodes;
+    let lines = world.parts.list_nodes().nodes;
     let barred = lines.iter().filter(|line| line.state == Liveness::Barred);
     let barred: Vec<_> = barred.map(|line| line.node_id.clone()).collect();
     assert_eq!(barred, [gone.id().clone()]);
     let line = lines.into_iter().find(|line| line.node_id == *gone.id()).unwrap();
-    assert_eq!(findings(&line, None, None, world.now()), [Finding::Revoked(gone.node.hostname.clone())]);
+    assert_eq!(node_findings(&line, None, None, world.now()), [Finding::Revoked(gone.node.hostname.clone())]);
     let servers = world.parts.server_rows();
     assert!(servers.iter().any(|row| row.line.node_id == *gone.id() && row.line.state == Liveness::Barred));
-    let nodes = world.parts.readings().nodes;
+    let nodes = world.parts.collect_metrics().nodes;
     assert_eq!((nodes.revoked, nodes.online, nodes.stale), (1, 1, 0));
     // Restart with only the bundle, which identifies the signer, left of the worker's files.
     std::fs::remove_file(world.file("nodes/owner-responses/barred.json")).unwrap();
@@ -86,8 +86,8 @@ fn revoked_key_is_refused_and_marked_in_views() {
         (Some(Code::NodeIdentityInvalid), None)
     );
     // It can be removed again, and is forgotten then.
-    world.parts.enrollment.remove(gone.id(), super::bench::OPERATOR).unwrap();
-    assert_eq!(world.parts.nodes().nodes.len(), 1);
+    world.parts.enrollment.remove_node_or_machine(gone.id(), super::bench::OPERATOR).unwrap();
+    assert_eq!(world.parts.list_nodes().nodes.len(), 1);
 }
 
 // spec: CO-370
@@ -155,11 +155,13 @@ fn only_newer_lists_from_our_worker_are_accepted() {
     let later = ListPayload { time: fleet.now.plus(LIST_INTERVAL), ..none(5) };
     let edited = {
         let good = by_worker(&none(6));
-        let text = String::from_utf8(good.parts().payload().to_vec()).unwrap().replace("\"number\":6", "\"number\":7");
-        SignedRevokedKeys::from_parts(text.into_bytes(), good.parts().signature().to_vec())
+        let text = String::from_utf8(good.signed_payload().payload().to_vec())
+            .unwrap()
+            .replace("\"number\":6", "\"number\":7");
+        SignedRevokedKeys::from_parts(text.into_bytes(), good.signed_payload().signature().to_vec())
     };
     let unknown_member = {
-        let text = String::from_utf8(by_worker(&none(6)).parts().payload().to_vec()).unwrap();
+        let text = String::from_utf8(by_worker(&none(6)).signed_payload().payload().to_vec()).unwrap();
         let text = text.replacen('{', r#"{"more":1,"#, 1);
         let text = [b"lucia-barred-v1\n", text.as_bytes()].concat();
         SignedRevokedKeys::from_parts(text[16..].to_vec(), fleet.ca.worker_key.sign_der(&text))
@@ -200,7 +202,7 @@ fn revoked_key_is_flagged_and_cannot_be_approved() {
     world.open_window();
     barred.discover(&world).unwrap();
     other.discover(&world).unwrap();
-    let view = world.parts.enrollment.onboarding();
+    let view = world.parts.enrollment.onboarding_view();
     let of = |machine: &Machine| view.machines.iter().find(|row| row.node_id == *machine.id()).unwrap();
     assert!(of(&barred).barred && !of(&other).barred);
     assert_eq!(NextStep::for_machine(of(&barred), world.now()), NextStep::Revoked);
@@ -231,7 +233,7 @@ fn revoked_node_can_still_receive_its_removal() {
     super::relay::worker_reports(&world, &node, order, None);
     assert_eq!(super::relay::delivered_order(&world, &node, &fleet), Some(order));
     super::relay::report_outcome(&world, &node, &fleet, order, None);
-    assert!(world.parts.nodes().nodes.is_empty());
+    assert!(world.parts.list_nodes().nodes.is_empty());
 }
 
 // spec: CO-264

@@ -40,7 +40,7 @@ fn ip(last: u8) -> IpAddr {
 
 fn apply_as(world: &World, name: &str, key: &PrivateKey, from: IpAddr) -> Result<ApplicationReceipt, Refusal> {
     let fleet = world.ca.root().sha256();
-    world.parts.people.apply(Application::sign(name.parse().unwrap(), fleet, world.now(), key), from)
+    world.parts.people.submit_application(Application::sign(name.parse().unwrap(), fleet, world.now(), key), from)
 }
 
 fn application_count(world: &World) -> usize {
@@ -77,12 +77,18 @@ fn applications_are_bounded_and_expire_after_an_hour() {
         std::fs::read(world.file(&format!("nodes/owner-requests/application-{id}.json"))).unwrap()
     };
     let before = file(&world);
-    assert_eq!(world.parts.people.apply(signed(fleet, now.plus(APPLICATION_LIFETIME)), ip(4)).unwrap(), first);
+    assert_eq!(
+        world.parts.people.submit_application(signed(fleet, now.plus(APPLICATION_LIFETIME)), ip(4)).unwrap(),
+        first
+    );
     assert_eq!(file(&world), before);
     for request in
         [signed(Digest::of(b"another root"), now), signed(fleet, now.minus(APPLICATION_CLOCK + APPLICATION_LIFETIME))]
     {
-        assert_eq!(refusal_code(world.parts.people.apply(request, ip(4))), Some(Code::InvalidOnboardingRequest));
+        assert_eq!(
+            refusal_code(world.parts.people.submit_application(request, ip(4))),
+            Some(Code::InvalidOnboardingRequest)
+        );
     }
     // They survive a restart, and a source that filled the list before it no longer blocks others at its address.
     let world = world.restart();
@@ -202,25 +208,28 @@ fn owner_confirmed_order_passkey_is_relayed() {
     let asks = |fleet: &OrderWorld, by: &PrivateKey| {
         let (owner, name) = (fleet.alice.id.clone(), "alice".parse().unwrap());
         let alice = PasskeyApplicant { owner, name, passkey: passkey.public(), credential_id: id.clone() };
-        Application::confirm(alice, fleet.fleet, world.now(), by)
+        Application::sign_for_passkey(alice, fleet.fleet, world.now(), by)
     };
     let (good, forged) = (asks(&fleet, &fleet.alice.key), asks(&fleet, &fleet.bob.key));
     assert_eq!(
-        refusal_code(world.parts.people.apply(good.clone(), ip(1))),
+        refusal_code(world.parts.people.submit_application(good.clone(), ip(1))),
         Some(Code::InvalidOnboardingRequest),
         "no roster"
     );
     publish_roster(&world, &fleet);
-    assert_eq!(refusal_code(world.parts.people.apply(forged, ip(1))), Some(Code::InvalidOnboardingRequest));
+    assert_eq!(
+        refusal_code(world.parts.people.submit_application(forged, ip(1))),
+        Some(Code::InvalidOnboardingRequest)
+    );
     assert_eq!(application_count(&world), 0);
-    let applied = world.parts.people.apply(good.clone(), ip(1)).unwrap();
+    let applied = world.parts.people.submit_application(good.clone(), ip(1)).unwrap();
     assert_eq!(applied.verification_code, lucia_proto::owners::owner::verification_code(passkey.public()));
     let owner = OwnerId::from_first_key(&passkey.public().fingerprint());
     let path = world.file(&format!("nodes/owner-requests/application-{owner}.json"));
     let queued = || ApplicationFile::from_bytes(&std::fs::read(&path).unwrap()).unwrap().application;
     assert_eq!(queued(), good);
     // Repeating it is idempotent, and it survives a restart.
-    assert_eq!(world.parts.people.apply(good.clone(), ip(1)).unwrap(), applied);
+    assert_eq!(world.parts.people.submit_application(good.clone(), ip(1)).unwrap(), applied);
     let world = world.restart();
     world.parts.tick();
     assert_eq!((application_count(&world), queued()), (1, good.clone()));
@@ -233,7 +242,7 @@ fn owner_confirmed_order_passkey_is_relayed() {
     fleet.change_roster(|roster| roster.owners[0].keys.push(entry));
     publish_roster(&world, &fleet);
     assert_eq!(application_count(&world), 0);
-    world.parts.people.apply(good, ip(1)).unwrap();
+    world.parts.people.submit_application(good, ip(1)).unwrap();
     assert_eq!(application_count(&world), 0);
 }
 
@@ -298,8 +307,8 @@ fn older_roster_is_rejected_even_after_restart() {
 fn trust_is_the_same_only_with_the_same_roster() {
     let world = World::new();
     publish_roster(&world, &order_world(&world));
-    let [current, mut other] = [(); 2].map(|()| world.parts.people.trust().unwrap());
-    assert!(current.is_same(&other));
+    let [current, mut other] = [(); 2].map(|()| world.parts.people.current_trust().unwrap());
+    assert!(current.is_identical_to(&other));
     other.roster = None;
-    assert!(!current.is_same(&other));
+    assert!(!current.is_identical_to(&other));
 }

@@ -29,7 +29,7 @@ fn machine_in_phase(world: &World, number: u8, phase: P) -> Machine {
             machine.grant(world).unwrap();
             machine.progress(world, P::Failed).unwrap();
         }
-        P::Rejected => world.parts.enrollment.reject(machine.id(), OPERATOR).unwrap(),
+        P::Rejected => world.parts.enrollment.reject_machine(machine.id(), OPERATOR).unwrap(),
         _ => {}
     }
     assert_eq!(world.phase(&machine), Some(phase));
@@ -44,9 +44,9 @@ fn every_call_in_every_phase() {
     let calls: [Call; 13] = [
         ("discover", |w, m| refusal_code(m.discover(w))),
         ("approve", |w, m| refusal_code(m.approve(w))),
-        ("reject", |w, m| refusal_code(w.parts.enrollment.reject(m.id(), OPERATOR))),
-        ("restore", |w, m| refusal_code(w.parts.enrollment.restore(m.id(), OPERATOR))),
-        ("dismiss", |w, m| refusal_code(w.parts.enrollment.dismiss(m.id(), OPERATOR))),
+        ("reject", |w, m| refusal_code(w.parts.enrollment.reject_machine(m.id(), OPERATOR))),
+        ("restore", |w, m| refusal_code(w.parts.enrollment.undo_rejection(m.id(), OPERATOR))),
+        ("dismiss", |w, m| refusal_code(w.parts.enrollment.dismiss_machine(m.id(), OPERATOR))),
         ("installation", |w, m| refusal_code(m.installation(w))),
         ("grant", |w, m| refusal_code(m.grant(w))),
         ("installing", |w, m| refusal_code(m.progress(w, P::Installing))),
@@ -118,19 +118,22 @@ fn bad_identity() -> Option<Code> {
 fn nobody_is_discovered_while_the_window_is_closed() {
     let world = World::new();
     let machine = Machine::new(1);
-    assert_eq!(refusal_code(world.parts.enrollment.boot_challenge(machine.from)), Some(Code::AdmissionClosed));
+    assert_eq!(
+        refusal_code(world.parts.enrollment.issue_discovery_challenge(machine.from)),
+        Some(Code::AdmissionClosed)
+    );
     assert_eq!(refusal_code(machine.discover(&world)), Some(Code::AdmissionClosed));
-    world.parts.enrollment.open_window(Minutes::new(1).unwrap(), OPERATOR).unwrap();
-    world.parts.enrollment.boot_challenge(machine.from).unwrap();
+    world.parts.enrollment.open_discovery_window(Minutes::new(1).unwrap(), OPERATOR).unwrap();
+    world.parts.enrollment.issue_discovery_challenge(machine.from).unwrap();
     world.advance(59);
     machine.discover(&world).unwrap();
     world.advance(1);
     assert_eq!(refusal_code(machine.discover(&world)), Some(Code::AdmissionClosed));
     world.open_window();
-    world.parts.enrollment.close_window(OPERATOR).unwrap();
+    world.parts.enrollment.close_discovery_window(OPERATOR).unwrap();
     assert_eq!(refusal_code(machine.discover(&world)), Some(Code::AdmissionClosed));
     // Setting the wall clock back does not extend it.
-    world.parts.enrollment.open_window(Minutes::new(1).unwrap(), OPERATOR).unwrap();
+    world.parts.enrollment.open_discovery_window(Minutes::new(1).unwrap(), OPERATOR).unwrap();
     world.advance(61);
     world.clock.set_wall(world.now().minus(std::time::Duration::from_secs(3600)));
     assert_eq!(refusal_code(machine.discover(&world)), Some(Code::AdmissionClosed));
@@ -142,12 +145,13 @@ fn the_window_is_closed_at_every_start() {
     let world = World::new();
     world.open_window();
     let world = world.restart();
-    assert_eq!(world.parts.enrollment.onboarding().window_expires_at, None);
+    assert_eq!(world.parts.enrollment.onboarding_view().window_expires_at, None);
     assert_eq!(refusal_code(Machine::new(1).discover(&world)), Some(Code::AdmissionClosed));
-    let kinds: Vec<String> = world.parts.journal.events(0, 500).events.iter().map(|e| e.kind.to_string()).collect();
+    let kinds: Vec<String> =
+        world.parts.journal.events_after(0, 500).events.iter().map(|e| e.kind.to_string()).collect();
     assert_eq!(kinds, ["AdmissionOpened", "AdmissionClosedOnStartup"]);
     let world = world.restart();
-    assert_eq!(world.parts.journal.events(0, 500).last_sequence, 2);
+    assert_eq!(world.parts.journal.events_after(0, 500).last_sequence, 2);
 }
 
 // spec: JO-33
@@ -206,7 +210,7 @@ fn approval_requires_an_eligible_disk_and_free_name() {
         form.disk_id = Some(disk.parse().unwrap());
         form.confirmation = Some(confirmation.to_owned());
         assert_eq!(
-            refusal_code(world.parts.enrollment.approve(machine.id(), &form, OPERATOR)),
+            refusal_code(world.parts.enrollment.approve_installation(machine.id(), &form, OPERATOR)),
             Some(want),
             "{hostname} {disk}"
         );
@@ -219,7 +223,7 @@ fn approval_requires_an_eligible_disk_and_free_name() {
     let other = Machine::new(3);
     other.discover(&world).unwrap();
     assert_eq!(
-        refusal_code(world.parts.enrollment.approve(other.id(), &machine.form(), OPERATOR)),
+        refusal_code(world.parts.enrollment.approve_installation(other.id(), &machine.form(), OPERATOR)),
         Some(Code::HostnameInUse)
     );
 }
@@ -285,7 +289,8 @@ fn session_approval_and_grant_expire() {
     assert_eq!(refusal_code(machine.grant(&world)), Some(Code::EnrollmentExpired));
     world.parts.tick();
     assert_eq!(world.phase(&machine), Some(P::Failed));
-    let kinds: Vec<String> = world.parts.journal.events(0, 500).events.iter().map(|e| e.kind.to_string()).collect();
+    let kinds: Vec<String> =
+        world.parts.journal.events_after(0, 500).events.iter().map(|e| e.kind.to_string()).collect();
     assert!(kinds.ends_with(&["InstallationExpired".to_owned()]), "{kinds:?}");
     assert!(kinds.contains(&"InstallationApprovalExpired".to_owned()));
     assert!(kinds.contains(&"AdmissionExpired".to_owned()));
@@ -330,7 +335,7 @@ fn r_3_one_address_cannot_fill_the_registry() {
     late.from = "10.9.9.9".parse().unwrap();
     late.discover(&world).unwrap();
     // A decision about one makes room for the next.
-    world.parts.enrollment.reject(Machine::new(1).id(), OPERATOR).unwrap();
+    world.parts.enrollment.reject_machine(Machine::new(1).id(), OPERATOR).unwrap();
     let mut next = Machine::new(18);
     next.from = here;
     next.discover(&world).unwrap();
@@ -351,7 +356,7 @@ fn only_ended_tasks_are_evicted() {
         world.open_window();
         a.discover(&world).unwrap();
     }
-    assert_eq!(world.parts.journal.read().tasks.len(), 2);
+    assert_eq!(world.parts.journal.snapshot().tasks.len(), 2);
     // An unfinished task keeps its place, and so does a failed machine's last one.
     a.approve(&world).unwrap();
     b.discover(&world).unwrap();
@@ -360,7 +365,7 @@ fn only_ended_tasks_are_evicted() {
     b.progress(&world, P::Failed).unwrap();
     a.discover(&world).unwrap();
     a.approve(&world).unwrap();
-    assert_eq!(world.parts.journal.read().tasks.len(), 2);
+    assert_eq!(world.parts.journal.snapshot().tasks.len(), 2);
     let full = World::with("[limits]\ndevices = 2\ntasks = 2");
     full.open_window();
     a.discover(&full).unwrap();
@@ -385,7 +390,7 @@ fn only_ended_tasks_are_evicted() {
     pinned.advance(900);
     pinned.parts.tick();
     b.approve(&pinned).unwrap();
-    assert_eq!(pinned.parts.journal.read().tasks.len(), 2);
+    assert_eq!(pinned.parts.journal.snapshot().tasks.len(), 2);
     assert!(pinned.phase(&a) == Some(P::Failed) && a.state(&pinned).unwrap().task_id.is_some());
 }
 
@@ -396,26 +401,29 @@ fn rejected_machine_stays_rejected_until_restored() {
     world.open_window();
     let machine = Machine::new(1);
     machine.discover(&world).unwrap();
-    world.parts.enrollment.reject(machine.id(), OPERATOR).unwrap();
+    world.parts.enrollment.reject_machine(machine.id(), OPERATOR).unwrap();
     world.advance(1801);
     machine.discover(&world).unwrap();
     assert_eq!(world.phase(&machine), Some(P::Rejected));
-    world.parts.enrollment.restore(machine.id(), OPERATOR).unwrap();
+    world.parts.enrollment.undo_rejection(machine.id(), OPERATOR).unwrap();
     machine.approve(&world).unwrap();
     let other = Machine::new(2);
     other.discover(&world).unwrap();
-    world.parts.enrollment.reject(other.id(), OPERATOR).unwrap();
-    world.parts.enrollment.dismiss(other.id(), OPERATOR).unwrap();
+    world.parts.enrollment.reject_machine(other.id(), OPERATOR).unwrap();
+    world.parts.enrollment.dismiss_machine(other.id(), OPERATOR).unwrap();
     assert_eq!(world.phase(&other), None);
     assert_eq!(refusal_code(other.state(&world)), Some(Code::NodeIdentityInvalid));
     for answer in [
-        world.parts.enrollment.reject(other.id(), OPERATOR),
-        world.parts.enrollment.restore(other.id(), OPERATOR),
-        world.parts.enrollment.dismiss(other.id(), OPERATOR),
+        world.parts.enrollment.reject_machine(other.id(), OPERATOR),
+        world.parts.enrollment.undo_rejection(other.id(), OPERATOR),
+        world.parts.enrollment.dismiss_machine(other.id(), OPERATOR),
     ] {
         assert_eq!(refusal_code(answer), Some(Code::MachineNotFound));
     }
-    assert_eq!(refusal_code(world.parts.enrollment.remove(other.id(), OPERATOR)), Some(Code::UnknownNode));
+    assert_eq!(
+        refusal_code(world.parts.enrollment.remove_node_or_machine(other.id(), OPERATOR)),
+        Some(Code::UnknownNode)
+    );
 }
 
 // spec: JO-221
@@ -425,13 +433,13 @@ fn a_discovered_machine_is_dismissed_whatever_the_time() {
     world.open_window();
     let machine = Machine::new(1);
     machine.discover(&world).unwrap();
-    world.parts.enrollment.dismiss(machine.id(), OPERATOR).unwrap();
+    world.parts.enrollment.dismiss_machine(machine.id(), OPERATOR).unwrap();
     assert_eq!(world.phase(&machine), None);
     assert_eq!(refusal_code(machine.state(&world)), Some(Code::NodeIdentityInvalid));
     machine.discover(&world).unwrap();
     machine.approve(&world).unwrap();
     let journal = world.journal_bytes();
-    assert_eq!(refusal_code(world.parts.enrollment.dismiss(machine.id(), OPERATOR)), Some(Code::NotRejected));
+    assert_eq!(refusal_code(world.parts.enrollment.dismiss_machine(machine.id(), OPERATOR)), Some(Code::NotRejected));
     assert_eq!(world.journal_bytes(), journal);
 }
 

@@ -46,7 +46,7 @@ fn s_3_concurrent_challenge_uses_have_one_winner() {
     let challenge = machine.challenge(&world);
     let call = machine.heartbeat_call(&challenge);
     let won = count_winners(100, Code::ChallengeRefused, |_| {
-        world.parts.heartbeat(machine.id(), &call.clone(), machine.from)
+        world.parts.handle_heartbeat(machine.id(), &call.clone(), machine.from)
     });
     assert_eq!(won, 1);
     // Another report, and so another signature, over the same challenge is refused too.
@@ -56,7 +56,10 @@ fn s_3_concurrent_challenge_uses_have_one_winner() {
     let proof = Proof::sign(&beat, &challenge, &machine.node.key).unwrap();
     assert_ne!(proof.signature, call.proof.signature);
     let again = lucia_proto::node::report::NodeCall { proof, ..call };
-    assert_eq!(refusal_code(world.parts.heartbeat(machine.id(), &again, machine.from)), Some(Code::ChallengeRefused));
+    assert_eq!(
+        refusal_code(world.parts.handle_heartbeat(machine.id(), &again, machine.from)),
+        Some(Code::ChallengeRefused)
+    );
 }
 
 // spec: CH-2
@@ -65,12 +68,13 @@ fn s_3_the_same_holds_for_discovery() {
     let world = World::new();
     world.open_window();
     let machine = Machine::new(1);
-    let challenge = world.parts.challenges.issue(&Scope::Boot, machine.from).challenge();
+    let challenge = world.parts.challenges.issue(&Scope::Boot, machine.from).into_challenge();
     let call = machine.discover_call(&challenge);
-    let won =
-        count_winners(32, Code::ChallengeRefused, |_| world.parts.enrollment.discover(call.clone(), machine.from));
+    let won = count_winners(32, Code::ChallengeRefused, |_| {
+        world.parts.enrollment.handle_discovery(call.clone(), machine.from)
+    });
     assert_eq!(won, 1);
-    assert_eq!(world.parts.enrollment.onboarding().machines.len(), 1);
+    assert_eq!(world.parts.enrollment.onboarding_view().machines.len(), 1);
 }
 
 // spec: JO-9
@@ -84,7 +88,7 @@ fn of_two_approvals_of_one_name_one_wins() {
     }
     let form = machines[0].form();
     let won = count_winners(8, Code::HostnameInUse, |at| {
-        world.parts.enrollment.approve(machines[at].id(), &form, super::bench::OPERATOR)
+        world.parts.enrollment.approve_installation(machines[at].id(), &form, super::bench::OPERATOR)
     });
     assert_eq!(won, 1);
 }
@@ -115,7 +119,7 @@ fn slow_renewal_write_does_not_block_heartbeats() {
     });
     // Neither overwrote the other, in memory or on disk.
     machine.certificate = world.ca.issue(&machine.node, world.now());
-    let seen = |world: &World| world.parts.node(machine.id()).unwrap().node;
+    let seen = |world: &World| world.parts.node_view(machine.id()).unwrap().node;
     let (expires, last_seen) = (seen(&world).certificate_expires_at, seen(&world).last_seen_at);
     assert_eq!(last_seen, Some(heard));
     assert!(expires > Some(world.now().plus(Duration::from_secs(6 * 24 * 3600))), "{expires:?}");

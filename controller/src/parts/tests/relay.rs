@@ -52,7 +52,7 @@ pub(super) fn send_heartbeat(world: &World, node: &Machine, report: &OrdersRepor
     let beat: Heartbeat = json::from_str(&format!(r#"{text}{more},"orders":{orders}}}"#), 1 << 16, 8).unwrap();
     let proof = Proof::sign(&beat, &node.challenge(world), &node.node.key).unwrap();
     let call = NodeCall { certificate_pem: node.certificate.clone(), proof };
-    let reply = world.parts.heartbeat(node.id(), &call, node.from).unwrap();
+    let reply = world.parts.handle_heartbeat(node.id(), &call, node.from).unwrap();
     // The limit is ten calls a second.
     world.advance(1);
     assert!(json::to_string(&reply).unwrap().len() <= ANSWER_MAX);
@@ -85,12 +85,16 @@ pub(super) fn report_outcome(
 /// Drafted and signed by alice.
 pub(super) fn issue_order(world: &World, fleet: &OrderWorld, draft: &Draft) -> OrderId {
     world.parts.orders.add_draft(draft.clone(), &OPERATOR).unwrap();
-    world.parts.orders.sign(&draft.parse().unwrap().code(), fleet.alice.sign(draft), &OPERATOR).unwrap();
+    world
+        .parts
+        .orders
+        .add_signature_and_dispatch(&draft.parse().unwrap().verification_code(), fleet.alice.sign(draft), &OPERATOR)
+        .unwrap();
     OrderId::from_head_json(&draft.head_json)
 }
 
 fn order_line(world: &World, order_id: OrderId) -> DraftLine {
-    world.parts.orders.drafts(None).unwrap().drafts.into_iter().find(|line| line.order_id == order_id).unwrap()
+    world.parts.orders.list_drafts(None).unwrap().drafts.into_iter().find(|line| line.order_id == order_id).unwrap()
 }
 
 /// The worker answers an order, whose file must be in its queue.
@@ -149,7 +153,7 @@ fn orders_are_delivered_oldest_first_until_reported() {
     // An agent that does not support orders gets none.
     issue_order(&world, &fleet, &key_draft(&fleet, 5));
     let call = node.heartbeat_call(&node.challenge(&world));
-    assert_eq!(world.parts.heartbeat(node.id(), &call, node.from).unwrap().orders, None);
+    assert_eq!(world.parts.handle_heartbeat(node.id(), &call, node.from).unwrap().orders, None);
 }
 
 /// Threat M: a compromised node can give a different reason to wait with each of its ten calls a second.
@@ -158,7 +162,7 @@ fn orders_are_delivered_oldest_first_until_reported() {
 fn changing_refusal_reasons_cannot_flood_disk_or_audit() {
     let (world, fleet, node) = world_with_owners();
     let order = issue_order(&world, &fleet, &key_draft(&fleet, 4));
-    let lines = || world.parts.audit.size().lines;
+    let lines = || world.parts.audit.line_and_byte_counts().lines;
     let before = lines();
     let codes = [OrderCode::NoFreshness, OrderCode::RosterBehind, OrderCode::BundleBehind];
     report_outcome(&world, &node, &fleet, order, Some(codes[0]));
@@ -199,7 +203,11 @@ fn stored_order_is_dispatched_despite_audit_failure() {
     }
     let sign = |draft: &Draft| {
         let _plan = fail_at(&world.file("audit"), "append/write", 0, nix::libc::ENOSPC);
-        let signed = world.parts.orders.sign(&draft.parse().unwrap().code(), fleet.alice.sign(draft), &OPERATOR);
+        let signed = world.parts.orders.add_signature_and_dispatch(
+            &draft.parse().unwrap().verification_code(),
+            fleet.alice.sign(draft),
+            &OPERATOR,
+        );
         assert_eq!(refusal_code(signed), Some(Code::PersistenceFailed));
         OrderId::from_head_json(&draft.head_json)
     };
@@ -209,7 +217,7 @@ fn stored_order_is_dispatched_despite_audit_failure() {
     let released = sign(&released);
     assert!(world.file(&format!("nodes/owner-requests/intent-{released}.json")).exists());
     world.parts.tick();
-    let entries = world.parts.audit.entries(0, 100).unwrap().entries;
+    let entries = world.parts.audit.entries_after(0, 100).unwrap().entries;
     for id in [key, released] {
         let given =
             entries.iter().filter(|entry| entry.action == AuditAction::OrderGiven && entry.order_id == Some(id));
@@ -245,7 +253,9 @@ fn in_force_lists_each_signers_latest_order() {
     head.owner = fleet.bob.id.clone();
     let bobs = Draft::new(head, bobs.parse().unwrap().body()).unwrap();
     orders.add_draft(bobs.clone(), &OPERATOR).unwrap();
-    orders.sign(&bobs.parse().unwrap().code(), fleet.bob.sign(&bobs), &OPERATOR).unwrap();
+    orders
+        .add_signature_and_dispatch(&bobs.parse().unwrap().verification_code(), fleet.bob.sign(&bobs), &OPERATOR)
+        .unwrap();
     issue_order(&world, &fleet, &key_draft(&fleet, 4));
     issue_order(&world, &fleet, &last);
     orders.add_draft(key_draft(&fleet, 6), &OPERATOR).unwrap();
@@ -333,8 +343,8 @@ fn second_signature_redelivers_to_executors_that_required_it() {
     let id = issue_order(&world, &fleet, &draft);
     worker_reports(&world, &node, id, Some(OrderCode::SecondOwnerNeeded));
     assert_eq!(order_line(&world, id).state, DraftState::Refused);
-    let code = draft.parse().unwrap().code();
-    world.parts.orders.sign(&code, fleet.bob.sign(&draft), &OPERATOR).unwrap();
+    let code = draft.parse().unwrap().verification_code();
+    world.parts.orders.add_signature_and_dispatch(&code, fleet.bob.sign(&draft), &OPERATOR).unwrap();
     world.parts.tick();
     assert_eq!(order_line(&world, id).state, DraftState::Signed, "its former answer is none");
     world.advance(1);
@@ -345,7 +355,11 @@ fn second_signature_redelivers_to_executors_that_required_it() {
     let id = issue_order(&world, &fleet, &draft);
     report_outcome(&world, &node, &fleet, id, Some(OrderCode::SecondOwnerNeeded));
     assert_eq!(delivered_order(&world, &node, &fleet), None);
-    world.parts.orders.sign(&draft.parse().unwrap().code(), fleet.bob.sign(&draft), &OPERATOR).unwrap();
+    world
+        .parts
+        .orders
+        .add_signature_and_dispatch(&draft.parse().unwrap().verification_code(), fleet.bob.sign(&draft), &OPERATOR)
+        .unwrap();
     let reply = orders_reply(&world, &node, &up_to_date_report(&fleet));
     assert_eq!(reply.order.unwrap().signatures.len(), 2);
     report_outcome(&world, &node, &fleet, id, None);
@@ -366,7 +380,11 @@ fn second_signature_counts_despite_one_nodes_refusal() {
         })
     };
     let second = |draft: &Draft| {
-        world.parts.orders.sign(&draft.parse().unwrap().code(), fleet.bob.sign(draft), &OPERATOR).map(|_| ())
+        world
+            .parts
+            .orders
+            .add_signature_and_dispatch(&draft.parse().unwrap().verification_code(), fleet.bob.sign(draft), &OPERATOR)
+            .map(|_| ())
     };
     let cases = [
         (OrderCode::KindForbidden, Some(OrderCode::SecondOwnerNeeded), None),
@@ -495,12 +513,12 @@ fn steady_orders_heartbeat_costs_one_verification_and_no_write() {
 #[test]
 fn pending_order_appears_in_diagnosis_until_reported() {
     let (world, fleet, node) = world_with_owners();
-    let why = || lucia_people::diagnosis::Diagnosis::from_view(&world.parts.node(node.id()).unwrap(), &[]);
+    let why = || lucia_people::diagnosis::Diagnosis::from_view(&world.parts.node_view(node.id()).unwrap(), &[]);
     assert_eq!(delivered_order(&world, &node, &fleet), None);
     let before = why();
     let id = issue_order(&world, &fleet, &key_draft(&fleet, 4));
     let during = why();
-    assert_eq!((before.waiting, during.waiting), (Vec::new(), vec![id.code()]));
+    assert_eq!((before.waiting, during.waiting), (Vec::new(), vec![id.verification_code()]));
     assert_eq!(before.findings, during.findings, "nothing is wrong for that");
     assert_eq!(delivered_order(&world, &node, &fleet), Some(id));
     report_outcome(&world, &node, &fleet, id, None);

@@ -31,7 +31,7 @@ impl Machine {
         let heartbeat: lucia_proto::node::heartbeat::Heartbeat = json::from_str(&fields.to_string(), 4096, 4).unwrap();
         let proof = Proof::sign(&heartbeat, &self.challenge(world), &self.node.key).unwrap();
         let call = NodeCall { certificate_pem: self.certificate.clone(), proof };
-        world.parts.heartbeat(self.id(), &call, self.from)
+        world.parts.handle_heartbeat(self.id(), &call, self.from)
     }
 
     /// The same machine, calling under another name.
@@ -50,11 +50,11 @@ impl Machine {
 }
 
 fn rename(world: &World, machine: &Machine, new: &str) -> Result<(), Refusal> {
-    world.parts.enrollment.rename(machine.id(), &RenameForm { hostname: name(new) }, OPERATOR)
+    world.parts.enrollment.rename_node(machine.id(), &RenameForm { hostname: name(new) }, OPERATOR)
 }
 
 fn line(world: &World, machine: &Machine) -> NodeLine {
-    world.parts.node(machine.id()).unwrap().node
+    world.parts.node_view(machine.id()).unwrap().node
 }
 
 /// Node 1, renamed from n1 to web, before its first heartbeat under the new name.
@@ -107,7 +107,7 @@ fn node_can_only_take_the_name_it_reports() {
     assert!(world.journal_bytes() == before);
     assert_eq!(line(&world, &machine).new_hostname, Some(name("web")));
     rename(&world, &machine, "web").unwrap();
-    let journal = world.parts.journal.read();
+    let journal = world.parts.journal.snapshot();
     let row = journal.machine(machine.id()).unwrap();
     assert_eq!((&row.hostname, &row.former_hostname), (&Some(name("web")), &Some(name("n1"))));
     assert_eq!(journal.task(row.task_id.as_ref().unwrap()).unwrap().hostname, name("web"));
@@ -127,7 +127,7 @@ fn renames_are_recorded_and_recent_ones_shown() {
     rename(&world, &machine, "n1").unwrap();
     let mut want = vec![names("n1", "web"), names("web", "n1")];
     let recorded: Vec<_> =
-        world.parts.journal.events(0, 500).events.into_iter().filter_map(|event| event.names).collect();
+        world.parts.journal.events_after(0, 500).events.into_iter().filter_map(|event| event.names).collect();
     assert_eq!(recorded, want);
     for _ in 0..4 {
         rename(&world, &machine, "web").unwrap();
@@ -136,7 +136,7 @@ fn renames_are_recorded_and_recent_ones_shown() {
     }
     // The same after a restart.
     let world = world.restart();
-    let shown: Vec<_> = world.parts.node(machine.id()).unwrap().renames;
+    let shown: Vec<_> = world.parts.node_view(machine.id()).unwrap().renames;
     assert!(shown.iter().all(|rename| rename.actor.as_str() == OPERATOR.to_string() && rename.at <= world.now()));
     let shown: Vec<_> = shown.into_iter().map(|rename| rename.names).collect();
     assert_eq!(shown, want[want.len() - 8..]);
@@ -169,14 +169,14 @@ fn both_names_work_until_the_new_one_is_used() {
     let mut done = machine.with_hostname("web");
     done.certificate = world.ca.issue(&new.node, world.now());
     assert_eq!(done.report_hostname(&world, "web").unwrap().hostname, None);
-    assert_eq!(world.parts.journal.read().machine(machine.id()).unwrap().former_hostname, None);
+    assert_eq!(world.parts.journal.snapshot().machine(machine.id()).unwrap().former_hostname, None);
     assert_eq!(refusal_code(machine.heartbeat(&world)), Some(Code::NodeIdentityInvalid), "the former name is over");
     let after = world.journal_bytes();
     done.heartbeat(&world).unwrap();
     assert!(world.journal_bytes() == after, "and each further heartbeat needs no disk");
     let world = world.restart();
     done.heartbeat(&world).unwrap();
-    let view = world.parts.node(done.id()).unwrap();
+    let view = world.parts.node_view(done.id()).unwrap();
     assert_eq!((view.node.hostname, view.task_id), (name("web"), machine.node.task_id.clone()));
     assert!(!view.samples.is_empty() && view.node.former_hostname.is_none());
 }
@@ -202,7 +202,7 @@ fn pending_rename_can_only_be_undone() {
     assert_eq!(refusal_code(rename(&world, &second, "n1")), Some(Code::HostnameInUse));
     rename(&world, &machine, "n1").unwrap();
     assert_eq!(machine.report_hostname(&world, "mail").unwrap().hostname, None);
-    assert_eq!(world.parts.journal.read().machine(machine.id()).unwrap().former_hostname, None);
+    assert_eq!(world.parts.journal.snapshot().machine(machine.id()).unwrap().former_hostname, None);
     rename(&world, &machine, "mail").unwrap();
 }
 
@@ -222,7 +222,7 @@ fn reserved_former_name_is_refused_with_working_hints() {
     let approve = |world: &World, new: &Machine, hostname: &str, replaces: Option<&Machine>| {
         let replaces = replaces.map(|old| old.id().clone());
         let form = ApproveForm { hostname: name(hostname), replaces, ..new.form() };
-        world.parts.enrollment.approve(new.id(), &form, OPERATOR)
+        world.parts.enrollment.approve_installation(new.id(), &form, OPERATOR)
     };
     let (world, old, new) = prepared();
     let before = world.journal_bytes();
@@ -269,7 +269,7 @@ fn frozen_identity_cannot_be_renamed() {
         row.frozen = Some(FrozenRow { at: now, instances: vec![instance.clone(), instance.clone()] });
         Ok(())
     };
-    world.parts.journal.change(freeze).unwrap();
+    world.parts.journal.transact(freeze).unwrap();
     let refusal = rename(&world, &machine, "web").unwrap_err();
     assert_eq!(refusal.code, Code::InvalidOnboardingRequest);
     assert!(refusal.message.contains("luciactl nodes clone"), "{}", refusal.message);
@@ -277,7 +277,7 @@ fn frozen_identity_cannot_be_renamed() {
 
 /// What the page and `luciactl why` say of it.
 fn findings(world: &World, machine: &Machine) -> String {
-    let why = lucia_people::diagnosis::Diagnosis::from_view(&world.parts.node(machine.id()).unwrap(), &[]);
+    let why = lucia_people::diagnosis::Diagnosis::from_view(&world.parts.node_view(machine.id()).unwrap(), &[]);
     why.findings.iter().map(ToString::to_string).collect::<Vec<_>>().join("\n")
 }
 
@@ -326,6 +326,6 @@ fn signed_rename_fails_if_the_hostname_reverted() {
     node.report_hostname(&world, node.node.hostname.as_str()).unwrap();
     relay::worker_reports(&world, &node, order, None);
     relay::report_outcome(&world, &node, &fleet, order, None);
-    let outcomes = world.parts.orders.drafts(None).unwrap().drafts.remove(0).outcomes;
+    let outcomes = world.parts.orders.list_drafts(None).unwrap().drafts.remove(0).outcomes;
     assert_eq!(outcomes.last().unwrap().refused, Some(OrderCode::NotPossible), "{outcomes:?}");
 }

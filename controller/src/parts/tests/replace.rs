@@ -21,7 +21,7 @@ fn discovered_with_name_of(world: &World, number: u8, name_of: &Machine) -> Mach
 
 fn approve(world: &World, machine: &Machine, replaces: Option<&NodeId>) -> Result<(), Refusal> {
     let form = ApproveForm { replaces: replaces.cloned(), ..machine.form() };
-    world.parts.enrollment.approve(machine.id(), &form, OPERATOR)
+    world.parts.enrollment.approve_installation(machine.id(), &form, OPERATOR)
 }
 
 // spec: JO-54
@@ -35,7 +35,7 @@ fn name_in_use_requires_replaces() {
     assert!(refusal.message.contains(&format!("--replaces {}", old.id())), "{}", refusal.message);
 
     approve(&world, &new, Some(old.id())).unwrap();
-    let journal = world.parts.journal.read();
+    let journal = world.parts.journal.snapshot();
     assert!(journal.machine(old.id()).is_none() && journal.tasks.len() == 1, "nothing of the old one is left");
     let row = journal.machine(new.id()).unwrap();
     assert_eq!((row.phase, row.hostname.as_ref()), (MachinePhase::Approved, Some(&old.node.hostname)));
@@ -51,14 +51,14 @@ fn name_in_use_requires_replaces() {
         ]
     );
     assert_eq!(last[2].task_id, Some(task.task_id.clone()), "for which installation");
-    let view = world.parts.enrollment.onboarding();
+    let view = world.parts.enrollment.onboarding_view();
     assert_eq!(view.machines[0].task.as_ref().unwrap().replaces.as_ref(), Some(old.id()));
     // As after any removal: the worker is notified, the record is gone, and the key is unknown.
     assert!(world.file(&format!("nodes/removals/{}.json", old.id())).exists());
     assert!(!world.file(&format!("nodes/identities/{}.json", old.id())).exists());
     assert!(!world.file(&format!("nodes/enrollment-requests/{}.json", old.id())).exists());
     assert_eq!(refusal_code(old.heartbeat(&world)), Some(Code::NodeIdentityInvalid));
-    assert_eq!(refusal_code(world.parts.node(old.id())), Some(Code::UnknownNode));
+    assert_eq!(refusal_code(world.parts.node_view(old.id())), Some(Code::UnknownNode));
 }
 
 // spec: JO-51
@@ -69,7 +69,7 @@ fn only_the_node_with_that_name_can_be_replaced() {
     let new = discovered_with_name_of(&world, 2, &old);
     let rejected = Machine::new(4);
     rejected.discover(&world).unwrap();
-    world.parts.enrollment.reject(rejected.id(), OPERATOR).unwrap();
+    world.parts.enrollment.reject_machine(rejected.id(), OPERATOR).unwrap();
     let stranger = Machine::new(9);
     let before = world.journal_bytes();
     for (replaces, want) in [
@@ -87,7 +87,10 @@ fn only_the_node_with_that_name_can_be_replaced() {
     other.heartbeat(&world).unwrap();
     // The right node, but another error: it stays too.
     let form = ApproveForm { replaces: Some(old.id().clone()), disk_id: Some("usb0".parse().unwrap()), ..new.form() };
-    assert_eq!(refusal_code(world.parts.enrollment.approve(new.id(), &form, OPERATOR)), Some(Code::IneligibleDisk));
+    assert_eq!(
+        refusal_code(world.parts.enrollment.approve_installation(new.id(), &form, OPERATOR)),
+        Some(Code::IneligibleDisk)
+    );
     assert_eq!(std::fs::read_dir(world.file("nodes/removals")).unwrap().count(), 0);
     old.heartbeat(&world).unwrap();
 }
@@ -98,16 +101,16 @@ fn only_the_node_with_that_name_can_be_replaced() {
 fn a_node_that_was_removed_before_can_be_named() {
     let world = World::new();
     let old = world.node(1);
-    world.parts.enrollment.remove(old.id(), OPERATOR).unwrap();
+    world.parts.enrollment.remove_node_or_machine(old.id(), OPERATOR).unwrap();
     let new = discovered_with_name_of(&world, 2, &old);
     approve(&world, &new, Some(old.id())).unwrap();
-    let journal = world.parts.journal.read();
+    let journal = world.parts.journal.snapshot();
     assert_eq!(journal.tasks[0].replaces.as_ref(), Some(old.id()));
     assert!(journal.events.iter().all(|event| event.kind != AuditAction::Replaced), "it was no node any more");
     drop(journal);
     // This survives a restart.
     let world = world.restart();
-    assert_eq!(world.parts.journal.read().tasks[0].replaces.as_ref(), Some(old.id()));
+    assert_eq!(world.parts.journal.snapshot().tasks[0].replaces.as_ref(), Some(old.id()));
 }
 
 // spec: JO-53

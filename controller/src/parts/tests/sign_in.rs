@@ -31,7 +31,7 @@ fn ip(last: u8) -> IpAddr {
 /// The passkey with this number, as a browser submits it.
 fn form(number: u8) -> PasskeyForm {
     PasskeyForm {
-        label: KeyLabel::truncated("laptop").unwrap(),
+        label: KeyLabel::from_str_lossy("laptop").unwrap(),
         credential_id: CredentialId::from_bytes(vec![number; 16]).unwrap(),
         public_key: key(number).public().der().to_vec(),
     }
@@ -47,7 +47,7 @@ fn confirm(world: &World, code: &VerificationCode, owner: &TestOwner) -> Result<
 
 /// Submits and confirms a passkey.
 fn add_passkey(world: &World, number: u8, owner: &TestOwner) -> Result<PasskeyView, Refusal> {
-    let request = world.parts.people.request_passkey(form(number), ip(number))?;
+    let request = world.parts.people.submit_passkey_for_approval(form(number), ip(number))?;
     confirm(world, &request.code, owner)
 }
 
@@ -59,8 +59,8 @@ fn attempt_sign_in(
     from: IpAddr,
     change: impl FnOnce([u8; 32]) -> [u8; 32],
 ) -> Result<NewSession, Refusal> {
-    let challenge = world.parts.challenges.issue(&Scope::Owner, from).challenge();
-    let signed = change(sign_in::challenge(&challenge.challenge_id, &challenge.nonce));
+    let challenge = world.parts.challenges.issue(&Scope::Owner, from).into_challenge();
+    let signed = change(sign_in::passkey_challenge(&challenge.challenge_id, &challenge.nonce));
     let sign_in = SignIn {
         challenge_id: challenge.challenge_id,
         credential_id: form(claimed).credential_id,
@@ -89,10 +89,10 @@ fn passkey_cannot_both_sign_orders_and_sign_in() {
         let (owner, name) = (alice.id.clone(), alice.name.parse().unwrap());
         let applicant =
             PasskeyApplicant { owner, name, passkey: passkey.public(), credential_id: form(number).credential_id };
-        Application::confirm(applicant, fleet.fleet, world.now(), &alice.key)
+        Application::sign_for_passkey(applicant, fleet.fleet, world.now(), &alice.key)
     };
     add_passkey(&world, 71, &fleet.alice).unwrap();
-    let apply = |request| refusal_code(world.parts.people.apply(request, ip(9)));
+    let apply = |request| refusal_code(world.parts.people.submit_application(request, ip(9)));
     assert_eq!(apply(by_alice(&fleet, 71)), Some(Code::InvalidOnboardingRequest), "it signs in");
     assert_eq!(apply(by_alice(&fleet, 72)), None);
     assert_eq!(
@@ -127,7 +127,7 @@ fn removing_a_key_revokes_its_passkeys_and_sessions() {
     fleet.change_roster(|roster| roster.owners.first_mut().unwrap().keys.push(second));
     publish_roster(&world, &fleet);
     add_passkey(&world, 71, &fleet.alice).unwrap();
-    let request = world.parts.people.request_passkey(form(72), ip(72)).unwrap();
+    let request = world.parts.people.submit_passkey_for_approval(form(72), ip(72)).unwrap();
     world
         .parts
         .people
@@ -155,7 +155,7 @@ fn session_changes_share_the_proof_rate_limit() {
     let fleet = order_world(&world);
     publish_roster(&world, &fleet);
     add_passkey(&world, 71, &fleet.alice).unwrap();
-    let change = |who: &TestOwner, from| refusal_code(world.parts.people.check_change_rate(&who.id, from));
+    let change = |who: &TestOwner, from| refusal_code(world.parts.people.charge_change_rate_limit(&who.id, from));
     let most = u8::try_from(crate::parts::challenges::OWNER_PROOFS_PER_SECOND).unwrap();
     for n in 0..most {
         assert_eq!(change(&fleet.alice, ip(n)), None, "{n}");
@@ -171,11 +171,15 @@ fn session_changes_share_the_proof_rate_limit() {
     world.advance(1);
     let changes = [&fleet.alice, &fleet.bob, &fleet.victor, &fleet.mallory].into_iter().cycle();
     let taken = |who: &TestOwner| {
-        world.parts.people.check_change_rate(&OwnerId::from_first_key(&who.key.public().fingerprint()), ip(1)).is_ok()
+        world
+            .parts
+            .people
+            .charge_change_rate_limit(&OwnerId::from_first_key(&who.key.public().fingerprint()), ip(1))
+            .is_ok()
     };
     assert_eq!(changes.take(usize::from(most)).filter(|who| taken(who)).count(), usize::from(most));
     let strangers = (0..u32::from(most) * 9).map(|n| format!("{n:032x}").parse::<OwnerId>().unwrap());
-    let taken = strangers.filter(|who| world.parts.people.check_change_rate(who, ip(1)).is_ok()).count();
+    let taken = strangers.filter(|who| world.parts.people.charge_change_rate_limit(who, ip(1)).is_ok()).count();
     assert_eq!(taken, usize::try_from(OWNER_CALLS_PER_SOURCE).unwrap() - usize::from(most));
 }
 
@@ -192,7 +196,7 @@ fn sign_in_and_passkey_changes_are_audited() {
     {
         let _plan = fail_at(&world.file("audit"), "append/write", 0, nix::libc::ENOSPC);
         assert_eq!(refusal_code(sign_in_with(&world, 71)), Some(Code::PersistenceFailed));
-        assert_eq!(world.parts.people.sessions(&requester(&fleet.alice), None).sessions.len(), 1);
+        assert_eq!(world.parts.people.list_sessions(&requester(&fleet.alice), None).sessions.len(), 1);
     }
     {
         let _plan = fail_at(&world.file("audit"), "append/write", 0, nix::libc::ENOSPC);
@@ -203,7 +207,7 @@ fn sign_in_and_passkey_changes_are_audited() {
     }
     assert!(!world.parts.people.is_session_live(&begun.token));
     world.parts.people.remove_passkey(&request.code, &requester(&fleet.alice)).unwrap();
-    let entries = world.parts.audit.entries(0, 100).unwrap().entries;
+    let entries = world.parts.audit.entries_after(0, 100).unwrap().entries;
     let seen: Vec<_> = entries.iter().skip(1).map(|entry| (entry.action, entry.via, entry.from)).collect();
     let session = Some(AuditVia::Session);
     let want = [
@@ -222,12 +226,16 @@ fn passkey_signs_in_its_confirmer_only_after_confirmation() {
     let world = World::new();
     let fleet = order_world(&world);
     publish_roster(&world, &fleet);
-    let request = world.parts.people.request_passkey(form(71), ip(1)).unwrap();
-    assert_eq!(request.code, form(71).code());
+    let request = world.parts.people.submit_passkey_for_approval(form(71), ip(1)).unwrap();
+    assert_eq!(request.code, form(71).verification_code());
     assert_eq!(request.expires_at, world.now().plus(PASSKEY_REQUEST_LIFETIME));
     assert_eq!(refusal_code(sign_in_with(&world, 71)), Some(Code::ActorRequired), "nobody confirmed it");
-    assert_eq!(world.parts.people.request_passkey(form(71), ip(1)).unwrap(), request, "the same again is asking once");
-    assert_eq!(refusal_code(confirm(&world, &form(72).code(), &fleet.alice)), Some(Code::PasskeyNotFound));
+    assert_eq!(
+        world.parts.people.submit_passkey_for_approval(form(71), ip(1)).unwrap(),
+        request,
+        "the same again is asking once"
+    );
+    assert_eq!(refusal_code(confirm(&world, &form(72).verification_code(), &fleet.alice)), Some(Code::PasskeyNotFound));
     assert_eq!(
         refusal_code(world.parts.people.approve_passkey(
             &request.code,
@@ -247,11 +255,11 @@ fn passkey_signs_in_its_confirmer_only_after_confirmation() {
     assert!(again.message.contains("luciactl account passkey list"), "{again:?}");
     assert_eq!(refusal_code(confirm(&world, &request.code, &fleet.alice)), Some(Code::PasskeyNotFound));
     assert_eq!(refusal_code(add_passkey(&world, 71, &fleet.alice)), Some(Code::InvalidOnboardingRequest));
-    assert_eq!(world.parts.people.passkeys(&requester(&fleet.alice)).passkeys, []);
-    assert_eq!(world.parts.people.passkeys(&requester(&fleet.victor)).passkeys, [view]);
+    assert_eq!(world.parts.people.list_passkeys(&requester(&fleet.alice)).passkeys, []);
+    assert_eq!(world.parts.people.list_passkeys(&requester(&fleet.victor)).passkeys, [view]);
     // An owner can dismiss only what is pending under the code. Only the operator can remove another person's passkey.
     world.parts.people.remove_passkey(&request.code, &requester(&fleet.alice)).unwrap();
-    assert_eq!(world.parts.people.passkeys(&requester(&fleet.victor)).passkeys.len(), 1);
+    assert_eq!(world.parts.people.list_passkeys(&requester(&fleet.victor)).passkeys.len(), 1);
     assert_eq!(
         refusal_code(world.parts.people.remove_passkey(&request.code, &requester(&fleet.alice))),
         Some(Code::PasskeyNotFound)
@@ -266,7 +274,7 @@ fn passkey_signs_in_its_confirmer_only_after_confirmation() {
     // A key of another kind.
     let mut other = form(72);
     other.public_key.truncate(90);
-    assert_eq!(refusal_code(world.parts.people.request_passkey(other, ip(9))), Some(Code::BadKey));
+    assert_eq!(refusal_code(world.parts.people.submit_passkey_for_approval(other, ip(9))), Some(Code::BadKey));
 }
 
 // spec: PG-3
@@ -275,14 +283,15 @@ fn pending_passkeys_are_bounded_and_expire() {
     let world = World::new();
     let fleet = order_world(&world);
     publish_roster(&world, &fleet);
-    let ask = |number: u8, from| world.parts.people.request_passkey(form(number), ip(from));
+    let ask = |number: u8, from| world.parts.people.submit_passkey_for_approval(form(number), ip(from));
     for n in 0..PASSKEY_REQUESTS_MAX {
         let n = u8::try_from(n).unwrap();
         ask(100 + n, 10 + n / 4).unwrap();
     }
     assert_eq!(PASSKEY_REQUESTS_OPEN_PER_SOURCE, 4);
     // In a full list the source with the most entries loses one, and a source's only entry stays.
-    let waits = |number: u8| world.parts.people.passkey_status(&form(number).code()) == PasskeyStatus::Pending;
+    let waits =
+        |number: u8| world.parts.people.passkey_status(&form(number).verification_code()) == PasskeyStatus::Pending;
     for n in 0..12 {
         ask(140 + n, 60 + n).unwrap();
     }
@@ -290,7 +299,10 @@ fn pending_passkeys_are_bounded_and_expire() {
     assert_eq!(refusal_code(ask(160, 99)), Some(Code::RegistryFull));
     assert!((140..152).all(waits));
     world.advance(PASSKEY_REQUEST_LIFETIME.as_secs());
-    assert_eq!(refusal_code(confirm(&world, &form(100).code(), &fleet.alice)), Some(Code::PasskeyNotFound));
+    assert_eq!(
+        refusal_code(confirm(&world, &form(100).verification_code(), &fleet.alice)),
+        Some(Code::PasskeyNotFound)
+    );
     for n in 0..4 {
         ask(140 + n, 10).unwrap();
     }
@@ -309,11 +321,13 @@ fn only_owners_can_dismiss_pending_passkeys() {
     let fleet = order_world(&world);
     publish_roster(&world, &fleet);
     for number in [71, 72] {
-        world.parts.people.request_passkey(form(number), ip(9)).unwrap();
+        world.parts.people.submit_passkey_for_approval(form(number), ip(9)).unwrap();
     }
-    let waits = |number: u8| world.parts.people.passkey_status(&form(number).code()) == PasskeyStatus::Pending;
-    let dismiss =
-        |number: u8, by: &Requester| refusal_code(world.parts.people.remove_passkey(&form(number).code(), by));
+    let waits =
+        |number: u8| world.parts.people.passkey_status(&form(number).verification_code()) == PasskeyStatus::Pending;
+    let dismiss = |number: u8, by: &Requester| {
+        refusal_code(world.parts.people.remove_passkey(&form(number).verification_code(), by))
+    };
     let alice = requester(&fleet.alice);
     let viewer = fleet.roster.roster().owners.iter().find(|owner| owner.role == Role::Viewer).unwrap();
     let (id, name) = (viewer.id.clone(), viewer.name.clone());
@@ -326,7 +340,7 @@ fn only_owners_can_dismiss_pending_passkeys() {
     assert!(!waits(71) && waits(72));
     assert_eq!(dismiss(72, &Requester::Operator(0)), None);
     assert_eq!(dismiss(72, &alice), Some(Code::PasskeyNotFound));
-    assert_eq!(refusal_code(confirm(&world, &form(71).code(), &fleet.alice)), Some(Code::PasskeyNotFound));
+    assert_eq!(refusal_code(confirm(&world, &form(71).verification_code(), &fleet.alice)), Some(Code::PasskeyNotFound));
 }
 
 // spec: PG-4
@@ -355,8 +369,8 @@ fn failed_sign_ins_are_indistinguishable() {
     }
     assert_eq!(refusals.len(), 1, "{refusals:?}");
     // A challenge works once, and only for the caller it was issued to.
-    let challenge = world.parts.challenges.issue(&Scope::Owner, ip(2)).challenge();
-    let signed = sign_in::challenge(&challenge.challenge_id, &challenge.nonce);
+    let challenge = world.parts.challenges.issue(&Scope::Owner, ip(2)).into_challenge();
+    let signed = sign_in::passkey_challenge(&challenge.challenge_id, &challenge.nonce);
     let sign_in = SignIn {
         challenge_id: challenge.challenge_id,
         credential_id: form(71).credential_id,
@@ -399,15 +413,15 @@ fn a_passkey_for_orders_signs_nobody_in() {
         ("its key under another id", other(72, 73), &fleet.alice),
         ("an owner key", form(41), &fleet.alice),
     ]) {
-        let had = world.parts.people.passkeys(&requester(who)).passkeys;
-        let request = world.parts.people.request_passkey(form, ip(from)).unwrap();
+        let had = world.parts.people.list_passkeys(&requester(who)).passkeys;
+        let request = world.parts.people.submit_passkey_for_approval(form, ip(from)).unwrap();
         let refusal = world
             .parts
             .people
             .approve_passkey(&request.code, &requester(who), &who.key.public().fingerprint())
             .expect_err(name);
         assert_eq!(refusal.code, Code::InvalidOnboardingRequest, "{name}");
-        assert_eq!(world.parts.people.passkeys(&requester(who)).passkeys, had, "{name}");
+        assert_eq!(world.parts.people.list_passkeys(&requester(who)).passkeys, had, "{name}");
     }
     assert_eq!(refusal_code(sign_in_with(&world, 72)), Some(Code::ActorRequired));
     // A passkey stops signing her in once the roster has it for orders. Her other one keeps working.
@@ -429,9 +443,9 @@ fn session_is_private_and_ends_on_role_change() {
     add_passkey(&world, 71, &fleet.alice).unwrap();
     add_passkey(&world, 72, &fleet.bob).unwrap();
     let (alices, bobs) = (token(sign_in_with(&world, 71)), token(sign_in_with(&world, 72)));
-    let own = world.parts.people.sessions(&requester(&fleet.alice), Some(&alices)).sessions;
+    let own = world.parts.people.list_sessions(&requester(&fleet.alice), Some(&alices)).sessions;
     assert_eq!((own.len(), own[0].owner.as_str(), own[0].current), (1, "alice", true));
-    assert_eq!(world.parts.people.sessions(&Requester::Operator(0), None).sessions.len(), 2);
+    assert_eq!(world.parts.people.list_sessions(&Requester::Operator(0), None).sessions.len(), 2);
     let end = |who: &TestOwner, code| world.parts.people.end_sessions(&requester(who), Some(code));
     assert_eq!(refusal_code(end(&fleet.bob, &own[0].code)), Some(Code::SessionNotFound), "another's");
     end(&fleet.alice, &own[0].code).unwrap();
@@ -446,7 +460,7 @@ fn session_is_private_and_ends_on_role_change() {
     fleet.change_roster(|roster| roster.owners.truncate(1));
     publish_roster(&world, &fleet);
     assert!(!world.parts.people.is_session_live(&bobs));
-    assert_eq!(world.parts.people.sessions(&Requester::Operator(0), None).sessions, []);
+    assert_eq!(world.parts.people.list_sessions(&Requester::Operator(0), None).sessions, []);
     // A restart ends all sessions but keeps passkeys.
     let alices = token(sign_in_with(&world, 71));
     let world = world.restart();
@@ -489,7 +503,7 @@ fn a_passkey_survives_every_crash_whole_or_not_at_all() {
         assert_eq!(refusal_code(added), Some(Code::PersistenceFailed), "{nth}");
         let world = world.restart();
         assert!(sign_in_with(&world, 70).is_ok(), "{nth}");
-        let count = world.parts.people.passkeys(&requester(&fleet.alice)).passkeys.len();
+        let count = world.parts.people.list_passkeys(&requester(&fleet.alice)).passkeys.len();
         assert_eq!(sign_in_with(&world, 71).is_ok(), count == 2, "{nth}");
     }
     // A malformed list prevents the start, with a remedy in the message.

@@ -58,7 +58,7 @@ fn discovery_flood_does_not_starve_other_machines() {
     for n in 0..100_u16 {
         // Each with another key and another address in the /64, as in a flood.
         let from: std::net::IpAddr = format!("2001:db8::1:{n:x}").parse().unwrap();
-        let challenge = world.parts.challenges.issue(&Scope::Boot, from).challenge();
+        let challenge = world.parts.challenges.issue(&Scope::Boot, from).into_challenge();
         let id = challenge.challenge_id.clone();
         taken += usize::from(
             world.parts.challenges.consume(&id, ChallengeUser::Stranger(Source::from_address(from))).is_ok(),
@@ -70,5 +70,5 @@ fn discovery_flood_does_not_starve_other_machines() {
     honest.discover(&world).unwrap();
     // A known key is not counted with the strangers at its source.
     known.discover(&world).unwrap();
-    world.parts.enrollment.reject(honest.id(), OPERATOR).unwrap();
+    world.parts.enrollment.reject_machine(honest.id(), OPERATOR).unwrap();
 }

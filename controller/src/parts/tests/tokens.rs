@@ -54,7 +54,7 @@ fn token_grants_its_scopes_until_it_expires() {
     assert_eq!((made.token.owner.as_ref().unwrap().as_str(), made.token.used_at), ("alice", None));
     let looking = world.parts.people.authenticate_token(Some(made.secret.reveal()), ip(9)).unwrap();
     assert_eq!((looking.name, looking.scopes), (made.token.name.clone(), made.token.scopes.clone()));
-    assert_eq!(world.parts.people.tokens(&requester(&fleet.alice)).tokens[0].used_at, Some(world.now()));
+    assert_eq!(world.parts.people.list_tokens(&requester(&fleet.alice)).tokens[0].used_at, Some(world.now()));
     // Only the hash is stored.
     let stored = std::fs::read_to_string(world.file("tokens/tokens.json")).unwrap();
     assert!(stored.contains(&made.secret.digest().to_string()) && !stored.contains(&made.secret.reveal()[3..]));
@@ -78,7 +78,7 @@ fn token_grants_its_scopes_until_it_expires() {
     world.advance(1);
     refused(Some(made.secret.reveal()));
     assert_eq!(messages.len(), 1, "{messages:?}");
-    assert!(world.parts.people.tokens(&requester(&fleet.alice)).tokens.is_empty());
+    assert!(world.parts.people.list_tokens(&requester(&fleet.alice)).tokens.is_empty());
     world.parts.tick();
     assert!(!std::fs::read_to_string(world.file("tokens/tokens.json")).unwrap().contains("prometheus"));
 }
@@ -131,8 +131,8 @@ fn tokens_are_bounded_named_and_removed_per_owner() {
     }
     assert_eq!(refusal_code(create_token(&world, "more", &fleet.alice)), Some(Code::InvalidOnboardingRequest));
     create_token(&world, "one", &fleet.bob).unwrap();
-    assert_eq!(world.parts.people.tokens(&requester(&fleet.bob)).tokens.len(), 1);
-    assert_eq!(world.parts.people.tokens(&Requester::Operator(0)).tokens.len(), TOKENS_PER_OWNER_MAX + 1);
+    assert_eq!(world.parts.people.list_tokens(&requester(&fleet.bob)).tokens.len(), 1);
+    assert_eq!(world.parts.people.list_tokens(&Requester::Operator(0)).tokens.len(), TOKENS_PER_OWNER_MAX + 1);
     let remove = |who: &Requester| refusal_code(world.parts.people.remove_token(&made.token.code, who));
     assert_eq!(remove(&requester(&fleet.bob)), Some(Code::TokenNotFound));
     assert_eq!(present_token(&world, &made), None);
@@ -142,9 +142,9 @@ fn tokens_are_bounded_named_and_removed_per_owner() {
     create_token(&world, "one", &fleet.alice).unwrap();
     world.advance(31 * DAY);
     create_token(&world, "one", &fleet.alice).unwrap();
-    assert_eq!(world.parts.people.tokens(&Requester::Operator(0)).tokens.len(), 1);
+    assert_eq!(world.parts.people.list_tokens(&Requester::Operator(0)).tokens.len(), 1);
     // The audit log records who created and removed which token, by name.
-    let entries = world.parts.audit.entries(0, 500).unwrap().entries;
+    let entries = world.parts.audit.entries_after(0, 500).unwrap().entries;
     let of = |action, name: &str| {
         let is = |token: Option<&str>| token == Some(name);
         entries
@@ -199,7 +199,7 @@ fn a_token_survives_every_crash_whole_or_not_at_all() {
         assert_eq!(refusal_code(second), Some(Code::PersistenceFailed), "{nth}");
         let world = world.restart();
         assert_eq!(present_token(&world, &first), None, "{nth}");
-        assert!(matches!(world.parts.people.tokens(&requester(&fleet.alice)).tokens.len(), 1 | 2), "{nth}");
+        assert!(matches!(world.parts.people.list_tokens(&requester(&fleet.alice)).tokens.len(), 1 | 2), "{nth}");
     }
     // A malformed list prevents the start, with a remedy in the message.
     let (world, _) = world_with_owners();

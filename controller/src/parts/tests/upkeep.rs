@@ -10,11 +10,11 @@ use lucia_proto::node::report::{NodeCall, Proof};
 use super::bench::{Machine, World};
 
 fn address(world: &World, machine: &Machine) -> IpAddr {
-    world.parts.journal.read().machine(machine.id()).unwrap().address
+    world.parts.journal.snapshot().machine(machine.id()).unwrap().address
 }
 
 fn generation(world: &World) -> u64 {
-    world.parts.journal.read().generation
+    world.parts.journal.snapshot().generation
 }
 
 // spec: RN-31
@@ -67,7 +67,7 @@ fn heartbeat_from_start(world: &World, machine: &Machine, number: u8) {
     let heartbeat: Heartbeat = json::from_str(&text, 8192, 8).unwrap();
     let proof = Proof::sign(&heartbeat, &machine.challenge(world), &machine.node.key).unwrap();
     let call = NodeCall { certificate_pem: machine.certificate.clone(), proof };
-    let reply = world.parts.heartbeat(machine.id(), &call, machine.from).unwrap();
+    let reply = world.parts.handle_heartbeat(machine.id(), &call, machine.from).unwrap();
     assert!(!reply.frozen, "start {number} of {}", machine.id());
 }
 

@@ -29,18 +29,19 @@ pub enum FetchRootError {
     Handshake(#[source] io::Error),
 }
 
-/// Makes one handshake over `stream` and returns the root with the SHA-256 `expected`, once the peer has proved to be
+/// Makes one handshake over `stream` and returns the root with the SHA-256 `root_sha256`, once the peer has proved to be
 /// `name` under that root. The caller sets the time limit.
 ///
 /// # Errors
 /// See [`FetchRootError`].
-pub async fn fetch_root(
+pub async fn fetch_pinned_root(
     stream: impl AsyncRead + AsyncWrite + Unpin,
     name: ServerName<'static>,
-    expected: Digest,
+    root_sha256: Digest,
 ) -> Result<Root, FetchRootError> {
     let provider = Arc::new(rustls::crypto::ring::default_provider());
-    let verifier = Arc::new(PinnedRootVerifier { expected, provider: Arc::clone(&provider), found: OnceLock::new() });
+    let verifier =
+        Arc::new(PinnedRootVerifier { expected: root_sha256, provider: Arc::clone(&provider), found: OnceLock::new() });
     let config = ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
         .map_err(|error| FetchRootError::Handshake(io::Error::other(error)))?
@@ -66,8 +67,8 @@ struct PinnedRootVerifier {
     found: OnceLock<Option<Root>>,
 }
 
-fn find_root(chain: &[CertificateDer<'_>], expected: Digest) -> Option<Root> {
-    let der = chain.iter().find(|der| Digest::of(der) == expected)?;
+fn find_root(chain: &[CertificateDer<'_>], root_sha256: Digest) -> Option<Root> {
+    let der = chain.iter().find(|der| Digest::of(der) == root_sha256)?;
     Root::from_pem(&pem::encode(der, "CERTIFICATE")).ok()
 }
 

@@ -27,7 +27,7 @@ fn lines_are_added_and_read_back() {
     file.append(b"one\n").unwrap();
     file.append(b"two\nthree\n").unwrap();
     file.sync().unwrap();
-    assert_eq!((file.len(), file.torn_tail(), file.is_empty()), (14, 0, false));
+    assert_eq!((file.len(), file.torn_tail_len(), file.is_empty()), (14, 0, false));
     drop(file);
     let file = open(&dir);
     for (offset, max, want) in [
@@ -40,9 +40,9 @@ fn lines_are_added_and_read_back() {
         (14, 100, ""),
         (99, 100, ""),
     ] {
-        assert_eq!(file.read_from(offset, max).unwrap(), want.as_bytes(), "{offset} {max}");
+        assert_eq!(file.read_lines_from(offset, max).unwrap(), want.as_bytes(), "{offset} {max}");
     }
-    assert!(matches!(file.read_from(0, 3), Err(AppendError::LineTooLong { offset: 0, max: 3, .. })));
+    assert!(matches!(file.read_lines_from(0, 3), Err(AppendError::LineTooLong { offset: 0, max: 3, .. })));
     assert_eq!(std::fs::metadata(scratch.path().join("ledger")).unwrap().mode() & 0o7777, 0o600);
 }
 
@@ -74,7 +74,7 @@ fn torn_line_is_detected_and_truncated_on_request() {
         let dir = scratch.open();
         dir.replace(&name("ledger"), text.as_bytes(), 0o600).unwrap();
         let mut file = open(&dir);
-        assert_eq!((file.len(), file.torn_tail()), (whole, torn));
+        assert_eq!((file.len(), file.torn_tail_len()), (whole, torn));
         if torn > 0 {
             assert!(matches!(file.append(b"next\n"), Err(AppendError::Torn { whole: at, .. }) if at == whole));
             assert_eq!(on_disk(&scratch), text, "nothing is changed unasked");

@@ -8,10 +8,10 @@ use crate::scratch::{Scratch, name};
 const MARKER: &[u8] = b"lucia controller journal v4";
 
 fn take(dir: &PrivateDir, process: &str) -> Result<Lease, LeaseError> {
-    Lease::take(dir, &name("lease"), MARKER, process)
+    Lease::try_acquire(dir, &name("lease"), MARKER, process)
 }
 
-fn marker_of(dir: &PrivateDir) -> Marker {
+fn marker_of(dir: &PrivateDir) -> MarkerState {
     Lease::read_marker(dir, &name("lease"), MARKER).unwrap()
 }
 
@@ -53,7 +53,7 @@ fn dropped_lease_is_free_despite_inherited_descriptor() {
 fn inspecting_the_lease_does_not_take_it() {
     let scratch = Scratch::new();
     let dir = scratch.open();
-    let process = |lives: bool| Lease::current_process(&scratch.open(), &name("lease"), |_| lives).unwrap();
+    let process = |lives: bool| Lease::owning_process(&scratch.open(), &name("lease"), |_| lives).unwrap();
     assert_eq!(process(true), None, "there is no lease");
     let lease = take(&dir, "pid 7 lucia-node-agent managed-run").unwrap();
     for _ in 0..3 {
@@ -70,18 +70,18 @@ fn inspecting_the_lease_does_not_take_it() {
 fn marker_distinguishes_first_start_from_lost_state() {
     let scratch = Scratch::new();
     let dir = scratch.open();
-    assert_eq!(marker_of(&dir), Marker::Absent);
+    assert_eq!(marker_of(&dir), MarkerState::Absent);
     assert!(!dir.exists(&name("lease")).unwrap(), "looking makes nothing");
     let lease = take(&dir, "pid 1").unwrap();
-    assert_eq!((lease.found(), marker_of(&dir)), (Marker::Absent, Marker::Starting));
+    assert_eq!((lease.marker_state(), marker_of(&dir)), (MarkerState::Absent, MarkerState::Starting));
     drop(lease);
     let mut lease = take(&dir, "pid 2").unwrap();
-    assert_eq!((lease.found(), lease.marker_present()), (Marker::Starting, false));
-    lease.confirm(&dir).unwrap();
-    assert_eq!((lease.found(), marker_of(&dir)), (Marker::Present, Marker::Present));
+    assert_eq!((lease.marker_state(), lease.marker_present()), (MarkerState::Starting, false));
+    lease.write_marker(&dir).unwrap();
+    assert_eq!((lease.marker_state(), marker_of(&dir)), (MarkerState::Present, MarkerState::Present));
     assert_eq!(on_disk(&scratch), "lucia controller journal v4\npid 2\n");
     assert!(matches!(take(&dir, "pid 3"), Err(LeaseError::InUse { .. })), "still held after the file was replaced");
-    lease.confirm(&dir).unwrap();
+    lease.write_marker(&dir).unwrap();
     drop(lease);
     let lease = take(&dir, "pid 4").unwrap();
     assert!(lease.marker_present());
@@ -91,20 +91,21 @@ fn marker_distinguishes_first_start_from_lost_state() {
 // spec: DU-19
 #[test]
 fn first_start_recovers_from_every_crash() {
-    let start = |dir: &PrivateDir| -> Result<Marker, LeaseError> {
+    let start = |dir: &PrivateDir| -> Result<MarkerState, LeaseError> {
         let mut lease = take(dir, "pid 1")?;
-        let found = lease.found();
+        let found = lease.marker_state();
         let state = dir.exists(&name("state")).unwrap();
         assert!(
             matches!(
                 (found, state),
-                (Marker::Absent | Marker::Starting, false) | (Marker::Starting | Marker::Present, true)
+                (MarkerState::Absent | MarkerState::Starting, false)
+                    | (MarkerState::Starting | MarkerState::Present, true)
             ),
             "needs hands: {found:?}, state {state}"
         );
         dir.replace(&name("state"), b"{}", 0o600)
             .map_err(|source| LeaseError::NotWritten { path: dir.path().to_owned(), source })?;
-        lease.confirm(dir)?;
+        lease.write_marker(dir)?;
         Ok(found)
     };
     for nth in 0.. {
@@ -119,7 +120,7 @@ fn first_start_recovers_from_every_crash() {
         drop(plan);
         assert!(result.is_err());
         start(&scratch.open()).unwrap();
-        assert_eq!(marker_of(&scratch.open()), Marker::Present);
+        assert_eq!(marker_of(&scratch.open()), MarkerState::Present);
     }
 }
 
@@ -154,7 +155,7 @@ fn truncated_lease_file_counts_as_a_first_start() {
         let scratch = Scratch::new();
         let dir = scratch.open();
         dir.replace(&name("lease"), content.as_bytes(), 0o600).unwrap();
-        assert_eq!(take(&dir, "pid 1").unwrap().found(), Marker::Starting, "{content:?}");
+        assert_eq!(take(&dir, "pid 1").unwrap().marker_state(), MarkerState::Starting, "{content:?}");
         assert_eq!(on_disk(&scratch), "starting\npid 1\n");
     }
 }
@@ -164,17 +165,17 @@ fn marker_and_process_are_single_printable_lines() {
     let scratch = Scratch::new();
     let dir = scratch.open();
     for bad in [&b""[..], b"starting", b"start", b"two\nlines", b"\x1b", &[b'x'; 201]] {
-        assert!(matches!(Lease::take(&dir, &name("lease"), bad, "x"), Err(LeaseError::BadMarker { .. })));
+        assert!(matches!(Lease::try_acquire(&dir, &name("lease"), bad, "x"), Err(LeaseError::BadMarker { .. })));
         assert!(matches!(Lease::read_marker(&dir, &name("lease"), bad), Err(LeaseError::BadMarker { .. })));
     }
     let lease = take(&dir, &format!("pid 1\n\u{1b}{}", "y".repeat(300))).unwrap();
     assert_eq!(on_disk(&scratch), format!("starting\npid 1??{}\n", "y".repeat(193)));
     drop(lease);
     let longest = [b'm'; 200];
-    let mut lease = Lease::take(&dir, &name("long"), &longest, &"h".repeat(300)).unwrap();
-    lease.confirm(&dir).unwrap();
+    let mut lease = Lease::try_acquire(&dir, &name("long"), &longest, &"h".repeat(300)).unwrap();
+    lease.write_marker(&dir).unwrap();
     drop(lease);
-    assert!(Lease::take(&dir, &name("long"), &longest, "x").unwrap().marker_present());
+    assert!(Lease::try_acquire(&dir, &name("long"), &longest, "x").unwrap().marker_present());
 }
 
 #[test]
@@ -184,7 +185,7 @@ fn a_failed_confirm_keeps_the_lease() {
         let dir = scratch.open();
         let mut lease = take(&dir, "pid 1").unwrap();
         let plan = fail_at(scratch.path(), step, 0, Errno::EIO as i32);
-        assert!(matches!(lease.confirm(&dir), Err(LeaseError::NotWritten { .. })), "{step}");
+        assert!(matches!(lease.write_marker(&dir), Err(LeaseError::NotWritten { .. })), "{step}");
         drop(plan);
         assert!(matches!(take(&scratch.open(), "pid 2"), Err(LeaseError::InUse { .. })), "{step}");
     }
@@ -197,14 +198,14 @@ fn replaced_lease_file_cannot_be_taken() {
     let dir = scratch.open();
     let mut first = take(&dir, "pid 1").unwrap();
     // The second process opens the file before the first confirms, and locks it afterwards.
-    let stale = || open(&dir, &name("lease"), OFlag::O_RDWR).unwrap().unwrap();
+    let stale = || open_lease_file(&dir, &name("lease"), OFlag::O_RDWR).unwrap().unwrap();
     let (before, and_again) = (stale(), stale());
-    first.confirm(&dir).unwrap();
-    assert!(Lease::take_file(&dir, &name("lease"), before, MARKER, "pid 2").unwrap().is_none());
+    first.write_marker(&dir).unwrap();
+    assert!(Lease::lock_if_current(&dir, &name("lease"), before, MARKER, "pid 2").unwrap().is_none());
     assert!(matches!(take(&dir, "pid 2"), Err(LeaseError::InUse { .. })));
     drop(first);
-    dir.remove(&name("lease")).unwrap();
-    assert!(Lease::take_file(&dir, &name("lease"), and_again, MARKER, "pid 2").unwrap().is_none());
+    dir.remove_if_exists(&name("lease")).unwrap();
+    assert!(Lease::lock_if_current(&dir, &name("lease"), and_again, MARKER, "pid 2").unwrap().is_none());
 }
 
 #[test]
@@ -222,7 +223,7 @@ fn concurrent_takers_have_one_winner() {
         leases.len()
     });
     assert_eq!(taken, 1);
-    assert_eq!(marker_of(&scratch.open()), Marker::Starting);
+    assert_eq!(marker_of(&scratch.open()), MarkerState::Starting);
 }
 
 // spec: DU-22 (F-12)
@@ -231,14 +232,14 @@ fn check_detects_a_takeover() {
     let scratch = Scratch::new();
     let dir = scratch.open();
     let mut first = take(&dir, "pid 1").unwrap();
-    first.check(&dir).unwrap();
-    first.confirm(&dir).unwrap();
-    first.check(&dir).unwrap();
+    first.check_still_owned(&dir).unwrap();
+    first.write_marker(&dir).unwrap();
+    first.check_still_owned(&dir).unwrap();
     std::fs::remove_file(scratch.path().join("lease")).unwrap();
-    assert!(matches!(first.check(&dir), Err(LeaseError::TakenOver { .. })));
+    assert!(matches!(first.check_still_owned(&dir), Err(LeaseError::TakenOver { .. })));
     let second = take(&dir, "pid 2").unwrap();
-    second.check(&dir).unwrap();
-    assert!(matches!(first.check(&dir), Err(LeaseError::TakenOver { .. })));
+    second.check_still_owned(&dir).unwrap();
+    assert!(matches!(first.check_still_owned(&dir), Err(LeaseError::TakenOver { .. })));
 }
 
 // spec: DU-23 (F-12)
@@ -247,9 +248,9 @@ fn guarded_writes_fail_after_a_takeover() {
     let (home, beside) = (Scratch::new(), Scratch::new());
     let dir = Arc::new(home.open());
     let mut first = take(&dir, "pid 1").unwrap();
-    first.confirm(&dir).unwrap();
+    first.write_marker(&dir).unwrap();
     let lease = Arc::new(first);
-    let other = beside.open().guarded(lease.guard(&dir));
+    let other = beside.open().with_write_guard(lease.write_guard(&dir));
     other.replace(&name("a"), b"ours", 0o600).unwrap();
     std::fs::remove_file(home.path().join("lease")).unwrap();
     let second = take(&home.open(), "pid 2").unwrap();
@@ -257,7 +258,7 @@ fn guarded_writes_fail_after_a_takeover() {
         other.replace(&name("a"), b"late", 0o600).unwrap_err(),
         other.replace_all(&[(name("a"), b"late")], 0o600).unwrap_err(),
         other.create_new(&name("b"), b"late", 0o600).unwrap_err(),
-        other.remove(&name("a")).unwrap_err(),
+        other.remove_if_exists(&name("a")).unwrap_err(),
     ];
     for error in refused {
         assert!(matches!(error, WriteError::LeaseLost { .. }), "{error}");

@@ -149,11 +149,11 @@ fn exists_and_remove_report_presence() {
     std::fs::create_dir(scratch.path().join("sub")).unwrap();
     for (entry, exists) in [("file", true), ("dangling", true), ("link", true), ("nothing", false)] {
         assert_eq!(dir.exists(&name(entry)).unwrap(), exists, "{entry}");
-        assert_eq!(dir.remove(&name(entry)).unwrap(), exists, "{entry}");
+        assert_eq!(dir.remove_if_exists(&name(entry)).unwrap(), exists, "{entry}");
         assert!(!dir.exists(&name(entry)).unwrap(), "{entry}");
     }
     assert!(Path::new("/etc/passwd").exists());
-    assert!(matches!(dir.remove(&name("sub")), Err(WriteError::Failed { doing: "remove", .. })));
+    assert!(matches!(dir.remove_if_exists(&name("sub")), Err(WriteError::Failed { doing: "remove", .. })));
 }
 
 #[test]

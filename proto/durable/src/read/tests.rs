@@ -12,8 +12,8 @@ const MAX: u64 = 64 * 1024;
 
 fn outcome(dir: &PrivateDir, file: &str, max: u64, rules: FileRules) -> String {
     match dir.read(&name(file), max, rules) {
-        Ok(Loaded::Missing) => "missing".to_owned(),
-        Ok(Loaded::Found(bytes)) => format!("{} bytes", bytes.len()),
+        Ok(FileContents::Missing) => "missing".to_owned(),
+        Ok(FileContents::Found(bytes)) => format!("{} bytes", bytes.len()),
         Err(ReadError::Refused { breach: RuleBreach::Kind { got, .. }, .. }) => got.to_owned(),
         Err(ReadError::Refused { breach, .. }) => format!("{breach:?}"),
         Err(ReadError::TooLarge { max, .. }) => format!("over {max}"),
@@ -94,7 +94,7 @@ fn file_larger_than_its_reported_size_is_an_error() {
     let dir = PrivateDir::open(Path::new(&process), DirRules { mode: 0o555, owner, group: None }).unwrap();
     let rules = FileRules { mode: 0o444, owner };
     assert_eq!(outcome(&dir, "status", 10, rules), "over 10");
-    let Loaded::Found(all) = dir.read(&name("status"), MAX, rules).unwrap() else { panic!("it is there") };
+    let FileContents::Found(all) = dir.read(&name("status"), MAX, rules).unwrap() else { panic!("it is there") };
     assert!(all.starts_with(b"Name:"));
     assert!(all.len() > 10);
 }
@@ -131,8 +131,8 @@ fn concurrent_swaps_never_redirect_a_read() {
         let _stop = StopOnDrop(&done);
         for _ in 0..20_000 {
             match dir.read(&name("f"), MAX, FileRules { mode: 0o777, owner: Owner::Us }) {
-                Ok(Loaded::Missing) | Err(ReadError::Refused { .. }) => {}
-                Ok(Loaded::Found(bytes)) => assert_eq!(bytes, b"plain"),
+                Ok(FileContents::Missing) | Err(ReadError::Refused { .. }) => {}
+                Ok(FileContents::Found(bytes)) => assert_eq!(bytes, b"plain"),
                 Err(other) => panic!("{other:?}"),
             }
         }
@@ -158,7 +158,10 @@ fn constantly_replaced_file_is_never_refused() {
         });
         let _stop = StopOnDrop(&done);
         for _ in 0..20_000 {
-            assert_eq!(dir.read(&name("f"), MAX, FileRules::private()).unwrap(), Loaded::Found(b"plain".to_vec()));
+            assert_eq!(
+                dir.read(&name("f"), MAX, FileRules::private()).unwrap(),
+                FileContents::Found(b"plain".to_vec())
+            );
         }
     });
 }
@@ -171,13 +174,13 @@ fn refusal_names_the_file_and_a_hint() {
     let cause = std::error::Error::source(&err).unwrap().to_string();
     assert!(err.to_string().contains("/f"), "{err}");
     assert!(cause.contains("0644") && cause.contains("chmod 0600"), "{cause}");
-    assert_eq!(Loaded::Missing.found(), None);
+    assert_eq!(FileContents::Missing.into_bytes(), None);
 }
 
 // spec: VE-407
 #[test]
 fn newer_format_is_refused_before_parsing() {
-    let schema = Format::schema(2);
+    let schema = FormatVersion::in_schema_version_field(2);
     for (text, newer) in [
         (r#"{"schemaVersion":3,"x":[}"#, Some(3)),
         (" {\n \"schemaVersion\" : 30 }", Some(30)),
@@ -191,14 +194,14 @@ fn newer_format_is_refused_before_parsing() {
         ("", None),
         ("{", None),
     ] {
-        assert_eq!(schema.newer(text.as_bytes()), newer, "{text}");
+        assert_eq!(schema.detect_newer_version(text.as_bytes()), newer, "{text}");
     }
-    assert_eq!(Format::version(4).newer(br#"{"version":5}"#), Some(5));
+    assert_eq!(FormatVersion::in_version_field(4).detect_newer_version(br#"{"version":5}"#), Some(5));
 
     let scratch = Scratch::new();
     let dir = scratch.open();
     std::fs::write(dir.path().join("f"), r#"{"schemaVersion":3}"#).unwrap();
     std::fs::set_permissions(dir.path().join("f"), std::fs::Permissions::from_mode(0o600)).unwrap();
-    let refused = dir.read_as(&name("f"), MAX, FileRules::private(), schema);
+    let refused = dir.read_versioned(&name("f"), MAX, FileRules::private(), schema);
     assert!(matches!(refused, Err(ReadError::Newer { found: 3, known: 2, .. })));
 }

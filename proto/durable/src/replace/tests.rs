@@ -6,13 +6,13 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use super::*;
 use crate::crash_point::{crash_at, fail_at, record};
 use crate::scratch::{Scratch, name};
-use crate::{DirRules, FileRules, Loaded};
+use crate::{DirRules, FileContents, FileRules};
 
 const EIO: i32 = Errno::EIO as i32;
 const ENOSPC: i32 = Errno::ENOSPC as i32;
 
 fn bytes(dir: &PrivateDir, file: &str) -> Option<Vec<u8>> {
-    dir.read(&name(file), 1 << 20, FileRules { mode: 0o666, ..FileRules::private() }).unwrap().found()
+    dir.read(&name(file), 1 << 20, FileRules { mode: 0o666, ..FileRules::private() }).unwrap().into_bytes()
 }
 
 /// Counts the hidden entries.
@@ -46,7 +46,7 @@ fn crash_at_each_step(
             Ok(()) | Err(WriteError::AlreadyExists { .. }) => {}
             Err(other) => panic!("after {crashed}: {other:?}"),
         }
-        dir.remove_leftovers(100).unwrap();
+        dir.remove_pending_files(100).unwrap();
         assert_eq!(leftovers(&dir), 0, "after {crashed}");
     }
     all
@@ -127,9 +127,9 @@ fn create_new_has_one_winner() {
 fn the_kernel_decides_who_was_first() {
     let scratch = Scratch::new();
     let dir = scratch.open();
-    dir.stage(&name("key"), b"second", 0o600).unwrap();
+    dir.write_pending(&name("key"), b"second", 0o600).unwrap();
     std::fs::write(scratch.path().join("key"), "first").unwrap();
-    assert_eq!(dir.rename_if_free(&name("key")).unwrap_err().kind(), io::ErrorKind::AlreadyExists);
+    assert_eq!(dir.rename_pending_no_replace(&name("key")).unwrap_err().kind(), io::ErrorKind::AlreadyExists);
     assert_eq!(std::fs::read(scratch.path().join("key")).unwrap(), b"first");
 }
 
@@ -166,7 +166,7 @@ fn failed_directory_sync_is_never_reported_as_success() {
         ("replace/dir-sync", |dir| dir.replace(&name("f"), b"new", 0o600)),
         ("replace/dir-sync", |dir| dir.replace_all(&[(name("f"), "new")], 0o600)),
         ("create/dir-sync", |dir| dir.create_new(&name("k"), b"new", 0o600)),
-        ("remove/dir-sync", |dir| dir.remove(&name("f")).map(drop)),
+        ("remove/dir-sync", |dir| dir.remove_if_exists(&name("f")).map(drop)),
     ];
     for (step, write) in writes {
         let scratch = Scratch::new();
@@ -252,7 +252,7 @@ fn leftovers_are_removed_and_nothing_else() {
     for entry in ["f", ".hidden", ".a.pending", "..lease.pending", ".pending"] {
         std::fs::write(scratch.path().join(entry), "").unwrap();
     }
-    assert_eq!(dir.remove_leftovers(100).unwrap(), 2);
+    assert_eq!(dir.remove_pending_files(100).unwrap(), 2);
     assert_eq!((dir.list(100).unwrap().names, leftovers(&dir)), (vec![name("f")], 2));
 }
 
@@ -295,7 +295,10 @@ fn a_full_disk_leaves_the_old_file() {
         assert!(matches!(full, Err(WriteError::Full { .. })), "{full:?}");
         let full = dir.replace_all(&[(name("f"), vec![b'n'; 20_000]), (name("g"), vec![b'n'; 30_000])], 0o600);
         assert!(matches!(full, Err(WriteError::Full { .. })), "{full:?}");
-        assert_eq!(dir.read(&name("f"), 1 << 20, FileRules::private()).unwrap(), Loaded::Found(vec![b'o'; 20_000]));
+        assert_eq!(
+            dir.read(&name("f"), 1 << 20, FileRules::private()).unwrap(),
+            FileContents::Found(vec![b'o'; 20_000])
+        );
         assert_eq!(dir.list(10).unwrap().names, [name("f")]);
         dir.replace(&name("f"), &[b'n'; 30_000], 0o600).unwrap();
     });

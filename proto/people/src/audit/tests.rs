@@ -35,8 +35,8 @@ fn sample_log() -> (String, AuditChain) {
 #[test]
 fn truncation_edits_and_reordering_are_detected() {
     let (text, chain) = sample_log();
-    assert_eq!(verify(text.as_bytes(), Some(&chain)).unwrap(), chain);
-    assert_eq!(verify(b"", None).unwrap(), AuditChain::default());
+    assert_eq!(verify_whole_log(text.as_bytes(), Some(&chain)).unwrap(), chain);
+    assert_eq!(verify_whole_log(b"", None).unwrap(), AuditChain::default());
     let lines: Vec<&str> = text.split_inclusive('\n').collect();
     let joined = |order: &[usize]| order.iter().map(|at| lines[*at]).collect::<String>();
     for (name, bad) in [
@@ -53,21 +53,21 @@ fn truncation_edits_and_reordering_are_detected() {
         ("another code", text.replacen("not_found", "not_managed", 1)),
         ("done instead of refused", text.replacen(",\"intentRefused\":\"expired\"", "", 1)),
     ] {
-        assert!(verify(bad.as_bytes(), None).is_err(), "{name}");
+        assert!(verify_whole_log(bad.as_bytes(), None).is_err(), "{name}");
     }
     // Flip a bit in every byte.
     for at in 0..text.len() {
         let mut bytes = text.clone().into_bytes();
         bytes[at] ^= 1;
-        assert!(verify(&bytes, Some(&chain)).is_err(), "byte {at}");
+        assert!(verify_whole_log(&bytes, Some(&chain)).is_err(), "byte {at}");
     }
     // Only truncation needs an anchor.
     let cut = joined(&[0, 1, 2, 3, 4]);
-    assert!(verify(cut.as_bytes(), None).is_ok());
-    assert!(matches!(verify(cut.as_bytes(), Some(&chain)), Err(AuditError::Short { found: 5, anchored: 6 })));
+    assert!(verify_whole_log(cut.as_bytes(), None).is_ok());
+    assert!(matches!(verify_whole_log(cut.as_bytes(), Some(&chain)), Err(AuditError::Short { found: 5, anchored: 6 })));
     let mut other = chain;
     other.head = Digest::ZERO;
-    assert!(matches!(verify(text.as_bytes(), Some(&other)), Err(AuditError::Chain { number: 6 })));
+    assert!(matches!(verify_whole_log(text.as_bytes(), Some(&other)), Err(AuditError::Chain { number: 6 })));
 }
 
 // spec: AU-2

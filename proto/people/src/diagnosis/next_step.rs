@@ -107,7 +107,7 @@ impl NextStep {
 
     /// Returns the text as a full sentence.
     #[must_use]
-    pub fn sentence(&self) -> String {
+    pub fn to_sentence(&self) -> String {
         let text = self.to_string();
         let mut letters = text.chars();
         letters.next().map(|first| format!("{}{}.", first.to_uppercase(), letters.as_str())).unwrap_or_default()
@@ -230,7 +230,7 @@ mod tests {
             let next = NextStep::for_machine(&machine_view(phase, &task), NOW);
             assert_eq!(next, want, "{phase}");
             shown.push_str(&format!("{next}\n"));
-            assert!(next.sentence().ends_with('.') && next.sentence().starts_with(char::is_uppercase), "{next}");
+            assert!(next.to_sentence().ends_with('.') && next.to_sentence().starts_with(char::is_uppercase), "{next}");
         }
         expect_test::expect_file!["snapshots/next.txt"].assert_eq(&shown);
         let late = NOW.plus(Duration::from_secs(1800));

@@ -48,7 +48,7 @@ impl Readiness {
 
     /// Describes the problem and its fix; `None` if the node accepts orders.
     #[must_use]
-    pub fn problem(self) -> Option<String> {
+    pub fn describe_problem(self) -> Option<String> {
         match self {
             Self::Unsupported => {
                 Some("its agent does not support orders: update it to the controller's version".to_owned())
@@ -131,12 +131,12 @@ mod tests {
         ] {
             let readiness = Readiness::from_status(status.as_ref(), false, NOW);
             assert_eq!(readiness, want);
-            let found = readiness.problem();
+            let found = readiness.describe_problem();
             assert_eq!(found.is_some(), hint.is_some(), "{found:?}");
             assert!(hint.is_none_or(|hint| found.as_ref().unwrap().contains(hint)), "{found:?}");
             // Being frozen takes precedence, and its text differs from that of a node that accepts orders.
             let frozen = Readiness::from_status(status.as_ref(), true, NOW);
-            assert_eq!((frozen, frozen.problem()), (Readiness::Frozen, None));
+            assert_eq!((frozen, frozen.describe_problem()), (Readiness::Frozen, None));
             assert_ne!(frozen.to_string(), readiness.to_string());
             shown.push_str(&format!("{readiness}\n"));
             shown.extend(found.map(|found| format!("    {found}\n")));

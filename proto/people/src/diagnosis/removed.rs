@@ -56,19 +56,19 @@ pub enum WipeState {
 impl RemovalSummary {
     /// Returns its name for display.
     #[must_use]
-    pub fn name(&self) -> String {
+    pub fn display_name(&self) -> String {
         self.hostname.as_ref().map_or_else(|| format!("Node {}", self.node_id), ToString::to_string)
     }
 
     /// Returns the argument for `confirm-removals`.
-    fn command_argument(&self) -> &str {
+    fn hostname_or_id(&self) -> &str {
         self.hostname.as_ref().map_or(self.node_id.as_str(), Hostname::as_str)
     }
 
     /// Describes the removal.
     #[must_use]
     pub fn describe(&self) -> String {
-        let (name, at, by) = (self.name(), self.at, display::actor_name(self.by.as_str()));
+        let (name, at, by) = (self.display_name(), self.at, display::actor_display_name(self.by.as_str()));
         let why = match (&self.successor, self.replaced) {
             (Some(code), _) => format!(", who approved machine {code} in its place"),
             (None, true) => ", who approved another machine in its place".to_owned(),
@@ -79,10 +79,10 @@ impl RemovalSummary {
 
     /// Returns the command to run on the worker's host, if the worker is waiting for one.
     #[must_use]
-    pub fn command(&self) -> Option<String> {
+    pub fn pending_confirm_command(&self) -> Option<String> {
         match self.key {
             KeyRevocation::AwaitsConfirmation => {
-                Some(format!("lucia-enrollment-worker confirm-removals {}", self.command_argument()))
+                Some(format!("lucia-enrollment-worker confirm-removals {}", self.hostname_or_id()))
             }
             KeyRevocation::Revoked(_) | KeyRevocation::AwaitsWorker => None,
         }
@@ -91,7 +91,7 @@ impl RemovalSummary {
     /// Describes the key's state on the worker, and what to do about it.
     #[must_use]
     pub fn describe_revocation(&self) -> String {
-        let typed = self.command_argument();
+        let typed = self.hostname_or_id();
         match &self.key {
             KeyRevocation::Revoked(code) => {
                 format!("Its key is permanently barred: the worker carried out order {code}.")
@@ -165,7 +165,10 @@ mod tests {
         for part in ["web-1", "2026-11-30T20:00:00Z", "alice", "lucia-node-agent join", "luciactl machines approve"] {
             assert!(text.contains(part), "{part}: {text}");
         }
-        assert_eq!(removed.command().as_deref(), Some("lucia-enrollment-worker confirm-removals web-1"));
+        assert_eq!(
+            removed.pending_confirm_command().as_deref(),
+            Some("lucia-enrollment-worker confirm-removals web-1")
+        );
         for (machine, rekeys) in
             [(WipeState::Wiped, false), (WipeState::NotWiped, true), (WipeState::Unconfirmed, true)]
         {

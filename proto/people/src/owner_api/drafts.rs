@@ -66,7 +66,7 @@ pub enum DraftState {
 impl DraftState {
     /// Returns whether enough owners signed it, so that it is or will be in force wherever it was not refused.
     #[must_use]
-    pub const fn is_authorized(self) -> bool {
+    pub const fn has_enough_signatures(self) -> bool {
         match self {
             Self::Signed
             | Self::Running
@@ -224,13 +224,13 @@ impl DraftLine {
     }
 
     /// Describes who carried it out and who refused: `worker, web-1; refused by web-2`. `None` until there is a report.
-    /// `name` maps a node to its display name.
+    /// `node_name` maps a node to its display name.
     #[must_use]
-    pub fn describe_outcomes(&self, name: impl Fn(&NodeId) -> String) -> Option<String> {
+    pub fn describe_outcomes(&self, node_name: impl Fn(&NodeId) -> String) -> Option<String> {
         let named = |wanted: &dyn Fn(&Outcome) -> bool| {
             let of = |(actor, outcome): (Actor, &Outcome)| match actor {
                 Actor::Worker => "worker".to_owned(),
-                Actor::Node => name(&outcome.node_id),
+                Actor::Node => node_name(&outcome.node_id),
                 Actor::Controller => "controller".to_owned(),
             };
             let mut reports: Vec<_> = self.outcomes_by_actor().filter(|(_, outcome)| wanted(outcome)).collect();
@@ -242,10 +242,12 @@ impl DraftLine {
                 (_, more) => Some(format!("{} and {more} more", first.join(", "))),
             }
         };
-        let done = named(&|outcome| outcome.refused.is_none_or(OrderCode::is_repeat));
+        let done = named(&|outcome| outcome.refused.is_none_or(OrderCode::is_duplicate_delivery));
         let done = done.map(|who| if self.kind.is_job() { format!("accepted by {who}") } else { who });
         let replaced = named(&|outcome| outcome.refused.is_some_and(OrderCode::is_superseded));
-        let refused = named(&|outcome| outcome.refused.is_some_and(|code| !code.is_repeat() && !code.is_superseded()));
+        let refused = named(&|outcome| {
+            outcome.refused.is_some_and(|code| !code.is_duplicate_delivery() && !code.is_superseded())
+        });
         let parts: Vec<String> = done
             .into_iter()
             .chain(replaced.map(|who| format!("replaced on {who}")))
@@ -284,7 +286,7 @@ impl DraftsView {
     /// Returns whether older orders may follow: the page is full, or another entry could have exceeded the limit on
     /// nodes per response.
     #[must_use]
-    pub fn may_have_more(&self) -> bool {
+    pub fn may_have_next_page(&self) -> bool {
         let entries: usize = self.drafts.iter().map(|line| 1 + line.outcomes.len() + line.gone.len()).sum();
         // The next entry lists at most one outcome and one removal per node.
         let next = 1 + 2 * ORDER_NODES_MAX;

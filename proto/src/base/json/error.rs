@@ -79,16 +79,16 @@ impl JsonError {
     /// Prepends a field to the error's path.
     #[cold]
     pub(super) fn in_field(self, key: &str) -> Self {
-        self.prefix(escaped(key, 64))
+        self.prepend_path(escape_and_truncate(key, 64))
     }
 
     /// Prepends an array index to the error's path.
     #[cold]
     pub(super) fn at_index(self, index: usize) -> Self {
-        self.prefix(format!("[{index}]"))
+        self.prepend_path(format!("[{index}]"))
     }
 
-    fn prefix(mut self, mut path: String) -> Self {
+    fn prepend_path(mut self, mut path: String) -> Self {
         // The outermost part is the most useful, so a long path loses its innermost part.
         if path.len() + self.0.path.len() <= MAX_ERROR_TEXT {
             if !self.0.path.is_empty() && !self.0.path.starts_with('[') {
@@ -102,7 +102,7 @@ impl JsonError {
 }
 
 /// Returns the first `max_chars` characters of `text` as printable ASCII, so that the error is safe to log.
-fn escaped(text: &str, max_chars: usize) -> String {
+fn escape_and_truncate(text: &str, max_chars: usize) -> String {
     let mut out = String::new();
     for (count, character) in text.chars().enumerate() {
         if count == max_chars || out.len() >= MAX_ERROR_TEXT {
@@ -178,7 +178,7 @@ impl serde::de::Error for JsonError {
 }
 
 fn bounded_message(message: &dyn fmt::Display) -> String {
-    escaped(&message.to_string(), MAX_ERROR_TEXT)
+    escape_and_truncate(&message.to_string(), MAX_ERROR_TEXT)
 }
 
 pub(super) fn syntax_error() -> JsonError {

@@ -66,8 +66,8 @@ pub fn from_str<T: DeserializeOwned>(text: &str, max_bytes: usize, max_depth: us
     if text.len() > max_bytes {
         return Err(JsonError::new(JsonErrorKind::TooLarge { max_bytes }));
     }
-    scan::scan(text, max_depth)?;
-    read::read(text, false)
+    scan::check_strict_object(text, max_depth)?;
+    read::deserialize_scanned(text, false)
 }
 
 /// Like [`from_slice`], for new input: any [`Text`](crate::base::bounded::Text) must be printable under the current
@@ -77,8 +77,8 @@ pub fn from_user_input<T: DeserializeOwned>(bytes: &[u8], max_bytes: usize, max_
         return Err(JsonError::new(JsonErrorKind::TooLarge { max_bytes }));
     }
     let text = std::str::from_utf8(bytes).map_err(|_| JsonError::new(JsonErrorKind::NotUtf8))?;
-    scan::scan(text, max_depth)?;
-    read::read(text, true)
+    scan::check_strict_object(text, max_depth)?;
+    read::deserialize_scanned(text, true)
 }
 
 /// Writes a value as compact JSON, in the field order of its type.

@@ -10,13 +10,13 @@ use serde::forward_to_deserialize_any;
 
 use super::error::{JsonError, syntax_error};
 use super::escape::unescape;
-use super::scan::plain_length;
+use super::scan::plain_ascii_prefix_len;
 use crate::base::bounded::TEXT;
 use crate::base::text::is_printable;
 
-/// With `printable`, human-readable text must satisfy the current rule, not just an earlier one.
-pub(super) fn read<T: DeserializeOwned>(text: &str, printable: bool) -> Result<T, JsonError> {
-    let mut reader = Reader { text, at: 0, printable };
+/// With `require_printable`, human-readable text must satisfy the current rule, not just an earlier one.
+pub(super) fn deserialize_scanned<T: DeserializeOwned>(text: &str, require_printable: bool) -> Result<T, JsonError> {
+    let mut reader = Reader { text, at: 0, printable: require_printable };
     T::deserialize(&mut reader)
 }
 
@@ -27,8 +27,7 @@ struct Reader<'de> {
 }
 
 impl<'de> Reader<'de> {
-    /// Returns the next byte that is not white space.
-    fn peek(&mut self) -> Result<u8, JsonError> {
+    fn peek_non_space(&mut self) -> Result<u8, JsonError> {
         loop {
             match self.text.as_bytes().get(self.at) {
                 Some(b' ' | b'\n' | b'\r' | b'\t') => self.at += 1,
@@ -38,21 +37,21 @@ impl<'de> Reader<'de> {
         }
     }
 
-    fn expect(&mut self, byte: u8) -> Result<(), JsonError> {
-        if self.peek()? != byte {
+    fn expect_byte(&mut self, byte: u8) -> Result<(), JsonError> {
+        if self.peek_non_space()? != byte {
             return Err(syntax_error());
         }
         self.at += 1;
         Ok(())
     }
 
-    fn string(&mut self) -> Result<Cow<'de, str>, JsonError> {
-        self.expect(b'"')?;
+    fn read_string(&mut self) -> Result<Cow<'de, str>, JsonError> {
+        self.expect_byte(b'"')?;
         let rest = self.text.as_bytes().get(self.at..).unwrap_or_default();
         let mut length = 0;
         let mut escaped = false;
         loop {
-            length += plain_length(rest.get(length..).unwrap_or_default());
+            length += plain_ascii_prefix_len(rest.get(length..).unwrap_or_default());
             match rest.get(length) {
                 None | Some(b'"') => break,
                 Some(b'\\') => {
@@ -67,7 +66,7 @@ impl<'de> Reader<'de> {
         if escaped { unescape(raw).map(Cow::Owned).ok_or_else(syntax_error) } else { Ok(Cow::Borrowed(raw)) }
     }
 
-    fn number<V: Visitor<'de>>(&mut self, visitor: V) -> Result<V::Value, JsonError> {
+    fn read_number<V: Visitor<'de>>(&mut self, visitor: V) -> Result<V::Value, JsonError> {
         let rest = self.text.get(self.at..).unwrap_or_default();
         let digits = |b: u8| matches!(b, b'0'..=b'9' | b'-' | b'+' | b'.' | b'e' | b'E');
         let length = rest.bytes().position(|b| !digits(b)).unwrap_or(rest.len());
@@ -82,25 +81,25 @@ impl<'de> Reader<'de> {
         }
     }
 
-    fn object<V: Visitor<'de>>(&mut self, visitor: V) -> Result<V::Value, JsonError> {
-        self.expect(b'{')?;
+    fn read_object<V: Visitor<'de>>(&mut self, visitor: V) -> Result<V::Value, JsonError> {
+        self.expect_byte(b'{')?;
         let mut members = Members { reader: self, first: true, key: Cow::Borrowed("") };
         let value = visitor.visit_map(&mut members)?;
-        if members.next()? {
+        if members.has_next_after_comma()? {
             return Err(JsonError::invalid_length(0, &"fewer members"));
         }
-        self.expect(b'}')?;
+        self.expect_byte(b'}')?;
         Ok(value)
     }
 
-    fn array<V: Visitor<'de>>(&mut self, visitor: V) -> Result<V::Value, JsonError> {
-        self.expect(b'[')?;
+    fn read_array<V: Visitor<'de>>(&mut self, visitor: V) -> Result<V::Value, JsonError> {
+        self.expect_byte(b'[')?;
         let mut elements = Elements { reader: self, index: 0 };
         let value = visitor.visit_seq(&mut elements)?;
-        if elements.next()? {
+        if elements.has_next_after_comma()? {
             return Err(JsonError::invalid_length(0, &"fewer elements"));
         }
-        self.expect(b']')?;
+        self.expect_byte(b']')?;
         Ok(value)
     }
 }
@@ -109,10 +108,10 @@ impl<'de> Deserializer<'de> for &mut Reader<'de> {
     type Error = JsonError;
 
     fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, JsonError> {
-        match self.peek()? {
-            b'{' => self.object(visitor),
-            b'[' => self.array(visitor),
-            b'"' => match self.string()? {
+        match self.peek_non_space()? {
+            b'{' => self.read_object(visitor),
+            b'[' => self.read_array(visitor),
+            b'"' => match self.read_string()? {
                 Cow::Borrowed(text) => visitor.visit_borrowed_str(text),
                 Cow::Owned(text) => visitor.visit_string(text),
             },
@@ -128,12 +127,12 @@ impl<'de> Deserializer<'de> for &mut Reader<'de> {
                 self.at += "null".len();
                 visitor.visit_unit()
             }
-            _ => self.number(visitor),
+            _ => self.read_number(visitor),
         }
     }
 
     fn deserialize_option<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, JsonError> {
-        if self.peek()? == b'n' { self.deserialize_any(visitor) } else { visitor.visit_some(self) }
+        if self.peek_non_space()? == b'n' { self.deserialize_any(visitor) } else { visitor.visit_some(self) }
     }
 
     fn deserialize_newtype_struct<V: Visitor<'de>>(
@@ -141,9 +140,9 @@ impl<'de> Deserializer<'de> for &mut Reader<'de> {
         name: &'static str,
         visitor: V,
     ) -> Result<V::Value, JsonError> {
-        if self.printable && name == TEXT && self.peek()? == b'"' {
+        if self.printable && name == TEXT && self.peek_non_space()? == b'"' {
             let begin = self.at;
-            if !is_printable(&self.string()?) {
+            if !is_printable(&self.read_string()?) {
                 return Err(JsonError::custom("text contains invisible characters"));
             }
             self.at = begin;
@@ -158,8 +157,8 @@ impl<'de> Deserializer<'de> for &mut Reader<'de> {
         _: &'static [&'static str],
         visitor: V,
     ) -> Result<V::Value, JsonError> {
-        match self.peek()? {
-            b'{' => self.object(visitor),
+        match self.peek_non_space()? {
+            b'{' => self.read_object(visitor),
             _ => Err(JsonError::invalid_type(Unexpected::Other("another kind"), &"an object")),
         }
     }
@@ -171,8 +170,8 @@ impl<'de> Deserializer<'de> for &mut Reader<'de> {
         variants: &'static [&'static str],
         visitor: V,
     ) -> Result<V::Value, JsonError> {
-        match self.peek()? {
-            b'"' => visitor.visit_enum(CowStrDeserializer::new(self.string()?)),
+        match self.peek_non_space()? {
+            b'"' => visitor.visit_enum(CowStrDeserializer::new(self.read_string()?)),
             _ => Err(JsonError::unknown_variant("", variants)),
         }
     }
@@ -191,8 +190,8 @@ struct Members<'a, 'de> {
 
 impl Members<'_, '_> {
     /// Returns whether another member follows, and skips the comma before it.
-    fn next(&mut self) -> Result<bool, JsonError> {
-        match self.reader.peek()? {
+    fn has_next_after_comma(&mut self) -> Result<bool, JsonError> {
+        match self.reader.peek_non_space()? {
             b'}' => Ok(false),
             b',' if !self.first => {
                 self.reader.at += 1;
@@ -207,13 +206,13 @@ impl<'de> MapAccess<'de> for &mut Members<'_, 'de> {
     type Error = JsonError;
 
     fn next_key_seed<K: DeserializeSeed<'de>>(&mut self, seed: K) -> Result<Option<K::Value>, JsonError> {
-        if !self.next()? {
+        if !self.has_next_after_comma()? {
             return Ok(None);
         }
         self.first = false;
-        self.key = self.reader.string()?;
+        self.key = self.reader.read_string()?;
         let key = seed.deserialize(Key(self.key.clone())).map_err(|e| e.in_field(&self.key))?;
-        self.reader.expect(b':')?;
+        self.reader.expect_byte(b':')?;
         Ok(Some(key))
     }
 
@@ -229,8 +228,8 @@ struct Elements<'a, 'de> {
 
 impl Elements<'_, '_> {
     /// Returns whether another element follows, and skips the comma before it.
-    fn next(&mut self) -> Result<bool, JsonError> {
-        match self.reader.peek()? {
+    fn has_next_after_comma(&mut self) -> Result<bool, JsonError> {
+        match self.reader.peek_non_space()? {
             b']' => Ok(false),
             b',' if self.index > 0 => {
                 self.reader.at += 1;
@@ -245,7 +244,7 @@ impl<'de> SeqAccess<'de> for &mut Elements<'_, 'de> {
     type Error = JsonError;
 
     fn next_element_seed<T: DeserializeSeed<'de>>(&mut self, seed: T) -> Result<Option<T::Value>, JsonError> {
-        if !self.next()? {
+        if !self.has_next_after_comma()? {
             return Ok(None);
         }
         let index = self.index;

@@ -16,13 +16,13 @@ const MAX_DIGITS: usize = 29;
 const MAX_EXACT: u64 = 1 << 53;
 
 /// Checks that `text` is a single strict object, and reports the first violation.
-pub(super) fn scan(text: &str, max_depth: usize) -> Result<(), JsonError> {
+pub(super) fn check_strict_object(text: &str, max_depth: usize) -> Result<(), JsonError> {
     let mut scanner = Scanner { text, bytes: text.as_bytes(), at: 0, max_depth, keys: Vec::new() };
     scanner.skip_space();
     if scanner.peek() != Some(b'{') {
         return Err(JsonError::new(JsonErrorKind::NotAnObject));
     }
-    scanner.value(1)?;
+    scanner.scan_value(1)?;
     scanner.skip_space();
     match scanner.peek() {
         None => Ok(()),
@@ -50,26 +50,26 @@ impl<'a> Scanner<'a> {
         }
     }
 
-    fn eat(&mut self, byte: u8) -> bool {
+    fn consume_if(&mut self, byte: u8) -> bool {
         let matched = self.peek() == Some(byte);
         self.at += usize::from(matched);
         matched
     }
 
-    fn expect(&mut self, byte: u8) -> Result<(), JsonError> {
-        if self.eat(byte) { Ok(()) } else { Err(syntax_error()) }
+    fn expect_byte(&mut self, byte: u8) -> Result<(), JsonError> {
+        if self.consume_if(byte) { Ok(()) } else { Err(syntax_error()) }
     }
 
     /// Scans one value; `depth` is its level if it is an object or an array.
-    fn value(&mut self, depth: usize) -> Result<(), JsonError> {
+    fn scan_value(&mut self, depth: usize) -> Result<(), JsonError> {
         match self.peek() {
-            Some(b'{') => self.object(self.check_depth(depth)?),
-            Some(b'[') => self.array(self.check_depth(depth)?),
-            Some(b'"') => self.raw_string().map(|_| ()),
-            Some(b't') => self.literal("true"),
-            Some(b'f') => self.literal("false"),
-            Some(b'n') => self.literal("null"),
-            Some(b'-' | b'0'..=b'9') => self.number(),
+            Some(b'{') => self.scan_object(self.check_depth(depth)?),
+            Some(b'[') => self.scan_array(self.check_depth(depth)?),
+            Some(b'"') => self.scan_raw_string().map(|_| ()),
+            Some(b't') => self.scan_literal("true"),
+            Some(b'f') => self.scan_literal("false"),
+            Some(b'n') => self.scan_literal("null"),
+            Some(b'-' | b'0'..=b'9') => self.scan_number(),
             _ => Err(syntax_error()),
         }
     }
@@ -79,16 +79,16 @@ impl<'a> Scanner<'a> {
         if depth > max_depth { Err(JsonError::new(JsonErrorKind::TooDeep { max_depth })) } else { Ok(depth) }
     }
 
-    fn object(&mut self, depth: usize) -> Result<(), JsonError> {
+    fn scan_object(&mut self, depth: usize) -> Result<(), JsonError> {
         self.at += 1;
         self.skip_space();
-        if self.eat(b'}') {
+        if self.consume_if(b'}') {
             return Ok(());
         }
         let first = self.keys.len();
         let mut many: BTreeSet<Cow<'a, str>> = BTreeSet::new();
         loop {
-            let key = self.key()?;
+            let key = self.scan_key()?;
             let others = self.keys.get(first..).unwrap_or_default();
             let fresh = if others.len() < LINEAR_KEYS {
                 !others.contains(&key)
@@ -105,70 +105,70 @@ impl<'a> Scanner<'a> {
                 self.keys.push(key.clone());
             }
             self.skip_space();
-            self.expect(b':').map_err(|e| e.in_field(&key))?;
+            self.expect_byte(b':').map_err(|e| e.in_field(&key))?;
             self.skip_space();
-            self.value(depth + 1).map_err(|e| e.in_field(&key))?;
+            self.scan_value(depth + 1).map_err(|e| e.in_field(&key))?;
             self.skip_space();
-            if self.eat(b'}') {
+            if self.consume_if(b'}') {
                 self.keys.truncate(first);
                 return Ok(());
             }
-            self.expect(b',')?;
+            self.expect_byte(b',')?;
             self.skip_space();
         }
     }
 
-    fn array(&mut self, depth: usize) -> Result<(), JsonError> {
+    fn scan_array(&mut self, depth: usize) -> Result<(), JsonError> {
         self.at += 1;
         self.skip_space();
-        if self.eat(b']') {
+        if self.consume_if(b']') {
             return Ok(());
         }
         let mut index = 0;
         loop {
-            self.value(depth + 1).map_err(|e| e.at_index(index))?;
+            self.scan_value(depth + 1).map_err(|e| e.at_index(index))?;
             self.skip_space();
-            if self.eat(b']') {
+            if self.consume_if(b']') {
                 return Ok(());
             }
-            self.expect(b',')?;
+            self.expect_byte(b',')?;
             self.skip_space();
             index += 1;
         }
     }
 
-    fn literal(&mut self, word: &str) -> Result<(), JsonError> {
+    fn scan_literal(&mut self, word: &str) -> Result<(), JsonError> {
         let matched = self.bytes.get(self.at..).is_some_and(|rest| rest.starts_with(word.as_bytes()));
         self.at += word.len();
         if matched { Ok(()) } else { Err(syntax_error()) }
     }
 
     /// Scans one key and returns it unescaped.
-    fn key(&mut self) -> Result<Cow<'a, str>, JsonError> {
-        match self.raw_string()? {
+    fn scan_key(&mut self) -> Result<Cow<'a, str>, JsonError> {
+        match self.scan_raw_string()? {
             (raw, true) => unescape(raw).map(Cow::Owned).ok_or_else(syntax_error),
             (raw, false) => Ok(Cow::Borrowed(raw)),
         }
     }
 
     /// Scans one string, and returns its raw text and whether it has escapes.
-    fn raw_string(&mut self) -> Result<(&'a str, bool), JsonError> {
-        self.expect(b'"')?;
+    fn scan_raw_string(&mut self) -> Result<(&'a str, bool), JsonError> {
+        self.expect_byte(b'"')?;
         let start = self.at;
         let mut escaped = false;
         loop {
-            self.at += plain_length(self.bytes.get(self.at..).unwrap_or_default());
+            self.at += plain_ascii_prefix_len(self.bytes.get(self.at..).unwrap_or_default());
             match self.peek() {
                 Some(b'"') => break,
                 Some(b'\\') => {
                     escaped = true;
-                    self.escape()?;
+                    self.scan_escape()?;
                 }
                 None | Some(0..=0x1f) => return Err(syntax_error()),
                 Some(_) => {
                     let character =
                         self.text.get(self.at..).and_then(|rest| rest.chars().next()).ok_or_else(syntax_error)?;
-                    check_character(character)?;
+                    check_allowed_char(character)?;
                     self.at += character.len_utf8();
                 }
             }
@@ -179,7 +179,7 @@ impl<'a> Scanner<'a> {
     }
 
     /// Scans one `\` sequence, including both halves of a surrogate pair.
-    fn escape(&mut self) -> Result<(), JsonError> {
+    fn scan_escape(&mut self) -> Result<(), JsonError> {
         self.at += 1;
         let kind = self.peek().ok_or_else(syntax_error)?;
         self.at += 1;
@@ -187,12 +187,12 @@ impl<'a> Scanner<'a> {
             b'"' | b'\\' | b'/' | b'n' | b't' => Ok(()),
             b'b' | b'f' | b'r' => Err(JsonError::new(JsonErrorKind::Character)),
             b'u' => {
-                let unit = self.hex4()?;
+                let unit = self.scan_hex4()?;
                 let scalar = if (0xd800..0xdc00).contains(&unit) {
-                    if !(self.eat(b'\\') && self.eat(b'u')) {
+                    if !(self.consume_if(b'\\') && self.consume_if(b'u')) {
                         return Err(JsonError::new(JsonErrorKind::Character));
                     }
-                    let low = self.hex4()?;
+                    let low = self.scan_hex4()?;
                     if !(0xdc00..0xe000).contains(&low) {
                         return Err(JsonError::new(JsonErrorKind::Character));
                     }
@@ -200,13 +200,13 @@ impl<'a> Scanner<'a> {
                 } else {
                     unit
                 };
-                check_character(char::from_u32(scalar).ok_or_else(|| JsonError::new(JsonErrorKind::Character))?)
+                check_allowed_char(char::from_u32(scalar).ok_or_else(|| JsonError::new(JsonErrorKind::Character))?)
             }
             _ => Err(syntax_error()),
         }
     }
 
-    fn hex4(&mut self) -> Result<u32, JsonError> {
+    fn scan_hex4(&mut self) -> Result<u32, JsonError> {
         let digits = self.bytes.get(self.at..self.at + 4).ok_or_else(syntax_error)?;
         let mut unit = 0;
         for digit in digits {
@@ -216,19 +216,19 @@ impl<'a> Scanner<'a> {
         Ok(unit)
     }
 
-    fn number(&mut self) -> Result<(), JsonError> {
+    fn scan_number(&mut self) -> Result<(), JsonError> {
         let start = self.at;
-        let negative = self.eat(b'-');
+        let negative = self.consume_if(b'-');
         let leading_zero = self.peek() == Some(b'0');
-        let whole = self.digits()?;
+        let whole = self.scan_digits()?;
         if leading_zero && whole > 1 {
             return Err(syntax_error());
         }
         let mut digits = whole;
         let mut integer = true;
-        if self.eat(b'.') {
+        if self.consume_if(b'.') {
             integer = false;
-            digits += self.digits()?;
+            digits += self.scan_digits()?;
         }
         if let Some(b'e' | b'E') = self.peek() {
             integer = false;
@@ -236,16 +236,15 @@ impl<'a> Scanner<'a> {
             if let Some(b'+' | b'-') = self.peek() {
                 self.at += 1;
             }
-            digits += self.digits()?;
+            digits += self.scan_digits()?;
         }
         let text = self.text.get(start..self.at).ok_or_else(syntax_error)?;
-        let exact =
-            digits <= MAX_DIGITS && if integer { is_exact_integer(text, negative) } else { is_exact_fraction(text) };
+        let exact = digits <= MAX_DIGITS && if integer { is_safe_integer(text, negative) } else { is_safe_float(text) };
         if exact { Ok(()) } else { Err(JsonError::new(JsonErrorKind::Number)) }
     }
 
     /// Scans one or more digits and returns their count.
-    fn digits(&mut self) -> Result<usize, JsonError> {
+    fn scan_digits(&mut self) -> Result<usize, JsonError> {
         let start = self.at;
         while let Some(b'0'..=b'9') = self.peek() {
             self.at += 1;
@@ -255,7 +254,7 @@ impl<'a> Scanner<'a> {
 }
 
 /// Returns the length of the prefix that needs no further checks: printable ASCII except quote and backslash.
-pub(super) fn plain_length(bytes: &[u8]) -> usize {
+pub(super) fn plain_ascii_prefix_len(bytes: &[u8]) -> usize {
     let (words, rest) = bytes.as_chunks::<8>();
     let mut length = 0;
     for word in words {
@@ -284,7 +283,7 @@ const fn special_byte_mask(word: u64) -> u64 {
     (below_space | quote | backslash | delete | word) & HIGH
 }
 
-fn is_exact_integer(text: &str, negative: bool) -> bool {
+fn is_safe_integer(text: &str, negative: bool) -> bool {
     match text.trim_start_matches('-').parse::<u64>() {
         Ok(0) => !negative,
         Ok(magnitude) => magnitude <= MAX_EXACT,
@@ -293,7 +292,7 @@ fn is_exact_integer(text: &str, negative: bool) -> bool {
 }
 
 /// Returns whether the number is finite, is not negative zero, and did not underflow to zero.
-fn is_exact_fraction(text: &str) -> bool {
+fn is_safe_float(text: &str) -> bool {
     match text.parse::<f64>() {
         Ok(0.0) => {
             let mantissa = text.split(['e', 'E']).next().unwrap_or(text);
@@ -304,7 +303,7 @@ fn is_exact_fraction(text: &str) -> bool {
     }
 }
 
-fn check_character(character: char) -> Result<(), JsonError> {
+fn check_allowed_char(character: char) -> Result<(), JsonError> {
     let control = character.is_control() && !matches!(character, '\n' | '\t');
     // U+FFFE, U+FFFF and their counterparts in every plane are noncharacters.
     let not_a_character = u32::from(character) & 0xfffe == 0xfffe;

@@ -455,19 +455,19 @@ fn input_must_be_exactly_one_object() {
 
 #[test]
 fn plain_length_stops_at_first_special_byte() {
-    use super::scan::plain_length;
+    use super::scan::plain_ascii_prefix_len;
     for other in (0..=255u8).filter(|byte| !(b' '..=b'~').contains(byte) || matches!(byte, b'"' | b'\\')) {
         for length in 0..20 {
             for after in [b' ', b'~', b'!', b'#', b'[', b']', 0, 0x7f, 0xff, b'"', b'\\'] {
                 let mut text = vec![b' '; length];
                 text.push(other);
                 text.extend([after; 9]);
-                assert_eq!(plain_length(&text), length, "{other} after {length}, then {after}");
+                assert_eq!(plain_ascii_prefix_len(&text), length, "{other} after {length}, then {after}");
             }
         }
     }
     for plain in (b' '..=b'~').filter(|byte| !matches!(byte, b'"' | b'\\')) {
-        assert_eq!(plain_length(&[plain; 19]), 19, "{plain}");
+        assert_eq!(plain_ascii_prefix_len(&[plain; 19]), 19, "{plain}");
     }
 }
 

@@ -11,13 +11,13 @@ const FRAME_MAX: usize = 4096;
 /// Returns the total bytes available for inventories such that a journal with this many machines and tasks, and all
 /// events, is sure to fit its file. Returns `None` if that is less than [`INVENTORY_ASSURED`] per machine.
 #[must_use]
-pub const fn inventory_capacity(machines: usize, tasks: usize) -> Option<usize> {
-    let rows = machines
+pub const fn inventory_byte_budget(max_machines: usize, max_tasks: usize) -> Option<usize> {
+    let rows = max_machines
         .saturating_mul(MACHINE_ROW_MAX)
-        .saturating_add(tasks.saturating_mul(TASK_ROW_MAX))
+        .saturating_add(max_tasks.saturating_mul(TASK_ROW_MAX))
         .saturating_add(EVENTS_MAX * EVENT_ROW_MAX + FRAME_MAX);
     match JOURNAL_MAX.checked_sub(rows) {
-        Some(room) if room >= machines.saturating_mul(INVENTORY_ASSURED) => Some(room),
+        Some(room) if room >= max_machines.saturating_mul(INVENTORY_ASSURED) => Some(room),
         _ => None,
     }
 }
@@ -26,20 +26,25 @@ impl Journal {
     /// Returns whether storing this inventory for machine `id`, replacing any current one, still leaves
     /// [`INVENTORY_ASSURED`] bytes for every other machine that the settings allow.
     #[must_use]
-    pub fn has_room_for(&self, id: &NodeId, inventory: &HardwareInventory, machines: usize, tasks: usize) -> bool {
-        let Some(room) = inventory_capacity(machines, tasks) else { return false };
+    pub fn inventory_fits_budget(
+        &self,
+        id: &NodeId,
+        inventory: &HardwareInventory,
+        max_machines: usize,
+        max_tasks: usize,
+    ) -> bool {
+        let Some(room) = inventory_byte_budget(max_machines, max_tasks) else { return false };
         let others = self.machines.iter().filter(|machine| machine.node_id != *id);
-        let (mut count, mut used) = (1_usize, inventory_size(inventory));
+        let (mut count, mut used) = (1_usize, inventory_bytes(inventory));
         for other in others {
             count += 1;
-            used = used.saturating_add(inventory_size(&other.inventory));
+            used = used.saturating_add(inventory_bytes(&other.inventory));
         }
-        used.saturating_add(machines.saturating_sub(count).saturating_mul(INVENTORY_ASSURED)) <= room
+        used.saturating_add(max_machines.saturating_sub(count).saturating_mul(INVENTORY_ASSURED)) <= room
     }
 }
 
-/// Returns the space that an inventory uses.
-fn inventory_size(inventory: &HardwareInventory) -> usize {
+fn inventory_bytes(inventory: &HardwareInventory) -> usize {
     // Strings, numbers and lists always serialize.
     serde_json::to_vec(inventory).map_or(0, |bytes| bytes.len()).max(INVENTORY_ASSURED)
 }
@@ -115,7 +120,7 @@ mod tests {
         let of_names = Event { kind: AuditAction::Renamed, actor: longest_actor(), names, ..event.clone() };
         for event in [event, of_clones, of_a_removal, of_names] {
             let mut journal = Journal { last_event_id: u64::MAX - 1, ..Journal::empty() };
-            journal.record(event).unwrap();
+            journal.append_event(event).unwrap();
             assert!(json_size(&journal.events) < EVENT_ROW_MAX, "{}", json_size(&journal.events));
         }
         assert!(json_size(&Journal::empty()) + 100 < FRAME_MAX);

@@ -16,7 +16,7 @@ impl Journal {
     ///
     /// # Errors
     /// The first violation found.
-    pub fn check(&self) -> Result<(), JournalError> {
+    pub fn validate(&self) -> Result<(), JournalError> {
         check_row_count("devices", self.machines.len(), MACHINES_MAX)?;
         check_row_count("tasks", self.tasks.len(), TASKS_MAX)?;
         check_row_count("events", self.events.len(), EVENTS_MAX)?;
@@ -48,7 +48,7 @@ impl Journal {
             ensure(row.inventory_revision != 0, "inventoryRevision", "must be at least 1")?;
             ensure(row.expires_at >= row.discovered_at, "expiresAt", "is before discoveredAt")?;
             ensure(row.address.to_canonical() == row.address, "address", "is an IPv4 address in IPv6 form")?;
-            if let Some((field, rule)) = clone_field_error(row) {
+            if let Some((field, rule)) = first_invalid_clone_field(row) {
                 return refuse(field, rule);
             }
             let task = match &row.task_id {
@@ -92,11 +92,13 @@ impl Journal {
             ensure(row.inventory_revision != 0, "inventoryRevision", "must be at least 1")?;
             ensure(row.replaces.as_ref() != Some(&row.node_id), "replaces", "names the machine itself")?;
             let joins = row.kind() == TaskKind::Join;
-            if !row.phase.is_ended() && machines.get(&row.node_id).is_some_and(|machine| machine.running != joins) {
+            if !row.phase.is_failed_or_invalidated()
+                && machines.get(&row.node_id).is_some_and(|machine| machine.running != joins)
+            {
                 return refuse("diskId", "is required for an installation and not allowed for a running machine");
             }
             ensure(row.authority_expires_at >= row.approved_at, "authorityExpiresAt", "is before approvedAt")?;
-            if row.phase.has_grant().is_some_and(|granted| granted != row.grant.is_some()) {
+            if row.phase.implied_grant_presence().is_some_and(|granted| granted != row.grant.is_some()) {
                 return refuse("grant", "does not match the phase");
             }
             if let Some(grant) = &row.grant {
@@ -107,10 +109,14 @@ impl Journal {
                 Some(machine) if machine.fingerprint != row.fingerprint => {
                     return refuse("fingerprint", "does not match its machine");
                 }
-                Some(machine) if !row.phase.is_ended() && machine.task_id.as_ref() != Some(&row.task_id) => {
+                Some(machine)
+                    if !row.phase.is_failed_or_invalidated() && machine.task_id.as_ref() != Some(&row.task_id) =>
+                {
                     return refuse("taskId", "is not its machine's current task");
                 }
-                None if !row.phase.is_ended() => return refuse("deviceId", "names a machine that does not exist"),
+                None if !row.phase.is_failed_or_invalidated() => {
+                    return refuse("deviceId", "names a machine that does not exist");
+                }
                 _ => {}
             }
         }
@@ -151,8 +157,7 @@ impl Journal {
     }
 }
 
-/// Returns the first error in a row's clone fields.
-fn clone_field_error(row: &MachineRow) -> Option<(&'static str, &'static str)> {
+fn first_invalid_clone_field(row: &MachineRow) -> Option<(&'static str, &'static str)> {
     if row.frozen.is_none() && row.clone_decision.is_none() {
         return None;
     }
@@ -168,6 +173,6 @@ fn clone_field_error(row: &MachineRow) -> Option<(&'static str, &'static str)> {
         .then_some(("kept", "has more than 8 refused start ids, or an instance without one"))
 }
 
-fn check_row_count(what: &'static str, count: usize, max: usize) -> Result<(), JournalError> {
-    if count > max { Err(JournalError::TooMany { what, max }) } else { Ok(()) }
+fn check_row_count(table: &'static str, count: usize, max: usize) -> Result<(), JournalError> {
+    if count > max { Err(JournalError::TooMany { what: table, max }) } else { Ok(()) }
 }

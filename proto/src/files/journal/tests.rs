@@ -70,7 +70,7 @@ pub(super) fn machine_with_task(number: u8, phase: MachinePhase, task_phase: Tas
 
 fn record_event(journal: &mut Journal, kind: AuditAction) {
     let actor = "operator:1000".parse().unwrap();
-    journal.record(Event::new(NOW, kind, actor)).unwrap();
+    journal.append_event(Event::new(NOW, kind, actor)).unwrap();
 }
 
 /// One machine in each phase, and an ended task whose machine is gone.
@@ -207,7 +207,7 @@ fn ended_installation_releases_its_hostname() {
     let mut journal = journal();
     journal.machines[7].hostname = journal.machines[2].hostname.clone();
     journal.tasks[5].hostname = journal.tasks[0].hostname.clone();
-    assert_eq!(journal.check(), Ok(()));
+    assert_eq!(journal.validate(), Ok(()));
 }
 
 // spec: JO-23
@@ -229,19 +229,19 @@ fn the_chain_covers_every_event_and_its_order() {
     for (name, change) in cases {
         let mut journal = journal();
         change(&mut journal);
-        let error = journal.check().unwrap_err();
+        let error = journal.validate().unwrap_err();
         assert!(matches!(error, JournalError::Chain | JournalError::Sequence { .. }), "{name}: {error}");
     }
     let mut swapped = journal();
     swapped.events.swap(0, 1);
     (swapped.events[0].sequence, swapped.events[1].sequence) = (1, 2);
-    assert_eq!(swapped.check(), Err(JournalError::Chain));
+    assert_eq!(swapped.validate(), Err(JournalError::Chain));
     let empty = Journal { chain_base: Digest::of(b"x"), chain_head: Digest::of(b"x"), ..Journal::empty() };
-    assert_eq!(empty.check(), Err(JournalError::Chain));
+    assert_eq!(empty.validate(), Err(JournalError::Chain));
     let forgetful = Journal { last_event_id: 5, ..Journal::empty() };
-    assert_eq!(forgetful.check(), Err(JournalError::Chain));
+    assert_eq!(forgetful.validate(), Err(JournalError::Chain));
     let wrapped = Journal { last_event_id: 1, ..journal() };
-    assert_eq!(wrapped.check(), Err(JournalError::Sequence { sequence: 2 }));
+    assert_eq!(wrapped.validate(), Err(JournalError::Sequence { sequence: 2 }));
 }
 
 // spec: JO-24
@@ -257,14 +257,14 @@ fn chain_continues_when_old_events_are_dropped() {
     assert_eq!(journal.events.len(), EVENTS_MAX);
     assert_eq!(journal.events[0].sequence, 4);
     assert_eq!(journal.chain_base, heads[3]);
-    assert_eq!(journal.check(), Ok(()));
+    assert_eq!(journal.validate(), Ok(()));
     for sequence in [0, 2, 3, 4, 1000, EVENTS_MAX + 2, EVENTS_MAX + 3] {
         let want = (sequence >= 3).then_some(heads[sequence]);
-        assert_eq!(journal.head_after(u64::try_from(sequence).unwrap()), want, "{sequence}");
+        assert_eq!(journal.chain_head_after(u64::try_from(sequence).unwrap()), want, "{sequence}");
     }
-    assert_eq!(journal.head_after(journal.last_event_id + 1), None);
+    assert_eq!(journal.chain_head_after(journal.last_event_id + 1), None);
     journal.events.insert(0, journal.events[0].clone());
-    assert_eq!(journal.check(), Err(JournalError::TooMany { what: "events", max: EVENTS_MAX }));
+    assert_eq!(journal.validate(), Err(JournalError::TooMany { what: "events", max: EVENTS_MAX }));
 }
 
 // spec: JO-25
@@ -291,10 +291,10 @@ fn the_schema_is_strict() {
     }
     let rows = |count: usize| vec![journal().machines[0].clone(); count];
     let many = Journal { machines: rows(crate::base::limits::MACHINES_MAX + 1), ..Journal::empty() };
-    assert_eq!(many.check(), Err(JournalError::TooMany { what: "devices", max: crate::base::limits::MACHINES_MAX }));
+    assert_eq!(many.validate(), Err(JournalError::TooMany { what: "devices", max: crate::base::limits::MACHINES_MAX }));
     let rows = |count: usize| vec![journal().tasks[0].clone(); count];
     let many = Journal { tasks: rows(crate::base::limits::TASKS_MAX + 1), ..Journal::empty() };
-    assert_eq!(many.check(), Err(JournalError::TooMany { what: "tasks", max: crate::base::limits::TASKS_MAX }));
+    assert_eq!(many.validate(), Err(JournalError::TooMany { what: "tasks", max: crate::base::limits::TASKS_MAX }));
 }
 
 // spec: JO-49
@@ -314,7 +314,7 @@ fn clone_fields_are_bounded_and_require_a_managed_node() {
     let with = |phase: MachinePhase, change: &dyn Fn(&mut MachineRow)| {
         let mut journal = journal();
         change(journal.machines.iter_mut().find(|row| row.phase == phase).unwrap());
-        journal.check().is_ok()
+        journal.validate().is_ok()
     };
     for phase in [MachinePhase::Managed, MachinePhase::AwaitingEnrollment, MachinePhase::Discovered] {
         let managed = phase == MachinePhase::Managed;
@@ -340,8 +340,8 @@ fn clone_fields_are_bounded_and_require_a_managed_node() {
         let mut journal = Journal::empty();
         let (instances, actor) = (vec![instance(1); count], actor.parse().unwrap());
         let kind = AuditAction::Frozen;
-        journal.record(Event { instances, ..Event::new(NOW, kind, actor) }).unwrap();
-        assert_eq!(journal.check().is_ok(), ok, "{count} holders");
+        journal.append_event(Event { instances, ..Event::new(NOW, kind, actor) }).unwrap();
+        assert_eq!(journal.validate().is_ok(), ok, "{count} holders");
     }
 }
 
@@ -352,7 +352,7 @@ fn former_hostname_is_unique_and_requires_a_managed_node() {
         let mut journal = journal();
         journal.machines.iter_mut().find(|row| row.phase == phase).unwrap().former_hostname =
             Some(former.parse().unwrap());
-        journal.check()
+        journal.validate()
     };
     let field = |journal: Result<(), JournalError>| match journal {
         Err(JournalError::Machine { field, .. }) => Some(field),
@@ -369,7 +369,7 @@ fn former_hostname_is_unique_and_requires_a_managed_node() {
     other.machines.reverse();
     other.machines.iter_mut().find(|row| row.phase == MachinePhase::Managed).unwrap().former_hostname =
         Some("node-6".parse().unwrap());
-    assert_eq!(field(other.check()), Some("hostname"));
+    assert_eq!(field(other.validate()), Some("hostname"));
 }
 
 // spec: NN-30
@@ -381,7 +381,7 @@ fn only_rename_events_have_two_distinct_names() {
         let actor = actor.parse().unwrap();
         let (node_id, task_id, instances) = (None, None, Vec::new());
         let event = Event { node_id, task_id, instances, names, ..Event::new(NOW, kind, actor) };
-        journal.record(event).unwrap();
+        journal.append_event(event).unwrap();
         journal
     };
     let good = named(AuditAction::Renamed, "n1", "web", "operator:1000");
@@ -392,12 +392,12 @@ fn only_rename_events_have_two_distinct_names() {
         named(AuditAction::Renamed, "n1", "n1", "operator:1000"),
         named(AuditAction::Renamed, "n1", "web", &"x".repeat(65)),
     ] {
-        assert_eq!(bad.check(), Err(JournalError::Names { sequence: 3 }));
+        assert_eq!(bad.validate(), Err(JournalError::Names { sequence: 3 }));
     }
     // The hash chain covers them.
     let mut forged = good;
     forged.events[2].names.as_mut().unwrap().from = "n2".parse().unwrap();
-    assert_eq!(forged.check(), Err(JournalError::Chain));
+    assert_eq!(forged.validate(), Err(JournalError::Chain));
     // Exactly two hostnames.
     let text = String::from_utf8(bytes).unwrap();
     for (from, to) in [
@@ -423,12 +423,12 @@ fn only_removal_events_have_a_hostname() {
         let mut journal = journal();
         let (actor, hostname) = (actor.parse().unwrap(), Some("web-1".parse().unwrap()));
         let (node_id, task_id, instances) = (None, None, Vec::new());
-        journal.record(Event { node_id, task_id, instances, hostname, ..Event::new(NOW, kind, actor) }).unwrap();
+        journal.append_event(Event { node_id, task_id, instances, hostname, ..Event::new(NOW, kind, actor) }).unwrap();
         journal
     };
     let good = removed(AuditAction::Removed, "owner:alice");
     assert_eq!(Journal::from_bytes(&good.to_bytes().unwrap()).as_ref(), Ok(&good));
     for bad in [removed(AuditAction::Enrolled, "device"), removed(AuditAction::Removed, &"x".repeat(65))] {
-        assert_eq!(bad.check(), Err(JournalError::Removed { sequence: 3 }));
+        assert_eq!(bad.validate(), Err(JournalError::Removed { sequence: 3 }));
     }
 }

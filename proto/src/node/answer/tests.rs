@@ -34,7 +34,7 @@ fn worker_answer_for_this_node_is_accepted() {
     assert!(text.len() <= ANSWER_MAX);
     let read: SignedAnswer = json::from_str(&text, ANSWER_MAX, 8).unwrap();
     let accepted = accept_as_node(&read, &node, &ca.root(), None).unwrap();
-    assert_eq!(accepted.answer(), &ca.answer(&node, NOW));
+    assert_eq!(accepted.payload(), &ca.answer(&node, NOW));
     assert_eq!(accepted.leaf().public_key(), node.key.public());
     assert_eq!(accepted.chain().leaf_sha256(), accepted.leaf().sha256());
     assert_eq!(accepted.bundle().bundle().version, 1);

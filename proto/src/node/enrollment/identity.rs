@@ -14,7 +14,7 @@ use crate::node::instance::Instance;
 use crate::node::liveness::Liveness;
 use crate::pki::key::Fingerprint;
 
-/// The record of one node. Its [`state`](Self::state) is computed from the time, not stored.
+/// The record of one node. Its [`liveness`](Self::state) is computed from the time, not stored.
 #[serde_with::skip_serializing_none]
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
@@ -71,7 +71,7 @@ pub struct Lineage {
 impl IdentityRecord {
     /// Returns the node's state at `now`.
     #[must_use]
-    pub fn state(&self, now: UnixTime) -> Liveness {
+    pub fn liveness(&self, now: UnixTime) -> Liveness {
         Liveness::from_last_seen(self.last_seen_at, now)
     }
 }

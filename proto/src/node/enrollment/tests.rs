@@ -160,7 +160,7 @@ fn success_and_content_go_together() {
 fn node_is_online_for_under_two_minutes() {
     let record = include_bytes!("../../../../tests/vectors/identity-record.json");
     let record = IdentityRecord::from_bytes(record).unwrap();
-    let at = |last_seen_at| IdentityRecord { last_seen_at, ..record.clone() }.state(NOW);
+    let at = |last_seen_at| IdentityRecord { last_seen_at, ..record.clone() }.liveness(NOW);
     assert_eq!(at(None), Liveness::AwaitingHeartbeat);
     assert_eq!(at(Some(NOW)), Liveness::Online);
     assert_eq!(at(Some(NOW.minus(Duration::from_secs(119)))), Liveness::Online);

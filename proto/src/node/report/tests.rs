@@ -39,7 +39,7 @@ fn a_good_proof_becomes_a_verified_report() {
     let proof = Proof::sign(&report, &challenge(1), &key).unwrap();
     let verified = verify(&proof, &key).unwrap();
     assert_eq!(*verified, report);
-    assert_eq!(verified.key(), key.public());
+    assert_eq!(verified.signing_key(), key.public());
     assert_eq!(verified.into_report(), report);
 }
 
@@ -133,9 +133,9 @@ fn a_body_proof_covers_one_text() {
     let key = key(7);
     let node_id = key.public().fingerprint().node_id();
     let proof = BodyProof { node_id, purpose: Purpose::Heartbeat, body_sha256: Digest::of(b"body") };
-    assert!(proof.covers("body"));
-    assert!(!proof.covers("bodY"));
-    assert!(!proof.covers(""));
+    assert!(proof.matches_body_hash("body"));
+    assert!(!proof.matches_body_hash("bodY"));
+    assert!(!proof.matches_body_hash(""));
 }
 
 #[test]

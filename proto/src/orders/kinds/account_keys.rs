@@ -121,7 +121,7 @@ impl SshKeys {
     /// Returns the error for the first invalid key in an unparsable body, or `None` if the problem is elsewhere. Never
     /// quotes the body.
     #[must_use]
-    pub fn first_bad_key(text: &str) -> Option<BadSshKey> {
+    pub fn first_key_error(body_json: &str) -> Option<BadSshKey> {
         #[derive(Deserialize)]
         struct RawKeys {
             keys: Vec<RawKey>,
@@ -130,7 +130,7 @@ impl SshKeys {
         struct RawKey {
             key: String,
         }
-        let read: RawKeys = json::from_str(text, ORDER_BODY_MAX, JSON_DEPTH_MAX).ok()?;
+        let read: RawKeys = json::from_str(body_json, ORDER_BODY_MAX, JSON_DEPTH_MAX).ok()?;
         read.keys.iter().find_map(|key| key.key.parse::<SshKey>().err())
     }
 }

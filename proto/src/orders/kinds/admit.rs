@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use crate::base::bounded::{OutOfBounds, ensure};
 use crate::base::ids::NodeId;
 use crate::base::names::Hostname;
-use crate::orders::body::{Actor, Effect, Flow, OrderBody, ensure_single_node_key};
+use crate::orders::body::{Actor, Effect, Flow, OrderBody, ensure_single_node_has_key};
 use crate::pki::key::Fingerprint;
 
 /// Body of `admit`.
@@ -27,7 +27,7 @@ impl OrderBody for Admit {
     const ACTORS: &'static [Actor] = &[Actor::Worker];
 
     fn check_head(&self, nodes: &[NodeId], _: Option<&str>) -> Result<(), OutOfBounds> {
-        ensure_single_node_key(nodes, &self.fingerprint)?;
+        ensure_single_node_has_key(nodes, &self.fingerprint)?;
         ensure(self.replaces.as_ref() != nodes.first(), "replaces", "must be another node")
     }
 

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use crate::base::bounded::{OutOfBounds, ensure};
 use crate::base::ids::{NodeId, StartId};
 use crate::base::names::Hostname;
-use crate::orders::body::{Actor, Effect, Flow, OrderBody, ensure_single_node, or_unknown};
+use crate::orders::body::{Actor, Effect, Flow, OrderBody, display_or_unknown, ensure_single_node};
 
 /// Body of `clone-decision`.
 #[serde_with::skip_serializing_none]
@@ -45,7 +45,7 @@ impl OrderBody for CloneDecision {
         lines.push(format!("Resolves the duplicate identity of {}", self.hostname));
         lines.push(match self.decision {
             Decision::Keep => {
-                let start = or_unknown(self.start_id.as_ref());
+                let start = display_or_unknown(self.start_id.as_ref());
                 format!("Keeps instance {start} and permanently freezes all others")
             }
             Decision::Split => "Keeps no instance and permanently bars the key".to_owned(),

@@ -19,12 +19,15 @@ impl OrderBody for ExecStop {
     const ACTORS: &'static [Actor] = &[Actor::Node];
 
     fn describe(&self, lines: &mut Vec<String>) {
-        lines.push(format!("Stops the script of order {}, or prevents it from starting", self.order.code()));
+        lines.push(format!(
+            "Stops the script of order {}, or prevents it from starting",
+            self.order.verification_code()
+        ));
         lines.push(format!("SHA-256 of that order {}", self.order));
     }
 
     fn summary(&self, _: Option<&Self>) -> String {
-        format!("order {}", self.order.code())
+        format!("order {}", self.order.verification_code())
     }
 
     #[cfg(any(test, feature = "test-support"))]

@@ -8,7 +8,7 @@ use crate::base::bounded::OutOfBounds;
 use crate::base::ids::{BootId, NodeId};
 use crate::base::names::Hostname;
 use crate::base::time::UnixTime;
-use crate::orders::body::{Actor, Flow, OrderBody, ensure_single_node_key, or_unknown};
+use crate::orders::body::{Actor, Flow, OrderBody, display_or_unknown, ensure_single_node_has_key};
 use crate::pki::key::Fingerprint;
 
 /// Body of `release-lapse`. The worker checks name, key and expiry against its ledger; the rest is only displayed.
@@ -36,15 +36,15 @@ impl OrderBody for ReleaseLapse {
     const ACTORS: &'static [Actor] = &[Actor::Worker];
 
     fn check_head(&self, nodes: &[NodeId], _: Option<&str>) -> Result<(), OutOfBounds> {
-        ensure_single_node_key(nodes, &self.fingerprint)
+        ensure_single_node_has_key(nodes, &self.fingerprint)
     }
 
     fn describe(&self, lines: &mut Vec<String>) {
         lines.push(format!("Allows {} to renew its certificate, which expired at {}", self.hostname, self.ended_at));
         lines.push(format!("  {}", self.fingerprint));
-        lines.push(format!("  previous address {}", or_unknown(self.former_address.as_ref())));
-        lines.push(format!("  current address {}", or_unknown(self.address.as_ref())));
-        lines.push(format!("  boot id {}", or_unknown(self.boot_id.as_ref())));
+        lines.push(format!("  previous address {}", display_or_unknown(self.former_address.as_ref())));
+        lines.push(format!("  current address {}", display_or_unknown(self.address.as_ref())));
+        lines.push(format!("  boot id {}", display_or_unknown(self.boot_id.as_ref())));
     }
 
     fn summary(&self, _: Option<&Self>) -> String {

@@ -33,7 +33,7 @@ fn assert_list_rules<E: ListEntry + PartialEq + std::fmt::Debug>(good: &ListPayl
     let signed = sign(good);
     let read = SignedList::<E>::from_bytes(&signed.to_bytes().unwrap()).unwrap();
     let list = verify(&read).unwrap();
-    assert_eq!((list.list(), list.signed()), (good, &signed));
+    assert_eq!((list.payload(), list.signed()), (good, &signed));
     assert!(good.entries.iter().all(|entry| list.get(entry.key()) == Some(entry)));
     assert!(with(&|list| list.entries.clear()).is_ok());
     assert!(matches!(with(&|list| list.number = 0), Err(ListError::Number(_))));
@@ -49,9 +49,9 @@ fn assert_list_rules<E: ListEntry + PartialEq + std::fmt::Debug>(good: &ListPayl
         let forged = SignedList::sign(good, &other).unwrap();
         assert!(matches!(verify(&forged), Err(ListError::Signature(_))), "{who}");
     }
-    let payload = signed.parts().payload();
+    let payload = signed.signed_payload().payload();
     let edited = String::from_utf8(payload.to_vec()).unwrap().replacen("\"number\":5", "\"number\":6", 1);
-    let signature = signed.parts().signature().to_vec();
+    let signature = signed.signed_payload().signature().to_vec();
     let edited = SignedList::<E>::from_parts(edited.into_bytes(), signature);
     assert!(matches!(verify(&edited), Err(ListError::Signature(_))), "edited");
     for tag in [&b"lucia-roster-v1\n"[..], b"lucia-barred-v1\n", b"lucia-names-v1\n", b"lucia-answer-v1\n", b""] {
@@ -134,7 +134,7 @@ fn longest_lists_fit_their_limits() {
     };
     let signed = SignedList::sign(&list, &world.ca.worker_key).unwrap();
     let bytes = signed.to_bytes().unwrap();
-    assert!(signed.parts().payload().len() <= LIST_PAYLOAD_MAX && bytes.len() <= LIST_FILE_MAX);
+    assert!(signed.signed_payload().payload().len() <= LIST_PAYLOAD_MAX && bytes.len() <= LIST_FILE_MAX);
     assert!(SignedNames::from_bytes(&bytes).unwrap().verify(&world.bundle, &world.fleet).is_ok());
     let keys = |at: usize| format!("{at:064x}").parse::<Fingerprint>().unwrap();
     let entries = (0..LIST_ENTRIES_MAX).map(keys).collect();
@@ -147,9 +147,9 @@ fn assert_golden<E: ListEntry + PartialEq + std::fmt::Debug>(list: &ListPayload<
     let world = OrderWorld::new(NOW);
     let signed = SignedList::<E>::from_bytes(text.as_bytes()).unwrap();
     assert_eq!(signed.to_bytes().unwrap(), text.as_bytes());
-    assert_eq!(signed.parts().payload(), payload.as_bytes());
+    assert_eq!(signed.signed_payload().payload(), payload.as_bytes());
     assert_eq!(signed, SignedList::sign(list, &world.ca.worker_key).unwrap());
-    assert_eq!(signed.verify(&world.bundle, &world.fleet).unwrap().list(), list);
+    assert_eq!(signed.verify(&world.bundle, &world.fleet).unwrap().payload(), list);
 }
 
 macro_rules! vector {

@@ -29,16 +29,16 @@ fn every_kind_satisfies_the_order_contract() {
             assert_refused(&order, &CheckContext { hostname: &world.other.hostname, ..by }, OrderCode::NameDiffers);
         }
         // It cannot be saved for another day.
-        let at = |now| Some(freshness::OrderTime::at_worker(now, 3, 5));
+        let at = |now| Some(freshness::WorkerTime::from_worker_clock(now, 3, 5));
         let early = NOW.minus(ORDER_AHEAD).minus(SECOND);
         let young = OrderMemory::starting_at(early);
         assert_refused(&order, &CheckContext { time: None, ..by }, OrderCode::NoFreshness);
         assert_refused(&order, &CheckContext { time: at(early), memory: &young, ..by }, OrderCode::NotYet);
-        let late = order.check(&CheckContext { time: at(NOW.plus(ORDER_LIFETIME_MAX).plus(SECOND)), ..by });
+        let late = order.verify(&CheckContext { time: at(NOW.plus(ORDER_LIFETIME_MAX).plus(SECOND)), ..by });
         assert_eq!(late.err().map(|why| why.code()), (!kind.is_state()).then_some(OrderCode::Expired), "{kind:?}");
         // It runs only once.
         let mut memory = world.memory.clone();
-        assert!(memory.remember(order.check(&by).unwrap()).is_ok());
+        assert!(memory.record_for_execution(order.verify(&by).unwrap()).is_ok());
         let again = if kind.is_state() { OrderCode::AlreadyInForce } else { OrderCode::AlreadyDone };
         assert_refused(&order, &CheckContext { memory: &memory, ..by }, again);
         // A body is rejected if it is too long, of another kind, or has an extra member.

@@ -61,5 +61,5 @@ fn scripts_leave_memory_capacity_for_a_stop() {
     let memory = serde_json::from_value(memory).unwrap();
     let by = CheckContext { memory: &memory, ..world.check_context(OrderKind::Exec) };
     assert_refused(&world.order(OrderKind::Exec), &by, OrderCode::MemoryFull);
-    assert!(world.order(OrderKind::ExecStop).check(&by).is_ok());
+    assert!(world.order(OrderKind::ExecStop).verify(&by).is_ok());
 }

@@ -5,7 +5,7 @@ use crate::base::challenge::Nonce;
 use crate::base::digest::Digest;
 use crate::base::limits::{ORDER_LIFETIME_MAX, ORDER_NONCES_MAX, ORDER_SUBJECTS_MAX};
 use crate::base::time::UnixTime;
-use crate::owners::freshness::OrderTime;
+use crate::owners::freshness::WorkerTime;
 
 const KIND: OrderKind = OrderKind::RemoveIdentity;
 
@@ -33,14 +33,14 @@ fn state_order(world: &OrderWorld, subject: &str, revision: u64, issued_at: Unix
     world.signed(&draft, vec![world.alice.sign(&draft)])
 }
 
-fn worker_time(now: UnixTime) -> Option<OrderTime> {
-    Some(OrderTime::at_worker(now, 3, 5))
+fn worker_time(now: UnixTime) -> Option<WorkerTime> {
+    Some(WorkerTime::from_worker_clock(now, 3, 5))
 }
 
 fn accept(world: &mut OrderWorld, order: &SignedOrder) -> Result<Order, OrderRefusal> {
     let kind = OrderHead::parse(&order.head_json).unwrap().kind;
-    let verified = order.check(&world.check_context(kind))?;
-    world.memory.remember(verified)
+    let verified = order.verify(&world.check_context(kind))?;
+    world.memory.record_for_execution(verified)
 }
 
 // spec: IN-13
@@ -49,10 +49,10 @@ fn one_shot_order_runs_only_once() {
     let mut world = world();
     let order = one_shot_order(&world, 1, NOW);
     let (first, second) =
-        (order.check(&world.check_context(KIND)).unwrap(), order.check(&world.check_context(KIND)).unwrap());
-    assert!(world.memory.remember(first).is_ok());
+        (order.verify(&world.check_context(KIND)).unwrap(), order.verify(&world.check_context(KIND)).unwrap());
+    assert!(world.memory.record_for_execution(first).is_ok());
     // Both were checked before either was remembered; only one wins.
-    assert_eq!(world.memory.remember(second).unwrap_err().code(), OrderCode::AlreadyDone);
+    assert_eq!(world.memory.record_for_execution(second).unwrap_err().code(), OrderCode::AlreadyDone);
     // Stored and read again, in the last second, under two signatures: still the same order.
     world.memory = OrderMemory::from_bytes(&world.memory.to_bytes().unwrap()).unwrap();
     world.time = worker_time(NOW.plus(ORDER_LIFETIME_MAX));
@@ -73,7 +73,7 @@ fn one_shot_order_runs_only_once() {
 fn refused_one_shot_order_stays_refused() {
     let fresh = world();
     let order = one_shot_order(&fresh, 1, NOW);
-    let two = OrderPolicy::allow_all().with(KIND, Rule::TwoOwners);
+    let two = OrderPolicy::allow_all().with_rule(KIND, Rule::TwoOwners);
     let forbid = OrderPolicy::forbid_all();
     let called = fresh.other.hostname.clone();
     for (name, by, want) in [
@@ -89,16 +89,16 @@ fn refused_one_shot_order_stays_refused() {
             None,
         ),
     ] {
-        let refusal = order.check(&by).expect_err(name);
-        let memory = order.remember_refused(&by, &refusal);
+        let refusal = order.verify(&by).expect_err(name);
+        let memory = order.memory_with_refusal(&by, &refusal);
         assert_eq!(memory.is_some(), want.is_some(), "{name}");
         let mut world = world();
         let Some(memory) = memory else { continue };
         world.memory = OrderMemory::from_bytes(&memory.to_bytes().unwrap()).unwrap();
-        let again = order.check(&world.check_context(KIND)).expect_err("the way is free");
+        let again = order.verify(&world.check_context(KIND)).expect_err("the way is free");
         assert!(matches!(again, OrderRefusal::RefusedBefore(code) if Some(code) == want), "{name}: {again}");
         assert_eq!(Some(again.code()), want, "{name}");
-        assert_eq!(order.remember_refused(&world.check_context(KIND), &again), None, "{name}");
+        assert_eq!(order.memory_with_refusal(&world.check_context(KIND), &again), None, "{name}");
         let reissued = one_shot_order(&world, 2, NOW);
         assert!(accept(&mut world, &reissued).is_ok(), "{name}");
     }
@@ -107,14 +107,14 @@ fn refused_one_shot_order_stays_refused() {
     let draft = Draft { head_json: order.head_json.clone(), body: order.body.clone() };
     for forged in [fresh.signed(&draft, vec![fresh.mallory.sign(&draft)]), SignedOrder { body: String::new(), ..order }]
     {
-        let refusal = forged.check(&by).unwrap_err();
-        assert_eq!((refusal.code(), forged.remember_refused(&by, &refusal)), (OrderCode::KindForbidden, None));
+        let refusal = forged.verify(&by).unwrap_err();
+        assert_eq!((refusal.code(), forged.memory_with_refusal(&by, &refusal)), (OrderCode::KindForbidden, None));
     }
     // A state order can be retried: it stands until a later revision replaces it.
     let keys = state_order(&fresh, "alice", 1, NOW);
     let by = CheckContext { policy: &forbid, ..fresh.check_context(OrderKind::SshKey) };
-    let refusal = keys.check(&by).unwrap_err();
-    assert_eq!((refusal.code(), keys.remember_refused(&by, &refusal)), (OrderCode::KindForbidden, None));
+    let refusal = keys.verify(&by).unwrap_err();
+    assert_eq!((refusal.code(), keys.memory_with_refusal(&by, &refusal)), (OrderCode::KindForbidden, None));
 }
 
 /// Threat group O: an owner who may not issue an order alone reuses the nonce of two other owners' draft in an order
@@ -127,7 +127,7 @@ fn refused_order_does_not_cancel_others_with_its_nonce() {
     assert_ne!(order.id(), theirs.id());
     let forbid = OrderPolicy::forbid_all();
     let by = CheckContext { policy: &forbid, ..world.check_context(KIND) };
-    let memory = theirs.remember_refused(&by, &theirs.check(&by).unwrap_err()).unwrap();
+    let memory = theirs.memory_with_refusal(&by, &theirs.verify(&by).unwrap_err()).unwrap();
     world.memory = OrderMemory::from_bytes(&memory.to_bytes().unwrap()).unwrap();
     assert!(accept(&mut world, &order).is_ok());
     assert_refused(&order, &world.check_context(KIND), OrderCode::AlreadyDone);
@@ -146,22 +146,22 @@ fn floor_keeps_forgotten_orders_expired() {
     let mut world = world();
     let (early, late) = (one_shot_order(&world, 1, NOW), one_shot_order(&world, 2, NOW.plus(ORDER_LIFETIME_MAX)));
     assert!(accept(&mut world, &early).is_ok());
-    assert_eq!(world.memory.floor(), NOW);
+    assert_eq!(world.memory.worker_time_lower_bound(), NOW);
     // The controller delayed an answer for a day, so the time appears later than it is and the first nonce is
     // forgotten.
     world.time = worker_time(NOW.plus(ORDER_LIFETIME_MAX).plus(SECOND));
     assert!(accept(&mut world, &late).is_ok());
-    assert_eq!(world.memory.floor(), NOW.plus(ORDER_LIFETIME_MAX).plus(SECOND));
+    assert_eq!(world.memory.worker_time_lower_bound(), NOW.plus(ORDER_LIFETIME_MAX).plus(SECOND));
     // Checked earlier, but only remembered now.
     let mut stale = OrderWorld::new(NOW);
     stale.memory = OrderMemory::starting_at(UnixTime::EPOCH);
-    let checked = early.check(&stale.check_context(KIND)).unwrap();
-    assert_eq!(world.memory.remember(checked).unwrap_err().code(), OrderCode::Expired);
+    let checked = early.verify(&stale.check_context(KIND)).unwrap();
+    assert_eq!(world.memory.record_for_execution(checked).unwrap_err().code(), OrderCode::Expired);
     // The next answer is prompt and has the real time. The first order still counts as expired.
     world.time = worker_time(NOW.plus(SECOND));
     assert_refused(&early, &world.check_context(KIND), OrderCode::Expired);
     assert_refused(&one_shot_order(&world, 3, NOW), &world.check_context(KIND), OrderCode::Expired);
-    assert_eq!(world.memory.floor(), NOW.plus(ORDER_LIFETIME_MAX).plus(SECOND));
+    assert_eq!(world.memory.worker_time_lower_bound(), NOW.plus(ORDER_LIFETIME_MAX).plus(SECOND));
 }
 
 // spec: IN-14
@@ -174,14 +174,14 @@ fn runaway_clock_alone_does_not_raise_the_floor() {
     let keys = state_order(&world, "alice", 1, NOW);
     assert!(accept(&mut world, &keys).is_ok());
     // By the owner's time, not by the worker's.
-    assert_eq!(world.memory.floor(), NOW);
+    assert_eq!(world.memory.worker_time_lower_bound(), NOW);
     world.time = worker_time(NOW);
     let order = one_shot_order(&world, 1, NOW);
     assert!(accept(&mut world, &order).is_ok());
     // An owner's clock that is ahead by the allowed skew does not raise the floor above the worker time.
     let ahead = state_order(&world, "bob", 1, NOW.plus(ORDER_AHEAD));
     assert!(accept(&mut world, &ahead).is_ok());
-    assert_eq!(world.memory.floor(), NOW);
+    assert_eq!(world.memory.worker_time_lower_bound(), NOW);
 }
 
 // spec: IN-15
@@ -204,9 +204,9 @@ fn state_revision_cannot_roll_back_or_conflict() {
     let bob = state_order(&world, "bob", 1, NOW);
     assert!(accept(&mut world, &bob).is_ok());
     let raced = [6, 6].map(|revision| state_order(&world, "alice", revision, NOW));
-    let [first, second] = raced.map(|order| order.check(&world.check_context(OrderKind::SshKey)).unwrap());
-    assert!(world.memory.remember(first).is_ok());
-    assert_eq!(world.memory.remember(second).unwrap_err().code(), OrderCode::AlreadyInForce);
+    let [first, second] = raced.map(|order| order.verify(&world.check_context(OrderKind::SshKey)).unwrap());
+    assert!(world.memory.record_for_execution(first).is_ok());
+    assert_eq!(world.memory.record_for_execution(second).unwrap_err().code(), OrderCode::AlreadyInForce);
 }
 
 // spec: IN-28

@@ -21,7 +21,7 @@ fn world_with_page_signing() -> OrderWorld {
 
 fn signed_by_passkey(world: &OrderWorld, draft: &Draft, key: &PrivateKey, assertion: Assertion) -> SignedOrder {
     let fingerprint = key.public().fingerprint();
-    world.signed(draft, vec![OrderSignature::with_passkey(world.alice.id.clone(), fingerprint, assertion)])
+    world.signed(draft, vec![OrderSignature::from_passkey(world.alice.id.clone(), fingerprint, assertion)])
 }
 
 // spec: IN-18
@@ -32,7 +32,7 @@ fn passkey_signs_only_kinds_the_roster_allows() {
         let draft = world.draft(*kind, |_| ());
         let order = world.signed(&draft, vec![world.alice.sign_with_passkey(&draft, &OrderWorld::origin())]);
         if *kind == KIND {
-            assert!(order.check(&world.check_context(*kind)).is_ok());
+            assert!(order.verify(&world.check_context(*kind)).is_ok());
         } else {
             assert_refused(&order, &world.check_context(*kind), OrderCode::PageNotAllowed);
         }
@@ -55,7 +55,7 @@ fn assertion_binds_origin_order_and_user_verification() {
     let origin = OrderWorld::origin();
     let made = |challenge: &[u8; 32], origin: &PageOrigin, change: &Change| {
         let assertion = assertion(&world.alice.passkey, challenge, origin, change);
-        signed_by_passkey(&world, &draft, &world.alice.passkey, assertion).check(&world.check_context(KIND))
+        signed_by_passkey(&world, &draft, &world.alice.passkey, assertion).verify(&world.check_context(KIND))
     };
     let same: &Change = &|_, _| ();
     assert!(made(&right, &origin, same).is_ok());
@@ -140,7 +140,7 @@ fn sign_in_signature_cannot_authorize_an_order() {
         };
         let proof = owner_proof::OwnerProof::sign(&request, &challenge, &world.alice.key).unwrap();
         let fingerprint = world.alice.key.public().fingerprint();
-        let signature = OrderSignature::with_key(world.alice.id.clone(), fingerprint, proof.signature);
+        let signature = OrderSignature::from_owner_key(world.alice.id.clone(), fingerprint, proof.signature);
         assert_refused(&world.signed(&draft, vec![signature]), &world.check_context(KIND), OrderCode::SignatureInvalid);
     }
 }

@@ -154,7 +154,7 @@ fn unprintable_label_parses_but_cannot_be_signed() {
         let read = old.parse().unwrap();
         assert!(matches!(old.parse_for_signing(), Err(DraftError::UnprintableLabel)), "{hidden:?}");
         assert!(matches!(Draft::new(head.clone(), read.body()), Err(DraftError::UnprintableLabel)), "{hidden:?}");
-        assert!(read.describe().iter().all(|line| crate::base::text::is_printable(line)), "{hidden:?}");
+        assert!(read.description_lines().iter().all(|line| crate::base::text::is_printable(line)), "{hidden:?}");
     }
 }
 
@@ -164,10 +164,10 @@ fn only_a_fully_parsed_draft_is_shown_or_signed() {
     let world = world();
     let draft = world.draft(OrderKind::SshKey, |_| ());
     let read = draft.parse().unwrap();
-    assert_eq!(read.code(), OrderId::from_head_json(&draft.head_json).code());
+    assert_eq!(read.verification_code(), OrderId::from_head_json(&draft.head_json).verification_code());
     assert_ne!(
-        read.code(),
-        world.draft(OrderKind::SshKey, |head| head.issued_at = NOW.plus(SECOND)).parse().unwrap().code()
+        read.verification_code(),
+        world.draft(OrderKind::SshKey, |head| head.issued_at = NOW.plus(SECOND)).parse().unwrap().verification_code()
     );
     let with = |change: &dyn Fn(&mut Draft)| {
         let mut draft = draft.clone();
@@ -195,7 +195,7 @@ fn description_contains_everything_signed() {
     for kind in OrderKind::ALL {
         let draft = world.draft(*kind, |_| ());
         let read = draft.parse().unwrap();
-        let lines = read.describe();
+        let lines = read.description_lines();
         assert!(lines.iter().all(|line| crate::base::text::is_printable(line)), "{kind:?}: {lines:?}");
         let text = lines.join("\n");
         let signed: serde_json::Value = serde_json::from_str(&draft.head_json).unwrap();
@@ -225,7 +225,8 @@ fn description_contains_everything_signed() {
     if let Body::Admit(body) = &mut admit {
         body.replaces = Some(world.other.node_id.clone());
     }
-    let lines = Draft::new(world.head(OrderKind::Admit), &admit).unwrap().parse().unwrap().describe().join("\n");
+    let lines =
+        Draft::new(world.head(OrderKind::Admit), &admit).unwrap().parse().unwrap().description_lines().join("\n");
     assert!(lines.contains(&format!("from node {}, whose key is permanently barred", world.other.node_id)), "{lines}");
 }
 

@@ -19,7 +19,7 @@ impl FreshnessFixture {
     }
 
     fn request(&mut self, random: u8, since_boot: Duration) -> FreshnessRequest {
-        self.fresh.next_request(&self.fleet.node.node_id, &[random; 32], since_boot).unwrap()
+        self.fresh.request_if_due(&self.fleet.node.node_id, &[random; 32], since_boot).unwrap()
     }
 
     fn answer(&self, request: &FreshnessRequest, time: UnixTime) -> FreshnessAnswer {
@@ -47,39 +47,39 @@ impl FreshnessFixture {
 #[test]
 fn time_is_worker_time_plus_elapsed_since_request() {
     let mut world = FreshnessFixture::new();
-    assert_eq!(world.fresh.time(UP), None);
+    assert_eq!(world.fresh.worker_time(UP), None);
     let request = world.request(1, UP);
     let request = FreshnessRequest::from_bytes(&request.to_bytes().unwrap()).unwrap();
-    assert_eq!(world.fresh.time(UP), None);
+    assert_eq!(world.fresh.worker_time(UP), None);
     // An hour passes between request and answer, wherever the delay was.
     let answer = world.answer(&request, NOW);
     world.accept(&answer).unwrap();
-    let time = world.fresh.time(UP + HOUR).unwrap();
+    let time = world.fresh.worker_time(UP + HOUR).unwrap();
     assert_eq!((time.now(), time.bundle_version(), time.roster_version()), (NOW.plus(HOUR), 3, 5));
-    assert_eq!(world.fresh.time(UP).map(|time| time.now()), Some(NOW));
+    assert_eq!(world.fresh.worker_time(UP).map(|time| time.now()), Some(NOW));
 }
 
 // spec: FR-2
 #[test]
 fn worker_time_expires_after_a_day() {
     let mut world = FreshnessFixture::new();
-    assert!(world.fresh.is_due(UP));
+    assert!(world.fresh.is_request_due(UP));
     let request = world.request(1, UP);
     let answer = world.answer(&request, NOW);
     world.accept(&answer).unwrap();
     for (hours, due) in [(0, false), (5, false), (6, true), (23, true), (24, true), (1000, true)] {
-        assert_eq!(world.fresh.is_due(UP + HOUR * hours), due, "{hours}");
+        assert_eq!(world.fresh.is_request_due(UP + HOUR * hours), due, "{hours}");
     }
-    assert!(!world.fresh.is_due(UP + HOUR * 6 - SECOND));
-    assert!(world.fresh.time(UP + HOUR * 24 - SECOND).is_some());
-    assert_eq!(world.fresh.time(UP + HOUR * 24), None);
+    assert!(!world.fresh.is_request_due(UP + HOUR * 6 - SECOND));
+    assert!(world.fresh.worker_time(UP + HOUR * 24 - SECOND).is_some());
+    assert_eq!(world.fresh.worker_time(UP + HOUR * 24), None);
     // An unanswered request changes nothing, and does not refresh the previous answer.
     world.request(2, UP + HOUR * 23);
-    assert!(world.fresh.time(UP + HOUR * 24 - SECOND).is_some());
-    assert_eq!(world.fresh.time(UP + HOUR * 24), None);
+    assert!(world.fresh.worker_time(UP + HOUR * 24 - SECOND).is_some());
+    assert_eq!(world.fresh.worker_time(UP + HOUR * 24), None);
     // A clock earlier than the request means another boot.
-    assert_eq!(world.fresh.time(UP - SECOND), None);
-    assert!(world.fresh.is_due(UP - SECOND));
+    assert_eq!(world.fresh.worker_time(UP - SECOND), None);
+    assert!(world.fresh.is_request_due(UP - SECOND));
 }
 
 // spec: FR-3
@@ -98,10 +98,10 @@ fn answer_must_match_latest_request_and_counts_once() {
             Err(FreshnessError::Field { field: found }) => assert_eq!(found, field, "{name}"),
             other => panic!("{name}: {other:?}"),
         }
-        assert_eq!(world.fresh.time(UP + HOUR), None, "{name}");
+        assert_eq!(world.fresh.worker_time(UP + HOUR), None, "{name}");
     }
     world.accept(&good).unwrap();
-    assert_eq!(world.fresh.time(UP + HOUR * 2).map(|time| time.now()), Some(NOW.plus(HOUR)));
+    assert_eq!(world.fresh.worker_time(UP + HOUR * 2).map(|time| time.now()), Some(NOW.plus(HOUR)));
     assert!(matches!(world.accept(&good), Err(FreshnessError::NotRequested)), "once");
     assert!(matches!(FreshnessFixture::new().accept(&good), Err(FreshnessError::NotRequested)));
 }
@@ -125,7 +125,7 @@ fn pending_request_is_repeated_for_ten_minutes() {
     assert_eq!(late.nonce, Nonce::from_bytes(&[6; 32]));
     let answer = world.answer(&late, NOW);
     world.accept(&answer).unwrap();
-    assert_eq!(world.fresh.next_request(&node, &[7; 32], UP + HOUR * 6 - SECOND), None, "not due");
+    assert_eq!(world.fresh.request_if_due(&node, &[7; 32], UP + HOUR * 6 - SECOND), None, "not due");
     assert_eq!(world.request(7, UP + HOUR * 6).nonce, Nonce::from_bytes(&[7; 32]));
 }
 
@@ -180,10 +180,10 @@ fn withholding_controller_cannot_extend_removed_owner_past_a_day() {
     world.accept(&answer).unwrap();
     let order = world.fleet.order(crate::orders::OrderKind::SshKey);
     let at = |world: &FreshnessFixture, span: Duration| {
-        let time = world.fresh.time(UP + span);
+        let time = world.fresh.worker_time(UP + span);
         let checker =
             crate::orders::CheckContext { time, ..world.fleet.check_context(crate::orders::OrderKind::SshKey) };
-        order.check(&checker).map(|_| ()).map_err(|refusal| refusal.code())
+        order.verify(&checker).map(|_| ()).map_err(|refusal| refusal.code())
     };
     assert_eq!(at(&world, HOUR * 24 - SECOND), Ok(()));
     assert_eq!(at(&world, HOUR * 24), Err(crate::orders::OrderCode::NoFreshness));

@@ -194,7 +194,10 @@ fn viewer_lacks_the_owner_role() {
             owner.name
         );
     }
-    assert_eq!(world.roster.key(&world.alice.id, &world.alice.key.public().fingerprint(), KeyUse::OrderPasskey), None);
+    assert_eq!(
+        world.roster.key_for_use(&world.alice.id, &world.alice.key.public().fingerprint(), KeyUse::OrderPasskey),
+        None
+    );
 }
 
 // spec: OW-9

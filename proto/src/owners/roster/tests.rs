@@ -23,24 +23,24 @@ fn worker_signed_roster_round_trips() {
     let world = OrderWorld::new(NOW);
     let signed = sign(&world, |roster| {
         roster.page_kinds = vec![OrderKind::SshKey].into();
-        roster.policy = OrderPolicy::allow_all().with(OrderKind::Admit, Rule::TwoOwners);
+        roster.policy = OrderPolicy::allow_all().with_rule(OrderKind::Admit, Rule::TwoOwners);
     });
     let text = json::to_string(&signed).unwrap();
     let read: SignedRoster = json::from_str(&text, 65_536, 4).unwrap();
     assert_eq!(read, signed);
     let roster = verify(&world, &read).unwrap();
     assert_eq!(roster.version(), 5);
-    assert_eq!(roster.policy().rule(OrderKind::Admit), Rule::TwoOwners);
+    assert_eq!(roster.policy().effective_rule(OrderKind::Admit), Rule::TwoOwners);
     let names: Vec<_> = roster.roster().owners.iter().map(|owner| (owner.name.as_str(), owner.role)).collect();
     assert_eq!(names, [("alice", Role::Owner), ("bob", Role::Owner), ("victor", Role::Viewer)]);
     assert_eq!(roster.owner(&world.bob.id).unwrap().name.as_str(), "bob");
     assert_eq!(roster.owner(&world.mallory.id), None);
     assert_eq!(roster.signed(), &signed);
-    assert!(roster.has_owner());
-    assert_eq!(roster.page_origin(OrderKind::SshKey), Some(&OrderWorld::origin()));
-    assert_eq!(roster.page_origin(OrderKind::Admit), None);
+    assert!(roster.has_member_with_owner_role());
+    assert_eq!(roster.passkey_origin_for(OrderKind::SshKey), Some(&OrderWorld::origin()));
+    assert_eq!(roster.passkey_origin_for(OrderKind::Admit), None);
     let viewers = sign(&world, |roster| roster.owners.retain(|owner| owner.role == Role::Viewer));
-    assert!(!verify(&world, &viewers).unwrap().has_owner());
+    assert!(!verify(&world, &viewers).unwrap().has_member_with_owner_role());
     assert!(verify(&world, &sign(&world, |roster| roster.owners.clear())).is_ok());
 }
 
@@ -188,7 +188,9 @@ fn roster_cannot_roll_back_or_conflict() {
     let other = verified(&|roster| drop(roster.owners.pop()));
     let mark = previous.high_water_mark();
     let mark: TakenRoster = json::from_str(&json::to_string(&mark).unwrap(), 1024, 2).unwrap();
-    let take = |previous: Option<&TakenRoster>, new: &VerifiedRoster| accept(previous, new.clone(), &world.bundle);
+    let take = |previous: Option<&TakenRoster>, new: &VerifiedRoster| {
+        accept_unless_rollback(previous, new.clone(), &world.bundle)
+    };
     assert_eq!(take(None, &lower).unwrap(), lower);
     assert_eq!(take(Some(&mark), &previous).unwrap(), previous);
     assert_eq!(take(Some(&mark), &higher).unwrap(), higher);
@@ -202,7 +204,7 @@ fn roster_cannot_roll_back_or_conflict() {
     assert!(previous.signed().verify(&bundle, &world.fleet).is_err());
     let again = SignedRoster::sign(previous.roster(), &key(98)).unwrap().verify(&bundle, &world.fleet).unwrap();
     assert_ne!(again.signed(), previous.signed());
-    assert_eq!(accept(Some(&mark), again.clone(), &bundle).unwrap(), again);
+    assert_eq!(accept_unless_rollback(Some(&mark), again.clone(), &bundle).unwrap(), again);
 }
 
 /// Threat group W: the thief of a worker key signs the highest possible version, or keeps raising it. The next bundle
@@ -243,16 +245,16 @@ fn high_water_mark_binds_until_its_signer_is_retired() {
             Some(of_before),
         ),
     ] {
-        let taken = accept(Some(previous), roster(offered, by, bundle), bundle);
+        let taken = accept_unless_rollback(Some(previous), roster(offered, by, bundle), bundle);
         match want {
             None => assert_eq!(taken.unwrap().version(), offered, "{name}"),
             Some(is_right) => assert!(is_right(&taken.unwrap_err()), "{name}"),
         }
     }
     // A record without its signer applies regardless of the bundle.
-    let RosterMark { version, sha256 } = stolen.mark();
+    let RosterMark { version, sha256 } = stolen.version_mark();
     let old: TakenRoster = json::from_str(&json::to_string(&RosterMark { version, sha256 }).unwrap(), 1024, 1).unwrap();
-    let refused = accept(Some(&old), roster(6, &next, &fifth), &fifth);
+    let refused = accept_unless_rollback(Some(&old), roster(6, &next, &fifth), &fifth);
     assert!(matches!(refused, Err(RosterError::Older { current, offered: 6 }) if current == most));
 }
 
@@ -263,11 +265,11 @@ fn key_lookup_requires_matching_owner_and_use() {
     let (alice, bob) = (&world.alice, &world.bob);
     let (key, passkey) = (alice.key.public().fingerprint(), alice.passkey.public().fingerprint());
     let roster = &world.roster;
-    assert_eq!(roster.key(&alice.id, &key, KeyUse::OwnerKey), Some(alice.key.public()));
-    assert_eq!(roster.key(&alice.id, &passkey, KeyUse::OrderPasskey), Some(alice.passkey.public()));
-    assert_eq!(roster.key(&alice.id, &key, KeyUse::OrderPasskey), None);
-    assert_eq!(roster.key(&alice.id, &passkey, KeyUse::OwnerKey), None);
-    assert_eq!(roster.key(&bob.id, &key, KeyUse::OwnerKey), None);
+    assert_eq!(roster.key_for_use(&alice.id, &key, KeyUse::OwnerKey), Some(alice.key.public()));
+    assert_eq!(roster.key_for_use(&alice.id, &passkey, KeyUse::OrderPasskey), Some(alice.passkey.public()));
+    assert_eq!(roster.key_for_use(&alice.id, &key, KeyUse::OrderPasskey), None);
+    assert_eq!(roster.key_for_use(&alice.id, &passkey, KeyUse::OwnerKey), None);
+    assert_eq!(roster.key_for_use(&bob.id, &key, KeyUse::OwnerKey), None);
     assert_eq!(roster.find_owner_key(&key).map(|(owner, key)| (&owner.id, key)), Some((&alice.id, alice.key.public())));
     assert_eq!(roster.find_owner_key(&passkey), None);
     assert_eq!(roster.find_owner_key(&world.mallory.key.public().fingerprint()), None);
@@ -287,7 +289,7 @@ fn unknown_kind_is_preserved_and_allows_nothing() {
     let mut world = OrderWorld::new(NOW);
     world.change_roster(|roster| {
         roster.page_kinds = vec![OrderKind::SshKey].into();
-        roster.policy = OrderPolicy::forbid_all().with(OrderKind::SshKey, Rule::Allow);
+        roster.policy = OrderPolicy::forbid_all().with_rule(OrderKind::SshKey, Rule::Allow);
     });
     let signed = resigned(&world, |text| {
         text.replace(r#""pageKinds":["ssh-key"]"#, r#""pageKinds":["later","ssh-key"]"#)
@@ -295,11 +297,17 @@ fn unknown_kind_is_preserved_and_allows_nothing() {
     });
     let roster = signed.verify(&world.bundle, &world.fleet).unwrap();
     let content = roster.roster();
-    assert_eq!((&content.page_kinds[..], content.page_kinds.later()[0].as_str()), (&[OrderKind::SshKey][..], "later"));
-    assert_eq!(content.policy.later().map(LaterKind::as_str).collect::<Vec<_>>(), ["later", "wipe-2"]);
+    assert_eq!(
+        (&content.page_kinds[..], content.page_kinds.unknown_kinds()[0].as_str()),
+        (&[OrderKind::SshKey][..], "later")
+    );
+    assert_eq!(content.policy.unknown_kinds().map(LaterKind::as_str).collect::<Vec<_>>(), ["later", "wipe-2"]);
     for kind in OrderKind::ALL {
         let want = if *kind == OrderKind::SshKey { Rule::Allow } else { Rule::Forbid };
-        assert_eq!((content.policy.rule(*kind), roster.page_origin(*kind).is_some()), (want, want == Rule::Allow));
+        assert_eq!(
+            (content.policy.effective_rule(*kind), roster.passkey_origin_for(*kind).is_some()),
+            (want, want == Rule::Allow)
+        );
     }
     // The next roster created by this version preserves them.
     let next = Roster { version: content.version + 1, ..content.clone() };
@@ -319,7 +327,7 @@ fn malformed_kind_name_invalidates_the_roster() {
     let mut world = OrderWorld::new(NOW);
     world.change_roster(|roster| {
         roster.page_kinds = vec![OrderKind::SshKey].into();
-        roster.policy = OrderPolicy::forbid_all().with(OrderKind::SshKey, Rule::Allow);
+        roster.policy = OrderPolicy::forbid_all().with_rule(OrderKind::SshKey, Rule::Allow);
     });
     let long = "a".repeat(65);
     let words = ["", "Exec", "1exec", "-later", "ex ec", "ex_ec", "ex\\u0000ec", "ех", "default", long.as_str()];

@@ -21,7 +21,7 @@ fn root_signed_bundle_round_trips() {
     assert_eq!(read, signed);
     let verified = read.verify(&ca.root()).unwrap();
     assert_eq!(verified.bundle().version, 3);
-    assert_eq!(verified.workers(), [ca.worker_key.public().clone()]);
+    assert_eq!(verified.worker_keys(), [ca.worker_key.public().clone()]);
     assert_eq!(verified.release_keys(), [key(5).public().clone()]);
     assert_eq!(verified.issuing_cas().collect::<Vec<_>>(), [ca.issuing_der.as_slice()]);
     assert_eq!(verified.signed(), &signed);
@@ -156,9 +156,12 @@ fn bundle_cannot_roll_back_or_conflict() {
     let lower = verified(&|bundle| bundle.version = 2);
     let higher = verified(&|bundle| bundle.version = 4);
     let other = verified(&|bundle| bundle.workers.clear());
-    assert_eq!(accept(None, lower.clone()).unwrap(), lower);
-    assert_eq!(accept(Some(&current), current.clone()).unwrap(), current);
-    assert_eq!(accept(Some(&current), higher.clone()).unwrap(), higher);
-    assert!(matches!(accept(Some(&current), lower), Err(BundleError::Older { current: 3, offered: 2 })));
-    assert!(matches!(accept(Some(&current), other), Err(BundleError::Conflict { version: 3 })));
+    assert_eq!(accept_unless_rollback(None, lower.clone()).unwrap(), lower);
+    assert_eq!(accept_unless_rollback(Some(&current), current.clone()).unwrap(), current);
+    assert_eq!(accept_unless_rollback(Some(&current), higher.clone()).unwrap(), higher);
+    assert!(matches!(
+        accept_unless_rollback(Some(&current), lower),
+        Err(BundleError::Older { current: 3, offered: 2 })
+    ));
+    assert!(matches!(accept_unless_rollback(Some(&current), other), Err(BundleError::Conflict { version: 3 })));
 }

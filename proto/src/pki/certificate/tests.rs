@@ -3,7 +3,7 @@ use std::time::Duration;
 use proptest::prelude::*;
 
 use super::*;
-use crate::base::der::extension;
+use crate::base::der::encode_extension;
 use crate::pki::chain::Root;
 use crate::test_support::{CertificateSpec, TestCa, TestNode, hostile_leaves, verify_leaf};
 
@@ -20,7 +20,7 @@ fn issued_leaf_is_accepted_and_exposes_its_fields() {
     assert_eq!(leaf.not_after(), NOW.plus(HOUR * 168));
     assert_eq!(leaf.serial(), "112233");
     assert_eq!(leaf.public_key(), node.key.public());
-    assert_eq!(leaf.pem(), pem);
+    assert_eq!(leaf.chain_pem(), pem);
     assert!(!leaf.has_server_auth());
 }
 
@@ -51,8 +51,8 @@ fn permitted_ca_variations_are_accepted() {
         assert_eq!(verify_leaf(&ca.sign_chain(&spec), &node.rules(), root, NOW), Ok(()));
     }
     let usages = |oids: &[&[u8]]| {
-        let list: Vec<u8> = oids.iter().flat_map(|oid| tlv(OID, oid)).collect();
-        extension(EXTENDED_KEY_USAGE, false, &tlv(SEQUENCE, &list))
+        let list: Vec<u8> = oids.iter().flat_map(|oid| encode_tlv(OID, oid)).collect();
+        encode_extension(EXTENDED_KEY_USAGE, false, &encode_tlv(SEQUENCE, &list))
     };
     // 169 hours to the second.
     check(&ca, &node, &root, |spec| {
@@ -63,13 +63,17 @@ fn permitted_ca_variations_are_accepted() {
     check(&ca, &node, &root, |spec| {
         spec.validity = CertificateSpec::new("", "", node.key.public(), NOW, NOW).validity;
     });
-    check(&ca, &node, &root, |spec| spec.subject = common_name(PRINTABLE_STRING, node.node_id.as_str()));
+    check(&ca, &node, &root, |spec| spec.subject = encode_common_name(PRINTABLE_STRING, node.node_id.as_str()));
     check(&ca, &node, &root, |spec| spec.replace(EXTENDED_KEY_USAGE, Some(usages(&[CLIENT_AUTH, SERVER_AUTH]))));
     check(&ca, &node, &root, |spec| spec.replace(EXTENDED_KEY_USAGE, Some(usages(&[SERVER_AUTH, CLIENT_AUTH]))));
-    check(&ca, &node, &root, |spec| spec.extensions.push(extension(BASIC_CONSTRAINTS, true, &tlv(SEQUENCE, &[]))));
+    check(&ca, &node, &root, |spec| {
+        spec.extensions.push(encode_extension(BASIC_CONSTRAINTS, true, &encode_tlv(SEQUENCE, &[])))
+    });
     // Key identifiers and a provisioner extension, as step-ca writes them: not critical, so allowed.
-    check(&ca, &node, &root, |spec| spec.extensions.push(extension(&[0x55, 0x1d, 0x0e], false, &tlv(4, &[1; 20]))));
-    check(&ca, &node, &root, |spec| spec.serial = tlv(0x02, &[0x7f; 20]));
+    check(&ca, &node, &root, |spec| {
+        spec.extensions.push(encode_extension(&[0x55, 0x1d, 0x0e], false, &encode_tlv(4, &[1; 20])))
+    });
+    check(&ca, &node, &root, |spec| spec.serial = encode_tlv(0x02, &[0x7f; 20]));
 }
 
 #[test]

@@ -1,6 +1,7 @@
 use super::*;
 use crate::base::der::{
-    BASIC_CONSTRAINTS, BOOLEAN, CLIENT_AUTH, EXTENDED_KEY_USAGE, INTEGER, OID, SERVER_AUTH, extension, sequence, tlv,
+    BASIC_CONSTRAINTS, BOOLEAN, CLIENT_AUTH, EXTENDED_KEY_USAGE, INTEGER, OID, SERVER_AUTH, encode_extension,
+    encode_sequence, encode_tlv,
 };
 use crate::pki::certificate::Leaf;
 use crate::test_support::{CertificateSpec, TestCa, TestNode, key};
@@ -21,7 +22,7 @@ fn error_field<T>(result: Result<T, ChainError>) -> Result<(), &'static str> {
 fn proof_expires_with_the_earliest_certificate() {
     let (ca, node) = (TestCa::new(NOW), TestNode::new(7));
     let leaf = leaf(&ca, &node, NOW);
-    let verdict = verify(&leaf, &[ca.root()], NOW, Usage::Client).unwrap();
+    let verdict = verify_leaf_chain(&leaf, &[ca.root()], NOW, Usage::Client).unwrap();
     assert_eq!(verdict.not_after(), leaf.not_after());
     assert_eq!(verdict.leaf_sha256(), leaf.sha256());
 
@@ -32,21 +33,27 @@ fn proof_expires_with_the_earliest_certificate() {
         .map(|der| pem::encode(&der, LABEL))
         .concat();
     let leaf = Leaf::parse(&text).unwrap().check(&node.rules()).unwrap();
-    let verdict = verify(&leaf, &[ca.root()], NOW, Usage::Client).unwrap();
+    let verdict = verify_leaf_chain(&leaf, &[ca.root()], NOW, Usage::Client).unwrap();
     assert_eq!(verdict.not_after(), NOW.plus(HOUR));
-    assert!(verify(&leaf, &[ca.root()], NOW.plus(HOUR), Usage::Client).is_ok());
+    assert!(verify_leaf_chain(&leaf, &[ca.root()], NOW.plus(HOUR), Usage::Client).is_ok());
     assert_eq!(
-        error_field(verify(&leaf, &[ca.root()], NOW.plus(HOUR).plus(Duration::from_secs(1)), Usage::Client)),
+        error_field(verify_leaf_chain(&leaf, &[ca.root()], NOW.plus(HOUR).plus(Duration::from_secs(1)), Usage::Client)),
         Err("expired")
     );
 
     // A root that expires first also limits the proof, although webpki ignores its lifetime.
     let short = CertificateSpec::authority(names.0, names.0, ca.root_key.public(), from, NOW.plus(HOUR / 2));
     let root = Root::from_pem(&pem::encode(&short.sign(&ca.root_key), LABEL)).unwrap();
-    assert_eq!(verify(&leaf, std::slice::from_ref(&root), NOW, Usage::Client).unwrap().not_after(), NOW.plus(HOUR / 2));
-    assert_eq!(error_field(verify(&leaf, std::slice::from_ref(&root), NOW.plus(HOUR), Usage::Client)), Err("expired"));
+    assert_eq!(
+        verify_leaf_chain(&leaf, std::slice::from_ref(&root), NOW, Usage::Client).unwrap().not_after(),
+        NOW.plus(HOUR / 2)
+    );
+    assert_eq!(
+        error_field(verify_leaf_chain(&leaf, std::slice::from_ref(&root), NOW.plus(HOUR), Usage::Client)),
+        Err("expired")
+    );
     // The new root beside it has the same name and key.
-    assert!(verify(&leaf, &[root, ca.root()], NOW.plus(HOUR), Usage::Client).is_ok());
+    assert!(verify_leaf_chain(&leaf, &[root, ca.root()], NOW.plus(HOUR), Usage::Client).is_ok());
 }
 
 // spec: CE-8
@@ -61,7 +68,7 @@ fn validity_includes_first_and_last_second_only() {
         (leaf.not_after(), Ok(())),
         (leaf.not_after().plus(second), Err("expired")),
     ] {
-        assert_eq!(error_field(verify(&leaf, &[ca.root()], at, Usage::Client)), want, "{at}");
+        assert_eq!(error_field(verify_leaf_chain(&leaf, &[ca.root()], at, Usage::Client)), want, "{at}");
     }
 }
 
@@ -71,39 +78,43 @@ fn lapsed_leaf_is_verified_as_of_issuance() {
     let (ca, node) = (TestCa::new(NOW), TestNode::new(7));
     let leaf = leaf(&ca, &node, NOW);
     let late = leaf.not_after().plus(HOUR * 48);
-    assert_eq!(error_field(verify(&leaf, &[ca.root()], late, Usage::Client)), Err("expired"));
-    let lapsed = verify_lapsed(&leaf, &[ca.root()], late).unwrap();
+    assert_eq!(error_field(verify_leaf_chain(&leaf, &[ca.root()], late, Usage::Client)), Err("expired"));
+    let lapsed = verify_ignoring_expiry(&leaf, &[ca.root()], late).unwrap();
     assert_eq!(lapsed.leaf_sha256(), leaf.sha256());
-    assert!(verify_lapsed(&leaf, &[ca.root()], NOW).is_ok());
+    assert!(verify_ignoring_expiry(&leaf, &[ca.root()], NOW).is_ok());
 
     // The issuer and root may have expired since.
     let years = NOW.plus(HOUR * 24 * 365 * 20);
-    assert!(verify_lapsed(&leaf, &[ca.root()], years).is_ok());
+    assert!(verify_ignoring_expiry(&leaf, &[ca.root()], years).is_ok());
 
-    assert!(verify_lapsed(&leaf, &[ca.root()], leaf.not_before()).is_ok());
+    assert!(verify_ignoring_expiry(&leaf, &[ca.root()], leaf.not_before()).is_ok());
     let early = leaf.not_before().minus(Duration::from_secs(1));
-    assert_eq!(error_field(verify_lapsed(&leaf, &[ca.root()], early)), Err("not yet valid"));
-    assert_eq!(error_field(verify_lapsed(&leaf, &[TestCa::with_keys(NOW, 211).root()], late)), Err("path"));
+    assert_eq!(error_field(verify_ignoring_expiry(&leaf, &[ca.root()], early)), Err("not yet valid"));
+    assert_eq!(error_field(verify_ignoring_expiry(&leaf, &[TestCa::with_keys(NOW, 211).root()], late)), Err("path"));
     // The chain is checked one minute after NotBefore; here the CA becomes valid 60 or 61 seconds after the leaf.
     for (gap, want) in [(60, Ok(())), (61, Err("not yet valid"))] {
         let begins = NOW.minus(HOUR).minus(Duration::from_secs(gap));
         let leaf = Leaf::parse(&ca.issue(&node, begins.plus(HOUR / 12))).unwrap().check(&node.rules()).unwrap();
         assert_eq!(leaf.not_before(), begins);
-        assert_eq!(verify_lapsed(&leaf, &[ca.root()], late).map(drop).map_err(|error| error.field()), want, "{gap}");
+        assert_eq!(
+            verify_ignoring_expiry(&leaf, &[ca.root()], late).map(drop).map_err(|error| error.field()),
+            want,
+            "{gap}"
+        );
     }
     // A leaf that predates its CA never chained.
     let early = NOW.minus(HOUR * 400);
     let never = Leaf::parse(&ca.issue(&node, early)).unwrap().check(&node.rules()).unwrap();
-    assert_eq!(error_field(verify_lapsed(&never, &[ca.root()], late)), Err("not yet valid"));
+    assert_eq!(error_field(verify_ignoring_expiry(&never, &[ca.root()], late)), Err("not yet valid"));
 }
 
 #[test]
 fn any_listed_root_suffices_and_one_is_required() {
     let (ca, node, other) = (TestCa::new(NOW), TestNode::new(7), TestCa::with_keys(NOW, 211));
     let leaf = leaf(&ca, &node, NOW);
-    assert!(verify(&leaf, &[other.root(), ca.root()], NOW, Usage::Client).is_ok());
-    assert!(verify(&leaf, &[ca.root(), other.root()], NOW, Usage::Client).is_ok());
-    assert_eq!(error_field(verify(&leaf, &[], NOW, Usage::Client)), Err("no root"));
+    assert!(verify_leaf_chain(&leaf, &[other.root(), ca.root()], NOW, Usage::Client).is_ok());
+    assert!(verify_leaf_chain(&leaf, &[ca.root(), other.root()], NOW, Usage::Client).is_ok());
+    assert_eq!(error_field(verify_leaf_chain(&leaf, &[], NOW, Usage::Client)), Err("no root"));
 }
 
 #[test]
@@ -115,24 +126,24 @@ fn look_alike_intermediates_are_ignored() {
     chain.push(ca.issuing_der.clone());
     let text: String = chain.iter().map(|der| pem::encode(der, LABEL)).collect();
     let leaf = Leaf::parse(&text).unwrap().check(&node.rules()).unwrap();
-    assert_eq!(error_field(verify(&leaf, &[ca.root()], NOW, Usage::Client)), Ok(()));
+    assert_eq!(error_field(verify_leaf_chain(&leaf, &[ca.root()], NOW, Usage::Client)), Ok(()));
 }
 
 #[test]
 fn server_usage_requires_server_auth() {
     let (ca, node) = (TestCa::new(NOW), TestNode::new(7));
     let mut spec = ca.leaf_spec(&node, NOW);
-    let usages = sequence(&[&tlv(OID, CLIENT_AUTH), &tlv(OID, SERVER_AUTH)]);
-    spec.replace(EXTENDED_KEY_USAGE, Some(extension(EXTENDED_KEY_USAGE, false, &usages)));
+    let usages = encode_sequence(&[&encode_tlv(OID, CLIENT_AUTH), &encode_tlv(OID, SERVER_AUTH)]);
+    spec.replace(EXTENDED_KEY_USAGE, Some(encode_extension(EXTENDED_KEY_USAGE, false, &usages)));
     let both = Leaf::parse(&ca.sign_chain(&spec)).unwrap().check(&node.rules()).unwrap();
-    assert_eq!(error_field(verify(&both, &[ca.root()], NOW, Usage::Server)), Ok(()));
-    assert_eq!(error_field(verify(&both, &[ca.root()], NOW, Usage::Client)), Ok(()));
-    assert_eq!(error_field(verify(&leaf(&ca, &node, NOW), &[ca.root()], NOW, Usage::Server)), Err("usage"));
+    assert_eq!(error_field(verify_leaf_chain(&both, &[ca.root()], NOW, Usage::Server)), Ok(()));
+    assert_eq!(error_field(verify_leaf_chain(&both, &[ca.root()], NOW, Usage::Client)), Ok(()));
+    assert_eq!(error_field(verify_leaf_chain(&leaf(&ca, &node, NOW), &[ca.root()], NOW, Usage::Server)), Err("usage"));
 }
 
 fn set_path_length(spec: &mut CertificateSpec, length: u8) {
-    let value = sequence(&[&tlv(BOOLEAN, &[0xff]), &tlv(INTEGER, &[length])]);
-    spec.replace(BASIC_CONSTRAINTS, Some(extension(BASIC_CONSTRAINTS, true, &value)));
+    let value = encode_sequence(&[&encode_tlv(BOOLEAN, &[0xff]), &encode_tlv(INTEGER, &[length])]);
+    spec.replace(BASIC_CONSTRAINTS, Some(encode_extension(BASIC_CONSTRAINTS, true, &value)));
 }
 
 // spec: CE-10
@@ -154,7 +165,7 @@ fn path_lengths_count_the_roots_too() {
         let mut root = CertificateSpec::authority(TestCa::ROOT, TestCa::ROOT, ca.root_key.public(), from, to);
         set_path_length(&mut root, length);
         let root = Root::from_pem(&pem::encode(&root.sign(&ca.root_key), LABEL)).unwrap();
-        assert_eq!(error_field(verify(&leaf, &[root], NOW, Usage::Client)), want, "{length}");
+        assert_eq!(error_field(verify_leaf_chain(&leaf, &[root], NOW, Usage::Client)), want, "{length}");
     }
 }
 
@@ -175,16 +186,16 @@ fn root_must_be_a_self_signed_ca() {
     let pem = |der: &[u8]| pem::encode(der, LABEL);
     let constrained = |critical, content: &[u8]| {
         let mut spec = CertificateSpec::authority(TestCa::ROOT, TestCa::ROOT, ca.root_key.public(), NOW, to);
-        let value = sequence(&[content]);
-        spec.replace(BASIC_CONSTRAINTS, Some(extension(BASIC_CONSTRAINTS, critical, &value)));
+        let value = encode_sequence(&[content]);
+        spec.replace(BASIC_CONSTRAINTS, Some(encode_extension(BASIC_CONSTRAINTS, critical, &value)));
         pem(&spec.sign(&ca.root_key))
     };
-    let yes = tlv(BOOLEAN, &[0xff]);
+    let yes = encode_tlv(BOOLEAN, &[0xff]);
     assert!(Root::from_pem(&constrained(true, &yes)).is_ok());
     for (name, text, want) in [
         ("an authority by the way", constrained(false, &yes), "basicConstraints"),
-        ("no authority, said so", constrained(true, &tlv(BOOLEAN, &[0])), "basicConstraints"),
-        ("no authority, of a length", constrained(true, &tlv(INTEGER, &[1])), "basicConstraints"),
+        ("no authority, said so", constrained(true, &encode_tlv(BOOLEAN, &[0])), "basicConstraints"),
+        ("no authority, of a length", constrained(true, &encode_tlv(INTEGER, &[1])), "basicConstraints"),
         ("no authority, not said", constrained(true, &[]), "basicConstraints"),
         ("empty", String::new(), "pem"),
         ("two", ca.root_pem().repeat(2), "pem"),

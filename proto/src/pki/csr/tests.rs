@@ -4,7 +4,7 @@ use super::*;
 use crate::test_support::{CsrSpec, TestNode, hostile_csrs, key};
 
 fn check_for_node(node: &TestNode, text: &str) -> Result<CheckedCsr, &'static str> {
-    check(text, &node.node_id, &node.hostname, &node.fingerprint).map_err(|error| error.field())
+    check_node(text, &node.node_id, &node.hostname, &node.fingerprint).map_err(|error| error.field())
 }
 
 // spec: CS-1
@@ -56,7 +56,7 @@ fn csr_binds_node_name_and_key() {
         (&node.node_id, &other.hostname, &node.fingerprint, "subjectAltName"),
         (&node.node_id, &node.hostname, &other.fingerprint, "subjectPublicKey"),
     ] {
-        assert_eq!(check(&text, id, hostname, fingerprint).map_err(|error| error.field()), Err(want));
+        assert_eq!(check_node(&text, id, hostname, fingerprint).map_err(|error| error.field()), Err(want));
     }
 }
 
@@ -76,7 +76,7 @@ fn names(list: &[&str]) -> EndpointNames {
 fn an_endpoint_request_has_exactly_the_configured_names() {
     let key = key(9);
     let requested = names(&["lucia.example.net", "192.0.2.7", "lucia", "2001:db8::7"]);
-    let text = build_endpoint(&requested, &key);
+    let text = build_endpoint_pem(&requested, &key);
     let checked = check_endpoint(&text, &requested).unwrap();
     assert_eq!(checked.csr().public_key(), key.public());
     assert_eq!(checked.names(), &requested);
@@ -96,19 +96,19 @@ fn an_endpoint_request_has_exactly_the_configured_names() {
 fn node_and_endpoint_csrs_are_not_interchangeable() {
     let node = TestNode::new(7);
     assert!(check_endpoint(&node.csr(), &names(&["lucia"])).is_err());
-    let text = build_endpoint(&names(&[node.hostname.as_str()]), &node.key);
+    let text = build_endpoint_pem(&names(&[node.hostname.as_str()]), &node.key);
     assert_eq!(check_for_node(&node, &text).map(|_| ()), Err("subject"));
 }
 
 #[test]
 fn endpoint_csr_follows_the_common_rules() {
     let requested = names(&["lucia"]);
-    let text = build_endpoint(&requested, &key(9));
+    let text = build_endpoint_pem(&requested, &key(9));
     assert!(check_endpoint(&text.replace('\n', "\r\n"), &requested).is_err());
     let good = pem::decode_one(&text, LABEL, CSR_PEM_MAX).unwrap();
-    let other = pem::decode_one(&build_endpoint(&requested, &key(10)), LABEL, CSR_PEM_MAX).unwrap();
-    let ([info, algorithm, _], [_, _, signature]) = (split(&good, "").unwrap(), split(&other, "").unwrap());
-    let mixed = pem::encode(&sequence(&[info, algorithm, signature]), LABEL);
+    let other = pem::decode_one(&build_endpoint_pem(&requested, &key(10)), LABEL, CSR_PEM_MAX).unwrap();
+    let ([info, algorithm, _], [_, _, signature]) = (split_exact(&good, "").unwrap(), split_exact(&other, "").unwrap());
+    let mixed = pem::encode(&encode_sequence(&[info, algorithm, signature]), LABEL);
     assert_eq!(check_endpoint(&mixed, &requested).map_err(|error| error.field()), Err("signature"));
 }
 

@@ -18,13 +18,13 @@ fn only_the_node_itself_opens_it() {
     let (node, other) = (TestNode::new(7), TestNode::new(8));
     let csr_sha256 = node.csr_sha256();
     let sealed = sealed(&node);
-    assert_eq!(sealed.open(&node.key, &node.node_id, &csr_sha256).unwrap().as_slice(), SECRET);
+    assert_eq!(sealed.unseal(&node.key, &node.node_id, &csr_sha256).unwrap().as_slice(), SECRET);
     for (what, key, node_id, csr) in [
         ("another node's key", &other.key, &node.node_id, csr_sha256),
         ("another node's id", &node.key, &other.node_id, csr_sha256),
         ("another CSR", &node.key, &node.node_id, other.csr_sha256()),
     ] {
-        assert_eq!(sealed.open(key, node_id, &csr).unwrap_err(), SealedError::Open, "{what}");
+        assert_eq!(sealed.unseal(key, node_id, &csr).unwrap_err(), SealedError::Open, "{what}");
     }
 }
 
@@ -33,7 +33,7 @@ fn only_the_node_itself_opens_it() {
 fn tampered_secret_does_not_open() {
     let node = TestNode::new(7);
     let good = sealed(&node);
-    let opens = |sealed: &SealedSecret| sealed.open(&node.key, &node.node_id, &node.csr_sha256()).is_ok();
+    let opens = |sealed: &SealedSecret| sealed.unseal(&node.key, &node.node_id, &node.csr_sha256()).is_ok();
     assert!(opens(&good));
     for at in 0..good.ciphertext.len() {
         let mut bad = good.clone();
@@ -105,6 +105,6 @@ fn known_answer_vector_matches() {
     let made = SealedSecret::seal(known.secret.as_bytes(), key.public(), &known.node_id, &known.csr_sha256, &ephemeral)
         .unwrap();
     assert_eq!(made, known.sealed);
-    let opened = known.sealed.open(&key, &known.node_id, &known.csr_sha256).unwrap();
+    let opened = known.sealed.unseal(&key, &known.node_id, &known.csr_sha256).unwrap();
     assert_eq!(opened.as_slice(), known.secret.as_bytes());
 }

@@ -190,7 +190,10 @@ fn run_suite(suite: Suite) {
         let answer = booted.query(kind.as_str(), &body);
         assert_eq!((answer.refused, answer.body), (Some(QueryRefusal::Forbidden), None), "{kind:?}");
     }
-    assert_eq!(booted.sh(UNITS), format!("lucia-exec-{}.service\nlucia-node-agent.service\n", done.id().code()));
+    assert_eq!(
+        booted.sh(UNITS),
+        format!("lucia-exec-{}.service\nlucia-node-agent.service\n", done.id().verification_code())
+    );
 }
 
 // spec: JB-31, LG-13

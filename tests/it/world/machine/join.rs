@@ -47,9 +47,9 @@ impl Machine {
         self.kill();
         if !is_in_progress(&self.installed) && self.file("node.key").is_some() {
             let Session { state, mut client, .. } = self.session()?;
-            leave::announce(&mut client, &state).await.map_err(|error| error_chain(&*error))?;
+            leave::announce_leave_if_managed(&mut client, &state).await.map_err(|error| error_chain(&*error))?;
         }
         let state = StateDir::lock(&self.installed, "leave").map_err(|error| error_chain(&error))?;
-        leave::wipe(&self.installed, &state, &self.init).await.map_err(|error| error_chain(&*error))
+        leave::wipe_fleet_data(&self.installed, &state, &self.init).await.map_err(|error| error_chain(&*error))
     }
 }

@@ -4,7 +4,7 @@ use lucia_agent::host::boot::machine_id;
 use lucia_agent::host::error_chain;
 use lucia_agent::host::state::StateDir;
 use lucia_agent::identity::rekey;
-use lucia_agent::install::stage::{current_grant, with_progress_reports};
+use lucia_agent::install::stage::{grant_for_boot, with_progress_reports};
 use lucia_daemon::failure::Failure;
 use lucia_proto::base::ids::NodeId;
 
@@ -48,9 +48,10 @@ impl Machine {
 
     async fn finish_rekey(&self) -> Result<(), Failed> {
         let Session { boot, state, key, mut client, .. } = self.session()?;
-        let grant = current_grant(&state, &boot).map_err(|error| error_chain(&error))?;
+        let grant = grant_for_boot(&state, &boot).map_err(|error| error_chain(&error))?;
         let machine_id = machine_id(&self.installed).map_err(|error| error_chain(&*error))?;
-        let facts = rekey::facts_after_rekey(&state, &key, &grant, &machine_id).map_err(|error| error_chain(&error))?;
+        let facts = rekey::installed_facts_after_rekey(&state, &key, &grant, &machine_id)
+            .map_err(|error| error_chain(&error))?;
         let write_facts = || facts.write(&state).map(|()| facts.clone()).map_err(|error| Failure::from(error).into());
         with_progress_reports(&mut client, write_facts).await.map(drop).map_err(|error| error_chain(&error))
     }

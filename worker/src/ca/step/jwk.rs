@@ -70,7 +70,7 @@ struct Header<'a> {
 impl ProvisionerKey {
     /// Parses a private P-256 JWK as written by `step crypto jwk create` or `step crypto jwe decrypt`. The public and
     /// private parts must match.
-    pub(super) fn read(text: &str) -> Option<Self> {
+    pub(super) fn from_jwk(text: &str) -> Option<Self> {
         let jwk: Jwk = serde_json::from_str(text).ok()?;
         if jwk.kty != "EC" || jwk.crv != "P-256" {
             return None;
@@ -78,7 +78,7 @@ impl ProvisionerKey {
         let secret = Zeroizing::new(URL_SAFE_NO_PAD.decode(&jwk.d).ok()?);
         let secret = Zeroizing::new(<[u8; 32]>::try_from(secret.as_slice()).ok()?);
         let key = PrivateKey::from_random(&secret)?;
-        let (x, y) = coordinates(key.public());
+        let (x, y) = jwk_coordinates(key.public());
         if (jwk.x.as_str(), jwk.y.as_str()) != (x.as_str(), y.as_str()) {
             return None;
         }
@@ -87,7 +87,7 @@ impl ProvisionerKey {
     }
 
     /// Signs a one-time token. `jti` must be random.
-    pub(super) fn token(&self, claims: &Claims<'_>, jti: [u8; 16], now: UnixTime) -> Option<String> {
+    pub(super) fn sign_token(&self, claims: &Claims<'_>, jti: [u8; 16], now: UnixTime) -> Option<String> {
         let header = Header { alg: "ES256", kid: &self.id, typ: "JWT" };
         let jti = jti.iter().map(|byte| format!("{byte:02x}")).collect();
         let (iat, exp) = (now.secs(), now.plus(LIFETIME).secs());
@@ -99,8 +99,7 @@ impl ProvisionerKey {
     }
 }
 
-/// Returns the coordinates in JWK encoding.
-fn coordinates(key: &NodePublicKey) -> (String, String) {
+fn jwk_coordinates(key: &NodePublicKey) -> (String, String) {
     let part = |from: usize| URL_SAFE_NO_PAD.encode(key.der().get(from..from + 32).unwrap_or_default());
     (part(X_AT), part(Y_AT))
 }
@@ -123,11 +122,11 @@ mod tests {
     // spec: WK-70
     #[test]
     fn token_has_the_claims_the_provisioner_expects() {
-        let key = ProvisionerKey::read(KEY).unwrap();
+        let key = ProvisionerKey::from_jwk(KEY).unwrap();
         assert_eq!(key.id, "oKIywvGUpTVTyxMQ3bwIIeQUudfr_CkLMjCE19ECD-U", "RFC 7638 of that key");
         let sans = ["n1".to_owned()];
         let claims = Claims { iss: "nodes", aud: "https://ca/1.0/sign", sub: "ab", sans: &sans, sha: &Digest::ZERO };
-        let token = key.token(&claims, [7; 16], NOW).unwrap();
+        let token = key.sign_token(&claims, [7; 16], NOW).unwrap();
         let parts: Vec<&str> = token.split('.').collect();
         let json = |at: usize| -> serde_json::Value {
             serde_json::from_slice(&URL_SAFE_NO_PAD.decode(parts[at]).unwrap()).unwrap()
@@ -151,10 +150,10 @@ mod tests {
         let with = |name: &str, value: &str| {
             let mut other = good.clone();
             other[name] = value.into();
-            ProvisionerKey::read(&other.to_string())
+            ProvisionerKey::from_jwk(&other.to_string())
         };
         assert_eq!(with("kid", "mine").unwrap().id, "mine");
-        assert_eq!(with("use", "sig").unwrap().id, ProvisionerKey::read(KEY).unwrap().id);
+        assert_eq!(with("use", "sig").unwrap().id, ProvisionerKey::from_jwk(KEY).unwrap().id);
         for (name, value) in [("kty", "RSA"), ("crv", "P-384"), ("d", ""), ("d", "AAAA"), ("x", "AAAA"), ("y", "")] {
             assert!(with(name, value).is_none(), "{name} {value}");
         }
@@ -162,8 +161,8 @@ mod tests {
         for text in
             [r#"{"kty":"EC","crv":"P-256","x":"","y":""}"#, "eyJhbGciOiJQQkVTMi1IUzI1NitBMTI4S1cifQ.a.b.c.d", ""]
         {
-            assert!(ProvisionerKey::read(text).is_none(), "{text}");
+            assert!(ProvisionerKey::from_jwk(text).is_none(), "{text}");
         }
-        assert!(!format!("{:?}", ProvisionerKey::read(KEY)).contains("jpsQ"));
+        assert!(!format!("{:?}", ProvisionerKey::from_jwk(KEY)).contains("jpsQ"));
     }
 }

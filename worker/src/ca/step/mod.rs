@@ -37,7 +37,7 @@ use tokio_rustls::TlsConnector;
 
 pub use error::StepError;
 
-use super::contract::{Ca, CaError, Issued, IssuingCert, PemChain, Trust};
+use super::contract::{Ca, CaError, IssuedCertificate, IssuingCert, PemChain, Trust};
 use super::issuing::verify_server_leaf;
 use super::server::ServerCsr;
 use crate::config::StepCaConfig;
@@ -104,24 +104,24 @@ impl StepCa {
     ///
     /// # Errors
     /// The provisioner's key or the root cannot be used.
-    pub fn open(site: StepCaConfig, dir: &PrivateDir, root: &Root, issuing: IssuingCert) -> Result<Self, StepError> {
+    pub fn open(config: StepCaConfig, dir: &PrivateDir, root: &Root, issuing: IssuingCert) -> Result<Self, StepError> {
         let jwk = read_text(dir, KEY_FILE).map_err(|error| match error {
             FileError::Missing { path } => StepError::Key { path },
             error => StepError::KeyFile(error),
         })?;
-        let key = ProvisionerKey::read(&jwk)
-            .ok_or_else(|| StepError::Key { path: dir.path_of(&crate::files::file(KEY_FILE)) })?;
-        let name = match &site.host {
+        let key = ProvisionerKey::from_jwk(&jwk)
+            .ok_or_else(|| StepError::Key { path: dir.entry_path(&crate::files::known_file_name(KEY_FILE)) })?;
+        let name = match &config.host {
             EndpointName::Ip(address) => ServerName::from(*address),
-            EndpointName::Dns(name) => ServerName::try_from(name.as_str().to_owned())
-                .map_err(|_| StepError::Strange { to: site.authority(), what: "invalid TLS server name".to_owned() })?,
+            EndpointName::Dns(name) => ServerName::try_from(name.as_str().to_owned()).map_err(|_| {
+                StepError::Strange { to: config.authority(), what: "invalid TLS server name".to_owned() }
+            })?,
         };
         let tls = tls::http_client_config(root).map(Arc::new).map_err(StepError::Tls)?;
-        Ok(Self { site, name, tls, key, root: root.sha256(), issuing, limits: LIMITS })
+        Ok(Self { site: config, name, tls, key, root: root.sha256(), issuing, limits: LIMITS })
     }
 
-    /// Requests a signature for a CSR with this subject and these names.
-    fn sign(
+    fn request_certificate(
         &self,
         csr: &str,
         subject: &str,
@@ -133,30 +133,32 @@ impl StepCa {
         let audience = format!("https://{}{SIGN}", self.site.authority());
         let (iss, aud) = (self.site.provisioner.as_str(), audience.as_str());
         let claims = Claims { iss, aud, sub: subject, sans: names, sha: &self.root };
-        let ott =
-            self.key.token(&claims, jti, now).ok_or_else(|| self.protocol_error("cannot create a token for it"))?;
+        let ott = self
+            .key
+            .sign_token(&claims, jti, now)
+            .ok_or_else(|| self.protocol_error("cannot create a token for it"))?;
         let lasts = lifetime.min(self.issuing.not_after.since(now)).as_secs();
         let question = SignRequest { csr, ott: &ott, not_after: format!("{lasts}s") };
         let body = serde_json::to_vec(&question).map_err(|_| self.protocol_error("cannot build a request for it"))?;
-        let response = self.send(Request::post(SIGN), body)?;
+        let response = self.send_blocking(Request::post(SIGN), body)?;
         Ok(self.parse_response(response.status(), response.body())?)
     }
 
-    fn send(&self, request: Builder, body: Vec<u8>) -> Result<Response<Bytes>, StepError> {
-        let answer =
-            block_on_with_timeout(self.limits.total, self.exchange(request, body)).map_err(StepError::Runtime)?;
+    fn send_blocking(&self, request: Builder, body: Vec<u8>) -> Result<Response<Bytes>, StepError> {
+        let answer = block_on_with_timeout(self.limits.total, self.connect_and_send(request, body))
+            .map_err(StepError::Runtime)?;
         answer.unwrap_or_else(|| Err(self.timeout_error(self.limits.total)))
     }
 
-    fn protocol_error(&self, what: impl Into<String>) -> StepError {
-        StepError::Strange { to: self.site.authority(), what: what.into() }
+    fn protocol_error(&self, message: impl Into<String>) -> StepError {
+        StepError::Strange { to: self.site.authority(), what: message.into() }
     }
 
     fn timeout_error(&self, limit: Duration) -> StepError {
         StepError::Slow { limit, to: self.site.authority() }
     }
 
-    async fn exchange(&self, request: Builder, body: Vec<u8>) -> Result<Response<Bytes>, StepError> {
+    async fn connect_and_send(&self, request: Builder, body: Vec<u8>) -> Result<Response<Bytes>, StepError> {
         let to_step_error = |error| match error {
             HttpError::Broken(error) => self.protocol_error(crate::error_chain(&error)),
             HttpError::TooLarge => self.protocol_error(format!("its response exceeds {} kB", ANSWER_MAX / 1024)),
@@ -185,7 +187,6 @@ impl StepCa {
         })
     }
 
-    /// Parses a response into a chain or the matching error.
     fn parse_response(&self, status: StatusCode, body: &[u8]) -> Result<PemChain, StepError> {
         let error_message = || {
             let message =
@@ -215,22 +216,23 @@ impl StepCa {
 impl Ca for StepCa {
     fn sign_node(&self, csr: &CheckedCsr, node: &LeafRules<'_>, now: UnixTime) -> Result<PemChain, CaError> {
         let text = pem::encode(csr.der(), super::server::LABEL);
-        self.sign(&text, node.node_id.as_str(), &[node.hostname.to_string()], LEAF_LIFETIME, now)
+        self.request_certificate(&text, node.node_id.as_str(), &[node.hostname.to_string()], LEAF_LIFETIME, now)
     }
 
-    fn sign_server(&self, csr: &ServerCsr, lifetime: Duration, now: UnixTime) -> Result<Issued, CaError> {
+    fn sign_server(&self, csr: &ServerCsr, lifetime: Duration, now: UnixTime) -> Result<IssuedCertificate, CaError> {
         let names: Vec<String> = csr.names().iter().map(ToString::to_string).collect();
-        let chain = self.sign(csr.pem(), &csr.names().first().to_string(), &names, lifetime, now)?;
+        let chain =
+            self.request_certificate(csr.pem(), &csr.names().common_name().to_string(), &names, lifetime, now)?;
         verify_server_leaf(&chain, csr, &self.issuing, lifetime, now)
     }
 
-    fn issuing(&self) -> &IssuingCert {
+    fn issuing_certificate(&self) -> &IssuingCert {
         &self.issuing
     }
 
-    fn health(&self) -> Result<String, CaError> {
+    fn check_health(&self) -> Result<String, CaError> {
         let to = self.site.authority();
-        let status = self.send(Request::get(HEALTH), Vec::new())?.status();
+        let status = self.send_blocking(Request::get(HEALTH), Vec::new())?.status();
         if status != StatusCode::OK {
             let message = format!("{HEALTH} does not report it healthy");
             return Err(StepError::Failed { status: status.as_u16(), message }.into());
@@ -238,7 +240,7 @@ impl Ca for StepCa {
         Ok(format!("step-ca at {to}, reachable"))
     }
 
-    fn trust(&self) -> Trust {
+    fn trust_level(&self) -> Trust {
         Trust::Foreign
     }
 }

@@ -14,7 +14,7 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::{ServerConfig, ServerConnection, StreamOwned};
 
 use super::*;
-use crate::ca::{EmbeddedCa, Issued, issue};
+use crate::ca::{EmbeddedCa, IssuedCertificate, issue_node_certificate};
 use crate::fixture::Scratch;
 
 /// RFC 7515, appendix A.3.
@@ -43,8 +43,8 @@ impl FakeServer {
     /// Serves one connection per script entry and returns the requests.
     fn new(ca: &TestCa, name: &str, now: UnixTime, script: Vec<Reply>) -> Self {
         let names = addresses(&[name]);
-        let request = csr::check_endpoint(&csr::build_endpoint(&names, &key(9)), &names).unwrap();
-        let embedded = EmbeddedCa::open(&ca.issuing_pem(), &ca.issuing_key.to_pem().unwrap()).unwrap();
+        let request = csr::check_endpoint(&csr::build_endpoint_pem(&names, &key(9)), &names).unwrap();
+        let embedded = EmbeddedCa::from_pem(&ca.issuing_pem(), &ca.issuing_key.to_pem().unwrap()).unwrap();
         let pem = embedded.sign_server(&request.into(), LEAF_LIFETIME, now).unwrap().pem;
         let chain = CertificateDer::pem_slice_iter(pem.as_bytes()).map(Result::unwrap).collect();
         let server_key = PrivateKeyDer::from_pem_slice(key(9).to_pem().unwrap().as_bytes()).unwrap();
@@ -134,22 +134,26 @@ impl StepFixture {
 
     fn step(&self, port: u16) -> StepCa {
         let dir = self.dir();
-        dir.replace(&crate::files::file(KEY_FILE), KEY.as_bytes(), 0o600).unwrap();
+        dir.replace(&crate::files::known_file_name(KEY_FILE), KEY.as_bytes(), 0o600).unwrap();
         let host = "127.0.0.1".parse().unwrap();
         let site = StepCaConfig { host, port, provisioner: "nodes".to_owned() };
-        let issuing = IssuingCert::read(&self.ca.issuing_pem()).unwrap();
+        let issuing = IssuingCert::from_pem(&self.ca.issuing_pem()).unwrap();
         let mut step = StepCa::open(site, &dir, &self.ca.root(), issuing).unwrap();
         step.limits = Timeouts { connect: Duration::from_millis(300), total: Duration::from_millis(600) };
         step
     }
 
-    fn issue(&self, step: &StepCa, node: &TestNode) -> Result<Issued, CaError> {
-        let csr = csr::check(&node.csr(), &node.node_id, &node.hostname, &node.fingerprint).unwrap();
-        issue(step, &self.ca.root(), &csr, &node.rules(), self.now)
+    fn issue(&self, step: &StepCa, node: &TestNode) -> Result<IssuedCertificate, CaError> {
+        let csr = csr::check_node(&node.csr(), &node.node_id, &node.hostname, &node.fingerprint).unwrap();
+        issue_node_certificate(step, &self.ca.root(), &csr, &node.rules(), self.now)
     }
 
     /// Sends one request per script entry and returns the results.
-    fn run_script(&self, node: &TestNode, script: Vec<Reply>) -> (Vec<Result<Issued, CaError>>, Vec<String>) {
+    fn run_script(
+        &self,
+        node: &TestNode,
+        script: Vec<Reply>,
+    ) -> (Vec<Result<IssuedCertificate, CaError>>, Vec<String>) {
         let count = script.len();
         let stand_in = FakeServer::new(&self.ca, "127.0.0.1", self.now, script);
         let step = self.step(stand_in.port);
@@ -279,13 +283,13 @@ fn only_the_named_fleet_server_receives_requests() {
 fn invalid_or_exposed_key_file_prevents_start() {
     let site = StepFixture::new();
     let open = |text: Option<&str>, mode: u32| {
-        let (dir, name) = (site.dir(), crate::files::file(KEY_FILE));
+        let (dir, name) = (site.dir(), crate::files::known_file_name(KEY_FILE));
         match text {
             Some(text) => dir.replace(&name, text.as_bytes(), mode).unwrap(),
-            None => assert!(dir.remove(&name).unwrap()),
+            None => assert!(dir.remove_if_exists(&name).unwrap()),
         }
         let site_of = StepCaConfig { host: "127.0.0.1".parse().unwrap(), port: 1, provisioner: "nodes".to_owned() };
-        let issuing = IssuingCert::read(&site.ca.issuing_pem()).unwrap();
+        let issuing = IssuingCert::from_pem(&site.ca.issuing_pem()).unwrap();
         StepCa::open(site_of, &dir, &site.ca.root(), issuing).map(|_| ())
     };
     open(Some(KEY), 0o600).unwrap();
@@ -303,10 +307,10 @@ fn invalid_or_exposed_key_file_prevents_start() {
 #[test]
 fn server_certificate_must_match_the_request() {
     let (site, names) = (StepFixture::new(), addresses(&["192.0.2.7"]));
-    let request: ServerCsr = csr::check_endpoint(&csr::build_endpoint(&names, &key(9)), &names).unwrap().into();
+    let request: ServerCsr = csr::check_endpoint(&csr::build_endpoint_pem(&names, &key(9)), &names).unwrap().into();
     let other = addresses(&["192.0.2.8"]);
-    let other: ServerCsr = csr::check_endpoint(&csr::build_endpoint(&other, &key(9)), &other).unwrap().into();
-    let embedded = |ca: &TestCa| EmbeddedCa::open(&ca.issuing_pem(), &ca.issuing_key.to_pem().unwrap()).unwrap();
+    let other: ServerCsr = csr::check_endpoint(&csr::build_endpoint_pem(&other, &key(9)), &other).unwrap().into();
+    let embedded = |ca: &TestCa| EmbeddedCa::from_pem(&ca.issuing_pem(), &ca.issuing_key.to_pem().unwrap()).unwrap();
     let signed = |ca: &TestCa, csr: &ServerCsr, lifetime| {
         created(&embedded(ca).sign_server(csr, lifetime, site.now).unwrap().pem)
     };

@@ -10,7 +10,7 @@ use lucia_proto::pki::chain::Root;
 use zeroize::Zeroizing;
 
 use crate::config::Config;
-use crate::files::{SMALL_FILE_MAX, file};
+use crate::files::{SMALL_FILE_MAX, known_file_name};
 use crate::state_dir::StateDirError;
 
 pub(super) const ROOT_KEY: &str = "root.key";
@@ -35,23 +35,26 @@ impl SiteHost {
         self.config.state_dir.join("ledger.jsonl").metadata().is_ok_and(|ledger| ledger.len() > 0)
     }
 
-    pub(super) fn ca_dir(&self) -> Result<PrivateDir, Exit> {
+    pub(super) fn open_ca_dir(&self) -> Result<PrivateDir, Exit> {
         let rules = DirRules { owner: Owner::Uid(self.worker_uid), ..DirRules::private() };
-        Ok(PrivateDir::open(&self.config.state_dir, rules)?.subdir(&file("ca"), rules)?)
+        Ok(PrivateDir::open(&self.config.state_dir, rules)?.subdir(&known_file_name("ca"), rules)?)
     }
 
-    pub(super) fn ca_file(&self, name: &str) -> Result<Option<Secret>, Exit> {
-        read_secret(&self.ca_dir()?, name, Owner::Uid(self.worker_uid))
+    pub(super) fn read_ca_file(&self, name: &str) -> Result<Option<Secret>, Exit> {
+        read_secret(&self.open_ca_dir()?, name, Owner::Uid(self.worker_uid))
     }
 
-    pub(super) fn root(&self) -> Result<Root, Exit> {
-        let pem = self.ca_file("root.pem")?.unwrap_or_default();
+    pub(super) fn read_root_certificate(&self) -> Result<Root, Exit> {
+        let pem = self.read_ca_file("root.pem")?.unwrap_or_default();
         Root::from_pem(&String::from_utf8_lossy(&pem)).map_err(|error| StateDirError::Root(error).into())
     }
 }
 
 pub(super) fn read_secret(dir: &PrivateDir, name: &str, owner: Owner) -> Result<Option<Secret>, Exit> {
-    Ok(dir.read(&file(name), SMALL_FILE_MAX, FileRules { owner, ..FileRules::private() })?.found().map(Zeroizing::new))
+    Ok(dir
+        .read(&known_file_name(name), SMALL_FILE_MAX, FileRules { owner, ..FileRules::private() })?
+        .into_bytes()
+        .map(Zeroizing::new))
 }
 
 /// Opens a directory of ours, and creates it with `mode` if it is missing. An existing one keeps its mode.

@@ -15,8 +15,8 @@ use lucia_proto::pki::endpoint_names::EndpointName;
 use serde::Deserialize;
 
 use super::host::{OWN_DIR_RULES, ROOT_KEY, SiteHost, read_secret};
-use super::steps::{CONTROLLER, SetupStep, WORKER, run, socket_rules};
-use crate::config::{Config, NameOrId, Settings, default_file_for, endpoint_names};
+use super::steps::{CONTROLLER, SetupStep, WORKER, run_program, socket_dir_tmpfiles_rules};
+use crate::config::{Config, NameOrId, Settings, default_settings_text, parse_endpoint_names};
 
 const CONTROLLER_TEMPLATE: &str = include_str!("../../../../controller/controller.toml");
 const COMPOSE_TEMPLATE: &str = include_str!("../../../../controller/compose.yaml");
@@ -26,7 +26,7 @@ pub(super) const COMPOSE_FILE: &str = "/etc/lucia/container/compose.yaml";
 #[derive(Debug, Args)]
 pub(in crate::cli) struct SetupArgs {
     /// The DNS name at which owners and servers reach this host. Required the first time.
-    #[arg(long, value_parser = dns_name)]
+    #[arg(long, value_parser = parse_dns_name)]
     name: Option<DnsName>,
     /// Move the root key into this directory, on a drive that you then keep offline.
     #[arg(long, value_name = "DIR")]
@@ -39,7 +39,7 @@ pub(in crate::cli) struct SetupArgs {
     pub(super) dry_run: bool,
 }
 
-fn dns_name(text: &str) -> Result<DnsName, &'static str> {
+fn parse_dns_name(text: &str) -> Result<DnsName, &'static str> {
     match EndpointName::parse(&text.to_ascii_lowercase()) {
         Ok(EndpointName::Dns(name)) => Ok(name),
         _ => Err("use a DNS name such as controller.example.org: no address, no https:// and no port"),
@@ -55,22 +55,22 @@ struct ControllerSettings {
     root_file: Option<PathBuf>,
 }
 
-pub(super) fn plan(args: &SetupArgs, settings: &Path) -> Result<(SiteHost, Vec<SetupStep>), Exit> {
+pub(super) fn plan_setup(args: &SetupArgs, settings_path: &Path) -> Result<(SiteHost, Vec<SetupStep>), Exit> {
     let mut steps = Vec::new();
-    let (worker, name) = worker_settings(args, settings, &mut steps)?;
-    let is_installed = run(CONTROLLER, &[&"--version"]).is_ok();
+    let (worker, name) = plan_worker_settings(args, settings_path, &mut steps)?;
+    let is_installed = run_program(CONTROLLER, &[&"--version"]).is_ok();
     if !is_installed && !matches!(worker.controller_user, NameOrId::Id(_)) {
         return Err(Exit::failed(
             "lucia-controller is not installed. Run apt install lucia-controller, or add --controller-uid UID if it runs \
              in a container.",
         ));
     }
-    let controller_file = settings.with_file_name("controller.toml");
+    let controller_file = settings_path.with_file_name("controller.toml");
     // A site that was set up with --controller-uid stays that way when the option is left out later.
     let in_container = matches!(worker.controller_user, NameOrId::Id(_)) && !(is_installed && controller_file.exists());
     let has_controller = args.controller_uid.is_none() && !in_container;
     let names = worker.endpoint_names.clone();
-    let config = worker.resolve().map_err(Exit::config)?;
+    let config = worker.validate_and_resolve().map_err(Exit::config)?;
     let state = fs::metadata(&config.state_dir).map_err(|error| {
         Exit::failed(format!("cannot use {}: {error}. Run systemd-tmpfiles --create.", config.state_dir.display()))
     })?;
@@ -78,17 +78,17 @@ pub(super) fn plan(args: &SetupArgs, settings: &Path) -> Result<(SiteHost, Vec<S
         return Err(Exit::usage("--controller-uid is the worker's own user, who can read the CA. Choose another."));
     }
     let controller = match has_controller {
-        true => controller_settings(&controller_file, CONTROLLER_TEMPLATE, &names, &mut steps)?,
+        true => plan_controller_settings(&controller_file, CONTROLLER_TEMPLATE, &names, &mut steps)?,
         false => plan_container(&config, state.uid(), &names, &mut steps)?,
     };
     let host = SiteHost {
-        settings: settings.to_owned(),
+        settings: settings_path.to_owned(),
         config,
         worker_uid: state.uid(),
         name,
         has_controller,
         listen: controller.listen.unwrap_or_else(|| (Ipv6Addr::UNSPECIFIED, 8443).into()),
-        root_file: controller.root_file.unwrap_or_else(|| settings.with_file_name("root.pem")),
+        root_file: controller.root_file.unwrap_or_else(|| settings_path.with_file_name("root.pem")),
     };
     if !host.has_fleet() {
         refuse_unfinished_ca(&host.config.state_dir)?;
@@ -98,7 +98,7 @@ pub(super) fn plan(args: &SetupArgs, settings: &Path) -> Result<(SiteHost, Vec<S
     if let Some(dir) = &args.root_key_to {
         steps.extend(plan_root_key_move(&host, &std::path::absolute(dir)?)?);
     }
-    steps.push(SetupStep::Check(WORKER, settings.to_owned()));
+    steps.push(SetupStep::Check(WORKER, settings_path.to_owned()));
     if has_controller {
         steps.extend([SetupStep::Check(CONTROLLER, controller_file), SetupStep::Start(CONTROLLER)]);
     }
@@ -128,35 +128,41 @@ fn read_if_exists(path: &Path) -> Result<Option<String>, Exit> {
     }
 }
 
-fn settings_mismatch(path: &Path, line: &str) -> Exit {
+fn settings_mismatch_error(path: &Path, required_line: &str) -> Exit {
     let path = path.display();
     Exit::new(
         CONFIG,
-        format!("{path} has different settings, and setup never edits a file. To continue, set this in it: {line}"),
+        format!(
+            "{path} has different settings, and setup never edits a file. To continue, set this in it: {required_line}"
+        ),
     )
 }
 
-fn worker_settings(args: &SetupArgs, path: &Path, steps: &mut Vec<SetupStep>) -> Result<(Settings, DnsName), Exit> {
+fn plan_worker_settings(
+    args: &SetupArgs,
+    path: &Path,
+    steps: &mut Vec<SetupStep>,
+) -> Result<(Settings, DnsName), Exit> {
     let no_name = || Exit::usage("--name is required: the DNS name at which owners and servers reach this host");
     let text = match read_if_exists(path)? {
         Some(text) => text,
         None => {
-            let mut text = default_file_for(&[args.name.as_ref().ok_or_else(no_name)?.to_string()]);
+            let mut text = default_settings_text(&[args.name.as_ref().ok_or_else(no_name)?.to_string()]);
             if let Some(uid) = args.controller_uid {
-                text = with_line(&text, "#controller-user =", &format!("controller-user = {uid}"));
+                text = replace_lines_starting_with(&text, "#controller-user =", &format!("controller-user = {uid}"));
             }
             steps.push(SetupStep::Write(path.to_owned(), text.clone()));
             text
         }
     };
     let settings = Settings::parse(&text).map_err(Exit::config)?;
-    let names: Vec<_> = settings.endpoint_names.iter().filter_map(|name| dns_name(name).ok()).collect();
+    let names: Vec<_> = settings.endpoint_names.iter().filter_map(|name| parse_dns_name(name).ok()).collect();
     let name = args.name.as_ref().or_else(|| names.first()).ok_or_else(no_name)?;
     if !names.contains(name) {
-        return Err(settings_mismatch(path, &format!("endpoint-names = [\"{name}\"]")));
+        return Err(settings_mismatch_error(path, &format!("endpoint-names = [\"{name}\"]")));
     }
     if let Some(uid) = args.controller_uid.filter(|uid| settings.controller_user != NameOrId::Id(*uid)) {
-        return Err(settings_mismatch(path, &format!("controller-user = {uid}")));
+        return Err(settings_mismatch_error(path, &format!("controller-user = {uid}")));
     }
     Ok((settings, name.clone()))
 }
@@ -169,15 +175,17 @@ fn plan_container(
     names: &[String],
     steps: &mut Vec<SetupStep>,
 ) -> Result<ControllerSettings, Exit> {
-    let template = with_line(CONTROLLER_TEMPLATE, "#group =", &format!("group = \"{}\"", config.group));
-    let template = with_line(&template, "#worker-user =", &format!("worker-user = \"{worker_uid}\""));
-    let template = with_line(&template, "#listen = \"\"", "listen = \"127.0.0.1:9464\"");
+    let template =
+        replace_lines_starting_with(CONTROLLER_TEMPLATE, "#group =", &format!("group = \"{}\"", config.group));
+    let template = replace_lines_starting_with(&template, "#worker-user =", &format!("worker-user = \"{worker_uid}\""));
+    let template = replace_lines_starting_with(&template, "#listen = \"\"", "listen = \"127.0.0.1:9464\"");
     let file = Path::new(COMPOSE_FILE).with_file_name("controller.toml");
-    let settings = controller_settings(&file, &template, names, steps)?;
+    let settings = plan_controller_settings(&file, &template, names, steps)?;
     let compose = COMPOSE_TEMPLATE
         .replace("UID:GID", &format!("{}:{}", config.controller_uid, config.group))
         .replace("source: /var/lib/lucia/controller", &format!("source: {}", config.controller_state.display()));
-    for (path, text) in [(COMPOSE_FILE, compose), ("/etc/tmpfiles.d/lucia-container.conf", socket_rules())] {
+    for (path, text) in [(COMPOSE_FILE, compose), ("/etc/tmpfiles.d/lucia-container.conf", socket_dir_tmpfiles_rules())]
+    {
         if !Path::new(path).exists() {
             steps.push(SetupStep::Write(path.into(), text));
         }
@@ -188,7 +196,7 @@ fn plan_container(
     Ok(ControllerSettings { root_file: None, ..settings })
 }
 
-fn controller_settings(
+fn plan_controller_settings(
     path: &Path,
     template: &str,
     names: &[String],
@@ -196,27 +204,27 @@ fn controller_settings(
 ) -> Result<ControllerSettings, Exit> {
     let line = format!("names = {names:?}");
     let text = read_if_exists(path)?.unwrap_or_else(|| {
-        let text = with_line(template, "names =", &line);
+        let text = replace_lines_starting_with(template, "names =", &line);
         steps.push(SetupStep::Write(path.to_owned(), text.clone()));
         text
     });
     let settings: ControllerSettings =
         toml::from_str(&text).map_err(|error| Exit::new(CONFIG, format!("correct {}: {error}", path.display())))?;
-    if endpoint_names(&settings.names).ok() != endpoint_names(names).ok() {
-        return Err(settings_mismatch(path, &line));
+    if parse_endpoint_names(&settings.names).ok() != parse_endpoint_names(names).ok() {
+        return Err(settings_mismatch_error(path, &line));
     }
     Ok(settings)
 }
 
-fn with_line(template: &str, start: &str, new: &str) -> String {
-    template.lines().flat_map(|line| [if line.starts_with(start) { new } else { line }, "\n"]).collect()
+fn replace_lines_starting_with(template: &str, prefix: &str, replacement: &str) -> String {
+    template.lines().flat_map(|line| [if line.starts_with(prefix) { replacement } else { line }, "\n"]).collect()
 }
 
 fn plan_root_certificate(host: &SiteHost) -> Result<Option<SetupStep>, Exit> {
     let Some(pem) = read_if_exists(&host.root_file)? else {
         return Ok(Some(SetupStep::CopyRoot(host.root_file.clone())));
     };
-    if host.has_fleet() && Root::from_pem(&pem).ok() == Some(host.root()?) {
+    if host.has_fleet() && Root::from_pem(&pem).ok() == Some(host.read_root_certificate()?) {
         return Ok(None);
     }
     Err(Exit::failed(format!(
@@ -228,7 +236,7 @@ fn plan_root_certificate(host: &SiteHost) -> Result<Option<SetupStep>, Exit> {
 }
 
 fn plan_root_key_move(host: &SiteHost, dir: &Path) -> Result<Option<SetupStep>, Exit> {
-    let key = if host.has_fleet() { host.ca_file(ROOT_KEY)? } else { None };
+    let key = if host.has_fleet() { host.read_ca_file(ROOT_KEY)? } else { None };
     if host.has_fleet() && key.is_none() {
         return Ok(None);
     }

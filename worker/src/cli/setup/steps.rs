@@ -11,13 +11,13 @@ use std::time::Duration;
 
 use lucia_daemon::dial::Dialer;
 use lucia_daemon::exit::Exit;
-use lucia_daemon::tls::fetch_root;
+use lucia_daemon::tls::fetch_pinned_root;
 use lucia_durable::{FileName, Owner};
 use rustls::pki_types::ServerName;
 use tokio::time::{Instant, sleep};
 
 use super::host::{ROOT_KEY, SiteHost, open_or_create_dir, read_secret};
-use crate::files::file;
+use crate::files::known_file_name;
 
 /// Each names a program and its unit.
 pub(super) const CONTROLLER: &str = "lucia-controller";
@@ -57,13 +57,13 @@ impl fmt::Display for SetupStep {
 impl SetupStep {
     pub(super) fn run(&self, host: &SiteHost) -> Result<(), Exit> {
         match self {
-            Self::Write(path, text) => write_public(path, text),
-            Self::CreateExchange(dir) => create_exchange(host, dir),
-            Self::Init(_) => run(WORKER, &[&"init", &"--config", &host.settings]),
-            Self::CopyRoot(path) => write_public(path, &host.root()?.pem()),
+            Self::Write(path, text) => create_world_readable_file(path, text),
+            Self::CreateExchange(dir) => create_exchange_dirs(host, dir),
+            Self::Init(_) => run_program(WORKER, &[&"init", &"--config", &host.settings]),
+            Self::CopyRoot(path) => create_world_readable_file(path, &host.read_root_certificate()?.pem()),
             Self::MoveRootKey(dir) => move_root_key(host, dir),
-            Self::Check(program, path) => run(program, &[&"check-config", path]),
-            Self::Start(unit) => run("systemctl", &[&"enable", &"--now", unit]).map_err(|exit| {
+            Self::Check(program, path) => run_program(program, &[&"check-config", path]),
+            Self::Start(unit) => run_program("systemctl", &[&"enable", &"--now", unit]).map_err(|exit| {
                 Exit::failed(format!("{}\nFor the reason, see: systemctl status {unit}", exit.message))
             }),
             Self::Await => {
@@ -74,12 +74,12 @@ impl SetupStep {
 }
 
 /// Runs a program; its output is shown only if it fails.
-pub(super) fn run(program: &str, args: &[&dyn AsRef<OsStr>]) -> Result<(), Exit> {
-    run_with_input(program, args, "")
+pub(super) fn run_program(program: &str, args: &[&dyn AsRef<OsStr>]) -> Result<(), Exit> {
+    run_program_with_input(program, args, "")
 }
 
 #[expect(clippy::disallowed_methods, reason = "setup is root's command at a terminal; the service starts no program")]
-fn run_with_input(program: &str, args: &[&dyn AsRef<OsStr>], input: &str) -> Result<(), Exit> {
+fn run_program_with_input(program: &str, args: &[&dyn AsRef<OsStr>], input: &str) -> Result<(), Exit> {
     let cannot = |error| Exit::failed(format!("cannot run {program}: {error}"));
     let mut command = Command::new(if program == WORKER { std::env::current_exe()? } else { program.into() });
     command.args(args).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
@@ -93,13 +93,13 @@ fn run_with_input(program: &str, args: &[&dyn AsRef<OsStr>], input: &str) -> Res
     Err(Exit::failed(format!("{program} failed:\n{}", String::from_utf8_lossy(&combined).trim_end())))
 }
 
-fn write_public(path: &Path, text: &str) -> Result<(), Exit> {
+fn create_world_readable_file(path: &Path, text: &str) -> Result<(), Exit> {
     let name = FileName::new(path.file_name().and_then(OsStr::to_str).unwrap_or_default())?;
     Ok(open_or_create_dir(path.parent().unwrap_or(path), 0o755)?.create_new(&name, text.as_bytes(), 0o644)?)
 }
 
 /// Creates what the controller's package would, for the container's user.
-fn create_exchange(host: &SiteHost, dir: &Path) -> Result<(), Exit> {
+fn create_exchange_dirs(host: &SiteHost, dir: &Path) -> Result<(), Exit> {
     let rule = |line: &str| {
         let rest = line
             .strip_prefix("d /var/lib/lucia/controller")?
@@ -108,24 +108,24 @@ fn create_exchange(host: &SiteHost, dir: &Path) -> Result<(), Exit> {
         Some(format!("d {}{rest}\n", dir.display()))
     };
     let rules: String = CONTROLLER_TMPFILES.lines().filter_map(rule).collect();
-    run_with_input("systemd-tmpfiles", &[&"--create", &"-"], &(rules + &socket_rules()))
+    run_program_with_input("systemd-tmpfiles", &[&"--create", &"-"], &(rules + &socket_dir_tmpfiles_rules()))
 }
 
 /// The rules for the directory of the controller's socket, which must be created again at each boot.
-pub(super) fn socket_rules() -> String {
+pub(super) fn socket_dir_tmpfiles_rules() -> String {
     let rules = CONTROLLER_TMPFILES.lines().filter(|line| line.starts_with("d /run/lucia"));
     rules.map(|line| line.replace("lucia-controller", "lucia-enrollment") + "\n").collect()
 }
 
 /// The original is deleted only after the copy was synced and read back.
 fn move_root_key(host: &SiteHost, to: &Path) -> Result<(), Exit> {
-    let Some(key) = host.ca_file(ROOT_KEY)? else { return Ok(()) };
-    let (dir, name) = (open_or_create_dir(to, 0o700)?, file(ROOT_KEY));
+    let Some(key) = host.read_ca_file(ROOT_KEY)? else { return Ok(()) };
+    let (dir, name) = (open_or_create_dir(to, 0o700)?, known_file_name(ROOT_KEY));
     if !dir.exists(&name)? {
         dir.create_new(&name, &key, 0o600)?;
     }
     if read_secret(&dir, ROOT_KEY, Owner::Us)? != Some(key) {
-        let copy = dir.path_of(&name);
+        let copy = dir.entry_path(&name);
         return Err(Exit::failed(format!(
             "{} differs from the root key, which was kept. Use another drive.",
             copy.display()
@@ -133,14 +133,14 @@ fn move_root_key(host: &SiteHost, to: &Path) -> Result<(), Exit> {
     }
     // An interrupted run may have left the copy's name unsynced.
     std::fs::File::open(to)?.sync_all()?;
-    host.ca_dir()?.remove(&name)?;
+    host.open_ca_dir()?.remove_if_exists(&name)?;
     // An empty mount point looks like a drive. Not an error: a rented server has no drive to plug in.
     let filesystem_id = |path: &Path| path.metadata().map(|facts| facts.dev()).ok();
     let own = ["/", "/root", "/tmp", "/run", "/dev/shm"].map(Path::new);
     if own.into_iter().chain([host.config.state_dir.as_path()]).any(|path| filesystem_id(path) == filesystem_id(to)) {
         eprintln!(
             "WARNING: {} is on this host, not on a separate drive. Copy it to a safe place now, then delete it here.",
-            dir.path_of(&name).display()
+            dir.entry_path(&name).display()
         );
     }
     Ok(())
@@ -148,19 +148,19 @@ fn move_root_key(host: &SiteHost, to: &Path) -> Result<(), Exit> {
 
 /// Waits until the controller passes the same handshake that `login` and `join` begin with, and the worker is ready.
 async fn wait_until_ready(host: &SiteHost) -> Result<(), Exit> {
-    let (root, name) = (host.root()?.sha256(), ServerName::try_from(host.name.to_string())?);
+    let (root, name) = (host.read_root_certificate()?.sha256(), ServerName::try_from(host.name.to_string())?);
     let address = if host.listen.ip().is_unspecified() { Ipv4Addr::LOCALHOST.into() } else { host.listen.ip() };
     let mut reach = Dialer::new(address.to_string(), host.listen.port());
     let deadline = Instant::now() + READY_WITHIN;
     loop {
-        let served = reach.connect(HANDSHAKE, async |_, tcp| fetch_root(tcp, name.clone(), root).await).await;
+        let served = reach.connect(HANDSHAKE, async |_, tcp| fetch_pinned_root(tcp, name.clone(), root).await).await;
         let served = served.map(drop).map_err(|error| {
             Exit::failed(format!(
                 "the controller does not serve this fleet at {address}: {error}. Check that its allowed-networks include \
                  that address, and see: journalctl -u {CONTROLLER}"
             ))
         });
-        let outcome = run(WORKER, &[&"status", &"--config", &host.settings]).and(served);
+        let outcome = run_program(WORKER, &[&"status", &"--config", &host.settings]).and(served);
         if outcome.is_ok() || Instant::now() >= deadline {
             return outcome;
         }

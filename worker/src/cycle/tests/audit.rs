@@ -5,14 +5,14 @@ use lucia_proto::files::audit_chain::AuditChain;
 use lucia_proto::files::owner_queue::OwnerFile;
 
 use super::{NOW, Story};
-use crate::audit::{AuditRollback, next_anchor};
+use crate::audit::{AuditRollback, new_anchor_if_due};
 use crate::fixture::secs;
 
 const HOUR: u64 = 3600;
 
 impl Story {
     fn anchored(&self) -> Vec<u64> {
-        self.ledger().anchors().iter().map(|seen| seen.chain.entries).collect()
+        self.ledger().audit_log_anchors().iter().map(|seen| seen.chain.entries).collect()
     }
 }
 
@@ -38,20 +38,20 @@ fn audit_log_is_anchored_hourly_and_never_shrinks() {
     assert_eq!(story.anchored(), [7, 9]);
     cycle(3 * HOUR);
     assert_eq!(story.anchored(), [7, 9, 12]);
-    let last = story.ledger().anchors().last().unwrap();
+    let last = story.ledger().audit_log_anchors().last().unwrap();
     assert_eq!((last.chain.head, last.at, last.accepted), (Digest::of(b"twelve"), NOW.plus(secs(3 * HOUR)), false));
     // A rolled-back log and a rewritten one are reported and not anchored, at any time.
     for (entries, line, is_rewritten) in [(11, "eleven", false), (12, "another", true)] {
         story.controller.publish_audit_head(entries, line);
         let claimed = AuditChain { entries, head: Digest::of(line.as_bytes()) };
-        let why = next_anchor(&story.ledger(), claimed, NOW).unwrap_err();
+        let why = new_anchor_if_due(&story.ledger(), claimed, NOW).unwrap_err();
         assert_eq!(matches!(why, AuditRollback::Other { .. }), is_rewritten, "{why:?}");
         let message = crate::error_chain(&why);
         assert!(message.contains("audit accept"), "{message}");
         for at in [3 * HOUR + 5, 30 * HOUR] {
             assert!(cycle(at).contains(&message));
         }
-        assert!(crate::status::status(&story.config(), NOW).acts.contains(&message));
+        assert!(crate::status::collect_status(&story.config(), NOW).acts.contains(&message));
     }
     // A malformed file is ignored and blocks nothing.
     for bytes in [&b"{}"[..], b"", br#"{"schemaVersion":1,"chain":{"entries":99,"head":"00"}}"#, &[b' '; 2000]] {
@@ -79,6 +79,6 @@ fn a_crash_at_each_step_anchors_once() {
         assert!(story.run_cycle(later).problems.is_empty(), "{nth}");
         assert_eq!(story.anchored(), [7, 8], "{nth}");
         let want = AuditChain { entries: 8, head: Digest::of(b"eight") };
-        assert_eq!(story.ledger().anchors().last().unwrap().chain, want, "{nth}");
+        assert_eq!(story.ledger().audit_log_anchors().last().unwrap().chain, want, "{nth}");
     }
 }

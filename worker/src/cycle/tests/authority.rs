@@ -8,7 +8,7 @@ use lucia_proto::node::phase::{MachinePhase, TaskPhase};
 use lucia_proto::test_support::{TestNode, key};
 
 use super::{NOW, Story, endpoint_answer, request_endpoint_certificate};
-use crate::controller_journal::{ControllerJournalError, check_continuity, mark_of};
+use crate::controller_journal::{ControllerJournalError, check_continuity, current_mark};
 use crate::cycle::CRASH_POINTS;
 use crate::fixture::{request, secs};
 use crate::ledger::{AuthorizedBy, Entry, Ledger, NodeRecord, Records};
@@ -39,7 +39,7 @@ impl Story {
     fn append_entries(&self, at: UnixTime, entries: &[Entry]) {
         let home = self.home();
         let mut ledger = Ledger::load(&home.dir).unwrap();
-        let mut transaction = ledger.begin(&home.dir, Ledger::try_lock(&home.dir).unwrap()).unwrap();
+        let mut transaction = ledger.begin_transaction(&home.dir, Ledger::try_lock(&home.dir).unwrap()).unwrap();
         entries.iter().for_each(|entry| transaction.add(at, entry.clone()).unwrap());
         transaction.commit().unwrap();
     }
@@ -70,7 +70,7 @@ fn rolled_back_journal_stops_everything_until_accepted() {
     (0..3).for_each(|_| story.controller.advance_journal());
     let mut worker = story.worker();
     assert!(worker.run_cycle(NOW).unwrap().ready);
-    assert_eq!(story.records().journal_mark(), Some(&mark_of(&story.controller.journal)));
+    assert_eq!(story.records().journal_mark(), Some(&current_mark(&story.controller.journal)));
 
     // Restored from a backup: nothing is admitted or removed, and both a running and a starting worker report it.
     story.controller.journal = old;
@@ -94,7 +94,7 @@ fn rolled_back_journal_stops_everything_until_accepted() {
     assert_eq!(worker.run_cycle(NOW).unwrap().problems[0], crate::error_chain(&why));
     assert!(story.controller.answer(&TestNode::new(2).node_id).is_none());
 
-    story.append_entries(NOW, &[Entry::JournalAccepted(mark_of(&story.controller.journal))]);
+    story.append_entries(NOW, &[Entry::JournalAccepted(current_mark(&story.controller.journal))]);
     assert_eq!(worker.run_cycle(NOW).unwrap().issued, 1);
     story.controller.advance_journal();
     assert!(worker.run_cycle(NOW).unwrap().ready);
@@ -153,7 +153,7 @@ fn removals_suspend_immediately_and_revoke_five_per_hour() {
     story.controller.journal = before;
     story.controller.journal.generation += 100;
     story.controller.write_journal();
-    story.append_entries(later, &[Entry::JournalAccepted(mark_of(&story.controller.journal))]);
+    story.append_entries(later, &[Entry::JournalAccepted(current_mark(&story.controller.journal))]);
     for number in 1..=7 {
         story.renew(number, later);
     }
@@ -333,14 +333,14 @@ fn q8_orphaned_leaf_is_recorded_once() {
     story.controller.put_request(&request(&node, late.minus(secs(2))));
     story.run_cycle(late);
     assert_eq!((story.count_ledger_lines("orphaned"), story.count_ledger_lines("issued")), (1, 0));
-    assert_eq!(story.records().orphan_count(late), 1);
-    let serial = story.records().orphan(&node.node_id).unwrap().0.clone();
+    assert_eq!(story.records().undelivered_certificate_count(late), 1);
+    let serial = story.records().undelivered_serial_and_expiry(&node.node_id).unwrap().0.clone();
     story.controller.put_request(&request(&node, late.plus(secs(600))));
     assert_eq!(story.run_cycle(late).reused, 1);
     assert_eq!(story.accept(&node, late), serial);
     assert_eq!((story.count_ledger_lines("orphaned"), story.count_ledger_lines("issued")), (1, 1));
-    assert_eq!(story.records().orphan_count(late), 0);
-    assert_eq!(story.records().orphan_count(late.plus(RENEW_UNDER).plus(secs(2 * DAY))), 0);
+    assert_eq!(story.records().undelivered_certificate_count(late), 0);
+    assert_eq!(story.records().undelivered_certificate_count(late.plus(RENEW_UNDER).plus(secs(2 * DAY))), 0);
 }
 
 /// A removal, a replacement, a renewal, a new node and the endpoint, all in one turn.

@@ -33,8 +33,8 @@ impl ScriptedCaStory {
         }
         let mut worker = story.worker();
         let text = |name: &str| std::fs::read_to_string(story.worker_file(name)).unwrap();
-        let own = EmbeddedCa::open(&text("ca/issuing.pem"), &text("ca/issuing.key")).unwrap();
-        let (fake, script) = FakeCa::new(own.issuing());
+        let own = EmbeddedCa::from_pem(&text("ca/issuing.pem"), &text("ca/issuing.key")).unwrap();
+        let (fake, script) = FakeCa::new(own.issuing_certificate());
         worker.identity.ca = Box::new(fake);
         Self { story, worker, script, own }
     }
@@ -45,7 +45,7 @@ impl ScriptedCaStory {
     }
 
     fn leaf(&self, node: &TestNode, now: UnixTime) -> PemChain {
-        let csr = csr::check(&node.csr(), &node.node_id, &node.hostname, &node.fingerprint).unwrap();
+        let csr = csr::check_node(&node.csr(), &node.node_id, &node.hostname, &node.fingerprint).unwrap();
         let fingerprint = &csr.public_key().fingerprint();
         let rules = LeafRules { node_id: &node.node_id, hostname: &node.hostname, fingerprint };
         self.own.sign_node(&csr, &rules, now).unwrap()
@@ -159,8 +159,8 @@ fn endpoint_request_waits_for_the_ca_without_refusal() {
     request_endpoint_certificate(&story, &["controller.example"], &key(60));
     let mut worker = story.worker();
     let text = |name: &str| std::fs::read_to_string(story.worker_file(name)).unwrap();
-    let own = EmbeddedCa::open(&text("ca/issuing.pem"), &text("ca/issuing.key")).unwrap();
-    let (fake, script) = FakeCa::new(own.issuing());
+    let own = EmbeddedCa::from_pem(&text("ca/issuing.pem"), &text("ca/issuing.key")).unwrap();
+    let (fake, script) = FakeCa::new(own.issuing_certificate());
     worker.identity.ca = Box::new(fake);
     let say = |answer| {
         script.lock().unwrap().push_back(ScriptedResponse { about: "controller.example".to_owned(), answer });
@@ -171,7 +171,7 @@ fn endpoint_request_waits_for_the_ca_without_refusal() {
     assert!(!story.queue_file("enrollment-responses/endpoint.json").exists());
     worker.run_cycle(NOW.plus(secs(29))).unwrap();
     let names = EndpointNames::new(vec![EndpointName::parse("controller.example").unwrap()]).unwrap();
-    let csr = csr::check_endpoint(&csr::build_endpoint(&names, &key(60)), &names).unwrap();
+    let csr = csr::check_endpoint(&csr::build_endpoint_pem(&names, &key(60)), &names).unwrap();
     let at = NOW.plus(secs(30));
     let leaf = own.sign_server(&csr.into(), lucia_proto::base::limits::LEAF_LIFETIME, at).unwrap();
     say(Ok(PemChain { leaf: leaf.pem, issuers: String::new() }));

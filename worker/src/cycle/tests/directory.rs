@@ -15,7 +15,7 @@ fn worker(story: &Story, millis: u64) -> (Worker, MemoryDirectory) {
     let mut worker = story.worker();
     let text = "kind = \"ldap\"\nuri = \"ldaps://localhost\"";
     let site: crate::config::DirectorySettings = toml::from_str(text).unwrap();
-    let site: Option<DirectoryConfig> = site.resolve().unwrap();
+    let site: Option<DirectoryConfig> = site.validate_if_enabled().unwrap();
     (worker.config.directory, worker.readers) = (site, fakes);
     (worker, memory)
 }
@@ -38,7 +38,7 @@ fn slow_directory_neither_trips_watchdog_nor_starves_nodes() {
         assert!(took < WATCHDOG, "a turn of {took:?}");
         // Not one query per node, which would take a minute.
         assert!((1..=2).contains(&summary.issued), "{summary:?}");
-        warned |= worker.readers.slow_warning().is_some_and(|late| summary.problems.contains(&late));
+        warned |= worker.readers.slow_directory_warning().is_some_and(|late| summary.problems.contains(&late));
         cycles += 1;
         if !summary.more {
             break;
@@ -66,7 +66,7 @@ fn externally_revoked_node_loses_its_reader_next_cycle() {
     // What `confirm-removals` and `admit --replaces` write.
     let home = story.home();
     let mut ledger = Ledger::load(&home.dir).unwrap();
-    let mut transaction = ledger.begin(&home.dir, Ledger::try_lock(&home.dir).unwrap()).unwrap();
+    let mut transaction = ledger.begin_transaction(&home.dir, Ledger::try_lock(&home.dir).unwrap()).unwrap();
     let entry = Entry::Barred { node: crate::decide::node_names(&request), by: AuthorizedBy::Operator };
     transaction.add(NOW, entry).and_then(|()| transaction.commit()).unwrap();
     worker.run_cycle(NOW.plus(secs(5))).unwrap();

@@ -62,7 +62,7 @@ fn revocations_and_names_are_published_in_the_same_cycle() {
 fn lists_are_signed_hourly_and_never_roll_back() {
     let (story, _, _) = Story::with_two_nodes();
     let bytes = |name: &str| story.published(name).unwrap();
-    let number = || story.list::<lucia_proto::pki::key::Fingerprint>(REVOKED_FILE).list().number;
+    let number = || story.list::<lucia_proto::pki::key::Fingerprint>(REVOKED_FILE).payload().number;
     let (first, names) = (bytes(REVOKED_FILE), bytes(NAMES_FILE));
     let mut worker = story.worker();
     let almost = NOW.plus(LIST_INTERVAL).minus(secs(1));
@@ -73,7 +73,7 @@ fn lists_are_signed_hourly_and_never_roll_back() {
     let before = number();
     worker.run_cycle(NOW.plus(LIST_INTERVAL)).unwrap();
     assert!(number() > before && bytes(NAMES_FILE) != names);
-    assert_eq!(story.list::<lucia_proto::pki::key::Fingerprint>(REVOKED_FILE).list().time, NOW.plus(LIST_INTERVAL));
+    assert_eq!(story.list::<lucia_proto::pki::key::Fingerprint>(REVOKED_FILE).payload().time, NOW.plus(LIST_INTERVAL));
     // The controller's directory is restored from an hour ago; both this process and the next repair it within an hour.
     for at in [NOW.plus(LIST_INTERVAL + secs(5)), NOW.plus(LIST_INTERVAL + secs(10))] {
         let newest = number();
@@ -87,7 +87,7 @@ fn lists_are_signed_hourly_and_never_roll_back() {
     let newest = number();
     worker.run_cycle(NOW.minus(secs(86_400))).unwrap();
     assert!(number() > newest);
-    assert_eq!(story.list::<lucia_proto::pki::key::Fingerprint>(REVOKED_FILE).list().time, NOW.minus(secs(86_400)));
+    assert_eq!(story.list::<lucia_proto::pki::key::Fingerprint>(REVOKED_FILE).payload().time, NOW.minus(secs(86_400)));
     // Bytes that we did not write.
     std::fs::write(story.queue_file("owner-responses").join(NAMES_FILE), b"{}").unwrap();
     worker.run_cycle(NOW).unwrap();

@@ -105,7 +105,7 @@ fn orders_revoke_retain_and_replace_like_operator_commands() {
         assert!(!story.worker_file(&format!("receipts/{}.json", node.node_id)).exists());
         assert!(!story.controller.answer_path(&node.node_id).exists());
     }
-    assert_eq!(records.owner_of(&moved.hostname).unwrap().names.node_id, heir.node_id);
+    assert_eq!(records.node_with_name(&moved.hostname).unwrap().names.node_id, heir.node_id);
     assert_eq!(story.run_cycle(NOW).ordered, 0);
 }
 
@@ -171,7 +171,7 @@ fn remembered_order_executes_despite_missing_file_and_expiry() {
     other.hostname = "web".parse().unwrap();
     let home = story.home();
     let mut ledger = Ledger::load(&home.dir).unwrap();
-    let mut transaction = ledger.begin(&home.dir, Ledger::try_lock(&home.dir).unwrap()).unwrap();
+    let mut transaction = ledger.begin_transaction(&home.dir, Ledger::try_lock(&home.dir).unwrap()).unwrap();
     transaction.add(NOW, Entry::Admitted { node: other, by: AuthorizedBy::Operator }).unwrap();
     transaction.commit().unwrap();
     for at in [0, 60] {

@@ -34,14 +34,14 @@ pub(super) fn bob() -> TestOwner {
 
 impl Story {
     pub(super) fn identity(&self) -> Identity {
-        self.home().identity(&self.config()).unwrap()
+        self.home().load_identity(&self.config()).unwrap()
     }
 
     /// What `owner approve` does, once it was decided.
     pub(super) fn add_member(&self, who: &TestOwner, role: Role) -> Result<VerifiedRoster, Box<dyn std::error::Error>> {
         let (home, identity) = (self.home(), self.identity());
         let mut ledger = Ledger::load(&home.dir)?;
-        let transaction = ledger.begin(&home.dir, Ledger::try_lock(&home.dir)?)?;
+        let transaction = ledger.begin_transaction(&home.dir, Ledger::try_lock(&home.dir)?)?;
         let edit = owners::RosterEdit::begin(&home, &identity, transaction, NOW)?;
         let mut entry = who.entry(role);
         entry.keys.truncate(1);
@@ -53,10 +53,11 @@ impl Story {
     pub(super) fn remove_member(&self, name: &str) -> Result<VerifiedRoster, Box<dyn std::error::Error>> {
         let (home, identity) = (self.home(), self.identity());
         let mut ledger = Ledger::load(&home.dir)?;
-        let transaction = ledger.begin(&home.dir, Ledger::try_lock(&home.dir)?)?;
+        let transaction = ledger.begin_transaction(&home.dir, Ledger::try_lock(&home.dir)?)?;
         let edit = owners::RosterEdit::begin(&home, &identity, transaction, NOW)?;
         let name: OwnerName = name.parse().unwrap();
-        let who = edit.former().unwrap().roster().owners.iter().find(|owner| owner.name == name).unwrap().clone();
+        let who =
+            edit.current_roster().unwrap().roster().owners.iter().find(|owner| owner.name == name).unwrap().clone();
         Ok(edit.remove_member(who)?)
     }
 
@@ -69,10 +70,17 @@ impl Story {
     ) -> Result<VerifiedRoster, Box<dyn std::error::Error>> {
         let (home, identity) = (self.home(), self.identity());
         let mut ledger = Ledger::load(&home.dir)?;
-        let transaction = ledger.begin(&home.dir, Ledger::try_lock(&home.dir)?)?;
+        let transaction = ledger.begin_transaction(&home.dir, Ledger::try_lock(&home.dir)?)?;
         let edit = owners::RosterEdit::begin(&home, &identity, transaction, NOW)?;
-        let who =
-            edit.former().unwrap().roster().owners.iter().find(|owner| owner.name.as_str() == name).unwrap().clone();
+        let who = edit
+            .current_roster()
+            .unwrap()
+            .roster()
+            .owners
+            .iter()
+            .find(|owner| owner.name.as_str() == name)
+            .unwrap()
+            .clone();
         let fingerprint = key.public().fingerprint();
         let key = OwnerKey { key_use: KeyUse::OwnerKey, public_key_pem: key.public().to_pem(), credential_id: None };
         Ok(if more { edit.add_key(who, key, fingerprint)? } else { edit.revoke_key(who, &key, fingerprint)? })
@@ -82,7 +90,7 @@ impl Story {
     fn change_rules(&self, change: impl FnOnce(&mut Roster)) -> Result<VerifiedRoster, Box<dyn std::error::Error>> {
         let (home, identity) = (self.home(), self.identity());
         let mut ledger = Ledger::load(&home.dir)?;
-        let transaction = ledger.begin(&home.dir, Ledger::try_lock(&home.dir)?)?;
+        let transaction = ledger.begin_transaction(&home.dir, Ledger::try_lock(&home.dir)?)?;
         let edit = owners::RosterEdit::begin(&home, &identity, transaction, NOW)?;
         Ok(edit.change_rules(change)?)
     }
@@ -158,7 +166,7 @@ fn roster_change_is_atomic_across_crashes() {
     let more: Change = |story| story.change_key("alice", &bob().key, true);
     let less: Change = |story| story.change_key("alice", &bob().key, false);
     let policy: Change = |story| {
-        story.change_rules(|roster| roster.policy = roster.policy.clone().with(OrderKind::Admit, Rule::TwoOwners))
+        story.change_rules(|roster| roster.policy = roster.policy.clone().with_rule(OrderKind::Admit, Rule::TwoOwners))
     };
     let two = one.fork();
     more(&two).unwrap();
@@ -183,7 +191,7 @@ fn roster_change_is_atomic_across_crashes() {
             change(&story).err().unwrap();
             drop(plan);
             story.run_cycle(NOW);
-            let version = story.ledger().roster().map_or(0, |mark| mark.version);
+            let version = story.ledger().roster_mark().map_or(0, |mark| mark.version);
             seen.insert(version);
             let file: Option<SignedRoster> = std::fs::read(story.worker_file("roster.json"))
                 .ok()
@@ -191,8 +199,8 @@ fn roster_change_is_atomic_across_crashes() {
             let identity = story.identity();
             let stored = file.map(|file| file.verify(&identity.bundle, &identity.root.sha256()).unwrap());
             assert_eq!(
-                stored.as_ref().map(VerifiedRoster::mark),
-                story.ledger().roster().copied(),
+                stored.as_ref().map(VerifiedRoster::version_mark),
+                story.ledger().roster_mark().copied(),
                 "{name} {nth} {step}"
             );
             assert_eq!(story.published("roster.json").is_some(), version > 0, "{name} {nth} {step}");
@@ -293,13 +301,13 @@ fn only_ledger_nodes_get_worker_time() {
     ];
     let home = story.home();
     let mut ledger = Ledger::load(&home.dir).unwrap();
-    let mut transaction = ledger.begin(&home.dir, Ledger::try_lock(&home.dir).unwrap()).unwrap();
+    let mut transaction = ledger.begin_transaction(&home.dir, Ledger::try_lock(&home.dir).unwrap()).unwrap();
     entries.into_iter().for_each(|entry| transaction.add(NOW, entry).unwrap());
     transaction.commit().unwrap();
     // The node's own request for worker time, checked as the node checks it.
     let identity = story.identity();
     let (mut knows, boot) = (Freshness::default(), secs(100));
-    let request = knows.next_request(&mine.node_id, &[7; 32], boot).unwrap();
+    let request = knows.request_if_due(&mine.node_id, &[7; 32], boot).unwrap();
     story.controller.request_freshness(&mine.node_id, 7);
     for node in [&barred, &suspended, &stranger] {
         story.controller.request_freshness(&node.node_id, 8);
@@ -308,7 +316,7 @@ fn only_ledger_nodes_get_worker_time() {
     let answer = story.controller.freshness(&mine.node_id).unwrap();
     assert_eq!(answer.nonce, request.nonce);
     knows.accept_answer(&answer.answer, &identity.bundle, &identity.root.sha256(), &mine.node_id).unwrap();
-    let time = knows.time(boot).unwrap();
+    let time = knows.worker_time(boot).unwrap();
     assert_eq!((time.now(), time.bundle_version(), time.roster_version()), (NOW, 1, 1));
     assert!(story.controller.freshness(&suspended.node_id).is_some());
     assert_eq!(story.controller.freshness(&stranger.node_id), None);
@@ -419,7 +427,7 @@ fn journal_removal_revokes_nothing_once_an_owner_exists() {
     let names = story.ledger().node(&nodes[1].node_id).unwrap().names.clone();
     let home = story.home();
     let mut ledger = Ledger::load(&home.dir).unwrap();
-    let mut transaction = ledger.begin(&home.dir, Ledger::try_lock(&home.dir).unwrap()).unwrap();
+    let mut transaction = ledger.begin_transaction(&home.dir, Ledger::try_lock(&home.dir).unwrap()).unwrap();
     transaction.add(NOW, Entry::Suspended { node: names, needs_confirmation: false }).unwrap();
     transaction.commit().unwrap();
     nodes.iter().take(2).for_each(|node| story.controller.remove(&node.node_id));
@@ -464,8 +472,8 @@ fn oversized_roster_is_refused_with_advice() {
     let refused = grow().unwrap_err().downcast::<owners::OwnersError>().unwrap();
     assert!(matches!(*refused, owners::OwnersError::Roster(RosterFileError::TooLong { .. })), "{refused:?}");
     assert!(error_chain(&refused).contains("--key FINGERPRINT"), "{refused}");
-    let before = *story.ledger().roster().unwrap();
+    let before = *story.ledger().roster_mark().unwrap();
     story.remove_member("bob").unwrap();
     story.add_member(&TestOwner::new("ivan", 250), Role::Owner).unwrap();
-    assert_eq!(story.ledger().roster().unwrap().version, before.version + 2, "there is room again");
+    assert_eq!(story.ledger().roster_mark().unwrap().version, before.version + 2, "there is room again");
 }

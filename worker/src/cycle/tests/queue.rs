@@ -11,7 +11,7 @@ use super::{NOW, Story};
 use crate::fixture::{request, secs};
 use crate::ledger::Ledger;
 use crate::queue::ENTRIES_PER_CYCLE;
-use crate::survey::{Outlook, survey, survey_by_code};
+use crate::survey::{Outlook, survey_by_code, survey_queue};
 
 /// Puts something under a name in the requests directory.
 type Put = fn(&Story, &std::path::Path);
@@ -178,7 +178,7 @@ fn survey_truncates_flood_but_shows_waiting_requests() {
     }
     let (config, home) = (story.config(), story.home());
     let ledger = Ledger::load(&home.dir).unwrap();
-    let found = survey(&config, &home, ledger.records(), NOW);
+    let found = survey_queue(&config, &home, ledger.records(), NOW);
     assert_eq!(found.requests.len(), 257);
     let waits = found.requests.iter().filter(|row| row.outlook == Outlook::AwaitsAdmission);
     assert_eq!(waits.map(|row| &row.node_id).collect::<Vec<_>>(), [&node.node_id]);

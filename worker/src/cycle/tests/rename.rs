@@ -32,7 +32,7 @@ impl Story {
     fn append_entry(&self, entry: &Entry) {
         let home = self.home();
         let mut ledger = Ledger::load(&home.dir).unwrap();
-        let mut transaction = ledger.begin(&home.dir, Ledger::try_lock(&home.dir).unwrap()).unwrap();
+        let mut transaction = ledger.begin_transaction(&home.dir, Ledger::try_lock(&home.dir).unwrap()).unwrap();
         transaction.add(NOW, entry.clone()).and_then(|()| transaction.commit()).unwrap();
     }
 

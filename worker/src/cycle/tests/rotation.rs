@@ -43,18 +43,18 @@ impl Story {
 #[test]
 fn new_worker_key_re_signs_roster_despite_crashes() {
     let prepared = Story::with_owner("");
-    let mark = prepared.ledger().roster().copied();
+    let mark = prepared.ledger().roster_mark().copied();
     // Also a roster whose change was interrupted between its ledger line and its installation.
     let cut = prepared.fork();
     let first = std::fs::read(cut.worker_file("roster.json")).unwrap();
     cut.add_member(&bob(), Role::Owner).unwrap();
     std::fs::copy(cut.worker_file("roster.json"), cut.worker_file("roster.next.json")).unwrap();
     std::fs::write(cut.worker_file("roster.json"), first).unwrap();
-    for (name, prepared, mark) in [("whole", &prepared, mark), ("cut", &cut, cut.ledger().roster().copied())] {
+    for (name, prepared, mark) in [("whole", &prepared, mark), ("cut", &cut, cut.ledger().roster_mark().copied())] {
         prepared.rotate(98);
         assert!(prepared.stored_roster().is_none(), "{name}");
-        let looked = roster::read_only(&prepared.home().dir, &prepared.identity()).unwrap();
-        assert_eq!(looked.as_ref().map(VerifiedRoster::mark), mark, "{name}");
+        let looked = roster::load_without_repair(&prepared.home().dir, &prepared.identity()).unwrap();
+        assert_eq!(looked.as_ref().map(VerifiedRoster::version_mark), mark, "{name}");
         let story = prepared.fork();
         let plan = record(story.scratch.path());
         story.run_cycle(NOW);
@@ -67,7 +67,7 @@ fn new_worker_key_re_signs_roster_despite_crashes() {
             crashed.unwrap_err();
             drop(plan);
             story.run_cycle(NOW);
-            assert_eq!(story.stored_roster().as_ref().map(VerifiedRoster::mark), mark, "{name} {nth} {step}");
+            assert_eq!(story.stored_roster().as_ref().map(VerifiedRoster::version_mark), mark, "{name} {nth} {step}");
             let own = std::fs::read(story.worker_file("roster.json")).unwrap();
             assert_eq!(story.published("roster.json"), Some(own), "{name} {nth} {step}");
             assert!(!story.worker_file("roster.next.json").exists(), "{name} {nth} {step}");
@@ -85,7 +85,7 @@ fn new_worker_key_re_signs_roster_despite_crashes() {
 impl Story {
     /// `retire-key`, with the root's key.
     fn retire(&self, root_key: &str) -> Result<u64, RetireError> {
-        crate::retire::retire(&self.home(), &self.identity(), root_key, NOW)
+        crate::retire::rotate_worker_key(&self.home(), &self.identity(), root_key, NOW)
     }
 }
 
@@ -95,7 +95,7 @@ impl Story {
 #[test]
 fn key_retirement_completes_despite_crashes() {
     let prepared = Story::with_owner("");
-    let mark = prepared.ledger().roster().copied();
+    let mark = prepared.ledger().roster_mark().copied();
     let former = prepared.identity().worker_key.public().to_pem();
     let root_key = std::fs::read_to_string(prepared.worker_file("ca/root.key")).unwrap();
     let version = |story: &Story| story.identity().bundle.bundle().version;
@@ -120,7 +120,7 @@ fn key_retirement_completes_despite_crashes() {
         let between = version(&story);
         assert_eq!(story.identity().worker_key.public().to_pem() == former, between == 1, "{nth}");
         story.run_cycle(NOW);
-        assert_eq!(story.stored_roster().as_ref().map(VerifiedRoster::mark), mark, "{nth}");
+        assert_eq!(story.stored_roster().as_ref().map(VerifiedRoster::version_mark), mark, "{nth}");
         // The key in force is stored beside the old one; the next attempt may also die, and loses neither.
         let present = story.identity().worker_key.to_pem().unwrap();
         if std::fs::read_to_string(story.worker_file("worker.key")).unwrap() != *present {
@@ -141,9 +141,9 @@ fn key_retirement_completes_despite_crashes() {
             story.run_cycle(NOW);
         }
         let identity = story.identity();
-        assert_eq!(identity.bundle.workers().len(), 1, "{nth}");
+        assert_eq!(identity.bundle.worker_keys().len(), 1, "{nth}");
         assert_ne!(identity.worker_key.public().to_pem(), former, "{nth}");
-        assert_eq!(story.stored_roster().as_ref().map(VerifiedRoster::mark), mark, "{nth}");
+        assert_eq!(story.stored_roster().as_ref().map(VerifiedRoster::version_mark), mark, "{nth}");
         let own = std::fs::read(story.worker_file("roster.json")).unwrap();
         assert_eq!(story.published("roster.json"), Some(own), "{nth}");
         assert!(!story.worker_file("worker.next.key").exists(), "{nth}");

@@ -44,11 +44,11 @@ impl FakeDirectory {
 }
 
 impl Directory for FakeDirectory {
-    fn site(&self) -> Option<&DirectoryConfig> {
+    fn node_config(&self) -> Option<&DirectoryConfig> {
         Some(&self.0)
     }
 
-    fn set_reader(&self, node_id: &NodeId, passwords: &[&PasswordHash]) -> Result<(), DirectoryError> {
+    fn upsert_reader(&self, node_id: &NodeId, passwords: &[&PasswordHash]) -> Result<(), DirectoryError> {
         let values = passwords.iter().map(|stored| stored.as_str().to_owned()).collect();
         self.call(std::slice::from_ref(node_id), |inside| inside.entries.insert(node_id.clone(), values)).map(drop)
     }
@@ -57,7 +57,7 @@ impl Directory for FakeDirectory {
         self.call(std::slice::from_ref(node_id), |inside| inside.entries.remove(node_id)).map(drop)
     }
 
-    fn readers(&self, nodes: &[NodeId]) -> Result<ReaderPasswords, DirectoryError> {
+    fn fetch_reader_passwords(&self, nodes: &[NodeId]) -> Result<ReaderPasswords, DirectoryError> {
         let of = |(id, values): (&NodeId, &Vec<String>)| nodes.contains(id).then(|| (id.clone(), values.clone()));
         self.call(nodes, |inside| inside.entries.iter().filter_map(of).collect())
     }
@@ -66,7 +66,7 @@ impl Directory for FakeDirectory {
 pub(crate) fn readers(uri: &str) -> (Readers, MemoryDirectory) {
     let memory = MemoryDirectory::default();
     let settings: DirectorySettings = toml::from_str(&format!("kind = \"ldap\"\nuri = {uri:?}")).unwrap();
-    let site = settings.resolve().unwrap().unwrap();
+    let site = settings.validate_if_enabled().unwrap().unwrap();
     let clock = memory.clone();
     let stopwatch = Box::new(move || clock.0.lock().unwrap().clock);
     (Readers::new(Box::new(FakeDirectory(site, memory.clone())), stopwatch), memory)
@@ -77,9 +77,13 @@ fn run_scan(readers: &mut Readers, wanted: &[DesiredReader], now: UnixTime) -> R
     let revoked = wanted.iter().filter(|wanted| matches!(wanted, DesiredReader::Absent(_))).count();
     let mut wanted = wanted.to_vec();
     wanted.sort_by_key(DesiredReader::position);
-    let after = readers.resume_position(revoked).cloned();
+    let after = readers.scan_resume_position(revoked).cloned();
     readers.start_cycle();
-    readers.sweep(wanted.into_iter().filter(|w| after.as_ref().is_none_or(|after| w.position() > *after)), revoked, now)
+    readers.reconcile_counting_changes(
+        wanted.into_iter().filter(|w| after.as_ref().is_none_or(|after| w.position() > *after)),
+        revoked,
+        now,
+    )
 }
 
 const fn at(secs: u64) -> UnixTime {
@@ -88,11 +92,11 @@ const fn at(secs: u64) -> UnixTime {
 
 fn provision(readers: &mut Readers, node: &TestNode, before: Option<&Reader>, again: bool) -> Reader {
     let who = ReaderSubject { node_id: &node.node_id, key: node.key.public(), csr_sha256: &node.csr_sha256() };
-    readers.provision(&who, before.cloned(), again, at(0)).unwrap().unwrap()
+    readers.provision_reader(&who, before.cloned(), again, at(0)).unwrap().unwrap()
 }
 
 fn unseal_password(node: &TestNode, reader: &Reader) -> Vec<u8> {
-    reader.access.bind_password.open(&node.key, &node.node_id, &node.csr_sha256()).unwrap().to_vec()
+    reader.access.bind_password.unseal(&node.key, &node.node_id, &node.csr_sha256()).unwrap().to_vec()
 }
 
 // spec: LD-5
@@ -148,7 +152,7 @@ fn unreachable_directory_is_retried_with_backoff() {
     let mut tries = Vec::new();
     for second in 0..200 {
         let before = memory.0.lock().unwrap().calls;
-        let refused = readers.provision(&who, None, false, at(second)).unwrap_err();
+        let refused = readers.provision_reader(&who, None, false, at(second)).unwrap_err();
         if memory.0.lock().unwrap().calls > before {
             tries.push(second);
         } else {
@@ -158,15 +162,15 @@ fn unreachable_directory_is_retried_with_backoff() {
         }
     }
     assert_eq!(tries, [0, 5, 15, 35, 75, 135, 195]);
-    assert!(readers.outage().is_some());
+    assert!(readers.outage_reason().is_some());
     memory.0.lock().unwrap().down = false;
-    assert!(readers.provision(&who, None, false, at(255)).unwrap().is_some());
-    assert_eq!(readers.outage(), None);
+    assert!(readers.provision_reader(&who, None, false, at(255)).unwrap().is_some());
+    assert_eq!(readers.outage_reason(), None);
     memory.0.lock().unwrap().down = true;
-    assert!(readers.provision(&who, None, false, at(255)).is_err());
+    assert!(readers.provision_reader(&who, None, false, at(255)).is_err());
     memory.0.lock().unwrap().down = false;
     assert!(
-        readers.provision(&who, None, false, at(100)).unwrap().is_some(),
+        readers.provision_reader(&who, None, false, at(100)).unwrap().is_some(),
         "a clock that was set back waits no longer"
     );
 }
@@ -179,9 +183,9 @@ fn scan_deletes_revoked_readers_and_restores_lost_ones() {
     let [retained, revoked, foreign] = nodes.each_ref().map(|node| provision(&mut readers, node, None, false));
     let present = DesiredReader::Present(nodes[0].node_id.clone(), retained.record.clone());
     let wanted = [present, DesiredReader::Absent(nodes[1].node_id.clone())];
-    assert!(readers.is_due(1, at(0)));
+    assert!(readers.is_scan_due(1, at(0)));
     assert_eq!(run_scan(&mut readers, &wanted, at(0)).unwrap(), 1);
-    assert!(!readers.is_due(1, at(599)) && readers.is_due(1, at(600)));
+    assert!(!readers.is_scan_due(1, at(599)) && readers.is_scan_due(1, at(600)));
     assert!(!memory.0.lock().unwrap().entries.contains_key(&nodes[1].node_id));
     // Restored from last week's backup: one reader is missing, one has a former password, the barred one is back.
     for entries in [
@@ -200,7 +204,7 @@ fn scan_deletes_revoked_readers_and_restores_lost_ones() {
     }
     memory.0.lock().unwrap().down = true;
     assert!(run_scan(&mut readers, &wanted, at(700)).is_err());
-    assert!(readers.is_due(1, at(701)), "a look that failed is made up for");
+    assert!(readers.is_scan_due(1, at(701)), "a look that failed is made up for");
 }
 
 // spec: LD-25
@@ -213,18 +217,18 @@ fn revocation_triggers_scan_with_revoked_readers_first() {
         |number: usize| DesiredReader::Present(nodes[number].node_id.clone(), records[number].record.clone());
     let mut wanted: Vec<DesiredReader> = (0..40).map(present_reader).collect();
     assert_eq!(run_scan(&mut readers, &wanted, at(0)).unwrap(), 0);
-    assert!(!readers.is_due(0, at(1)));
+    assert!(!readers.is_scan_due(0, at(1)));
     // `admit --replaces` or `confirm-removals` has barred two nodes since.
     for number in [5, 39] {
         wanted[number] = DesiredReader::Absent(nodes[number].node_id.clone());
     }
-    assert!(readers.is_due(2, at(1)));
+    assert!(readers.is_scan_due(2, at(1)));
     // With a slow directory, and a scan that is nearly finished.
     memory.0.lock().unwrap().takes = (Duration::from_secs(3), Duration::ZERO);
     run_scan(&mut readers, &wanted, at(2)).unwrap();
     let gone = |number: usize| !memory.0.lock().unwrap().entries.contains_key(&nodes[number].node_id);
     assert!(
-        (gone(5) || gone(39)) && readers.is_due(2, at(3)),
+        (gone(5) || gone(39)) && readers.is_scan_due(2, at(3)),
         "one is deleted in the first turn, and the look goes on"
     );
     run_scan(&mut readers, &wanted, at(3)).unwrap();
@@ -247,12 +251,12 @@ fn slow_directory_spreads_scan_over_several_cycles() {
         let (mut readers, memory) = readers("ldaps://localhost");
         memory.0.lock().unwrap().takes = takes;
         let (mut cycles, mut warned, mut now) = (0, false, at(0));
-        while readers.is_due(0, now) {
+        while readers.is_scan_due(0, now) {
             let before = memory.0.lock().unwrap().clock;
             let outcome = run_scan(&mut readers, &wanted, now);
             let took = memory.0.lock().unwrap().clock - before;
             assert!(took <= bound, "{takes:?}: a turn of {took:?}");
-            warned |= readers.slow_warning().is_some();
+            warned |= readers.slow_directory_warning().is_some();
             // Each turn advances the scan, or fails once and shrinks the batch.
             assert!(outcome.is_err() || readers.scan.is_none() || readers.scan.as_ref().unwrap().after.is_some());
             (cycles, now) = (cycles + 1, now.plus(Duration::from_secs(61)));
@@ -277,14 +281,14 @@ fn refused_entry_does_not_block_others() {
     memory.0.lock().unwrap().entries.clear();
     memory.0.lock().unwrap().refuses = Some(nodes[3].node_id.clone());
     assert!(matches!(run_scan(&mut readers, &wanted, at(0)), Err(DirectoryError::Refused { .. })));
-    assert!(readers.outage().is_some());
+    assert!(readers.outage_reason().is_some());
     assert_eq!(run_scan(&mut readers, &wanted, at(5)).unwrap(), 36);
     assert_eq!(memory.0.lock().unwrap().entries.len(), 39);
     // It is retried a minute later, not in every turn.
-    assert!(!readers.is_due(0, at(6)) && readers.is_due(0, at(65)));
+    assert!(!readers.is_scan_due(0, at(6)) && readers.is_scan_due(0, at(65)));
     memory.0.lock().unwrap().refuses = None;
     assert_eq!(run_scan(&mut readers, &wanted, at(65)).unwrap(), 1);
-    assert!(!readers.is_due(0, at(664)) && readers.is_due(0, at(665)));
+    assert!(!readers.is_scan_due(0, at(664)) && readers.is_scan_due(0, at(665)));
 }
 
 // spec: LD-26
@@ -301,7 +305,7 @@ fn answers_and_scan_have_separate_budgets() {
         let mut done = 0;
         for node in std::iter::once(first).chain(rest) {
             let who = ReaderSubject { node_id: &node.node_id, key: node.key.public(), csr_sha256: &node.csr_sha256() };
-            match readers.provision(&who, None, false, at(0)) {
+            match readers.provision_reader(&who, None, false, at(0)) {
                 Ok(reader) => looked.push(DesiredReader::Present(node.node_id.clone(), reader.unwrap().record)),
                 Err(DirectoryError::BudgetExhausted) => break,
                 Err(error) => panic!("{error}"),
@@ -309,7 +313,7 @@ fn answers_and_scan_have_separate_budgets() {
             done += 1;
         }
         assert_eq!(done, 3, "as many as begin within four seconds");
-        assert_eq!(readers.sweep(looked.clone(), 0, at(0)).unwrap(), 0);
+        assert_eq!(readers.reconcile_counting_changes(looked.clone(), 0, at(0)).unwrap(), 0);
         assert!(readers.scan.is_none(), "the look came to its end beside them");
         assert!(memory.0.lock().unwrap().clock - before <= ANSWER_SHARE + SCAN_SHARE + 2 * QUERY_TIMEOUT);
         left = left.split_at(done).1;
@@ -321,6 +325,6 @@ fn no_directory_means_no_readers() {
     let mut readers = Readers::new(Box::new(crate::directory::NoDirectory), Box::new(|| Duration::ZERO));
     let node = TestNode::new(7);
     let who = ReaderSubject { node_id: &node.node_id, key: node.key.public(), csr_sha256: &node.csr_sha256() };
-    assert_eq!(readers.provision(&who, None, false, at(0)).unwrap(), None);
-    assert!(!readers.is_due(1, at(0)) && readers.check_allowed(at(0)).is_ok());
+    assert_eq!(readers.provision_reader(&who, None, false, at(0)).unwrap(), None);
+    assert!(!readers.is_scan_due(1, at(0)) && readers.check_allowed(at(0)).is_ok());
 }

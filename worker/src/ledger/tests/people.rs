@@ -45,10 +45,10 @@ fn order_line_is_atomic_and_unique() {
         assert_eq!(records, before, "{line:?}");
     }
     let moved = replay(&[admitted(1), issued(1), replace(2, 1, 1)]).unwrap();
-    assert_eq!(moved.owner_of(&names(1).hostname).unwrap().names, heir(2, 1));
+    assert_eq!(moved.node_with_name(&names(1).hostname).unwrap().names, heir(2, 1));
     assert!(moved.is_revoked(&names(1).fingerprint) && !moved.is_revoked(&names(2).fingerprint));
-    assert_eq!(moved.ordered_at(&OrderId::from_head_json("replace")), Some(NOW));
-    assert!(moved.node(&names(2).node_id).unwrap().acted_since(NOW));
+    assert_eq!(moved.order_executed_at(&OrderId::from_head_json("replace")), Some(NOW));
+    assert!(moved.node(&names(2).node_id).unwrap().has_human_action_since(NOW));
 }
 
 // spec: OA-2

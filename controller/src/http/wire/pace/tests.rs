@@ -11,58 +11,61 @@ const GET: &[u8] = b"GET / HTTP/1.1\r\nHost: a\r\n\r\n";
 #[tokio::test(start_paused = true)]
 async fn each_request_phase_has_its_own_deadline() {
     let timeouts = Timeouts::default();
-    let pace = Pace::new(timeouts);
+    let pace = ConnectionDeadlines::new(timeouts);
     let start = Instant::now();
-    assert_eq!(pace.deadline(), Some(start + timeouts.head));
-    pace.on_read(GET);
-    assert_eq!(pace.deadline(), None);
-    pace.mark_served();
+    assert_eq!(pace.current_deadline(), Some(start + timeouts.head));
+    pace.on_bytes_read(GET);
+    assert_eq!(pace.current_deadline(), None);
+    pace.mark_request_dispatched();
     assert!(!pace.begin_response(false));
-    assert_eq!(pace.deadline(), Some(start + timeouts.request));
+    assert_eq!(pace.current_deadline(), Some(start + timeouts.request));
     // Data that arrives during the answer does not start a head.
-    pace.on_read(GET);
-    assert_eq!((pace.deadline(), pace.replacement_refusal(b"HTTP/1.1 400")), (Some(start + timeouts.request), None));
+    pace.on_bytes_read(GET);
+    assert_eq!(
+        (pace.current_deadline(), pace.replacement_for_hyper_error(b"HTTP/1.1 400")),
+        (Some(start + timeouts.request), None)
+    );
     pace.on_flush();
-    assert_eq!(pace.deadline(), Some(start + timeouts.idle));
+    assert_eq!(pace.current_deadline(), Some(start + timeouts.idle));
     // The first byte of the next head starts the head timeout. More bytes do not extend it.
     tokio::time::advance(timeouts.idle / 2).await;
     let begun = Instant::now();
-    pace.on_read(b"G");
+    pace.on_bytes_read(b"G");
     tokio::time::advance(timeouts.head / 2).await;
-    pace.on_read(b"E");
-    assert_eq!(pace.deadline(), Some(begun + timeouts.head));
-    assert_eq!(pace.mark_served().until, begun + timeouts.request);
+    pace.on_bytes_read(b"E");
+    assert_eq!(pace.current_deadline(), Some(begun + timeouts.head));
+    assert_eq!(pace.mark_request_dispatched().until, begun + timeouts.request);
 }
 
 // spec: HT-6
 #[tokio::test(start_paused = true)]
 async fn closing_connection_lingers_only_briefly() {
-    let pace = Pace::new(Timeouts::default());
-    pace.on_read(GET);
+    let pace = ConnectionDeadlines::new(Timeouts::default());
+    pace.on_bytes_read(GET);
     pace.begin_response(false);
-    pace.begin_linger();
+    pace.begin_lingering_close();
     let over = Some(Instant::now() + LINGER);
     // hyper flushes on every poll, including when the deadline wakes it.
     pace.on_flush();
-    assert_eq!(pace.deadline(), over);
-    pace.on_read(b"more");
-    assert_eq!(pace.deadline(), over);
+    assert_eq!(pace.current_deadline(), over);
+    pace.on_bytes_read(b"more");
+    assert_eq!(pace.current_deadline(), over);
 }
 
 // spec: PG-16
 #[tokio::test(start_paused = true)]
 async fn unread_stream_times_out() {
     let timeouts = Timeouts::default();
-    let pace = Pace::new(timeouts);
-    pace.on_read(GET);
+    let pace = ConnectionDeadlines::new(timeouts);
+    pace.on_bytes_read(GET);
     assert!(pace.begin_stream(None), "the connection is for nothing else");
-    assert_eq!(pace.deadline(), Some(Instant::now() + timeouts.idle));
+    assert_eq!(pace.current_deadline(), Some(Instant::now() + timeouts.idle));
     tokio::time::advance(timeouts.idle / 2).await;
     pace.on_flush();
-    assert_eq!(pace.deadline(), Some(Instant::now() + timeouts.idle));
-    assert!(!pace.is_idle(), "no second request is waited for");
-    pace.on_read(b"more");
-    assert_eq!(pace.deadline(), Some(Instant::now() + timeouts.idle));
+    assert_eq!(pace.current_deadline(), Some(Instant::now() + timeouts.idle));
+    assert!(!pace.is_idle_between_requests(), "no second request is waited for");
+    pace.on_bytes_read(b"more");
+    assert_eq!(pace.current_deadline(), Some(Instant::now() + timeouts.idle));
 }
 
 /// The length of the answers of [`serve_long_responses`], which exceeds every buffer between the two ends.
@@ -71,12 +74,12 @@ const LONG: usize = 200_000;
 /// Serves a connection, answering each request with a long run of its letter. Returns how it ended and how many answers
 /// were completed.
 async fn serve_long_responses(io: tokio::io::DuplexStream, timeouts: Timeouts) -> (usize, Option<Code>) {
-    let pace = Pace::new(timeouts);
+    let pace = ConnectionDeadlines::new(timeouts);
     let (alarm, stopped) = (std::pin::pin!(tokio::time::sleep(LINGER)), std::pin::pin!(std::future::pending()));
     let service = hyper::service::service_fn(|request: http::Request<hyper::body::Incoming>| {
         let pace = Arc::clone(&pace);
         async move {
-            pace.mark_served();
+            pace.mark_request_dispatched();
             let letter = request.uri().path().trim_start_matches('/').repeat(LONG);
             pace.begin_response(false);
             Ok::<_, std::convert::Infallible>(http::Response::new(Full::new(Bytes::from(letter))))
@@ -84,14 +87,14 @@ async fn serve_long_responses(io: tokio::io::DuplexStream, timeouts: Timeouts) -
     });
     let builder = hyper::server::conn::http1::Builder::new();
     let mut watch = DeadlineWatch::new(&pace, alarm, stopped);
-    let (mut stream, mut whole) = (Paced::new(io, Arc::clone(&pace)), 0);
-    while watch.wait_for_request(&mut stream).await == RequestWait::Started {
-        match watch.drive(builder.serve_connection(TokioIo::new(stream), &service)).await {
+    let (mut stream, mut whole) = (DeadlineStream::new(io, Arc::clone(&pace)), 0);
+    while watch.wait_for_request_start(&mut stream).await == RequestWait::Started {
+        match watch.drive_one_request(builder.serve_connection(TokioIo::new(stream), &service)).await {
             RequestEnd::Answered(again) => (stream, whole) = (again, whole + 1),
             RequestEnd::Parked(_) | RequestEnd::Closed | RequestEnd::Broken(_) | RequestEnd::TooSlow => break,
         }
     }
-    (whole, pace.refused())
+    (whole, pace.hyper_refusal_code())
 }
 
 fn get(letter: char) -> Vec<u8> {
@@ -149,24 +152,24 @@ async fn serve_long_polls(
     io: tokio::io::DuplexStream,
     mut answers: tokio::sync::mpsc::Receiver<&'static str>,
 ) -> usize {
-    let pace = Pace::new(Timeouts::default());
+    let pace = ConnectionDeadlines::new(Timeouts::default());
     let (alarm, stopped) = (std::pin::pin!(tokio::time::sleep(LINGER)), std::pin::pin!(std::future::pending()));
     let service = hyper::service::service_fn(|_: http::Request<hyper::body::Incoming>| {
-        pace.mark_served();
-        pace.park(WAIT);
+        pace.mark_request_dispatched();
+        pace.park_for_long_poll(WAIT);
         std::future::pending::<Result<http::Response<Full<Bytes>>, std::convert::Infallible>>()
     });
     let builder = hyper::server::conn::http1::Builder::new();
     let mut watch = DeadlineWatch::new(&pace, alarm, stopped);
-    let (mut stream, mut whole) = (Paced::new(io, Arc::clone(&pace)), 0);
-    while watch.wait_for_request(&mut stream).await == RequestWait::Started {
+    let (mut stream, mut whole) = (DeadlineStream::new(io, Arc::clone(&pace)), 0);
+    while watch.wait_for_request_start(&mut stream).await == RequestWait::Started {
         let RequestEnd::Parked(mut parked) =
-            watch.drive(builder.serve_connection(TokioIo::new(stream), &service)).await
+            watch.drive_one_request(builder.serve_connection(TokioIo::new(stream), &service)).await
         else {
             break;
         };
         let later = async { answers.recv().await.unwrap_or_default() };
-        let Some(text) = watch.wait_for_reply(&mut parked, later).await else { break };
+        let Some(text) = watch.wait_for_long_poll_reply(&mut parked, later).await else { break };
         let last = pace.begin_response(false);
         let service = hyper::service::service_fn(move |_| {
             let mut response = http::Response::new(Full::new(Bytes::from_static(text.as_bytes())));
@@ -175,7 +178,7 @@ async fn serve_long_polls(
             }
             std::future::ready(Ok::<_, std::convert::Infallible>(response))
         });
-        match watch.drive(builder.serve_connection(TokioIo::new(parked), service)).await {
+        match watch.drive_one_request(builder.serve_connection(TokioIo::new(parked), service)).await {
             RequestEnd::Answered(again) => (stream, whole) = (again, whole + 1),
             RequestEnd::Closed => return whole + 1,
             RequestEnd::Parked(_) | RequestEnd::Broken(_) | RequestEnd::TooSlow => break,
@@ -233,11 +236,11 @@ async fn serve_streamed_response(
     limit: Duration,
 ) -> &'static str {
     use crate::http::wire::body::{ChunkStream, ResponseBody};
-    let pace = Pace::new(Timeouts::default());
+    let pace = ConnectionDeadlines::new(Timeouts::default());
     let (alarm, stopped) = (std::pin::pin!(tokio::time::sleep(LINGER)), std::pin::pin!(std::future::pending()));
     let pieces = Mutex::new(Some(pieces));
     let service = hyper::service::service_fn(|_: http::Request<hyper::body::Incoming>| {
-        pace.mark_served();
+        pace.mark_request_dispatched();
         pace.begin_stream(Some(limit));
         let body = ResponseBody::Streamed(ChunkStream::new(pieces.lock().unwrap().take().unwrap(), Some(length)));
         let mut response = http::Response::new(body);
@@ -247,9 +250,9 @@ async fn serve_streamed_response(
     let mut builder = hyper::server::conn::http1::Builder::new();
     builder.max_buf_size(crate::http::wire::head::HEAD_MAX);
     let mut watch = DeadlineWatch::new(&pace, alarm, stopped);
-    let mut stream = Paced::new(io, Arc::clone(&pace));
-    assert_eq!(watch.wait_for_request(&mut stream).await, RequestWait::Started);
-    match watch.drive(builder.serve_connection(TokioIo::new(stream), &service)).await {
+    let mut stream = DeadlineStream::new(io, Arc::clone(&pace));
+    assert_eq!(watch.wait_for_request_start(&mut stream).await, RequestWait::Started);
+    match watch.drive_one_request(builder.serve_connection(TokioIo::new(stream), &service)).await {
         RequestEnd::Closed => "whole",
         RequestEnd::Broken(_) => "cut",
         RequestEnd::TooSlow => "too slow",
@@ -324,8 +327,8 @@ fn pipelined_data_closes_the_connection() {
     ] {
         let rt = tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();
         let _in = rt.enter();
-        let pace = Pace::new(Timeouts::default());
-        pace.on_read(&bytes);
+        let pace = ConnectionDeadlines::new(Timeouts::default());
+        pace.on_bytes_read(&bytes);
         assert_eq!(pace.begin_response(false), closes, "{:?}", String::from_utf8_lossy(&bytes));
     }
 }

@@ -104,20 +104,23 @@ fn decision_table() {
     for (at, (own, former, chain, order, want)) in rows.iter().enumerate() {
         let (own, former) = (own.map(start), starts(former));
         let claim = claim_with(own.as_ref(), &former, chain.map(chain_value), *order);
-        assert_eq!(classify(Some(&lineage), &chain_state, &claim), *want, "row {at}");
+        assert_eq!(classify_heartbeat(Some(&lineage), &chain_state, &claim), *want, "row {at}");
     }
     // No start is known yet.
     let own = start(1);
-    assert_eq!(classify(None, &chain_state, &claim_with(None, &[], None, 1)), HeartbeatVerdict::NoStartReported);
     assert_eq!(
-        classify(None, &chain_state, &claim_with(Some(&own), &starts(&[2]), Some(chain_value(1)), 1)),
+        classify_heartbeat(None, &chain_state, &claim_with(None, &[], None, 1)),
+        HeartbeatVerdict::NoStartReported
+    );
+    assert_eq!(
+        classify_heartbeat(None, &chain_state, &claim_with(Some(&own), &starts(&[2]), Some(chain_value(1)), 1)),
         HeartbeatVerdict::Fresh
     );
     // While frozen, all instances are treated alike.
     let frozen = Lineage { frozen_at: Some(NOW), ..lineage.clone() };
     for own in [None, Some(start(5)), Some(start(4)), Some(start(9)), Some(start(77))] {
         assert_eq!(
-            classify(Some(&frozen), &chain_state, &claim_with(own.as_ref(), &[], None, 999)),
+            classify_heartbeat(Some(&frozen), &chain_state, &claim_with(own.as_ref(), &[], None, 999)),
             HeartbeatVerdict::AlreadyFrozen
         );
     }
@@ -125,10 +128,13 @@ fn decision_table() {
     let restarted = ChainState::default();
     let own = start(5);
     for chain in [None, Some(chain_value(1)), Some(chain_value(99))] {
-        assert_eq!(classify(Some(&lineage), &restarted, &claim_with(Some(&own), &[], chain, 1)), Present);
+        assert_eq!(classify_heartbeat(Some(&lineage), &restarted, &claim_with(Some(&own), &[], chain, 1)), Present);
     }
     let own = start(4);
-    assert_eq!(classify(Some(&lineage), &restarted, &claim_with(Some(&own), &[], None, 1)), Frozen(Superseded));
+    assert_eq!(
+        classify_heartbeat(Some(&lineage), &restarted, &claim_with(Some(&own), &[], None, 1)),
+        Frozen(Superseded)
+    );
 }
 
 /// `starts.json` was lost, which shows in that the machine names no earlier start.
@@ -160,20 +166,20 @@ fn state_loss_is_accepted_only_within_one_boot() {
         (InstanceClaim { order: 200, ..lost }, Frozen(TwoStarts)),
     ];
     for (at, (claim, want)) in rows.iter().enumerate() {
-        assert_eq!(classify(Some(&lineage), &chain_state, claim), *want, "row {at}");
+        assert_eq!(classify_heartbeat(Some(&lineage), &chain_state, claim), *want, "row {at}");
         assert_eq!(
-            classify(Some(&lineage), &ChainState::default(), &InstanceClaim { order: 1, ..*claim }),
+            classify_heartbeat(Some(&lineage), &ChainState::default(), &InstanceClaim { order: 1, ..*claim }),
             if at == 6 { Successor } else { *want },
             "row {at}, after a restart of the controller"
         );
     }
     // A decision stays in force; and the previous instance reported no boot.
     let own = start(9);
-    assert_eq!(classify(Some(&lineage), &chain_state, &InstanceClaim { start: Some(&own), ..lost }), Refused);
+    assert_eq!(classify_heartbeat(Some(&lineage), &chain_state, &InstanceClaim { start: Some(&own), ..lost }), Refused);
     let frozen = Lineage { frozen_at: Some(NOW), ..lineage.clone() };
-    assert_eq!(classify(Some(&frozen), &chain_state, &lost), AlreadyFrozen);
+    assert_eq!(classify_heartbeat(Some(&frozen), &chain_state, &lost), AlreadyFrozen);
     lineage.heard[0].boot_id = None;
-    assert_eq!(classify(Some(&lineage), &chain_state, &lost), Frozen(TwoStarts));
+    assert_eq!(classify_heartbeat(Some(&lineage), &chain_state, &lost), Frozen(TwoStarts));
 }
 
 /// A false claim of lost state is exposed by the running machine's next heartbeat, like any clone.
@@ -207,8 +213,8 @@ fn claimed_state_loss_cannot_restore_a_refused_instance() {
     apply_heartbeat(&mut lineage, &mut chain_state, &say(&own, 1), Some(chain_value(1)), NOW);
     apply_heartbeat(&mut lineage, &mut chain_state, &say(&thief, 2), Some(chain_value(2)), NOW);
     assert!(apply_heartbeat(&mut lineage, &mut chain_state, &say(&own, 3), Some(chain_value(3)), NOW).frozen);
-    let decision_row = choose_instance(lineage.as_ref(), &own, NOW).unwrap();
-    apply_decision(&mut lineage, &mut chain_state, &decision_row);
+    let decision_row = build_keep_decision(lineage.as_ref(), &own, NOW).unwrap();
+    apply_clone_decision(&mut lineage, &mut chain_state, &decision_row);
     let back = apply_heartbeat(&mut lineage, &mut chain_state, &say(&start(3), 4), Some(chain_value(4)), NOW);
     assert_eq!((back.verdict, back.frozen), (HeartbeatVerdict::Frozen(CloneEvidence::TwoStarts), true));
 }
@@ -495,10 +501,10 @@ fn decision_applies_to_both_instances_and_later_starts() {
         assert_eq!(site.lineage.as_ref().unwrap().instances.len(), 2);
 
         let stays = wide_start_id(if keep_first { one.start } else { two.start });
-        assert_eq!(choose_instance(site.lineage.as_ref(), &start(77), NOW), Err(KeepError::UnknownStart));
-        let decision_row = choose_instance(site.lineage.as_ref(), &stays, NOW).unwrap();
-        apply_decision(&mut site.lineage, &mut site.thread, &decision_row);
-        assert_eq!(choose_instance(site.lineage.as_ref(), &stays, NOW), Err(KeepError::NotFrozen));
+        assert_eq!(build_keep_decision(site.lineage.as_ref(), &start(77), NOW), Err(KeepError::UnknownStart));
+        let decision_row = build_keep_decision(site.lineage.as_ref(), &stays, NOW).unwrap();
+        apply_clone_decision(&mut site.lineage, &mut site.thread, &decision_row);
+        assert_eq!(build_keep_decision(site.lineage.as_ref(), &stays, NOW), Err(KeepError::NotFrozen));
         for turn in 0..40 {
             let (chosen, other) = if keep_first { (&mut one, &mut two) } else { (&mut two, &mut one) };
             for _ in 0..3 {
@@ -519,12 +525,12 @@ fn decision_applies_to_both_instances_and_later_starts() {
 #[test]
 fn shared_start_id_cannot_select_an_instance() {
     let lineage = Lineage { frozen_at: Some(NOW), instances: vec![instance_at(5), instance_at(5)], ..empty_lineage() };
-    assert_eq!(choose_instance(Some(&lineage), &start(5), NOW), Err(KeepError::AmbiguousStart));
+    assert_eq!(build_keep_decision(Some(&lineage), &start(5), NOW), Err(KeepError::AmbiguousStart));
     let mut instances = lineage.instances;
     instances[1].address = address(2);
     // After a restart, the second one has its own start.
     let (own, former) = (start(6), starts(&[5]));
-    attribute_heartbeat(
+    attribute_heartbeat_to_instance(
         &mut instances,
         &InstanceClaim { from: address(5), ..claim_with(Some(&own), &former, None, 1) },
         NOW,
@@ -532,7 +538,7 @@ fn shared_start_id_cannot_select_an_instance() {
     assert_eq!(instances.iter().filter(|instance| instance.start_id == Some(start(5))).count(), 1);
     for number in 10..20 {
         let own = start(number);
-        attribute_heartbeat(&mut instances, &claim_with(Some(&own), &[], None, 1), NOW);
+        attribute_heartbeat_to_instance(&mut instances, &claim_with(Some(&own), &[], None, 1), NOW);
     }
     assert_eq!(instances.len(), INSTANCES_MAX);
 }
@@ -544,9 +550,9 @@ fn journal_and_record_agree_after_any_crash() {
     let frozen = FrozenRow { at: NOW, instances: vec![instance_at(5), instance_at(6)] };
     let (calm, _) = known_lineage();
     let frozen_lineage = Lineage { frozen_at: Some(NOW), instances: frozen.instances.clone(), ..calm.clone() };
-    let decision_row = choose_instance(Some(&frozen_lineage), &start(6), NOW).unwrap();
+    let decision_row = build_keep_decision(Some(&frozen_lineage), &start(6), NOW).unwrap();
     let mut decided = Some(frozen_lineage.clone());
-    apply_decision(&mut decided, &mut ChainState::default(), &decision_row);
+    apply_clone_decision(&mut decided, &mut ChainState::default(), &decision_row);
     let after = decided.clone().unwrap();
     assert_eq!((after.heard[0].start_id.clone(), after.refused[0].clone()), (Some(start(6)), start(5)));
     // record | frozen in the journal | decided in the journal | frozen then, to be written
@@ -568,7 +574,7 @@ fn journal_and_record_agree_after_any_crash() {
     .enumerate()
     {
         let mut lineage = record;
-        assert_eq!(reconcile(&mut lineage, row, decision), to_write, "case {at}");
+        assert_eq!(reconcile_with_journal(&mut lineage, row, decision), to_write, "case {at}");
         assert_eq!(lineage.as_ref().is_some_and(|lineage| lineage.frozen_at.is_some()), is_frozen, "case {at}");
         if decision.is_some() && !is_frozen {
             let lineage = lineage.unwrap();

@@ -11,7 +11,7 @@ fn caller(start: Option<&StartId>, kind: CallerKind, supported_kinds: SupportedK
 
 /// What an agent of this version carries out.
 fn all_kinds() -> SupportedKinds {
-    SupportedKinds::from_features(&lucia_proto::node::agent::features())
+    SupportedKinds::from_features(&lucia_proto::node::agent::supported_features())
 }
 
 const NOW: UnixTime = UnixTime::from_secs(1_795_982_400);
@@ -27,7 +27,7 @@ fn overflow_is_sent_with_the_next_heartbeat() {
     signed.body = "x".repeat(61 * 1024);
     let order = Arc::new(PendingOrder::new(signed.id(), OrderKind::SshKey, Effect::None, None, signed));
     let node = &world.node.node_id;
-    relay.set_orders([(node.clone(), vec![order])].into(), BTreeMap::new());
+    relay.set_pending_orders([(node.clone(), vec![order])].into(), BTreeMap::new());
     let holding = |bundle_version, roster_version| {
         let report = OrdersReport { bundle_version, roster_version, freshness: None, outcomes: Vec::new() };
         (bundle_version, report)
@@ -46,7 +46,7 @@ fn overflow_is_sent_with_the_next_heartbeat() {
     let mut signed = world.order(OrderKind::RemoveIdentity);
     signed.body.clear();
     let order = Arc::new(PendingOrder::new(signed.id(), OrderKind::RemoveIdentity, Effect::Wipes, Some(NOW), signed));
-    relay.set_orders([(node.clone(), vec![order])].into(), BTreeMap::new());
+    relay.set_pending_orders([(node.clone(), vec![order])].into(), BTreeMap::new());
     let report = holding(3, 5).1;
     assert!(relay.on_heartbeat(node, &report, &caller(None, CallerKind::Sole, all_kinds()), NOW, hour).order.is_some());
     assert!(
@@ -76,7 +76,7 @@ fn unsupported_order_waits_without_blocking_later_ones() {
     };
     let (first, second) = (order(OrderKind::RemoveIdentity), order(OrderKind::SshKey));
     let node = &world.node.node_id;
-    relay.set_orders([(node.clone(), vec![Arc::clone(&first), Arc::clone(&second)])].into(), BTreeMap::new());
+    relay.set_pending_orders([(node.clone(), vec![Arc::clone(&first), Arc::clone(&second)])].into(), BTreeMap::new());
     let mut next = |words: &[&str]| {
         let names: Vec<_> = words.iter().map(|word| word.parse().unwrap()).collect();
         let supported_kinds = SupportedKinds::from_features(&names.try_into().unwrap());
@@ -124,12 +124,19 @@ fn instances_cannot_displace_each_others_queries() {
     for later in [Duration::ZERO, interval / 2, interval * 2] {
         hear(&mut relay, None, theirs, at + later);
         hear(&mut relay, Some(&second), theirs, at + later);
-        assert_eq!(relay.unwritten_queries(8, at + later), [(node.clone(), first.clone())], "{later:?}");
+        assert_eq!(relay.unwritten_freshness_queries(8, at + later), [(node.clone(), first.clone())], "{later:?}");
     }
-    relay.mark_written(node, &first, at);
+    relay.mark_query_written(node, &first, at);
     hear(&mut relay, None, (&one, CallerKind::Sole), at + interval / 2);
-    assert_eq!((relay.unanswered_queries(), relay.take_withdrawn()), (vec![(node.clone(), first.clone())], vec![]));
-    assert_eq!(relay.unwritten_queries(8, at + interval * 2), [], "the worker is asked one of them at a time");
+    assert_eq!(
+        (relay.unanswered_freshness_queries(), relay.take_nodes_with_withdrawn_query()),
+        (vec![(node.clone(), first.clone())], vec![])
+    );
+    assert_eq!(
+        relay.unwritten_freshness_queries(8, at + interval * 2),
+        [],
+        "the worker is asked one of them at a time"
+    );
     // A rejected instance's question is ignored.
     hear(&mut relay, Some(&third), (&StartId::from_random([3; 16]), CallerKind::Refused), at + interval);
     assert_eq!(relay.queries.get(node).map(Vec::len), Some(2));
@@ -144,28 +151,32 @@ fn instances_cannot_displace_each_others_queries() {
         };
         SignedFreshness::sign(&answer, &world.ca.worker_key).unwrap()
     };
-    relay.record_answer(node.clone(), first.clone(), answer(&first), at + interval / 2);
-    assert_eq!(relay.take_withdrawn(), [], "the other one's question takes its place");
-    assert_eq!(relay.unwritten_queries(8, at + interval / 2), [], "each is a write");
-    assert_eq!(relay.unwritten_queries(8, at + interval), [(node.clone(), second.clone())]);
-    relay.mark_written(node, &second, at + interval);
+    relay.record_freshness_answer(node.clone(), first.clone(), answer(&first), at + interval / 2);
+    assert_eq!(relay.take_nodes_with_withdrawn_query(), [], "the other one's question takes its place");
+    assert_eq!(relay.unwritten_freshness_queries(8, at + interval / 2), [], "each is a write");
+    assert_eq!(relay.unwritten_freshness_queries(8, at + interval), [(node.clone(), second.clone())]);
+    relay.mark_query_written(node, &second, at + interval);
     assert_eq!(relay.freshness_delivered_at(node), None);
     assert_eq!(hear(&mut relay, Some(&first), ours, at + interval), Some(answer(&first)));
     assert_eq!(relay.freshness_delivered_at(node), Some(NOW));
-    relay.record_answer(node.clone(), second.clone(), answer(&second), at + interval);
-    assert_eq!(relay.take_withdrawn(), std::slice::from_ref(node), "what is answered lies there no more");
+    relay.record_freshness_answer(node.clone(), second.clone(), answer(&second), at + interval);
+    assert_eq!(
+        relay.take_nodes_with_withdrawn_query(),
+        std::slice::from_ref(node),
+        "what is answered lies there no more"
+    );
     hear(&mut relay, None, ours, at + interval);
     assert_eq!(hear(&mut relay, Some(&second), theirs, at + interval), Some(answer(&second)));
     assert_eq!(hear(&mut relay, Some(&first), ours, at + interval), Some(answer(&first)));
     // They expire.
     hear(&mut relay, Some(&third), ours, at + interval);
     let end = at + interval + FRESHNESS_QUERY_LIFETIME;
-    relay.prune(end - Duration::from_nanos(1), |_| true);
+    relay.prune_stale_state(end - Duration::from_nanos(1), |_| true);
     assert_eq!((relay.queries.len(), relay.answers.len()), (1, 1));
-    relay.prune(end, |_| true);
+    relay.prune_stale_state(end, |_| true);
     assert_eq!((relay.queries.len(), relay.answers.len(), relay.written.len()), (0, 0, 0));
     assert_eq!(relay.freshness_delivered_at(node), Some(NOW), "a node keeps it for a day");
-    assert_eq!(relay.take_withdrawn(), std::slice::from_ref(node));
+    assert_eq!(relay.take_nodes_with_withdrawn_query(), std::slice::from_ref(node));
 }
 
 /// However often someone with the key starts a new instance, a waiting question stays, and their number is bounded.
@@ -201,7 +212,7 @@ fn queries_are_per_instance_and_bounded_per_node() {
     assert_eq!(open(&relay), [1, 2, 3, 4].map(nonce));
     ask(&mut relay, 1, 201, at + FRESHNESS_QUERY_INTERVAL);
     assert_eq!(open(&relay), [201, 2, 3, 4].map(nonce));
-    assert_eq!(relay.unwritten_queries(8, at), [(node.clone(), nonce(2))], "who waits longest");
+    assert_eq!(relay.unwritten_freshness_queries(8, at), [(node.clone(), nonce(2))], "who waits longest");
 }
 
 // spec: CO-20
@@ -226,6 +237,6 @@ fn oldest_query_is_written_first() {
     for (nonce, at) in [(&first, at), (&second, at + FRESHNESS_QUERY_INTERVAL)] {
         bad.iter().for_each(|node| hear(&mut relay, node, nonce, at));
     }
-    assert_eq!(relay.unwritten_queries(8, at)[0], (honest.clone(), first));
-    assert_eq!(relay.unwritten_queries(8, at).len(), 8);
+    assert_eq!(relay.unwritten_freshness_queries(8, at)[0], (honest.clone(), first));
+    assert_eq!(relay.unwritten_freshness_queries(8, at).len(), 8);
 }

@@ -37,11 +37,15 @@ fn executed_key_order(world: &World, fleet: &OrderWorld, revision: u64) -> Draft
     });
     let code = code_of(&draft);
     world.parts.orders.add_draft(draft.clone(), &OPERATOR).unwrap();
-    world.parts.orders.sign(&code, fleet.alice.sign(&draft), &OPERATOR).unwrap();
+    world.parts.orders.add_signature_and_dispatch(&code, fleet.alice.sign(&draft), &OPERATOR).unwrap();
     let mut orders = lock(&world.parts.orders.book);
     let mut entry = orders.get(&OrderId::from_head_json(&draft.head_json)).unwrap().clone();
-    assert!(entry.record_node_outcome(Outcome { node_id: fleet.node.node_id.clone(), at: world.now(), refused: None }));
-    orders.write(entry).unwrap();
+    assert!(entry.update_node_outcome_if_changed(Outcome {
+        node_id: fleet.node.node_id.clone(),
+        at: world.now(),
+        refused: None
+    }));
+    orders.save(entry).unwrap();
     drop(orders);
     assert_eq!(draft_line(world, &draft).state, DraftState::Done);
     draft
@@ -59,14 +63,14 @@ fn truncated_listing_reports_more_pages() {
         entry.row.nodes = (0..500)
             .map(|n| Outcome { node_id: format!("{n:032x}").parse().unwrap(), at: world.now(), refused: None })
             .collect();
-        orders.write(entry).unwrap();
+        orders.save(entry).unwrap();
     }
     let (mut after, mut seen, mut answers) = (None, 0, 0);
     loop {
-        let view = world.parts.orders.drafts(after.as_ref()).unwrap();
+        let view = world.parts.orders.list_drafts(after.as_ref()).unwrap();
         (seen, answers) = (seen + view.drafts.len(), answers + 1);
         after = view.drafts.last().map(|line| line.code.clone());
-        if !view.may_have_more() {
+        if !view.may_have_next_page() {
             break;
         }
     }
@@ -84,7 +88,7 @@ fn full_book_evicts_oldest_finished_drafts() {
     let mut seen = std::collections::BTreeSet::new();
     let mut after = None;
     loop {
-        let page = world.parts.orders.drafts(after.as_ref()).unwrap().drafts;
+        let page = world.parts.orders.list_drafts(after.as_ref()).unwrap().drafts;
         assert!(page.len() <= DRAFTS_PER_ANSWER_MAX);
         let Some(last) = page.last() else { break };
         after = Some(last.code.clone());
@@ -104,7 +108,7 @@ fn full_book_evicts_oldest_finished_drafts() {
         DRAFTS_MAX + 4,
         "and the mark and three directories"
     );
-    let known = |draft: &Draft| world.parts.orders.draft(&code_of(draft)).is_ok();
+    let known = |draft: &Draft| world.parts.orders.get_draft(&code_of(draft)).is_ok();
     assert!(known(&nth_draft(&fleet, most)));
     let gone = (0..most).filter(|n| *n != 9 && !known(&nth_draft(&fleet, *n))).count();
     assert_eq!(gone, 1, "no more than was needed");
@@ -123,13 +127,13 @@ fn unsigned_drafts_cannot_evict_other_peoples() {
     world.parts.orders.add_draft(nth_draft(&fleet, most), &person(&fleet, 2)).unwrap();
     // A signed order does not count against the limit.
     let first = nth_draft(&fleet, 0);
-    world.parts.orders.sign(&code_of(&first), fleet.alice.sign(&first), &one).unwrap();
+    world.parts.orders.add_signature_and_dispatch(&code_of(&first), fleet.alice.sign(&first), &one).unwrap();
     world.parts.orders.add_draft(nth_draft(&fleet, most + 1), &one).unwrap();
     assert_refused(world.parts.orders.add_draft(nth_draft(&fleet, most + 2), &one), Code::RegistryFull, "owner:p1");
     // A person's own expired drafts make room for their new ones, oldest first and only as needed.
     world.advance(ORDER_LIFETIME_MAX.as_secs() + 1);
     world.parts.orders.add_draft(fleet.draft(OrderKind::SshKey, |_| ()), &one).unwrap();
-    let known = |n: u64| world.parts.orders.draft(&code_of(&nth_draft(&fleet, n))).is_ok();
+    let known = |n: u64| world.parts.orders.get_draft(&code_of(&nth_draft(&fleet, n))).is_ok();
     assert_eq!((1..most).chain([most + 1]).filter(|n| !known(*n)).count(), 1);
     assert!(known(0) && known(most));
 }
@@ -142,7 +146,7 @@ fn pending_orders_are_limited_per_owner() {
     for n in 0..most {
         let draft = nth_draft(&fleet, n);
         world.parts.orders.add_draft(draft.clone(), &OPERATOR).unwrap();
-        world.parts.orders.sign(&code_of(&draft), fleet.alice.sign(&draft), &OPERATOR).unwrap();
+        world.parts.orders.add_signature_and_dispatch(&code_of(&draft), fleet.alice.sign(&draft), &OPERATOR).unwrap();
     }
     let more = nth_draft(&fleet, most);
     assert_refused(
@@ -165,7 +169,7 @@ fn latest_order_of_a_subject_is_evicted_last() {
         })
         .collect();
     let most = u64::try_from(DRAFTS_MAX).unwrap();
-    let known = |draft: &Draft| world.parts.orders.draft(&code_of(draft)).is_ok();
+    let known = |draft: &Draft| world.parts.orders.get_draft(&code_of(draft)).is_ok();
     world.advance(1);
     (3..most).for_each(|n| add_nth_draft(&world, &fleet, n));
     // Superseded orders are evicted before a new draft is refused. The one in force is not.

@@ -3,7 +3,7 @@
 use lucia_proto::files::owner_queue::Outcome;
 use lucia_proto::orders::OrderCode::{self, KindForbidden, NoFreshness, OlderRevision};
 
-use super::super::dispatch::build_index;
+use super::super::dispatch::build_delivery_index;
 use super::super::progress::TrackedOrder;
 use super::*;
 
@@ -32,8 +32,8 @@ fn final_outcome_stays_unless_superseded_order_succeeded() {
         (None, Some(KindForbidden), false),
     ] {
         let mut entry = entry.clone();
-        entry.record_node_outcome(outcome(&fleet, former));
-        assert_eq!(entry.record_node_outcome(outcome(&fleet, next)), replaces, "{former:?}, then {next:?}");
+        entry.update_node_outcome_if_changed(outcome(&fleet, former));
+        assert_eq!(entry.update_node_outcome_if_changed(outcome(&fleet, next)), replaces, "{former:?}, then {next:?}");
     }
 }
 
@@ -47,7 +47,7 @@ fn clone_decision_must_be_signed_executed_and_unexpired() {
     {
         (entry.row.signed_at, entry.row.worker) = (is_signed.then_some(now), is_done.then(|| outcome(&fleet, None)));
         let mut book = lock(&world.parts.orders.book);
-        book.write(entry.clone()).unwrap();
-        assert_eq!(build_index(&book, at).decisions.len(), holds, "{is_signed} {is_done} {at}");
+        book.save(entry.clone()).unwrap();
+        assert_eq!(build_delivery_index(&book, at).decisions.len(), holds, "{is_signed} {is_done} {at}");
     }
 }

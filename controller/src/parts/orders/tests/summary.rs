@@ -25,7 +25,7 @@ fn key_order_summary_lists_added_and_removed_keys() {
     let names_none = |about: &str| about.starts_with("alice: ") && !about.contains("laptop");
     assert!(names_none(&about(&takes)) && about(&late) == "alice: laptop", "{}", about(&takes));
     let sign = |draft: &Draft| {
-        world.parts.orders.sign(&code_of(draft), fleet.alice.sign(draft), &OPERATOR).unwrap();
+        world.parts.orders.add_signature_and_dispatch(&code_of(draft), fleet.alice.sign(draft), &OPERATOR).unwrap();
     };
     sign(&gives);
     assert!(names_none(&about(&late)) && about(&takes) == "alice: -laptop", "{}", about(&late));

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use lucia_durable::crash_point::{crash_at, fail_at, record};
 use lucia_people::audit::AuditError;
-use lucia_people::audit::{AuditEntry, verify};
+use lucia_people::audit::{AuditEntry, verify_whole_log};
 use lucia_proto::base::actions::AuditAction;
 use lucia_proto::base::code::Code;
 use lucia_proto::base::limits::REFUSED_LINES_PER_MINUTE;
@@ -43,13 +43,13 @@ fn rotation_continues_the_chain_in_a_new_file() {
     assert!(paths.len() > 5, "{paths:?}");
     let first = std::fs::read(&paths[0]).unwrap();
     assert!(first.len() < 800);
-    let whole = verify(&concatenated_log(&world), None).unwrap();
+    let whole = verify_whole_log(&concatenated_log(&world), None).unwrap();
     let report = verify_audit(&world.config).unwrap();
     assert_eq!((report.chain, report.files, report.torn), (whole, paths.len(), 0));
-    let size = world.parts.audit.size();
+    let size = world.parts.audit.line_and_byte_counts();
     assert_eq!((whole.entries, size.lines, size.bytes), (20, 20, report.bytes));
     let sequences = |world: &World, after, limit| -> Vec<u64> {
-        let entries = world.parts.audit.entries(after, limit).unwrap().entries;
+        let entries = world.parts.audit.entries_after(after, limit).unwrap().entries;
         entries.iter().map(|entry| entry.sequence).collect()
     };
     let world = world.restart();
@@ -60,7 +60,7 @@ fn rotation_continues_the_chain_in_a_new_file() {
     }
     (0..20).for_each(|_| open_window_audited(&world).unwrap());
     assert_eq!(std::fs::read(&paths[0]).unwrap(), first);
-    assert_eq!(verify(&concatenated_log(&world), Some(&whole)).unwrap().entries, 40);
+    assert_eq!(verify_whole_log(&concatenated_log(&world), Some(&whole)).unwrap().entries, 40);
 }
 
 // spec: AU-40
@@ -68,7 +68,7 @@ fn rotation_continues_the_chain_in_a_new_file() {
 fn rotation_survives_a_crash_at_every_step() {
     let begin = || {
         let world = world_with_small_files();
-        while world.parts.audit.size().bytes < 400 {
+        while world.parts.audit.line_and_byte_counts().bytes < 400 {
             open_window_audited(&world).unwrap();
         }
         assert_eq!(audit_files(&world).len(), 1);
@@ -93,7 +93,7 @@ fn rotation_survives_a_crash_at_every_step() {
         let opened = audit_entries(&world).iter().filter(|entry| entry.action == AuditAction::WindowOpened).count();
         assert!(opened >= before && (answer.is_err() || opened == before + 1), "step {at}");
         open_window_audited(&world).unwrap();
-        let chain = verify(&concatenated_log(&world), None).unwrap();
+        let chain = verify_whole_log(&concatenated_log(&world), None).unwrap();
         assert_eq!(chain, verify_audit(&world.config).unwrap().chain, "step {at}");
     }
     // No room for the next file: the entry stays pending.

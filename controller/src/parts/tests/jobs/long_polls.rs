@@ -16,8 +16,8 @@ use lucia_proto::orders::{Body, ExecStop};
 use lucia_proto::owners::freshness::{FreshnessAnswer, SignedFreshness};
 
 use super::*;
+use crate::parts::answer_to_view;
 use crate::parts::long_polls::OpenPoll;
-use crate::parts::read_answer;
 use crate::parts::tests::bench::write;
 
 impl JobFixture {
@@ -37,18 +37,18 @@ impl JobFixture {
     #[track_caller]
     fn open_poll(&self) -> OpenPoll {
         let call = self.open_poll_as(1).unwrap();
-        assert_eq!(self.world.parts.jobs.poll_reply(&call), None);
+        assert_eq!(self.world.parts.jobs.take_reply_if_ready(&call), None);
         call
     }
 
     /// The reply that a held call has got since.
     fn reply(&self, call: &OpenPoll) -> Option<RequestsReply> {
-        let is_rung = pin!(call.woken()).poll(&mut Context::from_waker(Waker::noop())).is_ready();
-        is_rung.then(|| self.world.parts.jobs.poll_reply(call)).flatten()
+        let is_rung = pin!(call.wait_for_wake()).poll(&mut Context::from_waker(Waker::noop())).is_ready();
+        is_rung.then(|| self.world.parts.jobs.take_reply_if_ready(call)).flatten()
     }
 
     fn is_woken_at_once(&self) -> bool {
-        self.world.parts.jobs.poll_reply(&self.open_poll_as(1).unwrap()).is_some_and(|reply| reply.wake)
+        self.world.parts.jobs.take_reply_if_ready(&self.open_poll_as(1).unwrap()).is_some_and(|reply| reply.wake)
     }
 }
 
@@ -81,9 +81,9 @@ fn a_second_call_releases_the_first() {
     assert_eq!(story.reply(&first), Some(RequestsReply::default()));
     drop(first);
     assert!(story.reply(&second).unwrap().wake);
-    assert_eq!(story.world.parts.readings().jobs.open_polls, 1);
+    assert_eq!(story.world.parts.collect_metrics().jobs.open_polls, 1);
     drop(second);
-    assert_eq!(story.world.parts.readings().jobs.open_polls, 0);
+    assert_eq!(story.world.parts.collect_metrics().jobs.open_polls, 0);
 }
 
 // spec: RQ-3
@@ -146,7 +146,11 @@ fn older_agent_gets_no_jobs_polls_or_queries() {
     assert!(!story.is_woken_at_once() && beat().orders.is_none());
     assert_eq!(story.progress(order).waiting, Some(WaitReason::OldAgent));
     assert_eq!(
-        refusal_code(story.world.parts.jobs.send_query(story.node.id(), QueryForm::exec_status(&order), ROOT)),
+        refusal_code(story.world.parts.jobs.audit_and_send_query(
+            story.node.id(),
+            QueryForm::exec_status(&order),
+            ROOT
+        )),
         Some(Code::AskFailed)
     );
     let updated = story.beat_as(&story.node, 1, &up_to_date_report(&story.fleet));
@@ -162,7 +166,7 @@ fn frozen_node_gets_no_calls_until_resolved() {
     let story = JobFixture::new();
     let (parts, node, call) = (&story.world.parts, &story.node, story.open_poll());
     let order = story.order(OrderKind::Exec);
-    let ask = || parts.jobs.send_query(node.id(), QueryForm::exec_status(&order), ROOT);
+    let ask = || parts.jobs.audit_and_send_query(node.id(), QueryForm::exec_status(&order), ROOT);
     let _open = ask().unwrap();
     let calls = |instance: u8| {
         let body = ResultsBody { start_id: start(instance), ..story.result_body(order, 0, &instance.to_string()) };
@@ -175,7 +179,7 @@ fn frozen_node_gets_no_calls_until_resolved() {
     assert_eq!(story.reply(&call), Some(RequestsReply::default()));
     assert_eq!((calls(1), calls(2), refusal_code(ask())), (busy, busy, Some(Code::AskFailed)));
     assert_eq!(story.progress(order).waiting, Some(WaitReason::Frozen));
-    parts.fleet.keep_clone(node.id(), &KeepInstanceForm { start_id: start(2) }, OPERATOR).unwrap();
+    parts.fleet.keep_clone_instance(node.id(), &KeepInstanceForm { start_id: start(2) }, OPERATOR).unwrap();
     assert_eq!((calls(1), calls(2)), (busy, [None; 2]));
     assert_eq!(story.output(order).unwrap(), "2");
 }
@@ -186,7 +190,7 @@ fn queries_are_bounded_validated_and_answered_by_their_node() {
     let story = JobFixture::new();
     let (other, call, form) =
         (story.second_node(), story.open_poll(), QueryForm::exec_status(&OrderId::from_head_json("{}")));
-    let ask = |form: &QueryForm| story.world.parts.jobs.send_query(story.node.id(), form.clone(), ROOT);
+    let ask = |form: &QueryForm| story.world.parts.jobs.audit_and_send_query(story.node.id(), form.clone(), ROOT);
     let mut tickets: Vec<_> = (0..QUERIES_MAX).map(|_| ask(&form).unwrap()).collect();
     assert_eq!(refusal_code(ask(&form)), Some(Code::TooManyRequests));
     assert_eq!(story.audit_lines(AuditAction::NodeQueried).len(), 1);
@@ -206,10 +210,14 @@ fn queries_are_bounded_validated_and_answered_by_their_node() {
         story.report(&other, &call).unwrap();
         assert!(ticket.answer.try_recv().is_err());
         story.report(&story.node, &call).unwrap();
-        assert_eq!(read_answer(QueryKind::ExecStatus, ticket.answer.try_recv().unwrap()).is_ok(), is_read, "{body:?}");
+        assert_eq!(
+            answer_to_view(QueryKind::ExecStatus, ticket.answer.try_recv().unwrap()).is_ok(),
+            is_read,
+            "{body:?}"
+        );
     }
     drop(tickets);
-    assert_eq!(story.world.parts.readings().jobs.open_queries, 0);
+    assert_eq!(story.world.parts.collect_metrics().jobs.open_queries, 0);
     story.world.advance(600);
     story.beat(&[]);
     ask(&form).unwrap();
@@ -232,7 +240,7 @@ fn varying_a_query_body_adds_no_audit_lines() {
             (QueryKind::Containers, format!("{{{padding}}}")),
             (QueryKind::ExecStatus, QueryForm::exec_status(&order).body + &padding),
         ] {
-            story.world.parts.jobs.send_query(story.node.id(), QueryForm { kind, body }, ROOT).unwrap();
+            story.world.parts.jobs.audit_and_send_query(story.node.id(), QueryForm { kind, body }, ROOT).unwrap();
         }
     }
     assert_eq!(story.audit_lines(AuditAction::NodeQueried).len(), 3);
@@ -255,7 +263,7 @@ fn drafted_stop_lasts_a_day_and_restart_an_hour() {
             .world
             .parts
             .orders
-            .draft_from_form(DraftForm { kind, nodes, body, subject: None, revision: None }, &by);
+            .add_draft_from_form(DraftForm { kind, nodes, body, subject: None, revision: None }, &by);
         let terms = made.unwrap().draft.parse().unwrap().head().terms.clone();
         assert!(
             matches!(terms, Terms::Once { not_after, .. } if not_after.since(story.world.now()).as_secs() == seconds)

@@ -14,7 +14,7 @@ use lucia_proto::node::usage::DETAILS;
 use serde_json::{Value, json as value};
 
 use super::*;
-use crate::parts::read_answer;
+use crate::parts::answer_to_view;
 
 const USAGE: &str = r#""usage":{"disks":[{"mount":"/srv","totalBytes":100,"availableBytes":5,"inodesPercent":7}],
     "network":[{"name":"a","receivedPerSecond":1,"sentPerSecond":2},{"name":"b","receivedPerSecond":3,"sentPerSecond":4}]}"#;
@@ -65,7 +65,7 @@ fn updates_sort_worst_first_and_details_are_not_persisted() {
         });
         story.report_usage(&node, &format!(r#""updates":{updates},"runtime":{{"state":"Ready"}}"#));
         parts.flush();
-        let view = parts.node(node.id()).unwrap();
+        let view = parts.node_view(node.id()).unwrap();
         assert!(view.has_engine && view.usage.is_some() && value!(view.updates) == updates);
         let record = fs::read_to_string(story.world.file(&format!("nodes/identities/{}.json", node.id()))).unwrap();
         assert_eq!(
@@ -74,10 +74,10 @@ fn updates_sort_worst_first_and_details_are_not_persisted() {
         );
         best_first.push(node.id().clone());
     }
-    let lines = parts.fleet.updates().nodes;
+    let lines = parts.fleet.updates_view().nodes;
     assert!(lines.iter().rev().map(|line| &line.node_id).eq(&best_first));
     assert!(300 * json::to_string(&lines[0]).unwrap().len() < 120 * 1024);
-    let n = parts.readings().nodes;
+    let n = parts.collect_metrics().nodes;
     assert_eq!(
         [n.updates_pending, n.updates_security, n.updates_failed, n.updates_unchecked, n.reboot_required, n.disk_full],
         [2, 1, 1, 2, 1, 4]
@@ -90,7 +90,7 @@ fn following_a_log_writes_one_audit_line() {
     let story = JobFixture::new();
     let ask = |source: &str, position: &str| {
         let body = value!({"source": source, "lines": 10, "position": position}).to_string();
-        refusal_code(story.world.parts.jobs.send_query(
+        refusal_code(story.world.parts.jobs.audit_and_send_query(
             story.node.id(),
             QueryForm { kind: QueryKind::Logs, body },
             ROOT,
@@ -109,7 +109,7 @@ fn following_a_log_writes_one_audit_line() {
 fn answers_are_validated_and_refusals_have_hints() {
     let read = |kind, mut answer: Value| {
         answer["id"] = value!(RequestId::from_random([1; 16]));
-        read_answer(kind, serde_json::from_value(answer).unwrap())
+        answer_to_view(kind, serde_json::from_value(answer).unwrap())
     };
     // "7 ", escape, "[m" and a line end.
     let page = value!({"body": r#"{"text":"NyAbW20K","position":"p","more":true,"restarted":false}"#});
@@ -150,7 +150,7 @@ fn history_survives_restart_and_is_deleted_with_node() {
     assert_eq!(story.history_points(288), points);
     story.advance_and_tick(DAY - 300);
     assert_eq!(story.history_points(288), points[1..]);
-    story.world.parts.enrollment.remove(story.node.id(), OPERATOR).unwrap();
+    story.world.parts.enrollment.remove_node_or_machine(story.node.id(), OPERATOR).unwrap();
     story.advance_and_tick(1);
     assert!(!story.history_file().exists());
     let off = JobFixture::with("[history]\nkeep-days = 0");
@@ -211,8 +211,8 @@ fn history_is_trimmed_and_survives_damage_and_crashes() {
 
     let _full = fail_at(&story.world.file("history"), "append/write", 0, nix::libc::ENOSPC);
     write(&story);
-    assert_eq!(story.world.parts.readings().history_failures, 1);
+    assert_eq!(story.world.parts.collect_metrics().history_failures, 1);
     fs::write(story.history_file(), vec![b'\n'; 2_000_001]).unwrap();
-    let report = crate::store::doctor(&story.world.config).unwrap();
+    let report = crate::store::diagnose_state(&story.world.config).unwrap();
     assert!(report.healthy && report.hints.concat().contains(".v1.csv"), "{report:?}");
 }

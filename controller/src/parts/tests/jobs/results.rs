@@ -42,7 +42,7 @@ fn job_state_follows_reports_and_survives_restart() {
                     .report(&story.node, &ResultsBody { running: [order].into_iter().collect(), ..empty_results() })
                     .unwrap(),
                 "succeed" | "fail" => story.report_end(order, u8::from(event == "fail"), ""),
-                "remove" => story.world.parts.enrollment.remove(story.node.id(), OPERATOR).unwrap(),
+                "remove" => story.world.parts.enrollment.remove_node_or_machine(story.node.id(), OPERATOR).unwrap(),
                 "owner-leaves" => {
                     story.fleet.change_roster(|roster| drop(roster.owners.remove(0)));
                     publish_roster(&story.world, &story.fleet);
@@ -75,8 +75,8 @@ fn an_order_is_open_until_its_last_node_has_ended() {
     let order = issue_order(&story.world, &story.fleet, &story.draft(OrderKind::Exec, &[&story.node, &other]));
     story.report_end(order, 3, "");
     assert!(!story.state(order).is_finished());
-    let refusal = story.world.parts.orders.drop_draft(&order.code(), ROOT).unwrap_err();
-    assert!(refusal.message.ends_with(&format!("luciactl orders stop {}", order.code())));
+    let refusal = story.world.parts.orders.drop_draft(&order.verification_code(), ROOT).unwrap_err();
+    assert!(refusal.message.ends_with(&format!("luciactl orders stop {}", order.verification_code())));
     story.report(&other, &story.result_body(order, 0, "")).unwrap();
     assert_eq!(story.state(order), DraftState::Failed);
 }
@@ -186,7 +186,7 @@ fn oldest_results_are_pruned_by_size_and_age() {
         assert_eq!((story.output(order).is_ok(), story.progress(order).has_result), (nth >= 2, nth >= 2), "{nth}");
     }
     story.advance_and_tick(61);
-    assert_eq!((story.file_count("results"), story.world.parts.readings().jobs.result_bytes), (0, 0));
+    assert_eq!((story.file_count("results"), story.world.parts.collect_metrics().jobs.result_bytes), (0, 0));
     assert_eq!((story.output(orders[24]), story.state(orders[24])), (Err(Code::ResultNotFound), DraftState::Done));
 }
 
@@ -196,16 +196,23 @@ fn replacement_inherits_no_results_or_labels() {
     let story = JobFixture::new();
     let (world, old, order) = (&story.world, &story.node, story.order(OrderKind::Exec));
     story.report_end(order, 0, "secret");
-    world.parts.labels.change(old.id(), &LabelsForm { set: "role=db".parse().unwrap(), remove: Vec::new() }).unwrap();
+    world
+        .parts
+        .labels
+        .update_node_labels(old.id(), &LabelsForm { set: "role=db".parse().unwrap(), remove: Vec::new() })
+        .unwrap();
     world.parts.tick();
     assert_eq!((story.file_count("results"), story.file_count("labels")), (1, 1));
     let mut new = Machine::new(9);
     new.node.hostname = old.node.hostname.clone();
     new.discover(world).unwrap();
     let form = ApproveForm { replaces: Some(old.id().clone()), ..new.form() };
-    world.parts.enrollment.approve(new.id(), &form, OPERATOR).unwrap();
+    world.parts.enrollment.approve_installation(new.id(), &form, OPERATOR).unwrap();
     for node in [old, &new] {
-        assert_eq!(refusal_code(world.parts.jobs.result(&order.code(), node.id())), Some(Code::ResultNotFound));
+        assert_eq!(
+            refusal_code(world.parts.jobs.node_result(&order.verification_code(), node.id())),
+            Some(Code::ResultNotFound)
+        );
     }
     assert_eq!(world.parts.labels.all().nodes, []);
     world.parts.tick();
@@ -220,7 +227,7 @@ fn archived_job_retains_results_and_accepts_late_ones() {
     story.beat(&[(running, None)]);
     story.report_end(ended, 0, "kept");
     story.advance_and_tick(2 * DAY);
-    story.world.parts.orders.drop_draft(&dropped.code(), ROOT).unwrap();
+    story.world.parts.orders.drop_draft(&dropped.verification_code(), ROOT).unwrap();
     let dir = lucia_durable::PrivateDir::open(&story.world.file("orders"), lucia_durable::DirRules::private()).unwrap();
     let files = crate::store::drafts::OrderFiles::new(dir.into());
     for revision in 3..DRAFTS_MAX as u64 {
@@ -276,7 +283,7 @@ fn pending_jobs_leave_room_for_a_stop() {
     let first = story.order(OrderKind::Exec);
     let dir = lucia_durable::PrivateDir::open(&story.world.file("orders"), lucia_durable::DirRules::private()).unwrap();
     let files = crate::store::drafts::OrderFiles::new(dir.into());
-    let mut row = files.load().unwrap().remove(0);
+    let mut row = files.load_all().unwrap().remove(0);
     for nth in 1..ORDERS_PER_OWNER_MAX as u64 {
         let not_after = story.world.now().plus(std::time::Duration::from_secs(3600 + nth));
         row.draft = story
@@ -303,7 +310,7 @@ fn damaged_files_do_not_block_new_results() {
     let mut story = JobFixture::new();
     let [archived, repeated] = [OrderKind::Exec; 2].map(|kind| story.order(kind));
     story.advance_and_tick(2 * DAY);
-    story.world.parts.orders.drop_draft(&archived.code(), ROOT).unwrap();
+    story.world.parts.orders.drop_draft(&archived.verification_code(), ROOT).unwrap();
     let plan = fail_at(&story.world.file("orders"), "replace/write", 1, nix::libc::ENOSPC);
     story.report(&story.node, &story.result_body(repeated, 0, "x")).unwrap_err();
     drop(plan);

@@ -5,7 +5,7 @@ use lucia_people::scripts::{SCRIPTS_MAX, ScriptForm};
 use lucia_proto::orders::{Interpreter, Script};
 
 use super::*;
-use crate::store::doctor;
+use crate::store::diagnose_state;
 
 fn save(story: &JobFixture, name: &str, text: &str) -> Option<Code> {
     let form = ScriptForm {
@@ -19,7 +19,7 @@ fn save(story: &JobFixture, name: &str, text: &str) -> Option<Code> {
 fn label(story: &JobFixture, set: &str, remove: &[&str]) -> Option<Code> {
     let form =
         LabelsForm { set: set.parse().unwrap(), remove: remove.iter().map(|key| key.parse().unwrap()).collect() };
-    refusal_code(story.world.parts.labels.change(story.node.id(), &form))
+    refusal_code(story.world.parts.labels.update_node_labels(story.node.id(), &form))
 }
 
 // spec: RQ-31
@@ -72,7 +72,7 @@ fn doctor_names_the_damaged_files_that_stop_the_start() {
         std::fs::write(&path, "{").unwrap();
         let World { config, clock, parts, scratch: _scratch, .. } = story.world;
         drop(parts);
-        let report = doctor(&config).unwrap();
+        let report = diagnose_state(&config).unwrap();
         assert_eq!(
             (report.healthy, report.hints.concat().contains(path.to_str().unwrap())),
             (starts, !starts),

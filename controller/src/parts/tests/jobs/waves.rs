@@ -50,13 +50,13 @@ impl JobFixture {
             then: "25%".into(),
             rules,
         };
-        let code = self.world.parts.orders.rollout_from_form(&form, &by)?;
-        Ok(self.world.parts.jobs.rollout(&code)?.waves.iter().map(|wave| wave.order).collect())
+        let code = self.world.parts.orders.add_rollout_from_form(&form, &by)?;
+        Ok(self.world.parts.jobs.rollout_view(&code)?.waves.iter().map(|wave| wave.order).collect())
     }
 
     fn sign(&self, order: &OrderId) -> Result<(), Refusal> {
-        let (orders, code) = (&self.world.parts.orders, order.code());
-        orders.sign(&code, self.fleet.alice.sign(&orders.draft(&code)?.draft), ROOT).map(drop)
+        let (orders, code) = (&self.world.parts.orders, order.verification_code());
+        orders.add_signature_and_dispatch(&code, self.fleet.alice.sign(&orders.get_draft(&code)?.draft), ROOT).map(drop)
     }
 
     fn start_rollout(&self, nodes: &[Machine], rules: WaveRules) -> Vec<OrderId> {
@@ -71,9 +71,9 @@ impl JobFixture {
 
     #[track_caller]
     fn assert_wave(&self, order: OrderId, state: WaveState, mentions: &str) {
-        let wave = self.world.parts.jobs.progress(&order.code()).unwrap().wave.unwrap();
+        let wave = self.world.parts.jobs.order_progress(&order.verification_code()).unwrap().wave.unwrap();
         assert!(wave.state == state && wave.why.as_ref().unwrap().contains(mentions), "{wave:?}");
-        assert_eq!(self.world.parts.orders.draft_line(&order.code()).unwrap().wave, Some(wave));
+        assert_eq!(self.world.parts.orders.draft_line(&order.verification_code()).unwrap().wave, Some(wave));
     }
 }
 
@@ -107,10 +107,10 @@ fn rollout_advances_by_wave_until_a_failure() {
     let story = story.restart();
     assert!(story.next_wave(&nodes).is_empty());
     story.assert_wave(waves[3], WaveState::Stopped, nodes[3].node.hostname.as_str());
-    let view = story.world.parts.jobs.rollout(&waves[2].code()).unwrap();
-    let tallies: Vec<_> = view.waves.iter().map(|wave| wave.tally()).collect();
+    let view = story.world.parts.jobs.rollout_view(&waves[2].verification_code()).unwrap();
+    let tallies: Vec<_> = view.waves.iter().map(|wave| wave.describe_state_counts()).collect();
     assert_eq!(tallies, ["1 done", "2 done, 1 failed", "3 skipped", "3 skipped"]);
-    assert_eq!((view.code, story.audit_lines(AuditAction::RolloutStopped).len()), (waves[0].code(), 1));
+    assert_eq!((view.code, story.audit_lines(AuditAction::RolloutStopped).len()), (waves[0].verification_code(), 1));
 }
 
 // spec: WV-2, WV-3, PG-572
@@ -132,7 +132,7 @@ fn failures_accumulate_and_success_needs_a_heartbeat() {
     refuse(2, OrderCode::SecondOwnerNeeded);
     assert!(story.next_wave(&nodes).is_empty());
     story.assert_wave(waves[3], WaveState::Waiting, "signature");
-    story.world.parts.enrollment.remove(nodes[2].id(), OPERATOR).unwrap();
+    story.world.parts.enrollment.remove_node_or_machine(nodes[2].id(), OPERATOR).unwrap();
     assert!(story.next_wave(&nodes[3..]).is_empty());
     let causes = format!("failed on {}, and {} was removed", nodes[1].node.hostname, nodes[2].node.hostname);
     story.assert_wave(waves[3], WaveState::Stopped, &causes);
@@ -143,12 +143,12 @@ fn failures_accumulate_and_success_needs_a_heartbeat() {
 fn rollout_can_be_dropped_canceled_or_expire() {
     let story = JobFixture::new();
     let (nodes, orders) = (story.add_nodes(3), &story.world.parts.orders);
-    orders.drop_draft(&story.draft_rollout(&nodes, AT_ONCE).unwrap()[1].code(), ROOT).unwrap();
-    assert!(orders.drafts(None).unwrap().drafts.is_empty());
+    orders.drop_draft(&story.draft_rollout(&nodes, AT_ONCE).unwrap()[1].verification_code(), ROOT).unwrap();
+    assert!(orders.list_drafts(None).unwrap().drafts.is_empty());
 
     let waves = story.start_rollout(&nodes, AT_ONCE);
-    assert_eq!(refusal_code(orders.drop_draft(&waves[1].code(), ROOT)), Some(Code::OrderRefused));
-    let cancel = || refusal_code(orders.cancel_rollout(&waves[0].code(), ROOT));
+    assert_eq!(refusal_code(orders.drop_draft(&waves[1].verification_code(), ROOT)), Some(Code::OrderRefused));
+    let cancel = || refusal_code(orders.cancel_rollout(&waves[0].verification_code(), ROOT));
     assert_eq!([cancel(), cancel()], [None, Some(Code::OrderRefused)]);
     assert_eq!(story.nodes_offered_an_order(&nodes), [0]);
     story.finish(&nodes[..1], waves[0], 0);
@@ -183,7 +183,7 @@ fn a_plan_that_cannot_work_is_refused_whole() {
         // It exists as an ordinary draft, which nothing would hold back.
         (&two, AT_ONCE, Code::VerificationCodeCollision),
     ] {
-        assert_eq!((add(second, rules), orders.drafts(None).unwrap().drafts.len()), (Some(expected), 1));
+        assert_eq!((add(second, rules), orders.list_drafts(None).unwrap().drafts.len()), (Some(expected), 1));
     }
     let fresh = draft(&[&other]);
     assert_eq!([add(&fresh, AT_ONCE), add(&fresh, AT_ONCE)], [None; 2]);
@@ -203,7 +203,7 @@ fn crash_never_starts_early_or_loses_a_wave() {
         }
         drop(armed);
         story = story.restart();
-        let mut open = story.world.parts.orders.drafts(None).unwrap().drafts;
+        let mut open = story.world.parts.orders.list_drafts(None).unwrap().drafts;
         open.retain(|line| !line.state.is_finished());
         open.sort_by_key(|line| line.wave.as_ref().unwrap().number);
         open.iter().for_each(|line| story.sign(&line.order_id).unwrap());

@@ -53,8 +53,8 @@ fn former_owners_orders_are_not_delivered() {
             let path = world.file(&format!("nodes/owner-responses/{file}.json"));
             super::super::bench::write(&path, text.unwrap().as_bytes());
         }
-        world.parts.people.sync_with_worker();
-        world.parts.orders.sync_trust();
+        world.parts.people.reload_worker_files();
+        world.parts.orders.push_trust_to_relay();
         assert_eq!(delivered_order(&world, &node, &fleet), None, "{name}");
         world.parts.tick();
         assert!(!request.exists(), "{name}: the worker is asked no more");
@@ -76,7 +76,11 @@ fn issue_with_two_signatures(
     draft: &lucia_proto::orders::Draft,
 ) -> lucia_proto::orders::OrderId {
     let order = issue_order(world, fleet, draft);
-    world.parts.orders.sign(&draft.parse().unwrap().code(), fleet.bob.sign(draft), &OPERATOR).unwrap();
+    world
+        .parts
+        .orders
+        .add_signature_and_dispatch(&draft.parse().unwrap().verification_code(), fleet.bob.sign(draft), &OPERATOR)
+        .unwrap();
     order
 }
 
@@ -115,7 +119,7 @@ fn order_survives_if_remaining_signatures_suffice() {
         ] {
             let signed = signed.unwrap();
             assert_eq!(signed.signatures.len(), 1, "{name}");
-            signed.check_authority(first_actor(&signed), &fleet.policy, &fleet.roster).unwrap();
+            signed.check_authorized_by_owners(first_actor(&signed), &fleet.policy, &fleet.roster).unwrap();
         }
         let world = world.restart();
         publish_roster(&world, &fleet);
@@ -167,15 +171,15 @@ fn order_is_redelivered_without_the_stale_signature() {
     change_and_publish_roster(&world, &mut fleet, |roster| {
         roster.policy = roster.policy.clone().with_default(Rule::TwoOwners)
     });
-    let code = draft.parse().unwrap().code();
-    world.parts.orders.sign(&code, fleet.alice.sign(&draft), &OPERATOR).unwrap();
+    let code = draft.parse().unwrap().verification_code();
+    world.parts.orders.add_signature_and_dispatch(&code, fleet.alice.sign(&draft), &OPERATOR).unwrap();
     let alices = fleet.alice.id.clone();
     let other = fleet.mallory.entry(Role::Owner).keys;
     change_and_publish_roster(&world, &mut fleet, |roster| {
         roster.owners.iter_mut().filter(|owner| owner.id == alices).for_each(|owner| owner.keys.clone_from(&other));
     });
     world.parts.tick();
-    assert_eq!(world.parts.orders.draft(&code).unwrap().signatures.len(), 0);
+    assert_eq!(world.parts.orders.get_draft(&code).unwrap().signatures.len(), 0);
 }
 
 fn read_signed_order(file: &std::path::Path) -> Option<SignedOrder> {
@@ -207,7 +211,7 @@ fn delivered_order_cannot_be_dropped() {
     let (world, fleet, node) = world_with_owners();
     let draft = key_draft(&fleet, 4);
     let dropped = |draft: &lucia_proto::orders::Draft| {
-        refusal_code(world.parts.orders.drop_draft(&draft.parse().unwrap().code(), &OPERATOR))
+        refusal_code(world.parts.orders.drop_draft(&draft.parse().unwrap().verification_code(), &OPERATOR))
     };
     world.advance(1);
     let order = issue_order(&world, &fleet, &draft);

@@ -16,11 +16,11 @@ fn order_for_a_removed_node_is_not_done() {
     let (world, fleet, node) = world_with_owners();
     let id = issue_order(&world, &fleet, &key_draft(&fleet, 4));
     let draft = key_draft(&fleet, 5);
-    let code = draft.parse().unwrap().code();
+    let code = draft.parse().unwrap().verification_code();
     world.parts.orders.add_draft(draft.clone(), &OPERATOR).unwrap();
     assert!(order_line(&world, id).gone.is_empty());
     let at = world.now();
-    world.parts.enrollment.remove(&node.node.node_id, &"owner:alice".parse().unwrap()).unwrap();
+    world.parts.enrollment.remove_node_or_machine(&node.node.node_id, &"owner:alice".parse().unwrap()).unwrap();
     let line = order_line(&world, id);
     assert_eq!(line.state, DraftState::NobodyLeft);
     let [gone] = line.gone.as_slice() else { panic!("{line:?}") };
@@ -30,9 +30,11 @@ fn order_for_a_removed_node_is_not_done() {
     assert!(words.contains(node.node.hostname.as_str()) && words.contains(&at.to_string()), "{words}");
     assert!(!line.handed_out, "nobody carries it out any more");
     // An unsigned draft for it can no longer be signed.
-    let waiting = world.parts.orders.drafts(None).unwrap().drafts.into_iter().find(|line| line.code == code).unwrap();
+    let waiting =
+        world.parts.orders.list_drafts(None).unwrap().drafts.into_iter().find(|line| line.code == code).unwrap();
     assert_eq!(waiting.state, DraftState::NobodyLeft);
-    let refused = world.parts.orders.sign(&code, fleet.alice.sign(&draft), &OPERATOR).unwrap_err();
+    let refused =
+        world.parts.orders.add_signature_and_dispatch(&code, fleet.alice.sign(&draft), &OPERATOR).unwrap_err();
     assert_eq!(refused.code, Code::UnknownNode);
     world.parts.orders.drop_draft(&code, &OPERATOR).unwrap();
     world.parts.orders.drop_draft(&line.code, &OPERATOR).unwrap();
@@ -51,11 +53,11 @@ fn half_signed_draft_stays_a_draft_after_node_removal() {
     super::super::owners::publish_roster(&world, &fleet);
     let draft = key_draft(&fleet, 4);
     let id = issue_order(&world, &fleet, &draft);
-    world.parts.enrollment.remove(&node.node.node_id, &"owner:alice".parse().unwrap()).unwrap();
+    world.parts.enrollment.remove_node_or_machine(&node.node.node_id, &"owner:alice".parse().unwrap()).unwrap();
     let line = order_line(&world, id);
     assert_eq!((line.state, line.signers.len(), line.gone.len()), (DraftState::Drafted, 1, 1));
-    let code = draft.parse().unwrap().code();
-    let refused = world.parts.orders.sign(&code, fleet.bob.sign(&draft), &OPERATOR).unwrap_err();
+    let code = draft.parse().unwrap().verification_code();
+    let refused = world.parts.orders.add_signature_and_dispatch(&code, fleet.bob.sign(&draft), &OPERATOR).unwrap_err();
     assert_eq!(refused.code, Code::UnknownNode);
     world.parts.orders.drop_draft(&code, &OPERATOR).unwrap();
 }
@@ -67,7 +69,7 @@ fn outcomes_survive_node_removal() {
     let id = issue_order(&world, &fleet, &key_draft(&fleet, 4));
     assert_eq!(delivered_order(&world, &node, &fleet), Some(id));
     report_outcome(&world, &node, &fleet, id, None);
-    world.parts.enrollment.remove(&node.node.node_id, &EventActor::Operator(0)).unwrap();
+    world.parts.enrollment.remove_node_or_machine(&node.node.node_id, &EventActor::Operator(0)).unwrap();
     let line = order_line(&world, id);
     assert_eq!((line.state, line.gone.len()), (DraftState::Done, 0));
     // Keeping an instance cannot succeed once the node is gone.
@@ -76,7 +78,7 @@ fn outcomes_survive_node_removal() {
     let start_id = Some("a".repeat(32).parse().unwrap());
     let keep = Body::CloneDecision(CloneDecision { hostname, decision: Decision::Keep, start_id });
     let id = issue_order(&world, &fleet, &Draft::new(fleet.head(OrderKind::CloneDecision), &keep).unwrap());
-    world.parts.enrollment.remove(&node.node.node_id, &EventActor::Operator(0)).unwrap();
+    world.parts.enrollment.remove_node_or_machine(&node.node.node_id, &EventActor::Operator(0)).unwrap();
     world.parts.tick();
     assert_eq!(order_line(&world, id).state, DraftState::NobodyLeft);
 }
@@ -86,13 +88,13 @@ fn outcomes_survive_node_removal() {
 fn removed_node_view_shows_time_actor_and_next_step() {
     let (world, fleet, node) = world_with_owners();
     let id = &node.node.node_id;
-    assert_eq!(world.parts.orders.removed_node(id), None);
+    assert_eq!(world.parts.orders.removal_summary(id), None);
     let at = world.now();
-    world.parts.enrollment.remove(id, &EventActor::Operator(0)).unwrap();
-    let refused = world.parts.node(id).unwrap_err();
+    world.parts.enrollment.remove_node_or_machine(id, &EventActor::Operator(0)).unwrap();
+    let refused = world.parts.node_view(id).unwrap_err();
     assert_eq!(refused.code, Code::UnknownNode);
     let name = &node.node.hostname;
-    let removed = world.parts.orders.removed_node(id).unwrap();
+    let removed = world.parts.orders.removal_summary(id).unwrap();
     assert_eq!((removed.hostname.as_ref(), removed.at, removed.by.as_str()), (Some(name), at, "operator:0"));
     assert_eq!((&removed.key, removed.machine), (&KeyRevocation::AwaitsConfirmation, WipeState::NotWiped));
     for hint in [
@@ -106,8 +108,8 @@ fn removed_node_view_shows_time_actor_and_next_step() {
     let (world, unheard, node) = world_with_owners();
     let order = issue_order(&world, &unheard, &unheard.draft(OrderKind::RemoveIdentity, |_| ()));
     worker_reports(&world, &node, order, None);
-    world.parts.enrollment.remove(&node.node.node_id, &EventActor::Operator(0)).unwrap();
-    let removed = world.parts.orders.removed_node(&node.node.node_id).unwrap();
+    world.parts.enrollment.remove_node_or_machine(&node.node.node_id, &EventActor::Operator(0)).unwrap();
+    let removed = world.parts.orders.removal_summary(&node.node.node_id).unwrap();
     assert_eq!(removed.machine, WipeState::Unconfirmed);
     // Nothing is awaited from a node that an owner's order removed.
     let (world, fleet_2, node) = world_with_owners();
@@ -116,14 +118,14 @@ fn removed_node_view_shows_time_actor_and_next_step() {
     let order = issue_order(&world, &fleet_2, &draft);
     worker_reports(&world, &node, order, None);
     report_outcome(&world, &node, &fleet_2, order, None);
-    let removed = world.parts.orders.removed_node(&node.node.node_id).unwrap();
-    let code = draft.parse().unwrap().code();
+    let removed = world.parts.orders.removal_summary(&node.node.node_id).unwrap();
+    let code = draft.parse().unwrap().verification_code();
     assert_eq!((removed.by.as_str(), removed.key), ("owner:alice", KeyRevocation::Revoked(code)));
     assert_eq!(removed.machine, WipeState::Wiped);
     assert_eq!(order_line(&world, order).state, DraftState::Done, "that it is gone is what was ordered");
     let stranger: lucia_proto::base::ids::NodeId = "f".repeat(32).parse().unwrap();
-    let unknown = world.parts.node(&stranger).unwrap_err();
-    assert_eq!((unknown.code, world.parts.orders.removed_node(&stranger)), (Code::UnknownNode, None));
+    let unknown = world.parts.node_view(&stranger).unwrap_err();
+    assert_eq!((unknown.code, world.parts.orders.removal_summary(&stranger)), (Code::UnknownNode, None));
     assert!(unknown.message.contains(stranger.as_str()) && !unknown.message.contains("lucia-"), "{unknown}");
 }
 
@@ -131,7 +133,7 @@ fn removed_node_view_shows_time_actor_and_next_step() {
 #[test]
 fn node_shows_as_removing_from_signature_until_refusal() {
     let (world, fleet, node) = world_with_owners();
-    let is_leaving = || world.parts.nodes_after(None, 10).nodes.iter().any(|line| line.is_leaving());
+    let is_leaving = || world.parts.list_nodes_after(None, 10).nodes.iter().any(|line| line.is_leaving_or_gone());
     let draft = fleet.draft(OrderKind::RemoveIdentity, |_| ());
     world.parts.orders.add_draft(draft.clone(), &OPERATOR).unwrap();
     assert!(!is_leaving(), "a draft removes nothing");
