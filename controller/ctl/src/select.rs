@@ -12,6 +12,7 @@ use lucia_people::labels::{BadLabels, LabelSelector, Labels};
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::limits::ORDER_NODES_MAX;
 use lucia_proto::base::text::escape;
+use lucia_proto::orders::Draft;
 
 use crate::client::{Client, OwnerIdentity};
 use crate::orders::confirmed::Confirmations;
@@ -165,16 +166,20 @@ impl Selection {
     }
 
     /// After signing: records the nodes that were shown as new, and forgets labels that nodes no longer have.
-    pub(crate) fn save_label_confirmations(&self, me: &OwnerIdentity) {
+    ///
+    /// Only the nodes of the `signed` orders were shown. A controller can keep a node out of them by omitting it from a list.
+    pub(crate) fn save_label_confirmations(&self, me: &OwnerIdentity, signed: &[Draft]) {
         if self.wanted.is_empty() {
             return;
         }
+        let orders = signed.iter().filter_map(|draft| draft.parse().ok());
+        let shown: BTreeSet<NodeId> = orders.flat_map(|order| order.head().nodes.clone()).collect();
         Confirmations::update(me, |confirmed| {
             for (node, labels) in &mut confirmed.labels {
                 labels.retain(|key, value| self.current.get(node).and_then(|now| now.get(key)) == Some(&*value));
             }
             for new in
-                self.resolved.iter().filter(|resolved| resolved.new_under_label)
+                self.resolved.iter().filter(|resolved| resolved.new_under_label && shown.contains(&resolved.node))
             {
                 confirmed.labels.entry(new.node.clone()).or_default().extend((*self.wanted).clone());
             }

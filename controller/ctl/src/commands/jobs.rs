@@ -240,7 +240,7 @@ async fn submit_job(
         format!("{action_phrase} {}.{}", pluralize(selection.nodes.len() as u64, "node"), offline.unwrap_or_default());
     let signature = sign::confirm_and_submit(session, me, &draft, &selection.resolved, &sentence, options.yes).await?;
     print_note(&sign::next_steps_message(&draft, &signature));
-    selection.save_label_confirmations(me);
+    selection.save_label_confirmations(me, std::slice::from_ref(&draft));
     Ok(draft)
 }
 
@@ -376,7 +376,7 @@ pub(super) async fn stop_job(session: &Session, args: StopArgs) -> Result<(), Fa
     )?;
     let signature = sign::confirm_and_submit(session, me, &draft, &selection.resolved, &sentence, args.yes).await?;
     print_note(&sign::next_steps_message(&draft, &signature));
-    selection.save_label_confirmations(me);
+    selection.save_label_confirmations(me, std::slice::from_ref(&draft));
     watch_job(session, &draft, args.no_wait).await
 }
 

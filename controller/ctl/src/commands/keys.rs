@@ -185,7 +185,7 @@ pub(super) async fn run_keys(session: &Session, args: Keys) -> Result<(), Failur
     let warning = if widens { " Some are new to this account, and they get every key above." } else { "" };
     let sentence = format!("This is for {}.{warning}", pluralize(count, "node"));
     sign::confirm_submit_and_print(session, me, &draft, &selection.resolved, &sentence, wanted.yes).await?;
-    selection.save_label_confirmations(me);
+    selection.save_label_confirmations(me, std::slice::from_ref(&draft));
     Ok(())
 }
 

@@ -351,7 +351,7 @@ async fn install_updates(session: &Session, args: &InstallArgs) -> Result<(), Fa
         rollout::sign_waves(client, me, &plan).await?;
         print_note(&rollout::next_steps_message(&plan, &code));
     }
-    selection.save_label_confirmations(me);
+    selection.save_label_confirmations(me, &plan.drafts);
     watch_job(session, first, args.no_wait).await
 }
 

@@ -470,4 +470,16 @@ fn label_narrows_result_and_stop_to_nodes_of_the_order() {
     assert!(is_done, "{text}");
     let (_, nodes, ..) = assert_accepted(&world, &submitted_order(&server.finish()), OrderKind::ExecStop);
     assert_eq!(nodes, std::slice::from_ref(&world.node.node_id));
+
+    // The controller labels a node but leaves it out of the list, so the owner never sees it.
+    let mut lie = nodes_view(&world);
+    lie.nodes.retain(|node| node.node_id == world.node.node_id);
+    let order = respond_with("GET /api/host/orders/*", &view);
+    let both = || serve_labels(&[&world.node, &world.other]);
+    let reads = [serve_roster(&world), order, respond_with("GET /api/host/nodes", &lie), both()];
+    serve(&world, &site, reads.into_iter().chain([accept_draft(), accept_signature()]).collect());
+    let (is_done, text) = site.on_terminal(&stop, &["yes"]);
+    assert!(is_done && !text.contains(world.other.node_id.as_str()), "{text}");
+    serve(&world, &site, vec![serve_roster(&world), serve_nodes(&world), both(), accept_draft(), accept_signature()]);
+    site.assert_refused(&["exec", "--label", "role=db", "-c", "true", "--no-wait", "--yes"], 64, "label_unconfirmed");
 }
