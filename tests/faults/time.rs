@@ -9,7 +9,7 @@ use lucia_proto::base::time::UnixTime;
 use lucia_proto::calls::Endpoint;
 use lucia_proto::node::phase::MachinePhase;
 
-use crate::world::{Machine, OutgoingCall, SEEDS, START, StoryClock, Tamper, World};
+use crate::world::{Machine, OutgoingCall, SEEDS, START, StoryClock, Tamper, World, seeds};
 
 const MINUTE: Duration = Duration::from_secs(60);
 const HOUR: Duration = Duration::from_secs(3600);
@@ -94,7 +94,7 @@ async fn f_8_wrong_clock_causes_no_lasting_damage() {
 // spec: FT-9
 #[tokio::test(start_paused = true)]
 async fn f_9_a_suspended_node_resumes_with_one_heartbeat() {
-    for seed in SEEDS {
+    for seed in seeds() {
         for away in [10 * MINUTE, 8 * HOUR, 8 * DAY] {
             let (world, mut machine) = joined_node(seed).await;
             machine.run(5 * MINUTE).await;
@@ -160,7 +160,7 @@ async fn f_13_a_partition_that_heals_is_forgotten() {
 // spec: FT-13
 #[tokio::test(start_paused = true)]
 async fn f_13_three_seconds_each_way_cost_no_heartbeat() {
-    for seed in SEEDS {
+    for seed in seeds() {
         let (world, mut machine) = joined_node(seed).await;
         machine.run(2 * MINUTE).await;
         world.disable_network_faults();

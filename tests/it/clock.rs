@@ -6,7 +6,7 @@ use lucia_proto::base::challenge::Scope;
 use lucia_proto::base::code::Code;
 use lucia_proto::calls::Endpoint;
 
-use crate::world::{Machine, RawClient, SEEDS, START, World};
+use crate::world::{Machine, RawClient, SEEDS, START, World, seeds};
 
 const HOUR: Duration = Duration::from_secs(3600);
 const DAY: Duration = Duration::from_secs(86_400);
@@ -50,7 +50,7 @@ async fn f_8_machine_works_with_any_clock() {
 // spec: TS-10
 #[tokio::test(start_paused = true)]
 async fn f_8_controller_clock_steps_lose_nothing() {
-    for seed in SEEDS {
+    for seed in seeds() {
         let world = World::new(seed);
         world.admit_by_journal();
         let mut machine = Machine::new(&world, 1);
@@ -99,7 +99,7 @@ async fn s_5_challenge_age_ignores_the_wall_clock() {
 // spec: TS-10
 #[tokio::test(start_paused = true)]
 async fn f_8_wrong_worker_clock_only_delays_renewal() {
-    for seed in SEEDS {
+    for seed in seeds() {
         let world = World::new(seed);
         world.admit_by_journal();
         let mut machine = Machine::new(&world, 1);

@@ -9,7 +9,7 @@ use lucia_proto::base::ids::NodeId;
 use lucia_proto::calls::Endpoint;
 use lucia_proto::test_support::soak::rounds;
 
-use crate::world::{Machine, SEEDS, Tamper, World};
+use crate::world::{Machine, SEEDS, Tamper, World, seeds};
 
 const MINUTE: Duration = Duration::from_secs(60);
 
@@ -44,7 +44,7 @@ fn is_frozen(world: &World, id: &NodeId) -> bool {
 // spec: TS-40
 #[tokio::test(start_paused = true)]
 async fn copied_state_freezes_both_without_losing_heartbeats() {
-    for seed in SEEDS {
+    for seed in seeds() {
         let world = World::new(seed);
         let (mut machine, mut copy) = node_and_copy(&world).await;
         let id = machine.id();

@@ -5,7 +5,7 @@ use std::time::Duration;
 use lucia_proto::calls::Endpoint;
 use lucia_proto::node::phase::MachinePhase;
 
-use crate::world::{Machine, RawClient, SEEDS, Tamper, World};
+use crate::world::{Machine, RawClient, SEEDS, Tamper, World, seeds};
 
 const MINUTES: Duration = Duration::from_secs(600);
 
@@ -14,7 +14,7 @@ const MINUTES: Duration = Duration::from_secs(600);
 // spec: TS-1
 #[tokio::test(start_paused = true)]
 async fn machine_becomes_managed_only_at_first_heartbeat() {
-    for seed in SEEDS {
+    for seed in seeds() {
         let world = World::new(seed);
         let mut machine = Machine::new(&world, 1);
         machine.install().await;

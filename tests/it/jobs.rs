@@ -11,7 +11,7 @@ use lucia_proto::owners::policy::Rule;
 use lucia_tests::hostile_controller::{ReplyAction, Trick};
 
 use crate::orders::{alice, bob, node_with_owners};
-use crate::world::{Machine, SEEDS, Tamper, World};
+use crate::world::{Machine, Tamper, World, seeds};
 
 const SECOND: Duration = Duration::from_secs(1);
 const MINUTE: Duration = Duration::from_secs(60);
@@ -55,7 +55,7 @@ async fn scripts_start_immediately_in_order_four_at_once() {
 // spec: JB-21
 #[tokio::test(start_paused = true)]
 async fn lost_responses_neither_lose_results_nor_repeat_jobs() {
-    for seed in SEEDS {
+    for seed in seeds() {
         let (world, mut machine) = node_with_owners(seed).await;
         let faults = [Tamper::LoseAnswer, Tamper::Cut, Tamper::LoseRequest, Tamper::AgentDies, Tamper::OtherJson(200)];
         let mut faults = faults.into_iter();

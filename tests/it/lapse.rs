@@ -6,7 +6,7 @@ use lucia_agent::host::status::AgentPhase;
 use lucia_proto::calls::Endpoint;
 use lucia_proto::node::phase::MachinePhase;
 
-use crate::world::{Machine, SEEDS, World};
+use crate::world::{Machine, World, seeds};
 
 const HOUR: Duration = Duration::from_secs(3600);
 const DAY: Duration = Duration::from_secs(86_400);
@@ -15,7 +15,7 @@ const DAY: Duration = Duration::from_secs(86_400);
 // spec: TS-6
 #[tokio::test(start_paused = true)]
 async fn lapsed_node_only_renews_and_then_recovers() {
-    for seed in SEEDS {
+    for seed in seeds() {
         let world = World::new(seed).with_requests();
         world.admit_by_journal();
         let mut machine = Machine::new(&world, 1);

@@ -7,7 +7,7 @@ use lucia_proto::calls::Endpoint;
 use lucia_proto::node::phase::MachinePhase;
 use tokio::time::sleep;
 
-use crate::world::{Machine, RecordedRequest, SEEDS, Tamper, World};
+use crate::world::{Machine, RecordedRequest, SEEDS, Tamper, World, seeds};
 
 /// Takes one machine to Managed, applying `act` to its `nth` call. Returns whether it made that call.
 async fn join_with_fault(seed: u64, nth: usize, act: Tamper) -> bool {
@@ -141,7 +141,7 @@ async fn controller_dies_at(nth: usize, seed: u64) -> bool {
 // spec: TS-29
 #[tokio::test(start_paused = true)]
 async fn node_reports_promptly_after_a_controller_outage() {
-    for seed in SEEDS {
+    for seed in seeds() {
         let world = World::new(seed);
         world.admit_by_journal();
         let mut machine = Machine::new(&world, 1);

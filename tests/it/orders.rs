@@ -18,7 +18,7 @@ use lucia_proto::pki::key::PrivateKey;
 use lucia_proto::test_support::TestOwner;
 use lucia_tests::hostile_controller::{ReplyAction, Trick};
 
-use crate::world::{Machine, SEEDS, World};
+use crate::world::{Machine, SEEDS, World, seeds};
 
 const MINUTE: Duration = Duration::from_secs(60);
 const HOUR: Duration = Duration::from_secs(3600);
@@ -63,7 +63,7 @@ fn with_orders(mut reply: lucia_tests::hostile_controller::Reply, orders: &Order
 // spec: OS-1, IN-27
 #[tokio::test(start_paused = true)]
 async fn an_owner_orders_keys_and_the_node_holds_them() {
-    for seed in SEEDS {
+    for seed in seeds() {
         let (world, mut machine) = node_with_owners(seed).await;
         let first = world.draft_ssh_keys(&alice(), &machine.id(), "alice", 1, 1);
         world.submit_order(&alice(), &first);

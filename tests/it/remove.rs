@@ -7,7 +7,7 @@ use lucia_proto::calls::Endpoint;
 use lucia_proto::node::phase::MachinePhase;
 use lucia_proto::test_support::key;
 
-use crate::world::{Machine, RawClient, SEEDS, World};
+use crate::world::{Machine, RawClient, SEEDS, World, seeds};
 
 const HOUR: Duration = Duration::from_secs(3600);
 
@@ -15,7 +15,7 @@ const HOUR: Duration = Duration::from_secs(3600);
 // spec: TS-7
 #[tokio::test(start_paused = true)]
 async fn removed_node_is_refused_and_backs_off() {
-    for seed in SEEDS {
+    for seed in seeds() {
         let world = World::new(seed);
         world.admit_by_journal();
         let mut machine = Machine::new(&world, 1);

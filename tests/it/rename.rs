@@ -22,7 +22,7 @@ use lucia_worker::ledger::{AuthorizedBy, Entry, Ledger};
 use lucia_worker::state_dir::StateDir;
 use lucia_worker::survey::{Outlook, survey_queue};
 
-use crate::world::{Machine, SEEDS, World};
+use crate::world::{Machine, SEEDS, World, seeds};
 
 const MINUTE: Duration = Duration::from_secs(60);
 const HOUR: Duration = Duration::from_secs(3600);
@@ -101,7 +101,7 @@ async fn world_with_node(seed: u64, by_journal: bool) -> (World, Machine) {
 // spec: NN-20
 #[tokio::test(start_paused = true)]
 async fn old_name_stays_until_the_new_one_is_approved() {
-    for seed in SEEDS {
+    for seed in seeds() {
         let (world, mut machine) = world_with_node(seed, true).await;
         let (id, key, first) = (machine.id(), machine.file("node.key"), machine.file("certificate.pem"));
         set_hostname(&machine, "web");
@@ -153,7 +153,7 @@ async fn old_name_stays_until_the_new_one_is_approved() {
 // spec: NN-21
 #[tokio::test(start_paused = true)]
 async fn old_name_is_renewed_until_the_worker_approves() {
-    for seed in SEEDS {
+    for seed in seeds() {
         let (world, mut machine) = world_with_node(seed, false).await;
         set_hostname(&machine, "web");
         machine.run_until(10 * MINUTE, |machine| node_line(&world, machine).new_hostname.is_some()).await;
@@ -344,7 +344,7 @@ async fn node_renamed_while_off_returns_under_new_name() {
 #[tokio::test(start_paused = true)]
 async fn rename_order_updates_worker_controller_and_node() {
     let alice = TestOwner::new("alice", 41);
-    for seed in SEEDS {
+    for seed in seeds() {
         let (world, mut machine) = world_with_node(seed, false).await;
         let id = machine.id();
         world.approve_owner(&alice, Role::Owner);

@@ -5,7 +5,7 @@ use std::time::Duration;
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::calls::Endpoint;
 
-use crate::world::{Machine, SEEDS, Tamper, World};
+use crate::world::{Machine, SEEDS, Tamper, World, seeds};
 
 const MINUTE: Duration = Duration::from_secs(60);
 const HOUR: Duration = Duration::from_secs(3600);
@@ -55,7 +55,7 @@ async fn a_day_of_heartbeats_ends_with_a_renewal() {
 // spec: TS-3
 #[tokio::test(start_paused = true)]
 async fn node_renews_daily_with_the_same_key_and_csr() {
-    for seed in SEEDS {
+    for seed in seeds() {
         let (world, mut machine) = world_with_node(seed).await;
         let (key, csr) = (machine.file("node.key"), machine.file("node.csr"));
         let mut requests = std::collections::BTreeSet::new();
@@ -75,7 +75,7 @@ async fn node_renews_daily_with_the_same_key_and_csr() {
 // spec: TS-4
 #[tokio::test(start_paused = true)]
 async fn a_node_lives_through_five_days_without_a_worker() {
-    for seed in SEEDS {
+    for seed in seeds() {
         let (world, mut machine) = world_with_node(seed).await;
         world.stop_worker();
         world.sleep_through(DAY).await;
@@ -107,7 +107,7 @@ async fn a_node_lives_through_five_days_without_a_worker() {
 // spec: TS-5
 #[tokio::test(start_paused = true)]
 async fn lost_renewal_responses_yield_one_certificate() {
-    for seed in SEEDS {
+    for seed in seeds() {
         let (world, mut machine) = world_with_node(seed).await;
         world.sleep_through(DAY).await;
         let mut left = 6;

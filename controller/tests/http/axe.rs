@@ -6,6 +6,7 @@ use lucia_people::calls::PeopleCall;
 use lucia_people::owner_api::DraftView;
 use lucia_proto::base::json;
 use lucia_proto::orders::OrderKind;
+use lucia_proto::test_support::soak::rounds;
 
 use crate::machine::Machine;
 use crate::owners::{freeze, site_with_owners};
@@ -44,7 +45,9 @@ pub(crate) fn findings_now(browser: &Browser, axe: &str) -> serde_json::Value {
 
 pub(crate) fn findings(browser: &Browser, path: &str) -> Vec<String> {
     let mut found = Vec::new();
-    for (width, scheme) in [(1280, "light"), (1280, "dark"), (360, "light"), (360, "dark")] {
+    // The first two cover both widths and both schemes; `make soak` adds the other combinations.
+    let views = [(1280, "light"), (360, "dark"), (1280, "dark"), (360, "light")];
+    for (width, scheme) in views.into_iter().take(rounds(2, views.len())) {
         browser.set_width(width);
         browser.set_color_scheme(scheme);
         browser.go(path);

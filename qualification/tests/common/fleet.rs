@@ -54,5 +54,21 @@ pub(crate) fn after_the_readme(test: &str, suite: Suite, servers: u8, story: imp
     for node in fleet.servers.values().chain([&fleet.site]) {
         sh(node, "systemctl is-system-running || ! systemctl --failed");
     }
+    make_owner_key_cheap_to_unlock(&fleet);
     story(&lab, &mut fleet);
+}
+
+/// Stories unlock the key hundreds of times. It keeps its format and its passphrase, at a lower scrypt cost.
+#[expect(clippy::disallowed_methods, reason = "the nodes have no openssl, so this machine's is used")]
+fn make_owner_key_cheap_to_unlock(fleet: &Quickstart) {
+    let path = sh(&fleet.laptop, "cd / && grep -rl 'BEGIN ENCRYPTED PRIVATE KEY' home");
+    let path = fleet.laptop.root().join(path.trim());
+    let passphrase = format!("pass:{}", lucia_qualification::quickstart::PASSPHRASE);
+    let output = std::process::Command::new("openssl")
+        .args(["pkcs8", "-topk8", "-scrypt", "-scrypt_N", "16", "-passin", &passphrase, "-passout", &passphrase])
+        .stdin(std::fs::File::open(&path).unwrap())
+        .output()
+        .unwrap();
+    assert!(output.status.success(), "{output:?}");
+    std::fs::write(path, output.stdout).unwrap();
 }

@@ -44,8 +44,13 @@ use mitm::Mitm;
 use site::{RunningController, WorkerService};
 use wire::Chaos;
 
-/// Every story runs with each of these network seeds.
+/// Seeds of the simulated network.
 pub(crate) const SEEDS: [u64; 3] = [1, 26, 4711];
+
+/// The seeds with which a story repeats: the first in `make test`, and all in `make soak`.
+pub(crate) fn seeds() -> impl Iterator<Item = u64> {
+    SEEDS.into_iter().take(lucia_proto::test_support::soak::rounds(1, SEEDS.len()))
+}
 
 /// A story's decision about a call. `None` leaves it to the network.
 type Decide = Box<dyn FnMut(&OutgoingCall) -> Option<Tamper>>;
