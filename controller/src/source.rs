@@ -52,7 +52,7 @@ impl Rate {
 /// A token bucket. It refills evenly, so the rate cannot be doubled at a window boundary.
 #[derive(Debug, Default)]
 pub(crate) struct TokenBucket {
-    /// When it is full again, in nanoseconds of the clock that `take` is given.
+    /// When it is full again, in nanoseconds of the clock that `try_take_token` is given.
     full_at: AtomicU64,
 }
 

@@ -20,7 +20,7 @@ pub(crate) enum DurableOp {
     ReplaceAll,
     /// `PrivateDir::create_new`.
     Create,
-    /// `PrivateDir::remove`.
+    /// `PrivateDir::remove_if_exists`.
     Remove,
     /// `PrivateDir::remove_pending_files`.
     Leftover,
@@ -32,11 +32,11 @@ pub(crate) enum DurableOp {
     Opened,
     /// `AppendFile::truncate_torn_tail`.
     Cut,
-    /// `Lease::take` of a new file.
+    /// `Lease::try_acquire` of a new file.
     Take,
-    /// `Lease::take` of a file that is confirmed.
+    /// `Lease::try_acquire` of a file that is confirmed.
     TakeAgain,
-    /// `Lease::confirm`.
+    /// `Lease::write_marker`.
     Confirm,
     /// `PrivateDir::create`.
     MakeDir,
@@ -267,11 +267,11 @@ pub(crate) const WRITES: &[(&str, usize)] = &[
     ("controller/src/parts/history.rs", 1),
     ("controller/src/parts/journal/approvals.rs", 1),
     ("controller/src/parts/orders/book.rs", 1),
-    ("controller/src/parts/orders/dispatch.rs", 1),
     ("controller/src/parts/orders/drafts.rs", 1),
     ("controller/src/parts/orders/waves.rs", 1),
     ("controller/src/parts/people/passkey_requests.rs", 1),
     ("controller/src/parts/people/sign_in.rs", 1),
+    ("controller/src/parts/people/tokens.rs", 1),
     ("controller/src/store/audit_log.rs", 3),
     ("controller/src/store/doctor.rs", 5),
     // controller/src/parts/tests/jobs/monitoring.rs walks them (WV-21).
@@ -290,7 +290,7 @@ pub(crate) const WRITES: &[(&str, usize)] = &[
     ("worker/src/init.rs", 4),
     ("worker/src/ledger.rs", 2),
     ("worker/src/ledger/anchor.rs", 1),
-    ("worker/src/ledger/records.rs", 3),
+    ("worker/src/ledger/records.rs", 1),
     ("worker/src/orders/store.rs", 1),
     ("worker/src/queue.rs", 1),
     // The new key beside the old one, the bundle, then the key again: worker/src/cycle/tests/rotation.rs crashes at each
@@ -299,7 +299,6 @@ pub(crate) const WRITES: &[(&str, usize)] = &[
     ("worker/src/owners/roster.rs", 3),
     ("worker/src/cycle.rs", 3),
     ("worker/src/cycle/deliver.rs", 1),
-    ("worker/src/cycle/pass.rs", 1),
     // `setup` writes each file once and is safe to repeat; its crash points are not walked.
     ("worker/src/cli/setup/steps.rs", 3),
     // These only call a wrapper, of the same name, around a write that is counted above.
@@ -387,18 +386,23 @@ fn is_write(line: &str, next: &str) -> bool {
         ".replace_all(",
         ".create_new(",
         ".remove(",
-        ".remove_leftovers(",
+        ".remove_if_exists(",
+        ".remove_where(",
+        ".remove_pending_files(",
+        ".remove_crash_leftovers(",
+        ".remove_temp_files(",
         ".save_key_backup(",
-        ".confirm(",
+        ".write_marker(",
     ]
     .into_iter()
-    .chain([".append(", "AppendFile::open(", "Lease::take(", "PrivateDir::create(", ".create_subdir("]);
+    .chain([".append(", "AppendFile::open(", "Lease::try_acquire(", "PrivateDir::create(", ".create_subdir("]);
     let mut found = calls.filter_map(|call| line.split_once(call));
     let handled = |rest: &str| {
         let handles_error = |text: &&str| text.contains("map_err(") || text.contains("or_failed(");
         // The JSON writer's name is unique, and it is often called on a function's last line.
         [rest, next].iter().any(handles_error)
             || rest.contains(")?")
+            || next.trim_start().starts_with("})?")
             || line.contains("Err(")
             || line.contains(".replace_json(")
     };

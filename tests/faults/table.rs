@@ -100,7 +100,7 @@ const FAULTS: &[(&str, Recovery, &[&str])] = &[
     ),
     (
         "F-11",
-        Manual("a lost key: the machine is installed anew and approved with --replaces"),
+        Manual("a lost key: the machine is reinstalled and approved with --replaces"),
         &[
             "tests/faults/damage.rs: f_11_damaged_identity_heals_unless_key_is_damaged",
             "agent/src/identity/tests.rs: f_11_intact_key_recovers_all_other_files",

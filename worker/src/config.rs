@@ -187,7 +187,7 @@ pub struct Config {
     pub group: u32,
     /// Names the worker signs for the controller's endpoint.
     pub endpoint_names: Option<EndpointNames>,
-    /// The configured admission mode, if any; see [`Config::admission`].
+    /// The configured admission mode, if any; see [`Config::admission_mode`].
     pub admission: Option<Admission>,
     /// Local rules for owners' orders, in addition to the roster's.
     pub order_policy: OrderPolicy,

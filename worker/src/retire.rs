@@ -3,7 +3,7 @@
 //! | step | a crash before the next one |
 //! |---|---|
 //! | the new key is written next to the current one | nothing has changed; the next try makes another |
-//! | the bundle that names it replaces the old bundle | it is the worker's key, see [`StateDir::identity`] |
+//! | the bundle that names it replaces the old bundle | it is the worker's key, see [`StateDir::load_identity`] |
 //! | it replaces the old key | a copy of it remains |
 //! | the copy is removed | nothing is left to do |
 //!

@@ -78,8 +78,9 @@ pub(super) fn run(root: &Root, JoinArguments { fleet, choices, timeout }: &JoinA
     let facts = admitted?;
     started?;
     eprintln!("The agent is running. Waiting for its first heartbeat.");
-    let status =
-        block_on(async { tokio::time::timeout(FIRST_HEARTBEAT, wait_for_first_heartbeat(root)).await.ok().flatten() })?;
+    let status = block_on(async {
+        tokio::time::timeout(FIRST_HEARTBEAT, wait_until_agent_is_ready_or_exits(root)).await.ok().flatten()
+    })?;
     let status =
         status.ok_or_else(|| Exit::failed("no heartbeat was accepted. `lucia-node-agent why` shows the reason"))?;
     print_summary(root, &facts, &status, choices);
@@ -151,7 +152,7 @@ fn wait_for_admission(root: &Root, plan: &JoinPlan, time_limit: Duration) -> Res
 }
 
 /// Returns the daemon's status once a heartbeat is accepted, or `None` if the daemon exits first.
-async fn wait_for_first_heartbeat(root: &Root) -> Option<AgentStatus> {
+async fn wait_until_agent_is_ready_or_exits(root: &Root) -> Option<AgentStatus> {
     let mut shown = BTreeSet::new();
     while StateDir::subcommand_holding_lock(root).is_ok_and(|lock_owner| lock_owner.is_some()) {
         let status = status::read(root).ok().flatten().unwrap_or_default();

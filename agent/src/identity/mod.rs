@@ -156,7 +156,7 @@ impl Identity {
     }
 
     /// Switches to a newer bundle that is already on disk.
-    pub fn set_bundle(&mut self, bundle: &VerifiedBundle) {
+    pub fn set_bundle_if_newer(&mut self, bundle: &VerifiedBundle) {
         if self.bundle.as_ref().is_none_or(|current| current.bundle().version < bundle.bundle().version) {
             self.bundle = Some(bundle.clone());
         }

@@ -219,7 +219,7 @@ mod tests {
             let reported = starts.start_id().clone();
             lose(&state);
             let mut forgot = StartHistory::record_new_start(&state, NOW).unwrap();
-            assert!(forgot.former_starts().is_empty() && forgot.chain_digest().is_none(), "so a loss is told");
+            assert!(forgot.former_starts().is_empty() && forgot.chain_digest().is_none(), "so the loss is reported");
             forgot.record_reply(&state, chain_value(2)).unwrap();
             let status = AgentStatus { start_id: Some(reported.clone()), ..AgentStatus::default() };
             StatusFile::new(&scratch.root()).write(&state, &status);

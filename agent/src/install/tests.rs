@@ -289,7 +289,7 @@ async fn grant_from_another_boot_or_task_is_not_reused() {
         let given = |request: GrantRequest| Grant { request_id: request.request_id, ..grant() };
         let (ended, now_stored) = wait_with_stored(Some(stale.clone()), given).await;
         let granted = ended.unwrap();
-        assert_ne!(granted.request_id, stale.request_id, "asked for anew");
+        assert_ne!(granted.request_id, stale.request_id, "it was requested again");
         let now_stored = now_stored.unwrap();
         assert_eq!((now_stored.boot_id, now_stored.task_id, now_stored.grant), (boot(), node().task_id, Some(granted)));
     }

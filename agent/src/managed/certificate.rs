@@ -157,7 +157,7 @@ impl<'a, T: Transport> CertificateLoop<'a, T> {
             _ => PENDING,
         };
         if let Some(bundle) = self.inbox.borrow().bundle() {
-            self.identity.set_bundle(bundle);
+            self.identity.set_bundle_if_newer(bundle);
         }
         match enroll::request_certificate(&mut self.client, &mut self.identity, &self.shared.state).await {
             Ok(EnrollOutcome::Pending) => {

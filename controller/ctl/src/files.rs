@@ -141,10 +141,10 @@ pub(crate) fn read_trusted_text(path: &Path, max_bytes: usize, is_secret: IsSecr
     String::from_utf8(text).map_err(|_| FileError::Text(path.to_owned()))
 }
 
-/// Like [`read`], for a file that may be missing.
+/// Like [`read_trusted_text`], for a file that may be missing.
 ///
 /// # Errors
-/// As [`read`].
+/// As [`read_trusted_text`].
 pub(crate) fn read_optional(path: &Path, max_bytes: usize) -> Result<Option<String>, FileError> {
     match read_trusted_text(path, max_bytes, IsSecret::Yes) {
         Err(error) if error.is_missing() => Ok(None),

@@ -31,7 +31,7 @@ pub(crate) fn warn_rate_limited() {
 }
 
 /// A progress line on standard error for work that takes many calls. It is erased when the work is done.
-pub(crate) struct Progress {
+pub(crate) struct ProgressLine {
     what: &'static str,
     total: usize,
     done: usize,
@@ -40,7 +40,7 @@ pub(crate) struct Progress {
     shown: bool,
 }
 
-impl Progress {
+impl ProgressLine {
     /// Shows nothing without a terminal, or for short work.
     pub(crate) fn new(label: &'static str, total: usize) -> Self {
         Self {
@@ -63,7 +63,7 @@ impl Progress {
     }
 }
 
-impl Drop for Progress {
+impl Drop for ProgressLine {
     fn drop(&mut self) {
         if self.shown {
             // Erase the line.

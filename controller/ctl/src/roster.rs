@@ -194,7 +194,7 @@ pub(crate) fn fleet_note_path(me: &OwnerIdentity, note_name: &str) -> PathBuf {
     me.note_path(&format!("{note_name}-{fleet}"))
 }
 
-/// Records `offered` if `check_successor` allows it to replace the current mark. A concurrent run checks against what the first
+/// Records `offered` if `check_no_rollback` allows it to replace the current mark. A concurrent run checks against what the first
 /// one recorded, so a mark never moves backward.
 pub(crate) fn advance_high_water_mark<M: Serialize + DeserializeOwned + PartialEq>(
     file: &Path,

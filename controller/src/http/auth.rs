@@ -65,7 +65,7 @@ pub(super) fn authenticate_member(
 /// Verifies the proof of this exact call, and authorises the caller.
 ///
 /// # Errors
-/// As `checks::owner_proof` and `People::authenticate_owner`; `role_required`.
+/// As `checks::parse_owner_proof_header` and `People::authenticate_owner`; `role_required`.
 fn authenticate_by_proof(
     state: &AppState,
     route: &RouteTarget,

@@ -160,7 +160,7 @@ impl OrderFiles {
         ids.iter().filter_map(|id| read_order(&self.dir, &file_name_for_id(id), id).transpose()).collect()
     }
 
-    /// Every file that would make `load` fail. Changes nothing.
+    /// Every file that would make `load_all` fail. Changes nothing.
     pub(super) fn find_faulty_files(dir: &PrivateDir) -> Vec<JsonFileError> {
         let files = dir.list(ENTRIES_MAX).map(|listing| listing.names).unwrap_or_default();
         files.iter().filter_map(|file| read_order(dir, file.as_str(), &id_from_file_name(file)?).err()).collect()

@@ -146,7 +146,7 @@ fn set_reload_marker(browser: &Browser) {
 
 #[track_caller]
 fn assert_not_reloaded(browser: &Browser) {
-    assert_eq!(browser.run("return window.here"), true, "the document was loaded anew");
+    assert_eq!(browser.run("return window.here"), true, "the document was reloaded");
 }
 
 // spec: PG-36, PG-348, PG-570

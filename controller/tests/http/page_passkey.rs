@@ -111,7 +111,7 @@ fn order_passkey_signs_only_kinds_the_roster_allows() {
     browser.click("[data-act='sign-here']");
     let message = browser.wait_for_message(false);
     wait_for_state(&browser, "[data-order-state]", DraftState::Signed);
-    assert_eq!(browser.run("return window.here"), true, "the document was loaded anew");
+    assert_eq!(browser.run("return window.here"), true, "the document was reloaded");
     let stored = view(&code);
     let [signature] = stored.signatures.as_slice() else { panic!("{stored:?}") };
     assert_eq!((&signature.owner, signature.key), (&world.alice.id, key.fingerprint()));

@@ -79,14 +79,14 @@ mod tests {
             assert!(words.insert(kind.as_str()), "{kind:?}");
             assert_eq!(serde_json::to_string(kind).unwrap(), format!("\"{}\"", kind.as_str()));
             assert_eq!(OrderKind::from_name(kind.as_str()), Some(*kind));
-            assert!(!kind.actors().is_empty());
+            assert!(!kind.executors().is_empty());
         }
         for word in ["", "Admit", "later", "all", "ssh_key"] {
             assert_eq!(OrderKind::from_name(word), None);
         }
         // The worker decides about a machine's key and name; the node decides what is written on it.
-        assert_eq!(OrderKind::Admit.actors(), [Actor::Worker]);
-        assert_eq!(OrderKind::SshKey.actors(), [Actor::Node]);
-        assert_eq!(OrderKind::ReleaseLapse.actors(), [Actor::Worker]);
+        assert_eq!(OrderKind::Admit.executors(), [Actor::Worker]);
+        assert_eq!(OrderKind::SshKey.executors(), [Actor::Node]);
+        assert_eq!(OrderKind::ReleaseLapse.executors(), [Actor::Worker]);
     }
 }

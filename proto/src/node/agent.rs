@@ -36,7 +36,7 @@ pub type AgentVersion = Text<1, 64>;
 
 /// Returns the kinds that a node executes.
 pub fn node_order_kinds() -> impl Iterator<Item = OrderKind> {
-    OrderKind::ALL.iter().copied().filter(|kind| kind.actors().contains(&Actor::Node))
+    OrderKind::ALL.iter().copied().filter(|kind| kind.executors().contains(&Actor::Node))
 }
 
 /// Returns this agent version's features: its order and ask kinds, extensions, and held requests.
@@ -122,7 +122,7 @@ mod tests {
         let (ours, none) = (supported_features(), Features::default());
         assert!(ours.has(EXTENSIONS) && !none.has(EXTENSIONS));
         for kind in OrderKind::ALL {
-            let node = kind.actors().contains(&Actor::Node);
+            let node = kind.executors().contains(&Actor::Node);
             assert_eq!(SupportedKinds::from_features(&ours).contains(*kind), node, "{kind:?}");
             assert_eq!(SupportedKinds::from_features(&none).contains(*kind), LEGACY_KINDS.contains(kind), "{kind:?}");
             assert!(!LEGACY_KINDS.contains(kind) || node, "{kind:?}");

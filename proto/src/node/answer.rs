@@ -300,7 +300,7 @@ impl AcceptedAnswer {
     }
 
     /// Returns a roster of this fleet. An answer can be sent again, so its roster may be older than the node's;
-    /// [`crate::owners::roster::accept`] decides.
+    /// [`crate::owners::roster::accept_unless_rollback`] decides.
     #[must_use]
     pub const fn roster(&self) -> Option<&VerifiedRoster> {
         self.roster.as_ref()

@@ -194,7 +194,7 @@ impl SignedOrder {
 }
 
 fn check_policy(kind: OrderKind, signers: &[OwnerId], actor: Actor, rule: Rule) -> Result<(), OrderRefusal> {
-    if !kind.actors().contains(&actor) {
+    if !kind.executors().contains(&actor) {
         return Err(OrderRefusal::KindElsewhere { kind, actor });
     }
     match rule {

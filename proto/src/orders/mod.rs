@@ -2,7 +2,7 @@
 //!
 //! An [`OrderHead`] is the signed head: kind, fleet, owner, the named nodes, and the hash of a [`Body`]. The owner
 //! signs `lucia-intent-v1\n` and the exact text that is sent. A one-shot kind runs once, within a day; a state kind
-//! sets a subject's state with an increasing revision. No part of an order is used until [`SignedOrder::check`] has
+//! sets a subject's state with an increasing revision. No part of an order is used until [`SignedOrder::verify`] has
 //! produced a [`VerifiedOrder`], and nothing runs until [`OrderMemory::record_for_execution`] has turned that into an [`Order`] and
 //! the memory has been stored.
 //!
@@ -83,7 +83,7 @@ macro_rules! orders {
 
             /// Returns who executes it; any other actor refuses it.
             #[must_use]
-            pub const fn actors(self) -> &'static [Actor] {
+            pub const fn executors(self) -> &'static [Actor] {
                 match self { $(Self::$name => <$body>::ACTORS,)* }
             }
         }

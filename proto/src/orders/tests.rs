@@ -38,7 +38,7 @@ fn each_kind_is_accepted_only_by_its_actors() {
         let order = SignedOrder::from_bytes(&order.to_bytes().unwrap()).unwrap();
         for actor in [Actor::Node, Actor::Worker, Actor::Controller] {
             let checker = CheckContext { actor, ..world.check_context(*kind) };
-            if kind.actors().contains(&actor) {
+            if kind.executors().contains(&actor) {
                 let verified = order.verify(&checker).unwrap();
                 assert_eq!((verified.id(), verified.head().kind), (order.id(), *kind));
                 assert_eq!(verified.signers(), std::slice::from_ref(&world.alice.id));

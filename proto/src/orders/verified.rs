@@ -7,7 +7,7 @@ use crate::base::time::UnixTime;
 use crate::owners::owner::OwnerId;
 
 /// An order that an owner in the roster issued for this node and this time, and that has not run yet. Only
-/// [`super::SignedOrder::check`] creates one. It is executed as a [`super::Order`] once remembered.
+/// [`super::SignedOrder::verify`] creates one. It is executed as a [`super::Order`] once remembered.
 #[derive(Debug)]
 pub struct VerifiedOrder {
     pub(super) id: OrderId,

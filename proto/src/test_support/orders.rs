@@ -233,7 +233,7 @@ impl OrderWorld {
     #[must_use]
     pub fn check_context(&self, kind: OrderKind) -> CheckContext<'_> {
         CheckContext {
-            actor: kind.actors().first().copied().unwrap_or(Actor::Node),
+            actor: kind.executors().first().copied().unwrap_or(Actor::Node),
             policy: &self.policy,
             fleet: &self.fleet,
             node: &self.node.node_id,

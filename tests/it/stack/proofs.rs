@@ -174,7 +174,7 @@ async fn group_s_is_refused_and_changes_nothing() {
     assert_eq!(stranger.send_proof(Endpoint::Heartbeat, &id, &certificate, proof.clone()).await.status, 200);
     let again = stack.prove(stack.key(), &challenge, &format!("{beat} "));
     for (name, proof) in
-        [("again", proof.clone()), ("again, signed anew", again), ("(r, n - s)", malleated_signature(&proof))]
+        [("again", proof.clone()), ("again, with a new signature", again), ("(r, n - s)", malleated_signature(&proof))]
     {
         let reply = stranger.send_proof(Endpoint::Heartbeat, &id, &certificate, proof).await;
         assert_eq!((reply.status, reply.code()), (401, Some(Code::ChallengeRefused)), "S-3 {name}: {reply:?}");

@@ -192,7 +192,7 @@ pub(super) fn is_revoked(node: &NodeRecord) -> bool {
 
 /// Returns the kinds that this actor carries out.
 pub(super) fn executed_kinds(actor: Actor) -> impl Iterator<Item = OrderKind> {
-    OrderKind::ALL.iter().copied().filter(move |kind| kind.actors().contains(&actor))
+    OrderKind::ALL.iter().copied().filter(move |kind| kind.executors().contains(&actor))
 }
 
 /// Builds an order's head, valid for an hour or as this revision.
@@ -382,7 +382,7 @@ fn every_kind_has_attacks_for_each_executor() {
         for actor in [Actor::Node, Actor::Worker] {
             let rows = Attack::ALL.iter().filter(|act| act.expected_outcome(actor, *kind).is_some()).count();
             assert!(rows >= 18, "{rows} rows of {} at {}", kind.as_str(), actor.as_str());
-            pairs += usize::from(kind.actors().contains(&actor));
+            pairs += usize::from(kind.executors().contains(&actor));
         }
     }
     assert!(pairs >= 7, "{pairs}");

@@ -96,8 +96,8 @@ fn check_ledger(bytes: &[u8], [place, other]: &[LedgerDir; 2]) {
             transaction.add(*at, entry.clone()).unwrap();
         }
         transaction.commit().unwrap();
-        assert_eq!(again.records(), ledger.records(), "added anew");
-        assert_eq!(Ledger::load(&other.1).unwrap().records(), ledger.records(), "added anew and read");
+        assert_eq!(again.records(), ledger.records(), "added again");
+        assert_eq!(Ledger::load(&other.1).unwrap().records(), ledger.records(), "added again and read");
     }
 
     // On append, a torn tail is dropped and reported, and everything else stays.

@@ -243,7 +243,7 @@ fn time_tricks() -> Vec<Trick> {
 fn heartbeat_tricks(loot: &ForgeryMaterial<'_>) -> Vec<Trick> {
     let mut out: Vec<Trick> = Vec::new();
     let mut drawn = Digest::of(loot.node.node_id.as_str().as_bytes());
-    out.push(Trick::on("chain drawn anew", BEAT, move |moment| {
+    out.push(Trick::on("new random chain", BEAT, move |moment| {
         drawn = Digest::of(drawn.as_bytes());
         let body = value!({"accepted": true, "chain": drawn.to_string()}).to_string();
         ReplyAction::Respond(with_body(&moment.honest, body))

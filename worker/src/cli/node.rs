@@ -81,7 +81,7 @@ pub(super) fn run(verb: NodeVerb, config: &Config) -> VerbResult {
     match verb {
         NodeVerb::Pending(output) => list_pending_requests(config, output),
         NodeVerb::Admit { code, fingerprint, replaces } => admit_node(config, &code, &fingerprint, replaces.as_deref()),
-        NodeVerb::ConfirmRemovals(NodeChoice { nodes, all }) => confirm_removals(config, &nodes, all),
+        NodeVerb::ConfirmRemovals(NodeChoice { nodes, all }) => list_or_confirm_removals(config, &nodes, all),
         NodeVerb::Resume(NodeChoice { nodes, all }) => resume_suspended_nodes(config, &nodes, all),
         NodeVerb::AcceptJournal { generation } => accept_journal(config, generation),
         NodeVerb::ReleaseLapse { node, code } => release_lapse(config, &node, code.as_deref()),
@@ -239,7 +239,7 @@ fn format_suspended_node(node: &NodeRecord) -> String {
 }
 
 /// `confirm-removals`: bars suspended nodes, or lists them if no names are given.
-fn confirm_removals(config: &Config, names: &[String], all: bool) -> VerbResult {
+fn list_or_confirm_removals(config: &Config, names: &[String], all: bool) -> VerbResult {
     let (home, mut ledger) = open_ledger(config)?;
     if names.is_empty() && !all {
         let mut nodes: Vec<_> = ledger.records().nodes().filter(is_suspended).collect();

@@ -221,7 +221,7 @@ impl Pass<'_> {
         }
         let text = error_chain(error);
         if !matches!(error, CaError::BackingOff { .. }) && self.queue_log.should_log(subject, &text) {
-            warn!(subject, "{text}");
+            warn!(about = subject, "{text}");
         }
         let text = self.ca_backoff.outage_reason().map_or(text, str::to_owned);
         if !self.summary.problems.contains(&text) {

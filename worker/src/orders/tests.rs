@@ -108,7 +108,7 @@ fn no_hostile_order_does_anything_here() {
     for case in hostile_orders(&world.fleet) {
         // An unparsable order has no node and is ignored before it is judged.
         let Ok(head) = OrderHead::parse(&case.signed.head_json) else { continue };
-        let elsewhere = !case.kind.actors().contains(&Actor::Worker);
+        let elsewhere = !case.kind.executors().contains(&Actor::Worker);
         let retargeted = case.code == OrderCode::NotNamed;
         match world.evaluate(&case.signed, NOW) {
             OrderVerdict::Accept { .. } => panic!("{}: {:?}", case.name, head.kind),

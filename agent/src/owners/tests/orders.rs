@@ -13,7 +13,7 @@ fn hostile_orders_are_neither_executed_nor_written() {
     assert!(table.len() > 100, "{}", table.len());
     for hostile in table {
         // A kind that nodes do not carry out is refused before any other check except its format.
-        let ours = hostile.kind.actors().contains(&Actor::Node);
+        let ours = hostile.kind.executors().contains(&Actor::Node);
         let want = match hostile.code {
             OrderCode::Malformed => hostile.code,
             code if ours => code,
@@ -209,7 +209,7 @@ fn each_node_kind_is_executed_once() {
     fixture.acknowledge_report();
     assert_eq!(fixture.deliver(&first), Some(Some(OrderCode::OlderRevision)));
     let before = fixture.state_files();
-    assert_eq!(fixture.deliver(&second), Some(None), "it holds, and whoever lost that word is told again");
+    assert_eq!(fixture.deliver(&second), Some(None), "it stays in force, and its outcome is reported again");
     assert_eq!((fixture.accounts(), fixture.state_files() == before), (vec![("alice".to_owned(), 2)], true));
     assert_eq!(fixture.deliver(&none), Some(None));
     assert_eq!(fixture.accounts(), [("alice".to_owned(), 0)], "its file goes");

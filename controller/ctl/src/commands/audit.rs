@@ -32,7 +32,7 @@ use crate::output::names::DisplayNames;
 use crate::output::table::{PrintedRow, Screen, Tone, plain_cell, plain_cell_or};
 use crate::output::{Output, write_stdout};
 use crate::problem::{FAILED, Failure, problems};
-use crate::retry::Progress;
+use crate::retry::ProgressLine;
 use crate::select::find::{NodeLookup, lookup_for_viewing};
 use crate::session::{Invocation, Session};
 
@@ -160,7 +160,7 @@ fn verify_file(out: Output, file: &Path, anchor: Option<AuditChain>) -> Result<(
     let failed = |source| input::invalid_file_error(file, source);
     let file_of_lines = File::open(file).map_err(failed)?;
     let length = file_of_lines.metadata().map_or(0, |found| found.len());
-    let mut progress = Progress::new("Checking the file, in MiB", usize::try_from(length / MIB).unwrap_or(0));
+    let mut progress = ProgressLine::new("Checking the file, in MiB", usize::try_from(length / MIB).unwrap_or(0));
     let mut read = 0;
     let mut lines = BufReader::new(file_of_lines);
     let most = u64::try_from(AUDIT_LINE_MAX).unwrap_or(u64::MAX) + 1;
@@ -267,7 +267,7 @@ async fn fetch_and_verify_log(
     loop {
         let view: AuditView = client.fetch_page_after(PeopleCall::Audit, &verifier.chain.entries).await?;
         let all = usize::try_from(view.last_sequence).unwrap_or(usize::MAX);
-        let progress = progress.get_or_insert_with(|| Progress::new("Reading the audit log, line", all));
+        let progress = progress.get_or_insert_with(|| ProgressLine::new("Reading the audit log, line", all));
         for entry in &view.entries {
             on_line(&verifier.push_entry_as_line(entry)?)?;
             progress.advance();

@@ -18,7 +18,7 @@ use crate::output::print_note;
 use crate::output::table::{PrintedRow, Screen, Tone, plain_cell, plain_cell_or, render_table_or_message};
 use crate::output::text::abbreviated_list;
 use crate::problem::{Failure, USAGE, problems};
-use crate::retry::Progress;
+use crate::retry::ProgressLine;
 use crate::select::find::fetch_node;
 use crate::select::{NodeChoice, SelectionError};
 use crate::session::{Invocation, Session};
@@ -155,7 +155,7 @@ pub(super) async fn list_services(at: &Invocation, args: ServicesArgs) -> Result
     let session = Session::open(at).await?;
     let (client, out) = (&session.client, session.out);
     let chosen = args.nodes.select_for_reading(client).await?;
-    let (mut nodes, mut progress) = (Vec::new(), Progress::new("Asking nodes", chosen.len()));
+    let (mut nodes, mut progress) = (Vec::new(), ProgressLine::new("Asking nodes", chosen.len()));
     for node in chosen {
         nodes.push(NodeServices::fetch(client, node, &args).await?);
         progress.advance();

@@ -142,7 +142,7 @@ pub(crate) fn script_summary(exec: &Exec) -> String {
 /// Returns warnings about what would block this order on its nodes. Empty if the controller does not report that.
 async fn fetch_obstacle_warnings(client: &Client, draft: &ParsedDraft<'_>) -> Vec<String> {
     let (kind, nodes) = (draft.head().kind, &draft.head().nodes);
-    if !kind.actors().contains(&Actor::Node) {
+    if !kind.executors().contains(&Actor::Node) {
         return Vec::new();
     }
     let agents = client.fetch_agents().await.unwrap_or_default();

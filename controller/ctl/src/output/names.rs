@@ -37,15 +37,15 @@ pub(crate) struct DisplayNames {
 }
 
 impl DisplayNames {
-    /// Fetches the names if one of `ids` is unknown: once, or repeatedly when following. Failures are ignored, so that
+    /// Fetches the names if one of `ids` is unknown: only once, unless `allow_refetch` is set. Failures are ignored, so that
     /// the list is still shown.
     pub(crate) async fn fetch_missing<'a>(
         &mut self,
         client: &Client,
         mut ids: impl Iterator<Item = &'a NodeId>,
-        follow: bool,
+        allow_refetch: bool,
     ) {
-        if self.fetched && !follow {
+        if self.fetched && !allow_refetch {
             return;
         }
         let Some(first) = ids.find(|id| !self.known.contains_key(*id)) else { return };

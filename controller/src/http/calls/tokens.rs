@@ -7,19 +7,19 @@ use super::request::CheckedCall;
 use crate::http::state::{AppState, run_blocking};
 use crate::refusal::Refusal;
 
-pub(super) async fn list(state: &AppState, request: &CheckedCall<'_>) -> Result<TokensView, Refusal> {
+pub(super) async fn list_api_tokens(state: &AppState, request: &CheckedCall<'_>) -> Result<TokensView, Refusal> {
     let by = request.requester()?.clone();
     run_blocking(state, move |parts| Ok(parts.people.list_tokens(&by))).await
 }
 
-pub(super) async fn create(state: &AppState, request: &CheckedCall<'_>) -> Result<CreatedToken, Refusal> {
+pub(super) async fn create_api_token(state: &AppState, request: &CheckedCall<'_>) -> Result<CreatedToken, Refusal> {
     let (form, by) = (request.json_body::<on::MakeToken>()?, request.requester()?.clone());
     run_blocking(state, move |parts| parts.people.create_token(form, &by)).await
 }
 
 /// Returns the remaining tokens.
-pub(super) async fn remove(state: &AppState, request: &CheckedCall<'_>) -> Result<TokensView, Refusal> {
+pub(super) async fn remove_api_token(state: &AppState, request: &CheckedCall<'_>) -> Result<TokensView, Refusal> {
     let (by, code) = (request.requester()?.clone(), request.path_code()?.clone());
     run_blocking(state, move |parts| parts.people.remove_token(&code, &by)).await?;
-    list(state, request).await
+    list_api_tokens(state, request).await
 }

@@ -184,7 +184,7 @@ impl Enrollment {
     /// Permanently removes a frozen identity, for all its instances.
     ///
     /// # Errors
-    /// `not_frozen`, and as [`Enrollment::remove`].
+    /// `not_frozen`, and as [`Enrollment::remove_node_or_machine`].
     pub fn remove_frozen_identity(&self, id: &NodeId, actor: &EventActor) -> Result<(), Refusal> {
         let now = self.clock.now();
         self.fleet.write_pending_freezes();

@@ -80,7 +80,7 @@ impl TrackedOrder {
     }
 
     pub(super) fn involves_executor(&self, actor: Actor) -> bool {
-        self.kind().actors().contains(&actor)
+        self.kind().executors().contains(&actor)
     }
 
     pub(super) fn single_target_node(&self) -> Option<&NodeId> {
@@ -379,7 +379,7 @@ impl TrackedOrder {
         is_news
     }
 
-    /// Returns the nodes where `supersede_with` ended it but which may have carried it out before.
+    /// Returns the nodes where `supersede_on_shared_nodes` ended it but which may have carried it out before.
     pub(super) fn superseded_nodes(&self) -> impl Iterator<Item = (NodeId, OrderId)> {
         let ended = self.row.nodes.iter().filter(|outcome| is_superseded(outcome));
         ended.map(|outcome| (outcome.node_id.clone(), self.id))

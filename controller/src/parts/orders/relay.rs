@@ -185,7 +185,7 @@ impl Relay {
 
     pub(super) fn set_trust_if_changed(&mut self, trust: Option<Trust>) {
         let is_same = match (&self.trust, &trust) {
-            (Some(current), Some(trust)) => current.is_identical_to(trust),
+            (Some(current), Some(trust)) => current.ptr_eq(trust),
             (current, trust) => current.is_none() && trust.is_none(),
         };
         if !is_same {

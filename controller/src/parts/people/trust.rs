@@ -47,7 +47,7 @@ pub(super) struct ListsRead {
 
 impl Trust {
     /// Whether it is the very same one, not merely an equivalent.
-    pub(crate) fn is_identical_to(&self, other: &Self) -> bool {
+    pub(crate) fn ptr_eq(&self, other: &Self) -> bool {
         let roster = |trust: &Self| trust.roster.as_ref().map(Arc::as_ptr);
         Arc::ptr_eq(&self.bundle, &other.bundle) && roster(self) == roster(other)
     }

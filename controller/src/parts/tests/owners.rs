@@ -308,7 +308,7 @@ fn trust_is_the_same_only_with_the_same_roster() {
     let world = World::new();
     publish_roster(&world, &order_world(&world));
     let [current, mut other] = [(); 2].map(|()| world.parts.people.current_trust().unwrap());
-    assert!(current.is_identical_to(&other));
+    assert!(current.ptr_eq(&other));
     other.roster = None;
-    assert!(!current.is_identical_to(&other));
+    assert!(!current.ptr_eq(&other));
 }

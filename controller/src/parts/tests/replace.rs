@@ -146,7 +146,7 @@ fn replacement_is_atomic_across_crashes() {
         } else {
             assert_eq!(world.phase(&new), Some(MachinePhase::Approved), "step {at}");
         }
-        assert!(removal.exists(), "step {at}: the worker is told");
+        assert!(removal.exists(), "step {at}: the worker is notified");
         assert!(!world.file(&format!("nodes/identities/{}.json", old.id())).exists(), "step {at}");
         assert_eq!(refusal_code(old.heartbeat(&world)), Some(Code::NodeIdentityInvalid), "step {at}");
     }

@@ -219,7 +219,7 @@ fn addresses_alternate_by_family() {
     assert_eq!(
         interleave_addresses(&found[3..], Some(addr(SIX))),
         [FOUR, FOUR_TOO].map(addr),
-        "no more an address of the name"
+        "the name no longer has that address"
     );
     assert_eq!(interleave_addresses(&found[2..], None), [SIX, FOUR, FOUR_TOO].map(addr));
     let many: Vec<SocketAddr> = (1..=99).map(|last| SocketAddr::from(([192, 0, 2, last], 443))).collect();

@@ -125,7 +125,7 @@ fn list_is_bounded_sorted_and_knows_our_names_only() {
     let part = dir.list(6).unwrap();
     assert!(!part.complete);
     assert_eq!(part.names.len() + part.ignored, 6);
-    assert_eq!(dir.list(7).unwrap(), listing, "a second listing begins anew");
+    assert_eq!(dir.list(7).unwrap(), listing, "a second listing starts over");
     assert_eq!(listing.into_iter().count(), 2);
 }
 

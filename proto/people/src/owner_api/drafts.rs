@@ -215,7 +215,7 @@ impl DraftLine {
     /// Returns each outcome with its reporter. For an order that the worker carries out, the worker reports first, then
     /// the node, and last the controller if it could not do its part.
     pub fn outcomes_by_actor(&self) -> impl Iterator<Item = (Actor, &Outcome)> {
-        let has_worker = self.kind.actors().contains(&Actor::Worker);
+        let has_worker = self.kind.executors().contains(&Actor::Worker);
         self.outcomes.iter().enumerate().map(move |(at, outcome)| match (has_worker, at) {
             (true, 0) => (Actor::Worker, outcome),
             (true, 1) | (false, _) => (Actor::Node, outcome),
@@ -262,7 +262,7 @@ impl DraftLine {
         if self.state != DraftState::Signed || self.wave.as_ref().is_some_and(|wave| wave.why.is_some()) {
             return None;
         }
-        let actors = self.kind.actors();
+        let actors = self.kind.executors();
         Some(match (actors.contains(&Actor::Worker), self.outcomes.is_empty(), actors.contains(&Actor::Node)) {
             (true, true, false) => "The worker will pick it up within seconds.",
             (true, true, true) => "The worker will pick it up within seconds, and the node right after that.",

@@ -16,7 +16,7 @@ fn every_kind_satisfies_the_order_contract() {
         assert_eq!((body.kind(), OrderKind::from_name(kind.as_str())), (*kind, Some(*kind)));
         assert_eq!(Body::parse(*kind, &body.to_text().unwrap()).unwrap(), body);
         assert_eq!(body.to_text().unwrap(), order.body);
-        assert!(!kind.actors().is_empty() && !kind.title().is_empty() && body.summary(None).is_some());
+        assert!(!kind.executors().is_empty() && !kind.title().is_empty() && body.summary(None).is_some());
         // Other signers and other targets are rejected.
         let draft = world.draft(*kind, |_| ());
         for stranger in [&world.mallory, &world.victor, &world.bob] {

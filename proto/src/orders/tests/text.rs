@@ -85,7 +85,7 @@ fn head_and_body_must_match() {
         assert!(Draft::new(world.head(*kind), &body(*kind)).is_ok(), "{kind:?}");
         // A single-node kind names one node; kinds that only nodes execute may name many.
         let both = Draft::new(two(*kind), &body(*kind));
-        assert_eq!(both.is_ok(), kind.actors() == [Actor::Node], "{kind:?}");
+        assert_eq!(both.is_ok(), kind.executors() == [Actor::Node], "{kind:?}");
     }
     let Body::Admit(mut admit) = body(OrderKind::Admit) else { panic!() };
     admit.fingerprint = world.other.fingerprint;

@@ -155,7 +155,7 @@ async fn tls_proxy_is_verified_by_its_own_ca() {
             ProxyError::Unverified { name, .. } => assert!(!is_clock && name == "127.0.0.1", "{what}"),
             error => panic!("{what}: {error:?}"),
         }
-        assert!(requests.lock().unwrap().is_empty(), "{what}: it is told nothing");
+        assert!(requests.lock().unwrap().is_empty(), "{what}: the proxy receives nothing");
     }
 }
 

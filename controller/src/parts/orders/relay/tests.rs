@@ -160,11 +160,7 @@ fn instances_cannot_displace_each_others_queries() {
     assert_eq!(hear(&mut relay, Some(&first), ours, at + interval), Some(answer(&first)));
     assert_eq!(relay.freshness_delivered_at(node), Some(NOW));
     relay.record_freshness_answer(node.clone(), second.clone(), answer(&second), at + interval);
-    assert_eq!(
-        relay.take_nodes_with_withdrawn_query(),
-        std::slice::from_ref(node),
-        "what is answered lies there no more"
-    );
+    assert_eq!(relay.take_nodes_with_withdrawn_query(), std::slice::from_ref(node), "an answered request is removed");
     hear(&mut relay, None, ours, at + interval);
     assert_eq!(hear(&mut relay, Some(&second), theirs, at + interval), Some(answer(&second)));
     assert_eq!(hear(&mut relay, Some(&first), ours, at + interval), Some(answer(&first)));

@@ -57,7 +57,7 @@ fn former_owners_orders_are_not_delivered() {
         world.parts.orders.push_trust_to_relay();
         assert_eq!(delivered_order(&world, &node, &fleet), None, "{name}");
         world.parts.tick();
-        assert!(!request.exists(), "{name}: the worker is asked no more");
+        assert!(!request.exists(), "{name}: the request to the worker is removed");
         for order in [waits, for_worker] {
             let line = order_line(&world, order);
             assert_eq!((line.state, line.outcomes[0].refused), (DraftState::Refused, Some(want)), "{name}");
@@ -187,7 +187,7 @@ fn read_signed_order(file: &std::path::Path) -> Option<SignedOrder> {
 }
 
 fn first_actor(signed: &SignedOrder) -> Actor {
-    OrderHead::parse(&signed.head_json).unwrap().kind.actors()[0]
+    OrderHead::parse(&signed.head_json).unwrap().kind.executors()[0]
 }
 
 // spec: CO-43
