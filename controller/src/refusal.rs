@@ -54,7 +54,8 @@ impl Refusal {
 
     /// All unknown paths get the same refusal. Every version of luciactl prints its message.
     pub(crate) fn not_found() -> Self {
-        let message = "path not found. If you are using luciactl, check that its version matches the controller's";
+        let message =
+            "path not found. If you use luciactl, its version may differ from the controller's: upgrade the older one";
         Self::new(Code::NotFound, message)
     }
 

@@ -14,7 +14,7 @@ use tokio::io::AsyncWriteExt as _;
 
 use crate::real_programs::{is_up, programs_dir};
 use crate::skip;
-use crate::world::{Machine, SEEDS, Tamper, World, seeds};
+use crate::world::{Machine, SEEDS, Tamper, World};
 
 const HOUR: Duration = Duration::from_secs(3600);
 
@@ -146,7 +146,7 @@ async fn f_25_guests_of_one_image_get_distinct_keys() {
 #[tokio::test(start_paused = true)]
 async fn f_26_simulated_controller_is_unreliable_by_default() {
     let (mut all, mut refused, mut busy, mut cut) = (0, 0, 0, 0);
-    for seed in seeds() {
+    for seed in SEEDS {
         let world = World::new(seed);
         world.admit_by_journal();
         let mut machine = Machine::new(&world, 1);
