@@ -33,13 +33,19 @@ if [ "$mode" != quick ]; then
   qualification/before.sh || true # if it cannot be built, its test is counted as skipped
 fi
 
+# Tests make many small files, and their crashes are simulated, so they gain nothing from a disk. Use memory if there is room.
+if [ -z "${TMPDIR:-}" ] && [ -w /dev/shm ] && ! findmnt -no OPTIONS /dev/shm | grep -q noexec &&
+  [ "$(df --output=avail -k /dev/shm | tail -n 1)" -gt 4000000 ]; then
+  export TMPDIR=/dev/shm
+fi
+
 status=0
 # tee outlives Ctrl-C, so that nextest can stop the tests and name them.
 run() { $cargo "$@" --color never ${filter:+"$filter"} 2>&1 </dev/null | tee -ia "$log" || status=$?; }
 if [ "$mode" = quick ] && ! [ -x target/tools/bin/cargo-nextest ]; then
   run test "${targets[@]}" --no-fail-fast --quiet
 else
-  run nextest run "${targets[@]}" --profile $profile --cargo-quiet --no-tests pass --status-level pass
+  run nextest run "${targets[@]}" --profile $profile --test-threads $((4 + 2 * $(nproc))) --cargo-quiet --no-tests pass --status-level pass
 fi
 # nextest cannot run doc tests. A filtered run leaves them out.
 if [ "$mode" != quick ] && [ -z "$filter" ]; then
