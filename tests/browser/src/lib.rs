@@ -125,6 +125,10 @@ impl Browser {
             "--disable-background-networking",
             "--disable-component-update",
             "--disable-sync",
+            // Renderers for the browser's own interface, and a spare one, would more than double the cost of starting it.
+            "--disable-extensions",
+            "--disable-features=WebUIOmniboxPopup,WebUIOmniboxAimPopup,WebUIOmniboxFullPopup,InitialWebUI,\
+             WebUIReloadButton,PreloadTopChromeWebUI,SpareRendererForSitePerProcess",
             "--window-size=1280,900",
         ]
         .map(str::to_owned)
