@@ -119,7 +119,7 @@ impl Application {
         application
     }
 
-    /// Like [`sign_for_passkey`](Self::confirm), with a key that may decline.
+    /// Like [`sign_for_passkey`](Self::sign_for_passkey), with a key that may decline.
     ///
     /// # Errors
     /// Any error from the signer.

@@ -1,7 +1,7 @@
 //! The two access rules that come first in the directory's database: readers cannot read any `userPassword`, can read
 //! everything else, and cannot write. Neither rule affects anyone else.
 //!
-//! This module only decides; [`prepare_for_readers`](super::prepare) queries and writes.
+//! This module only decides; [`super::prepare`] queries and writes.
 
 use lucia_proto::node::directory::Dn;
 use thiserror::Error;

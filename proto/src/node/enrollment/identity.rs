@@ -14,7 +14,7 @@ use crate::node::instance::Instance;
 use crate::node::liveness::Liveness;
 use crate::pki::key::Fingerprint;
 
-/// The record of one node. Its [`liveness`](Self::state) is computed from the time, not stored.
+/// The record of one node. Its [`liveness`](Self::liveness) is computed from the time, not stored.
 #[serde_with::skip_serializing_none]
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
