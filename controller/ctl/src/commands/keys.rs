@@ -129,7 +129,7 @@ pub(super) async fn run_keys(session: &Session, args: Keys) -> Result<(), Failur
         }
         Keys::Add { account, file, name, wanted } => {
             // In version 0.3 this line named the key, so it must not silently grant access to more nodes.
-            if name.is_none() && !wanted.nodes.label.is_empty() && !wanted.nodes.node.is_empty() {
+            if name.is_none() && !wanted.nodes.label.is_empty() && (wanted.yes || !wanted.nodes.node.is_empty()) {
                 return Err(KeysError::AmbiguousLabel.into());
             }
             let (key, text) = read_public_key_with_text(&file)?;

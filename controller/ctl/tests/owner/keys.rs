@@ -97,6 +97,7 @@ fn key_orders_are_per_account_with_rising_revisions() {
     let file = site.path("new.pub");
     let named_or_chosen = ["keys", "add", "alice", path_arg(&file), "--label", "team=ops", "--nodes", "a", "--yes"];
     site.assert_refused(&named_or_chosen, 64, "ambiguous");
+    site.assert_refused(&["keys", "add", "alice", path_arg(&file), "--label", "team=ops", "--yes"], 64, "ambiguous");
     let args = ["keys", "add", "alice", path_arg(&file), "--label", "desk", "--all", "--yes"];
     let output = site.run(&args);
     assert_exit(&output, 0, "(ssh-key)");
