@@ -47,6 +47,8 @@ use crate::retry;
 use crate::select::hostnames;
 use crate::tls::Tls;
 
+/// More rows than any list of nodes has, including the removed ones.
+const LIST_ROWS_MAX: usize = 4 * MACHINES_MAX;
 /// The content of the owner note until the id is known.
 const APPLIED_MARKER: &str = "asked";
 /// The extension of the note beside the key that holds the owner's id.
@@ -279,22 +281,31 @@ impl Client {
             }
             all.nodes.append(&mut part.nodes);
             all.next = part.next;
+            if all.nodes.len() > LIST_ROWS_MAX {
+                break;
+            }
         }
         Err(malformed_response("the list of nodes never ends"))
     }
 
     pub(crate) async fn fetch_agents(&self) -> Result<Vec<AgentLine>, CallError> {
         let mut all: AgentsView = self.call(PeopleCall::Agents, &"").await?;
-        while let Some(last) = all.next {
+        for _ in 0..MACHINES_MAX {
+            let Some(last) = all.next.take() else {
+                all.agents.sort_by_cached_key(|agent| natural_sort_key(agent.hostname.as_str()));
+                return Ok(all.agents);
+            };
             let part: AgentsView = self.fetch_page_after(PeopleCall::Agents, &last).await?;
             if part.next.as_ref().is_some_and(|next| *next <= last) {
                 return Err(malformed_response("the list of agents repeats"));
             }
             all.agents.extend(part.agents);
             all.next = part.next;
+            if all.agents.len() > LIST_ROWS_MAX {
+                break;
+            }
         }
-        all.agents.sort_by_cached_key(|agent| natural_sort_key(agent.hostname.as_str()));
-        Ok(all.agents)
+        Err(malformed_response("the list of agents never ends"))
     }
 
     /// Fetches the events after `after`. With `long_poll`, waits up to 25 s for one.

@@ -201,3 +201,13 @@ fn the_list_shows_usage_and_updates_only_where_known() {
     let unknown = row("Stale", "");
     assert!(unknown.contains(" - - - - "), "{unknown}");
 }
+
+#[test]
+fn endless_list_of_agents_is_refused() {
+    let agents = vec![format!(r#"{{"nodeId":"{ID}","hostname":"a","kinds":[]}}"#); 12_000].join(",");
+    let page =
+        |next: &str| (200, format!(r#"{{"serverTime":"2026-11-29T20:00:00Z","agents":[{agents}],"next":"{next}"}}"#));
+    let controller = FakeController::new(["a", "b", "c", "d"].map(page).into());
+    let output = controller.run(&["nodes", "agents"]);
+    assert!(!output.status.success() && controller.requests().len() == 3, "{}", output_text(&output));
+}
