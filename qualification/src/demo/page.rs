@@ -254,7 +254,7 @@ pub(super) fn instructions(site: &Site, second: Option<&SecondMachine>) -> Resul
          {dir} as root.\n\x20 1. Trust the demo's root for websites: import {root}\n\x20    (browser settings, under \
          certificates, authorities). Or skip the import and use a separate profile:\n\x20    chromium \
          --user-data-dir=/tmp/lucia-demo-page --ignore-certificate-errors-spki-list={pin} {origin}/\n\x20 2. Open \
-         {origin}/passkeys, create a passkey, and confirm the code that it shows:\n\x20    {dir}/{OWNER} passkey \
+         {origin}/passkeys, create a passkey, and confirm the code that it shows:\n\x20    {dir}/{OWNER} account passkey \
          approve CODE\n\x20    No phone, fingerprint reader or security key? Use the WebAuthn panel in Chromium's \
          developer tools.\n\x20 3. Sign in. {SECOND} is waiting there{shown}. Compare its fingerprint with its \
          own\n\x20    screen, approve it, then read and sign the order that the page drafts:\n\x20    \

@@ -189,7 +189,7 @@ fn check_page_instructions(demo: &Demo) {
     let port: u16 = after("https://localhost:").split('/').next().unwrap().parse().unwrap();
     let root = demo.dir.join("etc/root.pem");
     assert!(after("import ").starts_with(&root.display().to_string()), "{offered}");
-    for command in ["alice passkey approve CODE", "alice sign CODE", "demo-2-screen"] {
+    for command in ["alice account passkey approve CODE", "alice sign CODE", "demo-2-screen"] {
         assert!(offered.contains(&format!("{}/{command}\n", demo.dir.display())), "{command}: {offered}");
     }
     // Check with a non-browser client that the certificate chains to the root for that name, and has the advertised

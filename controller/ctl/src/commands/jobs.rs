@@ -42,6 +42,8 @@ problems! {
         User(why: BadAccountName) = "", USAGE, ["invalid --user: expected {why}"];
         Incomplete = "", USAGE, ["exec needs nodes and one script"],
             ["Choose the nodes by name or with --node, --label or --all. Then give a file, -c COMMAND or --script NAME."];
+        NoScriptFile(file: String) = "not_found", NOT_FOUND, ["there is no script file \"{}\" on this computer", escape(file)],
+            ["to run a command on the nodes, give it with -c"];
         NotAScript(code: VerificationCode, kind: OrderKind) = "not_a_script", FAILED,
             ["cannot stop order {code} ({}): only scripts can be stopped", kind.as_str()];
         Unsigned(code: VerificationCode) = "order_unsigned", FAILED, ["nothing was signed: no current owner has signed order {code}."],
@@ -159,6 +161,9 @@ pub(super) async fn exec_script(invocation: &Invocation, args: ExecArgs) -> Resu
         }
         saved.script
     } else if let Some(file) = &source.file {
+        if file != Path::new("-") && matches!(file.try_exists(), Ok(false)) {
+            return Err(JobOrderError::NoScriptFile(file.display().to_string()).into());
+        }
         let script = scripts::read_script(file)?;
         if file == Path::new("-") && !options.yes {
             reattach_stdin_to_terminal();

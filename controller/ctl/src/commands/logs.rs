@@ -76,7 +76,10 @@ impl LogsArgs {
         let ((Some(node), Some(source), None) | (None, Some(node), Some(source))) =
             (&self.node, &self.first, &self.source)
         else {
-            return Err(SelectionError::Arguments("logs NODE SOURCE, or luciactl logs --node NODE SOURCE").into());
+            return Err(SelectionError::Arguments(
+                "logs NODE SOURCE, where SOURCE is a service or container from luciactl services NODE",
+            )
+            .into());
         };
         let parsed = source.parse().or_else(|_| format!("{source}.service").parse());
         Ok((node, parsed.map_err(|why| LogsError::Source(source.clone(), why))?))

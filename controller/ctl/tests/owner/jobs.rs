@@ -126,6 +126,12 @@ fn exec_signs_what_it_showed_and_survives_controller_restart() {
     expect_test::expect_file!["snapshots/exec.txt"].assert_eq(&String::from_utf8(run.stdout).unwrap());
 }
 
+#[test]
+fn command_without_its_option_is_a_missing_script_file() {
+    let world = world();
+    assert_exit(&Workstation::alice(&world, 1).run(&["exec", "web-1", "uptime"]), 66, "-c");
+}
+
 // spec: LC-770, LC-782
 #[test]
 fn exec_all_names_every_remaining_node() {

@@ -1,7 +1,7 @@
 //! step-ca as the issuing CA: calls `/1.0/sign` with a one-time token from a JWK provisioner.
 //!
 //! The fleet's root is step-ca's root, and its TLS certificate must chain to it. Each request uses its own connection
-//! and has a timeout. Responses are untrusted: [`super::issue`] and `verify_server_leaf` check them fully before use.
+//! and has a timeout. Responses are untrusted: [`super::issue_node_certificate`] and `verify_server_leaf` check them fully before use.
 
 mod error;
 mod jwk;
