@@ -45,7 +45,7 @@ run() { $cargo "$@" --color never ${filter:+"$filter"} 2>&1 </dev/null | tee -ia
 if [ "$mode" = quick ] && ! [ -x target/tools/bin/cargo-nextest ]; then
   run test "${targets[@]}" --no-fail-fast --quiet
 else
-  run nextest run "${targets[@]}" --profile $profile --test-threads $((4 + 2 * $(nproc))) --cargo-quiet --no-tests pass --status-level pass
+  run nextest run "${targets[@]}" --profile $profile --test-threads $((6 + 2 * $(nproc))) --cargo-quiet --no-tests pass --status-level pass
 fi
 # nextest cannot run doc tests. A filtered run leaves them out.
 if [ "$mode" != quick ] && [ -z "$filter" ]; then

@@ -23,7 +23,7 @@ use lucia_proto::node::enrollment::{EnrollmentAnswerFile, EnrollmentRequest};
 use lucia_proto::node::phase::{MachinePhase, TaskPhase};
 use lucia_proto::orders::{OrderId, SignedOrder};
 use lucia_proto::test_support::{TestNode, TestOwner};
-use nix::sys::stat::Mode;
+use nix::sys::stat::{Mode, SFlag, mknod};
 
 /// The directory and its journal.
 pub struct Queue(fixture::FakeController);
@@ -153,7 +153,8 @@ type Put = fn(&Path, &Path, &[u8]) -> io::Result<()>;
 /// them. Each takes the path, the worker's directory, and the bytes of a good request.
 pub const FILES: &[(&str, Put)] = &[
     ("Q-1 FIFO", |at, _, _| Ok(nix::unistd::mkfifo(at, Mode::from_bits_truncate(0o640))?)),
-    ("Q-1 socket", |at, _, _| std::os::unix::net::UnixListener::bind(at).map(drop)),
+    // Binding would limit the path to 107 bytes.
+    ("Q-1 socket", |at, _, _| Ok(mknod(at, SFlag::S_IFSOCK, Mode::from_bits_truncate(0o640), 0)?)),
     ("Q-1 directory", |at, _, _| fs::create_dir(at)),
     ("Q-1 link to a device", |at, _, _| symlink("/dev/zero", at)),
     ("Q-1 link to the CA's key", |at, worker, _| symlink(worker.join("ca/issuing.key"), at)),
