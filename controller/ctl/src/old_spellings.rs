@@ -130,7 +130,7 @@ passkey orders - => account passkey orders -
 session list => account session list
 token list => account token list
 keys add bob k --label desk --nodes a,b => keys add bob k --name desk --node a,b
-keys add bob k --label=desk --node-label a=b => keys add bob k --name desk --label a=b
+keys add bob k --label=desk --node-label a=b => keys add bob k --name desk --node-label a=b
 keys remove bob desk --nodes a => keys remove bob desk --node a";
 
     // spec: LC-791

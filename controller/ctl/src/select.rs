@@ -46,7 +46,7 @@ pub(crate) struct NodeChoice {
     #[arg(long, alias = "nodes", value_name = "NODE", value_delimiter = ',')]
     pub(crate) node: Vec<String>,
     /// Choose the nodes that have this label. Repeat it to require several labels.
-    #[arg(long, alias = "node-label", value_name = "KEY=VALUE")]
+    #[arg(long, value_name = "KEY=VALUE")]
     pub(crate) label: Vec<LabelSelector>,
     /// Choose every node.
     #[arg(long, conflicts_with = "label")]

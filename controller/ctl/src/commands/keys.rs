@@ -10,6 +10,7 @@ use clap::{Args, Subcommand};
 use lucia_people::calls::PeopleCall;
 use lucia_people::diagnosis::Finding;
 use lucia_people::host_api::NodeLine;
+use lucia_people::labels::LabelSelector;
 use lucia_people::owner_api::{DraftState, InForceView, StateOrder};
 use lucia_proto::base::bounded::KeyLabel;
 use lucia_proto::base::ids::NodeId;
@@ -103,6 +104,9 @@ pub(crate) enum Keys {
 pub(crate) struct KeyOrderOptions {
     #[command(flatten)]
     nodes: NodeChoice,
+    /// Version 0.3's spelling of --label, which never named the key.
+    #[arg(long, hide = true, conflicts_with_all = ["nodes", "all"])]
+    node_label: Vec<LabelSelector>,
     /// Set the order's revision. Defaults to the account's last revision plus one.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
     revision: Option<u64>,
@@ -149,7 +153,8 @@ pub(super) async fn run_keys(session: &Session, args: Keys) -> Result<(), Failur
         }
     }
     let (all, former) = (client.fetch_nodes().await?.nodes, nodes);
-    let selection = Selection::new(client, me, &all, &wanted.nodes.node_names(), &wanted.nodes.label).await?;
+    let labels = [wanted.nodes.label.clone(), wanted.node_label].concat();
+    let selection = Selection::new(client, me, &all, &wanted.nodes.node_names(), &labels).await?;
     let mut nodes = match (wanted.nodes.all, selection.nodes.is_empty()) {
         // A leaving node that has the account's keys stays in its orders until it is gone.
         (true, _) => {
@@ -342,6 +347,16 @@ mod tests {
         {
             let found = crate::select::resolve_by_name(&all, text).ok().map(|resolved| resolved.node);
             assert_eq!(found, number.map(|number| node(number).node_id), "{text}");
+        }
+    }
+
+    // spec: LC-8
+    #[test]
+    fn hostname_cannot_capture_another_nodes_id_or_code() {
+        let victim = node(0xab);
+        for typed in [victim.node_id.as_str(), victim.verification_code.as_str()] {
+            let all = [NodeLine { hostname: typed.parse().unwrap(), ..node(1) }, victim.clone()];
+            assert_eq!(crate::select::resolve_by_name(&all, typed).unwrap().node, victim.node_id);
         }
     }
 

@@ -43,9 +43,13 @@ pub(crate) async fn find_node(client: &Client, name_or_id: &str) -> Result<Optio
 }
 
 pub(crate) fn matches_name_id_or_code(node: &NodeLine, text: &str) -> bool {
-    node.has_name(text)
-        || node.node_id.as_str() == text
-        || text.parse().is_ok_and(|code: VerificationCode| code == node.verification_code)
+    matches_node(&node.node_id, node.has_name(text), text)
+}
+
+/// A machine proposes its own name, so a name never matches text that has the form of an id or a code.
+fn matches_node(id: &NodeId, has_name: bool, text: &str) -> bool {
+    let is_id_or_code = text.parse::<NodeId>().is_ok() || text.parse::<VerificationCode>().is_ok();
+    if is_id_or_code { id.as_str() == text || matches_node_code(id, text) } else { has_name }
 }
 
 /// Finds a node or machine by hostname, id or code. Returns its id and the name to confirm it with.
@@ -61,12 +65,10 @@ pub(crate) async fn find_node_or_machine(client: &Client, name_or_id: &str) -> R
 
 /// Finds a machine by its approved hostname, id or code. Also returns the controller's time.
 async fn find_machine(client: &Client, name_or_id: &str) -> Result<Option<(MachineView, UnixTime)>, Failure> {
-    let code = name_or_id.parse::<VerificationCode>().ok();
     let view: OnboardingView = client.call(PeopleCall::Onboarding, &"").await?;
     let is_match = |machine: &MachineView| {
-        machine.task.as_ref().is_some_and(|task| task.hostname.as_str() == name_or_id)
-            || machine.node_id.as_str() == name_or_id
-            || Some(&machine.verification_code) == code.as_ref()
+        let has_name = machine.task.as_ref().is_some_and(|task| task.hostname.as_str() == name_or_id);
+        matches_node(&machine.node_id, has_name, name_or_id)
     };
     let now = view.server_time;
     Ok(view.machines.into_iter().find(is_match).map(|machine| (machine, now)))
@@ -116,9 +118,7 @@ pub(crate) fn node_by_id_prefix(fleet: &[NodeLine], id_prefix: &str) -> Result<O
 /// Searches the controller's events for a removed node that had this name, id or code.
 pub(crate) async fn find_removed_node(client: &Client, name_or_id: &str) -> Result<Option<NodeId>, Failure> {
     let is_match = |id: &NodeId, name: Option<&Hostname>| {
-        name.is_some_and(|name| name.as_str() == name_or_id)
-            || id.as_str() == name_or_id
-            || matches_node_code(id, name_or_id)
+        matches_node(id, name.is_some_and(|name| name.as_str() == name_or_id), name_or_id)
     };
     let removals = names::fetch_removed_nodes(client).await?;
     Ok(removals.into_iter().rev().find(|(id, name)| is_match(id, name.as_ref())).map(|(id, _)| id))

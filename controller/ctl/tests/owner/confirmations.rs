@@ -262,9 +262,8 @@ fn unverified_name_cannot_target_another_node() {
     let ended_at = world.now.minus(Duration::from_secs(40 * 24 * 3600));
     let lapsed = lie.replace(r#""state""#, &format!(r#""certificateExpiresAt":"{ended_at}","state""#));
     let start = "09".repeat(16);
-    let cases: [(&[&str], Vec<Step>, &str); 5] = [
+    let cases: [(&[&str], Vec<Step>, &str); 4] = [
         (&["remove", &meant], vec![], &lie),
-        (&["remove", &code], vec![], &by_code),
         (&["clone", "split", &meant], vec![serve_node_view(&world, &world.other, &lie, &frozen)], &lie),
         (
             &["clone", "keep", &meant, "--start", &start],
@@ -282,6 +281,14 @@ fn unverified_name_cannot_target_another_node() {
         assert!(text.contains(&victim), "{text}");
         server.finish();
     }
+    // A code is compared with the id, so the forged entry is not even found.
+    let no_machines = format!(r#"{{"serverTime":"{}","worker":{{"ready":true}},"devices":[]}}"#, world.now);
+    let no_machines = crate::jobs::answer("GET /api/host/onboarding", no_machines);
+    let forged = || serve_node_lines(&world, std::slice::from_ref(&by_code));
+    let script = vec![serve_roster(&world), forged(), forged(), no_machines];
+    let server = ScriptedController::new(world.clone(), script);
+    Workstation::alice(&world, server.port).assert_refused(&["remove", &code, "--yes"], 66, "not_found");
+    server.finish();
     // The user sees both names, and types the signed one.
     for (answer, goes_on) in [("yes", false), (meant.as_str(), false), (victim.as_str(), true)] {
         let script = [serve_roster(&world), serve_node_lines(&world, std::slice::from_ref(&lie))].into_iter();

@@ -98,6 +98,10 @@ fn key_orders_are_per_account_with_rising_revisions() {
     let named_or_chosen = ["keys", "add", "alice", path_arg(&file), "--label", "team=ops", "--nodes", "a", "--yes"];
     site.assert_refused(&named_or_chosen, 64, "ambiguous");
     site.assert_refused(&["keys", "add", "alice", path_arg(&file), "--label", "team=ops", "--yes"], 64, "ambiguous");
+    // `--node-label` never named the key, so this gets as far as the controller, which is down.
+    let down = Workstation::alice(&world, 1);
+    let chosen = down.run(&["keys", "add", "alice", path_arg(&file), "--node-label", "team=ops", "--yes"]);
+    assert_eq!(chosen.status.code(), Some(69), "{}", output_text(&chosen));
     let args = ["keys", "add", "alice", path_arg(&file), "--label", "desk", "--all", "--yes"];
     let output = site.run(&args);
     assert_exit(&output, 0, "(ssh-key)");
