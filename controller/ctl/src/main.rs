@@ -50,7 +50,13 @@ fn main() -> ExitCode {
             output::print_json_error("usage", &error.to_string(), None);
             return exit::USAGE.into();
         }
-        Err(error) => return exit::print_clap_error(&error),
+        Err(mut error) => {
+            // No argument of ours starts with a dash, so clap's advice to put `--` before it only leads to another error.
+            if error.to_string().contains("as a value, use '-- ") {
+                error.remove(clap::error::ContextKind::Suggested);
+            }
+            return exit::print_clap_error(&error);
+        }
     };
     let json = args.wants_json_output();
     match run(args) {

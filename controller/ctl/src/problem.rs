@@ -42,7 +42,7 @@ macro_rules! problems {
             }
         }
 
-        #[allow(unused_variables, reason = "nor a code, nor a hint")]
+        #[allow(unused_variables, reason = "a code or a hint need not use every member")]
         impl $crate::problem::Problem for $name {
             fn code(&self) -> &'static str {
                 match self { $(Self::$variant $(($($member),+))? => $code),+ }

@@ -346,6 +346,9 @@ fn describe_drop(line: &DraftLine) -> Result<String, &'static str> {
             return Err("has been delivered and cannot be recalled; track it with luciactl orders");
         }
         DraftState::Running => return Err("is running; to stop a script, use luciactl orders stop"),
+        _ if line.kind.is_job() && line.outcomes.iter().any(|outcome| outcome.refused.is_none()) => {
+            return Err("has reached a node, so its result is kept; see it with luciactl orders result");
+        }
         DraftState::Drafted => "It can then no longer be signed.",
         DraftState::Signed => "It will not be delivered.",
         _ => "It has ended, and only the audit log will keep its result.",

@@ -50,6 +50,13 @@ fn a_prefix_selects_a_node_only_for_reading() {
     assert!(fake.requests().iter().all(|call| call.starts_with("GET")));
 }
 
+#[test]
+fn unknown_option_gets_no_advice_that_fails() {
+    let output = FakeController::new(Vec::new()).run(&["logs", "web-1", "-u", "ssh"]);
+    assert_eq!(output.status.code(), Some(64));
+    assert!(!output_text(&output).contains("-- -u"), "{}", output_text(&output));
+}
+
 // spec: LC-701
 #[test]
 fn a_prefix_rejects_a_machine_and_never_approves_one() {
