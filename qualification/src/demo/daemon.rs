@@ -4,12 +4,18 @@ use std::fs::{self, File};
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
+use std::time::Duration;
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
 use super::DemoError;
 use super::demo_dir::DemoDir;
+
+/// The polling interval.
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// The timeout for steps that should be quick.
+pub(super) const SHORT_TIMEOUT: Duration = Duration::from_secs(30);
 use crate::run_as::RunAs;
 
 /// A running program. Dropping it stops the program and waits for it.

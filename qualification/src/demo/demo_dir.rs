@@ -7,11 +7,25 @@ use std::os::unix::fs::{PermissionsExt as _, chown};
 use std::path::{Path, PathBuf};
 
 use super::DemoError;
-use super::directory::{ADDRESS, PORT};
-use super::owner::OWNER;
 use super::port_forward::PAGE_NAME;
-use super::step_ca;
 use crate::run_as::RunAs;
+
+/// Shell code that sets `line` to the script's arguments, quoted so that they can be pasted.
+const QUOTE_ARGUMENTS: &str = r#"line=; for word; do
+    case $word in '' | *[!A-Za-z0-9_./:=,@-]*) word="'$(printf %s "$word" | sed "s/'/'\\\\''/g")'" ;; esac
+    line="$line $word"
+  done"#;
+
+/// The site's own address, which is also the name in the server's certificate.
+pub(super) const ADDRESS: &str = "10.73.0.1";
+/// The directory's port, on which any user may listen.
+pub(super) const DIRECTORY_PORT: u16 = 1636;
+/// The owner's name in the roster and in the directory.
+pub(super) const OWNER: &str = "alice";
+/// step-ca's port.
+pub(super) const STEP_CA_PORT: u16 = 9443;
+/// step-ca's JWK provisioner, and that provisioner's key.
+pub(super) const PROVISIONER: &str = "nodes";
 
 /// The demo's ids, chosen to be unused on any host. They are in no passwd file.
 pub(super) const GROUP: u32 = 47_100;
@@ -129,8 +143,7 @@ impl DemoDir {
         let ca = match self.step_ca {
             Some(_) => format!(
                 "\n[ca]\nkind = \"step-ca\"\nurl = \"https://{ADDRESS}:{}\"\nprovisioner = \"{}\"\n",
-                step_ca::PORT,
-                step_ca::PROVISIONER
+                STEP_CA_PORT, PROVISIONER
             ),
             None => String::new(),
         };
@@ -149,7 +162,7 @@ impl DemoDir {
             format!(
                 "# Of the demo. worker/worker.toml of the source explains each setting.\n\
                  state-dir = {:?}\ncontroller-state = {:?}\ncontroller-user = \"{CONTROLLER}\"\ngroup = \"{GROUP}\"\n\
-                 endpoint-names = [\"{NAME}\", \"{PAGE_NAME}\"]\n\n[directory]\nkind = \"ldap\"\nuri = \"ldaps://{ADDRESS}:{PORT}\"\n\
+                 endpoint-names = [\"{NAME}\", \"{PAGE_NAME}\"]\n\n[directory]\nkind = \"ldap\"\nuri = \"ldaps://{ADDRESS}:{DIRECTORY_PORT}\"\n\
                  names = [\"{ADDRESS}\"]\ncertificate-days = 7\n{ca}",
                 state.join("worker"),
                 state.join("controller"),
@@ -164,8 +177,9 @@ impl DemoDir {
         self.write_script(
             "luciactl",
             &format!(
-                "{luciactl} --socket {} \"$@\" && exit\ncode=$?\nif [ $code = 1 ] || [ $code = 64 ] || [ $code = 77 ]; then\n  echo \"(this is the operator's \
-                 luciactl, without an owner's key; as an owner of the demo:\" {} \"$@)\" >&2\nfi\nexit $code\n",
+                "{luciactl} --socket {} \"$@\" && exit\ncode=$?\nif [ $code = 1 ] || [ $code = 64 ] || [ $code = 77 ]; then\n  \
+                 {QUOTE_ARGUMENTS}\n  printf '%s %s%s)\\n' \"(this is the operator's luciactl, without an owner's key; \
+                 as an owner of the demo:\" {} \"$line\" >&2\nfi\nexit $code\n",
                 quoted_path(&self.socket()),
                 quoted(&shell_word(&self.path(OWNER))),
             ),

@@ -12,18 +12,13 @@ use zeroize::Zeroizing;
 
 use super::DemoError;
 use super::cleanup;
-use super::daemon::{Daemon, run_command, run_with_input};
-use super::demo_dir::{DIRECTORY, DemoDir, WORKER, quoted, quoted_path};
-use super::site::{POLL_INTERVAL, SHORT_TIMEOUT};
+use super::daemon::{Daemon, POLL_INTERVAL, SHORT_TIMEOUT, run_command, run_with_input};
+use super::demo_dir::{ADDRESS, DIRECTORY, DIRECTORY_PORT, DemoDir, WORKER, quoted, quoted_path};
 use super::timeline::{Actor, Timeline};
 use crate::preflight::SLAPD;
 use crate::program::Program;
 use crate::wait::wait_every;
 
-/// The site's own address, which is also the name in the server's certificate.
-pub(super) const ADDRESS: &str = "10.73.0.1";
-/// Any user may listen here.
-pub(super) const PORT: u16 = 1636;
 /// The demo runs its own copy. It must keep this name, because slapd's behavior depends on it.
 const SLAPD_COPY: &str = "bin/slapd";
 
@@ -129,7 +124,7 @@ impl Directory {
         screen.print_entry(
             Actor::Directory,
             &format!(
-                "slapd is listening at ldaps://{ADDRESS}:{PORT}, with alice (in lucia-owners) and bob (not in it)"
+                "slapd is listening at ldaps://{ADDRESS}:{DIRECTORY_PORT}, with alice (in lucia-owners) and bob (not in it)"
             ),
         );
         let prepare = || run_command(Program::Built(place.path("worker")).command().arg("prepare-directory"));
@@ -167,7 +162,7 @@ fn run_tool(place: &DemoDir, netns_pid: u32, arguments: &[&str]) -> Result<(), D
 fn start_slapd(place: &DemoDir, netns_pid: u32) -> Result<Daemon, DemoError> {
     let seat = place.as_directory(netns_pid);
     let config = place.path("state/directory/slapd.d");
-    let urls = format!("ldaps://{ADDRESS}:{PORT}/");
+    let urls = format!("ldaps://{ADDRESS}:{DIRECTORY_PORT}/");
     let (program, config) = (place.path(SLAPD_COPY), config.to_string_lossy().into_owned());
     let arguments = ["-F", &config, "-h", &urls];
     let again = place.run_as_line(&seat, &program).and_then(|seated| {

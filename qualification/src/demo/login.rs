@@ -11,10 +11,9 @@ use lucia_people::host_api::NodeView;
 use lucia_proto::node::heartbeat::DirectoryState;
 
 use super::daemon::run_command;
-use super::demo_dir::{DemoDir, HOSTNAME, quoted_path};
+use super::demo_dir::{DemoDir, HOSTNAME, OWNER, quoted_path};
 use super::directory::Directory;
 use super::machine::{HEARTBEATS, ManagedNode, run_on, wait_for_heartbeat};
-use super::owner::OWNER;
 use super::page::Page;
 use super::site::Site;
 use super::timeline::{Actor, Timeline};

@@ -14,10 +14,10 @@ use lucia_proto::base::text::pluralize;
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::pki::key::{Fingerprint, VerificationCode};
 
-use super::daemon::run_command;
+use super::daemon::{SHORT_TIMEOUT, run_command};
 use super::demo_dir::{DemoDir, HOSTNAME, NAME};
 use super::directory::Directory;
-use super::site::{SHORT_TIMEOUT, Site};
+use super::site::Site;
 use super::timeline::{Actor, Timeline};
 use super::{DemoError, Options};
 use crate::node::{Node, NodeSpec, node_root};

@@ -9,14 +9,12 @@ use lucia_proto::pki::key::{Fingerprint, VerificationCode};
 use serde::Deserialize;
 
 use super::DemoError;
-use super::daemon::{run_command, run_with_input};
-use super::demo_dir::{DemoDir, NAME, quoted_path};
-use super::site::{SHORT_TIMEOUT, Site, parse_json};
+use super::daemon::{SHORT_TIMEOUT, run_command, run_with_input};
+use super::demo_dir::{DemoDir, NAME, OWNER, quoted_path};
+use super::site::{Site, parse_json};
 use super::timeline::{Actor, Timeline, output_width};
 use crate::program::Program;
 
-/// Her name in the roster and in the directory.
-pub(super) const OWNER: &str = "alice";
 /// Her computer's files, which no program of the site reads.
 const MACHINE: &str = "owner";
 

@@ -18,8 +18,7 @@ use serde_json::json;
 use zeroize::Zeroizing;
 
 use super::daemon::run_command;
-use super::demo_dir::{HOSTNAME, shell_word};
-use super::owner::OWNER;
+use super::demo_dir::{HOSTNAME, OWNER, shell_word};
 use super::second_machine::{self, SECOND, SecondMachine};
 use super::site::Site;
 use super::timeline::{Actor, Timeline};

@@ -1,7 +1,7 @@
 //! The demo's scenes, one for each feature: `make demo SHOW=NAME`.
 //!
 //! To add one, write `scenes/NAME.rs` with a function `play`, and add its `mod` line and its row here. A scene fails unless it sees
-//! what it claims, so it is also the feature's end-to-end test. The test plays all scenes on one fleet, in the table's
+//! what it claims, so it is also the feature's end-to-end test. Tests play several scenes on one fleet, in the table's
 //! order, so leave the servers online and idle.
 
 mod logs;

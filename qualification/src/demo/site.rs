@@ -7,7 +7,7 @@ use lucia_people::host_api::StatusView;
 use serde::de::DeserializeOwned;
 
 use super::DemoError;
-use super::daemon::{Daemon, run_command};
+use super::daemon::{Daemon, POLL_INTERVAL, SHORT_TIMEOUT, run_command};
 use super::demo_dir::{DemoDir, NAME};
 use super::directory::Directory;
 use super::port_forward::{PAGE_NAME, PortForward};
@@ -16,11 +16,6 @@ use super::timeline::{Actor, Timeline, output_width};
 use crate::network::Network;
 use crate::program::Program;
 use crate::wait::wait_every;
-
-/// The polling interval.
-pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// The timeout for steps that should be quick.
-pub(super) const SHORT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The worker, controller, directory and their network. Dropping it stops them all.
 pub(super) struct Site {

@@ -11,14 +11,10 @@ use serde_json::json;
 
 use super::DemoError;
 use super::daemon::{Daemon, run_command};
-use super::demo_dir::{DemoDir, STEP_CA, WORKER};
-use super::directory::{ADDRESS, new_key, write_private_file};
+use super::demo_dir::{ADDRESS, DemoDir, PROVISIONER, STEP_CA, STEP_CA_PORT, WORKER};
+use super::directory::{new_key, write_private_file};
 use crate::program::Program;
 
-/// Where it listens, at the site's own address.
-pub(super) const PORT: u16 = 9443;
-/// Its JWK provisioner, and that provisioner's key.
-pub(super) const PROVISIONER: &str = "nodes";
 /// The openssl configuration for both certificates.
 const EXTENSIONS: &str = "[req]\ndistinguished_name = dn\n[dn]\n\
      [root]\nbasicConstraints = critical,CA:TRUE,pathlen:1\nkeyUsage = critical,keyCertSign,cRLSign\nsubjectKeyIdentifier = hash\n\
@@ -60,7 +56,7 @@ impl StepCa {
         let at = |name: &str| dir.join(name).to_string_lossy().into_owned();
         let config = json!({
             "root": at("root.pem"), "crt": at("issuing.pem"), "key": at("issuing.key"),
-            "address": format!("{ADDRESS}:{PORT}"), "dnsNames": [ADDRESS],
+            "address": format!("{ADDRESS}:{STEP_CA_PORT}"), "dnsNames": [ADDRESS],
             "authority": {"disableIssuedAtCheck": true, "provisioners": [{
                 "type": "JWK", "name": PROVISIONER, "key": public,
                 "claims": {"maxTLSCertDuration": "168h", "defaultTLSCertDuration": "24h"},
