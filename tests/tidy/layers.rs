@@ -165,10 +165,10 @@ fn schemas_are_for_tests_only() {
     }
 }
 
-/// The modules above `module` of `order` that `text` names, outside its comments and its tests.
+/// The modules above `module` of `order` that `text` names, outside its comments.
 fn upward_imports<'o>(order: &[&'o str], module: &str, text: &str) -> Vec<&'o str> {
     let above = order.iter().skip_while(|name| **name != module).skip(1);
-    let code = text.lines().take_while(|line| *line != "mod tests {").filter(|line| !line.trim().starts_with("//"));
+    let code = text.lines().filter(|line| !line.trim().starts_with("//"));
     above.copied().filter(|later| code.clone().any(|line| line.contains(&format!("crate::{later}::")))).collect()
 }
 
@@ -217,7 +217,10 @@ fn modules_name_only_modules_to_their_left() {
                 continue;
             }
             let module = rest.trim_end_matches(".rs").split('/').next().expect("a first part");
-            let named = upward_imports(order, module, &crate::tree::read(&path));
+            let text = crate::tree::read(&path);
+            // Inline tests of `proto` build their input from whole orders and heartbeats, which are in higher folders.
+            let code = text.split_once("\nmod tests {").filter(|_| *krate == "proto").map_or(&*text, |(code, _)| code);
+            let named = upward_imports(order, module, code);
             assert!(named.is_empty(), "{path} names {named:?}, which stand above it");
         }
     }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::hostile_csr::wrong_keys;
+use super::hostile_csr::{HostileInput, wrong_keys};
 use super::spec::{CertificateSpec, basic_constraints, chain_pem, usages, utc, validity};
 use super::{TestCa, TestNode, key};
 use crate::base::der::{
@@ -27,17 +27,6 @@ const UNKNOWN: &[u8] = &[0x2b, 0x06, 0x01, 0x04, 0x01, 0x86, 0x8d, 0x1f, 0x01];
 const CODE_SIGNING: &[u8] = &[0x2b, 0x06, 0x01, 0x05, 0x05, 0x07, 0x03, 0x03];
 /// 2.5.29.37.0
 const ANY_USAGE: &[u8] = &[0x55, 0x1d, 0x25, 0x00];
-
-/// An input that must be refused, and the expected reason.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct HostileInput {
-    /// Threat id and case.
-    pub name: &'static str,
-    /// What `field()` of the error must say.
-    pub field: &'static str,
-    /// The input.
-    pub pem: String,
-}
 
 /// Runs our checks on a chain: the certificate rules, then the path to the root at `now`.
 ///

@@ -1,6 +1,5 @@
 //! Requests that must be refused (C-1 to C-6, C-8).
 
-use super::hostile::HostileInput;
 use super::spec::{CsrSpec, attributes, request, usages};
 use super::{TestNode, key};
 use crate::base::der::{
@@ -11,6 +10,17 @@ use crate::base::der::{
 use crate::base::pem;
 use crate::pki::csr::LABEL;
 use crate::pki::general_names::encode_single_dns_name;
+
+/// An input that must be refused, and the expected reason.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct HostileInput {
+    /// Threat id and case.
+    pub name: &'static str,
+    /// What `field()` of the error must say.
+    pub field: &'static str,
+    /// The input.
+    pub pem: String,
+}
 
 const T61_STRING: u8 = 0x14;
 const BMP_STRING: u8 = 0x1e;

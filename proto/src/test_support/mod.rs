@@ -25,8 +25,8 @@ use zeroize::Zeroizing;
 
 pub use ca::{TestCa, TestNode};
 pub use clock::ManualClock;
-pub use hostile::{HostileInput, hostile_answers, hostile_leaves, verify_leaf};
-pub use hostile_csr::hostile_csrs;
+pub use hostile::{hostile_answers, hostile_leaves, verify_leaf};
+pub use hostile_csr::{HostileInput, hostile_csrs};
 pub use hostile_orders::{HostileOrder, hostile_orders};
 pub use orders::{OrderWorld, TestOwner, assertion};
 pub use spec::{CertificateSpec, CsrSpec};

@@ -92,7 +92,7 @@ pub(crate) fn measure(bin: &Path, size: Size, figures: &mut Figures) -> Result<(
     );
     figures.add("rows in view at 1280 x 800", seen.rows_in_view, "rows", Goal::AtLeast(24.0));
     figures.add("interactive at 20 Mbit/s and 50 ms, empty cache", seen.interactive, "ms", Goal::AtMost(1000.0));
-    figures.add("sorts and filters while rows changed", seen.actions, "times", Goal::AtLeast(30.0));
+    figures.add("sorts and filters while rows changed", seen.actions, "times", Goal::AtLeast(size.count(30).into()));
     figures.add("costliest task meanwhile, in CPU time", seen.trace.costliest, "ms", Goal::AtMost(BLOCKED));
     figures.add("longest task meanwhile, by the wall clock", seen.trace.longest, "ms", Goal::AtMost(BLOCKED));
     figures.add("longest task over 50 ms, by the page's own observer", seen.observed, "ms", Goal::Exactly(0.0));

@@ -106,7 +106,7 @@ fn refused_order_stays_refused_after_the_obstacle_clears() {
                     fixture.refresh_worker_time();
                 }
                 let before = fixture.state_files();
-                assert_eq!(fixture.deliver(&order), Some(Some(code)), "{code:?} {nth}: the same again");
+                assert_eq!(fixture.deliver(&order), Some(Some(code)), "{code:?} {nth}: delivered twice");
                 assert_eq!(
                     (fixture.state_files() == before, fixture.inbox.exit_reason()),
                     (true, None),

@@ -539,7 +539,7 @@ mod tests {
         proxy.mark_authenticated(ip(5), Some("node"), now);
         proxy.mark_authenticated(at, Some("other"), now);
         assert!(proxy.is_known_source(ip(5), now));
-        assert!(!proxy.is_known_source(ip(6), now), "whoever else calls through the proxy is not known by that");
+        assert!(!proxy.is_known_source(ip(6), now), "other clients of the proxy stay unknown");
         assert!(!lock(&gate.slots).known.contains_key(&Source::from_address(at)), "nor is the proxy");
     }
 

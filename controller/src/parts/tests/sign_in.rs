@@ -233,7 +233,7 @@ fn passkey_signs_in_its_confirmer_only_after_confirmation() {
     assert_eq!(
         world.parts.people.submit_passkey_for_approval(form(71), ip(1)).unwrap(),
         request,
-        "the same again is asking once"
+        "a repeated request counts once"
     );
     assert_eq!(refusal_code(confirm(&world, &form(72).verification_code(), &fleet.alice)), Some(Code::PasskeyNotFound));
     assert_eq!(

@@ -111,7 +111,7 @@ fn full_book_evicts_oldest_finished_drafts() {
     let known = |draft: &Draft| world.parts.orders.get_draft(&code_of(draft)).is_ok();
     assert!(known(&nth_draft(&fleet, most)));
     let gone = (0..most).filter(|n| *n != 9 && !known(&nth_draft(&fleet, *n))).count();
-    assert_eq!(gone, 1, "no more than was needed");
+    assert_eq!(gone, 1, "only one order is evicted");
 }
 
 // spec: CO-40

@@ -28,7 +28,7 @@ fn order_for_a_removed_node_is_not_done() {
     assert_eq!(gone.removed_at, Some(at));
     let words = line.describe();
     assert!(words.contains(node.node.hostname.as_str()) && words.contains(&at.to_string()), "{words}");
-    assert!(!line.handed_out, "nobody carries it out any more");
+    assert!(!line.handed_out, "no node is left to execute it");
     // An unsigned draft for it can no longer be signed.
     let waiting =
         world.parts.orders.list_drafts(None).unwrap().drafts.into_iter().find(|line| line.code == code).unwrap();
