@@ -66,8 +66,8 @@ fuzz: ## run libFuzzer on one target, starting from its seeds: TARGET=csr SECOND
 invert: ## disable each check in tests/inversions.txt, in a copy, and expect a test to fail
 	@tests/mutants.sh
 
-mutants: ## run mutation tests on some files: FILES="proto/src/csr.rs worker/src/decide.rs"
-	@tests/mutants.sh $(or $(FILES),$(error name the files: make mutants FILES="proto/src/csr.rs"))
+mutants: ## run mutation tests on some files: FILES="proto/src/pki/csr.rs worker/src/decide.rs"
+	@tests/mutants.sh $(or $(FILES),$(error name the files: make mutants FILES="proto/src/pki/csr.rs"))
 
 lines: ## count the programs' lines of code, by crate
 	@tests/lines.sh
