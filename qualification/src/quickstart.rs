@@ -22,8 +22,6 @@ const OWNER: &str = "alice";
 pub const PASSPHRASE: &str = "correct horse battery";
 /// Shell functions that make an apt repository on a node.
 pub const SAMPLE_PACKAGES: &str = include_str!("../sample-packages.sh");
-const SIGN_IN_PROMPT: &str = "enter the passphrase of ";
-const PASSPHRASE_PROMPT: &str = "Passphrase of ";
 const FINGERPRINT_PROMPT: &str = "'s own screen (Enter to skip): ";
 const CONFIRM_PROMPT: &str = "Type yes to ";
 const APPROVE_SPELLINGS: [&str; 2] = [" machines approve", " onboarding --approve"];
@@ -154,7 +152,7 @@ impl Quickstart {
                 Actor::Person if line.starts_with("sudo ") => show(who, as_root(&self.laptop)?)?,
                 Actor::Person if line.contains(" login ") => {
                     let mut terminal = self.as_owner(&line)?;
-                    terminal.read_until(": ")?;
+                    terminal.read_until("Repeat it: ")?;
                     terminal.answer(PASSPHRASE)?;
                     login = Some((terminal.read_fingerprint("fingerprint ")?, terminal));
                 }
@@ -196,38 +194,25 @@ impl Quickstart {
         Ok(())
     }
 
-    /// Types a `luciactl` line that signs an order, `yes`, and the passphrase again.
+    /// Types a `luciactl` line that signs an order, and `yes`.
     pub fn sign(&self, line: &str) -> io::Result<Terminal> {
         let mut terminal = self.as_owner(line)?;
         terminal.read_until(CONFIRM_PROMPT)?;
-        terminal.answer("yes")?;
-        answer_passphrase(&mut terminal).map(|()| terminal)
+        terminal.answer("yes").map(|()| terminal)
     }
 
-    /// Types a `luciactl` line on the owner's computer, and her passphrase.
+    /// Types a `luciactl` line on the owner's computer, and her passphrase if it asks.
     pub fn as_owner(&self, line: &str) -> io::Result<Terminal> {
-        let mut terminal = Terminal::open(&self.laptop, OWNER, line)?;
-        answer_passphrase(&mut terminal).map(|()| terminal)
+        Terminal::open_with_passphrase(&self.laptop, OWNER, line, Some(PASSPHRASE))
     }
-}
-
-fn answer_passphrase(terminal: &mut Terminal) -> io::Result<()> {
-    terminal.read_until_any(&[SIGN_IN_PROMPT, PASSPHRASE_PROMPT])?;
-    terminal.read_until(": ")?;
-    terminal.answer(PASSPHRASE)
 }
 
 /// Answers a command that asks for fingerprints, from `screens` by name, until it ends. Returns when it last answered.
 pub fn answer_approval_prompts(terminal: &mut Terminal, screens: &BTreeMap<String, String>) -> io::Result<Instant> {
     let mut answered = now();
-    while let Some(shown) = terminal.read_until_any(&[FINGERPRINT_PROMPT, CONFIRM_PROMPT, PASSPHRASE_PROMPT])? {
-        let needs_passphrase = shown.ends_with(PASSPHRASE_PROMPT);
-        if needs_passphrase {
-            terminal.read_until(": ")?;
-        }
+    while let Some(shown) = terminal.read_until_any(&[FINGERPRINT_PROMPT, CONFIRM_PROMPT])? {
         terminal.answer(match shown.strip_suffix(FINGERPRINT_PROMPT).and_then(|text| text.rsplit(' ').next()) {
             Some(name) => screens.get(name).map_or("", String::as_str),
-            None if needs_passphrase => PASSPHRASE,
             None => "yes",
         })?;
         answered = now();

@@ -1,7 +1,8 @@
 //! One shell line on a node, with a real terminal: read what it shows, answer what it asks.
 
 use std::io::{self, Read as _, Write as _};
-use std::process::{Child, Stdio};
+use std::process::{Child, ChildStdin, Stdio};
+use std::sync::Arc;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
 use std::time::Duration;
 
@@ -15,6 +16,7 @@ const READ_TIMEOUT: Duration = Duration::from_secs(180);
 #[derive(Debug)]
 pub struct Terminal {
     child: Child,
+    input: Arc<ChildStdin>,
     output: Receiver<String>,
     /// The line, then everything that it has shown.
     screen: String,
@@ -25,21 +27,38 @@ pub struct Terminal {
 impl Terminal {
     /// Types `line` into a shell of `user`.
     pub fn open(node: &Node, user: &str, line: &str) -> io::Result<Self> {
+        Self::open_with_passphrase(node, user, line, None)
+    }
+
+    /// Like [`Self::open`], and types `passphrase` whenever luciactl asks for it. It does not ask while the key is unlocked.
+    pub fn open_with_passphrase(
+        node: &Node,
+        user: &str,
+        line: &str,
+        passphrase: Option<&'static str>,
+    ) -> io::Result<Self> {
         // A shell's background job inherits an ignored SIGINT, and Ctrl-C would do nothing.
         let mut command = node.command(&["env", "--default-signal=INT", "runuser", "-u", user, "--"]);
         command.args(["script", "-qefc", line, "/dev/null"]);
         command.env("TERM", "dumb").env("NO_COLOR", "1");
         let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?;
         let mut shown = child.stdout.take().ok_or(io::ErrorKind::BrokenPipe)?;
-        let (sender, output) = channel();
+        let input = Arc::new(child.stdin.take().ok_or(io::ErrorKind::BrokenPipe)?);
+        let ((sender, output), keyboard) = (channel(), Arc::clone(&input));
         std::thread::spawn(move || {
-            let mut chunk = [0; 8192];
+            let (mut chunk, mut last_line) = ([0; 8192], String::new());
             while let Ok(length @ 1..) = shown.read(&mut chunk) {
-                let _ = sender.send(String::from_utf8_lossy(chunk.get(..length).unwrap_or_default()).into_owned());
+                let text = String::from_utf8_lossy(chunk.get(..length).unwrap_or_default()).into_owned();
+                last_line = (last_line + &text).rsplit('\n').next().unwrap_or_default().to_owned();
+                let is_prompt = last_line.to_lowercase().contains("passphrase of ") && last_line.ends_with(": ");
+                if let Some(passphrase) = passphrase.filter(|_| is_prompt) {
+                    let _ = (&*keyboard).write_all(format!("{passphrase}\n").as_bytes());
+                }
+                let _ = sender.send(text);
             }
         });
         let screen = format!("$ {line}\n");
-        Ok(Self { child, output, read: screen.len(), screen })
+        Ok(Self { child, input, output, read: screen.len(), screen })
     }
 
     /// Reads up to and including the first of `texts`. Returns nothing if the line ends first.
@@ -76,7 +95,7 @@ impl Terminal {
 
     /// Types `text` and Enter.
     pub fn answer(&mut self, text: &str) -> io::Result<()> {
-        self.child.stdin.as_mut().ok_or(io::ErrorKind::BrokenPipe)?.write_all(format!("{text}\n").as_bytes())
+        (&*self.input).write_all(format!("{text}\n").as_bytes())
     }
 
     /// Waits for the line to succeed, and returns its whole screen.

@@ -160,6 +160,8 @@ async fn session_covers_reads_not_changes_and_ends_at_logout() {
     let Some(mut desk) = Workstation::new("sessions") else { return };
     let running = desk.site.up().await.unwrap();
     desk.approve(&desk.with_key(&format!("{} --no-wait", desk.login_line())).unwrap());
+    let config = desk.site.file("alice/luciactl.toml");
+    fs::write(&config, format!("unlock-minutes = 0\n{}", fs::read_to_string(&config).unwrap())).unwrap();
 
     // Non-interactive use starts no session.
     desk.with_key("nodes").unwrap();
@@ -209,7 +211,7 @@ async fn session_covers_reads_not_changes_and_ends_at_logout() {
     }
     assert_eq!(desk.sessions(), 0);
 
-    // The passphrase follows yes. Only signing in comes before it, and its prompt says so.
+    // A command asks once: to sign in if it must, and otherwise after yes.
     let prompts_of_a_change = |desk: &Workstation| {
         let screen = desk.run_on_terminal("account passkey remove 1a2b-3c4d-5e6f").screen;
         let prompts = [("To sign in", "sign in"), (CONFIRM, "yes"), ("Passphrase of", "passphrase")];
@@ -217,9 +219,9 @@ async fn session_covers_reads_not_changes_and_ends_at_logout() {
         screen.lines().filter_map(name).collect::<Vec<_>>()
     };
     desk.variables.push(("LUCIACTL_NO_SESSION", "1".to_owned()));
-    assert_eq!(prompts_of_a_change(&desk), ["sign in", "yes", "passphrase"]);
+    assert_eq!(prompts_of_a_change(&desk), ["sign in", "yes"]);
     desk.variables.pop();
-    assert_eq!(prompts_of_a_change(&desk), ["sign in", "yes", "passphrase"]);
+    assert_eq!(prompts_of_a_change(&desk), ["sign in", "yes"]);
     desk.assert_prompts("nodes", 1, true);
     assert_eq!(prompts_of_a_change(&desk), ["yes", "passphrase"]);
     desk.assert_prompts("logout", 0, false);
@@ -232,6 +234,54 @@ async fn session_covers_reads_not_changes_and_ends_at_logout() {
     desk.assert_prompts("nodes", 0, false);
     drop(running);
     assert_eq!((desk.json("logout").unwrap_err().as_str(), desk.session_file()), ("logout_incomplete", None));
+}
+
+// spec: LC-1110, LC-1111
+#[tokio::test]
+async fn one_passphrase_lasts_until_the_key_is_locked() {
+    let Some(mut desk) = Workstation::new("unlock") else { return };
+    let _running = desk.site.up().await.unwrap();
+    desk.approve(&desk.with_key(&format!("{} --no-wait", desk.login_line())).unwrap());
+    let dialer = Dialer::new(desk.site.address, CONTROLLER_NAME, &desk.site.root_pem().unwrap()).unwrap();
+    let mut names = Vec::new();
+    for number in [7, 8] {
+        desk.with_key("window open --minutes 5").unwrap();
+        let mut machine = SimNode::connect(&dialer, number).await.unwrap();
+        machine.discover().await.unwrap();
+        let (hex, name) = (machine.key.public().fingerprint(), machine.hostname.clone());
+        let code = hex.verification_code();
+        desk.with_key(&format!("approve {code} --fingerprint {hex} --hostname {name} --disk sim-disk --yes")).unwrap();
+        let (task, mut tries) = (machine.install().await.unwrap(), 0);
+        while !machine.enroll(&task).await.unwrap() {
+            tries += 1;
+            assert!(tries < 300, "no certificate");
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
+        assert_eq!(machine.heartbeat().await.unwrap().status, 200);
+        until(|| desk.with_key(&format!("exec {name} --yes --no-wait -c true")).ok()).expect("its signed name");
+        names.push(name.to_string());
+    }
+    assert!(desk.needs_key("nodes"), "a passphrase from a file unlocks nothing");
+
+    let name = &names[0];
+    let mut day = vec![format!("exec {name} --no-wait -c uptime"); 3];
+    day.extend(vec![format!("logs {name} nginx"); 4]);
+    day.extend([format!("nodes label {name} role=web"), "updates install --all --first 1 --no-wait".to_owned()]);
+    // Without a runtime directory there is no read-only session, as under su or in a container.
+    for directory in [desk.site.file("run"), String::new()] {
+        desk.variables.push(("XDG_RUNTIME_DIR", directory));
+        let runs: Vec<_> = day.iter().map(|words| (words, desk.run_on_terminal(words))).collect();
+        assert_eq!(runs.iter().map(|(_, run)| run.prompts).sum::<usize>(), 1, "{runs:#?}");
+        // A simulated node has no logs.
+        assert!(runs.iter().all(|(words, run)| run.succeeded || words.starts_with("logs")), "{runs:#?}");
+        assert_eq!(runs.iter().filter(|(_, run)| run.screen.contains(CONFIRM)).count(), 4, "{runs:#?}");
+        assert!(!desk.needs_key("script list"));
+        desk.assert_prompts("lock", 0, false);
+        assert!(desk.needs_key("script list"));
+    }
+    desk.assert_prompts("script list", 1, false);
+    desk.assert_prompts("logout", 0, false);
+    assert!(desk.needs_key("script list"));
 }
 
 // spec: LC-753, LC-760, LC-761

@@ -55,7 +55,7 @@ const HEADINGS: [(&str, &[&str]); 4] = [
     ("Daily work", &["nodes", "why", "logs", "services", "exec", "restart", "updates"]),
     ("Orders", &["sign", "orders"]),
     ("Fleet", &["machines", "keys", "audit", "status"]),
-    ("Your account", &["login", "account"]),
+    ("Your account", &["login", "lock", "account"]),
 ];
 
 /// Returns the command definition. clap cannot group commands, so the help's template lists them.

@@ -18,6 +18,7 @@
 use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use clap::Args;
 use lucia_proto::base::text::escape;
@@ -95,6 +96,8 @@ pub(crate) struct OwnerContext {
     pub(crate) root: PathBuf,
     pub(crate) name: OwnerName,
     pub(crate) key: PathBuf,
+    /// How long the key stays unlocked after its passphrase was typed.
+    pub(crate) unlock_time: Duration,
 }
 
 /// One context as stored in the file.
@@ -119,8 +122,16 @@ pub(crate) struct ContextEntry {
 pub(crate) struct Contexts {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) current: Option<ContextName>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    unlock_minutes: Option<u16>,
     #[serde(default)]
     pub(crate) contexts: BTreeMap<ContextName, ContextEntry>,
+}
+
+impl Contexts {
+    pub(crate) fn unlock_time(&self) -> Duration {
+        Duration::from_secs(60 * u64::from(self.unlock_minutes.unwrap_or(10)))
+    }
 }
 
 /// The contexts file and its path.
@@ -170,7 +181,8 @@ impl Config {
         match (entry.socket, entry.controller, entry.root, entry.name, entry.key) {
             (Some(socket), None, None, None, None) => Ok(Context::Socket(home.join(socket))),
             (None, Some(controller), Some(root), Some(name), Some(key)) => {
-                Ok(Context::Owner(OwnerContext { controller, root: home.join(root), name, key: home.join(key) }))
+                let (root, key, unlock_time) = (home.join(root), home.join(key), self.contexts.unlock_time());
+                Ok(Context::Owner(OwnerContext { controller, root, name, key, unlock_time }))
             }
             _ => Err(ContextError::Neither(files::display_path(&self.path), name.clone())),
         }

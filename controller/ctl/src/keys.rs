@@ -5,3 +5,4 @@ pub(crate) mod passphrase;
 pub(crate) mod session_file;
 pub(crate) mod signer;
 pub(crate) mod ssh_agent;
+pub(crate) mod unlocked;

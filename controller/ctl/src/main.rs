@@ -31,11 +31,15 @@ use clap::FromArgMatches as _;
 use lucia_daemon::exit;
 
 use crate::args::{Args, OutputFormat};
+use crate::keys::unlocked;
 use crate::output::{Output, TerminalError};
 use crate::problem::Failure;
 use crate::session::Invocation;
 
 fn main() -> ExitCode {
+    if std::env::args_os().next().is_some_and(|name| name == unlocked::PROCESS_NAME) {
+        return unlocked::run_background_process().map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS);
+    }
     // The owner key is in memory while signing. Continue even if the system refuses the protection.
     let _ = lucia_daemon::process::disable_core_dumps_and_ptrace();
     let command = args::command();

@@ -8,7 +8,6 @@ pub(crate) mod text;
 
 use std::collections::BTreeMap;
 use std::io::{self, BufRead as _, IsTerminal as _, Write as _};
-use std::sync::atomic::{AtomicBool, Ordering};
 
 use lucia_proto::base::json;
 use serde::Serialize;
@@ -81,9 +80,6 @@ pub(crate) fn prompt(question: &str, assume_yes: bool) -> Result<Option<String>,
     let (mut out, mut line) = (io::stderr(), String::new());
     write!(out, "{question}").and_then(|()| out.flush()).map_err(TerminalError::Output)?;
     io::stdin().lock().read_line(&mut line).map_err(TerminalError::Output)?;
-    if line.trim() == "yes" {
-        AWAITS_PASSPHRASE.store(true, Ordering::Relaxed);
-    }
     Ok(Some(line))
 }
 
@@ -94,9 +90,6 @@ pub(crate) fn reattach_stdin_to_terminal() {
         let _ = nix::unistd::dup2_stdin(terminal);
     }
 }
-
-/// Whether the user has typed `yes` since the last passphrase. A process has one terminal.
-pub(crate) static AWAITS_PASSPHRASE: AtomicBool = AtomicBool::new(false);
 
 /// Asks the user to type yes, unless `assume_yes` is set.
 pub(crate) fn confirm(sentence: &str, assume_yes: bool) -> Result<(), TerminalError> {

@@ -10,9 +10,9 @@ use lucia_proto::pki::chain::Root;
 use crate::client::{Client, OwnerIdentity};
 use crate::context::{self, Context, ContextArgs, ContextName};
 use crate::files::{self, FileError, IsSecret};
-use crate::keys::passphrase::{KeyPurpose, PassphraseSource};
+use crate::keys::passphrase::PassphraseSource;
 use crate::keys::session_file::{ReadOnlyState, SessionFile};
-use crate::keys::signer::{KeyBackend, OwnerSigner};
+use crate::keys::signer::OwnerSigner;
 use crate::output::Output;
 use crate::problem::{CONFIG, Failure, USAGE, problems};
 use crate::roster;
@@ -46,8 +46,8 @@ pub(crate) struct Session {
 }
 
 impl Session {
-    /// Opens the requested context and determines the caller's identity. Without a read-only session, asks for the
-    /// passphrase.
+    /// Opens the requested context and determines the caller's identity. Asks for the passphrase, unless there is
+    /// a read-only session or the key is still unlocked.
     pub(crate) async fn open(invocation: &Invocation) -> Result<Self, Failure> {
         let (place, out) = (&invocation.place, invocation.out);
         let (name, context) = context::resolve_context(place)?;
@@ -55,16 +55,12 @@ impl Session {
             Context::Socket(socket) => Client::Socket(socket.clone()),
             Context::Owner(owner) => {
                 let root = read_root_certificate(&owner.root)?;
-                let source = PassphraseSource(place.passphrase_file.as_deref());
+                let source = PassphraseSource::new(place.passphrase_file.as_deref(), owner.unlock_time);
                 let read_only =
                     ReadOnlyState::load(SessionFile::new(&owner.controller, root.sha256(), &owner.key), !out.json);
                 let key = match &read_only.key {
                     Some(session) => OwnerSigner::locked(session.owner_key.clone(), &owner.key, source),
-                    None => OwnerSigner::unlocked(
-                        KeyBackend::open(&owner.key, source, KeyPurpose::SignIn)?,
-                        &owner.key,
-                        source,
-                    ),
+                    None => OwnerSigner::sign_in(&owner.key, source)?,
                 };
                 Client::Owner(Box::new(OwnerIdentity::new(&owner.controller, root, key, &owner.key, read_only)?))
             }

@@ -137,7 +137,7 @@ fn describe_context(name: &ContextName, context: &context::Context) -> String {
     let mut out = format!("{name}\n");
     match context {
         context::Context::Socket(socket) => push_field(&mut out, "socket", &files::display_path(socket)),
-        context::Context::Owner(OwnerContext { controller, root, name, key }) => {
+        context::Context::Owner(OwnerContext { controller, root, name, key, .. }) => {
             push_field(&mut out, "controller", controller.as_str());
             push_field(&mut out, "root", &files::display_path(root));
             push_field(&mut out, "name", name.as_str());

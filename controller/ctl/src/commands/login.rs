@@ -25,7 +25,7 @@ use super::owners::role_name;
 use crate::apply::submit_application;
 use crate::call_error::CallError;
 use crate::client::{Client, OwnerIdentity};
-use crate::context::{Config, ContextArgs, ContextEntry, ContextError, ContextName};
+use crate::context::{Config, ContextEntry, ContextError, ContextName};
 use crate::files;
 use crate::keys::owner_key::{self, OwnerKeyError};
 use crate::keys::passphrase::{KeyPurpose, PassphraseSource};
@@ -156,11 +156,12 @@ pub(super) async fn login(invocation: &Invocation, args: Login) -> Result<(), Fa
     files::ensure_private_directory(&directory).map_err(ContextError::File)?;
     store_root(&directory.join(ROOT), &root)?;
     let key_file = directory.join(key_name);
+    let source = PassphraseSource::new(place.passphrase_file.as_deref(), config.contexts.unlock_time());
     let backend = match &args.ssh_agent {
-        Some(given) => import_agent_key(&key_file, given)?,
-        None => KeyBackend::Memory(open_or_create_key(&key_file, place, args.no_passphrase)?),
+        Some(given) => import_agent_key(&key_file, given, &source)?,
+        None => KeyBackend::Memory(open_or_create_key(&key_file, &source, args.no_passphrase)?),
     };
-    let key = OwnerSigner::unlocked(backend, &key_file, PassphraseSource(place.passphrase_file.as_deref()));
+    let key = OwnerSigner::unlocked(backend, &key_file, source);
     let read_only = ReadOnlyState::load(SessionFile::new(&controller, root.sha256(), &key_file), false);
     let me = OwnerIdentity::new(&controller, root, key, &key_file, read_only)?;
 
@@ -189,11 +190,15 @@ pub(super) async fn login(invocation: &Invocation, args: Login) -> Result<(), Fa
 }
 
 /// Reads the public key in `public_key_file`, and keeps a copy at `destination`.
-fn import_agent_key(destination: &Path, public_key_file: &Path) -> Result<KeyBackend, Failure> {
+fn import_agent_key(
+    destination: &Path,
+    public_key_file: &Path,
+    source: &PassphraseSource,
+) -> Result<KeyBackend, Failure> {
     let line = files::read_trusted_text(public_key_file, SSH_KEY_LINE_MAX, files::IsSecret::No)?;
     let backend = KeyBackend::from_agent_key(&line)
         .ok_or_else(|| LoginError::NotAgentKey(files::display_path(public_key_file)))?;
-    match KeyBackend::open(destination, PassphraseSource(None), KeyPurpose::SignIn) {
+    match KeyBackend::open(destination, source, KeyPurpose::SignIn) {
         Ok(former) if former.public() == backend.public() => (),
         Ok(_) => return Err(LoginError::OtherAgentKey(files::display_path(destination)).into()),
         Err(OwnerKeyError::Missing(_)) => files::create_new(destination, &line)?,
@@ -230,10 +235,9 @@ fn store_root(path: &Path, root: &Root) -> Result<(), Failure> {
 
 fn open_or_create_key(
     path: &Path,
-    context_args: &ContextArgs,
+    source: &PassphraseSource,
     no_passphrase: bool,
 ) -> Result<PrivateKey, OwnerKeyError> {
-    let source = PassphraseSource(context_args.passphrase_file.as_deref());
     match owner_key::open(path, source, KeyPurpose::SignIn) {
         Err(OwnerKeyError::Missing(_)) => (),
         known => return known,
@@ -247,7 +251,9 @@ fn open_or_create_key(
         return owner_key::generate_and_store(path, None);
     }
     let passphrase = source.read_new("owner key").map_err(OwnerKeyError::Passphrase)?;
-    owner_key::generate_and_store(path, Some(&passphrase))
+    let key = owner_key::generate_and_store(path, Some(&passphrase))?;
+    owner_key::keep_unlocked(path, &key, &owner_key::read_key_file(path)?, source);
+    Ok(key)
 }
 
 /// Waits until the key is in the roster.

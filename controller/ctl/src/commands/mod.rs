@@ -12,6 +12,7 @@ mod history;
 mod jobs;
 mod keys;
 mod labels;
+mod lock;
 mod login;
 mod logs;
 mod manual;
@@ -69,6 +70,7 @@ verbs! {
     Audit(audit::Audit) = at audit::run_audit;
     Status(status::Status) = session status::show_status;
     Login(login::Login) = at login::login;
+    Lock(lock::Lock) = at lock::lock_all_keys;
     #[command(subcommand)] Account(AccountVerbs) = at run_account;
     #[command(hide = true)] Completions(completions::Completions) = at completions::print_completions;
     #[command(hide = true)] Man(manual::Man) = at manual::run_man;

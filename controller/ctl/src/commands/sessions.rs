@@ -97,7 +97,7 @@ pub(super) async fn run_session(session: &Session, args: Sessions) -> Result<(),
     out.print(&view, || session_table(&view, out.screen))
 }
 
-/// End this context's read-only session, on the controller too.
+/// End this context's read-only session, on the controller too, and lock its key.
 #[derive(Debug, Args)]
 #[command(after_help = "Example:\n  luciactl account logout\nYour owner key and context stay as they are.")]
 pub(crate) struct Logout;
@@ -106,6 +106,8 @@ pub(super) async fn logout(invocation: &Invocation, _: Logout) -> Result<(), Fai
     let (_, Context::Owner(owner)) = context::resolve_context(&invocation.place)? else {
         return Err(SessionError::OwnersOnly("luciactl account logout").into());
     };
+    // An unlocked key would start the next session without anyone being asked.
+    super::lock::lock_key(&owner.key)?;
     let root = read_root_certificate(&owner.root)?;
     let file = SessionFile::new(&owner.controller, root.sha256(), &owner.key);
     let Some(session) = file.read().map(|loaded| loaded.session) else {
@@ -116,7 +118,7 @@ pub(super) async fn logout(invocation: &Invocation, _: Logout) -> Result<(), Fai
     };
     // Remove the file first, so that an interrupted logout leaves no key behind.
     let removed = file.remove_if_unchanged(&session);
-    let key = OwnerSigner::locked(session.owner_key.clone(), &owner.key, PassphraseSource(None));
+    let key = OwnerSigner::locked(session.owner_key.clone(), &owner.key, PassphraseSource::Terminal(owner.unlock_time));
     let me = OwnerIdentity::new(
         &owner.controller,
         root,

@@ -6,7 +6,7 @@ use std::path::Path;
 use lucia_daemon::failure::Failure;
 use lucia_daemon::random::{self, NoRandomness};
 use lucia_proto::base::pem;
-use lucia_proto::base::text::{error_chain, escape};
+use lucia_proto::base::text::{error_chain, escape, format_duration};
 use lucia_proto::pki::key::PrivateKey;
 use pkcs8::pkcs5::{pbes2, scrypt};
 use pkcs8::{EncryptedPrivateKeyInfoRef, LineEnding, PrivateKeyInfoRef};
@@ -14,6 +14,8 @@ use zeroize::Zeroizing;
 
 use crate::files::{self, FileError, IsSecret};
 use crate::keys::passphrase::{KeyPurpose, PassphraseError, PassphraseSource};
+use crate::keys::unlocked::UnlockedKey;
+use crate::output::print_note;
 use crate::problem::{CONFIG, FAILED, problems};
 
 const PLAIN: &str = "PRIVATE KEY";
@@ -56,11 +58,7 @@ pub(crate) fn generate_and_store(path: &Path, passphrase: Option<&str>) -> Resul
 }
 
 /// Reads the key, and asks for its passphrase if it has one.
-pub(crate) fn open(
-    path: &Path,
-    source: PassphraseSource<'_>,
-    purpose: KeyPurpose,
-) -> Result<PrivateKey, OwnerKeyError> {
+pub(crate) fn open(path: &Path, source: &PassphraseSource, purpose: KeyPurpose) -> Result<PrivateKey, OwnerKeyError> {
     let name = path.to_string_lossy();
     let text = read_key_file(path)?;
     if is_encrypted(&text) {
@@ -71,12 +69,21 @@ pub(crate) fn open(
                 &name,
             )
         };
-        source.with_retries(attempt, |error| {
-            matches!(error, OwnerKeyError::WrongPassphrase(_)).then_some("Wrong passphrase.")
-        })
+        let retry_hint =
+            |error: &OwnerKeyError| matches!(error, OwnerKeyError::WrongPassphrase(_)).then_some("Wrong passphrase.");
+        source.with_retries(attempt, retry_hint).inspect(|key| keep_unlocked(path, key, &text, source))
     } else {
         PrivateKey::from_pem(&text).map_err(|_| OwnerKeyError::NotKey(name.into_owned()))
     }
+}
+
+/// Keeps a key usable for later commands, if `source` asks for that. A failure only costs another passphrase.
+pub(crate) fn keep_unlocked(path: &Path, key: &PrivateKey, file_text: &str, source: &PassphraseSource) {
+    let Some(time) = source.unlock_time() else { return };
+    print_note(&match UnlockedKey::of(path).start(key, file_text, time) {
+        Ok(()) => format!("Your key stays unlocked for {}. To end that: luciactl lock", format_duration(time)),
+        Err(error) => format!("Warning: cannot keep your key unlocked: {}", error_chain(&*error)),
+    });
 }
 
 pub(crate) fn read_key_file(path: &Path) -> Result<Zeroizing<String>, OwnerKeyError> {

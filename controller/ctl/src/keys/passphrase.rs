@@ -3,7 +3,8 @@
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Read as _, Write as _};
-use std::path::Path;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use nix::sys::termios::{LocalFlags, SetArg, Termios, tcgetattr, tcsetattr};
 use zeroize::Zeroizing;
@@ -29,9 +30,14 @@ problems! {
     }
 }
 
-/// Where a passphrase comes from: the first line of this file, or else the terminal.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct PassphraseSource<'a>(pub(crate) Option<&'a Path>);
+/// Where a passphrase comes from.
+#[derive(Clone, Debug)]
+pub(crate) enum PassphraseSource {
+    /// The first line of this file.
+    File(PathBuf),
+    /// The terminal. The key then stays unlocked for this long.
+    Terminal(Duration),
+}
 
 /// What the key is unlocked for, which the prompt says.
 #[derive(Clone, Copy, Debug)]
@@ -42,29 +48,47 @@ pub(crate) enum KeyPurpose {
     Change,
 }
 
-impl PassphraseSource<'_> {
+impl PassphraseSource {
+    pub(crate) fn new(file: Option<&Path>, unlock_time: Duration) -> Self {
+        file.map_or(Self::Terminal(unlock_time), |file| Self::File(file.to_owned()))
+    }
+
+    pub(crate) const fn is_terminal(&self) -> bool {
+        matches!(self, Self::Terminal(_))
+    }
+
+    /// Returns how long the key stays unlocked after this passphrase, if at all.
+    pub(crate) const fn unlock_time(&self) -> Option<Duration> {
+        match self {
+            Self::Terminal(time) if !time.is_zero() => Some(*time),
+            Self::Terminal(_) | Self::File(_) => None,
+        }
+    }
+
     pub(crate) fn read_existing(
-        self,
+        &self,
         key_name: &str,
         purpose: KeyPurpose,
     ) -> Result<Zeroizing<String>, PassphraseError> {
-        match (self.0, purpose) {
-            (None, KeyPurpose::SignIn) => prompt_hidden(&format!("To sign in, enter the passphrase of {key_name}: ")),
-            (None, KeyPurpose::Change) => prompt_hidden(&format!("Passphrase of {key_name}: ")),
-            (Some(file), _) => files::read_first_line(file, BYTES_MAX).map_err(PassphraseError::File),
+        match (self, purpose) {
+            (Self::Terminal(_), KeyPurpose::SignIn) => {
+                prompt_hidden(&format!("To sign in, enter the passphrase of {key_name}: "))
+            }
+            (Self::Terminal(_), KeyPurpose::Change) => prompt_hidden(&format!("Passphrase of {key_name}: ")),
+            (Self::File(file), _) => files::read_first_line(file, BYTES_MAX).map_err(PassphraseError::File),
         }
     }
 
     /// Allows three tries, since a user who expects another prompt would type the passphrase into the shell.
     pub(crate) fn with_retries<T, E>(
-        self,
+        &self,
         attempt: impl Fn() -> Result<T, E>,
         retry_hint: impl Fn(&E) -> Option<&'static str>,
     ) -> Result<T, E> {
         for _ in 0..2 {
             let result = attempt();
             match result.as_ref().err().and_then(&retry_hint) {
-                Some(hint) if self.0.is_none() => crate::output::print_note(hint),
+                Some(hint) if self.is_terminal() => crate::output::print_note(hint),
                 _ => return result,
             }
         }
@@ -72,7 +96,7 @@ impl PassphraseSource<'_> {
     }
 
     /// Reads the passphrase for a new key, which must be typed twice.
-    pub(crate) fn read_new(self, key_name: &str) -> Result<Zeroizing<String>, PassphraseError> {
+    pub(crate) fn read_new(&self, key_name: &str) -> Result<Zeroizing<String>, PassphraseError> {
         let attempt = || {
             let name = format!("the new {key_name} ({CHARS_MIN} characters or more)");
             let passphrase = self.read_existing(&name, KeyPurpose::Change)?;
@@ -80,7 +104,7 @@ impl PassphraseSource<'_> {
         };
         let passphrase =
             self.with_retries(attempt, |error| matches!(error, PassphraseError::TooShort).then_some("Too short."))?;
-        if self.0.is_none() && *prompt_hidden("Repeat it: ")? != *passphrase {
+        if self.is_terminal() && *prompt_hidden("Repeat it: ")? != *passphrase {
             return Err(PassphraseError::Differ);
         }
         Ok(passphrase)

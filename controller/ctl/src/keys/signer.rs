@@ -1,8 +1,7 @@
-//! Signs with the owner key: from its file, unlocked on first use, or through an ssh-agent.
+//! Signs with the owner key: from its file, through the process that keeps it unlocked, or through an ssh-agent.
 
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
-use std::sync::atomic::Ordering;
 
 use lucia_proto::orders::ssh_key::SshKey;
 use lucia_proto::pki::key::{NodePublicKey, PrivateKey, Signature, Signer};
@@ -11,7 +10,7 @@ use crate::call_error::CallError;
 use crate::keys::owner_key::{self, OwnerKeyError};
 use crate::keys::passphrase::{KeyPurpose, PassphraseSource};
 use crate::keys::ssh_agent;
-use crate::output::AWAITS_PASSPHRASE;
+use crate::keys::unlocked::UnlockedKey;
 use crate::problem::Problem;
 
 /// Where the private key is.
@@ -23,7 +22,7 @@ pub(crate) enum KeyBackend {
 
 impl KeyBackend {
     /// Reads a key's file, and asks for its passphrase if it has one.
-    pub(crate) fn open(file: &Path, source: PassphraseSource<'_>, purpose: KeyPurpose) -> Result<Self, OwnerKeyError> {
+    pub(crate) fn open(file: &Path, source: &PassphraseSource, purpose: KeyPurpose) -> Result<Self, OwnerKeyError> {
         match Self::from_agent_key(&owner_key::read_key_file(file)?) {
             Some(backend) => Ok(backend),
             None => owner_key::open(file, source, purpose).map(Self::Memory),
@@ -48,19 +47,27 @@ impl KeyBackend {
 pub(crate) struct OwnerSigner {
     public: NodePublicKey,
     file: PathBuf,
-    passphrase_file: Option<PathBuf>,
+    source: PassphraseSource,
     backend: OnceLock<KeyBackend>,
 }
 
 impl OwnerSigner {
     /// Creates a signer for this public key. The private key is read from `file` on first use.
-    pub(crate) fn locked(public: NodePublicKey, file: &Path, source: PassphraseSource<'_>) -> Self {
-        Self { public, file: file.to_owned(), passphrase_file: source.0.map(Path::to_owned), backend: OnceLock::new() }
+    pub(crate) fn locked(public: NodePublicKey, file: &Path, source: PassphraseSource) -> Self {
+        Self { public, file: file.to_owned(), source, backend: OnceLock::new() }
     }
 
-    pub(crate) fn unlocked(backend: KeyBackend, file: &Path, source: PassphraseSource<'_>) -> Self {
+    pub(crate) fn unlocked(backend: KeyBackend, file: &Path, source: PassphraseSource) -> Self {
         let locked = Self::locked(backend.public().clone(), file, source);
         Self { backend: backend.into(), ..locked }
+    }
+
+    /// Creates a signer for the key in `file`. Asks for its passphrase, unless it is still unlocked.
+    pub(crate) fn sign_in(file: &Path, source: PassphraseSource) -> Result<Self, OwnerKeyError> {
+        Ok(match ask_unlocked_key(file, &source, UnlockedKey::public) {
+            Some(public) => Self::locked(public, file, source),
+            None => Self::unlocked(KeyBackend::open(file, &source, KeyPurpose::SignIn)?, file, source),
+        })
     }
 
     pub(crate) const fn public(&self) -> &NodePublicKey {
@@ -68,7 +75,7 @@ impl OwnerSigner {
     }
 
     pub(crate) fn is_unlocked(&self) -> bool {
-        self.backend.get().is_some()
+        self.backend.get().is_some() || ask_unlocked_key(&self.file, &self.source, UnlockedKey::public).is_some()
     }
 
     pub(crate) fn is_in_ssh_agent(&self) -> bool {
@@ -78,21 +85,31 @@ impl OwnerSigner {
     /// Returns whether using the key needs a passphrase prompt or a confirmation.
     pub(crate) fn needs_user_interaction(&self) -> bool {
         let is_sealed = owner_key::read_key_file(&self.file).is_ok_and(|text| owner_key::is_encrypted(&text));
-        (is_sealed && self.passphrase_file.is_none()) || self.is_in_ssh_agent()
+        (is_sealed && self.source.is_terminal()) || self.is_in_ssh_agent()
     }
 
-    pub(crate) fn unlock(&self, purpose: KeyPurpose) -> Result<&KeyBackend, CallError> {
-        // Ask after `yes` even if signing in has unlocked the key: a user who expects the prompt would type into the shell.
-        let follows_yes = AWAITS_PASSPHRASE.load(Ordering::Relaxed);
-        if let Some(backend) = self.backend.get().filter(|_| !(follows_yes && self.needs_user_interaction())) {
+    /// Asks for the passphrase now if signing would.
+    pub(crate) fn unlock(&self, purpose: KeyPurpose) -> Result<(), CallError> {
+        if self.is_unlocked() { Ok(()) } else { self.open(purpose).map(drop) }
+    }
+
+    fn open(&self, purpose: KeyPurpose) -> Result<&KeyBackend, CallError> {
+        if let Some(backend) = self.backend.get() {
             return Ok(backend);
         }
-        let purpose = if follows_yes { KeyPurpose::Change } else { purpose };
-        let backend = KeyBackend::open(&self.file, PassphraseSource(self.passphrase_file.as_deref()), purpose);
+        let backend = KeyBackend::open(&self.file, &self.source, purpose);
         let backend = backend.map_err(|error| key_problem_to_call_error(&error))?;
-        AWAITS_PASSPHRASE.store(false, Ordering::Relaxed);
         Ok(self.backend.get_or_init(|| backend))
     }
+}
+
+fn ask_unlocked_key<T>(
+    file: &Path,
+    source: &PassphraseSource,
+    request: impl FnOnce(&UnlockedKey, &str) -> Option<T>,
+) -> Option<T> {
+    source.unlock_time()?;
+    request(&UnlockedKey::of(file), &owner_key::read_key_file(file).ok()?)
 }
 
 impl Signer for OwnerSigner {
@@ -103,7 +120,12 @@ impl Signer for OwnerSigner {
     }
 
     fn try_sign(&self, text: &[u8]) -> Result<Signature, CallError> {
-        match self.unlock(KeyPurpose::Change)? {
+        if self.backend.get().is_none()
+            && let Some(signature) = ask_unlocked_key(&self.file, &self.source, |key, file| key.sign(file, text))
+        {
+            return Ok(signature);
+        }
+        match self.open(KeyPurpose::Change)? {
             KeyBackend::Memory(key) => Ok(key.sign(text)),
             KeyBackend::SshAgent(key, _) => {
                 ssh_agent::sign(key, text).map_err(|error| key_problem_to_call_error(&error))
