@@ -42,12 +42,13 @@ Environment:
 
 Exit codes:
   0   success
-  1   failed, or not confirmed
+  1   failed; for a job, it ran and failed on a node
   2   a node has not run the job, or has not answered
-  64  invalid usage
+  64  invalid usage, or no terminal to ask on
   66  not found: no such node, order, key, token or script
   69  the controller is unreachable
-  77  refused by the controller, or by your role or the fleet's policy
+  75  not confirmed, or the order could not be given for another reason
+  77  refused by the controller, your role or the fleet's policy; wrong passphrase
   78  the context, root certificate or key file is unusable";
 
 /// The commands that `--help` lists, by heading.
@@ -98,6 +99,9 @@ pub(crate) struct Args {
         help_heading = GLOBAL_HEADING
     )]
     pub(crate) output: OutputFormat,
+    /// Before signing, also show the order's code, fleet, owner, nonce, node ids and hashes.
+    #[arg(long, global = true, help_heading = GLOBAL_HEADING)]
+    pub(crate) verbose: bool,
     #[command(subcommand)]
     pub(crate) verb: Commands,
 }

@@ -78,6 +78,7 @@ fn main() -> ExitCode {
 
 fn run(args: Args) -> Result<(), Failure> {
     let out = Output::new(args.wants_json_output(), args.output == OutputFormat::Wide);
+    let out = Output { verbose: args.verbose, ..out };
     let at = Invocation { place: args.place, out, command: args::command() };
     if out.json {
         output::spinner::turn_off();

@@ -5,5 +5,6 @@ pub(crate) mod fingerprint;
 pub(crate) mod follow;
 pub(crate) mod order;
 pub(crate) mod rollout;
+pub(crate) mod screen;
 pub(crate) mod sign;
 pub(crate) mod verified_names;

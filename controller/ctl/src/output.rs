@@ -15,12 +15,12 @@ use serde::Serialize;
 use crate::call_error::malformed_response;
 use crate::output::table::Screen;
 use crate::output::text::wrapped;
-use crate::problem::{FAILED, Failure, NOT_CONFIRMED, USAGE, problems};
+use crate::problem::{FAILED, Failure, NOT_CONFIRMED, NOT_RUN, USAGE, problems};
 
 problems! {
     /// Why output or a prompt failed.
     pub(crate) enum TerminalError {
-        NotConfirmed = NOT_CONFIRMED, FAILED, ["not confirmed, nothing was done"];
+        NotConfirmed = NOT_CONFIRMED, NOT_RUN, ["not confirmed, nothing was done"];
         NobodyToAsk = "", USAGE, ["this needs confirmation, but there is no terminal"], ["add --yes"];
         Output(error: io::Error) = "", FAILED, ["cannot write the output: {error}"];
         Start(error: io::Error) = "", FAILED, ["cannot start: {error}"];
@@ -33,13 +33,15 @@ pub(crate) struct Output {
     pub(crate) json: bool,
     /// Show every column, however wide.
     pub(crate) wide: bool,
+    /// Show every signed line of an order.
+    pub(crate) verbose: bool,
     pub(crate) screen: Screen,
 }
 
 impl Output {
     pub(crate) fn new(json: bool, wide: bool) -> Self {
         let screen = Screen::for_stdout();
-        Self { json, wide, screen: Screen { width: screen.width.filter(|_| !wide), ..screen } }
+        Self { json, wide, verbose: false, screen: Screen { width: screen.width.filter(|_| !wide), ..screen } }
     }
 
     pub(crate) const fn without_wrapping(self) -> Self {
@@ -91,13 +93,13 @@ pub(crate) fn reattach_stdin_to_terminal() {
     }
 }
 
-/// Asks the user to type yes, unless `assume_yes` is set.
+/// Asks the user to type yes, unless `assume_yes` is set. `sentence` may be empty.
 pub(crate) fn confirm(sentence: &str, assume_yes: bool) -> Result<(), TerminalError> {
     if assume_yes {
         return Ok(());
     }
-    let sentence = wrapped(sentence, table::stderr_width());
-    let line = prompt(&format!("{sentence}\nType yes to continue: "), false)?.ok_or(TerminalError::NobodyToAsk)?;
+    let question = format!("{}\nType yes to continue: ", wrapped(sentence, table::stderr_width()));
+    let line = prompt(question.trim_start_matches('\n'), false)?.ok_or(TerminalError::NobodyToAsk)?;
     if line.trim_end_matches(['\r', '\n']) == "yes" { Ok(()) } else { Err(TerminalError::NotConfirmed) }
 }
 

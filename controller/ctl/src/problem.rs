@@ -11,6 +11,8 @@ use lucia_proto::pki::key::VerificationCode;
 pub(crate) const NOT_FOUND: u8 = 66;
 /// The controller is unreachable (`EX_UNAVAILABLE`).
 pub(crate) const UNAVAILABLE: u8 = 69;
+/// Nothing was done, for a reason without a status of its own (`EX_TEMPFAIL`).
+pub(crate) const NOT_RUN: u8 = 75;
 /// The controller or the roster does not allow it (`EX_NOPERM`).
 pub(crate) const REFUSED: u8 = 77;
 
@@ -97,11 +99,12 @@ impl SigningOutcome {
 pub(crate) struct Failure {
     problem: Box<dyn Problem>,
     outcome: Option<SigningOutcome>,
+    exit_status: u8,
 }
 
 impl<P: Problem> From<P> for Failure {
     fn from(problem: P) -> Self {
-        Self { problem: Box::new(problem), outcome: None }
+        Self { exit_status: problem.exit_status(), problem: Box::new(problem), outcome: None }
     }
 }
 
@@ -136,8 +139,13 @@ impl Failure {
         }
     }
 
-    pub(crate) fn exit_status(&self) -> u8 {
-        self.problem.exit_status()
+    pub(crate) const fn exit_status(&self) -> u8 {
+        self.exit_status
+    }
+
+    /// Marks a failure to give an order, so that a caller cannot take it for a job that ran and failed.
+    pub(crate) fn mark_not_run(self) -> Self {
+        Self { exit_status: if self.exit_status < USAGE { NOT_RUN } else { self.exit_status }, ..self }
     }
 
     pub(crate) fn downcast_ref<P: Problem>(&self) -> Option<&P> {

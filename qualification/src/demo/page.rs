@@ -169,8 +169,8 @@ impl Page {
     }
 
     fn sign(&self, site: &Site, code: &str, screen: &Timeline) -> Result<(), DemoError> {
-        let output = site.ctl_as_owner(&["sign", code, "--yes"])?;
-        screen.print_entry(Actor::Person, &format!("luciactl sign {code} --yes\n{output}"));
+        let output = site.owner_at_terminal(&["sign", code], &["yes"])?;
+        screen.print_entry(Actor::Person, &format!("luciactl sign {code}\n{output}"));
         Ok(())
     }
 

@@ -23,6 +23,7 @@ use super::approve::{draft_admission, find_replaced_node, submit_admission};
 use super::onboarding::push_inventory;
 use crate::client::{Client, OwnerIdentity};
 use crate::orders::fingerprint;
+use crate::orders::screen;
 use crate::orders::sign;
 use crate::output::text::format_time_left;
 use crate::output::{TerminalError, print_note, prompt, write_stderr};
@@ -102,7 +103,7 @@ pub(super) async fn approve_machines(session: &Session, args: ApproveArgs) -> Re
     // Not wrapped, so that it can be pasted.
     write_stderr(&[format!("\n  {}\n", me.join_command())])?;
     print_note("Waiting for machines. Press Ctrl-C to stop.");
-    let view = admit_waiting_machines(client, me).await?;
+    let view = admit_waiting_machines(session, me).await?;
     session.out.print(&view, || {
         let window = view.window_expires_at.map(|until| {
             format!(
@@ -114,7 +115,8 @@ pub(super) async fn approve_machines(session: &Session, args: ApproveArgs) -> Re
     })
 }
 
-async fn admit_waiting_machines(client: &Client, me: &OwnerIdentity) -> Result<OnboardingView, Failure> {
+async fn admit_waiting_machines(session: &Session, me: &OwnerIdentity) -> Result<OnboardingView, Failure> {
+    let client = &session.client;
     let (mut seen, mut batch) = (BTreeSet::new(), Vec::new());
     let (mut failed, mut crowded, mut last_act) = (0, false, None);
     loop {
@@ -143,7 +145,7 @@ async fn admit_waiting_machines(client: &Client, me: &OwnerIdentity) -> Result<O
             batch.extend(prompt_to_verify_machine(client, machine, &system.requested_name, &batch).await?);
             last_act = Some(Instant::now());
         } else if !batch.is_empty() {
-            failed += sign_batch_counting_failures(client, me, &std::mem::take(&mut batch)).await?;
+            failed += sign_batch_counting_failures(session, me, &std::mem::take(&mut batch)).await?;
             last_act = Some(Instant::now());
         } else if last_act.is_some_and(|at| !crowded || at.elapsed() >= STRAGGLER_WAIT) {
             return if failed == 0 { Ok(view) } else { Err(AdmissionsError::Incomplete(failed).into()) };
@@ -241,7 +243,7 @@ fn prompt_yes_no(question: &str, yes_word: &str, no_word: &str) -> Result<bool, 
 
 /// Shows every order, asks once, and returns how many admissions failed.
 async fn sign_batch_counting_failures(
-    client: &Client,
+    session: &Session,
     me: &OwnerIdentity,
     batch: &[ComparedMachine],
 ) -> Result<usize, Failure> {
@@ -250,26 +252,19 @@ async fn sign_batch_counting_failures(
         draft_admission(me, *fingerprint, form.hostname.clone(), form.replaces.clone())
     };
     let orders = batch.iter().map(order).collect::<Result<Vec<_>, _>>()?;
-    if let [order] = orders.as_slice() {
+    if orders.len() == 1 {
         print_note("");
-        sign::show_order(client, me, order, &[], false).await?;
+        screen::show_orders(session, me, &sign::parse_all(&orders)?, &[], false).await?;
     } else {
-        sign::show_admissions(me, &orders)?;
+        screen::show_admissions(session, me, &sign::parse_all(&orders)?)?;
     }
-    let name = |ComparedMachine { form, .. }: &ComparedMachine| {
-        format!("{}{}", form.hostname, if form.replaces.is_some() { " (replacing its old key)" } else { "" })
-    };
-    let names: Vec<_> = batch.iter().map(name).collect();
-    print_note(&format!(
-        "\nYou are signing exactly the text above. It admits {}. Nothing is erased.",
-        names.join(", ")
-    ));
+    print_note("Nothing is erased.");
     if !prompt_yes_no("Type yes to sign, or no to stop: ", "yes", "no")? {
         return Err(TerminalError::NotConfirmed.into());
     }
     let mut failed = 0;
     for (machine, order) in batch.iter().zip(&orders) {
-        let outcome = approve_and_admit(client, me, machine, order).await.unwrap_or_else(|failure| {
+        let outcome = approve_and_admit(&session.client, me, machine, order).await.unwrap_or_else(|failure| {
             failed += 1;
             failure.message()
         });

@@ -18,6 +18,7 @@ use super::onboarding::print_onboarding;
 use crate::client::{Client, OwnerIdentity};
 use crate::orders::fingerprint::{self, FingerprintError};
 use crate::orders::order;
+use crate::orders::screen;
 use crate::orders::sign;
 use crate::orders::verified_names::ResolvedNode;
 use crate::output::{confirm, print_note};
@@ -106,7 +107,8 @@ pub(super) async fn approve_machine(session: &Session, args: Approve) -> Result<
     let admission = admission.transpose()?;
     if let (Some(me), Some(draft)) = (client.identity(), &admission) {
         let resolved = args.replaces.as_deref().zip(replaces.as_ref()).map(|(text, id)| ResolvedNode::new(text, id));
-        sign::show_order(client, me, draft, resolved.as_slice(), args.yes).await?;
+        let order = sign::parse_all(std::slice::from_ref(draft))?;
+        screen::show_orders(session, me, &order, resolved.as_slice(), args.yes).await?;
     }
     let ended = |failure: Failure| if admission.is_some() { failure.mark_unsigned() } else { failure };
     let (code, name) = (&machine.verification_code, &args.hostname);

@@ -25,10 +25,12 @@ use crate::orders::confirmed::Confirmations;
 use crate::orders::follow::{JobFollower, WaitMode};
 use crate::orders::order;
 use crate::orders::sign;
+use crate::orders::verified_names;
 use crate::output::text::{abbreviated_list, parse_duration};
 use crate::output::{print_note, reattach_stdin_to_terminal};
 use crate::problem::{FAILED, Failure, NOT_FOUND, USAGE, problems};
 use crate::roster;
+use crate::select::find::matches_name_id_or_code;
 use crate::select::prefix::IdPrefix;
 use crate::select::{NodeChoice, Selection, labeled_nodes, single_list};
 use crate::session::{Invocation, Session};
@@ -44,6 +46,8 @@ problems! {
             ["Choose the nodes by name or with --node, --label or --all. Then give a file, -c 'COMMAND' in quotes, or --script NAME."];
         NoScriptFile(file: String) = "not_found", NOT_FOUND, ["there is no script file \"{}\" on this computer", escape(file)],
             ["to run a command on the nodes, give it with -c"];
+        NodeAsFile(file: String) = "", USAGE, ["{} names a node, but stands where the script's file belongs", escape(file)],
+            ["To run a command, give it with -c. To run the file of that name, write ./{}", escape(file)];
         NotAScript(code: VerificationCode, kind: OrderKind) = "not_a_script", FAILED,
             ["cannot stop order {code} ({}): only scripts can be stopped", kind.as_str()];
         Unsigned(code: VerificationCode) = "order_unsigned", FAILED, ["nothing was signed: no current owner has signed order {code}."],
@@ -67,6 +71,9 @@ struct JobOptions {
     /// Print the order's code and exit after signing.
     #[arg(long)]
     no_wait: bool,
+    /// The file of a script, taken from the end of the positional arguments.
+    #[arg(skip)]
+    script_file: Option<PathBuf>,
 }
 
 pub(super) fn parse_lifetime(text: &str) -> Result<Duration, &'static str> {
@@ -78,9 +85,6 @@ pub(super) fn parse_lifetime(text: &str) -> Result<Duration, &'static str> {
 #[derive(Debug, Args)]
 #[group(multiple = false)]
 struct ScriptSource {
-    /// Taken from the end of the positional arguments.
-    #[arg(skip)]
-    file: Option<PathBuf>,
     /// Run a saved script.
     #[arg(long, value_name = "NAME")]
     script: Option<ScriptName>,
@@ -103,9 +107,9 @@ Examples:
 
 Exit codes:
   0  the script succeeded on every node
-  1  it failed on a node, or you did not confirm the order
+  1  it failed on a node
   2  a node has not run it, or its result is unknown
-  See luciactl --help for the others.")]
+  64 or more: nothing ran, or luciactl lost the controller. See luciactl --help.")]
 #[command(
     override_usage = "luciactl exec [OPTIONS] <NODES|--node NODE|--label KEY=VALUE|--all> <FILE|-c COMMAND|--script NAME>",
     mut_arg("all", |all| all.conflicts_with("node")),
@@ -134,7 +138,7 @@ impl ExecArgs {
     fn take_script_file_from_positionals(mut self) -> Result<Self, JobOrderError> {
         let choice = &mut self.options.nodes;
         if self.source.script.is_none() && self.source.command.is_none() {
-            self.source.file = Some(choice.nodes.pop().ok_or(JobOrderError::Incomplete)?.into());
+            self.options.script_file = Some(choice.nodes.pop().ok_or(JobOrderError::Incomplete)?.into());
         }
         // A further word is more likely a second script, or part of an unquoted command, than another node.
         if choice.is_empty() || choice.has_surplus() { Err(JobOrderError::Incomplete) } else { Ok(self) }
@@ -144,7 +148,12 @@ impl ExecArgs {
 pub(super) async fn exec_script(invocation: &Invocation, args: ExecArgs) -> Result<(), Failure> {
     let args = args.take_script_file_from_positionals()?;
     let session = &Session::open(invocation).await?;
-    let (me, ExecArgs { source, options, .. }) = (session.require_owner("running a script")?, &args);
+    let draft = submit_script(session, &args).await.map_err(Failure::mark_not_run)?;
+    watch_job(session, &draft, args.options.no_wait).await
+}
+
+async fn submit_script(session: &Session, args: &ExecArgs) -> Result<Draft, Failure> {
+    let (me, ExecArgs { source, options, .. }) = (session.require_owner("running a script")?, args);
     let account = (args.user != "root").then(|| args.user.parse()).transpose().map_err(JobOrderError::User)?;
     let (mut interpreter, mut unconfirmed, mut warning) = (args.interpreter, None, String::new());
     let script = if let Some(name) = &source.script {
@@ -156,11 +165,11 @@ pub(super) async fn exec_script(invocation: &Invocation, args: ExecArgs) -> Resu
                 return Err(ScriptError::Unconfirmed(name.clone()).into());
             }
             let news = if known.is_some() { "has CHANGED since you last used it" } else { "has not been used before" };
-            warning = format!("The saved script {name} {news} on this computer. Read it above.\n");
+            warning = format!("The saved script {name} {news} on this computer. Read it above.");
             unconfirmed = Some((name.clone(), version));
         }
         saved.script
-    } else if let Some(file) = &source.file {
+    } else if let Some(file) = &options.script_file {
         if file != Path::new("-") && matches!(file.try_exists(), Ok(false)) {
             return Err(JobOrderError::NoScriptFile(file.display().to_string()).into());
         }
@@ -174,12 +183,11 @@ pub(super) async fn exec_script(invocation: &Invocation, args: ExecArgs) -> Resu
     };
     let interpreter = interpreter.map_or_else(|| scripts::shebang_interpreter(&script), Ok)?;
     let body = Exec { interpreter, script, timeout_seconds: args.timeout, account };
-    let does = format!("{warning}{}", sign::script_summary(&body));
-    let draft = submit_job(session, me, options, &Body::Exec(body), &does, ORDER_LIFETIME_MAX).await?;
+    let draft = submit_job(session, me, options, &Body::Exec(body), &warning, ORDER_LIFETIME_MAX).await?;
     if unconfirmed.is_some() {
         Confirmations::update(me, |confirmed| confirmed.scripts.extend(unconfirmed));
     }
-    watch_job(session, &draft, options.no_wait).await
+    Ok(draft)
 }
 
 /// Reboot nodes, or restart a service on them, and wait until that is done.
@@ -206,31 +214,38 @@ fn parse_service(text: &str) -> Result<ServiceName, BadServiceName> {
 }
 
 pub(super) async fn restart_service(session: &Session, args: RestartArgs) -> Result<(), Failure> {
-    let (does, body) = match args.service {
-        Some(service) => (format!("This restarts {service} on"), Body::RestartService(RestartService { service })),
-        None => ("This reboots".to_owned(), Body::Restart(Restart { anyway: args.anyway })),
+    let body = match args.service {
+        Some(service) => Body::RestartService(RestartService { service }),
+        None => Body::Restart(Restart { anyway: args.anyway }),
     };
+    let me = session.require_owner("restarting")?;
     let draft =
-        submit_job(session, session.require_owner("restarting")?, &args.options, &body, &does, RESTART_VALID_FOR)
-            .await?;
+        submit_job(session, me, &args.options, &body, "", RESTART_VALID_FOR).await.map_err(Failure::mark_not_run)?;
     watch_job(session, &draft, args.options.no_wait).await
 }
 
-/// Chooses the nodes, shows the order and signs it. `action_phrase` is the start of a sentence that ends with the nodes.
+/// Chooses the nodes, shows the order and signs it. `warning` goes above the question.
 async fn submit_job(
     session: &Session,
     me: &OwnerIdentity,
     options: &JobOptions,
     body: &Body,
-    action_phrase: &str,
+    warning: &str,
     default_lifetime: Duration,
 ) -> Result<Draft, Failure> {
     let (client, lifetime) = (&session.client, options.valid_for.unwrap_or(default_lifetime));
     roster::require_signing_permission(client, me, &[body.kind()]).await?;
     let fleet = client.fetch_nodes().await?.nodes;
+    let is_node = |word: &str| fleet.iter().any(|node| matches_name_id_or_code(node, word));
+    if let Some(file) =
+        options.script_file.as_deref().and_then(Path::to_str).filter(|file| file.split(',').all(is_node))
+    {
+        return Err(JobOrderError::NodeAsFile(file.to_owned()).into());
+    }
     let mut selection = Selection::new(client, me, &fleet, &options.nodes.node_names(), &options.nodes.label).await?;
     if options.nodes.all {
         selection.add_all_active_nodes(&fleet)?;
+        verified_names::warn_about_omitted_nodes(client, me, |node| selection.nodes.contains(node)).await?;
     }
     let draft =
         order::draft_one_time_order_with_lifetime(me, selection.nodes.iter().cloned().collect(), body, lifetime)?;
@@ -241,8 +256,7 @@ async fn submit_job(
             format_duration(lifetime)
         )
     });
-    let sentence =
-        format!("{action_phrase} {}.{}", pluralize(selection.nodes.len() as u64, "node"), offline.unwrap_or_default());
+    let sentence = format!("{warning}{}", offline.unwrap_or_default());
     let signature = sign::confirm_and_submit(session, me, &draft, &selection.resolved, &sentence, options.yes).await?;
     print_note(&sign::next_steps_message(&draft, &signature));
     selection.save_label_confirmations(me, std::slice::from_ref(&draft));
@@ -332,6 +346,11 @@ pub(crate) struct StopArgs {
 }
 
 pub(super) async fn stop_job(session: &Session, args: StopArgs) -> Result<(), Failure> {
+    let draft = submit_stop(session, &args).await.map_err(Failure::mark_not_run)?;
+    watch_job(session, &draft, args.no_wait).await
+}
+
+async fn submit_stop(session: &Session, args: &StopArgs) -> Result<Draft, Failure> {
     let (client, me) = (&session.client, session.require_owner("stopping a script")?);
     let code = sign::resolve_order_code(client, &args.code, args.yes).await?;
     let roster = roster::require_signing_permission(client, me, &[OrderKind::ExecStop]).await?;
@@ -382,7 +401,7 @@ pub(super) async fn stop_job(session: &Session, args: StopArgs) -> Result<(), Fa
     let signature = sign::confirm_and_submit(session, me, &draft, &selection.resolved, &sentence, args.yes).await?;
     print_note(&sign::next_steps_message(&draft, &signature));
     selection.save_label_confirmations(me, std::slice::from_ref(&draft));
-    watch_job(session, &draft, args.no_wait).await
+    Ok(draft)
 }
 
 #[cfg(test)]
@@ -436,7 +455,7 @@ mod tests {
             let found = exec
                 .take_script_file_from_positionals()
                 .ok()
-                .map(|exec| (exec.options.nodes.node_names().join(" "), exec.source.file));
+                .map(|exec| (exec.options.nodes.node_names().join(" "), exec.options.script_file));
             assert_eq!(found, expected.map(|(names, file)| (names.to_owned(), file.map(Into::into))), "{line}");
         }
     }

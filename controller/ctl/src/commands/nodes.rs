@@ -138,18 +138,9 @@ pub(super) async fn rename_node(session: &Session, args: Rename) -> Result<(), F
             return Err(RenameError::NotReported(reported.clone(), args.name).into());
         }
         let (id, hostname) = (&found.node_id, found.certified_name().clone());
-        let sentence = format!("This renames {hostname} ({id}) to {}.", args.name);
         let body = Body::Rename(RenameNode { hostname, new_hostname: args.name });
         let draft = order::draft_one_time_order(me, id.clone(), &body)?;
-        return sign::confirm_submit_and_print(
-            session,
-            me,
-            &draft,
-            &[ResolvedNode::new(node, id)],
-            &sentence,
-            args.yes,
-        )
-        .await;
+        return sign::confirm_submit_and_print(session, me, &draft, &[ResolvedNode::new(node, id)], "", args.yes).await;
     }
     let (id, _) = find_node_or_machine(client, node).await?;
     print_node(session.out, &client.post(PeopleCall::Rename, &id, &RenameForm { hostname: args.name }).await?)
@@ -224,7 +215,10 @@ pub(super) async fn release_lapse(session: &Session, args: ReleaseLapse) -> Resu
         .ok_or_else(|| LapseError::NoNode(args.node.name().to_owned()))?
         .node_id;
     let view = fetch_node(client, &id).await?;
-    let draft = order::draft_one_time_order(me, id.clone(), &Body::ReleaseLapse(lapse_release_body(&view)?))?;
+    let mut body = lapse_release_body(&view)?;
+    // The address is the controller's word, and only for a reader. The worker checks the rest.
+    body.former_address.take_if(|_| args.yes);
+    let draft = order::draft_one_time_order(me, id.clone(), &Body::ReleaseLapse(body))?;
     sign::confirm_submit_and_print(
         session,
         me,

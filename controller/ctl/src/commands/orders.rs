@@ -10,14 +10,15 @@ use lucia_people::calls::PeopleCall;
 use lucia_people::display;
 use lucia_people::owner_api::{DraftLine, DraftState, DraftView, DraftsView};
 use lucia_proto::base::text::{escape, format_duration, pluralize};
-use lucia_proto::base::time::UnixTime;
-use lucia_proto::orders::{Body, OrderKind, Terms};
-use lucia_proto::owners::owner::OwnerId;
+use lucia_proto::orders::{OrderKind, OrderSignature, ParsedDraft};
+use lucia_proto::owners::owner::{KeyUse, OwnerId};
+use lucia_proto::owners::roster::VerifiedRoster;
 use lucia_proto::pki::key::{Fingerprint, VerificationCode};
 
 use crate::client::OwnerIdentity;
 use crate::orders::fingerprint::{self, FingerprintError};
 use crate::orders::rollout;
+use crate::orders::screen;
 use crate::orders::sign;
 use crate::output::names::DisplayNames;
 use crate::output::table::{PrintedRow, Tone, plain_cell, render_table};
@@ -44,14 +45,13 @@ problems! {
             ["nothing was signed: the fingerprint you typed does not match the machine that this order admits."],
             ["If you typed all 64 digits correctly from the machine's own screen, someone may be intercepting it. \
                  Do not sign, and check who drafted this order in luciactl orders. The order is for machine {code}"];
-        UnreadScript(code: VerificationCode) = "script_unconfirmed", USAGE,
-            ["nothing was signed: no owner has read and signed this script yet."],
-            ["Run luciactl sign {code} on a terminal without --yes. For automation, use luciactl exec --yes."];
+        Unread(code: VerificationCode) = "order_unread", USAGE,
+            ["nothing was signed: this draft comes from the controller, and no owner has signed it with their key yet."],
+            ["Run luciactl sign {code} on a terminal without --yes, and read it. For automation, give the order with its \
+                 own command, such as luciactl exec --yes."];
         NoTerminal = "", USAGE, ["sign without a code asks about each order, so it needs a terminal"],
             ["see luciactl sign --list, then run luciactl sign CODE"];
         Incomplete(count: usize) = "not_signed", FAILED, ["{count} of the orders could not be signed"], ["see the messages above"];
-        Over(code: VerificationCode, until: UnixTime) = "expired", FAILED,
-            ["nothing was signed: order {code} expired at {until}"], ["draft it again"];
     }
 }
 
@@ -65,14 +65,17 @@ pub(crate) struct Sign {
     /// List the orders that are waiting for a signature, without signing.
     #[arg(long, conflicts_with_all = ["code", "yes"])]
     list: bool,
-    /// Sign without asking. Use this only for orders that you drafted yourself: a determined attacker can craft a
-    /// second order with the same code, and only reading it reveals that. Not allowed for an admission, or for a script
-    /// that no other owner has signed. In a rollout, it signs only the wave with this code.
+    /// Add the second signature without asking. Allowed only if another owner has signed the order with luciactl, and
+    /// never for an admission. In a rollout, it signs only the wave with this code.
     #[arg(long, requires = "code")]
     yes: bool,
 }
 
 pub(super) async fn run_sign(session: &Session, args: Sign) -> Result<(), Failure> {
+    sign_or_list(session, args).await.map_err(Failure::mark_not_run)
+}
+
+async fn sign_or_list(session: &Session, args: Sign) -> Result<(), Failure> {
     let me = session.require_owner("signing")?;
     if let Some(typed) = &args.code {
         let code = sign::resolve_order_code(&session.client, typed, args.yes).await?;
@@ -139,20 +142,15 @@ async fn review_and_sign_order(
     let roster = roster::require_signing_permission(client, me, &[]).await?;
     let view: DraftView = client.call(PeopleCall::Draft, code).await?;
     let draft = sign::parse_and_check_draft(&view.draft, code, &me.fleet_digest())?;
-    roster::check_policy_allows(&roster, draft.head().kind)?;
-    match draft.head().terms {
-        Terms::Once { not_after, .. } if not_after < now() => {
-            return Err(OrdersError::Over(code.clone(), not_after).into());
-        }
-        Terms::Once { .. } | Terms::State { .. } => (),
-    }
+    sign::check_signable(&draft, &roster, now())?;
     if draft.head().kind == OrderKind::InstallUpdates
         && let Some(plan) = rollout::fetch_unsigned_waves(client, me, code, &view.draft).await?
         && plan.drafts.iter().any(|wave| *wave != view.draft)
     {
         if !assume_yes {
             shown_waves.extend(plan.drafts.iter().filter_map(|wave| Some(wave.parse().ok()?.verification_code())));
-            rollout::confirm_waves(client, me, &plan, &[], "", false).await?;
+            rollout::confirm_waves(session, me, &plan, &[], &describe_issuer(me, &draft, &view, &roster), false)
+                .await?;
             let signatures = rollout::sign_waves(client, me, &plan).await?;
             return session.out.print(&signatures, || format!("{}\n", rollout::next_steps_message(&plan, code)));
         }
@@ -165,29 +163,37 @@ async fn review_and_sign_order(
     if let Some(fingerprint) = draft.body().new_key() {
         confirm_fingerprint(fingerprint, assume_yes)?;
     }
-    let mut sentence = "You are signing exactly the text above.".to_owned();
-    if let Body::Exec(exec) = draft.body() {
-        // The code of a page's draft comes from the controller, so it proves nothing about the script.
-        let order = draft.with_signatures(view.signatures.clone());
-        if assume_yes
-            && !order.signatures.iter().any(|one| order.check_signature(one, OrderKind::Exec, &roster).is_ok())
-        {
-            return Err(OrdersError::UnreadScript(code.clone()).into());
-        }
-        let _ = write!(
-            sentence,
-            "\n{} {}.",
-            sign::script_summary(exec),
-            pluralize(draft.head().nodes.len() as u64, "node")
-        );
+    // The code of a draft also comes from the controller, so typing it proves nothing about the order. Nor does a
+    // passkey's signature, which was given on the controller's page.
+    let order = draft.with_signatures(Vec::new());
+    let is_by_owner_key = |one: &OrderSignature| {
+        roster.key_for_use(&one.owner, &one.key, KeyUse::OwnerKey).is_some()
+            && order.check_signature(one, draft.head().kind, &roster).is_ok()
+    };
+    if assume_yes && !view.signatures.iter().any(is_by_owner_key) {
+        return Err(OrdersError::Unread(code.clone()).into());
     }
-    sign::show_order(client, me, &view.draft, &[], assume_yes).await?;
-    if draft.head().owner != *me.id() {
-        print_note("Another owner created this order; yours is the second signature.");
+    screen::show_orders(session, me, std::slice::from_ref(&draft), &[], assume_yes).await?;
+    if let Some(issuer) = describe_issuer(me, &draft, &view, &roster).strip_prefix('\n') {
+        print_note(issuer);
     }
-    confirm(&sentence, assume_yes).map_err(|error| Failure::from(error).mark_unsigned())?;
+    confirm("", assume_yes).map_err(|error| Failure::from(error).mark_unsigned())?;
     let signature = sign::sign_and_submit_signature(client, me, &draft).await?;
     session.out.print(&signature, || format!("{}\n", sign::next_steps_message(&view.draft, &signature)))
+}
+
+/// Returns a further line about the owner in whose name the order is, unless that is us.
+fn describe_issuer(me: &OwnerIdentity, draft: &ParsedDraft<'_>, view: &DraftView, roster: &VerifiedRoster) -> String {
+    let Some(issuer) = roster.owner(&draft.head().owner).filter(|issuer| issuer.id != *me.id()) else {
+        return String::new();
+    };
+    let (order, name) = (draft.with_signatures(Vec::new()), &issuer.name);
+    let is_valid = |one: &OrderSignature| order.check_signature(one, draft.head().kind, roster).is_ok();
+    if view.signatures.iter().any(|one| one.owner == issuer.id && is_valid(one)) {
+        format!("\n{name} has signed this order; yours is the second signature.")
+    } else {
+        format!("\nThis order is in the name of {name}, who has NOT signed it. Ask whether they drafted it.")
+    }
 }
 
 /// Prompts for an admission's fingerprint from the machine's own screen, before showing any of the order. A draft from

@@ -19,7 +19,7 @@ use lucia_proto::node::heartbeat::{UpdateState, Updates};
 use lucia_proto::node::liveness::Liveness;
 use lucia_proto::node::queries::QueryKind;
 use lucia_proto::node::updates::CheckUpdates;
-use lucia_proto::orders::{Body, InstallUpdates, OrderKind, UpdateScope};
+use lucia_proto::orders::{Body, Draft, InstallUpdates, OrderKind, UpdateScope};
 use serde::Serialize;
 use tokio::time::sleep;
 
@@ -29,6 +29,7 @@ use crate::orders::follow::NOT_DONE;
 use crate::orders::order;
 use crate::orders::rollout;
 use crate::orders::sign;
+use crate::orders::verified_names;
 use crate::output::print_note;
 use crate::output::table::{Screen, Tone, plain_cell, plain_cell_or, render_table};
 use crate::output::text::{abbreviated_list, format_update_facts, parse_duration};
@@ -291,6 +292,11 @@ async fn check_for_updates(session: &Session, args: &NodeChoice) -> Result<(), F
 }
 
 async fn install_updates(session: &Session, args: &InstallArgs) -> Result<(), Failure> {
+    let first_wave = submit_installation(session, args).await.map_err(Failure::mark_not_run)?;
+    watch_job(session, &first_wave, args.no_wait).await
+}
+
+async fn submit_installation(session: &Session, args: &InstallArgs) -> Result<Draft, Failure> {
     let (client, me) = (&session.client, session.require_owner("installing updates")?);
     roster::require_signing_permission(client, me, &[OrderKind::InstallUpdates]).await?;
     let fleet = client.fetch_nodes().await?.nodes;
@@ -301,6 +307,9 @@ async fn install_updates(session: &Session, args: &InstallArgs) -> Result<(), Fa
         !leaving.contains(&line.node_id) && !matches!(line.state, Liveness::Left | Liveness::Barred)
     };
     nodes.retain(|line| selection.nodes.contains(&line.node_id) || (args.nodes.all && is_member(line)));
+    if args.nodes.all {
+        verified_names::warn_about_omitted_nodes(client, me, |id| nodes.iter().any(|line| line.node_id == *id)).await?;
+    }
     // An offline node would hold up later waves, and one without updates would prove nothing in the first.
     nodes.sort_by_cached_key(|line| {
         let typed =
@@ -339,20 +348,19 @@ async fn install_updates(session: &Session, args: &InstallArgs) -> Result<(), Fa
         )
     });
     if later.is_empty() {
-        let together = if nodes.len() > 1 { " at the same time" } else { "" };
-        let sentence =
-            format!("This installs {scope} updates on {}{together}.{offline}", pluralize(nodes.len() as u64, "node"));
+        let together = if nodes.len() > 1 { "All nodes install at the same time." } else { "" };
+        let sentence = format!("{together}{offline}");
         let signature = sign::confirm_and_submit(session, me, first, &selection.resolved, &sentence, args.yes).await?;
         print_note(&sign::next_steps_message(first, &signature));
     } else {
-        rollout::confirm_waves(client, me, &plan, &selection.resolved, &offline, args.yes).await?;
+        rollout::confirm_waves(session, me, &plan, &selection.resolved, &offline, args.yes).await?;
         let added: Result<RolloutView, _> = client.post(PeopleCall::AddRollout, &"", &plan).await;
         let code = added.map_err(|error| Failure::from(error).mark_unsigned())?.code;
         rollout::sign_waves(client, me, &plan).await?;
         print_note(&rollout::next_steps_message(&plan, &code));
     }
     selection.save_label_confirmations(me, &plan.drafts);
-    watch_job(session, first, args.no_wait).await
+    Ok(first.clone())
 }
 
 async fn cancel_rollout(session: &Session, code_prefix: &IdPrefix) -> Result<(), Failure> {

@@ -16,7 +16,7 @@ use crate::files::{self, FileError, IsSecret};
 use crate::keys::passphrase::{KeyPurpose, PassphraseError, PassphraseSource};
 use crate::keys::unlocked::UnlockedKey;
 use crate::output::print_note;
-use crate::problem::{CONFIG, FAILED, problems};
+use crate::problem::{CONFIG, FAILED, REFUSED, problems};
 
 const PLAIN: &str = "PRIVATE KEY";
 const SEALED: &str = "ENCRYPTED PRIVATE KEY";
@@ -33,8 +33,8 @@ problems! {
             ["restore it, or create a new one with luciactl login"];
         NotKey(name: String) = "key_invalid", CONFIG, ["{} is not a P-256 key in PKCS#8 PEM format", escape(name)],
             ["restore the file, or create a new key with luciactl login"];
-        Passphrase(error: PassphraseError) = error.code(), FAILED, ["{error}"], ["{}", error.hint()];
-        WrongPassphrase(name: String) = "passphrase_wrong", FAILED, ["wrong passphrase for {}", escape(name)], ["try again"];
+        Passphrase(error: PassphraseError) = error.code(), error.exit_status(), ["{error}"], ["{}", error.hint()];
+        WrongPassphrase(name: String) = "passphrase_wrong", REFUSED, ["wrong passphrase for {}", escape(name)], ["try again"];
         Make(why: String) = "", FAILED, ["cannot create a key: {why}"];
     }
 }

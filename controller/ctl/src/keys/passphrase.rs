@@ -10,7 +10,7 @@ use nix::sys::termios::{LocalFlags, SetArg, Termios, tcgetattr, tcsetattr};
 use zeroize::Zeroizing;
 
 use crate::files::{self, FileError};
-use crate::problem::{FAILED, problems};
+use crate::problem::{CONFIG, NOT_RUN, USAGE, problems};
 
 /// The maximum length of a passphrase, in bytes.
 const BYTES_MAX: usize = 1024;
@@ -20,13 +20,13 @@ const TERMINAL: &str = "/dev/tty";
 
 problems! {
     pub(crate) enum PassphraseError {
-        File(error: FileError) = error.code(), FAILED, ["cannot read the passphrase: {error}"], ["{}", error.hint()];
-        NoTerminal(error: io::Error) = "", FAILED, ["cannot ask for the passphrase without a terminal ({error})"],
+        File(error: FileError) = error.code(), CONFIG, ["cannot read the passphrase: {error}"], ["{}", error.hint()];
+        NoTerminal(error: io::Error) = "", USAGE, ["cannot ask for the passphrase without a terminal ({error})"],
             ["pass --passphrase-file FILE"];
-        Cancelled = "passphrase_missing", FAILED, ["no passphrase was entered; nothing was done"];
-        Differ = "passphrase_mismatch", FAILED, ["the passphrases do not match, so nothing was done"], ["try again"];
-        TooShort = "passphrase_too_short", FAILED, ["the passphrase must have at least {CHARS_MIN} characters"], ["choose a longer one"];
-        TooLong = "", FAILED, ["the passphrase must not exceed {BYTES_MAX} bytes"], ["choose a shorter one"];
+        Cancelled = "passphrase_missing", NOT_RUN, ["no passphrase was entered; nothing was done"];
+        Differ = "passphrase_mismatch", USAGE, ["the passphrases do not match, so nothing was done"], ["try again"];
+        TooShort = "passphrase_too_short", USAGE, ["the passphrase must have at least {CHARS_MIN} characters"], ["choose a longer one"];
+        TooLong = "", USAGE, ["the passphrase must not exceed {BYTES_MAX} bytes"], ["choose a shorter one"];
     }
 }
 

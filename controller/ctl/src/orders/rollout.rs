@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use lucia_daemon::clock::now;
 use lucia_people::calls::PeopleCall;
 use lucia_people::owner_api::DraftView;
 use lucia_people::waves::{RolloutDrafts, RolloutView, WAVES_MAX};
@@ -11,10 +12,13 @@ use lucia_proto::orders::{Draft, OrderSignature};
 use lucia_proto::pki::key::VerificationCode;
 
 use crate::client::{Client, OwnerIdentity};
+use crate::orders::screen;
 use crate::orders::sign::{self, SignError};
 use crate::orders::verified_names::{self, ResolvedNode};
-use crate::output::{confirm, print_note};
+use crate::output::confirm;
 use crate::problem::{FAILED, Failure, problems};
+use crate::roster;
+use crate::session::Session;
 
 problems! {
     /// Why no wave was signed.
@@ -24,33 +28,20 @@ problems! {
     }
 }
 
-/// Shows every wave in full and asks once. `warnings` go right above the question.
+/// Shows one summary of all waves and asks once. `warnings` go right above the question.
 pub(crate) async fn confirm_waves(
-    client: &Client,
+    session: &Session,
     me: &OwnerIdentity,
     plan: &RolloutDrafts,
     resolved: &[ResolvedNode],
     warnings: &str,
     assume_yes: bool,
 ) -> Result<(), Failure> {
-    let (mut sizes, mut unconfirmed) = (Vec::new(), None);
-    for draft in &plan.drafts {
-        let read = draft.parse_for_signing().map_err(SignError::Draft)?;
-        let nodes = &read.head().nodes;
-        let resolved: Vec<_> = resolved.iter().filter(|resolved| nodes.contains(&resolved.node)).cloned().collect();
-        sign::show_order(client, me, draft, &resolved, assume_yes).await?;
-        print_note("");
-        sizes.push(nodes.len() as u64);
-        unconfirmed = verified_names::name_mismatch_warning(&read, &resolved).or(unconfirmed);
-    }
-    let sentence = format!(
-        "This installs updates on {} in {} ({}). {}{warnings}{}",
-        pluralize(sizes.iter().sum(), "node"),
-        pluralize(sizes.len() as u64, "wave"),
-        sizes.iter().map(ToString::to_string).collect::<Vec<_>>().join(" + "),
-        plan.rules.describe(),
-        unconfirmed.map(|line| format!("\n{line}")).unwrap_or_default(),
-    );
+    let waves = sign::parse_all(&plan.drafts)?;
+    screen::show_orders(session, me, &waves, resolved, assume_yes).await?;
+    let unconfirmed = waves.first().and_then(|wave| verified_names::name_mismatch_warning(wave, resolved));
+    let unconfirmed = unconfirmed.map(|line| format!("\n{line}")).unwrap_or_default();
+    let sentence = format!("{}{warnings}{unconfirmed}", plan.rules.describe());
     confirm(&sentence, assume_yes).map_err(|error| Failure::from(error).mark_unsigned())
 }
 
@@ -102,6 +93,7 @@ pub(crate) async fn fetch_unsigned_waves(
             return Err(RolloutError::Foreign(code.clone()).into());
         }
         if !view.signatures.iter().any(|signature| signature.owner == *me.id()) {
+            sign::check_signable(&read, &roster::fetch_verified(client, me).await?, now())?;
             drafts.push(view.draft);
         }
     }

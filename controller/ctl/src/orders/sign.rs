@@ -1,25 +1,26 @@
-//! Shows an order in full, then signs it.
+//! Checks an order, asks for confirmation, and signs it.
 //!
-//! The text shown is derived from the signed bytes. The code is recomputed from them and must match the typed one, and
-//! the fleet must match the context's root. Nothing else that the controller says is trusted.
+//! The code of a draft from the controller is recomputed from its bytes and must match the typed one, and the fleet must
+//! match the context's root. Nothing else that the controller says is trusted.
 
-use lucia_people::agents::Obstacle;
 use lucia_people::calls::PeopleCall;
 use lucia_people::owner_api::{DraftView, DraftsView};
 use lucia_proto::base::digest::Digest;
-use lucia_proto::base::limits::DRAFTS_MAX;
-use lucia_proto::base::text::{error_chain, escape, pluralize};
-use lucia_proto::orders::{Actor, Body, Draft, DraftError, Exec, OrderDescription, OrderSignature, ParsedDraft};
-use lucia_proto::owners::roster::{Roster, VerifiedRoster};
+use lucia_proto::base::limits::{DRAFTS_MAX, ORDER_AHEAD};
+use lucia_proto::base::text::{error_chain, escape};
+use lucia_proto::base::time::UnixTime;
+use lucia_proto::orders::{Body, Draft, DraftError, OrderSignature, ParsedDraft};
+use lucia_proto::owners::owner::Role;
+use lucia_proto::owners::roster::VerifiedRoster;
 use lucia_proto::pki::key::VerificationCode;
 
 use crate::call_error::CallError;
 use crate::client::{Client, OwnerIdentity};
+use crate::orders::screen;
 use crate::orders::verified_names::{self, ResolvedNode};
-use crate::output::table;
-use crate::output::text::abbreviated_list;
-use crate::output::{confirm, print_note, write_stderr};
-use crate::problem::{FAILED, Failure, USAGE, problems};
+use crate::output::confirm;
+use crate::problem::{FAILED, Failure, REFUSED, USAGE, problems};
+use crate::roster;
 use crate::select::prefix::IdPrefix;
 use crate::session::Session;
 
@@ -34,6 +35,15 @@ problems! {
         OtherFleet(own: Digest, sent: Digest) = "other_fleet", FAILED,
             ["nothing was signed: the order is for the fleet with root {sent}, but this context has root {own}"],
             ["use that fleet's context, or draft the order again in this one"];
+        NoIssuer(code: VerificationCode) = "owner_unknown", REFUSED,
+            ["nothing was signed: order {code} is in the name of someone who is not an owner, or was removed, so it \
+                 cannot take effect"],
+            ["if you still want it, draft it again yourself"];
+        Future(code: VerificationCode, issued_at: UnixTime) = "not_yet", FAILED,
+            ["nothing was signed: order {code} is dated {issued_at}, so it could be kept and used later"],
+            ["Check the clocks of this computer and of the controller. If both are right, do not trust the controller."];
+        Expired(code: VerificationCode, until: UnixTime) = "expired", FAILED,
+            ["nothing was signed: order {code} expired at {until}"], ["draft it again"];
         ShortCode = "code_needed", USAGE, ["nothing was signed: --yes requires the order's full code"],
             ["copy all 12 digits from luciactl orders, or omit --yes and read the order"];
         OtherDraft = "draft_mismatch", FAILED,
@@ -60,117 +70,29 @@ pub(crate) fn parse_and_check_draft<'a>(
     Ok(read)
 }
 
+pub(crate) fn parse_all(drafts: &[Draft]) -> Result<Vec<ParsedDraft<'_>>, SignError> {
+    drafts.iter().map(|draft| draft.parse_for_signing().map_err(SignError::Draft)).collect()
+}
+
 fn check_fleet(draft: &ParsedDraft<'_>, fleet: &Digest) -> Result<(), SignError> {
     let sent = draft.head().fleet;
     if sent == *fleet { Ok(()) } else { Err(SignError::OtherFleet(*fleet, sent)) }
 }
 
-/// Shows an order in full before signing. It goes to the same stream as the prompt, even if standard output is
-/// redirected.
-pub(crate) async fn show_order(
-    client: &Client,
-    me: &OwnerIdentity,
-    draft: &Draft,
-    resolved: &[ResolvedNode],
-    assume_yes: bool,
-) -> Result<(), Failure> {
-    let read = draft.parse_for_signing().map_err(SignError::Draft)?;
-    // The important part comes last, next to the prompt.
-    let OrderDescription { title, body, owner, fleet, nodes, terms } = read.description();
-    let owner = owner + &owner_name_suffix(&read, me.roster.get().map(VerifiedRoster::roster)).unwrap_or_default();
-    let mut lines = [vec![title, owner, fleet], terms.into(), vec![String::new()]].concat();
-    let width = table::stderr_width();
-    lines.extend(body.into_iter().flat_map(|line| fold_script_line(line, width)));
-    lines.extend(fingerprint_comparison_lines(&read));
-    write_stderr(&lines)?;
-    let warnings = fetch_obstacle_warnings(client, &read).await;
-    verified_names::show_and_verify_nodes(client, me, &read, &nodes, resolved, assume_yes)
-        .await
-        .map_err(Failure::mark_unsigned)?;
-    warnings.iter().for_each(|warning| print_note(warning));
-    Ok(())
-}
-
-/// Shows admissions whose fingerprints were just typed: first the lines that all share, then the rest of each.
-pub(crate) fn show_admissions(me: &OwnerIdentity, drafts: &[Draft]) -> Result<(), Failure> {
-    let mut orders = Vec::new();
-    for draft in drafts {
-        let read = draft.parse_for_signing().map_err(SignError::Draft)?;
-        let OrderDescription { title, body, owner, fleet, nodes, terms } = read.description();
-        let owner = owner + &owner_name_suffix(&read, me.roster.get().map(VerifiedRoster::roster)).unwrap_or_default();
-        let nodes = nodes.iter().map(|line| line.trim()).collect::<Vec<_>>().join(" ");
-        orders.push((title, [vec![owner, fleet], body, vec![nodes], terms.into()].concat()));
+/// Repeats the controller's checks on a draft that came from it, since a compromised one would skip them.
+pub(crate) fn check_signable(draft: &ParsedDraft<'_>, roster: &VerifiedRoster, now: UnixTime) -> Result<(), Failure> {
+    let (head, code) = (draft.head(), draft.verification_code());
+    roster::check_policy_allows(roster, head.kind)?;
+    if !roster.owner(&head.owner).is_some_and(|issuer| issuer.role == Role::Owner) {
+        return Err(SignError::NoIssuer(code).into());
     }
-    let is_shared = |line: &&String| orders.iter().all(|(_, lines)| lines.contains(line));
-    let indented = |line: &String| format!("  {line}");
-    let mut shown = vec![String::new(), format!("Each of these {} orders:", orders.len())];
-    shown.extend(orders.iter().take(1).flat_map(|(_, lines)| lines).filter(is_shared).map(indented));
-    shown.push(String::new());
-    for (title, lines) in &orders {
-        shown.push(title.clone());
-        shown.extend(lines.iter().filter(|line| !is_shared(line)).map(indented));
+    if head.issued_at > now.plus(ORDER_AHEAD) {
+        return Err(SignError::Future(code, head.issued_at).into());
     }
-    Ok(write_stderr(&shown)?)
-}
-
-/// Wraps a long script line, starting each continuation with `+ `, so that padding cannot make it pass for our own
-/// text.
-fn fold_script_line(line: String, width: Option<usize>) -> Vec<String> {
-    let Some(width) = width.filter(|_| line.starts_with(['|', ':', '!'])) else { return vec![line] };
-    let (mut parts, mut part, mut used) = (Vec::new(), String::new(), 0);
-    for c in line.chars() {
-        // Terminals disagree about other characters, so assume the widest.
-        let columns = if c.is_ascii() { 1 } else { 2 };
-        if used + columns > width {
-            parts.push(std::mem::replace(&mut part, "+ ".to_owned()));
-            used = 2;
-        }
-        part.push(c);
-        used += columns;
+    match screen::expiry(draft) {
+        Some(last) if last < now => Err(SignError::Expired(code, last).into()),
+        _ => Ok(()),
     }
-    parts.push(part);
-    parts
-}
-
-/// Summarizes a script for the final prompt, because padding could push its start off the screen.
-pub(crate) fn script_summary(exec: &Exec) -> String {
-    let text = exec.script.as_str();
-    let (lines, size) = (pluralize(text.lines().count() as u64, "line"), pluralize(text.len() as u64, "byte"));
-    format!("This runs the script above ({lines}, {size}) as {} on", exec.user())
-}
-
-/// Returns warnings about what would block this order on its nodes. Empty if the controller does not report that.
-async fn fetch_obstacle_warnings(client: &Client, draft: &ParsedDraft<'_>) -> Vec<String> {
-    let (kind, nodes) = (draft.head().kind, &draft.head().nodes);
-    if !kind.executors().contains(&Actor::Node) {
-        return Vec::new();
-    }
-    let agents = client.fetch_agents().await.unwrap_or_default();
-    let warning = |obstacle: Obstacle| {
-        let hit =
-            agents.iter().filter(|agent| nodes.contains(&agent.node_id) && agent.obstacle_for(kind) == Some(obstacle));
-        Some(format!(
-            "Warning for {}: {}",
-            abbreviated_list(hit.map(|agent| &agent.hostname), true)?,
-            obstacle.describe(kind)
-        ))
-    };
-    [Obstacle::Unsupported, Obstacle::Forbidden, Obstacle::TwoOwners].into_iter().filter_map(warning).collect()
-}
-
-/// Returns the name of the order's owner from the verified roster, to append to their id.
-fn owner_name_suffix(draft: &ParsedDraft<'_>, roster: Option<&Roster>) -> Option<String> {
-    let owner = roster?.owners.iter().find(|owner| owner.id == draft.head().owner)?;
-    Some(format!(" ({})", owner.name))
-}
-
-fn fingerprint_comparison_lines(draft: &ParsedDraft<'_>) -> Vec<String> {
-    let mut lines = Vec::new();
-    if let Some(fingerprint) = draft.body().new_key() {
-        lines.push("Compare with the machine's own screen. If a single digit differs, do not sign:".to_owned());
-        lines.extend(fingerprint.display_rows().map(|row| format!("  {row}")));
-    }
-    lines
 }
 
 /// Signs an order that the controller has, and submits the signature. A failure says how far it got.
@@ -244,8 +166,8 @@ pub(crate) async fn confirm_and_submit(
     confirmation: &str,
     assume_yes: bool,
 ) -> Result<OrderSignature, Failure> {
-    show_order(&session.client, me, draft, resolved, assume_yes).await?;
     let read = draft.parse_for_signing().map_err(SignError::Draft)?;
+    screen::show_orders(session, me, std::slice::from_ref(&read), resolved, assume_yes).await?;
     let otherwise =
         verified_names::name_mismatch_warning(&read, resolved).map(|line| format!("\n{line}")).unwrap_or_default();
     confirm(&format!("{confirmation}{otherwise}"), assume_yes).map_err(|error| Failure::from(error).mark_unsigned())?;
@@ -282,25 +204,8 @@ pub(crate) async fn fetch_orders(client: &Client) -> Result<DraftsView, Failure>
 #[cfg(test)]
 mod tests {
     use super::*;
-    use lucia_proto::base::time::UnixTime;
     use lucia_proto::orders::{OrderHead, OrderKind};
     use lucia_proto::test_support::OrderWorld;
-
-    // spec: LC-104
-    #[test]
-    fn admission_shows_key_in_screen_rows() {
-        let world = OrderWorld::new(UnixTime::from_secs(1_800_000_000));
-        for kind in OrderKind::ALL {
-            let draft = world.draft(*kind, |_| ());
-            let lines = fingerprint_comparison_lines(&draft.parse().unwrap());
-            let [first, second] = world.node.fingerprint.display_rows();
-            let want = [format!("  {first}"), format!("  {second}")];
-            match kind {
-                OrderKind::Admit => assert_eq!(lines[1..], want),
-                _ => assert_eq!(lines, [""; 0], "{kind:?}"),
-            }
-        }
-    }
 
     // spec: LC-6
     #[test]

@@ -6,7 +6,7 @@
 //! The controller resolves a typed name, and could return the wrong node. So the name is accepted only if that list
 //! confirms it, or if the order contains the same name, which the worker and the node check.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use lucia_daemon::clock;
 use lucia_people::calls::PeopleCall;
@@ -26,8 +26,8 @@ use crate::call_error::CallError;
 use crate::client::{Client, OwnerIdentity};
 use crate::files::{self, DirectoryLock, FileError};
 use crate::output::table;
-use crate::output::text::wrapped;
-use crate::output::{TerminalError, print_note, prompt, write_stderr};
+use crate::output::text::{abbreviated_list, wrapped};
+use crate::output::{TerminalError, print_note, prompt};
 use crate::problem::{FAILED, Failure, USAGE, problems};
 use crate::roster::{self, RosterProblem};
 
@@ -45,6 +45,9 @@ problems! {
             ["nothing was signed: the name of node {node} cannot be verified, so you must type its code"],
             ["Run this on a terminal without --yes. To see why the worker's list of names is missing or outdated: \
                  lucia-enrollment-worker status"];
+        NotListed(node: NodeId) = "code_needed", USAGE,
+            ["nothing was signed: node {node} is not in the worker's list. Its key is barred, or it has only just joined"],
+            ["See luciactl why {node}. To sign anyway, run this on a terminal without --yes and type its code"];
         OtherCode(node: NodeId, typed: String) = "code_mismatch", FAILED,
             ["nothing was signed: {} is not the code of node {node}, so the order is for a different machine", escape(typed)];
         OtherName(typed: String, node: NodeId, signed: Hostname) = "name_mismatch", USAGE,
@@ -142,55 +145,142 @@ fn existing_target_nodes<'a>(draft: &'a ParsedDraft<'_>) -> &'a [NodeId] {
     if draft.body().new_key().is_some() { &[] } else { &draft.head().nodes }
 }
 
-/// Shows `order_lines`, the order's own lines about its nodes, with their names. Prompts for the code of each node without a
-/// verified name, and for anything else needed to confirm that a node is the intended one.
-pub(crate) async fn show_and_verify_nodes(
-    client: &Client,
-    me: &OwnerIdentity,
-    draft: &ParsedDraft<'_>,
-    order_lines: &[String],
-    resolved: &[ResolvedNode],
-    assume_yes: bool,
-) -> Result<(), Failure> {
-    let nodes = existing_target_nodes(draft);
-    if nodes.is_empty() {
-        write_stderr(order_lines)?;
+/// What is known about the nodes of the orders on one signing screen.
+pub(crate) struct NodeNames<'a> {
+    /// The worker's list, or why it is unavailable.
+    names: Result<VerifiedNames, String>,
+    seen: BTreeSet<NodeId>,
+    resolved: &'a [ResolvedNode],
+}
+
+impl<'a> NodeNames<'a> {
+    pub(crate) async fn fetch(
+        client: &Client,
+        me: &OwnerIdentity,
+        orders: &[ParsedDraft<'_>],
+        resolved: &'a [ResolvedNode],
+    ) -> Result<Self, Failure> {
+        let is_needed = orders.iter().any(|order| !existing_target_nodes(order).is_empty())
+            || resolved.iter().any(|resolved| !resolved.was_typed_as_id_or_code());
+        let names = if is_needed { fetch_verified_names(client, me).await? } else { Err(String::new()) };
+        Ok(Self { names, seen: load_seen_nodes(me).map_err(NodeNameError::Note)?, resolved })
     }
-    let (new, by_name): (Vec<_>, Vec<_>) = resolved
-        .iter()
-        .filter(|resolved| !resolved.was_typed_as_id_or_code())
-        .partition(|resolved| resolved.new_under_label);
-    if nodes.is_empty() && by_name.is_empty() {
-        return Ok(());
+
+    fn name(&self, id: &NodeId) -> Option<&Hostname> {
+        self.names.as_ref().ok()?.get(id).map(|node| &node.hostname)
     }
-    let (names, seen) = (fetch_verified_names(client, me).await?, load_seen_nodes(me).map_err(NodeNameError::Note)?);
-    let named = |id: &NodeId| names.as_ref().ok().and_then(|names| names.get(id)).map(|node| &node.hostname);
-    if !nodes.is_empty() {
-        let heading = order_lines.first().map_or("", String::as_str);
-        write_stderr(&format_target_nodes(draft, heading, &names, &seen, &new))?;
-    }
-    if let Some(first) = new.first().filter(|_| assume_yes) {
-        return Err(NodeNameError::NewUnderLabel(first.typed.clone()).into());
-    }
-    for id in nodes.iter().filter(|id| named(id).is_none()) {
-        confirm_node_code(id, assume_yes, || NodeNameError::NobodyKnows(id.clone()))?;
-    }
-    for ResolvedNode { typed, node, .. } in by_name {
-        if named(node).is_some_and(|name| name.as_str() == typed) {
-            continue;
+
+    /// Returns the lines that name every node, with `validity` after the list. Several orders are the waves of a rollout.
+    pub(crate) fn describe_targets(&self, orders: &[ParsedDraft<'_>], validity: &str) -> Vec<String> {
+        let (mut waves, mut marked, mut count) = (Vec::new(), BTreeMap::<String, Vec<String>>::new(), 0);
+        for order in orders {
+            let display = |id: &NodeId| self.name(id).map_or_else(|| id.to_string(), ToString::to_string);
+            let mut nodes: Vec<_> = existing_target_nodes(order).iter().map(|id| (display(id), id)).collect();
+            nodes.sort_by_cached_key(|(name, _)| natural_sort_key(name));
+            for (name, id) in &nodes {
+                self.marks(order, id).for_each(|mark| marked.entry(mark).or_default().push(name.clone()));
+            }
+            count += nodes.len();
+            waves.push(nodes.into_iter().map(|(name, _)| name).collect::<Vec<_>>().join(", "));
         }
-        match hostname_in_order(draft) {
-            Some(signed) if signed.as_str() == typed => {}
-            Some(signed) => confirm_name(typed, node, signed, assume_yes)?,
-            // Its code was just typed.
-            None if nodes.contains(node) && named(node).is_none() => {}
-            // A removed node is not in the list and may be wiped. The worker only replaces the node that has the signed
-            // name.
-            None if named(node).is_none() && admits_hostname(draft, typed) => {}
-            None => {
-                confirm_node_code(node, assume_yes, || NodeNameError::ControllersWord(typed.clone(), node.clone()))?
+        let mut lines = match waves.as_slice() {
+            _ if count == 0 => return vec![validity.to_owned()],
+            [node] if count == 1 => {
+                let marks: String = std::mem::take(&mut marked).keys().map(|mark| format!(" ({mark})")).collect();
+                vec![format!("On {node}{marks}. {validity}")]
+            }
+            [nodes] => vec![format!("On {count} nodes: {nodes}. {validity}")],
+            _ => {
+                let heading = format!("On {count} nodes in {} waves. {validity}", waves.len());
+                let rows = waves.iter().zip(1..).map(|(nodes, number)| format!("  wave {number}: {nodes}"));
+                [heading].into_iter().chain(rows).collect()
+            }
+        };
+        lines.extend(marked.iter().map(|(mark, nodes)| format!("  {mark}: {}", nodes.join(", "))));
+        lines.extend(self.names.as_ref().err().map(|why| format!("WARNING: names cannot be shown ({why}).")));
+        lines
+    }
+
+    /// Returns what the reader should know about one node.
+    fn marks(&self, order: &ParsedDraft<'_>, id: &NodeId) -> impl Iterator<Item = String> {
+        let warning = match self.name(id) {
+            Some(name) if hostname_in_order(order).is_some_and(|signed| signed != name) => {
+                Some("WARNING: the order uses a different name")
+            }
+            None if self.names.is_ok() => Some("WARNING: barred, or unknown to the worker"),
+            _ => None,
+        };
+        let label = self.resolved.iter().find(|resolved| resolved.new_under_label && resolved.node == *id);
+        let first_seen = (!self.seen.contains(id)).then_some("first seen here");
+        let label = label.map(|resolved| format!("NEW under {}", resolved.typed));
+        warning.into_iter().chain(first_seen).map(str::to_owned).chain(label)
+    }
+
+    /// Prompts for the code of each node without a verified name, and for anything else needed to confirm that a node is
+    /// the intended one.
+    pub(crate) fn verify_nodes(&self, order: &ParsedDraft<'_>, is_wave: bool, assume_yes: bool) -> Result<(), Failure> {
+        let nodes = existing_target_nodes(order);
+        let (new, by_name): (Vec<_>, Vec<_>) = self
+            .resolved
+            .iter()
+            .filter(|resolved| !resolved.was_typed_as_id_or_code() && (!is_wave || nodes.contains(&resolved.node)))
+            .partition(|resolved| resolved.new_under_label);
+        if let Some(first) = new.first().filter(|_| assume_yes) {
+            return Err(NodeNameError::NewUnderLabel(first.typed.clone()).into());
+        }
+        // The list omits barred nodes. Their removal is safe without it, because the worker checks the signed name.
+        let removes_typed_node = matches!(order.body(), Body::RemoveIdentity(_)) && !self.resolved.is_empty();
+        for id in nodes.iter().filter(|id| self.name(id).is_none()) {
+            match self.names {
+                Ok(_) if removes_typed_node => {}
+                Ok(_) => confirm_node_code(id, assume_yes, || NodeNameError::NotListed(id.clone()))?,
+                Err(_) => confirm_node_code(id, assume_yes, || NodeNameError::NobodyKnows(id.clone()))?,
             }
         }
+        for ResolvedNode { typed, node, .. } in by_name {
+            let listed = self.name(node);
+            if listed.is_some_and(|name| name.as_str() == typed) {
+                continue;
+            }
+            match hostname_in_order(order) {
+                Some(signed) if signed.as_str() != typed => confirm_name(typed, node, signed, assume_yes)?,
+                // If the list has another name, a person must read that warning.
+                Some(_) if listed.is_none() || !assume_yes => {}
+                // Its code was just typed.
+                None if nodes.contains(node) && listed.is_none() => {}
+                // A removed node is not in the list and may be wiped. The worker only replaces the node that has the
+                // signed name.
+                None if listed.is_none() && admits_hostname(order, typed) => {}
+                Some(_) | None => {
+                    confirm_node_code(node, assume_yes, || NodeNameError::ControllersWord(typed.clone(), node.clone()))?
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Returns the node that has this name in the worker's list, which a restored controller may not know.
+pub(crate) async fn find_listed_node(client: &Client, name: &str) -> Result<Option<NodeId>, CallError> {
+    let Some(me) = client.identity() else { return Ok(None) };
+    let Ok(names) = fetch_verified_names(client, me).await? else { return Ok(None) };
+    Ok(names.payload().entries.iter().find(|node| node.hostname.as_str() == name).map(|node| node.id.clone()))
+}
+
+/// Warns about nodes in the worker's list that `--all` did not choose, since a controller could hide a node from an order.
+pub(crate) async fn warn_about_omitted_nodes(
+    client: &Client,
+    me: &OwnerIdentity,
+    is_chosen: impl Fn(&NodeId) -> bool,
+) -> Result<(), CallError> {
+    // Without a list, the signing screen has a warning of its own.
+    let Ok(names) = fetch_verified_names(client, me).await? else { return Ok(()) };
+    let omitted = names.payload().entries.iter().filter(|node| !is_chosen(&node.id));
+    if let Some(omitted) = abbreviated_list(omitted.map(|node| &node.hostname), true) {
+        print_note(&format!(
+            "Warning: --all leaves out {omitted}: in the worker's list of nodes, but missing or leaving according to \
+             the controller. See luciactl why NODE."
+        ));
     }
     Ok(())
 }
@@ -242,36 +332,6 @@ pub(crate) fn name_mismatch_warning(draft: &ParsedDraft<'_>, resolved: &[Resolve
     let other =
         resolved.iter().find(|resolved| !resolved.was_typed_as_id_or_code() && resolved.typed != signed.as_str())?;
     Some(format!("You typed {}; the order is for {signed} ({}).", escape(&other.typed), other.node))
-}
-
-fn format_target_nodes(
-    draft: &ParsedDraft<'_>,
-    heading: &str,
-    names: &Result<VerifiedNames, String>,
-    seen: &BTreeSet<NodeId>,
-    newly_labeled: &[&ResolvedNode],
-) -> Vec<String> {
-    let mut lines = vec![String::new()];
-    lines.extend(names.as_ref().err().map(|why| format!("WARNING: names cannot be shown ({why}).")));
-    lines.push(heading.to_owned());
-    let mut nodes: Vec<_> =
-        existing_target_nodes(draft).iter().map(|id| (id, newly_labeled.iter().find(|new| new.node == *id))).collect();
-    nodes.sort_by_cached_key(|(id, new)| {
-        let name = names.as_ref().ok().and_then(|names| Some(natural_sort_key(names.get(id)?.hostname.as_str())));
-        (new.is_none(), seen.contains(id), name)
-    });
-    for (id, new) in nodes {
-        let new = new.map(|new| format!("  NEW under {}", new.typed)).unwrap_or_default();
-        let name = match names.as_ref().map(|names| names.get(id).map(|node| &node.hostname)) {
-            Ok(Some(name)) if hostname_in_order(draft).is_none_or(|signed| signed == name) => format!("  {name}"),
-            Ok(Some(name)) => format!("  {name}  WARNING: the order uses a different name"),
-            Ok(None) => "  WARNING: not in the worker's list".to_owned(),
-            Err(_) => String::new(),
-        };
-        let first = if seen.contains(id) { "" } else { "  (first seen on this computer)" };
-        lines.push(format!("  {id}{name}{new}{first}"));
-    }
-    lines
 }
 
 fn load_seen_nodes(me: &OwnerIdentity) -> Result<BTreeSet<NodeId>, FileError> {

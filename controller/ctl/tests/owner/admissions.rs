@@ -78,15 +78,15 @@ fn run_dialogue(world: &Arc<OrderWorld>, dialogue: Dialogue<'_>) -> (bool, Strin
     let (done, text) = Workstation::alice(world, server.port).on_terminal(&APPROVE, &typed);
     let requests = server.finish();
     let orders = requests.windows(2).filter(|calls| calls[1].line.ends_with("/signatures"));
-    // Every signed line was shown, apart from its spacing.
-    let squeezed = |text: &str| text.split_whitespace().collect::<String>();
-    let screen = squeezed(&text);
-    for calls in orders.clone() {
-        for line in parse_json::<Draft>(&calls[0].body).parse().unwrap().description_lines() {
-            assert!(screen.contains(&squeezed(&line)), "{line}: {text}");
-        }
+    let admitted: Vec<_> = orders.map(|calls| submitted_admission(world, calls).unwrap()).collect();
+    for Admit { hostname, replaces, .. } in &admitted {
+        assert!(
+            [format!("Admits {hostname}"), format!("as node {hostname}:")].iter().any(|words| text.contains(words)),
+            "{text}"
+        );
+        assert!(replaces.iter().all(|old| text.contains(old.as_str())), "{text}");
     }
-    (done, text, orders.map(|calls| submitted_admission(world, calls).unwrap()).collect())
+    (done, text, admitted)
 }
 
 /// Returns the admission that these calls submitted, which a worker must accept.
@@ -116,7 +116,7 @@ fn forty_machines_are_admitted_under_two_confirmations() {
     let (done, text, admitted) = run_dialogue(&world, dialogue);
     assert!(done && text.contains(&format!("--root-sha256 {}", world.fleet)) && text.contains("6.12.0"), "{text}");
     assert_eq!(admitted.len(), 40);
-    assert_eq!(text.matches("Fleet root").count(), 2, "once for each confirmation: {text}");
+    assert_eq!(text.matches("The orders expire").count(), 2, "once for each confirmation: {text}");
     for (number, (admit, machine)) in admitted.into_iter().zip(machines).enumerate() {
         let hostname = format!("web-{number}").parse().unwrap();
         assert_eq!(admit, Admit { fingerprint: machine.fingerprint, hostname, replaces: None });

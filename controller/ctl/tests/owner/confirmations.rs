@@ -6,21 +6,21 @@ use std::time::Duration;
 
 use lucia_people::host_api::{NodeView, NodesView};
 use lucia_people::owner_api::{DraftView, NamesView};
-use lucia_proto::base::limits::LIST_AGE_MAX;
+use lucia_proto::base::limits::{LIST_AGE_MAX, ORDER_LIFETIME_MAX};
 use lucia_proto::orders::lists::{NamedNode, SignedList};
 use lucia_proto::orders::{Body, Draft, OrderKind, Script};
 use lucia_proto::test_support::{OrderWorld, TestNode, key};
 
 use crate::orders::{
     accept_draft, accept_signature, assert_accepted, onboarding_view, parse_json, serve_roster, submitted_order,
-    unsigned_view,
+    view_signed_by_bob,
 };
 use crate::server::{Caller, NAMES, ScriptedController, Step, names, names_of, refusal, respond_with, step};
 use crate::workstation::{Workstation, assert_exit, output_text, path_arg, refusal_code, world};
 
-fn serve_draft(draft: &Draft) -> Step {
+fn serve_draft(world: &OrderWorld, draft: &Draft) -> Step {
     let code = draft.parse().unwrap().verification_code();
-    respond_with(format!("GET /api/host/orders/{code}"), &unsigned_view(draft.clone()))
+    respond_with(format!("GET /api/host/orders/{code}"), &view_signed_by_bob(world, draft))
 }
 
 /// A lying controller drafts an order for a thief's key, and claims that alice drafted it.
@@ -34,7 +34,7 @@ fn drafted_admission_needs_its_typed_fingerprint() {
     let shows =
         |text: &str| print.display_rows().iter().any(|row| text.contains(row)) || text.contains(&print.to_string());
     for args in [&["sign", code.as_str(), "--yes"][..], &["sign", code.as_str()]] {
-        let server = ScriptedController::new(world.clone(), vec![serve_roster(&world), serve_draft(&draft)]);
+        let server = ScriptedController::new(world.clone(), vec![serve_roster(&world), serve_draft(&world, &draft)]);
         let text = Workstation::alice(&world, server.port).assert_refused(args, 64, "fingerprint_needed");
         let hint = format!("luciactl machines admit {} --fingerprint", print.verification_code());
         // The text to type is not shown anywhere, so it cannot be copied.
@@ -43,7 +43,7 @@ fn drafted_admission_needs_its_typed_fingerprint() {
     }
     let [first, other] = print.display_rows();
     let thief = world.other.fingerprint.display_rows();
-    let script = || vec![serve_roster(&world), serve_draft(&draft)];
+    let script = || vec![serve_roster(&world), serve_draft(&world, &draft)];
     let server = ScriptedController::new(world.clone(), script());
     let site = Workstation::alice(&world, server.port);
     let (done, text) = site.on_terminal(&["sign", code.as_str(), "--json"], &[&thief[0], &thief[1]]);
@@ -56,21 +56,19 @@ fn drafted_admission_needs_its_typed_fingerprint() {
     server.finish();
 }
 
-/// Names signed by the worker are shown beside the ids.
+/// Names signed by the worker are shown instead of the ids.
 // spec: LC-261
 #[test]
 fn nodes_show_names_and_are_marked_new_until_signed() {
     let world = world();
     let draft = world.draft(OrderKind::SshKey, |_| ());
     let code = draft.parse().unwrap().verification_code();
-    let script =
-        || vec![serve_roster(&world), serve_draft(&draft), respond_with(NAMES, &names(&world)), accept_signature()];
+    let script = || {
+        vec![serve_roster(&world), serve_draft(&world, &draft), respond_with(NAMES, &names(&world)), accept_signature()]
+    };
     let server = ScriptedController::new(world.clone(), script().into_iter().chain(script()).collect());
     let site = Workstation::alice(&world, server.port);
-    let line = |text: &str| {
-        let id = world.node.node_id.as_str();
-        text.lines().rev().find(|line| line.trim_start().starts_with(id)).unwrap().to_owned()
-    };
+    let line = |text: &str| text.lines().find(|line| line.starts_with("On ")).unwrap().to_owned();
     let first = site.run(&["sign", code.as_str(), "--yes"]);
     assert_exit(&first, 0, "");
     assert!(line(&output_text(&first)).contains(world.node.hostname.as_str()), "{}", output_text(&first));
@@ -79,7 +77,7 @@ fn nodes_show_names_and_are_marked_new_until_signed() {
     assert!(line(&output_text(&again)).contains(world.node.hostname.as_str()) && !output_text(&again).contains(NEW));
     server.finish();
     // A node counts as seen only once an order for it was signed.
-    let server = ScriptedController::new(world.clone(), vec![serve_roster(&world), serve_draft(&draft)]);
+    let server = ScriptedController::new(world.clone(), vec![serve_roster(&world), serve_draft(&world, &draft)]);
     let site = Workstation::alice(&world, server.port);
     assert_exit(&site.run(&["sign", code.as_str()]), 64, NEW);
     let server = ScriptedController::new(world.clone(), script());
@@ -92,8 +90,10 @@ fn nodes_show_names_and_are_marked_new_until_signed() {
 fn script_follows_terms_and_own_admission_counts_as_seen() {
     let world = world();
     let admit = world.draft(OrderKind::Admit, |_| ());
-    let server =
-        ScriptedController::new(world.clone(), vec![serve_roster(&world), serve_draft(&admit), accept_signature()]);
+    let server = ScriptedController::new(
+        world.clone(),
+        vec![serve_roster(&world), serve_draft(&world, &admit), accept_signature()],
+    );
     let site = Workstation::alice(&world, server.port);
     let [first, second] = world.node.fingerprint.display_rows();
     let (done, text) =
@@ -119,12 +119,13 @@ fn script_follows_terms_and_own_admission_counts_as_seen() {
         accept_signature(),
     ];
     let server = crate::jobs::serve(&world, &site, steps);
-    let output = site.run(&["sign", read.verification_code().as_str(), "--yes"]);
+    let output = site.run(&["sign", read.verification_code().as_str(), "--yes", "--verbose"]);
     server.finish();
     let text = String::from_utf8(output.stderr).unwrap();
     assert!(read.description_lines().iter().all(|line| text.matches(line).count() == 1), "{text}");
     let text = text.replace(read.verification_code().as_str(), "CODE").replace(&read.head().fleet.to_string(), "ROOT");
     let text = text.replace(&read.description().terms[0], "Runs once, valid from NOW until LATER");
+    let text = text.replace(&world.now.plus(ORDER_LIFETIME_MAX).to_string(), "LATER");
     expect_test::expect_file!["snapshots/sign-script.txt"].assert_eq(&text);
 }
 
@@ -171,7 +172,7 @@ fn codes_are_typed_without_a_fresh_verified_list() {
     ];
     let right = node.fingerprint.verification_code();
     for (what, view) in &cases {
-        let script = || vec![serve_roster(&world), serve_draft(&draft), respond_with(NAMES, view)];
+        let script = || vec![serve_roster(&world), serve_draft(&world, &draft), respond_with(NAMES, view)];
         let server = ScriptedController::new(world.clone(), script());
         let text = Workstation::alice(&world, server.port).assert_refused(
             &["sign", code.as_str(), "--yes"],
@@ -181,7 +182,7 @@ fn codes_are_typed_without_a_fresh_verified_list() {
         assert!(!text.contains("db-1"), "{what}: {text}");
         server.finish();
     }
-    let script = || vec![serve_roster(&world), serve_draft(&draft), respond_with(NAMES, &cases[0].1)];
+    let script = || vec![serve_roster(&world), serve_draft(&world, &draft), respond_with(NAMES, &cases[0].1)];
     let wrong = world.other.fingerprint.verification_code();
     let server = ScriptedController::new(world.clone(), script());
     let site = Workstation::alice(&world, server.port);
@@ -195,7 +196,7 @@ fn codes_are_typed_without_a_fresh_verified_list() {
     server.finish();
     // A controller that predates these lists.
     let gone = step(NAMES, Caller::Alice, |_, _| (404, refusal("not_found")));
-    let server = ScriptedController::new(world.clone(), vec![serve_roster(&world), serve_draft(&draft), gone]);
+    let server = ScriptedController::new(world.clone(), vec![serve_roster(&world), serve_draft(&world, &draft), gone]);
     Workstation::alice(&world, server.port).assert_refused(&["sign", code.as_str(), "--yes"], 64, "code_needed");
 }
 
@@ -209,7 +210,8 @@ fn name_list_rollback_is_rejected() {
         let named = NamedNode { id: world.node.node_id.clone(), hostname: format!("n-{number}").parse().unwrap() };
         names_of(&world, |list| (list.number, list.entries) = (number, vec![named]))
     };
-    let script = |number: u64| vec![serve_roster(&world), serve_draft(&draft), respond_with(NAMES, &at(number))];
+    let script =
+        |number: u64| vec![serve_roster(&world), serve_draft(&world, &draft), respond_with(NAMES, &at(number))];
     let steps =
         script(7).into_iter().chain([accept_signature()]).chain(script(6)).chain(script(7)).chain([accept_signature()]);
     let server = ScriptedController::new(world.clone(), steps.collect());

@@ -45,9 +45,9 @@ fn only_the_order_with_the_code_is_signed() {
         let server =
             ScriptedController::new(world.clone(), vec![serve_roster(&world), look(), serve_roster(&world), look()]);
         let site = Workstation::alice(&world, server.port);
-        site.assert_refused(&["sign", code.as_str(), "--yes"], 1, refusal);
+        site.assert_refused(&["sign", code.as_str(), "--yes"], 75, refusal);
         // The text output contains no terminal control characters either.
-        assert_exit(&site.run(&["sign", code.as_str(), "--yes"]), 1, "");
+        assert_exit(&site.run(&["sign", code.as_str(), "--yes"]), 75, "");
         server.finish();
     }
     // An order of another fleet, with its correct code.
@@ -57,7 +57,7 @@ fn only_the_order_with_the_code_is_signed() {
         world.clone(),
         vec![serve_roster(&world), respond_with(format!("GET /api/host/orders/{code}"), &unsigned_view(foreign))],
     );
-    Workstation::alice(&world, server.port).assert_refused(&["sign", code.as_str(), "--yes"], 1, "other_fleet");
+    Workstation::alice(&world, server.port).assert_refused(&["sign", code.as_str(), "--yes"], 75, "other_fleet");
     server.finish();
 }
 

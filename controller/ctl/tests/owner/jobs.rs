@@ -220,7 +220,7 @@ fn result_shows_partial_output_waits_and_escapes_unless_raw() {
 
 // spec: SC-14
 #[test]
-fn unconfirmed_labelled_node_comes_first_and_needs_confirmation() {
+fn unconfirmed_labelled_node_is_marked_and_needs_confirmation() {
     let world = world();
     for (mine, added) in [(&world.node, &world.other), (&world.other, &world.node)] {
         let site = Workstation::alice(&world, 1);
@@ -252,8 +252,7 @@ fn unconfirmed_labelled_node_comes_first_and_needs_confirmation() {
 
         with(&[mine, added]);
         let (done, text) = site.on_terminal(&asking, &["yes"]);
-        let at = |node: &TestNode, mark: &str| text.find(&format!("{}  {}{mark}", node.node_id, node.hostname));
-        assert!(done && at(added, "  NEW").unwrap() < at(mine, "").unwrap() && at(mine, "  NEW").is_none(), "{text}");
+        assert!(done && text.contains(&format!("NEW under role=db: {}\r\n", added.hostname)), "{text}");
         // It is confirmed now, until it is seen without the label.
         for (has, status) in [(&[mine, added][..], 0), (&[mine], 0), (&[mine, added], 64), (&[], 66)] {
             with(has);
@@ -324,7 +323,7 @@ fn stop_needs_a_signed_script_matching_the_code() {
         );
         let (server, args) = (serve(&world, &site, steps), ["stop", &typed, "--yes"]);
         if let Some(refusal) = refusal {
-            site.assert_refused(&args, 1, refusal);
+            site.assert_refused(&args, 75, refusal);
             continue;
         }
         assert_exit(&site.run(&args), 0, &format!("luciactl orders result {typed}"));

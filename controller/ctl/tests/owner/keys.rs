@@ -106,11 +106,7 @@ fn key_orders_are_per_account_with_rising_revisions() {
     let output = site.run(&args);
     assert_exit(&output, 0, "(ssh-key)");
     for node in [&world.node, &world.other] {
-        assert!(
-            output_text(&output).contains(&format!("{}  {}", node.node_id, node.hostname)),
-            "{}",
-            output_text(&output)
-        );
+        assert!(output_text(&output).contains(node.hostname.as_str()), "{}", output_text(&output));
     }
     let (body, named, terms) = assert_accepted(&world, &submitted_order(&server.finish()), OrderKind::SshKey);
     let Body::SshKey(keys) = body else { panic!("{body:?}") };

@@ -104,10 +104,10 @@ fn login_creates_a_private_encrypted_key() {
     // So do we. Without a terminal, the passphrase must come from a file.
     let wrong = site.path("wrong");
     site.write("wrong", "another phrase\n", 0o600);
-    site.assert_refused(&["nodes", "--passphrase-file", path_arg(&wrong)], 1, "passphrase_wrong");
-    assert_exit(&site.run(&["nodes", "--passphrase-file", path_arg(&site.path("nowhere"))]), 1, "nowhere");
+    site.assert_refused(&["nodes", "--passphrase-file", path_arg(&wrong)], 77, "passphrase_wrong");
+    assert_exit(&site.run(&["nodes", "--passphrase-file", path_arg(&site.path("nowhere"))]), 78, "nowhere");
     site.write("wrong", &format!("{PASSPHRASE}\n"), 0o644);
-    assert_exit(&site.run(&["nodes", "--passphrase-file", path_arg(&wrong)]), 1, "chmod 600");
+    assert_exit(&site.run(&["nodes", "--passphrase-file", path_arg(&wrong)]), 78, "chmod 600");
     assert_eq!(server.requests().len(), 1);
 }
 
@@ -155,7 +155,10 @@ fn unencrypted_key_is_created_only_on_request() {
     site.write("short", "short\n", 0o600);
     let short = site.path("short");
     let output = login(&site, port, &["--no-wait", "--json", "--passphrase-file", path_arg(&short)]);
-    assert_eq!((output.status.code(), refusal_code(&output_text(&output)).as_str()), (Some(1), "passphrase_too_short"));
+    assert_eq!(
+        (output.status.code(), refusal_code(&output_text(&output)).as_str()),
+        (Some(64), "passphrase_too_short")
+    );
     assert!(!site.path("localhost/owner.key").exists() && !site.path("luciactl.toml").exists());
     assert!(server.requests().is_empty());
     assert_exit(&login(&site, port, &["--no-wait", "--no-passphrase"]), 0, "Warning");
@@ -311,6 +314,9 @@ fn new_passphrase_is_typed_twice_without_echo() {
     assert!(done && !text.contains(PASSPHRASE), "{text}");
     assert!(site.read("localhost/owner.key").starts_with("-----BEGIN ENCRYPTED PRIVATE KEY-----"));
     server.finish();
+    // The new passphrase has left the key unlocked.
+    assert!(site.path("localhost/owner.key.socket").exists());
+    assert_exit(&site.run(&["lock"]), 0, "");
     let (done, text) = site.on_terminal(&["nodes", "--json"], &["another phrase"; 3]);
     assert!(!done && refusal_code(&text) == "passphrase_wrong" && !text.contains("another phrase"), "{text}");
 }

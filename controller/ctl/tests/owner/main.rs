@@ -19,6 +19,7 @@ mod preflight;
 mod server;
 mod sessions;
 mod shortcuts;
+mod signing;
 mod tokens;
 mod updates_and_logs;
 mod workstation;

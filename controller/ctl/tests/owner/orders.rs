@@ -35,6 +35,11 @@ pub(crate) fn unsigned_view(draft: Draft) -> DraftView {
     DraftView { draft, signatures: Vec::new() }
 }
 
+/// An order that bob has signed, which `sign --yes` accepts.
+pub(crate) fn view_signed_by_bob(world: &OrderWorld, draft: &Draft) -> DraftView {
+    DraftView { draft: draft.clone(), signatures: vec![world.bob.sign(draft)] }
+}
+
 /// Serves the roster, which is fetched before anything is signed.
 pub(crate) fn serve_roster(world: &OrderWorld) -> Step {
     respond_with("GET /api/host/roster", &roster_view(world))
@@ -148,9 +153,7 @@ fn what_is_signed_is_what_was_shown() {
     for kind in OrderKind::ALL.iter().filter(|kind| **kind != OrderKind::Admit) {
         let draft = world.draft(*kind, |_| ());
         let code = draft.parse().unwrap().verification_code();
-        // `--yes` signs a script only after another owner has.
-        let signatures = Vec::from_iter((*kind == OrderKind::Exec).then(|| world.bob.sign(&draft)));
-        let sent = DraftView { draft: draft.clone(), signatures };
+        let sent = view_signed_by_bob(&world, &draft);
         let look = || {
             let mut steps = vec![serve_roster(&world), respond_with(format!("GET /api/host/orders/{code}"), &sent)];
             if *kind == OrderKind::InstallUpdates {
@@ -167,7 +170,7 @@ fn what_is_signed_is_what_was_shown() {
         });
         let server = ScriptedController::new(world.clone(), look().into_iter().chain([sign]).collect());
         let site = Workstation::alice(&world, server.port);
-        let output = site.run(&["sign", &code.to_string().to_uppercase(), "--yes"]);
+        let output = site.run(&["sign", &code.to_string().to_uppercase(), "--yes", "--verbose"]);
         assert_exit(&output, 0, kind.as_str());
         for line in draft.parse().unwrap().description_lines() {
             assert!(output_text(&output).contains(&line), "{line:?} in {}", output_text(&output));
@@ -178,7 +181,7 @@ fn what_is_signed_is_what_was_shown() {
 
         // Without a terminal, everything is shown and nothing is signed.
         let server = ScriptedController::new(world.clone(), look());
-        let output = Workstation::alice(&world, server.port).run(&["sign", code.as_str()]);
+        let output = Workstation::alice(&world, server.port).run(&["sign", code.as_str(), "--verbose"]);
         assert_exit(&output, 64, "--yes");
         for line in draft.parse().unwrap().description_lines() {
             assert!(output_text(&output).contains(&line), "{line:?} in {}", output_text(&output));
@@ -231,7 +234,7 @@ fn second_owner_signs_and_nobody_signs_twice() {
         world.clone(),
         vec![serve_roster(&world), respond_with(line, &with(world.alice.sign(&draft)))],
     );
-    Workstation::alice(&world, server.port).assert_refused(&["sign", code.as_str(), "--yes"], 1, "already_signed");
+    Workstation::alice(&world, server.port).assert_refused(&["sign", code.as_str(), "--yes"], 75, "already_signed");
     server.finish();
 }
 
@@ -253,7 +256,7 @@ fn additional_key_signs_as_its_roster_owner() {
         world.clone(),
         vec![
             respond_with("GET /api/host/roster", &roster_view(&world)),
-            respond_with(line.clone(), &unsigned_view(draft.clone())),
+            respond_with(line.clone(), &view_signed_by_bob(&world, &draft)),
             accept_signature(),
             serve_roster(&world),
             respond_with(line, &DraftView { draft: draft.clone(), signatures: vec![world.alice.sign(&draft)] }),
@@ -265,7 +268,7 @@ fn additional_key_signs_as_its_roster_owner() {
     site.write("owner.id", "asked", 0o600);
     assert_exit(&site.run(&["sign", code.as_str(), "--yes"]), 0, "");
     assert_eq!((site.read("owner.id"), site.mode("owner.id")), (world.alice.id.to_string(), 0o600));
-    site.assert_refused(&["sign", code.as_str(), "--yes"], 1, "already_signed");
+    site.assert_refused(&["sign", code.as_str(), "--yes"], 75, "already_signed");
     let signature: OrderSignature = parse_json(&server.finish()[2].body);
     assert_eq!((&signature.owner, signature.key), (&world.alice.id, further.public().fingerprint()));
     let order = SignedOrder { head_json: draft.head_json.clone(), body: draft.body, signatures: Vec::new() };
@@ -289,7 +292,7 @@ fn approval_also_signs_the_admission() {
         vec![serve_roster(&world), seen(), serve_nodes(&world), approve, accept_draft(), accept_signature()],
     );
     let base = ["approve", code.as_str(), "--fingerprint", &key, "--hostname", &hostname, "--disk", "wwn-0x5"];
-    let output = Workstation::alice(&world, server.port).run(&[&base[..], &["--erase", "ERASE"]].concat());
+    let output = Workstation::alice(&world, server.port).run(&[&base[..], &["--erase", "ERASE", "--verbose"]].concat());
     assert_exit(&output, 0, "(admit)");
     let [first, second] = world.node.fingerprint.display_rows();
     assert!(output_text(&output).contains(&format!("  {first}\n  {second}\n")), "{}", output_text(&output));
@@ -458,7 +461,7 @@ fn node_decisions_are_signed_orders() {
         script.insert(0, serve_roster(&world));
         script.extend([accept_draft(), accept_signature()]);
         let server = ScriptedController::new(world.clone(), script);
-        let output = Workstation::alice(&world, server.port).run(args);
+        let output = Workstation::alice(&world, server.port).run(&[args, &["--verbose"]].concat());
         assert_exit(&output, 0, kind.as_str());
         let given = submitted_order(&server.finish());
         let (body, named, _) = assert_accepted(&world, &given, kind);

@@ -10,7 +10,7 @@ use lucia_proto::owners::roster::{Roster, SignedRoster};
 use lucia_proto::pki::bundle::SignedBundle;
 use lucia_proto::test_support::{OrderWorld, TestCa};
 
-use crate::orders::{accept_draft, onboarding_view, serve_nodes, serve_roster, unsigned_view};
+use crate::orders::{accept_draft, onboarding_view, serve_nodes, serve_roster, unsigned_view, view_signed_by_bob};
 use crate::server::{Caller, ScriptedController, Step, refusal, respond_with, step};
 use crate::workstation::{Workstation, assert_exit, config_toml, world};
 
@@ -93,7 +93,7 @@ fn expired_order_is_not_shown() {
         world.clone(),
         vec![serve_roster(&world), respond_with(format!("GET /api/host/orders/{code}"), &unsigned_view(late))],
     );
-    let text = Workstation::alice(&world, server.port).assert_refused(&["sign", code.as_str(), "--yes"], 1, "expired");
+    let text = Workstation::alice(&world, server.port).assert_refused(&["sign", code.as_str(), "--yes"], 75, "expired");
     assert_eq!(text.lines().count(), 1, "{text}");
     server.finish();
 }
@@ -104,7 +104,7 @@ fn failure_after_showing_an_order_reports_signing_outcome() {
     let world = world();
     let draft = world.draft(OrderKind::RemoveIdentity, |_| ());
     let (code, name) = (draft.parse().unwrap().verification_code(), world.node.hostname.as_str());
-    let look = || respond_with(format!("GET /api/host/orders/{code}"), &unsigned_view(draft.clone()));
+    let look = || respond_with(format!("GET /api/host/orders/{code}"), &view_signed_by_bob(&world, &draft));
     let refuse = |line: &str, status, code: &str| {
         let refusal = refusal(code);
         step(line, Caller::Alice, move |_, _| (status, refusal))
@@ -132,7 +132,7 @@ fn failure_after_showing_an_order_reports_signing_outcome() {
         (
             vec!["sign", code.as_str(), "--yes"],
             vec![look(), step(sign, Caller::Alice, |_, _| (302, String::new()))],
-            1,
+            75,
             "answer_invalid",
             true,
         ),

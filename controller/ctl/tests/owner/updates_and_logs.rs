@@ -10,7 +10,7 @@ use lucia_proto::orders::{Body, Draft, InstallUpdates, OrderHead, OrderId, Order
 use lucia_proto::test_support::{OrderWorld, TestNode};
 
 use crate::jobs::{answer, exited_stage, output_json, serve, serve_labels, summary_json, waiting_stage};
-use crate::orders::{accept_signature, assert_accepted, serve_node, serve_nodes, serve_roster};
+use crate::orders::{accept_signature, assert_accepted, serve_node, serve_nodes, serve_roster, view_signed_by_bob};
 use crate::server::{Caller, HANG_UP, Step, refusal, respond_with, step};
 use crate::workstation::{Workstation, assert_exit, normalize_output, output_text, world};
 
@@ -27,7 +27,7 @@ fn node_fields(node: &TestNode) -> String {
 }
 
 /// The fleet's table: the first node checked `age` seconds ago, and the other is offline.
-fn serve_updates(world: &OrderWorld, activity: &str, count: u32, age: u64) -> Step {
+pub(crate) fn serve_updates(world: &OrderWorld, activity: &str, count: u32, age: u64) -> Step {
     let (one, two, now, at) =
         (node_fields(&world.node), node_fields(&world.other), world.now, world.now.minus(Duration::from_secs(age)));
     let text = format!(
@@ -134,7 +134,7 @@ fn check_waits_for_the_new_count() {
     }
 }
 
-// spec: CP-3
+// spec: CP-3, LC-1101
 #[test]
 fn waves_are_confirmed_once_and_offline_nodes_go_last() {
     let world = world();
@@ -164,13 +164,12 @@ fn waves_are_confirmed_once_and_offline_nodes_go_last() {
     assert!(done, "{text}");
     let calls = server.finish();
     assert!(calls[3].body.contains(RULES));
+    let screen = text.split_once("Type yes").unwrap().0;
+    assert_eq!(screen.matches("Installs security updates").count(), 1, "{text}");
+    assert!(screen.contains("wave 1: n7") && screen.contains("wave 2: n8"), "{text}");
     for ((draft, call), node) in
         parse_json::<RolloutDrafts>(&calls[3].body).drafts.into_iter().zip(&calls[4..]).zip([&world.node, &world.other])
     {
-        assert!(
-            text.split_once("Type yes").unwrap().0.contains(order_id(&draft).verification_code().as_str()),
-            "{text}"
-        );
         assert_eq!(draft.parse().unwrap().head().nodes, std::slice::from_ref(&node.node_id));
         assert_eq!(draft.body, r#"{"scope":"security","heldToo":false}"#);
         let order =
@@ -194,9 +193,7 @@ fn controller_cannot_slip_an_order_into_a_rollout() {
         (world.draft(OrderKind::Exec, |head| head.nodes = vec![world.other.node_id.clone()]), "", 0),
         (first.clone(), "", 0),
     ] {
-        let view = |draft: &Draft| {
-            respond_with("GET /api/host/orders/*", &DraftView { draft: draft.clone(), signatures: Vec::new() })
-        };
+        let view = |draft: &Draft| respond_with("GET /api/host/orders/*", &view_signed_by_bob(&world, draft));
         let [one, two] = [(&first, 1), (&other, 2)]
             .map(|(draft, number)| wave_json(&world, order_id(draft), number, "waiting", &waiting_stage("unsigned")));
         let waves = answer(ROLLOUT, rollout_json(&[&one, &two]));

@@ -1,0 +1,186 @@
+//! The screen that an owner reads before signing: what will happen, on which nodes, and until when.
+//!
+//! Every line is derived from the signed bytes, or from a list that the worker signed. What luciactl checks itself
+//! (fleet, owner, nonce, ids and hashes) appears only with `--verbose`, because a long screen is not read.
+
+use lucia_people::agents::Obstacle;
+use lucia_proto::base::text::pluralize;
+use lucia_proto::base::time::UnixTime;
+use lucia_proto::orders::{Actor, Body, OrderDescription, ParsedDraft, Terms};
+
+use crate::client::{Client, OwnerIdentity};
+use crate::orders::verified_names::{NodeNames, ResolvedNode};
+use crate::output::table;
+use crate::output::text::{abbreviated_list, wrapped};
+use crate::output::{print_note, write_stderr};
+use crate::problem::Failure;
+use crate::session::Session;
+
+/// The most rows of a script that are sure to be seen together with the prompt.
+const SHORT_SCRIPT_ROWS: usize = 8;
+
+/// Shows an order, or the waves of a rollout, which have the same body. Then verifies the nodes, which may prompt.
+///
+/// It all goes to the same stream as the prompt, even if standard output is redirected.
+pub(crate) async fn show_orders(
+    session: &Session,
+    me: &OwnerIdentity,
+    orders: &[ParsedDraft<'_>],
+    resolved: &[ResolvedNode],
+    assume_yes: bool,
+) -> Result<(), Failure> {
+    let Some(first) = orders.first() else { return Ok(()) };
+    let warnings = fetch_obstacle_warnings(&session.client, orders).await;
+    let names = NodeNames::fetch(&session.client, me, orders, resolved).await.map_err(Failure::mark_unsigned)?;
+    let width = table::stderr_width();
+    let mut lines = if session.out.verbose { detail_lines(me, orders) } else { Vec::new() };
+    lines.extend(action_lines(first, width));
+    lines.extend(names.describe_targets(orders, &describe_validity(orders)).iter().map(|line| wrapped(line, width)));
+    write_stderr(&lines)?;
+    for order in orders {
+        names.verify_nodes(order, orders.len() > 1, assume_yes).map_err(Failure::mark_unsigned)?;
+    }
+    warnings.iter().for_each(|warning| print_note(warning));
+    Ok(())
+}
+
+/// Shows admissions whose fingerprints were just typed, so they need no second comparison.
+pub(crate) fn show_admissions(
+    session: &Session,
+    me: &OwnerIdentity,
+    orders: &[ParsedDraft<'_>],
+) -> Result<(), Failure> {
+    let mut lines = vec![String::new()];
+    if session.out.verbose {
+        lines.extend(detail_lines(me, orders));
+    }
+    for order in orders {
+        if let Body::Admit(admit) = order.body() {
+            let old = admit.replaces.as_ref().map(|old| format!(" in place of {old}, whose key is permanently barred"));
+            lines.push(format!("Admits {}{}", admit.hostname, old.unwrap_or_default()));
+        }
+    }
+    lines.push(describe_validity(orders));
+    Ok(write_stderr(&lines)?)
+}
+
+/// Returns the signed lines that the short screen leaves out or shortens.
+fn detail_lines(me: &OwnerIdentity, orders: &[ParsedDraft<'_>]) -> Vec<String> {
+    let mut lines = Vec::new();
+    for order in orders {
+        let OrderDescription { title, body, owner, fleet, nodes, terms } = order.description();
+        let issuer = me.roster.get().and_then(|roster| roster.owner(&order.head().owner));
+        lines.extend([title, owner + &issuer.map(|owner| format!(" ({})", owner.name)).unwrap_or_default(), fleet]);
+        lines.extend(nodes.into_iter().chain(terms));
+        lines.extend(body.into_iter().filter(|line| is_hash_line(order.body(), line)));
+        lines.push(String::new());
+    }
+    lines
+}
+
+/// Returns the body's own description, without its hash.
+fn action_lines(order: &ParsedDraft<'_>, width: Option<usize>) -> Vec<String> {
+    let mut lines = Vec::new();
+    for line in order.description().body {
+        if !is_hash_line(order.body(), &line) {
+            lines.extend(fold_script_line(line, width));
+        } else if let Some(key) = order.body().new_key() {
+            lines.extend(key.display_rows().map(|row| format!("  {row}")));
+            lines.push("Compare with the machine's own screen. If a single digit differs, do not sign.".to_owned());
+        }
+    }
+    // Padding could push the start of a script off the screen.
+    if let Body::Exec(exec) = order.body()
+        && lines.len() > SHORT_SCRIPT_ROWS
+    {
+        let text = exec.script.as_str();
+        let (count, size) = (pluralize(text.lines().count() as u64, "line"), pluralize(text.len() as u64, "byte"));
+        lines.push(format!("This runs the script above ({count}, {size}) as {}", exec.user()));
+    }
+    lines
+}
+
+/// Whether a line only states a hash that is tied to something else on the screen. A kind that is not named here is shown
+/// whole.
+fn is_hash_line(body: &Body, line: &str) -> bool {
+    line.ends_with(&match body {
+        Body::Exec(exec) => exec.script.sha256().to_string(),
+        Body::ExecStop(stop) => stop.order.to_string(),
+        Body::Admit(admit) => admit.fingerprint.to_string(),
+        Body::ReleaseLapse(release) => release.fingerprint.to_string(),
+        _ => return false,
+    })
+}
+
+/// Returns when an order expires; `None` if it sets a state.
+pub(crate) const fn expiry(order: &ParsedDraft<'_>) -> Option<UnixTime> {
+    match order.head().terms {
+        Terms::Once { not_after, .. } => Some(not_after),
+        Terms::State { .. } => None,
+    }
+}
+
+fn describe_validity(orders: &[ParsedDraft<'_>]) -> String {
+    match orders.iter().filter_map(expiry).max() {
+        Some(last) if orders.len() > 1 => format!("The orders expire at {last}."),
+        Some(last) => format!("The order expires at {last}."),
+        None => "The order stays in force until a later one replaces it.".to_owned(),
+    }
+}
+
+/// Wraps a long script line, starting each continuation with `+ `, so that padding cannot make it pass for our own
+/// text.
+fn fold_script_line(line: String, width: Option<usize>) -> Vec<String> {
+    let Some(width) = width.filter(|_| line.starts_with(['|', ':', '!'])) else { return vec![line] };
+    let (mut parts, mut part, mut used) = (Vec::new(), String::new(), 0);
+    for c in line.chars() {
+        // Terminals disagree about other characters, so assume the widest.
+        let columns = if c.is_ascii() { 1 } else { 2 };
+        if used + columns > width {
+            parts.push(std::mem::replace(&mut part, "+ ".to_owned()));
+            used = 2;
+        }
+        part.push(c);
+        used += columns;
+    }
+    parts.push(part);
+    parts
+}
+
+/// Returns warnings about what would block these orders on their nodes. Empty if the controller does not report that.
+async fn fetch_obstacle_warnings(client: &Client, orders: &[ParsedDraft<'_>]) -> Vec<String> {
+    let kind = orders.first().map(|order| order.head().kind);
+    let Some(kind) = kind.filter(|kind| kind.executors().contains(&Actor::Node)) else { return Vec::new() };
+    let nodes: Vec<_> = orders.iter().flat_map(|order| &order.head().nodes).collect();
+    let agents = client.fetch_agents().await.unwrap_or_default();
+    let warning = |obstacle: Obstacle| {
+        let hit =
+            agents.iter().filter(|agent| nodes.contains(&&agent.node_id) && agent.obstacle_for(kind) == Some(obstacle));
+        Some(format!(
+            "Warning for {}: {}",
+            abbreviated_list(hit.map(|agent| &agent.hostname), true)?,
+            obstacle.describe(kind)
+        ))
+    };
+    [Obstacle::Unsupported, Obstacle::Forbidden, Obstacle::TwoOwners].into_iter().filter_map(warning).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use lucia_proto::orders::OrderKind;
+    use lucia_proto::test_support::OrderWorld;
+
+    // spec: LC-104, LC-1100
+    #[test]
+    fn no_kind_shows_a_hash_and_admissions_show_rows() {
+        let world = OrderWorld::new(UnixTime::from_secs(1_800_000_000));
+        let rows = world.node.fingerprint.display_rows().map(|row| format!("  {row}"));
+        for kind in OrderKind::ALL {
+            let lines = action_lines(&world.draft(*kind, |_| ()).parse().unwrap(), None);
+            assert_eq!(lines.windows(2).any(|pair| pair == rows), *kind == OrderKind::Admit, "{lines:?}");
+            let mut words = lines.iter().flat_map(|line| line.split(|c: char| !c.is_ascii_hexdigit()));
+            assert!(words.all(|word| word.len() < 64), "{lines:?}");
+        }
+    }
+}

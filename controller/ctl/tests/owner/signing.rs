@@ -1,0 +1,262 @@
+//! The signing screen, and what a lying controller can get signed unread.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use lucia_people::agents::{AgentKind, AgentLine, AgentsView};
+use lucia_people::owner_api::DraftView;
+use lucia_proto::orders::lists::NamedNode;
+use lucia_proto::orders::{Draft, OrderHead, OrderKind, Terms};
+use lucia_proto::owners::owner::Role;
+use lucia_proto::owners::policy::Rule;
+use lucia_proto::test_support::{OrderWorld, TestNode};
+
+use crate::jobs::serve;
+use crate::orders::{
+    accept_draft, accept_signature, nodes_view, onboarding_view, serve_node, serve_nodes, serve_roster, unsigned_view,
+    view_signed_by_bob,
+};
+use crate::server::{AGENTS, Caller, NAMES, Step, names_of, refusal, respond_with, step};
+use crate::updates_and_logs::serve_updates;
+use crate::workstation::{Workstation, assert_exit, output_text, path_arg, world};
+
+const SSH_KEY: &str = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIB8eHRwbGhkYFxYVFBMSERAPDg0MCwoJCAcGBQQDAgEA";
+
+fn job_steps(world: &OrderWorld, before_signing: Vec<Step>) -> Vec<Step> {
+    let start = [serve_roster(world), serve_nodes(world)];
+    start.into_iter().chain(before_signing).chain([accept_draft(), accept_signature()]).collect()
+}
+
+fn sign_steps(world: &OrderWorld, view: &DraftView) -> Vec<Step> {
+    let mut steps = vec![serve_roster(world), respond_with("GET /api/host/orders/*", view)];
+    if view.draft.parse().unwrap().head().kind == OrderKind::InstallUpdates {
+        steps.push(step("GET /api/host/rollouts/*", Caller::Alice, |_, _| (404, refusal("draft_not_found"))));
+    }
+    steps
+}
+
+fn code_of(draft: &Draft) -> String {
+    draft.parse().unwrap().verification_code().to_string()
+}
+
+// spec: LC-1100
+#[test]
+fn exec_screen_has_four_lines_and_no_hash() {
+    let world = world();
+    let site = Workstation::alice(&world, 1);
+    let server = serve(&world, &site, job_steps(&world, Vec::new()));
+    let (done, text) = site.on_terminal(&["exec", "n7", "-c", "uptime", "--no-wait"], &["yes"]);
+    server.finish();
+    let screen = text.split_once("yes\r\n").unwrap().0;
+    assert!(done && screen.lines().count() <= 4, "{text}");
+    assert!(screen.split_whitespace().all(|word| word.len() < 32), "{text}");
+    assert!(["| uptime", "as root", "On n7", "expires at"].iter().all(|part| screen.contains(part)), "{text}");
+}
+
+/// Collects every command that has `--yes`, from the help.
+fn collect_commands_with_yes(site: &Workstation, command: &[&str], found: &mut BTreeSet<String>) {
+    let help = output_text(&site.run(&[command, &["-h"]].concat()));
+    if help.lines().any(|line| line.trim_start().starts_with("--yes")) {
+        found.insert(command.join(" "));
+    }
+    let lists = help.split("\n\n").take_while(|part| !part.starts_with("Global options:"));
+    for list in lists.filter(|part| part.starts_with("Commands:") || command.is_empty()) {
+        let rows = list.lines().filter_map(|line| line.strip_prefix("  ")?.split(' ').next());
+        for name in rows.filter(|name| !["", "help"].contains(name)) {
+            collect_commands_with_yes(site, &[command, &[name]].concat(), found);
+        }
+    }
+}
+
+/// The controller offers its own draft of every kind, and gives the typed name `web-1` to a node that the worker knows as
+/// `n7`. A call beyond the script, such as a signature, fails the test.
+// spec: LC-1102
+#[test]
+fn yes_signs_nothing_that_a_lying_controller_chose() {
+    let world = world();
+    let site = Workstation::alice(&world, 1);
+    let refused = |args: &[&str], steps: Vec<Step>, code: &str| {
+        let server = serve(&world, &site, steps);
+        let output = site.run(&[args, &["--yes", "--json"]].concat());
+        let text = output_text(&output);
+        assert!(output.status.code() >= Some(64) && text.contains(&format!(r#""code":"{code}""#)), "{args:?}: {text}");
+        server.finish();
+    };
+    for kind in OrderKind::ALL {
+        let draft = world.draft(*kind, |_| ());
+        let other = world.draft(*kind, |head| head.issued_at = head.issued_at.plus(Duration::from_secs(1)));
+        for signatures in [vec![], vec![world.mallory.sign(&draft)], vec![world.bob.sign(&other)]] {
+            let code = if *kind == OrderKind::Admit { "fingerprint_needed" } else { "order_unread" };
+            let view = DraftView { draft: draft.clone(), signatures };
+            refused(&["sign", &code_of(&draft)], sign_steps(&world, &view), code);
+        }
+    }
+
+    let mut fleet = nodes_view(&world);
+    (fleet.nodes[0].hostname, fleet.nodes[0].new_hostname) = ("web-1".parse().unwrap(), "web-2".parse().ok());
+    let nodes = || respond_with("GET /api/host/nodes", &fleet);
+    let start = "09".repeat(16);
+    let instance = format!(r#"{{"startId":"{start}","address":"192.0.2.1","firstSeenAt":"{}"}}"#, world.now);
+    let frozen =
+        || serve_node(&world, "", &format!(r#","frozen":{{"at":"{}","holders":[{instance},{instance}]}}"#, world.now));
+    let lapsed = serve_node(&world, r#","certificateExpiresAt":"2020-01-01T00:00:00Z""#, "");
+    let kinds = vec![AgentKind { kind: "rename".parse().unwrap(), supported: true, rule: Some(Rule::Allow) }];
+    let agent =
+        AgentLine { node_id: world.node.node_id.clone(), hostname: world.node.hostname.clone(), version: None, kinds };
+    let agents = respond_with(AGENTS, &AgentsView { server_time: world.now, agents: vec![agent], next: None });
+    let waiting = || respond_with("GET /api/host/onboarding", &onboarding_view(&world, "Discovered", ""));
+    let key = world.node.fingerprint;
+    let admission = format!("{} --fingerprint {key} --hostname web-1 --replaces web-1", key.verification_code());
+    let mut other_fleet = nodes_view(&world);
+    other_fleet.nodes[1].hostname = "web-1".parse().unwrap();
+    let replaced = || respond_with("GET /api/host/nodes", &other_fleet);
+    let script = world.draft(OrderKind::Exec, |_| ());
+    let decoy = DraftView { draft: script.clone(), signatures: vec![world.mallory.sign(&script)] };
+    site.write("key.pub", SSH_KEY, 0o644);
+    let grant = format!("alice {} --name desk --node web-1", path_arg(&site.path("key.pub")));
+    let unverified = "name_unverified";
+    let rows: Vec<(&str, String, Vec<Step>, &str)> = vec![
+        ("exec", "web-1 -c id".into(), vec![nodes()], unverified),
+        ("restart", "web-1".into(), vec![nodes()], unverified),
+        ("updates install", "web-1".into(), vec![nodes(), serve_updates(&world, "Idle", 2, 0)], unverified),
+        ("orders stop", code_of(&script), vec![respond_with("GET /api/host/orders/*", &decoy)], "order_unsigned"),
+        ("nodes remove", "web-1".into(), vec![nodes()], unverified),
+        ("nodes rename", "web-1 web-2".into(), vec![nodes(), agents], unverified),
+        ("nodes release-lapse", "web-1".into(), vec![nodes(), lapsed], "name_mismatch"),
+        ("nodes clone keep", format!("web-1 --start {start}"), vec![nodes(), frozen()], "name_mismatch"),
+        ("nodes clone split", "web-1".into(), vec![nodes(), frozen()], "name_mismatch"),
+        ("machines admit", admission.clone(), vec![waiting(), replaced(), replaced()], unverified),
+        (
+            "machines approve",
+            format!("{admission} --disk wwn-0x5"),
+            vec![waiting(), replaced(), replaced(), replaced()],
+            unverified,
+        ),
+        ("keys add", grant, vec![nodes()], unverified),
+        ("keys remove", "alice desk --node web-1".into(), vec![nodes()], "not_found"),
+    ];
+    let mut covered: BTreeSet<String> = rows.iter().map(|(command, ..)| (*command).to_owned()).collect();
+    for (command, args, steps, code) in rows {
+        let args: Vec<_> = command.split(' ').chain(args.split(' ')).collect();
+        refused(&args, [serve_roster(&world)].into_iter().chain(steps).collect(), code);
+    }
+
+    let signs_no_order = [
+        "orders drop",
+        "account session end",
+        "account passkey approve",
+        "account passkey orders",
+        "account passkey remove",
+    ];
+    covered.extend(signs_no_order.into_iter().chain(["sign"]).map(str::to_owned));
+    let mut all = BTreeSet::new();
+    collect_commands_with_yes(&site, &[], &mut all);
+    assert_eq!(all, covered, "a new command with --yes needs a row");
+}
+
+// spec: LC-1103
+#[test]
+fn draft_that_the_controller_should_refuse_is_not_signed() {
+    let mut world = Arc::into_inner(world()).unwrap();
+    let bob = world.bob.id.clone();
+    world.change_roster(|roster| {
+        roster.owners.iter_mut().filter(|owner| owner.id == bob).for_each(|bob| bob.role = Role::Viewer)
+    });
+    let world = Arc::new(world);
+    let site = Workstation::alice(&world, 1);
+    let year = Duration::from_secs(365 * 86_400);
+    let postdate = |head: &mut OrderHead| {
+        head.issued_at = head.issued_at.plus(year);
+        if let Terms::Once { not_after, .. } = &mut head.terms {
+            *not_after = not_after.plus(year);
+        }
+    };
+    for kind in OrderKind::ALL {
+        for (draft, status, code) in [
+            (world.draft(*kind, postdate), 75, "not_yet"),
+            (world.draft(*kind, |head| head.owner = world.mallory.id.clone()), 77, "owner_unknown"),
+            (world.draft(*kind, |head| head.owner = bob.clone()), 77, "owner_unknown"),
+        ] {
+            let view = respond_with("GET /api/host/orders/*", &unsigned_view(draft.clone()));
+            let server = serve(&world, &site, vec![serve_roster(&world), view]);
+            site.assert_refused(&["sign", &code_of(&draft)], status, code);
+            server.finish();
+        }
+    }
+}
+
+// spec: LC-1103
+#[test]
+fn second_signature_is_announced_only_after_a_first() {
+    let world = world();
+    let site = Workstation::alice(&world, 1);
+    let draft = world.draft(OrderKind::Restart, |head| head.owner = world.bob.id.clone());
+    for (view, is_second) in [(unsigned_view(draft.clone()), false), (view_signed_by_bob(&world, &draft), true)] {
+        serve(&world, &site, sign_steps(&world, &view));
+        let text = output_text(&site.run(&["sign", &code_of(&draft)]));
+        assert!(text.contains(world.bob.name) && text.contains("second signature") == is_second, "{text}");
+    }
+}
+
+// spec: LC-1104
+#[test]
+fn order_that_was_not_given_exits_with_64_or_more() {
+    let world = world();
+    let site = Workstation::alice(&world, 1);
+    let code = code_of(&world.draft(OrderKind::Exec, |_| ()));
+    let commands =
+        ["exec n7 -c id", "restart n7", "updates install n7", &format!("orders stop {code}"), &format!("sign {code}")];
+    let commands = commands.map(|line| line.split(' ').chain(["--yes"]).collect::<Vec<_>>());
+    for command in &commands {
+        for (status, body) in [(200, "{}".to_owned()), (500, refusal("persistence_failed"))] {
+            serve(&world, &site, vec![step("GET /api/host/roster", Caller::Alice, move |_, _| (status, body))]);
+            assert_exit(&site.run(command), 75, "");
+        }
+    }
+    site.write("right", "correct horse", 0o600);
+    site.write("wrong", "battery staple", 0o600);
+    let [plain, sealed, right, wrong] = ["owner.key", "sealed.key", "right", "wrong"].map(|name| site.path(name));
+    let mut openssl = crate::workstation::program("openssl");
+    openssl.args(["pkcs8", "-topk8", "-scrypt", "-scrypt_N", "16", "-in", path_arg(&plain), "-out", path_arg(&sealed)]);
+    assert!(openssl.args(["-passout", &format!("file:{}", path_arg(&right))]).status().unwrap().success());
+    site.write("owner.key", &site.read("sealed.key"), 0o600);
+    for command in &commands {
+        site.assert_refused(&[command, &["--passphrase-file", path_arg(&wrong)][..]].concat(), 77, "passphrase_wrong");
+        let mut detached = crate::workstation::program("setsid");
+        detached.args(["-w", env!("CARGO_BIN_EXE_luciactl")]).args(command);
+        assert_exit(&detached.env("LUCIACTL_CONFIG", site.path("luciactl.toml")).output().unwrap(), 64, "terminal");
+    }
+}
+
+// spec: LC-1105
+#[test]
+fn node_name_is_not_taken_for_a_script_file() {
+    let world = world();
+    let site = Workstation::alice(&world, 1);
+    site.write("n7", "reboot", 0o644);
+    for (words, status) in [("n7 --all", 64), ("n8 n7", 64), ("./n7 --all", 0)] {
+        serve(&world, &site, job_steps(&world, Vec::new()));
+        let mut command = crate::workstation::program(env!("CARGO_BIN_EXE_luciactl"));
+        command.current_dir(&site.dir).env("LUCIACTL_CONFIG", site.path("luciactl.toml"));
+        let output = command.args(["exec", "--yes", "--no-wait"]).args(words.split(' ')).output().unwrap();
+        assert_exit(&output, status, if status == 0 { "| reboot" } else { "./n7" });
+    }
+}
+
+// spec: LC-1106
+#[test]
+fn all_warns_about_nodes_that_the_controller_omits() {
+    let world = world();
+    let site = Workstation::alice(&world, 1);
+    let listed = [&world.node, &world.other, &TestNode::new(9)]
+        .map(|node| NamedNode { id: node.node_id.clone(), hostname: node.hostname.clone() });
+    let list = names_of(&world, |list| list.entries = listed.into());
+    for words in ["exec -c id", "restart", "updates install"] {
+        let updates = words.starts_with("updates").then(|| serve_updates(&world, "Idle", 2, 0));
+        let steps = updates.into_iter().chain([respond_with(NAMES, &list), respond_with(NAMES, &list)]).collect();
+        serve(&world, &site, job_steps(&world, steps));
+        let args: Vec<_> = words.split(' ').chain(["--all", "--yes", "--no-wait"]).collect();
+        assert_exit(&site.run(&args), 0, "leaves out n9:");
+    }
+}
