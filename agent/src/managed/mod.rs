@@ -134,7 +134,13 @@ pub async fn run_loops_until_exit<T: Transport>(
     let (query_sender, query_receiver) = mpsc::channel(QUERIES_MAX);
     let requests = requests::long_poll_forever(client(&for_requests), backoff(11, 3), &shared, query_sender);
     let queries = requests::answer_queries_forever(
-        QuerySources { root: &root, runner: &runner, inbox: &inbox, updates: &shared.updates },
+        QuerySources {
+            root: &root,
+            runner: &runner,
+            inbox: &inbox,
+            updates: &shared.updates,
+            log_reads: RefCell::default(),
+        },
         &shared,
         query_receiver,
     );

@@ -2,6 +2,7 @@
 
 mod containers;
 mod exec_status;
+mod log_reads;
 mod logs;
 mod services;
 pub mod updates;
@@ -13,12 +14,13 @@ use lucia_daemon::failure::Failure;
 use lucia_proto::base::json;
 use lucia_proto::node::heartbeat::Message;
 use lucia_proto::node::queries::{Query, QueryAnswer, QueryBody, QueryKind, QueryRefusal};
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use crate::host::error_chain;
 use crate::host::root::Root;
 use crate::owners::OrderInbox;
 use crate::systemd::Runner;
+pub use log_reads::LogReads;
 
 /// Shorter than the controller's timeout.
 const READ_LIMIT: Duration = Duration::from_secs(8);
@@ -35,6 +37,8 @@ pub struct QuerySources<'a, R> {
     pub inbox: &'a RefCell<OrderInbox>,
     /// The updates loop.
     pub updates: &'a updates::SharedUpdates,
+    /// The logs that were read recently.
+    pub log_reads: RefCell<LogReads>,
 }
 
 impl<R: Runner> QuerySources<'_, R> {
@@ -47,7 +51,10 @@ impl<R: Runner> QuerySources<'_, R> {
             QueryBody::CheckUpdates(_) => json::to_string(&updates::request_update_check(self.root, self.updates)?),
             QueryBody::Services(query) => json::to_string(&services::list_units(&query).await?),
             QueryBody::Containers(_) => json::to_string(&containers::list_containers(self.root).await?),
-            QueryBody::Logs(query) => json::to_string(&logs::read_page(&query, self.root, self.runner).await?),
+            QueryBody::Logs(query) => {
+                self.log_reads.borrow_mut().record(&query.source, Instant::now())?;
+                json::to_string(&logs::read_page(&query, self.root, self.runner).await?)
+            }
         }?;
         let fits = json::to_string(&json::to_string(&answer)?)?.len() <= ANSWER_BYTES_MAX;
         if fits { Ok(answer) } else { Err(Failure::new("the answer is too large to send")) }

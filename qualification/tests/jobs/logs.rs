@@ -74,6 +74,8 @@ fn check_journal_logs(fleet: &Quickstart, server: &Node) {
     assert_eq!(sh(server, "journalctl | grep lucia-journal- || true"), "", "reading a log writes none");
     eventually(&fleet.site, "luciactl nodes show web-1 --json | grep eth0");
     eventually(&fleet.site, "luciactl nodes | grep 'failed service'");
+    let reads = sh(server, "journalctl -u lucia-node-agent -o cat --grep 'reads the log of'");
+    assert!(reads.contains(".service"), "{reads}");
 }
 
 fn check_container_logs(fleet: &Quickstart, server: &Node) {
