@@ -63,3 +63,23 @@ fn exit_code_is_unchanged_when_stderr_is_full() {
     let status = Command::new(env!("CARGO_BIN_EXE_lucia-node-agent")).arg("managed-run").stderr(full).status().unwrap();
     assert_eq!(status.code(), Some(10));
 }
+
+// spec: LC-1123
+#[test]
+fn purge_keeps_the_policy_with_the_key() {
+    let debian = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../debian");
+    let read = |name: &str| std::fs::read_to_string(debian.join(name)).unwrap();
+    let script = read("lucia-node-agent.postrm").replace("#PURGE#", &read("purge.sh"));
+    let root = std::env::temp_dir().join(format!("lucia-purge-{}", std::process::id()));
+    let (policy, key) = (root.join("etc/lucia/agent-policy.toml"), root.join("var/lib/lucia/agent/node.key"));
+    for file in [&policy, &key] {
+        std::fs::create_dir_all(file.parent().unwrap()).unwrap();
+        std::fs::write(file, "").unwrap();
+    }
+    let purge =
+        || Command::new("sh").args(["-c", &script, "postrm", "purge"]).env("DPKG_ROOT", &root).output().unwrap();
+    assert!(purge().status.success() && policy.exists());
+    std::fs::remove_file(key).unwrap();
+    assert!(purge().status.success() && !policy.exists());
+    std::fs::remove_dir_all(root).unwrap();
+}

@@ -61,8 +61,11 @@ pub(crate) fn check_lifecycle(versions: &Versions, suites: [Suite; 2]) {
     assert_eq!(running_version(server), first_version);
     eventually(server, || access().contains("10-lucia.conf").then_some(()));
 
+    let policy = sh(server, "lucia-node-agent policy forbid exec >/dev/null; cat /etc/lucia/agent-policy.toml");
     for (node, packages, roles) in [(server, AGENT, &["agent"][..]), (site, SITE_UNITS, &["controller", "worker"])] {
-        let printed = sh(node, &format!("apt-get purge -y {packages}; ! ls -A /etc/lucia"));
+        let printed = sh(node, &format!("apt-get purge -y {packages}"));
+        let settings = sh(node, "ls -A /etc/lucia 2>/dev/null || true");
+        assert_eq!(settings.trim(), if packages == AGENT { "agent-policy.toml" } else { "" });
         assert!(roles.iter().all(|role| printed.contains(&format!("rm -r /var/lib/lucia/{role}"))), "{printed}");
         sh(node, &format!("apt-get install -y {packages}; systemctl is-system-running"));
     }
@@ -70,6 +73,7 @@ pub(crate) fn check_lifecycle(versions: &Versions, suites: [Suite; 2]) {
     sh(site, SETUP);
     sh(server, join);
     assert_eq!(identities(), first_identities);
+    assert_eq!(sh(server, "cat /etc/lucia/agent-policy.toml"), policy);
     drop(fleet.server);
     wait_for_heartbeat(&Node::boot(fleet.server_spec).unwrap());
     assert!(sh(&fleet.site, "luciactl nodes").contains("Online"));
