@@ -56,7 +56,9 @@ async fn a_new_node_under_the_old_name_inherits_nothing() {
     world.remove(&old_id);
     world.run_worker_cycle(world.now());
 
-    let mut new = Machine::new(&world, 2).with_hostname(old.hostname());
+    // The controller refuses the name without a replacement, but cannot tell that this one is wrong.
+    let unknown = key(98).public().fingerprint().node_id();
+    let mut new = Machine::new(&world, 2).with_hostname(old.hostname()).replacing(&unknown);
     new.install().await;
     let new_id = new.id();
     assert_eq!(world.phase(&new_id), Some(MachinePhase::AwaitingEnrollment));

@@ -20,7 +20,7 @@ use crate::orders::fingerprint::{self, FingerprintError};
 use crate::orders::order;
 use crate::orders::screen;
 use crate::orders::sign;
-use crate::orders::verified_names::ResolvedNode;
+use crate::orders::verified_names::{ResolvedNode, find_listed_node};
 use crate::output::{confirm, print_note};
 use crate::problem::{FAILED, Failure, problems};
 use crate::roster;
@@ -251,15 +251,35 @@ async fn check_approvable(
             let is_taken = |node: &&NodeLine| {
                 node.has_name(name.as_str()) && Some(&node.node_id) != replaces && node.node_id != machine.node_id
             };
-            let Some(node) = nodes.iter().find(is_taken) else { return Ok(()) };
+            let Some(node) = nodes.iter().find(is_taken) else {
+                return check_name_free_at_worker(client, name, &machine.node_id, replaces).await;
+            };
             ApproveError::NameTaken(name.clone(), node.node_id.clone(), node.display_name())
         }
     };
     Err(why.into())
 }
 
+/// Checks the worker's list too: a controller that was restored from a backup lacks the nodes that joined since.
+async fn check_name_free_at_worker(
+    client: &Client,
+    name: &Hostname,
+    machine: &NodeId,
+    replaces: Option<&NodeId>,
+) -> Result<(), Failure> {
+    if replaces.is_some() {
+        return Ok(());
+    }
+    match find_listed_node(client, name.as_str()).await? {
+        Some(node) if node != *machine => {
+            Err(ApproveError::NameTaken(name.clone(), node.clone(), node.to_string()).into())
+        }
+        Some(_) | None => Ok(()),
+    }
+}
+
 /// Returns the node that a machine replaces, and a description of the effect. A node that was already removed still has
-/// its name on the worker; it is found in the controller's events, or else by its id.
+/// its name on the worker; it is found in the worker's list, in the controller's events, or else by its id.
 pub(super) async fn find_replaced_node(client: &Client, name_or_id: &str) -> Result<(NodeId, String), Failure> {
     match find_node_or_machine(client, name_or_id).await {
         Ok((id, name)) => {
@@ -269,6 +289,12 @@ pub(super) async fn find_replaced_node(client: &Client, name_or_id: &str) -> Res
             Ok((id, sentence))
         }
         Err(failure) if matches!(failure.downcast_ref(), Some(FindError::NoNode(_))) => {
+            if let Some(id) = find_listed_node(client, name_or_id).await? {
+                let sentence = format!(
+                    "It replaces {name_or_id} ({id}), which the worker lists and the controller does not. Its key will be refused."
+                );
+                return Ok((id, sentence));
+            }
             let removed = find::find_removed_node(client, name_or_id).await?.or_else(|| name_or_id.parse().ok());
             let id = removed.ok_or(failure)?;
             let sentence = format!("It replaces {name_or_id} ({id}), which was removed.");

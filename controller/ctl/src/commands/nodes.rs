@@ -17,10 +17,14 @@ use lucia_proto::base::text::{escape, format_bytes, format_duration};
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::files::journal::{Instance, NameChange};
 use lucia_proto::node::heartbeat::DirectoryState;
+use lucia_proto::node::liveness::Liveness;
 use lucia_proto::orders::{self, Body, OrderKind, RemoveIdentity, RenameNode};
+use lucia_proto::owners::policy::Rule;
 
 use super::onboarding;
 use super::sparklines::last_hour_charts;
+use crate::client::Client;
+use crate::orders::follow::RETRY_GAP;
 use crate::orders::order;
 use crate::orders::sign;
 use crate::orders::verified_names::ResolvedNode;
@@ -153,7 +157,8 @@ fn agent_supports_rename(agents: &[AgentLine], node: &NodeId) -> bool {
 
 /// Remove a node or machine permanently, and refuse its key from then on.
 ///
-/// For an owner, this signs an order that makes the node delete its fleet data and become an unmanaged machine.
+/// For an owner, this signs an order that makes the node delete its fleet data and become an unmanaged machine. A node
+/// that is offline is removed at once, and deletes nothing.
 #[derive(Debug, Args)]
 #[command(after_help = "Example:\n  luciactl nodes remove web-1")]
 #[command(mut_arg("nodes", |node| node.help("The node's hostname, id or verification code")))]
@@ -167,8 +172,6 @@ pub(crate) struct Remove {
 
 pub(super) async fn remove_node(session: &Session, args: Remove) -> Result<(), Failure> {
     let (client, node) = (&session.client, args.node.name());
-    let sentence =
-        |name: &str, id: &NodeId| format!("This permanently removes {name} ({id}). Its key will be refused.");
     // A machine that is not a node yet has nothing to wipe, so it needs no order.
     if let Some(me) = client.identity()
         && let roster = roster::require_signing_permission(client, me, &[]).await?
@@ -181,18 +184,43 @@ pub(super) async fn remove_node(session: &Session, args: Remove) -> Result<(), F
             id.clone(),
             &Body::RemoveIdentity(RemoveIdentity { hostname: name.clone() }),
         )?;
-        let meant = [ResolvedNode::new(node, id)];
-        return sign::confirm_submit_and_print(session, me, &draft, &meant, &sentence(name.as_str(), id), args.yes)
-            .await;
+        let can_wipe = found.state == Liveness::Online;
+        let mut sentence = format!("This permanently removes {name} and bars its key.");
+        if !can_wipe && found.state != Liveness::Left {
+            sentence.push_str(
+                "\nIt is not online, so it is removed at once and wipes nothing. If the machine still exists, it keeps \
+                 the fleet's SSH keys until you run lucia-node-agent leave --force on it.",
+            );
+        }
+        let resolved = [ResolvedNode::new(node, id)];
+        let signature = sign::confirm_and_submit(session, me, &draft, &resolved, &sentence, args.yes).await?;
+        let needs_second_owner = roster.policy().effective_rule(OrderKind::RemoveIdentity) == Rule::TwoOwners;
+        let text = if !can_wipe && !needs_second_owner && wait_until_removed(client, id).await {
+            format!("Removed {name}, without waiting for the machine.")
+        } else {
+            sign::next_steps_message(&draft, &signature)
+        };
+        return session.out.print(&signature, || format!("{text}\n"));
     }
     let (id, name) = find_node_or_machine(client, node).await?;
-    confirm(&sentence(&name, &id), args.yes)?;
+    confirm(&format!("This permanently removes {name} ({id}). Its key will be refused."), args.yes)?;
     let view = client.call(PeopleCall::Remove, &id).await?;
     print_note(&format!(
         "Removed {name} from the controller. If it was a node, bar its key permanently by running \
          lucia-enrollment-worker confirm-removals on the worker's host."
     ));
     onboarding::print_onboarding(session.out, &view)
+}
+
+/// Waits for a few of the worker's cycles, and returns whether the controller has removed the node.
+async fn wait_until_removed(client: &Client, id: &NodeId) -> bool {
+    for _ in 0..20 {
+        match client.fetch_nodes().await {
+            Ok(view) if view.nodes.iter().any(|node| node.node_id == *id) => tokio::time::sleep(RETRY_GAP).await,
+            result => return result.is_ok(),
+        }
+    }
+    false
 }
 
 /// Allow a node to renew a certificate that expired too long ago.

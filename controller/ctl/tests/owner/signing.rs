@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use lucia_people::agents::{AgentKind, AgentLine, AgentsView};
 use lucia_people::owner_api::DraftView;
+use lucia_proto::node::liveness::Liveness;
 use lucia_proto::orders::lists::NamedNode;
 use lucia_proto::orders::{Draft, OrderHead, OrderKind, Terms};
 use lucia_proto::owners::owner::Role;
@@ -259,4 +260,47 @@ fn all_warns_about_nodes_that_the_controller_omits() {
         let args: Vec<_> = words.split(' ').chain(["--all", "--yes", "--no-wait"]).collect();
         assert_exit(&site.run(&args), 0, "leaves out n9:");
     }
+}
+
+// spec: LC-1120, LC-1121
+#[test]
+fn barred_or_offline_node_is_removed_at_once() {
+    let world = world();
+    for state in [Liveness::Barred, Liveness::Stale] {
+        let (mut before, mut after) = (nodes_view(&world), nodes_view(&world));
+        before.nodes[0].state = state;
+        after.nodes.remove(0);
+        let mut steps = vec![serve_roster(&world), respond_with("GET /api/host/nodes", &before)];
+        // The worker's list omits a barred node.
+        steps.extend((state == Liveness::Barred).then(|| respond_with(NAMES, &names_of(&world, |_| ()))));
+        steps.extend([accept_draft(), accept_signature()]);
+        steps.extend([&before, &after].map(|view| respond_with("GET /api/host/nodes", view)));
+        let site = Workstation::alice(&world, 1);
+        let server = serve(&world, &site, steps);
+        assert_exit(&site.run(&["nodes", "remove", "n7", "--yes"]), 0, "Removed n7");
+        server.finish();
+    }
+}
+
+// spec: LC-1122
+#[test]
+fn name_that_only_the_worker_knows_needs_replaces() {
+    let world = world();
+    let (key, mut restored) = (world.node.fingerprint, nodes_view(&world));
+    restored.nodes.clear();
+    let nodes = || respond_with("GET /api/host/nodes", &restored);
+    let waiting = || respond_with("GET /api/host/onboarding", &onboarding_view(&world, "Discovered", ""));
+    let line = format!("machines approve {} --fingerprint {key} --hostname n8 --disk wwn-0x5", key.verification_code());
+    let (site, args) = (Workstation::alice(&world, 1), line.split(' ').collect::<Vec<_>>());
+    let server = serve(&world, &site, vec![serve_roster(&world), waiting(), nodes()]);
+    let text = site.assert_refused(&[&args[..], &["--yes"]].concat(), 1, "not_approved");
+    assert!(text.contains(&format!("--replaces {}", world.other.node_id)), "{text}");
+    server.finish();
+    // Without a terminal it shows the order and stops.
+    serve(&world, &site, vec![serve_roster(&world), waiting(), nodes(), waiting(), nodes()]);
+    assert_exit(
+        &site.run(&[&args[..], &["--replaces", "n8"]].concat()),
+        64,
+        &format!("from node {}", world.other.node_id),
+    );
 }

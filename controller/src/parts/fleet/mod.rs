@@ -22,6 +22,7 @@ use std::sync::{Arc, Mutex, RwLock};
 
 use lucia_daemon::failure::OrFailed as _;
 use lucia_proto::base::ids::NodeId;
+use lucia_proto::base::limits::HEARTBEAT_FRESH;
 use lucia_proto::base::time::{Clock, UnixTime};
 use lucia_proto::files::journal::Journal;
 use lucia_proto::node::enrollment::IdentityRecord;
@@ -124,6 +125,13 @@ impl Fleet {
 
     pub(super) fn last_seen(&self, id: &NodeId) -> Option<UnixTime> {
         self.nodes.get(id).and_then(|known| lock(&known.state).record.as_ref()?.last_seen_at)
+    }
+
+    /// Whether this node has left, or has been silent for two minutes while this controller ran.
+    pub(super) fn is_offline(&self, id: &NodeId, now: UnixTime) -> bool {
+        let (journal, known) = (self.journal.snapshot(), self.nodes.get(id));
+        let has_left = journal.machine(id).zip(known).is_some_and(|(row, known)| lock(&known.state).has_left(row));
+        has_left || now.since(self.last_seen(id).unwrap_or(UnixTime::EPOCH).max(self.started_at)) >= HEARTBEAT_FRESH
     }
 
     /// Reads or takes the means of this node that are not on disk yet.

@@ -11,6 +11,7 @@ use lucia_proto::files::journal::{EventActor, Journal, MachineRow, TaskRow};
 use lucia_proto::node::phase::{MachineEvent, MachinePhase, TaskPhase};
 use lucia_proto::pki::endpoint_names::{EndpointName, EndpointNames};
 
+use super::removed::removed_nodes_by_name;
 use super::{Refusal, append_event, apply_phase_transition, machine_not_found_refusal, remove_machine_and_log_event};
 
 /// An approval as the operator sent it, and the context to validate it.
@@ -58,6 +59,16 @@ pub(crate) fn approve_installation(
         find_hostname_owner(journal, &form.hostname).filter(|name_owner| Some(*name_owner) != replaced.as_ref())
     {
         return Err(Refusal::new(Code::HostnameInUse, hostname_in_use_message(journal, name_owner, &form.hostname)));
+    }
+    if form.replaces.is_none()
+        && let Some(old) = removed_nodes_by_name(journal).remove(&form.hostname).filter(|old| *old != id)
+    {
+        let message = format!(
+            "{} was the name of the removed node {old}, and the worker gives it only to a replacement. Approve the \
+             machine with --replaces {old}, or choose another name.",
+            form.hostname
+        );
+        return Err(Refusal::new(Code::HostnameInUse, message));
     }
     check_install_disk(machine, form.disk_id.as_ref())?;
     let row = TaskRow {
@@ -123,7 +134,7 @@ fn hostname_in_use_message(journal: &Journal, name_owner: &NodeId, name: &Hostna
         ),
         _ => format!(
             "{name} is already used by {name_owner}. If this is the same machine with a new key, approve it with \
-             --replaces {name_owner}; otherwise choose another name, or remove that one first."
+             --replaces {name_owner}; otherwise choose another name."
         ),
     }
 }

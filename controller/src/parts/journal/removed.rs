@@ -30,6 +30,26 @@ pub(crate) fn removal_events_by_node(journal: &Journal) -> BTreeMap<&NodeId, &Ev
     removals
 }
 
+/// Returns the removed node that last had each name, which the worker's ledger still reserves for it.
+pub(super) fn removed_nodes_by_name(journal: &Journal) -> BTreeMap<&Hostname, &NodeId> {
+    let (mut names, mut never_enrolled) = (BTreeMap::new(), BTreeSet::new());
+    for event in &journal.events {
+        let Some(id) = &event.node_id else { continue };
+        if event.kind == AuditAction::Approved {
+            never_enrolled.insert(id);
+        } else if event.kind == AuditAction::Enrolled {
+            never_enrolled.remove(id);
+        } else if event.kind == AuditAction::Removed && !never_enrolled.contains(id) {
+            names.extend(event.hostname.as_ref().map(|name| (name, id)));
+        }
+        // A replacement that was renamed has freed the name.
+        if let Some(renamed) = &event.names {
+            names.remove(&renamed.from);
+        }
+    }
+    names
+}
+
 impl JournalStore {
     /// Returns the name of every machine that has one, or had one when it was removed.
     pub fn hostnames_including_removed(&self) -> BTreeMap<NodeId, Hostname> {
@@ -42,15 +62,7 @@ impl JournalStore {
 
     /// Returns the names of removed nodes. The worker gives such a name only to a machine that replaces the node.
     pub fn removed_node_names(&self) -> BTreeSet<Hostname> {
-        let mut names = BTreeSet::new();
-        for event in &self.snapshot().events {
-            names.extend(event.hostname.clone().filter(|_| event.kind == AuditAction::Removed));
-            // A replacement that was renamed has freed the name.
-            if let Some(renamed) = &event.names {
-                names.remove(&renamed.from);
-            }
-        }
-        names
+        removed_nodes_by_name(&self.snapshot()).into_keys().cloned().collect()
     }
 
     /// Returns at most `limit` events with a sequence above `after_sequence`.

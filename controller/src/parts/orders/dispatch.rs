@@ -249,7 +249,12 @@ impl Orders {
     /// Does the controller's own part of orders that the worker carried out.
     fn execute_due_controller_steps(&self, now: UnixTime) -> Result<(), Refusal> {
         let mut orders = lock(&self.book);
-        let due = |entry: &&TrackedOrder| entry.waits_for_controller(now, |node| self.fleet.contains_node(node));
+        let due = |entry: &&TrackedOrder| {
+            // A server that no longer exists would stay listed until its removal expires.
+            let is_gone =
+                |node: &NodeId| matches!(entry.body.effect(), Effect::Wipes) && self.fleet.is_offline(node, now);
+            entry.waits_for_controller(now, |node| self.fleet.contains_node(node) && !is_gone(node))
+        };
         let due: Vec<TrackedOrder> = orders.all().filter(due).cloned().collect();
         for mut entry in due {
             let Some(outcome) = self.execute_controller_step(&entry, now) else { continue };
@@ -258,6 +263,17 @@ impl Orders {
                 self.save_and_audit_outcomes(&mut orders, entry, std::slice::from_ref(&outcome), Actor::Controller);
             self.rebuild_delivery_index(&orders);
             settled?;
+        }
+        Ok(())
+    }
+
+    /// Does the controller's part of a newly signed removal at once if the node is barred already. While a removal is
+    /// pending its node may call, which would lift the bar.
+    pub(super) fn remove_if_revoked(&self, entry: &mut TrackedOrder, now: UnixTime) -> Result<(), Refusal> {
+        let is_revoked = entry.single_target_node().is_some_and(|node| self.fleet.is_locked_out_by_revocation(node));
+        if is_revoked && entry.is_pending_removal(now) {
+            let failed = || Refusal::new(Code::PersistenceFailed, "The node could not be removed; try again.");
+            entry.row.controller = Some(self.execute_controller_step(entry, now).ok_or_else(failed)?);
         }
         Ok(())
     }

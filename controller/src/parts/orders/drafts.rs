@@ -464,6 +464,7 @@ impl Orders {
             if is_new {
                 let last = orders.all().filter_map(|entry| entry.row.sequence).max();
                 next.row.sequence = Some(last.unwrap_or(0).saturating_add(1));
+                self.remove_if_revoked(&mut next, now)?;
             }
             orders.save(next.clone())?;
             if is_new {

@@ -2,8 +2,8 @@
 //!
 //! An order of a kind that the worker carries out goes to the worker first, and no further if the worker refuses it.
 //! Nodes come next. The controller keeps a clone as soon as the worker has recorded the decision, so that the remaining
-//! instance is served. It removes a node only after the node has received its removal or the order has expired. A split
-//! must reach two instances, so it stays on offer for a while after the first one reports.
+//! instance is served. It removes a node once that has received its removal or is offline, or the order has expired. A
+//! split must reach two instances, so it stays on offer for a while after the first one reports.
 
 use std::time::Duration;
 

@@ -309,7 +309,8 @@ fn s_11_removed_node_leaves_nothing_to_inherit() {
     let mut next = Machine::new(2);
     next.node.hostname = machine.node.hostname.clone();
     next.discover(&world).unwrap();
-    next.approve(&world).unwrap();
+    let form = lucia_people::host_api::ApproveForm { replaces: Some(id.clone()), ..next.form() };
+    world.parts.enrollment.approve_installation(next.id(), &form, OPERATOR).unwrap();
     assert_eq!(refusal_code(machine.heartbeat(&world)), Some(Code::NodeIdentityInvalid));
     // The same machine must be approved again. Its former certificate is not enough.
     let mut again = Machine::new(1);

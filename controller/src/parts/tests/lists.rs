@@ -236,6 +236,23 @@ fn revoked_node_can_still_receive_its_removal() {
     assert!(world.parts.list_nodes().nodes.is_empty());
 }
 
+// spec: LC-1120
+#[test]
+fn removal_of_a_revoked_node_does_not_lift_the_bar() {
+    let world = World::new();
+    let (node, fleet) = (world.node(7), order_world(&world));
+    publish_roster(&world, &fleet);
+    revoke(&world, &fleet, 5, &[&node]);
+    let order = super::relay::issue_order(&world, &fleet, &fleet.draft(OrderKind::RemoveIdentity, |_| ()));
+    assert_eq!(heartbeat_refusal(&world, &node), Some(Code::NodeIdentityInvalid));
+    let world = world.restart();
+    assert_eq!(heartbeat_refusal(&world, &node), Some(Code::NodeIdentityInvalid));
+    assert!(world.parts.list_nodes().nodes.is_empty());
+    super::relay::worker_reports(&world, &node, order, None);
+    let state = world.parts.orders.draft_line(&order.verification_code()).unwrap().state;
+    assert_eq!(state, lucia_people::owner_api::DraftState::Done);
+}
+
 // spec: CO-264
 #[test]
 fn names_are_relayed_as_signed() {

@@ -311,13 +311,16 @@ fn worker_goes_first_and_its_refusal_is_final() {
     assert!(String::from_utf8(world.journal_bytes()).unwrap().contains("owner:alice"));
 }
 
-// spec: CO-15
+// spec: CO-15, LC-1121
 #[test]
-fn silent_node_is_removed_when_its_order_expires() {
+fn offline_node_is_removed_without_waiting_for_it() {
     let (world, fleet, node) = world_with_owners();
     let removed = issue_order(&world, &fleet, &fleet.draft(OrderKind::RemoveIdentity, |_| ()));
     worker_reports(&world, &node, removed, None);
-    world.advance(ORDER_LIFETIME_MAX.as_secs());
+    // The node cannot be heard while the controller is down.
+    world.advance(3600);
+    let world = world.restart();
+    world.advance(lucia_proto::base::limits::HEARTBEAT_FRESH.as_secs() - 1);
     world.parts.tick();
     assert!(world.phase(&node).is_some());
     world.advance(1);

@@ -113,6 +113,23 @@ fn a_node_that_was_removed_before_can_be_named() {
     assert_eq!(world.parts.journal.snapshot().tasks[0].replaces.as_ref(), Some(old.id()));
 }
 
+// spec: LC-1122
+#[test]
+fn name_of_a_removed_node_needs_replaces() {
+    let world = World::new();
+    let old = world.node(1);
+    world.parts.enrollment.remove_node_or_machine(old.id(), OPERATOR).unwrap();
+    let new = discovered_with_name_of(&world, 2, &old);
+    let refusal = approve(&world, &new, None).unwrap_err();
+    assert!(refusal.code == Code::HostnameInUse && refusal.message.contains(old.id().as_str()), "{refusal:?}");
+    // The worker does not reserve the name of a machine that never became a node.
+    let abandoned = Machine::new(3);
+    abandoned.discover(&world).unwrap();
+    approve(&world, &abandoned, None).unwrap();
+    world.parts.enrollment.remove_node_or_machine(abandoned.id(), OPERATOR).unwrap();
+    approve(&world, &discovered_with_name_of(&world, 4, &abandoned), None).unwrap();
+}
+
 // spec: JO-53
 #[test]
 fn replacement_is_atomic_across_crashes() {
