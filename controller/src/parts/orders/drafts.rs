@@ -256,8 +256,7 @@ impl Orders {
             return Err(Refusal::new(Code::VerificationCodeCollision, message));
         }
         let bytes = draft.row.draft.head_json.len() + draft.row.draft.body.len();
-        let node_exists = |node: &NodeId| self.fleet.contains_node(node);
-        orders.evict_to_fit_order(&draft.row.drafted_by, &draft.head.owner, draft.kind(), bytes, now, node_exists)?;
+        orders.evict_to_fit_order(&draft.row.drafted_by, &draft.head.owner, draft.kind(), bytes, now, &self.fleet)?;
         let answer = draft_view(&draft);
         orders.save(draft)?;
         Ok(answer)

@@ -2,6 +2,7 @@
 //!
 //! An unsigned draft, which anyone may submit, never evicts anything that is still needed. That means waiting orders
 //! and the last issued order of each subject, which is in force and from whose revision the next one counts.
+//! The exception is the oldest job for offline nodes, once signed jobs have filled their half of the book.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,11 +13,14 @@ use lucia_proto::base::limits::{
     DRAFTS_BYTES_MAX, DRAFTS_MAX, DRAFTS_UNSIGNED_PER_PERSON_MAX, ORDERS_PER_OWNER_MAX, OWNERS_MAX,
 };
 use lucia_proto::base::time::UnixTime;
-use lucia_proto::orders::{OrderId, OrderKind, Terms};
+use lucia_proto::files::owner_queue::Outcome;
+use lucia_proto::node::liveness::Liveness;
+use lucia_proto::orders::{OrderCode, OrderId, OrderKind, Terms};
 use lucia_proto::owners::owner::OwnerId;
 
 use super::book::OrderBook;
 use super::progress::TrackedOrder;
+use crate::parts::fleet::Fleet;
 use crate::refusal::Refusal;
 
 // Even with a full roster, plus root and the controller's own user on the socket, room is left for signed orders.
@@ -34,23 +38,15 @@ impl OrderBook {
         kind: OrderKind,
         bytes: usize,
         now: UnixTime,
-        node_exists: impl Fn(&NodeId) -> bool + Copy,
+        fleet: &Fleet,
     ) -> Result<(), Refusal> {
+        let node_exists = |node: &NodeId| fleet.contains_node(node);
         let is_ended = |entry: &TrackedOrder| entry.is_finished(now, node_exists);
-        let signed = self.all().filter(|entry| entry.row.signed_at.is_some() && entry.kind().is_job() == kind.is_job());
+        let signed = || self.all().filter(|entry| entry.row.signed_at.is_some() && !entry.kind().is_job());
         let is_own = |entry: &&TrackedOrder| entry.head.owner == *owner;
         if kind.is_job() {
-            // Jobs count apart and fill at most half of the book, so a stop or a revocation always has room.
-            let jobs = signed.filter(|entry| entry.is_undelivered(now, node_exists)).collect::<Vec<_>>().into_iter();
-            if jobs.clone().filter(is_own).count() >= ORDERS_PER_OWNER_MAX
-                || jobs.len() >= DRAFTS_MAX / 2
-                || Self::memory_bytes(jobs) >= DRAFTS_BYTES_MAX / 2
-            {
-                let message = "Too many jobs are waiting for nodes that have not received them (luciactl orders). Bring those nodes \
-                               back, remove them, or wait until the jobs expire. Give frequent jobs a shorter --valid-for.";
-                return Err(Refusal::new(Code::RegistryFull, message));
-            }
-        } else if signed.filter(is_own).filter(|entry| !is_ended(entry)).count() >= ORDERS_PER_OWNER_MAX {
+            self.make_room_for_job(owner, now, fleet)?;
+        } else if signed().filter(is_own).filter(|entry| !is_ended(entry)).count() >= ORDERS_PER_OWNER_MAX {
             let message = format!(
                 "This owner has reached the limit of {ORDERS_PER_OWNER_MAX} pending orders; drop some first \
                  (luciactl orders)."
@@ -66,6 +62,42 @@ impl OrderBook {
             self.remove_and_archive_job(&leaves, now)?;
         }
         Ok(())
+    }
+
+    /// Jobs count apart and fill at most half of the book, so a stop or a revocation always has room. A node that is off
+    /// must not block jobs for the others: its jobs do not count against their owner, and the oldest expire early.
+    fn make_room_for_job(&mut self, owner: &OwnerId, now: UnixTime, fleet: &Fleet) -> Result<(), Refusal> {
+        let node_exists = |node: &NodeId| fleet.contains_node(node);
+        let is_online = |node: &NodeId| Liveness::from_last_seen(fleet.last_seen(node), now) == Liveness::Online;
+        let refusal = || {
+            let message = "Too many jobs are waiting for nodes that are online but have not accepted them (luciactl \
+                           orders). Check those nodes with luciactl why, or wait until the jobs expire.";
+            Refusal::new(Code::RegistryFull, message)
+        };
+        let waits_for_online_node = |job: &TrackedOrder| job.kind().is_job() && job.is_undelivered(now, is_online);
+        if self.all().filter(|job| job.head.owner == *owner && waits_for_online_node(job)).count()
+            >= ORDERS_PER_OWNER_MAX
+        {
+            return Err(refusal());
+        }
+        loop {
+            let jobs: Vec<&TrackedOrder> =
+                self.all().filter(|entry| entry.kind().is_job() && entry.is_undelivered(now, node_exists)).collect();
+            if jobs.len() < DRAFTS_MAX / 2 && Self::memory_bytes(jobs.iter().copied()) < DRAFTS_BYTES_MAX / 2 {
+                return Ok(());
+            }
+            let may_expire =
+                |job: &&TrackedOrder| !waits_for_online_node(job) && !self.has_waiting_wave_in_rollout(job, now);
+            let oldest = jobs.into_iter().filter(may_expire).min_by_key(|job| (job.row.signed_at, job.id));
+            let mut job = oldest.ok_or_else(refusal)?.clone();
+            let absent: Vec<NodeId> =
+                job.head.nodes.iter().filter(|node| job.waits_for_node(node, now)).cloned().collect();
+            for node_id in absent {
+                job.update_node_outcome_if_changed(Outcome { node_id, at: now, refused: Some(OrderCode::Expired) });
+            }
+            tracing::warn!(order = %job.id.verification_code(), "too many jobs wait for offline nodes; the oldest has expired early");
+            self.save(job)?;
+        }
     }
 
     /// Limits one person's unsigned drafts, evicting expired ones first.

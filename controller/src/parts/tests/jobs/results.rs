@@ -276,22 +276,48 @@ fn only_the_new_kinds_are_written_in_the_new_format() {
     }
 }
 
-// spec: RQ-18
-#[test]
-fn pending_jobs_leave_room_for_a_stop() {
+/// Returns a restarted controller with `count` signed jobs that wait for the node, and the oldest of them.
+fn with_waiting_jobs(count: usize) -> (JobFixture, OrderId) {
     let story = JobFixture::new();
     let first = story.order(OrderKind::Exec);
     let dir = lucia_durable::PrivateDir::open(&story.world.file("orders"), lucia_durable::DirRules::private()).unwrap();
     let files = crate::store::drafts::OrderFiles::new(dir.into());
     let mut row = files.load_all().unwrap().remove(0);
-    for nth in 1..ORDERS_PER_OWNER_MAX as u64 {
+    row.signed_at = row.signed_at.map(|at| at.plus(std::time::Duration::from_secs(1)));
+    for nth in 1..count as u64 {
         let not_after = story.world.now().plus(std::time::Duration::from_secs(3600 + nth));
         row.draft = story
             .fleet
             .draft(OrderKind::Exec, |head| head.terms = Terms::Once { not_after, nonce: Nonce::from_bytes(&[1; 32]) });
         files.write(&OrderId::from_head_json(&row.draft.head_json), &row).unwrap();
     }
-    let mut story = story.restart();
+    (story.restart(), first)
+}
+
+// spec: RQ-1150
+#[test]
+fn jobs_for_an_offline_node_block_no_other_job() {
+    for (waiting, oldest_stage) in [(ORDERS_PER_OWNER_MAX, NodeStage::Waiting), (DRAFTS_MAX / 2, NodeStage::Refused)] {
+        let (mut story, oldest) = with_waiting_jobs(waiting);
+        story.advance_and_tick(600);
+        let other = story.second_node();
+        for nodes in [&[&other][..], &[&other, &story.node]] {
+            story.world.parts.orders.add_draft(story.draft(OrderKind::Exec, nodes), ROOT).unwrap();
+        }
+        assert_eq!(story.progress(oldest).stage, oldest_stage);
+        let waits = |file: &std::fs::DirEntry| {
+            std::fs::read_to_string(file.path())
+                .is_ok_and(|text| text.contains("signedAt") && !text.contains("expired"))
+        };
+        let files = std::fs::read_dir(story.world.file("orders")).unwrap().flatten();
+        assert_eq!(files.filter(waits).count(), waiting.min(DRAFTS_MAX / 2 - 1), "drafts cost one job at most");
+    }
+}
+
+// spec: RQ-18
+#[test]
+fn pending_jobs_leave_room_for_a_stop() {
+    let (mut story, first) = with_waiting_jobs(ORDERS_PER_OWNER_MAX);
     let add = |story: &JobFixture, kind| {
         refusal_code(story.world.parts.orders.add_draft(story.draft(kind, &[&story.node]), ROOT))
     };
