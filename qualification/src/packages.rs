@@ -94,6 +94,7 @@ fn cached_repository(programs: &Path, version: Option<&str>) -> io::Result<PathB
     let (programs, cache) = (fs::canonicalize(programs)?, workspace().join("target/test-packages"));
     fs::create_dir_all(&cache)?;
     let lock = File::open(&cache)?;
+    #[expect(clippy::disallowed_methods, reason = "tests wait for each other's build of the packages")]
     lock.lock()?;
     let mut stamp = DefaultHasher::new();
     version.hash(&mut stamp);

@@ -244,8 +244,6 @@ pub(crate) const WRITES: &[(&str, usize)] = &[
     ("agent/src/identity/rekey.rs", 2),
     ("agent/src/identity/starts.rs", 1),
     ("agent/src/install/mod.rs", 1),
-    // `adopt`: the agent's own tests walk it.
-    ("agent/src/install/releases.rs", 1),
     ("agent/src/install/target.rs", 2),
     // `join` and `leave`: tests/it/join.rs walks them (JN-604, JN-613).
     ("agent/src/join/leave.rs", 1),

@@ -7,10 +7,11 @@
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io;
-use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
+use std::time::Duration;
 
 use lucia_daemon::failure::{Failure, OrFailed as _};
+use lucia_durable::FileLock;
 use lucia_proto::base::digest::Digest;
 use lucia_proto::pki::release::release_id;
 use nix::fcntl::{RenameFlags, renameat2};
@@ -138,10 +139,8 @@ pub fn adopt_unless_older(root: &Root, package: &Path) -> Result<Adoption, Failu
 }
 
 /// One `adopt` at a time, or one could prune what the other is about to link.
-fn lock_releases(releases_home: &Path) -> io::Result<File> {
-    let file = File::options().append(true).create(true).mode(0o600).open(releases_home.join(".lock"))?;
-    file.lock()?;
-    Ok(file)
+fn lock_releases(releases_home: &Path) -> io::Result<FileLock> {
+    FileLock::acquire(&releases_home.join(".lock"), Duration::from_secs(60))
 }
 
 fn read_packaged_release(package: &Path) -> Result<(Release, Vec<u8>), Failure> {

@@ -44,6 +44,8 @@ pub async fn announce_leave_if_managed<T: Transport>(
 /// [`Failure`] when a file cannot be removed.
 pub async fn wipe_fleet_data(root: &Root, state: &StateDir, runner: &(impl Runner + JobRunner)) -> Result<(), Failure> {
     state.replace(StateFile::Leaving, b"{}")?;
+    // First, because editing the policy may have to wait.
+    remove_identity::remove_ssh_key_files(root)?;
     // The next fleet must not inherit them. A policy that cannot be edited is no reason to stay.
     if !policy::read(root).local_accounts.is_empty()
         && let Err(error) = policy::edit::update_local_accounts(root, BTreeSet::clear)

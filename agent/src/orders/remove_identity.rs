@@ -152,7 +152,11 @@ fn is_dir_empty(dir: &Path) -> bool {
         .map_or_else(|error| error.kind() == ErrorKind::NotFound, |mut entries| entries.next().is_none())
 }
 
-fn remove_ssh_key_files(root: &Root) -> Result<(), Failure> {
+/// Removes the fleet's SSH keys.
+///
+/// # Errors
+/// [`Failure`] if a file cannot be removed.
+pub fn remove_ssh_key_files(root: &Root) -> Result<(), Failure> {
     let files = match KeyFiles::open(root) {
         Ok(files) => files,
         // An unusual /etc/ssh must not block a removal when there is nothing to remove.

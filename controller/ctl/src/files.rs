@@ -7,6 +7,7 @@ use std::fs::{DirBuilder, File, Metadata, OpenOptions};
 use std::io::{self, Read as _, Write as _};
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use lucia_proto::base::json;
 use lucia_proto::base::limits::JSON_DEPTH_MAX;
@@ -14,12 +15,13 @@ use lucia_proto::base::text::escape;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use lucia_durable::FormatVersion;
+use lucia_durable::{FileLock, FormatVersion};
 
 use crate::problem::{FAILED, problems};
 
-/// Locked while writing in its directory. The file is empty and is never removed.
+/// Locked while writing in its directory.
 const LOCK: &str = ".luciactl.lock";
+const LOCK_TIMEOUT: Duration = Duration::from_secs(30);
 /// Any access by group or others.
 const OTHERS: u32 = 0o077;
 /// Write access by group or others.
@@ -61,7 +63,7 @@ impl FileError {
 /// The write lock of a directory. The kernel releases it when the process exits, even after a crash.
 pub(crate) struct DirectoryLock {
     directory: PathBuf,
-    _lock: File,
+    _lock: FileLock,
 }
 
 impl DirectoryLock {
@@ -73,10 +75,7 @@ impl DirectoryLock {
         let directory = parent_dir(path).unwrap_or_else(|| Path::new(".")).to_owned();
         // A run by another user may have left a lock file that we cannot open.
         let failed = |source| FileError::Io(directory.join(LOCK), source);
-        let mut options = OpenOptions::new();
-        options.read(true).write(true).create(true).truncate(false).mode(0o600);
-        let lock = options.custom_flags(nix::libc::O_NOFOLLOW).open(directory.join(LOCK)).map_err(failed)?;
-        lock.lock().map_err(failed)?;
+        let lock = FileLock::acquire(&directory.join(LOCK), LOCK_TIMEOUT).map_err(failed)?;
         Ok(Self { directory, _lock: lock })
     }
 

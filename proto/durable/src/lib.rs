@@ -11,17 +11,19 @@
 //!   entirely old or entirely new.
 //! - [`AppendFile`]: append-only lines; a torn last line is detected, never guessed at.
 //! - [`Lease`]: a single-writer lock, enforced by the kernel, that names its process.
+//! - [`FileLock`]: a lock that commands wait for, within a limit.
 //! - [`mod@crash_point`]: lets a test stop a program at each of these steps in turn.
 //!
 //! Reading order, each module depending only on earlier ones: `file_name`, `rules`, `crash_point`, `private_dir`,
-//! `read`, `replace`, `append`, `lease`. Nothing here knows what a file contains, reads a clock or has a runtime: calls
-//! block for as long as the disk takes.
+//! `read`, `replace`, `append`, `lease`, `file_lock`. Nothing here knows what a file contains, reads a clock or has a
+//! runtime: calls block for as long as the disk takes.
 
 #![warn(missing_docs)]
 
 pub mod crash_point;
 
 mod append;
+mod file_lock;
 mod file_name;
 mod lease;
 mod private_dir;
@@ -33,6 +35,7 @@ mod scratch;
 
 pub use append::{AppendError, AppendFile, AppendLock};
 pub use crash_point::{Crashed, crash_point};
+pub use file_lock::FileLock;
 pub use file_name::{BadName, FileName};
 pub use lease::{Lease, LeaseError, MarkerState};
 pub use private_dir::{DirError, Listing, PrivateDir};

@@ -86,7 +86,7 @@ fn crash_at_any_step_leaves_a_complete_agent() {
             ["new", "old"],
             "step {step}"
         );
-        assert_eq!(count_entries(&scratch, "usr/lib/lucia"), 5, "step {step} left something behind");
+        assert_eq!(count_entries(&scratch, "usr/lib/lucia"), 4, "step {step} left something behind");
         if adopted.is_ok() {
             assert!(step > 30);
             break;

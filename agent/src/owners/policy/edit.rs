@@ -1,10 +1,10 @@
 //! Writing policies: the default one that staging installs, and single-rule edits to a hand-written file.
 
 use std::collections::BTreeSet;
-use std::fs::File;
+use std::time::Duration;
 
 use lucia_daemon::failure::{Failure, OrFailed as _};
-use lucia_durable::FileName;
+use lucia_durable::{FileLock, FileName};
 use lucia_proto::base::names::AccountName;
 use lucia_proto::node::agent::{LEGACY_KINDS, node_order_kinds};
 use lucia_proto::node::queries::QueryKind;
@@ -35,6 +35,9 @@ const QUERIES_HEAD: &str = "
 # Reads, which need no signature: \"allow\" or \"forbid\". A compromised controller can read anything allowed here.
 # To show only some logs, list them: logs = [\"nginx.service\", \"container:web\"]
 ";
+
+const LOCK: &str = ".agent-policy.lock";
+const LOCK_TIMEOUT: Duration = Duration::from_secs(10);
 
 const UNCHANGED: &str = "/etc/lucia/agent-policy.toml was not changed";
 
@@ -173,8 +176,9 @@ fn rewrite_policy_file(
     transform: impl FnOnce(Option<String>) -> Result<Option<String>, EditError>,
 ) -> Result<(), EditError> {
     let dir = etc::open_settings_dir(root).or_failed(UNCHANGED)?;
-    let lock = File::open(dir.path()).or_failed(UNCHANGED)?;
-    lock.lock().or_failed(UNCHANGED)?;
+    let lock_file = dir.path().join(LOCK);
+    let _lock = FileLock::acquire(&lock_file, LOCK_TIMEOUT)
+        .or_failed(format!("{UNCHANGED}: cannot lock {}", lock_file.display()))?;
     let Some(text) = transform(super::read_text(root)?)? else { return Ok(()) };
     let name = FileName::new(NAME).or_failed(UNCHANGED)?;
     Ok(dir.replace(&name, text.as_bytes(), MODE).or_failed(UNCHANGED)?)
@@ -294,6 +298,18 @@ mod tests {
             set_rule(&scratch.root(), OrderKind::SshKey, Rule::Forbid).unwrap();
             assert_eq!(policy_text(&scratch), after, "{nth}");
         }
+    }
+
+    // spec: AG-1150
+    #[test]
+    fn local_users_locks_do_not_delay_an_edit() {
+        let scratch = Scratch::new();
+        scratch.put(PATH, &default_text());
+        let locks = ["etc", "etc/lucia", PATH].map(|path| std::fs::File::open(scratch.root().join(path)).unwrap());
+        locks.iter().for_each(|file| file.try_lock_shared().unwrap());
+        let (root, (sender, receiver)) = (scratch.root(), std::sync::mpsc::channel());
+        std::thread::spawn(move || sender.send(set_rule(&root, OrderKind::Exec, Rule::Forbid).is_ok()));
+        assert_eq!(receiver.recv_timeout(LOCK_TIMEOUT), Ok(true));
     }
 
     // spec: JB-13
