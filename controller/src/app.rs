@@ -207,9 +207,10 @@ async fn run_maintenance_tick(
     state: &AppState,
 ) -> TickOutcome {
     state.log_suppressed_refusals();
-    let (controller, certificate) = (Arc::clone(controller), Arc::clone(certificate));
+    let (controller, certificate, state) = (Arc::clone(controller), Arc::clone(certificate), state.clone());
     let status = tokio::task::spawn_blocking(move || {
         controller.tick();
+        state.refresh_owner_addresses();
         if !controller.journal.is_writable() {
             // Another controller may own the state directory by now.
             return TickOutcome { status: "writing has stopped".to_owned(), is_journal_writable: false };

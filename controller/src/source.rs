@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::fmt;
-use std::net::{IpAddr, Ipv6Addr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -24,6 +24,16 @@ impl Source {
             IpAddr::V4(v4) => IpAddr::V4(v4),
             IpAddr::V6(v6) => IpAddr::V6(Ipv6Addr::from_bits(v6.to_bits() & !u128::from(u64::MAX))),
         })
+    }
+
+    /// The networks that contain it, widest first and each as its first source: /48, /56 and /64, or /24 and twice the
+    /// address.
+    pub(crate) fn networks(self) -> [Self; 3] {
+        match self.0 {
+            IpAddr::V4(v4) => [24, 32, 32].map(|bits| Ipv4Addr::from_bits(v4.to_bits() & (!0 << (32 - bits))).into()),
+            IpAddr::V6(v6) => [48, 56, 64].map(|bits| Ipv6Addr::from_bits(v6.to_bits() & (!0 << (128 - bits))).into()),
+        }
+        .map(Self)
     }
 }
 
@@ -96,17 +106,19 @@ impl<K: Ord + Clone> TokenBuckets<K> {
     }
 
     pub(crate) fn try_take_token(&mut self, key: &K, now: Duration) -> bool {
+        self.try_take_own_token(key, now).unwrap_or_else(|| self.others.try_take_token(self.rate, now))
+    }
+
+    /// Returns `None` if there is no room for a bucket of its own.
+    fn try_take_own_token(&mut self, key: &K, now: Duration) -> Option<bool> {
         if let Some(bucket) = self.each.get(key) {
-            return bucket.try_take_token(self.rate, now);
+            return Some(bucket.try_take_token(self.rate, now));
         }
         if self.each.len() >= self.max && now >= self.swept.saturating_add(SWEEP) {
             self.swept = now;
             self.drop_full_buckets(now);
         }
-        if self.each.len() >= self.max {
-            return self.others.try_take_token(self.rate, now);
-        }
-        self.each.entry(key.clone()).or_default().try_take_token(self.rate, now)
+        (self.each.len() < self.max).then(|| self.each.entry(key.clone()).or_default().try_take_token(self.rate, now))
     }
 
     /// Forgets keys with a full bucket, which holds no information.
@@ -115,17 +127,36 @@ impl<K: Ord + Clone> TokenBuckets<K> {
     }
 }
 
+/// One bucket for each source. When that table is full, further sources share one with their network, so that the many
+/// sources of one network do not use up the calls of another.
+#[derive(Debug)]
+pub(crate) struct SourceBuckets([TokenBuckets<Source>; 3]);
+
+impl SourceBuckets {
+    pub(crate) fn new(rate: Rate) -> Self {
+        Self(std::array::from_fn(|_| TokenBuckets::new(rate, SOURCES_MAX)))
+    }
+
+    pub(crate) fn try_take_token(&mut self, source: Source, now: Duration) -> bool {
+        let ([wide, narrow, sources], [wide_network, narrow_network, _]) = (&mut self.0, source.networks());
+        sources
+            .try_take_own_token(&source, now)
+            .or_else(|| narrow.try_take_own_token(&narrow_network, now))
+            .unwrap_or_else(|| wide.try_take_token(&wide_network, now))
+    }
+}
+
 /// A rate limit per source.
 #[derive(Debug)]
 pub(crate) struct SourceRateLimiter {
     rate: Rate,
-    buckets: Mutex<TokenBuckets<Source>>,
+    buckets: Mutex<SourceBuckets>,
 }
 
 impl SourceRateLimiter {
-    pub(crate) const fn new(max_calls: u32, window: Duration) -> Self {
+    pub(crate) fn new(max_calls: u32, window: Duration) -> Self {
         let rate = Rate::new(max_calls, window);
-        Self { rate, buckets: Mutex::new(TokenBuckets::new(rate, SOURCES_MAX)) }
+        Self { rate, buckets: Mutex::new(SourceBuckets::new(rate)) }
     }
 
     /// Counts a call against this source's rate.
@@ -134,7 +165,7 @@ impl SourceRateLimiter {
     /// `too_many_requests`.
     pub(crate) fn charge_call(&self, from: IpAddr, now: Duration) -> Result<(), Refusal> {
         let mut buckets = lock(&self.buckets);
-        if buckets.try_take_token(&Source::from_address(from), now) {
+        if buckets.try_take_token(Source::from_address(from), now) {
             return Ok(());
         }
         let Rate { most, window } = self.rate;
@@ -163,9 +194,9 @@ mod tests {
         text.parse().unwrap()
     }
 
-    // spec: CO-5
+    // spec: CO-5, HT-1152
     #[test]
-    fn sources_have_own_buckets_and_overflow_shares_one() {
+    fn sources_have_own_buckets_and_overflow_shares_by_network() {
         let second = Duration::from_secs(1);
         let rates = SourceRateLimiter::new(3, second);
         let taken = |from: &str, now| (0..10).filter(|_| rates.charge_call(ip(from), now).is_ok()).count();
@@ -176,10 +207,14 @@ mod tests {
         assert_eq!(taken("2001:db8::ffff", second), 0, "a /64 is one");
         assert_eq!(taken("2001:db8:0:1::1", second), 3);
         assert_eq!(taken("192.0.2.1", second * 2), 3, "a second later");
-        let flood =
-            |now| (0..20_000_u32).filter(|n| rates.charge_call(IpAddr::from(n.to_be_bytes()), now).is_ok()).count();
-        assert_eq!(flood(second * 3), SOURCES_MAX + 3);
-        assert!(rates.buckets.lock().unwrap().each.len() <= SOURCES_MAX);
+        let flood = |address: fn(u32) -> IpAddr, now| {
+            (0..20_000).filter(|n| rates.charge_call(address(*n), now).is_ok()).count()
+        };
+        let in_one_48 = |n| Ipv6Addr::from_bits((0xfd00 << 112) | (u128::from(n) << 64)).into();
+        assert!(flood(in_one_48, second * 3) < SOURCES_MAX + 3 * 80);
+        assert_eq!(taken("fd00:0:1::1", second * 3), 3, "another network has its own calls");
+        assert!(flood(|n| Ipv4Addr::from_bits(n << 8).into(), second * 3) <= 2 * SOURCES_MAX + 3);
+        assert!(rates.buckets.lock().unwrap().0.iter().all(|table| table.each.len() <= SOURCES_MAX));
         assert_eq!(taken("192.0.2.1", second * 4), 3, "the flood is over");
     }
 

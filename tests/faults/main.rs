@@ -13,6 +13,7 @@ mod flood;
 mod jobs;
 mod lapse;
 mod line;
+mod lockout;
 mod points;
 mod pressure;
 mod races;

@@ -193,6 +193,7 @@ pub(crate) const FILES: &[(Program, &str, &[DurableOp])] = {
         (Controller, "controller/orders", &[MakeDir]),
         (Controller, "controller/orders/barred.json", &[Replace]),
         (Controller, "controller/orders/.barred.json.pending", &[Leftover]),
+        (Controller, "controller/orders/addresses", &[MakeDir]),
         (Controller, "controller/orders/labels", &[MakeDir]),
         (Controller, "controller/orders/results", &[MakeDir]),
         (Controller, "controller/orders/scripts", &[MakeDir]),

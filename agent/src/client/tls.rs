@@ -119,7 +119,9 @@ pub async fn fetch_root(config: &Config, sha256: &Digest) -> Result<chain::Root,
              match, a different server is answering at {}",
             server.describe()
         ),
-        Err(error @ TransportError::Clock(_)) => format!("{}; {}", crate::host::error_chain(&error), error.hint()),
+        Err(error @ (TransportError::Clock(_) | TransportError::Dropped(..))) => {
+            format!("{}; {}", crate::host::error_chain(&error), error.hint())
+        }
         Err(error) => format!(
             "{}. Check the URL, that lucia-controller is running, and that firewalls allow outgoing TCP to port {}",
             crate::host::error_chain(&error),
@@ -207,7 +209,8 @@ impl ControllerRoute {
             TlsFailure::Certificate => {
                 TransportError::Unverified { to: address, name: self.name.to_str().into_owned(), source }
             }
-            TlsFailure::Protocol | TlsFailure::Connection => TransportError::Connect(address, source),
+            TlsFailure::Connection => TransportError::Dropped(address, source),
+            TlsFailure::Protocol => TransportError::Connect(address, source),
         }
     }
 }

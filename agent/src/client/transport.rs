@@ -45,6 +45,9 @@ pub enum TransportError {
     /// None of the controller's addresses accepted the connection.
     #[error("cannot connect to {0}")]
     Connect(String, #[source] std::io::Error),
+    /// The connection was accepted, and closed before TLS was set up.
+    #[error("{0} closed the connection before the TLS handshake ended")]
+    Dropped(String, #[source] std::io::Error),
     /// The server's certificate does not identify it as the controller.
     #[error("cannot verify that {to} is {name}")]
     Unverified {
@@ -90,6 +93,10 @@ impl TransportError {
         match self {
             Self::Connect { .. } => {
                 "check that the controller is running and reachable from this machine; the agent retries"
+            }
+            Self::Dropped(..) => {
+                "this machine's address is probably not in allowed-networks in the controller's settings; the \
+                 controller's log names the address"
             }
             Self::Unverified { .. } => {
                 "check controller-url, controller-name and root-file in /etc/lucia/agent.toml, and what is answering \

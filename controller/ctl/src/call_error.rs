@@ -26,6 +26,9 @@ problems! {
         Closed = "", UNAVAILABLE, ["the controller closed the connection: its socket accepts only root and the controller's own user"];
         Unreachable(to: String, err: io::Error) = "", UNAVAILABLE, ["cannot reach the controller at {to} ({err})"],
             ["check that lucia-controller is running, and check the address in luciactl account context show"];
+        Dropped(to: String) = "", UNAVAILABLE, ["the controller at {to} closed the connection before the TLS handshake ended"],
+            ["this computer's address is probably not in allowed-networks in the controller's settings; its log names \
+                 the address: journalctl -u lucia-controller"];
         Stranger(to: String, name: String) = "server_unverified", FAILED,
             ["the server at {to} has no valid certificate for {name} from this context's root, so nothing was \
                  sent"],
@@ -105,9 +108,12 @@ impl CallError {
         let code = code.clone();
         match self {
             Self::Refused(_) | Self::OldController => SigningOutcome::Rejected(code),
-            Self::NoSocket(..) | Self::Stranger(..) | Self::Clock(_) | Self::Root(_) | Self::Key(..) => {
-                SigningOutcome::Unsent(code)
-            }
+            Self::NoSocket(..)
+            | Self::Dropped(_)
+            | Self::Stranger(..)
+            | Self::Clock(_)
+            | Self::Root(_)
+            | Self::Key(..) => SigningOutcome::Unsent(code),
             // A refused connection sent nothing. One that failed later may have delivered the signature.
             Self::Unreachable(_, err) if err.kind() == io::ErrorKind::ConnectionRefused => SigningOutcome::Unsent(code),
             Self::Unreachable(..) | Self::Closed | Self::Silent | Self::Strange(_) => SigningOutcome::Unanswered(code),

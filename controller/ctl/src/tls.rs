@@ -59,7 +59,8 @@ impl Address {
             ConnectError::Unusable { error, .. } => match classify_error(&error) {
                 TlsFailure::Time => CallError::Clock(self.authority()),
                 TlsFailure::Certificate => CallError::Stranger(self.authority(), self.host.clone()),
-                TlsFailure::Protocol | TlsFailure::Connection => self.unreachable_error(error),
+                TlsFailure::Connection => CallError::Dropped(self.authority()),
+                TlsFailure::Protocol => self.unreachable_error(error),
             },
         })
     }

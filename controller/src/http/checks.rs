@@ -14,6 +14,7 @@ use serde::de::DeserializeOwned;
 use tokio::time::Instant;
 
 use super::route::{ListenerKind, NoRoute, Route, RouteTarget, find_route};
+use super::wire::budget::Upload;
 use super::wire::head::Framing;
 use crate::refusal::Refusal;
 
@@ -110,21 +111,37 @@ pub(super) fn announced_length_or_max(route: Route, body: &Incoming) -> usize {
     body.size_hint().exact().map_or(max, |length| usize::try_from(length).map_or(max, |length| length.min(max)))
 }
 
-/// Reads a body of at most `max_bytes` bytes, until `deadline` at the latest.
+/// Reads a body of at most `max_bytes` bytes, until `deadline` at the latest, and charges it to `upload` as it arrives.
 ///
 /// # Errors
-/// `body_too_large`, `request_timeout`, `invalid_request`.
-pub(super) async fn read_body(body: Incoming, max_bytes: usize, deadline: Instant) -> Result<Vec<u8>, Refusal> {
+/// `body_too_large`, `request_timeout`, `invalid_request`, and as [`Upload::grow_to`].
+pub(super) async fn read_body(
+    body: Incoming,
+    max_bytes: usize,
+    deadline: Instant,
+    upload: Option<&Upload>,
+) -> Result<Vec<u8>, Refusal> {
     if max_bytes == 0 {
         return Ok(Vec::new());
     }
-    tokio::time::timeout_at(deadline, collect_body(body, max_bytes)).await.unwrap_or_else(|_| {
-        Err(Refusal::new(Code::RequestTimeout, "timed out while reading the request").closing_connection())
-    })
+    let evicted = async {
+        match upload {
+            Some(upload) => upload.wait_for_eviction().await,
+            None => std::future::pending().await,
+        }
+    };
+    tokio::select! {
+        biased;
+        refusal = evicted => Err(refusal),
+        bytes = collect_body(body, max_bytes, upload) => bytes,
+        () = tokio::time::sleep_until(deadline) => {
+            Err(Refusal::new(Code::RequestTimeout, "timed out while reading the request").closing_connection())
+        }
+    }
 }
 
-async fn collect_body(mut body: Incoming, max_bytes: usize) -> Result<Vec<u8>, Refusal> {
-    let mut bytes = Vec::with_capacity(max_bytes);
+async fn collect_body(mut body: Incoming, max_bytes: usize, upload: Option<&Upload>) -> Result<Vec<u8>, Refusal> {
+    let mut bytes = Vec::new();
     while let Some(frame) = body.frame().await {
         let frame = frame.map_err(|error| {
             Refusal::new(Code::InvalidRequest, "the body is incomplete")
@@ -132,8 +149,15 @@ async fn collect_body(mut body: Incoming, max_bytes: usize) -> Result<Vec<u8>, R
                 .closing_connection()
         })?;
         if let Some(data) = frame.data_ref() {
-            if bytes.len() + data.len() > max_bytes {
+            let length = bytes.len() + data.len();
+            if length > max_bytes {
                 return Err(body_too_large_refusal(max_bytes));
+            }
+            if length > bytes.capacity() {
+                // What is allocated is charged, and that is at most twice what has arrived.
+                let capacity = length.max(2 * bytes.capacity()).min(max_bytes);
+                upload.map_or(Ok(()), |upload| upload.grow_to(capacity))?;
+                bytes.reserve_exact(capacity - bytes.len());
             }
             bytes.extend_from_slice(data);
         }

@@ -22,6 +22,8 @@ use super::error;
 use super::route::{ListenerKind, Route, RouteTarget};
 use super::state::{AppState, Peer, budget_account};
 use super::wire::body::ResponseBody;
+use super::wire::budget::Upload;
+use super::wire::gate::ConnectionPermit;
 use super::wire::pace::ConnectionDeadlines;
 use super::{auth, checks, observe, page, source, token};
 use crate::parts::Requester;
@@ -31,6 +33,20 @@ use crate::refusal::Refusal;
 const HANDLER_TIMEOUT: Duration = Duration::from_secs(60);
 
 impl AppState {
+    /// Gives a new connection a slot, unless it comes from outside `allowed-networks` or there is no room.
+    pub(super) fn admit_connection(&self, from: IpAddr) -> Option<Arc<ConnectionPermit>> {
+        let (from, now) = (from.to_canonical(), Instant::now());
+        // The clients of a proxy are checked with each request.
+        if self.shared.allowed.iter().chain(&self.shared.proxies).any(|network| network.contains(from)) {
+            return self.shared.gate.try_acquire(from, now).map(Arc::new);
+        }
+        let code = Code::NetworkNotAllowed;
+        if self.shared.refusals.count_and_should_log(code, now) {
+            tracing::warn!(code = code.as_str(), %from, "dropped a connection: {from} is not in allowed-networks");
+        }
+        None
+    }
+
     /// Counts and logs a refusal of input that was not a valid request.
     pub(super) fn log_unparsed_request(&self, code: Code, peer: &Peer) {
         let error = Refusal::new(code, "cannot parse the request head");
@@ -69,8 +85,9 @@ impl AppState {
                 self.check_before_body(found.row, &parts.headers, source)?;
             }
             let max = checks::announced_length_or_max(found.row, &body);
-            self.reservation = self.shared.budget.reserve(|| budget_account(&peer, source), max)?.map(Arc::new);
-            let body = checks::read_body(body, max, arrived.until).await?;
+            let upload = self.shared.budget.begin_upload(|| budget_account(&peer, source), max);
+            let body = checks::read_body(body, max, arrived.until, upload.as_ref()).await?;
+            self.reservation = upload.map(Upload::finish).transpose()?.map(Arc::new);
             let by = match (&peer, source) {
                 (Peer::Network(..), Some(source)) => match found.row.required_member_access() {
                     // Calls with a token have no identity and change nothing.
@@ -103,6 +120,9 @@ impl AppState {
                     Caller::Token => None,
                 };
                 permit.mark_authenticated(source, name.as_deref(), Instant::now());
+                if let Caller::Person(Requester::Owner { id, .. }) = &by {
+                    self.shared.parts.people.note_address(id, source);
+                }
             }
             Ok(answer)
         }

@@ -19,7 +19,6 @@ use crate::config::{Config, Network};
 use crate::metrics::Readiness;
 use crate::parts::Parts;
 use crate::refusal::Refusal;
-use crate::source::Source;
 use crate::tls::EndpointCertificate;
 
 /// State shared by all connections.
@@ -67,7 +66,8 @@ impl AppState {
         stop: watch::Receiver<bool>,
     ) -> Self {
         let gate = ConnectionGate::new(config.connections, config.trusted_proxies.clone());
-        gate.seed_known_sources(parts.fleet.node_addresses(), Instant::now());
+        let addresses = parts.people.stored_addresses().into_iter().chain(parts.fleet.node_addresses());
+        gate.seed_known_sources(addresses, Instant::now());
         let shared = Shared {
             parts,
             certificate,
@@ -98,11 +98,15 @@ impl AppState {
         Self { shared: Arc::clone(&self.shared), reservation: None }
     }
 
+    /// Keeps people's addresses known however long ago they called, since they have no heartbeat. Blocks on the disk.
+    pub(crate) fn refresh_owner_addresses(&self) {
+        self.shared.gate.seed_known_sources(self.shared.parts.people.stored_addresses(), Instant::now());
+    }
+
     /// Logs the refused connections and calls that were only counted since the last report.
     pub(crate) fn log_suppressed_refusals(&self) {
-        let refused = self.shared.gate.take_refused_count();
-        if refused > 0 {
-            tracing::warn!(refused, "rejected connections: too many at once");
+        if let Some((refused, latest)) = self.shared.gate.take_refusals() {
+            tracing::warn!(refused, %latest, "rejected or closed unauthenticated connections: too many at once");
         }
         if let Some(counted) = self.shared.refusals.take_suppressed_summary() {
             tracing::warn!("further refusals, not logged individually: {counted}");
@@ -143,15 +147,8 @@ where
 }
 
 pub(super) fn budget_account(peer: &Peer, source: Option<IpAddr>) -> BudgetAccount {
-    match (peer, source) {
-        (Peer::Network(permit, _), Some(source)) => match permit.principal_number() {
-            Some(number) => BudgetAccount::Proven(number),
-            None if permit.is_known_source(source, Instant::now()) => {
-                BudgetAccount::Known(Source::from_address(source))
-            }
-            None => BudgetAccount::Stranger(Source::from_address(source)),
-        },
-        (Peer::Network(_, peer), None) => BudgetAccount::Stranger(Source::from_address(*peer)),
-        (Peer::Operator(_) | Peer::Observer, _) => BudgetAccount::Operator,
+    match peer {
+        Peer::Network(permit, address) => permit.budget_account(source.unwrap_or(*address), Instant::now()),
+        Peer::Operator(_) | Peer::Observer => BudgetAccount::Operator,
     }
 }

@@ -103,6 +103,7 @@ impl Parts {
         // A controller that was suspended while another took over the state must not write any of it (F-12).
         let passkeys = layout.passkeys.with_write_guard(file.lease_checker());
         let tokens = layout.tokens.with_write_guard(file.lease_checker());
+        let addresses = layout.addresses.with_write_guard(file.lease_checker());
         let [requests, removals, identities, orders, owner_requests] =
             [requests, removals, identities, orders, owner_requests]
                 .map(|dir| dir.with_write_guard(file.lease_checker()));
@@ -131,7 +132,7 @@ impl Parts {
         let audit =
             Arc::new(Audit::new(Arc::clone(&clock), Arc::clone(&journal), Arc::clone(&owner_queue), log, records));
         let dir = Arc::new(orders);
-        let dirs = PeopleDirs { orders: Arc::clone(&dir), passkeys, tokens };
+        let dirs = PeopleDirs { orders: Arc::clone(&dir), passkeys, tokens, addresses };
         let people = People::open(&foundation, Arc::clone(&audit), Arc::clone(&fleet), Arc::clone(&owner_queue), dirs);
         let people = Arc::new(people?);
         let long_polls = Arc::default();

@@ -30,6 +30,9 @@ pub enum OpenError {
     /// Results, labels or saved scripts.
     #[error("cannot load results, labels or saved scripts")]
     Jobs(#[source] JsonFileError),
+    /// People's addresses.
+    #[error("cannot load the addresses of owners and viewers")]
+    Addresses(#[source] JsonFileError),
     /// The passkeys.
     #[error("cannot load the passkeys")]
     Passkeys(#[source] JsonFileError),

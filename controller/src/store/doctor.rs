@@ -11,7 +11,7 @@ use super::history::HistoryFiles;
 use super::journal_file::{ENTRIES_MAX, JournalFileError, JournalFileNames, MARKER, read_journal};
 use super::json_file::JsonFileError;
 use super::layout::{Layout, SHARED_FILE};
-use super::table::{FileTable, LabelsRow, ScriptRow};
+use super::table::{AddressesRow, FileTable, LabelsRow, ScriptRow};
 use crate::config::Config;
 use crate::refusal::error_chain;
 
@@ -159,12 +159,13 @@ pub fn diagnose_state(config: &Config) -> Result<Report, Failure> {
     Ok(Report { healthy: healthy && faults.is_empty(), findings, hints })
 }
 
-/// Orders, labels and saved scripts that would stop the start. A damaged result does not.
+/// Orders, addresses, labels and saved scripts that would stop the start. A damaged result does not.
 fn order_store_faults(config: &Config) -> Vec<JsonFileError> {
     let faults = |path: &str, find: fn(&PrivateDir) -> Vec<JsonFileError>| {
         PrivateDir::open(&config.state_dir.join(path), DirRules::private()).map(|dir| find(&dir)).unwrap_or_default()
     };
     let mut all = faults("orders", OrderFiles::find_faulty_files);
+    all.extend(faults("orders/addresses", FileTable::<AddressesRow>::find_faulty_files));
     all.extend(faults("orders/labels", FileTable::<LabelsRow>::find_faulty_files));
     all.extend(faults("orders/scripts", FileTable::<ScriptRow>::find_faulty_files));
     all

@@ -5,6 +5,7 @@
 //!   audit/                         0700
 //!   history/                       0700
 //!   orders/                        0700
+//!     addresses/                   0700
 //!     labels/ results/ scripts/    0700
 //!   passkeys/                      0700
 //!   tokens/                        0700
@@ -50,6 +51,7 @@ pub(crate) struct Layout {
     pub(crate) audit: PrivateDir,
     pub(crate) history: PrivateDir,
     pub(crate) orders: PrivateDir,
+    pub(crate) addresses: PrivateDir,
     pub(crate) labels: PrivateDir,
     pub(crate) results: PrivateDir,
     pub(crate) scripts: PrivateDir,
@@ -95,6 +97,7 @@ impl Layout {
             responses,
             audit: create_subdir(&state, "audit", DirRules::private())?,
             history: create_subdir(&state, "history", DirRules::private())?,
+            addresses: create_subdir(&orders, "addresses", DirRules::private())?,
             labels: create_subdir(&orders, "labels", DirRules::private())?,
             results: create_subdir(&orders, "results", DirRules::private())?,
             scripts: create_subdir(&orders, "scripts", DirRules::private())?,

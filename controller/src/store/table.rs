@@ -1,7 +1,9 @@
-//! `orders/labels/<node>.json` and `orders/scripts/<name>.json`: small tables in memory, with one file for each row.
+//! `orders/labels/<node>.json`, `orders/scripts/<name>.json` and `orders/addresses/<owner>.json`: small tables in
+//! memory, with one file for each row.
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
+use std::net::IpAddr;
 use std::str::FromStr;
 
 use lucia_durable::PrivateDir;
@@ -9,9 +11,10 @@ use lucia_people::labels::Labels;
 use lucia_people::scripts::{SCRIPTS_MAX, ScriptName};
 use lucia_proto::base::bounded::{Label, Version};
 use lucia_proto::base::ids::NodeId;
-use lucia_proto::base::limits::{HOST_BODY_MAX, MACHINES_MAX, ORDER_BODY_MAX};
+use lucia_proto::base::limits::{HOST_BODY_MAX, MACHINES_MAX, ORDER_BODY_MAX, OWNERS_MAX};
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::orders::{Interpreter, Script};
+use lucia_proto::owners::owner::OwnerId;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -53,6 +56,21 @@ impl TableRow for ScriptRow {
     type Key = ScriptName;
     const FILE: JsonFile = JsonFile { what: "a saved script", without: "save the script again", max: ORDER_BODY_MAX };
     const ENTRIES_MAX: usize = 2 * SCRIPTS_MAX;
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, rename_all = "camelCase")]
+pub(crate) struct AddressesRow {
+    pub(crate) schema_version: Version<1>,
+    /// Newest first.
+    pub(crate) addresses: Vec<IpAddr>,
+}
+
+impl TableRow for AddressesRow {
+    type Key = OwnerId;
+    const FILE: JsonFile =
+        JsonFile { what: "a person's addresses", without: "they are learned again with the next call", max: 1024 };
+    const ENTRIES_MAX: usize = 4 * OWNERS_MAX;
 }
 
 /// The rows of one directory. Each change goes to the disk first.

@@ -69,38 +69,33 @@ fn head_refusals_come_before_the_body_is_read() {
     assert!(begin_upload(&site, "/api/boot/discover", DISCOVER_BODY_MAX).is_ok(), "its own address may come again");
 }
 
+/// Sends all but the last byte of `count` bodies, then finishes each, and returns the statuses.
+fn upload_at_once<S: Read + Write>(connect: impl Fn() -> S, path: &str, length: usize, count: usize) -> Vec<u16> {
+    let start = |_| {
+        let mut stream = begin_upload_on(connect(), path, length).unwrap();
+        let _ = stream.write_all(&vec![b' '; length - 1]).and_then(|()| stream.flush());
+        stream
+    };
+    let finish = |mut stream: S| {
+        let _ = stream.write_all(b" ").and_then(|()| stream.flush());
+        read_response(&mut stream).map_or(0, |answer| answer.status)
+    };
+    (0..count).map(start).collect::<Vec<_>>().into_iter().map(finish).collect()
+}
+
 // spec: HT-211
 #[test]
-fn stranger_bodies_in_flight_are_bounded() {
+fn bodies_in_flight_are_bounded_but_heads_are_free() {
     let site = Site::new();
     site.operator_call("POST", "/api/host/onboarding/window", r#"{"minutes":5}"#);
-    let mut uploads = Vec::new();
-    let refused = (0..64).find_map(|_| match begin_upload(&site, "/api/boot/discover", DISCOVER_BODY_MAX) {
-        Ok(stream) => {
-            uploads.push(stream);
-            None
-        }
-        Err(refused) => Some(refused),
-    });
-    assert_eq!(refused, Some((429, "too_many_requests".to_owned())), "{} bodies were waited for", uploads.len());
-    assert!(!uploads.is_empty() && uploads.len() * DISCOVER_BODY_MAX <= 1024 * 1024, "{}", uploads.len());
-    // A small body uses none of the budget, so heartbeats continue.
-    let beat = request("POST", &format!("/api/nodes/{ID}/heartbeat"), &[], "{}");
-    assert_eq!(site.send(&beat).code(), "invalid_body");
-    // The operator's socket has its own share too.
-    let mut orders = Vec::new();
-    let refused = (0..64).find_map(|_| match begin_upload_on(site.operator(), "/api/host/orders", BODY_MAX) {
-        Ok(stream) => {
-            orders.push(stream);
-            None
-        }
-        Err(refused) => Some(refused),
-    });
-    assert_eq!(refused, Some((429, "too_many_requests".to_owned())), "{} orders were waited for", orders.len());
-    drop(orders);
-    // Released bytes are available again.
-    uploads.clear();
-    crate::slow::wait_until("room for a body", || begin_upload(&site, "/api/boot/discover", DISCOVER_BODY_MAX).is_ok());
+    let _heads: Vec<_> =
+        (0..16).map(|_| begin_upload(&site, "/api/boot/discover", DISCOVER_BODY_MAX).unwrap()).collect();
+    // 400 means that the whole body was read.
+    let strangers = upload_at_once(|| site.tls(), "/api/boot/discover", DISCOVER_BODY_MAX, 16);
+    assert_eq!((strangers[0] == 400, strangers[15]), (false, 400), "the oldest gives way: {strangers:?}");
+    let operators = upload_at_once(|| site.operator(), "/api/host/orders", BODY_MAX, 48);
+    assert!(operators[0] == 400 && operators.contains(&429), "{operators:?}");
+    assert_eq!(upload_at_once(|| site.operator(), "/api/host/orders", BODY_MAX, 2), [400; 2], "bytes are released");
 }
 
 // spec: HT-212

@@ -193,15 +193,13 @@ fn read_raw_reply(mut stream: TcpStream) -> std::io::Cursor<Vec<u8>> {
 fn h_2_one_source_has_its_own_limit() {
     let site = Site::with_settings("connections = { max = 64, per-source = 4, reserved = 16 }\n", Timeouts::default());
     let mut streams: Vec<_> = (0..4).map(|_| site.tls()).collect();
-    for _ in 0..8 {
-        assert!(site.dial(NAME).is_err(), "a fifth is turned away before the handshake");
-    }
+    // A fifth is turned away until the oldest has had its moment to authenticate, and then takes its place.
+    crate::slow::wait_until("room for a fifth", || site.dial(NAME).map(|stream| streams.push(stream)).is_ok());
+    assert!(is_closed(&mut streams.remove(0)));
     let path = format!("/api/nodes/{ID}/challenge");
     for stream in &mut streams {
         assert_eq!(exchange(stream, &request("GET", &path, &[], "")).unwrap().status, 200);
     }
-    drop(streams);
-    crate::slow::wait_until("a place is free again", || site.dial(NAME).is_ok());
 }
 
 // spec: HT-223

@@ -204,6 +204,16 @@ async fn closed_port_is_a_connect_error() {
     assert!(matches!(refused, Err(TransportError::Connect { .. })), "{refused:?}");
 }
 
+// spec: HT-1151
+#[tokio::test]
+async fn dropped_connection_names_allowed_networks() {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let port = listener.local_addr().unwrap().port();
+    tokio::spawn(async move { drop(listener.accept().await) });
+    let error = transport(&Ca::new().root(), port).send(&get()).await.unwrap_err();
+    assert!(error.hint().contains("allowed-networks"), "{error:?}");
+}
+
 // spec: AG-13
 #[tokio::test(start_paused = true)]
 async fn silent_server_times_out_after_ten_seconds() {

@@ -285,7 +285,7 @@ fn is_retryable(error: &CallError) -> bool {
             body.error.code,
             Code::ActorRequired | Code::NoRoster | Code::TooManyRequests | Code::Busy | Code::ChallengeRefused
         ),
-        CallError::Unreachable(..) | CallError::Silent => true,
+        CallError::Unreachable(..) | CallError::Dropped(_) | CallError::Silent => true,
         CallError::NoSocket(..)
         | CallError::Closed
         | CallError::Stranger(..)

@@ -6,7 +6,7 @@ use std::convert::Infallible;
 use std::future::{poll_fn, ready};
 use std::io;
 use std::net::{IpAddr, SocketAddr};
-use std::pin::pin;
+use std::pin::{Pin, pin};
 use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll};
 
@@ -20,6 +20,7 @@ use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{Instant, sleep_until, timeout};
 use tokio_rustls::TlsAcceptor;
 
+use super::gate::ConnectionPermit;
 use super::head::HEAD_MAX;
 use super::memory::{OBSERVERS_MAX, SOCKET_IN, SOCKET_OUT, TLS_OUT};
 use super::pace::{ConnectionDeadlines, DeadlineStream, DeadlineWatch, LINGER, RequestEnd, RequestWait};
@@ -52,10 +53,10 @@ pub async fn serve_tls(listener: TcpListener, tls: Arc<rustls::ServerConfig>, st
     let serve = |(stream, address): (TcpStream, SocketAddr), connections: &mut JoinSet<()>| {
         let source = address.ip();
         // Reject before the handshake: checking the limits is cheaper than a public-key operation.
-        let Some(permit) = state.shared.gate.try_acquire(source, Instant::now()) else { return };
-        let peer = Peer::Network(Arc::new(permit), source);
+        let Some(permit) = state.admit_connection(source) else { return };
+        let peer = Peer::Network(Arc::clone(&permit), source);
         let (acceptor, state) = (acceptor.clone(), state.clone());
-        connections.spawn(async move {
+        let serving = Box::pin(async move {
             let _ = stream.set_nodelay(true);
             // Boxed, because the task reserves room for the TLS state in every future that it is moved through.
             let handshake = Box::pin(async move { acceptor.accept_with(stream, limit_tls_buffer).await.map(Box::new) });
@@ -65,8 +66,18 @@ pub async fn serve_tls(listener: TcpListener, tls: Arc<rustls::ServerConfig>, st
                 Err(_) => log_closed_without_request(source, "TLS handshake timed out"),
             }
         });
+        connections.spawn(serve_until_evicted(permit, serving));
     };
     accept_loop(&state, usize::MAX, move |cx| listener.poll_accept(cx), serve).await;
+}
+
+/// Takes `serving` boxed, because a future that is moved into another takes its room twice.
+async fn serve_until_evicted(permit: Arc<ConnectionPermit>, serving: Pin<Box<impl Future<Output = ()>>>) {
+    tokio::select! {
+        biased;
+        () = permit.wait_for_eviction() => {}
+        () = serving => {}
+    }
 }
 
 /// Serves metrics and health until the edge's stop signal, as [`serve_tls`] does.
@@ -131,8 +142,9 @@ pub async fn serve_stream<S>(stream: S, source: IpAddr, state: AppState)
 where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
-    if let Some(permit) = state.shared.gate.try_acquire(source, Instant::now()) {
-        serve_connection(stream, state, Peer::Network(Arc::new(permit), source)).await;
+    if let Some(permit) = state.admit_connection(source) {
+        let peer = Peer::Network(Arc::clone(&permit), source);
+        serve_until_evicted(permit, Box::pin(serve_connection(stream, state, peer))).await;
     }
 }
 

@@ -1,43 +1,62 @@
 //! The memory budget for bodies and answers, and how it is shared (H-2).
 //!
-//! Strangers share what is not reserved for known callers, and each source gets only part of that. So a client that
-//! holds connections open with endless bodies blocks neither a node's call nor another stranger's first contact.
+//! A body is charged as it arrives, so a request head takes nothing. Unauthenticated callers share part of the budget,
+//! and when there is no room their oldest unfinished body gives way. The last part is a floor for each proven caller.
 //! Dropping the [`Reservation`] releases the bytes, however a call ends.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
 use hyper::body::Bytes;
 use lucia_proto::base::code::Code;
+use lucia_proto::base::limits::BODY_MAX;
+use tokio::sync::Notify;
 
 use crate::lock::lock;
 use crate::refusal::Refusal;
 use crate::source::Source;
 
+const MIB: usize = 1024 * 1024;
 /// A body or answer up to this size counts as part of its connection. Only a heartbeat with a long list of updates is
 /// larger.
 pub(crate) const SMALL: usize = 8 * 1024;
 /// The total for everything larger.
-pub(crate) const BODIES_MAX: usize = 32 * 1024 * 1024;
-/// The part reserved for authenticated callers.
-const RESERVED: usize = 8 * 1024 * 1024;
-/// One source's part of the strangers' share. It takes as many sources to fill it as to fill the strangers'
-/// connections.
-const PER_STRANGER: usize = (BODIES_MAX - RESERVED) / 24;
-/// What one known source may use in addition to its first body or answer, which may be of any size.
-const PER_KNOWN: usize = 2 * 1024 * 1024;
+pub(crate) const BODIES_MAX: usize = 36 * MIB;
+/// The total beyond which only proven callers within their floor are served.
+const ABOVE_FLOORS_MAX: usize = 32 * MIB;
+/// The total for connections that have not authenticated.
+const UNPROVEN_MAX: usize = 24 * MIB;
+/// The part of that which unknown sources may use.
+const STRANGERS_MAX: usize = 20 * MIB;
+const PER_STRANGER: usize = MIB;
+/// What any other account may use, except that its only body or answer may be of any size.
+const PER_KNOWN: usize = 2 * MIB;
+/// What a proven caller can use whatever others do.
+const FLOOR: usize = 128 * 1024;
+const _: () = assert!(FLOOR >= BODY_MAX);
 
 /// Who the bytes are charged to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum BudgetAccount {
-    /// An unauthenticated source.
+    /// An unknown source.
     Stranger(Source),
-    /// A source from which a node or owner recently authenticated.
-    Known(Source),
+    /// Unauthenticated connections from all the sources that one node or person made known.
+    Known(u64),
     /// The node or owner authenticated on this connection, from any source.
     Proven(u64),
     /// A client of the operator's socket.
     Operator,
+}
+
+impl BudgetAccount {
+    const fn is_stranger(self) -> bool {
+        matches!(self, Self::Stranger(_))
+    }
+
+    const fn is_proven(self) -> bool {
+        matches!(self, Self::Proven(_) | Self::Operator)
+    }
 }
 
 #[derive(Debug, Default)]
@@ -46,53 +65,183 @@ pub(crate) struct MemoryBudget(Mutex<BudgetUsage>);
 #[derive(Debug, Default)]
 struct BudgetUsage {
     all: usize,
+    unproven: usize,
     strangers: usize,
     by_account: BTreeMap<BudgetAccount, usize>,
+    /// By the id of their reservation, which grows with time.
+    charges: BTreeMap<u64, Charge>,
+    last_id: u64,
+}
+
+#[derive(Debug)]
+struct Charge {
+    account: BudgetAccount,
+    bytes: usize,
+    /// Set while it is an unfinished body on an unauthenticated connection.
+    evicted: Option<Arc<Notify>>,
+}
+
+/// The limit that more bytes would exceed.
+#[derive(Clone, Copy)]
+enum Shortage {
+    OwnShare,
+    StrangersShare,
+    Total,
+}
+
+impl Shortage {
+    fn to_refusal(self) -> Refusal {
+        match self {
+            Self::OwnShare => Refusal::new(
+                Code::TooManyRequests,
+                "too much data from this address is in flight; retry when the earlier calls have finished",
+            ),
+            Self::StrangersShare | Self::Total => {
+                Refusal::new(Code::Busy, "the controller has too much data in flight; retry later")
+            }
+        }
+        .closing_connection()
+    }
+}
+
+impl BudgetUsage {
+    fn used_by(&self, account: BudgetAccount) -> usize {
+        self.by_account.get(&account).copied().unwrap_or(0)
+    }
+
+    fn find_shortage(&self, account: BudgetAccount, charged: usize, more: usize) -> Option<Shortage> {
+        let used = self.used_by(account);
+        let share = if account.is_stranger() { PER_STRANGER } else { PER_KNOWN };
+        let total = if account.is_proven() && used + more <= FLOOR { BODIES_MAX } else { ABOVE_FLOORS_MAX };
+        if used + more > share && (account.is_stranger() || used > charged) {
+            Some(Shortage::OwnShare)
+        } else if account.is_stranger() && self.strangers + more > STRANGERS_MAX {
+            Some(Shortage::StrangersShare)
+        } else if self.all + more > total || (!account.is_proven() && self.unproven + more > UNPROVEN_MAX) {
+            Some(Shortage::Total)
+        } else {
+            None
+        }
+    }
+
+    /// Picks the oldest unfinished body of the account that uses the most, among those whose eviction would help.
+    fn pick_eviction(&self, id: u64, account: BudgetAccount, shortage: Shortage) -> Option<u64> {
+        let helps = |other: BudgetAccount| match shortage {
+            Shortage::OwnShare => other == account,
+            Shortage::StrangersShare => other.is_stranger(),
+            Shortage::Total => other.is_stranger() || !account.is_stranger(),
+        };
+        let others = self.charges.iter().filter(|(other, charge)| **other != id && charge.bytes > 0);
+        let unfinished = others.filter(|(_, charge)| charge.evicted.is_some() && helps(charge.account));
+        unfinished.max_by_key(|(id, charge)| (self.used_by(charge.account), Reverse(**id))).map(|(id, _)| *id)
+    }
+
+    fn grow(&mut self, id: u64, bytes: usize) -> Result<(), Shortage> {
+        let &Charge { account, bytes: charged, .. } = self.charges.get(&id).ok_or(Shortage::Total)?;
+        let more = bytes.saturating_sub(charged);
+        while let Some(shortage) = self.find_shortage(account, charged, more) {
+            let victim = self.pick_eviction(id, account, shortage).ok_or(shortage)?;
+            if let Some(evicted) = self.release(victim).and_then(|charge| charge.evicted) {
+                evicted.notify_one();
+            }
+        }
+        self.charges.entry(id).and_modify(|charge| charge.bytes += more);
+        self.update_totals(account, |total| total + more);
+        Ok(())
+    }
+
+    fn release(&mut self, id: u64) -> Option<Charge> {
+        let charge = self.charges.remove(&id);
+        charge.inspect(|charge| self.update_totals(charge.account, |total| total.saturating_sub(charge.bytes)))
+    }
+
+    fn update_totals(&mut self, account: BudgetAccount, update: impl Fn(usize) -> usize) {
+        self.all = update(self.all);
+        if !account.is_proven() {
+            self.unproven = update(self.unproven);
+        }
+        if account.is_stranger() {
+            self.strangers = update(self.strangers);
+        }
+        match update(self.used_by(account)) {
+            0 => self.by_account.remove(&account),
+            used => self.by_account.insert(account, used),
+        };
+    }
 }
 
 /// Reserved bytes, released on drop.
 #[derive(Debug)]
 pub(crate) struct Reservation {
     budget: Arc<MemoryBudget>,
-    account: BudgetAccount,
-    bytes: usize,
+    id: u64,
+}
+
+/// The reservation for a body that is still arriving.
+#[derive(Debug)]
+pub(crate) struct Upload {
+    reservation: Reservation,
+    evicted: Arc<Notify>,
 }
 
 impl MemoryBudget {
     /// Reserves `bytes` for `account`. Small amounts need no reservation.
     ///
     /// # Errors
-    /// `too_many_requests` if this source has used its share, `busy` if the budget is exhausted.
+    /// `too_many_requests` if this account has used its share, `busy` if the budget is exhausted.
     pub(crate) fn reserve(
         self: &Arc<Self>,
         account: impl FnOnce() -> BudgetAccount,
         bytes: usize,
     ) -> Result<Option<Reservation>, Refusal> {
+        let Some(upload) = self.begin_upload(account, bytes) else { return Ok(None) };
+        upload.grow_to(bytes)?;
+        upload.finish().map(Some)
+    }
+
+    /// Starts a body of at most `max_bytes`, and charges nothing yet. A small one needs no reservation.
+    pub(crate) fn begin_upload(
+        self: &Arc<Self>,
+        account: impl FnOnce() -> BudgetAccount,
+        max_bytes: usize,
+    ) -> Option<Upload> {
+        let account = (max_bytes > SMALL).then(account)?;
+        let evicted = Arc::<Notify>::default();
+        let mut usage = lock(&self.0);
+        usage.last_id += 1;
+        let id = usage.last_id;
+        let charge = Charge { account, bytes: 0, evicted: (!account.is_proven()).then(|| Arc::clone(&evicted)) };
+        usage.charges.insert(id, charge);
+        Some(Upload { reservation: Reservation { budget: Arc::clone(self), id }, evicted })
+    }
+}
+
+impl Upload {
+    /// Charges the body as `bytes` long.
+    ///
+    /// # Errors
+    /// As [`MemoryBudget::reserve`].
+    pub(crate) fn grow_to(&self, bytes: usize) -> Result<(), Refusal> {
         if bytes <= SMALL {
-            return Ok(None);
+            return Ok(());
         }
-        let account = account();
-        let mut guard = lock(&self.0);
-        let usage = &mut *guard;
-        let used = usage.by_account.get(&account).copied().unwrap_or(0);
-        let (is_stranger, has_its_part) = match account {
-            BudgetAccount::Stranger(_) => (true, used + bytes > PER_STRANGER),
-            BudgetAccount::Known(_) | BudgetAccount::Proven(_) | BudgetAccount::Operator => {
-                (false, used > 0 && used + bytes > PER_KNOWN)
-            }
-        };
-        if has_its_part {
-            let message = "too much data from this address is in flight; retry when the earlier calls have finished";
-            return Err(Refusal::new(Code::TooManyRequests, message).closing_connection());
-        }
-        if usage.all + bytes > BODIES_MAX || (is_stranger && usage.strangers + bytes > BODIES_MAX - RESERVED) {
-            let message = "the controller has too much data in flight; retry later";
-            return Err(Refusal::new(Code::Busy, message).closing_connection());
-        }
-        usage.all += bytes;
-        usage.strangers += if is_stranger { bytes } else { 0 };
-        usage.by_account.insert(account, used + bytes);
-        Ok(Some(Reservation { budget: Arc::clone(self), account, bytes }))
+        lock(&self.reservation.budget.0).grow(self.reservation.id, bytes).map_err(Shortage::to_refusal)
+    }
+
+    /// Completes when its bytes have been given to another call, and the body must be dropped.
+    pub(crate) async fn wait_for_eviction(&self) -> Refusal {
+        self.evicted.notified().await;
+        Shortage::Total.to_refusal()
+    }
+
+    /// Records that the body is complete, so that it can no longer be evicted.
+    ///
+    /// # Errors
+    /// `busy` if it just was.
+    pub(crate) fn finish(self) -> Result<Reservation, Refusal> {
+        let Reservation { budget, id } = &self.reservation;
+        lock(&budget.0).charges.get_mut(id).ok_or_else(|| Shortage::Total.to_refusal())?.evicted = None;
+        Ok(self.reservation)
     }
 }
 
@@ -117,24 +266,14 @@ impl AsRef<[u8]> for ReservedBytes {
 
 impl Drop for Reservation {
     fn drop(&mut self) {
-        let mut usage = lock(&self.budget.0);
-        usage.all = usage.all.saturating_sub(self.bytes);
-        if matches!(self.account, BudgetAccount::Stranger(_)) {
-            usage.strangers = usage.strangers.saturating_sub(self.bytes);
-        }
-        if let Some(used) = usage.by_account.get_mut(&self.account) {
-            *used = used.saturating_sub(self.bytes);
-            if *used == 0 {
-                usage.by_account.remove(&self.account);
-            }
-        }
+        lock(&self.budget.0).release(self.id);
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use lucia_proto::base::limits::{BODY_MAX, DISCOVER_BODY_MAX};
+    use lucia_proto::base::limits::DISCOVER_BODY_MAX;
 
     fn ip(last: u32) -> Source {
         Source::from_address(std::net::Ipv4Addr::from_bits(0x0a00_0000 + last).into())
@@ -160,7 +299,7 @@ mod tests {
         assert!(one.len() >= 3, "{}", one.len());
         let mut flood: Vec<Reservation> =
             (2..30).flat_map(|n| fill(&budget, BudgetAccount::Stranger(ip(n)), DISCOVER_BODY_MAX).0).collect();
-        assert!(flood.len() >= 23 * one.len(), "{} bodies of other sources", flood.len());
+        assert!(flood.len() >= 19 * one.len(), "{} bodies of other sources", flood.len());
         for n in 30..99 {
             flood.extend(fill(&budget, BudgetAccount::Stranger(ip(n)), SMALL + 1).0);
         }
@@ -169,27 +308,53 @@ mod tests {
             budget.reserve(|| BudgetAccount::Stranger(ip(99)), SMALL).unwrap().is_none(),
             "what is small takes nothing"
         );
-        assert!(lock(&budget.0).all <= BODIES_MAX - RESERVED);
-        let nodes: Vec<_> = (100..180).map(|n| budget.reserve(|| BudgetAccount::Known(ip(n)), BODY_MAX)).collect();
-        assert!(nodes.iter().all(Result::is_ok), "eighty nodes at once find room");
-        assert!(budget.reserve(|| BudgetAccount::Operator, RESERVED / 8).is_ok());
+        assert!(lock(&budget.0).all <= STRANGERS_MAX);
+        let nodes: Vec<_> = (100..140).map(|n| budget.reserve(|| BudgetAccount::Known(n), BODY_MAX)).collect();
+        assert!(nodes.iter().all(Result::is_ok), "forty nodes at once find room");
+        assert!(budget.reserve(|| BudgetAccount::Operator, MIB).is_ok());
         drop((one, flood, nodes));
         let usage = lock(&budget.0);
-        assert_eq!((usage.all, usage.strangers, usage.by_account.len()), (0, 0, 0));
+        assert_eq!([usage.all, usage.unproven, usage.strangers, usage.by_account.len(), usage.charges.len()], [0; 5]);
     }
 
     // spec: HT-213
     #[test]
     fn known_callers_are_limited_after_their_first_reservation() {
         let budget = Arc::<MemoryBudget>::default();
-        let (reservations, why) = fill(&budget, BudgetAccount::Known(ip(1)), BODY_MAX);
+        let (reservations, why) = fill(&budget, BudgetAccount::Known(1), BODY_MAX);
         assert_eq!((reservations.len() * BODY_MAX <= PER_KNOWN, why), (true, Code::TooManyRequests));
-        let large = budget.reserve(|| BudgetAccount::Operator, RESERVED).unwrap();
+        let large = budget.reserve(|| BudgetAccount::Operator, 8 * MIB).unwrap();
         assert_eq!(budget.reserve(|| BudgetAccount::Operator, SMALL + 1).unwrap_err().code, Code::TooManyRequests);
-        drop(large);
-        let all: Vec<Reservation> =
-            (2..).map_while(|n| budget.reserve(|| BudgetAccount::Known(ip(n)), RESERVED / 4).ok()?).collect();
-        assert!(all.len() <= BODIES_MAX / (RESERVED / 4));
-        assert_eq!(budget.reserve(|| BudgetAccount::Known(ip(99)), RESERVED).unwrap_err().code, Code::Busy);
+        drop((large, reservations));
+    }
+
+    // spec: HT-1155
+    #[test]
+    fn proven_callers_keep_a_floor_in_an_exhausted_budget() {
+        let budget = Arc::<MemoryBudget>::default();
+        let _unproven: Vec<_> = (0..20).map(|n| fill(&budget, BudgetAccount::Known(n), MIB)).collect();
+        assert_eq!(lock(&budget.0).all, UNPROVEN_MAX);
+        let _stolen: Vec<_> = (0..4).map(|n| fill(&budget, BudgetAccount::Proven(n), MIB)).collect();
+        assert_eq!(budget.reserve(|| BudgetAccount::Proven(9), FLOOR + 1).unwrap_err().code, Code::Busy);
+        let accounts = (10..40).map(BudgetAccount::Proven).chain([BudgetAccount::Operator]);
+        let floors: Vec<_> = accounts.map(|account| budget.reserve(|| account, FLOOR)).collect();
+        assert!(floors.iter().all(Result::is_ok));
+    }
+
+    // spec: HT-1155
+    #[test]
+    fn oldest_unfinished_body_of_largest_account_gives_way() {
+        let budget = Arc::<MemoryBudget>::default();
+        let start = |account, bytes| {
+            let upload = budget.begin_upload(|| account, bytes).unwrap();
+            upload.grow_to(bytes).map(|()| upload)
+        };
+        let modest = start(BudgetAccount::Stranger(ip(99)), MIB / 4).unwrap();
+        let flood: Vec<_> = (0..40).map(|n| start(BudgetAccount::Stranger(ip(n / 2)), MIB / 2).unwrap()).collect();
+        let evicted: Vec<_> = flood.into_iter().map(|upload| upload.finish().is_err()).collect();
+        assert!(evicted[0] && !evicted[1..].contains(&true) && modest.finish().is_ok(), "{evicted:?}");
+        let _own = start(BudgetAccount::Proven(1), PER_KNOWN).unwrap();
+        let refused = start(BudgetAccount::Proven(1), MIB).unwrap_err();
+        assert_eq!(refused.code, Code::TooManyRequests, "a proven caller's body is never evicted");
     }
 }

@@ -8,3 +8,4 @@ pub(super) mod head;
 pub(super) mod memory;
 pub(super) mod pace;
 pub(super) mod timeouts;
+mod unproven;

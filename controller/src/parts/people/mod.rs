@@ -2,6 +2,7 @@
 //!
 //! Several controllers would have to share the sessions, the unconfirmed passkeys, and the mark of the last roster.
 
+mod addresses;
 mod applications;
 mod lists;
 mod passkey_requests;
@@ -14,6 +15,7 @@ mod tokens;
 mod trust;
 
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 use std::sync::{Arc, Mutex, RwLock};
 use std::time::Duration;
 
@@ -25,6 +27,7 @@ use lucia_proto::base::limits::{
 };
 use lucia_proto::base::time::{Clock, UnixTime};
 use lucia_proto::orders::lists::VerifiedNames;
+use lucia_proto::owners::owner::OwnerId;
 
 use super::audit::Audit;
 use super::challenges::Challenges;
@@ -35,6 +38,7 @@ use super::verifier::Verifier;
 use crate::bridge::owners::OwnerQueue;
 use crate::source::{SourceRateLimiter, TokenBucket};
 use crate::store::passkeys::Passkeys;
+use crate::store::table::{AddressesRow, FileTable};
 use crate::store::tokens::TokenStore;
 use crate::store::{revoked, roster_mark};
 use passkey_requests::PasskeyRequests;
@@ -72,6 +76,9 @@ pub struct People {
     tokens: Mutex<TokenStore>,
     /// By hash, since the start.
     tokens_used: Mutex<BTreeMap<Digest, TokenUse>>,
+    addresses: Mutex<FileTable<AddressesRow>>,
+    /// Apart from `addresses`, so that a call never waits for the disk.
+    latest_addresses: Mutex<BTreeMap<OwnerId, IpAddr>>,
     trust: RwLock<Option<Trust>>,
     names: RwLock<Option<Arc<VerifiedNames>>>,
     /// Calls with a proof, and changes in a session.
@@ -89,6 +96,7 @@ pub(super) struct PeopleDirs {
     pub(super) orders: Arc<PrivateDir>,
     pub(super) passkeys: PrivateDir,
     pub(super) tokens: PrivateDir,
+    pub(super) addresses: PrivateDir,
 }
 
 /// A token's last use and rate limit.
@@ -129,6 +137,8 @@ impl People {
             read_only: Mutex::default(),
             tokens: Mutex::new(TokenStore::open(dirs.tokens).map_err(OpenError::Tokens)?),
             tokens_used: Mutex::default(),
+            addresses: Mutex::new(FileTable::open(dirs.addresses).map_err(OpenError::Addresses)?),
+            latest_addresses: Mutex::default(),
             trust: RwLock::default(),
             names: RwLock::default(),
             queue,
@@ -151,5 +161,6 @@ impl People {
         self.expire_applications();
         self.expire_sessions_and_passkey_requests();
         self.expire_tokens();
+        self.store_addresses();
     }
 }

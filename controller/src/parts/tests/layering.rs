@@ -54,7 +54,12 @@ fn each_part_needs_only_the_parts_below_it() {
     assert_eq!(fleet.node_lines(clock.now()), []);
 
     let dir = Arc::new(layout.orders);
-    let dirs = PeopleDirs { orders: Arc::clone(&dir), passkeys: layout.passkeys, tokens: layout.tokens };
+    let dirs = PeopleDirs {
+        orders: Arc::clone(&dir),
+        passkeys: layout.passkeys,
+        tokens: layout.tokens,
+        addresses: layout.addresses,
+    };
     let people = People::open(&foundation, Arc::clone(&audit), Arc::clone(&fleet), Arc::clone(&owner_queue), dirs);
     let people = Arc::new(people.unwrap());
     people.tick();

@@ -243,7 +243,7 @@ async fn proxy_failures_are_reported_with_a_hint() {
     // Closed in the middle of the tunnel: the call fails, and the next one reconnects.
     let (port, _) = start_proxy(None, ProxyBehavior::SaysAndGoes("HTTP/1.1 200 OK\r\n\r\n")).await;
     let refused = transport_via(&ca.root(), 8443, Some(proxy_at(port, None))).send(&get()).await;
-    assert!(matches!(refused, Err(TransportError::Connect { .. })), "{refused:?}");
+    assert!(matches!(refused, Err(TransportError::Dropped(..))), "{refused:?}");
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let gone = listener.local_addr().unwrap().port();
     drop(listener);
