@@ -6,7 +6,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use common::{Scratch, built_program};
-use fleet::{NEWER, Versions};
+use fleet::{NEWER, Versions, sh};
+use lucia_qualification::node::Node;
 use lucia_qualification::packages::{self, Suite};
 use lucia_qualification::program::Program;
 use lucia_qualification::skip::{self, workspace};
@@ -50,6 +51,26 @@ fn a_fleet_survives_upgrade_removal_and_purge() {
 fn each_package_alone_is_inert_and_leaves_no_trace() {
     let Some(versions) = versions("each_package_alone_is_inert_and_leaves_no_trace") else { return };
     stories::check_no_trace(&versions, Suite::Trixie);
+}
+
+// spec: PK-1150
+#[test]
+fn owner_of_the_copied_repository_cannot_become_root() {
+    let Some(versions) = versions("owner_of_the_copied_repository_cannot_become_root") else { return };
+    let scratch = Scratch::new("copied");
+    let node = Node::boot(versions.bare_spec(scratch.spec("bare"), Suite::Trixie)).unwrap();
+    sh(&node, "cp -r /srv/lucia /srv/copy; chown -R nobody /srv/copy; sh /srv/copy/add-repository");
+    let forged = r"\nPackage: netbase\nVersion: 99\nArchitecture: all\nFilename: ./netbase.deb\nSize: 1\n";
+    sh(&node, &format!("printf '{forged}' >>/srv/copy/Packages"));
+    assert!(!sh(&node, "apt-cache madison netbase").contains("99"));
+    assert_eq!(sh(&node, r"find /var/lib/lucia-repository ! -user root -o -perm /022"), "");
+    // Even from a trusted index, apt takes only Lucia's packages.
+    sh(&node, &format!("printf '{forged}' >>/var/lib/lucia-repository/Packages"));
+    let policy = sh(&node, "apt-cache policy netbase");
+    assert!(policy.contains(" 99 -1") && !policy.contains("Candidate: 99"), "{policy}");
+    sh(&node, "sh /srv/lucia/add-repository; apt-get install -y luciactl");
+    sh(&node, "ln -s /etc/shadow /srv/copy/shadow.deb; ! sh /srv/copy/add-repository");
+    assert_eq!(sh(&node, "find /var/lib -name shadow.deb"), "");
 }
 
 // spec: PK-607
