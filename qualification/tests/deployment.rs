@@ -131,7 +131,7 @@ fn the_documents_commands_make_a_fleet_and_its_first_node() {
 }
 
 const SETUP: &str = "lucia-enrollment-worker setup --name controller.lucia.home.arpa";
-const ROOT_KEY: &str = "/var/lib/lucia/worker/ca/root.key";
+const ROOT_KEY: &str = "/var/lib/lucia/worker-root-key/root.key";
 
 /// `setup` refuses, names `hint`, and changes no file.
 #[track_caller]
@@ -143,7 +143,10 @@ fn assert_setup_refuses(host: &Node, line: &str, hint: &str) {
 }
 
 fn settings_and_ca(host: &Node) -> String {
-    sh(host, "find /etc/lucia /var/lib/lucia/worker/ca -type f -exec sha256sum {} + 2>/dev/null | sort")
+    sh(
+        host,
+        "find /etc/lucia /var/lib/lucia/worker/ca /var/lib/lucia/worker-root-key -type f -exec sha256sum {} + 2>/dev/null | sort",
+    )
 }
 
 /// Runs `setup` against each obstacle it can meet.
@@ -171,9 +174,15 @@ fn set_up(host: &Node) {
     let status = sh(host, "lucia-enrollment-worker status");
     assert!(status.contains(&hash) && status.contains(ROOT_KEY), "{status}");
 
+    // As an earlier version left it: the next start moves it.
+    let former = "/var/lib/lucia/worker/ca/root.key";
+    sh(host, &format!("test ! -e {former} && mv {ROOT_KEY} {former} && chown lucia-worker: {former}"));
+    sh(host, &format!("systemctl restart lucia-enrollment-worker && test -s {ROOT_KEY} && test ! -e {former}"));
+    sh(host, &format!("! runuser -u lucia-worker -- cat {ROOT_KEY}"));
+
     assert_setup_refuses(host, "lucia-enrollment-worker setup --name other.example.org", "endpoint-names");
     sh(host, "install -D -m 600 /etc/passwd /mnt/taken/root.key");
-    for dir in ["/mnt/taken", "/tmp", "/var/lib/lucia/worker/ca"] {
+    for dir in ["/mnt/taken", "/tmp", "/var/lib/lucia/worker/ca", "/var/lib/lucia/worker-root-key"] {
         assert_setup_refuses(host, &format!("{SETUP} --root-key-to {dir}"), dir);
     }
     let key = sh(host, &format!("sha256sum <{ROOT_KEY}"));
@@ -219,10 +228,8 @@ fn killed_setup_resumes_or_gives_a_working_hint() {
                 again = sh(&host, &format!("{repair} && ! {setup} 2>&1"));
             }
             assert!(again.contains("masked"), "{start}, cut {cut}: {again}");
-            sh(
-                &host,
-                &format!("test -s /mnt/key/root.key && test ! -e {ROOT_KEY} && lucia-enrollment-worker audit anchors"),
-            );
+            sh(&host, "test -s /mnt/key/root.key && lucia-enrollment-worker audit anchors");
+            assert_eq!(sh(&host, "find /var/lib/lucia/worker /var/lib/lucia/worker-root-key -name root.key"), "");
             sh(&host, "cmp /etc/lucia/root.pem /var/lib/lucia/worker/ca/root.pem");
             if String::from_utf8_lossy(&killed.stdout).contains(end) {
                 println!("{start}: {} cuts", cut - 1);

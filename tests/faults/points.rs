@@ -299,7 +299,8 @@ pub(crate) const WRITES: &[(&str, usize)] = &[
     ("worker/src/cycle.rs", 3),
     ("worker/src/cycle/deliver.rs", 1),
     // `setup` writes each file once and is safe to repeat; its crash points are not walked.
-    ("worker/src/cli/setup/steps.rs", 3),
+    ("worker/src/cli/setup/root_key.rs", 3),
+    ("worker/src/cli/setup/steps.rs", 1),
     // These only call a wrapper, of the same name, around a write that is counted above.
     ("agent/src/managed/results.rs", 1),
     ("controller/src/parts/enrollment/mod.rs", 1),

@@ -76,6 +76,9 @@ struct Cli {
 enum Command {
     /// Set up a site on this host: settings, CA and both services. Safe to repeat.
     Setup(setup::SetupArgs),
+    /// Move the root key to a directory that only root can open. The service does this before each start.
+    #[command(hide = true)]
+    ProtectRootKey,
     #[command(flatten)]
     Fleet(fleet::FleetVerb),
     #[command(flatten)]
@@ -118,6 +121,7 @@ pub fn main(args: impl IntoIterator<Item = OsString>) -> ExitCode {
 fn dispatch(command: Command, settings_path: &Path) -> VerbResult {
     match command {
         Command::Setup(args) => setup::run(&args, settings_path),
+        Command::ProtectRootKey => setup::run_root_key_protection(settings_path),
         Command::Fleet(verb) => fleet::run(verb, settings_path),
         Command::Service(verb) => service::dispatch(verb, settings_path),
         Command::Directory(verb) => directory::run(verb, settings_path),

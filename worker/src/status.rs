@@ -149,8 +149,6 @@ pub fn collect_status(config: &Config, now: UnixTime) -> Status {
 }
 
 fn check_state_dir(status: &mut Status, config: &Config, state_dir: &StateDir, now: UnixTime) {
-    let root_key = known_file_name("root.key");
-    status.root_key = state_dir.ca.exists(&root_key).unwrap_or(false).then(|| state_dir.ca.entry_path(&root_key));
     let identity = ok_or_report(state_dir.load_identity(config), &mut status.problems);
     if let Some(identity) = &identity {
         status.fleet = Some(identity.root.sha256());

@@ -145,6 +145,41 @@ fn root_runs_every_verb_as_the_worker_user() {
     assert_owned_by_worker(&home, &["once"]);
 }
 
+// spec: WK-1150
+#[test]
+fn root_key_is_moved_out_of_the_workers_reach() {
+    let Some(site) = installed_site("root_key_is_moved_out_of_the_workers_reach") else { return };
+    site.run(&["init"]).exit(0);
+    let (old, new) = (site.path("worker/ca/root.key"), site.path("worker-root-key/root.key"));
+    let key = fs::read(&old).unwrap();
+    let restore = |bytes: &[u8]| {
+        fs::write(&old, bytes).unwrap();
+        fs::set_permissions(&old, PermissionsExt::from_mode(0o600)).unwrap();
+        chown_recursive(&old, WORKER, WORKER);
+    };
+    run_as_worker(&site.path("worker.toml"), &["protect-root-key"]).exit(1);
+    // The first start, a later one, and one after an older backup was restored.
+    for is_restored in [false, false, true] {
+        if is_restored {
+            restore(&key);
+        }
+        site.run(&["protect-root-key"]).exit(0);
+        assert!(!old.exists() && fs::read(&new).unwrap() == key);
+    }
+    for path in all_paths(&site.path("worker-root-key")) {
+        let metadata = fs::metadata(&path).unwrap();
+        assert_eq!((metadata.uid(), metadata.mode() & 0o077), (0, 0), "{}", path.display());
+    }
+    assert!(site.run(&["status"]).out.contains(new.to_str().unwrap()));
+    // A stolen worker can neither replace the key nor have root read another file.
+    restore(b"another key");
+    site.run(&["protect-root-key"]).exit(1);
+    fs::remove_file(&old).unwrap();
+    std::os::unix::fs::symlink(&new, &old).unwrap();
+    site.run(&["protect-root-key"]).exit(1);
+    assert_eq!(fs::read(&new).unwrap(), key);
+}
+
 // spec: WK-241
 #[test]
 fn root_cannot_init_without_a_state_directory() {

@@ -11,7 +11,8 @@ use lucia_daemon::process::disable_core_dumps_and_ptrace;
 use tracing::{debug, info};
 
 use super::console::{Output, VerbResult, print_report};
-use super::user::load_and_drop_root;
+use super::setup::find_root_key;
+use super::user::{become_state_dir_owner, load_and_drop_root};
 use crate::config::Config;
 use crate::cycle::{CycleSummary, Worker};
 use crate::owners::queue::OwnerQueue;
@@ -59,7 +60,11 @@ fn check_config(settings_path: &Path) -> VerbResult {
 }
 
 fn show_status(settings_path: &Path, output: Output) -> VerbResult {
-    let status = status::collect_status(&load_and_drop_root(settings_path)?, now());
+    let config = Config::load(settings_path).map_err(Exit::config)?;
+    // Only root can see the key once it has been moved.
+    let root_key = find_root_key(&config.state_dir);
+    become_state_dir_owner(&config)?;
+    let status = Status { root_key, ..status::collect_status(&config, now()) };
     print_report(status.ready, &output.render(&status, Status::format_table)?)
 }
 

@@ -5,6 +5,7 @@
 
 mod host;
 mod plan;
+mod root_key;
 mod steps;
 
 use std::fmt::Write as _;
@@ -15,9 +16,11 @@ use lucia_daemon::process::disable_core_dumps_and_ptrace;
 use lucia_people::display::join_command;
 use nix::unistd::Uid;
 
-use self::host::{ROOT_KEY, SiteHost};
+use self::host::SiteHost;
 pub(super) use self::plan::SetupArgs;
+pub(super) use self::root_key::find_root_key;
 use super::console::{VerbResult, print};
+use crate::config::Config;
 use crate::config::DEFAULT_PATH;
 use crate::status::root_key_reminder;
 
@@ -43,6 +46,18 @@ pub(super) fn run(args: &SetupArgs, settings_path: &Path) -> VerbResult {
     if args.dry_run { Ok("\nDry run: nothing was changed.\n".to_owned()) } else { next_steps_message(&host) }
 }
 
+/// The unit runs this as root before each start, which covers an upgrade, a restored backup and `init` by hand.
+pub(super) fn run_root_key_protection(settings_path: &Path) -> VerbResult {
+    if !nix::unistd::geteuid().is_root() {
+        return Err(Exit::failed("only root can move the root key out of the worker's reach"));
+    }
+    let _ = disable_core_dumps_and_ptrace();
+    let moved = root_key::protect_root_key(&Config::load(settings_path).map_err(Exit::config)?.state_dir)?;
+    Ok(moved
+        .map(|path| format!("Moved the root key to {}, which only root can read.\n", path.display()))
+        .unwrap_or_default())
+}
+
 fn next_steps_message(host: &SiteHost) -> VerbResult {
     let (root, name, port) = (host.read_root_certificate()?.sha256(), &host.name, host.listen.port());
     let mut out = if host.has_controller {
@@ -63,8 +78,8 @@ fn next_steps_message(host: &SiteHost) -> VerbResult {
          4. On each server, as root:\n   {}\n",
         join_command(&format!("{name}:{port}"), root)
     );
-    if host.read_ca_file(ROOT_KEY)?.is_some() {
-        let _ = writeln!(out, "\n{}", root_key_reminder(&host.config.state_dir.join("ca").join(ROOT_KEY)));
+    if let Some(path) = find_root_key(&host.config.state_dir) {
+        let _ = writeln!(out, "\n{}", root_key_reminder(&path));
     }
     Ok(out)
 }

@@ -35,19 +35,16 @@ impl SiteHost {
         self.config.state_dir.join("ledger.jsonl").metadata().is_ok_and(|ledger| ledger.len() > 0)
     }
 
-    pub(super) fn open_ca_dir(&self) -> Result<PrivateDir, Exit> {
-        let rules = DirRules { owner: Owner::Uid(self.worker_uid), ..DirRules::private() };
-        Ok(PrivateDir::open(&self.config.state_dir, rules)?.subdir(&known_file_name("ca"), rules)?)
-    }
-
-    pub(super) fn read_ca_file(&self, name: &str) -> Result<Option<Secret>, Exit> {
-        read_secret(&self.open_ca_dir()?, name, Owner::Uid(self.worker_uid))
-    }
-
     pub(super) fn read_root_certificate(&self) -> Result<Root, Exit> {
-        let pem = self.read_ca_file("root.pem")?.unwrap_or_default();
+        let dir = open_ca_dir(&self.config.state_dir, self.worker_uid)?;
+        let pem = read_secret(&dir, "root.pem", Owner::Uid(self.worker_uid))?.unwrap_or_default();
         Root::from_pem(&String::from_utf8_lossy(&pem)).map_err(|error| StateDirError::Root(error).into())
     }
+}
+
+pub(super) fn open_ca_dir(state_dir: &Path, worker_uid: u32) -> Result<PrivateDir, Exit> {
+    let rules = DirRules { owner: Owner::Uid(worker_uid), ..DirRules::private() };
+    Ok(PrivateDir::open(state_dir, rules)?.subdir(&known_file_name("ca"), rules)?)
 }
 
 pub(super) fn read_secret(dir: &PrivateDir, name: &str, owner: Owner) -> Result<Option<Secret>, Exit> {

@@ -15,6 +15,7 @@ use lucia_proto::pki::endpoint_names::EndpointName;
 use serde::Deserialize;
 
 use super::host::{OWN_DIR_RULES, ROOT_KEY, SiteHost, read_secret};
+use super::root_key::{protected_dir, read_copies};
 use super::steps::{CONTROLLER, SetupStep, WORKER, run_program, socket_dir_tmpfiles_rules};
 use crate::config::{Config, NameOrId, Settings, default_settings_text, parse_endpoint_names};
 
@@ -97,6 +98,8 @@ pub(super) fn plan_setup(args: &SetupArgs, settings_path: &Path) -> Result<(Site
     steps.extend(plan_root_certificate(&host)?);
     if let Some(dir) = &args.root_key_to {
         steps.extend(plan_root_key_move(&host, &std::path::absolute(dir)?)?);
+    } else if !host.has_fleet() || host.config.state_dir.join("ca").join(ROOT_KEY).exists() {
+        steps.push(SetupStep::ProtectRootKey);
     }
     steps.push(SetupStep::Check(WORKER, settings_path.to_owned()));
     if has_controller {
@@ -236,15 +239,16 @@ fn plan_root_certificate(host: &SiteHost) -> Result<Option<SetupStep>, Exit> {
 }
 
 fn plan_root_key_move(host: &SiteHost, dir: &Path) -> Result<Option<SetupStep>, Exit> {
-    let key = if host.has_fleet() { host.read_ca_file(ROOT_KEY)? } else { None };
+    let key = read_copies(&host.config.state_dir)?.pop().map(|(_, key)| key);
     if host.has_fleet() && key.is_none() {
         return Ok(None);
     }
     let refused = |why: &str| Exit::failed(format!("cannot move the root key to {}: {why}", dir.display()));
     let nearest = dir.canonicalize().or_else(|_| dir.parent().unwrap_or(dir).canonicalize());
     let nearest = nearest.map_err(|error| refused(&format!("{error}. Is the drive mounted?")))?;
-    if nearest.starts_with(host.config.state_dir.canonicalize()?) {
-        return Err(refused("that is inside the worker's own directory. Choose another drive."));
+    let mut own_dirs = [host.config.state_dir.clone(), protected_dir(&host.config.state_dir)].into_iter();
+    if own_dirs.any(|own| dir == own || own.canonicalize().is_ok_and(|own| nearest.starts_with(own))) {
+        return Err(refused("that is inside the worker's own directories. Choose another drive."));
     }
     if dir.exists() {
         let opened = PrivateDir::open(dir, OWN_DIR_RULES).map_err(|_| {

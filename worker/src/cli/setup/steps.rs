@@ -12,12 +12,12 @@ use std::time::Duration;
 use lucia_daemon::dial::Dialer;
 use lucia_daemon::exit::Exit;
 use lucia_daemon::tls::fetch_pinned_root;
-use lucia_durable::{FileName, Owner};
+use lucia_durable::FileName;
 use rustls::pki_types::ServerName;
 use tokio::time::{Instant, sleep};
 
-use super::host::{ROOT_KEY, SiteHost, open_or_create_dir, read_secret};
-use crate::files::known_file_name;
+use super::host::{ROOT_KEY, SiteHost, open_or_create_dir};
+use super::root_key::{move_root_key, protect_root_key};
 
 /// Each names a program and its unit.
 pub(super) const CONTROLLER: &str = "lucia-controller";
@@ -34,6 +34,7 @@ pub(super) enum SetupStep {
     Init(PathBuf),
     CopyRoot(PathBuf),
     MoveRootKey(PathBuf),
+    ProtectRootKey,
     Check(&'static str, PathBuf),
     Start(&'static str),
     Await,
@@ -47,6 +48,7 @@ impl fmt::Display for SetupStep {
             Self::Init(dir) => write!(f, "Create the fleet's CA and ledger in {}", dir.display()),
             Self::CopyRoot(path) => write!(f, "Copy the root certificate to {}", path.display()),
             Self::MoveRootKey(dir) => write!(f, "Move the root key to {}", dir.join(ROOT_KEY).display()),
+            Self::ProtectRootKey => f.write_str("Move the root key to a directory that only root can open"),
             Self::Check(_, path) => write!(f, "Check {}", path.display()),
             Self::Start(unit) => write!(f, "Enable and start {unit}"),
             Self::Await => f.write_str("Wait until both services are ready"),
@@ -61,7 +63,8 @@ impl SetupStep {
             Self::CreateExchange(dir) => create_exchange_dirs(host, dir),
             Self::Init(_) => run_program(WORKER, &[&"init", &"--config", &host.settings]),
             Self::CopyRoot(path) => create_world_readable_file(path, &host.read_root_certificate()?.pem()),
-            Self::MoveRootKey(dir) => move_root_key(host, dir),
+            Self::MoveRootKey(dir) => take_root_key_offline(host, dir),
+            Self::ProtectRootKey => protect_root_key(&host.config.state_dir).map(drop),
             Self::Check(program, path) => run_program(program, &[&"check-config", path]),
             Self::Start(unit) => run_program("systemctl", &[&"enable", &"--now", unit]).map_err(|exit| {
                 Exit::failed(format!("{}\nFor the reason, see: systemctl status {unit}", exit.message))
@@ -117,30 +120,17 @@ pub(super) fn socket_dir_tmpfiles_rules() -> String {
     rules.map(|line| line.replace("lucia-controller", "lucia-enrollment") + "\n").collect()
 }
 
-/// The original is deleted only after the copy was synced and read back.
-fn move_root_key(host: &SiteHost, to: &Path) -> Result<(), Exit> {
-    let Some(key) = host.read_ca_file(ROOT_KEY)? else { return Ok(()) };
-    let (dir, name) = (open_or_create_dir(to, 0o700)?, known_file_name(ROOT_KEY));
-    if !dir.exists(&name)? {
-        dir.create_new(&name, &key, 0o600)?;
+fn take_root_key_offline(host: &SiteHost, to: &Path) -> Result<(), Exit> {
+    if !move_root_key(&host.config.state_dir, to)? {
+        return Ok(());
     }
-    if read_secret(&dir, ROOT_KEY, Owner::Us)? != Some(key) {
-        let copy = dir.entry_path(&name);
-        return Err(Exit::failed(format!(
-            "{} differs from the root key, which was kept. Use another drive.",
-            copy.display()
-        )));
-    }
-    // An interrupted run may have left the copy's name unsynced.
-    std::fs::File::open(to)?.sync_all()?;
-    host.open_ca_dir()?.remove_if_exists(&name)?;
     // An empty mount point looks like a drive. Not an error: a rented server has no drive to plug in.
     let filesystem_id = |path: &Path| path.metadata().map(|facts| facts.dev()).ok();
     let own = ["/", "/root", "/tmp", "/run", "/dev/shm"].map(Path::new);
     if own.into_iter().chain([host.config.state_dir.as_path()]).any(|path| filesystem_id(path) == filesystem_id(to)) {
         eprintln!(
             "WARNING: {} is on this host, not on a separate drive. Copy it to a safe place now, then delete it here.",
-            dir.entry_path(&name).display()
+            to.join(ROOT_KEY).display()
         );
     }
     Ok(())
