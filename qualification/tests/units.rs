@@ -120,6 +120,7 @@ const UNITS: [(&str, &str, &str); 3] = [
          read /proc/stat\nread /proc/meminfo\nread /proc/loadavg\nread /etc/machine-id\nread /etc/lucia/agent.toml\n\
          refused /etc/lucia\nrefused /etc\nrefused /usr/lib/lucia/agent\nrefused /usr/lib\nrefused /usr/lib/systemd\n\
          refused /usr/bin\nrefused /run/lucia\nrefused /run/lucia/boot\n\
+         hidden /var/lib/lucia/worker-root-key\n\
          refused /var/lib/lucia/worker\nhidden /var/lib/lucia/controller\nhidden /root\nnoexec /usr/bin/true",
     ),
     (
@@ -149,7 +150,7 @@ const UNITS: [(&str, &str, &str); 3] = [
          refused /var/lib/lucia/controller/nodes/enrollment-requests\n\
          refused /var/lib/lucia/controller/nodes/owner-requests\nrefused /run/lucia\nrefused /etc/lucia\n\
          hidden /var/lib/lucia/controller/tls\nhidden /var/lib/lucia/controller/nodes/identities\n\
-         hidden /var/lib/lucia/agent\nhidden /root\nnoexec /usr/bin/true",
+         hidden /var/lib/lucia/agent\nhidden /var/lib/lucia/worker-root-key\nhidden /root\nnoexec /usr/bin/true",
     ),
 ];
 
