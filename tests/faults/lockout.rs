@@ -127,7 +127,7 @@ async fn owner_and_machine_get_past_strangers(name: &str, allowed_network: &str)
             fixture.start_controller();
         }
         let strangers = (10..110).flat_map(|network| vec![fixture.dialer([127, network, 0, 1]); 20]);
-        let _flood = hold_connections(strangers, 5 * PAUSE).await;
+        let _flood = hold_connections(strangers, 10 * PAUSE).await;
         assert!(!is_after_restart || is_up(&fixture.dialer([127, 0, 0, 2])).await);
         for _ in 0..20 {
             fixture.run_as_owner(&["nodes"]).unwrap();
