@@ -25,7 +25,7 @@ export const FORMS = { ...machines.FORMS };
 const lazy = (name) => async (element) => (await import(`./${element.closest('[data-module]')?.dataset.module ?? 'jobs'}.js`)).ACTS[name]?.(element);
 for (const part of document.querySelectorAll('[data-jobs], [data-module]')) run(lazy('start'), part);
 
-export async function run(act, element, button) {
+async function run(act, element, button) {
   if (!act || button?.disabled) return;
   if (button) button.disabled = true;
   showNotice('');

@@ -5,9 +5,8 @@ import { by, main, showNotice } from './notice.js';
 import { agree, followOnly, isFollowed, standing } from './standing.js';
 import { asserted, base64, bytes, codeOf, sha256, utf8 } from './text.js';
 
-// `state` holds the subject and revision of an order that sets a state.
-export async function draft(kind, nodes, body, state) {
-  const { draft: { intentJson } } = await call('POST', '/api/host/drafts', { kind, nodes, body, ...state });
+export async function draft(kind, nodes, body) {
+  const { draft: { intentJson } } = await call('POST', '/api/host/drafts', { kind, nodes, body });
   const code = await codeOf(utf8(intentJson));
   by('draft-code').textContent = code;
   by('draft-link').href = `/orders/${code}`;

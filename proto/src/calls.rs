@@ -59,6 +59,8 @@ pub enum QueryParam {
     Limit(usize, usize),
     /// `wait`: seconds to wait for the first entry, up to this maximum.
     Wait(u64),
+    /// `nonce`: 32 random bytes in hex, which the answer must contain.
+    Nonce,
 }
 
 impl QueryParam {
@@ -69,6 +71,7 @@ impl QueryParam {
             Self::AfterNumber | Self::AfterName | Self::AfterCode => "after",
             Self::Limit(..) => "limit",
             Self::Wait(_) => "wait",
+            Self::Nonce => "nonce",
         }
     }
 }
@@ -80,6 +83,7 @@ impl fmt::Display for QueryParam {
             Self::AfterNumber => f.write_str(" (a number)"),
             Self::AfterName => f.write_str(" (a hostname)"),
             Self::AfterCode => f.write_str(" (a code)"),
+            Self::Nonce => f.write_str(" (64 hex digits)"),
             Self::Limit(most, _) => write!(f, " (1 to {most})"),
             Self::Wait(most) => write!(f, " (0 to {most} seconds)"),
         }

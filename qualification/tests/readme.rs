@@ -11,6 +11,8 @@ use lucia_qualification::program::Program;
 const HOST: &[&str] = &[
     "apt",
     "apt-get",
+    "journalctl",
+    "mv",
     "rm",
     "ssh",
     "ssh-add",

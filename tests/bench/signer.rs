@@ -46,13 +46,7 @@ impl Signer {
     pub(crate) async fn exec(&self, nodes: Vec<NodeId>) -> Result<Instant, Failure> {
         let exec =
             Exec { interpreter: Interpreter::Sh, script: Script::new(b"uptime")?, timeout_seconds: 60, account: None };
-        let form = DraftForm {
-            kind: OrderKind::Exec,
-            nodes,
-            body: serde_json::to_string(&exec)?,
-            subject: None,
-            revision: None,
-        };
+        let form = DraftForm { kind: OrderKind::Exec, nodes, body: serde_json::to_string(&exec)? };
         let DraftView { draft, .. } = serde_json::from_slice(&self.post(PeopleCall::MakeDraft.path(), &form).await?.1)?;
         Ok(self
             .post(&PeopleCall::Sign.path_for(&draft.parse()?.verification_code()), &self.owner.sign(&draft))

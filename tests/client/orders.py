@@ -35,7 +35,7 @@ INTENT = {
     "issuedAt": TIME,
 }
 ONE_TIME_INTENT = {**INTENT, "notAfter": TIME, "nonce": NONCE}
-STATE_INTENT = {**INTENT, "subject": str, "revision": POSITIVE}
+STATE_INTENT = {**INTENT, "subject?": str, "revision?": POSITIVE}
 EXEC = {"interpreter": {"sh", "bash", "python3"}, "script": str, "timeoutSeconds": range(1, 1801), "account?": str}
 
 

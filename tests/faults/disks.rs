@@ -191,9 +191,9 @@ fn f_5_full_etc_keeps_keys_and_still_revokes() {
             let local = lucia_agent::keys::passwd::LocalAccounts::default();
             let bring = |accounts: &[&str]| -> KeySyncReport {
                 let (files, ordered) = (KeyFiles::open(&root).unwrap(), crate::ordered_keys(accounts));
-                let mut brought = files.sync(&ordered, Some(&local), true).unwrap();
+                let mut brought = files.sync(&ordered, None, Some(&local), true).unwrap();
                 for account in std::mem::take(&mut brought.new) {
-                    files.write_account_file(&account, &ordered.accounts[&account], &mut brought);
+                    files.write_account_file(&account, &ordered.lines_at(&account, None), &mut brought);
                 }
                 brought
             };

@@ -29,8 +29,17 @@ pub(crate) const SSH_KEY: &str =
 
 /// Returns that key for each of these accounts, as ordered by owners.
 pub(crate) fn ordered_keys(accounts: &[&str]) -> lucia_agent::keys::OrderedKeys {
-    let keys = |account: &&str| (account.parse().unwrap(), vec![SSH_KEY.parse().unwrap()]);
-    lucia_agent::keys::OrderedKeys { accounts: accounts.iter().map(keys).collect(), is_partial: false }
+    use lucia_agent::keys::{GrantedKey, OrderedKeys, line::KeyLine};
+    use lucia_proto::orders::{OrderId, status::StateOrigin};
+    let origin = StateOrigin {
+        order: OrderId::from_head_json("{}"),
+        signed_at: world::START,
+        signers: std::iter::empty().collect(),
+        label: "key".parse().unwrap(),
+    };
+    let key = GrantedKey { line: KeyLine::parse(SSH_KEY).unwrap(), origin };
+    let keys = |account: &&str| (account.parse().unwrap(), vec![key.clone()]);
+    OrderedKeys { accounts: accounts.iter().map(keys).collect(), ..OrderedKeys::none() }
 }
 
 /// Records a skipped story for `make test` to count.

@@ -197,6 +197,9 @@ pub(crate) const FILES: &[(Program, &str, &[DurableOp])] = {
         (Controller, "controller/orders/labels", &[MakeDir]),
         (Controller, "controller/orders/results", &[MakeDir]),
         (Controller, "controller/orders/scripts", &[MakeDir]),
+        (Controller, "controller/orders/states", &[MakeDir]),
+        (Controller, "controller/orders/states/ID.json", &[Replace, Remove]),
+        (Controller, "controller/orders/states/.ID.json.pending", &[Leftover]),
         (Controller, "controller/passkeys", &[MakeDir]),
         (Controller, "controller/tokens", &[MakeDir]),
         (Controller, "controller/nodes/owner-requests", &[MakeDir]),
@@ -243,7 +246,7 @@ pub(crate) const WRITES: &[(&str, usize)] = &[
     ("agent/src/identity/key.rs", 2),
     ("agent/src/identity/mod.rs", 3),
     ("agent/src/identity/rekey.rs", 2),
-    ("agent/src/identity/starts.rs", 1),
+    ("agent/src/identity/starts.rs", 2),
     ("agent/src/install/mod.rs", 1),
     ("agent/src/install/target.rs", 2),
     // `join` and `leave`: tests/it/join.rs walks them (JN-604, JN-613).

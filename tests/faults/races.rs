@@ -147,9 +147,9 @@ async fn race_etc_files(fast: bool) {
     let swaps = race_against(swap, || {
         for _ in 0..rounds(ROUNDS / SLOW, if fast { ROUNDS } else { ROUNDS / SLOW }) {
             let Ok(files) = KeyFiles::open(&root) else { continue };
-            let Ok(mut brought) = files.sync(&ordered, Some(&LocalAccounts::default()), true) else { continue };
+            let Ok(mut brought) = files.sync(&ordered, None, Some(&LocalAccounts::default()), true) else { continue };
             for account in std::mem::take(&mut brought.new) {
-                files.write_account_file(&account, &ordered.accounts[&account], &mut brought);
+                files.write_account_file(&account, &ordered.lines_at(&account, None), &mut brought);
             }
             done += 1;
         }

@@ -210,10 +210,10 @@ async fn exercise_directory(world: &World) {
         let ordered = crate::ordered_keys(accounts);
         retry_after_crashes(world, async || {
             let files = KeyFiles::open(&root).map_err(|error| lucia_worker::error_chain(&error))?;
-            let brought = files.sync(&ordered, Some(&LocalAccounts::default()), true);
+            let brought = files.sync(&ordered, None, Some(&LocalAccounts::default()), true);
             let mut brought = brought.map_err(|error| lucia_worker::error_chain(&error))?;
             for account in std::mem::take(&mut brought.new) {
-                files.write_account_file(&account, &ordered.accounts[&account], &mut brought);
+                files.write_account_file(&account, &ordered.lines_at(&account, None), &mut brought);
             }
             Ok(())
         })

@@ -9,13 +9,11 @@ use lucia_proto::base::limits::{CHALLENGE_LIFETIME, ROSTER_PAYLOAD_MAX};
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::calls::Endpoint;
 use lucia_proto::orders::exchange::OrdersReply;
-use lucia_proto::orders::{
-    Admit, Body, Draft, OrderCode, OrderHead, OrderSignature, RemoveIdentity, SignedOrder, Terms,
-};
+use lucia_proto::orders::{Admit, Body, Draft, OrderCode, OrderHead, OrderSignature, RemoveIdentity, SignedOrder};
 use lucia_proto::owners::owner::Role;
 use lucia_proto::owners::roster::{Roster, SignedRoster};
 use lucia_proto::pki::key::PrivateKey;
-use lucia_proto::test_support::TestOwner;
+use lucia_proto::test_support::{TestOwner, grant_key, revoke_key};
 use lucia_tests::hostile_controller::{ReplyAction, Trick};
 
 use crate::world::{Machine, SEEDS, World, seeds};
@@ -50,7 +48,7 @@ fn stored_orders(machine: &Machine) -> Option<Vec<u8>> {
 }
 
 /// Changes the orders member of a reply, and leaves the rest.
-fn with_orders(mut reply: lucia_tests::hostile_controller::Reply, orders: &OrdersReply) -> ReplyAction {
+pub(crate) fn with_orders(mut reply: lucia_tests::hostile_controller::Reply, orders: &OrdersReply) -> ReplyAction {
     if let Ok(mut body) = serde_json::from_slice::<serde_json::Value>(reply.body())
         && let Some(members) = body.as_object_mut()
     {
@@ -65,13 +63,13 @@ fn with_orders(mut reply: lucia_tests::hostile_controller::Reply, orders: &Order
 async fn an_owner_orders_keys_and_the_node_holds_them() {
     for seed in seeds() {
         let (world, mut machine) = node_with_owners(seed).await;
-        let first = world.draft_ssh_keys(&alice(), &machine.id(), "alice", 1, 1);
+        let first = world.draft_ssh_key(&alice(), &machine.id(), grant_key("alice", 1, None));
         world.submit_order(&alice(), &first);
         world.run_until_state(&mut machine, &first, DraftState::Done).await;
         assert!(stored_orders(&machine).is_some_and(|stored| {
             String::from_utf8(stored).unwrap().contains(&first.head_json.escape_default().to_string())
         }));
-        let second = world.draft_ssh_keys(&bob(), &machine.id(), "alice", 0, 2);
+        let second = world.draft_ssh_key(&bob(), &machine.id(), revoke_key(None, 1));
         world.submit_order(&bob(), &second);
         world.run_until_state(&mut machine, &second, DraftState::Done).await;
     }
@@ -108,7 +106,7 @@ async fn new_node_is_admitted_by_an_owner_order() {
 #[tokio::test(start_paused = true)]
 async fn a_removed_owners_order_is_refused_at_the_next_heartbeat() {
     let (world, mut machine) = node_with_owners(SEEDS[1]).await;
-    let unused = world.draft_ssh_keys(&alice(), &machine.id(), "alice", 1, 1);
+    let unused = world.draft_ssh_key(&alice(), &machine.id(), grant_key("alice", 1, None));
     let unused_signed = signed(&unused, vec![alice().sign(&unused)]);
     world.remove_owner(&alice());
     machine.run_until(10 * MINUTE, |machine| is_fresh(machine, 3)).await;
@@ -148,7 +146,7 @@ async fn retiring_a_stolen_worker_key_undoes_its_roster() {
     machine.run(10 * MINUTE).await;
     assert_eq!(owner(&machine), Some((2, true)));
     world.set_trick(None);
-    let keys = world.draft_ssh_keys(&alice(), &machine.id(), "alice", 1, 1);
+    let keys = world.draft_ssh_key(&alice(), &machine.id(), grant_key("alice", 1, None));
     world.submit_order(&alice(), &keys);
     world.run_until_state(&mut machine, &keys, DraftState::Done).await;
     machine.reboot(1);
@@ -204,8 +202,8 @@ async fn owner_removal_applies_within_a_day_despite_withholding() {
     ];
     for (name, says, is_heard) in lies {
         let (world, mut machine) = node_with_owners(SEEDS[2]).await;
-        let unused = [1, 2].map(|revision| {
-            let draft = world.draft_ssh_keys(&alice(), &machine.id(), "alice", 1, revision);
+        let unused = [1, 2].map(|key| {
+            let draft = world.draft_ssh_key(&alice(), &machine.id(), grant_key("alice", key, None));
             signed(&draft, vec![alice().sign(&draft)])
         });
         world.remove_owner(&alice());
@@ -237,7 +235,7 @@ async fn owner_removal_applies_within_a_day_despite_withholding() {
 #[tokio::test(start_paused = true)]
 async fn withheld_roster_blocks_orders_after_restart_or_fresh_answer() {
     let (world, mut machine) = node_with_owners(SEEDS[1]).await;
-    let unused = world.draft_ssh_keys(&alice(), &machine.id(), "alice", 1, 1);
+    let unused = world.draft_ssh_key(&alice(), &machine.id(), grant_key("alice", 1, None));
     let order = signed(&unused, vec![alice().sign(&unused)]);
     world.remove_owner(&alice());
     let (began, before) = (world.now(), stored_orders(&machine));
@@ -267,20 +265,20 @@ async fn withheld_roster_blocks_orders_after_restart_or_fresh_answer() {
 async fn orders_forged_by_the_controller_are_never_executed() {
     let (world, mut machine) = node_with_owners(SEEDS[0]).await;
     let (owner, id) = (alice(), machine.id());
-    let good = world.draft_ssh_keys(&owner, &id, "alice", 1, 5);
+    let good = world.draft_ssh_key(&owner, &id, grant_key("alice", 5, None));
     world.submit_order(&owner, &good);
     world.run_until_state(&mut machine, &good, DraftState::Done).await;
     let before = stored_orders(&machine);
     let mallory = lucia_proto::test_support::key(77);
     let by = |draft: &Draft, key: &PrivateKey| signed(draft, vec![draft.parse().unwrap().sign(owner.id.clone(), key)]);
     let edited = |change: &dyn Fn(&mut SignedOrder)| {
-        let draft = world.draft_ssh_keys(&owner, &id, "alice", 0, 6);
+        let draft = world.draft_ssh_key(&owner, &id, grant_key("alice", 6, None));
         let mut order = signed(&draft, vec![owner.sign(&draft)]);
         change(&mut order);
         order
     };
     let redrafted = |change: &dyn Fn(&mut OrderHead)| {
-        let draft = world.draft_ssh_keys(&owner, &id, "alice", 0, 6);
+        let draft = world.draft_ssh_key(&owner, &id, grant_key("alice", 6, None));
         let mut head = OrderHead::parse(&draft.head_json).unwrap();
         change(&mut head);
         let body = draft.parse().unwrap().body().clone();
@@ -289,25 +287,25 @@ async fn orders_forged_by_the_controller_are_never_executed() {
     let other = Machine::new(&world, 9).id();
     let wipe = Body::RemoveIdentity(RemoveIdentity { hostname: machine.hostname().parse().unwrap() });
     let wipe = world.draft_one_off(&owner, &id, &wipe, 9);
-    let next = world.draft_ssh_keys(&owner, &id, "alice", 0, 6);
+    let next = world.draft_ssh_key(&owner, &id, grant_key("alice", 6, None));
     let cases: Vec<(&str, Option<OrderCode>, SignedOrder)> = vec![
         ("signed by its own key", Some(OrderCode::KeyUnknown), by(&next, &mallory)),
         ("a wipe signed by its own key", Some(OrderCode::KeyUnknown), by(&wipe, &mallory)),
         ("of an owner it made up", Some(OrderCode::OwnerUnknown), {
             let stranger = TestOwner::new("mallory", 47);
-            let draft = world.draft_ssh_keys(&stranger, &id, "alice", 0, 6);
+            let draft = world.draft_ssh_key(&stranger, &id, grant_key("alice", 6, None));
             signed(&draft, vec![stranger.sign(&draft)])
         }),
         ("without a signature", Some(OrderCode::Malformed), signed(&next, Vec::new())),
         (
             "another body",
             Some(OrderCode::BodyMismatch),
-            edited(&|order| order.body = world.draft_ssh_keys(&owner, &id, "alice", 1, 6).body),
+            edited(&|order| order.body = world.draft_ssh_key(&owner, &id, grant_key("alice", 7, None)).body),
         ),
         (
-            "another revision",
+            "another date",
             Some(OrderCode::SignatureInvalid),
-            edited(&|order| order.head_json = order.head_json.replace(":6", ":7")),
+            edited(&|order| order.head_json = order.head_json.replace("\"issuedAt\":\"2", "\"issuedAt\":\"3")),
         ),
         ("the signature of another order", Some(OrderCode::SignatureInvalid), signed(&next, vec![owner.sign(&good)])),
         (
@@ -325,12 +323,11 @@ async fn orders_forged_by_the_controller_are_never_executed() {
             Some(OrderCode::OtherFleet),
             sign(&owner, &redrafted(&|head| head.fleet = Digest::of(b"another"))),
         ),
-        ("an older revision", Some(OrderCode::OlderRevision), sign(&owner, &redrafted(&|head| set_revision(head, 4)))),
-        (
-            "another under the same revision",
-            Some(OrderCode::RevisionConflict),
-            sign(&owner, &redrafted(&|head| set_revision(head, 5))),
-        ),
+        ("an older grant of the same key", Some(OrderCode::Overridden), {
+            let read = good.parse().unwrap();
+            let head = OrderHead { issued_at: read.head().issued_at.minus(MINUTE), ..read.head().clone() };
+            sign(&owner, &Draft::new(head, read.body()).unwrap())
+        }),
         ("the last one once more", None, sign(&owner, &good)),
     ];
     for (name, code, order) in cases {
@@ -344,7 +341,7 @@ async fn orders_forged_by_the_controller_are_never_executed() {
     }
     // The honest controller then continues normally.
     world.set_trick(None);
-    let honest = world.draft_ssh_keys(&owner, &id, "alice", 0, 6);
+    let honest = world.draft_ssh_key(&owner, &id, grant_key("alice", 6, None));
     world.submit_order(&owner, &honest);
     world.run_until_state(&mut machine, &honest, DraftState::Done).await;
 }
@@ -363,14 +360,8 @@ fn signed(draft: &Draft, signatures: Vec<OrderSignature>) -> SignedOrder {
     SignedOrder { head_json: draft.head_json.clone(), body: draft.body.clone(), signatures }
 }
 
-fn sign(owner: &TestOwner, draft: &Draft) -> SignedOrder {
+pub(crate) fn sign(owner: &TestOwner, draft: &Draft) -> SignedOrder {
     signed(draft, vec![owner.sign(draft)])
-}
-
-fn set_revision(head: &mut OrderHead, to: u64) {
-    if let Terms::State { revision, .. } = &mut head.terms {
-        *revision = to;
-    }
 }
 
 /// Returns the same signature, attributed to bob.

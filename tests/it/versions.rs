@@ -28,7 +28,7 @@ use crate::second::{built_programs_dir, skip};
 
 /// A key installed before the fleet's owners ordered one.
 const OLD_KEY: &str = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIAMDAwMDAwMDAwMDAwMDAwMDAwMDAwMDAwMDAwMDAwMD\n";
-const KEYS: &str = "etc/ssh/lucia-authorized-keys/alice";
+const KEYS: &str = "etc/ssh/lucia-authorized-keys";
 
 /// Polls for a value. An agent gets the worker time with its second heartbeat, 30 s after its first.
 fn until<T>(condition: impl Fn() -> Option<T>) -> Option<T> {
@@ -39,11 +39,10 @@ fn origin(site: &Site) -> String {
     format!("https://localhost:{}", site.address.port())
 }
 
-/// The key that a phase orders.
-fn ssh_key(phase: u8) -> String {
+fn ssh_key(number: u8) -> String {
     use lucia_tests::sim::base64;
     let mut blob = b"\0\0\0\x0bssh-ed25519\0\0\0\x20".to_vec();
-    blob.extend([100 + phase; 32]);
+    blob.extend([100 + number; 32]);
     format!("ssh-ed25519 {}", base64(&blob))
 }
 
@@ -171,49 +170,83 @@ impl Phase<'_> {
         assert_eq!(accepted_scripts(&self.json(&["drafts"])["drafts"]), expected);
     }
 
-    /// An owner orders a key, and it is on the machine.
-    fn a_key_reaches_the_node(&self, phase: u8, node: &str) {
-        let key = ssh_key(phase);
+    /// Runs `keys add` for the key with this number, in the baseline's spelling.
+    fn add_key(&self, account: &str, number: u8, node: &str, more: &[&str]) -> Result<String, String> {
         let file = self.story.owner.join("new.pub");
-        fs::write(&file, format!("{key} alice@desk\n")).unwrap();
-        let label = format!("desk-{phase}");
-        self.owner(&["keys", "add", "alice", file.to_str().unwrap(), "--label", &label, "--nodes", node, "--yes"]);
-        let agent = self.agent();
-        let done = |status: &Value| {
-            let orders = status["owners"]["orders"].as_array().cloned().unwrap_or_default();
-            orders.last().is_some_and(|order| order["kind"] == "ssh-key" && order["refused"].is_null())
+        fs::write(&file, format!("{} alice@desk\n", ssh_key(number))).unwrap();
+        let label = format!("desk-{number}");
+        let line = ["keys", "add", account, file.to_str().unwrap(), "--label", &label, "--nodes", node, "--yes"];
+        self.try_owner(&[&line, more].concat())
+    }
+
+    /// Waits until an account's file has exactly the keys with these numbers.
+    #[track_caller]
+    fn wait_for_keys(&self, agent: &Running, account: &str, numbers: &[u8]) {
+        let file = || fs::read_to_string(self.story.jail.path(KEYS).join(account)).unwrap_or_default();
+        let has_them = || {
+            let text = file();
+            text.matches("ssh-ed25519").count() == numbers.len()
+                && numbers.iter().all(|number| text.contains(&ssh_key(*number)))
         };
-        self.wait_for_status(&agent, "the order", done);
-        let drafts = || self.json(&["drafts"])["drafts"].as_array().cloned().unwrap_or_default();
-        let is_done = |draft: &&Value| draft["kind"] == "ssh-key" && draft["state"] == "done";
-        let wanted = usize::from(phase);
-        until(|| (drafts().iter().filter(is_done).count() == wanted).then_some(()))
-            .unwrap_or_else(|| panic!("{:?}", drafts()));
+        let found = until(|| has_them().then_some(()));
+        assert!(found.is_some(), "{account} {numbers:?}: {}\n{}\n{}", file(), agent.output(), self.owner(&["drafts"]));
+    }
+
+    /// The baseline gives key 1 to alice and key 2 to bob.
+    fn baseline_grants_keys(&self, node: &str) {
+        for (account, number) in [("alice", 1), ("bob", 2)] {
+            self.add_key(account, number, node, &[]).unwrap();
+        }
+        let has_both = |status: &Value| status["owners"]["orders"].as_array().is_some_and(|orders| orders.len() == 2);
+        let agent = self.agent();
+        self.wait_for_status(&agent, "the orders", has_both);
+        let is_done = |draft: &Value| draft["kind"] != "ssh-key" || draft["state"] == "done";
+        until(|| self.json(&["drafts"])["drafts"].as_array()?.iter().all(is_done).then_some(())).expect("outcomes");
+        drop(agent);
+        // No directory resolves accounts here, but an existing key file is replaced when the agent starts.
+        for account in ["alice", "bob"] {
+            self.story.jail.put(&format!("{KEYS}/{account}"), OLD_KEY.as_bytes()).unwrap();
+        }
+        let agent = self.agent();
+        self.wait_for_keys(&agent, "alice", &[1]);
+        self.wait_for_keys(&agent, "bob", &[2]);
+        self.views_work(&agent, node);
+    }
+
+    /// With an agent of the baseline, a grant waits, and a revocation empties the account.
+    fn old_agent_takes_only_a_revocation(&mut self, node: &str, ours: &Path) {
+        let refusal = self.add_key("alice", 3, node, &[]).unwrap_err();
+        assert!(refusal.contains("luciactl"), "a whole set is refused, with advice: {refusal}");
+        let baseline = std::mem::replace(&mut self.luciactl, ours.join("luciactl"));
+        let agent = self.agent();
+        self.wait_for_status(&agent, "a heartbeat", |status| status["heartbeats"].as_u64() > Some(0));
+        self.add_key("alice", 3, node, &["--no-wait"]).unwrap();
+        self.owner(&["keys", "remove", "bob", "desk-2", "--yes", "--no-wait"]);
+        self.luciactl = baseline;
+        self.wait_for_keys(&agent, "bob", &[]);
+        self.wait_for_keys(&agent, "alice", &[1]);
+        self.views_work(&agent, node);
+    }
+
+    /// The upgraded agent keeps the baseline's key, gets the grant that waited, and revokes one key alone.
+    fn upgraded_agent_keeps_and_revokes_old_keys(&self, node: &str) {
+        let agent = self.agent();
+        self.wait_for_keys(&agent, "alice", &[1, 3]);
+        self.owner(&["keys", "remove", "alice", "desk-1", "--yes"]);
+        self.wait_for_keys(&agent, "alice", &[3]);
+        self.views_work(&agent, node);
+    }
+
+    fn views_work(&self, agent: &Running, node: &str) {
         // No order was offered in vain, and no call failed. This machine has no PID 1, which directory, keys and jobs need.
-        self.wait_for_status(&agent, "no refusal", |status| {
+        self.wait_for_status(agent, "a heartbeat and no refusal", |status| {
             let list = |value: &Value| value.as_array().cloned().unwrap_or_default();
-            list(&status["owners"]["orders"]).iter().all(|order| order["refused"].is_null())
+            status["heartbeats"].as_u64() > Some(0)
+                && list(&status["owners"]["orders"]).iter().all(|order| order["refused"].is_null())
                 && list(&status["refusals"])
                     .iter()
                     .all(|refusal| ["directory", "keys", "jobs"].iter().any(|call| refusal["call"] == *call))
         });
-        drop(agent);
-        // No directory resolves accounts here, but an existing key file is replaced when the agent starts.
-        self.story.jail.put(KEYS, OLD_KEY.as_bytes()).unwrap();
-        let agent = self.agent();
-        let keys_file = || fs::read_to_string(self.story.jail.path(KEYS)).unwrap_or_default();
-        let written = until(|| keys_file().contains(&key).then_some(()));
-        let status_file =
-            || fs::read_to_string(self.story.jail.path("run/lucia/agent/status.json")).unwrap_or_default();
-        assert!(
-            written.is_some() && !keys_file().contains(OLD_KEY),
-            "{phase}: {}: {}: {}: {}",
-            keys_file(),
-            status_file(),
-            agent.output(),
-            fs::read_to_string(self.story.jail.path("var/lib/lucia/agent/orders.json")).unwrap_or_default()
-        );
-        self.wait_for_status(&agent, "a heartbeat", |status| status["heartbeats"].as_u64() > Some(0));
         // The views work, and the whole audit verifies on her computer.
         let nodes = self.json(&["nodes"]);
         assert_eq!(nodes["nodes"][0]["state"], "Online", "{nodes}");
@@ -224,7 +257,7 @@ impl Phase<'_> {
     }
 }
 
-// spec: VE-407, VE-409, VE-410, VE-411
+// spec: VE-407, VE-409, VE-410, VE-411, VE-1200
 #[tokio::test]
 async fn two_versions_interoperate_on_the_same_state() {
     let Some(ours) = built_programs_dir() else {
@@ -300,15 +333,19 @@ async fn two_versions_interoperate_on_the_same_state() {
 
     let mut allow = phase.story.jail.start(&["policy", "allow", "exec"], &phase.story.path("policy.log")).unwrap();
     assert!(allow.wait_for_exit().is_some_and(|status| status.success()), "{}", allow.output());
-    phase.a_key_reaches_the_node(1, &name);
+    phase.baseline_grants_keys(&name);
     phase.a_script_reaches_the_node(1, &name);
     // A label raises the format of the controller's state.
     phase.owner(&["label", &name, "rack=b"]);
     drop(phase);
 
     for (number, client_bin) in [(2, &before), (3, &ours)] {
-        let phase = story.phase(&ours, client_bin).await;
-        phase.a_key_reaches_the_node(number, &name);
+        let mut phase = story.phase(&ours, client_bin).await;
+        if client_bin == &before {
+            phase.old_agent_takes_only_a_revocation(&name, &ours);
+        } else {
+            phase.upgraded_agent_keeps_and_revokes_old_keys(&name);
+        }
         phase.a_script_reaches_the_node(number, &name);
         assert!(phase.owner(&["nodes", "--label", "rack=b"]).contains(&name));
         for read in ["status", "agents", "updates", "onboarding", "whoami", "owners", "audit"] {

@@ -7,7 +7,6 @@ use nix::unistd::{Uid, User};
 
 use super::installer::{InstallerSession, block_on, require_root};
 use super::join::{control_service, defer_interrupts};
-use super::rekey::require_typed_confirmation;
 use super::show::print;
 use crate::directory::files::{self, ConfigFile, ExistingFile};
 use crate::host::etc::EtcDir;
@@ -19,6 +18,9 @@ use crate::keys::passwd;
 use crate::orders::remove_identity;
 use crate::systemd::ServiceAction;
 use crate::systemd::dbus::Systemd;
+
+/// The confirmation did not match.
+pub(super) const NOT_CONFIRMED: u8 = 41;
 
 pub(super) fn run(root: &Root, skip_confirmation: bool, force: bool) -> Result<(), Exit> {
     require_root("leave")?;
@@ -63,13 +65,23 @@ pub(super) fn run(root: &Root, skip_confirmation: bool, force: bool) -> Result<(
     Ok(())
 }
 
+pub(super) fn require_typed_confirmation(expected: &str, input: &mut impl std::io::BufRead) -> Result<(), Exit> {
+    let mut line = String::new();
+    input.read_line(&mut line)?;
+    if line.trim_end_matches(['\r', '\n']) == expected {
+        Ok(())
+    } else {
+        Err(Exit::new(NOT_CONFIRMED, "not confirmed; nothing was changed"))
+    }
+}
+
 fn announce_leave_if_managed(root: &Root) -> Result<bool, Exit> {
     let mut session = InstallerSession::open(root, "leave", false)?;
     Ok(block_on(leave::announce_leave_if_managed(&mut session.client, &session.state))??)
 }
 
 /// Lists the accounts that lose SSH keys, and warns if the caller's is among them.
-fn warn_about_lost_access(root: &Root) {
+pub(super) fn warn_about_lost_access(root: &Root) {
     let files = std::fs::read_dir(root.join(EtcDir::AuthorizedKeys.path())).into_iter().flatten().flatten();
     let mut accounts: Vec<_> = files.filter_map(|entry| entry.file_name().into_string().ok()).collect();
     accounts.sort();

@@ -1,29 +1,32 @@
 //! `rekey`: replaces the key after confirmation, typed or given as `--yes`.
 
-use std::io::{BufRead, IsTerminal as _};
+use std::io::IsTerminal as _;
 
 use lucia_daemon::exit::{Exit, USAGE};
 use lucia_daemon::process::disable_core_dumps_and_ptrace;
 use lucia_durable::DirError;
 use lucia_proto::base::ids::NodeId;
 
+use super::leave::{require_typed_confirmation, warn_about_lost_access};
 use crate::host::error_chain;
 use crate::host::root::Root;
 use crate::host::state::{StateDir, StateError};
 use crate::host::status::{AgentPhase, AgentStatus, StatusFile};
 use crate::identity::key::KeyError;
 use crate::identity::rekey::{self, PreviousKey, Rekeyed};
+use crate::orders::remove_identity::replace_identity;
 
 /// Another agent subcommand is running.
 const IN_USE: u8 = 40;
-/// The confirmation did not match.
-const NOT_CONFIRMED: u8 = 41;
 /// There is no key to replace.
 const NO_KEY: u8 = 42;
 
 pub(super) fn run(root: &Root, skip_confirmation: bool) -> Result<(), Exit> {
     disable_core_dumps_and_ptrace()?;
-    let done = replace_key(root, |former| if skip_confirmation { Ok(()) } else { confirm_on_terminal(former) })?;
+    let done = replace_key(root, |former| {
+        warn_about_lost_access(root);
+        if skip_confirmation { Ok(()) } else { confirm_on_terminal(former) }
+    })?;
     let Rekeyed { former, backup: aside, fingerprint } = done;
     let old_key_note = aside.map_or_else(
         || "The old key was missing".to_owned(),
@@ -59,7 +62,7 @@ fn replace_key(root: &Root, confirm: impl FnOnce(&PreviousKey) -> Result<(), Exi
         _ => Exit::from(error),
     })?;
     confirm(&former)?;
-    let done = rekey::rekey(&mut state)?;
+    let done = replace_identity(root, &mut state)?;
     let status = AgentStatus {
         doing: AgentPhase::Rekeyed,
         node_id: Some(done.fingerprint.node_id()),
@@ -83,7 +86,7 @@ fn confirm_on_terminal(previous: &PreviousKey) -> Result<(), Exit> {
         "The old key will be saved."
     };
     eprint!(
-        "This creates a new key. This machine will no longer be {node}: its certificate is removed, and it must be \
+        "This creates a new key. This machine will no longer be {node}: its certificate and the fleet's SSH keys are removed, and it must be \
          discovered and approved again. {key}\nType {word} to continue: "
     );
     require_typed_confirmation(word, &mut stdin.lock())
@@ -94,19 +97,10 @@ fn confirmation_word(previous: &PreviousKey) -> &str {
     previous.node_id.as_ref().map_or("rekey", NodeId::as_str)
 }
 
-pub(super) fn require_typed_confirmation(expected: &str, input: &mut impl BufRead) -> Result<(), Exit> {
-    let mut line = String::new();
-    input.read_line(&mut line)?;
-    if line.trim_end_matches(['\r', '\n']) == expected {
-        Ok(())
-    } else {
-        Err(Exit::new(NOT_CONFIRMED, "not confirmed; nothing was changed"))
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::cli::leave::NOT_CONFIRMED;
     use crate::host::scratch::Scratch;
     use crate::host::state::StateFile;
     use crate::identity::key;

@@ -83,7 +83,7 @@ impl StateFile {
     /// Returns the newest format that this agent reads. A file without a version has the first format.
     const fn newest_readable_format(self) -> FormatVersion {
         FormatVersion::in_schema_version_field(match self {
-            Self::Orders => 3,
+            Self::Orders => 4,
             Self::Installed => 2,
             _ => 1,
         })

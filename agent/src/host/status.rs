@@ -57,13 +57,13 @@ pub enum AgentPhase {
 }
 
 /// Explains a frozen identity and who can resolve it.
-pub const FROZEN: &str = "this node is frozen: another machine is using its identity. It keeps working but gets no new orders or keys. \
+pub const FROZEN: &str = "this node is frozen: another machine is using its identity. It keeps working but gets no new orders other than revocations. \
      Compare the instance in `lucia-node-agent status` here with `luciactl nodes show`, then run `luciactl nodes clone \
      keep` or `luciactl nodes clone split`";
 
 /// Like [`FROZEN`], for a machine whose current start lists no earlier ones.
 pub const FROZEN_WITHOUT_MEMORY: &str = "this node is frozen: it has rebooted and has no record of its earlier instances (starts.json was lost, or this \
-     is a copy). It keeps working but gets no new orders or keys. If this is the only machine with this identity, \
+     is a copy). It keeps working but gets no new orders other than revocations. If this is the only machine with this identity, \
      run `luciactl nodes clone keep` for the instance in `lucia-node-agent status`; otherwise run `luciactl nodes clone split`";
 
 /// The kind of problem that blocks a call, if that affects which of several problems is reported.

@@ -21,6 +21,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::host::state::{StateDir, StateFile};
 use crate::host::status;
+use crate::host::write_error::disk_state_unknown;
 
 /// A daemon that runs longer than this begins a new start, so that state restored from an older backup is detected.
 const START_AGE_MAX: Duration = Duration::from_secs(24 * 3600);
@@ -55,11 +56,19 @@ impl StartHistory {
         let stored = match state.read_json_or_ignore::<StoredStarts>(StateFile::Starts) {
             Some(stored) if !stored.answered => stored,
             former => {
+                let has_record = former.is_some();
                 let noted = || status::last_answered_start_id(state).into_iter().collect();
                 let former = former.map_or_else(noted, StoredStarts::into_former_starts);
                 let start_id = StartId::from_random(*random::bytes()?);
                 let stored = StoredStarts { start_id, former_starts: former, answered: false };
-                stored.write(state)?;
+                match stored.write(state) {
+                    // Without a heartbeat no revocation arrives, so on a full disk the saved status makes room.
+                    Err(error) if has_record && !disk_state_unknown(&error) => {
+                        state.remove(StateFile::Status).or_failed("cannot make room for the instance record")?;
+                        stored.write(state)?;
+                    }
+                    written => written?,
+                }
                 stored
             }
         };
@@ -126,12 +135,26 @@ mod tests {
     use super::*;
     use crate::host::scratch::Scratch;
     use crate::host::status::{AgentStatus, StatusFile};
-    use crate::host::write_error::disk_state_unknown;
 
     const NOW: Duration = Duration::from_secs(3600);
 
     fn chain_value(number: u8) -> Option<Digest> {
         Some(Digest::of(&[number]))
+    }
+
+    // spec: AO-1201
+    #[test]
+    fn start_on_a_full_disk_makes_room() {
+        use lucia_durable::crash_point::{StepFate, decide_with};
+        let scratch = Scratch::new();
+        let state = StateDir::lock(&scratch.root(), "test").unwrap();
+        StartHistory::record_new_start(&state, NOW).unwrap().record_reply(&state, None).unwrap();
+        state.replace(StateFile::Status, b"{}").unwrap();
+        let status = state.path().join("status.json");
+        let _plan = decide_with(state.path(), move |step, _| {
+            if step == "replace/write" && status.exists() { StepFate::Fail(nix::libc::ENOSPC) } else { StepFate::Live }
+        });
+        assert_eq!(StartHistory::record_new_start(&state, NOW).unwrap().former_starts().len(), 1);
     }
 
     // spec: AG-40

@@ -7,10 +7,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use lucia_durable::{Crashed, DirError, FileName, PrivateDir, WriteError, crash_point};
+use lucia_proto::base::limits::{ORDER_SUBJECTS_MAX, SSH_KEY_LINE_MAX};
 use lucia_proto::base::names::AccountName;
-use lucia_proto::orders::ssh_key::SshKey;
+use lucia_proto::base::time::UnixTime;
 use thiserror::Error;
 
+use super::line::KeyLine;
 use super::passwd::LocalAccounts;
 use super::{OrderedKeys, SkipReason, SkippedEntry, sanitize_name};
 use crate::host::etc::{self, EtcDir};
@@ -18,8 +20,8 @@ use crate::host::root::Root;
 
 /// World-readable, because sshd reads the file as the user who logs in.
 const MODE: u32 = 0o644;
-/// Maximum file size: ten of the longest keys.
-const FILE_SIZE_MAX: u64 = 64 * 1024;
+/// Maximum file size: as many of the longest keys as can be in force.
+const FILE_SIZE_MAX: u64 = (ORDER_SUBJECTS_MAX * SSH_KEY_LINE_MAX) as u64;
 /// Maximum entries scanned; the record of orders holds fewer accounts than this.
 const ENTRIES_MAX: usize = 4096;
 
@@ -46,7 +48,7 @@ pub struct KeySyncReport {
     pub new: BTreeSet<AccountName>,
     /// The names, sanitized for display, of removed files that no order mentions.
     pub unordered: Vec<String>,
-    /// The number of files that no order mentions, kept because the orders are unknown.
+    /// The number of files with keys that no order mentions, which stay because the orders are unknown.
     pub others: u32,
     /// The number of files written or removed.
     pub changed: u32,
@@ -54,9 +56,18 @@ pub struct KeySyncReport {
     pub dropped: Vec<SkippedEntry>,
 }
 
+/// What the files contain.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct InstalledKeys {
+    /// Each line, with its file's name.
+    pub lines: Vec<(String, KeyLine)>,
+    /// Why there may be more.
+    pub problem: Option<String>,
+}
+
 /// Renders an account's key file.
 #[must_use]
-pub fn render_key_file(keys: &[SshKey]) -> String {
+pub fn render_key_file(keys: &[KeyLine]) -> String {
     keys.iter().map(|key| format!("{key}\n")).collect()
 }
 
@@ -84,22 +95,36 @@ impl KeyFiles {
 
     /// Removes every file for which `ordered` has no keys, then updates the remaining ones. This needs no lookups, so a
     /// revoked key is removed even if the directory is down. `local_accounts` holds this machine's own accounts, if known.
+    /// `now` is the time by which keys expire.
     ///
     /// # Errors
     /// [`KeysError`]. Completed changes remain, and the next turn does the rest.
     pub fn sync(
         &self,
         ordered: &OrderedKeys,
+        now: Option<UnixTime>,
         local_accounts: Option<&LocalAccounts>,
         has_directory: bool,
     ) -> Result<KeySyncReport, KeysError> {
         let mut report = KeySyncReport::default();
-        let mut wanted: BTreeMap<&AccountName, &Vec<SshKey>> = BTreeMap::new();
-        for (account, keys) in &ordered.accounts {
+        let listing = self.0.list(ENTRIES_MAX).map_err(KeysError::Dir)?;
+        let mut lines: BTreeMap<AccountName, Vec<KeyLine>> =
+            ordered.accounts.keys().map(|account| (account.clone(), ordered.lines_at(account, now))).collect();
+        let accounts = listing.names.iter().filter_map(|name| name.as_str().parse().ok());
+        for account in accounts.filter(|_| ordered.is_partial) {
+            let unexplained = self.unexplained_lines(&account, ordered, now);
+            report.others += u32::from(!unexplained.is_empty());
+            lines.entry(account).or_default().extend(unexplained);
+        }
+        let mut wanted: BTreeMap<&AccountName, &Vec<KeyLine>> = BTreeMap::new();
+        for (account, keys) in &lines {
             let why = match local_accounts {
                 Some(local) if local.allowed.contains(account.as_str()) => None,
                 Some(local) if local.is_denied_keys(account.as_str()) => Some(SkipReason::Local),
-                _ if !has_directory => Some(SkipReason::NoDirectory),
+                // What stays after a loss is not judged again.
+                _ if !has_directory && !ordered.granted_to(account.as_str()).is_empty() => {
+                    Some(SkipReason::NoDirectory)
+                }
                 _ => None,
             };
             match why {
@@ -109,17 +134,12 @@ impl KeyFiles {
                 None => drop(wanted.insert(account, keys)),
             }
         }
-        let listing = self.0.list(ENTRIES_MAX).map_err(KeysError::Dir)?;
         if listing.ignored > 0 || !listing.complete {
             let what = format!("{} contains files that match no account; remove them", self.0.path().display());
             report.dropped.push(SkippedEntry::new("?", SkipReason::File(what)));
         }
         for name in listing {
-            let is_named = ordered.accounts.keys().any(|account| account.as_str() == name.as_str());
-            if ordered.is_partial && !is_named {
-                report.others += 1;
-                continue;
-            }
+            let is_named = ordered.mentions_account(name.as_str());
             if wanted.keys().any(|account| account.as_str() == name.as_str()) {
                 continue;
             }
@@ -130,7 +150,13 @@ impl KeyFiles {
         crash_point!("agent/keys-removed", self.0.path()).map_err(KeysError::Crashed)?;
         for (account, keys) in wanted {
             match self.read_existing(account) {
-                Err(dropped) => report.dropped.push(dropped),
+                Err(dropped) => {
+                    // sshd may still read it, and it may have a revoked key. The next turn writes a new file.
+                    let removed =
+                        FileName::new(account.as_str()).is_ok_and(|name| self.0.remove_if_exists(&name).is_ok());
+                    report.changed += u32::from(removed);
+                    report.dropped.push(dropped);
+                }
                 Ok(None) if local_accounts.is_none() => {
                     let why = SkipReason::File("cannot read /etc/passwd, so no new account gets keys".to_owned());
                     report.dropped.push(SkippedEntry::new(account.as_str(), why));
@@ -159,7 +185,7 @@ impl KeyFiles {
     }
 
     /// Writes an account's file.
-    pub fn write_account_file(&self, account: &AccountName, keys: &[SshKey], report: &mut KeySyncReport) {
+    pub fn write_account_file(&self, account: &AccountName, keys: &[KeyLine], report: &mut KeySyncReport) {
         let Ok(name) = FileName::new(account.as_str()) else {
             return report.dropped.push(SkippedEntry::new(account.as_str(), SkipReason::Name));
         };
@@ -181,18 +207,37 @@ impl KeyFiles {
         gone.is_ok()
     }
 
-    /// Removes the files of this machine's own accounts, some of which may have been created since the last turn.
+    /// Returns the valid lines of an account's file whose keys no order mentions.
+    fn unexplained_lines(&self, account: &AccountName, ordered: &OrderedKeys, now: Option<UnixTime>) -> Vec<KeyLine> {
+        let found = self.read_existing(account).ok().flatten().unwrap_or_default();
+        let stays = |line: &KeyLine| line.is_valid_at(now) && !ordered.mentions_key(account.as_str(), &line.key);
+        String::from_utf8_lossy(&found).lines().filter_map(KeyLine::parse).filter(stays).collect()
+    }
+
+    /// Reads all files.
     ///
     /// # Errors
     /// [`KeysError::Dir`].
-    pub fn remove_local_account_files(&self, local: &LocalAccounts) -> Result<u32, KeysError> {
-        let mut gone = 0;
-        for name in self.0.list(ENTRIES_MAX).map_err(KeysError::Dir)? {
-            if local.is_denied_keys(name.as_str()) && self.0.remove_if_exists(&name).is_ok() {
-                gone += 1;
+    pub fn read_installed(&self) -> Result<InstalledKeys, KeysError> {
+        let listing = self.0.list(ENTRIES_MAX).map_err(KeysError::Dir)?;
+        let mut installed = InstalledKeys::default();
+        if !listing.complete {
+            installed.problem = Some(format!("{} has too many files", self.0.path().display()));
+        }
+        for name in listing {
+            let contents = etc::read_managed_file(&self.0, &name, FILE_SIZE_MAX, MODE).unwrap_or_else(|error| {
+                installed.problem = Some(crate::host::error_chain(&error));
+                None
+            });
+            for line in String::from_utf8_lossy(&contents.unwrap_or_default()).lines() {
+                match KeyLine::parse(line) {
+                    Some(line) => installed.lines.push((name.as_str().to_owned(), line)),
+                    None => installed.problem = Some(format!("the file of {} has a foreign line", name.as_str())),
+                }
             }
         }
-        Ok(gone)
+        installed.lines.sort_by(|one, other| one.0.cmp(&other.0));
+        Ok(installed)
     }
 
     fn read_existing(&self, account: &AccountName) -> Result<Option<Vec<u8>>, SkippedEntry> {
@@ -204,7 +249,7 @@ impl KeyFiles {
 }
 
 /// Returns whether a file has a line that is not one of these keys.
-fn has_revoked_key(file_contents: &[u8], authorized: &[SshKey]) -> bool {
+fn has_revoked_key(file_contents: &[u8], authorized: &[KeyLine]) -> bool {
     let valid: BTreeSet<String> = authorized.iter().map(ToString::to_string).collect();
     String::from_utf8_lossy(file_contents).lines().any(|line| !valid.contains(line))
 }

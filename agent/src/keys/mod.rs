@@ -4,30 +4,51 @@
 //! |---|---|
 //! | [`passwd`] | which accounts are this machine's own, and what getent says of the directory's |
 //! | [`files`] | one file per account, with keys that were parsed and re-encoded |
+//! | [`line`](mod@line) | a key with its end time |
+//! | [`status`] | the report of what is installed |
 //!
-//! Signed orders are the only source: an account that no order names has no file.
+//! Signed orders are the only source: a key that no order grants is removed, unless the orders were lost.
 
 pub mod files;
+pub mod line;
 pub mod passwd;
+pub mod status;
 
 use std::collections::BTreeMap;
 
 use lucia_proto::base::names::AccountName;
 use lucia_proto::base::text::escape;
+use lucia_proto::base::time::UnixTime;
 use lucia_proto::orders::ssh_key::SshKey;
+use lucia_proto::orders::ssh_key_subject;
+use lucia_proto::orders::state::StateSubject;
+use lucia_proto::orders::status::StateOrigin;
 use thiserror::Error;
+
+use self::line::KeyLine;
 
 /// How many entries a message lists by name; the rest are counted.
 const LISTED_MAX: usize = 3;
 /// Maximum characters of a name quoted in a message.
 const NAME_MAX: usize = 32;
 
-/// The keys of every account for which owners have added or revoked keys.
+/// A key that an order put in force.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct GrantedKey {
+    /// The key and its end time.
+    pub line: KeyLine,
+    /// The order.
+    pub origin: StateOrigin,
+}
+
+/// What owners have granted and revoked.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct OrderedKeys {
     /// Each account's keys; an account without any has no file.
-    pub accounts: BTreeMap<AccountName, Vec<SshKey>>,
-    /// Orders were lost or damaged, so an unlisted account may have been given keys and keeps its file.
+    pub accounts: BTreeMap<AccountName, Vec<GrantedKey>>,
+    /// The revocations that the node remembers.
+    pub revoked: Vec<StateSubject>,
+    /// Orders were lost or damaged, so an installed key that no order mentions may have been granted, and stays.
     pub is_partial: bool,
 }
 
@@ -35,13 +56,40 @@ impl OrderedKeys {
     /// Returns the state in which no keys have been ordered.
     #[must_use]
     pub const fn none() -> Self {
-        Self { accounts: BTreeMap::new(), is_partial: false }
+        Self { accounts: BTreeMap::new(), revoked: Vec::new(), is_partial: false }
     }
 
     /// Returns the state in which the ordered keys are unknown.
     #[must_use]
     pub const fn unknown() -> Self {
-        Self { accounts: BTreeMap::new(), is_partial: true }
+        Self { accounts: BTreeMap::new(), revoked: Vec::new(), is_partial: true }
+    }
+
+    /// Returns the keys that are granted to an account, whether or not they have expired.
+    #[must_use]
+    pub fn granted_to(&self, account: &str) -> &[GrantedKey] {
+        account.parse::<AccountName>().ok().and_then(|name| self.accounts.get(&name)).map_or(&[], Vec::as_slice)
+    }
+
+    /// Returns the lines that the orders put in an account's file at `now`.
+    #[must_use]
+    pub fn lines_at(&self, account: &AccountName, now: Option<UnixTime>) -> Vec<KeyLine> {
+        let lines = self.granted_to(account.as_str()).iter().map(|granted| granted.line.clone());
+        lines.filter(|line| line.is_valid_at(now)).collect()
+    }
+
+    /// Returns whether an order grants or revokes this key on this account.
+    fn mentions_key(&self, account: &str, key: &SshKey) -> bool {
+        let subject = ssh_key_subject(&key.fingerprint(), Some(account));
+        self.granted_to(account).iter().any(|granted| granted.line.key == *key)
+            || subject.is_some_and(|subject| self.revoked.iter().any(|revoked| revoked.covers(&subject)))
+    }
+
+    /// Returns whether an order grants or revokes any key on this account.
+    #[must_use]
+    pub fn mentions_account(&self, account: &str) -> bool {
+        let covers = |revoked: &StateSubject| revoked.scope.as_ref().is_none_or(|scope| scope.as_str() == account);
+        !self.granted_to(account).is_empty() || self.revoked.iter().any(covers)
     }
 }
 
@@ -58,7 +106,7 @@ pub enum SkipReason {
     #[error("its uid is below 1000 or belongs to a local account")]
     System,
     /// The directory does not have the account, or does not respond.
-    #[error("it is not in the directory")]
+    #[error("there is no such local account, and it is not in the directory")]
     Unknown,
     /// The fleet has no directory.
     #[error("there is no such local account, and this node uses no directory")]
@@ -82,6 +130,11 @@ impl SkippedEntry {
     #[must_use]
     pub fn new(account: &str, reason: SkipReason) -> Self {
         Self { account: sanitize_name(account), why: reason }
+    }
+
+    /// Returns the reason, with the account's name in its command.
+    fn describe_reason(&self) -> String {
+        self.why.to_string().replace("--ssh-account NAME", &format!("--ssh-account {}", self.account))
     }
 }
 

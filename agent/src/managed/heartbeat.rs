@@ -2,11 +2,13 @@
 //! another loop.
 
 use std::cell::RefCell;
+use std::sync::Arc;
 use std::time::Duration;
 
 use lucia_daemon::failure::Failure;
 use lucia_daemon::random;
 use lucia_proto::base::bounded::OutOfBounds;
+use lucia_proto::base::digest::Digest;
 use lucia_proto::base::extensions::Extensions;
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::limits::{HEARTBEAT_GAP, HEARTBEAT_INTERVAL};
@@ -19,12 +21,13 @@ use lucia_proto::node::report::Purpose;
 use lucia_proto::node::requests::REQUESTS;
 use lucia_proto::node::usage::DETAILS;
 use lucia_proto::orders::exchange::OrdersReport;
+use lucia_proto::orders::status::STATES;
 use thiserror::Error;
 use tokio::time::{sleep, timeout};
 
 use super::names;
 use super::reply::LenientReply;
-use super::shared::DaemonState;
+use super::shared::{AppliedStates, DaemonState};
 use super::updates::attach_updates_that_fit;
 use super::usage::Readings;
 use crate::client::retry::{Backoff, RetryPolicy};
@@ -136,6 +139,8 @@ pub struct HeartbeatLoop<'a, T> {
     starts: Option<StartHistory>,
     /// Whether the last reply said that the controller accepts [`DETAILS`].
     details: bool,
+    /// The status report of which the last reply wanted a page, and that page's offset.
+    wanted_page: Option<(Digest, usize)>,
 }
 
 /// Why a turn's heartbeat was not sent or not accepted.
@@ -156,7 +161,7 @@ impl<'a, T: Transport> HeartbeatLoop<'a, T> {
         shared: &'a DaemonState,
         inbox: &'a RefCell<OrderInbox>,
     ) -> Self {
-        Self { client, backoff, shared, inbox, starts: None, details: false }
+        Self { client, backoff, shared, inbox, starts: None, details: false, wanted_page: None }
     }
 
     /// Runs one turn and returns the delay until the next.
@@ -181,7 +186,7 @@ impl<'a, T: Transport> HeartbeatLoop<'a, T> {
         }
         let beaten = self.send_heartbeat(&certificate).await;
         if !matches!(beaten, Ok(Some(_))) {
-            self.details = false;
+            (self.details, self.wanted_page) = (false, None);
             self.shared.contact.send_replace(None);
         }
         match beaten {
@@ -223,7 +228,7 @@ impl<'a, T: Transport> HeartbeatLoop<'a, T> {
         self.process_orders(&certificate.hostname, report.orders.as_ref(), offer)?;
         let owners_status = self.inbox.borrow().status(&policy);
         // Another loop writes the keys, so that a slow disk or directory delays no heartbeat.
-        self.shared.keys.send_replace(self.inbox.borrow().ordered_ssh_keys());
+        self.shared.replies.send_replace(());
         let at = self.client.server_now();
         let (start_id, first_start) = (report.start_id.clone(), report.former_starts.is_empty());
         let since_boot = self.shared.clock.since_boot();
@@ -252,7 +257,12 @@ impl<'a, T: Transport> HeartbeatLoop<'a, T> {
         }
         self.shared.contact.send_replace(report.start_id.clone().filter(|_| extensions.get(REQUESTS).is_some()));
         self.details = extensions.get(DETAILS).is_some();
-        Ok(Some(self.next_delay(since_boot)))
+        let digest = report.extensions.get(STATES).and_then(|digest| digest.parse().ok());
+        let wanted = digest.zip(extensions.get(STATES).and_then(|offset| offset.parse().ok()));
+        let delay = self.next_delay(since_boot);
+        // A controller that wants the same page again gets it at the usual pace.
+        let has_next_page = std::mem::replace(&mut self.wanted_page, wanted) != wanted && wanted.is_some();
+        Ok(Some(if has_next_page { HEARTBEAT_GAP } else { delay }))
     }
 
     /// Returns the delay from an accepted heartbeat to the next.
@@ -282,7 +292,7 @@ impl<'a, T: Transport> HeartbeatLoop<'a, T> {
         // sent.
         let drawn = inbox.needs_nonce(since_boot).then(random::bytes).transpose();
         let drawn = drawn.inspect_err(|error| tracing::warn!("{}", crate::host::error_chain(error))).ok().flatten();
-        let orders = inbox.build_report(drawn.as_deref(), since_boot);
+        let mut orders = inbox.build_report(drawn.as_deref(), since_boot);
         let mut extensions = agent::heartbeat_extensions(env!("CARGO_PKG_VERSION"), &policy.rules);
         if let Ok(system) = nix::sys::utsname::uname() {
             extensions = extensions.with(agent::KERNEL, &system.release().to_string_lossy());
@@ -291,13 +301,19 @@ impl<'a, T: Transport> HeartbeatLoop<'a, T> {
         if failed > 0 && policy.queries.contains(&QueryKind::Services) {
             extensions = extensions.with(agent::FAILED_UNITS, &failed.to_string());
         }
-        let skipped = self.shared.keys_skipped.borrow();
+        // A report from before the last order would pass for that order's result.
+        let is_current = |states: &&AppliedStates| Arc::ptr_eq(&states.ordered, &inbox.ordered_ssh_keys());
+        if let Some(states) = self.shared.states.borrow().as_ref().filter(is_current) {
+            extensions = extensions.with(STATES, &states.digest.to_string());
+            let wanted = self.wanted_page.filter(|(digest, _)| *digest == states.digest);
+            orders.states = wanted.map(|(_, offset)| states.report.page(offset));
+        }
         let content = HeartbeatContent {
             details: self.details,
             starts: Some(starts),
             directory,
             orders: Some(orders),
-            extensions: if skipped.is_empty() { extensions } else { extensions.with(agent::KEYS_SKIPPED, &skipped) },
+            extensions,
         };
         let report = build_heartbeat(self.client.node_id(), hostname, &readings, content);
         let unsent = |error: &OutOfBounds| tracing::warn!("cannot send this machine's metrics: {error}");

@@ -1,6 +1,7 @@
-//! The keys loop: syncs the disk with what owners ordered, at startup and after each heartbeat, and warns when the
-//! replies that could revoke a key stop arriving.
+//! The keys loop: syncs the disk with what owners ordered, at startup, after each heartbeat and when a key expires.
+//! It publishes what is installed, and warns when the replies that could revoke a key stop arriving.
 
+use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,25 +9,26 @@ use std::time::Duration;
 use lucia_durable::DirError;
 use lucia_proto::base::names::AccountName;
 use lucia_proto::base::text::pluralize;
+use lucia_proto::base::time::UnixTime;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
-use super::shared::DaemonState;
+use super::shared::{AppliedStates, DaemonState};
 use crate::directory::DirectorySettings;
 use crate::directory::files::load_last_working;
 use crate::host::root::Root;
 use crate::host::status::AgentStatus;
-use crate::keys::files::{KeyFiles, KeySyncReport, KeysError};
+use crate::keys::files::{InstalledKeys, KeyFiles, KeySyncReport, KeysError};
 use crate::keys::passwd::LocalAccounts;
-use crate::keys::{OrderedKeys, SkipReason, SkippedEntry, describe_skipped, passwd};
-use crate::owners::policy;
+use crate::keys::{OrderedKeys, SkipReason, SkippedEntry, describe_skipped, passwd, status};
+use crate::owners::{OrderInbox, policy};
 use crate::systemd::program::LOOK_UP_MAX;
 use crate::systemd::{Program, Runner};
 
 /// Keys that have gone unconfirmed this long raise a warning (D-5). They are kept, so that a controller outage causes
 /// no lockout.
 pub const AGE_ALARM: Duration = Duration::from_secs(3600);
-/// Interval between checks of that age.
+/// The longest time between two turns.
 const CHECK_INTERVAL: Duration = Duration::from_secs(60);
 /// Delay before looking up an account again that the directory did not have.
 const LOOKUP_RETRY: Duration = Duration::from_secs(120);
@@ -42,8 +44,6 @@ const AGE_HINT: &str = "check the controller. Keys revoked since then still work
 
 /// How to restore keys that were removed because no order granted them. `luciactl` asks for a signature.
 pub const UNORDERED_HINT: &str = "to restore them, an owner runs `luciactl keys add ACCOUNT FILE --all`";
-/// The number of account names that always fits into one heartbeat extension.
-const SKIPPED_NAMED: usize = 7;
 /// Maximum removed accounts listed in the status.
 const REMOVED_SHOWN: usize = 16;
 
@@ -52,7 +52,8 @@ pub struct KeysLoop<'a, R> {
     runner: &'a R,
     root: &'a Root,
     shared: &'a DaemonState,
-    ordered: watch::Receiver<Arc<OrderedKeys>>,
+    inbox: &'a RefCell<OrderInbox>,
+    replies: watch::Receiver<()>,
     /// When the last reply arrived, or else when the daemon started.
     since: Instant,
     /// Accounts that got no file, the reason for each, and when the directory was queried.
@@ -64,34 +65,66 @@ pub struct KeysLoop<'a, R> {
 impl<'a, R: Runner> KeysLoop<'a, R> {
     /// Creates the loop.
     #[must_use]
-    pub fn new(runner: &'a R, root: &'a Root, shared: &'a DaemonState) -> Self {
-        let ordered = shared.keys.subscribe();
+    pub fn new(runner: &'a R, root: &'a Root, shared: &'a DaemonState, inbox: &'a RefCell<OrderInbox>) -> Self {
         Self {
             runner,
             root,
             shared,
-            ordered,
+            inbox,
+            replies: shared.replies.subscribe(),
             since: Instant::now(),
             unresolved: None,
             listed: policy::read(root).local_accounts,
         }
     }
 
-    /// Syncs the disk with the ordered keys.
-    async fn tick(&mut self) {
-        let ordered = Arc::clone(&self.ordered.borrow_and_update());
-        self.since = Instant::now();
-        match self.sync_keys(&ordered).await {
-            Ok(report) => self.publish_report(&ordered, report),
-            Err(error) => self.shared.record_refusal("keys", crate::host::error_chain(&error), FILES_HINT),
+    /// Syncs the disk with the ordered keys, and returns the delay until the next turn.
+    ///
+    /// # Errors
+    /// If the contents of the state directory are uncertain.
+    async fn tick(&mut self) -> Result<Duration, String> {
+        let (now, ordered) = {
+            let mut inbox = self.inbox.borrow_mut();
+            let now = inbox.expiry_time(self.shared.clock.now(), self.shared.clock.since_boot());
+            match inbox.save_expiry(&self.shared.state, now) {
+                Err(error) if error.disk_state_unknown() => return Err(crate::host::error_chain(&error)),
+                Err(error) => tracing::warn!("keys: {}", crate::host::error_chain(&error)),
+                Ok(()) => {}
+            }
+            (now, inbox.ordered_ssh_keys())
+        };
+        let report = match self.sync_keys(&ordered, now).await {
+            Ok((synced, installed)) => {
+                let report = status::build_report(&ordered, &installed, &synced.dropped, now);
+                self.update_agent_status(&ordered, synced);
+                report
+            }
+            Err(error) => {
+                let why = crate::host::error_chain(&error);
+                self.shared.record_refusal("keys", why.clone(), FILES_HINT);
+                status::build_report(&ordered, &InstalledKeys { lines: Vec::new(), problem: Some(why) }, &[], now)
+            }
+        };
+        let ends = ordered.accounts.values().flatten().filter_map(|granted| granted.line.expires_at);
+        let next_end = ends.filter_map(|end| Some(end.since(now?))).filter(|left| !left.is_zero()).min();
+        let digest = report.digest();
+        let before =
+            self.shared.states.send_replace(Some(AppliedStates { ordered: Arc::clone(&ordered), report, digest }));
+        if before.is_some_and(|before| before.digest != digest || !Arc::ptr_eq(&before.ordered, &ordered)) {
+            self.shared.wake.notify_one();
         }
+        Ok(next_end.map_or(CHECK_INTERVAL, |left| left.min(CHECK_INTERVAL)))
     }
 
-    async fn sync_keys(&mut self, ordered: &OrderedKeys) -> Result<KeySyncReport, KeysError> {
+    async fn sync_keys(
+        &mut self,
+        ordered: &OrderedKeys,
+        now: Option<UnixTime>,
+    ) -> Result<(KeySyncReport, InstalledKeys), KeysError> {
         let files = match KeyFiles::open(self.root) {
             // Without the key directory there is no file to remove, and none was ordered.
             Err(KeysError::Dir(DirError::Missing { .. })) if ordered.accounts.values().all(Vec::is_empty) => {
-                return Ok(KeySyncReport::default());
+                return Ok(Default::default());
             }
             opened => opened?,
         };
@@ -103,11 +136,12 @@ impl<'a, R: Runner> KeysLoop<'a, R> {
                 load_last_working(&self.shared.state).is_some_and(|files| files.sssd.is_some())
             }
         };
-        let local = if ordered.accounts.is_empty() { None } else { self.reload_local_accounts() };
-        let mut report = files.sync(ordered, local.as_ref(), has_directory)?;
+        let local =
+            if ordered.accounts.is_empty() && !ordered.is_partial { None } else { self.reload_local_accounts() };
+        let mut report = files.sync(ordered, now, local.as_ref(), has_directory)?;
         if report.new.is_empty() {
             self.unresolved = None;
-            return Ok(report);
+            return Ok((report, files.read_installed()?));
         }
         let (unresolved, at) = match self.unresolved.take() {
             // Cache the directory's answer, so that a program is not run on every heartbeat.
@@ -115,14 +149,14 @@ impl<'a, R: Runner> KeysLoop<'a, R> {
                 (unresolved, at)
             }
             _ => (
-                self.look_up_new_accounts(&files, ordered, &local.unwrap_or_default(), &mut report).await,
+                self.look_up_new_accounts(&files, ordered, now, &local.unwrap_or_default(), &mut report).await,
                 Instant::now(),
             ),
         };
         self.unresolved = Some((unresolved.clone(), at));
         report.new.clear();
         report.dropped.extend(unresolved.into_iter().map(|(account, why)| SkippedEntry::new(account.as_str(), why)));
-        Ok(report)
+        Ok((report, files.read_installed()?))
     }
 
     fn reload_local_accounts(&mut self) -> Option<LocalAccounts> {
@@ -141,6 +175,7 @@ impl<'a, R: Runner> KeysLoop<'a, R> {
         &self,
         files: &KeyFiles,
         ordered: &OrderedKeys,
+        now: Option<UnixTime>,
         local: &LocalAccounts,
         report: &mut KeySyncReport,
     ) -> BTreeMap<AccountName, SkipReason> {
@@ -157,16 +192,16 @@ impl<'a, R: Runner> KeysLoop<'a, R> {
         }
         let mut unresolved = BTreeMap::new();
         for account in report.new.clone() {
-            match (found.get(&account), ordered.accounts.get(&account)) {
-                (Some(true), Some(keys)) => files.write_account_file(&account, keys, report),
-                (Some(false), _) => drop(unresolved.insert(account, SkipReason::System)),
-                _ => drop(unresolved.insert(account, SkipReason::Unknown)),
+            match found.get(&account) {
+                Some(true) => files.write_account_file(&account, &ordered.lines_at(&account, now), report),
+                Some(false) => drop(unresolved.insert(account, SkipReason::System)),
+                None => drop(unresolved.insert(account, SkipReason::Unknown)),
             }
         }
         unresolved
     }
 
-    fn publish_report(&self, ordered: &OrderedKeys, report: KeySyncReport) {
+    fn update_agent_status(&self, ordered: &OrderedKeys, report: KeySyncReport) {
         if report.changed > 0 {
             tracing::info!("keys: {} written or removed", pluralize(report.changed.into(), "file"));
         }
@@ -174,62 +209,50 @@ impl<'a, R: Runner> KeysLoop<'a, R> {
             let names = report.unordered.join(", ");
             tracing::warn!("keys: removed the SSH keys of {names}: no owner had ordered them; {UNORDERED_HINT}");
         }
-        let is_ordered =
-            |name: &&str| ordered.accounts.iter().any(|(account, keys)| account.as_str() == *name && !keys.is_empty());
-        let skipped = report.dropped.iter().map(|one| one.account.as_str()).filter(is_ordered);
-        self.shared.keys_skipped.send_replace(skipped.take(SKIPPED_NAMED).collect::<Vec<_>>().join(" "));
         let (accounts, left_out) = (u64::try_from(report.synced.len()).ok(), describe_skipped(&report.dropped));
         let count = |status: &mut AgentStatus| {
             status.ssh_accounts = accounts;
             status.ssh_unsigned = u64::from(report.others);
             status.ssh_removed.extend(report.unordered);
-            status.ssh_removed.retain(|name| ordered.accounts.keys().all(|account| account.as_str() != name));
+            status.ssh_removed.retain(|name| ordered.granted_to(name).is_empty());
             while status.ssh_removed.len() > REMOVED_SHOWN {
                 status.ssh_removed.pop_last();
             }
         };
-        match left_out {
+        match self
+            .describe_staleness()
+            .map(|what| (what, AGE_HINT))
+            .or_else(|| left_out.map(|what| (what, SKIPPED_HINT)))
+        {
             None => self.shared.record_success("keys", count),
-            Some(what) => {
+            Some((what, hint)) => {
                 self.shared.update_status(count);
-                self.shared.record_refusal("keys", what, SKIPPED_HINT);
+                self.shared.record_refusal("keys", what, hint);
             }
         }
     }
 
-    /// Removes the keys of accounts that have become local, and warns if no reply could have revoked keys for a long
-    /// time. A frozen identity gets no orders and reports that itself.
-    fn prune_and_warn_if_stale(&mut self) {
-        if let Some(local) = self.reload_local_accounts() {
-            let gone =
-                KeyFiles::open(self.root).and_then(|files| files.remove_local_account_files(&local)).unwrap_or(0);
-            if gone > 0 {
-                let count = pluralize(u64::from(gone), "file");
-                tracing::warn!("keys: {count} removed, because the accounts are now local");
-            }
-        }
-        let age = self.since.elapsed();
-        if age < AGE_ALARM || self.shared.status().frozen {
-            return;
-        }
-        let file_count = KeyFiles::open(self.root).and_then(|files| files.count()).unwrap_or(0);
-        if file_count > 0 {
-            let hours = age.as_secs() / 3600;
-            let accounts = pluralize(u64::try_from(file_count).unwrap_or(u64::MAX), "account");
-            let what =
-                format!("no heartbeat has been answered for {hours} h, so the SSH keys of {accounts} may be outdated");
-            self.shared.record_refusal("keys", what, AGE_HINT);
-        }
+    /// Returns a warning if no reply could have revoked keys for a long time.
+    fn describe_staleness(&self) -> Option<String> {
+        let age = Some(self.since.elapsed()).filter(|age| *age >= AGE_ALARM)?;
+        let file_count = KeyFiles::open(self.root).and_then(|files| files.count()).ok().filter(|count| *count > 0)?;
+        let (hours, accounts) = (age.as_secs() / 3600, pluralize(file_count as u64, "account"));
+        Some(format!("no heartbeat has been answered for {hours} h, so the SSH keys of {accounts} may be outdated"))
     }
 
-    /// Runs forever, with one turn at startup and one after each reply.
+    /// Runs until the state directory is in doubt. What owners signed applies whether or not the controller responds.
     pub async fn run_forever(mut self) -> String {
         loop {
             self.shared.set_watchdog_deadline("keys", CHECK_INTERVAL);
-            match timeout(CHECK_INTERVAL, self.ordered.changed()).await {
-                Ok(Ok(())) => self.tick().await,
+            let pause = match self.tick().await {
+                Ok(pause) => pause,
+                Err(why) => return why,
+            };
+            self.shared.set_watchdog_deadline("keys", pause);
+            match timeout(pause, self.replies.changed()).await {
+                Ok(Ok(())) => self.since = Instant::now(),
                 Ok(Err(_)) => return "the heartbeat loop has stopped".to_owned(),
-                Err(_) => self.prune_and_warn_if_stale(),
+                Err(_) => {}
             }
         }
     }

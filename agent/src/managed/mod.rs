@@ -127,9 +127,7 @@ pub async fn run_loops_until_exit<T: Transport>(
         // A joined server was already usable, so it is managed whether or not the directory works.
         shared.directory_gate.send_modify(|gate| gate.open = true);
     }
-    let keys = KeysLoop::new(&runner, &root, &shared);
-    // What owners signed, even if that is nothing, applies whether or not the controller responds.
-    shared.keys.send_replace(inbox.borrow().ordered_ssh_keys());
+    let keys = KeysLoop::new(&runner, &root, &shared, &inbox);
     let heartbeat = HeartbeatLoop::new(client(&for_reports), backoff(5, 1), &shared, &inbox);
     let (query_sender, query_receiver) = mpsc::channel(QUERIES_MAX);
     let requests = requests::long_poll_forever(client(&for_requests), backoff(11, 3), &shared, query_sender);

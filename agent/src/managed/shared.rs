@@ -5,12 +5,14 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use lucia_daemon::notify::Notifier;
+use lucia_proto::base::digest::Digest;
 use lucia_proto::base::ids::StartId;
 use lucia_proto::base::names::Hostname;
 use lucia_proto::base::time::{Clock, UnixTime};
 use lucia_proto::node::heartbeat::DirectoryReport;
 use lucia_proto::node::queries::QueryAnswer;
 use lucia_proto::orders::OrderId;
+use lucia_proto::orders::status::StatusReport;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -47,6 +49,17 @@ pub struct Outbox {
     pub answers: Vec<QueryAnswer>,
 }
 
+/// The node's status report, and the orders that had been applied when it was made.
+#[derive(Debug)]
+pub struct AppliedStates {
+    /// The orders.
+    pub ordered: Arc<OrderedKeys>,
+    /// The report.
+    pub report: StatusReport,
+    /// Its digest.
+    pub digest: Digest,
+}
+
 /// Shared by all loops of one daemon.
 pub struct DaemonState {
     /// The state directory, locked for as long as the daemon runs.
@@ -63,12 +76,12 @@ pub struct DaemonState {
     pub directory_settings: watch::Sender<DirectorySettings>,
     /// The node's directory status.
     pub directory_gate: watch::Sender<DirectoryGate>,
-    /// The keys that owners ordered. Republished with each reply, so that a newly created account gets its keys.
-    pub keys: watch::Sender<Arc<OrderedKeys>>,
+    /// Signals each reply to a heartbeat, so that new orders apply and a newly created account gets its keys.
+    pub replies: watch::Sender<()>,
     /// The name in `/etc/hostname`, once the controller has approved it and until a certificate is issued for it.
     pub approved_name: watch::Sender<Option<Hostname>>,
-    /// Accounts whose ordered SSH keys are not installed, as heartbeats report them.
-    pub keys_skipped: watch::Sender<String>,
+    /// What the keys loop last found installed.
+    pub states: watch::Sender<Option<AppliedStates>>,
     /// How many systemd units have failed, or 0 if that is unknown.
     pub failed_units: watch::Sender<u32>,
     /// This instance, while heartbeats succeed and the controller accepts requests and results. Republished with each
@@ -104,9 +117,9 @@ impl DaemonState {
             readings: watch::Sender::new(None),
             directory_settings: watch::Sender::new(DirectorySettings::Unknown),
             directory_gate: watch::Sender::new(DirectoryGate::default()),
-            keys: watch::Sender::new(Arc::new(OrderedKeys::unknown())),
+            replies: watch::Sender::new(()),
             approved_name: watch::Sender::new(None),
-            keys_skipped: watch::Sender::default(),
+            states: watch::Sender::default(),
             failed_units: watch::Sender::default(),
             contact: watch::Sender::default(),
             wake: tokio::sync::Notify::new(),

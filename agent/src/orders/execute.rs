@@ -4,10 +4,13 @@
 
 use std::time::Duration;
 
+use lucia_proto::base::bounded::KeyLabel;
 use lucia_proto::base::ids::StartId;
 use lucia_proto::base::names::Hostname;
 use lucia_proto::base::time::UnixTime;
-use lucia_proto::orders::{OrderBody, OrderCode, OrderId, OrderRefusal};
+use lucia_proto::orders::state::DatedChange;
+use lucia_proto::orders::status::{OrderSigner, StateOrigin};
+use lucia_proto::orders::{OrderBody, OrderCode, OrderId, OrderRefusal, SignedOrder};
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
@@ -96,6 +99,24 @@ pub struct DesiredState {
     pub keys: OrderedKeys,
 }
 
+/// One subject in force, and the order that set it.
+#[derive(Clone, Copy, Debug)]
+pub struct StateInForce<'a> {
+    /// Its entry in the log.
+    pub change: &'a DatedChange,
+    /// The order as it was signed.
+    pub order: &'a SignedOrder,
+}
+
+impl StateInForce<'_> {
+    /// Returns what the node reports about the order.
+    #[must_use]
+    pub fn origin(&self, label: KeyLabel) -> StateOrigin {
+        let signers = self.order.signatures.iter().map(OrderSigner::from).collect();
+        StateOrigin { order: self.change.order_id, signed_at: self.change.signed_at, signers, label }
+    }
+}
+
 /// A kind that a node carries out.
 pub trait Execute: OrderBody {
     /// Plans the work that the order requires here. Has no side effects: the order is not remembered or stored yet.
@@ -105,5 +126,5 @@ pub trait Execute: OrderBody {
     fn plan(&self, node: &NodeContext<'_>) -> Result<OrderPlan, OrderError>;
 
     /// Adds a state in force to what the loops use. Called at each start and whenever an order is stored.
-    fn add_to_desired_state(self, _: &mut DesiredState) {}
+    fn add_to_desired_state(self, _: &StateInForce<'_>, _: &mut DesiredState) {}
 }

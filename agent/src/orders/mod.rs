@@ -22,11 +22,11 @@ mod updates;
 
 use lucia_daemon::failure::Failure;
 use lucia_proto::node::results::JobSummary;
-use lucia_proto::orders::{Actor, Body, OrderId, OrderRefusal};
+use lucia_proto::orders::{Actor, Body, OrderId, OrderKind, OrderRefusal};
 
-use self::execute::{DesiredState, Execute as _, NodeContext, OrderError, OrderPlan};
+use self::execute::{DesiredState, Execute as _, NodeContext, OrderError, OrderPlan, StateInForce};
 use self::job::process::{JobProcess, RunAsJob as _};
-use self::record::OrderRecord;
+use self::record::{OrderRecord, verified_body};
 use crate::systemd::job::Job;
 
 /// The table of which kinds this node carries out and which it does not.
@@ -46,9 +46,9 @@ macro_rules! executors {
             }
         }
 
-        fn add_to_desired_state(body: Body, to: &mut DesiredState) {
+        fn add_to_desired_state(body: Body, in_force: &StateInForce<'_>, to: &mut DesiredState) {
             match body {
-                $(Body::$kind(body) => body.add_to_desired_state(to),)*
+                $(Body::$kind(body) => body.add_to_desired_state(in_force, to),)*
                 $(| Body::$job(_))* $(| Body::$other(_))* => {}
             }
         }
@@ -87,13 +87,17 @@ executors! {
 pub fn desired_state(record: &OrderRecord) -> DesiredState {
     let mut all = DesiredState { keys: crate::keys::OrderedKeys::none() };
     all.keys.is_partial = record.was_previous_record_lost();
-    for state in record.state_orders_in_force() {
-        match state {
-            Ok(body) => add_to_desired_state(body, &mut all),
-            Err(id) => {
-                tracing::error!("order {} in orders.json is damaged; sign its next revision", id.verification_code());
-                all.keys.is_partial = true;
-            }
+    let orders = record.state_orders();
+    for change in record.replay_memory().state_log().changes() {
+        if change.is_revocation {
+            all.keys.revoked.extend((change.kind == OrderKind::SshKey).then(|| change.subject.clone()));
+        } else if let Some(&order) = orders.get(&change.order_id)
+            && let Some(body) = verified_body(order)
+        {
+            add_to_desired_state(body, &StateInForce { change, order }, &mut all);
+        } else {
+            tracing::error!("order {} in orders.json is damaged; sign it again", change.order_id.verification_code());
+            all.keys.is_partial = true;
         }
     }
     all

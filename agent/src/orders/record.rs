@@ -5,18 +5,17 @@
 //! order nor run it twice: the next start resumes pending work from this file. The memory says which order is in force
 //! for each kind and subject; any text that it does not name is ignored.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use lucia_proto::base::bounded::Version;
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::json;
-use lucia_proto::base::limits::{JSON_DEPTH_MAX, NODE_ORDERS_MAX, ORDER_LIFETIME_MAX, OUTCOMES_MAX};
+use lucia_proto::base::limits::{JSON_DEPTH_MAX, NODE_ORDERS_MAX, ORDER_LIFETIME_MAX, OUTCOMES_MAX, REVOCATIONS_MAX};
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::orders::exchange::NodeOutcome;
 use lucia_proto::orders::{
-    Body, Decision, OrderCode, OrderHead, OrderId, OrderKind, OrderMemory, OrderRefusal, SignedOrder, Terms,
-    VerifiedOrder,
+    Body, Decision, OrderCode, OrderHead, OrderId, OrderKind, OrderMemory, OrderRefusal, SignedOrder, VerifiedOrder,
 };
 use serde::{Deserialize, Serialize};
 
@@ -30,6 +29,8 @@ pub const WRITE_HINT: &str =
 
 /// Maximum queued or running jobs. Their orders must leave room in the file for orders that stop or revoke.
 const QUEUE_MAX: usize = 64;
+/// Bytes of the file that only revocations may use, so that they always fit.
+pub(crate) const REVOCATION_ROOM: usize = REVOCATIONS_MAX * 512;
 /// How long a stop is remembered: twice the maximum lifetime of an order.
 const STOP_RETENTION: Duration = ORDER_LIFETIME_MAX.saturating_mul(2);
 
@@ -84,12 +85,18 @@ pub struct ExecutedOrder {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct OrderRecord {
-    /// 2 until the first job order, then 3.
+    /// 2 until the first job order, then 3; 4 from the first dated state order on.
     schema_version: u8,
     memory: OrderMemory,
     /// When an earlier record was lost. Orders issued before then may be older than those that were in force.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     lost_at: Option<UnixTime>,
+    /// An earlier record was lost, and no worker time has said when.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    is_loss_undated: bool,
+    /// A recent time, saved while a state can expire, to notice a clock that goes back.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    clock_mark: Option<UnixTime>,
     /// The signed order for each state in force.
     states: Vec<SignedOrder>,
     once: Vec<PendingShutdown>,
@@ -176,10 +183,25 @@ impl OrderRecord {
         Self::new(OrderMemory::starting_at(UnixTime::EPOCH), None)
     }
 
-    /// Returns the record of a node that lost its previous one. It accepts no order issued before `now`.
+    /// Returns the record of a node that lost its previous one. Only revocations need no worker time, so it takes no
+    /// other order before [`Self::date_loss`].
     #[must_use]
-    pub const fn after_record_loss(now: UnixTime) -> Self {
-        Self::new(OrderMemory::starting_at(now), Some(now))
+    pub fn lost() -> Self {
+        Self { is_loss_undated: true, ..Self::empty() }
+    }
+
+    /// Refuses orders issued up to `now`, if the loss of the previous record has no date yet.
+    pub fn date_loss(&mut self, now: UnixTime) {
+        if std::mem::take(&mut self.is_loss_undated) {
+            self.lost_at = Some(now);
+            self.memory.restart_at(now);
+        }
+    }
+
+    /// Returns whether it waits for [`Self::date_loss`].
+    #[must_use]
+    pub const fn is_loss_undated(&self) -> bool {
+        self.is_loss_undated
     }
 
     const fn new(memory: OrderMemory, lost_at: Option<UnixTime>) -> Self {
@@ -187,6 +209,8 @@ impl OrderRecord {
             schema_version: 2,
             memory,
             lost_at,
+            is_loss_undated: false,
+            clock_mark: None,
             states: Vec::new(),
             once: Vec::new(),
             jobs: Vec::new(),
@@ -208,7 +232,7 @@ impl OrderRecord {
             Ok(Some(bytes)) => {
                 let old = json::from_slice::<RecordV1>(&bytes, NODE_ORDERS_MAX, JSON_DEPTH_MAX).map(Self::from);
                 match old.or_else(|_| json::from_slice(&bytes, NODE_ORDERS_MAX, JSON_DEPTH_MAX)) {
-                    Ok(record) => LoadedRecord::Found(Box::new(record)),
+                    Ok(record) => LoadedRecord::Found(Box::new(Self::with_whole_sets_adopted(record))),
                     Err(error) => broken(error.to_string()),
                 }
             }
@@ -241,20 +265,16 @@ impl OrderRecord {
         plan: impl FnOnce(&Body) -> Result<OrderPlan, OrderError>,
         at: UnixTime,
     ) -> Result<Self, RefusedOrder> {
-        // The memory of one-shot orders restarts by itself, but which states were in force is no longer known.
-        if let Some(lost) = self.lost_at.filter(|lost| verified.head().issued_at < *lost) {
-            return Err(OrderRefusal::BeforeMemory(lost).into());
-        }
         let mut next = self.clone();
         let order = next.memory.record_for_execution(verified)?;
-        let is_state = matches!(order.head().terms, Terms::State { .. });
+        let change = order.dated_change();
         let plan = plan(order.body()).and_then(|plan| match plan {
             OrderPlan::Job if self.jobs.len() >= QUEUE_MAX => Err(OrderError::QueueFull),
             plan => Ok(plan),
         });
         match plan {
             // A state that is not put in force is not remembered, so that it can be sent again.
-            Err(why) if is_state => return Err(RefusedOrder { why, next: None }),
+            Err(why) if change.is_some() => return Err(RefusedOrder { why, next: None }),
             Err(why) => {
                 next.memory.mark_refused(order.id(), order.head(), why.code());
                 return Err(RefusedOrder { why, next: Some(Box::new(next.require_within_size_limit()?)) });
@@ -269,18 +289,76 @@ impl OrderRecord {
         let floor = next.memory.worker_time_lower_bound();
         next.stops.retain(|stop| stop.until >= floor);
         if !next.jobs.is_empty() || !next.stops.is_empty() {
-            next.schema_version = 3;
+            next.schema_version = next.schema_version.max(3);
         }
-        if is_state {
+        if change.is_some() {
+            next.schema_version = 4;
             next.states.push(signed.clone());
-            let in_force: BTreeSet<_> = next.memory.orders_in_force().collect();
-            next.states.retain(|order| in_force.contains(&order.id()));
+            next.drop_unused_state_orders();
         }
-        next.unreported.push(NodeOutcome { order_id: order.id(), refused: None });
+        let loses_to_later_grant =
+            change.as_ref().is_some_and(|change| next.memory.state_log().loses_to_later_grant(change));
+        next.unreported.retain(|outcome| outcome.order_id != order.id());
+        next.unreported
+            .push(NodeOutcome { order_id: order.id(), refused: loses_to_later_grant.then_some(OrderCode::LaterGrant) });
         keep_last(&mut next.unreported, OUTCOMES_MAX);
         next.done.push(ExecutedOrder { order_id: order.id(), kind: order.head().kind, at });
         keep_last(&mut next.done, ORDERS_SHOWN);
-        Ok(next.require_within_size_limit()?)
+        Ok(if order.body().is_revocation() { next } else { next.require_within_size_limit()? })
+    }
+
+    fn drop_unused_state_orders(&mut self) {
+        let changes = self.memory.state_log().changes().iter();
+        let in_force: BTreeSet<_> =
+            changes.filter(|change| !change.is_revocation).map(|change| change.order_id).collect();
+        self.states.retain(|order| in_force.contains(&order.id()));
+    }
+
+    /// Gives each key of version 0.3's whole sets its own entry in the log, older than any dated order.
+    fn with_whole_sets_adopted(mut self) -> Self {
+        for id in self.memory.take_revision_orders() {
+            self.schema_version = 4;
+            let Some(Body::SshKey(set)) = self.states.iter().find(|order| order.id() == id).and_then(verified_body)
+            else {
+                // What it installed stays, as after a loss.
+                self.lost_at.get_or_insert(UnixTime::EPOCH);
+                continue;
+            };
+            let changes = set.grants().into_iter().filter_map(|grant| grant.state_change());
+            self.memory
+                .state_log_mut()
+                .adopt(changes.map(|change| change.dated(OrderKind::SshKey, UnixTime::EPOCH, id)));
+        }
+        self
+    }
+
+    /// Returns the earliest end time of a state in force.
+    #[must_use]
+    pub fn next_expiry(&self) -> Option<UnixTime> {
+        self.memory.state_log().changes().iter().filter_map(|change| change.expires_at).min()
+    }
+
+    /// Returns the saved time.
+    #[must_use]
+    pub const fn clock_mark(&self) -> Option<UnixTime> {
+        self.clock_mark
+    }
+
+    /// Returns the record without what has expired at `now`, and with `mark` saved if more can expire.
+    #[must_use]
+    pub fn with_clock(&self, now: Option<UnixTime>, mark: UnixTime) -> Self {
+        let mut next = self.clone();
+        if let Some(now) = now {
+            next.memory.state_log_mut().expire(now);
+            next.drop_unused_state_orders();
+        }
+        next.clock_mark = next.next_expiry().map(|_| mark);
+        next
+    }
+
+    /// See [`lucia_proto::orders::state_log::StateLog::limit_revocation_dates`].
+    pub fn limit_revocation_dates(&mut self, latest: UnixTime) {
+        self.memory.state_log_mut().limit_revocation_dates(latest);
     }
 
     /// Returns the record with this memory.
@@ -295,7 +373,7 @@ impl OrderRecord {
     /// lost with it.
     fn require_within_size_limit(self) -> Result<Self, OrderRefusal> {
         let length = StateFile::Orders.to_json(&self).map_or(usize::MAX, |text| text.len());
-        if length > NODE_ORDERS_MAX { Err(OrderRefusal::MemoryFull) } else { Ok(self) }
+        if length > NODE_ORDERS_MAX - REVOCATION_ROOM { Err(OrderRefusal::MemoryFull) } else { Ok(self) }
     }
 
     /// Returns the record without these reported outcomes, or `None` if nothing changes.
@@ -372,15 +450,13 @@ impl OrderRecord {
     /// Returns whether an earlier record was lost.
     #[must_use]
     pub const fn was_previous_record_lost(&self) -> bool {
-        self.lost_at.is_some()
+        self.lost_at.is_some() || self.is_loss_undated
     }
 
-    /// Returns every state in force as it was signed, or only the order if its text is no longer readable.
-    pub fn state_orders_in_force(&self) -> impl Iterator<Item = Result<Body, OrderId>> {
-        self.memory.orders_in_force().map(|id| {
-            let order = self.states.iter().find(|order| order.id() == id);
-            order.and_then(verified_body).ok_or(id)
-        })
+    /// Returns the signed text of the states in force, by id.
+    #[must_use]
+    pub fn state_orders(&self) -> BTreeMap<OrderId, &SignedOrder> {
+        self.states.iter().map(|order| (order.id(), order)).collect()
     }
 }
 
@@ -415,7 +491,7 @@ mod tests {
 
     // spec: OR-440
     #[test]
-    fn format_one_is_read_and_format_two_written() {
+    fn formats_one_and_two_are_read_alike() {
         let at = "1970-01-01T00:00:00Z";
         let id = "0123456789abcdef".repeat(4);
         let text = r#"{"intentJson":"{}","body":"{}","signatures":[]}"#;
@@ -442,13 +518,7 @@ mod tests {
                 r#"{{"schemaVersion":2,"memory":{memory},"lostAt":"{at}","states":[{text}],"once":[{once}],{rest}}}"#
             );
             assert_eq!(first, load(&second));
-            let (written, want) = (StateFile::Orders.to_json(&first).unwrap(), second.as_bytes());
-            let value = |bytes: &[u8]| serde_json::from_slice::<serde_json::Value>(bytes).unwrap();
-            assert_eq!(value(written.as_bytes()), value(want));
-            assert!(
-                first.state_orders_in_force().all(|state| state.is_err()),
-                "its text is not the one that was signed"
-            );
+            assert!(first.was_previous_record_lost() && first.pending_shutdown().is_some() != old.is_empty());
         }
     }
 }

@@ -25,6 +25,7 @@ use crate::host::etc::EtcDir;
 use crate::host::root::Root;
 use crate::host::state::{StateDir, StateFile};
 use crate::host::write_error::tolerate_write_error;
+use crate::identity::rekey::{self, Rekeyed};
 use crate::identity::system_marker;
 use crate::keys::OrderedKeys;
 use crate::keys::files::{KeyFiles, KeysError};
@@ -152,6 +153,21 @@ fn is_dir_empty(dir: &Path) -> bool {
         .map_or_else(|error| error.kind() == ErrorKind::NotFound, |mut entries| entries.next().is_none())
 }
 
+/// Gives the machine a new key, and removes the SSH keys that were granted to the old node.
+///
+/// # Errors
+/// [`Failure`]; a retry resumes where this attempt stopped.
+pub fn replace_identity(root: &Root, state: &mut StateDir) -> Result<Rekeyed, Failure> {
+    // First, because no owner can revoke them once the old node is gone.
+    remove_ssh_key_files(root)?;
+    let done = rekey::rekey(state)?;
+    // A roster without a record would count as a lost record, but no order for the new key can exist yet.
+    if state.exists(StateFile::Roster)? {
+        OrderRecord::empty().write(state)?;
+    }
+    Ok(done)
+}
+
 /// Removes the fleet's SSH keys.
 ///
 /// # Errors
@@ -163,7 +179,7 @@ pub fn remove_ssh_key_files(root: &Root) -> Result<(), Failure> {
         Err(KeysError::Dir(_)) if is_dir_empty(&root.join(EtcDir::AuthorizedKeys.path())) => return Ok(()),
         Err(error) => return Err(error).or_failed(KEY_REMOVAL_FAILED),
     };
-    let report = files.sync(&OrderedKeys::none(), None, false).or_failed(KEY_REMOVAL_FAILED)?;
+    let report = files.sync(&OrderedKeys::none(), None, None, false).or_failed(KEY_REMOVAL_FAILED)?;
     if let Some(what) = crate::keys::describe_skipped(&report.dropped) {
         tracing::warn!("{what}");
     }

@@ -3,6 +3,7 @@
 //! | module | holds |
 //! |---|---|
 //! | [`policy`] | which orders this machine's administrator allows |
+//! | `states` | what only state orders need |
 //! | [`stored`] | the newest roster |
 //! | [`offer`] | the parts of a heartbeat's reply, each checked separately |
 //!
@@ -12,6 +13,7 @@
 
 pub mod offer;
 pub mod policy;
+mod states;
 pub mod stored;
 
 use std::sync::Arc;
@@ -19,7 +21,7 @@ use std::time::Duration;
 
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::ids::NodeId;
-use lucia_proto::base::limits::OUTCOMES_MAX;
+use lucia_proto::base::limits::{ORDER_AHEAD, OUTCOMES_MAX};
 use lucia_proto::base::names::Hostname;
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::orders::exchange::{NodeOutcome, OrdersReport};
@@ -41,10 +43,13 @@ use crate::orders;
 use crate::orders::clone_decision::shutdown_message;
 use crate::orders::execute::{NodeContext, OrderError, Shutdown};
 use crate::orders::job::Clearance;
-use crate::orders::record::{LoadedRecord, OrderRecord, RefusedOrder, keep_last};
+use crate::orders::record::{LoadedRecord, OrderRecord, RefusedOrder, keep_last, verified_body};
 
 /// Attempts to send the final report before the identity is removed.
 const FINAL_REPORT_ATTEMPTS_MAX: u32 = 5;
+
+/// How far the node's worker time can lag the worker's clock, since both count whole seconds.
+const ROUNDING: Duration = Duration::from_secs(2);
 
 /// Why the daemon exits.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -73,6 +78,10 @@ pub struct OrderInbox {
     record: Option<OrderRecord>,
     /// Whether the record has a file.
     is_persisted: bool,
+    /// The record has a revocation that could not be written.
+    is_unsaved: bool,
+    /// The latest time seen, to notice a clock that goes back.
+    clock_mark: UnixTime,
     freshness: Freshness,
     answered_at: Option<UnixTime>,
     /// Orders that were refused since the start, oldest first.
@@ -116,8 +125,10 @@ impl OrderInbox {
             node_id,
             bundle: None,
             roster: on_disk.unwrap_or_default(),
+            clock_mark: record.as_ref().and_then(OrderRecord::clock_mark).unwrap_or(UnixTime::EPOCH),
             record,
             is_persisted,
+            is_unsaved: false,
             freshness: Freshness::default(),
             answered_at: None,
             refused: Vec::new(),
@@ -165,6 +176,7 @@ impl OrderInbox {
             roster_version: self.roster.trusted_roster().map_or(0, VerifiedRoster::version),
             freshness: question.map(|question| question.nonce),
             outcomes: done.iter().chain(news).take(OUTCOMES_MAX).cloned().collect(),
+            states: None,
         }
     }
 
@@ -175,6 +187,11 @@ impl OrderInbox {
     pub fn acknowledge_report(&mut self, state: &StateDir, report: &OrdersReport) -> Result<(), StateError> {
         self.unreported.retain(|outcome| !report.outcomes.contains(outcome));
         let next = self.record.as_ref().and_then(|record| record.without_outcomes(&report.outcomes));
+        if self.is_unsaved {
+            // Otherwise a full disk would have the outcomes repeated in every heartbeat.
+            self.record = next.or_else(|| self.record.take());
+            return Ok(());
+        }
         next.map_or(Ok(()), |next| self.persist_record(state, next))
     }
 
@@ -273,10 +290,7 @@ impl OrderInbox {
         }
         let Some(time) = self.freshness.worker_time(node.since_boot) else { return Ok(()) };
         self.answered_at = Some(time.now());
-        if self.record.is_none() {
-            self.persist_record(state, OrderRecord::after_record_loss(time.now()))?;
-        }
-        Ok(())
+        Ok(self.apply_worker_time(state, time.now(), node.now)?)
     }
 
     fn accept_order(
@@ -292,13 +306,30 @@ impl OrderInbox {
             Ok(next) => {
                 self.stops_arriving =
                     next.recently_executed().last().is_some_and(|done| done.kind == OrderKind::ExecStop);
-                self.persist_record(state, next)?;
+                if verified_body(signed).is_some_and(|body| body.is_revocation()) {
+                    let date = OrderHead::parse(&signed.head_json).ok().map(|head| head.issued_at);
+                    if self.freshness.worker_time(node.since_boot).map(|time| time.now().plus(ORDER_AHEAD)) < date {
+                        // Only a time from after this moment may correct its date.
+                        self.freshness.ask_from_now_on();
+                    }
+                    self.persist_revocation(state, next)?;
+                } else {
+                    self.persist_record(state, next)?;
+                }
                 self.refused.retain(|(order_id, _)| *order_id != signed.id());
                 self.unreported.retain(|outcome| outcome.order_id != signed.id());
                 self.has_news = true;
                 tracing::info!("order {} accepted", signed.id().verification_code());
             }
             Err(RefusedOrder { why, next }) => {
+                if let OrderError::Refused(OrderRefusal::AwaitingTime { issued_at, now }) = why {
+                    if issued_at.since(now) <= ROUNDING {
+                        // The next heartbeat brings it again.
+                        self.has_news = true;
+                        return Ok(());
+                    }
+                    self.freshness.ask_again();
+                }
                 // Store before reporting: an owner who sees the refusal may issue another order, and this one must not
                 // run after it.
                 if let Some(next) = next {
@@ -310,19 +341,21 @@ impl OrderInbox {
         Ok(())
     }
 
-    fn record_and_check_context<'a>(
+    fn check_context<'a>(
         &'a self,
+        record: &'a OrderRecord,
         policy: &'a Policy,
         hostname: &'a Hostname,
         since_boot: Duration,
-    ) -> Result<(&'a OrderRecord, CheckContext<'a>), OrderRefusal> {
-        let time = self.freshness.worker_time(since_boot);
-        let (Some(record), Some(bundle)) = (&self.record, &self.bundle) else { return Err(OrderRefusal::NoFreshness) };
+    ) -> Result<CheckContext<'a>, OrderRefusal> {
+        // Until the loss of a record is dated, any order but a revocation could be a replay.
+        let time = self.freshness.worker_time(since_boot).filter(|_| !record.is_loss_undated());
+        let Some(bundle) = &self.bundle else { return Err(OrderRefusal::NoFreshness) };
         let Some(roster) = self.roster.trusted_roster() else {
             let behind = |current| OrderRefusal::RosterBehind { local: 0, current };
             return Err(time.map_or(OrderRefusal::NoFreshness, |time| behind(time.roster_version())));
         };
-        let checker = CheckContext {
+        Ok(CheckContext {
             actor: Actor::Node,
             policy: &policy.rules,
             fleet: &self.fleet,
@@ -332,8 +365,7 @@ impl OrderInbox {
             bundle_version: bundle.bundle().version,
             time,
             memory: record.replay_memory(),
-        };
-        Ok((record, checker))
+        })
     }
 
     /// Returns the record of orders, unless it was lost.
@@ -346,9 +378,8 @@ impl OrderInbox {
     #[must_use]
     pub fn job_clearance(&self, order: OrderId, hostname: &Hostname, since_boot: Duration) -> Clearance {
         let policy = self.read_policy();
-        let Ok((record, checker)) = self.record_and_check_context(&policy, hostname, since_boot) else {
-            return Clearance::Later;
-        };
+        let Some(record) = &self.record else { return Clearance::Later };
+        let Ok(checker) = self.check_context(record, &policy, hostname, since_boot) else { return Clearance::Later };
         let Some(signed) =
             record.open_job_order(order).filter(|_| record.pending_shutdown().is_none() && !self.stops_arriving)
         else {
@@ -396,7 +427,9 @@ impl OrderInbox {
         node: NodeContext<'_>,
     ) -> Result<OrderRecord, RefusedOrder> {
         let policy = self.read_policy();
-        let (record, checker) = self.record_and_check_context(&policy, node.hostname, node.since_boot)?;
+        let lost = OrderRecord::lost();
+        let record = self.record.as_ref().unwrap_or(&lost);
+        let checker = self.check_context(record, &policy, node.hostname, node.since_boot)?;
         match signed.verify(&checker) {
             Ok(verified) => record.with_order(signed, verified, |body| orders::plan(body, &node), node.now),
             Err(refusal) => {
@@ -440,14 +473,16 @@ impl OrderInbox {
     fn persist_record(&mut self, state: &StateDir, next: OrderRecord) -> Result<(), StateError> {
         next.write(state)?;
         self.record = Some(next);
-        self.is_persisted = true;
+        (self.is_persisted, self.is_unsaved) = (true, false);
         self.refresh_ordered_keys();
         Ok(())
     }
 
     fn refresh_ordered_keys(&mut self) {
         let keys = self.record.as_ref().map_or_else(OrderedKeys::unknown, |record| orders::desired_state(record).keys);
-        self.keys = Arc::new(keys);
+        if *self.keys != keys {
+            self.keys = Arc::new(keys);
+        }
     }
 
     fn set_bundle(&mut self, bundle: VerifiedBundle) {

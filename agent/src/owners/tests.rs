@@ -6,16 +6,17 @@ use lucia_durable::crash_point::{crash_at, fail_at};
 use lucia_proto::base::challenge::Nonce;
 use lucia_proto::base::ids::StartId;
 use lucia_proto::orders::exchange::OrdersReply;
-use lucia_proto::orders::{Body, CloneDecision, Decision, Draft, OrderCode, OrderKind, SignedOrder, SshKeys, Terms};
+use lucia_proto::orders::{Body, CloneDecision, Decision, Draft, OrderCode, OrderKind, SignedOrder, Terms};
 use lucia_proto::owners::freshness::{FreshnessAnswer, SignedFreshness};
 use lucia_proto::pki::bundle::Bundle;
 use lucia_proto::pki::key::PrivateKey;
-use lucia_proto::test_support::{OrderWorld, TestCa, hostile_orders, key};
+use lucia_proto::test_support::{OrderWorld, TestCa, grant_key, hostile_orders, key, revoke_key};
 
 use super::*;
 use crate::host::scratch::Scratch;
 
 mod orders;
+mod states;
 mod trust;
 
 const NOW: UnixTime = UnixTime::from_secs(1_795_982_400);
@@ -156,21 +157,9 @@ impl InboxFixture {
         keys.accounts.iter().map(|(account, keys)| (account.to_string(), keys.len())).collect()
     }
 
-    /// Returns alice's order for her own account, with `count` keys.
-    fn keys_order(&self, revision: u64, count: u8) -> SignedOrder {
-        self.keys_order_at(revision, count, NOW)
-    }
-
-    fn keys_order_at(&self, revision: u64, count: u8, issued_at: UnixTime) -> SignedOrder {
-        let mut head = self.world.head(OrderKind::SshKey);
-        head.issued_at = issued_at;
-        head.terms = Terms::State { subject: "alice".parse().unwrap(), revision };
-        let key = |byte| lucia_proto::orders::LabelledKey {
-            label: format!("key{byte}").parse().unwrap(),
-            key: crate::keys::tests::key_line(byte).try_into().unwrap(),
-        };
-        let body = SshKeys { account: "alice".parse().unwrap(), keys: (0..count).map(key).collect() };
-        self.sign(head, &Body::SshKey(body))
+    /// Returns alice's grant of this numbered key to her own account.
+    fn grant(&self, key: u16) -> SignedOrder {
+        self.world.key_order(grant_key("alice", key, None), NOW)
     }
 
     fn clone_order(&self, decision: Decision, start_id: Option<StartId>) -> SignedOrder {

@@ -19,6 +19,7 @@ use lucia_people::host_api::{EVENTS_WAIT_MAX, HOST_ANSWER_MAX, NodesView};
 use lucia_people::jobs::{PROGRESS_WAIT_MAX, ProgressView, QueryForm, QueryView, ResultView};
 use lucia_people::labels::{Labels, LabelsView};
 use lucia_people::name_order::natural_sort_key;
+use lucia_people::states::{NodeStates, StatesView, WORKER_TIME_WAIT_MAX, WorkerTimeView};
 use lucia_people::updates::UpdatesView;
 use lucia_proto::base::challenge::{Challenge, NEXT_CHALLENGE_HEADER, NextChallenge};
 use lucia_proto::base::code::Code;
@@ -49,6 +50,8 @@ use crate::tls::Tls;
 
 /// More rows than any list of nodes has, including the removed ones.
 const LIST_ROWS_MAX: usize = 4 * MACHINES_MAX;
+/// Lines of all nodes' states: protects this computer's memory from the controller.
+const STATE_LINES_MAX: usize = 1_000_000;
 /// The content of the owner note until the id is known.
 const APPLIED_MARKER: &str = "asked";
 /// The extension of the note beside the key that holds the owner's id.
@@ -306,6 +309,30 @@ impl Client {
             }
         }
         Err(malformed_response("the list of agents never ends"))
+    }
+
+    /// Fetches what every node reports of its states, by name.
+    pub(crate) async fn fetch_states(&self) -> Result<Vec<NodeStates>, CallError> {
+        let mut page: StatesView =
+            self.call(PeopleCall::States, &"").await.map_err(CallError::map_not_found_to_old_controller)?;
+        let (mut nodes, mut line_count) = (Vec::new(), 0);
+        while nodes.len() <= LIST_ROWS_MAX && line_count <= STATE_LINES_MAX {
+            line_count += page.nodes.iter().map(|node| node.lines.len()).sum::<usize>();
+            nodes.extend_from_slice(&page.nodes);
+            let Some(last) = page.next.take().filter(|_| !page.nodes.is_empty()) else {
+                nodes.sort_by_cached_key(|node| natural_sort_key(node.hostname.as_str()));
+                return Ok(nodes);
+            };
+            page = self.fetch_page_after(PeopleCall::States, &last).await?;
+        }
+        Err(malformed_response("the list of states never ends"))
+    }
+
+    /// Asks the worker for its time, and waits a few seconds for the answer.
+    pub(crate) async fn fetch_worker_time(&self, nonce: &Digest) -> Result<WorkerTimeView, CallError> {
+        let call =
+            Call::new(PeopleCall::WorkerTime, &"", &format!("?nonce={nonce}&wait={}", WORKER_TIME_WAIT_MAX.as_secs()))?;
+        self.send_with_rate_limit_retry(call).await?.parse_json().map_err(CallError::map_not_found_to_old_controller)
     }
 
     /// Fetches the events after `after`. With `long_poll`, waits up to 25 s for one.

@@ -7,4 +7,7 @@ pub(crate) mod order;
 pub(crate) mod rollout;
 pub(crate) mod screen;
 pub(crate) mod sign;
+pub(crate) mod ssh_keys;
+pub(crate) mod state_orders;
 pub(crate) mod verified_names;
+pub(crate) mod worker_time;

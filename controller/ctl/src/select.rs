@@ -225,3 +225,42 @@ pub(crate) fn resolve_for_reading(fleet: &[NodeLine], name_or_prefix: &str) -> R
 fn has_all_labels<K: Ord, V: PartialEq>(labels: &BTreeMap<K, V>, wanted: &BTreeMap<K, V>) -> bool {
     wanted.iter().all(|(key, value)| labels.get(key) == Some(value))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn node(number: u8) -> NodeLine {
+        let id = format!("{number:02x}").repeat(16);
+        lucia_proto::base::json::from_str(
+            &format!(
+                r#"{{"nodeId":"{id}","hostname":"n{number}","verificationCode":"{code}","state":"Online"}}"#,
+                code = format!("{number:02x}{number:02x}-").repeat(3).trim_end_matches('-'),
+            ),
+            1024,
+            8,
+        )
+        .unwrap()
+    }
+
+    // spec: LC-1203
+    #[test]
+    fn nodes_are_named_one_by_one() {
+        let all = [node(1), node(2), node(3)];
+        for (text, number) in [("n2", Some(2)), ("0101-0101-0101", Some(1)), (&"03".repeat(16), Some(3)), ("n9", None)]
+        {
+            let found = resolve_by_name(&all, text).ok().map(|resolved| resolved.node);
+            assert_eq!(found, number.map(|number| node(number).node_id), "{text}");
+        }
+    }
+
+    // spec: LC-1203
+    #[test]
+    fn hostname_cannot_capture_another_nodes_id_or_code() {
+        let victim = node(0xab);
+        for typed in [victim.node_id.as_str(), victim.verification_code.as_str()] {
+            let all = [NodeLine { hostname: typed.parse().unwrap(), ..node(1) }, victim.clone()];
+            assert_eq!(resolve_by_name(&all, typed).unwrap().node, victim.node_id);
+        }
+    }
+}

@@ -1,17 +1,19 @@
 //! Gathers the data of each document for the current viewer.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroU16;
 use std::time::Duration;
 
 use lucia_people::audit::AuditVia;
 use lucia_people::diagnosis::Diagnosis;
 use lucia_people::host_api::{EVENTS_PER_ANSWER_MAX, EventLine, NodeLine};
+use lucia_people::name_order::natural_sort_key;
 use lucia_people::owner_api::{DraftLine, DraftState};
+use lucia_people::states::NodeStates;
 use lucia_proto::base::code::Code;
 use lucia_proto::base::ids::NodeId;
-use lucia_proto::base::names::AccountName;
-use lucia_proto::orders::{Body, OrderKind, Terms};
+use lucia_proto::base::limits::NODES_PER_ANSWER_MAX;
+use lucia_proto::base::names::Hostname;
+use lucia_proto::orders::OrderKind;
 use lucia_proto::owners::owner::{PageOrigin, Role};
 use lucia_proto::owners::roster::VerifiedRoster;
 use lucia_proto::pki::key::VerificationCode;
@@ -19,12 +21,12 @@ use lucia_proto::pki::key::VerificationCode;
 use super::pages::Page;
 use super::route::RouteTarget;
 use crate::page::{
-    AUDIT_LIST, AccountKeyOrders, AccountPage, AuditPage, AuditSearch, CsvChunk, CurrentUser, DraftingContext,
-    JobCandidate, JobFacts, KeysPage, ListFilter, LogsPage, MachinePage, ORDER_LIST, OrderFacts, OrderPage,
-    OrderSearch, OrdersPage, OwnersPage, PageContext, RemovedPage, RestartPage, RunPage, ScriptsPage, ServerFacts,
-    ServerHistory, ServerPage, ServerRecord, ServersPage, SignInPage, SignedKeyOrder, UpdatesPage, WindowPage, render,
+    AUDIT_LIST, AccountPage, AuditPage, AuditSearch, CsvChunk, CurrentUser, DraftingContext, JobCandidate, JobFacts,
+    KeysPage, ListFilter, LogsPage, MachinePage, ORDER_LIST, OrderFacts, OrderPage, OrderSearch, OrdersPage,
+    OwnersPage, PageContext, RemovedPage, RestartPage, RunPage, ScriptsPage, ServerFacts, ServerHistory, ServerPage,
+    ServerRecord, ServersPage, SignInPage, UpdatesPage, WindowPage, render,
 };
-use crate::parts::{Parts, Requester, SelectedOrder, SessionUser};
+use crate::parts::{Parts, Requester, SessionUser};
 use crate::refusal::{Refusal, error_chain};
 
 /// How many events a server's document shows.
@@ -192,11 +194,8 @@ impl PageRequest {
                 };
                 let history = ServerHistory::new(days, usage.as_ref());
                 let orders = parts.orders.list_matching(|_, head| head.nodes.contains(id));
-                let record = ServerRecord {
-                    orders: orders.into_iter().map(|order| order.line).collect(),
-                    outages: parts.history.outages(id),
-                    machine: parts.fleet.machine_facts(id),
-                };
+                let record =
+                    ServerRecord { orders, outages: parts.history.outages(id), machine: parts.fleet.machine_facts(id) };
                 render(
                     &ServerPage::new(frame(view.node.hostname.as_str()), &facts)
                         .with_orders_outages_and_hardware(record)
@@ -236,16 +235,12 @@ impl PageRequest {
                     frame: frame("Updates"),
                     nodes: &parts.fleet.updates_view().nodes,
                     labels: &parts.labels.all().nodes.into_iter().map(|node| (node.node_id, node.labels)).collect(),
-                    orders: &orders.into_iter().map(|order| order.line).collect::<Vec<_>>(),
+                    orders: &orders,
                 })
             }
             Page::Logs => render(&LogsPage { frame: frame("Logs"), nodes: &parts.list_nodes().nodes }),
             Page::Keys => {
-                let nodes = parts.list_nodes().nodes;
-                render(
-                    &KeysPage::new(frame("SSH keys"), &ssh_key_orders_by_account(parts, &nodes), &nodes)
-                        .with_labels(parts.labels.all()),
-                )
+                render(&KeysPage::new(frame("SSH keys"), &all_node_states(parts)).with_labels(parts.labels.all()))
             }
             Page::Owners => {
                 let roster = parts.people.verified_roster();
@@ -323,7 +318,7 @@ fn job_candidates(parts: &Parts) -> Vec<JobCandidate> {
 /// Returns the newest order that admits this machine, unless it can no longer take effect.
 fn latest_viable_admission(parts: &Parts, id: &NodeId) -> Option<DraftLine> {
     let orders = parts.orders.list_matching(|_, head| head.kind == OrderKind::Admit && head.nodes.contains(id));
-    orders.into_iter().map(|order| order.line).find(|line| match line.state {
+    orders.into_iter().find(|line| match line.state {
         DraftState::Drafted | DraftState::Signed | DraftState::Running | DraftState::Done => true,
         DraftState::Failed
         | DraftState::Refused
@@ -334,42 +329,13 @@ fn latest_viable_admission(parts: &Parts, id: &NodeId) -> Option<DraftLine> {
     })
 }
 
-fn ssh_key_orders_by_account(parts: &Parts, nodes: &[NodeLine]) -> Vec<AccountKeyOrders> {
-    let existing: BTreeSet<&NodeId> = nodes.iter().map(|node| &node.node_id).collect();
-    let mut accounts: BTreeMap<AccountName, AccountKeyOrders> = BTreeMap::new();
-    for SelectedOrder { line, head, body } in parts.orders.list_matching(|_, head| head.kind == OrderKind::SshKey) {
-        let (Body::SshKey(keys), Terms::State { revision, .. }) = (body, head.terms) else { continue };
-        let account = keys.account.clone();
-        let row = accounts.entry(account.clone()).or_insert(AccountKeyOrders {
-            account,
-            given: None,
-            waiting: None,
-            next: 1,
-        });
-        if !line.signers.is_empty() {
-            row.next = row.next.max(revision.saturating_add(1));
-        }
-        match line.state {
-            DraftState::Drafted => _ = row.waiting.get_or_insert(line.code),
-            DraftState::Expired | DraftState::Stopped => {}
-            DraftState::NobodyLeft if line.signers.is_empty() => {}
-            DraftState::Signed
-            | DraftState::Running
-            | DraftState::Failed
-            | DraftState::Done
-            | DraftState::Refused
-            | DraftState::Replaced
-            | DraftState::NobodyLeft => {
-                if row.given.as_ref().is_none_or(|given| given.revision < revision) {
-                    let (nodes, gone) =
-                        (head.nodes.len(), head.nodes.iter().filter(|node| !existing.contains(node)).count());
-                    row.given =
-                        Some(SignedKeyOrder { keys, nodes, gone, revision, code: line.code, state: line.state });
-                }
-            }
-        }
-    }
-    accounts.into_values().filter(|row| row.given.is_some() || row.waiting.is_some()).collect()
+/// The states of every node, by name.
+fn all_node_states(parts: &Parts) -> Vec<NodeStates> {
+    let page = |after: Option<&Hostname>| parts.orders.states_after(after, NODES_PER_ANSWER_MAX);
+    let pages = std::iter::successors(Some(page(None)), |last| Some(page(Some(last.next.as_ref()?))));
+    let mut nodes: Vec<NodeStates> = pages.flat_map(|page| page.nodes.to_vec()).collect();
+    nodes.sort_by_cached_key(|node| natural_sort_key(node.hostname.as_str()));
+    nodes
 }
 
 /// The newest events of one machine, newest first.

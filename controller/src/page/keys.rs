@@ -1,27 +1,26 @@
-//! SSH keys by account, and the form that adds or revokes one.
+//! The SSH keys that nodes report, and the forms that grant or revoke one.
 
 use std::collections::BTreeMap;
 
 use askama::Template;
-use lucia_people::host_api::NodeLine;
 use lucia_people::labels::LabelsView;
-use lucia_people::owner_api::DraftState;
+use lucia_people::states::{NodeStates, StateCondition, StateGroup, group_lines};
 use lucia_proto::base::ids::NodeId;
-use lucia_proto::base::names::AccountName;
-use lucia_proto::base::text::{escape, pluralize};
-use lucia_proto::orders::SshKeys;
+use lucia_proto::base::text::escape;
 use lucia_proto::orders::ssh_key::{BadSshKey, SshKeyKind};
-use lucia_proto::pki::key::VerificationCode;
 
 use super::words::space_separated_labels;
 use super::{PageContext, Tone};
+
+/// Nodes named in one cell; the rest are counted.
+const NODES_NAMED: usize = 6;
 
 #[derive(Template)]
 #[template(path = "keys.html")]
 pub(crate) struct KeysPage<'a> {
     frame: PageContext,
-    accounts: &'a [AccountKeyOrders],
-    nodes: &'a [NodeLine],
+    groups: Vec<StateGroup<'a>>,
+    nodes: &'a [NodeStates],
     /// The key types that nodes accept, separated by spaces.
     kinds: String,
     labels: BTreeMap<NodeId, String>,
@@ -31,49 +30,26 @@ fn invalid_key_message(error: &BadSshKey) -> String {
     format!("Cannot use this key: {error}.")
 }
 
-/// The orders about one account's keys.
-#[derive(Clone, Debug)]
-pub(crate) struct AccountKeyOrders {
-    pub(crate) account: AccountName,
-    /// The newest signed order.
-    pub(crate) given: Option<SignedKeyOrder>,
-    /// The newest unsigned draft.
-    pub(crate) waiting: Option<VerificationCode>,
-    /// The next revision, which is higher than that of any signed order.
-    pub(crate) next: u64,
+fn name_nodes(nodes: &[&NodeStates]) -> String {
+    let named: Vec<&str> = nodes.iter().take(NODES_NAMED).map(|node| node.hostname.as_str()).collect();
+    match nodes.len().saturating_sub(NODES_NAMED) {
+        0 => named.join(", "),
+        more => format!("{} and {more} more", named.join(", ")),
+    }
 }
 
-/// A signed order that sets an account's keys.
-#[derive(Clone, Debug)]
-pub(crate) struct SignedKeyOrder {
-    pub(crate) keys: SshKeys,
-    /// How many nodes it names.
-    pub(crate) nodes: usize,
-    /// How many of those have been removed since.
-    pub(crate) gone: usize,
-    pub(crate) revision: u64,
-    pub(crate) code: VerificationCode,
-    pub(crate) state: DraftState,
-}
-
-fn describe_node_count(&SignedKeyOrder { nodes, gone, .. }: &SignedKeyOrder) -> String {
-    let count = |count: usize| pluralize(u64::try_from(count).unwrap_or(u64::MAX), "node");
-    match (nodes.saturating_sub(gone), gone) {
-        (_, 0) => count(nodes),
-        (left, gone) => format!("{} ({gone} removed)", count(left)),
+const fn tone(condition: &StateCondition) -> Tone {
+    match condition {
+        StateCondition::Installed => Tone::Ok,
+        StateCondition::Ordered => Tone::Wait,
+        _ => Tone::Bad,
     }
 }
 
 impl<'a> KeysPage<'a> {
-    /// `nodes` are those that an order may name.
-    pub(crate) fn new(frame: PageContext, accounts: &'a [AccountKeyOrders], nodes: &'a [NodeLine]) -> Self {
-        Self {
-            frame,
-            accounts,
-            nodes,
-            kinds: SshKeyKind::ALL.map(SshKeyKind::as_str).join(" "),
-            labels: BTreeMap::new(),
-        }
+    pub(crate) fn new(frame: PageContext, nodes: &'a [NodeStates]) -> Self {
+        let kinds = SshKeyKind::ALL.map(SshKeyKind::as_str).join(" ");
+        Self { frame, groups: group_lines(nodes), nodes, kinds, labels: BTreeMap::new() }
     }
 
     pub(crate) fn with_labels(self, view: LabelsView) -> Self {
@@ -81,5 +57,11 @@ impl<'a> KeysPage<'a> {
             labels: view.nodes.into_iter().map(|node| (node.node_id, space_separated_labels(&node.labels))).collect(),
             ..self
         }
+    }
+
+    /// Names the nodes whose keys are not, or not fully, known.
+    fn unknown_nodes(&self) -> Option<String> {
+        let unknown: Vec<_> = self.nodes.iter().filter(|node| !node.is_fully_reported()).collect();
+        (!unknown.is_empty()).then(|| name_nodes(&unknown))
     }
 }

@@ -34,7 +34,7 @@ pub(crate) use assets::{Asset, gzip};
 pub(crate) use audit::{AUDIT_LIST, AuditPage, AuditSearch};
 pub(crate) use filter::{CsvChunk, ListFilter};
 pub(crate) use jobs::{JobCandidate, JobFacts, RestartPage, RunPage, ScriptsPage};
-pub(crate) use keys::{AccountKeyOrders, KeysPage, SignedKeyOrder};
+pub(crate) use keys::KeysPage;
 pub(crate) use machine::MachinePage;
 pub(crate) use order_list::{ORDER_LIST, OrderSearch, OrdersPage};
 pub(crate) use orders::{OrderFacts, OrderPage};

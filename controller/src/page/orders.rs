@@ -13,7 +13,7 @@ use lucia_proto::base::names::Hostname;
 use lucia_proto::base::text::{escape, pluralize};
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::files::owner_queue::Outcome;
-use lucia_proto::orders::{Actor, Body, OrderCode, OrderKind, ParsedDraft, Terms};
+use lucia_proto::orders::{Actor, Body, OrderCode, OrderKind, ParsedDraft};
 use lucia_proto::owners::owner::{KeyUse, OwnerId, OwnerKey, Role};
 use lucia_proto::owners::policy::Rule;
 use lucia_proto::owners::roster::Roster;
@@ -152,10 +152,7 @@ impl<'a> OrderPage<'a> {
             at: outcome.at,
             refused: outcome.refused.filter(|code| !code.is_duplicate_delivery()).map(RefusalDetails::new),
         };
-        let left = match read.head().terms {
-            Terms::Once { not_after, .. } => Some(format_time_left(now, not_after)),
-            Terms::State { .. } => None,
-        };
+        let left = read.head().not_after().map(|last| format_time_left(now, last));
         let page = roster.filter(|roster| roster.page_kinds.contains(&line.kind));
         let has_signed = frame.drafting.as_ref().is_some_and(|drafting| line.signers.contains(&drafting.owner));
         let sign_here = |kind| roster.and_then(|roster| PasskeySigning::new(&frame, kind, roster));

@@ -9,7 +9,7 @@ use lucia_proto::base::actions::AuditAction;
 use lucia_proto::base::json;
 use lucia_proto::files::audit_chain::AuditChain;
 use lucia_proto::node::liveness::Liveness;
-use lucia_proto::orders::{Body, LabelledKey, OrderCode, OrderKind};
+use lucia_proto::orders::{Body, GrantKey, OrderCode, OrderKind, SshKeyOrder};
 use lucia_proto::owners::roster::Roster;
 use lucia_proto::test_support::OrderWorld;
 
@@ -196,8 +196,8 @@ fn draft_line(state: DraftState) -> DraftLine {
 /// The document of an order whose key has markup in its label, in a fleet with this roster.
 fn render_order(state: DraftState, roster: &Roster) -> String {
     let world = OrderWorld::new(time(NOW));
-    let Body::SshKey(mut keys) = world.body(OrderKind::SshKey) else { panic!("another body") };
-    keys.keys = keys.keys.into_iter().map(|key| LabelledKey { label: label(), ..key }).collect();
+    let Body::SshKey(SshKeyOrder::Grant(grant)) = world.body(OrderKind::SshKey) else { panic!("another body") };
+    let keys = SshKeyOrder::Grant(GrantKey { label: label(), ..grant });
     let draft = lucia_proto::orders::Draft::new(world.head(OrderKind::SshKey), &Body::SshKey(keys)).unwrap();
     let facts =
         OrderFacts { line: &draft_line(state), read: &draft.parse().unwrap(), roster: Some(roster), names: &names() };
@@ -217,13 +217,20 @@ fn roster() -> Roster {
     OrderWorld::new(time(NOW)).roster.roster().clone()
 }
 
-fn ordered_keys() -> AccountKeyOrders {
-    let line = draft_line(DraftState::Done);
-    let Body::SshKey(mut keys) = OrderWorld::new(time(NOW)).body(OrderKind::SshKey) else { panic!("another body") };
-    let account = keys.account.clone();
-    keys.keys = keys.keys.into_iter().map(|key| LabelledKey { label: label(), ..key }).collect();
-    let given = SignedKeyOrder { keys, nodes: 1, gone: 0, revision: 4, code: line.code.clone(), state: line.state };
-    AccountKeyOrders { account, given: Some(given), waiting: Some(line.code), next: 5 }
+/// The only node, with or without one key in each condition.
+fn node_states(has_keys: bool) -> lucia_people::states::NodeStates {
+    let (id, text, at) = (node_line().node_id, serde_json::json!(label()), time(NOW - 20));
+    let line = |condition: &str| {
+        serde_json::json!({"condition": condition, "status": {
+            "kind": "ssh-key", "subject": {"name": text, "scope": text}, "problem": (condition == "skipped").then_some(&text),
+            "origin": {"order": format!("{id}{id}"), "signedAt": at, "signers": [], "label": text},
+        }})
+    };
+    let conditions = ["revoked", "orphaned", "skipped", "ordered", "installed"];
+    let lines: Vec<_> = conditions.into_iter().filter(|_| has_keys).map(line).collect();
+    let reported_at = has_keys.then_some(at);
+    let node = serde_json::json!({"nodeId": id, "hostname": node_line().hostname, "hasOldAgent": false, "reportedAt": reported_at, "lines": lines});
+    serde_json::from_value(node).unwrap()
 }
 
 fn applicant() -> Applicant {
@@ -291,7 +298,7 @@ fn documents() -> Vec<(&'static str, String)> {
         ("approved", text(render(&MachinePage::new(frame("/devices/{id}"), &approved_machine(), None)))),
         ("orders", lists::orders(&lines)),
         ("order", render_order(DraftState::Drafted, &roster())),
-        ("keys", text(render(&KeysPage::new(frame("/keys"), &[ordered_keys()], &[node_line()])))),
+        ("keys", text(render(&KeysPage::new(frame("/keys"), &[node_states(true)])))),
         ("owners", text(render(&OwnersPage::new(frame("/owners"), Some(&roster()), &[applicant()], None)))),
         ("audit", lists::audit(&[audit_entry()])),
         ("window", text(render(&WindowPage::new(frame("/window"), &onboarding(vec![]))))),
@@ -416,7 +423,7 @@ fn empty_lists_show_guidance() {
     let bare = ServerFacts { view: &view, why: &why, events: &[], certificate: None, agent: None };
     let empty = [
         render(&ServersPage::new(frame("/"), &closed, &[])),
-        render(&KeysPage::new(frame("/keys"), &[], &[])),
+        render(&KeysPage::new(frame("/keys"), &[])),
         Ok(lists::orders(&[])),
         render(&OwnersPage::new(frame("/owners"), None, &[], None)),
         Ok(lists::audit(&[])),
@@ -541,7 +548,7 @@ fn order_page_explains_where_to_sign() {
     world.change_roster(|roster| roster.page_kinds = vec![OrderKind::Admit].into());
     assert_eq!(render_order(DraftState::Drafted, world.roster.roster()), closed, "another kind allows nothing here");
     // It shows what its bytes say. Once signed, it no longer explains how to sign.
-    for words in ["Allows 1 SSH key to log in as alice", "Revision 4 of alice", "kind_forbidden", "alice"] {
+    for words in ["Allows this SSH key to log in as alice", "Dated", "kind_forbidden", "alice"] {
         assert!(closed.contains(words), "{words}");
     }
     for (state, over) in [(DraftState::Signed, "false"), (DraftState::Done, "true"), (DraftState::Refused, "true")] {

@@ -64,7 +64,6 @@ pub use journal::JournalStore;
 pub use labels::FleetLabels;
 pub use open_error::OpenError;
 pub use orders::Orders;
-pub(crate) use orders::SelectedOrder;
 pub use people::{Applicant, NewSession, OwnerCall, PasskeyStatus, People, SessionUser, VerifiedToken, WaitingPasskey};
 pub use readings::Readings;
 pub use scripts::SavedScripts;
@@ -107,8 +106,9 @@ impl Parts {
         let [requests, removals, identities, orders, owner_requests] =
             [requests, removals, identities, orders, owner_requests]
                 .map(|dir| dir.with_write_guard(file.lease_checker()));
-        let [results, labels, scripts, history] = [layout.results, layout.labels, layout.scripts, layout.history]
-            .map(|dir| dir.with_write_guard(file.lease_checker()));
+        let [results, labels, scripts, states, history] =
+            [layout.results, layout.labels, layout.scripts, layout.states, layout.history]
+                .map(|dir| dir.with_write_guard(file.lease_checker()));
         let journal = Arc::new(JournalStore::new(file, journal));
         let verifier = Arc::new(Verifier::new(root)?);
         let challenges = Arc::new(Challenges::new(&challenge_key, config.source_binding, Arc::clone(&clock)));
@@ -144,8 +144,8 @@ impl Parts {
             enrollment: Arc::clone(&enrollment),
             long_polls: Arc::clone(&long_polls),
         };
-        let orders =
-            Arc::new(Orders::open(&foundation, below, owner_queue, OrderFiles::new(dir), Arc::clone(&results))?);
+        let (files, states) = (OrderFiles::new(dir), FileTable::open(states).map_err(OpenError::Jobs)?);
+        let orders = Arc::new(Orders::open(&foundation, below, owner_queue, files, Arc::clone(&results), states)?);
         let jobs =
             Jobs::new(&foundation, Arc::clone(&audit), Arc::clone(&fleet), Arc::clone(&orders), long_polls, results);
         let labels = FleetLabels::new(
@@ -186,8 +186,10 @@ impl Parts {
     /// See [`Refusal`]; nothing is changed then.
     pub fn handle_heartbeat(&self, id: &NodeId, call: &NodeCall, from: IpAddr) -> Result<HeartbeatReply, Refusal> {
         let AcceptedHeartbeat { reply, orders, caller, at } = self.fleet.handle_heartbeat(id, call, from)?;
-        let orders = self.orders.exchange_heartbeat_orders(id, orders.as_ref(), &caller, at);
-        Ok(HeartbeatReply { orders, ..reply })
+        Ok(match orders {
+            Some(report) => self.orders.add_orders_to_reply(reply, id, &report, &caller, at),
+            None => reply,
+        })
     }
 
     /// Runs periodic work; call it every few seconds. Writes what heartbeats left pending, ends what has expired,

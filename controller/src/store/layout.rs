@@ -5,7 +5,7 @@
 //!   audit/                         0700
 //!   history/                       0700
 //!   orders/                        0700
-//!     addresses/                   0700
+//!     addresses/ states/           0700
 //!     labels/ results/ scripts/    0700
 //!   passkeys/                      0700
 //!   tokens/                        0700
@@ -55,6 +55,7 @@ pub(crate) struct Layout {
     pub(crate) labels: PrivateDir,
     pub(crate) results: PrivateDir,
     pub(crate) scripts: PrivateDir,
+    pub(crate) states: PrivateDir,
     pub(crate) passkeys: PrivateDir,
     pub(crate) tokens: PrivateDir,
     pub(crate) owner_requests: PrivateDir,
@@ -101,6 +102,7 @@ impl Layout {
             labels: create_subdir(&orders, "labels", DirRules::private())?,
             results: create_subdir(&orders, "results", DirRules::private())?,
             scripts: create_subdir(&orders, "scripts", DirRules::private())?,
+            states: create_subdir(&orders, "states", DirRules::private())?,
             orders,
             passkeys: create_subdir(&state, "passkeys", DirRules::private())?,
             tokens: create_subdir(&state, "tokens", DirRules::private())?,

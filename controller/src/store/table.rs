@@ -1,5 +1,4 @@
-//! `orders/labels/<node>.json`, `orders/scripts/<name>.json` and `orders/addresses/<owner>.json`: small tables in
-//! memory, with one file for each row.
+//! `labels`, `scripts`, `addresses` and `states` below `orders`: small tables in memory, with one file for each row.
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
@@ -10,9 +9,11 @@ use lucia_durable::PrivateDir;
 use lucia_people::labels::Labels;
 use lucia_people::scripts::{SCRIPTS_MAX, ScriptName};
 use lucia_proto::base::bounded::{Label, Version};
+use lucia_proto::base::digest::Digest;
 use lucia_proto::base::ids::NodeId;
-use lucia_proto::base::limits::{HOST_BODY_MAX, MACHINES_MAX, ORDER_BODY_MAX, OWNERS_MAX};
+use lucia_proto::base::limits::{HOST_BODY_MAX, MACHINES_MAX, ORDER_BODY_MAX, OWNERS_MAX, STATUS_ENTRIES_MAX};
 use lucia_proto::base::time::UnixTime;
+use lucia_proto::orders::status::StatusReport;
 use lucia_proto::orders::{Interpreter, Script};
 use lucia_proto::owners::owner::OwnerId;
 use serde::de::DeserializeOwned;
@@ -56,6 +57,25 @@ impl TableRow for ScriptRow {
     type Key = ScriptName;
     const FILE: JsonFile = JsonFile { what: "a saved script", without: "save the script again", max: ORDER_BODY_MAX };
     const ENTRIES_MAX: usize = 2 * SCRIPTS_MAX;
+}
+
+/// A node's last complete report of its states.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, rename_all = "camelCase")]
+pub(crate) struct StatesRow {
+    pub(crate) schema_version: Version<1>,
+    /// As the node names the report.
+    pub(crate) digest: Digest,
+    /// The last heartbeat that confirmed it; on disk, the first.
+    pub(crate) confirmed_at: UnixTime,
+    pub(crate) report: StatusReport,
+}
+
+impl TableRow for StatesRow {
+    type Key = NodeId;
+    const FILE: JsonFile =
+        JsonFile { what: "a node's report", without: "the node reports again", max: STATUS_ENTRIES_MAX * 4096 };
+    const ENTRIES_MAX: usize = 2 * MACHINES_MAX;
 }
 
 #[derive(Debug, Serialize, Deserialize)]

@@ -10,7 +10,8 @@ use lucia_proto::calls::Endpoint;
 use lucia_proto::node::heartbeat::{Heartbeat, HeartbeatReply};
 use lucia_proto::node::phase::MachinePhase;
 use lucia_proto::orders::exchange::{NodeOutcome, OrdersReport};
-use lucia_proto::orders::{Body, Decision, OrderId, OrderKind};
+use lucia_proto::orders::status::{OrderSigner, STATES, StateOrigin, StateStatus, StatusReport};
+use lucia_proto::orders::{Body, Decision, OrderId, OrderKind, SshKeyOrder};
 use lucia_proto::owners::application::Application;
 use lucia_proto::pki::key::VerificationCode;
 use lucia_proto::test_support::OrderWorld;
@@ -91,18 +92,37 @@ pub(crate) fn sign(site: &Site, world: &OrderWorld, code: &VerificationCode, vie
 
 /// Sends a heartbeat with a report on orders, and returns the order in the reply.
 pub(crate) fn beat(site: &Site, world: &OrderWorld, node: &Machine, outcomes: Vec<NodeOutcome>) -> Option<OrderId> {
-    let report = OrdersReport {
+    beat_with_states(site, world, node, outcomes, None)
+}
+
+fn beat_with_states(
+    site: &Site,
+    world: &OrderWorld,
+    node: &Machine,
+    outcomes: Vec<NodeOutcome>,
+    states: Option<&StatusReport>,
+) -> Option<OrderId> {
+    let mut beat = value!(node.heartbeat_report());
+    beat["features"] = value!(["clone-decision", "remove-identity", "ssh-key", STATES]);
+    beat["orders"] = value!(OrdersReport {
+        states: states.map(|report| report.page(0)),
         bundle_version: world.bundle.bundle().version,
         roster_version: world.roster.version(),
         freshness: None,
         outcomes,
-    };
-    let mut text = json::to_string(&node.heartbeat_report()).unwrap();
-    text.pop();
-    let text = format!(r#"{text},"orders":{}}}"#, json::to_string(&report).unwrap());
-    let beat: Heartbeat = json::from_str(&text, 1 << 16, 8).unwrap();
+    });
+    if let Some(report) = states {
+        beat["extensions"] = value!({STATES: report.digest()});
+    }
+    let beat: Heartbeat = json::from_str(&beat.to_string(), 1 << 16, 12).unwrap();
     let reply: HeartbeatReply = node.node_call(site, Endpoint::Heartbeat, node.sign(site, &beat)).read();
     reply.orders.and_then(|orders| orders.order).map(|order| order.id())
+}
+
+/// The node reports that it has exactly these keys.
+fn report_keys(site: &Site, world: &OrderWorld, node: &Machine, entries: Vec<StateStatus>) {
+    let report = StatusReport { entries: entries.into_iter().collect(), problem: None };
+    beat_with_states(site, world, node, Vec::new(), Some(&report));
 }
 
 /// The node takes the order and says that it is done.
@@ -166,7 +186,6 @@ fn ssh_key_is_added_by_keyboard_then_revoked() {
     press(&browser, TAB);
     assert_eq!(browser.run("return document.activeElement.className"), "skip");
     press(&browser, ENTER);
-    tab_to(&browser, "#keys-form [name='what']");
     tab_to(&browser, "#account");
     press(&browser, "alice");
     tab_to(&browser, "#key-label");
@@ -184,8 +203,8 @@ fn ssh_key_is_added_by_keyboard_then_revoked() {
         .until("the focus where it goes on", |browser| browser.run("return document.activeElement.id") == "draft-head");
     let read = view.draft.parse().unwrap();
     assert_eq!(read.head().nodes, [node.id().clone()], "the chosen one by its id, and no other");
-    let Body::SshKey(keys) = read.body() else { panic!("another order") };
-    assert_eq!(keys.keys[0].key.key().to_string(), KEY.rsplit_once(' ').unwrap().0);
+    let Body::SshKey(SshKeyOrder::Grant(grant)) = read.body() else { panic!("another order") };
+    assert_eq!(grant.key.key().to_string(), KEY.rsplit_once(' ').unwrap().0);
     wait_for_state(&browser, BOX, DraftState::Drafted);
     browser.screenshot("keys-drafted");
     // Signed elsewhere and carried out by the node: the page shows both by itself. The draft's box and the list never
@@ -199,9 +218,14 @@ fn ssh_key_is_added_by_keyboard_then_revoked() {
     wait_for_state(&browser, BOX, DraftState::Signed);
     assert_eq!(beat(&site, &world, &other, Vec::new()), None, "it is not for the other node");
     execute_order(&site, &world, &node, order_id);
+    let (change, signer) = (read.dated_change().unwrap(), OrderSigner::from(&world.alice.sign(&view.draft)));
+    let (signers, label) = ([signer].into_iter().collect(), grant.label.clone());
+    let origin = Some(StateOrigin { order: order_id, signed_at: change.signed_at, signers, label });
+    let status = StateStatus { kind: change.kind, subject: change.subject, origin, expires_at: None, problem: None };
+    report_keys(&site, &world, &node, vec![status]);
     wait_for_state(&browser, BOX, DraftState::Done);
     assert_eq!(browser.run("return window.split"), value!([]));
-    let print = keys.keys[0].key.key().fingerprint();
+    let print = grant.key.key().fingerprint();
     assert!(print.starts_with(PRINT));
     browser.wait_for_text(&print);
     assert_not_reloaded(&browser);
@@ -209,31 +233,27 @@ fn ssh_key_is_added_by_keyboard_then_revoked() {
     // Its own document has the words of the signed bytes.
     browser.click("#draft-link");
     browser.wait_for_path(&format!("/orders/{code}"));
-    browser.wait_for_text("Allows 1 SSH key to log in as alice");
+    browser.wait_for_text(&print);
     browser.screenshot("order");
-    // From another server's page, that server stays selected beside the account's own.
+    // A link from a server's page selects that server.
     browser.go(&format!("/keys#{}", other.id()));
     browser.until("the linked node", |browser| element_text(browser, "chosen") == "1 selected");
-    browser.type_in("#account", "alice");
-    browser.type_in("#key-label", "laptop");
-    browser.until("both nodes", |browser| element_text(browser, "chosen") == "2 selected");
-    assert!(element_text(&browser, "chosen-why").contains(other.node.hostname.as_str()));
-    // Revoke it with its button, on the nodes that have it.
+    // Its button revokes it in the whole fleet.
     browser.go("/keys");
-    browser.click("[data-act='take-key']");
-    browser.until("the key to take", |browser| {
-        browser.run("return document.getElementById('key-current').value") == print.as_str()
-    });
-    assert_eq!(element_text(&browser, "chosen"), "1 selected");
+    browser.wait_until_live();
     set_reload_marker(&browser);
-    browser.click("#keys-form button[type='submit']");
+    browser.click("[data-act='revoke-key']");
     let (code, view) = latest_draft(&site, &world, &browser);
-    let Body::SshKey(keys) = view.draft.parse().unwrap().body().clone() else { panic!("another order") };
-    assert_eq!(keys.keys, []);
+    let read = view.draft.parse().unwrap();
+    let Body::SshKey(SshKeyOrder::Revoke(revocation)) = read.body() else { panic!("another order") };
+    assert!(revocation.whole_fleet && revocation.fingerprint.as_str() == print);
     let order_id = sign(&site, &world, &code, &view);
-    execute_order(&site, &world, &node, order_id);
+    for node in [&node, &other] {
+        execute_order(&site, &world, node, order_id);
+        report_keys(&site, &world, node, Vec::new());
+    }
     wait_for_state(&browser, BOX, DraftState::Done);
-    browser.until("no key to take", |browser| browser.is_true("!document.querySelector(\"[data-act='take-key']\")"));
+    browser.wait_for_element("[data-live=keys] .empty");
     assert_not_reloaded(&browser);
     assert_eq!(browser.errors(), Vec::<String>::new());
 }
@@ -381,7 +401,6 @@ fn errors_appear_beside_the_button_and_block_submission() {
     browser.go("/keys");
     browser.type_in("#account", "alise");
     browser.type_in("#key-label", "laptop");
-    browser.until("a word on the account", |browser| browser.is_true("!document.getElementById('account-new').hidden"));
     browser.run(&format!("document.querySelector(\"#choose input[value='{}']\").click()", node.id()));
     let submit = "#keys-form button[type='submit']";
     for (key, why) in

@@ -104,7 +104,7 @@ fn order_passkey_signs_only_kinds_the_roster_allows() {
     // An allowed kind can, next to its text and the warning.
     browser.go(&format!("/orders/{code}"));
     browser.wait_for_element("section:has([data-act='sign-here']) strong");
-    browser.wait_for_text("Allows 1 SSH key to log in as alice");
+    browser.wait_for_text("Allows this SSH key to log in as alice");
     browser.wait_for_text("luciactl sign ");
     browser.screenshot("order-to-sign-here");
     browser.run("window.here = true");

@@ -21,7 +21,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::read_only::{ReadOnlyForm, ReadOnlyView, ReadScope};
 use crate::token::TokenScope;
-use crate::{agents, audit, history, host_api, jobs, labels, owner_api, scripts, sign_in, token, updates, waves};
+use crate::{
+    agents, audit, history, host_api, jobs, labels, owner_api, scripts, sign_in, states, token, updates, waves,
+};
 
 /// Who may make a call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -132,6 +134,8 @@ use TokenScope as Scope;
 
 const EVENTS_WAIT_SECONDS: u64 = host_api::EVENTS_WAIT_MAX.as_secs();
 
+const WORKER_TIME_WAIT_SECONDS: u64 = states::WORKER_TIME_WAIT_MAX.as_secs();
+
 const PROGRESS_WAIT_SECONDS: u64 = jobs::PROGRESS_WAIT_MAX.as_secs();
 
 /// A streaming response: Server-Sent Events.
@@ -206,8 +210,12 @@ calls! {
     Names: "GET" "/api/host/names", Access::viewer_read(Some(Scope::Nodes)), 0, () => owner_api::NamesView;
     /// Lists drafts, orders in progress, and the outcomes of recent orders.
     Drafts: "GET" "/api/host/orders" ? [QueryParam::AfterCode], Access::viewer_read(Some(Scope::Orders)), 0, () => owner_api::DraftsView, [Code::InvalidOnboardingRequest, Code::DraftNotFound];
-    /// Lists the orders in force, with their bodies and signatures.
+    /// Lists the signed state orders, with their bodies and signatures.
     InForce: "GET" "/api/host/in-force", Access::viewer_read(Some(Scope::Orders)), 0, () => owner_api::InForceView;
+    /// Lists what each node reports of its SSH keys and other states, compared with the orders. Paged like `Nodes`.
+    States: "GET" "/api/host/states" ? [QueryParam::AfterName, QueryParam::Limit(NODES_PER_ANSWER_MAX, NODES_PER_ANSWER_MAX)], Access::viewer_read(Some(Scope::Orders)), 0, () => states::StatesView, [Code::InvalidOnboardingRequest];
+    /// Asks the worker for its time, to date a state order, and waits up to `wait` seconds for its signed answer.
+    WorkerTime: "GET" "/api/host/worker-time" ? [QueryParam::Nonce, QueryParam::Wait(WORKER_TIME_WAIT_SECONDS)], Access::viewer_read(None), 0, () => states::WorkerTimeView as Delivery::LongPoll(states::WORKER_TIME_WAIT_MAX), [Code::InvalidOnboardingRequest, Code::PersistenceFailed];
     /// Submits a draft.
     AddDraft: "POST" "/api/host/orders", Access::change_fleet(AuditAction::DraftAdded, Session), BODY_MAX, orders::Draft => owner_api::DraftView, [Code::InvalidOnboardingRequest, Code::OrderRefused, Code::NoRoster, Code::UnknownNode, Code::HostnameInUse, Code::VerificationCodeCollision, Code::RegistryFull, Code::PersistenceFailed];
     /// Creates a draft for the caller from a description of the order, and returns it for signing.
@@ -216,7 +224,7 @@ calls! {
     Draft: "GET" "/api/host/orders/{code}", Access::viewer_read(Some(Scope::Orders)), 0, () => owner_api::DraftView, [Code::DraftNotFound];
     /// Submits a signature for a draft.
     Sign: "POST" "/api/host/orders/{code}/signatures", Access::change_fleet(AuditAction::OrderSigned, Session), HOST_BODY_MAX * 2, orders::OrderSignature => owner_api::DraftView, [Code::OrderRefused, Code::NoRoster, Code::DraftNotFound, Code::RegistryFull, Code::PersistenceFailed];
-    /// Discards an order that was never sent, or that no node can still carry out.
+    /// Discards an order that was never sent, or that no node can still carry out. For a signed revocation, requires an owner key.
     DropDraft: "DELETE" "/api/host/orders/{code}", Access::change_fleet(AuditAction::DraftDropped, Session), 0, () => owner_api::DraftsView, [Code::OrderRefused, Code::DraftNotFound, Code::PersistenceFailed];
     /// Shows an order's progress on each node. With `wait`, the response is delayed while `version` equals `after`.
     Progress: "GET" "/api/host/orders/{code}/progress" ? [QueryParam::AfterNumber, QueryParam::Wait(PROGRESS_WAIT_SECONDS)], Access::viewer_read(Some(Scope::Orders)), 0, () => jobs::ProgressView as Delivery::LongPoll(jobs::PROGRESS_WAIT_MAX), [Code::InvalidOnboardingRequest, Code::DraftNotFound, Code::PersistenceFailed];
@@ -337,7 +345,11 @@ mod tests {
             assert_eq!(row.path().starts_with("/api/host/"), row.caller() != Public, "{row:?}");
             let waits = row.row().query.iter().find_map(|query| match query {
                 QueryParam::Wait(most) => Some(Delivery::LongPoll(std::time::Duration::from_secs(*most))),
-                QueryParam::AfterNumber | QueryParam::AfterName | QueryParam::AfterCode | QueryParam::Limit(..) => None,
+                QueryParam::AfterNumber
+                | QueryParam::AfterName
+                | QueryParam::AfterCode
+                | QueryParam::Limit(..)
+                | QueryParam::Nonce => None,
             });
             assert_eq!(
                 matches!(row.row().delivery, Delivery::LongPoll(_)),

@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use crate::host_api::{NodeLine, NodeOrderStatus, NodeView, Sample};
 use crate::owner_api::DraftLine;
+use crate::states::StateLine;
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::limits::{LEAF_BACKDATE, LEAF_LIFETIME};
 use lucia_proto::base::names::{AccountName, Hostname};
@@ -71,8 +72,12 @@ pub enum Finding {
     Renaming(PendingRename),
     /// The worker refuses to issue its certificate, for this reason.
     Refused(String),
-    /// It does not install the SSH keys that were ordered for this account.
+    /// Its agent is of version 0.3, and does not install the SSH keys that were ordered for this account.
     KeysSkipped(AccountName),
+    /// One of its states differs from the orders, or needs a review.
+    State(Hostname, Box<StateLine>),
+    /// It may have more states than it reports, for this reason.
+    StatesUnknown(String),
     /// Its last update check failed for this reason, such as a half-configured dpkg.
     UpdateCheckFailed(Hostname, Option<String>),
     /// This many of its systemd units have failed.
@@ -143,6 +148,13 @@ impl fmt::Display for Finding {
                  allowed keys for it. For a local account, run as root on the node: lucia-node-agent join --ssh-account \
                  {account}"
             ),
+            Self::State(name, line) => f.write_str(&line.describe_difference(name)),
+            Self::StatesUnknown(why) => {
+                write!(
+                    f,
+                    "it may have SSH keys that it does not report: {why}. Check /etc/ssh/lucia-authorized-keys on the node"
+                )
+            }
             Self::FailedUnits(name, _) => write!(
                 f,
                 "it has {}. See which with luciactl services {name}. To clear one that no longer matters, run on the \
@@ -179,6 +191,8 @@ impl Finding {
             Self::Renaming(renaming) => renaming.summary(),
             Self::Refused(_) => "certificate refused by the worker".to_owned(),
             Self::KeysSkipped(account) => format!("SSH keys of {account} not installed"),
+            Self::State(_, line) => line.summarize_difference(),
+            Self::StatesUnknown(_) => "SSH keys unknown".to_owned(),
             Self::FailedUnits(_, 1) => "1 failed service".to_owned(),
             Self::FailedUnits(_, count) => format!("{count} failed services"),
             Self::UpdateCheckFailed(..) => "update check failed".to_owned(),
@@ -323,6 +337,11 @@ impl Diagnosis {
         let name = node.new_hostname.clone().map(|other| Finding::OtherName(node.hostname.clone(), other));
         let name = PendingRename::from_node(node).map(Finding::Renaming).or(name);
         let mut found = node_findings(node, input.directory, input.sample, now);
+        if let Some(status) = input.orders.filter(|_| !matches!(node.state, Liveness::Barred | Liveness::Left)) {
+            let finding = |line: &StateLine| Finding::State(node.hostname.clone(), Box::new(line.clone()));
+            found.extend(status.differences.iter().map(finding));
+            found.extend(status.states_problem.iter().map(|why| Finding::StatesUnknown(escape(why.as_str()))));
+        }
         // Only a node that is online can check again.
         let failed = input.updates.filter(|last| last.state == UpdateState::Failed && node.state == Liveness::Online);
         found.extend(failed.map(|failed| {

@@ -396,6 +396,11 @@ pub struct NodeOrderStatus {
     /// The first orders queued for it. It receives one with each heartbeat.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub waiting: Vec<VerificationCode>,
+    /// The first lasting differences between its states and the orders.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub differences: Vec<crate::states::StateLine>,
+    /// Why it may have more states than it reports.
+    pub states_problem: Option<lucia_proto::orders::status::StateProblem>,
 }
 
 /// The measurements of one heartbeat. Values that the node could not measure are absent.

@@ -24,6 +24,7 @@ pub mod read_only;
 mod schemas;
 pub mod scripts;
 pub mod sign_in;
+pub mod states;
 pub mod token;
 pub mod update_text;
 pub mod updates;

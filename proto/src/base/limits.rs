@@ -156,8 +156,8 @@ pub const REQUEST_LIFETIME_MAX: Duration = Duration::from_secs(15 * 60);
 pub const IDENTITY_RECORD_MAX: usize = 64 * 1024;
 /// Characters of one SSH key's line: an RSA key of the largest size and a comment.
 pub const SSH_KEY_LINE_MAX: usize = 4096;
-/// SSH keys of one account.
-pub const SSH_KEYS_PER_ACCOUNT_MAX: usize = 10;
+/// SSH keys in one whole set, as version 0.3 ordered them.
+pub const SSH_KEYS_PER_SET_MAX: usize = 10;
 /// Minimum and maximum size of an RSA key in bits.
 pub const RSA_BITS_MIN: usize = 2048;
 /// See [`RSA_BITS_MIN`].
@@ -231,11 +231,12 @@ pub const ORDER_LIFETIME_MAX: Duration = Duration::from_secs(24 * 3600);
 pub const ORDER_AHEAD: Duration = Duration::from_secs(5 * 60);
 /// Nonces of one-shot orders remembered at once: bounds the order memory file.
 pub const ORDER_NONCES_MAX: usize = 1024;
-/// Subjects of state orders remembered: bounds the order memory file.
+/// Subjects that state orders keep in force: bounds the order memory file.
 pub const ORDER_SUBJECTS_MAX: usize = 1024;
-/// Largest step from the current revision to the next, so that no order can jump to the last revision and lock its
-/// subject permanently.
-pub const ORDER_REVISION_LEAP: u64 = 1_000_000;
+/// Revocations remembered. Beyond this the oldest is dropped, and nothing that old can be set any more.
+pub const REVOCATIONS_MAX: usize = 1024;
+/// Entries of a node's status report: protects the controller's memory from one node.
+pub const STATUS_ENTRIES_MAX: usize = 2 * ORDER_SUBJECTS_MAX;
 /// Size of the order memory file: protects its reader at startup.
 pub const ORDER_MEMORY_MAX: usize = 512 * 1024;
 /// Size of the file in which a node stores its order memory and the signed orders in force.

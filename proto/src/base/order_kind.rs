@@ -36,7 +36,7 @@ macro_rules! order_kinds {
 order_kinds! {
     /// Makes a machine's key a node with this name.
     Admit = "admit";
-    /// Sets the complete list of an account's SSH keys.
+    /// Grants or revokes an SSH key.
     SshKey = "ssh-key";
     /// Lets a node that was offline for too long renew.
     ReleaseLapse = "release-lapse";

@@ -11,6 +11,7 @@ use crate::node::feature::{FeatureName, Features};
 use crate::node::queries::QueryKind;
 use crate::node::requests::REQUESTS;
 use crate::node::usage::DETAILS;
+use crate::orders::status::STATES;
 use crate::orders::{Actor, OrderKind};
 use crate::owners::policy::{OrderPolicy, Rule};
 
@@ -20,7 +21,7 @@ pub const EXTENSIONS: &str = "extensions";
 pub const LEGACY_KINDS: [OrderKind; 3] = [OrderKind::SshKey, OrderKind::CloneDecision, OrderKind::RemoveIdentity];
 
 /// The member of a heartbeat's `extensions` that lists, space-separated, the accounts whose ordered SSH keys are not
-/// installed.
+/// installed. Only agents of version 0.3 send it.
 pub const KEYS_SKIPPED: &str = "keys.skipped";
 /// The member of a heartbeat's `extensions` that holds the release of the running kernel.
 pub const KERNEL: &str = "kernel";
@@ -45,7 +46,7 @@ pub fn supported_features() -> Features {
     let words = node_order_kinds()
         .map(OrderKind::as_str)
         .chain(QueryKind::ALL.iter().map(|query| query.as_str()))
-        .chain([EXTENSIONS, REQUESTS, DETAILS]);
+        .chain([EXTENSIONS, REQUESTS, DETAILS, STATES]);
     let names: Vec<FeatureName> = words.filter_map(|word| word.parse().ok()).collect();
     Features::try_from(names).unwrap_or_default()
 }
@@ -94,7 +95,14 @@ impl SupportedKinds {
     pub fn from_features(features: &Features) -> Self {
         let named = features.names().filter_map(|name| OrderKind::from_name(name.as_str()));
         let before = features.is_empty().then_some(LEGACY_KINDS).into_iter().flatten();
-        Self(named.chain(before).fold(0, |bits, kind| bits | kind_bit(kind)))
+        let states = if features.has(STATES) { STATES_BIT } else { 0 };
+        Self(named.chain(before).fold(states, |bits, kind| bits | kind_bit(kind)))
+    }
+
+    /// Returns whether the agent takes dated state orders. One of version 0.3 takes revisions instead.
+    #[must_use]
+    pub const fn reads_dated_states(self) -> bool {
+        self.0 & STATES_BIT != 0
     }
 
     /// Returns whether this kind is supported.
@@ -108,7 +116,9 @@ const fn kind_bit(kind: OrderKind) -> u32 {
     1 << kind as u32
 }
 
-const _: () = assert!(OrderKind::ALL.len() <= 32);
+const STATES_BIT: u32 = 1 << 31;
+
+const _: () = assert!(OrderKind::ALL.len() < 32);
 
 #[cfg(test)]
 mod tests {

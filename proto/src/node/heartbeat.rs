@@ -260,7 +260,7 @@ pub struct HeartbeatReply {
     /// The value to send in the next heartbeat, to show that no other instance called in between. If absent, keep the
     /// current one.
     pub chain: Option<Digest>,
-    /// The identity was seen twice, so new orders wait for a person's decision. Absent if not frozen.
+    /// The identity was seen twice, so orders other than revocations wait for a person's decision. Absent if not frozen.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub frozen: bool,
     /// The approved name, while it differs from the one in the node's certificate.

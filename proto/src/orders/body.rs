@@ -5,6 +5,7 @@
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use super::state::StateChange;
 use crate::base::bounded::{OutOfBounds, ensure};
 use crate::base::ids::{NodeId, StartId};
 use crate::base::names::Hostname;
@@ -34,14 +35,14 @@ impl Actor {
     }
 }
 
-/// Whether an order runs once within a day, or sets a state with an increasing revision.
+/// Whether an order runs once within a day, or sets a state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Flow {
     /// Runs once.
     Once,
     /// Runs once, as a job that outlives the agent and reports a result.
     Job,
-    /// Stays in force until a later revision.
+    /// Stays in force until a later order about the same subject.
     State,
 }
 
@@ -85,7 +86,7 @@ pub trait OrderBody: Serialize + DeserializeOwned {
     /// Who executes it; any other actor refuses it.
     const ACTORS: &'static [Actor];
 
-    /// Checks that the body matches its head: these nodes and, for a state, this subject.
+    /// Checks that the body matches its head: these nodes and, for a revision, this subject.
     ///
     /// # Errors
     /// The first member that does not match.
@@ -96,13 +97,17 @@ pub trait OrderBody: Serialize + DeserializeOwned {
     /// Describes everything that is signed in human-readable lines.
     fn describe(&self, lines: &mut Vec<String>);
 
-    /// Returns a short summary that distinguishes the order in a list. `before` is the subject's previous order, if
-    /// known.
-    fn summary(&self, before: Option<&Self>) -> String;
+    /// Returns a short summary that distinguishes the order in a list.
+    fn summary(&self) -> String;
 
-    /// Returns the subject's state before its first order.
-    fn initial_state(&self) -> Option<Self> {
+    /// Returns the subject of a state order, and what happens to it.
+    fn state_change(&self) -> Option<StateChange> {
         None
+    }
+
+    /// Returns whether it only takes something away. The controller then needs one signature, whatever the policy.
+    fn is_revocation(&self) -> bool {
+        false
     }
 
     /// Returns the name of the single node concerned. The owner saw this name, so the executor must verify it.

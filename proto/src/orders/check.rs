@@ -49,19 +49,21 @@ impl SignedOrder {
     pub fn verify(&self, context: &CheckContext<'_>) -> Result<VerifiedOrder, OrderRefusal> {
         let head = OrderHead::parse(&self.head_json).map_err(OrderRefusal::Malformed)?;
         let signers = self.claimed_signers()?;
-        check_policy(
-            head.kind,
-            &signers,
-            context.actor,
-            context.policy.stricter_rule(context.roster.policy(), head.kind),
-        )?;
-        let (body, now) = self.check_issued_for_node(&head, &signers, context)?;
+        let (body, now) = if let Some(body) = self.revocation_body(&head) {
+            check_policy(head.kind, &signers, context.actor, Rule::Allow)?;
+            let now = self.check_revocation(&head, &body, &signers, context)?;
+            (body, now)
+        } else {
+            let rule = context.policy.stricter_rule(context.roster.policy(), head.kind);
+            check_policy(head.kind, &signers, context.actor, rule)?;
+            self.check_issued_for_node(&head, &signers, context)?
+        };
         if let Some(signed) = body.hostname()
             && signed != context.hostname
         {
             return Err(OrderRefusal::NameDiffers { signed: signed.clone(), found: context.hostname.clone() });
         }
-        context.memory.check_replay_and_capacity(self.id(), &head, now)?;
+        context.memory.check_replay_and_capacity(self.id(), &head, &body, now)?;
         Ok(VerifiedOrder { id: self.id(), head, body, signers, now })
     }
 
@@ -82,6 +84,32 @@ impl SignedOrder {
         let order = memory.record_for_execution(VerifiedOrder { id: self.id(), head, body, signers, now }).ok()?;
         memory.mark_refused(self.id(), order.head(), code);
         Some(memory)
+    }
+
+    /// Returns the body if the order is a dated revocation. Its signatures are not checked yet.
+    fn revocation_body(&self, head: &OrderHead) -> Option<Body> {
+        (head.terms == Terms::State).then(|| self.verified_body(head).ok()).flatten().filter(Body::is_revocation)
+    }
+
+    /// Checks that an owner in the roster issued a revocation that covers this node, and returns the time. It only
+    /// takes access away, so it needs neither a worker time nor the newest roster, and may have any date.
+    fn check_revocation(
+        &self,
+        head: &OrderHead,
+        body: &Body,
+        signers: &[OwnerId],
+        context: &CheckContext<'_>,
+    ) -> Result<UnixTime, OrderRefusal> {
+        if head.fleet != *context.fleet {
+            return Err(OrderRefusal::OtherFleet(head.fleet));
+        }
+        if !head.nodes.contains(context.node) && !body.state_change().is_some_and(|change| change.covers_whole_fleet())
+        {
+            return Err(OrderRefusal::NotNamed(context.node.clone()));
+        }
+        self.check_signers(head, signers, context.roster)?;
+        let floor = context.memory.worker_time_lower_bound();
+        Ok(context.time.map_or(floor, |time| time.now().max(floor)))
     }
 
     /// Checks that owners in the roster issued it for this node and this time, ignoring policy and earlier orders.
@@ -218,11 +246,15 @@ fn fresh_worker_time(context: &CheckContext<'_>) -> Result<UnixTime, OrderRefusa
 }
 
 fn check_validity_period(head: &OrderHead, now: UnixTime) -> Result<(), OrderRefusal> {
+    // Without any tolerance, or an order dated ahead would win against a revocation that was signed after it.
+    if head.terms == Terms::State && head.issued_at > now {
+        return Err(OrderRefusal::AwaitingTime { issued_at: head.issued_at, now });
+    }
     if head.issued_at > now.plus(ORDER_AHEAD) {
         return Err(OrderRefusal::NotYet { issued_at: head.issued_at, now });
     }
     match head.terms {
         Terms::Once { not_after, .. } if not_after < now => Err(OrderRefusal::Expired { not_after, now }),
-        Terms::Once { .. } | Terms::State { .. } => Ok(()),
+        Terms::Once { .. } | Terms::State | Terms::Revision { .. } => Ok(()),
     }
 }

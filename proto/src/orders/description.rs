@@ -36,7 +36,10 @@ impl OrderDescription {
             Terms::Once { not_after, nonce } => {
                 [format!("Runs once, valid from {} until {not_after}", head.issued_at), format!("Nonce {nonce}")]
             }
-            Terms::State { subject, revision } => [
+            Terms::State => {
+                [format!("Dated {}", head.issued_at), "In force until a later order about the same subject".to_owned()]
+            }
+            Terms::Revision { subject, revision } => [
                 format!("In force from {} until replaced by a later revision", head.issued_at),
                 format!("Revision {revision} of {subject}"),
             ],

@@ -6,6 +6,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::base::challenge::Nonce;
+use crate::orders::status::StatusPage;
 use crate::orders::{OrderCode, OrderId, SignedOrder};
 use crate::owners::freshness::SignedFreshness;
 use crate::owners::roster::SignedRoster;
@@ -25,6 +26,8 @@ pub struct OrdersReport {
     /// Outcomes of recent orders: at most 8, one per order, repeated until a reply arrives.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub outcomes: Vec<NodeOutcome>,
+    /// The part of its status report that the last reply asked for.
+    pub states: Option<StatusPage>,
 }
 
 /// The outcome of one order on the reporting node.
@@ -79,7 +82,8 @@ mod tests {
     fn report(outcomes: Vec<NodeOutcome>) -> Result<Heartbeat, crate::base::bounded::OutOfBounds> {
         let text = include_str!("../../../tests/vectors/heartbeat-minimal.json");
         let mut fields: HeartbeatFields = json::from_str(text, REPORT_MAX, JSON_DEPTH_MAX).unwrap();
-        fields.orders = Some(OrdersReport { bundle_version: 1, roster_version: 0, freshness: None, outcomes });
+        fields.orders =
+            Some(OrdersReport { bundle_version: 1, roster_version: 0, freshness: None, outcomes, states: None });
         Heartbeat::try_from(fields)
     }
 

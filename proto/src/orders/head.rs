@@ -18,7 +18,7 @@ use crate::owners::owner::OwnerId;
 pub const ORDER_TAG: &str = "lucia-intent-v1\n";
 
 checked_text! {
-    /// The subject of a state order, such as the account for SSH keys.
+    /// The subject of a revision: the account, for SSH keys.
     Subject, BadSubject, "a subject: a-z or _ first, then up to 63 of a-z, 0-9, _, . and -",
     |text| is_identifier(text, 64, "_", "_.-")
 }
@@ -33,8 +33,10 @@ pub enum Terms {
         /// Remembered until then.
         nonce: Nonce,
     },
-    /// Sets a state.
-    State {
+    /// Sets or revokes a state. Of two orders about one subject, the one with the later `issuedAt` wins.
+    State,
+    /// Sets a state the way version 0.3 did. Only agents of that version accept it.
+    Revision {
         /// The subject of the state.
         subject: Subject,
         /// Greater than 0. A revision lower than the last is refused.
@@ -56,7 +58,7 @@ pub struct OrderHead {
     pub nodes: Vec<NodeId>,
     /// The SHA-256 of the body's text.
     pub body_sha256: Digest,
-    /// When it was drafted, by the drafter's clock.
+    /// When it was drafted: by the drafter's clock or, for a state, by a fresh worker time.
     pub issued_at: UnixTime,
     /// Its expiry or revision.
     pub terms: Terms,
@@ -98,15 +100,13 @@ impl TryFrom<OrderHeadWire> for OrderHead {
                 ensure(in_time, "notAfter", "must be after issuedAt, by at most 24 h")?;
                 Terms::Once { not_after, nonce }
             }
+            (None, None, None, None) if kind.is_state() => Terms::State,
             (None, None, Some(subject), Some(revision)) if kind.is_state() => {
                 ensure(revision != 0, "revision", "over 0")?;
-                Terms::State { subject, revision }
+                Terms::Revision { subject, revision }
             }
             _ => {
-                return refuse(
-                    "kind",
-                    "a one-time order needs notAfter and nonce, a state order needs subject and revision",
-                );
+                return refuse("kind", "a one-time order needs notAfter and nonce, a state order has neither");
             }
         };
         Ok(Self { kind, fleet, owner, nodes, body_sha256, issued_at, terms })
@@ -118,13 +118,23 @@ impl From<OrderHead> for OrderHeadWire {
         let OrderHead { kind, fleet, owner, nodes, body_sha256, issued_at, terms } = head;
         let (not_after, nonce, subject, revision) = match terms {
             Terms::Once { not_after, nonce } => (Some(not_after), Some(nonce), None, None),
-            Terms::State { subject, revision } => (None, None, Some(subject), Some(revision)),
+            Terms::State => (None, None, None, None),
+            Terms::Revision { subject, revision } => (None, None, Some(subject), Some(revision)),
         };
         Self { kind, fleet, owner, nodes, body_sha256, issued_at, not_after, nonce, subject, revision }
     }
 }
 
 impl OrderHead {
+    /// Returns the last second in which the order may be carried out, or `None` for a state order.
+    #[must_use]
+    pub const fn not_after(&self) -> Option<UnixTime> {
+        match self.terms {
+            Terms::Once { not_after, .. } => Some(not_after),
+            Terms::State | Terms::Revision { .. } => None,
+        }
+    }
+
     /// Parses the signed text.
     ///
     /// # Errors
@@ -140,8 +150,8 @@ impl OrderHead {
     pub fn check_body(&self, body: &Body) -> Result<(), OutOfBounds> {
         ensure(body.kind() == self.kind, "kind", "must match the body")?;
         let subject = match &self.terms {
-            Terms::State { subject, .. } => Some(subject.as_str()),
-            Terms::Once { .. } => None,
+            Terms::Revision { subject, .. } => Some(subject.as_str()),
+            Terms::Once { .. } | Terms::State => None,
         };
         body.check_head(&self.nodes, subject)
     }

@@ -1,4 +1,4 @@
-//! The order memory: nonces of one-shot orders that ran or were permanently refused, and the revisions of state orders.
+//! The order memory: nonces of one-shot orders that ran or were permanently refused, and the log of state orders.
 //!
 //! The executor keeps the memory in a file and stores it before executing an order, so a crash in between loses the
 //! order but never repeats it. The floor is the latest time confirmed by an owner's signature; the time for orders
@@ -9,12 +9,14 @@ use serde::{Deserialize, Serialize};
 use super::head::{OrderHead, Subject, Terms};
 use super::id::OrderId;
 use super::refusal::{OrderCode, OrderRefusal};
+use super::state::DatedChange;
+use super::state_log::StateLog;
 use super::verified::VerifiedOrder;
 use super::{Body, OrderKind};
 use crate::base::bounded::Version;
 use crate::base::challenge::Nonce;
 use crate::base::json::json_file;
-use crate::base::limits::{ORDER_MEMORY_MAX, ORDER_NONCES_MAX, ORDER_REVISION_LEAP, ORDER_SUBJECTS_MAX};
+use crate::base::limits::{ORDER_MEMORY_MAX, ORDER_NONCES_MAX};
 use crate::base::time::UnixTime;
 use crate::owners::owner::OwnerId;
 
@@ -50,11 +52,21 @@ impl Order {
         &self.body
     }
 
+    /// Returns what it changes, if it is a state order.
+    #[must_use]
+    pub fn dated_change(&self) -> Option<DatedChange> {
+        dated_change(self.id, &self.head, &self.body)
+    }
+
     /// Returns the distinct owners who signed it.
     #[must_use]
     pub fn signers(&self) -> &[OwnerId] {
         &self.signers
     }
+}
+
+fn dated_change(id: OrderId, head: &OrderHead, body: &Body) -> Option<DatedChange> {
+    Some(body.state_change()?.dated(head.kind, head.issued_at, id))
 }
 
 /// The order memory, as stored.
@@ -67,7 +79,11 @@ pub struct OrderMemory {
     /// The lower bound on the time for orders.
     floor: UnixTime,
     nonces: Vec<UsedNonce>,
-    states: Vec<StateInForce>,
+    /// What version 0.3 left in force, until [`Self::take_revision_orders`].
+    #[serde(rename = "states")]
+    revisions: Vec<RevisionInForce>,
+    #[serde(default, skip_serializing_if = "StateLog::is_empty")]
+    log: StateLog,
 }
 
 #[serde_with::skip_serializing_none]
@@ -92,7 +108,7 @@ impl UsedNonce {
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
-struct StateInForce {
+struct RevisionInForce {
     kind: OrderKind,
     subject: Subject,
     revision: u64,
@@ -107,7 +123,14 @@ impl OrderMemory {
     /// being replayed.
     #[must_use]
     pub const fn starting_at(now: UnixTime) -> Self {
-        Self { schema_version: Version, begun_at: now, floor: now, nonces: Vec::new(), states: Vec::new() }
+        Self {
+            schema_version: Version,
+            begun_at: now,
+            floor: now,
+            nonces: Vec::new(),
+            revisions: Vec::new(),
+            log: StateLog::new(),
+        }
     }
 
     /// The lower bound on the time for orders.
@@ -116,19 +139,26 @@ impl OrderMemory {
         self.floor
     }
 
-    /// Returns a subject's current revision and the order that set it.
+    /// Returns the log of state orders.
     #[must_use]
-    pub fn current_revision(&self, kind: OrderKind, subject: &Subject) -> Option<(u64, OrderId)> {
-        self.state_in_force(kind, subject).map(|state| (state.revision, state.order_id))
+    pub const fn state_log(&self) -> &StateLog {
+        &self.log
     }
 
-    /// The order of every state in force.
-    pub fn orders_in_force(&self) -> impl Iterator<Item = OrderId> {
-        self.states.iter().map(|state| state.order_id)
+    /// Returns the log of state orders, to expire or correct entries.
+    pub const fn state_log_mut(&mut self) -> &mut StateLog {
+        &mut self.log
     }
 
-    fn state_in_force(&self, kind: OrderKind, subject: &Subject) -> Option<&StateInForce> {
-        self.states.iter().find(|state| state.kind == kind && state.subject == *subject)
+    /// Forgets and returns the orders that version 0.3 left in force, for [`StateLog::adopt`].
+    pub fn take_revision_orders(&mut self) -> Vec<OrderId> {
+        std::mem::take(&mut self.revisions).into_iter().map(|state| state.order_id).collect()
+    }
+
+    /// Refuses from now on every order issued before `now`, because the record of those was lost.
+    pub fn restart_at(&mut self, now: UnixTime) {
+        (self.begun_at, self.floor) = (now, self.floor.max(now));
+        self.log.forget_until(now);
     }
 
     /// Checks that the order is new, and that it fits once entries that expired before `now` are dropped.
@@ -139,6 +169,7 @@ impl OrderMemory {
         &self,
         id: OrderId,
         head: &OrderHead,
+        body: &Body,
         now: UnixTime,
     ) -> Result<(), OrderRefusal> {
         match &head.terms {
@@ -155,23 +186,10 @@ impl OrderMemory {
                     Ok(())
                 }
             }
-            Terms::State { subject, revision } => {
-                let state = self.state_in_force(head.kind, subject);
-                let (current, offered) = (state.map_or(0, |state| state.revision), *revision);
-                if offered < current {
-                    Err(OrderRefusal::OlderRevision { current, offered })
-                } else if state.is_some_and(|state| offered == current && state.order_id == id) {
-                    Err(OrderRefusal::AlreadyInForce)
-                } else if offered == current {
-                    Err(OrderRefusal::RevisionConflict(current))
-                } else if offered - current > ORDER_REVISION_LEAP {
-                    Err(OrderRefusal::RevisionLeap { current, offered })
-                } else if state.is_none() && self.states.len() >= ORDER_SUBJECTS_MAX {
-                    Err(OrderRefusal::MemoryFull)
-                } else {
-                    Ok(())
-                }
+            Terms::State => {
+                dated_change(id, head, body).map_or(Err(OrderRefusal::WholeSet), |new| self.log.check(&new))
             }
+            Terms::Revision { .. } => Err(OrderRefusal::WholeSet),
         }
     }
 
@@ -183,7 +201,7 @@ impl OrderMemory {
         let VerifiedOrder { id, head, body, signers, now } = verified;
         // Another order may have been remembered since this one was checked.
         let now = now.max(self.floor);
-        self.check_replay_and_capacity(id, &head, now)?;
+        self.check_replay_and_capacity(id, &head, &body, now)?;
         match &head.terms {
             Terms::Once { not_after, .. } if *not_after < now => {
                 return Err(OrderRefusal::Expired { not_after: *not_after, now });
@@ -196,18 +214,20 @@ impl OrderMemory {
                 self.nonces.retain(|used| used.until >= floor);
                 self.nonces.push(UsedNonce { nonce: nonce.clone(), until: *not_after, refused: None, order_id: None });
             }
-            Terms::State { subject, revision } => {
-                self.floor = self.floor.max(head.issued_at.min(now));
-                let kind = head.kind;
-                self.states.retain(|state| state.kind != kind || state.subject != *subject);
-                self.states.push(StateInForce { kind, subject: subject.clone(), revision: *revision, order_id: id });
+            Terms::State | Terms::Revision { .. } => {
+                let change = dated_change(id, &head, &body).ok_or(OrderRefusal::WholeSet)?;
+                // A revocation may be dated by any clock.
+                if !change.is_revocation {
+                    self.floor = self.floor.max(head.issued_at.min(now));
+                }
+                self.log.record(change);
             }
         }
         Ok(Order { id, head, body, signers })
     }
 
     /// Marks a remembered order as refused after all, so that a resubmission gets the same refusal whatever the
-    /// circumstances. State orders are not marked, since the next revision replaces them.
+    /// circumstances. State orders are not marked, since they may be sent again.
     pub fn mark_refused(&mut self, id: OrderId, head: &OrderHead, code: OrderCode) {
         if let Terms::Once { nonce, .. } = &head.terms {
             let used = self.nonces.iter_mut().filter(|used| used.applies_to(nonce, id));

@@ -2,7 +2,7 @@
 //!
 //! An [`OrderHead`] is the signed head: kind, fleet, owner, the named nodes, and the hash of a [`Body`]. The owner
 //! signs `lucia-intent-v1\n` and the exact text that is sent. A one-shot kind runs once, within a day; a state kind
-//! sets a subject's state with an increasing revision. No part of an order is used until [`SignedOrder::verify`] has
+//! sets or revokes a subject, and the later one wins ([`state`]). No part of an order is used until [`SignedOrder::verify`] has
 //! produced a [`VerifiedOrder`], and nothing runs until [`OrderMemory::record_for_execution`] has turned that into an [`Order`] and
 //! the memory has been stored.
 //!
@@ -12,6 +12,9 @@
 pub mod exchange;
 pub mod lists;
 pub mod ssh_key;
+pub mod state;
+pub mod state_log;
+pub mod status;
 
 mod body;
 mod check;
@@ -27,6 +30,7 @@ mod signed;
 mod tests;
 mod verified;
 
+use self::state::StateChange;
 use crate::base::bounded::{Label, OutOfBounds};
 use crate::base::ids::NodeId;
 use crate::base::json::{self, JsonError};
@@ -41,7 +45,6 @@ pub use check::CheckContext;
 pub use description::OrderDescription;
 pub use head::{BadSubject, ORDER_TAG, OrderHead, Subject, Terms};
 pub use id::OrderId;
-pub use kinds::account_keys::{BadPlainSshKey, LabelledKey, PlainSshKey, SshKeys};
 pub use kinds::admit::Admit;
 pub use kinds::clone_decision::{CloneDecision, Decision};
 pub use kinds::exec::{BadScript, Exec, Interpreter, Script};
@@ -51,6 +54,9 @@ pub use kinds::remove_identity::RemoveIdentity;
 pub use kinds::rename::RenameNode;
 pub use kinds::restart::Restart;
 pub use kinds::restart_service::{BadServiceName, RestartService, ServiceName};
+pub use kinds::ssh_key::{
+    BadPlainSshKey, GrantKey, KeySet, LabelledKey, PlainSshKey, RevokeKey, SshKeyOrder, ssh_key_subject,
+};
 pub use kinds::updates::{InstallUpdates, UpdateScope};
 pub use memory::{Order, OrderMemory};
 pub use passkey::{Assertion, AssertionError, order_challenge as passkey_challenge, verify_assertion};
@@ -69,7 +75,7 @@ macro_rules! orders {
                 match self { $(Self::$name => <$body>::TITLE,)* }
             }
 
-            /// Returns whether it sets a state with an increasing revision. Otherwise it runs once, within a day.
+            /// Returns whether it sets a state. Otherwise it runs once, within a day.
             #[must_use]
             pub const fn is_state(self) -> bool {
                 matches!(match self { $(Self::$name => <$body>::FLOW,)* }, Flow::State)
@@ -137,20 +143,20 @@ macro_rules! orders {
 
             /// See [`OrderBody::summary`]. Long text is truncated, since [`OrderDescription`] shows the signed content in full.
             #[must_use]
-            pub fn summary(&self, before: Option<&Self>) -> Option<Label> {
-                Label::from_str_lossy(&match self {
-                    $(Self::$name(body) => body.summary(before.and_then(|before| match before {
-                        Self::$name(before) => Some(before),
-                        #[allow(unreachable_patterns, reason = "a table may have one row")]
-                        _ => None,
-                    })),)*
-                })
+            pub fn summary(&self) -> Option<Label> {
+                Label::from_str_lossy(&match self { $(Self::$name(body) => body.summary(),)* })
             }
 
-            /// See [`OrderBody::initial_state`].
+            /// See [`OrderBody::state_change`].
             #[must_use]
-            pub fn initial_state(&self) -> Option<Self> {
-                match self { $(Self::$name(body) => body.initial_state().map(Self::$name),)* }
+            pub fn state_change(&self) -> Option<StateChange> {
+                match self { $(Self::$name(body) => body.state_change(),)* }
+            }
+
+            /// See [`OrderBody::is_revocation`].
+            #[must_use]
+            pub fn is_revocation(&self) -> bool {
+                match self { $(Self::$name(body) => body.is_revocation(),)* }
             }
 
             fn has_unprintable_text(&self) -> bool {
@@ -177,7 +183,7 @@ macro_rules! orders {
 
 orders! {
     Admit: Admit;
-    SshKey: SshKeys;
+    SshKey: SshKeyOrder;
     ReleaseLapse: ReleaseLapse;
     CloneDecision: CloneDecision;
     RemoveIdentity: RemoveIdentity;

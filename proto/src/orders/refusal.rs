@@ -61,7 +61,7 @@ codes! {
     NotNamed = "not_named", "draft the order again and include this node";
     /// A signer is not in the roster, or the issuing owner did not sign.
     OwnerUnknown = "owner_unknown",
-        "apply to join the roster (luciactl login), have that approved on the worker's host, then sign again";
+        "if its signer was removed, run luciactl keys review; a new owner must apply (luciactl login), be approved, and sign again";
     /// A signer is only a viewer.
     NotAnOwner = "not_an_owner", "have an owner sign it; viewers cannot sign orders";
     /// The signing key is not one of that owner's keys for this use.
@@ -86,20 +86,22 @@ codes! {
     BodyMismatch = "body_mismatch", "draft and sign the order again; its body was altered after signing";
     /// The name that the owner saw is not this node's.
     NameDiffers = "name_differs", "check the node's current name, then draft the order again";
-    /// It was signed before the order memory was created.
-    BeforeMemory = "before_memory", "draft and sign the order again; the record of earlier orders was reset";
+    /// It is older than what the order memory still covers.
+    BeforeMemory = "before_memory", "draft and sign the order again; the record of earlier orders does not go back that far";
     /// It has already been executed.
     AlreadyDone = "already_done", "no action needed: it was already carried out; to repeat it, draft a new order";
     /// It is already in force.
-    AlreadyInForce = "already_held", "no action needed: this revision is already in force";
-    /// A later revision is in force.
-    OlderRevision = "older_revision", "no action needed if the later order is correct; otherwise draft this one again with the next revision";
-    /// A different order with the same revision is in force.
-    RevisionConflict = "revision_conflict", "two owners drafted at the same time: draft the order again with the next revision";
-    /// The revision is too far ahead of the current one.
-    RevisionLeap = "revision_leap", "draft the order again with the revision that follows the current one";
+    AlreadyInForce = "already_held", "no action needed: this order is already in force";
+    /// An order that was signed later decides about its subject.
+    Overridden = "older_revision", "no action needed if the later order is correct; otherwise give a new order";
+    /// A different order with the same revision is in force. Only agents of version 0.3 send this.
+    RevisionConflict = "revision_conflict", "upgrade the agent on the node, then sign the order again";
+    /// The revision is too far ahead of the current one. Only agents of version 0.3 send this.
+    RevisionLeap = "revision_leap", "upgrade the agent on the node, then sign a new order";
+    /// A revocation lost to an order that was signed after it.
+    LaterGrant = "later_grant", "check who granted it again (luciactl keys list), then revoke it again";
     /// The order memory is full.
-    MemoryFull = "memory_full", "wait until orders from the last 24 h have expired, then draft and sign it again";
+    MemoryFull = "memory_full", "revoke unused SSH keys on that node, or wait until orders from the last 24 h have expired; then give the order again";
     /// The order is valid but conflicts with local state, such as a name in use or a removed node.
     NotPossible = "not_possible", "find the reason in the log of the node or worker that refused it, resolve that, then draft and sign a new \
          order";
@@ -122,7 +124,7 @@ impl OrderCode {
     /// Returns whether a later order for the same subject replaced it, which needs no action.
     #[must_use]
     pub const fn is_superseded(self) -> bool {
-        matches!(self, Self::OlderRevision)
+        matches!(self, Self::Overridden)
     }
 }
 
@@ -243,25 +245,23 @@ pub enum OrderRefusal {
     /// See [`OrderCode::AlreadyInForce`].
     #[error("the order is already in force")]
     AlreadyInForce,
-    /// See [`OrderCode::OlderRevision`].
-    #[error("revision {offered} is older than the current revision {current}")]
-    OlderRevision {
-        /// The current revision.
-        current: u64,
-        /// The order's revision.
-        offered: u64,
+    /// A later order about the same subject is in force.
+    #[error("a later order about the same subject is in force")]
+    Overridden,
+    /// A revocation is older than what it was meant to end.
+    #[error("an order that was signed after this revocation is in force")]
+    LaterGrant,
+    /// A state order is dated after the worker time, so it must wait.
+    #[error("the order is dated {issued_at}, and waits until the worker time is no longer {now}")]
+    AwaitingTime {
+        /// The order's date.
+        issued_at: UnixTime,
+        /// The worker time.
+        now: UnixTime,
     },
-    /// See [`OrderCode::RevisionConflict`].
-    #[error("another order with revision {0} is in force")]
-    RevisionConflict(u64),
-    /// See [`OrderCode::RevisionLeap`].
-    #[error("revision {offered} is too far ahead of the current revision {current}")]
-    RevisionLeap {
-        /// The current revision, or 0 without one.
-        current: u64,
-        /// The order's revision.
-        offered: u64,
-    },
+    /// It has a revision, as in version 0.3.
+    #[error("the order sets a whole state, as version 0.3 did; upgrade luciactl and sign it again")]
+    WholeSet,
     /// See [`OrderCode::MemoryFull`].
     #[error("the record of past orders is full")]
     MemoryFull,
@@ -283,7 +283,7 @@ impl OrderRefusal {
             Self::KeyUnknown(_) => OrderCode::KeyUnknown,
             Self::PageNotAllowed(_) => OrderCode::PageNotAllowed,
             Self::SignatureInvalid(_) | Self::Assertion { .. } => OrderCode::SignatureInvalid,
-            Self::NoFreshness => OrderCode::NoFreshness,
+            Self::NoFreshness | Self::AwaitingTime { .. } => OrderCode::NoFreshness,
             Self::BundleBehind { .. } => OrderCode::BundleBehind,
             Self::RosterBehind { .. } => OrderCode::RosterBehind,
             Self::NotYet { .. } => OrderCode::NotYet,
@@ -294,9 +294,10 @@ impl OrderRefusal {
             Self::AlreadyDone => OrderCode::AlreadyDone,
             Self::RefusedBefore(code) => *code,
             Self::AlreadyInForce => OrderCode::AlreadyInForce,
-            Self::OlderRevision { .. } => OrderCode::OlderRevision,
-            Self::RevisionConflict(_) => OrderCode::RevisionConflict,
-            Self::RevisionLeap { .. } => OrderCode::RevisionLeap,
+            Self::Overridden => OrderCode::Overridden,
+            Self::LaterGrant => OrderCode::LaterGrant,
+            // A controller of version 0.3 knows this code.
+            Self::WholeSet => OrderCode::NotPossible,
             Self::MemoryFull => OrderCode::MemoryFull,
         }
     }

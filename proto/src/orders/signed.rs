@@ -5,6 +5,7 @@ use serde::{Deserialize, Serialize};
 use super::head::{OrderHead, signed_text};
 use super::id::OrderId;
 use super::passkey::Assertion;
+use super::state::DatedChange;
 use super::{Body, description::OrderDescription};
 use crate::base::bounded::OutOfBounds;
 use crate::base::digest::Digest;
@@ -113,6 +114,13 @@ impl ParsedDraft<'_> {
     #[must_use]
     pub fn verification_code(&self) -> VerificationCode {
         OrderId::from_head_json(&self.draft.head_json).verification_code()
+    }
+
+    /// Returns what it changes, if it is a state order.
+    #[must_use]
+    pub fn dated_change(&self) -> Option<DatedChange> {
+        let id = OrderId::from_head_json(&self.draft.head_json);
+        Some(self.body.state_change()?.dated(self.head.kind, self.head.issued_at, id))
     }
 
     /// Returns the lines that a person reads before signing, derived only from the signed bytes.

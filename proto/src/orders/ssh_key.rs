@@ -17,6 +17,12 @@ use crate::base::digest::Digest;
 use crate::base::limits::{RSA_BITS_MAX, RSA_BITS_MIN, SSH_KEY_LINE_MAX};
 use crate::pki::key::NodePublicKey;
 
+crate::checked_text! {
+    /// A key's fingerprint, as `ssh-keygen -l` shows it.
+    SshFingerprint, BadSshFingerprint, "an SSH key's fingerprint: SHA256: and 43 characters, as ssh-keygen -l shows it",
+    |text| text.strip_prefix("SHA256:").and_then(|hash| STANDARD_NO_PAD.decode(hash).ok()).is_some_and(|hash| hash.len() == 32)
+}
+
 /// The key types that a node accepts. A closed list.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum SshKeyKind {

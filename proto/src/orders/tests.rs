@@ -12,6 +12,7 @@ mod contract;
 mod jobs;
 mod memory;
 mod passkey;
+mod state;
 mod text;
 
 const NOW: UnixTime = UnixTime::from_secs(1_795_982_400);
@@ -208,8 +209,9 @@ fn order_is_valid_from_first_to_last_second() {
     world.memory = OrderMemory::starting_at(UnixTime::EPOCH);
     let day = ORDER_LIFETIME_MAX;
     for (now, of_once, of_state) in [
-        (NOW.minus(ORDER_AHEAD).minus(SECOND), Some(OrderCode::NotYet), Some(OrderCode::NotYet)),
-        (NOW.minus(ORDER_AHEAD), None, None),
+        (NOW.minus(ORDER_AHEAD).minus(SECOND), Some(OrderCode::NotYet), Some(OrderCode::NoFreshness)),
+        (NOW.minus(ORDER_AHEAD), None, Some(OrderCode::NoFreshness)),
+        (NOW.minus(SECOND), None, Some(OrderCode::NoFreshness)),
         (NOW, None, None),
         (NOW.plus(day), None, None),
         (NOW.plus(day).plus(SECOND), Some(OrderCode::Expired), None),
@@ -277,9 +279,6 @@ fn single_node_kinds_are_bound_to_the_hostname() {
 #[test]
 fn summary_shows_new_name_or_full_label() {
     let world = OrderWorld::new(NOW);
-    assert!(world.body(OrderKind::from_name("rename").unwrap()).summary(None).unwrap().as_str().contains("renamed"));
-    let Body::SshKey(mut keys) = world.body(OrderKind::SshKey) else { unreachable!() };
-    let label = "x".repeat(20);
-    keys.keys[0].label = label.parse().unwrap();
-    assert!(keys.summary(None).contains(&label));
+    assert!(world.body(OrderKind::from_name("rename").unwrap()).summary().unwrap().as_str().contains("renamed"));
+    assert!(world.body(OrderKind::SshKey).summary().unwrap().as_str().contains("laptop"));
 }

@@ -140,6 +140,8 @@ impl WorkerTime {
 pub struct Freshness {
     pending: Option<PendingRequest>,
     answer: Option<AcceptedTime>,
+    /// An order's date suggests that the answer has fallen behind, as after a pause of the machine.
+    is_in_doubt: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -158,12 +160,13 @@ struct AcceptedTime {
 }
 
 impl Freshness {
-    /// Returns whether to ask: there is no answer, or it was requested at least six hours ago.
+    /// Returns whether to ask: there is no answer, or it is in doubt or was requested at least six hours ago.
     #[must_use]
     pub fn is_request_due(&self, since_boot: Duration) -> bool {
-        self.answer
-            .as_ref()
-            .is_none_or(|accepted| time_since_request(accepted, since_boot).is_none_or(|age| age >= FRESHNESS_INTERVAL))
+        self.is_in_doubt
+            || self.answer.as_ref().is_none_or(|accepted| {
+                time_since_request(accepted, since_boot).is_none_or(|age| age >= FRESHNESS_INTERVAL)
+            })
     }
 
     /// Returns the request to send now, if one is due. A pending request is repeated for ten minutes, then replaced by
@@ -216,8 +219,18 @@ impl Freshness {
             bundle_version: answer.bundle_version,
             roster_version: answer.roster_version,
         });
-        self.pending = None;
+        (self.pending, self.is_in_doubt) = (None, false);
         Ok(())
+    }
+
+    /// Makes a request due now. The current answer stays valid until the next.
+    pub const fn ask_again(&mut self) {
+        self.is_in_doubt = true;
+    }
+
+    /// Like [`Self::ask_again`], and drops a pending request, so that the next answer is from after this call.
+    pub fn ask_from_now_on(&mut self) {
+        (self.pending, self.is_in_doubt) = (None, true);
     }
 
     /// Applies a newer bundle: an answer from a worker that it no longer lists is discarded and requested again.
@@ -230,6 +243,12 @@ impl Freshness {
     #[must_use]
     pub fn valid_until(&self) -> Option<UnixTime> {
         self.answer.as_ref().map(|accepted| accepted.time.plus(FRESHNESS_MAX))
+    }
+
+    /// Returns the time that the last answer states. Unlike [`Self::worker_time`], it is never ahead of the worker's clock.
+    #[must_use]
+    pub fn signed_time(&self) -> Option<UnixTime> {
+        self.answer.as_ref().map(|accepted| accepted.time)
     }
 
     /// Returns the worker time, or `None` without an answer that was requested less than 24 hours ago.

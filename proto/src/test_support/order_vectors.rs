@@ -11,7 +11,7 @@ use crate::base::digest::Digest;
 use crate::base::json;
 use crate::base::limits::{ANSWER_MAX, JSON_DEPTH_MAX};
 use crate::base::time::UnixTime;
-use crate::orders::{Draft, OrderKind, OrderMemory, SignedOrder};
+use crate::orders::{Draft, OrderKind, OrderMemory, OrderRefusal, SignedOrder};
 use crate::owners::application::Application;
 use crate::owners::freshness::{Freshness, FreshnessAnswer, FreshnessRequest, SignedFreshness};
 use crate::owners::owner_proof::{Method, OwnerProof, OwnerRequest, ReceivedRequest};
@@ -85,11 +85,15 @@ fn two_owner_passkey_order_matches_its_vector() {
     let order = SignedOrder::from_bytes(text.as_bytes()).unwrap();
     assert_eq!(order.to_bytes().unwrap(), text.as_bytes());
     assert_eq!(order, two_owner_order(&world));
-    assert_eq!(order.verify(&world.check_context(OrderKind::SshKey)).unwrap().signers().len(), 2);
+    // Its signatures still count, and a node no longer takes a whole set.
+    assert!(matches!(order.verify(&world.check_context(OrderKind::SshKey)), Err(OrderRefusal::WholeSet)));
 }
 
 fn two_owner_order(world: &OrderWorld) -> SignedOrder {
-    let draft = world.draft(OrderKind::SshKey, |_| ());
+    let SignedOrder { head_json, body, .. } = read(vector!("ssh-key.json"));
+    let stored = Draft { head_json, body };
+    let stored = stored.parse().unwrap();
+    let draft = Draft::new(stored.head().clone(), stored.body()).unwrap();
     world.signed(&draft, vec![world.alice.sign_with_passkey(&draft, &OrderWorld::origin()), world.bob.sign(&draft)])
 }
 
@@ -99,7 +103,17 @@ fn order_memory_matches_its_vector() {
     let text = vector!("memory.json");
     let memory = OrderMemory::from_bytes(text.as_bytes()).unwrap();
     assert_eq!(memory.to_bytes().unwrap(), text.as_bytes());
-    assert_eq!(memory, filled_memory(&world()));
+    let whole_set: SignedOrder = read(vector!("ssh-key.json"));
+    assert_eq!(memory.clone().take_revision_orders(), [whole_set.id()]);
+    let text = include_str!("../../../tests/vectors/owners-v6/memory.json");
+    assert_eq!(filled_memory(&world()).to_bytes().unwrap(), text.as_bytes());
+}
+
+// spec: IN-26
+#[test]
+fn revocation_matches_its_vector() {
+    let order = world().key_order(super::revoke_key(Some("alice"), 1), NOW);
+    assert_eq!(order.to_bytes().unwrap(), include_bytes!("../../../tests/vectors/owners-v6/ssh-key-revoke.json"));
 }
 
 fn filled_memory(world: &OrderWorld) -> OrderMemory {

@@ -1,16 +1,18 @@
 //! A test fleet with two owners, a viewer and an outsider, and valid orders of each kind.
 
 use base64::Engine as _;
-use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
 
 use super::{TestCa, TestNode, key};
+use crate::base::bounded::KeyLabel;
 use crate::base::challenge::Nonce;
 use crate::base::digest::Digest;
 use crate::base::limits::ORDER_LIFETIME_MAX;
 use crate::base::time::UnixTime;
+use crate::orders::ssh_key::SshKey;
 use crate::orders::{
-    Actor, Assertion, Body, CheckContext, Draft, OrderHead, OrderKind, OrderMemory, OrderSample, OrderSignature,
-    SignedOrder, Terms, passkey_challenge,
+    Actor, Assertion, Body, CheckContext, Draft, GrantKey, KeySet, LabelledKey, OrderHead, OrderKind, OrderMemory,
+    OrderSample, OrderSignature, RevokeKey, SignedOrder, SshKeyOrder, Terms, passkey_challenge,
 };
 use crate::owners::freshness::WorkerTime;
 use crate::owners::owner::{CredentialId, KeyUse, Owner, OwnerId, OwnerKey, PageOrigin, Role};
@@ -90,6 +92,32 @@ pub fn assertion(
     change(&mut client_data_json, &mut authenticator_data);
     let text = [&authenticator_data[..], Digest::of(client_data_json.as_bytes()).as_bytes()].concat();
     Assertion { signature: passkey.sign_der(&text), authenticator_data, client_data_json }
+}
+
+/// Returns the SSH key with this number.
+#[must_use]
+pub fn ssh_key(number: u16) -> SshKey {
+    let [high, low] = number.to_be_bytes();
+    let blob = [&b"\0\0\0\x0bssh-ed25519\0\0\0\x20"[..], &[low; 31], &[low ^ high]].concat();
+    OrderSample::text(&format!("ssh-ed25519 {}", STANDARD.encode(blob)))
+}
+
+fn key_label(number: u16) -> KeyLabel {
+    OrderSample::text(&format!("key{number}"))
+}
+
+/// Returns the grant of [`ssh_key`]`(number)` to an account, named `key<number>`.
+#[must_use]
+pub fn grant_key(account: &str, number: u16, expires_at: Option<UnixTime>) -> SshKeyOrder {
+    let (account, label, key) = (OrderSample::text(account), key_label(number), ssh_key(number).into());
+    SshKeyOrder::Grant(GrantKey { account, label, key, expires_at })
+}
+
+/// Returns the revocation of [`ssh_key`]`(number)` in the whole fleet, from one account or from all.
+#[must_use]
+pub fn revoke_key(account: Option<&str>, number: u16) -> SshKeyOrder {
+    let fingerprint = OrderSample::text(&ssh_key(number).fingerprint());
+    SshKeyOrder::Revoke(RevokeKey { account: account.map(OrderSample::text), fingerprint, whole_fleet: true })
 }
 
 /// A fleet with owners, and one target node.
@@ -192,8 +220,7 @@ impl OrderWorld {
     #[must_use]
     pub fn head(&self, kind: OrderKind) -> OrderHead {
         let terms = if kind.is_state() {
-            let subject = "alice".parse().unwrap_or_else(|_| unreachable!("a subject of a test"));
-            Terms::State { subject, revision: 4 }
+            Terms::State
         } else {
             Terms::Once { not_after: self.now.plus(ORDER_LIFETIME_MAX), nonce: Nonce::from_bytes(&[6; 32]) }
         };
@@ -221,6 +248,24 @@ impl OrderWorld {
     pub fn order(&self, kind: OrderKind) -> SignedOrder {
         let draft = self.draft(kind, |_| ());
         self.signed(&draft, vec![self.alice.sign(&draft)])
+    }
+
+    /// Returns Alice's dated `ssh-key` order for the node.
+    #[must_use]
+    pub fn key_order(&self, body: SshKeyOrder, issued_at: UnixTime) -> SignedOrder {
+        let draft = Draft::new(OrderHead { issued_at, ..self.head(OrderKind::SshKey) }, &Body::SshKey(body));
+        let draft = draft.unwrap_or_else(|error| unreachable!("{error}"));
+        self.signed(&draft, vec![self.alice.sign(&draft)])
+    }
+
+    /// Returns Alice's draft that sets these numbered keys of an account, as version 0.3 did.
+    #[must_use]
+    pub fn whole_set_draft(&self, account: &str, revision: u64, keys: &[u16]) -> Draft {
+        let labelled = |number: &u16| LabelledKey { label: key_label(*number), key: ssh_key(*number).into() };
+        let set = KeySet { account: OrderSample::text(account), keys: keys.iter().map(labelled).collect() };
+        let terms = Terms::Revision { subject: OrderSample::text(account), revision };
+        Draft::new(OrderHead { terms, ..self.head(OrderKind::SshKey) }, &Body::SshKey(SshKeyOrder::WholeSet(set)))
+            .unwrap_or_else(|error| unreachable!("{error}"))
     }
 
     /// A draft with these signatures.

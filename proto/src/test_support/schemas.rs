@@ -20,6 +20,7 @@ use crate::node::inventory::{DevicePath, HardwareInventory, InterfaceName, Inven
 use crate::node::logs::LogPosition;
 use crate::orders::lists::SignedNames;
 use crate::orders::{Assertion, OrderId, OrderSignature, Script, Subject};
+use crate::owners::freshness::SignedFreshness;
 use crate::owners::owner::{CredentialId, OwnerId, OwnerName};
 use crate::owners::roster::SignedRoster;
 use crate::pki::bundle::SignedBundle;
@@ -59,7 +60,7 @@ schemas! {
     NodeId => text("The id of a node or machine: the first 32 hex digits of its key's fingerprint.", HEX_16, 32),
     OwnerId => text("The permanent id of a member of the roster.", HEX_16, 32),
     StartId => text("One start of an agent.", HEX_16, 32),
-    Subject => text("The subject of a state order. For SSH keys, the account.", "^[a-z_][a-z0-9._-]*$", 64),
+    Subject => text("The name of an account.", "^[a-z_][a-z0-9._-]*$", 64),
     FeatureName => text("Something an agent can do, such as a kind of order.", "^[a-z][a-z0-9-]*$", 32),
     LogPosition => text("The position in a log where a response ended.", "^[A-Za-z0-9=;]+$", 256),
     TaskId => text("One approved installation.", UUID, 36),
@@ -109,6 +110,7 @@ schemas! {
         "enum": AuditAction::ALL.iter().map(|act| act.audit_name()).collect::<Vec<_>>(),
     }),
     SignedRoster => described_subschema::<SignedPayload>(generator, "The roster, signed by a worker listed in the bundle."),
+    SignedFreshness => described_subschema::<SignedPayload>(generator, "The worker time, signed by a worker listed in the bundle."),
     SignedBundle => described_subschema::<SignedPayload>(generator, "The bundle, signed by the fleet's root."),
     HardwareInventory => described_subschema::<InventoryFields>(generator, "The hardware that a machine reports."),
     OrderSignature => order_signature_schema(generator),

@@ -104,7 +104,7 @@ impl Page {
         browser.click("#keys-form button[type='submit']")?;
         let code = self.wait_for_code("draft-code")?;
         screen.print_entry(Actor::Browser, &format!("drafted an SSH key for {OWNER} on {HOSTNAME}, code {code}"));
-        self.sign(site, &code, screen)
+        self.sign(site, &[&code, "--key", &key.to_string_lossy()], screen)
     }
 
     /// Waits until the page shows, without a reload, that the drafted order is done.
@@ -168,9 +168,9 @@ impl Page {
         Ok(())
     }
 
-    fn sign(&self, site: &Site, code: &str, screen: &Timeline) -> Result<(), DemoError> {
-        let output = site.owner_at_terminal(&["sign", code], &["yes"])?;
-        screen.print_entry(Actor::Person, &format!("luciactl sign {code}\n{output}"));
+    fn sign(&self, site: &Site, args: &[&str], screen: &Timeline) -> Result<(), DemoError> {
+        let output = site.owner_at_terminal(&[&["sign"], args].concat(), &["yes"])?;
+        screen.print_entry(Actor::Person, &format!("luciactl sign {}\n{output}", args.join(" ")));
         Ok(())
     }
 

@@ -221,7 +221,8 @@ async fn run_node(
 /// One heartbeat of a node that lacks neither bundle nor roster. Returns the order in its reply.
 async fn send_heartbeat(node: &mut SimNode, accepted: Option<OrderId>) -> Result<Option<OrderId>, Failure> {
     let outcomes = accepted.map(|order_id| NodeOutcome { order_id, refused: None }).into_iter().collect();
-    node.orders = Some(OrdersReport { bundle_version: 1000, roster_version: 1000, freshness: None, outcomes });
+    node.orders =
+        Some(OrdersReport { bundle_version: 1000, roster_version: 1000, freshness: None, outcomes, states: None });
     let mut answer = node.heartbeat().await?;
     if answer.status == hyper::StatusCode::UNAUTHORIZED {
         // Its challenge expired while the fleet was being set up.

@@ -6,9 +6,9 @@ use lucia_proto::base::digest::Digest;
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::orders::{
-    Actor, Admit, Body, CloneDecision, Decision, Draft, Exec, Interpreter, LabelledKey, OrderCode, OrderHead,
-    OrderKind, OrderSample, OrderSignature, ReleaseLapse, RemoveIdentity, RenameNode, Script, SignedOrder, SshKeys,
-    Terms, passkey_challenge,
+    Actor, Admit, Body, CloneDecision, Decision, Draft, Exec, GrantKey, Interpreter, OrderCode, OrderHead, OrderKind,
+    OrderSample, OrderSignature, ReleaseLapse, RemoveIdentity, RenameNode, Script, SignedOrder, SshKeyOrder, Terms,
+    passkey_challenge,
 };
 use lucia_proto::owners::owner::PageOrigin;
 use lucia_proto::owners::owner_proof::{Method, OwnerProof, OwnerRequest};
@@ -50,8 +50,8 @@ acts! {
     OtherNode, Retargeted,
     /// alice's order for another fleet.
     OtherFleet,
-    /// A replay, a reused nonce, an older revision, and a different order with the current revision.
-    Again, UsedNonce, OlderRevision, SameRevision,
+    /// A replay, a reused nonce, an older order about the same subject, and a whole set as version 0.3 ordered it.
+    Again, UsedNonce, OlderState, WholeSet,
     /// alice's order dated yesterday, and tomorrow.
     Expired, OfTomorrow,
     /// alice's order with no worker time, or with one for another question, for another node, or not from the worker.
@@ -96,10 +96,11 @@ impl Attack {
             Self::OtherFleet => refused(OrderCode::OtherFleet),
             Self::Again => Some(Expected::Nothing),
             Self::UsedNonce => only(!is_state, OrderCode::AlreadyDone),
-            Self::OlderRevision => only(is_state, OrderCode::OlderRevision),
-            Self::SameRevision => only(is_state, OrderCode::RevisionConflict),
-            // State orders last until the next revision, and do not expire.
+            Self::OlderState => only(is_state, OrderCode::Overridden),
+            Self::WholeSet => only(is_state, OrderCode::NotPossible),
+            // State orders last until a later one, and do not expire.
             Self::Expired => only(!is_state, OrderCode::Expired),
+            Self::OfTomorrow if is_state => refused(OrderCode::NoFreshness),
             Self::OfTomorrow => refused(OrderCode::NotYet),
             // The worker has its own clock and roster, and accepts neither from outside.
             Self::NoTime | Self::TimeOfAnotherQuestion | Self::TimeOfAnotherNode | Self::TimeOfNoWorker => {
@@ -133,10 +134,12 @@ pub(super) fn body(kind: OrderKind, node: &TestNode, now: UnixTime, ssh_key: &st
     let (hostname, fingerprint) = (node.hostname.clone(), node.fingerprint);
     match kind {
         OrderKind::Admit => Body::Admit(Admit { fingerprint, hostname, replaces: None }),
-        OrderKind::SshKey => Body::SshKey(SshKeys {
+        OrderKind::SshKey => Body::SshKey(SshKeyOrder::Grant(GrantKey {
             account: ACCOUNT.parse().unwrap(),
-            keys: vec![LabelledKey { label: "laptop".parse().unwrap(), key: ssh_key.to_owned().try_into().unwrap() }],
-        }),
+            label: "laptop".parse().unwrap(),
+            key: ssh_key.to_owned().try_into().unwrap(),
+            expires_at: None,
+        })),
         OrderKind::ReleaseLapse => Body::ReleaseLapse(ReleaseLapse {
             fingerprint,
             hostname,
@@ -195,7 +198,7 @@ pub(super) fn executed_kinds(actor: Actor) -> impl Iterator<Item = OrderKind> {
     OrderKind::ALL.iter().copied().filter(move |kind| kind.executors().contains(&actor))
 }
 
-/// Builds an order's head, valid for an hour or as this revision.
+/// Builds an order's head, valid for an hour unless it sets a state.
 pub(super) fn order_head(
     fleet: Digest,
     by: &TestOwner,
@@ -205,7 +208,7 @@ pub(super) fn order_head(
     number: u8,
 ) -> OrderHead {
     let terms = if kind.is_state() {
-        Terms::State { subject: ACCOUNT.parse().unwrap(), revision: u64::from(number) }
+        Terms::State
     } else {
         Terms::Once { not_after: now.plus(HOUR), nonce: Nonce::from_bytes(&[number; 32]) }
     };
@@ -241,8 +244,7 @@ fn chosen_challenge(nonce: &Digest, now: UnixTime) -> Challenge {
 
 impl AttackTarget {
     fn draft(&self, by: &TestOwner, act: Attack, change: impl FnOnce(&mut OrderHead)) -> Draft {
-        let next = if self.kind.is_state() { u8::try_from(self.current_revision()).unwrap() + 1 } else { self.serial };
-        let mut head = order_head(self.fleet, by, &self.node.node_id, self.kind, self.now, next);
+        let mut head = order_head(self.fleet, by, &self.node.node_id, self.kind, self.now, self.serial);
         if let Terms::Once { nonce, .. } = &mut head.terms {
             // Each attack is a distinct order, so no two share a file.
             let mut random = [self.serial; 32];
@@ -262,14 +264,6 @@ impl AttackTarget {
 
     fn done_terms(&self) -> Terms {
         OrderHead::parse(&self.done.head_json).unwrap().terms
-    }
-
-    /// Returns the current revision, for kinds that have one.
-    fn current_revision(&self) -> u64 {
-        match self.done_terms() {
-            Terms::State { revision, .. } => revision,
-            Terms::Once { .. } => 0,
-        }
     }
 
     /// Returns the order to send for an attack.
@@ -316,11 +310,18 @@ impl AttackTarget {
                     *nonce = used;
                 }
             }),
-            Attack::OlderRevision | Attack::SameRevision => changed(&|head| {
-                if let Terms::State { revision, .. } = &mut head.terms {
-                    *revision = self.current_revision() - u64::from(act == Attack::OlderRevision);
-                }
-            }),
+            Attack::OlderState => {
+                let done = Draft { head_json: self.done.head_json.clone(), body: self.done.body.clone() };
+                let done = done.parse().unwrap();
+                let head = OrderHead { issued_at: done.head().issued_at.minus(HOUR), ..done.head().clone() };
+                signed(&Draft::new(head, done.body()).unwrap(), &alice())
+            }
+            Attack::WholeSet => {
+                let text = format!(r#"{{"account":"{ACCOUNT}","keys":[{{"label":"a","key":"{EVIL_KEY}"}}]}}"#);
+                let terms = Terms::Revision { subject: ACCOUNT.parse().unwrap(), revision: 9 };
+                let head = OrderHead { terms, ..good.parse().unwrap().head().clone() };
+                signed(&Draft::new(head, &Body::parse(self.kind, &text).unwrap()).unwrap(), &alice())
+            }
             Attack::Expired => changed(&|head| {
                 head.issued_at = self.now.minus(2 * HOUR);
                 if let Terms::Once { not_after, .. } = &mut head.terms {

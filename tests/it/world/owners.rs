@@ -8,10 +8,9 @@ use lucia_proto::base::challenge::Nonce;
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::limits::ORDER_LIFETIME_MAX;
-use lucia_proto::base::names::AccountName;
 use lucia_proto::base::time::Clock as _;
 use lucia_proto::node::results::JobResult;
-use lucia_proto::orders::{Body, Draft, Exec, Interpreter, LabelledKey, OrderHead, Script, SshKeys, Terms};
+use lucia_proto::orders::{Body, Draft, Exec, Interpreter, OrderHead, Script, SshKeyOrder, Terms};
 use lucia_proto::owners::owner::Role;
 use lucia_proto::pki::key::PrivateKey;
 use lucia_proto::test_support::TestOwner;
@@ -21,9 +20,6 @@ use lucia_worker::owners::RosterEdit;
 use lucia_worker::state_dir::StateDir;
 
 use super::{Machine, World};
-
-/// A key whose private half does not exist.
-pub(crate) const SSH_KEY: &str = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIAABAgMEBQYHCAkKCwwNDg8QERITFBUWFxgZGhscHR4f";
 
 impl World {
     /// `lucia-enrollment-worker owner approve`, after the operator on the worker's host has compared the code.
@@ -59,7 +55,7 @@ impl World {
         self.controller().tick();
     }
 
-    fn worker_home(&self) -> (StateDir, lucia_worker::state_dir::Identity) {
+    pub(super) fn worker_home(&self) -> (StateDir, lucia_worker::state_dir::Identity) {
         let text = std::fs::read_to_string(self.path("worker.toml")).unwrap();
         let config = Settings::parse(&text).unwrap().validate_and_resolve().unwrap();
         let home = StateDir::open(&config).unwrap();
@@ -119,20 +115,9 @@ impl World {
         machine
     }
 
-    /// Drafts an order that sets an account's keys on this node, as this revision.
-    pub(crate) fn draft_ssh_keys(
-        &self,
-        owner: &TestOwner,
-        node: &NodeId,
-        account: &str,
-        keys: usize,
-        revision: u64,
-    ) -> Draft {
-        let key = LabelledKey { label: "laptop".parse().unwrap(), key: SSH_KEY.to_owned().try_into().unwrap() };
-        let account: AccountName = account.parse().unwrap();
-        let subject = account.as_str().parse().unwrap();
-        let body = Body::SshKey(SshKeys { account, keys: vec![key; keys] });
-        self.draft(owner, node, &body, Terms::State { subject, revision })
+    /// Drafts an order that grants or revokes a key on this node.
+    pub(crate) fn draft_ssh_key(&self, owner: &TestOwner, node: &NodeId, body: SshKeyOrder) -> Draft {
+        self.draft(owner, node, &Body::SshKey(body), Terms::State)
     }
 
     fn draft(&self, owner: &TestOwner, node: &NodeId, body: &Body, terms: Terms) -> Draft {
@@ -150,6 +135,11 @@ impl World {
 
     /// Submits a draft and the owner's signature.
     pub(crate) fn submit_order(&self, owner: &TestOwner, draft: &Draft) {
+        self.try_submit_order(owner, draft).unwrap();
+    }
+
+    /// Like [`Self::submit_order`], but returns the controller's refusal.
+    pub(crate) fn try_submit_order(&self, owner: &TestOwner, draft: &Draft) -> Result<(), String> {
         let by = Requester::Owner {
             id: owner.id.clone(),
             name: owner.name.parse().unwrap(),
@@ -157,8 +147,10 @@ impl World {
             via: lucia_people::audit::AuditVia::Key,
         };
         let code = draft.parse().unwrap().verification_code();
-        self.controller().orders.add_draft(draft.clone(), &by).unwrap();
-        self.controller().orders.add_signature_and_dispatch(&code, owner.sign(draft), &by).unwrap();
+        let orders = &self.controller().orders;
+        let added = orders.add_draft(draft.clone(), &by);
+        let signed = added.and_then(|_| orders.add_signature_and_dispatch(&code, owner.sign(draft), &by));
+        signed.map(drop).map_err(|refusal| format!("{refusal:?}"))
     }
 
     /// Returns the controller's view of an order.

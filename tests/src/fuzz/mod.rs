@@ -92,7 +92,14 @@ pub const TARGETS: &[FuzzTarget] = &[
     FuzzTarget {
         name: "order",
         run: order::run,
-        vectors: &["owners-v1/admit", "owners-v1/clone", "owners-v1/release", "owners-v1/remove", "owners-v1/ssh-key"],
+        vectors: &[
+            "owners-v1/admit",
+            "owners-v1/clone",
+            "owners-v1/release",
+            "owners-v1/remove",
+            "owners-v1/ssh-key",
+            "owners-v6/ssh-key",
+        ],
     },
     FuzzTarget { name: "roster", run: roster::run, vectors: &["owners-v1/roster"] },
     FuzzTarget { name: "freshness", run: freshness::run, vectors: &["owners-v1/freshness"] },

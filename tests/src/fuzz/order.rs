@@ -34,7 +34,7 @@ pub(super) fn run(input: &[u8]) {
     let Ok(text) = std::str::from_utf8(input) else { return };
     text.parse::<SshKey>().iter().for_each(check_key);
     if let Ok(Body::SshKey(keys)) = Body::parse(OrderKind::SshKey, text) {
-        keys.keys.iter().for_each(|labelled| check_key(labelled.key.key()));
+        keys.grants().iter().for_each(|grant| check_key(grant.key.key()));
     }
     if let Ok(head) = OrderHead::parse(text) {
         assert_eq!(parse_and_cross_check::<OrderHead>(input, usize::MAX).as_ref(), Some(&head));

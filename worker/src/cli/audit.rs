@@ -150,7 +150,7 @@ fn accept_current_log(config: &Config, confirmed_lines: Option<u64>) -> VerbResu
     let Err(error) = audit::new_anchor_if_due(ledger.records(), claimed, now()) else {
         return Ok(format!("the audit log ({count}) continues the last one seen; there is nothing to accept\n"));
     };
-    print(&format!("{}\n", error_chain(&error)));
+    print(&format!("{}\nThe log has {count}.\n", error_chain(&error)));
     confirm_number(claimed.entries, confirmed_lines, "Type its current number of lines to accept it: ")?;
     begin_transaction(&home, &mut ledger)?.add_and_commit(now(), [Entry::AuditAccepted(claimed)])?;
     Ok(format!("accepted {count}; earlier anchors no longer apply\n"))

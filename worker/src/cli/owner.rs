@@ -23,6 +23,9 @@ use crate::owners::applications::{Applicant, Applications, conflicting_owner, re
 use crate::owners::roster;
 use crate::state_dir::StateDir;
 
+/// What is left to do after a signer was removed.
+const REVIEW_KEYS: &str = "SSH keys that were granted with those signatures stay installed. To list and revoke them, run on \
+                           an owner's computer: luciactl keys review\n";
 /// The error for a key that was removed from the roster.
 const KEY_REVOKED: &str = "this key was removed and is permanently revoked; nothing was approved. Create a new key on the applicant's \
      computer (run `luciactl login` with another --context, or move the old key file away), then approve that";
@@ -447,7 +450,7 @@ fn remove_owner(config: &Config, name: &OwnerName, assume_yes: bool, allow_last_
         let version = edit.remove_member(person)?.version();
         Ok(format!(
             "Removed {name} (roster version {version}). Nodes reject {name}'s orders from their next heartbeat, or \
-             after 24 h at the latest.\n"
+             after 24 h at the latest.\n{REVIEW_KEYS}"
         ))
     })
 }
@@ -472,7 +475,9 @@ fn remove_key(config: &Config, name: &OwnerName, key: &str, assume_yes: bool) ->
             )));
         }
         let version = edit.revoke_key(person, &key, fingerprint)?.version();
-        Ok(format!("Revoked the key permanently (roster version {version}). The other keys of {name} still work.\n"))
+        Ok(format!(
+            "Revoked the key permanently (roster version {version}). The other keys of {name} still work.\n{REVIEW_KEYS}"
+        ))
     })
 }
 

@@ -237,7 +237,7 @@ impl Pass<'_> {
 
     /// Answers one request for worker time. A node that was never admitted gets no answer; a suspended one does, since
     /// it may resume. A barred node is answered while the order that barred it may be valid, since it accepts no order
-    /// without worker time.
+    /// without worker time. An owner asks under their own id, to date a state order.
     fn answer_freshness_request(&mut self, owner_queue: &OwnerQueue, node: &NodeId) -> Result<(), CycleError> {
         let owner_file = OwnerFile::Freshness(node.clone());
         let Some(request) = self.read_valid_request(owner_queue, &owner_file, FreshnessRequest::from_bytes) else {
@@ -245,8 +245,13 @@ impl Pass<'_> {
         };
         let hears = |barred_at: UnixTime| self.now.since(barred_at) <= ORDER_LIFETIME_MAX;
         let known = self.transaction.records().node(node).filter(|record| record.revoked_at.is_none_or(hears));
-        if request.node_id != *node || known.is_none() {
-            self.warn_ignored(&owner_file, "its node is not in the ledger, or does not match the file name");
+        let owners = self.roster.iter().flat_map(|roster| &roster.roster().owners);
+        let is_owner = owners.into_iter().any(|owner| owner.id.as_str() == node.as_str());
+        if request.node_id != *node || (known.is_none() && !is_owner) {
+            self.warn_ignored(
+                &owner_file,
+                "its node is in neither the ledger nor the roster, or does not match the file name",
+            );
             return Ok(());
         }
         let name = file_name(&owner_file);

@@ -56,7 +56,11 @@ pub fn evaluate_order(
                 obstacle.map_or_else(|| error_chain(&refusal), |obstacle| error_chain(&obstacle)),
             )
         }
-        Err((refusal, memory)) => OrderVerdict::Refuse { code: refusal.code(), text: error_chain(&refusal), memory },
+        Err((refusal, memory)) => OrderVerdict::Refuse {
+            code: refusal.code(),
+            text: error_chain(&refusal),
+            memory: memory.map(|memory| *memory),
+        },
         Ok((order, mut memory)) => match execute_order(order.head(), order.body(), context, now) {
             Ok(execution) => OrderVerdict::Accept { order, memory, execution },
             Err(obstacle) => {
@@ -84,7 +88,7 @@ fn verify_and_update_memory(
     context: &OrderContext<'_>,
     memory: &OrderMemory,
     now: UnixTime,
-) -> Result<(Order, OrderMemory), (OrderRefusal, Option<OrderMemory>)> {
+) -> Result<(Order, OrderMemory), (OrderRefusal, Option<Box<OrderMemory>>)> {
     // The name that the owner saw must match the ledger's. For a node not in the ledger it is compared with itself, and
     // the effect still depends on the ledger.
     let body = Body::parse(head.kind, &signed.body).ok();
@@ -117,6 +121,6 @@ fn verify_and_update_memory(
     let order = signed.verify(&checker).and_then(|verified| next.record_for_execution(verified));
     order.map(|order| (order, next)).map_err(|refusal| {
         let memory = signed.memory_with_refusal(&checker, &refusal);
-        (refusal, memory)
+        (refusal, memory.map(Box::new))
     })
 }

@@ -4,16 +4,38 @@ use std::path::PathBuf;
 
 use lucia_durable::crash_point::{crash_at, fail_at};
 
+use lucia_proto::orders::status::StateOrigin;
+
 use super::*;
 use crate::host::scratch::Scratch;
+use crate::keys::GrantedKey;
 use crate::keys::tests::key_line;
 
 struct KeysNode(Scratch);
 
+/// An account without keys has had one revoked.
 fn ordered(accounts: &[(&str, &[u8])]) -> OrderedKeys {
-    let keys = |bytes: &[u8]| bytes.iter().map(|byte| key_line(*byte).parse().unwrap()).collect();
-    let accounts = accounts.iter().map(|(name, bytes)| (name.parse().unwrap(), keys(bytes))).collect();
-    OrderedKeys { accounts, ..OrderedKeys::none() }
+    let mut ordered = OrderedKeys::none();
+    for (account, bytes) in accounts {
+        ordered.revoked.extend(bytes.is_empty().then(|| subject(account, 2)));
+        for byte in *bytes {
+            let order = lucia_proto::orders::OrderId::from_head_json("");
+            let origin = StateOrigin {
+                order,
+                signed_at: UnixTime::EPOCH,
+                signers: Default::default(),
+                label: "key".parse().unwrap(),
+            };
+            let line = KeyLine::parse(&key_line(*byte)).unwrap();
+            ordered.accounts.entry(account.parse().unwrap()).or_default().push(GrantedKey { line, origin });
+        }
+    }
+    ordered
+}
+
+fn subject(account: &str, byte: u8) -> lucia_proto::orders::state::StateSubject {
+    lucia_proto::orders::ssh_key_subject(&KeyLine::parse(&key_line(byte)).unwrap().key.fingerprint(), Some(account))
+        .unwrap()
 }
 
 fn local() -> LocalAccounts {
@@ -45,9 +67,9 @@ impl KeysNode {
 
     fn try_sync(&self, ordered: &OrderedKeys) -> Result<KeySyncReport, KeysError> {
         let files = KeyFiles::open(&self.0.root())?;
-        let mut report = files.sync(ordered, Some(&local()), true)?;
+        let mut report = files.sync(ordered, None, Some(&local()), true)?;
         for account in std::mem::take(&mut report.new) {
-            files.write_account_file(&account, &ordered.accounts[&account], &mut report);
+            files.write_account_file(&account, &ordered.lines_at(&account, None), &mut report);
         }
         Ok(report)
     }
@@ -108,13 +130,13 @@ fn local_account_gets_no_keys() {
     // An account that becomes local loses the keys it had.
     let files = KeyFiles::open(&node.0.root()).unwrap();
     let local = LocalAccounts { names: ["alice".to_owned()].into(), ..LocalAccounts::default() };
-    assert_eq!(files.sync(&both, Some(&local), true).unwrap().changed, 1);
+    assert_eq!(files.sync(&both, None, Some(&local), true).unwrap().changed, 1);
     assert!(node.texts().is_empty());
-    // This also happens without any reply.
-    fs::write(node.path("alice"), "a key").unwrap();
-    fs::write(node.path("bob"), "a key").unwrap();
-    assert_eq!(files.remove_local_account_files(&local).unwrap(), 1);
-    assert!(!node.path("alice").exists() && node.path("bob").exists());
+    // That also holds for a key whose order was lost.
+    fs::write(node.path("alice"), key_line(1)).unwrap();
+    fs::write(node.path("bob"), key_line(1)).unwrap();
+    files.sync(&OrderedKeys::unknown(), None, Some(&local), true).unwrap();
+    assert_eq!(node.names(), ["bob"]);
 }
 
 /// Anyone with a shell can fill a disk or use up its inodes.
@@ -139,12 +161,12 @@ fn a_full_disk_keeps_no_withdrawn_key() {
 fn missing_directory_or_passwd_restricts_keys() {
     let node = KeysNode::with(&[("alice", &[1])]);
     let files = KeyFiles::open(&node.0.root()).unwrap();
-    let report = files.sync(&ordered(&[("alice", &[2]), ("bob", &[3])]), None, true).unwrap();
+    let report = files.sync(&ordered(&[("alice", &[2]), ("bob", &[3])]), None, None, true).unwrap();
     assert_eq!(node.texts(), texts(&[("alice", &[2])]), "a key is withdrawn all the same");
     assert!(
         matches!(&report.dropped[..], [SkippedEntry { why: SkipReason::File(what), .. }] if what.contains("/etc/passwd"))
     );
-    let report = files.sync(&ordered(&[("alice", &[2])]), Some(&local()), false).unwrap();
+    let report = files.sync(&ordered(&[("alice", &[2])]), None, Some(&local()), false).unwrap();
     assert_eq!(report.dropped, [SkippedEntry::new("alice", SkipReason::NoDirectory)]);
     assert!(node.texts().is_empty());
 }
@@ -152,7 +174,7 @@ fn missing_directory_or_passwd_restricts_keys() {
 /// D-7, B-26: something unexpected at an account's path, both while it has keys and after they are revoked.
 // spec: KF-6
 #[test]
-fn links_and_special_files_are_skipped_and_reported() {
+fn links_and_special_files_are_removed_and_reported() {
     type PlantKeyFile = fn(&std::path::Path, &std::path::Path);
     let things: [(&str, PlantKeyFile); 7] = [
         ("symlink", |at, outside| symlink(outside, at).unwrap()),
@@ -178,7 +200,8 @@ fn links_and_special_files_are_skipped_and_reported() {
         );
         assert_eq!(fs::read_to_string(&outside).unwrap(), "outside", "{what}");
         assert_eq!(fs::read_to_string(node.path("bob")).unwrap(), format!("{}\n", key_line(3)), "others go on: {what}");
-        // After revocation the entry is unlinked, and nothing elsewhere is touched.
+        assert_eq!(node.path("alice").symlink_metadata().is_ok(), what == "directory", "{what}");
+        // Nothing elsewhere is touched by a revocation either.
         let report = node.sync(&ordered(&[("bob", &[3])]));
         assert_eq!(fs::read_to_string(&outside).unwrap(), "outside", "{what}");
         let stays = what == "directory";
@@ -284,18 +307,40 @@ fn an_account_that_no_order_names_has_no_file() {
 
 // spec: AO-402
 #[test]
-fn where_orders_were_lost_only_accounts_that_are_named_change() {
-    let node = KeysNode::with(&[("alice", &[1]), ("bob", &[2]), ("carol", &[3])]);
+fn where_orders_were_lost_only_keys_that_are_named_change() {
+    let node = KeysNode::with(&[("alice", &[1]), ("bob", &[2]), ("carol", &[2, 3])]);
     let partial = |accounts: &[(&str, &[u8])]| OrderedKeys { is_partial: true, ..ordered(accounts) };
-    let report = node.sync(&partial(&[("alice", &[4, 5]), ("bob", &[]), ("dora", &[6])]));
-    assert_eq!((report.changed, report.others, report.unordered.len()), (3, 1, 0));
-    assert_eq!(node.texts(), texts(&[("alice", &[4, 5]), ("carol", &[3]), ("dora", &[6])]));
+    let report = node.sync(&partial(&[("alice", &[4, 5]), ("bob", &[]), ("carol", &[]), ("dora", &[6])]));
+    assert_eq!((report.changed, report.others, report.unordered.len()), (4, 2, 0));
+    assert_eq!(node.texts(), texts(&[("alice", &[4, 5, 1]), ("carol", &[3]), ("dora", &[6])]));
     let report = node.sync(&OrderedKeys::unknown());
     assert_eq!((report.changed, report.others), (0, 3), "nothing is known, and nothing goes");
     // A signature gives no keys to local accounts, or in a fleet without a directory.
     let report = node.sync(&partial(&[("admin", &[7])]));
     assert_eq!((node.names().len(), report.dropped.len()), (3, 1));
     let files = KeyFiles::open(&node.0.root()).unwrap();
-    let report = files.sync(&partial(&[("erin", &[8]), ("alice", &[])]), Some(&local()), false).unwrap();
-    assert_eq!((report.dropped.len(), report.others, node.names().len()), (1, 2, 2));
+    let report = files.sync(&partial(&[("erin", &[8])]), None, Some(&local()), false).unwrap();
+    assert_eq!((report.dropped.len(), report.others, node.names().len()), (1, 3, 3));
+}
+
+// spec: KF-1201
+#[test]
+fn report_shows_the_files_and_explains_what_is_missing() {
+    let node = KeysNode::with(&[("alice", &[1, 2])]);
+    let now = OrderedKeys { is_partial: true, ..ordered(&[("alice", &[1]), ("admin", &[3])]) };
+    let skipped = node.sync(&now).dropped;
+    let report = || {
+        let installed = KeyFiles::open(&node.0.root()).unwrap().read_installed().unwrap();
+        crate::keys::status::build_report(&now, &installed, &skipped, None)
+    };
+    let entries: Vec<_> =
+        report().entries.iter().map(|one| (one.subject.clone(), one.origin.is_some(), one.problem.is_some())).collect();
+    assert_eq!(
+        entries,
+        [(subject("alice", 1), true, false), (subject("alice", 2), false, false), (subject("admin", 3), true, true)]
+    );
+    assert!(report().entries[2].problem.as_ref().unwrap().as_str().contains("--ssh-account admin"));
+    assert_eq!(report().problem, None);
+    fs::write(node.path("alice"), format!("command=\"sh\" {}", key_line(9))).unwrap();
+    assert!(report().problem.is_some(), "a line that the agent cannot read may still let someone in");
 }

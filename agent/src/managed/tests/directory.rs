@@ -1,5 +1,6 @@
 //! The directory and its users' keys, as maintained by the whole daemon.
 
+use lucia_proto::test_support::{grant_key, revoke_key};
 use std::cell::RefCell;
 use std::fs;
 
@@ -227,11 +228,9 @@ async fn password_sealed_to_another_node_is_not_used() {
 async fn keys_follow_the_orders() {
     let world = DaemonFixture::with_directory(FakeRunner::new(succeed));
     let mut fleet = FakeFleet::new();
-    let orders: [(&str, u64, &[u8]); 5] =
-        [(ALICE, 1, &[1, 2]), ("bob", 1, &[3]), (ALICE, 2, &[2]), (ALICE, 3, &[]), ("bob", 2, &[])];
-    for (account, revision, keys) in orders {
-        fleet.order_keys(account, revision, keys);
-    }
+    let grants = [(ALICE, 1), (ALICE, 2), ("bob", 3)];
+    grants.into_iter().for_each(|(account, key)| fleet.order_key(grant_key(account, key, None)));
+    grants.into_iter().for_each(|(account, key)| fleet.order_key(revoke_key(Some(account), key)));
     let (root, seen) = (world.root(), Rc::new(RefCell::new(Vec::new())));
     let (noted, FakeReply::Ok(answer)) = (Rc::clone(&seen), world.answer_with(PASSWORD, &world.node)) else {
         unreachable!()
@@ -260,8 +259,8 @@ async fn keys_follow_the_orders() {
             }),
         )
         .await;
-    let follows = ["", "alice 2", "alice 2, bob 1", "alice 1, bob 1", "bob 1", ""];
-    assert_eq!(seen.borrow()[..6], follows, "{:?}", ran.status);
+    let follows = ["", "alice 1", "alice 2", "alice 2, bob 1", "alice 1, bob 1", "bob 1", ""];
+    assert_eq!(seen.borrow()[..7], follows, "{:?}", ran.status);
     assert!(ran.status.refusals.is_empty(), "{:?}", ran.status.refusals);
     assert_eq!((ran.status.ssh_accounts, ran.status.ssh_removed.len()), (Some(0), 0), "all was withdrawn by orders");
 }
@@ -272,7 +271,7 @@ async fn unknown_account_gets_no_keys_and_is_retried() {
     let world = DaemonFixture::with_directory(FakeRunner::new(succeed));
     let mut fleet = FakeFleet::new();
     for account in [ALICE, "low", "stranger", "admin"] {
-        fleet.order_keys(account, 1, &[1]);
+        fleet.order_key(grant_key(account, 1, None));
     }
     let ran = world.run_in_fleet(&fleet.shared(), 620).await;
     assert_eq!(accounts_with_keys(&world), [ALICE]);
@@ -294,7 +293,7 @@ async fn unknown_account_gets_no_keys_and_is_retried() {
 async fn unconfirmed_keys_stay_and_warn_after_an_hour() {
     let world = DaemonFixture::with_directory(FakeRunner::new(succeed));
     let fleet = FakeFleet::new().shared();
-    fleet.borrow_mut().order_keys(ALICE, 1, &[1]);
+    fleet.borrow_mut().order_key(grant_key(ALICE, 1, None));
     world.run_in_fleet(&fleet, 100).await;
     let of_keys = |ran: &RunResult| ran.status.refusals.iter().find(|last| last.call == "keys").cloned();
     for (seconds, warns) in [(3500, false), (3800, true)] {

@@ -12,9 +12,7 @@ use lucia_proto::base::json;
 use lucia_proto::node::agent;
 use lucia_proto::node::heartbeat::{Heartbeat, HeartbeatReply};
 use lucia_proto::orders::exchange::{OrdersReply, OrdersReport};
-use lucia_proto::orders::{
-    Body, CloneDecision, Decision, Draft, LabelledKey, OrderCode, OrderKind, SignedOrder, SshKeys, Terms,
-};
+use lucia_proto::orders::{Body, CloneDecision, Decision, Draft, OrderCode, OrderKind, SignedOrder, SshKeyOrder};
 use lucia_proto::owners::freshness::{FreshnessAnswer, SignedFreshness};
 use lucia_proto::owners::policy::Rule;
 use lucia_proto::test_support::OrderWorld;
@@ -25,6 +23,7 @@ use super::*;
 use crate::host::etc::EtcDir;
 use crate::host::state::StateFile;
 use crate::keys::tests::key_line;
+use lucia_proto::test_support::grant_key;
 
 mod clones;
 
@@ -61,19 +60,9 @@ impl FakeFleet {
         Rc::new(RefCell::new(self))
     }
 
-    /// Issues the next order: exactly these keys for this account.
-    pub(super) fn order_keys(&mut self, account: &str, revision: u64, keys: &[u8]) {
-        let owners = &self.owners;
-        let mut head = owners.head(OrderKind::SshKey);
-        head.terms = Terms::State { subject: account.parse().unwrap(), revision };
-        let key = |byte: &u8| LabelledKey {
-            label: format!("key{byte}").parse().unwrap(),
-            key: key_line(*byte).try_into().unwrap(),
-        };
-        let body = SshKeys { account: account.parse().unwrap(), keys: keys.iter().map(key).collect() };
-        let draft = Draft::new(head, &Body::SshKey(body)).unwrap();
-        let order = owners.signed(&draft, vec![owners.alice.sign(&draft)]);
-        self.orders.push(order);
+    /// Issues the next order.
+    pub(super) fn order_key(&mut self, body: SshKeyOrder) {
+        self.orders.push(self.owners.key_order(body, self.owners.now));
     }
 
     /// Returns the worker time, by the worker's clock rather than the controller's.
@@ -175,7 +164,7 @@ async fn unsigned_keys_in_a_reply_are_ignored() {
             let mut fleet = FakeFleet::new();
             (fleet.roster, fleet.answers, fleet.unsigned) = (roster, roster, Some(unsigned.clone()));
             if roster {
-                fleet.order_keys(ALICE, 1, &[1]);
+                fleet.order_key(grant_key(ALICE, 1, None));
             }
             let ran = world.run_in_fleet(&fleet.shared(), 100).await;
             assert!(ran.status.heartbeats >= 3, "{unsigned}: heartbeats go on");
@@ -244,7 +233,7 @@ async fn unordered_key_files_are_removed_and_reported() {
         // An order for the account clears it.
         lay(&world);
         (fleet.borrow_mut().roster, fleet.borrow_mut().answers) = (true, true);
-        fleet.borrow_mut().order_keys("bob", 1, &[2]);
+        fleet.borrow_mut().order_key(grant_key("bob", 2, None));
         let ran = world.run_in_fleet(&fleet, 100).await;
         assert_eq!(
             (accounts_with_keys(&world), ran.status.ssh_removed),

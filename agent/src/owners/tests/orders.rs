@@ -37,7 +37,7 @@ fn hostile_orders_are_neither_executed_nor_written() {
         assert!(status.orders.len() <= ORDERS_SHOWN && fixture.next_report().outcomes.len() <= OUTCOMES_MAX);
         fixture.acknowledge_report();
     }
-    assert_eq!(fixture.deliver(&fixture.keys_order(4, 1)), Some(None), "a good one is");
+    assert_eq!(fixture.deliver(&fixture.grant(4)), Some(None), "a good one is");
 }
 
 // spec: AO-2
@@ -51,10 +51,8 @@ fn order_forbidden_by_local_policy_is_refused() {
     ] {
         let mut fixture = InboxFixture::ready();
         fixture.scratch.put("etc/lucia/agent-policy.toml", policy);
-        assert_eq!(fixture.deliver(&fixture.keys_order(4, 1)), Some(code), "{policy}");
-        let draft = fixture.world.draft(OrderKind::SshKey, |head| {
-            head.terms = Terms::State { subject: "alice".parse().unwrap(), revision: 9 };
-        });
+        assert_eq!(fixture.deliver(&fixture.grant(4)), Some(code), "{policy}");
+        let draft = fixture.world.draft(OrderKind::SshKey, |_| ());
         let two = fixture.world.signed(&draft, vec![fixture.world.alice.sign(&draft), fixture.world.bob.sign(&draft)]);
         let code = code.filter(|code| *code != OrderCode::SecondOwnerNeeded);
         assert_eq!(fixture.deliver(&two), Some(code), "{policy}: by two");
@@ -128,10 +126,10 @@ fn refused_order_stays_refused_after_the_obstacle_clears() {
     assert_eq!(fixture.deliver(&one), Some(Some(OrderCode::SecondOwnerNeeded)));
     let two = fixture.world.signed(&draft, vec![fixture.world.alice.sign(&draft), fixture.world.bob.sign(&draft)]);
     assert_eq!((fixture.deliver(&two), fixture.inbox.has_pending_exit()), (Some(None), true));
-    // A state can wait: its revision takes effect as soon as it is allowed.
+    // A state can wait: it takes effect as soon as it is allowed.
     let mut fixture = InboxFixture::ready();
     fixture.scratch.put("etc/lucia/agent-policy.toml", "ssh-key = \"forbid\"\n");
-    let keys = fixture.keys_order(4, 1);
+    let keys = fixture.grant(4);
     assert_eq!(fixture.deliver(&keys), Some(Some(OrderCode::KindForbidden)));
     fixture.scratch.put("etc/lucia/agent-policy.toml", "ssh-key = \"allow\"\n");
     assert_eq!(fixture.deliver(&keys), Some(None));
@@ -149,7 +147,8 @@ fn refusal_that_does_not_fit_leaves_the_record_intact() {
         states.push(pad(0));
         let least = serde_json::to_string(&record).unwrap().len();
         let states = record.get_mut("states").unwrap().as_array_mut().unwrap();
-        *states.last_mut().unwrap() = pad(lucia_proto::base::limits::NODE_ORDERS_MAX - least - room);
+        *states.last_mut().unwrap() =
+            pad(lucia_proto::base::limits::NODE_ORDERS_MAX - crate::orders::record::REVOCATION_ROOM - least - room);
         let text = serde_json::to_string(&record).unwrap();
         fixture.state.replace(StateFile::Orders, text.as_bytes()).unwrap();
         fixture.restart();
@@ -158,7 +157,7 @@ fn refusal_that_does_not_fit_leaves_the_record_intact() {
     for (former, code) in [(false, OrderCode::KindForbidden), (true, OrderCode::NotPossible)] {
         for (left, want) in [(20, OrderCode::MemoryFull), (2000, code)] {
             let mut fixture = InboxFixture::ready();
-            assert_eq!(fixture.deliver(&fixture.keys_order(4, 1)), Some(None));
+            assert_eq!(fixture.deliver(&fixture.grant(4)), Some(None));
             fixture.acknowledge_report();
             room(&mut fixture, left);
             let order = if former {
@@ -171,6 +170,11 @@ fn refusal_that_does_not_fit_leaves_the_record_intact() {
             assert_eq!(fixture.deliver(&order), Some(Some(want)), "{code:?} {left}");
             fixture.restart();
             assert_eq!(fixture.accounts(), [("alice".to_owned(), 1)], "{code:?} {left}: what holds is not lost");
+            assert_eq!(
+                fixture.deliver(&fixture.world.key_order(revoke_key(None, 5), NOW)),
+                Some(None),
+                "this always fits"
+            );
         }
     }
 }
@@ -202,17 +206,19 @@ fn passkey_signs_only_kinds_the_roster_allows() {
 #[test]
 fn each_node_kind_is_executed_once() {
     let mut fixture = InboxFixture::ready();
-    let [first, second, none] = [fixture.keys_order(4, 1), fixture.keys_order(5, 2), fixture.keys_order(6, 0)];
+    let [first, second] = [fixture.grant(1), fixture.grant(2)];
+    let [revoke_first, revoke_second] = [1, 2].map(|key| fixture.world.key_order(revoke_key(None, key), NOW));
     assert_eq!(fixture.deliver(&first), Some(None));
     assert_eq!(fixture.accounts(), [("alice".to_owned(), 1)]);
     assert_eq!(fixture.deliver(&second), Some(None));
     fixture.acknowledge_report();
-    assert_eq!(fixture.deliver(&first), Some(Some(OrderCode::OlderRevision)));
     let before = fixture.state_files();
     assert_eq!(fixture.deliver(&second), Some(None), "it stays in force, and its outcome is reported again");
     assert_eq!((fixture.accounts(), fixture.state_files() == before), (vec![("alice".to_owned(), 2)], true));
-    assert_eq!(fixture.deliver(&none), Some(None));
-    assert_eq!(fixture.accounts(), [("alice".to_owned(), 0)], "its file goes");
+    assert_eq!([fixture.deliver(&revoke_first), fixture.deliver(&revoke_second)], [Some(None); 2]);
+    fixture.acknowledge_report();
+    assert_eq!(fixture.deliver(&first), Some(Some(OrderCode::Overridden)));
+    assert_eq!(fixture.accounts(), [], "its file goes");
 
     let keep_order = fixture.clone_order(Decision::Keep, Some(start()));
     assert_eq!(fixture.deliver(&keep_order), Some(None));
@@ -228,14 +234,14 @@ fn each_node_kind_is_executed_once() {
         // ignored.
         let is_split = decision == Decision::Split;
         assert_eq!((fixture.inbox.has_pending_exit(), fixture.inbox.exit_reason().is_none()), (is_split, is_split));
-        assert_eq!(fixture.deliver(&fixture.keys_order(4, 1)), None, "nothing more is taken");
+        assert_eq!(fixture.deliver(&fixture.grant(4)), None, "nothing more is taken");
         if is_split {
             fixture.acknowledge_report();
         }
         assert!(matches!(fixture.inbox.exit_reason(), Some(ExitReason::Stopped(why)) if why.contains("rekey")));
         fixture.restart();
         assert!(matches!(fixture.inbox.exit_reason(), Some(ExitReason::Stopped(_))), "for good");
-        assert_eq!(fixture.deliver(&fixture.keys_order(4, 1)), None, "nothing more is taken");
+        assert_eq!(fixture.deliver(&fixture.grant(4)), None, "nothing more is taken");
     }
 
     let mut fixture = InboxFixture::ready();
@@ -244,7 +250,7 @@ fn each_node_kind_is_executed_once() {
     assert!(fixture.inbox.has_pending_exit() && fixture.inbox.exit_reason().is_none(), "the last word is not said yet");
     fixture.restart();
     assert_eq!((fixture.outcome(&removal), fixture.inbox.exit_reason()), (Some(None), None));
-    assert_eq!(fixture.deliver(&fixture.keys_order(4, 1)), None, "nothing more is taken");
+    assert_eq!(fixture.deliver(&fixture.grant(4)), None, "nothing more is taken");
     fixture.acknowledge_report();
     assert_eq!(fixture.inbox.exit_reason(), Some(ExitReason::Removed));
     let mut fixture = InboxFixture::ready();
@@ -290,14 +296,14 @@ fn decision_for_a_former_start_stops_nothing() {
 fn crash_neither_loses_nor_repeats_an_order() {
     type MakeOrder = fn(&InboxFixture) -> SignedOrder;
     let makes: [(&str, MakeOrder); 3] = [
-        ("keys", |fixture| fixture.keys_order(5, 2)),
+        ("keys", |fixture| fixture.grant(5)),
         ("clone", |fixture| fixture.clone_order(Decision::Split, None)),
         ("removal", |fixture| fixture.world.order(OrderKind::RemoveIdentity)),
     ];
     for (name, make) in makes {
         for nth in 0.. {
             let mut fixture = InboxFixture::ready();
-            assert_eq!(fixture.deliver(&fixture.keys_order(4, 1)), Some(None));
+            assert_eq!(fixture.deliver(&fixture.grant(4)), Some(None));
             fixture.acknowledge_report();
             let order = make(&fixture);
             let plan = crash_at(&fixture.scratch.root().state(), nth);
@@ -352,7 +358,7 @@ fn crash_leaves_the_old_or_the_new_roster() {
             (5, false),
             "step {nth}"
         );
-        assert_eq!(fixture.deliver(&fixture.keys_order(4, 1)), Some(None), "step {nth}");
+        assert_eq!(fixture.deliver(&fixture.grant(4)), Some(None), "step {nth}");
         if !crashed {
             assert!(nth > 10, "only {nth} steps were tried");
             break;
@@ -364,7 +370,7 @@ fn crash_leaves_the_old_or_the_new_roster() {
 #[test]
 fn order_is_accepted_on_resend_after_a_full_disk() {
     let mut fixture = InboxFixture::ready();
-    let order = fixture.keys_order(4, 1);
+    let order = fixture.grant(4);
     let plan = fail_at(&fixture.scratch.root().state(), "replace/write", 0, nix::errno::Errno::ENOSPC as i32);
     let reply = OrdersReply { order: Some(Box::new(order.clone())), ..OrdersReply::default() };
     assert_eq!(fixture.rejected_parts(&reply), ["orders"]);
@@ -377,8 +383,8 @@ fn order_is_accepted_on_resend_after_a_full_disk() {
 #[test]
 fn outcome_is_reported_until_acknowledged_across_restarts() {
     let mut fixture = InboxFixture::ready();
-    let orders: Vec<_> = (4..14).map(|revision| fixture.keys_order(revision, 1)).collect();
-    let bad = SignedOrder { body: "{}".to_owned(), ..fixture.keys_order(20, 1) };
+    let orders: Vec<_> = (4..14).map(|key| fixture.grant(key)).collect();
+    let bad = SignedOrder { body: "{}".to_owned(), ..fixture.grant(20) };
     assert_eq!(fixture.deliver(&orders[0]), Some(None));
     assert_eq!(fixture.deliver(&bad), Some(Some(OrderCode::BodyMismatch)));
     for _ in 0..3 {
@@ -406,7 +412,7 @@ fn outcome_is_reported_until_acknowledged_across_restarts() {
 fn lost_record_restarts_and_refuses_earlier_orders() {
     for how in ["gone", "broken"] {
         let mut fixture = InboxFixture::ready();
-        let [first, second] = [fixture.keys_order(4, 3), fixture.keys_order(5, 1)];
+        let [first, second] = [fixture.grant(4), fixture.grant(5)];
         fixture.deliver(&first);
         fixture.deliver(&second);
         match how {
@@ -424,7 +430,8 @@ fn lost_record_restarts_and_refuses_earlier_orders() {
             fixture.accounts().is_empty() && fixture.inbox.ordered_ssh_keys().is_partial,
             "{how}: nothing that is there goes"
         );
-        let again = fixture.keys_order_at(6, 1, NOW.plus(HOUR));
+        let again = fixture.world.key_order(grant_key("alice", 6, None), NOW.plus(HOUR + Duration::from_secs(1)));
+        fixture.uptime += Duration::from_secs(1);
         assert_eq!(fixture.deliver(&again), Some(None), "{how}");
         fixture.restart();
         assert_eq!(fixture.accounts(), [("alice".to_owned(), 1)], "{how}");
@@ -432,7 +439,7 @@ fn lost_record_restarts_and_refuses_earlier_orders() {
     }
     // A node that has never received an order accepts a state that was signed long before it arrived.
     let mut fixture = InboxFixture::ready();
-    let old = fixture.keys_order_at(1, 1, NOW.minus(HOUR * 9000));
+    let old = fixture.world.key_order(grant_key("alice", 1, None), NOW.minus(HOUR * 9000));
     assert_eq!(fixture.deliver(&old), Some(None));
 }
 
@@ -441,9 +448,9 @@ fn lost_record_restarts_and_refuses_earlier_orders() {
 #[test]
 fn tampered_order_on_disk_grants_no_keys() {
     let mut fixture = InboxFixture::ready();
-    fixture.deliver(&fixture.keys_order(4, 1));
+    fixture.deliver(&fixture.grant(4));
     let text = String::from_utf8(fixture.state_files()["orders.json"].clone()).unwrap();
-    let line = crate::keys::tests::key_line(0);
+    let line = crate::keys::tests::key_line(4);
     let other = crate::keys::tests::key_line(1);
     assert!(text.contains(&line));
     assert!(!fixture.inbox.ordered_ssh_keys().is_partial);

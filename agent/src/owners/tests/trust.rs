@@ -40,7 +40,7 @@ fn rejected_bundle_or_roster_affects_nothing_else() {
     ];
     let before = fixture.state_files();
     for (name, roster) in rosters {
-        let order = fixture.keys_order(4, 0);
+        let order = fixture.grant(4);
         let bad = Box::new(SignedOrder { body: "{}".to_owned(), ..order });
         let reply = OrdersReply { roster: Some(roster), order: Some(bad), ..OrdersReply::default() };
         assert_eq!(fixture.rejected_parts(&reply), ["roster"], "{name}");
@@ -81,10 +81,10 @@ fn newer_bundle_and_roster_are_stored_without_rollback() {
     let status = fixture.status();
     assert_eq!((status.roster_version, status.believed, status.owners.len()), (5, false, 0));
     assert_eq!(fixture.next_report().roster_version, 0, "what is not believed is asked for again");
-    assert_eq!(fixture.deliver(&fixture.keys_order(4, 1)), Some(Some(OrderCode::NoFreshness)));
+    assert_eq!(fixture.deliver(&fixture.grant(4)), Some(Some(OrderCode::NoFreshness)));
     let freshness = Some(fixture.sign_worker_time(&next, |answer| answer.bundle_version = 4));
     fixture.offer(OrdersReply { freshness, ..OrdersReply::default() });
-    assert_eq!(fixture.deliver(&fixture.keys_order(4, 1)), Some(Some(OrderCode::RosterBehind)));
+    assert_eq!(fixture.deliver(&fixture.grant(4)), Some(Some(OrderCode::RosterBehind)));
     // The old worker's key can no longer issue rosters, and an older roster from the new worker is still rejected as
     // older.
     let former = fixture.world.roster.signed().clone();
@@ -99,7 +99,7 @@ fn newer_bundle_and_roster_are_stored_without_rollback() {
         ["roster"]
     );
     assert_eq!(fixture.status().owners.len(), 2, "viewers are none");
-    assert_eq!((fixture.next_report().roster_version, fixture.deliver(&fixture.keys_order(4, 1))), (5, Some(None)));
+    assert_eq!((fixture.next_report().roster_version, fixture.deliver(&fixture.grant(4))), (5, Some(None)));
     fixture.world.bundle = bundle.clone().verify(&fixture.world.ca.root()).unwrap();
     fixture.restart();
     assert_eq!(
@@ -159,7 +159,7 @@ fn retired_workers_roster_version_no_longer_binds() {
         let freshness =
             Some(fixture.sign_worker_time(&next, |answer| (answer.bundle_version, answer.roster_version) = (4, 6)));
         fixture.offer(OrdersReply { freshness, ..OrdersReply::default() });
-        assert_eq!(fixture.deliver(&fixture.keys_order(4, 1)), Some(None));
+        assert_eq!(fixture.deliver(&fixture.grant(4)), Some(None));
     }
 }
 
@@ -201,7 +201,7 @@ fn retired_workers_time_is_discarded() {
     let resigned = SignedRoster::sign(fixture.world.roster.roster(), &next).unwrap();
     fixture.offer(OrdersReply { bundle: Some(bundle), roster: Some(resigned), ..OrdersReply::default() });
     assert!(fixture.next_report().freshness.is_some(), "it is asked at once");
-    assert_eq!(fixture.deliver(&fixture.keys_order(4, 1)), Some(Some(OrderCode::NoFreshness)));
+    assert_eq!(fixture.deliver(&fixture.grant(4)), Some(Some(OrderCode::NoFreshness)));
     let formers = fixture.sign_worker_time(&OrderWorld::new(NOW).ca.worker_key, |answer| answer.bundle_version = 5);
     assert_eq!(
         fixture.rejected_parts(&OrdersReply { freshness: Some(formers), ..OrdersReply::default() }),
@@ -209,7 +209,7 @@ fn retired_workers_time_is_discarded() {
     );
     let freshness = Some(fixture.sign_worker_time(&next, |answer| answer.bundle_version = 5));
     fixture.offer(OrdersReply { freshness, ..OrdersReply::default() });
-    assert_eq!(fixture.deliver(&fixture.keys_order(4, 1)), Some(None));
+    assert_eq!(fixture.deliver(&fixture.grant(4)), Some(None));
 }
 
 /// A retired worker can no longer change the owners, even through an answer that was in flight.
@@ -236,7 +236,7 @@ fn enrollment_roster_is_checked_against_the_newest_bundle() {
 #[test]
 fn worker_time_needs_worker_signature_and_lasts_a_day() {
     let mut fixture = InboxFixture::ready();
-    let order = fixture.keys_order(4, 1);
+    let order = fixture.grant(4);
     fixture.restart();
     assert_eq!(fixture.deliver(&order), Some(Some(OrderCode::NoFreshness)), "each start asks resigned");
     let (worker, alice) = (OrderWorld::new(NOW).ca.worker_key, OrderWorld::new(NOW).alice.key);
@@ -261,11 +261,11 @@ fn worker_time_needs_worker_signature_and_lasts_a_day() {
     assert!(fixture.inbox.needs_nonce(fixture.uptime));
     // An answer is valid only once: replaying it does not refresh the worker time.
     fixture.uptime += HOUR * 18 - Duration::from_secs(1);
-    assert_eq!(fixture.deliver(&fixture.keys_order(4, 1)), Some(None));
+    assert_eq!(fixture.deliver(&fixture.grant(4)), Some(None));
     fixture.uptime += Duration::from_secs(1);
-    assert_eq!(fixture.deliver(&fixture.keys_order(5, 1)), Some(Some(OrderCode::NoFreshness)));
+    assert_eq!(fixture.deliver(&fixture.grant(5)), Some(Some(OrderCode::NoFreshness)));
     fixture.refresh_worker_time();
-    assert_eq!(fixture.deliver(&fixture.keys_order(5, 1)), Some(None));
+    assert_eq!(fixture.deliver(&fixture.grant(5)), Some(None));
 }
 
 // spec: AO-9
@@ -273,7 +273,7 @@ fn worker_time_needs_worker_signature_and_lasts_a_day() {
 fn removed_owners_order_is_refused_within_a_day() {
     // An honest controller brings the roster without alice with the next reply.
     let mut fixture = InboxFixture::ready();
-    let order = fixture.keys_order(4, 1);
+    let order = fixture.grant(4);
     let alice = fixture.world.alice.id.clone();
     fixture.world.change_roster(|roster| roster.owners.retain(|owner| owner.id != alice));
     let roster = Some(fixture.world.roster.signed().clone());
@@ -284,7 +284,7 @@ fn removed_owners_order_is_refused_within_a_day() {
     // A controller that withholds it must withhold the worker time too, since that would reveal the newer roster.
     for passes_on in [true, false] {
         let mut fixture = InboxFixture::ready();
-        let order = fixture.keys_order(4, 1);
+        let order = fixture.grant(4);
         fixture.world.change_roster(|roster| roster.owners.retain(|owner| owner.id != alice));
         if passes_on {
             fixture.uptime += HOUR * 6;
@@ -310,7 +310,7 @@ fn ordered_keys_depend_only_on_the_record() {
     for (lost, is_lost) in [("roster.json", false), ("orders.json", true), ("bundle.json", false)] {
         for how in ["gone", "broken"] {
             let mut fixture = InboxFixture::ready();
-            fixture.deliver(&fixture.keys_order(4, 1));
+            fixture.deliver(&fixture.grant(4));
             let at = fixture.scratch.root().state().join(lost);
             if how == "gone" {
                 drop(std::fs::remove_file(at))
@@ -328,7 +328,8 @@ fn ordered_keys_depend_only_on_the_record() {
     assert_eq!(*fixture.inbox.ordered_ssh_keys(), OrderedKeys::none());
     // Removing an owner does not remove any SSH keys.
     let mut fixture = InboxFixture::ready();
-    fixture.deliver(&fixture.keys_order(4, 2));
+    fixture.deliver(&fixture.grant(4));
+    fixture.deliver(&fixture.grant(5));
     fixture.world.change_roster(|roster| roster.owners.clear());
     fixture.offer(OrdersReply { roster: Some(fixture.world.roster.signed().clone()), ..OrdersReply::default() });
     assert_eq!(fixture.accounts(), [("alice".to_owned(), 2)]);

@@ -277,8 +277,12 @@ pub(super) async fn watch_job(session: &Session, draft: &Draft, no_wait: bool) -
         return session.out.print(&OrderReceipt { code: code.clone(), order }, || format!("{code}\n"));
     }
     let is_script = draft.parse().is_ok_and(|read| read.head().kind == OrderKind::Exec);
-    let stop = if is_script { format!(" To stop the script: luciactl orders stop {code}") } else { String::new() };
-    print_note(&format!("Ctrl-C only stops watching.{stop}\n"));
+    let next = if is_script {
+        format!("To stop the script: luciactl orders stop {code}")
+    } else {
+        format!("To look again: luciactl orders result {code}")
+    };
+    print_note(&format!("Ctrl-C only stops watching. {next}\n"));
     JobFollower::new(session, code, WaitMode::Reachable).follow_and_report(&[]).await
 }
 
@@ -385,7 +389,7 @@ async fn submit_stop(session: &Session, args: &StopArgs) -> Result<Draft, Failur
     }
     let sentence = format!(
         "This stops the {}, ordered at {}, on {} of {}.{}",
-        script.summary(None),
+        script.summary(),
         read.head().issued_at,
         nodes.len(),
         pluralize(read.head().nodes.len() as u64, "node"),

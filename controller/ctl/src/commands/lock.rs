@@ -34,7 +34,9 @@ pub(super) async fn lock_all_keys(invocation: &Invocation, _: Lock) -> Result<()
     let mut result = Ok(());
     for name in config.contexts.contexts.keys() {
         if let Ok(Context::Owner(owner)) = config.get(name) {
-            result = result.and(lock_key(&owner.key));
+            // One failure must not leave the other keys unlocked.
+            let locked = lock_key(&owner.key);
+            result = result.and(locked);
         }
     }
     result.inspect(|()| print_note("Locked. Your owner key needs its passphrase again."))

@@ -10,16 +10,15 @@ use lucia_people::calls::PeopleCall;
 use lucia_people::display;
 use lucia_people::owner_api::{DraftLine, DraftState, DraftView, DraftsView};
 use lucia_proto::base::text::{escape, format_duration, pluralize};
-use lucia_proto::orders::{OrderKind, OrderSignature, ParsedDraft};
+use lucia_proto::orders::{Body, OrderKind, OrderSignature, ParsedDraft, SshKeyOrder};
 use lucia_proto::owners::owner::{KeyUse, OwnerId};
 use lucia_proto::owners::roster::VerifiedRoster;
 use lucia_proto::pki::key::{Fingerprint, VerificationCode};
 
 use crate::client::OwnerIdentity;
 use crate::orders::fingerprint::{self, FingerprintError};
-use crate::orders::rollout;
-use crate::orders::screen;
-use crate::orders::sign;
+use crate::orders::ssh_keys::{SshKeyError, confirm_granted_key};
+use crate::orders::{rollout, screen, sign, worker_time};
 use crate::output::names::DisplayNames;
 use crate::output::table::{PrintedRow, Tone, plain_cell, render_table};
 use crate::output::{Output, confirm, print_note};
@@ -69,6 +68,10 @@ pub(crate) struct Sign {
     /// never for an admission. In a rollout, it signs only the wave with this code.
     #[arg(long, requires = "code")]
     yes: bool,
+    /// For the grant of an SSH key that is new to this computer: its .pub file or its SHA256:... fingerprint, from the
+    /// person whose key it is. Prompted for if omitted.
+    #[arg(long, value_name = "KEY", requires = "code")]
+    key: Option<String>,
 }
 
 pub(super) async fn run_sign(session: &Session, args: Sign) -> Result<(), Failure> {
@@ -79,7 +82,7 @@ async fn sign_or_list(session: &Session, args: Sign) -> Result<(), Failure> {
     let me = session.require_owner("signing")?;
     if let Some(typed) = &args.code {
         let code = sign::resolve_order_code(&session.client, typed, args.yes).await?;
-        return review_and_sign_order(session, me, &code, args.yes, &mut BTreeSet::new()).await;
+        return review_and_sign_order(session, me, &code, args.key.as_deref(), args.yes, &mut BTreeSet::new()).await;
     }
     if !args.list && !io::stdin().is_terminal() {
         return Err(OrdersError::NoTerminal.into());
@@ -113,7 +116,7 @@ async fn review_and_sign_each(
         let about = about.as_ref().map(|about| format!(": {}", escape(about.as_str()))).unwrap_or_default();
         let by = display::actor_display_name(drafted_by.as_str());
         print_note(&format!("\nThe controller lists {code} ({}{about}), drafted by {by}.", kind.as_str()));
-        match review_and_sign_order(session, me, code, false, &mut waves).await {
+        match review_and_sign_order(session, me, code, None, false, &mut waves).await {
             Ok(()) => {}
             Err(failure)
                 if failure.code() == NOT_CONFIRMED
@@ -135,6 +138,7 @@ async fn review_and_sign_order(
     session: &Session,
     me: &OwnerIdentity,
     code: &VerificationCode,
+    ssh_key: Option<&str>,
     assume_yes: bool,
     shown_waves: &mut BTreeSet<VerificationCode>,
 ) -> Result<(), Failure> {
@@ -173,6 +177,12 @@ async fn review_and_sign_order(
     if assume_yes && !view.signatures.iter().any(is_by_owner_key) {
         return Err(OrdersError::Unread(code.clone()).into());
     }
+    if let Body::SshKey(SshKeyOrder::Grant(grant)) = draft.body() {
+        confirm_granted_key(me, &roster, grant, ssh_key, assume_yes)?;
+    } else if ssh_key.is_some() {
+        return Err(SshKeyError::Mismatch.into());
+    }
+    worker_time::check_draft_date(client, me, &draft, view.signatures.iter().any(is_by_owner_key)).await?;
     screen::show_orders(session, me, std::slice::from_ref(&draft), &[], assume_yes).await?;
     if let Some(issuer) = describe_issuer(me, &draft, &view, &roster).strip_prefix('\n') {
         print_note(issuer);
@@ -235,6 +245,9 @@ pub(super) async fn discard_order(session: &Session, args: Drop) -> Result<(), F
     let sentence = describe_drop(line).map_err(|why| OrdersError::CannotDrop(code.clone(), why))?;
     confirm(&sentence, args.yes)?;
     client.discard_order(&code).await?;
+    if let Some(me) = client.identity() {
+        crate::orders::state_orders::forget(me, &code);
+    }
     print_orders(session, &sign::fetch_orders(client).await?, format_orders).await
 }
 

@@ -9,6 +9,7 @@ use lucia_proto::base::digest::Digest;
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::limits::ORDER_LIFETIME_MAX;
 use lucia_proto::base::text::{error_chain, escape};
+use lucia_proto::base::time::UnixTime;
 use lucia_proto::orders::{Body, Draft, DraftError, OrderHead, Terms};
 
 use crate::client::OwnerIdentity;
@@ -35,18 +36,18 @@ pub(crate) fn draft_one_time_order_with_lifetime(
 ) -> Result<Draft, Failure> {
     let nonce = random::bytes().map_err(OwnerKeyError::from)?;
     let terms = Terms::Once { not_after: now().plus(lifetime), nonce: Nonce::from_bytes(&nonce) };
-    Ok(draft_with_terms(me, nodes, body, terms)?)
+    Ok(draft_with_terms(me, nodes, body, terms, now())?)
 }
 
-/// Drafts an order issued now.
 pub(crate) fn draft_with_terms(
     me: &OwnerIdentity,
     nodes: Vec<NodeId>,
     body: &Body,
     terms: Terms,
+    issued_at: UnixTime,
 ) -> Result<Draft, OrderError> {
     let (kind, fleet, owner) = (body.kind(), me.fleet_digest(), me.id().clone());
     // `Draft::new` fills in the hash of the body.
-    let head = OrderHead { kind, fleet, owner, nodes, body_sha256: Digest::ZERO, issued_at: now(), terms };
+    let head = OrderHead { kind, fleet, owner, nodes, body_sha256: Digest::ZERO, issued_at, terms };
     Draft::new(head, body).map_err(OrderError::Draft)
 }

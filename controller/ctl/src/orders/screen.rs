@@ -5,8 +5,7 @@
 
 use lucia_people::agents::Obstacle;
 use lucia_proto::base::text::pluralize;
-use lucia_proto::base::time::UnixTime;
-use lucia_proto::orders::{Actor, Body, OrderDescription, ParsedDraft, Terms};
+use lucia_proto::orders::{Actor, Body, OrderDescription, ParsedDraft};
 
 use crate::client::{Client, OwnerIdentity};
 use crate::orders::verified_names::{NodeNames, ResolvedNode};
@@ -112,19 +111,13 @@ fn is_hash_line(body: &Body, line: &str) -> bool {
     })
 }
 
-/// Returns when an order expires; `None` if it sets a state.
-pub(crate) const fn expiry(order: &ParsedDraft<'_>) -> Option<UnixTime> {
-    match order.head().terms {
-        Terms::Once { not_after, .. } => Some(not_after),
-        Terms::State { .. } => None,
-    }
-}
-
 fn describe_validity(orders: &[ParsedDraft<'_>]) -> String {
-    match orders.iter().filter_map(expiry).max() {
+    match orders.iter().filter_map(|order| order.head().not_after()).max() {
         Some(last) if orders.len() > 1 => format!("The orders expire at {last}."),
         Some(last) => format!("The order expires at {last}."),
-        None => "The order stays in force until a later one replaces it.".to_owned(),
+        None => {
+            orders.first().map(|order| format!("The order is dated {}.", order.head().issued_at)).unwrap_or_default()
+        }
     }
 }
 
@@ -149,7 +142,8 @@ fn fold_script_line(line: String, width: Option<usize>) -> Vec<String> {
 
 /// Returns warnings about what would block these orders on their nodes. Empty if the controller does not report that.
 async fn fetch_obstacle_warnings(client: &Client, orders: &[ParsedDraft<'_>]) -> Vec<String> {
-    let kind = orders.first().map(|order| order.head().kind);
+    // No policy stops a revocation.
+    let kind = orders.first().filter(|order| !order.body().is_revocation()).map(|order| order.head().kind);
     let Some(kind) = kind.filter(|kind| kind.executors().contains(&Actor::Node)) else { return Vec::new() };
     let nodes: Vec<_> = orders.iter().flat_map(|order| &order.head().nodes).collect();
     let agents = client.fetch_agents().await.unwrap_or_default();
@@ -168,6 +162,7 @@ async fn fetch_obstacle_warnings(client: &Client, orders: &[ParsedDraft<'_>]) ->
 #[cfg(test)]
 mod tests {
     use super::*;
+    use lucia_proto::base::time::UnixTime;
     use lucia_proto::orders::OrderKind;
     use lucia_proto::test_support::OrderWorld;
 

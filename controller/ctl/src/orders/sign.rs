@@ -9,15 +9,15 @@ use lucia_proto::base::digest::Digest;
 use lucia_proto::base::limits::{DRAFTS_MAX, ORDER_AHEAD};
 use lucia_proto::base::text::{error_chain, escape};
 use lucia_proto::base::time::UnixTime;
-use lucia_proto::orders::{Body, Draft, DraftError, OrderSignature, ParsedDraft};
+use lucia_proto::orders::{Body, Draft, DraftError, OrderSignature, ParsedDraft, Terms};
 use lucia_proto::owners::owner::Role;
 use lucia_proto::owners::roster::VerifiedRoster;
 use lucia_proto::pki::key::VerificationCode;
 
 use crate::call_error::CallError;
 use crate::client::{Client, OwnerIdentity};
-use crate::orders::screen;
 use crate::orders::verified_names::{self, ResolvedNode};
+use crate::orders::{screen, state_orders};
 use crate::output::confirm;
 use crate::problem::{FAILED, Failure, REFUSED, USAGE, problems};
 use crate::roster;
@@ -44,6 +44,9 @@ problems! {
             ["Check the clocks of this computer and of the controller. If both are right, do not trust the controller."];
         Expired(code: VerificationCode, until: UnixTime) = "expired", FAILED,
             ["nothing was signed: order {code} expired at {until}"], ["draft it again"];
+        WholeSet(code: VerificationCode) = "not_possible", FAILED,
+            ["nothing was signed: order {code} sets all keys of an account, as version 0.3 did"],
+            ["drop it, and add each key with luciactl keys add"];
         ShortCode = "code_needed", USAGE, ["nothing was signed: --yes requires the order's full code"],
             ["copy all 12 digits from luciactl orders, or omit --yes and read the order"];
         OtherDraft = "draft_mismatch", FAILED,
@@ -82,14 +85,19 @@ fn check_fleet(draft: &ParsedDraft<'_>, fleet: &Digest) -> Result<(), SignError>
 /// Repeats the controller's checks on a draft that came from it, since a compromised one would skip them.
 pub(crate) fn check_signable(draft: &ParsedDraft<'_>, roster: &VerifiedRoster, now: UnixTime) -> Result<(), Failure> {
     let (head, code) = (draft.head(), draft.verification_code());
-    roster::check_policy_allows(roster, head.kind)?;
-    if !roster.owner(&head.owner).is_some_and(|issuer| issuer.role == Role::Owner) {
+    if !draft.body().is_revocation() {
+        roster::check_policy_allows(roster, head.kind)?;
+        if matches!(head.terms, Terms::Revision { .. }) {
+            return Err(SignError::WholeSet(code).into());
+        }
+    }
+    if roster.owner(&head.owner).is_none_or(|issuer| issuer.role != Role::Owner) {
         return Err(SignError::NoIssuer(code).into());
     }
     if head.issued_at > now.plus(ORDER_AHEAD) {
         return Err(SignError::Future(code, head.issued_at).into());
     }
-    match screen::expiry(draft) {
+    match head.not_after() {
         Some(last) if last < now => Err(SignError::Expired(code, last).into()),
         _ => Ok(()),
     }
@@ -103,6 +111,8 @@ pub(crate) async fn sign_and_submit_signature(
 ) -> Result<OrderSignature, Failure> {
     let code = draft.verification_code();
     let signature = draft.try_sign(me.id().clone(), &me.key).map_err(|error| Failure::from(error).mark_unsigned())?;
+    // Before it is sent, because the controller may lose it.
+    state_orders::remember(me, draft, &signature);
     if let Err(error) = client.submit_signature(&code, &signature).await {
         let ending = error.to_signing_outcome(&code);
         return Err(Failure::from(error).with_outcome(ending));

@@ -13,7 +13,7 @@ const NARROW: usize = 20;
 /// A column up to this wide is useless when truncated, so it is shown in full or omitted.
 const SHORT: usize = 10;
 /// Other commands take the values of these columns, so they are shown in full or left out, unless wider than the screen.
-const NEVER_CUT: [&str; 13] = [
+const NEVER_CUT: [&str; 14] = [
     "ACCOUNT",
     "CODE",
     "CONTAINER",
@@ -26,6 +26,7 @@ const NEVER_CUT: [&str; 13] = [
     "NODE ID",
     "ORDER",
     "OWNER",
+    "STATUS",
     "UNIT",
 ];
 /// The width of a terminal that does not report one.

@@ -61,7 +61,7 @@ fn drafted_admission_needs_its_typed_fingerprint() {
 #[test]
 fn nodes_show_names_and_are_marked_new_until_signed() {
     let world = world();
-    let draft = world.draft(OrderKind::SshKey, |_| ());
+    let draft = world.draft(OrderKind::Restart, |_| ());
     let code = draft.parse().unwrap().verification_code();
     let script = || {
         vec![serve_roster(&world), serve_draft(&world, &draft), respond_with(NAMES, &names(&world)), accept_signature()]
@@ -137,7 +137,7 @@ const NEW: &str = "first seen";
 #[test]
 fn codes_are_typed_without_a_fresh_verified_list() {
     let world = world();
-    let draft = world.draft(OrderKind::SshKey, |_| ());
+    let draft = world.draft(OrderKind::Restart, |_| ());
     let code = draft.parse().unwrap().verification_code();
     let node = &world.node;
     let thief = NamedNode { id: node.node_id.clone(), hostname: "db-1".parse().unwrap() };
@@ -204,7 +204,7 @@ fn codes_are_typed_without_a_fresh_verified_list() {
 #[test]
 fn name_list_rollback_is_rejected() {
     let world = world();
-    let draft = world.draft(OrderKind::SshKey, |_| ());
+    let draft = world.draft(OrderKind::Restart, |_| ());
     let code = draft.parse().unwrap().verification_code();
     let at = |number: u64| {
         let named = NamedNode { id: world.node.node_id.clone(), hostname: format!("n-{number}").parse().unwrap() };
@@ -361,7 +361,8 @@ fn ssh_keys_need_a_verified_name_or_code() {
         let site = Workstation::alice(&world, server.port);
         site.write("new.pub", KEY, 0o644);
         let file = site.path("new.pub");
-        let args = ["keys", "add", "alice", path_arg(&file), "--label", "desk", "--nodes", &meant, "--json"];
+        let args =
+            ["keys", "add", "alice", path_arg(&file), "--label", "desk", "--nodes", &meant, "--json", "--no-wait"];
         let (code, text) = match answers {
             Some(answers) => {
                 let (done, text) = site.on_terminal(&args, answers);

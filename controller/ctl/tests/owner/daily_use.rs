@@ -288,7 +288,7 @@ fn why_and_node_show_a_pending_machines_next_step() {
 fn list_shows_replaced_orders_and_those_without_nodes() {
     let world = world();
     let [first, second] = [OrderKind::SshKey, OrderKind::CloneDecision].map(|kind| world.draft(kind, |_| ()));
-    let later = Some(OrderCode::OlderRevision);
+    let later = Some(OrderCode::Overridden);
     let replaced = Outcome { node_id: world.node.node_id.clone(), at: world.now, refused: later };
     let states = [(&first, DraftState::NobodyLeft, vec![]), (&second, DraftState::Replaced, vec![replaced])];
     let mut list = drafts_view(&world, &states);
@@ -307,6 +307,6 @@ fn list_shows_replaced_orders_and_those_without_nodes() {
         "{printed}"
     );
     // There is nothing to fix.
-    assert!(!printed.contains("refused") && !printed.contains(OrderCode::OlderRevision.as_str()), "{printed}");
+    assert!(!printed.contains("refused") && !printed.contains(OrderCode::Overridden.as_str()), "{printed}");
     server.finish();
 }

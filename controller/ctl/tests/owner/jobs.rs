@@ -399,8 +399,10 @@ fn labels_filter_the_list_and_choose_nodes_for_keys() {
     );
     site.write("key.pub", crate::keys::NEW_KEY, 0o644);
     let file = site.path("key.pub");
-    let (done, text) = site
-        .on_terminal(&["keys", "add", "bob", path_arg(&file), "--label", "desk", "--node-label", "role=db"], &["yes"]);
+    let (done, text) = site.on_terminal(
+        &["keys", "add", "bob", path_arg(&file), "--label", "desk", "--node-label", "role=db", "--no-wait"],
+        &["yes"],
+    );
     assert!(done && text.contains("NEW under role=db"), "{text}");
     assert_eq!(
         assert_accepted(&world, &submitted_order(&server.finish()), OrderKind::SshKey).1,

@@ -1,30 +1,56 @@
-//! SSH keys: an owner's orders for an account, and what they are based on.
+//! SSH keys: orders are built from what the owner typed, whatever the controller remembers.
+
+use std::sync::Arc;
+use std::time::Duration;
 
 use lucia_people::agents::{AgentKind, AgentLine, AgentsView};
 use lucia_people::owner_api::{DraftState, DraftView, InForceView, StateOrder};
+use lucia_people::states::WorkerTimeView;
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::names::Hostname;
-use lucia_proto::orders::{Body, Draft, OrderKind, OrderSignature, Terms};
+use lucia_proto::orders::{Body, Draft, OrderHead, OrderKind, SignedOrder, SshKeyOrder, Terms};
 use lucia_proto::owners::policy::Rule;
-use lucia_proto::test_support::OrderWorld;
+use lucia_proto::test_support::{OrderWorld, TestOwner, grant_key, revoke_key, ssh_key};
 
-use crate::orders::{accept_draft, accept_signature, assert_accepted, nodes_view, serve_nodes, submitted_order};
-use crate::server::{AGENTS, IN_FORCE, ScriptedController, Step, respond_with};
+use crate::jobs::serve;
+use crate::orders::{accept_draft, accept_signature, serve_nodes, serve_roster, submitted_order};
+use crate::server::{
+    AGENTS, Caller, IN_FORCE, STATES, ScriptedController, Step, WORKER_TIME, node_states, respond_with, step,
+    worker_time,
+};
 use crate::workstation::{Workstation, assert_exit, output_text, path_arg, roster_view, world};
 
 pub(crate) const NEW_KEY: &str = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIB8eHRwbGhkYFxYVFBMSERAPDg0MCwoJCAcGBQQDAgEA";
+const MINUTE: Duration = Duration::from_secs(60);
 
-fn roster_step(world: &OrderWorld) -> Step {
-    respond_with("GET /api/host/roster", &roster_view(world))
+/// A controller that sends the roster, and then follows `steps`.
+fn controller(world: &Arc<OrderWorld>, steps: Vec<Step>) -> ScriptedController {
+    let roster = respond_with("GET /api/host/roster", &roster_view(world));
+    ScriptedController::new(world.clone(), [roster].into_iter().chain(steps).collect())
 }
 
-fn in_force(orders: &[(&Draft, DraftState, Vec<OrderSignature>)]) -> Step {
-    let orders = orders.iter().map(|(draft, state, signatures)| StateOrder {
-        code: draft.parse().unwrap().verification_code(),
-        state: *state,
-        order: DraftView { draft: (*draft).clone(), signatures: signatures.clone() },
+fn in_force(world: &OrderWorld, orders: &[(SshKeyOrder, &TestOwner, u32)]) -> Step {
+    let orders = orders.iter().map(|(body, signer, age)| {
+        let head = OrderHead { issued_at: world.now.minus(MINUTE * *age), ..world.head(OrderKind::SshKey) };
+        let draft = Draft::new(head, &Body::SshKey(body.clone())).unwrap();
+        let (code, signatures) = (draft.parse().unwrap().verification_code(), vec![signer.sign(&draft)]);
+        StateOrder { code, state: DraftState::Done, order: DraftView { draft, signatures } }
     });
     respond_with(IN_FORCE, &InForceView { orders: orders.collect() })
+}
+
+fn parts(order: &SignedOrder) -> (OrderHead, SshKeyOrder) {
+    let Body::SshKey(body) = Body::parse(OrderKind::SshKey, &order.body).unwrap() else { unreachable!() };
+    (OrderHead::parse(&order.head_json).unwrap(), body)
+}
+
+fn add(site: &Workstation, more: &[&str]) -> std::process::Output {
+    site.write("new.pub", &format!("{} key2\n", ssh_key(2)), 0o644);
+    site.run(&[&["keys", "add", "alice", path_arg(&site.path("new.pub")), "--yes", "--no-wait"], more].concat())
+}
+
+fn remove(site: &Workstation, more: &[&str]) -> std::process::Output {
+    site.run(&[&["keys", "remove", "--yes", "--no-wait"], more].concat())
 }
 
 // spec: VE-406
@@ -40,131 +66,118 @@ fn expected_refusal_and_its_fix_are_shown_before_signing() {
     // The order is not for the second.
     let (node, other) = (&world.node, &world.other);
     let lines = vec![line(&node.node_id, &node.hostname, true), line(&other.node_id, &other.hostname, false)];
-    let agents = AgentsView { server_time: world.now, agents: lines, next: None };
-    let last = world.draft(OrderKind::SshKey, |_| ());
-    let script = vec![
-        roster_step(&world),
-        in_force(&[(&last, DraftState::Done, vec![world.alice.sign(&last)])]),
-        serve_nodes(&world),
-        respond_with(AGENTS, &agents),
-        accept_draft(),
-        accept_signature(),
-    ];
-    let Body::SshKey(existing) = last.parse().unwrap().body().clone() else { unreachable!() };
-    let server = ScriptedController::new(world.clone(), script);
-    let output = Workstation::alice(&world, server.port).run(&[
-        "keys",
-        "remove",
-        "alice",
-        &existing.keys[0].key.key().fingerprint(),
-        "--yes",
-    ]);
-    assert_exit(&output, 0, "(ssh-key)");
+    let agents = respond_with(AGENTS, &AgentsView { server_time: world.now, agents: lines, next: None });
+    let server = controller(&world, vec![serve_nodes(&world), agents, accept_draft(), accept_signature()]);
+    let output = add(&Workstation::alice(&world, server.port), &[node.hostname.as_str()]);
+    assert_exit(&output, 0, "lucia-node-agent policy allow ssh-key");
     server.finish();
-    let text = output_text(&output);
-    assert!(text.contains("lucia-node-agent policy allow ssh-key"), "{text}");
-    assert!(!text.contains("update lucia-node-agent"), "{text}");
+    assert!(!output_text(&output).contains("update lucia-node-agent"), "{}", output_text(&output));
 }
 
 // spec: LC-8
 #[test]
-fn key_orders_are_per_account_with_rising_revisions() {
+fn grant_has_only_the_typed_key_and_the_worker_time() {
     let world = world();
-    let at = |revision: u64| {
-        world.draft(OrderKind::SshKey, |head| {
-            head.terms = Terms::State { subject: "alice".parse().unwrap(), revision };
-        })
-    };
-    // The newest is unsigned, so its revision and keys are ignored. The next has a signature but is still a draft.
-    let (unsigned, open, last) = (at(9), at(6), world.draft(OrderKind::SshKey, |_| ()));
-    // Signatures of a viewer, of a stranger, or for another order do not count.
-    let none = vec![world.victor.sign(&unsigned), world.mallory.sign(&unsigned), world.alice.sign(&last)];
-    let before = || {
-        vec![
-            roster_step(&world),
-            in_force(&[
-                (&unsigned, DraftState::Done, none.clone()),
-                (&open, DraftState::Drafted, vec![world.bob.sign(&open)]),
-                (&last, DraftState::Done, vec![world.alice.sign(&last)]),
-            ]),
-        ]
-    };
-    let script = |more: Vec<Step>| before().into_iter().chain([serve_nodes(&world)]).chain(more).collect::<Vec<_>>();
-
-    let server = ScriptedController::new(world.clone(), script(vec![accept_draft(), accept_signature()]));
+    let date = world.now.minus(MINUTE);
+    let time = step(WORKER_TIME, Caller::Alice, move |world, request| (200, worker_time(world, &request.line, date)));
+    let earlier = in_force(&world, &[(grant_key("alice", 1, None), &world.alice, 5)]);
+    let server = controller(&world, vec![earlier, serve_nodes(&world), time, accept_draft(), accept_signature()]);
     let site = Workstation::alice(&world, server.port);
-    site.write("new.pub", &format!("{NEW_KEY} alice@desk\n"), 0o644);
-    let file = site.path("new.pub");
-    let named_or_chosen = ["keys", "add", "alice", path_arg(&file), "--label", "team=ops", "--nodes", "a", "--yes"];
-    site.assert_refused(&named_or_chosen, 64, "ambiguous");
-    site.assert_refused(&["keys", "add", "alice", path_arg(&file), "--label", "team=ops", "--yes"], 64, "ambiguous");
-    // `--node-label` never named the key, so this gets as far as the controller, which is down.
-    let down = Workstation::alice(&world, 1);
-    let chosen = down.run(&["keys", "add", "alice", path_arg(&file), "--node-label", "team=ops", "--yes"]);
-    assert_eq!(chosen.status.code(), Some(69), "{}", output_text(&chosen));
-    let args = ["keys", "add", "alice", path_arg(&file), "--label", "desk", "--all", "--yes"];
-    let output = site.run(&args);
-    assert_exit(&output, 0, "(ssh-key)");
-    for node in [&world.node, &world.other] {
-        assert!(output_text(&output).contains(node.hostname.as_str()), "{}", output_text(&output));
-    }
-    let (body, named, terms) = assert_accepted(&world, &submitted_order(&server.finish()), OrderKind::SshKey);
-    let Body::SshKey(keys) = body else { panic!("{body:?}") };
-    let labels: Vec<_> = keys.keys.iter().map(|key| key.label.to_string()).collect();
-    assert_eq!(labels, ["laptop", "desk"]);
-    assert_eq!(terms, Terms::State { subject: "alice".parse().unwrap(), revision: 7 });
-    let mut all = vec![world.node.node_id.clone(), world.other.node_id.clone()];
-    all.sort();
-    assert_eq!(named, all);
-
-    // A removal goes to the nodes of the last order.
-    let fingerprint = keys.keys[0].key.key().fingerprint();
-    let server = ScriptedController::new(world.clone(), script(vec![accept_draft(), accept_signature()]));
-    let remove = ["keys", "remove", "alice", &fingerprint, "--revision", "9", "--yes"];
-    assert_exit(&Workstation::alice(&world, server.port).run(&remove), 0, "Removes all SSH keys from account alice");
-    let (_, named, terms) = assert_accepted(&world, &submitted_order(&server.finish()), OrderKind::SshKey);
-    assert_eq!(named, std::slice::from_ref(&world.node.node_id));
-    assert_eq!(terms, Terms::State { subject: "alice".parse().unwrap(), revision: 9 });
-
-    // An account without earlier orders has no default nodes.
-    let server = ScriptedController::new(world.clone(), script(vec![]));
-    let site = Workstation::alice(&world, server.port);
-    site.write("new.pub", NEW_KEY, 0o644);
-    let file = site.path("new.pub");
-    assert_exit(&site.run(&["keys", "add", "bob", path_arg(&file), "--label", "desk", "--yes"]), 1, "--node NODE");
-    server.finish();
+    // These never reach the controller: no nodes, and a label that named the key in version 0.3.
+    assert_exit(&add(&site, &[]), 64, "--node NODE");
+    assert_exit(&add(&site, &["--label", "team=ops"]), 64, "--name");
+    assert_exit(&add(&Workstation::alice(&world, 1), &["--node-label", "team=ops"]), 69, "");
+    assert_exit(&add(&site, &["--all", "--expires", "8h"]), 0, "");
+    let (head, body) = parts(&submitted_order(&server.finish()));
+    assert_eq!(body, grant_key("alice", 2, Some(date.plus(MINUTE * 480))));
+    assert_eq!((head.issued_at, head.terms, head.nodes.len()), (date, Terms::State, 2));
 }
 
-// spec: LC-560
+// spec: LC-1200
 #[test]
-fn orders_in_force_take_one_call_and_need_signatures() {
+fn only_a_revocation_does_without_a_fresh_worker_time() {
     let world = world();
-    let sent = [
-        (9, DraftState::Done, &world.mallory),
-        (6, DraftState::Drafted, &world.bob),
-        (4, DraftState::Done, &world.alice),
-    ];
-    let orders = sent.map(|(revision, state, signer)| {
-        let terms = Terms::State { subject: "alice".parse().unwrap(), revision };
-        let draft = world.draft(OrderKind::SshKey, |head| head.terms = terms);
-        let (code, signatures) = (draft.parse().unwrap().verification_code(), vec![signer.sign(&draft)]);
-        StateOrder { code, state, order: DraftView { draft, signatures } }
+    let silent = || respond_with(WORKER_TIME, &WorkerTimeView { answer: None, bundle: None });
+    let old_answer = worker_time(&world, &format!("?nonce={}", "00".repeat(32)), world.now);
+    let replayed = step(WORKER_TIME, Caller::Alice, move |_, _| (200, old_answer));
+    let ahead = step(WORKER_TIME, Caller::Alice, |world, seen| {
+        (200, worker_time(world, &seen.line, world.now.plus(MINUTE * 60)))
     });
-    let in_force = respond_with(IN_FORCE, &InForceView { orders: orders.into() });
-    let server = ScriptedController::new(
-        world.clone(),
-        vec![roster_step(&world), in_force, serve_nodes(&world), accept_draft(), accept_signature()],
-    );
-    let site = Workstation::alice(&world, server.port);
-    site.write("new.pub", NEW_KEY, 0o644);
+    for (time, status) in [(silent(), 69), (replayed, 77), (ahead, 77)] {
+        let server = controller(&world, vec![serve_nodes(&world), time]);
+        assert_exit(&add(&Workstation::alice(&world, server.port), &["--all"]), status, "");
+        server.finish();
+    }
+    let server = controller(&world, vec![silent(), accept_draft(), accept_signature()]);
     assert_exit(
-        &site.run(&["keys", "add", "alice", path_arg(&site.path("new.pub")), "--label", "desk", "--yes"]),
+        &remove(&Workstation::alice(&world, server.port), &["--all-accounts", &ssh_key(1).fingerprint()]),
         0,
-        "(ssh-key)",
+        "",
     );
-    let (body, _, terms) = assert_accepted(&world, &submitted_order(&server.finish()), OrderKind::SshKey);
-    assert!(matches!(body, Body::SshKey(keys) if keys.keys.len() == 2));
-    assert_eq!(terms, Terms::State { subject: "alice".parse().unwrap(), revision: 7 });
+    assert_eq!(parts(&submitted_order(&server.finish())).1, revoke_key(None, 1));
+}
+
+// spec: LC-560, LC-703
+#[test]
+fn name_is_resolved_only_from_signed_grants() {
+    let world = world();
+    let named = |key| {
+        let SshKeyOrder::Grant(grant) = grant_key("alice", key, None) else { unreachable!() };
+        SshKeyOrder::Grant(lucia_proto::orders::GrantKey { label: "laptop".parse().unwrap(), ..grant })
+    };
+    let (bob, mallory) = (&world.bob, &world.mallory);
+    for (orders, want) in [
+        (vec![(named(1), bob, 9), (named(2), mallory, 8)], Ok(1)),
+        (vec![(named(1), bob, 9), (revoke_key(None, 1), bob, 8), (named(2), bob, 7)], Ok(2)),
+        (vec![(named(1), bob, 9), (revoke_key(None, 1), mallory, 8), (named(2), bob, 7)], Err(64)),
+        (vec![(named(2), mallory, 8)], Err(66)),
+    ] {
+        let signs = [accept_draft(), accept_signature()].into_iter().filter(|_| want.is_ok());
+        let server = controller(&world, [in_force(&world, &orders)].into_iter().chain(signs).collect());
+        assert_exit(
+            &remove(&Workstation::alice(&world, server.port), &["alice", "laptop"]),
+            want.err().unwrap_or(0),
+            "",
+        );
+        let requests = server.finish();
+        if let Ok(key) = want {
+            assert_eq!(parts(&submitted_order(&requests)).1, revoke_key(Some("alice"), key));
+        }
+    }
+}
+
+// spec: LC-600
+#[test]
+fn revocation_is_sent_again_to_a_controller_without_it() {
+    let world = world();
+    let roster = respond_with("GET /api/host/roster", &roster_view(&world));
+    let steps = vec![accept_draft(), accept_signature(), roster, accept_draft(), accept_signature()];
+    let server = controller(&world, steps);
+    let site = Workstation::alice(&world, server.port);
+    assert_exit(&remove(&site, &["alice", &ssh_key(1).fingerprint()]), 0, "");
+    let first = server.requests();
+    assert_exit(&site.run(&["keys", "list"]), 0, "");
+    assert_eq!(submitted_order(&server.finish()[first.len()..]), submitted_order(&first));
+}
+
+// spec: LC-1201
+#[test]
+fn revocation_empties_the_account_on_an_old_agent() {
+    let world = world();
+    let mut states = node_states(&world);
+    states["nodes"][0]["hasOldAgent"] = true.into();
+    let steps =
+        vec![respond_with(STATES, &states), accept_draft(), accept_signature(), accept_draft(), accept_signature()];
+    let server = controller(&world, steps);
+    assert_exit(
+        &remove(&Workstation::alice(&world, server.port), &["alice", &ssh_key(1).fingerprint()]),
+        0,
+        "ALL keys of alice",
+    );
+    let requests = server.finish();
+    let (head, body) = parts(&submitted_order(&requests[requests.len() - 2..]));
+    assert!(matches!(body, SshKeyOrder::WholeSet(set) if set.keys.is_empty()));
+    assert_eq!(head.nodes, std::slice::from_ref(&world.node.node_id));
 }
 
 // spec: CL-400
@@ -175,7 +188,7 @@ fn keys_without_an_owner_context_suggests_login() {
     site.write("new.pub", NEW_KEY, 0o644);
     let file = site.path("new.pub");
     let verbs: [&[&str]; 4] = [
-        &["list"],
+        &["review"],
         &["add", "alice", path_arg(&file), "--label", "desk"],
         &["add", "alice", path_arg(&file), "--label", "desk", "--all", "--yes"],
         &["remove", "alice", "SHA256:x", "--yes"],
@@ -185,90 +198,98 @@ fn keys_without_an_owner_context_suggests_login() {
     }
 }
 
-// spec: LC-8
+// spec: SC-1
 #[test]
-fn keys_are_listed_as_owners_ordered_them() {
+fn list_shows_skipped_keys_and_never_takes_unknown_for_none() {
     let world = world();
-    let at = |revision: u64| {
-        world.draft(OrderKind::SshKey, |head| {
-            head.terms = Terms::State { subject: "alice".parse().unwrap(), revision };
-        })
-    };
-    let (waiting, forged, given, before) = (at(9), at(8), at(7), at(6));
-    let script = vec![
-        roster_step(&world),
-        in_force(&[
-            (&waiting, DraftState::Drafted, vec![world.bob.sign(&waiting)]),
-            (&forged, DraftState::Done, vec![world.mallory.sign(&forged)]),
-            (&given, DraftState::Signed, vec![world.bob.sign(&given)]),
-            (&before, DraftState::Done, vec![world.bob.sign(&before)]),
-        ]),
-        serve_nodes(&world),
-    ];
-    let server = ScriptedController::new(world.clone(), script);
+    let mut states = node_states(&world);
+    let subject = serde_json::json!({"name": ssh_key(1).fingerprint(), "scope": "alice"});
+    let status = serde_json::json!({"kind": "ssh-key", "subject": subject, "problem": "no such account"});
+    states["nodes"][0]["lines"] = serde_json::json!([{"status": status, "condition": "skipped"}]);
+    states["nodes"][1].as_object_mut().unwrap().remove("reportedAt");
+    let server = controller(&world, vec![respond_with(STATES, &states)]);
     let output = Workstation::alice(&world, server.port).run(&["keys", "list"]);
-    assert_exit(&output, 0, given.parse().unwrap().verification_code().as_str());
-    assert_exit(&output, 0, world.node.hostname.as_str());
-    assert_eq!(output_text(&output).lines().count(), 2, "{}", output_text(&output));
-    server.finish();
-    let server = ScriptedController::new(world.clone(), vec![roster_step(&world), in_force(&[])]);
-    assert_exit(&Workstation::alice(&world, server.port).run(&["keys", "list"]), 0, "luciactl keys add");
-    server.finish();
-}
-
-// spec: LC-600
-#[test]
-fn order_may_add_nodes_but_not_leave_keys_behind() {
-    let world = world();
-    let draft = world.draft(OrderKind::SshKey, |_| ());
-    let Body::SshKey(existing) = draft.parse().unwrap().body().clone() else { unreachable!() };
-    let (code, signatures) = (draft.parse().unwrap().verification_code(), vec![world.alice.sign(&draft)]);
-    let in_force = InForceView {
-        orders: vec![StateOrder { code, state: DraftState::Done, order: DraftView { draft, signatures } }],
-    };
-    let (has, other) = (world.node.hostname.as_str(), world.other.hostname.as_str());
-    for (key, named, status) in [
-        (NEW_KEY.to_owned(), other.to_owned(), 1),
-        (existing.keys[0].key.key().to_string(), has.to_owned(), 1),
-        (existing.keys[0].key.key().to_string(), format!("{has},{other}"), 0),
-    ] {
-        let mut script = vec![roster_step(&world), respond_with(IN_FORCE, &in_force), serve_nodes(&world)];
-        script.extend([accept_draft(), accept_signature()].into_iter().filter(|_| status == 0));
-        let server = ScriptedController::new(world.clone(), script);
-        let site = Workstation::alice(&world, server.port);
-        site.write("key.pub", &key, 0o644);
-        let output = site.run(&[
-            "keys",
-            "add",
-            "alice",
-            path_arg(&site.path("key.pub")),
-            "--label",
-            "desk",
-            "--nodes",
-            &named,
-            "--yes",
-        ]);
-        assert_exit(&output, status, if status == 0 { "(ssh-key)" } else { "--node" });
-        server.finish();
+    for part in ["no such account", &ssh_key(1).fingerprint(), world.other.hostname.as_str()] {
+        assert_exit(&output, 0, part);
     }
 }
 
-// spec: SC-1
+// spec: LC-1202
 #[test]
-fn list_shows_nodes_that_skip_keys_and_the_fix() {
+fn drafted_grant_needs_its_key_and_a_current_date() {
     let world = world();
-    let draft = world.draft(OrderKind::SshKey, |_| ());
-    let (code, signatures) = (draft.parse().unwrap().verification_code(), vec![world.alice.sign(&draft)]);
-    let orders = vec![StateOrder { code, state: DraftState::Done, order: DraftView { draft, signatures } }];
-    let mut fleet = nodes_view(&world);
-    fleet.nodes[0].keys_skipped = vec!["alice".parse().unwrap()];
-    let script = vec![
-        roster_step(&world),
-        respond_with(IN_FORCE, &InForceView { orders }),
-        respond_with("GET /api/host/nodes", &fleet),
-    ];
-    let server = ScriptedController::new(world.clone(), script);
-    let output = Workstation::alice(&world, server.port).run(&["keys", "list"]);
-    assert_exit(&output, 0, "lucia-node-agent join --ssh-account alice");
-    assert!(!output_text(&output).contains(world.other.hostname.as_str()));
+    let site = Workstation::alice(&world, 1);
+    let sign = |body: SshKeyOrder, change: &dyn Fn(&mut OrderHead), key: Option<u16>, refusal: Option<&str>| {
+        let mut head = world.head(OrderKind::SshKey);
+        change(&mut head);
+        let draft = Draft::new(head, &Body::SshKey(body)).unwrap();
+        let code = draft.parse().unwrap().verification_code().to_string();
+        let view = DraftView { signatures: vec![world.bob.sign(&draft)], draft };
+        let steps = [serve_roster(&world), respond_with("GET /api/host/orders/*", &view)];
+        let server = serve(&world, &site, steps.into_iter().chain(refusal.is_none().then(accept_signature)).collect());
+        let key = key.map(|key| format!("--key={}", ssh_key(key).fingerprint()));
+        let output =
+            site.run(&["sign", &code, "--yes", "--json"].into_iter().chain(key.as_deref()).collect::<Vec<_>>());
+        assert_eq!(output.status.success(), refusal.is_none(), "{}", output_text(&output));
+        assert!(output_text(&output).contains(refusal.unwrap_or_default()), "{}", output_text(&output));
+        server.finish();
+    };
+    let grant = |account| grant_key(account, 1, None);
+    sign(grant("alice"), &|_| (), None, Some("fingerprint_needed"));
+    sign(grant("alice"), &|_| (), Some(2), Some("fingerprint_mismatch"));
+    sign(grant("alice"), &|head| head.issued_at = world.now.plus(MINUTE * 4), Some(1), Some("draft_misdated"));
+    sign(revoke_key(None, 1), &|head| head.issued_at = world.now.minus(MINUTE * 3000), None, Some("draft_misdated"));
+    sign(grant("alice"), &|_| (), Some(1), None);
+    sign(grant("bob"), &|_| (), None, None);
+    sign(revoke_key(None, 1), &|_| (), None, None);
+    sign(grant("carol"), &|_| (), None, Some("fingerprint_needed"));
+    let set = world.whole_set_draft("alice", 900, &[1]);
+    let read = set.parse().unwrap();
+    let Body::SshKey(keys) = read.body().clone() else { unreachable!() };
+    sign(keys, &|head| head.terms = read.head().terms.clone(), Some(1), Some("not_possible"));
+}
+
+// spec: LC-560
+#[test]
+fn name_of_a_revoked_key_never_hides_its_successor() {
+    let world = world();
+    let orders = [(grant_key("alice", 1, None), &world.bob, 9), (revoke_key(None, 1), &world.bob, 8)];
+    let mut states = node_states(&world);
+    let subject = serde_json::json!({"name": ssh_key(2).fingerprint(), "scope": "alice"});
+    let origin = serde_json::json!({"order": "00".repeat(32), "signedAt": world.now, "signers": [], "label": "key1"});
+    let status = serde_json::json!({"kind": "ssh-key", "subject": subject, "origin": origin});
+    states["nodes"][0]["lines"] = serde_json::json!([{"status": status, "condition": "orphaned"}]);
+    let server = controller(&world, vec![in_force(&world, &orders), respond_with(STATES, &states)]);
+    assert_exit(&remove(&Workstation::alice(&world, server.port), &["alice", "key1"]), 66, &ssh_key(2).fingerprint());
+    server.finish();
+}
+
+// spec: LC-1200
+#[test]
+fn revocation_is_never_dated_before_a_known_grant() {
+    let world = world();
+    let behind = step(WORKER_TIME, Caller::Alice, |world, seen| {
+        (200, worker_time(world, &seen.line, world.now.minus(MINUTE * 60)))
+    });
+    let grant = in_force(&world, &[(grant_key("alice", 1, None), &world.bob, 9)]);
+    let server = controller(&world, vec![grant, behind, accept_draft(), accept_signature()]);
+    assert_exit(&remove(&Workstation::alice(&world, server.port), &["alice", "key1"]), 0, "");
+    assert_eq!(parts(&submitted_order(&server.finish())).0.issued_at, world.now.minus(MINUTE * 9));
+}
+
+// spec: LC-1204
+#[test]
+fn misspelled_account_fails_and_a_replaced_grant_is_announced() {
+    let world = world();
+    let mut states = node_states(&world);
+    let subject = serde_json::json!({"name": ssh_key(2).fingerprint(), "scope": "alice"});
+    let status = serde_json::json!({"kind": "ssh-key", "subject": subject, "expiresAt": "2031-01-01T00:00:00Z"});
+    states["nodes"][0]["lines"] = serde_json::json!([{"status": status, "condition": "unexplained"}]);
+    let server = controller(&world, vec![respond_with(STATES, &states)]);
+    assert_exit(&remove(&Workstation::alice(&world, server.port), &["alcie", &ssh_key(2).fingerprint()]), 66, "alice");
+    server.finish();
+    let steps = vec![serve_nodes(&world), respond_with(STATES, &states), accept_draft(), accept_signature()];
+    let server = controller(&world, steps);
+    assert_exit(&add(&Workstation::alice(&world, server.port), &["--all"]), 0, "2031-01-01");
+    server.finish();
 }

@@ -131,7 +131,7 @@ pub(crate) fn drafts_view(world: &OrderWorld, of: &[(&Draft, DraftState, Vec<Out
             code: read.verification_code(),
             order_id: lucia_proto::orders::OrderId::from_head_json(&draft.head_json),
             kind: read.head().kind,
-            about: read.body().summary(None),
+            about: read.body().summary(),
             owner: read.head().owner.clone(),
             signers: vec![world.bob.id.clone()],
             state: *state,
@@ -170,7 +170,12 @@ fn what_is_signed_is_what_was_shown() {
         });
         let server = ScriptedController::new(world.clone(), look().into_iter().chain([sign]).collect());
         let site = Workstation::alice(&world, server.port);
-        let output = site.run(&["sign", &code.to_string().to_uppercase(), "--yes", "--verbose"]);
+        let key = match draft.parse().unwrap().body() {
+            Body::SshKey(order) => vec![format!("--key={}", order.grants()[0].key.key().fingerprint())],
+            _ => Vec::new(),
+        };
+        let key: Vec<_> = key.iter().map(String::as_str).collect();
+        let output = site.run(&[&["sign", &code.to_string().to_uppercase(), "--yes", "--verbose"], &key[..]].concat());
         assert_exit(&output, 0, kind.as_str());
         for line in draft.parse().unwrap().description_lines() {
             assert!(output_text(&output).contains(&line), "{line:?} in {}", output_text(&output));
@@ -181,7 +186,8 @@ fn what_is_signed_is_what_was_shown() {
 
         // Without a terminal, everything is shown and nothing is signed.
         let server = ScriptedController::new(world.clone(), look());
-        let output = Workstation::alice(&world, server.port).run(&["sign", code.as_str(), "--verbose"]);
+        let output =
+            Workstation::alice(&world, server.port).run(&[&["sign", code.as_str(), "--verbose"], &key[..]].concat());
         assert_exit(&output, 64, "--yes");
         for line in draft.parse().unwrap().description_lines() {
             assert!(output_text(&output).contains(&line), "{line:?} in {}", output_text(&output));

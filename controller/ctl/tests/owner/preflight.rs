@@ -38,7 +38,7 @@ fn unauthorized_signer_is_refused_before_order_is_shown() {
         (OrderKind::Admit, vec!["approve", code, "--fingerprint", &hex, "--hostname", name, "--disk", "wwn-0x5"]),
         (OrderKind::Admit, vec!["admit", code, "--fingerprint", &hex, "--hostname", name]),
         (OrderKind::SshKey, vec!["keys", "add", "alice", &file, "--label", "desk", "--all"]),
-        (OrderKind::SshKey, vec!["keys", "remove", "alice", "SHA256:x", "--all"]),
+        (OrderKind::SshKey, vec!["keys", "remove", "alice", "desk", "--all"]),
         (OrderKind::CloneDecision, vec!["clone", "keep", name, "--start", &start]),
         (OrderKind::CloneDecision, vec!["clone", "split", name]),
         (OrderKind::ReleaseLapse, vec!["release-lapse", name]),
@@ -66,6 +66,8 @@ fn unauthorized_signer_is_refused_before_order_is_shown() {
                 vec!["sign", its.as_str()],
                 vec![respond_with(format!("GET /api/host/orders/{its}"), &unsigned_view(forbidden.clone()))],
             ),
+            // No policy forbids a revocation.
+            "keys" if args[1] == "remove" => continue,
             "remove" => (args, vec![serve_nodes(&world)]),
             _ => (args, vec![]),
         };

@@ -13,6 +13,7 @@ use lucia_proto::base::json;
 use lucia_proto::base::pem;
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::orders::lists::{ListPayload, NamedNode, SignedList};
+use lucia_proto::owners::freshness::{FreshnessAnswer, SignedFreshness};
 use lucia_proto::owners::owner_proof::{Method, OWNER_PROOF_HEADER, OwnerProof, ReceivedRequest};
 use lucia_proto::pki::key::{PrivateKey, VerificationCode};
 use lucia_proto::test_support::{CertificateSpec, OrderWorld, TestCa, TestNode, key};
@@ -28,6 +29,10 @@ pub(crate) const LABELS: &str = "GET /api/host/labels";
 
 /// Requested before showing or ordering SSH keys.
 pub(crate) const IN_FORCE: &str = "GET /api/host/in-force";
+
+pub(crate) const STATES: &str = "GET /api/host/states";
+/// Without its query.
+pub(crate) const WORKER_TIME: &str = "GET /api/host/worker-time";
 
 /// The call for the worker's list of node names.
 pub(crate) const NAMES: &str = "GET /api/host/names";
@@ -207,6 +212,7 @@ fn serve_connection(
         write_response(&mut stream, 200, &json::to_string(&challenge).unwrap(), None);
         return;
     }
+    let script_line = script.peek().map(|step| step.line.clone());
     if line == NAMES && script.peek().is_none_or(|step| step.line != NAMES) {
         // A default response, for scripts that test something else.
         let next = issue_challenge(world, handed_out);
@@ -214,6 +220,13 @@ fn serve_connection(
         let next = NextChallenge { challenge_id, nonce, expires_at, server_time: world.now };
         write_response(&mut stream, 200, &json::to_string(&names(world)).unwrap(), Some(&next.to_header()));
         return;
+    }
+    let is_unscripted = |call: &str| line.starts_with(call) && script_line.as_deref() != Some(call);
+    if is_unscripted(WORKER_TIME) {
+        return write_response(&mut stream, 200, &worker_time(world, &line, world.now), None);
+    }
+    if is_unscripted(STATES) {
+        return write_response(&mut stream, 200, &node_states(world).to_string(), None);
     }
     let list = [(AGENTS, "agents"), (IN_FORCE, "orders"), (LABELS, "nodes"), ("GET /api/host/updates", "nodes")]
         .into_iter()
@@ -256,6 +269,27 @@ fn serve_connection(
     write_response(&mut stream, status, &text, Some(&next.to_header()));
 }
 
+/// The worker's answer to alice's request for its time.
+pub(crate) fn worker_time(world: &OrderWorld, request_line: &str, time: UnixTime) -> String {
+    let nonce: lucia_proto::base::digest::Digest = request_line.split_once("nonce=").unwrap().1[..64].parse().unwrap();
+    let answer = FreshnessAnswer {
+        fleet: world.fleet,
+        node_id: world.alice.id.as_str().parse().unwrap(),
+        nonce: Nonce::from_bytes(nonce.as_bytes()),
+        bundle_version: world.bundle.bundle().version,
+        roster_version: world.roster.version(),
+        time,
+    };
+    let answer = SignedFreshness::sign(&answer, &world.ca.worker_key).unwrap();
+    serde_json::json!({"answer": answer, "bundle": world.bundle.signed()}).to_string()
+}
+
+/// The test world's two nodes, which report no keys.
+pub(crate) fn node_states(world: &OrderWorld) -> serde_json::Value {
+    let node = |node: &TestNode| serde_json::json!({"nodeId": node.node_id, "hostname": node.hostname, "hasOldAgent": false, "reportedAt": world.now, "lines": []});
+    serde_json::json!({"serverTime": world.now, "nodes": [node(&world.node), node(&world.other)]})
+}
+
 /// The worker's current list of names for the test world's two nodes.
 pub(crate) fn names(world: &OrderWorld) -> NamesView {
     let named = |node: &TestNode| NamedNode { id: node.node_id.clone(), hostname: node.hostname.clone() };
@@ -273,7 +307,9 @@ pub(crate) fn names_of(world: &OrderWorld, change: impl FnOnce(&mut ListPayload<
 
 /// Returns whether a call matches the script. `*` stands for a code that is not known in advance.
 fn call_matches(wanted: &str, line: &str) -> bool {
-    let Some((before, after)) = wanted.split_once('*') else { return wanted == line };
+    let Some((before, after)) = wanted.split_once('*') else {
+        return wanted == line || (wanted == WORKER_TIME && line.starts_with(wanted));
+    };
     let code = line.strip_prefix(before).and_then(|rest| rest.strip_suffix(after));
     code.is_some_and(|code| code.parse::<VerificationCode>().is_ok())
 }

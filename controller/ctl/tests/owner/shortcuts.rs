@@ -19,7 +19,7 @@ fn fetch(draft: &Draft) -> Step {
 #[test]
 fn a_prefix_signs_only_an_order_that_was_read() {
     let world = world();
-    let draft = world.draft(OrderKind::SshKey, |_| ());
+    let draft = world.draft(OrderKind::Restart, |_| ());
     let code = draft.parse().unwrap().verification_code();
     let (prefix, list) =
         (code.as_str().get(..4).unwrap(), drafts_view(&world, &[(&draft, DraftState::Drafted, vec![])]));
@@ -40,7 +40,7 @@ fn a_prefix_signs_only_an_order_that_was_read() {
 fn sign_without_a_code_asks_about_each_waiting_order() {
     let world = world();
     let [new, mine, done, old] =
-        [OrderKind::SshKey, OrderKind::Rename, OrderKind::ReleaseLapse, OrderKind::RemoveIdentity]
+        [OrderKind::Restart, OrderKind::Rename, OrderKind::ReleaseLapse, OrderKind::RemoveIdentity]
             .map(|kind| world.draft(kind, |_| ()));
     let waiting = |draft| (draft, DraftState::Drafted, vec![]);
     let mut list =

@@ -135,7 +135,7 @@ fn yes_signs_nothing_that_a_lying_controller_chose() {
             unverified,
         ),
         ("keys add", grant, vec![nodes()], unverified),
-        ("keys remove", "alice desk --node web-1".into(), vec![nodes()], "not_found"),
+        ("keys remove", format!("alice {} --node web-1", path_arg(&site.path("key.pub"))), vec![nodes()], unverified),
     ];
     let mut covered: BTreeSet<String> = rows.iter().map(|(command, ..)| (*command).to_owned()).collect();
     for (command, args, steps, code) in rows {

@@ -4,7 +4,9 @@ use std::time::Duration;
 
 use lucia_people::calls::on;
 use lucia_people::jobs::{QUERY_WAIT, ResultView};
+use lucia_people::states::WorkerTimeView;
 use lucia_proto::base::code::Code;
+use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::limits::REQUESTS_LONG_POLL;
 use lucia_proto::calls::on::{Requests, Results};
 use lucia_proto::node::first_contact::Accepted;
@@ -60,6 +62,24 @@ pub(super) async fn accept_node_results(state: &AppState, request: &CheckedCall<
         (request.path_node_id()?.clone(), request.json_body::<Results>()?, request.source_address()?);
     run_blocking(state, move |parts| parts.jobs.accept_results(&id, call, from)).await?;
     Ok(Accepted { accepted: true })
+}
+
+/// Only a member of the roster gets an answer, because the worker knows no other caller.
+pub(super) fn long_poll_worker_time(state: &AppState, request: &CheckedCall<'_>) -> Result<Reply, Refusal> {
+    let params = request.query_params()?;
+    let caller = request.requester()?.owner_id().and_then(|owner| owner.as_str().parse::<NodeId>().ok());
+    let (question, until) = (caller.zip(params.nonce), Instant::now() + params.wait);
+    let state = state.clone_without_body_reservation();
+    Ok(long_poll_reply::<on::WorkerTime>(async move {
+        let mut answer = None;
+        while let Some((caller, nonce)) = question.clone() {
+            answer = run_blocking(&state, move |parts| parts.orders.poll_worker_time(&caller, &nonce)).await?;
+            if answer.is_some() || await_before_deadline(&state, until, sleep(POLL_INTERVAL_MIN)).await.is_none() {
+                break;
+            }
+        }
+        Ok(WorkerTimeView { answer, bundle: state.shared.parts.people.roster_view().bundle })
+    }))
 }
 
 pub(super) fn long_poll_progress(state: &AppState, request: &CheckedCall<'_>) -> Result<Reply, Refusal> {

@@ -42,6 +42,7 @@ pub(super) async fn dispatch(state: &AppState, request: CheckedCall<'_>) -> Resu
         Route::People(PeopleCall::Stream) => {
             return live::open_event_stream(state, request.requester()?, headers).map(Reply::Now);
         }
+        Route::People(PeopleCall::WorkerTime) => return jobs::long_poll_worker_time(state, &request),
         Route::People(PeopleCall::Progress) => return jobs::long_poll_progress(state, &request),
         Route::People(PeopleCall::Ask) => return jobs::query_node(state, &request).await,
         Route::People(call) => dispatch_people_call(state, call, &request).await?,
@@ -115,6 +116,7 @@ async fn dispatch_people_call(
         PeopleCall::Roster => json_ok::<on::Roster>(owners::get_roster(state).await),
         PeopleCall::Names => json_ok::<on::Names>(owners::get_signed_node_names(state).await),
         PeopleCall::Drafts => json_ok::<on::Drafts>(orders::list_drafts(state, request).await),
+        PeopleCall::States => json_ok::<on::States>(orders::list_states(state, request).await),
         PeopleCall::InForce => json_ok::<on::InForce>(orders::list_orders_in_force(state).await),
         PeopleCall::AddDraft => json_ok::<on::AddDraft>(orders::add_draft(state, request).await),
         PeopleCall::MakeDraft => json_ok::<on::MakeDraft>(orders::create_draft_from_form(state, request).await),
@@ -148,7 +150,9 @@ async fn dispatch_people_call(
         PeopleCall::SaveScript => json_ok::<on::SaveScript>(scripts::save(state, request).await),
         PeopleCall::RemoveScript => json_ok::<on::RemoveScript>(scripts::remove(state, request).await),
         // These do not complete immediately, so `answer` starts them.
-        PeopleCall::Events | PeopleCall::Stream | PeopleCall::Progress | PeopleCall::Ask => Err(not_found_and_close()),
+        PeopleCall::Events | PeopleCall::Stream | PeopleCall::Progress | PeopleCall::Ask | PeopleCall::WorkerTime => {
+            Err(not_found_and_close())
+        }
     }
 }
 

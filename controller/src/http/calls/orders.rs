@@ -4,6 +4,7 @@ use lucia_people::calls::on;
 use lucia_people::jobs::is_body_owner_only;
 use lucia_people::owner_api::{DraftView, DraftsView, InForceView};
 use lucia_people::read_only::ReadScope;
+use lucia_people::states::StatesView;
 use lucia_proto::base::code::Code;
 use lucia_proto::orders::OrderHead;
 use lucia_proto::owners::owner::Role;
@@ -22,6 +23,12 @@ pub(super) async fn list_drafts(state: &AppState, request: &CheckedCall<'_>) -> 
 
 pub(super) async fn list_orders_in_force(state: &AppState) -> Result<InForceView, Refusal> {
     run_blocking(state, |parts| Ok(parts.orders.orders_in_force())).await
+}
+
+pub(super) async fn list_states(state: &AppState, request: &CheckedCall<'_>) -> Result<StatesView, Refusal> {
+    let params = request.query_params()?;
+    let (after, limit) = (params.parse_after_cursor()?, params.limit);
+    run_blocking(state, move |parts| Ok(parts.orders.states_after(after.as_ref(), limit))).await
 }
 
 pub(super) async fn add_draft(state: &AppState, request: &CheckedCall<'_>) -> Result<DraftView, Refusal> {

@@ -3,6 +3,8 @@
 use std::str::FromStr;
 use std::time::Duration;
 
+use lucia_proto::base::challenge::Nonce;
+use lucia_proto::base::digest::Digest;
 use lucia_proto::calls::QueryParam;
 
 use crate::refusal::Refusal;
@@ -17,6 +19,7 @@ pub(super) struct QueryParams<'a> {
     after: Option<&'a str>,
     pub(super) limit: usize,
     pub(super) wait: Duration,
+    pub(super) nonce: Option<Nonce>,
 }
 
 impl<'a> QueryParams<'a> {
@@ -27,9 +30,14 @@ impl<'a> QueryParams<'a> {
     pub(super) fn parse(accepted: &'static [QueryParam], text: &'a str) -> Result<Self, Refusal> {
         let without = accepted.iter().find_map(|query| match query {
             QueryParam::Limit(_, without) => Some(*without),
-            QueryParam::AfterNumber | QueryParam::AfterName | QueryParam::AfterCode | QueryParam::Wait(_) => None,
+            QueryParam::AfterNumber
+            | QueryParam::AfterName
+            | QueryParam::AfterCode
+            | QueryParam::Wait(_)
+            | QueryParam::Nonce => None,
         });
-        let mut params = Self { accepted, after: None, limit: without.unwrap_or_default(), wait: Duration::ZERO };
+        let mut params =
+            Self { accepted, after: None, limit: without.unwrap_or_default(), wait: Duration::ZERO, nonce: None };
         let mut left = accepted.to_vec();
         for pair in text.split('&').filter(|pair| !pair.is_empty()) {
             let found = pair.split_once('=').and_then(|(name, value)| {
@@ -48,6 +56,7 @@ impl<'a> QueryParams<'a> {
             QueryParam::Limit(most, _) => {
                 self.limit = usize::try_from(parse_number_in_range(value, 1, u64::try_from(most).ok()?)?).ok()?
             }
+            QueryParam::Nonce => self.nonce = Some(Nonce::from_bytes(value.parse::<Digest>().ok()?.as_bytes())),
             QueryParam::Wait(most) => self.wait = Duration::from_secs(parse_number_in_range(value, 0, most)?),
         }
         Some(())

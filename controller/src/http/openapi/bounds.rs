@@ -44,7 +44,7 @@ pub(super) fn member_bound(type_name: &str, key: &str) -> Option<Value> {
         ("DraftLine", "outcomes") => items(2 * ORDER_NODES_MAX),
         ("DraftLine", "gone") => items(ORDER_NODES_MAX),
         ("NodeLine", "keysSkipped") => items(lucia_people::agents::KEYS_SKIPPED_MAX),
-        ("OrdersHeld", "waiting") => items(PENDING_ORDERS_LISTED_MAX),
+        ("OrdersHeld", "waiting" | "differences") => items(PENDING_ORDERS_LISTED_MAX),
         ("Draft", "intentJson") => chars(ORDER_MAX),
         ("DraftForm", "nodes") => items(ORDER_NODES_MAX),
         ("DraftForm", "body") | ("Draft", "body") => chars(ORDER_BODY_MAX),

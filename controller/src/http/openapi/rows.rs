@@ -63,6 +63,10 @@ pub(super) fn query_parameters(call: PeopleCall) -> Vec<Value> {
         QueryParam::AfterNumber => number("after", "Return only entries with a higher number.", 0, 1 << 53, 0),
         QueryParam::AfterName => named("Return only entries whose name sorts after this one.", "Hostname"),
         QueryParam::AfterCode => named("Return only entries older than the one with this code.", "VerificationCode"),
+        QueryParam::Nonce => json!({
+            "name": "nonce", "in": "query", "required": false, "description": "32 random bytes. Without them there is no answer.",
+            "schema": {"$ref": "#/components/schemas/Digest"},
+        }),
         QueryParam::Limit(most, without) => {
             number("limit", "The maximum number of entries.", 1, count(most), count(without))
         }

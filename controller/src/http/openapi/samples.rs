@@ -14,6 +14,7 @@ use lucia_people::owner_api::{
 use lucia_people::read_only::{ReadOnlyForm, ReadOnlyView};
 use lucia_people::scripts::{ScriptForm, ScriptView, ScriptsView};
 use lucia_people::sign_in::{PasskeyForm, PasskeyReceipt, PasskeyView, PasskeysView, SessionsView, SignIn, SignedIn};
+use lucia_people::states::{StatesView, WorkerTimeView};
 use lucia_people::token::{CreatedToken, TokenForm, TokensView};
 use lucia_people::updates::UpdatesView;
 use lucia_people::waves::{RolloutDrafts, RolloutForm, RolloutView};
@@ -70,6 +71,13 @@ fn read_only() -> Value {
     })
 }
 
+fn state_line() -> Value {
+    json!({"condition": "revoked", "revocation": CODE, "status": {
+        "kind": "ssh-key", "subject": {"name": "SHA256:x", "scope": "alice"}, "expiresAt": AT, "problem": "why",
+        "origin": {"order": HASH, "signedAt": AT, "signers": [{"owner": ID, "key": HASH}], "label": "laptop"},
+    }})
+}
+
 fn assertion() -> Value {
     json!({"authenticatorData": "AAAA", "clientDataJson": "{}", "signature": "AAAA"})
 }
@@ -91,10 +99,7 @@ fn forms() -> Vec<Sample> {
                 "passkey": {"owner": ID, "confirmedBy": HASH, "credentialId": "AA=="},
             }),
         ),
-        Sample::new::<DraftForm>(
-            "DraftForm",
-            json!({"kind": "ssh-key", "nodes": [ID], "body": "{}", "subject": "alice", "revision": 1}),
-        ),
+        Sample::new::<DraftForm>("DraftForm", json!({"kind": "ssh-key", "nodes": [ID], "body": "{}"})),
         Sample::new::<Draft>("Draft", json!({"intentJson": "{}", "body": "{}"})),
         Sample::new::<OrderSignature>("OrderSignature", json!({"owner": ID, "key": HASH, "signature": signature()})),
         Sample::new::<OrderSignature>("OrderSignature", json!({"owner": ID, "key": HASH, "assertion": assertion()})),
@@ -185,7 +190,7 @@ fn fleet_views() -> Vec<Sample> {
                 "kept": {"at": AT, "holder": instance(), "refused": [ID]}, "lastRefused": instance(),
                 "renames": [{"at": AT, "actor": "owner:alice", "names": names}],
                 "orders": {
-                    "bundleVersion": 1, "rosterVersion": 1, "rosterNewest": 1, "asks": true, "answeredAt": AT,
+                    "bundleVersion": 1, "rosterVersion": 1, "differences": [state_line()], "statesProblem": "why", "rosterNewest": 1, "asks": true, "answeredAt": AT,
                     "waiting": [CODE],
                 },
             }),
@@ -253,6 +258,16 @@ fn people() -> Vec<Sample> {
             }]}),
         ),
         Sample::new::<InForceView>("InForceView", json!({"orders": [{"code": CODE, "state": "done", "order": order}]})),
+        Sample::new::<WorkerTimeView>(
+            "WorkerTimeView",
+            json!({"answer": {"payload": "e30=", "signature": "AA=="}, "bundle": {"payload": "e30=", "signature": "AA=="}}),
+        ),
+        Sample::new::<StatesView>(
+            "StatesView",
+            json!({"serverTime": AT, "next": "web-1", "nodes": [{
+                "nodeId": ID, "hostname": "web-1", "hasOldAgent": false, "reportedAt": AT, "problem": "why", "lines": [state_line()],
+            }]}),
+        ),
         Sample::new::<DraftView>("DraftView", order),
         Sample::new::<SignedIn>("SignedIn", json!({"name": "alice", "role": "owner", "expiresAt": AT})),
         Sample::new::<PasskeyReceipt>("PasskeyAsked", json!({"code": CODE, "expiresAt": AT})),

@@ -44,20 +44,11 @@ fn key_form_has_the_controller_error_messages() {
 
 // spec: PG-103
 #[test]
-fn keys_of_removed_nodes_cannot_be_revoked() {
-    let document = |nodes: usize, gone: usize| {
-        let mut ordered = ordered_keys();
-        let given = ordered.given.as_mut().unwrap();
-        (given.nodes, given.gone) = (nodes, gone);
-        render(&KeysPage::new(frame("/keys"), &[ordered], &[node_line()])).unwrap()
-    };
-    let cell = |text: &str| text.split_once("data-name=\"Nodes\">").unwrap().1.split('<').next().unwrap().to_owned();
-    let all = cell(&document(3, 0));
-    for (nodes, gone) in [(1, 0), (3, 0), (3, 1), (1, 1), (2, 2)] {
-        let text = document(nodes, gone);
-        assert_eq!(text.contains("data-act=\"take-key\""), gone < nodes, "{gone} of {nodes}");
-        assert_eq!(cell(&text).contains("removed"), gone > 0, "{gone} of {nodes}");
-        assert_eq!(cell(&text) == all, (nodes, gone) == (3, 0), "{gone} of {nodes}");
+fn keys_page_offers_revocation_and_names_nodes_without_report() {
+    let document = |has_keys| render(&KeysPage::new(frame("/keys"), &[node_states(has_keys)])).unwrap();
+    for has_keys in [false, true] {
+        assert_eq!(document(has_keys).contains("data-act=\"revoke-key\""), has_keys);
+        assert_eq!(document(has_keys).contains("data-key=\"unknown\""), !has_keys);
     }
 }
 

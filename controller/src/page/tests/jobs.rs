@@ -16,7 +16,7 @@ fn render_job(frame: &PageContext, stages: &[&str], printed: &str) -> String {
     let script = Script::new(format!("secret {HOSTILE}").as_bytes()).unwrap();
     let body = Body::Exec(Exec { interpreter: Interpreter::Sh, script, timeout_seconds: 60, account: None });
     let draft = Draft::new(OrderWorld::new(time(NOW)).head(OrderKind::Exec), &body).unwrap();
-    let line = DraftLine { kind: OrderKind::Exec, about: body.summary(None), ..draft_line(DraftState::Running) };
+    let line = DraftLine { kind: OrderKind::Exec, about: body.summary(), ..draft_line(DraftState::Running) };
     let node = |(at, stage)| -> NodeProgress {
         from_json(&format!(r#"{{"nodeId":"{at:032x}","hostname":"n{at}","stage":{stage}}}"#))
     };

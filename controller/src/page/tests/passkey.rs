@@ -63,7 +63,7 @@ fn page_signing_needs_allowed_kind_and_order_passkey() {
     let keys = |kinds: &[OrderKind]| {
         let mut frame = frame("/keys");
         frame.drafting.as_mut().unwrap().page_kinds = kinds.to_vec();
-        render(&KeysPage::new(frame, &[], &[node_line()])).unwrap()
+        render(&KeysPage::new(frame, &[node_states(false)])).unwrap()
     };
     assert!(keys(&[]).contains("data-kinds=\"\"") && keys(&kinds).contains("data-kinds=\"ssh-key \""));
 }

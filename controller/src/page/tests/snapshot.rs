@@ -161,16 +161,9 @@ fn order() {
 // spec: PG-102, PG-103
 #[test]
 fn keys() {
-    let of = |name, nodes: usize, gone: usize| {
-        let mut ordered = ordered_keys();
-        let given = ordered.given.as_mut().unwrap();
-        (given.nodes, given.gone) = (nodes, gone);
-        rendered(name, KeysPage::new(viewer("/keys"), &[ordered], &[node_line()]))
-    };
-    let none = rendered("none", KeysPage::new(frame("/keys"), &[], &[]));
-    let some_gone = of("a node gone, for a viewer", 3, 1);
-    let all_gone = of("all nodes gone, for a viewer", 2, 2);
-    expect_file!["snapshots/keys.txt"].assert_eq(&join_states(&[full_document("keys"), some_gone, all_gone, none]));
+    let none = rendered("none", KeysPage::new(frame("/keys"), &[]));
+    let unknown = rendered("no report, for a viewer", KeysPage::new(viewer("/keys"), &[node_states(false)]));
+    expect_file!["snapshots/keys.txt"].assert_eq(&join_states(&[full_document("keys"), unknown, none]));
 }
 
 // spec: PG-34, PG-99

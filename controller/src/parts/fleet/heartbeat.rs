@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering;
 
 use lucia_people::node_status::OFFLINE_AFTER;
 use lucia_proto::base::code::Code;
+use lucia_proto::base::digest::Digest;
 use lucia_proto::base::extensions::Extensions;
 use lucia_proto::base::ids::{NodeId, StartId};
 use lucia_proto::base::names::Hostname;
@@ -16,6 +17,7 @@ use lucia_proto::node::report::{NodeCall, Purpose};
 use lucia_proto::node::requests::REQUESTS;
 use lucia_proto::node::usage::DETAILS;
 use lucia_proto::orders::exchange::OrdersReport;
+use lucia_proto::orders::status::STATES;
 
 use super::Fleet;
 use super::calls::AuthenticatedNode;
@@ -31,9 +33,9 @@ use crate::store::means::Outage;
 pub(crate) enum CallerKind {
     /// The only instance.
     Sole,
-    /// An instance of a frozen identity. It receives only the decision.
+    /// An instance of a frozen identity. It receives only the decision and revocations.
     Frozen,
-    /// A rejected instance. It too receives only the decision, and its reports and questions do not count as the
+    /// A rejected instance. It receives only the decision, and its reports and questions do not count as the
     /// node's.
     Refused,
 }
@@ -45,6 +47,8 @@ pub(crate) struct HeartbeatCaller {
     pub(crate) kind: CallerKind,
     /// The kinds of order that its agent carries out.
     pub(crate) supported_kinds: SupportedKinds,
+    /// The digest of its status report, unless it is still applying an order.
+    pub(crate) states_digest: Option<Digest>,
 }
 
 /// The reply to a heartbeat except for orders, and the heartbeat's report on orders.
@@ -117,7 +121,8 @@ impl Fleet {
         let querying_start =
             orders.as_ref().and_then(|report| report.freshness.as_ref()).and_then(|_| heartbeat.start_id.clone());
         let supported_kinds = SupportedKinds::from_features(&heartbeat.features);
-        let caller = HeartbeatCaller { querying_start, kind: caller, supported_kinds };
+        let states_digest = heartbeat.extensions.get(STATES).and_then(|digest| digest.parse().ok());
+        let caller = HeartbeatCaller { querying_start, kind: caller, supported_kinds, states_digest };
         let accepted = AcceptedHeartbeat { reply, orders, caller, at: now };
         self.heartbeats.fetch_add(1, Ordering::Relaxed);
         if heard.verdict == HeartbeatVerdict::Refused {

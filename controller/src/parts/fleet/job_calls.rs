@@ -84,11 +84,12 @@ impl Fleet {
     pub(crate) fn delivery_wait_reason(
         &self,
         id: &NodeId,
+        reaches_frozen: bool,
         is_supported: impl Fn(&Features) -> bool,
     ) -> Option<WaitReason> {
         let known = self.nodes.get(id)?;
         let state = lock(&known.state);
-        if state.lineage().is_some_and(|lineage| lineage.frozen_at.is_some()) {
+        if !reaches_frozen && state.lineage().is_some_and(|lineage| lineage.frozen_at.is_some()) {
             Some(WaitReason::Frozen)
         } else if state.last_heartbeat().is_some_and(|heartbeat| !is_supported(&heartbeat.features)) {
             Some(WaitReason::OldAgent)
@@ -96,6 +97,13 @@ impl Fleet {
             (Liveness::from_last_seen(state.last_seen(), self.clock.now()) != Liveness::Online)
                 .then_some(WaitReason::Offline)
         }
+    }
+
+    /// Returns what the node's agent supports, if it has sent a heartbeat.
+    pub(crate) fn supported_kinds(&self, id: &NodeId) -> Option<SupportedKinds> {
+        lock(&self.nodes.get(id)?.state)
+            .last_heartbeat()
+            .map(|heartbeat| SupportedKinds::from_features(&heartbeat.features))
     }
 }
 

@@ -69,7 +69,10 @@ impl Jobs {
             return Err(Refusal::unknown_node(node));
         }
         QueryBody::parse(kind, &body).map_err(|error| Refusal::invalid_input(format!("body: {error}.")))?;
-        match self.fleet.delivery_wait_reason(node, |features| features.has(REQUESTS) && features.has(kind.as_str())) {
+        match self
+            .fleet
+            .delivery_wait_reason(node, false, |features| features.has(REQUESTS) && features.has(kind.as_str()))
+        {
             None => {}
             Some(WaitReason::OldAgent) => return Err(query_refusal(kind, QueryRefusal::Unknown)),
             Some(WaitReason::Frozen) => return Err(query_refusal(kind, QueryRefusal::Frozen)),

@@ -18,7 +18,9 @@ use lucia_proto::files::journal::EventActor;
 use lucia_proto::files::owner_queue::Outcome;
 use lucia_proto::files::owner_queue::{FreshnessFile, OrderAnswerFile, OwnerFile};
 use lucia_proto::node::agent::SupportedKinds;
-use lucia_proto::orders::exchange::{OrdersReply, OrdersReport};
+use lucia_proto::node::heartbeat::HeartbeatReply;
+use lucia_proto::orders::exchange::OrdersReport;
+use lucia_proto::orders::status::STATES;
 use lucia_proto::orders::{Actor, CheckContext, Effect, OrderCode, OrderId, OrderKind, OrderMemory};
 use lucia_proto::owners::freshness::{FreshnessRequest, WorkerTime};
 use lucia_proto::owners::policy::OrderPolicy;
@@ -27,25 +29,45 @@ use super::Orders;
 use super::book::{OrderBook, to_signed_order};
 use super::progress::{TrackedOrder, check_signers_authorized, is_final_outcome, is_successful};
 use super::relay::{OutcomeNote, PendingOrder, WithheldScripts};
+use super::states::{StateIndex, StatesReply};
 use crate::lock::lock;
-use crate::parts::fleet::HeartbeatCaller;
+use crate::parts::fleet::{CallerKind, HeartbeatCaller};
 use crate::refusal::Refusal;
 
 /// Node questions written per tick. Each waits for the disk.
 const FRESHNESS_QUERIES_PER_TICK: usize = 8;
 
 impl Orders {
-    /// Returns the orders part of a heartbeat's reply, or `None` for an agent that does not support orders.
-    pub(crate) fn exchange_heartbeat_orders(
+    /// Records what a heartbeat says about orders and states, and completes its reply.
+    pub(crate) fn add_orders_to_reply(
         &self,
+        mut reply: HeartbeatReply,
         node: &NodeId,
-        report: Option<&OrdersReport>,
+        report: &OrdersReport,
         caller: &HeartbeatCaller,
         now: UnixTime,
-    ) -> Option<OrdersReply> {
-        let since_boot = self.clock.since_boot();
-        let reply = lock(&self.relay).on_heartbeat(node, report?, caller, now, since_boot);
-        (!reply.is_empty()).then_some(reply)
+    ) -> HeartbeatReply {
+        // The states first, so that no view pairs an order's outcome with the report from before it.
+        let mut states = StatesReply::default();
+        if caller.kind != CallerKind::Refused {
+            let roster = self.people.verified_roster();
+            states = lock(&self.states).on_heartbeat(node, caller.states_digest, report, roster.as_deref(), now);
+        }
+        let mut orders = lock(&self.relay).on_heartbeat(node, report, caller, now, self.clock.since_boot());
+        if let Some(revocation) = states.revocation {
+            let other = orders.order.replace(Box::new(revocation));
+            // Beside a large roster there may be no room, and the next heartbeat brings it.
+            if !super::relay::fits_in_reply(&orders) {
+                orders.order = other;
+            }
+        }
+        if let Some(offset) = states.wanted_page {
+            reply.extensions = reply.extensions.with(STATES, &offset.to_string());
+        }
+        if states.has_news {
+            self.changes.send_modify(|count| *count += 1);
+        }
+        HeartbeatReply { orders: (!orders.is_empty()).then_some(orders), ..reply }
     }
 
     /// Whether to tell a waiting node now to send a heartbeat.
@@ -55,8 +77,12 @@ impl Orders {
 
     pub(crate) fn node_order_status(&self, node: &NodeId, report: &OrdersReport) -> NodeOrderStatus {
         let roster = self.people.verified_roster();
+        let differences = self.lasting_differences(node);
+        let states_problem = lock(&self.states).last_report(node).and_then(|row| row.report.problem.clone());
         let relay = lock(&self.relay);
         NodeOrderStatus {
+            differences,
+            states_problem,
             bundle_version: report.bundle_version,
             roster_version: report.roster_version,
             roster_newest: roster.map_or(0, |roster| roster.version()),
@@ -381,7 +407,7 @@ impl Orders {
 
     /// Acts on a newly signed order: ends earlier ones with the same subject, and queues it for the worker.
     pub(super) fn dispatch_signed_order(&self, orders: &mut OrderBook, id: &OrderId, now: UnixTime) {
-        let done = self.supersede_earlier_revisions(orders, id, now).and_then(|()| {
+        let done = self.supersede_earlier_orders(orders, id, now).and_then(|()| {
             let Some(entry) = orders.get(id).filter(|entry| entry.waits_for_worker(now)) else { return Ok(()) };
             let bytes = to_signed_order(entry).to_bytes().map_err(Refusal::persistence_failed)?;
             self.queue.write_request(&OwnerFile::Order(*id), &bytes)?;
@@ -394,18 +420,20 @@ impl Orders {
         self.rebuild_delivery_index(orders);
     }
 
-    /// Of two orders with one subject the higher revision wins, whichever was signed first.
-    fn supersede_earlier_revisions(&self, orders: &mut OrderBook, id: &OrderId, now: UnixTime) -> Result<(), Refusal> {
+    /// Of two orders with one subject the later one wins, whichever arrived first. A revocation still goes to its nodes,
+    /// which may not take the later order.
+    fn supersede_earlier_orders(&self, orders: &mut OrderBook, id: &OrderId, now: UnixTime) -> Result<(), Refusal> {
         let is_order = |entry: &&TrackedOrder| entry.row.signed_at.is_some();
         let Some(one) = orders.get(id).filter(is_order).cloned() else { return Ok(()) };
         let pairs: Vec<(TrackedOrder, TrackedOrder)> = orders
             .all()
             .filter(is_order)
-            .filter_map(|other| match (other.is_earlier_revision_of(&one), one.is_earlier_revision_of(other)) {
+            .filter_map(|other| match (other.is_overridden_by(&one), one.is_overridden_by(other)) {
                 (true, _) => Some((other.clone(), one.clone())),
                 (_, true) => Some((one.clone(), other.clone())),
                 (false, false) => None,
             })
+            .filter(|(earlier, _)| !earlier.is_dated_revocation())
             .collect();
         for (earlier, later) in pairs {
             let Some(mut earlier) = orders.get(&earlier.id).cloned() else { continue };
@@ -431,6 +459,8 @@ impl Orders {
         let ends = orders.all().filter(|entry| entry.is_pending_removal(now));
         let leaving = ends.filter_map(|entry| entry.single_target_node().cloned()).collect();
         self.fleet.set_pending_removals(leaving);
+        let states = StateIndex::build(orders);
+        lock(&self.states).set_index(states);
         let mut relay = lock(&self.relay);
         relay.set_withheld_scripts(withheld);
         relay.set_pending_orders(waiting, decisions);
@@ -463,7 +493,7 @@ fn scripts_withheld_by_stops(orders: &OrderBook, now: UnixTime) -> WithheldScrip
 /// The orders to deliver to nodes.
 #[derive(Debug, Default)]
 pub(super) struct DeliveryIndex {
-    /// For each node: stops first, then in the order they were signed.
+    /// For each node: stops and revocations first, then in the order they were signed.
     pub(super) waiting: BTreeMap<NodeId, Vec<Arc<PendingOrder>>>,
     /// Decisions about cloned identities (another instance is kept, or none), for instances that have not received them
     /// yet.
@@ -478,7 +508,8 @@ pub(super) fn build_delivery_index(orders: &OrderBook, now: UnixTime) -> Deliver
         })
         .collect();
     entries.sort_by_key(|entry| {
-        (entry.kind() != OrderKind::ExecStop, entry.row.signed_at, entry.row.sequence, entry.row.at)
+        let is_urgent = entry.kind() == OrderKind::ExecStop || entry.body.is_revocation();
+        (!is_urgent, entry.row.signed_at, entry.row.sequence, entry.row.at)
     });
     let mut index = DeliveryIndex::default();
     for entry in entries {
@@ -495,6 +526,8 @@ pub(super) fn build_delivery_index(orders: &OrderBook, now: UnixTime) -> Deliver
         }
         let mut order = PendingOrder::new(entry.id, entry.kind(), effect, entry.not_after(), to_signed_order(entry));
         order.splits = decides && effect.removes_identity();
+        order.is_dated = entry.change.is_some();
+        order.is_revocation = entry.body.is_revocation();
         let order = Arc::new(order);
         if let Some(node) = entry.single_target_node().filter(|_| decides) {
             index.decisions.insert(node.clone(), Arc::clone(&order));

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use lucia_daemon::random;
-use lucia_people::audit::{AuditActor, AuditEntry};
+use lucia_people::audit::{AuditActor, AuditEntry, AuditVia};
 use lucia_people::diagnosis::WipeState;
 use lucia_people::owner_api::{
     DraftForm, DraftLine, DraftState, DraftView, DraftsView, InForceView, RemovedNode, StateOrder,
@@ -25,7 +25,8 @@ use lucia_proto::base::limits::{
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::files::journal::Event;
 use lucia_proto::orders::{
-    Actor, Body, Draft, DraftError, Effect, OrderCode, OrderHead, OrderId, OrderKind, OrderSignature, SshKeys, Terms,
+    Actor, Body, Draft, DraftError, Effect, OrderCode, OrderHead, OrderId, OrderKind, OrderSignature, SshKeyOrder,
+    Terms,
 };
 use lucia_proto::owners::owner::Role;
 use lucia_proto::owners::policy::Rule;
@@ -35,7 +36,6 @@ use lucia_proto::pki::key::VerificationCode;
 use super::Orders;
 use super::book::{OrderBook, parse_order_row, to_signed_order};
 use super::progress::{TrackedOrder, signers};
-use super::summary::IssuedRevisions;
 use crate::lock::lock;
 use crate::parts::audit::{AuditedChange, Requester};
 use crate::parts::journal::removal_events_by_node;
@@ -66,7 +66,7 @@ fn order_refusal(code: OrderCode, log_detail: impl Into<String>) -> Refusal {
 
 /// Builds the refusal for a malformed draft. An invalid key gets the same message as in luciactl.
 fn malformed_draft_refusal(draft: &Draft, error: &DraftError) -> Refusal {
-    match SshKeys::first_key_error(&draft.body) {
+    match SshKeyOrder::key_error(&draft.body) {
         Some(bad) => {
             Refusal::with_private_reason(Code::OrderRefused, format!("The key is invalid: {bad}."), error_chain(error))
         }
@@ -95,11 +95,13 @@ fn check_draft(draft: &Draft, roster: &VerifiedRoster, now: UnixTime) -> Result<
     if owner.role < Role::Owner {
         return Err(order_refusal(OrderCode::NotAnOwner, "the draft's owner is a viewer"));
     }
-    match roster.policy().effective_rule(head.kind) {
-        Rule::Forbid => {
-            return Err(order_refusal(OrderCode::KindForbidden, "the roster's policy forbids this kind of order"));
-        }
-        Rule::Allow | Rule::TwoOwners => {}
+    if rule_for(read.body(), roster) == Rule::Forbid {
+        return Err(order_refusal(OrderCode::KindForbidden, "the roster's policy forbids this kind of order"));
+    }
+    if matches!(head.terms, Terms::Revision { .. }) && !read.body().is_revocation() {
+        let message =
+            "An order can no longer set all keys of an account. Upgrade luciactl, then run the command again.";
+        return Err(Refusal::new(Code::OrderRefused, message));
     }
     if head.issued_at > now.plus(ORDER_AHEAD) {
         return Err(order_refusal(OrderCode::NotYet, "the draft is dated in the future"));
@@ -108,14 +110,18 @@ fn check_draft(draft: &Draft, roster: &VerifiedRoster, now: UnixTime) -> Result<
         Terms::Once { not_after, .. } if not_after < now => {
             Err(order_refusal(OrderCode::Expired, "the draft has expired"))
         }
-        Terms::Once { .. } | Terms::State { .. } => Ok(()),
+        Terms::Once { .. } | Terms::State | Terms::Revision { .. } => Ok(()),
     }
+}
+
+fn rule_for(body: &Body, roster: &VerifiedRoster) -> Rule {
+    if body.is_revocation() { Rule::Allow } else { roster.policy().effective_rule(body.kind()) }
 }
 
 pub(super) fn has_enough_signatures(entry: &TrackedOrder, roster: &VerifiedRoster) -> bool {
     let signers = signers(&entry.row);
     signers.contains(&entry.head.owner)
-        && match roster.policy().effective_rule(entry.kind()) {
+        && match rule_for(&entry.body, roster) {
             Rule::Allow => true,
             Rule::TwoOwners => signers.len() >= 2,
             Rule::Forbid => false,
@@ -157,13 +163,6 @@ fn verify_and_add_signature(
         }
     }
     Ok(next)
-}
-
-/// An order as [`Orders::list_matching`] returns it.
-pub(crate) struct SelectedOrder {
-    pub(crate) line: DraftLine,
-    pub(crate) head: OrderHead,
-    pub(crate) body: Body,
 }
 
 impl Orders {
@@ -229,7 +228,9 @@ impl Orders {
         let new = parse_order_row(OrderRow::new(draft, by, now));
         let new =
             new.ok_or_else(|| order_refusal(OrderCode::Malformed, "cannot parse a draft that was already validated"))?;
+        // A revocation may be sent again to a restored controller, which has never heard of some of its nodes.
         if new.involves_executor(Actor::Node)
+            && !new.body.is_revocation()
             && let Some(node) = new.head.nodes.iter().find(|node| !self.fleet.contains_node(node))
         {
             return Err(Refusal::unknown_node(node));
@@ -255,8 +256,7 @@ impl Orders {
             let message = "Another draft has the same code; draft the order again to get a new code.";
             return Err(Refusal::new(Code::VerificationCodeCollision, message));
         }
-        let bytes = draft.row.draft.head_json.len() + draft.row.draft.body.len();
-        orders.evict_to_fit_order(&draft.row.drafted_by, &draft.head.owner, draft.kind(), bytes, now, &self.fleet)?;
+        orders.evict_to_fit_order(&draft, now, &self.fleet)?;
         let answer = draft_view(&draft);
         orders.save(draft)?;
         Ok(answer)
@@ -271,20 +271,12 @@ impl Orders {
             return Err(Refusal::invalid_input("Only an owner can draft an order. Sign in as one."));
         };
         let now = self.clock.now();
-        let terms = match (form.kind.is_state(), form.subject, form.revision) {
-            (true, Some(subject), Some(revision)) => Terms::State { subject, revision },
-            (false, None, None) => Terms::Once {
-                not_after: now.plus(draft_lifetime(form.kind)),
-                nonce: Nonce::from_bytes(&*random::bytes()?),
-            },
-            _ => {
-                return Err(Refusal::invalid_input(
-                    "subject, revision: both are required for an order that sets a state, and not allowed for a one-time \
-                 order.",
-                ));
-            }
+        let terms = if form.kind.is_state() {
+            Terms::State
+        } else {
+            Terms::Once { not_after: now.plus(draft_lifetime(form.kind)), nonce: Nonce::from_bytes(&*random::bytes()?) }
         };
-        let DraftForm { kind, mut nodes, body, .. } = form;
+        let DraftForm { kind, mut nodes, body } = form;
         nodes.sort();
         let fleet = self.require_roster()?.roster().fleet;
         let (owner, issued_at, body_sha256) = (owner.clone(), now, Digest::ZERO);
@@ -322,14 +314,10 @@ impl Orders {
     }
 
     /// Every order that `is_wanted` picks, the newest first.
-    pub(crate) fn list_matching(&self, is_wanted: impl Fn(&OrderId, &OrderHead) -> bool) -> Vec<SelectedOrder> {
+    pub(crate) fn list_matching(&self, is_wanted: impl Fn(&OrderId, &OrderHead) -> bool) -> Vec<DraftLine> {
         let orders = lock(&self.book);
         let entries = matching_orders_newest_first(&orders, |entry| is_wanted(&entry.id, &entry.head));
-        let lines = self.draft_lines(&orders, entries.iter().copied(), self.clock.now());
-        let selected = lines.into_iter().zip(entries);
-        selected
-            .map(|(line, entry)| SelectedOrder { line, head: entry.head.clone(), body: entry.body.clone() })
-            .collect()
+        self.draft_lines(&orders, entries.iter().copied(), self.clock.now())
     }
 
     /// Every order, the newest first, with the nodes it names.
@@ -348,12 +336,11 @@ impl Orders {
     ) -> Vec<DraftLine> {
         let journal = self.journal.snapshot();
         let removals = removal_events_by_node(&journal);
-        let given = IssuedRevisions::from_orders(orders.all());
         let line = |entry: &TrackedOrder| DraftLine {
             code: entry.id.verification_code(),
             order_id: entry.id,
             kind: entry.kind(),
-            about: given.summarize_change(entry),
+            about: entry.body.summary(),
             owner: entry.head.owner.clone(),
             signers: signers(&entry.row),
             state: entry.state(now, |node| self.fleet.contains_node(node)),
@@ -367,25 +354,17 @@ impl Orders {
         entries.map(line).collect()
     }
 
-    /// The orders in force. `DRAFTS_BYTES_MAX` bounds the answer.
+    /// The state orders that have a signature. `DRAFTS_BYTES_MAX` bounds the answer.
     pub fn orders_in_force(&self) -> InForceView {
         let (now, book) = (self.clock.now(), lock(&self.book));
-        let mut entries: Vec<&TrackedOrder> = book.all().filter(|entry| !entry.row.signatures.is_empty()).collect();
-        // Within one second, the higher revision is the newer order.
-        let revision =
-            |entry: &TrackedOrder| if let Terms::State { revision, .. } = entry.head.terms { revision } else { 0 };
-        entries.sort_by_key(|entry| std::cmp::Reverse((entry.row.at, revision(entry), entry.id)));
-        let (mut given, mut orders) = (Vec::new(), Vec::new());
-        for entry in entries {
-            let Terms::State { subject, .. } = &entry.head.terms else { continue };
-            let about = (entry.kind(), subject, entry.row.signatures.iter().map(|one| one.key).collect::<Vec<_>>());
-            if !given.contains(&about) {
-                let state = entry.state(now, |node| self.fleet.contains_node(node));
-                given.extend(state.has_enough_signatures().then_some(about));
-                orders.push(StateOrder { code: entry.id.verification_code(), state, order: draft_view(entry) });
-            }
-        }
-        InForceView { orders }
+        let entries =
+            matching_orders_newest_first(&book, |entry| entry.kind().is_state() && !entry.row.signatures.is_empty());
+        let order = |entry: &TrackedOrder| StateOrder {
+            code: entry.id.verification_code(),
+            state: entry.state(now, |node| self.fleet.contains_node(node)),
+            order: draft_view(entry),
+        };
+        InForceView { orders: entries.into_iter().map(order).collect() }
     }
 
     /// One draft.
@@ -442,6 +421,7 @@ impl Orders {
                 Refusal::new(Code::UnknownNode, message)
             };
             match existing.state(now, |node| self.fleet.contains_node(node)) {
+                DraftState::Drafted | DraftState::NobodyLeft if existing.body.is_revocation() => {}
                 DraftState::Drafted if existing.all_targets_removed(|node| self.fleet.contains_node(node)) => return Err(for_nobody()),
                 DraftState::Drafted | DraftState::Signed | DraftState::Running => {}
                 DraftState::Expired => return Err(order_refusal(OrderCode::Expired, "the draft has expired")),
@@ -497,6 +477,12 @@ impl Orders {
             let mut orders = lock(&self.book);
             let existing = orders.get_by_code(code).ok_or_else(|| order_not_found_refusal(code))?;
             let now = self.clock.now();
+            let has_key = matches!(requester, Requester::Owner { via: AuditVia::Key, .. });
+            if existing.body.is_revocation() && !existing.row.signatures.is_empty() && !has_key {
+                let message =
+                    format!("Dropping a signed revocation needs your owner key. Run: luciactl orders drop {code}");
+                return Err(Refusal::new(Code::RoleRequired, message));
+            }
             if orders.has_waiting_wave_in_rollout(existing, now) {
                 if !orders.rollout_waves(existing).all(TrackedOrder::is_unstarted_wave) {
                     let message = format!(

@@ -1,7 +1,7 @@
 //! Making room for a new order: what may be evicted, and the limit on each person's unsigned drafts.
 //!
 //! An unsigned draft, which anyone may submit, never evicts anything that is still needed. That means waiting orders
-//! and the last issued order of each subject, which is in force and from whose revision the next one counts.
+//! and the last issued order of each subject, which is in force, or a revocation that a node may need again.
 //! The exception is the oldest job for offline nodes, once signed jobs have filled their half of the book.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -15,7 +15,7 @@ use lucia_proto::base::limits::{
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::files::owner_queue::Outcome;
 use lucia_proto::node::liveness::Liveness;
-use lucia_proto::orders::{OrderCode, OrderId, OrderKind, Terms};
+use lucia_proto::orders::{OrderCode, OrderId, Terms};
 use lucia_proto::owners::owner::OwnerId;
 
 use super::book::OrderBook;
@@ -26,42 +26,83 @@ use crate::refusal::Refusal;
 // Even with a full roster, plus root and the controller's own user on the socket, room is left for signed orders.
 const _: () = assert!((OWNERS_MAX + 2) * DRAFTS_UNSIGNED_PER_PERSON_MAX <= DRAFTS_MAX - DRAFTS_MAX / 8);
 
+/// One owner's undelivered grants, and also the undelivered revocations that a full book keeps for them.
+pub(super) const STATE_ORDERS_PER_OWNER_MAX: usize = ORDERS_PER_OWNER_MAX / 2;
+
 impl OrderBook {
-    /// Makes room for an order of `bytes` that `drafted_by` submits in the name of `owner`.
+    /// Makes room for a new draft.
     ///
     /// # Errors
     /// `registry_full`; nothing that is still needed has been evicted.
     pub(super) fn evict_to_fit_order(
         &mut self,
-        drafted_by: &Label,
-        owner: &OwnerId,
-        kind: OrderKind,
-        bytes: usize,
+        new: &TrackedOrder,
         now: UnixTime,
         fleet: &Fleet,
     ) -> Result<(), Refusal> {
+        let (owner, kind) = (&new.head.owner, new.kind());
+        let bytes = new.row.draft.head_json.len() + new.row.draft.body.len();
         let node_exists = |node: &NodeId| fleet.contains_node(node);
         let is_ended = |entry: &TrackedOrder| entry.is_finished(now, node_exists);
         let signed = || self.all().filter(|entry| entry.row.signed_at.is_some() && !entry.kind().is_job());
         let is_own = |entry: &&TrackedOrder| entry.head.owner == *owner;
         if kind.is_job() {
             self.make_room_for_job(owner, now, fleet)?;
-        } else if signed().filter(is_own).filter(|entry| !is_ended(entry)).count() >= ORDERS_PER_OWNER_MAX {
+        } else if kind.is_state() {
+            // No limit stops a revocation.
+            if !new.body.is_revocation()
+                && self.undelivered_state_orders(owner, false, now, node_exists).len() >= STATE_ORDERS_PER_OWNER_MAX
+            {
+                let message = format!(
+                    "{STATE_ORDERS_PER_OWNER_MAX} grants of this owner are waiting for nodes (luciactl orders). Bring those \
+                     nodes back, upgrade their agents, or remove them."
+                );
+                return Err(Refusal::new(Code::RegistryFull, message));
+            }
+        } else if signed().filter(is_own).filter(|entry| !entry.kind().is_state() && !is_ended(entry)).count()
+            >= ORDERS_PER_OWNER_MAX
+        {
             let message = format!(
                 "This owner has reached the limit of {ORDERS_PER_OWNER_MAX} pending orders; drop some first \
                  (luciactl orders)."
             );
             return Err(Refusal::new(Code::RegistryFull, message));
         }
-        self.enforce_draft_limit(drafted_by, is_ended)?;
+        // Otherwise a stolen cookie could block a revocation with drafts in its owner's name.
+        self.enforce_draft_limit(&new.row.drafted_by, |entry| new.body.is_revocation() || is_ended(entry))?;
         while self.all().count() >= DRAFTS_MAX || Self::memory_bytes(self.all()) + bytes > DRAFTS_BYTES_MAX {
-            let Some(leaves) = self.next_to_evict(now, node_exists) else {
+            let Some(leaves) =
+                self.next_to_evict(now, node_exists).or_else(|| self.surplus_revocation(now, node_exists))
+            else {
                 let message = "Too many orders are pending; sign or drop some first (luciactl orders).";
                 return Err(Refusal::new(Code::RegistryFull, message));
             };
             self.remove_and_archive_job(&leaves, now)?;
         }
         Ok(())
+    }
+
+    /// Returns an owner's grants or revocations that some node has yet to receive. They never expire.
+    fn undelivered_state_orders(
+        &self,
+        owner: &OwnerId,
+        is_revocation: bool,
+        now: UnixTime,
+        node_exists: impl Fn(&NodeId) -> bool + Copy,
+    ) -> Vec<&TrackedOrder> {
+        let is_meant = |entry: &&TrackedOrder| {
+            entry.kind().is_state() && entry.head.owner == *owner && entry.body.is_revocation() == is_revocation
+        };
+        self.all().filter(is_meant).filter(|entry| entry.is_undelivered(now, node_exists)).collect()
+    }
+
+    /// Picks the oldest undelivered revocation of an owner who has more than their share, so that a node that never
+    /// answers cannot block new ones. That node still reports the key when it returns.
+    fn surplus_revocation(&self, now: UnixTime, node_exists: impl Fn(&NodeId) -> bool + Copy) -> Option<OrderId> {
+        let owners: BTreeSet<&OwnerId> = self.all().map(|entry| &entry.head.owner).collect();
+        let lists = owners.into_iter().map(|owner| self.undelivered_state_orders(owner, true, now, node_exists));
+        let longest = lists.max_by_key(Vec::len).filter(|list| list.len() > STATE_ORDERS_PER_OWNER_MAX)?;
+        longest.into_iter().min_by_key(|entry| (entry.head.issued_at, entry.id)).map(|entry| entry.id)
     }
 
     /// Jobs count apart and fill at most half of the book, so a stop or a revocation always has room. A node that is off
@@ -100,7 +141,7 @@ impl OrderBook {
         }
     }
 
-    /// Limits one person's unsigned drafts, evicting expired ones first.
+    /// Limits one person's unsigned drafts, evicting those that `is_ended` picks.
     fn enforce_draft_limit(
         &mut self,
         drafted_by: &Label,
@@ -144,7 +185,7 @@ impl OrderBook {
         ended.sort_by_cached_key(|entry| {
             (!entry.is_finished(now, node_exists), entry.row.signed_at.is_some(), entry.row.at, entry.id)
         });
-        if let Some(entry) = ended.iter().find(|entry| !self.is_latest_revision(entry, node_exists)) {
+        if let Some(entry) = ended.iter().find(|entry| !self.is_in_force(entry, now, node_exists)) {
             return Some(entry.id);
         }
         let mut of: BTreeMap<&OwnerId, usize> = BTreeMap::new();
@@ -154,15 +195,14 @@ impl OrderBook {
     }
 
     /// Whether it was issued and has not been superseded on all of its existing nodes.
-    fn is_latest_revision(&self, entry: &TrackedOrder, node_exists: impl Fn(&NodeId) -> bool) -> bool {
-        if entry.row.signed_at.is_none() || matches!(entry.head.terms, Terms::Once { .. }) {
+    fn is_in_force(&self, entry: &TrackedOrder, now: UnixTime, node_exists: impl Fn(&NodeId) -> bool) -> bool {
+        let is_expired = entry.change.as_ref().is_some_and(|change| change.is_expired(now));
+        if entry.row.signed_at.is_none() || is_expired || matches!(entry.head.terms, Terms::Once { .. }) {
             return false;
         }
         let mut nodes: BTreeSet<&NodeId> = entry.head.nodes.iter().filter(|node| node_exists(node)).collect();
-        for later in self.all().filter(|later| later.row.signed_at.is_some() && entry.is_earlier_revision_of(later)) {
-            later.head.nodes.iter().for_each(|node| {
-                nodes.remove(node);
-            });
+        for later in self.all().filter(|later| later.row.signed_at.is_some() && entry.is_overridden_by(later)) {
+            nodes.retain(|node| !later.applies_to_node(node));
         }
         !nodes.is_empty()
     }

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use lucia_people::audit::{AuditActor, AuditEntry};
 use lucia_people::jobs::{AuditedJob, NodeProgress, NodeStage, ProgressView, WaitReason};
 use lucia_proto::base::actions::AuditAction;
+use lucia_proto::base::bounded::Text;
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::limits::AUDIT_PER_ANSWER_MAX;
 use lucia_proto::base::time::UnixTime;
@@ -22,6 +23,7 @@ use super::book::OrderBook;
 use super::drafts::order_not_found_refusal;
 use super::job_note::{JobNote, ReportedJobEnd};
 use super::progress::{TrackedOrder, is_final_outcome, is_successful};
+use super::states::Applied;
 use crate::lock::lock;
 use crate::refusal::Refusal;
 use crate::store::drafts::NodeJob;
@@ -127,12 +129,27 @@ impl Orders {
     }
 
     fn node_progress(&self, entry: &TrackedOrder, node: &NodeId, now: UnixTime) -> NodeProgress {
-        let stage = entry.node_stage(node, now, |node| self.fleet.contains_node(node));
+        let mut stage = entry.node_stage(node, now, |node| self.fleet.contains_node(node));
         let (mut waiting, mut refused, mut summary) = (None, None, None);
+        // A state order is done when the node's report shows it, not when the node has accepted it.
+        if let (NodeStage::Done, Some(change), Some(outcome)) = (stage, &entry.change, entry.node_outcome(node))
+            && self.fleet.contains_node(node)
+        {
+            match lock(&self.states).applied(node, change, outcome.at, now) {
+                Applied::Yes => {}
+                Applied::Unknown => stage = NodeStage::Running,
+                Applied::No(why) => {
+                    let reason = Text::from_str_lossy(&why);
+                    (stage, summary) =
+                        (NodeStage::Ended, Some(JobSummary { reason, ..JobSummary::new(JobEnd::Done, outcome.at) }));
+                }
+            }
+        }
         match stage {
             NodeStage::Waiting | NodeStage::Queued | NodeStage::Running => {
-                waiting = self.fleet.delivery_wait_reason(node, |features| {
-                    SupportedKinds::from_features(features).contains(entry.kind())
+                waiting = self.fleet.delivery_wait_reason(node, entry.body.is_revocation(), |features| {
+                    let kinds = SupportedKinds::from_features(features);
+                    kinds.contains(entry.kind()) && (entry.change.is_none() || kinds.reads_dated_states())
                 });
                 waiting = waiting.or_else(|| entry.row.signed_at.is_none().then_some(WaitReason::Unsigned));
                 waiting = waiting.or_else(|| entry.is_unstarted_wave().then_some(WaitReason::Wave));
@@ -148,7 +165,7 @@ impl Orders {
                 refused = outcomes.find(|outcome| is_final_outcome(outcome) && !is_successful(outcome));
             }
             NodeStage::Ended => {
-                summary = Some(entry.job_summary(node).cloned().unwrap_or_else(|| JobSummary {
+                summary = Some(summary.or_else(|| entry.job_summary(node).cloned()).unwrap_or_else(|| JobSummary {
                     reason: "the node accepted the job but never reported its end".parse().ok(),
                     ..JobSummary::new(JobEnd::Lost, entry.job_lost_deadline())
                 }));

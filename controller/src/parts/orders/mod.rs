@@ -13,15 +13,18 @@ mod jobs;
 mod progress;
 mod relay;
 mod removed;
-mod summary;
+mod state_views;
+mod states;
 #[cfg(test)]
 mod tests;
 mod wave_gate;
 mod waves;
+mod worker_time;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 
+use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::time::Clock;
 use lucia_proto::files::owner_queue::OwnerFile;
 use lucia_proto::orders::OrderId;
@@ -41,16 +44,17 @@ use crate::lock::lock;
 use crate::refusal::Refusal;
 use crate::store::drafts::OrderFiles;
 use crate::store::results::ResultFiles;
+use crate::store::table::{FileTable, StatesRow};
 use book::OrderBook;
-use relay::Relay;
+use relay::{OwnerQuery, Relay};
+use states::NodeReports;
 
-pub(crate) use drafts::SelectedOrder;
 pub(super) use job_note::{JobNote, ReportedJobEnd};
 
 /// Orders and their delivery.
 ///
-/// Locks are taken in this order: `book`, before any lock of the parts below, then `worker_queued`. `relay` comes last and is
-/// never held during a write.
+/// Locks are taken in this order: `book`, before any lock of the parts below, then `worker_queued`. `relay` and `states` come last,
+/// and are never held together or during a write.
 pub struct Orders {
     clock: Arc<dyn Clock>,
     verifier: Arc<Verifier>,
@@ -64,10 +68,14 @@ pub struct Orders {
     /// Orders in the worker's queue.
     worker_queued: Mutex<BTreeSet<OrderId>>,
     relay: Mutex<Relay>,
+    states: Mutex<NodeReports>,
+    state_files: Mutex<FileTable<StatesRow>>,
+    /// Owners' open requests for the worker time.
+    owner_queries: Mutex<BTreeMap<NodeId, OwnerQuery>>,
     /// Starts and ends whose callers wait for the book; the first caller writes them all. Never held together with
     /// another lock.
     unwritten: Mutex<Vec<JobNote>>,
-    changes: watch::Receiver<u64>,
+    changes: watch::Sender<u64>,
 }
 
 /// The parts that [`Orders`] calls, besides the [`Foundation`].
@@ -87,13 +95,14 @@ impl Orders {
         queue: Arc<OwnerQueue>,
         files: OrderFiles,
         archive: Arc<ResultFiles>,
+        state_files: FileTable<StatesRow>,
     ) -> Result<Self, OpenError> {
         let Foundation { clock, verifier, journal, .. } = foundation.clone();
         let PartsBelowOrders { audit, fleet, people, enrollment, long_polls } = below;
         let worker_queued = Mutex::new(recover_queued_orders(&queue).map_err(OpenError::Write)?);
         let book = Mutex::new(OrderBook::open(files, archive).map_err(OpenError::Drafts)?);
         let (relay, unwritten) = (Mutex::new(Relay::new(long_polls)), Mutex::default());
-        let changes = lock(&book).changes.subscribe();
+        let changes = lock(&book).changes.clone();
         let orders = Self {
             clock,
             verifier,
@@ -106,6 +115,9 @@ impl Orders {
             book,
             worker_queued,
             relay,
+            states: Mutex::new(NodeReports::new(state_files.rows())),
+            state_files: Mutex::new(state_files),
+            owner_queries: Mutex::default(),
             unwritten,
             changes,
         };
@@ -113,15 +125,17 @@ impl Orders {
         Ok(orders)
     }
 
-    /// A number that rises whenever an order changes.
+    /// A number that rises whenever an order or a node's report changes.
     pub(crate) fn subscribe_changes(&self) -> watch::Receiver<u64> {
-        self.changes.clone()
+        self.changes.subscribe()
     }
 
     /// Runs periodic work: writes what nodes and the worker reported, and prepares what they receive next.
     pub(super) fn tick(&self) {
         self.push_trust_to_relay();
         self.advance_orders();
+        self.save_reports();
+        self.withdraw_abandoned_owner_queries();
         self.advance_waves(&mut lock(&self.book), self.clock.now());
     }
 

@@ -15,6 +15,8 @@ use lucia_proto::base::limits::{ORDER_LIFETIME_MAX, SPLIT_OFFERED};
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::files::owner_queue::Outcome;
 use lucia_proto::node::results::JobSummary;
+use lucia_proto::orders::state::DatedChange;
+use lucia_proto::orders::status::OrderSigner;
 use lucia_proto::orders::{Actor, Body, Effect, OrderCode, OrderHead, OrderId, OrderKind, OrderSignature, Terms};
 use lucia_proto::owners::owner::{KeyUse, OwnerId, Role};
 use lucia_proto::owners::roster::VerifiedRoster;
@@ -30,6 +32,8 @@ pub(super) struct TrackedOrder {
     pub(super) id: OrderId,
     pub(super) head: OrderHead,
     pub(super) body: Body,
+    /// What it changes, if it is a dated state order.
+    pub(super) change: Option<DatedChange>,
     pub(super) row: OrderRow,
 }
 
@@ -63,15 +67,16 @@ pub(super) fn check_signers_authorized(
     signatures: &[OrderSignature],
     roster: &VerifiedRoster,
 ) -> Result<(), OrderCode> {
-    signatures.iter().try_for_each(|signature| {
-        let owner = roster.owner(&signature.owner).ok_or(OrderCode::OwnerUnknown)?;
-        if owner.role < Role::Owner {
-            return Err(OrderCode::NotAnOwner);
-        }
-        let has = |key_use| roster.key_for_use(&signature.owner, &signature.key, key_use).is_some();
-        let has_key = has(KeyUse::OwnerKey) || has(KeyUse::OrderPasskey);
-        has_key.then_some(()).ok_or(OrderCode::KeyUnknown)
-    })
+    signatures.iter().try_for_each(|signature| check_signer_authorized(&signature.into(), roster))
+}
+
+pub(super) fn check_signer_authorized(signer: &OrderSigner, roster: &VerifiedRoster) -> Result<(), OrderCode> {
+    let owner = roster.owner(&signer.owner).ok_or(OrderCode::OwnerUnknown)?;
+    if owner.role < Role::Owner {
+        return Err(OrderCode::NotAnOwner);
+    }
+    let has = |key_use| roster.key_for_use(&signer.owner, &signer.key, key_use).is_some();
+    (has(KeyUse::OwnerKey) || has(KeyUse::OrderPasskey)).then_some(()).ok_or(OrderCode::KeyUnknown)
 }
 
 impl TrackedOrder {
@@ -89,10 +94,7 @@ impl TrackedOrder {
 
     /// The last second in which it may be carried out, or `None` for a state order.
     pub(super) const fn not_after(&self) -> Option<UnixTime> {
-        match self.head.terms {
-            Terms::Once { not_after, .. } => Some(not_after),
-            Terms::State { .. } => None,
-        }
+        self.head.not_after()
     }
 
     /// Whether it has expired. An unsigned draft lasts no longer than an order would.
@@ -157,6 +159,20 @@ impl TrackedOrder {
 
     pub(super) fn targets_node(&self, node: &NodeId) -> bool {
         self.head.nodes.binary_search(node).is_ok()
+    }
+
+    /// Whether it is a revocation that also applies to nodes that it does not name.
+    pub(super) fn covers_whole_fleet(&self) -> bool {
+        self.body.state_change().is_some_and(|change| change.covers_whole_fleet())
+    }
+
+    pub(super) fn applies_to_node(&self, node: &NodeId) -> bool {
+        self.targets_node(node) || self.covers_whole_fleet()
+    }
+
+    /// Whether it is a dated revocation, which also goes to a frozen node and is never held back by a later order.
+    pub(super) fn is_dated_revocation(&self) -> bool {
+        self.change.as_ref().is_some_and(|change| change.is_revocation)
     }
 
     /// Whether some node has yet to receive it.
@@ -385,22 +401,22 @@ impl TrackedOrder {
         ended.map(|outcome| (outcome.node_id.clone(), self.id))
     }
 
-    /// Whether both orders set the state of the same subject, and this one is earlier.
-    pub(super) fn is_earlier_revision_of(&self, other: &Self) -> bool {
+    /// Whether `other` decides about the same subject, and wins.
+    pub(super) fn is_overridden_by(&self, other: &Self) -> bool {
         match (&self.head.terms, &other.head.terms) {
-            (Terms::State { subject, revision }, Terms::State { subject: of, revision: later }) => {
+            (Terms::Revision { subject, revision }, Terms::Revision { subject: of, revision: later }) => {
                 self.kind() == other.kind() && subject == of && revision < later
             }
-            (Terms::Once { .. }, _) | (_, Terms::Once { .. }) => false,
+            _ => self.change.as_ref().zip(other.change.as_ref()).is_some_and(|(this, other)| other.overrides(this)),
         }
     }
 
-    /// Ends it on the nodes that both name, since `later` applies there. Returns whether anything changed.
+    /// Ends it on the nodes that both cover, since `later` applies there. Returns whether anything changed.
     pub(super) fn supersede_on_shared_nodes(&mut self, later: &Self, now: UnixTime) -> bool {
         let mut changed = false;
         for node in self.head.nodes.clone() {
-            if later.head.nodes.contains(&node) && !self.node_outcome(&node).is_some_and(is_final_outcome) {
-                let refused = Some(OrderCode::OlderRevision);
+            if later.applies_to_node(&node) && !self.node_outcome(&node).is_some_and(is_final_outcome) {
+                let refused = Some(OrderCode::Overridden);
                 changed |= self.update_node_outcome_if_changed(Outcome { node_id: node, at: now, refused });
             }
         }

@@ -34,6 +34,18 @@ const WAKE_AGAIN: Duration = Duration::from_secs(5);
 /// Bytes of a reply without orders, including the JSON around them.
 const REPLY_BASE: usize = 1024;
 
+/// Returns whether a heartbeat's reply has room for all of this.
+pub(super) fn fits_in_reply(orders: &OrdersReply) -> bool {
+    json::to_string(orders).is_ok_and(|text| text.len() <= ANSWER_MAX - REPLY_BASE)
+}
+
+/// An owner's request for the worker time, as it stands in their file.
+#[derive(Debug)]
+pub(super) struct OwnerQuery {
+    pub(super) nonce: Nonce,
+    pub(super) written_at: Duration,
+}
+
 /// An order ready for delivery.
 #[derive(Clone, Debug)]
 pub(super) struct PendingOrder {
@@ -45,6 +57,10 @@ pub(super) struct PendingOrder {
     pub(super) signed: SignedOrder,
     /// Whether it ends all instances of the identity. Each must receive it, whichever reports first.
     pub(super) splits: bool,
+    /// Whether it is a dated state order, which an agent of version 0.3 cannot read.
+    pub(super) is_dated: bool,
+    /// Whether it only takes something away, so that a frozen node gets it too.
+    pub(super) is_revocation: bool,
     bytes: usize,
 }
 
@@ -57,7 +73,17 @@ impl PendingOrder {
         signed: SignedOrder,
     ) -> Self {
         let bytes = signed.to_bytes().map_or(usize::MAX, |bytes| bytes.len());
-        Self { id, kind, is_about_instances: effect.resolves_clone(), not_after, signed, splits: false, bytes }
+        Self {
+            id,
+            kind,
+            is_about_instances: effect.resolves_clone(),
+            not_after,
+            signed,
+            splits: false,
+            is_dated: false,
+            is_revocation: false,
+            bytes,
+        }
     }
 
     fn is_expired(&self, now: UnixTime) -> bool {
@@ -105,7 +131,7 @@ struct TrustBytes {
 pub(super) struct Relay {
     trust: Option<Trust>,
     trust_bytes: TrustBytes,
-    /// For each node: stops first, then in the order they were signed.
+    /// For each node: stops and revocations first, then in the order they were signed.
     waiting: BTreeMap<NodeId, Vec<Arc<PendingOrder>>>,
     /// Decisions about cloned identities (another instance is kept, or none), for instances that have not received them
     /// yet.
@@ -400,6 +426,7 @@ impl Relay {
     ) -> Option<&PendingOrder> {
         let is_due = |order: &&Arc<PendingOrder>| {
             supported_kinds.contains(order.kind)
+                && (!order.is_dated || supported_kinds.reads_dated_states())
                 && self.is_deliverable(order, now)
                 && !self.withheld.contains_key(&(node.clone(), order.id))
         };
@@ -409,7 +436,9 @@ impl Relay {
         let is_ready = |order: &&Arc<PendingOrder>| self.deferred.get(node).is_none_or(|ids| !ids.contains(&order.id));
         let order = match caller_kind {
             CallerKind::Sole => split.or_else(|| waiting.clone().find(is_ready)).or_else(|| waiting.next()),
-            CallerKind::Frozen => split.or_else(|| waiting.find(|order| order.is_about_instances)),
+            CallerKind::Frozen => {
+                split.or_else(|| waiting.find(|order| order.is_about_instances || order.is_revocation))
+            }
             CallerKind::Refused => decision,
         };
         order.map(AsRef::as_ref)
@@ -433,7 +462,8 @@ impl Relay {
     /// unanswered one.
     pub(super) fn unwritten_freshness_queries(&self, limit: usize, since_boot: Duration) -> Vec<(NodeId, Nonce)> {
         let is_early = |node: &NodeId| {
-            let written = self.written.get(node);
+            // An owner waits for this node, as when `join` has just restarted its agent.
+            let written = self.written.get(node).filter(|_| !self.waiting.contains_key(node));
             written.is_some_and(|at| since_boot < at.saturating_add(FRESHNESS_QUERY_INTERVAL))
         };
         let next = |(node, open_queries): (&NodeId, &Vec<FreshnessQuery>)| {

@@ -22,7 +22,6 @@ use crate::store::JsonFileError;
 
 mod eviction;
 mod outcomes;
-mod summary;
 
 const OPERATOR: Requester = Requester::Operator(0);
 const SECOND: Duration = Duration::from_secs(1);
@@ -85,7 +84,7 @@ fn signable_draft_is_accepted_once() {
     edited.body.push(' ');
     assert_refused(world.parts.orders.add_draft(edited, &OPERATOR), Code::OrderRefused, "malformed");
     let mut bad = good.clone();
-    bad.body = r#"{"account":"alice","keys":[{"label":"a","key":"ssh-dss AAAA"}]}"#.to_owned();
+    bad.body = r#"{"grant":{"account":"alice","label":"a","key":"ssh-dss AAAA"}}"#.to_owned();
     bad.head_json = bad.head_json.replacen(
         &lucia_proto::base::digest::Digest::of(good.body.as_bytes()).to_string(),
         &lucia_proto::base::digest::Digest::of(bad.body.as_bytes()).to_string(),

@@ -296,7 +296,7 @@ impl Orders {
             let name = name.map_or_else(|| node.to_string(), |name| name.to_string());
             let obstacle = order.and_then(|order| {
                 second_signature_wait_reason(order, node).or_else(|| {
-                    self.fleet.delivery_wait_reason(node, |features| {
+                    self.fleet.delivery_wait_reason(node, false, |features| {
                         SupportedKinds::from_features(features).contains(order.kind())
                     })
                 })

@@ -21,19 +21,17 @@ fn form_becomes_a_canonical_draft_of_its_owner() {
     let form = |kind: OrderKind| {
         let body = match kind {
             OrderKind::RemoveIdentity => format!(r#"{{ "hostname": "{}" }}"#, node.node.hostname),
-            _ => r#"{"account":"alice","keys":[]}"#.to_owned(),
+            _ => fleet.body(kind).to_text().unwrap(),
         };
-        let (subject, revision) =
-            if kind.is_state() { (Some("alice".parse().unwrap()), Some(3)) } else { (None, None) };
-        DraftForm { kind, nodes: vec![node.id().clone()], body, subject, revision }
+        DraftForm { kind, nodes: vec![node.id().clone()], body }
     };
     for kind in [OrderKind::SshKey, OrderKind::RemoveIdentity] {
         let view = world.parts.orders.add_draft_from_form(form(kind), &alice).unwrap();
         let read = view.draft.parse().unwrap();
         let head = read.head();
         assert_eq!((head.kind, &head.owner, head.issued_at), (kind, &fleet.alice.id, world.now()));
-        assert_eq!(matches!(head.terms, Terms::State { revision: 3, .. }), kind.is_state());
-        assert!(!view.draft.body.contains(' '), "written as every program writes it");
+        assert_eq!(head.terms == Terms::State, kind.is_state());
+        assert!(!view.draft.body.contains(": "), "written as every program writes it");
         assert_eq!(world.parts.orders.get_draft(&read.verification_code()).unwrap(), view);
     }
     // The same form twice makes two orders, each with its own nonce.
@@ -42,10 +40,8 @@ fn form_becomes_a_canonical_draft_of_its_owner() {
     assert_ne!(twice[0].draft, twice[1].draft);
 
     type Spoil = fn(&mut DraftForm);
-    let cases: [(Code, OrderKind, Spoil); 6] = [
-        (Code::InvalidOnboardingRequest, OrderKind::SshKey, |form| form.revision = None),
-        (Code::InvalidOnboardingRequest, OrderKind::RemoveIdentity, |form| form.revision = Some(1)),
-        (Code::OrderRefused, OrderKind::SshKey, |form| form.subject = Some("bob".parse().unwrap())),
+    let cases: [(Code, OrderKind, Spoil); 4] = [
+        (Code::OrderRefused, OrderKind::SshKey, |form| form.body = r#"{"account":"alice","keys":[]}"#.to_owned()),
         (Code::OrderRefused, OrderKind::SshKey, |form| form.body = r#"{"account":"alice"}"#.to_owned()),
         (Code::OrderRefused, OrderKind::SshKey, |form| form.nodes.clear()),
         (Code::UnknownNode, OrderKind::SshKey, |form| form.nodes = vec!["00".repeat(16).parse().unwrap()]),

@@ -24,6 +24,7 @@ use crate::store::journal_file::JournalFile;
 use crate::store::layout::Layout;
 use crate::store::records::RecordFiles;
 use crate::store::results::ResultFiles;
+use crate::store::table::FileTable;
 
 // spec: PA-400
 #[test]
@@ -73,7 +74,8 @@ fn each_part_needs_only_the_parts_below_it() {
 
     let below = PartsBelowOrders { audit, fleet, people, enrollment, long_polls: Arc::default() };
     let results = Arc::new(ResultFiles::open(layout.results, config.results).unwrap());
-    let orders = Orders::open(&foundation, below, owner_queue, OrderFiles::new(dir), results).unwrap();
+    let states = FileTable::open(layout.states).unwrap();
+    let orders = Orders::open(&foundation, below, owner_queue, OrderFiles::new(dir), results, states).unwrap();
     orders.tick();
     assert_eq!(orders.list_drafts(None).unwrap().drafts, []);
 }

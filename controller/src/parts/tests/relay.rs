@@ -13,11 +13,9 @@ use lucia_proto::files::owner_queue::{FreshnessFile, OrderAnswerFile};
 use lucia_proto::node::heartbeat::{Heartbeat, HeartbeatReply};
 use lucia_proto::node::report::{NodeCall, Proof};
 use lucia_proto::orders::exchange::{NodeOutcome, OrdersReply, OrdersReport};
-use lucia_proto::orders::{
-    Body, CloneDecision, Decision, Draft, OrderCode, OrderHead, OrderId, OrderKind, SignedOrder, Terms,
-};
+use lucia_proto::orders::{Body, CloneDecision, Decision, Draft, OrderCode, OrderId, OrderKind, SignedOrder, Terms};
 use lucia_proto::owners::freshness::{FreshnessAnswer, FreshnessRequest, SignedFreshness};
-use lucia_proto::test_support::OrderWorld;
+use lucia_proto::test_support::{OrderWorld, grant_key};
 
 use super::bench::{Machine, World, refusal_code, write};
 use super::owners::{order_world, publish_roster};
@@ -26,6 +24,7 @@ use crate::parts::Requester;
 mod decisions;
 mod former_signers;
 mod removed_nodes;
+mod states;
 
 const OPERATOR: Requester = Requester::Operator(0);
 
@@ -41,13 +40,16 @@ fn world_with_owners() -> (World, OrderWorld, Machine) {
 /// The report of a node that is up to date.
 pub(super) fn up_to_date_report(fleet: &OrderWorld) -> OrdersReport {
     let (bundle_version, roster_version) = (fleet.bundle.bundle().version, fleet.roster.version());
-    OrdersReport { bundle_version, roster_version, freshness: None, outcomes: Vec::new() }
+    OrdersReport { bundle_version, roster_version, freshness: None, outcomes: Vec::new(), states: None }
 }
 
 /// Sends a heartbeat with this report, and with `start` if given.
 pub(super) fn send_heartbeat(world: &World, node: &Machine, report: &OrdersReport, more: &str) -> HeartbeatReply {
     let mut text = json::to_string(&node.heartbeat_report()).unwrap();
     text.pop();
+    if !text.contains("\"features\"") && !more.contains("\"features\"") {
+        text.push_str(r#","features":["clone-decision","remove-identity","ssh-key","states"]"#);
+    }
     let orders = json::to_string(report).unwrap();
     let beat: Heartbeat = json::from_str(&format!(r#"{text}{more},"orders":{orders}}}"#), 1 << 16, 8).unwrap();
     let proof = Proof::sign(&beat, &node.challenge(world), &node.node.key).unwrap();
@@ -108,9 +110,9 @@ pub(super) fn worker_reports(world: &World, node: &Machine, order_id: OrderId, r
     assert!(!request.exists(), "what was answered does not lie there any more");
 }
 
-fn key_draft(fleet: &OrderWorld, revision: u64) -> Draft {
+fn key_draft(fleet: &OrderWorld, sequence: u64) -> Draft {
     fleet.draft(OrderKind::SshKey, |head| {
-        head.terms = Terms::State { subject: "alice".parse().unwrap(), revision };
+        head.issued_at = fleet.now.minus(std::time::Duration::from_secs(1000 - sequence));
     })
 }
 
@@ -187,10 +189,7 @@ fn changing_refusal_reasons_cannot_flood_disk_or_audit() {
 
 /// An order about another account.
 fn bobs_key_draft(fleet: &OrderWorld) -> Draft {
-    let Body::SshKey(mut body) = fleet.body(OrderKind::SshKey) else { panic!("a body of its kind") };
-    body.account = "bob".parse().unwrap();
-    let terms = Terms::State { subject: "bob".parse().unwrap(), revision: 1 };
-    Draft::new(OrderHead { terms, ..fleet.head(OrderKind::SshKey) }, &Body::SshKey(body)).unwrap()
+    Draft::new(fleet.head(OrderKind::SshKey), &Body::SshKey(grant_key("bob", 1, None))).unwrap()
 }
 
 // spec: CO-21
@@ -227,7 +226,7 @@ fn stored_order_is_dispatched_despite_audit_failure() {
 
 // spec: CO-14
 #[test]
-fn later_revision_wins_regardless_of_signing_order() {
+fn later_order_wins_whichever_arrives_first() {
     for (one, other) in [(4, 5), (5, 4)] {
         let (world, fleet, node) = world_with_owners();
         let first = issue_order(&world, &fleet, &key_draft(&fleet, one));
@@ -237,7 +236,7 @@ fn later_revision_wins_regardless_of_signing_order() {
         assert_eq!(delivered_order(&world, &node, &fleet), Some(later));
         let line = order_line(&world, earlier);
         assert_eq!(line.state, DraftState::Replaced);
-        assert_eq!(line.outcomes.first().unwrap().refused, Some(OrderCode::OlderRevision));
+        assert_eq!(line.outcomes.first().unwrap().refused, Some(OrderCode::Overridden));
         report_outcome(&world, &node, &fleet, later, None);
         assert_eq!(delivered_order(&world, &node, &fleet), None);
         assert_eq!(order_line(&world, later).state, DraftState::Done);
@@ -246,7 +245,7 @@ fn later_revision_wins_regardless_of_signing_order() {
 
 // spec: HT-560
 #[test]
-fn in_force_lists_each_signers_latest_order() {
+fn in_force_lists_every_signed_state_order() {
     let (world, fleet, _node) = world_with_owners();
     let (orders, bobs, last) = (&world.parts.orders, key_draft(&fleet, 3), key_draft(&fleet, 5));
     let mut head = bobs.parse().unwrap().head().clone();
@@ -261,7 +260,10 @@ fn in_force_lists_each_signers_latest_order() {
     orders.add_draft(key_draft(&fleet, 6), &OPERATOR).unwrap();
     let sent: Vec<_> =
         orders.orders_in_force().orders.into_iter().map(|one| (one.order.signatures, one.order.draft)).collect();
-    assert_eq!(sent, [(vec![fleet.alice.sign(&last)], last), (vec![fleet.bob.sign(&bobs)], bobs)]);
+    assert_eq!(sent.len(), 3);
+    assert!(
+        sent.contains(&(vec![fleet.alice.sign(&last)], last)) && sent.contains(&(vec![fleet.bob.sign(&bobs)], bobs))
+    );
 }
 
 // spec: CO-14, PG-98
@@ -275,7 +277,7 @@ fn superseded_order_can_still_be_reported_done() {
     assert_eq!(order_line(&world, earlier).state, DraftState::Replaced, "nobody said that it was carried out");
     report_outcome(&world, &node, &fleet, earlier, None);
     assert_eq!(order_line(&world, earlier).state, DraftState::Done, "it was, and the node says so");
-    report_outcome(&world, &node, &fleet, earlier, Some(OrderCode::OlderRevision));
+    report_outcome(&world, &node, &fleet, earlier, Some(OrderCode::Overridden));
     assert_eq!(order_line(&world, earlier).state, DraftState::Done, "which stays");
     assert_eq!(delivered_order(&world, &node, &fleet), Some(later));
 }
@@ -375,9 +377,9 @@ fn second_signature_redelivers_to_executors_that_required_it() {
 fn second_signature_counts_despite_one_nodes_refusal() {
     let (world, fleet, node) = world_with_owners();
     let other = world.node(8);
-    let of_both = |revision| {
+    let of_both = |sequence: u64| {
         fleet.draft(OrderKind::SshKey, |head| {
-            head.terms = Terms::State { subject: "alice".parse().unwrap(), revision };
+            head.issued_at = fleet.now.minus(std::time::Duration::from_secs(1000 - sequence));
             head.nodes = vec![node.id().clone(), other.id().clone()];
             head.nodes.sort();
         })
@@ -397,18 +399,18 @@ fn second_signature_counts_despite_one_nodes_refusal() {
         (OrderCode::SecondOwnerNeeded, Some(OrderCode::KindForbidden), None),
         (OrderCode::KindForbidden, Some(OrderCode::NotPossible), Some(Code::OrderRefused)),
     ];
-    for ((one, two, want), revision) in cases.into_iter().zip(4..) {
-        let draft = of_both(revision);
+    for ((one, two, want), sequence) in cases.into_iter().zip(4..) {
+        let draft = of_both(sequence);
         let id = issue_order(&world, &fleet, &draft);
         report_outcome(&world, &node, &fleet, id, Some(one));
         if two.is_some() {
             report_outcome(&world, &other, &fleet, id, two);
         }
-        assert_eq!(order_line(&world, id).state, DraftState::Refused, "{revision}");
-        assert_eq!(refusal_code(second(&draft)), want, "{revision}: {one:?}, {two:?}");
+        assert_eq!(order_line(&world, id).state, DraftState::Refused, "{sequence}");
+        assert_eq!(refusal_code(second(&draft)), want, "{sequence}: {one:?}, {two:?}");
         let offered = [&node, &other].map(|node| delivered_order(&world, node, &fleet) == Some(id));
         let lacks = |reported| reported != Some(OrderCode::KindForbidden) && want.is_none();
-        assert_eq!(offered, [lacks(Some(one)), lacks(two)], "{revision}: who refused it for good is not asked again");
+        assert_eq!(offered, [lacks(Some(one)), lacks(two)], "{sequence}: who refused it for good is not asked again");
     }
 }
 
@@ -484,7 +486,8 @@ fn freshness_query_is_relayed_without_extra_writes() {
 fn reply_contains_only_what_the_node_lacks() {
     let (world, fleet, node) = world_with_owners();
     let short = issue_order(&world, &fleet, &key_draft(&fleet, 4));
-    let nothing = OrdersReport { bundle_version: 0, roster_version: 0, freshness: None, outcomes: Vec::new() };
+    let nothing =
+        OrdersReport { bundle_version: 0, roster_version: 0, freshness: None, outcomes: Vec::new(), states: None };
     let reply = orders_reply(&world, &node, &nothing);
     assert_eq!(reply.bundle.as_ref(), Some(fleet.bundle.signed()));
     assert_eq!(reply.roster.as_ref(), Some(fleet.roster.signed()));

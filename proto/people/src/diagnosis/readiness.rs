@@ -11,7 +11,7 @@ use lucia_proto::base::time::UnixTime;
 /// A node's readiness for orders.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Readiness {
-    /// It is frozen, and receives no orders until that is resolved.
+    /// It is frozen, and receives only revocations until that is resolved.
     Frozen,
     /// It left the fleet.
     Left,
@@ -80,7 +80,7 @@ impl Readiness {
 impl fmt::Display for Readiness {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Frozen => f.write_str("orders are paused while it is frozen"),
+            Self::Frozen => f.write_str("orders other than revocations are paused while it is frozen"),
             Self::Unsupported => f.write_str("orders are paused until its agent reports that it supports them"),
             Self::OlderRoster(..) => f.write_str("orders are paused until it has the current roster"),
             Self::Fresh(ago, left) => {
@@ -110,6 +110,8 @@ mod tests {
     #[test]
     fn readiness_explains_why_orders_are_paused() {
         let status = |answered: Option<u64>, awaits_worker_time, roster_version| NodeOrderStatus {
+            differences: Vec::new(),
+            states_problem: None,
             bundle_version: 1,
             roster_version,
             roster_newest: 5,

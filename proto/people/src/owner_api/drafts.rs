@@ -8,7 +8,7 @@ use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::limits::{DRAFT_OUTCOMES_PER_ANSWER_MAX, DRAFTS_PER_ANSWER_MAX, ORDER_NODES_MAX};
 use lucia_proto::base::names::Hostname;
 use lucia_proto::base::time::UnixTime;
-use lucia_proto::orders::{Actor, Draft, OrderCode, OrderId, OrderKind, OrderSignature, Subject};
+use lucia_proto::orders::{Actor, Draft, OrderCode, OrderId, OrderKind, OrderSignature};
 use lucia_proto::owners::owner::OwnerId;
 use lucia_proto::pki::key::VerificationCode;
 
@@ -30,10 +30,6 @@ pub struct DraftForm {
     pub nodes: Vec<NodeId>,
     /// The order's body, as JSON.
     pub body: String,
-    /// For an order that sets a state: the subject of that state.
-    pub subject: Option<Subject>,
-    /// For an order that sets a state: its revision, which must increase.
-    pub revision: Option<u64>,
 }
 
 /// The state of an order. A closed list.
@@ -125,7 +121,7 @@ pub struct DraftLine {
     pub order_id: OrderId,
     /// The kind of order.
     pub kind: OrderKind,
-    /// A short summary made from its body and, for SSH keys, from the previous order; see
+    /// A short summary made from its body; see
     /// [`summary`](lucia_proto::orders::Body::summary). Use it to tell orders apart, never to decide whether to sign.
     pub about: Option<Label>,
     /// The owner who issues it.
@@ -309,8 +305,8 @@ pub struct DraftView {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "test-support", derive(schemars::JsonSchema))]
 pub struct InForceView {
-    /// Signed orders that set a state, newest first. An order is omitted once the same keys have signed a newer one
-    /// with the same subject. The client must check the signatures against the roster.
+    /// Signed orders that set a state, newest first, including revocations and what they replaced. The
+    /// client must check the signatures against the roster.
     pub orders: Vec<StateOrder>,
 }
 

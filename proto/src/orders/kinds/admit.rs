@@ -42,7 +42,7 @@ impl OrderBody for Admit {
         });
     }
 
-    fn summary(&self, _: Option<&Self>) -> String {
+    fn summary(&self) -> String {
         let place = if self.replaces.is_some() { ", replacing another node" } else { "" };
         format!("{}{place}", self.hostname)
     }

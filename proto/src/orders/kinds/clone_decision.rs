@@ -52,7 +52,7 @@ impl OrderBody for CloneDecision {
         });
     }
 
-    fn summary(&self, _: Option<&Self>) -> String {
+    fn summary(&self) -> String {
         match self.decision {
             Decision::Keep => format!("{}: keep one instance", self.hostname),
             Decision::Split => format!("{}: keep no instance", self.hostname),

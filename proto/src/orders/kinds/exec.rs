@@ -137,7 +137,7 @@ impl OrderBody for Exec {
     }
 
     /// Viewers read lists, so this quotes nothing of the script.
-    fn summary(&self, _: Option<&Self>) -> String {
+    fn summary(&self) -> String {
         format!("{} script {:.8} as {}", self.interpreter, self.script.sha256().to_string(), self.user())
     }
 

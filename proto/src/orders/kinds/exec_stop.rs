@@ -26,7 +26,7 @@ impl OrderBody for ExecStop {
         lines.push(format!("SHA-256 of that order {}", self.order));
     }
 
-    fn summary(&self, _: Option<&Self>) -> String {
+    fn summary(&self) -> String {
         format!("order {}", self.order.verification_code())
     }
 

@@ -1,6 +1,5 @@
 //! One file for each kind of order.
 
-pub(super) mod account_keys;
 pub(super) mod admit;
 pub(super) mod clone_decision;
 pub(super) mod exec;
@@ -10,4 +9,5 @@ pub(super) mod remove_identity;
 pub(super) mod rename;
 pub(super) mod restart;
 pub(super) mod restart_service;
+pub(super) mod ssh_key;
 pub(super) mod updates;

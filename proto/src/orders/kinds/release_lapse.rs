@@ -47,7 +47,7 @@ impl OrderBody for ReleaseLapse {
         lines.push(format!("  boot id {}", display_or_unknown(self.boot_id.as_ref())));
     }
 
-    fn summary(&self, _: Option<&Self>) -> String {
+    fn summary(&self) -> String {
         self.hostname.to_string()
     }
 

@@ -31,7 +31,7 @@ impl OrderBody for RemoveIdentity {
         ));
     }
 
-    fn summary(&self, _: Option<&Self>) -> String {
+    fn summary(&self) -> String {
         self.hostname.to_string()
     }
 

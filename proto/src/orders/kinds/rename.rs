@@ -31,7 +31,7 @@ impl OrderBody for RenameNode {
         lines.push(format!("Renames {} to {}, the hostname it reports", self.hostname, self.new_hostname));
     }
 
-    fn summary(&self, _: Option<&Self>) -> String {
+    fn summary(&self) -> String {
         format!("{} to {}", self.hostname, self.new_hostname)
     }
 

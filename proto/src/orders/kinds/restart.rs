@@ -18,10 +18,10 @@ impl OrderBody for Restart {
     const ACTORS: &'static [Actor] = &[Actor::Node];
 
     fn describe(&self, lines: &mut Vec<String>) {
-        lines.push(format!("Reboots each node, {}", self.summary(None)));
+        lines.push(format!("Reboots each node, {}", self.summary()));
     }
 
-    fn summary(&self, _: Option<&Self>) -> String {
+    fn summary(&self) -> String {
         if self.anyway { "even while apt or another job is running" } else { "unless apt or another job is running" }
             .to_owned()
     }

@@ -46,7 +46,7 @@ impl OrderBody for RestartService {
         lines.push(format!("Restarts {} on each node", self.service));
     }
 
-    fn summary(&self, _: Option<&Self>) -> String {
+    fn summary(&self) -> String {
         self.service.to_string()
     }
 

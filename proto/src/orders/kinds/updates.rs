@@ -40,7 +40,7 @@ impl OrderBody for InstallUpdates {
         lines.push("Keeps edited configuration files, removes no package, and does not reboot".to_owned());
     }
 
-    fn summary(&self, _: Option<&Self>) -> String {
+    fn summary(&self) -> String {
         format!("{} updates{}", self.scope, if self.held_too { ", including Docker" } else { "" })
     }
 

@@ -16,7 +16,7 @@ fn every_kind_satisfies_the_order_contract() {
         assert_eq!((body.kind(), OrderKind::from_name(kind.as_str())), (*kind, Some(*kind)));
         assert_eq!(Body::parse(*kind, &body.to_text().unwrap()).unwrap(), body);
         assert_eq!(body.to_text().unwrap(), order.body);
-        assert!(!kind.executors().is_empty() && !kind.title().is_empty() && body.summary(None).is_some());
+        assert!(!kind.executors().is_empty() && !kind.title().is_empty() && body.summary().is_some());
         // Other signers and other targets are rejected.
         let draft = world.draft(*kind, |_| ());
         for stranger in [&world.mallory, &world.victor, &world.bob] {
@@ -33,7 +33,9 @@ fn every_kind_satisfies_the_order_contract() {
         let early = NOW.minus(ORDER_AHEAD).minus(SECOND);
         let young = OrderMemory::starting_at(early);
         assert_refused(&order, &CheckContext { time: None, ..by }, OrderCode::NoFreshness);
-        assert_refused(&order, &CheckContext { time: at(early), memory: &young, ..by }, OrderCode::NotYet);
+        let too_early = if kind.is_state() { OrderCode::NoFreshness } else { OrderCode::NotYet };
+        assert_refused(&order, &CheckContext { time: at(early), memory: &young, ..by }, too_early);
+        assert_eq!(body.state_change().is_some(), kind.is_state(), "{kind:?}");
         let late = order.verify(&CheckContext { time: at(NOW.plus(ORDER_LIFETIME_MAX).plus(SECOND)), ..by });
         assert_eq!(late.err().map(|why| why.code()), (!kind.is_state()).then_some(OrderCode::Expired), "{kind:?}");
         // It runs only once.

@@ -3,7 +3,7 @@
 use super::*;
 use crate::base::challenge::Nonce;
 use crate::base::digest::Digest;
-use crate::base::limits::{ORDER_LIFETIME_MAX, ORDER_NONCES_MAX, ORDER_SUBJECTS_MAX};
+use crate::base::limits::{ORDER_LIFETIME_MAX, ORDER_NONCES_MAX};
 use crate::base::time::UnixTime;
 use crate::owners::freshness::WorkerTime;
 
@@ -24,13 +24,8 @@ fn one_shot_order(world: &OrderWorld, number: usize, issued_at: UnixTime) -> Sig
     world.signed(&draft, vec![world.alice.sign(&draft)])
 }
 
-fn state_order(world: &OrderWorld, subject: &str, revision: u64, issued_at: UnixTime) -> SignedOrder {
-    let mut head = world.head(OrderKind::SshKey);
-    head.terms = Terms::State { subject: subject.parse().unwrap(), revision };
-    head.issued_at = issued_at;
-    let account = subject.parse().unwrap();
-    let draft = Draft::new(head, &Body::SshKey(SshKeys { account, keys: Vec::new() })).unwrap();
-    world.signed(&draft, vec![world.alice.sign(&draft)])
+fn state_order(world: &OrderWorld, account: &str, issued_at: UnixTime) -> SignedOrder {
+    world.key_order(crate::test_support::grant_key(account, 1, None), issued_at)
 }
 
 fn worker_time(now: UnixTime) -> Option<WorkerTime> {
@@ -110,8 +105,8 @@ fn refused_one_shot_order_stays_refused() {
         let refusal = forged.verify(&by).unwrap_err();
         assert_eq!((refusal.code(), forged.memory_with_refusal(&by, &refusal)), (OrderCode::KindForbidden, None));
     }
-    // A state order can be retried: it stands until a later revision replaces it.
-    let keys = state_order(&fresh, "alice", 1, NOW);
+    // A state order can be retried: it stands until a later one replaces it.
+    let keys = state_order(&fresh, "alice", NOW);
     let by = CheckContext { policy: &forbid, ..fresh.check_context(OrderKind::SshKey) };
     let refusal = keys.verify(&by).unwrap_err();
     assert_eq!((refusal.code(), keys.memory_with_refusal(&by, &refusal)), (OrderCode::KindForbidden, None));
@@ -171,55 +166,18 @@ fn runaway_clock_alone_does_not_raise_the_floor() {
     let far = NOW.plus(ORDER_LIFETIME_MAX * 3650);
     world.time = worker_time(far);
     assert_refused(&one_shot_order(&world, 1, NOW), &world.check_context(KIND), OrderCode::Expired);
-    let keys = state_order(&world, "alice", 1, NOW);
+    let keys = state_order(&world, "alice", NOW);
     assert!(accept(&mut world, &keys).is_ok());
     // By the owner's time, not by the worker's.
     assert_eq!(world.memory.worker_time_lower_bound(), NOW);
     world.time = worker_time(NOW);
     let order = one_shot_order(&world, 1, NOW);
     assert!(accept(&mut world, &order).is_ok());
-    // An owner's clock that is ahead by the allowed skew does not raise the floor above the worker time.
-    let ahead = state_order(&world, "bob", 1, NOW.plus(ORDER_AHEAD));
+    // A revocation may be dated by any clock, so it does not raise the floor.
+    world.time = worker_time(far);
+    let ahead = world.key_order(crate::test_support::revoke_key(None, 1), far);
     assert!(accept(&mut world, &ahead).is_ok());
     assert_eq!(world.memory.worker_time_lower_bound(), NOW);
-}
-
-// spec: IN-15
-#[test]
-fn state_revision_cannot_roll_back_or_conflict() {
-    let mut world = world();
-    let subject: Subject = "alice".parse().unwrap();
-    let [four, five, other] =
-        [(4, NOW), (5, NOW), (4, NOW.minus(SECOND))].map(|(revision, at)| state_order(&world, "alice", revision, at));
-    assert!(accept(&mut world, &four).is_ok());
-    assert_eq!(accept(&mut world, &four).unwrap_err().code(), OrderCode::AlreadyInForce);
-    assert_eq!(accept(&mut world, &other).unwrap_err().code(), OrderCode::RevisionConflict);
-    assert_eq!(world.memory.current_revision(OrderKind::SshKey, &subject), Some((4, four.id())));
-    assert!(accept(&mut world, &five).is_ok());
-    for (order, code) in [(&four, OrderCode::OlderRevision), (&other, OrderCode::OlderRevision)] {
-        assert_eq!(accept(&mut world, order).unwrap_err().code(), code);
-    }
-    assert_eq!(world.memory.current_revision(OrderKind::SshKey, &subject), Some((5, five.id())));
-    // Each subject has its own revisions.
-    let bob = state_order(&world, "bob", 1, NOW);
-    assert!(accept(&mut world, &bob).is_ok());
-    let raced = [6, 6].map(|revision| state_order(&world, "alice", revision, NOW));
-    let [first, second] = raced.map(|order| order.verify(&world.check_context(OrderKind::SshKey)).unwrap());
-    assert!(world.memory.record_for_execution(first).is_ok());
-    assert_eq!(world.memory.record_for_execution(second).unwrap_err().code(), OrderCode::AlreadyInForce);
-}
-
-// spec: IN-28
-#[test]
-fn revision_leaps_are_refused() {
-    let mut world = world();
-    let leap = crate::base::limits::ORDER_REVISION_LEAP;
-    let [over, first, next, last] =
-        [leap + 1, leap, leap * 2, 1 << 53].map(|revision| state_order(&world, "alice", revision, NOW));
-    assert_eq!(accept(&mut world, &over).unwrap_err().code(), OrderCode::RevisionLeap);
-    assert!(accept(&mut world, &first).is_ok());
-    assert_eq!(accept(&mut world, &last).unwrap_err().code(), OrderCode::RevisionLeap);
-    assert!(accept(&mut world, &next).is_ok());
 }
 
 // spec: IN-16
@@ -249,27 +207,10 @@ fn memory_is_bounded_and_drops_expired_entries() {
             format!(r#"{{"nonce":"{}","until":"{until}",{refused}}}"#, nonce(at))
         })
         .collect();
-    let states: Vec<_> = (0..ORDER_SUBJECTS_MAX)
-        .map(|at| {
-            format!(
-                r#"{{"kind":"ssh-key","subject":"s{at}","revision":1,"intent":"{}"}}"#,
-                Digest::of(&at.to_be_bytes())
-            )
-        })
-        .collect();
     let text = text.replace("\"nonces\":[]", &format!("\"nonces\":[{}]", nonces.join(",")));
-    let text = text.replace("\"states\":[]", &format!("\"states\":[{}]", states.join(",")));
     assert!(text.len() < crate::base::limits::ORDER_MEMORY_MAX, "{}", text.len());
     world.memory = OrderMemory::from_bytes(text.as_bytes()).unwrap();
     assert_refused(&one_shot_order(&world, 5000, NOW), &world.check_context(KIND), OrderCode::MemoryFull);
-    assert_refused(
-        &state_order(&world, "alice", 1, NOW),
-        &world.check_context(OrderKind::SshKey),
-        OrderCode::MemoryFull,
-    );
-    let known = state_order(&world, "s7", 2, NOW);
-    // An existing subject needs no extra space.
-    assert!(accept(&mut world, &known).is_ok());
     world.time = worker_time(until);
     assert_refused(&one_shot_order(&world, 5000, NOW), &world.check_context(KIND), OrderCode::MemoryFull);
     world.time = worker_time(until.plus(SECOND));

@@ -19,7 +19,8 @@ fn parse(text: &str) -> Result<OrderHead, String> {
 fn order_head_is_bounded_and_canonical() {
     let world = world();
     let once = world.draft(OrderKind::Admit, |_| ()).head_json;
-    let state = world.draft(OrderKind::SshKey, |_| ()).head_json;
+    let state = world.whole_set_draft("alice", 4, &[1]).head_json;
+    assert!(parse(&world.draft(OrderKind::SshKey, |_| ()).head_json).is_ok());
     assert!(parse(&once).is_ok() && parse(&state).is_ok());
     let id = world.node.node_id.as_str();
     let nodes = |ids: &[&str]| once.replacen(&format!("[\"{id}\"]"), &format!("[\"{}\"]", ids.join("\",\"")), 1);
@@ -93,12 +94,16 @@ fn head_and_body_must_match() {
     admit.fingerprint = world.node.fingerprint;
     admit.replaces = Some(world.node.node_id.clone());
     assert_eq!(mismatched_field(world.head(OrderKind::Admit), &Body::Admit(admit)), "replaces");
-    let Body::SshKey(mut keys) = body(OrderKind::SshKey) else { panic!() };
+    let set = world.whole_set_draft("alice", 4, &[1]);
+    let set = set.parse().unwrap();
+    let Body::SshKey(SshKeyOrder::WholeSet(mut keys)) = set.body().clone() else { panic!() };
+    assert_eq!(mismatched_field(set.head().clone(), &body(OrderKind::SshKey)), "subject");
+    assert_eq!(mismatched_field(world.head(OrderKind::SshKey), set.body()), "subject");
     keys.keys.push(keys.keys.first().unwrap().clone());
-    assert_eq!(mismatched_field(world.head(OrderKind::SshKey), &Body::SshKey(keys.clone())), "keys");
+    assert_eq!(mismatched_field(set.head().clone(), &Body::SshKey(SshKeyOrder::WholeSet(keys.clone()))), "keys");
     keys.keys.truncate(1);
     keys.account = "bob".parse().unwrap();
-    assert_eq!(mismatched_field(world.head(OrderKind::SshKey), &Body::SshKey(keys)), "account");
+    assert_eq!(mismatched_field(set.head().clone(), &Body::SshKey(SshKeyOrder::WholeSet(keys))), "account");
     let Body::CloneDecision(decision) = body(OrderKind::CloneDecision) else { panic!() };
     for (decided, start_id) in [(Decision::Split, decision.start_id.clone()), (Decision::Keep, None)] {
         let body = CloneDecision { decision: decided, start_id, ..decision.clone() };
@@ -117,7 +122,7 @@ fn ordered_ssh_key_must_be_bare() {
     let world = world();
     let good = world.order(OrderKind::SshKey).body;
     let Body::SshKey(keys) = Body::parse(OrderKind::SshKey, &good).unwrap() else { panic!() };
-    let key = keys.keys.first().unwrap().key.key().to_string();
+    let key = keys.grants()[0].key.key().to_string();
     for (name, line) in [
         ("a comment", format!("{key} alice@laptop")),
         ("an option", format!("command=\\\"id\\\" {key}")),
@@ -132,6 +137,7 @@ fn ordered_ssh_key_must_be_bare() {
     for (name, text) in [
         ("root", good.replacen("\"account\":\"alice\"", "\"account\":\"root\"", 1)),
         ("a member more", good.replacen('{', "{\"options\":\"\",", 1)),
+        ("two forms", good.replacen('{', "{\"account\":\"alice\",\"keys\":[],", 1)),
         ("a hidden label", good.replacen("laptop", "lap\u{202e}top", 1)),
     ] {
         assert!(Body::parse(OrderKind::SshKey, &text).is_err(), "{name}");
@@ -202,6 +208,9 @@ fn description_contains_everything_signed() {
         let mut body: serde_json::Value = serde_json::from_str(&draft.body).unwrap();
         if let Body::Exec(exec) = read.body() {
             body["script"] = exec.script.as_str().into();
+        }
+        if let Body::SshKey(SshKeyOrder::Grant(grant)) = read.body() {
+            body["grant"]["key"] = grant.key.key().fingerprint().into();
         }
         // A boolean is described in words, which must differ for the opposite value.
         for (name, value) in body.as_object().unwrap().iter().filter(|(_, value)| value.is_boolean()) {
@@ -305,36 +314,13 @@ proptest! {
 #[test]
 fn summary_describes_the_order_briefly() {
     let world = world();
-    let summarize = |body: &Body, before: Option<SshKeys>| {
-        body.summary(before.map(Body::SshKey).as_ref()).unwrap().as_str().to_owned()
-    };
-    let keys = |labels: &[&str]| {
-        let Body::SshKey(SshKeys { account, keys }) = world.body(OrderKind::SshKey) else { panic!("another body") };
-        let labelled = |label: &&str| LabelledKey { label: label.parse().unwrap(), ..keys.first().unwrap().clone() };
-        SshKeys { account, keys: labels.iter().map(labelled).collect() }
-    };
-    let summarize_keys = |now: &[&str], before: Option<&[&str]>| summarize(&Body::SshKey(keys(now)), before.map(keys));
-    assert_eq!(summarize_keys(&["laptop"], Some(&[])), "alice: +laptop");
-    assert_eq!(summarize_keys(&[], Some(&["laptop"])), "alice: -laptop");
-    assert_eq!(summarize_keys(&["desk", "phone"], Some(&["laptop", "desk"])), "alice: +phone, -laptop");
-    assert!(!summarize_keys(&["desk"], Some(&["desk"])).contains("desk"));
-    assert_eq!(summarize_keys(&["desk", "b"], None), "alice: desk, b");
-    assert!(summarize_keys(&[], None).starts_with("alice: "));
-    // With many keys, the first few are named and the rest counted.
-    let many = summarize_keys(&["a", "b", "c", "d", "e"], Some(&[]));
-    assert!(many.starts_with("alice: +a, +b, +c") && !many.contains("+d") && many.contains('2'), "{many}");
-    // A label cannot look like two, and is truncated.
-    assert_eq!(summarize_keys(&["a, -b\" x"], Some(&[])), "alice: +\"a, -b' x\"");
-    assert_eq!(summarize_keys(&["0123456789abcdef0123456789"], Some(&[])), "alice: +0123456789abcdef012…");
-    // The longest fits.
-    let labels: Vec<String> = (0..10).map(|n| format!("{n}{}", ", ".repeat(31))).collect();
-    let mut most = keys(&labels.iter().map(String::as_str).collect::<Vec<_>>());
-    most.account = "a".repeat(32).parse().unwrap();
-    let most = summarize(&Body::SshKey(most), Some(keys(&[])));
-    assert!(most.contains('7'), "{most}");
+    let summarize = |body: &Body| body.summary().unwrap().as_str().to_owned();
+    assert_eq!(summarize(&world.body(OrderKind::SshKey)), "alice: grant laptop");
+    let revocation = Body::SshKey(crate::test_support::revoke_key(Some("bob"), 1));
+    assert!(summarize(&revocation).starts_with("bob: revoke SHA256:"));
     let name = world.node.hostname.to_string();
     for kind in [OrderKind::Admit, OrderKind::ReleaseLapse, OrderKind::RemoveIdentity] {
-        assert_eq!(summarize(&world.body(kind), None), name);
+        assert_eq!(summarize(&world.body(kind)), name);
     }
-    assert!(summarize(&world.body(OrderKind::CloneDecision), None).starts_with(&format!("{name}: ")));
+    assert!(summarize(&world.body(OrderKind::CloneDecision)).starts_with(&format!("{name}: ")));
 }

@@ -5,6 +5,7 @@ use lucia_agent::host::error_chain;
 use lucia_agent::host::state::StateDir;
 use lucia_agent::identity::rekey;
 use lucia_agent::install::stage::{grant_for_boot, with_progress_reports};
+use lucia_agent::orders::remove_identity::replace_identity;
 use lucia_daemon::failure::Failure;
 use lucia_proto::base::ids::NodeId;
 
@@ -22,7 +23,7 @@ impl Machine {
         self.kill();
         let again = async || {
             let mut state = StateDir::lock(&self.installed, "rekey").map_err(|error| error_chain(&error))?;
-            rekey::rekey(&mut state).map(drop).map_err(|error| error_chain(&*error))
+            replace_identity(&self.installed, &mut state).map(drop).map_err(|error| error_chain(&*error))
         };
         self.until_done(again).await;
     }

@@ -6,7 +6,7 @@ use lucia_proto::owners::freshness::FreshnessAnswer;
 use lucia_proto::test_support::OrderWorld;
 
 fn caller(start: Option<&StartId>, kind: CallerKind, supported_kinds: SupportedKinds) -> HeartbeatCaller {
-    HeartbeatCaller { querying_start: start.cloned(), kind, supported_kinds }
+    HeartbeatCaller { querying_start: start.cloned(), kind, supported_kinds, states_digest: None }
 }
 
 /// What an agent of this version carries out.
@@ -29,7 +29,8 @@ fn overflow_is_sent_with_the_next_heartbeat() {
     let node = &world.node.node_id;
     relay.set_pending_orders([(node.clone(), vec![order])].into(), BTreeMap::new());
     let holding = |bundle_version, roster_version| {
-        let report = OrdersReport { bundle_version, roster_version, freshness: None, outcomes: Vec::new() };
+        let report =
+            OrdersReport { bundle_version, roster_version, freshness: None, outcomes: Vec::new(), states: None };
         (bundle_version, report)
     };
     let hour = Duration::from_secs(3600);
@@ -98,7 +99,7 @@ fn unsupported_order_waits_without_blocking_later_ones() {
 
 /// A node's report with this question, or with none.
 fn report_with_nonce(nonce: Option<&Nonce>) -> OrdersReport {
-    OrdersReport { bundle_version: 9, roster_version: 9, freshness: nonce.cloned(), outcomes: Vec::new() }
+    OrdersReport { bundle_version: 9, roster_version: 9, freshness: nonce.cloned(), outcomes: Vec::new(), states: None }
 }
 
 fn nonces() -> [Nonce; 3] {

@@ -5,13 +5,15 @@ use lucia_proto::base::limits::{
     DRAFTS_MAX, DRAFTS_PER_ANSWER_MAX, DRAFTS_UNSIGNED_PER_PERSON_MAX, ORDER_LIFETIME_MAX, ORDERS_PER_OWNER_MAX,
 };
 use lucia_proto::files::owner_queue::Outcome;
-use lucia_proto::orders::{Draft, OrderId, OrderKind, Terms};
-use lucia_proto::test_support::OrderWorld;
+use lucia_proto::orders::{Body, Draft, OrderId, OrderKind};
+use lucia_proto::test_support::{OrderWorld, revoke_key};
 
 use super::super::super::tests::bench::World;
 use super::{OPERATOR, SECOND, assert_refused, code_of, draft_line, nth_draft, world_with_owners};
 use crate::lock::lock;
 use crate::parts::Requester;
+use crate::parts::orders::book::parse_order_row;
+use crate::store::drafts::OrderRow;
 use lucia_proto::base::code::Code;
 
 /// The n-th person who drafts something.
@@ -31,9 +33,9 @@ fn add_nth_draft(world: &World, fleet: &OrderWorld, n: u64) {
 }
 
 /// An order about alice's keys that was issued and carried out.
-fn executed_key_order(world: &World, fleet: &OrderWorld, revision: u64) -> Draft {
+fn executed_key_order(world: &World, fleet: &OrderWorld, sequence: u64) -> Draft {
     let draft = fleet.draft(OrderKind::SshKey, |head| {
-        head.terms = Terms::State { subject: "alice".parse().unwrap(), revision };
+        head.issued_at = fleet.now.minus(std::time::Duration::from_secs(1000 - sequence));
     });
     let code = code_of(&draft);
     world.parts.orders.add_draft(draft.clone(), &OPERATOR).unwrap();
@@ -56,7 +58,7 @@ fn executed_key_order(world: &World, fleet: &OrderWorld, revision: u64) -> Draft
 #[test]
 fn truncated_listing_reports_more_pages() {
     let (world, fleet) = world_with_owners();
-    let drafts: Vec<Draft> = (1..=20).map(|revision| executed_key_order(&world, &fleet, revision)).collect();
+    let drafts: Vec<Draft> = (1..=20).map(|sequence| executed_key_order(&world, &fleet, sequence)).collect();
     for draft in drafts {
         let mut orders = lock(&world.parts.orders.book);
         let mut entry = orders.get(&OrderId::from_head_json(&draft.head_json)).unwrap().clone();
@@ -105,8 +107,8 @@ fn full_book_evicts_oldest_finished_drafts() {
     world.parts.orders.add_draft(fleet.draft(OrderKind::SshKey, |_| ()), &OPERATOR).unwrap();
     assert_eq!(
         std::fs::read_dir(world.file("orders")).unwrap().count(),
-        DRAFTS_MAX + 5,
-        "and the mark and four directories"
+        DRAFTS_MAX + 6,
+        "and the mark and five directories"
     );
     let known = |draft: &Draft| world.parts.orders.get_draft(&code_of(draft)).is_ok();
     assert!(known(&nth_draft(&fleet, most)));
@@ -163,9 +165,9 @@ fn pending_orders_are_limited_per_owner() {
 fn latest_order_of_a_subject_is_evicted_last() {
     let (world, fleet) = world_with_owners();
     let executed: Vec<Draft> = (1..=3)
-        .map(|revision| {
+        .map(|sequence| {
             world.advance(1);
-            executed_key_order(&world, &fleet, revision)
+            executed_key_order(&world, &fleet, sequence)
         })
         .collect();
     let most = u64::try_from(DRAFTS_MAX).unwrap();
@@ -186,4 +188,25 @@ fn latest_order_of_a_subject_is_evicted_last() {
     let later = fleet.draft(OrderKind::SshKey, |head| head.issued_at = fleet.now.plus(SECOND));
     world.parts.orders.add_draft(later, &OPERATOR).unwrap();
     assert!(known(&executed));
+}
+
+// spec: CO-1204
+#[test]
+fn no_limit_blocks_a_revocation() {
+    let (world, fleet) = world_with_owners();
+    let by = person(&fleet, 0);
+    (0..DRAFTS_UNSIGNED_PER_PERSON_MAX as u64).for_each(|n| add_nth_draft(&world, &fleet, n));
+    // The node never answers, so all of these stay undelivered.
+    for key in 0..=u16::try_from(DRAFTS_MAX).unwrap() {
+        let draft = Draft::new(fleet.head(OrderKind::SshKey), &Body::SshKey(revoke_key(None, key))).unwrap();
+        if (4..u16::try_from(DRAFTS_MAX - 30).unwrap()).contains(&key) {
+            // Only to save time, since each signature rebuilds the indexes.
+            let mut row = OrderRow::new(draft.clone(), "p0".parse().unwrap(), world.now());
+            (row.signatures, row.signed_at) = (vec![fleet.alice.sign(&draft)], Some(world.now()));
+            lock(&world.parts.orders.book).save(parse_order_row(row).unwrap()).unwrap();
+        } else {
+            world.parts.orders.add_draft(draft.clone(), &by).unwrap();
+            world.parts.orders.add_signature_and_dispatch(&code_of(&draft), fleet.alice.sign(&draft), &by).unwrap();
+        }
+    }
 }

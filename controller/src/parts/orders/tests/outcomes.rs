@@ -1,7 +1,7 @@
 //! What outcomes do to an order: which one replaces which, and when a decision about a clone holds.
 
 use lucia_proto::files::owner_queue::Outcome;
-use lucia_proto::orders::OrderCode::{self, KindForbidden, NoFreshness, OlderRevision};
+use lucia_proto::orders::OrderCode::{self, KindForbidden, NoFreshness, Overridden};
 
 use super::super::dispatch::build_delivery_index;
 use super::super::progress::TrackedOrder;
@@ -26,8 +26,8 @@ fn final_outcome_stays_unless_superseded_order_succeeded() {
     for (former, next, replaces) in [
         (Some(NoFreshness), None, true),
         (Some(NoFreshness), Some(NoFreshness), false),
-        (Some(OlderRevision), None, true),
-        (Some(OlderRevision), Some(KindForbidden), false),
+        (Some(Overridden), None, true),
+        (Some(Overridden), Some(KindForbidden), false),
         (Some(KindForbidden), None, false),
         (None, Some(KindForbidden), false),
     ] {

@@ -230,10 +230,10 @@ fn archived_job_retains_results_and_accepts_late_ones() {
     story.world.parts.orders.drop_draft(&dropped.verification_code(), ROOT).unwrap();
     let dir = lucia_durable::PrivateDir::open(&story.world.file("orders"), lucia_durable::DirRules::private()).unwrap();
     let files = crate::store::drafts::OrderFiles::new(dir.into());
-    for revision in 3..DRAFTS_MAX as u64 {
-        let draft = story
-            .fleet
-            .draft(OrderKind::SshKey, |head| head.terms = Terms::State { subject: "alice".parse().unwrap(), revision });
+    for age in 3..DRAFTS_MAX as u64 {
+        let draft = story.fleet.draft(OrderKind::SshKey, |head| {
+            head.issued_at = head.issued_at.minus(std::time::Duration::from_secs(age))
+        });
         files
             .write(
                 &OrderId::from_head_json(&draft.head_json),

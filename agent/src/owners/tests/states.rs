@@ -1,0 +1,143 @@
+//! State orders on a node: lost records, full disks, wrong clocks, and the whole sets of version 0.3.
+
+use super::*;
+
+const SECOND: Duration = Duration::from_secs(1);
+
+impl InboxFixture {
+    fn revocation(&self, key: u16, date: UnixTime) -> SignedOrder {
+        self.world.key_order(revoke_key(None, key), date)
+    }
+}
+
+// spec: AO-1200
+#[test]
+fn revocation_works_after_a_loss_without_worker_time() {
+    let mut fixture = InboxFixture::ready();
+    fixture.state.remove(StateFile::Orders).unwrap();
+    fixture.restart();
+    assert_eq!(fixture.deliver(&fixture.revocation(1, NOW)), Some(None));
+    fixture.restart();
+    assert!(fixture.inbox.ordered_ssh_keys().is_partial && fixture.inbox.ordered_ssh_keys().revoked.len() == 1);
+    assert_eq!(fixture.deliver(&fixture.grant(2)), Some(Some(OrderCode::NoFreshness)));
+    fixture.refresh_worker_time();
+    assert_eq!(
+        fixture.deliver(&fixture.grant(2)),
+        Some(Some(OrderCode::BeforeMemory)),
+        "signed in the second of the loss"
+    );
+}
+
+/// Anyone with a shell can fill a disk.
+// spec: AO-1201
+#[test]
+fn revocation_applies_on_a_full_disk_and_survives_restart() {
+    for has_room_again in [false, true] {
+        let mut fixture = InboxFixture::ready();
+        fixture.deliver(&fixture.grant(1));
+        fixture.deliver(&fixture.grant(2));
+        let plan = fail_at(&fixture.scratch.root().state(), "replace/write", 0, nix::libc::ENOSPC);
+        assert_eq!(fixture.deliver(&fixture.revocation(1, NOW)), Some(None));
+        drop(plan);
+        assert_eq!(fixture.accounts(), [("alice".to_owned(), 1)]);
+        if has_room_again {
+            fixture.inbox.save_expiry(&fixture.state, Some(NOW)).unwrap();
+        }
+        fixture.restart();
+        fixture.refresh_worker_time();
+        fixture.acknowledge_report();
+        assert!(fixture.deliver(&fixture.grant(1)).unwrap().is_some());
+        let keys = fixture.inbox.ordered_ssh_keys();
+        assert_eq!((keys.granted_to("alice").len(), keys.is_partial), (usize::from(has_room_again), !has_room_again));
+    }
+}
+
+// spec: AO-1202
+#[test]
+fn grant_from_the_future_waits_for_time_and_roster() {
+    for is_removed in [false, true] {
+        let mut fixture = InboxFixture::ready();
+        let grant = fixture.world.key_order(grant_key("alice", 1, None), NOW.plus(SECOND * 60));
+        assert_eq!(fixture.deliver(&grant), Some(Some(OrderCode::NoFreshness)));
+        assert!(fixture.next_report().freshness.is_some(), "its own time may have fallen behind");
+        fixture.uptime += SECOND * 60;
+        if is_removed {
+            fixture.world.change_roster(|roster| roster.owners.clear());
+        }
+        fixture.make_ready();
+        assert_eq!(fixture.deliver(&grant), Some(is_removed.then_some(OrderCode::OwnerUnknown)));
+    }
+}
+
+// spec: AO-1203
+#[test]
+fn revocation_from_the_future_does_not_block_for_good() {
+    let mut fixture = InboxFixture::ready();
+    assert_eq!(fixture.deliver(&fixture.revocation(1, NOW.plus(HOUR * 9000))), Some(None));
+    fixture.refresh_worker_time();
+    assert_eq!(fixture.deliver(&fixture.grant(1)), Some(Some(OrderCode::Overridden)));
+    fixture.uptime += HOUR * 2;
+    assert_eq!(fixture.deliver(&fixture.world.key_order(grant_key("alice", 1, None), NOW.plus(HOUR * 2))), Some(None));
+    assert_eq!(fixture.deliver(&fixture.revocation(1, NOW.plus(HOUR))), Some(Some(OrderCode::LaterGrant)));
+}
+
+// spec: AO-1204
+#[test]
+fn clock_going_back_stays_unknown_until_a_worker_time() {
+    let mut fixture = InboxFixture::ready();
+    fixture.deliver(&fixture.world.key_order(grant_key("alice", 1, Some(NOW.plus(HOUR * 8))), NOW));
+    let restart_at = |fixture: &mut InboxFixture, local_time| {
+        fixture.restart();
+        let now = fixture.inbox.expiry_time(local_time, fixture.uptime);
+        fixture.inbox.save_expiry(&fixture.state, now).unwrap();
+        now
+    };
+    assert_eq!(restart_at(&mut fixture, NOW.plus(HOUR * 2)), Some(NOW.plus(HOUR * 2)));
+    assert_eq!(restart_at(&mut fixture, NOW.plus(HOUR)), None);
+    assert_eq!(restart_at(&mut fixture, NOW.plus(HOUR * 3)), None, "catching up proves nothing");
+    fixture.uptime += HOUR * 4;
+    fixture.refresh_worker_time();
+    let now = fixture.inbox.expiry_time(NOW, fixture.uptime);
+    fixture.inbox.save_expiry(&fixture.state, now).unwrap();
+    assert_eq!((now, fixture.accounts().len()), (Some(NOW.plus(HOUR * 4)), 1));
+    restart_at(&mut fixture, NOW.plus(HOUR * 8));
+    restart_at(&mut fixture, NOW.plus(HOUR * 5));
+    assert_eq!(fixture.accounts(), []);
+}
+
+// spec: AO-1205
+#[test]
+fn whole_set_stays_through_upgrade_and_can_be_revoked() {
+    let mut fixture = InboxFixture::ready();
+    let draft = fixture.world.whole_set_draft("alice", 900, &[1, 2]);
+    let set = fixture.world.signed(&draft, vec![fixture.world.alice.sign(&draft)]);
+    let mut record: serde_json::Value = serde_json::from_slice(&fixture.state_files()["orders.json"]).unwrap();
+    record["states"] = serde_json::json!([set]);
+    record["memory"]["states"] =
+        serde_json::json!([{"kind": "ssh-key", "subject": "alice", "revision": 900, "intent": set.id()}]);
+    fixture.state.replace(StateFile::Orders, record.to_string().as_bytes()).unwrap();
+    fixture.restart();
+    assert_eq!(fixture.accounts(), [("alice".to_owned(), 2)]);
+    assert_eq!(fixture.deliver(&fixture.revocation(1, NOW.minus(HOUR))), Some(None));
+    fixture.restart();
+    fixture.refresh_worker_time();
+    assert_eq!(fixture.deliver(&set), Some(Some(OrderCode::NotPossible)));
+    assert_eq!(
+        (fixture.accounts(), fixture.inbox.ordered_ssh_keys().is_partial),
+        (vec![("alice".to_owned(), 1)], false)
+    );
+}
+
+// spec: AO-402
+#[test]
+fn delayed_worker_time_does_not_postdate_a_loss() {
+    let mut fixture = InboxFixture::ready();
+    fixture.state.remove(StateFile::Orders).unwrap();
+    fixture.restart();
+    let key = OrderWorld::new(NOW).ca.worker_key;
+    let freshness = Some(fixture.sign_worker_time(&key, |_| ()));
+    fixture.uptime += SECOND * 3600;
+    fixture.offer(OrdersReply { freshness, ..OrdersReply::default() });
+    let grant = fixture.world.key_order(grant_key("alice", 1, None), NOW.plus(SECOND));
+    assert_eq!(fixture.deliver(&grant), Some(None));
+}

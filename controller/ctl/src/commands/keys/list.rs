@@ -1,0 +1,102 @@
+//! `keys list`: the SSH keys that nodes report, and those that are only ordered.
+
+use lucia_people::states::{NodeStates, StateCondition, StateGroup, StateLine, group_lines};
+use lucia_proto::base::text::escape;
+use lucia_proto::orders::status::OrderSigner;
+use serde::Serialize;
+
+use crate::orders::state_orders;
+use crate::output::Output;
+use crate::output::table::{Tone, plain_cell, plain_cell_or, render_table_or_message};
+use crate::output::text::abbreviated_list;
+use crate::problem::Failure;
+use crate::roster::{self, OwnerNames};
+use crate::select::NodeChoice;
+use crate::session::Session;
+
+/// What `--json` prints.
+#[derive(Serialize)]
+struct KeyList<'a> {
+    nodes: &'a [NodeStates],
+}
+
+pub(super) async fn list_keys(session: &Session, choice: &NodeChoice) -> Result<(), Failure> {
+    let client = &session.client;
+    if let Some(me) = client.identity() {
+        state_orders::fetch_and_resend(client, me).await?;
+    }
+    let mut nodes = client.fetch_states().await?;
+    if !choice.is_empty() {
+        let chosen = choice.select_for_reading(client).await?;
+        nodes.retain(|node| chosen.iter().any(|chosen| chosen.node_id == node.node_id));
+    }
+    let signers = nodes.iter().flat_map(|node| node.lines.iter()).flat_map(signers_of);
+    let owners = roster::fetch_owner_names(client, signers.map(|signer| &signer.owner)).await;
+    session.out.print(&KeyList { nodes: &nodes }, || {
+        let (groups, empty) =
+            (group_lines(&nodes), "No node reports an SSH key. Add one with: luciactl keys add ACCOUNT FILE --all");
+        format_keys(&groups, &owners, empty, session.out) + &format_notes(&groups, &nodes, session.out)
+    })
+}
+
+pub(super) fn signers_of(line: &StateLine) -> &[OrderSigner] {
+    line.status.origin.as_ref().map_or(&[], |origin| &origin.signers)
+}
+
+pub(super) fn format_keys(groups: &[StateGroup<'_>], owners: &OwnerNames, empty: &str, out: Output) -> String {
+    let row = |group: &StateGroup<'_>| {
+        let line = group.line;
+        let tone = match line.condition {
+            StateCondition::Installed => Tone::Good,
+            StateCondition::Ordered => Tone::Attention,
+            _ => Tone::Bad,
+        };
+        let name = |signer: &OrderSigner| {
+            owners
+                .get(&signer.owner)
+                .map_or_else(|| format!("removed owner {:.8}", signer.owner.as_str()), ToString::to_string)
+        };
+        vec![
+            plain_cell(line.account()),
+            plain_cell(line.label()),
+            plain_cell_or(abbreviated_list(group.nodes.iter().map(|node| &node.hostname), out.wide), "-"),
+            (line.condition.label().to_owned(), tone),
+            plain_cell_or(group.oldest_report().map(|at| out.screen.format_time(at)), "never"),
+            plain_cell_or(line.status.expires_at.map(|end| out.screen.format_time(end)), "-"),
+            plain_cell_or(abbreviated_list(signers_of(line).iter().map(name), true), "-"),
+            plain_cell(line.fingerprint()),
+            plain_cell_or(line.status.origin.as_ref().map(|origin| origin.order.verification_code()), "-"),
+        ]
+    };
+    let heading = ["ACCOUNT", "NAME", "NODES", "STATUS", "REPORTED", "EXPIRES", "SIGNER", "FINGERPRINT", "ORDER"];
+    render_table_or_message(&heading, groups.iter().map(row), empty, out.screen)
+}
+
+/// Explains each difference, and names the nodes whose keys are not all known.
+fn format_notes(groups: &[StateGroup<'_>], nodes: &[NodeStates], out: Output) -> String {
+    let mut notes = Vec::new();
+    for group in groups.iter().filter(|group| group.line.condition < StateCondition::Ordered) {
+        let Some((first, others)) = group.nodes.split_first() else { continue };
+        let also = abbreviated_list(others.iter().map(|node| &node.hostname), out.wide);
+        let also = also.map(|names| format!(" (also on {names})")).unwrap_or_default();
+        let names: Vec<_> = group.nodes.iter().map(|node| node.hostname.as_str()).collect();
+        notes.push(format!("On {}{also}, {}", first.hostname, group.line.describe_difference(names.join(","))));
+    }
+    let names = |is_meant: fn(&&NodeStates) -> bool| {
+        abbreviated_list(nodes.iter().filter(is_meant).map(|node| &node.hostname), out.wide)
+    };
+    notes.extend(names(|node| node.has_old_agent).map(|names| {
+        format!(
+            "The keys on {names} are unknown: an agent of version 0.3 reports none. Upgrade lucia-node-agent there."
+        )
+    }));
+    notes.extend(
+        names(|node| !node.has_old_agent && node.reported_at.is_none())
+            .map(|names| format!("The keys on {names} are unknown: no report has arrived yet.")),
+    );
+    for node in nodes {
+        let note = |why: &str| format!("{} may have more keys: {}.", node.hostname, escape(why));
+        notes.extend(node.problem.as_ref().map(|why| note(why.as_str())));
+    }
+    notes.iter().map(|note| format!("\n{note}\n")).collect()
+}

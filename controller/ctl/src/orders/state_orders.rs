@@ -1,0 +1,152 @@
+//! The state orders that were signed on this computer, beside those that the controller has.
+//!
+//! A controller can lose a revocation, as in a restore, or hide it. So this computer keeps its own, and sends them again.
+
+use std::collections::BTreeSet;
+
+use lucia_people::calls::PeopleCall;
+use lucia_people::owner_api::{DraftState, DraftView, InForceView};
+use lucia_proto::base::text::pluralize;
+use lucia_proto::orders::state::DatedChange;
+use lucia_proto::orders::{Body, Draft, OrderHead, OrderId, OrderSignature, ParsedDraft, SignedOrder};
+use lucia_proto::owners::roster::VerifiedRoster;
+use serde::{Deserialize, Serialize};
+
+use crate::call_error::CallError;
+use crate::client::{Client, OwnerIdentity};
+use crate::files::{self, DirectoryLock, FileError};
+use crate::output::print_note;
+use crate::problem::Failure;
+use crate::roster;
+
+const NOTE: &str = "states";
+/// The limit for each of the two lists. Twice as many must fit into the controller's list.
+const OWN_ORDERS_MAX: usize = 256;
+/// Room for all of them with 512 nodes each.
+const NOTE_MAX: usize = 16 * 1024 * 1024;
+
+/// Both oldest first.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct OwnOrders {
+    revocations: Vec<SignedOrder>,
+    others: Vec<SignedOrder>,
+}
+
+impl OwnOrders {
+    fn load(me: &OwnerIdentity) -> Result<Self, FileError> {
+        Ok(files::read_note(&roster::fleet_note_path(me, NOTE), NOTE_MAX)?.unwrap_or_default())
+    }
+
+    /// A failure is only a warning: a full disk here must not stop a revocation.
+    fn update(me: &OwnerIdentity, change: impl FnOnce(&mut Self)) {
+        let file = roster::fleet_note_path(me, NOTE);
+        let written = DirectoryLock::acquire_for(&file).and_then(|lock| {
+            let mut own = Self::load(me)?;
+            change(&mut own);
+            lock.write_note(&file, &own)
+        });
+        if let Err(error) = written {
+            print_note(&format!("Warning: cannot record this order on this computer: {error}"));
+        }
+    }
+}
+
+/// Keeps an order that was just signed, if it is a state order.
+pub(crate) fn remember(me: &OwnerIdentity, draft: &ParsedDraft<'_>, signature: &OrderSignature) {
+    if draft.head().kind.is_state() {
+        let order = draft.with_signatures(vec![signature.clone()]);
+        OwnOrders::update(me, |own| {
+            let orders = if draft.body().is_revocation() { &mut own.revocations } else { &mut own.others };
+            orders.retain(|other| other.id() != order.id());
+            orders.push(order);
+            orders.drain(..orders.len().saturating_sub(OWN_ORDERS_MAX));
+        });
+    }
+}
+
+/// Forgets a revocation that the owner has dropped, so that it is not sent again.
+pub(crate) fn forget(me: &OwnerIdentity, code: &lucia_proto::pki::key::VerificationCode) {
+    let is_dropped = |order: &SignedOrder| order.id().verification_code() == *code;
+    if OwnOrders::load(me).is_ok_and(|own| own.revocations.iter().any(is_dropped)) {
+        OwnOrders::update(me, |own| own.revocations.retain(|order| !is_dropped(order)));
+    }
+}
+
+/// A state order of this fleet.
+#[derive(Debug)]
+pub(crate) struct KnownOrder {
+    pub(crate) id: OrderId,
+    pub(crate) head: OrderHead,
+    pub(crate) body: Body,
+    pub(crate) change: Option<DatedChange>,
+    /// Whether an owner in the roster signed it. Otherwise its signer was removed, or the controller made it up.
+    pub(crate) is_verified: bool,
+    /// According to the controller; `None` for this computer's own copy.
+    pub(crate) state: Option<DraftState>,
+}
+
+impl KnownOrder {
+    fn parse(view: DraftView, state: Option<DraftState>, roster: &VerifiedRoster) -> Option<Self> {
+        let read = view.draft.parse().ok().filter(|read| read.head().fleet == roster.roster().fleet)?;
+        let (order, head) = (read.with_signatures(view.signatures), read.head().clone());
+        let is_verified = order.signatures.iter().any(|one| order.check_signature(one, head.kind, roster).is_ok());
+        Some(Self { id: order.id(), head, body: read.body().clone(), change: read.dated_change(), is_verified, state })
+    }
+
+    fn parse_own(order: &SignedOrder, roster: &VerifiedRoster) -> Option<Self> {
+        Self::parse(DraftView { draft: draft_of(order), signatures: order.signatures.clone() }, None, roster)
+    }
+}
+
+fn draft_of(order: &SignedOrder) -> Draft {
+    Draft { head_json: order.head_json.clone(), body: order.body.clone() }
+}
+
+/// Returns the orders that were signed on this computer.
+pub(crate) fn load_own(me: &OwnerIdentity, roster: &VerifiedRoster) -> Vec<KnownOrder> {
+    let own = load_or_warn(me);
+    own.revocations.iter().chain(&own.others).filter_map(|order| KnownOrder::parse_own(order, roster)).collect()
+}
+
+fn load_or_warn(me: &OwnerIdentity) -> OwnOrders {
+    let warn = |error: &FileError| print_note(&format!("Warning: cannot read this computer's own orders: {error}"));
+    OwnOrders::load(me).inspect_err(warn).unwrap_or_default()
+}
+
+/// Returns the controller's state orders and this computer's. First sends the revocations that the controller lacks.
+pub(crate) async fn fetch_and_resend(client: &Client, me: &OwnerIdentity) -> Result<Vec<KnownOrder>, Failure> {
+    let roster = roster::fetch_verified(client, me).await?;
+    let InForceView { orders } = client.call(PeopleCall::InForce, &"").await?;
+    let mut known: Vec<_> =
+        orders.into_iter().filter_map(|one| KnownOrder::parse(one.order, Some(one.state), &roster)).collect();
+    let is_issued =
+        |order: &&KnownOrder| order.is_verified && order.state.is_some_and(DraftState::has_enough_signatures);
+    let issued: BTreeSet<OrderId> = known.iter().filter(is_issued).map(|order| order.id).collect();
+    let mut lost = load_or_warn(me).revocations;
+    lost.retain(|order| {
+        !issued.contains(&order.id()) && KnownOrder::parse_own(order, &roster).is_some_and(|own| own.is_verified)
+    });
+    if !lost.is_empty() {
+        let count = pluralize(lost.len() as u64, "revocation");
+        print_note(&format!("The controller lacks {count} that you signed, as after a restore. Sending again."));
+    }
+    for order in &lost {
+        if let Err(error) = resend(client, order).await {
+            print_note(&format!("Warning: cannot send revocation {} again: {error}", order.id().verification_code()));
+            if error.refusal_code().is_none() {
+                break;
+            }
+        }
+    }
+    known.extend(load_own(me, &roster));
+    Ok(known)
+}
+
+async fn resend(client: &Client, order: &SignedOrder) -> Result<(), CallError> {
+    let _: DraftView = client.post(PeopleCall::AddDraft, &"", &draft_of(order)).await?;
+    for signature in &order.signatures {
+        client.submit_signature(&order.id().verification_code(), signature).await?;
+    }
+    Ok(())
+}

@@ -1,0 +1,373 @@
+//! What nodes report of their states, and how that compares with the orders.
+//!
+//! The comparison also repairs: a node that reports something revoked gets the revocation, whether it had it before, as
+//! after a restored snapshot, or the order never named it. Nothing that grants is ever sent twice.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use lucia_people::states::{StateCondition, StateLine};
+use lucia_proto::base::bounded::Version;
+use lucia_proto::base::digest::Digest;
+use lucia_proto::base::ids::NodeId;
+use lucia_proto::base::limits::STATUS_ENTRIES_MAX;
+use lucia_proto::base::time::UnixTime;
+use lucia_proto::orders::exchange::OrdersReport;
+use lucia_proto::orders::state::{DatedChange, StateAction, StateChange, StateSubject, SubjectPart};
+use lucia_proto::orders::status::{OrderSigner, StateOrigin, StateStatus, StatusPage, StatusReport};
+use lucia_proto::orders::{Body, OrderId, SignedOrder, Terms};
+use lucia_proto::owners::roster::VerifiedRoster;
+
+use super::book::{OrderBook, to_signed_order};
+use super::progress::{
+    TrackedOrder, check_signer_authorized, check_signers_authorized, is_final_outcome, is_retryable_refusal,
+    is_successful,
+};
+use crate::store::table::StatesRow;
+
+/// A node's last complete report.
+#[derive(Debug)]
+struct NodeReport {
+    row: StatesRow,
+    /// Whether the node's last heartbeat confirmed it.
+    is_current: bool,
+    /// Revocations that the node has answered since. Sending them again would change nothing.
+    answered: BTreeSet<OrderId>,
+}
+
+/// A signed revocation, or a grant with an end time, which ends the earlier grants of its subject.
+#[derive(Debug)]
+struct Revocation {
+    change: DatedChange,
+    /// `None` for the whole fleet.
+    nodes: Option<Vec<NodeId>>,
+    order: SignedOrder,
+}
+
+/// A subject that an order wants on one node.
+#[derive(Debug)]
+struct DesiredSubject {
+    status: Arc<StateStatus>,
+    is_accepted: bool,
+}
+
+/// An order of version 0.3, which revoked every key of its account that it did not list.
+#[derive(Debug)]
+struct WholeSet {
+    revision: u64,
+    order_id: OrderId,
+    subjects: Vec<StateSubject>,
+}
+
+/// The signed state orders, arranged for comparison.
+#[derive(Debug, Default)]
+pub(super) struct StateIndex {
+    revocations: BTreeMap<SubjectPart, Vec<Revocation>>,
+    desired: BTreeMap<NodeId, Vec<DesiredSubject>>,
+    /// From the whole sets of version 0.3. They count only until a node reports.
+    desired_by_sets: BTreeMap<NodeId, Vec<DesiredSubject>>,
+    /// The newest whole set of each node and account.
+    newest_sets: BTreeMap<NodeId, BTreeMap<String, Arc<WholeSet>>>,
+}
+
+impl StateIndex {
+    pub(super) fn build(book: &OrderBook) -> Self {
+        let mut index = Self::default();
+        let signed = book.all().filter(|entry| entry.kind().is_state() && entry.row.signed_at.is_some());
+        let mut by_name: BTreeMap<Option<&SubjectPart>, Vec<&TrackedOrder>> = BTreeMap::new();
+        for entry in signed {
+            by_name.entry(entry.change.as_ref().map(|change| &change.subject.name)).or_default().push(entry);
+        }
+        for rivals in by_name.values() {
+            rivals.iter().for_each(|entry| index.add_order(entry, rivals));
+        }
+        index
+    }
+
+    fn add_order(&mut self, entry: &TrackedOrder, rivals: &[&TrackedOrder]) {
+        if let Some(change) = entry.change.clone().filter(|change| change.is_revocation) {
+            let nodes = (!entry.covers_whole_fleet()).then(|| entry.head.nodes.clone());
+            let of_name = self.revocations.entry(change.subject.name.clone()).or_default();
+            return of_name.push(Revocation { change, nodes, order: to_signed_order(entry) });
+        }
+        let (changes, desired): (Vec<StateChange>, _) = match (&entry.change, &entry.body) {
+            (None, Body::SshKey(set)) => {
+                (set.grants().iter().filter_map(|grant| grant.state_change()).collect(), &mut self.desired_by_sets)
+            }
+            _ => (entry.body.state_change().into_iter().collect(), &mut self.desired),
+        };
+        if let Terms::Revision { subject, revision } = &entry.head.terms {
+            let subjects = changes.iter().map(|change| change.subject.clone()).collect();
+            let set = Arc::new(WholeSet { revision: *revision, order_id: entry.id, subjects });
+            for node in &entry.head.nodes {
+                let sets = self.newest_sets.entry(node.clone()).or_default();
+                if sets.get(subject.as_str()).is_none_or(|known| known.revision < *revision) {
+                    sets.insert(subject.to_string(), Arc::clone(&set));
+                }
+            }
+        }
+        let statuses: Vec<_> =
+            changes.into_iter().filter_map(|change| ordered_status(entry, change)).map(Arc::new).collect();
+        let later: Vec<_> = rivals.iter().filter(|rival| entry.is_overridden_by(rival)).collect();
+        let outcomes: BTreeMap<_, _> = entry.row.nodes.iter().map(|outcome| (&outcome.node_id, outcome)).collect();
+        let mut accepted = Vec::new();
+        for node in &entry.head.nodes {
+            let outcome = outcomes.get(node).filter(|outcome| is_final_outcome(outcome));
+            let is_accepted = outcome.is_some_and(|outcome| is_successful(outcome));
+            let is_on_its_way = outcome.is_none() && !entry.is_stopped_or_refused();
+            // A whole set stays until the node has taken a later one, because no report would show its keys.
+            let ends_it = |rival: &&&TrackedOrder| match entry.change {
+                Some(_) => rival.applies_to_node(node),
+                None => rival.node_outcome(node).is_some_and(is_successful),
+            };
+            if is_accepted {
+                accepted.push(node.clone());
+            }
+            if (is_accepted || is_on_its_way) && !later.iter().any(ends_it) {
+                let of_node = statuses.iter().map(|status| DesiredSubject { status: Arc::clone(status), is_accepted });
+                desired.entry(node.clone()).or_default().extend(of_node);
+            }
+        }
+        if let Some(change) = entry.change.clone().filter(|change| change.expires_at.is_some()) {
+            let of_name = self.revocations.entry(change.subject.name.clone()).or_default();
+            of_name.push(Revocation { change, nodes: Some(accepted), order: to_signed_order(entry) });
+        }
+    }
+
+    fn revocations_of<'a>(&'a self, node: &'a NodeId, status: &'a StateStatus) -> impl Iterator<Item = &'a Revocation> {
+        self.revocations.get(&status.subject.name).into_iter().flatten().filter(move |revocation| {
+            let change = &revocation.change;
+            let is_earlier = status.origin.as_ref().is_some_and(|origin| origin.signed_at < change.signed_at);
+            revocation.nodes.as_ref().is_none_or(|nodes| nodes.binary_search(node).is_ok())
+                && (status.is_revoked_by(change) || (is_earlier && change.covers(status.kind, &status.subject)))
+                && (status.origin.is_some() || !self.was_granted_after(node, status, revocation.change.signed_at))
+        })
+    }
+
+    /// Returns whether the node accepted a grant of this subject after that date, even if it has lost its record since.
+    fn was_granted_after(&self, node: &NodeId, status: &StateStatus, date: UnixTime) -> bool {
+        self.desired.get(node).into_iter().flatten().any(|one| {
+            one.is_accepted
+                && (one.status.kind, &one.status.subject) == (status.kind, &status.subject)
+                && one.status.origin.as_ref().is_some_and(|origin| origin.signed_at > date)
+        })
+    }
+
+    /// Returns the whole set that leaves out a key from an earlier set. An agent that was upgraded first refuses it.
+    fn set_that_omits(&self, node: &NodeId, status: &StateStatus) -> Option<OrderId> {
+        let set = self.newest_sets.get(node)?.get(status.subject.scope.as_ref()?.as_str())?;
+        let is_from_a_set = status.origin.as_ref().is_some_and(|origin| origin.signed_at == UnixTime::EPOCH);
+        (is_from_a_set && !set.subjects.contains(&status.subject)).then_some(set.order_id)
+    }
+}
+
+/// Returns what a node that applies this order reports.
+fn ordered_status(entry: &TrackedOrder, change: StateChange) -> Option<StateStatus> {
+    let StateAction::Set { label, expires_at } = change.action else { return None };
+    let signers = entry.row.signatures.iter().map(OrderSigner::from).collect();
+    let signed_at = entry.change.as_ref().map_or(UnixTime::EPOCH, |change| change.signed_at);
+    let origin = Some(StateOrigin { order: entry.id, signed_at, signers, label });
+    Some(StateStatus { kind: entry.kind(), subject: change.subject, origin, expires_at, problem: None })
+}
+
+/// What the reply to a heartbeat must do about the node's states.
+#[derive(Debug, Default)]
+pub(super) struct StatesReply {
+    /// The offset of the page to ask for.
+    pub(super) wanted_page: Option<usize>,
+    /// A revocation of something that the node still has.
+    pub(super) revocation: Option<SignedOrder>,
+    /// Whether what is known about the node has changed.
+    pub(super) has_news: bool,
+}
+
+/// How far a node is with a state order that it has accepted.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Applied {
+    /// Its report does not say yet.
+    Unknown,
+    Yes,
+    No(String),
+}
+
+/// The reports of all nodes, in memory, so that a heartbeat never waits for the disk.
+#[derive(Debug, Default)]
+pub(super) struct NodeReports {
+    reports: BTreeMap<NodeId, NodeReport>,
+    /// The entries so far of reports that are still arriving.
+    uploads: BTreeMap<NodeId, (Digest, Vec<StateStatus>)>,
+    unsaved: BTreeSet<NodeId>,
+    index: StateIndex,
+}
+
+impl NodeReports {
+    pub(super) fn new(rows: &BTreeMap<NodeId, StatesRow>) -> Self {
+        let report = |row: &StatesRow| NodeReport { row: row.clone(), is_current: false, answered: BTreeSet::new() };
+        Self { reports: rows.iter().map(|(node, row)| (node.clone(), report(row))).collect(), ..Self::default() }
+    }
+
+    pub(super) fn set_index(&mut self, index: StateIndex) {
+        self.index = index;
+    }
+
+    /// Records a heartbeat. `digest` is that of the node's report, unless it is still applying an order.
+    pub(super) fn on_heartbeat(
+        &mut self,
+        node: &NodeId,
+        digest: Option<Digest>,
+        orders: &OrdersReport,
+        roster: Option<&VerifiedRoster>,
+        now: UnixTime,
+    ) -> StatesReply {
+        let mut reply = StatesReply::default();
+        if let Some(digest) =
+            digest.filter(|digest| self.reports.get(node).is_none_or(|known| known.row.digest != *digest))
+        {
+            reply.wanted_page = self.add_page(node, digest, orders.states.as_ref(), now);
+        }
+        let Some(known) = self.reports.get_mut(node) else { return reply };
+        let is_current = digest == Some(known.row.digest);
+        reply.has_news = std::mem::replace(&mut known.is_current, is_current) != is_current;
+        let needed = known.row.report.entries.iter().flat_map(|status| self.index.revocations_of(node, status));
+        for Revocation { change, order, .. } in needed {
+            let mut outcomes = orders.outcomes.iter().filter(|outcome| outcome.order_id == change.order_id);
+            if outcomes.any(|outcome| !outcome.refused.is_some_and(is_retryable_refusal)) {
+                known.answered.insert(change.order_id);
+            }
+            let is_due = is_current && reply.revocation.is_none() && !known.answered.contains(&change.order_id);
+            if is_due && roster.is_some_and(|roster| check_signers_authorized(&order.signatures, roster).is_ok()) {
+                reply.revocation = Some(order.clone());
+            }
+        }
+        if is_current {
+            known.row.confirmed_at = now;
+        }
+        reply
+    }
+
+    /// Adds a page to the report with this digest. Returns the offset of the next, or `None` once it is complete.
+    fn add_page(&mut self, node: &NodeId, digest: Digest, page: Option<&StatusPage>, now: UnixTime) -> Option<usize> {
+        let mut entries =
+            self.uploads.remove(node).filter(|(of, _)| *of == digest).map_or(Vec::new(), |(_, entries)| entries);
+        if let Some(page) = page.filter(|page| page.offset == entries.len()) {
+            entries.extend(page.entries.iter().cloned());
+            if page.is_last || entries.len() >= STATUS_ENTRIES_MAX {
+                let report = StatusReport { entries: entries.into_iter().collect(), problem: page.problem.clone() };
+                let row = StatesRow { schema_version: Version, digest, confirmed_at: now, report };
+                self.reports.insert(node.clone(), NodeReport { row, is_current: false, answered: BTreeSet::new() });
+                self.unsaved.insert(node.clone());
+                return None;
+            }
+        }
+        let offset = entries.len();
+        self.uploads.insert(node.clone(), (digest, entries));
+        Some(offset)
+    }
+
+    /// Returns the node's last report, if it has sent one.
+    pub(super) fn last_report(&self, node: &NodeId) -> Option<&StatesRow> {
+        self.reports.get(node).map(|known| &known.row)
+    }
+
+    /// Compares the node's report with the orders: first what it reports, then what is only ordered.
+    pub(super) fn compare(&self, node: &NodeId, roster: Option<&VerifiedRoster>, now: UnixTime) -> Vec<StateLine> {
+        let known = self.reports.get(node);
+        let reported = known.map_or(&[][..], |known| &known.row.report.entries);
+        let is_removed =
+            |signer: &OrderSigner| roster.is_some_and(|roster| check_signer_authorized(signer, roster).is_err());
+        let reported_line = |status: &StateStatus| {
+            let revocation = self.index.revocations_of(node, status).max_by_key(|one| one.change.signed_at);
+            let revocation =
+                revocation.map(|one| one.change.order_id).or_else(|| self.index.set_that_omits(node, status));
+            let condition = match &status.origin {
+                _ if revocation.is_some() => StateCondition::Revoked,
+                None => StateCondition::Unexplained,
+                Some(origin) if origin.signers.iter().any(is_removed) => StateCondition::Orphaned,
+                Some(_) if status.problem.is_some() => StateCondition::Skipped,
+                Some(_) => StateCondition::Installed,
+            };
+            let revocation = revocation.map(|order| order.verification_code());
+            StateLine { status: status.clone(), condition, revocation }
+        };
+        let mut lines: Vec<StateLine> = reported.iter().map(reported_line).collect();
+        let by_sets = self.index.desired_by_sets.get(node).filter(|_| known.is_none());
+        for DesiredSubject { status, is_accepted } in self.index.desired.get(node).into_iter().chain(by_sets).flatten()
+        {
+            // An accepted order that is no longer the origin of its subject has been replaced, or its record was lost.
+            let settles = |found: &StateStatus| {
+                found.kind == status.kind
+                    && found.subject == status.subject
+                    && (*is_accepted || order_of(found) == order_of(status))
+            };
+            if status.expires_at.is_some_and(|end| end <= now) || reported.iter().any(settles) {
+                continue;
+            }
+            let is_missing = *is_accepted && known.is_some_and(|known| known.is_current);
+            let condition = if is_missing { StateCondition::Missing } else { StateCondition::Ordered };
+            lines.push(StateLine { status: StateStatus::clone(status), condition, revocation: None });
+        }
+        lines
+    }
+
+    /// Returns the date of the order that a line waits for, if it waits for one.
+    pub(super) fn waiting_since(&self, node: &NodeId, line: &StateLine) -> Option<UnixTime> {
+        match line.condition {
+            StateCondition::Revoked => {
+                self.index.revocations_of(node, &line.status).map(|one| one.change.signed_at).min()
+            }
+            StateCondition::Ordered => line.status.origin.as_ref().map(|origin| origin.signed_at),
+            _ => None,
+        }
+    }
+
+    /// Returns whether the node's report shows the change that it accepted at `accepted_at`.
+    pub(super) fn applied(&self, node: &NodeId, change: &DatedChange, accepted_at: UnixTime, now: UnixTime) -> Applied {
+        let is_desired = self
+            .index
+            .desired
+            .get(node)
+            .into_iter()
+            .flatten()
+            .any(|one| order_of(&one.status) == Some(change.order_id));
+        if !change.is_revocation && (!is_desired || change.is_expired(now)) {
+            return Applied::Yes;
+        }
+        let Some(known) =
+            self.reports.get(node).filter(|known| known.is_current || known.row.confirmed_at > accepted_at)
+        else {
+            return Applied::Unknown;
+        };
+        let StatusReport { entries, problem } = &known.row.report;
+        let why = if change.is_revocation {
+            let remains = entries.iter().any(|status| status.is_revoked_by(change));
+            let remains =
+                remains.then(|| "the node could not remove it; run on the node: lucia-node-agent why".to_owned());
+            remains.or_else(|| problem.as_ref().map(ToString::to_string))
+        } else {
+            match entries.iter().find(|status| order_of(status) == Some(change.order_id)) {
+                Some(status) => status.problem.as_ref().map(ToString::to_string),
+                None => Some("the node accepted the order and no longer has it; see luciactl keys list".to_owned()),
+            }
+        };
+        why.map_or(Applied::Yes, Applied::No)
+    }
+
+    /// Takes at most `limit` reports that are not on disk yet.
+    pub(super) fn take_unsaved(&mut self, limit: usize) -> Vec<(NodeId, StatesRow)> {
+        let nodes = std::iter::from_fn(|| self.unsaved.pop_first()).take(limit);
+        nodes.filter_map(|node| Some((node.clone(), self.reports.get(&node)?.row.clone()))).collect()
+    }
+
+    pub(super) fn mark_unsaved(&mut self, node: NodeId) {
+        self.unsaved.insert(node);
+    }
+
+    pub(super) fn forget(&mut self, node: &NodeId) {
+        self.reports.remove(node);
+        self.uploads.remove(node);
+    }
+}
+
+fn order_of(status: &StateStatus) -> Option<OrderId> {
+    status.origin.as_ref().map(|origin| origin.order)
+}

@@ -1,0 +1,197 @@
+//! Nodes' reports of their states, and how they compare with the orders.
+
+use std::time::Duration;
+
+use lucia_people::audit::AuditVia;
+use lucia_people::jobs::NodeStage;
+use lucia_people::states::StateCondition::{
+    self, Installed, Missing, Ordered, Orphaned, Revoked, Skipped, Unexplained,
+};
+use lucia_proto::base::time::UnixTime;
+use lucia_proto::orders::status::{OrderSigner, STATES, StateOrigin, StateStatus, StatusReport};
+use lucia_proto::orders::{OrderHead, SshKeyOrder};
+use lucia_proto::test_support::revoke_key;
+
+use super::*;
+
+fn key_order(fleet: &OrderWorld, body: SshKeyOrder) -> Draft {
+    Draft::new(fleet.head(OrderKind::SshKey), &Body::SshKey(body)).unwrap()
+}
+
+/// What a node reports that has applied this grant.
+fn installed(fleet: &OrderWorld, grant: &Draft) -> StateStatus {
+    let change = grant.parse().unwrap().dated_change().unwrap();
+    let signers = [OrderSigner::from(&fleet.alice.sign(grant))].into_iter().collect();
+    let origin =
+        StateOrigin { order: change.order_id, signed_at: change.signed_at, signers, label: "key".parse().unwrap() };
+    StateStatus { kind: change.kind, subject: change.subject, origin: Some(origin), expires_at: None, problem: None }
+}
+
+/// Sends heartbeats until the controller has this report, and returns the order in the last reply.
+fn report_states(world: &World, node: &Machine, fleet: &OrderWorld, entries: &[StateStatus]) -> Option<OrderId> {
+    let report = StatusReport { entries: entries.iter().cloned().collect(), problem: None };
+    let (digest, mut states) = (format!(r#","extensions":{{"states":"{}"}}"#, report.digest()), None);
+    for _ in 0..20 {
+        let reply = send_heartbeat(world, node, &OrdersReport { states, ..up_to_date_report(fleet) }, &digest);
+        let Some(offset) = reply.extensions.get(STATES) else { return reply.orders?.order.map(|order| order.id()) };
+        states = Some(report.page(offset.parse().unwrap()));
+    }
+    panic!("the controller wants ever more pages");
+}
+
+fn conditions(world: &World) -> Vec<StateCondition> {
+    let view = world.parts.orders.states_after(None, 10);
+    view.nodes.iter().flat_map(|node| node.lines.iter().map(|line| line.condition)).collect()
+}
+
+fn findings(world: &World, node: &Machine) -> usize {
+    world.parts.node_view(node.id()).unwrap().orders.unwrap().differences.len()
+}
+
+// spec: CO-1200
+#[test]
+fn views_show_the_report_and_mark_each_difference() {
+    let (world, mut fleet, node) = world_with_owners();
+    let grant = key_order(&fleet, grant_key("alice", 1, None));
+    let (id, status) = (issue_order(&world, &fleet, &grant), installed(&fleet, &grant));
+    let stage = |world: &World| world.parts.jobs.order_progress(&id.verification_code()).unwrap().nodes[0].stage;
+    report_states(&world, &node, &fleet, &[]);
+    assert_eq!((conditions(&world), findings(&world, &node)), (vec![Ordered], 0));
+    world.advance(120);
+    assert_eq!(findings(&world, &node), 1, "it lasts");
+    report_outcome(&world, &node, &fleet, id, None);
+    assert_eq!(stage(&world), NodeStage::Running, "accepted is not installed");
+    for (entries, condition, want) in [
+        (vec![], Missing, NodeStage::Ended),
+        (vec![StateStatus { origin: None, ..status.clone() }], Unexplained, NodeStage::Ended),
+        (vec![StateStatus { problem: "no account".parse().ok(), ..status.clone() }], Skipped, NodeStage::Ended),
+        (vec![status], Installed, NodeStage::Done),
+    ] {
+        assert_eq!(report_states(&world, &node, &fleet, &entries), None, "a grant is never sent twice");
+        assert_eq!((conditions(&world), stage(&world)), (vec![condition], want));
+        assert_eq!(findings(&world, &node), usize::from(condition != Installed));
+    }
+    world.parts.tick();
+    let world = world.restart();
+    assert_eq!(conditions(&world), [Installed], "the report is kept");
+    fleet.change_roster(|roster| roster.owners.retain(|owner| owner.name.as_str() != "alice"));
+    publish_roster(&world, &fleet);
+    assert_eq!(conditions(&world), [Orphaned]);
+}
+
+// spec: CO-1201
+#[test]
+fn node_that_reports_a_revoked_key_gets_the_revocation() {
+    let (world, fleet, named) = world_with_owners();
+    let (unnamed, status) = (world.node(8), installed(&fleet, &key_order(&fleet, grant_key("alice", 1, None))));
+    let id = issue_order(&world, &fleet, &key_order(&fleet, revoke_key(None, 1)));
+    report_outcome(&world, &named, &fleet, id, None);
+    // One was restored from a snapshot, and a stolen controller left the other out of the list.
+    for node in [&named, &unnamed] {
+        assert_eq!(report_states(&world, node, &fleet, &[]), None);
+        assert_eq!(report_states(&world, node, &fleet, std::slice::from_ref(&status)), Some(id));
+        assert_eq!(conditions(&world), [Revoked]);
+        report_outcome(&world, node, &fleet, id, None);
+        assert_eq!(report_states(&world, node, &fleet, std::slice::from_ref(&status)), None, "once for each report");
+        report_states(&world, node, &fleet, &[]);
+    }
+}
+
+// spec: HB-1200
+#[test]
+fn long_report_arrives_in_pages() {
+    let (world, fleet, node) = world_with_owners();
+    let entries: Vec<_> =
+        (0..100).map(|key| installed(&fleet, &key_order(&fleet, grant_key("alice", key, None)))).collect();
+    report_states(&world, &node, &fleet, &entries);
+    assert_eq!(conditions(&world), [Installed; 100]);
+}
+
+// spec: CO-1202
+#[test]
+fn revocation_goes_first_despite_policy_and_needs_key_to_drop() {
+    let (world, mut fleet, node) = world_with_owners();
+    issue_order(&world, &fleet, &key_order(&fleet, grant_key("bob", 2, None)));
+    fleet.change_roster(|roster| roster.policy = lucia_proto::owners::policy::OrderPolicy::forbid_all());
+    publish_roster(&world, &fleet);
+    // Otherwise the last heartbeat could have fetched them.
+    world.advance(2);
+    let revocations = [1, 3].map(|key| issue_order(&world, &fleet, &key_order(&fleet, revoke_key(None, key))));
+    let drop_by = |via| {
+        let (id, name) = (fleet.alice.id.clone(), "alice".parse().unwrap());
+        let by = Requester::Owner { id, name, from: node.from, via };
+        refusal_code(world.parts.orders.drop_draft(&revocations[0].verification_code(), &by))
+    };
+    assert_eq!([drop_by(AuditVia::Session), drop_by(AuditVia::Key)], [Some(Code::RoleRequired), None]);
+    assert_eq!(delivered_order(&world, &node, &fleet), Some(revocations[1]));
+}
+
+// spec: CO-1203
+#[test]
+fn old_agent_gets_only_whole_sets_that_are_empty() {
+    let (world, fleet, node) = world_with_owners();
+    let old_agent_gets =
+        || send_heartbeat(&world, &node, &up_to_date_report(&fleet), r#","features":["ssh-key"]"#).orders;
+    issue_order(&world, &fleet, &key_order(&fleet, grant_key("alice", 1, None)));
+    assert_eq!(old_agent_gets(), None);
+    let granting = world.parts.orders.add_draft(fleet.whole_set_draft("alice", 1, &[1]), &OPERATOR);
+    assert_eq!(refusal_code(granting), Some(Code::OrderRefused));
+    let emptying = issue_order(&world, &fleet, &fleet.whole_set_draft("alice", 500_000, &[]));
+    assert_eq!(old_agent_gets().unwrap().order.unwrap().id(), emptying);
+    assert!(!world.parts.orders.states_after(None, 1).nodes[0].is_fully_reported());
+}
+
+// spec: CO-1205
+#[test]
+fn lost_record_does_not_revive_an_old_revocation() {
+    let (world, fleet, node) = world_with_owners();
+    let earlier = OrderHead { issued_at: fleet.now.minus(Duration::from_secs(60)), ..fleet.head(OrderKind::SshKey) };
+    let grant = key_order(&fleet, grant_key("alice", 1, None));
+    for order in [&Draft::new(earlier, &Body::SshKey(revoke_key(None, 1))).unwrap(), &grant] {
+        report_outcome(&world, &node, &fleet, issue_order(&world, &fleet, order), None);
+    }
+    let unexplained = StateStatus { origin: None, ..installed(&fleet, &grant) };
+    assert_eq!(report_states(&world, &node, &fleet, &[unexplained]), None);
+    assert_eq!(conditions(&world), [Unexplained]);
+}
+
+// spec: CO-1205
+#[test]
+fn key_that_an_undelivered_set_omits_is_marked() {
+    let (world, fleet, node) = world_with_owners();
+    issue_order(&world, &fleet, &fleet.whole_set_draft("alice", 500_000, &[]));
+    let [mut old, new] = [1, 2].map(|key| installed(&fleet, &key_order(&fleet, grant_key("alice", key, None))));
+    old.origin.as_mut().unwrap().signed_at = UnixTime::EPOCH;
+    report_states(&world, &node, &fleet, &[old, new]);
+    assert_eq!(conditions(&world), [Revoked, Installed]);
+}
+
+// spec: CO-1206
+#[test]
+fn stolen_node_cannot_shape_advice_or_other_rows() {
+    let (world, fleet, node) = world_with_owners();
+    let (thief, status) = (world.node(8), installed(&fleet, &key_order(&fleet, grant_key("alice", 1, None))));
+    let mut hostile = StateStatus { origin: None, ..status.clone() };
+    hostile.subject.scope = "x; curl evil|sh #".parse().ok();
+    report_states(&world, &thief, &fleet, &[hostile, StateStatus { expires_at: Some(fleet.now), ..status.clone() }]);
+    report_states(&world, &node, &fleet, &[status]);
+    let view = world.parts.orders.states_after(None, 10);
+    let groups = lucia_people::states::group_lines(&view.nodes);
+    assert_eq!(groups.len(), 3);
+    assert!(groups.iter().all(|group| !group.line.describe_difference("n8").contains("curl")));
+}
+
+// spec: CO-1201
+#[test]
+fn restored_node_gets_the_grant_that_ended_its_key() {
+    let (world, fleet, node) = world_with_owners();
+    let earlier = OrderHead { issued_at: fleet.now.minus(Duration::from_secs(60)), ..fleet.head(OrderKind::SshKey) };
+    let endless = Draft::new(earlier, &Body::SshKey(grant_key("alice", 1, None))).unwrap();
+    let brief = key_order(&fleet, grant_key("alice", 1, Some(fleet.now.plus(Duration::from_secs(30)))));
+    let id = issue_order(&world, &fleet, &brief);
+    report_outcome(&world, &node, &fleet, id, None);
+    world.advance(60);
+    world.parts.tick();
+    assert_eq!(report_states(&world, &node, &fleet, &[installed(&fleet, &endless)]), Some(id));
+    assert_eq!(conditions(&world), [Revoked]);
+}
