@@ -1,6 +1,7 @@
 //! The operator: opens the window, compares the code, approves, admits.
 
 use std::net::IpAddr;
+use std::path::Path;
 use std::time::Duration;
 
 use lucia_people::host_api::{ApproveForm, ERASE, KeepInstanceForm, Minutes};
@@ -10,6 +11,7 @@ use lucia_proto::files::journal::EventActor;
 use lucia_proto::node::phase::MachinePhase;
 use lucia_proto::pki::key::Fingerprint;
 use lucia_worker::config::Settings;
+use lucia_worker::controller_journal::current_mark;
 use lucia_worker::ledger::{AdmittedBy, Entry, Ledger};
 use lucia_worker::state_dir::StateDir;
 use lucia_worker::survey::{Outlook, SurveyRow, survey_queue};
@@ -126,10 +128,45 @@ impl World {
         seen
     }
 
+    /// Stops the controller, copies its directory over the last backup, and starts it.
+    pub(crate) async fn back_up_controller(&self) {
+        self.kill_controller().await;
+        replace_directory(&self.path("controller"), &self.path("backup"));
+        self.start_controller();
+    }
+
+    /// Stops the controller, and starts it on the last backup.
+    pub(crate) async fn restore_controller(&self) {
+        self.kill_controller().await;
+        replace_directory(&self.path("backup"), &self.path("controller"));
+        self.start_controller();
+    }
+
+    /// `lucia-enrollment-worker accept-journal`.
+    pub(crate) fn accept_journal(&self) {
+        let (home, _) = self.worker_home();
+        let lock = Ledger::try_lock(&home.dir).unwrap();
+        let mut ledger = Ledger::load(&home.dir).unwrap();
+        let mut transaction = ledger.begin_transaction(&home.dir, lock).unwrap();
+        transaction.add(self.worker_clock().now(), Entry::JournalAccepted(current_mark(&self.journal()))).unwrap();
+        transaction.commit().unwrap();
+    }
+
     /// A crash may have truncated the ledger's last line, which the worker drops by itself.
     pub(crate) fn repair_ledger(&self) {
         self.run_worker_cycle(self.worker_clock().now());
         assert_eq!(self.worker_error(), None);
         assert_eq!(std::fs::read(self.path("worker/ledger.jsonl")).unwrap().last(), Some(&b'\n'));
+    }
+}
+
+/// Replaces a directory with a copy of another, preserving modes.
+fn replace_directory(from: &Path, to: &Path) {
+    let _ = std::fs::remove_dir_all(to);
+    std::fs::create_dir_all(to).unwrap();
+    std::fs::set_permissions(to, std::fs::metadata(from).unwrap().permissions()).unwrap();
+    for entry in std::fs::read_dir(from).unwrap() {
+        let (from, to) = (entry.as_ref().unwrap().path(), to.join(entry.unwrap().file_name()));
+        if from.is_dir() { replace_directory(&from, &to) } else { _ = std::fs::copy(from, to).unwrap() }
     }
 }
