@@ -17,17 +17,10 @@ use lucia_qualification::quickstart::{Lab, Quickstart, first_block};
 use lucia_qualification::skip::{self, workspace};
 
 use crate::common::{Scratch, built_program};
-use crate::fleet::{after_the_readme, assert_exit, eventually, ok, sh};
+use crate::fleet::{after_the_readme, assert_exit, eventually, ok, sh, shell_block};
 
 const COMPOSE: &str = "docker compose -f /etc/lucia/container/compose.yaml";
 const PLUGIN: &str = "usr/libexec/docker/cli-plugins/docker-compose";
-
-/// The first block of commands below a heading, as a script that stops at a failure.
-fn shell_block(document: &str, heading: &str) -> String {
-    let text = fs::read_to_string(workspace().join(document)).unwrap();
-    let section = text.split_once(&format!("## {heading}\n")).unwrap().1;
-    format!("set -e\n{}", section.split_once("```sh\n").unwrap().1.split_once("```").unwrap().0)
-}
 
 /// An order goes from the owner through the controller to the node, and its result comes back.
 #[track_caller]

@@ -39,6 +39,14 @@ pub(crate) fn eventually(node: &Node, line: &str) {
     sh(node, line);
 }
 
+/// The first block of commands below a heading, as a script that stops at a failure.
+#[allow(dead_code, reason = "not every test file follows a guide")]
+pub(crate) fn shell_block(document: &str, heading: &str) -> String {
+    let text = std::fs::read_to_string(skip::workspace().join(document)).unwrap();
+    let section = text.split_once(&format!("## {heading}\n")).unwrap().1;
+    format!("set -e\n{}", section.split_once("```sh\n").unwrap().1.split_once("```").unwrap().0)
+}
+
 /// Types the README's commands, then runs `story`.
 pub(crate) fn after_the_readme(test: &str, suite: Suite, servers: u8, story: impl FnOnce(&Lab, &mut Quickstart)) {
     let helper = built_program("lucia-qualification");

@@ -13,6 +13,7 @@ mod common;
 mod docker;
 #[path = "../common/fleet.rs"]
 mod fleet;
+mod keys;
 mod kills;
 mod logs;
 mod owner;

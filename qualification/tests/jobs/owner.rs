@@ -29,11 +29,14 @@ fn shorten_heartbeats(fleet: &Quickstart) {
     }
 }
 
+/// Returns a shell line that runs `luciactl` with these words, and asks for no passphrase.
+pub(crate) fn luciactl_line(words: &str) -> String {
+    format!("umask 077; f=$(mktemp); echo {PASSPHRASE} >$f; exec timeout 240 luciactl --passphrase-file $f {words}")
+}
+
 /// Runs `luciactl` with the words of `line` and then `more`, whatever its exit status.
 pub(crate) fn luciactl(fleet: &Quickstart, line: &str, more: &[&str]) -> Result<Value, String> {
-    let shell = format!(
-        "umask 077; f=$(mktemp); echo {PASSPHRASE} >$f; exec timeout 240 luciactl --json --passphrase-file $f {line} \"$@\""
-    );
+    let shell = luciactl_line(&format!("--json {line} \"$@\""));
     let output =
         fleet.laptop.exec(&[&["runuser", "-u", "alice", "--", "sh", "-c", &shell, "sh"], more].concat()).unwrap();
     serde_json::from_slice(&output.stdout).map_err(|_| format!("{line}: {output:?}"))
