@@ -81,6 +81,9 @@ pub fn check_still_authorized(signed: &SignedOrder, context: &OrderContext<'_>) 
     signed.check_authorized_by_owners(Actor::Worker, &context.config.order_policy, context.roster)
 }
 
+/// A refusal, and the updated memory if the refusal must be remembered.
+type RefusalAndMemory = (OrderRefusal, Option<Box<OrderMemory>>);
+
 /// Returns the order if an owner signed it and it is current, or else the reason, together with the updated memory.
 fn verify_and_update_memory(
     signed: &SignedOrder,
@@ -88,7 +91,7 @@ fn verify_and_update_memory(
     context: &OrderContext<'_>,
     memory: &OrderMemory,
     now: UnixTime,
-) -> Result<(Order, OrderMemory), (OrderRefusal, Option<Box<OrderMemory>>)> {
+) -> Result<(Order, OrderMemory), RefusalAndMemory> {
     // The name that the owner saw must match the ledger's. For a node not in the ledger it is compared with itself, and
     // the effect still depends on the ledger.
     let body = Body::parse(head.kind, &signed.body).ok();
