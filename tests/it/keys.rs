@@ -8,6 +8,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use lucia_agent::host::etc::EtcDir;
+use lucia_agent::keys::line::KeyLine;
 use lucia_agent::owners::policy::edit::update_local_accounts;
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::time::{Clock as _, UnixTime};
@@ -118,14 +119,14 @@ struct ModelNode {
 }
 
 impl ModelNode {
-    /// Returns the logins in its key files, each with whether it has an end time.
-    fn installed(&self) -> BTreeMap<Login, bool> {
+    /// Returns the logins in its key files, each with its end time.
+    fn installed(&self) -> BTreeMap<Login, Option<UnixTime>> {
         let mut found = BTreeMap::new();
         for account in ACCOUNTS {
             let file = self.machine.root().join(EtcDir::AuthorizedKeys.path()).join(account);
             for line in fs::read_to_string(file).unwrap_or_default().lines().filter(|line| !line.starts_with('#')) {
                 let key = KEYS.into_iter().find(|key| line.ends_with(&ssh_key(*key).to_string())).expect(line);
-                found.insert((account, key), line.starts_with("expiry-time="));
+                found.insert((account, key), KeyLine::parse(line).expect(line).expires_at);
             }
         }
         found
@@ -426,18 +427,19 @@ impl Model {
 
     /// Returns a login that works on the node without a grant that is later than all of these revocations.
     fn find_forbidden_login(&self, node: &ModelNode, revocations: &[&ModelOrder]) -> Option<Login> {
-        let is_allowed = |login: Login, has_end: bool| {
+        let is_allowed = |login: Login, end: Option<UnixTime>| {
             let covering = revocations.iter().filter(|order| order.covers(&node.id, login));
             let revoked_at = covering.map(|order| order.signed_at).max();
             self.orders.iter().any(|grant| {
                 !grant.is_revocation
                     && grant.covers(&node.id, login)
                     && Some(grant.signed_at) > revoked_at
-                    && grant.expires_at.is_some() == has_end
-                    && grant.expires_at.is_none_or(|end| self.world.now() < end.plus(TURN))
+                    && grant.expires_at == end
             })
         };
-        node.installed().into_iter().find(|(login, has_end)| !is_allowed(*login, *has_end)).map(|(login, _)| login)
+        // sshd refuses a line after its end time, even before the agent has removed it.
+        let mut working = node.installed().into_iter().filter(|(_, end)| end.is_none_or(|end| self.world.now() < end));
+        working.find(|(login, end)| !is_allowed(*login, *end)).map(|(login, _)| login)
     }
 
     /// Returns whether each member can take orders and has all revocations, and `keys list` equals its files by a report
