@@ -92,9 +92,11 @@ pub(crate) const FILES: &[(Program, &str, &[DurableOp])] = {
         (Agent, "machine/installer/var/lib/lucia/agent/.lease", &[Take, TakeAgain, Confirm]),
         (Agent, "machine/installer/var/lib/lucia/agent/node.key", &[Create]),
         (Agent, "machine/installer/var/lib/lucia/agent/installation.json", &[Replace]),
+        (Agent, "machine/installer/var/lib/lucia/agent/orders.json", &[Replace]),
         (Agent, "machine/installer/var/lib/lucia/agent/..lease.pending", &[Leftover]),
         (Agent, "machine/installer/var/lib/lucia/agent/.installation.json.pending", &[Leftover]),
         (Agent, "machine/installer/var/lib/lucia/agent/.node.key.pending", &[Leftover]),
+        (Agent, "machine/installer/var/lib/lucia/agent/.orders.json.pending", &[Leftover]),
         // What it puts onto the disk.
         (Agent, "machine/disk/etc/lucia", &[MakeDir, OpenUp]),
         (Agent, "machine/disk/etc/systemd", &[MakeDir, OpenUp]),
@@ -134,7 +136,7 @@ pub(crate) const FILES: &[(Program, &str, &[DurableOp])] = {
         (Agent, "machine/disk/var/lib/lucia/agent/installation.json", &[Replace, Remove]),
         (Agent, "machine/disk/var/lib/lucia/agent/system.json", &[Replace]),
         (Agent, "machine/disk/var/lib/lucia/agent/directory.json", &[Replace]),
-        (Agent, "machine/disk/var/lib/lucia/agent/orders.json", &[Remove]),
+        (Agent, "machine/disk/var/lib/lucia/agent/orders.json", &[Replace, Remove]),
         (Agent, "machine/disk/var/lib/lucia/agent/status.json", &[Replace]),
         (Agent, "machine/disk/var/lib/lucia/agent/..lease.pending", &[Leftover]),
         (Agent, "machine/disk/var/lib/lucia/agent/.answer.json.pending", &[Leftover]),
@@ -146,6 +148,7 @@ pub(crate) const FILES: &[(Program, &str, &[DurableOp])] = {
         (Agent, "machine/disk/var/lib/lucia/agent/.installed.json.pending", &[Leftover]),
         (Agent, "machine/disk/var/lib/lucia/agent/.node.csr.pending", &[Leftover]),
         (Agent, "machine/disk/var/lib/lucia/agent/.node.key.pending", &[Leftover]),
+        (Agent, "machine/disk/var/lib/lucia/agent/.orders.json.pending", &[Leftover]),
         (Agent, "machine/disk/var/lib/lucia/agent/.starts.json.pending", &[Leftover]),
         (Agent, "machine/disk/var/lib/lucia/agent/.status.json.pending", &[Leftover]),
         (Agent, "machine/disk/var/lib/lucia/agent/.system.json.pending", &[Leftover]),
@@ -258,8 +261,9 @@ pub(crate) const WRITES: &[(&str, usize)] = &[
     // orders.json, roster.json and bundle.json of a node with owners: the agent's own tests walk them (AO-4, AO-16) until a
     // world here has owners.
     ("agent/src/orders/record.rs", 1),
-    ("agent/src/orders/remove_identity.rs", 2),
-    ("agent/src/owners/mod.rs", 3),
+    ("agent/src/orders/remove_identity.rs", 3),
+    ("agent/src/owners/mod.rs", 2),
+    ("agent/src/owners/stored.rs", 1),
     // `policy allow|two-owners|forbid`: the agent's own tests walk it (AG-442).
     ("agent/src/owners/policy/edit.rs", 1),
     ("controller/src/bridge/files.rs", 3),

@@ -337,9 +337,16 @@ impl Model {
     }
 
     fn lose_state(&mut self, index: usize) {
-        self.note(&format!("node {index} loses its record"));
+        let files = self.pick(&[&["orders.json"][..], &["orders.json", "roster.json"]]);
+        self.note(&format!("node {index} loses {files:?}"));
         self.stop_agent(index);
-        let _ = fs::remove_file(self.nodes[index].machine.state_dir().join("orders.json"));
+        let node = &mut self.nodes[index];
+        for file in files {
+            let _ = fs::remove_file(node.machine.state_dir().join(file));
+        }
+        if files.contains(&"roster.json") {
+            node.roster_version = 0;
+        }
     }
 
     async fn back_up(&mut self) {
@@ -435,11 +442,10 @@ impl Model {
                     && grant.covers(&node.id, login)
                     && Some(grant.signed_at) > revoked_at
                     && grant.expires_at == end
+                    && end.is_none_or(|end| self.world.now() < end.plus(TURN))
             })
         };
-        // sshd refuses a line after its end time, even before the agent has removed it.
-        let mut working = node.installed().into_iter().filter(|(_, end)| end.is_none_or(|end| self.world.now() < end));
-        working.find(|(login, end)| !is_allowed(*login, *end)).map(|(login, _)| login)
+        node.installed().into_iter().find(|(login, end)| !is_allowed(*login, *end)).map(|(login, _)| login)
     }
 
     /// Returns whether each member can take orders and has all revocations, and `keys list` equals its files by a report

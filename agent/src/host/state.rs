@@ -65,7 +65,7 @@ state_files! {
     Installation: "installation.json", 16 * 1024;
     /// Marks this as an installed system.
     System: "system.json", 1024;
-    /// Marks that `leave` has begun to remove the identity.
+    /// Marks that the removal of the identity has begun.
     Leaving: "leaving.json", 1024;
     /// The daemon's starts.
     Starts: "starts.json", 4096;

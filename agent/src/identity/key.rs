@@ -9,6 +9,7 @@ use thiserror::Error;
 
 use crate::host::state::{StateDir, StateError, StateFile};
 use crate::host::status;
+use crate::orders::record::OrderRecord;
 
 /// Why no key is available.
 #[derive(Debug, Error)]
@@ -89,7 +90,7 @@ pub fn store_first(state: &mut StateDir, key: &PrivateKey) -> Result<(), KeyErro
     let pem = key.to_pem().map_err(|source| KeyError::Damaged(key_path(state), source))?;
     state.create_new(StateFile::Key, pem.as_bytes())?;
     crash_point!("agent/key-kept", state.path()).map_err(StateError::from)?;
-    Ok(state.record_key_written()?)
+    finish_new_key(state)
 }
 
 /// Replaces the existing key at a person's request. The old key has been backed up.
@@ -100,6 +101,12 @@ pub(super) fn replace(state: &mut StateDir, key: &PrivateKey) -> Result<(), KeyE
     let pem = key.to_pem().map_err(|source| KeyError::Damaged(key_path(state), source))?;
     state.replace(StateFile::Key, pem.as_bytes())?;
     crash_point!("agent/key-replaced", state.path()).map_err(StateError::from)?;
+    finish_new_key(state)
+}
+
+/// No order for a new key can exist yet. From here on, a missing record of orders is a lost one, whatever else is lost.
+fn finish_new_key(state: &mut StateDir) -> Result<(), KeyError> {
+    OrderRecord::empty().write(state)?;
     Ok(state.record_key_written()?)
 }
 

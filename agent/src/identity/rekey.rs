@@ -167,6 +167,7 @@ mod tests {
 
     use super::*;
     use crate::host::scratch::Scratch;
+    use crate::orders::record::OrderRecord;
 
     /// Returns a fully set up node on its own disk.
     fn node() -> (Scratch, StateDir) {
@@ -195,7 +196,9 @@ mod tests {
         assert_ne!(former, id(&state));
         assert_eq!(std::fs::read(scratch.root().state().join(done.backup.as_ref().unwrap())).unwrap(), old);
         for file in KEY_BOUND_FILES {
-            assert!(!state.exists(file).unwrap(), "{file:?}");
+            let empty =
+                (file == StateFile::Orders).then(|| file.to_json(&OrderRecord::empty()).unwrap().as_bytes().to_vec());
+            assert_eq!(state.read(file).unwrap(), empty, "{file:?}");
         }
         assert!(state.exists(StateFile::Bundle).unwrap());
         let again = rekey(&mut state).unwrap();

@@ -105,7 +105,8 @@ impl<'a, R: Runner> KeysLoop<'a, R> {
                 status::build_report(&ordered, &InstalledKeys { lines: Vec::new(), problem: Some(why) }, &[], now)
             }
         };
-        let ends = ordered.accounts.values().flatten().filter_map(|granted| granted.line.expires_at);
+        // The report also has the keys that stayed after a loss, which no order explains.
+        let ends = report.entries.iter().filter_map(|entry| entry.expires_at);
         let next_end = ends.filter_map(|end| Some(end.since(now?))).filter(|left| !left.is_zero()).min();
         let digest = report.digest();
         let before =

@@ -83,6 +83,10 @@ pub async fn remove_fleet_data<R: Runner + JobRunner>(
     remove_directory_from_sssd(root, state, runner).await?;
     state.remove_jobs()?;
     state.remove_all_but(&REMOVED_LAST)?;
+    // The unit starts for this file, so that the daemon finishes what a crash leaves from here on.
+    if !has_leaving_marker(state) {
+        state.replace(StateFile::Leaving, b"{}")?;
+    }
     state.remove(StateFile::Key)?;
     state.clear_key_written_marker()?;
     for file in [StateFile::Installed, StateFile::Orders, StateFile::Leaving] {
@@ -160,12 +164,7 @@ fn is_dir_empty(dir: &Path) -> bool {
 pub fn replace_identity(root: &Root, state: &mut StateDir) -> Result<Rekeyed, Failure> {
     // First, because no owner can revoke them once the old node is gone.
     remove_ssh_key_files(root)?;
-    let done = rekey::rekey(state)?;
-    // A roster without a record would count as a lost record, but no order for the new key can exist yet.
-    if state.exists(StateFile::Roster)? {
-        OrderRecord::empty().write(state)?;
-    }
-    Ok(done)
+    rekey::rekey(state)
 }
 
 /// Removes the fleet's SSH keys.

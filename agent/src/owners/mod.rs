@@ -76,8 +76,6 @@ pub struct OrderInbox {
     roster: CurrentRoster,
     /// `None` if it was lost. A new one begins once the worker time is known.
     record: Option<OrderRecord>,
-    /// Whether the record has a file.
-    is_persisted: bool,
     /// The record has a revocation that could not be written.
     is_unsaved: bool,
     /// The latest time seen, to notice a clock that goes back.
@@ -107,12 +105,9 @@ impl OrderInbox {
         node_id: NodeId,
         bundle: Option<VerifiedBundle>,
     ) -> Self {
-        let on_disk = CurrentRoster::load(state);
-        let loaded = OrderRecord::load(state);
-        let is_persisted = !matches!(loaded, LoadedRecord::Missing);
-        let record = match loaded {
+        let record = match OrderRecord::load(state) {
             LoadedRecord::Found(record) => Some(*record),
-            LoadedRecord::Missing if on_disk.is_none() => Some(OrderRecord::empty()),
+            // Every key gets an empty record when it is created.
             LoadedRecord::Missing | LoadedRecord::Broken => {
                 tracing::warn!("the record of earlier orders was lost; orders signed before now are refused");
                 None
@@ -124,10 +119,9 @@ impl OrderInbox {
             fleet_root,
             node_id,
             bundle: None,
-            roster: on_disk.unwrap_or_default(),
+            roster: CurrentRoster::load(state),
             clock_mark: record.as_ref().and_then(OrderRecord::clock_mark).unwrap_or(UnixTime::EPOCH),
             record,
-            is_persisted,
             is_unsaved: false,
             freshness: Freshness::default(),
             answered_at: None,
@@ -473,7 +467,7 @@ impl OrderInbox {
     fn persist_record(&mut self, state: &StateDir, next: OrderRecord) -> Result<(), StateError> {
         next.write(state)?;
         self.record = Some(next);
-        (self.is_persisted, self.is_unsaved) = (true, false);
+        self.is_unsaved = false;
         self.refresh_ordered_keys();
         Ok(())
     }
@@ -491,16 +485,9 @@ impl OrderInbox {
         self.bundle = Some(bundle);
     }
 
-    /// Writes the roster state, then switches to it. The record is written first, because a roster without a record
-    /// means that the record was lost.
+    /// Writes the roster state, then switches to it.
     fn persist_roster(&mut self, state: &StateDir, next: CurrentRoster) -> Result<(), StateError> {
-        let text = next.to_json()?;
-        let record = self.record.as_ref().filter(|_| !self.is_persisted);
-        let record = record.map(|record| StateFile::Orders.to_json(record)).transpose()?;
-        let files = record.iter().map(|record| (StateFile::Orders, record.as_bytes()));
-        let files: Vec<_> = files.chain([(StateFile::Roster, text.as_bytes())]).collect();
-        state.replace_all(&files)?;
-        self.is_persisted |= record.is_some();
+        next.write(state)?;
         if next.version() != self.roster.version() {
             tracing::info!("now using roster {}", next.version());
         }

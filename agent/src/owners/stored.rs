@@ -4,7 +4,6 @@ use lucia_proto::base::digest::Digest;
 use lucia_proto::owners::roster::{self, RosterError, SignedRoster, TakenRoster, VerifiedRoster};
 use lucia_proto::pki::bundle::VerifiedBundle;
 use serde::{Deserialize, Serialize};
-use zeroize::Zeroizing;
 
 use crate::host::state::{StateDir, StateError, StateFile};
 
@@ -29,25 +28,18 @@ pub struct CurrentRoster {
 }
 
 impl CurrentRoster {
-    /// Loads the roster, if the file exists. An unreadable file still shows that the node had a roster, and therefore a
-    /// record of orders, so a missing record was lost.
+    /// Loads the roster. If its file is missing or unreadable, the next roster replaces it.
     #[must_use]
-    pub fn load(state: &StateDir) -> Option<Self> {
-        let file = StateFile::Roster;
-        let stored = state.read_json(file).unwrap_or_else(|error| {
-            let why = crate::host::error_chain(&error);
-            tracing::warn!("cannot use {}; the next roster will replace it: {why}", file.as_str());
-            Some(StoredRoster::default())
-        });
-        stored.map(|stored| Self { stored, verified: None })
+    pub fn load(state: &StateDir) -> Self {
+        Self { stored: state.read_json_or_ignore(StateFile::Roster).unwrap_or_default(), verified: None }
     }
 
-    /// Serializes the file's contents.
+    /// Writes the file.
     ///
     /// # Errors
-    /// [`StateError::Malformed`].
-    pub fn to_json(&self) -> Result<Zeroizing<String>, StateError> {
-        StateFile::Roster.to_json(&self.stored)
+    /// Any [`StateError`].
+    pub fn write(&self, state: &StateDir) -> Result<(), StateError> {
+        state.replace_json(StateFile::Roster, &self.stored)
     }
 
     /// Returns the roster, if it is currently trusted.

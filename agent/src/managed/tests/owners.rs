@@ -463,6 +463,9 @@ async fn interrupted_removal_is_finished_by_the_next_start() {
         assert!(done.is_ok() || crashed, "step {nth}: {done:?}");
         let begun = remove_identity::is_in_progress(&world.root());
         if begun {
+            let mut conditions =
+                crate::install::stage::UNIT.lines().filter_map(|line| line.strip_prefix("ConditionPathExists=|"));
+            assert!(conditions.any(|path| world.root().join(path).exists()), "step {nth}: the unit would not start");
             // Whatever was left, the next start finishes the removal before doing anything else.
             let state = StateDir::lock(&world.root(), "test").unwrap();
             remove_identity::remove_fleet_data(&world.root(), &state, &world.runner).await.unwrap();

@@ -28,6 +28,20 @@ fn revocation_works_after_a_loss_without_worker_time() {
     );
 }
 
+// spec: AO-402
+#[test]
+fn losing_the_roster_too_brings_no_revoked_grant_back() {
+    let mut fixture = InboxFixture::ready();
+    assert_eq!(fixture.deliver(&fixture.revocation(1, NOW)), Some(None));
+    for file in [StateFile::Orders, StateFile::Roster] {
+        fixture.state.remove(file).unwrap();
+    }
+    fixture.restart();
+    fixture.make_ready();
+    assert!(fixture.inbox.ordered_ssh_keys().is_partial);
+    assert_eq!(fixture.deliver(&fixture.grant(1)), Some(Some(OrderCode::BeforeMemory)));
+}
+
 /// Anyone with a shell can fill a disk.
 // spec: AO-1201
 #[test]
