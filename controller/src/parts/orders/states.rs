@@ -1,7 +1,7 @@
 //! What nodes report of their states, and how that compares with the orders.
 //!
 //! The comparison also repairs: a node that reports something revoked gets the revocation, whether it had it before, as
-//! after a restored snapshot, or the order never named it. Nothing that grants is ever sent twice.
+//! after a restored snapshot, or the order never named it. A grant is sent again only if it ends a key sooner.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -137,9 +137,12 @@ impl StateIndex {
     fn revocations_of<'a>(&'a self, node: &'a NodeId, status: &'a StateStatus) -> impl Iterator<Item = &'a Revocation> {
         self.revocations.get(&status.subject.name).into_iter().flatten().filter(move |revocation| {
             let change = &revocation.change;
-            let is_earlier = status.origin.as_ref().is_some_and(|origin| origin.signed_at < change.signed_at);
+            // A frozen node gets these too, so a grant that would extend its key does not count.
+            let ends_it_sooner = change.covers(status.kind, &status.subject)
+                && status.origin.as_ref().is_some_and(|origin| origin.signed_at < change.signed_at)
+                && change.expires_at.is_some_and(|end| status.expires_at.is_none_or(|reported| end < reported));
             revocation.nodes.as_ref().is_none_or(|nodes| nodes.binary_search(node).is_ok())
-                && (status.is_revoked_by(change) || (is_earlier && change.covers(status.kind, &status.subject)))
+                && (status.is_revoked_by(change) || ends_it_sooner)
                 && (status.origin.is_some() || !self.was_granted_after(node, status, revocation.change.signed_at))
         })
     }
@@ -279,6 +282,8 @@ impl NodeReports {
             let revocation = self.index.revocations_of(node, status).max_by_key(|one| one.change.signed_at);
             let revocation =
                 revocation.map(|one| one.change.order_id).or_else(|| self.index.set_that_omits(node, status));
+            // A key that the node skipped does not work, so it is not "still installed".
+            let revocation = revocation.filter(|_| status.problem.is_none());
             let condition = match &status.origin {
                 _ if revocation.is_some() => StateCondition::Revoked,
                 None => StateCondition::Unexplained,
@@ -289,7 +294,12 @@ impl NodeReports {
             let revocation = revocation.map(|order| order.verification_code());
             StateLine { status: status.clone(), condition, revocation }
         };
-        let mut lines: Vec<StateLine> = reported.iter().map(reported_line).collect();
+        // sshd ends a key by itself. One that a node confirms after its end is still shown.
+        let has_ended_since = |status: &&StateStatus| {
+            status.expires_at.zip(known).is_some_and(|(end, known)| known.row.confirmed_at < end && end <= now)
+        };
+        let mut lines: Vec<StateLine> =
+            reported.iter().filter(|status| !has_ended_since(status)).map(reported_line).collect();
         let by_sets = self.index.desired_by_sets.get(node).filter(|_| known.is_none());
         for DesiredSubject { status, is_accepted } in self.index.desired.get(node).into_iter().chain(by_sets).flatten()
         {

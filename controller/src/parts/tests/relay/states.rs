@@ -195,3 +195,34 @@ fn restored_node_gets_the_grant_that_ended_its_key() {
     assert_eq!(report_states(&world, &node, &fleet, &[installed(&fleet, &endless)]), Some(id));
     assert_eq!(conditions(&world), [Revoked]);
 }
+
+// spec: CO-1201
+#[test]
+fn grant_that_extends_a_key_is_not_sent_again() {
+    let (world, fleet, node) = world_with_owners();
+    let [soon, late] = [3600, 7200].map(|seconds| Some(fleet.now.plus(Duration::from_secs(seconds))));
+    let earlier = OrderHead { issued_at: fleet.now.minus(Duration::from_secs(60)), ..fleet.head(OrderKind::SshKey) };
+    let brief = Draft::new(earlier, &Body::SshKey(grant_key("alice", 1, soon))).unwrap();
+    let id = issue_order(&world, &fleet, &key_order(&fleet, grant_key("alice", 1, late)));
+    report_outcome(&world, &node, &fleet, id, None);
+    // As a copy of the node's disk from before that grant would report.
+    let status = StateStatus { expires_at: soon, ..installed(&fleet, &brief) };
+    assert_eq!(report_states(&world, &node, &fleet, &[status]), None);
+    assert_eq!(conditions(&world), [Installed]);
+}
+
+// spec: CO-1200
+#[test]
+fn offline_nodes_dead_keys_are_not_shown_as_working() {
+    let (world, fleet, node) = world_with_owners();
+    let [brief, skipped] = [1, 2].map(|key| installed(&fleet, &key_order(&fleet, grant_key("alice", key, None))));
+    let brief = StateStatus { expires_at: Some(fleet.now.plus(Duration::from_secs(30))), ..brief };
+    let entries = [brief, StateStatus { problem: "no account".parse().ok(), ..skipped }];
+    report_states(&world, &node, &fleet, &entries);
+    assert_eq!(conditions(&world), [Installed, Skipped]);
+    issue_order(&world, &fleet, &key_order(&fleet, revoke_key(None, 2)));
+    world.advance(60);
+    assert_eq!(conditions(&world), [Skipped]);
+    report_states(&world, &node, &fleet, &entries);
+    assert_eq!(conditions(&world), [Installed, Skipped], "the node says that it still has it");
+}
