@@ -98,6 +98,15 @@ impl Access {
         read_only: With(ReadScope::WithLogs),
     });
 
+    /// A read that only a signer needs, and that a stolen session could use to delay them.
+    const SIGNER_READS: Self = Self::Member(MemberAccess {
+        role: Role::Owner,
+        credential: Proof,
+        scope: None,
+        action: None,
+        read_only: Never,
+    });
+
     /// A change to the caller's own data, allowed for viewers.
     const fn change_own_data(action: AuditAction, credential: RequiredCredential) -> Self {
         Self::Member(MemberAccess {
@@ -215,7 +224,7 @@ calls! {
     /// Lists what each node reports of its SSH keys and other states, compared with the orders. Paged like `Nodes`.
     States: "GET" "/api/host/states" ? [QueryParam::AfterName, QueryParam::Limit(NODES_PER_ANSWER_MAX, NODES_PER_ANSWER_MAX)], Access::viewer_read(Some(Scope::Orders)), 0, () => states::StatesView, [Code::InvalidOnboardingRequest];
     /// Asks the worker for its time, to date a state order, and waits up to `wait` seconds for its signed answer.
-    WorkerTime: "GET" "/api/host/worker-time" ? [QueryParam::Nonce, QueryParam::Wait(WORKER_TIME_WAIT_SECONDS)], Access::viewer_read(None), 0, () => states::WorkerTimeView as Delivery::LongPoll(states::WORKER_TIME_WAIT_MAX), [Code::InvalidOnboardingRequest, Code::PersistenceFailed];
+    WorkerTime: "GET" "/api/host/worker-time" ? [QueryParam::Nonce, QueryParam::Wait(WORKER_TIME_WAIT_SECONDS)], Access::SIGNER_READS, 0, () => states::WorkerTimeView as Delivery::LongPoll(states::WORKER_TIME_WAIT_MAX), [Code::InvalidOnboardingRequest, Code::PersistenceFailed];
     /// Submits a draft.
     AddDraft: "POST" "/api/host/orders", Access::change_fleet(AuditAction::DraftAdded, Session), BODY_MAX, orders::Draft => owner_api::DraftView, [Code::InvalidOnboardingRequest, Code::OrderRefused, Code::NoRoster, Code::UnknownNode, Code::HostnameInUse, Code::VerificationCodeCollision, Code::RegistryFull, Code::PersistenceFailed];
     /// Creates a draft for the caller from a description of the order, and returns it for signing.
@@ -378,12 +387,13 @@ mod tests {
                     );
                     let reads = row.method() == "GET";
                     let secret = matches!(row, PeopleCall::JobResult | PeopleCall::Scripts | PeopleCall::Script);
-                    assert_eq!(role == Role::Viewer, own || (reads && !secret), "{row:?}");
+                    let for_signers = *row == PeopleCall::WorkerTime;
+                    assert_eq!(role == Role::Viewer, own || (reads && !secret && !for_signers), "{row:?}");
                     assert!(role == Role::Viewer || scope.is_none(), "{row:?}");
                     // Every change is audited, and no token can make one.
                     assert_eq!(action.is_none(), reads, "{row:?}");
                     assert!(reads || scope.is_none(), "{row:?}");
-                    assert!(credential == Session || !reads, "{row:?}");
+                    assert_eq!(reads && credential != Session, for_signers, "{row:?}");
                 }
             }
         }
