@@ -100,7 +100,7 @@ pub enum SkipReason {
     #[error("that account name cannot be given keys")]
     Name,
     /// A local account.
-    #[error("it is a local account, which root must allow first with `lucia-node-agent join --ssh-account NAME`")]
+    #[error("it is a local account, which root must allow first")]
     Local,
     /// A directory account with a uid below 1000, or with the uid of a local account.
     #[error("its uid is below 1000 or belongs to a local account")]
@@ -134,7 +134,10 @@ impl SkippedEntry {
 
     /// Returns the reason, with the account's name in its command.
     fn describe_reason(&self) -> String {
-        self.why.to_string().replace("--ssh-account NAME", &format!("--ssh-account {}", self.account))
+        match &self.why {
+            SkipReason::Local => format!("{} with `lucia-node-agent join --ssh-account {}`", self.why, self.account),
+            why => why.to_string(),
+        }
     }
 }
 
@@ -148,7 +151,8 @@ pub fn describe_skipped(skipped: &[SkippedEntry]) -> Option<String> {
     if skipped.is_empty() {
         return None;
     }
-    let named: Vec<_> = skipped.iter().take(LISTED_MAX).map(|one| format!("{}: {}", one.account, one.why)).collect();
+    let named: Vec<_> =
+        skipped.iter().take(LISTED_MAX).map(|one| format!("{}: {}", one.account, one.describe_reason())).collect();
     let rest = skipped.len().saturating_sub(LISTED_MAX);
     let rest = if rest == 0 { String::new() } else { format!("; and {rest} more") };
     let entries = if skipped.len() == 1 { "entry" } else { "entries" };

@@ -13,7 +13,7 @@ pub(crate) fn key_line(byte: u8) -> String {
 fn a_message_names_three_and_counts_the_rest() {
     assert_eq!(describe_skipped(&[]), None);
     let one = describe_skipped(&[SkippedEntry::new("bob", SkipReason::Local)]).unwrap();
-    assert!(one.starts_with("1 SSH key entry ") && one.ends_with(&format!("bob: {}", SkipReason::Local)), "{one}");
+    assert!(one.starts_with("1 SSH key entry ") && one.ends_with("join --ssh-account bob`"), "{one}");
     let many: Vec<_> = (0..9).map(|n| SkippedEntry::new(&format!("u{n}\u{1b}"), SkipReason::Unknown)).collect();
     let text = describe_skipped(&many).unwrap();
     assert!(text.starts_with("9 ") && text.contains('6'), "{text}");

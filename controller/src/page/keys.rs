@@ -31,11 +31,8 @@ fn invalid_key_message(error: &BadSshKey) -> String {
 }
 
 fn name_nodes(nodes: &[&NodeStates]) -> String {
-    let named: Vec<&str> = nodes.iter().take(NODES_NAMED).map(|node| node.hostname.as_str()).collect();
-    match nodes.len().saturating_sub(NODES_NAMED) {
-        0 => named.join(", "),
-        more => format!("{} and {more} more", named.join(", ")),
-    }
+    let names: Vec<_> = nodes.iter().map(|node| node.hostname.to_string()).collect();
+    super::filter::abbreviated_list(&names, NODES_NAMED)
 }
 
 const fn tone(condition: &StateCondition) -> Tone {

@@ -103,8 +103,7 @@ impl SignedOrder {
         if head.fleet != *context.fleet {
             return Err(OrderRefusal::OtherFleet(head.fleet));
         }
-        if !head.nodes.contains(context.node) && !body.state_change().is_some_and(|change| change.covers_whole_fleet())
-        {
+        if !head.nodes.contains(context.node) && !body.covers_whole_fleet() {
             return Err(OrderRefusal::NotNamed(context.node.clone()));
         }
         self.check_signers(head, signers, context.roster)?;

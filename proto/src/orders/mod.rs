@@ -159,6 +159,14 @@ macro_rules! orders {
                 match self { $(Self::$name(body) => body.is_revocation(),)* }
             }
 
+            /// Returns whether it is a revocation that also applies to nodes that the order does not name.
+            #[must_use]
+            pub fn covers_whole_fleet(&self) -> bool {
+                // The cheap test is first, because a grant's change has to hash its key.
+                self.is_revocation()
+                    && self.state_change().is_some_and(|change| change.action == state::StateAction::Revoke { whole_fleet: true })
+            }
+
             fn has_unprintable_text(&self) -> bool {
                 match self { $(Self::$name(body) => body.has_unprintable_text(),)* }
             }

@@ -60,12 +60,6 @@ pub struct StateChange {
 }
 
 impl StateChange {
-    /// Returns whether it is a revocation that also applies to nodes that the order does not name.
-    #[must_use]
-    pub const fn covers_whole_fleet(&self) -> bool {
-        matches!(self.action, StateAction::Revoke { whole_fleet: true })
-    }
-
     /// Returns its place among the orders of its kind.
     #[must_use]
     pub fn dated(self, kind: OrderKind, signed_at: UnixTime, order_id: OrderId) -> DatedChange {

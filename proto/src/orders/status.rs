@@ -7,6 +7,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::id::OrderId;
+use super::refusal::OrderCode;
 use super::signed::OrderSignature;
 use super::state::{DatedChange, StateSubject};
 use crate::base::bounded::{KeyLabel, List, Text};
@@ -15,7 +16,8 @@ use crate::base::json;
 use crate::base::limits::{ORDER_SIGNATURES_MAX, STATUS_ENTRIES_MAX};
 use crate::base::order_kind::OrderKind;
 use crate::base::time::UnixTime;
-use crate::owners::owner::OwnerId;
+use crate::owners::owner::{KeyUse, OwnerId, Role};
+use crate::owners::roster::VerifiedRoster;
 use crate::pki::key::Fingerprint;
 
 /// The feature of an agent that takes dated state orders and reports its states, and the name of the extension.
@@ -37,6 +39,21 @@ pub struct OrderSigner {
     pub owner: OwnerId,
     /// The fingerprint of their key.
     pub key: Fingerprint,
+}
+
+impl OrderSigner {
+    /// Checks that this owner may still sign orders with this key.
+    ///
+    /// # Errors
+    /// The code with which an executor would refuse their order.
+    pub fn check_authorized(&self, roster: &VerifiedRoster) -> Result<(), OrderCode> {
+        let owner = roster.owner(&self.owner).ok_or(OrderCode::OwnerUnknown)?;
+        if owner.role < Role::Owner {
+            return Err(OrderCode::NotAnOwner);
+        }
+        let has = |key_use| roster.key_for_use(&self.owner, &self.key, key_use).is_some();
+        (has(KeyUse::OwnerKey) || has(KeyUse::OrderPasskey)).then_some(()).ok_or(OrderCode::KeyUnknown)
+    }
 }
 
 impl From<&OrderSignature> for OrderSigner {

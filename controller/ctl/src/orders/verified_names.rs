@@ -142,7 +142,7 @@ fn verify_name_list(view: NamesView, me: &OwnerIdentity) -> Result<VerifiedNames
 /// Returns the nodes that an order is about. A machine being admitted is not a node yet; its fingerprint is compared
 /// instead. A revocation for the whole fleet applies whichever nodes it names.
 fn existing_target_nodes<'a>(draft: &'a ParsedDraft<'_>) -> &'a [NodeId] {
-    let covers_fleet = draft.body().state_change().is_some_and(|change| change.covers_whole_fleet());
+    let covers_fleet = draft.body().covers_whole_fleet();
     if draft.body().new_key().is_some() || covers_fleet { &[] } else { &draft.head().nodes }
 }
 

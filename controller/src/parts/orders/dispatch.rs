@@ -460,7 +460,9 @@ impl Orders {
         let leaving = ends.filter_map(|entry| entry.single_target_node().cloned()).collect();
         self.fleet.set_pending_removals(leaving);
         let states = StateIndex::build(orders);
-        lock(&self.states).set_index(states);
+        // The old index is freed after the lock, which every heartbeat needs.
+        let old_states = lock(&self.states).replace_index(states);
+        drop(old_states);
         let mut relay = lock(&self.relay);
         relay.set_withheld_scripts(withheld);
         relay.set_pending_orders(waiting, decisions);

@@ -18,7 +18,7 @@ use lucia_proto::node::results::JobSummary;
 use lucia_proto::orders::state::DatedChange;
 use lucia_proto::orders::status::OrderSigner;
 use lucia_proto::orders::{Actor, Body, Effect, OrderCode, OrderHead, OrderId, OrderKind, OrderSignature, Terms};
-use lucia_proto::owners::owner::{KeyUse, OwnerId, Role};
+use lucia_proto::owners::owner::OwnerId;
 use lucia_proto::owners::roster::VerifiedRoster;
 
 use crate::store::drafts::{OrderRow, WavePhase, WaveRow, WaveStop};
@@ -67,16 +67,7 @@ pub(super) fn check_signers_authorized(
     signatures: &[OrderSignature],
     roster: &VerifiedRoster,
 ) -> Result<(), OrderCode> {
-    signatures.iter().try_for_each(|signature| check_signer_authorized(&signature.into(), roster))
-}
-
-pub(super) fn check_signer_authorized(signer: &OrderSigner, roster: &VerifiedRoster) -> Result<(), OrderCode> {
-    let owner = roster.owner(&signer.owner).ok_or(OrderCode::OwnerUnknown)?;
-    if owner.role < Role::Owner {
-        return Err(OrderCode::NotAnOwner);
-    }
-    let has = |key_use| roster.key_for_use(&signer.owner, &signer.key, key_use).is_some();
-    (has(KeyUse::OwnerKey) || has(KeyUse::OrderPasskey)).then_some(()).ok_or(OrderCode::KeyUnknown)
+    signatures.iter().try_for_each(|signature| OrderSigner::from(signature).check_authorized(roster))
 }
 
 impl TrackedOrder {
@@ -161,13 +152,8 @@ impl TrackedOrder {
         self.head.nodes.binary_search(node).is_ok()
     }
 
-    /// Whether it is a revocation that also applies to nodes that it does not name.
-    pub(super) fn covers_whole_fleet(&self) -> bool {
-        self.body.state_change().is_some_and(|change| change.covers_whole_fleet())
-    }
-
     pub(super) fn applies_to_node(&self, node: &NodeId) -> bool {
-        self.targets_node(node) || self.covers_whole_fleet()
+        self.targets_node(node) || self.body.covers_whole_fleet()
     }
 
     /// Whether it is a dated revocation, which also goes to a frozen node and is never held back by a later order.

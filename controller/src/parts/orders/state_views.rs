@@ -70,6 +70,10 @@ impl Orders {
                 lock(&self.states).mark_unsaved(node);
             }
         }
+        let uploading = lock(&self.states).uploading_nodes();
+        for node in uploading.iter().filter(|node| !self.fleet.contains_node(node)) {
+            lock(&self.states).forget(node);
+        }
         let gone = table.rows().keys().filter(|node| !self.fleet.contains_node(node));
         for node in gone.take(DELETED_AT_ONCE).cloned().collect::<Vec<_>>() {
             lock(&self.states).forget(&node);

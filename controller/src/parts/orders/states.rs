@@ -19,10 +19,7 @@ use lucia_proto::orders::{Body, OrderId, SignedOrder, Terms};
 use lucia_proto::owners::roster::VerifiedRoster;
 
 use super::book::{OrderBook, to_signed_order};
-use super::progress::{
-    TrackedOrder, check_signer_authorized, check_signers_authorized, is_final_outcome, is_retryable_refusal,
-    is_successful,
-};
+use super::progress::{TrackedOrder, check_signers_authorized, is_final_outcome, is_retryable_refusal, is_successful};
 use crate::store::table::StatesRow;
 
 /// A node's last complete report.
@@ -86,7 +83,7 @@ impl StateIndex {
 
     fn add_order(&mut self, entry: &TrackedOrder, rivals: &[&TrackedOrder]) {
         if let Some(change) = entry.change.clone().filter(|change| change.is_revocation) {
-            let nodes = (!entry.covers_whole_fleet()).then(|| entry.head.nodes.clone());
+            let nodes = (!entry.body.covers_whole_fleet()).then(|| entry.head.nodes.clone());
             let of_name = self.revocations.entry(change.subject.name.clone()).or_default();
             return of_name.push(Revocation { change, nodes, order: to_signed_order(entry) });
         }
@@ -209,8 +206,8 @@ impl NodeReports {
         Self { reports: rows.iter().map(|(node, row)| (node.clone(), report(row))).collect(), ..Self::default() }
     }
 
-    pub(super) fn set_index(&mut self, index: StateIndex) {
-        self.index = index;
+    pub(super) const fn replace_index(&mut self, index: StateIndex) -> StateIndex {
+        std::mem::replace(&mut self.index, index)
     }
 
     /// Records a heartbeat. `digest` is that of the node's report, unless it is still applying an order.
@@ -276,8 +273,7 @@ impl NodeReports {
     pub(super) fn compare(&self, node: &NodeId, roster: Option<&VerifiedRoster>, now: UnixTime) -> Vec<StateLine> {
         let known = self.reports.get(node);
         let reported = known.map_or(&[][..], |known| &known.row.report.entries);
-        let is_removed =
-            |signer: &OrderSigner| roster.is_some_and(|roster| check_signer_authorized(signer, roster).is_err());
+        let is_removed = |signer: &OrderSigner| roster.is_some_and(|roster| signer.check_authorized(roster).is_err());
         let reported_line = |status: &StateStatus| {
             let revocation = self.index.revocations_of(node, status).max_by_key(|one| one.change.signed_at);
             let revocation =
@@ -375,6 +371,11 @@ impl NodeReports {
     pub(super) fn forget(&mut self, node: &NodeId) {
         self.reports.remove(node);
         self.uploads.remove(node);
+    }
+
+    /// Returns the nodes whose report is still arriving.
+    pub(super) fn uploading_nodes(&self) -> Vec<NodeId> {
+        self.uploads.keys().cloned().collect()
     }
 }
 

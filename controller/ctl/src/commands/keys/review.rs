@@ -8,9 +8,7 @@ use lucia_people::owner_api::DraftState;
 use lucia_people::states::{NodeStates, StateCondition, StateLine, group_lines};
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::text::pluralize;
-use lucia_proto::orders::status::OrderSigner;
 use lucia_proto::orders::{Body, RevokeKey, SshKeyOrder};
-use lucia_proto::owners::owner::{KeyUse, Role};
 use lucia_proto::owners::roster::VerifiedRoster;
 
 use super::list::{format_keys, signers_of};
@@ -60,12 +58,8 @@ pub(super) async fn review_keys(session: &Session) -> Result<(), Failure> {
 }
 
 fn is_orphaned(line: &StateLine, roster: &VerifiedRoster) -> bool {
-    let may_sign = |OrderSigner { owner, key }: &OrderSigner| {
-        let has_key = |key_use| roster.key_for_use(owner, key, key_use).is_some();
-        roster.owner(owner).is_some_and(|owner| owner.role == Role::Owner)
-            && (has_key(KeyUse::OwnerKey) || has_key(KeyUse::OrderPasskey))
-    };
-    line.condition != StateCondition::Revoked && !signers_of(line).iter().all(may_sign)
+    line.condition != StateCondition::Revoked
+        && signers_of(line).iter().any(|signer| signer.check_authorized(roster).is_err())
 }
 
 fn orphaned_keys(fleet: &[NodeStates], roster: &VerifiedRoster) -> impl Iterator<Item = Proposal> + use<> {
@@ -94,7 +88,7 @@ fn lost_revocations<'a>(orders: &'a [KnownOrder], fleet: &'a [NodeStates]) -> im
     orders.iter().filter(|order| !order.is_verified).filter_map(move |order| {
         let (Body::SshKey(SshKeyOrder::Revoke(revocation)), Some(change)) = (&order.body, &order.change) else { return None };
         let is_repeated = orders.iter().filter(|other| other.is_verified && other.body.is_revocation()).any(|other| {
-            let covers_nodes = other.body.state_change().is_some_and(|change| change.covers_whole_fleet())
+            let covers_nodes = other.body.covers_whole_fleet()
                 || (!revocation.whole_fleet && other.head.nodes == order.head.nodes);
             covers_nodes && other.change.as_ref().is_some_and(|other| other.overrides(change))
         });

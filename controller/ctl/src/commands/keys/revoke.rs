@@ -63,8 +63,7 @@ pub(super) fn resolve_key_name(
                 continue;
             };
             let revokes = |other: &KnownOrder| {
-                other.body.state_change().is_some_and(|change| change.covers_whole_fleet())
-                    && other.change.as_ref().is_some_and(|other| other.overrides(&change))
+                other.body.covers_whole_fleet() && other.change.as_ref().is_some_and(|other| other.overrides(&change))
             };
             let has_ended = change.is_expired(clock::now()) || verified().any(revokes);
             if has_ended { &mut ended } else { &mut live }.insert(grant.key.key().fingerprint());
