@@ -46,7 +46,7 @@ pub enum TransportError {
     #[error("cannot connect to {0}")]
     Connect(String, #[source] std::io::Error),
     /// The connection was accepted, and closed before TLS was set up.
-    #[error("{0} closed the connection before the TLS handshake ended")]
+    #[error("{0} closed the connection before the TLS handshake completed")]
     Dropped(String, #[source] std::io::Error),
     /// The server's certificate does not identify it as the controller.
     #[error("cannot verify that {to} is {name}")]

@@ -232,7 +232,10 @@ impl KeyFiles {
             for line in String::from_utf8_lossy(&contents.unwrap_or_default()).lines() {
                 match KeyLine::parse(line) {
                     Some(line) => installed.lines.push((name.as_str().to_owned(), line)),
-                    None => installed.problem = Some(format!("the file of {} has a foreign line", name.as_str())),
+                    None => {
+                        installed.problem =
+                            Some(format!("the file of {} has a line that the agent did not write", name.as_str()))
+                    }
                 }
             }
         }

@@ -356,9 +356,9 @@ impl OrderRecord {
         next
     }
 
-    /// See [`lucia_proto::orders::state_log::StateLog::limit_revocation_dates`].
-    pub fn limit_revocation_dates(&mut self, latest: UnixTime) {
-        self.memory.state_log_mut().limit_revocation_dates(latest);
+    /// See [`lucia_proto::orders::state_log::StateLog::clamp_revocation_dates`].
+    pub fn clamp_revocation_dates(&mut self, latest: UnixTime) {
+        self.memory.state_log_mut().clamp_revocation_dates(latest);
     }
 
     /// Returns the record with this memory.

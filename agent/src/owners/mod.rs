@@ -304,7 +304,7 @@ impl OrderInbox {
                     let date = OrderHead::parse(&signed.head_json).ok().map(|head| head.issued_at);
                     if self.freshness.worker_time(node.since_boot).map(|time| time.now().plus(ORDER_AHEAD)) < date {
                         // Only a time from after this moment may correct its date.
-                        self.freshness.ask_from_now_on();
+                        self.freshness.restart_request();
                     }
                     self.persist_revocation(state, next)?;
                 } else {
@@ -322,7 +322,7 @@ impl OrderInbox {
                         self.has_news = true;
                         return Ok(());
                     }
-                    self.freshness.ask_again();
+                    self.freshness.request_refresh();
                 }
                 // Store before reporting: an owner who sees the refusal may issue another order, and this one must not
                 // run after it.

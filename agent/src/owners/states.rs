@@ -43,7 +43,7 @@ impl OrderInbox {
         next.date_loss(self.freshness.signed_time().unwrap_or(worker_time));
         // One clock that is behind must not weaken a revocation.
         let latest = worker_time.max(local_time).max(next.replay_memory().worker_time_lower_bound());
-        next.limit_revocation_dates(latest.plus(ORDER_AHEAD));
+        next.clamp_revocation_dates(latest.plus(ORDER_AHEAD));
         if self.record.as_ref() == Some(&next) { Ok(()) } else { self.persist_record(state, next) }
     }
 

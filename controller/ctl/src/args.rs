@@ -47,7 +47,7 @@ Exit codes:
   64  invalid usage, or no terminal to ask on
   66  not found: no such node, order, key, token or script
   69  the controller is unreachable
-  75  not confirmed, or the order could not be given for another reason
+  75  not confirmed, or the order could not be submitted for another reason
   77  refused by the controller, your role or the fleet's policy; wrong passphrase
   78  the context, root certificate or key file is unusable";
 

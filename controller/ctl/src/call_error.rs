@@ -26,7 +26,7 @@ problems! {
         Closed = "", UNAVAILABLE, ["the controller closed the connection: its socket accepts only root and the controller's own user"];
         Unreachable(to: String, err: io::Error) = "", UNAVAILABLE, ["cannot reach the controller at {to} ({err})"],
             ["check that lucia-controller is running, and check the address in luciactl account context show"];
-        Dropped(to: String) = "", UNAVAILABLE, ["the controller at {to} closed the connection before the TLS handshake ended"],
+        Dropped(to: String) = "", UNAVAILABLE, ["the controller at {to} closed the connection before the TLS handshake completed"],
             ["this computer's address is probably not in allowed-networks in the controller's settings; its log names \
                  the address: journalctl -u lucia-controller"];
         Stranger(to: String, name: String) = "server_unverified", FAILED,

@@ -49,7 +49,7 @@ fn own_path(session: &TestOwner) -> String {
 // spec: OW-750, OW-751
 #[test]
 fn read_only_sessions_reach_only_their_scope() {
-    const ALWAYS: &str = "Onboarding Status Nodes Agents Node Events Me Roster Names Drafts InForce Draft Progress \
+    const ALWAYS: &str = "Onboarding Status Nodes Agents Node Events Me Roster Names Drafts StateOrders Draft Progress \
         Ask:services Ask:containers Updates History Rollout Labels Sessions Passkeys Tokens Audit States";
     const WITH_LOGS: &str = "JobResult Ask:exec-status Ask:logs Scripts Script";
     let (site, world) = site_with_owners();

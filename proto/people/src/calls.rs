@@ -220,7 +220,7 @@ calls! {
     /// Lists drafts, orders in progress, and the outcomes of recent orders.
     Drafts: "GET" "/api/host/orders" ? [QueryParam::AfterCode], Access::viewer_read(Some(Scope::Orders)), 0, () => owner_api::DraftsView, [Code::InvalidOnboardingRequest, Code::DraftNotFound];
     /// Lists the signed state orders, with their bodies and signatures.
-    InForce: "GET" "/api/host/in-force", Access::viewer_read(Some(Scope::Orders)), 0, () => owner_api::InForceView;
+    StateOrders: "GET" "/api/host/in-force", Access::viewer_read(Some(Scope::Orders)), 0, () => owner_api::StateOrdersView;
     /// Lists what each node reports of its SSH keys and other states, compared with the orders. Paged like `Nodes`.
     States: "GET" "/api/host/states" ? [QueryParam::AfterName, QueryParam::Limit(NODES_PER_ANSWER_MAX, NODES_PER_ANSWER_MAX)], Access::viewer_read(Some(Scope::Orders)), 0, () => states::StatesView, [Code::InvalidOnboardingRequest];
     /// Asks the worker for its time, to date a state order, and waits up to `wait` seconds for its signed answer.

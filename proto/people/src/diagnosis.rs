@@ -72,7 +72,7 @@ pub enum Finding {
     Renaming(PendingRename),
     /// The worker refuses to issue its certificate, for this reason.
     Refused(String),
-    /// Its agent is of version 0.3, and does not install the SSH keys that were ordered for this account.
+    /// Its agent is version 0.3, and does not install the SSH keys that were ordered for this account.
     KeysSkipped(AccountName),
     /// One of its states differs from the orders, or needs a review.
     State(Hostname, Box<StateLine>),

@@ -19,7 +19,7 @@ use serde::{Deserialize, Serialize};
 
 /// The longest `wait` of the call `WorkerTime`.
 pub const WORKER_TIME_WAIT_MAX: Duration = Duration::from_secs(8);
-/// Lines of one node: what it reports, and what is only ordered.
+/// Lines of one node: what it reports, and what is pending.
 const NODE_LINES_MAX: usize = STATUS_ENTRIES_MAX + DRAFTS_MAX;
 
 /// Response of `WorkerTime`.
@@ -57,13 +57,13 @@ pub struct NodeStates {
     pub node_id: NodeId,
     /// Its name.
     pub hostname: Hostname,
-    /// Whether its agent is of version 0.3, which reports nothing and knows only whole sets of keys.
+    /// Whether its agent is version 0.3, which reports nothing and knows only whole sets of keys.
     pub has_old_agent: bool,
     /// When it last confirmed its report; absent if it has sent none, so that what it has is unknown.
     pub reported_at: Option<UnixTime>,
     /// Why it may have more than it reports.
     pub problem: Option<StateProblem>,
-    /// What it reports, then what is only ordered.
+    /// What it reports, then what is pending.
     pub lines: List<StateLine, NODE_LINES_MAX>,
 }
 
@@ -119,7 +119,7 @@ impl StateCondition {
             Self::Orphaned => "signer removed",
             Self::Skipped => "skipped",
             Self::Missing => "ordered, missing",
-            Self::Ordered => "only ordered",
+            Self::Ordered => "pending",
             Self::Installed => "installed",
         }
     }

@@ -252,7 +252,7 @@ pub enum OrderRefusal {
     #[error("an order that was signed after this revocation is in force")]
     LaterGrant,
     /// A state order is dated after the worker time, so it must wait.
-    #[error("the order is dated {issued_at}, and waits until the worker time is no longer {now}")]
+    #[error("the order is dated {issued_at}, after the worker time {now}, so it must wait")]
     AwaitingTime {
         /// The order's date.
         issued_at: UnixTime,

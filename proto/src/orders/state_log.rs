@@ -103,7 +103,7 @@ impl StateLog {
 
     /// Moves revocations that are dated after `latest` back to it, so that a wrong date cannot block a subject permanently.
     /// Every order signed before those revocations arrived must be dated `latest` or earlier.
-    pub fn limit_revocation_dates(&mut self, latest: UnixTime) {
+    pub fn clamp_revocation_dates(&mut self, latest: UnixTime) {
         for change in self.changes.iter_mut().filter(|change| change.is_revocation) {
             change.signed_at = change.signed_at.min(latest);
         }

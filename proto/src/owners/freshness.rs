@@ -141,7 +141,7 @@ pub struct Freshness {
     pending: Option<PendingRequest>,
     answer: Option<AcceptedTime>,
     /// An order's date suggests that the answer has fallen behind, as after a pause of the machine.
-    is_in_doubt: bool,
+    needs_refresh: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -163,7 +163,7 @@ impl Freshness {
     /// Returns whether to ask: there is no answer, or it is in doubt or was requested at least six hours ago.
     #[must_use]
     pub fn is_request_due(&self, since_boot: Duration) -> bool {
-        self.is_in_doubt
+        self.needs_refresh
             || self.answer.as_ref().is_none_or(|accepted| {
                 time_since_request(accepted, since_boot).is_none_or(|age| age >= FRESHNESS_INTERVAL)
             })
@@ -219,18 +219,18 @@ impl Freshness {
             bundle_version: answer.bundle_version,
             roster_version: answer.roster_version,
         });
-        (self.pending, self.is_in_doubt) = (None, false);
+        (self.pending, self.needs_refresh) = (None, false);
         Ok(())
     }
 
     /// Makes a request due now. The current answer stays valid until the next.
-    pub const fn ask_again(&mut self) {
-        self.is_in_doubt = true;
+    pub const fn request_refresh(&mut self) {
+        self.needs_refresh = true;
     }
 
-    /// Like [`Self::ask_again`], and drops a pending request, so that the next answer is from after this call.
-    pub fn ask_from_now_on(&mut self) {
-        (self.pending, self.is_in_doubt) = (None, true);
+    /// Like [`Self::request_refresh`], and drops a pending request, so that the next answer is from after this call.
+    pub fn restart_request(&mut self) {
+        (self.pending, self.needs_refresh) = (None, true);
     }
 
     /// Applies a newer bundle: an answer from a worker that it no longer lists is discarded and requested again.

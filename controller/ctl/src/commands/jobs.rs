@@ -46,7 +46,7 @@ problems! {
             ["Choose the nodes by name or with --node, --label or --all. Then give a file, -c 'COMMAND' in quotes, or --script NAME."];
         NoScriptFile(file: String) = "not_found", NOT_FOUND, ["there is no script file \"{}\" on this computer", escape(file)],
             ["to run a command on the nodes, give it with -c"];
-        NodeAsFile(file: String) = "", USAGE, ["{} names a node, but stands where the script's file belongs", escape(file)],
+        NodeAsFile(file: String) = "", USAGE, ["{} is a node, but a script file was expected", escape(file)],
             ["To run a command, give it with -c. To run the file of that name, write ./{}", escape(file)];
         NotAScript(code: VerificationCode, kind: OrderKind) = "not_a_script", FAILED,
             ["cannot stop order {code} ({}): only scripts can be stopped", kind.as_str()];

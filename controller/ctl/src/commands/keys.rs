@@ -47,7 +47,7 @@ problems! {
     after_help = "Examples:\n  luciactl keys list\n  luciactl keys add alice ~/.ssh/id_ed25519.pub --name laptop --all"
 )]
 pub(crate) enum Keys {
-    /// List the SSH keys that nodes report, and mark those that are only ordered.
+    /// List the SSH keys that nodes report, and mark those that are pending.
     #[command(after_help = "Examples:\n  luciactl keys list\n  luciactl keys list web-1 -o wide")]
     List(NodeChoice),
     /// Let a key log in to an account on some nodes. No other key changes.

@@ -35,7 +35,7 @@ const MESSAGE_MAX: usize = 64 * 1024;
 const TICK: Duration = Duration::from_secs(1);
 const REPLY_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The way to the process that may have the key of one file.
+/// A client of the background process that holds one unlocked key.
 ///
 /// A request is the SHA-256 of that file, so that a replaced key is not mistaken for it, and then the text to sign. The
 /// reply is the signature, or the public key if there is no text.

@@ -5,7 +5,7 @@
 use std::collections::BTreeSet;
 
 use lucia_people::calls::PeopleCall;
-use lucia_people::owner_api::{DraftState, DraftView, InForceView};
+use lucia_people::owner_api::{DraftState, DraftView, StateOrdersView};
 use lucia_proto::base::text::pluralize;
 use lucia_proto::orders::state::DatedChange;
 use lucia_proto::orders::{Body, Draft, OrderHead, OrderId, OrderSignature, ParsedDraft, SignedOrder};
@@ -20,7 +20,7 @@ use crate::problem::Failure;
 use crate::roster;
 
 const NOTE: &str = "states";
-/// The limit for each of the two lists. Twice as many must fit into the controller's list.
+/// The limit for each of the two lists. Both together must fit in the controller's list of orders.
 const OWN_ORDERS_MAX: usize = 256;
 /// Room for all of them with 512 nodes each.
 const NOTE_MAX: usize = 16 * 1024 * 1024;
@@ -117,7 +117,7 @@ fn load_or_warn(me: &OwnerIdentity) -> OwnOrders {
 /// Returns the controller's state orders and this computer's. First sends the revocations that the controller lacks.
 pub(crate) async fn fetch_and_resend(client: &Client, me: &OwnerIdentity) -> Result<Vec<KnownOrder>, Failure> {
     let roster = roster::fetch_verified(client, me).await?;
-    let InForceView { orders } = client.call(PeopleCall::InForce, &"").await?;
+    let StateOrdersView { orders } = client.call(PeopleCall::StateOrders, &"").await?;
     let mut known: Vec<_> =
         orders.into_iter().filter_map(|one| KnownOrder::parse(one.order, Some(one.state), &roster)).collect();
     let is_issued =

@@ -279,8 +279,8 @@ pub(crate) async fn warn_about_omitted_nodes(
     let omitted = names.payload().entries.iter().filter(|node| !is_chosen(&node.id));
     if let Some(omitted) = abbreviated_list(omitted.map(|node| &node.hostname), true) {
         print_note(&format!(
-            "Warning: --all leaves out {omitted}: in the worker's list of nodes, but missing or leaving according to \
-             the controller. See luciactl why NODE."
+            "Warning: --all skips {omitted}. The worker lists them, but the controller reports them as missing or \
+             leaving. See luciactl why NODE."
         ));
     }
     Ok(())

@@ -384,7 +384,7 @@ fn labels_filter_the_list_and_choose_nodes_for_keys() {
     assert_exit(&run, 0, "role=db");
     assert!(!output_text(&run).contains(world.other.hostname.as_str()));
 
-    let none = answer(crate::server::IN_FORCE, r#"{"orders":[]}"#.to_owned());
+    let none = answer(crate::server::STATE_ORDERS, r#"{"orders":[]}"#.to_owned());
     let server = serve(
         &world,
         &site,

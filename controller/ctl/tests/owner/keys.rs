@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use lucia_people::agents::{AgentKind, AgentLine, AgentsView};
-use lucia_people::owner_api::{DraftState, DraftView, InForceView, StateOrder};
+use lucia_people::owner_api::{DraftState, DraftView, StateOrder, StateOrdersView};
 use lucia_people::states::WorkerTimeView;
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::names::Hostname;
@@ -15,7 +15,7 @@ use lucia_proto::test_support::{OrderWorld, TestOwner, grant_key, revoke_key, ss
 use crate::jobs::serve;
 use crate::orders::{accept_draft, accept_signature, serve_nodes, serve_roster, submitted_order};
 use crate::server::{
-    AGENTS, Caller, IN_FORCE, STATES, ScriptedController, Step, WORKER_TIME, node_states, respond_with, step,
+    AGENTS, Caller, STATE_ORDERS, STATES, ScriptedController, Step, WORKER_TIME, node_states, respond_with, step,
     worker_time,
 };
 use crate::workstation::{Workstation, assert_exit, output_text, path_arg, roster_view, world};
@@ -29,14 +29,14 @@ fn controller(world: &Arc<OrderWorld>, steps: Vec<Step>) -> ScriptedController {
     ScriptedController::new(world.clone(), [roster].into_iter().chain(steps).collect())
 }
 
-fn in_force(world: &OrderWorld, orders: &[(SshKeyOrder, &TestOwner, u32)]) -> Step {
+fn state_orders(world: &OrderWorld, orders: &[(SshKeyOrder, &TestOwner, u32)]) -> Step {
     let orders = orders.iter().map(|(body, signer, age)| {
         let head = OrderHead { issued_at: world.now.minus(MINUTE * *age), ..world.head(OrderKind::SshKey) };
         let draft = Draft::new(head, &Body::SshKey(body.clone())).unwrap();
         let (code, signatures) = (draft.parse().unwrap().verification_code(), vec![signer.sign(&draft)]);
         StateOrder { code, state: DraftState::Done, order: DraftView { draft, signatures } }
     });
-    respond_with(IN_FORCE, &InForceView { orders: orders.collect() })
+    respond_with(STATE_ORDERS, &StateOrdersView { orders: orders.collect() })
 }
 
 fn parts(order: &SignedOrder) -> (OrderHead, SshKeyOrder) {
@@ -80,7 +80,7 @@ fn grant_has_only_the_typed_key_and_the_worker_time() {
     let world = world();
     let date = world.now.minus(MINUTE);
     let time = step(WORKER_TIME, Caller::Alice, move |world, request| (200, worker_time(world, &request.line, date)));
-    let earlier = in_force(&world, &[(grant_key("alice", 1, None), &world.alice, 5)]);
+    let earlier = state_orders(&world, &[(grant_key("alice", 1, None), &world.alice, 5)]);
     let server = controller(&world, vec![earlier, serve_nodes(&world), time, accept_draft(), accept_signature()]);
     let site = Workstation::alice(&world, server.port);
     // These never reach the controller: no nodes, and a label that named the key in version 0.3.
@@ -133,7 +133,7 @@ fn name_is_resolved_only_from_signed_grants() {
         (vec![(named(2), mallory, 8)], Err(66)),
     ] {
         let signs = [accept_draft(), accept_signature()].into_iter().filter(|_| want.is_ok());
-        let server = controller(&world, [in_force(&world, &orders)].into_iter().chain(signs).collect());
+        let server = controller(&world, [state_orders(&world, &orders)].into_iter().chain(signs).collect());
         assert_exit(
             &remove(&Workstation::alice(&world, server.port), &["alice", "laptop"]),
             want.err().unwrap_or(0),
@@ -259,7 +259,7 @@ fn name_of_a_revoked_key_never_hides_its_successor() {
     let origin = serde_json::json!({"order": "00".repeat(32), "signedAt": world.now, "signers": [], "label": "key1"});
     let status = serde_json::json!({"kind": "ssh-key", "subject": subject, "origin": origin});
     states["nodes"][0]["lines"] = serde_json::json!([{"status": status, "condition": "orphaned"}]);
-    let server = controller(&world, vec![in_force(&world, &orders), respond_with(STATES, &states)]);
+    let server = controller(&world, vec![state_orders(&world, &orders), respond_with(STATES, &states)]);
     assert_exit(&remove(&Workstation::alice(&world, server.port), &["alice", "key1"]), 66, &ssh_key(2).fingerprint());
     server.finish();
 }
@@ -271,7 +271,7 @@ fn revocation_is_never_dated_before_a_known_grant() {
     let behind = step(WORKER_TIME, Caller::Alice, |world, seen| {
         (200, worker_time(world, &seen.line, world.now.minus(MINUTE * 60)))
     });
-    let grant = in_force(&world, &[(grant_key("alice", 1, None), &world.bob, 9)]);
+    let grant = state_orders(&world, &[(grant_key("alice", 1, None), &world.bob, 9)]);
     let server = controller(&world, vec![grant, behind, accept_draft(), accept_signature()]);
     assert_exit(&remove(&Workstation::alice(&world, server.port), &["alice", "key1"]), 0, "");
     assert_eq!(parts(&submitted_order(&server.finish())).0.issued_at, world.now.minus(MINUTE * 9));

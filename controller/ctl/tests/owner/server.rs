@@ -28,7 +28,7 @@ pub(crate) const AGENTS: &str = "GET /api/host/agents";
 pub(crate) const LABELS: &str = "GET /api/host/labels";
 
 /// Requested before showing or ordering SSH keys.
-pub(crate) const IN_FORCE: &str = "GET /api/host/in-force";
+pub(crate) const STATE_ORDERS: &str = "GET /api/host/in-force";
 
 pub(crate) const STATES: &str = "GET /api/host/states";
 /// Without its query.
@@ -228,7 +228,7 @@ fn serve_connection(
     if is_unscripted(STATES) {
         return write_response(&mut stream, 200, &node_states(world).to_string(), None);
     }
-    let list = [(AGENTS, "agents"), (IN_FORCE, "orders"), (LABELS, "nodes"), ("GET /api/host/updates", "nodes")]
+    let list = [(AGENTS, "agents"), (STATE_ORDERS, "orders"), (LABELS, "nodes"), ("GET /api/host/updates", "nodes")]
         .into_iter()
         .find(|(call, _)| *call == line);
     if let Some((_, member)) = list.filter(|_| script.peek().is_none_or(|step| step.line != line)) {

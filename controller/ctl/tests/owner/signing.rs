@@ -258,7 +258,7 @@ fn all_warns_about_nodes_that_the_controller_omits() {
         let steps = updates.into_iter().chain([respond_with(NAMES, &list), respond_with(NAMES, &list)]).collect();
         serve(&world, &site, job_steps(&world, steps));
         let args: Vec<_> = words.split(' ').chain(["--all", "--yes", "--no-wait"]).collect();
-        assert_exit(&site.run(&args), 0, "leaves out n9:");
+        assert_exit(&site.run(&args), 0, "skips n9.");
     }
 }
 

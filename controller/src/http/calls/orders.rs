@@ -2,7 +2,7 @@
 
 use lucia_people::calls::on;
 use lucia_people::jobs::is_body_owner_only;
-use lucia_people::owner_api::{DraftView, DraftsView, InForceView};
+use lucia_people::owner_api::{DraftView, DraftsView, StateOrdersView};
 use lucia_people::read_only::ReadScope;
 use lucia_people::states::StatesView;
 use lucia_proto::base::code::Code;
@@ -21,8 +21,8 @@ pub(super) async fn list_drafts(state: &AppState, request: &CheckedCall<'_>) -> 
     run_blocking(state, move |parts| parts.orders.list_drafts(after.as_ref())).await
 }
 
-pub(super) async fn list_orders_in_force(state: &AppState) -> Result<InForceView, Refusal> {
-    run_blocking(state, |parts| Ok(parts.orders.orders_in_force())).await
+pub(super) async fn list_state_orders(state: &AppState) -> Result<StateOrdersView, Refusal> {
+    run_blocking(state, |parts| Ok(parts.orders.state_orders())).await
 }
 
 pub(super) async fn list_states(state: &AppState, request: &CheckedCall<'_>) -> Result<StatesView, Refusal> {

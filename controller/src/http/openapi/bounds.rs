@@ -37,7 +37,7 @@ pub(super) fn member_bound(type_name: &str, key: &str) -> Option<Value> {
         ("StatusView", "version") => chars(64),
         ("Application" | "ReadOnlyForm", "publicKeyPem") => chars(PUBLIC_KEY_PEM_MAX),
         ("Application", "signature") => json!({"maxLength": 88, "pattern": SIGNATURE}),
-        ("InForceView", "orders") => items(DRAFTS_MAX),
+        ("StateOrdersView", "orders") => items(DRAFTS_MAX),
         ("DraftsView", "drafts") => items(DRAFTS_PER_ANSWER_MAX),
         ("DraftLine", "signers") | ("DraftView", "signatures") => items(ORDER_SIGNATURES_MAX),
         // Each node reports an outcome, and so does the worker for the orders it carries out.

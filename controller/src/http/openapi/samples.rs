@@ -9,7 +9,7 @@ use lucia_people::host_api::{
 use lucia_people::jobs::{ProgressView, QueryForm, QueryView, ResultView};
 use lucia_people::labels::{LabelsForm, LabelsView};
 use lucia_people::owner_api::{
-    ApplicationReceipt, DraftForm, DraftView, DraftsView, InForceView, NamesView, RosterView,
+    ApplicationReceipt, DraftForm, DraftView, DraftsView, NamesView, RosterView, StateOrdersView,
 };
 use lucia_people::read_only::{ReadOnlyForm, ReadOnlyView};
 use lucia_people::scripts::{ScriptForm, ScriptView, ScriptsView};
@@ -257,7 +257,10 @@ fn people() -> Vec<Sample> {
                 "gone": [{"nodeId": ID, "hostname": "web-1", "removedAt": AT}], "wave": wave(),
             }]}),
         ),
-        Sample::new::<InForceView>("InForceView", json!({"orders": [{"code": CODE, "state": "done", "order": order}]})),
+        Sample::new::<StateOrdersView>(
+            "StateOrdersView",
+            json!({"orders": [{"code": CODE, "state": "done", "order": order}]}),
+        ),
         Sample::new::<WorkerTimeView>(
             "WorkerTimeView",
             json!({"answer": {"payload": "e30=", "signature": "AA=="}, "bundle": {"payload": "e30=", "signature": "AA=="}}),

@@ -10,7 +10,7 @@ use lucia_daemon::random;
 use lucia_people::audit::{AuditActor, AuditEntry, AuditVia};
 use lucia_people::diagnosis::WipeState;
 use lucia_people::owner_api::{
-    DraftForm, DraftLine, DraftState, DraftView, DraftsView, InForceView, RemovedNode, StateOrder,
+    DraftForm, DraftLine, DraftState, DraftView, DraftsView, RemovedNode, StateOrder, StateOrdersView,
 };
 use lucia_proto::base::actions::AuditAction;
 use lucia_proto::base::bounded::Label;
@@ -355,7 +355,7 @@ impl Orders {
     }
 
     /// The state orders that have a signature. `DRAFTS_BYTES_MAX` bounds the answer.
-    pub fn orders_in_force(&self) -> InForceView {
+    pub fn state_orders(&self) -> StateOrdersView {
         let (now, book) = (self.clock.now(), lock(&self.book));
         let entries =
             matching_orders_newest_first(&book, |entry| entry.kind().is_state() && !entry.row.signatures.is_empty());
@@ -364,7 +364,7 @@ impl Orders {
             state: entry.state(now, |node| self.fleet.contains_node(node)),
             order: draft_view(entry),
         };
-        InForceView { orders: entries.into_iter().map(order).collect() }
+        StateOrdersView { orders: entries.into_iter().map(order).collect() }
     }
 
     /// One draft.

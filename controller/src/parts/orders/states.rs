@@ -75,13 +75,13 @@ impl StateIndex {
         for entry in signed {
             by_name.entry(entry.change.as_ref().map(|change| &change.subject.name)).or_default().push(entry);
         }
-        for rivals in by_name.values() {
-            rivals.iter().for_each(|entry| index.add_order(entry, rivals));
+        for same_name in by_name.values() {
+            same_name.iter().for_each(|entry| index.add_order(entry, same_name));
         }
         index
     }
 
-    fn add_order(&mut self, entry: &TrackedOrder, rivals: &[&TrackedOrder]) {
+    fn add_order(&mut self, entry: &TrackedOrder, same_name: &[&TrackedOrder]) {
         if let Some(change) = entry.change.clone().filter(|change| change.is_revocation) {
             let nodes = (!entry.body.covers_whole_fleet()).then(|| entry.head.nodes.clone());
             let of_name = self.revocations.entry(change.subject.name.clone()).or_default();
@@ -105,7 +105,7 @@ impl StateIndex {
         }
         let statuses: Vec<_> =
             changes.into_iter().filter_map(|change| ordered_status(entry, change)).map(Arc::new).collect();
-        let later: Vec<_> = rivals.iter().filter(|rival| entry.is_overridden_by(rival)).collect();
+        let later: Vec<_> = same_name.iter().filter(|other| entry.is_overridden_by(other)).collect();
         let outcomes: BTreeMap<_, _> = entry.row.nodes.iter().map(|outcome| (&outcome.node_id, outcome)).collect();
         let mut accepted = Vec::new();
         for node in &entry.head.nodes {
@@ -113,9 +113,9 @@ impl StateIndex {
             let is_accepted = outcome.is_some_and(|outcome| is_successful(outcome));
             let is_on_its_way = outcome.is_none() && !entry.is_stopped_or_refused();
             // A whole set stays until the node has taken a later one, because no report would show its keys.
-            let ends_it = |rival: &&&TrackedOrder| match entry.change {
-                Some(_) => rival.applies_to_node(node),
-                None => rival.node_outcome(node).is_some_and(is_successful),
+            let ends_it = |other: &&&TrackedOrder| match entry.change {
+                Some(_) => other.applies_to_node(node),
+                None => other.node_outcome(node).is_some_and(is_successful),
             };
             if is_accepted {
                 accepted.push(node.clone());
@@ -269,7 +269,7 @@ impl NodeReports {
         self.reports.get(node).map(|known| &known.row)
     }
 
-    /// Compares the node's report with the orders: first what it reports, then what is only ordered.
+    /// Compares the node's report with the orders: first what it reports, then what is pending.
     pub(super) fn compare(&self, node: &NodeId, roster: Option<&VerifiedRoster>, now: UnixTime) -> Vec<StateLine> {
         let known = self.reports.get(node);
         let reported = known.map_or(&[][..], |known| &known.row.report.entries);

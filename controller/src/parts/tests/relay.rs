@@ -259,7 +259,7 @@ fn in_force_lists_every_signed_state_order() {
     issue_order(&world, &fleet, &last);
     orders.add_draft(key_draft(&fleet, 6), &OPERATOR).unwrap();
     let sent: Vec<_> =
-        orders.orders_in_force().orders.into_iter().map(|one| (one.order.signatures, one.order.draft)).collect();
+        orders.state_orders().orders.into_iter().map(|one| (one.order.signatures, one.order.draft)).collect();
     assert_eq!(sent.len(), 3);
     assert!(
         sent.contains(&(vec![fleet.alice.sign(&last)], last)) && sent.contains(&(vec![fleet.bob.sign(&bobs)], bobs))

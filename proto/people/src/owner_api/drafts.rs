@@ -301,10 +301,10 @@ pub struct DraftView {
     pub signatures: Vec<OrderSignature>,
 }
 
-/// Response of `InForce`.
+/// Response of `StateOrders`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "test-support", derive(schemars::JsonSchema))]
-pub struct InForceView {
+pub struct StateOrdersView {
     /// Signed orders that set a state, newest first, including revocations and what they replaced. The
     /// client must check the signatures against the roster.
     pub orders: Vec<StateOrder>,

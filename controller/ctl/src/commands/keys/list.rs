@@ -1,4 +1,4 @@
-//! `keys list`: the SSH keys that nodes report, and those that are only ordered.
+//! `keys list`: the SSH keys that nodes report, and those that are pending.
 
 use lucia_people::states::{NodeStates, StateCondition, StateGroup, StateLine, group_lines};
 use lucia_proto::base::text::escape;

@@ -33,7 +33,7 @@ problems! {
     /// Why a name does not identify a key.
     enum KeyNameError {
         Unknown(name: String, account: String, hint: String) = "not_found", NOT_FOUND,
-            ["nothing was ordered: no current owner has granted {account} a key named {}", escape(name)], ["{hint}"];
+            ["nothing was ordered: no current owner has granted a key named {} to {account}", escape(name)], ["{hint}"];
         Ambiguous(name: String, keys: String) = "ambiguous", USAGE,
             ["nothing was ordered: several keys are named {}", escape(name)], ["use one of their fingerprints: {keys}"];
     }
@@ -54,9 +54,9 @@ pub(super) fn resolve_key_name(
     let verified = || orders.iter().filter(|order| order.is_verified);
     let (mut live, mut ended) = (BTreeSet::new(), BTreeSet::new());
     for order in verified() {
-        let is_meant =
+        let has_name =
             |grant: &GrantKey| grant.label.as_str() == name && account.is_none_or(|account| *account == grant.account);
-        for grant in grants_of(order).into_iter().filter(is_meant) {
+        for grant in grants_of(order).into_iter().filter(has_name) {
             let date =
                 order.change.as_ref().map_or(lucia_proto::base::time::UnixTime::EPOCH, |change| change.signed_at);
             let Some(change) = grant.state_change().map(|change| change.dated(order.head.kind, date, order.id)) else {
@@ -125,7 +125,7 @@ impl Revoker<'_> {
                 || "No signed order gave it this key. To empty an account there anyway, name the account".to_owned(),
                 |accounts| format!("A second order will remove ALL keys of {accounts} there. To add the others again, upgrade it first"),
             );
-            print_note(&format!("The agent on {names} is of version 0.3 and cannot revoke a single key. {what}."));
+            print_note(&format!("The agent on {names} is version 0.3 and cannot revoke a single key. {what}."));
         }
         // Never before a known grant, or a clock that is behind would make it lose.
         let changes = self.orders.iter().filter(|order| order.is_verified).filter_map(|order| order.change.as_ref());
