@@ -242,7 +242,7 @@ pub fn next_steps_message(created: &CreatedFleet, settings_path: &Path) -> Strin
         let key = key.display();
         steps.push(format!(
             "Take {key} offline now: the worker does not need it. You will need it for the next issuing CA, in two \
-             years."
+             years. If it is still there when the service starts, it moves; `lucia-enrollment-worker status` shows where."
         ));
     }
     if let Some(key) = &created.provisioner_key {

@@ -73,7 +73,8 @@ fn refusal_hint(code: Code) -> &'static str {
     match code {
         Code::ActorRequired => {
             "This key is not in the roster. Run luciactl login again and approve the key on the worker's host. If it \
-             was just approved, wait until the controller has the new roster."
+             was just approved, wait until the controller has the new roster. If it was removed, move its file away \
+             first, because a removed key cannot return."
         }
         Code::RoleRequired => {
             "Ask an owner (see luciactl account owners), or ask the worker's administrator to make you one."

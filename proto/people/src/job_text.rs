@@ -92,6 +92,10 @@ impl ProgressView {
             (None, None, Some(OrderCode::NotPossible)) if self.kind.is_job() => {
                 "the node's job queue is full; try again when some of its jobs have ended".to_owned()
             }
+            // Every agent needs a new one after it starts, which takes a second or two.
+            (None, None, Some(OrderCode::NoFreshness)) if !node.stage.is_finished() => {
+                "the node is asking for the worker time; if this lasts, run lucia-enrollment-worker status".to_owned()
+            }
             (None, None, Some(code)) => refusal(code),
             (None, None, None) => String::new(),
         }

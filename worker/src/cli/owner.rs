@@ -319,7 +319,7 @@ fn add_key(
     if let Some((known, _)) = edit.current_roster().and_then(|roster| roster.find_owner_key(&key)) {
         return Ok(format!("this key already belongs to {}; nothing was changed\n", known.name));
     }
-    let person = find_owner(&edit, &name)?;
+    let person = find_owner(edit.current_roster(), &name)?;
     if edit.records().is_owner_key_revoked(&key) {
         return Err(Exit::failed(KEY_REVOKED));
     }
@@ -343,7 +343,7 @@ fn add_key(
 /// `owner approve` for a passkey. Its owner confirmed it with an owner key, and it signs the kinds in `page-kinds`.
 fn add_passkey(edit: RosterEdit, applicant: &Applicant) -> VerbResult {
     let name = &applicant.name;
-    let person = find_owner(&edit, name)?;
+    let person = find_owner(edit.current_roster(), name)?;
     if let Err(error) = applicant.application.verify_with_roster(edit.current_roster()) {
         let hint = "On the owner's computer, run: luciactl account passkey orders";
         return Err(Exit::failed(format!("{}; nothing was changed. {hint}", error_chain(&error))));
@@ -412,9 +412,8 @@ fn unknown_code_message(applications: &Applications, code: &VerificationCode) ->
     )
 }
 
-fn find_owner(edit: &RosterEdit, name: &OwnerName) -> Result<Owner, Exit> {
-    let person =
-        edit.current_roster().and_then(|roster| roster.roster().owners.iter().find(|owner| owner.name == *name));
+fn find_owner(roster: Option<&VerifiedRoster>, name: &OwnerName) -> Result<Owner, Exit> {
+    let person = roster.and_then(|roster| roster.roster().owners.iter().find(|owner| owner.name == *name));
     person
         .cloned()
         .ok_or_else(|| Exit::failed(format!("{name} is not in the roster; see `lucia-enrollment-worker owner list`")))
@@ -433,13 +432,14 @@ fn reject_application(config: &Config, code: VerificationCode) -> VerbResult {
 
 fn remove_owner(config: &Config, name: &OwnerName, assume_yes: bool, allow_last_owner: bool) -> VerbResult {
     if !assume_yes {
+        find_owner(read_roster(config)?.as_ref(), name)?;
         print(&format!("From their next heartbeat, nodes will reject all of {name}'s signatures, past and future.\n"));
         if prompt_line(&format!("Type {name} to remove {name}: "))? != name.as_str() {
             return Err(Exit::failed("the name does not match; nothing was removed"));
         }
     }
     edit_roster(config, |edit| {
-        let person = find_owner(&edit, name)?;
+        let person = find_owner(edit.current_roster(), name)?;
         if !allow_last_owner && edit.current_roster().is_some_and(|former| roster::is_last_owner(former.roster(), name))
         {
             return Err(Exit::failed(format!(
@@ -458,6 +458,7 @@ fn remove_owner(config: &Config, name: &OwnerName, assume_yes: bool, allow_last_
 /// `owner remove NAME --key FINGERPRINT`: revokes one key.
 fn remove_key(config: &Config, name: &OwnerName, key: &str, assume_yes: bool) -> VerbResult {
     if !assume_yes {
+        find_key(&find_owner(read_roster(config)?.as_ref(), name)?, key).map_err(Exit::failed)?;
         print(&format!(
             "From their next heartbeat, nodes will reject all signatures by this key of {name}'s, past and future.\n"
         ));
@@ -466,7 +467,7 @@ fn remove_key(config: &Config, name: &OwnerName, key: &str, assume_yes: bool) ->
         }
     }
     edit_roster(config, |edit| {
-        let person = find_owner(&edit, name)?;
+        let person = find_owner(edit.current_roster(), name)?;
         let (key, fingerprint) = find_key(&person, key).map_err(Exit::failed)?;
         if !person.keys.iter().any(|other| *other != key && other.key_use == KeyUse::OwnerKey) {
             return Err(Exit::failed(format!(

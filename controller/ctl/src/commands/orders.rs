@@ -177,12 +177,12 @@ async fn review_and_sign_order(
     if assume_yes && !view.signatures.iter().any(is_by_owner_key) {
         return Err(OrdersError::Unread(code.clone()).into());
     }
+    worker_time::check_draft_date(client, me, &draft, view.signatures.iter().any(is_by_owner_key)).await?;
     if let Body::SshKey(SshKeyOrder::Grant(grant)) = draft.body() {
         confirm_granted_key(me, &roster, grant, ssh_key, assume_yes)?;
     } else if ssh_key.is_some() {
         return Err(SshKeyError::Mismatch.into());
     }
-    worker_time::check_draft_date(client, me, &draft, view.signatures.iter().any(is_by_owner_key)).await?;
     screen::show_orders(session, me, std::slice::from_ref(&draft), &[], assume_yes).await?;
     if let Some(issuer) = describe_issuer(me, &draft, &view, &roster).strip_prefix('\n') {
         print_note(issuer);

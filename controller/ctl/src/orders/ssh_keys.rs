@@ -16,6 +16,7 @@ use crate::problem::{FAILED, Failure, USAGE, problems};
 problems! {
     /// Why a key was not accepted.
     pub(crate) enum SshKeyError {
+        File(why: InputError) = "", USAGE, ["{why}"];
         Fingerprint(why: BadSshFingerprint) = "", USAGE, ["nothing was ordered: expected {why}"],
             ["copy it from luciactl keys list -o wide, or from ssh-keygen -l -f FILE"];
         Needed = "fingerprint_needed", USAGE, ["nothing was signed: this computer has not seen the SSH key in this draft"],
@@ -26,12 +27,14 @@ problems! {
 }
 
 /// Reads the single key in a public key file. Also returns the file's text.
-pub(crate) fn read_public_key(file: &Path) -> Result<(SshKey, String), InputError> {
-    let text = input::read_file_or_stdin(file, SSH_KEY_LINE_MAX + 2, "the public key (the contents of its .pub file)")?;
+pub(crate) fn read_public_key(file: &Path) -> Result<(SshKey, String), SshKeyError> {
+    let text = input::read_file_or_stdin(file, SSH_KEY_LINE_MAX + 2, "the public key (the contents of its .pub file)")
+        .map_err(SshKeyError::File)?;
+    let invalid = |why: &str| SshKeyError::File(input::invalid_file_error(file, why));
     if text.contains("PRIVATE KEY") {
-        return Err(input::invalid_file_error(file, "this is a private key. Use the matching .pub file"));
+        return Err(invalid("this is a private key. Use the matching .pub file"));
     }
-    Ok((text.parse().map_err(|error| input::invalid_file_error(file, error))?, text))
+    Ok((text.parse::<SshKey>().map_err(|error| invalid(&error.to_string()))?, text))
 }
 
 /// Returns the fingerprint that was typed, or that of the key in the file that was typed.

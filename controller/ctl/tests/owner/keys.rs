@@ -86,6 +86,7 @@ fn grant_has_only_the_typed_key_and_the_worker_time() {
     // These never reach the controller: no nodes, and a label that named the key in version 0.3.
     assert_exit(&add(&site, &[]), 64, "--node NODE");
     assert_exit(&add(&site, &["--label", "team=ops"]), 64, "--name");
+    assert_exit(&site.run(&["keys", "add", "alice", "missing.pub", "--all"]), 64, "missing.pub");
     assert_exit(&add(&Workstation::alice(&world, 1), &["--node-label", "team=ops"]), 69, "");
     assert_exit(&add(&site, &["--all", "--expires", "8h"]), 0, "");
     let (head, body) = parts(&submitted_order(&server.finish()));
