@@ -64,3 +64,36 @@ pub fn remove_empty_key_dirs(root: &Root) {
         let _ = std::fs::remove_dir(dir);
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use lucia_durable::FileLock;
+
+    use super::*;
+    use crate::host::scratch::Scratch;
+    use crate::systemd::fake::FakeRunner;
+
+    // spec: AG-1150
+    #[test]
+    fn keys_are_removed_while_the_policy_is_locked() {
+        let scratch = Scratch::new();
+        scratch.put("etc/lucia/agent-policy.toml", "[ssh-keys]\nlocal-accounts = [\"admin\"]\n");
+        scratch.put("etc/ssh/lucia-authorized-keys/admin", "a key\n");
+        let root = scratch.root();
+        let file = root.join(EtcDir::AuthorizedKeys.path()).join("admin");
+        let lock = FileLock::acquire(&root.join("/etc/lucia").join(policy::edit::LOCK), Duration::ZERO).unwrap();
+        let (sender, finished) = std::sync::mpsc::channel();
+        std::thread::spawn(move || {
+            let (state, runner) = (StateDir::lock(&root, "leave").unwrap(), FakeRunner::expecting_no_calls());
+            let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();
+            sender.send(runtime.block_on(wipe_fleet_data(&root, &state, &runner)).is_ok())
+        });
+        let is_gone_while_waiting = |_| finished.recv_timeout(Duration::from_millis(10)).is_err() && !file.exists();
+        assert!((0..500).any(is_gone_while_waiting));
+        drop(lock);
+        assert_eq!(finished.recv(), Ok(true));
+        assert!(policy::read(&scratch.root()).local_accounts.is_empty(), "it was still waiting for the lock");
+    }
+}

@@ -36,7 +36,7 @@ const QUERIES_HEAD: &str = "
 # To show only some logs, list them: logs = [\"nginx.service\", \"container:web\"]
 ";
 
-const LOCK: &str = ".agent-policy.lock";
+pub(crate) const LOCK: &str = ".agent-policy.lock";
 const LOCK_TIMEOUT: Duration = Duration::from_secs(10);
 
 const UNCHANGED: &str = "/etc/lucia/agent-policy.toml was not changed";
