@@ -24,9 +24,6 @@ use crate::machine::{Machine, next_challenge};
 use crate::site::{RawResponse, Site, exchange, request};
 use crate::slow::wait_until;
 
-/// row | no proof | a node | a frozen node | a viewer | an owner | a removed owner | a token of every scope | the operator
-const EVERYONE: &str = include_str!("owners.txt");
-
 /// A site whose worker published a roster: alice and bob are owners, and victor is a viewer.
 pub(crate) fn site_with_owners() -> (Site, OrderWorld) {
     let site = Site::new();
@@ -240,7 +237,8 @@ fn every_row_of_both_tables_by_everyone() {
         ];
         writeln!(table, "{name} | {}", answers.join(" | ")).unwrap();
     }
-    assert_eq!(table, EVERYONE, "the table is now:\n{table}");
+    // row | no proof | a node | a frozen node | a viewer | an owner | a removed owner | a token of every scope | the operator
+    expect_test::expect_file!["owners.txt"].assert_eq(&table);
 }
 
 // spec: HT-440

@@ -192,14 +192,7 @@ fn committed_description() -> Value {
 #[test]
 fn committed_description_is_up_to_date() {
     let made = serde_json::to_string_pretty(&description()).unwrap() + "\n";
-    if made.as_bytes() != super::calls::DESCRIPTION {
-        let beside = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../target/openapi.json");
-        std::fs::write(&beside, &made).unwrap();
-        panic!(
-            "controller/openapi.json is out of date. Review the difference and, if it is intended, update the file: \
-             cp target/openapi.json controller/openapi.json"
-        );
-    }
+    expect_test::expect_file!["../../../openapi.json"].assert_eq(&made);
 }
 
 // spec: VE-405
