@@ -11,6 +11,7 @@ use lucia_proto::base::names::Hostname;
 use lucia_proto::orders::{Body, Draft, OrderHead, OrderKind, SignedOrder, SshKeyOrder, Terms};
 use lucia_proto::owners::policy::Rule;
 use lucia_proto::test_support::{OrderWorld, TestOwner, grant_key, revoke_key, ssh_key};
+use serde_json::{Value, json};
 
 use crate::jobs::serve;
 use crate::orders::{accept_draft, accept_signature, serve_nodes, serve_roster, submitted_order};
@@ -37,6 +38,15 @@ fn state_orders(world: &OrderWorld, orders: &[(SshKeyOrder, &TestOwner, u32)]) -
         StateOrder { code, state: DraftState::Done, order: DraftView { draft, signatures } }
     });
     respond_with(STATE_ORDERS, &StateOrdersView { orders: orders.collect() })
+}
+
+/// Returns the nodes' reports, in which the first node has one key of alice. `status` holds its other fields.
+fn states_with_key(world: &OrderWorld, key: u16, condition: &str, mut status: Value) -> Value {
+    status["kind"] = "ssh-key".into();
+    status["subject"] = json!({"name": ssh_key(key).fingerprint(), "scope": "alice"});
+    let mut states = node_states(world);
+    states["nodes"][0]["lines"] = json!([{"status": status, "condition": condition}]);
+    states
 }
 
 fn parts(order: &SignedOrder) -> (OrderHead, SshKeyOrder) {
@@ -203,10 +213,7 @@ fn keys_without_an_owner_context_suggests_login() {
 #[test]
 fn list_shows_skipped_keys_and_never_takes_unknown_for_none() {
     let world = world();
-    let mut states = node_states(&world);
-    let subject = serde_json::json!({"name": ssh_key(1).fingerprint(), "scope": "alice"});
-    let status = serde_json::json!({"kind": "ssh-key", "subject": subject, "problem": "no such account"});
-    states["nodes"][0]["lines"] = serde_json::json!([{"status": status, "condition": "skipped"}]);
+    let mut states = states_with_key(&world, 1, "skipped", json!({"problem": "no such account"}));
     states["nodes"][1].as_object_mut().unwrap().remove("reportedAt");
     let server = controller(&world, vec![respond_with(STATES, &states)]);
     let output = Workstation::alice(&world, server.port).run(&["keys", "list"]);
@@ -255,11 +262,8 @@ fn drafted_grant_needs_its_key_and_a_current_date() {
 fn name_of_a_revoked_key_never_hides_its_successor() {
     let world = world();
     let orders = [(grant_key("alice", 1, None), &world.bob, 9), (revoke_key(None, 1), &world.bob, 8)];
-    let mut states = node_states(&world);
-    let subject = serde_json::json!({"name": ssh_key(2).fingerprint(), "scope": "alice"});
-    let origin = serde_json::json!({"order": "00".repeat(32), "signedAt": world.now, "signers": [], "label": "key1"});
-    let status = serde_json::json!({"kind": "ssh-key", "subject": subject, "origin": origin});
-    states["nodes"][0]["lines"] = serde_json::json!([{"status": status, "condition": "orphaned"}]);
+    let origin = json!({"order": "00".repeat(32), "signedAt": world.now, "signers": [], "label": "key1"});
+    let states = states_with_key(&world, 2, "orphaned", json!({"origin": origin}));
     let server = controller(&world, vec![state_orders(&world, &orders), respond_with(STATES, &states)]);
     assert_exit(&remove(&Workstation::alice(&world, server.port), &["alice", "key1"]), 66, &ssh_key(2).fingerprint());
     server.finish();
@@ -282,10 +286,7 @@ fn revocation_is_never_dated_before_a_known_grant() {
 #[test]
 fn misspelled_account_fails_and_a_replaced_grant_is_announced() {
     let world = world();
-    let mut states = node_states(&world);
-    let subject = serde_json::json!({"name": ssh_key(2).fingerprint(), "scope": "alice"});
-    let status = serde_json::json!({"kind": "ssh-key", "subject": subject, "expiresAt": "2031-01-01T00:00:00Z"});
-    states["nodes"][0]["lines"] = serde_json::json!([{"status": status, "condition": "unexplained"}]);
+    let states = states_with_key(&world, 2, "unexplained", json!({"expiresAt": "2031-01-01T00:00:00Z"}));
     let server = controller(&world, vec![respond_with(STATES, &states)]);
     assert_exit(&remove(&Workstation::alice(&world, server.port), &["alcie", &ssh_key(2).fingerprint()]), 66, "alice");
     server.finish();
