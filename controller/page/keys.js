@@ -37,6 +37,11 @@ export const showChosenCount = () => {
   by('chosen').textContent = count === 0 ? 'none selected' : `${count} selected`;
 };
 
+function warnAboutNewAccount(account) {
+  const rows = [...document.querySelectorAll('tr[data-account]')];
+  by('account-new').hidden = !account || rows.some((row) => row.dataset.account === account);
+}
+
 // The node whose page linked here.
 const isLinked = (box) => box.value === location.hash.slice(1);
 
@@ -51,6 +56,7 @@ async function grantKey(form) {
   if (hours.value) grant.expiresAt = new Date(Date.now() + hours.value * 3600_000).toISOString().replace(/\.\d+/, '');
   await draft('ssh-key', nodes, JSON.stringify({ grant }));
   form.reset();
+  warnAboutNewAccount('');
   showChosenCount();
   refresh();
 }
@@ -73,6 +79,7 @@ FORMS['keys-form'] = grantKey;
 
 document.addEventListener('change', ({ target }) => {
   if (target.name === 'node') showChosenCount();
+  if (target.form?.id === 'keys-form' && target.name === 'account') warnAboutNewAccount(target.value);
 });
 document.addEventListener('input', ({ target }) => {
   if (target.form?.id === 'keys-form' && forgetPrivate(target)) showNotice(by('key-text').dataset.private, true, target);

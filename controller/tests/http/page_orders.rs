@@ -401,6 +401,7 @@ fn errors_appear_beside_the_button_and_block_submission() {
     browser.go("/keys");
     browser.type_in("#account", "alise");
     browser.type_in("#key-label", "laptop");
+    browser.until("a word on the account", |browser| browser.is_true("!document.getElementById('account-new').hidden"));
     browser.run(&format!("document.querySelector(\"#choose input[value='{}']\").click()", node.id()));
     let submit = "#keys-form button[type='submit']";
     for (key, why) in
