@@ -234,6 +234,9 @@ impl Phase<'_> {
         self.wait_for_keys(&agent, "alice", &[1, 3]);
         self.owner(&["keys", "remove", "alice", "desk-1", "--yes"]);
         self.wait_for_keys(&agent, "alice", &[3]);
+        let drafts = || self.json(&["drafts"])["drafts"].as_array().cloned().unwrap_or_default();
+        let has_ended = |draft: &Value| draft["kind"] != "ssh-key" || draft["state"] == "done";
+        until(|| drafts().iter().all(has_ended).then_some(())).unwrap_or_else(|| panic!("{:?}", drafts()));
         self.views_work(&agent, node);
     }
 
