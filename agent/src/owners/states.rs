@@ -52,10 +52,12 @@ impl OrderInbox {
     pub fn expiry_time(&mut self, local_time: UnixTime, since_boot: Duration) -> Option<UnixTime> {
         let floor =
             self.record.as_ref().map_or(UnixTime::EPOCH, |record| record.replay_memory().worker_time_lower_bound());
-        let seen = self.clock_mark.max(floor);
-        let now = match self.freshness.worker_time(since_boot) {
-            Some(worker) => Some(worker.now().max(local_time)),
-            None => (local_time.plus(CLOCK_SLACK) >= seen).then(|| local_time.max(seen)),
+        let seen = self.clock_mark.max(floor).max(self.freshness.signed_time().unwrap_or(UnixTime::EPOCH));
+        // The worker time runs ahead by as long as its answer took, so it only replaces a clock that is behind.
+        let now = if local_time.plus(CLOCK_SLACK) >= seen {
+            Some(local_time.max(seen))
+        } else {
+            self.freshness.worker_time(since_boot).map(|worker| worker.now().max(local_time))
         };
         self.clock_mark = now.unwrap_or(CLOCK_WENT_BACK);
         now

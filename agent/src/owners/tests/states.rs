@@ -155,3 +155,17 @@ fn delayed_worker_time_does_not_postdate_a_loss() {
     let grant = fixture.world.key_order(grant_key("alice", 1, None), NOW.plus(SECOND));
     assert_eq!(fixture.deliver(&grant), Some(None));
 }
+
+// spec: AO-1204
+#[test]
+fn late_worker_time_ends_no_key_early() {
+    for (local_time, want) in [(NOW, NOW), (NOW.minus(HOUR), NOW.plus(SECOND * 300))] {
+        let mut fixture = InboxFixture::ready();
+        fixture.restart();
+        let key = OrderWorld::new(NOW).ca.worker_key;
+        let freshness = Some(fixture.sign_worker_time(&key, |_| ()));
+        fixture.uptime += SECOND * 300;
+        fixture.offer(OrdersReply { freshness, ..OrdersReply::default() });
+        assert_eq!(fixture.inbox.expiry_time(local_time, fixture.uptime), Some(want));
+    }
+}
