@@ -22,6 +22,7 @@ use super::directory::{PASSWORD, sent_heartbeats, succeed};
 use super::*;
 use crate::host::etc::EtcDir;
 use crate::host::state::StateFile;
+use crate::keys::line::KeyLine;
 use crate::keys::tests::key_line;
 use lucia_proto::test_support::grant_key;
 
@@ -240,6 +241,22 @@ async fn unordered_key_files_are_removed_and_reported() {
             (vec!["bob".to_owned()], ["carol".to_owned()].into())
         );
     }
+}
+
+// spec: AO-402
+#[tokio::test(start_paused = true)]
+async fn key_that_stayed_after_a_loss_is_removed_when_due() {
+    let world = DaemonFixture::with_directory(FakeRunner::new(succeed));
+    fs::remove_file(world.root().state().join("orders.json")).unwrap();
+    let line = |seconds| KeyLine {
+        key: key_line(1).parse().unwrap(),
+        expires_at: Some(start_time().plus(Duration::from_secs(seconds))),
+    };
+    for (account, seconds) in [("bob", 5), ("carol", 3600)] {
+        world.scratch.put(&format!("etc/ssh/lucia-authorized-keys/{account}"), &format!("{}\n", line(seconds)));
+    }
+    world.run(10, |_: &SeenCall| FakeReply::Down).await;
+    assert_eq!(accounts_with_keys(&world), ["carol"]);
 }
 
 // spec: AO-13

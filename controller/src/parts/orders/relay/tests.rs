@@ -155,6 +155,11 @@ fn instances_cannot_displace_each_others_queries() {
     relay.record_freshness_answer(node.clone(), first.clone(), answer(&first), at + interval / 2);
     assert_eq!(relay.take_nodes_with_withdrawn_query(), [], "the other one's question takes its place");
     assert_eq!(relay.unwritten_freshness_queries(8, at + interval / 2), [], "each is a write");
+    let signed = world.order(OrderKind::SshKey);
+    let order = Arc::new(PendingOrder::new(signed.id(), OrderKind::SshKey, Effect::None, None, signed));
+    relay.set_pending_orders([(node.clone(), vec![order])].into(), BTreeMap::new());
+    assert_eq!(relay.unwritten_freshness_queries(8, at + interval / 2).len(), 1, "unless an owner waits for it");
+    relay.set_pending_orders(BTreeMap::new(), BTreeMap::new());
     assert_eq!(relay.unwritten_freshness_queries(8, at + interval), [(node.clone(), second.clone())]);
     relay.mark_query_written(node, &second, at + interval);
     assert_eq!(relay.freshness_delivered_at(node), None);
