@@ -342,10 +342,9 @@ fn check_queues_and_liveness(status: &mut Status, config: &Config, now: UnixTime
         return;
     }
     let start = "start it: systemctl start lucia-enrollment-worker";
-    let seen = queue
-        .read_response(&known_file_name(STATUS_FILE), WORKER_STATUS_MAX)
-        .and_then(|bytes| WorkerStatus::from_bytes(&bytes).ok());
-    let Some(seen) = seen else { return status.problems.push(format!("the worker has not run yet; {start}")) };
+    let Some(seen) = last_published_status(&queue) else {
+        return status.problems.push(format!("the worker has not run yet; {start}"));
+    };
     status.checked_at = Some(seen.checked_at);
     let Err(error) = seen.check_available(now) else { return };
     let hint = match error {
@@ -355,6 +354,17 @@ fn check_queues_and_liveness(status: &mut Status, config: &Config, now: UnixTime
         WorkerUnavailable::Ahead { .. } => "correct this machine's clock",
     };
     status.problems.push(format!("{error}; {hint}"));
+}
+
+fn last_published_status(queue: &Queue) -> Option<WorkerStatus> {
+    WorkerStatus::from_bytes(&queue.read_response(&known_file_name(STATUS_FILE), WORKER_STATUS_MAX)?).ok()
+}
+
+/// Returns whether the worker's service has finished a cycle lately.
+#[must_use]
+pub fn is_worker_running(config: &Config, now: UnixTime) -> bool {
+    let seen = Queue::open(config).ok().as_ref().and_then(last_published_status);
+    seen.is_some_and(|seen| !matches!(seen.check_available(now), Err(WorkerUnavailable::Stale { .. })))
 }
 
 impl Status {

@@ -50,5 +50,12 @@ pub(super) fn read_roster(config: &Config) -> Result<Option<VerifiedRoster>, Exi
 pub(super) fn edit_roster(config: &Config, edit: impl FnOnce(RosterEdit<'_>) -> VerbResult) -> VerbResult {
     let (home, mut ledger) = open_ledger(config)?;
     let identity = home.load_identity(config)?;
-    edit(RosterEdit::begin(&home, &identity, begin_transaction(&home, &mut ledger)?, now())?)
+    let mut message = edit(RosterEdit::begin(&home, &identity, begin_transaction(&home, &mut ledger)?, now())?)?;
+    // Only the service publishes the roster.
+    if !crate::status::is_worker_running(config, now()) {
+        message.push_str(
+            "Warning: the worker is not running, so this has no effect yet. Run: systemctl start lucia-enrollment-worker\n",
+        );
+    }
+    Ok(message)
 }
