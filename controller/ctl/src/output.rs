@@ -21,7 +21,7 @@ problems! {
     /// Why output or a prompt failed.
     pub(crate) enum TerminalError {
         NotConfirmed = NOT_CONFIRMED, NOT_RUN, ["not confirmed, nothing was done"];
-        NobodyToAsk = "", USAGE, ["this needs confirmation, but there is no terminal"], ["run it on a terminal, or add --yes where the command allows it"];
+        NobodyToAsk = "", USAGE, ["this needs confirmation, but there is no terminal"], ["run it on a terminal, or add --yes if its --help lists that"];
         Output(error: io::Error) = "", FAILED, ["cannot write the output: {error}"];
         Start(error: io::Error) = "", FAILED, ["cannot start: {error}"];
     }

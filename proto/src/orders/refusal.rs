@@ -188,7 +188,7 @@ pub enum OrderRefusal {
         source: AssertionError,
     },
     /// See [`OrderCode::NoFreshness`].
-    #[error("no worker time was received in the last 24 h")]
+    #[error("no worker time has arrived since the start, or the last is over 24 h old")]
     NoFreshness,
     /// See [`OrderCode::BundleBehind`].
     #[error("the worker has bundle {current}, but the local one is {local}")]

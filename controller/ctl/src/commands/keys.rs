@@ -206,7 +206,7 @@ async fn submit_revocation(
     let key = key.or(all_accounts).unwrap_or_default();
     let is_file = Path::new(&key).extension().is_some_and(|extension| extension == "pub") && Path::new(&key).exists();
     let typed = (is_file || key.starts_with("SHA256:")).then(|| parse_fingerprint_or_file(&key)).transpose()?;
-    roster::require_signing_permission(client, me, &[]).await?;
+    roster::require_signing_permission(client, me, &[]).await.map_err(Failure::mark_unsigned)?;
     let (orders, fleet) = (state_orders::fetch_and_resend(client, me).await?, client.fetch_states().await?);
     let fingerprint = typed.map_or_else(|| revoke::resolve_key_name(&key, account.as_ref(), &orders, &fleet), Ok)?;
     let revocation = RevokeKey { account, fingerprint, whole_fleet: options.has_no_nodes() || options.nodes.all };

@@ -96,7 +96,7 @@ fn lost_revocations<'a>(orders: &'a [KnownOrder], fleet: &'a [NodeStates]) -> im
         let is_needed = is_installed || order.state.is_some_and(|state| state != DraftState::Done);
         (is_needed && !is_repeated && offered.insert(order.id)).then(|| Proposal {
             reason: format!(
-                "The signer of revocation {} of {} was removed before every node had it. Signed again, it also ends later grants of that key.",
+                "The signer of revocation {} of {} was removed before every node had it. If you sign it again, it also revokes any later grant of that key.",
                 order.id.verification_code(),
                 order.head.issued_at
             ),

@@ -81,7 +81,7 @@ pub(super) fn resolve_key_name(
         [] => {
             let hint = abbreviated_list(reported, true).map_or_else(
                 || "check both in luciactl keys list, or use the key's .pub file or its fingerprint".to_owned(),
-                |keys| format!("nodes report that name for {keys}; to revoke such a key, use its fingerprint"),
+                |keys| format!("nodes report that name for {keys}; run the command again with the fingerprint in place of the name"),
             );
             Err(KeyNameError::Unknown(
                 name.to_owned(),
