@@ -185,7 +185,7 @@ fn links_and_special_files_are_removed_and_reported() {
         ("socket", |at, _| drop(std::os::unix::net::UnixListener::bind(at).unwrap())),
         ("writable by all", |at, _| {
             fs::write(at, "").unwrap();
-            fs::set_permissions(at, fs::Permissions::from_mode(0o666)).unwrap();
+            fs::set_permissions(at, Permissions::from_mode(0o666)).unwrap();
         }),
     ];
     for (what, lay) in things {
@@ -343,4 +343,20 @@ fn report_shows_the_files_and_explains_what_is_missing() {
     assert_eq!(report().problem, None);
     fs::write(node.path("alice"), format!("command=\"sh\" {}", key_line(9))).unwrap();
     assert!(report().problem.is_some(), "a line that the agent cannot read may still let someone in");
+}
+
+// spec: KF-1207
+#[test]
+fn harmless_wrong_modes_are_repaired_and_block_no_revocation() {
+    let mode = |path: PathBuf| fs::metadata(path).unwrap().permissions().mode() & 0o7777;
+    for dir_mode in [0o2755, 0o700] {
+        let node = KeysNode::with(&[("alice", &[1]), ("bob", &[2])]);
+        fs::set_permissions(node.path("alice"), Permissions::from_mode(0o600)).unwrap();
+        fs::set_permissions(node.path(""), Permissions::from_mode(dir_mode)).unwrap();
+        node.sync(&ordered(&[("alice", &[1]), ("bob", &[])]));
+        assert_eq!((mode(node.path("")), mode(node.path("alice")), node.path("bob").exists()), (0o755, 0o644, false));
+    }
+    let node = KeysNode::new();
+    fs::set_permissions(node.path(""), Permissions::from_mode(0o775)).unwrap();
+    assert!(KeyFiles::open(&node.0.root()).is_err());
 }
