@@ -485,14 +485,15 @@ impl OrderInbox {
         self.bundle = Some(bundle);
     }
 
-    /// Writes the roster state, then switches to it.
+    /// Writes the roster state and switches to it, even on a full disk, so that a new owner can revoke and a removed one
+    /// cannot. The next start then asks for the roster again.
     fn persist_roster(&mut self, state: &StateDir, next: CurrentRoster) -> Result<(), StateError> {
-        next.write(state)?;
+        let written = next.write(state);
         if next.version() != self.roster.version() {
             tracing::info!("now using roster {}", next.version());
         }
         self.roster = next;
-        Ok(())
+        written
     }
 
     /// Counts one more attempt to send the final report.

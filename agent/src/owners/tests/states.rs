@@ -169,3 +169,14 @@ fn late_worker_time_ends_no_key_early() {
         assert_eq!(fixture.inbox.expiry_time(local_time, fixture.uptime), Some(want));
     }
 }
+
+// spec: AO-1201
+#[test]
+fn new_owner_can_revoke_on_a_full_disk() {
+    let mut fixture = InboxFixture::new();
+    let plan = fail_at(&fixture.scratch.root().state(), "replace/write", 0, nix::libc::ENOSPC);
+    let roster = Some(fixture.world.roster.signed().clone());
+    assert_eq!(fixture.rejected_parts(&OrdersReply { roster, ..OrdersReply::default() }), ["roster"]);
+    drop(plan);
+    assert_eq!(fixture.deliver(&fixture.revocation(1, NOW)), Some(None));
+}
