@@ -180,7 +180,9 @@ impl Forwarder<'_> {
     /// An owner's proof, if one may be made now and the target can be signed.
     fn proof(&self, received: &ReceivedRequest, target: &str) -> Option<String> {
         let mut proved = self.proved.lock().unwrap();
-        if proved.elapsed() < BETWEEN_PROOFS {
+        // On a slow machine a proof is always due, and the socket would get no calls.
+        let has_its_half = self.by_proof.load(Ordering::SeqCst) > self.by_socket.load(Ordering::SeqCst);
+        if proved.elapsed() < BETWEEN_PROOFS || has_its_half {
             return None;
         }
         let request = OwnerRequest {
