@@ -19,6 +19,10 @@ use lucia_agent::host::root::Root;
 use lucia_agent::host::state::{StateDir, StateFile};
 use lucia_agent::identity::installed::InstalledFacts;
 use lucia_agent::identity::key;
+use lucia_proto::base::ids::TaskId;
+use lucia_proto::base::names::Hostname;
+use lucia_proto::pki::key::PrivateKey;
+use lucia_proto::test_support::TestNode;
 use lucia_tests::jail::{self, Jail};
 use lucia_tests::programs::{CONTROLLER_NAME, Running, Site, run};
 use lucia_tests::sim::{Dialer, SimNode};
@@ -61,7 +65,68 @@ struct Phase<'a> {
     worker: Running,
 }
 
+/// Returns the programs of the baseline and of this version, unless this machine cannot run them.
+fn program_dirs() -> Option<(PathBuf, PathBuf)> {
+    let built = Path::new(env!("CARGO_MANIFEST_DIR")).join("../target/before");
+    let (before, ours) = (built.join("debug"), built_programs_dir());
+    if ours.is_none() {
+        skip("versions", "no built programs beside this test; `make test` builds them first");
+    } else if let Some(why) = jail::unavailable_reason() {
+        skip("versions", why);
+    } else if let Ok(why) = fs::read_to_string(built.join("absent")) {
+        eprintln!("there are no programs of the baseline to run: {why}");
+    } else if !before.join("lucia-controller").is_file() {
+        skip("versions", "the programs of the baseline are not built; `qualification/before.sh` does it");
+    } else {
+        return Some((before, ours?));
+    }
+    None
+}
+
 impl MixedFleet {
+    fn create(before: &Path, name: &str) -> Self {
+        let site = Site::create(before, name, 64, "owner").unwrap();
+        for (file, first) in
+            [("controller.toml", format!("page-origin = {:?}\n", origin(&site))), ("worker.toml", String::new())]
+        {
+            let text = first + &fs::read_to_string(site.file(file)).unwrap();
+            let name = format!("\"{CONTROLLER_NAME}\"");
+            fs::write(site.file(file), text.replacen(&name, &format!("{name}, \"localhost\""), 1)).unwrap();
+        }
+        let owner = site.dir.path().join("owner");
+        fs::create_dir(&owner).unwrap();
+        fs::set_permissions(&owner, fs::Permissions::from_mode(0o700)).unwrap();
+        let jail = Jail::create(&site.dir.path().join("machine"), &before.join("lucia-node-agent")).unwrap();
+        Self { site, jail, owner }
+    }
+
+    /// Leaves what the baseline's installer does.
+    fn install_node(&self, node_key: &PrivateKey, task_id: TaskId, hostname: &Hostname) {
+        let put = |name: &str, text: &str| self.jail.put(name, text.as_bytes()).unwrap();
+        let port = self.site.address.port();
+        put(
+            "etc/lucia/agent.toml",
+            &format!("controller-url = \"https://127.0.0.1:{port}\"\ncontroller-name = \"{CONTROLLER_NAME}\"\n"),
+        );
+        put("etc/lucia/root.pem", &self.site.root_pem().unwrap());
+        put("etc/hostname", &format!("{hostname}\n"));
+        put("etc/machine-id", "0123456789abcdef0123456789abcdef\n");
+        let mut state = StateDir::lock(&Root::at(self.jail.root()), "story").unwrap();
+        key::store_first(&mut state, node_key).unwrap();
+        // The baseline creates this file with the first roster.
+        state.remove(StateFile::Orders).unwrap();
+        let facts = InstalledFacts {
+            schema_version: None,
+            joined: None,
+            node_id: node_key.public().fingerprint().node_id(),
+            task_id,
+            hostname: hostname.clone(),
+            install_boot_id: Some("00000001-0000-4000-8000-000000000001".parse().unwrap()),
+            machine_id: "0123456789abcdef0123456789abcdef".parse().unwrap(),
+        };
+        facts.write(&state).unwrap();
+    }
+
     fn path(&self, name: &str) -> PathBuf {
         self.site.dir.path().join(name)
     }
@@ -260,38 +325,31 @@ impl Phase<'_> {
     }
 }
 
+// spec: AO-401
+#[test]
+fn upgrade_before_the_first_owner_is_no_loss() {
+    let Some((before, ours)) = program_dirs() else { return };
+    let (mut story, node) = (MixedFleet::create(&before, "ownerless"), TestNode::new(7));
+    story.install_node(&node.key, node.task_id, &node.hostname);
+    let (log, status) = (story.path("agent.log"), story.jail.path("var/lib/lucia/agent/status.json"));
+    let agent = story.jail.start(&["managed-run"], &log).unwrap();
+    until(|| fs::read_to_string(&status).ok().filter(|text| text.contains("owners"))).expect("the baseline's status");
+    drop(agent);
+
+    story.jail.program = ours.join("lucia-node-agent");
+    for start in ["first", "second"] {
+        story.jail.put(&format!("{KEYS}/bob"), OLD_KEY.as_bytes()).unwrap();
+        let agent = story.jail.start(&["managed-run"], &log).unwrap();
+        let is_removed = until(|| (!story.jail.path(KEYS).join("bob").exists()).then_some(())).is_some();
+        assert!(is_removed, "{start} start: {}", agent.output());
+    }
+}
+
 // spec: VE-407, VE-409, VE-410, VE-411, VE-1200
 #[tokio::test]
 async fn two_versions_interoperate_on_the_same_state() {
-    let Some(ours) = built_programs_dir() else {
-        return skip("versions", "no built programs beside this test; `make test` builds them first");
-    };
-    if let Some(why) = jail::unavailable_reason() {
-        return skip("versions", why);
-    }
-    let built = Path::new(env!("CARGO_MANIFEST_DIR")).join("../target/before");
-    let before = built.join("debug");
-    if let Ok(why) = fs::read_to_string(built.join("absent")) {
-        eprintln!("there are no programs of the baseline to run: {why}");
-        return;
-    }
-    if !before.join("lucia-controller").is_file() {
-        return skip("versions", "the programs of the baseline are not built; `qualification/before.sh` does it");
-    }
-    let site = Site::create(&before, "versions", 64, "owner").unwrap();
-    for (file, first) in
-        [("controller.toml", format!("page-origin = {:?}\n", origin(&site))), ("worker.toml", String::new())]
-    {
-        let text = first + &fs::read_to_string(site.file(file)).unwrap();
-        let name = format!("\"{CONTROLLER_NAME}\"");
-        fs::write(site.file(file), text.replacen(&name, &format!("{name}, \"localhost\""), 1)).unwrap();
-    }
-    let owner = site.dir.path().join("owner");
-    fs::create_dir(&owner).unwrap();
-    fs::set_permissions(&owner, fs::Permissions::from_mode(0o700)).unwrap();
-    let jail = Jail::create(&site.dir.path().join("machine"), &before.join("lucia-node-agent")).unwrap();
-    let mut story = MixedFleet { site, jail, owner };
-
+    let Some((before, ours)) = program_dirs() else { return };
+    let mut story = MixedFleet::create(&before, "versions");
     let phase = story.phase(&before, &before).await;
     phase.first_owner();
     phase.owner(&["window", "open", "--minutes", "10"]);
@@ -303,28 +361,7 @@ async fn two_versions_interoperate_on_the_same_state() {
         (fingerprint.verification_code().to_string(), fingerprint.to_string(), machine.hostname.to_string());
     phase.owner(&["approve", &code, "--fingerprint", &hex, "--hostname", &name, "--disk", "sim-disk", "--yes"]);
     let task_id = machine.install().await.unwrap();
-    let put = |name: &str, text: &str| phase.story.jail.put(name, text.as_bytes()).unwrap();
-    let port = phase.story.site.address.port();
-    put(
-        "etc/lucia/agent.toml",
-        &format!("controller-url = \"https://127.0.0.1:{port}\"\ncontroller-name = \"{CONTROLLER_NAME}\"\n"),
-    );
-    put("etc/lucia/root.pem", &phase.story.site.root_pem().unwrap());
-    put("etc/hostname", &format!("{name}\n"));
-    put("etc/machine-id", "0123456789abcdef0123456789abcdef\n");
-    let mut state = StateDir::lock(&Root::at(phase.story.jail.root()), "story").unwrap();
-    key::store_first(&mut state, &machine.key).unwrap();
-    let facts = InstalledFacts {
-        schema_version: None,
-        joined: None,
-        node_id: fingerprint.node_id(),
-        task_id,
-        hostname: machine.hostname.clone(),
-        install_boot_id: Some("00000001-0000-4000-8000-000000000001".parse().unwrap()),
-        machine_id: "0123456789abcdef0123456789abcdef".parse().unwrap(),
-    };
-    facts.write(&state).unwrap();
-    drop(state);
+    phase.story.install_node(&machine.key, task_id, &machine.hostname);
     let agent = phase.agent();
     phase.wait_for_status(&agent, "the first heartbeat", |status| status["heartbeats"].as_u64() > Some(0));
     drop(agent);

@@ -282,7 +282,9 @@ pub fn error_gist(message: &str) -> &str {
 
 impl AgentStatus {
     fn persistent_part(&self) -> Self {
-        Self { run: None, ended: None, ssh_removed: BTreeSet::new(), ..self.clone() }
+        // See `was_upgraded_before_first_roster`.
+        let owners = self.owners.clone().filter(|owners| owners.roster_version > 0);
+        Self { run: None, ended: None, ssh_removed: BTreeSet::new(), owners, ..self.clone() }
     }
 
     /// Returns whether `other` differs in more than what changes with every heartbeat or attempt.
@@ -445,6 +447,14 @@ pub fn read_with_runtime_flag(root: &Root) -> Result<Option<FoundStatus>, Failur
 #[must_use]
 pub fn last_answered_start_id(state: &StateDir) -> Option<StartId> {
     state.read_json::<AgentStatus>(StateFile::Status).ok()??.start_id
+}
+
+/// Returns whether version 0.3 ran here last and had no roster yet, so that it can have accepted no order. Later versions
+/// never save such a status, so no loss of files looks like this.
+#[must_use]
+pub fn was_upgraded_before_first_roster(state: &StateDir) -> bool {
+    let owners = state.read_json::<AgentStatus>(StateFile::Status).ok().flatten().and_then(|status| status.owners);
+    owners.is_some_and(|owners| owners.roster_version == 0) && state.exists(StateFile::Roster).is_ok_and(|has| !has)
 }
 
 /// Returns whether an owner removed the identity and no new one has been created since. Informational only; it proves

@@ -37,7 +37,7 @@ use self::policy::{Policy, RuleInForce};
 use self::stored::CurrentRoster;
 use crate::host::root::Root;
 use crate::host::state::{StateDir, StateError, StateFile};
-use crate::host::status::{ORDERS_SHOWN, OwnersStatus, RecentOrder};
+use crate::host::status::{self, ORDERS_SHOWN, OwnersStatus, RecentOrder};
 use crate::keys::OrderedKeys;
 use crate::orders;
 use crate::orders::clone_decision::shutdown_message;
@@ -107,12 +107,15 @@ impl OrderInbox {
     ) -> Self {
         let record = match OrderRecord::load(state) {
             LoadedRecord::Found(record) => Some(*record),
-            // Every key gets an empty record when it is created.
-            LoadedRecord::Missing | LoadedRecord::Broken => {
-                tracing::warn!("the record of earlier orders was lost; orders signed before now are refused");
-                None
+            // A key gets its record when it is created, but in version 0.3 only with the first roster.
+            LoadedRecord::Missing if status::was_upgraded_before_first_roster(state) => {
+                Some(OrderRecord::empty()).filter(|record| record.write(state).is_ok())
             }
+            LoadedRecord::Missing | LoadedRecord::Broken => None,
         };
+        if record.is_none() {
+            tracing::warn!("the record of earlier orders was lost; orders signed before now are refused");
+        }
         let mut inbox = Self {
             root: root.clone(),
             fleet: fleet_root.sha256(),

@@ -54,7 +54,8 @@ fn executed_order_is_persisted_but_refused_is_not() {
     let root = scratch.root();
     let state = StateDir::lock(&root, "test").unwrap();
     let mut file = StatusFile::new(&root);
-    let mut status = AgentStatus { owners: Some(OwnersStatus::default()), ..AgentStatus::default() };
+    let owners = Some(OwnersStatus { roster_version: 1, ..OwnersStatus::default() });
+    let mut status = AgentStatus { owners, ..AgentStatus::default() };
     file.write(&state, &status);
     let lasting = || state.read(StateFile::Status).unwrap().unwrap();
     let first = lasting();

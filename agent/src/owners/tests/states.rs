@@ -1,6 +1,7 @@
 //! State orders on a node: lost records, full disks, wrong clocks, and the whole sets of version 0.3.
 
 use super::*;
+use crate::host::status::{AgentStatus, StatusFile};
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -40,6 +41,19 @@ fn losing_the_roster_too_brings_no_revoked_grant_back() {
     fixture.make_ready();
     assert!(fixture.inbox.ordered_ssh_keys().is_partial);
     assert_eq!(fixture.deliver(&fixture.grant(1)), Some(Some(OrderCode::BeforeMemory)));
+}
+
+/// Only version 0.3 saves a status that says "no roster yet".
+// spec: AO-402
+#[test]
+fn restart_does_not_turn_a_loss_into_a_new_node() {
+    let mut fixture = InboxFixture::new();
+    fixture.state.remove(StateFile::Orders).unwrap();
+    fixture.restart();
+    let status = AgentStatus { owners: Some(fixture.status()), ..AgentStatus::default() };
+    StatusFile::new(&fixture.scratch.root()).write(&fixture.state, &status);
+    fixture.restart();
+    assert!(fixture.inbox.ordered_ssh_keys().is_partial);
 }
 
 /// Anyone with a shell can fill a disk.
