@@ -86,7 +86,7 @@ impl<'a, R: Runner> KeysLoop<'a, R> {
         let (now, ordered) = {
             let mut inbox = self.inbox.borrow_mut();
             let now = inbox.expiry_time(self.shared.clock.now(), self.shared.clock.since_boot());
-            match inbox.save_expiry(&self.shared.state, now) {
+            match inbox.save_what_is_due(&self.shared.state, now) {
                 Err(error) if error.disk_state_unknown() => return Err(crate::host::error_chain(&error)),
                 Err(error) => tracing::warn!("keys: {}", crate::host::error_chain(&error)),
                 Ok(()) => {}

@@ -74,12 +74,16 @@ pub struct OrderInbox {
     node_id: NodeId,
     bundle: Option<VerifiedBundle>,
     roster: CurrentRoster,
+    /// The roster could not be written.
+    is_roster_unsaved: bool,
     /// `None` if it was lost. A new one begins once the worker time is known.
     record: Option<OrderRecord>,
     /// The record has a revocation that could not be written.
     is_unsaved: bool,
     /// The latest time seen, to notice a clock that goes back.
     clock_mark: UnixTime,
+    /// The latest time of boot that the clock has implied, to notice a clock that is held back.
+    booted_at: UnixTime,
     freshness: Freshness,
     answered_at: Option<UnixTime>,
     /// Orders that were refused since the start, oldest first.
@@ -123,7 +127,9 @@ impl OrderInbox {
             node_id,
             bundle: None,
             roster: CurrentRoster::load(state),
+            is_roster_unsaved: false,
             clock_mark: record.as_ref().and_then(OrderRecord::clock_mark).unwrap_or(UnixTime::EPOCH),
+            booted_at: UnixTime::EPOCH,
             record,
             is_unsaved: false,
             freshness: Freshness::default(),
@@ -489,13 +495,13 @@ impl OrderInbox {
     }
 
     /// Writes the roster state and switches to it, even on a full disk, so that a new owner can revoke and a removed one
-    /// cannot. The next start then asks for the roster again.
+    /// cannot. [`Self::save_what_is_due`] tries again.
     fn persist_roster(&mut self, state: &StateDir, next: CurrentRoster) -> Result<(), StateError> {
         let written = next.write(state);
         if next.version() != self.roster.version() {
             tracing::info!("now using roster {}", next.version());
         }
-        self.roster = next;
+        (self.roster, self.is_roster_unsaved) = (next, written.is_err());
         written
     }
 

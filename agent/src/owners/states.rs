@@ -53,21 +53,36 @@ impl OrderInbox {
         let floor =
             self.record.as_ref().map_or(UnixTime::EPOCH, |record| record.replay_memory().worker_time_lower_bound());
         let seen = self.clock_mark.max(floor).max(self.freshness.signed_time().unwrap_or(UnixTime::EPOCH));
+        // The time since boot cannot be set, so small steps back add up.
+        let is_behind = local_time.plus(CLOCK_SLACK) < seen.max(self.booted_at.plus(since_boot));
         // The worker time runs ahead by as long as its answer took, so it only replaces a clock that is behind.
-        let now = if local_time.plus(CLOCK_SLACK) >= seen {
-            Some(local_time.max(seen))
-        } else {
+        let now = if is_behind {
             self.freshness.worker_time(since_boot).map(|worker| worker.now().max(local_time))
+        } else {
+            Some(local_time.max(seen))
         };
         self.clock_mark = now.unwrap_or(CLOCK_WENT_BACK);
+        if let Some(booted_at) = now.map(|now| now.minus(since_boot)) {
+            self.booted_at = if is_behind { booted_at } else { booted_at.max(self.booted_at) };
+        }
         now
     }
 
-    /// Ends what has expired at `now`, which is from [`Self::expiry_time`], and saves what is due.
+    /// Ends what has expired at `now`, which is from [`Self::expiry_time`], and writes what a full disk has kept from
+    /// being saved.
     ///
     /// # Errors
     /// [`StateError`]; the next call tries again.
-    pub fn save_expiry(&mut self, state: &StateDir, now: Option<UnixTime>) -> Result<(), StateError> {
+    pub fn save_what_is_due(&mut self, state: &StateDir, now: Option<UnixTime>) -> Result<(), StateError> {
+        self.save_expiry(state, now)?;
+        if self.is_roster_unsaved {
+            self.roster.write(state)?;
+            self.is_roster_unsaved = false;
+        }
+        Ok(())
+    }
+
+    fn save_expiry(&mut self, state: &StateDir, now: Option<UnixTime>) -> Result<(), StateError> {
         let Some(record) = &self.record else { return Ok(()) };
         let mark = now.unwrap_or(CLOCK_WENT_BACK);
         let has_moved = |saved: UnixTime| mark.since(saved).max(saved.since(mark)) >= MARK_INTERVAL;

@@ -69,7 +69,7 @@ fn revocation_applies_on_a_full_disk_and_survives_restart() {
         drop(plan);
         assert_eq!(fixture.accounts(), [("alice".to_owned(), 1)]);
         if has_room_again {
-            fixture.inbox.save_expiry(&fixture.state, Some(NOW)).unwrap();
+            fixture.inbox.save_what_is_due(&fixture.state, Some(NOW)).unwrap();
         }
         fixture.restart();
         fixture.refresh_worker_time();
@@ -117,7 +117,7 @@ fn clock_going_back_stays_unknown_until_a_worker_time() {
     let restart_at = |fixture: &mut InboxFixture, local_time| {
         fixture.restart();
         let now = fixture.inbox.expiry_time(local_time, fixture.uptime);
-        fixture.inbox.save_expiry(&fixture.state, now).unwrap();
+        fixture.inbox.save_what_is_due(&fixture.state, now).unwrap();
         now
     };
     assert_eq!(restart_at(&mut fixture, NOW.plus(HOUR * 2)), Some(NOW.plus(HOUR * 2)));
@@ -126,11 +126,21 @@ fn clock_going_back_stays_unknown_until_a_worker_time() {
     fixture.uptime += HOUR * 4;
     fixture.refresh_worker_time();
     let now = fixture.inbox.expiry_time(NOW, fixture.uptime);
-    fixture.inbox.save_expiry(&fixture.state, now).unwrap();
+    fixture.inbox.save_what_is_due(&fixture.state, now).unwrap();
     assert_eq!((now, fixture.accounts().len()), (Some(NOW.plus(HOUR * 4)), 1));
     restart_at(&mut fixture, NOW.plus(HOUR * 8));
     restart_at(&mut fixture, NOW.plus(HOUR * 5));
     assert_eq!(fixture.accounts(), []);
+}
+
+/// The controller withholds the worker time, and a time server holds the clock back in small steps.
+// spec: AO-1204
+#[test]
+fn clock_that_stands_still_extends_no_key() {
+    let mut fixture = InboxFixture::ready();
+    fixture.restart();
+    let mut time_after = |seconds: u32| fixture.inbox.expiry_time(NOW, HOUR + SECOND * seconds);
+    assert_eq!([0, 30, 60, 90].map(&mut time_after), [Some(NOW), Some(NOW), Some(NOW), None]);
 }
 
 // spec: AO-1205
@@ -193,4 +203,7 @@ fn new_owner_can_revoke_on_a_full_disk() {
     assert_eq!(fixture.rejected_parts(&OrdersReply { roster, ..OrdersReply::default() }), ["roster"]);
     drop(plan);
     assert_eq!(fixture.deliver(&fixture.revocation(1, NOW)), Some(None));
+    fixture.inbox.save_what_is_due(&fixture.state, Some(NOW)).unwrap();
+    fixture.restart();
+    assert!(fixture.status().believed, "the roster is saved once there is room");
 }
