@@ -48,18 +48,29 @@ impl EtcDir {
     /// # Errors
     /// [`DirError`]: it is missing, or a part of the way is a link, another user's, or open to others.
     pub fn open(self, root: &Root) -> Result<PrivateDir, DirError> {
-        open_checked(root, self.path())
+        open_checked(root, self.path(), RULES)
     }
 }
 
-fn open_checked(root: &Root, path: &str) -> Result<PrivateDir, DirError> {
+fn open_checked(root: &Root, path: &str, last_rules: DirRules) -> Result<PrivateDir, DirError> {
     let mut at = PrivateDir::open(root.path(), RULES)?;
-    for part in path.split('/').skip(1) {
+    let mut parts = path.split('/').skip(1).peekable();
+    while let Some(part) = parts.next() {
         // These are all constants of this file and valid file names.
         let name = FileName::new(part).map_err(|_| DirError::Missing { path: part.into() })?;
-        at = at.subdir(&name, RULES)?;
+        at = at.subdir(&name, if parts.peek().is_some() { RULES } else { last_rules })?;
     }
     Ok(at)
+}
+
+/// Resets a mode with which sshd could not read the keys, or would accept keys that the agent refuses to touch. A
+/// directory that others can write to stays as it is: sshd refuses it too, and a person must look at what is in it.
+///
+/// # Errors
+/// [`DirError`]: as [`EtcDir::open`], or the mode cannot be set.
+pub fn repair_key_dir_mode(root: &Root) -> Result<(), DirError> {
+    let any_special_bits = DirRules { mode: 0o7000 | RULES.mode, ..RULES };
+    open_checked(root, EtcDir::AuthorizedKeys.path(), any_special_bits)?.set_mode(RULES.mode)
 }
 
 /// Opens `/etc/lucia` with the same checks, since it defines what the agent may do.
@@ -67,7 +78,7 @@ fn open_checked(root: &Root, path: &str) -> Result<PrivateDir, DirError> {
 /// # Errors
 /// [`DirError`]: it is missing, or a part of the way is a link, another user's, or open to others.
 pub fn open_settings_dir(root: &Root) -> Result<PrivateDir, DirError> {
-    open_checked(root, "/etc/lucia")
+    open_checked(root, "/etc/lucia", RULES)
 }
 
 /// Reads a file that the agent wrote, if it exists. Rejects anything else at that path.

@@ -5,14 +5,12 @@
 //! that no longer matches an account is removed unless it is a directory: unlinking a name changes nothing elsewhere.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs::{File, Permissions};
-use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _};
+use std::os::unix::fs::MetadataExt as _;
 
 use lucia_durable::{Crashed, DirError, FileName, PrivateDir, WriteError, crash_point};
 use lucia_proto::base::limits::{ORDER_SUBJECTS_MAX, SSH_KEY_LINE_MAX};
 use lucia_proto::base::names::AccountName;
 use lucia_proto::base::time::UnixTime;
-use nix::libc::{O_DIRECTORY, O_NOFOLLOW};
 use thiserror::Error;
 
 use super::line::KeyLine;
@@ -23,7 +21,6 @@ use crate::host::root::Root;
 
 /// World-readable, because sshd reads the file as the user who logs in.
 const MODE: u32 = 0o644;
-const DIR_MODE: u32 = 0o755;
 /// Maximum file size: as many of the longest keys as can be in force.
 const FILE_SIZE_MAX: u64 = (ORDER_SUBJECTS_MAX * SSH_KEY_LINE_MAX) as u64;
 /// Maximum entries scanned; the record of orders holds fewer accounts than this.
@@ -85,7 +82,7 @@ impl KeyFiles {
     /// [`KeysError::Dir`], [`KeysError::Leftovers`].
     pub fn open(root: &Root) -> Result<Self, KeysError> {
         // If that fails, the checks below say what is wrong.
-        let _ = repair_dir_mode(root);
+        let _ = etc::repair_key_dir_mode(root);
         let dir = EtcDir::AuthorizedKeys.open(root).map_err(KeysError::Dir)?;
         dir.remove_pending_files(ENTRIES_MAX).map_err(KeysError::Leftovers)?;
         Ok(Self(dir))
@@ -259,15 +256,6 @@ impl KeyFiles {
         etc::read_managed_file(&self.0, &name, FILE_SIZE_MAX, MODE)
             .map_err(|error| skipped_entry_from_error(account.as_str(), &error))
     }
-}
-
-/// Resets a mode with which sshd could not read the keys, or would accept keys that the agent refuses to touch. A
-/// directory that others can write to stays as it is: sshd refuses it too, and a person must look at what is in it.
-fn repair_dir_mode(root: &Root) -> std::io::Result<()> {
-    let path = root.join(EtcDir::AuthorizedKeys.path());
-    let dir = File::options().read(true).custom_flags(O_DIRECTORY | O_NOFOLLOW).open(path)?;
-    let mode = dir.metadata()?.mode() & 0o7777;
-    if mode != DIR_MODE && mode & 0o022 == 0 { dir.set_permissions(Permissions::from_mode(DIR_MODE)) } else { Ok(()) }
 }
 
 /// Returns whether a file has a line that is not one of these keys.

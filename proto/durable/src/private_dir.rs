@@ -6,6 +6,7 @@
 use std::fmt;
 use std::fs::File;
 use std::io;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
@@ -16,6 +17,7 @@ use nix::sys::stat::{FileStat, Mode, fchmod, fstatat, mkdirat};
 use nix::unistd::{Gid, fchown};
 
 use crate::crash_point::{Crashed, StepError, run_step};
+use crate::rules::PERMISSIONS;
 use crate::{DirRules, FileName, RuleBreach};
 
 /// An open directory whose type, owner, group and mode were checked.
@@ -132,6 +134,18 @@ impl PrivateDir {
     pub fn create_subdir(&self, name: &FileName, rules: DirRules) -> Result<Self, DirError> {
         let path = self.entry_path(name);
         Self::create_at(&self.fd, Path::new(name.as_str()), &path, rules, || self.fd.sync_all())
+    }
+
+    /// Sets the directory's mode, unless it already has that mode.
+    ///
+    /// # Errors
+    /// [`DirError::Failed`].
+    pub fn set_mode(&self, mode: u32) -> Result<(), DirError> {
+        let failed = |error: io::Error| io_error("change the mode of", &self.path, error);
+        if self.fd.metadata().map_err(failed)?.mode() & PERMISSIONS == mode {
+            return Ok(());
+        }
+        fchmod(&self.fd, Mode::from_bits_truncate(mode)).map_err(|errno| failed(errno.into()))
     }
 
     /// Blocks writes to this directory while `guard` fails. For directories written under another directory's lease

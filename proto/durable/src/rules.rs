@@ -6,7 +6,7 @@ use std::os::unix::fs::MetadataExt;
 use nix::sys::stat::SFlag;
 
 /// Permission bits, with setuid, setgid and sticky.
-const PERMISSIONS: u32 = 0o7777;
+pub(crate) const PERMISSIONS: u32 = 0o7777;
 
 /// Makes new entries inherit the directory's group.
 const SETGID: u32 = 0o2000;

@@ -1,4 +1,5 @@
 use std::fs;
+use std::fs::Permissions;
 use std::os::unix::fs::{PermissionsExt as _, symlink};
 use std::path::PathBuf;
 
@@ -349,7 +350,7 @@ fn report_shows_the_files_and_explains_what_is_missing() {
 #[test]
 fn harmless_wrong_modes_are_repaired_and_block_no_revocation() {
     let mode = |path: PathBuf| fs::metadata(path).unwrap().permissions().mode() & 0o7777;
-    for dir_mode in [0o2755, 0o700] {
+    for dir_mode in [0o2755, 0o1755, 0o700] {
         let node = KeysNode::with(&[("alice", &[1]), ("bob", &[2])]);
         fs::set_permissions(node.path("alice"), Permissions::from_mode(0o600)).unwrap();
         fs::set_permissions(node.path(""), Permissions::from_mode(dir_mode)).unwrap();
@@ -359,4 +360,23 @@ fn harmless_wrong_modes_are_repaired_and_block_no_revocation() {
     let node = KeysNode::new();
     fs::set_permissions(node.path(""), Permissions::from_mode(0o775)).unwrap();
     assert!(KeyFiles::open(&node.0.root()).is_err());
+}
+
+// spec: KF-1207 (D-7)
+#[test]
+fn no_mode_is_changed_through_a_link_or_for_others() {
+    for is_link in [true, false] {
+        let node = KeysNode::new();
+        let (ssh, elsewhere) = (node.0.root().join("/etc/ssh"), node.0.root().join("/elsewhere"));
+        fs::set_permissions(node.path(""), Permissions::from_mode(0o700)).unwrap();
+        if is_link {
+            fs::rename(&ssh, &elsewhere).unwrap();
+            symlink(&elsewhere, &ssh).unwrap();
+        } else if std::os::unix::fs::chown(node.path(""), Some(54_321), None).is_err() {
+            // Only root can give a directory away.
+            continue;
+        }
+        assert!(KeyFiles::open(&node.0.root()).is_err());
+        assert_eq!(fs::metadata(node.path("")).unwrap().permissions().mode() & 0o7777, 0o700, "{is_link}");
+    }
 }
