@@ -80,7 +80,7 @@ impl NodeStates {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "test-support", derive(schemars::JsonSchema))]
 pub struct StateLine {
-    /// As the node reports it or, with `ordered` and `missing`, as the order has it.
+    /// As the node reports it or, if it does not, as the order has it.
     pub status: StateStatus,
     /// The result of the comparison.
     pub condition: StateCondition,
@@ -93,6 +93,8 @@ pub struct StateLine {
 #[cfg_attr(feature = "test-support", derive(schemars::JsonSchema))]
 #[serde(rename_all = "kebab-case")]
 pub enum StateCondition {
+    /// The node cannot read what it has, so this may work even if it was revoked.
+    Unknown,
     /// An owner revoked it, and the node still has it.
     Revoked,
     /// The node has it and knows no order for it.
@@ -114,6 +116,7 @@ impl StateCondition {
     #[must_use]
     pub const fn label(self) -> &'static str {
         match self {
+            Self::Unknown => "unknown",
             Self::Revoked => "revoked, still installed",
             Self::Unexplained => "installed, no known order",
             Self::Orphaned => "signer removed",
@@ -130,7 +133,8 @@ impl StateLine {
     /// Returns whether the node reports that it works.
     #[must_use]
     pub const fn is_installed(&self) -> bool {
-        !matches!(self.condition, StateCondition::Missing | StateCondition::Ordered) && self.status.problem.is_none()
+        !matches!(self.condition, StateCondition::Unknown | StateCondition::Missing | StateCondition::Ordered)
+            && self.status.problem.is_none()
     }
 
     /// Returns the account of an SSH key. Safe to display.
@@ -169,6 +173,9 @@ impl StateLine {
             return "it reports a malformed SSH key, so it may be compromised".to_owned();
         };
         match self.condition {
+            StateCondition::Unknown => {
+                format!("{key} may work, even if it was revoked. For the fix, run on the node: lucia-node-agent why")
+            }
             StateCondition::Revoked => {
                 let code = self.revocation.as_ref().map_or("", VerificationCode::as_str);
                 format!(

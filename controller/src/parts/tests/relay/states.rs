@@ -5,7 +5,7 @@ use std::time::Duration;
 use lucia_people::audit::AuditVia;
 use lucia_people::jobs::NodeStage;
 use lucia_people::states::StateCondition::{
-    self, Installed, Missing, Ordered, Orphaned, Revoked, Skipped, Unexplained,
+    self, Installed, Missing, Ordered, Orphaned, Revoked, Skipped, Unexplained, Unknown,
 };
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::orders::status::{OrderSigner, STATES, StateOrigin, StateStatus, StatusReport};
@@ -16,6 +16,12 @@ use super::*;
 
 fn key_order(fleet: &OrderWorld, body: SshKeyOrder) -> Draft {
     Draft::new(fleet.head(OrderKind::SshKey), &Body::SshKey(body)).unwrap()
+}
+
+/// An order that was signed a minute ago.
+fn earlier_key_order(fleet: &OrderWorld, body: SshKeyOrder) -> Draft {
+    let head = OrderHead { issued_at: fleet.now.minus(Duration::from_secs(60)), ..fleet.head(OrderKind::SshKey) };
+    Draft::new(head, &Body::SshKey(body)).unwrap()
 }
 
 /// What a node reports that has applied this grant.
@@ -29,7 +35,10 @@ fn installed(fleet: &OrderWorld, grant: &Draft) -> StateStatus {
 
 /// Sends heartbeats until the controller has this report, and returns the order in the last reply.
 fn report_states(world: &World, node: &Machine, fleet: &OrderWorld, entries: &[StateStatus]) -> Option<OrderId> {
-    let report = StatusReport { entries: entries.iter().cloned().collect(), problem: None };
+    send_report(world, node, fleet, &StatusReport { entries: entries.iter().cloned().collect(), problem: None })
+}
+
+fn send_report(world: &World, node: &Machine, fleet: &OrderWorld, report: &StatusReport) -> Option<OrderId> {
     let (digest, mut states) = (format!(r#","extensions":{{"states":"{}"}}"#, report.digest()), None);
     for _ in 0..20 {
         let reply = send_heartbeat(world, node, &OrdersReport { states, ..up_to_date_report(fleet) }, &digest);
@@ -145,9 +154,8 @@ fn old_agent_gets_only_whole_sets_that_are_empty() {
 #[test]
 fn lost_record_does_not_revive_an_old_revocation() {
     let (world, fleet, node) = world_with_owners();
-    let earlier = OrderHead { issued_at: fleet.now.minus(Duration::from_secs(60)), ..fleet.head(OrderKind::SshKey) };
     let grant = key_order(&fleet, grant_key("alice", 1, None));
-    for order in [&Draft::new(earlier, &Body::SshKey(revoke_key(None, 1))).unwrap(), &grant] {
+    for order in [&earlier_key_order(&fleet, revoke_key(None, 1)), &grant] {
         report_outcome(&world, &node, &fleet, issue_order(&world, &fleet, order), None);
     }
     let unexplained = StateStatus { origin: None, ..installed(&fleet, &grant) };
@@ -185,8 +193,7 @@ fn stolen_node_cannot_shape_advice_or_other_rows() {
 #[test]
 fn restored_node_gets_the_grant_that_ended_its_key() {
     let (world, fleet, node) = world_with_owners();
-    let earlier = OrderHead { issued_at: fleet.now.minus(Duration::from_secs(60)), ..fleet.head(OrderKind::SshKey) };
-    let endless = Draft::new(earlier, &Body::SshKey(grant_key("alice", 1, None))).unwrap();
+    let endless = earlier_key_order(&fleet, grant_key("alice", 1, None));
     let brief = key_order(&fleet, grant_key("alice", 1, Some(fleet.now.plus(Duration::from_secs(30)))));
     let id = issue_order(&world, &fleet, &brief);
     report_outcome(&world, &node, &fleet, id, None);
@@ -201,8 +208,7 @@ fn restored_node_gets_the_grant_that_ended_its_key() {
 fn grant_that_extends_a_key_is_not_sent_again() {
     let (world, fleet, node) = world_with_owners();
     let [soon, late] = [3600, 7200].map(|seconds| Some(fleet.now.plus(Duration::from_secs(seconds))));
-    let earlier = OrderHead { issued_at: fleet.now.minus(Duration::from_secs(60)), ..fleet.head(OrderKind::SshKey) };
-    let brief = Draft::new(earlier, &Body::SshKey(grant_key("alice", 1, soon))).unwrap();
+    let brief = earlier_key_order(&fleet, grant_key("alice", 1, soon));
     let id = issue_order(&world, &fleet, &key_order(&fleet, grant_key("alice", 1, late)));
     report_outcome(&world, &node, &fleet, id, None);
     // As a copy of the node's disk from before that grant would report.
@@ -225,4 +231,17 @@ fn offline_nodes_dead_keys_are_not_shown_as_working() {
     assert_eq!(conditions(&world), [Skipped]);
     report_states(&world, &node, &fleet, &entries);
     assert_eq!(conditions(&world), [Installed, Skipped], "the node says that it still has it");
+}
+
+// spec: CO-1200
+#[test]
+fn keys_that_a_node_cannot_read_are_unknown() {
+    let (world, fleet, node) = world_with_owners();
+    let problem = "cannot use the key directory".parse().ok();
+    let grant = earlier_key_order(&fleet, grant_key("alice", 1, None));
+    let status = StateStatus { problem: Clone::clone(&problem), ..installed(&fleet, &grant) };
+    send_report(&world, &node, &fleet, &StatusReport { entries: [status].into_iter().collect(), problem });
+    assert_eq!(conditions(&world), [Unknown]);
+    issue_order(&world, &fleet, &key_order(&fleet, revoke_key(None, 1)));
+    assert_eq!((conditions(&world), findings(&world, &node)), (vec![Unknown], 1));
 }
