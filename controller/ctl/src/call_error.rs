@@ -73,8 +73,8 @@ fn refusal_hint(code: Code) -> &'static str {
     match code {
         Code::ActorRequired => {
             "This key is not in the roster. Run luciactl login again and approve the key on the worker's host. If it \
-             was just approved, wait until the controller has the new roster. If it was removed, move its file away \
-             first, because a removed key cannot return."
+             was just approved, wait until the controller has the new roster. A removed key cannot return: add \
+             --context NAME to luciactl login, with a new NAME, to create another."
         }
         Code::RoleRequired => {
             "Ask an owner (see luciactl account owners), or ask the worker's administrator to make you one."

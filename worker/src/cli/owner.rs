@@ -28,7 +28,7 @@ const REVIEW_KEYS: &str = "SSH keys that were granted with those signatures stay
                            an owner's computer: luciactl keys review\n";
 /// The error for a key that was removed from the roster.
 const KEY_REVOKED: &str = "this key was removed and is permanently revoked; nothing was approved. Create a new key on the applicant's \
-     computer (run `luciactl login` with another --context, or move the old key file away), then approve that";
+     computer (run `luciactl login` with another --context), then approve that";
 
 #[derive(Debug, Subcommand)]
 pub(super) enum OwnerVerb {

@@ -86,6 +86,14 @@ fn expected_refusal_and_its_fix_are_shown_before_signing() {
 
 // spec: LC-8
 #[test]
+fn revocation_without_a_controller_says_that_nothing_was_signed() {
+    let port = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
+    let output = remove(&Workstation::alice(&world(), port), &["alice", &ssh_key(1).fingerprint().to_string()]);
+    assert_exit(&output, 69, "Nothing was signed");
+}
+
+// spec: LC-8
+#[test]
 fn grant_has_only_the_typed_key_and_the_worker_time() {
     let world = world();
     let date = world.now.minus(MINUTE);
