@@ -4,6 +4,7 @@ use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use lucia_durable::{Lease, process_may_exist};
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::limits::WORKER_STATUS_MAX;
 use lucia_proto::base::names::Hostname;
@@ -17,7 +18,7 @@ use serde::Serialize;
 use crate::audit;
 use crate::config::Config;
 use crate::controller_journal;
-use crate::cycle::{ENDPOINT_PER_HOUR, REMOVALS_PER_HOUR, STATUS_FILE};
+use crate::cycle::{ENDPOINT_PER_HOUR, REMOVALS_PER_HOUR, STATUS_FILE, lease_file_name};
 use crate::directory;
 use crate::error_chain;
 use crate::files::known_file_name;
@@ -360,9 +361,12 @@ fn last_published_status(queue: &Queue) -> Option<WorkerStatus> {
     WorkerStatus::from_bytes(&queue.read_response(&known_file_name(STATUS_FILE), WORKER_STATUS_MAX)?).ok()
 }
 
-/// Returns whether the worker's service has finished a cycle lately.
+/// Returns whether the worker's service is running and has finished a cycle lately.
 #[must_use]
-pub fn is_worker_running(config: &Config, now: UnixTime) -> bool {
+pub fn is_worker_running(config: &Config, home: &StateDir, now: UnixTime) -> bool {
+    if matches!(Lease::owning_process(&home.dir, &lease_file_name(), process_may_exist), Ok(None)) {
+        return false;
+    }
     let seen = Queue::open(config).ok().as_ref().and_then(last_published_status);
     seen.is_some_and(|seen| !matches!(seen.check_available(now), Err(WorkerUnavailable::Stale { .. })))
 }

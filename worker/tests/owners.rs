@@ -187,6 +187,9 @@ fn owner_is_approved_by_fingerprint_and_removed_by_name() {
     site.run(&["owner", "remove", "Bob", "--yes"]).expect(64, "NAME");
     site.run(&["owner", "remove", "carol", "--yes"]).expect(1, "owner list");
     site.run(&["owner", "remove", "alice", "--yes"]).expect(1, "--last");
+    // An unknown name is refused before the prompt.
+    site.run(&["owner", "remove", "carol"]).expect(1, "owner list");
+    site.run(&["owner", "remove", "carol", "--key", "0123-4567-89ab"]).expect(1, "owner list");
     // Nothing typed; then the name.
     site.run(&["owner", "remove", "bob"]).exit(1);
     assert_eq!(version(), 2);
@@ -200,7 +203,8 @@ fn owner_is_approved_by_fingerprint_and_removed_by_name() {
     child.stdin.take().unwrap().write_all(b"bob\n").unwrap();
     assert!(child.wait_with_output().unwrap().status.success());
     assert_eq!(version(), 3);
-    site.run(&["owner", "remove", "alice", "--yes", "--last"]).exit(0);
+    // The worker's status is still fresh, but it has exited.
+    site.run(&["owner", "remove", "alice", "--yes", "--last"]).expect(0, "systemctl start lucia-enrollment-worker");
     assert_eq!(version(), 4);
     site.run(&["once"]).exit(0);
     let status = site.json(&["status", "--json"]);

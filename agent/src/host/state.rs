@@ -2,13 +2,10 @@
 
 use lucia_durable::{
     Crashed, DirError, DirRules, FileContents, FileName, FileRules, FormatVersion, Lease, LeaseError, PrivateDir,
-    ReadError, WriteError,
+    ReadError, WriteError, process_may_exist,
 };
 use lucia_proto::base::json::{self, JsonError};
 use lucia_proto::base::limits::JSON_DEPTH_MAX;
-use nix::errno::Errno;
-use nix::sys::signal::kill;
-use nix::unistd::Pid;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use thiserror::Error;
@@ -378,12 +375,6 @@ impl StateDir {
     fn writable_dir(&self) -> Result<&PrivateDir, StateError> {
         if self.lease.is_some() { Ok(&self.dir) } else { Err(StateError::ReadOnly) }
     }
-}
-
-/// Returns whether the process named in the lease may still exist. A reused process id counts as existing.
-fn process_may_exist(lease_owner: &str) -> bool {
-    let pid = lease_owner.strip_prefix("pid ").and_then(|rest| rest.split(' ').next()).and_then(|pid| pid.parse().ok());
-    pid.is_none_or(|pid| kill(Pid::from_raw(pid), None) != Err(Errno::ESRCH))
 }
 
 #[cfg(test)]

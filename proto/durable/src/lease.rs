@@ -19,6 +19,8 @@ use std::sync::Arc;
 
 use nix::errno::Errno;
 use nix::fcntl::OFlag;
+use nix::sys::signal::kill;
+use nix::unistd::Pid;
 
 use crate::crash_point::{Crashed, StepError, run_step};
 use crate::read::read_capped;
@@ -317,6 +319,13 @@ impl Drop for Lease {
     fn drop(&mut self) {
         let _ = self.file.unlock();
     }
+}
+
+/// Returns whether the process in a label that starts with `pid N` may exist. A reused process id counts as existing.
+#[must_use]
+pub fn process_may_exist(lease_owner: &str) -> bool {
+    let pid = lease_owner.strip_prefix("pid ").and_then(|rest| rest.split(' ').next()).and_then(|pid| pid.parse().ok());
+    pid.is_none_or(|pid| kill(Pid::from_raw(pid), None) != Err(Errno::ESRCH))
 }
 
 /// Creates an empty lease file and returns whether we created it. Uses no pending file, since two programs may start at

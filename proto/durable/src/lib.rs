@@ -37,7 +37,7 @@ pub use append::{AppendError, AppendFile, AppendLock};
 pub use crash_point::{Crashed, crash_point};
 pub use file_lock::FileLock;
 pub use file_name::{BadName, FileName};
-pub use lease::{Lease, LeaseError, MarkerState};
+pub use lease::{Lease, LeaseError, MarkerState, process_may_exist};
 pub use private_dir::{DirError, Listing, PrivateDir};
 pub use read::{FileContents, FormatVersion, ReadError};
 pub use replace::WriteError;

@@ -52,7 +52,7 @@ pub(super) fn edit_roster(config: &Config, edit: impl FnOnce(RosterEdit<'_>) -> 
     let identity = home.load_identity(config)?;
     let mut message = edit(RosterEdit::begin(&home, &identity, begin_transaction(&home, &mut ledger)?, now())?)?;
     // Only the service publishes the roster.
-    if !crate::status::is_worker_running(config, now()) {
+    if !crate::status::is_worker_running(config, &home, now()) {
         message.push_str(
             "Warning: the worker is not running, so this has no effect yet. Run: systemctl start lucia-enrollment-worker\n",
         );
