@@ -492,8 +492,20 @@ impl Model {
 
 // spec: OS-1200
 #[tokio::test(start_paused = true)]
-async fn revoked_keys_stay_revoked_and_the_list_equals_the_files() {
-    for fleet in 0..rounds(200, 20_000) / SEQUENCES_PER_FLEET {
+async fn revoked_keys_stay_revoked_in_even_fleets() {
+    run_every_other_fleet(0).await;
+}
+
+// spec: OS-1200
+#[tokio::test(start_paused = true)]
+async fn revoked_keys_stay_revoked_in_odd_fleets() {
+    run_every_other_fleet(1).await;
+}
+
+/// Two tests share the fleets, so that they can run on two cores.
+async fn run_every_other_fleet(first: u64) {
+    for fleet in (first..rounds(200, 20_000) / SEQUENCES_PER_FLEET).step_by(2) {
+        eprintln!("fleet {fleet}");
         let mut model = Model::new(seed_or(0).wrapping_add(fleet)).await;
         for _ in 0..SEQUENCES_PER_FLEET {
             for _ in 0..STEPS_PER_SEQUENCE {
