@@ -193,6 +193,12 @@ fn owner_is_approved_by_fingerprint_and_removed_by_name() {
     // Nothing typed; then the name.
     site.run(&["owner", "remove", "bob"]).exit(1);
     assert_eq!(version(), 2);
+    // A running worker holds this lock.
+    let lease = std::fs::File::options().append(true).open(site.path("worker/.worker.lease")).unwrap();
+    lease.try_lock().unwrap();
+    let marker = std::fs::read_to_string(site.path("worker/.worker.lease")).unwrap();
+    let label = format!("{}\npid {} test\n", marker.lines().next().unwrap(), std::process::id());
+    std::fs::write(site.path("worker/.worker.lease"), label).unwrap();
     let mut child = command()
         .args(["owner", "remove", "bob", "--config"])
         .arg(site.path("worker.toml"))
@@ -201,7 +207,9 @@ fn owner_is_approved_by_fingerprint_and_removed_by_name() {
         .spawn()
         .unwrap();
     child.stdin.take().unwrap().write_all(b"bob\n").unwrap();
-    assert!(child.wait_with_output().unwrap().status.success());
+    let removed = child.wait_with_output().unwrap();
+    assert!(removed.status.success() && !String::from_utf8_lossy(&removed.stdout).contains("systemctl start"));
+    drop(lease);
     assert_eq!(version(), 3);
     // The worker's status is still fresh, but it has exited.
     site.run(&["owner", "remove", "alice", "--yes", "--last"]).expect(0, "systemctl start lucia-enrollment-worker");

@@ -449,8 +449,8 @@ pub fn last_answered_start_id(state: &StateDir) -> Option<StartId> {
     state.read_json::<AgentStatus>(StateFile::Status).ok()??.start_id
 }
 
-/// Returns whether version 0.3 ran here last and had no roster yet, so that it can have accepted no order. Later versions
-/// never save such a status, so no loss of files looks like this.
+/// Returns whether version 0.3 ran here last and had no roster yet, so that it knew of no order either. Later versions
+/// never save such a status, so no loss of files under them looks like this.
 #[must_use]
 pub fn was_upgraded_before_first_roster(state: &StateDir) -> bool {
     let owners = state.read_json::<AgentStatus>(StateFile::Status).ok().flatten().and_then(|status| status.owners);

@@ -30,7 +30,8 @@ pub fn build_report(
         for granted in keys.iter().filter(|granted| !is_installed(&granted.line)) {
             let why = match (granted.line.is_valid_at(now), now) {
                 (false, Some(_)) => continue,
-                (false, None) => Some(CLOCK_WENT_BACK.to_owned()),
+                // If the files cannot be read, it may still be in one.
+                (false, None) => installed.problem.clone().or_else(|| Some(CLOCK_WENT_BACK.to_owned())),
                 (true, _) => skipped.iter().find(|one| one.account == account).map(SkippedEntry::describe_reason),
             };
             let why = why.or_else(|| installed.problem.clone()).unwrap_or_else(|| "its file was changed".to_owned());

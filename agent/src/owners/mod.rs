@@ -79,7 +79,7 @@ pub struct OrderInbox {
     /// `None` if it was lost. A new one begins once the worker time is known.
     record: Option<OrderRecord>,
     /// The record has a revocation that could not be written.
-    is_unsaved: bool,
+    is_record_unsaved: bool,
     /// The latest time seen, to notice a clock that goes back.
     clock_mark: UnixTime,
     /// The latest time of boot that the clock has implied, to notice a clock that is held back.
@@ -113,6 +113,7 @@ impl OrderInbox {
             LoadedRecord::Found(record) => Some(*record),
             // A key gets its record when it is created, but in version 0.3 only with the first roster.
             LoadedRecord::Missing if status::was_upgraded_before_first_roster(state) => {
+                // Without the file, a revocation could be forgotten, so a full disk makes this a loss.
                 Some(OrderRecord::empty()).filter(|record| record.write(state).is_ok())
             }
             LoadedRecord::Missing | LoadedRecord::Broken => None,
@@ -131,7 +132,7 @@ impl OrderInbox {
             clock_mark: record.as_ref().and_then(OrderRecord::clock_mark).unwrap_or(UnixTime::EPOCH),
             booted_at: UnixTime::EPOCH,
             record,
-            is_unsaved: false,
+            is_record_unsaved: false,
             freshness: Freshness::default(),
             answered_at: None,
             refused: Vec::new(),
@@ -190,7 +191,7 @@ impl OrderInbox {
     pub fn acknowledge_report(&mut self, state: &StateDir, report: &OrdersReport) -> Result<(), StateError> {
         self.unreported.retain(|outcome| !report.outcomes.contains(outcome));
         let next = self.record.as_ref().and_then(|record| record.without_outcomes(&report.outcomes));
-        if self.is_unsaved {
+        if self.is_record_unsaved {
             // Otherwise a full disk would have the outcomes repeated in every heartbeat.
             self.record = next.or_else(|| self.record.take());
             return Ok(());
@@ -476,7 +477,7 @@ impl OrderInbox {
     fn persist_record(&mut self, state: &StateDir, next: OrderRecord) -> Result<(), StateError> {
         next.write(state)?;
         self.record = Some(next);
-        self.is_unsaved = false;
+        self.is_record_unsaved = false;
         self.refresh_ordered_keys();
         Ok(())
     }

@@ -23,7 +23,7 @@ impl OrderInbox {
         match self.persist_record(state, next.clone()) {
             Err(error) if !error.disk_state_unknown() => {
                 tracing::warn!("cannot save a revocation, which applies anyway: {}", crate::host::error_chain(&error));
-                (self.record, self.is_unsaved) = (Some(next), true);
+                (self.record, self.is_record_unsaved) = (Some(next), true);
                 self.refresh_ordered_keys();
                 state.remove(StateFile::Orders).map(drop)
             }
@@ -53,7 +53,7 @@ impl OrderInbox {
         let floor =
             self.record.as_ref().map_or(UnixTime::EPOCH, |record| record.replay_memory().worker_time_lower_bound());
         let seen = self.clock_mark.max(floor).max(self.freshness.signed_time().unwrap_or(UnixTime::EPOCH));
-        // The time since boot cannot be set, so small steps back add up.
+        // The time since boot cannot be stepped, so small steps back add up.
         let is_behind = local_time.plus(CLOCK_SLACK) < seen.max(self.booted_at.plus(since_boot));
         // The worker time runs ahead by as long as its answer took, so it only replaces a clock that is behind.
         let now = if is_behind {
@@ -74,12 +74,13 @@ impl OrderInbox {
     /// # Errors
     /// [`StateError`]; the next call tries again.
     pub fn save_what_is_due(&mut self, state: &StateDir, now: Option<UnixTime>) -> Result<(), StateError> {
-        self.save_expiry(state, now)?;
-        if self.is_roster_unsaved {
-            self.roster.write(state)?;
-            self.is_roster_unsaved = false;
+        // Either file may fit while the other does not.
+        let roster = if self.is_roster_unsaved { self.roster.write(state) } else { Ok(()) };
+        self.is_roster_unsaved = roster.is_err();
+        if roster.as_ref().is_err_and(StateError::disk_state_unknown) {
+            return roster;
         }
-        Ok(())
+        self.save_expiry(state, now).and(roster)
     }
 
     fn save_expiry(&mut self, state: &StateDir, now: Option<UnixTime>) -> Result<(), StateError> {
@@ -89,7 +90,7 @@ impl OrderInbox {
         let is_due = record
             .next_expiry()
             .is_some_and(|end| now.is_some_and(|now| end <= now) || record.clock_mark().is_none_or(has_moved));
-        if !is_due && !self.is_unsaved {
+        if !is_due && !self.is_record_unsaved {
             return Ok(());
         }
         let next = record.with_clock(now, mark);

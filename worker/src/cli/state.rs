@@ -54,7 +54,7 @@ pub(super) fn edit_roster(config: &Config, edit: impl FnOnce(RosterEdit<'_>) -> 
     // Only the service publishes the roster.
     if !crate::status::is_worker_running(config, &home, now()) {
         message.push_str(
-            "Warning: the worker is not running, so this has no effect yet. Run: systemctl start lucia-enrollment-worker\n",
+            "Warning: the worker is not running, so the fleet will not learn of this yet. Run: systemctl start lucia-enrollment-worker\n",
         );
     }
     Ok(message)

@@ -54,6 +54,15 @@ fn restart_does_not_turn_a_loss_into_a_new_node() {
     StatusFile::new(&fixture.scratch.root()).write(&fixture.state, &status);
     fixture.restart();
     assert!(fixture.inbox.ordered_ssh_keys().is_partial);
+
+    // With a roster, that status is out of date.
+    for has_roster in [false, true] {
+        let mut fixture = if has_roster { InboxFixture::ready() } else { InboxFixture::new() };
+        fixture.state.remove(StateFile::Orders).unwrap();
+        fixture.state.replace_json(StateFile::Status, &status).unwrap();
+        fixture.restart();
+        assert_eq!(fixture.inbox.ordered_ssh_keys().is_partial, has_roster);
+    }
 }
 
 /// Anyone with a shell can fill a disk.
@@ -136,11 +145,14 @@ fn clock_going_back_stays_unknown_until_a_worker_time() {
 /// The controller withholds the worker time, and a time server holds the clock back in small steps.
 // spec: AO-1204
 #[test]
-fn clock_that_stands_still_extends_no_key() {
+fn clock_that_stands_still_is_replaced_by_worker_time() {
     let mut fixture = InboxFixture::ready();
     fixture.restart();
     let mut time_after = |seconds: u32| fixture.inbox.expiry_time(NOW, HOUR + SECOND * seconds);
     assert_eq!([0, 30, 60, 90].map(&mut time_after), [Some(NOW), Some(NOW), Some(NOW), None]);
+    fixture.uptime += HOUR;
+    fixture.refresh_worker_time();
+    assert_eq!(fixture.inbox.expiry_time(NOW, fixture.uptime), Some(NOW.plus(HOUR)));
 }
 
 // spec: AO-1205

@@ -273,7 +273,7 @@ impl NodeReports {
     pub(super) fn compare(&self, node: &NodeId, roster: Option<&VerifiedRoster>, now: UnixTime) -> Vec<StateLine> {
         let known = self.reports.get(node);
         let reported = known.map_or(&[][..], |known| &known.row.report.entries);
-        let unread = known.and_then(|known| known.row.report.problem.as_ref());
+        let report_problem = known.and_then(|known| known.row.report.problem.as_ref());
         let is_removed = |signer: &OrderSigner| roster.is_some_and(|roster| signer.check_authorized(roster).is_err());
         let reported_line = |status: &StateStatus| {
             let revocation = self.index.revocations_of(node, status).max_by_key(|one| one.change.signed_at);
@@ -283,7 +283,7 @@ impl NodeReports {
             let revocation = revocation.filter(|_| status.problem.is_none());
             let condition = match &status.origin {
                 // A node that cannot read its files gives that same reason for each subject.
-                _ if unread.is_some() && status.problem.as_ref() == unread => StateCondition::Unknown,
+                _ if report_problem.is_some() && status.problem.as_ref() == report_problem => StateCondition::Unknown,
                 _ if revocation.is_some() => StateCondition::Revoked,
                 None => StateCondition::Unexplained,
                 Some(origin) if origin.signers.iter().any(is_removed) => StateCondition::Orphaned,
@@ -312,7 +312,7 @@ impl NodeReports {
                 continue;
             }
             let is_missing = *is_accepted && known.is_some_and(|known| known.is_current);
-            let condition = match (is_missing, unread) {
+            let condition = match (is_missing, report_problem) {
                 (true, Some(_)) => StateCondition::Unknown,
                 (true, None) => StateCondition::Missing,
                 (false, _) => StateCondition::Ordered,

@@ -8,7 +8,7 @@ use lucia_people::states::StateCondition::{
     self, Installed, Missing, Ordered, Orphaned, Revoked, Skipped, Unexplained, Unknown,
 };
 use lucia_proto::base::time::UnixTime;
-use lucia_proto::orders::status::{OrderSigner, STATES, StateOrigin, StateStatus, StatusReport};
+use lucia_proto::orders::status::{OrderSigner, STATES, StateOrigin, StateProblem, StateStatus, StatusReport};
 use lucia_proto::orders::{OrderHead, SshKeyOrder};
 use lucia_proto::test_support::revoke_key;
 
@@ -237,11 +237,23 @@ fn offline_nodes_dead_keys_are_not_shown_as_working() {
 #[test]
 fn keys_that_a_node_cannot_read_are_unknown() {
     let (world, fleet, node) = world_with_owners();
-    let problem = "cannot use the key directory".parse().ok();
+    let problem = StateProblem::from_str_lossy("cannot use the key directory");
     let grant = earlier_key_order(&fleet, grant_key("alice", 1, None));
-    let status = StateStatus { problem: Clone::clone(&problem), ..installed(&fleet, &grant) };
-    send_report(&world, &node, &fleet, &StatusReport { entries: [status].into_iter().collect(), problem });
+    let status = StateStatus { problem: problem.clone(), ..installed(&fleet, &grant) };
+    send_report(
+        &world,
+        &node,
+        &fleet,
+        &StatusReport { entries: [status].into_iter().collect(), problem: problem.clone() },
+    );
     assert_eq!(conditions(&world), [Unknown]);
     issue_order(&world, &fleet, &key_order(&fleet, revoke_key(None, 1)));
     assert_eq!((conditions(&world), findings(&world, &node)), (vec![Unknown], 1));
+
+    // Once it has accepted the revocation, or lost its record, it no longer lists the key.
+    let other = issue_order(&world, &fleet, &key_order(&fleet, grant_key("alice", 2, None)));
+    report_outcome(&world, &node, &fleet, other, None);
+    send_report(&world, &node, &fleet, &StatusReport { entries: Vec::new().into_iter().collect(), problem });
+    assert_eq!(conditions(&world), [Unknown]);
+    assert!(world.parts.node_view(node.id()).unwrap().orders.unwrap().states_problem.is_some());
 }
