@@ -107,8 +107,7 @@ pub(super) fn warn_about_lost_access(root: &Root) {
 pub(super) fn withdraw_ssh_access(root: &Root) -> Result<(), Exit> {
     require_root("withdraw-access")?;
     warn_about_lost_access(root);
-    if remove_identity::remove_ssh_access(root)? {
-        block_on(remove_identity::reload_service(&Systemd, ServiceAction::ReloadSshd))?;
+    if block_on(remove_identity::remove_ssh_access(root, &Systemd, false))?? {
         print("Removed the fleet's SSH keys and sshd drop-in, because they cannot be revoked without the agent.");
     }
     leave::remove_empty_key_dirs(root);

@@ -88,12 +88,13 @@ impl KeyFiles {
         Ok(Self(dir))
     }
 
-    /// Counts the files.
+    /// Counts the files. A subdirectory holds no keys that sshd would read.
     ///
     /// # Errors
     /// [`KeysError::Dir`].
     pub fn count(&self) -> Result<usize, KeysError> {
-        Ok(self.0.list(ENTRIES_MAX).map_err(KeysError::Dir)?.names.len())
+        let names = self.0.list(ENTRIES_MAX).map_err(KeysError::Dir)?.into_iter();
+        Ok(names.filter(|name| !self.0.entry_path(name).is_dir()).count())
     }
 
     /// Removes every file for which `ordered` has no keys, then updates the remaining ones. This needs no lookups, so a

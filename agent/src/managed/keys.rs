@@ -210,6 +210,8 @@ impl<'a, R: Runner> KeysLoop<'a, R> {
             let names = report.unordered.join(", ");
             tracing::warn!("keys: removed the SSH keys of {names}: no owner had ordered them; {UNORDERED_HINT}");
         }
+        let is_file_problem = report.dropped.iter().any(|entry| matches!(entry.why, SkipReason::File(_)));
+        let skipped_hint = if is_file_problem { FILES_HINT } else { SKIPPED_HINT };
         let (accounts, left_out) = (u64::try_from(report.synced.len()).ok(), describe_skipped(&report.dropped));
         let count = |status: &mut AgentStatus| {
             status.ssh_accounts = accounts;
@@ -223,7 +225,7 @@ impl<'a, R: Runner> KeysLoop<'a, R> {
         match self
             .describe_staleness()
             .map(|what| (what, AGE_HINT))
-            .or_else(|| left_out.map(|what| (what, SKIPPED_HINT)))
+            .or_else(|| left_out.map(|what| (what, skipped_hint)))
         {
             None => self.shared.record_success("keys", count),
             Some((what, hint)) => {

@@ -77,9 +77,7 @@ pub async fn remove_fleet_data<R: Runner + JobRunner>(
     system_marker::mark_installed(state)?;
     // After a crash the files may be gone while the services still use their contents.
     let had = files::load_last_working(state).unwrap_or_default();
-    if remove_ssh_access(root)? || had.sshd.is_some() {
-        reload_service(runner, ServiceAction::ReloadSshd).await;
-    }
+    remove_ssh_access(root, runner, had.sshd.is_some()).await?;
     remove_directory_from_sssd(root, state, runner).await?;
     state.remove_jobs()?;
     state.remove_all_but(&REMOVED_LAST)?;
@@ -115,13 +113,19 @@ pub async fn remove_directory_from_sssd(root: &Root, state: &StateDir, runner: &
     Ok(())
 }
 
-/// Removes the fleet's SSH keys and sshd's drop-in. Returns whether sshd's settings changed.
+/// Removes the fleet's SSH keys and sshd's drop-in, and returns whether there was a drop-in. sshd is reloaded if so, or
+/// if it `may_use_drop_in` still.
 ///
 /// # Errors
 /// [`Failure`] if a file cannot be removed.
-pub fn remove_ssh_access(root: &Root) -> Result<bool, Failure> {
-    remove_ssh_key_files(root)?;
-    remove_managed_config(root, ConfigFile::Sshd)
+pub async fn remove_ssh_access(root: &Root, runner: &impl Runner, may_use_drop_in: bool) -> Result<bool, Failure> {
+    // Without the drop-in, sshd usually ignores a key file that cannot be removed.
+    let keys_removed = remove_ssh_key_files(root);
+    let had_drop_in = remove_managed_config(root, ConfigFile::Sshd)?;
+    if had_drop_in || may_use_drop_in {
+        reload_service(runner, ServiceAction::ReloadSshd).await;
+    }
+    keys_removed.map(|()| had_drop_in)
 }
 
 /// Makes a service reread its settings. A failure is only logged, since the files are gone either way.
@@ -179,8 +183,38 @@ pub fn remove_ssh_key_files(root: &Root) -> Result<(), Failure> {
         Err(error) => return Err(error).or_failed(KEY_REMOVAL_FAILED),
     };
     let report = files.sync(&OrderedKeys::none(), None, None, false).or_failed(KEY_REMOVAL_FAILED)?;
-    if let Some(what) = crate::keys::describe_skipped(&report.dropped) {
+    let skipped = crate::keys::describe_skipped(&report.dropped);
+    if files.count().or_failed(KEY_REMOVAL_FAILED)? > 0 {
+        let (why, dir) = (skipped.unwrap_or_default(), EtcDir::AuthorizedKeys.path());
+        return Err(Failure::new(format!("{KEY_REMOVAL_FAILED}: {why}; empty {dir}, then try again")));
+    }
+    if let Some(what) = skipped {
         tracing::warn!("{what}");
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use lucia_durable::crash_point::fail_at;
+
+    use super::*;
+    use crate::directory::sshd;
+    use crate::host::scratch::Scratch;
+    use crate::systemd::fake::{FakeRunner, ScriptedResult};
+
+    // spec: AG-1208
+    #[tokio::test]
+    async fn key_file_that_stays_fails_the_removal() {
+        let (scratch, runner) = (Scratch::new(), FakeRunner::new(|_| ScriptedResult::Exit(0, "")));
+        let (root, drop_in) = (scratch.root(), format!("etc/ssh/sshd_config.d/{}", sshd::NAME));
+        scratch.put("etc/ssh/lucia-authorized-keys/admin", "a key\n");
+        scratch.put("etc/ssh/lucia-authorized-keys/subdirectory/harmless", "");
+        scratch.put(&drop_in, sshd::DROP_IN);
+        let plan = fail_at(&root.join("etc/ssh/lucia-authorized-keys/admin"), "remove/unlink", 0, nix::libc::EROFS);
+        assert!(remove_ssh_access(&root, &runner, false).await.is_err());
+        assert!(!root.join(&drop_in).exists() && runner.calls() == ["reload ssh.service"]);
+        drop(plan);
+        remove_ssh_access(&root, &runner, false).await.unwrap();
+    }
 }

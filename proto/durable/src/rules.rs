@@ -109,7 +109,11 @@ pub enum RuleBreach {
         got: u32,
     },
     /// More permissive than allowed or, for a new directory, not the mode that was set.
-    #[error("its mode is {got:04o} but must be {want:04o}; find out who had access, then `chmod {want:04o}` it")]
+    // chmod clears the setgid bit of a directory only if the mode has five digits.
+    #[error(
+        "its mode is {got:04o} but must be {want:04o}; find out who had access, then `chmod {want:0digits$o}` it",
+        digits = if got & !want & 0o6000 == 0 { 4 } else { 5 }
+    )]
     Mode {
         /// The expected mode.
         want: u32,
