@@ -343,7 +343,7 @@ impl Orders {
             about: entry.body.summary(),
             owner: entry.head.owner.clone(),
             signers: signers(&entry.row),
-            state: entry.state(now, |node| self.fleet.contains_node(node)),
+            state: self.shown_state(entry, now),
             gone: self.removed_target_details(entry, &removals),
             handed_out: self.may_have_been_delivered(entry, now),
             at: entry.row.at,

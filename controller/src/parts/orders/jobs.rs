@@ -124,7 +124,7 @@ impl Orders {
         drop(book);
         let nodes = entry.head.nodes.iter().filter(|_| entry.involves_executor(Actor::Node));
         let nodes = nodes.map(|node| self.node_progress(&entry, node, now)).collect();
-        let state = entry.state(now, |node| self.fleet.contains_node(node));
+        let state = self.shown_state(&entry, now);
         Ok(ProgressView { server_time: now, version: 0, order: entry.id, kind: entry.kind(), state, nodes, wave })
     }
 

@@ -1,11 +1,14 @@
 //! The states of nodes as people see them, and saving the nodes' reports.
 
+use lucia_people::owner_api::DraftState;
 use lucia_people::states::{NodeStates, StateCondition, StateLine, StatesView};
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::limits::{HEARTBEAT_FRESH, PENDING_ORDERS_LISTED_MAX};
 use lucia_proto::base::names::Hostname;
+use lucia_proto::base::time::UnixTime;
 
 use super::Orders;
+use super::progress::TrackedOrder;
 use crate::lock::lock;
 use crate::refusal::error_chain;
 use crate::store::results::DELETED_AT_ONCE;
@@ -58,6 +61,17 @@ impl Orders {
         lines.sort_by_key(|line| line.condition);
         lines.truncate(PENDING_ORDERS_LISTED_MAX);
         lines
+    }
+
+    /// Returns an order's state for people: a revocation has failed while a node that accepted it reports its subject.
+    pub(super) fn shown_state(&self, entry: &TrackedOrder, now: UnixTime) -> DraftState {
+        let state = entry.state(now, |node| self.fleet.contains_node(node));
+        let Some(change) = entry.change.as_ref().filter(|change| change.is_revocation && state == DraftState::Done)
+        else {
+            return state;
+        };
+        let states = lock(&self.states);
+        if entry.head.nodes.iter().any(|node| states.still_has(node, change)) { DraftState::Failed } else { state }
     }
 
     /// Writes new reports, and deletes those of removed nodes.

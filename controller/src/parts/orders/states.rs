@@ -14,7 +14,7 @@ use lucia_proto::base::limits::STATUS_ENTRIES_MAX;
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::orders::exchange::OrdersReport;
 use lucia_proto::orders::state::{DatedChange, StateAction, StateChange, StateSubject, SubjectPart};
-use lucia_proto::orders::status::{OrderSigner, StateOrigin, StateStatus, StatusPage, StatusReport};
+use lucia_proto::orders::status::{OrderSigner, StateOrigin, StateProblem, StateStatus, StatusPage, StatusReport};
 use lucia_proto::orders::{Body, OrderId, SignedOrder, Terms};
 use lucia_proto::owners::roster::VerifiedRoster;
 
@@ -252,6 +252,9 @@ impl NodeReports {
         if let Some(page) = page.filter(|page| page.offset == entries.len()) {
             entries.extend(page.entries.iter().cloned());
             if page.is_last || entries.len() >= STATUS_ENTRIES_MAX {
+                if let Some((problem, known)) = page.problem.as_ref().zip(self.reports.get(node)) {
+                    keep_unconfirmed(&mut entries, &known.row.report, problem);
+                }
                 let report = StatusReport { entries: entries.into_iter().collect(), problem: page.problem.clone() };
                 let row = StatesRow { schema_version: Version, digest, confirmed_at: now, report };
                 self.reports.insert(node.clone(), NodeReport { row, is_current: false, answered: BTreeSet::new() });
@@ -365,6 +368,12 @@ impl NodeReports {
         why.map_or(Applied::Yes, Applied::No)
     }
 
+    /// Returns whether the node's current report still has what this change revokes.
+    pub(super) fn still_has(&self, node: &NodeId, change: &DatedChange) -> bool {
+        let current = self.reports.get(node).filter(|known| known.is_current);
+        current.is_some_and(|known| known.row.report.entries.iter().any(|status| status.is_revoked_by(change)))
+    }
+
     /// Takes at most `limit` reports that are not on disk yet.
     pub(super) fn take_unsaved(&mut self, limit: usize) -> Vec<(NodeId, StatesRow)> {
         let nodes = std::iter::from_fn(|| self.unsaved.pop_first()).take(limit);
@@ -384,6 +393,13 @@ impl NodeReports {
     pub(super) fn uploading_nodes(&self) -> Vec<NodeId> {
         self.uploads.keys().cloned().collect()
     }
+}
+
+/// Adds the subjects of the `last` report that an incomplete one leaves out, since the node may still have them.
+fn keep_unconfirmed(entries: &mut Vec<StateStatus>, last: &StatusReport, problem: &StateProblem) {
+    let listed: BTreeSet<_> = entries.iter().map(|status| (status.kind, status.subject.clone())).collect();
+    let left_out = last.entries.iter().filter(|status| !listed.contains(&(status.kind, status.subject.clone())));
+    entries.extend(left_out.map(|status| StateStatus { problem: Some(problem.clone()), ..status.clone() }));
 }
 
 fn order_of(status: &StateStatus) -> Option<OrderId> {

@@ -250,10 +250,30 @@ fn keys_that_a_node_cannot_read_are_unknown() {
     issue_order(&world, &fleet, &key_order(&fleet, revoke_key(None, 1)));
     assert_eq!((conditions(&world), findings(&world, &node)), (vec![Unknown], 1));
 
-    // Once it has accepted the revocation, or lost its record, it no longer lists the key.
+    // After losing its record, it lists no key.
     let other = issue_order(&world, &fleet, &key_order(&fleet, grant_key("alice", 2, None)));
     report_outcome(&world, &node, &fleet, other, None);
     send_report(&world, &node, &fleet, &StatusReport { entries: Vec::new().into_iter().collect(), problem });
-    assert_eq!(conditions(&world), [Unknown]);
+    assert_eq!(conditions(&world), [Unknown, Unknown]);
     assert!(world.parts.node_view(node.id()).unwrap().orders.unwrap().states_problem.is_some());
+}
+
+// spec: CO-1200
+#[test]
+fn revocation_that_a_node_cannot_apply_stays_in_view() {
+    let (world, fleet, node) = world_with_owners();
+    report_states(&world, &node, &fleet, &[installed(&fleet, &earlier_key_order(&fleet, grant_key("alice", 1, None)))]);
+    let id = issue_order(&world, &fleet, &key_order(&fleet, revoke_key(None, 1)));
+    report_outcome(&world, &node, &fleet, id, None);
+    let states = || {
+        let (code, orders) = (id.verification_code(), &world.parts.orders);
+        (conditions(&world), orders.draft_line(&code).unwrap().state, orders.order_progress(&code).unwrap().state)
+    };
+    for why in ["one reason", "another"] {
+        let problem = StateProblem::from_str_lossy(why);
+        send_report(&world, &node, &fleet, &StatusReport { problem, ..StatusReport::default() });
+        assert_eq!(states(), (vec![Unknown], DraftState::Failed, DraftState::Failed));
+    }
+    report_states(&world, &node, &fleet, &[]);
+    assert_eq!(states(), (vec![], DraftState::Done, DraftState::Done));
 }
