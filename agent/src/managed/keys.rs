@@ -36,8 +36,10 @@ const LOOKUP_RETRY: Duration = Duration::from_secs(120);
 const SKIPPED_HINT: &str =
     "create or allow the account, or revoke its keys (see `luciactl keys list`); the agent retries with each heartbeat";
 /// The fix for an unusable key directory.
-const FILES_HINT: &str =
-    "fix /etc/ssh/lucia-authorized-keys, then run `systemctl restart lucia-node-agent` (which creates it if missing)";
+const FILES_HINT: &str = "check what is in /etc/ssh/lucia-authorized-keys, run `install -d -o root -g root -m 00755 \
+     /etc/ssh/lucia-authorized-keys`, then `systemctl restart lucia-node-agent`";
+/// Reported in place of the whole error, which is too long for a report.
+const FILES_UNUSABLE: &str = "its key directory is unusable; run `lucia-node-agent why` there";
 /// The fix for unconfirmed keys.
 const AGE_HINT: &str = "check the controller. Keys revoked since then still work here; to lock an account out, delete its file in \
      /etc/ssh/lucia-authorized-keys";
@@ -100,9 +102,9 @@ impl<'a, R: Runner> KeysLoop<'a, R> {
                 report
             }
             Err(error) => {
-                let why = crate::host::error_chain(&error);
-                self.shared.record_refusal("keys", why.clone(), FILES_HINT);
-                status::build_report(&ordered, &InstalledKeys { lines: Vec::new(), problem: Some(why) }, &[], now)
+                self.shared.record_refusal("keys", crate::host::error_chain(&error), FILES_HINT);
+                let unread = InstalledKeys { lines: Vec::new(), problem: Some(FILES_UNUSABLE.to_owned()) };
+                status::build_report(&ordered, &unread, &[], now)
             }
         };
         // The report also has the keys that stayed after a loss, which no order explains.

@@ -72,9 +72,9 @@ fn socket_hint(err: &io::Error) -> &'static str {
 fn refusal_hint(code: Code) -> &'static str {
     match code {
         Code::ActorRequired => {
-            "This key is not in the roster. Run luciactl login again and approve the key on the worker's host. If it \
-             was just approved, wait until the controller has the new roster. A removed key cannot return: add \
-             --context NAME to luciactl login, with a new NAME, to create another."
+            "This key is not in the roster. If it was removed, create a new one: run luciactl login with --context and a \
+             new name. If it was never approved, run luciactl login again. If it was just approved, wait until the \
+             controller has the new roster."
         }
         Code::RoleRequired => {
             "Ask an owner (see luciactl account owners), or ask the worker's administrator to make you one."
