@@ -1,6 +1,8 @@
 //! `exec`: the script goes into a private file, never into an argument (B-31).
 
-use std::os::unix::fs::chown;
+use std::fs::File;
+use std::io::Write as _;
+use std::os::unix::fs::{OpenOptionsExt as _, chown};
 use std::path::Path;
 use std::time::Duration;
 
@@ -40,9 +42,10 @@ impl RunAsJob for Exec {
                 self.interpreter
             )));
         }
-        // PID 1 creates and removes the directory, and the unit's umask keeps the file private.
+        // PID 1 creates and removes the directory, which others can enter.
         let script = Path::new("/run").join(process.job.unit_name()).join("script");
-        std::fs::write(&script, self.script.as_str())
+        let file = File::options().write(true).create_new(true).mode(0o600).open(&script);
+        file.and_then(|mut file| file.write_all(self.script.as_str().as_bytes()))
             .and_then(|()| chown(&script, Some(uid), None))
             .or_failed("cannot write the script to /run")?;
         let mut command = isolated_command("/usr/bin/nice");

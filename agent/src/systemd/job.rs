@@ -11,8 +11,6 @@ use crate::host::root::{AGENT_BINARY, JOBS};
 const STOP_LIMIT: Duration = Duration::from_secs(10);
 /// PID 1's timer runs this much longer than the job's own, so that the job can record a timeout.
 const BACKSTOP: Duration = Duration::from_secs(20);
-const CAP_SYS_MODULE: u64 = 1 << 16;
-const CAP_SYS_TIME: u64 = 1 << 25;
 
 /// Properties of a transient unit, as `StartTransientUnit` takes them.
 pub(super) type Properties = Vec<(&'static str, Value<'static>)>;
@@ -24,7 +22,7 @@ pub enum Sandbox {
     ReadOnly,
     /// Change the system as apt does. It has no memory limit, because killing dpkg leaves packages half installed.
     PackageManager,
-    /// Run an owner's script. The limits bound accidents; they do not confine root.
+    /// Run an owner's script as its account's shell would. The limits bound accidents; nothing could confine root.
     Script,
 }
 
@@ -49,19 +47,10 @@ impl Sandbox {
                 ("TasksMax", 512_u64.into()),
                 ("CPUWeight", 20_u64.into()),
                 ("IOWeight", 20_u64.into()),
-                ("UMask", 0o077_u32.into()),
+                ("UMask", 0o022_u32.into()),
                 // Within the cgroup, so that a fork bomb cannot starve the job that must end it. The script runs at 0.
                 ("Nice", (-20_i32).into()),
                 ("MemorySwapMax", 0_u64.into()),
-                ("PrivateTmp", true.into()),
-                ("ProtectKernelLogs", true.into()),
-                ("RestrictRealtime", true.into()),
-                ("LockPersonality", true.into()),
-                ("KeyringMode", "private".into()),
-                ("SystemCallArchitectures", vec!["native"].into()),
-                ("InaccessiblePaths", vec!["-/var/lib/lucia/agent/node.key"].into()),
-                // Not ProtectKernelModules or RestrictSUIDSGID: under them `apt upgrade` leaves a kernel or sudo half installed.
-                ("CapabilityBoundingSet", (!(CAP_SYS_MODULE | CAP_SYS_TIME)).into()),
             ],
         }
     }
