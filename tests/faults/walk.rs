@@ -157,7 +157,7 @@ impl Runner for FakeSystem {
             Run::ShowSshd => (0, SSHD_CONFIG.to_owned()),
             _ => (0, String::new()),
         };
-        Ok(ProgramOutput { code: Some(code), output })
+        Ok(ProgramOutput { code: Some(code), output, errors: String::new() })
     }
 
     async fn control_service(&self, _: ServiceAction) -> Result<(), UnitError> {

@@ -60,8 +60,8 @@ const NONINTERACTIVE_ENV: [(&str, &str); 5] = [
 /// Room for dpkg's database, logs, and what maintainer scripts generate.
 const SPARE_BYTES: u64 = 64 << 20;
 
-/// Runs a program that installs nothing, and so may be killed after five minutes. Returns its output, or fails with its
-/// first error.
+/// Runs a program that installs nothing, and so may be killed after five minutes. Returns its output, or fails with apt's or
+/// dpkg's first error, or else the last line of standard error.
 pub fn run_with_timeout<'a>(
     program: &'static str,
     arguments: impl IntoIterator<Item = &'a str>,
@@ -72,7 +72,8 @@ pub fn run_with_timeout<'a>(
         .envs(NONINTERACTIVE_ENV)
         .output()?;
     let errors = String::from_utf8_lossy(&output.stderr);
-    match (output.status.code(), values_with_prefix(&errors, "E: ").chain(errors.lines()).next()) {
+    let marked = values_with_prefix(&errors, "E: ").chain(errors.lines().filter(|line| line.contains(": error")));
+    match (output.status.code(), marked.chain(errors.lines().rev().filter(|line| !line.trim().is_empty())).next()) {
         (Some(0), _) => Ok(String::from_utf8_lossy(&output.stdout).into_owned()),
         (Some(124), _) => Err(Failure::new(format!("{program} timed out"))),
         (_, Some(error)) => Err(Failure::new(format!("{error:.300}"))),

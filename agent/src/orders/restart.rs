@@ -39,6 +39,11 @@ impl RunAsJob for Restart {
         {
             return Err(Failure::new(format!("the job {other} is running; {WAIT_OR_FORCE}")));
         }
+        if !self.anyway
+            && let Some(program) = Systemd::shutdown_inhibitor().await?
+        {
+            return Err(Failure::new(format!("{program} blocks shutdowns; {WAIT_OR_FORCE}")));
+        }
         process.record_upcoming_reboot()?;
         let requested = Systemd::reboot().await;
         // The shutdown may take the bus away before PID 1's answer arrives.

@@ -32,7 +32,7 @@ fn refusal_reason(service: &ServiceState) -> Option<&'static str> {
         Some("does not exist on this node, or is masked")
     } else if !service.id.parse::<ServiceName>().is_ok_and(|id| !id.is_agent_unit()) {
         Some("is an alias of a service that cannot be restarted by an order")
-    } else if service.active == "inactive" && service.file != "enabled" {
+    } else if service.active == "inactive" && !matches!(service.file.as_str(), "enabled" | "enabled-runtime") {
         Some("is neither running nor enabled; to start it, run `systemctl start` in a script")
     } else {
         None

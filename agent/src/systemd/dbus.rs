@@ -39,6 +39,11 @@ const MANAGER: &str = "org.freedesktop.systemd1.Manager";
 const SERVICE: &str = "org.freedesktop.systemd1.Service";
 const UNIT: &str = "org.freedesktop.systemd1.Unit";
 const PROPERTIES: &str = "org.freedesktop.DBus.Properties";
+const DBUS: &str = "org.freedesktop.DBus";
+const DBUS_PATH: &str = "/org/freedesktop/DBus";
+const LOGIND: &str = "org.freedesktop.login1";
+const LOGIND_PATH: &str = "/org/freedesktop/login1";
+const LOGIND_MANAGER: &str = "org.freedesktop.login1.Manager";
 /// Timeout for calls that PID 1 answers immediately.
 const CALL_LIMIT: Duration = Duration::from_secs(25);
 /// Extra time, beyond a program's own limit, for PID 1 to report its exit.
@@ -47,6 +52,8 @@ const GRACE: Duration = Duration::from_secs(10);
 const JOB_LIMIT: Duration = Duration::from_secs(120);
 /// How long the pipe is read after the program exits, since leftover processes may still hold it open.
 const DRAIN_LIMIT: Duration = Duration::from_secs(1);
+/// Bytes of standard error that are kept for a message.
+const ERRORS_MAX: usize = 4096;
 /// `CLD_EXITED` (waitid(2)): the program exited normally.
 const EXITED: i32 = 1;
 
@@ -162,6 +169,31 @@ impl Systemd {
         .await
     }
 
+    /// Describes a program that blocks shutdowns with an inhibitor lock (org.freedesktop.login1(5)), which PID 1 itself
+    /// ignores.
+    ///
+    /// # Errors
+    /// If the bus is unreachable, or logind runs and does not answer.
+    pub async fn shutdown_inhibitor() -> Result<Option<String>, Failure> {
+        with_bus("list inhibitor locks", async |SystemBus(bus)| {
+            let has_owner = bus.call_method(Some(DBUS), DBUS_PATH, Some(DBUS), "NameHasOwner", &(LOGIND,)).await?;
+            if !has_owner.body().deserialize::<bool>()? {
+                return Ok(None);
+            }
+            let reply = bus.call_method(Some(LOGIND), LOGIND_PATH, Some(LOGIND_MANAGER), "ListInhibitors", &()).await?;
+            let locks: Vec<InhibitorLock> = reply.body().deserialize()?;
+            // systemd 257 also has `block-weak`.
+            let blocks = |(what, _, _, mode, ..): &InhibitorLock| {
+                what.split(':').any(|what| what == "shutdown") && mode.starts_with("block")
+            };
+            Ok(locks
+                .into_iter()
+                .find(blocks)
+                .map(|(_, who, why, _, _, pid)| format!("{who:.40} (process {pid}: {why:.60})")))
+        })
+        .await
+    }
+
     /// Begins a reboot.
     ///
     /// # Errors
@@ -212,6 +244,9 @@ impl JobRunner for Systemd {
 /// Name, description, load state, active state, sub state, leader, path, and the queued job's id, type and path.
 type ListedUnit = (String, String, String, String, String, String, OwnedObjectPath, u32, String, OwnedObjectPath);
 
+/// What it inhibits, who, why, its mode, and the holder's uid and pid.
+type InhibitorLock = (String, String, String, String, u32, u32);
+
 /// A systemd job's result: `done`, `failed`, `timeout`, ...
 type SystemdJobResult = String;
 
@@ -253,27 +288,35 @@ impl Runner for Systemd {
     async fn run(&self, program: &Program) -> Result<ProgramOutput, UnitError> {
         let run = program.invocation();
         let limit = run.limit.saturating_add(GRACE);
-        Ok(timeout(limit, run_transient_unit(&run)).await.map_err(|_| timeout_error(run.label, limit))??)
+        Ok(timeout(limit, run_transient_unit(&run, Properties::new()))
+            .await
+            .map_err(|_| timeout_error(run.label, limit))??)
     }
 
     async fn read_output_head(&self, program: &Program) -> Result<Vec<u8>, Failure> {
         let run = program.invocation();
-        let (sender, receiver) = pipe::pipe()?;
-        let mut properties = invocation_properties(&run, sender.into_blocking_fd()?);
+        let (mut properties, mut pipes) = invocation_properties(&run)?;
         // The program ends with the pipe, and following a log must not fill the journal with starts of units.
+        let quiet = || ("LogLevelMax", Value::from(nix::libc::LOG_NOTICE));
         properties.retain(|(name, _)| !matches!(*name, "AddRef" | "SuccessExitStatus"));
         properties.extend([
             ("IgnoreSIGPIPE", Value::from(false)),
             ("SuccessExitStatus", Value::from((Vec::<i32>::new(), vec![nix::libc::SIGPIPE]))),
-            ("LogLevelMax", Value::from(nix::libc::LOG_NOTICE)),
+            quiet(),
         ]);
-        let (name, mut bytes) = (unique_unit_name(&run)?, Vec::new());
+        let name = unique_unit_name(&run)?;
         with_bus(run.label, async |bus| bus.start_transient_unit(&name, properties).await).await?;
-        let mut receiver = receiver.take(run.output_max as u64);
-        timeout(run.limit, receiver.read_to_end(&mut bytes))
-            .await
-            .map_err(|_| timeout_error(run.label, run.limit))??;
-        Ok(bytes)
+        let read = async { while !pipes.output.is_full() && pipes.read_chunk().await {} };
+        timeout(run.limit, read).await.map_err(|_| timeout_error(run.label, run.limit))?;
+        if pipes.output.bytes.is_empty() && !pipes.errors.bytes.is_empty() {
+            // Only the exit status tells an error from a warning, and this unit is gone.
+            let again = timeout(run.limit, run_transient_unit(&run, vec![quiet()])).await;
+            let ended = again.map_err(|_| timeout_error(run.label, run.limit))??;
+            if !ended.succeeded() {
+                return Err(Failure::new(format!("{} failed: {}", run.path, ended.last_line())));
+            }
+        }
+        Ok(pipes.output.bytes)
     }
 
     async fn control_service(&self, action: ServiceAction) -> Result<(), UnitError> {
@@ -295,16 +338,14 @@ fn timeout_error(action: &'static str, limit: Duration) -> Failure {
     Failure::new(format!("{action} timed out after {} s", limit.as_secs()))
 }
 
-async fn run_transient_unit(invocation: &Invocation) -> Result<ProgramOutput, Failure> {
+async fn run_transient_unit(invocation: &Invocation, more: Properties) -> Result<ProgramOutput, Failure> {
     let doing = invocation.label;
     let failed = bus_error_mapper(doing);
     let mut manager = Manager::connect_and_subscribe(doing).await?;
-    let (sender, mut receiver) = pipe::pipe()?;
-    let output = sender.into_blocking_fd()?;
+    let (mut properties, mut pipes) = invocation_properties(invocation)?;
+    properties.extend(more);
     let name = unique_unit_name(invocation)?;
-    let job =
-        manager.bus.start_transient_unit(&name, invocation_properties(invocation, output)).await.map_err(&failed)?;
-    let mut captured = Vec::new();
+    let job = manager.bus.start_transient_unit(&name, properties).await.map_err(&failed)?;
     // Read while it runs, or a program with a lot of output would block until it is killed.
     let result = {
         let over = manager.wait_for_job(&job, doing);
@@ -313,15 +354,12 @@ async fn run_transient_unit(invocation: &Invocation) -> Result<ProgramOutput, Fa
         loop {
             tokio::select! {
                 result = &mut over => break result?,
-                more = try_read_chunk(&mut receiver, &mut captured, invocation.output_max), if open => open = more,
+                more = pipes.read_chunk(), if open => open = more,
             }
         }
     };
-    // Drain the pipe, without waiting for an orphan that holds it open.
-    let _ = timeout(DRAIN_LIMIT, async {
-        while try_read_chunk(&mut receiver, &mut captured, invocation.output_max).await {}
-    })
-    .await;
+    // Drain the pipes, without waiting for an orphan that holds them open.
+    let _ = timeout(DRAIN_LIMIT, async { while pipes.read_chunk().await {} }).await;
     let unit: OwnedObjectPath = manager.bus.call("GetUnit", &(name.as_str(),)).await.map_err(&failed)?;
     let code: i32 = manager.bus.get_property(&unit, SERVICE, "ExecMainCode").await.map_err(&failed)?;
     let status: i32 = manager.bus.get_property(&unit, SERVICE, "ExecMainStatus").await.map_err(&failed)?;
@@ -330,17 +368,56 @@ async fn run_transient_unit(invocation: &Invocation) -> Result<ProgramOutput, Fa
     }
     Ok(ProgramOutput {
         code: (code == EXITED).then_some(status),
-        output: String::from_utf8_lossy(&captured).into_owned(),
+        output: String::from_utf8_lossy(&pipes.output.bytes).into_owned(),
+        errors: String::from_utf8_lossy(&pipes.errors.bytes).into_owned(),
     })
 }
 
-/// Reads once, keeping what fits and dropping the rest. Returns false at end of file.
-async fn try_read_chunk(reader: &mut pipe::Receiver, buffer: &mut Vec<u8>, max_bytes: usize) -> bool {
-    let mut chunk = [0; 4096];
-    let read = reader.read(&mut chunk).await.unwrap_or(0);
-    let room = max_bytes.saturating_sub(buffer.len());
-    buffer.extend(chunk.iter().take(read).take(room));
-    read > 0
+/// The reading end of a pipe, and the first bytes that came through it.
+struct CapturedPipe {
+    receiver: pipe::Receiver,
+    is_open: bool,
+    bytes: Vec<u8>,
+    max_bytes: usize,
+}
+
+impl CapturedPipe {
+    /// Also returns the writing end, for PID 1.
+    fn new(max_bytes: usize) -> std::io::Result<(Self, Value<'static>)> {
+        let (sender, receiver) = pipe::pipe()?;
+        let captured = Self { receiver, is_open: true, bytes: Vec::new(), max_bytes };
+        Ok((captured, Value::from(Fd::from(sender.into_blocking_fd()?))))
+    }
+
+    const fn is_full(&self) -> bool {
+        self.bytes.len() >= self.max_bytes
+    }
+
+    /// Reads once, keeping what fits and dropping the rest.
+    async fn read_chunk(&mut self) {
+        let mut chunk = [0; 4096];
+        let read = self.receiver.read(&mut chunk).await.unwrap_or(0);
+        let room = self.max_bytes.saturating_sub(self.bytes.len());
+        self.bytes.extend(chunk.iter().take(read).take(room));
+        self.is_open = read > 0;
+    }
+}
+
+/// A program's standard output and standard error.
+struct ProgramPipes {
+    output: CapturedPipe,
+    errors: CapturedPipe,
+}
+
+impl ProgramPipes {
+    /// Reads once from either. Returns false once both are closed.
+    async fn read_chunk(&mut self) -> bool {
+        tokio::select! {
+            () = self.output.read_chunk(), if self.output.is_open => true,
+            () = self.errors.read_chunk(), if self.errors.is_open => true,
+            else => false,
+        }
+    }
 }
 
 /// Returns a unique unit name, so that two agents or two concurrent requests never collide.
@@ -349,7 +426,7 @@ fn unique_unit_name(invocation: &Invocation) -> Result<String, NoRandomness> {
     Ok(format!("lucia-{}-{:016x}.service", invocation.label, u64::from_be_bytes(*random)))
 }
 
-fn invocation_properties(invocation: &Invocation, output: std::os::fd::OwnedFd) -> Properties {
+fn invocation_properties(invocation: &Invocation) -> std::io::Result<(Properties, ProgramPipes)> {
     let mut properties = base_unit_properties(invocation.path, &invocation.arguments, invocation.sandbox);
     properties.extend([
         ("Description", Value::from(format!("Lucia node agent: {}", invocation.label))),
@@ -369,10 +446,8 @@ fn invocation_properties(invocation: &Invocation, output: std::os::fd::OwnedFd) 
             ("RuntimeDirectoryPreserve", Value::from("yes")),
         ]);
     }
-    // Use one pipe for both: a program's error output is what an operator wants to read.
-    if let Ok(twin) = output.try_clone() {
-        properties.push(("StandardErrorFileDescriptor", Value::from(Fd::from(twin))));
-    }
-    properties.push(("StandardOutputFileDescriptor", Value::from(Fd::from(output))));
-    properties
+    let (output, to_output) = CapturedPipe::new(invocation.output_max)?;
+    let (errors, to_errors) = CapturedPipe::new(ERRORS_MAX)?;
+    properties.extend([("StandardOutputFileDescriptor", to_output), ("StandardErrorFileDescriptor", to_errors)]);
+    Ok((properties, ProgramPipes { output, errors }))
 }

@@ -69,8 +69,10 @@ fn unreachable_error(doing: &'static str) -> UnitError {
 impl Runner for FakeRunner {
     async fn run(&self, program: &Program) -> Result<ProgramOutput, UnitError> {
         match self.respond(&RunnerCall::Run(program.clone())) {
-            ScriptedResult::Exit(code, words) => Ok(ProgramOutput { code: Some(code), output: words.to_owned() }),
-            ScriptedResult::Output(words) => Ok(ProgramOutput { code: Some(0), output: words }),
+            ScriptedResult::Exit(code, words) => {
+                Ok(ProgramOutput { code: Some(code), output: words.to_owned(), errors: String::new() })
+            }
+            ScriptedResult::Output(words) => Ok(ProgramOutput { code: Some(0), output: words, errors: String::new() }),
             ScriptedResult::Unreachable => Err(unreachable_error(program.invocation().label)),
         }
     }

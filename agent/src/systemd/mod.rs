@@ -30,8 +30,10 @@ pub use self::program::{Program, ServiceAction};
 pub struct ProgramOutput {
     /// The exit status; `None` if it was killed or could not be started.
     pub code: Option<i32>,
-    /// The start of its output, including standard error, up to the program's byte limit.
+    /// The start of its standard output, up to the program's byte limit.
     pub output: String,
+    /// The start of its standard error. It is only for messages, since a program that succeeds may write there too.
+    pub errors: String,
 }
 
 impl ProgramOutput {
@@ -41,10 +43,15 @@ impl ProgramOutput {
         self.code == Some(0)
     }
 
-    /// Returns the last non-empty line, for messages.
+    /// Returns the last non-empty line of its standard error, or else of its output, for messages.
     #[must_use]
     pub fn last_line(&self) -> &str {
-        self.output.lines().map(str::trim).rfind(|line| !line.is_empty()).unwrap_or("no output")
+        self.output
+            .lines()
+            .chain(self.errors.lines())
+            .map(str::trim)
+            .rfind(|line| !line.is_empty())
+            .unwrap_or("no output")
     }
 }
 
@@ -75,7 +82,7 @@ pub trait Runner {
     /// Returns the first bytes of a program's raw output, and stops the program once there are enough.
     ///
     /// # Errors
-    /// If it could not be run.
+    /// If it could not be run, or failed without any output.
     fn read_output_head(&self, program: &Program) -> impl Future<Output = Result<Vec<u8>, Failure>> {
         async { Ok(self.run(program).await?.output.into_bytes()) }
     }
