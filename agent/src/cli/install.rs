@@ -49,8 +49,8 @@ pub(super) fn run(
     }
     installer::load_policy_text(root, policy.as_deref())?;
     let state = StateDir::open(root).ok();
-    let mounts = std::fs::read_to_string(root.join("proc/self/mounts"))?;
-    if !is_live_system(&mounts) || state.as_ref().map_or(Ok(false), is_installed_system)? {
+    let mounts = std::fs::read(root.join("proc/self/mounts"))?;
+    if !is_live_system(&String::from_utf8_lossy(&mounts)) || state.as_ref().map_or(Ok(false), is_installed_system)? {
         return Err(Exit::failed("this is an installed system. Boot a live system, or run `lucia-node-agent join`"));
     }
     block_on(fleet.fetch_and_pin_root(root))??;

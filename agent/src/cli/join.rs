@@ -19,6 +19,7 @@ use crate::host::root::Root;
 use crate::host::state::{StateDir, StateFile};
 use crate::host::status::{self, AgentPhase, AgentStatus};
 use crate::identity::installed::InstalledFacts;
+use crate::inventory::read;
 use crate::join::admission::JoinRun;
 use crate::join::leave;
 use crate::join::plan::{JoinChoices, JoinPlan};
@@ -37,6 +38,7 @@ Examples:
 
 Nothing is erased and no reboot is needed. After Ctrl-C, run the same command
 again to continue. `lucia-node-agent leave` undoes it.";
+const SSHD_CONFIG_MAX: u64 = 1 << 20;
 const EXIT_TIMED_OUT: u8 = 30;
 /// Long enough for sssd to start and answer.
 const FIRST_HEARTBEAT: Duration = Duration::from_secs(120);
@@ -95,7 +97,7 @@ fn check_policy_and_sshd(root: &Root, plan: &JoinPlan, choices: &JoinChoices) ->
     let with_sssd = choices.directory && plan.joined.directory;
     if with_sssd || !plan.accounts.is_empty() {
         let checked = block_on(needs_drop_in(&Systemd, with_sssd))?.and_then(|needed| {
-            let config = std::fs::read_to_string(root.join(SSHD_CONFIG)).unwrap_or_default();
+            let config = read::text(&root.join(SSHD_CONFIG), SSHD_CONFIG_MAX).unwrap_or_default();
             if needed && !sshd::includes_drop_ins(&config) { Err(ChangeError::NotInForce) } else { Ok(()) }
         });
         checked.map_err(|error| Exit::failed(format!("{}; {}", error_chain(&error), error.hint())))?;

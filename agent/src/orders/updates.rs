@@ -96,7 +96,8 @@ fn list_dist_files_with_times() -> BTreeSet<(String, i64)> {
         run_with_timeout("/usr/bin/dpkg-query", ["--show", "--showformat=${Conffiles}\\n"]).unwrap_or_default();
     let paths =
         values_with_prefix(&listed, " ").filter_map(|line| Some(format!("{}.dpkg-dist", line.rsplit_once(' ')?.0)));
-    let ucf = std::fs::read_to_string("/var/lib/ucf/hashfile").unwrap_or_default();
+    let ucf = std::fs::read("/var/lib/ucf/hashfile").unwrap_or_default();
+    let ucf = String::from_utf8_lossy(&ucf);
     let of_ucf = ucf.lines().filter_map(|line| Some(format!("{}.ucf-dist", line.split_once(' ')?.1.trim())));
     paths.chain(of_ucf).filter_map(|path| std::fs::metadata(&path).ok().map(|file| (path, file.ctime()))).collect()
 }
