@@ -6,6 +6,9 @@ use super::read;
 use crate::host::root::Root;
 
 pub(crate) const MEMINFO: &str = "/proc/meminfo";
+const ARCSTATS: &str = "/proc/spl/kstat/zfs/arcstats";
+/// systemd creates this file in any container.
+const CONTAINER_MARK: &str = "/run/systemd/container";
 /// Maximum size of `/proc/meminfo`, which has about fifty lines.
 const MEMINFO_MAX: u64 = 64 * 1024;
 
@@ -20,7 +23,19 @@ pub(crate) struct Memory {
 
 /// Returns `None` if the kernel does not report the total.
 pub(crate) fn gather(root: &Root) -> Option<Memory> {
-    parse(&read::text(&root.join(MEMINFO), MEMINFO_MAX)?)
+    let Memory { total, available } = parse(&read::text(&root.join(MEMINFO), MEMINFO_MAX)?)?;
+    Some(Memory { total, available: available.saturating_add(reclaimable_zfs_cache(root).unwrap_or(0)).min(total) })
+}
+
+/// Returns the bytes that ZFS gives back on demand, which the kernel counts as used.
+fn reclaimable_zfs_cache(root: &Root) -> Option<u64> {
+    // A container sees its host's cache.
+    let stats = read::text(&root.join(ARCSTATS), MEMINFO_MAX).filter(|_| !root.join(CONTAINER_MARK).exists())?;
+    let bytes = |name| {
+        let mut rows = stats.lines().map(str::split_ascii_whitespace);
+        rows.find_map(|mut row| (row.next() == Some(name)).then(|| row.nth(1)))??.parse::<u64>().ok()
+    };
+    bytes("size")?.checked_sub(bytes("c_min")?)
 }
 
 fn parse(meminfo: &str) -> Option<Memory> {
@@ -39,6 +54,21 @@ fn parse(meminfo: &str) -> Option<Memory> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    // spec: RS-8
+    #[test]
+    fn zfs_cache_is_available_above_its_minimum() {
+        let scratch = crate::host::scratch::Scratch::new();
+        let available = || gather(&scratch.root()).unwrap().available;
+        scratch.put("proc/meminfo", "MemTotal: 100 kB\nMemAvailable: 1 kB\n");
+        for (size, want) in [(5000, 5024), (10, 1024), (u64::MAX, 102_400)] {
+            let arcstats = format!("name type data\nc_min 4 1000\nl2_size 4 7\nsize    4    {size}\n");
+            scratch.put("proc/spl/kstat/zfs/arcstats", &arcstats);
+            assert_eq!(available(), want);
+        }
+        scratch.put("run/systemd/container", "lxc\n");
+        assert_eq!(available(), 1024, "a guest sees its host's cache");
+    }
 
     // spec: AG-68
     #[test]

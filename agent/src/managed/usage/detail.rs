@@ -14,7 +14,7 @@ use crate::inventory::read;
 const FILE_MAX: u64 = 1 << 20;
 /// Only these file systems are queried for their size: a network file system can hang, and an image is always full.
 const LOCAL: [&str; 11] = ["ext2", "ext3", "ext4", "xfs", "btrfs", "zfs", "f2fs", "bcachefs", "vfat", "exfat", "ntfs3"];
-/// Interfaces of containers and guests, whose traffic is counted elsewhere too.
+/// Interfaces of guests. Only their names tell them from the uplink of a machine that is itself a container.
 const VIRTUAL: [&str; 6] = ["veth", "docker", "br-", "tap", "vnet", "fw"];
 
 /// Returns each local file system once, by its shortest mount point.
@@ -64,6 +64,24 @@ pub(super) fn all_disk_usage(root: &Root) -> Vec<DiskUsage> {
     disks
 }
 
+/// Returns the interfaces through which traffic enters and leaves the machine. A bridge, bond, VLAN or tunnel would count
+/// the same bytes again.
+fn uplinks<'a>(root: &Root, names: impl Iterator<Item = &'a String> + Clone) -> BTreeSet<String> {
+    let dir = |name: &str| root.join("sys/class/net").join(name);
+    let below = |name: &str| {
+        let links = read::sorted_entry_names(&dir(name), |entry| entry.starts_with("lower_"));
+        links.into_iter().filter_map(|link| link.strip_prefix("lower_").map(str::to_owned)).collect::<Vec<_>>()
+    };
+    let physical: BTreeSet<_> = names.clone().filter(|name| dir(name).join("device").exists()).cloned().collect();
+    if physical.is_empty() {
+        let is_tunnel = |name: &str| read::number(&dir(name).join("type")) == Some(nix::libc::ARPHRD_NONE);
+        let is_guest = |name: &str| VIRTUAL.iter().any(|prefix| name.starts_with(prefix));
+        let is_uplink = |name: &&String| !is_guest(name) && !is_tunnel(name) && below(name).is_empty();
+        return names.filter(is_uplink).cloned().collect();
+    }
+    &physical - &physical.iter().flat_map(|name| below(name)).collect()
+}
+
 /// The byte counters of the interfaces at one uptime.
 #[derive(Debug, Default)]
 pub(super) struct TrafficCounters {
@@ -86,11 +104,12 @@ impl TrafficCounters {
             let (name, numbers) = line.trim().split_once(':')?;
             let mut numbers = numbers.split_ascii_whitespace().map(|number| number.parse().ok());
             let (received, sent) = (numbers.next()??, numbers.nth(7)??);
-            let counts =
-                name != "lo" && (received, sent) != (0, 0) && !VIRTUAL.iter().any(|prefix| name.starts_with(prefix));
-            counts.then(|| (name.to_owned(), ByteCounts { received, sent }))
+            (name != "lo" && (received, sent) != (0, 0)).then(|| (name.to_owned(), ByteCounts { received, sent }))
         });
-        let before = std::mem::replace(self, Self { uptime: uptime_secs, counters: counters.collect() });
+        let mut counters: BTreeMap<_, _> = counters.collect();
+        let counted = uplinks(root, counters.keys());
+        counters.retain(|name, _| counted.contains(name));
+        let before = std::mem::replace(self, Self { uptime: uptime_secs, counters });
         let rate = |now: u64, then| {
             now.checked_sub(then)?
                 .checked_div(uptime_secs.checked_sub(before.uptime)?)
@@ -117,6 +136,32 @@ impl TrafficCounters {
 mod tests {
     use super::*;
     use crate::host::scratch::Scratch;
+
+    // spec: RS-9
+    #[test]
+    fn each_byte_is_counted_on_one_interface() {
+        for (links, expected) in [
+            // A Proxmox host with a bond, a VLAN and a tunnel.
+            ("eth0/device eth1/device bond0/lower_eth0 vmbr0/lower_bond0 vmbr0.7/lower_vmbr0 wg0/type", "eth0 eth1"),
+            // A container, whose interfaces are all virtual.
+            ("eth0/mtu vmbr0/lower_eth0 veth1/mtu wg0/type", "eth0"),
+            // Hyper-V counts the traffic of the accelerated interface on the synthetic one too.
+            ("eth0/device eth0/lower_enP1 enP1/device", "eth0"),
+        ] {
+            let (scratch, mut traffic) = (Scratch::new(), TrafficCounters::default());
+            for link in links.split(' ') {
+                scratch.put(&format!("sys/class/net/{link}"), "65534\n");
+            }
+            let names: BTreeSet<_> = links.split(' ').filter_map(|link| link.split('/').next()).collect();
+            let mut rates_at = |uptime| {
+                let lines = names.iter().map(|name| format!("{name}: {uptime} 0 0 0 0 0 0 0 0 0\n"));
+                scratch.put("proc/net/dev", &lines.collect::<String>());
+                traffic.sample_rates(&scratch.root(), uptime)
+            };
+            rates_at(1);
+            assert_eq!(rates_at(2).iter().map(|one| one.name.as_str()).collect::<Vec<_>>().join(" "), expected);
+        }
+    }
 
     // spec: LG-20
     #[test]
