@@ -181,7 +181,7 @@ async fn submit_script(session: &Session, args: &ExecArgs) -> Result<Draft, Fail
     } else {
         Script::new(source.command.as_deref().unwrap_or_default().as_bytes()).map_err(ScriptError::Invalid)?
     };
-    let interpreter = interpreter.map_or_else(|| scripts::shebang_interpreter(&script), Ok)?;
+    let interpreter = scripts::choose_interpreter(&script, interpreter)?;
     let body = Exec { interpreter, script, timeout_seconds: args.timeout, account };
     let draft = submit_job(session, me, options, &Body::Exec(body), &warning, ORDER_LIFETIME_MAX).await?;
     if unconfirmed.is_some() {
@@ -204,7 +204,7 @@ pub(crate) struct RestartArgs {
     /// Restart this systemd service instead of rebooting.
     #[arg(long, value_name = "NAME", value_parser = parse_service)]
     service: Option<ServiceName>,
-    /// Reboot even while apt or another job is running.
+    /// Reboot even while apt or another job is running, or a program blocks shutdowns.
     #[arg(long, conflicts_with = "service")]
     anyway: bool,
 }

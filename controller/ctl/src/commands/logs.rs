@@ -7,10 +7,12 @@ use lucia_daemon::clock::now;
 use lucia_people::jobs::LogView;
 use lucia_proto::base::code::Code;
 use lucia_proto::base::ids::NodeId;
+use lucia_proto::base::names::UnitName;
 use lucia_proto::base::text::escape;
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::node::logs::{BadLogSource, LOG_LINES_MAX, LineCount, LogLine, LogSource, Logs};
 use lucia_proto::node::queries::QueryKind;
+use lucia_proto::node::services::{Services, UnitList};
 use tokio::time::{Instant, sleep};
 
 use crate::call_error::CallError;
@@ -19,17 +21,22 @@ use crate::orders::follow::{OUTAGE_MAX, RETRY_GAP, is_temporary};
 use crate::output::spinner;
 use crate::output::text::parse_duration;
 use crate::output::{print_note, to_json, write_stdout};
-use crate::problem::{Failure, USAGE, problems};
+use crate::problem::{Failure, NOT_FOUND, USAGE, problems};
 use crate::select::{SelectionError, resolve_for_reading};
 use crate::session::{Invocation, Session};
 
 const FOLLOW_GAP: Duration = Duration::from_secs(1);
+/// How many edits away a unit's name may be to be suggested.
+const TYPOS_MAX: usize = 2;
 
 problems! {
     /// Why no log was requested.
     enum LogsError {
         Source(text: String, why: BadLogSource) = "", USAGE, ["invalid source \"{}\": expected {why}", escape(text)],
             ["see luciactl services NODE"];
+        NoSuchUnit(unit: UnitName, node: String, similar: Option<String>) = "unit_not_found", NOT_FOUND,
+            ["no such unit: {} has neither {unit} nor a log of it.", escape(node)],
+            ["{}See luciactl services {}", similar.as_ref().map_or_else(String::new, |name| format!("Did you mean {}? ", escape(name))), escape(node)];
     }
 }
 
@@ -108,6 +115,14 @@ pub(super) async fn show_logs(at: &Invocation, args: LogsArgs) -> Result<(), Fai
     let wanted = args.grep.as_deref().unwrap_or_default().to_lowercase();
     let mut page = client.query_node(&node, QueryKind::Logs, &body, |view| view.logs).await?;
     let printed = print_matching_lines(&page, &wanted, session.out.json)?;
+    // A unit that is followed may start later, and one that is gone may have lines at other times.
+    if let LogSource::Unit(unit) = &source
+        && page.lines.is_empty()
+        && !args.follow
+        && since.or(*until).is_none()
+    {
+        require_unit(client, &node, name, unit).await?;
+    }
     match page.lines.first() {
         None => {
             print_note(&format!("No lines for {source}. To see what runs there: luciactl services {}", escape(name)))
@@ -133,6 +148,21 @@ pub(super) async fn show_logs(at: &Invocation, args: LogsArgs) -> Result<(), Fai
         page = fetch_page_with_retries(client, &node, &body).await?;
         print_matching_lines(&page, &wanted, session.out.json)?;
     }
+}
+
+/// Fails if the node says that it has no such unit. Its policy may forbid the question.
+async fn require_unit(client: &Client, node: &NodeId, node_name: &str, unit: &UnitName) -> Result<(), LogsError> {
+    let list =
+        async |unit| client.query_node(node, QueryKind::Services, &Services { unit }, |view| view.services).await;
+    if !list(Some(unit.clone())).await.is_err_and(|error| error.refusal_code() == Some(Code::AskFailed)) {
+        return Ok(());
+    }
+    // If this works, the node's systemd answers, so the first question failed for the unit's name.
+    let Ok(UnitList { units }) = list(None).await else { return Ok(()) };
+    let distances =
+        units.first.iter().map(|one| (strsim::osa_distance(one.name.as_str(), unit.as_str()), one.name.to_string()));
+    let similar = distances.filter(|(distance, _)| *distance <= TYPOS_MAX).min().map(|(_, name)| name);
+    Err(LogsError::NoSuchUnit(unit.clone(), node_name.to_owned(), similar))
 }
 
 /// Retries until the node, the container and the controller are back.

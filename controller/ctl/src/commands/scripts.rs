@@ -13,7 +13,7 @@ use lucia_proto::orders::{BadScript, Interpreter, Script, quote_lines};
 use crate::input;
 use crate::orders::confirmed::Confirmations;
 use crate::output::table::{Screen, plain_cell, render_table_or_message};
-use crate::output::{print_note, write_stdout};
+use crate::output::write_stdout;
 use crate::problem::{Failure, USAGE, problems};
 use crate::session::Session;
 
@@ -24,6 +24,11 @@ problems! {
         Shebang(line: String) = "script_invalid", USAGE,
             ["cannot run \"#!{}\": nodes run scripts with sh, bash or python3, without options.", escape(line)],
             ["Move options into the script (for example, set -e), or ignore that line with --interpreter."];
+        ByteOrderMark = "script_invalid", USAGE, ["the script starts with a byte order mark, which hides its first line."],
+            ["Remove it with: sed -i '1s/^\\xEF\\xBB\\xBF//' FILE"];
+        WindowsLineEnds(interpreter: Interpreter) = "script_invalid", USAGE,
+            ["the script has Windows line endings, which {interpreter} takes as part of each line's last word."],
+            ["Convert them with: sed -i 's/\\r$//' FILE"];
         Unconfirmed(name: ScriptName) = "script_unconfirmed", USAGE,
             ["nothing was signed: you have not saved or run this version of {name} on this computer."],
             ["Read and confirm it once on a terminal without --yes, or run your own copy from a file."];
@@ -74,7 +79,7 @@ pub(super) async fn run_script_command(session: &Session, args: ScriptVerb) -> R
     match args {
         ScriptVerb::Save { name, file, interpreter } => {
             let script = read_script(&file)?;
-            let interpreter = interpreter.map_or_else(|| shebang_interpreter(&script), Ok)?;
+            let interpreter = choose_interpreter(&script, interpreter)?;
             let (sha256, form) = (script.sha256(), ScriptForm { name: name.clone(), interpreter, script });
             let saved: ScriptView = client.post(PeopleCall::SaveScript, &"", &form).await?;
             if let Some(me) = client.identity() {
@@ -126,9 +131,6 @@ fn script_table(view: &ScriptsView, screen: Screen) -> String {
 pub(super) fn read_script(file: &Path) -> Result<Script, Failure> {
     // Read one extra byte, so that an oversized script is rejected rather than truncated.
     let text = input::read_file_or_stdin(file, SCRIPT_MAX + 1, "the script")?;
-    if text.contains("\r\n") {
-        print_note("Warning: the script has Windows line endings, which sh and bash do not understand.");
-    }
     Ok(Script::new(text.as_bytes()).map_err(ScriptError::Invalid)?)
 }
 
@@ -136,9 +138,22 @@ pub(super) fn parse_interpreter(text: &str) -> Result<Interpreter, &'static str>
     text.parse().map_err(|_| "expected sh, bash or python3")
 }
 
+/// Returns the interpreter that was requested, or else that of the `#!` line. Refuses a script that it would misread.
+pub(super) fn choose_interpreter(script: &Script, requested: Option<Interpreter>) -> Result<Interpreter, ScriptError> {
+    if script.as_str().starts_with('\u{feff}') {
+        return Err(ScriptError::ByteOrderMark);
+    }
+    match requested.map_or_else(|| shebang_interpreter(script), Ok)? {
+        shell @ (Interpreter::Sh | Interpreter::Bash) if script.as_str().contains("\r\n") => {
+            Err(ScriptError::WindowsLineEnds(shell))
+        }
+        interpreter => Ok(interpreter),
+    }
+}
+
 /// Returns the interpreter from the `#!` line. Options are rejected: silently dropping `-e` would change what the
 /// script does.
-pub(super) fn shebang_interpreter(script: &Script) -> Result<Interpreter, ScriptError> {
+fn shebang_interpreter(script: &Script) -> Result<Interpreter, ScriptError> {
     let Some(line) = script.as_str().lines().next().and_then(|line| line.strip_prefix("#!")) else {
         return Ok(Interpreter::Sh);
     };

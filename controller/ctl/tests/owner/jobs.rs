@@ -490,3 +490,24 @@ fn label_narrows_result_and_stop_to_nodes_of_the_order() {
     serve(&world, &site, vec![serve_roster(&world), serve_nodes(&world), both(), accept_draft(), accept_signature()]);
     site.assert_refused(&["exec", "--label", "role=db", "-c", "true", "--no-wait", "--yes"], 64, "label_unconfirmed");
 }
+
+// spec: RS-10
+#[test]
+fn script_from_a_windows_editor_is_refused_unsigned() {
+    // No controller listens, so a script that is accepted fails later and differently.
+    let site = Workstation::alice(&world(), 1);
+    for (text, is_refused) in [
+        ("\u{feff}#!/usr/bin/env python3\nprint(1)\n", true),
+        ("touch x\r\n", true),
+        ("#!/bin/bash\r\ntouch x\r\n", true),
+        ("#!/usr/bin/python3\r\nprint(1)\r\n", false),
+        ("printf 'a\rb'\n", false),
+    ] {
+        site.write("script", text, 0o644);
+        let file = site.path("script").display().to_string();
+        for command in [&["exec", "web-1", &file, "--yes"][..], &["orders", "script", "save", "name", &file]] {
+            let output = site.run(command);
+            assert_eq!(output.status.code() == Some(64), is_refused, "{text:?}: {}", output_text(&output));
+        }
+    }
+}
