@@ -392,10 +392,18 @@ impl Default for RawConfig {
     }
 }
 
-/// Private IPv4 and IPv6 networks and loopback, so that by default a controller discovers no machines on the open
-/// internet.
-const PRIVATE_NETWORKS: [&str; 7] =
-    ["10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16", "127.0.0.0/8", "fc00::/7", "fe80::/10", "::1/128"];
+/// Private IPv4 and IPv6 networks, the shared range that Tailscale uses (RFC 6598) and loopback, so that by default a
+/// controller discovers no machines on the open internet.
+const PRIVATE_NETWORKS: [&str; 8] = [
+    "10.0.0.0/8",
+    "172.16.0.0/12",
+    "192.168.0.0/16",
+    "100.64.0.0/10",
+    "127.0.0.0/8",
+    "fc00::/7",
+    "fe80::/10",
+    "::1/128",
+];
 
 /// The highest configurable number of machines. Whether the journal can hold them also depends on the tasks.
 const MACHINES_MAX: usize = 6000;

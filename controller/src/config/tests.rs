@@ -105,3 +105,12 @@ fn metrics_are_loopback_only_and_off_by_default() {
         assert!(parse(text).unwrap_err().to_string().contains("metrics.listen"), "{text}");
     }
 }
+
+// spec: RS-11
+#[test]
+fn tailscale_addresses_are_allowed_by_default() {
+    let networks = Config::parse(DEFAULT).unwrap().allowed_networks;
+    let is_allowed = |address: &str| networks.iter().any(|network| network.contains(address.parse().unwrap()));
+    let addresses = ["100.64.0.1", "100.127.255.254", "fd7a:115c:a1e0::1", "100.63.255.255", "100.128.0.0"];
+    assert_eq!(addresses.map(is_allowed), [true, true, true, false, false]);
+}
