@@ -17,6 +17,7 @@ mod keys;
 mod kills;
 mod logs;
 mod owner;
+mod real_servers;
 mod restarts;
 mod scripts;
 mod updates;
