@@ -14,6 +14,7 @@ use lucia_proto::base::time::UnixTime;
 use lucia_proto::node::heartbeat::DirectoryState;
 use serde::Serialize;
 
+use super::obstacle::StartObstacle;
 use crate::host::run::{DaemonRun, RunExit};
 use crate::host::status::{AgentPhase, AgentStatus, CallRefusal, NameMismatch, RefusalReason};
 
@@ -39,6 +40,7 @@ pub(super) struct HealthInput<'a> {
     pub(super) from_this_boot: bool,
     /// The subcommand that has locked the state directory, if any.
     pub(super) lock_owner: Option<&'a str>,
+    pub(super) obstacle: Option<StartObstacle>,
     pub(super) boot: Option<&'a BootId>,
     pub(super) since_boot: Duration,
     /// The time by this machine's clock.
@@ -251,7 +253,11 @@ impl<'a> HealthInput<'a> {
         let hint = |text: &str| Some(text.to_owned());
         let ended = self.is_certificate_expired();
         let counts = || relevant_refusals(status, ended).into_iter().find(|last| refusal_cause(last, ended) == cause);
+        if let (Cause::NeverStarted | Cause::NotRunning, Some(obstacle)) = (cause, self.obstacle) {
+            return obstacle.message_and_hint(status);
+        }
         match cause {
+            Cause::Onboarding if status.doing == AgentPhase::AwaitingApproval => self.approval_message_and_hint(status),
             Cause::NeverStarted => (
                 "The agent has not run on this machine yet".to_owned(),
                 hint("run `lucia-node-agent join` to join a fleet, or `systemctl start lucia-node-agent` on a node"),
@@ -287,6 +293,18 @@ impl<'a> HealthInput<'a> {
                 (capitalize(&status.summary()), None)
             }
             Cause::Healthy => (format!("Healthy: {}", self.describe_last_heartbeat()), None),
+        }
+    }
+
+    fn approval_message_and_hint(&self, status: &AgentStatus) -> (String, Option<String>) {
+        let resume = "run `lucia-node-agent join` again (in an installer, `lucia-node-agent wait-install`)";
+        let is_waiting = self.lock_owner.is_some();
+        match status.refusals.first() {
+            None => (capitalize(&status.summary()), (!is_waiting).then(|| format!("to continue, {resume}"))),
+            // The command ended with this error, which includes its fix.
+            Some(refusal) if refusal.hint.is_empty() => (self.describe_refusal(refusal), None),
+            Some(refusal) if is_waiting => (self.describe_refusal(refusal), Some(refusal.hint.clone())),
+            Some(refusal) => (self.describe_refusal(refusal), Some(format!("{}; then {resume}", refusal.hint))),
         }
     }
 

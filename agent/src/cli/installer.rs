@@ -26,7 +26,7 @@ use crate::client::{CallError, Client, hint};
 use crate::host::boot::{self, BootId};
 use crate::host::root::Root;
 use crate::host::state::StateDir;
-use crate::host::status::{self, AgentPhase, AgentStatus, StatusFile};
+use crate::host::status::{self, AgentPhase, AgentStatus, CallRefusal, StatusFile};
 use crate::host::{error_chain, read_bytes};
 use crate::identity::{key, rekey, system_marker};
 use crate::install::discover::{announce_machine as discover_once, render_verification_box};
@@ -72,16 +72,26 @@ impl InstallerSession {
     }
 
     pub(super) fn write_status(&self, phase: AgentPhase) {
+        StatusFile::new(&self.root).write(&self.state, &self.status(phase));
+    }
+
+    pub(super) fn status(&self, phase: AgentPhase) -> AgentStatus {
         let fingerprint = self.key.public().fingerprint();
-        let status = AgentStatus {
+        AgentStatus {
             doing: phase,
             node_id: Some(fingerprint.node_id()),
             verification_code: Some(fingerprint.verification_code()),
             controller: Some(self.trust.config.controller_address()),
             ..AgentStatus::default()
-        };
-        StatusFile::new(&self.root).write(&self.state, &status);
+        }
     }
+}
+
+/// Returns `status` with what keeps `subcommand` from getting approved, for `why`.
+pub(super) fn with_refusal(status: &AgentStatus, subcommand: &str, what: &str, hint: &str) -> AgentStatus {
+    let (at, call) = (SystemClock.now(), subcommand.to_owned());
+    let refusal = CallRefusal { at, since: None, call, reason: None, what: what.to_owned(), hint: hint.to_owned() };
+    AgentStatus { refusals: vec![refusal], ..status.clone() }
 }
 
 pub(super) fn require_root(subcommand: &str) -> Result<(), Exit> {
@@ -172,6 +182,9 @@ pub(super) fn run_wait_install(root: &Root, json: bool, timeout: Option<Duration
     let grant = granted
         .ok_or_else(|| Exit::new(30, format!("timed out waiting for approval; approve {code} and run this again")))?
         .map_err(|error| {
+            let status =
+                with_refusal(&session.status(AgentPhase::AwaitingApproval), "wait-install", &error_chain(&error), "");
+            StatusFile::new(root).write(&session.state, &status);
             let code = match &error {
                 WaitError::Rejected => 31,
                 WaitError::Ended { .. } | WaitError::Refused { .. } => 32,

@@ -8,7 +8,7 @@ use lucia_daemon::failure::Failure;
 use lucia_proto::node::heartbeat::DirectoryState;
 use nix::sys::signal::{SigSet, Signal};
 
-use super::installer::{InstallerSession, block_on, require_root};
+use super::installer::{InstallerSession, block_on, require_root, with_refusal};
 use super::show::print;
 use crate::client::tls;
 use crate::directory::change::{ChangeContext, ChangeError, needs_drop_in};
@@ -17,10 +17,10 @@ use crate::directory::{files, sshd};
 use crate::host::error_chain;
 use crate::host::root::Root;
 use crate::host::state::{StateDir, StateFile};
-use crate::host::status::{self, AgentPhase, AgentStatus};
+use crate::host::status::{self, AgentPhase, AgentStatus, StatusFile};
 use crate::identity::installed::InstalledFacts;
 use crate::inventory::read;
-use crate::join::admission::JoinRun;
+use crate::join::admission::{JoinProgress, JoinRun};
 use crate::join::leave;
 use crate::join::plan::{JoinChoices, JoinPlan};
 use crate::join::trust::FleetAddress;
@@ -118,7 +118,8 @@ pub(super) fn control_service(action: ServiceAction) -> Result<(), Exit> {
 
 fn wait_for_admission(root: &Root, plan: &JoinPlan, time_limit: Duration) -> Result<InstalledFacts, Exit> {
     let mut session = InstallerSession::open(root, "join", true)?;
-    if !session.state.exists(StateFile::Certificate)? {
+    let is_new = !session.state.exists(StateFile::Certificate)?;
+    if is_new {
         let fingerprint = session.key.public().fingerprint();
         let (code, [first, second]) = (fingerprint.verification_code(), fingerprint.display_rows());
         // No frame, so that both rows can be copied at once.
@@ -132,11 +133,28 @@ fn wait_for_admission(root: &Root, plan: &JoinPlan, time_limit: Duration) -> Res
         }
         session.write_status(AgentPhase::AwaitingApproval);
     }
+    let waiting = session.status(AgentPhase::AwaitingApproval);
     let InstallerSession { state, client, trust, .. } = &mut session;
-    let joining = JoinRun { root, state, client, trusted: &trust.root, plan }.run(|line| eprintln!("{line}"));
+    // A node's status belongs to its daemon.
+    let write_status = |status: &AgentStatus| {
+        if is_new {
+            StatusFile::new(root).write(state, status);
+        }
+    };
+    let joining = JoinRun { root, state, client, trusted: &trust.root, plan }.run(|progress| match progress {
+        JoinProgress::Waiting(line) => {
+            write_status(&waiting);
+            eprintln!("{line}");
+        }
+        JoinProgress::Retrying { what, hint } => {
+            write_status(&with_refusal(&waiting, "join", what, hint));
+            eprintln!("Retrying: {what}; {hint}");
+        }
+    });
     let joined = block_on(async { tokio::time::timeout(time_limit, joining).await })?;
     let facts = joined
-        .map_err(|_| Exit::new(EXIT_TIMED_OUT, "not admitted in time. Run the same command again to continue"))??;
+        .map_err(|_| Exit::new(EXIT_TIMED_OUT, "not admitted in time. Run the same command again to continue"))?
+        .inspect_err(|error| write_status(&with_refusal(&waiting, "join", &error_chain(&**error), "")))?;
     // The daemon would remove the settings only after `join` has returned, and would leave the cached accounts.
     if !facts.uses_directory() && files::load_last_working(state).is_some_and(|had| had.sssd.is_some()) {
         block_on(remove_identity::remove_directory_from_sssd(root, state, &Systemd))??;

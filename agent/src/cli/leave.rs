@@ -30,11 +30,12 @@ pub(super) fn run(root: &Root, skip_confirmation: bool, force: bool) -> Result<(
         print("This machine is not part of a fleet.");
         return Ok(());
     }
+    let needs_confirmation = !skip_confirmation && !is_under_way;
+    if needs_confirmation {
+        require_terminal()?;
+    }
     warn_about_lost_access(root);
-    if !skip_confirmation && !is_under_way {
-        if !std::io::stdin().is_terminal() {
-            return Err(Exit::usage("there is no terminal to confirm on. Add --yes"));
-        }
+    if needs_confirmation {
         eprint!("This destroys the node's key. Joining again needs an owner's approval.\nType leave to continue: ");
         require_typed_confirmation("leave", &mut std::io::stdin().lock())?;
     }
@@ -101,6 +102,14 @@ pub(super) fn warn_about_lost_access(root: &Root) {
         eprintln!(
             "WARNING: you are logged in as {caller}. Check that you have another way in before you close this session."
         );
+    }
+}
+
+pub(super) fn require_terminal() -> Result<(), Exit> {
+    if std::io::stdin().is_terminal() {
+        Ok(())
+    } else {
+        Err(Exit::usage("there is no terminal to confirm on. Add --yes"))
     }
 }
 

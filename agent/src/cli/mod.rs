@@ -7,6 +7,7 @@ mod job;
 mod join;
 mod leave;
 mod managed;
+mod obstacle;
 mod policy;
 mod rekey;
 mod releases;

@@ -1,13 +1,11 @@
 //! `rekey`: replaces the key after confirmation, typed or given as `--yes`.
 
-use std::io::IsTerminal as _;
-
-use lucia_daemon::exit::{Exit, USAGE};
+use lucia_daemon::exit::Exit;
 use lucia_daemon::process::disable_core_dumps_and_ptrace;
 use lucia_durable::DirError;
 use lucia_proto::base::ids::NodeId;
 
-use super::leave::{require_typed_confirmation, warn_about_lost_access};
+use super::leave::{require_terminal, require_typed_confirmation, warn_about_lost_access};
 use crate::host::error_chain;
 use crate::host::root::Root;
 use crate::host::state::{StateDir, StateError};
@@ -24,6 +22,9 @@ const NO_KEY: u8 = 42;
 pub(super) fn run(root: &Root, skip_confirmation: bool) -> Result<(), Exit> {
     disable_core_dumps_and_ptrace()?;
     let done = replace_key(root, |former| {
+        if !skip_confirmation {
+            require_terminal()?;
+        }
         warn_about_lost_access(root);
         if skip_confirmation { Ok(()) } else { confirm_on_terminal(former) }
     })?;
@@ -52,9 +53,7 @@ fn replace_key(root: &Root, confirm: impl FnOnce(&PreviousKey) -> Result<(), Exi
         return Err(Exit::new(NO_KEY, format!("there is no key to replace: {}", error_chain(&error))));
     }
     let mut state = StateDir::lock(root, "rekey").map_err(|error| match &error {
-        StateError::Lease(_) => {
-            Exit::new(IN_USE, format!("{}; stop it first: systemctl stop lucia-node-agent", error_chain(&error)))
-        }
+        StateError::InUse(_) => Exit::from_error(IN_USE, &error),
         _ => Exit::from(error),
     })?;
     let former = rekey::find_key_to_replace(&state).map_err(|error| match &error {
@@ -74,10 +73,6 @@ fn replace_key(root: &Root, confirm: impl FnOnce(&PreviousKey) -> Result<(), Exi
 }
 
 fn confirm_on_terminal(previous: &PreviousKey) -> Result<(), Exit> {
-    let stdin = std::io::stdin();
-    if !stdin.is_terminal() {
-        return Err(Exit::new(USAGE, "there is no terminal to confirm on. Add --yes"));
-    }
     let word = confirmation_word(previous);
     let node = previous.node_id.as_ref().map_or_else(|| "the same node".to_owned(), |id| format!("node {id}"));
     let key = if previous.is_lost() {
@@ -89,7 +84,7 @@ fn confirm_on_terminal(previous: &PreviousKey) -> Result<(), Exit> {
         "This creates a new key. This machine will no longer be {node}: its certificate and the fleet's SSH keys are removed, and it must be \
          discovered and approved again. {key}\nType {word} to continue: "
     );
-    require_typed_confirmation(word, &mut stdin.lock())
+    require_typed_confirmation(word, &mut std::io::stdin().lock())
 }
 
 /// Returns the text to type as confirmation: the old node's id, if known.

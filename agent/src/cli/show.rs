@@ -12,6 +12,7 @@ use lucia_proto::node::inventory::HardwareInventory;
 use lucia_proto::owners::policy::Rule;
 
 use super::health::{self, Cause, Health, HealthInput};
+use super::obstacle::StartObstacle;
 use crate::host::boot::{self};
 use crate::host::root::Root;
 use crate::host::state::StateDir;
@@ -53,6 +54,7 @@ fn print_and_check_health(
         status: status.as_ref(),
         from_this_boot,
         lock_owner: lock_owner.as_deref(),
+        obstacle: StartObstacle::find(root),
         boot: boot.as_ref(),
         since_boot: SystemClock.since_boot(),
         now: SystemClock.now(),
@@ -122,7 +124,7 @@ fn format_status_table(input: &HealthInput<'_>, health: &Health) -> String {
     }
     for last in health::relevant_refusals(status, input.is_certificate_expired()) {
         let refused = format!("{}: {} (at {})", last.call, last.what, last.at);
-        all.extend([("problem", Some(refused)), ("fix", Some(last.hint.clone()))]);
+        all.extend([("problem", Some(refused)), ("fix", Some(last.hint.clone()).filter(|hint| !hint.is_empty()))]);
     }
     format_rows(&all)
 }

@@ -58,7 +58,7 @@ impl Proxy {
 }
 
 /// Formats `host:port`, with an IPv6 address in brackets.
-pub(super) fn format_authority(host: &str, port: u16) -> String {
+pub(crate) fn format_authority(host: &str, port: u16) -> String {
     if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
 }
 
@@ -204,7 +204,7 @@ fn classify_io_error(failure: TlsFailure, kind: io::ErrorKind, source: io::Error
     match failure {
         TlsFailure::Certificate => ProxyError::Unverified { name: proxy_name.to_owned(), source },
         TlsFailure::Time => ProxyError::Clock(source),
-        TlsFailure::Protocol => ProxyError::Tls(source),
+        TlsFailure::Protocol | TlsFailure::NameRefused => ProxyError::Tls(source),
         // Over TLS: closed without `close_notify`.
         TlsFailure::Connection if kind == io::ErrorKind::UnexpectedEof => ProxyError::Closed,
         TlsFailure::Connection => ProxyError::ConnectionLost(source),

@@ -119,6 +119,12 @@ pub async fn fetch_root(config: &Config, sha256: &Digest) -> Result<chain::Root,
              match, a different server is answering at {}",
             server.describe()
         ),
+        Err(error @ TransportError::Resolve(..)) => {
+            format!("{}. Check the URL and this machine's DNS", crate::host::error_chain(&error))
+        }
+        Err(error @ TransportError::NameRefused { .. }) => {
+            format!("{error}. Use the URL that `lucia-enrollment-worker setup` prints on the site's host")
+        }
         Err(error @ (TransportError::Clock(_) | TransportError::Dropped(..))) => {
             format!("{}; {}", crate::host::error_chain(&error), error.hint())
         }
@@ -149,10 +155,14 @@ impl ControllerRoute {
     fn to_transport_error(&self, failure: ConnectError<TransportError>) -> TransportError {
         match failure {
             ConnectError::TimedOut => TransportError::Connect(self.describe(), io::ErrorKind::TimedOut.into()),
-            ConnectError::Resolve(source) => self.connect_error(self.describe(), source, ProxyError::Name),
-            ConnectError::Connect { address, source } => {
-                self.connect_error(self.describe_address(address), source, ProxyError::Connect)
-            }
+            ConnectError::Resolve(source) => match &self.proxy {
+                Some(connector) => TransportError::Proxy(connector.proxy.url(), ProxyError::Name(source)),
+                None => TransportError::Resolve(self.host.clone(), source),
+            },
+            ConnectError::Connect { address, source } => match &self.proxy {
+                Some(connector) => TransportError::Proxy(connector.proxy.url(), ProxyError::Connect(source)),
+                None => TransportError::Connect(self.describe_address(address), source),
+            },
             ConnectError::Unusable { error, .. } => error,
         }
     }
@@ -178,19 +188,6 @@ impl ControllerRoute {
         format!("{} ({address})", self.describe())
     }
 
-    /// Builds the error for a failed connection to the first hop, the proxy or the controller.
-    fn connect_error(
-        &self,
-        address: String,
-        source: io::Error,
-        to_proxy_error: fn(io::Error) -> ProxyError,
-    ) -> TransportError {
-        match &self.proxy {
-            Some(connector) => TransportError::Proxy(connector.proxy.url(), to_proxy_error(source)),
-            None => TransportError::Connect(address, source),
-        }
-    }
-
     /// Opens the proxy tunnel if needed, authenticates the controller and starts HTTP.
     async fn start_http(
         &self,
@@ -208,6 +205,9 @@ impl ControllerRoute {
             TlsFailure::Time => TransportError::Clock(source),
             TlsFailure::Certificate => {
                 TransportError::Unverified { to: address, name: self.name.to_str().into_owned(), source }
+            }
+            TlsFailure::NameRefused => {
+                TransportError::NameRefused { to: address, name: self.name.to_str().into_owned() }
             }
             TlsFailure::Connection => TransportError::Dropped(address, source),
             TlsFailure::Protocol => TransportError::Connect(address, source),

@@ -45,6 +45,17 @@ pub enum TransportError {
     /// None of the controller's addresses accepted the connection.
     #[error("cannot connect to {0}")]
     Connect(String, #[source] std::io::Error),
+    /// The controller's name has no address.
+    #[error("cannot resolve {0}")]
+    Resolve(String, #[source] std::io::Error),
+    /// The controller is running, but has another name or no certificate yet.
+    #[error("{to} has no certificate for {name}")]
+    NameRefused {
+        /// Host and port.
+        to: String,
+        /// The name that was requested.
+        name: String,
+    },
     /// The connection was accepted, and closed before TLS was set up.
     #[error("{0} closed the connection before the TLS handshake completed")]
     Dropped(String, #[source] std::io::Error),
@@ -93,6 +104,14 @@ impl TransportError {
         match self {
             Self::Connect { .. } => {
                 "check that the controller is running and reachable from this machine; the agent retries"
+            }
+            Self::Resolve(..) => {
+                "check this machine's DNS. If the controller has a new name, run `lucia-node-agent join` with its new \
+                 URL and --root-sha256; a node keeps its key"
+            }
+            Self::NameRefused { .. } => {
+                "if the controller has a new name, run `lucia-node-agent join` with its new URL and --root-sha256; a \
+                 node keeps its key. Otherwise check `lucia-enrollment-worker status` on the site's host"
             }
             Self::Dropped(..) => {
                 "this machine's address is probably not in allowed-networks in the controller's settings; the \

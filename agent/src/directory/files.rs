@@ -122,6 +122,9 @@ impl ExistingFile {
 /// A file cannot be read or written.
 #[derive(Debug, Error)]
 pub enum ConfigFileError {
+    /// The file's directory is missing. `systemd-tmpfiles`, which [`DirError`] would suggest, does not create it.
+    #[error("the directory of {} does not exist", .0.path())]
+    NoDir(ConfigFile),
     /// The file's directory cannot be used.
     #[error("cannot use the directory containing {}", .0.path())]
     Dir(ConfigFile, #[source] DirError),
@@ -141,7 +144,7 @@ impl ConfigFileError {
     #[must_use]
     pub fn hint(&self) -> String {
         let hint = match self {
-            Self::Dir(file, DirError::Missing { .. }) => file.dir_name_and_header().dir.creation_hint(),
+            Self::NoDir(file) => file.dir_name_and_header().dir.creation_hint(),
             Self::Dir { .. } | Self::Read { .. } => "find out who changed it and correct it; the agent retries",
             Self::Foreign(file) => {
                 return format!(
@@ -166,10 +169,12 @@ struct OpenedFile {
 
 fn open_and_read(root: &Root, file: ConfigFile) -> Result<OpenedFile, ConfigFileError> {
     let FileLayout { dir, name, first_line, widest_mode, .. } = file.dir_name_and_header();
-    let dir = dir.open(root).map_err(|source| ConfigFileError::Dir(file, source))?;
+    let dir = dir.open(root).map_err(|source| match source {
+        DirError::Missing { .. } => ConfigFileError::NoDir(file),
+        source => ConfigFileError::Dir(file, source),
+    })?;
     // Both are constants of this crate and valid file names.
-    let name =
-        FileName::new(name).map_err(|_| ConfigFileError::Dir(file, DirError::Missing { path: file.path().into() }))?;
+    let name = FileName::new(name).map_err(|_| ConfigFileError::NoDir(file))?;
     let bytes = etc::read_managed_file(&dir, &name, FILE_SIZE_MAX, widest_mode)
         .map_err(|source| ConfigFileError::Read(file, source))?;
     let found = bytes.map(Zeroizing::new).map_or(ExistingFile::Missing, |bytes| match std::str::from_utf8(&bytes) {
@@ -182,7 +187,7 @@ fn open_and_read(root: &Root, file: ConfigFile) -> Result<OpenedFile, ConfigFile
 /// Returns what exists at the file's path.
 ///
 /// # Errors
-/// [`ConfigFileError::Dir`], [`ConfigFileError::Read`].
+/// [`ConfigFileError::NoDir`], [`ConfigFileError::Dir`], [`ConfigFileError::Read`].
 pub fn read_existing(root: &Root, file: ConfigFile) -> Result<ExistingFile, ConfigFileError> {
     open_and_read(root, file).map(|opened| opened.found)
 }

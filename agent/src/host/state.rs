@@ -1,5 +1,7 @@
 //! The agent's private state directory: mode 0700, files 0600, no symlinks followed, one writer.
 
+use std::io;
+
 use lucia_durable::{
     Crashed, DirError, DirRules, FileContents, FileName, FileRules, FormatVersion, Lease, LeaseError, PrivateDir,
     ReadError, WriteError, process_may_exist,
@@ -114,7 +116,13 @@ pub enum StateError {
     #[error("cannot use the agent's state directory")]
     Dir(#[source] DirError),
     /// Another agent process has locked it.
-    #[error("the agent's state directory is in use")]
+    #[error("the agent's state directory is in use by {0}; {hint}", hint = stop_hint(.0))]
+    InUse(String),
+    /// Its disk has no room, not even for the lock.
+    #[error("the disk that holds /var/lib/lucia/agent is full; free some space or inodes there")]
+    DiskFull,
+    /// It cannot be locked for another reason.
+    #[error("cannot lock the agent's state directory")]
     Lease(#[source] LeaseError),
     /// A file cannot be read.
     #[error("cannot read the agent's state")]
@@ -134,6 +142,24 @@ pub enum StateError {
     /// A constant in this file is not a valid file name; a bug in the agent.
     #[error("invalid state file name; this is a bug, please report it")]
     Name,
+}
+
+fn stop_hint(process: &str) -> &'static str {
+    if process.ends_with(" managed-run") { "stop it first: systemctl stop lucia-node-agent" } else { "stop that first" }
+}
+
+impl From<LeaseError> for StateError {
+    fn from(error: LeaseError) -> Self {
+        let causes = std::iter::successors(Some(&error as &dyn std::error::Error), |&error| error.source());
+        let is_full = causes
+            .filter_map(|cause| cause.downcast_ref::<io::Error>())
+            .any(|cause| matches!(cause.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded));
+        match error {
+            LeaseError::InUse { process, .. } => Self::InUse(process),
+            _ if is_full => Self::DiskFull,
+            error => Self::Lease(error),
+        }
+    }
 }
 
 impl StateError {
@@ -184,7 +210,7 @@ impl StateDir {
     /// lock it.
     ///
     /// # Errors
-    /// [`StateError::Dir`] or [`StateError::Lease`].
+    /// [`StateError::Dir`], or as [`StateDir::lock_dir`].
     pub fn lock(root: &Root, subcommand: &str) -> Result<Self, StateError> {
         if let Some(parent) = root.state().parent() {
             // If this fails, the error is reported below, with the path.
@@ -196,11 +222,12 @@ impl StateDir {
     /// Locks a directory that is already open.
     ///
     /// # Errors
-    /// [`StateError::Lease`], [`StateError::Write`], or [`StateError::Read`] for a file that a newer agent wrote.
+    /// [`StateError::InUse`], [`StateError::DiskFull`], [`StateError::Lease`], [`StateError::Write`], or
+    /// [`StateError::Read`] for a file that a newer agent wrote.
     pub fn lock_dir(dir: PrivateDir, subcommand: &str) -> Result<Self, StateError> {
         let name = FileName::hidden(LEASE).map_err(|_| StateError::Name)?;
         let owner = format!("pid {} lucia-node-agent {subcommand}", std::process::id());
-        let lease = Lease::try_acquire(&dir, &name, MARKER, &owner).map_err(StateError::Lease)?;
+        let lease = Lease::try_acquire(&dir, &name, MARKER, &owner)?;
         dir.remove_pending_files(LEFTOVERS_MAX).map_err(StateError::Write)?;
         Self { dir, lease: Some(lease) }.reject_newer_format()
     }
@@ -215,7 +242,7 @@ impl StateDir {
             opened => opened.map_err(StateError::Dir)?,
         };
         let name = FileName::hidden(LEASE).map_err(|_| StateError::Name)?;
-        let owner = Lease::owning_process(&dir, &name, process_may_exist).map_err(StateError::Lease)?;
+        let owner = Lease::owning_process(&dir, &name, process_may_exist)?;
         Ok(owner.map(|owner| owner.rsplit(' ').next().unwrap_or_default().to_owned()))
     }
 
@@ -230,7 +257,7 @@ impl StateDir {
     /// # Errors
     /// [`StateError::Lease`].
     pub fn record_key_written(&mut self) -> Result<(), StateError> {
-        self.lease.as_mut().ok_or(StateError::ReadOnly)?.write_marker(&self.dir).map_err(StateError::Lease)
+        self.lease.as_mut().ok_or(StateError::ReadOnly)?.write_marker(&self.dir).map_err(StateError::from)
     }
 
     /// Returns the directory's path, for messages.
@@ -343,7 +370,7 @@ impl StateDir {
     pub fn remove_jobs(&self) -> Result<(), StateError> {
         let path = self.writable_dir()?.path().join("jobs");
         match std::fs::remove_dir_all(&path) {
-            Err(source) if source.kind() != std::io::ErrorKind::NotFound => {
+            Err(source) if source.kind() != io::ErrorKind::NotFound => {
                 Err(StateError::Dir(DirError::Failed { doing: "remove", path, source }))
             }
             Ok(()) | Err(_) => Ok(()),

@@ -46,6 +46,20 @@ pub struct JoinRun<'a, T> {
     pub plan: &'a JoinPlan,
 }
 
+/// Why `join` is still waiting.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum JoinProgress {
+    /// For an owner or the worker, as expected.
+    Waiting(&'static str),
+    /// A call fails, and is retried.
+    Retrying {
+        /// The error.
+        what: String,
+        /// Its fix.
+        hint: &'static str,
+    },
+}
+
 enum JoinStep {
     /// Waiting for a person or the worker.
     Waiting(&'static str),
@@ -56,11 +70,11 @@ enum JoinStep {
 
 impl<T: Transport> JoinRun<'_, T> {
     /// Waits until the worker has admitted this machine, then writes the policy and `installed.json`. On a node it only
-    /// applies the plan. `on_progress` gets a line whenever the reason for waiting changes.
+    /// applies the plan. `on_progress` is called whenever the reason for waiting changes.
     ///
     /// # Errors
     /// [`Failure`] if waiting cannot help.
-    pub async fn run(mut self, on_progress: impl FnMut(&str)) -> Result<InstalledFacts, Failure> {
+    pub async fn run(mut self, on_progress: impl FnMut(&JoinProgress)) -> Result<InstalledFacts, Failure> {
         system_marker::mark_installed(self.state)?;
         let (node_id, joined) = (self.client.node_id().clone(), self.plan.joined.clone());
         let facts = if let Some(facts) = InstalledFacts::read(self.state)?.filter(|facts| facts.node_id == node_id) {
@@ -108,26 +122,26 @@ impl<T: Transport> JoinRun<'_, T> {
         }
     }
 
-    async fn wait_for_certificate(&mut self, mut on_progress: impl FnMut(&str)) -> Result<Grant, Failure> {
+    async fn wait_for_certificate(&mut self, mut on_progress: impl FnMut(&JoinProgress)) -> Result<Grant, Failure> {
         let inventory = self.gather_inventory()?;
-        let (mut last_line, mut announced) = (String::new(), false);
+        let (mut last, mut announced) = (None, false);
         loop {
-            let (line, pause) = match self.run_next_step(&inventory, &mut announced).await {
+            let (progress, pause) = match self.run_next_step(&inventory, &mut announced).await {
                 Ok(JoinStep::Certified(grant)) => return Ok(*grant),
                 // Not zero: a controller that never moves on must not make this loop spin.
-                Ok(JoinStep::Advanced) => (last_line.clone(), POLL / 10),
-                Ok(JoinStep::Waiting(line)) => (line.to_owned(), POLL),
+                Ok(JoinStep::Advanced) => (None, POLL / 10),
+                Ok(JoinStep::Waiting(line)) => (Some(JoinProgress::Waiting(line)), POLL),
                 Err(StepError::Call(error)) => {
-                    (retry_message_or_fail(&error)?, RETRY + error.retry_after().unwrap_or_default().min(RETRY * 15))
+                    (Some(retry_or_fail(&error)?), RETRY + error.retry_after().unwrap_or_default().min(RETRY * 15))
                 }
                 Err(StepError::Final(WaitError::Refused { source, .. })) => {
                     return Err(start_over_error(&error_chain(&source)));
                 }
                 Err(StepError::Final(error)) => return Err(error.into()),
             };
-            if line != last_line {
-                on_progress(&line);
-                last_line = line;
+            if let Some(progress) = progress.filter(|progress| last.as_ref() != Some(progress)) {
+                on_progress(&progress);
+                last = Some(progress);
             }
             tokio::time::sleep(pause).await;
         }
@@ -206,19 +220,18 @@ impl<T: Transport> JoinRun<'_, T> {
     }
 }
 
-/// Returns the message to show while a failed call is retried, or an error if retrying cannot help.
-fn retry_message_or_fail(error: &CallError) -> Result<String, Failure> {
-    let line = format!("{}; {}", error_chain(error), hint::for_error(error));
+/// Returns what to show while a failed call is retried, or an error if retrying cannot help.
+fn retry_or_fail(error: &CallError) -> Result<JoinProgress, Failure> {
+    let (what, hint) = (error_chain(error), hint::for_error(error));
     match error.code() {
         Some(Code::AdmissionClosed) => {
-            Ok("Discovery is closed. An owner opens it with `luciactl machines approve`.".to_owned())
+            Ok(JoinProgress::Waiting("Discovery is closed. An owner opens it with `luciactl machines approve`."))
         }
-        Some(Code::RegistryFull) => {
-            Ok("Waiting for room in the controller's list. Approving or dismissing other machines frees some."
-                .to_owned())
-        }
-        Some(code) if code.agent_action() == AgentAction::Report => Err(Failure::new(line)),
-        _ => Ok(format!("Retrying: {line}")),
+        Some(Code::RegistryFull) => Ok(JoinProgress::Waiting(
+            "Waiting for room in the controller's list. Approving or dismissing other machines frees some.",
+        )),
+        Some(code) if code.agent_action() == AgentAction::Report => Err(Failure::new(format!("{what}; {hint}"))),
+        _ => Ok(JoinProgress::Retrying { what, hint }),
     }
 }
 

@@ -6,6 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::fs::MetadataExt as _;
+use std::path::PathBuf;
 
 use lucia_durable::{Crashed, DirError, FileName, PrivateDir, WriteError, crash_point};
 use lucia_proto::base::limits::{ORDER_SUBJECTS_MAX, SSH_KEY_LINE_MAX};
@@ -32,12 +33,24 @@ pub enum KeysError {
     /// The key directory cannot be used.
     #[error("cannot update the SSH keys")]
     Dir(#[source] DirError),
+    /// The key directory is missing. `systemd-tmpfiles`, which [`DirError`] would suggest, does not create it.
+    #[error("cannot update the SSH keys: {0} does not exist")]
+    NoDir(PathBuf),
     /// Files left by a crash cannot be removed.
     #[error("cannot remove SSH key files left by a crash")]
     Leftovers(#[source] WriteError),
     /// A test simulated a crash.
     #[error("stopped while writing SSH keys (tests only)")]
     Crashed(#[source] Crashed),
+}
+
+impl From<DirError> for KeysError {
+    fn from(error: DirError) -> Self {
+        match error {
+            DirError::Missing { path } => Self::NoDir(path),
+            error => Self::Dir(error),
+        }
+    }
 }
 
 /// What a turn did, and what remains to be done.
@@ -79,11 +92,11 @@ impl KeyFiles {
     /// Opens the directory.
     ///
     /// # Errors
-    /// [`KeysError::Dir`], [`KeysError::Leftovers`].
+    /// [`KeysError::NoDir`], [`KeysError::Dir`], [`KeysError::Leftovers`].
     pub fn open(root: &Root) -> Result<Self, KeysError> {
         // If that fails, the checks below say what is wrong.
         let _ = etc::repair_key_dir_mode(root);
-        let dir = EtcDir::AuthorizedKeys.open(root).map_err(KeysError::Dir)?;
+        let dir = EtcDir::AuthorizedKeys.open(root)?;
         dir.remove_pending_files(ENTRIES_MAX).map_err(KeysError::Leftovers)?;
         Ok(Self(dir))
     }

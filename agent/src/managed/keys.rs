@@ -6,7 +6,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use lucia_durable::DirError;
 use lucia_proto::base::names::AccountName;
 use lucia_proto::base::text::pluralize;
 use lucia_proto::base::time::UnixTime;
@@ -126,7 +125,7 @@ impl<'a, R: Runner> KeysLoop<'a, R> {
     ) -> Result<(KeySyncReport, InstalledKeys), KeysError> {
         let files = match KeyFiles::open(self.root) {
             // Without the key directory there is no file to remove, and none was ordered.
-            Err(KeysError::Dir(DirError::Missing { .. })) if ordered.accounts.values().all(Vec::is_empty) => {
+            Err(KeysError::NoDir(_)) if ordered.accounts.values().all(Vec::is_empty) => {
                 return Ok(Default::default());
             }
             opened => opened?,

@@ -14,7 +14,6 @@ use std::io::ErrorKind;
 use std::path::Path;
 
 use lucia_daemon::failure::{Failure, OrFailed as _};
-use lucia_durable::DirError;
 use lucia_proto::orders::RemoveIdentity;
 
 use super::execute::{Execute, NodeContext, OrderError, OrderPlan, Shutdown};
@@ -137,7 +136,7 @@ pub async fn reload_service(runner: &impl Runner, action: ServiceAction) {
 
 fn remove_managed_config(root: &Root, file: ConfigFile) -> Result<bool, Failure> {
     match files::remove_managed_part(root, file) {
-        Err(ConfigFileError::Dir(_, DirError::Missing { .. })) => Ok(false),
+        Err(ConfigFileError::NoDir(_)) => Ok(false),
         // The agent writes only regular files in directories owned by root, so this one is not the fleet's.
         Err(error @ (ConfigFileError::Read { .. } | ConfigFileError::Dir { .. })) => {
             tracing::warn!("{}", error_chain(&error));
@@ -179,7 +178,9 @@ pub fn remove_ssh_key_files(root: &Root) -> Result<(), Failure> {
     let files = match KeyFiles::open(root) {
         Ok(files) => files,
         // An unusual /etc/ssh must not block a removal when there is nothing to remove.
-        Err(KeysError::Dir(_)) if is_dir_empty(&root.join(EtcDir::AuthorizedKeys.path())) => return Ok(()),
+        Err(KeysError::Dir(_) | KeysError::NoDir(_)) if is_dir_empty(&root.join(EtcDir::AuthorizedKeys.path())) => {
+            return Ok(());
+        }
         Err(error) => return Err(error).or_failed(KEY_REMOVAL_FAILED),
     };
     let report = files.sync(&OrderedKeys::none(), None, None, false).or_failed(KEY_REMOVAL_FAILED)?;

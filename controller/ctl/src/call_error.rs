@@ -19,6 +19,9 @@ pub(crate) const VERSION_HINT: &str = concat!(
      the older one."
 );
 
+const NEW_NAME_HINT: &str =
+    "If the controller has a new name, change the controller line in ~/.config/lucia/luciactl.toml.";
+
 problems! {
     pub(crate) enum CallError {
         NoSocket(path: PathBuf, err: io::Error) = "", UNAVAILABLE, ["cannot reach the controller on {} ({err})", display_path(path)],
@@ -26,6 +29,10 @@ problems! {
         Closed = "", UNAVAILABLE, ["the controller closed the connection: its socket accepts only root and the controller's own user"];
         Unreachable(to: String, err: io::Error) = "", UNAVAILABLE, ["cannot reach the controller at {to} ({err})"],
             ["check that lucia-controller is running, and check the address in luciactl account context show"];
+        Resolve(host: String, err: io::Error) = "", UNAVAILABLE, ["cannot resolve {host} ({err})"],
+            ["Check the name and this computer's DNS. {NEW_NAME_HINT}"];
+        NameRefused(to: String) = "", UNAVAILABLE, ["the controller at {to} has no certificate for that name"],
+            ["On the site's host, lucia-enrollment-worker setup prints the right address, or what is wrong. {NEW_NAME_HINT}"];
         Dropped(to: String) = "", UNAVAILABLE, ["the controller at {to} closed the connection before the TLS handshake completed"],
             ["this computer's address is probably not in allowed-networks in the controller's settings; its log names \
                  the address: journalctl -u lucia-controller"];
@@ -60,8 +67,8 @@ fn exit_status_for_code(code: Code) -> u8 {
 fn socket_hint(err: &io::Error) -> &'static str {
     match err.kind() {
         io::ErrorKind::NotFound => {
-            "on the controller's host, run systemctl start lucia-controller; on your own computer, run luciactl \
-             login first"
+            "on the controller's host, run systemctl start lucia-controller (the first time, lucia-enrollment-worker \
+             setup); on your own computer, run luciactl login first"
         }
         io::ErrorKind::PermissionDenied => "run it as root or as the controller's user: sudo luciactl ...",
         _ => "start it with systemctl start lucia-controller, and check its log",
@@ -72,9 +79,8 @@ fn socket_hint(err: &io::Error) -> &'static str {
 fn refusal_hint(code: Code) -> &'static str {
     match code {
         Code::ActorRequired => {
-            "This key is not in the roster. If it was removed, create a new one: run luciactl login with --context and a \
-             new name. If it was never approved, run luciactl login again. If it was just approved, wait until the \
-             controller has the new roster."
+            "This key is not in the roster. Run your luciactl login command again: it applies for approval, or says how \
+             to replace a key that was removed."
         }
         Code::RoleRequired => {
             "Ask an owner (see luciactl account owners), or ask the worker's administrator to make you one."
@@ -110,6 +116,8 @@ impl CallError {
         match self {
             Self::Refused(_) | Self::OldController => SigningOutcome::Rejected(code),
             Self::NoSocket(..)
+            | Self::Resolve(..)
+            | Self::NameRefused(_)
             | Self::Dropped(_)
             | Self::Stranger(..)
             | Self::Clock(_)

@@ -124,6 +124,17 @@ impl OwnerIdentity {
         self.has_applied && self.roster_id.get().is_none()
     }
 
+    /// Returns whether this computer has ever seen this key in the roster.
+    pub(crate) fn was_in_roster(&self) -> bool {
+        self.roster_id.get().is_some()
+    }
+
+    /// Discards the owner that an earlier key in `key_file` had.
+    pub(crate) fn forget_former_key(key_file: &Path) -> Result<(), FileError> {
+        let note = key_file.with_extension(OWNER_NOTE);
+        if note.exists() { files::replace(&note, APPLIED_MARKER) } else { Ok(()) }
+    }
+
     /// Records that this key has applied. It may be an existing owner's additional key.
     ///
     /// # Errors

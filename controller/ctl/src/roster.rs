@@ -51,7 +51,7 @@ problems! {
         Strange(why: String) = "", FAILED, ["cannot parse the roster ({why})"], ["{VERSION_HINT}"];
         List(why: ListError) = "", FAILED, ["{}", escape(&error_chain(why))];
         NotIn = "not_in_roster", REFUSED, ["nothing was done: this context's key is not in the roster."],
-            ["Run luciactl login again and approve the key on the worker's host, or use another context (see \
+            ["Run your luciactl login command again, or use another context (see \
                  luciactl account context list)"];
         Viewer(name: OwnerName) = "role_required", REFUSED,
             ["nothing was done: {name} is a viewer, and only owners can sign orders."],

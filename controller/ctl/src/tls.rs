@@ -55,10 +55,12 @@ impl Address {
             Dialer::new(&self.host, self.port).connect(CONNECT_TIMEOUT, async |_, tcp| handshake(tcp).await).await;
         connected.map_err(|unreached| match unreached {
             ConnectError::TimedOut => self.unreachable_error(io::ErrorKind::TimedOut.into()),
-            ConnectError::Resolve(source) | ConnectError::Connect { source, .. } => self.unreachable_error(source),
+            ConnectError::Resolve(source) => CallError::Resolve(self.host.clone(), source),
+            ConnectError::Connect { source, .. } => self.unreachable_error(source),
             ConnectError::Unusable { error, .. } => match classify_error(&error) {
                 TlsFailure::Time => CallError::Clock(self.authority()),
                 TlsFailure::Certificate => CallError::Stranger(self.authority(), self.host.clone()),
+                TlsFailure::NameRefused => CallError::NameRefused(self.authority()),
                 TlsFailure::Connection => CallError::Dropped(self.authority()),
                 TlsFailure::Protocol => self.unreachable_error(error),
             },

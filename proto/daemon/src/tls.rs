@@ -9,7 +9,7 @@ use lucia_proto::pki::chain::Root;
 use rustls::client::Resumption;
 use rustls::pki_types::CertificateDer;
 use rustls::version::{TLS12, TLS13};
-use rustls::{CertificateError, ClientConfig, RootCertStore};
+use rustls::{AlertDescription, CertificateError, ClientConfig, RootCertStore};
 
 pub use fetch::{FetchRootError, fetch_pinned_root};
 
@@ -54,7 +54,9 @@ pub enum TlsFailure {
     Certificate,
     /// The certificate is expired or not yet valid.
     Time,
-    /// The peer does not speak TLS, has no version in common with us, or sent an alert.
+    /// The peer has no certificate for the name that was requested.
+    NameRefused,
+    /// The peer does not speak TLS, has no version in common with us, or sent another alert.
     Protocol,
     /// The underlying connection failed.
     Connection,
@@ -71,6 +73,9 @@ pub fn classify_error(error: &io::Error) -> TlsFailure {
             | CertificateError::NotValidYetContext { .. },
         )) => TlsFailure::Time,
         Some(rustls::Error::InvalidCertificate(_)) => TlsFailure::Certificate,
+        Some(rustls::Error::AlertReceived(AlertDescription::AccessDenied | AlertDescription::UnrecognisedName)) => {
+            TlsFailure::NameRefused
+        }
         Some(_) => TlsFailure::Protocol,
         None => TlsFailure::Connection,
     }

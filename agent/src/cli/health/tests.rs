@@ -10,7 +10,15 @@ fn boot_id(digit: char) -> BootId {
 
 fn health_input<'a>(status: &'a AgentStatus, lock_owner: Option<&'a str>, boot: &'a BootId) -> HealthInput<'a> {
     let since_boot = Duration::from_secs(SINCE_BOOT);
-    HealthInput { status: Some(status), from_this_boot: true, lock_owner, boot: Some(boot), since_boot, now: NOW }
+    HealthInput {
+        status: Some(status),
+        from_this_boot: true,
+        lock_owner,
+        obstacle: None,
+        boot: Some(boot),
+        since_boot,
+        now: NOW,
+    }
 }
 
 /// A daemon in boot `a` that started long ago and had a heartbeat accepted 12 s ago.

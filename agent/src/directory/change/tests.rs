@@ -441,3 +441,10 @@ async fn existing_drop_in_does_not_bypass_the_pam_check() {
     assert!(matches!(node.apply(&runner, &wanted("one")).await, Err(ChangeError::NoPam)));
     assert_eq!(node.texts(), texts(&local));
 }
+
+#[test]
+fn missing_directory_of_sssd_has_one_fix() {
+    let error = files::read_existing(&Scratch::new().root(), ConfigFile::Sssd).map(drop).unwrap_err();
+    let shown = format!("{}; {}", crate::host::error_chain(&error), error.hint());
+    assert!(shown.contains("install sssd-ldap") && !shown.contains("tmpfiles"), "{shown}");
+}

@@ -166,7 +166,7 @@ impl WhoamiReport {
         let mut out = format!("{}\n", self.name);
         let place = match self.role {
             Some(place) => format!("{} in the roster", role_name(place)),
-            None => "not in the roster: run luciactl login, then approve the key on the worker's host".to_owned(),
+            None => "not in the roster: run your luciactl login command again".to_owned(),
         };
         push_field(&mut out, "role", &place);
         push_field(&mut out, "code", self.verification_code.as_str());

@@ -11,6 +11,7 @@ use std::time::Duration;
 use clap::Args;
 use lucia_daemon::clock;
 use lucia_people::calls::PeopleCall;
+use lucia_people::owner_api::RosterView;
 use lucia_proto::base::code::Code;
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::limits::{APPLICATION_LIFETIME, SSH_KEY_LINE_MAX};
@@ -34,7 +35,7 @@ use crate::keys::signer::{KeyBackend, OwnerSigner};
 use crate::orders::fingerprint;
 use crate::output::print_note;
 use crate::output::text::{push_field, push_fingerprint};
-use crate::problem::{FAILED, Failure, USAGE, problems};
+use crate::problem::{FAILED, Failure, REFUSED, USAGE, problems};
 use crate::roster::{self};
 use crate::session::{self, Invocation, SessionError};
 use crate::tls::Address;
@@ -64,6 +65,10 @@ problems! {
             ["Create a key for this purpose with ssh-keygen -t ecdsa -b 256 -f KEYFILE, and pass KEYFILE.pub."];
         OtherAgentKey(file: String) = "context_taken", USAGE, ["this context already uses another key, in {file}"],
             ["Give the new key its own context with --context NAME."];
+        Removed(new_login: String, approve: String) = "not_in_roster", REFUSED,
+            ["this key is no longer in the roster, and a key that was removed cannot be approved again"],
+            ["Create a new key:\n  {new_login}\nIf the site was restored from a backup that is older than this key, run \
+              there instead:\n  {approve}"];
         NotApproved = "not_approved", FAILED, ["the key was not approved in time"],
             ["run the same luciactl login command to reapply with the same key"];
     }
@@ -156,6 +161,9 @@ pub(super) async fn login(invocation: &Invocation, args: Login) -> Result<(), Fa
     files::ensure_private_directory(&directory).map_err(ContextError::File)?;
     store_root(&directory.join(ROOT), &root)?;
     let key_file = directory.join(key_name);
+    if !key_file.exists() {
+        OwnerIdentity::forget_former_key(&key_file).map_err(ContextError::File)?;
+    }
     let source = PassphraseSource::new(place.passphrase_file.as_deref(), config.contexts.unlock_time());
     let backend = match &args.ssh_agent {
         Some(given) => import_agent_key(&key_file, given, &source)?,
@@ -174,6 +182,17 @@ pub(super) async fn login(invocation: &Invocation, args: Login) -> Result<(), Fa
     config.save()?;
 
     let fingerprint = me.key.public().fingerprint();
+    let (root_sha256, was_in_roster) = (me.fleet_digest(), me.was_in_roster());
+    let client = Client::Owner(Box::new(me));
+    if was_in_roster && is_refused_as_stranger(&client).await {
+        // Named after the old key, so that no earlier context has this name.
+        let new_login = format!(
+            "luciactl login {controller} --name {} --root-sha256 {root_sha256} --context after-{own}",
+            args.name
+        );
+        let approve = format!("lucia-enrollment-worker owner approve {own} --fingerprint {fingerprint}");
+        return Err(LoginError::Removed(new_login, approve).into());
+    }
     let pending =
         PendingLogin { context: &name, verification_code: own.clone(), fingerprint, expires_at: applied.expires_at };
     out.print(&pending, || application_message(&name, &args.name, &own, &fingerprint, applied.expires_at))?;
@@ -181,12 +200,16 @@ pub(super) async fn login(invocation: &Invocation, args: Login) -> Result<(), Fa
     if args.no_wait || args.ssh_agent.is_some() {
         return Ok(());
     }
-    let client = Client::Owner(Box::new(me));
     wait_for_approval(&client, &args.name).await?;
     if let Some(me) = client.identity().filter(|_| !out.json) {
         me.try_auto_start_session().await;
     }
     Ok(())
+}
+
+async fn is_refused_as_stranger(client: &Client) -> bool {
+    let roster: Result<RosterView, _> = client.call(PeopleCall::Roster, &"").await;
+    roster.is_err_and(|error| error.refusal_code() == Some(Code::ActorRequired))
 }
 
 /// Reads the public key in `public_key_file`, and keeps a copy at `destination`.
@@ -285,7 +308,11 @@ fn is_retryable(error: &CallError) -> bool {
             body.error.code,
             Code::ActorRequired | Code::NoRoster | Code::TooManyRequests | Code::Busy | Code::ChallengeRefused
         ),
-        CallError::Unreachable(..) | CallError::Dropped(_) | CallError::Silent => true,
+        CallError::Unreachable(..)
+        | CallError::Resolve(..)
+        | CallError::NameRefused(_)
+        | CallError::Dropped(_)
+        | CallError::Silent => true,
         CallError::NoSocket(..)
         | CallError::Closed
         | CallError::Stranger(..)

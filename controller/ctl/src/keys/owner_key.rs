@@ -26,15 +26,18 @@ const KEY_FILE_MAX: usize = 4096;
 /// default.
 const SCRYPT: (u8, u32, u32) = (14, 8, 5);
 
+const NEW_KEY_HINT: &str = "create another key: add --context new-key to your luciactl login command.";
+
 problems! {
     pub(crate) enum OwnerKeyError {
         File(error: FileError) = error.code(), CONFIG, ["cannot use the owner key: {error}"], ["{}", error.hint()];
         Missing(name: String) = "", CONFIG, ["the owner key {} does not exist", escape(name)],
             ["restore it, or create a new one with luciactl login"];
         NotKey(name: String) = "key_invalid", CONFIG, ["{} is not a P-256 key in PKCS#8 PEM format", escape(name)],
-            ["restore the file, or create a new key with luciactl login"];
+            ["Restore the file, or {NEW_KEY_HINT}"];
         Passphrase(error: PassphraseError) = error.code(), error.exit_status(), ["{error}"], ["{}", error.hint()];
-        WrongPassphrase(name: String) = "passphrase_wrong", REFUSED, ["wrong passphrase for {}", escape(name)], ["try again"];
+        WrongPassphrase(name: String) = "passphrase_wrong", REFUSED, ["wrong passphrase for {}", escape(name)],
+            ["Try again. If you have forgotten it, {NEW_KEY_HINT}"];
         Make(why: String) = "", FAILED, ["cannot create a key: {why}"];
     }
 }

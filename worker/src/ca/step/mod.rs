@@ -182,7 +182,9 @@ impl StepCa {
             }
             ConnectError::Unusable { error: source, .. } => match tls::classify_error(&source) {
                 TlsFailure::Certificate | TlsFailure::Time => StepError::Stranger { to, source },
-                TlsFailure::Protocol | TlsFailure::Connection => StepError::Unreachable { to, source },
+                TlsFailure::Protocol | TlsFailure::NameRefused | TlsFailure::Connection => {
+                    StepError::Unreachable { to, source }
+                }
             },
         })
     }

@@ -1,0 +1,71 @@
+//! What keeps systemd from starting the agent at all, so that neither the agent's status nor its log has the reason.
+
+use std::fs;
+use std::path::Path;
+
+use lucia_proto::base::digest::Digest;
+use lucia_proto::pki::chain;
+
+use crate::client::config::DEFAULT_ROOT_FILE;
+use crate::client::proxy::format_authority;
+use crate::host::root::Root;
+use crate::host::state::StateFile;
+use crate::host::status::AgentStatus;
+
+/// Why `systemctl start` would not help.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum StartObstacle {
+    Masked { until_reboot: bool },
+    NoSettings { root_sha256: Option<Digest> },
+}
+
+impl StartObstacle {
+    /// Returns `None` on a machine that is not a node, where the unit is not meant to start.
+    pub(super) fn find(root: &Root) -> Option<Self> {
+        if !root.state().join(StateFile::Installed.as_str()).exists() {
+            return None;
+        }
+        let is_masked_in = |dir: &str| {
+            let link = fs::read_link(root.join(dir).join("systemd/system/lucia-node-agent.service"));
+            link.is_ok_and(|target| target == Path::new("/dev/null"))
+        };
+        if is_masked_in("etc") || is_masked_in("run") {
+            return Some(Self::Masked { until_reboot: !is_masked_in("etc") });
+        }
+        let pem = fs::read_to_string(root.join(DEFAULT_ROOT_FILE)).unwrap_or_default();
+        let root_sha256 = chain::Root::from_pem(&pem).ok().map(|certificate| certificate.sha256());
+        (!root.config().exists()).then_some(Self::NoSettings { root_sha256 })
+    }
+
+    pub(super) fn message_and_hint(self, status: &AgentStatus) -> (String, Option<String>) {
+        let (cause, hint) = match self {
+            Self::Masked { until_reboot } => {
+                let option = if until_reboot { " --runtime" } else { "" };
+                let hint =
+                    format!("run `systemctl unmask{option} lucia-node-agent`, then `systemctl start lucia-node-agent`");
+                ("its unit is masked", hint)
+            }
+            Self::NoSettings { root_sha256 } => {
+                let url = status.controller.as_deref().and_then(join_arguments).unwrap_or_else(|| "URL".to_owned());
+                let hex = root_sha256.map_or_else(|| "HEX".to_owned(), |digest| digest.to_string());
+                let hint = format!("run `lucia-node-agent join {url} --root-sha256 {hex}`; the node keeps its key");
+                ("/etc/lucia/agent.toml is missing", hint)
+            }
+        };
+        (format!("The agent cannot start: {cause}"), Some(hint))
+    }
+}
+
+/// Turns the status file's description of the controller back into the arguments of `join`.
+fn join_arguments(controller: &str) -> Option<String> {
+    let (route, proxy) = controller.split_once(" through the proxy ").unwrap_or((controller, ""));
+    let [host, "port", port, "as", name] = route.split(' ').collect::<Vec<_>>()[..] else { return None };
+    let mut arguments = format!("https://{}", format_authority(host, port.parse().ok()?));
+    if name != host {
+        arguments += &format!(" --controller-name {name}");
+    }
+    if !proxy.is_empty() {
+        arguments += &format!(" --proxy {proxy}");
+    }
+    Some(arguments)
+}
