@@ -151,6 +151,7 @@ fn settings_and_ca(host: &Node) -> String {
 
 /// Runs `setup` against each obstacle it can meet.
 fn set_up(host: &Node) {
+    sh(host, "echo 10.73.0.11 controller.lucia.home.arpa >>/etc/hosts");
     assert!(sh(host, &format!("{SETUP} --dry-run")).contains("/etc/lucia/controller.toml"));
     assert_eq!(settings_and_ca(host), "");
     assert_setup_refuses(host, "lucia-enrollment-worker setup", "--name");
@@ -180,7 +181,6 @@ fn set_up(host: &Node) {
     sh(host, &format!("systemctl restart lucia-enrollment-worker && test -s {ROOT_KEY} && test ! -e {former}"));
     sh(host, &format!("! runuser -u lucia-worker -- cat {ROOT_KEY}"));
 
-    assert_setup_refuses(host, "lucia-enrollment-worker setup --name other.example.org", "endpoint-names");
     sh(host, "install -D -m 600 /etc/passwd /mnt/taken/root.key");
     for dir in ["/mnt/taken", "/tmp", "/var/lib/lucia/worker/ca", "/var/lib/lucia/worker-root-key"] {
         assert_setup_refuses(host, &format!("{SETUP} --root-key-to {dir}"), dir);

@@ -99,8 +99,13 @@ impl Worker {
     /// # Errors
     /// They are inconsistent, or another worker is using the directory.
     pub fn open(config: Config) -> Result<Self, CycleError> {
+        Self::open_for(config, "once")
+    }
+
+    /// Like [`Self::open`], and names `subcommand` in the lease.
+    pub(crate) fn open_for(config: Config, subcommand: &str) -> Result<Self, CycleError> {
         let home = StateDir::open(&config)?;
-        let mut lease = take_worker_lease(&home)?;
+        let mut lease = take_worker_lease(&home, subcommand)?;
         let identity = home.load_identity(&config)?;
         let mut ledger = Ledger::load(&home.dir)?;
         if ledger.records().root_sha256() != Some(identity.root.sha256()) {
@@ -427,11 +432,11 @@ pub(crate) fn lease_file_name() -> FileName {
 }
 
 /// Takes the lease that limits a directory to one running worker. `admit` and other commands do not need it.
-pub(crate) fn take_worker_lease(state_dir: &StateDir) -> Result<Lease, LeaseError> {
+pub(crate) fn take_worker_lease(state_dir: &StateDir, subcommand: &str) -> Result<Lease, LeaseError> {
     Lease::try_acquire(
         &state_dir.dir,
         &lease_file_name(),
         MARKER,
-        &format!("pid {} lucia-enrollment-worker", std::process::id()),
+        &format!("pid {} lucia-enrollment-worker {subcommand}", std::process::id()),
     )
 }

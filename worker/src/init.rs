@@ -203,7 +203,7 @@ pub fn create_fleet_with_ca(
     // Create nothing until all validation has passed.
     let sub = |name| dir.create_subdir(&known_file_name(name), DirRules::private()).map_err(InitError::Dir);
     let home = StateDir { ca: sub("ca")?, receipts: sub("receipts")?, dir };
-    let mut lease = take_worker_lease(&home)?;
+    let mut lease = take_worker_lease(&home, "init")?;
     let lay = |place: &PrivateDir, name, text: &str| {
         place.create_new(&known_file_name(name), text.as_bytes(), SECRET_MODE).map_err(InitError::Write)
     };

@@ -33,7 +33,10 @@ pub enum RetireError {
         "the worker is still running with the old key; nothing was changed. First run: systemctl stop \
          lucia-enrollment-worker"
     )]
-    WorkerRunning(#[source] LeaseError),
+    WorkerRunning,
+    /// The lease cannot be taken for another reason.
+    #[error("cannot lock the worker's directory; nothing was changed")]
+    Lease(#[source] LeaseError),
     /// The root's key cannot be read.
     #[error("--root-key is not an unencrypted PKCS #8 P-256 key; nothing was changed")]
     RootKey,
@@ -65,7 +68,10 @@ pub fn rotate_worker_key(
     now: UnixTime,
 ) -> Result<u64, RetireError> {
     // A running worker has the old key in memory and would keep signing with it.
-    let _lease = take_worker_lease(state_dir).map_err(RetireError::WorkerRunning)?;
+    let _lease = take_worker_lease(state_dir, "retire-key").map_err(|error| match error {
+        LeaseError::InUse { .. } => RetireError::WorkerRunning,
+        error => RetireError::Lease(error),
+    })?;
     let root_key = PrivateKey::from_pem(root_key).map_err(|_| RetireError::RootKey)?;
     if root_key.public() != identity.root.public_key() {
         return Err(RetireError::OtherRoot);

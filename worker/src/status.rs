@@ -175,7 +175,8 @@ fn check_state_dir(status: &mut Status, config: &Config, state_dir: &StateDir, n
     status.ledger_lines = records.line_count();
     status.ledger_head = Some(ledger.head_hash());
     if let Some(identity) = &identity {
-        check_owners(status, config, state_dir, identity, now);
+        check_owners(status, state_dir, identity);
+        check_applications(status, config, identity, records, now);
     }
     status.admission = config.admission_mode(records.has_owner()).as_str();
     check_nodes(status, config, records, now);
@@ -214,7 +215,7 @@ pub fn join_names(names: &[Hostname]) -> String {
     }
 }
 
-fn check_owners(status: &mut Status, config: &Config, state_dir: &StateDir, identity: &Identity, now: UnixTime) {
+fn check_owners(status: &mut Status, state_dir: &StateDir, identity: &Identity) {
     if let Some(roster) =
         ok_or_report(roster::load_without_repair(&state_dir.dir, identity), &mut status.problems).flatten()
     {
@@ -222,8 +223,11 @@ fn check_owners(status: &mut Status, config: &Config, state_dir: &StateDir, iden
         let owners = roster.roster().owners.iter().filter(|owner| owner.role == Role::Owner);
         status.owners = owners.map(|owner| owner.name.clone()).collect();
     }
+}
+
+fn check_applications(status: &mut Status, config: &Config, identity: &Identity, records: &Records, now: UnixTime) {
     // `owner pending` reports queue problems; an installation that predates owners has no such queue.
-    status.applications = read_applications(config, &identity.root.sha256(), now).open.len();
+    status.applications = read_applications(config, &identity.root.sha256(), now).without_revoked(records).open.len();
     if status.applications > 0 {
         let count = pluralize(u64::try_from(status.applications).unwrap_or(u64::MAX), "person");
         status.acts.push(format!("{count} waiting for approval; see: lucia-enrollment-worker owner pending"));
@@ -347,6 +351,9 @@ fn check_queues_and_liveness(status: &mut Status, config: &Config, now: UnixTime
         return status.problems.push(format!("the worker has not run yet; {start}"));
     };
     status.checked_at = Some(seen.checked_at);
+    if StateDir::open(config).is_ok_and(|state_dir| has_service_stopped(&state_dir)) {
+        return status.problems.push(format!("the worker is not running; {start}"));
+    }
     let Err(error) = seen.check_available(now) else { return };
     let hint = match error {
         WorkerUnavailable::NotReady if !status.problems.is_empty() => return,
@@ -355,6 +362,16 @@ fn check_queues_and_liveness(status: &mut Status, config: &Config, now: UnixTime
         WorkerUnavailable::Ahead { .. } => "correct this machine's clock",
     };
     status.problems.push(format!("{error}; {hint}"));
+}
+
+/// After `once`, the lease is free too, but nothing has stopped that should be running.
+fn has_service_stopped(state_dir: &StateDir) -> bool {
+    let mut last_subcommand_was_once = false;
+    let owner = Lease::owning_process(&state_dir.dir, &lease_file_name(), |label| {
+        last_subcommand_was_once = label.ends_with(" once");
+        process_may_exist(label)
+    });
+    matches!(owner, Ok(None)) && !last_subcommand_was_once
 }
 
 fn last_published_status(queue: &Queue) -> Option<WorkerStatus> {

@@ -15,7 +15,7 @@ use nix::sys::signal::SigSet;
 use serde::Serialize;
 
 use super::console::{Output, VerbResult, parse_argument, parse_fingerprint, print, print_report, prompt_line};
-use super::state::{edit_roster, read_roster};
+use super::state::{edit_roster, open_ledger, read_roster};
 use crate::config::Config;
 use crate::error_chain;
 use crate::owners::RosterEdit;
@@ -28,7 +28,7 @@ const REVIEW_KEYS: &str = "SSH keys that were granted with those signatures stay
                            an owner's computer: luciactl keys review\n";
 /// The error for a key that was removed from the roster.
 const KEY_REVOKED: &str = "this key was removed and is permanently revoked; nothing was approved. Create a new key on the applicant's \
-     computer (run `luciactl login` with another --context), then approve that";
+     computer (add --context new-key to their `luciactl login` command), then approve that";
 
 #[derive(Debug, Subcommand)]
 pub(super) enum OwnerVerb {
@@ -92,7 +92,7 @@ const fn role_name(role: Role) -> &'static str {
 
 pub(super) fn run(verb: OwnerVerb, config: &Config) -> VerbResult {
     match verb {
-        OwnerVerb::Pending(output) => output.render(&pending_applications(config)?, pending_table),
+        OwnerVerb::Pending(output) => output.render(&approvable_applications(config)?, pending_table),
         OwnerVerb::Approve { code, fingerprint, role, further } => {
             let further = further.map(|name| parse_argument("NAME", &name)).transpose()?;
             let Some((code, fingerprint)) = code.zip(fingerprint) else {
@@ -121,6 +121,11 @@ pub(super) fn run(verb: OwnerVerb, config: &Config) -> VerbResult {
 fn pending_applications(config: &Config) -> Result<Applications, Exit> {
     let identity = StateDir::open(config)?.load_identity(config)?;
     Ok(read_applications(config, &identity.root.sha256(), now()))
+}
+
+fn approvable_applications(config: &Config) -> Result<Applications, Exit> {
+    let applications = pending_applications(config)?;
+    Ok(applications.without_revoked(open_ledger(config)?.1.records()))
 }
 
 #[derive(Debug, Serialize)]
@@ -204,7 +209,7 @@ pub(super) fn owners_table(rows: &[OwnerRow]) -> String {
 
 /// `owner approve` without a code. It never shows a fingerprint, so that none can be copied into the prompt.
 fn approve_interactively(config: &Config, role: RoleName, existing_owner: Option<&OwnerName>) -> VerbResult {
-    let mut found = pending_applications(config)?;
+    let mut found = approvable_applications(config)?;
     found.open.retain(|applicant| existing_owner.is_none_or(|name| *name == applicant.name));
     if found.open.is_empty() {
         return Err(Exit::failed(pending_table(&found).trim_end()));
@@ -330,8 +335,8 @@ fn add_key(
     }
     if applicant.name != name {
         return Err(Exit::failed(format!(
-            "the applicant with code {code} applied as {}, not as {name}; nothing was changed. On their computer, \
-             run: luciactl login --name {name}",
+            "the applicant with code {code} applied as {}, not as {name}; nothing was changed. They must run \
+             their `luciactl login` command again with --name {name} --context new-key",
             escape(applicant.name.as_str())
         )));
     }

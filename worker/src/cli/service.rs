@@ -68,16 +68,16 @@ fn show_status(settings_path: &Path, output: Output) -> VerbResult {
     print_report(status.ready, &output.render(&status, Status::format_table)?)
 }
 
-fn start_worker(settings_path: &Path) -> Result<(Watch, Worker), Exit> {
+fn start_worker(settings_path: &Path, subcommand: &str) -> Result<(Watch, Worker), Exit> {
     let config = load_and_drop_root(settings_path)?;
     log::init(config.log, tracing::Level::INFO);
     // The unit forbids core files too, so a system that refuses this is no reason to stop.
     let _ = disable_core_dumps_and_ptrace();
-    Ok((Watch::new()?, Worker::open(config)?))
+    Ok((Watch::new()?, Worker::open_for(config, subcommand)?))
 }
 
 fn run_service(settings_path: &Path) -> VerbResult {
-    let (mut watch, mut worker) = start_worker(settings_path)?;
+    let (mut watch, mut worker) = start_worker(settings_path, "run")?;
     let notify = Notifier::from_environment();
     info!("started");
     notify.notify_ready();
@@ -110,7 +110,7 @@ fn run_service(settings_path: &Path) -> VerbResult {
 }
 
 fn run_once(settings_path: &Path, output: Output) -> VerbResult {
-    let (mut watch, mut worker) = start_worker(settings_path)?;
+    let (mut watch, mut worker) = start_worker(settings_path, "once")?;
     let (mut all, mut busy) = (CycleSummary::default(), 0);
     // Take as many turns as the queue needs: each handles 128 requests, up to 65536 in total.
     while busy < BUSY_TRIES {

@@ -4,13 +4,16 @@
 //! into the worker's directory runs as a child process that gives up root.
 
 mod host;
+mod names;
 mod plan;
 mod root_key;
 mod steps;
 
 use std::fmt::Write as _;
 use std::path::Path;
+use std::time::Duration;
 
+use lucia_daemon::dial::{Network as _, SystemNetwork};
 use lucia_daemon::exit::{CONFIG, Exit};
 use lucia_daemon::process::disable_core_dumps_and_ptrace;
 use lucia_people::display::join_command;
@@ -23,6 +26,8 @@ use super::console::{VerbResult, print};
 use crate::config::Config;
 use crate::config::DEFAULT_PATH;
 use crate::status::root_key_reminder;
+
+const DNS_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(super) fn run(args: &SetupArgs, settings_path: &Path) -> VerbResult {
     if settings_path != Path::new(DEFAULT_PATH) {
@@ -43,7 +48,9 @@ pub(super) fn run(args: &SetupArgs, settings_path: &Path) -> VerbResult {
             })?;
         }
     }
-    if args.dry_run { Ok("\nDry run: nothing was changed.\n".to_owned()) } else { next_steps_message(&host) }
+    let outcome =
+        if args.dry_run { "\nDry run: nothing was changed.\n".to_owned() } else { next_steps_message(&host)? };
+    Ok(outcome + &notes_on_the_name(&host)?)
 }
 
 /// The unit runs this as root before each start, which covers an upgrade, a restored backup and `init` by hand.
@@ -64,8 +71,9 @@ fn next_steps_message(host: &SiteHost) -> VerbResult {
         "\nThe site is running.\n".to_owned()
     } else {
         format!(
-            "\nThe worker is running. Load the controller's image, then start it:\n   docker compose -f {} up -d --wait\n",
-            plan::COMPOSE_FILE
+            "\nThe worker is running. Load the controller's image, then start it:\n   docker compose -f {} up -d --wait{}\n",
+            plan::COMPOSE_FILE,
+            if host.name_change.is_some() { " --force-recreate" } else { "" }
         )
     };
     let _ = write!(
@@ -82,4 +90,32 @@ fn next_steps_message(host: &SiteHost) -> VerbResult {
         let _ = writeln!(out, "\n{}", root_key_reminder(&path));
     }
     Ok(out)
+}
+
+/// What the operator should know about the name, printed last so that it is seen.
+fn notes_on_the_name(host: &SiteHost) -> Result<String, Exit> {
+    let (name, mut notes) = (host.name.to_string(), String::new());
+    if let Some(change) = host.name_change.as_ref().filter(|change| change.new.len() > change.old.len())
+        && !change.old.is_empty()
+    {
+        let _ = writeln!(
+            notes,
+            "\nThe controller keeps {} too, so that owners, their passkeys and nodes continue to work. To drop a name, \
+             delete it from worker.toml and controller.toml, and run setup again.",
+            change.old.join(" and ")
+        );
+    }
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let lookup = SystemNetwork.resolve(&name, host.listen.port());
+    let addresses = runtime.block_on(async { tokio::time::timeout(DNS_TIMEOUT, lookup).await });
+    // A lookup that timed out is still running.
+    runtime.shutdown_background();
+    if !matches!(addresses, Ok(Ok(_))) {
+        let _ = writeln!(
+            notes,
+            "\nWarning: {name} does not resolve on this host. If it is misspelled, run setup again with the right --name. \
+             Otherwise add it to DNS, or to /etc/hosts on each computer and server."
+        );
+    }
+    Ok(notes)
 }

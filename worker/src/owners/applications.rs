@@ -17,6 +17,7 @@ use thiserror::Error;
 
 use crate::config::Config;
 use crate::error_chain;
+use crate::ledger::Records;
 use crate::owners::queue::{OwnerQueue, file_name};
 use crate::queue::ANSWER_MODE;
 
@@ -59,6 +60,21 @@ pub struct Applications {
     pub open: Vec<Applicant>,
     /// Problems, one sentence each, with the fix.
     pub problems: Vec<String>,
+}
+
+impl Applications {
+    /// Turns the applications of revoked keys into problems, since they can never be approved.
+    #[must_use]
+    pub fn without_revoked(mut self, records: &Records) -> Self {
+        let revoked = self.open.extract_if(.., |applicant| records.is_owner_key_revoked(&applicant.fingerprint));
+        self.problems.extend(revoked.map(|Applicant { name, code, .. }| {
+            format!(
+                "{name} ({code}) applied with a key that is permanently revoked. They need a new key: `luciactl login` \
+                 with --context new-key added"
+            )
+        }));
+        self
+    }
 }
 
 /// Why an application is invalid.

@@ -9,6 +9,7 @@ use lucia_proto::base::names::DnsName;
 use lucia_proto::pki::chain::Root;
 use zeroize::Zeroizing;
 
+use super::names::NameChange;
 use crate::config::Config;
 use crate::files::{SMALL_FILE_MAX, known_file_name};
 use crate::state_dir::StateDirError;
@@ -24,6 +25,7 @@ pub(super) struct SiteHost {
     pub(super) config: Config,
     pub(super) worker_uid: u32,
     pub(super) name: DnsName,
+    pub(super) name_change: Option<NameChange>,
     /// False if the controller runs in a container.
     pub(super) has_controller: bool,
     pub(super) listen: SocketAddr,

@@ -15,8 +15,11 @@ use lucia_proto::pki::endpoint_names::EndpointName;
 use serde::Deserialize;
 
 use super::host::{OWN_DIR_RULES, ROOT_KEY, SiteHost, read_secret};
+use super::names::NameChange;
 use super::root_key::{protected_dir, read_copies};
-use super::steps::{CONTROLLER, SetupStep, WORKER, run_program, socket_dir_tmpfiles_rules};
+use super::steps::{
+    CONTROLLER, SetupStep, WORKER, has_changed_since_start, program_output, run_program, socket_dir_tmpfiles_rules,
+};
 use crate::config::{Config, NameOrId, Settings, default_settings_text, parse_endpoint_names};
 
 const CONTROLLER_TEMPLATE: &str = include_str!("../../../../controller/controller.toml");
@@ -27,6 +30,8 @@ pub(super) const COMPOSE_FILE: &str = "/etc/lucia/container/compose.yaml";
 #[derive(Debug, Args)]
 pub(in crate::cli) struct SetupArgs {
     /// The DNS name at which owners and servers reach this host. Required the first time.
+    ///
+    /// Another name replaces the first one. If the fleet already has an owner or a node, it is added instead.
     #[arg(long, value_parser = parse_dns_name)]
     name: Option<DnsName>,
     /// Move the root key into this directory, on a drive that you then keep offline.
@@ -58,7 +63,7 @@ struct ControllerSettings {
 
 pub(super) fn plan_setup(args: &SetupArgs, settings_path: &Path) -> Result<(SiteHost, Vec<SetupStep>), Exit> {
     let mut steps = Vec::new();
-    let (worker, name) = plan_worker_settings(args, settings_path, &mut steps)?;
+    let (worker, name, name_change) = plan_worker_settings(args, settings_path, &mut steps)?;
     let is_installed = run_program(CONTROLLER, &[&"--version"]).is_ok();
     if !is_installed && !matches!(worker.controller_user, NameOrId::Id(_)) {
         return Err(Exit::failed(
@@ -78,15 +83,21 @@ pub(super) fn plan_setup(args: &SetupArgs, settings_path: &Path) -> Result<(Site
     if args.controller_uid == Some(state.uid()) {
         return Err(Exit::usage("--controller-uid is the worker's own user, who can read the CA. Choose another."));
     }
+    let old_names = name_change.as_ref().map_or(&names, |change| &change.old);
     let controller = match has_controller {
-        true => plan_controller_settings(&controller_file, CONTROLLER_TEMPLATE, &names, &mut steps)?,
-        false => plan_container(&config, state.uid(), &names, &mut steps)?,
+        true => plan_controller_settings(&controller_file, CONTROLLER_TEMPLATE, &names, old_names, &mut steps)?,
+        false => plan_container(&config, state.uid(), &names, old_names, &mut steps)?,
     };
+    // After the controller's file, so that an interrupted run still finds the old names here.
+    if name_change.is_some() {
+        steps.push(SetupStep::SetNames(settings_path.to_owned(), "endpoint-names", names));
+    }
     let host = SiteHost {
         settings: settings_path.to_owned(),
         config,
         worker_uid: state.uid(),
         name,
+        name_change,
         has_controller,
         listen: controller.listen.unwrap_or_else(|| (Ipv6Addr::UNSPECIFIED, 8443).into()),
         root_file: controller.root_file.unwrap_or_else(|| settings_path.with_file_name("root.pem")),
@@ -102,12 +113,26 @@ pub(super) fn plan_setup(args: &SetupArgs, settings_path: &Path) -> Result<(Site
         steps.push(SetupStep::ProtectRootKey);
     }
     steps.push(SetupStep::Check(WORKER, settings_path.to_owned()));
-    if has_controller {
-        steps.extend([SetupStep::Check(CONTROLLER, controller_file), SetupStep::Start(CONTROLLER)]);
+    steps.extend(has_controller.then(|| SetupStep::Check(CONTROLLER, controller_file.clone())));
+    // Both stop before either starts, or the worker would refuse the controller's new names.
+    for (unit, file) in [(CONTROLLER, controller_file.as_path()), (WORKER, settings_path)] {
+        if (unit == WORKER || has_controller) && (host.name_change.is_some() || has_changed_since_start(file, unit)) {
+            steps.push(SetupStep::Stop(unit));
+        }
     }
+    steps.extend(has_controller.then_some(SetupStep::Start(CONTROLLER)));
     steps.push(SetupStep::Start(WORKER));
     steps.extend(has_controller.then_some(SetupStep::Await));
     Ok((host, steps))
+}
+
+/// Returns whether the fleet has an owner or a node. Root does not open the ledger itself.
+fn is_fleet_in_use(settings_path: &Path) -> Result<bool, Exit> {
+    let output = program_output(WORKER, &[&"status", &"--json", &"--config", &settings_path], "")?;
+    let status: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap_or_default();
+    let is_unused = status.get("nodes").is_some_and(|count| count == 0)
+        && status.get("rosterVersion").is_some_and(serde_json::Value::is_null);
+    Ok(!is_unused)
 }
 
 /// Only a person can tell an interrupted `init` from a fleet that lost its ledger.
@@ -133,19 +158,14 @@ fn read_if_exists(path: &Path) -> Result<Option<String>, Exit> {
 
 fn settings_mismatch_error(path: &Path, required_line: &str) -> Exit {
     let path = path.display();
-    Exit::new(
-        CONFIG,
-        format!(
-            "{path} has different settings, and setup never edits a file. To continue, set this in it: {required_line}"
-        ),
-    )
+    Exit::new(CONFIG, format!("{path} has different settings. To continue, set this in it: {required_line}"))
 }
 
 fn plan_worker_settings(
     args: &SetupArgs,
     path: &Path,
     steps: &mut Vec<SetupStep>,
-) -> Result<(Settings, DnsName), Exit> {
+) -> Result<(Settings, DnsName, Option<NameChange>), Exit> {
     let no_name = || Exit::usage("--name is required: the DNS name at which owners and servers reach this host");
     let text = match read_if_exists(path)? {
         Some(text) => text,
@@ -158,16 +178,19 @@ fn plan_worker_settings(
             text
         }
     };
-    let settings = Settings::parse(&text).map_err(Exit::config)?;
+    let mut settings = Settings::parse(&text).map_err(Exit::config)?;
     let names: Vec<_> = settings.endpoint_names.iter().filter_map(|name| parse_dns_name(name).ok()).collect();
     let name = args.name.as_ref().or_else(|| names.first()).ok_or_else(no_name)?;
+    let mut name_change = None;
     if !names.contains(name) {
-        return Err(settings_mismatch_error(path, &format!("endpoint-names = [\"{name}\"]")));
+        let change = NameChange::new(&settings.endpoint_names, name, is_fleet_in_use(path)?);
+        settings.endpoint_names.clone_from(&change.new);
+        name_change = Some(change);
     }
     if let Some(uid) = args.controller_uid.filter(|uid| settings.controller_user != NameOrId::Id(*uid)) {
         return Err(settings_mismatch_error(path, &format!("controller-user = {uid}")));
     }
-    Ok((settings, name.clone()))
+    Ok((settings, name.clone(), name_change))
 }
 
 /// What the controller's package would provide, and the Compose file. The host's ids are given as numbers, since the
@@ -176,6 +199,7 @@ fn plan_container(
     config: &Config,
     worker_uid: u32,
     names: &[String],
+    old_names: &[String],
     steps: &mut Vec<SetupStep>,
 ) -> Result<ControllerSettings, Exit> {
     let template =
@@ -183,7 +207,7 @@ fn plan_container(
     let template = replace_lines_starting_with(&template, "#worker-user =", &format!("worker-user = \"{worker_uid}\""));
     let template = replace_lines_starting_with(&template, "#listen = \"\"", "listen = \"127.0.0.1:9464\"");
     let file = Path::new(COMPOSE_FILE).with_file_name("controller.toml");
-    let settings = plan_controller_settings(&file, &template, names, steps)?;
+    let settings = plan_controller_settings(&file, &template, names, old_names, steps)?;
     let compose = COMPOSE_TEMPLATE
         .replace("UID:GID", &format!("{}:{}", config.controller_uid, config.group))
         .replace("source: /var/lib/lucia/controller", &format!("source: {}", config.controller_state.display()));
@@ -203,6 +227,7 @@ fn plan_controller_settings(
     path: &Path,
     template: &str,
     names: &[String],
+    old_names: &[String],
     steps: &mut Vec<SetupStep>,
 ) -> Result<ControllerSettings, Exit> {
     let line = format!("names = {names:?}");
@@ -213,8 +238,11 @@ fn plan_controller_settings(
     });
     let settings: ControllerSettings =
         toml::from_str(&text).map_err(|error| Exit::new(CONFIG, format!("correct {}: {error}", path.display())))?;
-    if parse_endpoint_names(&settings.names).ok() != parse_endpoint_names(names).ok() {
-        return Err(settings_mismatch_error(path, &line));
+    let has_names = |names| parse_endpoint_names(&settings.names).ok() == parse_endpoint_names(names).ok();
+    match (has_names(names), has_names(old_names)) {
+        (true, _) => {}
+        (false, true) => steps.push(SetupStep::SetNames(path.to_owned(), "names", names.to_vec())),
+        (false, false) => return Err(settings_mismatch_error(path, &line)),
     }
     Ok(settings)
 }

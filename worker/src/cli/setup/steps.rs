@@ -1,22 +1,23 @@
-//! Everything that `setup` can do to a host. No step overwrites a file.
+//! Everything that `setup` can do to a host. Of an existing file, it changes only the list of names.
 
 use std::ffi::OsStr;
 use std::fmt;
 use std::io::Write as _;
 use std::net::Ipv4Addr;
-use std::os::unix::fs::MetadataExt as _;
+use std::os::unix::fs::{MetadataExt as _, chown};
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::{Command, Output, Stdio};
 use std::time::Duration;
 
-use lucia_daemon::dial::Dialer;
+use lucia_daemon::dial::{ConnectError, Dialer};
 use lucia_daemon::exit::Exit;
-use lucia_daemon::tls::fetch_pinned_root;
-use lucia_durable::FileName;
+use lucia_daemon::tls::{FetchRootError, TlsFailure, classify_error, fetch_pinned_root};
+use lucia_durable::{FileName, PrivateDir};
 use rustls::pki_types::ServerName;
 use tokio::time::{Instant, sleep};
 
 use super::host::{ROOT_KEY, SiteHost, open_or_create_dir};
+use super::names::set_list;
 use super::root_key::{move_root_key, protect_root_key};
 
 /// Each names a program and its unit.
@@ -30,12 +31,14 @@ const POLL: Duration = Duration::from_millis(250);
 
 pub(super) enum SetupStep {
     Write(PathBuf, String),
+    SetNames(PathBuf, &'static str, Vec<String>),
     CreateExchange(PathBuf),
     Init(PathBuf),
     CopyRoot(PathBuf),
     MoveRootKey(PathBuf),
     ProtectRootKey,
     Check(&'static str, PathBuf),
+    Stop(&'static str),
     Start(&'static str),
     Await,
 }
@@ -44,12 +47,14 @@ impl fmt::Display for SetupStep {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Write(path, _) => write!(f, "Write {}", path.display()),
+            Self::SetNames(path, key, names) => write!(f, "Set {key} = {names:?} in {}", path.display()),
             Self::CreateExchange(dir) => write!(f, "Create the controller's directories in {}", dir.display()),
             Self::Init(dir) => write!(f, "Create the fleet's CA and ledger in {}", dir.display()),
             Self::CopyRoot(path) => write!(f, "Copy the root certificate to {}", path.display()),
             Self::MoveRootKey(dir) => write!(f, "Move the root key to {}", dir.join(ROOT_KEY).display()),
             Self::ProtectRootKey => f.write_str("Move the root key to a directory that only root can open"),
             Self::Check(_, path) => write!(f, "Check {}", path.display()),
+            Self::Stop(unit) => write!(f, "Stop {unit}, so that it reads its changed settings"),
             Self::Start(unit) => write!(f, "Enable and start {unit}"),
             Self::Await => f.write_str("Wait until both services are ready"),
         }
@@ -60,12 +65,14 @@ impl SetupStep {
     pub(super) fn run(&self, host: &SiteHost) -> Result<(), Exit> {
         match self {
             Self::Write(path, text) => create_world_readable_file(path, text),
+            Self::SetNames(path, key, names) => set_names(path, key, names),
             Self::CreateExchange(dir) => create_exchange_dirs(host, dir),
             Self::Init(_) => run_program(WORKER, &[&"init", &"--config", &host.settings]),
             Self::CopyRoot(path) => create_world_readable_file(path, &host.read_root_certificate()?.pem()),
             Self::MoveRootKey(dir) => take_root_key_offline(host, dir),
             Self::ProtectRootKey => protect_root_key(&host.config.state_dir).map(drop),
             Self::Check(program, path) => run_program(program, &[&"check-config", path]),
+            Self::Stop(unit) => run_program("systemctl", &[&"stop", unit]),
             Self::Start(unit) => run_program("systemctl", &[&"enable", &"--now", unit]).map_err(|exit| {
                 Exit::failed(format!("{}\nFor the reason, see: systemctl status {unit}", exit.message))
             }),
@@ -82,13 +89,17 @@ pub(super) fn run_program(program: &str, args: &[&dyn AsRef<OsStr>]) -> Result<(
 }
 
 #[expect(clippy::disallowed_methods, reason = "setup is root's command at a terminal; the service starts no program")]
-fn run_program_with_input(program: &str, args: &[&dyn AsRef<OsStr>], input: &str) -> Result<(), Exit> {
+pub(super) fn program_output(program: &str, args: &[&dyn AsRef<OsStr>], input: &str) -> Result<Output, Exit> {
     let cannot = |error| Exit::failed(format!("cannot run {program}: {error}"));
     let mut command = Command::new(if program == WORKER { std::env::current_exe()? } else { program.into() });
     command.args(args).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut child = command.spawn().map_err(cannot)?;
     child.stdin.take().map_or(Ok(()), |mut stdin| stdin.write_all(input.as_bytes())).map_err(cannot)?;
-    let output = child.wait_with_output().map_err(cannot)?;
+    child.wait_with_output().map_err(cannot)
+}
+
+fn run_program_with_input(program: &str, args: &[&dyn AsRef<OsStr>], input: &str) -> Result<(), Exit> {
+    let output = program_output(program, args, input)?;
     if output.status.success() {
         return Ok(());
     }
@@ -96,9 +107,33 @@ fn run_program_with_input(program: &str, args: &[&dyn AsRef<OsStr>], input: &str
     Err(Exit::failed(format!("{program} failed:\n{}", String::from_utf8_lossy(&combined).trim_end())))
 }
 
-fn create_world_readable_file(path: &Path, text: &str) -> Result<(), Exit> {
+/// Returns whether `unit` may be running with an older version of this file.
+pub(super) fn has_changed_since_start(path: &Path, unit: &str) -> bool {
+    let started_at = || {
+        let show =
+            program_output("systemctl", &[&"show", &"--timestamp=unix", &"-P", &"ExecMainStartTimestamp", &unit], "");
+        String::from_utf8(show.ok()?.stdout).ok()?.trim().strip_prefix('@')?.parse::<i64>().ok()
+    };
+    path.metadata().ok().zip(started_at()).is_some_and(|(file, started_at)| file.mtime() >= started_at)
+}
+
+fn open_parent(path: &Path) -> Result<(PrivateDir, FileName), Exit> {
     let name = FileName::new(path.file_name().and_then(OsStr::to_str).unwrap_or_default())?;
-    Ok(open_or_create_dir(path.parent().unwrap_or(path), 0o755)?.create_new(&name, text.as_bytes(), 0o644)?)
+    Ok((open_or_create_dir(path.parent().unwrap_or(path), 0o755)?, name))
+}
+
+fn create_world_readable_file(path: &Path, text: &str) -> Result<(), Exit> {
+    let (dir, name) = open_parent(path)?;
+    Ok(dir.create_new(&name, text.as_bytes(), 0o644)?)
+}
+
+fn set_names(path: &Path, key: &str, names: &[String]) -> Result<(), Exit> {
+    // A link may lead to a file that configuration management owns, and must stay a link.
+    let path = &path.canonicalize()?;
+    let (text, before) = (std::fs::read_to_string(path)?, path.metadata()?);
+    let (dir, name) = open_parent(path)?;
+    dir.replace(&name, set_list(&text, key, names).as_bytes(), before.mode() & 0o777)?;
+    Ok(chown(path, Some(before.uid()), Some(before.gid()))?)
 }
 
 /// Creates what the controller's package would, for the container's user.
@@ -145,15 +180,29 @@ async fn wait_until_ready(host: &SiteHost) -> Result<(), Exit> {
     loop {
         let served = reach.connect(HANDSHAKE, async |_, tcp| fetch_pinned_root(tcp, name.clone(), root).await).await;
         let served = served.map(drop).map_err(|error| {
-            Exit::failed(format!(
-                "the controller does not serve this fleet at {address}: {error}. Check that its allowed-networks include \
-                 that address, and see: journalctl -u {CONTROLLER}"
-            ))
+            let problem = describe_handshake_failure(&error, host);
+            Exit::failed(format!("the controller at {address} {problem}: journalctl -u {CONTROLLER} -u {WORKER}"))
         });
         let outcome = run_program(WORKER, &[&"status", &"--config", &host.settings]).and(served);
         if outcome.is_ok() || Instant::now() >= deadline {
             return outcome;
         }
         sleep(POLL).await;
+    }
+}
+
+fn describe_handshake_failure(error: &ConnectError<FetchRootError>, host: &SiteHost) -> String {
+    let failure = match error {
+        ConnectError::Unusable { error: FetchRootError::Handshake(error), .. } => Some(classify_error(error)),
+        _ => None,
+    };
+    match failure {
+        Some(TlsFailure::Connection) => {
+            "closed the connection. Check that its allowed-networks include that address, and see".to_owned()
+        }
+        Some(TlsFailure::NameRefused | TlsFailure::Certificate) => {
+            format!("has no certificate for {} yet. For the reason, see", host.name)
+        }
+        _ => format!("does not serve this fleet ({}). For the reason, see", crate::error_chain(error)),
     }
 }

@@ -105,10 +105,13 @@ fn key_retirement_completes_despite_crashes() {
     let running = prepared.worker();
     let refused = prepared.retire(&root_key).unwrap_err();
     assert!(
-        matches!(refused, RetireError::WorkerRunning(_)) && error_chain(&refused).contains("systemctl stop"),
+        matches!(refused, RetireError::WorkerRunning) && error_chain(&refused).contains("systemctl stop"),
         "{refused:?}"
     );
     drop(running);
+    let unusable = prepared.fork();
+    std::fs::write(unusable.worker_file(".worker.lease"), "another program\n").unwrap();
+    assert!(!error_chain(&unusable.retire(&root_key).unwrap_err()).contains("systemctl stop"), "no worker is running");
     assert_eq!(version(&prepared), 1, "nothing was changed");
     for nth in 0.. {
         let story = prepared.fork();
