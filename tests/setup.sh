@@ -25,6 +25,7 @@ apt-ftparchive apt-utils nodes
 gpg gpg nodes
 gpg-agent gpg-agent nodes
 jq jq nodes
+curl curl nodes
 strace strace nodes
 /usr/share/keyrings/debian-archive-keyring.gpg debian-archive-keyring nodes
 /usr/include/stdio.h libc6-dev build

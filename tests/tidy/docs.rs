@@ -2,6 +2,8 @@
 
 use std::path::Path;
 
+use lucia_qualification::guide::{all_blocks, anchor};
+
 use crate::tree;
 
 const DOCS: &[&str] = &[
@@ -31,19 +33,6 @@ fn links(doc: &str) -> Vec<String> {
     let text = prose(doc);
     let targets = ["](", " src=\"", " srcset=\""].into_iter().flat_map(|start| text.split(start).skip(1));
     targets.filter_map(|rest| rest.split([')', '"']).next()).map(str::to_owned).collect()
-}
-
-/// The anchor that GitHub and GitLab give a heading.
-fn anchor(heading: &str) -> String {
-    let is_allowed = |c: &char| c.is_alphanumeric() || matches!(c, ' ' | '-' | '_');
-    heading
-        .trim_start_matches('#')
-        .trim()
-        .to_lowercase()
-        .chars()
-        .filter(is_allowed)
-        .collect::<String>()
-        .replace(' ', "-")
 }
 
 #[test]
@@ -105,6 +94,25 @@ fn guides_are_indexed_and_pictures_are_used_and_small() {
         }
     }
     assert!((1..1_000_000).contains(&bytes), "docs/pictures has {bytes} bytes");
+}
+
+// spec: RS-51
+#[test]
+fn every_block_of_a_guide_is_run_or_marked() {
+    let on_machines = tree::rust_files().into_iter().filter(|path| path.starts_with("qualification/tests/"));
+    let tests: String = on_machines.map(|path| tree::read(&path)).collect();
+    let (blocks, mut wrong) = (all_blocks().expect("the guides"), Vec::new());
+    for block in &blocks {
+        match (tests.contains(&format!("\"{}\"", block.name)), &block.not_run) {
+            (false, None) => wrong.push(format!("no test runs {}", block.name)),
+            (true, Some(_)) => wrong.push(format!("{} is marked, but a test runs it", block.name)),
+            (true, None) | (false, Some(_)) => {}
+        }
+    }
+    assert!(
+        blocks.len() > 50 && wrong.is_empty(),
+        "run each block in qualification/tests/guides, or put `<!-- not run: REASON -->` above it: {wrong:#?}"
+    );
 }
 
 #[test]

@@ -39,12 +39,10 @@ pub(crate) fn eventually(node: &Node, line: &str) {
     sh(node, line);
 }
 
-/// The first block of commands below a heading, as a script that stops at a failure.
+/// A block of a guide, such as `backup.md#back-up-the-site`, as a script that stops at a failure.
 #[allow(dead_code, reason = "not every test file follows a guide")]
-pub(crate) fn shell_block(document: &str, heading: &str) -> String {
-    let text = std::fs::read_to_string(skip::workspace().join(document)).unwrap();
-    let section = text.split_once(&format!("## {heading}\n")).unwrap().1;
-    format!("set -e\n{}", section.split_once("```sh\n").unwrap().1.split_once("```").unwrap().0)
+pub(crate) fn shell_block(name: &str) -> String {
+    format!("set -e\n{}", ok(lucia_qualification::guide::block_text(name)))
 }
 
 /// Types the README's commands, then runs `story`.
@@ -62,19 +60,23 @@ pub(crate) fn after_the_readme(test: &str, suite: Suite, servers: u8, story: imp
     for node in fleet.servers.values().chain([&fleet.site]) {
         sh(node, "systemctl is-system-running || ! systemctl --failed");
     }
-    make_owner_key_cheap_to_unlock(&fleet);
+    make_owner_keys_cheap_to_unlock(&fleet);
     story(&lab, &mut fleet);
 }
 
 /// Stories unlock the key hundreds of times. It keeps its format and its passphrase, at a lower scrypt cost.
+pub(crate) fn make_owner_keys_cheap_to_unlock(fleet: &Quickstart) {
+    for path in sh(&fleet.laptop, "cd / && grep -rl 'BEGIN ENCRYPTED PRIVATE KEY' home").lines() {
+        lower_scrypt_cost(&fleet.laptop.root().join(path));
+    }
+}
+
 #[expect(clippy::disallowed_methods, reason = "the nodes have no openssl, so this machine's is used")]
-fn make_owner_key_cheap_to_unlock(fleet: &Quickstart) {
-    let path = sh(&fleet.laptop, "cd / && grep -rl 'BEGIN ENCRYPTED PRIVATE KEY' home");
-    let path = fleet.laptop.root().join(path.trim());
+fn lower_scrypt_cost(path: &std::path::Path) {
     let passphrase = format!("pass:{}", lucia_qualification::quickstart::PASSPHRASE);
     let output = std::process::Command::new("openssl")
         .args(["pkcs8", "-topk8", "-scrypt", "-scrypt_N", "16", "-passin", &passphrase, "-passout", &passphrase])
-        .stdin(std::fs::File::open(&path).unwrap())
+        .stdin(std::fs::File::open(path).unwrap())
         .output()
         .unwrap();
     assert!(output.status.success(), "{output:?}");

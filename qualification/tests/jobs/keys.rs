@@ -153,7 +153,7 @@ fn revoked_keys_stay_revoked_after_restore_or_break_in() {
     on_both_suites("keys-restore", 1, |fleet| {
         allow_admin(fleet);
         grant(fleet, "alice", "old", "web-1");
-        sh(&fleet.site, &shell_block("docs/backup.md", "Back up the site"));
+        sh(&fleet.site, &shell_block("backup.md#back-up-the-site"));
         keys_and_revocations_outlast_a_restore(fleet);
         revocation_shown_as_a_draft_still_holds(fleet);
         key_signed_for_a_thief_is_found_and_revoked(fleet);
@@ -163,7 +163,7 @@ fn revoked_keys_stay_revoked_after_restore_or_break_in() {
 /// Replaces the controller with the backup, as the guide says, and has the node call at once.
 fn replace_controller(fleet: &Quickstart) {
     sh(&fleet.site, "rm -rf /root/controller-evidence && systemctl reset-failed");
-    sh(&fleet.site, &shell_block("docs/break-in.md", "Replace the controller"));
+    sh(&fleet.site, &shell_block("break-in.md#replace-the-controller"));
     reconnect(fleet);
 }
 
@@ -217,8 +217,7 @@ fn key_signed_for_a_thief_is_found_and_revoked(fleet: &Quickstart) {
     let stolen = sh(&fleet.site, tls_key);
     replace_controller(fleet);
     assert_ne!(sh(&fleet.site, tls_key), stolen);
-    let mut checks =
-        ok(Terminal::open(&fleet.site, "root", &shell_block("docs/break-in.md", "Check the worker's records")));
+    let mut checks = ok(Terminal::open(&fleet.site, "root", &shell_block("break-in.md#check-the-workers-records")));
     while let Some(shown) = ok(checks.read_until_any(&["to accept it: "])) {
         let (_, rest) = shown.split_once("to    generation ").or_else(|| shown.split_once("log has ")).unwrap();
         ok(checks.answer(rest.split([',', ' ']).next().unwrap()));
@@ -226,7 +225,7 @@ fn key_signed_for_a_thief_is_found_and_revoked(fleet: &Quickstart) {
     ok(checks.finish());
     assert_listed(fleet, &["five: installed", "four: installed", "thief: installed"]);
 
-    let commands = shell_block("docs/break-in.md", "Check SSH keys and orders");
+    let commands = shell_block("break-in.md#check-ssh-keys-and-orders");
     let script = format!(
         "echo {PASSPHRASE} >~/p; chmod 600 ~/p\n{}",
         commands.replace("luciactl", "luciactl --passphrase-file ~/p")

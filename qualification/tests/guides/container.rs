@@ -1,13 +1,5 @@
 //! The commands of docs/container.md and docs/backup.md, typed on real machines.
 
-#![expect(clippy::unwrap_used, clippy::panic, reason = "helpers of tests stop the test where it stands")]
-
-mod common;
-#[path = "common/docker.rs"]
-mod docker;
-#[path = "common/fleet.rs"]
-mod fleet;
-
 use std::fs;
 
 use lucia_qualification::demo::timeline::Actor;
@@ -17,6 +9,7 @@ use lucia_qualification::quickstart::{Lab, Quickstart, first_block};
 use lucia_qualification::skip::{self, workspace};
 
 use crate::common::{Scratch, built_program};
+use crate::docker;
 use crate::fleet::{after_the_readme, assert_exit, eventually, ok, sh, shell_block};
 
 const COMPOSE: &str = "docker compose -f /etc/lucia/container/compose.yaml";
@@ -56,6 +49,7 @@ fn compose_runs_the_controller_beside_a_host_worker() {
     fs::copy(plugin, fleet.site.root().join(PLUGIN)).unwrap();
     fs::copy(image, fleet.site.root().join("srv/lucia-controller.tar")).unwrap();
     let readme = ok(first_block("README.md")).into_iter().skip_while(|(who, _)| matches!(who, Actor::Operator));
+    // The first block is "container.md#set-up-the-site".
     ok(fleet.type_lines(ok(first_block("docs/container.md")).into_iter().chain(readme).collect(), None));
     sh(&fleet.site, "test ! -e /usr/bin/lucia-controller && luciactl nodes | grep -i online");
     assert_script_runs(&fleet);
@@ -77,7 +71,7 @@ fn compose_runs_the_controller_beside_a_host_worker() {
     }
     assert_eq!(sh(&fleet.site, "docker image inspect -f '{{.Config.User}}' lucia-controller"), "65532:65532\n");
     assert_eq!(sh(&fleet.site, &inspect("Health.Status")), "healthy\n");
-    sh(&fleet.site, &shell_block("docs/container.md", "Everyday commands"));
+    sh(&fleet.site, &shell_block("container.md#everyday-commands"));
 
     // Killed after the grace period, it would exit with 137.
     sh(&fleet.site, &format!("{COMPOSE} stop"));
@@ -92,7 +86,7 @@ fn compose_runs_the_controller_beside_a_host_worker() {
     fleet.site.power_cycle().unwrap();
     docker::start(&fleet.site);
     eventually(&fleet.site, "luciactl status && docker exec lucia-controller-1 lucia-controller health");
-    sh(&fleet.site, &shell_block("docs/container.md", "Upgrade"));
+    sh(&fleet.site, &shell_block("container.md#upgrade"));
     // A rebooted test machine has a new MAC address.
     sh(&fleet.laptop, "ip neigh flush all");
     sh(&fleet.servers["web-1"], "ip neigh flush all && systemctl restart lucia-node-agent");
@@ -104,7 +98,7 @@ fn compose_runs_the_controller_beside_a_host_worker() {
 fn backup_restores_on_a_host_with_other_user_ids() {
     after_the_readme("backup", Suite::Bookworm, 1, |_, fleet| {
         let (site, ids) = (&fleet.site, "id -u lucia-controller; id -u lucia-worker");
-        sh(site, &shell_block("docs/backup.md", "Back up the site"));
+        sh(site, &shell_block("backup.md#back-up-the-site"));
         assert_eq!(sh(site, "stat -c %a /root/lucia-backup.tar.gz"), "600\n");
         let before = sh(site, ids);
         sh(
@@ -113,7 +107,7 @@ fn backup_restores_on_a_host_with_other_user_ids() {
              userdel lucia-controller && userdel lucia-worker && groupdel lucia-enrollment && \
              useradd --system --user-group one && useradd --system --user-group two",
         );
-        sh(site, &shell_block("docs/backup.md", "Restore the site"));
+        sh(site, &shell_block("backup.md#restore-the-site"));
         assert_ne!(sh(site, ids), before);
         eventually(site, "lucia-enrollment-worker status");
         sh(&fleet.servers["web-1"], "systemctl restart lucia-node-agent");

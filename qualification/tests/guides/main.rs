@@ -1,0 +1,15 @@
+//! The guides in `docs`, followed on real machines. `tests/tidy` checks that no block of commands is left out.
+
+#![expect(clippy::unwrap_used, clippy::panic, reason = "helpers of tests stop the test where it stands")]
+
+#[path = "../common/mod.rs"]
+mod common;
+mod container;
+mod daily_use;
+#[path = "../common/docker.rs"]
+mod docker;
+#[path = "../common/fleet.rs"]
+mod fleet;
+mod people;
+mod reader;
+mod site_life;
