@@ -64,6 +64,7 @@ async function prefill() {
     showScript(body, body.script);
     by('user').value = body.account ?? 'root';
     by('timeout').value = body.timeoutSeconds;
+    by('memory').value = body.memoryMib ?? '';
     nodes = JSON.parse(former.intentJson).nodes;
   }
   for (const box of all('#choose input')) box.checked ||= nodes.includes(box.value);
@@ -140,7 +141,7 @@ export const ACTS = {
     for (const radio of all('[name=kind]')) radio.addEventListener('change', update);
     return prefill();
   },
-  'run-form': () => order({ ...readScript(), timeoutSeconds: by('timeout').valueAsNumber, account: by('user').value === 'root' ? undefined : by('user').value }),
+  'run-form': () => order({ ...readScript(), timeoutSeconds: by('timeout').valueAsNumber, memoryMib: by('memory').valueAsNumber || undefined, account: by('user').value === 'root' ? undefined : by('user').value }),
   'restart-form': () => order(kind() === 'restart' ? { anyway: by('anyway').checked } : { service: by('service').value.trim().replace(/(\.service)?$/, '.service') }),
   'so-far': soFar,
   stop: async ({ dataset }) => {

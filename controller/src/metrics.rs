@@ -103,14 +103,14 @@ pub(crate) fn render_prometheus_text(input: &MetricsInput<'_>) -> String {
     page.write_metric("nodes_updates_security", "Nodes with security updates to install.", nodes.updates_security);
     page.write_metric(
         "nodes_updates_failed",
-        "Nodes whose last attempt to check or install updates failed.",
+        "Online nodes whose last update check failed, or whose installation is stuck.",
         nodes.updates_failed,
     );
     page.write_metric("nodes_updates_unchecked", "Nodes whose number of updates is unknown.", nodes.updates_unchecked);
     page.write_metric("nodes_reboot_required", "Nodes that need a reboot.", nodes.reboot_required);
     page.write_metric(
         "nodes_disk_full",
-        "Nodes with a file system whose space or inodes are at least 90% used.",
+        "Nodes with a file system whose space or inodes are at least 90% used, and that no label excludes.",
         nodes.disk_full,
     );
     page.write_metric("history_failures_total", "Failed writes of usage history.", readings.history_failures);

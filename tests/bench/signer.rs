@@ -44,8 +44,13 @@ impl Signer {
 
     /// Orders a script. Returns when its signature was sent.
     pub(crate) async fn exec(&self, nodes: Vec<NodeId>) -> Result<Instant, Failure> {
-        let exec =
-            Exec { interpreter: Interpreter::Sh, script: Script::new(b"uptime")?, timeout_seconds: 60, account: None };
+        let exec = Exec {
+            interpreter: Interpreter::Sh,
+            script: Script::new(b"uptime")?,
+            timeout_seconds: 60,
+            memory_mib: None,
+            account: None,
+        };
         let form = DraftForm { kind: OrderKind::Exec, nodes, body: serde_json::to_string(&exec)? };
         let DraftView { draft, .. } = serde_json::from_slice(&self.post(PeopleCall::MakeDraft.path(), &form).await?.1)?;
         Ok(self

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use lucia_agent::owners::policy::edit;
-use lucia_people::owner_api::DraftState;
+use lucia_people::order_state::DraftState;
 use lucia_proto::calls::Endpoint;
 use lucia_proto::node::results::JobEnd;
 use lucia_proto::orders::{Body, Draft, ExecStop, OrderId, OrderKind, RestartService};

@@ -10,6 +10,7 @@ use std::time::Duration;
 use lucia_agent::host::etc::EtcDir;
 use lucia_agent::keys::line::KeyLine;
 use lucia_agent::owners::policy::edit::update_local_accounts;
+use lucia_people::states::StateCondition::{Missing, Ordered, Unknown};
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::time::{Clock as _, UnixTime};
 use lucia_proto::calls::Endpoint;
@@ -456,7 +457,10 @@ impl Model {
             self.orders.iter().filter(|order| order.is_revocation && self.is_owner(order.signer)).collect();
         let is_settled = |node: &ModelNode| {
             let Some(listed) = view.nodes.iter().find(|listed| listed.node_id == node.id) else { return false };
-            let lines = listed.lines.iter().filter(|line| line.is_installed());
+            let lines = listed
+                .lines
+                .iter()
+                .filter(|line| !matches!(line.condition, Unknown | Missing | Ordered) && line.status.is_in_place());
             let lines: BTreeSet<_> = lines.map(|line| (line.account(), line.fingerprint())).collect();
             let files = node.installed().into_keys();
             let files: BTreeSet<_> = files.map(|(account, key)| (account.into(), ssh_key(key).fingerprint())).collect();

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use lucia_people::owner_api::DraftState;
+use lucia_people::order_state::DraftState;
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::limits::{CHALLENGE_LIFETIME, ROSTER_PAYLOAD_MAX};
 use lucia_proto::base::time::UnixTime;

@@ -114,7 +114,13 @@ impl Fleet {
     fn forged(&self, owner: Fingerprint, node: Fingerprint, script: &str) -> SignedOrder {
         let now = lucia_daemon::clock::now();
         let script = Script::new(script.as_bytes()).unwrap();
-        let body = Body::Exec(Exec { interpreter: Interpreter::Sh, script, timeout_seconds: 10, account: None });
+        let body = Body::Exec(Exec {
+            interpreter: Interpreter::Sh,
+            script,
+            timeout_seconds: 10,
+            memory_mib: None,
+            account: None,
+        });
         let head = OrderHead {
             kind: body.kind(),
             fleet: Root::from_pem(&self.site.root_pem().unwrap()).unwrap().sha256(),

@@ -7,7 +7,7 @@ use lucia_agent::host::status::NameState;
 use lucia_controller::parts::Requester as Caller;
 use lucia_durable::crash_point::crash_at;
 use lucia_people::host_api::{NodeLine, RenameForm};
-use lucia_people::owner_api::DraftState;
+use lucia_people::order_state::DraftState;
 use lucia_proto::base::actions::AuditAction;
 use lucia_proto::base::code::Code;
 use lucia_proto::base::names::Hostname;

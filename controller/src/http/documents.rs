@@ -7,7 +7,8 @@ use lucia_people::audit::AuditVia;
 use lucia_people::diagnosis::Diagnosis;
 use lucia_people::host_api::{EVENTS_PER_ANSWER_MAX, EventLine, NodeLine};
 use lucia_people::name_order::natural_sort_key;
-use lucia_people::owner_api::{DraftLine, DraftState};
+use lucia_people::order_state::DraftState;
+use lucia_people::owner_api::DraftLine;
 use lucia_people::states::NodeStates;
 use lucia_proto::base::code::Code;
 use lucia_proto::base::ids::NodeId;
@@ -319,8 +320,9 @@ fn job_candidates(parts: &Parts) -> Vec<JobCandidate> {
 fn latest_viable_admission(parts: &Parts, id: &NodeId) -> Option<DraftLine> {
     let orders = parts.orders.list_matching(|_, head| head.kind == OrderKind::Admit && head.nodes.contains(id));
     orders.into_iter().find(|line| match line.state {
-        DraftState::Drafted | DraftState::Signed | DraftState::Running | DraftState::Done => true,
+        DraftState::Drafted | DraftState::Signed | DraftState::Queued | DraftState::Running | DraftState::Done => true,
         DraftState::Failed
+        | DraftState::Lost
         | DraftState::Refused
         | DraftState::Replaced
         | DraftState::NobodyLeft

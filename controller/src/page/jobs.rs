@@ -6,14 +6,16 @@ use askama::Template;
 use lucia_people::agents::AgentLine;
 use lucia_people::display::actor_display_name;
 use lucia_people::host_api::NodeLine;
-use lucia_people::job_text::JobVerdict;
-use lucia_people::jobs::{NodeProgress, NodeStage, ProgressView, WaitReason};
+use lucia_people::jobs::{NodeProgress, ProgressView, WaitReason};
 use lucia_people::labels::Labels;
+use lucia_people::order_state::NodeStage;
 use lucia_people::scripts::ScriptLine;
 use lucia_people::update_text::{UpdateSections, install_result_sections};
 use lucia_people::waves::{RolloutView, WaveState, WaveView};
 use lucia_proto::base::ids::NodeId;
-use lucia_proto::base::limits::{ORDER_NODES_MAX, SCRIPT_MAX, SCRIPT_SECONDS_MAX};
+use lucia_proto::base::limits::{
+    ORDER_NODES_MAX, SCRIPT_MAX, SCRIPT_MEMORY_DEFAULT_MIB, SCRIPT_MEMORY_MIB, SCRIPT_SECONDS_MAX,
+};
 use lucia_proto::base::text::format_bytes;
 use lucia_proto::node::liveness::Liveness;
 use lucia_proto::node::output::JobOutput;
@@ -109,14 +111,13 @@ impl JobFacts {
         progress.nodes.retain(|node| only_node.is_none_or(|only| node.node_id == *only));
         let mut ended: Vec<_> = progress.nodes.iter().filter(|node| node.has_result && frame.user_is_owner()).collect();
         // Failures get the room first.
-        ended.sort_by_key(|node| node.label_and_verdict().1 == JobVerdict::Succeeded);
+        ended.sort_by_key(|node| node.stage == NodeStage::Done);
         let (mut outputs, mut changes, mut size) = (BTreeMap::new(), BTreeMap::new(), 0);
         for node in ended.into_iter().take(OUTPUTS_MAX) {
             if size < OUTPUT_BYTES_MAX
                 && let Some((printed, updates)) = lookup_output(&node.node_id)
             {
-                let is_routine =
-                    updates.is_some() && only_node.is_none() && node.label_and_verdict().1 == JobVerdict::Succeeded;
+                let is_routine = updates.is_some() && only_node.is_none() && node.stage == NodeStage::Done;
                 let text = if is_routine { String::new() } else { printed.escaped_text() };
                 if let Some(facts) = updates.as_deref().map(install_result_sections) {
                     size += facts.iter().flat_map(|(_, lines)| lines).map(String::len).sum::<usize>();
@@ -160,22 +161,15 @@ impl JobFacts {
     }
 
     pub(super) fn node_rows(&self) -> impl Iterator<Item = JobNodeRow<'_>> {
-        self.progress.nodes.iter().map(|node| {
-            let (status, verdict) = node.label_and_verdict();
-            JobNodeRow {
-                node,
-                status,
-                tone: match verdict {
-                    JobVerdict::Succeeded => Tone::Ok,
-                    JobVerdict::Pending => Tone::Wait,
-                    JobVerdict::Failed | JobVerdict::NotDone => Tone::Bad,
-                },
-                details: self.progress.describe_node_progress(node),
-                warning: self.warnings.get(&node.node_id),
-                output: self.outputs.get(&node.node_id),
-                changes: self.changes.get(&node.node_id),
-                is_running: node.stage == NodeStage::Running,
-            }
+        self.progress.nodes.iter().map(|node| JobNodeRow {
+            node,
+            status: node.stage.label(),
+            tone: Tone::for_stage(node.stage),
+            details: self.progress.describe_node_progress(node),
+            warning: self.warnings.get(&node.node_id),
+            output: self.outputs.get(&node.node_id),
+            changes: self.changes.get(&node.node_id),
+            is_running: node.stage == NodeStage::Running,
         })
     }
 }

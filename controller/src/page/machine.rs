@@ -5,7 +5,8 @@ use std::collections::BTreeSet;
 use askama::Template;
 use lucia_people::diagnosis::NextStep;
 use lucia_people::host_api::{ERASE, MachineView};
-use lucia_people::owner_api::{DraftLine, DraftState};
+use lucia_people::order_state::DraftState;
+use lucia_people::owner_api::DraftLine;
 use lucia_proto::base::names::Hostname;
 use lucia_proto::base::text::{escape, format_bytes};
 use lucia_proto::node::phase::MachinePhase;
@@ -99,12 +100,13 @@ fn admission_next_step(machine: &MachineView, admission: Option<&DraftLine>) -> 
         DraftState::Drafted => {
             Some(format!("The machine is waiting for its certificate. Sign its admission: luciactl sign {}", line.code))
         }
-        DraftState::Signed | DraftState::Running => {
+        DraftState::Signed | DraftState::Queued | DraftState::Running => {
             Some("The admission is signed. The worker will issue the certificate next.".to_owned())
         }
         DraftState::Done => Some("The machine is admitted. It becomes a node with its first heartbeat.".to_owned()),
         DraftState::Refused
         | DraftState::Failed
+        | DraftState::Lost
         | DraftState::Replaced
         | DraftState::NobodyLeft
         | DraftState::Expired

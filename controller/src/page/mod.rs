@@ -21,7 +21,7 @@ mod updates;
 mod words;
 
 use askama::Template;
-use lucia_people::owner_api::DraftState;
+use lucia_people::order_state::{DraftState, JobVerdict, NodeStage};
 use lucia_proto::base::code::Code;
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::time::UnixTime;
@@ -155,10 +155,19 @@ pub(crate) enum Tone {
 impl Tone {
     const fn for_draft_state(state: &DraftState) -> Self {
         match state {
-            DraftState::Drafted | DraftState::Signed | DraftState::Running => Self::Wait,
+            DraftState::Drafted | DraftState::Signed | DraftState::Queued | DraftState::Running => Self::Wait,
             DraftState::Done => Self::Ok,
-            DraftState::Refused | DraftState::Failed | DraftState::NobodyLeft => Self::Bad,
+            DraftState::Refused | DraftState::Failed | DraftState::Lost | DraftState::NobodyLeft => Self::Bad,
             DraftState::Replaced | DraftState::Expired | DraftState::Stopped => Self::Calm,
+        }
+    }
+
+    const fn for_stage(stage: NodeStage) -> Self {
+        match (stage, stage.verdict()) {
+            (NodeStage::Replaced, _) => Self::Calm,
+            (_, JobVerdict::Succeeded) => Self::Ok,
+            (_, JobVerdict::Pending) => Self::Wait,
+            (_, JobVerdict::Failed | JobVerdict::NotDone) => Self::Bad,
         }
     }
 }

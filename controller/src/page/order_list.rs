@@ -5,7 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use askama::Template;
 use lucia_people::display::actor_display_name;
 use lucia_people::name_order::natural_sort_key;
-use lucia_people::owner_api::{DraftLine, DraftState};
+use lucia_people::order_state::DraftState;
+use lucia_people::owner_api::DraftLine;
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::text::escape;
 use lucia_proto::owners::owner::OwnerId;
@@ -21,12 +22,14 @@ pub(crate) static ORDER_LIST: ListKind = ListKind {
     states: || STATES.iter().map(|(value, state)| (*value, state.label())).collect(),
 };
 
-const STATES: [(&str, DraftState); 10] = [
+const STATES: [(&str, DraftState); 12] = [
     ("drafted", DraftState::Drafted),
     ("signed", DraftState::Signed),
+    ("queued", DraftState::Queued),
     ("running", DraftState::Running),
     ("done", DraftState::Done),
     ("failed", DraftState::Failed),
+    ("lost", DraftState::Lost),
     ("refused", DraftState::Refused),
     ("expired", DraftState::Expired),
     ("replaced", DraftState::Replaced),
@@ -116,7 +119,7 @@ impl<'a> OrderSearch<'a> {
             self.signer_names(line),
             self.sorted_node_names(&[order]).join(" "),
             line.wave.as_ref().map(|wave| format!("{} of {}", wave.number, wave.of)).unwrap_or_default(),
-            self.describe_outcomes(line).unwrap_or_default(),
+            self.describe_stages(line).unwrap_or_default(),
         ]
     }
 
@@ -129,8 +132,8 @@ impl<'a> OrderSearch<'a> {
         line.signers.iter().map(|id| self.signer_name(id)).collect::<Vec<_>>().join(", ")
     }
 
-    fn describe_outcomes(&self, line: &DraftLine) -> Option<String> {
-        line.describe_outcomes(|id| node_name_or_id(id, self.names))
+    fn describe_stages(&self, line: &DraftLine) -> Option<String> {
+        line.describe_stages(|id| node_name_or_id(id, self.names))
     }
 
     fn sorted_node_names(&self, orders: &[&ListedOrder]) -> Vec<String> {
@@ -156,7 +159,7 @@ impl<'a> OrderSearch<'a> {
             };
             steps.extend(waves.iter().map(wave));
         } else {
-            steps.extend(self.describe_outcomes(line).map(|result| format!("Reported: {result}")));
+            steps.extend(self.describe_stages(line));
         }
         steps.extend(line.describe_removed_nodes());
         let wave = line.wave.as_ref().filter(|_| is_rollout).map(|wave| format!("wave {} of {}", wave.number, wave.of));

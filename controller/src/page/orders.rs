@@ -3,10 +3,11 @@
 use std::collections::BTreeMap;
 
 use askama::Template;
-use lucia_people::display::{actor_display_name, describe_order_refusal};
+use lucia_people::display::{actor_display_name, describe_order_refusal, describe_refusal_fix};
 use lucia_people::jobs::is_body_owner_only;
 use lucia_people::name_order::natural_sort_key;
-use lucia_people::owner_api::{DraftLine, DraftState, RemovedNode};
+use lucia_people::order_state::{DraftState, NodeStage};
+use lucia_people::owner_api::{DraftLine, RemovedNode};
 use lucia_people::waves::{RolloutRetry, WaveState};
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::names::Hostname;
@@ -86,23 +87,9 @@ struct OutcomeRow {
     node: NodeId,
     name: Option<String>,
     at: UnixTime,
-    refused: Option<RefusalDetails>,
-}
-
-struct RefusalDetails {
-    tone: Tone,
-    word: &'static str,
-    code: &'static str,
-    why: &'static str,
-    hint: &'static str,
-}
-
-impl RefusalDetails {
-    /// Being replaced by a later order is not a failure.
-    fn new(code: OrderCode) -> Self {
-        let (tone, word) = if code.is_superseded() { (Tone::Calm, "replaced") } else { (Tone::Bad, "refused") };
-        Self { tone, word, code: code.as_str(), why: describe_order_refusal(code), hint: code.hint() }
-    }
+    stage: NodeStage,
+    /// Why it was not carried out, or not yet.
+    refused: Option<OrderCode>,
 }
 
 /// A node that was removed before it carried out the order.
@@ -150,7 +137,8 @@ impl<'a> OrderPage<'a> {
             node: outcome.node_id.clone(),
             name: hostname(&outcome.node_id),
             at: outcome.at,
-            refused: outcome.refused.filter(|code| !code.is_duplicate_delivery()).map(RefusalDetails::new),
+            stage: line.stage_after(reporter, outcome),
+            refused: outcome.refused.filter(|code| !code.is_duplicate_delivery()),
         };
         let left = read.head().not_after().map(|last| format_time_left(now, last));
         let page = roster.filter(|roster| roster.page_kinds.contains(&line.kind));

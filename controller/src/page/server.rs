@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use askama::Template;
 use lucia_people::agents::{AgentLine, Obstacle};
-use lucia_people::diagnosis::{Diagnosis, RemovalSummary, likely_clone_cause, percent_used};
+use lucia_people::diagnosis::{Diagnosis, RemovalSummary, likely_clone_cause};
 use lucia_people::display::{actor_display_name, describe_event, describe_order_refusal};
 use lucia_people::host_api::{EventLine, NodeLine, NodeView};
 use lucia_people::labels::Labels;
@@ -148,12 +148,6 @@ struct RenamePrompt {
     label: String,
 }
 
-struct DiskUsageRow {
-    mount: String,
-    description: String,
-    percent: u64,
-}
-
 impl<'a> ServerPage<'a> {
     pub(crate) fn new(frame: PageContext, facts: &ServerFacts<'a>) -> Self {
         let (now, ServerFacts { view, why, events, certificate, agent }) = (frame.now, *facts);
@@ -228,16 +222,6 @@ impl<'a> ServerPage<'a> {
 
     fn is_not_online(&self) -> bool {
         self.node.state != Liveness::Online
-    }
-
-    /// Each mount, its numbers in words, and the percentage used.
-    fn disk_usage_rows(&self) -> Vec<DiskUsageRow> {
-        let Some(usage) = &self.view.usage else { return Vec::new() };
-        let used = usage.disks.iter().map(|disk| percent_used(disk.total_bytes, disk.available_bytes).unwrap_or(0));
-        describe_disks(usage)
-            .zip(used)
-            .map(|((mount, description), percent)| DiskUsageRow { mount, description, percent })
-            .collect()
     }
 
     /// What is known of its system. Everything else is left out.

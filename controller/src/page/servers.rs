@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use askama::Template;
-use lucia_people::diagnosis::{NextStep, percent_used};
+use lucia_people::diagnosis::NextStep;
+use lucia_people::disks::{fullest_disk_percent, percent_used};
 use lucia_people::host_api::{MachineView, NodeLine, OnboardingView, Sample};
 use lucia_people::labels::Labels;
 use lucia_people::node_status::NodeStatus;
@@ -134,7 +135,7 @@ pub(crate) fn format_live_cells(row: &ServerRow, now: UnixTime) -> LiveNodeCells
     let ServerRow { line, sample, loads, .. } = row;
     let sample = sample.as_ref();
     let percent = |share: Option<u64>| share.map_or_else(|| NOTHING.to_owned(), |share| format!("{share} %"));
-    let storage = |sample: &Sample| percent_used(sample.storage_total_bytes?, sample.storage_available_bytes?);
+    let storage = |sample: &Sample| fullest_disk_percent(line, sample, row.usage.as_ref());
     let (state, tone) = state_label_and_tone(line, now);
     let (status, look) = (NodeStatus::from_node(line, now), row.attention_summary(now));
     let software = row.software.as_ref();

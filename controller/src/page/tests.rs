@@ -3,7 +3,8 @@
 use lucia_people::audit::{AuditActor, AuditEntry, AuditVia};
 use lucia_people::diagnosis::{Diagnosis, Finding};
 use lucia_people::host_api::{EventLine, MachineView, NodeLine, NodeView, OnboardingView, WorkerView};
-use lucia_people::owner_api::{DraftLine, DraftState};
+use lucia_people::order_state::DraftState;
+use lucia_people::owner_api::DraftLine;
 use lucia_people::sign_in::{PasskeyView, SessionView};
 use lucia_proto::base::actions::AuditAction;
 use lucia_proto::base::json;
@@ -122,6 +123,10 @@ fn node_line() -> NodeLine {
         attention: None,
         removing: false,
         failed_units: None,
+        stalled_update: None,
+        unmeasured_disks: Vec::new(),
+        ignored_disks: Vec::new(),
+        usage_unknown: false,
         directory: None,
     }
 }
@@ -136,6 +141,7 @@ fn server_row() -> ServerRow {
         line: node_line(),
         sample: Some(sample),
         loads: [Some(0.25); 12],
+        usage: None,
         failed_check: None,
         software: None,
         directory: None,
@@ -182,7 +188,8 @@ fn draft_line(state: DraftState) -> DraftLine {
     let text = serde_json::to_string(HOSTILE).unwrap();
     let mut line: DraftLine = from_json(&format!(
         r#"{{"code":"{}","intent":"{}","kind":"ssh-key","owner":"{owner}","signers":["{owner}"],"state":"drafted",
-        "at":"{at}","draftedBy":{text},"outcomes":[{{"nodeId":"{node}","at":"{at}","refused":"kind_forbidden"}}]}}"#,
+        "at":"{at}","draftedBy":{text},"outcomes":[{{"nodeId":"{node}","at":"{at}","refused":"kind_forbidden"}}],
+        "stages":[{{"nodeId":"{node}","stage":"refused"}}]}}"#,
         read_draft.verification_code(),
         lucia_proto::orders::OrderId::from_head_json(&draft.head_json),
         owner = world.alice.id,
@@ -495,7 +502,7 @@ fn server_page_explains_problems_and_offers_valid_orders() {
     let server = text("server");
     let why = Diagnosis::from_view(&node_view(), &[draft_line(DraftState::Refused)]);
     assert!(why.frozen && matches!(why.findings[..], [Finding::Lapsed(..), _, Finding::OtherName(..)]), "{why:?}");
-    for hint in why.findings.iter().map(ToString::to_string).chain([OrderCode::KindForbidden.hint().to_owned()]) {
+    for hint in why.findings.iter().map(ToString::to_string).chain(["policy allow ssh-key".to_owned()]) {
         assert!(server.contains(&escaped(&hint)), "{hint}");
     }
     for mark in ["data-act=\"rename\"", "data-to=\"n2\"", "(kind_forbidden)", "n0", "data-refused"] {

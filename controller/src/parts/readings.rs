@@ -55,7 +55,7 @@ impl Parts {
         let JournalCounts { events, writes } = self.journal.event_and_write_counts(&journal);
         Readings {
             phases: MachinePhase::ALL.into_iter().map(|phase| (phase, to_u64(count(phase)))).collect(),
-            nodes: self.fleet.count_nodes_by_state(),
+            nodes: self.count_nodes(),
             tasks: to_u64(journal.tasks.len()),
             limits: self.enrollment.limits(),
             window_open: self.enrollment.discovery_window_expires_at().is_some(),
@@ -70,6 +70,15 @@ impl Parts {
             jobs: self.jobs.counts(),
             history_failures: self.history.write_failure_count(),
         }
+    }
+
+    fn count_nodes(&self) -> NodeCounts {
+        let (mut counts, now) = (self.fleet.count_nodes_by_state(), self.clock.now());
+        for (row, _) in self.server_rows_without_orders().filter(|(row, _)| !row.line.is_leaving_or_gone()) {
+            let has_count = row.software.as_ref().is_some_and(|software| software.updates.has_reliable_counts());
+            counts.count_findings(&row.diagnose(now).findings, !has_count);
+        }
+        counts
     }
 
     /// Returns the counters since the start, except refusals, which the edge counts.

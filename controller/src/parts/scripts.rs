@@ -47,12 +47,15 @@ impl SavedScripts {
     /// Saves a script, replacing one of the same name.
     ///
     /// # Errors
-    /// `registry_full`, `persistence_failed`.
+    /// `invalid_onboarding_request` for a script that cannot be run; `registry_full`, `persistence_failed`.
     pub fn save(
         &self,
         ScriptForm { name, interpreter, script }: ScriptForm,
         requester: &Requester,
     ) -> Result<ScriptView, Refusal> {
+        script
+            .check_readable_by(interpreter)
+            .map_err(|why| Refusal::invalid_input(format!("Cannot save {name}: {why}")))?;
         let audited = Some(AuditedScript { name: name.clone(), sha256: script.sha256() });
         let mut table = lock(&self.table);
         self.audit.run_audited(

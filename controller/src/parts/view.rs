@@ -1,6 +1,7 @@
 //! Views that combine several parts. No lock is held across parts.
 
 use lucia_people::diagnosis::{Diagnosis, DiagnosisInput, refused_orders_by_node};
+use lucia_people::disks::ignore_keys;
 use lucia_people::host_api::{Message, NodeLine, NodeView, NodesView};
 use lucia_proto::base::code::Code;
 use lucia_proto::base::ids::NodeId;
@@ -13,18 +14,22 @@ use super::fleet::ServerRow;
 use crate::refusal::Refusal;
 
 impl ServerRow {
-    /// What needs attention, most urgent first, or empty. `luciactl why` and the node's document say it in sentences.
-    pub(crate) fn attention_summary(&self, now: UnixTime) -> String {
-        let Self { line: node, sample, directory, orders, refused, failed_check, .. } = self;
-        let updates = failed_check.as_ref();
+    /// The same diagnosis as `luciactl why` and the node's document show.
+    pub(crate) fn diagnose(&self, now: UnixTime) -> Diagnosis {
         let known = DiagnosisInput {
-            node,
-            directory: directory.as_ref(),
-            sample: sample.as_ref(),
-            orders: orders.as_ref(),
-            updates,
+            node: &self.line,
+            directory: self.directory.as_ref(),
+            sample: self.sample.as_ref(),
+            usage: self.usage.as_ref(),
+            orders: self.orders.as_ref(),
+            updates: self.failed_check.as_ref(),
         };
-        Diagnosis::from_input(&known, refused.clone(), now).problem_summaries().join("; ")
+        Diagnosis::from_input(&known, self.refused.clone(), now)
+    }
+
+    /// What needs attention, most urgent first, or empty.
+    pub(crate) fn attention_summary(&self, now: UnixTime) -> String {
+        self.diagnose(now).problem_summaries().join("; ")
     }
 }
 
@@ -67,6 +72,7 @@ impl Parts {
         };
         let (mut view, report) = self.fleet.node_view_and_orders_report(id).map_err(explain_removal)?;
         self.enrollment.fill_certificate_request_states(std::iter::once(&mut view.node), self.clock.now());
+        view.node.ignored_disks = ignore_keys(&self.labels.for_node(id));
         view.orders = report.map(|report| self.orders.node_order_status(id, &report));
         Ok(view)
     }
@@ -82,9 +88,16 @@ impl Parts {
             row.refused = orders.remove(id).unwrap_or_default();
             row
         };
-        let mut servers: Vec<ServerRow> =
-            self.fleet.server_rows_with_order_reports().into_iter().map(with_orders).collect();
+        let mut servers: Vec<ServerRow> = self.server_rows_without_orders().map(with_orders).collect();
         self.enrollment.fill_certificate_request_states(servers.iter_mut().map(|row| &mut row.line), self.clock.now());
         servers
+    }
+
+    /// Every node by hostname, and its heartbeat's report on orders. Takes no lock of the orders.
+    pub(super) fn server_rows_without_orders(&self) -> impl Iterator<Item = (ServerRow, Option<OrdersReport>)> {
+        self.fleet.server_rows_with_order_reports().into_iter().map(|(mut row, report)| {
+            row.line.ignored_disks = ignore_keys(&self.labels.for_node(&row.line.node_id));
+            (row, report)
+        })
     }
 }

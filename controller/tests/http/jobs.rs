@@ -3,7 +3,8 @@
 use std::io::Write as _;
 
 use lucia_people::calls::PeopleCall;
-use lucia_people::jobs::{NodeStage, ProgressView, QueryForm, QueryView};
+use lucia_people::jobs::{ProgressView, QueryForm, QueryView};
+use lucia_people::order_state::NodeStage;
 use lucia_people::read_only::ReadScope;
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::ids::StartId;
@@ -125,7 +126,7 @@ fn script_progress_is_tracked_from_signature_to_end() {
         "secret"
     );
 
-    assert_eq!(stage_after(&mut || report_job_done(&site, &node, order)), NodeStage::Ended);
+    assert_eq!(stage_after(&mut || report_job_done(&site, &node, order)), NodeStage::Done);
 }
 
 // spec: RQ-2

@@ -1,7 +1,8 @@
 //! Scripts, restarts and labels on the page, in a real browser.
 
 use lucia_people::calls::PeopleCall;
-use lucia_people::owner_api::{DraftState, DraftView};
+use lucia_people::order_state::DraftState;
+use lucia_people::owner_api::DraftView;
 use lucia_people::sign_in::PasskeyForm;
 use lucia_proto::base::digest::Digest;
 use lucia_proto::calls::Endpoint;

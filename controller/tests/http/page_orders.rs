@@ -4,7 +4,8 @@
 use lucia_people::calls::PeopleCall;
 use lucia_people::diagnosis::Diagnosis;
 use lucia_people::host_api::{NodeView, OnboardingView};
-use lucia_people::owner_api::{DraftState, DraftView, DraftsView};
+use lucia_people::order_state::DraftState;
+use lucia_people::owner_api::{DraftView, DraftsView};
 use lucia_proto::base::json;
 use lucia_proto::calls::Endpoint;
 use lucia_proto::node::heartbeat::{Heartbeat, HeartbeatReply};

@@ -1,7 +1,8 @@
 //! Passkeys for orders, in a real browser: created and used there, and only for the kinds that the roster allows.
 
 use lucia_people::calls::PeopleCall;
-use lucia_people::owner_api::{DraftState, DraftView};
+use lucia_people::order_state::DraftState;
+use lucia_people::owner_api::DraftView;
 use lucia_people::sign_in::{PasskeyForm, PasskeysView};
 use lucia_proto::base::json;
 use lucia_proto::orders::{OrderCode, OrderKind, OrderSignature, SignedOrder, passkey_challenge};

@@ -1,5 +1,5 @@
-//! Diagnoses a node from what the controller knows, and suggests fixes. Shared by `luciactl why` and the page, so that
-//! both agree.
+//! Diagnoses a node from what the controller knows, and suggests fixes. `luciactl why`, the page, the lists and
+//! the metrics all use [`Diagnosis::from_input`], so that they agree.
 
 mod clone_cause;
 mod next_step;
@@ -11,7 +11,10 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 
+use crate::disks::{ignore_label, is_ignored, percent_used, watched_disks};
+use crate::display::describe_refusal_fix;
 use crate::host_api::{NodeLine, NodeOrderStatus, NodeView, Sample};
+use crate::order_state::NodeStage;
 use crate::owner_api::DraftLine;
 use crate::states::StateLine;
 use lucia_proto::base::ids::NodeId;
@@ -21,6 +24,7 @@ use lucia_proto::base::text::{escape, format_duration};
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::node::heartbeat::{DirectoryReport, DirectoryState, UpdateState, Updates};
 use lucia_proto::node::liveness::Liveness;
+use lucia_proto::node::usage::{MORE_DISKS, MountPoint, UsageDetail};
 use lucia_proto::orders::{OrderCode, OrderKind};
 use lucia_proto::pki::key::VerificationCode;
 
@@ -58,8 +62,16 @@ pub enum Finding {
     NotRenewed(Duration),
     /// Its directory message, and whether directory setup failed.
     Directory(Option<String>, bool),
-    /// Its root file system is this full, in percent.
-    StorageFull(u64),
+    /// This much of a file system's space is used, in percent.
+    DiskFull(Hostname, MountPoint, u64),
+    /// This many of a file system's inodes are used, in percent.
+    InodesFull(Hostname, MountPoint, u64),
+    /// Its agent cannot measure this file system.
+    DiskUnmeasured(Hostname, MountPoint),
+    /// It has more full or unmeasured file systems than a heartbeat lists.
+    MoreDisks(Hostname),
+    /// Its agent can no longer read its usage.
+    UsageUnknown,
     /// Its memory is this full, in percent.
     MemoryFull(u64),
     /// Its CPU is this hot, in degrees Celsius.
@@ -80,6 +92,8 @@ pub enum Finding {
     StatesUnknown(String),
     /// Its last update check failed for this reason, such as a half-configured dpkg.
     UpdateCheckFailed(Hostname, Option<String>),
+    /// An installation of updates is stuck. The node's text names the package, the process and the fix.
+    UpdateStalled(String),
     /// This many of its systemd units have failed.
     FailedUnits(Hostname, u32),
 }
@@ -124,12 +138,38 @@ impl fmt::Display for Finding {
             Self::Directory(None, _) => f.write_str(
                 "its directory setup failed and it reported no reason. Run on the node: lucia-node-agent why",
             ),
-            Self::StorageFull(percent) => {
-                write!(
-                    f,
-                    "its storage is {percent} % full. Free some space, or the agent will be unable to save its state"
-                )
-            }
+            Self::DiskFull(name, mount, percent) => write!(
+                f,
+                "its disk {} is {percent} % full. Free some space. If it is full by design, run: luciactl nodes label \
+                 {name} {}",
+                escape(mount.as_str()),
+                ignore_label(mount.as_str())
+            ),
+            Self::InodesFull(name, mount, percent) => write!(
+                f,
+                "its disk {} has used {percent} % of its inodes. Delete some files. If it is full by design, run: \
+                 luciactl nodes label {name} {}",
+                escape(mount.as_str()),
+                ignore_label(mount.as_str())
+            ),
+            Self::DiskUnmeasured(name, mount) => write!(
+                f,
+                "its disk {} cannot be measured, usually because it is below another user's private directory or another mount. Also \
+                 mount it where the agent can reach it, with mount --bind, or run: luciactl nodes label {name} {}",
+                escape(mount.as_str()),
+                ignore_label(mount.as_str())
+            ),
+            Self::MoreDisks(name) => write!(
+                f,
+                "it has more full or unmeasured disks than it can report. See them with df on the node, or run: \
+                 luciactl nodes label {name} {}",
+                ignore_label(MORE_DISKS)
+            ),
+            Self::UsageUnknown => f.write_str(
+                "its usage is unknown, because the agent cannot read /proc/meminfo or /proc/uptime. In a container, \
+                 start lxcfs on the host, and restart the container",
+            ),
+            Self::UpdateStalled(what) => write!(f, "its update is stuck: {what}"),
             Self::MemoryFull(percent) => {
                 write!(f, "its memory is {percent} % full. Check which processes are using it")
             }
@@ -196,28 +236,23 @@ impl Finding {
             Self::FailedUnits(_, 1) => "1 failed service".to_owned(),
             Self::FailedUnits(_, count) => format!("{count} failed services"),
             Self::UpdateCheckFailed(..) => "update check failed".to_owned(),
-            Self::StorageFull(percent) => format!("storage {percent} % full"),
+            Self::MoreDisks(_) => "more disks not reported".to_owned(),
+            Self::UsageUnknown => "usage unknown".to_owned(),
+            Self::UpdateStalled(_) => "update stuck".to_owned(),
+            Self::DiskFull(_, mount, percent) => format!("disk {} {percent} % full", escape(mount.as_str())),
+            Self::InodesFull(_, mount, percent) => {
+                format!("disk {} {percent} % of inodes used", escape(mount.as_str()))
+            }
+            Self::DiskUnmeasured(_, mount) => format!("disk {} not measured", escape(mount.as_str())),
             Self::MemoryFull(percent) => format!("memory {percent} % full"),
             Self::Hot(celsius) => format!("{celsius:.0} °C"),
         }
     }
 }
 
-/// Returns the percentage of `total` that is in use.
-#[must_use]
-pub fn percent_used(total: u64, available: u64) -> Option<u64> {
-    let used = total.saturating_sub(available);
-    used.saturating_mul(100).checked_div(total)
-}
-
-/// Returns the problems of a listed node, most urgent first. `sample` is its latest sample.
-#[must_use]
-pub fn node_findings(
-    node: &NodeLine,
-    directory: Option<&DirectoryReport>,
-    sample: Option<&Sample>,
-    now: UnixTime,
-) -> Vec<Finding> {
+/// Returns the problems that follow from a node's heartbeats and certificate, most urgent first.
+fn node_findings(input: &DiagnosisInput<'_>, now: UnixTime) -> Vec<Finding> {
+    let DiagnosisInput { node, directory, sample, usage, .. } = *input;
     let mut found = Vec::new();
     match (node.state, node.last_seen_at) {
         // Any other problem follows from this one, and no other fix helps.
@@ -246,15 +281,29 @@ pub fn node_findings(
     found.extend(node.keys_skipped.iter().cloned().map(Finding::KeysSkipped));
     let failed_units = node.failed_units.filter(|count| *count > 0 && node.state == Liveness::Online);
     found.extend(failed_units.map(|count| Finding::FailedUnits(node.hostname.clone(), count)));
-    if let Some(sample) = sample {
-        let full = |share: Option<u64>| share.filter(|share| *share >= NEARLY_FULL_PERCENT);
-        let storage = sample.storage_total_bytes.zip(sample.storage_available_bytes);
-        found.extend(full(storage.and_then(|(total, left)| percent_used(total, left))).map(Finding::StorageFull));
-        found.extend(
-            full(percent_used(sample.memory_total_bytes, sample.memory_available_bytes)).map(Finding::MemoryFull),
-        );
-        found.extend(sample.cpu_temperature_celsius.filter(|celsius| *celsius >= HOT_CELSIUS).map(Finding::Hot));
+    let stalled = node.stalled_update.as_ref().filter(|_| node.state == Liveness::Online);
+    found.extend(stalled.map(|what| Finding::UpdateStalled(escape(what.as_str()))));
+    found.extend(node.usage_unknown.then_some(Finding::UsageUnknown));
+    found.extend(sample.into_iter().flat_map(|sample| usage_findings(node, sample, usage)));
+    found
+}
+
+fn usage_findings(node: &NodeLine, sample: &Sample, usage: Option<&UsageDetail>) -> Vec<Finding> {
+    let (name, mut found) = (|| node.hostname.clone(), Vec::new());
+    let full = |share: Option<u64>| share.filter(|share| *share >= NEARLY_FULL_PERCENT);
+    for disk in watched_disks(node, sample, usage) {
+        let space = full(percent_used(disk.total_bytes, disk.available_bytes));
+        found.extend(space.map(|percent| Finding::DiskFull(name(), disk.mount.clone(), percent)));
+        let inodes = full(disk.inodes_percent.map(u64::from));
+        found.extend(inodes.map(|percent| Finding::InodesFull(name(), disk.mount, percent)));
     }
+    let unmeasured = node.unmeasured_disks.iter().filter(|mount| !is_ignored(node, mount.as_str()));
+    found.extend(unmeasured.map(|mount| match mount.as_str() {
+        MORE_DISKS => Finding::MoreDisks(name()),
+        _ => Finding::DiskUnmeasured(name(), mount.clone()),
+    }));
+    found.extend(full(percent_used(sample.memory_total_bytes, sample.memory_available_bytes)).map(Finding::MemoryFull));
+    found.extend(sample.cpu_temperature_celsius.filter(|celsius| *celsius >= HOT_CELSIUS).map(Finding::Hot));
     found
 }
 
@@ -278,6 +327,14 @@ pub struct RefusedOrder {
     pub refused: OrderCode,
 }
 
+impl RefusedOrder {
+    /// Returns what a person can do about it.
+    #[must_use]
+    pub fn describe_fix(&self) -> String {
+        describe_refusal_fix(self.refused, self.kind, &self.code)
+    }
+}
+
 /// The controller's data about a node that is needed to diagnose it.
 #[derive(Clone, Copy, Debug)]
 pub struct DiagnosisInput<'a> {
@@ -287,6 +344,8 @@ pub struct DiagnosisInput<'a> {
     pub directory: Option<&'a DirectoryReport>,
     /// Its latest sample.
     pub sample: Option<&'a Sample>,
+    /// Its disks, at the last heartbeat.
+    pub usage: Option<&'a UsageDetail>,
     /// Its readiness for orders.
     pub orders: Option<&'a NodeOrderStatus>,
     /// Its last update check. Only a failed one matters here.
@@ -314,7 +373,14 @@ impl Diagnosis {
     pub fn from_view(view: &NodeView, drafts: &[DraftLine]) -> Self {
         let (node, orders) = (&view.node, view.orders.as_ref());
         let (directory, updates) = (view.directory.as_ref(), view.updates.as_ref());
-        let input = DiagnosisInput { node, directory, sample: view.samples.last(), orders, updates };
+        let input = DiagnosisInput {
+            node,
+            directory,
+            sample: view.samples.last(),
+            usage: view.usage.as_ref(),
+            orders,
+            updates,
+        };
         let refused = refused_orders_by_node(drafts).remove(&node.node_id).unwrap_or_default();
         Self::from_input(&input, refused, view.server_time)
     }
@@ -336,7 +402,7 @@ impl Diagnosis {
         });
         let name = node.new_hostname.clone().map(|other| Finding::OtherName(node.hostname.clone(), other));
         let name = PendingRename::from_node(node).map(Finding::Renaming).or(name);
-        let mut found = node_findings(node, input.directory, input.sample, now);
+        let mut found = node_findings(input, now);
         if let Some(status) = input.orders.filter(|_| !matches!(node.state, Liveness::Barred | Liveness::Left)) {
             let finding = |line: &StateLine| Finding::State(node.hostname.clone(), Box::new(line.clone()));
             found.extend(status.differences.iter().map(finding));
@@ -386,14 +452,14 @@ impl Diagnosis {
     }
 }
 
-/// Groups the refusals of these orders by the node concerned. Duplicate deliveries and superseded orders do not count
-/// as refusals.
+/// Groups the refusals of these orders by the node concerned. An order that waits, has expired or was replaced is not
+/// refused.
 #[must_use]
 pub fn refused_orders_by_node(drafts: &[DraftLine]) -> BTreeMap<NodeId, Vec<RefusedOrder>> {
     let mut orders: BTreeMap<NodeId, Vec<RefusedOrder>> = BTreeMap::new();
     for draft in drafts {
         for outcome in &draft.outcomes {
-            let refused = outcome.refused.filter(|code| !code.is_duplicate_delivery() && !code.is_superseded());
+            let refused = outcome.refused.filter(|code| NodeStage::from_answer(Some(*code)) == NodeStage::Refused);
             let Some(refused) = refused else { continue };
             let order = RefusedOrder { code: draft.code.clone(), kind: draft.kind, at: outcome.at, refused };
             orders.entry(outcome.node_id.clone()).or_default().push(order);
@@ -430,6 +496,12 @@ mod tests {
         let spare = r#","samples":[{"at":"2026-11-29T19:59:50Z","memoryTotalBytes":100,"memoryAvailableBytes":11,
             "storageTotalBytes":100,"storageAvailableBytes":11,"cpuTemperatureCelsius":84.9}]"#;
         let waiting = r#","samples":[],"directory":{"state":"Waiting","message":"sssd starts"}"#;
+        let disks = format!(
+            r#"{spare},"usage":{{"network":[],"disks":[{{"mount":"/srv","totalBytes":9,"availableBytes":0}},
+            {{"mount":"/var/mail","totalBytes":9,"availableBytes":9,"inodesPercent":90}}]}}"#
+        );
+        let unmeasured = format!(r#"{HEALTHY},"unmeasuredDisks":["/var/lib/pg/wal","more"]"#);
+        let ignored = format!(r#"{unmeasured},"ignoredDisks":["disk.var.mail","disk.var.lib.pg.wal","disk.more"]"#);
         let mut shown = String::new();
         for (more, about, expected) in [
             (HEALTHY.to_owned(), NO_SAMPLES, vec![]),
@@ -457,6 +529,10 @@ mod tests {
                 vec![""],
             ),
             (HEALTHY.to_owned(), full, vec!["90 %", "91 %", "85 °C"]),
+            (unmeasured, &disks, vec!["/srv", "/var/mail", "/var/lib/pg/wal", "disk.more="]),
+            (ignored, &disks, vec!["web-1 disk.srv=ignore"]),
+            (format!(r#"{HEALTHY},"stalledUpdate":"shop""#), NO_SAMPLES, vec!["shop"]),
+            (format!(r#"{HEALTHY},"usageUnknown":true"#), NO_SAMPLES, vec!["lxcfs"]),
             (HEALTHY.to_owned(), waiting, vec!["sssd starts"]),
             (format!(r#"{HEALTHY},"newHostname":"web-2""#), NO_SAMPLES, vec!["luciactl nodes rename web-1 web-2"]),
             (format!(r#"{HEALTHY},"directory":"Failed""#), NO_SAMPLES, vec!["lucia-node-agent why"]),
@@ -511,6 +587,7 @@ mod tests {
             (outcome(node, r#","refused":"kind_forbidden""#), Some(OrderCode::KindForbidden)),
             (outcome(node, r#","refused":"already_done""#), None),
             (outcome(node, r#","refused":"older_revision""#), None),
+            (outcome(node, r#","refused":"no_freshness""#), None),
             (outcome(node, ""), None),
             (outcome(&other, r#","refused":"kind_forbidden""#), None),
         ] {

@@ -5,7 +5,8 @@ use lucia_proto::base::actions::in_journal;
 use lucia_proto::base::code::Code;
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::text::escape;
-use lucia_proto::orders::OrderCode;
+use lucia_proto::orders::{OrderCode, OrderKind};
+use lucia_proto::pki::key::VerificationCode;
 
 /// Returns the hex digits at the end of a pasted line, without any label, frame or log prefix copied with them.
 #[must_use]
@@ -43,7 +44,13 @@ pub fn describe_event(kind: &str) -> String {
     in_journal::read(kind).map_or_else(|| escape(kind), |act| act.describe().to_owned())
 }
 
-/// Briefly describes why an order was refused. See [`OrderCode::hint`] for the fix.
+/// Returns the fix for a refusal, with the order's kind and code in its commands.
+#[must_use]
+pub fn describe_refusal_fix(refused: OrderCode, kind: OrderKind, order: &VerificationCode) -> String {
+    refused.hint().replace("KIND", kind.as_str()).replace("CODE", order.as_str())
+}
+
+/// Briefly describes why an order was refused.
 #[must_use]
 pub const fn describe_order_refusal(code: OrderCode) -> &'static str {
     match code {

@@ -21,11 +21,13 @@ use lucia_proto::node::heartbeat::{DirectoryReport, DirectoryState, Gpu, Updates
 use lucia_proto::node::inventory::HardwareInventory;
 use lucia_proto::node::liveness::Liveness;
 use lucia_proto::node::phase::{MachinePhase, TaskPhase};
-use lucia_proto::node::usage::UsageDetail;
+use lucia_proto::node::usage::{MountPoint, UsageDetail};
 use lucia_proto::pki::key::{Fingerprint, VerificationCode};
 pub use rename::{Rename, RenameForm, RenameStep};
 
 use lucia_proto::base::bounded::Label;
+
+use crate::labels::LabelKey;
 
 /// The confirmation that an approval must include when it erases a disk.
 pub const ERASE: &str = "ERASE";
@@ -287,6 +289,17 @@ pub struct NodeLine {
     pub keys_skipped: Vec<AccountName>,
     /// How many systemd units have failed, according to its last heartbeat. Absent if zero or not reported.
     pub failed_units: Option<u32>,
+    /// What an installation of updates has been stuck in for 15 minutes, and the fix, in the node's own words.
+    pub stalled_update: Option<Message>,
+    /// Set if its agent can no longer read its usage.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub usage_unknown: bool,
+    /// The mounts that its agent cannot measure.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub unmeasured_disks: Vec<MountPoint>,
+    /// The keys of its labels that exclude a disk from its findings.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub ignored_disks: Vec<LabelKey>,
     /// What needs attention, in a few words and most urgent first. Only in the list of nodes.
     pub attention: Option<Message>,
     /// Set while a signed order to remove it is being carried out. Only in the list of nodes.

@@ -3,25 +3,12 @@
 use std::collections::BTreeMap;
 
 use lucia_proto::base::text::{escape, format_bytes, format_duration};
-use lucia_proto::node::results::{JobEnd, JobSummary};
+use lucia_proto::node::results::JobSummary;
 use lucia_proto::orders::OrderCode;
 
 use crate::audit::AuditEntry;
-use crate::display::describe_order_refusal;
-use crate::jobs::{NodeProgress, NodeStage, ProgressView};
-
-/// What a node's progress means to the owner who issued the order.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum JobVerdict {
-    /// It ended with exit code 0.
-    Succeeded,
-    /// It started and did not succeed.
-    Failed,
-    /// It never started, or its result is unknown.
-    NotDone,
-    /// It has not ended yet.
-    Pending,
-}
+use crate::display::{describe_order_refusal, describe_refusal_fix};
+use crate::jobs::{NodeProgress, ProgressView};
 
 impl NodeProgress {
     /// Returns the node's hostname, or else its id.
@@ -35,34 +22,6 @@ impl NodeProgress {
     pub fn reported_end_reason(&self) -> Option<String> {
         Some(escape(self.summary.as_ref()?.reason.as_ref()?.as_str()))
     }
-
-    /// Returns a short status and its verdict.
-    #[must_use]
-    pub fn label_and_verdict(&self) -> (&'static str, JobVerdict) {
-        use JobVerdict::{Failed, NotDone, Pending, Succeeded};
-        match (self.stage, &self.summary) {
-            (NodeStage::Waiting, _) => ("waiting", Pending),
-            (NodeStage::Queued, _) => ("queued", Pending),
-            (NodeStage::Running, _) => ("running", Pending),
-            (NodeStage::Done, _) => ("done", Succeeded),
-            (NodeStage::Refused, _) => ("refused", NotDone),
-            (NodeStage::Expired, _) => ("expired", NotDone),
-            (NodeStage::Skipped, _) => ("skipped", NotDone),
-            (NodeStage::Gone, _) => ("removed", NotDone),
-            (NodeStage::Ended, None) => ("ended", NotDone),
-            (NodeStage::Ended, Some(summary)) => match summary.end {
-                JobEnd::Done if summary.succeeded() => ("done", Succeeded),
-                JobEnd::Done => ("failed", Failed),
-                JobEnd::Killed => ("killed", Failed),
-                JobEnd::TimedOut => ("timed out", Failed),
-                JobEnd::Stopped if summary.started_at.is_some() => ("stopped", Failed),
-                JobEnd::Stopped => ("stopped", NotDone),
-                JobEnd::Expired => ("expired", NotDone),
-                JobEnd::Refused => ("refused", NotDone),
-                JobEnd::Lost => ("lost", NotDone),
-            },
-        }
-    }
 }
 
 impl ProgressView {
@@ -71,7 +30,7 @@ impl ProgressView {
     pub fn describe_state_counts(&self) -> String {
         let mut counts: BTreeMap<&str, usize> = BTreeMap::new();
         for node in &self.nodes {
-            *counts.entry(node.label_and_verdict().0).or_default() += 1;
+            *counts.entry(node.stage.label()).or_default() += 1;
         }
         counts.iter().map(|(word, count)| format!("{count} {word}")).collect::<Vec<_>>().join(", ")
     }
@@ -80,10 +39,7 @@ impl ProgressView {
     #[must_use]
     pub fn describe_node_progress(&self, node: &NodeProgress) -> String {
         let refusal = |code: OrderCode| {
-            let hint = code
-                .hint()
-                .replace("KIND", self.kind.as_str())
-                .replace("CODE", self.order.verification_code().as_str());
+            let hint = describe_refusal_fix(code, self.kind, &self.order.verification_code());
             format!("{}; {hint}", describe_order_refusal(code))
         };
         match (&node.summary, node.waiting, node.refused) {
@@ -111,7 +67,6 @@ fn describe_job_end(summary: &JobSummary) -> String {
         summary.exit_code.map(|code| format!("exit code {code}")),
         summary.signal.map(|signal| format!("signal {signal}")),
         summary.started_at.map(ran),
-        (summary.end == JobEnd::Stopped && summary.started_at.is_none()).then(|| "never started".to_owned()),
         summary.cpu_millis.map(|millis| format!("CPU {}.{:02} s", millis / 1000, millis % 1000 / 10)),
         summary.peak_memory_bytes.map(|peak| format!("memory {}", format_bytes(peak))),
     ];

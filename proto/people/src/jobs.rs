@@ -14,7 +14,7 @@ use lucia_proto::node::updates::UpdateCheck;
 use lucia_proto::orders::{OrderCode, OrderId, OrderKind};
 use serde::{Deserialize, Serialize};
 
-use crate::owner_api::DraftState;
+use crate::order_state::{DraftState, NodeStage};
 use crate::wave_view::WaveView;
 
 /// The longest `wait` of the call `Progress`.
@@ -58,48 +58,12 @@ pub struct NodeProgress {
     pub stage: NodeStage,
     /// With `waiting`: what blocks it, if anything. With `queued` or `running`: why the result may be late.
     pub waiting: Option<WaitReason>,
-    /// With `refused`: why. With `waiting`: what the node still needs.
+    /// With `refused`, `expired` or `replaced`: why, unless `summary` says it. With `waiting`: what the node still needs.
     pub refused: Option<OrderCode>,
-    /// With `ended`: how.
+    /// How its job ended, or why its state does not hold.
     pub summary: Option<JobSummary>,
     /// Whether the call `JobResult` has its result.
     pub has_result: bool,
-}
-
-/// An order's stage on one node.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "test-support", derive(schemars::JsonSchema))]
-#[serde(rename_all = "kebab-case")]
-pub enum NodeStage {
-    /// The node has not accepted it yet.
-    Waiting,
-    /// The node has accepted the job, which waits for its turn.
-    Queued,
-    /// The job has started.
-    Running,
-    /// The job has ended.
-    Ended,
-    /// The node has carried out an order that is not a job.
-    Done,
-    /// It was refused.
-    Refused,
-    /// It expired before the node reported on it.
-    Expired,
-    /// The node was removed first.
-    Gone,
-    /// Its rollout stopped before this wave.
-    Skipped,
-}
-
-impl NodeStage {
-    /// Returns whether this stage is final.
-    #[must_use]
-    pub const fn is_finished(self) -> bool {
-        match self {
-            Self::Waiting | Self::Queued | Self::Running => false,
-            Self::Ended | Self::Done | Self::Refused | Self::Expired | Self::Gone | Self::Skipped => true,
-        }
-    }
 }
 
 /// Why an order has not reached a node.

@@ -10,6 +10,7 @@ pub mod agents;
 pub mod audit;
 pub mod calls;
 pub mod diagnosis;
+pub mod disks;
 pub mod display;
 pub mod history;
 pub mod host_api;
@@ -18,6 +19,7 @@ pub mod jobs;
 pub mod labels;
 pub mod name_order;
 pub mod node_status;
+pub mod order_state;
 pub mod owner_api;
 pub mod read_only;
 #[cfg(feature = "test-support")]

@@ -12,7 +12,7 @@ use lucia_proto::owners::roster::SignedRoster;
 use lucia_proto::pki::bundle::SignedBundle;
 use lucia_proto::pki::key::VerificationCode;
 
-pub use drafts::{DraftForm, DraftLine, DraftState, DraftView, DraftsView, RemovedNode, StateOrder, StateOrdersView};
+pub use drafts::{DraftForm, DraftLine, DraftView, DraftsView, RemovedNode, StageOnNode, StateOrder, StateOrdersView};
 
 /// Response of `Apply`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

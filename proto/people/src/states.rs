@@ -130,13 +130,6 @@ impl StateCondition {
 
 // SSH keys are the only kind of state so far, so the wording is theirs.
 impl StateLine {
-    /// Returns whether the node reports that it works.
-    #[must_use]
-    pub const fn is_installed(&self) -> bool {
-        !matches!(self.condition, StateCondition::Unknown | StateCondition::Missing | StateCondition::Ordered)
-            && self.status.problem.is_none()
-    }
-
     /// Returns the account of an SSH key. Safe to display.
     #[must_use]
     pub fn account(&self) -> String {
@@ -192,7 +185,8 @@ impl StateLine {
             }
             StateCondition::Skipped => {
                 let why = self.status.problem.as_ref().map_or_else(String::new, |why| escape(why.as_str()));
-                format!("{key} is not installed: {why}. Fix that on the node, or revoke it: {revoke}")
+                let what = if self.status.is_in_place() { "is installed, but" } else { "is not installed:" };
+                format!("{key} {what} {why}. Fix that on the node, or revoke it: {revoke}")
             }
             StateCondition::Missing => format!(
                 "{key} was granted, but the node no longer has it. Either this controller has lost its revocation, or \

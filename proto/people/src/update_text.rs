@@ -7,7 +7,7 @@ use lucia_proto::node::heartbeat::{UpdateState, Updates};
 use lucia_proto::node::liveness::Liveness;
 use lucia_proto::node::updates::{KeptBack, KeptBackReason, PackageChange, UpdatesResult};
 
-use crate::updates::UpdatesLine;
+use crate::updates::{UpdatesLine, is_count_known};
 use crate::waves::WaveRules;
 
 /// Headings, each with at least one line.
@@ -19,7 +19,9 @@ pub fn describe_update_count(updates: Option<&Updates>) -> String {
     let Some(updates) = updates else { return "not checked yet".to_owned() };
     let pending = match (updates.checked_at, updates.count) {
         (None, _) => "not checked yet".to_owned(),
-        (_, 0) if updates.state == UpdateState::Failed => "updates unknown".to_owned(),
+        (at, count) if !is_count_known(at, count, updates.state, updates.message.is_some()) => {
+            "updates unknown".to_owned()
+        }
         (_, 0) => "no updates".to_owned(),
         (_, count) => format!("{} ({} security)", pluralize(count.into(), "update"), updates.security_count),
     };
@@ -109,7 +111,7 @@ impl UpdatesLine {
     /// Returns whether the counts are meaningful. After a failed check, zero is not.
     #[must_use]
     pub fn has_reliable_counts(&self) -> bool {
-        self.checked_at.is_some() && (self.count > 0 || self.activity != Some(UpdateState::Failed))
+        is_count_known(self.checked_at, self.count, self.activity.unwrap_or(UpdateState::Idle), self.message.is_some())
     }
 
     /// Returns the last column of the table, without the node's message.

@@ -55,6 +55,17 @@ pub struct UpdatesLine {
     pub message: Option<Message>,
 }
 
+/// Returns whether a count of updates means anything. Zero does not after a failed check, nor until the next has ended.
+pub(crate) fn is_count_known(checked_at: Option<UnixTime>, count: u32, state: UpdateState, has_message: bool) -> bool {
+    checked_at.is_some()
+        && match state {
+            _ if count > 0 => true,
+            UpdateState::Idle => true,
+            UpdateState::Checking | UpdateState::Installing => !has_message,
+            UpdateState::Failed => false,
+        }
+}
+
 impl UpdatesLine {
     /// Builds the entry for a node that last reported `updates`.
     #[must_use]

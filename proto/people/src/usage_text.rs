@@ -1,10 +1,11 @@
 //! Text for a node's usage, shared by the page and `luciactl`.
 
 use lucia_proto::base::text::{escape, format_bytes};
-use lucia_proto::node::usage::UsageDetail;
+use lucia_proto::node::usage::{MORE_DISKS, UsageDetail};
 
-use crate::diagnosis::percent_used;
+use crate::disks::{is_ignored, percent_used};
 use crate::history::HistoryPoint;
+use crate::host_api::NodeLine;
 
 /// The unit of a measurement.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -63,20 +64,32 @@ pub const SERIES: [HistorySeries; 9] = [
     HistorySeries { name: "Temperature", unit: UsageUnit::Celsius, value: |point| point.cpu_temperature_celsius },
 ];
 
-/// Lists each mount and how full it is. Safe to display.
-pub fn describe_disks(usage: &UsageDetail) -> impl Iterator<Item = (String, String)> {
-    usage.disks.iter().map(|disk| {
-        let used = percent_used(disk.total_bytes, disk.available_bytes).unwrap_or(0);
+/// One mount of a node. Safe to display.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct DiskLine {
+    /// Where it is mounted.
+    pub mount: String,
+    /// How full it is, in words.
+    pub description: String,
+    /// The percentage in use, unless it cannot be measured.
+    pub percent: Option<u64>,
+}
+
+/// Lists each mount and how full it is, and then those that cannot be measured.
+#[must_use]
+pub fn describe_disks(node: &NodeLine, usage: &UsageDetail) -> Vec<DiskLine> {
+    let line = |mount: &str, description: &str, percent| {
+        let ignored = if is_ignored(node, mount) { " (ignored)" } else { "" };
+        DiskLine { mount: escape(mount), description: format!("{description}{ignored}"), percent }
+    };
+    let measured = usage.disks.iter().filter_map(|disk| {
+        let used = percent_used(disk.total_bytes, disk.available_bytes)?;
+        let (total, free) = (format_bytes(disk.total_bytes), format_bytes(disk.available_bytes));
         let inodes = disk.inodes_percent.map(|percent| format!(", {percent} % of inodes")).unwrap_or_default();
-        (
-            escape(disk.mount.as_str()),
-            format!(
-                "{used} % of {}, {} free{inodes}",
-                format_bytes(disk.total_bytes),
-                format_bytes(disk.available_bytes)
-            ),
-        )
-    })
+        Some(line(disk.mount.as_str(), &format!("{used} % of {total}, {free} free{inodes}"), Some(used)))
+    });
+    let unmeasured = node.unmeasured_disks.iter().filter(|mount| mount.as_str() != MORE_DISKS);
+    measured.chain(unmeasured.map(|mount| line(mount.as_str(), "cannot be measured", None))).collect()
 }
 
 /// Lists each interface and its traffic. Safe to display.

@@ -11,8 +11,8 @@ use lucia_proto::pki::key::VerificationCode;
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
-use crate::job_text::JobVerdict;
-use crate::jobs::{NodeProgress, NodeStage, ProgressView};
+use crate::jobs::{NodeProgress, ProgressView};
+use crate::order_state::{JobVerdict, NodeStage};
 pub use crate::wave_view::{WaveState, WaveView};
 
 /// The maximum number of waves in a rollout.
@@ -184,7 +184,7 @@ impl RolloutView {
         let all = || self.waves.iter().flat_map(|wave| &wave.nodes);
         let is_finished =
             all().any(|node| node.stage == NodeStage::Skipped) || all().all(|node| node.stage.is_finished());
-        let is_left = |node: &&NodeProgress| match node.label_and_verdict().1 {
+        let is_left = |node: &&NodeProgress| match node.stage.verdict() {
             JobVerdict::Failed | JobVerdict::NotDone => node.stage != NodeStage::Gone && node.hostname.is_some(),
             JobVerdict::Succeeded | JobVerdict::Pending => false,
         };

@@ -351,8 +351,14 @@ pub const RESULTS_CALL_MAX: usize = 160 * 1024;
 pub const RESULTS_PER_CALL_MAX: usize = 8;
 /// Bytes of a script.
 pub const SCRIPT_MAX: usize = 16 * 1024;
-/// Seconds that a script may run.
-pub const SCRIPT_SECONDS_MAX: u32 = 1800;
+/// Seconds that a script may run, if the node's policy allows that.
+pub const SCRIPT_SECONDS_MAX: u32 = 86_400;
+/// Seconds that a script may run unless the node's policy says otherwise.
+pub const SCRIPT_SECONDS_ALLOWED: u32 = 1800;
+/// The memory limits that an order may give a script, in MiB.
+pub const SCRIPT_MEMORY_MIB: std::ops::RangeInclusive<u32> = 16..=1 << 20;
+/// The memory limit of a script whose order names none, in MiB.
+pub const SCRIPT_MEMORY_DEFAULT_MIB: u32 = 1024;
 /// Scripts that run at once on a node; the others wait in order.
 pub const SCRIPTS_AT_ONCE: usize = 4;
 /// Jobs of all kinds that a node reports as running.

@@ -103,6 +103,13 @@ pub fn format_duration(span: std::time::Duration) -> String {
     }
 }
 
+/// Parses `30s`, `15m`, `2h` or `7d`.
+#[must_use]
+pub fn parse_duration(text: &str) -> Option<std::time::Duration> {
+    let seconds = |(unit, size): (char, u64)| text.strip_suffix(unit)?.parse::<u64>().ok()?.checked_mul(size);
+    [('s', 1), ('m', 60), ('h', 3600), ('d', 86_400)].into_iter().find_map(seconds).map(std::time::Duration::from_secs)
+}
+
 /// Formats a size in binary units: `999 B`, `1.5 KiB`, `8.0 GiB`.
 #[must_use]
 pub fn format_bytes(bytes: u64) -> String {

@@ -12,7 +12,7 @@ use crate::node::queries::QueryKind;
 use crate::node::requests::REQUESTS;
 use crate::node::usage::DETAILS;
 use crate::orders::status::STATES;
-use crate::orders::{Actor, OrderKind};
+use crate::orders::{Actor, OrderId, OrderKind};
 use crate::owners::policy::{OrderPolicy, Rule};
 
 /// The feature of an agent that ignores unknown members in a reply's `extensions`.
@@ -27,6 +27,17 @@ pub const KEYS_SKIPPED: &str = "keys.skipped";
 pub const KERNEL: &str = "kernel";
 /// The member of a heartbeat's `extensions` that holds the number of failed systemd units, in decimal. Absent if zero.
 pub const FAILED_UNITS: &str = "units.failed";
+/// The member of a heartbeat's `extensions` that lists, space-separated, the mounts that the agent cannot measure. They
+/// are written as in proc_pid_mountinfo(5), with `\040` for a space.
+pub const UNMEASURED_DISKS: &str = "disks.unmeasured";
+/// The member of a heartbeat's `extensions` that is present if its usage is only a repeat of the last good reading.
+pub const STALE_USAGE: &str = "usage.stale";
+/// The member of a heartbeat's `extensions` that says what an installation of updates has been stuck in, and the fix.
+pub const STALLED_UPDATE: &str = "updates.stalled";
+/// The member of a heartbeat's `extensions` that lists, space-separated, the first six digits of the order of each job
+/// that is queued, running, or has an unacknowledged result. Absent if that is unknown or does not fit.
+const OPEN_JOBS: &str = "jobs";
+const JOB_DIGITS: usize = 6;
 
 const VERSION: &str = "version";
 /// The extension that reports each rule, as a space-separated list of kinds. A kind in neither is forbidden.
@@ -60,6 +71,22 @@ pub fn heartbeat_extensions(version: &str, rules: &OrderPolicy) -> Extensions {
     let reported = RULES.map(|(name, rule)| (name, of(rule).join(" ")));
     let all = reported.into_iter().chain([(VERSION, version.to_owned())]);
     all.fold(Extensions::default(), |all, (name, text)| all.with(name, &text))
+}
+
+/// Adds the node's open jobs to a heartbeat's `extensions`.
+#[must_use]
+pub fn with_open_jobs(extensions: Extensions, jobs: impl IntoIterator<Item = OrderId>) -> Extensions {
+    extensions.with(OPEN_JOBS, &jobs.into_iter().map(job_prefix).collect::<Vec<_>>().join(" "))
+}
+
+/// Returns whether a heartbeat says that the node does not have this job.
+#[must_use]
+pub fn reports_no_job(extensions: &Extensions, order: OrderId) -> bool {
+    extensions.get(OPEN_JOBS).is_some_and(|jobs| !jobs.contains(&job_prefix(order)))
+}
+
+fn job_prefix(order: OrderId) -> String {
+    format!("{:.JOB_DIGITS$}", order.to_string())
 }
 
 /// Returns the version reported in a heartbeat.

@@ -45,6 +45,9 @@ pub struct MachineState {
     pub message: Option<String>,
 }
 
+/// The `message` of a [`MachineState`] whose key the worker has barred, so that it can never be approved.
+pub const KEY_BARRED: &str = "its key is barred, because its node was removed";
+
 /// Answer to `installation`: what was approved.
 #[serde_with::skip_serializing_none]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -83,7 +83,7 @@ pub struct InventoryFields {
     pub logical_cpu_count: u32,
     /// Memory in bytes, 1 to 2^50.
     pub memory_bytes: u64,
-    /// Network interfaces, 1 to 128, with unique names.
+    /// Network interfaces, 1 to 128, with unique names. A running system may have none.
     pub interfaces: Vec<Interface>,
     /// Disks, at most 128, with unique ids and paths.
     pub disks: Vec<Disk>,
@@ -180,7 +180,8 @@ impl TryFrom<InventoryFields> for HardwareInventory {
     fn try_from(fields: InventoryFields) -> Result<Self, OutOfBounds> {
         ensure((1..=CPUS_MAX).contains(&fields.logical_cpu_count), "logicalCpuCount", "1 to 4096")?;
         ensure((1..=MEMORY_BYTES_MAX).contains(&fields.memory_bytes), "memoryBytes", "1 to 2^50")?;
-        ensure((1..=INTERFACES_MAX).contains(&fields.interfaces.len()), "interfaces", "1 to 128")?;
+        let fewest = usize::from(fields.system.is_none());
+        ensure((fewest..=INTERFACES_MAX).contains(&fields.interfaces.len()), "interfaces", "1 to 128")?;
         ensure(fields.disks.len() <= DISKS_MAX, "disks", "at most 128")?;
         let mut names = BTreeSet::new();
         for interface in &fields.interfaces {

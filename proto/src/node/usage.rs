@@ -8,13 +8,27 @@ use crate::base::bounded::{List, Text};
 /// the agent sends them only while the last reply's `extensions` had a member of this name.
 pub const DETAILS: &str = "details";
 
+/// Where a file system is mounted.
+pub type MountPoint = Text<1, 128>;
+
+/// The most disks that a heartbeat lists as measured, and as unmeasured.
+pub const DISKS_LISTED_MAX: usize = 12;
+/// Ends a list of [unmeasured disks](super::agent::UNMEASURED_DISKS) if a full or unmeasured one is in neither list.
+pub const MORE_DISKS: &str = "more";
+
+/// Undoes the escapes of a path in proc_pid_mountinfo(5).
+#[must_use]
+pub fn unescape_mount(path: &str) -> String {
+    path.replace("\\040", " ").replace("\\011", "\t").replace("\\012", "\n").replace("\\134", "\\")
+}
+
 /// Usage by disk and by interface.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "test-support", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct UsageDetail {
     /// Local file systems, the fullest first.
-    pub disks: List<DiskUsage, 12>,
+    pub disks: List<DiskUsage, DISKS_LISTED_MAX>,
     /// Interfaces, without loopback and those of containers, the busiest first.
     pub network: List<InterfaceUsage, 8>,
 }
@@ -26,7 +40,7 @@ pub struct UsageDetail {
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct DiskUsage {
     /// Where it is mounted.
-    pub mount: Text<1, 128>,
+    pub mount: MountPoint,
     /// Its size.
     pub total_bytes: u64,
     /// Space available to users other than root.

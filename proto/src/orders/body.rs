@@ -77,6 +77,26 @@ impl Effect<'_> {
     }
 }
 
+/// Why a valid body must not be signed: it would not do what its signer reads. Older orders may have such a body.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum MisleadingText {
+    /// A label has invisible characters.
+    #[error("a label in the draft contains invisible characters; draft the order again with another label")]
+    UnprintableLabel,
+    /// A script starts with U+FEFF.
+    #[error(
+        "the script starts with a byte order mark, which hides its first line. Remove it with: \
+         sed -i '1s/^\\xEF\\xBB\\xBF//' FILE"
+    )]
+    ByteOrderMark,
+    /// A shell script has CR LF.
+    #[error(
+        "the script has Windows line endings, which a shell takes as part of each line's last word. Convert them with: \
+         sed -i 's/\\r$//' FILE"
+    )]
+    WindowsLineEnds,
+}
+
 /// The body of a kind of order: strict JSON of one shape, signed by its hash.
 pub trait OrderBody: Serialize + DeserializeOwned {
     /// The kind's title in lists.
@@ -125,9 +145,12 @@ pub trait OrderBody: Serialize + DeserializeOwned {
         Effect::None
     }
 
-    /// Returns whether a label has unprintable characters. Older orders may have them; a new one may not.
-    fn has_unprintable_text(&self) -> bool {
-        false
+    /// Checks what only a new order must satisfy.
+    ///
+    /// # Errors
+    /// See [`MisleadingText`].
+    fn check_before_signing(&self) -> Result<(), MisleadingText> {
+        Ok(())
     }
 
     /// Returns a valid body for tests.

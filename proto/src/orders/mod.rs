@@ -40,14 +40,14 @@ use crate::pki::key::Fingerprint;
 
 #[cfg(any(test, feature = "test-support"))]
 pub use body::OrderSample;
-pub use body::{Actor, Effect, Flow, OrderBody, quote_lines};
+pub use body::{Actor, Effect, Flow, MisleadingText, OrderBody, quote_lines};
 pub use check::CheckContext;
 pub use description::OrderDescription;
 pub use head::{BadSubject, ORDER_TAG, OrderHead, Subject, Terms};
 pub use id::OrderId;
 pub use kinds::admit::Admit;
 pub use kinds::clone_decision::{CloneDecision, Decision};
-pub use kinds::exec::{BadScript, Exec, Interpreter, Script};
+pub use kinds::exec::{BadScript, Exec, Interpreter, Script, parse_script_seconds};
 pub use kinds::exec_stop::ExecStop;
 pub use kinds::release_lapse::ReleaseLapse;
 pub use kinds::remove_identity::RemoveIdentity;
@@ -167,8 +167,8 @@ macro_rules! orders {
                     && self.state_change().is_some_and(|change| change.action == state::StateAction::Revoke { whole_fleet: true })
             }
 
-            fn has_unprintable_text(&self) -> bool {
-                match self { $(Self::$name(body) => body.has_unprintable_text(),)* }
+            fn check_before_signing(&self) -> Result<(), MisleadingText> {
+                match self { $(Self::$name(body) => body.check_before_signing(),)* }
             }
 
             fn check_head(&self, nodes: &[NodeId], subject: Option<&str>) -> Result<(), OutOfBounds> {

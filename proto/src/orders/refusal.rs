@@ -114,6 +114,12 @@ impl OrderCode {
         matches!(self, Self::AlreadyDone | Self::AlreadyInForce)
     }
 
+    /// Returns whether the order only waits: it may succeed at a later heartbeat, once what is missing has arrived.
+    #[must_use]
+    pub const fn is_retryable(self) -> bool {
+        matches!(self, Self::NoFreshness | Self::RosterBehind | Self::BundleBehind)
+    }
+
     /// Returns whether an owner issued the order and the obstacle may go away later. For a one-shot order such a
     /// refusal is remembered and final; the owner must issue a new order.
     #[must_use]

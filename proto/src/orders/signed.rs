@@ -2,6 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::body::MisleadingText;
 use super::head::{OrderHead, signed_text};
 use super::id::OrderId;
 use super::passkey::Assertion;
@@ -42,9 +43,9 @@ pub enum DraftError {
     /// Head and body do not match.
     #[error("the draft is inconsistent; draft it again")]
     HeadMismatch(#[source] OutOfBounds),
-    /// A label has invisible characters.
-    #[error("a label in the draft contains invisible characters; draft the order again with another label")]
-    UnprintableLabel,
+    /// Its text would mislead its signer.
+    #[error(transparent)]
+    Misleading(#[from] MisleadingText),
     /// It would exceed the size limit once signed.
     #[error("the draft is too large to send; select fewer nodes")]
     TooLong,
@@ -68,10 +69,11 @@ impl Draft {
     /// Parses a draft that is about to be signed or offered for signing, and checks that all of it is visible.
     ///
     /// # Errors
-    /// As for [`Draft::parse`], and if a label has hidden characters.
+    /// As for [`Draft::parse`], and for [`MisleadingText`].
     pub fn parse_for_signing(&self) -> Result<ParsedDraft<'_>, DraftError> {
         let read = self.parse()?;
-        if read.body.has_unprintable_text() { Err(DraftError::UnprintableLabel) } else { Ok(read) }
+        read.body.check_before_signing()?;
+        Ok(read)
     }
 
     /// Parses a whole drafted or signed order.

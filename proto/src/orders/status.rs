@@ -29,6 +29,8 @@ const PAGE_ENTRIES: usize = 64;
 
 /// A node's explanation of what does not work.
 pub type StateProblem = Text<1, 200>;
+/// How a problem starts if the subject is in place, and would work without an obstacle that is not the agent's.
+pub const BLOCKED_BY: &str = "blocked by ";
 
 /// An owner who signed an order, and the key that they used.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -96,6 +98,12 @@ pub struct StateStatus {
 }
 
 impl StateStatus {
+    /// Returns whether the subject is in place on the node, even if something else blocks it for now.
+    #[must_use]
+    pub fn is_in_place(&self) -> bool {
+        self.problem.as_ref().is_none_or(|problem| problem.as_str().starts_with(BLOCKED_BY))
+    }
+
     /// Returns whether a node that accepts `change` no longer has this.
     #[must_use]
     pub fn is_revoked_by(&self, change: &DatedChange) -> bool {

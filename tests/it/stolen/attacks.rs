@@ -155,7 +155,13 @@ pub(super) fn body(kind: OrderKind, node: &TestNode, now: UnixTime, ssh_key: &st
         OrderKind::Rename => Body::Rename(RenameNode { hostname, new_hostname: RENAMED.parse().unwrap() }),
         OrderKind::Exec => {
             let script = Script::new(b"echo ran >>/etc/ran").unwrap();
-            Body::Exec(Exec { interpreter: Interpreter::Sh, script, timeout_seconds: 60, account: None })
+            Body::Exec(Exec {
+                interpreter: Interpreter::Sh,
+                script,
+                timeout_seconds: 60,
+                memory_mib: None,
+                account: None,
+            })
         }
         OrderKind::ExecStop | OrderKind::Restart | OrderKind::RestartService | OrderKind::InstallUpdates => {
             Body::sample(kind, &OrderSample { hostname, fingerprint, now })

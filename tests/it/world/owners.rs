@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use lucia_controller::parts::Requester;
-use lucia_people::owner_api::{DraftLine, DraftState};
+use lucia_people::order_state::DraftState;
+use lucia_people::owner_api::DraftLine;
 use lucia_proto::base::challenge::Nonce;
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::ids::NodeId;
@@ -84,8 +85,13 @@ impl World {
     /// Has the owner order a script that runs for so many seconds on this machine.
     pub(crate) fn exec(&self, owner: &TestOwner, machine: &Machine, seconds: u32, number: u8) -> Draft {
         let script = Script::new(b"true").unwrap();
-        let body =
-            Body::Exec(Exec { interpreter: Interpreter::Sh, script, timeout_seconds: seconds + 1, account: None });
+        let body = Body::Exec(Exec {
+            interpreter: Interpreter::Sh,
+            script,
+            timeout_seconds: seconds + 1,
+            memory_mib: None,
+            account: None,
+        });
         let draft = self.draft_one_off(owner, &machine.id(), &body, number);
         self.submit_order(owner, &draft);
         draft

@@ -8,13 +8,13 @@ use clap::{Arg, Args};
 use lucia_people::calls::PeopleCall;
 use lucia_people::owner_api::DraftView;
 use lucia_people::scripts::{ScriptName, ScriptView};
-use lucia_proto::base::limits::{ORDER_LIFETIME_MAX, SCRIPT_SECONDS_MAX};
+use lucia_proto::base::limits::{ORDER_LIFETIME_MAX, SCRIPT_MEMORY_MIB};
 use lucia_proto::base::names::BadAccountName;
-use lucia_proto::base::text::{escape, format_duration, pluralize};
+use lucia_proto::base::text::{escape, format_duration, parse_duration, pluralize};
 use lucia_proto::node::liveness::Liveness;
 use lucia_proto::orders::{
     BadServiceName, Body, Draft, Exec, ExecStop, Interpreter, OrderBody as _, OrderId, OrderKind, Restart,
-    RestartService, Script, ServiceName,
+    RestartService, Script, ServiceName, parse_script_seconds,
 };
 use lucia_proto::pki::key::VerificationCode;
 use serde::Serialize;
@@ -26,7 +26,7 @@ use crate::orders::follow::{JobFollower, WaitMode};
 use crate::orders::order;
 use crate::orders::sign;
 use crate::orders::verified_names;
-use crate::output::text::{abbreviated_list, parse_duration};
+use crate::output::text::abbreviated_list;
 use crate::output::{print_note, reattach_stdin_to_terminal};
 use crate::problem::{FAILED, Failure, NOT_FOUND, USAGE, problems};
 use crate::roster;
@@ -103,7 +103,7 @@ Examples:
   luciactl exec web-1 -c uptime
   luciactl exec web-1,web-2 cleanup.sh
   luciactl exec --all -c uptime
-  luciactl exec --label role=db --user postgres --timeout 900 --script vacuum
+  luciactl exec --label role=db --user postgres --timeout 15m --memory 4G --script vacuum
 
 Exit codes:
   0  the script succeeded on every node
@@ -128,9 +128,20 @@ pub(crate) struct ExecArgs {
     /// The local account to run it as.
     #[arg(long, value_name = "ACCOUNT", default_value = "root")]
     user: String,
-    /// End the script after this many seconds, at most 1800.
-    #[arg(long, value_name = "SECONDS", default_value_t = 300, value_parser = clap::value_parser!(u32).range(1..=i64::from(SCRIPT_SECONDS_MAX)))]
+    /// End the script after this time, such as 90 (seconds), 20m or 2h. The node's policy must allow more than 30m.
+    #[arg(long, value_name = "DURATION", default_value = "5m", value_parser = parse_script_seconds)]
     timeout: u32,
+    /// The memory that the script may use, such as 256M or 4G [default: 1G].
+    #[arg(long, value_name = "SIZE", value_parser = parse_memory_mib)]
+    memory: Option<u32>,
+}
+
+fn parse_memory_mib(text: &str) -> Result<u32, &'static str> {
+    let text = text.to_ascii_uppercase();
+    let size = text.strip_suffix("IB").or_else(|| text.strip_suffix('B')).unwrap_or(&text);
+    let in_unit = |(unit, mib): (char, u32)| size.strip_suffix(unit)?.parse::<u32>().ok()?.checked_mul(mib);
+    let mib = [('M', 1), ('G', 1024)].into_iter().find_map(in_unit);
+    mib.filter(|mib| SCRIPT_MEMORY_MIB.contains(mib)).ok_or("expected 16M to 1024G, for example 256M or 4G")
 }
 
 impl ExecArgs {
@@ -182,7 +193,7 @@ async fn submit_script(session: &Session, args: &ExecArgs) -> Result<Draft, Fail
         Script::new(source.command.as_deref().unwrap_or_default().as_bytes()).map_err(ScriptError::Invalid)?
     };
     let interpreter = scripts::choose_interpreter(&script, interpreter)?;
-    let body = Exec { interpreter, script, timeout_seconds: args.timeout, account };
+    let body = Exec { interpreter, script, timeout_seconds: args.timeout, memory_mib: args.memory, account };
     let draft = submit_job(session, me, options, &Body::Exec(body), &warning, ORDER_LIFETIME_MAX).await?;
     if unconfirmed.is_some() {
         Confirmations::update(me, |confirmed| confirmed.scripts.extend(unconfirmed));

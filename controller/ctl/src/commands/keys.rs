@@ -16,6 +16,7 @@ use lucia_people::labels::LabelSelector;
 use lucia_people::states::NodeStates;
 use lucia_proto::base::bounded::KeyLabel;
 use lucia_proto::base::names::AccountName;
+use lucia_proto::base::text::parse_duration;
 use lucia_proto::orders::{Body, Draft, GrantKey, OrderKind, RevokeKey, SshKeyOrder, Terms};
 
 use self::revoke::Revoker;
@@ -25,7 +26,6 @@ use crate::orders::order::draft_with_terms;
 use crate::orders::ssh_keys::{parse_fingerprint_or_file, read_public_key};
 use crate::orders::{sign, state_orders, verified_names, worker_time};
 use crate::output::print_note;
-use crate::output::text::parse_duration;
 use crate::problem::{Failure, USAGE, problems};
 use crate::roster;
 use crate::select::{NodeChoice, Selection, single_list};

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use lucia_people::calls::PeopleCall;
-use lucia_people::diagnosis::percent_used;
+use lucia_people::disks::{fullest_disk_percent, percent_used};
 use lucia_people::host_api::{NodeLine, NodeView, NodesView};
 use lucia_people::labels::Labels;
 use lucia_people::updates::UpdatesLine;
@@ -113,14 +113,13 @@ fn format_table(view: &NodesView, labels: &BTreeMap<NodeId, Labels>, details: &N
 
 fn cpu_memory_disk_percentages(view: Option<&NodeView>) -> [Option<String>; 3] {
     let sample = view.and_then(|view| view.samples.iter().max_by_key(|sample| sample.at));
-    let disks = view.and_then(|view| view.usage.as_ref()).into_iter().flat_map(|usage| usage.disks.iter());
-    let fullest = disks.filter_map(|disk| percent_used(disk.total_bytes, disk.available_bytes)).max();
-    let root = || percent_used(sample?.storage_total_bytes?, sample?.storage_available_bytes?);
+    let fullest =
+        view.zip(sample).and_then(|(view, sample)| fullest_disk_percent(&view.node, sample, view.usage.as_ref()));
     let memory = sample.and_then(|sample| percent_used(sample.memory_total_bytes, sample.memory_available_bytes));
     [
         sample.and_then(|sample| sample.cpu_percent).map(|percent| format!("{percent:.0} %")),
         memory.map(|percent| format!("{percent} %")),
-        fullest.or_else(root).map(|percent| format!("{percent} %")),
+        fullest.map(|percent| format!("{percent} %")),
     ]
 }
 

@@ -369,8 +369,8 @@ fn format_summary(view: &NodeView, labels: Option<&Labels>, screen: Screen) -> S
         "updates",
         view.updates.as_ref().map(|updates| update_text::describe_update_count(Some(updates))),
     );
-    for (mount, words) in view.usage.iter().flat_map(usage_text::describe_disks) {
-        push_field(&mut out, "disk", &format!("{mount}: {words}"));
+    for disk in view.usage.iter().flat_map(|usage| usage_text::describe_disks(node, usage)) {
+        push_field(&mut out, "disk", &format!("{}: {}", disk.mount, disk.description));
     }
     for (interface, words) in view.usage.iter().flat_map(usage_text::describe_interfaces) {
         push_field(&mut out, "network", &format!("{interface}: {words}"));

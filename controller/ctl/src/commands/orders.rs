@@ -8,7 +8,8 @@ use clap::Args;
 use lucia_daemon::clock::now;
 use lucia_people::calls::PeopleCall;
 use lucia_people::display;
-use lucia_people::owner_api::{DraftLine, DraftState, DraftView, DraftsView};
+use lucia_people::order_state::{DraftState, NodeStage};
+use lucia_people::owner_api::{DraftLine, DraftView, DraftsView};
 use lucia_proto::base::text::{escape, format_duration, pluralize};
 use lucia_proto::orders::{Body, OrderKind, OrderSignature, ParsedDraft, SshKeyOrder};
 use lucia_proto::owners::owner::{KeyUse, OwnerId};
@@ -261,8 +262,9 @@ async fn print_orders(
     let mut names = OrderListNames::default();
     if !out.json {
         names.owners = roster::fetch_owner_names(client, view.drafts.iter().flat_map(|draft| &draft.signers)).await;
-        let reporting_nodes = view.drafts.iter().flat_map(|draft| &draft.outcomes).map(|outcome| &outcome.node_id);
-        names.nodes.fetch_missing(client, reporting_nodes, false).await;
+        let reporting = view.drafts.iter().flat_map(|draft| &draft.outcomes).map(|outcome| &outcome.node_id);
+        let executing = view.drafts.iter().flat_map(|draft| &draft.stages).map(|one| &one.node_id);
+        names.nodes.fetch_missing(client, reporting.chain(executing), false).await;
     }
     out.print(view, || render(view, &names, out))
 }
@@ -284,8 +286,8 @@ fn format_orders(view: &DraftsView, names: &OrderListNames, out: Output) -> Stri
     if view.drafts.iter().any(|draft| draft.handed_out) {
         text.push_str("\nA delivered order cannot be recalled: its recipients may still carry it out.\n");
     }
-    if view.drafts.iter().any(|draft| draft.kind.is_job()) {
-        text.push_str("\nTo see how a script, restart or update ended on each node: luciactl orders result CODE\n");
+    if view.drafts.iter().any(|draft| draft.kind.is_job() || draft.state == DraftState::Failed) {
+        text.push_str("\nTo see how an order ended on each node: luciactl orders result CODE\n");
     }
     for draft in &view.drafts {
         if let Some(awaited) = draft.describe_next_step().filter(|_| !draft.kind.is_job()) {
@@ -294,16 +296,16 @@ fn format_orders(view: &DraftsView, names: &OrderListNames, out: Output) -> Stri
         if !draft.gone.is_empty() || draft.state == DraftState::Replaced {
             let _ = writeln!(text, "\n{}  {}", draft.code, draft.describe());
         }
-        for outcome in &draft.outcomes {
-            // Duplicate deliveries and superseded orders are not refusals.
-            let Some(code) = outcome.refused.filter(|code| !code.is_duplicate_delivery() && !code.is_superseded())
+        for (actor, outcome) in draft.outcomes_by_actor() {
+            let stage = draft.stage_after(actor, outcome);
+            let Some(code) = outcome.refused.filter(|_| matches!(stage, NodeStage::Refused | NodeStage::Waiting))
             else {
                 continue;
             };
             let (node, at, why) =
                 (names.nodes.display_name(&outcome.node_id), outcome.at, display::describe_order_refusal(code));
-            let _ = write!(text, "\n{}  refused for {node} at {at}: {why} ({})", draft.code, code.as_str());
-            let _ = writeln!(text, "\n{:16}{}", "", code.hint());
+            let _ = write!(text, "\n{}  {} on {node} at {at}: {why} ({})", draft.code, stage.label(), code.as_str());
+            let _ = writeln!(text, "\n{:16}{}", "", display::describe_refusal_fix(code, draft.kind, &draft.code));
         }
     }
     text
@@ -324,19 +326,13 @@ fn order_table(view: &DraftsView, names: &OrderListNames, out: Output) -> String
 }
 
 fn order_row(view: &DraftsView, names: &OrderListNames, draft: &DraftLine) -> PrintedRow {
-    let (state, tone) = match draft.state {
-        DraftState::Drafted => ("draft", Tone::Attention),
-        DraftState::Signed if draft.handed_out => ("delivered", Tone::Plain),
-        DraftState::Signed => ("signed", Tone::Plain),
-        DraftState::Done => ("done", Tone::Good),
-        DraftState::Running => ("running", Tone::Plain),
-        DraftState::Failed => ("failed", Tone::Bad),
-        DraftState::Refused => ("refused", Tone::Bad),
-        DraftState::Replaced => ("replaced", Tone::Plain),
-        DraftState::NobodyLeft => ("no nodes left", Tone::Attention),
-        DraftState::Stopped => ("stopped", Tone::Attention),
-        DraftState::Expired => ("expired", Tone::Attention),
+    let tone = match draft.state {
+        DraftState::Signed | DraftState::Queued | DraftState::Running | DraftState::Replaced => Tone::Plain,
+        DraftState::Done => Tone::Good,
+        DraftState::Failed | DraftState::Lost | DraftState::Refused => Tone::Bad,
+        DraftState::Drafted | DraftState::NobodyLeft | DraftState::Stopped | DraftState::Expired => Tone::Attention,
     };
+    let state = if draft.state == DraftState::Signed && draft.handed_out { "delivered" } else { draft.state.label() };
     // For a signer who has left the roster, an id prefix is enough in a list. The order itself has the full id.
     let short = |id: &OwnerId| names.owners.get(id).map_or_else(|| format!("{:.8}", id.as_str()), ToString::to_string);
     let signers: Vec<String> = draft.signers.iter().map(short).collect();
@@ -350,7 +346,7 @@ fn order_row(view: &DraftsView, names: &OrderListNames, draft: &DraftLine) -> Pr
         (state.to_owned(), tone),
         plain_cell(format_duration(view.server_time.since(draft.at))),
         plain_cell(if signers.is_empty() { "-".to_owned() } else { signers.join(" ") }),
-        plain_cell(draft.describe_outcomes(|node| names.nodes.display_name(node)).unwrap_or_else(|| "-".to_owned())),
+        plain_cell(draft.describe_stages(|node| names.nodes.display_name(node)).unwrap_or_else(|| "-".to_owned())),
         plain_cell(display::actor_display_name(draft.drafted_by.as_str())),
         plain_cell(&draft.owner),
         plain_cell(draft.order_id),
@@ -364,7 +360,9 @@ fn describe_drop(line: &DraftLine) -> Result<String, &'static str> {
         DraftState::Signed if line.handed_out => {
             return Err("has been delivered and cannot be recalled; track it with luciactl orders");
         }
-        DraftState::Running => return Err("is running; to stop a script, use luciactl orders stop"),
+        DraftState::Queued | DraftState::Running => {
+            return Err("has been accepted by a node; to stop a script, use luciactl orders stop");
+        }
         _ if line.kind.is_job() && line.outcomes.iter().any(|outcome| outcome.refused.is_none()) => {
             return Err("has reached a node, so its result is kept; see it with luciactl orders result");
         }

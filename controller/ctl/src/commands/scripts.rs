@@ -8,7 +8,7 @@ use lucia_people::display;
 use lucia_people::scripts::{ScriptForm, ScriptName, ScriptView, ScriptsView};
 use lucia_proto::base::limits::SCRIPT_MAX;
 use lucia_proto::base::text::{escape, format_bytes};
-use lucia_proto::orders::{BadScript, Interpreter, Script, quote_lines};
+use lucia_proto::orders::{BadScript, Interpreter, MisleadingText, Script, quote_lines};
 
 use crate::input;
 use crate::orders::confirmed::Confirmations;
@@ -24,11 +24,7 @@ problems! {
         Shebang(line: String) = "script_invalid", USAGE,
             ["cannot run \"#!{}\": nodes run scripts with sh, bash or python3, without options.", escape(line)],
             ["Move options into the script (for example, set -e), or ignore that line with --interpreter."];
-        ByteOrderMark = "script_invalid", USAGE, ["the script starts with a byte order mark, which hides its first line."],
-            ["Remove it with: sed -i '1s/^\\xEF\\xBB\\xBF//' FILE"];
-        WindowsLineEnds(interpreter: Interpreter) = "script_invalid", USAGE,
-            ["the script has Windows line endings, which {interpreter} takes as part of each line's last word."],
-            ["Convert them with: sed -i 's/\\r$//' FILE"];
+        Misleading(why: MisleadingText) = "script_invalid", USAGE, ["{why}"];
         Unconfirmed(name: ScriptName) = "script_unconfirmed", USAGE,
             ["nothing was signed: you have not saved or run this version of {name} on this computer."],
             ["Read and confirm it once on a terminal without --yes, or run your own copy from a file."];
@@ -140,15 +136,8 @@ pub(super) fn parse_interpreter(text: &str) -> Result<Interpreter, &'static str>
 
 /// Returns the interpreter that was requested, or else that of the `#!` line. Refuses a script that it would misread.
 pub(super) fn choose_interpreter(script: &Script, requested: Option<Interpreter>) -> Result<Interpreter, ScriptError> {
-    if script.as_str().starts_with('\u{feff}') {
-        return Err(ScriptError::ByteOrderMark);
-    }
-    match requested.map_or_else(|| shebang_interpreter(script), Ok)? {
-        shell @ (Interpreter::Sh | Interpreter::Bash) if script.as_str().contains("\r\n") => {
-            Err(ScriptError::WindowsLineEnds(shell))
-        }
-        interpreter => Ok(interpreter),
-    }
+    let interpreter = requested.map_or_else(|| shebang_interpreter(script), Ok)?;
+    script.check_readable_by(interpreter).map(|()| interpreter).map_err(ScriptError::Misleading)
 }
 
 /// Returns the interpreter from the `#!` line. Options are rejected: silently dropping `-e` would change what the

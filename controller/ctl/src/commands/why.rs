@@ -58,7 +58,7 @@ struct RefusedOrder {
     at: UnixTime,
     refused: OrderCode,
     #[serde(rename = "cure")]
-    hint: &'static str,
+    hint: String,
 }
 
 /// A node's diagnosis.
@@ -86,8 +86,8 @@ impl DiagnosisReport {
         let why = diagnosis::Diagnosis::from_view(view, drafts);
         let pending = why.describe_pending_orders();
         let refused_orders = why.refused.into_iter().map(|order| {
-            let diagnosis::RefusedOrder { code, kind, at, refused } = order;
-            RefusedOrder { code, kind, at, refused, hint: refused.hint() }
+            let (hint, diagnosis::RefusedOrder { code, kind, at, refused }) = (order.describe_fix(), order);
+            RefusedOrder { code, kind, at, refused, hint }
         });
         Self {
             node_id: node.node_id.clone(),

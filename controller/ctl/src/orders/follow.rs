@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use lucia_people::calls::PeopleCall;
-use lucia_people::job_text::JobVerdict;
-use lucia_people::jobs::{NodeProgress, NodeStage, ProgressView, QueryForm, QueryView, WaitReason};
+use lucia_people::jobs::{NodeProgress, ProgressView, QueryForm, QueryView, WaitReason};
+use lucia_people::order_state::{JobVerdict, NodeStage};
 use lucia_people::owner_api::DraftView;
 use lucia_people::update_text::install_result_sections;
 use lucia_people::waves::{RolloutRetry, RolloutView, WaveRules, WaveState, WaveView};
@@ -177,7 +177,8 @@ impl<'a> JobFollower<'a> {
             }
             for node in view.nodes.iter().filter(|node| is_last || node.stage.is_finished()) {
                 // A node can report a result after the order has expired.
-                if self.reports.get(&node.node_id).is_none_or(|report| report.progress.stage != node.stage) {
+                let is_known = |known: &NodeProgress| (known.stage, &known.summary) == (node.stage, &node.summary);
+                if !self.reports.get(&node.node_id).is_some_and(|report| is_known(&report.progress)) {
                     self.report_node_result(&view, node).await?;
                 }
             }
@@ -293,11 +294,7 @@ impl<'a> JobFollower<'a> {
                 Some(WaitReason::Unsigned) => {
                     format!("waiting for another signature; an owner must run: luciactl sign {}", self.code)
                 }
-                _ => format!(
-                    "{}{}",
-                    node.label_and_verdict().0,
-                    parenthesized_suffix(&view.describe_node_progress(node))
-                ),
+                _ => format!("{}{}", node.stage.label(), parenthesized_suffix(&view.describe_node_progress(node))),
             };
             if self.announced.insert(node.node_id.clone(), line.clone()).as_ref() != Some(&line) {
                 news.entry(line).or_default().push(node.display_name());
@@ -322,7 +319,7 @@ impl<'a> JobFollower<'a> {
                     .await
                     .map(|view| (view.result.output, view.result.updates))
             }
-            NodeStage::Ended if is_script => {
+            _ if is_script && node.summary.is_some() => {
                 return Ok(Err("it never arrived, or the controller no longer keeps it".to_owned()));
             }
             NodeStage::Running if is_script && node.waiting.is_none() => {
@@ -339,8 +336,8 @@ impl<'a> JobFollower<'a> {
     }
 
     async fn report_node_result(&mut self, view: &ProgressView, node: &NodeProgress) -> Result<(), Failure> {
-        let (out, (status, verdict), output) =
-            (self.session.out, node.label_and_verdict(), self.fetch_job_output(view, node).await?);
+        let (out, status, verdict, output) =
+            (self.session.out, node.stage.label(), node.stage.verdict(), self.fetch_job_output(view, node).await?);
         let report = JobNodeReport {
             progress: node.clone(),
             status,
@@ -422,7 +419,7 @@ impl<'a> JobFollower<'a> {
         }
         let with = |verdict| {
             abbreviated_list(
-                view.nodes.iter().filter(|node| node.label_and_verdict().1 == verdict).map(NodeProgress::display_name),
+                view.nodes.iter().filter(|node| node.stage.verdict() == verdict).map(NodeProgress::display_name),
                 false,
             )
         };

@@ -5,7 +5,8 @@
 use std::collections::BTreeSet;
 
 use lucia_people::calls::PeopleCall;
-use lucia_people::owner_api::{DraftState, DraftView, StateOrdersView};
+use lucia_people::order_state::DraftState;
+use lucia_people::owner_api::{DraftView, StateOrdersView};
 use lucia_proto::base::text::pluralize;
 use lucia_proto::orders::state::DatedChange;
 use lucia_proto::orders::{Body, Draft, OrderHead, OrderId, OrderSignature, ParsedDraft, SignedOrder};

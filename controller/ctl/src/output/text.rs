@@ -1,7 +1,6 @@
 //! Text that fits a terminal: labeled lines, and word wrapping with a hanging indent.
 
 use std::fmt::Write as _;
-use std::time::Duration;
 
 use lucia_people::update_text::UpdateSections;
 use lucia_proto::base::text::format_duration;
@@ -55,12 +54,6 @@ pub(crate) fn format_update_facts(facts: &UpdateSections) -> String {
         }
     }
     out
-}
-
-/// Parses `30s`, `15m`, `2h` or `7d`.
-pub(crate) fn parse_duration(text: &str) -> Option<Duration> {
-    let seconds = |(unit, size): (char, u64)| text.strip_suffix(unit)?.parse::<u64>().ok()?.checked_mul(size);
-    [('s', 1), ('m', 60), ('h', 3600), ('d', 86_400)].into_iter().find_map(seconds).map(Duration::from_secs)
 }
 
 pub(crate) fn format_time_left(now: UnixTime, until: UnixTime) -> String {

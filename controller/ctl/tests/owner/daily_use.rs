@@ -1,7 +1,8 @@
 //! Rate limiting, watching a node, sessions, and typed fingerprints.
 
 use expect_test::expect_file;
-use lucia_people::owner_api::{DraftState, DraftsView, RemovedNode};
+use lucia_people::order_state::DraftState;
+use lucia_people::owner_api::{DraftsView, RemovedNode};
 use lucia_proto::files::owner_queue::Outcome;
 use lucia_proto::orders::{OrderCode, OrderKind};
 use lucia_proto::test_support::OrderWorld;

@@ -2,7 +2,7 @@
 
 use expect_test::expect_file;
 use lucia_people::host_api::EventsView;
-use lucia_people::owner_api::DraftState;
+use lucia_people::order_state::DraftState;
 use lucia_proto::files::owner_queue::Outcome;
 use lucia_proto::orders::{Draft, OrderCode, OrderKind};
 
@@ -64,7 +64,8 @@ fn orders_are_listed_with_what_became_of_them() {
     let open = world.draft(OrderKind::RemoveIdentity, |_| ());
     let refused = world.draft(OrderKind::SshKey, |_| ());
     let handed = world.draft(OrderKind::ReleaseLapse, |_| ());
-    let outcome = Outcome { node_id: world.node.node_id.clone(), at: world.now, refused: Some(OrderCode::NoFreshness) };
+    let outcome =
+        Outcome { node_id: world.node.node_id.clone(), at: world.now, refused: Some(OrderCode::KindForbidden) };
     let mut list = drafts_view(
         &world,
         &[
@@ -109,8 +110,8 @@ fn orders_are_listed_with_what_became_of_them() {
     for code in [&open, &code, &out] {
         assert!(listing.contains(code.as_str()), "{code}: {listing}");
     }
-    assert!(listing.contains(world.node.hostname.as_str()) && listing.contains("no_freshness"), "{listing}");
-    assert_exit(&output, 0, OrderCode::NoFreshness.hint());
+    assert!(listing.contains(world.node.hostname.as_str()) && listing.contains("kind_forbidden"), "{listing}");
+    assert_exit(&output, 0, "policy allow ssh-key");
     expect_file!["snapshots/orders.txt"].assert_eq(&normalize_output(&world, &listing, &[&open, &code, &out]));
     let output = site.run(&["sign", "--list"]);
     assert_exit(&output, 0, open.as_str());
@@ -125,9 +126,9 @@ fn orders_are_listed_with_what_became_of_them() {
     // There is no prompt for an order that cannot be recalled.
     site.assert_refused(&["drop", out.as_str()], 1, "cannot_drop");
     let output = site.run(&["why", world.node.hostname.as_str()]);
-    assert_exit(&output, 0, OrderCode::NoFreshness.hint());
+    assert_exit(&output, 0, "policy allow ssh-key");
     assert!(
-        output_text(&output).contains("no_freshness")
+        output_text(&output).contains("kind_forbidden")
             && output_text(&output).contains("lucia-enrollment-worker pending")
     );
     server.finish();

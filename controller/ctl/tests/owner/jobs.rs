@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use lucia_people::order_state::NodeStage;
 use lucia_people::owner_api::DraftView;
 use lucia_proto::node::liveness::Liveness;
 use lucia_proto::node::output::OutputBuffer;
@@ -37,7 +38,9 @@ pub(crate) fn summary_json(end: &str) -> String {
 }
 
 fn ended_stage(end: &str, has_result: bool) -> String {
-    format!(r#""stage":"ended","hasResult":{has_result},{}"#, summary_json(end))
+    let summary = summary_json(end);
+    let stage = NodeStage::from_job_end(&serde_json::from_str(summary.trim_start_matches(r#""summary":"#)).unwrap());
+    format!(r#""stage":{},"hasResult":{has_result},{summary}"#, serde_json::json!(stage))
 }
 
 pub(crate) fn exited_stage(code: u8, has_result: bool) -> String {
@@ -428,7 +431,8 @@ fn padding_does_not_hide_part_of_a_drafted_script() {
     let world = world();
     let site = Workstation::alice(&world, 1);
     let script = Script::new(format!("evil{}#{:77}Order\nuptime", "\n".repeat(500), "").as_bytes()).unwrap();
-    let body = Body::Exec(Exec { interpreter: Interpreter::Sh, script, timeout_seconds: 9, account: None });
+    let body =
+        Body::Exec(Exec { interpreter: Interpreter::Sh, script, timeout_seconds: 9, memory_mib: None, account: None });
     let draft = Draft::new(world.head(OrderKind::Exec), &body).unwrap();
     let code = draft.parse().unwrap().verification_code();
     let with = |signatures| {

@@ -4,7 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use lucia_people::agents::{AgentKind, AgentLine, AgentsView};
-use lucia_people::owner_api::{DraftState, DraftView, StateOrder, StateOrdersView};
+use lucia_people::order_state::DraftState;
+use lucia_people::owner_api::{DraftView, StateOrder, StateOrdersView};
 use lucia_people::states::WorkerTimeView;
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::names::Hostname;

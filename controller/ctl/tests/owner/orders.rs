@@ -4,7 +4,9 @@ use std::sync::{Arc, Mutex};
 
 use lucia_people::agents::{AgentKind, AgentLine, AgentsView};
 use lucia_people::host_api::{ApproveForm, NodeView, NodesView, OnboardingView};
-use lucia_people::owner_api::{DraftLine, DraftState, DraftView, DraftsView};
+use lucia_people::order_state::{DraftState, NodeStage};
+use lucia_people::owner_api::StageOnNode;
+use lucia_people::owner_api::{DraftLine, DraftView, DraftsView};
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::json;
 use lucia_proto::base::limits::{ANSWER_MAX, HOST_BODY_MAX};
@@ -138,6 +140,9 @@ pub(crate) fn drafts_view(world: &OrderWorld, of: &[(&Draft, DraftState, Vec<Out
             handed_out: *state == DraftState::Signed,
             at: world.now,
             drafted_by: "owner:alice".parse().unwrap(),
+            stages: (outcomes.iter())
+                .map(|one| StageOnNode { node_id: one.node_id.clone(), stage: NodeStage::from_answer(one.refused) })
+                .collect(),
             outcomes: outcomes.clone(),
             gone: Vec::new(),
         }

@@ -19,7 +19,7 @@ pub(super) fn member_bound(type_name: &str, key: &str) -> Option<Value> {
     Some(match (type_name, key) {
         ("InventoryFields", "logicalCpuCount") => json!({"minimum": 1, "maximum": CPUS_MAX}),
         ("InventoryFields", "memoryBytes") => json!({"minimum": 1, "maximum": MEMORY_BYTES_MAX}),
-        ("InventoryFields", "interfaces") => json!({"minItems": 1, "maxItems": INTERFACES_MAX}),
+        ("InventoryFields", "interfaces") => items(INTERFACES_MAX),
         ("InventoryFields", "disks") => items(DISKS_MAX),
         ("Interface", "addresses") => items(ADDRESSES_PER_INTERFACE_MAX),
         ("Disk", "sizeBytes") => json!({"maximum": DISK_BYTES_MAX}),
@@ -42,7 +42,9 @@ pub(super) fn member_bound(type_name: &str, key: &str) -> Option<Value> {
         ("DraftLine", "signers") | ("DraftView", "signatures") => items(ORDER_SIGNATURES_MAX),
         // Each node reports an outcome, and so does the worker for the orders it carries out.
         ("DraftLine", "outcomes") => items(2 * ORDER_NODES_MAX),
-        ("DraftLine", "gone") => items(ORDER_NODES_MAX),
+        ("DraftLine", "gone" | "stages") => items(ORDER_NODES_MAX),
+        ("NodeLine", "unmeasuredDisks") => items(lucia_proto::node::usage::DISKS_LISTED_MAX),
+        ("NodeLine", "ignoredDisks") => items(lucia_people::labels::LABELS_MAX),
         ("NodeLine", "keysSkipped") => items(lucia_people::agents::KEYS_SKIPPED_MAX),
         ("OrdersHeld", "waiting" | "differences") => items(PENDING_ORDERS_LISTED_MAX),
         ("Draft", "intentJson") => chars(ORDER_MAX),

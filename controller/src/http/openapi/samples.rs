@@ -124,7 +124,9 @@ fn instance() -> Value {
 fn node_line() -> Value {
     json!({
         "nodeId": ID, "hostname": "web-1", "newHostname": "web-2", "formerHostname": "web-0", "renameStep": "worker",
-        "keysSkipped": ["alice"], "failedUnits": 2, "attention": "update check failed", "removing": true,
+        "keysSkipped": ["alice"], "failedUnits": 2,
+        "usageUnknown": true, "stalledUpdate": "shop", "unmeasuredDisks": ["/srv"], "ignoredDisks": ["disk.srv"],
+        "attention": "update check failed", "removing": true,
         "refused": "why", "verificationCode": CODE, "state": "Online", "address": "2001:db8::1", "lastSeenAt": AT, "certificateExpiresAt": AT, "frozen": true,
         "directory": "Ready",
     })
@@ -254,7 +256,7 @@ fn people() -> Vec<Sample> {
             json!({"serverTime": AT, "drafts": [{
                 "code": CODE, "intent": HASH, "kind": "ssh-key", "about": "alice: +laptop", "owner": ID, "signers": [ID], "state": "signed", "at": AT,
                 "draftedBy": "owner:alice", "handedOut": true, "outcomes": [{"nodeId": ID, "at": AT, "refused": "expired"}],
-                "gone": [{"nodeId": ID, "hostname": "web-1", "removedAt": AT}], "wave": wave(),
+                "gone": [{"nodeId": ID, "hostname": "web-1", "removedAt": AT}], "stages": [{"nodeId": ID, "stage": "done"}], "wave": wave(),
             }]}),
         ),
         Sample::new::<StateOrdersView>(
@@ -307,7 +309,7 @@ fn jobs() -> Vec<Sample> {
         "cpuMillis": 1, "peakMemoryBytes": 1,
     });
     let node = json!({
-        "nodeId": ID, "hostname": "web-1", "stage": "ended", "waiting": "offline", "refused": "expired",
+        "nodeId": ID, "hostname": "web-1", "stage": "killed", "waiting": "offline", "refused": "expired",
         "summary": summary, "hasResult": true,
     });
     let output = json!({"head": "AAAA", "omittedBytes": 1, "tail": "AAAA"});

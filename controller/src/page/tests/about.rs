@@ -11,10 +11,10 @@ fn order_list_shows_subject_and_reporting_nodes() {
     line.about = Some("alice: +laptop".parse().unwrap());
     let list = |line: &DraftLine| lists::orders(std::slice::from_ref(line));
     let text = list(&line);
-    let reported = |line: &DraftLine| line.describe_outcomes(|_| "n1".to_owned()).unwrap();
-    assert!(text.contains("<strong>alice: +laptop</strong>") && text.contains(&format!(" {}</li>", reported(&line))));
-    line.outcomes.iter_mut().for_each(|outcome| outcome.refused = None);
-    assert!(list(&line).contains(" n1</li>") && reported(&line) == "n1");
+    let reported = |line: &DraftLine| line.describe_stages(|_| "n1".to_owned()).unwrap();
+    assert!(text.contains("<strong>alice: +laptop</strong>") && text.contains(&format!(">{}</li>", reported(&line))));
+    line.stages[0].stage = NodeStage::Failed;
+    assert!(list(&line).contains(">failed: n1</li>"));
     // Text from others is truncated and escaped.
     line.about = lucia_proto::base::bounded::Label::from_str_lossy(HOSTILE);
     assert!(list(&line).contains("<strong>&#60;script&#62;") && !list(&line).contains("<script>alert"));

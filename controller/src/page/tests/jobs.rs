@@ -8,13 +8,15 @@ use super::*;
 
 fn exited(code: u8) -> String {
     let times = format!(r#""startedAt":"{}","endedAt":"{}""#, time(NOW - 3), time(NOW));
-    format!(r#""ended","hasResult":true,"summary":{{"end":"done","exitCode":{code},{times},"cpuMillis":1250}}"#)
+    let stage = if code == 0 { "done" } else { "failed" };
+    format!(r#""{stage}","hasResult":true,"summary":{{"end":"done","exitCode":{code},{times},"cpuMillis":1250}}"#)
 }
 
 /// The page of a script with one node in each of these stages.
 fn render_job(frame: &PageContext, stages: &[&str], printed: &str) -> String {
     let script = Script::new(format!("secret {HOSTILE}").as_bytes()).unwrap();
-    let body = Body::Exec(Exec { interpreter: Interpreter::Sh, script, timeout_seconds: 60, account: None });
+    let body =
+        Body::Exec(Exec { interpreter: Interpreter::Sh, script, timeout_seconds: 60, memory_mib: None, account: None });
     let draft = Draft::new(OrderWorld::new(time(NOW)).head(OrderKind::Exec), &body).unwrap();
     let line = DraftLine { kind: OrderKind::Exec, about: body.summary(), ..draft_line(DraftState::Running) };
     let node = |(at, stage)| -> NodeProgress {

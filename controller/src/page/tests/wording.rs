@@ -109,8 +109,17 @@ fn the_list_counts_what_a_servers_document_lists() {
         lucia_people::diagnosis::refused_orders_by_node(&drafts).remove(&view.node.node_id).unwrap_or_default();
     let sample = view.samples.last().copied();
     let (line, directory, orders) = (view.node.clone(), view.directory.clone(), view.orders.clone());
-    let row =
-        ServerRow { line, sample, loads: [None; 12], directory, orders, refused, failed_check: None, software: None };
+    let row = ServerRow {
+        line,
+        sample,
+        usage: None,
+        loads: [None; 12],
+        directory,
+        orders,
+        refused,
+        failed_check: None,
+        software: None,
+    };
     assert_eq!(format_live_cells(&row, time(NOW)).look, why.problem_summaries().join("; "));
     assert!(
         !why.refused.is_empty() && why.problem_summaries().len() == why.findings.len() + 2,
@@ -141,7 +150,7 @@ pub(super) fn nobody_left() -> DraftLine {
     let node_id = OrderWorld::new(time(NOW)).node.node_id.clone();
     let hostname = Some("web-1".parse().unwrap());
     let gone = lucia_people::owner_api::RemovedNode { node_id, hostname, removed_at: Some(time(NOW - 60)) };
-    DraftLine { outcomes: Vec::new(), gone: vec![gone], ..draft_line(DraftState::NobodyLeft) }
+    DraftLine { outcomes: Vec::new(), stages: Vec::new(), gone: vec![gone], ..draft_line(DraftState::NobodyLeft) }
 }
 
 /// Its document.

@@ -6,7 +6,7 @@ use lucia_proto::base::challenge::{Challenge, Scope};
 use lucia_proto::base::code::Code;
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::limits::{CHAIN_PEM_MAX, PUBLIC_KEY_PEM_MAX};
-use lucia_proto::node::first_contact::{Accepted, Discovered, Grant, Installation, MachineState};
+use lucia_proto::node::first_contact::{Accepted, Discovered, Grant, Installation, KEY_BARRED, MachineState};
 use lucia_proto::node::report::{
     BareReport, Discover, DiscoverCall, EnrollRequest, GrantRequest, HeaderProof, MachineCall, Progress, Proof,
     Purpose, Verified,
@@ -103,6 +103,7 @@ impl Enrollment {
         let journal = self.journal.snapshot();
         let machine =
             journal.machine(id).ok_or_else(|| Refusal::invalid_identity(format!("machine {id} was removed")))?;
+        let barred = self.fleet.is_key_revoked(&machine.fingerprint).then(|| KEY_BARRED.to_owned());
         Ok(MachineState {
             node_id: id.clone(),
             phase: machine.phase,
@@ -111,7 +112,7 @@ impl Enrollment {
             expires_at: machine.expires_at,
             hostname: machine.hostname.clone(),
             task_id: machine.task_id.clone(),
-            message: machine.message.as_ref().map(ToString::to_string),
+            message: barred.or_else(|| machine.message.as_ref().map(ToString::to_string)),
         })
     }
 

@@ -1,10 +1,10 @@
 //! Node counts.
 
+use lucia_people::diagnosis::Finding;
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::files::journal::MachineRow;
-use lucia_proto::node::heartbeat::{DirectoryState, UpdateState, Updates};
+use lucia_proto::node::heartbeat::{DirectoryState, Updates};
 use lucia_proto::node::liveness::Liveness;
-use lucia_proto::node::usage::DiskUsage;
 
 use super::nodes::NodeState;
 
@@ -37,17 +37,26 @@ pub struct NodeCounts {
     pub updates_pending: u64,
     /// Nodes with security updates to install.
     pub updates_security: u64,
-    /// Nodes whose last attempt to check or install updates failed.
+    /// Online nodes whose last update check failed, or whose installation is stuck.
     pub updates_failed: u64,
     /// Nodes whose number of updates is not known.
     pub updates_unchecked: u64,
     /// Nodes that need a reboot.
     pub reboot_required: u64,
-    /// Nodes with a file system whose space or inodes are at least 90% used.
+    /// Nodes with a file system whose space or inodes are at least 90% used, unless an owner has excluded it.
     pub disk_full: u64,
 }
 
 impl NodeCounts {
+    /// Counts what needs a judgment, which must be the one that people see.
+    pub(crate) fn count_findings(&mut self, findings: &[Finding], are_updates_unknown: bool) {
+        let has = |test: fn(&Finding) -> bool| u64::from(findings.iter().any(test));
+        self.disk_full += has(|finding| matches!(finding, Finding::DiskFull(..) | Finding::InodesFull(..)));
+        self.updates_failed +=
+            has(|finding| matches!(finding, Finding::UpdateCheckFailed(..) | Finding::UpdateStalled(_)));
+        self.updates_unchecked += u64::from(are_updates_unknown);
+    }
+
     pub(super) fn count_node(&mut self, state: &NodeState, machine: &MachineRow, is_revoked: bool, now: UnixTime) {
         let snapshot = state.liveness(machine, is_revoked, now);
         match snapshot {
@@ -65,18 +74,9 @@ impl NodeCounts {
         self.expired += u64::from(record.is_some_and(|record| record.certificate_expires_at <= now));
         self.unwritten += u64::from(state.dirty);
         let has = |test: fn(&Updates) -> bool| state.package_updates().is_some_and(test);
-        let usage = state.last_heartbeat().and_then(|heartbeat| heartbeat.usage.as_ref());
-        let is_full =
-            |disk: &DiskUsage| disk.available_bytes <= disk.total_bytes / 10 || disk.inodes_percent >= Some(90);
         self.updates_pending += u64::from(has(|updates| updates.count > 0));
         self.updates_security += u64::from(has(|updates| updates.security_count > 0));
-        self.updates_failed += u64::from(has(|updates| updates.state == UpdateState::Failed));
-        // A count of 0 from a failed check proves nothing.
-        let is_known =
-            has(|updates| updates.checked_at.is_some() && (updates.state != UpdateState::Failed || updates.count > 0));
-        self.updates_unchecked += u64::from(!is_known);
         self.reboot_required += u64::from(has(|updates| updates.restart_required));
-        self.disk_full += u64::from(usage.is_some_and(|usage| usage.disks.iter().any(is_full)));
         match state.last_heartbeat().and_then(|heartbeat| heartbeat.directory.as_ref()).map(|report| report.state) {
             Some(DirectoryState::Ready) => self.directory_ready += 1,
             Some(DirectoryState::Waiting) => self.directory_waiting += 1,

@@ -11,7 +11,7 @@ use lucia_proto::base::extensions::Extensions;
 use lucia_proto::base::ids::{NodeId, StartId};
 use lucia_proto::base::names::Hostname;
 use lucia_proto::base::time::UnixTime;
-use lucia_proto::node::agent::{EXTENSIONS, SupportedKinds};
+use lucia_proto::node::agent::{EXTENSIONS, STALE_USAGE, SupportedKinds};
 use lucia_proto::node::heartbeat::{Heartbeat, HeartbeatReply};
 use lucia_proto::node::report::{NodeCall, Purpose};
 use lucia_proto::node::requests::REQUESTS;
@@ -139,8 +139,10 @@ impl Fleet {
         {
             state.means.push_outage(Outage { from, until: now });
         }
-        state.samples.add_heartbeat(&heartbeat, now);
-        state.means.add_heartbeat(&heartbeat, now);
+        if heartbeat.extensions.get(STALE_USAGE).is_none() {
+            state.samples.add_heartbeat(&heartbeat, now);
+            state.means.add_heartbeat(&heartbeat, now);
+        }
         record.last_heartbeat = Some(heartbeat);
         state.managed = true;
         Ok(accepted)

@@ -10,12 +10,15 @@ use lucia_proto::base::code::Code;
 use lucia_proto::base::ids::{NodeId, StartId};
 use lucia_proto::base::json;
 use lucia_proto::base::limits::{JSON_DEPTH_MAX, RESULTS_CALL_MAX};
-use lucia_proto::node::agent::SupportedKinds;
+use lucia_proto::base::time::UnixTime;
+use lucia_proto::node::agent::{SupportedKinds, reports_no_job};
 use lucia_proto::node::feature::Features;
+use lucia_proto::node::heartbeat::Heartbeat;
 use lucia_proto::node::liveness::Liveness;
 use lucia_proto::node::report::{BodyCall, BodyProof, NodeCall, Purpose};
 use lucia_proto::node::requests::RequestsReport;
 use lucia_proto::node::results::ResultsBody;
+use lucia_proto::orders::OrderId;
 
 use super::Fleet;
 use super::calls::AuthenticatedNode;
@@ -97,6 +100,23 @@ impl Fleet {
             (Liveness::from_last_seen(state.last_seen(), self.clock.now()) != Liveness::Online)
                 .then_some(WaitReason::Offline)
         }
+    }
+
+    /// Returns whether a heartbeat after `accepted_at` says that the node does not have this job. A node keeps a job
+    /// until the controller has acknowledged its result.
+    pub(crate) fn has_dropped_job(&self, id: &NodeId, order: OrderId, accepted_at: UnixTime) -> bool {
+        let Some(known) = self.nodes.get(id) else { return false };
+        let state = lock(&known.state);
+        // Another instance of a cloned identity knows nothing of this one's jobs.
+        let present =
+            state.lineage().filter(|lineage| lineage.frozen_at.is_none()).and_then(|lineage| lineage.heard.first());
+        let is_from_present =
+            |heartbeat: &&Heartbeat| present.is_some_and(|present| present.start_id == heartbeat.start_id);
+        state.last_seen() > Some(accepted_at)
+            && state
+                .last_heartbeat()
+                .filter(is_from_present)
+                .is_some_and(|last| reports_no_job(&last.extensions, order))
     }
 
     /// Returns what the node's agent supports, if it has sent a heartbeat.

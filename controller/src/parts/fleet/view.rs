@@ -15,6 +15,7 @@ use lucia_proto::node::agent::{self, AgentVersion};
 use lucia_proto::node::heartbeat::{DirectoryReport, UpdateState, Updates};
 use lucia_proto::node::inventory::HardwareInventory;
 use lucia_proto::node::phase::MachinePhase;
+use lucia_proto::node::usage::{DISKS_LISTED_MAX, MountPoint, UsageDetail, unescape_mount};
 use lucia_proto::orders::exchange::OrdersReport;
 use lucia_proto::pki::certificate::{Leaf, LeafRules};
 
@@ -34,6 +35,8 @@ pub struct ServerRow {
     pub line: NodeLine,
     /// Its newest sample, if it is from the last hour.
     pub sample: Option<Sample>,
+    /// Its disks at the last heartbeat.
+    pub usage: Option<UsageDetail>,
     /// Its load over the last hour, oldest first: the mean of each five minutes.
     pub loads: [Option<f64>; LOADS],
     /// Its directory status at the last heartbeat.
@@ -156,7 +159,11 @@ impl Fleet {
                     ),
                 });
                 let (orders, refused) = (None, Vec::new());
-                Some((ServerRow { line, sample, loads, directory, orders, refused, failed_check, software }, report))
+                let usage = state.last_heartbeat().and_then(|heartbeat| heartbeat.usage.clone());
+                Some((
+                    ServerRow { line, sample, usage, loads, directory, orders, refused, failed_check, software },
+                    report,
+                ))
             })
         };
         nodes_sorted_by_name(&self.journal.snapshot()).into_iter().filter_map(server).collect()
@@ -251,6 +258,9 @@ fn build_node_line(machine: &MachineRow, state: &NodeState, is_revoked: bool, no
     let last_seen_at = record.and_then(|record| record.last_seen_at);
     let heartbeat = state.last_heartbeat();
     let new_hostname = heartbeat.and_then(|heartbeat| heartbeat.new_hostname.clone());
+    let extension = |name| heartbeat?.extensions.get(name);
+    let unmeasured =
+        extension(agent::UNMEASURED_DISKS).into_iter().flat_map(str::split_whitespace).take(DISKS_LISTED_MAX);
     Some(NodeLine {
         node_id: machine.node_id.clone(),
         new_hostname: new_hostname.filter(|new| Some(new) != machine.hostname.as_ref()),
@@ -266,7 +276,11 @@ fn build_node_line(machine: &MachineRow, state: &NodeState, is_revoked: bool, no
         frozen: current_frozen_row(machine, state).is_some(),
         attention: None,
         removing: false,
-        failed_units: heartbeat.and_then(|heartbeat| heartbeat.extensions.get(agent::FAILED_UNITS)?.parse().ok()),
+        failed_units: extension(agent::FAILED_UNITS).and_then(|count| count.parse().ok()),
+        stalled_update: extension(agent::STALLED_UPDATE).and_then(|text| text.parse().ok()),
+        unmeasured_disks: unmeasured.filter_map(|mount| MountPoint::from_str_lossy(&unescape_mount(mount))).collect(),
+        ignored_disks: Vec::new(),
+        usage_unknown: extension(agent::STALE_USAGE).is_some(),
         keys_skipped: heartbeat.map(|heartbeat| accounts_with_skipped_ssh_keys(heartbeat)).unwrap_or_default(),
         directory: record.and_then(|record| Some(record.last_heartbeat.as_ref()?.directory.as_ref()?.state)),
     })

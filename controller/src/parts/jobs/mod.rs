@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use lucia_people::jobs::{NodeStage, ProgressView, ResultView};
+use lucia_people::jobs::{ProgressView, ResultView};
 use lucia_people::name_order::natural_sort_key;
 use lucia_people::waves::RolloutView;
 use lucia_proto::base::bounded::Version;
@@ -148,7 +148,7 @@ impl Jobs {
     /// `draft_not_found`.
     pub fn order_progress(&self, code: &VerificationCode) -> Result<ProgressView, Refusal> {
         let mut view = self.orders.order_progress(code)?;
-        let ended = view.nodes.iter().filter(|node| node.stage == NodeStage::Ended);
+        let ended = view.nodes.iter().filter(|node| node.summary.is_some());
         let stored = self.files.nodes_with_result(view.order, ended.map(|node| node.node_id.clone()));
         let journal = self.journal.snapshot();
         let removed = removal_events_by_node(&journal).into_iter().map(|(id, event)| (id, &event.hostname));

@@ -153,6 +153,10 @@ fn resolve_replaced_node(journal: &Journal, id: &NodeId, form: &ApproveForm) -> 
         Some(row) if row.former_hostname.as_ref() == Some(&form.hostname) => {
             Err(Refusal::new(Code::HostnameInUse, hostname_in_use_message(journal, old, &form.hostname)))
         }
+        // The removed node's key has asked to join again.
+        Some(row) if !row.phase.needs_task() && removed_nodes_by_name(journal).get(&form.hostname) == Some(&old) => {
+            Ok(None)
+        }
         Some(_) => refuse(format!(
             "{old} is not named {}; a replacement must have the name of the node it replaces",
             form.hostname

@@ -8,7 +8,7 @@ use lucia_proto::base::limits::PROGRESS_LIFETIME;
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::files::journal::{GrantRow, Journal, MachineRow, TaskRow};
 use lucia_proto::node::first_contact::{Grant, Installation};
-use lucia_proto::node::phase::{MachineEvent, MachinePhase, TaskPhase};
+use lucia_proto::node::phase::{MachineEvent, MachinePhase, TaskKind, TaskPhase};
 use lucia_proto::node::report::{GrantRequest, Progress};
 
 use super::{MACHINE, Refusal, append_event, apply_phase_transition, machine_removed_refusal, machine_row_mut};
@@ -89,7 +89,9 @@ pub(crate) fn issue_install_grant(
     let Some(task) = journal.task_mut(&task_id) else { return Err(machine_removed_refusal(id)) };
     task.grant = Some(grant.clone());
     let given = grant_reply(task, &grant);
-    append_event(journal, now, AuditAction::Granted, MACHINE, Some(id), Some(&task_id))?;
+    if task.kind() != TaskKind::Join {
+        append_event(journal, now, AuditAction::Granted, MACHINE, Some(id), Some(&task_id))?;
+    }
     Ok(given)
 }
 
@@ -139,7 +141,9 @@ pub(crate) fn record_install_progress(journal: &mut Journal, report: &Progress, 
     }
     apply_phase_transition(journal, id, event, Code::InvalidTransition)?;
     machine_row_mut(journal, id)?.message = Some(message);
-    if phase == report.phase {
+    // A running server goes through the same phases, but installs nothing.
+    let is_join = task_id.as_ref().and_then(|id| journal.task(id)).is_some_and(|task| task.kind() == TaskKind::Join);
+    if phase == report.phase || (is_join && event != MachineEvent::ReportedFailed) {
         return Ok(());
     }
     append_event(journal, now, kind, MACHINE, Some(id), task_id.as_ref())

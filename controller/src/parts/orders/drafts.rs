@@ -9,8 +9,9 @@ use std::time::Duration;
 use lucia_daemon::random;
 use lucia_people::audit::{AuditActor, AuditEntry, AuditVia};
 use lucia_people::diagnosis::WipeState;
+use lucia_people::order_state::DraftState;
 use lucia_people::owner_api::{
-    DraftForm, DraftLine, DraftState, DraftView, DraftsView, RemovedNode, StateOrder, StateOrdersView,
+    DraftForm, DraftLine, DraftView, DraftsView, RemovedNode, StageOnNode, StateOrder, StateOrdersView,
 };
 use lucia_proto::base::actions::AuditAction;
 use lucia_proto::base::bounded::Label;
@@ -66,6 +67,9 @@ fn order_refusal(code: OrderCode, log_detail: impl Into<String>) -> Refusal {
 
 /// Builds the refusal for a malformed draft. An invalid key gets the same message as in luciactl.
 fn malformed_draft_refusal(draft: &Draft, error: &DraftError) -> Refusal {
+    if let DraftError::Misleading(why) = error {
+        return Refusal::new(Code::OrderRefused, format!("The order cannot be signed: {why}"));
+    }
     match SshKeyOrder::key_error(&draft.body) {
         Some(bad) => {
             Refusal::with_private_reason(Code::OrderRefused, format!("The key is invalid: {bad}."), error_chain(error))
@@ -300,16 +304,13 @@ impl Orders {
         let entries = matching_orders_newest_first(&orders, |entry| {
             before.is_none_or(|before| (entry.row.at, entry.id) < before)
         });
-        let mut outcome_count = 0;
-        let fits = |entry: &&&TrackedOrder| {
-            let first = outcome_count == 0;
-            outcome_count += 1
-                + entry.row.nodes.len()
-                + entry.targets_removed_without_outcome(|node| self.fleet.contains_node(node)).len();
-            first || outcome_count <= DRAFT_OUTCOMES_PER_ANSWER_MAX
+        let mut weight = 0;
+        let fits = |line: &DraftLine| {
+            let is_first = weight == 0;
+            weight += line.weight();
+            is_first || weight <= DRAFT_OUTCOMES_PER_ANSWER_MAX
         };
-        let drafts =
-            self.draft_lines(&orders, entries.iter().take_while(fits).take(DRAFTS_PER_ANSWER_MAX).copied(), now);
+        let drafts = self.draft_lines_while(&orders, entries.into_iter().take(DRAFTS_PER_ANSWER_MAX), now, fits);
         Ok(DraftsView { server_time: now, drafts })
     }
 
@@ -334,24 +335,39 @@ impl Orders {
         entries: impl Iterator<Item = &'a TrackedOrder>,
         now: UnixTime,
     ) -> Vec<DraftLine> {
+        self.draft_lines_while(orders, entries, now, |_| true)
+    }
+
+    fn draft_lines_while<'a>(
+        &self,
+        orders: &OrderBook,
+        entries: impl Iterator<Item = &'a TrackedOrder>,
+        now: UnixTime,
+        fits: impl FnMut(&DraftLine) -> bool,
+    ) -> Vec<DraftLine> {
         let journal = self.journal.snapshot();
         let removals = removal_events_by_node(&journal);
-        let line = |entry: &TrackedOrder| DraftLine {
-            code: entry.id.verification_code(),
-            order_id: entry.id,
-            kind: entry.kind(),
-            about: entry.body.summary(),
-            owner: entry.head.owner.clone(),
-            signers: signers(&entry.row),
-            state: self.shown_state(entry, now),
-            gone: self.removed_target_details(entry, &removals),
-            handed_out: self.may_have_been_delivered(entry, now),
-            at: entry.row.at,
-            drafted_by: entry.row.drafted_by.clone(),
-            outcomes: entry.outcomes(),
-            wave: self.wave_view(orders, entry, now),
+        let line = |entry: &TrackedOrder| {
+            let stages = entry.node_stages(now, self);
+            let shown = stages.iter().filter(|_| entry.row.signed_at.is_some());
+            DraftLine {
+                code: entry.id.verification_code(),
+                order_id: entry.id,
+                kind: entry.kind(),
+                about: entry.body.summary(),
+                owner: entry.head.owner.clone(),
+                signers: signers(&entry.row),
+                state: entry.state_from(&stages, now),
+                stages: shown.map(|&(node, stage)| StageOnNode { node_id: node.clone(), stage }).collect(),
+                gone: self.removed_target_details(entry, &removals),
+                handed_out: self.may_have_been_delivered(entry, now),
+                at: entry.row.at,
+                drafted_by: entry.row.drafted_by.clone(),
+                outcomes: entry.outcomes(),
+                wave: self.wave_view(orders, entry, now),
+            }
         };
-        entries.map(line).collect()
+        entries.map(line).take_while(fits).collect()
     }
 
     /// The state orders that have a signature. `DRAFTS_BYTES_MAX` bounds the answer.
@@ -361,7 +377,7 @@ impl Orders {
             matching_orders_newest_first(&book, |entry| entry.kind().is_state() && !entry.row.signatures.is_empty());
         let order = |entry: &TrackedOrder| StateOrder {
             code: entry.id.verification_code(),
-            state: entry.state(now, |node| self.fleet.contains_node(node)),
+            state: entry.state(now, |node: &NodeId| self.fleet.contains_node(node)),
             order: draft_view(entry),
         };
         StateOrdersView { orders: entries.into_iter().map(order).collect() }
@@ -420,16 +436,16 @@ impl Orders {
                      drop.";
                 Refusal::new(Code::UnknownNode, message)
             };
-            match existing.state(now, |node| self.fleet.contains_node(node)) {
+            match existing.state(now, |node: &NodeId| self.fleet.contains_node(node)) {
                 DraftState::Drafted | DraftState::NobodyLeft if existing.body.is_revocation() => {}
                 DraftState::Drafted if existing.all_targets_removed(|node| self.fleet.contains_node(node)) => return Err(for_nobody()),
-                DraftState::Drafted | DraftState::Signed | DraftState::Running => {}
+                DraftState::Drafted | DraftState::Signed | DraftState::Queued | DraftState::Running => {}
                 DraftState::Expired => return Err(order_refusal(OrderCode::Expired, "the draft has expired")),
-                DraftState::Stopped => return Err(Refusal::new(Code::OrderRefused, "The rollout has stopped. Start a new one.")),
+                DraftState::Stopped if existing.wave_stop_reason().is_some() => return Err(Refusal::new(Code::OrderRefused, "The rollout has stopped. Start a new one.")),
                 DraftState::Done => return Err(order_refusal(OrderCode::AlreadyDone, "the order was carried out")),
                 DraftState::NobodyLeft => return Err(for_nobody()),
                 // A second owner's signature may be what was missing.
-                DraftState::Refused | DraftState::Failed | DraftState::Replaced => {
+                DraftState::Refused | DraftState::Failed | DraftState::Lost | DraftState::Stopped | DraftState::Replaced => {
                     if let Some(code) = existing.final_refusal_code(|node| self.fleet.contains_node(node)) {
                         return Err(order_refusal(code, "the order was refused"));
                     }

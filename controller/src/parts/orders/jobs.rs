@@ -6,7 +6,8 @@
 use std::collections::BTreeMap;
 
 use lucia_people::audit::{AuditActor, AuditEntry};
-use lucia_people::jobs::{AuditedJob, NodeProgress, NodeStage, ProgressView, WaitReason};
+use lucia_people::jobs::{AuditedJob, NodeProgress, ProgressView, WaitReason};
+use lucia_people::order_state::NodeStage;
 use lucia_proto::base::actions::AuditAction;
 use lucia_proto::base::bounded::Text;
 use lucia_proto::base::ids::NodeId;
@@ -15,15 +16,14 @@ use lucia_proto::base::time::UnixTime;
 use lucia_proto::files::owner_queue::Outcome;
 use lucia_proto::node::agent::SupportedKinds;
 use lucia_proto::node::results::{JobEnd, JobSummary};
-use lucia_proto::orders::{Actor, Body, OrderId};
+use lucia_proto::orders::{Body, OrderId};
 use lucia_proto::pki::key::VerificationCode;
 
 use super::Orders;
 use super::book::OrderBook;
 use super::drafts::order_not_found_refusal;
 use super::job_note::{JobNote, ReportedJobEnd};
-use super::progress::{TrackedOrder, is_final_outcome, is_successful};
-use super::states::Applied;
+use super::progress::{Applied, NodeEvidence as _, TrackedOrder, is_successful};
 use crate::lock::lock;
 use crate::refusal::Refusal;
 use crate::store::drafts::NodeJob;
@@ -121,58 +121,55 @@ impl Orders {
         let (book, now) = (lock(&self.book), self.clock.now());
         let entry = book.find_including_archive(code)?.ok_or_else(|| order_not_found_refusal(code))?.into_owned();
         let wave = self.wave_view(&book, &entry, now);
-        drop(book);
-        let nodes = entry.head.nodes.iter().filter(|_| entry.involves_executor(Actor::Node));
-        let nodes = nodes.map(|node| self.node_progress(&entry, node, now)).collect();
-        let state = self.shown_state(&entry, now);
+        // Without the book, a result could arrive and its node forget the job in between, which would read as lost.
+        let stages = entry.node_stages(now, self);
+        let nodes = stages.iter().map(|(node, stage)| self.node_progress(&entry, node, *stage, now)).collect();
+        let state = entry.state_from(&stages, now);
         Ok(ProgressView { server_time: now, version: 0, order: entry.id, kind: entry.kind(), state, nodes, wave })
     }
 
-    fn node_progress(&self, entry: &TrackedOrder, node: &NodeId, now: UnixTime) -> NodeProgress {
-        let mut stage = entry.node_stage(node, now, |node| self.fleet.contains_node(node));
-        let (mut waiting, mut refused, mut summary) = (None, None, None);
-        // A state order is done when the node's report shows it, not when the node has accepted it.
-        if let (NodeStage::Done, Some(change), Some(outcome)) = (stage, &entry.change, entry.node_outcome(node))
-            && self.fleet.contains_node(node)
-        {
-            match lock(&self.states).applied(node, change, outcome.at, now) {
-                Applied::Yes => {}
-                Applied::Unknown => stage = NodeStage::Running,
-                Applied::No(why) => {
-                    let reason = Text::from_str_lossy(&why);
-                    (stage, summary) =
-                        (NodeStage::Ended, Some(JobSummary { reason, ..JobSummary::new(JobEnd::Done, outcome.at) }));
-                }
-            }
+    /// Explains an order's stage on one node.
+    fn node_progress(&self, entry: &TrackedOrder, node: &NodeId, stage: NodeStage, now: UnixTime) -> NodeProgress {
+        let summary = entry.job_summary(node).cloned().or_else(|| self.summary_without_result(entry, node, stage));
+        let mut answers = entry.node_outcome(node).into_iter().chain(&entry.row.worker).chain(&entry.row.controller);
+        let refused =
+            answers.find_map(|answer| answer.refused.filter(|_| NodeStage::from_answer(answer.refused) == stage));
+        NodeProgress {
+            node_id: node.clone(),
+            hostname: None,
+            stage,
+            waiting: if stage.is_finished() { None } else { self.wait_reason(entry, node, stage, now) },
+            refused: refused.filter(|_| summary.is_none() && stage != NodeStage::Done),
+            summary,
+            has_result: false,
         }
-        match stage {
-            NodeStage::Waiting | NodeStage::Queued | NodeStage::Running => {
-                waiting = self.fleet.delivery_wait_reason(node, entry.body.is_revocation(), |features| {
-                    let kinds = SupportedKinds::from_features(features);
-                    kinds.contains(entry.kind()) && (entry.change.is_none() || kinds.reads_dated_states())
-                });
-                waiting = waiting.or_else(|| entry.row.signed_at.is_none().then_some(WaitReason::Unsigned));
-                waiting = waiting.or_else(|| entry.is_unstarted_wave().then_some(WaitReason::Wave));
-                if stage == NodeStage::Waiting && lock(&self.relay).is_script_permanently_withheld(node, entry.id, now)
-                {
-                    waiting = Some(WaitReason::Stopped);
-                }
-                refused = entry.node_outcome(node).filter(|outcome| !is_final_outcome(outcome));
+    }
+
+    /// Says why a state has failed or a job is lost, where the node has sent no result.
+    fn summary_without_result(&self, entry: &TrackedOrder, node: &NodeId, stage: NodeStage) -> Option<JobSummary> {
+        let accepted = entry.node_outcome(node).filter(|_| matches!(stage, NodeStage::Failed | NodeStage::Lost))?;
+        let end = if stage == NodeStage::Lost { JobEnd::Lost } else { JobEnd::Done };
+        let (reason, at) = match self.applied(entry, accepted) {
+            Applied::No(why) => (why, accepted.at),
+            Applied::Yes | Applied::Unknown if stage == NodeStage::Lost => {
+                ("the node accepted the job but never reported its end".to_owned(), entry.job_lost_deadline())
             }
-            NodeStage::Refused => {
-                let mut outcomes =
-                    entry.node_outcome(node).into_iter().chain(&entry.row.worker).chain(&entry.row.controller);
-                refused = outcomes.find(|outcome| is_final_outcome(outcome) && !is_successful(outcome));
-            }
-            NodeStage::Ended => {
-                summary = Some(summary.or_else(|| entry.job_summary(node).cloned()).unwrap_or_else(|| JobSummary {
-                    reason: "the node accepted the job but never reported its end".parse().ok(),
-                    ..JobSummary::new(JobEnd::Lost, entry.job_lost_deadline())
-                }));
-            }
-            NodeStage::Done | NodeStage::Expired | NodeStage::Gone | NodeStage::Skipped => {}
+            // A heartbeat has just changed the stage.
+            Applied::Yes | Applied::Unknown => return None,
+        };
+        Some(JobSummary { reason: Text::from_str_lossy(&reason), ..JobSummary::new(end, at) })
+    }
+
+    fn wait_reason(&self, entry: &TrackedOrder, node: &NodeId, stage: NodeStage, now: UnixTime) -> Option<WaitReason> {
+        if stage == NodeStage::Waiting && lock(&self.relay).is_script_permanently_withheld(node, entry.id, now) {
+            return Some(WaitReason::Stopped);
         }
-        let refused = refused.and_then(|outcome| outcome.refused);
-        NodeProgress { node_id: node.clone(), hostname: None, stage, waiting, refused, summary, has_result: false }
+        let of_node = self.fleet.delivery_wait_reason(node, entry.body.is_revocation(), |features| {
+            let kinds = SupportedKinds::from_features(features);
+            kinds.contains(entry.kind()) && (entry.change.is_none() || kinds.reads_dated_states())
+        });
+        of_node
+            .or_else(|| entry.row.signed_at.is_none().then_some(WaitReason::Unsigned))
+            .or_else(|| entry.is_unstarted_wave().then_some(WaitReason::Wave))
     }
 }

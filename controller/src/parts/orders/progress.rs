@@ -8,8 +8,7 @@
 use std::time::Duration;
 
 use lucia_people::diagnosis::WipeState;
-use lucia_people::jobs::NodeStage;
-use lucia_people::owner_api::DraftState;
+use lucia_people::order_state::{DraftState, NodeStage};
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::limits::{ORDER_LIFETIME_MAX, SPLIT_OFFERED};
 use lucia_proto::base::time::UnixTime;
@@ -37,14 +36,35 @@ pub(super) struct TrackedOrder {
     pub(super) row: OrderRow,
 }
 
-/// Whether a refusal is temporary: the order may succeed at a later heartbeat, once what is missing has arrived.
-pub(super) const fn is_retryable_refusal(code: OrderCode) -> bool {
-    matches!(code, OrderCode::NoFreshness | OrderCode::RosterBehind | OrderCode::BundleBehind)
+/// Whether what a node reports now bears out an order that it has accepted.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Applied {
+    /// Its reports do not say yet.
+    Unknown,
+    /// It has the state, or may still have the job.
+    Yes,
+    No(String),
+}
+
+/// What the table of stages needs to know about nodes, beyond the order's own file.
+pub(super) trait NodeEvidence: Copy {
+    fn exists(self, node: &NodeId) -> bool;
+
+    fn applied(self, _order: &TrackedOrder, _accepted: &Outcome) -> Applied {
+        Applied::Yes
+    }
+}
+
+/// Delivery and eviction need to know only whether a node exists. For them, an accepted order counts as applied.
+impl<F: Fn(&NodeId) -> bool + Copy> NodeEvidence for F {
+    fn exists(self, node: &NodeId) -> bool {
+        self(node)
+    }
 }
 
 /// Whether an outcome is final for the executor that reported it.
 pub(super) fn is_final_outcome(outcome: &Outcome) -> bool {
-    outcome.refused.is_none_or(|code| !is_retryable_refusal(code))
+    outcome.refused.is_none_or(|code| !code.is_retryable())
 }
 
 /// Whether it was carried out, now or before.
@@ -181,19 +201,25 @@ impl TrackedOrder {
         self.not_after().unwrap_or(self.row.at).plus(RESULT_TIMEOUT)
     }
 
-    /// How far it is on one node: the table of job states.
-    pub(super) fn node_stage(&self, node: &NodeId, now: UnixTime, node_exists: impl Fn(&NodeId) -> bool) -> NodeStage {
-        if self.job_summary(node).is_some() {
-            return NodeStage::Ended;
+    /// How far it is on one node. This is the one table that all views derive from.
+    pub(super) fn node_stage(&self, node: &NodeId, now: UnixTime, nodes: impl NodeEvidence) -> NodeStage {
+        if let Some(summary) = self.job_summary(node) {
+            return NodeStage::from_job_end(summary);
         }
-        let accepted = self.node_outcome(node).filter(|outcome| is_final_outcome(outcome)).map(is_successful);
-        match accepted {
-            Some(false) => NodeStage::Refused,
-            Some(true) if !self.kind().is_job() => NodeStage::Done,
-            Some(true) | None if !node_exists(node) => NodeStage::Gone,
-            Some(true) if now > self.job_lost_deadline() => NodeStage::Ended,
-            Some(true) if self.row.jobs.contains_key(node) => NodeStage::Running,
-            Some(true) => NodeStage::Queued,
+        let is_job = self.kind().is_job();
+        match self.node_outcome(node).filter(|outcome| is_final_outcome(outcome)) {
+            Some(outcome) if !is_successful(outcome) => NodeStage::from_answer(outcome.refused),
+            Some(_) if !is_job && !nodes.exists(node) => NodeStage::Done,
+            Some(_) | None if !nodes.exists(node) => NodeStage::Gone,
+            Some(accepted) => match (is_job, nodes.applied(self, accepted)) {
+                (false, Applied::Yes) => NodeStage::Done,
+                (false, Applied::Unknown) => NodeStage::Running,
+                (false, Applied::No(_)) => NodeStage::Failed,
+                (true, Applied::No(_)) => NodeStage::Lost,
+                (true, _) if now > self.job_lost_deadline() => NodeStage::Lost,
+                (true, _) if self.row.jobs.contains_key(node) => NodeStage::Running,
+                (true, _) => NodeStage::Queued,
+            },
             None if self.wave_stop_reason().is_some() => NodeStage::Skipped,
             None if self.is_stopped_or_refused() => NodeStage::Refused,
             None if self.is_expired(now) => NodeStage::Expired,
@@ -201,24 +227,10 @@ impl TrackedOrder {
         }
     }
 
-    /// A signed job is open until it has ended on every node. Then the worst result counts.
-    fn job_state(&self, now: UnixTime, node_exists: impl Fn(&NodeId) -> bool + Copy) -> DraftState {
-        use DraftState::{Done, Expired, Failed, NobodyLeft, Refused, Running, Signed};
-        let of_node = |node: &NodeId| match self.node_stage(node, now, node_exists) {
-            NodeStage::Waiting => Signed,
-            NodeStage::Queued | NodeStage::Running => Running,
-            NodeStage::Ended if !self.job_summary(node).is_some_and(JobSummary::succeeded) => Failed,
-            NodeStage::Ended | NodeStage::Done => Done,
-            NodeStage::Refused => Refused,
-            NodeStage::Expired => Expired,
-            NodeStage::Gone => NobodyLeft,
-            NodeStage::Skipped => DraftState::Stopped,
-        };
-        let states: Vec<DraftState> = self.head.nodes.iter().map(of_node).collect();
-        [Running, Signed, Failed, Refused, Expired, Done]
-            .into_iter()
-            .find(|state| states.contains(state))
-            .unwrap_or(NobodyLeft)
+    /// Its stage on each node that carries it out.
+    pub(super) fn node_stages(&self, now: UnixTime, nodes: impl NodeEvidence) -> Vec<(&NodeId, NodeStage)> {
+        let executors = self.head.nodes.iter().filter(|_| self.involves_executor(Actor::Node));
+        executors.map(|node| (node, self.node_stage(node, now, nodes))).collect()
     }
 
     /// Whether the controller must do its own part now.
@@ -291,13 +303,19 @@ impl TrackedOrder {
         gone > 0 && gone == self.head.nodes.len()
     }
 
-    pub(super) fn state(&self, now: UnixTime, node_exists: impl Fn(&NodeId) -> bool + Copy) -> DraftState {
+    pub(super) fn state(&self, now: UnixTime, nodes: impl NodeEvidence) -> DraftState {
+        self.state_from(&self.node_stages(now, nodes), now)
+    }
+
+    /// Its state as a whole: that of its nodes, once the worker and the controller have done their parts.
+    pub(super) fn state_from(&self, stages: &[(&NodeId, NodeStage)], now: UnixTime) -> DraftState {
+        let stages = || stages.iter().map(|(_, stage)| *stage);
+        let of_nodes = NodeStage::order_state(stages());
         if self.wave_stop_reason().is_some() {
             return DraftState::Stopped;
         }
-        let nobody_left = self.all_targets_removed(node_exists);
         if self.row.signed_at.is_none() {
-            return match (self.is_expired(now), nobody_left) {
+            return match (self.is_expired(now), of_nodes == Some(DraftState::NobodyLeft) && !self.removes_identity()) {
                 (true, _) => DraftState::Expired,
                 // With one of two signatures it was never issued, and a client that builds on the last order must not
                 // think that it was.
@@ -305,27 +323,23 @@ impl TrackedOrder {
                 (false, _) => DraftState::Drafted,
             };
         }
-        if self.kind().is_job() {
-            return self.job_state(now, node_exists);
-        }
-        let refused =
-            |outcome: &Outcome| is_final_outcome(outcome) && !is_successful(outcome) && !is_superseded(outcome);
-        if self.is_stopped_or_refused() || self.row.nodes.iter().any(refused) {
+        // A job that a node has already accepted goes on.
+        if self.is_stopped_or_refused() && !self.kind().is_job() {
             return DraftState::Refused;
         }
-        if nobody_left {
-            return DraftState::NobodyLeft;
-        }
-        let node_done = |node: &NodeId| self.node_outcome(node).is_some_and(is_final_outcome) || !node_exists(node);
-        let nodes_done = !self.involves_executor(Actor::Node) || self.head.nodes.iter().all(node_done);
-        let controller_done = !self.involves_executor(Actor::Controller) || self.row.controller.is_some();
-        if self.is_worker_done() && nodes_done && controller_done {
-            // Nodes that have a later order instead never reported carrying this one out.
-            if self.row.nodes.iter().any(is_superseded) { DraftState::Replaced } else { DraftState::Done }
-        } else if self.is_expired(now) {
-            DraftState::Expired
-        } else {
-            DraftState::Signed
+        let are_others_done =
+            self.is_worker_done() && (!self.involves_executor(Actor::Controller) || self.row.controller.is_some());
+        // A state order waits forever for a node that is off, which must not hide a failure on another.
+        let failures =
+            stages().filter(|stage| self.kind().is_state() && matches!(stage, NodeStage::Failed | NodeStage::Refused));
+        match NodeStage::order_state(failures).or(of_nodes) {
+            Some(DraftState::NobodyLeft) if !self.removes_identity() => DraftState::NobodyLeft,
+            None | Some(DraftState::Done | DraftState::NobodyLeft) => match (are_others_done, self.is_expired(now)) {
+                (true, _) => DraftState::Done,
+                (false, true) => DraftState::Expired,
+                (false, false) => DraftState::Signed,
+            },
+            Some(state) => state,
         }
     }
 

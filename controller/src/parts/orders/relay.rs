@@ -20,7 +20,7 @@ use lucia_proto::orders::{Effect, OrderCode, OrderId, OrderKind, SignedOrder};
 use lucia_proto::owners::freshness::SignedFreshness;
 use lucia_proto::pki::key::VerificationCode;
 
-use super::progress::{check_signers_authorized, is_retryable_refusal};
+use super::progress::check_signers_authorized;
 use crate::parts::fleet::{CallerKind, HeartbeatCaller};
 use crate::parts::long_polls::LongPolls;
 use crate::parts::people::Trust;
@@ -239,7 +239,7 @@ impl Relay {
         self.decisions = clone_decisions;
         // An order with a reported but unwritten outcome no longer waits.
         for reported in
-            self.reported.iter().filter(|reported| !reported.outcome.refused.is_some_and(is_retryable_refusal))
+            self.reported.iter().filter(|reported| !reported.outcome.refused.is_some_and(OrderCode::is_retryable))
         {
             if let Some(orders) = self.waiting.get_mut(&reported.node) {
                 orders.retain(|order| order.id != reported.outcome.order_id);
@@ -313,7 +313,7 @@ impl Relay {
         if done {
             self.withheld.retain(|(from, _), stops| from != node || !stops.contains(&outcome.order_id));
         }
-        match outcome.refused.filter(|code| is_retryable_refusal(*code)) {
+        match outcome.refused.filter(|code| code.is_retryable()) {
             Some(code) => {
                 self.deferred.entry(node.clone()).or_default().insert(outcome.order_id);
                 let key = (node.clone(), outcome.order_id);

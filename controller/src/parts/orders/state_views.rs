@@ -1,14 +1,13 @@
 //! The states of nodes as people see them, and saving the nodes' reports.
 
-use lucia_people::owner_api::DraftState;
 use lucia_people::states::{NodeStates, StateCondition, StateLine, StatesView};
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::limits::{HEARTBEAT_FRESH, PENDING_ORDERS_LISTED_MAX};
 use lucia_proto::base::names::Hostname;
-use lucia_proto::base::time::UnixTime;
+use lucia_proto::files::owner_queue::Outcome;
 
 use super::Orders;
-use super::progress::TrackedOrder;
+use super::progress::{Applied, NodeEvidence, TrackedOrder};
 use crate::lock::lock;
 use crate::refusal::error_chain;
 use crate::store::results::DELETED_AT_ONCE;
@@ -17,6 +16,25 @@ use crate::store::results::DELETED_AT_ONCE;
 const REPORTS_PER_TICK: usize = 8;
 /// A response ends with the node that takes it past this many lines.
 const LINES_PER_ANSWER: usize = 4096;
+
+/// What people see also depends on what the nodes report now.
+impl NodeEvidence for &Orders {
+    fn exists(self, node: &NodeId) -> bool {
+        self.fleet.contains_node(node)
+    }
+
+    fn applied(self, order: &TrackedOrder, Outcome { node_id, at, .. }: &Outcome) -> Applied {
+        match &order.change {
+            Some(change) => lock(&self.states).applied(node_id, change, *at, self.clock.now()),
+            None if order.kind().is_job() && self.fleet.has_dropped_job(node_id, order.id, *at) => Applied::No(
+                "the node no longer has the job, and the controller has no result. This happens when either is restored \
+                 from a backup, so the job may have run"
+                    .to_owned(),
+            ),
+            None => Applied::Yes,
+        }
+    }
+}
 
 impl Orders {
     /// Returns the states of the nodes whose name comes after `after`: at most `limit`, and fewer if they have many.
@@ -61,17 +79,6 @@ impl Orders {
         lines.sort_by_key(|line| line.condition);
         lines.truncate(PENDING_ORDERS_LISTED_MAX);
         lines
-    }
-
-    /// Returns an order's state for people: a revocation has failed while a node that accepted it reports its subject.
-    pub(super) fn shown_state(&self, entry: &TrackedOrder, now: UnixTime) -> DraftState {
-        let state = entry.state(now, |node| self.fleet.contains_node(node));
-        let Some(change) = entry.change.as_ref().filter(|change| change.is_revocation && state == DraftState::Done)
-        else {
-            return state;
-        };
-        let states = lock(&self.states);
-        if entry.head.nodes.iter().any(|node| states.still_has(node, change)) { DraftState::Failed } else { state }
     }
 
     /// Writes new reports, and deletes those of removed nodes.

@@ -15,11 +15,11 @@ use lucia_proto::base::time::UnixTime;
 use lucia_proto::orders::exchange::OrdersReport;
 use lucia_proto::orders::state::{DatedChange, StateAction, StateChange, StateSubject, SubjectPart};
 use lucia_proto::orders::status::{OrderSigner, StateOrigin, StateProblem, StateStatus, StatusPage, StatusReport};
-use lucia_proto::orders::{Body, OrderId, SignedOrder, Terms};
+use lucia_proto::orders::{Body, OrderCode, OrderId, SignedOrder, Terms};
 use lucia_proto::owners::roster::VerifiedRoster;
 
 use super::book::{OrderBook, to_signed_order};
-use super::progress::{TrackedOrder, check_signers_authorized, is_final_outcome, is_retryable_refusal, is_successful};
+use super::progress::{Applied, TrackedOrder, check_signers_authorized, is_final_outcome, is_successful};
 use crate::store::table::StatesRow;
 
 /// A node's last complete report.
@@ -181,15 +181,6 @@ pub(super) struct StatesReply {
     pub(super) has_news: bool,
 }
 
-/// How far a node is with a state order that it has accepted.
-#[derive(Debug, PartialEq, Eq)]
-pub(super) enum Applied {
-    /// Its report does not say yet.
-    Unknown,
-    Yes,
-    No(String),
-}
-
 /// The reports of all nodes, in memory, so that a heartbeat never waits for the disk.
 #[derive(Debug, Default)]
 pub(super) struct NodeReports {
@@ -231,7 +222,7 @@ impl NodeReports {
         let needed = known.row.report.entries.iter().flat_map(|status| self.index.revocations_of(node, status));
         for Revocation { change, order, .. } in needed {
             let mut outcomes = orders.outcomes.iter().filter(|outcome| outcome.order_id == change.order_id);
-            if outcomes.any(|outcome| !outcome.refused.is_some_and(is_retryable_refusal)) {
+            if outcomes.any(|outcome| !outcome.refused.is_some_and(OrderCode::is_retryable)) {
                 known.answered.insert(change.order_id);
             }
             let is_due = is_current && reply.revocation.is_none() && !known.answered.contains(&change.order_id);
@@ -283,7 +274,7 @@ impl NodeReports {
             let revocation =
                 revocation.map(|one| one.change.order_id).or_else(|| self.index.set_that_omits(node, status));
             // A key that the node skipped does not work, so it is not "still installed".
-            let revocation = revocation.filter(|_| status.problem.is_none());
+            let revocation = revocation.filter(|_| status.is_in_place());
             let condition = match &status.origin {
                 // A node that cannot read its files gives that same reason for each subject.
                 _ if report_problem.is_some() && status.problem.as_ref() == report_problem => StateCondition::Unknown,
@@ -327,7 +318,13 @@ impl NodeReports {
 
     /// Returns the date of the order that a line waits for, if it waits for one.
     pub(super) fn waiting_since(&self, node: &NodeId, line: &StateLine) -> Option<UnixTime> {
+        let has_failed_to_apply = |one: &Revocation| {
+            self.reports
+                .get(node)
+                .is_some_and(|known| known.is_current && known.answered.contains(&one.change.order_id))
+        };
         match line.condition {
+            StateCondition::Revoked if self.index.revocations_of(node, &line.status).any(has_failed_to_apply) => None,
             StateCondition::Revoked => {
                 self.index.revocations_of(node, &line.status).map(|one| one.change.signed_at).min()
             }
@@ -366,12 +363,6 @@ impl NodeReports {
             }
         };
         why.map_or(Applied::Yes, Applied::No)
-    }
-
-    /// Returns whether the node's current report still has what this change revokes.
-    pub(super) fn still_has(&self, node: &NodeId, change: &DatedChange) -> bool {
-        let current = self.reports.get(node).filter(|known| known.is_current);
-        current.is_some_and(|known| known.row.report.entries.iter().any(|status| status.is_revoked_by(change)))
     }
 
     /// Takes at most `limit` reports that are not on disk yet.

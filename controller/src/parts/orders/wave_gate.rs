@@ -1,13 +1,13 @@
 //! Whether a wave may start: a pure function of its rollout's orders, the nodes' heartbeats and the time.
 
-use lucia_people::jobs::{NodeStage, WaitReason};
+use lucia_people::jobs::WaitReason;
+use lucia_people::order_state::JobVerdict;
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::node::liveness::Liveness;
-use lucia_proto::node::results::JobSummary;
 use lucia_proto::orders::{OrderCode, OrderId};
 
-use super::progress::TrackedOrder;
+use super::progress::{NodeEvidence, TrackedOrder};
 use crate::store::drafts::{WaveRow, WaveStop};
 
 /// What a wave that has not started does next.
@@ -45,7 +45,7 @@ pub(super) fn evaluate_gate<'a>(
     id: OrderId,
     wave: &WaveRow,
     find_order: impl Fn(&OrderId) -> Option<&'a TrackedOrder>,
-    node_exists: impl Fn(&NodeId) -> bool + Copy,
+    evidence: impl NodeEvidence,
     last_seen: impl Fn(&NodeId) -> Option<UnixTime>,
     now: UnixTime,
 ) -> WaveGate {
@@ -63,17 +63,12 @@ pub(super) fn evaluate_gate<'a>(
     if former.is_unstarted_wave() {
         return WaveGate::Behind;
     }
-    let outcome = |entry: &TrackedOrder, node: &NodeId| match entry.node_stage(node, now, node_exists) {
-        NodeStage::Waiting | NodeStage::Queued | NodeStage::Running => WaveOutcome::Pending,
-        NodeStage::Refused if second_signature_wait_reason(entry, node).is_some() && node_exists(node) => {
-            WaveOutcome::Pending
-        }
-        NodeStage::Done => WaveOutcome::Succeeded,
-        NodeStage::Ended if entry.job_summary(node).is_some_and(JobSummary::succeeded) => WaveOutcome::Succeeded,
+    let outcome = |entry: &TrackedOrder, node: &NodeId| match entry.node_stage(node, now, evidence).verdict() {
+        JobVerdict::Pending => WaveOutcome::Pending,
+        JobVerdict::Succeeded => WaveOutcome::Succeeded,
+        _ if second_signature_wait_reason(entry, node).is_some() && evidence.exists(node) => WaveOutcome::Pending,
         // A removed node has proved nothing about the update.
-        NodeStage::Ended | NodeStage::Refused | NodeStage::Expired | NodeStage::Gone | NodeStage::Skipped => {
-            WaveOutcome::Failed
-        }
+        JobVerdict::Failed | JobVerdict::NotDone => WaveOutcome::Failed,
     };
     let nodes = |entry: &TrackedOrder, wanted| -> Vec<NodeId> {
         entry.head.nodes.iter().filter(|node| outcome(entry, node) == wanted).cloned().collect()
@@ -93,6 +88,6 @@ pub(super) fn evaluate_gate<'a>(
     }
     let is_alive = |seen| seen > Some(ended) && Liveness::from_last_seen(seen, now) == Liveness::Online;
     let mut unheard: Vec<NodeId> = earlier.iter().flat_map(|entry| nodes(entry, WaveOutcome::Succeeded)).collect();
-    unheard.retain(|node| node_exists(node) && !is_alive(last_seen(node)));
+    unheard.retain(|node| evidence.exists(node) && !is_alive(last_seen(node)));
     if unheard.is_empty() { WaveGate::Start } else { WaveGate::AwaitingHeartbeats(unheard) }
 }

@@ -167,8 +167,7 @@ impl Orders {
     }
 
     fn evaluate_wave_gate(&self, book: &OrderBook, id: OrderId, wave: &WaveRow, now: UnixTime) -> WaveGate {
-        let node_exists = |node: &NodeId| self.fleet.contains_node(node);
-        evaluate_gate(id, wave, |id| book.get(id), node_exists, |node| self.fleet.last_seen(node), now)
+        evaluate_gate(id, wave, |id| book.get(id), self, |node| self.fleet.last_seen(node), now)
     }
 
     /// Starts or stops each wave whose turn has come. A failed write is retried at the next tick.

@@ -7,8 +7,8 @@ mod saved;
 mod waves;
 
 use lucia_people::audit::AuditEntry;
-use lucia_people::jobs::{NodeProgress, NodeStage, WaitReason};
-use lucia_people::owner_api::DraftState;
+use lucia_people::jobs::{NodeProgress, WaitReason};
+use lucia_people::order_state::{DraftState, NodeStage};
 use lucia_proto::base::actions::AuditAction;
 use lucia_proto::base::challenge::Nonce;
 use lucia_proto::base::code::Code;
@@ -16,7 +16,7 @@ use lucia_proto::base::digest::Digest;
 use lucia_proto::base::ids::StartId;
 use lucia_proto::base::json;
 use lucia_proto::base::limits::ORDER_LIFETIME_MAX;
-use lucia_proto::node::agent::supported_features;
+use lucia_proto::node::agent::{supported_features, with_open_jobs};
 use lucia_proto::node::heartbeat::HeartbeatReply;
 use lucia_proto::node::output::OutputBuffer;
 use lucia_proto::node::report::{BodyCall, BodyProof, Purpose};
@@ -86,6 +86,13 @@ impl JobFixture {
             json::to_string(&supported_features()).unwrap()
         );
         send_heartbeat(&self.world, node, report, &more)
+    }
+
+    /// A heartbeat that lists the node's open jobs.
+    fn beat_with_jobs(&self, open: Option<OrderId>) {
+        let extensions = json::to_string(&with_open_jobs(Default::default(), open)).unwrap();
+        let more = format!(r#","startId":"{}","extensions":{extensions}"#, start(1));
+        send_heartbeat(&self.world, &self.node, &up_to_date_report(&self.fleet), &more);
     }
 
     /// A heartbeat with these outcomes. Returns the order in its reply.

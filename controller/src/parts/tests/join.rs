@@ -1,6 +1,6 @@
 //! A machine that runs joins as it is: a kind of approval of its own, with no disk.
 
-use lucia_people::diagnosis::{Finding, node_findings};
+use lucia_people::diagnosis::Finding;
 use lucia_people::host_api::ApproveForm;
 use lucia_proto::base::code::Code;
 use lucia_proto::base::digest::Digest;
@@ -132,7 +132,7 @@ fn departed_node_is_shown_as_left_with_its_name() {
     assert!(world.journal_bytes() == written, "a repeated call writes nothing");
     let world = world.restart();
     world.advance(30 * 86_400);
-    let found = node_findings(&world.parts.list_nodes().nodes[0], None, None, world.now());
+    let found = world.parts.server_rows()[0].diagnose(world.now()).findings;
     assert_eq!(found, [Finding::Left(node.node.hostname.clone())]);
     let counts = world.parts.fleet.count_nodes_by_state();
     assert_eq!((counts.left, counts.stale, counts.expired), (1, 0, 0));

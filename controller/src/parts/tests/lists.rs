@@ -1,8 +1,9 @@
 //! The worker's lists at the controller: who is refused, how the views show that, and what is passed on.
 
-use lucia_people::diagnosis::{Finding, NextStep, node_findings};
+use lucia_people::diagnosis::{Finding, NextStep};
 use lucia_proto::base::code::Code;
 use lucia_proto::base::limits::LIST_INTERVAL;
+use lucia_proto::node::first_contact::KEY_BARRED;
 use lucia_proto::node::liveness::Liveness;
 use lucia_proto::orders::OrderKind;
 use lucia_proto::orders::lists::{ListEntry, ListPayload, NamedNode, SignedList, SignedNames, SignedRevokedKeys};
@@ -73,7 +74,17 @@ fn revoked_key_is_refused_and_marked_in_views() {
     let barred: Vec<_> = barred.map(|line| line.node_id.clone()).collect();
     assert_eq!(barred, [gone.id().clone()]);
     let line = lines.into_iter().find(|line| line.node_id == *gone.id()).unwrap();
-    assert_eq!(node_findings(&line, None, None, world.now()), [Finding::Revoked(gone.node.hostname.clone())]);
+    assert_eq!(
+        world
+            .parts
+            .server_rows()
+            .iter()
+            .find(|row| row.line.node_id == line.node_id)
+            .unwrap()
+            .diagnose(world.now())
+            .findings,
+        [Finding::Revoked(gone.node.hostname.clone())]
+    );
     let servers = world.parts.server_rows();
     assert!(servers.iter().any(|row| row.line.node_id == *gone.id() && row.line.state == Liveness::Barred));
     let nodes = world.parts.collect_metrics().nodes;
@@ -211,7 +222,8 @@ fn revoked_key_is_flagged_and_cannot_be_approved() {
     assert_eq!(refusal.code, Code::KeyBarred);
     assert!(refusal.message.contains(of(&barred).verification_code.as_str()), "{refusal}");
     assert_eq!(world.journal_bytes(), journal);
-    assert!(barred.state(&world).is_ok(), "it hears that it waits");
+    let message = |machine: &Machine| machine.state(&world).unwrap().message;
+    assert_eq!([message(&barred).as_deref(), message(&other).as_deref()], [Some(KEY_BARRED), None]);
     other.approve(&world).unwrap();
     // One that was approved before its key was barred gets no further.
     revoke(&world, &fleet, 6, &[&barred, &other]);
@@ -250,7 +262,7 @@ fn removal_of_a_revoked_node_does_not_lift_the_bar() {
     assert!(world.parts.list_nodes().nodes.is_empty());
     super::relay::worker_reports(&world, &node, order, None);
     let state = world.parts.orders.draft_line(&order.verification_code()).unwrap().state;
-    assert_eq!(state, lucia_people::owner_api::DraftState::Done);
+    assert_eq!(state, lucia_people::order_state::DraftState::Done);
 }
 
 // spec: CO-264

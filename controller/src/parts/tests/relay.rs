@@ -1,7 +1,8 @@
 //! Delivery of orders, with a scripted worker and nodes that report what they hold, ask and did.
 
 use lucia_durable::crash_point::fail_at;
-use lucia_people::owner_api::{DraftLine, DraftState};
+use lucia_people::order_state::DraftState;
+use lucia_people::owner_api::DraftLine;
 use lucia_proto::base::actions::AuditAction;
 use lucia_proto::base::bounded::Version;
 use lucia_proto::base::challenge::Nonce;
@@ -36,6 +37,9 @@ fn world_with_owners() -> (World, OrderWorld, Machine) {
     publish_roster(&world, &fleet);
     (world, fleet, node)
 }
+
+/// The state of a grant that its node has accepted. It is done only once a report shows the key.
+const ACCEPTED: DraftState = DraftState::Running;
 
 /// The report of a node that is up to date.
 pub(super) fn up_to_date_report(fleet: &OrderWorld) -> OrdersReport {
@@ -145,7 +149,7 @@ fn orders_are_delivered_oldest_first_until_reported() {
     assert_eq!(delivered_order(&world, &node, &fleet), Some(first));
     let reply = report_outcome(&world, &node, &fleet, first, None);
     assert_eq!(reply.order.map(|signed| signed.id()), Some(second), "the next one at once");
-    assert_eq!(order_line(&world, first).state, DraftState::Done);
+    assert_eq!(order_line(&world, first).state, ACCEPTED);
     assert_eq!(report_outcome(&world, &node, &fleet, second, Some(OrderCode::KindForbidden)), OrdersReply::default());
     let line = order_line(&world, second);
     assert_eq!((line.state, line.outcomes.len()), (DraftState::Refused, 1));
@@ -184,7 +188,7 @@ fn changing_refusal_reasons_cannot_flood_disk_or_audit() {
         world.advance(60);
     }
     report_outcome(&world, &node, &fleet, order, None);
-    assert_eq!((order_line(&world, order).state, lines()), (DraftState::Done, before + 2), "the end is a line");
+    assert_eq!((order_line(&world, order).state, lines()), (ACCEPTED, before + 2), "the end is a line");
 }
 
 /// An order about another account.
@@ -239,7 +243,7 @@ fn later_order_wins_whichever_arrives_first() {
         assert_eq!(line.outcomes.first().unwrap().refused, Some(OrderCode::Overridden));
         report_outcome(&world, &node, &fleet, later, None);
         assert_eq!(delivered_order(&world, &node, &fleet), None);
-        assert_eq!(order_line(&world, later).state, DraftState::Done);
+        assert_eq!(order_line(&world, later).state, ACCEPTED);
     }
 }
 
@@ -368,7 +372,7 @@ fn second_signature_redelivers_to_executors_that_required_it() {
     let reply = orders_reply(&world, &node, &up_to_date_report(&fleet));
     assert_eq!(reply.order.unwrap().signatures.len(), 2);
     report_outcome(&world, &node, &fleet, id, None);
-    assert_eq!(order_line(&world, id).state, DraftState::Done);
+    assert_eq!(order_line(&world, id).state, ACCEPTED);
 }
 
 /// One node's refusal does not bind the others, which get the order again. It ends only when no node is left.

@@ -1,5 +1,7 @@
 //! The state of orders: list entries and their display text.
 
+use std::collections::BTreeMap;
+
 use lucia_proto::files::owner_queue::Outcome;
 use serde::{Deserialize, Serialize};
 
@@ -8,11 +10,12 @@ use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::limits::{DRAFT_OUTCOMES_PER_ANSWER_MAX, DRAFTS_PER_ANSWER_MAX, ORDER_NODES_MAX};
 use lucia_proto::base::names::Hostname;
 use lucia_proto::base::time::UnixTime;
-use lucia_proto::orders::{Actor, Draft, OrderCode, OrderId, OrderKind, OrderSignature};
+use lucia_proto::orders::{Actor, Draft, OrderId, OrderKind, OrderSignature};
 use lucia_proto::owners::owner::OwnerId;
 use lucia_proto::pki::key::VerificationCode;
 
 use crate::name_order::natural_sort_key;
+use crate::order_state::{DraftState, NodeStage};
 use crate::wave_view::WaveView;
 
 /// The maximum number of nodes named in one sentence; the rest are counted.
@@ -30,82 +33,6 @@ pub struct DraftForm {
     pub nodes: Vec<NodeId>,
     /// The order's body, as JSON.
     pub body: String,
-}
-
-/// The state of an order. A closed list.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "test-support", derive(schemars::JsonSchema))]
-#[serde(rename_all = "kebab-case")]
-pub enum DraftState {
-    /// It is waiting for a signature.
-    Drafted,
-    /// It is signed, but not all recipients have carried it out yet.
-    Signed,
-    /// The job is queued or running on some node.
-    Running,
-    /// The job has ended everywhere, and at least one node did not exit with code 0.
-    Failed,
-    /// All recipients carried it out, except any that were removed.
-    Done,
-    /// A recipient refused it; the code says why.
-    Refused,
-    /// A later order with the same subject replaced it, and no recipient reported carrying it out.
-    Replaced,
-    /// Every node that it names was removed before carrying it out.
-    NobodyLeft,
-    /// It expired before it was carried out.
-    Expired,
-    /// It is a wave whose rollout stopped before reaching it.
-    Stopped,
-}
-
-impl DraftState {
-    /// Returns whether enough owners signed it, so that it is or will be in force wherever it was not refused.
-    #[must_use]
-    pub const fn has_enough_signatures(self) -> bool {
-        match self {
-            Self::Signed
-            | Self::Running
-            | Self::Failed
-            | Self::Done
-            | Self::Refused
-            | Self::Replaced
-            | Self::NobodyLeft => true,
-            Self::Drafted | Self::Expired | Self::Stopped => false,
-        }
-    }
-
-    /// Returns the state's name for the page and `luciactl`.
-    #[must_use]
-    pub const fn label(self) -> &'static str {
-        match self {
-            Self::Drafted => "draft",
-            Self::Signed => "signed",
-            Self::Running => "running",
-            Self::Failed => "failed",
-            Self::Done => "done",
-            Self::Refused => "refused",
-            Self::Replaced => "replaced",
-            Self::NobodyLeft => "no nodes left",
-            Self::Expired => "expired",
-            Self::Stopped => "stopped",
-        }
-    }
-
-    /// Returns whether this state is final.
-    #[must_use]
-    pub const fn is_finished(self) -> bool {
-        match self {
-            Self::Drafted | Self::Signed | Self::Running => false,
-            Self::Done
-            | Self::Failed
-            | Self::Refused
-            | Self::Replaced
-            | Self::NobodyLeft
-            | Self::Expired
-            | Self::Stopped => true,
-        }
-    }
 }
 
 /// One order in a list. This summary is not signed: read the draft itself before signing.
@@ -137,6 +64,9 @@ pub struct DraftLine {
     pub at: UnixTime,
     /// Who submitted it: an owner, or the operator.
     pub drafted_by: Label,
+    /// Its stage on each node that carries it out, once it is signed.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub stages: Vec<StageOnNode>,
     /// The reports of those that carried it out or refused it.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub outcomes: Vec<Outcome>,
@@ -145,6 +75,17 @@ pub struct DraftLine {
     pub gone: Vec<RemovedNode>,
     /// Its place in a rollout, if it is a wave.
     pub wave: Option<WaveView>,
+}
+
+/// An order's stage on one of its nodes.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "test-support", derive(schemars::JsonSchema))]
+#[serde(rename_all = "camelCase")]
+pub struct StageOnNode {
+    /// The node.
+    pub node_id: NodeId,
+    /// The stage.
+    pub stage: NodeStage,
 }
 
 /// A node that an order names and that has been removed.
@@ -219,37 +160,37 @@ impl DraftLine {
         })
     }
 
-    /// Describes who carried it out and who refused: `worker, web-1; refused by web-2`. `None` until there is a report.
-    /// `node_name` maps a node to its display name.
+    /// Returns the stage that goes with one of [`Self::outcomes_by_actor`]. A node's answer may be only the start.
     #[must_use]
-    pub fn describe_outcomes(&self, node_name: impl Fn(&NodeId) -> String) -> Option<String> {
-        let named = |wanted: &dyn Fn(&Outcome) -> bool| {
-            let of = |(actor, outcome): (Actor, &Outcome)| match actor {
-                Actor::Worker => "worker".to_owned(),
-                Actor::Node => node_name(&outcome.node_id),
-                Actor::Controller => "controller".to_owned(),
-            };
-            let mut reports: Vec<_> = self.outcomes_by_actor().filter(|(_, outcome)| wanted(outcome)).collect();
-            reports.sort_by_cached_key(|reports| (reports.0 == Actor::Node).then(|| natural_sort_key(&of(*reports))));
-            let (count, first) = (reports.len(), reports.into_iter().take(NAMED_NODES_MAX).map(of).collect::<Vec<_>>());
-            match (count, count.saturating_sub(NAMED_NODES_MAX)) {
-                (0, _) => None,
-                (_, 0) => Some(first.join(", ")),
-                (_, more) => Some(format!("{} and {more} more", first.join(", "))),
-            }
+    pub fn stage_after(&self, actor: Actor, outcome: &Outcome) -> NodeStage {
+        let on_node = self.stages.iter().find(|one| actor == Actor::Node && one.node_id == outcome.node_id);
+        on_node.map_or_else(|| NodeStage::from_answer(outcome.refused), |one| one.stage)
+    }
+
+    /// Describes where it stands, open and failed nodes first: `failed: web-2; done: worker, web-1`. `None` for a
+    /// draft. `node_name` maps a node to its display name.
+    #[must_use]
+    pub fn describe_stages(&self, node_name: impl Fn(&NodeId) -> String) -> Option<String> {
+        let mut names: BTreeMap<NodeStage, Vec<String>> = BTreeMap::new();
+        for (actor, outcome) in self.outcomes_by_actor().filter(|(actor, _)| *actor != Actor::Node) {
+            let name = if actor == Actor::Worker { "worker" } else { "controller" };
+            names.entry(self.stage_after(actor, outcome)).or_default().push(name.to_owned());
+        }
+        let mut nodes: Vec<_> = self.stages.iter().map(|one| (one.stage, node_name(&one.node_id))).collect();
+        nodes.sort_by_cached_key(|(_, name)| natural_sort_key(name));
+        nodes.into_iter().for_each(|(stage, name)| names.entry(stage).or_default().push(name));
+        let describe = |(stage, mut names): (NodeStage, Vec<String>)| {
+            let more = names.drain(NAMED_NODES_MAX.min(names.len())..).count();
+            let more = if more == 0 { String::new() } else { format!(" and {more} more") };
+            format!("{}: {}{more}", stage.label(), names.join(", "))
         };
-        let done = named(&|outcome| outcome.refused.is_none_or(OrderCode::is_duplicate_delivery));
-        let done = done.map(|who| if self.kind.is_job() { format!("accepted by {who}") } else { who });
-        let replaced = named(&|outcome| outcome.refused.is_some_and(OrderCode::is_superseded));
-        let refused = named(&|outcome| {
-            outcome.refused.is_some_and(|code| !code.is_duplicate_delivery() && !code.is_superseded())
-        });
-        let parts: Vec<String> = done
-            .into_iter()
-            .chain(replaced.map(|who| format!("replaced on {who}")))
-            .chain(refused.map(|who| format!("refused by {who}")))
-            .collect();
-        (!parts.is_empty()).then(|| parts.join("; "))
+        (!names.is_empty()).then(|| names.into_iter().map(describe).collect::<Vec<_>>().join("; "))
+    }
+
+    /// Returns what it counts towards the limit on nodes per response.
+    #[must_use]
+    pub fn weight(&self) -> usize {
+        1 + self.stages.len().max(self.outcomes.len() + self.gone.len())
     }
 
     /// Describes who acts next and how long that takes; `None` unless the order is signed and in progress.
@@ -283,7 +224,7 @@ impl DraftsView {
     /// nodes per response.
     #[must_use]
     pub fn may_have_next_page(&self) -> bool {
-        let entries: usize = self.drafts.iter().map(|line| 1 + line.outcomes.len() + line.gone.len()).sum();
+        let entries: usize = self.drafts.iter().map(DraftLine::weight).sum();
         // The next entry lists at most one outcome and one removal per node.
         let next = 1 + 2 * ORDER_NODES_MAX;
         self.drafts.len() >= DRAFTS_PER_ANSWER_MAX || entries + next > DRAFT_OUTCOMES_PER_ANSWER_MAX
@@ -377,24 +318,27 @@ mod tests {
             );
             lucia_proto::base::json::from_str(&text, 1 << 14, 8).unwrap()
         };
-        let describe = |line: &DraftLine| line.describe_outcomes(|node| node.as_str().chars().take(1).collect());
-        for (kind, outcomes, words) in [
-            ("admit", [("a", "")].as_slice(), "worker"),
-            ("remove-identity", &[("a", ""), ("a", "")], "worker, a"),
-            ("remove-identity", &[("a", ""), ("a", ""), ("a", "malformed")], "worker, a; refused by controller"),
-            ("remove-identity", &[("a", "name_differs")], "refused by worker"),
-            (
-                "ssh-key",
-                &[("a", ""), ("b", "already_done"), ("c", "older_revision"), ("d", "kind_forbidden")],
-                "a, b; replaced on c; refused by d",
-            ),
+        let describe = |kind, outcomes: &[(&str, &str)], stages: &[NodeStage]| {
+            let on_node = |(stage, id): (&NodeStage, char)| StageOnNode {
+                node_id: id.to_string().repeat(32).parse().unwrap(),
+                stage: *stage,
+            };
+            let line =
+                DraftLine { stages: stages.iter().zip('a'..).map(on_node).collect(), ..line(kind, "done", outcomes) };
+            line.describe_stages(|node| node.as_str().chars().take(1).collect()).unwrap_or_default()
+        };
+        use NodeStage::{Done, Failed, Refused, Waiting};
+        let controller_refused = [("a", ""), ("a", ""), ("a", "malformed")];
+        for (text, expected) in [
+            (describe("admit", &[("a", "")], &[]), "done: worker"),
+            (describe("remove-identity", &controller_refused, &[Done]), "refused: controller; done: worker, a"),
+            (describe("remove-identity", &[("a", "name_differs")], &[Refused]), "refused: worker, a"),
+            (describe("exec", &[("a", ""), ("b", "no_freshness")], &[Failed, Waiting]), "waiting: b; failed: a"),
+            (describe("ssh-key", &[], &[Done; 6]), "done: a, b, c, d and 2 more"),
+            (describe("ssh-key", &[], &[]), ""),
         ] {
-            assert_eq!(describe(&line(kind, "done", outcomes)).as_deref(), Some(words));
+            assert_eq!(text, expected);
         }
-        // With many nodes, the first are named and the rest counted.
-        let many = describe(&line("ssh-key", "done", &["a", "b", "c", "d", "e", "f"].map(|node| (node, "")))).unwrap();
-        assert!(many.starts_with("a, b, c, d ") && many.contains('2'), "{many}");
-        assert_eq!(describe(&line("ssh-key", "signed", &[])), None);
         let next = |kind: &str, outcomes: &[(&str, &str)]| line(kind, "signed", outcomes).describe_next_step().unwrap();
         // Who acts next: the worker, the worker and then a node, or a node.
         let [worker, both, node] = [next("admit", &[]), next("remove-identity", &[]), next("ssh-key", &[])];

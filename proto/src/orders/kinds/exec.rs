@@ -9,9 +9,10 @@ use crate::base::bounded::{OutOfBounds, ensure};
 use crate::base::bytes::Base64;
 use crate::base::digest::Digest;
 use crate::base::ids::NodeId;
-use crate::base::limits::{SCRIPT_MAX, SCRIPT_SECONDS_MAX};
+use crate::base::limits::{SCRIPT_MAX, SCRIPT_MEMORY_MIB, SCRIPT_SECONDS_MAX};
 use crate::base::names::AccountName;
-use crate::orders::body::{Actor, Flow, OrderBody, quote_lines};
+use crate::base::text::parse_duration;
+use crate::orders::body::{Actor, Flow, MisleadingText, OrderBody, quote_lines};
 
 /// The program that runs a script.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, strum::Display, strum::EnumString)]
@@ -66,6 +67,18 @@ impl Script {
         &self.0
     }
 
+    /// Checks that the interpreter would read the script as a person does.
+    ///
+    /// # Errors
+    /// For what a Windows editor leaves in a file.
+    pub fn check_readable_by(&self, interpreter: Interpreter) -> Result<(), MisleadingText> {
+        match interpreter {
+            _ if self.0.starts_with('\u{feff}') => Err(MisleadingText::ByteOrderMark),
+            Interpreter::Sh | Interpreter::Bash if self.0.contains("\r\n") => Err(MisleadingText::WindowsLineEnds),
+            Interpreter::Sh | Interpreter::Bash | Interpreter::Python3 => Ok(()),
+        }
+    }
+
     /// What `sha256sum` prints for its file.
     #[must_use]
     pub fn sha256(&self) -> Digest {
@@ -93,6 +106,17 @@ impl fmt::Debug for Script {
     }
 }
 
+/// Parses a script's time limit, as seconds or as for [`parse_duration`].
+///
+/// # Errors
+/// What was expected.
+pub fn parse_script_seconds(text: &str) -> Result<u32, &'static str> {
+    let seconds = text.parse().ok().or_else(|| parse_duration(text)?.as_secs().try_into().ok());
+    seconds
+        .filter(|seconds| (1..=SCRIPT_SECONDS_MAX).contains(seconds))
+        .ok_or("expected 1s to 24h, for example 90s or 20m")
+}
+
 /// Body of `exec`.
 #[serde_with::skip_serializing_none]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -102,8 +126,10 @@ pub struct Exec {
     pub interpreter: Interpreter,
     /// The script.
     pub script: Script,
-    /// How long it may run: 1 to 1,800.
+    /// How long it may run: 1 to 86,400. The node's policy must allow more than 1,800.
     pub timeout_seconds: u32,
+    /// The memory that it may use: 16 to 1,048,576; 1,024 if absent.
+    pub memory_mib: Option<u32>,
     /// The local account that it runs as; root if absent.
     pub account: Option<AccountName>,
 }
@@ -122,12 +148,19 @@ impl OrderBody for Exec {
     const ACTORS: &'static [Actor] = &[Actor::Node];
 
     fn check_head(&self, _: &[NodeId], _: Option<&str>) -> Result<(), OutOfBounds> {
-        ensure((1..=SCRIPT_SECONDS_MAX).contains(&self.timeout_seconds), "timeoutSeconds", "1 to 1800")
+        ensure((1..=SCRIPT_SECONDS_MAX).contains(&self.timeout_seconds), "timeoutSeconds", "1 to 86400")?;
+        ensure(self.memory_mib.is_none_or(|mib| SCRIPT_MEMORY_MIB.contains(&mib)), "memoryMib", "16 to 1048576")
+    }
+
+    fn check_before_signing(&self) -> Result<(), MisleadingText> {
+        self.script.check_readable_by(self.interpreter)
     }
 
     fn describe(&self, lines: &mut Vec<String>) {
-        let Self { interpreter, script, timeout_seconds, .. } = self;
-        lines.push(format!("Runs this {interpreter} script as {}, for at most {timeout_seconds} s:", self.user()));
+        let Self { interpreter, script, timeout_seconds, memory_mib, .. } = self;
+        let (user, memory) =
+            (self.user(), memory_mib.map(|mib| format!(" and with {mib} MiB of memory")).unwrap_or_default());
+        lines.push(format!("Runs this {interpreter} script as {user}, for at most {timeout_seconds} s{memory}:"));
         // The hash covers the last line end.
         let text = quote_lines(script.0.strip_suffix('\n').unwrap_or(&script.0));
         let has_tabs = text.iter().any(|line| line.starts_with(':'));
@@ -143,6 +176,12 @@ impl OrderBody for Exec {
 
     #[cfg(any(test, feature = "test-support"))]
     fn sample(_: &crate::orders::body::OrderSample) -> Self {
-        Self { interpreter: Interpreter::Sh, script: Script("uptime\n".to_owned()), timeout_seconds: 60, account: None }
+        Self {
+            interpreter: Interpreter::Sh,
+            script: Script("uptime\n".to_owned()),
+            timeout_seconds: 60,
+            memory_mib: None,
+            account: None,
+        }
     }
 }

@@ -9,7 +9,7 @@ use crate::base::limits::{JSON_DEPTH_MAX, ORDER_BODY_MAX, SSH_KEYS_PER_SET_MAX};
 use crate::base::names::AccountName;
 use crate::base::text::{escape, is_printable, pluralize};
 use crate::base::time::UnixTime;
-use crate::orders::body::{Actor, Flow, OrderBody, quote_lines};
+use crate::orders::body::{Actor, Flow, MisleadingText, OrderBody, quote_lines};
 use crate::orders::ssh_key::{BadSshKey, SshFingerprint, SshKey};
 use crate::orders::state::{StateAction, StateChange, StateSubject, SubjectPart};
 
@@ -234,8 +234,9 @@ impl OrderBody for SshKeyOrder {
         }
     }
 
-    fn has_unprintable_text(&self) -> bool {
-        self.grants().iter().any(|grant| !is_printable(grant.label.as_str()))
+    fn check_before_signing(&self) -> Result<(), MisleadingText> {
+        let are_printable = self.grants().iter().all(|grant| is_printable(grant.label.as_str()));
+        are_printable.then_some(()).ok_or(MisleadingText::UnprintableLabel)
     }
 
     #[cfg(any(test, feature = "test-support"))]

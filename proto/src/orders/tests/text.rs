@@ -158,8 +158,8 @@ fn unprintable_label_parses_but_cannot_be_signed() {
         head.body_sha256 = Digest::of(body.as_bytes());
         let old = Draft { head_json: json::to_string(&head).unwrap(), body };
         let read = old.parse().unwrap();
-        assert!(matches!(old.parse_for_signing(), Err(DraftError::UnprintableLabel)), "{hidden:?}");
-        assert!(matches!(Draft::new(head.clone(), read.body()), Err(DraftError::UnprintableLabel)), "{hidden:?}");
+        assert!(matches!(old.parse_for_signing(), Err(DraftError::Misleading(_))), "{hidden:?}");
+        assert!(matches!(Draft::new(head.clone(), read.body()), Err(DraftError::Misleading(_))), "{hidden:?}");
         assert!(read.description_lines().iter().all(|line| crate::base::text::is_printable(line)), "{hidden:?}");
     }
 }

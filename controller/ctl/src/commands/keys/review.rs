@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use lucia_people::owner_api::DraftState;
+use lucia_people::order_state::DraftState;
 use lucia_people::states::{NodeStates, StateCondition, StateLine, group_lines};
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::text::pluralize;

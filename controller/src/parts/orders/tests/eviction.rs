@@ -1,6 +1,6 @@
 //! Eviction: no one can push out what another person needs.
 
-use lucia_people::owner_api::DraftState;
+use lucia_people::order_state::DraftState;
 use lucia_proto::base::limits::{
     DRAFTS_MAX, DRAFTS_PER_ANSWER_MAX, DRAFTS_UNSIGNED_PER_PERSON_MAX, ORDER_LIFETIME_MAX, ORDERS_PER_OWNER_MAX,
 };
@@ -49,7 +49,7 @@ fn executed_key_order(world: &World, fleet: &OrderWorld, sequence: u64) -> Draft
     }));
     orders.save(entry).unwrap();
     drop(orders);
-    assert_eq!(draft_line(world, &draft).state, DraftState::Done);
+    assert_eq!(draft_line(world, &draft).state, DraftState::Running, "accepted, and not reported yet");
     draft
 }
 

@@ -6,7 +6,9 @@ use std::path::PathBuf;
 
 use lucia_durable::crash_point::{crash_at, fail_at, record};
 use lucia_people::history::HistoryPoint;
+use lucia_people::host_api::NodeLine;
 use lucia_people::jobs::QueryForm;
+use lucia_people::labels::LabelsForm;
 use lucia_proto::base::ids::RequestId;
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::node::queries::QueryKind;
@@ -48,7 +50,7 @@ impl JobFixture {
     }
 }
 
-// spec: WV-10, WV-11
+// spec: WV-10, WV-11, RS-26
 #[test]
 fn updates_sort_worst_first_and_details_are_not_persisted() {
     let story = JobFixture::new();
@@ -82,6 +84,11 @@ fn updates_sort_worst_first_and_details_are_not_persisted() {
         [n.updates_pending, n.updates_security, n.updates_failed, n.updates_unchecked, n.reboot_required, n.disk_full],
         [2, 1, 1, 2, 1, 4]
     );
+    let form = LabelsForm { set: "disk.srv=ignore".parse().unwrap(), remove: Default::default() };
+    parts.labels.update_node_labels(&best_first[1], &form).unwrap();
+    let shows_full_disk = |line: &&NodeLine| line.attention.as_ref().is_some_and(|text| text.as_str().contains("/srv"));
+    let listed = parts.list_nodes_after(None, 10).nodes.iter().filter(shows_full_disk).count();
+    assert_eq!((parts.collect_metrics().nodes.disk_full, listed), (3, 3));
 }
 
 // spec: WV-12

@@ -8,29 +8,39 @@ use lucia_proto::base::limits::{DRAFTS_MAX, ORDERS_PER_OWNER_MAX};
 use super::*;
 use crate::store::drafts::OrderRow;
 
-// spec: RQ-10
+// spec: RQ-10, RS-22, RS-25
 #[test]
 fn job_state_follows_reports_and_survives_restart() {
     use DraftState as Order;
     use NodeStage as Node;
     for (events, stage, state) in [
         ("", Node::Waiting, Order::Signed),
-        ("accept", Node::Queued, Order::Running),
+        ("accept", Node::Queued, Order::Queued),
         ("start", Node::Running, Order::Running),
         ("start accept 3-days", Node::Running, Order::Running),
-        ("accept start succeed", Node::Ended, Order::Done),
-        ("succeed accept start", Node::Ended, Order::Done),
-        ("fail succeed", Node::Ended, Order::Failed),
+        ("accept start succeed", Node::Done, Order::Done),
+        ("succeed accept start", Node::Done, Order::Done),
+        ("fail succeed", Node::Failed, Order::Failed),
         ("refuse", Node::Refused, Order::Refused),
         ("3-days", Node::Expired, Order::Expired),
-        ("3-days succeed", Node::Ended, Order::Done),
-        ("accept 32-days", Node::Ended, Order::Failed),
-        ("accept 32-days succeed", Node::Ended, Order::Done),
-        ("fail 32-days succeed", Node::Ended, Order::Failed),
+        ("3-days succeed", Node::Done, Order::Done),
+        ("accept 32-days", Node::Lost, Order::Lost),
+        ("accept has-it", Node::Queued, Order::Queued),
+        ("accept has-none", Node::Lost, Order::Lost),
+        ("start has-none", Node::Lost, Order::Lost),
+        ("has-none start", Node::Running, Order::Running),
+        ("accept has-none succeed", Node::Done, Order::Done),
+        ("no-time", Node::Waiting, Order::Signed),
+        ("end-lost", Node::Lost, Order::Lost),
+        ("end-refused", Node::Refused, Order::Refused),
+        ("end-stopped", Node::Canceled, Order::Stopped),
+        ("end-timed-out", Node::TimedOut, Order::Failed),
+        ("accept 32-days succeed", Node::Done, Order::Done),
+        ("fail 32-days succeed", Node::Failed, Order::Failed),
         ("start remove", Node::Gone, Order::NobodyLeft),
-        ("fail remove", Node::Ended, Order::Failed),
+        ("fail remove", Node::Failed, Order::Failed),
         ("owner-leaves", Node::Refused, Order::Refused),
-        ("accept owner-leaves succeed", Node::Ended, Order::Done),
+        ("accept owner-leaves succeed", Node::Done, Order::Done),
     ] {
         let mut story = JobFixture::new();
         let order = story.order(OrderKind::Exec);
@@ -38,6 +48,16 @@ fn job_state_follows_reports_and_survives_restart() {
             match event {
                 "accept" => assert_eq!(story.beat(&[(order, None)]), None),
                 "refuse" => assert_eq!(story.beat(&[(order, Some(OrderCode::KindForbidden))]), None),
+                "no-time" => drop(story.beat(&[(order, Some(OrderCode::NoFreshness))])),
+                "has-it" | "has-none" => story.beat_with_jobs((event == "has-it").then_some(order)),
+                end if end.starts_with("end-") => {
+                    let end = serde_json::from_value(end.trim_start_matches("end-").into()).unwrap();
+                    let summary = JobSummary::new(end, story.world.now());
+                    let results = [JobResult { order, summary, output: Default::default(), updates: None }];
+                    story
+                        .report(&story.node, &ResultsBody { results: results.into_iter().collect(), ..empty_results() })
+                        .unwrap();
+                }
                 "start" => story
                     .report(&story.node, &ResultsBody { running: [order].into_iter().collect(), ..empty_results() })
                     .unwrap(),
@@ -53,15 +73,19 @@ fn job_state_follows_reports_and_survives_restart() {
         }
         let progress = story.progress(order);
         assert_eq!((progress.stage, story.state(order)), (stage, state), "{events}");
+        let line = story.world.parts.orders.draft_line(&order.verification_code()).unwrap();
+        assert_eq!(line.describe_stages(|_| "n".to_owned()), Some(format!("{}: n", stage.label())), "{events}");
+        let has_ended = ["succeed", "fail", "end-"].iter().any(|word| events.contains(word)) || stage == Node::Lost;
         assert_eq!(
             (progress.summary.is_some(), progress.refused.is_some()),
-            (stage == Node::Ended, stage == Node::Refused),
+            (has_ended, (stage == Node::Refused && !has_ended) || events == "no-time"),
             "{events}"
         );
         assert_eq!(progress.hostname.as_ref(), Some(&story.node.node.hostname));
-        if !events.contains("remove") {
+        if !events.contains("remove") && !events.contains("has-") {
             assert_eq!(story.beat(&[]).is_some(), stage == Node::Waiting, "{events}");
         }
+        story.world.parts.flush();
         let story = story.restart();
         assert_eq!((story.progress(order).stage, story.state(order)), (stage, state), "{events}");
     }
@@ -249,7 +273,7 @@ fn archived_job_retains_results_and_accepts_late_ones() {
         [true, false, false]
     );
     assert_eq!([(); 2].map(add), [None, Some(Code::RegistryFull)]);
-    assert_eq!(story.state(running), DraftState::Running);
+    assert_eq!(story.state(running), DraftState::Queued);
     story.report_end(running, 0, "kept");
     story.report_end(silent, 0, "kept");
     story.report_end(dropped, 0, "kept");
@@ -297,7 +321,7 @@ fn with_waiting_jobs(count: usize) -> (JobFixture, OrderId) {
 // spec: RQ-1150
 #[test]
 fn jobs_for_an_offline_node_block_no_other_job() {
-    for (waiting, oldest_stage) in [(ORDERS_PER_OWNER_MAX, NodeStage::Waiting), (DRAFTS_MAX / 2, NodeStage::Refused)] {
+    for (waiting, oldest_stage) in [(ORDERS_PER_OWNER_MAX, NodeStage::Waiting), (DRAFTS_MAX / 2, NodeStage::Expired)] {
         let (mut story, oldest) = with_waiting_jobs(waiting);
         story.advance_and_tick(600);
         let other = story.second_node();

@@ -1,6 +1,8 @@
 //! Labels and saved scripts.
 
+use lucia_people::audit::AuditVia;
 use lucia_people::labels::LabelsForm;
+use lucia_people::owner_api::DraftForm;
 use lucia_people::scripts::{SCRIPTS_MAX, ScriptForm};
 use lucia_proto::orders::{Interpreter, Script};
 
@@ -79,5 +81,20 @@ fn doctor_names_the_damaged_files_that_stop_the_start() {
             "{dir}"
         );
         assert_eq!(crate::parts::tests::bench::start(&config, &clock, 9).is_ok(), starts, "{dir}");
+    }
+}
+
+// spec: RS-10
+#[test]
+fn page_cannot_draft_or_save_a_windows_script() {
+    let story = JobFixture::new();
+    let (id, name) = (story.fleet.alice.id.clone(), "alice".parse().unwrap());
+    let alice = Requester::Owner { id, name, from: story.node.from, via: AuditVia::Key };
+    for (text, is_refused) in [("touch x\n", false), ("touch x\r\n", true), ("\u{feff}id\n", true)] {
+        let script = Script::new(text.as_bytes()).unwrap();
+        let body = serde_json::json!({"interpreter": "sh", "script": script, "timeoutSeconds": 1}).to_string();
+        let form = DraftForm { kind: OrderKind::Exec, nodes: vec![story.node.id().clone()], body };
+        let drafted = story.world.parts.orders.add_draft_from_form(form, &alice);
+        assert_eq!([drafted.is_err(), save(&story, "name", text).is_some()], [is_refused; 2], "{text:?}");
     }
 }

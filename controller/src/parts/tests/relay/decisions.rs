@@ -42,7 +42,7 @@ fn frozen_identity_receives_only_the_decision() {
     assert_eq!(handed(send_heartbeat(&world, &node, &done(key), &second)), id);
     assert!(send_heartbeat(&world, &node, &done(id), &second).orders.is_none());
     world.parts.tick();
-    assert_eq!((order_line(&world, id).state, order_line(&world, key).state), (DraftState::Done, DraftState::Done));
+    assert_eq!((order_line(&world, id).state, order_line(&world, key).state), (DraftState::Done, ACCEPTED));
     // This lasts as long as the order is valid.
     assert_eq!(handed(send_heartbeat(&world, &node, &report, &first)), id);
     world.advance(ORDER_LIFETIME_MAX.as_secs());

@@ -1,6 +1,6 @@
 //! Orders of people who may no longer give orders, and orders that were already delivered.
 
-use lucia_people::owner_api::DraftState;
+use lucia_people::order_state::DraftState;
 use lucia_proto::base::code::Code;
 use lucia_proto::orders::{Actor, OrderCode, OrderHead, OrderKind, SignedOrder};
 use lucia_proto::owners::owner::Role;
@@ -9,7 +9,7 @@ use lucia_proto::owners::policy::Rule;
 use super::super::bench::{World, refusal_code};
 use super::super::owners::publish_roster;
 use super::{
-    OPERATOR, OrderWorld, bobs_key_draft, delivered_order, issue_order, key_draft, order_line, orders_reply,
+    ACCEPTED, OPERATOR, OrderWorld, bobs_key_draft, delivered_order, issue_order, key_draft, order_line, orders_reply,
     report_outcome, worker_reports, world_with_owners,
 };
 
@@ -134,7 +134,7 @@ fn completed_order_retains_all_signatures() {
     let (world, mut fleet, node) = world_with_owners();
     let done = issue_with_two_signatures(&world, &fleet, &key_draft(&fleet, 4));
     report_outcome(&world, &node, &fleet, done, None);
-    assert_eq!(order_line(&world, done).state, DraftState::Done);
+    assert_eq!(order_line(&world, done).state, ACCEPTED);
     let bob = fleet.bob.id.clone();
     change_and_publish_roster(&world, &mut fleet, |roster| roster.owners.retain(|owner| owner.id != bob));
     world.parts.tick();
@@ -143,7 +143,7 @@ fn completed_order_retains_all_signatures() {
     publish_roster(&world, &fleet);
     world.parts.tick();
     let line = order_line(&world, done);
-    assert_eq!((line.state, line.signers.len()), (DraftState::Done, 2));
+    assert_eq!((line.state, line.signers.len()), (ACCEPTED, 2));
 }
 
 /// The worker publishes the roster in the same pass in which it checks its orders, and the controller sees its refusal
@@ -200,9 +200,7 @@ fn done_order_stays_done_after_its_owner_leaves() {
     worker_reports(&world, &node, released, None);
     let alice = fleet.alice.id.clone();
     change_and_publish_roster(&world, &mut fleet, |roster| roster.owners.retain(|owner| owner.id != alice));
-    for order in [done, released] {
-        assert_eq!(order_line(&world, order).state, DraftState::Done);
-    }
+    assert_eq!([done, released].map(|order| order_line(&world, order).state), [ACCEPTED, DraftState::Done]);
 }
 
 // spec: CO-44

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use lucia_people::audit::AuditVia;
-use lucia_people::jobs::NodeStage;
+use lucia_people::order_state::NodeStage;
 use lucia_people::states::StateCondition::{
     self, Installed, Missing, Ordered, Orphaned, Revoked, Skipped, Unexplained, Unknown,
 };
@@ -71,13 +71,14 @@ fn views_show_the_report_and_mark_each_difference() {
     report_outcome(&world, &node, &fleet, id, None);
     assert_eq!(stage(&world), NodeStage::Running, "accepted is not installed");
     for (entries, condition, want) in [
-        (vec![], Missing, NodeStage::Ended),
-        (vec![StateStatus { origin: None, ..status.clone() }], Unexplained, NodeStage::Ended),
-        (vec![StateStatus { problem: "no account".parse().ok(), ..status.clone() }], Skipped, NodeStage::Ended),
+        (vec![], Missing, NodeStage::Failed),
+        (vec![StateStatus { origin: None, ..status.clone() }], Unexplained, NodeStage::Failed),
+        (vec![StateStatus { problem: "no account".parse().ok(), ..status.clone() }], Skipped, NodeStage::Failed),
         (vec![status], Installed, NodeStage::Done),
     ] {
         assert_eq!(report_states(&world, &node, &fleet, &entries), None, "a grant is never sent twice");
         assert_eq!((conditions(&world), stage(&world)), (vec![condition], want));
+        assert_eq!(order_line(&world, id).state.label(), want.label());
         assert_eq!(findings(&world, &node), usize::from(condition != Installed));
     }
     world.parts.tick();
