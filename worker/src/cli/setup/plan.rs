@@ -126,11 +126,15 @@ pub(super) fn plan_setup(args: &SetupArgs, settings_path: &Path) -> Result<(Site
     Ok((host, steps))
 }
 
-/// Returns whether the fleet has an owner or a node. Root does not open the ledger itself.
+/// Returns whether the fleet has an owner or a node, or may have. Root does not open the ledger itself.
 fn is_fleet_in_use(settings_path: &Path) -> Result<bool, Exit> {
     let output = program_output(WORKER, &[&"status", &"--json", &"--config", &settings_path], "")?;
     let status: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap_or_default();
-    let is_unused = status.get("nodes").is_some_and(|count| count == 0)
+    // If the state cannot be read, the counts are zero too.
+    let was_read =
+        ["fleet", "ledgerHead"].iter().all(|name| status.get(name).is_some_and(serde_json::Value::is_string));
+    let is_unused = was_read
+        && status.get("nodes").is_some_and(|count| count == 0)
         && status.get("rosterVersion").is_some_and(serde_json::Value::is_null);
     Ok(!is_unused)
 }
@@ -183,7 +187,8 @@ fn plan_worker_settings(
     let name = args.name.as_ref().or_else(|| names.first()).ok_or_else(no_name)?;
     let mut name_change = None;
     if !names.contains(name) {
-        let change = NameChange::new(&settings.endpoint_names, name, is_fleet_in_use(path)?);
+        let is_in_use = settings.state_dir.join("ca").exists() && is_fleet_in_use(path)?;
+        let change = NameChange::new(&settings.endpoint_names, name, is_in_use);
         settings.endpoint_names.clone_from(&change.new);
         name_change = Some(change);
     }
