@@ -4,7 +4,7 @@ set -e
 REPO=/srv/samples
 
 # sample NAME VERSION [CONTROL LINES]: builds a package with the configuration file /etc/NAME.conf.
-# POSTINST is its script, and SUITE=stable-security makes it a security update.
+# POSTINST is its script, FILE is a further file in it, and SUITE=stable-security makes it a security update.
 sample() {
   tree=$(mktemp -d)
   mkdir -p "$tree/DEBIAN" "$tree/etc" "$REPO/pool/${SUITE:-stable}"
@@ -13,6 +13,7 @@ sample() {
     "$1" "$2" "${3:-}" >"$tree/DEBIAN/control"
   echo "version $2" >"$tree/etc/$1.conf"
   echo "/etc/$1.conf" >"$tree/DEBIAN/conffiles"
+  [ -z "${FILE:-}" ] || install -D -m 644 /dev/null "$tree/$FILE"
   printf 'Template: %s/question\nType: string\nDefault: the default\nDescription: Well?\n' "$1" >"$tree/DEBIAN/templates"
   printf '#!/bin/sh -e\n%s\n' "${POSTINST:-}" >"$tree/DEBIAN/postinst"
   chmod 755 "$tree/DEBIAN/postinst"
@@ -42,5 +43,7 @@ publish() (
     echo "deb [trusted=yes] copy:$REPO $suite main"
   done >/etc/apt/sources.list.d/samples.list
   rm -f /var/lib/apt/lists/_srv_samples*
-  apt-get -qq update
+  # The agent's own check may hold apt's lock.
+  for _ in 1 2 3 4 5; do apt-get -qq update && return; sleep 1; done
+  false
 )

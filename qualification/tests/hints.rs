@@ -1,6 +1,11 @@
 //! A message names the real cause, and the fix that it prints works as printed.
 
-#![expect(clippy::unwrap_used, clippy::panic, reason = "helpers of tests stop the test where it stands")]
+#![expect(
+    clippy::unwrap_used,
+    clippy::indexing_slicing,
+    clippy::panic,
+    reason = "helpers of tests stop the test where it stands"
+)]
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
@@ -59,6 +64,12 @@ fn agent_with_a_masked_unit(_: &Lab, fleet: &Quickstart) {
 fn agent_without_its_settings(_: &Lab, fleet: &Quickstart) {
     let server = &fleet.servers["web-1"];
     sh(server, "systemctl stop lucia-node-agent && mv /etc/lucia/agent.toml /root");
+    follow_the_fix_of_why(server);
+}
+
+fn agent_without_its_record_of_joining(_: &Lab, fleet: &Quickstart) {
+    let server = &fleet.servers["web-1"];
+    sh(server, "systemctl stop lucia-node-agent && rm /var/lib/lucia/agent/installed.json");
     follow_the_fix_of_why(server);
 }
 
@@ -182,6 +193,9 @@ fn controller_gets_another_name(_: &Lab, fleet: &Quickstart) {
 /// Nodes and passkeys know the controller by its old name.
 fn setup_keeps_a_name_that_is_in_use(_: &Lab, fleet: &Quickstart) {
     sh(&fleet.site, NO_NAME_SERVER);
+    // A fleet whose ledger cannot be read does not count as empty.
+    let unreadable = format!("chmod 0 /var/lib/lucia/worker/ledger*; timeout 20 {SETUP} --name second.example.org");
+    sh(&fleet.site, &format!("{unreadable}; chmod 600 /var/lib/lucia/worker/ledger*; systemctl reset-failed"));
     let printed = sh(&fleet.site, &format!("{SETUP} --name second.example.org"));
     sh(&fleet.site, r#"grep -x 'names = ."controller.example.org", "second.example.org".' /etc/lucia/controller.toml"#);
     let server = &fleet.servers["web-1"];
@@ -203,6 +217,7 @@ fn repair(fleet: &Quickstart) {
 const CASES: &[fn(&Lab, &Quickstart)] = &[
     agent_with_a_masked_unit,
     agent_without_its_settings,
+    agent_without_its_record_of_joining,
     agent_without_its_key_directory,
     refusal_announces_no_loss_and_has_one_fix,
     join_on_a_full_disk_and_under_a_reserved_name,

@@ -5,7 +5,7 @@
 use std::fs;
 
 use common::{LIST_FILES, difference};
-use fleet::{after_the_readme, assert_exit, eventually, ok, sh};
+use fleet::{after_the_readme, assert_exit, eventually, ok, sh, shell_block};
 use lucia_qualification::node::Node;
 use lucia_qualification::packages::Suite;
 use lucia_qualification::quickstart::{Lab, Quickstart, URL, answer_approval_prompts};
@@ -76,6 +76,62 @@ fn trixie_server_joins_gives_access_and_leaves_no_trace() {
         sh(&server, "systemctl is-active lucia-node-agent && lucia-node-agent leave --yes --force");
         assert_eq!(difference(&before, &sh(&server, LIST_FILES)), [""; 0]);
     });
+}
+
+/// As in an LXC guest without nesting, PID 1 cannot mount anything, until the next boot.
+fn forbid_mounts(guest: &Node) {
+    sh(
+        guest,
+        r#"cd /usr/lib/systemd; cp -f systemd real; printf '#!/bin/sh\nexec setpriv --bounding-set=-sys_admin %s "$@"' $PWD/real >wrap
+            chmod +x wrap; mount --bind wrap systemd; systemctl daemon-reexec"#,
+    );
+    eventually(guest, "readlink /proc/1/exe | grep real && systemctl show -p Version");
+}
+
+// spec: RS-21, RS-24, RS-27
+#[test]
+fn guest_joins_without_a_mac_but_needs_namespaces() {
+    after_the_readme("join-guest", Suite::Trixie, 1, |lab, fleet| {
+        let mut guest = ok(lab.boot("guest", 20, Suite::Bookworm));
+        let line = format!("lucia-node-agent join {URL} --root-sha256 {}", fleet.root_sha256);
+        sh(&guest, INSTALL);
+        forbid_mounts(&guest);
+        let refused = guest.exec(&["sh", "-c", &format!("{line} --timeout 2")]).unwrap();
+        assert_eq!(sh(&guest, &shell_block("lxc.md#make-a-template")), "ready\n");
+        guest.power_cycle().unwrap();
+
+        // As on a server whose only uplink is a tunnel or OpenVZ's venet0.
+        sh(&guest, "mount -t tmpfs none /sys/class/net");
+        let without_mac = guest.exec(&["sh", "-c", &format!("{line} --timeout 1")]).unwrap();
+        assert_eq!(
+            [refused.status.code(), without_mac.status.code()],
+            [Some(1), Some(30)],
+            "{refused:?} {without_mac:?}"
+        );
+        assert!(
+            String::from_utf8_lossy(&refused.stderr).contains("nesting") && refused.stdout.is_empty(),
+            "{refused:?}"
+        );
+        assert_exit(1, &guest, &shell_block("lxc.md#make-a-template"));
+        join(fleet, &guest, "guest", &line);
+
+        forbid_mounts(&guest);
+        assert_exit(1, &guest, "systemctl restart lucia-node-agent");
+        sh(&guest, "lucia-node-agent why | grep nesting");
+
+        barred_key_does_not_wait_for_approval(fleet);
+    });
+}
+
+fn barred_key_does_not_wait_for_approval(fleet: &Quickstart) {
+    let (server, key) = (fleet.servers.get("web-1").unwrap(), "/var/lib/lucia/agent/node.key");
+    sh(server, &format!("cp -a {key} /root"));
+    ok(ok(fleet.as_owner("luciactl nodes remove web-1 --yes")).finish());
+    eventually(server, "! systemctl is-active lucia-node-agent");
+    eventually(&fleet.site, "! luciactl nodes | grep web-1 && luciactl machines window open --minutes 5");
+    let shown = assert_exit(1, server, &format!("cp -a /root/node.key {key}; lucia-node-agent join --timeout 20"));
+    sh(server, &format!("{} --yes", shown.rsplit('`').nth(1).unwrap()));
+    join(fleet, server, "web-1", "lucia-node-agent join");
 }
 
 /// A proxy that forwards every tunnel to the controller.

@@ -5,7 +5,7 @@ use std::time::Duration;
 use lucia_daemon::clock::SystemClock;
 use lucia_daemon::failure::Failure;
 use lucia_proto::base::limits::{UPDATE_COUNT_MAX, UPDATE_PACKAGES_MAX};
-use lucia_proto::base::time::{Clock as _, UnixTime};
+use lucia_proto::base::time::Clock as _;
 use lucia_proto::node::heartbeat::{Message, Package, UpdateState, Updates};
 use lucia_proto::node::updates::UpdateDetail;
 use lucia_proto::orders::{InstallUpdates, UpdateScope};
@@ -51,12 +51,16 @@ pub async fn refresh_and_count_updates(root: &Root, force_refresh: bool) -> Upda
 }
 
 fn count_updates(root: &Root, force_refresh: bool) -> Result<Updates, Failure> {
-    let (lists_from, message) = refresh_lists_if_due(root, force_refresh);
+    let not_refreshed = refresh_lists_if_due(root, force_refresh).err();
+    let lists_from = machine::lists_updated_at(root, SystemClock.now());
     let survey = AptSurvey::read(root)?;
     let plan = |scope| survey.plan_upgrade(root, &InstallUpdates { scope, held_too: false });
     let (all, security) = (plan(UpdateScope::All)?, plan(UpdateScope::Security)?);
-    let notes: Vec<_> =
-        message.into_iter().chain(skipped_security_note(&survey.available, &security.simulation)).collect();
+    // Old lists still give a lower bound, so the counts are reported with the failure.
+    let state = if not_refreshed.is_some() { UpdateState::Failed } else { UpdateState::Idle };
+    let notes =
+        [not_refreshed, hidden_security_note(&survey), skipped_security_note(&survey.available, &security.simulation)];
+    let notes: Vec<_> = notes.into_iter().flatten().collect();
     let is_on = |name| {
         name != UNATTENDED_UPGRADES
             || apt_setting("APT::Periodic::Unattended-Upgrade").is_ok_and(|days| !matches!(days.as_str(), "" | "0"))
@@ -70,6 +74,7 @@ fn count_updates(root: &Root, force_refresh: bool) -> Result<Updates, Failure> {
         other_upgraders: upgraders.filter_map(to_plain_ascii).collect(),
     };
     Ok(Updates {
+        state,
         restart_required: machine::is_reboot_required(root),
         detail: Some(Box::new(detail)),
         message: Message::from_str_lossy(&notes.join(". ")).filter(|_| !notes.is_empty()),
@@ -80,27 +85,46 @@ fn count_updates(root: &Root, force_refresh: bool) -> Result<Updates, Failure> {
 /// Names the security updates that the security count leaves out, which would otherwise go unnoticed.
 fn skipped_security_note(available: &AptSimulation, security: &AptSimulation) -> Option<String> {
     let left = available.upgrades().filter(|(name, new)| new.is_security && !security.installs.contains_key(*name));
-    let names: Vec<_> = left.map(|(name, _)| name.as_str()).collect();
-    let (first, more) = (names.chunks(3).next()?.join(", "), if names.len() > 3 { " and more" } else { "" });
-    Some(format!("--security skips the fixes for {first}{more}; install all updates, with --held-too for Docker"))
+    let names = first_names(left.map(|(name, _)| name))?;
+    Some(format!("--security skips the fixes for {names}; install all updates, with --held-too for Docker"))
 }
 
-/// Returns the time of the lists after the refresh, and the reason if they are still old.
-fn refresh_lists_if_due(root: &Root, force_refresh: bool) -> (Option<UnixTime>, Option<String>) {
+fn hidden_security_note(survey: &AptSurvey) -> Option<String> {
+    let (names, first) = (first_names(survey.hidden_fixes.iter())?, survey.hidden_fixes.first()?);
+    Some(format!(
+        "APT::Default-Release or a pin hides the security fixes for {names}; see `apt-cache policy {first}` on the node"
+    ))
+}
+
+fn first_names<'a>(mut names: impl Iterator<Item = &'a String>) -> Option<String> {
+    let first: Vec<_> = names.by_ref().take(3).map(String::as_str).collect();
+    let more = if names.next().is_some() { " and more" } else { "" };
+    (!first.is_empty()).then(|| format!("{}{more}", first.join(", ")))
+}
+
+/// Returns whether the package lists are younger than this, as far as can be known.
+#[must_use]
+pub fn are_lists_newer_than(root: &Root, age: Duration) -> bool {
     let now = SystemClock.now();
-    let from = machine::lists_updated_at(root, now);
-    if !force_refresh && from.is_some_and(|from| now.since(from) < LISTS_AGE_MAX) {
-        return (from, None);
+    machine::lists_updated_at(root, now).is_some_and(|from| now.since(from) < age)
+}
+
+/// Refreshes the package lists if they are over a day old, the last attempt failed, or that is forced. Fails with the
+/// reason and the fix.
+pub fn refresh_lists_if_due(root: &Root, force_refresh: bool) -> Result<(), String> {
+    // A source that has never worked has no list whose age would tell.
+    let unfinished = root.runtime().join("lists-refresh-unfinished");
+    if !force_refresh && !unfinished.exists() && are_lists_newer_than(root, LISTS_AGE_MAX) {
+        return Ok(());
     }
-    // By default, apt only warns about a source that it cannot reach.
-    let refreshed = run_with_timeout(APT_GET, ["update", "-oquiet=2", "-oAPT::Update::Error-Mode=any"]);
-    match refreshed.and_then(|_| write_runtime_file(&machine::refresh_stamp_path(root), b"\n")) {
-        Ok(()) => (Some(now), None),
-        Err(error) => (
-            from,
-            Some(format!("cannot refresh the package lists: {error}; run `apt-get update` on the node for details")),
-        ),
-    }
+    write_runtime_file(&unfinished, b"\n")
+        // By default, apt only warns about a source that it cannot reach.
+        .and_then(|()| run_with_timeout(APT_GET, ["update", "-oquiet=2", "-oAPT::Update::Error-Mode=any"]))
+        .and_then(|_| write_runtime_file(&machine::refresh_stamp_path(root), b"\n"))
+        .map(|()| drop(std::fs::remove_file(&unfinished)))
+        .map_err(|error| {
+            format!("cannot refresh the package lists: {error}; run `apt-get update` on the node for details")
+        })
 }
 
 /// Returns the counts and the first packages, security updates first, always within a heartbeat's bounds.

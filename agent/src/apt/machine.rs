@@ -120,17 +120,27 @@ pub fn is_reboot_required(root: &Root) -> bool {
     root.join("run/reboot-required").exists() || newer_installed_kernel(root).is_some()
 }
 
+/// Bytes in `/boot` that belong to one kernel.
+#[derive(Clone, Copy, Debug)]
+pub struct BootFileSizes {
+    /// Its image and symbols.
+    pub kernel: u64,
+    /// Its initial RAM disk.
+    pub initrd: u64,
+}
+
 /// Estimates the space another kernel needs in `/boot` from the installed ones.
 #[must_use]
-pub fn estimate_kernel_bytes(root: &Root) -> u64 {
+pub fn largest_boot_files(root: &Root) -> BootFileSizes {
     let boot = root.join("boot");
     let largest = |prefix| {
         file_names(&boot)
             .filter(|name| name.starts_with(prefix))
             .filter_map(|name| Some(boot.join(name).metadata().ok()?.len()))
             .max()
+            .unwrap_or(0)
     };
-    ["vmlinuz-", "initrd.img-", "System.map-"].into_iter().filter_map(largest).fold(0, u64::saturating_add)
+    BootFileSizes { kernel: largest("vmlinuz-").saturating_add(largest("System.map-")), initrd: largest("initrd.img-") }
 }
 
 /// Fails with a suggested fix unless each directory has the given bytes free. Needs on the same file system add up.

@@ -6,12 +6,14 @@
 //! | [`output`] | what apt and dpkg print |
 //! | [`machine`] | locks, the age of the lists, disk space, reboots |
 //! | [`plan`] | the one resolver behind both the count and the installation |
+//! | [`stall`] | what an installation is stuck in |
 //! | [`check`] | the summary that heartbeats carry |
 
 pub mod check;
 pub mod machine;
 pub mod output;
 pub mod plan;
+pub mod stall;
 #[cfg(test)]
 mod tests;
 pub mod version;

@@ -112,17 +112,47 @@ impl AptSimulation {
         self.installs.iter().filter(|(_, candidate)| candidate.from.is_some())
     }
 
-    /// Reads `apt-cache madison`: a point release must not hide a security update that the machine has missed.
-    pub fn mark_superseded_security_updates(&mut self, madison_output: &str) {
-        for line in madison_output.lines().filter(|line| line.ends_with(" Packages")) {
-            if let [name, "|", version, "|", _, suite, ..] = *line.split_whitespace().collect::<Vec<_>>()
-                && let Some(PackageCandidate { from: Some(from), to, is_security }) = self.installs.get_mut(name)
-            {
-                *is_security |=
-                    has_security_origin(suite) && compare(from, version).is_lt() && compare(version, to).is_le();
+    /// A point release must not hide a security update that the machine has missed.
+    pub fn mark_superseded_security_updates(&mut self, fixes: &[SecurityFix]) {
+        for SecurityFix { name, version, .. } in fixes {
+            if let Some(PackageCandidate { to, is_security, .. }) = self.installs.get_mut(name) {
+                *is_security |= compare(version, to).is_le();
             }
         }
     }
+}
+
+/// A version from a security origin that is newer than the installed one.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SecurityFix {
+    /// The package.
+    pub name: String,
+    /// The version.
+    pub version: String,
+    /// A pin or `APT::Default-Release` makes apt prefer an older version.
+    pub is_hidden: bool,
+}
+
+/// Parses `apt-cache policy` for installed packages.
+#[must_use]
+pub fn parse_security_fixes(policy_output: &str) -> Vec<SecurityFix> {
+    let (mut name, mut installed, mut candidate, mut version) = ("", "", "", "");
+    let mut fixes = Vec::new();
+    for line in policy_output.lines() {
+        match *line.split_whitespace().collect::<Vec<_>>() {
+            [heading] if !line.starts_with(' ') => name = heading.trim_end_matches(':'),
+            ["Installed:", found] => installed = found,
+            ["Candidate:", found] => candidate = found,
+            [_, _, suite, .., "Packages"] if has_security_origin(suite) && compare(installed, version).is_lt() => {
+                let is_hidden = candidate == "(none)" || compare(candidate, version).is_lt();
+                fixes.push(SecurityFix { name: name.to_owned(), version: version.to_owned(), is_hidden });
+            }
+            // The lines of a version's sources are indented further.
+            ["***", found, ..] | [found, ..] if !line.starts_with("      ") => version = found,
+            _ => {}
+        }
+    }
+    fixes
 }
 
 /// `Inst libc6 [2.36-9] (2.36-10 Debian:12.5/stable, Debian-Security:12/stable-security [amd64]) [libc6-dev:amd64 ]`

@@ -15,7 +15,7 @@ use lucia_proto::base::bounded::Counted;
 use lucia_proto::node::updates::{KeptBack, KeptBackReason, PackageText};
 use lucia_proto::orders::{InstallUpdates, UpdateScope};
 
-use super::machine::{self, APT_GET};
+use super::machine::{self, APT_GET, BootFileSizes};
 use super::output::{
     self, AptSimulation, InstalledPackages, PACKAGE_FORMAT, PackageCandidate, to_plain_ascii, values_with_prefix,
 };
@@ -23,6 +23,10 @@ use super::version::compare;
 use crate::host::command::isolated_command;
 use crate::host::root::Root;
 
+const APT_CACHE: &str = "/usr/bin/apt-cache";
+const DPKG_DEB: &str = "/usr/bin/dpkg-deb";
+/// The most kernels that one upgrade is expected to bring.
+const KERNELS_AT_ONCE: u64 = 3;
 /// Docker and containerd, as Debian, Docker and Moby package them.
 const DOCKER_PACKAGES: [&str; 10] = [
     "containerd",
@@ -127,6 +131,8 @@ pub struct AptSurvey {
     pub installed: InstalledPackages,
     /// Without exclusions.
     pub available: AptSimulation,
+    /// The packages with a security update that apt's own settings keep it from offering.
+    pub hidden_fixes: BTreeSet<String>,
 }
 
 impl AptSurvey {
@@ -135,14 +141,11 @@ impl AptSurvey {
         let installed = installed_packages()?;
         machine::require_dpkg_configured(root, &installed)?;
         let mut available = simulate_upgrade(None)?;
-        if !available.installs.is_empty() {
-            let names = available.installs.keys().map(String::as_str);
-            available.mark_superseded_security_updates(&run_with_timeout(
-                "/usr/bin/apt-cache",
-                ["madison", "--"].into_iter().chain(names),
-            )?);
-        }
-        Ok(Self { installed, available })
+        let arguments = ["policy", "--"].into_iter().chain(installed.keys().map(String::as_str));
+        let mut fixes = output::parse_security_fixes(&run_with_timeout(APT_CACHE, arguments)?);
+        available.mark_superseded_security_updates(&fixes);
+        fixes.retain(|fix| fix.is_hidden);
+        Ok(Self { installed, available, hidden_fixes: fixes.into_iter().map(|fix| fix.name).collect() })
     }
 
     fn exclusion_reason(&self, name: &str, order: &InstallUpdates) -> Option<KeptBackReason> {
@@ -206,24 +209,58 @@ impl UpgradePlan {
     pub fn require_free_space(&self, root: &Root, installed: &InstalledPackages) -> Result<(), Failure> {
         let installs = &self.simulation.installs;
         let versions: Vec<_> = installs.iter().map(|(name, candidate)| format!("{name}={}", candidate.to)).collect();
-        let records = run_with_timeout(
-            "/usr/bin/apt-cache",
-            ["show", "--"].into_iter().chain(versions.iter().map(String::as_str)),
-        )?;
+        let records =
+            run_with_timeout(APT_CACHE, ["show", "--"].into_iter().chain(versions.iter().map(String::as_str)))?;
         let sizes = |key| values_with_prefix(&records, key).filter_map(|size| size.parse::<u64>().ok());
         let sum = |key| sizes(key).fold(0, u64::saturating_add);
         let replaced = installs.keys().filter_map(|name| Some(installed.get(name)?.kibibytes));
         let growth = replaced.fold(sum("Installed-Size: "), u64::saturating_sub);
         // dpkg unpacks each package beside its old files.
         let peak = growth.saturating_add(sizes("Installed-Size: ").max().unwrap_or(0));
-        let has_kernel = installs.keys().any(|name| name.starts_with("linux-image-"));
         let needs = [
             ("/usr", peak.saturating_mul(1024)),
             ("/var/lib/dpkg", SPARE_BYTES),
             (&apt_setting("Dir::Cache::Archives/d")?, sum("Size: ")),
-            ("/boot", if has_kernel { machine::estimate_kernel_bytes(root) } else { 0 }),
         ];
         machine::require_free_space(root, &needs)
+    }
+
+    /// Fails with a suggested fix if `/boot` is too full for the downloaded packages. Their files tell whether they
+    /// bring a kernel, whatever their names.
+    pub fn require_boot_space(&self, root: &Root) -> Result<(), Failure> {
+        let BootFileSizes { kernel, initrd } = machine::largest_boot_files(root);
+        let require = |bytes| machine::require_free_space(root, &[("/boot", bytes)]);
+        let with_initrd = kernel.saturating_add(initrd);
+        // Listing the files takes about as long as unpacking them, so it is done only if space may be short.
+        if require(with_initrd.saturating_mul(KERNELS_AT_ONCE)).is_ok() {
+            return Ok(());
+        }
+        let (mut kernels, mut rebuilds_initrd) = (0, false);
+        for archive in self.downloaded_archives()? {
+            let files = run_with_timeout(DPKG_DEB, ["--contents", archive.as_str()])?;
+            kernels += u64::from(files.contains(" ./boot/vmlinu") || files.contains("/vmlinuz\n"));
+            // This fails for a package without triggers.
+            let triggers = run_with_timeout(DPKG_DEB, ["--info", archive.as_str(), "triggers"]).unwrap_or_default();
+            rebuilds_initrd |= triggers.contains("update-initramfs") || files.contains(" ./usr/share/initramfs-tools/");
+        }
+        // A new initrd is written beside the old one.
+        require(with_initrd.saturating_mul(kernels).max(if rebuilds_initrd { initrd } else { 0 }))
+    }
+
+    fn downloaded_archives(&self) -> Result<Vec<String>, Failure> {
+        let (cache, pins) = (apt_setting("Dir::Cache::Archives/d")?, self.pins.apt_option());
+        // apt prints only what its cache lacks, so it is shown another one.
+        let options = [pins.as_str(), "--yes", "--print-uris", "-oDir::Cache::Archives=/nonexistent"];
+        let listed = run_with_timeout(APT_GET, UPGRADE_ARGS.into_iter().chain(options))?;
+        let path = |line: &str| {
+            let (uri, rest) = line.split_once("' ")?;
+            Some(match uri.strip_prefix("file:") {
+                // apt reads these in place. It encodes two characters that versions often have.
+                Some(path) => path.replace("%2b", "+").replace("%7e", "~"),
+                None => format!("{cache}{}", rest.split(' ').next()?),
+            })
+        };
+        Ok(values_with_prefix(&listed, "'").filter_map(path).collect())
     }
 }
 

@@ -9,7 +9,7 @@ use nix::fcntl::{FcntlArg, fcntl};
 use nix::libc;
 use tokio::time::Instant;
 
-use super::output::{AptSimulation, diff_packages, parse_packages, to_plain_ascii};
+use super::output::{AptSimulation, diff_packages, parse_packages, parse_security_fixes, to_plain_ascii};
 use super::version::{compare, newer_installed_kernel};
 use super::{check, machine};
 use crate::host::scratch::Scratch;
@@ -40,7 +40,15 @@ fn versions_and_kernels_are_in_debians_order() {
 // spec: UP-3
 #[test]
 fn origins_decide_what_is_a_security_update() {
-    let madison = "  a | 2 | http://m bookworm-security/main amd64 Packages\n  a | 4 | http://my-security bookworm/main amd64 Packages";
+    let policy = |installed| {
+        format!(
+            "a:\n  Installed: {installed}\n  Candidate: 4\n  Version table:\n     4 500\n        500 http://my-security \
+             bookworm/main amd64 Packages\n     2 500\n        500 http://m bookworm/main amd64 Packages\n        500 http://m \
+             bookworm-security/main amd64 Packages\n *** 1 100\n        100 /var/lib/dpkg/status\n"
+        )
+    };
+    let is_hidden = |candidate| parse_security_fixes(&policy("1").replace("Candidate: 4", candidate))[0].is_hidden;
+    assert_eq!(["Candidate: 1", "Candidate: 2", "Candidate: (none)"].map(is_hidden), [true, false, true]);
     for (line, expected) in [
         ("a:i386 [5] (1:6 Debian:12.5/stable, Debian-Security:12/stable-security [i386]) []", true),
         ("a [5] (6 Ubuntu:24.04/noble-security [all])", true),
@@ -50,7 +58,8 @@ fn origins_decide_what_is_a_security_update() {
         ("a [1] (1.5  [amd64])", false),
     ] {
         let mut simulation = AptSimulation::parse(&format!("Inst new (1 x [all])\nInst {line}\nConf b (1 x [all])"));
-        simulation.mark_superseded_security_updates(madison);
+        simulation
+            .mark_superseded_security_updates(&parse_security_fixes(&policy(line.split(['[', ']']).nth(1).unwrap())));
         assert_eq!(simulation.upgrades().map(|(_, new)| new.is_security).collect::<Vec<_>>(), [expected], "{line}");
     }
 }

@@ -15,15 +15,17 @@ use crate::directory::change::{ChangeContext, ChangeError, needs_drop_in};
 use crate::directory::ldap::Ldaps;
 use crate::directory::{files, sshd};
 use crate::host::error_chain;
+use crate::host::read;
 use crate::host::root::Root;
 use crate::host::state::{StateDir, StateFile};
 use crate::host::status::{self, AgentPhase, AgentStatus, StatusFile};
 use crate::identity::installed::InstalledFacts;
-use crate::inventory::read;
 use crate::join::admission::{JoinProgress, JoinRun};
 use crate::join::leave;
 use crate::join::plan::{JoinChoices, JoinPlan};
+use crate::join::sandbox::{SANDBOX_HINT, try_unit_sandbox};
 use crate::join::trust::FleetAddress;
+use crate::keys::login_rules::LoginRules;
 use crate::managed::start::read_installed_facts;
 use crate::orders::remove_identity;
 use crate::owners::policy;
@@ -61,6 +63,7 @@ pub(super) fn run(root: &Root, JoinArguments { fleet, choices, timeout }: &JoinA
     let is_leaving = remove_identity::is_in_progress(root);
     let former = read_installed_facts(root)?.filter(|_| !is_leaving);
     let plan = JoinPlan::new(root, choices, former.as_ref())?;
+    try_unit_sandbox().map_err(|error| Exit::failed(format!("{error}; {SANDBOX_HINT}. Then join again")))?;
     check_policy_and_sshd(root, &plan, choices)?;
     block_on(fleet.fetch_and_pin_root(root))??;
 
@@ -148,7 +151,8 @@ fn wait_for_admission(root: &Root, plan: &JoinPlan, time_limit: Duration) -> Res
         }
         JoinProgress::Retrying { what, hint } => {
             write_status(&with_refusal(&waiting, "join", what, hint));
-            eprintln!("Retrying: {what}; {hint}");
+            let advice = if hint.starts_with("none needed") { String::new() } else { format!("; {hint}") };
+            eprintln!("Retrying: {}{advice}", what.trim_end_matches('.'));
         }
     });
     let joined = block_on(async { tokio::time::timeout(time_limit, joining).await })?;
@@ -167,6 +171,9 @@ fn wait_for_admission(root: &Root, plan: &JoinPlan, time_limit: Duration) -> Res
         )? {
             eprintln!("SSH keys do not work yet: {}; {}", error_chain(&error), error.hint());
         }
+    }
+    for (account, why) in block_on(LoginRules::default().blocked_accounts(root, &Systemd, plan.accounts.iter()))? {
+        eprintln!("Logins of {account} with the fleet's keys are {why}.");
     }
     Ok(facts)
 }

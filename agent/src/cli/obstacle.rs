@@ -9,21 +9,25 @@ use lucia_proto::pki::chain;
 use crate::client::config::DEFAULT_ROOT_FILE;
 use crate::client::proxy::format_authority;
 use crate::host::root::Root;
-use crate::host::state::StateFile;
+use crate::host::state::{StateDir, StateFile};
 use crate::host::status::AgentStatus;
+use crate::join::sandbox::{SANDBOX_HINT, SandboxError, try_unit_sandbox};
 
 /// Why `systemctl start` would not help.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum StartObstacle {
     Masked { until_reboot: bool },
     NoSettings { root_sha256: Option<Digest> },
+    NotJoined,
+    Sandbox(SandboxError),
 }
 
 impl StartObstacle {
     /// Returns `None` on a machine that is not a node, where the unit is not meant to start.
     pub(super) fn find(root: &Root) -> Option<Self> {
-        if !root.state().join(StateFile::Installed.as_str()).exists() {
-            return None;
+        let has = |file: StateFile| root.state().join(file.as_str()).exists();
+        if !has(StateFile::Installed) {
+            return (has(StateFile::Certificate) && !has(StateFile::Leaving)).then_some(Self::NotJoined);
         }
         let is_masked_in = |dir: &str| {
             let link = fs::read_link(root.join(dir).join("systemd/system/lucia-node-agent.service"));
@@ -32,24 +36,33 @@ impl StartObstacle {
         if is_masked_in("etc") || is_masked_in("run") {
             return Some(Self::Masked { until_reboot: !is_masked_in("etc") });
         }
+        if root.config().exists() {
+            let is_stopped = StateDir::subcommand_holding_lock(root).is_ok_and(|subcommand| subcommand.is_none());
+            return (is_stopped && root.path() == Path::new("/")).then(try_unit_sandbox)?.err().map(Self::Sandbox);
+        }
         let pem = fs::read_to_string(root.join(DEFAULT_ROOT_FILE)).unwrap_or_default();
         let root_sha256 = chain::Root::from_pem(&pem).ok().map(|certificate| certificate.sha256());
-        (!root.config().exists()).then_some(Self::NoSettings { root_sha256 })
+        Some(Self::NoSettings { root_sha256 })
     }
 
     pub(super) fn message_and_hint(self, status: &AgentStatus) -> (String, Option<String>) {
         let (cause, hint) = match self {
+            Self::NotJoined => (
+                "it has a certificate, but installed.json is missing".to_owned(),
+                "run `lucia-node-agent join`; the node keeps its key".to_owned(),
+            ),
+            Self::Sandbox(error) => (error.to_string(), SANDBOX_HINT.to_owned()),
             Self::Masked { until_reboot } => {
                 let option = if until_reboot { " --runtime" } else { "" };
                 let hint =
                     format!("run `systemctl unmask{option} lucia-node-agent`, then `systemctl start lucia-node-agent`");
-                ("its unit is masked", hint)
+                ("its unit is masked".to_owned(), hint)
             }
             Self::NoSettings { root_sha256 } => {
                 let url = status.controller.as_deref().and_then(join_arguments).unwrap_or_else(|| "URL".to_owned());
                 let hex = root_sha256.map_or_else(|| "HEX".to_owned(), |digest| digest.to_string());
                 let hint = format!("run `lucia-node-agent join {url} --root-sha256 {hex}`; the node keeps its key");
-                ("/etc/lucia/agent.toml is missing", hint)
+                ("/etc/lucia/agent.toml is missing".to_owned(), hint)
             }
         };
         (format!("The agent cannot start: {cause}"), Some(hint))

@@ -6,7 +6,7 @@ use lucia_daemon::exit::{CONFIG, Exit, USAGE};
 use lucia_proto::base::json;
 use lucia_proto::node::agent::node_order_kinds;
 use lucia_proto::node::queries::QueryKind;
-use lucia_proto::orders::OrderKind;
+use lucia_proto::orders::{OrderKind, parse_script_seconds};
 use lucia_proto::owners::policy::Rule;
 use serde::Serialize;
 
@@ -21,6 +21,7 @@ Examples:
   lucia-node-agent policy allow exec exec-stop exec-status
   lucia-node-agent policy two-owners ssh-key
   lucia-node-agent policy forbid remove-identity
+  lucia-node-agent policy max-timeout 6h
 
 Changes apply from the next order, without a restart. The roster also has a
 fleet-wide policy; the stricter of the two applies.";
@@ -40,6 +41,12 @@ pub(super) enum PolicyVerb {
     TwoOwners(Kind),
     /// Refuse these kinds of order or reads
     Forbid(Kind),
+    /// Set the longest time limit that an order may give a script; it is 30m until you change it
+    MaxTimeout {
+        /// Seconds, or a time such as 6h; at most 24h
+        #[arg(value_name = "DURATION", value_parser = parse_script_seconds)]
+        seconds: u32,
+    },
     /// Print the default policy for a new installation
     Default,
 }
@@ -64,6 +71,8 @@ struct PolicyJson {
     #[serde(rename = "localAccounts")]
     accounts: Vec<String>,
     asks: Vec<String>,
+    #[serde(rename = "maxTimeoutSeconds")]
+    script_seconds_max: u32,
     #[serde(skip_serializing_if = "Option::is_none")]
     refused: Option<String>,
 }
@@ -74,6 +83,11 @@ pub(super) fn run(root: &Root, verb: PolicyVerb) -> Result<(), Exit> {
         PolicyVerb::Allow(Kind { words }) => set_rules(root, &words, Rule::Allow),
         PolicyVerb::TwoOwners(Kind { words }) => set_rules(root, &words, Rule::TwoOwners),
         PolicyVerb::Forbid(Kind { words }) => set_rules(root, &words, Rule::Forbid),
+        PolicyVerb::MaxTimeout { seconds } => {
+            edit::set_script_seconds_max(root, seconds).map_err(edit_exit)?;
+            print(&format!("Scripts may run for up to {seconds} s, effective now"));
+            Ok(())
+        }
         PolicyVerb::Default => {
             print(&edit::default_text());
             Ok(())
@@ -95,7 +109,13 @@ fn print_policy(root: &Root, json: bool) -> Result<(), Exit> {
     let logs = policy.logs.iter().map(|source| format!("logs of {source}"));
     let queries: Vec<_> = policy.queries.iter().map(|query| query.as_str().to_owned()).chain(logs).collect();
     if json {
-        print(&json::to_string(&PolicyJson { rules, accounts, asks: queries, refused })?);
+        print(&json::to_string(&PolicyJson {
+            rules,
+            accounts,
+            asks: queries,
+            script_seconds_max: policy.script_seconds_max,
+            refused,
+        })?);
     } else {
         let line = |one: &RuleInForce| {
             (one.kind.as_str(), Some(format!("{:<10}  {}", one.rule.as_str(), describe_source(one.from))))
@@ -105,6 +125,7 @@ fn print_policy(root: &Root, json: bool) -> Result<(), Exit> {
             "Reads that this node allows: {}",
             if queries.is_empty() { "none".to_owned() } else { queries.join(", ") }
         ));
+        print(&format!("Longest time limit of a script: {} s", policy.script_seconds_max));
         if !accounts.is_empty() {
             print(&format!("Local accounts that may get SSH keys: {}", accounts.join(", ")));
         }
@@ -128,6 +149,13 @@ const fn describe_source(source: RuleSource) -> &'static str {
     }
 }
 
+fn edit_exit(error: edit::EditError) -> Exit {
+    match error {
+        edit::EditError::Policy(_) => Exit::new(CONFIG, format!("{}; {}", error_chain(&error), policy::POLICY_HINT)),
+        error => Exit::from(error),
+    }
+}
+
 fn set_rules(root: &Root, kind_names: &[String], rule: Rule) -> Result<(), Exit> {
     if let Some(query) = kind_names.iter().find(|word| rule == Rule::TwoOwners && QueryKind::from_name(word).is_some())
     {
@@ -137,12 +165,7 @@ fn set_rules(root: &Root, kind_names: &[String], rule: Rule) -> Result<(), Exit>
         let as_order = OrderKind::from_name(word).map(|kind| edit::set_rule(root, kind, rule));
         let edited =
             as_order.or_else(|| Some(edit::set_query_allowed(root, QueryKind::from_name(word)?, rule == Rule::Allow)));
-        edited.transpose().map_err(|error| match error {
-            edit::EditError::Policy(_) => {
-                Exit::new(CONFIG, format!("{}; {}", error_chain(&error), policy::POLICY_HINT))
-            }
-            error => Exit::from(error),
-        })?;
+        edited.transpose().map_err(edit_exit)?;
         print(&format!("{word} = {}, effective now", rule.as_str()));
     }
     Ok(())
@@ -183,6 +206,7 @@ mod tests {
         let rule = RuleInForce { kind: OrderKind::SshKey, rule: Rule::TwoOwners, from: RuleSource::BuiltIn };
         let shown = json::to_string(&PolicyJson {
             asks: Vec::new(),
+            script_seconds_max: 60,
             rules: vec![rule],
             accounts: vec!["admin".into()],
             refused: None,
@@ -190,7 +214,7 @@ mod tests {
         .unwrap();
         assert_eq!(
             shown,
-            r#"{"rules":[{"kind":"ssh-key","rule":"two-owners","from":"built-in"}],"localAccounts":["admin"],"asks":[]}"#
+            r#"{"rules":[{"kind":"ssh-key","rule":"two-owners","from":"built-in"}],"localAccounts":["admin"],"asks":[],"maxTimeoutSeconds":60}"#
         );
     }
 }

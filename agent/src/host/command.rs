@@ -1,4 +1,4 @@
-//! How a job or an update check starts a program. The daemon never starts one.
+//! How a job, an update check or a subcommand starts a program. The daemon never starts one.
 
 use std::os::unix::process::CommandExt as _;
 use std::process::Command;

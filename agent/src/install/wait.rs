@@ -7,7 +7,7 @@ use lucia_proto::base::code::Code;
 use lucia_proto::base::ids::RequestId;
 use lucia_proto::calls::Endpoint;
 use lucia_proto::node::first_contact;
-use lucia_proto::node::first_contact::{Grant, MachineState};
+use lucia_proto::node::first_contact::{Grant, KEY_BARRED, MachineState};
 use lucia_proto::node::phase::MachinePhase;
 use lucia_proto::node::report::{BareReport, GrantRequest, Purpose};
 use thiserror::Error;
@@ -141,8 +141,12 @@ async fn poll_approval_once<T: Transport>(
     boot: &BootId,
 ) -> Result<WaitStep, StepError> {
     let MachineState { phase, message, expires_at, .. } = fetch_machine_state(client).await?;
+    let is_barred = message.as_deref() == Some(KEY_BARRED);
     let ended = |advice| Err(StepError::Final(WaitError::Ended { phase, message, advice }));
     match phase {
+        MachinePhase::Discovered if is_barred => {
+            ended("run `lucia-node-agent rekey`, then `lucia-node-agent discover`")
+        }
         MachinePhase::Discovered if client.server_now().is_some_and(|now| now > expires_at) => {
             ended("its discovery has expired; run `lucia-node-agent discover` again")
         }

@@ -3,7 +3,7 @@
 use lucia_proto::base::limits::CPUS_MAX;
 use lucia_proto::node::inventory::HardwareText;
 
-use super::read;
+use crate::host::read;
 use crate::host::root::Root;
 
 pub(super) const CPUINFO: &str = "/proc/cpuinfo";

@@ -21,7 +21,7 @@ use lucia_proto::base::limits::{DISK_BYTES_MAX, DISKS_MAX};
 use lucia_proto::base::names::DiskId;
 use lucia_proto::node::inventory::{DevicePath, Disk};
 
-use super::read;
+use crate::host::read;
 use crate::host::root::Root;
 
 /// The unit of `size`, regardless of the disk's sector size.

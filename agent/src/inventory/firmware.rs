@@ -5,7 +5,7 @@
 use lucia_proto::base::bounded::Text;
 use lucia_proto::node::inventory::{BootMode, HardwareText};
 
-use super::read;
+use crate::host::read;
 use crate::host::root::Root;
 
 /// The variable that says whether Secure Boot is enabled (UEFI specification, section 3.3).

@@ -2,7 +2,7 @@
 
 use lucia_proto::base::limits::MEMORY_BYTES_MAX;
 
-use super::read;
+use crate::host::read;
 use crate::host::root::Root;
 
 pub(crate) const MEMINFO: &str = "/proc/meminfo";

@@ -9,8 +9,8 @@
 //! | `firmware` | `/sys/class/dmi/id`, `/sys/firmware/efi` |
 //!
 //! Device-supplied text is sanitized before it is reported, and invalid values are omitted: a plugged-in device must
-//! not keep a machine from being discovered. Only processors, memory and one network interface are required, because an
-//! inventory without them is refused.
+//! not keep a machine from being discovered. Only processors, memory and, for an installation, one network interface are
+//! required, because an inventory without them is refused.
 
 mod cpu;
 mod disks;
@@ -19,7 +19,6 @@ mod firmware;
 pub(crate) mod fixture;
 pub(crate) mod memory;
 pub mod network;
-pub(crate) mod read;
 
 use std::path::Path;
 
@@ -28,6 +27,7 @@ use lucia_proto::base::limits::DISCOVER_REPORT_MAX;
 use lucia_proto::node::inventory::{HardwareInventory, InventoryFields, RunningSystem};
 use thiserror::Error;
 
+use crate::host::read;
 use crate::host::root::Root;
 use network::InterfaceIp;
 
@@ -59,8 +59,11 @@ pub enum InventoryError {
 /// # Errors
 /// [`InventoryError`]; never because of a disk, an address or a string.
 pub fn gather(root: &Root) -> Result<HardwareInventory, InventoryError> {
-    let system = root.path() == Path::new("/");
-    gather_with_addresses(root, &if system { network::system_addresses() } else { Vec::new() })
+    gather_with_addresses(root, &own_addresses(root))
+}
+
+fn own_addresses(root: &Root) -> Vec<InterfaceIp> {
+    if root.path() == Path::new("/") { network::system_addresses() } else { Vec::new() }
 }
 
 /// Like [`gather`], for a machine that joins as a running system.
@@ -68,8 +71,7 @@ pub fn gather(root: &Root) -> Result<HardwareInventory, InventoryError> {
 /// # Errors
 /// As [`gather`].
 pub fn gather_for_running_system(root: &Root, system: RunningSystem) -> Result<HardwareInventory, InventoryError> {
-    let fields = InventoryFields { system: Some(system), ..(*gather(root)?).clone() };
-    HardwareInventory::try_from(trim_to_report_size(fields)).map_err(InventoryError::Bounds)
+    gather_fields(root, &own_addresses(root), Some(system))
 }
 
 /// Like [`gather`], with the given addresses.
@@ -77,13 +79,22 @@ pub fn gather_for_running_system(root: &Root, system: RunningSystem) -> Result<H
 /// # Errors
 /// As [`gather`].
 pub fn gather_with_addresses(root: &Root, addresses: &[InterfaceIp]) -> Result<HardwareInventory, InventoryError> {
+    gather_fields(root, addresses, None)
+}
+
+fn gather_fields(
+    root: &Root,
+    addresses: &[InterfaceIp],
+    system: Option<RunningSystem>,
+) -> Result<HardwareInventory, InventoryError> {
     let cpu = cpu::gather(root);
     if cpu.count == 0 {
         return Err(InventoryError::Processors);
     }
     let memory = memory::gather(root).ok_or(InventoryError::Memory)?;
     let interfaces = network::gather(root, addresses);
-    if interfaces.is_empty() {
+    // A running server may have only a tunnel, and its owner knows it by other means.
+    if interfaces.is_empty() && system.is_none() {
         return Err(InventoryError::Interfaces);
     }
     let fields = InventoryFields {
@@ -99,7 +110,7 @@ pub fn gather_with_addresses(root: &Root, addresses: &[InterfaceIp]) -> Result<H
         memory_bytes: memory.total,
         interfaces,
         disks: disks::gather(root),
-        system: None,
+        system,
     };
     HardwareInventory::try_from(trim_to_report_size(fields)).map_err(InventoryError::Bounds)
 }

@@ -9,7 +9,7 @@ use std::path::Path;
 use lucia_proto::base::limits::{ADDRESSES_PER_INTERFACE_MAX, INTERFACES_MAX};
 use lucia_proto::node::inventory::{Interface, InterfaceName, MacAddress};
 
-use super::read;
+use crate::host::read;
 use crate::host::root::Root;
 
 /// ARPHRD_ETHER, the kernel's type for interfaces with six-byte addresses, including WLAN.

@@ -6,7 +6,7 @@ use std::time::Duration;
 use lucia_daemon::failure::Failure;
 use lucia_proto::base::code::{AgentAction, Code};
 use lucia_proto::base::digest::Digest;
-use lucia_proto::node::first_contact::Grant;
+use lucia_proto::node::first_contact::{Grant, KEY_BARRED};
 use lucia_proto::node::inventory::{HardwareInventory, RunningSystem};
 use lucia_proto::node::phase::MachinePhase;
 use lucia_proto::pki::chain;
@@ -14,6 +14,7 @@ use lucia_proto::pki::chain;
 use super::plan::JoinPlan;
 use crate::client::transport::Transport;
 use crate::client::{CallError, Client, hint};
+use crate::host::read;
 use crate::host::root::Root;
 use crate::host::state::StateDir;
 use crate::host::{boot, error_chain};
@@ -23,7 +24,7 @@ use crate::identity::{Identity, system_marker};
 use crate::install::discover::announce_machine;
 use crate::install::wait::{StepError, WaitError, load_or_request_grant};
 use crate::install::{Installation, fetch_machine_state, stage};
-use crate::inventory::{self, read};
+use crate::inventory;
 use crate::managed::usage::os_version;
 use crate::owners::policy;
 
@@ -166,6 +167,9 @@ impl<T: Transport> JoinRun<'_, T> {
             Err(error) if error.code() == Some(Code::NodeIdentityInvalid) => None,
             machine => Some(machine?),
         };
+        if machine.as_ref().is_some_and(|machine| machine.message.as_deref() == Some(KEY_BARRED)) {
+            return Err(start_over_error(&format!("this machine cannot be approved: {KEY_BARRED}")).into());
+        }
         let expired = machine.as_ref().is_some_and(|machine| self.client.server_now() > Some(machine.expires_at));
         match (machine.map(|machine| machine.phase), &mut identity) {
             (Some(MachinePhase::Discovered), _) if *announced && !expired => {

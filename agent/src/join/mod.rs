@@ -10,4 +10,5 @@
 pub mod admission;
 pub mod leave;
 pub mod plan;
+pub mod sandbox;
 pub mod trust;

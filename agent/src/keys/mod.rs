@@ -5,12 +5,14 @@
 //! | [`passwd`] | which accounts are this machine's own, and what getent says of the directory's |
 //! | [`files`] | one file per account, with keys that were parsed and re-encoded |
 //! | [`line`](mod@line) | a key with its end time |
+//! | [`login_rules`] | which accounts sshd refuses although their keys are installed |
 //! | [`status`] | the report of what is installed |
 //!
 //! Signed orders are the only source: a key that no order grants is removed, unless the orders were lost.
 
 pub mod files;
 pub mod line;
+pub mod login_rules;
 pub mod passwd;
 pub mod status;
 

@@ -1,6 +1,9 @@
 //! The node's report of its SSH keys. It is read back from the files, so it shows what sshd finds.
 
+use std::collections::BTreeMap;
+
 use lucia_proto::base::limits::STATUS_ENTRIES_MAX;
+use lucia_proto::base::names::AccountName;
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::orders::status::{StateOrigin, StateProblem, StateStatus, StatusReport};
 use lucia_proto::orders::{OrderKind, ssh_key_subject};
@@ -17,12 +20,17 @@ pub fn build_report(
     ordered: &OrderedKeys,
     installed: &InstalledKeys,
     skipped: &[SkippedEntry],
+    blocked: &BTreeMap<AccountName, String>,
     now: Option<UnixTime>,
 ) -> StatusReport {
     let mut entries = Vec::new();
     for (account, line) in &installed.lines {
         let granted = ordered.granted_to(account).iter().find(|granted| granted.line == *line);
-        entries.extend(entry(account, line, granted.map(|granted| &granted.origin), None));
+        let why = account
+            .parse::<AccountName>()
+            .ok()
+            .and_then(|account| StateProblem::from_str_lossy(blocked.get(&account)?));
+        entries.extend(entry(account, line, granted.map(|granted| &granted.origin), why));
     }
     for (account, keys) in &ordered.accounts {
         let account = account.as_str();

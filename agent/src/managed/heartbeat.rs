@@ -30,9 +30,11 @@ use super::reply::LenientReply;
 use super::shared::{AppliedStates, DaemonState};
 use super::updates::attach_updates_that_fit;
 use super::usage::Readings;
+use crate::apt::stall;
 use crate::client::retry::{Backoff, RetryPolicy};
 use crate::client::transport::Transport;
 use crate::client::{CallError, Client};
+use crate::host::shortened_for_tests;
 use crate::host::status::AgentPhase;
 use crate::host::write_error::{disk_state_unknown, tolerate_write_error};
 use crate::identity::Certificate;
@@ -56,17 +58,6 @@ const AWAITING_TIME: RetryPolicy = RetryPolicy { base: Duration::from_secs(1), c
 
 /// The fix for a start that cannot be written.
 const STARTS_HINT: &str = "free up disk space for /var/lib/lucia; the agent retries";
-
-/// Tests on container nodes shorten the interval with a file of seconds. Release builds do not contain that code.
-fn heartbeat_interval() -> Duration {
-    #[cfg(debug_assertions)]
-    if let Ok(text) = std::fs::read_to_string("/etc/lucia-test-heartbeat")
-        && let Ok(seconds) = text.trim().parse()
-    {
-        return Duration::from_secs(seconds).clamp(HEARTBEAT_GAP, HEARTBEAT_INTERVAL);
-    }
-    HEARTBEAT_INTERVAL
-}
 
 /// What a heartbeat reports besides the readings.
 #[derive(Default)]
@@ -274,7 +265,7 @@ impl<'a, T: Transport> HeartbeatLoop<'a, T> {
             self.backoff.next_delay(AWAITING_TIME, None)
         } else {
             self.backoff.reset();
-            self.backoff.with_jitter(heartbeat_interval())
+            self.backoff.with_jitter(shortened_for_tests("heartbeat", HEARTBEAT_INTERVAL))
         }
     }
 
@@ -300,6 +291,18 @@ impl<'a, T: Transport> HeartbeatLoop<'a, T> {
         let failed = *self.shared.failed_units.borrow();
         if failed > 0 && policy.queries.contains(&QueryKind::Services) {
             extensions = extensions.with(agent::FAILED_UNITS, &failed.to_string());
+        }
+        if readings.is_stale {
+            extensions = extensions.with(agent::STALE_USAGE, "1");
+        }
+        if !readings.unmeasured_disks.is_empty() {
+            extensions = extensions.with(agent::UNMEASURED_DISKS, &readings.unmeasured_disks);
+        }
+        if let Some(note) = self.shared.updates.installing.borrow().then(|| stall::read_note(inbox.root())).flatten() {
+            extensions = extensions.with(agent::STALLED_UPDATE, &note);
+        }
+        if let Some(jobs) = inbox.open_jobs() {
+            extensions = agent::with_open_jobs(extensions, jobs);
         }
         // A report from before the last order would pass for that order's result.
         let is_current = |states: &&AppliedStates| Arc::ptr_eq(&states.ordered, &inbox.ordered_ssh_keys());

@@ -140,7 +140,7 @@ impl<'a, R: JobRunner> JobsLoop<'a, R> {
         let queued = inbox.order_record().into_iter().flat_map(OrderRecord::open_job_orders);
         let queued = queued
             .map(|signed| (signed.id(), verified_body(signed).and_then(|body| job_for_order(signed.id(), &body))));
-        let filed = if self.root.jobs().exists() { JobFiles::open_or_create(self.root)?.list()? } else { Vec::new() };
+        let filed = JobFiles::list_without_creating(self.root)?;
         let mut seen: BTreeSet<_> = self.shared.outbox.borrow().ended.iter().map(|(_, order)| *order).collect();
         Ok(queued
             .chain(filed.into_iter().map(|order| (order, None)))

@@ -18,6 +18,7 @@ use crate::directory::files::load_last_working;
 use crate::host::root::Root;
 use crate::host::status::AgentStatus;
 use crate::keys::files::{InstalledKeys, KeyFiles, KeySyncReport, KeysError};
+use crate::keys::login_rules::LoginRules;
 use crate::keys::passwd::LocalAccounts;
 use crate::keys::{OrderedKeys, SkipReason, SkippedEntry, describe_skipped, passwd, status};
 use crate::owners::{OrderInbox, policy};
@@ -34,6 +35,8 @@ const LOOKUP_RETRY: Duration = Duration::from_secs(120);
 /// The fix for a skipped entry.
 const SKIPPED_HINT: &str =
     "create or allow the account, or revoke its keys (see `luciactl keys list`); the agent retries with each heartbeat";
+/// The fix for keys that sshd does not accept.
+const BLOCKED_HINT: &str = "if that is intended, revoke the keys (see `luciactl keys list`)";
 /// The fix for an unusable key directory.
 const FILES_HINT: &str = "check what is in /etc/ssh/lucia-authorized-keys, run `install -d -o root -g root -m 00755 \
      /etc/ssh/lucia-authorized-keys`, then `systemctl restart lucia-node-agent`";
@@ -61,6 +64,7 @@ pub struct KeysLoop<'a, R> {
     unresolved: Option<(BTreeMap<AccountName, SkipReason>, Instant)>,
     /// The local accounts that the policy named when it was last read.
     listed: BTreeSet<AccountName>,
+    login_rules: LoginRules,
 }
 
 impl<'a, R: Runner> KeysLoop<'a, R> {
@@ -76,6 +80,7 @@ impl<'a, R: Runner> KeysLoop<'a, R> {
             since: Instant::now(),
             unresolved: None,
             listed: policy::read(root).local_accounts,
+            login_rules: LoginRules::default(),
         }
     }
 
@@ -96,14 +101,17 @@ impl<'a, R: Runner> KeysLoop<'a, R> {
         };
         let report = match self.sync_keys(&ordered, now).await {
             Ok((synced, installed)) => {
-                let report = status::build_report(&ordered, &installed, &synced.dropped, now);
-                self.update_agent_status(&ordered, synced);
+                let has_file = |account: &&AccountName| installed.lines.iter().any(|(of, _)| of == account.as_str());
+                let accounts = ordered.accounts.keys().filter(has_file);
+                let blocked = self.login_rules.blocked_accounts(self.root, self.runner, accounts).await;
+                let report = status::build_report(&ordered, &installed, &synced.dropped, &blocked, now);
+                self.update_agent_status(&ordered, synced, &blocked);
                 report
             }
             Err(error) => {
                 self.shared.record_refusal("keys", crate::host::error_chain(&error), FILES_HINT);
                 let unread = InstalledKeys { lines: Vec::new(), problem: Some(FILES_UNUSABLE.to_owned()) };
-                status::build_report(&ordered, &unread, &[], now)
+                status::build_report(&ordered, &unread, &[], &BTreeMap::new(), now)
             }
         };
         // The report also has the keys that stayed after a loss, which no order explains.
@@ -203,7 +211,12 @@ impl<'a, R: Runner> KeysLoop<'a, R> {
         unresolved
     }
 
-    fn update_agent_status(&self, ordered: &OrderedKeys, report: KeySyncReport) {
+    fn update_agent_status(
+        &self,
+        ordered: &OrderedKeys,
+        report: KeySyncReport,
+        blocked: &BTreeMap<AccountName, String>,
+    ) {
         if report.changed > 0 {
             tracing::info!("keys: {} written or removed", pluralize(report.changed.into(), "file"));
         }
@@ -227,7 +240,9 @@ impl<'a, R: Runner> KeysLoop<'a, R> {
             .describe_staleness()
             .map(|what| (what, AGE_HINT))
             .or_else(|| left_out.map(|what| (what, skipped_hint)))
-        {
+            .or_else(|| {
+                blocked.first_key_value().map(|(name, why)| (format!("the keys of {name} are {why}"), BLOCKED_HINT))
+            }) {
             None => self.shared.record_success("keys", count),
             Some((what, hint)) => {
                 self.shared.update_status(count);

@@ -198,11 +198,14 @@ async fn sample_usage_forever(
         if let Some(mut readings) = sampler.sample() {
             readings.machine_name = readings.machine_name.map(|name| installed.facts().node_name_for(&name));
             shared.readings.send_replace(Some(readings));
+        } else {
+            // Heartbeats must go on, because they bring the revocations.
+            shared.readings.send_modify(|last| last.iter_mut().for_each(|last| last.is_stale = true));
         }
         shared.set_watchdog_deadline("usage", COUNT_WITHIN + SAMPLE_EVERY);
         let failed = timeout(COUNT_WITHIN, runner.count_failed_units()).await;
         shared.failed_units.send_replace(failed.ok().flatten().unwrap_or(0));
-        sleep(SAMPLE_EVERY).await;
+        sleep(crate::host::shortened_for_tests("sample", SAMPLE_EVERY)).await;
     }
 }
 

@@ -38,6 +38,7 @@ pub(super) async fn check_updates_forever(
         wake_heartbeat.notify_one();
     };
     let (mut installing, mut pause) = (shared.installing.subscribe(), FIRST_CHECK);
+    let mut packages_as_of = DpkgStamp::default();
     loop {
         tokio::select! {
             () = sleep(pause) => {}
@@ -60,18 +61,25 @@ pub(super) async fn check_updates_forever(
         let (at, second) = (now(), Duration::from_secs(1));
         let just_now = last().checked_at.filter(|last| (at..at.plus(FIRST_CHECK)).contains(last));
         let checked_at = Some(just_now.map_or(at, |last| last.plus(second)));
-        match found {
+        let summary = match found {
             Ok(summary) => {
-                publish(Updates { checked_at, ..summary });
-                backoff.reset();
-                pause = backoff.with_jitter(CHECK_EVERY);
+                packages_as_of = *shared.counted.borrow();
+                summary
             }
             Err(why) => {
                 let (message, restart_required) = (Message::from_str_lossy(&why), is_reboot_required(root));
-                publish(Updates { state: UpdateState::Failed, checked_at, message, restart_required, ..last() });
-                pause = backoff.next_delay(AFTER_FAILURE, None);
+                // After dpkg has run, the earlier list may name packages that have been upgraded.
+                let earlier = if packages_as_of == DpkgStamp::read(root) { last() } else { UNCHECKED };
+                Updates { state: UpdateState::Failed, message, restart_required, ..earlier }
             }
-        }
+        };
+        pause = if summary.state == UpdateState::Failed {
+            backoff.next_delay(AFTER_FAILURE, None)
+        } else {
+            backoff.reset();
+            backoff.with_jitter(CHECK_EVERY)
+        };
+        publish(Updates { checked_at, ..summary });
     }
 }
 
@@ -169,7 +177,7 @@ mod tests {
         for (dpkg_ran, started, seconds, expected) in [
             (true, true, 1, "Idle 1"),
             (false, false, 1, "Idle 1"),
-            (true, true, 1, "Failed 1"),
+            (true, true, 1, "Failed 0"),
             (false, true, 1, "Idle 3"),
             (false, false, 1, "Idle 3"),
             (true, true, 1, "Idle 4"),

@@ -4,6 +4,7 @@
 
 mod detail;
 mod gpu;
+mod mounts;
 mod system;
 
 use lucia_proto::base::bounded::Text;
@@ -13,8 +14,9 @@ use lucia_proto::node::usage::UsageDetail;
 pub(crate) use self::system::os_version;
 use crate::docker::DockerClient;
 use crate::host::boot::{self, BootId};
+use crate::host::read;
 use crate::host::root::Root;
-use crate::inventory::{memory, read};
+use crate::inventory::memory;
 
 /// How much of these files is read; only the first line matters.
 const LINE_MAX: u64 = 4096;
@@ -50,6 +52,10 @@ pub struct Readings {
     pub machine_name: Option<String>,
     /// Usage by disk and by interface.
     pub detail: UsageDetail,
+    /// The mounts that cannot be measured, separated by spaces.
+    pub unmeasured_disks: String,
+    /// Whether a later reading has failed.
+    pub is_stale: bool,
     /// Whether a Docker engine is running.
     pub has_engine: bool,
 }
@@ -101,6 +107,7 @@ impl Sampler {
         let storage = detail::disk_usage(&self.root, "/").map(|disk| (disk.total_bytes, disk.available_bytes));
         let uptime_seconds = parse_uptime_secs(&line("proc/uptime")?)?;
         let gpus = gpu::read_gpu_usage(&self.root);
+        let (disks, unmeasured_disks) = detail::all_disk_usage(&self.root);
         Some(Readings {
             os_version: os_version(&self.root)?,
             uptime_seconds,
@@ -116,9 +123,11 @@ impl Sampler {
             boot_id: self.boot_id.clone(),
             machine_name: boot::hostname(&self.root).ok(),
             detail: UsageDetail {
-                disks: detail::all_disk_usage(&self.root).into_iter().collect(),
+                disks: disks.into_iter().collect(),
                 network: self.traffic.sample_rates(&self.root, uptime_seconds).into_iter().collect(),
             },
+            unmeasured_disks,
+            is_stale: false,
             has_engine: DockerClient::if_running(&self.root).is_some(),
         })
     }

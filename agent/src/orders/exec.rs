@@ -7,22 +7,34 @@ use std::path::Path;
 use std::time::Duration;
 
 use lucia_daemon::failure::{Failure, OrFailed as _};
-use lucia_proto::base::limits::SCRIPTS_AT_ONCE;
+use lucia_proto::base::limits::{SCRIPT_MEMORY_DEFAULT_MIB, SCRIPTS_AT_ONCE};
 use lucia_proto::node::results::JobSummary;
 use lucia_proto::orders::{Exec, Interpreter};
 
 use super::job::process::{JobProcess, RunAsJob};
 use crate::host::command::isolated_command;
 use crate::keys::passwd::{self, LocalAccount};
+use crate::owners::policy;
 use crate::systemd::job::{JobLimits, Sandbox};
 
 impl RunAsJob for Exec {
     fn unit_limits(&self) -> JobLimits {
         let time = Duration::from_secs(self.timeout_seconds.into());
-        JobLimits { sandbox: Sandbox::Script, time, at_once: SCRIPTS_AT_ONCE }
+        JobLimits {
+            sandbox: Sandbox::Script { memory_mib: self.memory_mib.unwrap_or(SCRIPT_MEMORY_DEFAULT_MIB) },
+            time,
+            at_once: SCRIPTS_AT_ONCE,
+        }
     }
 
     async fn run_job(&self, process: &mut JobProcess) -> Result<Option<JobSummary>, Failure> {
+        let (wanted, allowed) = (self.timeout_seconds, policy::read(&process.root).script_seconds_max);
+        if wanted > allowed {
+            return Err(Failure::new(format!(
+                "this node lets a script run for at most {allowed} s. To allow more, run `lucia-node-agent policy \
+                 max-timeout {wanted}` on it"
+            )));
+        }
         let user = self.user();
         let LocalAccount { uid, gid, home } = passwd::find_local_account(&process.root, user)
             .ok_or_else(|| Failure::new(format!("this node has no local account named {user}")))?;

@@ -94,7 +94,10 @@ pub fn next_step(phase: JobPhase, stopped_by_owner: bool, clearance: impl FnOnce
         },
         (JobPhase::Starting | JobPhase::Running, true) => JobStep::Stop,
         (JobPhase::Starting | JobPhase::Running, false) => JobStep::Wait,
-        (JobPhase::Vanished, _) => end(JobEnd::Lost, "the job's process was killed, or could not record its result"),
+        (JobPhase::Vanished, _) => end(
+            JobEnd::Lost,
+            "the job's process was killed, for example at its memory limit, or could not record its result",
+        ),
         (JobPhase::Interrupted, _) => end(JobEnd::Lost, "the machine crashed or lost power while the job was running"),
         (JobPhase::Rebooted, _) => end(JobEnd::Done, "the machine has rebooted"),
         (JobPhase::Ended, _) => JobStep::Report,

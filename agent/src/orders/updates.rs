@@ -12,12 +12,16 @@ use lucia_proto::orders::InstallUpdates;
 use tokio::time::Instant;
 
 use super::job::process::{JobProcess, RunAsJob};
-use crate::apt::machine;
+use crate::apt::check::{are_lists_newer_than, refresh_lists_if_due};
 use crate::apt::output::{diff_packages, to_plain_ascii, values_with_prefix};
 use crate::apt::plan::{AptSurvey, UpgradePlan, installed_packages, run_with_timeout, services_to_restart};
+use crate::apt::{machine, stall};
+use crate::host::root::Root;
 use crate::systemd::job::{JobLimits, Sandbox};
 
 const LOCK_WAIT: Duration = Duration::from_secs(600);
+/// Checks refresh the lists once a day, so lists this old have missed a refresh.
+const LISTS_OUTDATED_AFTER: Duration = Duration::from_secs(48 * 3600);
 /// Only the download has a time limit.
 const DOWNLOAD_LIMIT: Duration = Duration::from_secs(2 * 3600);
 const DOWNLOAD_FAILED: &str =
@@ -33,6 +37,7 @@ impl RunAsJob for InstallUpdates {
     async fn run_job(&self, process: &mut JobProcess) -> Result<Option<JobSummary>, Failure> {
         let (root, deadline) = (process.root.clone(), Instant::now() + LOCK_WAIT);
         machine::require_apt(&root)?;
+        stall::clear_note(&root);
         if let Some(lock_owner) = machine::program_holding_lock(&root) {
             process.append_output_line(&format!("Waiting up to 10 minutes for {lock_owner}, which holds apt's lock."));
         }
@@ -71,7 +76,32 @@ impl RunAsJob for InstallUpdates {
         if let Err(error) = audit {
             summary.reason = Message::from_str_lossy(&error.to_string());
         }
+        // After an installation from outdated lists, success would say that the node is up to date.
+        if summary.succeeded()
+            && let Err(why) = check_nothing_is_missed(&root, self).await
+        {
+            let reason = Message::from_str_lossy(&format!("updates may be missing: {why}"));
+            summary = JobSummary { exit_code: Some(1), reason, ..summary };
+        }
         Ok(Some(summary))
+    }
+}
+
+/// Refreshes the lists if that is due. Fails if it cannot, or if they were outdated and now offer more.
+async fn check_nothing_is_missed(root: &Root, order: &InstallUpdates) -> Result<(), String> {
+    let were_recent = are_lists_newer_than(root, LISTS_OUTDATED_AFTER);
+    if refresh_lists_if_due(root, false).is_err() {
+        // Another apt may have taken the lock as soon as ours was done.
+        let _ = machine::wait_for_locks(root, Instant::now() + LOCK_WAIT / 10).await;
+        refresh_lists_if_due(root, false)?;
+    }
+    if were_recent {
+        return Ok(());
+    }
+    let plan = AptSurvey::read(root).and_then(|survey| survey.plan_upgrade(root, order));
+    match plan.map_err(|error| error.to_string())?.simulation.upgrades().count() {
+        0 => Ok(()),
+        count => Err(format!("its package lists were outdated, and now offer {count} more; install again")),
     }
 }
 
@@ -82,12 +112,19 @@ async fn run_upgrade(plan: &UpgradePlan, lock_wait: Duration, process: &mut JobP
     let download =
         process.run_until_exit_or_stop(plan.upgrade_command(&[&wait, "--download-only", "-oquiet=2"])).await?;
     if !download.succeeded() {
-        Ok(JobSummary { reason: Message::from_str_lossy(DOWNLOAD_FAILED), ..download })
-    } else if process.wait_for_stop_signal(Duration::ZERO).await {
-        Ok(process.build_summary(JobEnd::Stopped))
-    } else {
-        process.run_uninterrupted(plan.upgrade_command(&[&wait])).await
+        return Ok(JobSummary { reason: Message::from_str_lossy(DOWNLOAD_FAILED), ..download });
     }
+    let root = process.root.clone();
+    plan.require_boot_space(&root)?;
+    if process.wait_for_stop_signal(Duration::ZERO).await {
+        return Ok(process.build_summary(JobEnd::Stopped));
+    }
+    let ended = tokio::select! {
+        ended = process.run_uninterrupted(plan.upgrade_command(&[&wait])) => ended,
+        never = stall::watch_dpkg(&root) => match never {},
+    };
+    stall::clear_note(&root);
+    ended
 }
 
 /// Returns each `.dpkg-dist` or `.ucf-dist` file next to a configuration file, with the time it was put there.

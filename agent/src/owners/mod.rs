@@ -43,6 +43,7 @@ use crate::orders;
 use crate::orders::clone_decision::shutdown_message;
 use crate::orders::execute::{NodeContext, OrderError, Shutdown};
 use crate::orders::job::Clearance;
+use crate::orders::job::files::JobFiles;
 use crate::orders::record::{LoadedRecord, OrderRecord, RefusedOrder, keep_last, verified_body};
 
 /// Attempts to send the final report before the identity is removed.
@@ -376,6 +377,19 @@ impl OrderInbox {
     #[must_use]
     pub const fn order_record(&self) -> Option<&OrderRecord> {
         self.record.as_ref()
+    }
+
+    /// Returns the file system root.
+    #[must_use]
+    pub const fn root(&self) -> &Root {
+        &self.root
+    }
+
+    /// Returns the jobs that are queued, running or not acknowledged yet, or `None` if that is unknown.
+    #[must_use]
+    pub fn open_jobs(&self) -> Option<std::collections::BTreeSet<OrderId>> {
+        let queued = self.record.as_ref()?.open_job_orders().iter().map(SignedOrder::id);
+        Some(queued.chain(JobFiles::list_without_creating(&self.root).ok()?).collect())
     }
 
     /// Checks a queued job's order again: its time, the roster or the policy may have changed while it waited.

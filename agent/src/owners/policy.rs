@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 
 use lucia_daemon::failure::Failure;
 use lucia_durable::{DirError, FileName};
+use lucia_proto::base::limits::SCRIPT_SECONDS_ALLOWED;
 use lucia_proto::base::names::AccountName;
 use lucia_proto::node::agent::{LEGACY_KINDS, node_order_kinds};
 use lucia_proto::node::logs::LogSource;
@@ -59,6 +60,8 @@ pub struct Policy {
     pub queries: BTreeSet<QueryKind>,
     /// The logs that may be read even though `logs` is not allowed in general.
     pub logs: Vec<LogSource>,
+    /// The longest time limit that an order may give a script.
+    pub script_seconds_max: u32,
     /// Why it could not be read, or which parts of it this agent does not know.
     pub refused: Option<PolicyError>,
     /// The source of the rules for kinds that the file does not name.
@@ -97,6 +100,7 @@ impl Policy {
             local_accounts: BTreeSet::new(),
             queries: BTreeSet::new(),
             logs: Vec::new(),
+            script_seconds_max: SCRIPT_SECONDS_ALLOWED,
             refused: Some(error),
             fallback_source: RuleSource::Unusable,
         }
@@ -123,6 +127,7 @@ pub fn read(root: &Root) -> Policy {
             rules: built_in_rules(),
             queries: BTreeSet::new(),
             logs: Vec::new(),
+            script_seconds_max: SCRIPT_SECONDS_ALLOWED,
             local_accounts: BTreeSet::new(),
             refused: None,
             fallback_source: RuleSource::BuiltIn,
@@ -155,13 +160,14 @@ pub fn read_text(root: &Root) -> Result<Option<String>, PolicyError> {
 
 /// Keeps the part that applies to this agent. An order that restores a newer agent must not be refused because the
 /// policy names that agent's kinds.
-fn restrict_to_known_kinds(PolicyFile { rules, local_accounts, queries, logs }: PolicyFile) -> Policy {
+fn restrict_to_known_kinds(file: PolicyFile) -> Policy {
+    let PolicyFile { rules, local_accounts, queries, logs, script_seconds_max } = file;
     let kinds: Vec<String> = rules.unknown_kinds().map(LaterKind::to_string).collect();
     if rules.default_rule() != Rule::Forbid && !kinds.is_empty() {
         return Policy::forbid_all_after_error(PolicyError::UnknownKindsWithDefault(kinds));
     }
     let refused = (!kinds.is_empty()).then_some(PolicyError::UnknownKinds(kinds));
-    Policy { rules, local_accounts, queries, logs, refused, fallback_source: RuleSource::Default }
+    Policy { rules, local_accounts, queries, logs, script_seconds_max, refused, fallback_source: RuleSource::Default }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -170,6 +176,13 @@ struct PolicyFile {
     local_accounts: BTreeSet<AccountName>,
     queries: BTreeSet<QueryKind>,
     logs: Vec<LogSource>,
+    script_seconds_max: u32,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields, rename_all = "kebab-case")]
+struct ScriptsTable {
+    max_timeout_seconds: Option<u32>,
 }
 
 #[derive(Default, Deserialize)]
@@ -186,6 +199,8 @@ fn parse(text: &str) -> Result<PolicyFile, PolicyError> {
     let invalid = |error: toml::de::Error| PolicyError::Invalid(first_line(error.message()));
     let mut table: toml::Table = toml::from_str(text).map_err(invalid)?;
     let ssh_keys = table.remove("ssh-keys").map(SshKeysTable::deserialize).transpose().map_err(invalid)?;
+    let scripts = table.remove("scripts").map(ScriptsTable::deserialize).transpose().map_err(invalid)?;
+    let script_seconds_max = scripts.and_then(|table| table.max_timeout_seconds).unwrap_or(SCRIPT_SECONDS_ALLOWED);
     // Anything but "allow" or a list of logs forbids an ask, so the asks and rules of later versions do no harm here.
     let queries = table.remove("asks");
     let is_allowed =
@@ -195,7 +210,13 @@ fn parse(text: &str) -> Result<PolicyFile, PolicyError> {
     let logs = logs.into_iter().flatten().filter_map(|name| source(name.as_str()?)).collect();
     let queries = QueryKind::ALL.iter().copied().filter(is_allowed).collect();
     let LenientPolicy(rules) = table.try_into().map_err(invalid)?;
-    Ok(PolicyFile { rules, queries, logs, local_accounts: ssh_keys.unwrap_or_default().local_accounts })
+    Ok(PolicyFile {
+        rules,
+        queries,
+        logs,
+        script_seconds_max,
+        local_accounts: ssh_keys.unwrap_or_default().local_accounts,
+    })
 }
 
 fn first_line(text: &str) -> String {

@@ -23,7 +23,10 @@ pub enum Sandbox {
     /// Change the system as apt does. It has no memory limit, because killing dpkg leaves packages half installed.
     PackageManager,
     /// Run an owner's script as its account's shell would. The limits bound accidents; nothing could confine root.
-    Script,
+    Script {
+        /// Its memory limit.
+        memory_mib: u32,
+    },
 }
 
 impl Sandbox {
@@ -41,9 +44,9 @@ impl Sandbox {
             Self::PackageManager => {
                 vec![("UMask", 0o022_u32.into()), ("CPUWeight", 20_u64.into()), ("IOWeight", 20_u64.into())]
             }
-            Self::Script => vec![
+            Self::Script { memory_mib } => vec![
                 ("Slice", "lucia-exec.slice".into()),
-                ("MemoryMax", (1_u64 << 30).into()),
+                ("MemoryMax", (u64::from(memory_mib) << 20).into()),
                 ("TasksMax", 512_u64.into()),
                 ("CPUWeight", 20_u64.into()),
                 ("IOWeight", 20_u64.into()),
@@ -105,7 +108,7 @@ impl Job {
         match self.limits.sandbox {
             Sandbox::ReadOnly => properties.push(("ReadWritePaths", vec![JOBS].into())),
             Sandbox::PackageManager => {}
-            Sandbox::Script => properties.extend([
+            Sandbox::Script { .. } => properties.extend([
                 ("RuntimeDirectory", vec![self.unit_name()].into()),
                 ("RuntimeDirectoryMode", 0o711_u32.into()),
             ]),
@@ -140,7 +143,7 @@ mod tests {
     #[test]
     fn job_unit_properties_match_the_snapshot() {
         let mut text = String::new();
-        for sandbox in [Sandbox::Script, Sandbox::ReadOnly, Sandbox::PackageManager] {
+        for sandbox in [Sandbox::Script { memory_mib: 1024 }, Sandbox::ReadOnly, Sandbox::PackageManager] {
             let limits = JobLimits { sandbox, time: Duration::from_secs(1800), at_once: 1 };
             let job = Job { order: OrderId::from_head_json("{}"), kind: OrderKind::Exec, limits };
             text += &format!("# {sandbox:?}: {}\n", job.unit_name());

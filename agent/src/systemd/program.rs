@@ -34,6 +34,10 @@ pub enum Program {
     CheckSshd,
     /// Prints sshd's effective configuration.
     ShowSshd,
+    /// Prints sshd's effective configuration for one account.
+    ShowSshdFor(AccountName),
+    /// Prints the groups of an account.
+    ListGroups(AccountName),
     /// Checks that sssd resolves this group.
     LookUpGroup(GroupDn),
     /// Looks up these accounts in sssd. Only the first [`LOOK_UP_MAX`] are queried.
@@ -166,6 +170,16 @@ impl Program {
                 sandbox: Sandbox::PackageManager,
             },
             Self::ShowSshd => sshd("sshd-show", "-T"),
+            Self::ShowSshdFor(account) => {
+                let mut run = sshd("sshd-show-account", "-T");
+                run.arguments.extend(["-C".to_owned(), format!("user={account}")]);
+                run
+            }
+            Self::ListGroups(account) => Invocation {
+                path: "/usr/bin/id",
+                arguments: ["--groups", "--name", "--zero", "--", account.as_str()].map(str::to_owned).to_vec(),
+                ..getent("id-groups", &[])
+            },
             Self::LookUpGroup(group) => Invocation {
                 limit: Duration::from_secs(20),
                 output_max: 16 * 1024,
@@ -232,10 +246,12 @@ mod tests {
     #[test]
     fn every_program_is_run_with_exactly_these_arguments() {
         let group = "cn=lucia-owners,ou=Groups,dc=lucia,dc=home,dc=arpa".parse().unwrap();
-        let names = ["alice", "bob.b"].map(|name| name.parse().unwrap()).to_vec();
+        let names: Vec<AccountName> = ["alice", "bob.b"].map(|name| name.parse().unwrap()).to_vec();
         for (program, line) in [
             (Program::CheckSshd, "/usr/sbin/sshd -t -f /etc/ssh/sshd_config"),
             (Program::ShowSshd, "/usr/sbin/sshd -T -f /etc/ssh/sshd_config"),
+            (Program::ShowSshdFor(names[0].clone()), "/usr/sbin/sshd -T -f /etc/ssh/sshd_config -C user=alice"),
+            (Program::ListGroups(names[0].clone()), "/usr/bin/id --groups --name --zero -- alice"),
             (Program::LookUpGroup(group), "/usr/bin/getent -s sss group lucia-owners"),
             (Program::LookUpAccounts(names), "/usr/bin/getent -s sss passwd alice bob.b"),
         ] {

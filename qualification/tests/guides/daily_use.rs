@@ -147,6 +147,7 @@ fn read_logs(_: &Lab, fleet: &mut Quickstart) {
     block("logs.md#limit-what-can-be-read/2").run(root(server));
     alice.run("luciactl logs web-1 ssh");
     block("logs.md#see-usage-over-time").run(alice);
+    block("logs.md#exclude-a-disk-that-is-full-by-design").run(alice);
 }
 
 fn limit_a_node(_: &Lab, fleet: &mut Quickstart) {

@@ -1,6 +1,11 @@
 //! The guides in `docs`, followed on real machines. `tests/tidy` checks that no block of commands is left out.
 
-#![expect(clippy::unwrap_used, clippy::panic, reason = "helpers of tests stop the test where it stands")]
+#![expect(
+    clippy::unwrap_used,
+    clippy::indexing_slicing,
+    clippy::panic,
+    reason = "helpers of tests stop the test where it stands"
+)]
 
 #[path = "../common/mod.rs"]
 mod common;

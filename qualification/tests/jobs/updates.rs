@@ -20,7 +20,7 @@ const AUDIT: &str = "! dpkg --audit 2>&1 | grep .";
 
 /// Replaces the repository with the packages that `script` builds.
 #[track_caller]
-fn publish_packages(server: &Node, script: &str) {
+pub(crate) fn publish_packages(server: &Node, script: &str) {
     sh(server, &format!("{SAMPLE_PACKAGES}rm -rf $REPO/pool; mkdir -p $REPO/pool/stable\n{script}\npublish"));
 }
 
@@ -154,13 +154,17 @@ fn old_lists_and_lost_sources(fleet: &Quickstart, server: &Node) {
     // An ask refreshes even recent lists.
     sh(server, "cp -a /var/tmp/lists /var/lib/apt/");
     let summary = check(fleet);
-    // The repository gets a package that the lists do not know, and an installation must not discover it.
+    // The repository gets a package that the lists do not know, and an installation must report it, not install it.
     publish_packages(
         server,
         "cp -a /var/lib/apt/lists /var/tmp/; cp /var/tmp/shop.deb $REPO/pool/stable; sample libcart 3",
     );
     sh(server, &format!("cp -a /var/tmp/lists /var/lib/apt/; {age}"));
-    assert_installs_as_counted(fleet, &summary, &install(fleet, ""), "Setting up shop");
+    let outdated = assert_ends(fleet, &install(fleet, ""), "done 1", "now offer 1 more");
+    assert_eq!(
+        join_members(&outdated["updates"]["upgraded"]["first"], &["name"]),
+        join_members(&summary["packages"], &["name"])
+    );
     let summary = wait_for_summary(fleet, |summary| summary["packages"][0]["name"] == "libcart");
     assert_eq!((days(&summary), &summary["message"]), (0, &Value::Null));
 
@@ -234,7 +238,7 @@ fn kernels_and_reboots(fleet: &mut Quickstart) {
     publish_packages(
         server,
         "have linux-image-amd64; sample linux-image-amd64 2 'Depends: linux-image-10'
-        POSTINST='touch /boot/vmlinuz-6.1.0-10-amd64' sample linux-image-10 2
+        FILE=boot/vmlinuz-6.1.0-10-amd64 sample linux-image-10 2
         mount -t tmpfs -o size=1m boot /boot; head -c 600k /dev/zero >/boot/vmlinuz-6.1.0-9-amd64",
     );
     let summary = check(fleet);

@@ -332,7 +332,7 @@ fn report_shows_the_files_and_explains_what_is_missing() {
     let skipped = node.sync(&now).dropped;
     let report = || {
         let installed = KeyFiles::open(&node.0.root()).unwrap().read_installed().unwrap();
-        crate::keys::status::build_report(&now, &installed, &skipped, None)
+        crate::keys::status::build_report(&now, &installed, &skipped, &Default::default(), None)
     };
     let entries: Vec<_> =
         report().entries.iter().map(|one| (one.subject.clone(), one.origin.is_some(), one.problem.is_some())).collect();

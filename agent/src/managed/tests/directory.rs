@@ -23,7 +23,9 @@ const KEYS: &str = "/etc/ssh/lucia-authorized-keys";
 
 pub(super) fn succeed(request: &RunnerCall) -> ScriptedResult {
     match request {
-        RunnerCall::Run(Program::ReadJournal(..) | Program::CheckUpdates { .. }) => {
+        RunnerCall::Run(
+            Program::ReadJournal(..) | Program::CheckUpdates { .. } | Program::ShowSshdFor(_) | Program::ListGroups(_),
+        ) => {
             panic!("{request:?} was not scripted")
         }
         RunnerCall::Run(Program::ShowSshd) => ScriptedResult::Exit(0, SHOWN),

@@ -5,38 +5,20 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use lucia_proto::base::bounded::Text;
 use lucia_proto::base::limits::DISK_BYTES_MAX;
-use lucia_proto::node::usage::{DiskUsage, InterfaceUsage};
+use lucia_proto::node::usage::{DISKS_LISTED_MAX, DiskUsage, InterfaceUsage, MORE_DISKS, MountPoint, unescape_mount};
 use nix::sys::statvfs::statvfs;
 
+use super::mounts::{LocalFileSystem, local_file_systems};
+use crate::host::read;
 use crate::host::root::Root;
-use crate::inventory::read;
 
 const FILE_MAX: u64 = 1 << 20;
-/// Only these file systems are queried for their size: a network file system can hang, and an image is always full.
-const LOCAL: [&str; 11] = ["ext2", "ext3", "ext4", "xfs", "btrfs", "zfs", "f2fs", "bcachefs", "vfat", "exfat", "ntfs3"];
+/// The room in a member of a heartbeat's `extensions`.
+const UNMEASURED_TEXT_MAX: usize = 256;
+/// How long the uplinks are taken as known while the interfaces stay the same.
+const UPLINKS_VALID_SECS: u64 = 600;
 /// Interfaces of guests. Only their names tell them from the uplink of a machine that is itself a container.
 const VIRTUAL: [&str; 6] = ["veth", "docker", "br-", "tap", "vnet", "fw"];
-
-/// Returns each local file system once, by its shortest mount point.
-fn local_mount_points(mountinfo: &str) -> Vec<String> {
-    let mut found: Vec<_> = mountinfo
-        .lines()
-        .filter_map(|line| {
-            let mut fields = line.split(' ');
-            let (block_device, point) = (fields.nth(2)?, fields.nth(1)?);
-            let kind = fields.skip_while(|field| *field != "-").nth(1)?;
-            (point == "/" || LOCAL.contains(&kind)).then_some((point.len(), point, block_device))
-        })
-        .collect();
-    found.sort_unstable();
-    found.dedup_by_key(|(_, point, _)| *point);
-    let mut block_devices = BTreeSet::new();
-    found
-        .into_iter()
-        .filter(|(.., block_device)| block_devices.insert(*block_device))
-        .map(|(_, point, _)| point.replace("\\040", " "))
-        .collect()
-}
 
 pub(super) fn disk_usage(root: &Root, mount: &str) -> Option<DiskUsage> {
     let stat = statvfs(&root.join(mount)).ok()?;
@@ -54,14 +36,38 @@ pub(super) fn total_and_available_bytes(blocks: u64, available_blocks: u64, bloc
     Some((total, available_blocks.saturating_mul(block_size).min(total)))
 }
 
-/// Returns the disks, fullest first.
-pub(super) fn all_disk_usage(root: &Root) -> Vec<DiskUsage> {
+/// Returns the disks, fullest first, and those that cannot be measured, as [`UNMEASURED_DISKS`] lists them.
+///
+/// [`UNMEASURED_DISKS`]: lucia_proto::node::agent::UNMEASURED_DISKS
+pub(super) fn all_disk_usage(root: &Root) -> (Vec<DiskUsage>, String) {
     let mountinfo = read::text(&root.join("proc/self/mountinfo"), FILE_MAX).unwrap_or_default();
-    let mut disks: Vec<_> = local_mount_points(&mountinfo).iter().filter_map(|mount| disk_usage(root, mount)).collect();
-    disks.sort_by_key(|disk| {
-        (disk.available_bytes * 100 / disk.total_bytes).min(100 - u64::from(disk.inodes_percent.unwrap_or(0)))
-    });
-    disks
+    let (mut disks, mut unmeasured) = (Vec::new(), Vec::new());
+    for LocalFileSystem { name, reachable_at } in local_file_systems(&mountinfo) {
+        match reachable_at.iter().find_map(|point| disk_usage(root, &unescape_mount(point))) {
+            Some(disk) => disks.push(disk),
+            None => unmeasured.extend(MountPoint::from_str_lossy(name)),
+        }
+    }
+    disks.sort_by_key(percent_free);
+    let has_more_full = disks.get(DISKS_LISTED_MAX).is_some_and(|disk| percent_free(disk) <= 10);
+    (disks, list_unmeasured(&unmeasured, has_more_full))
+}
+
+fn percent_free(disk: &DiskUsage) -> u64 {
+    (disk.available_bytes * 100 / disk.total_bytes).min(100 - u64::from(disk.inodes_percent.unwrap_or(0)))
+}
+
+/// Lists as many mounts as fit, and says so if any that need attention are left out.
+fn list_unmeasured(mounts: &[MountPoint], has_more_full: bool) -> String {
+    let mut length = MORE_DISKS.len();
+    let fits = |mount: &&str| {
+        length += mount.len() + 1;
+        length <= UNMEASURED_TEXT_MAX
+    };
+    let mut listed: Vec<_> =
+        mounts.iter().map(MountPoint::as_str).take(DISKS_LISTED_MAX - 1).take_while(fits).collect();
+    listed.extend((has_more_full || listed.len() < mounts.len()).then_some(MORE_DISKS));
+    listed.join(" ")
 }
 
 /// Returns the interfaces through which traffic enters and leaves the machine. A bridge, bond, VLAN or tunnel would count
@@ -87,6 +93,8 @@ fn uplinks<'a>(root: &Root, names: impl Iterator<Item = &'a String> + Clone) -> 
 pub(super) struct TrafficCounters {
     uptime: u64,
     counters: BTreeMap<String, ByteCounts>,
+    /// The [`uplinks`], and the uptime at which they were found.
+    uplinks: (BTreeSet<String>, u64),
 }
 
 #[derive(Debug)]
@@ -106,10 +114,12 @@ impl TrafficCounters {
             let (received, sent) = (numbers.next()??, numbers.nth(7)??);
             (name != "lo" && (received, sent) != (0, 0)).then(|| (name.to_owned(), ByteCounts { received, sent }))
         });
-        let mut counters: BTreeMap<_, _> = counters.collect();
-        let counted = uplinks(root, counters.keys());
-        counters.retain(|name, _| counted.contains(name));
-        let before = std::mem::replace(self, Self { uptime: uptime_secs, counters });
+        let counters: BTreeMap<_, _> = counters.collect();
+        let mut counted = std::mem::take(&mut self.uplinks);
+        if !counters.keys().eq(self.counters.keys()) || uptime_secs.abs_diff(counted.1) >= UPLINKS_VALID_SECS {
+            counted = (uplinks(root, counters.keys()), uptime_secs);
+        }
+        let before = std::mem::replace(self, Self { uptime: uptime_secs, counters, uplinks: counted });
         let rate = |now: u64, then| {
             now.checked_sub(then)?
                 .checked_div(uptime_secs.checked_sub(before.uptime)?)
@@ -118,6 +128,7 @@ impl TrafficCounters {
         let mut rates: Vec<_> = self
             .counters
             .iter()
+            .filter(|(name, _)| self.uplinks.0.contains(*name))
             .filter_map(|(name, now)| {
                 let then = before.counters.get(name)?;
                 Some(InterfaceUsage {
@@ -163,12 +174,24 @@ mod tests {
         }
     }
 
+    // spec: RS-13
+    #[test]
+    fn disks_that_do_not_fit_are_announced() {
+        for (count, length, has_more_full, expected) in [
+            (0, 1, false, (0, false)),
+            (0, 1, true, (1, true)),
+            (11, 9, false, (11, false)),
+            (12, 9, false, (12, true)),
+            (3, 110, false, (3, true)),
+        ] {
+            let text = list_unmeasured(&vec!["/".repeat(length).parse().unwrap(); count], has_more_full);
+            assert_eq!((text.split_whitespace().count(), text.ends_with(MORE_DISKS)), expected, "{text}");
+        }
+    }
+
     // spec: LG-20
     #[test]
-    fn disks_count_once_and_traffic_is_a_rate() {
-        let mountinfo = "1 0 8:1 /usr/lib /usr/lib ro - ext4 /dev/sda1 rw\n2 0 8:1 / / ro shared:1 - ext4 /dev/sda1 rw\n\
-            3 2 8:2 / /srv/my\\040data ro - xfs /dev/sda2 rw\n4 2 0:9 / /nfs ro - nfs4 a:/b rw\n5 2 7:0 / /snap ro - squashfs /dev/loop0 ro\n";
-        assert_eq!(local_mount_points(mountinfo), ["/", "/srv/my data"]);
+    fn traffic_is_a_rate() {
         let (scratch, mut traffic) = (Scratch::new(), TrafficCounters::default());
         for (uptime, received, expected) in
             [(10, 100, vec![]), (40, 400, vec![(10, 20)]), (40, 500, vec![]), (70, 5, vec![])]

@@ -9,8 +9,8 @@ use std::path::{Path, PathBuf};
 use lucia_proto::base::limits::GPUS_MAX;
 
 use super::system::{chip_temperature, find_sensor_dirs, hottest};
+use crate::host::read;
 use crate::host::root::Root;
-use crate::inventory::read;
 
 /// hwmon drivers that measure a GPU.
 const CHIPS: &[&str] = &["amdgpu", "radeon", "nouveau", "xe", "i915"];

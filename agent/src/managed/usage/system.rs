@@ -4,8 +4,8 @@ use std::path::{Path, PathBuf};
 
 use lucia_proto::base::bounded::Text;
 
+use crate::host::read;
 use crate::host::root::Root;
-use crate::inventory::read;
 
 /// Maximum size of os-release.
 const OS_RELEASE_MAX: u64 = 64 * 1024;

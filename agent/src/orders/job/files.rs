@@ -74,8 +74,11 @@ impl JobFiles {
     }
 
     /// Lists the jobs that have a file.
-    pub fn list(&self) -> Result<Vec<OrderId>, Failure> {
-        let names = self.0.list(usize::MAX)?.into_iter();
+    pub fn list_without_creating(root: &Root) -> Result<Vec<OrderId>, Failure> {
+        if !root.jobs().exists() {
+            return Ok(Vec::new());
+        }
+        let names = Self::open_or_create(root)?.0.list(usize::MAX)?.into_iter();
         Ok(names.filter_map(|name| name.as_str().strip_suffix(".json")?.parse().ok()).collect())
     }
 

@@ -188,7 +188,9 @@ impl JobProcess {
         let signal = status.and_then(|status| status.signal()?.try_into().ok());
         let end = interrupted.unwrap_or_else(|| if exit_code.is_some() { JobEnd::Done } else { JobEnd::Killed });
         let reason = if self.cgroup.ran_out_of_memory() {
-            Some("the kernel killed a process that ran out of memory")
+            Some(
+                "the kernel killed a process that ran out of memory; raise --memory, unless the machine itself has too little",
+            )
         } else {
             (had_leftovers && end == JobEnd::Done)
                 .then_some("its background processes were stopped; use systemd-run to keep one running")

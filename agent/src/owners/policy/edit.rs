@@ -145,25 +145,47 @@ pub fn install_default(root: &Root) -> Result<(), EditError> {
 /// # Errors
 /// Any [`EditError`]; the file is unchanged.
 pub fn update_local_accounts(root: &Root, change: impl FnOnce(&mut BTreeSet<AccountName>)) -> Result<(), EditError> {
+    let comment = "Local accounts (uid 1000 or above) that owners may give SSH keys.";
+    set_table_line(root, "ssh-keys", "local-accounts", comment, |file| {
+        change(&mut file.local_accounts);
+        format!("{:?}", file.local_accounts.iter().map(AccountName::as_str).collect::<Vec<_>>())
+    })
+}
+
+/// Sets the longest time limit that an order may give a script.
+///
+/// # Errors
+/// Any [`EditError`]; the file is unchanged.
+pub fn set_script_seconds_max(root: &Root, seconds: u32) -> Result<(), EditError> {
+    set_table_line(root, "scripts", "max-timeout-seconds", "The longest time limit of a script.", |file| {
+        file.script_seconds_max = seconds;
+        seconds.to_string()
+    })
+}
+
+/// Changes the only key of a table, or adds the table. `change` returns the new value as TOML.
+fn set_table_line(
+    root: &Root,
+    table: &str,
+    key: &str,
+    comment: &str,
+    change: impl FnOnce(&mut PolicyFile) -> String,
+) -> Result<(), EditError> {
     rewrite_policy_file(root, |existing| {
         let text = existing.unwrap_or_else(|| policy_text_allowing(LEGACY_KINDS.into_iter()));
         let mut wanted = super::parse(&text)?;
         let before = wanted.clone();
-        change(&mut wanted.local_accounts);
+        let new = format!("{key} = {}", change(&mut wanted));
         if wanted == before {
             return Ok(None);
         }
-        let new =
-            format!("local-accounts = {:?}", wanted.local_accounts.iter().map(AccountName::as_str).collect::<Vec<_>>());
-        let edited = match text.lines().find(|line| line.trim_start().starts_with("local-accounts")) {
+        let edited = match text.lines().find(|line| line.trim_start().starts_with(key)) {
             Some(old) => text.replace(old, &new),
-            None => format!(
-                "{text}\n[ssh-keys]\n# Local accounts (uid 1000 or above) that owners may give SSH keys.\n{new}\n"
-            ),
+            None => format!("{text}\n[{table}]\n# {comment}\n{new}\n"),
         };
         if super::parse(&edited).ok() != Some(wanted) {
             return Err(
-                Failure::new(format!("cannot edit /etc/lucia/{NAME}; write `{new}` under [ssh-keys] by hand")).into()
+                Failure::new(format!("cannot edit /etc/lucia/{NAME}; write `{new}` under [{table}] by hand")).into()
             );
         }
         Ok(Some(edited))
