@@ -232,7 +232,14 @@ impl Phase<'_> {
         let expected = usize::from(phase);
         let has_all = |status: &Value| accepted_scripts(&status["owners"]["orders"]) == expected;
         self.wait_for_status(&self.agent(), "the script", has_all);
-        assert_eq!(accepted_scripts(&self.json(&["drafts"])["drafts"]), expected);
+        let drafts = &self.json(&["drafts"])["drafts"];
+        assert_eq!(accepted_scripts(drafts), expected);
+        for script in drafts.as_array().into_iter().flatten().filter(|order| order["kind"] == "exec") {
+            // It has not succeeded, so the command may fail, but only after it has read the node's stage.
+            let shown = self.try_owner(&["--json", "result", script["code"].as_str().unwrap()]);
+            let shown = shown.unwrap_or_else(|output| output);
+            assert!(shown.contains(node) && !shown.contains("answer_invalid"), "{shown}");
+        }
     }
 
     /// Runs `keys add` for the key with this number, in the baseline's spelling.

@@ -6,6 +6,7 @@ mod audit;
 mod fleet;
 mod jobs;
 mod machines;
+mod old_client;
 mod orders;
 mod owners;
 mod query;
@@ -19,6 +20,7 @@ use http::StatusCode;
 use lucia_people::calls::{PeopleCall, on};
 use lucia_proto::calls::Endpoint;
 
+use self::old_client::Vocabulary;
 use self::request::{json_ok, not_found_and_close};
 use super::answer::{HttpAnswer, into_response};
 use super::route::Route;
@@ -45,6 +47,15 @@ pub(super) async fn dispatch(state: &AppState, request: CheckedCall<'_>) -> Resu
         Route::People(PeopleCall::WorkerTime) => return jobs::long_poll_worker_time(state, &request),
         Route::People(PeopleCall::Progress) => return jobs::long_poll_progress(state, &request),
         Route::People(PeopleCall::Ask) => return jobs::query_node(state, &request).await,
+        Route::People(
+            call @ (PeopleCall::Drafts
+            | PeopleCall::DropDraft
+            | PeopleCall::StateOrders
+            | PeopleCall::AddRollout
+            | PeopleCall::MakeRollout
+            | PeopleCall::Rollout
+            | PeopleCall::CancelRollout),
+        ) => Vocabulary::from_headers(headers).translate(dispatch_people_call(state, call, &request).await?),
         Route::People(call) => dispatch_people_call(state, call, &request).await?,
         Route::Page(page) => page::serve_page(state, page, target, headers).await?,
     };
