@@ -31,6 +31,12 @@ const HOST: &[&str] = &[
     "systemctl",
     "systemd-sysusers",
     "systemd-tmpfiles",
+    "test",
+    "truncate",
+    "echo",
+    // On the host of a container.
+    "pct",
+    "incus",
 ];
 /// Programs of ours.
 const OURS: &[&str] = &["lucia-controller", "lucia-enrollment-worker", "lucia-node-agent", "luciactl"];

@@ -305,9 +305,9 @@ pub(crate) const WRITES: &[(&str, usize)] = &[
     ("worker/src/owners/roster.rs", 3),
     ("worker/src/cycle.rs", 3),
     ("worker/src/cycle/deliver.rs", 1),
-    // `setup` writes each file once and is safe to repeat; its crash points are not walked.
+    // `setup` creates each file once, or replaces its list of names, and is safe to repeat. Its crash points are not walked.
     ("worker/src/cli/setup/root_key.rs", 3),
-    ("worker/src/cli/setup/steps.rs", 1),
+    ("worker/src/cli/setup/steps.rs", 2),
     // These only call a wrapper, of the same name, around a write that is counted above.
     ("agent/src/managed/results.rs", 1),
     ("controller/src/parts/enrollment/mod.rs", 1),

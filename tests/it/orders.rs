@@ -3,6 +3,8 @@
 
 use std::time::Duration;
 
+use lucia_agent::host::etc::EtcDir;
+use lucia_agent::owners::policy::edit::update_local_accounts;
 use lucia_people::order_state::DraftState;
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::limits::{CHALLENGE_LIFETIME, ROSTER_PAYLOAD_MAX};
@@ -36,6 +38,16 @@ pub(crate) async fn node_with_owners(seed: u64) -> (World, Machine) {
     (world, machine)
 }
 
+/// The same, with a local account `alice` that may get keys. Without it, a grant is accepted and then fails.
+async fn node_with_account(seed: u64) -> (World, Machine) {
+    let (world, machine) = node_with_owners(seed).await;
+    let root = machine.root();
+    std::fs::write(root.join("etc/passwd"), "alice:x:1000:1000::/:/bin/sh\n").unwrap();
+    std::fs::create_dir_all(root.join(EtcDir::AuthorizedKeys.path())).unwrap();
+    update_local_accounts(root, |names| names.extend(["alice".parse().unwrap()])).unwrap();
+    (world, machine)
+}
+
 /// Whether the node holds this roster and could take an order.
 fn is_fresh(machine: &Machine, roster: u64) -> bool {
     let owners = machine.status().owners.unwrap_or_default();
@@ -62,7 +74,7 @@ pub(crate) fn with_orders(mut reply: lucia_tests::hostile_controller::Reply, ord
 #[tokio::test(start_paused = true)]
 async fn an_owner_orders_keys_and_the_node_holds_them() {
     for seed in seeds() {
-        let (world, mut machine) = node_with_owners(seed).await;
+        let (world, mut machine) = node_with_account(seed).await;
         let first = world.draft_ssh_key(&alice(), &machine.id(), grant_key("alice", 1, None));
         world.submit_order(&alice(), &first);
         world.run_until_state(&mut machine, &first, DraftState::Done).await;
@@ -121,7 +133,7 @@ async fn a_removed_owners_order_is_refused_at_the_next_heartbeat() {
 // spec: OS-90
 #[tokio::test(start_paused = true)]
 async fn retiring_a_stolen_worker_key_undoes_its_roster() {
-    let (world, mut machine) = node_with_owners(SEEDS[2]).await;
+    let (world, mut machine) = node_with_account(SEEDS[2]).await;
     let (thief, mallory) = (world.worker_key(), TestOwner::new("mallory", 47));
     let honest = world.controller().people.roster_view().roster.unwrap();
     let mut roster: Roster =
@@ -263,7 +275,7 @@ async fn withheld_roster_blocks_orders_after_restart_or_fresh_answer() {
 // spec: OS-5
 #[tokio::test(start_paused = true)]
 async fn orders_forged_by_the_controller_are_never_executed() {
-    let (world, mut machine) = node_with_owners(SEEDS[0]).await;
+    let (world, mut machine) = node_with_account(SEEDS[0]).await;
     let (owner, id) = (alice(), machine.id());
     let good = world.draft_ssh_key(&owner, &id, grant_key("alice", 5, None));
     world.submit_order(&owner, &good);
