@@ -62,8 +62,8 @@ fn write_state_file(node: &Node, file: &str, text: &str) {
 
 fn unit_state(node: &Node) -> (String, String) {
     let show = |property: &str| stdout_of(node, &["systemctl", "show", "--value", "-p", property, "lucia-node-agent"]);
-    // The agent reports READY before such an exit, so a start may return while the unit is still stopping.
-    let ended = |_: &u32| show("ActiveState") != "deactivating";
+    // The agent reports READY before such an exit, so a start may return while the unit has not ended.
+    let ended = |_: &u32| matches!(show("ActiveState").as_str(), "inactive" | "failed");
     assert!((0..500).find(ended).is_some());
     (show("ActiveState"), show("ExecMainStatus"))
 }

@@ -23,6 +23,7 @@ use lucia_proto::test_support::key;
 use lucia_tests::hostile_controller::until;
 use lucia_tests::programs::{CONTROLLER_NAME, Running, Scratch, Site, run, run_within};
 use lucia_tests::sim::{Dialer, Failure, SimNode};
+use nix::sys::signal::Signal;
 use serde_json::Value;
 
 use crate::second::{built_programs_dir, skip};
@@ -34,7 +35,8 @@ const NO_PROGRAMS: &str = "no built programs beside this test; `make test` build
 
 /// A controller, a worker, and the directory of an owner's luciactl. A test that fails prints all their logs.
 struct Fleet {
-    _programs: (Running, Running),
+    worker: Running,
+    _controller: Running,
     site: Site,
     home: Scratch,
 }
@@ -62,7 +64,8 @@ impl Fleet {
             let text = fs::read_to_string(&file).unwrap().replacen(&name, &format!("{name}, \"localhost\""), 1);
             fs::write(file, text).unwrap();
         }
-        Self { _programs: site.up().await.unwrap(), site, home: Scratch::new("outsider-owner").unwrap() }
+        let (worker, controller) = site.up().await.unwrap();
+        Self { worker, _controller: controller, site, home: Scratch::new("outsider-owner").unwrap() }
     }
 
     fn run_luciactl(&self, args: &[&str]) -> Result<String, Failure> {
@@ -252,7 +255,10 @@ async fn pending_response_says_who_it_waits_for() {
     fleet.site.ctl(&[&approve[..], &["--yes"]].concat()).unwrap();
     let task_id = node.install().await.unwrap();
 
-    let mut seen = Vec::new();
+    // A running worker can see the request before the controller has answered the first call.
+    fleet.worker.signal(Signal::SIGSTOP);
+    let mut seen = vec![enroll(&dialer, &mut node, &task_id).await];
+    fleet.worker.signal(Signal::SIGCONT);
     for _ in 0..300 {
         let answer = enroll(&dialer, &mut node, &task_id).await;
         if !seen.contains(&answer) {

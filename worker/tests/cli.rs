@@ -242,6 +242,18 @@ fn next_message(socket: &UnixDatagram) -> String {
     }
 }
 
+/// Gives the worker a few cycles. Counting messages would not do, since old ones may still be queued.
+fn read_messages_until(socket: &UnixDatagram, is_done: impl Fn() -> bool) {
+    let deadline = monotonic_time() + Duration::from_secs(15);
+    while !is_done() && monotonic_time() < deadline {
+        next_message(socket);
+    }
+}
+
+fn monotonic_time() -> Duration {
+    nix::time::clock_gettime(nix::time::ClockId::CLOCK_MONOTONIC).map(Duration::from).unwrap()
+}
+
 /// The worker as a daemon, stopped when the test ends.
 struct Daemon(Child);
 
@@ -297,13 +309,7 @@ fn run_notifies_systemd_answers_promptly_and_stops_on_sigterm() {
     let node = TestNode::new(1);
     site.controller.approve(&node);
     site.controller.request_certificate(&node);
-    // The turn that the file woke, or the one after it.
-    for _ in 0..5 {
-        heard("WATCHDOG=1");
-        if site.controller.answer(&node.node_id).is_some() {
-            break;
-        }
-    }
+    read_messages_until(&socket, || site.controller.answer(&node.node_id).is_some());
     site.accept(&node);
     let status = std::fs::read(site.path("controller/nodes/enrollment-responses/enrollment-worker.json")).unwrap();
     WorkerStatus::from_bytes(&status).unwrap().check_available(now()).unwrap();
@@ -328,12 +334,11 @@ fn file_event_flood_does_not_spin_the_worker() {
     while !next_message(&socket).contains("WATCHDOG=1") {}
     // Rename as fast as possible for two seconds; each turn pings the watchdog once.
     let (from, to) = (site.controller.dir.join("nodes/x"), site.controller.dir.join("nodes/removals/x"));
-    let clock = || nix::time::clock_gettime(nix::time::ClockId::CLOCK_MONOTONIC).map(Duration::from).unwrap();
-    let end = clock() + Duration::from_secs(2);
+    let end = monotonic_time() + Duration::from_secs(2);
     let (mut cycles, mut renames) = (0, 0_u32);
     std::fs::write(&from, "").unwrap();
     socket.set_nonblocking(true).unwrap();
-    while clock() < end {
+    while monotonic_time() < end {
         std::fs::rename(&from, &to).unwrap();
         std::fs::rename(&to, &from).unwrap();
         renames += 1;
@@ -346,12 +351,7 @@ fn file_event_flood_does_not_spin_the_worker() {
     let node = TestNode::new(1);
     site.controller.approve(&node);
     site.controller.request_certificate(&node);
-    for _ in 0..5 {
-        next_message(&socket);
-        if site.controller.answer(&node.node_id).is_some() {
-            break;
-        }
-    }
+    read_messages_until(&socket, || site.controller.answer(&node.node_id).is_some());
     site.accept(&node);
     kill(daemon.pid(), Signal::SIGTERM).unwrap();
     assert_eq!(daemon.wait_for_exit(), Some(0));
@@ -371,12 +371,7 @@ fn admit_works_beside_a_running_worker() {
     let code = node.fingerprint.verification_code();
     let ran = site.run(&["admit", code.as_str(), "--fingerprint", &node.fingerprint.to_string()]);
     ran.expect(0, "n1");
-    for _ in 0..6 {
-        next_message(&socket);
-        if site.controller.answer(&node.node_id).is_some() {
-            break;
-        }
-    }
+    read_messages_until(&socket, || site.controller.answer(&node.node_id).is_some());
     site.accept(&node);
 }
 
@@ -399,12 +394,7 @@ fn owners_come_and_go_beside_a_running_worker() {
     }
     site.run(&["owner", "remove", "victor", "--yes"]).exit(0);
     let [own, published] = ["worker", "controller/nodes/owner-responses"].map(|dir| site.path(dir).join("roster.json"));
-    for _ in 0..12 {
-        if std::fs::read(&published).ok() == std::fs::read(&own).ok() {
-            break;
-        }
-        next_message(&socket);
-    }
+    read_messages_until(&socket, || std::fs::read(&published).ok() == std::fs::read(&own).ok());
     assert_eq!(std::fs::read(published).unwrap(), std::fs::read(own).unwrap());
     assert!(daemon.0.try_wait().unwrap().is_none(), "it runs on");
 }

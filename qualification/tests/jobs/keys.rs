@@ -137,12 +137,12 @@ fn key_is_revoked_after_one_of_its_nodes_was_removed(fleet: &Quickstart) {
 
 /// With the agent stopped too, only sshd can end the key.
 fn key_expires_while_the_controller_is_down(fleet: &Quickstart) {
-    grant(fleet, "alice", "visitor", "web-1 --expires 15s");
-    sh(&fleet.site, "systemctl stop lucia-controller");
+    grant(fleet, "alice", "visitor", "web-1 --expires 30s");
     sh(&fleet.servers["web-1"], "systemctl stop lucia-node-agent");
+    sh(&fleet.site, "systemctl stop lucia-controller");
     let has_expired = || (!logs_in(fleet, "visitor", WEB_1)).then_some(());
     assert!(
-        lucia_qualification::wait::wait_every(Duration::from_secs(1), Duration::from_secs(30), has_expired).is_some()
+        lucia_qualification::wait::wait_every(Duration::from_secs(1), Duration::from_secs(45), has_expired).is_some()
     );
     sh(&fleet.servers["web-1"], "grep ^expiry-time= /etc/ssh/lucia-authorized-keys/admin");
 }
