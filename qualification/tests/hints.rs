@@ -9,12 +9,10 @@
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use common::{Scratch, built_program};
-use fleet::{after_the_readme, assert_exit, eventually, ok, sh};
+use fleet::{after_the_readme, assert_exit, eventually, in_a_lab, ok, sh};
 use lucia_qualification::node::Node;
-use lucia_qualification::packages::{self, Suite};
+use lucia_qualification::packages::Suite;
 use lucia_qualification::quickstart::{Lab, Quickstart, URL, answer_approval_prompts};
-use lucia_qualification::skip;
 use lucia_qualification::terminal::Terminal;
 use serde_json::Value;
 
@@ -246,33 +244,31 @@ fn messages_name_the_cause_and_their_fix_works() {
 // spec: RS-40, RS-42
 #[test]
 fn setup_corrects_a_mistyped_name() {
-    let (test, helper) = ("mistyped-name", built_program("lucia-qualification"));
-    let programs = helper.parent().unwrap();
-    if let Err(missing) = packages::check_prerequisites(programs) {
-        return skip::record(test, &missing.to_string()).unwrap();
-    }
-    let scratch = Scratch::new(test);
-    let lab = ok(Lab::new(&helper, &scratch.0, &ok(packages::repository(programs))));
-    let site = ok(lab.boot("site", 1, Suite::Bookworm));
-    sh(&site, "sh /srv/lucia/add-repository && apt-get install -y lucia-controller lucia-enrollment-worker luciactl");
-    assert!(assert_exit(69, &site, "luciactl nodes").contains(SETUP), "systemctl would start nothing");
-    sh(&site, NO_NAME_SERVER);
-    let mistyped = sh(&site, &format!("{SETUP} --name contoller.example.org"));
+    in_a_lab("mistyped-name", |lab| {
+        let site = ok(lab.boot("site", 1, Suite::Bookworm));
+        sh(
+            &site,
+            "sh /srv/lucia/add-repository && apt-get install -y lucia-controller lucia-enrollment-worker luciactl",
+        );
+        assert!(assert_exit(69, &site, "luciactl nodes").contains(SETUP), "systemctl would start nothing");
+        sh(&site, NO_NAME_SERVER);
+        let mistyped = sh(&site, &format!("{SETUP} --name contoller.example.org"));
 
-    // Edited by hand, while the services still have the old name.
-    sh(&site, "sed -i s/contoller.example/controler.example/ /etc/lucia/*.toml");
-    sh(&site, SETUP);
-    assert!(line_from(&mistyped, "Warning").contains("contoller.example.org"));
+        // Edited by hand, while the services still have the old name.
+        sh(&site, "sed -i s/contoller.example/controler.example/ /etc/lucia/*.toml");
+        sh(&site, SETUP);
+        assert!(line_from(&mistyped, "Warning").contains("contoller.example.org"));
 
-    sh(&site, "echo '# Mine.' >>/etc/lucia/controller.toml && chown :lucia-controller /etc/lucia/controller.toml");
-    let files = "cd /etc/lucia && chmod 640 controller.toml && cat *.toml && stat -c '%a %G' *.toml";
-    let before = sh(&site, files);
-    let corrected = sh(&site, &format!("{SETUP} --name controller.example.org"));
-    assert!(corrected.contains(URL) && !corrected.contains("Warning"), "{corrected}");
-    let after = sh(&site, &files.replace("chmod 640 controller.toml", "true"));
-    assert_eq!(after, before.replace("controler.example", "controller.example"));
+        sh(&site, "echo '# Mine.' >>/etc/lucia/controller.toml && chown :lucia-controller /etc/lucia/controller.toml");
+        let files = "cd /etc/lucia && chmod 640 controller.toml && cat *.toml && stat -c '%a %G' *.toml";
+        let before = sh(&site, files);
+        let corrected = sh(&site, &format!("{SETUP} --name controller.example.org"));
+        assert!(corrected.contains(URL) && !corrected.contains("Warning"), "{corrected}");
+        let after = sh(&site, &files.replace("chmod 640 controller.toml", "true"));
+        assert_eq!(after, before.replace("controler.example", "controller.example"));
 
-    sh(&site, "touch -d '1 minute ago' /etc/lucia/*.toml");
-    let processes = "systemctl show -P MainPID lucia-controller lucia-enrollment-worker";
-    assert_eq!(sh(&site, processes), sh(&site, &format!("{SETUP} >/dev/null && {processes}")));
+        sh(&site, "touch -d '1 minute ago' /etc/lucia/*.toml");
+        let processes = "systemctl show -P MainPID lucia-controller lucia-enrollment-worker";
+        assert_eq!(sh(&site, processes), sh(&site, &format!("{SETUP} >/dev/null && {processes}")));
+    });
 }

@@ -45,23 +45,29 @@ pub(crate) fn shell_block(name: &str) -> String {
     format!("set -e\n{}", ok(lucia_qualification::guide::block_text(name)))
 }
 
-/// Types the README's commands, then runs `story`.
-pub(crate) fn after_the_readme(test: &str, suite: Suite, servers: u8, story: impl FnOnce(&Lab, &mut Quickstart)) {
+/// Runs `story` where machines can boot and install our packages, or records a skip.
+pub(crate) fn in_a_lab(test: &str, story: impl FnOnce(&Lab)) {
     let helper = built_program("lucia-qualification");
     let programs = helper.parent().unwrap();
     if let Err(missing) = packages::check_prerequisites(programs) {
         return skip::record(test, &missing.to_string()).unwrap();
     }
     let scratch = Scratch::new(test);
-    let lab = ok(Lab::new(&helper, &scratch.0, &ok(packages::repository(programs))));
-    let mut fleet = ok(Quickstart::run(&lab, suite, servers, None));
-    assert!(fleet.figures.lines <= 12);
-    assert_eq!(sh(&fleet.site, "luciactl nodes").matches("Online").count(), usize::from(servers));
-    for node in fleet.servers.values().chain([&fleet.site]) {
-        sh(node, "systemctl is-system-running || ! systemctl --failed");
-    }
-    make_owner_keys_cheap_to_unlock(&fleet);
-    story(&lab, &mut fleet);
+    story(&ok(Lab::new(&helper, &scratch.0, &ok(packages::repository(programs)))));
+}
+
+/// Types the README's commands, then runs `story`.
+pub(crate) fn after_the_readme(test: &str, suite: Suite, servers: u8, story: impl FnOnce(&Lab, &mut Quickstart)) {
+    in_a_lab(test, |lab| {
+        let mut fleet = ok(Quickstart::run(lab, suite, servers, None));
+        assert!(fleet.figures.lines <= 12);
+        assert_eq!(sh(&fleet.site, "luciactl nodes").matches("Online").count(), usize::from(servers));
+        for node in fleet.servers.values().chain([&fleet.site]) {
+            sh(node, "systemctl is-system-running || ! systemctl --failed");
+        }
+        make_owner_keys_cheap_to_unlock(&fleet);
+        story(lab, &mut fleet);
+    });
 }
 
 /// Stories unlock the key hundreds of times. It keeps its format and its passphrase, at a lower scrypt cost.

@@ -4,11 +4,11 @@ use lucia_qualification::node::Node;
 use lucia_qualification::packages::{self, Suite};
 use lucia_qualification::program::Program;
 use lucia_qualification::quickstart::{Lab, Quickstart};
-use lucia_qualification::skip::{self, workspace};
+use lucia_qualification::skip::workspace;
 use lucia_qualification::terminal::Terminal;
 
-use crate::common::{Scratch, built_program};
-use crate::fleet::{eventually, make_owner_keys_cheap_to_unlock, ok, sh};
+use crate::common::built_program;
+use crate::fleet::{eventually, in_a_lab, make_owner_keys_cheap_to_unlock, ok, sh};
 use crate::people::{FINGERPRINT_PROMPT, start_login};
 use crate::reader::{
     Block, CODE, Chapter, add_settings, block, finish, follow_chapters, lend_program, owner, read_code_and_fingerprint,
@@ -37,18 +37,13 @@ const CHAPTERS: &[Chapter] = &[
 // spec: RS-50
 #[test]
 fn guides_for_a_sites_whole_life_work_as_written() {
-    let (test, helper) = ("site-life", built_program("lucia-qualification"));
-    let programs = helper.parent().unwrap();
-    if let Err(missing) = packages::check_prerequisites(programs) {
-        return skip::record(test, &missing.to_string()).unwrap();
-    }
-    let scratch = Scratch::new(test);
-    let lab = ok(Lab::new(&helper, &scratch.0, &ok(packages::repository(programs))));
-    let mut fleet = ok(Quickstart::boot(&lab, Suite::Bookworm, 2));
-    fleet.servers.insert("db-1".to_owned(), ok(lab.boot("db-1", 5, Suite::Bookworm)));
-    fleet.servers.values().for_each(shorten_heartbeats);
-    fleet.servers.values().chain([&fleet.site, &fleet.laptop]).for_each(remove_name_server);
-    follow_chapters(&lab, &mut fleet, CHAPTERS);
+    in_a_lab("site-life", |lab| {
+        let mut fleet = ok(Quickstart::boot(lab, Suite::Bookworm, 2));
+        fleet.servers.insert("db-1".to_owned(), ok(lab.boot("db-1", 5, Suite::Bookworm)));
+        fleet.servers.values().for_each(shorten_heartbeats);
+        fleet.servers.values().chain([&fleet.site, &fleet.laptop]).for_each(remove_name_server);
+        follow_chapters(lab, &mut fleet, CHAPTERS);
+    });
 }
 
 /// Runs a shell line on this machine, with the paths as its arguments.
@@ -230,7 +225,9 @@ fn restore_an_older_controller(_: &Lab, fleet: &mut Quickstart) {
     block("backup.md#restore-only-the-controller").run(site);
     restore("mv controller newer; tar -xzf /root/lucia-backup.tar.gz -C / var/lib/lucia/controller");
     sh(&fleet.site, &format!("cd /var/lib/lucia; {ANNOUNCE_REMOVALS}"));
-    eventually(&fleet.site, "lucia-enrollment-worker confirm-removals | grep db-1");
+    for name in ["web-1", "web-3", "db-1"] {
+        eventually(&fleet.site, &format!("lucia-enrollment-worker confirm-removals | grep {name}"));
+    }
     let mut removals = block("operation.md#confirm-removals-that-no-owner-signed").with("web-2", "web-3");
     removals.run_next(site);
     restore("rm -r controller; mv newer controller");
