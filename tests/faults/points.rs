@@ -305,7 +305,7 @@ pub(crate) const WRITES: &[(&str, usize)] = &[
     ("worker/src/owners/roster.rs", 3),
     ("worker/src/cycle.rs", 3),
     ("worker/src/cycle/deliver.rs", 1),
-    // `setup` creates each file once, or replaces its list of names, and is safe to repeat. Its crash points are not walked.
+    // `setup` creates each file once, or replaces its list of names, and is safe to repeat. ST-604 kills it at each sync.
     ("worker/src/cli/setup/root_key.rs", 3),
     ("worker/src/cli/setup/steps.rs", 2),
     // These only call a wrapper, of the same name, around a write that is counted above.
@@ -391,6 +391,7 @@ fn is_write(line: &str, next: &str) -> bool {
         ".replace(",
         ".replace_json(",
         ".replace_all(",
+        ".replace_like(",
         ".create_new(",
         ".remove(",
         ".remove_if_exists(",

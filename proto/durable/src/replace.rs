@@ -5,9 +5,10 @@
 //! would falsely succeed. Such an error ends the write, and should end the program.
 
 use std::collections::BTreeSet;
-use std::fs::File;
+use std::fs::{File, Metadata};
 use std::io;
 use std::os::fd::OwnedFd;
+use std::os::unix::fs::{MetadataExt as _, fchown};
 use std::panic::resume_unwind;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
@@ -119,10 +120,32 @@ impl PrivateDir {
     /// # Errors
     /// Any [`WriteError`] except `AlreadyExists` and `Twice`.
     pub fn replace(&self, name: &FileName, bytes: &[u8], mode: u32) -> Result<(), WriteError> {
+        self.replace_prepared(name, bytes, mode, |_| Ok(()))
+    }
+
+    /// Like [`PrivateDir::replace`], for a file that someone else has set up: it gets the owner, the group and the
+    /// permissions of `former` before it takes the name.
+    ///
+    /// # Errors
+    /// As [`PrivateDir::replace`].
+    pub fn replace_like(&self, name: &FileName, bytes: &[u8], former: &Metadata) -> Result<(), WriteError> {
+        self.replace_prepared(name, bytes, former.mode() & 0o777, |file| {
+            fchown(file, Some(former.uid()), Some(former.gid()))
+        })
+    }
+
+    fn replace_prepared(
+        &self,
+        name: &FileName,
+        bytes: &[u8],
+        mode: u32,
+        prepare: impl FnOnce(&File) -> io::Result<()>,
+    ) -> Result<(), WriteError> {
         let _one = self.lock_writer();
         let path = self.entry_path(name);
         self.check_lease(&path)?;
         let staged = self.write_pending(name, bytes, mode).and_then(|file| {
+            prepare(&file).map_err(|error| write_error("set the owner of", &path, StepError::Failed(error)))?;
             sync_file(&file, &path)?;
             run_step("replace/rename", &path, || self.rename_pending(name))
                 .map_err(|stop| write_error("rename", &path, stop))

@@ -67,6 +67,25 @@ fn replace_leaves_old_or_new_at_every_crash() {
     assert_eq!(steps, want.map(|step| format!("replace/{step}")));
 }
 
+// spec: RS-40
+#[test]
+fn replaced_file_has_its_owner_at_every_crash() {
+    let scratch = Scratch::new();
+    let former = scratch.path().join("former");
+    scratch.open().replace(&name("former"), b"", 0o640).unwrap();
+    // Only root can give a file away.
+    let _ = std::os::unix::fs::chown(&former, Some(1), Some(2));
+    let former = former.metadata().unwrap();
+    let access = |file: &Metadata| (file.uid(), file.gid(), file.mode());
+    crash_at_each_step(
+        |dir| dir.replace_like(&name("f"), b"new", &former),
+        |dir| {
+            let path = dir.path().join("f");
+            assert!(std::fs::read(&path).unwrap() == b"old" || access(&path.metadata().unwrap()) == access(&former));
+        },
+    );
+}
+
 // spec: DU-9
 #[test]
 fn replace_all_leaves_each_file_whole_at_every_crash() {

@@ -4,7 +4,7 @@ use std::ffi::OsStr;
 use std::fmt;
 use std::io::Write as _;
 use std::net::Ipv4Addr;
-use std::os::unix::fs::{MetadataExt as _, chown};
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 use std::time::Duration;
@@ -132,8 +132,7 @@ fn set_names(path: &Path, key: &str, names: &[String]) -> Result<(), Exit> {
     let path = &path.canonicalize()?;
     let (text, before) = (std::fs::read_to_string(path)?, path.metadata()?);
     let (dir, name) = open_parent(path)?;
-    dir.replace(&name, set_list(&text, key, names).as_bytes(), before.mode() & 0o777)?;
-    Ok(chown(path, Some(before.uid()), Some(before.gid()))?)
+    Ok(dir.replace_like(&name, set_list(&text, key, names).as_bytes(), &before)?)
 }
 
 /// Creates what the controller's package would, for the container's user.
