@@ -2,7 +2,7 @@
 //!
 //! sshd is asked without a client's address. So an account counts as blocked only if no address can change that.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
@@ -36,6 +36,8 @@ pub struct LoginRules {
     source: (Vec<String>, Option<SystemTime>),
     /// Why each account is blocked, if it is, and when to ask again.
     answers: BTreeMap<AccountName, (Option<String>, Instant)>,
+    /// The accounts whose last query failed.
+    failed: BTreeSet<AccountName>,
 }
 
 impl LoginRules {
@@ -62,12 +64,14 @@ impl LoginRules {
         let (settings, start) = (&self.source.0, Instant::now());
         let may_differ = settings.iter().any(|line| PER_ACCOUNT.contains(&keyword(line)) && !is_default_setting(line));
         self.answers.retain(|account, _| may_differ && accounts.contains(&account));
+        self.failed.retain(|account| self.answers.contains_key(account));
         let valid_until = |account: &AccountName| self.answers.get(account).map(|(_, until)| *until);
         accounts.retain(|account| valid_until(account).is_none_or(|until| until <= start));
         accounts.sort_by_key(|account| valid_until(account));
         for account in accounts.into_iter().take_while(|_| may_differ && start.elapsed() < TURN_LIMIT) {
             let answer = match timeout_at(start + TURN_LIMIT, query_sshd(runner, account)).await {
                 Ok(Some(rules)) => {
+                    self.failed.remove(account);
                     let why =
                         rules.obstacles(account).into_iter().find(|(name, _)| !depends_on_connection(settings, name));
                     let why =
@@ -78,7 +82,9 @@ impl LoginRules {
                     tracing::warn!(
                         "keys: cannot check whether sshd accepts {account}; see `sshd -T -C user={account}`"
                     );
-                    (self.answers.remove(account).and_then(|(why, _)| why), start + RETRY_AFTER)
+                    // sshd cannot answer while it restarts, which is just when its settings have changed.
+                    let pause = if self.failed.insert(account.clone()) { Duration::ZERO } else { RETRY_AFTER };
+                    (self.answers.remove(account).and_then(|(why, _)| why), start + pause)
                 }
             };
             self.answers.insert(account.clone(), answer);
@@ -277,7 +283,7 @@ mod tests {
             _ => ScriptedResult::Exit(0, "denyusers *\n"),
         });
         scratch.put("etc/ssh/sshd_config", "DenyUsers *\n");
-        for (seconds, calls) in [(0, 2), (30, 0), (90, 1)] {
+        for (seconds, calls) in [(0, 2), (1, 1), (30, 0), (90, 1)] {
             tokio::time::advance(Duration::from_secs(seconds)).await;
             let accounts = ["a", "b"].map(|name| name.parse().unwrap());
             let found = rules.blocked_accounts(&scratch.root(), &runner, accounts.iter()).await;
