@@ -28,13 +28,7 @@ impl RunAsJob for Exec {
     }
 
     async fn run_job(&self, process: &mut JobProcess) -> Result<Option<JobSummary>, Failure> {
-        let (wanted, allowed) = (self.timeout_seconds, policy::read(&process.root).script_seconds_max);
-        if wanted > allowed {
-            return Err(Failure::new(format!(
-                "this node lets a script run for at most {allowed} s. To allow more, run `lucia-node-agent policy \
-                 max-timeout {wanted}` on it"
-            )));
-        }
+        check_time_limit(self.timeout_seconds, policy::read(&process.root).script_seconds_max)?;
         let user = self.user();
         let LocalAccount { uid, gid, home } = passwd::find_local_account(&process.root, user)
             .ok_or_else(|| Failure::new(format!("this node has no local account named {user}")))?;
@@ -66,5 +60,26 @@ impl RunAsJob for Exec {
         command.args(options).arg(script).envs([("HOME", home.as_str()), ("USER", user), ("LOGNAME", user)]);
         command.current_dir(if Path::new(&home).is_dir() { &home } else { "/" });
         process.run_until_exit_or_stop(command).await.map(Some)
+    }
+}
+
+fn check_time_limit(wanted: u32, allowed: u32) -> Result<(), Failure> {
+    if wanted <= allowed {
+        return Ok(());
+    }
+    Err(Failure::new(format!(
+        "this node lets a script run for at most {allowed} s. To allow more, run `lucia-node-agent policy max-timeout \
+         {wanted}` on it"
+    )))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    // spec: RS-19
+    #[test]
+    fn time_limit_above_the_policy_is_refused() {
+        assert_eq!([1800, 1801].map(|wanted| check_time_limit(wanted, 1800).is_ok()), [true, false]);
     }
 }

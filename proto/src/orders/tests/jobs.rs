@@ -9,6 +9,18 @@ fn is_valid(kind: OrderKind, body: &serde_json::Value) -> bool {
     Body::parse(kind, &body.to_string()).is_ok_and(|body| body.check_head(&[], None).is_ok())
 }
 
+// spec: RS-10
+#[test]
+fn script_that_would_be_misread_cannot_be_signed() {
+    for (interpreter, text, expected) in [
+        (Interpreter::Python3, "\u{feff}pass\n", Err(MisleadingText::ByteOrderMark)),
+        (Interpreter::Bash, "touch x\r\n", Err(MisleadingText::WindowsLineEnds)),
+        (Interpreter::Python3, "pass\r\n", Ok(())),
+    ] {
+        assert_eq!(Script::new(text.as_bytes()).unwrap().check_readable_by(interpreter), expected, "{text:?}");
+    }
+}
+
 // spec: JB-3
 #[test]
 fn exec_body_is_bounded_and_names_no_program() {
