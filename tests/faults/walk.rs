@@ -151,6 +151,10 @@ struct FakeSystem {
 }
 
 impl Runner for FakeSystem {
+    async fn count_failed_units(&self) -> Option<u32> {
+        Some(0)
+    }
+
     async fn run(&self, program: &Run) -> Result<ProgramOutput, UnitError> {
         let (code, output) = match program {
             Run::CheckSshd => (self.sshd, String::new()),

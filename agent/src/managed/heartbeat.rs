@@ -288,9 +288,12 @@ impl<'a, T: Transport> HeartbeatLoop<'a, T> {
         if let Ok(system) = nix::sys::utsname::uname() {
             extensions = extensions.with(agent::KERNEL, &system.release().to_string_lossy());
         }
-        let failed = *self.shared.failed_units.borrow();
-        if failed > 0 && policy.queries.contains(&QueryKind::Services) {
-            extensions = extensions.with(agent::FAILED_UNITS, &failed.to_string());
+        match *self.shared.failed_units.borrow() {
+            None => extensions = extensions.with(agent::SYSTEMD_UNREACHABLE, "1"),
+            Some(failed @ 1..) if policy.queries.contains(&QueryKind::Services) => {
+                extensions = extensions.with(agent::FAILED_UNITS, &failed.to_string());
+            }
+            Some(_) => {}
         }
         if readings.is_stale {
             extensions = extensions.with(agent::STALE_USAGE, "1");

@@ -194,6 +194,7 @@ async fn sample_usage_forever(
     installed: &VerifiedInstall,
     shared: &DaemonState,
 ) -> String {
+    let mut has_missed_count = false;
     loop {
         if let Some(mut readings) = sampler.sample() {
             readings.machine_name = readings.machine_name.map(|name| installed.facts().node_name_for(&name));
@@ -203,8 +204,12 @@ async fn sample_usage_forever(
             shared.readings.send_modify(|last| last.iter_mut().for_each(|last| last.is_stale = true));
         }
         shared.set_watchdog_deadline("usage", COUNT_WITHIN + SAMPLE_EVERY);
-        let failed = timeout(COUNT_WITHIN, runner.count_failed_units()).await;
-        shared.failed_units.send_replace(failed.ok().flatten().unwrap_or(0));
+        let failed = timeout(COUNT_WITHIN, runner.count_failed_units()).await.ok().flatten();
+        // One miss is usual while systemd is re-executed.
+        if failed.is_some() || has_missed_count {
+            shared.failed_units.send_replace(failed);
+        }
+        has_missed_count = failed.is_none();
         sleep(crate::host::shortened_for_tests("sample", SAMPLE_EVERY)).await;
     }
 }

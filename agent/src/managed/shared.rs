@@ -82,8 +82,8 @@ pub struct DaemonState {
     pub approved_name: watch::Sender<Option<Hostname>>,
     /// What the keys loop last found installed.
     pub states: watch::Sender<Option<AppliedStates>>,
-    /// How many systemd units have failed, or 0 if that is unknown.
-    pub failed_units: watch::Sender<u32>,
+    /// How many systemd units have failed, or `None` while systemd is unreachable.
+    pub failed_units: watch::Sender<Option<u32>>,
     /// This instance, while heartbeats succeed and the controller accepts requests and results. Republished with each
     /// heartbeat.
     pub contact: watch::Sender<Option<StartId>>,
@@ -120,7 +120,7 @@ impl DaemonState {
             replies: watch::Sender::new(()),
             approved_name: watch::Sender::new(None),
             states: watch::Sender::default(),
-            failed_units: watch::Sender::default(),
+            failed_units: watch::Sender::new(Some(0)),
             contact: watch::Sender::default(),
             wake: tokio::sync::Notify::new(),
             outbox: watch::Sender::default(),

@@ -67,6 +67,10 @@ fn unreachable_error(doing: &'static str) -> UnitError {
 }
 
 impl Runner for FakeRunner {
+    async fn count_failed_units(&self) -> Option<u32> {
+        Some(0)
+    }
+
     async fn run(&self, program: &Program) -> Result<ProgramOutput, UnitError> {
         match self.respond(&RunnerCall::Run(program.clone())) {
             ScriptedResult::Exit(code, words) => {

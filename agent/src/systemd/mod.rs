@@ -94,9 +94,7 @@ pub trait Runner {
     fn control_service(&self, action: ServiceAction) -> impl Future<Output = Result<(), UnitError>>;
 
     /// Counts the units that have failed, or returns `None` if that is unknown.
-    fn count_failed_units(&self) -> impl Future<Output = Option<u32>> {
-        async { None }
-    }
+    fn count_failed_units(&self) -> impl Future<Output = Option<u32>>;
 }
 
 /// The job units that PID 1 has.

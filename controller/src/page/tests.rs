@@ -123,6 +123,7 @@ fn node_line() -> NodeLine {
         attention: None,
         removing: false,
         failed_units: None,
+        systemd_unreachable: false,
         stalled_update: None,
         unmeasured_disks: Vec::new(),
         ignored_disks: Vec::new(),

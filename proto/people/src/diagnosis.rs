@@ -94,6 +94,8 @@ pub enum Finding {
     UpdateCheckFailed(Hostname, Option<String>),
     /// An installation of updates is stuck. The node's text names the package, the process and the fix.
     UpdateStalled(String),
+    /// Its agent cannot reach systemd.
+    SystemdUnreachable,
     /// This many of its systemd units have failed.
     FailedUnits(Hostname, u32),
 }
@@ -195,6 +197,10 @@ impl fmt::Display for Finding {
                     "it may have SSH keys that it does not report: {why}. Check /etc/ssh/lucia-authorized-keys on the node"
                 )
             }
+            Self::SystemdUnreachable => f.write_str(
+                "its agent cannot reach systemd over D-Bus, so it can neither run jobs nor see failed services. Run on \
+                 the node: systemctl restart dbus",
+            ),
             Self::FailedUnits(name, _) => write!(
                 f,
                 "it has {}. See which with luciactl services {name}. To clear one that no longer matters, run on the \
@@ -233,6 +239,7 @@ impl Finding {
             Self::KeysSkipped(account) => format!("SSH keys of {account} not installed"),
             Self::State(_, line) => line.summarize_difference(),
             Self::StatesUnknown(_) => "SSH keys unknown".to_owned(),
+            Self::SystemdUnreachable => "systemd unreachable".to_owned(),
             Self::FailedUnits(_, 1) => "1 failed service".to_owned(),
             Self::FailedUnits(_, count) => format!("{count} failed services"),
             Self::UpdateCheckFailed(..) => "update check failed".to_owned(),
@@ -281,6 +288,7 @@ fn node_findings(input: &DiagnosisInput<'_>, now: UnixTime) -> Vec<Finding> {
     found.extend(node.keys_skipped.iter().cloned().map(Finding::KeysSkipped));
     let failed_units = node.failed_units.filter(|count| *count > 0 && node.state == Liveness::Online);
     found.extend(failed_units.map(|count| Finding::FailedUnits(node.hostname.clone(), count)));
+    found.extend((node.systemd_unreachable && node.state == Liveness::Online).then_some(Finding::SystemdUnreachable));
     let stalled = node.stalled_update.as_ref().filter(|_| node.state == Liveness::Online);
     found.extend(stalled.map(|what| Finding::UpdateStalled(escape(what.as_str()))));
     found.extend(node.usage_unknown.then_some(Finding::UsageUnknown));
@@ -538,6 +546,7 @@ mod tests {
             (format!(r#"{HEALTHY},"directory":"Failed""#), NO_SAMPLES, vec!["lucia-node-agent why"]),
             (format!(r#"{HEALTHY},"keysSkipped":["admin"]"#), NO_SAMPLES, vec!["join --ssh-account admin"]),
             (format!(r#"{HEALTHY},"failedUnits":2"#), NO_SAMPLES, vec!["luciactl services web-1"]),
+            (format!(r#"{HEALTHY},"systemdUnreachable":true"#), NO_SAMPLES, vec!["dbus"]),
             (format!(r#"{HEALTHY},"failedUnits":0"#), NO_SAMPLES, vec![]),
         ] {
             let why = Diagnosis::from_view(&view(&more, about), &[]);

@@ -37,7 +37,7 @@ pub enum NodeStage {
     Replaced,
     /// It was carried out, and succeeded.
     Done,
-    /// The node was removed first.
+    /// The node was removed first. For a state, it was removed at any time, so its reports are gone.
     Gone,
 }
 
@@ -154,7 +154,7 @@ pub enum DraftState {
     Refused,
     /// A later order with the same subject replaced it, and no recipient reported carrying it out.
     Replaced,
-    /// Every node that it names was removed before carrying it out.
+    /// Every node that it names was removed, and none is known to have carried it out.
     NobodyLeft,
     /// It expired before it was carried out.
     Expired,

@@ -27,6 +27,8 @@ pub const KEYS_SKIPPED: &str = "keys.skipped";
 pub const KERNEL: &str = "kernel";
 /// The member of a heartbeat's `extensions` that holds the number of failed systemd units, in decimal. Absent if zero.
 pub const FAILED_UNITS: &str = "units.failed";
+/// The member of a heartbeat's `extensions` that is present while the agent cannot reach systemd.
+pub const SYSTEMD_UNREACHABLE: &str = "systemd.unreachable";
 /// The member of a heartbeat's `extensions` that lists, space-separated, the mounts that the agent cannot measure. They
 /// are written as in proc_pid_mountinfo(5), with `\040` for a space.
 pub const UNMEASURED_DISKS: &str = "disks.unmeasured";

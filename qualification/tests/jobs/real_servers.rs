@@ -2,6 +2,7 @@
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
+use lucia_proto::test_support::soak::rounds;
 use lucia_qualification::node::Node;
 use lucia_qualification::quickstart::Quickstart;
 
@@ -14,7 +15,9 @@ type Case = fn(&Quickstart, &Node);
 /// Waits until a command succeeds, for less long than `eventually`, since every failing case adds to the run.
 #[track_caller]
 fn soon(node: &Node, line: &str) -> String {
-    sh(node, &format!("for i in $(seq 120); do ({line}) >/dev/null 2>&1 && break; sleep 0.25; done; {line}"))
+    let tries = rounds(120, 400);
+    let once = format!("shown=$( ({line}) 2>&1) && printf '%s\\n' \"$shown\" && exit");
+    sh(node, &format!("for i in $(seq {tries}); do {once}; sleep 0.25; done; {line}"))
 }
 
 /// Runs the command that a message gives after `lead`, up to the end of its line or a backtick.
@@ -243,7 +246,8 @@ fn key_that_sshd_would_refuse_fails(fleet: &Quickstart, server: &Node) {
         assert_exit(if works { 0 } else { 255 }, &fleet.laptop, login);
     }
     sh(&fleet.site, "luciactl why web-1 | grep DenyGroups");
-    sh(server, "lucia-node-agent join --ssh-account deploy 2>&1 | grep DenyGroups && cp /run/sshd_config /etc/ssh");
+    soon(server, "lucia-node-agent join --ssh-account deploy 2>&1 | grep DenyGroups");
+    sh(server, "cp /run/sshd_config /etc/ssh");
 }
 
 fn script_that_ran_is_lost_after_a_restore(fleet: &Quickstart, server: &Node) {
@@ -280,6 +284,16 @@ fn inhibitor_blocks_a_reboot(fleet: &Quickstart, server: &Node) {
     assert_ends(fleet, &code, "refused", "the-backup");
 }
 
+fn stopped_bus_is_a_finding(fleet: &Quickstart, server: &Node) {
+    sh(server, "echo 1 >/etc/lucia-test-sample; systemctl restart lucia-node-agent");
+    sh(server, "systemctl stop dbus.socket dbus.service");
+    let why = soon(&fleet.site, "luciactl why web-1 | grep D-Bus");
+    run_printed_fix(server, &why, "systemctl");
+    soon(&fleet.site, "! luciactl why web-1 | grep D-Bus");
+    assert_ends(fleet, &exec(fleet, "", "echo again"), "done 0", "again");
+    sh(server, "rm /etc/lucia-test-sample");
+}
+
 /// One run reports every case that fails.
 fn run_cases(fleet: &Quickstart, cases: &[Case]) {
     let fails = |case: &&Case| catch_unwind(AssertUnwindSafe(|| case(fleet, &fleet.servers["web-1"]))).is_err();
@@ -298,7 +312,7 @@ fn updates_on_real_servers_hide_nothing() {
     on_both_suites("real-updates", 1, |fleet| run_cases(fleet, UPDATE_CASES));
 }
 
-// spec: RS-12, RS-13, RS-20, RS-22, RS-23
+// spec: RS-12, RS-13, RS-20, RS-22, RS-23, RS-28
 #[test]
 fn views_show_what_a_real_server_has() {
     on_both_suites("real-views", 1, |fleet| run_cases(fleet, VIEW_CASES));
@@ -318,6 +332,7 @@ const VIEW_CASES: &[Case] = &[
     disk_below_a_private_directory_is_listed,
     key_that_sshd_would_refuse_fails,
     script_that_ran_is_lost_after_a_restore,
+    stopped_bus_is_a_finding,
 ];
 
 const CASES: &[Case] = &[

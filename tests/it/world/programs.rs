@@ -74,6 +74,10 @@ impl JobRunner for StoryInit {
 }
 
 impl Runner for StoryInit {
+    async fn count_failed_units(&self) -> Option<u32> {
+        Some(0)
+    }
+
     async fn run(&self, program: &Program) -> Result<ProgramOutput, UnitError> {
         panic!("{program:?} was not to be run")
     }

@@ -124,7 +124,7 @@ fn instance() -> Value {
 fn node_line() -> Value {
     json!({
         "nodeId": ID, "hostname": "web-1", "newHostname": "web-2", "formerHostname": "web-0", "renameStep": "worker",
-        "keysSkipped": ["alice"], "failedUnits": 2,
+        "keysSkipped": ["alice"], "failedUnits": 2, "systemdUnreachable": true,
         "usageUnknown": true, "stalledUpdate": "shop", "unmeasuredDisks": ["/srv"], "ignoredDisks": ["disk.srv"],
         "attention": "update check failed", "removing": true,
         "refused": "why", "verificationCode": CODE, "state": "Online", "address": "2001:db8::1", "lastSeenAt": AT, "certificateExpiresAt": AT, "frozen": true,

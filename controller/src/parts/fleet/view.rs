@@ -277,6 +277,7 @@ fn build_node_line(machine: &MachineRow, state: &NodeState, is_revoked: bool, no
         attention: None,
         removing: false,
         failed_units: extension(agent::FAILED_UNITS).and_then(|count| count.parse().ok()),
+        systemd_unreachable: extension(agent::SYSTEMD_UNREACHABLE).is_some(),
         stalled_update: extension(agent::STALLED_UPDATE).and_then(|text| text.parse().ok()),
         unmeasured_disks: unmeasured.filter_map(|mount| MountPoint::from_str_lossy(&unescape_mount(mount))).collect(),
         ignored_disks: Vec::new(),

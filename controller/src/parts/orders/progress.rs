@@ -209,7 +209,9 @@ impl TrackedOrder {
         let is_job = self.kind().is_job();
         match self.node_outcome(node).filter(|outcome| is_final_outcome(outcome)) {
             Some(outcome) if !is_successful(outcome) => NodeStage::from_answer(outcome.refused),
-            Some(_) if !is_job && !nodes.exists(node) => NodeStage::Done,
+            Some(accepted) if !is_job && !nodes.exists(node) && nodes.applied(self, accepted) == Applied::Yes => {
+                NodeStage::Done
+            }
             Some(_) | None if !nodes.exists(node) => NodeStage::Gone,
             Some(accepted) => match (is_job, nodes.applied(self, accepted)) {
                 (false, Applied::Yes) => NodeStage::Done,

@@ -25,6 +25,8 @@ impl NodeEvidence for &Orders {
 
     fn applied(self, order: &TrackedOrder, Outcome { node_id, at, .. }: &Outcome) -> Applied {
         match &order.change {
+            // Its reports went with it.
+            Some(_) if !self.exists(node_id) => Applied::Unknown,
             Some(change) => lock(&self.states).applied(node_id, change, *at, self.clock.now()),
             None if order.kind().is_job() && self.fleet.has_dropped_job(node_id, order.id, *at) => Applied::No(
                 "the node no longer has the job, and the controller has no result. This happens when either is restored \

@@ -62,7 +62,7 @@ fn half_signed_draft_stays_a_draft_after_node_removal() {
     world.parts.orders.drop_draft(&code, &OPERATOR).unwrap();
 }
 
-// spec: PG-90
+// spec: PG-90, RS-29
 #[test]
 fn outcomes_survive_node_removal() {
     let (world, fleet, node) = world_with_owners();
@@ -71,7 +71,8 @@ fn outcomes_survive_node_removal() {
     report_outcome(&world, &node, &fleet, id, None);
     world.parts.enrollment.remove_node_or_machine(&node.node.node_id, &EventActor::Operator(0)).unwrap();
     let line = order_line(&world, id);
-    assert_eq!((line.state, line.gone.len()), (DraftState::Done, 0));
+    // The node accepted the key, and never reported that it works.
+    assert_eq!((line.state, line.outcomes.len(), line.gone.len()), (DraftState::NobodyLeft, 1, 0));
     // Keeping an instance cannot succeed once the node is gone.
     let (world, fleet, node) = world_with_owners();
     let hostname = node.node.hostname.clone();
