@@ -41,7 +41,8 @@ pub(super) fn run(root: &Root, skip_confirmation: bool) -> Result<(), Exit> {
     let of = former.map_or_else(String::new, |former| format!(" (it belonged to node {former})"));
     let [first, second] = fingerprint.display_rows();
     let text = format!(
-        "{old_key_note}{of}.\nThis machine has a new key. Fingerprint:\n  {first}\n  {second}\nNext: lucia-node-agent join"
+        "{old_key_note}{of}.\nThis machine has a new key. Fingerprint:\n  {first}\n  {second}\nNext: lucia-node-agent join\n\
+         If this machine is a copy of a node that stays, add --name with a new name."
     );
     super::show::print(&text);
     Ok(())

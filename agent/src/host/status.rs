@@ -60,7 +60,7 @@ pub enum AgentPhase {
 pub const FROZEN: &str = "this node is frozen: another machine is using its identity. It keeps working but gets no new orders other than revocations. \
      Compare the instance in `lucia-node-agent status` here with `luciactl nodes show`, then run `luciactl nodes clone \
      keep` or `luciactl nodes clone split`. If an owner has already kept another \
-     instance, stop the agent, run `lucia-node-agent rekey`, and join again";
+     instance, stop the agent, run `lucia-node-agent rekey`, and join again, with --name NEW unless this machine replaces that one";
 
 /// Like [`FROZEN`], for a machine whose current start lists no earlier ones.
 pub const FROZEN_WITHOUT_MEMORY: &str = "this node is frozen: it has rebooted and has no record of its earlier instances (starts.json was lost, or this \

@@ -57,6 +57,12 @@ pub enum StartRefusal {
     /// The root file system is not the one that PID 1 booted, or not the one that was staged.
     #[error("this is not the installed system: {0}; boot it and run `systemctl start lucia-node-agent`")]
     NotTheInstalledRoot(&'static str),
+    /// The installation has another id.
+    #[error(
+        "/etc/machine-id has changed, so this machine may be a copy. If so, run `lucia-node-agent rekey`, then \
+         `lucia-node-agent join --name NEW`. Restore the old id only if this is the original"
+    )]
+    MachineId,
     /// The machine has not rebooted yet.
     #[error("the installer is still running; reboot into the installed system")]
     InstallersBoot,
@@ -79,7 +85,7 @@ impl StartRefusal {
     pub const fn exit_code(&self) -> u8 {
         match self {
             Self::NotAtItsPath => 10,
-            Self::NotTheInstalledRoot { .. } => 11,
+            Self::NotTheInstalledRoot { .. } | Self::MachineId => 11,
             Self::InstallersBoot => 12,
             Self::Hostname { .. } => 13,
         }
@@ -153,7 +159,7 @@ pub fn check_start_conditions(
         return elsewhere("`stage-managed` has not written /var/lib/lucia/agent/installed.json");
     };
     if facts.machine_id.as_ref() != Some(&installed.machine_id) {
-        return elsewhere("/etc/machine-id has changed since installation");
+        return Err(StartRefusal::MachineId);
     }
     if installed.install_boot_id.as_ref() == Some(&facts.boot_id) {
         return Err(StartRefusal::InstallersBoot);
