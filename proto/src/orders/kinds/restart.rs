@@ -22,8 +22,12 @@ impl OrderBody for Restart {
     }
 
     fn summary(&self) -> String {
-        if self.anyway { "even while apt or another job is running" } else { "unless apt or another job is running" }
-            .to_owned()
+        if self.anyway {
+            "even while apt or another job is running, or a program blocks shutdowns"
+        } else {
+            "unless apt or another job is running"
+        }
+        .to_owned()
     }
 
     #[cfg(any(test, feature = "test-support"))]
