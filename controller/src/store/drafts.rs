@@ -14,6 +14,7 @@ use lucia_proto::base::limits::{DRAFT_FILE_MAX, DRAFTS_MAX, MESSAGE_MAX, ORDER_N
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::files::owner_queue::Outcome;
 use lucia_proto::node::results::JobSummary;
+use lucia_proto::orders::status::StateProblem;
 use lucia_proto::orders::{Draft, OrderId, OrderKind, OrderSignature};
 use serde::{Deserialize, Serialize};
 
@@ -66,6 +67,10 @@ pub(crate) struct OrderRow {
     /// The nodes on which its job has started or ended.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) jobs: BTreeMap<NodeId, NodeJob>,
+    /// For a state order, what each node last reported about it: its problem, or `None` if it held. This outlasts the
+    /// state, the report and the node.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) verdicts: BTreeMap<NodeId, Option<StateProblem>>,
     /// Its rollout, if it is a wave.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) wave: Option<WaveRow>,
@@ -134,6 +139,7 @@ impl OrderRow {
             controller: None,
             sequence: None,
             jobs: BTreeMap::new(),
+            verdicts: BTreeMap::new(),
             wave: None,
         }
     }

@@ -92,13 +92,11 @@ impl RecordFiles {
     }
 }
 
-/// The record without the members that its format lacks, if it has any. The next heartbeat brings them back.
+/// The record without the details of updates, if it has any. They are long, and the next heartbeat brings them back.
 fn strip_unstored_details(record: &IdentityRecord) -> Option<IdentityRecord> {
     let beat: &HeartbeatFields = record.last_heartbeat.as_ref()?;
-    if beat.usage.is_none() && beat.updates.as_ref().is_none_or(|updates| updates.detail.is_none()) {
-        return None;
-    }
-    let updates = beat.updates.clone().map(|updates| Updates { detail: None, ..updates });
-    let last_heartbeat = HeartbeatFields { usage: None, updates, ..beat.clone() }.try_into().ok();
+    let updates = beat.updates.as_ref().filter(|updates| updates.detail.is_some())?;
+    let updates = Some(Updates { detail: None, ..updates.clone() });
+    let last_heartbeat = HeartbeatFields { updates, ..beat.clone() }.try_into().ok();
     Some(IdentityRecord { last_heartbeat, ..record.clone() })
 }

@@ -292,11 +292,14 @@ fn node_findings(input: &DiagnosisInput<'_>, now: UnixTime) -> Vec<Finding> {
     let stalled = node.stalled_update.as_ref().filter(|_| node.state == Liveness::Online);
     found.extend(stalled.map(|what| Finding::UpdateStalled(escape(what.as_str()))));
     found.extend(node.usage_unknown.then_some(Finding::UsageUnknown));
-    found.extend(sample.into_iter().flat_map(|sample| usage_findings(node, sample, usage)));
+    if !matches!(node.state, Liveness::Barred | Liveness::Left) {
+        found.extend(usage_findings(node, sample, usage));
+    }
     found
 }
 
-fn usage_findings(node: &NodeLine, sample: &Sample, usage: Option<&UsageDetail>) -> Vec<Finding> {
+/// A disk stays full while its node is off, so those findings need no recent sample.
+fn usage_findings(node: &NodeLine, sample: Option<&Sample>, usage: Option<&UsageDetail>) -> Vec<Finding> {
     let (name, mut found) = (|| node.hostname.clone(), Vec::new());
     let full = |share: Option<u64>| share.filter(|share| *share >= NEARLY_FULL_PERCENT);
     for disk in watched_disks(node, sample, usage) {
@@ -310,6 +313,7 @@ fn usage_findings(node: &NodeLine, sample: &Sample, usage: Option<&UsageDetail>)
         MORE_DISKS => Finding::MoreDisks(name()),
         _ => Finding::DiskUnmeasured(name(), mount.clone()),
     }));
+    let Some(sample) = sample else { return found };
     found.extend(full(percent_used(sample.memory_total_bytes, sample.memory_available_bytes)).map(Finding::MemoryFull));
     found.extend(sample.cpu_temperature_celsius.filter(|celsius| *celsius >= HOT_CELSIUS).map(Finding::Hot));
     found

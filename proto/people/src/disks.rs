@@ -49,9 +49,9 @@ pub fn is_ignored(node: &NodeLine, mount: &str) -> bool {
 
 /// Returns the node's disks that no owner has excluded. Without `usage`, only the root file system is known.
 #[must_use]
-pub fn watched_disks(node: &NodeLine, sample: &Sample, usage: Option<&UsageDetail>) -> Vec<DiskUsage> {
+pub fn watched_disks(node: &NodeLine, sample: Option<&Sample>, usage: Option<&UsageDetail>) -> Vec<DiskUsage> {
     let root = || {
-        let (total_bytes, available_bytes) = sample.storage_total_bytes.zip(sample.storage_available_bytes)?;
+        let (total_bytes, available_bytes) = sample?.storage_total_bytes.zip(sample?.storage_available_bytes)?;
         Some(DiskUsage { mount: "/".parse().ok()?, total_bytes, available_bytes, inodes_percent: None })
     };
     let mut disks = usage.map(|usage| usage.disks.to_vec()).unwrap_or_default();
@@ -65,7 +65,7 @@ pub fn watched_disks(node: &NodeLine, sample: &Sample, usage: Option<&UsageDetai
 /// Returns how full the fullest of the [`watched_disks`] is, in percent.
 #[must_use]
 pub fn fullest_disk_percent(node: &NodeLine, sample: &Sample, usage: Option<&UsageDetail>) -> Option<u64> {
-    watched_disks(node, sample, usage)
+    watched_disks(node, Some(sample), usage)
         .iter()
         .filter_map(|disk| percent_used(disk.total_bytes, disk.available_bytes))
         .max()

@@ -54,6 +54,9 @@ pub struct NodeProgress {
     pub node_id: NodeId,
     /// Its name; absent if it was removed long ago.
     pub hostname: Option<Hostname>,
+    /// Set if it has been removed since.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub removed: bool,
     /// The order's stage on this node.
     pub stage: NodeStage,
     /// With `waiting`: what blocks it, if anything. With `queued` or `running`: why the result may be late.

@@ -37,7 +37,7 @@ pub enum NodeStage {
     Replaced,
     /// It was carried out, and succeeded.
     Done,
-    /// The node was removed first. For a state, it was removed at any time, so its reports are gone.
+    /// The node was removed before it accepted the job, or reported on the state.
     Gone,
 }
 
@@ -152,7 +152,7 @@ pub enum DraftState {
     Done,
     /// A recipient refused it; the code says why.
     Refused,
-    /// A later order with the same subject replaced it, and no recipient reported carrying it out.
+    /// A later order with the same subject replaced it, and no recipient reported that it was in place.
     Replaced,
     /// Every node that it names was removed, and none is known to have carried it out.
     NobodyLeft,

@@ -185,7 +185,7 @@ impl RolloutView {
         let is_finished =
             all().any(|node| node.stage == NodeStage::Skipped) || all().all(|node| node.stage.is_finished());
         let is_left = |node: &&NodeProgress| match node.stage.verdict() {
-            JobVerdict::Failed | JobVerdict::NotDone => node.stage != NodeStage::Gone && node.hostname.is_some(),
+            JobVerdict::Failed | JobVerdict::NotDone => !node.removed && node.hostname.is_some(),
             JobVerdict::Succeeded | JobVerdict::Pending => false,
         };
         let nodes: Vec<_> = all().filter(is_left).collect();
@@ -210,8 +210,12 @@ mod tests {
             ("done|done gone", None),
         ] {
             let (id, order) = ("0".repeat(32), "0".repeat(64));
-            let node =
-                |stage| format!(r#"{{"nodeId":"{id}","hostname":"{stage}","stage":"{stage}","hasResult":false}}"#);
+            let node = |stage| {
+                format!(
+                    r#"{{"nodeId":"{id}","hostname":"{stage}","stage":"{stage}","hasResult":false,"removed":{}}}"#,
+                    stage == "gone"
+                )
+            };
             let wave = |stages: &str| {
                 let nodes = stages.split(' ').map(|stage| node(stage.to_owned())).collect::<Vec<_>>().join(",");
                 let text = format!(

@@ -309,7 +309,7 @@ fn jobs() -> Vec<Sample> {
         "cpuMillis": 1, "peakMemoryBytes": 1,
     });
     let node = json!({
-        "nodeId": ID, "hostname": "web-1", "stage": "killed", "waiting": "offline", "refused": "expired",
+        "nodeId": ID, "hostname": "web-1", "removed": true, "stage": "killed", "waiting": "offline", "refused": "expired",
         "summary": summary, "hasResult": true,
     });
     let output = json!({"head": "AAAA", "omittedBytes": 1, "tail": "AAAA"});

@@ -12,10 +12,10 @@ use lucia_proto::base::ids::{NodeId, StartId};
 use lucia_proto::base::names::Hostname;
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::node::agent::{EXTENSIONS, STALE_USAGE, SupportedKinds};
-use lucia_proto::node::heartbeat::{Heartbeat, HeartbeatReply};
+use lucia_proto::node::heartbeat::{Heartbeat, HeartbeatFields, HeartbeatReply};
 use lucia_proto::node::report::{NodeCall, Purpose};
 use lucia_proto::node::requests::REQUESTS;
-use lucia_proto::node::usage::DETAILS;
+use lucia_proto::node::usage::{DETAILS, UsageDetail};
 use lucia_proto::orders::exchange::OrdersReport;
 use lucia_proto::orders::status::STATES;
 
@@ -143,7 +143,7 @@ impl Fleet {
             state.samples.add_heartbeat(&heartbeat, now);
             state.means.add_heartbeat(&heartbeat, now);
         }
-        record.last_heartbeat = Some(heartbeat);
+        record.last_heartbeat = Some(with_last_known_disks(heartbeat, record.last_heartbeat.as_ref()));
         state.managed = true;
         Ok(accepted)
     }
@@ -188,4 +188,12 @@ impl Fleet {
         let node = self.nodes.get(id).ok_or_else(|| Refusal::unknown_node(id))?;
         Ok(lock(&node.state).last_heartbeat().and_then(|heartbeat| heartbeat.new_hostname.clone()))
     }
+}
+
+/// An agent leaves out its disks until a reply has asked for them, so after each start and each failed call.
+fn with_last_known_disks(heartbeat: Heartbeat, former: Option<&Heartbeat>) -> Heartbeat {
+    let is_left_out = heartbeat.usage.is_none() && heartbeat.features.has(DETAILS);
+    let Some(known) = former.and_then(|former| former.usage.as_ref()).filter(|_| is_left_out) else { return heartbeat };
+    let usage = Some(UsageDetail { disks: known.disks.clone(), ..UsageDetail::default() });
+    HeartbeatFields { usage, ..(*heartbeat).clone() }.try_into().unwrap_or(heartbeat)
 }

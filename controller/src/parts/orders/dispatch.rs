@@ -120,6 +120,9 @@ impl Orders {
         }
         while let Some((id, reported)) = by_order.pop_first() {
             let Some(entry) = orders.get(&id) else { continue };
+            if entry.change.is_some() {
+                lock(&self.states).mark_unjudged(reported.iter().map(|one| one.node.clone()));
+            }
             let mut next = entry.clone();
             let outcome =
                 |one: &OutcomeNote| Outcome { node_id: one.node.clone(), at: one.at, refused: one.outcome.refused };

@@ -137,6 +137,7 @@ impl Orders {
         NodeProgress {
             node_id: node.clone(),
             hostname: None,
+            removed: !self.fleet.contains_node(node),
             stage,
             waiting: if stage.is_finished() { None } else { self.wait_reason(entry, node, stage, now) },
             refused: refused.filter(|_| summary.is_none() && stage != NodeStage::Done),
@@ -151,11 +152,11 @@ impl Orders {
         let end = if stage == NodeStage::Lost { JobEnd::Lost } else { JobEnd::Done };
         let (reason, at) = match self.applied(entry, accepted) {
             Applied::No(why) => (why, accepted.at),
-            Applied::Yes | Applied::Unknown if stage == NodeStage::Lost => {
+            _ if stage == NodeStage::Lost => {
                 ("the node accepted the job but never reported its end".to_owned(), entry.job_lost_deadline())
             }
             // A heartbeat has just changed the stage.
-            Applied::Yes | Applied::Unknown => return None,
+            Applied::Yes | Applied::Unknown | Applied::Replaced | Applied::Expired => return None,
         };
         Some(JobSummary { reason: Text::from_str_lossy(&reason), ..JobSummary::new(end, at) })
     }

@@ -134,6 +134,7 @@ impl Orders {
     pub(super) fn tick(&self) {
         self.push_trust_to_relay();
         self.advance_orders();
+        self.save_verdicts();
         self.save_reports();
         self.withdraw_abandoned_owner_queries();
         self.advance_waves(&mut lock(&self.book), self.clock.now());

@@ -44,6 +44,10 @@ pub(super) enum Applied {
     /// It has the state, or may still have the job.
     Yes,
     No(String),
+    /// A later order ended the state before the node had reported on it.
+    Replaced,
+    /// The state expired before the node had reported on it.
+    Expired,
 }
 
 /// What the table of stages needs to know about nodes, beyond the order's own file.
@@ -209,19 +213,19 @@ impl TrackedOrder {
         let is_job = self.kind().is_job();
         match self.node_outcome(node).filter(|outcome| is_final_outcome(outcome)) {
             Some(outcome) if !is_successful(outcome) => NodeStage::from_answer(outcome.refused),
-            Some(accepted) if !is_job && !nodes.exists(node) && nodes.applied(self, accepted) == Applied::Yes => {
-                NodeStage::Done
-            }
-            Some(_) | None if !nodes.exists(node) => NodeStage::Gone,
             Some(accepted) => match (is_job, nodes.applied(self, accepted)) {
                 (false, Applied::Yes) => NodeStage::Done,
-                (false, Applied::Unknown) => NodeStage::Running,
                 (false, Applied::No(_)) => NodeStage::Failed,
+                (false, _) if !nodes.exists(node) => NodeStage::Gone,
+                (false, Applied::Unknown) => NodeStage::Running,
+                (false, Applied::Replaced) => NodeStage::Replaced,
+                (false, Applied::Expired) => NodeStage::Expired,
                 (true, Applied::No(_)) => NodeStage::Lost,
-                (true, _) if now > self.job_lost_deadline() => NodeStage::Lost,
+                (true, _) if !nodes.exists(node) || now > self.job_lost_deadline() => NodeStage::Lost,
                 (true, _) if self.row.jobs.contains_key(node) => NodeStage::Running,
                 (true, _) => NodeStage::Queued,
             },
+            None if !nodes.exists(node) => NodeStage::Gone,
             None if self.wave_stop_reason().is_some() => NodeStage::Skipped,
             None if self.is_stopped_or_refused() => NodeStage::Refused,
             None if self.is_expired(now) => NodeStage::Expired,

@@ -1,13 +1,17 @@
-//! The states of nodes as people see them, and saving the nodes' reports.
+//! The states of nodes as people see them, and saving the nodes' reports and what they say about orders.
+
+use std::collections::BTreeSet;
 
 use lucia_people::states::{NodeStates, StateCondition, StateLine, StatesView};
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::limits::{HEARTBEAT_FRESH, PENDING_ORDERS_LISTED_MAX};
 use lucia_proto::base::names::Hostname;
 use lucia_proto::files::owner_queue::Outcome;
+use lucia_proto::orders::state::DatedChange;
+use lucia_proto::orders::status::StateProblem;
 
 use super::Orders;
-use super::progress::{Applied, NodeEvidence, TrackedOrder};
+use super::progress::{Applied, NodeEvidence, TrackedOrder, is_successful};
 use crate::lock::lock;
 use crate::refusal::error_chain;
 use crate::store::results::DELETED_AT_ONCE;
@@ -23,15 +27,20 @@ impl NodeEvidence for &Orders {
         self.fleet.contains_node(node)
     }
 
-    fn applied(self, order: &TrackedOrder, Outcome { node_id, at, .. }: &Outcome) -> Applied {
+    fn applied(self, order: &TrackedOrder, accepted: &Outcome) -> Applied {
+        let node = &accepted.node_id;
+        let lost = |why: &str| Applied::No(format!("{why}, so the job may have run"));
         match &order.change {
-            // Its reports went with it.
-            Some(_) if !self.exists(node_id) => Applied::Unknown,
-            Some(change) => lock(&self.states).applied(node_id, change, *at, self.clock.now()),
-            None if order.kind().is_job() && self.fleet.has_dropped_job(node_id, order.id, *at) => Applied::No(
+            Some(change) => match (self.reported_verdict(order, change, accepted), order.row.verdicts.get(node)) {
+                (reported @ (Applied::Yes | Applied::No(_)), _) | (reported, None) => reported,
+                (_, Some(None)) => Applied::Yes,
+                (_, Some(Some(problem))) => Applied::No(problem.to_string()),
+            },
+            None if !order.kind().is_job() => Applied::Yes,
+            None if !self.exists(node) => lost("the node was removed after it had accepted the job"),
+            None if self.fleet.has_dropped_job(node, order.id, accepted.at) => lost(
                 "the node no longer has the job, and the controller has no result. This happens when either is restored \
-                 from a backup, so the job may have run"
-                    .to_owned(),
+                 from a backup",
             ),
             None => Applied::Yes,
         }
@@ -81,6 +90,45 @@ impl Orders {
         lines.sort_by_key(|line| line.condition);
         lines.truncate(PENDING_ORDERS_LISTED_MAX);
         lines
+    }
+
+    fn reported_verdict(&self, order: &TrackedOrder, change: &DatedChange, accepted: &Outcome) -> Applied {
+        let node = &accepted.node_id;
+        if !self.fleet.contains_node(node) {
+            return Applied::Unknown;
+        }
+        let was_confirmed = order.row.verdicts.get(node) == Some(&None);
+        lock(&self.states).applied(node, change, accepted.at, was_confirmed, self.clock.now())
+    }
+
+    /// Writes into each state order what its nodes have newly reported about it.
+    pub(super) fn save_verdicts(&self) {
+        let nodes = lock(&self.states).take_unjudged();
+        if nodes.is_empty() {
+            return;
+        }
+        let mut book = lock(&self.book);
+        let changed: Vec<_> = book.all().filter_map(|order| self.with_new_verdicts(order, &nodes)).collect();
+        if let Err(refusal) = changed.into_iter().try_for_each(|order| book.save(order)) {
+            tracing::warn!("cannot save what nodes report about an order: {refusal}");
+            lock(&self.states).mark_unjudged(nodes);
+        }
+    }
+
+    fn with_new_verdicts(&self, order: &TrackedOrder, nodes: &BTreeSet<NodeId>) -> Option<TrackedOrder> {
+        let change = order.change.as_ref()?;
+        let mut next = None;
+        for accepted in order.row.nodes.iter().filter(|one| nodes.contains(&one.node_id) && is_successful(one)) {
+            let verdict = match self.reported_verdict(order, change, accepted) {
+                Applied::Yes => None,
+                Applied::No(why) => StateProblem::from_str_lossy(&why).or_else(|| "unknown".parse().ok()),
+                Applied::Unknown | Applied::Replaced | Applied::Expired => continue,
+            };
+            if order.row.verdicts.get(&accepted.node_id) != Some(&verdict) {
+                next.get_or_insert_with(|| order.clone()).row.verdicts.insert(accepted.node_id.clone(), verdict);
+            }
+        }
+        next
     }
 
     /// Writes new reports, and deletes those of removed nodes.

@@ -188,6 +188,7 @@ pub(super) struct NodeReports {
     /// The entries so far of reports that are still arriving.
     uploads: BTreeMap<NodeId, (Digest, Vec<StateStatus>)>,
     unsaved: BTreeSet<NodeId>,
+    unjudged: BTreeSet<NodeId>,
     index: StateIndex,
 }
 
@@ -219,6 +220,9 @@ impl NodeReports {
         let Some(known) = self.reports.get_mut(node) else { return reply };
         let is_current = digest == Some(known.row.digest);
         reply.has_news = std::mem::replace(&mut known.is_current, is_current) != is_current;
+        if reply.has_news {
+            self.unjudged.insert(node.clone());
+        }
         let needed = known.row.report.entries.iter().flat_map(|status| self.index.revocations_of(node, status));
         for Revocation { change, order, .. } in needed {
             let mut outcomes = orders.outcomes.iter().filter(|outcome| outcome.order_id == change.order_id);
@@ -333,17 +337,22 @@ impl NodeReports {
         }
     }
 
-    /// Returns whether the node's report shows the change that it accepted at `accepted_at`.
-    pub(super) fn applied(&self, node: &NodeId, change: &DatedChange, accepted_at: UnixTime, now: UnixTime) -> Applied {
-        let is_desired = self
-            .index
-            .desired
-            .get(node)
-            .into_iter()
-            .flatten()
-            .any(|one| order_of(&one.status) == Some(change.order_id));
-        if !change.is_revocation && (!is_desired || change.is_expired(now)) {
-            return Applied::Yes;
+    /// Returns what the node's report says about a change that it accepted at this time. `was_confirmed` is whether an earlier
+    /// report bore it out.
+    pub(super) fn applied(
+        &self,
+        node: &NodeId,
+        change: &DatedChange,
+        accepted_at: UnixTime,
+        was_confirmed: bool,
+        now: UnixTime,
+    ) -> Applied {
+        let mut desired = self.index.desired.get(node).into_iter().flatten();
+        if !change.is_revocation && !desired.any(|one| order_of(&one.status) == Some(change.order_id)) {
+            return Applied::Replaced;
+        }
+        if !change.is_revocation && change.is_expired(now) {
+            return Applied::Expired;
         }
         let Some(known) =
             self.reports.get(node).filter(|known| known.is_current || known.row.confirmed_at > accepted_at)
@@ -355,7 +364,7 @@ impl NodeReports {
             let remains = entries.iter().any(|status| status.is_revoked_by(change));
             let remains =
                 remains.then(|| "the node could not remove it; run on the node: lucia-node-agent why".to_owned());
-            remains.or_else(|| problem.as_ref().map(ToString::to_string))
+            remains.or_else(|| problem.as_ref().filter(|_| !was_confirmed).map(ToString::to_string))
         } else {
             match entries.iter().find(|status| order_of(status) == Some(change.order_id)) {
                 Some(status) => status.problem.as_ref().map(ToString::to_string),
@@ -363,6 +372,15 @@ impl NodeReports {
             }
         };
         why.map_or(Applied::Yes, Applied::No)
+    }
+
+    /// Notes that what these nodes report may now give another verdict on an order.
+    pub(super) fn mark_unjudged(&mut self, nodes: impl IntoIterator<Item = NodeId>) {
+        self.unjudged.extend(nodes);
+    }
+
+    pub(super) fn take_unjudged(&mut self) -> BTreeSet<NodeId> {
+        std::mem::take(&mut self.unjudged)
     }
 
     /// Takes at most `limit` reports that are not on disk yet.

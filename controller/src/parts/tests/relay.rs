@@ -272,7 +272,7 @@ fn in_force_lists_every_signed_state_order() {
 
 // spec: CO-14, PG-98
 #[test]
-fn superseded_order_can_still_be_reported_done() {
+fn superseded_order_can_still_be_reported_accepted() {
     let (world, fleet, node) = world_with_owners();
     let earlier = issue_order(&world, &fleet, &key_draft(&fleet, 4));
     assert_eq!(delivered_order(&world, &node, &fleet), Some(earlier));
@@ -280,9 +280,11 @@ fn superseded_order_can_still_be_reported_done() {
     let later = issue_order(&world, &fleet, &key_draft(&fleet, 5));
     assert_eq!(order_line(&world, earlier).state, DraftState::Replaced, "nobody said that it was carried out");
     report_outcome(&world, &node, &fleet, earlier, None);
-    assert_eq!(order_line(&world, earlier).state, DraftState::Done, "it was, and the node says so");
+    let answers = || order_line(&world, earlier).outcomes.iter().map(|one| one.refused).collect::<Vec<_>>();
+    assert_eq!(answers(), [None], "it was accepted, and the node says so");
     report_outcome(&world, &node, &fleet, earlier, Some(OrderCode::Overridden));
-    assert_eq!(order_line(&world, earlier).state, DraftState::Done, "which stays");
+    assert_eq!(answers(), [None], "which stays");
+    assert_eq!(order_line(&world, earlier).state, DraftState::Replaced, "no report ever showed its key");
     assert_eq!(delivered_order(&world, &node, &fleet), Some(later));
 }
 

@@ -70,10 +70,7 @@ fn updates_sort_worst_first_and_details_are_not_persisted() {
         let view = parts.node_view(node.id()).unwrap();
         assert!(view.has_engine && view.usage.is_some() && value!(view.updates) == updates);
         let record = fs::read_to_string(story.world.file(&format!("nodes/identities/{}.json", node.id()))).unwrap();
-        assert_eq!(
-            ["securityCount", "\"usage\"", "\"detail\""].map(|word| record.contains(word)),
-            [true, false, false]
-        );
+        assert_eq!(["securityCount", "\"usage\"", "\"detail\""].map(|word| record.contains(word)), [true, true, false]);
         best_first.push(node.id().clone());
     }
     let lines = parts.fleet.updates_view().nodes;
@@ -89,6 +86,27 @@ fn updates_sort_worst_first_and_details_are_not_persisted() {
     let shows_full_disk = |line: &&NodeLine| line.attention.as_ref().is_some_and(|text| text.as_str().contains("/srv"));
     let listed = parts.list_nodes_after(None, 10).nodes.iter().filter(shows_full_disk).count();
     assert_eq!((parts.collect_metrics().nodes.disk_full, listed), (3, 3));
+}
+
+// spec: RS-30
+#[test]
+fn full_disk_stays_a_finding_until_it_is_measured() {
+    let story = JobFixture::new();
+    story.report_cpu(1);
+    story.world.parts.flush();
+    let story = story.restart();
+    let full = || story.world.parts.collect_metrics().nodes.disk_full;
+    assert_eq!(full(), 1, "after a restart");
+    story.world.advance(7200);
+    assert_eq!(full(), 1, "while the node is off");
+    let beat = |more: &str| {
+        let fields = format!(r#","startId":"{}","features":["{DETAILS}"]{more}"#, start(1));
+        send_heartbeat(&story.world, &story.node, &up_to_date_report(&story.fleet), &fields);
+    };
+    beat("");
+    assert_eq!(full(), 1, "after a heartbeat without details");
+    beat(r#","usage":{"disks":[],"network":[]}"#);
+    assert_eq!(full(), 0);
 }
 
 // spec: WV-12

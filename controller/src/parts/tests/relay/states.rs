@@ -277,4 +277,35 @@ fn revocation_that_a_node_cannot_apply_stays_in_view() {
     }
     report_states(&world, &node, &fleet, &[]);
     assert_eq!(states(), (vec![], DraftState::Done, DraftState::Done));
+    world.parts.tick();
+    let problem = StateProblem::from_str_lossy("a later problem");
+    send_report(&world, &node, &fleet, &StatusReport { problem, ..StatusReport::default() });
+    assert_eq!(states(), (vec![], DraftState::Done, DraftState::Done));
+}
+
+// spec: RS-29
+#[test]
+fn last_verdict_outlasts_the_key_and_the_node() {
+    for (problem, reports, expected) in [
+        (None, true, [NodeStage::Done; 3]),
+        (Some("no account"), true, [NodeStage::Failed; 3]),
+        (None, false, [NodeStage::Running, NodeStage::Replaced, NodeStage::Gone]),
+    ] {
+        let (world, fleet, node) = world_with_owners();
+        let grant = earlier_key_order(&fleet, grant_key("alice", 1, None));
+        let id = issue_order(&world, &fleet, &grant);
+        report_outcome(&world, &node, &fleet, id, None);
+        if reports {
+            let problem = problem.and_then(StateProblem::from_str_lossy);
+            report_states(&world, &node, &fleet, &[StateStatus { problem, ..installed(&fleet, &grant) }]);
+        }
+        world.parts.tick();
+        let world = world.restart();
+        let stage = || order_line(&world, id).stages[0].stage;
+        let after_restart = stage();
+        issue_order(&world, &fleet, &key_order(&fleet, revoke_key(None, 1)));
+        let after_revocation = stage();
+        world.parts.enrollment.remove_node_or_machine(node.id(), &"owner:alice".parse().unwrap()).unwrap();
+        assert_eq!([after_restart, after_revocation, stage()], expected);
+    }
 }
