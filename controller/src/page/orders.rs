@@ -159,7 +159,7 @@ impl<'a> OrderPage<'a> {
             order: line,
             installs,
             gone: line.gone.iter().map(|gone| RemovedNodeRow::new(gone, now)).collect(),
-            nobody_left: line.state == DraftState::NobodyLeft && !line.gone.is_empty(),
+            nobody_left: line.state == DraftState::NobodyLeft,
             waits: line.state == DraftState::Drafted,
             lines: words.into_iter().map(|line| (line.starts_with("  "), line)).collect(),
             names,

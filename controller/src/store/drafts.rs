@@ -67,10 +67,9 @@ pub(crate) struct OrderRow {
     /// The nodes on which its job has started or ended.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) jobs: BTreeMap<NodeId, NodeJob>,
-    /// For a state order, what each node last reported about it: its problem, or `None` if it held. This outlasts the
-    /// state, the report and the node.
+    /// For a state order, what each node last reported about it. This outlasts the state, the report and the node.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub(crate) verdicts: BTreeMap<NodeId, Option<StateProblem>>,
+    pub(crate) verdicts: BTreeMap<NodeId, StateVerdict>,
     /// Its rollout, if it is a wave.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) wave: Option<WaveRow>,
@@ -108,6 +107,23 @@ pub(crate) enum WaveStop {
     Canceled(String),
     /// A crash interrupted the drafting, or an order's file was moved away.
     Incomplete,
+}
+
+/// Whether a state order was in place on one node.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, tag = "is", content = "why", rename_all = "kebab-case")]
+pub(crate) enum StateVerdict {
+    InPlace,
+    Failed(Option<StateProblem>),
+}
+
+impl StateVerdict {
+    pub(crate) fn problem(&self) -> &str {
+        match self {
+            Self::Failed(Some(problem)) => problem.as_str(),
+            Self::Failed(None) | Self::InPlace => "",
+        }
+    }
 }
 
 /// A job on one node.

@@ -7,6 +7,7 @@ use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::limits::MACHINES_MAX;
 use lucia_proto::node::enrollment::IdentityRecord;
 use lucia_proto::node::heartbeat::{HeartbeatFields, Updates};
+use lucia_proto::node::usage::UsageDetail;
 
 use super::json_file::{ENCODED, JsonFile, JsonFileError, MODE};
 use super::layout::{file_name_for_id, parse_file_name};
@@ -92,11 +93,14 @@ impl RecordFiles {
     }
 }
 
-/// The record without the details of updates, if it has any. They are long, and the next heartbeat brings them back.
+/// The record without what soon goes stale or is long, if it has any. The next heartbeat brings that back.
 fn strip_unstored_details(record: &IdentityRecord) -> Option<IdentityRecord> {
     let beat: &HeartbeatFields = record.last_heartbeat.as_ref()?;
-    let updates = beat.updates.as_ref().filter(|updates| updates.detail.is_some())?;
-    let updates = Some(Updates { detail: None, ..updates.clone() });
-    let last_heartbeat = HeartbeatFields { updates, ..beat.clone() }.try_into().ok();
+    if beat.usage.is_none() && beat.updates.as_ref().is_none_or(|updates| updates.detail.is_none()) {
+        return None;
+    }
+    let usage = beat.usage.as_ref().map(|usage| UsageDetail { disks: usage.disks.clone(), ..UsageDetail::default() });
+    let updates = beat.updates.clone().map(|updates| Updates { detail: None, ..updates });
+    let last_heartbeat = HeartbeatFields { usage, updates, ..beat.clone() }.try_into().ok();
     Some(IdentityRecord { last_heartbeat, ..record.clone() })
 }

@@ -292,9 +292,7 @@ fn node_findings(input: &DiagnosisInput<'_>, now: UnixTime) -> Vec<Finding> {
     let stalled = node.stalled_update.as_ref().filter(|_| node.state == Liveness::Online);
     found.extend(stalled.map(|what| Finding::UpdateStalled(escape(what.as_str()))));
     found.extend(node.usage_unknown.then_some(Finding::UsageUnknown));
-    if !matches!(node.state, Liveness::Barred | Liveness::Left) {
-        found.extend(usage_findings(node, sample, usage));
-    }
+    found.extend(usage_findings(node, sample, usage));
     found
 }
 

@@ -15,7 +15,7 @@ use lucia_proto::node::agent::{EXTENSIONS, STALE_USAGE, SupportedKinds};
 use lucia_proto::node::heartbeat::{Heartbeat, HeartbeatFields, HeartbeatReply};
 use lucia_proto::node::report::{NodeCall, Purpose};
 use lucia_proto::node::requests::REQUESTS;
-use lucia_proto::node::usage::{DETAILS, UsageDetail};
+use lucia_proto::node::usage::{DETAILS, DiskUsage, UsageDetail};
 use lucia_proto::orders::exchange::OrdersReport;
 use lucia_proto::orders::status::STATES;
 
@@ -190,10 +190,16 @@ impl Fleet {
     }
 }
 
-/// An agent leaves out its disks until a reply has asked for them, so after each start and each failed call.
+/// An agent leaves out its disks until a reply has asked for them, so after each start, each failed call, and while
+/// it is frozen. The root file system is in every heartbeat.
 fn with_last_known_disks(heartbeat: Heartbeat, former: Option<&Heartbeat>) -> Heartbeat {
     let is_left_out = heartbeat.usage.is_none() && heartbeat.features.has(DETAILS);
     let Some(known) = former.and_then(|former| former.usage.as_ref()).filter(|_| is_left_out) else { return heartbeat };
-    let usage = Some(UsageDetail { disks: known.disks.clone(), ..UsageDetail::default() });
+    let root = heartbeat.storage_total_bytes.zip(heartbeat.storage_available_bytes);
+    let disks = known.disks.iter().cloned().map(|disk| match root.filter(|_| disk.mount.as_str() == "/") {
+        Some((total_bytes, available_bytes)) => DiskUsage { total_bytes, available_bytes, ..disk },
+        None => disk,
+    });
+    let usage = Some(UsageDetail { disks: disks.collect(), ..UsageDetail::default() });
     HeartbeatFields { usage, ..(*heartbeat).clone() }.try_into().unwrap_or(heartbeat)
 }

@@ -125,11 +125,10 @@ impl OrderBook {
     /// Bytes that these orders take in memory.
     pub(super) fn memory_bytes<'a>(entries: impl Iterator<Item = &'a TrackedOrder>) -> usize {
         let bytes = |TrackedOrder { row, head, .. }: &TrackedOrder| {
-            let nodes =
-                if head.kind.is_job() && row.signed_at.is_some() { head.nodes.len() } else { row.verdicts.len() };
+            let nodes = if head.kind.is_job() && row.signed_at.is_some() { head.nodes.len() } else { 0 };
             let reasons =
                 row.jobs.values().filter_map(|job| Some(job.summary.as_ref()?.reason.as_ref()?.as_str().len()));
-            let reasons = reasons.chain(row.verdicts.values().flatten().map(|problem| problem.as_str().len()));
+            let reasons = reasons.chain(row.verdicts.values().map(|verdict| verdict.problem().len()));
             row.draft.head_json.len() + row.draft.body.len() + nodes * NODE_JOB_BYTES + reasons.sum::<usize>()
         };
         entries.map(bytes).sum()

@@ -410,6 +410,9 @@ impl Orders {
 
     /// Acts on a newly signed order: ends earlier ones with the same subject, and queues it for the worker.
     pub(super) fn dispatch_signed_order(&self, orders: &mut OrderBook, id: &OrderId, now: UnixTime) {
+        if let Err(refusal) = self.save_overridden_verdicts(orders, id) {
+            tracing::warn!("cannot save what nodes report about an order: {refusal}");
+        }
         let done = self.supersede_earlier_orders(orders, id, now).and_then(|()| {
             let Some(entry) = orders.get(id).filter(|entry| entry.waits_for_worker(now)) else { return Ok(()) };
             let bytes = to_signed_order(entry).to_bytes().map_err(Refusal::persistence_failed)?;

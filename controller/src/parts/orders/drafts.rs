@@ -176,11 +176,7 @@ impl Orders {
             Some(event) => RemovedNode { node_id, hostname: event.hostname.clone(), removed_at: Some(event.at) },
             None => RemovedNode { node_id, hostname: None, removed_at: None },
         };
-        entry
-            .targets_removed_without_outcome(|node| self.fleet.contains_node(node))
-            .into_iter()
-            .map(to_gone_node)
-            .collect()
+        entry.targets_removed_without_outcome(self).into_iter().map(to_gone_node).collect()
     }
 
     /// Whether an executor may have the order without having reported on it. The worker sees an order as soon as it is

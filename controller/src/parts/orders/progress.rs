@@ -294,18 +294,18 @@ impl TrackedOrder {
     }
 
     /// Returns the target nodes that were removed without reporting an outcome.
-    pub(super) fn targets_removed_without_outcome(&self, node_exists: impl Fn(&NodeId) -> bool) -> Vec<NodeId> {
+    pub(super) fn targets_removed_without_outcome(&self, nodes: impl NodeEvidence) -> Vec<NodeId> {
         if !self.involves_executor(Actor::Node) || self.removes_identity() {
             return Vec::new();
         }
         // Whether a node is gone does not depend on the time.
         let is_gone =
-            |node: &&NodeId| !node_exists(node) && self.node_stage(node, self.row.at, &node_exists) == NodeStage::Gone;
+            |node: &&NodeId| !nodes.exists(node) && self.node_stage(node, self.row.at, nodes) == NodeStage::Gone;
         self.head.nodes.iter().filter(is_gone).cloned().collect()
     }
 
     pub(super) fn all_targets_removed(&self, node_exists: impl Fn(&NodeId) -> bool) -> bool {
-        let gone = self.targets_removed_without_outcome(node_exists).len();
+        let gone = self.targets_removed_without_outcome(&node_exists).len();
         gone > 0 && gone == self.head.nodes.len()
     }
 

@@ -1,23 +1,26 @@
 //! The states of nodes as people see them, and saving the nodes' reports and what they say about orders.
 
-use std::collections::BTreeSet;
-
 use lucia_people::states::{NodeStates, StateCondition, StateLine, StatesView};
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::limits::{HEARTBEAT_FRESH, PENDING_ORDERS_LISTED_MAX};
 use lucia_proto::base::names::Hostname;
 use lucia_proto::files::owner_queue::Outcome;
+use lucia_proto::orders::OrderId;
 use lucia_proto::orders::state::DatedChange;
 use lucia_proto::orders::status::StateProblem;
 
 use super::Orders;
+use super::book::OrderBook;
 use super::progress::{Applied, NodeEvidence, TrackedOrder, is_successful};
 use crate::lock::lock;
-use crate::refusal::error_chain;
+use crate::refusal::{Refusal, error_chain};
+use crate::store::drafts::StateVerdict;
 use crate::store::results::DELETED_AT_ONCE;
 
 /// Reports written per tick. Each waits for the disk.
 const REPORTS_PER_TICK: usize = 8;
+/// Likewise for orders, whose lock is taken meanwhile.
+const VERDICT_WRITES_PER_TICK: usize = 8;
 /// A response ends with the node that takes it past this many lines.
 const LINES_PER_ANSWER: usize = 4096;
 
@@ -33,8 +36,8 @@ impl NodeEvidence for &Orders {
         match &order.change {
             Some(change) => match (self.reported_verdict(order, change, accepted), order.row.verdicts.get(node)) {
                 (reported @ (Applied::Yes | Applied::No(_)), _) | (reported, None) => reported,
-                (_, Some(None)) => Applied::Yes,
-                (_, Some(Some(problem))) => Applied::No(problem.to_string()),
+                (_, Some(StateVerdict::InPlace)) => Applied::Yes,
+                (_, Some(failed @ StateVerdict::Failed(_))) => Applied::No(failed.problem().to_owned()),
             },
             None if !order.kind().is_job() => Applied::Yes,
             None if !self.exists(node) => lost("the node was removed after it had accepted the job"),
@@ -97,38 +100,65 @@ impl Orders {
         if !self.fleet.contains_node(node) {
             return Applied::Unknown;
         }
-        let was_confirmed = order.row.verdicts.get(node) == Some(&None);
+        let was_confirmed = order.row.verdicts.get(node) == Some(&StateVerdict::InPlace);
         lock(&self.states).applied(node, change, accepted.at, was_confirmed, self.clock.now())
     }
 
-    /// Writes into each state order what its nodes have newly reported about it.
+    /// Writes into the state orders what their nodes have newly reported about them, a few orders at a time.
     pub(super) fn save_verdicts(&self) {
-        let nodes = lock(&self.states).take_unjudged();
-        if nodes.is_empty() {
+        if !lock(&self.states).has_unsaved_verdicts() {
             return;
         }
         let mut book = lock(&self.book);
-        let changed: Vec<_> = book.all().filter_map(|order| self.with_new_verdicts(order, &nodes)).collect();
-        if let Err(refusal) = changed.into_iter().try_for_each(|order| book.save(order)) {
+        // News waits until the queue is empty, so that a node which keeps changing its report starves no order.
+        let nodes = lock(&self.states).take_unjudged_if_idle();
+        let is_outdated =
+            |order: &&TrackedOrder| self.new_verdicts(order, |node| nodes.contains(node)).next().is_some();
+        let outdated: Vec<_> = book.all().filter(is_outdated).map(|order| order.id).collect();
+        lock(&self.states).queue_verdicts(outdated);
+        let due = lock(&self.states).take_queued_verdicts(VERDICT_WRITES_PER_TICK);
+        if let Err(refusal) = due.iter().try_for_each(|id| self.save_verdicts_of(&mut book, id)) {
             tracing::warn!("cannot save what nodes report about an order: {refusal}");
-            lock(&self.states).mark_unjudged(nodes);
+            lock(&self.states).queue_verdicts(due);
         }
     }
 
-    fn with_new_verdicts(&self, order: &TrackedOrder, nodes: &BTreeSet<NodeId>) -> Option<TrackedOrder> {
-        let change = order.change.as_ref()?;
-        let mut next = None;
-        for accepted in order.row.nodes.iter().filter(|one| nodes.contains(&one.node_id) && is_successful(one)) {
-            let verdict = match self.reported_verdict(order, change, accepted) {
-                Applied::Yes => None,
-                Applied::No(why) => StateProblem::from_str_lossy(&why).or_else(|| "unknown".parse().ok()),
-                Applied::Unknown | Applied::Replaced | Applied::Expired => continue,
-            };
-            if order.row.verdicts.get(&accepted.node_id) != Some(&verdict) {
-                next.get_or_insert_with(|| order.clone()).row.verdicts.insert(accepted.node_id.clone(), verdict);
-            }
+    /// Saves the verdicts of the orders that `later` overrides, since no report will say anything about them again.
+    pub(super) fn save_overridden_verdicts(&self, book: &mut OrderBook, later: &OrderId) -> Result<(), Refusal> {
+        let Some(later) = book.get(later).filter(|later| later.change.is_some()) else { return Ok(()) };
+        let earlier: Vec<_> = book.all().filter(|order| order.is_overridden_by(later)).map(|order| order.id).collect();
+        earlier.iter().try_for_each(|id| self.save_verdicts_of(book, id))
+    }
+
+    fn save_verdicts_of(&self, book: &mut OrderBook, id: &OrderId) -> Result<(), Refusal> {
+        let Some(order) = book.get(id) else { return Ok(()) };
+        let verdicts: Vec<_> = self.new_verdicts(order, |_| true).collect();
+        if verdicts.is_empty() {
+            return Ok(());
         }
-        next
+        let mut next = order.clone();
+        next.row.verdicts.extend(verdicts);
+        book.save(next)
+    }
+
+    /// Another wording of a failure is no news.
+    fn new_verdicts(
+        &self,
+        order: &TrackedOrder,
+        is_wanted: impl Fn(&NodeId) -> bool,
+    ) -> impl Iterator<Item = (NodeId, StateVerdict)> {
+        let accepted = order.row.nodes.iter().filter(move |one| is_wanted(&one.node_id) && is_successful(one));
+        accepted.filter_map(|accepted| {
+            let reported = self.reported_verdict(order, order.change.as_ref()?, accepted);
+            let verdict = match (reported, order.row.verdicts.get(&accepted.node_id)) {
+                (Applied::Yes, None | Some(StateVerdict::Failed(_))) => StateVerdict::InPlace,
+                (Applied::No(why), None | Some(StateVerdict::InPlace)) => {
+                    StateVerdict::Failed(StateProblem::from_str_lossy(&why))
+                }
+                _ => return None,
+            };
+            Some((accepted.node_id.clone(), verdict))
+        })
     }
 
     /// Writes new reports, and deletes those of removed nodes.

@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Duration;
 
 use lucia_people::states::{StateCondition, StateLine};
 use lucia_proto::base::bounded::Version;
@@ -21,6 +22,9 @@ use lucia_proto::owners::roster::VerifiedRoster;
 use super::book::{OrderBook, to_signed_order};
 use super::progress::{Applied, TrackedOrder, check_signers_authorized, is_final_outcome, is_successful};
 use crate::store::table::StatesRow;
+
+/// A node drops a state when it expires by its own clock, which may be this far ahead.
+const EXPIRY_SKEW: Duration = Duration::from_secs(300);
 
 /// A node's last complete report.
 #[derive(Debug)]
@@ -189,6 +193,8 @@ pub(super) struct NodeReports {
     uploads: BTreeMap<NodeId, (Digest, Vec<StateStatus>)>,
     unsaved: BTreeSet<NodeId>,
     unjudged: BTreeSet<NodeId>,
+    /// The orders whose saved verdicts are out of date.
+    verdict_queue: BTreeSet<OrderId>,
     index: StateIndex,
 }
 
@@ -368,6 +374,7 @@ impl NodeReports {
         } else {
             match entries.iter().find(|status| order_of(status) == Some(change.order_id)) {
                 Some(status) => status.problem.as_ref().map(ToString::to_string),
+                None if change.is_expired(now.plus(EXPIRY_SKEW)) => return Applied::Expired,
                 None => Some("the node accepted the order and no longer has it; see luciactl keys list".to_owned()),
             }
         };
@@ -379,8 +386,20 @@ impl NodeReports {
         self.unjudged.extend(nodes);
     }
 
-    pub(super) fn take_unjudged(&mut self) -> BTreeSet<NodeId> {
-        std::mem::take(&mut self.unjudged)
+    pub(super) fn has_unsaved_verdicts(&self) -> bool {
+        !self.unjudged.is_empty() || !self.verdict_queue.is_empty()
+    }
+
+    pub(super) fn take_unjudged_if_idle(&mut self) -> BTreeSet<NodeId> {
+        if self.verdict_queue.is_empty() { std::mem::take(&mut self.unjudged) } else { BTreeSet::new() }
+    }
+
+    pub(super) fn queue_verdicts(&mut self, orders: Vec<OrderId>) {
+        self.verdict_queue.extend(orders);
+    }
+
+    pub(super) fn take_queued_verdicts(&mut self, limit: usize) -> Vec<OrderId> {
+        std::iter::from_fn(|| self.verdict_queue.pop_first()).take(limit).collect()
     }
 
     /// Takes at most `limit` reports that are not on disk yet.

@@ -8,7 +8,7 @@ use crate::orders::body::{Actor, Flow, OrderBody};
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct Restart {
-    /// Reboot even while apt, dpkg or another job is running.
+    /// Reboot even while apt, dpkg or another job is running, or a program blocks shutdowns.
     pub anyway: bool,
 }
 

@@ -107,6 +107,9 @@ fn full_disk_stays_a_finding_until_it_is_measured() {
     assert_eq!(full(), 1, "after a heartbeat without details");
     beat(r#","usage":{"disks":[],"network":[]}"#);
     assert_eq!(full(), 0);
+    beat(r#","usage":{"disks":[{"mount":"/","totalBytes":100,"availableBytes":50}],"network":[]}"#);
+    beat(r#","storageTotalBytes":100,"storageAvailableBytes":1"#);
+    assert_eq!(full(), 1, "the root file system is measured without details too");
 }
 
 // spec: WV-12

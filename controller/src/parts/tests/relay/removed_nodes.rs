@@ -72,7 +72,7 @@ fn outcomes_survive_node_removal() {
     world.parts.enrollment.remove_node_or_machine(&node.node.node_id, &EventActor::Operator(0)).unwrap();
     let line = order_line(&world, id);
     // The node accepted the key, and never reported that it works.
-    assert_eq!((line.state, line.outcomes.len(), line.gone.len()), (DraftState::NobodyLeft, 1, 0));
+    assert_eq!((line.state, line.outcomes.len(), line.gone.len()), (DraftState::NobodyLeft, 1, 1));
     // Keeping an instance cannot succeed once the node is gone.
     let (world, fleet, node) = world_with_owners();
     let hostname = node.node.hostname.clone();

@@ -309,3 +309,42 @@ fn last_verdict_outlasts_the_key_and_the_node() {
         assert_eq!([after_restart, after_revocation, stage()], expected);
     }
 }
+
+// spec: RS-29
+#[test]
+fn key_that_worked_stays_done_however_it_ends() {
+    for is_revoked in [true, false] {
+        let (world, fleet, node) = world_with_owners();
+        let grant = earlier_key_order(&fleet, grant_key("alice", 1, Some(fleet.now.plus(Duration::from_secs(60)))));
+        let id = issue_order(&world, &fleet, &grant);
+        report_outcome(&world, &node, &fleet, id, None);
+        report_states(&world, &node, &fleet, &[installed(&fleet, &grant)]);
+        if is_revoked {
+            // Before any tick.
+            issue_order(&world, &fleet, &key_order(&fleet, revoke_key(None, 1)));
+        } else {
+            world.parts.tick();
+        }
+        // Also what a node reports whose clock is a minute ahead.
+        report_states(&world, &node, &fleet, &[]);
+        world.parts.tick();
+        assert_eq!(order_line(&world, id).state, DraftState::Done, "revoked: {is_revoked}");
+    }
+}
+
+// spec: RS-29
+#[test]
+fn one_report_rewrites_only_a_few_orders_per_tick() {
+    let (world, fleet, node) = world_with_owners();
+    for key in 0..12 {
+        let id = issue_order(&world, &fleet, &key_order(&fleet, grant_key("alice", key, None)));
+        report_outcome(&world, &node, &fleet, id, None);
+    }
+    report_states(&world, &node, &fleet, &[]);
+    let saved_after_a_tick = |_| {
+        world.parts.tick();
+        let files = std::fs::read_dir(world.file("orders")).unwrap().map(|file| file.unwrap().path());
+        files.filter(|file| std::fs::read_to_string(file).is_ok_and(|text| text.contains("verdicts"))).count()
+    };
+    assert_eq!([1, 2].map(saved_after_a_tick), [8, 12]);
+}
