@@ -11,6 +11,7 @@ use crate::{BrowserError, TIMEOUT, refused};
 
 /// The largest response is a trace log.
 const ANSWER_MAX: usize = 256 << 20;
+const START_ATTEMPTS: u8 = 4;
 
 /// The running driver, killed on drop.
 #[derive(Debug)]
@@ -23,11 +24,16 @@ pub(crate) struct Driver {
 
 impl Driver {
     /// Starts the driver. Its browser uses the same home.
+    pub(crate) fn start(home: &Path) -> Result<Self, BrowserError> {
+        // It takes a free IPv6 port, and exits if the IPv4 port with that number is in use.
+        (1..START_ATTEMPTS).find_map(|_| Self::try_start(home).ok()).map_or_else(|| Self::try_start(home), Ok)
+    }
+
     #[expect(
         clippy::disallowed_methods,
         reason = "the one site of this crate that starts a program, which is its matter"
     )]
-    pub(crate) fn start(home: &Path) -> Result<Self, BrowserError> {
+    fn try_start(home: &Path) -> Result<Self, BrowserError> {
         let not_started = |err| BrowserError::NotStarted { err };
         let mut child = Command::new("chromedriver")
             .arg("--port=0")
