@@ -10,6 +10,8 @@ const all = (css) => [...document.querySelectorAll(css)];
 const pause = (ms) => new Promise((go) => setTimeout(go, ms));
 const keyOf = (button) => button.closest('li, tr').dataset.key;
 const job = () => document.querySelector('[data-jobs]').dataset;
+// In a rollout, each node has the order of its wave.
+const orderOf = (button) => button.closest('[data-order]').dataset.order;
 const kind = () => by('restart-form')?.elements.kind.value ?? 'exec';
 const decoded = (binary) => new TextDecoder().decode(binary);
 const shebang = () => by('script').value.match(/^#! *\S*\/(?:env +)?(sh|bash|python3) *\n/)?.[1];
@@ -41,6 +43,7 @@ function update() {
     by('service').closest('p').hidden = !service;
     by('anyway').closest('p').hidden = service;
   }
+  by('wave-fields').hidden = by('wave-fields').disabled = !by('in-waves').checked;
   const warnings = new Map();
   for (const box of all(`#choose :checked[data-${kind()}]`)) {
     const text = box.getAttribute(`data-${kind()}`);
@@ -48,6 +51,19 @@ function update() {
   }
   const line = ([text, names]) => Object.assign(document.createElement('p'), { textContent: `Warning for ${names.join(', ')}: ${text}` });
   by('warnings').replaceChildren(...[...warnings].map(line));
+}
+
+function showBody(itsKind, body) {
+  if (by('restart-form')) {
+    by('restart-form').elements.kind.value = itsKind;
+    by('anyway').checked = Boolean(body.anyway);
+    by('service').value = body.service ?? '';
+  } else {
+    showScript(body, body.script);
+    by('user').value = body.account ?? 'root';
+    by('timeout').value = body.timeoutSeconds;
+    by('memory').value = body.memoryMib ?? '';
+  }
 }
 
 // Fills in what the link asked for. A link can name a script, but never supply one.
@@ -59,14 +75,15 @@ async function prefill() {
     by('saved').value = params.get('script');
   }
   if (params.has('again')) {
-    const { draft: former } = await call('GET', `/api/host/orders/${encodeURIComponent(params.get('again'))}`);
-    const body = JSON.parse(former.body);
-    showScript(body, body.script);
-    by('user').value = body.account ?? 'root';
-    by('timeout').value = body.timeoutSeconds;
-    by('memory').value = body.memoryMib ?? '';
-    nodes = JSON.parse(former.intentJson).nodes;
+    const { draft: former, signatures } = await call('GET', `/api/host/orders/${encodeURIComponent(params.get('again'))}`);
+    const head = JSON.parse(former.intentJson);
+    const fits = by('restart-form') ? head.kind.startsWith('restart') : head.kind === 'exec';
+    if (!fits || !signatures?.length) throw new Error('The link does not name a signed order of this kind.');
+    showBody(head.kind, JSON.parse(former.body));
+    if (!params.has('nodes')) nodes = head.nodes;
   }
+  by('in-waves').checked ||= params.has('first');
+  for (const field of by('wave-fields').elements) field.value = params.get(field.id) ?? field.value;
   for (const box of all('#choose input')) box.checked ||= nodes.includes(box.value);
   // In a long list, the chosen nodes must be in view.
   by('choose').prepend(...all('#choose :checked').map((box) => box.closest('li')));
@@ -76,9 +93,10 @@ async function prefill() {
 async function order(body) {
   const [nodes, { max }] = [all('#choose :checked').map((box) => box.value), by('choose').dataset];
   if (nodes.length === 0) throw new Error('Select at least one node.');
+  if (by('in-waves').checked) return (await import('./updates.js')).draftRollout(kind(), nodes, body);
   if (nodes.length > max) throw new Error(`One order can name at most ${max} nodes.`);
   const view = await call('POST', '/api/host/drafts', { kind: kind(), nodes, body: JSON.stringify(body) });
-  location.assign(`/orders/${await codeOf(utf8(view.draft.intentJson))}`);
+  return location.assign(`/orders/${await codeOf(utf8(view.draft.intentJson))}`);
 }
 
 // Refreshes the order's page as soon as a node makes progress.
@@ -104,6 +122,7 @@ function escaped({ head, omittedBytes, tail }) {
 // The result replaces the box, which ends the loop.
 async function soFar(button) {
   const [box, path] = [button.closest('li').querySelector('pre'), `/api/host/nodes/${keyOf(button)}/asks`];
+  const body = JSON.stringify({ order: orderOf(button) });
   if (!box.hidden) return;
   box.textContent = 'Asking the node…';
   box.hidden = false;
@@ -111,7 +130,7 @@ async function soFar(button) {
   try {
     for (; box.isConnected; await pause(2000)) {
       if (document.hidden) continue;
-      const { execStatus } = await call('POST', path, { kind: 'exec-status', body: JSON.stringify({ order: job().order }) });
+      const { execStatus } = await call('POST', path, { kind: 'exec-status', body });
       const [text, atEnd] = [escaped(execStatus.output) || 'No output yet.', box.scrollHeight - box.scrollTop - box.clientHeight < 8];
       if (box.textContent !== text) box.textContent = text;
       if (atEnd) box.scrollTop = box.scrollHeight;
@@ -138,14 +157,14 @@ export const ACTS = {
     if (!by('choose')) return follow();
     // The count is rewritten whenever the choice changes, also by the buttons.
     new MutationObserver(update).observe(by('chosen'), { childList: true });
-    for (const radio of all('[name=kind]')) radio.addEventListener('change', update);
+    for (const choice of all('[name=kind], #in-waves')) choice.addEventListener('change', update);
     return prefill();
   },
   'run-form': () => order({ ...readScript(), timeoutSeconds: by('timeout').valueAsNumber, memoryMib: by('memory').valueAsNumber || undefined, account: by('user').value === 'root' ? undefined : by('user').value }),
   'restart-form': () => order(kind() === 'restart' ? { anyway: by('anyway').checked } : { service: by('service').value.trim().replace(/(\.service)?$/, '.service') }),
   'so-far': soFar,
-  stop: async ({ dataset }) => {
-    const code = await draft('exec-stop', dataset.nodes.split(' '), JSON.stringify({ order: job().order }));
+  stop: async (button) => {
+    const code = await draft('exec-stop', button.dataset.nodes.split(' '), JSON.stringify({ order: orderOf(button) }));
     if (job().passkeys) await signHere({ dataset: { ...job(), code } });
   },
   'script-form': async (form) => {

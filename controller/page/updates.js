@@ -11,6 +11,13 @@ export function element(name, properties, ...children) {
   return made;
 }
 
+// Drafts a job in waves, by the fields of the form, and opens its page.
+export async function draftRollout(kind, nodes, body) {
+  const rules = { pauseSeconds: by('pause').valueAsNumber * 60, stopAfter: by('stop-after').valueAsNumber };
+  const form = { kind, nodes, body: JSON.stringify(body), first: by('first').value, then: by('then').value, rules };
+  location.assign(`/orders/${(await call('POST', '/api/host/rollout-drafts', form)).code}`);
+}
+
 const rows = (css = '') => [...document.querySelectorAll(`tr[data-node]${css}`)];
 const idOf = (row) => row.dataset.node;
 const showChosenCount = () => { by('chosen').textContent = `${rows(':has(:checked)').length || 'none'} selected`; };
@@ -107,18 +114,11 @@ export const ACTS = {
   'install-form': async () => {
     // An offline node would hold up the waves after it.
     const isOffline = (row) => row.lastElementChild.textContent.startsWith('offline');
-    const { code } = await call('POST', '/api/host/rollout-drafts', {
-      nodes: chosen().sort((a, b) => isOffline(a) - isOffline(b)).map(idOf),
-      scope: by('scope').value,
-      heldToo: by('held-too').checked,
-      first: by('first').value,
-      then: by('then').value,
-      rules: { pauseSeconds: by('pause').valueAsNumber * 60, stopAfter: by('stop-after').valueAsNumber },
-    });
-    location.assign(`/orders/${code}`);
+    const nodes = chosen().sort((a, b) => isOffline(a) - isOffline(b)).map(idOf);
+    await draftRollout('install-updates', nodes, { scope: by('scope').value, heldToo: by('held-too').checked });
   },
   'cancel-rollout': async ({ dataset }) => {
-    if (!confirm('Cancel the waves that have not started? Running installations finish.')) return;
+    if (!confirm('Cancel the waves that have not started? Running jobs finish.')) return;
     await call('DELETE', `/api/host/rollouts/${dataset.code}`);
     await refresh();
   },

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use crate::base::challenge;
 use crate::base::code::Code;
-use crate::base::limits::{BODY_MAX, DISCOVER_BODY_MAX, REQUESTS_LONG_POLL, RESULTS_CALL_MAX};
+use crate::base::limits::{BODY_MAX, DISCOVER_BODY_MAX, DOWNLOAD_TIME_MAX, REQUESTS_LONG_POLL, RESULTS_CALL_MAX};
 use crate::node::{answer, first_contact, heartbeat, report, requests};
 
 /// One call; `W` says who may make it.
@@ -239,6 +239,8 @@ calls! {
     Requests: "POST" "/api/nodes/{id}/requests", Node, BODY_MAX, report::NodeCall => requests::RequestsReply as Delivery::LongPoll(REQUESTS_LONG_POLL);
     /// A node reports on jobs and answers asks; the body is a [`ResultsBody`](crate::node::results::ResultsBody). Safe to repeat.
     Results: "POST" "/api/nodes/{id}/results", Node, RESULTS_CALL_MAX, report::BodyCall => first_contact::Accepted;
+    /// Returns the bytes of a file that a signed order names; its report is a [`report::DownloadRequest`].
+    Download: "GET" "/api/nodes/{id}/agent", Node, 0, () => Vec<u8> as Delivery::Stream(DOWNLOAD_TIME_MAX);
 }
 
 #[cfg(test)]

@@ -82,6 +82,7 @@ round_trips! {
     "device-call.json": MachineCall,
     "device-state-new.json": first_contact::MachineState,
     "device-state-report.json": BareReport,
+    "download-report.json": lucia_proto::node::report::DownloadRequest,
     "device-state.json": first_contact::MachineState,
     "discover-call.json": DiscoverCall,
     "discover-report-join.json": Discover,

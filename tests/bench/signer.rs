@@ -1,15 +1,19 @@
 //! An owner whose key is in the bench's own memory, so that the moment of a signature is known.
 
+use std::time::Duration;
+
 use http_body_util::{BodyExt as _, Full};
 use hyper::Request;
 use hyper::body::Bytes;
 use lucia_daemon::clock::SystemClock;
 use lucia_people::calls::PeopleCall;
 use lucia_people::owner_api::{ApplicationReceipt, DraftForm, DraftView};
+use lucia_people::uploads::{FilePiece, PIECE_MAX};
+use lucia_proto::base::bytes::Base64;
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::time::Clock as _;
-use lucia_proto::orders::{Exec, Interpreter, OrderKind, Script};
+use lucia_proto::orders::{Exec, Interpreter, OrderId, OrderKind, ReleaseArchive, Script, UpdateAgent};
 use lucia_proto::owners::application::Application;
 use lucia_proto::owners::owner_proof::{Method, OWNER_PROOF_HEADER, OwnerProof, OwnerRequest};
 use lucia_proto::pki::chain::Root;
@@ -17,10 +21,13 @@ use lucia_proto::test_support::TestOwner;
 use lucia_tests::programs::CONTROLLER_NAME;
 use lucia_tests::sim::{Dialer, Failure};
 use serde::Serialize;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 
 use crate::fleet::Fleet;
 use crate::people::retry_until_ok;
+
+/// An owner's calls are rate-limited.
+const CALL_GAP: Duration = Duration::from_millis(500);
 
 pub(crate) struct Signer {
     owner: TestOwner,
@@ -51,12 +58,41 @@ impl Signer {
             memory_mib: None,
             account: None,
         };
-        let form = DraftForm { kind: OrderKind::Exec, nodes, body: serde_json::to_string(&exec)? };
-        let DraftView { draft, .. } = serde_json::from_slice(&self.post(PeopleCall::MakeDraft.path(), &form).await?.1)?;
+        Ok(self.order(DraftForm { kind: OrderKind::Exec, nodes, body: serde_json::to_string(&exec)? }).await?.1)
+    }
+
+    /// Uploads an archive, and orders an update to it.
+    pub(crate) async fn update_agent(&self, nodes: Vec<NodeId>, archive: &[u8]) -> Result<OrderId, Failure> {
+        let (sha256, size) = (Digest::of(archive), u64::try_from(archive.len())?);
+        let question = FilePiece { sha256, size, offset: 0, bytes: Base64::default() };
+        // The controller may not have the roster with this owner yet.
+        for _ in 0..60 {
+            if self.post(PeopleCall::UploadFile.path(), &question).await.is_ok() {
+                break;
+            }
+            sleep(CALL_GAP).await;
+        }
+        for (offset, bytes) in (0..).step_by(PIECE_MAX).zip(archive.chunks(PIECE_MAX)) {
+            let piece = FilePiece { sha256, size, offset, bytes: Base64::truncated(bytes) };
+            self.post(PeopleCall::UploadFile.path(), &piece).await?;
+            sleep(CALL_GAP).await;
+        }
+        let archive = ReleaseArchive { architecture: "amd64".parse()?, release_id: Digest::ZERO, size, sha256 };
+        let update =
+            UpdateAgent { version: "9.0.0".parse()?, archives: [archive].into_iter().collect(), downgrade: false };
         Ok(self
-            .post(&PeopleCall::Sign.path_for(&draft.parse()?.verification_code()), &self.owner.sign(&draft))
+            .order(DraftForm { kind: OrderKind::UpdateAgent, nodes, body: serde_json::to_string(&update)? })
             .await?
             .0)
+    }
+
+    /// Returns the order, and when its signature was sent.
+    async fn order(&self, form: DraftForm) -> Result<(OrderId, Instant), Failure> {
+        let DraftView { draft, .. } = serde_json::from_slice(&self.post(PeopleCall::MakeDraft.path(), &form).await?.1)?;
+        let order = OrderId::from_head_json(&draft.head_json);
+        let (sent, _) =
+            self.post(&PeopleCall::Sign.path_for(&order.verification_code()), &self.owner.sign(&draft)).await?;
+        Ok((order, sent))
     }
 
     /// One call with a proof: when it was sent, and its answer.

@@ -16,7 +16,8 @@ from urllib.parse import urlsplit
 import wire
 from wire import DAY, DIGEST, ID, MINUTE, NONCE, POSITIVE, TIME, ListOf, require
 
-NODE_KINDS = set("exec exec-stop restart restart-service install-updates ssh-key rename clone-decision remove-identity".split())
+JOB_KINDS = "exec restart restart-service install-updates update-agent".split()
+NODE_KINDS = {*JOB_KINDS, "exec-stop", "ssh-key", "rename", "clone-decision", "remove-identity"}
 OTHER_KINDS = {"admit", "release-lapse"}
 ALLOWED_KINDS = ["exec"]  # This node's own policy: these need one owner, and all others are forbidden.
 MEMORY_SIZE = 1024
@@ -118,7 +119,8 @@ def check_signers(order, intent, trust):
     check(intent["owner"] in signers and signers <= owners.keys(), "owner_unknown")
     check(all(owners[signer]["role"] == "owner" for signer in signers), "not_an_owner")
     keys = [find_key(owners[entry["owner"]], entry) for entry in entries]
-    check(intent["kind"] in roster.get("pageKinds", []) or not any("assertion" in entry for entry in entries), "page_not_allowed")
+    page_kinds = set(roster.get("pageKinds", [])) - {"update-agent"}
+    check(intent["kind"] in page_kinds or not any("assertion" in entry for entry in entries), "page_not_allowed")
     text = order["intentJson"].encode()
     with refusing_with("signature_invalid"):
         for entry, key in zip(entries, keys):

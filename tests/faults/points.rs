@@ -197,6 +197,7 @@ pub(crate) const FILES: &[(Program, &str, &[DurableOp])] = {
         (Controller, "controller/orders/barred.json", &[Replace]),
         (Controller, "controller/orders/.barred.json.pending", &[Leftover]),
         (Controller, "controller/orders/addresses", &[MakeDir]),
+        (Controller, "controller/orders/files", &[MakeDir]),
         (Controller, "controller/orders/labels", &[MakeDir]),
         (Controller, "controller/orders/results", &[MakeDir]),
         (Controller, "controller/orders/scripts", &[MakeDir]),
@@ -280,6 +281,8 @@ pub(crate) const WRITES: &[(&str, usize)] = &[
     ("controller/src/parts/people/tokens.rs", 1),
     ("controller/src/store/audit_log.rs", 3),
     ("controller/src/store/doctor.rs", 5),
+    // controller/src/store/files/tests.rs walks them (AF-43).
+    ("controller/src/store/files.rs", 4),
     // controller/src/parts/tests/jobs/monitoring.rs walks them (WV-21).
     ("controller/src/store/history.rs", 5),
     ("controller/src/store/journal_file.rs", 5),
@@ -395,6 +398,7 @@ fn is_write(line: &str, next: &str) -> bool {
         ".create_new(",
         ".remove(",
         ".remove_if_exists(",
+        ".finish_streamed(",
         ".remove_where(",
         ".remove_pending_files(",
         ".remove_crash_leftovers(",

@@ -25,11 +25,12 @@ use lucia_proto::node::inventory::{HardwareInventory, InventoryFields};
 use lucia_proto::node::phase::MachinePhase;
 use lucia_proto::node::queries::QueryAnswer;
 use lucia_proto::node::report::{
-    BareReport, BodyCall, BodyProof, Discover, DiscoverCall, EnrollRequest, GrantRequest, HeaderProof, MachineCall,
-    NodeCall, PROOF_HEADER, Progress, Proof, Purpose, Report,
+    BareReport, BodyCall, BodyProof, Discover, DiscoverCall, DownloadRequest, EnrollRequest, GrantRequest, HeaderProof,
+    MachineCall, NodeCall, PROOF_HEADER, Progress, Proof, Purpose, Report,
 };
 use lucia_proto::node::requests::{RequestsReply, RequestsReport};
 use lucia_proto::node::results::{JobResult, ResultsBody};
+use lucia_proto::orders::OrderId;
 use lucia_proto::orders::exchange::OrdersReport;
 use lucia_proto::pki::csr;
 use lucia_proto::pki::key::PrivateKey;
@@ -322,6 +323,17 @@ impl SimNode {
         let report = self.report()?;
         let proof = self.sign(&report, Endpoint::NodeChallenge).await?;
         self.node_call(Endpoint::Heartbeat, proof).await
+    }
+
+    /// Downloads a file that an order names. The controller then closes the connection.
+    ///
+    /// # Errors
+    /// When it cannot be sent. A refusal is not an error.
+    pub async fn download(&mut self, order: OrderId, sha256: Digest) -> Result<SimResponse, Failure> {
+        let report = DownloadRequest { node_id: self.id.clone(), purpose: Purpose::Download, order, sha256, offset: 0 };
+        let proof = self.sign(&report, Endpoint::NodeChallenge).await?;
+        let header = HeaderProof { certificate_pem: self.certificate_pem.clone(), proof }.to_header();
+        self.send::<()>(Endpoint::Download, None, Some(header)).await
     }
 
     /// Makes one held `requests` call.

@@ -241,6 +241,7 @@ fn rule_changes_are_shown_before_confirmation() {
     site.run(&page_kinds_args(&["ssh-key", "--yes"])).expect(64, "https://NAME:PORT");
     site.run(&page_kinds_args(&["ssh-key", "--origin", "http://c", "--yes"])).expect(64, "--origin");
     site.run(&page_kinds_args(&["--origin", "https://c.example", "--yes"])).exit(64);
+    site.run(&page_kinds_args(&["update-agent", "--origin", "https://c.example", "--yes"])).expect(64, "luciactl");
     site.run(&page_kinds_args(&["everything", "--yes"])).expect(64, "\"everything\"");
     let named = ["ssh-key", "clone-decision", "ssh-key", "--origin", "https://c.example:8443"];
     site.run_with_input(&page_kinds_args(&named), "\n").expect(1, "WIDER");

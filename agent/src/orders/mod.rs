@@ -78,7 +78,7 @@ macro_rules! executors {
 executors! {
     SshKey CloneDecision RemoveIdentity Rename ExecStop;
     jobs Exec Restart RestartService InstallUpdates;
-    elsewhere Admit ReleaseLapse
+    elsewhere Admit ReleaseLapse UpdateAgent
 }
 
 /// Returns the states in force for the loops. If an order is no longer readable, what it set up stays on disk

@@ -29,7 +29,7 @@ use lucia_proto::base::json;
 use lucia_proto::base::limits::{JSON_DEPTH_MAX, MACHINES_MAX};
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::node::queries::QueryKind;
-use lucia_proto::orders::OrderSignature;
+use lucia_proto::orders::{OrderSignature, ParsedDraft};
 use lucia_proto::owners::owner::{OwnerId, PageOrigin};
 use lucia_proto::owners::owner_proof::{Method, OWNER_PROOF_HEADER, OwnerProof, OwnerRequest, Target};
 use lucia_proto::owners::roster::VerifiedRoster;
@@ -44,6 +44,7 @@ use crate::call_error::{CallError, malformed_response};
 use crate::files::{self, FileError, IsSecret};
 use crate::keys::session_file::ReadOnlyState;
 use crate::keys::signer::OwnerSigner;
+use crate::release::{HashedDraft, LocalRelease, ReleaseError};
 use crate::retry;
 use crate::select::hostnames;
 use crate::tls::Tls;
@@ -71,6 +72,8 @@ pub(crate) struct OwnerIdentity {
     roster_id: OnceLock<OwnerId>,
     /// The roster, once this run has fetched and verified it.
     pub(crate) roster: OnceLock<VerifiedRoster>,
+    /// The archives that this run has hashed. Without them no order that names files is signed.
+    release: OnceLock<LocalRelease>,
     /// Whether this key has applied to join the roster.
     has_applied: bool,
     pub(crate) key: OwnerSigner,
@@ -105,6 +108,7 @@ impl OwnerIdentity {
             key_id: own,
             roster_id: known,
             roster: OnceLock::new(),
+            release: OnceLock::new(),
             has_applied,
             root,
             key,
@@ -117,6 +121,16 @@ impl OwnerIdentity {
 
     pub(crate) fn id(&self) -> &OwnerId {
         self.roster_id.get().unwrap_or(&self.key_id)
+    }
+
+    /// Hashes the archives at `path`, so that this run may sign orders that name them.
+    pub(crate) fn load_release(&self, path: &Path) -> Result<&LocalRelease, ReleaseError> {
+        let release = LocalRelease::read(path)?;
+        Ok(self.release.get_or_init(|| release))
+    }
+
+    pub(crate) fn check_files<'a>(&'a self, draft: &'a ParsedDraft<'a>) -> Result<HashedDraft<'a>, ReleaseError> {
+        HashedDraft::check(draft, self.release.get())
     }
 
     /// Returns whether this key has applied but has not been seen in the roster yet.

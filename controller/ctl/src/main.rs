@@ -18,6 +18,7 @@ mod old_spellings;
 mod orders;
 mod output;
 mod problem;
+mod release;
 mod retry;
 mod roster;
 mod select;

@@ -6,7 +6,7 @@ use std::ffi::OsString;
 use clap::Command;
 
 /// Each former command, and the words that replace it.
-const MOVED: [(&str, &str); 28] = [
+const MOVED: [(&str, &str); 27] = [
     ("context", "account context"),
     ("logout", "account logout"),
     ("owners", "account owners"),
@@ -21,7 +21,6 @@ const MOVED: [(&str, &str); 28] = [
     ("reject", "machines reject"),
     ("restore", "machines restore"),
     ("window", "machines window"),
-    ("agents", "nodes agents"),
     ("clone", "nodes clone"),
     ("events", "nodes events"),
     ("history", "nodes history"),
@@ -111,7 +110,6 @@ node remove => nodes show remove
 --output=json --socket remove nodes => nodes -o json --socket remove
 history web-1 => nodes history web-1
 events --follow => nodes events --follow
-agents => nodes agents
 label label a=b => nodes label label a=b
 rename show node => nodes rename show node
 remove web-1 => nodes remove web-1

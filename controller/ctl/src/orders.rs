@@ -9,5 +9,6 @@ pub(crate) mod screen;
 pub(crate) mod sign;
 pub(crate) mod ssh_keys;
 pub(crate) mod state_orders;
+pub(crate) mod upload;
 pub(crate) mod verified_names;
 pub(crate) mod worker_time;

@@ -54,11 +54,15 @@ impl ProgressLine {
 
     pub(crate) fn advance(&mut self) {
         self.done += 1;
+        if self.done == 1 || self.done.is_multiple_of(self.every) {
+            self.show(self.done);
+        }
+    }
+
+    pub(crate) fn show(&self, done: usize) {
         if self.shown {
             spinner::turn_off();
-        }
-        if self.shown && self.done.is_multiple_of(self.every) {
-            let _ = write!(io::stderr(), "\r{}: {} of {}", self.what, self.done, self.total);
+            let _ = write!(io::stderr(), "\r{}: {done} of {}", self.what, self.total);
         }
     }
 }

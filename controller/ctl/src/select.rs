@@ -149,20 +149,18 @@ impl Selection {
                 }
             }
         }
-        if nodes.len() > ORDER_NODES_MAX {
-            return Err(SelectionError::TooMany(nodes.len()).into());
-        }
         Ok(Self { nodes, resolved, wanted, current })
     }
 
     pub(crate) fn add_all_active_nodes(&mut self, fleet: &[NodeLine]) -> Result<(), SelectionError> {
         let members = fleet.iter().filter(|node| !node.is_leaving_or_gone());
         self.nodes.extend(members.map(|node| node.node_id.clone()));
-        match self.nodes.len() {
-            0 => Err(SelectionError::NoNodes),
-            count if count > ORDER_NODES_MAX => Err(SelectionError::TooMany(count)),
-            _ => Ok(()),
-        }
+        if self.nodes.is_empty() { Err(SelectionError::NoNodes) } else { Ok(()) }
+    }
+
+    /// A job needs no such check, since it is split into waves.
+    pub(crate) fn require_fits_one_order(&self) -> Result<(), SelectionError> {
+        if self.nodes.len() > ORDER_NODES_MAX { Err(SelectionError::TooMany(self.nodes.len())) } else { Ok(()) }
     }
 
     /// After signing: records the nodes that were shown as new, and forgets labels that nodes no longer have.

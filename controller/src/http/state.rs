@@ -13,6 +13,7 @@ use tokio::time::Instant;
 use super::hub::LiveUpdateHub;
 use super::refusals::RefusalLog;
 use super::wire::budget::{BudgetAccount, MemoryBudget, Reservation};
+use super::wire::downloads::Downloads;
 use super::wire::gate::{ConnectionGate, ConnectionPermit};
 use super::wire::timeouts::Timeouts;
 use crate::config::{Config, Network};
@@ -41,6 +42,7 @@ pub(super) struct Shared {
     pub(super) started_at: UnixTime,
     pub(super) gate: Arc<ConnectionGate>,
     pub(super) budget: Arc<MemoryBudget>,
+    pub(super) downloads: Arc<Downloads>,
     pub(super) refusals: RefusalLog,
     pub(super) observed: Arc<Mutex<Option<CachedReadings>>>,
     /// The subscribers of the live stream.
@@ -74,6 +76,7 @@ impl AppState {
             started_at: now,
             gate,
             budget: Arc::default(),
+            downloads: Arc::default(),
             refusals: RefusalLog::new(Instant::now()),
             observed: Arc::default(),
             hub: Arc::default(),

@@ -20,7 +20,7 @@ use lucia_proto::base::text::format_bytes;
 use lucia_proto::node::liveness::Liveness;
 use lucia_proto::node::output::JobOutput;
 use lucia_proto::node::updates::UpdatesResult;
-use lucia_proto::orders::OrderKind;
+use lucia_proto::orders::{OrderId, OrderKind};
 
 use super::words::space_separated_labels;
 use super::{PageContext, Tone};
@@ -156,8 +156,21 @@ impl JobFacts {
 
     /// The ids of the nodes on which it has not ended, with spaces between.
     pub(super) fn unfinished_node_ids(&self) -> String {
-        let open = self.progress.nodes.iter().filter(|node| !node.stage.is_finished());
-        open.map(|node| node.node_id.as_str()).collect::<Vec<_>>().join(" ")
+        unfinished_node_ids(&self.progress)
+    }
+
+    /// The order that has reached this node or is on its way: in a rollout, that of its wave, once that has started.
+    fn started_order(&self, node: &NodeId) -> Option<OrderId> {
+        let Some(rollout) = &self.rollout else { return Some(self.progress.order) };
+        let own = rollout.waves.iter().find(|wave| wave.nodes.iter().any(|one| one.node_id == *node))?;
+        own.has_wave_state(WaveState::Started).then_some(own.order)
+    }
+
+    /// The order of the wave that is running, and its open nodes as for [`Self::unfinished_node_ids`].
+    pub(super) fn running_wave(&self) -> Option<(OrderId, String)> {
+        let mut waves = self.rollout.as_ref()?.waves.iter();
+        let wave = waves.find(|wave| wave.has_wave_state(WaveState::Started) && !wave.state.is_finished())?;
+        Some((wave.order, unfinished_node_ids(wave)))
     }
 
     pub(super) fn node_rows(&self) -> impl Iterator<Item = JobNodeRow<'_>> {
@@ -170,8 +183,14 @@ impl JobFacts {
             output: self.outputs.get(&node.node_id),
             changes: self.changes.get(&node.node_id),
             is_running: node.stage == NodeStage::Running,
+            open_order: if node.stage.is_finished() { None } else { self.started_order(&node.node_id) },
         })
     }
+}
+
+fn unfinished_node_ids(order: &ProgressView) -> String {
+    let open = order.nodes.iter().filter(|node| !node.stage.is_finished());
+    open.map(|node| node.node_id.as_str()).collect::<Vec<_>>().join(" ")
 }
 
 pub(super) struct JobNodeRow<'a> {
@@ -183,4 +202,6 @@ pub(super) struct JobNodeRow<'a> {
     pub(super) output: Option<&'a String>,
     pub(super) changes: Option<&'a UpdateSections>,
     pub(super) is_running: bool,
+    /// The order that can be stopped on this node.
+    pub(super) open_order: Option<OrderId>,
 }

@@ -33,8 +33,8 @@ pub(super) fn describe_state_and_next_step(line: &DraftLine) -> String {
 pub(crate) struct OrderPage<'a> {
     frame: PageContext,
     order: &'a DraftLine,
-    /// What it installs, as parameters of a link to the install form.
-    installs: Option<String>,
+    /// The link to the form for the same job.
+    form_link: Option<String>,
     gone: Vec<RemovedNodeRow>,
     /// All of its nodes were removed.
     nobody_left: bool,
@@ -66,7 +66,8 @@ struct PasskeySigning {
 impl PasskeySigning {
     /// Returns `None` unless the roster allows the kind here and the user has a passkey for orders.
     fn new(frame: &PageContext, kind: OrderKind, roster: &Roster) -> Option<Self> {
-        let drafting = frame.drafting.as_ref().filter(|drafting| drafting.page_kinds.contains(&kind))?;
+        let drafting =
+            frame.drafting.as_ref().filter(|drafting| drafting.page_kinds.contains(&kind) && !kind.has_files())?;
         let owner = roster.owners.iter().find(|owner| owner.id == drafting.owner && owner.role == Role::Owner)?;
         let passkey = |key: &OwnerKey| match key.key_use {
             KeyUse::OrderPasskey => {
@@ -150,14 +151,17 @@ impl<'a> OrderPage<'a> {
         outcomes.sort_by_cached_key(|row| row.name.as_deref().map(natural_sort_key));
         let words =
             if frame.user_is_owner() || !is_body_owner_only(line.kind) { read.description_lines() } else { Vec::new() };
-        let installs = if let Body::InstallUpdates(install) = read.body() {
-            Some(format!("scope={}&held-too={}", install.scope, install.held_too))
-        } else {
-            None
+        let form_link = match read.body() {
+            Body::InstallUpdates(install) => {
+                Some(format!("/updates#scope={}&held-too={}", install.scope, install.held_too))
+            }
+            Body::Exec(_) => Some(format!("/run#again={}", line.code)),
+            Body::Restart(_) | Body::RestartService(_) => Some(format!("/restart#again={}", line.code)),
+            _ => None,
         };
         Self {
             order: line,
-            installs,
+            form_link,
             gone: line.gone.iter().map(|gone| RemovedNodeRow::new(gone, now)).collect(),
             nobody_left: line.state == DraftState::NobodyLeft,
             waits: line.state == DraftState::Drafted,
@@ -180,14 +184,13 @@ impl<'a> OrderPage<'a> {
         self.order.wave.as_ref().is_some_and(|wave| wave.of > 1)
     }
 
-    /// The link to the install form for the nodes that its rollout left out, and their number in words.
+    /// The link to the job's form for the nodes that its rollout left out, and their number in words.
     fn retry_link_and_node_count(&self) -> Option<(String, String)> {
-        let (rollout, installs) = (self.job.as_ref()?.rollout.as_ref()?, self.installs.as_ref()?);
+        let (rollout, form) = (self.job.as_ref()?.rollout.as_ref()?, self.form_link.as_ref()?);
         let RolloutRetry { nodes, first, then } = rollout.retry_plan().filter(|_| self.frame.user_is_owner())?;
         let ids = nodes.iter().map(|node| node.node_id.as_str()).collect::<Vec<_>>().join(",");
         let (pause, stop_after) = (rollout.rules.pause_seconds.div_ceil(60), rollout.rules.stop_after);
-        let link =
-            format!("/updates#nodes={ids}&{installs}&first={first}&then={then}&pause={pause}&stop-after={stop_after}");
+        let link = format!("{form}&nodes={ids}&first={first}&then={then}&pause={pause}&stop-after={stop_after}");
         Some((link, pluralize(nodes.len() as u64, "node")))
     }
 

@@ -244,7 +244,12 @@ impl<'a> ServerPage<'a> {
             ("Address", self.node.address.map(|address| address.to_string())),
             ("Other IPs", (!others.is_empty()).then(|| format!("{others} (at enrollment)"))),
             ("Hardware", inventory.map(describe_hardware)),
-            ("Agent", self.agent.map(|agent| escape(&agent.describe_version()))),
+            ("Agent", self.agent.map(|agent| agent.describe_version(true))),
+            ("Agent package", self.agent.and_then(|agent| Some(escape(agent.differing_package_version()?.as_str())))),
+            (
+                "Last agent update",
+                self.agent.and_then(|agent| Some(agent.last_update.as_ref()?.summary(self.frame.now))),
+            ),
             ("Directory", directory.or_else(|| self.node.last_seen_at.map(|_| "Not used".to_owned()))),
             ("Orders", Some(self.why.orders.to_string())),
         ];

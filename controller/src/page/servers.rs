@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use askama::Template;
+use lucia_people::agents::describe_release;
 use lucia_people::diagnosis::NextStep;
 use lucia_people::disks::{fullest_disk_percent, percent_used};
 use lucia_people::host_api::{MachineView, NodeLine, OnboardingView, Sample};
@@ -159,7 +160,9 @@ pub(crate) fn format_live_cells(row: &ServerRow, now: UnixTime) -> LiveNodeCells
         updates: or_placeholder(updates.and_then(describe_updates)),
         system: or_placeholder(software.map(|software| escape(&software.os).replace(" GNU/Linux", ""))),
         address: or_placeholder(line.address),
-        agent: or_placeholder(software.and_then(|software| Some(escape(software.agent.as_ref()?.as_str())))),
+        agent: or_placeholder(
+            software.and_then(|software| Some(describe_release(software.agent.as_ref()?, software.release))),
+        ),
         uptime: or_placeholder(software.map(|software| format_duration(Duration::from_secs(software.uptime_seconds)))),
         silent: line.state != Liveness::Online,
         load: format_one_decimal(sample.and_then(|sample| sample.load_average), ""),

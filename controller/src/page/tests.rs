@@ -125,6 +125,7 @@ fn node_line() -> NodeLine {
         failed_units: None,
         systemd_unreachable: false,
         stalled_update: None,
+        agent_update: None,
         unmeasured_disks: Vec::new(),
         ignored_disks: Vec::new(),
         usage_unknown: false,

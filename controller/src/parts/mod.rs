@@ -40,6 +40,7 @@ use crate::bridge::queue::EnrollmentQueue;
 use crate::config::Config;
 use crate::store::audit_log::AuditLog;
 use crate::store::drafts::OrderFiles;
+use crate::store::files::{FileStore, STORE_BYTES_MAX};
 use crate::store::history::HistoryFiles;
 use crate::store::journal_file::JournalFile;
 use crate::store::layout::Layout;
@@ -106,8 +107,8 @@ impl Parts {
         let [requests, removals, identities, orders, owner_requests] =
             [requests, removals, identities, orders, owner_requests]
                 .map(|dir| dir.with_write_guard(file.lease_checker()));
-        let [results, labels, scripts, states, history] =
-            [layout.results, layout.labels, layout.scripts, layout.states, layout.history]
+        let [results, labels, scripts, states, history, uploaded] =
+            [layout.results, layout.labels, layout.scripts, layout.states, layout.history, layout.files]
                 .map(|dir| dir.with_write_guard(file.lease_checker()));
         let journal = Arc::new(JournalStore::new(file, journal));
         let verifier = Arc::new(Verifier::new(root)?);
@@ -145,7 +146,9 @@ impl Parts {
             long_polls: Arc::clone(&long_polls),
         };
         let (files, states) = (OrderFiles::new(dir), FileTable::open(states).map_err(OpenError::Jobs)?);
-        let orders = Arc::new(Orders::open(&foundation, below, owner_queue, files, Arc::clone(&results), states)?);
+        let uploaded = FileStore::open(uploaded, STORE_BYTES_MAX)?;
+        let orders = Orders::open(&foundation, below, owner_queue, files, Arc::clone(&results), states, uploaded)?;
+        let orders = Arc::new(orders);
         let jobs =
             Jobs::new(&foundation, Arc::clone(&audit), Arc::clone(&fleet), Arc::clone(&orders), long_polls, results);
         let labels = FleetLabels::new(

@@ -23,6 +23,8 @@ use super::layout::{file_name_for_id, id_from_file_name};
 
 /// The format of jobs and later kinds. The others have format 1.
 const JOBS_FORMAT: u64 = 2;
+/// The format of kinds that name files.
+const FILES_FORMAT: u64 = 3;
 /// A [`NodeJob`] with the longest reason.
 const NODE_JOB_MAX: usize = 512 + 4 * MESSAGE_MAX;
 pub(super) const ORDER: JsonFile = JsonFile {
@@ -162,7 +164,8 @@ impl OrderRow {
 
     /// The same row in the format of its kind.
     pub(crate) fn with_format_for(self, kind: OrderKind) -> Self {
-        Self { schema_version: if predates_jobs(kind) { 1 } else { JOBS_FORMAT }, ..self }
+        let without_files = if predates_jobs(kind) { 1 } else { JOBS_FORMAT };
+        Self { schema_version: if kind.has_files() { FILES_FORMAT } else { without_files }, ..self }
     }
 }
 
@@ -189,7 +192,7 @@ impl OrderFiles {
     }
 
     pub(crate) fn write(&self, id: &OrderId, row: &OrderRow) -> Result<(), JsonFileError> {
-        let sequence = row.sequence.filter(|_| row.schema_version == JOBS_FORMAT);
+        let sequence = row.sequence.filter(|_| row.schema_version >= JOBS_FORMAT);
         ORDER.write(&self.dir, &file_name_for_id(id), &OrderRow { sequence, ..row.clone() })
     }
 
@@ -200,9 +203,9 @@ impl OrderFiles {
 }
 
 pub(super) fn read_order(dir: &PrivateDir, file: &str, id: &OrderId) -> Result<Option<OrderRow>, JsonFileError> {
-    let Some(row) = ORDER.read_versioned::<OrderRow>(JOBS_FORMAT, dir, file)? else { return Ok(None) };
-    if !(1..=JOBS_FORMAT).contains(&row.schema_version) {
-        return Err(ORDER.damaged_error_mapper(dir, file)(OutOfBounds { field: "schemaVersion", rule: "1 or 2" }));
+    let Some(row) = ORDER.read_versioned::<OrderRow>(FILES_FORMAT, dir, file)? else { return Ok(None) };
+    if !(1..=FILES_FORMAT).contains(&row.schema_version) {
+        return Err(ORDER.damaged_error_mapper(dir, file)(OutOfBounds { field: "schemaVersion", rule: "1 to 3" }));
     }
     let found = OrderId::from_head_json(&row.draft.head_json);
     if found != *id {

@@ -6,6 +6,7 @@
 //!   history/                       0700
 //!   orders/                        0700
 //!     addresses/ states/           0700
+//!     files/                       0700: what orders name, by hash
 //!     labels/ results/ scripts/    0700
 //!   passkeys/                      0700
 //!   tokens/                        0700
@@ -49,6 +50,7 @@ pub(crate) struct Layout {
     pub(crate) identities: PrivateDir,
     pub(crate) responses: ResponseDir,
     pub(crate) audit: PrivateDir,
+    pub(crate) files: PrivateDir,
     pub(crate) history: PrivateDir,
     pub(crate) orders: PrivateDir,
     pub(crate) addresses: PrivateDir,
@@ -97,6 +99,7 @@ impl Layout {
             identities: create_subdir(&nodes, "identities", DirRules::private())?,
             responses,
             audit: create_subdir(&state, "audit", DirRules::private())?,
+            files: create_subdir(&orders, "files", DirRules::private())?,
             history: create_subdir(&state, "history", DirRules::private())?,
             addresses: create_subdir(&orders, "addresses", DirRules::private())?,
             labels: create_subdir(&orders, "labels", DirRules::private())?,

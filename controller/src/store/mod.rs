@@ -5,6 +5,7 @@
 
 pub(crate) mod audit_log;
 pub(crate) mod drafts;
+pub(crate) mod files;
 pub(crate) mod history;
 pub(crate) mod journal_file;
 pub(crate) mod json_file;

@@ -17,7 +17,7 @@ const RECORD: JsonFile =
 
 /// The record of no node. It holds the format number of the audit log, which has none of its own.
 const FORMAT_MARKER: &str = "00000000000000000000000000000000.json";
-const FORMAT: u64 = 2;
+const FORMAT: u64 = 3;
 
 #[derive(serde::Serialize, serde::Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -37,15 +37,15 @@ impl RecordFiles {
     }
 
     /// Makes an older controller refuse this state as too new, instead of reporting the audit as tampered with.
-    pub(crate) fn write_format_marker(&self) -> Result<(), JsonFileError> {
-        if self.has_format_marker()? {
+    pub(crate) fn write_format_marker(&self, format: u64) -> Result<(), JsonFileError> {
+        if self.marked_format()? >= Some(format) {
             return Ok(());
         }
-        RECORD.write(&self.dir, FORMAT_MARKER, &FormatMarker { schema_version: FORMAT })
+        RECORD.write(&self.dir, FORMAT_MARKER, &FormatMarker { schema_version: format })
     }
 
-    fn has_format_marker(&self) -> Result<bool, JsonFileError> {
-        Ok(RECORD.read_versioned::<FormatMarker>(FORMAT, &self.dir, FORMAT_MARKER)?.is_some())
+    fn marked_format(&self) -> Result<Option<u64>, JsonFileError> {
+        Ok(RECORD.read_versioned::<FormatMarker>(FORMAT, &self.dir, FORMAT_MARKER)?.map(|marker| marker.schema_version))
     }
 
     /// Loads every record. An unreadable one is an error and is never skipped.
@@ -56,7 +56,7 @@ impl RecordFiles {
 
     fn read(&self, id: &NodeId) -> Result<Option<IdentityRecord>, JsonFileError> {
         let file = file_name_for_id(id);
-        if file == FORMAT_MARKER && self.has_format_marker()? {
+        if file == FORMAT_MARKER && self.marked_format()?.is_some() {
             return Ok(None);
         }
         let Some(record) = RECORD.read::<IdentityRecord>(&self.dir, &file)? else { return Ok(None) };

@@ -5,6 +5,7 @@ use std::fmt::Write as _;
 use lucia_proto::calls::Endpoint;
 use lucia_proto::node::phase::MachinePhase;
 use lucia_proto::node::report::Purpose;
+use lucia_proto::orders::OrderId;
 
 use crate::machine::Machine;
 use crate::site::{Site, request};
@@ -25,6 +26,7 @@ fn call_as(site: &Site, endpoint: Endpoint, who: &Machine) -> String {
         Endpoint::Leave => who.leave(site),
         Endpoint::Requests => site.send(&crate::jobs::requests(site, who, &[])),
         Endpoint::Results => crate::jobs::results(site, who, &[], &[]),
+        Endpoint::Download => site.send(&crate::files::download(site, who, OrderId::from_head_json(""), b"", 0)),
         _ => return call_without_proof(site, endpoint, who),
     };
     answer.code()

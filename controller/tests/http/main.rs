@@ -15,6 +15,7 @@ mod axe;
 mod bodies;
 mod certificate;
 mod edge;
+mod files;
 mod jobs;
 mod json;
 mod machine;

@@ -1,9 +1,12 @@
 //! Scripts, restarts and labels on the page, in a real browser.
 
+use std::time::Duration;
+
 use lucia_people::calls::PeopleCall;
 use lucia_people::order_state::DraftState;
 use lucia_people::owner_api::DraftView;
 use lucia_people::sign_in::PasskeyForm;
+use lucia_people::waves::RolloutView;
 use lucia_proto::base::digest::Digest;
 use lucia_proto::calls::Endpoint;
 use lucia_proto::node::agent;
@@ -24,6 +27,7 @@ use crate::owners::{call, publish_roster, site_with_owners};
 use crate::page_orders::{element_text, latest_draft, sign, wait_for_state};
 use crate::sign_in::{add_passkey, call_in_session, cookie, origin, sign_in_with_passkey};
 use crate::site::{Site, request};
+use crate::slow::wait_until;
 use crate::webdriver::{self, Browser};
 
 pub(crate) const START: &str = "01010101010101010101010101010101";
@@ -229,5 +233,82 @@ fn nodes_are_labelled_and_restarted_by_label() {
     let head = draft.parse().unwrap().head().clone();
     assert_eq!((draft.body.as_str(), head.nodes), (r#"{"service":"nginx.service"}"#, vec![db.id().clone()]));
     assert!(matches!(head.terms, Terms::Once { not_after, .. } if not_after.since(head.issued_at).as_secs() == 3600));
+    assert_eq!(browser.errors(), [""; 0]);
+}
+
+// spec: WV-63
+#[test]
+fn script_runs_in_waves_and_is_stopped_and_retried() {
+    if !webdriver::is_available("script_runs_in_waves_and_is_stopped_and_retried") {
+        return;
+    }
+    let (site, world) = site_with_owners();
+    let nodes = [1, 2, 3].map(|number| Machine::managed(&site, number));
+    nodes.iter().for_each(|node| assert_eq!(beat(&site, &world, node, &[]), None));
+    add_passkey(&site, 71, &world.alice);
+    let browser = Browser::new(&site);
+    browser.set_session_cookie(&cookie(&sign_in_with_passkey(&site, 71)));
+    let submit_waves = || {
+        let (code, first) = submit(&site, &world, &browser);
+        let get = |path: String| call(&site, &world.alice, "GET", &path, "");
+        let rollout: RolloutView = get(PeopleCall::Rollout.path_for(&code)).read();
+        let signed = rollout.waves.iter().map(|wave| {
+            let code = wave.order.verification_code();
+            sign(&site, &world, &code, &get(PeopleCall::Draft.path_for(&code)).read())
+        });
+        (signed.collect::<Vec<_>>(), first.draft.body)
+    };
+    let start = |node: &Machine, order: OrderId| {
+        wait_until("its wave", || {
+            site.advance_clock(Duration::from_secs(1));
+            beat(&site, &world, &nodes[0], &[]).or_else(|| beat(&site, &world, node, &[])) == Some(order)
+        });
+        report(&site, node, "running", json!(order));
+    };
+    let end = |node: &Machine, order: OrderId, exit: u8| {
+        let summary = json!({"end": "done", "exitCode": exit, "startedAt": site.now(), "endedAt": site.now()});
+        report(&site, node, "results", json!({"order": order, "summary": summary, "output": JobOutput::default()}));
+    };
+    browser.go("/run");
+    browser.type_in("#script", "uptime");
+    browser.click("[data-act=check-shown]");
+    browser.wait_for_text("3 selected");
+    browser.click("#in-waves");
+    browser.wait_for_element("#wave-fields:enabled");
+    take_screenshots(&browser, "run-in-waves");
+    let (waves, body) = submit_waves();
+    assert_eq!(waves.len(), 3);
+    start(&nodes[0], waves[0]);
+    end(&nodes[0], waves[0], 0);
+    start(&nodes[1], waves[1]);
+
+    // This is the page of the first wave, and the stop must name the second.
+    browser.wait_for_text("1 done, 1 running, 1 waiting");
+    assert!(browser.is_true("document.querySelectorAll('li [data-act=stop]').length === 1"));
+    take_screenshots(&browser, "script-waves");
+    browser.click("[data-act=stop]");
+    assert_eq!(latest_draft(&site, &world, &browser).1.draft.body, json!({"order": waves[1]}).to_string());
+    end(&nodes[1], waves[1], 1);
+
+    browser.go(&format!("/orders/{}", waves[0].verification_code()));
+    browser.wait_for_element("[data-key=retry] a");
+    browser.click("[data-key=retry] a");
+    browser.wait_for_text("2 selected");
+    let (again, same) = submit_waves();
+    assert_eq!((again.len(), same), (2, body));
+
+    let form = json!({"kind": "restart-service", "nodes": [nodes[0].id()], "body": r#"{"service":"nginx.service"}"#});
+    let restart: DraftView = call(&site, &world.alice, "POST", "/api/host/drafts", &form.to_string()).read();
+    let code = restart.draft.parse().unwrap().verification_code();
+    for other in [&code, &waves[0].verification_code()] {
+        browser.go("/");
+        browser.go(&format!("/restart#again={other}"));
+        browser.wait_for_text("does not name a signed order");
+    }
+    sign(&site, &world, &code, &restart);
+    browser.go("/");
+    browser.go(&format!("/restart#again={code}"));
+    browser.wait_for_text("1 selected");
+    assert_eq!(submit(&site, &world, &browser).1.draft.body, restart.draft.body);
     assert_eq!(browser.errors(), [""; 0]);
 }

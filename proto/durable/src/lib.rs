@@ -15,8 +15,8 @@
 //! - [`mod@crash_point`]: lets a test stop a program at each of these steps in turn.
 //!
 //! Reading order, each module depending only on earlier ones: `file_name`, `rules`, `crash_point`, `private_dir`,
-//! `read`, `replace`, `append`, `lease`, `file_lock`. Nothing here knows what a file contains, reads a clock or has a
-//! runtime: calls block for as long as the disk takes.
+//! `read`, `replace`, `streamed`, `append`, `lease`, `file_lock`. Nothing here knows what a file contains, reads a clock
+//! or has a runtime: calls block for as long as the disk takes.
 
 #![warn(missing_docs)]
 
@@ -32,6 +32,7 @@ mod replace;
 mod rules;
 #[cfg(test)]
 mod scratch;
+mod streamed;
 
 pub use append::{AppendError, AppendFile, AppendLock};
 pub use crash_point::{Crashed, crash_point};
@@ -42,3 +43,4 @@ pub use private_dir::{DirError, Listing, PrivateDir};
 pub use read::{FileContents, FormatVersion, ReadError};
 pub use replace::WriteError;
 pub use rules::{DirRules, FileRules, Owner, RuleBreach};
+pub use streamed::StreamedFile;

@@ -146,7 +146,15 @@ impl PrivateDir {
         self.check_lease(&path)?;
         let staged = self.write_pending(name, bytes, mode).and_then(|file| {
             prepare(&file).map_err(|error| write_error("set the owner of", &path, StepError::Failed(error)))?;
-            sync_file(&file, &path)?;
+            sync_file(&file, &path)
+        });
+        self.commit_pending(name, staged)
+    }
+
+    /// Renames the pending file of `name` if it was written and synced, and otherwise discards it.
+    pub(crate) fn commit_pending(&self, name: &FileName, synced: Result<(), WriteError>) -> Result<(), WriteError> {
+        let path = self.entry_path(name);
+        let staged = synced.and_then(|()| {
             run_step("replace/rename", &path, || self.rename_pending(name))
                 .map_err(|stop| write_error("rename", &path, stop))
         });
@@ -242,7 +250,7 @@ impl PrivateDir {
         Ok(leftovers.len())
     }
 
-    fn check_lease(&self, path: &Path) -> Result<(), WriteError> {
+    pub(crate) fn check_lease(&self, path: &Path) -> Result<(), WriteError> {
         self.check_writes_allowed().map_err(|source| WriteError::LeaseLost { path: path.to_owned(), source })
     }
 
@@ -308,7 +316,7 @@ impl PrivateDir {
         })
     }
 
-    fn unlink_if_exists(&self, entry: &str) -> io::Result<bool> {
+    pub(crate) fn unlink_if_exists(&self, entry: &str) -> io::Result<bool> {
         match unlinkat(self.fd(), entry, UnlinkatFlags::NoRemoveDir) {
             Ok(()) => Ok(true),
             Err(Errno::ENOENT) => Ok(false),

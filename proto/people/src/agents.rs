@@ -1,12 +1,17 @@
 //! Each node's agent version, features and policy, from its last heartbeat. The page and `luciactl` use this to warn,
 //! before signing, about orders that a node will refuse, and to suggest a fix.
 
+use std::collections::{BTreeMap, BTreeSet};
+
+use lucia_proto::base::digest::Digest;
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::names::{AccountName, Hostname};
+use lucia_proto::base::text::{escape, format_duration};
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::node::agent::{self, AgentVersion, SupportedKinds};
+use lucia_proto::node::agent_update::{LastUpdate, PACKAGE_VERSION, UpdateStage};
 use lucia_proto::node::feature::FeatureName;
-use lucia_proto::node::heartbeat::HeartbeatFields;
+use lucia_proto::node::heartbeat::{HeartbeatFields, Message};
 use lucia_proto::orders::OrderKind;
 use lucia_proto::owners::policy::Rule;
 use serde::{Deserialize, Serialize};
@@ -47,8 +52,79 @@ pub struct AgentLine {
     pub hostname: Hostname,
     /// The agent's version; absent if it does not report one.
     pub version: Option<AgentVersion>,
+    /// The id of the release that it runs.
+    pub release: Option<Digest>,
+    /// The version of the installed package.
+    pub package_version: Option<AgentVersion>,
+    /// Its last update, whether by an order or by apt.
+    pub last_update: Option<AgentUpdate>,
     /// Each kind of order that nodes carry out, and whether this node supports and allows it.
     pub kinds: Vec<AgentKind>,
+}
+
+/// The last update of a node's agent, as the node reports it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "test-support", derive(schemars::JsonSchema))]
+#[serde(rename_all = "camelCase")]
+pub struct AgentUpdate {
+    /// How far it has come.
+    pub stage: UpdateStage,
+    /// When it reached that stage, by the node's clock.
+    pub at: UnixTime,
+    /// The version that it was to.
+    pub version: AgentVersion,
+    /// What happened, in the node's own words.
+    pub description: Message,
+}
+
+impl AgentUpdate {
+    /// Reads it from a heartbeat.
+    #[must_use]
+    pub fn from_heartbeat(heartbeat: &HeartbeatFields) -> Option<Self> {
+        let LastUpdate { stage, at, version, description } = LastUpdate::from_extensions(&heartbeat.extensions)?;
+        Some(Self { stage, at, version: version.as_str().parse().ok()?, description })
+    }
+
+    /// Returns a short form for lists: `0.4.1 rolled back 5 min ago`.
+    #[must_use]
+    pub fn summary(&self, now: UnixTime) -> String {
+        let (version, ago) = (escape(self.version.as_str()), format_duration(now.since(self.at)));
+        match self.stage {
+            UpdateStage::Trial => format!("{version} on trial for {ago}"),
+            UpdateStage::Confirmed => format!("{version} confirmed {ago} ago"),
+            UpdateStage::RolledBack => format!("{version} rolled back {ago} ago"),
+        }
+    }
+
+    /// Returns the node's sentence without its period. Safe to display.
+    #[must_use]
+    pub fn sentence(&self) -> String {
+        escape(self.description.as_str().trim_end_matches('.'))
+    }
+}
+
+/// Returns the start of a release id, which is enough for a person to tell two releases apart.
+#[must_use]
+pub fn short_release_id(id: Digest) -> String {
+    format!("{:.8}", id.to_string())
+}
+
+/// Returns `0.4.1`, or with an id `0.4.1 (1a2b3c4d)`. Safe to display.
+#[must_use]
+pub fn describe_release(version: &AgentVersion, id: Option<Digest>) -> String {
+    escape(version.as_str()) + &id.map(|id| format!(" ({})", short_release_id(id))).unwrap_or_default()
+}
+
+/// Returns the versions that these agents run with more than one release id, so that lists must show the id too.
+pub fn versions_with_several_builds<'a>(
+    agents: impl Iterator<Item = (Option<&'a AgentVersion>, Option<Digest>)>,
+) -> BTreeSet<AgentVersion> {
+    let mut first_ids = BTreeMap::new();
+    let known = agents.filter_map(|(version, id)| version.zip(id));
+    known
+        .filter(|(version, id)| *first_ids.entry(*version).or_insert(*id) != *id)
+        .map(|(version, _)| version.clone())
+        .collect()
 }
 
 /// One kind of order on one node.
@@ -88,7 +164,15 @@ impl AgentLine {
             Some(AgentKind { kind: kind.as_str().parse().ok()?, supported: supported.contains(kind), rule })
         };
         let kinds = agent::node_order_kinds().filter_map(kind).collect();
-        Self { node_id, hostname, version: agent::reported_version(&heartbeat.extensions), kinds }
+        Self {
+            node_id,
+            hostname,
+            version: agent::reported_version(&heartbeat.extensions),
+            release: heartbeat.agent_release,
+            package_version: heartbeat.extensions.get(PACKAGE_VERSION).and_then(|text| text.parse().ok()),
+            last_update: AgentUpdate::from_heartbeat(heartbeat),
+            kinds,
+        }
     }
 
     /// Returns what blocks an order of this kind; `None` also for kinds that nodes do not carry out.
@@ -103,10 +187,17 @@ impl AgentLine {
         }
     }
 
-    /// Returns the version for display.
+    /// Returns the version, with its release id if that is wanted and known. Safe to display.
     #[must_use]
-    pub fn describe_version(&self) -> String {
-        self.version.as_ref().map_or_else(|| "unknown".to_owned(), |version| format!("{version}"))
+    pub fn describe_version(&self, with_release_id: bool) -> String {
+        let release = self.release.filter(|_| with_release_id);
+        self.version.as_ref().map_or_else(|| "unknown".to_owned(), |version| describe_release(version, release))
+    }
+
+    /// Returns the package's version, unless that is what runs.
+    #[must_use]
+    pub fn differing_package_version(&self) -> Option<&AgentVersion> {
+        self.package_version.as_ref().filter(|package| Some(*package) != self.version.as_ref())
     }
 
     /// Returns one line per obstacle, each with its fix.

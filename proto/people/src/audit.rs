@@ -160,6 +160,8 @@ pub struct AuditEntry {
     pub job: Option<AuditedJob>,
     /// The saved script concerned.
     pub script: Option<AuditedScript>,
+    /// The SHA-256 of the uploaded file.
+    pub file: Option<Digest>,
     /// The query that was sent to a node.
     pub ask: Option<QueryKind>,
     /// The log that was requested.
@@ -188,6 +190,7 @@ impl AuditEntry {
             token: None,
             job: None,
             script: None,
+            file: None,
             ask: None,
             log: None,
             more: None,

@@ -22,6 +22,7 @@ use lucia_proto::base::limits::{LEAF_BACKDATE, LEAF_LIFETIME};
 use lucia_proto::base::names::{AccountName, Hostname};
 use lucia_proto::base::text::{escape, format_duration};
 use lucia_proto::base::time::UnixTime;
+use lucia_proto::node::agent_update::UpdateStage;
 use lucia_proto::node::heartbeat::{DirectoryReport, DirectoryState, UpdateState, Updates};
 use lucia_proto::node::liveness::Liveness;
 use lucia_proto::node::usage::{MORE_DISKS, MountPoint, UsageDetail};
@@ -94,6 +95,8 @@ pub enum Finding {
     UpdateCheckFailed(Hostname, Option<String>),
     /// An installation of updates is stuck. The node's text names the package, the process and the fix.
     UpdateStalled(String),
+    /// The last update of its agent was rolled back. The node's sentence says why.
+    AgentRolledBack(Hostname, String),
     /// Its agent cannot reach systemd.
     SystemdUnreachable,
     /// This many of its systemd units have failed.
@@ -171,6 +174,11 @@ impl fmt::Display for Finding {
                 "its usage is unknown, because the agent cannot read /proc/meminfo or /proc/uptime. In a container, \
                  start lxcfs on the host, and restart the container",
             ),
+            Self::AgentRolledBack(name, sentence) => write!(
+                f,
+                "agent {sentence}. Read its log with luciactl logs {name} lucia-node-agent. Once the cause is fixed, \
+                 update again: luciactl agents update PATH {name}"
+            ),
             Self::UpdateStalled(what) => write!(f, "its update is stuck: {what}"),
             Self::MemoryFull(percent) => {
                 write!(f, "its memory is {percent} % full. Check which processes are using it")
@@ -245,6 +253,7 @@ impl Finding {
             Self::UpdateCheckFailed(..) => "update check failed".to_owned(),
             Self::MoreDisks(_) => "more disks not reported".to_owned(),
             Self::UsageUnknown => "usage unknown".to_owned(),
+            Self::AgentRolledBack(..) => "agent update rolled back".to_owned(),
             Self::UpdateStalled(_) => "update stuck".to_owned(),
             Self::DiskFull(_, mount, percent) => format!("disk {} {percent} % full", escape(mount.as_str())),
             Self::InodesFull(_, mount, percent) => {
@@ -291,9 +300,18 @@ fn node_findings(input: &DiagnosisInput<'_>, now: UnixTime) -> Vec<Finding> {
     found.extend((node.systemd_unreachable && node.state == Liveness::Online).then_some(Finding::SystemdUnreachable));
     let stalled = node.stalled_update.as_ref().filter(|_| node.state == Liveness::Online);
     found.extend(stalled.map(|what| Finding::UpdateStalled(escape(what.as_str()))));
+    let rollback = node.agent_update.as_ref().filter(|update| update.stage == UpdateStage::RolledBack);
+    found.extend(rollback.map(|update| Finding::AgentRolledBack(node.hostname.clone(), update.sentence())));
     found.extend(node.usage_unknown.then_some(Finding::UsageUnknown));
     found.extend(usage_findings(node, sample, usage));
     found
+}
+
+/// Describes an update of the agent that is not confirmed yet, which is not a problem.
+#[must_use]
+pub fn describe_agent_trial(node: &NodeLine, now: UnixTime) -> Option<String> {
+    let trial = node.agent_update.as_ref().filter(|update| update.stage == UpdateStage::Trial)?;
+    Some(format!("{}. The node confirms it or rolls it back by itself", trial.summary(now)))
 }
 
 /// A disk stays full while its node is off, so those findings need no recent sample.

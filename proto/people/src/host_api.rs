@@ -294,6 +294,8 @@ pub struct NodeLine {
     pub systemd_unreachable: bool,
     /// What an installation of updates has been stuck in for 15 minutes, and the fix, in the node's own words.
     pub stalled_update: Option<Message>,
+    /// The last update of its agent, while that is on trial or if it was rolled back.
+    pub agent_update: Option<crate::agents::AgentUpdate>,
     /// Set if its agent can no longer read its usage.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub usage_unknown: bool,

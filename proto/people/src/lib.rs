@@ -30,6 +30,7 @@ pub mod states;
 pub mod token;
 pub mod update_text;
 pub mod updates;
+pub mod uploads;
 pub mod usage_text;
 mod wave_view;
 pub mod waves;

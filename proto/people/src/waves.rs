@@ -1,12 +1,12 @@
-//! Rollouts: `install-updates` in waves. Each wave is an order, and the controller holds it back until its turn.
+//! Rollouts: a job in waves. Each wave is an order, and the controller holds it back until its turn.
 
 use std::str::FromStr;
 use std::time::Duration;
 
 use lucia_proto::base::ids::NodeId;
-use lucia_proto::base::limits::{DRAFTS_UNSIGNED_PER_PERSON_MAX, ORDER_NODES_MAX};
+use lucia_proto::base::limits::{DRAFTS_UNSIGNED_PER_PERSON_MAX, ORDER_LIFETIME_MAX, ORDER_NODES_MAX};
 use lucia_proto::base::text::format_duration;
-use lucia_proto::orders::{Draft, UpdateScope};
+use lucia_proto::orders::{Draft, OrderKind};
 use lucia_proto::pki::key::VerificationCode;
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
@@ -19,6 +19,8 @@ pub use crate::wave_view::{WaveState, WaveView};
 pub const WAVES_MAX: usize = 20;
 /// The minimum time that a plan must allow for each wave but the last.
 const WAVE_MIN: Duration = Duration::from_secs(60);
+/// The time that a rollout's usual lifetime allows for each wave. Enough for a slow reboot.
+const WAVE_USUAL: Duration = Duration::from_secs(15 * 60);
 
 const _: () = assert!(WAVES_MAX <= DRAFTS_UNSIGNED_PER_PERSON_MAX);
 
@@ -108,6 +110,13 @@ impl WaveRules {
         Duration::from_secs(self.pause_seconds.into())
     }
 
+    /// Returns how long the orders of this many waves are valid, unless their owner chooses otherwise.
+    #[must_use]
+    pub fn usual_lifetime(self, kind: OrderKind, wave_count: usize) -> Duration {
+        let later: Duration = (1..wave_count).map(|_| self.pause_between_waves() + WAVE_USUAL).sum();
+        (kind.default_lifetime() + later).min(ORDER_LIFETIME_MAX)
+    }
+
     /// Checks that this many waves can start while their orders are valid.
     ///
     /// # Errors
@@ -127,23 +136,53 @@ impl WaveRules {
 #[cfg_attr(feature = "test-support", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct RolloutDrafts {
-    /// One `install-updates` draft for each wave, with the same owner and body, and no node twice.
+    /// One draft of a job for each wave, with the same owner and body, and no node twice. An empty body
+    /// stands for that of the first wave.
     pub drafts: Vec<Draft>,
     /// When the next wave starts.
     pub rules: WaveRules,
 }
 
-/// Body of the call `MakeRollout`. The orders are valid for 24 h.
+impl RolloutDrafts {
+    /// Returns the form to send: a long script once per wave would not fit. A short body stays, as 0.3 needs it.
+    #[must_use]
+    pub fn without_repeated_bodies(&self) -> Self {
+        let mut short = self.clone();
+        short.drafts.iter_mut().skip(1).filter(|wave| wave.body.len() > 256).for_each(|wave| wave.body.clear());
+        short
+    }
+
+    /// Undoes [`Self::without_repeated_bodies`], for at most as many waves as a rollout can have.
+    #[must_use]
+    pub fn with_all_bodies(mut self) -> Self {
+        if let Some((first, later)) = self.drafts.split_first_mut() {
+            let empty = later.iter_mut().take(WAVES_MAX).filter(|wave| wave.body.is_empty());
+            empty.for_each(|wave| wave.body.clone_from(&first.body));
+        }
+        self
+    }
+}
+
+impl ProgressView {
+    /// Returns whether the order is a wave in this state.
+    #[must_use]
+    pub fn has_wave_state(&self, state: WaveState) -> bool {
+        self.wave.as_ref().is_some_and(|wave| wave.state == state)
+    }
+}
+
+/// Body of the call `MakeRollout`. The orders are valid for 24 h; those of a restart for 1 h, plus the pause and 15 min
+/// for each further wave.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "test-support", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct RolloutForm {
-    /// The nodes, in the order in which they are updated.
+    /// The kind of job.
+    pub kind: OrderKind,
+    /// The nodes, in the order of their waves.
     pub nodes: Vec<NodeId>,
-    /// Which updates to install.
-    pub scope: UpdateScope,
-    /// Upgrade Docker and containerd too.
-    pub held_too: bool,
+    /// The body of each order, as JSON.
+    pub body: String,
     /// The size of the first wave, such as `1`.
     pub first: String,
     /// The size of each further wave, such as `25%`.
@@ -178,7 +217,7 @@ pub struct RolloutRetry<'a> {
 
 impl RolloutView {
     /// Returns what is left to do once the rollout has stopped or ended. Excludes removed nodes and those that may
-    /// still install.
+    /// still run it.
     #[must_use]
     pub fn retry_plan(&self) -> Option<RolloutRetry<'_>> {
         let all = || self.waves.iter().flat_map(|wave| &wave.nodes);
@@ -198,6 +237,15 @@ impl RolloutView {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    // spec: WV-60
+    #[test]
+    fn short_lifetime_grows_with_the_waves() {
+        let rules = WaveRules { pause_seconds: 900, stop_after: 1 };
+        let minutes = |kind, waves| rules.usual_lifetime(kind, waves).as_secs() / 60;
+        assert_eq!([1, 3].map(|waves| minutes(OrderKind::Restart, waves)), [60, 120]);
+        assert_eq!(minutes(OrderKind::Exec, 3), 24 * 60);
+    }
 
     // spec: WV-50
     #[test]

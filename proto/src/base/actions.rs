@@ -115,6 +115,8 @@ acts! {
     ScriptSaved = "script-saved", "Saved a script";
     /// A saved script was removed.
     ScriptRemoved = "script-removed", "Removed a saved script";
+    /// A file for an order was uploaded.
+    FileUploaded = "file-uploaded", "Uploaded a file";
     /// A last line truncated by a crash was dropped. No response had depended on it.
     TornLineDropped = "torn-line-dropped", "Dropped a line cut off by a crash";
     /// Someone signed in to the page.

@@ -168,6 +168,10 @@ pub const RELEASE_FILES_MAX: usize = 512;
 pub const RELEASE_FILE_MAX: u64 = 256 * 1024 * 1024;
 /// All files of an agent release: the same.
 pub const RELEASE_MAX: u64 = 512 * 1024 * 1024;
+/// A file that an order names: protects the memory of the node that downloads it, and the controller's disk.
+pub const ORDER_FILE_MAX: u64 = 64 * 1024 * 1024;
+/// How long a node tries to download such a file.
+pub const DOWNLOAD_TIME_MAX: Duration = Duration::from_secs(30 * 60);
 /// A roster's signed payload, which must fit into one enrollment answer along with a full-size bundle.
 pub const ROSTER_PAYLOAD_MAX: usize = 12 * 1024;
 /// Owners and viewers per fleet: protects a node from an unbounded list.
@@ -349,6 +353,8 @@ pub const QUERY_BODY_MAX: usize = 1024;
 pub const RESULTS_CALL_MAX: usize = 160 * 1024;
 /// Results in one such call: each is a write.
 pub const RESULTS_PER_CALL_MAX: usize = 8;
+/// The usual lifetime of a restart. Short, because a node that returns the next day should not restart then.
+pub const RESTART_LIFETIME: Duration = Duration::from_secs(3600);
 /// Bytes of a script.
 pub const SCRIPT_MAX: usize = 16 * 1024;
 /// Seconds that a script may run, if the node's policy allows that.

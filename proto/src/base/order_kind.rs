@@ -56,6 +56,8 @@ order_kinds! {
     RestartService = "restart-service";
     /// Nodes upgrade their packages.
     InstallUpdates = "install-updates";
+    /// Nodes switch to another release of the agent.
+    UpdateAgent = "update-agent";
 }
 
 checked_text! {

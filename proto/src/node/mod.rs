@@ -1,6 +1,7 @@
 //! Messages between a node and the controller.
 
 pub mod agent;
+pub mod agent_update;
 pub mod answer;
 pub mod directory;
 pub mod enrollment;

@@ -48,6 +48,8 @@ pub enum Purpose {
     Requests,
     /// The node reports on jobs and answers asks.
     RequestResult,
+    /// The node downloads a file that an order names.
+    Download,
 }
 
 /// A report of one purpose.
@@ -350,6 +352,22 @@ impl BodyProof {
     }
 }
 
+/// A node's request for a file that an order names.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, rename_all = "camelCase")]
+pub struct DownloadRequest {
+    /// The sender.
+    pub node_id: NodeId,
+    /// `download`.
+    pub purpose: Purpose,
+    /// A signed order that names the sender and the file.
+    pub order: crate::orders::OrderId,
+    /// The file's SHA-256.
+    pub sha256: Digest,
+    /// How many bytes to skip, to resume a download.
+    pub offset: u64,
+}
+
 /// The discovery report, which is a machine's first message.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
@@ -386,6 +404,7 @@ report!(GrantRequest, &[Purpose::Grant], REPORT_MAX);
 report!(Progress, &[Purpose::Progress], REPORT_MAX);
 report!(EnrollRequest, &[Purpose::Enroll, Purpose::Renew], REPORT_MAX);
 report!(Discover, &[Purpose::Discover], DISCOVER_REPORT_MAX);
+report!(DownloadRequest, &[Purpose::Download], REPORT_MAX);
 report!(BodyProof, &[Purpose::RequestResult], REPORT_MAX);
 
 #[cfg(test)]

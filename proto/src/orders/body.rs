@@ -2,12 +2,16 @@
 //!
 //! A kind's file imports this module, never the table of kinds in [`super`].
 
+use std::time::Duration;
+
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::state::StateChange;
 use crate::base::bounded::{OutOfBounds, ensure};
+use crate::base::digest::Digest;
 use crate::base::ids::{NodeId, StartId};
+use crate::base::limits::ORDER_LIFETIME_MAX;
 use crate::base::names::Hostname;
 use crate::base::text::{escape, is_printable};
 use crate::pki::key::Fingerprint;
@@ -97,6 +101,15 @@ pub enum MisleadingText {
     WindowsLineEnds,
 }
 
+/// A file that an order names, and that its nodes download from the controller.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct OrderFile {
+    /// Its SHA-256.
+    pub sha256: Digest,
+    /// Its size in bytes.
+    pub size: u64,
+}
+
 /// The body of a kind of order: strict JSON of one shape, signed by its hash.
 pub trait OrderBody: Serialize + DeserializeOwned {
     /// The kind's title in lists.
@@ -105,6 +118,10 @@ pub trait OrderBody: Serialize + DeserializeOwned {
     const FLOW: Flow;
     /// Who executes it; any other actor refuses it.
     const ACTORS: &'static [Actor];
+    /// How long a job may wait to start, unless its owner chooses otherwise.
+    const DEFAULT_LIFETIME: Duration = ORDER_LIFETIME_MAX;
+    /// Whether it names [`OrderBody::files`]. Its signer must have hashed those, so a passkey can never sign it.
+    const HAS_FILES: bool = false;
 
     /// Checks that the body matches its head: these nodes and, for a revision, this subject.
     ///
@@ -119,6 +136,11 @@ pub trait OrderBody: Serialize + DeserializeOwned {
 
     /// Returns a short summary that distinguishes the order in a list.
     fn summary(&self) -> String;
+
+    /// Returns the files that it names.
+    fn files(&self) -> Vec<OrderFile> {
+        Vec::new()
+    }
 
     /// Returns the subject of a state order, and what happens to it.
     fn state_change(&self) -> Option<StateChange> {

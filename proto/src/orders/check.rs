@@ -203,7 +203,8 @@ impl SignedOrder {
             }
             SignatureForm::Passkey(assertion) => {
                 let key = key(KeyUse::OrderPasskey)?;
-                let origin = roster.passkey_origin_for(kind).ok_or(OrderRefusal::PageNotAllowed(kind))?;
+                let origin = roster.passkey_origin_for(kind).filter(|_| !kind.has_files());
+                let origin = origin.ok_or(OrderRefusal::PageNotAllowed(kind))?;
                 passkey::verify_assertion(assertion, key, &passkey::order_challenge(&self.head_json), origin)
                     .map_err(|source| OrderRefusal::Assertion { owner: owner.name.clone(), source })
             }

@@ -40,7 +40,7 @@ use crate::pki::key::Fingerprint;
 
 #[cfg(any(test, feature = "test-support"))]
 pub use body::OrderSample;
-pub use body::{Actor, Effect, Flow, MisleadingText, OrderBody, quote_lines};
+pub use body::{Actor, Effect, Flow, MisleadingText, OrderBody, OrderFile, quote_lines};
 pub use check::CheckContext;
 pub use description::OrderDescription;
 pub use head::{BadSubject, ORDER_TAG, OrderHead, Subject, Terms};
@@ -57,6 +57,7 @@ pub use kinds::restart_service::{BadServiceName, RestartService, ServiceName};
 pub use kinds::ssh_key::{
     BadPlainSshKey, GrantKey, KeySet, LabelledKey, PlainSshKey, RevokeKey, SshKeyOrder, ssh_key_subject,
 };
+pub use kinds::update_agent::{ReleaseArchive, UpdateAgent};
 pub use kinds::updates::{InstallUpdates, UpdateScope};
 pub use memory::{Order, OrderMemory};
 pub use passkey::{Assertion, AssertionError, order_challenge as passkey_challenge, verify_assertion};
@@ -85,6 +86,18 @@ macro_rules! orders {
             #[must_use]
             pub const fn is_job(self) -> bool {
                 matches!(match self { $(Self::$name => <$body>::FLOW,)* }, Flow::Job)
+            }
+
+            /// See [`OrderBody::DEFAULT_LIFETIME`].
+            #[must_use]
+            pub const fn default_lifetime(self) -> std::time::Duration {
+                match self { $(Self::$name => <$body>::DEFAULT_LIFETIME,)* }
+            }
+
+            /// See [`OrderBody::HAS_FILES`].
+            #[must_use]
+            pub const fn has_files(self) -> bool {
+                match self { $(Self::$name => <$body>::HAS_FILES,)* }
             }
 
             /// Returns who executes it; any other actor refuses it.
@@ -133,6 +146,12 @@ macro_rules! orders {
             #[must_use]
             pub fn new_key(&self) -> Option<&Fingerprint> {
                 match self { $(Self::$name(body) => body.new_key(),)* }
+            }
+
+            /// See [`OrderBody::files`].
+            #[must_use]
+            pub fn files(&self) -> Vec<OrderFile> {
+                match self { $(Self::$name(body) => body.files(),)* }
             }
 
             /// See [`OrderBody::effect`].
@@ -201,4 +220,5 @@ orders! {
     Restart: Restart;
     RestartService: RestartService;
     InstallUpdates: InstallUpdates;
+    UpdateAgent: UpdateAgent;
 }

@@ -8,6 +8,7 @@ pub mod csr;
 pub mod endpoint_names;
 pub(crate) mod general_names;
 pub mod key;
+pub mod manifest;
 pub mod release;
 pub mod rollback;
 pub mod sealed;

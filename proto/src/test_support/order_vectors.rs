@@ -116,6 +116,14 @@ fn revocation_matches_its_vector() {
     assert_eq!(order.to_bytes().unwrap(), include_bytes!("../../../tests/vectors/owners-v6/ssh-key-revoke.json"));
 }
 
+// spec: AF-44
+#[test]
+fn download_request_matches_its_vector() {
+    let text = include_str!("../../../tests/vectors/download-report.json");
+    let request: crate::node::report::DownloadRequest = read(text);
+    assert_eq!((json::to_string(&request).unwrap().as_str(), request.offset), (text, 512));
+}
+
 fn filled_memory(world: &OrderWorld) -> OrderMemory {
     let mut memory = world.memory.clone();
     for kind in [OrderKind::RemoveIdentity, OrderKind::SshKey] {

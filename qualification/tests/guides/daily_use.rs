@@ -1,11 +1,13 @@
 //! The guides for a fleet that runs: scripts, updates, logs, SSH access and new servers.
 
 use std::fs;
+use std::time::Duration;
 
 use lucia_qualification::guide::block_text;
 use lucia_qualification::node::Node;
 use lucia_qualification::packages::Suite;
 use lucia_qualification::quickstart::{Lab, PASSPHRASE, Quickstart, SAMPLE_PACKAGES};
+use lucia_qualification::wait::wait_for;
 
 use crate::fleet::{after_the_readme, assert_exit, eventually, ok, sh};
 use crate::reader::{
@@ -25,6 +27,7 @@ const CHAPTERS: &[Chapter] = &[
     add_and_revoke_keys,
     install_updates,
     restart_servers,
+    work_in_waves,
     read_logs,
     limit_a_node,
     install_from_a_live_system,
@@ -38,7 +41,7 @@ const CHAPTERS: &[Chapter] = &[
     people::use_a_directory,
 ];
 
-// spec: RS-50
+// spec: RS-50, WV-60, WV-62
 #[test]
 fn guides_for_daily_use_work_as_written() {
     after_the_readme("daily-use", Suite::Trixie, 2, |lab, fleet| {
@@ -128,6 +131,40 @@ fn restart_servers(_: &Lab, fleet: &mut Quickstart) {
     restart.run(owner(fleet));
 }
 
+fn work_in_waves(_: &Lab, fleet: &mut Quickstart) {
+    let mut waves = block("scripts.md#work-on-a-few-nodes-at-a-time");
+    let mut reboots = waves.start_next(owner(fleet));
+    ok(reboots.read_until("Type yes to "));
+    ok(reboots.answer("yes"));
+    let first = fleet.servers["web-1"].root();
+    assert!(wait_for(Duration::from_secs(120), || (!first.exists()).then_some(())).is_some());
+    sh(&fleet.servers["web-2"], "sleep 3; systemctl is-active nginx");
+    for server in fleet.servers.values_mut() {
+        server.follow_reboot().unwrap();
+    }
+    finish(reboots, &[]);
+
+    let (alice, later) = (owner(fleet), &fleet.servers["web-2"]);
+    alice.run("echo 'test -e /run/ready && touch /run/migrated' >migrate.sh; printf '#%0300d\\n' 0 >>migrate.sh");
+    sh(later, "touch /run/ready");
+    let stopped = alice.run(&format!("! {}", waves.next_command().replace("15m", "1s")));
+    sh(later, "test ! -e /run/migrated");
+    sh(&fleet.servers["web-1"], "touch /run/ready");
+    let mut control = block("scripts.md#work-on-a-few-nodes-at-a-time/2");
+    let [cancel, retry] = [(); 2].map(|()| control.next_command());
+    alice.run(&retry.replace(CODE, &last_code(&stopped)));
+    fleet.servers.values().for_each(|server| drop(sh(server, "test -e /run/migrated")));
+
+    for command in [cancel.as_str(), &format!("luciactl orders stop {CODE}")] {
+        let script = "'touch /run/started; while test -e /run/started; do sleep 1; done'";
+        let code = last_code(&alice.run(&format!("luciactl exec --all --stop-after 2 --yes --no-wait -c {script}")));
+        eventually(&fleet.servers["web-1"], "test -e /run/started");
+        alice.run(&command.replace(CODE, &code));
+        sh(&fleet.servers["web-1"], "rm /run/started");
+        assert!(alice.run(&format!("! luciactl orders result {code} --wait")).contains("web-2: skipped"));
+    }
+}
+
 fn read_logs(_: &Lab, fleet: &mut Quickstart) {
     let (alice, server) = (owner(fleet), &fleet.servers["web-1"]);
     block("logs.md#find-what-has-failed").run(alice);
@@ -155,7 +192,7 @@ fn limit_a_node(_: &Lab, fleet: &mut Quickstart) {
     block("orders.md#limit-what-owners-may-order-on-a-node").run(server);
     alice.run("! luciactl exec web-2 -c true");
     block("scripts.md#if-a-node-does-not-run-it").run(server);
-    eventually(&fleet.site, "! luciactl nodes agents | grep -w exec");
+    eventually(&fleet.site, "! luciactl agents | grep -w exec");
     alice.run("luciactl exec web-2 -c true");
 }
 

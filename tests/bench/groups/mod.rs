@@ -3,6 +3,7 @@
 mod agent;
 mod controller;
 mod ctl;
+mod downloads;
 mod flood;
 mod page;
 mod scale;
@@ -25,7 +26,7 @@ pub(crate) struct Group {
     measure: fn(bin: &Path, Size, &mut Figures) -> Result<(), Failure>,
 }
 
-pub(crate) const GROUPS: [Group; 11] = [
+pub(crate) const GROUPS: [Group; 12] = [
     Group { name: "worker", measure: worker::measure },
     Group { name: "controller", measure: controller::measure },
     Group { name: "ctl", measure: ctl::measure },
@@ -35,6 +36,7 @@ pub(crate) const GROUPS: [Group; 11] = [
     Group { name: "flood", measure: flood::measure },
     Group { name: "strangers", measure: strangers::measure },
     Group { name: "waiting", measure: waiting::measure },
+    Group { name: "downloads", measure: downloads::measure },
     Group { name: "started", measure: started::measure },
     Group { name: "agent", measure: agent::measure },
 ];

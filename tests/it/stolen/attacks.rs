@@ -163,9 +163,11 @@ pub(super) fn body(kind: OrderKind, node: &TestNode, now: UnixTime, ssh_key: &st
                 account: None,
             })
         }
-        OrderKind::ExecStop | OrderKind::Restart | OrderKind::RestartService | OrderKind::InstallUpdates => {
-            Body::sample(kind, &OrderSample { hostname, fingerprint, now })
-        }
+        OrderKind::ExecStop
+        | OrderKind::Restart
+        | OrderKind::RestartService
+        | OrderKind::InstallUpdates
+        | OrderKind::UpdateAgent => Body::sample(kind, &OrderSample { hostname, fingerprint, now }),
     }
 }
 
@@ -190,7 +192,8 @@ pub(super) fn target_and_evidence(kind: OrderKind) -> (u8, Evidence) {
         | OrderKind::ExecStop
         | OrderKind::Restart
         | OrderKind::RestartService
-        | OrderKind::InstallUpdates => (LEAVING, Evidence::Elsewhere),
+        | OrderKind::InstallUpdates
+        | OrderKind::UpdateAgent => (LEAVING, Evidence::Elsewhere),
         OrderKind::Rename => (LAPSED, Evidence::Ledger(|node| node.names.hostname.as_str() == RENAMED)),
     }
 }

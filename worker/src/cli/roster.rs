@@ -244,6 +244,13 @@ fn set_page_kinds(config: &Config, kinds: &[String], origin: Option<&str>, assum
         [] => return Err(Exit::usage("also list the kinds, or `none`")),
         kinds => kinds.iter().map(|text| parse_kind(text)).collect::<Result<Vec<_>, _>>()?,
     };
+    if let Some(kind) = wanted.iter().find(|kind| kind.has_files()) {
+        return Err(Exit::usage(format!(
+            "{} can never be signed on the page, because its signer must hash its files; leave it out, and sign it \
+             with luciactl",
+            kind.as_str()
+        )));
+    }
     wanted.sort();
     wanted.dedup();
     let origin: Option<PageOrigin> = origin.map(|text| parse_argument("--origin", text)).transpose()?;

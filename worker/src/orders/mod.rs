@@ -40,6 +40,7 @@ pub fn execute_order(
         | Body::ExecStop(_)
         | Body::Restart(_)
         | Body::RestartService(_)
-        | Body::InstallUpdates(_) => Err(ExecuteError::NotForWorker),
+        | Body::InstallUpdates(_)
+        | Body::UpdateAgent(_) => Err(ExecuteError::NotForWorker),
     }
 }

@@ -1,29 +1,200 @@
-//! `agents`: each node's agent version, and the orders that it will not carry out.
+//! `agents`: which release each node runs, and updating it.
 
-use clap::Args;
-use lucia_people::agents::AgentLine;
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
+
+use clap::{Args, Subcommand};
+use lucia_daemon::clock::now;
+use lucia_people::agents::{AgentLine, Obstacle, versions_with_several_builds};
+use lucia_proto::base::names::Hostname;
 use lucia_proto::base::text::escape;
+use lucia_proto::node::agent_update::UpdateStage;
+use lucia_proto::orders::{Body, Draft, OrderKind, UpdateAgent};
+use lucia_proto::pki::manifest::ReleaseVersion;
+use serde::Serialize;
 
-use crate::output::table::{PrintedRow, Tone, plain_cell, render_table_or_message};
-use crate::problem::Failure;
+use super::jobs::{JobOptions, JobTargets, watch_job};
+use crate::orders::follow::NOT_DONE;
+use crate::output::print_note;
+use crate::output::table::{PrintedRow, Tone, plain_cell, plain_cell_or, render_table_or_message};
+use crate::output::text::abbreviated_list;
+use crate::problem::{Failure, problems};
+use crate::select::single_list;
 use crate::session::Session;
 
-/// Show each node's agent: its version, and which orders it does not carry out.
-#[derive(Debug, Args)]
-#[command(after_help = "Examples:\n  luciactl nodes agents\n  luciactl nodes agents --json")]
-pub(crate) struct Agents;
-
-pub(super) async fn list_agents(session: &Session, _: Agents) -> Result<(), Failure> {
-    let agents = session.client.fetch_agents().await?;
-    let empty = "No agents to show: no node has sent a heartbeat yet.";
-    let heading = ["HOSTNAME", "AGENT", "NOT CARRIED OUT"];
-    session
-        .out
-        .print(&agents, || render_table_or_message(&heading, agents.iter().map(agent_row), empty, session.out.screen))
+problems! {
+    /// Why not every chosen node was updated.
+    enum AgentsError {
+        LeftOut(nodes: String) = "nodes_left_out", NOT_DONE, ["the agent was not updated on {nodes}"],
+            ["apply the fixes above, wait for a heartbeat, and run this command again"];
+    }
 }
 
-fn agent_row(agent: &AgentLine) -> PrintedRow {
+/// Show which agent each node runs, or update it.
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:\n  luciactl agents\n  luciactl agents update target/packages --all --first 1")]
+pub(crate) struct Agents {
+    #[command(subcommand)]
+    verb: Option<AgentsVerb>,
+}
+
+#[derive(Debug, Subcommand)]
+enum AgentsVerb {
+    /// Update the agent, on all chosen nodes at once or in waves.
+    ///
+    /// Each node tries the new agent, and rolls back by itself unless it works. Nodes that already run the release are
+    /// skipped, so you can run the command again to catch up. Ctrl-C only stops watching.
+    #[command(after_help = "\
+Examples:
+  luciactl agents update target/packages web-1
+  luciactl agents update target/packages --all --first 1 --then 25% --pause 15m
+  luciactl agents update lucia-node-agent_0.4.0_amd64.tar --label role=db --downgrade
+
+Exit codes:
+  0  every chosen node runs the release
+  1  a node rolled back or failed, the rollout stopped, or you did not confirm
+  2  a node was left out or has not run it, or its result is unknown
+  See luciactl --help for the others.")]
+    #[command(mut_group("NodeChoice", |nodes| nodes.required(true)), mut_arg("nodes", single_list))]
+    Update(UpdateArgs),
+}
+
+#[derive(Debug, Args)]
+struct UpdateArgs {
+    /// The directory with the release's lucia-node-agent_VERSION_ARCH.tar files, or one such file.
+    path: PathBuf,
+    /// Also update nodes that run a higher version.
+    #[arg(long)]
+    downgrade: bool,
+    #[command(flatten)]
+    options: JobOptions,
+}
+
+pub(super) async fn run_agents(session: &Session, args: Agents) -> Result<(), Failure> {
+    match args.verb {
+        None => list_agents(session).await,
+        Some(AgentsVerb::Update(args)) => update_agents(session, &args).await,
+    }
+}
+
+pub(super) async fn list_agents(session: &Session) -> Result<(), Failure> {
+    let agents = session.client.fetch_agents().await?;
+    let empty = "No agents to show: no node has sent a heartbeat yet.";
+    let heading = ["HOSTNAME", "AGENT", "PACKAGE", "LAST UPDATE", "NOT CARRIED OUT"];
+    let ambiguous = versions_with_several_builds(agents.iter().map(|agent| (agent.version.as_ref(), agent.release)));
+    let needs_id = |agent: &AgentLine| agent.version.as_ref().is_some_and(|version| ambiguous.contains(version));
+    let rows = agents.iter().map(|agent| agent_row(agent, session.out.wide || needs_id(agent)));
+    session.out.print(&agents, || render_table_or_message(&heading, rows, empty, session.out.screen))
+}
+
+fn agent_row(agent: &AgentLine, with_release_id: bool) -> PrintedRow {
     let obstacles = agent.describe_obstacles();
     let obstacles = if obstacles.is_empty() { plain_cell("-") } else { (obstacles.join(". "), Tone::Attention) };
-    vec![plain_cell(&agent.hostname), plain_cell(escape(&agent.describe_version())), obstacles]
+    let update = agent.last_update.as_ref().map(|update| {
+        let tone = match update.stage {
+            UpdateStage::Trial => Tone::Attention,
+            UpdateStage::Confirmed => Tone::Plain,
+            UpdateStage::RolledBack => Tone::Bad,
+        };
+        (update.summary(now()), tone)
+    });
+    vec![
+        plain_cell(&agent.hostname),
+        plain_cell(agent.describe_version(with_release_id)),
+        plain_cell_or(agent.differing_package_version().map(|version| escape(version.as_str())), "-"),
+        update.unwrap_or_else(|| plain_cell("-")),
+        obstacles,
+    ]
+}
+
+/// Why a chosen node gets no order. In a wave, all but the first would hold up or stop the rollout.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum SkipReason {
+    Current,
+    OldAgent,
+    Forbidden,
+    HigherVersion,
+}
+
+impl SkipReason {
+    fn find(agent: &AgentLine, update: &UpdateAgent) -> Option<Self> {
+        let running = agent.version.as_ref().and_then(|version| version.as_str().parse::<ReleaseVersion>().ok());
+        let is_higher = running.is_some_and(|running| running.number() > update.version.number());
+        if update.archives.iter().any(|archive| agent.release == Some(archive.release_id)) {
+            return Some(Self::Current);
+        }
+        match agent.obstacle_for(OrderKind::UpdateAgent) {
+            Some(Obstacle::Unsupported) => Some(Self::OldAgent),
+            Some(Obstacle::Forbidden) => Some(Self::Forbidden),
+            Some(Obstacle::TwoOwners) | None => (is_higher && !update.downgrade).then_some(Self::HigherVersion),
+        }
+    }
+
+    fn describe(self, version: &ReleaseVersion) -> String {
+        let allow = format!("lucia-node-agent policy allow {}", OrderKind::UpdateAgent.as_str());
+        match self {
+            Self::Current => format!("already on this release of {version}."),
+            Self::OldAgent => format!(
+                "the agent is too old to update itself. Upgrade it once, as root on the node: apt-get install \
+                 lucia-node-agent && {allow}"
+            ),
+            Self::Forbidden => format!("the node's policy forbids it. To allow it, run as root on the node: {allow}"),
+            Self::HigherVersion => format!("the agent is newer than {version}. To go back to it, add --downgrade."),
+        }
+    }
+}
+
+/// What `--json` prints if no node gets an order. Otherwise it prints what it does for any job.
+#[derive(Serialize)]
+struct NothingOrdered<'a> {
+    version: &'a ReleaseVersion,
+    /// The nodes that already run the release.
+    current: &'a [Hostname],
+    /// Always empty.
+    nodes: [(); 0],
+}
+
+struct SubmittedUpdate {
+    version: ReleaseVersion,
+    /// `None` if every node was skipped.
+    first_wave: Option<Draft>,
+    skipped: BTreeMap<SkipReason, Vec<Hostname>>,
+}
+
+async fn update_agents(session: &Session, args: &UpdateArgs) -> Result<(), Failure> {
+    let SubmittedUpdate { version, first_wave, mut skipped } =
+        submit_update(session, args).await.map_err(Failure::mark_not_run)?;
+    let current = skipped.remove(&SkipReason::Current).unwrap_or_default();
+    match first_wave {
+        Some(draft) => watch_job(session, &draft, args.options.no_wait).await?,
+        None if skipped.is_empty() => {
+            let report = NothingOrdered { version: &version, current: &current, nodes: [] };
+            session.out.print(&report, || format!("Nothing to do: every chosen node runs {version}.\n"))?;
+        }
+        None => {}
+    }
+    abbreviated_list(skipped.values().flatten(), false).map_or(Ok(()), |names| Err(AgentsError::LeftOut(names).into()))
+}
+
+async fn submit_update(session: &Session, args: &UpdateArgs) -> Result<SubmittedUpdate, Failure> {
+    let me = session.require_owner("updating agents")?;
+    let update = me.load_release(&args.path)?.to_order(args.downgrade);
+    let mut targets = JobTargets::choose(session, me, &args.options, OrderKind::UpdateAgent).await?;
+    let (version, mut skipped) = (update.version.clone(), BTreeMap::<_, Vec<_>>::new());
+    for agent in session.client.fetch_agents().await? {
+        if let Some(reason) = SkipReason::find(&agent, &update).filter(|_| targets.contains(&agent.node_id)) {
+            targets.leave_out(&agent.node_id);
+            skipped.entry(reason).or_default().push(agent.hostname);
+        }
+    }
+    for (reason, nodes) in &skipped {
+        let names = abbreviated_list(nodes, session.out.wide || *reason != SkipReason::Current).unwrap_or_default();
+        print_note(&format!("Skipping {names}: {}", reason.describe(&version)));
+    }
+    if targets.count() == 0 {
+        return Ok(SubmittedUpdate { version, first_wave: None, skipped });
+    }
+    let warning = if targets.is_all_at_once() { "All nodes update at the same time." } else { "" };
+    let first_wave = targets.submit(session, me, &Body::UpdateAgent(update), warning, &BTreeSet::new()).await?;
+    Ok(SubmittedUpdate { version, first_wave: Some(first_wave), skipped })
 }

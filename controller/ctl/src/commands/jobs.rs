@@ -1,16 +1,22 @@
 //! `exec`, `restart`, `stop` and `result`: jobs that nodes run on an owner's order.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::{Arg, Args};
 use lucia_people::calls::PeopleCall;
+use lucia_people::host_api::NodeLine;
+use lucia_people::jobs::ProgressView;
+use lucia_people::name_order::natural_sort_key;
 use lucia_people::owner_api::DraftView;
 use lucia_people::scripts::{ScriptName, ScriptView};
-use lucia_proto::base::limits::{ORDER_LIFETIME_MAX, SCRIPT_MEMORY_MIB};
+use lucia_people::waves::{RolloutView, WaveState};
+use lucia_proto::base::code::Code;
+use lucia_proto::base::ids::NodeId;
+use lucia_proto::base::limits::{ORDER_LIFETIME_MAX, ORDER_NODES_MAX, SCRIPT_MEMORY_MIB};
 use lucia_proto::base::names::BadAccountName;
-use lucia_proto::base::text::{escape, format_duration, parse_duration, pluralize};
+use lucia_proto::base::text::{escape, parse_duration, pluralize};
 use lucia_proto::node::liveness::Liveness;
 use lucia_proto::orders::{
     BadServiceName, Body, Draft, Exec, ExecStop, Interpreter, OrderBody as _, OrderId, OrderKind, Restart,
@@ -24,19 +30,16 @@ use crate::client::OwnerIdentity;
 use crate::orders::confirmed::Confirmations;
 use crate::orders::follow::{JobFollower, WaitMode};
 use crate::orders::order;
-use crate::orders::sign;
+use crate::orders::rollout::{self, JobPlan, WaveOptions};
+use crate::orders::sign::{self, SignError};
 use crate::orders::verified_names;
-use crate::output::text::abbreviated_list;
 use crate::output::{print_note, reattach_stdin_to_terminal};
 use crate::problem::{FAILED, Failure, NOT_FOUND, USAGE, problems};
 use crate::roster;
 use crate::select::find::matches_name_id_or_code;
 use crate::select::prefix::IdPrefix;
-use crate::select::{NodeChoice, Selection, labeled_nodes, single_list};
+use crate::select::{NodeChoice, Selection, SelectionError, labeled_nodes, single_list};
 use crate::session::{Invocation, Session};
-
-/// Short, because a node that returns the next day should not restart then.
-const RESTART_VALID_FOR: Duration = Duration::from_secs(3600);
 
 problems! {
     /// Why no job was ordered or stopped.
@@ -52,17 +55,19 @@ problems! {
             ["cannot stop order {code} ({}): only scripts can be stopped", kind.as_str()];
         Unsigned(code: VerificationCode) = "order_unsigned", FAILED, ["nothing was signed: no current owner has signed order {code}."],
             ["To discard a draft, run luciactl orders drop {code}. To stop the script of a removed owner, run this on a terminal without --yes."];
-        NotNamed(code: VerificationCode, node: String) = "not_found", NOT_FOUND, ["order {code} is not for {}", escape(node)],
-            ["see luciactl orders result {code}"];
+        NotRunningOn(code: VerificationCode, node: String) = "not_found", NOT_FOUND, ["order {code} is not under way on {}.", escape(node)],
+            ["See luciactl orders result {code}. To keep a later wave from starting: luciactl orders cancel {code}"];
+        NoRunningWave(code: VerificationCode) = "not_running", FAILED, ["nothing to stop: no wave of rollout {code} is running."],
+            ["To cancel those that have not started: luciactl orders cancel {code}"];
         NoNodes(code: VerificationCode) = "not_found", NOT_FOUND, ["nothing to stop: the nodes of order {code} have been removed"];
     }
 }
 
 #[derive(Debug, Args)]
-struct JobOptions {
+pub(super) struct JobOptions {
     #[command(flatten)]
     nodes: NodeChoice,
-    /// How long an offline or busy node may still start the job, from 1m to 24h [default: 24h for exec, 1h for restart].
+    /// How long an offline or busy node may still start the job, from 1m to 24h [default: 24h; for a restart 1h, and more with waves].
     #[arg(long, value_name = "DURATION", value_parser = parse_lifetime)]
     valid_for: Option<Duration>,
     /// Sign without asking. Labels and saved scripts must have been set or confirmed on this computer before.
@@ -70,13 +75,15 @@ struct JobOptions {
     yes: bool,
     /// Print the order's code and exit after signing.
     #[arg(long)]
-    no_wait: bool,
+    pub(super) no_wait: bool,
+    #[command(flatten)]
+    pub(super) waves: WaveOptions,
     /// The file of a script, taken from the end of the positional arguments.
     #[arg(skip)]
     script_file: Option<PathBuf>,
 }
 
-pub(super) fn parse_lifetime(text: &str) -> Result<Duration, &'static str> {
+fn parse_lifetime(text: &str) -> Result<Duration, &'static str> {
     parse_duration(text)
         .filter(|span| (Duration::from_secs(60)..=ORDER_LIFETIME_MAX).contains(span))
         .ok_or("expected 1m to 24h, for example 30m or 2h")
@@ -104,6 +111,7 @@ Examples:
   luciactl exec web-1,web-2 cleanup.sh
   luciactl exec --all -c uptime
   luciactl exec --label role=db --user postgres --timeout 15m --memory 4G --script vacuum
+  luciactl exec --all --first 1 --then 25% migrate.sh
 
 Exit codes:
   0  the script succeeded on every node
@@ -194,7 +202,7 @@ async fn submit_script(session: &Session, args: &ExecArgs) -> Result<Draft, Fail
     };
     let interpreter = scripts::choose_interpreter(&script, interpreter)?;
     let body = Exec { interpreter, script, timeout_seconds: args.timeout, memory_mib: args.memory, account };
-    let draft = submit_job(session, me, options, &Body::Exec(body), &warning, ORDER_LIFETIME_MAX).await?;
+    let draft = submit_job(session, me, options, &Body::Exec(body), &warning).await?;
     if unconfirmed.is_some() {
         Confirmations::update(me, |confirmed| confirmed.scripts.extend(unconfirmed));
     }
@@ -203,9 +211,13 @@ async fn submit_script(session: &Session, args: &ExecArgs) -> Result<Draft, Fail
 
 /// Reboot nodes, or restart a service on them, and wait until that is done.
 ///
-/// All chosen nodes restart at the same time. The exit codes are those of exec.
+/// All chosen nodes restart at the same time, unless you choose waves. The exit codes are those of exec.
 #[derive(Debug, Args)]
-#[command(after_help = "Examples:\n  luciactl restart web-1\n  luciactl restart --label role=web --service nginx")]
+#[command(after_help = "\
+Examples:
+  luciactl restart web-1
+  luciactl restart --label role=web --service nginx
+  luciactl restart --label role=web --first 1 --then 1")]
 #[command(mut_group("NodeChoice", |nodes| nodes.required(true)), mut_arg("all", |all| all.conflicts_with_all(["nodes", "node"])))]
 // A further word is more likely a service without --service than another node to reboot.
 #[command(mut_arg("nodes", single_list))]
@@ -230,48 +242,98 @@ pub(super) async fn restart_service(session: &Session, args: RestartArgs) -> Res
         None => Body::Restart(Restart { anyway: args.anyway }),
     };
     let me = session.require_owner("restarting")?;
-    let draft =
-        submit_job(session, me, &args.options, &body, "", RESTART_VALID_FOR).await.map_err(Failure::mark_not_run)?;
+    let draft = submit_job(session, me, &args.options, &body, "").await.map_err(Failure::mark_not_run)?;
     watch_job(session, &draft, args.options.no_wait).await
 }
 
-/// Chooses the nodes, shows the order and signs it. `warning` goes above the question.
+/// Chooses the nodes, shows the job and signs it. Returns its first order. `warning` goes above the question.
 async fn submit_job(
     session: &Session,
     me: &OwnerIdentity,
     options: &JobOptions,
     body: &Body,
     warning: &str,
-    default_lifetime: Duration,
 ) -> Result<Draft, Failure> {
-    let (client, lifetime) = (&session.client, options.valid_for.unwrap_or(default_lifetime));
-    roster::require_signing_permission(client, me, &[body.kind()]).await?;
-    let fleet = client.fetch_nodes().await?.nodes;
-    let is_node = |word: &str| fleet.iter().any(|node| matches_name_id_or_code(node, word));
-    if let Some(file) =
-        options.script_file.as_deref().and_then(Path::to_str).filter(|file| file.split(',').all(is_node))
-    {
-        return Err(JobOrderError::NodeAsFile(file.to_owned()).into());
+    let targets = JobTargets::choose(session, me, options, body.kind()).await?;
+    targets.submit(session, me, body, warning, &BTreeSet::new()).await
+}
+
+/// The nodes that a job's options choose.
+pub(super) struct JobTargets<'a> {
+    options: &'a JobOptions,
+    fleet: Vec<NodeLine>,
+    selection: Selection,
+}
+
+impl<'a> JobTargets<'a> {
+    pub(super) async fn choose(
+        session: &Session,
+        me: &OwnerIdentity,
+        options: &'a JobOptions,
+        kind: OrderKind,
+    ) -> Result<Self, Failure> {
+        let client = &session.client;
+        roster::require_signing_permission(client, me, &[kind]).await?;
+        let fleet = client.fetch_nodes().await?.nodes;
+        let is_node = |word: &str| fleet.iter().any(|node| matches_name_id_or_code(node, word));
+        if let Some(file) =
+            options.script_file.as_deref().and_then(Path::to_str).filter(|file| file.split(',').all(is_node))
+        {
+            return Err(JobOrderError::NodeAsFile(file.to_owned()).into());
+        }
+        let mut selection =
+            Selection::new(client, me, &fleet, &options.nodes.node_names(), &options.nodes.label).await?;
+        if options.nodes.all {
+            selection.add_all_active_nodes(&fleet)?;
+            verified_names::warn_about_omitted_nodes(client, me, |node| selection.nodes.contains(node)).await?;
+        }
+        Ok(Self { options, fleet, selection })
     }
-    let mut selection = Selection::new(client, me, &fleet, &options.nodes.node_names(), &options.nodes.label).await?;
-    if options.nodes.all {
-        selection.add_all_active_nodes(&fleet)?;
-        verified_names::warn_about_omitted_nodes(client, me, |node| selection.nodes.contains(node)).await?;
+
+    pub(super) fn count(&self) -> usize {
+        self.selection.nodes.len()
     }
-    let draft =
-        order::draft_one_time_order_with_lifetime(me, selection.nodes.iter().cloned().collect(), body, lifetime)?;
-    let offline = fleet.iter().filter(|node| selection.nodes.contains(&node.node_id) && node.state != Liveness::Online);
-    let offline = abbreviated_list(offline.map(|node| &node.hostname), false).map(|names| {
-        format!(
-            "\nOffline: {names}. These nodes will still run it if they reconnect within {}.",
-            format_duration(lifetime)
-        )
-    });
-    let sentence = format!("{warning}{}", offline.unwrap_or_default());
-    let signature = sign::confirm_and_submit(session, me, &draft, &selection.resolved, &sentence, options.yes).await?;
-    print_note(&sign::next_steps_message(&draft, &signature));
-    selection.save_label_confirmations(me, std::slice::from_ref(&draft));
-    Ok(draft)
+
+    /// Whether several nodes would run the job at the same time.
+    pub(super) fn is_all_at_once(&self) -> bool {
+        (2..=ORDER_NODES_MAX).contains(&self.count()) && !self.options.waves.is_requested()
+    }
+
+    pub(super) fn contains(&self, node: &NodeId) -> bool {
+        self.selection.nodes.contains(node)
+    }
+
+    pub(super) fn leave_out(&mut self, node: &NodeId) {
+        self.selection.nodes.remove(node);
+        self.selection.resolved.retain(|resolved| resolved.node != *node);
+    }
+
+    /// Like [`submit_job`]. The `idle` nodes have nothing to do, so they would prove nothing in an early wave.
+    pub(super) async fn submit(
+        &self,
+        session: &Session,
+        me: &OwnerIdentity,
+        body: &Body,
+        warning: &str,
+        idle: &BTreeSet<NodeId>,
+    ) -> Result<Draft, Failure> {
+        let Self { options, fleet, selection } = self;
+        let lines: BTreeMap<_, _> = fleet.iter().map(|line| (&line.node_id, line)).collect();
+        let mut nodes: Vec<_> = selection.nodes.iter().cloned().collect();
+        nodes.sort_by_cached_key(|node| {
+            let typed = selection.resolved.iter().position(|one| !one.new_under_label && one.node == *node);
+            let line = lines.get(node);
+            // An offline node would hold up later waves.
+            let is_offline = line.is_none_or(|line| line.state != Liveness::Online);
+            let name = line.map(|line| natural_sort_key(line.hostname.as_str()));
+            (typed.unwrap_or(usize::MAX), is_offline, idle.contains(node), name)
+        });
+        let (waves, valid_for, resolved) = (options.waves, options.valid_for, &selection.resolved);
+        let plan = JobPlan { body, nodes, waves, valid_for, resolved, warning };
+        let drafts = plan.confirm_and_submit(session, me, fleet, options.yes).await?;
+        selection.save_label_confirmations(me, &drafts);
+        Ok(drafts.into_iter().next().ok_or(SelectionError::NoNodes)?)
+    }
 }
 
 /// What `--no-wait` prints.
@@ -341,7 +403,9 @@ pub(super) async fn show_job_result(session: &Session, args: ResultArgs) -> Resu
 
 /// Stop a running script, or keep it from starting.
 ///
-/// This is an order that you sign. It exits with 0 once every node has accepted it, and with 2 if a node has not.
+/// This is an order that you sign. It exits with 0 once every node has accepted it, and with 2 if a node has not. In a
+/// rollout it cancels the later waves at once, and then stops the one that is running. If you choose nodes, it only stops
+/// those, and each counts as a failure for --stop-after.
 #[derive(Debug, Args)]
 #[command(
     after_help = "Examples:\n  luciactl orders stop 1a2b-3c4d-5e6f\n  luciactl orders stop 1a2b-3c4d-5e6f --node web-1"
@@ -361,11 +425,13 @@ pub(crate) struct StopArgs {
 }
 
 pub(super) async fn stop_job(session: &Session, args: StopArgs) -> Result<(), Failure> {
-    let draft = submit_stop(session, &args).await.map_err(Failure::mark_not_run)?;
+    let Some(draft) = submit_stop(session, &args).await.map_err(Failure::mark_not_run)? else {
+        return session.out.print(&None::<OrderReceipt>, || "No wave is running.\n".to_owned());
+    };
     watch_job(session, &draft, args.no_wait).await
 }
 
-async fn submit_stop(session: &Session, args: &StopArgs) -> Result<Draft, Failure> {
+async fn submit_stop(session: &Session, args: &StopArgs) -> Result<Option<Draft>, Failure> {
     let (client, me) = (&session.client, session.require_owner("stopping a script")?);
     let code = sign::resolve_order_code(client, &args.code, args.yes).await?;
     let roster = roster::require_signing_permission(client, me, &[OrderKind::ExecStop]).await?;
@@ -376,22 +442,26 @@ async fn submit_stop(session: &Session, args: &StopArgs) -> Result<Draft, Failur
         return Err(JobOrderError::NotAScript(code, read.head().kind).into());
     };
     // A code is short enough to forge a decoy for, but the decoy would lack an owner's signature.
-    let signed = read.with_signatures(view.signatures);
-    let is_signed = signed.signatures.iter().any(|one| signed.check_signature(one, OrderKind::Exec, &roster).is_ok());
-    if signed.signatures.is_empty() || (args.yes && !is_signed) {
-        return Err(JobOrderError::Unsigned(code).into());
-    }
+    let check_signed = |view: &DraftView| {
+        let is_signed = sign::valid_signatures(view, &roster).next().is_some();
+        let is_refused = view.signatures.is_empty() || (args.yes && !is_signed);
+        if is_refused { Err(JobOrderError::Unsigned(code.clone())) } else { Ok(is_signed) }
+    };
+    let is_typed_signed = check_signed(&view)?;
+    let stops_everywhere = args.nodes.is_empty() || args.nodes.all;
+    let Some(view) = find_order_to_stop(session, me, &code, &view, stops_everywhere).await? else { return Ok(None) };
+    let (is_signed, read) = (check_signed(&view)? && is_typed_signed, view.draft.parse().map_err(SignError::Draft)?);
     let (fleet, mut nodes) = (client.fetch_nodes().await?.nodes, read.head().nodes.clone());
     let mut selection = Selection::new(client, me, &fleet, &args.nodes.node_names(), &args.nodes.label).await?;
     // A label may also be on nodes outside the order; a name may not.
     selection.resolved.retain(|resolved| !resolved.new_under_label || nodes.contains(&resolved.node));
     if let Some(other) = selection.resolved.iter().find(|resolved| !nodes.contains(&resolved.node)) {
-        return Err(JobOrderError::NotNamed(code, other.typed.clone()).into());
+        return Err(JobOrderError::NotRunningOn(code, other.typed.clone()).into());
     }
-    if !args.nodes.is_empty() && !args.nodes.all {
+    if !stops_everywhere {
         nodes.retain(|id| selection.nodes.contains(id));
         if nodes.is_empty() {
-            return Err(JobOrderError::NotNamed(code, "any node with that label".to_owned()).into());
+            return Err(JobOrderError::NotRunningOn(code, "any node with that label".to_owned()).into());
         }
     }
     nodes.retain(|id| fleet.iter().any(|node| node.node_id == *id));
@@ -410,13 +480,40 @@ async fn submit_stop(session: &Session, args: &StopArgs) -> Result<Draft, Failur
     let draft = order::draft_one_time_order_with_lifetime(
         me,
         nodes,
-        &Body::ExecStop(ExecStop { order: signed.id() }),
+        &Body::ExecStop(ExecStop { order: OrderId::from_head_json(&view.draft.head_json) }),
         ORDER_LIFETIME_MAX,
     )?;
     let signature = sign::confirm_and_submit(session, me, &draft, &selection.resolved, &sentence, args.yes).await?;
     print_note(&sign::next_steps_message(&draft, &signature));
     selection.save_label_confirmations(me, std::slice::from_ref(&draft));
-    Ok(draft)
+    Ok(Some(draft))
+}
+
+/// Returns `typed` itself or, in a rollout, the wave that is running. With `cancels`, the later waves are canceled first,
+/// so that none starts while the owner reads the prompt. `None` if that has left nothing to stop.
+async fn find_order_to_stop(
+    session: &Session,
+    me: &OwnerIdentity,
+    code: &VerificationCode,
+    typed: &DraftView,
+    cancels: bool,
+) -> Result<Option<DraftView>, Failure> {
+    let client = &session.client;
+    let is_running = |wave: &ProgressView| wave.has_wave_state(WaveState::Started) && !wave.state.is_finished();
+    let fetch = || rollout::fetch_waves(client, me, code, &typed.draft, is_running);
+    let Some((rollout, running)) = fetch().await? else { return Ok(Some(typed.clone())) };
+    if !cancels || !rollout.waves.iter().any(|wave| wave.has_wave_state(WaveState::Waiting)) {
+        return Ok(Some(running.into_iter().next().ok_or_else(|| JobOrderError::NoRunningWave(code.clone()))?));
+    }
+    match client.call::<RolloutView>(PeopleCall::CancelRollout, code).await {
+        Ok(_) => {
+            print_note(&format!("The later waves are canceled. To run them after all: luciactl orders retry {code}"))
+        }
+        // The last wave has just started.
+        Err(error) if error.refusal_code() == Some(Code::OrderRefused) => {}
+        Err(error) => return Err(error.into()),
+    }
+    Ok(fetch().await?.and_then(|(_, running)| running.into_iter().next()))
 }
 
 #[cfg(test)]

@@ -133,6 +133,7 @@ impl KeyOrderOptions {
             selection.add_all_active_nodes(&fleet)?;
             verified_names::warn_about_omitted_nodes(&session.client, me, |id| selection.nodes.contains(id)).await?;
         }
+        selection.require_fits_one_order()?;
         Ok(selection)
     }
 }

@@ -22,6 +22,7 @@ mod onboarding;
 mod orders;
 mod owners;
 mod passkeys;
+mod rollouts;
 mod scripts;
 mod services;
 mod sessions;
@@ -63,6 +64,7 @@ verbs! {
     Exec(jobs::ExecArgs) = at jobs::exec_script;
     Restart(jobs::RestartArgs) = session jobs::restart_service;
     Updates(updates::UpdatesArgs) = session updates::run_updates;
+    Agents(agents::Agents) = session agents::run_agents;
     Sign(orders::Sign) = session orders::run_sign;
     Orders(OrdersCommand) = at run_orders;
     Machines(MachinesCommand) = at run_machines;
@@ -105,12 +107,18 @@ verbs! {
     Show(nodes::Node) = session nodes::show_node;
     History(history::HistoryArgs) = session history::show_usage_history;
     Events(events::Events) = session events::list_events;
-    Agents(agents::Agents) = session agents::list_agents;
+    /// The same as luciactl agents.
+    #[command(hide = true, after_help = "Example:\n  luciactl nodes agents")]
+    Agents(NoArguments) = session list_agents;
     Label(labels::LabelArgs) = session labels::show_or_change_labels;
     Rename(nodes::Rename) = session nodes::rename_node;
     Remove(nodes::Remove) = session nodes::remove_node;
     ReleaseLapse(nodes::ReleaseLapse) = session nodes::release_lapse;
     #[command(subcommand)] Clone(clones::Clone) = session clones::resolve_cloned_node;
+}
+
+async fn list_agents(session: &Session, _: NoArguments) -> Result<(), Failure> {
+    agents::list_agents(session).await
 }
 
 async fn run_nodes(invocation: &Invocation, command: NodesCommand) -> Result<(), Failure> {
@@ -121,7 +129,7 @@ async fn run_nodes(invocation: &Invocation, command: NodesCommand) -> Result<(),
     }
 }
 
-/// List, follow, stop or drop orders, and save scripts for them.
+/// List, follow, stop or retry orders, and save scripts for them.
 #[derive(Debug, Args)]
 #[command(
     after_help = "Examples:\n  luciactl orders\n  luciactl orders -o wide\n  luciactl orders result 1a2b-3c4d-5e6f"
@@ -138,6 +146,8 @@ verbs! {
     List(NoArguments) = session list_orders;
     Result(jobs::ResultArgs) = session jobs::show_job_result;
     Stop(jobs::StopArgs) = session jobs::stop_job;
+    Cancel(rollouts::CancelArgs) = session rollouts::cancel_rollout;
+    Retry(rollouts::RetryArgs) = session rollouts::retry_job;
     Drop(orders::Drop) = session orders::discard_order;
     #[command(subcommand)] Script(scripts::ScriptVerb) = session scripts::run_script_command;
 }

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
 use std::io::{self, IsTerminal as _};
+use std::path::PathBuf;
 
 use clap::Args;
 use lucia_daemon::clock::now;
@@ -10,9 +11,10 @@ use lucia_people::calls::PeopleCall;
 use lucia_people::display;
 use lucia_people::order_state::{DraftState, NodeStage};
 use lucia_people::owner_api::{DraftLine, DraftView, DraftsView};
+use lucia_people::waves::RolloutDrafts;
 use lucia_proto::base::text::{escape, format_duration, pluralize};
-use lucia_proto::orders::{Body, OrderKind, OrderSignature, ParsedDraft, SshKeyOrder};
-use lucia_proto::owners::owner::{KeyUse, OwnerId};
+use lucia_proto::orders::{Body, ParsedDraft, SshKeyOrder};
+use lucia_proto::owners::owner::OwnerId;
 use lucia_proto::owners::roster::VerifiedRoster;
 use lucia_proto::pki::key::{Fingerprint, VerificationCode};
 
@@ -57,7 +59,9 @@ problems! {
 
 /// Read and sign one order, or each order that is waiting for your signature.
 #[derive(Debug, Args)]
-#[command(after_help = "Examples:\n  luciactl sign\n  luciactl sign --list\n  luciactl sign 1a2b-3c4d-5e6f")]
+#[command(
+    after_help = "Examples:\n  luciactl sign\n  luciactl sign --list\n  luciactl sign 1a2b-3c4d-5e6f\n  luciactl sign 1a2b-3c4d-5e6f --release target/packages"
+)]
 pub(crate) struct Sign {
     /// The order's code, from the page or luciactl orders. Without --yes, a unique prefix is enough.
     #[arg(value_name = "CODE")]
@@ -73,6 +77,9 @@ pub(crate) struct Sign {
     /// person whose key it is. Prompted for if omitted.
     #[arg(long, value_name = "KEY", requires = "code")]
     key: Option<String>,
+    /// For an update of the agent: your own copy of its archives. They are hashed, and uploaded if the controller lacks them.
+    #[arg(long, value_name = "DIR", conflicts_with = "list")]
+    release: Option<PathBuf>,
 }
 
 pub(super) async fn run_sign(session: &Session, args: Sign) -> Result<(), Failure> {
@@ -81,6 +88,7 @@ pub(super) async fn run_sign(session: &Session, args: Sign) -> Result<(), Failur
 
 async fn sign_or_list(session: &Session, args: Sign) -> Result<(), Failure> {
     let me = session.require_owner("signing")?;
+    args.release.as_deref().map(|path| me.load_release(path)).transpose()?;
     if let Some(typed) = &args.code {
         let code = sign::resolve_order_code(&session.client, typed, args.yes).await?;
         return review_and_sign_order(session, me, &code, args.key.as_deref(), args.yes, &mut BTreeSet::new()).await;
@@ -148,13 +156,14 @@ async fn review_and_sign_order(
     let view: DraftView = client.call(PeopleCall::Draft, code).await?;
     let draft = sign::parse_and_check_draft(&view.draft, code, &me.fleet_digest())?;
     sign::check_signable(&draft, &roster, now())?;
-    if draft.head().kind == OrderKind::InstallUpdates
-        && let Some(plan) = rollout::fetch_unsigned_waves(client, me, code, &view.draft).await?
-        && plan.drafts.iter().any(|wave| *wave != view.draft)
+    if draft.head().kind.is_job()
+        && let Some((rules, waves)) = rollout::fetch_unsigned_waves(client, me, code, &view.draft).await?
+        && waves.iter().any(|wave| wave.draft != view.draft)
     {
+        let plan = RolloutDrafts { drafts: waves.iter().map(|wave| wave.draft.clone()).collect(), rules };
         if !assume_yes {
             shown_waves.extend(plan.drafts.iter().filter_map(|wave| Some(wave.parse().ok()?.verification_code())));
-            rollout::confirm_waves(session, me, &plan, &[], &describe_issuer(me, &draft, &view, &roster), false)
+            rollout::confirm_waves(session, me, &plan, &[], &describe_issuer(me, &draft, &waves, &roster), false)
                 .await?;
             let signatures = rollout::sign_waves(client, me, &plan).await?;
             return session.out.print(&signatures, || format!("{}\n", rollout::next_steps_message(&plan, code)));
@@ -170,22 +179,18 @@ async fn review_and_sign_order(
     }
     // The code of a draft also comes from the controller, so typing it proves nothing about the order. Nor does a
     // passkey's signature, which was given on the controller's page.
-    let order = draft.with_signatures(Vec::new());
-    let is_by_owner_key = |one: &OrderSignature| {
-        roster.key_for_use(&one.owner, &one.key, KeyUse::OwnerKey).is_some()
-            && order.check_signature(one, draft.head().kind, &roster).is_ok()
-    };
-    if assume_yes && !view.signatures.iter().any(is_by_owner_key) {
+    let has_owner_key = sign::is_signed_with_an_owner_key(&view, &roster);
+    if assume_yes && !has_owner_key {
         return Err(OrdersError::Unread(code.clone()).into());
     }
-    worker_time::check_draft_date(client, me, &draft, view.signatures.iter().any(is_by_owner_key)).await?;
+    worker_time::check_draft_date(client, me, &draft, has_owner_key).await?;
     if let Body::SshKey(SshKeyOrder::Grant(grant)) = draft.body() {
         confirm_granted_key(me, &roster, grant, ssh_key, assume_yes)?;
     } else if ssh_key.is_some() {
         return Err(SshKeyError::Mismatch.into());
     }
     screen::show_orders(session, me, std::slice::from_ref(&draft), &[], assume_yes).await?;
-    if let Some(issuer) = describe_issuer(me, &draft, &view, &roster).strip_prefix('\n') {
+    if let Some(issuer) = describe_issuer(me, &draft, std::slice::from_ref(&view), &roster).strip_prefix('\n') {
         print_note(issuer);
     }
     confirm("", assume_yes).map_err(|error| Failure::from(error).mark_unsigned())?;
@@ -193,14 +198,19 @@ async fn review_and_sign_order(
     session.out.print(&signature, || format!("{}\n", sign::next_steps_message(&view.draft, &signature)))
 }
 
-/// Returns a further line about the owner in whose name the order is, unless that is us.
-fn describe_issuer(me: &OwnerIdentity, draft: &ParsedDraft<'_>, view: &DraftView, roster: &VerifiedRoster) -> String {
+/// Returns a further line about the owner in whose name the order is, unless that is us. `orders` are
+/// all that is being signed.
+fn describe_issuer(
+    me: &OwnerIdentity,
+    draft: &ParsedDraft<'_>,
+    orders: &[DraftView],
+    roster: &VerifiedRoster,
+) -> String {
     let Some(issuer) = roster.owner(&draft.head().owner).filter(|issuer| issuer.id != *me.id()) else {
         return String::new();
     };
-    let (order, name) = (draft.with_signatures(Vec::new()), &issuer.name);
-    let is_valid = |one: &OrderSignature| order.check_signature(one, draft.head().kind, roster).is_ok();
-    if view.signatures.iter().any(|one| one.owner == issuer.id && is_valid(one)) {
+    let name = &issuer.name;
+    if orders.iter().all(|view| sign::valid_signatures(view, roster).any(|one| one.owner == issuer.id)) {
         format!("\n{name} has signed this order; yours is the second signature.")
     } else {
         format!("\nThis order is in the name of {name}, who has NOT signed it. Ask whether they drafted it.")

@@ -4,49 +4,39 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use lucia_people::calls::PeopleCall;
 use lucia_people::host_api::NodeView;
-use lucia_people::name_order::natural_sort_key;
 use lucia_people::update_text::{
     describe_totals, describe_unlisted_count, describe_update_count, update_check_sections,
 };
 use lucia_people::updates::{UpdatesLine, UpdatesView};
-use lucia_people::waves::{self, BadPlan, RolloutDrafts, RolloutView, WaveRules, WaveSize, WaveState};
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::names::Hostname;
-use lucia_proto::base::text::{escape, format_duration, parse_duration, pluralize};
+use lucia_proto::base::text::{escape, format_duration, pluralize};
 use lucia_proto::node::heartbeat::{UpdateState, Updates};
-use lucia_proto::node::liveness::Liveness;
 use lucia_proto::node::queries::QueryKind;
 use lucia_proto::node::updates::CheckUpdates;
 use lucia_proto::orders::{Body, Draft, InstallUpdates, OrderKind, UpdateScope};
 use serde::Serialize;
 use tokio::time::sleep;
 
-use super::jobs::{parse_lifetime, watch_job};
+use super::jobs::{JobOptions, JobTargets, watch_job};
+use super::rollouts::{CancelArgs, cancel_rollout};
 use crate::call_error::CallError;
 use crate::orders::follow::NOT_DONE;
-use crate::orders::order;
-use crate::orders::rollout;
-use crate::orders::sign;
-use crate::orders::verified_names;
 use crate::output::print_note;
 use crate::output::table::{Screen, Tone, plain_cell, plain_cell_or, render_table};
 use crate::output::text::{abbreviated_list, format_update_facts};
-use crate::problem::{Failure, USAGE, problems};
-use crate::roster;
+use crate::problem::{Failure, problems};
 use crate::select::find::fetch_node;
-use crate::select::prefix::IdPrefix;
-use crate::select::{NodeChoice, Selection, SelectionError, single_list};
+use crate::select::{NodeChoice, SelectionError, single_list};
 use crate::session::Session;
 
 const CHECK_POLL_GAP: Duration = Duration::from_secs(1);
 const CHECK_WAIT_MAX: Duration = Duration::from_secs(600);
 
 problems! {
-    /// Why updates were not checked or ordered.
+    /// Why updates were not checked.
     enum UpdatesError {
-        Plan(why: BadPlan) = "", USAGE, ["nothing was ordered: {why}"];
         NotChecked(nodes: String) = "check_not_done", NOT_DONE, ["the check was not completed on {nodes}"];
     }
 }
@@ -94,52 +84,21 @@ Exit codes:
   See luciactl --help for the others.")]
     #[command(mut_group("NodeChoice", |nodes| nodes.required(true)), mut_arg("nodes", single_list))]
     Install(InstallArgs),
-    /// Cancel the waves of a rollout that have not started. Running installations finish.
-    #[command(after_help = "Example:\n  luciactl updates cancel 1a2b-3c4d-5e6f")]
-    Cancel {
-        /// The code of any of its waves, or a unique prefix of it.
-        code: IdPrefix,
-    },
+    // The spelling of version 0.3.
+    #[command(hide = true, after_help = "Example:\n  luciactl updates cancel 1a2b-3c4d-5e6f")]
+    Cancel(CancelArgs),
 }
-
-const WAVES: &str = "Waves (any of these turns them on)";
 
 #[derive(Debug, Args)]
 struct InstallArgs {
-    #[command(flatten)]
-    nodes: NodeChoice,
     /// Install security updates only.
     #[arg(long)]
     security: bool,
     /// Also upgrade Docker and containerd, which restarts containers. Packages held with apt-mark always stay.
     #[arg(long)]
     held_too: bool,
-    /// How long a node may still start the installation, from 1m to 24h.
-    #[arg(long, value_name = "DURATION", value_parser = parse_lifetime, default_value = "24h")]
-    valid_for: Duration,
-    /// Sign without asking. Labels must have been set or confirmed on this computer before.
-    #[arg(long)]
-    yes: bool,
-    /// Print the order's code and exit after signing.
-    #[arg(long)]
-    no_wait: bool,
-    /// Nodes in the first wave, as a number or a percentage. Those given by name go first [default: 1].
-    #[arg(long, value_name = "SIZE", help_heading = WAVES)]
-    first: Option<WaveSize>,
-    /// Nodes in each further wave [default: 100%].
-    #[arg(long, value_name = "SIZE", help_heading = WAVES)]
-    then: Option<WaveSize>,
-    /// The pause between waves [default: 0s].
-    #[arg(long, value_name = "DURATION", value_parser = parse_pause, help_heading = WAVES)]
-    pause: Option<u32>,
-    /// Start no further wave once this many nodes have failed [default: 1].
-    #[arg(long, value_name = "N", help_heading = WAVES)]
-    stop_after: Option<u32>,
-}
-
-fn parse_pause(text: &str) -> Result<u32, &'static str> {
-    let pause = parse_duration(if text == "0" { "0s" } else { text });
-    pause.and_then(|pause| pause.as_secs().try_into().ok()).ok_or("expected a duration such as 30s, 15m or 2h")
+    #[command(flatten)]
+    options: JobOptions,
 }
 
 pub(super) async fn run_updates(session: &Session, args: UpdatesArgs) -> Result<(), Failure> {
@@ -149,7 +108,7 @@ pub(super) async fn run_updates(session: &Session, args: UpdatesArgs) -> Result<
         Some(_) if !args.nodes.is_empty() => Err(SelectionError::Misplaced.into()),
         Some(UpdatesVerb::Check(nodes)) => check_for_updates(session, nodes).await,
         Some(UpdatesVerb::Install(install_args)) => install_updates(session, install_args).await,
-        Some(UpdatesVerb::Cancel { code }) => cancel_rollout(session, code).await,
+        Some(UpdatesVerb::Cancel(rollout)) => cancel_rollout(session, rollout.clone()).await,
     }
 }
 
@@ -293,82 +252,16 @@ async fn check_for_updates(session: &Session, args: &NodeChoice) -> Result<(), F
 
 async fn install_updates(session: &Session, args: &InstallArgs) -> Result<(), Failure> {
     let first_wave = submit_installation(session, args).await.map_err(Failure::mark_not_run)?;
-    watch_job(session, &first_wave, args.no_wait).await
+    watch_job(session, &first_wave, args.options.no_wait).await
 }
 
 async fn submit_installation(session: &Session, args: &InstallArgs) -> Result<Draft, Failure> {
-    let (client, me) = (&session.client, session.require_owner("installing updates")?);
-    roster::require_signing_permission(client, me, &[OrderKind::InstallUpdates]).await?;
-    let fleet = client.fetch_nodes().await?.nodes;
-    let selection = Selection::new(client, me, &fleet, &args.nodes.node_names(), &args.nodes.label).await?;
-    let leaving = crate::select::leaving_or_removed_nodes(&fleet);
-    let mut nodes = client.fetch_updates().await?.nodes;
-    let is_member = |line: &UpdatesLine| {
-        !leaving.contains(&line.node_id) && !matches!(line.state, Liveness::Left | Liveness::Barred)
-    };
-    nodes.retain(|line| selection.nodes.contains(&line.node_id) || (args.nodes.all && is_member(line)));
-    if args.nodes.all {
-        verified_names::warn_about_omitted_nodes(client, me, |id| nodes.iter().any(|line| line.node_id == *id)).await?;
-    }
-    // An offline node would hold up later waves, and one without updates would prove nothing in the first.
-    nodes.sort_by_cached_key(|line| {
-        let typed =
-            selection.resolved.iter().position(|resolved| !resolved.new_under_label && resolved.node == line.node_id);
-        let pending = if args.security { line.security_count } else { line.count };
-        (
-            typed.unwrap_or(usize::MAX),
-            line.state != Liveness::Online,
-            pending == 0,
-            natural_sort_key(line.hostname.as_str()),
-        )
-    });
-
-    let in_waves = args.then.is_some() || args.pause.is_some() || args.stop_after.is_some();
-    let first = args.first.unwrap_or(if in_waves { WaveSize::Nodes(1) } else { WaveSize::Percent(100) });
-    let waves = waves::split_into_waves(&nodes, first, args.then.unwrap_or(WaveSize::Percent(100)))
-        .map_err(UpdatesError::Plan)?;
-    let rules = WaveRules { pause_seconds: args.pause.unwrap_or(0), stop_after: args.stop_after.unwrap_or(1) };
-    rules.check_plan(waves.len(), args.valid_for).map_err(UpdatesError::Plan)?;
+    let me = session.require_owner("installing updates")?;
+    let targets = JobTargets::choose(session, me, &args.options, OrderKind::InstallUpdates).await?;
+    let lines = session.client.fetch_updates().await?.nodes.into_iter();
+    let idle = lines.filter(|line| (if args.security { line.security_count } else { line.count }) == 0);
     let scope = if args.security { UpdateScope::Security } else { UpdateScope::All };
     let body = Body::InstallUpdates(InstallUpdates { scope, held_too: args.held_too });
-    let draft = |wave: &[UpdatesLine]| {
-        let mut ids: Vec<_> = wave.iter().map(|line| line.node_id.clone()).collect();
-        ids.sort();
-        order::draft_one_time_order_with_lifetime(me, ids, &body, args.valid_for)
-    };
-    let plan = RolloutDrafts { drafts: waves.into_iter().map(draft).collect::<Result<_, _>>()?, rules };
-    let (first, later) = plan.drafts.split_first().ok_or(UpdatesError::Plan(BadPlan::Empty))?;
-
-    let offline = nodes.iter().filter(|line| line.state != Liveness::Online).map(|line| &line.hostname);
-    let offline = abbreviated_list(offline, false).map_or_else(String::new, |names| {
-        let holds = if later.is_empty() { "" } else { " Until then they hold up any wave after theirs." };
-        format!(
-            "\nOffline: {names}. These nodes will still install if they reconnect within {}.{holds}",
-            format_duration(args.valid_for)
-        )
-    });
-    if later.is_empty() {
-        let together = if nodes.len() > 1 { "All nodes install at the same time." } else { "" };
-        let sentence = format!("{together}{offline}");
-        let signature = sign::confirm_and_submit(session, me, first, &selection.resolved, &sentence, args.yes).await?;
-        print_note(&sign::next_steps_message(first, &signature));
-    } else {
-        rollout::confirm_waves(session, me, &plan, &selection.resolved, &offline, args.yes).await?;
-        let added: Result<RolloutView, _> = client.post(PeopleCall::AddRollout, &"", &plan).await;
-        let code = added.map_err(|error| Failure::from(error).mark_unsigned())?.code;
-        rollout::sign_waves(client, me, &plan).await?;
-        print_note(&rollout::next_steps_message(&plan, &code));
-    }
-    selection.save_label_confirmations(me, &plan.drafts);
-    Ok(first.clone())
-}
-
-async fn cancel_rollout(session: &Session, code_prefix: &IdPrefix) -> Result<(), Failure> {
-    let code = &sign::resolve_order_code(&session.client, code_prefix, false).await?;
-    let view: RolloutView = session.client.call(PeopleCall::CancelRollout, code).await?;
-    let stopped = view.waves.iter().flat_map(|order| &order.wave).filter(|wave| wave.state == WaveState::Stopped);
-    let stopped = pluralize(stopped.count() as u64, "wave");
-    session.out.print(&view, || {
-        format!("{stopped} will not start. Running installations finish; see luciactl orders result {code}\n")
-    })
+    let warning = if targets.is_all_at_once() { "All nodes install at the same time." } else { "" };
+    targets.submit(session, me, &body, warning, &idle.map(|line| line.node_id).collect()).await
 }

@@ -76,6 +76,9 @@ struct DiagnosisReport {
     /// Orders that are waiting to be delivered.
     #[serde(skip_serializing_if = "Option::is_none")]
     pending: Option<String>,
+    /// An update of the agent that is not confirmed yet.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    agent_trial: Option<String>,
     refused_orders: Vec<RefusedOrder>,
 }
 
@@ -97,6 +100,7 @@ impl DiagnosisReport {
             findings: why.findings.iter().map(ToString::to_string).collect(),
             freshness: why.orders.to_string(),
             pending,
+            agent_trial: diagnosis::describe_agent_trial(node, view.server_time),
             refused_orders: refused_orders.collect(),
         }
     }
@@ -110,6 +114,7 @@ impl DiagnosisReport {
         push_field(&mut out, "certificate", &colorize(&text, tone, screen));
         push_field(&mut out, "orders", &self.freshness);
         push_optional_field(&mut out, "waiting", self.pending.as_ref());
+        push_optional_field(&mut out, "agent", self.agent_trial.as_ref());
         push_clone_fields(&mut out, view);
         for finding in &self.findings {
             push_field(&mut out, "finding", finding);

@@ -6,16 +6,14 @@ use std::time::Duration;
 use lucia_people::calls::PeopleCall;
 use lucia_people::jobs::{NodeProgress, ProgressView, QueryForm, QueryView, WaitReason};
 use lucia_people::order_state::{JobVerdict, NodeStage};
-use lucia_people::owner_api::DraftView;
 use lucia_people::update_text::install_result_sections;
-use lucia_people::waves::{RolloutRetry, RolloutView, WaveRules, WaveState, WaveView};
+use lucia_people::waves::{RolloutView, WaveState, WaveView};
 use lucia_proto::base::code::Code;
 use lucia_proto::base::ids::NodeId;
-use lucia_proto::base::limits::ORDER_NODES_MAX;
 use lucia_proto::base::text::{escape, pluralize};
 use lucia_proto::node::output::JobOutput;
 use lucia_proto::node::updates::UpdatesResult;
-use lucia_proto::orders::{Body, OrderId, OrderKind, UpdateScope};
+use lucia_proto::orders::{OrderId, OrderKind};
 use lucia_proto::pki::key::VerificationCode;
 use serde::Serialize;
 use tokio::time::{Instant, sleep, sleep_until};
@@ -37,6 +35,8 @@ pub(crate) const RETRY_GAP: Duration = Duration::from_secs(1);
 pub(crate) const OUTAGE_MAX: Duration = Duration::from_secs(600);
 /// How long to wait for a node that went offline with the job. Long enough for a slow reboot.
 const OFFLINE_MAX: Duration = Duration::from_secs(15 * 60);
+/// How many nodes' reasons are repeated when a rollout stops.
+const REASONS_MAX: usize = 3;
 
 problems! {
     /// Why a job does not count as a success.
@@ -117,7 +117,7 @@ pub(crate) struct JobFollower<'a> {
     announced: BTreeMap<NodeId, String>,
     reports: BTreeMap<NodeId, JobNodeReport>,
     /// In a rollout: each node's order and wave.
-    waves: BTreeMap<NodeId, (VerificationCode, WaveView)>,
+    waves: BTreeMap<NodeId, (OrderId, WaveView)>,
     announced_wave: Option<WaveView>,
     rollout: Option<RolloutView>,
     /// The order whose next change is awaited, and its version.
@@ -184,7 +184,7 @@ impl<'a> JobFollower<'a> {
             }
             self.announce_wave(&view);
             if is_last {
-                let retry = if self.follows_all(node_filter) { self.build_rollout_retry_command().await } else { None };
+                let retry = if self.follows_all(node_filter) { self.describe_retry() } else { None };
                 return self.summarize_and_check_success(&view, retry.unwrap_or_default());
             }
             self.announce_node_changes(&view);
@@ -212,8 +212,7 @@ impl<'a> JobFollower<'a> {
         self.rollout = Some(rollout.clone());
         for ProgressView { order, nodes, wave, .. } in rollout.waves {
             let wave = wave.ok_or_else(|| malformed_response("a wave without a number"))?;
-            self.waves
-                .extend(nodes.iter().map(|node| (node.node_id.clone(), (order.verification_code(), wave.clone()))));
+            self.waves.extend(nodes.iter().map(|node| (node.node_id.clone(), (order, wave.clone()))));
             view.nodes.extend(nodes);
             if order.verification_code() == self.code {
                 view.order = order;
@@ -292,7 +291,8 @@ impl<'a> JobFollower<'a> {
             let line = match node.waiting {
                 Some(WaitReason::Wave) => continue,
                 Some(WaitReason::Unsigned) => {
-                    format!("waiting for another signature; an owner must run: luciactl sign {}", self.code)
+                    let release = if view.kind.has_files() { " --release DIR" } else { "" };
+                    format!("waiting for another signature; an owner must run: luciactl sign {}{release}", self.code)
                 }
                 _ => format!("{}{}", node.stage.label(), parenthesized_suffix(&view.describe_node_progress(node))),
             };
@@ -312,9 +312,10 @@ impl<'a> JobFollower<'a> {
         node: &NodeProgress,
     ) -> Result<Result<JobProduct, String>, CallError> {
         let (client, id, is_script) = (&self.session.client, &node.node_id, view.kind == OrderKind::Exec);
+        let order = self.waves.get(id).map_or(view.order, |(order, _)| *order);
         let output = match node.stage {
             _ if node.has_result => {
-                let code = self.waves.get(id).map_or(&self.code, |(code, _)| code);
+                let code = &order.verification_code();
                 self.with_retries(|| client.fetch_order_result(code, id))
                     .await
                     .map(|view| (view.result.output, view.result.updates))
@@ -324,7 +325,7 @@ impl<'a> JobFollower<'a> {
             }
             NodeStage::Running if is_script && node.waiting.is_none() => {
                 let answer: Result<QueryView, _> =
-                    client.post(PeopleCall::Ask, id, &QueryForm::exec_status(&view.order)).await;
+                    client.post(PeopleCall::Ask, id, &QueryForm::exec_status(&order)).await;
                 answer.map(|answer| (answer.exec_status.map(|status| status.output).unwrap_or_default(), None))
             }
             _ => Ok(JobProduct::default()),
@@ -373,30 +374,11 @@ impl<'a> JobFollower<'a> {
         Ok(())
     }
 
-    /// Returns the command that installs the same updates, with the same rules, on the nodes that a rollout left out.
-    /// `None` if the order cannot be read, since a guess could install more than intended.
-    async fn build_rollout_retry_command(&self) -> Option<String> {
-        let rollout = self.rollout.as_ref()?;
-        let RolloutRetry { nodes, first, then } =
-            rollout.retry_plan().filter(|retry| retry.nodes.len() <= ORDER_NODES_MAX)?;
-        let view: DraftView = self.session.client.call(PeopleCall::Draft, &self.code).await.ok()?;
-        let read = view.draft.parse().ok().filter(|read| read.verification_code() == self.code)?;
-        let Body::InstallUpdates(install) = read.body() else { return None };
-        let WaveRules { pause_seconds, stop_after } = rollout.rules;
-        let pause =
-            if pause_seconds % 60 == 0 { format!("{}m", pause_seconds / 60) } else { format!("{pause_seconds}s") };
-        let flags = [
-            (install.scope == UpdateScope::Security).then(|| " --security".to_owned()),
-            install.held_too.then(|| " --held-too".to_owned()),
-            (nodes.len() > first).then(|| format!(" --first {first} --then {then} --stop-after {stop_after}")),
-            (nodes.len() > first && pause_seconds > 0).then(|| format!(" --pause {pause}")),
-        ];
-        Some(format!(
-            "To retry the remaining {}: luciactl updates install {}{}",
-            pluralize(nodes.len() as u64, "node"),
-            nodes.iter().map(|node| node.display_name()).collect::<Vec<_>>().join(","),
-            flags.into_iter().flatten().collect::<String>(),
-        ))
+    fn describe_retry(&self) -> Option<String> {
+        let remaining = pluralize(self.rollout.as_ref()?.retry_plan()?.nodes.len() as u64, "node");
+        let has_files = self.rollout.as_ref()?.waves.first()?.kind.has_files();
+        let release = if has_files { " --release DIR" } else { "" };
+        Some(format!("To retry the remaining {remaining}: luciactl orders retry {}{release}", self.code))
     }
 
     fn summarize_and_check_success(self, view: &ProgressView, retry_hint: String) -> Result<(), Failure> {
@@ -415,7 +397,11 @@ impl<'a> JobFollower<'a> {
             )?;
         }
         if let Some(why) = stopped {
-            return Err(FollowError::Stopped(why, retry_hint).into());
+            // The nodes' own lines may have scrolled away long ago.
+            let failed = view.nodes.iter().filter(|node| node.stage.verdict() != JobVerdict::Succeeded);
+            let reasons =
+                failed.filter_map(|node| Some(format!("\n{}: {}", node.display_name(), node.reported_end_reason()?)));
+            return Err(FollowError::Stopped(why + &reasons.take(REASONS_MAX).collect::<String>(), retry_hint).into());
         }
         let with = |verdict| {
             abbreviated_list(

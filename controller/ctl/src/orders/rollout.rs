@@ -1,30 +1,140 @@
-//! Signs all waves of a rollout after one confirmation.
+//! Orders a job, at once or in waves. One confirmation covers all waves.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
+use clap::Args;
 use lucia_daemon::clock::now;
 use lucia_people::calls::PeopleCall;
+use lucia_people::host_api::NodeLine;
+use lucia_people::jobs::ProgressView;
 use lucia_people::owner_api::DraftView;
-use lucia_people::waves::{RolloutDrafts, RolloutView, WAVES_MAX};
+use lucia_people::waves::{BadPlan, RolloutDrafts, RolloutView, WAVES_MAX, WaveRules, WaveSize, split_into_waves};
 use lucia_proto::base::code::Code;
-use lucia_proto::base::text::pluralize;
-use lucia_proto::orders::{Draft, OrderSignature};
+use lucia_proto::base::ids::NodeId;
+use lucia_proto::base::text::{format_duration, parse_duration, pluralize};
+use lucia_proto::node::liveness::Liveness;
+use lucia_proto::orders::{Body, Draft, OrderCode, OrderSignature};
 use lucia_proto::pki::key::VerificationCode;
 
 use crate::client::{Client, OwnerIdentity};
-use crate::orders::screen;
 use crate::orders::sign::{self, SignError};
 use crate::orders::verified_names::{self, ResolvedNode};
-use crate::output::confirm;
-use crate::problem::{FAILED, Failure, problems};
+use crate::orders::{order, screen};
+use crate::output::text::abbreviated_list;
+use crate::output::{confirm, print_note};
+use crate::problem::{FAILED, Failure, USAGE, problems};
 use crate::roster;
 use crate::session::Session;
 
 problems! {
     /// Why no wave was signed.
     enum RolloutError {
+        Plan(why: BadPlan) = "", USAGE, ["nothing was ordered: {why}"];
         Foreign(code: VerificationCode) = "order_mismatch", FAILED,
             ["nothing was signed: the controller lists other orders as waves of {code}. It is faulty or compromised"];
+    }
+}
+
+/// The waves of a rollout are drafted together.
+const DRAFTED_WITHIN: Duration = Duration::from_secs(60);
+const WAVES: &str = "Waves (any of these turns them on)";
+
+// A doc comment here would become the help of each command that has these.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Args)]
+pub(crate) struct WaveOptions {
+    /// Nodes in the first wave, as a number or a percentage. Those given by name go first [default: 1].
+    #[arg(long, value_name = "SIZE", help_heading = WAVES)]
+    pub(crate) first: Option<WaveSize>,
+    /// Nodes in each further wave [default: 100%].
+    #[arg(long, value_name = "SIZE", help_heading = WAVES)]
+    pub(crate) then: Option<WaveSize>,
+    /// The pause between waves [default: 0s].
+    #[arg(long, value_name = "DURATION", value_parser = parse_pause, help_heading = WAVES)]
+    pub(crate) pause: Option<u32>,
+    /// Start no further wave once this many nodes have failed [default: 1].
+    #[arg(long, value_name = "N", help_heading = WAVES)]
+    pub(crate) stop_after: Option<u32>,
+}
+
+fn parse_pause(text: &str) -> Result<u32, &'static str> {
+    let pause = parse_duration(if text == "0" { "0s" } else { text });
+    pause.and_then(|pause| pause.as_secs().try_into().ok()).ok_or("expected a duration such as 30s, 15m or 2h")
+}
+
+impl WaveOptions {
+    pub(crate) fn is_requested(self) -> bool {
+        self != Self::default()
+    }
+
+    pub(crate) fn rules(self) -> WaveRules {
+        WaveRules { pause_seconds: self.pause.unwrap_or(0), stop_after: self.stop_after.unwrap_or(1) }
+    }
+
+    /// Without any option there is one wave, unless one order cannot name all the nodes.
+    fn split(self, nodes: &[NodeId]) -> Result<Vec<&[NodeId]>, BadPlan> {
+        let all = WaveSize::Percent(100);
+        let usual_first = if self.is_requested() { WaveSize::Nodes(1) } else { all };
+        split_into_waves(nodes, self.first.unwrap_or(usual_first), self.then.unwrap_or(all))
+    }
+}
+
+/// A job that is ready to be drafted.
+pub(crate) struct JobPlan<'a> {
+    pub(crate) body: &'a Body,
+    /// In the order of their waves.
+    pub(crate) nodes: Vec<NodeId>,
+    pub(crate) waves: WaveOptions,
+    pub(crate) valid_for: Option<Duration>,
+    /// What must be checked before signing.
+    pub(crate) resolved: &'a [ResolvedNode],
+    /// Goes above the question.
+    pub(crate) warning: &'a str,
+}
+
+impl JobPlan<'_> {
+    /// Shows the job, asks once, and signs an order for each wave. Returns them, of which there is at least one.
+    pub(crate) async fn confirm_and_submit(
+        &self,
+        session: &Session,
+        me: &OwnerIdentity,
+        fleet: &[NodeLine],
+        assume_yes: bool,
+    ) -> Result<Vec<Draft>, Failure> {
+        let (waves, rules) = (self.waves.split(&self.nodes).map_err(RolloutError::Plan)?, self.waves.rules());
+        let lifetime = self.valid_for.unwrap_or_else(|| rules.usual_lifetime(self.body.kind(), waves.len()));
+        rules.check_plan(waves.len(), lifetime).map_err(RolloutError::Plan)?;
+        let draft = |wave: &[NodeId]| {
+            let mut nodes = wave.to_vec();
+            nodes.sort();
+            order::draft_one_time_order_with_lifetime(me, nodes, self.body, lifetime)
+        };
+        let plan = RolloutDrafts { drafts: waves.into_iter().map(draft).collect::<Result<_, _>>()?, rules };
+        let offline = self.describe_offline_nodes(fleet, lifetime, plan.drafts.len() > 1);
+        if let [only] = plan.drafts.as_slice() {
+            let sentence = format!("{}{offline}", self.warning);
+            let signature = sign::confirm_and_submit(session, me, only, self.resolved, &sentence, assume_yes).await?;
+            print_note(&sign::next_steps_message(only, &signature));
+        } else {
+            let separator = if self.warning.is_empty() { "" } else { "\n" };
+            let warnings = format!("{separator}{}{offline}", self.warning);
+            confirm_waves(session, me, &plan, self.resolved, &warnings, assume_yes).await?;
+            let form = plan.without_repeated_bodies();
+            let added: Result<RolloutView, _> = session.client.post(PeopleCall::AddRollout, &"", &form).await;
+            let code = added.map_err(|error| Failure::from(error).mark_unsigned())?.code;
+            sign_waves(&session.client, me, &plan).await?;
+            print_note(&next_steps_message(&plan, &code));
+        }
+        Ok(plan.drafts)
+    }
+
+    fn describe_offline_nodes(&self, fleet: &[NodeLine], lifetime: Duration, has_waves: bool) -> String {
+        let chosen: BTreeSet<_> = self.nodes.iter().collect();
+        let offline = fleet.iter().filter(|node| node.state != Liveness::Online && chosen.contains(&node.node_id));
+        let Some(names) = abbreviated_list(offline.map(|node| &node.hostname), false) else { return String::new() };
+        let delay = if has_waves { " Until then they hold up any wave after theirs." } else { "" };
+        let lifetime = format_duration(lifetime);
+        format!("\nOffline: {names}. These nodes will still run it if they reconnect within {lifetime}.{delay}")
     }
 }
 
@@ -37,7 +147,8 @@ pub(crate) async fn confirm_waves(
     warnings: &str,
     assume_yes: bool,
 ) -> Result<(), Failure> {
-    let waves = sign::parse_all(&plan.drafts)?;
+    let waves =
+        plan.drafts.iter().map(Draft::parse_for_signing).collect::<Result<Vec<_>, _>>().map_err(SignError::Draft)?;
     screen::show_orders(session, me, &waves, resolved, assume_yes).await?;
     let unconfirmed = waves.first().and_then(|wave| verified_names::name_mismatch_warning(wave, resolved));
     let unconfirmed = unconfirmed.map(|line| format!("\n{line}")).unwrap_or_default();
@@ -62,19 +173,20 @@ pub(crate) async fn sign_waves(
 
 pub(crate) fn next_steps_message(plan: &RolloutDrafts, code: &VerificationCode) -> String {
     format!(
-        "Signed {}.\nFollow the rollout with: luciactl orders result {code} --wait\nCancel the rest with: luciactl updates cancel {code}",
+        "Signed {}.\nFollow the rollout with: luciactl orders result {code} --wait\nCancel the rest with: luciactl orders cancel {code}",
         pluralize(plan.drafts.len() as u64, "wave")
     )
 }
 
-/// Returns the open waves that we have not signed in the rollout of `selected_draft`, the draft with this code. `None` if no
-/// wave is left.
-pub(crate) async fn fetch_unsigned_waves(
+/// Returns the rollout of `selected_draft`, the draft with this code, and the orders of the waves that `is_wanted` picks.
+/// `None` if it is not a wave.
+pub(crate) async fn fetch_waves(
     client: &Client,
     me: &OwnerIdentity,
     code: &VerificationCode,
     selected_draft: &Draft,
-) -> Result<Option<RolloutDrafts>, Failure> {
+    is_wanted: impl Fn(&ProgressView) -> bool,
+) -> Result<Option<(RolloutView, Vec<DraftView>)>, Failure> {
     let rollout: RolloutView = match client.call(PeopleCall::Rollout, code).await {
         Err(error) if error.refusal_code() == Some(Code::DraftNotFound) => return Ok(None),
         rollout => rollout?,
@@ -82,20 +194,40 @@ pub(crate) async fn fetch_unsigned_waves(
     if rollout.waves.len() > WAVES_MAX || !rollout.waves.iter().any(|wave| wave.order.verification_code() == *code) {
         return Err(RolloutError::Foreign(code.clone()).into());
     }
-    let (typed, mut drafts) = (sign::parse_and_check_draft(selected_draft, code, &me.fleet_digest())?, Vec::new());
-    let mut nodes = BTreeSet::new();
-    for wave in rollout.waves.iter().filter(|wave| !wave.state.is_finished()) {
+    let typed = sign::parse_and_check_draft(selected_draft, code, &me.fleet_digest())?;
+    let (mut views, mut nodes) = (Vec::new(), BTreeSet::new());
+    for wave in rollout.waves.iter().filter(|wave| is_wanted(wave)) {
         let view: DraftView = client.call(PeopleCall::Draft, &wave.order.verification_code()).await?;
         let read = sign::parse_and_check_draft(&view.draft, &wave.order.verification_code(), &me.fleet_digest())?;
         // Only the controller claims that these belong together, so they may differ only in their nodes.
         let overlaps = !read.head().nodes.iter().all(|node| nodes.insert(node.clone()));
-        if overlaps || read.body() != typed.body() || read.head().owner != typed.head().owner {
+        let (own, other) = (read.head().issued_at, typed.head().issued_at);
+        let is_apart = own.since(other).max(other.since(own)) > DRAFTED_WITHIN;
+        if overlaps || is_apart || read.body() != typed.body() || read.head().owner != typed.head().owner {
             return Err(RolloutError::Foreign(code.clone()).into());
         }
-        if !view.signatures.iter().any(|signature| signature.owner == *me.id()) {
-            sign::check_signable(&read, &roster::fetch_verified(client, me).await?, now())?;
-            drafts.push(view.draft);
-        }
+        views.push(view);
     }
-    Ok((!drafts.is_empty()).then_some(RolloutDrafts { drafts, rules: rollout.rules }))
+    Ok(Some((rollout, views)))
+}
+
+/// Returns the waves that still need our signature, as for [`fetch_waves`]. `None` if no wave is left.
+pub(crate) async fn fetch_unsigned_waves(
+    client: &Client,
+    me: &OwnerIdentity,
+    code: &VerificationCode,
+    selected_draft: &Draft,
+) -> Result<Option<(WaveRules, Vec<DraftView>)>, Failure> {
+    let is_open = |wave: &ProgressView| {
+        !wave.state.is_finished() || wave.nodes.iter().any(|node| node.refused == Some(OrderCode::SecondOwnerNeeded))
+    };
+    let Some((rollout, mut views)) = fetch_waves(client, me, code, selected_draft, is_open).await? else {
+        return Ok(None);
+    };
+    views.retain(|view| !view.signatures.iter().any(|signature| signature.owner == *me.id()));
+    for view in &views {
+        let draft = view.draft.parse().map_err(SignError::Draft)?;
+        sign::check_signable(&draft, &roster::fetch_verified(client, me).await?, now())?;
+    }
+    Ok((!views.is_empty()).then_some((rollout.rules, views)))
 }

@@ -29,11 +29,13 @@ pub(crate) async fn show_orders(
     assume_yes: bool,
 ) -> Result<(), Failure> {
     let Some(first) = orders.first() else { return Ok(()) };
+    let hashed = me.check_files(first).map_err(|error| Failure::from(error).mark_unsigned())?;
     let warnings = fetch_obstacle_warnings(&session.client, orders).await;
     let names = NodeNames::fetch(&session.client, me, orders, resolved).await.map_err(Failure::mark_unsigned)?;
     let width = table::stderr_width();
     let mut lines = if session.out.verbose { detail_lines(me, orders) } else { Vec::new() };
     lines.extend(action_lines(first, width));
+    lines.extend(hashed.describe_files());
     lines.extend(names.describe_targets(orders, &describe_validity(orders)).iter().map(|line| wrapped(line, width)));
     write_stderr(&lines)?;
     for order in orders {
@@ -107,6 +109,10 @@ fn is_hash_line(body: &Body, line: &str) -> bool {
         Body::ExecStop(stop) => stop.order.to_string(),
         Body::Admit(admit) => admit.fingerprint.to_string(),
         Body::ReleaseLapse(release) => release.fingerprint.to_string(),
+        Body::UpdateAgent(update) => {
+            let mut hashes = update.archives.iter().flat_map(|archive| [archive.release_id, archive.sha256]);
+            return hashes.any(|hash| line.ends_with(&hash.to_string()));
+        }
         _ => return false,
     })
 }

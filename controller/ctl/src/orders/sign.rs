@@ -10,14 +10,14 @@ use lucia_proto::base::limits::{DRAFTS_MAX, ORDER_AHEAD};
 use lucia_proto::base::text::{error_chain, escape};
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::orders::{Body, Draft, DraftError, OrderSignature, ParsedDraft, Terms};
-use lucia_proto::owners::owner::Role;
+use lucia_proto::owners::owner::{KeyUse, Role};
 use lucia_proto::owners::roster::VerifiedRoster;
 use lucia_proto::pki::key::VerificationCode;
 
 use crate::call_error::CallError;
 use crate::client::{Client, OwnerIdentity};
 use crate::orders::verified_names::{self, ResolvedNode};
-use crate::orders::{screen, state_orders};
+use crate::orders::{screen, state_orders, upload};
 use crate::output::confirm;
 use crate::problem::{FAILED, Failure, REFUSED, USAGE, problems};
 use crate::roster;
@@ -104,13 +104,18 @@ pub(crate) fn check_signable(draft: &ParsedDraft<'_>, roster: &VerifiedRoster, n
 }
 
 /// Signs an order that the controller has, and submits the signature. A failure says how far it got.
+///
+/// No other function signs orders, so none is signed without its files having been hashed here.
 pub(crate) async fn sign_and_submit_signature(
     client: &Client,
     me: &OwnerIdentity,
     draft: &ParsedDraft<'_>,
 ) -> Result<OrderSignature, Failure> {
     let code = draft.verification_code();
-    let signature = draft.try_sign(me.id().clone(), &me.key).map_err(|error| Failure::from(error).mark_unsigned())?;
+    let hashed = me.check_files(draft).map_err(|error| Failure::from(error).mark_unsigned())?;
+    let signature = upload::upload_files(client, &hashed).await;
+    let signature = signature.and_then(|()| hashed.draft().try_sign(me.id().clone(), &me.key));
+    let signature = signature.map_err(|error| Failure::from(error).mark_unsigned())?;
     // Before it is sent, because the controller may lose it.
     state_orders::remember(me, draft, &signature);
     if let Err(error) = client.submit_signature(&code, &signature).await {
@@ -182,6 +187,23 @@ pub(crate) async fn confirm_and_submit(
         verified_names::name_mismatch_warning(&read, resolved).map(|line| format!("\n{line}")).unwrap_or_default();
     confirm(&format!("{confirmation}{otherwise}"), assume_yes).map_err(|error| Failure::from(error).mark_unsigned())?;
     submit_and_sign_draft(&session.client, me, draft).await
+}
+
+/// Returns the order's signatures that are valid, and by an owner who is in the roster now.
+pub(crate) fn valid_signatures<'a>(
+    view: &'a DraftView,
+    roster: &'a VerifiedRoster,
+) -> impl Iterator<Item = &'a OrderSignature> {
+    let order = view.draft.parse().ok().map(|read| (read.with_signatures(Vec::new()), read.head().kind));
+    let is_valid = move |one: &&OrderSignature| {
+        order.as_ref().is_some_and(|(order, kind)| order.check_signature(one, *kind, roster).is_ok())
+    };
+    view.signatures.iter().filter(is_valid)
+}
+
+/// Returns whether an owner has read the order in `luciactl` and signed it. A passkey's signature does not show that.
+pub(crate) fn is_signed_with_an_owner_key(view: &DraftView, roster: &VerifiedRoster) -> bool {
+    valid_signatures(view, roster).any(|one| roster.key_for_use(&one.owner, &one.key, KeyUse::OwnerKey).is_some())
 }
 
 /// Resolves the full code of an order. `require_full_code` means that a signature will rely on the code alone, so a prefix is not

@@ -72,6 +72,9 @@ fn expected_refusal_and_its_fix_are_shown_before_signing() {
         node_id: id.clone(),
         hostname: name.clone(),
         version: None,
+        release: None,
+        package_version: None,
+        last_update: None,
         kinds: vec![AgentKind { kind: "ssh-key".parse().unwrap(), supported, rule: Some(Rule::Forbid) }],
     };
     // The order is not for the second.

@@ -4,6 +4,7 @@
 #![expect(clippy::unwrap_used, clippy::indexing_slicing, reason = "helpers of tests stop the test where it stands")]
 
 mod admissions;
+mod agents;
 mod audit;
 mod confirmations;
 mod contexts;

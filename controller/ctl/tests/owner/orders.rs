@@ -17,8 +17,9 @@ use lucia_proto::owners::policy::Rule;
 use lucia_proto::test_support::{OrderWorld, TestNode, key};
 use serde::de::DeserializeOwned;
 
+use crate::agents::{TestRelease, has_file};
 use crate::server::{
-    AGENTS, Caller, ScriptedController, SeenRequest, Step, refusal, respond_with, stale_challenge, step,
+    AGENTS, Caller, ROLLOUT, ScriptedController, SeenRequest, Step, refusal, respond_with, stale_challenge, step,
 };
 use crate::workstation::{Workstation, assert_exit, output_text, refusal_code, roster_view, world};
 
@@ -156,14 +157,14 @@ fn what_is_signed_is_what_was_shown() {
     let world = world();
     // An admission drafted by someone else requires typing the fingerprint; see `typed.rs`.
     for kind in OrderKind::ALL.iter().filter(|kind| **kind != OrderKind::Admit) {
-        let draft = world.draft(*kind, |_| ());
+        let release = TestRelease::new(&world, "0.4.1");
+        let draft = if kind.has_files() { release.draft(&world, |_| ()) } else { world.draft(*kind, |_| ()) };
         let code = draft.parse().unwrap().verification_code();
         let sent = view_signed_by_bob(&world, &draft);
         let look = || {
             let mut steps = vec![serve_roster(&world), respond_with(format!("GET /api/host/orders/{code}"), &sent)];
-            if *kind == OrderKind::InstallUpdates {
-                let call = format!("GET /api/host/rollouts/{code}");
-                steps.push(step(call, Caller::Alice, |_, _| (404, refusal("draft_not_found"))));
+            if kind.is_job() {
+                steps.push(step(ROLLOUT, Caller::Alice, |_, _| (404, refusal("draft_not_found"))));
             }
             steps
         };
@@ -173,10 +174,14 @@ fn what_is_signed_is_what_was_shown() {
             *keep.lock().unwrap() = Some(json::from_str(&request.body, HOST_BODY_MAX, 8).unwrap());
             (200, "{}".to_owned())
         });
-        let server = ScriptedController::new(world.clone(), look().into_iter().chain([sign]).collect());
+        let server = ScriptedController::new(
+            world.clone(),
+            look().into_iter().chain(kind.has_files().then(has_file)).chain([sign]).collect(),
+        );
         let site = Workstation::alice(&world, server.port);
         let key = match draft.parse().unwrap().body() {
             Body::SshKey(order) => vec![format!("--key={}", order.grants()[0].key.key().fingerprint())],
+            Body::UpdateAgent(_) => vec![format!("--release={}", release.dir())],
             _ => Vec::new(),
         };
         let key: Vec<_> = key.iter().map(String::as_str).collect();
@@ -453,7 +458,8 @@ fn node_decisions_are_signed_orders() {
     let rename = ["rename", &name, "web-2", "--yes"];
     let kinds = vec![AgentKind { kind: "rename".parse().unwrap(), supported: true, rule: Some(Rule::Allow) }];
     let (node_id, hostname) = (world.node.node_id.clone(), world.node.hostname.clone());
-    let line = AgentLine { node_id, hostname, version: None, kinds };
+    let line =
+        AgentLine { node_id, hostname, version: None, release: None, package_version: None, last_update: None, kinds };
     let agents = AgentsView { server_time: world.now, agents: vec![line], next: None };
     let mut renamed = nodes_view(&world);
     renamed.nodes[0].new_hostname = Some("web-2".parse().unwrap());
@@ -555,7 +561,15 @@ fn rename_is_refused_until_machine_reports_the_name() {
     let world = world();
     let kinds = vec![AgentKind { kind: "rename".parse().unwrap(), supported: true, rule: Some(Rule::Allow) }];
     let (node_id, hostname) = (world.node.node_id.clone(), world.node.hostname.clone());
-    let agents = vec![AgentLine { node_id, hostname, version: None, kinds }];
+    let agents = vec![AgentLine {
+        node_id,
+        hostname,
+        version: None,
+        release: None,
+        package_version: None,
+        last_update: None,
+        kinds,
+    }];
     let agents = AgentsView { server_time: world.now, agents, next: None };
     let server = ScriptedController::new(
         world.clone(),

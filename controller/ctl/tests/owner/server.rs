@@ -31,6 +31,8 @@ pub(crate) const LABELS: &str = "GET /api/host/labels";
 pub(crate) const STATE_ORDERS: &str = "GET /api/host/in-force";
 
 pub(crate) const STATES: &str = "GET /api/host/states";
+/// Requested before signing or stopping a job, which may be a wave.
+pub(crate) const ROLLOUT: &str = "GET /api/host/rollouts/*";
 /// Without its query.
 pub(crate) const WORKER_TIME: &str = "GET /api/host/worker-time";
 
@@ -227,6 +229,9 @@ fn serve_connection(
     }
     if is_unscripted(STATES) {
         return write_response(&mut stream, 200, &node_states(world).to_string(), None);
+    }
+    if line.starts_with(ROLLOUT.trim_end_matches('*')) && script_line.as_deref() != Some(ROLLOUT) {
+        return write_response(&mut stream, 404, &refusal("draft_not_found"), None);
     }
     let list = [(AGENTS, "agents"), (STATE_ORDERS, "orders"), (LABELS, "nodes"), ("GET /api/host/updates", "nodes")]
         .into_iter()

@@ -13,6 +13,7 @@ use lucia_proto::owners::owner::Role;
 use lucia_proto::owners::policy::Rule;
 use lucia_proto::test_support::{OrderWorld, TestNode};
 
+use crate::agents::TestRelease;
 use crate::jobs::serve;
 use crate::orders::{
     accept_draft, accept_signature, nodes_view, onboarding_view, serve_node, serve_nodes, serve_roster, unsigned_view,
@@ -103,8 +104,15 @@ fn yes_signs_nothing_that_a_lying_controller_chose() {
         || serve_node(&world, "", &format!(r#","frozen":{{"at":"{}","holders":[{instance},{instance}]}}"#, world.now));
     let lapsed = serve_node(&world, r#","certificateExpiresAt":"2020-01-01T00:00:00Z""#, "");
     let kinds = vec![AgentKind { kind: "rename".parse().unwrap(), supported: true, rule: Some(Rule::Allow) }];
-    let agent =
-        AgentLine { node_id: world.node.node_id.clone(), hostname: world.node.hostname.clone(), version: None, kinds };
+    let agent = AgentLine {
+        node_id: world.node.node_id.clone(),
+        hostname: world.node.hostname.clone(),
+        version: None,
+        release: None,
+        package_version: None,
+        last_update: None,
+        kinds,
+    };
     let agents = respond_with(AGENTS, &AgentsView { server_time: world.now, agents: vec![agent], next: None });
     let waiting = || respond_with("GET /api/host/onboarding", &onboarding_view(&world, "Discovered", ""));
     let key = world.node.fingerprint;
@@ -116,11 +124,12 @@ fn yes_signs_nothing_that_a_lying_controller_chose() {
     let decoy = DraftView { draft: script.clone(), signatures: vec![world.mallory.sign(&script)] };
     site.write("key.pub", SSH_KEY, 0o644);
     let grant = format!("alice {} --name desk --node web-1", path_arg(&site.path("key.pub")));
-    let unverified = "name_unverified";
+    let (unverified, release) = ("name_unverified", TestRelease::new(&world, "0.4.1"));
     let rows: Vec<(&str, String, Vec<Step>, &str)> = vec![
         ("exec", "web-1 -c id".into(), vec![nodes()], unverified),
         ("restart", "web-1".into(), vec![nodes()], unverified),
         ("updates install", "web-1".into(), vec![nodes(), serve_updates(&world, "Idle", 2, 0)], unverified),
+        ("agents update", format!("{} web-1", release.dir()), vec![nodes()], unverified),
         ("orders stop", code_of(&script), vec![respond_with("GET /api/host/orders/*", &decoy)], "order_unsigned"),
         ("nodes remove", "web-1".into(), vec![nodes()], unverified),
         ("nodes rename", "web-1 web-2".into(), vec![nodes(), agents], unverified),
@@ -254,8 +263,9 @@ fn all_warns_about_nodes_that_the_controller_omits() {
         .map(|node| NamedNode { id: node.node_id.clone(), hostname: node.hostname.clone() });
     let list = names_of(&world, |list| list.entries = listed.into());
     for words in ["exec -c id", "restart", "updates install"] {
-        let updates = words.starts_with("updates").then(|| serve_updates(&world, "Idle", 2, 0));
-        let steps = updates.into_iter().chain([respond_with(NAMES, &list), respond_with(NAMES, &list)]).collect();
+        let mut steps = vec![respond_with(NAMES, &list)];
+        steps.extend(words.starts_with("updates").then(|| serve_updates(&world, "Idle", 2, 0)));
+        steps.push(respond_with(NAMES, &list));
         serve(&world, &site, job_steps(&world, steps));
         let args: Vec<_> = words.split(' ').chain(["--all", "--yes", "--no-wait"]).collect();
         assert_exit(&site.run(&args), 0, "skips n9.");

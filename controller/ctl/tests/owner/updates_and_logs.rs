@@ -10,11 +10,12 @@ use lucia_proto::orders::{Body, Draft, InstallUpdates, OrderHead, OrderId, Order
 use lucia_proto::test_support::{OrderWorld, TestNode};
 
 use crate::jobs::{answer, exited_stage, output_json, serve, serve_labels, summary_json, waiting_stage};
-use crate::orders::{accept_signature, assert_accepted, serve_node, serve_nodes, serve_roster, view_signed_by_bob};
-use crate::server::{Caller, HANG_UP, Step, refusal, respond_with, step};
+use crate::orders::{
+    accept_draft, accept_signature, assert_accepted, serve_node, serve_nodes, serve_roster, view_signed_by_bob,
+};
+use crate::server::{Caller, HANG_UP, ROLLOUT, Step, refusal, respond_with, step};
 use crate::workstation::{Workstation, assert_exit, normalize_output, output_text, world};
 
-const ROLLOUT: &str = "GET /api/host/rollouts/*";
 const RULES: &str = r#""rules":{"pauseSeconds":900,"stopAfter":1}"#;
 const KEPT_BACK: &str = r#""keptBack":{"count":3,"first":[{"name":"docker.io","why":"engine"}]},"servicesToRestart":{"count":1,"first":["ssh.service"]}"#;
 
@@ -52,7 +53,7 @@ fn order_id(draft: &Draft) -> OrderId {
     OrderId::from_head_json(&draft.head_json)
 }
 
-fn wave_json(world: &OrderWorld, order: OrderId, number: usize, state: &str, stage: &str) -> String {
+pub(crate) fn wave_json(world: &OrderWorld, order: OrderId, number: usize, state: &str, stage: &str) -> String {
     let (node, now) = (node_fields([&world.node, &world.other][number - 1]), world.now);
     let why = if state == "started" { String::new() } else { format!(r#","why":"It is {state}.\u202e""#) };
     format!(
@@ -61,7 +62,7 @@ fn wave_json(world: &OrderWorld, order: OrderId, number: usize, state: &str, sta
     )
 }
 
-fn rollout_json(waves: &[&str]) -> String {
+pub(crate) fn rollout_json(waves: &[&str]) -> String {
     format!(r#"{{"code":"1a2b-3c4d-5e6f",{RULES},"waves":[{}]}}"#, waves.join(","))
 }
 
@@ -253,63 +254,122 @@ fn result_follows_all_waves_and_says_why_they_stopped() {
         text += &format!("--- {state}\n{}", output_text(&run));
     }
     expect_test::expect_file!["snapshots/waves.txt"].assert_eq(&text);
-    serve(
-        &world,
-        &site,
-        vec![answer(
-            "DELETE /api/host/rollouts/*",
-            rollout_json(&[&first, &paused.replace(r#"state":"waiting"#, r#"state":"stopped"#)]),
-        )],
-    );
-    assert_exit(&site.run(&["updates", "cancel", orders[0].verification_code().as_str()]), 0, "1 wave ");
+    for command in ["orders", "updates"] {
+        let canceled = rollout_json(&[&first, &paused.replace(r#"state":"waiting"#, r#"state":"stopped"#)]);
+        serve(&world, &site, vec![answer("DELETE /api/host/rollouts/*", canceled)]);
+        assert_exit(&site.run(&[command, "cancel", orders[0].verification_code().as_str()]), 0, "1 wave ");
+    }
 }
 
-// spec: WV-50
+/// One order of a script for each of the two nodes.
+fn script_waves(world: &OrderWorld) -> [Draft; 2] {
+    [&world.node, &world.other].map(|node| world.draft(OrderKind::Exec, |head| head.nodes = vec![node.node_id.clone()]))
+}
+
+fn serve_order(view: &DraftView) -> Step {
+    respond_with("GET /api/host/orders/*", view)
+}
+
+// spec: WV-50, WV-61
 #[test]
-fn stopped_rollout_prints_retry_command_for_remaining_nodes() {
+fn retry_repeats_only_what_an_owner_had_signed() {
     let world = world();
-    let site = Workstation::alice(&world, 1);
-    let head = OrderHead { nodes: vec![world.node.node_id.clone()], ..world.head(OrderKind::InstallUpdates) };
-    let body = Body::InstallUpdates(InstallUpdates { scope: UpdateScope::Security, held_too: true });
-    let ordered = Draft::new(head, &body).unwrap();
-    let command = |draft: Draft| {
-        let first = wave_json(&world, order_id(&ordered), 1, "started", &exited_stage(100, false));
-        let second =
-            wave_json(&world, OrderId::from_head_json("2"), 2, "stopped", r#""stage":"skipped","hasResult":false"#);
+    let (site, [one, two]) = (Workstation::alice(&world, 1), script_waves(&world));
+    let failed = wave_json(&world, order_id(&one), 1, "started", &exited_stage(100, false));
+    let stopped_after = |second: &Draft| {
+        let skipped = wave_json(&world, order_id(second), 2, "stopped", r#""stage":"skipped","hasResult":false"#);
+        answer(ROLLOUT, rollout_json(&[&failed, &skipped]))
+    };
+    serve(&world, &site, vec![answer("GET /api/host/orders/*/progress", failed.clone()), stopped_after(&two)]);
+    let run = site.run(&["result", order_id(&one).verification_code().as_str()]);
+    assert_exit(&run, 1, "It is stopped.");
+    let printed = output_text(&run);
+    let command: Vec<_> =
+        printed.split_once(": luciactl ").unwrap().1.split_whitespace().chain(["--no-wait"]).collect();
+    site.assert_refused(&command, 64, "usage");
+
+    let for_a_third = world.draft(OrderKind::Exec, |head| head.nodes = vec![TestNode::new(99).node_id]);
+    for (second, is_signed) in [
+        (view_signed_by_bob(&world, &two), true),
+        (DraftView { draft: two.clone(), signatures: vec![world.mallory.sign(&two)] }, false),
+        (view_signed_by_bob(&world, &install_draft(&world, &world.other, false)), false),
+        // The controller claims that this wave skipped a node which its order does not name.
+        (view_signed_by_bob(&world, &for_a_third), false),
+    ] {
+        let first = view_signed_by_bob(&world, &one);
         let steps = vec![
-            answer("GET /api/host/orders/*/progress", first.clone()),
-            answer(ROLLOUT, rollout_json(&[&first, &second])),
-            respond_with("GET /api/host/orders/*", &DraftView { draft, signatures: Vec::new() }),
+            serve_order(&first),
+            serve_roster(&world),
+            stopped_after(&second.draft),
+            serve_order(&first),
+            serve_order(&second),
+            serve_nodes(&world),
+            answer("POST /api/host/rollouts", rollout_json(&[])),
+            accept_signature(),
+            accept_signature(),
         ];
         let server = serve(&world, &site, steps);
-        let run = site.run(&["result", order_id(&ordered).verification_code().as_str()]);
-        assert_exit(&run, 1, "It is stopped.");
-        server.finish();
-        output_text(&run).split_once(": luciactl ").map(|(_, command)| command.to_owned())
-    };
-    assert_eq!(command(install_draft(&world, &world.node, false)), None, "the controller answered with another order");
+        let (done, text) = site.on_terminal(&command, &["yes"]);
+        assert_eq!((done, server.requests().len()), (is_signed, if is_signed { 9 } else { 5 }), "{text}");
+        if is_signed {
+            let sent = &server.finish()[6].body;
+            let drafts = parse_json::<RolloutDrafts>(sent).drafts;
+            assert!(sent.contains(RULES) && drafts.iter().all(|draft| draft.body == one.body), "{sent}");
+            let waves: Vec<_> = drafts.iter().map(|draft| draft.parse().unwrap().head().nodes.clone()).collect();
+            assert_eq!(waves, [[world.node.node_id.clone()], [world.other.node_id.clone()]]);
+        }
+    }
+}
 
-    let command = command(ordered.clone()).unwrap();
+// spec: WV-60
+#[test]
+fn long_script_is_sent_once_for_all_waves() {
+    let world = world();
+    let (site, script) = (Workstation::alice(&world, 1), format!("echo {}", "x".repeat(16_000)));
     let added = answer("POST /api/host/rollouts", rollout_json(&[]));
-    let server = serve(
-        &world,
-        &site,
-        vec![
-            serve_roster(&world),
-            serve_nodes(&world),
-            serve_updates(&world, "Idle", 2, 0),
-            added,
-            accept_signature(),
-            accept_signature(),
-        ],
-    );
-    let (done, text) = site.on_terminal(&command.split_whitespace().chain(["--no-wait"]).collect::<Vec<_>>(), &["yes"]);
-    assert!(done, "{text}");
-    let sent = &server.finish()[3].body;
-    let drafts = parse_json::<RolloutDrafts>(sent).drafts;
-    assert!(sent.contains(RULES) && drafts.iter().all(|draft| draft.body == ordered.body), "{sent}");
-    let waves: Vec<_> = drafts.iter().map(|draft| draft.parse().unwrap().head().nodes.clone()).collect();
-    assert_eq!(waves, [[world.node.node_id.clone()], [world.other.node_id.clone()]]);
+    let steps = vec![serve_roster(&world), serve_nodes(&world), added, accept_signature(), accept_signature()];
+    let server = serve(&world, &site, steps);
+    assert_exit(&site.run(&["exec", "--all", "--first", "1", "--yes", "--no-wait", "-c", &script]), 0, "");
+    let sent = &server.finish()[2].body;
+    let drafts = parse_json::<RolloutDrafts>(sent).with_all_bodies().drafts;
+    assert!(sent.len() < 2 * script.len() && drafts.len() == 2 && drafts.iter().all(|draft| draft.parse().is_ok()));
+}
+
+// spec: WV-62
+#[test]
+fn stop_finds_the_running_wave_by_any_code() {
+    let world = world();
+    let (site, [one, two]) = (Workstation::alice(&world, 1), script_waves(&world));
+    let ended = wave_json(&world, order_id(&one), 1, "started", &exited_stage(0, false));
+    let ended = ended.replace(r#""state":"signed""#, r#""state":"done""#);
+    let serve_second = |state, stage: &str| {
+        answer(ROLLOUT, rollout_json(&[&ended, &wave_json(&world, order_id(&two), 2, state, stage)]))
+    };
+    let code = order_id(&one).verification_code();
+    let args = ["orders", "stop", code.as_str(), "--yes", "--no-wait"];
+    let typed = || vec![serve_roster(&world), serve_order(&view_signed_by_bob(&world, &one))];
+
+    let in_a_pause = [
+        serve_second("waiting", &waiting_stage("wave")),
+        answer("DELETE /api/host/rollouts/*", rollout_json(&[])),
+        serve_second("stopped", r#""stage":"skipped","hasResult":false"#),
+    ];
+    let server = serve(&world, &site, typed().into_iter().chain(in_a_pause).collect());
+    assert_exit(&site.run(&args), 0, "");
+    server.finish();
+
+    let running = [
+        serve_second("started", r#""stage":"running","hasResult":false"#),
+        serve_order(&view_signed_by_bob(&world, &two)),
+        serve_nodes(&world),
+        accept_draft(),
+        accept_signature(),
+    ];
+    let server = serve(&world, &site, typed().into_iter().chain(running).collect());
+    assert_exit(&site.run(&args), 0, "");
+    let stop: Draft = parse_json(&server.finish()[5].body);
+    assert!(stop.body.contains(&order_id(&two).to_string()), "{}", stop.body);
+    assert_eq!(stop.parse().unwrap().head().nodes, std::slice::from_ref(&world.other.node_id));
 }
 
 // spec: CP-6

@@ -3,6 +3,7 @@
 //! The matches are exhaustive, so a new row does not compile until it has a handler.
 
 mod audit;
+mod files;
 mod fleet;
 mod jobs;
 mod machines;
@@ -39,6 +40,7 @@ pub(super) async fn dispatch(state: &AppState, request: CheckedCall<'_>) -> Resu
     let CheckedCall { target, headers, .. } = request;
     let buffered = match target.row {
         Route::Node(Endpoint::Requests) => return jobs::long_poll_node_requests(state, &request).await,
+        Route::Node(Endpoint::Download) => return files::download(state, &request).await,
         Route::Node(call) => dispatch_node_call(state, call, &request).await?,
         Route::People(PeopleCall::Events) => return audit::long_poll_events(state, &request),
         Route::People(PeopleCall::Stream) => {
@@ -83,8 +85,8 @@ async fn dispatch_node_call(
         Endpoint::Renew => machines::renew_certificate(state, request).await,
         Endpoint::Leave => json_ok::<on::Leave>(machines::leave_fleet(state, request).await),
         Endpoint::Results => json_ok::<on::Results>(jobs::accept_node_results(state, request).await),
-        // This is a held call, so `answer` starts it.
-        Endpoint::Requests => Err(not_found_and_close()),
+        // These do not complete immediately, so `dispatch` starts them.
+        Endpoint::Requests | Endpoint::Download => Err(not_found_and_close()),
     }
 }
 
@@ -154,6 +156,7 @@ async fn dispatch_people_call(
         PeopleCall::MakeRollout => json_ok::<on::MakeRollout>(updates::create_rollout_from_form(state, request).await),
         PeopleCall::Rollout => json_ok::<on::Rollout>(updates::get_rollout(state, request).await),
         PeopleCall::CancelRollout => json_ok::<on::CancelRollout>(updates::cancel_rollout(state, request).await),
+        PeopleCall::UploadFile => json_ok::<on::UploadFile>(files::upload(state, request).await),
         PeopleCall::Labels => json_ok::<on::Labels>(fleet::list_labels(state).await),
         PeopleCall::SetLabels => json_ok::<on::SetLabels>(fleet::set_node_labels(state, request).await),
         PeopleCall::Scripts => json_ok::<on::Scripts>(scripts::list(state).await),

@@ -1,7 +1,8 @@
-//! Words answers about orders for `luciactl` 0.3, which fails on a state, stage or code that it does not know (VE-411).
+//! Words answers about orders for `luciactl` 0.3, which fails on a kind, state, stage or code that it does not know
+//! (VE-411).
 
 use http::{HeaderMap, header};
-use lucia_proto::orders::OrderCode;
+use lucia_proto::orders::{OrderCode, OrderKind};
 use serde_json::Value;
 
 use crate::http::answer::HttpAnswer;
@@ -35,7 +36,10 @@ impl Vocabulary {
 
 fn use_old_words(value: &mut Value) {
     match value {
-        Value::Array(items) => items.iter_mut().for_each(use_old_words),
+        Value::Array(items) => {
+            items.retain(|item| !has_later_kind(item));
+            items.iter_mut().for_each(use_old_words);
+        }
         Value::Object(members) => {
             let has_summary = members.contains_key("summary");
             for (name, member) in members {
@@ -47,6 +51,11 @@ fn use_old_words(value: &mut Value) {
         }
         Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => {}
     }
+}
+
+/// One order of a kind that came after version 0.3 would make its whole list unreadable.
+fn has_later_kind(item: &Value) -> bool {
+    item.get("kind").and_then(Value::as_str).and_then(OrderKind::from_name).is_some_and(OrderKind::has_files)
 }
 
 /// Version 0.3 has one stage for all jobs that have ended, and reads from their summary how they did.
@@ -72,6 +81,13 @@ mod tests {
     fn reword(mut value: Value) -> Value {
         use_old_words(&mut value);
         value
+    }
+
+    // spec: AF-60
+    #[test]
+    fn the_baseline_is_not_shown_agent_updates() {
+        let listed = json!({"drafts": [{"kind": "update-agent"}, {"kind": "exec"}]});
+        assert_eq!(reword(listed), json!({"drafts": [{"kind": "exec"}]}));
     }
 
     // spec: VE-411

@@ -49,7 +49,7 @@ pub(super) fn member_bound(type_name: &str, key: &str) -> Option<Value> {
         ("OrdersHeld", "waiting" | "differences") => items(PENDING_ORDERS_LISTED_MAX),
         ("Draft", "intentJson") => chars(ORDER_MAX),
         ("DraftForm", "nodes") => items(ORDER_NODES_MAX),
-        ("DraftForm", "body") | ("Draft", "body") => chars(ORDER_BODY_MAX),
+        ("DraftForm" | "RolloutForm" | "Draft", "body") => chars(ORDER_BODY_MAX),
         ("Assertion", "clientDataJson") => chars(CLIENT_DATA_MAX),
         // WebAuthn level 2, section 6.1: no extensions, no attested key.
         ("Assertion", "authenticatorData") => base64(37),

@@ -17,6 +17,7 @@ use lucia_people::sign_in::{PasskeyForm, PasskeyReceipt, PasskeyView, PasskeysVi
 use lucia_people::states::{StatesView, WorkerTimeView};
 use lucia_people::token::{CreatedToken, TokenForm, TokensView};
 use lucia_people::updates::UpdatesView;
+use lucia_people::uploads::{FilePiece, UploadView};
 use lucia_people::waves::{RolloutDrafts, RolloutForm, RolloutView};
 use lucia_proto::base::challenge::Challenge;
 use lucia_proto::base::code::ErrorBody;
@@ -121,12 +122,16 @@ fn instance() -> Value {
     json!({"startId": ID, "bootId": UUID, "address": "192.0.2.1", "firstSeenAt": AT, "lastSeenAt": AT, "memoryLost": true})
 }
 
+fn agent_update() -> Value {
+    json!({"stage": "rolled-back", "at": AT, "version": "0.4.1", "description": "why"})
+}
+
 fn node_line() -> Value {
     json!({
         "nodeId": ID, "hostname": "web-1", "newHostname": "web-2", "formerHostname": "web-0", "renameStep": "worker",
         "keysSkipped": ["alice"], "failedUnits": 2, "systemdUnreachable": true,
         "usageUnknown": true, "stalledUpdate": "shop", "unmeasuredDisks": ["/srv"], "ignoredDisks": ["disk.srv"],
-        "attention": "update check failed", "removing": true,
+        "agentUpdate": agent_update(), "attention": "update check failed", "removing": true,
         "refused": "why", "verificationCode": CODE, "state": "Online", "address": "2001:db8::1", "lastSeenAt": AT, "certificateExpiresAt": AT, "frozen": true,
         "directory": "Ready",
     })
@@ -174,7 +179,8 @@ fn fleet_views() -> Vec<Sample> {
             json!({
                 "serverTime": AT, "next": "web-1",
                 "agents": [{
-                    "nodeId": ID, "hostname": "web-1", "version": "0.2.0",
+                    "nodeId": ID, "hostname": "web-1", "version": "0.2.0", "release": HASH, "packageVersion": "0.1.0",
+                    "lastUpdate": agent_update(),
                     "kinds": [{"kind": "ssh-key", "carried": true, "rule": "two-owners"}],
                 }],
             }),
@@ -237,7 +243,7 @@ fn people() -> Vec<Sample> {
             "sequence": 1, "at": AT, "actor": actor, "from": "192.0.2.1", "via": "session", "action": "draft-added", "node": ID,
             "intent": HASH, "refused": "not_found", "intentRefused": "expired", "token": "prometheus", "more": 7,
             "job": {"end": "done", "exitCode": 0, "scriptSha256": HASH, "outputSha256": HASH},
-            "script": {"name": "uptime", "sha256": HASH}, "ask": "logs", "log": "ssh.service", "prev": HASH,
+            "file": HASH, "script": {"name": "uptime", "sha256": HASH}, "ask": "logs", "log": "ssh.service", "prev": HASH,
         })
     };
     vec![
@@ -342,6 +348,8 @@ fn jobs() -> Vec<Sample> {
             "LabelsView",
             json!({"nodes": [{"nodeId": ID, "hostname": "web-1", "labels": {"role": "db"}}]}),
         ),
+        Sample::new::<FilePiece>("FilePiece", json!({"sha256": HASH, "size": 3, "offset": 0, "bytes": "aWQK"})),
+        Sample::new::<UploadView>("UploadView", json!({"received": 3})),
         Sample::new::<ScriptForm>("ScriptForm", json!({"name": "id", "interpreter": "sh", "script": "aWQK"})),
         Sample::new::<ScriptView>("ScriptView", json!({"line": line, "script": "aWQK"})),
         Sample::new::<ScriptsView>("ScriptsView", json!({"scripts": [line]})),
@@ -399,7 +407,7 @@ fn maintenance() -> Vec<Sample> {
         ),
         Sample::new::<RolloutForm>(
             "RolloutForm",
-            json!({"nodes": [ID], "scope": "all", "heldToo": false, "first": "1", "then": "25%", "rules": rules()}),
+            json!({"kind": "restart", "nodes": [ID], "body": "{}", "first": "1", "then": "25%", "rules": rules()}),
         ),
     ]
 }

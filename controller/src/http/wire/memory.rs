@@ -8,6 +8,7 @@ use lucia_proto::base::limits::{
 };
 
 use super::budget::{BODIES_MAX, SMALL};
+use super::downloads::{CHUNK, DOWNLOADS_MAX};
 use super::head::HEAD_MAX;
 use crate::config::{CONNECTIONS_PER_NODE, Config, Limits};
 use crate::store::results::BLOCK;
@@ -61,6 +62,7 @@ const fn peak_memory_bytes(config: &Config) -> usize {
     PROGRAM
         + (connections + OPERATORS_MAX + OBSERVERS_MAX) * CONNECTION
         + BODY * BODIES_MAX
+        + DOWNLOADS_MAX * 3 * CHUNK
         + machines * NODE
         + JOURNAL * journal
         + ORDERS

@@ -3,6 +3,7 @@
 pub(super) mod accept;
 pub(super) mod body;
 pub(super) mod budget;
+pub(super) mod downloads;
 pub(super) mod gate;
 pub(super) mod head;
 pub(super) mod memory;

@@ -145,3 +145,12 @@ fn a_node_says_whether_it_takes_orders() {
         assert_eq!(text.contains(&escaped(&wrong)), readiness == Readiness::AwaitingWorkerTime, "{readiness:?}");
     }
 }
+
+// spec: AF-55
+#[test]
+fn order_with_files_is_never_offered_to_a_passkey() {
+    let (mut world, kinds) = (OrderWorld::new(time(NOW)), [OrderKind::UpdateAgent]);
+    world.change_roster(|roster| roster.page_kinds = kinds.to_vec().into());
+    let text = render_unsigned_order(world.roster.roster(), &kinds, |line, _| line.kind = kinds[0]);
+    assert!(!text.contains(BUTTON) && text.contains("--release"), "{text}");
+}

@@ -18,7 +18,7 @@ pub(super) fn varied_row(number: u32) -> ServerRow {
     let NodeLine { node_id, hostname, state, .. } = row.line.clone();
     let updates = UpdatesLine::new(node_id, hostname, state, Some(&from_json(&updates.to_string())));
     let (os, agent) = (format!("Debian GNU/Linux 13 {HOSTILE}"), "0.3.0".parse().ok());
-    row.software = Some(Software { os, agent, uptime_seconds: u64::from(number) * 7919, updates });
+    row.software = Some(Software { os, agent, release: None, uptime_seconds: u64::from(number) * 7919, updates });
     row
 }
 

@@ -16,6 +16,7 @@ use lucia_people::token::TokenName;
 use lucia_proto::base::actions::AuditAction;
 use lucia_proto::base::bounded::{Text, Version};
 use lucia_proto::base::code::Code;
+use lucia_proto::base::digest::Digest;
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::limits::AUDIT_HEAD_INTERVAL;
 use lucia_proto::base::time::Clock;
@@ -34,14 +35,15 @@ use refused_calls::RefusedCalls;
 
 pub use requester::Requester;
 
-/// Acts that need format 2 of the audit log.
-const NEWER_ACTIONS: [AuditAction; 6] = [
-    AuditAction::RolloutStopped,
-    AuditAction::JobEnded,
-    AuditAction::NodeQueried,
-    AuditAction::LabelsChanged,
-    AuditAction::ScriptSaved,
-    AuditAction::ScriptRemoved,
+/// Acts that need a later format of the audit log than the first.
+const NEWER_ACTIONS: [(AuditAction, u64); 7] = [
+    (AuditAction::RolloutStopped, 2),
+    (AuditAction::JobEnded, 2),
+    (AuditAction::NodeQueried, 2),
+    (AuditAction::LabelsChanged, 2),
+    (AuditAction::ScriptSaved, 2),
+    (AuditAction::ScriptRemoved, 2),
+    (AuditAction::FileUploaded, 3),
 ];
 
 /// Entries that a search reads while it holds the log's lock.
@@ -80,6 +82,8 @@ pub struct AuditedChange {
     pub token: Option<TokenName>,
     /// The saved script.
     pub script: Option<AuditedScript>,
+    /// The uploaded file.
+    pub file: Option<Digest>,
     /// The kind of ask.
     pub query: Option<QueryKind>,
     /// The log.
@@ -90,7 +94,7 @@ impl AuditedChange {
     /// Describes an action, optionally on a node.
     #[must_use]
     pub const fn new(action: AuditAction, node: Option<NodeId>) -> Self {
-        Self { action, node, order_id: None, token: None, script: None, query: None, log: None }
+        Self { action, node, order_id: None, token: None, script: None, file: None, query: None, log: None }
     }
 }
 
@@ -156,8 +160,8 @@ impl Audit {
         };
         let refused = result.as_ref().err().map(|refusal| refusal.code);
         let note = AuditEntry::new(self.clock.now(), actor, audited.action);
-        let AuditedChange { node, order_id, token, script, query, log, .. } = audited.clone();
-        let note = AuditEntry { from, via, node, order_id, token, script, ask: query, log, refused, ..note };
+        let AuditedChange { node, order_id, token, script, file, query, log, .. } = audited.clone();
+        let note = AuditEntry { from, via, node, order_id, token, script, file, ask: query, log, refused, ..note };
         self.append_entries(match refused {
             None => vec![note],
             Some(_) => lock(&self.refused_calls).record_refusal(
@@ -204,8 +208,9 @@ impl Audit {
             ));
         }
         // The marker only improves an error message, so a failure must not cost an entry.
-        if entries.iter().any(|note| NEWER_ACTIONS.contains(&note.action))
-            && let Err(error) = self.records.write_format_marker()
+        let used = NEWER_ACTIONS.iter().filter(|(action, _)| entries.iter().any(|note| note.action == *action));
+        if let Some(format) = used.map(|(_, format)| *format).max()
+            && let Err(error) = self.records.write_format_marker(format)
         {
             tracing::warn!("cannot record the state's format: {error}");
         }

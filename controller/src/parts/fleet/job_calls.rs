@@ -1,4 +1,4 @@
-//! The `requests` and `results` calls, which only the current instance of an undisputed identity may make.
+//! The calls of jobs, which only an undisputed identity may make; `requests` and `results` only its current instance.
 //!
 //! While an identity is frozen either instance may be an attacker's, and the first result of an order is final. So
 //! results wait on the node until an owner has decided.
@@ -15,7 +15,7 @@ use lucia_proto::node::agent::{SupportedKinds, reports_no_job};
 use lucia_proto::node::feature::Features;
 use lucia_proto::node::heartbeat::Heartbeat;
 use lucia_proto::node::liveness::Liveness;
-use lucia_proto::node::report::{BodyCall, BodyProof, NodeCall, Purpose};
+use lucia_proto::node::report::{BodyCall, BodyProof, DownloadRequest, HeaderProof, NodeCall, Purpose};
 use lucia_proto::node::requests::RequestsReport;
 use lucia_proto::node::results::ResultsBody;
 use lucia_proto::orders::OrderId;
@@ -71,6 +71,28 @@ impl Fleet {
         })?;
         self.supported_kinds_if_current_instance(id, &body.start_id).ok_or_else(not_current_instance_refusal)?;
         Ok(body)
+    }
+
+    /// Verifies a download. It names no instance, because a job makes it and outlives the agent that started it.
+    pub(crate) fn verify_download_call(
+        &self,
+        id: &NodeId,
+        HeaderProof { certificate_pem, proof }: HeaderProof,
+        from: IpAddr,
+    ) -> Result<DownloadRequest, Refusal> {
+        let call = NodeCall { certificate_pem: certificate_pem.unwrap_or_default(), proof };
+        let AuthenticatedNode { entry, report, .. } = self.authenticate_node::<DownloadRequest>(
+            id,
+            Purpose::Download,
+            &call,
+            CertificateExpiryPolicy::Refused,
+            from,
+            self.clock.now(),
+        )?;
+        if lock(&entry.state).lineage().is_some_and(|lineage| lineage.frozen_at.is_some()) {
+            return Err(not_current_instance_refusal());
+        }
+        Ok(report.into_report())
     }
 
     /// The kinds of order that this instance carries out, if it is the node's current one and the node is not frozen.

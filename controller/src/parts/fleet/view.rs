@@ -1,6 +1,8 @@
 //! Views of nodes, built from journal, records and samples.
 
-use lucia_people::agents::{AgentLine, AgentsView, accounts_with_skipped_ssh_keys};
+use lucia_people::agents::{
+    AgentLine, AgentUpdate, AgentsView, accounts_with_skipped_ssh_keys, versions_with_several_builds,
+};
 use lucia_people::diagnosis::RefusedOrder;
 use lucia_people::host_api::{NodeLine, NodeOrderStatus, NodeView, Rename, Sample};
 use lucia_people::name_order::natural_sort_key;
@@ -12,6 +14,7 @@ use lucia_proto::base::names::Hostname;
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::files::journal::{FrozenRow, Journal, MachineRow};
 use lucia_proto::node::agent::{self, AgentVersion};
+use lucia_proto::node::agent_update::UpdateStage;
 use lucia_proto::node::heartbeat::{DirectoryReport, UpdateState, Updates};
 use lucia_proto::node::inventory::HardwareInventory;
 use lucia_proto::node::phase::MachinePhase;
@@ -58,6 +61,8 @@ pub struct Software {
     pub os: String,
     /// Its agent's version.
     pub agent: Option<AgentVersion>,
+    /// Its agent's release id, if another node runs a different build of that version.
+    pub release: Option<Digest>,
     /// Seconds since it booted.
     pub uptime_seconds: u64,
     /// Its pending updates.
@@ -150,6 +155,7 @@ impl Fleet {
                 let software = state.last_heartbeat().map(|heartbeat| Software {
                     os: heartbeat.os_version.to_string(),
                     agent: agent::reported_version(&heartbeat.extensions),
+                    release: heartbeat.agent_release,
                     uptime_seconds: heartbeat.uptime_seconds,
                     updates: UpdatesLine::new(
                         line.node_id.clone(),
@@ -166,7 +172,14 @@ impl Fleet {
                 ))
             })
         };
-        nodes_sorted_by_name(&self.journal.snapshot()).into_iter().filter_map(server).collect()
+        let mut rows: Vec<_> = nodes_sorted_by_name(&self.journal.snapshot()).into_iter().filter_map(server).collect();
+        let builds = rows.iter().filter_map(|(row, _)| row.software.as_ref());
+        let ambiguous =
+            versions_with_several_builds(builds.map(|software| (software.agent.as_ref(), software.release)));
+        for software in rows.iter_mut().filter_map(|(row, _)| row.software.as_mut()) {
+            software.release.take_if(|_| software.agent.as_ref().is_none_or(|version| !ambiguous.contains(version)));
+        }
+        rows
     }
 
     /// The updates of every node, worst first.
@@ -279,6 +292,9 @@ fn build_node_line(machine: &MachineRow, state: &NodeState, is_revoked: bool, no
         failed_units: extension(agent::FAILED_UNITS).and_then(|count| count.parse().ok()),
         systemd_unreachable: extension(agent::SYSTEMD_UNREACHABLE).is_some(),
         stalled_update: extension(agent::STALLED_UPDATE).and_then(|text| text.parse().ok()),
+        agent_update: heartbeat
+            .and_then(|heartbeat| AgentUpdate::from_heartbeat(heartbeat))
+            .filter(|update| update.stage != UpdateStage::Confirmed),
         unmeasured_disks: unmeasured.filter_map(|mount| MountPoint::from_str_lossy(&unescape_mount(mount))).collect(),
         ignored_disks: Vec::new(),
         usage_unknown: extension(agent::STALE_USAGE).is_some(),

@@ -45,15 +45,12 @@ use crate::store::drafts::OrderRow;
 
 /// The lifetime of a one-time order drafted here. An owner with the page open signs soon.
 const DRAFT_LIFETIME: Duration = Duration::from_secs(12 * 3600);
-/// Shorter, because a node that returns hours later should not restart then.
-const RESTART_DRAFT_LIFETIME: Duration = Duration::from_secs(3600);
 
-const fn draft_lifetime(kind: OrderKind) -> Duration {
+fn draft_lifetime(kind: OrderKind) -> Duration {
     match kind {
         // A stop must outlive its script's order, or a node that comes back late would still run the script.
         OrderKind::ExecStop => ORDER_LIFETIME_MAX,
-        OrderKind::Restart | OrderKind::RestartService => RESTART_DRAFT_LIFETIME,
-        _ => DRAFT_LIFETIME,
+        _ => kind.default_lifetime().min(DRAFT_LIFETIME),
     }
 }
 
@@ -267,24 +264,32 @@ impl Orders {
     /// # Errors
     /// As [`Self::add_draft`]; the operator owns no order.
     pub fn add_draft_from_form(&self, form: DraftForm, requester: &Requester) -> Result<DraftView, Refusal> {
+        let lifetime = draft_lifetime(form.kind);
+        self.add_draft(self.build_draft(form, lifetime, requester)?, requester)
+    }
+
+    /// Completes a form with the fleet, the owner, the time and a nonce. A state order has no use for `lifetime`.
+    pub(super) fn build_draft(
+        &self,
+        DraftForm { kind, mut nodes, body }: DraftForm,
+        lifetime: Duration,
+        requester: &Requester,
+    ) -> Result<Draft, Refusal> {
         let Requester::Owner { id: owner, .. } = requester else {
             return Err(Refusal::invalid_input("Only an owner can draft an order. Sign in as one."));
         };
         let now = self.clock.now();
-        let terms = if form.kind.is_state() {
+        let terms = if kind.is_state() {
             Terms::State
         } else {
-            Terms::Once { not_after: now.plus(draft_lifetime(form.kind)), nonce: Nonce::from_bytes(&*random::bytes()?) }
+            Terms::Once { not_after: now.plus(lifetime), nonce: Nonce::from_bytes(&*random::bytes()?) }
         };
-        let DraftForm { kind, mut nodes, body } = form;
         nodes.sort();
         let fleet = self.require_roster()?.roster().fleet;
         let (owner, issued_at, body_sha256) = (owner.clone(), now, Digest::ZERO);
         let head = OrderHead { kind, fleet, owner, nodes, body_sha256, issued_at, terms };
         let draft = Body::parse(kind, &body).map_err(DraftError::Body).and_then(|body| Draft::new(head, &body));
-        let draft =
-            draft.map_err(|error| malformed_draft_refusal(&Draft { head_json: String::new(), body }, &error))?;
-        self.add_draft(draft, requester)
+        draft.map_err(|error| malformed_draft_refusal(&Draft { head_json: String::new(), body }, &error))
     }
 
     /// Lists at most a hundred drafts, newest first, older than the one with the code `after`.
@@ -450,6 +455,7 @@ impl Orders {
             let signer = roster.owner(&signature.owner).map(|owner| owner.name.clone());
             let signer = signer.map(|name| AuditActor::Owner(signature.owner.clone(), name));
             let mut next = verify_and_add_signature(existing, signature, &roster, now)?;
+            self.require_files(&next)?;
             let was_signed = existing.row.signed_at.is_some();
             let (answer, is_new) = (draft_view(&next), !was_signed && next.row.signed_at.is_some());
             if is_new {
@@ -498,7 +504,7 @@ impl Orders {
             if orders.has_waiting_wave_in_rollout(existing, now) {
                 if !orders.rollout_waves(existing).all(TrackedOrder::is_unstarted_wave) {
                     let message = format!(
-                        "The rollout has started. To cancel its remaining waves: luciactl updates cancel {code}"
+                        "The rollout has started. To cancel its remaining waves: luciactl orders cancel {code}"
                     );
                     return Err(Refusal::new(Code::OrderRefused, message));
                 }

@@ -17,6 +17,7 @@ mod state_views;
 mod states;
 #[cfg(test)]
 mod tests;
+mod transfers;
 mod wave_gate;
 mod waves;
 mod worker_time;
@@ -43,6 +44,7 @@ use crate::bridge::owners::OwnerQueue;
 use crate::lock::lock;
 use crate::refusal::Refusal;
 use crate::store::drafts::OrderFiles;
+use crate::store::files::FileStore;
 use crate::store::results::ResultFiles;
 use crate::store::table::{FileTable, StatesRow};
 use book::OrderBook;
@@ -65,6 +67,8 @@ pub struct Orders {
     enrollment: Arc<Enrollment>,
     queue: Arc<OwnerQueue>,
     book: Mutex<OrderBook>,
+    /// Its own lock comes after `book`.
+    files: FileStore,
     /// Orders in the worker's queue.
     worker_queued: Mutex<BTreeSet<OrderId>>,
     relay: Mutex<Relay>,
@@ -93,14 +97,15 @@ impl Orders {
         foundation: &Foundation,
         below: PartsBelowOrders,
         queue: Arc<OwnerQueue>,
-        files: OrderFiles,
+        order_files: OrderFiles,
         archive: Arc<ResultFiles>,
         state_files: FileTable<StatesRow>,
+        files: FileStore,
     ) -> Result<Self, OpenError> {
         let Foundation { clock, verifier, journal, .. } = foundation.clone();
         let PartsBelowOrders { audit, fleet, people, enrollment, long_polls } = below;
         let worker_queued = Mutex::new(recover_queued_orders(&queue).map_err(OpenError::Write)?);
-        let book = Mutex::new(OrderBook::open(files, archive).map_err(OpenError::Drafts)?);
+        let book = Mutex::new(OrderBook::open(order_files, archive).map_err(OpenError::Drafts)?);
         let (relay, unwritten) = (Mutex::new(Relay::new(long_polls)), Mutex::default());
         let changes = lock(&book).changes.clone();
         let orders = Self {
@@ -113,6 +118,7 @@ impl Orders {
             enrollment,
             queue,
             book,
+            files,
             worker_queued,
             relay,
             states: Mutex::new(NodeReports::new(state_files.rows())),
@@ -137,6 +143,7 @@ impl Orders {
         self.save_verdicts();
         self.save_reports();
         self.withdraw_abandoned_owner_queries();
+        self.files.discard_idle_uploads(self.clock.now());
         self.advance_waves(&mut lock(&self.book), self.clock.now());
     }
 

@@ -23,7 +23,7 @@ pub(super) enum WaveGate {
     PreviousEnded,
     /// It does not start before this time.
     Paused(UnixTime),
-    /// These nodes of earlier waves were updated, and are offline or have sent no heartbeat since the last wave ended.
+    /// These nodes of earlier waves have succeeded, and are offline or have sent no heartbeat since the last wave ended.
     AwaitingHeartbeats(Vec<NodeId>),
     Start,
     Stop(WaveStop),
@@ -67,7 +67,7 @@ pub(super) fn evaluate_gate<'a>(
         JobVerdict::Pending => WaveOutcome::Pending,
         JobVerdict::Succeeded => WaveOutcome::Succeeded,
         _ if second_signature_wait_reason(entry, node).is_some() && evidence.exists(node) => WaveOutcome::Pending,
-        // A removed node has proved nothing about the update.
+        // A removed node has proved nothing about the job.
         JobVerdict::Failed | JobVerdict::NotDone => WaveOutcome::Failed,
     };
     let nodes = |entry: &TrackedOrder, wanted| -> Vec<NodeId> {

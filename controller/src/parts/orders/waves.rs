@@ -4,19 +4,16 @@
 
 use std::collections::BTreeSet;
 
-use lucia_daemon::random;
 use lucia_people::audit::{AuditActor, AuditEntry};
 use lucia_people::name_order::natural_sort_key;
+use lucia_people::owner_api::DraftForm;
 use lucia_people::waves::{BadPlan, RolloutDrafts, RolloutForm, WaveRules, WaveState, WaveView, split_into_waves};
 use lucia_proto::base::actions::AuditAction;
-use lucia_proto::base::challenge::Nonce;
 use lucia_proto::base::code::Code;
-use lucia_proto::base::digest::Digest;
 use lucia_proto::base::ids::NodeId;
-use lucia_proto::base::limits::ORDER_LIFETIME_MAX;
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::node::agent::SupportedKinds;
-use lucia_proto::orders::{Body, Draft, InstallUpdates, OrderHead, OrderId, OrderKind, Terms};
+use lucia_proto::orders::OrderId;
 use lucia_proto::pki::key::VerificationCode;
 
 use super::Orders;
@@ -26,7 +23,7 @@ use super::wave_gate::{WaveGate, evaluate_gate, second_signature_wait_reason};
 use crate::lock::lock;
 use crate::parts::audit::{AuditedChange, Requester};
 use crate::parts::journal::last_removal_event;
-use crate::refusal::{Refusal, error_chain};
+use crate::refusal::Refusal;
 use crate::store::drafts::{NODES_NAMED, WavePhase, WaveRow, WaveStop};
 
 fn bad_plan_refusal(reason: BadPlan) -> Refusal {
@@ -36,8 +33,8 @@ fn bad_plan_refusal(reason: BadPlan) -> Refusal {
 fn check_rollout_plan(waves: &[TrackedOrder], rules: WaveRules, now: UnixTime) -> Result<(), Refusal> {
     let first = waves.first().ok_or_else(|| bad_plan_refusal(BadPlan::Empty))?;
     let is_alike = |wave: &TrackedOrder| wave.body == first.body && wave.head.owner == first.head.owner;
-    if first.kind() != OrderKind::InstallUpdates || !waves.iter().all(is_alike) {
-        return Err(Refusal::invalid_input("All waves must be install-updates orders with the same owner and body."));
+    if !first.kind().is_job() || !waves.iter().all(is_alike) {
+        return Err(Refusal::invalid_input("All waves must be the same job, with the same owner."));
     }
     let mut seen = BTreeSet::new();
     if let Some(node) = waves.iter().flat_map(|wave| &wave.head.nodes).find(|node| !seen.insert(*node)) {
@@ -68,7 +65,7 @@ impl Orders {
     /// # Errors
     /// As [`Self::add_draft`]; `invalid_onboarding_request` for a plan that cannot work.
     pub fn add_rollout(&self, form: RolloutDrafts, requester: &Requester) -> Result<VerificationCode, Refusal> {
-        let RolloutDrafts { drafts, rules } = form;
+        let RolloutDrafts { drafts, rules } = form.with_all_bodies();
         let orders: Vec<OrderId> = drafts.iter().map(|draft| OrderId::from_head_json(&draft.head_json)).collect();
         let first = *orders.first().ok_or_else(|| bad_plan_refusal(BadPlan::Empty))?;
         let act = AuditedChange { order_id: Some(first), ..AuditedChange::new(AuditAction::DraftAdded, None) };
@@ -102,22 +99,14 @@ impl Orders {
         form: &RolloutForm,
         requester: &Requester,
     ) -> Result<VerificationCode, Refusal> {
-        let owner = requester
-            .owner_id()
-            .ok_or_else(|| Refusal::invalid_input("Only an owner can draft a rollout. Sign in as one."))?;
         let (first, then) =
             (form.first.parse().map_err(bad_plan_refusal)?, form.then.parse().map_err(bad_plan_refusal)?);
-        let (issued_at, fleet) = (self.clock.now(), self.require_roster()?.roster().fleet);
-        let body = Body::InstallUpdates(InstallUpdates { scope: form.scope, held_too: form.held_too });
-        let draft = |nodes: &[NodeId]| {
-            let nonce = Nonce::from_bytes(&*random::bytes()?);
-            let terms = Terms::Once { not_after: issued_at.plus(ORDER_LIFETIME_MAX), nonce };
-            let (kind, owner, mut nodes) = (body.kind(), owner.clone(), nodes.to_vec());
-            nodes.sort();
-            Draft::new(OrderHead { kind, fleet, owner, nodes, body_sha256: Digest::ZERO, issued_at, terms }, &body)
-                .map_err(|error| Refusal::invalid_input(format!("Cannot draft a wave: {}.", error_chain(&error))))
-        };
-        let drafts = split_into_waves(&form.nodes, first, then).map_err(bad_plan_refusal)?.into_iter().map(draft);
+        let waves = split_into_waves(&form.nodes, first, then).map_err(bad_plan_refusal)?;
+        let lifetime = form.rules.usual_lifetime(form.kind, waves.len());
+        let drafts = waves.into_iter().map(|nodes| {
+            let wave = DraftForm { kind: form.kind, nodes: nodes.to_vec(), body: form.body.clone() };
+            self.build_draft(wave, lifetime, requester)
+        });
         self.add_rollout(RolloutDrafts { drafts: drafts.collect::<Result<_, _>>()?, rules: form.rules }, requester)
     }
 
@@ -232,7 +221,7 @@ impl Orders {
                     }
                     WaveGate::Paused(until) => format!("Paused until {until}."),
                     WaveGate::AwaitingHeartbeats(nodes) => {
-                        format!("Checking that updated nodes are still online; not confirmed yet: {}.", names(&nodes))
+                        format!("Checking that the earlier nodes are online; not confirmed yet: {}.", names(&nodes))
                     }
                     WaveGate::Start => "Starting.".to_owned(),
                     WaveGate::Stop(why) => self.describe_wave_stop(book, wave, &why),
@@ -261,7 +250,7 @@ impl Orders {
                 let mut causes = Vec::new();
                 if !failed.is_empty() {
                     causes.push(format!(
-                        "the update failed on {}",
+                        "the job failed on {}",
                         self.describe_blocked_nodes(&failed, failed.len(), None)
                     ));
                 }

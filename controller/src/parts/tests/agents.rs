@@ -3,8 +3,11 @@
 use std::collections::BTreeMap;
 
 use lucia_people::agents::{AgentLine, Obstacle};
+use lucia_people::diagnosis::{Finding, describe_agent_trial};
+use lucia_proto::base::digest::Digest;
 use lucia_proto::base::extensions::Extensions;
 use lucia_proto::node::agent::{heartbeat_extensions, supported_features};
+use lucia_proto::node::agent_update::{LastUpdate, PACKAGE_VERSION, UpdateStage};
 use lucia_proto::node::heartbeat::Heartbeat;
 use lucia_proto::orders::OrderKind;
 use lucia_proto::owners::policy::{OrderPolicy, Rule};
@@ -96,4 +99,33 @@ fn views_sort_naturally_and_pages_sort_by_bytes() {
     let (nodes, agents) =
         (parts.list_nodes_after(nodes.next.as_ref(), 1), parts.fleet.agents_after(agents.next.as_ref(), 1));
     assert_eq!([&nodes.nodes[0].node_id, &agents.agents[0].node_id], [two.id(); 2]);
+}
+
+// spec: AF-56, AF-57
+#[test]
+fn views_show_builds_and_a_rollback_needs_attention() {
+    let world = World::new();
+    let nodes = [1, 2, 3].map(|number| world.node(number));
+    let report = |at: usize, version, stage| {
+        let (mut fields, description) = ((*nodes[at].heartbeat_report()).clone(), "it <crashed>".parse().unwrap());
+        let update = LastUpdate { stage, at: world.now(), version: "0.4.1".parse().unwrap(), description };
+        let extensions = heartbeat_extensions(version, &OrderPolicy::allow_all()).with(PACKAGE_VERSION, "0.4.0");
+        (fields.extensions, fields.agent_release) = (update.add_to(extensions), Some(Digest::of(&at.to_be_bytes())));
+        send_heartbeat(&world, &nodes[at], fields);
+    };
+    report(0, "0.4.0", UpdateStage::RolledBack);
+    report(1, "0.4.1", UpdateStage::Trial);
+    report(2, "0.4.1", UpdateStage::Confirmed);
+    let packages: Vec<_> = agents(&world).iter().map(|agent| agent.differing_package_version().is_some()).collect();
+    assert_eq!(packages, [false, true, true]);
+    let rows = world.parts.server_rows();
+    let shows_id: Vec<_> = rows.iter().map(|row| row.software.as_ref().unwrap().release.is_some()).collect();
+    assert_eq!(shows_id, [false, true, true]);
+    let on_trial: Vec<_> = rows.iter().map(|row| describe_agent_trial(&row.line, world.now()).is_some()).collect();
+    assert_eq!(on_trial, [false, true, false]);
+    let rollback = |row: &crate::parts::ServerRow| {
+        row.diagnose(world.now()).findings.into_iter().find(|finding| matches!(finding, Finding::AgentRolledBack(..)))
+    };
+    assert!(rollback(&rows[0]).unwrap().to_string().contains("it <crashed>"));
+    assert_eq!([rollback(&rows[1]), rollback(&rows[2])], [None, None]);
 }

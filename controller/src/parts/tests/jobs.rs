@@ -1,5 +1,6 @@
 //! A node of this version that waits, takes jobs and reports on them.
 
+mod files;
 mod long_polls;
 mod monitoring;
 mod results;
@@ -9,7 +10,9 @@ mod waves;
 use lucia_people::audit::AuditEntry;
 use lucia_people::jobs::{NodeProgress, WaitReason};
 use lucia_people::order_state::{DraftState, NodeStage};
+use lucia_people::uploads::FilePiece;
 use lucia_proto::base::actions::AuditAction;
+use lucia_proto::base::bytes::Base64;
 use lucia_proto::base::challenge::Nonce;
 use lucia_proto::base::code::Code;
 use lucia_proto::base::digest::Digest;
@@ -112,6 +115,13 @@ impl JobFixture {
             head.nodes = nodes.iter().map(|node| node.id().clone()).collect();
             head.nodes.sort();
         })
+    }
+
+    /// Uploads a file in one piece. The sample of an order with files names `b"archive"`.
+    fn upload(&self, content: &[u8]) -> Result<u64, Refusal> {
+        let (sha256, size) = (Digest::of(content), content.len() as u64);
+        let piece = FilePiece { sha256, size, offset: 0, bytes: Base64::truncated(content) };
+        self.world.parts.orders.upload_file(&piece, ROOT).map(|view| view.received)
     }
 
     fn order(&self, kind: OrderKind) -> OrderId {

@@ -75,7 +75,8 @@ fn each_part_needs_only_the_parts_below_it() {
     let below = PartsBelowOrders { audit, fleet, people, enrollment, long_polls: Arc::default() };
     let results = Arc::new(ResultFiles::open(layout.results, config.results).unwrap());
     let states = FileTable::open(layout.states).unwrap();
-    let orders = Orders::open(&foundation, below, owner_queue, OrderFiles::new(dir), results, states).unwrap();
+    let files = crate::store::files::FileStore::open(layout.files, 0).unwrap();
+    let orders = Orders::open(&foundation, below, owner_queue, OrderFiles::new(dir), results, states, files).unwrap();
     orders.tick();
     assert_eq!(orders.list_drafts(None).unwrap().drafts, []);
 }

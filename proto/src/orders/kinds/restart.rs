@@ -1,7 +1,10 @@
 //! `restart`: nodes reboot. The job is done when the node has another boot id.
 
+use std::time::Duration;
+
 use serde::{Deserialize, Serialize};
 
+use crate::base::limits::RESTART_LIFETIME;
 use crate::orders::body::{Actor, Flow, OrderBody};
 
 /// Body of `restart`.
@@ -16,6 +19,7 @@ impl OrderBody for Restart {
     const TITLE: &'static str = "Restart a server";
     const FLOW: Flow = Flow::Job;
     const ACTORS: &'static [Actor] = &[Actor::Node];
+    const DEFAULT_LIFETIME: Duration = RESTART_LIFETIME;
 
     fn describe(&self, lines: &mut Vec<String>) {
         lines.push(format!("Reboots each node, {}", self.summary()));

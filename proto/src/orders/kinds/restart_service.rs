@@ -1,9 +1,12 @@
 //! `restart-service`: nodes restart one systemd service.
 
+use std::time::Duration;
+
 use serde::{Deserialize, Serialize};
 
 use crate::base::bounded::{OutOfBounds, ensure};
 use crate::base::ids::NodeId;
+use crate::base::limits::RESTART_LIFETIME;
 use crate::base::names::UnitName;
 use crate::checked_text;
 use crate::orders::body::{Actor, Flow, OrderBody};
@@ -37,6 +40,7 @@ impl OrderBody for RestartService {
     const TITLE: &'static str = "Restart a service";
     const FLOW: Flow = Flow::Job;
     const ACTORS: &'static [Actor] = &[Actor::Node];
+    const DEFAULT_LIFETIME: Duration = RESTART_LIFETIME;
 
     fn check_head(&self, _: &[NodeId], _: Option<&str>) -> Result<(), OutOfBounds> {
         ensure(!self.service.is_agent_unit(), "service", "must not be the agent itself or one of its jobs")

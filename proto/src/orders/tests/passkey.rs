@@ -144,3 +144,14 @@ fn sign_in_signature_cannot_authorize_an_order() {
         assert_refused(&world.signed(&draft, vec![signature]), &world.check_context(KIND), OrderCode::SignatureInvalid);
     }
 }
+
+// spec: AF-55
+#[test]
+fn passkey_never_signs_an_order_with_files() {
+    let (mut world, kind) = (OrderWorld::new(NOW), OrderKind::UpdateAgent);
+    world.change_roster(|roster| roster.page_kinds = vec![kind].into());
+    let draft = world.draft(kind, |_| ());
+    let order = world.signed(&draft, vec![world.alice.sign_with_passkey(&draft, &OrderWorld::origin())]);
+    let refusal = order.verify(&world.check_context(kind)).err();
+    assert_eq!(refusal.map(|refusal| refusal.code()), Some(OrderCode::PageNotAllowed));
+}

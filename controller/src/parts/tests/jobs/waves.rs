@@ -3,7 +3,7 @@
 use lucia_durable::crash_point::crash_at;
 use lucia_people::audit::AuditVia;
 use lucia_people::waves::{RolloutDrafts, RolloutForm, WaveRules, WaveState};
-use lucia_proto::orders::UpdateScope;
+use lucia_proto::orders::{Body, InstallUpdates, UpdateScope};
 
 use super::*;
 
@@ -44,8 +44,8 @@ impl JobFixture {
         let nodes = nodes.iter().map(|node| node.id().clone()).collect();
         let form = RolloutForm {
             nodes,
-            scope: UpdateScope::All,
-            held_too: false,
+            kind: OrderKind::InstallUpdates,
+            body: Body::InstallUpdates(InstallUpdates { scope: UpdateScope::All, held_too: false }).to_text().unwrap(),
             first: "1".into(),
             then: "25%".into(),
             rules,
@@ -189,6 +189,26 @@ fn a_plan_that_cannot_work_is_refused_whole() {
     assert_eq!([add(&fresh, AT_ONCE), add(&fresh, AT_ONCE)], [None; 2]);
 }
 
+// spec: WV-1, WV-60
+#[test]
+fn every_job_and_nothing_else_runs_in_waves() {
+    for kind in OrderKind::ALL.iter().copied().filter(|kind| kind.is_job() || *kind == OrderKind::ExecStop) {
+        let story = JobFixture::new();
+        let nodes = story.add_nodes(2);
+        story.upload(b"archive").unwrap();
+        let drafts: Vec<_> = nodes.iter().map(|node| story.draft(kind, &[node])).collect();
+        let waves: Vec<_> = drafts.iter().map(|draft| OrderId::from_head_json(&draft.head_json)).collect();
+        let added = story.world.parts.orders.add_rollout(RolloutDrafts { drafts, rules: AT_ONCE }, ROOT);
+        assert_eq!(added.is_ok(), kind.is_job(), "{kind:?}");
+        if kind.is_job() {
+            waves.iter().for_each(|wave| story.sign(wave).unwrap());
+            assert_eq!(story.next_wave(&nodes), [0], "{kind:?}");
+            story.finish(&nodes[..1], waves[0], 0);
+            assert_eq!(story.next_wave(&nodes), [1], "{kind:?}");
+        }
+    }
+}
+
 // spec: WV-5
 #[test]
 fn crash_never_starts_early_or_loses_a_wave() {
@@ -213,4 +233,32 @@ fn crash_never_starts_early_or_loses_a_wave() {
         }
         assert!(story.nodes_offered_an_order(&nodes).is_empty(), "step {nth}");
     }
+}
+
+// spec: AF-48
+#[test]
+fn ten_node_rollout_stops_at_the_first_rollback() {
+    let story = JobFixture::new();
+    let nodes = story.add_nodes(10);
+    story.upload(b"archive").unwrap();
+    let groups = [&nodes[..1], &nodes[1..4], &nodes[4..7], &nodes[7..]];
+    let drafts = groups.map(|group| story.draft(OrderKind::UpdateAgent, &group.iter().collect::<Vec<_>>())).to_vec();
+    let waves: Vec<_> = drafts.iter().map(|draft| OrderId::from_head_json(&draft.head_json)).collect();
+    story.world.parts.orders.add_rollout(RolloutDrafts { drafts, rules: AT_ONCE }, ROOT).unwrap();
+    waves.iter().for_each(|wave| story.sign(wave).unwrap());
+    assert_eq!(story.next_wave(&nodes), [0]);
+    assert!(story.download(&nodes[0], waves[0], b"archive").is_ok());
+    assert_eq!(story.download(&nodes[1], waves[1], b"archive"), Err(Code::DraftNotFound), "its wave has not started");
+
+    let reason = "0.4.1 was rolled back to 0.4.0 after 41 s: it exited with code 101 three times";
+    let mut result = story.result_body(waves[0], 1, "").results[0].clone();
+    result.summary.reason = reason.parse().ok();
+    story.report(&nodes[0], &ResultsBody { results: [result].into_iter().collect(), ..empty_results() }).unwrap();
+    assert!(story.next_wave(&nodes).is_empty());
+    story.assert_wave(waves[3], WaveState::Stopped, nodes[0].node.hostname.as_str());
+    let view = story.world.parts.jobs.rollout_view(&waves[0].verification_code()).unwrap();
+    let tallies: Vec<_> = view.waves.iter().map(|wave| wave.describe_state_counts()).collect();
+    assert_eq!(tallies, ["1 failed", "3 skipped", "3 skipped", "3 skipped"]);
+    assert_eq!(view.waves[0].nodes[0].reported_end_reason().unwrap(), reason);
+    assert_eq!(story.download(&nodes[1], waves[1], b"archive"), Err(Code::DraftNotFound));
 }

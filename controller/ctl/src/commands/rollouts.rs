@@ -1,0 +1,131 @@
+//! `orders cancel` and `orders retry`: what is left of a job that was ordered.
+
+use std::collections::BTreeSet;
+use std::io::{self, IsTerminal as _};
+use std::path::PathBuf;
+
+use clap::Args;
+use lucia_people::calls::PeopleCall;
+use lucia_people::order_state::NodeStage;
+use lucia_people::owner_api::DraftView;
+use lucia_people::waves::{RolloutRetry, RolloutView, WaveSize, WaveState};
+use lucia_proto::base::text::pluralize;
+use lucia_proto::orders::Draft;
+use lucia_proto::pki::key::VerificationCode;
+
+use super::jobs::watch_job;
+use crate::orders::rollout::{self, JobPlan, WaveOptions};
+use crate::orders::sign;
+use crate::output::text::abbreviated_list;
+use crate::problem::{FAILED, Failure, USAGE, problems};
+use crate::roster;
+use crate::select::prefix::IdPrefix;
+use crate::session::Session;
+
+problems! {
+    /// Why a job is not ordered again.
+    enum RetryError {
+        NoTerminal = "", USAGE, ["retry shows the nodes and asks, so it needs a terminal"],
+            ["in a script, give the order again with its own command; luciactl orders result --json lists the nodes"];
+        NotAJob(code: VerificationCode) = "not_a_job", FAILED,
+            ["cannot retry order {code}: only scripts, restarts and updates can be retried"], ["give the order again with its own command"];
+        NothingLeft(code: VerificationCode) = "nothing_to_retry", FAILED,
+            ["nothing to retry: order {code} is still open, or has succeeded on every node that is left"], ["see luciactl orders result {code}"];
+        Unsigned(code: VerificationCode) = "order_unsigned", FAILED,
+            ["nothing was signed: no current owner has signed order {code} with luciactl, for all of those nodes"], ["give the order again with its own command"];
+    }
+}
+
+/// Cancel the waves of a rollout that have not started. Running jobs finish.
+#[derive(Clone, Debug, Args)]
+#[command(after_help = "Example:\n  luciactl orders cancel 1a2b-3c4d-5e6f")]
+pub(crate) struct CancelArgs {
+    /// The code of any of its waves, or a unique prefix of it.
+    code: IdPrefix,
+}
+
+pub(super) async fn cancel_rollout(session: &Session, args: CancelArgs) -> Result<(), Failure> {
+    let code = &sign::resolve_order_code(&session.client, &args.code, false).await?;
+    let view: RolloutView = session.client.call(PeopleCall::CancelRollout, code).await?;
+    let stopped = view.waves.iter().filter(|wave| wave.has_wave_state(WaveState::Stopped));
+    let stopped = pluralize(stopped.count() as u64, "wave");
+    session
+        .out
+        .print(&view, || format!("{stopped} will not start. Running jobs finish; see luciactl orders result {code}\n"))
+}
+
+/// Order a script, restart or update again, on the nodes where it failed or never ran.
+///
+/// A rollout keeps its wave sizes and rules. You read and sign the new orders. There is no --yes, because the controller
+/// says which nodes are left. The exit codes are those of exec.
+#[derive(Debug, Args)]
+#[command(after_help = "Example:\n  luciactl orders retry 1a2b-3c4d-5e6f")]
+pub(crate) struct RetryArgs {
+    /// The code of the order or of any of its waves, or a unique prefix of it.
+    code: IdPrefix,
+    /// Print the new order's code and exit after signing.
+    #[arg(long)]
+    no_wait: bool,
+    /// For an update of the agent: your own copy of its archives. They are hashed, and uploaded if the controller lacks them.
+    #[arg(long, value_name = "DIR")]
+    release: Option<PathBuf>,
+}
+
+pub(super) async fn retry_job(session: &Session, args: RetryArgs) -> Result<(), Failure> {
+    let draft = submit_retry(session, &args).await.map_err(Failure::mark_not_run)?;
+    watch_job(session, &draft, args.no_wait).await
+}
+
+async fn submit_retry(session: &Session, args: &RetryArgs) -> Result<Draft, Failure> {
+    let (client, me) = (&session.client, session.require_owner("retrying a job")?);
+    if !io::stdin().is_terminal() {
+        return Err(RetryError::NoTerminal.into());
+    }
+    args.release.as_deref().map(|path| me.load_release(path)).transpose()?;
+    let code = sign::resolve_order_code(client, &args.code, false).await?;
+    let view: DraftView = client.call(PeopleCall::Draft, &code).await?;
+    let read = sign::parse_and_check_draft(&view.draft, &code, &me.fleet_digest())?;
+    if !read.head().kind.is_job() {
+        return Err(RetryError::NotAJob(code).into());
+    }
+    let roster = roster::require_signing_permission(client, me, &[read.head().kind]).await?;
+    let (rollout, orders) = if let Some(found) = rollout::fetch_waves(client, me, &code, &view.draft, |_| true).await? {
+        found
+    } else {
+        let waves = vec![client.fetch_order_progress(&code, None).await?];
+        (RolloutView { code: code.clone(), rules: WaveOptions::default().rules(), waves }, vec![view.clone()])
+    };
+    let RolloutRetry { nodes, first, then } =
+        rollout.retry_plan().ok_or_else(|| RetryError::NothingLeft(code.clone()))?;
+
+    // A person reads a repeat less closely, so it must not be a way to a signature for something new.
+    let signed = orders.iter().filter(|order| sign::is_signed_with_an_owner_key(order, &roster));
+    let mut allowed: BTreeSet<_> =
+        signed.filter_map(|order| order.draft.parse().ok()).flat_map(|order| order.head().nodes.clone()).collect();
+    if !sign::is_signed_with_an_owner_key(&view, &roster) || !nodes.iter().all(|node| allowed.remove(&node.node_id)) {
+        return Err(RetryError::Unsigned(code).into());
+    }
+    let lost = nodes.iter().filter(|node| node.stage == NodeStage::Lost).map(|node| node.display_name());
+    let lost = abbreviated_list(lost, false).map(|names| format!(" It may already have run on {names}."));
+    let issuer = roster.owner(&read.head().owner).map_or("a former owner", |owner| owner.name.as_str());
+    let warning = format!(
+        "This repeats order {code}, which {issuer} gave at {}.{}",
+        read.head().issued_at,
+        lost.unwrap_or_default()
+    );
+    let plan = JobPlan {
+        body: read.body(),
+        nodes: nodes.iter().map(|node| node.node_id.clone()).collect(),
+        waves: WaveOptions {
+            first: Some(WaveSize::Nodes(first)),
+            then: Some(WaveSize::Nodes(then)),
+            pause: Some(rollout.rules.pause_seconds),
+            stop_after: Some(rollout.rules.stop_after),
+        },
+        valid_for: read.head().not_after().map(|end| end.since(read.head().issued_at)),
+        resolved: &[],
+        warning: &warning,
+    };
+    let drafts = plan.confirm_and_submit(session, me, &client.fetch_nodes().await?.nodes, false).await?;
+    Ok(drafts.into_iter().next().ok_or(RetryError::NothingLeft(code))?)
+}

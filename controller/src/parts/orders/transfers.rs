@@ -1,0 +1,113 @@
+//! The files that orders name: owners upload them, and the nodes of a signed order download them.
+
+use std::collections::BTreeSet;
+use std::fs::File;
+
+use lucia_people::uploads::{FilePiece, UploadView};
+use lucia_proto::base::actions::AuditAction;
+use lucia_proto::base::code::Code;
+use lucia_proto::base::ids::NodeId;
+use lucia_proto::base::limits::ORDER_FILE_MAX;
+use lucia_proto::base::time::UnixTime;
+use lucia_proto::node::report::DownloadRequest;
+use lucia_proto::orders::OrderFile;
+
+use super::Orders;
+use super::progress::TrackedOrder;
+use crate::lock::lock;
+use crate::parts::audit::{AuditedChange, Requester};
+use crate::refusal::Refusal;
+use crate::store::files::{UPLOADS_MAX, UploadError};
+
+fn upload_refusal(error: UploadError) -> Refusal {
+    match error {
+        UploadError::TooMany => {
+            Refusal::new(Code::Busy, format!("{UPLOADS_MAX} other uploads are in progress. Try again in two minutes."))
+        }
+        UploadError::Full => Refusal::new(
+            Code::RegistryFull,
+            "The store of files is full: each file belongs to an open order or was uploaded in the last hour. Drop \
+             the drafts that you no longer need (luciactl orders), or try again later.",
+        ),
+        UploadError::Mismatch => {
+            Refusal::invalid_input("The file does not have the size and SHA-256 that were given. Upload it again.")
+        }
+        UploadError::Disk(failure) => Refusal::persistence_failed(failure),
+    }
+}
+
+impl Orders {
+    /// Stores the next piece of a file. The audit log gets one entry for the complete file, and one for each refusal.
+    ///
+    /// # Errors
+    /// `invalid_onboarding_request` for a wrong size or hash; `busy`, `registry_full`, `persistence_failed`.
+    pub fn upload_file(&self, piece: &FilePiece, requester: &Requester) -> Result<UploadView, Refusal> {
+        let (file, now) = (OrderFile { sha256: piece.sha256, size: piece.size }, self.clock.now());
+        // No change is made while the audit log is unwritable.
+        self.audit.append_entries(Vec::new())?;
+        let is_complete = self.store_piece(file, piece.offset, &piece.bytes, now);
+        if is_complete != Ok(false) {
+            let act = AuditedChange { file: Some(file.sha256), ..AuditedChange::new(AuditAction::FileUploaded, None) };
+            self.audit.record_result(requester, &act, is_complete)?;
+        }
+        Ok(UploadView { received: self.files.received(file, now).map_err(Refusal::file_unreadable)? })
+    }
+
+    fn store_piece(&self, file: OrderFile, offset: u64, bytes: &[u8], now: UnixTime) -> Result<bool, Refusal> {
+        if !(1..=ORDER_FILE_MAX).contains(&file.size) {
+            return Err(Refusal::invalid_input(format!("A file must have 1 to {ORDER_FILE_MAX} bytes.")));
+        }
+        if bytes.is_empty() {
+            return Ok(false);
+        }
+        if offset == 0 {
+            // Under the book's lock, no order can be signed for a file that is about to be evicted.
+            let book = lock(&self.book);
+            let is_open = |entry: &&TrackedOrder| {
+                entry.kind().has_files() && !entry.is_finished(now, |node| self.fleet.contains_node(node))
+            };
+            let needed: BTreeSet<_> = book.all().filter(is_open).flat_map(|entry| entry.body.files()).collect();
+            self.files.begin_upload(file, &needed, now).map_err(upload_refusal)?;
+        }
+        self.files.add_piece(file, offset, bytes, now).map_err(upload_refusal)
+    }
+
+    /// Refuses a signature for an order whose nodes could not download its files.
+    pub(super) fn require_files(&self, entry: &TrackedOrder) -> Result<(), Refusal> {
+        let Some(missing) = entry.body.files().into_iter().find(|file| !self.files.contains(*file)) else {
+            return Ok(());
+        };
+        let (sha256, code) = (missing.sha256, entry.id.verification_code());
+        let message = format!(
+            "The order names the file {sha256}, which the controller does not have. To upload it and sign, run: \
+             luciactl sign {code} --release DIR"
+        );
+        Err(Refusal::new(Code::OrderRefused, message))
+    }
+
+    /// Opens a file for an authenticated node, and returns it with its size.
+    ///
+    /// # Errors
+    /// `draft_not_found` unless a signed order that is still open on this node names the file; `not_found` if the file
+    /// is gone; `invalid_body` for an offset beyond its end.
+    pub(crate) fn open_download(&self, node: &NodeId, request: &DownloadRequest) -> Result<(File, u64), Refusal> {
+        let now = self.clock.now();
+        let is_open_on_node = |entry: &&TrackedOrder| {
+            entry.row.signed_at.is_some()
+                && !entry.is_unstarted_wave()
+                && entry.targets_node(node)
+                && !entry.node_stage(node, now, |node: &NodeId| self.fleet.contains_node(node)).is_finished()
+        };
+        let files = lock(&self.book).get(&request.order).filter(is_open_on_node).map(|entry| entry.body.files());
+        let Some(file) = files.into_iter().flatten().find(|file| file.sha256 == request.sha256) else {
+            let message = "No open order for this node names that file. Give the order again.";
+            return Err(Refusal::new(Code::DraftNotFound, message));
+        };
+        if request.offset > file.size {
+            return Err(Refusal::new(Code::InvalidBody, format!("offset: the file has only {} bytes.", file.size)));
+        }
+        let content = self.files.open_file(file.sha256).map_err(Refusal::file_unreadable)?;
+        let message = "The controller no longer has the file. Give the order again, which uploads it.";
+        Ok((content.ok_or_else(|| Refusal::new(Code::NotFound, message))?, file.size))
+    }
+}

@@ -1,0 +1,93 @@
+//! A fleet that downloads a release all at once, while its heartbeats go on.
+
+use std::net::Ipv4Addr;
+use std::path::Path;
+use std::time::Duration;
+
+use hyper::StatusCode;
+use lucia_proto::base::digest::Digest;
+use lucia_proto::orders::OrderId;
+use lucia_tests::sim::{Failure, SimNode};
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::cost;
+use crate::figures::{Figures, Goal, percentiles};
+use crate::fleet::{Driver, Fleet, Layout, OWN_ADDRESSES};
+use crate::running_nodes::RunningNodes;
+use crate::signer::Signer;
+use crate::size::Size;
+
+const NODES: u32 = 200;
+/// The largest agent that the project allows.
+const ARCHIVE_KB: u32 = 6500;
+const OBSERVED: Duration = Duration::from_secs(90);
+/// Much more often than an agent does, so that many heartbeats fall into the downloads.
+const BEAT_GAP: Duration = Duration::from_secs(2);
+/// Sooner than `Retry-After`, which is harder on the controller.
+const RETRY_GAP: Duration = Duration::from_secs(1);
+const MEMORY_SAMPLE_GAP: Duration = Duration::from_millis(20);
+
+pub(crate) fn measure(bin: &Path, size: Size, figures: &mut Figures) -> Result<(), Failure> {
+    let driver = Driver::generated(bin, size.count(NODES), Layout::OwnAddresses)?;
+    let mut table = std::mem::take(figures);
+    *figures = driver.drive(move |runtime, fleet| {
+        runtime.block_on(measure_downloads(fleet, size, &mut table))?;
+        Ok(table)
+    })?;
+    Ok(())
+}
+
+#[expect(clippy::cast_precision_loss, reason = "the bytes of one process are far below 2^53")]
+async fn measure_downloads(fleet: &mut Fleet, size: Size, figures: &mut Figures) -> Result<(), Failure> {
+    let (count, pid) = (size.count(NODES), fleet.controller.pid());
+    let archive = vec![7; usize::try_from(size.count(ARCHIVE_KB))? * 1000];
+    let ids = fleet.nodes.iter().map(|node| node.id.clone()).collect();
+    let (order, sha256) = (Signer::approved(fleet).await?.update_agent(ids, &archive).await?, Digest::of(&archive));
+
+    let (before, begun, mut downloads) = (cost::resident_bytes(pid)?, Instant::now(), JoinSet::new());
+    let mut jobs = Vec::new();
+    for (number, node) in (0..).zip(&fleet.nodes) {
+        let source = fleet.target.from_source(Ipv4Addr::from(OWN_ADDRESSES + number).into());
+        let mut job = SimNode::connect(&source, number).await?;
+        job.certificate_pem.clone_from(&node.certificate_pem);
+        jobs.push(job);
+    }
+    let running = RunningNodes::start(std::mem::take(&mut fleet.nodes), BEAT_GAP, size.time(OBSERVED));
+    for job in jobs {
+        downloads.spawn(download(job, order, sha256));
+    }
+    let mut peak = before;
+    while !downloads.is_empty() {
+        if let Ok(Some(ended)) = timeout(MEMORY_SAMPLE_GAP, downloads.join_next()).await {
+            ended??;
+        }
+        peak = peak.max(cost::resident_bytes(pid)?);
+    }
+    let (ended, (_, beats)) = (Instant::now(), running.join().await?);
+
+    let added = (peak - before) as f64 / 1e6;
+    figures.add(&format!("memory added by {count} nodes downloading"), added, "MB", Goal::AtMost(32.0));
+    let refused = beats.iter().filter(|beat| !beat.accepted).count();
+    figures.add("heartbeats lost meanwhile", refused as f64, "", Goal::Exactly(0.0));
+    let slowest = beats.iter().map(|beat| beat.took).max().unwrap_or_default();
+    figures.add("slowest heartbeat meanwhile", slowest.as_secs_f64(), "s", Goal::AtMost(1.0));
+    let during: Vec<_> = beats.iter().filter(|beat| beat.at <= ended).map(|beat| beat.took).collect();
+    let (beat_count, [median, _]) = (during.len(), percentiles(during));
+    figures
+        .note(&format!("the downloads took {:.1?}; median of {beat_count} heartbeats {median:.1} ms", ended - begun));
+    Ok(())
+}
+
+async fn download(mut job: SimNode, order: OrderId, sha256: Digest) -> Result<(), Failure> {
+    for _ in 0..300 {
+        let answer = job.download(order, sha256).await?;
+        match answer.status {
+            StatusCode::OK if Digest::of(&answer.body) == sha256 => return Ok(()),
+            StatusCode::SERVICE_UNAVAILABLE => sleep(RETRY_GAP).await,
+            status => return Err(format!("a download failed, or had another hash: {status}").into()),
+        }
+        job.reconnect().await?;
+    }
+    Err("a download never got its turn".into())
+}
