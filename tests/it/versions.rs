@@ -320,7 +320,7 @@ impl Phase<'_> {
                 && list(&status["owners"]["orders"]).iter().all(|order| order["refused"].is_null())
                 && list(&status["refusals"])
                     .iter()
-                    .all(|refusal| ["directory", "keys", "jobs"].iter().any(|call| refusal["call"] == *call))
+                    .all(|refusal| ["directory", "keys", "jobs", "systemd"].iter().any(|call| refusal["call"] == *call))
         });
         // The views work, and the whole audit verifies on her computer.
         let nodes = self.json(&["nodes"]);

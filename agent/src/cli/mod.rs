@@ -48,7 +48,7 @@ Exit codes:
   78  invalid settings (agent.toml or agent-policy.toml in /etc/lucia)
   managed-run:
   10  not run from its installed path
-  11  not the installed system
+  11  not the installed system, or /etc/machine-id has changed
   12  the installer has not rebooted yet
   13  /etc/hostname is not the approved name (before enrollment only)
   14  stopped by an owner's clone decision

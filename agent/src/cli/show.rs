@@ -208,7 +208,8 @@ fn format_diagnosis(input: &HealthInput<'_>, health: &Health) -> String {
         sentence.push_str(&format!(". Fix: {hint}"));
     }
     let newest = input.status.and_then(|status| status.owners.as_ref()?.orders.last());
-    if let Some(order) = newest.filter(|order| order.refused.is_some()) {
+    // A frozen copy refuses the order that keeps its original, and the fix above is the one that works.
+    if let Some(order) = newest.filter(|order| order.refused.is_some() && health.cause != Cause::Frozen) {
         sentence.push_str(&format!(". Last order: {}", format_order_line(order)));
     }
     if let Some(removed) = input.status.and_then(describe_removed_keys) {

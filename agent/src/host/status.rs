@@ -60,12 +60,14 @@ pub enum AgentPhase {
 pub const FROZEN: &str = "this node is frozen: another machine is using its identity. It keeps working but gets no new orders other than revocations. \
      Compare the instance in `lucia-node-agent status` here with `luciactl nodes show`, then run `luciactl nodes clone \
      keep` or `luciactl nodes clone split`. If an owner has already kept another \
-     instance, stop the agent, run `lucia-node-agent rekey`, and join again, with --name NEW unless this machine replaces that one";
+     instance, stop the agent, give a copy its own /etc/machine-id, run `lucia-node-agent rekey`, and join again, with --name NEW unless this machine replaces that one";
 
 /// Like [`FROZEN`], for a machine whose current start lists no earlier ones.
-pub const FROZEN_WITHOUT_MEMORY: &str = "this node is frozen: it has rebooted and has no record of its earlier instances (starts.json was lost, or this \
-     is a copy). It keeps working but gets no new orders other than revocations. If this is the only machine with this identity, \
-     run `luciactl nodes clone keep` for the instance in `lucia-node-agent status`; otherwise run `luciactl nodes clone split`";
+pub const FROZEN_WITHOUT_MEMORY: &str = "this node is frozen: either another machine is using its identity, or this one lost starts.json. It keeps \
+     working but gets no new orders other than revocations. If this is the original machine, run `luciactl nodes clone \
+     keep` for the instance in `lucia-node-agent status`. If it is a copy, stop the agent, give it its own \
+     /etc/machine-id, and run `lucia-node-agent rekey` and `lucia-node-agent join --name NEW`. To keep \
+     neither, run `luciactl nodes clone split`";
 
 /// The kind of problem that blocks a call, if that affects which of several problems is reported.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -349,7 +351,9 @@ impl AgentStatus {
             }
             AgentPhase::Removed => "left the fleet or was removed by an owner; to rejoin, run `lucia-node-agent join`",
             AgentPhase::Lapsed => "certificate expired; waiting for a new one",
-            AgentPhase::Rekeyed => "has a new key; run `lucia-node-agent join`",
+            AgentPhase::Rekeyed => {
+                "has a new key; run `lucia-node-agent join`, with --name NEW if this machine is a copy"
+            }
         }
     }
 }

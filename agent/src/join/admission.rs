@@ -82,7 +82,8 @@ impl<T: Transport> JoinRun<'_, T> {
             if facts.machine_id != self.plan.machine_id {
                 // Not `leave`: on a copy, that would announce the departure of the original.
                 return Err(Failure::new(
-                    "/etc/machine-id has changed since this machine joined, so it may be a copy. Run `lucia-node-agent rekey`, then join again",
+                    "/etc/machine-id has changed since this machine joined, so it may be a copy. Run `lucia-node-agent rekey`, then \
+                     join again, with --name NEW if it is",
                 ));
             }
             InstalledFacts { schema_version: Some(2), joined: Some(joined), ..facts }

@@ -68,6 +68,7 @@ use crate::systemd::{JobRunner, Runner};
 const SAMPLE_EVERY: Duration = Duration::from_secs(30);
 /// How long PID 1 may take to count the failed units.
 const COUNT_WITHIN: Duration = Duration::from_secs(5);
+const NO_DBUS: &str = "cannot reach it over D-Bus, so jobs cannot run";
 /// The watchdog interval if systemd sets none. An overdue loop is then only logged.
 const WATCH_EVERY: Duration = Duration::from_secs(60);
 
@@ -194,7 +195,8 @@ async fn sample_usage_forever(
     installed: &VerifiedInstall,
     shared: &DaemonState,
 ) -> String {
-    let mut has_missed_count = false;
+    // A restart during an outage must not hide it.
+    let mut has_missed_count = true;
     loop {
         if let Some(mut readings) = sampler.sample() {
             readings.machine_name = readings.machine_name.map(|name| installed.facts().node_name_for(&name));
@@ -208,6 +210,10 @@ async fn sample_usage_forever(
         // One miss is usual while systemd is re-executed.
         if failed.is_some() || has_missed_count {
             shared.failed_units.send_replace(failed);
+            match failed {
+                Some(_) => shared.clear_refusal_if_any("systemd"),
+                None => shared.record_refusal("systemd", NO_DBUS.to_owned(), "run `systemctl restart dbus`"),
+            }
         }
         has_missed_count = failed.is_none();
         sleep(crate::host::shortened_for_tests("sample", SAMPLE_EVERY)).await;

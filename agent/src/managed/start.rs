@@ -60,7 +60,8 @@ pub enum StartRefusal {
     /// The installation has another id.
     #[error(
         "/etc/machine-id has changed, so this machine may be a copy. If so, run `lucia-node-agent rekey`, then \
-         `lucia-node-agent join --name NEW`. Restore the old id only if this is the original"
+         `lucia-node-agent join --name NEW`. Only if this is the original, restore the old id: it is machineId in \
+         /var/lib/lucia/agent/installed.json"
     )]
     MachineId,
     /// The machine has not rebooted yet.

@@ -40,7 +40,10 @@ pub enum OrderError {
     #[error(transparent)]
     Refused(#[from] OrderRefusal),
     /// The order keeps one of this machine's earlier starts rather than its current one.
-    #[error("the order keeps an earlier instance of this machine; decide again with the current instance")]
+    #[error(
+        "the order keeps an earlier instance of this machine. If this machine is a copy, see `lucia-node-agent why`; \
+         otherwise decide again with the current instance"
+    )]
     FormerStart,
     /// The machine's hostname does not match the order.
     #[error("the machine's hostname is not {0}; run `hostnamectl set-hostname {0}` on it, then sign the order again")]

@@ -106,7 +106,7 @@ impl Fleet {
         if caller == CallerKind::Sole && [EXTENSIONS, REQUESTS].iter().all(|name| heartbeat.features.has(name)) {
             extensions = extensions.with(REQUESTS, "1");
         }
-        if caller == CallerKind::Sole && [EXTENSIONS, DETAILS].iter().all(|name| heartbeat.features.has(name)) {
+        if caller != CallerKind::Refused && [EXTENSIONS, DETAILS].iter().all(|name| heartbeat.features.has(name)) {
             extensions = extensions.with(DETAILS, "1");
         }
         let reply = HeartbeatReply {
@@ -190,8 +190,8 @@ impl Fleet {
     }
 }
 
-/// An agent leaves out its disks until a reply has asked for them, so after each start, each failed call, and while
-/// it is frozen. The root file system is in every heartbeat.
+/// An agent leaves out its disks until a reply has asked for them, so after each start and each failed call. The
+/// root file system is in every heartbeat.
 fn with_last_known_disks(heartbeat: Heartbeat, former: Option<&Heartbeat>) -> Heartbeat {
     let is_left_out = heartbeat.usage.is_none() && heartbeat.features.has(DETAILS);
     let Some(known) = former.and_then(|former| former.usage.as_ref()).filter(|_| is_left_out) else { return heartbeat };

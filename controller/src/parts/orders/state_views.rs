@@ -1,5 +1,7 @@
 //! The states of nodes as people see them, and saving the nodes' reports and what they say about orders.
 
+use std::mem::discriminant;
+
 use lucia_people::states::{NodeStates, StateCondition, StateLine, StatesView};
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::limits::{HEARTBEAT_FRESH, PENDING_ORDERS_LISTED_MAX};
@@ -12,6 +14,7 @@ use lucia_proto::orders::status::StateProblem;
 use super::Orders;
 use super::book::OrderBook;
 use super::progress::{Applied, NodeEvidence, TrackedOrder, is_successful};
+use super::states::DROPPED;
 use crate::lock::lock;
 use crate::refusal::{Refusal, error_chain};
 use crate::store::drafts::StateVerdict;
@@ -100,8 +103,7 @@ impl Orders {
         if !self.fleet.contains_node(node) {
             return Applied::Unknown;
         }
-        let was_confirmed = order.row.verdicts.get(node) == Some(&StateVerdict::InPlace);
-        lock(&self.states).applied(node, change, accepted.at, was_confirmed, self.clock.now())
+        lock(&self.states).applied(node, change, accepted.at, order.row.verdicts.get(node), self.clock.now())
     }
 
     /// Writes into the state orders what their nodes have newly reported about them, a few orders at a time.
@@ -112,8 +114,11 @@ impl Orders {
         let mut book = lock(&self.book);
         // News waits until the queue is empty, so that a node which keeps changing its report starves no order.
         let nodes = lock(&self.states).take_unjudged_if_idle();
-        let is_outdated =
-            |order: &&TrackedOrder| self.new_verdicts(order, |node| nodes.contains(node)).next().is_some();
+        // Another wording of a failure is not worth a write of its own.
+        let is_outdated = |order: &&TrackedOrder| {
+            self.new_verdicts(order, |node| nodes.contains(node))
+                .any(|(node, verdict)| order.row.verdicts.get(&node).map(discriminant) != Some(discriminant(&verdict)))
+        };
         let outdated: Vec<_> = book.all().filter(is_outdated).map(|order| order.id).collect();
         lock(&self.states).queue_verdicts(outdated);
         let due = lock(&self.states).take_queued_verdicts(VERDICT_WRITES_PER_TICK);
@@ -141,7 +146,6 @@ impl Orders {
         book.save(next)
     }
 
-    /// Another wording of a failure is no news.
     fn new_verdicts(
         &self,
         order: &TrackedOrder,
@@ -150,14 +154,15 @@ impl Orders {
         let accepted = order.row.nodes.iter().filter(move |one| is_wanted(&one.node_id) && is_successful(one));
         accepted.filter_map(|accepted| {
             let reported = self.reported_verdict(order, order.change.as_ref()?, accepted);
-            let verdict = match (reported, order.row.verdicts.get(&accepted.node_id)) {
-                (Applied::Yes, None | Some(StateVerdict::Failed(_))) => StateVerdict::InPlace,
-                (Applied::No(why), None | Some(StateVerdict::InPlace)) => {
-                    StateVerdict::Failed(StateProblem::from_str_lossy(&why))
-                }
-                _ => return None,
+            let saved = order.row.verdicts.get(&accepted.node_id);
+            let verdict = match reported {
+                Applied::Yes => StateVerdict::InPlace,
+                // A restored controller may yet get the revocation that explains it.
+                Applied::No(why) if why == DROPPED && saved == Some(&StateVerdict::InPlace) => return None,
+                Applied::No(why) => StateVerdict::Failed(StateProblem::from_str_lossy(&why)),
+                Applied::Unknown | Applied::Replaced | Applied::Expired => return None,
             };
-            Some((accepted.node_id.clone(), verdict))
+            (saved != Some(&verdict)).then(|| (accepted.node_id.clone(), verdict))
         })
     }
 

@@ -21,8 +21,11 @@ use lucia_proto::owners::roster::VerifiedRoster;
 
 use super::book::{OrderBook, to_signed_order};
 use super::progress::{Applied, TrackedOrder, check_signers_authorized, is_final_outcome, is_successful};
+use crate::store::drafts::StateVerdict;
 use crate::store::table::StatesRow;
 
+/// The problem of a grant that its node does not report.
+pub(super) const DROPPED: &str = "the node accepted the order and no longer has it; see luciactl keys list";
 /// A node drops a state when it expires by its own clock, which may be this far ahead.
 const EXPIRY_SKEW: Duration = Duration::from_secs(300);
 
@@ -343,18 +346,20 @@ impl NodeReports {
         }
     }
 
-    /// Returns what the node's report says about a change that it accepted at this time. `was_confirmed` is whether an earlier
-    /// report bore it out.
+    /// Returns what the node's report says about a change that it accepted at this time. `earlier` is what an
+    /// earlier report said.
     pub(super) fn applied(
         &self,
         node: &NodeId,
         change: &DatedChange,
         accepted_at: UnixTime,
-        was_confirmed: bool,
+        earlier: Option<&StateVerdict>,
         now: UnixTime,
     ) -> Applied {
-        let mut desired = self.index.desired.get(node).into_iter().flatten();
-        if !change.is_revocation && !desired.any(|one| order_of(&one.status) == Some(change.order_id)) {
+        let was_confirmed = earlier == Some(&StateVerdict::InPlace);
+        let has_failed = earlier.is_some() && !was_confirmed;
+        let desired = || self.index.desired.get(node).into_iter().flatten();
+        if !change.is_revocation && !desired().any(|one| order_of(&one.status) == Some(change.order_id)) {
             return Applied::Replaced;
         }
         if !change.is_revocation && change.is_expired(now) {
@@ -368,6 +373,13 @@ impl NodeReports {
         let StatusReport { entries, problem } = &known.row.report;
         let why = if change.is_revocation {
             let remains = entries.iter().any(|status| status.is_revoked_by(change));
+            let is_granted_again = |DesiredSubject { status, .. }: &DesiredSubject| {
+                change.covers(status.kind, &status.subject) && !status.is_revoked_by(change)
+            };
+            // A key that was never removed looks the same as one that a later grant put back.
+            if !remains && has_failed && desired().any(is_granted_again) {
+                return Applied::Replaced;
+            }
             let remains =
                 remains.then(|| "the node could not remove it; run on the node: lucia-node-agent why".to_owned());
             remains.or_else(|| problem.as_ref().filter(|_| !was_confirmed).map(ToString::to_string))
@@ -375,7 +387,7 @@ impl NodeReports {
             match entries.iter().find(|status| order_of(status) == Some(change.order_id)) {
                 Some(status) => status.problem.as_ref().map(ToString::to_string),
                 None if change.is_expired(now.plus(EXPIRY_SKEW)) => return Applied::Expired,
-                None => Some("the node accepted the order and no longer has it; see luciactl keys list".to_owned()),
+                None => Some(DROPPED.to_owned()),
             }
         };
         why.map_or(Applied::Yes, Applied::No)

@@ -7,11 +7,13 @@ use lucia_people::host_api::KeepInstanceForm;
 use lucia_people::jobs::QueryForm;
 use lucia_people::owner_api::DraftForm;
 use lucia_proto::base::bounded::Version;
+use lucia_proto::base::extensions::Extensions;
 use lucia_proto::base::limits::QUERIES_MAX;
 use lucia_proto::files::owner_queue::FreshnessFile;
 use lucia_proto::node::queries::{QueryAnswer, QueryKind, QueryRefusal};
 use lucia_proto::node::report::NodeCall;
 use lucia_proto::node::requests::{REQUESTS, RequestsReply, RequestsReport};
+use lucia_proto::node::usage::DETAILS;
 use lucia_proto::orders::{Body, ExecStop};
 use lucia_proto::owners::freshness::{FreshnessAnswer, SignedFreshness};
 
@@ -175,7 +177,8 @@ fn frozen_node_gets_no_calls_until_resolved() {
     let busy = [Some(Code::Busy); 2];
     assert_eq!(calls(2), busy, "it has sent no heartbeat");
     let reply = story.beat_as(node, 2, &up_to_date_report(&story.fleet));
-    assert!(reply.frozen && reply.extensions.is_empty());
+    // Its disks are still measured.
+    assert!(reply.frozen && reply.extensions == Extensions::default().with(DETAILS, "1"));
     assert_eq!(story.reply(&call), Some(RequestsReply::default()));
     assert_eq!((calls(1), calls(2), refusal_code(ask())), (busy, busy, Some(Code::AskFailed)));
     assert_eq!(story.progress(order).waiting, Some(WaitReason::Frozen));

@@ -348,3 +348,47 @@ fn one_report_rewrites_only_a_few_orders_per_tick() {
     };
     assert_eq!([1, 2].map(saved_after_a_tick), [8, 12]);
 }
+
+// spec: RS-29
+#[test]
+fn failed_revocation_stays_failed_after_a_later_grant() {
+    let (world, fleet, node) = world_with_owners();
+    let grant = earlier_key_order(&fleet, grant_key("alice", 1, None));
+    report_outcome(&world, &node, &fleet, issue_order(&world, &fleet, &grant), None);
+    let id = issue_order(&world, &fleet, &earlier_key_order(&fleet, revoke_key(None, 1)));
+    report_outcome(&world, &node, &fleet, id, None);
+    report_states(&world, &node, &fleet, &[installed(&fleet, &grant)]);
+    world.parts.tick();
+    assert_eq!(order_line(&world, id).stages[0].stage, NodeStage::Failed);
+
+    let again = key_order(&fleet, grant_key("alice", 1, None));
+    report_outcome(&world, &node, &fleet, issue_order(&world, &fleet, &again), None);
+    report_states(&world, &node, &fleet, &[installed(&fleet, &again)]);
+    world.parts.tick();
+    assert_eq!(order_line(&world, id).stages[0].stage, NodeStage::Failed);
+}
+
+// spec: RS-29
+#[test]
+fn revoked_grant_keeps_what_was_last_known() {
+    // The first is what a restored controller sees before it has the revocation again.
+    for (problems, expected) in [([None, None], None), ([Some("no account"), Some("not allowed")], Some("not allowed"))]
+    {
+        let (world, fleet, node) = world_with_owners();
+        let grant = earlier_key_order(&fleet, grant_key("alice", 1, None));
+        let id = issue_order(&world, &fleet, &grant);
+        report_outcome(&world, &node, &fleet, id, None);
+        for (turn, problem) in problems.into_iter().enumerate() {
+            let problem = problem.and_then(StateProblem::from_str_lossy);
+            let is_dropped = turn == 1 && problem.is_none();
+            let status = (!is_dropped).then(|| StateStatus { problem, ..installed(&fleet, &grant) });
+            report_states(&world, &node, &fleet, status.as_slice());
+            world.parts.tick();
+        }
+        issue_order(&world, &fleet, &key_order(&fleet, revoke_key(None, 1)));
+        assert_eq!(order_line(&world, id).state == DraftState::Done, expected.is_none());
+        let files = std::fs::read_dir(world.file("orders")).unwrap().map(|file| file.unwrap().path());
+        let saved: String = files.filter_map(|file| std::fs::read_to_string(file).ok()).collect();
+        assert!(expected.is_none_or(|why| saved.contains(why)), "{saved}");
+    }
+}
