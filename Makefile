@@ -80,7 +80,7 @@ build: ## build the four programs for release, into target/programs; needs only 
 install: ## install what `make build` built, without packages: make install DESTDIR=/tmp/x PREFIX=/usr
 	@debian/install.sh "$(TARGET)/programs" "$(DESTDIR)" "$(PREFIX)"
 	@echo 'Next: systemd-sysusers && systemd-tmpfiles --create && systemctl daemon-reload'
-	@echo 'On a node also: $(PREFIX)/lib/lucia/package/lucia-node-agent adopt $(PREFIX)/lib/lucia/package && systemctl enable lucia-node-agent'
+	@echo 'On a node also: $(PREFIX)/lib/lucia/package/lucia-node-agent adopt $(PREFIX)/lib/lucia/package && systemctl enable lucia-node-agent lucia-agent-watch'
 
 uninstall: ## undo `make install`, keeping settings and state
 	@debian/uninstall.sh "$(DESTDIR)" "$(PREFIX)"

@@ -52,6 +52,7 @@ for package; do
       # The command is the release that runs, which `adopt` keeps in one place whatever the prefix.
       ln -sfn "$(realpath -sm --relative-to="$prefix/bin" "/usr/lib/lucia/agent/$package")" "$top/bin/$package"
       daemon agent
+      unit lucia-agent-watch.service | put lib/systemd/system/lucia-agent-watch.service
       run policy default | settings_manual agent-policy.toml
       ;;
     lucia-controller | lucia-enrollment-worker)

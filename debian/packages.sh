@@ -108,8 +108,8 @@ from() {
   mkdir -p "$work/programs"
   for program in lucia-node-agent lucia-controller lucia-enrollment-worker luciactl; do
     strip -o "$work/programs/$program" "$programs/$program"
-    # Another version has other bytes, and so another release id.
-    printf %s "$version" >>"$work/programs/$program"
+    # Another version has other bytes, and so another release id. A debug agent also reports it (agent/src/host/build.rs).
+    [ -z "$version" ] || printf '\nlucia-test:%s:' "$version" >>"$work/programs/$program"
   done
   [ -z "$version" ] || sed -i "1s/(.*)/($version)/" "$work/source/debian/changelog"
   env -C "$work/source" PROGRAMS=../programs DPKG_DEB_COMPRESSOR_TYPE=none DEB_RULES_REQUIRES_ROOT=no debian/rules binary

@@ -12,11 +12,11 @@ for package in "${daemons[@]}" luciactl; do
     exit 1
   fi
 done
-for package in "${daemons[@]}"; do
+for package in lucia-agent-watch "${daemons[@]}"; do
   if runs_systemd && [ -e "$top/lib/systemd/system/$package.service" ]; then systemctl disable --now "$package"; fi
 done
 if [ -d "$top/lib/lucia/package" ]; then
-  [ -n "$dest" ] || "$top/lib/lucia/package/lucia-node-agent" withdraw-access
+  [ -n "$dest" ] || /usr/lib/lucia/agent/lucia-node-agent withdraw-access || "$top/lib/lucia/package/lucia-node-agent" withdraw-access
   rm -rf "$dest/usr/lib/lucia" "$top/lib/lucia"
 fi
 for package in "${daemons[@]}" luciactl; do
@@ -24,7 +24,7 @@ for package in "${daemons[@]}" luciactl; do
     "$top"/share/man/man[18]/"$package"{,-*}.[18] "$top/share/bash-completion/completions/$package"
   rm -rf "$top/share/doc/$package"
 done
-rm -f "$top"/share/man/man5/{agent,agent-policy,controller,luciactl,worker}.toml.5 \
+rm -f "$top/lib/systemd/system/lucia-agent-watch.service" "$top"/share/man/man5/{agent,agent-policy,controller,luciactl,worker}.toml.5 \
   "$top"/share/{zsh/vendor-completions/_luciactl,fish/vendor_completions.d/luciactl.fish}
 rm -rf "$top/share/lucia"
 if runs_systemd; then systemctl daemon-reload; fi

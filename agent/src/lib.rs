@@ -1,6 +1,6 @@
 //! The Lucia Nodes agent. It runs on every node, generates the node's key and authenticates with it.
 //!
-//! Reading order, where each module uses only those to its left: host < apt, units, engine < directory, keys < client <
+//! Reading order, where each module uses only those to its left: host < apt, systemd, docker < release < directory, keys < client <
 //! identity < owners < asks < inventory, install < managed < join < cli
 //!
 //! | module | holds |
@@ -9,6 +9,7 @@
 //! | [`apt`] | which updates are waiting, for the check and the installation alike |
 //! | [`systemd`] | the closed list of programs, and PID 1 that runs them |
 //! | [`docker`] | a read-only client of the Docker engine |
+//! | [`release`] | the agent's releases, and the trial of a new one |
 //! | [`directory`] | configuring, verifying and rolling back sssd and sshd |
 //! | [`keys`] | installing and revoking the SSH keys that owners ordered |
 //! | [`client`] | where the controller is, the one connection to it, what a refusal means, how long to wait |
@@ -41,4 +42,5 @@ pub mod managed;
 pub mod orders;
 pub mod owners;
 pub mod queries;
+pub mod release;
 pub mod systemd;

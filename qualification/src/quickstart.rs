@@ -22,6 +22,8 @@ const OWNER: &str = "alice";
 pub const PASSPHRASE: &str = "correct horse battery";
 /// Shell functions that make an apt repository on a node.
 pub const SAMPLE_PACKAGES: &str = include_str!("../sample-packages.sh");
+/// Shell functions that make releases and packages of the agent.
+pub const SAMPLE_RELEASES: &str = include_str!("../sample-releases.sh");
 const FINGERPRINT_PROMPT: &str = "'s own screen (Enter to skip): ";
 const CONFIRM_PROMPT: &str = "Type yes to ";
 const APPROVE_SPELLINGS: [&str; 2] = [" machines approve", " onboarding --approve"];

@@ -33,6 +33,7 @@ fn exposure_is_at_most(limit: u32, name: &str) {
 #[test]
 fn the_agent_is_exposed_by_at_most_2_5() {
     exposure_is_at_most(25, "lucia-node-agent.service");
+    exposure_is_at_most(25, "lucia-agent-watch.service");
 }
 
 // spec: SD-11
@@ -53,7 +54,7 @@ fn the_worker_is_exposed_by_at_most_1_5() {
 #[test]
 fn every_hardening_line_is_explained() {
     let readme = fs::read_to_string(workspace().join("systemd/README.md")).unwrap();
-    for name in UNITS.map(|(unit, _, _)| unit).into_iter().chain([USER_UNIT]) {
+    for name in UNITS.map(|(unit, _, _)| unit).into_iter().chain([USER_UNIT, "lucia-agent-watch.service"]) {
         let text = fs::read_to_string(unit_path(name)).unwrap();
         let service = text.split("[Service]").nth(1).unwrap().split("[Install]").next().unwrap();
         for key in service.lines().filter_map(|line| line.split_once('=')).map(|(key, _)| key) {

@@ -47,4 +47,6 @@ macro_rules! test_groups {
     };
 }
 
-test_groups!(worker, controller, ctl, page, updates, scale, flood, strangers, waiting, downloads, started, agent);
+test_groups!(
+    worker, controller, ctl, page, updates, scale, flood, strangers, waiting, downloads, started, agent, rollback
+);

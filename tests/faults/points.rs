@@ -116,6 +116,7 @@ pub(crate) const FILES: &[(Program, &str, &[DurableOp])] = {
         (Agent, "machine/disk/usr/lib/lucia/agent/lucia-node-agent", &[Replace]),
         (Agent, "machine/disk/usr/lib/lucia/agent/release.json", &[Replace]),
         (Agent, "machine/disk/usr/lib/systemd/system/lucia-node-agent.service", &[Replace]),
+        (Agent, "machine/disk/usr/lib/systemd/system/lucia-agent-watch.service", &[Replace]),
         (Agent, "machine/disk/usr/lib/tmpfiles.d/lucia-node-agent.conf", &[Replace]),
         (Agent, "machine/disk/etc/hostname", &[Replace]),
         (Agent, "machine/disk/etc/machine-id", &[Replace]),
@@ -245,6 +246,8 @@ pub(crate) const WRITES: &[(&str, usize)] = &[
     ("agent/src/directory/files.rs", 1),
     ("agent/src/host/state.rs", 12),
     ("agent/src/host/status.rs", 2),
+    // For releases and their trials, agent/src/release/store/tests.rs walks them (SU-3).
+    ("agent/src/host/target.rs", 2),
     ("agent/src/identity/accept.rs", 1),
     ("agent/src/identity/installed.rs", 1),
     ("agent/src/identity/key.rs", 2),
@@ -252,7 +255,6 @@ pub(crate) const WRITES: &[(&str, usize)] = &[
     ("agent/src/identity/rekey.rs", 2),
     ("agent/src/identity/starts.rs", 2),
     ("agent/src/install/mod.rs", 1),
-    ("agent/src/install/target.rs", 2),
     // `join` and `leave`: tests/it/join.rs walks them (JN-604, JN-613).
     ("agent/src/join/leave.rs", 1),
     ("agent/src/join/trust.rs", 2),
@@ -311,8 +313,11 @@ pub(crate) const WRITES: &[(&str, usize)] = &[
     // `setup` creates each file once, or replaces its list of names, and is safe to repeat. ST-604 kills it at each sync.
     ("worker/src/cli/setup/root_key.rs", 3),
     ("worker/src/cli/setup/steps.rs", 2),
+    // In /run, and rewritten by each start.
+    ("agent/src/release/report.rs", 1),
     // These only call a wrapper, of the same name, around a write that is counted above.
     ("agent/src/managed/results.rs", 1),
+    ("agent/src/managed/trial.rs", 1),
     ("controller/src/parts/enrollment/mod.rs", 1),
     ("controller/src/parts/mod.rs", 1),
     ("controller/src/store/passkeys.rs", 1),

@@ -63,6 +63,7 @@ const ORDER: &[(&str, &[&str])] = &[
             "apt",
             "systemd",
             "docker",
+            "release",
             "directory",
             "keys",
             "client",

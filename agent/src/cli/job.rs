@@ -12,6 +12,7 @@ use crate::host::root::Root;
 use crate::host::state::StateDir;
 use crate::orders;
 use crate::orders::job::process::JobProcess;
+use crate::orders::job::self_test_job;
 use crate::orders::record::{LoadedRecord, OrderRecord, verified_body};
 
 /// Returns the body of a queued job that no owner has stopped.
@@ -23,6 +24,13 @@ fn queued_job_body(state: &StateDir, order: OrderId) -> Option<Body> {
 pub(super) fn run(root: &Root, order: OrderId) -> Result<(), Exit> {
     disable_core_dumps_and_ptrace()?;
     let state = StateDir::open(root)?;
+    if order == self_test_job().order {
+        return build_runtime()?.block_on(async {
+            let process = JobProcess::record_start(root, self_test_job())?;
+            let summary = process.build_summary(JobEnd::Done);
+            Ok(process.record_end(summary)?)
+        });
+    }
     let not_queued = || Exit::failed(format!("no job is queued for order {}", order.verification_code()));
     let body = queued_job_body(&state, order).ok_or_else(not_queued)?;
     let job = orders::job_for_order(order, &body).ok_or_else(not_queued)?;

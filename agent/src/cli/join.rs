@@ -16,7 +16,7 @@ use crate::directory::ldap::Ldaps;
 use crate::directory::{files, sshd};
 use crate::host::error_chain;
 use crate::host::read;
-use crate::host::root::Root;
+use crate::host::root::{AGENT_ENABLED, Root};
 use crate::host::state::{StateDir, StateFile};
 use crate::host::status::{self, AgentPhase, AgentStatus, StatusFile};
 use crate::identity::installed::InstalledFacts;
@@ -44,7 +44,6 @@ const SSHD_CONFIG_MAX: u64 = 1 << 20;
 const EXIT_TIMED_OUT: u8 = 30;
 /// Long enough for sssd to start and answer.
 const FIRST_HEARTBEAT: Duration = Duration::from_secs(120);
-const ENABLED: &str = "etc/systemd/system/multi-user.target.wants/lucia-node-agent.service";
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
@@ -206,7 +205,7 @@ fn print_summary(root: &Root, facts: &InstalledFacts, status: &AgentStatus, choi
     let accounts: Vec<_> = policy::read(root).local_accounts.iter().map(ToString::to_string).collect();
     let accounts = if accounts.is_empty() { "none (see --ssh-account)".to_owned() } else { accounts.join(", ") };
     print(&format!("Local accounts that owners may give SSH keys: {accounts}."));
-    if !root.join(ENABLED).exists() {
+    if !root.join(AGENT_ENABLED).exists() {
         print("The agent will not start at boot until you run `systemctl enable lucia-node-agent`.");
     }
     if let Some(joined) = facts.joined.as_ref().filter(|joined| joined.name != facts.hostname) {

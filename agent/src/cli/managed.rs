@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Duration;
 
 use lucia_daemon::clock::SystemClock;
 use lucia_daemon::exit::Exit;
@@ -17,8 +18,10 @@ use crate::client::config::TrustConfig;
 use crate::client::tls::{self, TlsTransport};
 use crate::directory::ldap::Ldaps;
 use crate::host::boot::{self, BootId};
+use crate::host::build::has_test_fault;
 use crate::host::root::Root;
 use crate::host::run::{DaemonRun, RunExit};
+use crate::host::shortened_for_tests;
 use crate::host::state::StateDir;
 use crate::host::status::{self, AgentPhase, AgentStatus, StatusFile};
 use crate::identity::{Identity, key};
@@ -117,6 +120,12 @@ fn initial_status(
 
 fn run_daemon(root: &Root, start_uptime_secs: u64) -> Result<(), Exit> {
     disable_core_dumps_and_ptrace()?;
+    if has_test_fault("exit-at-once") {
+        return Err(Exit::new(101, "this build is broken on purpose"));
+    }
+    while has_test_fault("hang-at-start") {
+        std::thread::park();
+    }
     let facts = StartFacts::read(root)?;
     // Reject a copy of the program at another path before it reads any of the node's state.
     start::check_program_path(&facts).map_err(|error| Exit::from_error(error.exit_code(), &error))?;
@@ -179,6 +188,12 @@ fn run_daemon(root: &Root, start_uptime_secs: u64) -> Result<(), Exit> {
             }),
             _ = terminate.recv() => {}
             _ = interrupt.recv() => {}
+            () = tokio::time::sleep(shortened_for_tests("exit-later", Duration::from_secs(60))), if has_test_fault("exit-later") => {
+                return Err(Exit::new(101, "this build is broken on purpose"));
+            }
+        }
+        if has_test_fault("hang-at-stop") {
+            std::future::pending::<()>().await;
         }
         shared.notify.notify_stopping();
         Ok(())
@@ -202,7 +217,7 @@ mod tests {
     fn runs_in_the_same_second_stay_distinct() {
         let boot: BootId = "00000000-0000-4000-8000-000000000001".parse().unwrap();
         let run = |began| DaemonRun { boot_id: boot.clone(), began, heartbeat: None };
-        let stopped = RunExit::new(&run(100), None, std::time::Duration::from_secs(100), 0, String::new());
+        let stopped = RunExit::new(&run(100), None, Duration::from_secs(100), 0, String::new());
         let before = AgentStatus { run: Some(run(100)), ended: Some(stopped), ..AgentStatus::default() };
         let second =
             initial_status(Some(before), boot.clone(), 100, &lucia_proto::test_support::TestNode::new(1).node_id);

@@ -71,7 +71,7 @@ Exit codes:
 
 /// Node agent for Lucia Nodes: joins a fleet, reports status and runs signed orders.
 #[derive(Debug, Parser)]
-#[command(name = "lucia-node-agent", version, after_help = AFTER_HELP, max_term_width = 100)]
+#[command(name = "lucia-node-agent", version = crate::host::build::version(), after_help = AFTER_HELP, max_term_width = 100)]
 struct Cli {
     #[command(subcommand)]
     verb: Verb,
@@ -156,6 +156,12 @@ enum Verb {
         #[arg(long, conflicts_with = "yes")]
         finish: bool,
     },
+    /// End the trial of a new agent
+    #[command(after_help = releases::EXAMPLES)]
+    Release {
+        #[command(subcommand)]
+        verb: releases::ReleaseVerb,
+    },
     /// Make the package's agent the current release, unless a newer one is; the package runs this for you
     Adopt {
         /// The directory with the program and its release.json
@@ -168,6 +174,13 @@ enum Verb {
         /// The package's version
         #[arg(value_name = "VERSION")]
         package_version: String,
+    },
+    /// Print the archive of a release
+    #[command(hide = true)]
+    PackRelease {
+        /// The directory with the program and its release.json
+        #[arg(value_name = "DIR")]
+        dir: PathBuf,
     },
     /// Print the man page, or write all pages to a directory
     #[command(hide = true)]
@@ -236,8 +249,10 @@ fn run(verb: Verb, root: &Root) -> Result<(), Exit> {
         Verb::Policy { verb } => policy::run(root, verb),
         Verb::Rekey { finish: true, .. } => installer::finish_rekey(root),
         Verb::Rekey { yes, .. } => rekey::run(root, yes),
+        Verb::Release { verb } => releases::run(root, verb),
         Verb::Adopt { package } => releases::adopt_package_release(root, &package),
         Verb::DescribeRelease { package_version } => releases::print_own_release_json(root, &package_version),
+        Verb::PackRelease { dir } => releases::print_archive(&dir),
         Verb::Man { into } => lucia_manual::run_man_command(command(), into.as_deref()).map_err(Exit::from),
         Verb::ManagedRun => managed::run(root),
         Verb::CheckUpdates { refresh } => show::print_json(

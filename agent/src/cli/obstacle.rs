@@ -12,6 +12,7 @@ use crate::host::root::Root;
 use crate::host::state::{StateDir, StateFile};
 use crate::host::status::AgentStatus;
 use crate::join::sandbox::{SANDBOX_HINT, SandboxError, try_unit_sandbox};
+use crate::systemd::program::AGENT_UNIT;
 
 /// Why `systemctl start` would not help.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -22,6 +23,11 @@ pub(super) enum StartObstacle {
     Sandbox(SandboxError),
 }
 
+/// Returns whether a unit is masked in `etc`, or until the next boot in `run`.
+pub(super) fn masked_in(root: &Root, dir: &str, unit: &str) -> bool {
+    fs::read_link(root.join(dir).join("systemd/system").join(unit)).is_ok_and(|target| target == Path::new("/dev/null"))
+}
+
 impl StartObstacle {
     /// Returns `None` on a machine that is not a node, where the unit is not meant to start.
     pub(super) fn find(root: &Root) -> Option<Self> {
@@ -29,10 +35,7 @@ impl StartObstacle {
         if !has(StateFile::Installed) {
             return (has(StateFile::Certificate) && !has(StateFile::Leaving)).then_some(Self::NotJoined);
         }
-        let is_masked_in = |dir: &str| {
-            let link = fs::read_link(root.join(dir).join("systemd/system/lucia-node-agent.service"));
-            link.is_ok_and(|target| target == Path::new("/dev/null"))
-        };
+        let is_masked_in = |dir| masked_in(root, dir, AGENT_UNIT);
         if is_masked_in("etc") || is_masked_in("run") {
             return Some(Self::Masked { until_reboot: !is_masked_in("etc") });
         }

@@ -19,6 +19,7 @@ use crate::host::state::StateDir;
 use crate::host::status::{self, AgentStatus, NameMismatch, OwnersStatus, RecentOrder};
 use crate::inventory;
 use crate::managed::keys::UNORDERED_HINT;
+use crate::release::history::{History, Trial, TrialOutcome};
 
 pub(super) fn print(text: &str) {
     // A closed pipe only means that the reader has seen enough.
@@ -36,6 +37,8 @@ struct StatusJson<'a> {
     #[serde(flatten)]
     status: Option<&'a AgentStatus>,
     health: &'a Health,
+    #[serde(rename = "lastUpdate", skip_serializing_if = "Option::is_none")]
+    last_update: Option<&'a Trial>,
 }
 
 /// Prints the status, and exits with 1 unless the agent is healthy.
@@ -43,6 +46,7 @@ fn print_and_check_health(
     root: &Root,
     json: bool,
     render: impl FnOnce(&HealthInput<'_>, &Health) -> String,
+    shows_update: fn(&Trial) -> bool,
 ) -> Result<(), Exit> {
     // Check the lock first: a daemon that exits in between has already recorded why.
     let lock_owner = StateDir::subcommand_holding_lock(root)?;
@@ -60,20 +64,27 @@ fn print_and_check_health(
         now: SystemClock.now(),
     };
     let health = input.diagnose();
+    let history = History::read_or_empty(root);
+    let last_update = history.trials.last();
     if json {
-        print_json(&StatusJson { status: input.status, health: &health })?;
+        print_json(&StatusJson { status: input.status, health: &health, last_update })?;
     } else {
         print(&render(&input, &health));
+        if let Some(trial) = last_update.filter(|trial| shows_update(trial)) {
+            print(&format!("Last update of the agent: {}.", escape(&trial.describe())));
+        }
     }
     if health.healthy { Ok(()) } else { Err(Exit::silent(1)) }
 }
 
 pub(super) fn print_status(root: &Root, json: bool) -> Result<(), Exit> {
-    print_and_check_health(root, json, format_status_table)
+    print_and_check_health(root, json, format_status_table, |_| true)
 }
 
 pub(super) fn print_diagnosis(root: &Root, json: bool) -> Result<(), Exit> {
-    print_and_check_health(root, json, format_diagnosis)
+    print_and_check_health(root, json, format_diagnosis, |trial| {
+        matches!(trial.outcome(), None | Some(TrialOutcome::RolledBack))
+    })
 }
 
 pub(super) fn print_inventory(root: &Root, json: bool) -> Result<(), Exit> {

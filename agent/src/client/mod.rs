@@ -6,6 +6,7 @@
 
 pub mod clock;
 pub mod config;
+pub mod download;
 pub mod hint;
 pub mod proxy;
 pub mod retry;

@@ -8,10 +8,11 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use hyper::body::Incoming;
 use hyper::header::{ACCEPT, CONTENT_TYPE, HOST, HeaderMap, RETRY_AFTER};
 use lucia_daemon::dial::{ConnectError, Dialer};
 use lucia_daemon::failure::{Failure, OrFailed as _};
-use lucia_daemon::http::{Connection, Stream};
+use lucia_daemon::http::{Connection, Stream, read_body};
 use lucia_daemon::tls::{FetchRootError, TlsFailure, classify_error, http_client_config};
 use lucia_proto::base::challenge::NEXT_CHALLENGE_HEADER;
 use lucia_proto::base::digest::Digest;
@@ -195,7 +196,9 @@ impl ControllerRoute {
         address: SocketAddr,
         tcp: TcpStream,
     ) -> Result<Connection, TransportError> {
-        let tls = tls.connect(self.name.clone(), self.tunnel_if_proxied(tcp).await?).await;
+        let is_broken = crate::host::build::has_test_fault("no-tls");
+        let name = if is_broken { ServerName::from(address.ip()) } else { self.name.clone() };
+        let tls = tls.connect(name, self.tunnel_if_proxied(tcp).await?).await;
         let tls = tls.map_err(|source| self.tls_error(self.describe_address(address), source))?;
         Ok(Connection::start(Box::new(tls)).await?)
     }
@@ -217,26 +220,36 @@ impl ControllerRoute {
 
 impl TlsTransport {
     async fn send_and_receive(&mut self, request: &Request) -> Result<Response, TransportError> {
-        // Detect a connection that the peer has closed before sending anything on it.
-        let mut existing = self.connection.take();
-        if let Some(connection) = &mut existing
-            && !connection.is_open().await
-        {
-            existing = None;
-        }
-        let mut connection = match existing {
-            Some(connection) => connection,
-            None => self.connect().await?,
-        };
+        let mut connection = self.take_or_open_connection().await?;
         let (head, body) = connection.send(self.to_http_request(request)?, ANSWER_MAX).await?.into_parts();
         self.connection = Some(connection);
-        Ok(Response {
-            status: head.status.as_u16(),
-            json: header_text(&head.headers, CONTENT_TYPE.as_str()).is_some_and(is_json),
-            next_challenge: header_text(&head.headers, NEXT_CHALLENGE_HEADER).map(str::to_owned),
-            retry_after: header_text(&head.headers, RETRY_AFTER.as_str()).and_then(parse_retry_after),
-            body: body.to_vec(),
-        })
+        Ok(to_response(&head, &body))
+    }
+
+    /// Sends a request for a file. Returns its body, unread, or else the response that came instead. The connection is
+    /// not used again.
+    pub(super) async fn open_stream(
+        &mut self,
+        request: &Request,
+    ) -> Result<Result<Incoming, Response>, TransportError> {
+        let opened = async {
+            let mut connection = self.take_or_open_connection().await?;
+            let (head, body) = connection.send_streaming(self.to_http_request(request)?).await?.into_parts();
+            let is_file = head.status == 200
+                && header_text(&head.headers, CONTENT_TYPE.as_str()) == Some("application/octet-stream");
+            Ok(if is_file { Ok(body) } else { Err(to_response(&head, &read_body(body, ANSWER_MAX).await?)) })
+        };
+        tokio::time::timeout(ATTEMPT_TIMEOUT, opened).await.unwrap_or(Err(TransportError::Timeout(ATTEMPT_TIMEOUT)))
+    }
+
+    async fn take_or_open_connection(&mut self) -> Result<Connection, TransportError> {
+        // Detect a connection that the peer has closed before sending anything on it.
+        if let Some(mut connection) = self.connection.take()
+            && connection.is_open().await
+        {
+            return Ok(connection);
+        }
+        self.connect().await
     }
 
     fn to_http_request(&self, request: &Request) -> Result<hyper::Request<Vec<u8>>, TransportError> {
@@ -261,6 +274,16 @@ impl Transport for TlsTransport {
     async fn send(&mut self, request: &Request) -> Result<Response, TransportError> {
         let limit = ATTEMPT_TIMEOUT + request.long_poll;
         tokio::time::timeout(limit, self.send_and_receive(request)).await.unwrap_or(Err(TransportError::Timeout(limit)))
+    }
+}
+
+fn to_response(head: &http::response::Parts, body: &[u8]) -> Response {
+    Response {
+        status: head.status.as_u16(),
+        json: header_text(&head.headers, CONTENT_TYPE.as_str()).is_some_and(is_json),
+        next_challenge: header_text(&head.headers, NEXT_CHALLENGE_HEADER).map(str::to_owned),
+        retry_after: header_text(&head.headers, RETRY_AFTER.as_str()).and_then(parse_retry_after),
+        body: body.to_vec(),
     }
 }
 

@@ -1,6 +1,7 @@
 //! The machine the agent runs on: the only place that touches the operating system by name.
 
 pub mod boot;
+pub mod build;
 pub mod command;
 pub mod etc;
 pub(crate) mod read;
@@ -10,6 +11,7 @@ pub mod run;
 pub(crate) mod scratch;
 pub mod state;
 pub mod status;
+pub mod target;
 pub mod write_error;
 
 use std::fs::File;

@@ -4,6 +4,10 @@ use std::path::{Path, PathBuf};
 
 /// The agent's required path on an installed system.
 pub const AGENT_BINARY: &str = "/usr/lib/lucia/agent/lucia-node-agent";
+/// The agent's releases, and the links to them.
+pub const RELEASES_HOME: &str = "/usr/lib/lucia";
+/// The link that exists while the agent's unit is enabled.
+pub const AGENT_ENABLED: &str = "/etc/systemd/system/multi-user.target.wants/lucia-node-agent.service";
 /// Where jobs record their start, output and end.
 pub const JOBS: &str = "/var/lib/lucia/agent/jobs";
 

@@ -80,12 +80,15 @@ state_files! {
 
 impl StateFile {
     /// Returns the newest format that this agent reads. A file without a version has the first format.
-    const fn newest_readable_format(self) -> FormatVersion {
-        FormatVersion::in_schema_version_field(match self {
+    /// During its trial an agent must not write a newer one than the former release reads; see
+    /// `release::may_write_orders_format`.
+    #[must_use]
+    pub const fn newest_format(self) -> u64 {
+        match self {
             Self::Orders => 4,
             Self::Installed => 2,
             _ => 1,
-        })
+        }
     }
 
     const fn hint(self) -> &'static str {
@@ -133,6 +136,9 @@ pub enum StateError {
     /// A file has unexpected contents, or a value cannot be serialized.
     #[error("{} is damaged; {}", .0.as_str(), .0.hint())]
     Malformed(StateFile, #[source] JsonError),
+    /// The release before this one could not read the file after a rollback.
+    #[error("orders.json gets its new format only once this release of the agent is confirmed")]
+    Unconfirmed,
     /// A test simulated a crash between two steps.
     #[error(transparent)]
     Crashed(#[from] Crashed),
@@ -198,6 +204,11 @@ impl StateDir {
 
     /// Fails if a newer agent has written to the directory. Unreadable files are left for their readers to report.
     fn reject_newer_format(self) -> Result<Self, StateError> {
+        if super::build::has_test_fault("unreadable-state") {
+            return json::from_str(" ", 1, 1)
+                .map(|()| self)
+                .map_err(|error| StateError::Malformed(StateFile::Installed, error));
+        }
         for file in StateFile::ALL.iter().copied() {
             if let Err(error @ StateError::Read(ReadError::Newer { .. })) = self.read(file) {
                 return Err(error);
@@ -283,7 +294,7 @@ impl StateDir {
             &file.file_name()?,
             file.max_bytes(),
             FileRules::private(),
-            file.newest_readable_format(),
+            FormatVersion::in_schema_version_field(file.newest_format()),
         );
         loaded.map(FileContents::into_bytes).map_err(StateError::Read)
     }
@@ -479,17 +490,14 @@ mod tests {
                 let text = format!(r#"{{"schemaVersion":{format},"later":[]}}"#);
                 state.replace(file, text.as_bytes()).unwrap();
             };
-            put(file.newest_readable_format().max_supported());
-            put(file.newest_readable_format().max_supported() + 1);
+            put(file.newest_format());
+            put(file.newest_format() + 1);
             for refused in [StateDir::open(&root), StateDir::lock(&root, "test")] {
                 let Err(StateError::Read(ReadError::Newer { path, found, known })) = refused else {
                     panic!("{file:?}")
                 };
                 assert!(path.ends_with(file.as_str()));
-                assert_eq!(
-                    (found, known),
-                    (file.newest_readable_format().max_supported() + 1, file.newest_readable_format().max_supported())
-                );
+                assert_eq!((found, known), (file.newest_format() + 1, file.newest_format()));
             }
         }
     }

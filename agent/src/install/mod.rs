@@ -5,9 +5,7 @@
 
 pub mod discover;
 pub mod guard;
-pub mod releases;
 pub mod stage;
-pub mod target;
 pub mod wait;
 
 use lucia_proto::base::ids::{RequestId, TaskId};

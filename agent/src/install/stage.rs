@@ -13,8 +13,6 @@ use lucia_proto::node::report::{Progress, Purpose};
 use lucia_proto::pki::key::PrivateKey;
 use thiserror::Error;
 
-use super::releases::{self, Release};
-use super::target::InstallTarget;
 use super::{Installation, fetch_machine_state};
 use crate::client::config::{DEFAULT_ROOT_FILE, STAGED_PROXY_CA, TrustConfig};
 use crate::client::transport::Transport;
@@ -22,12 +20,16 @@ use crate::client::{CallError, Client};
 use crate::host::boot::{BootId, MachineId};
 use crate::host::root::AGENT_BINARY;
 use crate::host::state::StateDir;
+use crate::host::target::InstallTarget;
 use crate::identity::installed::InstalledFacts;
 use crate::identity::key;
 use crate::owners::policy;
+use crate::release::{self, store};
+use crate::systemd::program::{AGENT_UNIT, WATCHER_UNIT};
 
 /// The shipped systemd unit.
 pub const UNIT: &str = include_str!("../../../systemd/lucia-node-agent.service");
+const WATCHER: &str = include_str!("../../../systemd/lucia-agent-watch.service");
 /// The shipped tmpfiles configuration for the agent's directories.
 pub const TMPFILES: &str = include_str!("../../../systemd/lucia-node-agent.tmpfiles");
 /// Maximum length of a progress message.
@@ -190,12 +192,14 @@ pub fn write_agent_files(
     inputs: StageInputs<'_>,
 ) -> Result<InstalledFacts, StageError> {
     // If the installer put the package on the target, dpkg owns these files.
-    if !releases::has_packaged_agent(target)? {
-        let release = Release::from_program(inputs.program, env!("CARGO_PKG_VERSION"))?;
-        release.write_to_target(target, "usr/lib/lucia/agent", inputs.program)?;
+    if !store::has_linked_agent(target)? {
+        let release = release::describe_own_program(inputs.program.to_vec(), crate::host::build::version())?;
+        store::write_release(target, "usr/lib/lucia/agent", &release)?;
         // Lets an operator on the node run `lucia-node-agent why`.
         target.write_symlink("usr/bin", "lucia-node-agent", AGENT_BINARY)?;
-        target.write_file("usr/lib/systemd/system", "lucia-node-agent.service", UNIT.as_bytes(), 0o644)?;
+        target.write_file("usr/lib/systemd/system", AGENT_UNIT, UNIT.as_bytes(), 0o644)?;
+        target.write_file("usr/lib/systemd/system", WATCHER_UNIT, WATCHER.as_bytes(), 0o644)?;
+        enable_unit(target, WATCHER_UNIT)?;
         target.write_file("usr/lib/tmpfiles.d", "lucia-node-agent.conf", TMPFILES.as_bytes(), 0o644)?;
     }
     let mut config = inputs.trust.config.clone();
@@ -219,11 +223,7 @@ pub fn write_agent_files(
         Some(_) => return Err(StageError::OtherKey),
     }
     crash_point!("agent/key-staged", state.path()).map_err(Failure::from)?;
-    target.write_symlink(
-        "etc/systemd/system/multi-user.target.wants",
-        "lucia-node-agent.service",
-        "/usr/lib/systemd/system/lucia-node-agent.service",
-    )?;
+    enable_unit(target, AGENT_UNIT)?;
     let facts = InstalledFacts {
         schema_version: None,
         joined: None,
@@ -236,6 +236,10 @@ pub fn write_agent_files(
     facts.write(&state).or_failed(STATE_WRITE_FAILED)?;
     crash_point!("agent/staged", state.path()).map_err(Failure::from)?;
     Ok(facts)
+}
+
+fn enable_unit(target: &InstallTarget, unit: &str) -> Result<(), Failure> {
+    target.write_symlink("etc/systemd/system/multi-user.target.wants", unit, &format!("/usr/lib/systemd/system/{unit}"))
 }
 
 /// Returns the target's machine id, creating one if needed: installers leave the file empty or `uninitialized`.

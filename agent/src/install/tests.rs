@@ -19,13 +19,13 @@ use lucia_proto::test_support::{TestCa, TestNode, key};
 
 use super::guard::GuardRefusal;
 use super::stage::{StageError, StageInputs};
-use super::target::{InstallTarget, TargetError};
 use super::*;
 use crate::client::config::{Config, TrustConfig};
 use crate::client::fake::{FakeController, FakeReply, START, SeenCall, TestClock, with_challenges};
 use crate::client::retry::Backoff;
 use crate::host::scratch::Scratch;
 use crate::host::state::StateFile;
+use crate::host::target::{InstallTarget, TargetError};
 use crate::install::wait::WaitError;
 use crate::owners::policy;
 

@@ -15,6 +15,7 @@ use lucia_proto::base::limits::{HEARTBEAT_GAP, HEARTBEAT_INTERVAL};
 use lucia_proto::base::names::Hostname;
 use lucia_proto::calls::Endpoint;
 use lucia_proto::node::agent;
+use lucia_proto::node::agent_update::PACKAGE_VERSION;
 use lucia_proto::node::heartbeat::{DirectoryReport, Heartbeat, HeartbeatFields, Runtime, RuntimeState};
 use lucia_proto::node::queries::QueryKind;
 use lucia_proto::node::report::Purpose;
@@ -67,6 +68,7 @@ pub struct HeartbeatContent<'a> {
     pub starts: Option<&'a StartHistory>,
     pub directory: Option<DirectoryReport>,
     pub orders: Option<OrdersReport>,
+    pub release: Option<Digest>,
     pub extensions: Extensions,
 }
 
@@ -80,7 +82,7 @@ pub fn build_heartbeat(
     readings: &Readings,
     content: HeartbeatContent<'_>,
 ) -> Result<Heartbeat, OutOfBounds> {
-    let HeartbeatContent { details, starts, directory, orders, extensions } = content;
+    let HeartbeatContent { details, starts, directory, orders, release, extensions } = content;
     Heartbeat::try_from(HeartbeatFields {
         node_id: node_id.clone(),
         purpose: Purpose::Heartbeat,
@@ -104,7 +106,7 @@ pub fn build_heartbeat(
             gpus: Vec::new(),
         }),
         updates: None,
-        agent_release: None,
+        agent_release: release,
         cpu_percent: readings.cpu_percent,
         cpu_temperature_celsius: readings.cpu_temperature_celsius,
         gpu_percent: readings.gpu_percent,
@@ -284,7 +286,14 @@ impl<'a, T: Transport> HeartbeatLoop<'a, T> {
         let drawn = inbox.needs_nonce(since_boot).then(random::bytes).transpose();
         let drawn = drawn.inspect_err(|error| tracing::warn!("{}", crate::host::error_chain(error))).ok().flatten();
         let mut orders = inbox.build_report(drawn.as_deref(), since_boot);
-        let mut extensions = agent::heartbeat_extensions(env!("CARGO_PKG_VERSION"), &policy.rules);
+        let mut extensions = agent::heartbeat_extensions(crate::host::build::version(), &policy.rules);
+        let release = self.shared.release.borrow().clone();
+        if let Some(package) = release.package {
+            extensions = extensions.with(PACKAGE_VERSION, package.as_str());
+        }
+        if let Some(update) = release.last_update {
+            extensions = update.add_to(extensions);
+        }
         if let Ok(system) = nix::sys::utsname::uname() {
             extensions = extensions.with(agent::KERNEL, &system.release().to_string_lossy());
         }
@@ -319,6 +328,7 @@ impl<'a, T: Transport> HeartbeatLoop<'a, T> {
             starts: Some(starts),
             directory,
             orders: Some(orders),
+            release: release.running,
             extensions,
         };
         let report = build_heartbeat(self.client.node_id(), hostname, &readings, content);

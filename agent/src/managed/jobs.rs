@@ -6,6 +6,8 @@ use std::time::Duration;
 
 use lucia_daemon::failure::Failure;
 use lucia_proto::node::heartbeat::Message;
+use lucia_proto::node::logs::{LogSource, Logs};
+use lucia_proto::node::output::OutputBuffer;
 use lucia_proto::node::results::{JobEnd, JobSummary};
 use lucia_proto::orders::{OrderId, OrderKind};
 use tokio::time::timeout;
@@ -15,18 +17,23 @@ use crate::host::root::Root;
 use crate::host::write_error::{disk_state_unknown, tolerate_write_error};
 use crate::host::{boot, error_chain};
 use crate::orders::job::files::{JobFile, JobFiles, OUTPUTS_WAITING_MAX};
-use crate::orders::job::{Clearance, JobPhase, JobStep, next_step};
+use crate::orders::job::{Clearance, JobPhase, JobStep, end_by_verdict, next_step};
 use crate::orders::job_for_order;
 use crate::orders::record::{OrderRecord, verified_body};
 use crate::owners::OrderInbox;
-use crate::systemd::JobRunner;
+use crate::queries::logs;
+use crate::release::history::{History, Trial, TrialOutcome};
 use crate::systemd::job::Job;
+use crate::systemd::program::AGENT_UNIT;
+use crate::systemd::{JobRunner, Runner};
 
 /// The polling interval grows from the first value to the second, since most scripts are short.
 const POLL: (Duration, Duration) = (Duration::from_millis(40), Duration::from_secs(1));
 const IDLE: Duration = Duration::from_secs(60);
 /// Maximum attempts to have PID 1 start a job's unit.
 const STARTS_MAX: u8 = 5;
+/// How many lines of a rolled-back agent's log its job reports.
+const LOG_LINES: usize = 20;
 pub(super) const JOBS_HINT: &str =
     "check `systemctl status dbus` and the disk space for /var/lib/lucia; the agent retries";
 
@@ -47,9 +54,11 @@ struct OpenJob {
     unit: String,
     phase: JobPhase,
     file: JobFile,
+    /// The trial of the agent that it installed.
+    trial: Option<Trial>,
 }
 
-impl<'a, R: JobRunner> JobsLoop<'a, R> {
+impl<'a, R: Runner + JobRunner> JobsLoop<'a, R> {
     pub(super) const fn new(
         runner: &'a R,
         root: &'a Root,
@@ -75,12 +84,16 @@ impl<'a, R: JobRunner> JobsLoop<'a, R> {
 
     async fn tick(&mut self) -> Result<(), Failure> {
         let open = self.observe_open_jobs().await?;
-        let running = open.iter().filter(|one| one.phase == JobPhase::Running).map(|one| one.order).collect();
+        let is_running = |one: &&OpenJob| matches!(one.phase, JobPhase::Running | JobPhase::OnTrial);
+        let running = open.iter().filter(is_running).map(|one| one.order).collect();
         self.shared.outbox.send_modify(|outbox| outbox.running = running);
-        let is_active = |one: &&OpenJob| matches!(one.phase, JobPhase::Starting | JobPhase::Running);
-        let mut active: Vec<_> = open.iter().filter(is_active).filter_map(|one| Some(one.job?.kind)).collect();
-        self.shared.updates.installing.send_replace(active.contains(&OrderKind::InstallUpdates));
-        for OpenJob { order, job, unit, phase, mut file } in open {
+        let is_active = |one: &&OpenJob| is_running(one) || one.phase == JobPhase::Starting;
+        let mut active: Vec<_> = open.iter().filter(is_active).filter_map(|one| one.job).collect();
+        self.shared
+            .updates
+            .installing
+            .send_replace(active.iter().any(|job: &Job| job.kind == OrderKind::InstallUpdates));
+        for OpenJob { order, job, unit, phase, mut file, trial } in open {
             let stopped = self
                 .inbox
                 .borrow()
@@ -90,7 +103,7 @@ impl<'a, R: JobRunner> JobsLoop<'a, R> {
             match (next_step(phase, stopped, || self.start_clearance(job, &active)), job) {
                 (JobStep::Wait, _) | (JobStep::Start, None) => continue,
                 (JobStep::Start, Some(job)) => {
-                    active.push(job.kind);
+                    active.push(job);
                     *self.start_attempts.entry(order).or_default() += 1;
                     self.runner.start_job(&job).await?;
                 }
@@ -102,10 +115,16 @@ impl<'a, R: JobRunner> JobsLoop<'a, R> {
                         started_at: file.start.as_ref().map(|start| start.at),
                         ..JobSummary::new(end, self.shared.clock.now())
                     });
+                    self.apply_verdict(&mut file, trial.as_ref()).await;
                     JobFiles::open_or_create(self.root)?.write(order, &file)?;
                     self.queue_result_for_upload(order, &file)?;
                 }
-                (JobStep::Report, _) => self.queue_result_for_upload(order, &file)?,
+                (JobStep::Report, _) => {
+                    if self.apply_verdict(&mut file, trial.as_ref()).await {
+                        JobFiles::open_or_create(self.root)?.write(order, &file)?;
+                    }
+                    self.queue_result_for_upload(order, &file)?;
+                }
             }
             self.pause = POLL.0;
         }
@@ -129,7 +148,10 @@ impl<'a, R: JobRunner> JobsLoop<'a, R> {
                 .or_else(|| Some(file.as_ref()?.start.as_ref()?.unit.clone()))
                 .unwrap_or_default();
             let phase = JobPhase::from_observed(file.as_ref(), units.live.get(&unit).map(String::as_str), &boot);
-            open.push(OpenJob { order, job, unit, phase, file: file.unwrap_or_default() });
+            // Read last: a job records its trial before it ends.
+            let trial = History::read_or_empty(self.root).trial_of_job(&unit).cloned();
+            let phase = phase.with_trial(trial.as_ref());
+            open.push(OpenJob { order, job, unit, phase, file: file.unwrap_or_default(), trial });
         }
         Ok(open)
     }
@@ -148,18 +170,51 @@ impl<'a, R: JobRunner> JobsLoop<'a, R> {
             .collect())
     }
 
-    fn start_clearance(&self, job: Option<Job>, running_kinds: &[OrderKind]) -> Clearance {
+    fn start_clearance(&self, job: Option<Job>, active: &[Job]) -> Clearance {
         let Some(job) = job else { return Clearance::Withdrawn("its order is damaged in orders.json".to_owned()) };
         let Some(certificate) = self.shared.certificate.borrow().clone() else { return Clearance::Later };
-        let is_full = running_kinds.iter().filter(|kind| **kind == job.kind).count() >= job.limits.at_once;
+        let is_full = active.iter().filter(|other| other.kind == job.kind).count() >= job.limits.at_once;
+        let can_replace_agent = |job: &Job| job.limits.sandbox.can_replace_agent();
+        let awaits_update = can_replace_agent(&job)
+            && (active.iter().any(can_replace_agent) || crate::release::has_watcher_link(self.root));
+        let is_rebooting = active.iter().any(|other| other.kind == OrderKind::Restart);
         // A reboot would cut the job off, and the other instance of a frozen identity may have the same queue.
-        if is_full || running_kinds.contains(&OrderKind::Restart) || self.shared.status().frozen {
+        if is_full || awaits_update || is_rebooting || self.shared.status().frozen {
             Clearance::Later
         } else if self.start_attempts.get(&job.order) >= Some(&STARTS_MAX) {
             Clearance::Unstartable
         } else {
             self.inbox.borrow().job_clearance(job.order, &certificate.hostname, self.shared.clock.since_boot())
         }
+    }
+
+    /// Ends a job by the verdict on the agent that it installed. Returns whether that changed its file.
+    async fn apply_verdict(&self, file: &mut JobFile, trial: Option<&Trial>) -> bool {
+        let Some(summary) = file.summary.as_ref().zip(trial).and_then(|(own, trial)| end_by_verdict(own, trial)) else {
+            return false;
+        };
+        if let Some(trial) = trial.filter(|trial| trial.outcome() == Some(TrialOutcome::RolledBack))
+            && let Some(log) = self.read_log_of_trial(trial).await
+        {
+            let mut output = OutputBuffer::default();
+            output.push(&file.output.unescaped_bytes());
+            output.push(format!("The last lines of the log of {}:\n{log}", trial.release.version).as_bytes());
+            file.output = output.snapshot();
+        }
+        file.summary = Some(summary);
+        true
+    }
+
+    /// Returns what the agent logged before its verdict, if the policy lets owners read that.
+    async fn read_log_of_trial(&self, trial: &Trial) -> Option<String> {
+        let source = LogSource::Unit(AGENT_UNIT.parse().ok()?);
+        if !self.inbox.borrow().read_policy().allows_log(&source) {
+            return None;
+        }
+        let (lines, until) = (LOG_LINES.try_into().ok()?, trial.verdict.as_ref().map(|verdict| verdict.at));
+        let query = Logs { source, lines, since: Some(trial.began_at), until, position: None };
+        let page = logs::read_page(&query, self.root, self.runner).await.ok()?;
+        Some(page.lines().iter().map(|line| format!("{}\n", line.text)).collect())
     }
 
     fn queue_result_for_upload(&mut self, order: OrderId, file: &JobFile) -> Result<(), Failure> {

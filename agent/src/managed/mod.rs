@@ -12,6 +12,7 @@
 //! | `jobs` | starts, adopts and stops jobs | with each reply; at least every second while there is a job |
 //! | `results` | reports on jobs and sends answers, until acknowledged | when there is something to send |
 //! | `updates` | has apt count the waiting updates | after 2 min, then 6 h ± a tenth; when asked; after an installation |
+//! | `trial` | reads the agent's own updates, and reports to the watcher | with each reply; twice a second during a trial |
 //! | `watchdog` | tells systemd that the loops make progress | half of `WatchdogSec=` |
 //!
 //! If any loop ends, the daemon exits. systemd restarts it unless an owner's order ended it. The daemon has no settings
@@ -28,6 +29,7 @@ mod requests;
 mod results;
 pub mod shared;
 pub mod start;
+mod trial;
 mod updates;
 pub mod usage;
 
@@ -48,6 +50,7 @@ use self::jobs::JobsLoop;
 use self::keys::KeysLoop;
 use self::shared::DaemonState;
 use self::start::VerifiedInstall;
+use self::trial::TrialLoop;
 use self::usage::Sampler;
 use crate::client::Client;
 use crate::client::retry::Backoff;
@@ -153,7 +156,10 @@ pub async fn run_loops_until_exit<T: Transport>(
         &shared.wake,
     );
     let results = results::upload_until_fatal_error(client(&for_reports), backoff(13, 4), &root, &shared, &inbox);
+    let running = crate::release::read_manifest(&root, crate::release::CURRENT).map(|manifest| manifest.id);
+    let trial = TrialLoop { runner: &runner, root: &root, shared: &shared, inbox: &inbox, key: &key, running };
 
+    trial.announce_start();
     shared.notify.notify_ready();
     shared.notify.set_status(shared.status().headline());
     let broke = |name: &str, why: String| ExitReason::LoopFailed(format!("the {name} loop ended: {why}"));
@@ -170,6 +176,7 @@ pub async fn run_loops_until_exit<T: Transport>(
         why = Box::pin(jobs.run_until_fatal_error()) => broke("jobs", why),
         why = Box::pin(results) => broke("results", why),
         why = Box::pin(updates) => broke("updates", why),
+        why = Box::pin(trial.run_forever()) => broke("trial", why),
         why = ping_watchdog_forever(&shared) => broke("watchdog", why),
     };
     match ending {

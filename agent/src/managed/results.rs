@@ -1,6 +1,7 @@
 //! The results loop: sends the outbox until the controller acknowledges it. Only then is a job forgotten.
 
 use std::cell::RefCell;
+use std::time::Duration;
 
 use lucia_daemon::failure::Failure;
 use lucia_proto::base::ids::StartId;
@@ -20,12 +21,16 @@ use crate::client::retry::{Backoff, RetryPolicy};
 use crate::client::transport::Transport;
 use crate::host::error_chain;
 use crate::host::root::Root;
+use crate::host::state::StateError;
 use crate::host::write_error::disk_state_unknown;
 use crate::orders::job::files::JobFiles;
 use crate::owners::OrderInbox;
 
 /// The space left in a call after certificates, proof and the list of running jobs.
 const BODY_BYTES_MAX: usize = RESULTS_CALL_MAX - CHAIN_PEM_MAX - 4096;
+
+/// The pause while a trial keeps a finished job in `orders.json`.
+const TRIAL_WAIT: Duration = Duration::from_secs(10);
 
 pub(super) async fn upload_until_fatal_error(
     mut client: Client<impl Transport>,
@@ -64,6 +69,7 @@ pub(super) async fn upload_until_fatal_error(
                 let _ = timeout(pause, shared.contact.subscribe().changed()).await;
             }
             Err(error) if disk_state_unknown(&error) => return error_chain(&*error),
+            Err(error) if matches!(error.downcast_ref(), Some(StateError::Unconfirmed)) => sleep(TRIAL_WAIT).await,
             Err(error) => {
                 shared.record_refusal("results", error_chain(&*error), JOBS_HINT);
                 sleep(backoff.next_delay(RetryPolicy::WAITING, None)).await;

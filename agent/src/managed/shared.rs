@@ -9,10 +9,12 @@ use lucia_proto::base::digest::Digest;
 use lucia_proto::base::ids::StartId;
 use lucia_proto::base::names::Hostname;
 use lucia_proto::base::time::{Clock, UnixTime};
+use lucia_proto::node::agent_update::LastUpdate;
 use lucia_proto::node::heartbeat::DirectoryReport;
 use lucia_proto::node::queries::QueryAnswer;
 use lucia_proto::orders::OrderId;
 use lucia_proto::orders::status::StatusReport;
+use lucia_proto::pki::manifest::ReleaseVersion;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -60,6 +62,17 @@ pub struct AppliedStates {
     pub digest: Digest,
 }
 
+/// What heartbeats say about the agent itself.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ReleaseFacts {
+    /// The id of the release that this process runs.
+    pub running: Option<Digest>,
+    /// The version of the installed package.
+    pub package: Option<ReleaseVersion>,
+    /// The last update.
+    pub last_update: Option<LastUpdate>,
+}
+
 /// Shared by all loops of one daemon.
 pub struct DaemonState {
     /// The state directory, locked for as long as the daemon runs.
@@ -91,6 +104,8 @@ pub struct DaemonState {
     pub wake: tokio::sync::Notify,
     /// What the results loop has to send.
     pub outbox: watch::Sender<Outbox>,
+    /// What the trial loop last read.
+    pub release: watch::Sender<ReleaseFacts>,
     /// Package updates.
     pub updates: SharedUpdates,
     /// Notifies systemd.
@@ -124,6 +139,7 @@ impl DaemonState {
             contact: watch::Sender::default(),
             wake: tokio::sync::Notify::new(),
             outbox: watch::Sender::default(),
+            release: watch::Sender::default(),
             updates: SharedUpdates::default(),
             notify,
             status: Mutex::new((file, status)),

@@ -8,10 +8,39 @@ mod cgroup;
 pub mod files;
 pub mod process;
 
-use lucia_proto::base::ids::BootId;
-use lucia_proto::node::results::JobEnd;
+use std::time::Duration;
 
-use self::files::{JobFile, JobStart};
+use lucia_proto::base::ids::BootId;
+use lucia_proto::node::heartbeat::Message;
+use lucia_proto::node::results::{JobEnd, JobSummary};
+use lucia_proto::orders::OrderKind;
+
+use self::files::{JobFile, JobStart, self_test_order};
+use crate::release::history::{Trial, TrialOutcome};
+use crate::systemd::job::{Job, JobLimits, Sandbox};
+
+/// Returns the job by which a release on trial proves that it can start one. It does nothing, and has no order.
+#[must_use]
+pub fn self_test_job() -> Job {
+    let limits = JobLimits { sandbox: Sandbox::AgentUpdate, time: Duration::from_secs(10), at_once: 1 };
+    Job { order: self_test_order(), kind: OrderKind::UpdateAgent, limits }
+}
+
+/// Returns how a job ends that started this trial, unless the verdict changes nothing about `own_end`.
+#[must_use]
+pub fn end_by_verdict(own_end: &JobSummary, trial: &Trial) -> Option<JobSummary> {
+    let (verdict, reason) = (trial.verdict.as_ref()?, Message::from_str_lossy(&trial.describe()));
+    let has_failed = !matches!(verdict.outcome, TrialOutcome::Confirmed | TrialOutcome::Unwatched);
+    // An installation of packages has an end of its own, which only a failure overrides.
+    let decides = trial.cause.order_issued_at.is_some() || (has_failed && own_end.succeeded());
+    (decides && own_end.reason != reason).then(|| JobSummary {
+        end: JobEnd::Done,
+        exit_code: Some(has_failed.into()),
+        reason,
+        ended_at: verdict.at,
+        ..own_end.clone()
+    })
+}
 
 /// A job's phase, derived from its file and its unit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -28,6 +57,8 @@ pub enum JobPhase {
     Interrupted,
     /// It requested a reboot, and the machine has rebooted.
     Rebooted,
+    /// Its process has ended, and the agent that it installed is on trial.
+    OnTrial,
     /// An end is recorded.
     Ended,
 }
@@ -47,6 +78,13 @@ impl JobPhase {
             Some(JobStart { invocation_id, .. }) if live_invocation_id == Some(invocation_id) => Self::Running,
             Some(_) | None => Self::Vanished,
         }
+    }
+
+    /// Returns the phase of a job that started this trial.
+    #[must_use]
+    pub fn with_trial(self, trial: Option<&Trial>) -> Self {
+        let is_open = trial.is_some_and(|trial| trial.verdict.is_none());
+        if is_open && matches!(self, Self::Vanished | Self::Interrupted | Self::Ended) { Self::OnTrial } else { self }
     }
 }
 
@@ -93,7 +131,7 @@ pub fn next_step(phase: JobPhase, stopped_by_owner: bool, clearance: impl FnOnce
             }
         },
         (JobPhase::Starting | JobPhase::Running, true) => JobStep::Stop,
-        (JobPhase::Starting | JobPhase::Running, false) => JobStep::Wait,
+        (JobPhase::Starting | JobPhase::Running, false) | (JobPhase::OnTrial, _) => JobStep::Wait,
         (JobPhase::Vanished, _) => end(
             JobEnd::Lost,
             "the job's process was killed, for example at its memory limit, or could not record its result",

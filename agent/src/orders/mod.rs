@@ -18,6 +18,7 @@ mod rename;
 mod restart;
 mod restart_service;
 mod ssh_key;
+mod update_agent;
 mod updates;
 
 use lucia_daemon::failure::Failure;
@@ -77,8 +78,8 @@ macro_rules! executors {
 
 executors! {
     SshKey CloneDecision RemoveIdentity Rename ExecStop;
-    jobs Exec Restart RestartService InstallUpdates;
-    elsewhere Admit ReleaseLapse UpdateAgent
+    jobs Exec Restart RestartService InstallUpdates UpdateAgent;
+    elsewhere Admit ReleaseLapse
 }
 
 /// Returns the states in force for the loops. If an order is no longer readable, what it set up stays on disk

@@ -27,6 +27,8 @@ use crate::host::status::ORDERS_SHOWN;
 pub const WRITE_HINT: &str =
     "free up disk space for /var/lib/lucia; the controller resends the order with the next heartbeat";
 
+/// The file names kinds, and an agent cannot read one that it does not know.
+const LAST_KIND_OF_FORMAT_3: OrderKind = OrderKind::InstallUpdates;
 /// Maximum queued or running jobs. Their orders must leave room in the file for orders that stop or revoke.
 const QUEUE_MAX: usize = 64;
 /// Bytes of the file that only revocations may use, so that they always fit.
@@ -85,7 +87,8 @@ pub struct ExecutedOrder {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct OrderRecord {
-    /// 2 until the first job order, then 3; 4 from the first dated state order on.
+    /// 2 until the first job order, then 3; 4 from the first dated state order, or kind that version 0.3 does not
+    /// know.
     schema_version: u8,
     memory: OrderMemory,
     /// When an earlier record was lost. Orders issued before then may be older than those that were in force.
@@ -248,6 +251,12 @@ impl OrderRecord {
         state.replace_json(StateFile::Orders, self)
     }
 
+    /// Returns the format in which it is written.
+    #[must_use]
+    pub const fn format(&self) -> u8 {
+        self.schema_version
+    }
+
     /// Returns the memory of earlier orders.
     #[must_use]
     pub const fn replay_memory(&self) -> &OrderMemory {
@@ -290,6 +299,9 @@ impl OrderRecord {
         next.stops.retain(|stop| stop.until >= floor);
         if !next.jobs.is_empty() || !next.stops.is_empty() {
             next.schema_version = next.schema_version.max(3);
+        }
+        if order.head().kind > LAST_KIND_OF_FORMAT_3 {
+            next.schema_version = 4;
         }
         if change.is_some() {
             next.schema_version = 4;

@@ -3,6 +3,7 @@
 //! | module | holds |
 //! |---|---|
 //! | [`policy`] | which orders this machine's administrator allows |
+//! | `self_test` | the proof that a new release can verify orders |
 //! | `states` | what only state orders need |
 //! | [`stored`] | the newest roster |
 //! | [`offer`] | the parts of a heartbeat's reply, each checked separately |
@@ -13,6 +14,7 @@
 
 pub mod offer;
 pub mod policy;
+mod self_test;
 mod states;
 pub mod stored;
 
@@ -308,6 +310,10 @@ impl OrderInbox {
             return Ok(());
         }
         match self.verify_into_next_record(signed, node) {
+            // A rollback would lose it, and bring back what it revoked. The controller sends it again.
+            Ok(next) if !self.may_write(&next) => {
+                tracing::info!("order {} waits until this agent is confirmed", signed.id().verification_code());
+            }
             Ok(next) => {
                 self.stops_arriving =
                     next.recently_executed().last().is_some_and(|done| done.kind == OrderKind::ExecStop);
@@ -444,6 +450,7 @@ impl OrderInbox {
         signed: &SignedOrder,
         node: NodeContext<'_>,
     ) -> Result<OrderRecord, RefusedOrder> {
+        debug_assert!(!crate::host::build::has_test_fault("panic-on-order"));
         let policy = self.read_policy();
         let lost = OrderRecord::lost();
         let record = self.record.as_ref().unwrap_or(&lost);
@@ -489,11 +496,18 @@ impl OrderInbox {
 
     /// Writes the record, then switches to it.
     fn persist_record(&mut self, state: &StateDir, next: OrderRecord) -> Result<(), StateError> {
+        if !self.may_write(&next) {
+            return Err(StateError::Unconfirmed);
+        }
         next.write(state)?;
         self.record = Some(next);
         self.is_record_unsaved = false;
         self.refresh_ordered_keys();
         Ok(())
+    }
+
+    fn may_write(&self, record: &OrderRecord) -> bool {
+        crate::release::may_write_orders_format(&self.root, record.format().into())
     }
 
     fn refresh_ordered_keys(&mut self) {

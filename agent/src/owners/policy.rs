@@ -106,6 +106,12 @@ impl Policy {
         }
     }
 
+    /// Returns whether owners may read this log.
+    #[must_use]
+    pub fn allows_log(&self, source: &LogSource) -> bool {
+        self.queries.contains(&QueryKind::Logs) || self.logs.contains(source)
+    }
+
     /// Returns the rule in force for each kind that a node carries out.
     pub fn rules_in_force(&self) -> impl Iterator<Item = RuleInForce> {
         node_order_kinds().map(|kind| RuleInForce {

@@ -12,7 +12,7 @@ use lucia_proto::node::logs::{LogPage, LogSource, Logs};
 use crate::host::root::Root;
 use crate::systemd::Runner;
 
-pub(super) async fn read_page(query: &Logs, root: &Root, runner: &impl Runner) -> Result<LogPage, Failure> {
+pub(crate) async fn read_page(query: &Logs, root: &Root, runner: &impl Runner) -> Result<LogPage, Failure> {
     match &query.source {
         LogSource::Unit(unit) => {
             journal::build_page(query, &runner.read_output_head(&journal::journalctl_program(unit, query)).await?)

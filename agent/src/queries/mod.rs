@@ -3,7 +3,7 @@
 mod containers;
 mod exec_status;
 mod log_reads;
-mod logs;
+pub(crate) mod logs;
 mod services;
 pub mod updates;
 
@@ -81,7 +81,7 @@ impl<R: Runner> QuerySources<'_, R> {
     fn authorize(&self, query: &Query) -> Result<QueryBody, QueryRefusal> {
         let kind = QueryKind::from_name(query.kind.as_str()).ok_or(QueryRefusal::Unknown)?;
         let (policy, body) = (self.inbox.borrow().read_policy(), QueryBody::parse(kind, &query.body));
-        let is_listed = matches!(&body, Ok(QueryBody::Logs(logs)) if policy.logs.contains(&logs.source));
+        let is_listed = matches!(&body, Ok(QueryBody::Logs(logs)) if policy.allows_log(&logs.source));
         if policy.queries.contains(&kind) || is_listed {
             body.map_err(|_| QueryRefusal::Malformed)
         } else {

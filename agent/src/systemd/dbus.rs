@@ -29,6 +29,7 @@ use zbus::{Connection, Proxy, connection};
 
 use super::job::{Job, Properties, base_unit_properties, to_micros_value};
 use super::program::{ENVIRONMENT, Invocation, UnitJob};
+use super::service_run::{EXITED, ServiceRun, format_invocation_id};
 use super::{JobRunner, JobUnits, Program, ProgramOutput, Runner, ServiceAction, UnitError};
 
 /// The system bus, regardless of the environment.
@@ -54,8 +55,6 @@ const JOB_LIMIT: Duration = Duration::from_secs(120);
 const DRAIN_LIMIT: Duration = Duration::from_secs(1);
 /// Bytes of standard error that are kept for a message.
 const ERRORS_MAX: usize = 4096;
-/// `CLD_EXITED` (waitid(2)): the program exited normally.
-const EXITED: i32 = 1;
 
 /// This machine's PID 1.
 #[derive(Clone, Copy, Debug)]
@@ -130,6 +129,20 @@ impl Systemd {
             let get = |name| bus.get_property(&unit, UNIT, name);
             let (id, load) = (get("Id").await?, get("LoadState").await?);
             Ok(ServiceState { id, load, active: get("ActiveState").await?, file: get("UnitFileState").await? })
+        })
+        .await
+    }
+
+    /// Returns what a service is doing.
+    ///
+    /// # Errors
+    /// If PID 1 is unreachable.
+    pub async fn service_run(unit: &str) -> Result<ServiceRun, Failure> {
+        with_bus("look up a service", async |bus| {
+            // One call for all interfaces, so that the properties are of one moment.
+            let path = bus.load_unit(unit).await?;
+            let reply = bus.0.call_method(Some(SYSTEMD), &path, Some(PROPERTIES), "GetAll", &("",)).await?;
+            ServiceRun::from_properties(&reply.body().deserialize()?).ok_or(zbus::Error::InvalidReply)
         })
         .await
     }
@@ -214,7 +227,7 @@ impl JobRunner for Systemd {
             for (name, _, _, active, _, _, path, queued, ..) in listed {
                 if queued != 0 || !matches!(active.as_str(), "inactive" | "failed") {
                     let invocation: Vec<u8> = bus.get_property(&path, UNIT, "InvocationID").await?;
-                    live.insert(name, invocation.iter().map(|byte| format!("{byte:02x}")).collect());
+                    live.insert(name, format_invocation_id(&invocation));
                 }
             }
             // Query this last: a unit that a shutdown has stopped must not be mistaken for a lost one.
@@ -427,7 +440,7 @@ fn unique_unit_name(invocation: &Invocation) -> Result<String, NoRandomness> {
 }
 
 fn invocation_properties(invocation: &Invocation) -> std::io::Result<(Properties, ProgramPipes)> {
-    let mut properties = base_unit_properties(invocation.path, &invocation.arguments, invocation.sandbox);
+    let mut properties = base_unit_properties(&invocation.path, &invocation.arguments, invocation.sandbox);
     properties.extend([
         ("Description", Value::from(format!("Lucia node agent: {}", invocation.label))),
         ("Type", Value::from("oneshot")),

@@ -5,7 +5,7 @@ use std::time::Duration;
 use lucia_proto::orders::{OrderId, OrderKind};
 use zbus::zvariant::Value;
 
-use crate::host::root::{AGENT_BINARY, JOBS};
+use crate::host::root::{AGENT_BINARY, JOBS, RELEASES_HOME};
 
 /// Time from TERM to KILL when PID 1 stops the unit.
 const STOP_LIMIT: Duration = Duration::from_secs(10);
@@ -20,6 +20,8 @@ pub(super) type Properties = Vec<(&'static str, Value<'static>)>;
 pub enum Sandbox {
     /// Read the system and talk to its services.
     ReadOnly,
+    /// Like [`Sandbox::ReadOnly`], and change the agent's releases.
+    AgentUpdate,
     /// Change the system as apt does. It has no memory limit, because killing dpkg leaves packages half installed.
     PackageManager,
     /// Run an owner's script as its account's shell would. The limits bound accidents; nothing could confine root.
@@ -30,9 +32,15 @@ pub enum Sandbox {
 }
 
 impl Sandbox {
+    /// Returns whether a job in it can install another agent, and so must wait for a trial to end.
+    #[must_use]
+    pub const fn can_replace_agent(self) -> bool {
+        matches!(self, Self::AgentUpdate | Self::PackageManager)
+    }
+
     pub(super) fn unit_properties(self) -> Properties {
         match self {
-            Self::ReadOnly => vec![
+            Self::ReadOnly | Self::AgentUpdate => vec![
                 ("NoNewPrivileges", true.into()),
                 ("ProtectSystem", "strict".into()),
                 ("ProtectHome", "read-only".into()),
@@ -107,6 +115,7 @@ impl Job {
         ]);
         match self.limits.sandbox {
             Sandbox::ReadOnly => properties.push(("ReadWritePaths", vec![JOBS].into())),
+            Sandbox::AgentUpdate => properties.push(("ReadWritePaths", vec![JOBS, RELEASES_HOME].into())),
             Sandbox::PackageManager => {}
             Sandbox::Script { .. } => properties.extend([
                 ("RuntimeDirectory", vec![self.unit_name()].into()),
@@ -143,7 +152,9 @@ mod tests {
     #[test]
     fn job_unit_properties_match_the_snapshot() {
         let mut text = String::new();
-        for sandbox in [Sandbox::Script { memory_mib: 1024 }, Sandbox::ReadOnly, Sandbox::PackageManager] {
+        for sandbox in
+            [Sandbox::Script { memory_mib: 1024 }, Sandbox::ReadOnly, Sandbox::PackageManager, Sandbox::AgentUpdate]
+        {
             let limits = JobLimits { sandbox, time: Duration::from_secs(1800), at_once: 1 };
             let job = Job { order: OrderId::from_head_json("{}"), kind: OrderKind::Exec, limits };
             text += &format!("# {sandbox:?}: {}\n", job.unit_name());

@@ -8,6 +8,7 @@
 //! |---|---|
 //! | [`program`] | the closed lists: programs, and services that are restarted or reloaded |
 //! | [`job`] | the unit of an order's job, and the sandboxes |
+//! | [`service_run`] | what a service is doing, and how its last run ended |
 //! | [`dbus`] | the one way to run them: PID 1 |
 
 pub mod dbus;
@@ -15,6 +16,7 @@ pub mod dbus;
 pub(crate) mod fake;
 pub mod job;
 pub mod program;
+pub mod service_run;
 
 use std::collections::BTreeMap;
 

@@ -1,16 +1,22 @@
 //! The fixed lists of programs, each with its full arguments, and of service actions.
 
+use std::borrow::Cow;
 use std::iter;
 use std::time::Duration;
 
+use lucia_proto::base::digest::Digest;
 use lucia_proto::base::names::{AccountName, UnitName};
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::node::directory::GroupDn;
 use lucia_proto::node::logs::LogPosition;
 
 use super::job::Sandbox;
-use crate::host::root::AGENT_BINARY;
+use crate::host::root::{AGENT_BINARY, RELEASES_HOME};
 
+/// The daemon's unit.
+pub const AGENT_UNIT: &str = "lucia-node-agent.service";
+/// The unit that watches a new release.
+pub const WATCHER_UNIT: &str = "lucia-agent-watch.service";
 /// The configuration that sshd starts with.
 pub const SSHD_CONFIG: &str = "/etc/ssh/sshd_config";
 const SSSD_STATE: &str = "/var/lib/sss";
@@ -49,6 +55,8 @@ pub enum Program {
         /// Refresh the lists regardless of their age.
         refresh: bool,
     },
+    /// Has the agent of a signed release, which is not the current one yet, read the node's settings and state.
+    CheckRelease(Digest),
     /// Entries of a unit's journal, in the export format.
     ReadJournal(UnitName, JournalRange),
 }
@@ -73,7 +81,7 @@ pub struct Invocation {
     /// A short label for unit names and messages.
     pub label: &'static str,
     /// The program's path.
-    pub path: &'static str,
+    pub path: Cow<'static, str>,
     /// Its arguments, without its own name.
     pub arguments: Vec<String>,
     /// The time after which it is killed.
@@ -98,7 +106,7 @@ impl Program {
     pub fn invocation(&self) -> Invocation {
         let sshd = |word, flag: &str| Invocation {
             label: word,
-            path: "/usr/sbin/sshd",
+            path: "/usr/sbin/sshd".into(),
             arguments: [flag, "-f", SSHD_CONFIG].map(str::to_owned).to_vec(),
             limit: Duration::from_secs(20),
             output_max: 64 * 1024,
@@ -108,7 +116,7 @@ impl Program {
         };
         let getent = |word, names: &[String]| Invocation {
             label: word,
-            path: "/usr/bin/getent",
+            path: "/usr/bin/getent".into(),
             arguments: ["-s", "sss"].into_iter().map(str::to_owned).chain(names.iter().cloned()).collect(),
             limit: Duration::from_secs(30),
             output_max: 64 * 1024,
@@ -120,7 +128,7 @@ impl Program {
             Self::CheckSshd => Invocation { output_max: 4096, ..sshd("sshd-check", "-t") },
             Self::ClearSssdCache => Invocation {
                 label: "sssd-clear",
-                path: "/usr/bin/rm",
+                path: "/usr/bin/rm".into(),
                 arguments: iter::once("-f".to_owned())
                     .chain(SSSD_CACHES.map(|file| format!("{SSSD_STATE}/{file}")))
                     .collect(),
@@ -142,7 +150,7 @@ impl Program {
                 };
                 Invocation {
                     label: "journal",
-                    path: "/bin/journalctl",
+                    path: "/bin/journalctl".into(),
                     arguments: fixed
                         .into_iter()
                         .chain([format!("--unit={unit}")])
@@ -157,7 +165,7 @@ impl Program {
             }
             Self::CheckUpdates { refresh } => Invocation {
                 label: "check-updates",
-                path: AGENT_BINARY,
+                path: AGENT_BINARY.into(),
                 arguments: iter::once("check-updates")
                     .chain(refresh.then_some("--refresh"))
                     .map(str::to_owned)
@@ -169,6 +177,11 @@ impl Program {
                 // The machine's own hooks of `apt-get update` may write anywhere.
                 sandbox: Sandbox::PackageManager,
             },
+            Self::CheckRelease(id) => Invocation {
+                path: format!("{RELEASES_HOME}/releases/{id}/lucia-node-agent").into(),
+                arguments: ["release", "check"].map(str::to_owned).to_vec(),
+                ..getent("check-release", &[])
+            },
             Self::ShowSshd => sshd("sshd-show", "-T"),
             Self::ShowSshdFor(account) => {
                 let mut run = sshd("sshd-show-account", "-T");
@@ -176,7 +189,7 @@ impl Program {
                 run
             }
             Self::ListGroups(account) => Invocation {
-                path: "/usr/bin/id",
+                path: "/usr/bin/id".into(),
                 arguments: ["--groups", "--name", "--zero", "--", account.as_str()].map(str::to_owned).to_vec(),
                 ..getent("id-groups", &[])
             },
@@ -202,8 +215,14 @@ pub enum ServiceAction {
     ReloadSshd,
     /// For `join` and `leave`, never for the daemon.
     StartAgent,
-    /// For `join` and `leave`, never for the daemon.
+    /// For `join`, `leave` and the watcher, never for the daemon.
     StopAgent,
+    /// For the watcher.
+    RestartAgent,
+    /// Does nothing unless a trial has begun.
+    StartWatcher,
+    /// For `release confirm` and `release rollback`.
+    StopWatcher,
 }
 
 /// A call that makes PID 1 queue a job for a unit.
@@ -222,13 +241,18 @@ impl ServiceAction {
     pub const fn unit_method_and_description(self) -> UnitJob {
         match self {
             Self::RestartSssd => UnitJob { unit: "sssd.service", method: "RestartUnit", doing: "restart sssd.service" },
-            Self::StartAgent => UnitJob {
-                unit: "lucia-node-agent.service",
-                method: "StartUnit",
-                doing: "start lucia-node-agent.service",
-            },
-            Self::StopAgent => {
-                UnitJob { unit: "lucia-node-agent.service", method: "StopUnit", doing: "stop lucia-node-agent.service" }
+            Self::StartAgent => {
+                UnitJob { unit: AGENT_UNIT, method: "StartUnit", doing: "start lucia-node-agent.service" }
+            }
+            Self::StopAgent => UnitJob { unit: AGENT_UNIT, method: "StopUnit", doing: "stop lucia-node-agent.service" },
+            Self::RestartAgent => {
+                UnitJob { unit: AGENT_UNIT, method: "RestartUnit", doing: "restart lucia-node-agent.service" }
+            }
+            Self::StartWatcher => {
+                UnitJob { unit: WATCHER_UNIT, method: "StartUnit", doing: "start lucia-agent-watch.service" }
+            }
+            Self::StopWatcher => {
+                UnitJob { unit: WATCHER_UNIT, method: "StopUnit", doing: "stop lucia-agent-watch.service" }
             }
             Self::ReloadSshd => {
                 UnitJob { unit: "ssh.service", method: "ReloadOrTryRestartUnit", doing: "reload ssh.service" }
@@ -256,7 +280,7 @@ mod tests {
             (Program::LookUpAccounts(names), "/usr/bin/getent -s sss passwd alice bob.b"),
         ] {
             let run = program.invocation();
-            assert_eq!([vec![run.path.to_owned()], run.arguments].concat().join(" "), line);
+            assert_eq!([vec![run.path.to_string()], run.arguments].concat().join(" "), line);
             assert!(run.path.starts_with('/') && run.limit <= Duration::from_secs(30) && run.output_max <= 64 * 1024);
         }
         assert_eq!(ENVIRONMENT, ["LC_ALL=C", "SSS_NSS_USE_MEMCACHE=NO"]);

@@ -11,6 +11,7 @@
 
 pub mod exchange;
 pub mod lists;
+pub mod self_test;
 pub mod ssh_key;
 pub mod state;
 pub mod state_log;

@@ -274,6 +274,14 @@ impl VerifiedRoster {
         (known.owner == *owner && known.key_use == key_use).then_some(&known.public)
     }
 
+    /// Returns a copy for `orders::self_test`, in which this is the only key and the policy allows everything.
+    pub(crate) fn pretending_that_owner_has(&self, owner: &OwnerId, key: &NodePublicKey) -> Self {
+        let mut copy = self.clone();
+        copy.keys = vec![RosterKey { owner: owner.clone(), key_use: KeyUse::OwnerKey, public: key.clone() }];
+        copy.roster.policy = OrderPolicy::allow_all();
+        copy
+    }
+
     /// Looks up an owner key and its owner.
     #[must_use]
     pub fn find_owner_key(&self, key: &Fingerprint) -> Option<(&Owner, &NodePublicKey)> {

@@ -2,8 +2,8 @@
 //!
 //! The archive is flat ustar, and the reader accepts exactly one header for a given name and size: it builds the
 //! expected header and compares all 512 bytes. That leaves nothing to interpret: no links, long names, second size,
-//! owner, set-user-id bit or time. `tar --format=ustar --owner=0 --group=0 --numeric-owner --mtime=@0 --mode=0755
-//! --sort=name -b1` writes this format.
+//! owner, set-user-id bit or time. GNU tar 1.34 writes this format with `--format=ustar --owner=0 --group=0
+//! --numeric-owner --mtime=@0 --mode=0755 -b1`; later versions leave the device fields empty.
 //!
 //! [`ArchiveReader`] takes one block at a time and keeps no content, so it works on a stream.
 

@@ -4,6 +4,7 @@
 //! what it claims, so it is also the feature's end-to-end test. Tests play several scenes on one fleet, in the table's
 //! order, so leave the servers online and idle.
 
+mod agent_update;
 mod logs;
 mod restart;
 mod scripts;
@@ -45,6 +46,7 @@ pub const SCENES: &[Scene] = &[
     Scene::new("updates", "Check a server for updates, and install them", Stage::Quickstart(updates::play)),
     Scene::new("logs", "Follow the log of a service", Stage::Quickstart(logs::play)),
     Scene::new("restart", "Reboot a server, and wait until it is back", Stage::Quickstart(restart::play)),
+    Scene::new("agent-update", "Update an agent, and see a bad release rolled back", Stage::Quickstart(agent_update::play)),
     Scene::new("ssh", "Give a directory user an SSH key, log in, and revoke the key", Stage::Directory),
 ];
 

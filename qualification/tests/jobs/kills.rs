@@ -11,7 +11,7 @@ use crate::owner::{describe_end, luciactl, on_both_suites, order, results};
 
 const SCRIPT: &str = "echo $0 >>/var/ran; sleep 0.$(shuf -i 1-9 -n 1); echo finished";
 pub(crate) const AGENT: &str = "lucia-node-agent managed-run$";
-const JOB: &str = "lucia-node-agent job [0-9a-f]*$";
+pub(crate) const JOB: &str = "lucia-node-agent job [0-9a-f]*$";
 pub(crate) const CONTROLLER: &str = "^/usr/.*/lucia-controller";
 
 /// Waits for up to so many milliseconds, then kills a unit's main process if there is one.

@@ -7,6 +7,7 @@
     reason = "helpers of tests stop the test where it stands"
 )]
 
+mod agent_updates;
 #[path = "../common/mod.rs"]
 mod common;
 #[path = "../common/docker.rs"]

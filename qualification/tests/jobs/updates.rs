@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use lucia_proto::base::time::UnixTime;
 use lucia_qualification::node::Node;
-use lucia_qualification::quickstart::{Quickstart, SAMPLE_PACKAGES};
+use lucia_qualification::quickstart::{Quickstart, SAMPLE_PACKAGES, SAMPLE_RELEASES};
 use lucia_qualification::wait::wait_every;
 use serde_json::{Value, json};
 
@@ -21,7 +21,10 @@ const AUDIT: &str = "! dpkg --audit 2>&1 | grep .";
 /// Replaces the repository with the packages that `script` builds.
 #[track_caller]
 pub(crate) fn publish_packages(server: &Node, script: &str) {
-    sh(server, &format!("{SAMPLE_PACKAGES}rm -rf $REPO/pool; mkdir -p $REPO/pool/stable\n{script}\npublish"));
+    sh(
+        server,
+        &format!("{SAMPLE_PACKAGES}{SAMPLE_RELEASES}rm -rf $REPO/pool; mkdir -p $REPO/pool/stable\n{script}\npublish"),
+    );
 }
 
 /// Waits until `web-1` reports such a summary.
@@ -120,9 +123,7 @@ fn maintainer_scripts(fleet: &Quickstart, server: &Node) {
             echo "answer: $RET, needrestart: $NEEDRESTART_MODE" >/dev/stderr' sample asks 2
         POSTINST='systemctl restart lucia-node-agent' sample restarts 2
         POSTINST='(until test -e /run/speak; do sleep 1; done; seq 100000; touch /run/spoke) &' sample daemon 2
-        dpkg-deb -R /srv/lucia/lucia-node-agent_*.deb /var/tmp/agent; cd /var/tmp/agent
-        sed -i 's/^Version: .*/Version: 99.0.0/' DEBIAN/control; own=usr/lib/lucia/package; echo >>$own/lucia-node-agent
-        $own/lucia-node-agent describe-release 99.0.0 >$own/release.json; dpkg-deb -Znone -b . $REPO/pool/stable/agent.deb
+        agent_package $REPO/pool/stable/agent.deb 99.0.0; shorten_trials
         echo 'APT::Periodic::Unattended-Upgrade "1";' >/etc/apt/apt.conf.d/20auto-upgrades
         printf '#!/bin/sh\ntest "$*" = "-b -l -r l" && echo NEEDRESTART-SVC: ssh.service' >/usr/sbin/needrestart
         chmod +x /usr/sbin/needrestart"#,

@@ -132,3 +132,20 @@ fn the_packages_have_the_version_of_the_programs() {
     let changelog = fs::read_to_string(workspace().join("debian/changelog")).unwrap();
     assert!(changelog.starts_with(concat!("lucia-nodes (", env!("CARGO_PKG_VERSION"), ")")), "add to debian/changelog");
 }
+
+// spec: SU-1
+#[test]
+fn release_archive_has_the_files_of_the_package() {
+    let Some(versions) = versions("release_archive_has_the_files_of_the_package") else { return };
+    let scratch = Scratch::new("archive");
+    on_host(
+        &scratch,
+        &versions.present,
+        r#"dpkg-deb -x "$1"/lucia-node-agent_*.deb .; cp "$1"/lucia-node-agent_*.tar tar"#,
+    );
+    let read = |path: &str| fs::read(scratch.0.join(path)).unwrap();
+    let packaged = ["lucia-node-agent", "release.json"].map(|name| read(&format!("usr/lib/lucia/package/{name}")));
+    let [program, manifest] = packaged;
+    let release = lucia_proto::pki::manifest::Release::new(program, manifest).unwrap();
+    assert!(release.to_archive().unwrap() == read("tar"));
+}

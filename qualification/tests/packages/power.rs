@@ -21,6 +21,7 @@ const UPGRADE: &str = "dpkg -i /srv/newer/lucia-node-agent_*.deb";
 /// As docs/install.md says.
 const FINISH: &str = "dpkg --configure -a || true; apt install -y --reinstall lucia-node-agent";
 const GO_BACK: &str = "rm -r /usr/lib/lucia/agent /usr/lib/lucia/former /usr/lib/lucia/releases
+    systemctl stop lucia-agent-watch; rm -f /usr/lib/lucia/watcher /usr/lib/lucia/updates.json
     dpkg -i /srv/lucia/lucia-node-agent_*_amd64.deb; sync -f /";
 const CALLS: &str = "/^(rename|unlink|symlink|link|mkdir|rmdir|fsync|execve)";
 

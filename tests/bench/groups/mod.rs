@@ -6,6 +6,7 @@ mod ctl;
 mod downloads;
 mod flood;
 mod page;
+mod rollback;
 mod scale;
 mod started;
 mod strangers;
@@ -26,7 +27,7 @@ pub(crate) struct Group {
     measure: fn(bin: &Path, Size, &mut Figures) -> Result<(), Failure>,
 }
 
-pub(crate) const GROUPS: [Group; 12] = [
+pub(crate) const GROUPS: [Group; 13] = [
     Group { name: "worker", measure: worker::measure },
     Group { name: "controller", measure: controller::measure },
     Group { name: "ctl", measure: ctl::measure },
@@ -39,6 +40,7 @@ pub(crate) const GROUPS: [Group; 12] = [
     Group { name: "downloads", measure: downloads::measure },
     Group { name: "started", measure: started::measure },
     Group { name: "agent", measure: agent::measure },
+    Group { name: "rollback", measure: rollback::measure },
 ];
 
 impl Group {

@@ -250,3 +250,18 @@ async fn controller_is_found_after_leaving_a_blackholed_address() {
     transport.reach = transport.reach.with_last_good(old);
     assert_eq!(transport.send(&get()).await.unwrap().status, 200);
 }
+
+// spec: SU-5 (T-10)
+#[tokio::test]
+async fn download_stops_reading_at_the_signed_size() {
+    let ca = Ca::new();
+    let endless = "HTTP/1.1 200 OK\r\ncontent-type: application/octet-stream\r\ncontent-length: 99999999999\r\n\r\n";
+    // The first server keeps the connection open, and the second cuts it.
+    for (requests, size, is_complete) in [(2, 1000, true), (1, 9000, false)] {
+        let (port, _) = serve(ca.server(NAME, GOOD), [endless.as_bytes(), &[7; 8000]].concat(), requests).await;
+        let body = transport(&ca.root(), port).open_stream(&get()).await.unwrap().unwrap();
+        let mut content = vec![7; 10];
+        assert_eq!(crate::client::download::read_up_to(body, size, &mut content).await.is_ok(), is_complete);
+        assert_eq!(content.len() as u64, size.min(8010));
+    }
+}

@@ -24,7 +24,11 @@ const KEYS: &str = "/etc/ssh/lucia-authorized-keys";
 pub(super) fn succeed(request: &RunnerCall) -> ScriptedResult {
     match request {
         RunnerCall::Run(
-            Program::ReadJournal(..) | Program::CheckUpdates { .. } | Program::ShowSshdFor(_) | Program::ListGroups(_),
+            Program::ReadJournal(..)
+            | Program::CheckRelease(_)
+            | Program::CheckUpdates { .. }
+            | Program::ShowSshdFor(_)
+            | Program::ListGroups(_),
         ) => {
             panic!("{request:?} was not scripted")
         }

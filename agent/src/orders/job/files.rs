@@ -62,6 +62,12 @@ pub struct JobStart {
 #[derive(Debug)]
 pub struct JobFiles(PrivateDir);
 
+/// Returns the id of the self-test's job. No order has it, since a head is JSON.
+#[must_use]
+pub fn self_test_order() -> OrderId {
+    OrderId::from_head_json("self-test")
+}
+
 fn job_file_name(order: OrderId, suffix: &str) -> Result<FileName, Failure> {
     Ok(FileName::new(&format!("{order}.{suffix}"))?)
 }
@@ -73,13 +79,14 @@ impl JobFiles {
         Ok(Self(if path.exists() { PrivateDir::open(&path, rules)? } else { PrivateDir::create(&path, rules)? }))
     }
 
-    /// Lists the jobs that have a file.
+    /// Lists the orders whose jobs have a file.
     pub fn list_without_creating(root: &Root) -> Result<Vec<OrderId>, Failure> {
         if !root.jobs().exists() {
             return Ok(Vec::new());
         }
         let names = Self::open_or_create(root)?.0.list(usize::MAX)?.into_iter();
-        Ok(names.filter_map(|name| name.as_str().strip_suffix(".json")?.parse().ok()).collect())
+        let orders = names.filter_map(|name| name.as_str().strip_suffix(".json")?.parse().ok());
+        Ok(orders.filter(|order| *order != self_test_order()).collect())
     }
 
     /// Reads a job's file. A damaged one reads as empty, so its job ends as lost and never starts twice.

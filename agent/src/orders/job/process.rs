@@ -40,7 +40,8 @@ const POLL: Duration = Duration::from_millis(20);
 pub trait RunAsJob {
     fn unit_limits(&self) -> JobLimits;
 
-    /// Does the work, once the start is recorded. Returns no end if only the next boot can determine it.
+    /// Does the work, once the start is recorded. Returns no end if only the next boot or the watcher can
+    /// determine it.
     ///
     /// # Errors
     /// Only if nothing was done; the job then ends as `refused`.

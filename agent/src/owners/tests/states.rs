@@ -2,6 +2,8 @@
 
 use super::*;
 use crate::host::status::{AgentStatus, StatusFile};
+use crate::release::history::{TrialCause, TrialOutcome, Verdict};
+use crate::release::store::{ReleaseStore, Supervision};
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -218,4 +220,50 @@ fn new_owner_can_revoke_on_a_full_disk() {
     fixture.inbox.save_what_is_due(&fixture.state, Some(NOW)).unwrap();
     fixture.restart();
     assert!(fixture.status().believed, "the roster is saved once there is room");
+}
+
+// spec: SU-21
+#[test]
+fn orders_that_the_former_release_cannot_store_wait() {
+    let mut fixture = InboxFixture::ready();
+    let root = fixture.scratch.root();
+    fixture.scratch.put("usr/lib/lucia/agent/lucia-node-agent", "version 0.3");
+    let new = crate::release::describe_own_program(b"new".into(), "0.4.0").unwrap();
+    let cause = TrialCause { order_issued_at: None, job_unit: None, was_online: true };
+    let mut store = ReleaseStore::lock(&root).unwrap();
+    store.add(&new).unwrap();
+    store.switch_to(new.manifest(), Supervision::Trial(cause), None, NOW).unwrap();
+
+    let [update, restart] = [OrderKind::UpdateAgent, OrderKind::Restart]
+        .map(|kind| fixture.sign(fixture.world.head(kind), &fixture.world.body(kind)));
+    let (before, waiting) = (fixture.state_files(), [fixture.grant(1), fixture.revocation(2, NOW), update]);
+    assert_eq!(waiting.each_ref().map(|order| fixture.deliver(order)), [None; 3]);
+    assert_eq!((fixture.state_files(), fixture.accounts()), (before, vec![]));
+    assert_eq!(fixture.deliver(&restart), Some(None));
+
+    store.end_trial(Verdict { outcome: TrialOutcome::Confirmed, at: NOW, after_seconds: None, reason: None }).unwrap();
+    assert_eq!(fixture.deliver(&waiting[0]), None, "after a rollback, this agent would still be running here");
+    store.remove_watcher_link().unwrap();
+    assert_eq!([0, 1].map(|index| fixture.deliver(&waiting[index])), [Some(None); 2]);
+}
+
+// spec: SU-24
+#[test]
+fn self_test_verifies_the_order_that_installed_the_agent() {
+    let mut fixture = InboxFixture::ready();
+    let body = fixture.world.body(OrderKind::UpdateAgent);
+    let order = fixture.sign(fixture.world.head(OrderKind::UpdateAgent), &body);
+    assert_eq!(fixture.deliver(&order), Some(None));
+    let unit = crate::orders::job_for_order(order.id(), &body).unwrap().unit_name();
+    let passes = |fixture: &InboxFixture, unit| {
+        let clock = lucia_proto::test_support::ManualClock::at(NOW);
+        fixture.inbox.test_verification(unit, &fixture.world.node.hostname, &key(7), &clock).is_ok()
+    };
+    fixture.restart();
+    assert_eq!([passes(&fixture, Some(&unit)), passes(&fixture, None)], [false, false], "without a worker time");
+    fixture.refresh_worker_time();
+    let before = fixture.state_files();
+    assert!(passes(&fixture, Some(&unit)) && passes(&fixture, None) && fixture.state_files() == before);
+    fixture.scratch.put("etc/lucia/agent-policy.toml", "");
+    assert_eq!([passes(&fixture, Some(&unit)), passes(&fixture, None)], [false, true], "with a policy that forbids it");
 }

@@ -18,7 +18,7 @@ use super::*;
 const FIND: &str = "find / /run /tmp -xdev \\( -path /var/log -o -path /run/log -o -path /run/systemd -o -path /srv/lucia \
     -o -name 'systemd-private-*' -o -name '*status.json*' -o -name '*starts.json*' -o -name .lease \\) -prune \
     -o -type d -print -o -printf '%p %s %T@\\n' | sort";
-/// Every unit of Lucia that PID 1 has logged.
+/// Every unit of Lucia that PID 1 has logged. The watcher is among them because each boot skips it.
 const UNITS: &str = "journalctl --sync; journalctl --field UNIT | grep 'lucia.*service' | sort";
 
 struct BootedMachine<'a> {
@@ -192,7 +192,10 @@ fn run_suite(suite: Suite) {
     }
     assert_eq!(
         booted.sh(UNITS),
-        format!("lucia-exec-{}.service\nlucia-node-agent.service\n", done.id().verification_code())
+        format!(
+            "lucia-agent-watch.service\nlucia-exec-{}.service\nlucia-node-agent.service\n",
+            done.id().verification_code()
+        )
     );
 }
 

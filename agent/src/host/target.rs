@@ -1,14 +1,15 @@
-//! The newly installed system. Every write is relative to an open directory and follows no symlinks.
+//! The newly installed system, or the agent's own releases. Every write is relative to an open directory and follows no symlinks.
 
+use std::ffi::OsStr;
 use std::fs::File;
 use std::path::{Component, Path, PathBuf};
 
 use lucia_daemon::failure::{Failure, OrFailed as _};
 use lucia_durable::{DirError, DirRules, FileContents, FileName, FileRules, Owner, PrivateDir, crash_point};
 use nix::errno::Errno;
-use nix::fcntl::{OFlag, openat, readlinkat, renameat};
+use nix::fcntl::{AtFlags, OFlag, openat, readlinkat, renameat};
 use nix::sys::stat::Mode;
-use nix::unistd::{UnlinkatFlags, symlinkat, unlinkat};
+use nix::unistd::{UnlinkatFlags, linkat, symlinkat, unlinkat};
 use thiserror::Error;
 
 /// The target's directories must be ours and not writable by others.
@@ -124,6 +125,27 @@ impl InstallTarget {
     /// # Errors
     /// [`Failure`].
     pub fn write_symlink(&self, dir: &str, name: &str, link_target: &str) -> Result<(), Failure> {
+        self.replace_symlink(dir, name, link_target.as_ref(), |dir, pending| symlinkat(link_target, dir, pending))
+    }
+
+    /// Makes `name` another name of the symlink `original`. Unlike a new symlink, that needs no free block.
+    ///
+    /// # Errors
+    /// [`Failure`].
+    pub fn copy_symlink(&self, dir: &str, original: &str, name: &str) -> Result<(), Failure> {
+        let link_target = std::fs::read_link(self.ensure_dir(dir)?.path().join(original))?;
+        self.replace_symlink(dir, name, link_target.as_os_str(), |dir, pending| {
+            linkat(dir, original, dir, pending, AtFlags::empty())
+        })
+    }
+
+    fn replace_symlink(
+        &self,
+        dir: &str,
+        name: &str,
+        link_target: &OsStr,
+        create: impl FnOnce(&File, &str) -> Result<(), Errno>,
+    ) -> Result<(), Failure> {
         let dir = self.ensure_dir(dir)?;
         let path = dir.path().join(name);
         let cannot = |doing| format!("cannot {doing} {}", path.display());
@@ -138,7 +160,7 @@ impl InstallTarget {
             Ok(()) | Err(Errno::ENOENT) => {}
             Err(errno) => return Err(errno).or_failed(cannot("remove the temporary link for")),
         }
-        symlinkat(link_target, &fd, pending.as_str()).or_failed(cannot("create"))?;
+        create(&fd, &pending).or_failed(cannot("create"))?;
         crash_point!("agent/link-made", &path)?;
         renameat(&fd, pending.as_str(), &fd, name).or_failed(cannot("rename"))?;
         crash_point!("agent/link-renamed", &path)?;

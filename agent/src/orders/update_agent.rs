@@ -1,0 +1,228 @@
+//! `update-agent`: downloads a release, checks it, and switches to it. The watcher's verdict is the job's end.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use lucia_daemon::clock::SystemClock;
+use lucia_daemon::failure::{Failure, OrFailed as _};
+use lucia_daemon::random;
+use lucia_proto::base::limits::DOWNLOAD_TIME_MAX;
+use lucia_proto::base::text::escape;
+use lucia_proto::base::time::{Clock as _, UnixTime};
+use lucia_proto::node::heartbeat::Message;
+use lucia_proto::node::results::{JobEnd, JobSummary};
+use lucia_proto::orders::{OrderHead, OrderId, ReleaseArchive, UpdateAgent};
+use lucia_proto::pki::manifest::{Manifest, Release, ReleaseVersion};
+use nix::sys::statvfs::{FsFlags, statvfs};
+
+use super::job::process::{JobProcess, RunAsJob};
+use super::record::{LoadedRecord, OrderRecord};
+use crate::client::Client;
+use crate::client::clock::ServerClock;
+use crate::client::config::TrustConfig;
+use crate::client::download::DownloadError;
+use crate::client::retry::Backoff;
+use crate::client::tls::{self, TlsTransport};
+use crate::host::error_chain;
+use crate::host::root::{RELEASES_HOME, Root};
+use crate::host::state::{StateDir, StateFile};
+use crate::identity::key;
+use crate::release::history::{History, TrialCause};
+use crate::release::store::{ReleaseStore, Supervision};
+use crate::release::{self, CURRENT, FIRST_WITH_UPDATES, PACKAGE};
+use crate::systemd::dbus::Systemd;
+use crate::systemd::job::{JobLimits, Sandbox};
+use crate::systemd::program::WATCHER_UNIT;
+use crate::systemd::{Program, Runner, ServiceAction};
+
+/// For everything but the download.
+const INSTALL_TIME: Duration = Duration::from_secs(5 * 60);
+/// Room for the links and `updates.json`.
+const SPARE_BYTES: u64 = 1 << 20;
+
+impl RunAsJob for UpdateAgent {
+    fn unit_limits(&self) -> JobLimits {
+        JobLimits { sandbox: Sandbox::AgentUpdate, time: DOWNLOAD_TIME_MAX + INSTALL_TIME, at_once: 1 }
+    }
+
+    async fn run_job(&self, process: &mut JobProcess) -> Result<Option<JobSummary>, Failure> {
+        let (root, order) = (process.root.clone(), process.job.order);
+        let state = StateDir::open(&root)?;
+        let (issued_at, archive) = (issue_time(&state, order)?, own_archive(self)?);
+        let current = release::read_manifest(&root, CURRENT);
+        require_allowed(self, issued_at, current.as_ref(), &History::read(&root)?)?;
+        if current.is_some_and(|current| current.id == archive.release_id) {
+            ReleaseStore::lock(&root)?.record_order(issued_at)?;
+            let reason = Message::from_str_lossy("the node already runs this release");
+            return Ok(Some(JobSummary { exit_code: Some(0), reason, ..process.build_summary(JobEnd::Done) }));
+        }
+        if Systemd::service_state(&WATCHER_UNIT.parse()?).await?.file != "enabled" {
+            return Err(Failure::new(format!(
+                "{WATCHER_UNIT} is not enabled, so nothing could roll the update back. Run on the node: \
+                 systemctl unmask {WATCHER_UNIT}; systemctl enable {WATCHER_UNIT}"
+            )));
+        }
+        require_space(&root, archive.size.saturating_add(SPARE_BYTES))?;
+
+        process.append_output_line(&format!("Downloading {} bytes.", archive.size));
+        let (mut client, certificate) = connect(&root, &state)?;
+        let backoff = Backoff::new(u64::from_be_bytes(*random::bytes()?));
+        let bytes = tokio::select! {
+            downloaded = client.download(order, archive.file(), &certificate, backoff) => match downloaded {
+                Err(error @ DownloadError::TimedOut { .. }) => {
+                    let reason = Message::from_str_lossy(&error_chain(&error));
+                    return Ok(Some(JobSummary { reason, ..process.build_summary(JobEnd::TimedOut) }));
+                }
+                downloaded => downloaded?,
+            },
+            true = process.wait_for_stop_signal(DOWNLOAD_TIME_MAX + INSTALL_TIME) => {
+                return Ok(Some(process.build_summary(JobEnd::Stopped)));
+            }
+        };
+        let cause =
+            TrialCause { order_issued_at: Some(issued_at), job_unit: Some(process.job.unit_name()), was_online: true };
+        let new = Release::from_archive(&bytes)?;
+        drop(bytes);
+        install(self, &new, cause, &root, &Systemd).await?;
+        process.append_output_line(&format!("Switched to {}. Its trial takes 3 to 10 minutes.", self.version));
+        // The daemon starts it too, should this fail.
+        if let Err(error) = Systemd.control_service(ServiceAction::StartWatcher).await {
+            tracing::warn!("{}", error_chain(&error));
+        }
+        Ok(None)
+    }
+}
+
+fn issue_time(state: &StateDir, order: OrderId) -> Result<UnixTime, Failure> {
+    let LoadedRecord::Found(record) = OrderRecord::load(state) else {
+        return Err(Failure::new("cannot read orders.json"));
+    };
+    let signed = record.open_job_order(order).ok_or_else(|| Failure::new("its order is no longer queued"))?;
+    Ok(OrderHead::parse(&signed.head_json)?.issued_at)
+}
+
+fn own_archive(order: &UpdateAgent) -> Result<&ReleaseArchive, Failure> {
+    let own = release::architecture();
+    order.archives.iter().find(|archive| archive.architecture.as_str() == own).ok_or_else(|| {
+        Failure::new(format!("the order has no archive for {own}; build one with `make packages ARCH={own}`"))
+    })
+}
+
+/// Refuses an order that would take the node back, or that comes during a trial.
+fn require_allowed(
+    order: &UpdateAgent,
+    issued_at: UnixTime,
+    current: Option<&Manifest>,
+    history: &History,
+) -> Result<(), Failure> {
+    let why = if let Some(last) = history.last_order_issued_at.filter(|last| *last > issued_at) {
+        format!("the order is from {issued_at}, and this node has run a later update, from {last}. Sign a new one")
+    } else if let Some(trial) = history.open_trial() {
+        format!("{} is still on trial. Update again once that has ended", trial.release.version)
+    } else if let Some(current) = current.filter(|current| current.number > order.version.number() && !order.downgrade)
+    {
+        format!(
+            "the node runs {}, which is higher than {}. To go back, use --downgrade",
+            current.version, order.version
+        )
+    } else {
+        return Ok(());
+    };
+    Err(Failure::new(why))
+}
+
+fn require_space(root: &Root, bytes: u64) -> Result<(), Failure> {
+    let disk = statvfs(&root.join(RELEASES_HOME)).or_failed(format!("cannot measure {RELEASES_HOME}"))?;
+    let (needed, free) = (bytes.div_ceil(1 << 20), disk.blocks_available().saturating_mul(disk.fragment_size()) >> 20);
+    let why = if disk.flags().contains(FsFlags::ST_RDONLY) {
+        "is read-only. Mount it writable".to_owned()
+    } else if free < needed {
+        format!("has {free} MiB free. Free some space")
+    } else {
+        return Ok(());
+    };
+    Err(Failure::new(format!("the update needs {needed} MiB in {RELEASES_HOME}, which {why}, and update again")))
+}
+
+/// Returns a client with a connection of its own, so that heartbeats go on, and the node's certificate.
+fn connect(root: &Root, state: &StateDir) -> Result<(Client<TlsTransport>, String), Failure> {
+    let trust = TrustConfig::load(root)?;
+    let transport = TlsTransport::new(&trust.config, &tls::client_config(&trust.root)?)?;
+    let certificate = state.read(StateFile::Certificate)?.ok_or_else(|| Failure::new("the node has no certificate"))?;
+    let client =
+        Client::new(transport, Arc::new(key::load(state)?), Arc::new(SystemClock), Arc::new(ServerClock::new()));
+    Ok((client, String::from_utf8(certificate)?))
+}
+
+/// Checks the release and switches to it, or leaves nothing of it on disk.
+async fn install(
+    order: &UpdateAgent,
+    new: &Release,
+    cause: TrialCause,
+    root: &Root,
+    runner: &impl Runner,
+) -> Result<(), Failure> {
+    let manifest = new.manifest();
+    require_as_ordered(order, manifest)?;
+    require_package(manifest, release::read_manifest(root, PACKAGE).map(|package| package.version))?;
+    let mut store = ReleaseStore::lock(root)?;
+    // apt may have been here during the download.
+    let issued_at = cause.order_issued_at.unwrap_or(UnixTime::EPOCH);
+    require_allowed(order, issued_at, store.linked(CURRENT).as_ref(), store.history())?;
+    let switched = async {
+        store.add(new)?;
+        check_program(manifest, runner).await?;
+        // The order came with a heartbeat, so the current release works.
+        store.switch_to(manifest, Supervision::Trial(cause), Some(UnixTime::from_secs(u64::MAX)), SystemClock.now())
+    };
+    let switched = switched.await;
+    if switched.is_err() {
+        store.prune()?;
+    }
+    switched
+}
+
+fn require_as_ordered(order: &UpdateAgent, manifest: &Manifest) -> Result<(), Failure> {
+    let archive = own_archive(order)?;
+    let differs = if manifest.id != archive.release_id {
+        "release id"
+    } else if manifest.version != order.version {
+        "version"
+    } else if manifest.architecture.as_ref() != Some(&archive.architecture) {
+        "architecture"
+    } else {
+        return Ok(());
+    };
+    Err(Failure::new(format!("the archive's {differs} does not match the order")))
+}
+
+/// An update changes no unit file, so the package must have brought the ones that the release needs.
+fn require_package(manifest: &Manifest, package: Option<ReleaseVersion>) -> Result<(), Failure> {
+    // Without a package, the installer wrote the units.
+    let installed = package.map_or_else(|| FIRST_WITH_UPDATES.parse(), Ok)?;
+    match manifest.oldest_package.as_ref().filter(|oldest| oldest.number() > installed.number()) {
+        Some(oldest) => Err(Failure::new(format!(
+            "{} needs the systemd units of package {oldest} or later, and the node has those of {installed}. \
+             Run on the node: apt update && apt install lucia-node-agent",
+            manifest.version
+        ))),
+        None => Ok(()),
+    }
+}
+
+/// Runs the new program once, read-only. It prints its version if it can read this node's settings and state.
+async fn check_program(manifest: &Manifest, runner: &impl Runner) -> Result<(), Failure> {
+    let ended = runner.run(&Program::CheckRelease(manifest.id)).await.or_failed("the new program failed its check")?;
+    let how = ended.code.map_or_else(|| "a signal".to_owned(), |code| format!("exit code {code}"));
+    if !ended.succeeded() {
+        Err(Failure::new(format!("the new program failed its check, with {how}: {}", escape(ended.last_line()))))
+    } else if ended.output.trim() != manifest.version.as_str() {
+        let (found, ordered) = (escape(ended.output.trim()), &manifest.version);
+        Err(Failure::new(format!("the new program says that it is version {found:.40}, not {ordered}")))
+    } else {
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,73 @@
+//! `kill -9` of every program of an update, and power cuts, at random moments.
+
+use std::collections::BTreeMap;
+
+use lucia_proto::test_support::soak::{random_below, rounds};
+use lucia_qualification::quickstart::Quickstart;
+
+use super::{assert_settles_on, shorten_trials, update};
+use crate::fleet::{eventually, sh};
+use crate::kills::{AGENT, CONTROLLER, JOB, kill, restart_fast};
+use crate::owner::{describe_end, on_both_suites, results};
+
+const WATCHER: &str = "lucia-node-agent release watch$";
+
+/// Orders the next version, disturbs the update, and checks that its one result is what the node shows.
+fn disturbed_update(
+    fleet: &mut Quickstart,
+    running: &mut String,
+    patch: usize,
+    disturb: impl FnOnce(&mut Quickstart),
+) -> String {
+    let version = format!("0.5.{patch}");
+    let code = update(fleet, &version, "");
+    disturb(fleet);
+    eventually(&fleet.site, "luciactl status");
+    let result = results(fleet, &code).remove(0);
+    let end = describe_end(&result);
+    match end.as_str() {
+        "done 0" => *running = version,
+        "done 1" | "lost" => {}
+        _ => panic!("{result}"),
+    }
+    assert_settles_on(&fleet.servers["web-1"], running);
+    assert_eq!(results(fleet, &code)[0]["summary"], result["summary"]);
+    end
+}
+
+fn kills_and_power_cuts(fleet: &mut Quickstart) {
+    shorten_trials(&fleet.servers["web-1"], "");
+    restart_fast(fleet);
+    let (mut running, mut patches) = ("0.4.0".to_owned(), 1..1000);
+    let (mut killed, mut ends) = (Vec::new(), BTreeMap::<_, u32>::new());
+    while killed.len() < rounds(6, 200) {
+        let end = disturbed_update(fleet, &mut running, patches.next().unwrap(), |fleet| {
+            for _ in 0..6 {
+                let process = [AGENT, JOB, WATCHER, CONTROLLER][usize::try_from(random_below(4)).unwrap()];
+                let node = if process == CONTROLLER { &fleet.site } else { &fleet.servers["web-1"] };
+                killed.extend(kill(node, 1500, process));
+            }
+        });
+        *ends.entry(end).or_default() += 1;
+    }
+    for cut in 0..rounds(1, 20) {
+        let end = disturbed_update(fleet, &mut running, patches.next().unwrap(), |fleet| {
+            let server = fleet.servers.get_mut("web-1").unwrap();
+            // Every other cut is sure to fall into the trial.
+            if cut % 2 == 0 {
+                eventually(server, "test -L /usr/lib/lucia/watcher");
+            }
+            sh(server, &format!("sleep {}e-3", random_below(2500)));
+            server.power_cycle().unwrap();
+        });
+        *ends.entry(end).or_default() += 1;
+    }
+    let counts = [AGENT, JOB, WATCHER, CONTROLLER].map(|process| killed.iter().filter(|one| **one == process).count());
+    eprintln!("kills of agent, job, watcher, controller: {counts:?}; ends: {ends:?}");
+}
+
+// spec: SU-20
+#[test]
+fn kills_and_power_cuts_end_on_a_confirmed_release() {
+    on_both_suites("agent-kills", 1, kills_and_power_cuts);
+}
