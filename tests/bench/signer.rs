@@ -8,7 +8,7 @@ use hyper::body::Bytes;
 use lucia_daemon::clock::SystemClock;
 use lucia_people::calls::PeopleCall;
 use lucia_people::owner_api::{ApplicationReceipt, DraftForm, DraftView};
-use lucia_people::uploads::{FilePiece, PIECE_MAX};
+use lucia_people::uploads::{CHUNK_MAX, UploadChunk};
 use lucia_proto::base::bytes::Base64;
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::ids::NodeId;
@@ -64,7 +64,7 @@ impl Signer {
     /// Uploads an archive, and orders an update to it.
     pub(crate) async fn update_agent(&self, nodes: Vec<NodeId>, archive: &[u8]) -> Result<OrderId, Failure> {
         let (sha256, size) = (Digest::of(archive), u64::try_from(archive.len())?);
-        let question = FilePiece { sha256, size, offset: 0, bytes: Base64::default() };
+        let question = UploadChunk { sha256, size, offset: 0, bytes: Base64::default() };
         // The controller may not have the roster with this owner yet.
         for _ in 0..60 {
             if self.post(PeopleCall::UploadFile.path(), &question).await.is_ok() {
@@ -72,9 +72,9 @@ impl Signer {
             }
             sleep(CALL_GAP).await;
         }
-        for (offset, bytes) in (0..).step_by(PIECE_MAX).zip(archive.chunks(PIECE_MAX)) {
-            let piece = FilePiece { sha256, size, offset, bytes: Base64::truncated(bytes) };
-            self.post(PeopleCall::UploadFile.path(), &piece).await?;
+        for (offset, bytes) in (0..).step_by(CHUNK_MAX).zip(archive.chunks(CHUNK_MAX)) {
+            let chunk = UploadChunk { sha256, size, offset, bytes: Base64::truncated(bytes) };
+            self.post(PeopleCall::UploadFile.path(), &chunk).await?;
             sleep(CALL_GAP).await;
         }
         let archive = ReleaseArchive { architecture: "amd64".parse()?, release_id: Digest::ZERO, size, sha256 };

@@ -6,7 +6,6 @@ use std::path::PathBuf;
 
 use lucia_proto::base::code::{Code, ErrorBody};
 use lucia_proto::base::text::escape;
-use lucia_proto::pki::key::VerificationCode;
 
 use crate::files::display_path;
 use crate::problem::{CONFIG, FAILED, NOT_FOUND, REFUSED, SigningOutcome, UNAVAILABLE, problems};
@@ -110,11 +109,11 @@ impl CallError {
         if self.refusal_code() == Some(Code::NotFound) { Self::OldController } else { self }
     }
 
-    /// Returns how far an order got, given that this call was submitting its signature.
-    pub(crate) fn to_signing_outcome(&self, code: &VerificationCode) -> SigningOutcome {
-        let code = code.clone();
+    /// Returns how far an order got, given that this call was submitting its signature. `luciactl sign` would
+    /// send it again with these arguments.
+    pub(crate) fn to_signing_outcome(&self, args: String) -> SigningOutcome {
         match self {
-            Self::Refused(_) | Self::OldController => SigningOutcome::Rejected(code),
+            Self::Refused(_) | Self::OldController => SigningOutcome::Rejected(args),
             Self::NoSocket(..)
             | Self::Resolve(..)
             | Self::NameRefused(_)
@@ -122,10 +121,10 @@ impl CallError {
             | Self::Stranger(..)
             | Self::Clock(_)
             | Self::Root(_)
-            | Self::Key(..) => SigningOutcome::Unsent(code),
+            | Self::Key(..) => SigningOutcome::Unsent(args),
             // A refused connection sent nothing. One that failed later may have delivered the signature.
-            Self::Unreachable(_, err) if err.kind() == io::ErrorKind::ConnectionRefused => SigningOutcome::Unsent(code),
-            Self::Unreachable(..) | Self::Closed | Self::Silent | Self::Strange(_) => SigningOutcome::Unanswered(code),
+            Self::Unreachable(_, err) if err.kind() == io::ErrorKind::ConnectionRefused => SigningOutcome::Unsent(args),
+            Self::Unreachable(..) | Self::Closed | Self::Silent | Self::Strange(_) => SigningOutcome::Unanswered(args),
         }
     }
 }
@@ -137,7 +136,7 @@ mod tests {
     // spec: LC-91
     #[test]
     fn failed_call_reports_whether_signature_may_have_arrived() {
-        let code: VerificationCode = "1a2b-3c4d-5e6f".parse().unwrap();
+        let code = "1a2b-3c4d-5e6f".to_owned();
         let to = || "controller.test".to_owned();
         let unreachable = |kind: io::ErrorKind| CallError::Unreachable(to(), kind.into());
         let refused = r#"{"error":{"code":"intent_refused","message":"no","type":"invalid_request_error"}}"#;
@@ -154,7 +153,7 @@ mod tests {
             (CallError::Silent, SigningOutcome::Unanswered(code.clone())),
             (CallError::Strange(String::new()), SigningOutcome::Unanswered(code.clone())),
         ] {
-            assert_eq!(error.to_signing_outcome(&code), want, "{error:?}");
+            assert_eq!(error.to_signing_outcome(code.clone()), want, "{error:?}");
             // Each must be signed again, and the error names the command.
             let failure = crate::problem::Failure::from(error).with_outcome(want);
             assert!(

@@ -5,7 +5,6 @@ use std::any::Any;
 use std::fmt::{Debug, Display};
 
 pub(crate) use lucia_daemon::exit::{CONFIG, FAILED, USAGE};
-use lucia_proto::pki::key::VerificationCode;
 
 /// The node, order or other thing that was named does not exist (`EX_NOINPUT` in sysexits.h).
 pub(crate) const NOT_FOUND: u8 = 66;
@@ -64,31 +63,31 @@ macro_rules! problems {
 }
 pub(crate) use problems;
 
-/// How far an order got if it failed after it was shown.
+/// How far an order got if it failed after it was shown, with the arguments of `luciactl sign` that send it again.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum SigningOutcome {
     /// Nothing was signed.
     Unsigned,
     /// It was signed, but the signature was not sent.
-    Unsent(VerificationCode),
+    Unsent(String),
     /// It was signed, but the controller did not respond.
-    Unanswered(VerificationCode),
+    Unanswered(String),
     /// The controller refused the signature.
-    Rejected(VerificationCode),
+    Rejected(String),
 }
 
 impl SigningOutcome {
     fn message_and_next_command(&self) -> (&'static str, String) {
         match self {
             Self::Unsigned => ("Nothing was signed.", String::new()),
-            Self::Unsent(code) => ("The order was signed but not sent:", format!("run luciactl sign {code} again.")),
-            Self::Unanswered(code) => (
+            Self::Unsent(args) => ("The order was signed but not sent:", format!("run luciactl sign {args} again.")),
+            Self::Unanswered(args) => (
                 "The order was signed, but the signature may not have arrived:",
-                format!("run luciactl sign {code} again to check."),
+                format!("run luciactl sign {args} again to check."),
             ),
-            Self::Rejected(code) => (
+            Self::Rejected(args) => (
                 "The order was signed, but the controller rejected the signature.",
-                format!("After fixing that, run: luciactl sign {code}"),
+                format!("After fixing that, run: luciactl sign {args}"),
             ),
         }
     }

@@ -24,11 +24,13 @@ problems! {
     /// Why archives are not a release, or not the one that an order names.
     pub(crate) enum ReleaseError {
         Unreadable(path: PathBuf, source: io::Error) = "not_found", NOT_FOUND, ["cannot read {}: {source}", display_path(path)],
-            ["give the directory that make packages wrote, such as target/packages"];
+            ["give the directory with the release's archives; make packages writes them to target/packages in the checkout"];
         Empty(path: PathBuf) = "not_found", NOT_FOUND, ["{} has no {PROGRAM}_VERSION_ARCH.tar", display_path(path)],
             ["build the archives with: sudo make packages"];
         Invalid(path: PathBuf, why: String) = "release_invalid", FAILED, ["{} is not a release of the agent: {}", display_path(path), escape(why)],
             ["build it again with: sudo make packages"];
+        Package(path: PathBuf) = "release_invalid", USAGE, ["{} is a Debian package, which only apt installs", display_path(path)],
+            ["give the .tar beside it, or its directory"];
         TooMany(path: PathBuf) = "release_ambiguous", USAGE, ["{} has more than {ARCHIVES_MAX} archives", display_path(path)],
             ["remove those of other versions, or give the path of one archive"];
         Versions(path: PathBuf, one: ReleaseVersion, other: ReleaseVersion) = "release_ambiguous", USAGE,
@@ -39,8 +41,11 @@ problems! {
         Needed(code: VerificationCode) = "release_needed", USAGE,
             ["order {code} installs files, and luciactl signs only files that it has hashed itself."],
             ["Build the same release, or get it from a source that you trust. Then add: --release DIR"];
+        OtherVersion(code: VerificationCode, ordered: ReleaseVersion, path: PathBuf, found: ReleaseVersion) = "release_mismatch", FAILED,
+            ["order {code} installs agent {ordered}, but {} has {found}.", display_path(path)],
+            ["Give the directory of {ordered}. To install {found} instead, use luciactl agents update."];
         Mismatch(code: VerificationCode, path: PathBuf) = "release_mismatch", FAILED,
-            ["order {code} names other files than those in {}.", display_path(path)],
+            ["order {code} names files that differ from those in {}.", display_path(path)],
             ["Check that you have the same version, for each of its architectures. If you do, do not sign: its author, \
               or the controller, has chosen another program."];
     }
@@ -52,7 +57,7 @@ pub(crate) struct LocalArchive {
     pub(crate) listed: ReleaseArchive,
     /// What was hashed is what is uploaded, even if the file changes meanwhile.
     pub(crate) bytes: Vec<u8>,
-    /// Spares the further waves of a rollout the question.
+    /// Set after the upload, so that later waves skip the check.
     pub(crate) is_uploaded: AtomicBool,
 }
 
@@ -90,7 +95,7 @@ impl LocalRelease {
     /// Returns the archives that an order names, if all of them are here.
     fn find_all(&self, update: &UpdateAgent) -> Option<Vec<&LocalArchive>> {
         let find = |listed: &ReleaseArchive| self.archives.iter().find(|archive| archive.listed == *listed);
-        update.archives.iter().map(find).collect::<Option<_>>().filter(|_| update.version == self.version)
+        update.archives.iter().map(find).collect()
     }
 }
 
@@ -109,6 +114,10 @@ impl<'a> HashedDraft<'a> {
         let (Body::UpdateAgent(update), Some(local)) = (draft.body(), release) else {
             return Err(ReleaseError::Needed(code));
         };
+        if update.version != local.version {
+            let (ordered, found) = (update.version.clone(), local.version.clone());
+            return Err(ReleaseError::OtherVersion(code, ordered, local.path.clone(), found));
+        }
         let archives = local.find_all(update).ok_or_else(|| ReleaseError::Mismatch(code, local.path.clone()))?;
         Ok(Self { draft, archives })
     }
@@ -151,6 +160,9 @@ fn read_archive(path: &Path) -> Result<LocalArchive, ReleaseError> {
     let (mut bytes, invalid) = (Vec::new(), |why: &str| ReleaseError::Invalid(path.to_owned(), why.to_owned()));
     let read = File::open(path).and_then(|file| file.take(ORDER_FILE_MAX + 1).read_to_end(&mut bytes));
     let size = read.map_err(|error| ReleaseError::Unreadable(path.to_owned(), error))? as u64;
+    if bytes.starts_with(b"!<arch>\n") {
+        return Err(ReleaseError::Package(path.to_owned()));
+    }
     if size > ORDER_FILE_MAX {
         return Err(invalid(&format!("it is larger than {}", format_bytes(ORDER_FILE_MAX))));
     }

@@ -61,8 +61,9 @@ impl ProgressLine {
 
     pub(crate) fn show(&self, done: usize) {
         if self.shown {
-            spinner::turn_off();
-            let _ = write!(io::stderr(), "\r{}: {done} of {}", self.what, self.total);
+            spinner::set_paused(true);
+            let width = self.total.to_string().len();
+            let _ = write!(io::stderr(), "\r{}: {done:>width$} of {}", self.what, self.total);
         }
     }
 }
@@ -73,6 +74,7 @@ impl Drop for ProgressLine {
             // Erase the line.
             let blank = " ".repeat(self.what.len() + 48);
             let _ = write!(io::stderr(), "\r{blank}\r");
+            spinner::set_paused(false);
         }
     }
 }

@@ -164,7 +164,7 @@ impl Tone {
 
     const fn for_stage(stage: NodeStage) -> Self {
         match (stage, stage.verdict()) {
-            (NodeStage::Replaced, _) => Self::Calm,
+            (NodeStage::Replaced | NodeStage::Skipped, _) => Self::Calm,
             (_, JobVerdict::Succeeded) => Self::Ok,
             (_, JobVerdict::Pending) => Self::Wait,
             (_, JobVerdict::Failed | JobVerdict::NotDone) => Self::Bad,

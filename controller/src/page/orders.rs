@@ -194,6 +194,14 @@ impl<'a> OrderPage<'a> {
         Some((link, pluralize(nodes.len() as u64, "node")))
     }
 
+    /// Whether an owner can retry its rollout, but only with files that the page does not have.
+    fn is_retried_with_luciactl(&self) -> bool {
+        let rollout = self.job.as_ref().and_then(|job| job.rollout.as_ref());
+        self.order.kind.has_files()
+            && self.frame.user_is_owner()
+            && rollout.is_some_and(|all| all.retry_plan().is_some())
+    }
+
     pub(crate) fn with_job(self, job: Option<JobFacts>) -> Self {
         Self { job, ..self }
     }

@@ -24,11 +24,11 @@ const FILES_MAX: usize = 256;
 pub(crate) const UPLOADS_MAX: usize = 4;
 /// How long a new file stays although no order names it, so that its order can be drafted and read.
 const FRESH_FOR: Duration = Duration::from_secs(3600);
-/// How long an unfinished upload waits for its next piece.
+/// How long an unfinished upload waits for its next chunk.
 const UPLOAD_IDLE: Duration = Duration::from_secs(120);
 const UNREADABLE: &str = "cannot read the store of files";
 
-/// Why a piece was not stored.
+/// Why a chunk was not stored.
 #[derive(Debug)]
 pub(crate) enum UploadError {
     /// Too many uploads are unfinished.
@@ -50,7 +50,7 @@ struct PartialFile {
     pending: StreamedFile,
     hash: Context,
     received: u64,
-    last_piece_at: UnixTime,
+    last_chunk_at: UnixTime,
 }
 
 #[derive(Default)]
@@ -100,18 +100,22 @@ impl FileStore {
     /// Returns how much of a file is here. A stored file counts as fresh again; one that was damaged or deleted on disk
     /// is forgotten, so that an upload repairs it.
     pub(crate) fn received(&self, file: OrderFile, now: UnixTime) -> Result<u64, Failure> {
-        let mut contents = lock(&self.contents);
+        let contents = lock(&self.contents);
         if let Some(upload) = contents.uploads.get(&file) {
             return Ok(upload.received);
         }
         let Some(stored) = contents.files.keys().copied().find(|stored| stored.sha256 == file.sha256) else {
             return Ok(0);
         };
-        let is_intact = |content| has_hash(content, stored).unwrap_or(false);
-        if !self.open_file(stored.sha256)?.is_some_and(is_intact) {
+        let content = self.open_file(stored.sha256)?;
+        // Hash without the lock, because signing waits for it while holding the order book.
+        drop(contents);
+        let is_intact = content.is_some_and(|content| has_hash(content, stored).unwrap_or(false));
+        let mut contents = lock(&self.contents);
+        let Some(uploaded_at) = contents.files.get_mut(&stored).filter(|_| is_intact) else {
             return self.remove(&mut contents, stored).map(|()| 0);
-        }
-        contents.files.insert(stored, now);
+        };
+        *uploaded_at = now;
         Ok(if stored == file { file.size } else { 0 })
     }
 
@@ -137,7 +141,7 @@ impl FileStore {
         let pending = pending.map_err(Failure::from)?;
         contents
             .uploads
-            .insert(file, PartialFile { pending, hash: Context::new(&SHA256), received: 0, last_piece_at: now });
+            .insert(file, PartialFile { pending, hash: Context::new(&SHA256), received: 0, last_chunk_at: now });
         Ok(())
     }
 
@@ -161,9 +165,9 @@ impl FileStore {
         Some(evicted)
     }
 
-    /// Adds a piece if the upload has got to `offset`, and returns whether that completed the file. After an error the
+    /// Adds a chunk if it is the next one, and returns whether that completed the file. After an error the
     /// upload must start again.
-    pub(crate) fn add_piece(
+    pub(crate) fn add_chunk(
         &self,
         file: OrderFile,
         offset: u64,
@@ -184,7 +188,7 @@ impl FileStore {
         }
         let pending = self.dir.extend_streamed(pending, bytes).map_err(Failure::from)?;
         if received < file.size {
-            contents.uploads.insert(file, PartialFile { pending, hash, received, last_piece_at: now });
+            contents.uploads.insert(file, PartialFile { pending, hash, received, last_chunk_at: now });
             return Ok(false);
         }
         self.dir.finish_streamed(pending).map_err(Failure::from)?;
@@ -195,7 +199,7 @@ impl FileStore {
     pub(crate) fn discard_idle_uploads(&self, now: UnixTime) {
         let uploads = &mut lock(&self.contents).uploads;
         for (file, upload) in std::mem::take(uploads) {
-            if now.since(upload.last_piece_at) < UPLOAD_IDLE {
+            if now.since(upload.last_chunk_at) < UPLOAD_IDLE {
                 uploads.insert(file, upload);
             } else {
                 self.dir.discard_streamed(upload.pending);

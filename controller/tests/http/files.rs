@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use lucia_controller::http::Timeouts;
 use lucia_people::calls::PeopleCall;
-use lucia_people::uploads::{FilePiece, PIECE_MAX, UploadView};
+use lucia_people::uploads::{CHUNK_MAX, UploadChunk, UploadView};
 use lucia_proto::base::bytes::Base64;
 use lucia_proto::base::digest::Digest;
 use lucia_proto::calls::Endpoint;
@@ -16,7 +16,7 @@ use serde_json::json;
 
 use crate::machine::Machine;
 use crate::owners::{call, publish_roster};
-use crate::site::{Site, request};
+use crate::site::{Site, exchange, request};
 use crate::slow::wait_until;
 
 pub(crate) fn download(site: &Site, node: &Machine, order: OrderId, content: &[u8], offset: u64) -> Vec<u8> {
@@ -30,9 +30,9 @@ pub(crate) fn download(site: &Site, node: &Machine, order: OrderId, content: &[u
 fn order_update(site: &Site, content: &[u8]) -> OrderId {
     let (world, sha256, size) = (OrderWorld::new(site.at), Digest::of(content), content.len() as u64);
     publish_roster(site, &world);
-    for (offset, bytes) in (0..).step_by(PIECE_MAX).zip(content.chunks(PIECE_MAX)) {
-        let piece = json!(FilePiece { sha256, size, offset, bytes: Base64::truncated(bytes) }).to_string();
-        let answer = call(site, &world.alice, "POST", PeopleCall::UploadFile.path(), &piece);
+    for (offset, bytes) in (0..).step_by(CHUNK_MAX).zip(content.chunks(CHUNK_MAX)) {
+        let chunk = json!(UploadChunk { sha256, size, offset, bytes: Base64::truncated(bytes) }).to_string();
+        let answer = call(site, &world.alice, "POST", PeopleCall::UploadFile.path(), &chunk);
         assert_eq!(answer.read::<UploadView>().received, offset + bytes.len() as u64);
     }
     let archive = ReleaseArchive { architecture: "amd64".parse().unwrap(), release_id: Digest::ZERO, size, sha256 };
@@ -61,11 +61,23 @@ fn download_sends_the_bytes_from_the_offset() {
     assert_eq!(site.send(&download(&site, &node, order, text.as_bytes(), u64::MAX)).code(), "invalid_body");
 }
 
+// spec: AF-60
+#[test]
+fn the_baseline_is_not_shown_agent_updates() {
+    let site = Site::new();
+    let (_node, code) = (Machine::managed(&site, 7), order_update(&site, b"archive").verification_code());
+    let is_listed_for = |client| {
+        let call = request("GET", PeopleCall::Drafts.path(), &[("User-Agent", client)], "");
+        exchange(&mut site.operator(), &call).unwrap().body.contains(code.as_str())
+    };
+    assert_eq!(["luciactl/0.3.0", "luciactl/0.4.0"].map(is_listed_for), [false, true]);
+}
+
 // spec: AF-46
 #[test]
 fn surplus_download_gets_503_until_stalled_readers_are_dropped() {
     let site = Site::with_settings("", Timeouts { idle: Duration::from_secs(4), ..Timeouts::default() });
-    let (node, content) = (Machine::managed(&site, 7), vec![b'x'; 4 * PIECE_MAX]);
+    let (node, content) = (Machine::managed(&site, 7), vec![b'x'; 4 * CHUNK_MAX]);
     let order = order_update(&site, &content);
     let stall = || {
         let (mut stream, mut status) = (site.tls(), [0; 12]);

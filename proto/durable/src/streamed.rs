@@ -1,4 +1,4 @@
-//! Atomic replacement of a file that arrives in pieces. The steps, and so the crash points, are those of `replace`.
+//! Atomic replacement of a file that arrives in chunks. The steps, and so the crash points, are those of `replace`.
 
 use std::fs::File;
 

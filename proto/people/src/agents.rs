@@ -67,11 +67,11 @@ pub struct AgentLine {
 #[cfg_attr(feature = "test-support", derive(schemars::JsonSchema))]
 #[serde(rename_all = "camelCase")]
 pub struct AgentUpdate {
-    /// How far it has come.
+    /// Its stage.
     pub stage: UpdateStage,
-    /// When it reached that stage, by the node's clock.
+    /// When it reached that stage. The node converts this to the controller's clock.
     pub at: UnixTime,
-    /// The version that it was to.
+    /// The new version.
     pub version: AgentVersion,
     /// What happened, in the node's own words.
     pub description: Message,

@@ -253,8 +253,8 @@ calls! {
     Rollout: "GET" "/api/host/rollouts/{code}", Access::viewer_read(Some(Scope::Orders)), 0, () => waves::RolloutView, [Code::DraftNotFound, Code::PersistenceFailed];
     /// Cancels the waves that have not started.
     CancelRollout: "DELETE" "/api/host/rollouts/{code}", Access::change_fleet(AuditAction::RolloutStopped, Session), 0, () => waves::RolloutView, [Code::OrderRefused, Code::DraftNotFound, Code::PersistenceFailed];
-    /// Uploads the next piece of a file for an order. Requires an owner key.
-    UploadFile: "POST" "/api/host/files", Access::change_fleet(AuditAction::FileUploaded, Proof), uploads::PIECE_BODY_MAX, uploads::FilePiece => uploads::UploadView, [Code::InvalidOnboardingRequest, Code::RegistryFull, Code::PersistenceFailed];
+    /// Uploads the next chunk of a file for an order. Requires an owner key.
+    UploadFile: "POST" "/api/host/files", Access::change_fleet(AuditAction::FileUploaded, Proof), uploads::CHUNK_BODY_MAX, uploads::UploadChunk => uploads::UploadView, [Code::InvalidOnboardingRequest, Code::RegistryFull, Code::PersistenceFailed];
     /// Lists the labels of all nodes.
     Labels: "GET" "/api/host/labels", Access::viewer_read(Some(Scope::Nodes)), 0, () => labels::LabelsView;
     /// Sets and removes labels of a node.

@@ -7,7 +7,7 @@ mod readiness;
 mod removed;
 mod renaming;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::time::Duration;
 
@@ -35,6 +35,10 @@ pub use readiness::Readiness;
 pub use removed::{KeyRevocation, RemovalSummary, WipeState};
 pub use renaming::PendingRename;
 
+/// An owner may choose to stay on the former release, so a rollback does not need attention forever.
+const ROLLBACK_SHOWN_FOR: Duration = Duration::from_secs(7 * 86_400);
+/// A trial takes ten minutes of uptime, and may be cut by two reboots.
+const TRIAL_STUCK_AFTER: Duration = Duration::from_secs(40 * 60);
 /// A node renews with six days left, so less than this means that renewal is blocked.
 const CERTIFICATE_LOW: Duration = Duration::from_secs(5 * 24 * 3600);
 /// How long a node has after its first certificate to send a heartbeat and request the worker time.
@@ -97,6 +101,8 @@ pub enum Finding {
     UpdateStalled(String),
     /// The last update of its agent was rolled back. The node's sentence says why.
     AgentRolledBack(Hostname, String),
+    /// An update of its agent should have had a verdict by now. The text names the version and the time.
+    AgentTrialStuck(String),
     /// Its agent cannot reach systemd.
     SystemdUnreachable,
     /// This many of its systemd units have failed.
@@ -179,6 +185,11 @@ impl fmt::Display for Finding {
                 "agent {sentence}. Read its log with luciactl logs {name} lucia-node-agent. Once the cause is fixed, \
                  update again: luciactl agents update PATH {name}"
             ),
+            Self::AgentTrialStuck(summary) => write!(
+                f,
+                "its agent update is stuck: {summary}, but a trial takes at most 10 min. As root on the node, check \
+                 journalctl -u lucia-agent-watch, then run lucia-node-agent release confirm or lucia-node-agent release rollback"
+            ),
             Self::UpdateStalled(what) => write!(f, "its update is stuck: {what}"),
             Self::MemoryFull(percent) => {
                 write!(f, "its memory is {percent} % full. Check which processes are using it")
@@ -253,7 +264,8 @@ impl Finding {
             Self::UpdateCheckFailed(..) => "update check failed".to_owned(),
             Self::MoreDisks(_) => "more disks not reported".to_owned(),
             Self::UsageUnknown => "usage unknown".to_owned(),
-            Self::AgentRolledBack(..) => "agent update rolled back".to_owned(),
+            Self::AgentRolledBack(..) => "agent rolled back".to_owned(),
+            Self::AgentTrialStuck(_) => "agent update stuck".to_owned(),
             Self::UpdateStalled(_) => "update stuck".to_owned(),
             Self::DiskFull(_, mount, percent) => format!("disk {} {percent} % full", escape(mount.as_str())),
             Self::InodesFull(_, mount, percent) => {
@@ -300,18 +312,43 @@ fn node_findings(input: &DiagnosisInput<'_>, now: UnixTime) -> Vec<Finding> {
     found.extend((node.systemd_unreachable && node.state == Liveness::Online).then_some(Finding::SystemdUnreachable));
     let stalled = node.stalled_update.as_ref().filter(|_| node.state == Liveness::Online);
     found.extend(stalled.map(|what| Finding::UpdateStalled(escape(what.as_str()))));
-    let rollback = node.agent_update.as_ref().filter(|update| update.stage == UpdateStage::RolledBack);
-    found.extend(rollback.map(|update| Finding::AgentRolledBack(node.hostname.clone(), update.sentence())));
+    found.extend(agent_update_finding(node, now));
     found.extend(node.usage_unknown.then_some(Finding::UsageUnknown));
     found.extend(usage_findings(node, sample, usage));
     found
 }
 
-/// Describes an update of the agent that is not confirmed yet, which is not a problem.
+fn agent_update_finding(node: &NodeLine, now: UnixTime) -> Option<Finding> {
+    let update = node.agent_update.as_ref()?;
+    let age = now.since(update.at);
+    match update.stage {
+        UpdateStage::RolledBack if age < ROLLBACK_SHOWN_FOR => {
+            Some(Finding::AgentRolledBack(node.hostname.clone(), update.sentence()))
+        }
+        UpdateStage::Trial if age >= TRIAL_STUCK_AFTER && node.state == Liveness::Online => {
+            Some(Finding::AgentTrialStuck(update.summary(now)))
+        }
+        UpdateStage::RolledBack | UpdateStage::Trial | UpdateStage::Confirmed => None,
+    }
+}
+
+/// Describes an update of the agent that is not confirmed yet, unless that has become a finding.
 #[must_use]
-pub fn describe_agent_trial(node: &NodeLine, now: UnixTime) -> Option<String> {
-    let trial = node.agent_update.as_ref().filter(|update| update.stage == UpdateStage::Trial)?;
-    Some(format!("{}. The node confirms it or rolls it back by itself", trial.summary(now)))
+pub fn describe_agent_trial(node: &NodeLine, drafts: &[DraftLine], now: UnixTime) -> Option<String> {
+    let Some(trial) = node.agent_update.as_ref().filter(|update| update.stage == UpdateStage::Trial) else {
+        // A release that cannot connect never reports its trial.
+        let is_running = |draft: &&DraftLine| {
+            draft.kind == OrderKind::UpdateAgent
+                && matches!(draft.stage_on(&node.node_id), Some(NodeStage::Queued | NodeStage::Running))
+        };
+        let code = &drafts.iter().find(is_running)?.code;
+        return Some(format!(
+            "order {code} is updating it. If the new agent cannot connect, the node rolls back after 10 min"
+        ));
+    };
+    agent_update_finding(node, now)
+        .is_none()
+        .then(|| format!("{}. The node confirms it or rolls it back by itself", trial.summary(now)))
 }
 
 /// A disk stays full while its node is off, so those findings need no recent sample.
@@ -481,12 +518,20 @@ impl Diagnosis {
 }
 
 /// Groups the refusals of these orders by the node concerned. An order that waits, has expired or was replaced is not
-/// refused.
+/// refused, and a refused job no longer counts once the node has accepted a later one of its kind. `drafts` are newest
+/// first.
 #[must_use]
 pub fn refused_orders_by_node(drafts: &[DraftLine]) -> BTreeMap<NodeId, Vec<RefusedOrder>> {
     let mut orders: BTreeMap<NodeId, Vec<RefusedOrder>> = BTreeMap::new();
+    let mut accepted_later = BTreeSet::new();
     for draft in drafts {
         for outcome in &draft.outcomes {
+            if outcome.refused.is_none() && draft.kind.is_job() {
+                accepted_later.insert((&outcome.node_id, draft.kind));
+            }
+            if accepted_later.contains(&(&outcome.node_id, draft.kind)) {
+                continue;
+            }
             let refused = outcome.refused.filter(|code| NodeStage::from_answer(Some(*code)) == NodeStage::Refused);
             let Some(refused) = refused else { continue };
             let order = RefusedOrder { code: draft.code.clone(), kind: draft.kind, at: outcome.at, refused };
@@ -596,6 +641,42 @@ mod tests {
         }
         assert_eq!(text(HEALTHY, "Idle", message), "");
         assert!(!text(&HEALTHY.replace("Online", "Left"), "Failed", message).contains("dpkg"));
+    }
+
+    fn draft_with(kind: &str, member: &str) -> DraftLine {
+        let id = "1a2b3c4d5e6f00000000000000000000";
+        let text = format!(
+            r#"{{"code":"1a2b-3c4d-5e6f","intent":"{id}{id}","kind":"{kind}","owner":"{id}","signers":[],
+            "state":"running","at":"2026-11-29T19:00:00Z","draftedBy":"owner:alice",{}}}"#,
+            member.replace("NODE", &format!(r#""nodeId":"{id}""#))
+        );
+        lucia_proto::base::json::from_str(&text, 4096, 8).unwrap()
+    }
+
+    // spec: AF-57
+    #[test]
+    fn running_update_is_mentioned_before_the_node_reports_it() {
+        let view = view(HEALTHY, NO_SAMPLES);
+        let is_mentioned = |(kind, stage)| {
+            let draft = draft_with(kind, &format!(r#""stages":[{{NODE,"stage":"{stage}"}}]"#));
+            describe_agent_trial(&view.node, &[draft], view.server_time).is_some()
+        };
+        let cases = [("update-agent", "running"), ("update-agent", "failed"), ("exec", "running")];
+        assert_eq!(cases.map(is_mentioned), [true, false, false]);
+    }
+
+    // spec: PG-30
+    #[test]
+    fn later_job_of_its_kind_clears_a_refusal() {
+        let answer =
+            |kind, refused| draft_with(kind, &format!(r#""outcomes":[{{NODE,"at":"2026-11-29T19:30:00Z"{refused}}}]"#));
+        let refusal = format!(r#","refused":"{}""#, OrderCode::SecondOwnerNeeded.as_str());
+        let (accepted, refused) = (|kind| answer(kind, ""), |kind| answer(kind, &refusal));
+        let is_cleared = |newest_first: [DraftLine; 2]| refused_orders_by_node(&newest_first).is_empty();
+        assert!(is_cleared([accepted("exec"), refused("exec")]));
+        assert!(!is_cleared([refused("exec"), accepted("exec")]));
+        assert!(!is_cleared([accepted("restart"), refused("exec")]));
+        assert!(!is_cleared([accepted("ssh-key"), refused("ssh-key")]), "it may be about another key");
     }
 
     // spec: PG-30, PG-96

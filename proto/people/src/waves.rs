@@ -112,7 +112,7 @@ impl WaveRules {
 
     /// Returns how long the orders of this many waves are valid, unless their owner chooses otherwise.
     #[must_use]
-    pub fn usual_lifetime(self, kind: OrderKind, wave_count: usize) -> Duration {
+    pub fn default_lifetime(self, kind: OrderKind, wave_count: usize) -> Duration {
         let later: Duration = (1..wave_count).map(|_| self.pause_between_waves() + WAVE_USUAL).sum();
         (kind.default_lifetime() + later).min(ORDER_LIFETIME_MAX)
     }
@@ -242,7 +242,7 @@ mod tests {
     #[test]
     fn short_lifetime_grows_with_the_waves() {
         let rules = WaveRules { pause_seconds: 900, stop_after: 1 };
-        let minutes = |kind, waves| rules.usual_lifetime(kind, waves).as_secs() / 60;
+        let minutes = |kind, waves| rules.default_lifetime(kind, waves).as_secs() / 60;
         assert_eq!([1, 3].map(|waves| minutes(OrderKind::Restart, waves)), [60, 120]);
         assert_eq!(minutes(OrderKind::Exec, 3), 24 * 60);
     }

@@ -14,7 +14,7 @@ pub const PACKAGE_VERSION: &str = "package.version";
 const UPDATE: &str = "agent.update";
 const DESCRIPTION: &str = "agent.update.text";
 
-/// How far an update of the agent has come.
+/// The stage of an agent update.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, strum::Display, strum::EnumString)]
 #[cfg_attr(feature = "test-support", derive(schemars::JsonSchema))]
 #[serde(rename_all = "kebab-case")]
@@ -31,11 +31,11 @@ pub enum UpdateStage {
 /// A node's last update.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LastUpdate {
-    /// How far it has come.
+    /// Its stage.
     pub stage: UpdateStage,
-    /// When it reached that stage, by the node's clock.
+    /// When it reached that stage. The node converts this to the controller's clock.
     pub at: UnixTime,
-    /// The version that it was to.
+    /// The new version.
     pub version: ReleaseVersion,
     /// One sentence, such as "0.4.1 was rolled back to 0.4.0 after 41 s: it exited with code 101 three times".
     pub description: Message,

@@ -6,6 +6,8 @@ use std::path::PathBuf;
 use clap::{Args, Subcommand};
 use lucia_daemon::clock::now;
 use lucia_people::agents::{AgentLine, Obstacle, versions_with_several_builds};
+use lucia_people::calls::PeopleCall;
+use lucia_people::owner_api::{DraftLine, DraftsView, StageOnNode};
 use lucia_proto::base::names::Hostname;
 use lucia_proto::base::text::escape;
 use lucia_proto::node::agent_update::UpdateStage;
@@ -25,8 +27,8 @@ use crate::session::Session;
 problems! {
     /// Why not every chosen node was updated.
     enum AgentsError {
-        LeftOut(nodes: String) = "nodes_left_out", NOT_DONE, ["the agent was not updated on {nodes}"],
-            ["apply the fixes above, wait for a heartbeat, and run this command again"];
+        LeftOut(nodes: String) = "nodes_left_out", NOT_DONE, ["these nodes were left out: {nodes}"],
+            ["follow the advice above, wait for a heartbeat, and run this command again"];
     }
 }
 
@@ -52,9 +54,10 @@ Examples:
 
 Exit codes:
   0  every chosen node runs the release
-  1  a node rolled back or failed, the rollout stopped, or you did not confirm
+  1  a node rolled back or failed, or the rollout stopped
   2  a node was left out or has not run it, or its result is unknown
   See luciactl --help for the others.")]
+    #[command(override_usage = "luciactl agents update [OPTIONS] <PATH> <NODES|--node NODE|--label KEY=VALUE|--all>")]
     #[command(mut_group("NodeChoice", |nodes| nodes.required(true)), mut_arg("nodes", single_list))]
     Update(UpdateArgs),
 }
@@ -80,7 +83,7 @@ pub(super) async fn run_agents(session: &Session, args: Agents) -> Result<(), Fa
 pub(super) async fn list_agents(session: &Session) -> Result<(), Failure> {
     let agents = session.client.fetch_agents().await?;
     let empty = "No agents to show: no node has sent a heartbeat yet.";
-    let heading = ["HOSTNAME", "AGENT", "PACKAGE", "LAST UPDATE", "NOT CARRIED OUT"];
+    let heading = ["HOSTNAME", "AGENT", "PACKAGE", "LAST UPDATE", "RESTRICTIONS"];
     let ambiguous = versions_with_several_builds(agents.iter().map(|agent| (agent.version.as_ref(), agent.release)));
     let needs_id = |agent: &AgentLine| agent.version.as_ref().is_some_and(|version| ambiguous.contains(version));
     let rows = agents.iter().map(|agent| agent_row(agent, session.out.wide || needs_id(agent)));
@@ -111,6 +114,7 @@ fn agent_row(agent: &AgentLine, with_release_id: bool) -> PrintedRow {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum SkipReason {
     Current,
+    OnTrial,
     OldAgent,
     Forbidden,
     HigherVersion,
@@ -121,7 +125,8 @@ impl SkipReason {
         let running = agent.version.as_ref().and_then(|version| version.as_str().parse::<ReleaseVersion>().ok());
         let is_higher = running.is_some_and(|running| running.number() > update.version.number());
         if update.archives.iter().any(|archive| agent.release == Some(archive.release_id)) {
-            return Some(Self::Current);
+            let is_on_trial = agent.last_update.as_ref().is_some_and(|last| last.stage == UpdateStage::Trial);
+            return Some(if is_on_trial { Self::OnTrial } else { Self::Current });
         }
         match agent.obstacle_for(OrderKind::UpdateAgent) {
             Some(Obstacle::Unsupported) => Some(Self::OldAgent),
@@ -134,9 +139,12 @@ impl SkipReason {
         let allow = format!("lucia-node-agent policy allow {}", OrderKind::UpdateAgent.as_str());
         match self {
             Self::Current => format!("already on this release of {version}."),
+            Self::OnTrial => {
+                format!("{version} is still on trial, and may be rolled back. To see the verdict: luciactl agents")
+            }
             Self::OldAgent => format!(
-                "the agent is too old to update itself. Upgrade it once, as root on the node: apt-get install \
-                 lucia-node-agent && {allow}"
+                "the agent is too old to update itself. As root on the node, run `apt-get update && apt-get install \
+                 lucia-node-agent`. Once `luciactl agents` shows the upgrade as confirmed, run: {allow}"
             ),
             Self::Forbidden => format!("the node's policy forbids it. To allow it, run as root on the node: {allow}"),
             Self::HigherVersion => format!("the agent is newer than {version}. To go back to it, add --downgrade."),
@@ -194,7 +202,22 @@ async fn submit_update(session: &Session, args: &UpdateArgs) -> Result<Submitted
     if targets.count() == 0 {
         return Ok(SubmittedUpdate { version, first_wave: None, skipped });
     }
+    warn_about_open_update(session, &targets).await?;
     let warning = if targets.is_all_at_once() { "All nodes update at the same time." } else { "" };
     let first_wave = targets.submit(session, me, &Body::UpdateAgent(update), warning, &BTreeSet::new()).await?;
     Ok(SubmittedUpdate { version, first_wave: Some(first_wave), skipped })
+}
+
+/// Warns about an earlier update of these nodes, whose waves and pauses a new order would bypass.
+async fn warn_about_open_update(session: &Session, targets: &JobTargets<'_>) -> Result<(), Failure> {
+    let recent: DraftsView = session.client.call(PeopleCall::Drafts, &"").await?;
+    let is_open = |on: &StageOnNode| !on.stage.is_finished() && targets.contains(&on.node_id);
+    let open = recent.drafts.iter().find(|line| line.kind == OrderKind::UpdateAgent && line.stages.iter().any(is_open));
+    if let Some(DraftLine { code, .. }) = open {
+        print_note(&format!(
+            "Warning: update {code} is still open on some of these nodes, and a new order does not wait for its waves. \
+             To follow that one instead: luciactl orders result {code} --wait"
+        ));
+    }
+    Ok(())
 }

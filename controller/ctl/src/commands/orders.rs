@@ -11,6 +11,7 @@ use lucia_people::calls::PeopleCall;
 use lucia_people::display;
 use lucia_people::order_state::{DraftState, NodeStage};
 use lucia_people::owner_api::{DraftLine, DraftView, DraftsView};
+use lucia_people::uploads::release_option;
 use lucia_people::waves::RolloutDrafts;
 use lucia_proto::base::text::{escape, format_duration, pluralize};
 use lucia_proto::orders::{Body, ParsedDraft, SshKeyOrder};
@@ -49,7 +50,7 @@ problems! {
                  Do not sign, and check who drafted this order in luciactl orders. The order is for machine {code}"];
         Unread(code: VerificationCode) = "order_unread", USAGE,
             ["nothing was signed: this draft comes from the controller, and no owner has signed it with their key yet."],
-            ["Run luciactl sign {code} on a terminal without --yes, and read it. For automation, give the order with its \
+            ["Run luciactl sign {code} again on a terminal without --yes, and read it. For automation, give the order with its \
                  own command, such as luciactl exec --yes."];
         NoTerminal = "", USAGE, ["sign without a code asks about each order, so it needs a terminal"],
             ["see luciactl sign --list, then run luciactl sign CODE"];
@@ -169,7 +170,10 @@ async fn review_and_sign_order(
             return session.out.print(&signatures, || format!("{}\n", rollout::next_steps_message(&plan, code)));
         }
         // The typed code says nothing about the nodes of the other waves.
-        print_note(&format!("--yes signs only this wave. To read and sign the others, run: luciactl sign {code}"));
+        let release = release_option(draft.head().kind);
+        print_note(&format!(
+            "--yes signs only this wave. To read and sign the others, run: luciactl sign {code}{release}"
+        ));
     }
     if view.signatures.iter().any(|signature| signature.owner == *me.id()) {
         return Err(OrdersError::Already(code.clone()).into());

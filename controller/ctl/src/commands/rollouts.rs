@@ -88,6 +88,7 @@ async fn submit_retry(session: &Session, args: &RetryArgs) -> Result<Draft, Fail
     if !read.head().kind.is_job() {
         return Err(RetryError::NotAJob(code).into());
     }
+    me.check_files(&read)?;
     let roster = roster::require_signing_permission(client, me, &[read.head().kind]).await?;
     let (rollout, orders) = if let Some(found) = rollout::fetch_waves(client, me, &code, &view.draft, |_| true).await? {
         found

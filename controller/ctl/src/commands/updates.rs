@@ -79,7 +79,7 @@ Examples:
 
 Exit codes:
   0  it succeeded on every node
-  1  it failed on a node, the rollout stopped, or you did not confirm
+  1  it failed on a node, or the rollout stopped
   2  a node has not run it, or its result is unknown
   See luciactl --help for the others.")]
     #[command(mut_group("NodeChoice", |nodes| nodes.required(true)), mut_arg("nodes", single_list))]

@@ -100,7 +100,7 @@ impl DiagnosisReport {
             findings: why.findings.iter().map(ToString::to_string).collect(),
             freshness: why.orders.to_string(),
             pending,
-            agent_trial: diagnosis::describe_agent_trial(node, view.server_time),
+            agent_trial: diagnosis::describe_agent_trial(node, drafts, view.server_time),
             refused_orders: refused_orders.collect(),
         }
     }

@@ -7,6 +7,7 @@ use lucia_people::calls::PeopleCall;
 use lucia_people::jobs::{NodeProgress, ProgressView, QueryForm, QueryView, WaitReason};
 use lucia_people::order_state::{JobVerdict, NodeStage};
 use lucia_people::update_text::install_result_sections;
+use lucia_people::uploads::release_option;
 use lucia_people::waves::{RolloutView, WaveState, WaveView};
 use lucia_proto::base::code::Code;
 use lucia_proto::base::ids::NodeId;
@@ -291,7 +292,7 @@ impl<'a> JobFollower<'a> {
             let line = match node.waiting {
                 Some(WaitReason::Wave) => continue,
                 Some(WaitReason::Unsigned) => {
-                    let release = if view.kind.has_files() { " --release DIR" } else { "" };
+                    let release = release_option(view.kind);
                     format!("waiting for another signature; an owner must run: luciactl sign {}{release}", self.code)
                 }
                 _ => format!("{}{}", node.stage.label(), parenthesized_suffix(&view.describe_node_progress(node))),
@@ -376,9 +377,11 @@ impl<'a> JobFollower<'a> {
 
     fn describe_retry(&self) -> Option<String> {
         let remaining = pluralize(self.rollout.as_ref()?.retry_plan()?.nodes.len() as u64, "node");
-        let has_files = self.rollout.as_ref()?.waves.first()?.kind.has_files();
-        let release = if has_files { " --release DIR" } else { "" };
-        Some(format!("To retry the remaining {remaining}: luciactl orders retry {}{release}", self.code))
+        let kind = self.rollout.as_ref()?.waves.first()?.kind;
+        let retry =
+            format!("To retry the remaining {remaining}: luciactl orders retry {}{}", self.code, release_option(kind));
+        let fixed = "\nTo roll out a fixed release instead, run luciactl agents update with its directory.";
+        Some(if kind == OrderKind::UpdateAgent { retry + fixed } else { retry })
     }
 
     fn summarize_and_check_success(self, view: &ProgressView, retry_hint: String) -> Result<(), Failure> {

@@ -102,7 +102,7 @@ impl JobPlan<'_> {
         assume_yes: bool,
     ) -> Result<Vec<Draft>, Failure> {
         let (waves, rules) = (self.waves.split(&self.nodes).map_err(RolloutError::Plan)?, self.waves.rules());
-        let lifetime = self.valid_for.unwrap_or_else(|| rules.usual_lifetime(self.body.kind(), waves.len()));
+        let lifetime = self.valid_for.unwrap_or_else(|| rules.default_lifetime(self.body.kind(), waves.len()));
         rules.check_plan(waves.len(), lifetime).map_err(RolloutError::Plan)?;
         let draft = |wave: &[NodeId]| {
             let mut nodes = wave.to_vec();

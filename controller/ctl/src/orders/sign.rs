@@ -5,6 +5,7 @@
 
 use lucia_people::calls::PeopleCall;
 use lucia_people::owner_api::{DraftView, DraftsView};
+use lucia_people::uploads::release_option;
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::limits::{DRAFTS_MAX, ORDER_AHEAD};
 use lucia_proto::base::text::{error_chain, escape};
@@ -119,7 +120,7 @@ pub(crate) async fn sign_and_submit_signature(
     // Before it is sent, because the controller may lose it.
     state_orders::remember(me, draft, &signature);
     if let Err(error) = client.submit_signature(&code, &signature).await {
-        let ending = error.to_signing_outcome(&code);
+        let ending = error.to_signing_outcome(format!("{code}{}", release_option(draft.head().kind)));
         return Err(Failure::from(error).with_outcome(ending));
     }
     verified_names::record_seen_nodes(me, draft);

@@ -16,11 +16,17 @@ const TICK: Duration = Duration::from_millis(125);
 const FRAMES: [char; 4] = ['|', '/', '-', '\\'];
 
 static RESTART: AtomicBool = AtomicBool::new(false);
+static PAUSED: AtomicBool = AtomicBool::new(false);
 static OFF: AtomicBool = AtomicBool::new(false);
 
 /// Restarts the delay after something was printed.
 pub(crate) fn restart_delay() {
     RESTART.store(true, Ordering::Relaxed);
+}
+
+/// Hides the spinner while something else uses its line.
+pub(crate) fn set_paused(is_paused: bool) {
+    PAUSED.store(is_paused, Ordering::Relaxed);
 }
 
 /// Disables the spinner, for JSON and for commands that run until interrupted.
@@ -50,7 +56,7 @@ pub(crate) async fn with_spinner<T>(work: impl Future<Output = T>) -> T {
         if RESTART.swap(false, Ordering::Relaxed) || start.elapsed() > TICK {
             since = Instant::now();
         }
-        if poll.is_pending() && !OFF.load(Ordering::Relaxed) {
+        if poll.is_pending() && !OFF.load(Ordering::Relaxed) && !PAUSED.load(Ordering::Relaxed) {
             while ticks.poll_tick(context).is_ready() {
                 frames.next();
             }

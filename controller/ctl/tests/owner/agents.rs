@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use lucia_people::uploads::{FilePiece, PIECE_MAX};
+use lucia_people::uploads::{CHUNK_MAX, UploadChunk};
 use lucia_proto::base::digest::Digest;
 use lucia_proto::orders::{Body, Draft, OrderId, OrderKind, ReleaseArchive, UpdateAgent};
 use lucia_proto::pki::manifest::{Release, ReleaseVersion, program_release_id};
@@ -13,13 +13,13 @@ use crate::jobs::{answer, exited_stage, serve};
 use crate::orders::{
     accept_draft, accept_signature, assert_accepted, serve_nodes, serve_roster, submitted_order, view_signed_by_bob,
 };
-use crate::server::{AGENTS, Caller, ROLLOUT, Step, respond_with, step};
+use crate::server::{AGENTS, Caller, ROLLOUT, Step, refusal, respond_with, step};
 use crate::updates_and_logs::{rollout_json, wave_json};
 use crate::workstation::{Workstation, assert_exit, output_text, path_arg, world};
 
 const UPLOAD: &str = "POST /api/host/files";
 
-/// A directory with archives for two pieces each.
+/// A directory with archives for two chunks each.
 pub(crate) struct TestRelease {
     site: Workstation,
     update: UpdateAgent,
@@ -33,7 +33,7 @@ impl TestRelease {
     }
 
     fn write_archive(site: &Workstation, version: &str, architecture: &str) -> ReleaseArchive {
-        let program = [version.as_bytes(), architecture.as_bytes(), &vec![0; PIECE_MAX]].concat();
+        let program = [version.as_bytes(), architecture.as_bytes(), &vec![0; CHUNK_MAX]].concat();
         let (id, number) = (program_release_id(&program).unwrap(), version.parse::<ReleaseVersion>().unwrap().number());
         let manifest = json!({"number": number, "version": version, "id": id, "architecture": architecture});
         let bytes = Release::new(program, manifest.to_string().into_bytes()).unwrap().to_archive().unwrap();
@@ -53,7 +53,7 @@ impl TestRelease {
     }
 }
 
-fn accept_piece(received: fn(&FilePiece) -> u64) -> Step {
+fn accept_chunk(received: fn(&UploadChunk) -> u64) -> Step {
     step(UPLOAD, Caller::Alice, move |_, request| {
         (200, json!({"received": received(&serde_json::from_str(&request.body).unwrap())}).to_string())
     })
@@ -61,7 +61,7 @@ fn accept_piece(received: fn(&FilePiece) -> u64) -> Step {
 
 /// The controller already has the file.
 pub(crate) fn has_file() -> Step {
-    accept_piece(|piece| piece.size)
+    accept_chunk(|chunk| chunk.size)
 }
 
 fn agent(node: &TestNode, version: &str, release: Digest, is_supported: bool, rule: &str) -> Value {
@@ -73,6 +73,16 @@ fn serve_agents(world: &OrderWorld, agents: &[Value]) -> Step {
     respond_with(AGENTS, &json!({"serverTime": world.now, "agents": agents}))
 }
 
+/// The list of orders, with one update that has this stage on the world's node.
+pub(crate) fn serve_earlier_update(world: &OrderWorld, stage: &str) -> Step {
+    let line = json!({
+        "code": "1a2b-3c4d-5e6f", "intent": Digest::ZERO, "kind": "update-agent", "owner": world.node.node_id,
+        "signers": [], "state": "running", "at": world.now, "draftedBy": "owner:alice",
+        "stages": [{"nodeId": world.node.node_id, "stage": stage}],
+    });
+    respond_with("GET /api/host/orders", &json!({"serverTime": world.now, "drafts": [line]}))
+}
+
 // spec: AF-50, AF-51
 #[test]
 fn update_uploads_and_signs_the_local_archives() {
@@ -80,17 +90,23 @@ fn update_uploads_and_signs_the_local_archives() {
     let (site, release) = (Workstation::alice(&world, 1), TestRelease::new(&world, "0.4.1"));
     let current = agent(&world.other, "0.4.1", release.update.archives[0].release_id, true, "allow");
     let agents = serve_agents(&world, &[agent(&world.node, "0.4.1", Digest::ZERO, true, "allow"), current]);
-    let next = || accept_piece(|piece| piece.offset + piece.bytes.len() as u64);
-    // The controller restarts after the first piece.
-    let pieces = [next(), next(), accept_piece(|_| 0), next(), next()];
-    let steps = [serve_roster(&world), serve_nodes(&world), agents, accept_draft()].into_iter().chain(pieces);
+    let next = || accept_chunk(|chunk| chunk.offset + chunk.bytes.len() as u64);
+    let busy = step(UPLOAD, Caller::Alice, |_, _| (503, refusal("busy")));
+    // The controller restarts after the first chunk. After an error, the chunks are half as large.
+    let chunks = [next(), next(), accept_chunk(|_| 0), busy, next(), next(), next()];
+    let steps =
+        [serve_roster(&world), serve_nodes(&world), agents, serve_earlier_update(&world, "failed"), accept_draft()]
+            .into_iter()
+            .chain(chunks);
     let server = serve(&world, &site, steps.chain([accept_signature()]).collect());
-    assert_exit(&site.run(&["agents", "update", release.dir(), "--all", "--yes", "--no-wait"]), 0, "n8");
+    let run = site.run(&["agents", "update", release.dir(), "--all", "--yes", "--no-wait"]);
+    assert_exit(&run, 0, "n8");
+    assert!(!output_text(&run).contains("1a2b-3c4d-5e6f"), "an update that has ended needs no warning");
     let requests = server.finish();
     let (body, nodes, _) = assert_accepted(&world, &submitted_order(&requests), OrderKind::UpdateAgent);
     assert_eq!((body, nodes), (Body::UpdateAgent(release.update.clone()), vec![world.node.node_id.clone()]));
     let sent =
-        requests[7..9].iter().flat_map(|call| serde_json::from_str::<FilePiece>(&call.body).unwrap().bytes.to_vec());
+        requests[9..12].iter().flat_map(|call| serde_json::from_str::<UploadChunk>(&call.body).unwrap().bytes.to_vec());
     assert_eq!(Digest::of(&sent.collect::<Vec<_>>()), release.update.archives[0].sha256);
 }
 
@@ -101,7 +117,10 @@ fn nodes_that_cannot_or_need_not_update_are_named() {
     let (site, release) = (Workstation::alice(&world, 1), TestRelease::new(&world, "0.4.1"));
     let (node, id, other) = (&world.node, release.update.archives[0].release_id, Digest::ZERO);
     let higher = agent(node, "0.10.0", other, true, "allow");
+    let mut on_trial = agent(node, "0.4.1", id, true, "allow");
+    on_trial["lastUpdate"] = json!({"stage": "trial", "at": world.now, "version": "0.4.1", "description": "why"});
     for (agent, status, fix) in [
+        (on_trial, 2, "trial"),
         (agent(node, "0.4.1", id, true, "forbid"), 0, "n7"),
         (agent(node, "0.3.0", other, false, "forbid"), 2, "apt-get install lucia-node-agent"),
         (agent(node, "0.4.0", other, true, "forbid"), 2, "lucia-node-agent policy allow update-agent"),
@@ -113,9 +132,21 @@ fn nodes_that_cannot_or_need_not_update_are_named() {
         server.finish();
     }
     let agents = serve_agents(&world, &[higher]);
-    let steps = vec![serve_roster(&world), serve_nodes(&world), agents, accept_draft(), has_file(), accept_signature()];
+    let steps = vec![
+        serve_roster(&world),
+        serve_nodes(&world),
+        agents,
+        serve_earlier_update(&world, "waiting"),
+        accept_draft(),
+        has_file(),
+        accept_signature(),
+    ];
     let server = serve(&world, &site, steps);
-    assert_exit(&site.run(&["agents", "update", release.dir(), "n7", "--yes", "--no-wait", "--downgrade"]), 0, "");
+    assert_exit(
+        &site.run(&["agents", "update", release.dir(), "n7", "--yes", "--no-wait", "--downgrade"]),
+        0,
+        "1a2b-3c4d-5e6f",
+    );
     assert!(submitted_order(&server.finish()).body.contains(r#""downgrade":true"#));
 }
 
@@ -127,6 +158,8 @@ fn path_must_hold_exactly_one_valid_release() {
     let refused = |path: &str, status, code| site.assert_refused(&["agents", "update", path, "--all"], status, code);
     refused(path_arg(&site.dir), 66, "not_found");
     refused(path_arg(&site.path("given.pem")), 75, "release_invalid");
+    fs::write(site.path("agent.deb"), "!<arch>\n").unwrap();
+    assert!(refused(path_arg(&site.path("agent.deb")), 64, "release_invalid").contains(".tar"));
     let copy = release.site.path("lucia-node-agent_copy.tar");
     fs::copy(release.site.path("lucia-node-agent_0.4.1_amd64.tar"), &copy).unwrap();
     refused(release.dir(), 64, "release_ambiguous");
@@ -168,13 +201,10 @@ fn draft_with_the_controllers_own_hash_is_not_signed() {
         site.assert_refused(&[&["sign", code.as_str(), "--yes"], flags].concat(), status, problem);
         server.finish();
 
-        let failed =
-            wave_json(&world, OrderId::from_head_json(&draft.head_json), 1, "started", &exited_stage(1, false));
-        let steps =
-            vec![view(), serve_roster(&world), answer(ROLLOUT, rollout_json(&[&failed])), view(), serve_nodes(&world)];
-        let server = serve(&world, &site, steps);
+        let server = serve(&world, &site, vec![view()]);
         let (is_signed, text) = site.on_terminal(&[&["orders", "retry", code.as_str()], flags].concat(), &["yes"]);
         assert!(!is_signed && text.contains(if flags.is_empty() { "--release" } else { release.dir() }), "{text}");
+        assert!(text.contains(&format!("order {code}")), "{text}");
         server.finish();
     }
 }

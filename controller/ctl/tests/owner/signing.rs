@@ -13,7 +13,7 @@ use lucia_proto::owners::owner::Role;
 use lucia_proto::owners::policy::Rule;
 use lucia_proto::test_support::{OrderWorld, TestNode};
 
-use crate::agents::TestRelease;
+use crate::agents::{TestRelease, serve_earlier_update};
 use crate::jobs::serve;
 use crate::orders::{
     accept_draft, accept_signature, nodes_view, onboarding_view, serve_node, serve_nodes, serve_roster, unsigned_view,
@@ -129,7 +129,12 @@ fn yes_signs_nothing_that_a_lying_controller_chose() {
         ("exec", "web-1 -c id".into(), vec![nodes()], unverified),
         ("restart", "web-1".into(), vec![nodes()], unverified),
         ("updates install", "web-1".into(), vec![nodes(), serve_updates(&world, "Idle", 2, 0)], unverified),
-        ("agents update", format!("{} web-1", release.dir()), vec![nodes()], unverified),
+        (
+            "agents update",
+            format!("{} web-1", release.dir()),
+            vec![nodes(), serve_earlier_update(&world, "done")],
+            unverified,
+        ),
         ("orders stop", code_of(&script), vec![respond_with("GET /api/host/orders/*", &decoy)], "order_unsigned"),
         ("nodes remove", "web-1".into(), vec![nodes()], unverified),
         ("nodes rename", "web-1 web-2".into(), vec![nodes(), agents], unverified),

@@ -13,8 +13,8 @@ use crate::http::wire::body::ResponseBody;
 use crate::refusal::Refusal;
 
 pub(super) async fn upload(state: &AppState, request: &CheckedCall<'_>) -> Result<UploadView, Refusal> {
-    let (piece, by) = (request.json_body::<on::UploadFile>()?, request.requester()?.clone());
-    run_blocking(state, move |parts| parts.orders.upload_file(&piece, &by)).await
+    let (chunk, by) = (request.json_body::<on::UploadFile>()?, request.requester()?.clone());
+    run_blocking(state, move |parts| parts.orders.upload_file(&chunk, &by)).await
 }
 
 pub(super) async fn download(state: &AppState, request: &CheckedCall<'_>) -> Result<Reply, Refusal> {

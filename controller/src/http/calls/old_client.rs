@@ -23,6 +23,11 @@ impl Vocabulary {
         if is_old { Self::Baseline } else { Self::Current }
     }
 
+    /// Whether the caller knows this kind. One order of an unknown kind would make its whole list unreadable.
+    pub(super) fn has_kind(self, kind: OrderKind) -> bool {
+        self == Self::Current || kind <= OrderKind::LAST_OF_BASELINE
+    }
+
     /// Rewords a JSON answer that lists orders or their progress.
     pub(super) fn translate(self, answer: HttpAnswer) -> HttpAnswer {
         if self == Self::Current {
@@ -36,10 +41,7 @@ impl Vocabulary {
 
 fn use_old_words(value: &mut Value) {
     match value {
-        Value::Array(items) => {
-            items.retain(|item| !has_later_kind(item));
-            items.iter_mut().for_each(use_old_words);
-        }
+        Value::Array(items) => items.iter_mut().for_each(use_old_words),
         Value::Object(members) => {
             let has_summary = members.contains_key("summary");
             for (name, member) in members {
@@ -51,11 +53,6 @@ fn use_old_words(value: &mut Value) {
         }
         Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => {}
     }
-}
-
-/// One order of a kind that came after version 0.3 would make its whole list unreadable.
-fn has_later_kind(item: &Value) -> bool {
-    item.get("kind").and_then(Value::as_str).and_then(OrderKind::from_name).is_some_and(OrderKind::has_files)
 }
 
 /// Version 0.3 has one stage for all jobs that have ended, and reads from their summary how they did.
@@ -81,13 +78,6 @@ mod tests {
     fn reword(mut value: Value) -> Value {
         use_old_words(&mut value);
         value
-    }
-
-    // spec: AF-60
-    #[test]
-    fn the_baseline_is_not_shown_agent_updates() {
-        let listed = json!({"drafts": [{"kind": "update-agent"}, {"kind": "exec"}]});
-        assert_eq!(reword(listed), json!({"drafts": [{"kind": "exec"}]}));
     }
 
     // spec: VE-411

@@ -10,6 +10,7 @@ use lucia_proto::orders::OrderHead;
 use lucia_proto::owners::owner::Role;
 use lucia_proto::pki::key::VerificationCode;
 
+use super::old_client::Vocabulary;
 use super::request::{Caller, CheckedCall};
 use crate::http::state::{AppState, run_blocking};
 use crate::parts::Requester;
@@ -18,7 +19,9 @@ use crate::refusal::Refusal;
 /// Lists the newest drafts, or those older than the one whose code is `after`.
 pub(super) async fn list_drafts(state: &AppState, request: &CheckedCall<'_>) -> Result<DraftsView, Refusal> {
     let after: Option<VerificationCode> = request.query_params()?.parse_after_cursor()?;
-    run_blocking(state, move |parts| parts.orders.list_drafts(after.as_ref())).await
+    let vocabulary = Vocabulary::from_headers(request.headers);
+    let is_listed = move |kind| vocabulary.has_kind(kind);
+    run_blocking(state, move |parts| parts.orders.list_drafts_of_kinds(after.as_ref(), is_listed)).await
 }
 
 pub(super) async fn list_state_orders(state: &AppState) -> Result<StateOrdersView, Refusal> {

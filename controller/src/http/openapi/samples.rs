@@ -17,7 +17,7 @@ use lucia_people::sign_in::{PasskeyForm, PasskeyReceipt, PasskeyView, PasskeysVi
 use lucia_people::states::{StatesView, WorkerTimeView};
 use lucia_people::token::{CreatedToken, TokenForm, TokensView};
 use lucia_people::updates::UpdatesView;
-use lucia_people::uploads::{FilePiece, UploadView};
+use lucia_people::uploads::{UploadChunk, UploadView};
 use lucia_people::waves::{RolloutDrafts, RolloutForm, RolloutView};
 use lucia_proto::base::challenge::Challenge;
 use lucia_proto::base::code::ErrorBody;
@@ -348,7 +348,7 @@ fn jobs() -> Vec<Sample> {
             "LabelsView",
             json!({"nodes": [{"nodeId": ID, "hostname": "web-1", "labels": {"role": "db"}}]}),
         ),
-        Sample::new::<FilePiece>("FilePiece", json!({"sha256": HASH, "size": 3, "offset": 0, "bytes": "aWQK"})),
+        Sample::new::<UploadChunk>("UploadChunk", json!({"sha256": HASH, "size": 3, "offset": 0, "bytes": "aWQK"})),
         Sample::new::<UploadView>("UploadView", json!({"received": 3})),
         Sample::new::<ScriptForm>("ScriptForm", json!({"name": "id", "interpreter": "sh", "script": "aWQK"})),
         Sample::new::<ScriptView>("ScriptView", json!({"line": line, "script": "aWQK"})),

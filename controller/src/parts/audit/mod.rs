@@ -35,7 +35,7 @@ use refused_calls::RefusedCalls;
 
 pub use requester::Requester;
 
-/// Acts that need a later format of the audit log than the first.
+/// Actions that the first format of the audit log does not have.
 const NEWER_ACTIONS: [(AuditAction, u64); 7] = [
     (AuditAction::RolloutStopped, 2),
     (AuditAction::JobEnded, 2),

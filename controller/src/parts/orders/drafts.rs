@@ -297,13 +297,22 @@ impl Orders {
     /// # Errors
     /// `draft_not_found` when there is no draft of that code.
     pub fn list_drafts(&self, after: Option<&VerificationCode>) -> Result<DraftsView, Refusal> {
+        self.list_drafts_of_kinds(after, |_| true)
+    }
+
+    /// Like [`Self::list_drafts`]. Filters before paging, because a short page marks the end of the list.
+    pub(crate) fn list_drafts_of_kinds(
+        &self,
+        after: Option<&VerificationCode>,
+        is_listed: impl Fn(OrderKind) -> bool,
+    ) -> Result<DraftsView, Refusal> {
         let now = self.clock.now();
         let orders = lock(&self.book);
         let before =
             after.map(|code| orders.get_by_code(code).ok_or_else(|| order_not_found_refusal(code))).transpose()?;
         let before = before.map(|entry| (entry.row.at, entry.id));
         let entries = matching_orders_newest_first(&orders, |entry| {
-            before.is_none_or(|before| (entry.row.at, entry.id) < before)
+            is_listed(entry.kind()) && before.is_none_or(|before| (entry.row.at, entry.id) < before)
         });
         let mut weight = 0;
         let fits = |line: &DraftLine| {

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::fs::File;
 
-use lucia_people::uploads::{FilePiece, UploadView};
+use lucia_people::uploads::{UploadChunk, UploadView};
 use lucia_proto::base::actions::AuditAction;
 use lucia_proto::base::code::Code;
 use lucia_proto::base::ids::NodeId;
@@ -18,6 +18,11 @@ use crate::lock::lock;
 use crate::parts::audit::{AuditedChange, Requester};
 use crate::refusal::Refusal;
 use crate::store::files::{UPLOADS_MAX, UploadError};
+
+/// A node stops its download when the order expires, although its result is awaited for much longer.
+fn may_need_files(entry: &TrackedOrder, now: UnixTime) -> bool {
+    entry.kind().has_files() && !entry.is_expired(now)
+}
 
 fn upload_refusal(error: UploadError) -> Refusal {
     match error {
@@ -37,15 +42,15 @@ fn upload_refusal(error: UploadError) -> Refusal {
 }
 
 impl Orders {
-    /// Stores the next piece of a file. The audit log gets one entry for the complete file, and one for each refusal.
+    /// Stores the next chunk of a file. The audit log gets one entry for the complete file, and one for each refusal.
     ///
     /// # Errors
     /// `invalid_onboarding_request` for a wrong size or hash; `busy`, `registry_full`, `persistence_failed`.
-    pub fn upload_file(&self, piece: &FilePiece, requester: &Requester) -> Result<UploadView, Refusal> {
-        let (file, now) = (OrderFile { sha256: piece.sha256, size: piece.size }, self.clock.now());
+    pub fn upload_file(&self, chunk: &UploadChunk, requester: &Requester) -> Result<UploadView, Refusal> {
+        let (file, now) = (OrderFile { sha256: chunk.sha256, size: chunk.size }, self.clock.now());
         // No change is made while the audit log is unwritable.
         self.audit.append_entries(Vec::new())?;
-        let is_complete = self.store_piece(file, piece.offset, &piece.bytes, now);
+        let is_complete = self.store_chunk(file, chunk.offset, &chunk.bytes, now);
         if is_complete != Ok(false) {
             let act = AuditedChange { file: Some(file.sha256), ..AuditedChange::new(AuditAction::FileUploaded, None) };
             self.audit.record_result(requester, &act, is_complete)?;
@@ -53,7 +58,7 @@ impl Orders {
         Ok(UploadView { received: self.files.received(file, now).map_err(Refusal::file_unreadable)? })
     }
 
-    fn store_piece(&self, file: OrderFile, offset: u64, bytes: &[u8], now: UnixTime) -> Result<bool, Refusal> {
+    fn store_chunk(&self, file: OrderFile, offset: u64, bytes: &[u8], now: UnixTime) -> Result<bool, Refusal> {
         if !(1..=ORDER_FILE_MAX).contains(&file.size) {
             return Err(Refusal::invalid_input(format!("A file must have 1 to {ORDER_FILE_MAX} bytes.")));
         }
@@ -64,12 +69,12 @@ impl Orders {
             // Under the book's lock, no order can be signed for a file that is about to be evicted.
             let book = lock(&self.book);
             let is_open = |entry: &&TrackedOrder| {
-                entry.kind().has_files() && !entry.is_finished(now, |node| self.fleet.contains_node(node))
+                may_need_files(entry, now) && !entry.is_finished(now, |node| self.fleet.contains_node(node))
             };
             let needed: BTreeSet<_> = book.all().filter(is_open).flat_map(|entry| entry.body.files()).collect();
             self.files.begin_upload(file, &needed, now).map_err(upload_refusal)?;
         }
-        self.files.add_piece(file, offset, bytes, now).map_err(upload_refusal)
+        self.files.add_chunk(file, offset, bytes, now).map_err(upload_refusal)
     }
 
     /// Refuses a signature for an order whose nodes could not download its files.
@@ -92,22 +97,28 @@ impl Orders {
     /// is gone; `invalid_body` for an offset beyond its end.
     pub(crate) fn open_download(&self, node: &NodeId, request: &DownloadRequest) -> Result<(File, u64), Refusal> {
         let now = self.clock.now();
-        let is_open_on_node = |entry: &&TrackedOrder| {
+        let is_open_on_node = |entry: &TrackedOrder| {
             entry.row.signed_at.is_some()
+                && may_need_files(entry, now)
                 && !entry.is_unstarted_wave()
                 && entry.targets_node(node)
                 && !entry.node_stage(node, now, |node: &NodeId| self.fleet.contains_node(node)).is_finished()
         };
-        let files = lock(&self.book).get(&request.order).filter(is_open_on_node).map(|entry| entry.body.files());
+        let files = lock(&self.book)
+            .find_including_archive(&request.order.verification_code())?
+            .filter(|entry| entry.id == request.order && is_open_on_node(entry))
+            .map(|entry| entry.body.files());
         let Some(file) = files.into_iter().flatten().find(|file| file.sha256 == request.sha256) else {
-            let message = "No open order for this node names that file. Give the order again.";
+            let message = "No open order for this node names that file. Sign a new order.";
             return Err(Refusal::new(Code::DraftNotFound, message));
         };
         if request.offset > file.size {
             return Err(Refusal::new(Code::InvalidBody, format!("offset: the file has only {} bytes.", file.size)));
         }
         let content = self.files.open_file(file.sha256).map_err(Refusal::file_unreadable)?;
-        let message = "The controller no longer has the file. Give the order again, which uploads it.";
+        let content = content.filter(|content| content.metadata().is_ok_and(|stored| stored.len() == file.size));
+        let message =
+            "The controller's copy of the file is missing or damaged. Sign a new order, which uploads it again.";
         Ok((content.ok_or_else(|| Refusal::new(Code::NotFound, message))?, file.size))
     }
 }

@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use lucia_people::audit::{AuditActor, AuditEntry};
 use lucia_people::name_order::natural_sort_key;
 use lucia_people::owner_api::DraftForm;
+use lucia_people::uploads::release_option;
 use lucia_people::waves::{BadPlan, RolloutDrafts, RolloutForm, WaveRules, WaveState, WaveView, split_into_waves};
 use lucia_proto::base::actions::AuditAction;
 use lucia_proto::base::code::Code;
@@ -47,9 +48,7 @@ fn check_rollout_plan(waves: &[TrackedOrder], rules: WaveRules, now: UnixTime) -
 impl OrderBook {
     fn require_wave(&self, code: &VerificationCode) -> Result<WaveRow, Refusal> {
         let wave = self.find_including_archive(code)?.and_then(|entry| entry.row.wave.clone());
-        wave.ok_or_else(|| {
-            Refusal::new(Code::DraftNotFound, format!("There is no rollout {code}. See luciactl orders"))
-        })
+        wave.ok_or_else(|| Refusal::new(Code::DraftNotFound, format!("Order {code} has no waves, or does not exist.")))
     }
 
     fn write_wave(&mut self, id: &OrderId, wave: WaveRow) -> Result<(), Refusal> {
@@ -102,7 +101,7 @@ impl Orders {
         let (first, then) =
             (form.first.parse().map_err(bad_plan_refusal)?, form.then.parse().map_err(bad_plan_refusal)?);
         let waves = split_into_waves(&form.nodes, first, then).map_err(bad_plan_refusal)?;
-        let lifetime = form.rules.usual_lifetime(form.kind, waves.len());
+        let lifetime = form.rules.default_lifetime(form.kind, waves.len());
         let drafts = waves.into_iter().map(|nodes| {
             let wave = DraftForm { kind: form.kind, nodes: nodes.to_vec(), body: form.body.clone() };
             self.build_draft(wave, lifetime, requester)
@@ -212,7 +211,8 @@ impl Orders {
             WavePhase::NotStarted => {
                 let why = match self.evaluate_wave_gate(book, entry.id, wave, now) {
                     WaveGate::Unsigned => {
-                        format!("The rollout starts once every wave is signed: luciactl sign {rollout}")
+                        let release = release_option(entry.kind());
+                        format!("The rollout starts once every wave is signed: luciactl sign {rollout}{release}")
                     }
                     WaveGate::Behind | WaveGate::PreviousEnded => format!("Waiting for wave {before}."),
                     WaveGate::Running(nodes) => format!("Waiting for wave {before} to finish on {}.", names(&nodes)),

@@ -121,11 +121,21 @@ fn views_show_builds_and_a_rollback_needs_attention() {
     let rows = world.parts.server_rows();
     let shows_id: Vec<_> = rows.iter().map(|row| row.software.as_ref().unwrap().release.is_some()).collect();
     assert_eq!(shows_id, [false, true, true]);
-    let on_trial: Vec<_> = rows.iter().map(|row| describe_agent_trial(&row.line, world.now()).is_some()).collect();
+    let on_trial: Vec<_> = rows.iter().map(|row| describe_agent_trial(&row.line, &[], world.now()).is_some()).collect();
     assert_eq!(on_trial, [false, true, false]);
     let rollback = |row: &crate::parts::ServerRow| {
         row.diagnose(world.now()).findings.into_iter().find(|finding| matches!(finding, Finding::AgentRolledBack(..)))
     };
     assert!(rollback(&rows[0]).unwrap().to_string().contains("it <crashed>"));
     assert_eq!([rollback(&rows[1]), rollback(&rows[2])], [None, None]);
+
+    let findings_after = |seconds| {
+        let later = world.now().plus(std::time::Duration::from_secs(seconds));
+        let of_updates =
+            |finding: &Finding| matches!(finding, Finding::AgentRolledBack(..) | Finding::AgentTrialStuck(_));
+        rows.iter().map(|row| row.diagnose(later).findings.iter().any(of_updates)).collect::<Vec<_>>()
+    };
+    assert_eq!(findings_after(30 * 60), [true, false, false]);
+    assert_eq!(findings_after(3600), [true, true, false]);
+    assert_eq!(findings_after(7 * 86_400), [false, true, false]);
 }

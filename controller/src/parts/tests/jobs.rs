@@ -10,7 +10,7 @@ mod waves;
 use lucia_people::audit::AuditEntry;
 use lucia_people::jobs::{NodeProgress, WaitReason};
 use lucia_people::order_state::{DraftState, NodeStage};
-use lucia_people::uploads::FilePiece;
+use lucia_people::uploads::UploadChunk;
 use lucia_proto::base::actions::AuditAction;
 use lucia_proto::base::bytes::Base64;
 use lucia_proto::base::challenge::Nonce;
@@ -117,11 +117,11 @@ impl JobFixture {
         })
     }
 
-    /// Uploads a file in one piece. The sample of an order with files names `b"archive"`.
+    /// Uploads a file in one chunk. The sample of an order with files names `b"archive"`.
     fn upload(&self, content: &[u8]) -> Result<u64, Refusal> {
         let (sha256, size) = (Digest::of(content), content.len() as u64);
-        let piece = FilePiece { sha256, size, offset: 0, bytes: Base64::truncated(content) };
-        self.world.parts.orders.upload_file(&piece, ROOT).map(|view| view.received)
+        let chunk = UploadChunk { sha256, size, offset: 0, bytes: Base64::truncated(content) };
+        self.world.parts.orders.upload_file(&chunk, ROOT).map(|view| view.received)
     }
 
     fn order(&self, kind: OrderKind) -> OrderId {

@@ -18,8 +18,8 @@ fn file(content: &[u8]) -> OrderFile {
 
 fn upload(store: &FileStore, content: &[u8; 4], needed: &[&[u8; 4]], now: UnixTime) -> Result<bool, UploadError> {
     store.begin_upload(file(content), &needed.iter().map(|content| file(*content)).collect(), now)?;
-    store.add_piece(file(content), 0, &content[..3], now)?;
-    store.add_piece(file(content), 3, &content[3..], now)
+    store.add_chunk(file(content), 0, &content[..3], now)?;
+    store.add_chunk(file(content), 3, &content[3..], now)
 }
 
 fn entry_count(scratch: &Scratch) -> usize {
@@ -33,12 +33,12 @@ fn only_the_announced_bytes_get_the_name() {
     let store = open(&scratch);
     for bytes in [&b"evil"[..], b"good!"] {
         store.begin_upload(good, &BTreeSet::new(), NOW).unwrap();
-        assert!(matches!(store.add_piece(good, 0, bytes, NOW), Err(UploadError::Mismatch)));
+        assert!(matches!(store.add_chunk(good, 0, bytes, NOW), Err(UploadError::Mismatch)));
         assert_eq!((store.contains(good), entry_count(&scratch)), (false, 0));
     }
     store.begin_upload(good, &BTreeSet::new(), NOW).unwrap();
     for (offset, bytes, received) in [(0, b"go", 2), (0, b"go", 2), (3, b"xx", 2), (2, b"od", 4), (2, b"xx", 4)] {
-        store.add_piece(good, offset, bytes, NOW).unwrap();
+        store.add_chunk(good, offset, bytes, NOW).unwrap();
         assert_eq!((store.received(good, NOW).unwrap(), store.contains(good)), (received, received == 4));
     }
     std::fs::write(scratch.path().join(good.sha256.to_string()), "rot!").unwrap();

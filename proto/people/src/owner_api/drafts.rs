@@ -103,6 +103,12 @@ pub struct RemovedNode {
 }
 
 impl DraftLine {
+    /// Returns its stage on a node; `None` unless it is signed and that node carries it out.
+    #[must_use]
+    pub fn stage_on(&self, node: &NodeId) -> Option<NodeStage> {
+        self.stages.iter().find(|one| one.node_id == *node).map(|one| one.stage)
+    }
+
     /// Describes the removed nodes as a clause: `web-1 was removed on 2026-11-30T20:00:00Z`. `None` if no node was
     /// removed.
     #[must_use]

@@ -43,8 +43,8 @@ fn order_is_signed_only_once_its_files_are_stored() {
     assert_eq!(story.download(&story.node, order, ARCHIVE).unwrap(), "archive");
 
     for size in [0, lucia_proto::base::limits::ORDER_FILE_MAX + 1] {
-        let piece = FilePiece { sha256: Digest::ZERO, size, offset: 0, bytes: Base64::truncated(b"x") };
-        assert_eq!(refusal_code(orders.upload_file(&piece, ROOT)), Some(Code::InvalidOnboardingRequest));
+        let chunk = UploadChunk { sha256: Digest::ZERO, size, offset: 0, bytes: Base64::truncated(b"x") };
+        assert_eq!(refusal_code(orders.upload_file(&chunk, ROOT)), Some(Code::InvalidOnboardingRequest));
     }
 }
 
@@ -64,6 +64,8 @@ fn download_needs_an_open_order_naming_node_and_file() {
         assert_eq!(story.download(node, order, content), Err(Code::DraftNotFound));
     }
     assert_eq!(story.download(&story.node, order, ARCHIVE).unwrap(), "archive");
+    std::fs::write(story.world.file("orders/files").join(Digest::of(ARCHIVE).to_string()), "arch").unwrap();
+    assert_eq!(story.download(&story.node, order, ARCHIVE), Err(Code::NotFound));
     story.beat(&[]);
     story.report_end(order, 0, "");
     assert_eq!(story.download(&story.node, order, ARCHIVE), Err(Code::DraftNotFound));
@@ -73,6 +75,12 @@ fn download_needs_an_open_order_naming_node_and_file() {
 #[test]
 fn expired_order_and_frozen_or_removed_node_get_nothing() {
     let (mut story, order) = JobFixture::with_signed_update();
+    story.advance_and_tick(DAY + 1);
+    assert_eq!(story.download(&story.node, order, ARCHIVE), Err(Code::DraftNotFound));
+
+    // Its result is still awaited.
+    let (mut story, order) = JobFixture::with_signed_update();
+    story.beat(&[(order, None)]);
     story.advance_and_tick(DAY + 1);
     assert_eq!(story.download(&story.node, order, ARCHIVE), Err(Code::DraftNotFound));
 
