@@ -64,7 +64,7 @@ for check; do
       mkdir "$work/elsewhere"
       (umask 027 && tar -c --exclude=target --exclude=.git . | tar -x --touch --no-same-permissions -C "$work/elsewhere")
       (umask 027 && TZ=Pacific/Auckland "$work/elsewhere/debian/packages.sh" release "${architectures[@]}")
-      (cd target/packages && sha256sum ./*.deb Packages) | (cd "$work/elsewhere/target/packages" && sha256sum --check)
+      (cd target/packages && sha256sum ./*.deb ./*.tar Packages) | (cd "$work/elsewhere/target/packages" && sha256sum --check)
       ;;
     *) fail "unknown check $check" ;;
   esac

@@ -44,7 +44,7 @@ pub(super) fn run(root: &Root, order: OrderId) -> Result<(), Exit> {
                 ..process.build_summary(JobEnd::Refused)
             },
         };
-        if summary.end == JobEnd::Stopped && queued_job_body(&state, order).is_some() {
+        if summary.end == JobEnd::Stopped && summary.reason.is_none() && queued_job_body(&state, order).is_some() {
             summary.reason = Message::from_str_lossy("systemd stopped its unit, for a shutdown or at root's request");
         }
         Ok(process.record_end(summary)?)

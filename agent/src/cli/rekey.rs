@@ -53,6 +53,14 @@ fn replace_key(root: &Root, confirm: impl FnOnce(&PreviousKey) -> Result<(), Exi
     if let Err(StateError::Dir(error @ DirError::Missing { .. })) = StateDir::open(root) {
         return Err(Exit::new(NO_KEY, format!("there is no key to replace: {}", error_chain(&error))));
     }
+    // The watcher would start the agent again, with a key that has not joined.
+    if crate::release::has_watcher_link(root) {
+        return Err(Exit::new(
+            IN_USE,
+            "a new agent is on trial. End that with `lucia-node-agent release rollback`, then run \
+             `systemctl stop lucia-node-agent` and this command again",
+        ));
+    }
     let mut state = StateDir::lock(root, "rekey").map_err(|error| match &error {
         StateError::InUse(_) => Exit::from_error(IN_USE, &error),
         _ => Exit::from(error),
@@ -115,6 +123,11 @@ mod tests {
         let before = state.read(StateFile::Key).unwrap();
         assert_eq!(code(replace_key(&root, |_| Ok(()))), Err(IN_USE));
         drop(state);
+        scratch.put("usr/lib/lucia/updates.json", "");
+        let watcher = root.join("usr/lib/lucia/watcher");
+        std::os::unix::fs::symlink("former", &watcher).unwrap();
+        assert_eq!(code(replace_key(&root, |_| unreachable!())), Err(IN_USE));
+        std::fs::remove_file(watcher).unwrap();
         for typed in ["", "yes\n", "0123456789abcdef0123456789abcdef\n"] {
             let answer = replace_key(&root, |former| {
                 require_typed_confirmation(confirmation_word(former), &mut typed.as_bytes())

@@ -34,7 +34,7 @@ use crate::systemd::{Runner as _, ServiceAction};
 
 pub(super) const EXAMPLES: &str = "\
 A new agent is on trial for 3 to 10 minutes, and is then confirmed or rolled
-back without your help. `lucia-node-agent status` shows how far it has come.
+back without your help. `lucia-node-agent status` shows its progress.
 
 If the new agent cannot even run this command, use the watcher's:
   /usr/lib/lucia/watcher/lucia-node-agent release rollback";
@@ -104,8 +104,10 @@ fn read_settings_and_state(root: &Root) -> Result<(), Failure> {
     let trust = TrustConfig::load(root)?;
     TlsTransport::new(&trust.config, &tls::client_config(&trust.root)?)?;
     let state = StateDir::open(root)?;
-    key::load(&state)?;
-    InstalledFacts::read(&state)?.ok_or_else(|| Failure::new("installed.json is missing"))?;
+    let installed = InstalledFacts::read(&state)?.ok_or_else(|| Failure::new("installed.json is missing"))?;
+    if key::load(&state)?.public().fingerprint().node_id() != installed.node_id {
+        return Err(Failure::new("the node's key was replaced during the update"));
+    }
     if matches!(OrderRecord::load(&state), LoadedRecord::Broken) {
         return Err(Failure::new("cannot read orders.json"));
     }
@@ -133,7 +135,7 @@ pub(super) fn adopt_package_release(root: &Root, package: &Path) -> Result<(), E
         },
         Adoption::Superseded { offered, current } => format!(
             "Keeping lucia-node-agent {}, which is newer than this package's {}. To go back, use `luciactl agents \
-             update --downgrade`, or remove the package and install it again.",
+             update DIR NODE --downgrade`, or remove the package and install it again.",
             current.version, offered.version
         ),
     });

@@ -69,10 +69,11 @@ fn print_and_check_health(
     if json {
         print_json(&StatusJson { status: input.status, health: &health, last_update })?;
     } else {
-        print(&render(&input, &health));
+        // It comes first, because a release on trial explains the problems below it.
         if let Some(trial) = last_update.filter(|trial| shows_update(trial)) {
             print(&format!("Last update of the agent: {}.", escape(&trial.describe())));
         }
+        print(&render(&input, &health));
     }
     if health.healthy { Ok(()) } else { Err(Exit::silent(1)) }
 }

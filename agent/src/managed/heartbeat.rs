@@ -13,6 +13,7 @@ use lucia_proto::base::extensions::Extensions;
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::limits::{HEARTBEAT_GAP, HEARTBEAT_INTERVAL};
 use lucia_proto::base::names::Hostname;
+use lucia_proto::base::time::UnixTime;
 use lucia_proto::calls::Endpoint;
 use lucia_proto::node::agent;
 use lucia_proto::node::agent_update::PACKAGE_VERSION;
@@ -291,7 +292,10 @@ impl<'a, T: Transport> HeartbeatLoop<'a, T> {
         if let Some(package) = release.package {
             extensions = extensions.with(PACKAGE_VERSION, package.as_str());
         }
-        if let Some(update) = release.last_update {
+        if let Some(mut update) = release.last_update {
+            // The controller compares this with its own clock.
+            let offset = self.shared.status().clock_offset_seconds.unwrap_or_default();
+            update.at = UnixTime::from_secs(update.at.secs().saturating_add_signed(offset));
             extensions = update.add_to(extensions);
         }
         if let Ok(system) = nix::sys::utsname::uname() {

@@ -23,7 +23,7 @@ use crate::orders::record::{OrderRecord, verified_body};
 use crate::owners::OrderInbox;
 use crate::queries::logs;
 use crate::release::history::{History, Trial, TrialOutcome};
-use crate::systemd::job::Job;
+use crate::systemd::job::{Job, Sandbox};
 use crate::systemd::program::AGENT_UNIT;
 use crate::systemd::{JobRunner, Runner};
 
@@ -100,6 +100,8 @@ impl<'a, R: Runner + JobRunner> JobsLoop<'a, R> {
                 .order_record()
                 .zip(job)
                 .is_some_and(|(record, job)| record.is_job_stopped(job.kind, order));
+            let stopped =
+                stopped || (phase == JobPhase::Running && job.is_some_and(|job| self.is_update_withdrawn(job)));
             match (next_step(phase, stopped, || self.start_clearance(job, &active)), job) {
                 (JobStep::Wait, _) | (JobStep::Start, None) => continue,
                 (JobStep::Start, Some(job)) => {
@@ -188,6 +190,22 @@ impl<'a, R: Runner + JobRunner> JobsLoop<'a, R> {
         }
     }
 
+    /// The controller can drag a download out, so an update's order must stay valid until its program runs.
+    fn is_update_withdrawn(&self, job: Job) -> bool {
+        let certificate = self.shared.certificate.borrow().clone();
+        let Some(certificate) = certificate.filter(|_| job.limits.sandbox == Sandbox::AgentUpdate) else {
+            return false;
+        };
+        let since_boot = self.shared.clock.since_boot();
+        let Clearance::Withdrawn(why) =
+            self.inbox.borrow().recheck_job_order(job.order, &certificate.hostname, since_boot)
+        else {
+            return false;
+        };
+        tracing::warn!("stopping the job for order {}: {why}", job.order.verification_code());
+        true
+    }
+
     /// Ends a job by the verdict on the agent that it installed. Returns whether that changed its file.
     async fn apply_verdict(&self, file: &mut JobFile, trial: Option<&Trial>) -> bool {
         let Some(summary) = file.summary.as_ref().zip(trial).and_then(|(own, trial)| end_by_verdict(own, trial)) else {
@@ -198,7 +216,9 @@ impl<'a, R: Runner + JobRunner> JobsLoop<'a, R> {
         {
             let mut output = OutputBuffer::default();
             output.push(&file.output.unescaped_bytes());
-            output.push(format!("The last lines of the log of {}:\n{log}", trial.release.version).as_bytes());
+            output.push(
+                format!("The agent's log at the end of the trial of {}:\n{log}", trial.release.version).as_bytes(),
+            );
             file.output = output.snapshot();
         }
         file.summary = Some(summary);
@@ -219,7 +239,8 @@ impl<'a, R: Runner + JobRunner> JobsLoop<'a, R> {
 
     fn queue_result_for_upload(&mut self, order: OrderId, file: &JobFile) -> Result<(), Failure> {
         let Some(summary) = &file.summary else { return Ok(()) };
-        tracing::info!("the job for order {} ended: {}", order.verification_code(), summary.end);
+        let exit_code = summary.exit_code.map(|code| format!(", exit code {code}")).unwrap_or_default();
+        tracing::info!("the job for order {} ended: {}{exit_code}", order.verification_code(), summary.end);
         self.start_attempts.remove(&order);
         if file.start.as_ref().is_some_and(|start| start.unit.contains(OrderKind::InstallUpdates.as_str())) {
             self.shared.updates.check.notify_one();

@@ -64,7 +64,7 @@ pub struct AppliedStates {
 
 /// What heartbeats say about the agent itself.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct ReleaseFacts {
+pub struct ReleaseStatus {
     /// The id of the release that this process runs.
     pub running: Option<Digest>,
     /// The version of the installed package.
@@ -105,7 +105,7 @@ pub struct DaemonState {
     /// What the results loop has to send.
     pub outbox: watch::Sender<Outbox>,
     /// What the trial loop last read.
-    pub release: watch::Sender<ReleaseFacts>,
+    pub release: watch::Sender<ReleaseStatus>,
     /// Package updates.
     pub updates: SharedUpdates,
     /// Notifies systemd.

@@ -1,16 +1,20 @@
 //! The trial loop: keeps the watcher running, and gives it the evidence that this release works.
 
 use std::cell::RefCell;
+use std::os::unix::fs::MetadataExt as _;
 use std::time::Duration;
 
 use lucia_daemon::failure::Failure;
 use lucia_proto::base::digest::Digest;
+use lucia_proto::base::time::UnixTime;
+use lucia_proto::node::agent_update::{LastUpdate, UpdateStage};
 use lucia_proto::pki::key::PrivateKey;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::shared::DaemonState;
 use crate::host::error_chain;
 use crate::host::root::Root;
+use crate::host::state::StateFile;
 use crate::orders::job::files::JobFiles;
 use crate::orders::job::self_test_job;
 use crate::owners::OrderInbox;
@@ -26,6 +30,8 @@ const IDLE: Duration = Duration::from_secs(60);
 const WATCHER_CHECK: Duration = Duration::from_secs(10);
 /// How long the self-test's job may take.
 const JOB_LIMIT: Duration = Duration::from_secs(20);
+
+const DAMAGED_HINT: &str = "run `rm /usr/lib/lucia/updates.json`";
 
 pub(super) struct TrialLoop<'a, R> {
     pub(super) runner: &'a R,
@@ -76,17 +82,25 @@ impl<R: Runner + JobRunner> TrialLoop<'_, R> {
                 history
             }
             Err(error) => {
-                self.shared.record_refusal("agent update", error_chain(&*error), "");
+                self.shared.record_refusal("agent update", error_chain(&*error), DAMAGED_HINT);
                 History::default()
             }
         };
-        let last = history.trials.last().and_then(Trial::to_last_update);
+        // The removal of an earlier identity may have been what ended its trial.
+        let key_created_at = self.key_created_at();
+        let is_ours = |last: &LastUpdate| last.stage != UpdateStage::RolledBack || Some(last.at) >= key_created_at;
+        let last = history.trials.last().and_then(Trial::to_last_update).filter(is_ours);
         let package = release::read_manifest(self.root, release::PACKAGE).map(|package| package.version);
-        let facts = super::shared::ReleaseFacts { running: self.running, package, last_update: last };
-        if self.shared.release.send_replace(facts.clone()) != facts && self.shared.contact.borrow().is_some() {
+        let status = super::shared::ReleaseStatus { running: self.running, package, last_update: last };
+        if self.shared.release.send_replace(status.clone()) != status && self.shared.contact.borrow().is_some() {
             self.shared.wake.notify_one();
         }
         history
+    }
+
+    fn key_created_at(&self) -> Option<UnixTime> {
+        let key = std::fs::metadata(self.root.state().join(StateFile::Key.as_str())).ok()?;
+        key.mtime().try_into().ok().map(UnixTime::from_secs)
     }
 
     async fn update_report(&self, trial: &Trial, before: Option<TrialReport>) -> TrialReport {

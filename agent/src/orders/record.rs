@@ -27,8 +27,6 @@ use crate::host::status::ORDERS_SHOWN;
 pub const WRITE_HINT: &str =
     "free up disk space for /var/lib/lucia; the controller resends the order with the next heartbeat";
 
-/// The file names kinds, and an agent cannot read one that it does not know.
-const LAST_KIND_OF_FORMAT_3: OrderKind = OrderKind::InstallUpdates;
 /// Maximum queued or running jobs. Their orders must leave room in the file for orders that stop or revoke.
 const QUEUE_MAX: usize = 64;
 /// Bytes of the file that only revocations may use, so that they always fit.
@@ -300,7 +298,8 @@ impl OrderRecord {
         if !next.jobs.is_empty() || !next.stops.is_empty() {
             next.schema_version = next.schema_version.max(3);
         }
-        if order.head().kind > LAST_KIND_OF_FORMAT_3 {
+        // The file names kinds, and an agent cannot read one that it does not know.
+        if order.head().kind > OrderKind::LAST_OF_BASELINE {
             next.schema_version = 4;
         }
         if change.is_some() {

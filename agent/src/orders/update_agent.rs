@@ -7,11 +7,12 @@ use lucia_daemon::clock::SystemClock;
 use lucia_daemon::failure::{Failure, OrFailed as _};
 use lucia_daemon::random;
 use lucia_proto::base::limits::DOWNLOAD_TIME_MAX;
-use lucia_proto::base::text::escape;
+use lucia_proto::base::text::{escape, format_bytes};
 use lucia_proto::base::time::{Clock as _, UnixTime};
 use lucia_proto::node::heartbeat::Message;
 use lucia_proto::node::results::{JobEnd, JobSummary};
-use lucia_proto::orders::{OrderHead, OrderId, ReleaseArchive, UpdateAgent};
+use lucia_proto::orders::{OrderHead, OrderId, OrderKind, ReleaseArchive, UpdateAgent};
+use lucia_proto::owners::policy::Rule;
 use lucia_proto::pki::manifest::{Manifest, Release, ReleaseVersion};
 use nix::sys::statvfs::{FsFlags, statvfs};
 
@@ -27,6 +28,7 @@ use crate::host::error_chain;
 use crate::host::root::{RELEASES_HOME, Root};
 use crate::host::state::{StateDir, StateFile};
 use crate::identity::key;
+use crate::owners::policy;
 use crate::release::history::{History, TrialCause};
 use crate::release::store::{ReleaseStore, Supervision};
 use crate::release::{self, CURRENT, FIRST_WITH_UPDATES, PACKAGE};
@@ -39,6 +41,9 @@ use crate::systemd::{Program, Runner, ServiceAction};
 const INSTALL_TIME: Duration = Duration::from_secs(5 * 60);
 /// Room for the links and `updates.json`.
 const SPARE_BYTES: u64 = 1 << 20;
+
+const STOPPED: &str = "nothing was installed. During the download the order expired, its owner was removed, the policy \
+    changed, or the job was stopped on the node; the agent's log says which";
 
 impl RunAsJob for UpdateAgent {
     fn unit_limits(&self) -> JobLimits {
@@ -64,7 +69,7 @@ impl RunAsJob for UpdateAgent {
         }
         require_space(&root, archive.size.saturating_add(SPARE_BYTES))?;
 
-        process.append_output_line(&format!("Downloading {} bytes.", archive.size));
+        process.append_output_line(&format!("Downloading {}.", format_bytes(archive.size)));
         let (mut client, certificate) = connect(&root, &state)?;
         let backoff = Backoff::new(u64::from_be_bytes(*random::bytes()?));
         let bytes = tokio::select! {
@@ -76,9 +81,14 @@ impl RunAsJob for UpdateAgent {
                 downloaded => downloaded?,
             },
             true = process.wait_for_stop_signal(DOWNLOAD_TIME_MAX + INSTALL_TIME) => {
-                return Ok(Some(process.build_summary(JobEnd::Stopped)));
+                let reason = Message::from_str_lossy(STOPPED);
+                return Ok(Some(JobSummary { reason, ..process.build_summary(JobEnd::Stopped) }));
             }
         };
+        // The daemon checks the whole order meanwhile, but it may be stopped, or be waiting for a roster.
+        if policy::read(&root).rules.effective_rule(OrderKind::UpdateAgent) == Rule::Forbid {
+            return Err(Failure::new("nothing was installed, because the node's policy now forbids update-agent"));
+        }
         let cause =
             TrialCause { order_issued_at: Some(issued_at), job_unit: Some(process.job.unit_name()), was_online: true };
         let new = Release::from_archive(&bytes)?;
@@ -104,7 +114,9 @@ fn issue_time(state: &StateDir, order: OrderId) -> Result<UnixTime, Failure> {
 fn own_archive(order: &UpdateAgent) -> Result<&ReleaseArchive, Failure> {
     let own = release::architecture();
     order.archives.iter().find(|archive| archive.architecture.as_str() == own).ok_or_else(|| {
-        Failure::new(format!("the order has no archive for {own}; build one with `make packages ARCH={own}`"))
+        Failure::new(format!(
+            "the order has no archive for {own}; build both with: sudo make packages ARCH='amd64 arm64'"
+        ))
     })
 }
 
@@ -170,14 +182,14 @@ async fn install(
     let issued_at = cause.order_issued_at.unwrap_or(UnixTime::EPOCH);
     require_allowed(order, issued_at, store.linked(CURRENT).as_ref(), store.history())?;
     let switched = async {
-        store.add(new)?;
+        store.add_for_check(new)?;
         check_program(manifest, runner).await?;
         // The order came with a heartbeat, so the current release works.
         store.switch_to(manifest, Supervision::Trial(cause), Some(UnixTime::from_secs(u64::MAX)), SystemClock.now())
     };
     let switched = switched.await;
     if switched.is_err() {
-        store.prune()?;
+        store.remove_watcher_link()?;
     }
     switched
 }

@@ -398,17 +398,22 @@ impl OrderInbox {
         Some(queued.chain(JobFiles::list_without_creating(&self.root).ok()?).collect())
     }
 
-    /// Checks a queued job's order again: its time, the roster or the policy may have changed while it waited.
+    /// Returns whether a queued job may start now.
     #[must_use]
     pub fn job_clearance(&self, order: OrderId, hostname: &Hostname, since_boot: Duration) -> Clearance {
+        if self.stops_arriving || self.record.as_ref().is_some_and(|record| record.pending_shutdown().is_some()) {
+            return Clearance::Later;
+        }
+        self.recheck_job_order(order, hostname, since_boot)
+    }
+
+    /// Checks a job's order again: its time, the roster or the policy may have changed since it was accepted.
+    #[must_use]
+    pub fn recheck_job_order(&self, order: OrderId, hostname: &Hostname, since_boot: Duration) -> Clearance {
         let policy = self.read_policy();
         let Some(record) = &self.record else { return Clearance::Later };
         let Ok(checker) = self.check_context(record, &policy, hostname, since_boot) else { return Clearance::Later };
-        let Some(signed) =
-            record.open_job_order(order).filter(|_| record.pending_shutdown().is_none() && !self.stops_arriving)
-        else {
-            return Clearance::Later;
-        };
+        let Some(signed) = record.open_job_order(order) else { return Clearance::Later };
         match signed.verify(&checker) {
             // The memory is checked last, and has contained this order since it was queued.
             Ok(_) | Err(OrderRefusal::AlreadyDone) => Clearance::Granted,

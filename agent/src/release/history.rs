@@ -169,7 +169,7 @@ impl Trial {
         self.verdict.as_ref().map(|verdict| verdict.outcome)
     }
 
-    /// Says in one sentence how far it has come.
+    /// Says in one sentence what its state is.
     #[must_use]
     pub fn describe(&self) -> String {
         let name = |release: &ReleaseName| {

@@ -5,7 +5,7 @@
 //!                releases/<id>/  a program and its release.json
 //!                agent           link: the release that runs
 //!                former          link: the confirmed release before it
-//!                watcher         link, only during a trial: the release that decides
+//!                watcher         link, only during an update: the release that decides
 //!                updates.json    the last trials and their verdicts
 //! ```
 //!
@@ -14,13 +14,13 @@
 //! | [`history`] | `updates.json` |
 //! | [`report`] | what an agent on trial tells the watcher |
 //! | [`store`] | every change to that directory |
-//! | [`judge`] | the verdict, as a pure decision |
+//! | [`monitor`] | the verdict, as a pure decision |
 //! | [`watch`] | `lucia-agent-watch.service`, which observes the agent and acts on the verdict |
 //!
 //! Different versions write and read these files, so all of them ignore unknown members.
 
 pub mod history;
-pub mod judge;
+pub mod monitor;
 pub mod report;
 pub mod store;
 pub mod watch;
@@ -97,10 +97,15 @@ fn read_manifest_in(dir: &Path) -> Option<Manifest> {
     Manifest::parse(&read_bytes(&dir.join(MANIFEST), 16 * 1024).ok()?).ok()
 }
 
-/// Returns whether a trial has begun and the watcher has not finished with it.
+/// Returns whether an update has begun and the watcher has not finished with it.
 #[must_use]
 pub fn has_watcher_link(root: &Root) -> bool {
     root.join(RELEASES_HOME).join(WATCHER).is_symlink()
+}
+
+/// Like [`has_watcher_link`], but only from the switch on. Before it, the link names [`CURRENT`].
+fn is_past_switch(root: &Root) -> bool {
+    fs::read_link(root.join(RELEASES_HOME).join(WATCHER)).is_ok_and(|target| target != Path::new(CURRENT))
 }
 
 /// Returns whether `orders.json` may be written in this format. During a trial, the former release must be able to read
@@ -108,7 +113,7 @@ pub fn has_watcher_link(root: &Root) -> bool {
 /// restarted the agent.
 #[must_use]
 pub fn may_write_orders_format(root: &Root, format: u64) -> bool {
-    if !has_watcher_link(root) {
+    if !is_past_switch(root) {
         return true;
     }
     read_manifest(root, FORMER).is_none_or(|former| {

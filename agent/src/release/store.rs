@@ -19,6 +19,7 @@ use nix::fcntl::{RenameFlags, renameat2};
 
 use super::history::{self, History, Trial, TrialCause, TrialOutcome, Verdict};
 use super::{CURRENT, FORMER, WATCHER, read_manifest_in, read_release};
+use crate::host::error_chain;
 use crate::host::root::{RELEASES_HOME, Root};
 use crate::host::target::InstallTarget;
 
@@ -103,9 +104,15 @@ impl ReleaseStore {
         Ok(Adoption::Current(offered))
     }
 
-    /// Writes a release, without activating it. It stays until the next [`Self::prune`].
+    /// Writes a release, without activating it. It stays until the next switch or verdict.
     pub fn add(&self, release: &Release) -> Result<(), Failure> {
         write_release(&self.lib, &format!("lucia/{}", link_target(&release.manifest().id)), release)
+    }
+
+    /// Like [`Self::add`], for a release that may never be activated. If this process dies, the watcher removes it.
+    pub fn add_for_check(&self, release: &Release) -> Result<(), Failure> {
+        self.lib.write_symlink("lucia", WATCHER, CURRENT)?;
+        self.add(release)
     }
 
     /// Activates a release that was added. `last_heartbeat` is when one was last
@@ -191,6 +198,10 @@ impl ReleaseStore {
                 )));
             }
             self.lib.copy_symlink("lucia", FORMER, CURRENT)?;
+            // On a full disk, this makes room for the verdict.
+            if let Err(error) = self.prune() {
+                tracing::warn!("{}", error_chain(&*error));
+            }
         }
         let mut history = self.history.clone();
         history.end_trial(verdict);
@@ -206,7 +217,7 @@ impl ReleaseStore {
     }
 
     /// Removes the releases that no link names.
-    pub fn prune(&self) -> Result<(), Failure> {
+    fn prune(&self) -> Result<(), Failure> {
         let linked =
             [CURRENT, FORMER, WATCHER].map(|link| Some(self.home.join(fs::read_link(self.home.join(link)).ok()?)));
         for entry in fs::read_dir(self.home.join("releases")).into_iter().flatten() {

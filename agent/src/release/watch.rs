@@ -11,7 +11,7 @@ use lucia_proto::base::time::Clock as _;
 use tokio::time::{Instant, sleep};
 
 use super::history::{History, Trial, TrialOutcome, Verdict};
-use super::judge::{Judge, TrialTimes, WatchStep};
+use super::monitor::{TrialMonitor, TrialTimes, WatchStep};
 use super::report::TrialReport;
 use super::store::ReleaseStore;
 use super::{CURRENT, read_manifest};
@@ -60,7 +60,7 @@ pub fn verdict_now(outcome: TrialOutcome, after: Option<Duration>, reason: Optio
 /// If the directory or systemd cannot be used.
 pub async fn execute_verdict(root: &Root) -> Result<(), Failure> {
     let outcome = History::read(root)?.trials.last().and_then(Trial::outcome);
-    if matches!(outcome, Some(TrialOutcome::Confirmed | TrialOutcome::RolledBack)) && super::has_watcher_link(root) {
+    if matches!(outcome, Some(TrialOutcome::Confirmed | TrialOutcome::RolledBack)) && super::is_past_switch(root) {
         restart_agent_if_needed(root).await?;
     }
     ReleaseStore::lock(root)?.remove_watcher_link()
@@ -84,12 +84,13 @@ async fn observe_until_verdict(root: &Root, trial: &Trial) -> Option<Verdict> {
         limit: shortened_for_tests("trial-limit", TrialTimes::DEFAULT.limit),
     };
     // This clock cannot be stepped, and stands still while the machine is suspended.
-    let (began, mut judge) = (Instant::now(), Judge::new(times, trial.cause.was_online));
+    let (began, mut monitor) = (Instant::now(), TrialMonitor::new(times, trial.cause.was_online));
     let mut is_started = false;
     while is_open(root, trial) {
         is_started = is_started || restart_agent_if_needed(root).await.is_ok();
         let run = Systemd::service_run(AGENT_UNIT).await.ok().filter(|_| is_started);
-        let (outcome, reason) = match judge.observe(run, report_of(root, &trial.release.id).as_ref(), began.elapsed()) {
+        let (outcome, reason) = match monitor.observe(run, report_of(root, &trial.release.id).as_ref(), began.elapsed())
+        {
             WatchStep::Wait => {
                 sleep(POLL).await;
                 continue;

@@ -42,7 +42,8 @@ fn assert_settles_on(server: &Node, version: &str) {
     eventually(server, "lucia-node-agent status --json | grep '\"heartbeats\":[1-9]' | grep '\"running\":true'");
     let program = "$(readlink /proc/$(systemctl show -P MainPID lucia-node-agent)/exe)";
     assert_eq!(sh(server, &format!("{program} --version")).trim(), format!("lucia-node-agent {version}"));
-    sh(server, &format!("test $(ls {HOME}/releases | wc -l) -le 2 && ! lucia-node-agent status | grep frozen"));
+    assert!(sh(server, &format!("ls {HOME}/releases")).lines().count() <= 2, "{}", sh(server, LIST_HOME));
+    sh(server, "! lucia-node-agent status | grep frozen");
 }
 
 fn wait_for_trial(server: &Node, version: &str) {
@@ -114,6 +115,23 @@ fn hostile_controller(fleet: &Quickstart, server: &Node) {
     assert_eq!(sh(server, LIST_HOME), before);
 }
 
+/// The controller drags the download out until root no longer allows the order.
+fn withdrawn_during_the_download(fleet: &Quickstart, server: &Node) {
+    let (before, pause) = (sh(server, LIST_HOME), "pkill -f 'lucia-node-agent managed-run$' --signal");
+    let chmod =
+        |mode| sh(&fleet.site, &format!("find /var/lib/lucia/controller -type f -size +1M -exec chmod {mode} {{}} +"));
+    sh(server, &format!("{pause} STOP"));
+    let code = update(fleet, "0.6.1", "");
+    chmod("000");
+    sh(server, &format!("{pause} CONT"));
+    eventually(server, &format!("journalctl -u 'lucia-update-agent-{code}' | grep 'trying again'"));
+    sh(server, "lucia-node-agent policy forbid update-agent");
+    assert_ends(fleet, &code, "stopped", "nothing was installed");
+    chmod("600");
+    sh(server, "lucia-node-agent policy allow update-agent");
+    assert_eq!(sh(server, LIST_HOME), before);
+}
+
 fn full_and_read_only_disks(fleet: &Quickstart, server: &Node) {
     let before = sh(server, LIST_HOME);
     let size = format!("$(( $(du -sk {HOME} | cut -f1) + 2048 ))k");
@@ -160,13 +178,19 @@ fn root_ends_trials(fleet: &Quickstart, server: &Node) {
     assert!(again.is_ok_and(|output| output.get("code").is_none()), "a node that runs the release gets no order");
 }
 
-// spec: SU-5, SU-7, SU-14, SU-15, SU-16
+// spec: SU-5, SU-7, SU-14, SU-15, SU-16, SU-25
 #[test]
 fn updates_survive_bad_controllers_and_disks_and_obey_root() {
     on_both_suites("agent-faults", 1, |fleet| {
         let server = &fleet.servers["web-1"];
         shorten_trials(server, "");
-        for story in [hostile_controller, full_and_read_only_disks, stopped_controller, root_ends_trials] {
+        for story in [
+            hostile_controller,
+            withdrawn_during_the_download,
+            full_and_read_only_disks,
+            stopped_controller,
+            root_ends_trials,
+        ] {
             story(fleet, server);
         }
     });

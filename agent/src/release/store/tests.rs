@@ -170,6 +170,45 @@ fn crash_at_any_step_of_a_trial_loses_no_release() {
     }
 }
 
+// spec: SU-3
+#[test]
+fn crash_before_the_switch_leaves_the_cleanup_to_the_watcher() {
+    let new = describe_own_program(b"new".into(), "1.0.1").unwrap();
+    for step in 0.. {
+        let scratch = Scratch::new();
+        adopt_package(&scratch, "old", "1.0.0").unwrap();
+        let armed = crash_at(scratch.root().path(), step);
+        let added = ReleaseStore::lock(&scratch.root()).and_then(|store| store.add_for_check(&new));
+        drop(armed);
+        if has_watcher_link(&scratch.root()) {
+            assert_eq!(linked_program(&scratch, WATCHER), "old");
+            assert!(!crate::release::is_past_switch(&scratch.root()));
+            decide(&scratch, TrialOutcome::RolledBack).unwrap();
+        }
+        assert_eq!(count_entries(&scratch, "usr/lib/lucia/releases"), 1, "step {step}");
+        if added.is_ok() {
+            break;
+        }
+    }
+}
+
+// spec: SU-3
+#[test]
+fn rollback_frees_its_release_before_it_needs_space() {
+    let scratch = Scratch::new();
+    adopt_package(&scratch, "old", "1.0.0").unwrap();
+    adopt_with(&scratch, "new", "1.0.1", on_trial()).unwrap();
+    let mut store = ReleaseStore::lock(&scratch.root()).unwrap();
+    let file = scratch.root().join(RELEASES_HOME).join(history::FILE);
+    fs::remove_file(&file).and_then(|()| fs::create_dir_all(file.join("unwritable"))).unwrap();
+    let verdict = Verdict { outcome: TrialOutcome::RolledBack, at: NOW, after_seconds: None, reason: None };
+    assert!(store.end_trial(verdict).is_err());
+    assert_eq!(
+        (linked_program(&scratch, CURRENT).as_str(), count_entries(&scratch, "usr/lib/lucia/releases")),
+        ("old", 1)
+    );
+}
+
 // spec: SU-22
 #[test]
 fn release_watches_itself_after_one_without_a_watcher() {

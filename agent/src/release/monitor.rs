@@ -50,9 +50,9 @@ struct Streak {
     last: Duration,
 }
 
-/// Judges one trial.
+/// Monitors one trial.
 #[derive(Debug)]
-pub struct Judge {
+pub struct TrialMonitor {
     times: TrialTimes,
     was_online: bool,
     /// How each failed run ended, by its invocation id.
@@ -62,7 +62,7 @@ pub struct Judge {
     has_restarted: bool,
 }
 
-impl Judge {
+impl TrialMonitor {
     /// Unless the node `was_online`, only crashes count.
     #[must_use]
     pub const fn new(times: TrialTimes, was_online: bool) -> Self {

@@ -14,14 +14,14 @@ fn report(invocation: u64, heartbeats: u64, has_passed_self_test: bool) -> Trial
 }
 
 /// Observes once a second until the verdict. `agent` gets the second, and the one in which the watcher restarted it.
-fn judge(
+fn monitor(
     was_online: bool,
     agent: impl Fn(u64, Option<u64>) -> (Option<ServiceRun>, Option<TrialReport>),
 ) -> (WatchStep, u64) {
-    let (mut judge, mut restarted) = (Judge::new(TrialTimes::DEFAULT, was_online), None);
+    let (mut monitor, mut restarted) = (TrialMonitor::new(TrialTimes::DEFAULT, was_online), None);
     for second in 0..=600 {
         let (run, report) = agent(second, restarted);
-        match judge.observe(run, report.as_ref(), SECOND * u32::try_from(second).unwrap()) {
+        match monitor.observe(run, report.as_ref(), SECOND * u32::try_from(second).unwrap()) {
             WatchStep::Wait => {}
             WatchStep::Restart => assert_eq!(restarted.replace(second), None),
             verdict => return (verdict, second),
@@ -50,13 +50,13 @@ fn assert_rolled_back((step, second): (WatchStep, u64), part: &str, at: u64) {
 // spec: SU-9
 #[test]
 fn confirmation_needs_three_unbroken_minutes_and_the_self_test() {
-    assert_eq!(judge(true, running(|_| true, true)), (WatchStep::Confirm, 181));
-    assert_eq!(judge(true, running(|at| !(100..250).contains(&at), true)), (WatchStep::Confirm, 451));
-    assert_rolled_back(judge(true, running(|_| true, false)), "self-test", 600);
-    assert_rolled_back(judge(true, running(|at| at < 170, true)), "in a row", 600);
-    assert_rolled_back(judge(true, running(|_| false, true)), "none of its heartbeats", 600);
+    assert_eq!(monitor(true, running(|_| true, true)), (WatchStep::Confirm, 181));
+    assert_eq!(monitor(true, running(|at| !(100..250).contains(&at), true)), (WatchStep::Confirm, 451));
+    assert_rolled_back(monitor(true, running(|_| true, false)), "self-test", 600);
+    assert_rolled_back(monitor(true, running(|at| at < 170, true)), "in a row", 600);
+    assert_rolled_back(monitor(true, running(|_| false, true)), "none of its heartbeats", 600);
     let stale = |second, _| (Some(run(RunPhase::Running, 2)), Some(report(1, second, true)));
-    assert!(matches!(judge(true, stale), (WatchStep::RollBack(_), 600)), "the report is of an earlier run");
+    assert!(matches!(monitor(true, stale), (WatchStep::RollBack(_), 600)), "the report is of an earlier run");
 }
 
 // spec: SU-10 (T-9)
@@ -70,24 +70,24 @@ fn three_failures_or_a_final_one_roll_back() {
         }
     };
     for was_online in [true, false] {
-        assert_rolled_back(judge(was_online, crashes(0)), "it exited with code 101 three times", 10);
-        assert_rolled_back(judge(was_online, crashes(60)), "three times", 190);
+        assert_rolled_back(monitor(was_online, crashes(0)), "it exited with code 101 three times", 10);
+        assert_rolled_back(monitor(was_online, crashes(60)), "three times", 190);
         let failed = |_, _| (Some(run(RunPhase::Failed("exited with code 78".to_owned()), 1)), None);
-        assert_rolled_back(judge(was_online, failed), "code 78", 0);
+        assert_rolled_back(monitor(was_online, failed), "code 78", 0);
         let unseen = |second: u64, _| {
             (Some(ServiceRun { restarts: second.try_into().unwrap(), ..run(RunPhase::Transitioning, second) }), None)
         };
-        assert_rolled_back(judge(was_online, unseen), "three times", 3);
+        assert_rolled_back(monitor(was_online, unseen), "three times", 3);
     }
-    assert_rolled_back(judge(true, |_, _| (None, None)), "never reported", 600);
+    assert_rolled_back(monitor(true, |_, _| (None, None)), "never reported", 600);
 }
 
 // spec: SU-17
 #[test]
 fn offline_node_only_has_to_stay_up() {
-    assert_eq!(judge(false, running(|_| false, false)), (WatchStep::Confirm, 181));
+    assert_eq!(monitor(false, running(|_| false, false)), (WatchStep::Confirm, 181));
     let stopped = |_, _| (Some(run(RunPhase::Stopped, 1)), None);
-    assert_eq!(judge(false, stopped), (WatchStep::LeaveUnconfirmed, 600));
-    assert_eq!(judge(false, |_, _| (None, None)), (WatchStep::LeaveUnconfirmed, 600));
-    assert_rolled_back(judge(true, stopped), "stopped", 600);
+    assert_eq!(monitor(false, stopped), (WatchStep::LeaveUnconfirmed, 600));
+    assert_eq!(monitor(false, |_, _| (None, None)), (WatchStep::LeaveUnconfirmed, 600));
+    assert_rolled_back(monitor(true, stopped), "stopped", 600);
 }
