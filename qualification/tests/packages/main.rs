@@ -85,6 +85,7 @@ fn make_install_and_the_packages_lay_the_same_tree() {
         # What Debian policy adds.
         rm packaged/usr/share/doc/*/{copyright,changelog.gz,CHANGELOG.md}
         rmdir packaged/usr/share/doc/luciactl
+        rm -r packaged/usr/share/lintian
         gunzip -r packaged/usr/share/man
         diff -r --no-dereference packaged made
         diff <(find packaged -printf '%P %M\n' | sort) <(find made -printf '%P %M\n' | sort)"#;
