@@ -12,15 +12,12 @@ use crate::owner::{describe_end, on_both_suites, results};
 
 const WATCHER: &str = "lucia-node-agent release watch$";
 
-/// Orders the next version, disturbs the update, and checks that its one result is what the node shows.
-fn disturbed_update(
-    fleet: &mut Quickstart,
-    running: &mut String,
-    patch: usize,
-    disturb: impl FnOnce(&mut Quickstart),
-) -> String {
-    let version = format!("0.5.{patch}");
-    let code = update(fleet, &version, "");
+/// Orders another version, disturbs the update, and checks that its one result is what the node shows.
+fn disturbed_update(fleet: &mut Quickstart, running: &mut String, disturb: impl FnOnce(&mut Quickstart)) -> String {
+    // The controller keeps each new archive for an hour, and has no room for one per round.
+    let others: Vec<_> = ["0.5.1", "0.5.2", "0.5.3", "0.5.4"].into_iter().filter(|other| other != running).collect();
+    let version = others[usize::try_from(random_below(3)).unwrap()].to_owned();
+    let code = update(fleet, &version, "--downgrade");
     disturb(fleet);
     eventually(&fleet.site, "luciactl status");
     let result = results(fleet, &code).remove(0);
@@ -38,10 +35,10 @@ fn disturbed_update(
 fn kills_and_power_cuts(fleet: &mut Quickstart) {
     shorten_trials(&fleet.servers["web-1"], "");
     restart_fast(fleet);
-    let (mut running, mut patches) = ("0.4.0".to_owned(), 1..1000);
+    let mut running = "0.4.0".to_owned();
     let (mut killed, mut ends) = (Vec::new(), BTreeMap::<_, u32>::new());
     while killed.len() < rounds(6, 200) {
-        let end = disturbed_update(fleet, &mut running, patches.next().unwrap(), |fleet| {
+        let end = disturbed_update(fleet, &mut running, |fleet| {
             for _ in 0..6 {
                 let process = [AGENT, JOB, WATCHER, CONTROLLER][usize::try_from(random_below(4)).unwrap()];
                 let node = if process == CONTROLLER { &fleet.site } else { &fleet.servers["web-1"] };
@@ -51,7 +48,7 @@ fn kills_and_power_cuts(fleet: &mut Quickstart) {
         *ends.entry(end).or_default() += 1;
     }
     for cut in 0..rounds(1, 20) {
-        let end = disturbed_update(fleet, &mut running, patches.next().unwrap(), |fleet| {
+        let end = disturbed_update(fleet, &mut running, |fleet| {
             let server = fleet.servers.get_mut("web-1").unwrap();
             // Every other cut is sure to fall into the trial.
             if cut % 2 == 0 {
