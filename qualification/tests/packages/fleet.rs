@@ -74,7 +74,10 @@ pub(crate) fn wait_for_heartbeat(server: &Node) -> Value {
 #[track_caller]
 pub(crate) fn running_version(server: &Node) -> String {
     let program = "$(readlink /proc/$(systemctl show -P MainPID lucia-node-agent)/exe)";
-    let release: Value = serde_json::from_str(&sh(server, &format!("cat $(dirname {program})/release.json"))).unwrap();
+    // The watcher restarts an agent on trial, so for a moment there may be no process.
+    let read = format!("(cat $(dirname {program})/release.json) 2>/dev/null");
+    let script = format!("for attempt in $(seq 200); do {read} && exit; sleep 0.1; done; false");
+    let release: Value = serde_json::from_str(&sh(server, &script)).unwrap();
     release.get("version").unwrap().as_str().unwrap().to_owned()
 }
 
