@@ -166,6 +166,7 @@ impl DaemonFixture {
 
 mod directory;
 mod owners;
+mod updates;
 
 type MakeReply = fn() -> FakeReply;
 

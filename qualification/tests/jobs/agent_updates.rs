@@ -115,21 +115,49 @@ fn hostile_controller(fleet: &Quickstart, server: &Node) {
     assert_eq!(sh(server, LIST_HOME), before);
 }
 
-/// The controller drags the download out until root no longer allows the order.
-fn withdrawn_during_the_download(fleet: &Quickstart, server: &Node) {
-    let (before, pause) = (sh(server, LIST_HOME), "pkill -f 'lucia-node-agent managed-run$' --signal");
-    let chmod =
-        |mode| sh(&fleet.site, &format!("find /var/lib/lucia/controller -type f -size +1M -exec chmod {mode} {{}} +"));
+fn set_mode_of_stored_files(fleet: &Quickstart, mode: &str) {
+    sh(&fleet.site, &format!("find /var/lib/lucia/controller -type f -size +1M -exec chmod {mode} {{}} +"));
+}
+
+/// Orders an update whose file the controller cannot read, and returns its code once the node is retrying.
+fn stall_download(fleet: &Quickstart, server: &Node) -> String {
+    let pause = "pkill -f 'lucia-node-agent managed-run$' --signal";
     sh(server, &format!("{pause} STOP"));
-    let code = update(fleet, "0.6.1", "");
-    chmod("000");
+    let code = update(fleet, "0.7.0", "");
+    set_mode_of_stored_files(fleet, "000");
     sh(server, &format!("{pause} CONT"));
     eventually(server, &format!("journalctl -u 'lucia-update-agent-{code}' | grep 'trying again'"));
+    code
+}
+
+/// The controller drags the download out until root no longer allows the order.
+fn withdrawn_during_the_download(fleet: &Quickstart, server: &Node) {
+    let (before, code) = (sh(server, LIST_HOME), stall_download(fleet, server));
     sh(server, "lucia-node-agent policy forbid update-agent");
     assert_ends(fleet, &code, "stopped", "nothing was installed");
-    chmod("600");
+    set_mode_of_stored_files(fleet, "600");
     sh(server, "lucia-node-agent policy allow update-agent");
     assert_eq!(sh(server, LIST_HOME), before);
+}
+
+/// Runs `change` during a download, with the daemon stopped, and checks that the job installs nothing.
+fn change_behind_the_daemon(fleet: &Quickstart, server: &Node, change: &str) -> String {
+    let (before, code) = (sh(server, LIST_HOME), stall_download(fleet, server));
+    sh(server, &format!("systemctl stop lucia-node-agent; {change}"));
+    set_mode_of_stored_files(fleet, "600");
+    eventually(server, &format!("! systemctl is-active 'lucia-update-agent-{code}'"));
+    assert_eq!(sh(server, LIST_HOME), before);
+    code
+}
+
+fn forbidden_while_the_daemon_is_stopped(fleet: &Quickstart, server: &Node) {
+    let code = change_behind_the_daemon(fleet, server, "lucia-node-agent policy forbid update-agent");
+    sh(server, "lucia-node-agent policy allow update-agent; systemctl start lucia-node-agent");
+    assert_ends(fleet, &code, "refused", "policy now forbids");
+}
+
+fn rekeyed_during_the_download(fleet: &Quickstart, server: &Node) {
+    change_behind_the_daemon(fleet, server, "lucia-node-agent rekey --yes");
 }
 
 fn full_and_read_only_disks(fleet: &Quickstart, server: &Node) {
@@ -178,7 +206,7 @@ fn root_ends_trials(fleet: &Quickstart, server: &Node) {
     assert!(again.is_ok_and(|output| output.get("code").is_none()), "a node that runs the release gets no order");
 }
 
-// spec: SU-5, SU-7, SU-14, SU-15, SU-16, SU-25
+// spec: SU-5, SU-7, SU-14, SU-15, SU-16, SU-25, SU-27
 #[test]
 fn updates_survive_bad_controllers_and_disks_and_obey_root() {
     on_both_suites("agent-faults", 1, |fleet| {
@@ -187,9 +215,11 @@ fn updates_survive_bad_controllers_and_disks_and_obey_root() {
         for story in [
             hostile_controller,
             withdrawn_during_the_download,
+            forbidden_while_the_daemon_is_stopped,
             full_and_read_only_disks,
             stopped_controller,
             root_ends_trials,
+            rekeyed_during_the_download,
         ] {
             story(fleet, server);
         }

@@ -1,6 +1,7 @@
 //! The documents about scripts and restarts.
 
 use lucia_people::jobs::{NodeProgress, ProgressView};
+use lucia_people::waves::{RolloutView, WaveRules};
 use lucia_proto::node::output::OutputBuffer;
 use lucia_proto::orders::{Draft, Exec, Interpreter, Script};
 
@@ -66,6 +67,35 @@ fn only_owners_see_scripts_and_output() {
         assert!(!text.contains("secret") && !text.contains("<form") && !text.contains("\"stop\""), "{name}");
     }
     expect_test::expect_file!["snapshots/jobs.txt"].assert_eq(&snapshot::join_states(&[owners, viewers].concat()));
+}
+
+// spec: AF-54
+#[test]
+fn stopped_agent_update_is_retried_only_with_luciactl() {
+    let offers_retry = |frame: &PageContext, kind, stage: &str| {
+        let draft = OrderWorld::new(time(NOW)).draft(kind, |_| ());
+        let line = DraftLine { kind, ..draft_line(DraftState::Failed) };
+        let code = &line.code;
+        let progress: ProgressView = from_json(&format!(
+            r#"{{"serverTime":"{}","version":1,"order":"{}","kind":"{}","state":"failed",
+            "wave":{{"rollout":"{code}","number":1,"of":2,"state":"started"}},
+            "nodes":[{{"nodeId":"{:032x}","hostname":"n1","stage":"{stage}","hasResult":false}}]}}"#,
+            time(NOW),
+            line.order_id,
+            kind.as_str(),
+            1
+        ));
+        let rules = WaveRules { pause_seconds: 0, stop_after: 1 };
+        let rollout = Some(RolloutView { code: code.clone(), rules, waves: vec![progress.clone(); 2] });
+        let job = JobFacts::new(frame, progress, None, |_| None, |_| None).with_rollout(rollout);
+        let facts = OrderFacts { line: &line, read: &draft.parse().unwrap(), roster: Some(&roster()), names: &names() };
+        let text = render(&OrderPage::new(frame.clone(), &facts).with_job(Some(job))).unwrap();
+        (text.contains(&format!("luciactl orders retry {code} --release")), text.contains("Retry the remaining"))
+    };
+    assert_eq!(offers_retry(&frame(""), OrderKind::UpdateAgent, "failed"), (true, false));
+    assert_eq!(offers_retry(&frame(""), OrderKind::Exec, "failed"), (false, true));
+    assert_eq!(offers_retry(&frame(""), OrderKind::UpdateAgent, "done"), (false, false));
+    assert_eq!(offers_retry(&snapshot::viewer(""), OrderKind::UpdateAgent, "failed"), (false, false));
 }
 
 // spec: SC-22
