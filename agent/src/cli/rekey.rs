@@ -57,7 +57,7 @@ fn replace_key(root: &Root, confirm: impl FnOnce(&PreviousKey) -> Result<(), Exi
     if crate::release::has_watcher_link(root) {
         return Err(Exit::new(
             IN_USE,
-            "a new agent is on trial. End that with `lucia-node-agent release rollback`, then run \
+            "a new agent is on trial, or its update was interrupted. End that with `lucia-node-agent release rollback`, then run \
              `systemctl stop lucia-node-agent` and this command again",
         ));
     }

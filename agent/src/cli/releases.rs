@@ -76,7 +76,9 @@ fn end_trial(root: &Root, outcome: TrialOutcome) -> Result<(), Exit> {
     let is_current = |id| store.linked(CURRENT).is_some_and(|current| current.id == id);
     match store.history().open_trial() {
         // A verdict that the watcher has not carried out.
-        None if release::has_watcher_link(root) => {}
+        None if release::has_watcher_link(root) => {
+            print("No agent is on trial. Cleaning up after an interrupted update.")
+        }
         None => {
             let last = store.history().trials.last().map(|last| format!(" {}.", last.describe())).unwrap_or_default();
             return Err(Exit::failed(format!(
@@ -96,7 +98,10 @@ fn end_trial(root: &Root, outcome: TrialOutcome) -> Result<(), Exit> {
         let _ = Systemd.control_service(ServiceAction::StopWatcher).await;
         watch::execute_verdict(root).await
     })??;
-    History::read(root)?.trials.last().inspect(|last| print(&format!("{}.", last.describe())));
+    History::read(root)?
+        .trials
+        .last()
+        .inspect(|last| print(&format!("Last update of the agent: {}.", last.describe())));
     Ok(())
 }
 
@@ -104,10 +109,8 @@ fn read_settings_and_state(root: &Root) -> Result<(), Failure> {
     let trust = TrustConfig::load(root)?;
     TlsTransport::new(&trust.config, &tls::client_config(&trust.root)?)?;
     let state = StateDir::open(root)?;
-    let installed = InstalledFacts::read(&state)?.ok_or_else(|| Failure::new("installed.json is missing"))?;
-    if key::load(&state)?.public().fingerprint().node_id() != installed.node_id {
-        return Err(Failure::new("the node's key was replaced during the update"));
-    }
+    InstalledFacts::read(&state)?.ok_or_else(|| Failure::new("installed.json is missing"))?;
+    key::load(&state)?;
     if matches!(OrderRecord::load(&state), LoadedRecord::Broken) {
         return Err(Failure::new("cannot read orders.json"));
     }

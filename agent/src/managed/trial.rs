@@ -88,7 +88,7 @@ impl<R: Runner + JobRunner> TrialLoop<'_, R> {
         };
         // The removal of an earlier identity may have been what ended its trial.
         let key_created_at = self.key_created_at();
-        let is_ours = |last: &LastUpdate| last.stage != UpdateStage::RolledBack || Some(last.at) >= key_created_at;
+        let is_ours = |last: &LastUpdate| last.stage != UpdateStage::RolledBack || Some(last.at) > key_created_at;
         let last = history.trials.last().and_then(Trial::to_last_update).filter(is_ours);
         let package = release::read_manifest(self.root, release::PACKAGE).map(|package| package.version);
         let status = super::shared::ReleaseStatus { running: self.running, package, last_update: last };

@@ -42,6 +42,8 @@ const INSTALL_TIME: Duration = Duration::from_secs(5 * 60);
 /// Room for the links and `updates.json`.
 const SPARE_BYTES: u64 = 1 << 20;
 
+/// A signal that has arrived is seen only once the runtime has waited.
+const SIGNAL_DELIVERY: Duration = Duration::from_millis(10);
 const STOPPED: &str = "nothing was installed. During the download the order expired, its owner was removed, the policy \
     changed, or the job was stopped on the node; the agent's log says which";
 
@@ -85,15 +87,11 @@ impl RunAsJob for UpdateAgent {
                 return Ok(Some(JobSummary { reason, ..process.build_summary(JobEnd::Stopped) }));
             }
         };
-        // The daemon checks the whole order meanwhile, but it may be stopped, or be waiting for a roster.
-        if policy::read(&root).rules.effective_rule(OrderKind::UpdateAgent) == Rule::Forbid {
-            return Err(Failure::new("nothing was installed, because the node's policy now forbids update-agent"));
-        }
         let cause =
             TrialCause { order_issued_at: Some(issued_at), job_unit: Some(process.job.unit_name()), was_online: true };
         let new = Release::from_archive(&bytes)?;
         drop(bytes);
-        install(self, &new, cause, &root, &Systemd).await?;
+        install(self, &new, cause, &root, &Systemd, async || require_not_withdrawn(process, &state).await).await?;
         process.append_output_line(&format!("Switched to {}. Its trial takes 3 to 10 minutes.", self.version));
         // The daemon starts it too, should this fail.
         if let Err(error) = Systemd.control_service(ServiceAction::StartWatcher).await {
@@ -101,6 +99,15 @@ impl RunAsJob for UpdateAgent {
         }
         Ok(None)
     }
+}
+
+/// The daemon checks the whole order and stops the job, but it may be down, be waiting for a roster, or have a new key.
+async fn require_not_withdrawn(process: &mut JobProcess, state: &StateDir) -> Result<(), Failure> {
+    if policy::read(&process.root).rules.effective_rule(OrderKind::UpdateAgent) == Rule::Forbid {
+        return Err(Failure::new("nothing was installed, because the node's policy now forbids update-agent"));
+    }
+    issue_time(state, process.job.order).or_failed("nothing was installed")?;
+    if process.wait_for_stop_signal(SIGNAL_DELIVERY).await { Err(Failure::new(STOPPED)) } else { Ok(()) }
 }
 
 fn issue_time(state: &StateDir, order: OrderId) -> Result<UnixTime, Failure> {
@@ -166,13 +173,14 @@ fn connect(root: &Root, state: &StateDir) -> Result<(Client<TlsTransport>, Strin
     Ok((client, String::from_utf8(certificate)?))
 }
 
-/// Checks the release and switches to it, or leaves nothing of it on disk.
+/// Checks the release and switches to it, or leaves nothing of it on disk. `recheck` comes before each step that runs it.
 async fn install(
     order: &UpdateAgent,
     new: &Release,
     cause: TrialCause,
     root: &Root,
     runner: &impl Runner,
+    mut recheck: impl AsyncFnMut() -> Result<(), Failure>,
 ) -> Result<(), Failure> {
     let manifest = new.manifest();
     require_as_ordered(order, manifest)?;
@@ -183,7 +191,9 @@ async fn install(
     require_allowed(order, issued_at, store.linked(CURRENT).as_ref(), store.history())?;
     let switched = async {
         store.add_for_check(new)?;
+        recheck().await?;
         check_program(manifest, runner).await?;
+        recheck().await?;
         // The order came with a heartbeat, so the current release works.
         store.switch_to(manifest, Supervision::Trial(cause), Some(UnixTime::from_secs(u64::MAX)), SystemClock.now())
     };

@@ -36,5 +36,5 @@ async fn rollback_is_reported_in_the_controllers_time() {
 // spec: SU-26
 #[tokio::test(start_paused = true)]
 async fn rollback_under_an_earlier_key_is_not_reported() {
-    assert_eq!(reported_rollback_time(START - 2 * DAY, START - DAY).await, None);
+    assert_eq!(reported_rollback_time(START - DAY, START - DAY).await, None);
 }

@@ -41,7 +41,7 @@ async fn try_install(
 ) -> Result<(), String> {
     let cause = TrialCause { order_issued_at: Some(issued_at), job_unit: None, was_online: true };
     let runner = FakeRunner::new(move |_| ScriptedResult::Exit(code, printed));
-    install(order, release, cause, &node.root(), &runner).await.map_err(|error| error_chain(&*error))
+    install(order, release, cause, &node.root(), &runner, async || Ok(())).await.map_err(|error| error_chain(&*error))
 }
 
 // spec: SU-2, SU-8 (T-8)
@@ -74,6 +74,22 @@ async fn release_that_is_not_as_ordered_leaves_nothing() {
     }
     try_install(&node, &order, &good, (0, "0.6.0\n"), NOW).await.unwrap();
     assert_eq!(release::read_manifest(&node.root(), CURRENT).as_ref(), Some(good.manifest()));
+}
+
+// spec: SU-25
+#[tokio::test]
+async fn order_withdrawn_after_its_download_installs_nothing() {
+    // With the first, the program's check would fail, so the error shows that it did not run.
+    for (rechecks_passed, exit_code) in [(0, 1), (1, 0)] {
+        let (node, release) = (node(), build("0.6.0", |_| ()));
+        let cause = TrialCause { order_issued_at: Some(NOW), job_unit: None, was_online: true };
+        let (runner, mut left) =
+            (FakeRunner::new(move |_| ScriptedResult::Exit(exit_code, "0.6.0")), 0..rechecks_passed);
+        let recheck = async || left.next().map(drop).ok_or_else(|| Failure::new("withdrawn"));
+        let error = install(&order_for(&release), &release, cause, &node.root(), &runner, recheck).await.unwrap_err();
+        assert_eq!(error_chain(&*error), "withdrawn");
+        assert_eq!(std::fs::read_dir(node.root().join(RELEASES_HOME).join("releases")).unwrap().count(), 1);
+    }
 }
 
 // spec: RL-20, SU-15 (T-8)

@@ -53,7 +53,7 @@ problems! {
             ["To run a command, give it with -c. To run the file of that name, write ./{}", escape(file)];
         NotAScript(code: VerificationCode, kind: OrderKind) = "not_a_script", FAILED,
             ["cannot stop order {code} ({}): only scripts can be stopped", kind.as_str()],
-            ["to cancel the waves of a rollout that have not started: luciactl orders cancel {code}"];
+            ["if it has waves, cancel those that have not started: luciactl orders cancel {code}"];
         Unsigned(code: VerificationCode) = "order_unsigned", FAILED, ["nothing was signed: no current owner has signed order {code}."],
             ["To discard a draft, run luciactl orders drop {code}. To stop the script of a removed owner, run this on a terminal without --yes."];
         NotRunningOn(code: VerificationCode, node: String) = "not_found", NOT_FOUND, ["order {code} is not under way on {}.", escape(node)],
