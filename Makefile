@@ -23,7 +23,7 @@ ifeq ($(SHOW),list)
 	@qualification/scenes.sh
 else
 	@$(if $(SHOW),qualification/scenes.sh "$(SHOW)")
-	@tests/setup.sh demo $(if $(filter-out 0,$(ONCE)),once)
+	@SHOW="$(SHOW)" tests/setup.sh demo $(if $(filter-out 0,$(ONCE)),once)
 	$(BUILD_DEBUG)
 	@$(QUALIFICATION) demo $(if $(SHOW),--show "$(SHOW)") $(if $(filter-out 0,$(ONCE)),--once)
 endif
@@ -72,10 +72,10 @@ mutants: ## run mutation tests on some files: FILES="proto/src/pki/csr.rs worker
 lines: ## count the programs' lines of code, by crate
 	@tests/lines.sh
 
-build: ## build the four programs for release, into target/programs; needs only Rust and a C compiler
-	$(CARGO) build --locked --release -p lucia-controller -p lucia-worker -p luciactl
+build: ## build the programs for release, into target/programs; needs only Rust and a C compiler
+	$(CARGO) build --locked --release -p lucia-controller -p lucia-worker -p luciactl -p lucia-connector
 	$(CARGO) build --locked --profile agent -p lucia-agent
-	@install -D -t "$(TARGET)/programs" $(addprefix $(BUILT)/release/,lucia-controller lucia-enrollment-worker luciactl) "$(BUILT)/agent/lucia-node-agent"
+	@install -D -t "$(TARGET)/programs" $(addprefix $(BUILT)/release/,lucia-controller lucia-enrollment-worker luciactl lucia-connector) "$(BUILT)/agent/lucia-node-agent"
 
 install: ## install what `make build` built, without packages: make install DESTDIR=/tmp/x PREFIX=/usr
 	@debian/install.sh "$(TARGET)/programs" "$(DESTDIR)" "$(PREFIX)"

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Prints debian/copyright: ours, and that of every crate compiled into the four programs. Needs jq.
+# Prints debian/copyright: ours, and that of every crate compiled into the programs. Needs jq.
 # After adding a dependency: debian/copyright.sh >debian/copyright
 set -euo pipefail
 cd "$(dirname "$0")/.."
@@ -7,12 +7,13 @@ export LC_ALL=C.UTF-8
 platform=x86_64-unknown-linux-gnu
 
 linked=$(qualification/cargo.sh tree --locked --target $platform --edges normal,no-proc-macro --prefix none \
-  -p lucia-agent -p lucia-controller -p lucia-worker -p luciactl | cut -d' ' -f1,2 | sort -u)
+  -p lucia-agent -p lucia-controller -p lucia-worker -p luciactl -p lucia-connector | cut -d' ' -f1,2 | sort -u)
 # Where a crate offers a choice, only the licences that deny.toml allows are listed.
 crates=$(qualification/cargo.sh metadata --locked --format-version 1 --filter-platform $platform | jq -r --arg linked "$linked" '
   [.packages[] | select(.source and ("\(.name) v\(.version)" | IN($linked | split("\n")[])))] | unique_by(.name)[]
   | [.name, (.manifest_path | rtrimstr("/Cargo.toml")),
-     (.license | [splits(" OR | ?/ ?") | select(test("Unlicense|Zlib|WITH|BSL|BSD-[12]|0BSD|CC0|MIT-0|LGPL") | not)] | join(" or ")
+     (.license | [splits(" OR | ?/ ?")]
+       | if length > 1 then map(select(test("Unlicense|Zlib|WITH|BSL|BSD-[12]|0BSD|CC0|MIT-0|LGPL") | not)) else . end | join(" or ")
        | gsub("\\("; "") | gsub("\\)"; ",") | gsub(" AND "; " and ")),
      (.authors | map(sub(" *<.*"; "")) | join(", "))] | @tsv')
 
@@ -44,3 +45,4 @@ text MIT Permission LICENSE-MIT
 text ISC Permission "$(of ring)/LICENSE-other-bits"
 text BSD-3-Clause Redistribution "$(of subtle)/LICENSE"
 text Unicode-3.0 NOTICE "$(of icu_properties)/LICENSE"
+text 0BSD Permission "$(of quoted_printable)/LICENSE"

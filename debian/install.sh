@@ -6,7 +6,7 @@ cd "$(dirname "$0")/.."
 umask 022
 built=$1 prefix=${3%/} top=$2${3%/}
 shift 3
-[ $# -gt 0 ] || set -- lucia-node-agent lucia-controller lucia-enrollment-worker luciactl
+[ $# -gt 0 ] || set -- lucia-node-agent lucia-controller lucia-enrollment-worker luciactl lucia-connector
 version=$(sed -n '1s/.*(\(.*\)).*/\1/p' debian/changelog)
 
 put() { install -D -m 0644 /dev/stdin "$top/$1"; }
@@ -27,13 +27,13 @@ settings_manual() {
 }
 
 daemon() {
-  local role=$1 document
+  local role=$1 template=${2:-$1}/$1.toml document
   unit "$package.service" | put "lib/systemd/system/$package.service"
   put "lib/tmpfiles.d/$package.conf" <"systemd/$package.tmpfiles"
-  put "share/lucia/$role.toml" <"$role/$role.toml"
+  put "share/lucia/$role.toml" <"$template"
   manual 8
   put "share/bash-completion/completions/$package" <debian/completion.sh
-  settings_manual "$role.toml" <"$role/$role.toml"
+  settings_manual "$role.toml" <"$template"
   # Keep the source paths, because units, settings and other documents refer to them.
   find README.md THREATS.md systemd/README.md docs -type f ! -name '*.png' | while read -r document; do
     put "share/doc/$package/$document" <"$document"
@@ -62,6 +62,11 @@ for package; do
       if [ -e "systemd/user/$package.service" ]; then
         unit "user/$package.service" | put "lib/systemd/user/$package.service"
       fi
+      ;;
+    lucia-connector)
+      install -t "$top/bin" "$built/$package"
+      put "lib/sysusers.d/$package.conf" <"systemd/$package.sysusers"
+      daemon connector controller/connector
       ;;
     luciactl)
       install -t "$top/bin" "$built/$package"

@@ -3,7 +3,7 @@
 # Usage: debian/uninstall.sh DESTDIR PREFIX
 set -euo pipefail
 dest=$1 top=$1${2%/}
-daemons=(lucia-node-agent lucia-controller lucia-enrollment-worker)
+daemons=(lucia-node-agent lucia-controller lucia-enrollment-worker lucia-connector)
 runs_systemd() { [ -z "$dest" ] && [ -d /run/systemd/system ]; }
 
 for package in "${daemons[@]}" luciactl; do
@@ -24,7 +24,7 @@ for package in "${daemons[@]}" luciactl; do
     "$top"/share/man/man[18]/"$package"{,-*}.[18] "$top/share/bash-completion/completions/$package"
   rm -rf "$top/share/doc/$package"
 done
-rm -f "$top/lib/systemd/system/lucia-agent-watch.service" "$top"/share/man/man5/{agent,agent-policy,controller,luciactl,worker}.toml.5 \
+rm -f "$top/lib/systemd/system/lucia-agent-watch.service" "$top"/share/man/man5/{agent,agent-policy,connector,controller,luciactl,worker}.toml.5 \
   "$top"/share/{zsh/vendor-completions/_luciactl,fish/vendor_completions.d/luciactl.fish}
 rm -rf "$top/share/lucia"
 if runs_systemd; then systemctl daemon-reload; fi

@@ -3,7 +3,7 @@
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
-crates=(proto/src proto/daemon/src proto/durable/src proto/manual/src proto/people/src agent/src controller/src controller/ctl/src worker/src)
+crates=(proto/src proto/daemon/src proto/durable/src proto/manual/src proto/people/src agent/src controller/src controller/ctl/src controller/connector/src worker/src)
 
 # Files and folders of modules that are compiled only for tests.
 of_tests() {

@@ -37,6 +37,7 @@ chromium chromium page
 chromedriver chromium-driver page
 certutil libnss3-tools page
 /usr/lib/python3/dist-packages/cryptography python3-cryptography client
+dig bind9-dnsutils peers
 '
 
 # The recipe of the node's file system. After any change, the next `make setup` rebuilds it.
@@ -198,39 +199,46 @@ cargo_tool() {
 # A suite's Docker engine and a tiny image's content, which tests start inside a node. Unpacked, so nothing runs on this machine.
 docker_engine() { tool_root "target/docker-$1" "$1" "$2,busybox-static" --variant=extract; }
 
-# Debian has no step-ca package, so the worker's tests use this version, built from source if Go is installed.
-STEP_CA=v0.30.2
-step_ca() {
-  [ "$(cat target/tools/step-ca.version 2>/dev/null)" = $STEP_CA ] && [ -x target/tools/step-ca ] && return 0
+# go_tool NAME PACKAGE VERSION builds a server that Debian has no package of into target/tools, if Go is installed.
+go_tool() {
+  local name=$1 package=$2 version=$3
+  [ "$(cat "target/tools/$name.version" 2>/dev/null)" = "$version" ] && [ -x "target/tools/$name" ] && return 0
   command -v go >/dev/null || return 1
-  say "building step-ca $STEP_CA (a few minutes, first time only)"
+  say "building $name $version (a few minutes, first time only)"
   mkdir -p target/tools
-  GOBIN="$PWD/target/tools" GOFLAGS=-mod=mod CGO_ENABLED=0 \
-    go install "github.com/smallstep/certificates/cmd/step-ca@$STEP_CA" >>target/setup.log 2>&1 || return 1
-  printf '%s\n' $STEP_CA >target/tools/step-ca.version
+  GOBIN="$PWD/target/tools" GOFLAGS=-mod=mod CGO_ENABLED=0 go install "$package@$version" >>target/setup.log 2>&1 || return 1
+  printf '%s\n' "$version" >"target/tools/$name.version"
   callers target/tools
-  say 'built step-ca in target/tools; it was not started'
+  say "built $name in target/tools; it was not started"
 }
 
-# Schemathesis tests the controller's API. It gets its own virtual environment, with every package pinned by hash.
+# python_tools NAME makes the virtual environment target/NAME from tests/NAME.txt, where every package is pinned by hash.
 # The recipe is written last, so an incomplete environment is rebuilt.
-schemathesis() {
-  local want dir=target/schemathesis
-  want=$(cksum <tests/schemathesis.txt)
-  [ "$(cat $dir/recipe 2>/dev/null)" = "$want" ] && [ -x $dir/bin/schemathesis ] && return 0
+python_tools() {
+  local want dir=target/$1
+  want=$(cksum <"tests/$1.txt")
+  [ "$(cat "$dir/recipe" 2>/dev/null)" = "$want" ] && [ -x "$dir/bin/python" ] && return 0
   if ! python3 -c 'import ensurepip, venv' 2>/dev/null; then
     install_packages python3 python3-venv || return 1
   fi
-  say 'installing Python packages in target/schemathesis (under a minute, first time only)'
-  rm -rf --one-file-system $dir
-  if ! { python3 -m venv $dir && timeout 600 $dir/bin/pip install -q --disable-pip-version-check --only-binary :all: \
-    --require-hashes -r tests/schemathesis.txt; } >>target/setup.log 2>&1; then
-    rm -rf --one-file-system $dir
+  say "installing Python packages in $dir (under a minute, first time only)"
+  rm -rf --one-file-system "$dir"
+  if ! { python3 -m venv "$dir" && timeout 600 "$dir/bin/pip" install -q --disable-pip-version-check --only-binary :all: \
+    --require-hashes -r "tests/$1.txt"; } >>target/setup.log 2>&1; then
+    rm -rf --one-file-system "$dir"
     return 1
   fi
-  printf '%s\n' "$want" >$dir/recipe
-  callers $dir
+  printf '%s\n' "$want" >"$dir/recipe"
+  callers "$dir"
 }
+
+# The connector's peers, except AdGuard Home. ntfy is unpacked, so that no service starts.
+peers() {
+  { [ -z "$(missing_for peers)" ] || install_packages bind9-dnsutils; } && python_tools peers && as_root &&
+    tool_root target/ntfy trixie ntfy --variant=extract
+}
+
+needs_peers() { [ "$goal" != demo ] || [ "${SHOW:-}" = alerts ]; }
 
 # axe-core tests the page's accessibility. npm installs the version pinned in tests/browser/axe. It is never shipped.
 axe() {
@@ -290,19 +298,23 @@ if [ "$goal" != demo ]; then
   cargo_tool cargo-nextest 0.9.132 || { say 'make test needs cargo-nextest (see target/setup.log); make quick does not' && exit 1; }
   cargo_tool cargo-deny 0.19.0 || say 'cargo-deny is unavailable (see target/setup.log): make lint will not run'
 fi
-# It compiles while the rest downloads and unpacks; the demo does not need it.
-[ "$goal" = demo ] || step_ca || say 'step-ca is unavailable (it needs Go and its module): tests of it are skipped' &
+# These compile while the rest downloads and unpacks.
+[ "$goal" = demo ] || go_tool step-ca github.com/smallstep/certificates/cmd/step-ca v0.30.2 ||
+  say 'step-ca is unavailable (it needs Go and its module): tests of it are skipped' &
+! needs_peers || go_tool AdGuardHome github.com/AdguardTeam/AdGuardHome v0.107.71 ||
+  say 'AdGuard Home is unavailable (it needs Go and its module): tests of DNS records are skipped' &
 node_root trixie target/node-root || nodes=no
 node_root bookworm target/node-root-bookworm || nodes=no
 directory=yes
 directory || directory=no
 # Only a test calls it: a demo does not wait for it.
-[ "$goal" = demo ] || schemathesis || say 'schemathesis is unavailable (it needs python3-venv and PyPI): its test of the API is skipped'
+[ "$goal" = demo ] || python_tools schemathesis || say 'schemathesis is unavailable (it needs python3-venv and PyPI): its test of the API is skipped'
 [ "$goal" = demo ] || axe || say 'axe-core is unavailable (it needs npm and its registry): its test of the page is skipped'
 [ "$goal" = demo ] || ! as_root ||
   { docker_engine bookworm docker.io && docker_engine trixie docker.io,docker-cli,docker-compose && image_base target/image-base; } ||
   say 'cannot download Docker: tests of containers are skipped'
 [ "$goal" = demo ] || client || say 'cannot install python3-cryptography: the test of the independent client is skipped'
+! needs_peers || peers || say "cannot install ntfy, dig or the Python packages in tests/peers.txt: tests of the connector's peers are skipped"
 page=yes
 page || page=no
 callers target/setup.log 2>/dev/null || true

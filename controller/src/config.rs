@@ -1,20 +1,18 @@
 //! Settings: parsed and validated once ([`Config::parse`]), with all defaults filled in.
 
-mod network;
-
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
 use lucia_daemon::failure::{Failure, OrFailed as _};
 use lucia_daemon::log::LogFormat;
+use lucia_people::thresholds::Thresholds;
 use lucia_proto::base::limits::{MACHINES_DEFAULT, TASKS_DEFAULT};
+use lucia_proto::base::network::Network;
 use lucia_proto::files::journal::inventory_byte_budget;
 use lucia_proto::owners::owner::PageOrigin;
 use lucia_proto::pki::endpoint_names::{EndpointName, EndpointNames};
 use serde::Deserialize;
-
-pub use network::{BadNetwork, Network};
 
 /// The default path of the settings file.
 pub const DEFAULT_FILE: &str = "/etc/lucia/controller.toml";
@@ -52,6 +50,8 @@ pub struct Config {
     pub results: Retention,
     /// Days of usage history to keep; 0 for none.
     pub history_days: u64,
+    /// When usage becomes a finding.
+    pub thresholds: Thresholds,
     /// Loopback address for metrics and health, or `None` to disable them.
     pub metrics: Option<SocketAddr>,
     /// Log settings.
@@ -171,6 +171,7 @@ struct RawConfig {
     connections: RawConnections,
     results: Retention,
     history: RawHistory,
+    thresholds: RawThresholds,
     metrics: RawMetrics,
     log: LogSettings,
 }
@@ -179,6 +180,30 @@ struct RawConfig {
 #[serde(deny_unknown_fields, rename_all = "kebab-case")]
 struct RawHistory {
     keep_days: Option<u64>,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(deny_unknown_fields, rename_all = "kebab-case")]
+struct RawThresholds {
+    disk_percent: Option<u32>,
+    memory_percent: Option<u32>,
+    temperature_celsius: Option<u32>,
+}
+
+impl RawThresholds {
+    fn parse(&self) -> Result<Thresholds, Failure> {
+        let usual = Thresholds::default();
+        let checked = |setting, value: Option<u32>, usual, max| match value.unwrap_or(usual) {
+            value if (1..=max).contains(&value) => Ok(value),
+            _ => invalid_setting(setting, &format!("must be 1 to {max}")),
+        };
+        let celsius = self.temperature_celsius;
+        Ok(Thresholds {
+            disk_percent: checked("thresholds.disk-percent", self.disk_percent, usual.disk_percent, 100)?,
+            memory_percent: checked("thresholds.memory-percent", self.memory_percent, usual.memory_percent, 100)?,
+            temperature_celsius: checked("thresholds.temperature-celsius", celsius, usual.temperature_celsius, 150)?,
+        })
+    }
 }
 
 #[derive(Default, Deserialize)]
@@ -281,6 +306,7 @@ impl Config {
             connections,
             results: raw.results,
             history_days,
+            thresholds: raw.thresholds.parse()?,
             metrics: parse_metrics_address(&raw.metrics.listen)?,
             log: raw.log,
         })
@@ -386,6 +412,7 @@ impl Default for RawConfig {
             connections: RawConnections::default(),
             results: Retention::default(),
             history: RawHistory::default(),
+            thresholds: RawThresholds::default(),
             metrics: RawMetrics::default(),
             log: LogSettings::default(),
         }

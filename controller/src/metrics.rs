@@ -110,7 +110,7 @@ pub(crate) fn render_prometheus_text(input: &MetricsInput<'_>) -> String {
     page.write_metric("nodes_reboot_required", "Nodes that need a reboot.", nodes.reboot_required);
     page.write_metric(
         "nodes_disk_full",
-        "Nodes with a file system whose space or inodes are at least 90% used, and that no label excludes.",
+        "Nodes with a file system whose space or inodes are used up to the threshold (90% by default), and that no label excludes.",
         nodes.disk_full,
     );
     page.write_metric("history_failures_total", "Failed writes of usage history.", readings.history_failures);

@@ -8,6 +8,7 @@ pub mod guide;
 pub mod network;
 pub mod node;
 pub mod packages;
+pub mod peers;
 pub mod preflight;
 pub mod program;
 pub mod quickstart;

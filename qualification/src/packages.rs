@@ -18,16 +18,18 @@ use crate::skip::workspace;
 pub const REPOSITORY: &str = "/srv/lucia";
 
 /// The packages, each named after its program.
-pub const PACKAGES: [&str; 4] = ["lucia-node-agent", "lucia-controller", "lucia-enrollment-worker", "luciactl"];
+pub const PACKAGES: [&str; 5] =
+    ["lucia-node-agent", "lucia-controller", "lucia-enrollment-worker", "luciactl", "lucia-connector"];
 
 /// The inputs of a package, besides its program.
-const SOURCES: [&str; 9] = [
+const SOURCES: [&str; 10] = [
     "debian",
     "systemd",
     "docs",
     "README.md",
     "THREATS.md",
     "agent/agent.toml",
+    "controller/connector/connector.toml",
     "controller/controller.toml",
     "controller/ctl/luciactl.toml",
     "worker/worker.toml",

@@ -33,13 +33,15 @@ const HOST: &[&str] = &[
     "systemd-tmpfiles",
     "test",
     "truncate",
+    "editor",
     "echo",
     // On the host of a container.
     "pct",
     "incus",
 ];
 /// Programs of ours.
-const OURS: &[&str] = &["lucia-controller", "lucia-enrollment-worker", "lucia-node-agent", "luciactl"];
+const OURS: &[&str] =
+    &["lucia-connector", "lucia-controller", "lucia-enrollment-worker", "lucia-node-agent", "luciactl"];
 
 fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap().to_path_buf()

@@ -49,6 +49,12 @@ fn the_worker_is_exposed_by_at_most_1_5() {
     exposure_is_at_most(15, USER_UNIT);
 }
 
+// spec: AL-31
+#[test]
+fn the_connector_is_exposed_by_at_most_1_5() {
+    exposure_is_at_most(15, "lucia-connector.service");
+}
+
 /// Every hardening line is explained, so a reader of the unit can see what breaks without it.
 // spec: SD-13
 #[test]
@@ -64,10 +70,11 @@ fn every_hardening_line_is_explained() {
 }
 
 /// Each unit's limits: memory, tasks, open files, and log lines per 30 s.
-const BOUNDS: [(&str, [&str; 5]); 4] = [
+const BOUNDS: [(&str, [&str; 5]); 5] = [
     ("lucia-node-agent.service", ["128M", "64", "1024", "30s", "500"]),
     ("lucia-controller.service", ["1280M", "256", "16384", "30s", "2000"]),
     ("lucia-enrollment-worker.service", ["384M", "32", "256", "30s", "500"]),
+    ("lucia-connector.service", ["384M", "64", "256", "30s", "2500"]),
     (USER_UNIT, ["256M", "32", "256", "30s", "500"]),
 ];
 
@@ -110,7 +117,7 @@ fn controller_binds_only_its_configured_ports() {
 }
 
 /// Each unit, its program's path, and the checks to run inside its sandbox.
-const UNITS: [(&str, &str, &str); 3] = [
+const UNITS: [(&str, &str, &str); 4] = [
     (
         "lucia-node-agent.service",
         "usr/lib/lucia/agent/lucia-node-agent",
@@ -153,6 +160,13 @@ const UNITS: [(&str, &str, &str); 3] = [
          hidden /var/lib/lucia/controller/tls\nhidden /var/lib/lucia/controller/nodes/identities\n\
          hidden /var/lib/lucia/agent\nhidden /var/lib/lucia/worker-root-key\nhidden /root\nnoexec /usr/bin/true",
     ),
+    (
+        "lucia-connector.service",
+        "usr/bin/lucia-connector",
+        "write /var/lib/lucia/connector\nread /etc/lucia/connector.credentials\nrefused /etc/lucia\nhidden /run/lucia\n\
+         hidden /var/lib/lucia/controller\nhidden /var/lib/lucia/worker\nhidden /var/lib/lucia/agent\nhidden /root\n\
+         noexec /usr/bin/true",
+    ),
 ];
 
 /// The worker's systemd user unit.
@@ -165,9 +179,9 @@ fn install_file(root: &Path, file: &str, from: &Path, mode: u32) {
     fs::set_permissions(to, fs::Permissions::from_mode(mode)).unwrap();
 }
 
-/// Puts units, users, directories and the three stand-ins into a node's files before its first boot.
+/// Puts units, users, directories and the stand-ins into a node's files before its first boot.
 fn install_units(root: &Path) {
-    for package in ["lucia-controller", "lucia-enrollment-worker"] {
+    for package in ["lucia-controller", "lucia-enrollment-worker", "lucia-connector"] {
         install_file(
             root,
             &format!("usr/lib/sysusers.d/{package}.conf"),
@@ -175,7 +189,7 @@ fn install_units(root: &Path) {
             0o644,
         );
     }
-    for package in ["lucia-controller", "lucia-enrollment-worker", "lucia-node-agent"] {
+    for package in ["lucia-controller", "lucia-enrollment-worker", "lucia-node-agent", "lucia-connector"] {
         install_file(
             root,
             &format!("usr/lib/tmpfiles.d/{package}.conf"),
@@ -193,8 +207,8 @@ fn install_units(root: &Path) {
         fs::write(root.join(format!("etc/lucia/{list}.probe")), holds).unwrap();
         symlink(format!("/usr/lib/systemd/system/{name}"), wants.join(name)).unwrap();
     }
-    for part in ["agent", "controller", "worker"] {
-        fs::write(root.join(format!("etc/lucia/{part}.toml")), "").unwrap();
+    for part in ["agent.toml", "controller.toml", "worker.toml", "connector.credentials"] {
+        fs::write(root.join("etc/lucia").join(part), "").unwrap();
     }
 }
 

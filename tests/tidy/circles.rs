@@ -11,6 +11,7 @@ use crate::tree;
 const CRATES: &[&str] = &[
     "agent/src",
     "controller/src",
+    "controller/connector/src",
     "controller/ctl/src",
     "worker/src",
     "proto/src",

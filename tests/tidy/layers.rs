@@ -13,6 +13,7 @@ const ALLOWED_IMPORTS: &[(&str, &[&str])] = &[
     ("lucia-manual", &[]),
     ("lucia-agent", &["lucia-proto", "lucia-daemon", "lucia-durable", "lucia-manual"]),
     ("lucia-controller", &["lucia-people", "lucia-proto", "lucia-daemon", "lucia-durable", "lucia-manual"]),
+    ("lucia-connector", &["lucia-people", "lucia-proto", "lucia-daemon", "lucia-durable", "lucia-manual"]),
     ("luciactl", &["lucia-people", "lucia-proto", "lucia-daemon", "lucia-durable", "lucia-manual"]),
     ("lucia-worker", &["lucia-people", "lucia-proto", "lucia-daemon", "lucia-durable", "lucia-manual"]),
     (
@@ -78,6 +79,10 @@ const ORDER: &[(&str, &[&str])] = &[
         ],
     ),
     ("controller", &["config", "refusal", "source", "store", "bridge", "parts", "page", "http", "app", "cli"]),
+    (
+        "controller/connector",
+        &["state", "peer", "config", "controller", "alerts", "receivers", "records", "daemon", "setup", "cli"],
+    ),
     (
         "worker",
         &[
@@ -177,7 +182,14 @@ fn upward_imports<'o>(order: &[&'o str], module: &str, text: &str) -> Vec<&'o st
 fn assert_only_in(home: &str, words: &[&str]) {
     assert!(crate::tree::read(home).contains(words[0]), "{home} no longer has `{}`", words[0]);
     for path in crate::tree::rust_files() {
-        let is_program = ["agent/src/", "controller/src/", "controller/ctl/src/", "worker/src/", "proto/"];
+        let is_program = [
+            "agent/src/",
+            "controller/src/",
+            "controller/ctl/src/",
+            "controller/connector/src/",
+            "worker/src/",
+            "proto/",
+        ];
         let is_test = path.contains("/tests/") || path.ends_with("tests.rs");
         if is_test || path == home || !is_program.iter().any(|folder| path.starts_with(folder)) {
             continue;

@@ -8,6 +8,7 @@ use std::convert::Infallible;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use lucia_daemon::clock::shortened_for_tests;
 use lucia_proto::base::text::format_duration;
 use tokio::time::{Instant, sleep};
 
@@ -16,7 +17,6 @@ use super::output::to_plain_ascii;
 use super::plan::write_runtime_file;
 use crate::host::read;
 use crate::host::root::Root;
-use crate::host::shortened_for_tests;
 
 /// dpkg records each step of each package, and no single step should take this long.
 const STALL_LIMIT: Duration = Duration::from_secs(15 * 60);

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use lucia_daemon::clock::SystemClock;
+use lucia_daemon::clock::{SystemClock, shortened_for_tests};
 use lucia_daemon::exit::Exit;
 use lucia_daemon::failure::Failure;
 use lucia_daemon::notify::Notifier;
@@ -21,7 +21,6 @@ use crate::host::boot::{self, BootId};
 use crate::host::build::has_test_fault;
 use crate::host::root::Root;
 use crate::host::run::{DaemonRun, RunExit};
-use crate::host::shortened_for_tests;
 use crate::host::state::StateDir;
 use crate::host::status::{self, AgentPhase, AgentStatus, StatusFile};
 use crate::identity::{Identity, key};

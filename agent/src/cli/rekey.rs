@@ -53,14 +53,7 @@ fn replace_key(root: &Root, confirm: impl FnOnce(&PreviousKey) -> Result<(), Exi
     if let Err(StateError::Dir(error @ DirError::Missing { .. })) = StateDir::open(root) {
         return Err(Exit::new(NO_KEY, format!("there is no key to replace: {}", error_chain(&error))));
     }
-    // The watcher would start the agent again, with a key that has not joined.
-    if crate::release::has_watcher_link(root) {
-        return Err(Exit::new(
-            IN_USE,
-            "a new agent is on trial, or its update was interrupted. End that with `lucia-node-agent release rollback`, then run \
-             `systemctl stop lucia-node-agent` and this command again",
-        ));
-    }
+    require_no_trial(root)?;
     let mut state = StateDir::lock(root, "rekey").map_err(|error| match &error {
         StateError::InUse(_) => Exit::from_error(IN_USE, &error),
         _ => Exit::from(error),
@@ -70,6 +63,8 @@ fn replace_key(root: &Root, confirm: impl FnOnce(&PreviousKey) -> Result<(), Exi
         _ => Exit::from(error),
     })?;
     confirm(&former)?;
+    // An update may have got that far during the prompt.
+    require_no_trial(root)?;
     let done = replace_identity(root, &mut state)?;
     let status = AgentStatus {
         doing: AgentPhase::Rekeyed,
@@ -79,6 +74,18 @@ fn replace_key(root: &Root, confirm: impl FnOnce(&PreviousKey) -> Result<(), Exi
     };
     StatusFile::new(root).write(&state, &status);
     Ok(done)
+}
+
+/// The watcher would start the agent again, with a key that has not joined.
+fn require_no_trial(root: &Root) -> Result<(), Exit> {
+    if crate::release::has_watcher_link(root) {
+        return Err(Exit::new(
+            IN_USE,
+            "a new agent is on trial, or its update was interrupted. End that with `lucia-node-agent release rollback`, then run \
+             `systemctl stop lucia-node-agent` and this command again",
+        ));
+    }
+    Ok(())
 }
 
 fn confirm_on_terminal(previous: &PreviousKey) -> Result<(), Exit> {

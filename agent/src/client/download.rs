@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use http_body_util::BodyExt as _;
+use lucia_daemon::clock::shortened_for_tests;
 use lucia_proto::base::code::AgentAction;
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::limits::DOWNLOAD_TIME_MAX;
@@ -17,7 +18,7 @@ use super::retry::{Backoff, RetryPolicy};
 use super::tls::TlsTransport;
 use super::transport::TransportError;
 use super::{CallError, Client};
-use crate::host::{error_chain, shortened_for_tests};
+use crate::host::error_chain;
 
 /// A connection that brings nothing for this long is replaced.
 const SILENCE_MAX: Duration = Duration::from_secs(60);

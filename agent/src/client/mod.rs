@@ -150,6 +150,11 @@ impl<T: Transport> Client<T> {
         Self { transport, key, node_id, clock, server: server_clock, next_challenge: None }
     }
 
+    /// Returns this machine's address on the last connection.
+    pub async fn local_address(&self) -> Option<std::net::IpAddr> {
+        self.transport.local_address().await
+    }
+
     /// Returns this node's id.
     #[must_use]
     pub const fn node_id(&self) -> &NodeId {

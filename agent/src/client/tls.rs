@@ -4,7 +4,7 @@
 //! system trust store is ignored, as are `HTTPS_PROXY` and similar variables.
 
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -43,6 +43,7 @@ pub struct TlsTransport {
     /// The first hop: the controller or the proxy.
     reach: Dialer,
     connection: Option<Connection>,
+    local_address: Option<IpAddr>,
 }
 
 /// The controller and the route to it.
@@ -72,7 +73,7 @@ impl TlsTransport {
     }
 
     fn with_route(server: ControllerRoute, tls: TlsConnector) -> Self {
-        Self { reach: server.first_hop_dialer(), server, tls, connection: None }
+        Self { reach: server.first_hop_dialer(), server, tls, connection: None, local_address: None }
     }
 
     /// Returns a transport factory, so that only the initial setup can fail.
@@ -85,9 +86,12 @@ impl TlsTransport {
     }
 
     async fn connect(&mut self) -> Result<Connection, TransportError> {
-        let Self { server, reach, tls, .. } = self;
-        let connected =
-            reach.connect(CONNECT_TIMEOUT, async |address, tcp| server.start_http(tls, address, tcp).await).await;
+        let Self { server, reach, tls, local_address, .. } = self;
+        let start = async |address, tcp: TcpStream| {
+            *local_address = tcp.local_addr().ok().map(|local| local.ip());
+            server.start_http(tls, address, tcp).await
+        };
+        let connected = reach.connect(CONNECT_TIMEOUT, start).await;
         connected.map_err(|failure| server.to_transport_error(failure))
     }
 }
@@ -271,6 +275,10 @@ impl TlsTransport {
 }
 
 impl Transport for TlsTransport {
+    async fn local_address(&self) -> Option<IpAddr> {
+        self.local_address
+    }
+
     async fn send(&mut self, request: &Request) -> Result<Response, TransportError> {
         let limit = ATTEMPT_TIMEOUT + request.long_poll;
         tokio::time::timeout(limit, self.send_and_receive(request)).await.unwrap_or(Err(TransportError::Timeout(limit)))

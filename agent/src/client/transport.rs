@@ -1,6 +1,7 @@
 //! The boundary between the protocol and the network: one request, one response. Implemented by `tls` and by test
 //! fakes.
 
+use std::net::IpAddr;
 use std::time::Duration;
 
 use lucia_daemon::failure::Cause;
@@ -135,11 +136,20 @@ impl TransportError {
 pub trait Transport {
     /// Waits for the complete response, at most 15 s longer than the request may be held.
     fn send(&mut self, request: &Request) -> impl Future<Output = Result<Response, TransportError>>;
+
+    /// Returns this machine's address on the last connection.
+    fn local_address(&self) -> impl Future<Output = Option<IpAddr>> {
+        std::future::ready(None)
+    }
 }
 
 /// Loops that share a connection take turns.
 impl<T: Transport> Transport for &tokio::sync::Mutex<T> {
     async fn send(&mut self, request: &Request) -> Result<Response, TransportError> {
         self.lock().await.send(request).await
+    }
+
+    async fn local_address(&self) -> Option<IpAddr> {
+        self.lock().await.local_address().await
     }
 }

@@ -4,6 +4,7 @@ pub mod boot;
 pub mod build;
 pub mod command;
 pub mod etc;
+pub mod interface;
 pub(crate) mod read;
 pub mod root;
 pub mod run;
@@ -37,16 +38,4 @@ pub fn read_bytes(path: &Path, max_bytes: u64) -> io::Result<Vec<u8>> {
 /// If the file cannot be read or is not UTF-8.
 pub fn read_text(path: &Path, max_bytes: u64) -> io::Result<String> {
     String::from_utf8(read_bytes(path, max_bytes)?).map_err(io::Error::other)
-}
-
-/// Tests on container nodes shorten a time with a file of seconds. Release builds do not contain that code.
-#[must_use]
-pub fn shortened_for_tests(name: &str, usual: std::time::Duration) -> std::time::Duration {
-    if cfg!(debug_assertions)
-        && let Ok(text) = std::fs::read_to_string(format!("/etc/lucia-test-{name}"))
-        && let Ok(seconds @ 1..) = text.trim().parse()
-    {
-        return usual.min(std::time::Duration::from_secs(seconds));
-    }
-    usual
 }

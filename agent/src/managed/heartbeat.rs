@@ -2,9 +2,11 @@
 //! another loop.
 
 use std::cell::RefCell;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use lucia_daemon::clock::shortened_for_tests;
 use lucia_daemon::failure::Failure;
 use lucia_daemon::random;
 use lucia_proto::base::bounded::OutOfBounds;
@@ -36,7 +38,7 @@ use crate::apt::stall;
 use crate::client::retry::{Backoff, RetryPolicy};
 use crate::client::transport::Transport;
 use crate::client::{CallError, Client};
-use crate::host::shortened_for_tests;
+use crate::host::interface::local_interface;
 use crate::host::status::AgentPhase;
 use crate::host::write_error::{disk_state_unknown, tolerate_write_error};
 use crate::identity::Certificate;
@@ -211,8 +213,9 @@ impl<'a, T: Transport> HeartbeatLoop<'a, T> {
         if now > certificate.not_after {
             return Ok(None);
         }
+        let local_address = self.client.local_address().await;
         let policy = self.inbox.borrow().read_policy();
-        let Some(report) = self.prepare_heartbeat(&certificate.hostname, &policy)? else {
+        let Some(report) = self.prepare_heartbeat(&certificate.hostname, &policy, local_address)? else {
             return Ok(Some(NO_READINGS));
         };
         let answer = self.client.call(Endpoint::Heartbeat, &report, Some(&certificate.pem)).await?;
@@ -256,7 +259,9 @@ impl<'a, T: Transport> HeartbeatLoop<'a, T> {
         let delay = self.next_delay(since_boot);
         // A controller that wants the same page again gets it at the usual pace.
         let has_next_page = std::mem::replace(&mut self.wanted_page, wanted) != wanted && wanted.is_some();
-        Ok(Some(if has_next_page { HEARTBEAT_GAP } else { delay }))
+        // If the call had to reconnect, the report has named the former connection's address.
+        let has_moved = self.client.local_address().await.is_some_and(|address| Some(address) != local_address);
+        Ok(Some(if has_next_page || has_moved { HEARTBEAT_GAP } else { delay }))
     }
 
     /// Returns the delay from an accepted heartbeat to the next.
@@ -273,7 +278,12 @@ impl<'a, T: Transport> HeartbeatLoop<'a, T> {
     }
 
     /// Builds the heartbeat, with a start that is already on disk.
-    fn prepare_heartbeat(&mut self, hostname: &Hostname, policy: &Policy) -> Result<Option<Heartbeat>, Failure> {
+    fn prepare_heartbeat(
+        &mut self,
+        hostname: &Hostname,
+        policy: &Policy,
+        local_address: Option<IpAddr>,
+    ) -> Result<Option<Heartbeat>, Failure> {
         let Some(readings) = self.shared.readings.borrow().clone() else { return Ok(None) };
         let directory = self.shared.directory_gate.borrow().report.clone();
         let starts = match &mut self.starts {
@@ -300,6 +310,9 @@ impl<'a, T: Transport> HeartbeatLoop<'a, T> {
         }
         if let Ok(system) = nix::sys::utsname::uname() {
             extensions = extensions.with(agent::KERNEL, &system.release().to_string_lossy());
+        }
+        if let Some(address) = local_address {
+            extensions = local_interface(inbox.root(), address).add_to(extensions);
         }
         match *self.shared.failed_units.borrow() {
             None => extensions = extensions.with(agent::SYSTEMD_UNREACHABLE, "1"),

@@ -223,7 +223,7 @@ async fn sample_usage_forever(
             }
         }
         has_missed_count = failed.is_none();
-        sleep(crate::host::shortened_for_tests("sample", SAMPLE_EVERY)).await;
+        sleep(lucia_daemon::clock::shortened_for_tests("sample", SAMPLE_EVERY)).await;
     }
 }
 

@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use lucia_daemon::clock::SystemClock;
+use lucia_daemon::clock::{SystemClock, shortened_for_tests};
 use lucia_daemon::failure::Failure;
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::time::Clock as _;
@@ -15,8 +15,8 @@ use super::monitor::{TrialMonitor, TrialTimes, WatchStep};
 use super::report::TrialReport;
 use super::store::ReleaseStore;
 use super::{CURRENT, read_manifest};
+use crate::host::error_chain;
 use crate::host::root::{AGENT_ENABLED, Root};
-use crate::host::{error_chain, shortened_for_tests};
 use crate::systemd::dbus::Systemd;
 use crate::systemd::program::AGENT_UNIT;
 use crate::systemd::service_run::RunPhase;

@@ -22,8 +22,8 @@ use lucia_proto::pki::key::VerificationCode;
 use super::pages::Page;
 use super::route::RouteTarget;
 use crate::page::{
-    AUDIT_LIST, AccountPage, AuditPage, AuditSearch, CsvChunk, CurrentUser, DraftingContext, JobCandidate, JobFacts,
-    KeysPage, ListFilter, LogsPage, MachinePage, ORDER_LIST, OrderFacts, OrderPage, OrderSearch, OrdersPage,
+    AUDIT_LIST, AccountPage, AlertsPage, AuditPage, AuditSearch, CsvChunk, CurrentUser, DraftingContext, JobCandidate,
+    JobFacts, KeysPage, ListFilter, LogsPage, MachinePage, ORDER_LIST, OrderFacts, OrderPage, OrderSearch, OrdersPage,
     OwnersPage, PageContext, RemovedPage, RestartPage, RunPage, ScriptsPage, ServerFacts, ServerHistory, ServerPage,
     ServerRecord, ServersPage, SignInPage, UpdatesPage, WindowPage, render,
 };
@@ -239,6 +239,11 @@ impl PageRequest {
                     orders: &orders,
                 })
             }
+            Page::Alerts => render(&AlertsPage {
+                frame: frame("Alerts"),
+                view: &parts.alerts.view(),
+                nodes: &parts.list_nodes().nodes,
+            }),
             Page::Logs => render(&LogsPage { frame: frame("Logs"), nodes: &parts.list_nodes().nodes }),
             Page::Keys => {
                 render(&KeysPage::new(frame("SSH keys"), &all_node_states(parts)).with_labels(parts.labels.all()))

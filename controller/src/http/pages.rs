@@ -42,6 +42,7 @@ pages! {
     Run "/run" SignedIn;
     Restart "/restart" SignedIn;
     Scripts "/scripts" SignedIn;
+    Alerts "/alerts" SignedIn;
     Updates "/updates" SignedIn;
     Logs "/logs" SignedIn;
     Keys "/keys" SignedIn;

@@ -128,6 +128,10 @@ impl Route {
         }
     }
 
+    pub(super) const fn is_for_connector(self) -> bool {
+        matches!(self, Self::People(call) if matches!(call.caller(), Access::Connector))
+    }
+
     /// Whether the call signs a challenge, so that its answer carries the next one.
     pub(super) const fn requires_signed_challenge(self) -> bool {
         match self {
@@ -150,7 +154,7 @@ impl Route {
                 Caller::Machine => matches!(call, Endpoint::Enroll),
                 Caller::Anyone | Caller::WindowOpen => false,
             },
-            Self::People(_) | Self::Page(_) => self.required_member_access().is_some(),
+            Self::People(_) | Self::Page(_) => self.required_member_access().is_some() || self.is_for_connector(),
         }
     }
 }
@@ -192,7 +196,7 @@ impl ListenerKind {
         let (network, operator) = match route {
             Route::Node(_) | Route::Page(_) => (true, false),
             Route::People(call) => match call.caller() {
-                Access::RateLimited => (true, false),
+                Access::RateLimited | Access::Connector => (true, false),
                 Access::Public | Access::Member(_) => (true, true),
             },
         };
@@ -247,7 +251,7 @@ mod tests {
         let (id, code): (NodeId, VerificationCode) = (ID.parse().unwrap(), "1a2b-3c4d-5e6f".parse().unwrap());
         for row in Route::all() {
             let sides = match row {
-                Route::People(call) => [true, call.caller() != Access::RateLimited],
+                Route::People(call) => [true, !matches!(call.caller(), Access::RateLimited | Access::Connector)],
                 Route::Node(_) | Route::Page(_) => [true, false],
             };
             let path = row.path().replace("{id}", ID).replace("{code}", code.as_str()).replace("{name}", "a.sh");
@@ -272,7 +276,11 @@ mod tests {
             }
             // Over the network, only the introductory calls of /api/host are public.
             let met = matches!(row, Route::People(call) if call.caller() == Access::RateLimited);
-            assert_eq!(row.required_member_access().is_none(), met || !row.path().starts_with("/api/host/"), "{row:?}");
+            assert_eq!(
+                row.required_member_access().is_none() && !row.is_for_connector(),
+                met || !row.path().starts_with("/api/host/"),
+                "{row:?}"
+            );
         }
         for path in ["/api/host/orders/1A2B-3C4D-5E6F", "/api/host/orders/1a2b3c4d5e6f", "/api/host/orders/"] {
             assert_eq!(find_route(ListenerKind::Network, "GET", path), Err(NoRoute::Path), "{path}");

@@ -98,6 +98,8 @@ impl AppState {
                         (by, None) => Caller::Person(by),
                         (by, Some(scope)) => Caller::ReadOnly(by, scope),
                     },
+                    // It was authenticated before its body was read.
+                    None if found.row.is_for_connector() => Caller::Token,
                     None => Caller::Stranger(source),
                 },
                 (Peer::Operator(uid), _) => Caller::Person(Requester::Operator(*uid)),
@@ -117,7 +119,7 @@ impl AppState {
                     // A stolen session must not use up its owner's calls, connections or known addresses.
                     Caller::ReadOnly(by, _) => by.owner_id().map(|owner| format!("read-only {owner}")),
                     Caller::Stranger(_) => found.id.as_ref().map(NodeId::to_string),
-                    Caller::Token => None,
+                    Caller::Token => found.row.is_for_connector().then(|| "connector".to_owned()),
                 };
                 permit.mark_authenticated(source, name.as_deref(), Instant::now());
                 if let Caller::Person(Requester::Owner { id, .. }) = &by {
@@ -145,10 +147,14 @@ impl AppState {
     /// Makes the checks that need only the head and the address, before the body is read.
     ///
     /// # Errors
-    /// `actor_required` if the call needs a member of the roster and has no credentials; as `Enrollment::check_discovery_allowed`.
+    /// `actor_required` if the call needs a member of the roster and has no credentials; as `Enrollment::check_discovery_allowed`
+    /// and `Alerts::authenticate_connector`.
     fn check_before_body(&self, route: Route, headers: &http::HeaderMap, source: IpAddr) -> Result<(), Refusal> {
         if route == Route::Node(Endpoint::Discover) {
             return self.shared.parts.enrollment.check_discovery_allowed(source);
+        }
+        if route.is_for_connector() {
+            return self.shared.parts.alerts.authenticate_connector(token::bearer_token(headers), source);
         }
         if route.required_member_access().is_none()
             || token::uses_api_token(headers)

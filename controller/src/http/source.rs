@@ -4,7 +4,7 @@ use std::net::{IpAddr, SocketAddr};
 
 use http::HeaderMap;
 
-use crate::config::Network;
+use lucia_proto::base::network::Network;
 
 /// The one forwarded header that is read.
 const FORWARDED_FOR: &str = "x-forwarded-for";

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use hyper::body::Bytes;
 use lucia_proto::base::code::Code;
+use lucia_proto::base::network::Network;
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::owners::owner::PageOrigin;
 use tokio::sync::{Mutex, watch};
@@ -16,7 +17,7 @@ use super::wire::budget::{BudgetAccount, MemoryBudget, Reservation};
 use super::wire::downloads::Downloads;
 use super::wire::gate::{ConnectionGate, ConnectionPermit};
 use super::wire::timeouts::Timeouts;
-use crate::config::{Config, Network};
+use crate::config::Config;
 use crate::metrics::Readiness;
 use crate::parts::Parts;
 use crate::refusal::Refusal;

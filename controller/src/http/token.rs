@@ -20,7 +20,7 @@ pub(super) fn uses_api_token(headers: &HeaderMap) -> bool {
 }
 
 /// Returns the token if there is exactly one `Authorization` header with the expected scheme.
-fn bearer_token(headers: &HeaderMap) -> Option<&str> {
+pub(super) fn bearer_token(headers: &HeaderMap) -> Option<&str> {
     let mut lines = headers.get_all(header::AUTHORIZATION).iter();
     let (Some(one), None) = (lines.next(), lines.next()) else { return None };
     let (scheme, token) = one.to_str().ok()?.split_once(' ')?;

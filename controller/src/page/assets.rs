@@ -41,6 +41,7 @@ macro_rules! assets {
 assets! {
     Style "lucia.css";
     Lucia "lucia.js";
+    Alerts "alerts.js";
     Call "call.js";
     Export "export.js";
     Forms "forms.js";

@@ -4,6 +4,7 @@
 //! text from a node is never markup, and untrusted text also passes through [`lucia_proto::base::text::escape`]. The
 //! headers forbid inline scripts and styles.
 
+mod alerts;
 mod assets;
 mod audit;
 mod chart;
@@ -30,6 +31,7 @@ use lucia_proto::owners::owner::{OwnerId, OwnerName, Role};
 
 use crate::refusal::Refusal;
 
+pub(crate) use alerts::AlertsPage;
 pub(crate) use assets::{Asset, gzip};
 pub(crate) use audit::{AUDIT_LIST, AuditPage, AuditSearch};
 pub(crate) use filter::{CsvChunk, ListFilter};
@@ -80,6 +82,7 @@ pub(crate) struct PageContext {
 /// The navigation entries.
 const NAVIGATION: &[(&str, &str)] = &[
     ("/", "Servers"),
+    ("/alerts", "Alerts"),
     ("/updates", "Updates"),
     ("/logs", "Logs"),
     ("/scripts", "Scripts"),

@@ -128,6 +128,9 @@ fn node_line() -> NodeLine {
         agent_update: None,
         unmeasured_disks: Vec::new(),
         ignored_disks: Vec::new(),
+        thresholds: None,
+        record_conflicts: Vec::new(),
+        muted_until: None,
         usage_unknown: false,
         directory: None,
     }
@@ -140,6 +143,7 @@ fn server_row() -> ServerRow {
     ));
     let orders = r#"{"bundleVersion":1,"rosterVersion":5,"rosterNewest":5,"asks":false}"#;
     ServerRow {
+        interface: None,
         line: node_line(),
         sample: Some(sample),
         loads: [Some(0.25); 12],
@@ -382,6 +386,7 @@ fn documents_have_landmarks_and_no_inline_code() {
 fn the_page_of_300_nodes_stays_under_150_kib() {
     // Only the documents that use these load them.
     let lazy = [
+        Asset::Alerts,
         Asset::Jobs,
         Asset::Updates,
         Asset::UpdatesStyle,

@@ -1,11 +1,12 @@
 //! The controller's logic, in parts: `challenges`, `verifier`, `journal`, `audit`, `fleet`, `people`, `enrollment`,
-//! `long_polls`, `orders`, `jobs`, `labels`, `scripts`, `history`. Each owns its locks and files and calls only parts
+//! `long_polls`, `orders`, `jobs`, `labels`, `scripts`, `history`, `alerts`. Each owns its locks and files and calls only parts
 //! before it, so a thread that holds one part's lock may only lock earlier parts.
 //!
 //! Methods that change the journal or use the enrollment queue block on the disk, so they must be called where blocking
 //! is allowed. Anything that spans parts is composed from their return values, with no lock held (`view`,
 //! `readings`).
 
+mod alerts;
 mod audit;
 mod challenges;
 mod enrollment;
@@ -29,6 +30,7 @@ mod view;
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use lucia_people::thresholds::Thresholds;
 use lucia_proto::base::actions::AuditAction;
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::time::Clock;
@@ -54,6 +56,7 @@ use orders::PartsBelowOrders;
 use people::PeopleDirs;
 
 pub use crate::refusal::Refusal;
+pub use alerts::Alerts;
 pub use audit::{Audit, AuditLogSize, AuditedChange, Requester};
 pub use challenges::Challenges;
 pub use enrollment::{CertificateStatus, Enrollment};
@@ -85,6 +88,8 @@ pub struct Parts {
     pub labels: FleetLabels,
     pub scripts: SavedScripts,
     pub history: UsageHistory,
+    pub alerts: Alerts,
+    thresholds: Thresholds,
 }
 
 impl Parts {
@@ -110,6 +115,8 @@ impl Parts {
         let [results, labels, scripts, states, history, uploaded] =
             [layout.results, layout.labels, layout.scripts, layout.states, layout.history, layout.files]
                 .map(|dir| dir.with_write_guard(file.lease_checker()));
+        let [credentials, mutes] =
+            [layout.connector, layout.mutes].map(|dir| dir.with_write_guard(file.lease_checker()));
         let journal = Arc::new(JournalStore::new(file, journal));
         let verifier = Arc::new(Verifier::new(root)?);
         let challenges = Arc::new(Challenges::new(&challenge_key, config.source_binding, Arc::clone(&clock)));
@@ -163,6 +170,13 @@ impl Parts {
         );
         let history =
             UsageHistory::open(&foundation, Arc::clone(&fleet), HistoryFiles::new(history), config.history_days);
+        let alerts = Alerts::new(
+            &foundation,
+            Arc::clone(&audit),
+            Arc::clone(&people),
+            FileTable::open(credentials).map_err(OpenError::Jobs)?,
+            FileTable::open(mutes).map_err(OpenError::Jobs)?,
+        );
         // Load this before the first call, or owners would be refused for a second after each start.
         people.reload_worker_files();
         orders.push_trust_to_relay();
@@ -180,6 +194,8 @@ impl Parts {
             labels,
             scripts,
             history,
+            alerts,
+            thresholds: config.thresholds,
         })
     }
 
@@ -209,6 +225,7 @@ impl Parts {
         self.orders.tick();
         self.jobs.tick();
         self.labels.tick();
+        self.alerts.tick();
         self.audit.tick();
         self.fleet.write_due_records();
         self.history.tick();

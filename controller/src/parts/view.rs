@@ -1,12 +1,19 @@
 //! Views that combine several parts. No lock is held across parts.
 
+use lucia_people::alerts::findings::{
+    FAILURE_SHOWN_FOR, diagnosis_findings, failed_jobs_by_node, notices, site_findings, undetermined_kinds,
+};
+use lucia_people::alerts::kinds::AlertKind;
+use lucia_people::connector::{FleetSnapshot, NodeSnapshot};
 use lucia_people::diagnosis::{Diagnosis, DiagnosisInput, refused_orders_by_node};
 use lucia_people::disks::ignore_keys;
 use lucia_people::host_api::{Message, NodeLine, NodeView, NodesView};
+use lucia_people::thresholds::Thresholds;
 use lucia_proto::base::code::Code;
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::names::Hostname;
 use lucia_proto::base::time::UnixTime;
+use lucia_proto::node::liveness::Liveness;
 use lucia_proto::orders::exchange::OrdersReport;
 
 use super::Parts;
@@ -72,7 +79,8 @@ impl Parts {
         };
         let (mut view, report) = self.fleet.node_view_and_orders_report(id).map_err(explain_removal)?;
         self.enrollment.fill_certificate_request_states(std::iter::once(&mut view.node), self.clock.now());
-        view.node.ignored_disks = ignore_keys(&self.labels.for_node(id));
+        self.fill_settings_and_conflicts(&mut view.node, view.server_time);
+        view.records = self.alerts.records_of(id);
         view.orders = report.map(|report| self.orders.node_order_status(id, &report));
         Ok(view)
     }
@@ -95,9 +103,59 @@ impl Parts {
 
     /// Every node by hostname, and its heartbeat's report on orders. Takes no lock of the orders.
     pub(super) fn server_rows_without_orders(&self) -> impl Iterator<Item = (ServerRow, Option<OrdersReport>)> {
-        self.fleet.server_rows_with_order_reports().into_iter().map(|(mut row, report)| {
-            row.line.ignored_disks = ignore_keys(&self.labels.for_node(&row.line.node_id));
+        let now = self.clock.now();
+        self.fleet.server_rows_with_order_reports().into_iter().map(move |(mut row, report)| {
+            self.fill_settings_and_conflicts(&mut row.line, now);
             (row, report)
         })
+    }
+
+    fn fill_settings_and_conflicts(&self, node: &mut NodeLine, now: UnixTime) {
+        node.ignored_disks = ignore_keys(&self.labels.for_node(&node.node_id));
+        node.thresholds = Some(self.thresholds).filter(|set| *set != Thresholds::default());
+        node.record_conflicts = self.alerts.records_of(&node.node_id);
+        node.record_conflicts.retain(|record| record.state.needs_attention());
+        node.muted_until = self.alerts.muted_until(&node.node_id, now);
+    }
+
+    /// Everything that the connector decides by.
+    pub fn fleet_snapshot(&self) -> FleetSnapshot {
+        let (report, tests) = self.alerts.record_call();
+        let now = self.clock.now();
+        let drafts = self.orders.list_matching(|_, head| now.since(head.issued_at) < FAILURE_SHOWN_FOR);
+        let failed = failed_jobs_by_node(&drafts, now);
+        let node = |row: ServerRow| {
+            let (line, updates) = (&row.line, row.software.as_ref().map(|software| &software.updates));
+            let notices = notices(line, updates, failed.get(&line.node_id).map_or(&[], Vec::as_slice));
+            // Of a node that has gone silent, only the end of its certificate is known.
+            let is_silent = line.state == Liveness::Stale && line.last_seen_at.is_some();
+            let findings = diagnosis_findings(line, &row.diagnose(now))
+                .chain(notices)
+                .filter(|it| !is_silent || it.name == AlertKind::CertificateExpired.name())
+                .collect();
+            NodeSnapshot {
+                findings,
+                undetermined: undetermined_kinds(line, updates).into_iter().map(AlertKind::name).collect(),
+                labels: self.labels.for_node(&line.node_id),
+                state: line.state,
+                last_seen_at: line.last_seen_at,
+                frozen: line.frozen,
+                muted: line.muted_until.is_some(),
+                address: line.address,
+                local_address: row.interface.as_ref().map(|interface| interface.address),
+                mac_address: row.interface.and_then(|interface| interface.mac_address),
+                node_id: row.line.node_id,
+                hostname: row.line.hostname,
+            }
+        };
+        FleetSnapshot {
+            server_time: now,
+            started_at: self.alerts.started_at(now),
+            names: self.people.names_sha256(),
+            report,
+            tests: tests.into_iter().collect(),
+            findings: site_findings(&self.enrollment.onboarding_view(), &drafts).into_iter().collect(),
+            nodes: self.server_rows().into_iter().map(node).collect(),
+        }
     }
 }

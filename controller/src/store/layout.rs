@@ -6,6 +6,7 @@
 //!   history/                       0700
 //!   orders/                        0700
 //!     addresses/ states/           0700
+//!     connector/ mutes/            0700
 //!     files/                       0700: what orders name, by hash
 //!     labels/ results/ scripts/    0700
 //!   passkeys/                      0700
@@ -54,7 +55,9 @@ pub(crate) struct Layout {
     pub(crate) history: PrivateDir,
     pub(crate) orders: PrivateDir,
     pub(crate) addresses: PrivateDir,
+    pub(crate) connector: PrivateDir,
     pub(crate) labels: PrivateDir,
+    pub(crate) mutes: PrivateDir,
     pub(crate) results: PrivateDir,
     pub(crate) scripts: PrivateDir,
     pub(crate) states: PrivateDir,
@@ -102,7 +105,9 @@ impl Layout {
             files: create_subdir(&orders, "files", DirRules::private())?,
             history: create_subdir(&state, "history", DirRules::private())?,
             addresses: create_subdir(&orders, "addresses", DirRules::private())?,
+            connector: create_subdir(&orders, "connector", DirRules::private())?,
             labels: create_subdir(&orders, "labels", DirRules::private())?,
+            mutes: create_subdir(&orders, "mutes", DirRules::private())?,
             results: create_subdir(&orders, "results", DirRules::private())?,
             scripts: create_subdir(&orders, "scripts", DirRules::private())?,
             states: create_subdir(&orders, "states", DirRules::private())?,

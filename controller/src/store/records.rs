@@ -17,7 +17,7 @@ const RECORD: JsonFile =
 
 /// The record of no node. It holds the format number of the audit log, which has none of its own.
 const FORMAT_MARKER: &str = "00000000000000000000000000000000.json";
-const FORMAT: u64 = 3;
+const FORMAT: u64 = 4;
 
 #[derive(serde::Serialize, serde::Deserialize)]
 #[serde(rename_all = "camelCase")]

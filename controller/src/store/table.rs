@@ -1,4 +1,4 @@
-//! `labels`, `scripts`, `addresses` and `states` below `orders`: small tables in memory, with one file for each row.
+//! `labels`, `scripts`, `addresses`, `states`, `mutes` and `connector` below `orders`: small tables in memory, with one file for each row.
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
@@ -91,6 +91,35 @@ impl TableRow for AddressesRow {
     const FILE: JsonFile =
         JsonFile { what: "a person's addresses", without: "they are learned again with the next call", max: 1024 };
     const ENTRIES_MAX: usize = 4 * OWNERS_MAX;
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, rename_all = "camelCase")]
+pub(crate) struct MuteRow {
+    pub(crate) schema_version: Version<1>,
+    pub(crate) until: UnixTime,
+    pub(crate) muted_by: Label,
+}
+
+impl TableRow for MuteRow {
+    type Key = NodeId;
+    const FILE: JsonFile = JsonFile { what: "a node's mute", without: "the node is not muted", max: 1024 };
+    const ENTRIES_MAX: usize = 2 * MACHINES_MAX;
+}
+
+/// The connector's token, by its SHA-256.
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, rename_all = "camelCase")]
+pub(crate) struct ConnectorRow {
+    pub(crate) schema_version: Version<1>,
+    pub(crate) added_at: UnixTime,
+}
+
+impl TableRow for ConnectorRow {
+    type Key = Digest;
+    const FILE: JsonFile =
+        JsonFile { what: "the connector's credential", without: "run lucia-connector setup again", max: 1024 };
+    const ENTRIES_MAX: usize = 16;
 }
 
 /// The rows of one directory. Each change goes to the disk first.

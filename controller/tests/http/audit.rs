@@ -1,5 +1,7 @@
 //! Every change through `/api/host` gets an audit entry, whatever its author and result.
 
+use std::time::Duration;
+
 use lucia_people::audit::{AuditActor, AuditView, verify_whole_log};
 use lucia_people::calls::PeopleCall;
 use lucia_proto::base::code::Code;
@@ -17,6 +19,7 @@ fn form(endpoint: PeopleCall) -> &'static str {
         PeopleCall::KeepClone => r#"{"startId":"01010101010101010101010101010101"}"#,
         PeopleCall::Ask => r#"{"kind":"containers","body":"{}"}"#,
         PeopleCall::SetLabels => r#"{"set":{"role":"db"},"remove":[]}"#,
+        PeopleCall::MuteNode => r#"{"seconds":60}"#,
         _ => "",
     }
 }
@@ -35,6 +38,8 @@ fn every_change_is_audited_with_its_result() {
     let changes = PeopleCall::ALL.iter().filter(is_of_fleet).filter(|row| row.method() != "GET");
     let mut count = 0;
     for endpoint in changes {
+        // Only so many of a caller's refusals are listed in a minute.
+        site.advance_clock(Duration::from_secs(if count == 7 { 60 } else { 0 }));
         let path = endpoint.path_for(absent.id());
         let answers = [
             (
@@ -69,7 +74,7 @@ fn every_change_is_audited_with_its_result() {
         last += 2;
         count += 1;
     }
-    assert_eq!(count, 12);
+    assert_eq!(count, 13);
     let view = read(0);
     let lines: String = view.entries.iter().map(|entry| entry.to_line().unwrap()).collect();
     let chain = verify_whole_log(lines.as_bytes(), None).unwrap();

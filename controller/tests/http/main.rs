@@ -9,6 +9,7 @@
 )]
 
 mod actors;
+mod alerts;
 mod applications;
 mod audit;
 mod axe;

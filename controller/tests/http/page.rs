@@ -30,6 +30,7 @@ pub(crate) const DOCUMENTS: &[&str] = &[
     "/updates",
     "/logs",
     "/keys",
+    "/alerts",
     "/owners",
     "/audit",
     "/account",

@@ -26,3 +26,15 @@ impl Clock for SystemClock {
 pub fn now() -> UnixTime {
     UnixTime::from_secs(SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs())
 }
+
+/// Tests on container nodes shorten a time with a file of seconds. Release builds do not contain that code.
+#[must_use]
+pub fn shortened_for_tests(name: &str, usual: Duration) -> Duration {
+    if cfg!(debug_assertions)
+        && let Ok(text) = std::fs::read_to_string(format!("/etc/lucia-test-{name}"))
+        && let Ok(seconds @ 1..) = text.trim().parse()
+    {
+        return usual.min(Duration::from_secs(seconds));
+    }
+    usual
+}

@@ -1,4 +1,4 @@
-//! Code shared by the three daemons and luciactl.
+//! Code shared by the daemons and luciactl.
 //!
 //! `proto` has no runtime and the daemons never import one another, so shared code that needs a runtime lives here.
 

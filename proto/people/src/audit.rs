@@ -162,6 +162,8 @@ pub struct AuditEntry {
     pub script: Option<AuditedScript>,
     /// The SHA-256 of the uploaded file.
     pub file: Option<Digest>,
+    /// When a mute expires.
+    pub until: Option<UnixTime>,
     /// The query that was sent to a node.
     pub ask: Option<QueryKind>,
     /// The log that was requested.
@@ -191,6 +193,7 @@ impl AuditEntry {
             job: None,
             script: None,
             file: None,
+            until: None,
             ask: None,
             log: None,
             more: None,

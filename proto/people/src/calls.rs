@@ -22,7 +22,8 @@ use serde::{Deserialize, Serialize};
 use crate::read_only::{ReadOnlyForm, ReadOnlyView, ReadScope};
 use crate::token::TokenScope;
 use crate::{
-    agents, audit, history, host_api, jobs, labels, owner_api, scripts, sign_in, states, token, updates, uploads, waves,
+    agents, alerts, audit, connector, history, host_api, jobs, labels, owner_api, scripts, sign_in, states, token,
+    updates, uploads, waves,
 };
 
 /// Who may make a call.
@@ -34,6 +35,8 @@ pub enum Access {
     Public,
     /// A roster member, authenticated by a proof or a page session, or the operator.
     Member(MemberAccess),
+    /// The connector, with its token, which is good for no other call.
+    Connector,
 }
 
 /// What a call requires of a roster member.
@@ -131,12 +134,12 @@ impl Access {
     const fn with_read_only_rule(self, read_only: ReadOnlyRule) -> Self {
         match self {
             Self::Member(person) => Self::Member(MemberAccess { read_only, ..person }),
-            RateLimited | Public => self,
+            RateLimited | Public | Connector => self,
         }
     }
 }
 
-use Access::{Public, RateLimited};
+use Access::{Connector, Public, RateLimited};
 use ReadOnlyRule::{ByQuery, Never, OwnCode, With};
 use RequiredCredential::{Key, Proof, Session};
 use TokenScope as Scope;
@@ -267,6 +270,22 @@ calls! {
     Script: "GET" "/api/host/scripts/{name}", Access::OWNER_READS, 0, () => scripts::ScriptView, [Code::ScriptNotFound];
     /// Removes a saved script.
     RemoveScript: "DELETE" "/api/host/scripts/{name}", Access::change_fleet(AuditAction::ScriptRemoved, Session), 0, () => scripts::ScriptsView, [Code::ScriptNotFound, Code::PersistenceFailed];
+    /// Shows the open alerts, receivers, deliveries, mutes, and the records in DNS and DHCP.
+    Alerts: "GET" "/api/host/alerts", Access::viewer_read(Some(Scope::Nodes)), 0, () => alerts::AlertsView;
+    /// Has the connector send a test message to one of its receivers.
+    TestReceiver: "POST" "/api/host/alerts/tests", Access::change_fleet(AuditAction::AlertTested, Session), HOST_BODY_MAX, alerts::TestForm => alerts::TestRequest, [Code::InvalidOnboardingRequest, Code::PersistenceFailed];
+    /// Mutes a node's alerts, or ends its mute.
+    MuteNode: "POST" "/api/host/nodes/{id}/mute", Access::change_fleet(AuditAction::AlertsMuted, Session), HOST_BODY_MAX, alerts::MuteForm => alerts::MuteView, [Code::InvalidOnboardingRequest, Code::UnknownNode, Code::PersistenceFailed];
+    /// Accepts a connector's token, in place of the current one. Requires an owner key.
+    Connect: "POST" "/api/host/connector", Access::change_fleet(AuditAction::ConnectorAdded, Key("luciactl alerts connect HEX")), HOST_BODY_MAX, alerts::ConnectForm => alerts::AlertsView, [Code::PersistenceFailed];
+    /// Revokes the connector's token. Requires an owner key.
+    Disconnect: "DELETE" "/api/host/connector", Access::change_fleet(AuditAction::ConnectorRemoved, Key("luciactl alerts disconnect")), 0, () => alerts::AlertsView, [Code::PersistenceFailed];
+    /// Returns each node's state, address and findings, for the connector.
+    ConnectorFleet: "GET" "/api/host/connector/fleet", Connector, 0, () => connector::FleetSnapshot;
+    /// Returns the list of node names, as signed by the worker, for the connector.
+    ConnectorNames: "GET" "/api/host/connector/names", Connector, 0, () => owner_api::NamesView;
+    /// Replaces the connector's report.
+    ConnectorReport: "POST" "/api/host/connector/report", Connector, connector::CONNECTOR_REPORT_MAX, alerts::ConnectorReport => connector::ReportReceipt;
     /// Signs in to the page with a passkey.
     SignIn: "POST" "/api/host/sessions", RateLimited, SIGN_IN_MAX, sign_in::SignIn => sign_in::SignedIn, [Code::ActorRequired, Code::ChallengeRefused, Code::TooManyRequests];
     /// Starts a read-only session: for 12 hours, the given key may sign calls that only read. Takes the owner key.
@@ -312,7 +331,7 @@ impl PeopleCall {
     pub const fn member_access(self) -> Option<MemberAccess> {
         match self.caller() {
             Access::Member(person) => Some(person),
-            RateLimited | Public => None,
+            RateLimited | Public | Connector => None,
         }
     }
 
@@ -370,6 +389,7 @@ mod tests {
             assert!(waits.is_none_or(|waits| waits == row.row().delivery), "{row:?}");
             match row.caller() {
                 Public => assert_eq!(row, &PeopleCall::Description),
+                Connector => assert!(row.path().starts_with("/api/host/connector/"), "{row:?}"),
                 RateLimited => {
                     assert!(matches!(
                         row,

@@ -16,7 +16,9 @@ use crate::display::describe_refusal_fix;
 use crate::host_api::{NodeLine, NodeOrderStatus, NodeView, Sample};
 use crate::order_state::NodeStage;
 use crate::owner_api::DraftLine;
+use crate::records::NodeRecord;
 use crate::states::StateLine;
+use crate::thresholds::Thresholds;
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::limits::{LEAF_BACKDATE, LEAF_LIFETIME};
 use lucia_proto::base::names::{AccountName, Hostname};
@@ -43,10 +45,7 @@ const TRIAL_STUCK_AFTER: Duration = Duration::from_secs(40 * 60);
 const CERTIFICATE_LOW: Duration = Duration::from_secs(5 * 24 * 3600);
 /// How long a node has after its first certificate to send a heartbeat and request the worker time.
 const GRACE_PERIOD: Duration = Duration::from_secs(60);
-/// The percentage at which memory or storage counts as nearly full.
-const NEARLY_FULL_PERCENT: u64 = 90;
-/// The CPU temperature that counts as hot, in degrees Celsius.
-const HOT_CELSIUS: f64 = 85.0;
+pub(crate) const FROZEN_SUMMARY: &str = "identity seen twice: decision needed";
 
 /// A problem with a node. Its text includes the fix.
 #[derive(Clone, Debug, PartialEq)]
@@ -107,6 +106,8 @@ pub enum Finding {
     SystemdUnreachable,
     /// This many of its systemd units have failed.
     FailedUnits(Hostname, u32),
+    /// The connector cannot keep its DNS record or DHCP reservation.
+    RecordConflict(Box<NodeRecord>),
 }
 
 impl fmt::Display for Finding {
@@ -190,6 +191,9 @@ impl fmt::Display for Finding {
                 "its agent update is stuck: {summary}, but a trial takes at most 10 min. As root on the node, check \
                  journalctl -u lucia-agent-watch, then run lucia-node-agent release confirm or lucia-node-agent release rollback"
             ),
+            Self::RecordConflict(record) => {
+                write!(f, "its {} record: {}", record.kind, escape(&record.explain().unwrap_or_default()))
+            }
             Self::UpdateStalled(what) => write!(f, "its update is stuck: {what}"),
             Self::MemoryFull(percent) => {
                 write!(f, "its memory is {percent} % full. Check which processes are using it")
@@ -266,6 +270,7 @@ impl Finding {
             Self::UsageUnknown => "usage unknown".to_owned(),
             Self::AgentRolledBack(..) => "agent rolled back".to_owned(),
             Self::AgentTrialStuck(_) => "agent update stuck".to_owned(),
+            Self::RecordConflict(record) => format!("{} record {}", record.kind, record.state.label()),
             Self::UpdateStalled(_) => "update stuck".to_owned(),
             Self::DiskFull(_, mount, percent) => format!("disk {} {percent} % full", escape(mount.as_str())),
             Self::InodesFull(_, mount, percent) => {
@@ -315,6 +320,7 @@ fn node_findings(input: &DiagnosisInput<'_>, now: UnixTime) -> Vec<Finding> {
     found.extend(agent_update_finding(node, now));
     found.extend(node.usage_unknown.then_some(Finding::UsageUnknown));
     found.extend(usage_findings(node, sample, usage));
+    found.extend(node.record_conflicts.iter().cloned().map(Box::new).map(Finding::RecordConflict));
     found
 }
 
@@ -354,7 +360,8 @@ pub fn describe_agent_trial(node: &NodeLine, drafts: &[DraftLine], now: UnixTime
 /// A disk stays full while its node is off, so those findings need no recent sample.
 fn usage_findings(node: &NodeLine, sample: Option<&Sample>, usage: Option<&UsageDetail>) -> Vec<Finding> {
     let (name, mut found) = (|| node.hostname.clone(), Vec::new());
-    let full = |share: Option<u64>| share.filter(|share| *share >= NEARLY_FULL_PERCENT);
+    let Thresholds { disk_percent, memory_percent, temperature_celsius } = node.thresholds.unwrap_or_default();
+    let full = |share: Option<u64>| share.filter(|share| *share >= disk_percent.into());
     for disk in watched_disks(node, sample, usage) {
         let space = full(percent_used(disk.total_bytes, disk.available_bytes));
         found.extend(space.map(|percent| Finding::DiskFull(name(), disk.mount.clone(), percent)));
@@ -367,8 +374,9 @@ fn usage_findings(node: &NodeLine, sample: Option<&Sample>, usage: Option<&Usage
         _ => Finding::DiskUnmeasured(name(), mount.clone()),
     }));
     let Some(sample) = sample else { return found };
-    found.extend(full(percent_used(sample.memory_total_bytes, sample.memory_available_bytes)).map(Finding::MemoryFull));
-    found.extend(sample.cpu_temperature_celsius.filter(|celsius| *celsius >= HOT_CELSIUS).map(Finding::Hot));
+    let memory = percent_used(sample.memory_total_bytes, sample.memory_available_bytes);
+    found.extend(memory.filter(|share| *share >= memory_percent.into()).map(Finding::MemoryFull));
+    found.extend(sample.cpu_temperature_celsius.filter(|hot| *hot >= temperature_celsius.into()).map(Finding::Hot));
     found
 }
 
@@ -501,7 +509,7 @@ impl Diagnosis {
     /// Returns a short form of everything that needs attention, most urgent first; empty if nothing is wrong.
     #[must_use]
     pub fn problem_summaries(&self) -> Vec<String> {
-        let frozen = self.frozen.then(|| "identity seen twice: decision needed".to_owned());
+        let frozen = self.frozen.then(|| FROZEN_SUMMARY.to_owned());
         let refused = match self.refused.len() {
             0 => None,
             1 => Some("an order was refused".to_owned()),

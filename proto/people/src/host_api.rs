@@ -28,6 +28,8 @@ pub use rename::{Rename, RenameForm, RenameStep};
 use lucia_proto::base::bounded::Label;
 
 use crate::labels::LabelKey;
+use crate::records::NodeRecord;
+use crate::thresholds::Thresholds;
 
 /// The confirmation that an approval must include when it erases a disk.
 pub const ERASE: &str = "ERASE";
@@ -305,6 +307,13 @@ pub struct NodeLine {
     /// The keys of its labels that exclude a disk from its findings.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub ignored_disks: Vec<LabelKey>,
+    /// When its usage becomes a finding; absent for 90 %, 90 % and 85 °C.
+    pub thresholds: Option<Thresholds>,
+    /// Its DNS and DHCP records that need attention.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub record_conflicts: Vec<NodeRecord>,
+    /// When the mute of its alerts expires.
+    pub muted_until: Option<UnixTime>,
     /// What needs attention, in a few words and most urgent first. Only in the list of nodes.
     pub attention: Option<Message>,
     /// Set while a signed order to remove it is being carried out. Only in the list of nodes.
@@ -393,6 +402,9 @@ pub struct NodeView {
     /// Whether a Docker engine runs on it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_engine: bool,
+    /// Its DNS and DHCP records, while the connector is running.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub records: Vec<NodeRecord>,
 }
 
 /// Whether a node is ready for orders, based on its last heartbeat and the reply.

@@ -74,7 +74,7 @@ fn describe_job_end(summary: &JobSummary) -> String {
 }
 
 impl AuditEntry {
-    /// Describes the entry's job, saved script, file or query.
+    /// Describes the entry's job, saved script, file, mute or query.
     #[must_use]
     pub fn describe_subject(&self) -> Option<String> {
         let job =
@@ -83,6 +83,7 @@ impl AuditEntry {
             self.script.as_ref().map(|script| format!("script {} ({:.8})", script.name, script.sha256.to_string()));
         let log = self.log.as_ref().map(|log| format!("logs of {log}"));
         let file = self.file.map(|sha256| format!("file {:.12}", sha256.to_string()));
-        job.or(script).or(file).or(log).or_else(|| self.ask.map(|query| query.as_str().to_owned()))
+        let until = self.until.map(|until| format!("until {until}"));
+        job.or(script).or(file).or(until).or(log).or_else(|| self.ask.map(|query| query.as_str().to_owned()))
     }
 }

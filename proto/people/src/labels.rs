@@ -57,6 +57,10 @@ pub enum BadLabels {
 }
 
 impl Labels {
+    pub(crate) fn is_unset(&self) -> bool {
+        self.0.is_empty()
+    }
+
     /// Returns these labels with a change applied, removals first.
     ///
     /// # Errors

@@ -7,8 +7,10 @@
 #![warn(missing_docs)]
 
 pub mod agents;
+pub mod alerts;
 pub mod audit;
 pub mod calls;
+pub mod connector;
 pub mod diagnosis;
 pub mod disks;
 pub mod display;
@@ -22,11 +24,13 @@ pub mod node_status;
 pub mod order_state;
 pub mod owner_api;
 pub mod read_only;
+pub mod records;
 #[cfg(feature = "test-support")]
 mod schemas;
 pub mod scripts;
 pub mod sign_in;
 pub mod states;
+pub mod thresholds;
 pub mod token;
 pub mod update_text;
 pub mod updates;

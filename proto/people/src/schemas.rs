@@ -8,6 +8,8 @@ use lucia_proto::test_support::schemas::text;
 use schemars::SchemaGenerator;
 use serde_json::{Map, Value, json};
 
+use crate::alerts::ReceiverName;
+use crate::alerts::kinds::AlertName;
 use crate::audit::AuditActor;
 use crate::calls::{EventStream, OpenApiDocument};
 use crate::host_api::Minutes;
@@ -40,6 +42,8 @@ schemas! {
         "additionalProperties": generator.subschema_for::<LabelValue>(),
     }),
     ScriptName => text("The name of a saved script.", "^[A-Za-z0-9][A-Za-z0-9_.-]{0,63}$", 64),
+    ReceiverName => text("The name of a receiver of alerts.", "^[A-Za-z0-9][A-Za-z0-9_.-]{0,31}$", 32),
+    AlertName => text("The stable name of a kind of alert.", "^[A-Za-z0-9][A-Za-z0-9_.-]{0,31}$", 32),
     AuditActor => actor_schema(generator),
     EventStream as "Events" => json!({"type": "string"}),
     OpenApiDocument as "Document" => json!({"type": "object", "required": ["openapi", "paths"]}),

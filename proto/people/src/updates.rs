@@ -90,6 +90,12 @@ impl UpdatesLine {
         }
     }
 
+    /// Returns whether its counts mean anything.
+    #[must_use]
+    pub fn has_known_count(&self) -> bool {
+        self.activity.is_some_and(|state| is_count_known(self.checked_at, self.count, state, self.message.is_some()))
+    }
+
     /// Returns a key that sorts the worst first.
     #[must_use]
     pub fn sort_key(&self) -> impl Ord + use<> {

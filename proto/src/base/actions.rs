@@ -117,6 +117,16 @@ acts! {
     ScriptRemoved = "script-removed", "Removed a saved script";
     /// A file for an order was uploaded.
     FileUploaded = "file-uploaded", "Uploaded a file";
+    /// A node's alerts were muted.
+    AlertsMuted = "alerts-muted", "Muted a node's alerts";
+    /// A node's mute was ended early.
+    AlertsUnmuted = "alerts-unmuted", "Unmuted a node's alerts";
+    /// An owner requested a test message.
+    AlertTested = "alert-tested", "Requested a test alert";
+    /// A connector's token was accepted, in place of any other.
+    ConnectorAdded = "connector-added", "Connected a connector";
+    /// The connector's token was revoked.
+    ConnectorRemoved = "connector-removed", "Disconnected the connector";
     /// A last line truncated by a crash was dropped. No response had depended on it.
     TornLineDropped = "torn-line-dropped", "Dropped a line cut off by a crash";
     /// Someone signed in to the page.

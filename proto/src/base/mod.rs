@@ -12,6 +12,7 @@ pub mod ids;
 pub mod json;
 pub mod limits;
 pub mod names;
+pub mod network;
 pub(crate) mod order_kind;
 pub mod pem;
 pub mod text;

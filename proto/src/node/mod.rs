@@ -9,6 +9,7 @@ pub mod feature;
 pub mod first_contact;
 pub mod heartbeat;
 pub(crate) mod instance;
+pub mod interface;
 pub mod inventory;
 pub mod liveness;
 pub mod logs;

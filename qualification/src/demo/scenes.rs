@@ -5,6 +5,7 @@
 //! order, so leave the servers online and idle.
 
 mod agent_update;
+mod alerts;
 mod logs;
 mod restart;
 mod scripts;
@@ -47,6 +48,7 @@ pub const SCENES: &[Scene] = &[
     Scene::new("logs", "Follow the log of a service", Stage::Quickstart(logs::play)),
     Scene::new("restart", "Reboot a server, and wait until it is back", Stage::Quickstart(restart::play)),
     Scene::new("agent-update", "Update an agent, and see a bad release rolled back", Stage::Quickstart(agent_update::play)),
+    Scene::new("alerts", "Follow a new address in DNS, and get an alert when a server stops", Stage::Quickstart(alerts::play)),
     Scene::new("ssh", "Give a directory user an SSH key, log in, and revoke the key", Stage::Directory),
 ];
 

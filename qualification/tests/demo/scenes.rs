@@ -4,6 +4,7 @@ use lucia_proto::test_support::soak::rounds;
 use lucia_qualification::demo::scenes::{SCENES, Stage};
 use lucia_qualification::demo::timeline::Timeline;
 use lucia_qualification::packages::{self, Suite};
+use lucia_qualification::peers;
 use lucia_qualification::program::Program;
 use lucia_qualification::quickstart::answer_approval_prompts;
 use lucia_qualification::quickstart::{Lab, Quickstart, first_block};
@@ -50,12 +51,12 @@ fn type_second_block(fleet: &Quickstart) {
 }
 
 /// The scene `ssh` needs the other fleet: `unknown_machine_becomes_a_node_in_one_command` plays it.
-// spec: DE-50, UP-22, LC-796
+// spec: AL-32, DE-50, UP-22, LC-796
 #[test]
 fn scenes_play_on_a_fleet_made_with_old_spellings() {
     let helper = built_program("lucia-qualification");
     let programs = helper.parent().unwrap();
-    if let Err(missing) = packages::check_prerequisites(programs) {
+    if let Err(missing) = packages::check_prerequisites(programs).and_then(|()| peers::check_prerequisites()) {
         return skip::record("scenes", &missing.to_string()).unwrap();
     }
     assert_eq!(SCENES.iter().filter(|scene| matches!(scene.stage, Stage::Directory)).count(), 1);

@@ -8,6 +8,7 @@
 )]
 
 mod agent_updates;
+mod alerts;
 #[path = "../common/mod.rs"]
 mod common;
 mod container;

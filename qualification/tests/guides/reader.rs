@@ -36,6 +36,7 @@ impl Shell<'_> {
     /// Types a command in the user's home directory. The machines have no `sudo`, so root stands in for it.
     pub(crate) fn start(self, command: &str) -> Terminal {
         let (user, command) = command.strip_prefix("sudo ").map_or((self.1, command), |rest| ("root", rest));
+        let command = if user == "root" { command.replace("| sudo ", "| ") } else { command.to_owned() };
         let line = format!("cd; test ! -e .profile || . ./.profile; set -e\n{command}");
         ok(Terminal::open_with_passphrase(self.0, user, &line, Some(PASSPHRASE)))
     }

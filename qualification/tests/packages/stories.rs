@@ -95,7 +95,7 @@ pub(crate) fn check_no_trace(versions: &Versions, suite: Suite) {
     let node = Node::boot(versions.bare_spec(scratch.spec("bare"), suite)).unwrap();
     sh(&node, "rm -r /etc/ssh /etc/sssd");
     let before = list_files(&node);
-    for (package, user) in PACKAGES.into_iter().zip(["", "lucia-controller", "lucia-worker", ""]) {
+    for (package, user) in PACKAGES.into_iter().zip(["", "lucia-controller", "lucia-worker", "", "lucia-connector"]) {
         sh(
             &node,
             &format!("dpkg -i /srv/lucia/{package}_*_amd64.deb; {package} --version; systemctl is-system-running"),

@@ -2,6 +2,7 @@
 
 mod admissions;
 mod agents;
+mod alerts;
 mod approve;
 mod audit;
 mod clones;
@@ -59,6 +60,7 @@ verbs! {
     Commands:
     Nodes(NodesCommand) = at run_nodes;
     Why(why::Why) = session why::diagnose_node;
+    Alerts(alerts::AlertsArgs) = session alerts::run_alerts;
     Logs(logs::LogsArgs) = at logs::show_logs;
     Services(services::ServicesArgs) = at services::list_services;
     Exec(jobs::ExecArgs) = at jobs::exec_script;

@@ -1,13 +1,17 @@
 //! `why`: what the controller knows about a node, its problems, and their fixes.
 
 use clap::Args;
+use lucia_people::alerts::findings::{failed_jobs_by_node, notices};
 use lucia_people::calls::PeopleCall;
 use lucia_people::host_api::NodeView;
 use lucia_people::owner_api::{DraftLine, DraftsView};
+use lucia_people::records::NodeRecord;
+use lucia_people::updates::UpdatesLine;
 use lucia_people::{diagnosis, display};
 use lucia_proto::base::code::Code;
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::names::Hostname;
+use lucia_proto::base::text::escape;
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::node::liveness::Liveness;
 use lucia_proto::orders::{OrderCode, OrderKind};
@@ -80,6 +84,12 @@ struct DiagnosisReport {
     #[serde(skip_serializing_if = "Option::is_none")]
     agent_trial: Option<String>,
     refused_orders: Vec<RefusedOrder>,
+    /// What is worth an alert although the node is healthy.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    notices: Vec<String>,
+    /// Its DNS and DHCP records.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    records: Vec<NodeRecord>,
 }
 
 impl DiagnosisReport {
@@ -92,7 +102,11 @@ impl DiagnosisReport {
             let (hint, diagnosis::RefusedOrder { code, kind, at, refused }) = (order.describe_fix(), order);
             RefusedOrder { code, kind, at, refused, hint }
         });
+        let updates = UpdatesLine::new(node.node_id.clone(), node.hostname.clone(), node.state, view.updates.as_ref());
+        let failed = failed_jobs_by_node(drafts, view.server_time).remove(&node.node_id).unwrap_or_default();
         Self {
+            notices: notices(node, Some(&updates), &failed).iter().map(|notice| notice.text.to_string()).collect(),
+            records: view.records.clone(),
             node_id: node.node_id.clone(),
             hostname: node.hostname.clone(),
             state: node.state,
@@ -115,6 +129,10 @@ impl DiagnosisReport {
         push_field(&mut out, "orders", &self.freshness);
         push_optional_field(&mut out, "waiting", self.pending.as_ref());
         push_optional_field(&mut out, "agent", self.agent_trial.as_ref());
+        push_optional_field(&mut out, "muted until", view.node.muted_until);
+        for record in self.records.iter().filter(|record| !record.state.needs_attention()) {
+            push_field(&mut out, &record.kind.to_string(), &escape(&record.describe()));
+        }
         push_clone_fields(&mut out, view);
         for finding in &self.findings {
             push_field(&mut out, "finding", finding);
@@ -127,6 +145,9 @@ impl DiagnosisReport {
         if self.findings.is_empty() && self.refused_orders.is_empty() && !self.frozen {
             push_field(&mut out, "finding", "the controller sees no problems");
             push_field(&mut out, "services", &format!("to see them, run luciactl services {}", self.hostname));
+        }
+        for notice in &self.notices {
+            push_field(&mut out, "notice", notice);
         }
         push_field(&mut out, "next", "for the node's own view, run lucia-node-agent why on it");
         out

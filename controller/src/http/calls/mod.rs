@@ -2,6 +2,7 @@
 //!
 //! The matches are exhaustive, so a new row does not compile until it has a handler.
 
+mod alerts;
 mod audit;
 mod files;
 mod fleet;
@@ -163,6 +164,14 @@ async fn dispatch_people_call(
         PeopleCall::Script => json_ok::<on::Script>(scripts::get(state, request).await),
         PeopleCall::SaveScript => json_ok::<on::SaveScript>(scripts::save(state, request).await),
         PeopleCall::RemoveScript => json_ok::<on::RemoveScript>(scripts::remove(state, request).await),
+        PeopleCall::Alerts => json_ok::<on::Alerts>(alerts::view(state).await),
+        PeopleCall::TestReceiver => json_ok::<on::TestReceiver>(alerts::request_test(state, request).await),
+        PeopleCall::MuteNode => json_ok::<on::MuteNode>(alerts::mute(state, request).await),
+        PeopleCall::Connect => json_ok::<on::Connect>(alerts::connect(state, request).await),
+        PeopleCall::Disconnect => json_ok::<on::Disconnect>(alerts::disconnect(state, request).await),
+        PeopleCall::ConnectorFleet => json_ok::<on::ConnectorFleet>(alerts::fleet_snapshot(state).await),
+        PeopleCall::ConnectorNames => json_ok::<on::ConnectorNames>(owners::get_signed_node_names(state).await),
+        PeopleCall::ConnectorReport => json_ok::<on::ConnectorReport>(alerts::accept_report(state, request).await),
         // These do not complete immediately, so `answer` starts them.
         PeopleCall::Events | PeopleCall::Stream | PeopleCall::Progress | PeopleCall::Ask | PeopleCall::WorkerTime => {
             Err(not_found_and_close())

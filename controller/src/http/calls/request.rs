@@ -31,7 +31,7 @@ pub(in crate::http) enum Caller {
     Person(Requester),
     /// A read-only session of a person in the roster.
     ReadOnly(Requester, ReadScope),
-    /// A program with an automation token, which has no identity and can change nothing.
+    /// A program with an automation token, or the connector. It has no identity, and cannot change the fleet.
     Token,
 }
 

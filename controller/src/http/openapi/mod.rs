@@ -11,7 +11,7 @@ pub(super) mod validate;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use lucia_people::calls::{PeopleCall, ReadOnlyRule, RequiredCredential};
+use lucia_people::calls::{Access, PeopleCall, ReadOnlyRule, RequiredCredential};
 use lucia_people::sign_in::SESSION_COOKIE;
 use lucia_proto::base::challenge::NEXT_CHALLENGE_HEADER;
 use lucia_proto::base::code::Code;
@@ -52,12 +52,36 @@ fn description() -> Value {
         },
         "servers": [{"url": "/", "description": "The controller, over TLS or over its socket."}],
         "paths": paths,
+        "webhooks": {"alert": {"post": webhook()}},
         "components": {"schemas": schemas::all(), "responses": refusals, "securitySchemes": security_schemes()},
+    })
+}
+
+fn webhook() -> Value {
+    let header = |(name, description)| json!({"name": name, "in": "header", "required": true, "description": description, "schema": {"type": "string"}});
+    let headers = [
+        ("webhook-id", "The message's id, the same in each attempt."),
+        ("webhook-timestamp", "The Unix time of this attempt."),
+        ("webhook-signature", "One v1 signature for each secret, separated by spaces."),
+    ];
+    json!({
+        "operationId": "AlertWebhook",
+        "summary": "What lucia-connector sends to a webhook receiver, following Standard Webhooks.",
+        "parameters": headers.map(header),
+        "requestBody": {
+            "required": true,
+            "content": {"application/json": {"schema": {"$ref": "#/components/schemas/Notification"}}},
+        },
+        "responses": {"2XX": {"description": "Accepted. After any other response, the message is sent again."}},
     })
 }
 
 fn security_schemes() -> Value {
     json!({
+        "connector": {
+            "type": "http", "scheme": "bearer",
+            "description": "The token that lucia-connector setup creates.",
+        },
         "ownerProof": {
             "type": "apiKey", "in": "header", "name": OWNER_PROOF_HEADER,
             "description": format!(
@@ -127,6 +151,9 @@ fn operation(call: PeopleCall, refusals: &mut BTreeMap<String, Value>) -> Value 
 
 /// Returns the call's security requirements. Calls over the socket need none.
 fn security(call: PeopleCall) -> Value {
+    if call.caller() == Access::Connector {
+        return json!([{"connector": []}]);
+    }
     let Some(person) = call.member_access() else { return json!([]) };
     let mut ways = vec![json!({"ownerProof": []})];
     match person.credential {
@@ -221,7 +248,11 @@ fn description_lists_exactly_the_people_calls() {
         assert!(operation["summary"].as_str().unwrap().len() > 3, "{call:?}");
         // Only public calls have no security requirement and no role.
         let met = call.member_access().is_none();
-        assert_eq!(operation["security"].as_array().unwrap().is_empty(), met, "{call:?}");
+        assert_eq!(
+            operation["security"].as_array().unwrap().is_empty(),
+            met && call.caller() != Access::Connector,
+            "{call:?}"
+        );
         assert_eq!(operation["x-lucia-role"].is_null(), met, "{call:?}");
     }
     let calls = committed["paths"].as_object().unwrap().values().map(|path| path.as_object().unwrap().len());

@@ -28,6 +28,7 @@ pub(super) fn refusal_codes(call: PeopleCall) -> Vec<Code> {
         }
         // The call does not exist on the socket, but its path may.
         Access::RateLimited => codes.push(Code::MethodNotAllowed),
+        Access::Connector => codes.extend([Code::ActorRequired, Code::TooManyRequests]),
         Access::Public => {}
     }
     codes.extend(call.row().error_codes);

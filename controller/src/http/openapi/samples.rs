@@ -1,7 +1,11 @@
 //! A sample of every type that people send or receive, with all optional members set.
 
 use lucia_people::agents::AgentsView;
+use lucia_people::alerts::{
+    AlertsView, ConnectForm, ConnectorReport, MuteForm, MuteView, Notification, TestForm, TestRequest,
+};
 use lucia_people::audit::AuditView;
+use lucia_people::connector::{FleetSnapshot, ReportReceipt};
 use lucia_people::history::HistoryView;
 use lucia_people::host_api::{
     ApproveForm, EventsView, KeepInstanceForm, NodeView, NodesView, OnboardingView, OpenWindow, RenameForm, StatusView,
@@ -58,6 +62,7 @@ pub(super) fn all() -> Vec<Sample> {
     all.extend(people());
     all.extend(maintenance());
     all.extend(jobs());
+    all.extend(alerts());
     all
 }
 
@@ -133,7 +138,8 @@ fn node_line() -> Value {
         "usageUnknown": true, "stalledUpdate": "shop", "unmeasuredDisks": ["/srv"], "ignoredDisks": ["disk.srv"],
         "agentUpdate": agent_update(), "attention": "update check failed", "removing": true,
         "refused": "why", "verificationCode": CODE, "state": "Online", "address": "2001:db8::1", "lastSeenAt": AT, "certificateExpiresAt": AT, "frozen": true,
-        "directory": "Ready",
+        "directory": "Ready", "recordConflicts": [record()], "mutedUntil": AT,
+        "thresholds": {"diskPercent": 80, "memoryPercent": 95, "temperatureCelsius": 70},
     })
 }
 
@@ -193,7 +199,7 @@ fn fleet_views() -> Vec<Sample> {
                 "gpus": [{
                     "vendor": "nvidia", "model": "m", "memoryBytes": 1, "computeCapability": "9.0", "uuid": "GPU-1",
                 }],
-                "updates": updates(), "usage": usage(), "hasEngine": true,
+                "updates": updates(), "usage": usage(), "records": [record()], "hasEngine": true,
                 "samples": [sample], "holder": instance(), "frozen": {"at": AT, "holders": [instance()]},
                 "kept": {"at": AT, "holder": instance(), "refused": [ID]}, "lastRefused": instance(),
                 "renames": [{"at": AT, "actor": "owner:alice", "names": names}],
@@ -243,7 +249,7 @@ fn people() -> Vec<Sample> {
             "sequence": 1, "at": AT, "actor": actor, "from": "192.0.2.1", "via": "session", "action": "draft-added", "node": ID,
             "intent": HASH, "refused": "not_found", "intentRefused": "expired", "token": "prometheus", "more": 7,
             "job": {"end": "done", "exitCode": 0, "scriptSha256": HASH, "outputSha256": HASH},
-            "file": HASH, "script": {"name": "uptime", "sha256": HASH}, "ask": "logs", "log": "ssh.service", "prev": HASH,
+            "file": HASH, "until": AT, "script": {"name": "uptime", "sha256": HASH}, "ask": "logs", "log": "ssh.service", "prev": HASH,
         })
     };
     vec![
@@ -409,5 +415,55 @@ fn maintenance() -> Vec<Sample> {
             "RolloutForm",
             json!({"kind": "restart", "nodes": [ID], "body": "{}", "first": "1", "then": "25%", "rules": rules()}),
         ),
+    ]
+}
+
+fn record() -> Value {
+    json!({
+        "kind": "dns", "nodeId": ID, "hostname": "web-1", "name": "web-1.lan", "address": "192.0.2.1",
+        "state": "conflict", "detail": "192.0.2.2",
+    })
+}
+
+fn alerts() -> Vec<Sample> {
+    let finding = json!({"name": "disk-full", "severity": "warning", "subject": "/", "summary": "full", "text": "why"});
+    let node = json!({"nodeId": ID, "hostname": "web-1", "labels": {"role": "db"}, "removed": true});
+    let alerts =
+        json!({"count": 1, "first": [{"id": HASH, "finding": finding, "node": node, "since": AT, "endedAt": AT}]});
+    let records = json!({"kind": "dns", "problem": "why", "records": [record()]});
+    let report = json!({
+        "alerts": alerts, "dns": records, "dhcp": records,
+        "receivers": [{"name": "phone", "kind": "ntfy", "queued": 1, "dropped": 1, "quiet": true, "deliveredAt": AT, "problem": "why"}],
+        "deliveries": [{"id": HASH, "receiver": "phone", "title": "Test", "at": AT, "state": "retrying", "problem": "why"}],
+    });
+    let (test, mute) = (
+        json!({"id": HASH, "receiver": "phone"}),
+        json!({"nodeId": ID, "hostname": "web-1", "until": AT, "mutedBy": "owner:alice"}),
+    );
+    let node = json!({
+        "nodeId": ID, "hostname": "web-1", "labels": {"role": "db"}, "state": "Online", "lastSeenAt": AT, "frozen": true,
+        "muted": true, "address": "192.0.2.1", "localAddress": "192.0.2.1", "macAddress": "52:54:00:12:34:56",
+        "findings": [finding], "undetermined": ["temperature"],
+    });
+    vec![
+        Sample::new::<AlertsView>(
+            "AlertsView",
+            json!({"serverTime": AT, "connector": HASH, "seenAt": AT, "report": report, "mutes": [mute]}),
+        ),
+        Sample::new::<FleetSnapshot>(
+            "FleetSnapshot",
+            json!({
+                "serverTime": AT, "startedAt": AT, "names": HASH, "report": HASH, "tests": [test],
+                "findings": [finding], "nodes": [node],
+            }),
+        ),
+        Sample::new::<ConnectorReport>("ConnectorReport", report),
+        Sample::new::<ReportReceipt>("ReportReceipt", json!({"serverTime": AT})),
+        Sample::new::<Notification>("Notification", json!({"type": "alert.opened", "timestamp": AT, "data": alerts})),
+        Sample::new::<MuteForm>("MuteForm", json!({"seconds": 3600})),
+        Sample::new::<MuteView>("MuteView", json!({"hostname": "web-1", "until": AT})),
+        Sample::new::<TestForm>("TestForm", json!({"receiver": "phone"})),
+        Sample::new::<TestRequest>("TestRequest", test),
+        Sample::new::<ConnectForm>("ConnectForm", json!({"tokenSha256": HASH})),
     ]
 }

@@ -26,6 +26,7 @@ pub(super) fn schema_names(call: PeopleCall) -> (Option<String>, String) {
 pub(super) fn all() -> Map<String, Value> {
     let mut generator = generator();
     generator.subschema_for::<ErrorBody>();
+    generator.subschema_for::<lucia_people::alerts::Notification>();
     for call in PeopleCall::ALL {
         call.schemas(&mut generator);
     }

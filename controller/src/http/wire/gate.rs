@@ -17,12 +17,13 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
+use lucia_proto::base::network::Network;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use super::budget::BudgetAccount;
 use super::unproven::{UnprovenConnection, UnprovenConnections};
-use crate::config::{ConnectionLimits, Network};
+use crate::config::ConnectionLimits;
 use crate::lock::lock;
 use crate::metrics::ConnectionCounts;
 use crate::source::{Rate, Source, SourceBuckets, TokenBucket, TokenBuckets};

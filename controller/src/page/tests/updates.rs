@@ -93,8 +93,17 @@ fn history_opens_at_shortest_complete_range() {
 #[test]
 fn the_updates_of_300_nodes_stay_under_150_kib() {
     let loaded = Asset::ALL.iter().filter(|asset| {
-        ![Asset::Jobs, Asset::Keys, Asset::Logs, Asset::Export, Asset::Forms, Asset::ListStyle, Asset::Passkeys]
-            .contains(asset)
+        ![
+            Asset::Alerts,
+            Asset::Jobs,
+            Asset::Keys,
+            Asset::Logs,
+            Asset::Export,
+            Asset::Forms,
+            Asset::ListStyle,
+            Asset::Passkeys,
+        ]
+        .contains(asset)
     });
     let size = loaded.map(|asset| gzipped_size(*asset)).sum::<usize>()
         + render_updates(&frame(""), &[Some(&updates()); 300]).len();

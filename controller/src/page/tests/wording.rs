@@ -110,6 +110,7 @@ fn the_list_counts_what_a_servers_document_lists() {
     let sample = view.samples.last().copied();
     let (line, directory, orders) = (view.node.clone(), view.directory.clone(), view.orders.clone());
     let row = ServerRow {
+        interface: None,
         line,
         sample,
         usage: None,

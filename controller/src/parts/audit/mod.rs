@@ -19,7 +19,7 @@ use lucia_proto::base::code::Code;
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::limits::AUDIT_HEAD_INTERVAL;
-use lucia_proto::base::time::Clock;
+use lucia_proto::base::time::{Clock, UnixTime};
 use lucia_proto::files::audit_chain::AuditChain;
 use lucia_proto::files::owner_queue::{AuditHeadFile, OwnerFile};
 use lucia_proto::node::queries::QueryKind;
@@ -36,7 +36,7 @@ use refused_calls::RefusedCalls;
 pub use requester::Requester;
 
 /// Actions that the first format of the audit log does not have.
-const NEWER_ACTIONS: [(AuditAction, u64); 7] = [
+const NEWER_ACTIONS: [(AuditAction, u64); 12] = [
     (AuditAction::RolloutStopped, 2),
     (AuditAction::JobEnded, 2),
     (AuditAction::NodeQueried, 2),
@@ -44,6 +44,11 @@ const NEWER_ACTIONS: [(AuditAction, u64); 7] = [
     (AuditAction::ScriptSaved, 2),
     (AuditAction::ScriptRemoved, 2),
     (AuditAction::FileUploaded, 3),
+    (AuditAction::AlertsMuted, 4),
+    (AuditAction::AlertsUnmuted, 4),
+    (AuditAction::AlertTested, 4),
+    (AuditAction::ConnectorAdded, 4),
+    (AuditAction::ConnectorRemoved, 4),
 ];
 
 /// Entries that a search reads while it holds the log's lock.
@@ -84,6 +89,8 @@ pub struct AuditedChange {
     pub script: Option<AuditedScript>,
     /// The uploaded file.
     pub file: Option<Digest>,
+    /// When the mute expires.
+    pub until: Option<UnixTime>,
     /// The kind of ask.
     pub query: Option<QueryKind>,
     /// The log.
@@ -94,7 +101,17 @@ impl AuditedChange {
     /// Describes an action, optionally on a node.
     #[must_use]
     pub const fn new(action: AuditAction, node: Option<NodeId>) -> Self {
-        Self { action, node, order_id: None, token: None, script: None, file: None, query: None, log: None }
+        Self {
+            action,
+            node,
+            order_id: None,
+            token: None,
+            script: None,
+            file: None,
+            until: None,
+            query: None,
+            log: None,
+        }
     }
 }
 
@@ -160,8 +177,9 @@ impl Audit {
         };
         let refused = result.as_ref().err().map(|refusal| refusal.code);
         let note = AuditEntry::new(self.clock.now(), actor, audited.action);
-        let AuditedChange { node, order_id, token, script, file, query, log, .. } = audited.clone();
-        let note = AuditEntry { from, via, node, order_id, token, script, file, ask: query, log, refused, ..note };
+        let AuditedChange { node, order_id, token, script, file, until, query, log, .. } = audited.clone();
+        let note =
+            AuditEntry { from, via, node, order_id, token, script, file, until, ask: query, log, refused, ..note };
         self.append_entries(match refused {
             None => vec![note],
             Some(_) => lock(&self.refused_calls).record_refusal(

@@ -43,7 +43,7 @@ pub struct NodeCounts {
     pub updates_unchecked: u64,
     /// Nodes that need a reboot.
     pub reboot_required: u64,
-    /// Nodes with a file system whose space or inodes are at least 90% used, unless an owner has excluded it.
+    /// Nodes with a file system whose space or inodes have reached the threshold, unless an owner has excluded it.
     pub disk_full: u64,
 }
 

@@ -16,6 +16,7 @@ use lucia_proto::files::journal::{FrozenRow, Journal, MachineRow};
 use lucia_proto::node::agent::{self, AgentVersion};
 use lucia_proto::node::agent_update::UpdateStage;
 use lucia_proto::node::heartbeat::{DirectoryReport, UpdateState, Updates};
+use lucia_proto::node::interface::LocalInterface;
 use lucia_proto::node::inventory::HardwareInventory;
 use lucia_proto::node::phase::MachinePhase;
 use lucia_proto::node::usage::{DISKS_LISTED_MAX, MountPoint, UsageDetail, unescape_mount};
@@ -52,6 +53,8 @@ pub struct ServerRow {
     pub failed_check: Option<Updates>,
     /// What its last heartbeat said about its software.
     pub software: Option<Software>,
+    /// Its own end of its last heartbeat.
+    pub interface: Option<LocalInterface>,
 }
 
 /// What a node runs.
@@ -133,6 +136,7 @@ impl Fleet {
                 updates: state.package_updates().cloned(),
                 usage: heartbeat.and_then(|heartbeat| heartbeat.usage.clone()),
                 has_engine: heartbeat.is_some_and(|heartbeat| heartbeat.runtime.is_some()),
+                records: Vec::new(),
             };
             Some((view, heartbeat.and_then(|heartbeat| heartbeat.orders.clone())))
         });
@@ -166,8 +170,21 @@ impl Fleet {
                 });
                 let (orders, refused) = (None, Vec::new());
                 let usage = state.last_heartbeat().and_then(|heartbeat| heartbeat.usage.clone());
+                let interface =
+                    state.last_heartbeat().and_then(|last| LocalInterface::from_extensions(&last.extensions));
                 Some((
-                    ServerRow { line, sample, usage, loads, directory, orders, refused, failed_check, software },
+                    ServerRow {
+                        line,
+                        sample,
+                        usage,
+                        loads,
+                        directory,
+                        orders,
+                        refused,
+                        failed_check,
+                        software,
+                        interface,
+                    },
                     report,
                 ))
             })
@@ -297,6 +314,9 @@ fn build_node_line(machine: &MachineRow, state: &NodeState, is_revoked: bool, no
             .filter(|update| update.stage != UpdateStage::Confirmed),
         unmeasured_disks: unmeasured.filter_map(|mount| MountPoint::from_str_lossy(&unescape_mount(mount))).collect(),
         ignored_disks: Vec::new(),
+        thresholds: None,
+        record_conflicts: Vec::new(),
+        muted_until: None,
         usage_unknown: extension(agent::STALE_USAGE).is_some(),
         keys_skipped: heartbeat.map(|heartbeat| accounts_with_skipped_ssh_keys(heartbeat)).unwrap_or_default(),
         directory: record.and_then(|record| Some(record.last_heartbeat.as_ref()?.directory.as_ref()?.state)),

@@ -110,6 +110,11 @@ impl People {
         seen.last_warning = message;
     }
 
+    /// Returns the SHA-256 of the list of names, by which a reader knows whether it has changed.
+    pub(crate) fn names_sha256(&self) -> Option<Digest> {
+        read_lock(&self.names).as_ref().map(|names| names.high_water_mark().version_mark().sha256)
+    }
+
     /// Returns the nodes' names as the worker signed them, with the bundle that identifies the signer.
     pub fn signed_names(&self) -> NamesView {
         let names = read_lock(&self.names).clone();

@@ -49,13 +49,18 @@ impl People {
         now < token.expires_at && self.owner_role(&token.owner) == Some(Role::Owner)
     }
 
+    /// Counts a call with any token against its source's rate.
+    pub(crate) fn charge_token_call(&self, from: IpAddr) -> Result<(), Refusal> {
+        self.token_calls.charge_call(from, self.clock.since_boot())
+    }
+
     /// Authenticates a token and marks it as used.
     ///
     /// # Errors
     /// `actor_required` for any invalid token, `too_many_requests`.
     pub fn authenticate_token(&self, presented: Option<&str>, from: IpAddr) -> Result<VerifiedToken, Refusal> {
         let since_boot = self.clock.since_boot();
-        self.token_calls.charge_call(from, since_boot)?;
+        self.charge_token_call(from)?;
         let secret = presented.and_then(|text| text.parse::<TokenSecret>().ok());
         let hash = secret.ok_or_else(|| invalid_token_refusal("malformed token"))?.digest();
         let store = lock(&self.tokens);

@@ -1,0 +1,294 @@
+//! The subcommands, their help, and the exit codes.
+
+use std::ffi::OsString;
+use std::io::Write as _;
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+use std::time::Duration;
+
+use clap::{Args, CommandFactory as _, Parser, Subcommand};
+use lucia_daemon::clock::now;
+use lucia_daemon::exit::{self, Exit};
+use lucia_daemon::failure::{Failure, OrFailed as _};
+use lucia_daemon::log;
+use lucia_daemon::notify::Notifier;
+use lucia_daemon::process::disable_core_dumps_and_ptrace;
+use lucia_people::records::{NodeRecord, RecordKind};
+use lucia_proto::base::digest::Digest;
+use lucia_proto::base::text::{escape, pluralize};
+use nix::unistd::{User, geteuid, setgid, setgroups, setuid};
+use serde::Serialize;
+use tokio::signal::unix::{SignalKind, signal};
+use tokio::task::LocalSet;
+
+use crate::config::credentials::Credentials;
+use crate::config::{Config, DEFAULT_FILE};
+use crate::controller::Controller;
+use crate::records::adguard::AdGuard;
+use crate::records::fleet::{AddressTracker, ListedNode};
+use crate::records::names::{self, NameList};
+use crate::records::unifi::Unifi;
+use crate::records::{self, Change, Claim, RecordServer};
+use crate::state::StateDir;
+use crate::{daemon, setup};
+
+/// How long `adopt` waits for the daemon to finish its writes.
+const LOCK_WAIT: Duration = Duration::from_secs(300);
+
+/// The Lucia connector: sends alerts, and keeps each node's DNS record and DHCP reservation
+#[derive(Debug, Parser)]
+#[command(name = "lucia-connector", version, arg_required_else_help = true, after_help = AFTER_HELP)]
+struct Cli {
+    #[command(subcommand)]
+    verb: Verb,
+}
+
+const AFTER_HELP: &str = "\
+Examples:
+  sudo lucia-connector setup
+  sudo lucia-connector check-config
+  sudo lucia-connector plan
+
+Exit codes:
+  0   success
+  1   failure
+  64  invalid usage
+  78  invalid settings
+
+To see alerts and records, or to send a test, use luciactl alerts.";
+
+#[derive(Debug, Subcommand)]
+enum Verb {
+    /// Connect to the controller and start the service
+    #[command(after_help = "\
+Examples:
+  sudo lucia-connector setup
+  sudo lucia-connector setup https://controller.example.org:8443 --root-sha256 HEX
+
+On the site's host it needs no arguments. On another host, it prints a command
+for an owner, and waits. A fleet has one connector, so this replaces any other.")]
+    Setup {
+        /// The controller's URL, if it runs on another host
+        #[arg(requires = "root_sha256")]
+        url: Option<String>,
+        /// The SHA-256 of the fleet's root certificate, as in lucia-node-agent join
+        #[arg(long, value_name = "HEX", requires = "url", value_parser = Digest::parse_lenient)]
+        root_sha256: Option<Digest>,
+    },
+    /// Check the settings, and the files that they name, without connecting anywhere
+    CheckConfig {
+        /// The settings file
+        #[arg(value_name = "FILE", default_value = DEFAULT_FILE)]
+        config: PathBuf,
+    },
+    /// Print the pending changes and conflicts in DNS and DHCP, and change nothing
+    Plan(RecordsArgs),
+    /// Take over the existing records that match the nodes, for example after the state was lost
+    Adopt(RecordsArgs),
+    /// Run the connector until SIGTERM or SIGINT
+    Run {
+        /// The settings file
+        #[arg(long, value_name = "FILE", default_value = DEFAULT_FILE)]
+        config: PathBuf,
+    },
+    /// Print the man page, or write all man pages to a directory
+    #[command(hide = true)]
+    Man {
+        /// The directory
+        #[arg(long, value_name = "DIR")]
+        into: Option<PathBuf>,
+    },
+}
+
+#[derive(Debug, Args)]
+struct RecordsArgs {
+    /// The settings file
+    #[arg(long, value_name = "FILE", default_value = DEFAULT_FILE)]
+    config: PathBuf,
+    /// Print one JSON object for each line
+    #[arg(long)]
+    json: bool,
+}
+
+/// Runs the command given by the arguments.
+pub fn main(args: impl IntoIterator<Item = OsString>) -> ExitCode {
+    let verb = match Cli::try_parse_from(args) {
+        Ok(cli) => cli.verb,
+        Err(error) => return exit::print_clap_error(&error),
+    };
+    match run_verb(verb) {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(exit) => exit::print_failure("lucia-connector", &exit),
+    }
+}
+
+fn run_verb(verb: Verb) -> Result<(), Exit> {
+    match verb {
+        Verb::Man { into } => Ok(lucia_manual::run_man_command(Cli::command(), into.as_deref())?),
+        Verb::Setup { .. } if !geteuid().is_root() => {
+            Err(Exit::failed("setup needs root. Run: sudo lucia-connector setup"))
+        }
+        Verb::Setup { url, root_sha256 } => block_on(setup::run(url.zip(root_sha256), print)),
+        Verb::CheckConfig { config: path } => {
+            let (config, _) = load(&path)?;
+            let servers =
+                [config.dns.map(|_| ", DNS"), config.dhcp.map(|_| ", DHCP")].map(Option::unwrap_or_default).concat();
+            let receivers = pluralize(config.receivers.len() as u64, "receiver");
+            print(&format!("{}: the settings are valid ({receivers}{servers})", path.display()));
+            Ok(())
+        }
+        Verb::Plan(args) => visit_servers(&args, Task::Plan),
+        Verb::Adopt(args) => visit_servers(&args, Task::Adopt),
+        Verb::Run { config } => {
+            let (config, controller) = load(&config)?;
+            log::init_text(tracing::Level::INFO);
+            block_on(async {
+                let notifier = Notifier::from_environment();
+                let (mut terminate, mut interrupt) =
+                    (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
+                tokio::select! {
+                    ended = daemon::run(config, controller, &notifier) => return ended,
+                    _ = terminate.recv() => {}
+                    _ = interrupt.recv() => {}
+                }
+                notifier.notify_stopping();
+                Ok(())
+            })
+        }
+    }
+}
+
+fn block_on(work: impl Future<Output = Result<(), Failure>>) -> Result<(), Exit> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let result = runtime.block_on(LocalSet::new().run_until(work));
+    // A name server that does not answer must not delay the exit.
+    runtime.shutdown_background();
+    Ok(result?)
+}
+
+fn print(line: &str) {
+    let _ = writeln!(std::io::stdout(), "{line}");
+}
+
+/// Reads the settings as the service's user, so that root sees the errors that the service would.
+fn load(path: &Path) -> Result<(Config, Controller), Exit> {
+    match User::from_name(setup::USER)? {
+        Some(user) if geteuid().is_root() => {
+            setgroups(&[])
+                .and_then(|()| setgid(user.gid))
+                .and_then(|()| setuid(user.uid))
+                .or_failed("cannot change user")?;
+        }
+        Some(user) if user.uid != geteuid() && path == Path::new(DEFAULT_FILE) => {
+            return Err(Exit::failed("the settings contain credentials, so run this command with sudo"));
+        }
+        Some(_) | None => {}
+    }
+    // Best effort: the unit also forbids core files.
+    let _ = disable_core_dumps_and_ptrace();
+    let read = || {
+        let path = std::path::absolute(path)?;
+        let controller = Controller::new(&Credentials::load(&path)?)?;
+        Ok((Config::load(&path)?, controller))
+    };
+    read().map_err(Failure::into_config_exit)
+}
+
+#[derive(Clone, Copy)]
+enum Task {
+    Plan,
+    Adopt,
+}
+
+/// A line of `plan` or `adopt`.
+#[derive(Serialize)]
+#[serde(rename_all = "kebab-case")]
+enum Entry<'a> {
+    Change(&'a Change),
+    Conflict(&'a NodeRecord),
+    Problem(&'a str),
+    Adopted(&'a Claim),
+}
+
+impl Entry<'_> {
+    fn print(&self, kind: RecordKind, json: bool) {
+        let text = match self {
+            _ if json => return print(&serde_json::json!({"kind": kind, "entry": self}).to_string()),
+            Self::Change(change) => change.to_string(),
+            Self::Conflict(record) => format!("{}: {}", record.hostname, record.explain().unwrap_or_default()),
+            Self::Problem(problem) => (*problem).to_owned(),
+            Self::Adopted(claim) => format!("adopted {} with {}", claim.name, claim.address),
+        };
+        print(&format!("{kind}: {}", escape(&text)));
+    }
+}
+
+fn visit_servers(args: &RecordsArgs, task: Task) -> Result<(), Exit> {
+    let (config, mut controller) = load(&args.config)?;
+    if config.dns.is_none() && config.dhcp.is_none() {
+        return Err(Exit::new(exit::CONFIG, format!("{} has neither [dns] nor [dhcp]", args.config.display())));
+    }
+    block_on(async {
+        let state = StateDir::open(&config.state_dir)?;
+        let fleet = fetch_fleet(&mut controller, &state).await?;
+        let (mut dns, mut dhcp) = (Ok(()), Ok(()));
+        if let Some(settings) = config.dns {
+            dns = visit(AdGuard::new(settings), &state, &fleet, task, args.json).await.or_failed(AdGuard::PRODUCT);
+        }
+        if let Some(settings) = config.dhcp {
+            dhcp = visit(Unifi::new(settings), &state, &fleet, task, args.json).await.or_failed(Unifi::PRODUCT);
+        }
+        dns.and(dhcp)
+    })
+}
+
+/// Returns the nodes as the daemon will see them once their addresses are stable.
+async fn fetch_fleet(controller: &mut Controller, state: &StateDir) -> Result<Vec<ListedNode>, Failure> {
+    let snapshot = controller.fetch_fleet().await.or_failed("cannot use the controller")?;
+    let (view, known) = (controller.fetch_names().await?, state.read::<Option<NameList>>(names::FILE)?);
+    let names = NameList::verify(&view, &controller.root().await?, known.as_ref(), now())?;
+    Ok(AddressTracker::new(Duration::ZERO).update(&names, Some(&snapshot), now()))
+}
+
+async fn visit<S: RecordServer>(
+    mut server: S,
+    state: &StateDir,
+    fleet: &[ListedNode],
+    task: Task,
+    json: bool,
+) -> Result<(), Failure> {
+    match task {
+        Task::Plan => {
+            let (claims, listing) = (state.read::<Vec<Claim>>(S::FILE)?, server.list().await?);
+            let plan = server.plan(fleet, &claims, &listing);
+            let conflicts = plan.records.iter().filter(|record| record.state.needs_attention()).map(Entry::Conflict);
+            let entries =
+                plan.changes.iter().map(Entry::Change).chain(conflicts).chain(plan.problem.map(Entry::Problem));
+            entries.for_each(|entry| entry.print(S::KIND, json));
+            for record in plan.records.iter().filter(|record| record.state.is_skipped()) {
+                eprintln!(
+                    "{}: {} is skipped: {}",
+                    S::KIND,
+                    record.hostname,
+                    escape(&record.explain().unwrap_or_default())
+                );
+            }
+        }
+        Task::Adopt => {
+            let _lock = state.lock(S::FILE, LOCK_WAIT)?;
+            let mut claims = state.read(S::FILE)?;
+            let adopted = records::adopt(&mut server, fleet, &mut claims).await?;
+            state.write(S::FILE, &claims)?;
+            adopted.iter().for_each(|claim| Entry::Adopted(claim).print(S::KIND, json));
+            if !json {
+                let result = if adopted.is_empty() {
+                    "no other record matches a node"
+                } else {
+                    "these conflicts end within a minute"
+                };
+                print(&format!("{}: {result}", S::KIND));
+            }
+        }
+    }
+    Ok(())
+}

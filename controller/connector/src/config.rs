@@ -1,0 +1,332 @@
+//! The settings, parsed once, with the credentials that they name. `connector.toml` beside this crate documents each.
+
+pub(crate) mod credentials;
+mod private_file;
+pub(crate) mod quiet_hours;
+mod raw;
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use jiff::tz::TimeZone;
+use lettre::message::Mailbox;
+use lucia_daemon::failure::{Failure, OrFailed as _};
+use lucia_people::alerts::kinds::{AlertKind, AlertName, Severity};
+use lucia_people::alerts::{Alert, RECEIVERS_MAX, ReceiverName};
+use lucia_people::labels::LabelSelector;
+use lucia_people::node_status::OFFLINE_AFTER;
+use lucia_proto::base::digest::Digest;
+use lucia_proto::base::names::DnsName;
+use lucia_proto::base::network::Network;
+use lucia_proto::base::text::parse_duration;
+use ring::hmac;
+
+use self::private_file::{read_private, read_secret};
+use self::quiet_hours::QuietHours;
+use self::raw::{RawConfig, RawDhcp, RawDns, RawReceiver};
+use crate::peer::tls::Trust;
+use crate::peer::url::{HTTP, SMTP, Schemes, Url, is_path_segment};
+use crate::peer::{Peer, basic_authorization};
+
+pub(crate) const DEFAULT_FILE: &str = "/etc/lucia/connector.toml";
+pub(crate) const TEMPLATE: &str = include_str!("../connector.toml");
+const DEFAULT_STATE_DIR: &str = "/var/lib/lucia/connector";
+const OFFLINE_AFTER_MIN: Duration = Duration::from_secs(120);
+/// Leaves room for the longest hostname and its dot.
+const DOMAIN_MAX: usize = 253 - 64;
+const CA_FILE_MAX: u64 = 1 << 20;
+
+/// None of these types has `Debug`, because they contain credentials.
+pub(crate) struct Config {
+    pub(crate) state_dir: PathBuf,
+    pub(crate) offline_after: Duration,
+    pub(crate) heartbeat: Option<Peer>,
+    pub(crate) receivers: BTreeMap<ReceiverName, ReceiverSettings>,
+    pub(crate) dns: Option<DnsSettings>,
+    pub(crate) dhcp: Option<DhcpSettings>,
+}
+
+pub(crate) struct ReceiverSettings {
+    pub(crate) peer: Peer,
+    pub(crate) protocol: Protocol,
+    pub(crate) filter: Filter,
+}
+
+pub(crate) enum Protocol {
+    /// With the value of its `Authorization` header.
+    Ntfy(Option<String>),
+    Slack,
+    /// With one or two keys.
+    Webhook(Vec<hmac::Key>),
+    Email(EmailSettings),
+}
+
+pub(crate) struct EmailSettings {
+    pub(crate) from: Mailbox,
+    pub(crate) to: Vec<Mailbox>,
+    pub(crate) login: Option<Login>,
+}
+
+pub(crate) struct Login {
+    pub(crate) user: String,
+    pub(crate) password: String,
+}
+
+/// Which alerts a receiver gets, and when.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Filter {
+    pub(crate) min_severity: Option<Severity>,
+    pub(crate) only: Option<Vec<AlertName>>,
+    pub(crate) except: Vec<AlertName>,
+    pub(crate) labels: Option<LabelSelector>,
+    pub(crate) quiet_hours: Option<QuietHours>,
+}
+
+pub(crate) struct DnsSettings {
+    pub(crate) peer: Peer,
+    pub(crate) login: Option<Login>,
+    pub(crate) domain: DnsName,
+    pub(crate) networks: Vec<Network>,
+}
+
+pub(crate) struct DhcpSettings {
+    pub(crate) peer: Peer,
+    pub(crate) site: String,
+    pub(crate) access: UnifiAccess,
+    pub(crate) networks: Vec<Network>,
+}
+
+pub(crate) enum UnifiAccess {
+    ApiKey(String),
+    Login(Login),
+}
+
+impl Protocol {
+    pub(crate) const fn name(&self) -> &'static str {
+        match self {
+            Self::Ntfy(_) => "ntfy",
+            Self::Slack => "slack",
+            Self::Webhook(_) => "webhook",
+            Self::Email(_) => "email",
+        }
+    }
+}
+
+impl Filter {
+    pub(crate) fn matches(&self, alert: &Alert) -> bool {
+        let has_labels = |wanted: &LabelSelector| alert.node.as_ref().is_some_and(|node| wanted.matches(&node.labels));
+        Some(alert.finding.severity) >= self.min_severity
+            && self.only.as_ref().is_none_or(|only| only.contains(&alert.finding.name))
+            && !self.except.contains(&alert.finding.name)
+            && self.labels.as_ref().is_none_or(has_labels)
+    }
+}
+
+impl Config {
+    /// Reads the settings and the files that they name. An error names the setting, and never its value.
+    pub(crate) fn load(path: &Path) -> Result<Self, Failure> {
+        Self::parse(&read_private(path)?).or_failed(path.display().to_string())
+    }
+
+    pub(crate) fn parse(text: &str) -> Result<Self, Failure> {
+        let raw: RawConfig = raw::parse_toml(text)?;
+        let top = Table(String::new());
+        let offline_after = raw.offline_after.as_deref().map_or(Some(OFFLINE_AFTER), parse_duration);
+        let offline_after = offline_after.filter(|span| (OFFLINE_AFTER_MIN..=OFFLINE_AFTER).contains(span));
+        let zone = match &raw.time_zone {
+            Some(name) => TimeZone::get(name)
+                .map_err(|_| top.invalid("time-zone", "must be a name from `timedatectl list-timezones`"))?,
+            None => TimeZone::system(),
+        };
+        if raw.alerts.len() > RECEIVERS_MAX {
+            return Err(top.invalid("alerts", format!("can have at most {RECEIVERS_MAX} receivers")));
+        }
+        let receiver = |(name, raw): (ReceiverName, RawReceiver)| {
+            Table(format!("alerts.{name}.")).receiver(raw, &zone).map(|receiver| (name, receiver))
+        };
+        let state_dir = raw.state_dir.unwrap_or_else(|| DEFAULT_STATE_DIR.into());
+        if !state_dir.is_absolute() {
+            return Err(top.invalid("state-dir", "must be an absolute path"));
+        }
+        Ok(Self {
+            state_dir,
+            offline_after: offline_after.ok_or_else(|| top.invalid("offline-after", "must be 2m to 10m"))?,
+            heartbeat: raw.heartbeat_url.map(|url| top.peer("heartbeat-url", &url, HTTP, None, None)).transpose()?,
+            receivers: raw.alerts.into_iter().map(receiver).collect::<Result<_, _>>()?,
+            dns: raw.dns.map(|raw| Table("dns.".to_owned()).dns(raw)).transpose()?,
+            dhcp: raw.dhcp.map(|raw| Table("dhcp.".to_owned()).dhcp(raw)).transpose()?,
+        })
+    }
+}
+
+/// The prefix of one table's settings.
+struct Table(String);
+
+impl Table {
+    fn invalid(&self, setting: &str, rule: impl std::fmt::Display) -> Failure {
+        Failure::new(format!("{}{setting} {rule}", self.0))
+    }
+
+    fn secret(&self, setting: &str, file: &Path) -> Result<String, Failure> {
+        read_secret(file).or_failed(format!("{}{setting}", self.0))
+    }
+
+    /// Reads a secret that goes into a header.
+    fn token(&self, setting: &str, file: &Path) -> Result<String, Failure> {
+        let token = self.secret(setting, file)?;
+        let is_plain = token.bytes().all(|byte| byte.is_ascii_graphic());
+        if is_plain { Ok(token) } else { Err(self.invalid(setting, "must contain one line without spaces")) }
+    }
+
+    fn login(&self, user: Option<String>, password_file: Option<PathBuf>) -> Result<Option<Login>, Failure> {
+        match (user, password_file) {
+            (None, None) => Ok(None),
+            (Some(user), Some(file)) => Ok(Some(Login { user, password: self.secret("password-file", &file)? })),
+            _ => Err(self.invalid("user", "and password-file must be set together")),
+        }
+    }
+
+    fn peer(
+        &self,
+        setting: &str,
+        url: &str,
+        schemes: Schemes,
+        ca_file: Option<PathBuf>,
+        pin: Option<String>,
+    ) -> Result<Peer, Failure> {
+        let url = Url::parse(url, schemes).map_err(|rule| self.invalid(setting, rule))?;
+        let trust = match (ca_file, pin) {
+            (None, None) => Trust::SYSTEM,
+            _ if !url.is_encrypted() => return Err(self.invalid(setting, "must use TLS if a certificate is given")),
+            (Some(file), None) => private_file::read_bounded(&file, CA_FILE_MAX)
+                .and_then(|(pem, _)| Trust::from_ca_pem(&pem))
+                .or_failed(format!("{}ca-file", self.0))?,
+            (None, Some(hex)) => Trust::pinned(
+                Digest::parse_lenient(&hex.replace(':', ""))
+                    .map_err(|_| self.invalid("certificate-sha256", "must be 64 hexadecimal digits"))?,
+            )?,
+            (Some(_), Some(_)) => return Err(self.invalid("ca-file", "and certificate-sha256 cannot both be set")),
+        };
+        Ok(Peer::new(url, trust))
+    }
+
+    fn networks(&self, texts: &[String]) -> Result<Vec<Network>, Failure> {
+        if texts.is_empty() {
+            return Err(self.invalid("networks", "must list at least one network, such as \"192.168.10.0/24\""));
+        }
+        texts.iter().map(|text| text.parse()).collect::<Result<_, _>>().or_failed(format!("{}networks", self.0))
+    }
+
+    fn receiver(&self, mut raw: RawReceiver, zone: &TimeZone) -> Result<ReceiverSettings, Failure> {
+        let (setting, url, schemes, protocol) =
+            match (raw.ntfy.take(), raw.slack.take(), raw.webhook.take(), raw.email.take()) {
+                (Some(url), None, None, None) => ("ntfy", url, HTTP, self.ntfy(&mut raw)?),
+                (None, Some(url), None, None) => ("slack", url, HTTP, Protocol::Slack),
+                (None, None, Some(url), None) => ("webhook", url, HTTP, self.webhook(raw.secret_file.take())?),
+                (None, None, None, Some(to)) => {
+                    let url = raw.smtp.take().ok_or_else(|| self.invalid("smtp", "is required for email"))?;
+                    ("smtp", url, SMTP, self.email(&to.into_list(), &mut raw)?)
+                }
+                _ => {
+                    let table = self.0.trim_end_matches('.');
+                    return Err(Failure::new(format!(
+                        "[{table}] must have exactly one of ntfy, slack, webhook and email"
+                    )));
+                }
+            };
+        if let Some(unused) = raw.first_protocol_setting() {
+            return Err(self.invalid(unused, format!("does not apply to {}", protocol.name())));
+        }
+        let filter = self.filter(&raw, zone)?;
+        let peer = self.peer(setting, &url, schemes, raw.ca_file, raw.certificate_sha256)?;
+        if matches!(protocol, Protocol::Ntfy(_)) && !peer.url.has_path() {
+            return Err(self.invalid("ntfy", "must end with the topic, as in https://ntfy.example.org/servers"));
+        }
+        Ok(ReceiverSettings { peer, protocol, filter })
+    }
+
+    fn ntfy(&self, raw: &mut RawReceiver) -> Result<Protocol, Failure> {
+        Ok(Protocol::Ntfy(match (raw.token_file.take(), self.login(raw.user.take(), raw.password_file.take())?) {
+            (Some(_), Some(_)) => return Err(self.invalid("token-file", "and user cannot both be set")),
+            (Some(file), None) => Some(format!("Bearer {}", self.token("token-file", &file)?)),
+            (None, login) => login.map(|login| basic_authorization(&login.user, &login.password)),
+        }))
+    }
+
+    fn webhook(&self, secret_file: Option<PathBuf>) -> Result<Protocol, Failure> {
+        let key = |line: &str| {
+            let bytes = STANDARD.decode(line.strip_prefix("whsec_")?).ok()?;
+            (24..=64).contains(&bytes.len()).then(|| hmac::Key::new(hmac::HMAC_SHA256, &bytes))
+        };
+        let text = secret_file.map(|file| self.secret("secret-file", &file)).transpose()?.unwrap_or_default();
+        let keys: Option<Vec<_>> = text.split_whitespace().map(key).collect();
+        let rule = "must name a file with one or two lines of whsec_ and 24 to 64 bytes in base64. To make such a line: \
+                    echo whsec_$(openssl rand -base64 32)";
+        keys.filter(|keys| matches!(keys.len(), 1 | 2))
+            .map(Protocol::Webhook)
+            .ok_or_else(|| self.invalid("secret-file", rule))
+    }
+
+    fn email(&self, to: &[String], raw: &mut RawReceiver) -> Result<Protocol, Failure> {
+        let address = |setting, text: Option<&String>| {
+            let mailbox = text.and_then(|text| text.parse::<Mailbox>().ok());
+            mailbox.ok_or_else(|| self.invalid(setting, "must be an email address"))
+        };
+        address("email", to.first())?;
+        Ok(Protocol::Email(EmailSettings {
+            from: address("from", raw.from.take().as_ref())?,
+            to: to.iter().map(|text| address("email", Some(text))).collect::<Result<_, _>>()?,
+            login: self.login(raw.user.take(), raw.password_file.take())?,
+        }))
+    }
+
+    fn filter(&self, raw: &RawReceiver, zone: &TimeZone) -> Result<Filter, Failure> {
+        let names = |setting, texts: &Vec<String>| {
+            let known: Vec<_> = AlertKind::ALL.iter().map(ToString::to_string).collect();
+            let kinds = texts.iter().map(|text| text.parse().map(AlertKind::name)).collect::<Result<Vec<_>, _>>();
+            kinds.map_err(|_| {
+                self.invalid(setting, format!("has an unknown name; the alerts are: {}", known.join(", ")))
+            })
+        };
+        let labels = raw.labels.as_deref().map(str::parse).transpose().or_failed(format!("{}labels", self.0))?;
+        let quiet_hours = raw.quiet_hours.as_ref().map(|times| {
+            let rule = "must list times such as \"22:00-07:00\", \"Mon-Fri 22:00-07:00\" or \"Sat,Sun 00:00-24:00\"";
+            QuietHours::parse(times, zone.clone()).ok_or_else(|| self.invalid("quiet-hours", rule))
+        });
+        Ok(Filter {
+            min_severity: raw.min_severity,
+            only: raw.only.as_ref().map(|texts| names("only", texts)).transpose()?,
+            except: names("except", &raw.except)?,
+            labels,
+            quiet_hours: quiet_hours.transpose()?,
+        })
+    }
+
+    fn dns(&self, raw: RawDns) -> Result<DnsSettings, Failure> {
+        let domain = raw.domain.parse::<DnsName>().ok().filter(|domain| domain.as_str().len() <= DOMAIN_MAX);
+        Ok(DnsSettings {
+            peer: self.peer("adguard", &raw.adguard, HTTP, raw.ca_file, raw.certificate_sha256)?,
+            login: self.login(raw.user, raw.password_file)?,
+            domain: domain
+                .ok_or_else(|| self.invalid("domain", "must be a lower-case DNS name, such as lan.example.org"))?,
+            networks: self.networks(&raw.networks)?,
+        })
+    }
+
+    fn dhcp(&self, raw: RawDhcp) -> Result<DhcpSettings, Failure> {
+        let access = match (raw.api_key_file, self.login(raw.user, raw.password_file)?) {
+            (Some(file), None) => UnifiAccess::ApiKey(self.token("api-key-file", &file)?),
+            (None, Some(login)) => UnifiAccess::Login(login),
+            _ => return Err(Failure::new("[dhcp] must have either api-key-file, or user and password-file")),
+        };
+        let site = raw.site.unwrap_or_else(|| "default".to_owned());
+        if !is_path_segment(&site) {
+            return Err(self.invalid("site", "must be the site's short name in UniFi's URLs, such as default"));
+        }
+        let peer = self.peer("unifi", &raw.unifi, HTTP, raw.ca_file, raw.certificate_sha256)?;
+        Ok(DhcpSettings { peer, site, access, networks: self.networks(&raw.networks)? })
+    }
+}

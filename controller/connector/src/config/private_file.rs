@@ -1,0 +1,57 @@
+//! Files with credentials, which no other user may read or change.
+
+use std::fs::{File, Metadata};
+use std::io::{self, Read as _};
+use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
+use std::path::Path;
+
+use lucia_daemon::failure::Failure;
+use nix::unistd::{getegid, geteuid};
+
+const PRIVATE_FILE_MAX: u64 = 256 * 1024;
+
+fn permission_advice(path: &Path) -> String {
+    format!("Run: sudo chown root:lucia-connector {0} && sudo chmod 640 {0}", path.display())
+}
+
+pub(super) fn read_bounded(path: &Path, max: u64) -> Result<(Vec<u8>, Metadata), Failure> {
+    // A password that was typed in place of its file's name must not be printed.
+    if !path.is_absolute() {
+        return Err(Failure::new("it must be an absolute path"));
+    }
+    let read = || {
+        let file = File::options().read(true).custom_flags(nix::libc::O_NONBLOCK).open(path)?;
+        let (metadata, mut bytes) = (file.metadata()?, Vec::new());
+        if !metadata.is_file() || metadata.len() > max {
+            return Err(io::Error::other("it is not a small, regular file"));
+        }
+        file.take(max).read_to_end(&mut bytes).map(|_| (bytes, metadata))
+    };
+    read().map_err(|error| {
+        let advice = match error.kind() {
+            io::ErrorKind::PermissionDenied => {
+                format!(". Keep it in /etc/lucia. {}", permission_advice(path))
+            }
+            _ => ". The service cannot see /tmp and home directories, so keep it in /etc/lucia".to_owned(),
+        };
+        Failure::new(format!("cannot read {}: {error}{advice}", path.display()))
+    })
+}
+
+/// Reads a file that only root, this user and this user's own group can read.
+pub(super) fn read_private(path: &Path) -> Result<String, Failure> {
+    let (bytes, metadata) = read_bounded(path, PRIVATE_FILE_MAX)?;
+    let is_open_to_group = metadata.mode() & 0o070 != 0 && ![0, getegid().as_raw()].contains(&metadata.gid());
+    if metadata.mode() & 0o007 != 0 || is_open_to_group || ![0, geteuid().as_raw()].contains(&metadata.uid()) {
+        return Err(Failure::new(format!("other users can read {}. {}", path.display(), permission_advice(path))));
+    }
+    String::from_utf8(bytes).map_err(|_| Failure::new(format!("{} is not UTF-8 text", path.display())))
+}
+
+/// Like [`read_private`], without the final newline.
+pub(super) fn read_secret(path: &Path) -> Result<String, Failure> {
+    match read_private(path)?.trim_end_matches(['\r', '\n']) {
+        "" => Err(Failure::new(format!("{} is empty", path.display()))),
+        secret => Ok(secret.to_owned()),
+    }
+}

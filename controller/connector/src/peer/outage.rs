@@ -1,0 +1,41 @@
+//! A run of failures: when to try again, and one log line at each end.
+
+use std::time::Duration;
+
+use lucia_proto::base::text::escape;
+
+use super::error::PeerError;
+
+const RETRY_FIRST: Duration = Duration::from_secs(5);
+const RETRY_MAX: Duration = Duration::from_secs(600);
+/// A peer cannot make us wait for longer.
+const RETRY_AFTER_MAX: Duration = Duration::from_secs(3600);
+
+#[derive(Debug)]
+pub(crate) struct Outage {
+    /// What the log calls the peer.
+    name: String,
+    failures: u32,
+}
+
+impl Outage {
+    pub(crate) fn new(name: impl Into<String>) -> Self {
+        Self { name: name.into(), failures: 0 }
+    }
+
+    /// Records an attempt. After a failure, returns the pause before the next.
+    pub(crate) fn record<T>(&mut self, result: &Result<T, PeerError>) -> Option<Duration> {
+        let Err(error) = result else {
+            if std::mem::take(&mut self.failures) > 0 {
+                tracing::info!("{} works again", self.name);
+            }
+            return None;
+        };
+        if self.failures == 0 {
+            tracing::warn!("{} is failing: {}", self.name, escape(&error.message));
+        }
+        let pause = RETRY_FIRST.saturating_mul(2_u32.saturating_pow(self.failures)).min(RETRY_MAX);
+        self.failures = self.failures.saturating_add(1);
+        Some(pause.max(error.retry_after.min(RETRY_AFTER_MAX)))
+    }
+}

@@ -1,0 +1,174 @@
+//! `setup`: creates the connector's token, has the controller accept it, and starts the service.
+
+use std::fs;
+use std::net::{Ipv4Addr, SocketAddr};
+use std::os::unix::fs::{PermissionsExt as _, chown};
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::Duration;
+
+use http::Request;
+use http::header::HOST;
+use lucia_daemon::failure::{Failure, OrFailed as _};
+use lucia_daemon::http::Connection;
+use lucia_daemon::random;
+use lucia_durable::{DirRules, FileName, PrivateDir};
+use lucia_people::alerts::ConnectForm;
+use lucia_people::calls::PeopleCall;
+use lucia_people::host_api::HOST_ANSWER_MAX;
+use lucia_people::token::TokenSecret;
+use lucia_proto::base::digest::Digest;
+use lucia_proto::pki::chain::Root;
+use nix::unistd::User;
+use serde::Deserialize;
+use tokio::net::UnixStream;
+
+use crate::config::credentials::Credentials;
+use crate::config::{DEFAULT_FILE, TEMPLATE};
+use crate::controller::Controller;
+use crate::peer::{PeerError, in_time, require_success, with_json};
+
+pub(crate) const USER: &str = "lucia-connector";
+const CONTROLLER_FILE: &str = "/etc/lucia/controller.toml";
+const POLL: Duration = Duration::from_secs(2);
+/// Ten minutes, for an owner to run one command.
+const POLLS_MAX: usize = 300;
+
+/// What `setup` needs of the controller's settings.
+#[derive(Deserialize)]
+#[serde(rename_all = "kebab-case")]
+struct LocalController {
+    names: Vec<String>,
+    listen: Option<SocketAddr>,
+    root_file: Option<PathBuf>,
+    socket: Option<PathBuf>,
+}
+
+/// Without a `remote` controller's URL and root, it uses the controller on this host. It is safe to repeat.
+pub(crate) async fn run(remote: Option<(String, Digest)>, print: fn(&str)) -> Result<(), Failure> {
+    let settings = Path::new(DEFAULT_FILE);
+    let user =
+        User::from_name(USER)?.ok_or_else(|| Failure::new(format!("{USER} has no user. Run: systemd-sysusers")))?;
+    let former =
+        fs::read_to_string(Credentials::path(settings)).ok().and_then(|text| toml::from_str::<Credentials>(&text).ok());
+    let (controller, address, root_sha256, socket) = match remote {
+        Some((url, root_sha256)) => (url, None, root_sha256, None),
+        None => read_local_controller().map(|(url, address, root, socket)| (url, Some(address), root, Some(socket)))?,
+    };
+    let mut credentials =
+        Credentials { controller, address, root_sha256, token: TokenSecret::from_random(&*random::bytes()?) };
+    let mut controller = Controller::new(&credentials)?;
+    controller
+        .root()
+        .await
+        .or_failed(format!("nothing was changed: cannot use the controller at {}", credentials.controller))?;
+    if former.as_ref().is_some_and(|former| former.root_sha256 != credentials.root_sha256) {
+        return Err(Failure::new(format!(
+            "this connector belongs to another fleet. To move it, stop it, and delete {} and the files in \
+             /var/lib/lucia/connector",
+            Credentials::path(settings).display()
+        )));
+    }
+
+    // A token that was revoked may have leaked, so it is never registered again.
+    if let Some(Credentials { token, .. }) = former {
+        let with_former_token = Credentials { token, ..credentials.clone() };
+        let mut accepting = Controller::new(&with_former_token)?;
+        match accepting.fetch_names().await {
+            Ok(_) => (credentials, controller) = (with_former_token, accepting),
+            Err(error) if error.status == Some(403) => {}
+            Err(error) => return Err(Failure::with_context("nothing was changed: cannot use the controller", error)),
+        }
+    }
+
+    if !settings.exists() {
+        write_file(settings, TEMPLATE)?;
+    }
+    write_file(&Credentials::path(settings), &toml::to_string(&credentials)?)?;
+    for path in [settings, &Credentials::path(settings)] {
+        chown(path, Some(0), Some(user.gid.as_raw()))?;
+        fs::set_permissions(path, fs::Permissions::from_mode(0o640))?;
+    }
+    match socket {
+        Some(socket) => register(&socket, credentials.token.digest())
+            .await
+            .or_failed("the controller did not accept the connector")?,
+        None => wait_for_owner(&mut controller, credentials.token.digest(), print).await?,
+    }
+    start_service()?;
+    print(&format!(
+        "The connector is running.\nNext: add a receiver, [dns] or [dhcp] to {DEFAULT_FILE}, and run: sudo systemctl restart {USER}"
+    ));
+    Ok(())
+}
+
+/// Returns its URL, its address, the SHA-256 of its root, and its socket.
+fn read_local_controller() -> Result<(String, SocketAddr, Digest, PathBuf), Failure> {
+    let advice = format!(
+        "cannot read {CONTROLLER_FILE}. If this is not the site's host, run: sudo lucia-connector setup URL --root-sha256 \
+         HEX, with the values that servers join with"
+    );
+    let local: LocalController = toml::from_str(&fs::read_to_string(CONTROLLER_FILE).or_failed(advice)?)?;
+    let root_file = local.root_file.unwrap_or_else(|| "/etc/lucia/root.pem".into());
+    let root =
+        Root::from_pem(&fs::read_to_string(&root_file).or_failed(format!("cannot read {}", root_file.display()))?)?;
+    let mut address = local.listen.unwrap_or_else(|| (Ipv4Addr::UNSPECIFIED, 8443).into());
+    if address.ip().is_unspecified() {
+        address.set_ip(Ipv4Addr::LOCALHOST.into());
+    }
+    let name = local.names.first().ok_or_else(|| Failure::new(format!("{CONTROLLER_FILE} has no names")))?;
+    let host = if name.contains(':') { format!("[{name}]") } else { name.clone() };
+    let socket = local.socket.unwrap_or_else(|| "/run/lucia/controller.sock".into());
+    Ok((format!("https://{host}:{}", address.port()), address, root.sha256(), socket))
+}
+
+fn write_file(path: &Path, text: &str) -> Result<(), Failure> {
+    let dir = PrivateDir::create(path.parent().unwrap_or(path), DirRules { mode: 0o755, ..DirRules::private() })?;
+    let name = FileName::new(&path.file_name().unwrap_or_default().to_string_lossy())?;
+    Ok(dir.replace(&name, text.as_bytes(), 0o600)?)
+}
+
+async fn register(socket: &Path, token_sha256: Digest) -> Result<(), PeerError> {
+    let body = serde_json::to_vec(&ConnectForm { token_sha256 }).map_err(Failure::from)?;
+    let request = with_json(Request::post(PeopleCall::Connect.path()).header(HOST, "localhost")).body(body);
+    let stream = UnixStream::connect(socket).await.or_failed(format!("cannot connect to {}", socket.display()))?;
+    let mut connection = Connection::start(Box::new(stream)).await?;
+    in_time(async {
+        require_success(connection.send(request.map_err(Failure::from)?, HOST_ANSWER_MAX).await?).map(drop)
+    })
+    .await
+}
+
+async fn wait_for_owner(controller: &mut Controller, token_sha256: Digest, print: fn(&str)) -> Result<(), Failure> {
+    for attempt in 0..POLLS_MAX {
+        match controller.fetch_names().await {
+            Ok(_) => return Ok(()),
+            Err(error) if attempt > 0 || error.status == Some(403) => {}
+            Err(error) => return Err(Failure::with_context("cannot use the controller", error)),
+        }
+        if attempt == 0 {
+            print(&format!(
+                "On an owner's computer, run:\n  luciactl alerts connect {token_sha256}\nWaiting for that..."
+            ));
+        }
+        tokio::time::sleep(POLL).await;
+    }
+    Err(Failure::new("no owner has accepted the connector within 10 min. Run this command again"))
+}
+
+#[expect(clippy::disallowed_methods, reason = "setup is root's command at a terminal; the service starts no program")]
+fn start_service() -> Result<(), Failure> {
+    for action in ["enable", "restart"] {
+        if !Command::new("systemctl")
+            .args(["--quiet", action, USER])
+            .status()
+            .or_failed("cannot run systemctl")?
+            .success()
+        {
+            return Err(Failure::new(
+                "the connector is set up, but did not start. To see why: sudo lucia-connector check-config",
+            ));
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,371 @@
+//! Which messages are sent, and when: a simulated fleet, polled every 5 s as the daemon does.
+
+use std::time::Duration;
+
+use lucia_people::alerts::{DeliveryState, ReceiverName, TestRequest};
+use lucia_people::node_status::OFFLINE_AFTER;
+use lucia_proto::base::limits::HEARTBEAT_FRESH;
+
+use super::*;
+use crate::alerts::conditions::{Delays, Observation, RestartCounter};
+use crate::alerts::text::{body, title};
+use crate::alerts::{Alerting, Route, SavedAlerts};
+use crate::peer::PeerError;
+
+const MINUTE: u64 = 60;
+const HOUR: u64 = 3600;
+
+struct AlertWorld {
+    now: UnixTime,
+    /// Absent while the controller is down.
+    started_at: Option<UnixTime>,
+    nodes: Vec<NodeSnapshot>,
+    /// The nodes below this index send no heartbeats.
+    silent: usize,
+    settings: String,
+    receivers: Vec<ReceiverName>,
+    failing: Option<&'static str>,
+    /// Receivers refuse a message with this in its title.
+    refused: Option<&'static str>,
+    /// Whether retries are backing off.
+    is_waiting: bool,
+    alerting: Alerting,
+    restarts: RestartCounter,
+    disk: String,
+    /// Each delivered message, with its receiver and the seconds since the start.
+    sent: Vec<(String, u64, Message)>,
+}
+
+impl AlertWorld {
+    fn new(nodes: u64) -> Self {
+        Self::with_receivers(nodes, &[("phone", "")])
+    }
+
+    fn with_receivers(nodes: u64, receivers: &[(&str, &str)]) -> Self {
+        let table =
+            |(name, filter): &(&str, &str)| format!("[alerts.{name}]\nslack = 'https://example.org'\n{filter}\n");
+        let mut world = Self {
+            now: START,
+            started_at: Some(START.minus(Duration::from_secs(HOUR))),
+            nodes: (1..=nodes).map(|number| online(number, START)).collect(),
+            silent: 0,
+            settings: format!("time-zone = 'UTC'\n{}", receivers.iter().map(table).collect::<String>()),
+            receivers: receivers.iter().map(|(name, _)| name.parse().unwrap()).collect(),
+            failing: None,
+            refused: None,
+            is_waiting: false,
+            restarts: RestartCounter::resume(&[]),
+            alerting: Alerting::new(SavedAlerts::default(), [].into(), Delays::new(OFFLINE_AFTER)),
+            disk: serde_json::to_string(&SavedAlerts::default()).unwrap(),
+            sent: Vec::new(),
+        };
+        world.restart_connector();
+        world
+    }
+
+    fn restart_connector(&mut self) {
+        let receivers = parse_settings(&self.settings).receivers.into_iter();
+        let routes = receivers.map(|(name, it)| (name, Route { protocol: "slack", filter: it.filter })).collect();
+        self.alerting = Alerting::new(serde_json::from_str(&self.disk).unwrap(), routes, Delays::new(OFFLINE_AFTER));
+        self.restarts = RestartCounter::resume(&self.alerting.report(self.now).alerts.first);
+    }
+
+    fn set_problem(&mut self, index: usize, kind: Option<AlertKind>) {
+        self.nodes[index].findings = kind.iter().map(|kind| finding(*kind, &kind.to_string())).collect();
+    }
+
+    /// Returns the titles that the first receiver gets in these seconds.
+    fn run(&mut self, seconds: u64) -> Vec<String> {
+        let before = self.sent.len();
+        (0..seconds / 5).for_each(|_| self.tick());
+        let new = self.sent[before..].iter().filter(|(to, ..)| to == self.receivers[0].as_str());
+        new.map(|(.., message)| title(&message.notification)).collect()
+    }
+
+    fn tick(&mut self) {
+        self.now = self.now.plus(Duration::from_secs(5));
+        let (now, elapsed) = (self.now, self.now.since(START).as_secs());
+        for (index, node) in self.nodes.iter_mut().enumerate() {
+            // Each node has its own moment in the 30 s between heartbeats.
+            if index >= self.silent && self.started_at.is_some() && (elapsed / 5 + index as u64).is_multiple_of(6) {
+                node.last_seen_at = Some(now);
+            }
+            let is_fresh = now.since(node.last_seen_at.unwrap()) <= HEARTBEAT_FRESH;
+            if node.state != Liveness::Left {
+                node.state = if is_fresh { Liveness::Online } else { Liveness::Stale };
+            }
+        }
+        let fleet = self.started_at.map(|at| snapshot(&self.nodes, at, now)).ok_or_else(|| PeerError::new("refused"));
+        let crash_loop =
+            fleet.as_ref().ok().and_then(|fleet| self.restarts.update(fleet, Delays::new(OFFLINE_AFTER), now));
+        let own: Vec<_> = self.alerting.receiver_findings().chain(crash_loop).collect();
+        self.alerting.observe(&Observation::new(fleet.as_ref(), own, Delays::new(OFFLINE_AFTER), now), now);
+        for name in &self.receivers {
+            let mut is_waiting = self.is_waiting;
+            while let Some(message) = self.alerting.next_message(name, is_waiting, now) {
+                let is_refused = self.refused.is_some_and(|part| title(&message.notification).contains(part));
+                let problem = (is_refused || self.failing == Some(name.as_str()))
+                    .then(|| PeerError { status: is_refused.then_some(400), ..PeerError::new("no") });
+                self.alerting.record_attempt(name, &message, problem.as_ref(), now);
+                if problem.is_some() {
+                    is_waiting = true;
+                    continue;
+                }
+                self.sent.push((name.to_string(), elapsed, message));
+            }
+        }
+        self.alerting.save_if_dirty(|saved| serde_json::to_string(saved).map(|text| self.disk = text)).unwrap();
+    }
+}
+
+const NOTHING: [&str; 0] = [];
+
+// spec: AL-1, AL-2
+#[test]
+fn offline_node_that_then_flaps_causes_two_messages() {
+    let mut world = AlertWorld::new(3);
+    world.silent = 1;
+    assert_eq!(world.run(10 * MINUTE - 5), NOTHING);
+    assert_eq!(world.run(5), ["web-1: offline"]);
+    for _ in 0..10 {
+        world.silent = 0;
+        assert_eq!(world.run(MINUTE), NOTHING);
+        world.silent = 1;
+        assert_eq!(world.run(3 * MINUTE), NOTHING);
+    }
+    world.silent = 0;
+    assert_eq!(world.run(5 * MINUTE), NOTHING);
+    assert_eq!(world.run(HOUR), ["Resolved after 50 min: web-1: offline"]);
+    let ids: Vec<_> = world.sent.iter().map(|(.., message)| message.notification.data.first[0].id).collect();
+    assert_eq!(ids[0], ids[1]);
+}
+
+// spec: AL-3
+#[test]
+fn three_hundred_nodes_cause_two_messages() {
+    let mut world = AlertWorld::new(300);
+    world.run(MINUTE);
+    world.silent = 300;
+    assert_eq!(world.run(12 * MINUTE), ["300 nodes: offline"]);
+    assert!(body(&world.sent[0].2.notification).contains("web-9, web-10, "));
+    // They come back over three minutes, as their retries fall due.
+    for silent in (0..300).step_by(50).rev() {
+        world.silent = silent;
+        assert_eq!(world.run(30), NOTHING);
+    }
+    assert_eq!(world.run(7 * MINUTE), ["Resolved: 300 nodes: offline"]);
+
+    let mut few = AlertWorld::new(4);
+    few.silent = 4;
+    assert_eq!(few.run(12 * MINUTE).len(), 4);
+}
+
+// spec: AL-1
+#[test]
+fn reboots_and_short_problems_send_nothing() {
+    let mut world = AlertWorld::new(1);
+    for _ in 0..3 {
+        world.set_problem(0, Some(AlertKind::ServicesFailed));
+        assert_eq!(world.run(5), NOTHING);
+        world.set_problem(0, None);
+        (world.silent, world.nodes[0].undetermined) = (1, [AlertKind::ServicesFailed.name()].into_iter().collect());
+        assert_eq!(world.run(8 * MINUTE), NOTHING);
+        world.nodes[0].undetermined = Default::default();
+        world.silent = 0;
+        world.set_problem(0, Some(AlertKind::ServicesFailed));
+        assert_eq!(world.run(2 * MINUTE), NOTHING);
+        world.set_problem(0, None);
+        assert_eq!(world.run(5), NOTHING);
+    }
+    world.set_problem(0, Some(AlertKind::ServicesFailed));
+    assert_eq!(world.run(2 * MINUTE + 5), ["web-1: services-failed"]);
+}
+
+// spec: AL-4
+#[test]
+fn stopped_controller_alerts_and_nodes_get_their_delay_again() {
+    let mut world = AlertWorld::new(2);
+    world.set_problem(1, Some(AlertKind::DiskFull));
+    assert_eq!(world.run(3 * MINUTE), ["web-2: disk-full"]);
+    world.started_at = None;
+    assert_eq!(world.run(HOUR), ["controller down"]);
+    (world.started_at, world.silent) = (Some(world.now), 1);
+    assert_eq!(world.run(10 * MINUTE - 5), ["Resolved after 1 h: controller down"]);
+    assert_eq!(world.run(5), ["web-1: offline"]);
+}
+
+// spec: AL-4
+#[test]
+fn crash_loop_alerts_and_hides_no_problem() {
+    let (mut world, mut titles) = (AlertWorld::new(1), Vec::new());
+    world.set_problem(0, Some(AlertKind::Frozen));
+    for round in 0..40 {
+        if round == 20 {
+            world.restart_connector();
+        }
+        titles.extend(world.run(if round < 20 { MINUTE } else { 3 * MINUTE }));
+        world.started_at = None;
+        titles.extend(world.run(5));
+        world.started_at = Some(world.now);
+    }
+    assert_eq!(titles, ["web-1: frozen", "controller keeps restarting"]);
+    assert!(world.run(HOUR).iter().map(|title| title.starts_with("Resolved")).eq([true]));
+}
+
+// spec: AL-5
+#[test]
+fn node_that_leaves_resolves_nothing() {
+    let mut world = AlertWorld::new(1);
+    world.silent = 1;
+    assert_eq!(world.run(HOUR), ["web-1: offline"]);
+    world.nodes[0].state = Liveness::Left;
+    assert_eq!(world.run(HOUR), NOTHING);
+    world.nodes.clear();
+    assert_eq!(world.run(HOUR), ["Closed, node removed: web-1: offline"]);
+}
+
+// spec: AL-5
+#[test]
+fn unknown_state_closes_no_alert() {
+    let mut world = AlertWorld::new(2);
+    (0..2).for_each(|index| world.set_problem(index, Some(AlertKind::DiskFull)));
+    assert_eq!(world.run(3 * MINUTE).len(), 2);
+    (0..2).for_each(|index| world.set_problem(index, None));
+    world.nodes[1].undetermined = [AlertKind::DiskFull.name()].into_iter().collect();
+    world.silent = 1;
+    assert_eq!(world.run(HOUR), ["web-1: offline"]);
+    world.nodes.pop();
+    assert_eq!(world.run(6 * MINUTE), ["Closed, node removed: web-2: disk-full"]);
+}
+
+// spec: AL-6
+#[test]
+fn only_a_problem_that_outlasts_its_mute_is_sent() {
+    let mut world = AlertWorld::new(2);
+    world.nodes.iter_mut().for_each(|node| node.muted = true);
+    world.silent = 2;
+    assert_eq!(world.run(HOUR), NOTHING);
+    world.silent = 1;
+    assert_eq!(world.run(MINUTE), NOTHING);
+    world.nodes.iter_mut().for_each(|node| node.muted = false);
+    assert_eq!(world.run(HOUR), ["web-1: offline"]);
+}
+
+// spec: AL-7
+#[test]
+fn receivers_filter_by_severity_name_label_and_time() {
+    let filters = [
+        ("night", "quiet-hours = ['Sun 23:00-01:00', 'Tue-Sat 00:00-24:00']"),
+        ("severe", "min-severity = 'critical'"),
+        ("only", "only = ['disk-full']"),
+        ("except", "except = ['disk-full']"),
+        ("label", "labels = 'role=db'"),
+    ];
+    let mut world = AlertWorld::with_receivers(3, &filters);
+    world.nodes[2].labels = serde_json::from_str(r#"{"role": "db"}"#).unwrap();
+    world.silent = 1;
+    world.set_problem(1, Some(AlertKind::DiskFull));
+    world.set_problem(2, Some(AlertKind::RebootRequired));
+    assert_eq!(world.run(30 * MINUTE), NOTHING);
+    let nodes_of = |name: &str| {
+        let messages = world.sent.iter().filter(|(to, ..)| to == name);
+        messages
+            .map(|(.., it)| it.notification.data.first[0].node.as_ref().unwrap().hostname.to_string())
+            .collect::<Vec<_>>()
+    };
+    assert_eq!(
+        ["severe", "only", "except", "label"].map(|name| nodes_of(name).join(" ")),
+        ["web-1", "web-2", "web-3 web-1", "web-3"]
+    );
+    world.set_problem(1, None);
+    assert_eq!(world.run(30 * MINUTE - 5), NOTHING);
+    assert_eq!(world.run(5), ["web-1: offline", "web-3: reboot-required"]);
+}
+
+// spec: AL-8
+#[test]
+fn beyond_thirty_an_hour_messages_arrive_as_a_digest() {
+    let mut world = AlertWorld::new(50);
+    for index in 0..50 {
+        world.set_problem(index, Some(AlertKind::DiskFull));
+        world.run(65);
+    }
+    world.run(HOUR);
+    for (_, at, _) in &world.sent {
+        assert!(world.sent.iter().filter(|(_, other, _)| (*at..at + HOUR).contains(other)).count() <= 30);
+    }
+    let last = &world.sent.last().unwrap().2.notification;
+    assert_eq!((last.kind, last.data.count, world.sent.len()), (NotificationKind::Digest, 20, 31));
+    assert_eq!(world.sent.iter().map(|(.., it)| it.notification.data.count).sum::<u32>(), 50);
+}
+
+// spec: AL-9
+#[test]
+fn open_alerts_and_unsent_messages_survive_a_restart() {
+    let mut world = AlertWorld::new(1);
+    (world.silent, world.failing) = (1, Some("phone"));
+    assert_eq!(world.run(11 * MINUTE), NOTHING);
+    let attempted = world.alerting.report(world.now).deliveries[0].id;
+    world.restart_connector();
+    world.failing = None;
+    assert_eq!(world.run(MINUTE), ["web-1: offline"]);
+    assert_eq!(world.sent[0].2.id, attempted);
+    world.restart_connector();
+    assert_eq!(world.run(HOUR), NOTHING);
+    world.silent = 0;
+    assert_eq!(world.run(6 * MINUTE), ["Resolved after 1 h 12 min: web-1: offline"]);
+}
+
+// spec: AL-10
+#[test]
+fn failing_receiver_and_dropped_messages_reach_the_others() {
+    let mut world = AlertWorld::with_receivers(1, &[("phone", ""), ("chat", "")]);
+    (world.silent, world.failing) = (1, Some("chat"));
+    assert_eq!(world.run(24 * HOUR), ["web-1: offline", "receiver chat is failing"]);
+    assert_eq!(world.run(15 * MINUTE), ["1 message for chat dropped"]);
+    let report = world.alerting.report(world.now);
+    assert!(report.deliveries.iter().any(|delivery| delivery.state == DeliveryState::Dropped));
+    world.failing = None;
+    assert_eq!(world.run(6 * MINUTE).iter().filter(|title| title.starts_with("Resolved")).count(), 2);
+    assert!(world.sent.iter().any(|(to, _, it)| to == "chat" && title(&it.notification) == "web-1: offline"));
+}
+
+// spec: AL-8
+#[test]
+fn controller_cannot_flood_a_receiver_with_tests() {
+    let mut world = AlertWorld::new(0);
+    for number in 0..=u8::MAX {
+        let test = TestRequest { id: Digest::of(&[number / 2]), receiver: "phone".parse().unwrap() };
+        world.alerting.request_test(&test, world.now);
+        world.run(5);
+    }
+    assert_eq!(world.sent.len(), 30);
+    assert_ne!(world.sent[0].2.id, world.sent[1].2.id);
+}
+
+// spec: AL-10
+#[test]
+fn refused_message_does_not_block_other_alerts() {
+    let mut world = AlertWorld::new(2);
+    world.refused = Some("disk");
+    world.set_problem(1, Some(AlertKind::DiskFull));
+    assert_eq!(world.run(3 * MINUTE), NOTHING);
+    world.set_problem(1, None);
+    (world.silent, world.is_waiting) = (1, true);
+    assert_eq!(world.run(10 * MINUTE), ["web-1: offline"]);
+    (world.refused, world.is_waiting) = (None, false);
+    assert_eq!(world.run(5), ["web-2: disk-full", "Resolved after 3 min: web-2: disk-full"]);
+}
+
+// spec: AL-11
+#[test]
+fn heartbeat_url_waits_only_for_alerts_that_fail() {
+    let mut world = AlertWorld::new(1);
+    world.failing = Some("phone");
+    world.alerting.request_test(&TestRequest { id: Digest::ZERO, receiver: "phone".parse().unwrap() }, world.now);
+    world.run(MINUTE);
+    assert!(world.alerting.can_deliver());
+    world.silent = 1;
+    world.run(11 * MINUTE);
+    assert!(!world.alerting.can_deliver());
+}

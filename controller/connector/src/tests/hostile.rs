@@ -1,0 +1,110 @@
+//! A controller that lies.
+
+use std::time::Duration;
+
+use lucia_daemon::failure::Failure;
+use lucia_people::owner_api::NamesView;
+use lucia_proto::base::limits::LIST_AGE_MAX;
+use lucia_proto::orders::lists::{ListPayload, NamedNode, SignedNames};
+use lucia_proto::test_support::soak::{random_below, rounds};
+use lucia_proto::test_support::{TestCa, key};
+
+use super::sequences::ModelServer;
+use super::*;
+use crate::records::fleet::AddressTracker;
+use crate::records::names::NameList;
+
+thread_local!(static CA: TestCa = TestCa::new(START));
+
+fn payload(number: u64, time: UnixTime, nodes: &[u64]) -> ListPayload<NamedNode> {
+    let entry = |number: &u64| NamedNode { id: node_id(*number), hostname: format!("web-{number}").parse().unwrap() };
+    ListPayload { fleet: CA.with(|ca| ca.root().sha256()), number, time, entries: nodes.iter().map(entry).collect() }
+}
+
+pub(super) fn names_view(number: u64, time: UnixTime, nodes: &[u64]) -> NamesView {
+    let list = payload(number, time, nodes);
+    CA.with(|ca| NamesView {
+        names: SignedNames::sign(&list, &ca.worker_key).ok(),
+        bundle: Some(ca.signed_bundle(1, START)),
+    })
+}
+
+pub(super) fn verified_names(view: &NamesView, current: Option<&NameList>, now: UnixTime) -> Result<NameList, Failure> {
+    NameList::verify(view, &CA.with(TestCa::root), current, now)
+}
+
+// spec: DN-7
+#[test]
+fn only_a_newer_list_of_the_worker_is_accepted() {
+    let current = verified_names(&names_view(5, START, &[1, 2]), None, START).unwrap();
+    let (newer, other) = (|| names_view(6, START, &[1]), TestCa::with_keys(START, 50));
+    let signed_by = |key| SignedNames::sign(&payload(6, START, &[1]), key).ok();
+    let (stranger, other_fleet) = (key(99), ListPayload { fleet: Digest::ZERO, ..payload(6, START, &[1]) });
+    for (what, view) in [
+        ("older", names_view(4, START, &[1])),
+        ("same number", names_view(5, START, &[1])),
+        ("outdated", names_view(6, START.minus(2 * LIST_AGE_MAX), &[1])),
+        ("absent", NamesView { names: None, ..newer() }),
+        ("another key", NamesView { names: signed_by(&stranger), ..newer() }),
+        (
+            "another root",
+            NamesView { names: signed_by(&other.worker_key), bundle: Some(other.signed_bundle(2, START)) },
+        ),
+        (
+            "another fleet",
+            NamesView { names: CA.with(|ca| SignedNames::sign(&other_fleet, &ca.worker_key).ok()), ..newer() },
+        ),
+    ] {
+        assert!(verified_names(&view, Some(&current), START).is_err(), "{what}");
+    }
+    assert!(verified_names(&newer(), Some(&current), START).is_ok());
+}
+
+fn random_report(number: u64, now: UnixTime) -> NodeSnapshot {
+    let addresses = ["10.0.0.1", "10.0.0.2", "10.0.0.3", "10.0.1.1", "8.8.8.8", "::ffff:10.0.0.1", "fd00::1"];
+    let own = addresses[usize::try_from(random_below(7)).unwrap()].parse().ok();
+    NodeSnapshot {
+        hostname: "bank".parse().unwrap(),
+        address: own,
+        local_address: own,
+        mac_address: mac(random_below(4)).parse().ok(),
+        frozen: random_below(9) == 0,
+        ..online(number, now)
+    }
+}
+
+// spec: DN-8
+#[tokio::test]
+async fn controller_can_neither_add_a_name_nor_delete_one() {
+    let names = verified_names(&names_view(1, START, &[1, 2]), None, START).unwrap();
+    let seen = (1..=3).map(|number| (mac(number), address(number))).collect();
+    let (mut dns, mut dhcp) = (ModelServer::<true>::default(), ModelServer::<false> { seen, ..ModelServer::default() });
+    let (mut tracker, mut claims) = (AddressTracker::new(Duration::ZERO), [Vec::new(), Vec::new()]);
+    for round in 0..rounds(500, 10_000) {
+        let nodes: Vec<_> = match round {
+            0 => vec![online(1, START), online(2, START)],
+            _ => (0..random_below(5)).map(|_| random_report(random_below(4), START)).collect(),
+        };
+        let is_up = round % 9 != 8;
+        let fleet = tracker.update(&names, Some(&snapshot(&nodes, START, START)).filter(|_| is_up), START);
+        pass(&mut dns, &fleet, &mut claims[0]).await;
+        pass(&mut dhcp, &fleet, &mut claims[1]).await;
+        let mut found: Vec<_> = dns.records.iter().map(|record| record.name.as_str()).collect();
+        found.sort_unstable();
+        assert_eq!(found, ["web-1.lan.example.org", "web-2.lan.example.org"]);
+        assert!(dns.records.iter().all(|record| (1..=3).any(|last| record.address == address(last))), "{dns:?}");
+        assert_eq!(dhcp.writes, 2);
+    }
+}
+
+// spec: DN-7
+#[test]
+fn no_address_changes_under_a_list_older_than_a_day() {
+    let names = verified_names(&names_view(1, START, &[1]), None, START).unwrap();
+    let is_used = |now| {
+        let fleet =
+            AddressTracker::new(Duration::ZERO).update(&names, Some(&snapshot(&[online(1, now)], START, now)), now);
+        matches!(fleet[0].address, NodeAddress::Stable(_))
+    };
+    assert_eq!([0, 1].map(|more| is_used(START.plus(LIST_AGE_MAX + Duration::from_secs(more)))), [true, false]);
+}

@@ -1,0 +1,87 @@
+//! Invalid settings and unprotected files.
+
+use std::fs;
+use std::os::unix::fs::PermissionsExt as _;
+
+use lucia_proto::base::text::error_chain;
+
+use super::*;
+use crate::config::TEMPLATE;
+use crate::state::StateDir;
+
+fn refusal(text: &str) -> String {
+    error_chain(&*Config::parse(text).err().unwrap_or_else(|| panic!("accepted: {text}")))
+}
+
+// spec: AL-20
+#[test]
+fn errors_name_the_setting_and_never_its_value() {
+    let ntfy = "[alerts.a]\nntfy = 'https://example.org/SECRET'\n";
+    let dns = "[dns]\nadguard = 'https://example.org'\n";
+    for (text, named) in [
+        ("offline-after = '11m'".to_owned(), "offline-after"),
+        ("heartbeat-url = 'SECRET'".to_owned(), "heartbeat-url"),
+        ("time-zone = 'SECRET'".to_owned(), "time-zone"),
+        ("[alerts.a]\nslack = https://example.org/SECRET".to_owned(), "slack"),
+        ("[alerts.a]\nslack = 'http://8.8.8.8/SECRET'".to_owned(), "alerts.a.slack"),
+        ("[alerts.a]\nslack = 'https://me:SECRET@example.org'".to_owned(), "alerts.a.slack"),
+        ("[alerts.a]\nwebhook = 'https://example.org/SECRET'".to_owned(), "alerts.a.secret-file"),
+        ("[alerts.a]\nntfy = 'https://example.org'".to_owned(), "alerts.a.ntfy"),
+        ("[alerts.a]\nemail = 'SECRET'\nsmtp = 'smtp://example.org'".to_owned(), "alerts.a.email"),
+        (format!("{ntfy}slack = 'https://example.org'"), "[alerts.a]"),
+        (format!("{ntfy}password = 'SECRET'"), "password"),
+        (format!("{ntfy}user = 'me'\npassword-file = 'SECRET'"), "alerts.a.password-file"),
+        (format!("{ntfy}time-zone = 'UTC'"), "top of the file"),
+        ("[alerts]\nntfy = 'https://example.org/SECRET'".to_owned(), "[alerts.phone]"),
+        (format!("{ntfy}insecure = true"), "insecure"),
+        (format!("{ntfy}except = 'SECRET'"), "except"),
+        (format!("{ntfy}min-severity = 'SECRET'"), "min-severity"),
+        (format!("{ntfy}only = ['disk']"), "alerts.a.only"),
+        (format!("{ntfy}quiet-hours = ['22:00-25:00']"), "alerts.a.quiet-hours"),
+        (format!("{ntfy}certificate-sha256 = 'ab'"), "alerts.a.certificate-sha256"),
+        (format!("{dns}domain = 'lan'\nnetworks = []"), "dns.networks"),
+        (format!("{dns}domain = '*.lan'\nnetworks = ['10.0.0.0/8']"), "dns.domain"),
+        ("[dhcp]\nunifi = 'https://example.org'\nnetworks = ['10.0.0.0/8']".to_owned(), "api-key-file"),
+    ] {
+        let message = refusal(&text);
+        assert!(message.contains(named) && !message.contains("SECRET"), "{text}: {message}");
+    }
+}
+
+// spec: AL-20
+#[test]
+fn every_example_is_valid_unless_others_can_read_it() {
+    let scratch = Scratch::new("settings").unwrap();
+    let secret = scratch.path().join("secret");
+    fs::write(&secret, format!("whsec_{}\n", "A".repeat(32))).unwrap();
+    let is_setting = |line: &&str| line.starts_with('#') && !line.starts_with("# ") && !line.starts_with("#ca-file");
+    let uncomment = |line: &str| match line[1..].split_once("-file = ") {
+        Some((name, _)) => format!("{name}-file = {secret:?}\n"),
+        None => format!("{}\n", &line[1..]),
+    };
+    let text: String = TEMPLATE.lines().filter(is_setting).map(uncomment).collect();
+    assert!(refusal(&text).contains(&format!("chmod 640 {}", secret.display())));
+    fs::set_permissions(&secret, fs::Permissions::from_mode(0o640)).unwrap();
+    assert_eq!((parse_settings(&text).receivers.len(), parse_settings(TEMPLATE).receivers.len()), (4, 0));
+}
+
+// spec: AL-9
+#[test]
+fn damaged_or_newer_state_is_refused_by_name() {
+    let scratch = Scratch::new("state").unwrap();
+    let (dir, file) = (scratch.path().join("state"), crate::alerts::FILE);
+    let state = StateDir::open(&dir).unwrap();
+    state.write(file, &crate::alerts::SavedAlerts::default()).unwrap();
+    for text in ["{", r#"{"schemaVersion":1,"state":7}"#, r#"{"schemaVersion":2}"#] {
+        fs::write(dir.join(file.name), text).unwrap();
+        assert!(error_chain(&*state.read::<crate::alerts::SavedAlerts>(file).unwrap_err()).contains(file.name));
+    }
+}
+
+// spec: AL-30
+#[test]
+fn guide_lists_every_alert_with_its_severity() {
+    let guide = include_str!("../../../../docs/alert-rules.md");
+    let missing = AlertKind::ALL.iter().filter(|kind| !guide.contains(&format!("| `{kind}` | {} |", kind.severity())));
+    assert_eq!(missing.collect::<Vec<_>>(), Vec::<&AlertKind>::new());
+}

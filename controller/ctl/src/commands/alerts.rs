@@ -1,0 +1,274 @@
+//! `alerts`: what the connector reports, test messages, mutes, and the connector's credential.
+
+use std::time::Duration;
+
+use clap::{Args, Subcommand};
+use lucia_people::alerts::kinds::Severity;
+use lucia_people::alerts::{
+    Alert, AlertsView, ConnectForm, ConnectorReport, Delivery, DeliveryState, MUTE_MAX, Mute, MuteForm, MuteView,
+    ReceiverName, ReceiverStatus, TestForm, TestRequest,
+};
+use lucia_people::calls::PeopleCall;
+use lucia_people::display::actor_display_name;
+use lucia_people::records::{NodeRecord, RecordState};
+use lucia_proto::base::digest::Digest;
+use lucia_proto::base::text::{escape, format_duration, parse_duration};
+
+use crate::output::print_note;
+use crate::output::table::{PrintedRow, Screen, Tone, plain_cell, plain_cell_or, render_table_or_message};
+use crate::output::text::{format_time_left, wrapped};
+use crate::problem::{FAILED, Failure, UNAVAILABLE, problems};
+use crate::select::{NodeChoice, single_list};
+use crate::session::Session;
+
+const POLL: Duration = Duration::from_secs(1);
+/// The connector calls every 5 s, and may have to finish another attempt first.
+const POLLS_MAX: usize = 45;
+const POLLS_USUAL: usize = 7;
+const DELIVERIES_SHOWN: usize = 10;
+
+problems! {
+    enum AlertsError {
+        NoReport(why: String) = "connector_unavailable", UNAVAILABLE, ["{why}"];
+        NotDelivered(receiver: ReceiverName, why: String) = "not_delivered", FAILED,
+            ["the test for {receiver} failed: {}.", escape(why.trim_end_matches('.'))],
+            ["Its settings are under [alerts.{receiver}] in /etc/lucia/connector.toml. After a change, run on that host: \
+                 sudo systemctl restart lucia-connector"];
+        NoResult = "connector_unavailable", UNAVAILABLE, ["the connector has not reported the test's result"],
+            ["check on its host: systemctl status lucia-connector"];
+    }
+}
+
+/// Show alerts, DNS records and DHCP reservations, or mute a node.
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Examples:
+  luciactl alerts
+  luciactl alerts test phone
+  luciactl alerts mute web-1 --for 2h
+
+Alerts are sent by lucia-connector, and its settings name the receivers.")]
+pub(crate) struct AlertsArgs {
+    #[command(subcommand)]
+    verb: Option<AlertsVerb>,
+}
+
+#[derive(Debug, Subcommand)]
+enum AlertsVerb {
+    /// Send a test message to a receiver, and wait for the result.
+    #[command(after_help = "Example:\n  luciactl alerts test phone")]
+    Test {
+        /// The receiver's name in the connector's settings.
+        name: ReceiverName,
+    },
+    /// Send no new alerts about some nodes for a while.
+    ///
+    /// A problem that outlasts the mute is sent when it expires.
+    #[command(
+        after_help = "Examples:\n  luciactl alerts mute web-1 --for 2h\n  luciactl alerts mute --label rack=b --for 1d"
+    )]
+    #[command(mut_group("NodeChoice", |nodes| nodes.required(true)), mut_arg("nodes", single_list))]
+    Mute {
+        #[command(flatten)]
+        nodes: NodeChoice,
+        /// How long, such as 30m, 2h or 7d. At most 30d.
+        #[arg(long = "for", value_name = "TIME", value_parser = parse_mute)]
+        seconds: u32,
+    },
+    /// End the mute of some nodes.
+    #[command(after_help = "Example:\n  luciactl alerts unmute web-1")]
+    #[command(mut_group("NodeChoice", |nodes| nodes.required(true)), mut_arg("nodes", single_list))]
+    Unmute(NodeChoice),
+    /// List each node's DNS record and DHCP reservation.
+    #[command(after_help = "Example:\n  luciactl alerts records")]
+    Records,
+    /// Let a connector on another host read the fleet, in place of the current one.
+    #[command(after_help = "Example:\n  luciactl alerts connect HEX")]
+    Connect {
+        /// The hash that lucia-connector setup prints.
+        #[arg(value_name = "HEX")]
+        token_sha256: Digest,
+    },
+    /// Revoke the connector's credential.
+    #[command(after_help = "Example:\n  luciactl alerts disconnect")]
+    Disconnect,
+}
+
+fn parse_mute(text: &str) -> Result<u32, &'static str> {
+    let span = parse_duration(text).filter(|span| !span.is_zero() && *span <= MUTE_MAX);
+    span.and_then(|span| span.as_secs().try_into().ok()).ok_or("expected a time such as 30m, 2h or 7d, up to 30d")
+}
+
+pub(super) async fn run_alerts(session: &Session, args: AlertsArgs) -> Result<(), Failure> {
+    let (client, out) = (&session.client, session.out);
+    match args.verb {
+        None => show_report(session, format_overview).await,
+        Some(AlertsVerb::Records) => show_report(session, format_records).await,
+        Some(AlertsVerb::Test { name }) => test_receiver(session, name).await,
+        Some(AlertsVerb::Mute { nodes, seconds }) => mute(session, &nodes, seconds).await,
+        Some(AlertsVerb::Unmute(nodes)) => mute(session, &nodes, 0).await,
+        Some(AlertsVerb::Connect { token_sha256 }) => {
+            let view: AlertsView = client.post(PeopleCall::Connect, &"", &ConnectForm { token_sha256 }).await?;
+            out.print(&view, || "The controller now accepts this connector, and no other.\n".to_owned())
+        }
+        Some(AlertsVerb::Disconnect) => {
+            let view: AlertsView = client.call(PeopleCall::Disconnect, &"").await?;
+            out.print(&view, || "The controller now accepts no connector. Its records stay as they are.\n".to_owned())
+        }
+    }
+}
+
+async fn show_report(
+    session: &Session,
+    format: fn(&AlertsView, &ConnectorReport, Screen) -> String,
+) -> Result<(), Failure> {
+    let view: AlertsView = session.client.call(PeopleCall::Alerts, &"").await?;
+    let report = view.report.as_ref().ok_or_else(|| AlertsError::NoReport(view.describe_missing_report()))?;
+    session.out.print(&view, || format(&view, report, session.out.screen))
+}
+
+async fn test_receiver(session: &Session, receiver: ReceiverName) -> Result<(), Failure> {
+    let test: TestRequest = session.client.post(PeopleCall::TestReceiver, &"", &TestForm { receiver }).await?;
+    for attempt in 0..POLLS_MAX {
+        if attempt == POLLS_USUAL {
+            print_note("Waiting for the connector...");
+        }
+        tokio::time::sleep(POLL).await;
+        let view: AlertsView = session.client.call(PeopleCall::Alerts, &"").await?;
+        let mut deliveries = view.report.iter().flat_map(|report| report.deliveries.iter());
+        let Some(delivery) = deliveries.find(|delivery| delivery.id == test.id) else { continue };
+        return match &delivery.problem {
+            Some(why) => Err(AlertsError::NotDelivered(test.receiver, why.to_string()).into()),
+            None => session.out.print(delivery, || format!("Delivered a test message to {}.\n", test.receiver)),
+        };
+    }
+    Err(AlertsError::NoResult.into())
+}
+
+async fn mute(session: &Session, nodes: &NodeChoice, seconds: u32) -> Result<(), Failure> {
+    let mut views: Vec<MuteView> = Vec::new();
+    for node in nodes.select_for_reading(&session.client).await? {
+        views.push(session.client.post(PeopleCall::MuteNode, &node.node_id, &MuteForm { seconds }).await?);
+    }
+    if views.is_empty() {
+        print_note("The fleet has no nodes.");
+    }
+    let line = |view: &MuteView| match view.until {
+        Some(until) => format!("{} is muted until {until}.\n", view.hostname),
+        None => format!("Unmuted {}.\n", view.hostname),
+    };
+    session.out.print(&views, || views.iter().map(line).collect())
+}
+
+fn format_overview(view: &AlertsView, report: &ConnectorReport, screen: Screen) -> String {
+    let now = view.server_time;
+    let alert_row = |alert: &Alert| {
+        let tone = match alert.finding.severity {
+            Severity::Critical => Tone::Bad,
+            Severity::Warning => Tone::Attention,
+            Severity::Info => Tone::Plain,
+        };
+        vec![
+            plain_cell_or(alert.node.as_ref().map(|node| &node.hostname), "-"),
+            plain_cell(&alert.finding.name),
+            (alert.finding.severity.to_string(), tone),
+            plain_cell(view.describe_alert_state(alert)),
+            plain_cell(format_duration(alert.ended_at.unwrap_or(now).since(alert.since))),
+            plain_cell(&alert.finding.summary),
+        ]
+    };
+    let receiver_row = |receiver: &ReceiverStatus| {
+        let tone = if receiver.problem.is_some() { Tone::Bad } else { Tone::Plain };
+        vec![plain_cell(&receiver.name), plain_cell(&receiver.kind), (receiver.describe(now), tone)]
+    };
+    let mute_row = |mute: &Mute| {
+        let by = actor_display_name(mute.muted_by.as_str());
+        vec![plain_cell(&mute.hostname), plain_cell(format_time_left(now, mute.until)), plain_cell(by)]
+    };
+    let delivery_row = |delivery: &Delivery| {
+        let tone = if delivery.state == DeliveryState::Delivered { Tone::Good } else { Tone::Bad };
+        let state = (delivery.state.to_string(), tone);
+        vec![
+            plain_cell(screen.format_time(delivery.at)),
+            plain_cell(&delivery.receiver),
+            state,
+            plain_cell(&delivery.title),
+        ]
+    };
+    let table = |heading: &[&str], rows: Vec<PrintedRow>, empty| render_table_or_message(heading, rows, empty, screen);
+
+    let mut alerts = table(
+        &["NODE", "ALERT", "SEVERITY", "STATUS", "DURATION", "PROBLEM"],
+        report.alerts.first.iter().map(alert_row).collect(),
+        "No alert is open.",
+    );
+    if usize::try_from(report.alerts.count).is_ok_and(|count| count > report.alerts.first.len()) {
+        alerts += &format!("These are the {} most severe of {}.\n", report.alerts.first.len(), report.alerts.count);
+    }
+    // `why` explains a node's alerts; these have no other place.
+    for alert in report.alerts.first.iter().filter(|alert| alert.node.is_none() && alert.ended_at.is_none()) {
+        alerts += &paragraph(alert.finding.name.as_str(), alert.finding.text.as_str(), screen);
+    }
+    let mut receivers = table(
+        &["RECEIVER", "TYPE", "STATUS"],
+        report.receivers.iter().map(receiver_row).collect(),
+        "No receiver is configured, so alerts are not sent. Add one to /etc/lucia/connector.toml.",
+    );
+    for receiver in report.receivers.iter() {
+        receivers.extend(receiver.problem.iter().map(|why| paragraph(receiver.name.as_str(), why.as_str(), screen)));
+    }
+    let mut parts = vec![alerts, receivers];
+    if !view.mutes.is_empty() {
+        parts.push(table(&["MUTED", "EXPIRES IN", "BY"], view.mutes.iter().map(mute_row).collect(), ""));
+    }
+    if !report.deliveries.is_empty() {
+        let rows = report.deliveries.iter().take(DELIVERIES_SHOWN).map(delivery_row).collect();
+        parts.push(table(&["TIME", "RECEIVER", "RESULT", "MESSAGE"], rows, ""));
+    }
+    if report.record_reports().next().is_some() {
+        parts.push(format_record_notes(report, RecordState::needs_attention, screen));
+    }
+    parts.join("\n")
+}
+
+fn format_records(_: &AlertsView, report: &ConnectorReport, screen: Screen) -> String {
+    let row = |record: &NodeRecord| {
+        let tone = match record.state {
+            RecordState::Current => Tone::Good,
+            state if state.needs_attention() => Tone::Bad,
+            _ => Tone::Attention,
+        };
+        vec![
+            plain_cell(&record.hostname),
+            plain_cell(record.kind),
+            plain_cell_or(record.name.as_ref(), "-"),
+            plain_cell_or(record.address, "-"),
+            (record.state.label().to_owned(), tone),
+        ]
+    };
+    if report.record_reports().next().is_none() {
+        return "Neither DNS nor DHCP is configured. Add [dns] or [dhcp] to /etc/lucia/connector.toml, and restart lucia-connector.\n".to_owned();
+    }
+    let rows = report.record_reports().flat_map(|server| server.records.iter()).map(row);
+    let table =
+        render_table_or_message(&["NODE", "TYPE", "NAME", "ADDRESS", "STATUS"], rows, "No records yet.", screen);
+    format!("{table}\n{}", format_record_notes(report, |_| true, screen))
+}
+
+/// Each server's counts and problem, and the explanations of the records whose state is chosen.
+fn format_record_notes(report: &ConnectorReport, is_chosen: fn(RecordState) -> bool, screen: Screen) -> String {
+    let mut text = String::new();
+    for server in report.record_reports() {
+        let kind = server.kind.to_string();
+        text += &paragraph(&kind, &server.describe_counts(), screen);
+        text.extend(server.problem.iter().map(|why| paragraph(&kind, why.as_str(), screen)));
+        for record in server.records.iter().filter(|record| is_chosen(record.state)) {
+            text.extend(record.explain().map(|why| paragraph(&format!("{kind} of {}", record.hostname), &why, screen)));
+        }
+    }
+    text
+}
+
+fn paragraph(subject: &str, text: &str, screen: Screen) -> String {
+    wrapped(&format!("{subject}: {}", escape(text)), screen.width) + "\n"
+}

@@ -1,0 +1,259 @@
+//! The connector's credential and last report, the tests that wait for it, and the muted nodes.
+//!
+//! The controller sends no alert itself, and knows no receiver's address.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use lucia_daemon::random;
+use lucia_people::alerts::{
+    AlertsView, CONNECTOR_FRESH, ConnectorReport, MUTE_MAX, Mute, MuteView, ReceiverName, TestRequest,
+};
+use lucia_people::name_order::natural_sort_key;
+use lucia_people::records::NodeRecord;
+use lucia_people::token::TokenSecret;
+use lucia_proto::base::actions::AuditAction;
+use lucia_proto::base::bounded::{Label, Version};
+use lucia_proto::base::code::Code;
+use lucia_proto::base::digest::Digest;
+use lucia_proto::base::ids::NodeId;
+use lucia_proto::base::names::Hostname;
+use lucia_proto::base::time::{Clock, UnixTime};
+use lucia_proto::node::phase::MachinePhase;
+use subtle::ConstantTimeEq as _;
+
+use super::audit::{Audit, AuditedChange, Requester};
+use super::foundation::Foundation;
+use super::journal::JournalStore;
+use super::people::People;
+use crate::lock::lock;
+use crate::refusal::{Refusal, error_chain};
+use crate::store::results::DELETED_AT_ONCE;
+use crate::store::table::{ConnectorRow, FileTable, MuteRow};
+
+/// A test that the connector has not fetched by then is forgotten, since its owner no longer waits.
+const TEST_LIFETIME: Duration = Duration::from_secs(60);
+
+/// Everything about alerts.
+pub struct Alerts {
+    clock: Arc<dyn Clock>,
+    /// When the controller started, since boot.
+    started: Duration,
+    journal: Arc<JournalStore>,
+    audit: Arc<Audit>,
+    people: Arc<People>,
+    /// Has one row, unless a backup was copied over it; then the newest counts.
+    credentials: Mutex<FileTable<ConnectorRow>>,
+    mutes: Mutex<FileTable<MuteRow>>,
+    connector: Mutex<ConnectorState>,
+}
+
+/// What is known since the controller started.
+#[derive(Default)]
+struct ConnectorState {
+    /// Its last call, by the wall clock and since boot.
+    seen: Option<(UnixTime, Duration)>,
+    report: Option<ConnectorReport>,
+    report_sha256: Option<Digest>,
+    records: BTreeMap<NodeId, Vec<NodeRecord>>,
+    /// At most one for each receiver, with the time since boot of its request.
+    tests: BTreeMap<ReceiverName, (Digest, Duration)>,
+}
+
+impl ConnectorState {
+    fn fresh_report(&self, since_boot: Duration) -> Option<&ConnectorReport> {
+        self.report
+            .as_ref()
+            .filter(|_| self.seen.is_some_and(|(_, at)| since_boot.saturating_sub(at) <= CONNECTOR_FRESH))
+    }
+}
+
+impl Alerts {
+    pub(super) fn new(
+        foundation: &Foundation,
+        audit: Arc<Audit>,
+        people: Arc<People>,
+        credentials: FileTable<ConnectorRow>,
+        mutes: FileTable<MuteRow>,
+    ) -> Self {
+        let Foundation { clock, journal, .. } = foundation.clone();
+        let (credentials, mutes) = (Mutex::new(credentials), Mutex::new(mutes));
+        Self {
+            started: clock.since_boot(),
+            clock,
+            journal,
+            audit,
+            people,
+            credentials,
+            mutes,
+            connector: Mutex::default(),
+        }
+    }
+
+    /// Returns the controller's start by today's clock, which may have been set since.
+    pub(super) fn started_at(&self, now: UnixTime) -> UnixTime {
+        now.minus(self.clock.since_boot().saturating_sub(self.started))
+    }
+
+    fn token_sha256(&self) -> Option<Digest> {
+        lock(&self.credentials).rows().iter().max_by_key(|(_, row)| row.added_at).map(|(hash, _)| *hash)
+    }
+
+    /// Checks the connector's token.
+    ///
+    /// # Errors
+    /// `actor_required` for any other token, `too_many_requests`.
+    pub fn authenticate_connector(&self, presented: Option<&str>, from: IpAddr) -> Result<(), Refusal> {
+        self.people.charge_token_call(from)?;
+        let presented = presented.and_then(|text| text.parse::<TokenSecret>().ok()).map(|secret| secret.digest());
+        match presented.zip(self.token_sha256()) {
+            Some((presented, known)) if bool::from(presented.as_bytes().ct_eq(known.as_bytes())) => Ok(()),
+            _ => Err(Refusal::with_private_reason(
+                Code::ActorRequired,
+                "This call is for the connector. To set one up, run lucia-connector setup.",
+                "not the connector's token",
+            )),
+        }
+    }
+
+    /// Accepts the token with this hash, or none, in place of the current one.
+    ///
+    /// # Errors
+    /// `persistence_failed`.
+    pub fn replace_connector(&self, token_sha256: Option<Digest>, requester: &Requester) -> Result<(), Refusal> {
+        let action = if token_sha256.is_some() { AuditAction::ConnectorAdded } else { AuditAction::ConnectorRemoved };
+        let mut table = lock(&self.credentials);
+        self.audit.run_audited(requester, &AuditedChange::new(action, None), || {
+            let former: Vec<_> = table.rows().keys().copied().filter(|hash| Some(*hash) != token_sha256).collect();
+            for hash in former {
+                table.delete(&hash).map_err(Refusal::persistence_failed)?;
+                *lock(&self.connector) = ConnectorState::default();
+            }
+            let row = ConnectorRow { schema_version: Version, added_at: self.clock.now() };
+            token_sha256.map_or(Ok(()), |hash| table.put(hash, row)).map_err(Refusal::persistence_failed)
+        })
+    }
+
+    /// Notes that the connector has called. Returns the SHA-256 of its report, and the tests that wait for it.
+    pub(super) fn record_call(&self) -> (Option<Digest>, Vec<TestRequest>) {
+        let (mut state, since_boot) = (lock(&self.connector), self.clock.since_boot());
+        state.seen = Some((self.clock.now(), since_boot));
+        state.tests.retain(|_, (_, at)| since_boot.saturating_sub(*at) < TEST_LIFETIME);
+        let tests = state.tests.iter().map(|(receiver, (id, _))| TestRequest { id: *id, receiver: receiver.clone() });
+        (state.report_sha256, tests.collect())
+    }
+
+    /// Stores the connector's report, in memory.
+    pub fn accept_report(&self, report: ConnectorReport, sha256: Digest) {
+        let mut records = BTreeMap::<_, Vec<_>>::new();
+        for server in report.record_reports() {
+            // One for each node and server, whatever the connector sends.
+            let by_node: BTreeMap<_, _> = server.records.iter().map(|record| (&record.node_id, record)).collect();
+            by_node.into_iter().for_each(|(id, record)| records.entry(id.clone()).or_default().push(record.clone()));
+        }
+        let mut state = lock(&self.connector);
+        state.tests.retain(|name, (id, _)| {
+            report.receivers.iter().any(|receiver| receiver.name == *name)
+                && report.deliveries.iter().all(|delivery| delivery.id != *id)
+        });
+        (state.report, state.report_sha256, state.records) = (Some(report), Some(sha256), records);
+    }
+
+    /// Returns a node's records; none unless the connector is running.
+    pub(super) fn records_of(&self, node: &NodeId) -> Vec<NodeRecord> {
+        let state = lock(&self.connector);
+        state.fresh_report(self.clock.since_boot()).and_then(|_| state.records.get(node)).cloned().unwrap_or_default()
+    }
+
+    /// Returns the connector's report and the mutes.
+    pub fn view(&self) -> AlertsView {
+        let now = self.clock.now();
+        let mute = |(id, row): (&NodeId, &MuteRow)| {
+            let (hostname, muted_by) = (self.hostname_of(id).ok()?, row.muted_by.clone());
+            (row.until > now).then(|| Mute { node_id: id.clone(), hostname, until: row.until, muted_by })
+        };
+        let mut mutes: Vec<_> = lock(&self.mutes).rows().iter().filter_map(mute).collect();
+        mutes.sort_by_cached_key(|mute| natural_sort_key(mute.hostname.as_str()));
+        let (connector, state) = (self.token_sha256(), lock(&self.connector));
+        AlertsView {
+            server_time: now,
+            connector,
+            seen_at: state.seen.map(|(at, _)| at),
+            report: state.fresh_report(self.clock.since_boot()).cloned(),
+            mutes: mutes.into_iter().collect(),
+        }
+    }
+
+    /// Has the connector send a test message with its next call.
+    ///
+    /// # Errors
+    /// `invalid_onboarding_request` if the connector is not running or has no such receiver; `persistence_failed`.
+    pub fn request_test(&self, receiver: ReceiverName, requester: &Requester) -> Result<TestRequest, Refusal> {
+        let view = self.view();
+        self.audit.run_audited(requester, &AuditedChange::new(AuditAction::AlertTested, None), || {
+            let report = view.report.as_ref().ok_or_else(|| Refusal::invalid_input(view.describe_missing_report()))?;
+            let names: Vec<_> = report.receivers.iter().map(|known| known.name.as_str()).collect();
+            if !names.contains(&receiver.as_str()) {
+                let known = if names.is_empty() { "none".to_owned() } else { names.join(", ") };
+                return Err(Refusal::invalid_input(format!(
+                    "The connector has no receiver named {receiver} (it has: {known}). Add [alerts.{receiver}] to \
+                     /etc/lucia/connector.toml on its host, and run there: sudo systemctl restart lucia-connector"
+                )));
+            }
+            let (id, since_boot) = (Digest::of(&*random::bytes::<32>()?), self.clock.since_boot());
+            let (id, _) = *lock(&self.connector).tests.entry(receiver.clone()).or_insert((id, since_boot));
+            Ok(TestRequest { id, receiver })
+        })
+    }
+
+    /// Mutes a node from now on, in place of any earlier mute. A zero span ends its mute.
+    ///
+    /// # Errors
+    /// `unknown_node`; `invalid_onboarding_request` beyond 30 days; `persistence_failed`.
+    pub fn mute(&self, node: &NodeId, span: Duration, requester: &Requester) -> Result<MuteView, Refusal> {
+        let until = (!span.is_zero()).then(|| self.clock.now().plus(span));
+        let action = if until.is_some() { AuditAction::AlertsMuted } else { AuditAction::AlertsUnmuted };
+        let mut table = lock(&self.mutes);
+        self.audit.run_audited(
+            requester,
+            &AuditedChange { until, ..AuditedChange::new(action, Some(node.clone())) },
+            || {
+                let hostname = self.hostname_of(node)?;
+                if span > MUTE_MAX {
+                    return Err(Refusal::invalid_input("A mute can last at most 30 days."));
+                }
+                let muted_by = Label::from_str_lossy(&requester.to_event_actor().to_string())
+                    .ok_or_else(|| Refusal::invalid_input("The caller has no name."))?;
+                let written = match until {
+                    Some(until) => table.put(node.clone(), MuteRow { schema_version: Version, until, muted_by }),
+                    None => table.delete(node),
+                };
+                written.map_err(Refusal::persistence_failed)?;
+                Ok(MuteView { hostname, until })
+            },
+        )
+    }
+
+    /// Returns when the node's mute expires, if it is muted.
+    pub(super) fn muted_until(&self, node: &NodeId, now: UnixTime) -> Option<UnixTime> {
+        lock(&self.mutes).rows().get(node).map(|row| row.until).filter(|until| *until > now)
+    }
+
+    fn hostname_of(&self, node: &NodeId) -> Result<Hostname, Refusal> {
+        let journal = self.journal.snapshot();
+        let machine = journal.machine(node).filter(|machine| machine.phase == MachinePhase::Managed);
+        machine.and_then(|machine| machine.hostname.clone()).ok_or_else(|| Refusal::unknown_node(node))
+    }
+
+    /// Deletes the mutes that have expired.
+    pub(super) fn tick(&self) {
+        let (mut table, now) = (lock(&self.mutes), self.clock.now());
+        let expired = table.rows().iter().filter(|(_, row)| row.until <= now).map(|(node, _)| node.clone());
+        let expired: Vec<NodeId> = expired.take(DELETED_AT_ONCE).collect();
+        if let Err(error) = expired.iter().try_for_each(|node| table.delete(node)) {
+            tracing::warn!("cannot delete an expired mute: {}", error_chain(&error));
+        }
+    }
+}

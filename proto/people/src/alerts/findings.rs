@@ -1,0 +1,172 @@
+//! The findings that become alerts: those of a node's diagnosis, its notices, and the problems of the site.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use lucia_proto::base::bounded::Text;
+use lucia_proto::base::ids::NodeId;
+use lucia_proto::base::text::pluralize;
+use lucia_proto::base::time::UnixTime;
+use lucia_proto::node::phase::MachinePhase;
+use serde::{Deserialize, Serialize};
+
+use super::kinds::{AlertKind, AlertName, Severity};
+use crate::diagnosis::{Diagnosis, FROZEN_SUMMARY, Finding};
+use crate::display::describe_order_refusal;
+use crate::host_api::{NodeLine, OnboardingView};
+use crate::order_state::{DraftState, NodeStage};
+use crate::owner_api::DraftLine;
+use crate::updates::UpdatesLine;
+
+/// A failed job is reported for this long after it was drafted, which includes the day that it may wait for its node.
+pub const FAILURE_SHOWN_FOR: Duration = Duration::from_secs(2 * 86_400);
+
+/// A problem in the words of `luciactl why`.
+#[serde_with::skip_serializing_none]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "test-support", derive(schemars::JsonSchema))]
+#[serde(rename_all = "camelCase")]
+pub struct AlertFinding {
+    /// The stable name of its kind, such as `disk-full`.
+    pub name: AlertName,
+    /// How urgent it is.
+    pub severity: Severity,
+    /// Tells it from others of that name, such as a mount point or an order's code.
+    pub subject: Option<Text<1, 128>>,
+    /// A few words.
+    pub summary: Text<1, 128>,
+    /// What is wrong, and the fix.
+    pub text: Text<1, 1024>,
+}
+
+impl AlertFinding {
+    /// Creates one, with long texts truncated. Returns `None` if a text is empty.
+    #[must_use]
+    pub fn new(kind: AlertKind, subject: Option<&str>, summary: &str, text: &str) -> Option<Self> {
+        Some(Self {
+            name: kind.name(),
+            severity: kind.severity(),
+            subject: subject.and_then(Text::from_str_lossy),
+            summary: Text::from_str_lossy(summary)?,
+            text: Text::from_str_lossy(text)?,
+        })
+    }
+
+    /// Converts a finding of a node's diagnosis.
+    #[must_use]
+    pub fn from_finding(finding: &Finding) -> Option<Self> {
+        let (kind, subject) = finding.alert_kind();
+        // The time in its usual summary would be wrong in the message that closes the alert.
+        let summary = if kind == AlertKind::Offline { kind.to_string() } else { finding.summary() };
+        Self::new(kind, subject.as_deref(), &summary, &finding.to_string())
+    }
+}
+
+/// Converts everything in a diagnosis, most urgent first.
+pub fn diagnosis_findings(node: &NodeLine, diagnosis: &Diagnosis) -> impl Iterator<Item = AlertFinding> {
+    let frozen = diagnosis.frozen.then(|| {
+        let text = format!(
+            "two machines have used its identity, so it gets no new orders. To compare them and decide, run: luciactl \
+             why {}",
+            node.hostname
+        );
+        AlertFinding::new(AlertKind::Frozen, None, FROZEN_SUMMARY, &text)
+    });
+    let refused = diagnosis.refused.iter().map(|order| {
+        let summary = format!("order {} ({}) refused", order.code, order.kind.as_str());
+        let text = format!("{summary}: {}. {}", describe_order_refusal(order.refused), order.describe_fix());
+        AlertFinding::new(AlertKind::OrderRefused, Some(order.kind.as_str()), &summary, &text)
+    });
+    frozen.into_iter().chain(diagnosis.findings.iter().map(AlertFinding::from_finding)).chain(refused).flatten()
+}
+
+/// Returns what is worth an alert although the node is healthy. `failed` is its entry in [`failed_jobs_by_node`].
+#[must_use]
+pub fn notices(
+    node: &NodeLine,
+    updates: Option<&UpdatesLine>,
+    failed: &[(&DraftLine, NodeStage)],
+) -> Vec<AlertFinding> {
+    let name = &node.hostname;
+    let security = updates.filter(|updates| updates.security_count > 0).map(|updates| {
+        let summary = pluralize(updates.security_count.into(), "security update");
+        let text = format!("it has {summary} to install. Run: luciactl updates install {name}");
+        AlertFinding::new(AlertKind::SecurityUpdates, None, &summary, &text)
+    });
+    let reboot = updates.filter(|updates| updates.restart_required).map(|_| {
+        let text = format!("it needs a reboot to finish its updates. Run: luciactl restart {name}");
+        AlertFinding::new(AlertKind::RebootRequired, None, "reboot required", &text)
+    });
+    let failed = failed.iter().map(|(order, stage)| {
+        let (code, kind) = (&order.code, order.kind.as_str());
+        let summary = format!("order {code} ({kind}): {}", stage.label());
+        let text = format!("{summary}. See why: luciactl orders result {code}");
+        AlertFinding::new(AlertKind::OrderFailed, Some(kind), &summary, &text)
+    });
+    security.into_iter().chain(reboot).chain(failed).flatten().collect()
+}
+
+/// Returns the kinds of alert for which a node currently reports too little, so that they neither open nor close.
+#[must_use]
+pub fn undetermined_kinds(node: &NodeLine, updates: Option<&UpdatesLine>) -> Vec<AlertKind> {
+    let mut kinds = Vec::new();
+    if !updates.is_some_and(UpdatesLine::has_known_count) {
+        kinds.extend([AlertKind::SecurityUpdates, AlertKind::RebootRequired]);
+    }
+    if node.usage_unknown {
+        kinds.extend([AlertKind::DiskFull, AlertKind::MemoryFull, AlertKind::Temperature]);
+    }
+    if node.systemd_unreachable {
+        kinds.push(AlertKind::ServicesFailed);
+    }
+    kinds
+}
+
+/// Returns, for each node, its last ended job of each kind if that failed recently. `drafts` are newest first.
+#[must_use]
+pub fn failed_jobs_by_node(drafts: &[DraftLine], now: UnixTime) -> BTreeMap<&NodeId, Vec<(&DraftLine, NodeStage)>> {
+    let (mut failed, mut seen) = (BTreeMap::<_, Vec<_>>::new(), BTreeSet::new());
+    for draft in drafts.iter().filter(|draft| draft.kind.is_job() && now.since(draft.at) < FAILURE_SHOWN_FOR) {
+        for one in &draft.stages {
+            let has_failed =
+                matches!(one.stage, NodeStage::Failed | NodeStage::Killed | NodeStage::TimedOut | NodeStage::Lost);
+            let is_latest = (has_failed || one.stage == NodeStage::Done) && seen.insert((&one.node_id, draft.kind));
+            if is_latest && has_failed {
+                failed.entry(&one.node_id).or_default().push((draft, one.stage));
+            }
+        }
+    }
+    failed
+}
+
+/// Returns the problems that belong to no node.
+#[must_use]
+pub fn site_findings(onboarding: &OnboardingView, drafts: &[DraftLine]) -> Vec<AlertFinding> {
+    let worker = (!onboarding.worker.ready).then(|| {
+        let why = onboarding
+            .worker
+            .message
+            .as_ref()
+            .map_or("the worker is not ready", |why| why.as_str().trim_end_matches('.'));
+        let text = format!("no certificate is renewed: {why}. Run on its host: lucia-enrollment-worker status");
+        AlertFinding::new(AlertKind::WorkerDown, None, "worker down", &text)
+    });
+    // The waves of a rollout are signed together.
+    let needs_second_owner = |draft: &&DraftLine| {
+        draft.state == DraftState::Drafted
+            && !draft.signers.is_empty()
+            && draft.wave.as_ref().is_none_or(|wave| wave.number == 1)
+    };
+    let orders = drafts.iter().filter(needs_second_owner).map(|draft| {
+        let summary = format!("order {} ({}) needs a second owner", draft.code, draft.kind.as_str());
+        let text = format!("{summary}. To read and sign it, run: luciactl sign {}", draft.code);
+        AlertFinding::new(AlertKind::SecondOwnerNeeded, Some(draft.code.as_str()), &summary, &text)
+    });
+    let waiting = onboarding.machines.iter().filter(|machine| machine.phase == MachinePhase::Discovered);
+    let machines = waiting.map(|machine| {
+        let summary = format!("machine {} is waiting for approval", machine.verification_code);
+        let text = format!("{summary}. If you expect it, run: luciactl machines approve");
+        AlertFinding::new(AlertKind::MachineWaiting, Some(machine.verification_code.as_str()), &summary, &text)
+    });
+    worker.into_iter().chain(orders).chain(machines).flatten().collect()
+}

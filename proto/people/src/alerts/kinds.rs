@@ -1,0 +1,98 @@
+//! The stable name and the severity of each kind of alert.
+
+use lucia_proto::checked_text;
+use serde::{Deserialize, Serialize};
+use strum::{Display, EnumString, IntoStaticStr, VariantArray};
+
+use crate::diagnosis::Finding;
+use crate::labels::is_valid_name;
+
+/// How urgent an alert is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, Display)]
+#[cfg_attr(feature = "test-support", derive(schemars::JsonSchema))]
+#[serde(rename_all = "kebab-case")]
+#[strum(serialize_all = "kebab-case")]
+pub enum Severity {
+    /// Something waits for an owner.
+    Info,
+    /// Something needs attention soon.
+    Warning,
+    /// Something is down, or may be compromised.
+    Critical,
+}
+
+checked_text! {
+    /// The name of an [`AlertKind`] on the wire, so that a connector also sends the alerts of a newer controller.
+    AlertName, BadAlertName, "an alert's name, such as disk-full",
+    |text| is_valid_name(text, 32)
+}
+
+macro_rules! alert_kinds {
+    ($($severity:ident: $($kind:ident)+;)+) => {
+        /// Every kind of alert. docs/alert-rules.md describes them.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq, Display, EnumString, IntoStaticStr, VariantArray)]
+        #[strum(serialize_all = "kebab-case")]
+        pub enum AlertKind { $($(#[doc = stringify!($severity)] $kind,)+)+ }
+
+        impl AlertKind {
+            /// Every kind, most severe first.
+            pub const ALL: &'static [Self] = Self::VARIANTS;
+
+            /// Returns its severity.
+            #[must_use]
+            pub const fn severity(self) -> Severity {
+                match self { $($(Self::$kind)|+ => Severity::$severity,)+ }
+            }
+        }
+    };
+}
+
+alert_kinds! {
+    Critical: Offline Frozen CertificateExpired ControllerDown WorkerDown;
+    Warning: NodeRemoved NeverSeen Certificate Directory DiskFull DiskUnmeasured UsageUnknown MemoryFull Temperature
+        OrdersPaused SshKeys UpdateFailed AgentUpdate SystemdUnreachable ServicesFailed OrderFailed OrderRefused
+        RecordConflict ReceiverFailing MessagesDropped ConnectorFailing;
+    Info: SecurityUpdates RebootRequired Hostname SecondOwnerNeeded MachineWaiting;
+}
+
+impl AlertKind {
+    /// Returns its stable name.
+    #[must_use]
+    pub fn name(self) -> AlertName {
+        AlertName(self.to_string())
+    }
+}
+
+impl Finding {
+    /// Returns its kind of alert, and what tells it from others of that kind on the same node.
+    pub(super) fn alert_kind(&self) -> (AlertKind, Option<String>) {
+        let kind = match self {
+            Self::Revoked(_) | Self::Left(_) => AlertKind::NodeRemoved,
+            Self::NeverSeen => AlertKind::NeverSeen,
+            Self::Offline(_) => AlertKind::Offline,
+            Self::Lapsed(..) => AlertKind::CertificateExpired,
+            Self::NoCertificate | Self::NotRenewed(_) | Self::Refused(_) => AlertKind::Certificate,
+            Self::Directory(..) => AlertKind::Directory,
+            Self::DiskFull(_, mount, _) | Self::InodesFull(_, mount, _) => {
+                return (AlertKind::DiskFull, Some(mount.to_string()));
+            }
+            Self::DiskUnmeasured(..) | Self::MoreDisks(_) => AlertKind::DiskUnmeasured,
+            Self::UsageUnknown => AlertKind::UsageUnknown,
+            Self::MemoryFull(_) => AlertKind::MemoryFull,
+            Self::Hot(_) => AlertKind::Temperature,
+            Self::NoOrders(..) => AlertKind::OrdersPaused,
+            Self::OtherName(..) | Self::Renaming(_) => AlertKind::Hostname,
+            Self::KeysSkipped(account) => return (AlertKind::SshKeys, Some(account.to_string())),
+            Self::State(_, line) => {
+                return (AlertKind::SshKeys, Some(format!("{} {}", line.account(), line.fingerprint())));
+            }
+            Self::StatesUnknown(_) => AlertKind::SshKeys,
+            Self::UpdateCheckFailed(..) | Self::UpdateStalled(_) => AlertKind::UpdateFailed,
+            Self::AgentRolledBack(..) | Self::AgentTrialStuck(_) => AlertKind::AgentUpdate,
+            Self::SystemdUnreachable => AlertKind::SystemdUnreachable,
+            Self::FailedUnits(..) => AlertKind::ServicesFailed,
+            Self::RecordConflict(record) => return (AlertKind::RecordConflict, Some(record.kind.to_string())),
+        };
+        (kind, None)
+    }
+}
