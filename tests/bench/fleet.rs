@@ -151,14 +151,16 @@ impl Fleet {
             nodes.push(node);
         }
         for (node, task) in nodes.iter_mut().zip(&tasks) {
-            // Its challenge dates from its installation, which may be minutes ago by now.
+            // Its challenge and its connection date from its installation, which may be minutes ago by now.
             node.forget_challenge();
+            node.reconnect().await?;
             // Asking writes the queue file; the answers come in batches.
             node.enroll(task).await?;
         }
         for (node, task) in nodes.iter_mut().zip(&tasks) {
             let mut tries = 0;
             node.forget_challenge();
+            node.reconnect().await?;
             while node.certificate_pem.is_none() && !node.enroll(task).await? {
                 tries += 1;
                 if tries > 600 {

@@ -48,5 +48,6 @@ macro_rules! test_groups {
 }
 
 test_groups!(
-    worker, controller, ctl, page, updates, scale, flood, strangers, waiting, downloads, started, agent, rollback
+    worker, controller, ctl, page, updates, scale, flood, strangers, waiting, downloads, connector, started, agent,
+    rollback
 );

@@ -21,6 +21,7 @@ use lucia_proto::node::agent::supported_features;
 use lucia_proto::node::answer::SignedAnswer;
 use lucia_proto::node::first_contact::{Discovered, Installation};
 use lucia_proto::node::heartbeat::{Heartbeat, HeartbeatFields, HeartbeatReply};
+use lucia_proto::node::interface::LocalInterface;
 use lucia_proto::node::inventory::{HardwareInventory, InventoryFields};
 use lucia_proto::node::phase::MachinePhase;
 use lucia_proto::node::queries::QueryAnswer;
@@ -159,6 +160,8 @@ pub struct SimNode {
     pub certificate_pem: Option<String>,
     /// The orders report in its heartbeats. If set, they also list this version's features.
     pub orders: Option<OrdersReport>,
+    /// The interface that its heartbeats report.
+    pub interface: Option<LocalInterface>,
     target: Dialer,
     sender: SendRequest<Full<Bytes>>,
     next: Option<Challenge>,
@@ -203,6 +206,7 @@ impl SimNode {
             load: 0.25,
             certificate_pem: None,
             orders: None,
+            interface: None,
             target: target.clone(),
             sender: target.connect().await?,
             next: None,
@@ -438,7 +442,7 @@ impl SimNode {
             boot_id: Some(self.boot_id.clone()),
             directory: None,
             orders: self.orders.clone(),
-            extensions: Default::default(),
+            extensions: self.interface.iter().fold(Default::default(), |all, own| own.add_to(all)),
         })?)
     }
 

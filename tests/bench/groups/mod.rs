@@ -1,6 +1,7 @@
 //! The groups of figures, one file each.
 
 mod agent;
+mod connector;
 mod controller;
 mod ctl;
 mod downloads;
@@ -27,7 +28,7 @@ pub(crate) struct Group {
     measure: fn(bin: &Path, Size, &mut Figures) -> Result<(), Failure>,
 }
 
-pub(crate) const GROUPS: [Group; 13] = [
+pub(crate) const GROUPS: [Group; 14] = [
     Group { name: "worker", measure: worker::measure },
     Group { name: "controller", measure: controller::measure },
     Group { name: "ctl", measure: ctl::measure },
@@ -38,6 +39,7 @@ pub(crate) const GROUPS: [Group; 13] = [
     Group { name: "strangers", measure: strangers::measure },
     Group { name: "waiting", measure: waiting::measure },
     Group { name: "downloads", measure: downloads::measure },
+    Group { name: "connector", measure: connector::measure },
     Group { name: "started", measure: started::measure },
     Group { name: "agent", measure: agent::measure },
     Group { name: "rollback", measure: rollback::measure },
