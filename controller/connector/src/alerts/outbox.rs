@@ -53,9 +53,10 @@ pub(super) struct Outbox {
     dropped: u32,
     /// Counts the messages, so that their ids differ.
     sequence: u64,
-    /// The queued messages that the receiver has refused, such as by a spam filter. Others may pass them.
+    /// The queued messages that the receiver has refused, such as by a spam filter. Others pass them, and they are
+    /// retried in turn.
     #[serde(default)]
-    refused: BTreeSet<Digest>,
+    refused: VecDeque<Digest>,
     /// Whether the last attempt showed that the receiver is down for every message.
     #[serde(skip)]
     is_down: bool,
@@ -75,8 +76,10 @@ impl Outbox {
     }
 
     /// A failed test alone does not count, because nothing would ever show that the receiver works again.
+    /// Nor does a refused message that others have passed.
     pub(super) fn is_failing(&self) -> bool {
-        self.failure.is_some() && (!self.queue.is_empty() || self.dropped > 0)
+        let is_stuck = |message: &Message| self.is_down || Some(message.notification.timestamp) >= self.delivered_at;
+        self.failure.is_some() && (self.queue.iter().any(is_stuck) || self.dropped > 0)
     }
 
     fn sent_within_hour(&mut self, now: UnixTime) -> usize {
@@ -120,25 +123,28 @@ impl Outbox {
         if self.sent_within_hour(now) >= PER_HOUR_MAX {
             return None;
         }
-        let queued = || {
-            self.first_not_refused()
-                .filter(|_| !(is_waiting && self.is_down))
-                .or_else(|| self.queue.front().filter(|_| !is_waiting))
-        };
-        let message = self.test.as_ref().or_else(|| queued().filter(|_| !is_quiet))?.clone();
+        self.remove_superseded_alerts();
+        let fresh =
+            self.queue.iter().find(|it| !self.refused.contains(&it.id)).filter(|_| !(is_waiting && self.is_down));
+        let retry = self.queue.iter().find(|it| Some(&it.id) == self.refused.front()).filter(|_| !is_waiting);
+        let message = self.test.as_ref().or_else(|| fresh.or(retry).filter(|_| !is_quiet))?.clone();
         self.growing_digest.take_if(|id| *id == message.id);
         Some(message)
     }
 
-    /// An alert's end must not arrive before its start, so a message never passes an earlier one about the same alert.
-    fn first_not_refused(&self) -> Option<&Message> {
-        let mut passed = BTreeSet::new();
-        self.queue.iter().find(|message| {
-            let alerts = &message.notification.data.first;
-            let is_next = !self.refused.contains(&message.id) && alerts.iter().all(|alert| !passed.contains(&alert.id));
-            passed.extend(alerts.iter().map(|alert| alert.id));
-            is_next
-        })
+    /// An alert's start must not arrive after its end, so a refused message loses the alerts that a later one has.
+    fn remove_superseded_alerts(&mut self) {
+        let mut later = BTreeSet::new();
+        for Message { id, notification: Notification { data, .. } } in self.queue.iter_mut().rev() {
+            if self.refused.contains(id) {
+                let before = data.first.len();
+                data.first = data.first.iter().filter(|alert| !later.contains(&alert.id)).cloned().collect();
+                data.count = data.count.saturating_sub((before - data.first.len()).try_into().unwrap_or(u32::MAX));
+            }
+            later.extend(data.first.iter().map(|alert| alert.id));
+        }
+        self.queue.retain(|message| !message.notification.data.first.is_empty());
+        self.refused.retain(|id| self.queue.iter().any(|queued| queued.id == *id));
     }
 
     /// Returns the messages that have now failed for a day, and are dropped.
@@ -151,13 +157,15 @@ impl Outbox {
         self.test.take_if(|test| test.id == message.id);
         let is_refused = problem.is_some_and(PeerError::is_about_request);
         self.is_down = problem.is_some() && !is_refused;
+        let was_refused = self.refused.contains(&message.id);
+        self.refused.retain(|id| *id != message.id);
+        self.refused.extend((problem.is_some() && (is_refused || was_refused)).then_some(message.id));
         // Failed tests and first refusals count too, since they are tried without a pause.
-        if problem.is_none() || message.is_test() || (is_refused && self.refused.insert(message.id)) {
+        if problem.is_none() || message.is_test() || (is_refused && !was_refused) {
             self.sent.push_back(now);
         }
         let Some(problem) = problem else {
             self.queue.retain(|queued| queued.id != message.id);
-            self.refused.remove(&message.id);
             (self.delivered_at, self.failure, self.dropped) = (Some(now), None, 0);
             return Vec::new();
         };
@@ -170,7 +178,6 @@ impl Outbox {
         };
         let (expired, left): (Vec<_>, Vec<_>) = self.queue.drain(..).partition(is_expired);
         self.queue = left.into();
-        self.refused.retain(|id| self.queue.iter().any(|queued| queued.id == *id));
         self.dropped = self.dropped.saturating_add(expired.len().try_into().unwrap_or(u32::MAX));
         expired
     }

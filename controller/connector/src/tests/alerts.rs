@@ -354,7 +354,28 @@ fn refused_message_does_not_block_other_alerts() {
     (world.silent, world.is_waiting) = (1, true);
     assert_eq!(world.run(10 * MINUTE), ["web-1: offline"]);
     (world.refused, world.is_waiting) = (None, false);
-    assert_eq!(world.run(5), ["web-2: disk-full", "Resolved after 3 min: web-2: disk-full"]);
+    assert_eq!(world.run(5), ["Resolved after 3 min: web-2: disk-full"]);
+}
+
+// spec: AL-10, AL-11
+#[test]
+fn refused_message_blocks_neither_a_group_nor_a_retry() {
+    let mut world = AlertWorld::new(6);
+    world.refused = Some("web-1");
+    for index in 0..5 {
+        world.set_problem(index, Some(AlertKind::DiskFull));
+        world.run(3 * MINUTE);
+    }
+    assert!(world.sent.len() == 4 && world.alerting.can_deliver());
+    world.refused = Some("web-");
+    world.set_problem(5, Some(AlertKind::Frozen));
+    assert_eq!(world.run(3 * MINUTE), NOTHING);
+    world.refused = Some("web-1");
+    assert_eq!(world.run(10), ["web-6: frozen"]);
+    (0..5).for_each(|index| world.set_problem(index, None));
+    assert_eq!(world.run(6 * MINUTE), ["Resolved: 5 nodes: disk-full"]);
+    world.refused = None;
+    assert_eq!(world.run(HOUR), NOTHING);
 }
 
 // spec: AL-11
