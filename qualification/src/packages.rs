@@ -124,7 +124,8 @@ fn cached_repository(programs: &Path, version: Option<&str>) -> io::Result<PathB
 }
 
 fn hash_mtimes(path: &Path, stamp: &mut DefaultHasher) -> io::Result<()> {
-    (path, path.metadata()?.modified()?).hash(stamp);
+    let name_path = |error: io::Error| io::Error::new(error.kind(), format!("{}: {error}", path.display()));
+    (path, path.metadata().map_err(name_path)?.modified()?).hash(stamp);
     if path.is_dir() {
         for entry in fs::read_dir(path)? {
             hash_mtimes(&entry?.path(), stamp)?;

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use cargo_metadata::{DependencyKind, MetadataCommand, Package};
+use cargo_metadata::{DependencyKind, MetadataCommand, Package, Target};
 
 /// Crate → the crates of ours it may import outside its tests.
 const ALLOWED_IMPORTS: &[(&str, &[&str])] = &[
@@ -156,6 +156,14 @@ fn proto_uses_only_listed_dependencies() {
     let found = &dependencies()["lucia-proto"];
     let strange: Vec<_> = found.iter().filter(|dep| !PROTO_DEPENDENCIES.contains(&dep.as_str())).collect();
     assert!(strange.is_empty(), "proto does no I/O and has no runtime; it may not depend on {strange:?}");
+}
+
+/// Without one, `cargo test` does not build the program, and the tests on nodes use a stale one or none.
+#[test]
+fn every_program_has_an_integration_test() {
+    for package in packages().iter().filter(|package| package.targets.iter().any(Target::is_bin)) {
+        assert!(package.targets.iter().any(Target::is_test), "add tests/cli.rs to {}", package.name);
+    }
 }
 
 // spec: AP-540
