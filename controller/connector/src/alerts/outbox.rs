@@ -45,8 +45,12 @@ impl Message {
 #[serde(rename_all = "camelCase")]
 pub(super) struct Outbox {
     queue: VecDeque<Message>,
-    /// When each of the last hour's messages was sent.
+    /// When each of the last hour's messages was delivered.
     sent: VecDeque<UnixTime>,
+    /// Failed tests and first refusals count too, since they are tried without a pause. A restart forgets them, because
+    /// the settings may have been corrected.
+    #[serde(skip)]
+    failed: VecDeque<UnixTime>,
     delivered_at: Option<UnixTime>,
     /// Since when attempts have failed, and why the last one did.
     failure: Option<(UnixTime, String)>,
@@ -83,10 +87,12 @@ impl Outbox {
     }
 
     fn sent_within_hour(&mut self, now: UnixTime) -> usize {
-        // A clock that was set back must not block the receiver for longer than an hour.
-        self.sent.iter_mut().for_each(|at| *at = now.min(*at));
-        self.sent.retain(|at| now.since(*at) < HOUR);
-        self.sent.len()
+        for times in [&mut self.sent, &mut self.failed] {
+            // A clock that was set back must not block the receiver for longer than an hour.
+            times.iter_mut().for_each(|at| *at = now.min(*at));
+            times.retain(|at| now.since(*at) < HOUR);
+        }
+        self.sent.len() + self.failed.len()
     }
 
     pub(super) fn push(&mut self, receiver: &ReceiverName, kind: NotificationKind, alerts: Vec<Alert>, now: UnixTime) {
@@ -160,15 +166,15 @@ impl Outbox {
         let was_refused = self.refused.contains(&message.id);
         self.refused.retain(|id| *id != message.id);
         self.refused.extend((problem.is_some() && (is_refused || was_refused)).then_some(message.id));
-        // Failed tests and first refusals count too, since they are tried without a pause.
-        if problem.is_none() || message.is_test() || (is_refused && !was_refused) {
-            self.sent.push_back(now);
-        }
         let Some(problem) = problem else {
+            self.sent.push_back(now);
             self.queue.retain(|queued| queued.id != message.id);
             (self.delivered_at, self.failure, self.dropped) = (Some(now), None, 0);
             return Vec::new();
         };
+        if message.is_test() || (is_refused && !was_refused) {
+            self.failed.push_back(now);
+        }
         let since = self.failure.take().map_or(now, |(since, _)| since.min(now));
         self.failure = Some((since, problem.message.clone()));
         // Quiet hours do not count, unless the receiver refuses this very message.

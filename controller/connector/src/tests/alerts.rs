@@ -1,10 +1,12 @@
 //! Which messages are sent, and when: a simulated fleet, polled every 5 s as the daemon does.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use lucia_people::alerts::{DeliveryState, ReceiverName, TestRequest};
 use lucia_people::node_status::OFFLINE_AFTER;
 use lucia_proto::base::limits::HEARTBEAT_FRESH;
+use lucia_proto::test_support::soak::{random_below, rounds};
 
 use super::*;
 use crate::alerts::conditions::{Delays, Observation, RestartCounter};
@@ -376,6 +378,64 @@ fn refused_message_blocks_neither_a_group_nor_a_retry() {
     assert_eq!(world.run(6 * MINUTE), ["Resolved: 5 nodes: disk-full"]);
     world.refused = None;
     assert_eq!(world.run(HOUR), NOTHING);
+}
+
+// spec: AL-8
+#[test]
+fn corrected_receiver_is_not_limited_by_its_refusals() {
+    let mut world = AlertWorld::new(40);
+    world.refused = Some("");
+    for index in 0..40 {
+        world.set_problem(index, Some(AlertKind::DiskFull));
+        world.run(65);
+    }
+    world.refused = None;
+    world.restart_connector();
+    world.alerting.request_test(&TestRequest { id: Digest::ZERO, receiver: "phone".parse().unwrap() }, world.now);
+    assert_eq!(world.run(5).first().map(String::as_str), Some("Test alert from Lucia Nodes"));
+}
+
+/// Problems come and go for some hours, while the receiver fails or refuses and the connector restarts.
+fn run_random_faults(world: &mut AlertWorld) {
+    fn pick<T: Copy>(choices: &[T]) -> T {
+        choices[usize::try_from(random_below(choices.len() as u64)).unwrap()]
+    }
+    for _ in 0..120 {
+        let problem = pick(&[None, Some(AlertKind::DiskFull), Some(AlertKind::Frozen)]);
+        match random_below(10) {
+            0 => world.failing = pick(&[None, None, Some("phone")]),
+            1 => world.refused = pick(&[None, Some("web-1"), Some("disk"), Some("Resolved"), Some("Digest"), Some("")]),
+            2 => world.is_waiting = !world.is_waiting,
+            3 => world.restart_connector(),
+            4 => (0..pick(&[4, 6])).for_each(|index| world.set_problem(index, problem)),
+            5 => world.silent = pick(&[0, 0, 1, 5]),
+            _ => world.set_problem(pick(&[0, 1, 2, 3, 4, 5]), problem),
+        }
+        world.run(pick(&[5, MINUTE, 3 * MINUTE, 6 * MINUTE]));
+    }
+}
+
+// spec: AL-2, AL-8, AL-9, AL-10
+#[test]
+fn receiver_learns_the_truth_after_any_sequence_of_faults() {
+    for _ in 0..rounds(5, 1000) {
+        let mut world = AlertWorld::new(6);
+        run_random_faults(&mut world);
+        (world.failing, world.refused, world.is_waiting) = (None, None, false);
+        world.run(4 * HOUR);
+
+        let (mut opened, mut closed) = (BTreeSet::new(), BTreeSet::new());
+        for (_, at, message) in &world.sent {
+            assert!(world.sent.iter().filter(|(_, other, _)| (*at..at + HOUR).contains(other)).count() <= 30);
+            for alert in message.notification.data.first.iter() {
+                assert!(!closed.contains(&alert.id), "a message follows the end of {alert:?}");
+                assert!(if alert.ended_at.is_some() { closed.insert(alert.id) } else { opened.insert(alert.id) });
+            }
+        }
+        let report = world.alerting.report(world.now);
+        assert_eq!(&opened - &closed, report.alerts.first.iter().map(|alert| alert.id).collect());
+        assert!(report.receivers[0].queued == 0 && world.alerting.can_deliver(), "{:?}", report.receivers);
+    }
 }
 
 // spec: AL-11
