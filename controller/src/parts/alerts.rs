@@ -19,6 +19,7 @@ use lucia_proto::base::bounded::{Label, Version};
 use lucia_proto::base::code::Code;
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::ids::NodeId;
+use lucia_proto::base::limits::TOKEN_CALLS_PER_SOURCE;
 use lucia_proto::base::names::Hostname;
 use lucia_proto::base::time::{Clock, UnixTime};
 use lucia_proto::node::phase::MachinePhase;
@@ -30,6 +31,7 @@ use super::journal::JournalStore;
 use super::people::People;
 use crate::lock::lock;
 use crate::refusal::{Refusal, error_chain};
+use crate::source::SourceRateLimiter;
 use crate::store::results::DELETED_AT_ONCE;
 use crate::store::table::{ConnectorRow, FileTable, MuteRow};
 
@@ -48,6 +50,8 @@ pub struct Alerts {
     credentials: Mutex<FileTable<ConnectorRow>>,
     mutes: Mutex<FileTable<MuteRow>>,
     connector: Mutex<ConnectorState>,
+    /// The calls with the connector's token.
+    calls: SourceRateLimiter,
 }
 
 /// What is known since the controller started.
@@ -89,6 +93,7 @@ impl Alerts {
             credentials,
             mutes,
             connector: Mutex::default(),
+            calls: SourceRateLimiter::new(TOKEN_CALLS_PER_SOURCE, Duration::from_secs(1)),
         }
     }
 
@@ -101,20 +106,21 @@ impl Alerts {
         lock(&self.credentials).rows().iter().max_by_key(|(_, row)| row.added_at).map(|(hash, _)| *hash)
     }
 
-    /// Checks the connector's token.
+    /// Checks the connector's token. Its calls have a rate of their own, so that no one at its address can delay alerts.
     ///
     /// # Errors
     /// `actor_required` for any other token, `too_many_requests`.
     pub fn authenticate_connector(&self, presented: Option<&str>, from: IpAddr) -> Result<(), Refusal> {
-        self.people.charge_token_call(from)?;
         let presented = presented.and_then(|text| text.parse::<TokenSecret>().ok()).map(|secret| secret.digest());
         match presented.zip(self.token_sha256()) {
-            Some((presented, known)) if bool::from(presented.as_bytes().ct_eq(known.as_bytes())) => Ok(()),
-            _ => Err(Refusal::with_private_reason(
-                Code::ActorRequired,
-                "This call is for the connector. To set one up, run lucia-connector setup.",
-                "not the connector's token",
-            )),
+            Some((presented, known)) if bool::from(presented.as_bytes().ct_eq(known.as_bytes())) => {
+                self.calls.charge_call(from, self.clock.since_boot())
+            }
+            _ => {
+                self.people.charge_token_call(from)?;
+                let message = "This call is for the connector. To set one up, run lucia-connector setup.";
+                Err(Refusal::with_private_reason(Code::ActorRequired, message, "not the connector's token"))
+            }
         }
     }
 
@@ -194,14 +200,7 @@ impl Alerts {
         let view = self.view();
         self.audit.run_audited(requester, &AuditedChange::new(AuditAction::AlertTested, None), || {
             let report = view.report.as_ref().ok_or_else(|| Refusal::invalid_input(view.describe_missing_report()))?;
-            let names: Vec<_> = report.receivers.iter().map(|known| known.name.as_str()).collect();
-            if !names.contains(&receiver.as_str()) {
-                let known = if names.is_empty() { "none".to_owned() } else { names.join(", ") };
-                return Err(Refusal::invalid_input(format!(
-                    "The connector has no receiver named {receiver} (it has: {known}). Add [alerts.{receiver}] to \
-                     /etc/lucia/connector.toml on its host, and run there: sudo systemctl restart lucia-connector"
-                )));
-            }
+            report.require_receiver(&receiver).map_err(Refusal::invalid_input)?;
             let (id, since_boot) = (Digest::of(&*random::bytes::<32>()?), self.clock.since_boot());
             let (id, _) = *lock(&self.connector).tests.entry(receiver.clone()).or_insert((id, since_boot));
             Ok(TestRequest { id, receiver })

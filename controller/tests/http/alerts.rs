@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use lucia_controller::http::Timeouts;
+use lucia_people::alerts::kinds::AlertKind;
 use lucia_people::alerts::{AlertsView, MuteView};
 use lucia_people::audit::AuditView;
 use lucia_people::calls::{Access, PeopleCall};
@@ -12,14 +13,20 @@ use lucia_proto::base::actions::AuditAction;
 use lucia_proto::base::digest::Digest;
 use lucia_proto::calls::Endpoint;
 use lucia_proto::node::heartbeat::Heartbeat;
+use lucia_proto::orders::exchange::NodeOutcome;
+use lucia_proto::orders::{OrderCode, OrderKind};
+use lucia_proto::owners::policy::{OrderPolicy, Rule};
 use serde_json::{Value, json};
 
 use crate::axe::{findings_now, load_axe};
+use crate::jobs::sign;
 use crate::machine::Machine;
-use crate::owners::{call, site_with_owners, with_token};
+use crate::owners::{call, publish_roster, site_with_owners, with_token};
 use crate::page_jobs::{HOSTILE, take_screenshots};
+use crate::page_orders::beat;
 use crate::sign_in::{add_passkey, call_in_session, cookie, sign_in_with_passkey};
 use crate::site::{RawResponse, Site};
+use crate::slow::wait_until;
 use crate::webdriver::{self, Browser};
 
 fn connect(site: &Site, number: u8) -> TokenSecret {
@@ -74,6 +81,28 @@ fn connector_token_is_good_for_three_calls_until_replaced() {
     assert_eq!([fetch_fleet(&site, &token).code(), fetch_fleet(&site, &second).code()], ["actor_required", "200"]);
     assert_eq!(call(&site, &world.alice, "DELETE", PeopleCall::Disconnect.path(), "").status, 200);
     assert_eq!(fetch_fleet(&site, &second).code(), "actor_required");
+}
+
+// spec: AL-28
+#[test]
+fn snapshot_has_refused_orders_and_missing_signatures() {
+    let (site, mut world) = site_with_owners();
+    let (node, token) = (Machine::managed(&site, 7), connect(&site, 1));
+    let has_finding = |kind: AlertKind| {
+        let fleet: FleetSnapshot = fetch_fleet(&site, &token).read();
+        fleet.findings.iter().chain(fleet.nodes[0].findings.iter()).any(|finding| finding.name == kind.name())
+    };
+    let order_id = sign(&site, &world, OrderKind::SshKey);
+    assert_eq!(beat(&site, &world, &node, Vec::new()), Some(order_id));
+    assert!(!has_finding(AlertKind::OrderRefused));
+    beat(&site, &world, &node, vec![NodeOutcome { order_id, refused: Some(OrderCode::KindForbidden) }]);
+    wait_until("the refusal", || has_finding(AlertKind::OrderRefused));
+
+    world.change_roster(|roster| roster.policy = OrderPolicy::allow_all().with_rule(OrderKind::Exec, Rule::TwoOwners));
+    publish_roster(&site, &world);
+    assert!(!has_finding(AlertKind::SecondOwnerNeeded));
+    sign(&site, &world, OrderKind::Exec);
+    assert!(has_finding(AlertKind::SecondOwnerNeeded));
 }
 
 // spec: AL-6

@@ -74,7 +74,7 @@ fn open_long_poll(site: &Site, node: &Machine) -> Tls {
     stream
 }
 
-fn sign(site: &Site, world: &OrderWorld, kind: OrderKind) -> OrderId {
+pub(crate) fn sign(site: &Site, world: &OrderWorld, kind: OrderKind) -> OrderId {
     let draft = world.draft(kind, |_| ());
     let order = OrderId::from_head_json(&draft.head_json);
     assert_eq!(site.operator_call("POST", PeopleCall::AddDraft.path(), &json!(draft).to_string()).status, 200);

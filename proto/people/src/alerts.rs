@@ -137,6 +137,22 @@ impl ConnectorReport {
     pub fn record_reports(&self) -> impl Iterator<Item = &RecordsReport> {
         self.dns.iter().chain(&self.dhcp)
     }
+
+    /// Checks that the connector has this receiver.
+    ///
+    /// # Errors
+    /// Sentences that name its receivers, and say how to add this one.
+    pub fn require_receiver(&self, name: &ReceiverName) -> Result<(), String> {
+        let names: Vec<_> = self.receivers.iter().map(|known| known.name.as_str()).collect();
+        if names.contains(&name.as_str()) {
+            return Ok(());
+        }
+        let known = if names.is_empty() { "none".to_owned() } else { names.join(", ") };
+        Err(format!(
+            "The connector has no receiver named {name} (it has: {known}). Add [alerts.{name}] to /etc/lucia/connector.toml \
+             on its host, and run there: sudo systemctl restart lucia-connector"
+        ))
+    }
 }
 
 /// The state of a receiver. It never includes its address.

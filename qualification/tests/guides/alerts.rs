@@ -44,11 +44,14 @@ fn wait_until(what: &str, mut is_true: impl FnMut() -> bool) {
 
 fn send_first_alert(fleet: &Quickstart, peers: &Peers, topic: &str) {
     let site = &fleet.site;
-    assert!(assert_exit(69, site, "luciactl alerts").contains("lucia-connector setup"));
+    for command in ["luciactl alerts", "luciactl alerts test phone"] {
+        assert!(assert_exit(69, site, command).contains("lucia-connector setup"));
+    }
     block("alerts.md#set-up-the-connector").run(root(site));
     append_settings(site, "alerts.md#send-a-test-alert", &[("https://ntfy.example.org/servers", topic)], "");
     block("alerts.md#send-a-test-alert/2").run(root(site));
     assert!(ok(peers.ntfy_messages(topic)).iter().any(|message| message["title"] == "Test alert from Lucia Nodes"));
+    assert!(assert_exit(66, site, "luciactl alerts test fone").contains("phone"));
 
     // This URL of ntfy publishes a message with a GET.
     sh(site, &format!("sed -i 's|^#heartbeat-url.*|heartbeat-url = \"{topic}-beats/trigger\"|' {SETTINGS}"));
@@ -151,8 +154,13 @@ fn keep_records(fleet: &Quickstart, peers: &Peers, adguard: &PeerProcess, dig: i
 
 fn stop_the_controller(fleet: &Quickstart, peers: &Peers, topic: &str) {
     let has_message = |title: &str| ok(peers.ntfy_messages(topic)).iter().any(|it| it["title"] == title);
+    let count_beats = || ok(peers.ntfy_messages(&format!("{topic}-beats"))).len();
     sh(&fleet.site, "systemctl stop lucia-controller");
     wait_until("the alert", || has_message("controller down"));
+    // A connector that has just started would call `heartbeat-url` at once.
+    let before = count_beats();
+    sh(&fleet.site, "systemctl restart lucia-connector; sleep 3");
+    assert_eq!(count_beats(), before);
 }
 
 fn move_to_another_host(fleet: &Quickstart) {

@@ -17,7 +17,7 @@ use lucia_proto::base::text::{escape, format_duration, parse_duration};
 use crate::output::print_note;
 use crate::output::table::{PrintedRow, Screen, Tone, plain_cell, plain_cell_or, render_table_or_message};
 use crate::output::text::{format_time_left, wrapped};
-use crate::problem::{FAILED, Failure, UNAVAILABLE, problems};
+use crate::problem::{FAILED, Failure, NOT_FOUND, UNAVAILABLE, problems};
 use crate::select::{NodeChoice, single_list};
 use crate::session::Session;
 
@@ -30,6 +30,7 @@ const DELIVERIES_SHOWN: usize = 10;
 problems! {
     enum AlertsError {
         NoReport(why: String) = "connector_unavailable", UNAVAILABLE, ["{why}"];
+        UnknownReceiver(why: String) = "unknown_receiver", NOT_FOUND, ["{why}"];
         NotDelivered(receiver: ReceiverName, why: String) = "not_delivered", FAILED,
             ["the test for {receiver} failed: {}.", escape(why.trim_end_matches('.'))],
             ["Its settings are under [alerts.{receiver}] in /etc/lucia/connector.toml. After a change, run on that host: \
@@ -123,11 +124,17 @@ async fn show_report(
     format: fn(&AlertsView, &ConnectorReport, Screen) -> String,
 ) -> Result<(), Failure> {
     let view: AlertsView = session.client.call(PeopleCall::Alerts, &"").await?;
-    let report = view.report.as_ref().ok_or_else(|| AlertsError::NoReport(view.describe_missing_report()))?;
+    let report = require_report(&view)?;
     session.out.print(&view, || format(&view, report, session.out.screen))
 }
 
+fn require_report(view: &AlertsView) -> Result<&ConnectorReport, AlertsError> {
+    view.report.as_ref().ok_or_else(|| AlertsError::NoReport(view.describe_missing_report()))
+}
+
 async fn test_receiver(session: &Session, receiver: ReceiverName) -> Result<(), Failure> {
+    let view: AlertsView = session.client.call(PeopleCall::Alerts, &"").await?;
+    require_report(&view)?.require_receiver(&receiver).map_err(AlertsError::UnknownReceiver)?;
     let test: TestRequest = session.client.post(PeopleCall::TestReceiver, &"", &TestForm { receiver }).await?;
     for attempt in 0..POLLS_MAX {
         if attempt == POLLS_USUAL {

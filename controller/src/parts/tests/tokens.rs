@@ -177,6 +177,19 @@ fn calls_with_tokens_are_counted_by_source_and_by_token() {
     assert_eq!((good(ip(1)), good(ip(99))), (None, None));
 }
 
+// spec: AL-27, AP-27
+#[test]
+fn strangers_at_its_address_cannot_delay_the_connector() {
+    let (world, fleet) = world_with_owners();
+    let [token, guess] = [1, 2].map(|number| TokenSecret::from_random(&[number; 32]));
+    world.parts.alerts.replace_connector(Some(token.digest()), &requester(&fleet.alice)).unwrap();
+    for (secret, code) in [(guess, Some(Code::ActorRequired)), (token, None)] {
+        let call = || refusal_code(world.parts.alerts.authenticate_connector(Some(secret.reveal()), ip(1)));
+        assert!((0..TOKEN_CALLS_PER_SOURCE).all(|_| call() == code));
+        assert_eq!(call(), Some(Code::TooManyRequests));
+    }
+}
+
 // spec: AP-28
 #[test]
 fn a_token_survives_every_crash_whole_or_not_at_all() {
