@@ -134,7 +134,10 @@ mod tests {
         let watcher = root.join("usr/lib/lucia/watcher");
         std::os::unix::fs::symlink("former", &watcher).unwrap();
         assert_eq!(code(replace_key(&root, |_| unreachable!())), Err(IN_USE));
-        std::fs::remove_file(watcher).unwrap();
+        std::fs::remove_file(&watcher).unwrap();
+        let begin_trial_during_prompt = |_: &PreviousKey| Ok(std::os::unix::fs::symlink("former", &watcher)?);
+        assert_eq!(code(replace_key(&root, begin_trial_during_prompt)), Err(IN_USE));
+        std::fs::remove_file(&watcher).unwrap();
         for typed in ["", "yes\n", "0123456789abcdef0123456789abcdef\n"] {
             let answer = replace_key(&root, |former| {
                 require_typed_confirmation(confirmation_word(former), &mut typed.as_bytes())

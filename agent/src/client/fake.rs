@@ -3,6 +3,7 @@
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 use std::rc::Rc;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -64,6 +65,8 @@ pub(crate) enum FakeReply {
     Challenge,
     /// 200 with this JSON.
     Ok(String),
+    /// 200 with this JSON, on a connection from this local address.
+    OkFrom(IpAddr, String),
     /// 202.
     Pending,
     Refuse(Code),
@@ -88,6 +91,7 @@ struct FakeState {
     made: u64,
     decide: Responder,
     seen: Vec<SeenCall>,
+    local_address: Option<IpAddr>,
 }
 
 /// Clones share one controller.
@@ -103,6 +107,7 @@ impl FakeController {
             made: 0,
             decide: Box::new(decide),
             seen: Vec::new(),
+            local_address: None,
         })))
     }
 
@@ -217,6 +222,10 @@ impl Transport for FakeController {
                 inner.respond(200, json::to_string(&challenge).unwrap(), false, now)
             }
             FakeReply::Ok(body) => inner.respond(200, body, true, now),
+            FakeReply::OkFrom(address, body) => {
+                inner.local_address = Some(address);
+                inner.respond(200, body, true, now)
+            }
             FakeReply::Pending => inner.respond(202, r#"{"state":"Pending"}"#.into(), true, now),
             FakeReply::Refuse(code) => inner.refuse(code, now),
             FakeReply::RefuseFor(code, secs) => {
@@ -239,6 +248,10 @@ impl Transport for FakeController {
                 return Err(down());
             }
         })
+    }
+
+    async fn local_address(&self) -> Option<IpAddr> {
+        self.0.borrow().local_address
     }
 }
 

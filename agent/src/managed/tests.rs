@@ -24,6 +24,7 @@ use crate::host::status::{CallRefusal, RefusalReason, StatusFile};
 use crate::identity::installed::InstalledFacts;
 use crate::systemd::fake::FakeRunner;
 
+const HOUR: u64 = 3600;
 const DAY: u64 = 86_400;
 
 /// One node and its disk; each run is one start of the daemon.
@@ -184,6 +185,21 @@ fn accepted_reply() -> FakeReply {
 fn call_times(ran: &RunResult, call: Endpoint) -> Vec<u64> {
     let seen = ran.fake.seen().into_iter().filter(|seen| seen.call == call);
     seen.map(|seen| seen.now.secs() - START).collect()
+}
+
+// spec: HB-31
+#[tokio::test(start_paused = true)]
+async fn new_address_is_reported_right_after_a_reconnection() {
+    let world = DaemonFixture::with_certificate(i64::try_from(6 * DAY + 12 * HOUR).unwrap());
+    let reply = |seen: &SeenCall| {
+        let address = if seen.now.secs() < START + 100 { [10, 0, 0, 1] } else { [10, 0, 0, 2] };
+        FakeReply::OkFrom(address.into(), r#"{"accepted":true}"#.into())
+    };
+    let ran = world.run(200, with_challenges(reply)).await;
+    let late = ran.fake.seen().into_iter().filter(|seen| seen.now.secs() >= START + 100);
+    let beats: Vec<_> = late.filter(|seen| seen.call == Endpoint::Heartbeat).collect();
+    assert!(beats[0].report.contains("10.0.0.1") && beats[1].report.contains("10.0.0.2"), "{beats:?}");
+    assert!(beats[1].now.since(beats[0].now).as_secs() <= 1 && beats[2].now.since(beats[1].now).as_secs() > 10);
 }
 
 // spec: HB-560

@@ -8,8 +8,6 @@ use serde_json::json;
 use super::*;
 use crate::host::state::StateFile;
 
-const HOUR: u64 = 3600;
-
 /// Returns the time that the last heartbeat gives for a rollback, on a machine whose clock is an hour slow.
 async fn reported_rollback_time(rolled_back_at: u64, key_created_at: u64) -> Option<u64> {
     let mut world = DaemonFixture::with_certificate(i64::try_from(6 * DAY + 12 * HOUR).unwrap());
