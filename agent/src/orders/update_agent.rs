@@ -34,7 +34,7 @@ use crate::release::store::{ReleaseStore, Supervision};
 use crate::release::{self, CURRENT, FIRST_WITH_UPDATES, PACKAGE};
 use crate::systemd::dbus::Systemd;
 use crate::systemd::job::{JobLimits, Sandbox};
-use crate::systemd::program::WATCHER_UNIT;
+use crate::systemd::program::{AGENT_UNIT, WATCHER_UNIT};
 use crate::systemd::{Program, Runner, ServiceAction};
 
 /// For everything but the download.
@@ -107,6 +107,12 @@ async fn require_not_withdrawn(process: &mut JobProcess, state: &StateDir) -> Re
         return Err(Failure::new("nothing was installed, because the node's policy now forbids update-agent"));
     }
     issue_time(state, process.job.order).or_failed("nothing was installed")?;
+    if matches!(Systemd::service_state(&AGENT_UNIT.parse()?).await?.active.as_str(), "inactive" | "failed") {
+        return Err(Failure::new(
+            "nothing was installed, because the agent was stopped, and so could not check that the order is still valid. \
+             Update again",
+        ));
+    }
     if process.wait_for_stop_signal(SIGNAL_DELIVERY).await { Err(Failure::new(STOPPED)) } else { Ok(()) }
 }
 

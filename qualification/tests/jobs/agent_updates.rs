@@ -156,6 +156,13 @@ fn forbidden_while_the_daemon_is_stopped(fleet: &Quickstart, server: &Node) {
     assert_ends(fleet, &code, "refused", "policy now forbids");
 }
 
+/// Only the daemon would learn that a signer or the node was removed.
+fn daemon_stopped_during_the_download(fleet: &Quickstart, server: &Node) {
+    let code = change_behind_the_daemon(fleet, server, "");
+    sh(server, "systemctl start lucia-node-agent");
+    assert_ends(fleet, &code, "refused", "the agent was stopped");
+}
+
 fn rekeyed_during_the_download(fleet: &Quickstart, server: &Node) {
     change_behind_the_daemon(fleet, server, "lucia-node-agent rekey --yes");
 }
@@ -216,6 +223,7 @@ fn updates_survive_bad_controllers_and_disks_and_obey_root() {
             hostile_controller,
             withdrawn_during_the_download,
             forbidden_while_the_daemon_is_stopped,
+            daemon_stopped_during_the_download,
             full_and_read_only_disks,
             stopped_controller,
             root_ends_trials,
