@@ -101,12 +101,12 @@ impl Alerting {
         self.saved.tracker.next_due(self.delays, now)
     }
 
-    /// Queues a test, unless it has been seen before.
-    pub(crate) fn request_test(&mut self, test: &TestRequest, now: UnixTime) {
+    /// Queues a test, or fails it with `obstacle`, unless it has been seen before.
+    pub(crate) fn request_test(&mut self, test: &TestRequest, obstacle: Option<&str>, now: UnixTime) {
         let is_known = self.saved.deliveries.iter().any(|delivery| delivery.id == test.id);
         let Some(outbox) = self.saved.outboxes.get_mut(&test.receiver).filter(|_| !is_known) else { return };
-        if let Err(message) = outbox.push_test(test.id, now) {
-            let why = "its limit of 30 messages an hour is reached";
+        let message = Message::test(test.id, now);
+        if let Some(why) = obstacle.or_else(|| outbox.push_test(&message, now).err()) {
             self.log_delivery(&test.receiver, &message, DeliveryState::Failed, Some(why), now);
         }
     }

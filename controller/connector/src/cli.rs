@@ -22,7 +22,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::task::LocalSet;
 
 use crate::config::credentials::Credentials;
-use crate::config::{Config, DEFAULT_FILE};
+use crate::config::{Config, DEFAULT_FILE, USER};
 use crate::controller::Controller;
 use crate::records::adguard::AdGuard;
 use crate::records::fleet::{AddressTracker, ListedNode};
@@ -130,7 +130,9 @@ fn run_verb(verb: Verb) -> Result<(), Exit> {
         }
         Verb::Setup { url, root_sha256 } => block_on(setup::run(url.zip(root_sha256), print)),
         Verb::CheckConfig { config: path } => {
-            let (config, _) = load(&path)?;
+            // A draft has no credentials beside it.
+            let config =
+                if path == Path::new(DEFAULT_FILE) { load(&path)?.0 } else { load_as_service(&path, Config::load)? };
             let servers =
                 [config.dns.map(|_| ", DNS"), config.dhcp.map(|_| ", DHCP")].map(Option::unwrap_or_default).concat();
             let receivers = pluralize(config.receivers.len() as u64, "receiver");
@@ -139,15 +141,15 @@ fn run_verb(verb: Verb) -> Result<(), Exit> {
         }
         Verb::Plan(args) => visit_servers(&args, Task::Plan),
         Verb::Adopt(args) => visit_servers(&args, Task::Adopt),
-        Verb::Run { config } => {
-            let (config, controller) = load(&config)?;
+        Verb::Run { config: path } => {
+            let (config, controller) = load(&path)?;
             log::init_text(tracing::Level::INFO);
             block_on(async {
                 let notifier = Notifier::from_environment();
                 let (mut terminate, mut interrupt) =
                     (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
                 tokio::select! {
-                    ended = daemon::run(config, controller, &notifier) => return ended,
+                    ended = daemon::run(config, &path, controller, &notifier) => return ended,
                     _ = terminate.recv() => {}
                     _ = interrupt.recv() => {}
                 }
@@ -170,9 +172,16 @@ fn print(line: &str) {
     let _ = writeln!(std::io::stdout(), "{line}");
 }
 
-/// Reads the settings as the service's user, so that root sees the errors that the service would.
 fn load(path: &Path) -> Result<(Config, Controller), Exit> {
-    match User::from_name(setup::USER)? {
+    load_as_service(path, |path| {
+        let controller = Controller::new(&Credentials::load(path)?)?;
+        Ok((Config::load(path)?, controller))
+    })
+}
+
+/// Reads the settings as the service's user, so that root sees the errors that the service would.
+fn load_as_service<T>(path: &Path, read: impl FnOnce(&Path) -> Result<T, Failure>) -> Result<T, Exit> {
+    match User::from_name(USER)? {
         Some(user) if geteuid().is_root() => {
             setgroups(&[])
                 .and_then(|()| setgid(user.gid))
@@ -186,12 +195,7 @@ fn load(path: &Path) -> Result<(Config, Controller), Exit> {
     }
     // Best effort: the unit also forbids core files.
     let _ = disable_core_dumps_and_ptrace();
-    let read = || {
-        let path = std::path::absolute(path)?;
-        let controller = Controller::new(&Credentials::load(&path)?)?;
-        Ok((Config::load(&path)?, controller))
-    };
-    read().map_err(Failure::into_config_exit)
+    read(&std::path::absolute(path)?).map_err(Failure::into_config_exit)
 }
 
 #[derive(Clone, Copy)]
@@ -245,7 +249,8 @@ fn visit_servers(args: &RecordsArgs, task: Task) -> Result<(), Exit> {
 /// Returns the nodes as the daemon will see them once their addresses are stable.
 async fn fetch_fleet(controller: &mut Controller, state: &StateDir) -> Result<Vec<ListedNode>, Failure> {
     let snapshot = controller.fetch_fleet().await.or_failed("cannot use the controller")?;
-    let (view, known) = (controller.fetch_names().await?, state.read::<Option<NameList>>(names::FILE)?);
+    let view = controller.fetch_names().await.or_failed("cannot use the controller")?;
+    let known = state.read::<Option<NameList>>(names::FILE)?;
     let names = NameList::verify(&view, &controller.root().await?, known.as_ref(), now())?;
     Ok(AddressTracker::new(Duration::ZERO).update(&names, Some(&snapshot), now()))
 }

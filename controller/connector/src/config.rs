@@ -24,6 +24,7 @@ use lucia_proto::base::network::Network;
 use lucia_proto::base::text::parse_duration;
 use ring::hmac;
 
+pub(crate) use self::private_file::USER;
 use self::private_file::{read_private, read_secret};
 use self::quiet_hours::QuietHours;
 use self::raw::{RawConfig, RawDhcp, RawDns, RawReceiver};

@@ -2,8 +2,9 @@
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
 use std::rc::Rc;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use http::Method;
 use lucia_daemon::clock::{now, shortened_for_tests};
@@ -80,8 +81,13 @@ impl Shared {
     }
 }
 
-/// Runs until it is dropped. It must be inside a `LocalSet`.
-pub(crate) async fn run(config: Config, controller: Controller, notifier: &Notifier) -> Result<(), Failure> {
+/// Runs until it is dropped, with the settings that were read from `path`. It must be inside a `LocalSet`.
+pub(crate) async fn run(
+    config: Config,
+    path: &Path,
+    controller: Controller,
+    notifier: &Notifier,
+) -> Result<(), Failure> {
     let state = StateDir::open(&config.state_dir)?;
     let _lock = state.lock(alerts::FILE, Duration::ZERO).or_failed("another connector is running")?;
     let (delays, names) = (Delays::new(config.offline_after), state.read(names::FILE)?);
@@ -116,6 +122,7 @@ pub(crate) async fn run(config: Config, controller: Controller, notifier: &Notif
     let mut watcher = FleetWatcher {
         shared,
         controller,
+        settings: (path.to_owned(), modified_at(path)),
         delays,
         has_records,
         names,
@@ -137,10 +144,16 @@ pub(crate) async fn run(config: Config, controller: Controller, notifier: &Notif
     }
 }
 
+fn modified_at(path: &Path) -> Option<SystemTime> {
+    path.metadata().and_then(|metadata| metadata.modified()).ok()
+}
+
 /// The controller's loop.
 struct FleetWatcher {
     shared: Rc<Shared>,
     controller: Controller,
+    /// The file, and its last change before the start.
+    settings: (PathBuf, Option<SystemTime>),
     delays: Delays,
     has_records: bool,
     names: Option<NameList>,
@@ -193,7 +206,11 @@ impl FleetWatcher {
         own.extend(crash_loop.clone());
         shared.alerting.borrow_mut().observe(&Observation::new(snapshot, own, self.delays, now), now);
         for test in snapshot.iter().flat_map(|snapshot| snapshot.tests.iter()) {
-            shared.alerting.borrow_mut().request_test(test, now);
+            // Otherwise a test of the former address would pass for one of the new.
+            let (path, loaded) = &self.settings;
+            let obstacle =
+                (modified_at(path) != *loaded).then_some("the settings have changed since the connector started");
+            shared.alerting.borrow_mut().request_test(test, obstacle, now);
         }
         let is_worker_up = |all: &FleetSnapshot| all.findings.iter().all(|it| it.name != AlertKind::WorkerDown.name());
         shared.is_site_up.set(snapshot.is_ok_and(is_worker_up) && crash_loop.is_none());

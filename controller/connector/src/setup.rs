@@ -24,11 +24,10 @@ use serde::Deserialize;
 use tokio::net::UnixStream;
 
 use crate::config::credentials::Credentials;
-use crate::config::{DEFAULT_FILE, TEMPLATE};
+use crate::config::{DEFAULT_FILE, TEMPLATE, USER};
 use crate::controller::Controller;
 use crate::peer::{PeerError, in_time, require_success, with_json};
 
-pub(crate) const USER: &str = "lucia-connector";
 const CONTROLLER_FILE: &str = "/etc/lucia/controller.toml";
 const POLL: Duration = Duration::from_secs(2);
 /// Ten minutes, for an owner to run one command.
@@ -75,13 +74,17 @@ pub(crate) async fn run(remote: Option<(String, Digest)>, print: fn(&str)) -> Re
         let with_former_token = Credentials { token, ..credentials.clone() };
         let mut accepting = Controller::new(&with_former_token)?;
         match accepting.fetch_names().await {
-            Ok(_) => (credentials, controller) = (with_former_token, accepting),
-            Err(error) if error.status == Some(403) => {}
+            Ok(_) => {
+                print("The token is still valid, and stays. To replace it, first run: luciactl alerts disconnect");
+                (credentials, controller) = (with_former_token, accepting);
+            }
+            Err(error) if error.status == Some(403) => print("The former token is revoked, so a new one replaces it."),
             Err(error) => return Err(Failure::with_context("nothing was changed: cannot use the controller", error)),
         }
     }
 
-    if !settings.exists() {
+    let is_new = !settings.exists();
+    if is_new {
         write_file(settings, TEMPLATE)?;
     }
     write_file(&Credentials::path(settings), &toml::to_string(&credentials)?)?;
@@ -96,9 +99,12 @@ pub(crate) async fn run(remote: Option<(String, Digest)>, print: fn(&str)) -> Re
         None => wait_for_owner(&mut controller, credentials.token.digest(), print).await?,
     }
     start_service()?;
-    print(&format!(
-        "The connector is running.\nNext: add a receiver, [dns] or [dhcp] to {DEFAULT_FILE}, and run: sudo systemctl restart {USER}"
-    ));
+    print("The connector is running.");
+    if is_new {
+        print(&format!(
+            "Next: add a receiver, [dns] or [dhcp] to {DEFAULT_FILE}, and run: sudo systemctl restart {USER}"
+        ));
+    }
     Ok(())
 }
 

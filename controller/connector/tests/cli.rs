@@ -46,14 +46,13 @@ fn every_command_refuses_invalid_settings_in_the_same_words() {
     let path = settings.to_str().unwrap();
     write_private(&settings, "[alerts.chat]\nslack = 'https://example.org/SECRET'");
     let (code, text) = run(&["check-config", path]);
+    assert!(code == 0 && text.contains("1 receiver"), "{text}");
+    let (code, text) = run(&["plan", "--config", path]);
     assert!(code == 78 && text.contains("lucia-connector setup"), "{text}");
 
     let credentials =
         format!("controller = 'https://127.0.0.1:9'\nroot-sha256 = '{}'\ntoken = '{}'", Digest::ZERO, token.reveal());
     write_private(&settings.with_extension("credentials"), &credentials);
-    let (code, text) = run(&["check-config", path]);
-    assert!(code == 0 && text.contains("1 receiver"), "{text}");
-
     write_private(&settings, "[alerts.chat]\nslack = 'http://8.8.8.8/SECRET'");
     let (code, text) = run(&["check-config", path]);
     assert!(code == 78 && text.contains("alerts.chat.slack") && !text.contains("SECRET"), "{text}");

@@ -42,6 +42,12 @@ fn wait_until(what: &str, mut is_true: impl FnMut() -> bool) {
     );
 }
 
+#[track_caller]
+fn follow_fix_of_check_config(site: &Node) {
+    let refusal = assert_exit(78, site, "lucia-connector check-config");
+    sh(site, &refusal.split_once("Run: ").unwrap().1.replace("sudo ", ""));
+}
+
 fn send_first_alert(fleet: &Quickstart, peers: &Peers, topic: &str) {
     let site = &fleet.site;
     for command in ["luciactl alerts", "luciactl alerts test phone"] {
@@ -56,10 +62,20 @@ fn send_first_alert(fleet: &Quickstart, peers: &Peers, topic: &str) {
     // This URL of ntfy publishes a message with a GET.
     sh(site, &format!("sed -i 's|^#heartbeat-url.*|heartbeat-url = \"{topic}-beats/trigger\"|' {SETTINGS}"));
 
+    assert!(assert_exit(1, site, "luciactl alerts test phone").contains("restart"));
+
+    sh(site, &format!("echo tk_1 >/tmp/token; echo \"token-file = '/tmp/token'\" >>{SETTINGS}"));
+    follow_fix_of_check_config(site);
+    sh(
+        site,
+        &format!(
+            "sed -i 's|/tmp/token|/etc/lucia/token|' {SETTINGS}; lucia-connector check-config; sed -i '$d' {SETTINGS}"
+        ),
+    );
+
     sh(site, &format!("chmod o+r {SETTINGS}; ! systemctl restart lucia-connector"));
     assert_eq!(sh(site, "systemctl show -P ExecMainStatus lucia-connector").trim(), "78");
-    let refusal = assert_exit(78, site, "lucia-connector check-config");
-    sh(site, &refusal.split_once("Run: ").unwrap().1.replace("sudo ", ""));
+    follow_fix_of_check_config(site);
     sh(site, "systemctl restart lucia-connector");
     wait_until("heartbeat-url", || !ok(peers.ntfy_messages(&format!("{topic}-beats"))).is_empty());
 

@@ -116,12 +116,11 @@ impl Outbox {
         });
     }
 
-    /// Returns the test instead if the receiver has had its messages for this hour.
-    pub(super) fn push_test(&mut self, id: Digest, now: UnixTime) -> Result<(), Message> {
+    pub(super) fn push_test(&mut self, test: &Message, now: UnixTime) -> Result<(), &'static str> {
         if self.test.is_none() && self.sent_within_hour(now) >= PER_HOUR_MAX {
-            return Err(Message::test(id, now));
+            return Err("its limit of 30 messages an hour is reached");
         }
-        self.test.get_or_insert_with(|| Message::test(id, now));
+        self.test.get_or_insert_with(|| test.clone());
         Ok(())
     }
 

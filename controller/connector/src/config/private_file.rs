@@ -6,18 +6,37 @@ use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
 use std::path::Path;
 
 use lucia_daemon::failure::Failure;
-use nix::unistd::{getegid, geteuid};
+use nix::unistd::{User, getegid, geteuid};
 
+/// The service's user, group and unit.
+pub(crate) const USER: &str = "lucia-connector";
 const PRIVATE_FILE_MAX: u64 = 256 * 1024;
+/// What the unit's `PrivateTmp` and `ProtectHome` hide.
+const HIDDEN_DIRS: [&str; 5] = ["/tmp", "/var/tmp", "/home", "/root", "/run/user"];
 
 fn permission_advice(path: &Path) -> String {
     format!("Run: sudo chown root:lucia-connector {0} && sudo chmod 640 {0}", path.display())
+}
+
+fn unreachable_file(path: &Path) -> Failure {
+    let copy = Path::new("/etc/lucia").join(path.file_name().unwrap_or_default());
+    let (path, copy) = (path.display(), copy.display());
+    Failure::new(format!(
+        "the service cannot enter the directory of {path}, so use {copy} instead. Run: sudo install -b -m 640 -g {USER} \
+         {path} {copy}"
+    ))
 }
 
 pub(super) fn read_bounded(path: &Path, max: u64) -> Result<(Vec<u8>, Metadata), Failure> {
     // A password that was typed in place of its file's name must not be printed.
     if !path.is_absolute() {
         return Err(Failure::new("it must be an absolute path"));
+    }
+    // `check-config` has the service's user, but not its sandbox.
+    let is_service = || User::from_name(USER).is_ok_and(|user| user.is_some_and(|user| user.uid == geteuid()));
+    let is_hidden = HIDDEN_DIRS.iter().any(|dir| path.starts_with(dir)) && is_service();
+    if is_hidden || path.metadata().is_err_and(|error| error.kind() == io::ErrorKind::PermissionDenied) {
+        return Err(unreachable_file(path));
     }
     let read = || {
         let file = File::options().read(true).custom_flags(nix::libc::O_NONBLOCK).open(path)?;
@@ -29,10 +48,9 @@ pub(super) fn read_bounded(path: &Path, max: u64) -> Result<(Vec<u8>, Metadata),
     };
     read().map_err(|error| {
         let advice = match error.kind() {
-            io::ErrorKind::PermissionDenied => {
-                format!(". Keep it in /etc/lucia. {}", permission_advice(path))
-            }
-            _ => ". The service cannot see /tmp and home directories, so keep it in /etc/lucia".to_owned(),
+            io::ErrorKind::PermissionDenied => format!(". {}", permission_advice(path)),
+            io::ErrorKind::NotFound => ". Create it, or correct the path".to_owned(),
+            _ => String::new(),
         };
         Failure::new(format!("cannot read {}: {error}{advice}", path.display()))
     })

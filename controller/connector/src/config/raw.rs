@@ -128,11 +128,17 @@ fn advice(key: &str, message: &str) -> Option<&'static str> {
             "move it to the top of the file, before any [table]"
         }
         "password" | "token" | "secret" | "api-key" if is_unknown => {
-            "put it into a file, and add -file to the setting's name"
+            "put it into a file in /etc/lucia, add -file to the setting's name, and give that file's path"
         }
         "ntfy" | "slack" | "webhook" | "email" if is_unknown || message.contains("RawReceiver") => {
             "it belongs under a line such as [alerts.phone]"
         }
+        "min-severity" | "only" | "except" | "labels" | "quiet-hours" if is_unknown => {
+            "it belongs under a receiver's line, such as [alerts.phone], before the next [table]"
+        }
+        "adguard" | "domain" if is_unknown => "it belongs under the line [dns]",
+        "unifi" | "site" | "api-key-file" if is_unknown => "it belongs under the line [dhcp]",
+        "networks" if is_unknown => "it belongs under the line [dns] or [dhcp]",
         _ if message.contains("literal string") => "put the value in quotes",
         _ if message.contains("expected a sequence") => "expected a list, such as [\"one\", \"two\"]",
         _ if message.contains("duplicate key") => "this table or setting appears twice",

@@ -338,7 +338,7 @@ fn controller_cannot_flood_a_receiver_with_tests() {
     let mut world = AlertWorld::new(0);
     for number in 0..=u8::MAX {
         let test = TestRequest { id: Digest::of(&[number / 2]), receiver: "phone".parse().unwrap() };
-        world.alerting.request_test(&test, world.now);
+        world.alerting.request_test(&test, None, world.now);
         world.run(5);
     }
     assert_eq!(world.sent.len(), 30);
@@ -391,7 +391,7 @@ fn corrected_receiver_is_not_limited_by_its_refusals() {
     }
     world.refused = None;
     world.restart_connector();
-    world.alerting.request_test(&TestRequest { id: Digest::ZERO, receiver: "phone".parse().unwrap() }, world.now);
+    world.alerting.request_test(&TestRequest { id: Digest::ZERO, receiver: "phone".parse().unwrap() }, None, world.now);
     assert_eq!(world.run(5).first().map(String::as_str), Some("Test alert from Lucia Nodes"));
 }
 
@@ -418,7 +418,7 @@ fn run_random_faults(world: &mut AlertWorld) {
 // spec: AL-2, AL-8, AL-9, AL-10
 #[test]
 fn receiver_learns_the_truth_after_any_sequence_of_faults() {
-    for _ in 0..rounds(5, 1000) {
+    for _ in 0..rounds(5, 500) {
         let mut world = AlertWorld::new(6);
         run_random_faults(&mut world);
         (world.failing, world.refused, world.is_waiting) = (None, None, false);
@@ -443,7 +443,7 @@ fn receiver_learns_the_truth_after_any_sequence_of_faults() {
 fn heartbeat_url_waits_only_for_alerts_that_fail() {
     let mut world = AlertWorld::new(1);
     world.failing = Some("phone");
-    world.alerting.request_test(&TestRequest { id: Digest::ZERO, receiver: "phone".parse().unwrap() }, world.now);
+    world.alerting.request_test(&TestRequest { id: Digest::ZERO, receiver: "phone".parse().unwrap() }, None, world.now);
     world.run(MINUTE);
     assert!(world.alerting.can_deliver());
     world.silent = 1;

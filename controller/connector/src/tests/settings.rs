@@ -33,6 +33,8 @@ fn errors_name_the_setting_and_never_its_value() {
         (format!("{ntfy}user = 'me'\npassword-file = 'SECRET'"), "alerts.a.password-file"),
         (format!("{ntfy}time-zone = 'UTC'"), "top of the file"),
         ("[alerts]\nntfy = 'https://example.org/SECRET'".to_owned(), "[alerts.phone]"),
+        (format!("{ntfy}adguard = 'SECRET'"), "[dns]"),
+        (format!("{dns}only = ['SECRET']"), "[alerts.phone]"),
         (format!("{ntfy}insecure = true"), "insecure"),
         (format!("{ntfy}except = 'SECRET'"), "except"),
         (format!("{ntfy}min-severity = 'SECRET'"), "min-severity"),
