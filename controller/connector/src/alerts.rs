@@ -111,10 +111,10 @@ impl Alerting {
         }
     }
 
-    /// Returns the message to send now. While the receiver `is_waiting` to retry, what has failed is not sent again.
+    /// Returns the message to send now. While a receiver that was down `is_waiting` for its retry, that can only be a test.
     pub(crate) fn next_message(&mut self, name: &ReceiverName, is_waiting: bool, now: UnixTime) -> Option<Message> {
         let is_quiet = self.routes.get(name)?.is_quiet(now);
-        self.saved.outboxes.get_mut(name)?.begin_attempt(is_quiet, is_waiting, now)
+        self.saved.outboxes.get_mut(name)?.begin_attempt(is_quiet || is_waiting, now)
     }
 
     /// Records how the attempt to send the last [`Self::next_message`] ended.

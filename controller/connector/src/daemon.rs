@@ -285,7 +285,7 @@ async fn send_messages(shared: Rc<Shared>, name: ReceiverName, mut receiver: Rec
             continue;
         };
         let result = receiver.send(&message, now()).await;
-        retry_at = outage.record(&result).map(|pause| Instant::now() + pause);
+        retry_at = outage.record_delivery(&result).map(|pause| Instant::now() + pause);
         shared.alerting.borrow_mut().record_attempt(&name, &message, result.as_ref().err(), now());
         // The controller's loop saves again, and reports a failure.
         let _ = shared.save_alerts();

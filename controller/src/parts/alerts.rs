@@ -106,7 +106,7 @@ impl Alerts {
         lock(&self.credentials).rows().iter().max_by_key(|(_, row)| row.added_at).map(|(hash, _)| *hash)
     }
 
-    /// Checks the connector's token. Its calls have a rate of their own, so that no one at its address can delay alerts.
+    /// Checks the connector's token. Its calls have a rate of their own, which others at its address cannot use up.
     ///
     /// # Errors
     /// `actor_required` for any other token, `too_many_requests`.

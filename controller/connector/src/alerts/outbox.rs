@@ -13,7 +13,9 @@ use lucia_proto::base::text::pluralize;
 use lucia_proto::base::time::UnixTime;
 use serde::{Deserialize, Serialize};
 
+use super::tracker::problem_key;
 use crate::peer::PeerError;
+use crate::peer::outage::{RETRY_FIRST, RETRY_MAX};
 
 const PER_HOUR_MAX: usize = 30;
 const HOUR: Duration = Duration::from_secs(3600);
@@ -41,6 +43,15 @@ impl Message {
     }
 }
 
+/// A queued message that the receiver has refused, such as by a spam filter.
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Refused {
+    id: Digest,
+    /// Whether the receiver has accepted another one since.
+    is_passed: bool,
+}
+
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(super) struct Outbox {
@@ -57,12 +68,12 @@ pub(super) struct Outbox {
     dropped: u32,
     /// Counts the messages, so that their ids differ.
     sequence: u64,
-    /// The queued messages that the receiver has refused, such as by a spam filter. Others pass them, and they are
-    /// retried in turn.
-    #[serde(default)]
-    refused: VecDeque<Digest>,
-    /// Whether the last attempt showed that the receiver is down for every message.
+    /// Other messages pass these, which are retried in turn.
+    refused: VecDeque<Refused>,
+    /// When the next of them is retried.
     #[serde(skip)]
+    retry_refused_at: Option<UnixTime>,
+    /// Whether the last attempt showed that the receiver is down for every message.
     is_down: bool,
     /// A digest that has never been sent, and so can still grow.
     #[serde(skip)]
@@ -82,8 +93,12 @@ impl Outbox {
     /// A failed test alone does not count, because nothing would ever show that the receiver works again.
     /// Nor does a refused message that others have passed.
     pub(super) fn is_failing(&self) -> bool {
-        let is_stuck = |message: &Message| self.is_down || Some(message.notification.timestamp) >= self.delivered_at;
-        self.failure.is_some() && (self.queue.iter().any(is_stuck) || self.dropped > 0)
+        let is_stuck = (self.is_down && !self.queue.is_empty()) || self.refused.iter().any(|it| !it.is_passed);
+        self.failure.is_some() && (is_stuck || self.dropped > 0)
+    }
+
+    fn is_refused(&self, id: Digest) -> bool {
+        self.refused.iter().any(|refused| refused.id == id)
     }
 
     fn sent_within_hour(&mut self, now: UnixTime) -> usize {
@@ -102,7 +117,7 @@ impl Outbox {
         self.sequence = self.sequence.wrapping_add(1);
         let first = alerts.first().map_or(Digest::ZERO, |alert| alert.id);
         let id = first.next_in_chain(format!("{receiver} {now} {}", self.sequence).as_bytes());
-        let waiting = || self.queue.iter().filter(|message| !self.refused.contains(&message.id));
+        let waiting = || self.queue.iter().filter(|message| !self.is_refused(message.id));
         let (messages, queued_alerts) =
             (waiting().count(), waiting().map(|it| it.notification.data.first.len()).sum::<usize>());
         // The hour's last message is the digest.
@@ -124,32 +139,38 @@ impl Outbox {
         Ok(())
     }
 
-    pub(super) fn begin_attempt(&mut self, is_quiet: bool, is_waiting: bool, now: UnixTime) -> Option<Message> {
+    /// Returns the message to send now. While it `is_paused`, that can only be a test.
+    pub(super) fn begin_attempt(&mut self, is_paused: bool, now: UnixTime) -> Option<Message> {
         if self.sent_within_hour(now) >= PER_HOUR_MAX {
             return None;
         }
         self.remove_superseded_alerts();
-        let fresh =
-            self.queue.iter().find(|it| !self.refused.contains(&it.id)).filter(|_| !(is_waiting && self.is_down));
-        let retry = self.queue.iter().find(|it| Some(&it.id) == self.refused.front()).filter(|_| !is_waiting);
-        let message = self.test.as_ref().or_else(|| fresh.or(retry).filter(|_| !is_quiet))?.clone();
+        // A clock that was set back must not delay the retry.
+        self.retry_refused_at.take_if(|at| *at <= now || at.since(now) > RETRY_MAX);
+        let retry = self.refused.front().filter(|_| self.retry_refused_at.is_none());
+        let fresh = self.queue.iter().find(|message| !self.is_refused(message.id));
+        let next = fresh.or_else(|| self.queue.iter().find(|message| retry.is_some_and(|it| it.id == message.id)));
+        let message = self.test.as_ref().or_else(|| next.filter(|_| !is_paused))?.clone();
         self.growing_digest.take_if(|id| *id == message.id);
         Some(message)
     }
 
-    /// An alert's start must not arrive after its end, so a refused message loses the alerts that a later one has.
+    /// The last word about a problem must be its newest, so a refused message loses the problems that a later one has.
     fn remove_superseded_alerts(&mut self) {
+        if self.refused.is_empty() {
+            return;
+        }
         let mut later = BTreeSet::new();
         for Message { id, notification: Notification { data, .. } } in self.queue.iter_mut().rev() {
-            if self.refused.contains(id) {
+            if self.refused.iter().any(|refused| refused.id == *id) {
                 let before = data.first.len();
-                data.first = data.first.iter().filter(|alert| !later.contains(&alert.id)).cloned().collect();
+                data.first = data.first.iter().filter(|alert| !later.contains(&problem_key(alert))).cloned().collect();
                 data.count = data.count.saturating_sub((before - data.first.len()).try_into().unwrap_or(u32::MAX));
             }
-            later.extend(data.first.iter().map(|alert| alert.id));
+            later.extend(data.first.iter().map(problem_key));
         }
         self.queue.retain(|message| !message.notification.data.first.is_empty());
-        self.refused.retain(|id| self.queue.iter().any(|queued| queued.id == *id));
+        self.refused.retain(|refused| self.queue.iter().any(|queued| queued.id == refused.id));
     }
 
     /// Returns the messages that have now failed for a day, and are dropped.
@@ -160,28 +181,36 @@ impl Outbox {
         now: UnixTime,
     ) -> Vec<Message> {
         self.test.take_if(|test| test.id == message.id);
-        let is_refused = problem.is_some_and(PeerError::is_about_request);
-        self.is_down = problem.is_some() && !is_refused;
-        let was_refused = self.refused.contains(&message.id);
-        self.refused.retain(|id| *id != message.id);
-        self.refused.extend((problem.is_some() && (is_refused || was_refused)).then_some(message.id));
+        self.is_down = problem.is_some_and(|error| !error.is_about_request());
+        let earlier = self.refused.iter().position(|it| it.id == message.id).and_then(|at| self.refused.remove(at));
         let Some(problem) = problem else {
             self.sent.push_back(now);
             self.queue.retain(|queued| queued.id != message.id);
+            self.refused.iter_mut().for_each(|refused| refused.is_passed = true);
             (self.delivered_at, self.failure, self.dropped) = (Some(now), None, 0);
             return Vec::new();
         };
-        if message.is_test() || (is_refused && !was_refused) {
-            self.failed.push_back(now);
+        match earlier {
+            Some(earlier) => self.refused.push_back(earlier),
+            None if message.is_test() => self.failed.push_back(now),
+            None if self.is_down => {}
+            None => {
+                self.failed.push_back(now);
+                self.refused.push_front(Refused { id: message.id, is_passed: false });
+            }
+        }
+        if self.is_refused(message.id) {
+            // Waiting for as long as it has waited doubles the pause each time.
+            self.retry_refused_at =
+                Some(now.plus(now.since(message.notification.timestamp).clamp(RETRY_FIRST, RETRY_MAX)));
         }
         let since = self.failure.take().map_or(now, |(since, _)| since.min(now));
         self.failure = Some((since, problem.message.clone()));
         // Quiet hours do not count, unless the receiver refuses this very message.
-        let is_expired = |queued: &Message| {
+        let (expired, left): (Vec<_>, Vec<_>) = std::mem::take(&mut self.queue).into_iter().partition(|queued| {
             let created = queued.notification.timestamp;
-            now.since(if self.refused.contains(&queued.id) { created } else { created.max(since) }) >= DROP_AFTER
-        };
-        let (expired, left): (Vec<_>, Vec<_>) = self.queue.drain(..).partition(is_expired);
+            now.since(if self.is_refused(queued.id) { created } else { created.max(since) }) >= DROP_AFTER
+        });
         self.queue = left.into();
         self.dropped = self.dropped.saturating_add(expired.len().try_into().unwrap_or(u32::MAX));
         expired
@@ -215,10 +244,11 @@ impl Outbox {
     }
 }
 
-/// Keeps the most severe alerts, each in its latest state, and counts the rest.
+/// Keeps the most severe problems, each in its latest state, and counts the rest.
 fn add_to_digest(digest: &mut Notification, alerts: Vec<Alert>) {
     let unlisted = digest.data.count.saturating_sub(digest.data.first.len().try_into().unwrap_or(u32::MAX));
-    let earlier = digest.data.first.iter().filter(|earlier| alerts.iter().all(|alert| alert.id != earlier.id));
+    let newer: BTreeSet<_> = alerts.iter().map(problem_key).collect();
+    let earlier = digest.data.first.iter().filter(|earlier| !newer.contains(&problem_key(earlier)));
     let mut all: Vec<_> = earlier.cloned().collect();
     all.extend(alerts);
     all.sort_by_key(|alert| Reverse(alert.finding.severity));

@@ -37,7 +37,7 @@ pub(super) struct Tracked {
     last_present_at: Option<UnixTime>,
 }
 
-/// By node, name and subject.
+/// By [`problem_key`].
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Tracker(BTreeMap<String, Tracked>);
 
@@ -78,13 +78,14 @@ impl Tracker {
     }
 
     fn record_condition(&mut self, Condition { finding, node, timing }: &Condition, delays: Delays, now: UnixTime) {
-        let prefix = format!("{} ", node.as_ref().map_or("site", |node| node.node_id.as_str()));
-        let key = format!("{prefix}{} {}", finding.name, finding.subject.as_ref().map_or("", |text| text.as_str()));
-        if !self.0.contains_key(&key) && !self.has_room_for(finding.severity, node.as_ref().map(|_| &*prefix)) {
-            return;
-        }
         let (since, due_at) = timing.unwrap_or_else(|| (now, now.plus(delays.problem)));
         let alert = Alert { id: Digest::ZERO, finding: finding.clone(), node: node.clone(), since, ended_at: None };
+        let key = problem_key(&alert);
+        if !self.0.contains_key(&key)
+            && !self.has_room_for(finding.severity, node.as_ref().map(|it| it.node_id.as_str()))
+        {
+            return;
+        }
         match self.0.get_mut(&key) {
             None => drop(self.0.insert(
                 key,
@@ -179,6 +180,12 @@ impl Tracked {
     fn closes_at(&self, delays: Delays) -> Option<UnixTime> {
         self.alert.ended_at.map(|at| at.plus(delays.recovery))
     }
+}
+
+/// Returns the alert's node, name and subject. A problem that returns gets a new alert with the same key.
+pub(crate) fn problem_key(Alert { node, finding, .. }: &Alert) -> String {
+    let node = node.as_ref().map_or("site", |node| node.node_id.as_str());
+    format!("{node} {} {}", finding.name, finding.subject.as_ref().map_or("", |text| text.as_str()))
 }
 
 /// Sorts by severity, name and node.

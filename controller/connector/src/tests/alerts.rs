@@ -1,6 +1,6 @@
 //! Which messages are sent, and when: a simulated fleet, polled every 5 s as the daemon does.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use lucia_people::alerts::{DeliveryState, ReceiverName, TestRequest};
@@ -11,8 +11,10 @@ use lucia_proto::test_support::soak::{random_below, rounds};
 use super::*;
 use crate::alerts::conditions::{Delays, Observation, RestartCounter};
 use crate::alerts::text::{body, title};
+use crate::alerts::tracker::problem_key;
 use crate::alerts::{Alerting, Route, SavedAlerts};
 use crate::peer::PeerError;
+use crate::peer::outage::Outage;
 
 const MINUTE: u64 = 60;
 const HOUR: u64 = 3600;
@@ -29,8 +31,9 @@ struct AlertWorld {
     failing: Option<&'static str>,
     /// Receivers refuse a message with this in its title.
     refused: Option<&'static str>,
-    /// Whether retries are backing off.
+    /// Whether the receivers were down, and their retry is not due.
     is_waiting: bool,
+    failed_attempts: u32,
     alerting: Alerting,
     restarts: RestartCounter,
     disk: String,
@@ -56,6 +59,7 @@ impl AlertWorld {
             failing: None,
             refused: None,
             is_waiting: false,
+            failed_attempts: 0,
             restarts: RestartCounter::resume(&[]),
             alerting: Alerting::new(SavedAlerts::default(), [].into(), Delays::new(OFFLINE_AFTER)),
             disk: serde_json::to_string(&SavedAlerts::default()).unwrap(),
@@ -110,7 +114,8 @@ impl AlertWorld {
                     .then(|| PeerError { status: is_refused.then_some(400), ..PeerError::new("no") });
                 self.alerting.record_attempt(name, &message, problem.as_ref(), now);
                 if problem.is_some() {
-                    is_waiting = true;
+                    self.failed_attempts += 1;
+                    is_waiting |= !is_refused;
                     continue;
                 }
                 self.sent.push((name.to_string(), elapsed, message));
@@ -353,10 +358,46 @@ fn refused_message_does_not_block_other_alerts() {
     world.set_problem(1, Some(AlertKind::DiskFull));
     assert_eq!(world.run(3 * MINUTE), NOTHING);
     world.set_problem(1, None);
-    (world.silent, world.is_waiting) = (1, true);
+    world.silent = 1;
     assert_eq!(world.run(10 * MINUTE), ["web-1: offline"]);
-    (world.refused, world.is_waiting) = (None, false);
-    assert_eq!(world.run(5), ["Resolved after 3 min: web-2: disk-full"]);
+    world.run(HOUR);
+    assert!((16..=25).contains(&world.failed_attempts), "{}", world.failed_attempts);
+    world.refused = None;
+    assert_eq!(world.run(10 * MINUTE), ["Resolved after 3 min: web-2: disk-full"]);
+}
+
+// spec: AL-10
+#[test]
+fn refused_end_does_not_follow_the_next_start() {
+    let mut world = AlertWorld::new(1);
+    world.refused = Some("Resolved");
+    for problem in [Some(AlertKind::DiskFull), None, Some(AlertKind::DiskFull)] {
+        world.set_problem(0, problem);
+        world.run(10 * MINUTE);
+    }
+    world.refused = None;
+    assert_eq!((world.run(HOUR).len(), world.sent.len()), (0, 2));
+}
+
+// spec: AL-11
+#[test]
+fn message_passed_within_its_second_stops_no_heartbeat() {
+    let mut world = AlertWorld::new(2);
+    world.refused = Some("web-1");
+    (0..2).for_each(|index| world.set_problem(index, Some(AlertKind::DiskFull)));
+    assert_eq!(world.run(HOUR), ["web-2: disk-full"]);
+    assert!(world.alerting.can_deliver());
+}
+
+// spec: AL-10, AL-21
+#[test]
+fn refusals_do_not_lengthen_the_pause_after_an_outage() {
+    let mut outage = Outage::new("phone");
+    let mut fail = |status| outage.record_delivery(&Err(PeerError { status: Some(status), ..PeerError::new("no") }));
+    assert_eq!(
+        [400, 400, 503, 503].map(|status| fail(status).map(|pause| pause.as_secs())),
+        [None, None, Some(5), Some(10)]
+    );
 }
 
 // spec: AL-10, AL-11
@@ -373,7 +414,7 @@ fn refused_message_blocks_neither_a_group_nor_a_retry() {
     world.set_problem(5, Some(AlertKind::Frozen));
     assert_eq!(world.run(3 * MINUTE), NOTHING);
     world.refused = Some("web-1");
-    assert_eq!(world.run(10), ["web-6: frozen"]);
+    assert_eq!(world.run(10 * MINUTE), ["web-6: frozen"]);
     (0..5).for_each(|index| world.set_problem(index, None));
     assert_eq!(world.run(6 * MINUTE), ["Resolved: 5 nodes: disk-full"]);
     world.refused = None;
@@ -424,16 +465,18 @@ fn receiver_learns_the_truth_after_any_sequence_of_faults() {
         (world.failing, world.refused, world.is_waiting) = (None, None, false);
         world.run(4 * HOUR);
 
-        let (mut opened, mut closed) = (BTreeSet::new(), BTreeSet::new());
+        let mut last_words = BTreeMap::new();
         for (_, at, message) in &world.sent {
             assert!(world.sent.iter().filter(|(_, other, _)| (*at..at + HOUR).contains(other)).count() <= 30);
             for alert in message.notification.data.first.iter() {
-                assert!(!closed.contains(&alert.id), "a message follows the end of {alert:?}");
-                assert!(if alert.ended_at.is_some() { closed.insert(alert.id) } else { opened.insert(alert.id) });
+                let word = (alert.since, alert.ended_at.is_some(), alert.id);
+                assert!(last_words.insert(problem_key(alert), word) < Some(word), "late or repeated: {alert:?}");
             }
         }
         let report = world.alerting.report(world.now);
-        assert_eq!(&opened - &closed, report.alerts.first.iter().map(|alert| alert.id).collect());
+        let open: BTreeSet<_> =
+            last_words.into_values().filter(|(_, has_ended, _)| !has_ended).map(|(.., id)| id).collect();
+        assert_eq!(open, report.alerts.first.iter().map(|alert| alert.id).collect());
         assert!(report.receivers[0].queued == 0 && world.alerting.can_deliver(), "{:?}", report.receivers);
     }
 }
