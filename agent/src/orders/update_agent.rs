@@ -110,7 +110,7 @@ async fn require_not_withdrawn(process: &mut JobProcess, state: &StateDir) -> Re
     if matches!(Systemd::service_state(&AGENT_UNIT.parse()?).await?.active.as_str(), "inactive" | "failed") {
         return Err(Failure::new(
             "nothing was installed, because the agent was stopped, and so could not check that the order is still valid. \
-             Update again",
+             Start it, and update again",
         ));
     }
     if process.wait_for_stop_signal(SIGNAL_DELIVERY).await { Err(Failure::new(STOPPED)) } else { Ok(()) }

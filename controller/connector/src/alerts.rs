@@ -101,12 +101,12 @@ impl Alerting {
         self.saved.tracker.next_due(self.delays, now)
     }
 
-    /// Queues a test, or fails it with `obstacle`, unless it has been seen before.
-    pub(crate) fn request_test(&mut self, test: &TestRequest, obstacle: Option<&str>, now: UnixTime) {
+    /// Queues a test, or fails it with `error`, unless it has been seen before.
+    pub(crate) fn request_test(&mut self, test: &TestRequest, error: Option<&str>, now: UnixTime) {
         let is_known = self.saved.deliveries.iter().any(|delivery| delivery.id == test.id);
         let Some(outbox) = self.saved.outboxes.get_mut(&test.receiver).filter(|_| !is_known) else { return };
         let message = Message::test(test.id, now);
-        if let Some(why) = obstacle.or_else(|| outbox.push_test(&message, now).err()) {
+        if let Some(why) = error.or_else(|| outbox.push_test(&message, now).err()) {
             self.log_delivery(&test.receiver, &message, DeliveryState::Failed, Some(why), now);
         }
     }

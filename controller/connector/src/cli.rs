@@ -141,15 +141,15 @@ fn run_verb(verb: Verb) -> Result<(), Exit> {
         }
         Verb::Plan(args) => visit_servers(&args, Task::Plan),
         Verb::Adopt(args) => visit_servers(&args, Task::Adopt),
-        Verb::Run { config: path } => {
-            let (config, controller) = load(&path)?;
+        Verb::Run { config } => {
+            let (config, controller) = load(&config)?;
             log::init_text(tracing::Level::INFO);
             block_on(async {
                 let notifier = Notifier::from_environment();
                 let (mut terminate, mut interrupt) =
                     (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
                 tokio::select! {
-                    ended = daemon::run(config, &path, controller, &notifier) => return ended,
+                    ended = daemon::run(config, controller, &notifier) => return ended,
                     _ = terminate.recv() => {}
                     _ = interrupt.recv() => {}
                 }

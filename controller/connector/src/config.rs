@@ -25,7 +25,7 @@ use lucia_proto::base::text::parse_duration;
 use ring::hmac;
 
 pub(crate) use self::private_file::USER;
-use self::private_file::{read_private, read_secret};
+use self::private_file::{read_private, read_secret, require_visible};
 use self::quiet_hours::QuietHours;
 use self::raw::{RawConfig, RawDhcp, RawDns, RawReceiver};
 use crate::peer::tls::Trust;
@@ -42,6 +42,8 @@ const CA_FILE_MAX: u64 = 1 << 20;
 
 /// None of these types has `Debug`, because they contain credentials.
 pub(crate) struct Config {
+    /// The files that were read.
+    pub(crate) files: Vec<PathBuf>,
     pub(crate) state_dir: PathBuf,
     pub(crate) offline_after: Duration,
     pub(crate) heartbeat: Option<Peer>,
@@ -129,12 +131,15 @@ impl Filter {
 impl Config {
     /// Reads the settings and the files that they name. An error names the setting, and never its value.
     pub(crate) fn load(path: &Path) -> Result<Self, Failure> {
-        Self::parse(&read_private(path)?).or_failed(path.display().to_string())
+        let mut config = Self::parse(&read_private(path)?).or_failed(path.display().to_string())?;
+        config.files.push(path.to_owned());
+        Ok(config)
     }
 
     pub(crate) fn parse(text: &str) -> Result<Self, Failure> {
         let raw: RawConfig = raw::parse_toml(text)?;
-        let top = Table(String::new());
+        let (top, files) = (Table(String::new()), raw.named_files());
+        files.iter().try_for_each(|file| require_visible(file))?;
         let offline_after = raw.offline_after.as_deref().map_or(Some(OFFLINE_AFTER), parse_duration);
         let offline_after = offline_after.filter(|span| (OFFLINE_AFTER_MIN..=OFFLINE_AFTER).contains(span));
         let zone = match &raw.time_zone {
@@ -153,6 +158,7 @@ impl Config {
             return Err(top.invalid("state-dir", "must be an absolute path"));
         }
         Ok(Self {
+            files,
             state_dir,
             offline_after: offline_after.ok_or_else(|| top.invalid("offline-after", "must be 2m to 10m"))?,
             heartbeat: raw.heartbeat_url.map(|url| top.peer("heartbeat-url", &url, HTTP, None, None)).transpose()?,

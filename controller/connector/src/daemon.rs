@@ -81,13 +81,8 @@ impl Shared {
     }
 }
 
-/// Runs until it is dropped, with the settings that were read from `path`. It must be inside a `LocalSet`.
-pub(crate) async fn run(
-    config: Config,
-    path: &Path,
-    controller: Controller,
-    notifier: &Notifier,
-) -> Result<(), Failure> {
+/// Runs until it is dropped. It must be inside a `LocalSet`.
+pub(crate) async fn run(config: Config, controller: Controller, notifier: &Notifier) -> Result<(), Failure> {
     let state = StateDir::open(&config.state_dir)?;
     let _lock = state.lock(alerts::FILE, Duration::ZERO).or_failed("another connector is running")?;
     let (delays, names) = (Delays::new(config.offline_after), state.read(names::FILE)?);
@@ -122,7 +117,7 @@ pub(crate) async fn run(
     let mut watcher = FleetWatcher {
         shared,
         controller,
-        settings: (path.to_owned(), modified_at(path)),
+        files: config.files.iter().map(|path| (path.clone(), modified_at(path))).collect(),
         delays,
         has_records,
         names,
@@ -152,8 +147,8 @@ fn modified_at(path: &Path) -> Option<SystemTime> {
 struct FleetWatcher {
     shared: Rc<Shared>,
     controller: Controller,
-    /// The file, and its last change before the start.
-    settings: (PathBuf, Option<SystemTime>),
+    /// The settings and the files that they name, each with its last change before the start.
+    files: Vec<(PathBuf, Option<SystemTime>)>,
     delays: Delays,
     has_records: bool,
     names: Option<NameList>,
@@ -206,11 +201,10 @@ impl FleetWatcher {
         own.extend(crash_loop.clone());
         shared.alerting.borrow_mut().observe(&Observation::new(snapshot, own, self.delays, now), now);
         for test in snapshot.iter().flat_map(|snapshot| snapshot.tests.iter()) {
-            // Otherwise a test of the former address would pass for one of the new.
-            let (path, loaded) = &self.settings;
-            let obstacle =
-                (modified_at(path) != *loaded).then_some("the settings have changed since the connector started");
-            shared.alerting.borrow_mut().request_test(test, obstacle, now);
+            // A test would use the former settings, so its result would mislead.
+            let changed = self.files.iter().find(|(path, at_start)| modified_at(path) != *at_start);
+            let error = changed.map(|(path, _)| format!("{} has changed since the connector started", path.display()));
+            shared.alerting.borrow_mut().request_test(test, error.as_deref(), now);
         }
         let is_worker_up = |all: &FleetSnapshot| all.findings.iter().all(|it| it.name != AlertKind::WorkerDown.name());
         shared.is_site_up.set(snapshot.is_ok_and(is_worker_up) && crash_loop.is_none());

@@ -75,7 +75,7 @@ pub(crate) async fn run(remote: Option<(String, Digest)>, print: fn(&str)) -> Re
         let mut accepting = Controller::new(&with_former_token)?;
         match accepting.fetch_names().await {
             Ok(_) => {
-                print("The token is still valid, and stays. To replace it, first run: luciactl alerts disconnect");
+                print("Keeping the existing token. To replace it, first run: luciactl alerts disconnect");
                 (credentials, controller) = (with_former_token, accepting);
             }
             Err(error) if error.status == Some(403) => print("The former token is revoked, so a new one replaces it."),

@@ -89,6 +89,8 @@ fn snapshot_has_refused_orders_and_missing_signatures() {
     let (site, mut world) = site_with_owners();
     let (node, token) = (Machine::managed(&site, 7), connect(&site, 1));
     let has_finding = |kind: AlertKind| {
+        // Calls with a token are rate-limited.
+        std::thread::sleep(Duration::from_millis(60));
         let fleet: FleetSnapshot = fetch_fleet(&site, &token).read();
         fleet.findings.iter().chain(fleet.nodes[0].findings.iter()).any(|finding| finding.name == kind.name())
     };

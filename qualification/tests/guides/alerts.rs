@@ -64,12 +64,13 @@ fn send_first_alert(fleet: &Quickstart, peers: &Peers, topic: &str) {
 
     assert!(assert_exit(1, site, "luciactl alerts test phone").contains("restart"));
 
-    sh(site, &format!("echo tk_1 >/tmp/token; echo \"token-file = '/tmp/token'\" >>{SETTINGS}"));
+    // The fix must not replace the fleet's root, which has this name.
+    sh(site, &format!("echo tk_1 >/tmp/root.pem; echo \"token-file = '/tmp/root.pem'\" >>{SETTINGS}"));
     follow_fix_of_check_config(site);
     sh(
         site,
         &format!(
-            "sed -i 's|/tmp/token|/etc/lucia/token|' {SETTINGS}; lucia-connector check-config; sed -i '$d' {SETTINGS}"
+            "sed -i 's|/tmp/root.pem|/etc/lucia/2-root.pem|' {SETTINGS}; lucia-connector check-config && sed -i '$d' {SETTINGS}"
         ),
     );
 
@@ -114,6 +115,9 @@ fn add_other_receivers(fleet: &Quickstart, peers: &Peers) {
     owner(fleet).run("luciactl alerts test mail; luciactl alerts test automation");
     assert_eq!(["mail", "webhook"].map(|kind| ok(peers.accepted_by(kind)).len()), [1, 1]);
     assert!(assert_exit(1, site, "luciactl alerts test chat").contains("127.0.0.1:9"));
+    assert!(
+        assert_exit(1, site, "touch /etc/lucia/smtp.password; luciactl alerts test mail").contains("smtp.password")
+    );
     assert!(!sh(site, "luciactl --json alerts; journalctl -u lucia-connector").contains("services/0123"));
     assert!(block("alerts.md#mute-a-node").run(owner(fleet)).contains("web-1 is muted until"));
 }
@@ -175,7 +179,10 @@ fn stop_the_controller(fleet: &Quickstart, peers: &Peers, topic: &str) {
     wait_until("the alert", || has_message("controller down"));
     // A connector that has just started would call `heartbeat-url` at once.
     let before = count_beats();
-    sh(&fleet.site, "systemctl restart lucia-connector; sleep 3");
+    sh(
+        &fleet.site,
+        "systemctl restart lucia-connector; systemctl status lucia-connector | grep 'Cannot use' && sleep 3",
+    );
     assert_eq!(count_beats(), before);
 }
 

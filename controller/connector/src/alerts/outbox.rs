@@ -49,7 +49,7 @@ impl Message {
 struct Refused {
     id: Digest,
     /// Whether the receiver has accepted another one since.
-    is_passed: bool,
+    is_overtaken: bool,
 }
 
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -58,8 +58,8 @@ pub(super) struct Outbox {
     queue: VecDeque<Message>,
     /// When each of the last hour's messages was delivered.
     sent: VecDeque<UnixTime>,
-    /// Failed tests and first refusals count too, since they are tried without a pause. A restart forgets them, because
-    /// the settings may have been corrected.
+    /// When a test failed, or a message was first refused. These have no pause, so they count toward the hour's limit.
+    /// A restart forgets them, because the settings may have been corrected.
     #[serde(skip)]
     failed: VecDeque<UnixTime>,
     delivered_at: Option<UnixTime>,
@@ -93,7 +93,7 @@ impl Outbox {
     /// A failed test alone does not count, because nothing would ever show that the receiver works again.
     /// Nor does a refused message that others have passed.
     pub(super) fn is_failing(&self) -> bool {
-        let is_stuck = (self.is_down && !self.queue.is_empty()) || self.refused.iter().any(|it| !it.is_passed);
+        let is_stuck = (self.is_down && !self.queue.is_empty()) || self.refused.iter().any(|it| !it.is_overtaken);
         self.failure.is_some() && (is_stuck || self.dropped > 0)
     }
 
@@ -101,7 +101,7 @@ impl Outbox {
         self.refused.iter().any(|refused| refused.id == id)
     }
 
-    fn sent_within_hour(&mut self, now: UnixTime) -> usize {
+    fn attempts_within_hour(&mut self, now: UnixTime) -> usize {
         for times in [&mut self.sent, &mut self.failed] {
             // A clock that was set back must not block the receiver for longer than an hour.
             times.iter_mut().for_each(|at| *at = now.min(*at));
@@ -122,7 +122,7 @@ impl Outbox {
             (waiting().count(), waiting().map(|it| it.notification.data.first.len()).sum::<usize>());
         // The hour's last message is the digest.
         let is_over_limit =
-            self.sent_within_hour(now) + messages + 1 >= PER_HOUR_MAX || queued_alerts > QUEUED_ALERTS_MAX;
+            self.attempts_within_hour(now) + messages + 1 >= PER_HOUR_MAX || queued_alerts > QUEUED_ALERTS_MAX;
         self.growing_digest = is_over_limit.then_some(id);
         let kind = if is_over_limit { NotificationKind::Digest } else { kind };
         self.queue.push_back(Message {
@@ -132,7 +132,7 @@ impl Outbox {
     }
 
     pub(super) fn push_test(&mut self, test: &Message, now: UnixTime) -> Result<(), &'static str> {
-        if self.test.is_none() && self.sent_within_hour(now) >= PER_HOUR_MAX {
+        if self.test.is_none() && self.attempts_within_hour(now) >= PER_HOUR_MAX {
             return Err("its limit of 30 messages an hour is reached");
         }
         self.test.get_or_insert_with(|| test.clone());
@@ -141,7 +141,7 @@ impl Outbox {
 
     /// Returns the message to send now. While it `is_paused`, that can only be a test.
     pub(super) fn begin_attempt(&mut self, is_paused: bool, now: UnixTime) -> Option<Message> {
-        if self.sent_within_hour(now) >= PER_HOUR_MAX {
+        if self.attempts_within_hour(now) >= PER_HOUR_MAX {
             return None;
         }
         self.remove_superseded_alerts();
@@ -155,7 +155,7 @@ impl Outbox {
         Some(message)
     }
 
-    /// The last word about a problem must be its newest, so a refused message loses the problems that a later one has.
+    /// Removes from refused messages the problems that a later one covers, so that old news never follows newer.
     fn remove_superseded_alerts(&mut self) {
         if self.refused.is_empty() {
             return;
@@ -186,7 +186,9 @@ impl Outbox {
         let Some(problem) = problem else {
             self.sent.push_back(now);
             self.queue.retain(|queued| queued.id != message.id);
-            self.refused.iter_mut().for_each(|refused| refused.is_passed = true);
+            self.refused.iter_mut().for_each(|refused| refused.is_overtaken = true);
+            // An owner tests a receiver after repairing it.
+            self.retry_refused_at.take_if(|_| message.is_test());
             (self.delivered_at, self.failure, self.dropped) = (Some(now), None, 0);
             return Vec::new();
         };
@@ -196,11 +198,11 @@ impl Outbox {
             None if self.is_down => {}
             None => {
                 self.failed.push_back(now);
-                self.refused.push_front(Refused { id: message.id, is_passed: false });
+                self.refused.push_front(Refused { id: message.id, is_overtaken: false });
             }
         }
         if self.is_refused(message.id) {
-            // Waiting for as long as it has waited doubles the pause each time.
+            // The pause is the message's age, so it doubles each time.
             self.retry_refused_at =
                 Some(now.plus(now.since(message.notification.timestamp).clamp(RETRY_FIRST, RETRY_MAX)));
         }

@@ -108,13 +108,13 @@ impl Tracker {
         }
     }
 
-    fn has_room_for(&self, severity: Severity, node_prefix: Option<&str>) -> bool {
+    fn has_room_for(&self, severity: Severity, node_id: Option<&str>) -> bool {
         let count =
             |prefix: &str| self.0.range(prefix.to_owned()..).take_while(|(key, _)| key.starts_with(prefix)).count();
         match severity {
             Severity::Critical => self.0.len() < TRACKED_MAX,
             Severity::Warning | Severity::Info => {
-                self.0.len() < NOT_CRITICAL_MAX && node_prefix.is_none_or(|prefix| count(prefix) < PER_NODE_MAX)
+                self.0.len() < NOT_CRITICAL_MAX && node_id.is_none_or(|prefix| count(prefix) < PER_NODE_MAX)
             }
         }
     }

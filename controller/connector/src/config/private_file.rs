@@ -15,16 +15,29 @@ const PRIVATE_FILE_MAX: u64 = 256 * 1024;
 const HIDDEN_DIRS: [&str; 5] = ["/tmp", "/var/tmp", "/home", "/root", "/run/user"];
 
 fn permission_advice(path: &Path) -> String {
-    format!("Run: sudo chown root:lucia-connector {0} && sudo chmod 640 {0}", path.display())
+    format!("Run: sudo chown root:{USER} {0} && sudo chmod 640 {0}", path.display())
 }
 
+/// Advises a copy in `/etc/lucia` that replaces no other file.
 fn unreachable_file(path: &Path) -> Failure {
-    let copy = Path::new("/etc/lucia").join(path.file_name().unwrap_or_default());
-    let (path, copy) = (path.display(), copy.display());
+    let name = path.file_name().unwrap_or_default().display();
+    let numbered = (2..100).map(|number| format!("/etc/lucia/{number}-{name}"));
+    let mut copies = std::iter::once(format!("/etc/lucia/{name}")).chain(numbered);
+    let (path, copy) = (path.display(), copies.find(|copy| !Path::new(copy).exists()).unwrap_or_default());
     Failure::new(format!(
-        "the service cannot enter the directory of {path}, so use {copy} instead. Run: sudo install -b -m 640 -g {USER} \
-         {path} {copy}"
+        "the service cannot enter the directory of {path}. Copy it, and use {copy} instead. Run: sudo install -m 640 -g \
+         {USER} {path} {copy}"
     ))
+}
+
+/// Refuses a file that `check-config` could read, with the service's user, but the service's sandbox hides.
+pub(super) fn require_visible(path: &Path) -> Result<(), Failure> {
+    let is_service = || User::from_name(USER).is_ok_and(|user| user.is_some_and(|user| user.uid == geteuid()));
+    if HIDDEN_DIRS.iter().any(|dir| path.starts_with(dir)) && is_service() {
+        Err(unreachable_file(path))
+    } else {
+        Ok(())
+    }
 }
 
 pub(super) fn read_bounded(path: &Path, max: u64) -> Result<(Vec<u8>, Metadata), Failure> {
@@ -32,10 +45,7 @@ pub(super) fn read_bounded(path: &Path, max: u64) -> Result<(Vec<u8>, Metadata),
     if !path.is_absolute() {
         return Err(Failure::new("it must be an absolute path"));
     }
-    // `check-config` has the service's user, but not its sandbox.
-    let is_service = || User::from_name(USER).is_ok_and(|user| user.is_some_and(|user| user.uid == geteuid()));
-    let is_hidden = HIDDEN_DIRS.iter().any(|dir| path.starts_with(dir)) && is_service();
-    if is_hidden || path.metadata().is_err_and(|error| error.kind() == io::ErrorKind::PermissionDenied) {
+    if path.metadata().is_err_and(|error| error.kind() == io::ErrorKind::PermissionDenied) {
         return Err(unreachable_file(path));
     }
     let read = || {

@@ -79,6 +79,16 @@ pub(super) struct RawDhcp {
     pub(super) certificate_sha256: Option<String>,
 }
 
+impl RawConfig {
+    pub(super) fn named_files(&self) -> Vec<PathBuf> {
+        let alerts =
+            self.alerts.values().flat_map(|it| [&it.password_file, &it.token_file, &it.secret_file, &it.ca_file]);
+        let dns = self.dns.iter().flat_map(|it| [&it.password_file, &it.ca_file]);
+        let dhcp = self.dhcp.iter().flat_map(|it| [&it.api_key_file, &it.password_file, &it.ca_file]);
+        alerts.chain(dns).chain(dhcp).flatten().cloned().collect()
+    }
+}
+
 impl RawReceiver {
     /// Returns a setting that only some protocols have, and that has not been taken.
     pub(super) fn first_protocol_setting(&self) -> Option<&'static str> {

@@ -363,7 +363,8 @@ fn refused_message_does_not_block_other_alerts() {
     world.run(HOUR);
     assert!((16..=25).contains(&world.failed_attempts), "{}", world.failed_attempts);
     world.refused = None;
-    assert_eq!(world.run(10 * MINUTE), ["Resolved after 3 min: web-2: disk-full"]);
+    world.alerting.request_test(&TestRequest { id: Digest::ZERO, receiver: "phone".parse().unwrap() }, None, world.now);
+    assert_eq!(world.run(5), ["Test alert from Lucia Nodes", "Resolved after 3 min: web-2: disk-full"]);
 }
 
 // spec: AL-10
@@ -465,17 +466,17 @@ fn receiver_learns_the_truth_after_any_sequence_of_faults() {
         (world.failing, world.refused, world.is_waiting) = (None, None, false);
         world.run(4 * HOUR);
 
-        let mut last_words = BTreeMap::new();
+        let mut latest = BTreeMap::new();
         for (_, at, message) in &world.sent {
             assert!(world.sent.iter().filter(|(_, other, _)| (*at..at + HOUR).contains(other)).count() <= 30);
             for alert in message.notification.data.first.iter() {
                 let word = (alert.since, alert.ended_at.is_some(), alert.id);
-                assert!(last_words.insert(problem_key(alert), word) < Some(word), "late or repeated: {alert:?}");
+                assert!(latest.insert(problem_key(alert), word) < Some(word), "late or repeated: {alert:?}");
             }
         }
         let report = world.alerting.report(world.now);
         let open: BTreeSet<_> =
-            last_words.into_values().filter(|(_, has_ended, _)| !has_ended).map(|(.., id)| id).collect();
+            latest.into_values().filter(|(_, has_ended, _)| !has_ended).map(|(.., id)| id).collect();
         assert_eq!(open, report.alerts.first.iter().map(|alert| alert.id).collect());
         assert!(report.receivers[0].queued == 0 && world.alerting.can_deliver(), "{:?}", report.receivers);
     }
