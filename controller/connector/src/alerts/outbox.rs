@@ -50,6 +50,9 @@ struct Refused {
     id: Digest,
     /// Whether the receiver has accepted another one since.
     is_overtaken: bool,
+    /// Absent if it is due.
+    #[serde(skip)]
+    retry_at: Option<UnixTime>,
 }
 
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -68,11 +71,8 @@ pub(super) struct Outbox {
     dropped: u32,
     /// Counts the messages, so that their ids differ.
     sequence: u64,
-    /// Other messages pass these, which are retried in turn.
+    /// Other messages pass these. Newest first.
     refused: VecDeque<Refused>,
-    /// When the next of them is retried.
-    #[serde(skip)]
-    retry_refused_at: Option<UnixTime>,
     /// Whether the last attempt showed that the receiver is down for every message.
     is_down: bool,
     /// A digest that has never been sent, and so can still grow.
@@ -145,9 +145,11 @@ impl Outbox {
             return None;
         }
         self.remove_superseded_alerts();
-        // A clock that was set back must not delay the retry.
-        self.retry_refused_at.take_if(|at| *at <= now || at.since(now) > RETRY_MAX);
-        let retry = self.refused.front().filter(|_| self.retry_refused_at.is_none());
+        for refused in &mut self.refused {
+            // A clock that was set back must not delay the retry.
+            refused.retry_at.take_if(|at| *at <= now || at.since(now) > RETRY_MAX);
+        }
+        let retry = self.refused.iter().find(|refused| refused.retry_at.is_none());
         let fresh = self.queue.iter().find(|message| !self.is_refused(message.id));
         let next = fresh.or_else(|| self.queue.iter().find(|message| retry.is_some_and(|it| it.id == message.id)));
         let message = self.test.as_ref().or_else(|| next.filter(|_| !is_paused))?.clone();
@@ -182,29 +184,21 @@ impl Outbox {
     ) -> Vec<Message> {
         self.test.take_if(|test| test.id == message.id);
         self.is_down = problem.is_some_and(|error| !error.is_about_request());
-        let earlier = self.refused.iter().position(|it| it.id == message.id).and_then(|at| self.refused.remove(at));
         let Some(problem) = problem else {
-            self.sent.push_back(now);
-            self.queue.retain(|queued| queued.id != message.id);
-            self.refused.iter_mut().for_each(|refused| refused.is_overtaken = true);
-            // An owner tests a receiver after repairing it.
-            self.retry_refused_at.take_if(|_| message.is_test());
-            (self.delivered_at, self.failure, self.dropped) = (Some(now), None, 0);
+            self.record_delivery(message, now);
             return Vec::new();
         };
-        match earlier {
-            Some(earlier) => self.refused.push_back(earlier),
-            None if message.is_test() => self.failed.push_back(now),
-            None if self.is_down => {}
-            None => {
-                self.failed.push_back(now);
-                self.refused.push_front(Refused { id: message.id, is_overtaken: false });
-            }
+        if message.is_test() {
+            self.failed.push_back(now);
+        } else if !self.is_down && !self.is_refused(message.id) {
+            self.failed.push_back(now);
+            self.refused.push_front(Refused { id: message.id, is_overtaken: false, retry_at: None });
         }
-        if self.is_refused(message.id) {
-            // The pause is the message's age, so it doubles each time.
-            self.retry_refused_at =
-                Some(now.plus(now.since(message.notification.timestamp).clamp(RETRY_FIRST, RETRY_MAX)));
+        // The pause is the message's age, so it doubles each time. The others wait briefly, which bounds the retries.
+        let age = now.since(message.notification.timestamp).clamp(RETRY_FIRST, RETRY_MAX);
+        for refused in &mut self.refused {
+            let pause = if refused.id == message.id { age } else { RETRY_FIRST };
+            refused.retry_at = refused.retry_at.max(Some(now.plus(pause)));
         }
         let since = self.failure.take().map_or(now, |(since, _)| since.min(now));
         self.failure = Some((since, problem.message.clone()));
@@ -216,6 +210,20 @@ impl Outbox {
         self.queue = left.into();
         self.dropped = self.dropped.saturating_add(expired.len().try_into().unwrap_or(u32::MAX));
         expired
+    }
+
+    fn record_delivery(&mut self, message: &Message, now: UnixTime) {
+        self.sent.push_back(now);
+        self.queue.retain(|queued| queued.id != message.id);
+        self.refused.retain(|refused| refused.id != message.id);
+        for refused in &mut self.refused {
+            refused.is_overtaken = true;
+            // An owner tests a receiver after repairing it.
+            refused.retry_at.take_if(|_| message.is_test());
+        }
+        // Otherwise each retry would open the receiver's alert again.
+        self.failure.take_if(|_| self.refused.is_empty());
+        (self.delivered_at, self.dropped) = (Some(now), 0);
     }
 
     pub(super) fn findings(&self, name: &ReceiverName) -> impl Iterator<Item = AlertFinding> {

@@ -380,6 +380,29 @@ fn refused_end_does_not_follow_the_next_start() {
     assert_eq!((world.run(HOUR).len(), world.sent.len()), (0, 2));
 }
 
+// spec: AL-10
+#[test]
+fn old_refusals_delay_no_retry_of_a_new_message() {
+    let mut world = AlertWorld::new(5);
+    world.refused = Some("disk");
+    (0..4).for_each(|index| world.set_problem(index, Some(AlertKind::DiskFull)));
+    world.run(HOUR);
+    world.refused = Some("");
+    world.set_problem(4, Some(AlertKind::Frozen));
+    assert_eq!(world.run(2 * MINUTE + 20), NOTHING);
+    world.refused = Some("disk");
+    assert_eq!(world.run(30), ["web-5: frozen"]);
+}
+
+// spec: AL-10
+#[test]
+fn receivers_that_refuse_one_message_alert_each_other_once() {
+    let mut world = AlertWorld::with_receivers(1, &[("phone", ""), ("chat", "")]);
+    world.refused = Some("disk");
+    world.set_problem(0, Some(AlertKind::DiskFull));
+    assert_eq!(world.run(3 * HOUR), ["receiver chat is failing"]);
+}
+
 // spec: AL-11
 #[test]
 fn message_passed_within_its_second_stops_no_heartbeat() {
@@ -415,7 +438,7 @@ fn refused_message_blocks_neither_a_group_nor_a_retry() {
     world.set_problem(5, Some(AlertKind::Frozen));
     assert_eq!(world.run(3 * MINUTE), NOTHING);
     world.refused = Some("web-1");
-    assert_eq!(world.run(10 * MINUTE), ["web-6: frozen"]);
+    assert_eq!(world.run(2 * MINUTE), ["web-6: frozen"]);
     (0..5).for_each(|index| world.set_problem(index, None));
     assert_eq!(world.run(6 * MINUTE), ["Resolved: 5 nodes: disk-full"]);
     world.refused = None;
