@@ -140,10 +140,10 @@ fn withdrawn_during_the_download(fleet: &Quickstart, server: &Node) {
     assert_eq!(sh(server, LIST_HOME), before);
 }
 
-/// Runs `change` during a download, with the daemon stopped, and checks that the job installs nothing.
+/// Runs `change`, which halts the daemon, during a download, and checks that the job installs nothing.
 fn change_behind_the_daemon(fleet: &Quickstart, server: &Node, change: &str) -> String {
     let (before, code) = (sh(server, LIST_HOME), stall_download(fleet, server));
-    sh(server, &format!("systemctl stop lucia-node-agent; {change}"));
+    sh(server, change);
     set_mode_of_stored_files(fleet, "600");
     eventually(server, &format!("! systemctl is-active 'lucia-update-agent-{code}'"));
     assert_eq!(sh(server, LIST_HOME), before);
@@ -151,20 +151,29 @@ fn change_behind_the_daemon(fleet: &Quickstart, server: &Node, change: &str) -> 
 }
 
 fn forbidden_while_the_daemon_is_stopped(fleet: &Quickstart, server: &Node) {
-    let code = change_behind_the_daemon(fleet, server, "lucia-node-agent policy forbid update-agent");
+    let code = change_behind_the_daemon(
+        fleet,
+        server,
+        "systemctl stop lucia-node-agent; lucia-node-agent policy forbid update-agent",
+    );
     sh(server, "lucia-node-agent policy allow update-agent; systemctl start lucia-node-agent");
     assert_ends(fleet, &code, "refused", "policy now forbids");
 }
 
 /// Only the daemon would learn that a signer or the node was removed.
-fn daemon_stopped_during_the_download(fleet: &Quickstart, server: &Node) {
-    let code = change_behind_the_daemon(fleet, server, "");
+fn daemon_stops_or_hangs_during_the_download(fleet: &Quickstart, server: &Node) {
+    let code = change_behind_the_daemon(fleet, server, "systemctl stop lucia-node-agent");
     sh(server, "systemctl start lucia-node-agent");
     assert_ends(fleet, &code, "refused", "the agent was stopped");
+
+    let hang = "systemctl kill --signal STOP lucia-node-agent; echo 1 >/etc/lucia-test-heartbeat-age; sleep 2";
+    let code = change_behind_the_daemon(fleet, server, hang);
+    sh(server, "rm /etc/lucia-test-heartbeat-age; systemctl kill --signal CONT lucia-node-agent");
+    assert_ends(fleet, &code, "refused", "heartbeats have stopped");
 }
 
 fn rekeyed_during_the_download(fleet: &Quickstart, server: &Node) {
-    change_behind_the_daemon(fleet, server, "lucia-node-agent rekey --yes");
+    change_behind_the_daemon(fleet, server, "systemctl stop lucia-node-agent; lucia-node-agent rekey --yes");
 }
 
 fn full_and_read_only_disks(fleet: &Quickstart, server: &Node) {
@@ -223,7 +232,7 @@ fn updates_survive_bad_controllers_and_disks_and_obey_root() {
             hostile_controller,
             withdrawn_during_the_download,
             forbidden_while_the_daemon_is_stopped,
-            daemon_stopped_during_the_download,
+            daemon_stops_or_hangs_during_the_download,
             full_and_read_only_disks,
             stopped_controller,
             root_ends_trials,
