@@ -90,7 +90,7 @@ fn snapshot_has_refused_orders_and_missing_signatures() {
     let (node, token) = (Machine::managed(&site, 7), connect(&site, 1));
     let has_finding = |kind: AlertKind| {
         // Calls with a token are rate-limited.
-        std::thread::sleep(Duration::from_millis(60));
+        site.advance_clock(Duration::from_millis(100));
         let fleet: FleetSnapshot = fetch_fleet(&site, &token).read();
         fleet.findings.iter().chain(fleet.nodes[0].findings.iter()).any(|finding| finding.name == kind.name())
     };
