@@ -397,10 +397,15 @@ fn old_refusals_delay_no_retry_of_a_new_message() {
 // spec: AL-10
 #[test]
 fn receivers_that_refuse_one_message_alert_each_other_once() {
-    let mut world = AlertWorld::with_receivers(1, &[("phone", ""), ("chat", "")]);
+    let mut world = AlertWorld::with_receivers(3, &[("phone", ""), ("chat", "")]);
     world.refused = Some("disk");
     world.set_problem(0, Some(AlertKind::DiskFull));
-    assert_eq!(world.run(3 * HOUR), ["receiver chat is failing"]);
+    assert_eq!(world.run(HOUR), ["receiver chat is failing"]);
+    // Retries are now 10 minutes apart, so one of these is delivered long before the next.
+    for index in [1, 2] {
+        world.set_problem(index, Some(AlertKind::Frozen));
+        assert_eq!(world.run(HOUR + 5 * MINUTE), [format!("web-{}: frozen", index + 1)]);
+    }
 }
 
 // spec: AL-11
