@@ -14,7 +14,7 @@
 //!    checks it against roster, policy and worker time ([`owners::freshness`]), records it, and then carries it out. An
 //!    owner's request to the controller is signed too ([`owners::owner_proof`]), but is not an order.
 //!
-//! Each folder uses only those before it: `base`, `pki`, `owners`, `orders`, `node`, `files`.
+//! Each folder uses only those before it: `base`, `pki`, `stacks`, `owners`, `orders`, `node`, `files`.
 //!
 //! This crate has no I/O, clock, threads or runtime: it takes bytes and times, and returns typed values or errors.
 
@@ -26,6 +26,7 @@ pub mod node;
 pub mod orders;
 pub mod owners;
 pub mod pki;
+pub mod stacks;
 
 pub mod calls;
 #[cfg(any(test, feature = "test-support"))]

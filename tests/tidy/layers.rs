@@ -56,7 +56,7 @@ const PROTO_DEPENDENCIES: &[&str] = &[
 
 /// Module order of `proto` and of each daemon: a module may name only modules to its left.
 const ORDER: &[(&str, &[&str])] = &[
-    ("proto", &["base", "pki", "owners", "orders", "node", "files", "calls"]),
+    ("proto", &["base", "pki", "stacks", "owners", "orders", "node", "files", "calls"]),
     (
         "agent",
         &[

@@ -170,6 +170,14 @@ pub const RELEASE_FILE_MAX: u64 = 256 * 1024 * 1024;
 pub const RELEASE_MAX: u64 = 512 * 1024 * 1024;
 /// A file that an order names: protects the memory of the node that downloads it, and the controller's disk.
 pub const ORDER_FILE_MAX: u64 = 64 * 1024 * 1024;
+/// Files in one revision of a stack.
+pub const STACK_FILES_MAX: usize = 1000;
+/// Bytes of those files together: protects the memory of the node that unpacks them.
+pub const STACK_BYTES_MAX: usize = 16 * 1024 * 1024;
+/// Bytes of a path in a stack.
+pub const STACK_PATH_MAX: usize = 512;
+/// Bytes of a stack's manifest, which fits the most files with the longest paths, and a key for each node.
+pub const STACK_MANIFEST_MAX: usize = 2 * 1024 * 1024;
 /// How long a node tries to download such a file.
 pub const DOWNLOAD_TIME_MAX: Duration = Duration::from_secs(30 * 60);
 /// A roster's signed payload, which must fit into one enrollment answer along with a full-size bundle.

@@ -108,6 +108,16 @@ impl SealedSecret {
         csr_sha256: &Digest,
         ephemeral: &Zeroizing<[u8; 32]>,
     ) -> Result<Self, SealedError> {
+        Self::seal_with_info(secret, key, &hpke_info(node_id, csr_sha256), ephemeral)
+    }
+
+    /// Seals for another purpose, whose `info` must start with a tag of its own.
+    pub(crate) fn seal_with_info(
+        secret: &[u8],
+        key: &NodePublicKey,
+        info: &[u8],
+        ephemeral: &Zeroizing<[u8; 32]>,
+    ) -> Result<Self, SealedError> {
         if secret.is_empty() || secret.len() > SECRET_MAX {
             return Err(SealedError::Length);
         }
@@ -115,7 +125,7 @@ impl SealedSecret {
         let (enc, ciphertext) = hpke::single_shot_seal_with_rng::<AesGcm256, HkdfSha256, Kem256>(
             &OpModeS::Base,
             &to,
-            &hpke_info(node_id, csr_sha256),
+            info,
             secret,
             &[],
             &mut Seed(ephemeral),
@@ -135,19 +145,16 @@ impl SealedSecret {
         node_id: &NodeId,
         csr_sha256: &Digest,
     ) -> Result<Zeroizing<Vec<u8>>, SealedError> {
+        self.unseal_with_info(key, &hpke_info(node_id, csr_sha256))
+    }
+
+    pub(crate) fn unseal_with_info(&self, key: &PrivateKey, info: &[u8]) -> Result<Zeroizing<Vec<u8>>, SealedError> {
         let scalar = key.secret_scalar();
         let key = <Kem256 as Kem>::PrivateKey::from_bytes(scalar.as_slice()).map_err(|_| SealedError::Open)?;
         let enc = <Kem256 as Kem>::EncappedKey::from_bytes(&self.enc).map_err(|_| SealedError::Open)?;
-        hpke::single_shot_open::<AesGcm256, HkdfSha256, Kem256>(
-            &OpModeR::Base,
-            &key,
-            &enc,
-            &hpke_info(node_id, csr_sha256),
-            &self.ciphertext,
-            &[],
-        )
-        .map(Zeroizing::new)
-        .map_err(|_| SealedError::Open)
+        hpke::single_shot_open::<AesGcm256, HkdfSha256, Kem256>(&OpModeR::Base, &key, &enc, info, &self.ciphertext, &[])
+            .map(Zeroizing::new)
+            .map_err(|_| SealedError::Open)
     }
 }
 

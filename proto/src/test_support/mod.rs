@@ -33,6 +33,19 @@ pub use spec::{CertificateSpec, CsrSpec};
 
 use crate::base::json::{JsonError, JsonErrorKind};
 use crate::pki::key::PrivateKey;
+use crate::stacks::files::{StackFile, StackFiles};
+use crate::stacks::names::StackPath;
+
+/// Returns a revision with these paths and texts. A `.sh` file is executable.
+#[must_use]
+pub fn stack_files(entries: &[(&str, &str)]) -> StackFiles {
+    let entry = |(path, text): &(&str, &str)| {
+        let parsed: StackPath = crate::orders::OrderSample::text(path);
+        let file = StackFile::new(&parsed, text.as_bytes().to_vec(), path.ends_with(".sh"));
+        (parsed, file)
+    };
+    StackFiles::new(entries.iter().map(entry)).unwrap_or_else(|error| unreachable!("files of a test: {error}"))
+}
 
 /// Returns a fixed key for each non-zero number.
 #[must_use]
