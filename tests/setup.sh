@@ -311,7 +311,7 @@ directory || directory=no
 [ "$goal" = demo ] || python_tools schemathesis || say 'schemathesis is unavailable (it needs python3-venv and PyPI): its test of the API is skipped'
 [ "$goal" = demo ] || axe || say 'axe-core is unavailable (it needs npm and its registry): its test of the page is skipped'
 [ "$goal" = demo ] || ! as_root ||
-  { docker_engine bookworm docker.io && docker_engine trixie docker.io,docker-cli,docker-compose && image_base target/image-base; } ||
+  { docker_engine bookworm docker.io && docker_engine trixie docker.io,docker-cli,docker-compose,docker-registry && image_base target/image-base; } ||
   say 'cannot download Docker: tests of containers are skipped'
 [ "$goal" = demo ] || client || say 'cannot install python3-cryptography: the test of the independent client is skipped'
 ! needs_peers || peers || say "cannot install ntfy, dig or the Python packages in tests/peers.txt: tests of the connector's peers are skipped"

@@ -1,6 +1,6 @@
 //! The Lucia Nodes agent. It runs on every node, generates the node's key and authenticates with it.
 //!
-//! Reading order, where each module uses only those to its left: host < apt, systemd, docker < release < directory, keys < client <
+//! Reading order, where each module uses only those to its left: host < apt, systemd, docker < release < directory, keys, stacks < client <
 //! identity < owners < asks < inventory, install < managed < join < cli
 //!
 //! | module | holds |
@@ -12,6 +12,7 @@
 //! | [`release`] | the agent's releases, and the trial of a new one |
 //! | [`directory`] | configuring, verifying and rolling back sssd and sshd |
 //! | [`keys`] | installing and revoking the SSH keys that owners ordered |
+//! | [`stacks`] | deploying a Compose project, and rolling it back |
 //! | [`client`] | where the controller is, the one connection to it, what a refusal means, how long to wait |
 //! | [`identity`] | key, CSR, answer and certificate; when to enroll and renew |
 //! | [`owners`] | who may give this node orders, and their outcomes |
@@ -43,4 +44,5 @@ pub mod orders;
 pub mod owners;
 pub mod queries;
 pub mod release;
+pub mod stacks;
 pub mod systemd;

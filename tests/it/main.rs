@@ -28,5 +28,6 @@ mod restored;
 mod second;
 mod sessions;
 mod stack;
+mod stacks;
 mod stolen;
 mod versions;

@@ -67,6 +67,7 @@ const ORDER: &[(&str, &[&str])] = &[
             "release",
             "directory",
             "keys",
+            "stacks",
             "client",
             "identity",
             "owners",

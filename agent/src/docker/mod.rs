@@ -1,6 +1,8 @@
 //! A read-only client for the Docker engine's socket. It sends only GET requests, and the only text from the controller
 //! that reaches a path is a validated container name.
 
+pub mod project;
+
 use hyper::body::{Bytes, Incoming};
 use hyper::{Request, StatusCode};
 use lucia_daemon::failure::{Failure, OrFailed as _};
@@ -30,7 +32,7 @@ pub struct Container {
     pub config: ContainerConfig,
 }
 
-#[derive(Debug, Deserialize)]
+#[derive(Clone, Debug, Deserialize)]
 #[serde(rename_all = "PascalCase")]
 pub struct ContainerStatus {
     pub status: String,

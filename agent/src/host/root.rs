@@ -61,6 +61,8 @@ paths! {
     state: "var/lib/lucia/agent";
     /// See [`JOBS`].
     jobs: JOBS;
+    /// The directories of stacks. They outlast the node's identity and the package.
+    stacks: "var/lib/lucia/stacks";
     /// State that may be lost at a reboot: the current status.
     runtime: "run/lucia/agent";
     /// The machine's own hostname.

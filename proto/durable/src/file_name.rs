@@ -39,6 +39,16 @@ impl FileName {
         Self::validate(text, !rest.is_empty() && !rest.starts_with('.') && !text.ends_with(PENDING))
     }
 
+    /// Validates a name in a [`crate::FileTree`]. People choose those, so it may have spaces and any letter.
+    pub(crate) fn in_tree(text: &str) -> Result<Self, BadName> {
+        let is_reserved = matches!(text, "" | "." | "..") || (text.starts_with('.') && text.ends_with(PENDING));
+        if is_reserved || text.len() > MAX_LEN || text.contains(['/', '\0']) {
+            let hint = "use 1 to 246 bytes other than `.`, `..` and `.*.pending`";
+            return Err(BadName { name: text.chars().take(80).collect(), hint });
+        }
+        Ok(Self(text.to_owned()))
+    }
+
     /// The name as text.
     #[must_use]
     pub fn as_str(&self) -> &str {

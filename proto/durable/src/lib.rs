@@ -9,14 +9,15 @@
 //! - [`PrivateDir::read`]: a bounded read that never blocks on a FIFO, follows a link or truncates.
 //! - [`PrivateDir::replace`]: write a pending file, sync, rename, sync the directory. After any crash the file is
 //!   entirely old or entirely new.
+//! - [`FileTree`]: the same replacement in a tree that others may change, where no link is followed.
 //! - [`AppendFile`]: append-only lines; a torn last line is detected, never guessed at.
 //! - [`Lease`]: a single-writer lock, enforced by the kernel, that names its process.
 //! - [`FileLock`]: a lock that commands wait for, within a limit.
 //! - [`mod@crash_point`]: lets a test stop a program at each of these steps in turn.
 //!
 //! Reading order, each module depending only on earlier ones: `file_name`, `rules`, `crash_point`, `private_dir`,
-//! `read`, `replace`, `streamed`, `append`, `lease`, `file_lock`. Nothing here knows what a file contains, reads a clock
-//! or has a runtime: calls block for as long as the disk takes.
+//! `read`, `replace`, `streamed`, `tree`, `append`, `lease`, `file_lock`. Nothing here knows what a file contains, reads
+//! a clock or has a runtime: calls block for as long as the disk takes.
 
 #![warn(missing_docs)]
 
@@ -33,6 +34,7 @@ mod rules;
 #[cfg(test)]
 mod scratch;
 mod streamed;
+mod tree;
 
 pub use append::{AppendError, AppendFile, AppendLock};
 pub use crash_point::{Crashed, crash_point};
@@ -44,3 +46,4 @@ pub use read::{FileContents, FormatVersion, ReadError};
 pub use replace::WriteError;
 pub use rules::{DirRules, FileRules, Owner, RuleBreach};
 pub use streamed::StreamedFile;
+pub use tree::{FileTree, TreeEntry, TreeError};

@@ -253,7 +253,7 @@ impl PrivateDir {
         Ok(true)
     }
 
-    fn open_at(
+    pub(crate) fn open_at(
         parent_fd: impl std::os::fd::AsFd,
         relative: &Path,
         path: &Path,

@@ -134,7 +134,7 @@ impl PrivateDir {
         })
     }
 
-    fn replace_prepared(
+    pub(crate) fn replace_prepared(
         &self,
         name: &FileName,
         bytes: &[u8],
@@ -303,7 +303,7 @@ impl PrivateDir {
 
     /// Uses the kernel's no-replace rename. A hard link would also work, but a crash would leave the file with two
     /// links.
-    fn rename_pending_no_replace(&self, name: &FileName) -> io::Result<()> {
+    pub(crate) fn rename_pending_no_replace(&self, name: &FileName) -> io::Result<()> {
         let flags = RenameFlags::RENAME_NOREPLACE;
         Ok(renameat2(self.fd(), name.pending_name().as_str(), self.fd(), name.as_str(), flags)?)
     }

@@ -1,0 +1,268 @@
+//! The Docker and Compose commands of a deploy. All that they print goes to `.state/NAME/deploy.log`, which only root reads.
+
+use std::collections::BTreeSet;
+use std::fs::{self, File};
+use std::io::{ErrorKind, Write as _};
+use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _, symlink};
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
+use std::time::Duration;
+
+use lucia_daemon::failure::{Failure, OrFailed as _};
+use lucia_proto::stacks::files::StackFiles;
+use lucia_proto::stacks::names::StackName;
+use nix::sys::signal::{Signal, killpg};
+use nix::unistd::Pid;
+use tokio::time::{Instant, sleep};
+
+use super::outcome::{DeployFailure, FailureCause};
+use super::project::Project;
+use crate::host::command::isolated_command;
+
+const POLL: Duration = Duration::from_millis(10);
+/// For a command that needs neither the network nor a service.
+const COMMAND_LIMIT: Duration = Duration::from_secs(60);
+/// For all pulls and builds together.
+const IMAGES_LIMIT: Duration = Duration::from_secs(2 * 3600);
+/// Compose only warns about such a variable, and goes on with an empty value.
+const UNSET_VARIABLE: &str = "variable is not set";
+const ROOT_DOCKER_CONFIG: &str = "/root/.docker";
+
+/// Why a step did not succeed.
+pub(super) enum DeployError {
+    /// The revision does not work.
+    Revision(DeployFailure),
+    /// The node does not work, so the step says nothing about the revision.
+    Node(Failure),
+}
+
+impl<E: Into<Failure>> From<E> for DeployError {
+    fn from(error: E) -> Self {
+        Self::Node(error.into())
+    }
+}
+
+/// The commands for one stack.
+pub(super) struct Compose {
+    name: StackName,
+    directory: PathBuf,
+    state: PathBuf,
+}
+
+/// A command that is killed, with the plugin that it started, unless it has ended.
+struct RunningCommand(Child);
+
+impl Drop for RunningCommand {
+    fn drop(&mut self) {
+        if let (Ok(None), Ok(group)) = (self.0.try_wait(), i32::try_from(self.0.id())) {
+            let _ = killpg(Pid::from_raw(group), Signal::SIGKILL);
+            let _ = self.0.wait();
+        }
+    }
+}
+
+/// A directory of signed files that nothing needs after a crash.
+struct TemporaryDir(PathBuf);
+
+impl TemporaryDir {
+    fn create(path: PathBuf) -> std::io::Result<Self> {
+        match fs::remove_dir_all(&path) {
+            Err(error) if error.kind() != ErrorKind::NotFound => Err(error),
+            _ => fs::create_dir(&path).map(|()| Self(path)),
+        }
+    }
+
+    /// Its modes end up in built images, so they are those of a checkout whatever the umask.
+    fn write(&self, path: &str, bytes: &[u8], is_executable: bool) -> std::io::Result<()> {
+        let path = self.0.join(path);
+        path.parent().map_or(Ok(()), fs::create_dir_all)?;
+        fs::write(&path, bytes)?;
+        fs::set_permissions(&path, fs::Permissions::from_mode(if is_executable { 0o755 } else { 0o644 }))?;
+        let mut parents = path.ancestors().skip(1).take_while(|parent| parent.starts_with(&self.0));
+        parents.try_for_each(|parent| fs::set_permissions(parent, fs::Permissions::from_mode(0o755)))
+    }
+}
+
+impl Drop for TemporaryDir {
+    fn drop(&mut self) {
+        // The next deploy removes what stays.
+        let _ = fs::remove_dir_all(&self.0);
+    }
+}
+
+impl Compose {
+    pub(super) fn new(name: &StackName, directory: &Path, state: &Path) -> Self {
+        Self { name: name.clone(), directory: directory.to_owned(), state: state.to_owned() }
+    }
+
+    /// Starts the log of a new deploy.
+    pub(super) fn clear_log(&self) {
+        let _ = fs::remove_file(self.state.join("deploy.log"));
+    }
+
+    /// Adds a line to the log, if there is room for it.
+    pub(super) fn log(&self, line: &str) {
+        let _ = self.open_log().and_then(|mut log| writeln!(log, "{line}"));
+    }
+
+    fn open_log(&self) -> std::io::Result<File> {
+        File::options().create(true).append(true).mode(0o600).open(self.state.join("deploy.log"))
+    }
+
+    /// Resolves the project from a copy of its files, and pulls and builds its images. Touches no container.
+    pub(super) async fn prepare(&self, files: &StackFiles, update_images: bool) -> Result<Project, DeployError> {
+        // Beside the stack's directory, so that `..` means the same in both.
+        let copy = TemporaryDir::create(self.directory.with_file_name(format!(".copy-{}", self.name)))?;
+        files.iter().try_for_each(|(path, file)| copy.write(path.as_str(), &file.bytes, file.is_executable))?;
+        let docker_config = self.write_docker_config(files)?;
+        let in_copy = |arguments: &[&str]| {
+            let mut command = self.docker(&["compose", "--project-name", self.name.as_str()]);
+            command
+                .args(arguments)
+                .current_dir(&copy.0)
+                .env("PWD", &copy.0)
+                .envs(docker_config.iter().map(|dir| ("DOCKER_CONFIG", &dir.0)));
+            command
+        };
+        let project = self.resolve(in_copy(&["config", "--format", "json"]), &copy.0).await?;
+
+        let deadline = Instant::now() + IMAGES_LIMIT;
+        for (name, service) in &project.services {
+            if let Some(image) = project.image_to_pull(service)
+                && (update_images || service.is_always_pulled() || !self.has_image(image).await?)
+            {
+                self.run(
+                    in_copy(&["pull", "--quiet", "--", name]),
+                    deadline,
+                    FailureCause::Pull.in_service(name, None),
+                )
+                .await?;
+            }
+        }
+        let build: &[&str] = if update_images { &["build", "--pull", "--"] } else { &["build", "--"] };
+        for (name, _) in project.services.iter().filter(|(_, service)| service.is_built()) {
+            self.run(in_copy(&[build, &[name]].concat()), deadline, FailureCause::Build.in_service(name, None)).await?;
+        }
+        Ok(project)
+    }
+
+    /// Returns a directory with the stack's logins, if it has any. Docker writes there, so it is outside the build context.
+    fn write_docker_config(&self, files: &StackFiles) -> std::io::Result<Option<TemporaryDir>> {
+        let Some(config) = files.get(".docker/config.json") else { return Ok(None) };
+        let dir = TemporaryDir::create(self.state.join("docker"))?;
+        dir.write("config.json", &config.bytes, false)?;
+        // Root may have installed Compose there.
+        symlink(Path::new(ROOT_DOCKER_CONFIG).join("cli-plugins"), dir.0.join("cli-plugins"))?;
+        Ok(Some(dir))
+    }
+
+    async fn resolve(&self, mut config: Command, copy: &Path) -> Result<Project, DeployError> {
+        let output_dir = TemporaryDir::create(self.state.join("output"))?;
+        let output = output_dir.0.join("project.json");
+        config.stdout(File::create(&output)?);
+        self.run_logging_errors(config, Instant::now() + COMMAND_LIMIT, FailureCause::Config.into()).await?;
+        if String::from_utf8_lossy(&fs::read(self.state.join("deploy.log"))?).contains(UNSET_VARIABLE) {
+            return Err(DeployError::Revision(FailureCause::MissingVariable.into()));
+        }
+        let project = Project::parse(&fs::read_to_string(&output)?, copy, &self.directory);
+        let Some(project) = project.filter(|project| !project.services.is_empty()) else {
+            return Err(DeployError::Revision(FailureCause::Config.into()));
+        };
+        // If Compose cannot read it back, that must show before anything is touched.
+        fs::write(&output, serde_json::to_vec(&project)?)?;
+        let mut check = self.docker(&["compose", "--project-name", self.name.as_str(), "--file"]);
+        check.arg(&output).args(["config", "--quiet"]);
+        self.run(check, Instant::now() + COMMAND_LIMIT, FailureCause::Config.into()).await?;
+        Ok(project)
+    }
+
+    async fn has_image(&self, image: &str) -> Result<bool, Failure> {
+        let mut inspect = self.docker(&["image", "inspect", "--", image]);
+        inspect.stdout(Stdio::null()).stderr(Stdio::null());
+        Ok(wait_for_exit(inspect, Instant::now() + COMMAND_LIMIT).await? == Some(0))
+    }
+
+    /// Points a name at the image that it had before.
+    pub(super) async fn tag_image(&self, id: &str, name: &str) -> Result<(), DeployError> {
+        let tag = self.docker(&["tag", "--", id, name]);
+        self.run(tag, Instant::now() + COMMAND_LIMIT, FailureCause::RestoreImage.into()).await
+    }
+
+    /// Runs `docker stop` or `docker rm`. Neither removes a volume.
+    pub(super) async fn control_containers(
+        &self,
+        verb: &str,
+        ids: &[&str],
+        deadline: Instant,
+    ) -> Result<(), DeployError> {
+        if ids.is_empty() {
+            return Ok(());
+        }
+        self.run(self.docker(&[&[verb, "--"], ids].concat()), deadline, FailureCause::Start.into()).await
+    }
+
+    /// Starts the project, with new containers for the services in `recreate`. `env` is its `.env`, for secrets that come from there.
+    pub(super) async fn up(
+        &self,
+        project: &Project,
+        env: &[u8],
+        recreate: &BTreeSet<String>,
+        deadline: Instant,
+    ) -> Result<(), DeployError> {
+        // Written again before each use, so they need not survive a crash.
+        let (project_file, env_file) = (self.state.join("project.json"), self.state.join("project.env"));
+        fs::write(&project_file, serde_json::to_vec(project)?)?;
+        fs::write(&env_file, env)?;
+        let up = |arguments: &[&str]| {
+            let mut command = self.docker(&["compose", "--project-name", self.name.as_str()]);
+            command.arg("--project-directory").arg(&self.directory).arg("--file").arg(&project_file);
+            command.arg("--env-file").arg(&env_file).args(["up", "--no-build", "--pull", "never"]).args(arguments);
+            command
+        };
+        // They are only created here, so that Compose still starts all services in the order of their dependencies.
+        // With several at once it would also recreate the services between them, and `--no-deps` changes their hash.
+        for service in recreate.iter().filter(|service| project.services.contains_key(*service)) {
+            let recreate = up(&["--no-start", "--force-recreate", "--", service]);
+            self.run(recreate, deadline, FailureCause::Start.into()).await?;
+        }
+        self.run(up(&["--detach"]), deadline, FailureCause::Start.into()).await
+    }
+
+    fn docker(&self, arguments: &[&str]) -> Command {
+        let mut command = isolated_command("docker");
+        command.args(arguments).stdin(Stdio::null()).current_dir(&self.state);
+        // Root's current context may name another machine.
+        command.env("HOME", "/root").env("USER", "root").env("DOCKER_HOST", "unix:///run/docker.sock");
+        command
+    }
+
+    async fn run(&self, mut command: Command, deadline: Instant, failure: DeployFailure) -> Result<(), DeployError> {
+        command.stdout(self.open_log()?);
+        self.run_logging_errors(command, deadline, failure).await
+    }
+
+    async fn run_logging_errors(
+        &self,
+        mut command: Command,
+        deadline: Instant,
+        failure: DeployFailure,
+    ) -> Result<(), DeployError> {
+        command.stderr(self.open_log()?);
+        match wait_for_exit(command, deadline).await? {
+            Some(0) => Ok(()),
+            exit_code => Err(DeployError::Revision(DeployFailure { exit_code, ..failure })),
+        }
+    }
+}
+
+/// Returns the exit code, or `None` if the command was killed or is still running at the deadline.
+async fn wait_for_exit(mut command: Command, deadline: Instant) -> Result<Option<i32>, Failure> {
+    let mut running = RunningCommand(command.spawn().or_failed("cannot run docker")?);
+    while Instant::now() < deadline {
+        if let Some(status) = running.0.try_wait()? {
+            return Ok(status.code());
+        }
+        sleep(POLL).await;
+    }
+    Ok(None)
+}

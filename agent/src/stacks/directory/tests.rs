@@ -1,0 +1,247 @@
+use std::fs;
+use std::os::unix::fs::{PermissionsExt as _, symlink};
+
+use lucia_durable::crash_point;
+use lucia_proto::test_support::stack_files as revision;
+
+use super::*;
+use crate::host::scratch::Scratch;
+
+type Entries = &'static [(&'static str, &'static str)];
+
+/// A file stays, changes, goes and comes; a file becomes a directory, and a directory a file.
+const OLD: Entries =
+    &[(".env", "old secret"), ("compose.yaml", "same"), ("conf", "file"), ("gone", "x"), ("www/a/index", "page")];
+const NEW: Entries =
+    &[(".env", "new secret"), ("compose.yaml", "same"), ("conf/größe 1", "below"), ("run.sh", "go"), ("www", "file")];
+
+fn open(scratch: &Scratch) -> Result<StackDirectory, Failure> {
+    fs::create_dir_all(scratch.root().join("var/lib/lucia")).unwrap();
+    StackDirectory::open(&scratch.root(), &"shop".parse().unwrap())
+}
+
+fn start(directory: &mut StackDirectory, entries: Entries, overwrite: bool) -> Result<(), Failure> {
+    directory
+        .begin(directory.plan(&revision(entries), overwrite).map_err(|error| Failure::new(format!("{error:?}")))?)?;
+    directory.apply()
+}
+
+fn deploy(scratch: &Scratch, entries: Entries) -> Result<StackDirectory, Failure> {
+    let mut directory = open(scratch)?;
+    start(&mut directory, entries, false)?;
+    directory.commit()?;
+    Ok(directory)
+}
+
+fn put(scratch: &Scratch, path: &str, text: &str) {
+    scratch.put(&format!("var/lib/lucia/stacks/shop/{path}"), text);
+}
+
+/// Returns every file below `dir` with its text, and checks that any user in a container can reach it.
+fn files_in(dir: &Path) -> BTreeMap<String, String> {
+    assert_eq!(mode(dir) & 0o755, 0o755, "{}", dir.display());
+    let mut files = BTreeMap::new();
+    for entry in fs::read_dir(dir).unwrap().map(Result::unwrap) {
+        let name = entry.file_name().into_string().unwrap();
+        if entry.file_type().unwrap().is_dir() {
+            files.extend(files_in(&entry.path()).into_iter().map(|(path, text)| (format!("{name}/{path}"), text)));
+        } else {
+            files.insert(name, fs::read_to_string(entry.path()).unwrap());
+        }
+    }
+    files
+}
+
+fn expected(entries: Entries, others: Entries) -> BTreeMap<String, String> {
+    entries.iter().chain(others).map(|(path, text)| ((*path).to_owned(), (*text).to_owned())).collect()
+}
+
+fn mode(path: &Path) -> u32 {
+    fs::metadata(path).unwrap().mode() & 0o7777
+}
+
+// spec: SK-13
+#[test]
+fn deploy_changes_only_its_own_files() {
+    let scratch = Scratch::new();
+    let path = deploy(&scratch, OLD).unwrap().path().to_owned();
+    put(&scratch, "data/db", "row");
+    put(&scratch, "gone", "changed by a service");
+    let inode = || fs::metadata(path.join("compose.yaml")).unwrap().ino();
+    let (directory, before) = (open(&scratch).unwrap(), inode());
+    let plan = directory.plan(&revision(NEW), true).unwrap();
+    let changed: Vec<_> = plan.changed_paths().map(StackPath::as_str).collect();
+    assert_eq!(changed, ["conf", "www/a/index", ".env", "conf/größe 1", "run.sh", "www"]);
+    drop(directory);
+
+    deploy(&scratch, NEW).unwrap();
+    let data: Entries = &[("data/db", "row"), ("gone", "changed by a service")];
+    assert_eq!((files_in(&path), inode()), (expected(NEW, data), before));
+    deploy(&scratch, &[]).unwrap();
+    assert_eq!(files_in(&path), expected(&[], data));
+}
+
+// spec: SK-13
+#[test]
+fn conflicts_are_all_named_before_any_change() {
+    let scratch = Scratch::new();
+    let directory = deploy(&scratch, OLD).unwrap();
+    put(&scratch, ".env", "edited");
+    put(&scratch, "run.sh", "root's own");
+    put(&scratch, "www/a/upload", "data");
+    fs::remove_file(directory.path().join("conf")).unwrap();
+    symlink("/etc", directory.path().join("conf")).unwrap();
+    let conflicts = |overwrite| match directory.plan(&revision(NEW), overwrite) {
+        Err(FilePlanError::Conflicts(all)) => all.into_iter().map(|(path, why)| format!("{path} {why:?}")).collect(),
+        _ => Vec::new(),
+    };
+    let all = [".env BothChanged", "conf/größe 1 Blocked", "run.sh NotDeployed", "www Blocked"];
+    assert_eq!(conflicts(false), all);
+    assert_eq!(conflicts(true), all[1..]);
+}
+
+// spec: SK-13
+#[test]
+fn file_changed_after_the_plan_is_not_lost() {
+    for (path, fails) in [(".env", true), ("run.sh", true), ("gone", false)] {
+        let scratch = Scratch::new();
+        let mut directory = deploy(&scratch, OLD).unwrap();
+        directory.begin(directory.plan(&revision(NEW), false).unwrap()).unwrap();
+        put(&scratch, path, "written meanwhile");
+        assert_eq!(directory.apply().is_err(), fails, "{path}");
+        directory.abort().unwrap();
+        assert_eq!(files_in(directory.path())[path], "written meanwhile");
+        assert!(!directory.record.deployed.contains_key("run.sh"));
+    }
+
+    let scratch = Scratch::new();
+    let mut directory = deploy(&scratch, OLD).unwrap();
+    directory.begin(directory.plan(&revision(NEW), false).unwrap()).unwrap();
+    fs::File::create(directory.path().join(".env")).unwrap().set_len(FILE_MAX + 1).unwrap();
+    assert!(directory.apply().is_err(), "it is too large to save");
+}
+
+// spec: SK-14
+#[test]
+fn only_root_enters_but_any_container_user_reads() {
+    nix::sys::stat::umask(nix::sys::stat::Mode::from_bits_truncate(0o077));
+    let scratch = Scratch::new();
+    let path = deploy(&scratch, NEW).unwrap().path().to_owned();
+    assert_eq!(mode(&scratch.root().stacks()), 0o700);
+    assert_eq!([".", "conf", ".env", "run.sh"].map(|name| mode(&path.join(name))), [0o755, 0o755, 0o644, 0o755]);
+
+    // A service takes the file over. Only root can give it away.
+    let uid = if nix::unistd::geteuid().is_root() { 999 } else { nix::unistd::geteuid().as_raw() };
+    std::os::unix::fs::chown(path.join(".env"), Some(uid), None).unwrap();
+    fs::set_permissions(path.join(".env"), fs::Permissions::from_mode(0o4640)).unwrap();
+    deploy(&scratch, OLD).unwrap();
+    assert_eq!((mode(&path.join(".env")), fs::metadata(path.join(".env")).unwrap().uid()), (0o640, uid));
+}
+
+// spec: SK-15
+#[test]
+fn rollback_restores_what_the_node_had() {
+    let scratch = Scratch::new();
+    let mut directory = deploy(&scratch, OLD).unwrap();
+    put(&scratch, ".env", "edited");
+    start(&mut directory, NEW, true).unwrap();
+    assert_eq!(files_in(directory.path()), expected(NEW, &[]));
+    put(&scratch, "run.sh", "changed by the new service");
+    directory.roll_back().unwrap();
+    let changed: Entries = &[(".env", "edited"), ("run.sh", "changed by the new service")];
+    assert_eq!(files_in(directory.path()), expected(OLD, changed));
+
+    start(&mut directory, NEW, true).unwrap();
+    assert_eq!(files_in(directory.path()), expected(NEW, &changed[1..]));
+}
+
+// spec: SK-15
+#[test]
+fn obstacle_to_a_rollback_blocks_no_later_deploy() {
+    for obstacle in ["conf/cache", "..env.pending/planted"] {
+        let scratch = Scratch::new();
+        let mut directory = deploy(&scratch, OLD).unwrap();
+        start(&mut directory, NEW, false).unwrap();
+        put(&scratch, obstacle, "a service's");
+        assert_eq!(directory.roll_back().unwrap().len(), 1, "{obstacle}");
+        assert_eq!(files_in(directory.path())[obstacle], "a service's");
+
+        fs::remove_dir_all(directory.path().join(obstacle).parent().unwrap()).unwrap();
+        start(&mut directory, OLD, false).unwrap();
+        assert_eq!(files_in(directory.path()), expected(OLD, &[]), "{obstacle}");
+    }
+}
+
+/// Recovers as the next job would, and checks that nothing of the other revision is left.
+fn assert_recovers(scratch: &Scratch, go_on: bool, what: &str) {
+    let mut directory = open(scratch).unwrap();
+    if directory.has_open_change() && go_on {
+        directory.apply().and_then(|()| directory.commit()).unwrap();
+    } else {
+        directory.abort().unwrap();
+    }
+    let deployed = if directory.record.deployed.contains_key("run.sh") { NEW } else { OLD };
+    assert_eq!(files_in(directory.path()), expected(deployed, &[]), "{what}");
+    assert_eq!(directory.plan(&revision(deployed), false).unwrap().changed_paths().count(), 0, "{what}");
+    assert_eq!(fs::read_dir(directory.contents.path()).unwrap().count(), 0, "{what}");
+}
+
+// spec: SK-16
+#[test]
+fn crash_at_any_step_ends_in_one_revision() {
+    for (is_committed, go_on) in [(true, true), (true, false), (false, false)] {
+        let is_finished_despite_crash_at = |nth| {
+            let scratch = Scratch::new();
+            let mut directory = deploy(&scratch, OLD).unwrap();
+            let armed = crash_point::crash_at(scratch.root().path(), nth);
+            let end = |directory: &mut StackDirectory| {
+                if is_committed { directory.commit() } else { directory.roll_back().map(drop) }
+            };
+            let _ = start(&mut directory, NEW, false).and_then(|()| end(&mut directory));
+            let crashed = armed.crashed();
+            drop((armed, directory));
+            assert_recovers(&scratch, go_on, &format!("{crashed:?}"));
+            crashed.is_none()
+        };
+        assert!((0..1000).find(|nth| is_finished_despite_crash_at(*nth)).unwrap() > 50);
+    }
+}
+
+// spec: SK-16
+#[test]
+fn full_disk_at_any_write_leaves_the_old_revision() {
+    let is_finished_despite_failure_of = |nth| {
+        let scratch = Scratch::new();
+        let mut directory = deploy(&scratch, OLD).unwrap();
+        let armed = crash_point::fail_at(scratch.root().path(), "replace/write", nth, nix::libc::ENOSPC);
+        let started = start(&mut directory, NEW, false);
+        drop(armed);
+        if started.is_ok() {
+            let _still_full = crash_point::fail_at(scratch.root().path(), "replace/write", 0, nix::libc::ENOSPC);
+            assert!(directory.abort().is_err() && directory.has_open_change());
+        }
+        directory.abort().unwrap();
+        assert_eq!(files_in(directory.path()), expected(OLD, &[]), "{nth}");
+        started.is_ok()
+    };
+    assert!((0..100).find(|nth| is_finished_despite_failure_of(*nth)).unwrap() > 8);
+}
+
+// spec: SK-16
+#[test]
+fn damaged_state_is_never_used() {
+    let scratch = Scratch::new();
+    let mut directory = deploy(&scratch, OLD).unwrap();
+    start(&mut directory, NEW, false).unwrap();
+    fs::write(directory.contents.path().join(Digest::of(b"old secret").to_string()), "damaged").unwrap();
+    assert!(start(&mut directory, &[], false).is_err());
+    assert_eq!(directory.roll_back().unwrap().len(), 1);
+    assert_eq!(files_in(directory.path())[".env"], "new secret");
+
+    let record = directory.state.path().join(RECORD);
+    drop(directory);
+    fs::write(&record, "{").unwrap();
+    assert!(open(&scratch).unwrap_err().to_string().contains(record.to_str().unwrap()));
+    fs::remove_file(record).unwrap();
+    assert!(matches!(open(&scratch).unwrap().plan(&revision(OLD), true), Err(FilePlanError::Conflicts(_))));
+}

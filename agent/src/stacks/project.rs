@@ -1,0 +1,156 @@
+//! A project as `docker compose config` prints it: one document, with all variables, includes and paths resolved.
+//!
+//! It is resolved from a copy of the signed files, never from the stack's directory. A container may have that mounted,
+//! and could otherwise add a privileged service to the next deploy.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
+
+use lucia_proto::stacks::names::StackPath;
+use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value};
+
+/// The members that a deploy reads. All others pass through unchanged.
+#[derive(Clone, Serialize, Deserialize)]
+pub(super) struct Project {
+    pub(super) services: BTreeMap<String, Service>,
+    #[serde(default)]
+    secrets: BTreeMap<String, Value>,
+    #[serde(default)]
+    configs: BTreeMap<String, Value>,
+    #[serde(flatten)]
+    rest: Map<String, Value>,
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+pub(super) struct Service(Value);
+
+impl Service {
+    fn text(&self, member: &str) -> Option<&str> {
+        self.0.get(member)?.as_str()
+    }
+
+    fn items(&self, member: &str) -> impl Iterator<Item = &Value> {
+        self.0.get(member).and_then(Value::as_array).into_iter().flatten()
+    }
+
+    pub(super) fn is_built(&self) -> bool {
+        self.0.get("build").is_some()
+    }
+
+    pub(super) fn is_always_pulled(&self) -> bool {
+        self.text("pull_policy") == Some("always")
+    }
+
+    /// Corrects what Compose prints and then refuses to read.
+    fn make_readable(&mut self) -> Option<()> {
+        let members = self.0.as_object_mut()?;
+        // Only the services of active profiles are listed, and the profiles would not be active the next time.
+        members.remove("profiles");
+        if let Some(limit) = members.get_mut("memswap_limit").filter(|limit| **limit == "-1") {
+            *limit = Value::from(-1);
+        }
+        let ulimits = members.get_mut("ulimits").and_then(Value::as_object_mut).into_iter().flat_map(Map::values_mut);
+        for limit in ulimits.filter_map(Value::as_object_mut) {
+            for bound in ["soft", "hard"] {
+                limit.entry(bound).or_insert_with(|| 0.into());
+            }
+        }
+        Some(())
+    }
+
+    pub(super) fn replicas(&self) -> u64 {
+        self.0.get("scale").or_else(|| self.0.pointer("/deploy/replicas")).and_then(Value::as_u64).unwrap_or(1)
+    }
+}
+
+impl Project {
+    /// Parses Compose's output, and moves every path from the directory of the copy to the stack's.
+    pub(super) fn parse(output: &str, copy: &Path, directory: &Path) -> Option<Self> {
+        let mut project: Self = serde_json::from_str(&output.replace(copy.to_str()?, directory.to_str()?)).ok()?;
+        project.services.values_mut().try_for_each(Service::make_readable)?;
+        Some(project)
+    }
+
+    /// Returns a service's image, unless the project builds it or the service must not pull it.
+    pub(super) fn image_to_pull<'a>(&self, service: &'a Service) -> Option<&'a str> {
+        let image = service.text("image").filter(|_| service.text("pull_policy") != Some("never"))?;
+        let name = |image: &str| image.strip_suffix(":latest").unwrap_or(image).to_owned();
+        let builds_it = |other: &Service| other.is_built() && other.text("image").map(name) == Some(name(image));
+        (!self.services.values().any(builds_it)).then_some(image)
+    }
+
+    /// Returns the services that must be recreated although Compose sees no change in them: those with a mount, secret or
+    /// config that has a changed file, or that is defined differently in `other`.
+    pub(super) fn services_to_recreate(
+        &self,
+        other: &Self,
+        directory: &Path,
+        changed: &BTreeSet<StackPath>,
+    ) -> Vec<&str> {
+        let changed_paths: Vec<PathBuf> = changed.iter().map(|path| directory.join(path.as_str())).collect();
+        // A mount of `/` also contains the file, and has nothing to do with it.
+        let has_changed_file = |source: Option<&Value>| {
+            // Compose doubles a `$` in its output.
+            let source = source.and_then(Value::as_str).map(|source| PathBuf::from(source.replace("$$", "$")));
+            let source = source.filter(|source| source.starts_with(directory));
+            source.is_some_and(|source| changed_paths.iter().any(|path| path.starts_with(&source)))
+        };
+        let has_changed_definition =
+            |used: &Value, ours: &BTreeMap<String, Value>, others: &BTreeMap<String, Value>| {
+                let name = used.get("source").and_then(Value::as_str).unwrap_or_default();
+                ours.get(name).is_some_and(|definition| {
+                    others.get(name) != Some(definition)
+                        || has_changed_file(definition.get("file"))
+                        || (definition.get("environment").is_some() && changed.contains(".env"))
+                })
+            };
+        let is_stale = |service: &Service| {
+            service.items("volumes").any(|mount| has_changed_file(mount.get("source")))
+                || service.items("secrets").any(|used| has_changed_definition(used, &self.secrets, &other.secrets))
+                || service.items("configs").any(|used| has_changed_definition(used, &self.configs, &other.configs))
+        };
+        self.services.iter().filter(|(_, service)| is_stale(service)).map(|(name, _)| name.as_str()).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn project(inline: &str) -> Project {
+        let mount = |source: &str| serde_json::json!({"volumes": [{"type": "bind", "source": source}]});
+        let text = serde_json::json!({
+            "services": {
+                "file": mount("/copy/conf/a"), "dir": mount("/copy/conf"), "prefix": mount("/copy/con"),
+                "dollar": mount("/copy/$$x"), "host": mount("/"), "named": mount("conf"),
+                "secret": {"secrets": [{"source": "key"}]}, "token": {"secrets": [{"source": "token"}]},
+                "inline": {"configs": [{"source": "key"}]},
+            },
+            "secrets": {"key": {"file": "/copy/secrets/key"}, "token": {"environment": "TOKEN"}},
+            "configs": {"key": {"content": inline}},
+        });
+        Project::parse(&text.to_string(), Path::new("/copy"), Path::new("/shop")).unwrap()
+    }
+
+    // spec: SK-17
+    #[test]
+    fn only_services_that_use_a_change_are_recreated() {
+        for (path, inline, stale) in [
+            ("compose.yaml", "old", ""),
+            ("conf/a", "old", "dir file"),
+            ("conf/b", "old", "dir"),
+            ("$x", "old", "dollar"),
+            ("secrets/key", "old", "secret"),
+            (".env", "old", "token"),
+            ("compose.yaml", "new", "inline"),
+        ] {
+            let (new, changed) = (project(inline), BTreeSet::from([path.parse().unwrap()]));
+            assert_eq!(
+                new.services_to_recreate(&project("old"), Path::new("/shop"), &changed).join(" "),
+                stale,
+                "{path}"
+            );
+        }
+    }
+}
