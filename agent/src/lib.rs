@@ -1,6 +1,7 @@
 //! The Lucia Nodes agent. It runs on every node, generates the node's key and authenticates with it.
 //!
-//! Reading order, where each module uses only those to its left: host < apt, systemd, docker < release < directory, keys, stacks < client <
+//! Reading order, where each module uses only those to its left: host < apt, systemd, docker < runtime, release <
+//! directory, keys, stacks < client <
 //! identity < owners < asks < inventory, install < managed < join < cli
 //!
 //! | module | holds |
@@ -9,6 +10,7 @@
 //! | [`apt`] | which updates are waiting, for the check and the installation alike |
 //! | [`systemd`] | the closed list of programs, and PID 1 that runs them |
 //! | [`docker`] | a read-only client of the Docker engine |
+//! | [`runtime`] | the check of Docker, Compose and NVIDIA's driver |
 //! | [`release`] | the agent's releases, and the trial of a new one |
 //! | [`directory`] | configuring, verifying and rolling back sssd and sshd |
 //! | [`keys`] | installing and revoking the SSH keys that owners ordered |
@@ -44,5 +46,6 @@ pub mod orders;
 pub mod owners;
 pub mod queries;
 pub mod release;
+pub mod runtime;
 pub mod stacks;
 pub mod systemd;

@@ -61,6 +61,16 @@ impl<'a> DockerClient<'a> {
         (root.join("run/docker.pid").exists() && root.join("run/docker.sock").exists()).then_some(Self(root))
     }
 
+    /// Returns the engine's version.
+    pub async fn version(self) -> Result<String, Failure> {
+        #[derive(Deserialize)]
+        #[serde(rename_all = "PascalCase")]
+        struct Versions {
+            version: String,
+        }
+        Ok(self.get_json::<Versions>("/version").await?.map(|versions| versions.version).unwrap_or_default())
+    }
+
     /// Returns the sorted names of all containers.
     pub async fn container_names(self) -> Result<Vec<ContainerName>, Failure> {
         #[derive(Deserialize)]

@@ -43,6 +43,11 @@ pub(crate) fn is_flag_set(path: &Path) -> bool {
     attribute(path).is_some_and(|text| text == "1")
 }
 
+/// Returns whether the card with this sysfs directory sleeps to save power.
+pub(crate) fn is_suspended(card: &Path) -> bool {
+    matches!(attribute(&card.join("power/runtime_status")).as_deref(), Some("suspended" | "suspending"))
+}
+
 /// Returns the sorted names in a directory that match `filter`. A missing directory counts as empty.
 pub(crate) fn sorted_entry_names(dir: &Path, filter: impl Fn(&str) -> bool) -> Vec<String> {
     let Ok(entries) = std::fs::read_dir(dir) else { return Vec::new() };

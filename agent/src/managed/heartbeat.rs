@@ -19,7 +19,7 @@ use lucia_proto::base::time::UnixTime;
 use lucia_proto::calls::Endpoint;
 use lucia_proto::node::agent;
 use lucia_proto::node::agent_update::PACKAGE_VERSION;
-use lucia_proto::node::heartbeat::{DirectoryReport, Heartbeat, HeartbeatFields, Runtime, RuntimeState};
+use lucia_proto::node::heartbeat::{DirectoryReport, Heartbeat, HeartbeatFields, Runtime};
 use lucia_proto::node::queries::QueryKind;
 use lucia_proto::node::report::Purpose;
 use lucia_proto::node::requests::REQUESTS;
@@ -47,6 +47,7 @@ use crate::orders::execute::NodeContext;
 use crate::owners::offer::Offer;
 use crate::owners::policy::Policy;
 use crate::owners::{ExitReason, OrderInbox};
+use crate::runtime::nvidia::GpuUsage;
 
 /// Longest wait for another loop, so that this one is still seen to be alive.
 const WAIT_MAX: Duration = Duration::from_secs(60);
@@ -72,6 +73,9 @@ pub struct HeartbeatContent<'a> {
     pub directory: Option<DirectoryReport>,
     pub orders: Option<OrdersReport>,
     pub release: Option<Digest>,
+    pub runtime: Option<Runtime>,
+    /// The usage of the GPUs that the readings cannot cover.
+    pub nvidia_usage: GpuUsage,
     pub extensions: Extensions,
 }
 
@@ -85,7 +89,8 @@ pub fn build_heartbeat(
     readings: &Readings,
     content: HeartbeatContent<'_>,
 ) -> Result<Heartbeat, OutOfBounds> {
-    let HeartbeatContent { details, starts, directory, orders, release, extensions } = content;
+    let HeartbeatContent { details, starts, directory, orders, release, runtime, nvidia_usage, extensions } = content;
+    let gpus = nvidia_usage.max(GpuUsage { percent: readings.gpu_percent, celsius: readings.gpu_temperature_celsius });
     Heartbeat::try_from(HeartbeatFields {
         node_id: node_id.clone(),
         purpose: Purpose::Heartbeat,
@@ -99,21 +104,13 @@ pub fn build_heartbeat(
         storage_total_bytes: readings.storage_total_bytes,
         storage_available_bytes: readings.storage_available_bytes,
         usage: details.then(|| readings.detail.clone()),
-        runtime: readings.has_engine.then(|| Runtime {
-            state: RuntimeState::Ready,
-            docker_version: None,
-            compose_version: None,
-            message: None,
-            driver_version: None,
-            cuda_version: None,
-            gpus: Vec::new(),
-        }),
+        runtime,
         updates: None,
         agent_release: release,
         cpu_percent: readings.cpu_percent,
         cpu_temperature_celsius: readings.cpu_temperature_celsius,
-        gpu_percent: readings.gpu_percent,
-        gpu_temperature_celsius: readings.gpu_temperature_celsius,
+        gpu_percent: gpus.percent,
+        gpu_temperature_celsius: gpus.celsius,
         features: agent::supported_features(),
         start_id: starts.map(|starts| starts.start_id().clone()),
         former_starts: starts.map_or_else(Vec::new, |starts| starts.former_starts().to_vec()),
@@ -346,6 +343,8 @@ impl<'a, T: Transport> HeartbeatLoop<'a, T> {
             directory,
             orders: Some(orders),
             release: release.running,
+            runtime: self.shared.runtime.borrow().clone(),
+            nvidia_usage: *self.shared.nvidia_usage.borrow(),
             extensions,
         };
         let report = build_heartbeat(self.client.node_id(), hostname, &readings, content);

@@ -3,6 +3,8 @@
 //! | loop | does | interval |
 //! |---|---|---|
 //! | `usage` | reads load, memory, storage, processor, temperature and the number of failed units | 30 s |
+//! | `runtime` | checks Docker, Compose and NVIDIA's driver | at the start, then 15 min, or its back-off; after a change |
+//! | `nvidia` | has `nvidia-smi` read GPU use and temperature | 30 s, or its back-off |
 //! | `certificate` | first certificate, renewal, recovery of a lapsed one | 60 s ± a tenth, or its back-off |
 //! | `directory` | sets sssd and sshd up as the worker's answer says | 15 min ± a tenth, or its back-off |
 //! | `heartbeat` | says that the node is alive | 30 s ± a tenth, or its back-off |
@@ -27,6 +29,7 @@ mod names;
 mod reply;
 mod requests;
 mod results;
+mod runtime;
 pub mod shared;
 pub mod start;
 mod trial;
@@ -51,7 +54,7 @@ use self::keys::KeysLoop;
 use self::shared::DaemonState;
 use self::start::VerifiedInstall;
 use self::trial::TrialLoop;
-use self::usage::Sampler;
+use self::usage::{SAMPLE_EVERY, Sampler};
 use crate::client::Client;
 use crate::client::retry::Backoff;
 use crate::client::transport::Transport;
@@ -67,8 +70,6 @@ use crate::owners::OrderInbox;
 use crate::queries::QuerySources;
 use crate::systemd::{JobRunner, Runner};
 
-/// Interval between readings.
-const SAMPLE_EVERY: Duration = Duration::from_secs(30);
 /// How long PID 1 may take to count the failed units.
 const COUNT_WITHIN: Duration = Duration::from_secs(5);
 const NO_DBUS: &str = "cannot reach it over D-Bus, so jobs cannot run";
@@ -131,6 +132,8 @@ pub async fn run_loops_until_exit<T: Transport>(
         // A joined server was already usable, so it is managed whether or not the directory works.
         shared.directory_gate.send_modify(|gate| gate.open = true);
     }
+    let nvidia = runtime::sample_nvidia_forever(&runner, &root, backoff(23, 7), &shared.nvidia_usage);
+    let runtime = runtime::check_runtime_forever(&runner, &root, backoff(19, 6), &shared.runtime, &shared.wake);
     let keys = KeysLoop::new(&runner, &root, &shared, &inbox);
     let heartbeat = HeartbeatLoop::new(client(&for_reports), backoff(5, 1), &shared, &inbox);
     let (query_sender, query_receiver) = mpsc::channel(QUERIES_MAX);
@@ -167,6 +170,8 @@ pub async fn run_loops_until_exit<T: Transport>(
     let ending = tokio::select! {
         biased;
         why = Box::pin(sample_usage_forever(sampler, &runner, installed, &shared)) => broke("usage", why),
+        why = Box::pin(runtime) => broke("runtime", why),
+        why = Box::pin(nvidia) => broke("nvidia", why),
         why = Box::pin(certificate.run_until_fatal_error()) => broke("certificate", why),
         why = Box::pin(directory.run_until_fatal_error()) => broke("directory", why),
         ending = Box::pin(heartbeat.run_until_exit()) => ending.unwrap_or_else(|why| broke("heartbeat", why)),

@@ -10,7 +10,7 @@ use lucia_proto::base::ids::StartId;
 use lucia_proto::base::names::Hostname;
 use lucia_proto::base::time::{Clock, UnixTime};
 use lucia_proto::node::agent_update::LastUpdate;
-use lucia_proto::node::heartbeat::DirectoryReport;
+use lucia_proto::node::heartbeat::{DirectoryReport, Runtime};
 use lucia_proto::node::queries::QueryAnswer;
 use lucia_proto::orders::OrderId;
 use lucia_proto::orders::status::StatusReport;
@@ -27,6 +27,7 @@ use crate::identity::Certificate;
 use crate::keys::OrderedKeys;
 use crate::managed::usage::Readings;
 use crate::queries::updates::SharedUpdates;
+use crate::runtime::nvidia::GpuUsage;
 
 /// A loop counts as stuck if it works this long, or sleeps this much longer than it announced.
 pub const SLACK: Duration = Duration::from_secs(150);
@@ -85,6 +86,10 @@ pub struct DaemonState {
     pub certificate: watch::Sender<Option<Arc<Certificate>>>,
     /// The usage loop's latest readings.
     pub readings: watch::Sender<Option<Readings>>,
+    /// The result of the last check of the container runtime.
+    pub runtime: watch::Sender<Option<Runtime>>,
+    /// The latest usage of NVIDIA's GPUs.
+    pub nvidia_usage: watch::Sender<GpuUsage>,
     /// The directory settings in the worker's answer.
     pub directory_settings: watch::Sender<DirectorySettings>,
     /// The node's directory status.
@@ -130,6 +135,8 @@ impl DaemonState {
             server: Arc::new(ServerClock::new()),
             certificate: watch::Sender::new(None),
             readings: watch::Sender::new(None),
+            runtime: watch::Sender::new(None),
+            nvidia_usage: watch::Sender::default(),
             directory_settings: watch::Sender::new(DirectorySettings::Unknown),
             directory_gate: watch::Sender::new(DirectoryGate::default()),
             replies: watch::Sender::new(()),

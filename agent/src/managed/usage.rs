@@ -7,17 +7,20 @@ mod gpu;
 mod mounts;
 mod system;
 
+use std::time::Duration;
+
 use lucia_proto::base::bounded::Text;
 use lucia_proto::base::limits::{LOAD_MAX, UPTIME_MAX};
 use lucia_proto::node::usage::UsageDetail;
 
 pub(crate) use self::system::os_version;
-use crate::docker::DockerClient;
 use crate::host::boot::{self, BootId};
 use crate::host::read;
 use crate::host::root::Root;
 use crate::inventory::memory;
 
+/// Interval between readings.
+pub(super) const SAMPLE_EVERY: Duration = Duration::from_secs(30);
 /// How much of these files is read; only the first line matters.
 const LINE_MAX: u64 = 4096;
 
@@ -56,8 +59,6 @@ pub struct Readings {
     pub unmeasured_disks: String,
     /// Whether a later reading has failed.
     pub is_stale: bool,
-    /// Whether a Docker engine is running.
-    pub has_engine: bool,
 }
 
 /// Takes repeated readings of the machine.
@@ -76,9 +77,6 @@ impl Sampler {
     /// Creates a sampler that reads under `root`. The first reading has no processor usage.
     #[must_use]
     pub fn new(root: &Root) -> Self {
-        if gpu::has_nvidia_driver(root) {
-            tracing::info!("NVIDIA GPUs are not measured: their driver reports only to NVIDIA's own tools");
-        }
         Self {
             root: root.clone(),
             previous_ticks: None,
@@ -128,7 +126,6 @@ impl Sampler {
             },
             unmeasured_disks,
             is_stale: false,
-            has_engine: DockerClient::if_running(&self.root).is_some(),
         })
     }
 }

@@ -27,7 +27,7 @@ use zbus::proxy::SignalStream;
 use zbus::zvariant::{Fd, ObjectPath, OwnedObjectPath, OwnedValue, Type, Value};
 use zbus::{Connection, Proxy, connection};
 
-use super::job::{Job, Properties, base_unit_properties, to_micros_value};
+use super::job::{Job, Properties, Sandbox, base_unit_properties, to_micros_value};
 use super::program::{ENVIRONMENT, Invocation, UnitJob};
 use super::service_run::{EXITED, ServiceRun, format_invocation_id};
 use super::{JobRunner, JobUnits, Program, ProgramOutput, Runner, ServiceAction, UnitError};
@@ -452,6 +452,13 @@ fn invocation_properties(invocation: &Invocation) -> std::io::Result<(Properties
         ("KillMode", Value::from("control-group")),
     ]);
     properties.extend(invocation.writable.map(|dir| ("ReadWritePaths", Value::from(vec![dir.to_owned()]))));
+    if invocation.sandbox == Sandbox::RuntimeCheck {
+        // These run twice a minute, and a missing Compose must not count as a failed unit or fill the journal.
+        properties.extend([
+            ("SuccessExitStatus", Value::from(((1..=255).collect::<Vec<i32>>(), Vec::<i32>::new()))),
+            ("LogLevelMax", Value::from(nix::libc::LOG_NOTICE)),
+        ]);
+    }
     if invocation.needs_run_sshd {
         properties.extend([
             ("RuntimeDirectory", Value::from(vec!["sshd".to_owned()])),

@@ -20,6 +20,8 @@ pub(super) type Properties = Vec<(&'static str, Value<'static>)>;
 pub enum Sandbox {
     /// Read the system and talk to its services.
     ReadOnly,
+    /// Like [`Sandbox::ReadOnly`], with the devices that nvidia-smi opens and a thread per processor for Docker's client.
+    RuntimeCheck,
     /// Like [`Sandbox::ReadOnly`], and change the agent's releases.
     AgentUpdate,
     /// Change the system as apt does. It has no memory limit, because killing dpkg leaves packages half installed.
@@ -40,13 +42,13 @@ impl Sandbox {
 
     pub(super) fn unit_properties(self) -> Properties {
         match self {
-            Self::ReadOnly | Self::AgentUpdate => vec![
+            Self::ReadOnly | Self::RuntimeCheck | Self::AgentUpdate => vec![
                 ("NoNewPrivileges", true.into()),
                 ("ProtectSystem", "strict".into()),
                 ("ProtectHome", "read-only".into()),
                 ("PrivateTmp", true.into()),
-                ("PrivateDevices", true.into()),
-                ("TasksMax", 16_u64.into()),
+                ("PrivateDevices", (self != Self::RuntimeCheck).into()),
+                ("TasksMax", if self == Self::RuntimeCheck { 512_u64 } else { 16 }.into()),
                 ("MemoryMax", (256_u64 << 20).into()),
             ],
             Self::PackageManager => {
@@ -114,7 +116,7 @@ impl Job {
             ("OOMScoreAdjust", (-1000_i32).into()),
         ]);
         match self.limits.sandbox {
-            Sandbox::ReadOnly => properties.push(("ReadWritePaths", vec![JOBS].into())),
+            Sandbox::ReadOnly | Sandbox::RuntimeCheck => properties.push(("ReadWritePaths", vec![JOBS].into())),
             Sandbox::AgentUpdate => properties.push(("ReadWritePaths", vec![JOBS, RELEASES_HOME].into())),
             Sandbox::PackageManager => {}
             Sandbox::Script { .. } => properties.extend([

@@ -19,6 +19,10 @@ pub const AGENT_UNIT: &str = "lucia-node-agent.service";
 pub const WATCHER_UNIT: &str = "lucia-agent-watch.service";
 /// The configuration that sshd starts with.
 pub const SSHD_CONFIG: &str = "/etc/ssh/sshd_config";
+/// Docker's client.
+pub const DOCKER: &str = "/usr/bin/docker";
+/// The program through which NVIDIA's driver reports.
+pub const NVIDIA_SMI: &str = "/usr/bin/nvidia-smi";
 const SSSD_STATE: &str = "/var/lib/sss";
 /// The caches of the fleet's domain, and those that sssd rebuilds at each start.
 const SSSD_CACHES: [&str; 7] = [
@@ -59,6 +63,35 @@ pub enum Program {
     CheckRelease(Digest),
     /// Entries of a unit's journal, in the export format.
     ReadJournal(UnitName, JournalRange),
+    /// Prints the version of Compose.
+    ShowComposeVersion,
+    /// Asks NVIDIA's driver about its GPUs.
+    QueryNvidia(NvidiaQuery),
+}
+
+/// What `nvidia-smi` prints.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum NvidiaQuery {
+    /// Each GPU's id, memory in MiB, driver version and model.
+    Gpus,
+    /// Each GPU's id and compute capability.
+    Capabilities,
+    /// Each GPU's use in percent and temperature in degrees Celsius.
+    Usage,
+    /// The table for people.
+    Summary,
+}
+
+impl NvidiaQuery {
+    fn arguments(self) -> Vec<String> {
+        let columns = match self {
+            Self::Gpus => "uuid,memory.total,driver_version,name",
+            Self::Capabilities => "uuid,compute_cap",
+            Self::Usage => "utilization.gpu,temperature.gpu",
+            Self::Summary => return Vec::new(),
+        };
+        vec![format!("--query-gpu={columns}"), "--format=csv,noheader,nounits".to_owned()]
+    }
 }
 
 /// Which entries of a journal are read.
@@ -182,6 +215,19 @@ impl Program {
                 arguments: ["release", "check"].map(str::to_owned).to_vec(),
                 ..getent("check-release", &[])
             },
+            Self::ShowComposeVersion => Invocation {
+                path: DOCKER.into(),
+                // Some clients ping the engine before any command, which would start a stopped one.
+                arguments: ["--host=unix:///dev/null", "compose", "version", "--short"].map(str::to_owned).to_vec(),
+                sandbox: Sandbox::RuntimeCheck,
+                ..getent("compose-version", &[])
+            },
+            Self::QueryNvidia(query) => Invocation {
+                path: NVIDIA_SMI.into(),
+                arguments: query.arguments(),
+                sandbox: Sandbox::RuntimeCheck,
+                ..getent("nvidia-smi", &[])
+            },
             Self::ShowSshd => sshd("sshd-show", "-T"),
             Self::ShowSshdFor(account) => {
                 let mut run = sshd("sshd-show-account", "-T");
@@ -278,6 +324,20 @@ mod tests {
             (Program::ListGroups(names[0].clone()), "/usr/bin/id --groups --name --zero -- alice"),
             (Program::LookUpGroup(group), "/usr/bin/getent -s sss group lucia-owners"),
             (Program::LookUpAccounts(names), "/usr/bin/getent -s sss passwd alice bob.b"),
+            (Program::ShowComposeVersion, "/usr/bin/docker --host=unix:///dev/null compose version --short"),
+            (Program::QueryNvidia(NvidiaQuery::Summary), "/usr/bin/nvidia-smi"),
+            (
+                Program::QueryNvidia(NvidiaQuery::Gpus),
+                "/usr/bin/nvidia-smi --query-gpu=uuid,memory.total,driver_version,name --format=csv,noheader,nounits",
+            ),
+            (
+                Program::QueryNvidia(NvidiaQuery::Capabilities),
+                "/usr/bin/nvidia-smi --query-gpu=uuid,compute_cap --format=csv,noheader,nounits",
+            ),
+            (
+                Program::QueryNvidia(NvidiaQuery::Usage),
+                "/usr/bin/nvidia-smi --query-gpu=utilization.gpu,temperature.gpu --format=csv,noheader,nounits",
+            ),
         ] {
             let run = program.invocation();
             assert_eq!([vec![run.path.to_string()], run.arguments].concat().join(" "), line);

@@ -11,11 +11,12 @@ use lucia_people::host_api::{EventLine, NodeLine, NodeView};
 use lucia_people::labels::Labels;
 use lucia_people::node_status::NodeStatus;
 use lucia_people::owner_api::DraftLine;
+use lucia_people::runtime::describe_gpu;
 use lucia_people::update_text::{describe_unlisted_count, describe_update_count, update_check_sections};
 use lucia_people::usage_text::{describe_disks, describe_interfaces};
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::limits::RENEW_UNDER;
-use lucia_proto::base::text::{escape, format_bytes};
+use lucia_proto::base::text::escape;
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::files::journal::Instance;
 use lucia_proto::node::liveness::Liveness;
@@ -236,6 +237,8 @@ impl<'a> ServerPage<'a> {
                 report.message.as_ref().map(|text| format!(": {}", escape(text.as_str()))).unwrap_or_default();
             format!("{:?}{message}", report.state)
         });
+        let runtime =
+            view.runtime.as_ref().map(|runtime| runtime.state.label().to_owned() + &runtime.describe_details());
         let facts = [
             ("OS", view.os_version.as_ref().map(|text| escape(text.as_str()))),
             ("Kernel", self.machine.as_ref().and_then(|machine| machine.kernel.as_deref()).map(escape)),
@@ -251,12 +254,10 @@ impl<'a> ServerPage<'a> {
                 self.agent.and_then(|agent| Some(agent.last_update.as_ref()?.summary(self.frame.now))),
             ),
             ("Directory", directory.or_else(|| self.node.last_seen_at.map(|_| "Not used".to_owned()))),
+            ("Docker", runtime.or_else(|| self.node.last_seen_at.map(|_| "Not reported".to_owned()))),
             ("Orders", Some(self.why.orders.to_string())),
         ];
-        let gpus = view
-            .gpus
-            .iter()
-            .map(|gpu| ("GPU", format!("{}, {}", escape(gpu.model.as_str()), format_bytes(gpu.memory_bytes))));
+        let gpus = view.gpus.iter().map(|gpu| ("GPU", describe_gpu(gpu)));
         facts.into_iter().filter_map(|(name, value)| Some((name, value?))).chain(gpus).collect()
     }
 

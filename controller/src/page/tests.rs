@@ -172,6 +172,7 @@ fn node_view() -> NodeView {
         "osVersion":{text},"directory":{{"state":"Failed","message":{text}}},"samples":[{{"at":"{at}","memoryTotalBytes":4,
         "memoryAvailableBytes":2,"cpuPercent":4.5}}],"gpus":[{{"vendor":"nvidia","model":{text},"memoryBytes":1000,
         "computeCapability":"8.9","uuid":"GPU-00000000-0000-0000-0000-000000000000"}}],"uptimeSeconds":60,
+        "runtime":{{"state":"Failed","dockerVersion":"26.1.5","composeVersion":"2.19.1","message":{text}}},
         "frozen":{{"at":"{at}","holders":[{one},{two}]}},"lastRefused":{two},
         "renames":[{{"at":"{at}","actor":{text},"names":{{"from":"n0","to":"n1"}}}}]}}"#,
         at = time(NOW),

@@ -29,6 +29,7 @@ use lucia_proto::base::bounded::Label;
 
 use crate::labels::LabelKey;
 use crate::records::NodeRecord;
+use crate::runtime::RuntimeView;
 use crate::thresholds::Thresholds;
 
 /// The confirmation that an approval must include when it erases a disk.
@@ -399,7 +400,9 @@ pub struct NodeView {
     pub updates: Option<Updates>,
     /// Its disks and network interfaces, at the last heartbeat.
     pub usage: Option<UsageDetail>,
-    /// Whether a Docker engine runs on it.
+    /// Its container runtime, at the last heartbeat; absent if that is unknown, as with an older agent.
+    pub runtime: Option<RuntimeView>,
+    /// Whether it has a Docker engine.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_engine: bool,
     /// Its DNS and DHCP records, while the connector is running.

@@ -25,6 +25,7 @@ pub mod order_state;
 pub mod owner_api;
 pub mod read_only;
 pub mod records;
+pub mod runtime;
 #[cfg(feature = "test-support")]
 mod schemas;
 pub mod scripts;

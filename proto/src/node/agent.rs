@@ -17,6 +17,8 @@ use crate::owners::policy::{OrderPolicy, Rule};
 
 /// The feature of an agent that ignores unknown members in a reply's `extensions`.
 pub const EXTENSIONS: &str = "extensions";
+/// The feature of an agent that checks its container runtime, so that a heartbeat without `runtime` means no Docker.
+pub const RUNTIME_CHECK: &str = "runtime-check";
 /// The kinds supported by an agent that predates features in heartbeats.
 pub const LEGACY_KINDS: [OrderKind; 3] = [OrderKind::SshKey, OrderKind::CloneDecision, OrderKind::RemoveIdentity];
 
@@ -59,7 +61,7 @@ pub fn supported_features() -> Features {
     let words = node_order_kinds()
         .map(OrderKind::as_str)
         .chain(QueryKind::ALL.iter().map(|query| query.as_str()))
-        .chain([EXTENSIONS, REQUESTS, DETAILS, STATES]);
+        .chain([EXTENSIONS, REQUESTS, DETAILS, STATES, RUNTIME_CHECK]);
     let names: Vec<FeatureName> = words.filter_map(|word| word.parse().ok()).collect();
     Features::try_from(names).unwrap_or_default()
 }

@@ -154,6 +154,29 @@ pub struct Runtime {
     pub gpus: Vec<Gpu>,
 }
 
+impl Runtime {
+    /// Creates a report with only a state.
+    #[must_use]
+    pub const fn new(state: RuntimeState) -> Self {
+        Self {
+            state,
+            docker_version: None,
+            compose_version: None,
+            message: None,
+            driver_version: None,
+            cuda_version: None,
+            gpus: Vec::new(),
+        }
+    }
+
+    /// Returns whether the node has Docker. One that only reports its GPUs sends `Failed` without a message, because
+    /// older controllers refuse any other state.
+    #[must_use]
+    pub fn is_installed(&self) -> bool {
+        self.state != RuntimeState::Failed || self.message.is_some()
+    }
+}
+
 /// The state of the container runtime.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RuntimeState {
@@ -174,7 +197,7 @@ pub struct Gpu {
     pub vendor: GpuVendor,
     /// Its model name.
     pub model: Text<1, 128>,
-    /// Its memory in bytes.
+    /// Its memory in bytes; 0 if the driver does not report it.
     pub memory_bytes: u64,
     /// Its compute capability, as the vendor defines it.
     pub compute_capability: Text<1, 16>,

@@ -15,7 +15,7 @@ use crate::base::limits::{CREDENTIAL_ID_MAX, LIST_PAYLOAD_MAX, SCRIPT_MAX, SIGNA
 use crate::base::names::{DiskId, Hostname};
 use crate::base::time::UnixTime;
 use crate::node::feature::FeatureName;
-use crate::node::heartbeat::GpuUuid;
+use crate::node::heartbeat::{CudaVersion, GpuUuid};
 use crate::node::inventory::{DevicePath, HardwareInventory, InterfaceName, InventoryFields, MacAddress};
 use crate::node::logs::LogPosition;
 use crate::orders::lists::SignedNames;
@@ -104,6 +104,7 @@ schemas! {
     ),
     InterfaceName => text("A network interface, as the kernel names it.", "^[!-.0-~]{1,15}$", 15),
     MacAddress => text("A hardware address.", "^[0-9a-f]{2}(?::[0-9a-f]{2}){5}$", 17),
+    CudaVersion => text("A version of CUDA.", "^[0-9]{1,2}\\.[0-9]{1,2}$", 5),
     GpuUuid => text("One GPU, as its driver names it.", "^GPU-[A-Za-z0-9-]{1,60}$", 64),
     AuditAction as "Act" => json!({
         "type": "string", "description": "Something that happened or was done. A closed list.",

@@ -20,5 +20,6 @@ mod logs;
 mod owner;
 mod real_servers;
 mod restarts;
+mod runtime;
 mod scripts;
 mod updates;

@@ -25,6 +25,8 @@ pub(super) fn succeed(request: &RunnerCall) -> ScriptedResult {
     match request {
         RunnerCall::Run(
             Program::ReadJournal(..)
+            | Program::ShowComposeVersion
+            | Program::QueryNvidia(_)
             | Program::CheckRelease(_)
             | Program::CheckUpdates { .. }
             | Program::ShowSshdFor(_)

@@ -1,8 +1,7 @@
 //! GPU usage and temperature, as far as in-tree drivers report them in `/sys/class/drm`.
 //!
 //! amdgpu reports both; nouveau, radeon and xe report a temperature. NVIDIA's proprietary driver reports them only
-//! through its own program, and the agent runs no program for a reading. The data in `/proc/driver/nvidia` (model, id
-//! and version) belongs to the container runtime part of a heartbeat.
+//! through its own program, which [`crate::runtime::nvidia`] has PID 1 run.
 
 use std::path::{Path, PathBuf};
 
@@ -11,17 +10,10 @@ use lucia_proto::base::limits::GPUS_MAX;
 use super::system::{chip_temperature, find_sensor_dirs, hottest};
 use crate::host::read;
 use crate::host::root::Root;
+use crate::runtime::nvidia::GpuUsage;
 
 /// hwmon drivers that measure a GPU.
 const CHIPS: &[&str] = &["amdgpu", "radeon", "nouveau", "xe", "i915"];
-
-#[derive(Clone, Copy, Debug, Default, PartialEq)]
-pub(super) struct GpuUsage {
-    /// Usage of the busiest GPU, 0 to 100.
-    pub(super) percent: Option<f64>,
-    /// Temperature of the hottest GPU, between -40 and 150.
-    pub(super) celsius: Option<f64>,
-}
 
 pub(super) fn read_gpu_usage(root: &Root) -> GpuUsage {
     let cards = active_cards(root);
@@ -31,11 +23,6 @@ pub(super) fn read_gpu_usage(root: &Root) -> GpuUsage {
     }
 }
 
-/// Returns whether there is a GPU that only NVIDIA's own program can report on.
-pub(super) fn has_nvidia_driver(root: &Root) -> bool {
-    !read::sorted_entry_names(&root.join("proc/driver/nvidia/gpus"), |_| true).is_empty()
-}
-
 /// Returns up to 16 devices behind `card0`, `card1` and so on, without their connectors (`card0-DP-1`). Suspended
 /// devices are skipped, since reading would wake them twice a minute.
 fn active_cards(root: &Root) -> Vec<PathBuf> {
@@ -43,11 +30,7 @@ fn active_cards(root: &Root) -> Vec<PathBuf> {
     let is_card = |name: &str| name.strip_prefix("card").is_some_and(read::is_all_digits);
     let card_dirs =
         read::sorted_entry_names(&drm, is_card).into_iter().take(GPUS_MAX).map(|name| drm.join(name).join("device"));
-    let awake = |card_dir: &PathBuf| {
-        let status = read::attribute(&card_dir.join("power/runtime_status"));
-        !matches!(status.as_deref(), Some("suspended" | "suspending"))
-    };
-    card_dirs.filter(awake).collect()
+    card_dirs.filter(|card_dir| !read::is_suspended(card_dir)).collect()
 }
 
 /// Reads amdgpu's own usage figure. A value over 100 is a driver bug and counts as absent.
@@ -136,14 +119,5 @@ mod tests {
             add_card(&scratch, &format!("card{card}"), &[("gpu_busy_percent", &card.to_string())]);
         }
         assert_eq!(read_gpu_usage(&scratch.root()).percent, Some(25.0));
-    }
-
-    #[test]
-    fn nvidia_gpu_is_detected_but_not_measured() {
-        let scratch = Scratch::new();
-        assert!(!has_nvidia_driver(&scratch.root()));
-        scratch.put("proc/driver/nvidia/gpus/0000:01:00.0/information", "Model: \t RTX 4000\nGPU UUID: \t GPU-1\n");
-        assert!(has_nvidia_driver(&scratch.root()));
-        assert_eq!(read_gpu_usage(&scratch.root()), GpuUsage::default());
     }
 }

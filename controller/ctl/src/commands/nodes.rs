@@ -10,6 +10,7 @@ use clap::Args;
 use lucia_people::diagnosis::{PendingRename, likely_clone_cause};
 use lucia_people::host_api::{self, NodeLine, NodeView, RenameForm, Sample};
 use lucia_people::node_status::NodeStatus;
+use lucia_people::runtime::{RuntimeStatus, describe_gpu};
 use lucia_people::{display, update_text, usage_text};
 use lucia_proto::base::ids::{NodeId, StartId};
 use lucia_proto::base::names::Hostname;
@@ -375,9 +376,20 @@ fn format_summary(view: &NodeView, labels: Option<&Labels>, screen: Screen) -> S
     for (interface, words) in view.usage.iter().flat_map(usage_text::describe_interfaces) {
         push_field(&mut out, "network", &format!("{interface}: {words}"));
     }
+    if let Some(runtime) = &view.runtime {
+        let label = runtime.state.label().to_lowercase();
+        let state = match runtime.state {
+            RuntimeStatus::NotInstalled => label,
+            RuntimeStatus::Preparing => colorize(&label, Tone::Attention, screen),
+            RuntimeStatus::Ready => colorize(&label, Tone::Good, screen),
+            RuntimeStatus::Failed => colorize(&label, Tone::Bad, screen),
+        };
+        push_field(&mut out, "docker", &(state + &runtime.describe_details()));
+    } else if node.last_seen_at.is_some() {
+        push_field(&mut out, "docker", "not reported");
+    }
     for gpu in &view.gpus {
-        let (model, uuid) = (escape(gpu.model.as_str()), gpu.uuid.as_str());
-        push_field(&mut out, "gpu", &format!("{model}, {}, {uuid}", format_bytes(gpu.memory_bytes)));
+        push_field(&mut out, "gpu", &format!("{}, {}", describe_gpu(gpu), gpu.uuid));
     }
     push_clone_fields(&mut out, view);
     out.push_str(if view.samples.is_empty() { "\nNo samples in the last hour.\n" } else { "\n" });

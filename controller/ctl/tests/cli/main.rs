@@ -406,7 +406,7 @@ fn programs_get_json_and_exit_codes() {
     }
 }
 
-// spec: CT-43
+// spec: CT-43, RT-21
 #[test]
 fn node_shows_directory_and_gpus_when_present() {
     let plain = nodes_json(NODE);
@@ -423,9 +423,21 @@ fn node_shows_directory_and_gpus_when_present() {
         output_text(&FakeController::new(vec![(200, plain.clone()), (200, text)]).run(&["node", "web-1"]))
     };
     let gpu = r#","gpus":[{"vendor":"nvidia","model":"RTX 4000","memoryBytes":8589934592,"computeCapability":"8.9",
-        "uuid":"GPU-1"}],"directory":{"state":"Failed","message":"sssd did not start"}"#;
+        "uuid":"GPU-1"},{"vendor":"nvidia","model":"GB10","memoryBytes":0,"computeCapability":"12.1","uuid":"GPU-2"}],
+        "runtime":{"state":"Failed","dockerVersion":"26.1.5","composeVersion":"2.26.1","driverVersion":"550.163.01",
+        "cudaVersion":"12.4","message":"no toolkit"},"directory":{"state":"Failed","message":"sssd did not start"}"#;
     let shown = view(gpu, r#","gpuPercent":99.5,"gpuTemperatureCelsius":61"#);
-    for text in ["directory", "sssd did not start", "RTX 4000", "GPU-1", "99.5 %", "61.0 °C"] {
+    for text in [
+        "directory",
+        "sssd did not start",
+        "RTX 4000",
+        "GPU-1",
+        "GB10, GPU-2",
+        "2.26.1",
+        "no toolkit",
+        "99.5 %",
+        "61.0 °C",
+    ] {
         assert!(shown.contains(text), "{text}: {shown}");
     }
     let bare = view("", "");

@@ -200,6 +200,10 @@ fn fleet_views() -> Vec<Sample> {
                     "vendor": "nvidia", "model": "m", "memoryBytes": 1, "computeCapability": "9.0", "uuid": "GPU-1",
                 }],
                 "updates": updates(), "usage": usage(), "records": [record()], "hasEngine": true,
+                "runtime": {
+                    "state": "Failed", "dockerVersion": "28.0.1", "composeVersion": "2.33.1", "driverVersion": "550.1",
+                    "cudaVersion": "12.4", "message": "why",
+                },
                 "samples": [sample], "holder": instance(), "frozen": {"at": AT, "holders": [instance()]},
                 "kept": {"at": AT, "holder": instance(), "refused": [ID]}, "lastRefused": instance(),
                 "renames": [{"at": AT, "actor": "owner:alice", "names": names}],

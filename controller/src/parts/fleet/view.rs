@@ -6,6 +6,7 @@ use lucia_people::agents::{
 use lucia_people::diagnosis::RefusedOrder;
 use lucia_people::host_api::{NodeLine, NodeOrderStatus, NodeView, Rename, Sample};
 use lucia_people::name_order::natural_sort_key;
+use lucia_people::runtime::RuntimeView;
 use lucia_people::updates::{UpdatesLine, UpdatesView};
 use lucia_proto::base::bounded::Label;
 use lucia_proto::base::digest::Digest;
@@ -15,7 +16,7 @@ use lucia_proto::base::time::UnixTime;
 use lucia_proto::files::journal::{FrozenRow, Journal, MachineRow};
 use lucia_proto::node::agent::{self, AgentVersion};
 use lucia_proto::node::agent_update::UpdateStage;
-use lucia_proto::node::heartbeat::{DirectoryReport, UpdateState, Updates};
+use lucia_proto::node::heartbeat::{DirectoryReport, Runtime, UpdateState, Updates};
 use lucia_proto::node::interface::LocalInterface;
 use lucia_proto::node::inventory::HardwareInventory;
 use lucia_proto::node::phase::MachinePhase;
@@ -135,7 +136,10 @@ impl Fleet {
                 orders: None,
                 updates: state.package_updates().cloned(),
                 usage: heartbeat.and_then(|heartbeat| heartbeat.usage.clone()),
-                has_engine: heartbeat.is_some_and(|heartbeat| heartbeat.runtime.is_some()),
+                runtime: heartbeat.and_then(RuntimeView::from_heartbeat),
+                has_engine: heartbeat
+                    .and_then(|heartbeat| heartbeat.runtime.as_ref())
+                    .is_some_and(Runtime::is_installed),
                 records: Vec::new(),
             };
             Some((view, heartbeat.and_then(|heartbeat| heartbeat.orders.clone())))

@@ -5,6 +5,7 @@ use std::ops::Range;
 use std::path::PathBuf;
 
 use lucia_durable::crash_point::{crash_at, fail_at, record};
+use lucia_people::diagnosis::Diagnosis;
 use lucia_people::history::HistoryPoint;
 use lucia_people::host_api::NodeLine;
 use lucia_people::jobs::QueryForm;
@@ -243,4 +244,32 @@ fn history_is_trimmed_and_survives_damage_and_crashes() {
     fs::write(story.history_file(), vec![b'\n'; 2_000_001]).unwrap();
     let report = crate::store::diagnose_state(&story.world.config).unwrap();
     assert!(report.healthy && report.hints.concat().contains(".v1.csv"), "{report:?}");
+}
+
+// spec: RT-2, RT-20
+#[test]
+fn unchecked_runtime_is_unknown_and_none_is_a_finding() {
+    let (story, mut findings) = (JobFixture::new(), Vec::new());
+    for (number, feature, runtime, state, has_engine) in [
+        (10, "states", value!(null), value!(null), false),
+        (11, "states", value!({"state": "Ready"}), value!(null), true),
+        (12, "runtime-check", value!(null), value!("NotInstalled"), false),
+        (13, "runtime-check", value!({"state": "Failed", "driverVersion": "550.1"}), value!("NotInstalled"), false),
+        (14, "runtime-check", value!({"state": "Preparing"}), value!("Preparing"), true),
+        (15, "runtime-check", value!({"state": "Ready", "dockerVersion": "26.1.5"}), value!("Ready"), true),
+        (16, "runtime-check", value!({"state": "Failed", "message": "stopped"}), value!("Failed"), true),
+    ] {
+        let node = story.world.node(number);
+        let member = if runtime.is_null() { String::new() } else { format!(r#","runtime":{runtime}"#) };
+        let more = format!(r#","startId":"{}","features":["{feature}"]{member}"#, start(1));
+        send_heartbeat(&story.world, &node, &up_to_date_report(&story.fleet), &more);
+        let view = story.world.parts.node_view(node.id()).unwrap();
+        findings.push(Diagnosis::from_view(&view, &[]).problem_summaries().len());
+        let view = value!(view);
+        assert_eq!((&view["runtime"]["state"], view["hasEngine"] == true), (&state, has_engine), "{runtime}");
+        for member in ["dockerVersion", "driverVersion", "message"] {
+            assert_eq!(view["runtime"][member], runtime[member]);
+        }
+    }
+    assert!(findings.iter().all(|found| *found == findings[0]), "{findings:?}");
 }

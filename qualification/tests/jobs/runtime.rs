@@ -1,0 +1,96 @@
+//! The runtime check with a real dockerd and Compose under a real systemd. A script stands in for `nvidia-smi`.
+
+use std::fs;
+use std::time::Duration;
+
+use lucia_qualification::node::Node;
+use lucia_qualification::quickstart::Quickstart;
+use lucia_qualification::skip;
+use lucia_qualification::wait::wait_every;
+use serde_json::Value;
+
+use crate::docker;
+use crate::fleet::{eventually, sh};
+use crate::owner::on_both_suites;
+
+const PLUGIN: &str = "usr/libexec/docker/cli-plugins/docker-compose";
+
+/// Leaves a file when anything connects, where Debian's socket unit would start the engine.
+const SOCKET_ACTIVATION: &str = "systemctl stop docker; rm -f /run/docker.sock
+    systemd-run -u activated --socket-property=ListenStream=/run/docker.sock touch /run/activated";
+
+const FAKE_NVIDIA: &str = r#"mkdir -p /srv/driver/nvidia/gpus/0000:01:00.0 /etc/systemd/system/lucia-node-agent.service.d
+cat >/usr/bin/nvidia-smi <<'END'
+#!/bin/sh
+[ ! -e /run/hang ] || exec sleep 600
+case $1 in
+  *name) echo 'GPU-d37e67a5-91dd-3774-a5cb-99096249601a, 15360, 515.105.01, Tesla T4' ;;
+  *temperature.gpu) echo '86, 45' ;;
+  *) exit 6 ;;
+esac
+END
+chmod +x /usr/bin/nvidia-smi; touch /usr/bin/nvidia-container-runtime-hook
+printf '[Service]\nBindReadOnlyPaths=/srv/driver:/proc/driver\n' >/etc/systemd/system/lucia-node-agent.service.d/gpu.conf
+systemctl daemon-reload; systemctl restart lucia-node-agent"#;
+
+/// Waits until the view of `web-1` is as wanted. A hung program is killed only later than that.
+#[track_caller]
+fn wait_for_view(fleet: &Quickstart, wanted: impl Fn(&Value) -> bool) -> Value {
+    let read = || serde_json::from_str::<Value>(&sh(&fleet.site, "luciactl --json nodes show web-1")).unwrap();
+    let found = wait_every(Duration::from_millis(250), Duration::from_secs(25), || Some(read()).filter(&wanted));
+    assert!(found.is_some(), "{}", read());
+    found.unwrap()
+}
+
+#[track_caller]
+fn wait_for_runtime(fleet: &Quickstart, state: &str, has_versions: [bool; 2]) {
+    wait_for_view(fleet, |view| {
+        let runtime = &view["runtime"];
+        runtime["state"] == state
+            && ["dockerVersion", "composeVersion"].map(|name| runtime[name].is_string()) == has_versions
+    });
+}
+
+fn check_docker(fleet: &Quickstart, server: &Node) -> bool {
+    wait_for_runtime(fleet, "NotInstalled", [false, false]);
+    if !docker::install(server, "runtime") {
+        return false;
+    }
+    wait_for_runtime(fleet, "Failed", [true, false]);
+    sh(server, "mkdir -p /usr/libexec/docker/cli-plugins");
+    fs::copy(skip::workspace().join("target/docker-trixie").join(PLUGIN), server.root().join(PLUGIN)).unwrap();
+    sh(server, "touch /var/lib/dpkg/status");
+    wait_for_runtime(fleet, "Ready", [true, true]);
+
+    sh(server, &format!("{SOCKET_ACTIVATION}; systemctl restart lucia-node-agent"));
+    wait_for_runtime(fleet, "Failed", [false, true]);
+    sh(server, "test ! -e /run/activated");
+    true
+}
+
+fn check_nvidia(fleet: &Quickstart, server: &Node) {
+    sh(server, FAKE_NVIDIA);
+    wait_for_view(fleet, |view| {
+        let last = view["samples"].as_array().unwrap().last().unwrap();
+        view["gpus"][0]["model"] == "Tesla T4" && last["gpuPercent"] == 86.0 && last["gpuTemperatureCelsius"] == 45.0
+    });
+    sh(server, "! journalctl -u 'lucia-nvidia-smi-*' -u 'lucia-compose-version-*' -q | grep .");
+
+    sh(server, "touch /run/hang; systemctl restart lucia-node-agent");
+    let first = wait_for_view(fleet, |view| view["runtime"]["state"] == "Preparing");
+    eventually(server, "systemctl list-units --state=activating | grep lucia-nvidia-smi");
+    let later = wait_for_view(fleet, |view| view["node"]["lastSeenAt"] != first["node"]["lastSeenAt"]);
+    assert_eq!(later["runtime"]["state"], "Preparing");
+}
+
+// spec: RT-8
+#[test]
+fn runtime_check_follows_a_real_docker() {
+    on_both_suites("runtime", 1, |fleet| {
+        let server = &fleet.servers["web-1"];
+        sh(server, "echo 1 | tee /etc/lucia-test-sample /etc/lucia-test-heartbeat; systemctl restart lucia-node-agent");
+        if check_docker(fleet, server) {
+            check_nvidia(fleet, server);
+        }
+    });
+}
