@@ -64,6 +64,7 @@ const ORDER: &[(&str, &[&str])] = &[
             "apt",
             "systemd",
             "docker",
+            "runtime",
             "release",
             "directory",
             "keys",

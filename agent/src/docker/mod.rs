@@ -8,6 +8,9 @@ use hyper::{Request, StatusCode};
 use lucia_daemon::failure::{Failure, OrFailed as _};
 use lucia_daemon::http::{Connection, read_body};
 use lucia_proto::base::names::ContainerName;
+use nix::errno::Errno;
+use nix::sys::signal::kill;
+use nix::unistd::Pid;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use tokio::net::UnixStream;
@@ -58,7 +61,10 @@ impl<'a> DockerClient<'a> {
     /// start it.
     #[must_use]
     pub fn if_running(root: &'a Root) -> Option<Self> {
-        (root.join("run/docker.pid").exists() && root.join("run/docker.sock").exists()).then_some(Self(root))
+        let pid = std::fs::read_to_string(root.join("run/docker.pid")).ok()?.trim().parse().ok()?;
+        // An engine that was killed leaves the file behind.
+        let is_alive = pid > 0 && kill(Pid::from_raw(pid), None) != Err(Errno::ESRCH);
+        (is_alive && root.join("run/docker.sock").exists()).then_some(Self(root))
     }
 
     /// Returns the engine's version.

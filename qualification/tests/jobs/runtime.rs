@@ -15,8 +15,10 @@ use crate::owner::on_both_suites;
 
 const PLUGIN: &str = "usr/libexec/docker/cli-plugins/docker-compose";
 
-/// Leaves a file when anything connects, where Debian's socket unit would start the engine.
-const SOCKET_ACTIVATION: &str = "systemctl stop docker; rm -f /run/docker.sock
+/// Leaves a file when anything connects, where Debian's socket unit would start the engine. The pid file stays,
+/// as after a kill.
+const SOCKET_ACTIVATION: &str =
+    "pid=$(cat /run/docker.pid); systemctl stop docker; rm -f /run/docker.sock; echo $pid >/run/docker.pid
     systemd-run -u activated --socket-property=ListenStream=/run/docker.sock touch /run/activated";
 
 const FAKE_NVIDIA: &str = r#"mkdir -p /srv/driver/nvidia/gpus/0000:01:00.0 /etc/systemd/system/lucia-node-agent.service.d
