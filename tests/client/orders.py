@@ -16,7 +16,7 @@ from urllib.parse import urlsplit
 import wire
 from wire import DAY, DIGEST, ID, MINUTE, NONCE, POSITIVE, TIME, ListOf, require
 
-JOB_KINDS = "exec restart restart-service install-updates update-agent".split()
+JOB_KINDS = "exec restart restart-service install-updates update-agent install-runtime".split()
 NODE_KINDS = {*JOB_KINDS, "exec-stop", "ssh-key", "rename", "clone-decision", "remove-identity"}
 OTHER_KINDS = {"admit", "release-lapse"}
 ALLOWED_KINDS = ["exec"]  # This node's own policy: these need one owner, and all others are forbidden.

@@ -157,6 +157,6 @@ pub fn require_free_space(root: &Root, bytes_by_dir: &[(&str, u64)]) -> Result<(
             return Ok(());
         }
         let (free, need) = (format_bytes(free), format_bytes(need));
-        Err(Failure::new(format!("{dir} has {free} free and the updates need about {need}; free some space, for example with `apt-get clean` or `apt-get autoremove`")))
+        Err(Failure::new(format!("{dir} has {free} free and the packages need about {need}; free some space, for example with `apt-get clean` or `apt-get autoremove`")))
     })
 }

@@ -1,4 +1,4 @@
-//! apt and dpkg, for the update check and for `install-updates`. Each runs in a unit of its own, never in the daemon.
+//! apt and dpkg, for the update check and the orders that install. Each runs in a unit of its own, never in the daemon.
 //!
 //! | module | holds |
 //! |---|---|

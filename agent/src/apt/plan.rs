@@ -1,7 +1,7 @@
 //! The one resolver behind both the count and the installation.
 //!
 //! Packages are excluded by pins in a temporary file that only our own apt reads. The machine's holds and marks
-//! therefore never change, and no package name is ever passed to `apt-get` (E-5).
+//! therefore never change, and an upgrade passes no package name to `apt-get` (E-5).
 
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -23,7 +23,8 @@ use super::version::compare;
 use crate::host::command::isolated_command;
 use crate::host::root::Root;
 
-const APT_CACHE: &str = "/usr/bin/apt-cache";
+/// Reads apt's lists.
+pub const APT_CACHE: &str = "/usr/bin/apt-cache";
 const DPKG_DEB: &str = "/usr/bin/dpkg-deb";
 /// The most kernels that one upgrade is expected to bring.
 const KERNELS_AT_ONCE: u64 = 3;
@@ -41,9 +42,7 @@ const DOCKER_PACKAGES: [&str; 10] = [
     "moby-engine",
 ];
 /// These override the machine's own settings.
-const UPGRADE_ARGS: [&str; 11] = [
-    "upgrade",
-    "--with-new-pkgs",
+const APT_OPTIONS: [&str; 9] = [
     "--no-remove",
     "-oAPT::Get::AutomaticRemove=false",
     "-oAPT::Ignore-Hold=false",
@@ -54,6 +53,7 @@ const UPGRADE_ARGS: [&str; 11] = [
     "-oDpkg::Options::=--force-confdef",
     "-oDpkg::Options::=--force-confold",
 ];
+const UPGRADE_ARGS: [&str; 2] = ["upgrade", "--with-new-pkgs"];
 const NONINTERACTIVE_ENV: [(&str, &str); 5] = [
     ("DEBIAN_FRONTEND", "noninteractive"),
     ("NEEDRESTART_MODE", "l"),
@@ -120,7 +120,8 @@ pub(super) fn write_runtime_file(path: &Path, bytes: &[u8]) -> Result<(), Failur
 }
 
 fn simulate_upgrade(pin_option: Option<&str>) -> Result<AptSimulation, Failure> {
-    let output = run_with_timeout(APT_GET, UPGRADE_ARGS.into_iter().chain(pin_option).chain(["--simulate"]));
+    let output =
+        run_with_timeout(APT_GET, UPGRADE_ARGS.into_iter().chain(APT_OPTIONS).chain(pin_option).chain(["--simulate"]));
     Ok(AptSimulation::parse(&output.or_failed("`apt-get --simulate upgrade` fails on the node")?))
 }
 
@@ -201,28 +202,18 @@ impl UpgradePlan {
     #[must_use]
     pub fn upgrade_command(&self, options: &[&str]) -> Command {
         let mut apt = isolated_command(APT_GET);
-        apt.args(UPGRADE_ARGS).arg(self.pins.apt_option()).arg("--yes").args(options).envs(NONINTERACTIVE_ENV);
+        apt.args(UPGRADE_ARGS)
+            .args(APT_OPTIONS)
+            .arg(self.pins.apt_option())
+            .arg("--yes")
+            .args(options)
+            .envs(NONINTERACTIVE_ENV);
         apt
     }
 
     /// Fails with a suggested fix if a disk is too full for the upgrade.
     pub fn require_free_space(&self, root: &Root, installed: &InstalledPackages) -> Result<(), Failure> {
-        let installs = &self.simulation.installs;
-        let versions: Vec<_> = installs.iter().map(|(name, candidate)| format!("{name}={}", candidate.to)).collect();
-        let records =
-            run_with_timeout(APT_CACHE, ["show", "--"].into_iter().chain(versions.iter().map(String::as_str)))?;
-        let sizes = |key| values_with_prefix(&records, key).filter_map(|size| size.parse::<u64>().ok());
-        let sum = |key| sizes(key).fold(0, u64::saturating_add);
-        let replaced = installs.keys().filter_map(|name| Some(installed.get(name)?.kibibytes));
-        let growth = replaced.fold(sum("Installed-Size: "), u64::saturating_sub);
-        // dpkg unpacks each package beside its old files.
-        let peak = growth.saturating_add(sizes("Installed-Size: ").max().unwrap_or(0));
-        let needs = [
-            ("/usr", peak.saturating_mul(1024)),
-            ("/var/lib/dpkg", SPARE_BYTES),
-            (&apt_setting("Dir::Cache::Archives/d")?, sum("Size: ")),
-        ];
-        machine::require_free_space(root, &needs)
+        require_space_for(&self.simulation, root, installed)
     }
 
     /// Fails with a suggested fix if `/boot` is too full for the downloaded packages. Their files tell whether they
@@ -251,7 +242,7 @@ impl UpgradePlan {
         let (cache, pins) = (apt_setting("Dir::Cache::Archives/d")?, self.pins.apt_option());
         // apt prints only what its cache lacks, so it is shown another one.
         let options = [pins.as_str(), "--yes", "--print-uris", "-oDir::Cache::Archives=/nonexistent"];
-        let listed = run_with_timeout(APT_GET, UPGRADE_ARGS.into_iter().chain(options))?;
+        let listed = run_with_timeout(APT_GET, UPGRADE_ARGS.into_iter().chain(APT_OPTIONS).chain(options))?;
         let path = |line: &str| {
             let (uri, rest) = line.split_once("' ")?;
             Some(match uri.strip_prefix("file:") {
@@ -261,6 +252,60 @@ impl UpgradePlan {
             })
         };
         Ok(values_with_prefix(&listed, "'").filter_map(path).collect())
+    }
+}
+
+fn require_space_for(simulation: &AptSimulation, root: &Root, installed: &InstalledPackages) -> Result<(), Failure> {
+    let installs = &simulation.installs;
+    let versions: Vec<_> = installs.iter().map(|(name, candidate)| format!("{name}={}", candidate.to)).collect();
+    let records = run_with_timeout(APT_CACHE, ["show", "--"].into_iter().chain(versions.iter().map(String::as_str)))?;
+    let sizes = |key| values_with_prefix(&records, key).filter_map(|size| size.parse::<u64>().ok());
+    let sum = |key| sizes(key).fold(0, u64::saturating_add);
+    let replaced = installs.keys().filter_map(|name| Some(installed.get(name)?.kibibytes));
+    let growth = replaced.fold(sum("Installed-Size: "), u64::saturating_sub);
+    // dpkg unpacks each package beside its old files.
+    let peak = growth.saturating_add(sizes("Installed-Size: ").max().unwrap_or(0));
+    let needs = [
+        ("/usr", peak.saturating_mul(1024)),
+        ("/var/lib/dpkg", SPARE_BYTES),
+        (&apt_setting("Dir::Cache::Archives/d")?, sum("Size: ")),
+    ];
+    machine::require_free_space(root, &needs)
+}
+
+/// An installation of packages whose names are fixed in the agent.
+#[derive(Debug)]
+pub struct InstallPlan {
+    packages: Vec<&'static str>,
+    simulation: AptSimulation,
+}
+
+impl InstallPlan {
+    /// Fails if apt would remove a package, or change an installed Docker, which restarts its containers.
+    pub fn simulate(packages: Vec<&'static str>) -> Result<Self, Failure> {
+        let arguments = ["install", "--simulate"].into_iter().chain(APT_OPTIONS).chain(packages.iter().copied());
+        let output = run_with_timeout(APT_GET, arguments)
+            .or_failed(format!("`apt-get install --no-remove {}` fails on the node", packages.join(" ")))?;
+        let simulation = AptSimulation::parse(&output);
+        if let Some((name, _)) = simulation.upgrades().find(|(name, _)| DOCKER_PACKAGES.contains(&name.as_str())) {
+            return Err(Failure::new(format!(
+                "apt would upgrade {name}, which can restart containers; run `luciactl updates install --held-too` first"
+            )));
+        }
+        Ok(Self { packages, simulation })
+    }
+
+    /// Returns the command that was simulated.
+    #[must_use]
+    pub fn command(&self, options: &[&str]) -> Command {
+        let mut apt = isolated_command(APT_GET);
+        apt.args(["install", "--yes"]).args(APT_OPTIONS).args(options).args(&self.packages).envs(NONINTERACTIVE_ENV);
+        apt
+    }
+
+    /// Fails with a suggested fix if a disk is too full for the packages.
+    pub fn require_free_space(&self, root: &Root, installed: &InstalledPackages) -> Result<(), Failure> {
+        if self.simulation.installs.is_empty() { Ok(()) } else { require_space_for(&self.simulation, root, installed) }
     }
 }
 

@@ -74,7 +74,7 @@ fn describe_stall(root: &Root, job: u32, idle: Duration) -> Option<String> {
         Some((pid, name, package)) => {
             format!("the {name} of {package} {waits}. To make it fail, run `kill {pid}` on the node")
         }
-        None => format!("apt {waits}. For details, run `systemctl status 'lucia-install-updates-*'` on the node"),
+        None => format!("apt {waits}. For details, run `systemctl status 'lucia-install-*'` on the node"),
     })
 }
 

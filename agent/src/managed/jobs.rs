@@ -88,11 +88,12 @@ impl<'a, R: Runner + JobRunner> JobsLoop<'a, R> {
         let running = open.iter().filter(is_running).map(|one| one.order).collect();
         self.shared.outbox.send_modify(|outbox| outbox.running = running);
         let is_active = |one: &&OpenJob| is_running(one) || one.phase == JobPhase::Starting;
-        let mut active: Vec<_> = open.iter().filter(is_active).filter_map(|one| one.job).collect();
+        let mut active: Vec<Job> = open.iter().filter(is_active).filter_map(|one| one.job).collect();
         self.shared
             .updates
             .installing
-            .send_replace(active.iter().any(|job: &Job| job.kind == OrderKind::InstallUpdates));
+            .send_replace(active.iter().any(|job| job.limits.sandbox == Sandbox::PackageManager));
+        self.shared.installing_runtime.send_replace(active.iter().any(|job| job.kind == OrderKind::InstallRuntime));
         for OpenJob { order, job, unit, phase, mut file, trial } in open {
             let stopped = self
                 .inbox

@@ -133,7 +133,14 @@ pub async fn run_loops_until_exit<T: Transport>(
         shared.directory_gate.send_modify(|gate| gate.open = true);
     }
     let nvidia = runtime::sample_nvidia_forever(&runner, &root, backoff(23, 7), &shared.nvidia_usage);
-    let runtime = runtime::check_runtime_forever(&runner, &root, backoff(19, 6), &shared.runtime, &shared.wake);
+    let runtime = runtime::check_runtime_forever(
+        &runner,
+        &root,
+        backoff(19, 6),
+        &shared.runtime,
+        shared.installing_runtime.subscribe(),
+        &shared.wake,
+    );
     let keys = KeysLoop::new(&runner, &root, &shared, &inbox);
     let heartbeat = HeartbeatLoop::new(client(&for_reports), backoff(5, 1), &shared, &inbox);
     let (query_sender, query_receiver) = mpsc::channel(QUERIES_MAX);

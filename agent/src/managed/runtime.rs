@@ -26,11 +26,18 @@ pub(super) async fn check_runtime_forever(
     root: &Root,
     mut backoff: Backoff,
     shared: &watch::Sender<Option<Runtime>>,
+    mut installing: watch::Receiver<bool>,
     wake_heartbeat: &Notify,
 ) -> String {
     let read_inputs = || (RuntimeSetup::read(root), DpkgStamp::read(root));
     shared.send_replace(RuntimeSetup::read(root).unchecked_report());
     loop {
+        if *installing.borrow() {
+            let last = shared.borrow().clone().unwrap_or_else(|| Runtime::new(RuntimeState::Preparing));
+            shared.send_replace(Some(Runtime { state: RuntimeState::Preparing, message: None, ..last }));
+            wake_heartbeat.notify_one();
+            drop(installing.wait_for(|installing| !installing).await);
+        }
         let inputs = read_inputs();
         let report = check_runtime(root, runner, inputs.0).await.report;
         let has_failed = report.as_ref().is_some_and(|it| it.state == RuntimeState::Failed && it.is_installed());
@@ -47,7 +54,10 @@ pub(super) async fn check_runtime_forever(
                 }
             }
         };
-        let _ = timeout(pause, changed).await;
+        tokio::select! {
+            _ = timeout(pause, changed) => {}
+            Ok(_) = installing.wait_for(|installing| *installing) => {}
+        }
     }
 }
 
@@ -84,14 +94,15 @@ mod tests {
         assert!(timeout(Duration::from_secs(seconds), running).await.is_err());
     }
 
-    // spec: RT-4
+    // spec: RT-4, RT-12
     #[tokio::test(start_paused = true)]
     async fn check_runs_at_start_on_schedule_and_after_changes() {
         let (scratch, shared, wake) = (Scratch::new(), watch::Sender::new(None), Notify::new());
         let (root, runner) = (scratch.root(), FakeRunner::new(|_| ScriptedResult::Exit(1, "")));
         // A GPU without Docker is checked like a working runtime, and needs no socket, which paused time would time out.
         install_nvidia(&scratch);
-        let mut running = Box::pin(check_runtime_forever(&runner, &root, Backoff::new(1), &shared, &wake));
+        let (job, installing) = watch::channel(false);
+        let mut running = Box::pin(check_runtime_forever(&runner, &root, Backoff::new(1), &shared, installing, &wake));
         for (event, seconds, checks) in [
             ("", 1, 1),
             ("", 898, 0),
@@ -102,17 +113,21 @@ mod tests {
             ("", 60, 1),
             ("", 120 + 240 + 480, 3),
             ("", 3600, 4),
+            ("job starts", 3600, 0),
+            ("job ends", 1, 1),
         ] {
             match event {
                 "dpkg" => scratch.put("var/lib/dpkg/status", "changed"),
                 "docker" => install_docker(&scratch),
-                _ => {}
+                _ => drop(job.send_replace(event == "job starts")),
             }
             run_for(seconds, &mut running).await;
             let calls = runner.take_calls();
             assert_eq!(calls.iter().filter(|call| *call == "nvidia-smi").count(), checks, "{event} {seconds}");
             let is_woken = timeout(Duration::ZERO, wake.notified()).await.is_ok();
-            assert_eq!(is_woken, event == "docker", "{event} {seconds}");
+            assert_eq!(is_woken, !matches!(event, "" | "dpkg"), "{event} {seconds}");
+            let is_preparing = shared.borrow().as_ref().is_some_and(|report| report.state == RuntimeState::Preparing);
+            assert_eq!(is_preparing, event == "job starts");
         }
         assert_eq!(shared.borrow().as_ref().map(|report| report.state), Some(RuntimeState::Failed));
     }

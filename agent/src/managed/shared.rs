@@ -88,6 +88,8 @@ pub struct DaemonState {
     pub readings: watch::Sender<Option<Readings>>,
     /// The result of the last check of the container runtime.
     pub runtime: watch::Sender<Option<Runtime>>,
+    /// Whether an `install-runtime` job is running.
+    pub installing_runtime: watch::Sender<bool>,
     /// The latest usage of NVIDIA's GPUs.
     pub nvidia_usage: watch::Sender<GpuUsage>,
     /// The directory settings in the worker's answer.
@@ -136,6 +138,7 @@ impl DaemonState {
             certificate: watch::Sender::new(None),
             readings: watch::Sender::new(None),
             runtime: watch::Sender::new(None),
+            installing_runtime: watch::Sender::new(false),
             nvidia_usage: watch::Sender::default(),
             directory_settings: watch::Sender::new(DirectorySettings::Unknown),
             directory_gate: watch::Sender::new(DirectoryGate::default()),

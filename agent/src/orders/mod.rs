@@ -11,6 +11,7 @@ pub mod clone_decision;
 mod exec;
 mod exec_stop;
 pub mod execute;
+mod install_runtime;
 pub mod job;
 pub mod record;
 pub mod remove_identity;
@@ -78,7 +79,7 @@ macro_rules! executors {
 
 executors! {
     SshKey CloneDecision RemoveIdentity Rename ExecStop;
-    jobs Exec Restart RestartService InstallUpdates UpdateAgent;
+    jobs Exec Restart RestartService InstallUpdates UpdateAgent InstallRuntime;
     elsewhere Admit ReleaseLapse
 }
 

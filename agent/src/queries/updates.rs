@@ -20,7 +20,7 @@ const RECOUNTS_MAX: u8 = 5;
 pub struct SharedUpdates {
     /// What heartbeats report.
     pub summary: watch::Sender<Option<Updates>>,
-    /// Whether an `install-updates` job is running.
+    /// Whether a job that runs apt is running.
     pub installing: watch::Sender<bool>,
     /// Requests an immediate check.
     pub check: Notify,

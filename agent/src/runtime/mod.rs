@@ -3,6 +3,7 @@
 //! The check changes nothing. It asks the engine only while that runs, and PID 1 runs every program for it.
 
 pub mod nvidia;
+pub mod packages;
 pub mod problem;
 
 use std::time::Duration;
@@ -20,8 +21,9 @@ use crate::systemd::program::DOCKER;
 use crate::systemd::{Program, Runner};
 
 const ENGINE_LIMIT: Duration = Duration::from_secs(20);
-/// Where Docker's packages and Debian's put the engine.
-const ENGINE_PATHS: [&str; 2] = ["/usr/bin/dockerd", "/usr/sbin/dockerd"];
+/// Where Docker's packages, Debian's, a manual installation and the snap put the engine.
+const ENGINE_PATHS: [&str; 4] =
+    ["/usr/bin/dockerd", "/usr/sbin/dockerd", "/usr/local/bin/dockerd", "/snap/docker/current"];
 /// Whether the machine has a Docker engine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum EngineState {

@@ -30,7 +30,7 @@ impl NvidiaSetup {
         (is_driver_loaded || has_pci_gpu(root)).then(|| Self {
             is_driver_loaded,
             has_smi: root.join(NVIDIA_SMI).exists(),
-            has_toolkit: root.join(TOOLKIT_HOOK).exists(),
+            has_toolkit: has_toolkit(root),
         })
     }
 
@@ -50,6 +50,12 @@ impl NvidiaSetup {
         report.cuda_version = query(runner, NvidiaQuery::Summary).await.ok().as_deref().and_then(parse_cuda_version);
         if self.has_toolkit { Ok(()) } else { Err(RuntimeProblem::NoToolkit) }
     }
+}
+
+/// Returns whether the container toolkit is installed.
+#[must_use]
+pub fn has_toolkit(root: &Root) -> bool {
+    root.join(TOOLKIT_HOOK).exists()
 }
 
 /// The usage of a machine's GPUs.

@@ -53,7 +53,7 @@ Exit codes:
 
 /// The commands that `--help` lists, by heading.
 const HEADINGS: [(&str, &[&str]); 4] = [
-    ("Daily work", &["nodes", "why", "alerts", "logs", "services", "exec", "restart", "updates", "agents"]),
+    ("Daily work", &["nodes", "why", "alerts", "logs", "services", "exec", "restart", "updates", "agents", "stack"]),
     ("Orders", &["sign", "orders"]),
     ("Fleet", &["machines", "keys", "audit", "status"]),
     ("Your account", &["login", "lock", "account"]),

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 pub enum RuntimeStatus {
     /// It has no Docker, which is not a fault.
     NotInstalled,
-    /// Its check has not ended yet.
+    /// It is being installed, or its first check has not ended.
     Preparing,
     /// Containers can run.
     Ready,

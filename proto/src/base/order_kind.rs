@@ -58,6 +58,8 @@ order_kinds! {
     InstallUpdates = "install-updates";
     /// Nodes switch to another release of the agent.
     UpdateAgent = "update-agent";
+    /// Nodes install Docker and Compose.
+    InstallRuntime = "install-runtime";
 }
 
 impl OrderKind {

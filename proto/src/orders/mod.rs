@@ -50,6 +50,7 @@ pub use kinds::admit::Admit;
 pub use kinds::clone_decision::{CloneDecision, Decision};
 pub use kinds::exec::{BadScript, Exec, Interpreter, Script, parse_script_seconds};
 pub use kinds::exec_stop::ExecStop;
+pub use kinds::install_runtime::InstallRuntime;
 pub use kinds::release_lapse::ReleaseLapse;
 pub use kinds::remove_identity::RemoveIdentity;
 pub use kinds::rename::RenameNode;
@@ -222,4 +223,5 @@ orders! {
     RestartService: RestartService;
     InstallUpdates: InstallUpdates;
     UpdateAgent: UpdateAgent;
+    InstallRuntime: InstallRuntime;
 }

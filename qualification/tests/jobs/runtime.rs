@@ -1,4 +1,6 @@
-//! The runtime check with a real dockerd and Compose under a real systemd. A script stands in for `nvidia-smi`.
+//! The runtime check and `install-runtime`, with a real apt, dockerd and Compose.
+//!
+//! Nodes reach no mirror, so made-up packages put the real programs in place. A script stands in for `nvidia-smi`.
 
 use std::fs;
 use std::time::Duration;
@@ -10,10 +12,15 @@ use lucia_qualification::wait::wait_every;
 use serde_json::Value;
 
 use crate::docker;
-use crate::fleet::{eventually, sh};
-use crate::owner::on_both_suites;
+use crate::fleet::{eventually, sh, shell_block};
+use crate::owner::{assert_ends, on_both_suites, order};
+use crate::updates::publish_packages;
 
 const PLUGIN: &str = "usr/libexec/docker/cli-plugins/docker-compose";
+
+const DOCKER_PACKAGE: &str = "POSTINST='mv /srv/dockerd /usr/bin; systemctl restart docker
+    until docker version >/dev/null 2>&1; do sleep 0.2; done' sample docker.io";
+const COMPOSE_PACKAGE: &str = "POSTINST='cp /srv/docker-compose /usr/libexec/docker/cli-plugins' sample docker-compose";
 
 /// Leaves a file when anything connects, where Debian's socket unit would start the engine. The pid file stays,
 /// as after a kill.
@@ -53,21 +60,50 @@ fn wait_for_runtime(fleet: &Quickstart, state: &str, has_versions: [bool; 2]) {
     });
 }
 
-fn check_docker(fleet: &Quickstart, server: &Node) -> bool {
+/// Orders the guide's command.
+fn install(fleet: &Quickstart, options: &str) -> String {
+    let block = shell_block("stacks.md#install-docker");
+    order(fleet, &format!("{} {options}", block.split_once("luciactl ").unwrap().1.trim()), &[])
+}
+
+fn check_installation(fleet: &Quickstart, server: &Node) -> bool {
     wait_for_runtime(fleet, "NotInstalled", [false, false]);
     if !docker::install(server, "runtime") {
         return false;
     }
     wait_for_runtime(fleet, "Failed", [true, false]);
-    sh(server, "mkdir -p /usr/libexec/docker/cli-plugins");
-    fs::copy(skip::workspace().join("target/docker-trixie").join(PLUGIN), server.root().join(PLUGIN)).unwrap();
-    sh(server, "touch /var/lib/dpkg/status");
+    fs::copy(skip::workspace().join("target/docker-trixie").join(PLUGIN), server.root().join("srv/docker-compose"))
+        .unwrap();
+    // The engine is uninstalled, but its unit stays for the package to start.
+    sh(
+        server,
+        "set -e; systemctl cat docker >/etc/systemd/system/docker.service; systemctl stop docker; systemctl daemon-reload
+        mv /usr/bin/dockerd /srv; mkdir -p /usr/libexec/docker/cli-plugins",
+    );
+    publish_packages(server, &format!("{DOCKER_PACKAGE} 20.10; {COMPOSE_PACKAGE} 1.29.2"));
+    assert_ends(fleet, &install(fleet, ""), "refused", "docs.docker.com");
+    sh(server, "test ! -e /usr/bin/dockerd");
+    publish_packages(server, &format!("{DOCKER_PACKAGE} 20.10; {COMPOSE_PACKAGE} 2.26.1"));
+    assert_ends(fleet, &install(fleet, ""), "done 0", "docker.io");
     wait_for_runtime(fleet, "Ready", [true, true]);
 
+    let engine = || sh(server, "cat /run/docker.pid /etc/docker.io.conf");
+    let before = engine();
+    sh(server, &format!("dpkg --purge docker-compose; rm /{PLUGIN}"));
+    publish_packages(server, &format!("{DOCKER_PACKAGE} 26; {COMPOSE_PACKAGE} 2.26.1 'Depends: docker.io (>= 26)'"));
+    assert_ends(fleet, &install(fleet, ""), "refused", "--held-too");
+    publish_packages(server, &format!("{DOCKER_PACKAGE} 26; {COMPOSE_PACKAGE} 2.26.1"));
+    assert_ends(fleet, &install(fleet, ""), "done 0", "docker-compose");
+    assert_ends(fleet, &install(fleet, "--nvidia"), "refused", "nvidia-smi");
+    assert_eq!(engine(), before);
+    true
+}
+
+fn check_stopped_docker(fleet: &Quickstart, server: &Node) {
     sh(server, &format!("{SOCKET_ACTIVATION}; systemctl restart lucia-node-agent"));
     wait_for_runtime(fleet, "Failed", [false, true]);
+    assert_ends(fleet, &install(fleet, ""), "done 0", "systemctl start docker");
     sh(server, "test ! -e /run/activated");
-    true
 }
 
 fn check_nvidia(fleet: &Quickstart, server: &Node) {
@@ -85,13 +121,14 @@ fn check_nvidia(fleet: &Quickstart, server: &Node) {
     assert_eq!(later["runtime"]["state"], "Preparing");
 }
 
-// spec: RT-8
+// spec: RT-8, RT-11
 #[test]
-fn runtime_check_follows_a_real_docker() {
+fn runtime_is_installed_and_checked_on_a_real_node() {
     on_both_suites("runtime", 1, |fleet| {
         let server = &fleet.servers["web-1"];
         sh(server, "echo 1 | tee /etc/lucia-test-sample /etc/lucia-test-heartbeat; systemctl restart lucia-node-agent");
-        if check_docker(fleet, server) {
+        if check_installation(fleet, server) {
+            check_stopped_docker(fleet, server);
             check_nvidia(fleet, server);
         }
     });

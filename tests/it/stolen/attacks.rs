@@ -167,6 +167,7 @@ pub(super) fn body(kind: OrderKind, node: &TestNode, now: UnixTime, ssh_key: &st
         | OrderKind::Restart
         | OrderKind::RestartService
         | OrderKind::InstallUpdates
+        | OrderKind::InstallRuntime
         | OrderKind::UpdateAgent => Body::sample(kind, &OrderSample { hostname, fingerprint, now }),
     }
 }
@@ -193,6 +194,7 @@ pub(super) fn target_and_evidence(kind: OrderKind) -> (u8, Evidence) {
         | OrderKind::Restart
         | OrderKind::RestartService
         | OrderKind::InstallUpdates
+        | OrderKind::InstallRuntime
         | OrderKind::UpdateAgent => (LEAVING, Evidence::Elsewhere),
         OrderKind::Rename => (LAPSED, Evidence::Ledger(|node| node.names.hostname.as_str() == RENAMED)),
     }

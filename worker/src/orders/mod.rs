@@ -41,6 +41,7 @@ pub fn execute_order(
         | Body::Restart(_)
         | Body::RestartService(_)
         | Body::InstallUpdates(_)
+        | Body::InstallRuntime(_)
         | Body::UpdateAgent(_) => Err(ExecuteError::NotForWorker),
     }
 }

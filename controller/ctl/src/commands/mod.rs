@@ -28,6 +28,7 @@ mod scripts;
 mod services;
 mod sessions;
 mod sparklines;
+mod stacks;
 mod status;
 mod tokens;
 mod updates;
@@ -67,6 +68,7 @@ verbs! {
     Restart(jobs::RestartArgs) = session jobs::restart_service;
     Updates(updates::UpdatesArgs) = session updates::run_updates;
     Agents(agents::Agents) = session agents::run_agents;
+    #[command(subcommand)] Stack(stacks::StackVerb) = session stacks::run_stack;
     Sign(orders::Sign) = session orders::run_sign;
     Orders(OrdersCommand) = at run_orders;
     Machines(MachinesCommand) = at run_machines;

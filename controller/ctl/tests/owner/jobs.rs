@@ -340,7 +340,9 @@ fn stop_needs_a_signed_script_matching_the_code() {
 fn each_job_has_its_body_and_lifetime() {
     let world = world();
     let site = Workstation::alice(&world, 1);
-    let cases: [(&[&str], _, _, u64); 4] = [
+    let cases: [(&[&str], _, _, u64); 6] = [
+        (&["stack", "install-runtime"], OrderKind::InstallRuntime, r#"{"nvidia":false}"#, 1440),
+        (&["stack", "install-runtime", "--nvidia"], OrderKind::InstallRuntime, r#"{"nvidia":true}"#, 1440),
         (&["exec", "-c", "id"], OrderKind::Exec, r#"{"interpreter":"sh","script":"aWQ=","timeoutSeconds":300}"#, 1440),
         (&["restart"], OrderKind::Restart, r#"{"anyway":false}"#, 60),
         (&["restart", "--anyway", "--valid-for", "5m"], OrderKind::Restart, r#"{"anyway":true}"#, 5),
