@@ -278,28 +278,33 @@ fn require_space_for(simulation: &AptSimulation, root: &Root, installed: &Instal
 pub struct InstallPlan {
     packages: Vec<&'static str>,
     simulation: AptSimulation,
+    /// Keep an installed Docker as it is, even if another program refreshes the lists after the simulation.
+    pins: PinFile,
 }
 
 impl InstallPlan {
     /// Fails if apt would remove a package, or change an installed Docker, which restarts its containers.
-    pub fn simulate(packages: Vec<&'static str>) -> Result<Self, Failure> {
+    pub fn simulate(root: &Root, packages: Vec<&'static str>, installed: &InstalledPackages) -> Result<Self, Failure> {
         let arguments = ["install", "--simulate"].into_iter().chain(APT_OPTIONS).chain(packages.iter().copied());
         let output = run_with_timeout(APT_GET, arguments)
             .or_failed(format!("`apt-get install --no-remove {}` fails on the node", packages.join(" ")))?;
         let simulation = AptSimulation::parse(&output);
         if let Some((name, _)) = simulation.upgrades().find(|(name, _)| DOCKER_PACKAGES.contains(&name.as_str())) {
             return Err(Failure::new(format!(
-                "apt would upgrade {name}, which can restart containers; run `luciactl updates install --held-too` first"
+                "apt would upgrade {name}, which can restart containers; run `luciactl updates install NODE --held-too` first"
             )));
         }
-        Ok(Self { packages, simulation })
+        let docker =
+            installed.keys().filter(|name| name.split(':').next().is_some_and(|it| DOCKER_PACKAGES.contains(&it)));
+        Ok(Self { packages, simulation, pins: PinFile::write(root, UpdateScope::All, docker)? })
     }
 
     /// Returns the command that was simulated.
     #[must_use]
     pub fn command(&self, options: &[&str]) -> Command {
         let mut apt = isolated_command(APT_GET);
-        apt.args(["install", "--yes"]).args(APT_OPTIONS).args(options).args(&self.packages).envs(NONINTERACTIVE_ENV);
+        apt.args(["install", "--yes"]).args(APT_OPTIONS).arg(self.pins.apt_option());
+        apt.args(options).args(&self.packages).envs(NONINTERACTIVE_ENV);
         apt
     }
 

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use lucia_daemon::failure::{Failure, OrFailed as _};
-use lucia_proto::node::heartbeat::Message;
+use lucia_proto::node::heartbeat::{Message, RuntimeState};
 use lucia_proto::node::results::{JobEnd, JobSummary};
 use lucia_proto::orders::InstallRuntime;
 use tokio::time::Instant;
@@ -27,6 +27,8 @@ const DOWNLOAD_FAILED: &str =
     "the download failed and nothing was installed; run `apt-get update` on the node and try again";
 const NO_GPU: &str = "nothing was installed, because nvidia-smi lists no GPU; install NVIDIA's driver and reboot, \
     or leave out --nvidia";
+/// A manual installation, the snap, and podman-docker.
+const OTHER_DOCKERS: [&str; 3] = ["/usr/local/bin/dockerd", "/snap/docker/current", "/usr/share/doc/podman-docker"];
 const RESTART_FOR_GPU: &str = "Docker was left running. Restart it before a container uses the GPU.";
 
 impl RunAsJob for InstallRuntime {
@@ -74,6 +76,14 @@ async fn find_missing_parts(
     setup: RuntimeSetup,
 ) -> Result<Vec<RuntimePart>, Failure> {
     let check = check_runtime(root, &Systemd, setup).await;
+    if let Some(path) = OTHER_DOCKERS.iter().find(|path| root.join(path).exists())
+        && check.report.as_ref().is_none_or(|report| report.state != RuntimeState::Ready)
+    {
+        return Err(Failure::new(format!(
+            "{UNCHANGED}, because the node has a Docker that is not from Debian's or Docker's packages ({path}), and would \
+             then have two. Remove that one first, or repair it by hand"
+        )));
+    }
     if order.nvidia && check.report.is_none_or(|report| report.gpus.is_empty()) {
         return Err(Failure::new(NO_GPU));
     }
@@ -108,7 +118,7 @@ async fn install_parts(missing: &[RuntimePart], process: &mut JobProcess) -> Res
     let packages = choose_packages(missing, &parse_candidates(&policy), installed.contains_key("docker-ce"));
     let also = refreshed.as_ref().err().map(|why| format!(". Also, it {why}")).unwrap_or_default();
     let packages = packages.map_err(|part| Failure::new(format!("{UNCHANGED}: {part}{also}")))?;
-    let plan = InstallPlan::simulate(packages.clone()).or_failed(UNCHANGED)?;
+    let plan = InstallPlan::simulate(&root, packages.clone(), &installed).or_failed(UNCHANGED)?;
     plan.require_free_space(&root, &installed)?;
 
     // Another apt may slip in before either step.
