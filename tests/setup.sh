@@ -198,6 +198,7 @@ cargo_tool() {
 
 # A suite's Docker engine and a tiny image's content, which tests start inside a node. Unpacked, so nothing runs on this machine.
 docker_engine() { tool_root "target/docker-$1" "$1" "$2,busybox-static" --variant=extract; }
+stack_engine() { docker_engine trixie docker.io,docker-cli,docker-compose,docker-registry; }
 
 # go_tool NAME PACKAGE VERSION builds a server that Debian has no package of into target/tools, if Go is installed.
 go_tool() {
@@ -311,8 +312,9 @@ directory || directory=no
 [ "$goal" = demo ] || python_tools schemathesis || say 'schemathesis is unavailable (it needs python3-venv and PyPI): its test of the API is skipped'
 [ "$goal" = demo ] || axe || say 'axe-core is unavailable (it needs npm and its registry): its test of the page is skipped'
 [ "$goal" = demo ] || ! as_root ||
-  { docker_engine bookworm docker.io && docker_engine trixie docker.io,docker-cli,docker-compose,docker-registry && image_base target/image-base; } ||
+  { docker_engine bookworm docker.io && stack_engine && image_base target/image-base; } ||
   say 'cannot download Docker: tests of containers are skipped'
+[ "$goal" != demo ] || [ "${SHOW:-}" != stacks ] || stack_engine || say 'cannot download Docker: the scene will fail'
 [ "$goal" = demo ] || client || say 'cannot install python3-cryptography: the test of the independent client is skipped'
 ! needs_peers || peers || say "cannot install ntfy, dig or the Python packages in tests/peers.txt: tests of the connector's peers are skipped"
 page=yes

@@ -4,6 +4,7 @@
 
 pub mod cgroup;
 pub mod demo;
+pub mod docker;
 pub mod guide;
 pub mod network;
 pub mod node;

@@ -161,6 +161,16 @@ impl Node {
         output.map_err(|err| NodeError::Run { program: program(), err })
     }
 
+    /// Runs a shell line as root, and returns its standard output. If it fails, the error has all that it printed.
+    pub fn shell(&self, line: &str) -> io::Result<String> {
+        let output = self.exec(&["sh", "-c", line]).map_err(io::Error::other)?;
+        let [stdout, stderr] = [&output.stdout, &output.stderr].map(|bytes| String::from_utf8_lossy(bytes));
+        if !output.status.success() {
+            return Err(io::Error::other(format!("{line}: {}\n{stdout}{stderr}", output.status)));
+        }
+        Ok(stdout.into_owned())
+    }
+
     /// Returns a command that runs as root inside the node, for callers that stream its input or output.
     pub fn command(&self, arguments: &[&str]) -> Command {
         let mut command = Program::Nsenter.command();

@@ -16,8 +16,9 @@ from urllib.parse import urlsplit
 import wire
 from wire import DAY, DIGEST, ID, MINUTE, NONCE, POSITIVE, TIME, ListOf, require
 
-JOB_KINDS = "exec restart restart-service install-updates update-agent install-runtime".split()
-NODE_KINDS = {*JOB_KINDS, "exec-stop", "ssh-key", "rename", "clone-decision", "remove-identity"}
+JOB_KINDS = "exec restart restart-service install-updates update-agent install-runtime delete-stack-data".split()
+STATE_KINDS = ("ssh-key", "stack")
+NODE_KINDS = {*JOB_KINDS, *STATE_KINDS, "exec-stop", "rename", "clone-decision", "remove-identity"}
 OTHER_KINDS = {"admit", "release-lapse"}
 ALLOWED_KINDS = ["exec"]  # This node's own policy: these need one owner, and all others are forbidden.
 MEMORY_SIZE = 1024
@@ -95,7 +96,7 @@ def parse_intent(order):
     wire.conform(order, ORDER, "order")
     require(all(("signature" in entry) != ("assertion" in entry) for entry in order["signatures"]), "needs a signature or an assertion")
     text = order["intentJson"].encode()
-    one_time = wire.parse_json(text).get("kind") != "ssh-key"
+    one_time = wire.parse_json(text).get("kind") not in STATE_KINDS
     intent = wire.parse_as(text, ONE_TIME_INTENT if one_time else STATE_INTENT, "intent", 24576)
     require(intent["nodes"] == sorted(set(intent["nodes"])), "the nodes are not ascending")
     issued = wire.parse_time(intent["issuedAt"])

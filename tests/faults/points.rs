@@ -272,8 +272,8 @@ pub(crate) const WRITES: &[(&str, usize)] = &[
     // `policy allow|two-owners|forbid`: the agent's own tests walk it (AG-442).
     ("agent/src/owners/policy/edit.rs", 1),
     // agent/src/stacks/directory/tests.rs and tests/it/stacks walk them (SK-14, SK-24).
-    ("agent/src/stacks/deploy.rs", 1),
-    ("agent/src/stacks/directory.rs", 10),
+    ("agent/src/stacks/directory.rs", 13),
+    ("agent/src/stacks/record.rs", 2),
     // Replaces text, not a file.
     ("agent/src/stacks/project.rs", 1),
     ("controller/src/bridge/files.rs", 3),

@@ -4,7 +4,6 @@ use lucia_daemon::failure::Failure;
 use lucia_proto::base::names::ContainerName;
 use lucia_proto::stacks::names::StackName;
 use serde::Deserialize;
-use serde::de::IgnoredAny;
 
 use super::DockerClient;
 
@@ -27,6 +26,9 @@ pub struct ContainerState {
     pub exit_code: i32,
     pub started_at: String,
     pub health: Option<super::ContainerStatus>,
+    /// Why its last start failed; empty if it did not.
+    #[serde(default)]
+    error: String,
 }
 
 #[derive(Clone, Debug, Deserialize)]
@@ -40,6 +42,8 @@ pub struct ServiceConfig {
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
 pub struct ServiceLabels {
+    #[serde(rename = "com.docker.compose.project")]
+    pub project: String,
     #[serde(rename = "com.docker.compose.service")]
     pub service: String,
     #[serde(rename = "com.docker.compose.project.working_dir")]
@@ -61,7 +65,58 @@ pub struct RestartPolicy {
     pub name: String,
 }
 
+/// The parts of `GET /containers/json` that the daemon reads. Unlike an inspection, that never waits for a container.
+#[derive(Clone, Debug, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+pub struct ListedService {
+    pub id: ContainerName,
+    names: Vec<String>,
+    pub state: String,
+    /// As `docker ps` shows it: `Up 2 hours (healthy)`, `Exited (1) 5 minutes ago`.
+    pub status: String,
+    pub labels: ServiceLabels,
+}
+
+impl ServiceContainer {
+    /// Returns whether it has crashed or failed its health check. One that is only slow to start has not.
+    #[must_use]
+    pub fn is_failing(&self) -> bool {
+        let is_unhealthy = self.state.health.as_ref().is_some_and(|health| health.status == "unhealthy");
+        self.state.status == "restarting" || (self.state.status == "running" && is_unhealthy)
+    }
+}
+
+impl ListedService {
+    /// Returns the container's own name, and not that of a link to it.
+    #[must_use]
+    pub fn name(&self) -> Option<&str> {
+        self.names.iter().filter_map(|name| name.strip_prefix('/')).find(|name| !name.contains('/'))
+    }
+
+    #[must_use]
+    pub fn is_running(&self) -> bool {
+        matches!(self.state.as_str(), "running" | "restarting")
+    }
+
+    #[must_use]
+    pub fn exit_code(&self) -> Option<i32> {
+        self.status.strip_prefix("Exited (")?.split_once(')')?.0.parse().ok()
+    }
+}
+
 impl DockerClient<'_> {
+    /// Returns the containers of the services of all projects, also stopped ones.
+    pub async fn list_services(self) -> Result<Vec<ListedService>, Failure> {
+        let filter = label_filter("com.docker.compose.oneoff", "False");
+        Ok(self.get_json(&format!("/containers/json?all=1&{filter}")).await?.unwrap_or_default())
+    }
+
+    /// Returns why Docker could not start a container, or an empty text.
+    pub async fn start_error(self, id: &ContainerName) -> Result<String, Failure> {
+        let container: Option<ServiceContainer> = self.get_json(&format!("/containers/{id}/json")).await?;
+        Ok(container.map(|container| container.state.error).unwrap_or_default())
+    }
+
     /// Returns the containers of a project's services, also stopped ones, sorted by id.
     pub async fn service_containers(self, project: &StackName) -> Result<Vec<ServiceContainer>, Failure> {
         #[derive(Deserialize)]
@@ -79,19 +134,28 @@ impl DockerClient<'_> {
         Ok(containers)
     }
 
-    /// Returns whether a project has named volumes.
-    pub async fn has_project_volumes(self, project: &StackName) -> Result<bool, Failure> {
+    /// Returns the named volumes that Compose has made for a project.
+    pub async fn project_volumes(self, project: &StackName) -> Result<Vec<String>, Failure> {
+        #[derive(Deserialize)]
+        #[serde(rename_all = "PascalCase")]
+        struct ListedVolume {
+            name: String,
+        }
         #[derive(Deserialize)]
         #[serde(rename_all = "PascalCase")]
         struct VolumeList {
-            volumes: Option<Vec<IgnoredAny>>,
+            volumes: Option<Vec<ListedVolume>>,
         }
         let list: Option<VolumeList> = self.get_json(&format!("/volumes?{}", project_filter(project))).await?;
-        Ok(list.and_then(|list| list.volumes).is_some_and(|volumes| !volumes.is_empty()))
+        Ok(list.and_then(|list| list.volumes).into_iter().flatten().map(|volume| volume.name).collect())
     }
 }
 
-/// `{"label":["com.docker.compose.project=NAME"]}`, percent-encoded. A stack's name needs no encoding.
 fn project_filter(project: &StackName) -> String {
-    format!("filters=%7B%22label%22%3A%5B%22com.docker.compose.project%3D{project}%22%5D%7D")
+    label_filter("com.docker.compose.project", project.as_str())
+}
+
+/// `{"label":["NAME=VALUE"]}`, percent-encoded. Neither part needs encoding.
+fn label_filter(name: &str, value: &str) -> String {
+    format!("filters=%7B%22label%22%3A%5B%22{name}%3D{value}%22%5D%7D")
 }

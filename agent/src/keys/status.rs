@@ -48,7 +48,7 @@ pub fn build_report(
     }
     let too_many = (entries.len() > STATUS_ENTRIES_MAX).then(|| format!("it has more than {STATUS_ENTRIES_MAX} keys"));
     let problem = installed.problem.clone().or(too_many).as_deref().and_then(StateProblem::from_str_lossy);
-    StatusReport { entries: entries.into_iter().collect(), problem }
+    StatusReport { entries: entries.into_iter().collect(), problem, ..StatusReport::default() }
 }
 
 fn entry(

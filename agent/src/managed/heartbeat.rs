@@ -331,7 +331,9 @@ impl<'a, T: Transport> HeartbeatLoop<'a, T> {
             extensions = agent::with_open_jobs(extensions, jobs);
         }
         // A report from before the last order would pass for that order's result.
-        let is_current = |states: &&AppliedStates| Arc::ptr_eq(&states.ordered, &inbox.ordered_ssh_keys());
+        let is_current = |states: &&AppliedStates| {
+            Arc::ptr_eq(&states.ordered, &inbox.ordered_ssh_keys()) && self.shared.are_stacks_known()
+        };
         if let Some(states) = self.shared.states.borrow().as_ref().filter(is_current) {
             extensions = extensions.with(STATES, &states.digest.to_string());
             let wanted = self.wanted_page.filter(|(digest, _)| *digest == states.digest);

@@ -9,7 +9,7 @@ use lucia_proto::node::heartbeat::Message;
 use lucia_proto::node::logs::{LogSource, Logs};
 use lucia_proto::node::output::OutputBuffer;
 use lucia_proto::node::results::{JobEnd, JobSummary};
-use lucia_proto::orders::{OrderId, OrderKind};
+use lucia_proto::orders::{Body, OrderId, OrderKind};
 use tokio::time::timeout;
 
 use super::shared::DaemonState;
@@ -51,6 +51,8 @@ struct OpenJob {
     order: OrderId,
     /// Absent if its order in `orders.json` was lost or damaged.
     job: Option<Job>,
+    /// See [`lucia_proto::orders::OrderBody::job_subject`].
+    subject: Option<String>,
     unit: String,
     phase: JobPhase,
     file: JobFile,
@@ -94,16 +96,24 @@ impl<'a, R: Runner + JobRunner> JobsLoop<'a, R> {
             .installing
             .send_replace(active.iter().any(|job| job.limits.sandbox == Sandbox::PackageManager));
         self.shared.installing_runtime.send_replace(active.iter().any(|job| job.kind == OrderKind::InstallRuntime));
-        for OpenJob { order, job, unit, phase, mut file, trial } in open {
+        let mut subjects = BTreeSet::new();
+        for OpenJob { order, job, subject, unit, phase, mut file, trial } in open {
+            let is_first_of_subject = subject.is_none_or(|subject| subjects.insert(subject));
             let stopped = self
                 .inbox
                 .borrow()
                 .order_record()
                 .zip(job)
                 .is_some_and(|(record, job)| record.is_job_stopped(job.kind, order));
-            let stopped =
-                stopped || (phase == JobPhase::Running && job.is_some_and(|job| self.is_update_withdrawn(job)));
-            match (next_step(phase, stopped, || self.start_clearance(job, &active)), job) {
+            let may_stop = phase == JobPhase::Running && !file.is_committed;
+            let stopped = stopped || (may_stop && job.is_some_and(|job| self.is_withdrawn_before_commit(job)));
+            let clearance = || match (file.is_committed, is_first_of_subject) {
+                // It must end on one revision even while the controller is down.
+                (true, _) => Clearance::Granted,
+                (false, true) => self.start_clearance(job, &active),
+                (false, false) => Clearance::Later,
+            };
+            match (next_step(phase, stopped, clearance), job) {
                 (JobStep::Wait, _) | (JobStep::Start, None) => continue,
                 (JobStep::Start, Some(job)) => {
                     active.push(job);
@@ -144,8 +154,8 @@ impl<'a, R: Runner + JobRunner> JobsLoop<'a, R> {
         let units = self.runner.list_job_units().await?;
         let (files, boot) = (JobFiles::open_or_create(self.root)?, boot::boot_id(self.root)?);
         let mut open = Vec::new();
-        for (order, job) in orders.into_iter().filter(|_| !units.shutting_down) {
-            let file = files.read(order)?;
+        for (order, body) in orders.into_iter().filter(|_| !units.shutting_down) {
+            let (file, job) = (files.read(order)?, body.as_ref().and_then(|body| job_for_order(order, body)));
             let unit = job
                 .map(|job| job.unit_name())
                 .or_else(|| Some(file.as_ref()?.start.as_ref()?.unit.clone()))
@@ -153,18 +163,23 @@ impl<'a, R: Runner + JobRunner> JobsLoop<'a, R> {
             let phase = JobPhase::from_observed(file.as_ref(), units.live.get(&unit).map(String::as_str), &boot);
             // Read last: a job records its trial before it ends.
             let trial = History::read_or_empty(self.root).trial_of_job(&unit).cloned();
-            let phase = phase.with_trial(trial.as_ref());
-            open.push(OpenJob { order, job, unit, phase, file: file.unwrap_or_default(), trial });
+            let (mut phase, file) = (phase.with_trial(trial.as_ref()), file.unwrap_or_default());
+            let has_unit = units.live.contains_key(&unit);
+            let may_start = has_unit || self.start_attempts.get(&order) < Some(&STARTS_MAX);
+            if job.is_some_and(|job| job.kind.is_state()) && file.start.is_some() && may_start {
+                phase = phase.with_restart(has_unit);
+            }
+            let subject = body.as_ref().and_then(Body::job_subject).map(str::to_owned);
+            open.push(OpenJob { order, job, subject, unit, phase, file, trial });
         }
         Ok(open)
     }
 
     /// Returns the queued jobs, then those that have only a file, excluding any in the outbox.
-    fn unreported_jobs(&self) -> Result<Vec<(OrderId, Option<Job>)>, Failure> {
+    fn unreported_jobs(&self) -> Result<Vec<(OrderId, Option<Body>)>, Failure> {
         let inbox = self.inbox.borrow();
         let queued = inbox.order_record().into_iter().flat_map(OrderRecord::open_job_orders);
-        let queued = queued
-            .map(|signed| (signed.id(), verified_body(signed).and_then(|body| job_for_order(signed.id(), &body))));
+        let queued = queued.map(|signed| (signed.id(), verified_body(signed)));
         let filed = JobFiles::list_without_creating(self.root)?;
         let mut seen: BTreeSet<_> = self.shared.outbox.borrow().ended.iter().map(|(_, order)| *order).collect();
         Ok(queued
@@ -191,12 +206,10 @@ impl<'a, R: Runner + JobRunner> JobsLoop<'a, R> {
         }
     }
 
-    /// The controller can drag a download out, so an update's order must stay valid until its program runs.
-    fn is_update_withdrawn(&self, job: Job) -> bool {
+    /// The controller can drag a download out, so an order must stay valid until its files are used.
+    fn is_withdrawn_before_commit(&self, job: Job) -> bool {
         let certificate = self.shared.certificate.borrow().clone();
-        let Some(certificate) = certificate.filter(|_| job.limits.sandbox == Sandbox::AgentUpdate) else {
-            return false;
-        };
+        let Some(certificate) = certificate.filter(|_| job.kind.has_files()) else { return false };
         let since_boot = self.shared.clock.since_boot();
         let Clearance::Withdrawn(why) =
             self.inbox.borrow().recheck_job_order(job.order, &certificate.hostname, since_boot)
@@ -243,7 +256,8 @@ impl<'a, R: Runner + JobRunner> JobsLoop<'a, R> {
         let exit_code = summary.exit_code.map(|code| format!(", exit code {code}")).unwrap_or_default();
         tracing::info!("the job for order {} ended: {}{exit_code}", order.verification_code(), summary.end);
         self.start_attempts.remove(&order);
-        if file.start.as_ref().is_some_and(|start| start.unit.contains(OrderKind::InstallUpdates.as_str())) {
+        let installers = [OrderKind::InstallUpdates, OrderKind::InstallRuntime];
+        if file.start.as_ref().is_some_and(|start| installers.iter().any(|kind| start.unit.contains(kind.as_str()))) {
             self.shared.updates.check.notify_one();
         }
         let mut too_old = None;

@@ -3,7 +3,6 @@
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 use std::time::Duration;
 
 use lucia_proto::base::names::AccountName;
@@ -12,7 +11,7 @@ use lucia_proto::base::time::UnixTime;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
-use super::shared::{AppliedStates, DaemonState};
+use super::shared::DaemonState;
 use crate::directory::DirectorySettings;
 use crate::directory::files::load_last_working;
 use crate::host::root::Root;
@@ -117,12 +116,7 @@ impl<'a, R: Runner> KeysLoop<'a, R> {
         // The report also has the keys that stayed after a loss, which no order explains.
         let ends = report.entries.iter().filter_map(|entry| entry.expires_at);
         let next_end = ends.filter_map(|end| Some(end.since(now?))).filter(|left| !left.is_zero()).min();
-        let digest = report.digest();
-        let before =
-            self.shared.states.send_replace(Some(AppliedStates { ordered: Arc::clone(&ordered), report, digest }));
-        if before.is_some_and(|before| before.digest != digest || !Arc::ptr_eq(&before.ordered, &ordered)) {
-            self.shared.wake.notify_one();
-        }
+        self.shared.publish_keys(ordered, report);
         Ok(next_end.map_or(CHECK_INTERVAL, |left| left.min(CHECK_INTERVAL)))
     }
 

@@ -9,6 +9,7 @@
 //! | `directory` | sets sssd and sshd up as the worker's answer says | 15 min ± a tenth, or its back-off |
 //! | `heartbeat` | says that the node is alive | 30 s ± a tenth, or its back-off |
 //! | `keys` | writes the SSH keys that owners signed, and removes all others | at the start and with each reply |
+//! | `stacks` | reports the state of stacks, and retries containers whose share was unreachable | 20 s; when a stack's job starts or ends |
 //! | `requests` | waits at the controller, and wakes the heartbeat loop | held for up to 25 s |
 //! | `asks` | answers what the policy allows | when asked |
 //! | `jobs` | starts, adopts and stops jobs | with each reply; at least every second while there is a job |
@@ -31,6 +32,7 @@ mod requests;
 mod results;
 mod runtime;
 pub mod shared;
+mod stacks;
 pub mod start;
 mod trial;
 mod updates;
@@ -142,6 +144,7 @@ pub async fn run_loops_until_exit<T: Transport>(
         &shared.wake,
     );
     let keys = KeysLoop::new(&runner, &root, &shared, &inbox);
+    let stacks = stacks::watch_stacks_forever(&runner, &root, &shared, &inbox);
     let heartbeat = HeartbeatLoop::new(client(&for_reports), backoff(5, 1), &shared, &inbox);
     let (query_sender, query_receiver) = mpsc::channel(QUERIES_MAX);
     let requests = requests::long_poll_forever(client(&for_requests), backoff(11, 3), &shared, query_sender);
@@ -179,6 +182,7 @@ pub async fn run_loops_until_exit<T: Transport>(
         why = Box::pin(sample_usage_forever(sampler, &runner, installed, &shared)) => broke("usage", why),
         why = Box::pin(runtime) => broke("runtime", why),
         why = Box::pin(nvidia) => broke("nvidia", why),
+        why = Box::pin(stacks) => broke("stacks", why),
         why = Box::pin(certificate.run_until_fatal_error()) => broke("certificate", why),
         why = Box::pin(directory.run_until_fatal_error()) => broke("directory", why),
         ending = Box::pin(heartbeat.run_until_exit()) => ending.unwrap_or_else(|why| broke("heartbeat", why)),

@@ -85,7 +85,7 @@ fn next_batch(root: &Root, outbox: &Outbox, start_id: StartId) -> Result<Results
     for &(at, order) in outbox.ended.iter().take(RESULTS_PER_CALL_MAX) {
         let file = JobFiles::open_or_create(root)?.read(order)?.unwrap_or_default();
         let summary = file.summary.unwrap_or_else(|| JobSummary::new(JobEnd::Lost, at));
-        results.push(JobResult { order, summary, output: file.output, updates: file.updates });
+        results.push(JobResult { order, summary, output: file.output, updates: file.updates, log: file.log });
     }
     let mut room = BODY_BYTES_MAX;
     Ok(ResultsBody {

@@ -5,8 +5,10 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use lucia_daemon::notify::Notifier;
+use lucia_proto::base::bounded::List;
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::ids::StartId;
+use lucia_proto::base::limits::STACKS_PER_NODE_MAX;
 use lucia_proto::base::names::Hostname;
 use lucia_proto::base::time::{Clock, UnixTime};
 use lucia_proto::node::agent_update::LastUpdate;
@@ -15,6 +17,7 @@ use lucia_proto::node::queries::QueryAnswer;
 use lucia_proto::orders::OrderId;
 use lucia_proto::orders::status::StatusReport;
 use lucia_proto::pki::manifest::ReleaseVersion;
+use lucia_proto::stacks::status::StackStatus;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -63,6 +66,8 @@ pub struct AppliedStates {
     pub digest: Digest,
 }
 
+type StackList = List<StackStatus, STACKS_PER_NODE_MAX>;
+
 /// What heartbeats say about the agent itself.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ReleaseStatus {
@@ -102,6 +107,8 @@ pub struct DaemonState {
     pub approved_name: watch::Sender<Option<Hostname>>,
     /// What the keys loop last found installed.
     pub states: watch::Sender<Option<AppliedStates>>,
+    /// What the stacks loop last found; `None` before its first look.
+    stacks: watch::Sender<Option<StackList>>,
     /// How many systemd units have failed, or `None` while systemd is unreachable.
     pub failed_units: watch::Sender<Option<u32>>,
     /// This instance, while heartbeats succeed and the controller accepts requests and results. Republished with each
@@ -145,6 +152,7 @@ impl DaemonState {
             replies: watch::Sender::new(()),
             approved_name: watch::Sender::new(None),
             states: watch::Sender::default(),
+            stacks: watch::Sender::default(),
             failed_units: watch::Sender::new(Some(0)),
             contact: watch::Sender::default(),
             wake: tokio::sync::Notify::new(),
@@ -168,6 +176,32 @@ impl DaemonState {
                 None => drop(contact.changed().await),
             }
         }
+    }
+
+    /// Replaces the SSH keys in the status report, and sends a heartbeat if that is news.
+    pub fn publish_keys(&self, ordered: Arc<OrderedKeys>, mut report: StatusReport) {
+        report.stacks = self.stacks.borrow().clone().unwrap_or_default();
+        let digest = report.digest();
+        let before = self.states.send_replace(Some(AppliedStates { ordered: Arc::clone(&ordered), report, digest }));
+        if before.is_some_and(|before| before.digest != digest || !Arc::ptr_eq(&before.ordered, &ordered)) {
+            self.wake.notify_one();
+        }
+    }
+
+    /// Likewise for the stacks.
+    pub fn publish_stacks(&self, stacks: StackList) {
+        let is_news = self.stacks.send_replace(Some(stacks.clone())) != Some(stacks);
+        let keys =
+            self.states.borrow().as_ref().filter(|_| is_news).map(|it| (Arc::clone(&it.ordered), it.report.clone()));
+        if let Some((ordered, report)) = keys {
+            self.publish_keys(ordered, report);
+        }
+    }
+
+    /// Returns whether the status report has the stacks, so that it is complete.
+    #[must_use]
+    pub fn are_stacks_known(&self) -> bool {
+        self.stacks.borrow().is_some()
     }
 
     /// Records that a call works. Writes the status only if the call had been failing.

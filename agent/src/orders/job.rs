@@ -5,6 +5,7 @@
 //! [`next_step`] says. It needs no memory for that, so it does the same after a crash.
 
 mod cgroup;
+pub(super) mod download;
 pub mod files;
 pub mod process;
 
@@ -77,6 +78,17 @@ impl JobPhase {
             Some(_) if live_invocation_id == Some("") => Self::Starting,
             Some(JobStart { invocation_id, .. }) if live_invocation_id == Some(invocation_id) => Self::Running,
             Some(_) | None => Self::Vanished,
+        }
+    }
+
+    /// Returns the phase of a job that is started again after an interruption, as that of a state order is.
+    #[must_use]
+    pub const fn with_restart(self, has_unit: bool) -> Self {
+        match (self, has_unit) {
+            // The file is still that of the last run.
+            (Self::Vanished | Self::Interrupted, true) => Self::Starting,
+            (Self::Vanished | Self::Interrupted, false) => Self::Queued,
+            _ => self,
         }
     }
 

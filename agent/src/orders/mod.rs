@@ -19,6 +19,7 @@ mod rename;
 mod restart;
 mod restart_service;
 mod ssh_key;
+mod stack;
 mod update_agent;
 mod updates;
 
@@ -79,7 +80,7 @@ macro_rules! executors {
 
 executors! {
     SshKey CloneDecision RemoveIdentity Rename ExecStop;
-    jobs Exec Restart RestartService InstallUpdates UpdateAgent InstallRuntime;
+    jobs Exec Restart RestartService InstallUpdates UpdateAgent InstallRuntime Stack DeleteStackData;
     elsewhere Admit ReleaseLapse
 }
 

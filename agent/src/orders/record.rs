@@ -8,6 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use lucia_daemon::failure::Failure;
 use lucia_proto::base::bounded::Version;
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::json;
@@ -469,6 +470,18 @@ impl OrderRecord {
     pub fn state_orders(&self) -> BTreeMap<OrderId, &SignedOrder> {
         self.states.iter().map(|order| (order.id(), order)).collect()
     }
+}
+
+/// Returns the date of a job's order.
+///
+/// # Errors
+/// If the job is no longer queued.
+pub fn issue_time(state: &StateDir, order: OrderId) -> Result<UnixTime, Failure> {
+    let LoadedRecord::Found(record) = OrderRecord::load(state) else {
+        return Err(Failure::new("cannot read orders.json"));
+    };
+    let signed = record.open_job_order(order).ok_or_else(|| Failure::new("its order is no longer queued"))?;
+    Ok(OrderHead::parse(&signed.head_json)?.issued_at)
 }
 
 /// Returns an order's body, if it matches the one that was signed.

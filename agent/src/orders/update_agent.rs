@@ -1,6 +1,5 @@
 //! `update-agent`: downloads a release, checks it, and switches to it. The watcher's verdict is the job's end.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use lucia_daemon::clock::{SystemClock, shortened_for_tests};
@@ -11,23 +10,19 @@ use lucia_proto::base::text::{escape, format_bytes};
 use lucia_proto::base::time::{Clock as _, UnixTime};
 use lucia_proto::node::heartbeat::Message;
 use lucia_proto::node::results::{JobEnd, JobSummary};
-use lucia_proto::orders::{OrderHead, OrderId, OrderKind, ReleaseArchive, UpdateAgent};
+use lucia_proto::orders::{OrderKind, ReleaseArchive, UpdateAgent};
 use lucia_proto::owners::policy::Rule;
 use lucia_proto::pki::manifest::{Manifest, Release, ReleaseVersion};
 use nix::sys::statvfs::{FsFlags, statvfs};
 
+use super::job::download::connect;
 use super::job::process::{JobProcess, RunAsJob};
-use super::record::{LoadedRecord, OrderRecord};
-use crate::client::Client;
-use crate::client::clock::ServerClock;
-use crate::client::config::TrustConfig;
+use super::record::issue_time;
 use crate::client::download::DownloadError;
 use crate::client::retry::Backoff;
-use crate::client::tls::{self, TlsTransport};
 use crate::host::root::{RELEASES_HOME, Root};
-use crate::host::state::{StateDir, StateFile};
+use crate::host::state::StateDir;
 use crate::host::{error_chain, status};
-use crate::identity::key;
 use crate::owners::policy;
 use crate::release::history::{History, TrialCause};
 use crate::release::store::{ReleaseStore, Supervision};
@@ -149,14 +144,6 @@ async fn require_not_withdrawn(process: &mut JobProcess, state: &StateDir) -> Re
     if process.wait_for_stop_signal(SIGNAL_DELIVERY).await { Err(Failure::new(STOPPED)) } else { Ok(()) }
 }
 
-fn issue_time(state: &StateDir, order: OrderId) -> Result<UnixTime, Failure> {
-    let LoadedRecord::Found(record) = OrderRecord::load(state) else {
-        return Err(Failure::new("cannot read orders.json"));
-    };
-    let signed = record.open_job_order(order).ok_or_else(|| Failure::new("its order is no longer queued"))?;
-    Ok(OrderHead::parse(&signed.head_json)?.issued_at)
-}
-
 fn own_archive(order: &UpdateAgent) -> Result<&ReleaseArchive, Failure> {
     let own = release::architecture();
     order.archives.iter().find(|archive| archive.architecture.as_str() == own).ok_or_else(|| {
@@ -200,16 +187,6 @@ fn require_space(root: &Root, bytes: u64) -> Result<(), Failure> {
         return Ok(());
     };
     Err(Failure::new(format!("the update needs {needed} MiB in {RELEASES_HOME}, which {why}, and update again")))
-}
-
-/// Returns a client with a connection of its own, so that heartbeats go on, and the node's certificate.
-fn connect(root: &Root, state: &StateDir) -> Result<(Client<TlsTransport>, String), Failure> {
-    let trust = TrustConfig::load(root)?;
-    let transport = TlsTransport::new(&trust.config, &tls::client_config(&trust.root)?)?;
-    let certificate = state.read(StateFile::Certificate)?.ok_or_else(|| Failure::new("the node has no certificate"))?;
-    let client =
-        Client::new(transport, Arc::new(key::load(state)?), Arc::new(SystemClock), Arc::new(ServerClock::new()));
-    Ok((client, String::from_utf8(certificate)?))
 }
 
 /// Checks the release and switches to it, or leaves nothing of it on disk. `recheck` comes before each step that runs it.

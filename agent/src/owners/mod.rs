@@ -416,10 +416,13 @@ impl OrderInbox {
         let Some(signed) = record.open_job_order(order) else { return Clearance::Later };
         match signed.verify(&checker) {
             // The memory is checked last, and has contained this order since it was queued.
-            Ok(_) | Err(OrderRefusal::AlreadyDone) => Clearance::Granted,
-            Err(OrderRefusal::NoFreshness | OrderRefusal::BundleBehind { .. } | OrderRefusal::RosterBehind { .. }) => {
-                Clearance::Later
-            }
+            Ok(_) | Err(OrderRefusal::AlreadyDone | OrderRefusal::AlreadyInForce) => Clearance::Granted,
+            Err(
+                OrderRefusal::NoFreshness
+                | OrderRefusal::AwaitingTime { .. }
+                | OrderRefusal::BundleBehind { .. }
+                | OrderRefusal::RosterBehind { .. },
+            ) => Clearance::Later,
             Err(OrderRefusal::Expired { not_after, .. }) => {
                 Clearance::Withdrawn(format!("the order expired at {not_after}, while it was queued"))
             }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
-use std::io::{ErrorKind, Write as _};
+use std::io::{ErrorKind, Read as _, Seek as _, SeekFrom, Write as _};
 use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _, symlink};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
@@ -10,13 +10,17 @@ use std::time::Duration;
 
 use lucia_daemon::failure::{Failure, OrFailed as _};
 use lucia_proto::stacks::files::StackFiles;
+use lucia_proto::stacks::log::LOG_TAIL_MAX;
 use lucia_proto::stacks::names::StackName;
 use nix::sys::signal::{Signal, killpg};
 use nix::unistd::Pid;
 use tokio::time::{Instant, sleep};
 
-use super::outcome::{DeployFailure, FailureCause};
+use super::directory::StackDirectory;
+use super::outcome::{FailureCause, StepFailure};
 use super::project::Project;
+use super::record::SavedTags;
+use crate::docker::project::ServiceContainer;
 use crate::host::command::isolated_command;
 
 const POLL: Duration = Duration::from_millis(10);
@@ -31,7 +35,7 @@ const ROOT_DOCKER_CONFIG: &str = "/root/.docker";
 /// Why a step did not succeed.
 pub(super) enum DeployError {
     /// The revision does not work.
-    Revision(DeployFailure),
+    Revision(StepFailure),
     /// The node does not work, so the step says nothing about the revision.
     Node(Failure),
 }
@@ -46,6 +50,7 @@ impl<E: Into<Failure>> From<E> for DeployError {
 pub(super) struct Compose {
     name: StackName,
     directory: PathBuf,
+    is_adopted: bool,
     state: PathBuf,
 }
 
@@ -73,7 +78,7 @@ impl TemporaryDir {
     }
 
     /// Its modes end up in built images, so they are those of a checkout whatever the umask.
-    fn write(&self, path: &str, bytes: &[u8], is_executable: bool) -> std::io::Result<()> {
+    fn write(&self, path: &Path, bytes: &[u8], is_executable: bool) -> std::io::Result<()> {
         let path = self.0.join(path);
         path.parent().map_or(Ok(()), fs::create_dir_all)?;
         fs::write(&path, bytes)?;
@@ -91,13 +96,28 @@ impl Drop for TemporaryDir {
 }
 
 impl Compose {
-    pub(super) fn new(name: &StackName, directory: &Path, state: &Path) -> Self {
-        Self { name: name.clone(), directory: directory.to_owned(), state: state.to_owned() }
+    pub(super) fn new(name: &StackName, directory: &StackDirectory) -> Self {
+        let (state, is_adopted) = (directory.state_dir().path().to_owned(), directory.is_adopted());
+        Self { name: name.clone(), directory: directory.path().to_owned(), is_adopted, state }
     }
 
     /// Starts the log of a new deploy.
     pub(super) fn clear_log(&self) {
         let _ = fs::remove_file(self.state.join("deploy.log"));
+    }
+
+    /// Returns the end of the log, unless it is empty.
+    pub(super) fn read_log(&self) -> Option<Vec<u8>> {
+        let (mut log, mut tail) = (File::open(self.state.join("deploy.log")).ok()?, Vec::new());
+        log.seek(SeekFrom::Start(log.metadata().ok()?.len().saturating_sub(LOG_TAIL_MAX as u64))).ok()?;
+        log.take(LOG_TAIL_MAX as u64).read_to_end(&mut tail).ok().filter(|length| *length > 0).map(|_| tail)
+    }
+
+    /// Removes the copies of the project and its `.env` that the last start has left.
+    pub(super) fn remove_project_files(&self) {
+        for name in ["project.json", "project.env"] {
+            let _ = fs::remove_file(self.state.join(name));
+        }
     }
 
     /// Adds a line to the log, if there is room for it.
@@ -109,35 +129,60 @@ impl Compose {
         File::options().create(true).append(true).mode(0o600).open(self.state.join("deploy.log"))
     }
 
-    /// Resolves the project from a copy of its files, and pulls and builds its images. Touches no container.
-    pub(super) async fn prepare(&self, files: &StackFiles, update_images: bool) -> Result<Project, DeployError> {
-        // Beside the stack's directory, so that `..` means the same in both.
-        let copy = TemporaryDir::create(self.directory.with_file_name(format!(".copy-{}", self.name)))?;
-        files.iter().try_for_each(|(path, file)| copy.write(path.as_str(), &file.bytes, file.is_executable))?;
+    /// Resolves the project from a copy of its files, and pulls and builds its images. Touches no container, and moves no
+    /// tag before it has called `save_tags`.
+    pub(super) async fn prepare(
+        &self,
+        files: &StackFiles,
+        update_images: bool,
+        save_tags: impl FnOnce(&SavedTags) -> Result<(), Failure>,
+    ) -> Result<Project, DeployError> {
+        // `..` must mean the same in the copy, and only root may write to it. So the copy of an adopted directory has that
+        // directory's whole path below our own, and any other is beside the stack's directory.
+        let (top, original) = if self.is_adopted {
+            (TemporaryDir::create(self.state.join("copy"))?, Path::new(""))
+        } else {
+            (TemporaryDir::create(self.directory.with_file_name(format!(".copy-{}", self.name)))?, &*self.directory)
+        };
+        let inner = self.is_adopted.then(|| self.directory.strip_prefix("/")).transpose()?;
+        let copy = inner.map_or_else(|| top.0.clone(), |inner| top.0.join(inner));
+        for (path, file) in files.iter() {
+            top.write(&copy.join(path.as_str()), &file.bytes, file.is_executable)?;
+        }
         let docker_config = self.write_docker_config(files)?;
         let in_copy = |arguments: &[&str]| {
             let mut command = self.docker(&["compose", "--project-name", self.name.as_str()]);
             command
                 .args(arguments)
-                .current_dir(&copy.0)
-                .env("PWD", &copy.0)
+                .current_dir(&copy)
+                .env("PWD", &copy)
                 .envs(docker_config.iter().map(|dir| ("DOCKER_CONFIG", &dir.0)));
             command
         };
-        let project = self.resolve(in_copy(&["config", "--format", "json"]), &copy.0).await?;
+        let project = self.resolve(in_copy(&["config", "--format", "json"]), &top.0, original).await?;
+
+        let (mut saved, mut to_pull) = (SavedTags::default(), Vec::new());
+        for (name, service) in &project.services {
+            if service.is_built() {
+                for tag in service.built_tags(self.name.as_str(), name) {
+                    saved.tags.insert(tag.clone(), self.image_id(&tag).await?);
+                }
+            } else if let Some(image) = project.image_to_pull(service) {
+                match self.image_id(image).await? {
+                    Some(_) if !update_images && !service.is_always_pulled() => continue,
+                    Some(id) if !image.contains('@') => drop(saved.tags.insert(image.to_owned(), Some(id))),
+                    // The next deploy would pull the same, so it may stay.
+                    Some(_) | None => {}
+                }
+                to_pull.push(name);
+            }
+        }
+        save_tags(&saved)?;
 
         let deadline = Instant::now() + IMAGES_LIMIT;
-        for (name, service) in &project.services {
-            if let Some(image) = project.image_to_pull(service)
-                && (update_images || service.is_always_pulled() || !self.has_image(image).await?)
-            {
-                self.run(
-                    in_copy(&["pull", "--quiet", "--", name]),
-                    deadline,
-                    FailureCause::Pull.in_service(name, None),
-                )
+        for name in to_pull {
+            self.run(in_copy(&["pull", "--quiet", "--", name]), deadline, FailureCause::Pull.in_service(name, None))
                 .await?;
-            }
         }
         let build: &[&str] = if update_images { &["build", "--pull", "--"] } else { &["build", "--"] };
         for (name, _) in project.services.iter().filter(|(_, service)| service.is_built()) {
@@ -150,13 +195,13 @@ impl Compose {
     fn write_docker_config(&self, files: &StackFiles) -> std::io::Result<Option<TemporaryDir>> {
         let Some(config) = files.get(".docker/config.json") else { return Ok(None) };
         let dir = TemporaryDir::create(self.state.join("docker"))?;
-        dir.write("config.json", &config.bytes, false)?;
+        dir.write(Path::new("config.json"), &config.bytes, false)?;
         // Root may have installed Compose there.
         symlink(Path::new(ROOT_DOCKER_CONFIG).join("cli-plugins"), dir.0.join("cli-plugins"))?;
         Ok(Some(dir))
     }
 
-    async fn resolve(&self, mut config: Command, copy: &Path) -> Result<Project, DeployError> {
+    async fn resolve(&self, mut config: Command, copy: &Path, original: &Path) -> Result<Project, DeployError> {
         let output_dir = TemporaryDir::create(self.state.join("output"))?;
         let output = output_dir.0.join("project.json");
         config.stdout(File::create(&output)?);
@@ -164,7 +209,7 @@ impl Compose {
         if String::from_utf8_lossy(&fs::read(self.state.join("deploy.log"))?).contains(UNSET_VARIABLE) {
             return Err(DeployError::Revision(FailureCause::MissingVariable.into()));
         }
-        let project = Project::parse(&fs::read_to_string(&output)?, copy, &self.directory);
+        let project = Project::parse(&fs::read_to_string(&output)?, copy, original);
         let Some(project) = project.filter(|project| !project.services.is_empty()) else {
             return Err(DeployError::Revision(FailureCause::Config.into()));
         };
@@ -176,10 +221,38 @@ impl Compose {
         Ok(project)
     }
 
-    async fn has_image(&self, image: &str) -> Result<bool, Failure> {
-        let mut inspect = self.docker(&["image", "inspect", "--", image]);
-        inspect.stdout(Stdio::null()).stderr(Stdio::null());
-        Ok(wait_for_exit(inspect, Instant::now() + COMMAND_LIMIT).await? == Some(0))
+    async fn image_id(&self, image: &str) -> Result<Option<String>, Failure> {
+        let output_dir = TemporaryDir::create(self.state.join("output"))?;
+        let (output, mut inspect) =
+            (output_dir.0.join("id"), self.docker(&["image", "inspect", "--format", "{{.Id}}", "--", image]));
+        inspect.stdout(File::create(&output)?).stderr(Stdio::null());
+        let exists = wait_for_exit(inspect, Instant::now() + COMMAND_LIMIT).await? == Some(0);
+        Ok(Some(fs::read_to_string(output)?.trim().to_owned()).filter(|_| exists))
+    }
+
+    /// Adds what a container and its health check last printed to the log.
+    pub(super) async fn log_container_output(&self, container: &ServiceContainer) {
+        let health = "{{with .State.Health}}{{range .Log}}Health check, exit code {{.ExitCode}}: {{println .Output}}{{end}}{{end}}";
+        self.log(&format!("The last output of service {}:", container.config.labels.service));
+        for command in [["logs", "--tail", "20"], ["inspect", "--format", health]] {
+            // Some logging drivers cannot be read.
+            let _ = self
+                .control_containers(&command, std::slice::from_ref(container), Instant::now() + COMMAND_LIMIT)
+                .await;
+        }
+    }
+
+    /// Removes a name from its image, if it has one.
+    pub(super) async fn untag_image(&self, name: &str) {
+        let mut untag = self.docker(&["image", "rm", "--no-prune", "--", name]);
+        untag.stdout(Stdio::null()).stderr(Stdio::null());
+        let _ = wait_for_exit(untag, Instant::now() + COMMAND_LIMIT).await;
+    }
+
+    /// Deletes a volume, unless a container uses it.
+    pub(super) async fn delete_volume(&self, name: &str, deadline: Instant) -> Result<(), DeployError> {
+        self.run(self.docker(&["volume", "rm", "--", name]), deadline, FailureCause::Volume(name.to_owned()).into())
+            .await
     }
 
     /// Points a name at the image that it had before.
@@ -188,17 +261,25 @@ impl Compose {
         self.run(tag, Instant::now() + COMMAND_LIMIT, FailureCause::RestoreImage.into()).await
     }
 
-    /// Runs `docker stop` or `docker rm`. Neither removes a volume.
+    /// Runs a command such as `docker stop` on these containers, if there are any.
     pub(super) async fn control_containers(
         &self,
-        verb: &str,
-        ids: &[&str],
+        command: &[&str],
+        containers: &[ServiceContainer],
         deadline: Instant,
     ) -> Result<(), DeployError> {
-        if ids.is_empty() {
+        if containers.is_empty() {
             return Ok(());
         }
-        self.run(self.docker(&[&[verb, "--"], ids].concat()), deadline, FailureCause::Start.into()).await
+        let mut command = self.docker(command);
+        command.arg("--").args(containers.iter().map(|container| container.id.as_str()));
+        self.run(command, deadline, FailureCause::Start.into()).await
+    }
+
+    /// Runs `docker compose stop` or `down`, which find the project by its labels and read no file.
+    pub(super) async fn control_project(&self, command: &[&str], deadline: Instant) -> Result<(), DeployError> {
+        let command = self.docker(&[&["compose", "--project-name", self.name.as_str()], command].concat());
+        self.run(command, deadline, FailureCause::Stop.into()).await
     }
 
     /// Starts the project, with new containers for the services in `recreate`. `env` is its `.env`, for secrets that come from there.
@@ -236,7 +317,7 @@ impl Compose {
         command
     }
 
-    async fn run(&self, mut command: Command, deadline: Instant, failure: DeployFailure) -> Result<(), DeployError> {
+    async fn run(&self, mut command: Command, deadline: Instant, failure: StepFailure) -> Result<(), DeployError> {
         command.stdout(self.open_log()?);
         self.run_logging_errors(command, deadline, failure).await
     }
@@ -245,12 +326,12 @@ impl Compose {
         &self,
         mut command: Command,
         deadline: Instant,
-        failure: DeployFailure,
+        failure: StepFailure,
     ) -> Result<(), DeployError> {
         command.stderr(self.open_log()?);
         match wait_for_exit(command, deadline).await? {
             Some(0) => Ok(()),
-            exit_code => Err(DeployError::Revision(DeployFailure { exit_code, ..failure })),
+            exit_code => Err(DeployError::Revision(StepFailure { exit_code, ..failure })),
         }
     }
 }

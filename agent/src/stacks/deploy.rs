@@ -9,89 +9,31 @@ use std::time::Duration;
 
 use lucia_daemon::clock::shortened_for_tests;
 use lucia_daemon::failure::{Failure, OrFailed as _};
-use lucia_durable::{FileName, FileRules, FormatVersion};
-use lucia_proto::base::bounded::Version;
 use lucia_proto::base::bytes::Base64;
 use lucia_proto::base::digest::Digest;
-use lucia_proto::base::limits::STACK_BYTES_MAX;
+use lucia_proto::base::time::UnixTime;
 use lucia_proto::stacks::files::StackFiles;
 use lucia_proto::stacks::names::StackName;
-use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::compose::{Compose, DeployError};
-use super::directory::{FilePlan, FilePlanError, StackDirectory};
+use super::directory::{FilePlan, FilePlanError, Overwrite, StackDirectory, is_adopted_by_another};
 use super::health::{StackHealth, assess};
-use super::outcome::{DeployFailure, DeployOutcome, FailureCause};
+use super::outcome::{FailureCause, StackOutcome, StepFailure};
 use super::project::Project;
+use super::record::{Attempt, DatedOrder, DeployOptions, DeployPhase, Revision, SavedTags, StackRecord, TargetState};
 use crate::docker::DockerClient;
 use crate::docker::project::ServiceContainer;
 use crate::host::error_chain;
 use crate::host::root::Root;
 
-const RECORD: &str = "deploy.json";
-/// Two resolved projects, each with its `.env`.
-const RECORD_MAX: usize = 4 * STACK_BYTES_MAX;
 /// How long all services must work without a restart.
 const STABLE_FOR: Duration = Duration::from_secs(10);
 const HEALTH_POLL: Duration = Duration::from_millis(250);
+/// Added while a service is failing, because each look then reads the node's orders.
+const FAILING_POLL: Duration = Duration::from_millis(750);
 const DOCKER_LIMIT: Duration = Duration::from_secs(30);
-const DOCKER_DOWN: &str = "Docker is not running; start it with: systemctl start docker";
-const COMPOSE_FILES: [&str; 4] = ["compose.yaml", "compose.yml", "docker-compose.yaml", "docker-compose.yml"];
-
-/// What an owner chooses for one deploy.
-#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-#[serde(deny_unknown_fields, rename_all = "camelCase")]
-pub struct DeployOptions {
-    /// Seconds until the services must work, from their start. A rollback gets as long again.
-    pub timeout_seconds: u32,
-    /// Whether a revision that fails is rolled back.
-    pub roll_back: bool,
-    /// Whether a file that both the node and the revision have changed is replaced.
-    pub overwrite: bool,
-    /// Whether images that the node has already are pulled again.
-    pub update_images: bool,
-}
-
-/// `deploy.json`.
-#[derive(Clone, Default, Serialize, Deserialize)]
-#[serde(deny_unknown_fields, rename_all = "camelCase")]
-struct DeployRecord {
-    schema_version: Version<1>,
-    current: Option<Revision>,
-    attempt: Option<Attempt>,
-    /// Services that may still have old files mounted, because the last deploy did not end with healthy services.
-    recreate: BTreeSet<String>,
-}
-
-#[derive(Clone, Serialize, Deserialize)]
-#[serde(deny_unknown_fields, rename_all = "camelCase")]
-struct Revision {
-    /// The SHA-256 of its archive.
-    id: Digest,
-    project: Project,
-    env: Base64<STACK_BYTES_MAX>,
-    /// Each image name with the id that it had when the revision became healthy; absent if it never did.
-    healthy_images: Option<BTreeMap<String, String>>,
-}
-
-#[derive(Clone, Serialize, Deserialize)]
-#[serde(deny_unknown_fields, rename_all = "camelCase")]
-struct Attempt {
-    revision: Revision,
-    options: DeployOptions,
-    /// The services that need new containers, on the way forward as on the way back.
-    recreate: BTreeSet<String>,
-    phase: DeployPhase,
-}
-
-#[derive(Clone, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-enum DeployPhase {
-    Writing,
-    Starting,
-    RollingBack(DeployFailure),
-}
+const DOCKER_DOWN: &str = "Docker is not running; start it on the node with systemctl start docker, or install it with luciactl stack install-runtime";
 
 /// One stack on this node, locked against other processes.
 ///
@@ -99,18 +41,30 @@ enum DeployPhase {
 pub struct Stack {
     root: Root,
     name: StackName,
-    directory: StackDirectory,
-    compose: Compose,
-    record: DeployRecord,
+    pub(super) directory: StackDirectory,
+    pub(super) compose: Compose,
+    pub(super) record: StackRecord,
+    has_later_order: Box<dyn Fn() -> bool + Send + Sync>,
 }
 
 impl Stack {
     /// Opens a stack, and creates its directory if it is new.
     pub fn open(root: &Root, name: &StackName) -> Result<Self, Failure> {
         let directory = StackDirectory::open(root, name)?;
-        let record = read_record(&directory)?;
-        let compose = Compose::new(name, directory.path(), directory.state_dir().path());
-        Ok(Self { root: root.clone(), name: name.clone(), directory, compose, record })
+        let (record, compose) = (StackRecord::read(directory.state_dir())?, Compose::new(name, &directory));
+        Ok(Self {
+            root: root.clone(),
+            name: name.clone(),
+            directory,
+            compose,
+            record,
+            has_later_order: Box::new(|| false),
+        })
+    }
+
+    /// Makes a deploy give up on a failing service as soon as this returns true, instead of at its timeout.
+    pub fn give_way_when(&mut self, has_later_order: impl Fn() -> bool + Send + Sync + 'static) {
+        self.has_later_order = Box::new(has_later_order);
     }
 
     /// Returns the revision that the last finished deploy has left in place.
@@ -119,26 +73,183 @@ impl Stack {
         self.record.current.as_ref().map(|current| current.id)
     }
 
-    /// Deploys a revision whose archive has the SHA-256 `id`, after finishing a deploy that was interrupted.
+    /// Returns the revision that the node had before this date, and whether that is still the current one.
+    #[must_use]
+    pub fn revision_before(&self, date: UnixTime) -> Option<(Digest, bool)> {
+        let (current, previous) = (self.record.current.iter(), self.record.previous.iter());
+        let mut revisions = current.map(|it| (it, true)).chain(previous.map(|it| (it, false)));
+        revisions.find(|(revision, _)| revision.order.signed_at < date).map(|(it, is_current)| (it.id, is_current))
+    }
+
+    /// Returns whether a deploy has begun to change files or containers, and has not ended.
+    #[must_use]
+    pub const fn is_interrupted(&self) -> bool {
+        self.record.attempt.is_some()
+    }
+
+    /// Returns how this order has ended, if it is the last one that did.
+    #[must_use]
+    pub fn outcome_of(&self, order: DatedOrder) -> Option<StackOutcome> {
+        self.record.last_order.clone().filter(|(id, _)| *id == order.id).map(|(_, outcome)| outcome)
+    }
+
+    /// Keeps a revision's archive for an update or a rollback.
+    pub fn store_archive(&self, id: Digest, bytes: &[u8]) -> Result<(), Failure> {
+        self.directory.store_archive(id, bytes)
+    }
+
+    /// Returns an archive that was kept, and that still has its hash.
+    pub fn read_archive(&self, id: Digest) -> Result<Vec<u8>, Failure> {
+        self.directory.read_archive(id)
+    }
+
+    /// Starts the log of a new order.
+    pub fn clear_log(&self) {
+        self.compose.clear_log();
+    }
+
+    /// Returns the end of what Compose has printed for the last order, which can quote secrets.
+    #[must_use]
+    pub fn read_log(&self) -> Option<Vec<u8>> {
+        self.compose.read_log()
+    }
+
+    /// Returns the running services that Docker will not start after a reboot.
+    pub async fn services_without_restart_policy(&self) -> Vec<String> {
+        let mut containers = self.containers().await.unwrap_or_default();
+        containers
+            .retain(|one| one.state.status == "running" && matches!(&*one.host_config.restart_policy.name, "" | "no"));
+        let services: BTreeSet<_> = containers.into_iter().map(|container| container.config.labels.service).collect();
+        services.into_iter().collect()
+    }
+
+    /// Deploys a revision whose archive has the SHA-256 `id`. `commit` is called before any file or container changes.
     pub async fn deploy(
         &mut self,
+        order: DatedOrder,
         id: Digest,
         files: &StackFiles,
         options: DeployOptions,
-    ) -> Result<DeployOutcome, Failure> {
-        self.resume().await?;
-        self.compose.clear_log();
+        commit: impl FnOnce() -> Result<(), Failure>,
+    ) -> Result<StackOutcome, Failure> {
+        self.begin_order().await?;
         let (project, plan) = match self.prepare(files, options).await {
             Ok(prepared) => prepared,
-            Err(error) => return Ok(DeployOutcome::NotStarted(self.classify_error(error).await?)),
+            Err(error) => {
+                let failure = self.classify_error(error).await?;
+                self.restore_tags().await?;
+                return Ok(self.fail(order, failure));
+            }
         };
+        if let Err(withdrawn) = commit() {
+            self.restore_tags().await?;
+            return Err(withdrawn);
+        }
         let env = files.get(".env").map(|env| Base64::truncated(&env.bytes)).unwrap_or_default();
-        let revision = Revision { id, project, env, healthy_images: None };
+        self.switch_to(order, Revision { id, order, project, env, healthy_images: None }, plan, options).await
+    }
+
+    /// Like [`Self::deploy`], for the previous revision with the images that it had. `files` are that revision's.
+    pub async fn deploy_previous(
+        &mut self,
+        order: DatedOrder,
+        files: &StackFiles,
+        options: DeployOptions,
+        commit: impl FnOnce() -> Result<(), Failure>,
+    ) -> Result<StackOutcome, Failure> {
+        self.begin_order().await?;
+        let Some(previous) = self.record.previous.clone() else {
+            return Ok(self.fail(order, FailureCause::NoPreviousRevision));
+        };
+        if self.has_foreign_project().await? {
+            return Ok(self.fail(order, self.foreign_project_cause()));
+        }
+        match self.plan_files(files, options) {
+            Ok(plan) => {
+                commit()?;
+                self.switch_to(order, previous, plan, options).await
+            }
+            Err(error) => Ok(self.fail(order, self.classify_error(error).await?)),
+        }
+    }
+
+    /// Finishes a deploy that was interrupted, if there is one.
+    pub async fn resume(&mut self) -> Result<Option<StackOutcome>, Failure> {
+        match (self.record.attempt.clone(), self.record.target) {
+            (Some(attempt), _) => return self.finish(attempt).await.map(Some),
+            // Root has removed a damaged record, or a removal was cut off and will be repeated.
+            (None, TargetState::NotDeployed | TargetState::Removed) => self.directory.abort()?,
+            // An attempt is saved before its change begins and cleared after that is undone, so an open change has won.
+            (None, TargetState::Running | TargetState::Stopped) => self.directory.commit()?,
+        }
+        Ok(None)
+    }
+
+    /// Ends an order that has changed no container. On a full disk, only its job reports that.
+    pub fn fail(&mut self, order: DatedOrder, failure: impl Into<StepFailure>) -> StackOutcome {
+        self.end_with(order, StackOutcome::NotStarted(failure.into()))
+    }
+
+    pub(super) fn end_with(&mut self, order: DatedOrder, outcome: StackOutcome) -> StackOutcome {
+        let _ = self.save(StackRecord { last_order: Some((order.id, outcome.clone())), ..self.record.clone() });
+        outcome
+    }
+
+    /// Ends an order that has nothing to do, so that the failure of an earlier one is no longer reported.
+    pub fn leave_unchanged(&mut self, order: DatedOrder) -> Result<StackOutcome, Failure> {
+        self.save(StackRecord { last_order: Some((order.id, StackOutcome::Unchanged)), ..self.record.clone() })?;
+        Ok(StackOutcome::Unchanged)
+    }
+
+    pub(super) async fn begin_order(&mut self) -> Result<(), Failure> {
+        self.resume().await?;
+        self.clear_log();
+        self.restore_tags().await?;
+        // A project whose adoption has failed is still someone else's, and a removed stack still has its data.
+        if self.record.target == TargetState::NotDeployed {
+            self.move_to(None)?;
+            if self.record.started_at.is_some() {
+                self.save(StackRecord { target: TargetState::Removed, ..self.record.clone() })?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Undoes the pulls and builds of a deploy that has not started its revision. Another would start those images.
+    pub async fn restore_tags(&self) -> Result<(), Failure> {
+        let Some(saved) = SavedTags::read(self.directory.state_dir())?.filter(|_| !self.is_interrupted()) else {
+            return Ok(());
+        };
+        self.containers().await?;
+        for (tag, id) in &saved.tags {
+            match id {
+                Some(id) if self.compose.tag_image(id, tag).await.is_ok() => {}
+                _ => self.compose.untag_image(tag).await,
+            }
+        }
+        // Those commands also fail if Docker has stopped.
+        self.containers().await?;
+        SavedTags::remove(self.directory.state_dir())
+    }
+
+    fn move_to(&mut self, adopted: Option<&str>) -> Result<(), Failure> {
+        self.directory.set_adopted(adopted)?;
+        self.compose = Compose::new(&self.name, &self.directory);
+        Ok(())
+    }
+
+    async fn switch_to(
+        &mut self,
+        order: DatedOrder,
+        revision: Revision,
+        plan: FilePlan,
+        options: DeployOptions,
+    ) -> Result<StackOutcome, Failure> {
         let previous = &self.record.current.as_ref().unwrap_or(&revision).project;
         let changed = plan.changed_paths().cloned().collect();
         let users = revision.project.services_to_recreate(previous, self.directory.path(), &changed);
         let recreate = users.into_iter().map(str::to_owned).chain(self.record.recreate.clone()).collect();
-        let attempt = Attempt { revision, options, recreate, phase: DeployPhase::Writing };
+        let attempt = Attempt { order, revision, options, recreate, phase: DeployPhase::Writing };
         self.save_attempt(&attempt)?;
         if let Err(error) = self.directory.begin(plan) {
             self.compose.log(&error_chain(&*error));
@@ -146,44 +257,60 @@ impl Stack {
         self.finish(attempt).await
     }
 
-    /// Finishes a deploy that was interrupted, if there is one.
-    pub async fn resume(&mut self) -> Result<Option<DeployOutcome>, Failure> {
-        match (self.record.attempt.clone(), &self.record.current) {
-            (Some(attempt), _) => return self.finish(attempt).await.map(Some),
-            // An attempt is saved before its change begins and cleared after that is undone, so an open change has won.
-            (None, Some(_)) => self.directory.commit()?,
-            // Root has removed a damaged record.
-            (None, None) => self.directory.abort()?,
-        }
-        Ok(None)
+    fn plan_files(&self, files: &StackFiles, options: DeployOptions) -> Result<FilePlan, DeployError> {
+        let overwrite = match (options.overwrite, options.adopt && self.directory.is_adopted()) {
+            (false, _) => Overwrite::Nothing,
+            (true, false) => Overwrite::Changed,
+            (true, true) => Overwrite::Adopted,
+        };
+        self.directory.plan(files, overwrite).map_err(|error| match error {
+            FilePlanError::Conflicts(conflicts) => DeployError::Revision(FailureCause::Conflicts(conflicts).into()),
+            FilePlanError::Failed(error) => DeployError::Node(error),
+        })
     }
 
-    async fn prepare(&self, files: &StackFiles, options: DeployOptions) -> Result<(Project, FilePlan), DeployError> {
+    async fn prepare(
+        &mut self,
+        files: &StackFiles,
+        options: DeployOptions,
+    ) -> Result<(Project, FilePlan), DeployError> {
         let refuse = |cause: FailureCause| DeployError::Revision(cause.into());
-        let plan = || {
-            self.directory.plan(files, options.overwrite).map_err(|error| match error {
-                FilePlanError::Conflicts(conflicts) => refuse(FailureCause::Conflicts(conflicts)),
-                FilePlanError::Failed(error) => DeployError::Node(error),
-            })
-        };
-        if self.is_name_taken().await? {
-            return Err(refuse(FailureCause::OtherProject));
+        if self.has_foreign_project().await? {
+            if !options.adopt || self.record.current.is_some() {
+                return Err(refuse(self.foreign_project_cause()));
+            }
+            self.adopt_project().await?;
         }
-        if !has_compose_file(files) {
+        if !files.has_compose_file() {
             self.compose.log("The stack has no compose.yaml.");
             return Err(refuse(FailureCause::Config));
         }
         // A conflict should not wait for a long build, and the plan should not be as old as one.
-        plan()?;
-        let prepared = self.compose.prepare(files, options.update_images).await;
-        if let Err(DeployError::Revision(DeployFailure { cause: FailureCause::Pull | FailureCause::Build, .. })) =
-            prepared
-            && let Some(current) = &self.record.current
+        self.plan_files(files, options)?;
+        let save_tags = |saved: &SavedTags| saved.write(self.directory.state_dir());
+        let project = self.compose.prepare(files, options.update_images, save_tags).await?;
+        Ok((project, self.plan_files(files, options)?))
+    }
+
+    /// Moves the stack to where the project's containers were started. Without containers, it only gets the volumes.
+    async fn adopt_project(&mut self) -> Result<(), DeployError> {
+        let containers = self.containers().await?;
+        let mut directories: BTreeSet<_> = containers.into_iter().map(|one| one.config.labels.directory).collect();
+        self.save(StackRecord { target: TargetState::NotDeployed, ..self.record.clone() })?;
+        let directory = directories.pop_first();
+        // Compose would escape these, and two stacks must not share a directory.
+        let is_unusable = |path: &String| {
+            path.contains(['$', '"', '\\'])
+                || Path::new(path).starts_with(self.root.stacks())
+                || is_adopted_by_another(&self.root, &self.name, path)
+        };
+        let is_refused = !directories.is_empty() || directory.as_ref().is_some_and(is_unusable);
+        if is_refused
+            || self.move_to(directory.as_deref()).inspect_err(|why| self.compose.log(&error_chain(&**why))).is_err()
         {
-            // Otherwise the next deploy would start the images that this one got before it failed.
-            let _ = self.restore_images(current).await;
+            return Err(DeployError::Revision(FailureCause::Adopt.into()));
         }
-        Ok((prepared?, plan()?))
+        Ok(())
     }
 
     async fn restore_images(&self, revision: &Revision) -> Result<(), DeployError> {
@@ -193,55 +320,74 @@ impl Stack {
         Ok(())
     }
 
-    async fn is_name_taken(&self) -> Result<bool, Failure> {
+    pub(super) async fn has_foreign_project(&self) -> Result<bool, Failure> {
         let containers = self.containers().await?;
         let is_ours =
             |container: &ServiceContainer| Path::new(&container.config.labels.directory) == self.directory.path();
-        if !containers.is_empty() || self.record.current.is_some() {
+        if !containers.is_empty() || self.record.target != TargetState::NotDeployed {
             return Ok(!containers.iter().all(is_ours));
         }
-        self.query_docker(async |docker| docker.has_project_volumes(&self.name).await).await
+        Ok(!self.volumes().await?.is_empty())
     }
 
-    async fn finish(&mut self, mut attempt: Attempt) -> Result<DeployOutcome, Failure> {
+    pub(super) async fn volumes(&self) -> Result<Vec<String>, Failure> {
+        self.query_docker(async |docker| docker.project_volumes(&self.name).await).await
+    }
+
+    /// Only a stack without a revision can adopt a project.
+    pub(super) const fn foreign_project_cause(&self) -> FailureCause {
+        if self.record.current.is_some() { FailureCause::OtherContainers } else { FailureCause::OtherProject }
+    }
+
+    pub(super) async fn finish(&mut self, mut attempt: Attempt) -> Result<StackOutcome, Failure> {
         loop {
             attempt.phase = match attempt.phase.clone() {
                 DeployPhase::Writing if self.write_files() => DeployPhase::Starting,
                 DeployPhase::Writing => {
                     self.directory.abort()?;
-                    self.save(DeployRecord { attempt: None, ..self.record.clone() })?;
-                    return Ok(DeployOutcome::NotStarted(FailureCause::Files.into()));
+                    let outcome = StackOutcome::NotStarted(FailureCause::Files.into());
+                    let last_order = Some((attempt.order.id, outcome.clone()));
+                    self.save(StackRecord { attempt: None, last_order, ..self.record.clone() })?;
+                    return Ok(outcome);
                 }
                 DeployPhase::Starting => {
-                    let failure = match self.start(&attempt.revision, &attempt).await {
+                    SavedTags::remove(self.directory.state_dir())?;
+                    let failure = match self.run_revision(&attempt.revision, &attempt).await {
                         Ok(images) => {
-                            let revision = Revision { healthy_images: Some(images), ..attempt.revision };
-                            self.settle_on(revision, BTreeSet::new()).await?;
-                            return Ok(DeployOutcome::Healthy);
+                            let revision = Revision { healthy_images: Some(images), ..attempt.revision.clone() };
+                            return self.finish_attempt(revision, &attempt, StackOutcome::Healthy).await;
                         }
                         Err(error) => self.classify_error(error).await?,
                     };
+                    self.log_service_output(&failure).await?;
                     if self.rollback_target(&attempt).is_none() {
-                        self.settle_on(attempt.revision, attempt.recreate).await?;
-                        return Ok(DeployOutcome::Failed(failure));
+                        return self
+                            .finish_attempt(attempt.revision.clone(), &attempt, StackOutcome::Failed(failure))
+                            .await;
                     }
                     DeployPhase::RollingBack(failure)
                 }
                 DeployPhase::RollingBack(failure) => {
                     let previous = self.rollback_target(&attempt).unwrap_or(&attempt.revision).clone();
-                    let (outcome, recreate) = match self.roll_back(&previous, &attempt).await {
-                        Ok(()) => (DeployOutcome::RolledBack(failure), BTreeSet::new()),
-                        Err(error) => (
-                            DeployOutcome::RollbackFailed(failure, self.classify_error(error).await?),
-                            attempt.recreate,
-                        ),
+                    let outcome = match self.roll_back(&previous, &attempt).await {
+                        Ok(()) => StackOutcome::RolledBack(failure),
+                        Err(error) => StackOutcome::RollbackFailed(failure, self.classify_error(error).await?),
                     };
-                    self.settle_on(previous, recreate).await?;
-                    return Ok(outcome);
+                    return self.finish_attempt(previous, &attempt, outcome).await;
                 }
             };
             self.save_attempt(&attempt)?;
         }
+    }
+
+    /// A rollback replaces the container, and its log with it.
+    async fn log_service_output(&self, failure: &StepFailure) -> Result<(), Failure> {
+        let Some(service) = &failure.service else { return Ok(()) };
+        let containers = self.containers().await?;
+        if let Some(container) = containers.iter().find(|one| one.config.labels.service == service.as_str()) {
+            self.compose.log_container_output(container).await;
+        }
+        Ok(())
     }
 
     fn write_files(&self) -> bool {
@@ -257,9 +403,8 @@ impl Stack {
         self.compose.log("Rolling back.");
         let unrestored = self.directory.roll_back()?;
         unrestored.iter().for_each(|error| self.compose.log(&error_chain(&**error)));
-        self.restore_images(previous).await?;
         // The services may well run without those files.
-        let started = self.start(previous, attempt).await;
+        let started = self.run_revision(previous, attempt).await;
         match started {
             Err(DeployError::Node(error)) => Err(DeployError::Node(error)),
             _ if !unrestored.is_empty() => Err(DeployError::Revision(FailureCause::Files.into())),
@@ -268,9 +413,15 @@ impl Stack {
     }
 
     /// Starts a revision, waits until it is healthy, and returns its images.
-    async fn start(&self, revision: &Revision, attempt: &Attempt) -> Result<BTreeMap<String, String>, DeployError> {
+    async fn run_revision(
+        &self,
+        revision: &Revision,
+        attempt: &Attempt,
+    ) -> Result<BTreeMap<String, String>, DeployError> {
         let deadline = Instant::now() + Duration::from_secs(attempt.options.timeout_seconds.into());
         let project = &revision.project;
+        self.restore_images(revision).await?;
+        self.undo_pause_and_stop(project, deadline).await?;
         // They are removed only at the end, since a rollback needs their anonymous volumes.
         self.control_orphans("stop", project, deadline).await?;
         let started = self.compose.up(project, &revision.env, &attempt.recreate, deadline).await;
@@ -283,7 +434,8 @@ impl Stack {
             }));
         }
         started?;
-        let containers = self.wait_until_healthy(project, deadline).await?;
+        let containers =
+            self.wait_until_healthy(project, deadline, matches!(attempt.phase, DeployPhase::Starting)).await?;
         // A name with a digest cannot move.
         let can_move = |container: &ServiceContainer| {
             let name = &container.config.image;
@@ -294,14 +446,27 @@ impl Stack {
         Ok(containers.into_iter().filter(can_move).map(|container| (container.config.image, container.image)).collect())
     }
 
+    /// Compose does not start a paused container, and does not notice the restart policy that a stop has changed.
+    async fn undo_pause_and_stop(&self, project: &Project, deadline: Instant) -> Result<(), DeployError> {
+        let mut containers = self.containers().await?;
+        let paused: Vec<_> = containers.iter().filter(|one| one.state.status == "paused").cloned().collect();
+        self.compose.control_containers(&["unpause"], &paused, deadline).await?;
+        containers.retain(|one| {
+            let service = project.services.get(&one.config.labels.service);
+            service.is_some_and(|it| it.restart_policy() == "always") && one.host_config.restart_policy.name != "always"
+        });
+        self.compose.control_containers(&["update", "--restart=always"], &containers, deadline).await
+    }
+
     /// The services must start working by the deadline. The time that they must keep working comes on top.
     async fn wait_until_healthy(
         &self,
         project: &Project,
         deadline: Instant,
+        may_give_way: bool,
     ) -> Result<Vec<ServiceContainer>, DeployError> {
         let stable_for = shortened_for_tests("stack-stable", STABLE_FOR);
-        let (mut stable, mut problem) = (None::<(Vec<String>, Instant)>, DeployFailure::from(FailureCause::Unhealthy));
+        let (mut stable, mut problem) = (None::<(Vec<String>, Instant)>, StepFailure::from(FailureCause::Unhealthy));
         loop {
             let (containers, now) = (self.containers().await?, Instant::now());
             match assess(project, &containers) {
@@ -315,6 +480,12 @@ impl Stack {
                 Some((_, since)) if now >= *since + stable_for => return Ok(containers),
                 Some((_, since)) if *since <= deadline => {}
                 _ if now > deadline => return Err(DeployError::Revision(problem)),
+                None if may_give_way && containers.iter().any(ServiceContainer::is_failing) => {
+                    if (self.has_later_order)() {
+                        return Err(DeployError::Revision(problem));
+                    }
+                    sleep(FAILING_POLL).await;
+                }
                 _ => {}
             }
             sleep(HEALTH_POLL).await;
@@ -322,7 +493,7 @@ impl Stack {
     }
 
     /// Returns a step's failure if Docker was there to run it, and otherwise fails.
-    async fn classify_error(&self, error: DeployError) -> Result<DeployFailure, Failure> {
+    pub(super) async fn classify_error(&self, error: DeployError) -> Result<StepFailure, Failure> {
         match error {
             DeployError::Revision(failure) => self.containers().await.map(|_| failure),
             DeployError::Node(error) => Err(error),
@@ -330,29 +501,44 @@ impl Stack {
     }
 
     /// Ends the attempt with this revision in place.
-    async fn settle_on(&mut self, revision: Revision, recreate: BTreeSet<String>) -> Result<(), Failure> {
+    async fn finish_attempt(
+        &mut self,
+        revision: Revision,
+        attempt: &Attempt,
+        outcome: StackOutcome,
+    ) -> Result<StackOutcome, Failure> {
         let (project, was_healthy) = (revision.project.clone(), revision.healthy_images.is_some());
-        self.save(DeployRecord { current: Some(revision), recreate, ..DeployRecord::default() })?;
+        let is_healthy = matches!(outcome, StackOutcome::Healthy | StackOutcome::RolledBack(_));
+        let mut containers = self.containers().await?;
+        containers.retain(|one| !was_healthy || project.services.contains_key(&one.config.labels.service));
+        self.save(StackRecord {
+            previous: self.record.previous_of(&revision),
+            current: Some(revision),
+            attempt: None,
+            recreate: if is_healthy { BTreeSet::new() } else { attempt.recreate.clone() },
+            target: TargetState::Running,
+            containers: containers.into_iter().map(|one| (one.id, one.config.labels.service)).collect(),
+            last_order: Some((attempt.order.id, outcome.clone())),
+            started_at: self.record.started_at.max(Some(attempt.order.signed_at)),
+            ..StackRecord::default()
+        })?;
         self.directory.commit()?;
         // After a failure the owner may go back to those services, and would miss their anonymous volumes.
         if was_healthy {
             // They are stopped, and the next deploy tries again.
             let _ = self.control_orphans("rm", &project, Instant::now() + DOCKER_LIMIT).await;
         }
-        Ok(())
+        Ok(outcome)
     }
 
-    /// Stops or removes the containers of services that the project does not have.
+    /// Stops or removes the containers of services that the project does not have. Neither removes a volume.
     async fn control_orphans(&self, verb: &str, project: &Project, deadline: Instant) -> Result<(), DeployError> {
-        let containers = self.containers().await?;
-        let orphans =
-            containers.iter().filter(|container| !project.services.contains_key(&container.config.labels.service));
-        self.compose
-            .control_containers(verb, &orphans.map(|orphan| orphan.id.as_str()).collect::<Vec<_>>(), deadline)
-            .await
+        let mut orphans = self.containers().await?;
+        orphans.retain(|container| !project.services.contains_key(&container.config.labels.service));
+        self.compose.control_containers(&[verb], &orphans, deadline).await
     }
 
-    async fn containers(&self) -> Result<Vec<ServiceContainer>, Failure> {
+    pub(super) async fn containers(&self) -> Result<Vec<ServiceContainer>, Failure> {
         self.query_docker(async |docker| docker.service_containers(&self.name).await).await
     }
 
@@ -364,37 +550,19 @@ impl Stack {
         timeout(DOCKER_LIMIT, query(docker)).await.or_failed("Docker does not answer; see: systemctl status docker")?
     }
 
-    fn save_attempt(&mut self, attempt: &Attempt) -> Result<(), Failure> {
-        self.save(DeployRecord { attempt: Some(attempt.clone()), ..self.record.clone() })
+    pub(super) fn save_attempt(&mut self, attempt: &Attempt) -> Result<(), Failure> {
+        self.save(StackRecord { attempt: Some(attempt.clone()), ..self.record.clone() })
     }
 
-    fn save(&mut self, record: DeployRecord) -> Result<(), Failure> {
-        let bytes = serde_json::to_vec(&record)?;
-        if bytes.len() > RECORD_MAX {
-            return Err(Failure::new("the stack's Compose project is too large once its variables are resolved"));
+    pub(super) fn save(&mut self, record: StackRecord) -> Result<(), Failure> {
+        record.write(self.directory.state_dir())?;
+        let attempted = record.attempt.iter().map(|attempt| &attempt.revision);
+        let needed: Vec<_> = record.current.iter().chain(&record.previous).chain(attempted).map(|it| it.id).collect();
+        // An adoption saves before its attempt does.
+        if record.last_order != self.record.last_order {
+            self.directory.prune_archives(&needed);
         }
-        self.directory.state_dir().replace(&FileName::new(RECORD)?, &bytes, 0o600)?;
         self.record = record;
         Ok(())
     }
-}
-
-/// Without one, Compose would look for a project in the directories above.
-fn has_compose_file(files: &StackFiles) -> bool {
-    let env = files.get(".env").map(|env| String::from_utf8_lossy(&env.bytes)).unwrap_or_default();
-    COMPOSE_FILES.iter().any(|name| files.contains_key(*name))
-        || env.lines().any(|line| line.starts_with("COMPOSE_FILE="))
-}
-
-fn read_record(directory: &StackDirectory) -> Result<DeployRecord, Failure> {
-    let (state, name, format) =
-        (directory.state_dir(), FileName::new(RECORD)?, FormatVersion::in_schema_version_field(1));
-    let Some(bytes) = state.read_versioned(&name, RECORD_MAX as u64, FileRules::private(), format)?.into_bytes() else {
-        return Ok(DeployRecord::default());
-    };
-    // The parser's message could quote a secret.
-    serde_json::from_slice(&bytes).map_err(|_| {
-        let path = state.entry_path(&name);
-        Failure::new(format!("{} is damaged. Remove it and deploy again; that deploy cannot roll back", path.display()))
-    })
 }

@@ -5,14 +5,18 @@
 //!   NAME/                         the Compose project; a container that mounts part of it can read that as any user
 //!   .state/NAME/files.json        what deploys wrote, and the open change
 //!   .state/NAME/contents/SHA256   both versions of each file in the open change
+//!   .state/NAME/archives/SHA256   the current revision and the previous one, as they were signed
+//!   .state/NAME/originals/PATH    the files that an adoption has overwritten
 //! ```
+//!
+//! An adopted project keeps its own directory in place of `NAME/`.
 //!
 //! A change goes [`StackDirectory::plan`], [`StackDirectory::begin`], [`StackDirectory::apply`], and then
 //! [`StackDirectory::commit`], [`StackDirectory::abort`] or [`StackDirectory::roll_back`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::fs::MetadataExt as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use lucia_daemon::failure::{Failure, OrFailed as _};
@@ -22,7 +26,7 @@ use lucia_durable::{
 use lucia_proto::base::bounded::Version;
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::json;
-use lucia_proto::base::limits::{JSON_DEPTH_MAX, STACK_BYTES_MAX};
+use lucia_proto::base::limits::{JSON_DEPTH_MAX, ORDER_FILE_MAX, STACK_BYTES_MAX};
 use lucia_proto::stacks::files::StackFiles;
 use lucia_proto::stacks::names::{StackName, StackPath};
 use serde::{Deserialize, Serialize};
@@ -31,6 +35,7 @@ use zeroize::Zeroizing;
 use super::file_action::{Conflict, FileAction, FileVersion, OnDisk, decide};
 use crate::host::root::Root;
 
+const STATE: &str = ".state";
 const RECORD: &str = "files.json";
 /// Several times what the most files with the longest paths need.
 const RECORD_MAX: usize = 16 << 20;
@@ -47,6 +52,47 @@ struct FileRecord {
     schema_version: Version<1>,
     deployed: BTreeMap<StackPath, FileVersion>,
     change: Option<FileChange>,
+    /// The directory of an adopted project.
+    adopted: Option<String>,
+}
+
+/// Which of the node's files a plan may replace, although no deploy wrote their contents.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Overwrite {
+    Nothing,
+    /// Those that a deploy wrote, and that were then changed on the node.
+    Changed,
+    /// Also those that an adopted project had before.
+    Adopted,
+}
+
+const MOUNTINFO: &str = "/proc/self/mountinfo";
+
+/// Returns a mount point at or below `directory`, from proc_pid_mountinfo(5).
+fn find_mount_in(mountinfo: &str, directory: &Path) -> Option<String> {
+    let mut points = mountinfo.lines().filter_map(|line| Some(line.split(' ').nth(4)?.replace("\\040", " ")));
+    points.find(|point| Path::new(point).starts_with(directory))
+}
+
+/// Returns the stacks that the node has a record of, by name.
+#[must_use]
+pub fn list_stacks(root: &Root) -> Vec<StackName> {
+    let entries = std::fs::read_dir(root.stacks().join(STATE)).into_iter().flatten().flatten();
+    let mut names: Vec<StackName> = entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok()).collect();
+    names.sort();
+    names
+}
+
+/// Returns whether a stack other than `name` has adopted this directory.
+pub(super) fn is_adopted_by_another(root: &Root, name: &StackName, path: &str) -> bool {
+    let adopted_by = |other: &StackName| {
+        read_record(&PrivateDir::open(&state_path(root, other), DirRules::private()).ok()?).ok()?.adopted
+    };
+    list_stacks(root).iter().filter(|other| *other != name).filter_map(adopted_by).any(|taken| taken == path)
+}
+
+pub(super) fn state_path(root: &Root, name: &StackName) -> PathBuf {
+    root.stacks().join(STATE).join(name.as_str())
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -84,8 +130,8 @@ impl FileState {
     }
 
     /// A replaced file keeps its owner and mode, which its service may have set and may depend on.
-    fn replacing(before: Option<Self>, wanted: FileVersion) -> Self {
-        let (mode, owner) = before.map_or((0o644, None), |before| (before.mode, before.owner));
+    fn replacing(before: Option<Self>, wanted: FileVersion, new_mode: u32) -> Self {
+        let (mode, owner) = before.map_or((new_mode, None), |before| (before.mode, before.owner));
         let mode = if wanted.executable { mode | 0o100 | (mode & 0o044) >> 2 } else { mode & 0o666 };
         Self { sha256: wanted.sha256, mode, owner }
     }
@@ -123,7 +169,10 @@ impl<E: Into<Failure>> From<E> for FilePlanError {
 #[derive(Debug)]
 pub struct StackDirectory {
     tree: FileTree,
+    stacks: PrivateDir,
+    name: FileName,
     state: PrivateDir,
+    archives: PrivateDir,
     contents: PrivateDir,
     record: FileRecord,
     _lock: FileLock,
@@ -134,14 +183,18 @@ impl StackDirectory {
     pub fn open(root: &Root, name: &StackName) -> Result<Self, Failure> {
         let (rules, name) = (DirRules::private(), FileName::new(name.as_str())?);
         let stacks = PrivateDir::create(&root.stacks(), rules)?;
-        let state = stacks.create_subdir(&FileName::hidden(".state")?, rules)?.create_subdir(&name, rules)?;
+        let state = stacks.create_subdir(&FileName::hidden(STATE)?, rules)?.create_subdir(&name, rules)?;
         let lock_path = state.path().join("lock");
         let lock =
             FileLock::acquire(&lock_path, LOCK_WAIT).or_failed(format!("cannot lock {}", lock_path.display()))?;
+        let record = read_record(&state)?;
         let directory = Self {
-            tree: FileTree::create(&stacks, &name)?,
+            tree: open_tree(&stacks, &name, record.adopted.as_deref())?,
             contents: state.create_subdir(&FileName::new("contents")?, rules)?,
-            record: read_record(&state)?,
+            archives: state.create_subdir(&FileName::new("archives")?, rules)?,
+            stacks,
+            name,
+            record,
             state,
             _lock: lock,
         };
@@ -157,6 +210,69 @@ impl StackDirectory {
         self.tree.path()
     }
 
+    /// Returns whether the directory is that of an adopted project.
+    #[must_use]
+    pub const fn is_adopted(&self) -> bool {
+        self.record.adopted.is_some()
+    }
+
+    /// Moves the stack to the directory of an adopted project, or with `None` back to its own.
+    pub(super) fn set_adopted(&mut self, path: Option<&str>) -> Result<(), Failure> {
+        if self.record.adopted.as_deref() != path {
+            let tree = open_tree(&self.stacks, &self.name, path)?;
+            self.save(FileRecord { adopted: path.map(str::to_owned), ..FileRecord::default() })?;
+            self.tree = tree;
+        }
+        Ok(())
+    }
+
+    /// Fails if a disk or a share is mounted in the stack's own directory, because a deletion would go on into it.
+    pub(super) fn require_no_mounts(&self) -> Result<(), Failure> {
+        let Ok(path) = self.stacks.entry_path(&self.name).canonicalize() else { return Ok(()) };
+        let mountinfo = std::fs::read(MOUNTINFO).or_failed(format!("cannot read {MOUNTINFO}"))?;
+        match find_mount_in(&String::from_utf8_lossy(&mountinfo), &path) {
+            Some(point) => {
+                Err(Failure::new(format!("nothing was deleted, because {point} is a mount point; unmount it first")))
+            }
+            None => Ok(()),
+        }
+    }
+
+    /// Deletes the stack's own directory with all that is in it. No container may be using it.
+    pub(super) fn delete_contents(&self) -> Result<(), Failure> {
+        let path = self.stacks.entry_path(&self.name);
+        match std::fs::remove_dir_all(&path) {
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(()),
+            deleted => deleted.or_failed(format!("cannot delete {}", path.display())),
+        }
+    }
+
+    /// Deletes the stack's state, and its own directory if that is empty. Nothing else may be called afterwards.
+    pub(super) fn forget(&self) -> Result<(), Failure> {
+        let _ = std::fs::remove_dir(self.stacks.entry_path(&self.name));
+        std::fs::remove_dir_all(self.state.path()).or_failed(format!("cannot delete {}", self.state.path().display()))
+    }
+
+    pub(super) fn store_archive(&self, id: Digest, bytes: &[u8]) -> Result<(), Failure> {
+        Ok(self.archives.replace(&content_name(&id)?, bytes, PRIVATE)?)
+    }
+
+    pub(super) fn read_archive(&self, id: Digest) -> Result<Vec<u8>, Failure> {
+        let bytes = self.archives.read(&content_name(&id)?, ORDER_FILE_MAX, FileRules::private())?.into_bytes();
+        let missing =
+            || Failure::new("the node's copy of the revision is missing or damaged; deploy the directory again");
+        bytes.filter(|bytes| Digest::of(bytes) == id).ok_or_else(missing)
+    }
+
+    /// Removes all other archives. One that stays is removed after the next order.
+    pub(super) fn prune_archives(&self, wanted: &[Digest]) {
+        let names = self.archives.list(usize::MAX).into_iter().flatten();
+        for name in names.filter(|name| !name.as_str().parse().is_ok_and(|id| wanted.contains(&id))) {
+            let _ = self.archives.remove_if_exists(&name);
+        }
+        let _ = self.archives.remove_pending_files(usize::MAX);
+    }
+
     /// Returns the directory for the stack's other state, which no container has mounted.
     pub(super) const fn state_dir(&self) -> &PrivateDir {
         &self.state
@@ -168,8 +284,8 @@ impl StackDirectory {
         self.record.change.is_some()
     }
 
-    /// Compares a revision with the directory, and changes nothing. `overwrite` resolves [`Conflict::BothChanged`].
-    pub fn plan(&self, files: &StackFiles, overwrite: bool) -> Result<FilePlan, FilePlanError> {
+    /// Compares a revision with the directory, and changes nothing.
+    pub fn plan(&self, files: &StackFiles, overwrite: Overwrite) -> Result<FilePlan, FilePlanError> {
         let wanted = files.iter().map(|(path, file)| (path.clone(), file.into())).collect();
         let mut plan = FilePlan { change: FileChange { wanted, steps: Vec::new() }, contents: BTreeMap::new() };
         let (mut conflicts, mut removed) = (Vec::new(), BTreeSet::new());
@@ -178,7 +294,9 @@ impl StackDirectory {
         for path in dropped.chain(files.keys()) {
             let (on_disk, found) = self.inspect(path, &removed)?;
             let wanted = plan.change.wanted.get(path).copied();
-            match decide(self.record.deployed.get(path).copied(), on_disk, wanted, overwrite) {
+            let adopted = found.as_ref().filter(|_| overwrite == Overwrite::Adopted).map(|(state, _)| state.version());
+            let deployed = self.record.deployed.get(path).copied().or(adopted);
+            match decide(deployed, on_disk, wanted, overwrite != Overwrite::Nothing) {
                 Ok(FileAction::Leave) => continue,
                 Ok(FileAction::Write) => {}
                 Ok(FileAction::Remove) => removed.extend([path.as_str()]),
@@ -188,7 +306,10 @@ impl StackDirectory {
                 }
             }
             let before = found.as_ref().map(|(state, _)| *state);
-            let after = wanted.map(|wanted| FileState::replacing(before, wanted));
+            // Other users may be able to enter an adopted directory.
+            let is_private = self.is_adopted() && files.get(path).is_some_and(|file| file.is_secret);
+            let after =
+                wanted.map(|wanted| FileState::replacing(before, wanted, if is_private { PRIVATE } else { 0o644 }));
             plan.contents.extend(found.map(|(state, bytes)| (state.sha256, bytes)));
             plan.contents.extend(after.zip(files.get(path)).map(|(state, file)| (state.sha256, file.bytes.clone())));
             plan.change.steps.push(FileStep { path: path.clone(), before, after });
@@ -216,6 +337,13 @@ impl StackDirectory {
     pub fn begin(&mut self, plan: FilePlan) -> Result<(), Failure> {
         if self.has_open_change() {
             return Err(Failure::new("the last change of the stack's files is still open"));
+        }
+        // An adoption has no revision to roll back to, so nothing else keeps these.
+        for step in plan.change.steps.iter().filter(|_| self.is_adopted() && self.record.deployed.is_empty()) {
+            if let Some(bytes) = step.before.and_then(|before| plan.contents.get(&before.sha256)) {
+                let originals = FileTree::create(&self.state, &FileName::new("originals")?)?;
+                originals.replace(step.path.as_str(), bytes, PRIVATE, None)?;
+            }
         }
         let named = plan.contents.iter().map(|(sha256, bytes)| Ok((content_name(sha256)?, bytes)));
         let saved = self.contents.replace_all(&named.collect::<Result<Vec<_>, Failure>>()?, PRIVATE);
@@ -313,7 +441,7 @@ impl StackDirectory {
     }
 
     fn finish(&mut self, deployed: BTreeMap<StackPath, FileVersion>) -> Result<(), Failure> {
-        self.save(FileRecord { deployed, ..FileRecord::default() })?;
+        self.save(FileRecord { deployed, change: None, ..self.record.clone() })?;
         self.remove_contents()
     }
 
@@ -347,6 +475,14 @@ fn is_vacant(entry: &TreeEntry, removed: &BTreeSet<&str>) -> bool {
         TreeEntry::Below(parent) => removed.contains(parent.as_str()),
         TreeEntry::File(..) | TreeEntry::Other => false,
     }
+}
+
+fn open_tree(stacks: &PrivateDir, name: &FileName, adopted: Option<&str>) -> Result<FileTree, Failure> {
+    let Some(path) = adopted else { return Ok(FileTree::create(stacks, name)?) };
+    if !Path::new(path).exists() {
+        return Err(Failure::new(format!("the stack's adopted directory is gone; on the node, run: mkdir -p {path}")));
+    }
+    Ok(FileTree::open(path)?)
 }
 
 fn content_name(sha256: &Digest) -> Result<FileName, Failure> {

@@ -36,8 +36,10 @@ pub enum Conflict {
     #[error("was changed both on the node and in this revision; to discard the node's change, use --overwrite")]
     BothChanged,
     /// No deploy wrote the node's file.
-    #[error("exists on the node, and no deploy wrote it; move it away there")]
-    NotDeployed,
+    #[error(
+        "differs on the node, and no deploy wrote it there; move it away, or if you are adopting the project, add --overwrite"
+    )]
+    Untracked,
     /// Something other than a small regular file is in its place, or in that of one of its directories.
     #[error("is blocked on the node by a link, a directory or another file; move that away")]
     Blocked,
@@ -69,7 +71,7 @@ pub(super) fn decide(
         (OnDisk::File(found), Some(wanted)) if found.sha256 == wanted.sha256 || is_as_deployed(found) => {
             Ok(FileAction::Write)
         }
-        (OnDisk::File(_), Some(_)) if deployed.is_none() => Err(Conflict::NotDeployed),
+        (OnDisk::File(_), Some(_)) if deployed.is_none() => Err(Conflict::Untracked),
         (OnDisk::File(_), Some(_)) if overwrite => Ok(FileAction::Write),
         (OnDisk::File(_), Some(_)) => Err(Conflict::BothChanged),
     }
@@ -77,7 +79,7 @@ pub(super) fn decide(
 
 #[cfg(test)]
 mod tests {
-    use super::Conflict::{Blocked, BothChanged, NotDeployed};
+    use super::Conflict::{Blocked, BothChanged, Untracked};
     use super::FileAction::{Leave, Remove, Write};
     use super::*;
 
@@ -94,7 +96,7 @@ mod tests {
             (b"--a", Ok(Write), Ok(Write)),
             (b"-aa", Ok(Leave), Ok(Leave)),
             (b"-aA", Ok(Write), Ok(Write)),
-            (b"-ba", Err(NotDeployed), Err(NotDeployed)),
+            (b"-ba", Err(Untracked), Err(Untracked)),
             (b"-!a", Err(Blocked), Err(Blocked)),
             (b"aaa", Ok(Leave), Ok(Leave)),
             (b"a-a", Ok(Write), Ok(Write)),

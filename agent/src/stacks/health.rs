@@ -1,6 +1,6 @@
 //! Whether a stack's services work. `docker compose up --wait` cannot say: it fails for a service that has finished.
 
-use super::outcome::{DeployFailure, FailureCause};
+use super::outcome::{FailureCause, StepFailure};
 use super::project::Project;
 use crate::docker::project::ServiceContainer;
 
@@ -10,9 +10,9 @@ pub(super) enum StackHealth {
     /// Each runs and passes its health check, or has finished. The start times show a restart between two looks.
     Healthy(Vec<String>),
     /// This may still get better.
-    Waiting(DeployFailure),
+    Waiting(StepFailure),
     /// This will not.
-    Failed(DeployFailure),
+    Failed(StepFailure),
 }
 
 pub(super) fn assess(project: &Project, containers: &[ServiceContainer]) -> StackHealth {

@@ -1,19 +1,25 @@
-//! Stacks on a node (managed-nodes.md, StackRunner). Only a job may use this module, since it starts programs.
+//! Stacks on a node (managed-nodes.md, StackRunner). The daemon may use only [`monitor`], since the rest starts programs.
 //!
 //! | module | holds |
 //! |---|---|
 //! | [`file_action`] | what a deploy does with one file |
 //! | [`directory`] | the stack's files, and a change of them that can be undone |
-//! | [`outcome`] | how a deploy has ended, in terms that cannot quote a secret |
+//! | [`outcome`] | how an order has ended, in terms that cannot quote a secret |
 //! | `project` | the Compose project as Compose has resolved it |
+//! | [`record`] | what the node remembers about a stack |
 //! | `compose` | the Docker and Compose commands |
 //! | `health` | whether the services work |
 //! | [`deploy`] | the steps of a deploy and its rollback, which go on after a crash |
+//! | `lifecycle` | starting, stopping and removing |
+//! | [`monitor`] | what the daemon reports between orders |
 
 mod compose;
 pub mod deploy;
 pub mod directory;
 pub mod file_action;
 mod health;
+mod lifecycle;
+pub mod monitor;
 pub mod outcome;
 mod project;
+pub mod record;

@@ -1,31 +1,47 @@
-//! How a deploy has ended. Compose's messages can quote secrets, so none of its text is here; root finds that in a log.
+//! How an order for a stack has ended. Compose's messages can quote secrets, so none of its text is here; root finds that in a log.
+
+use std::fmt;
 
 use lucia_proto::base::bounded::Text;
+use lucia_proto::base::limits::STACKS_PER_NODE_MAX;
 use lucia_proto::stacks::names::StackPath;
 use serde::{Deserialize, Serialize};
 
 use super::file_action::Conflict;
 
-/// The end of a deploy.
+/// The end of an order.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum DeployOutcome {
+pub enum StackOutcome {
     /// The new revision is healthy.
     Healthy,
+    /// The containers are stopped.
+    Stopped,
+    /// The containers are removed.
+    Removed,
+    /// The stack and its data are deleted.
+    Deleted {
+        /// The directory that stays because it was adopted.
+        adopted: Option<String>,
+    },
+    /// The node has no containers of the stack, so there was nothing to do.
+    Unchanged,
     /// The deploy failed before it touched any container.
-    NotStarted(DeployFailure),
+    NotStarted(StepFailure),
+    /// A stop, a removal or a deletion failed, and may have done a part.
+    Incomplete(StepFailure),
     /// The new revision failed, and stays: it was the first, no healthy one came before it, or the order said so.
-    Failed(DeployFailure),
+    Failed(StepFailure),
     /// The new revision failed, and the previous one is healthy again.
-    RolledBack(DeployFailure),
+    RolledBack(StepFailure),
     /// The new revision failed for the first reason, and the previous one then failed for the second.
-    RollbackFailed(DeployFailure, DeployFailure),
+    RollbackFailed(StepFailure, StepFailure),
 }
 
 /// Why a revision does not run.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
-pub struct DeployFailure {
+pub struct StepFailure {
     /// What went wrong.
     pub cause: FailureCause,
     /// The service concerned, if there is one.
@@ -40,6 +56,26 @@ pub struct DeployFailure {
 pub enum FailureCause {
     /// A Compose project of this name exists, and no deploy made it.
     OtherProject,
+    /// Someone has started containers under the stack's name, from another directory.
+    OtherContainers,
+    /// The project cannot be adopted, because it has no single directory that is reached without a link.
+    Adopt,
+    /// The node has no revision to start or update.
+    NotDeployed,
+    /// The node has no healthy revision from before the date of a rollback.
+    NoPreviousRevision,
+    /// The stack was started after the order to delete its data was signed.
+    StartedSince,
+    /// The stack's data cannot be deleted before it is removed.
+    NotRemoved,
+    /// This volume could not be deleted.
+    Volume(String),
+    /// The node has as many stacks as it can report.
+    TooMany,
+    /// The download, the disk or Docker failed, as the agent words it.
+    Node(String),
+    /// Compose could not stop or remove the containers.
+    Stop,
     /// These files are in conflict with the node's.
     Conflicts(Vec<(StackPath, Conflict)>),
     /// The files could not be written, as on a full disk.
@@ -62,13 +98,99 @@ pub enum FailureCause {
     Unhealthy,
 }
 
-impl FailureCause {
-    pub(super) fn in_service(self, service: &str, exit_code: Option<i32>) -> DeployFailure {
-        DeployFailure { cause: self, service: Text::from_str_lossy(service), exit_code }
+impl StackOutcome {
+    /// Returns whether the order got as far as starting containers.
+    #[must_use]
+    pub const fn has_started_containers(&self) -> bool {
+        matches!(self, Self::Healthy | Self::Failed(_) | Self::RolledBack(_) | Self::RollbackFailed(..))
+    }
+
+    /// Returns whether the order has had its effect.
+    #[must_use]
+    pub const fn is_success(&self) -> bool {
+        matches!(self, Self::Healthy | Self::Stopped | Self::Removed | Self::Deleted { .. } | Self::Unchanged)
     }
 }
 
-impl From<FailureCause> for DeployFailure {
+impl fmt::Display for StackOutcome {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Healthy => f.write_str("the stack is healthy"),
+            Self::Stopped => f.write_str("the stack is stopped"),
+            Self::Removed => f.write_str("the stack is removed, and its data stays"),
+            Self::Deleted { adopted: None } => f.write_str("the stack and its data are deleted"),
+            Self::Deleted { adopted: Some(path) } => {
+                write!(f, "the stack and its volumes are deleted; its adopted directory {path} stays")
+            }
+            Self::Unchanged => f.write_str("nothing to do: the node does not have this stack"),
+            Self::Incomplete(failure) => failure.fmt(f),
+            Self::NotStarted(failure) => write!(f, "no container was changed: {failure}"),
+            Self::Failed(failure) => write!(f, "not rolled back: {failure}"),
+            Self::RolledBack(failure) => write!(f, "rolled back, and healthy again: {failure}"),
+            Self::RollbackFailed(failure, second) => write!(f, "{failure}. The rollback failed too: {second}"),
+        }
+    }
+}
+
+impl fmt::Display for StepFailure {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let service = self.service.as_ref().map_or_else(|| "the services".to_owned(), |name| format!("service {name}"));
+        match &self.cause {
+            FailureCause::OtherProject => f.write_str(
+                "the node has a Compose project of this name that no deploy made. To take it over with its data, deploy \
+                 with --adopt; otherwise choose another --name",
+            ),
+            FailureCause::OtherContainers => f.write_str(
+                "someone has started containers under this stack's name from another directory. Find them on the node \
+                 with docker compose ls --all, remove them, and try again",
+            ),
+            FailureCause::Adopt => f.write_str(
+                "the project's containers do not all come from one directory that exists, has no link in its path, and belongs to no \
+                 other stack. Run docker compose up -d --force-recreate in a directory of its own, and try again",
+            ),
+            FailureCause::NotDeployed => f.write_str("the node does not have this stack; deploy it first"),
+            FailureCause::NoPreviousRevision => {
+                f.write_str("the node has no earlier revision that was healthy; deploy a directory instead")
+            }
+            FailureCause::StartedSince => f.write_str("the stack was started after this order was signed; sign a new one"),
+            FailureCause::NotRemoved => f.write_str(
+                "the stack is not removed. See in luciactl orders whether its removal was refused or needs a second owner, \
+                 and then give this command again",
+            ),
+            FailureCause::Volume(name) => {
+                write!(f, "volume {name} could not be deleted, as when another container uses it")
+            }
+            FailureCause::TooMany => {
+                write!(f, "the node has {STACKS_PER_NODE_MAX} stacks; delete one with luciactl stack remove NAME --node NODE --delete-data")
+            }
+            FailureCause::Node(why) => f.write_str(why),
+            FailureCause::Stop => f.write_str("Compose could not stop or remove all containers"),
+            FailureCause::Conflicts(conflicts) => {
+                let count = if conflicts.len() > 1 { format!("{} files are in conflict: ", conflicts.len()) } else { String::new() };
+                let conflicts: Vec<_> = conflicts.iter().map(|(path, conflict)| format!("{path} {conflict}")).collect();
+                write!(f, "{count}{}", conflicts.join(". "))
+            }
+            FailureCause::Files => f.write_str("the files could not be written; check the node's disk space"),
+            FailureCause::Config => f.write_str("Compose does not accept the project"),
+            FailureCause::MissingVariable => f.write_str("the project uses a variable that .env does not set"),
+            FailureCause::Pull => write!(f, "the image of {service} could not be pulled"),
+            FailureCause::Build => write!(f, "the image of {service} could not be built"),
+            FailureCause::RestoreImage => f.write_str("an image of the earlier revision is no longer on the node"),
+            FailureCause::Start => write!(f, "{service} could not be started, as when a port is taken or a share is unreachable"),
+            FailureCause::Exited => write!(f, "{service} exited"),
+            FailureCause::Unhealthy => write!(f, "{service} did not become healthy in time"),
+        }?;
+        self.exit_code.map_or(Ok(()), |code| write!(f, " (exit code {code})"))
+    }
+}
+
+impl FailureCause {
+    pub(super) fn in_service(self, service: &str, exit_code: Option<i32>) -> StepFailure {
+        StepFailure { cause: self, service: Text::from_str_lossy(service), exit_code }
+    }
+}
+
+impl From<FailureCause> for StepFailure {
     fn from(cause: FailureCause) -> Self {
         Self { cause, service: None, exit_code: None }
     }

@@ -22,6 +22,17 @@ pub(super) struct Project {
     rest: Map<String, Value>,
 }
 
+/// A volume that has its source elsewhere, such as an NFS share.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Share {
+    /// Its name in the Compose file.
+    pub(super) name: String,
+    /// Docker's name for it.
+    pub(super) volume: String,
+    pub(super) services: BTreeSet<String>,
+}
+
 #[derive(Clone, Serialize, Deserialize)]
 pub(super) struct Service(Value);
 
@@ -38,12 +49,33 @@ impl Service {
         self.0.get("build").is_some()
     }
 
+    /// Returns the names that a build of it points at the new image.
+    pub(super) fn built_tags(&self, project: &str, name: &str) -> Vec<String> {
+        let image = self.text("image").map_or_else(|| format!("{project}-{name}"), str::to_owned);
+        let more = self.0.pointer("/build/tags").and_then(Value::as_array).into_iter().flatten();
+        more.filter_map(Value::as_str).map(str::to_owned).chain([image]).collect()
+    }
+
     pub(super) fn is_always_pulled(&self) -> bool {
         self.text("pull_policy") == Some("always")
     }
 
+    /// Returns Docker's restart policy.
+    pub(super) fn restart_policy(&self) -> &str {
+        match self.0.pointer("/deploy/restart_policy/condition").and_then(Value::as_str) {
+            Some("any") => "always",
+            Some(condition) => condition,
+            None => self.text("restart").unwrap_or("no"),
+        }
+    }
+
+    /// Returns whether Docker starts it again even after it has exited with 0.
+    pub(super) fn is_restarted(&self) -> bool {
+        matches!(self.restart_policy(), "always" | "unless-stopped")
+    }
+
     /// Corrects what Compose prints and then refuses to read.
-    fn make_readable(&mut self) -> Option<()> {
+    fn normalize(&mut self) -> Option<()> {
         let members = self.0.as_object_mut()?;
         // Only the services of active profiles are listed, and the profiles would not be active the next time.
         members.remove("profiles");
@@ -68,8 +100,29 @@ impl Project {
     /// Parses Compose's output, and moves every path from the directory of the copy to the stack's.
     pub(super) fn parse(output: &str, copy: &Path, directory: &Path) -> Option<Self> {
         let mut project: Self = serde_json::from_str(&output.replace(copy.to_str()?, directory.to_str()?)).ok()?;
-        project.services.values_mut().try_for_each(Service::make_readable)?;
+        project.services.values_mut().try_for_each(Service::normalize)?;
         Some(project)
+    }
+
+    fn volumes(&self) -> impl Iterator<Item = (&String, &Value)> {
+        self.rest.get("volumes").and_then(Value::as_object).into_iter().flatten()
+    }
+
+    /// Returns Docker's names for the volumes that are declared as external.
+    pub(super) fn external_volumes(&self) -> BTreeSet<String> {
+        let external = self.volumes().filter(|(_, volume)| volume.get("external").is_some_and(|is| is != false));
+        external.map(|(key, volume)| volume.get("name").and_then(Value::as_str).unwrap_or(key).to_owned()).collect()
+    }
+
+    pub(super) fn shares(&self) -> Vec<Share> {
+        let share = |(name, volume): (&String, &Value)| {
+            volume.pointer("/driver_opts/device")?;
+            let mounts_it = |mount: &Value| mount.get("source").is_some_and(|source| source == name);
+            let users = self.services.iter().filter(|(_, service)| service.items("volumes").any(mounts_it));
+            let services = users.map(|(user, _)| user.clone()).collect();
+            Some(Share { name: name.clone(), volume: volume.get("name")?.as_str()?.to_owned(), services })
+        };
+        self.volumes().filter_map(share).collect()
     }
 
     /// Returns a service's image, unless the project builds it or the service must not pull it.

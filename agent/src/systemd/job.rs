@@ -26,6 +26,8 @@ pub enum Sandbox {
     AgentUpdate,
     /// Change the system as apt does. It has no memory limit, because killing dpkg leaves packages half installed.
     PackageManager,
+    /// Run Docker's client and write a stack's files, which for an adopted project can be anywhere.
+    Stack,
     /// Run an owner's script as its account's shell would. The limits bound accidents; nothing could confine root.
     Script {
         /// Its memory limit.
@@ -54,6 +56,7 @@ impl Sandbox {
             Self::PackageManager => {
                 vec![("UMask", 0o022_u32.into()), ("CPUWeight", 20_u64.into()), ("IOWeight", 20_u64.into())]
             }
+            Self::Stack => vec![("UMask", 0o077_u32.into())],
             Self::Script { memory_mib } => vec![
                 ("Slice", "lucia-exec.slice".into()),
                 ("MemoryMax", (u64::from(memory_mib) << 20).into()),
@@ -118,7 +121,7 @@ impl Job {
         match self.limits.sandbox {
             Sandbox::ReadOnly | Sandbox::RuntimeCheck => properties.push(("ReadWritePaths", vec![JOBS].into())),
             Sandbox::AgentUpdate => properties.push(("ReadWritePaths", vec![JOBS, RELEASES_HOME].into())),
-            Sandbox::PackageManager => {}
+            Sandbox::PackageManager | Sandbox::Stack => {}
             Sandbox::Script { .. } => properties.extend([
                 ("RuntimeDirectory", vec![self.unit_name()].into()),
                 ("RuntimeDirectoryMode", 0o711_u32.into()),
@@ -154,9 +157,13 @@ mod tests {
     #[test]
     fn job_unit_properties_match_the_snapshot() {
         let mut text = String::new();
-        for sandbox in
-            [Sandbox::Script { memory_mib: 1024 }, Sandbox::ReadOnly, Sandbox::PackageManager, Sandbox::AgentUpdate]
-        {
+        for sandbox in [
+            Sandbox::Script { memory_mib: 1024 },
+            Sandbox::ReadOnly,
+            Sandbox::PackageManager,
+            Sandbox::AgentUpdate,
+            Sandbox::Stack,
+        ] {
             let limits = JobLimits { sandbox, time: Duration::from_secs(1800), at_once: 1 };
             let job = Job { order: OrderId::from_head_json("{}"), kind: OrderKind::Exec, limits };
             text += &format!("# {sandbox:?}: {}\n", job.unit_name());

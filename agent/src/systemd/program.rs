@@ -5,7 +5,7 @@ use std::iter;
 use std::time::Duration;
 
 use lucia_proto::base::digest::Digest;
-use lucia_proto::base::names::{AccountName, UnitName};
+use lucia_proto::base::names::{AccountName, ContainerName, UnitName};
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::node::directory::GroupDn;
 use lucia_proto::node::logs::LogPosition;
@@ -65,6 +65,8 @@ pub enum Program {
     ReadJournal(UnitName, JournalRange),
     /// Prints the version of Compose.
     ShowComposeVersion,
+    /// Starts a stack's container, which Docker could not start because a share was unreachable.
+    StartContainer(ContainerName),
     /// Asks NVIDIA's driver about its GPUs.
     QueryNvidia(NvidiaQuery),
 }
@@ -221,6 +223,13 @@ impl Program {
                 arguments: ["--host=unix:///dev/null", "compose", "version", "--short"].map(str::to_owned).to_vec(),
                 sandbox: Sandbox::RuntimeCheck,
                 ..getent("compose-version", &[])
+            },
+            Self::StartContainer(id) => Invocation {
+                path: DOCKER.into(),
+                arguments: ["--host=unix:///run/docker.sock", "start", "--", id.as_str()].map(str::to_owned).to_vec(),
+                limit: Duration::from_secs(10),
+                sandbox: Sandbox::RuntimeCheck,
+                ..getent("start-container", &[])
             },
             Self::QueryNvidia(query) => Invocation {
                 path: NVIDIA_SMI.into(),

@@ -5,7 +5,7 @@ mod auth;
 use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::path::{Path, PathBuf};
-use std::sync::OnceLock;
+use std::sync::{Arc, OnceLock, PoisonError};
 use std::time::Duration;
 
 use http::{HeaderMap, Request, StatusCode, header};
@@ -19,6 +19,7 @@ use lucia_people::host_api::{EVENTS_WAIT_MAX, HOST_ANSWER_MAX, NodesView};
 use lucia_people::jobs::{PROGRESS_WAIT_MAX, ProgressView, QueryForm, QueryView, ResultView};
 use lucia_people::labels::{Labels, LabelsView};
 use lucia_people::name_order::natural_sort_key;
+use lucia_people::stacks::{ArchiveChunk, NodeStacks, StacksView};
 use lucia_people::states::{NodeStates, StatesView, WORKER_TIME_WAIT_MAX, WorkerTimeView};
 use lucia_people::updates::UpdatesView;
 use lucia_proto::base::challenge::{Challenge, NEXT_CHALLENGE_HEADER, NextChallenge};
@@ -44,7 +45,7 @@ use crate::call_error::{CallError, malformed_response};
 use crate::files::{self, FileError, IsSecret};
 use crate::keys::session_file::ReadOnlyState;
 use crate::keys::signer::OwnerSigner;
-use crate::release::{HashedDraft, LocalRelease, ReleaseError};
+use crate::release::{HashedDraft, LocalFile, LocalRelease, ReleaseError};
 use crate::retry;
 use crate::select::hostnames;
 use crate::tls::Tls;
@@ -74,6 +75,8 @@ pub(crate) struct OwnerIdentity {
     pub(crate) roster: OnceLock<VerifiedRoster>,
     /// The archives that this run has hashed. Without them no order that names files is signed.
     release: OnceLock<LocalRelease>,
+    /// Likewise, the archive of the stack whose files this run has shown last.
+    revision: std::sync::Mutex<Option<Arc<LocalFile>>>,
     /// Whether this key has applied to join the roster.
     has_applied: bool,
     pub(crate) key: OwnerSigner,
@@ -109,6 +112,7 @@ impl OwnerIdentity {
             roster_id: known,
             roster: OnceLock::new(),
             release: OnceLock::new(),
+            revision: None.into(),
             has_applied,
             root,
             key,
@@ -129,8 +133,14 @@ impl OwnerIdentity {
         Ok(self.release.get_or_init(|| release))
     }
 
+    /// Lets this run sign orders that deploy `archive`. Call it only once its files have been shown.
+    pub(crate) fn accept_revision(&self, archive: LocalFile) {
+        *self.revision.lock().unwrap_or_else(PoisonError::into_inner) = Some(archive.into());
+    }
+
     pub(crate) fn check_files<'a>(&'a self, draft: &'a ParsedDraft<'a>) -> Result<HashedDraft<'a>, ReleaseError> {
-        HashedDraft::check(draft, self.release.get())
+        let revision = self.revision.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        HashedDraft::check(draft, self.release.get(), revision)
     }
 
     /// Returns whether this key has applied but has not been seen in the roster yet.
@@ -334,6 +344,36 @@ impl Client {
             }
         }
         Err(malformed_response("the list of agents never ends"))
+    }
+
+    /// Fetches what every node reports of its stacks, by name.
+    pub(crate) async fn fetch_stacks(&self) -> Result<Vec<NodeStacks>, CallError> {
+        let first = self.call(PeopleCall::Stacks, &"").await;
+        let mut page: StacksView = first.map_err(CallError::map_not_found_to_old_controller)?;
+        let (mut nodes, mut stack_count) = (Vec::new(), 0);
+        for _ in 0..MACHINES_MAX {
+            stack_count += page.nodes.iter().map(|node| node.stacks.len()).sum::<usize>();
+            nodes.extend(page.nodes.iter().cloned());
+            if nodes.len() > LIST_ROWS_MAX || stack_count > STATE_LINES_MAX {
+                break;
+            }
+            let Some(last) = page.next else {
+                nodes.sort_by_cached_key(|node| natural_sort_key(node.hostname.as_str()));
+                return Ok(nodes);
+            };
+            page = self.fetch_page_after(PeopleCall::Stacks, &last).await?;
+        }
+        Err(malformed_response("the list of stacks never ends"))
+    }
+
+    /// Fetches the part of the archive of a `stack` order that starts at `offset`.
+    pub(crate) async fn fetch_archive_chunk(
+        &self,
+        code: &VerificationCode,
+        offset: usize,
+    ) -> Result<ArchiveChunk, CallError> {
+        let call = Call::new(PeopleCall::StackArchive, code, &format!("?after={offset}"))?;
+        self.send_with_rate_limit_retry(call).await?.parse_json()
     }
 
     /// Fetches what every node reports of its states, by name.

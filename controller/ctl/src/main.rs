@@ -23,6 +23,7 @@ mod retry;
 mod roster;
 mod select;
 mod session;
+mod stacks;
 mod tls;
 
 use std::io::ErrorKind;

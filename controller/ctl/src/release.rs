@@ -4,13 +4,14 @@
 use std::fs::{self, File};
 use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
 use lucia_people::agents::short_release_id;
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::limits::ORDER_FILE_MAX;
 use lucia_proto::base::text::{error_chain, escape, format_bytes};
-use lucia_proto::orders::{Body, ParsedDraft, ReleaseArchive, UpdateAgent};
+use lucia_proto::orders::{Body, OrderFile, OrderKind, ParsedDraft, ReleaseArchive, UpdateAgent};
 use lucia_proto::pki::key::VerificationCode;
 use lucia_proto::pki::manifest::{Architecture, PROGRAM, Release, ReleaseVersion};
 
@@ -51,14 +52,28 @@ problems! {
     }
 }
 
-pub(crate) struct LocalArchive {
-    pub(crate) path: PathBuf,
-    version: ReleaseVersion,
-    pub(crate) listed: ReleaseArchive,
+/// A file that an order names, and that this run has hashed.
+pub(crate) struct LocalFile {
+    /// What a person calls it.
+    pub(crate) name: String,
+    pub(crate) listed: OrderFile,
     /// What was hashed is what is uploaded, even if the file changes meanwhile.
     pub(crate) bytes: Vec<u8>,
     /// Set after the upload, so that later waves skip the check.
     pub(crate) is_uploaded: AtomicBool,
+}
+
+impl LocalFile {
+    pub(crate) fn new(name: String, bytes: Vec<u8>) -> Self {
+        let listed = OrderFile { sha256: Digest::of(&bytes), size: bytes.len() as u64 };
+        Self { name, listed, bytes, is_uploaded: false.into() }
+    }
+}
+
+struct LocalArchive {
+    version: ReleaseVersion,
+    listed: ReleaseArchive,
+    file: LocalFile,
 }
 
 /// One version of the agent, with one archive per architecture. Only [`LocalRelease::read`] creates one.
@@ -103,14 +118,21 @@ impl LocalRelease {
 pub(crate) struct HashedDraft<'a> {
     draft: &'a ParsedDraft<'a>,
     archives: Vec<&'a LocalArchive>,
+    revision: Option<Arc<LocalFile>>,
 }
 
 impl<'a> HashedDraft<'a> {
-    pub(crate) fn check(draft: &'a ParsedDraft<'a>, release: Option<&'a LocalRelease>) -> Result<Self, ReleaseError> {
-        if !draft.head().kind.has_files() {
-            return Ok(Self { draft, archives: Vec::new() });
+    /// `revision` is the archive of a stack whose files this run has shown.
+    pub(crate) fn check(
+        draft: &'a ParsedDraft<'a>,
+        release: Option<&'a LocalRelease>,
+        revision: Option<Arc<LocalFile>>,
+    ) -> Result<Self, ReleaseError> {
+        let (code, named) = (draft.verification_code(), draft.body().files());
+        let revision = revision.filter(|file| draft.head().kind == OrderKind::Stack && named == [file.listed]);
+        if named.is_empty() || revision.is_some() {
+            return Ok(Self { draft, archives: Vec::new(), revision });
         }
-        let code = draft.verification_code();
         let (Body::UpdateAgent(update), Some(local)) = (draft.body(), release) else {
             return Err(ReleaseError::Needed(code));
         };
@@ -119,14 +141,14 @@ impl<'a> HashedDraft<'a> {
             return Err(ReleaseError::OtherVersion(code, ordered, local.path.clone(), found));
         }
         let archives = local.find_all(update).ok_or_else(|| ReleaseError::Mismatch(code, local.path.clone()))?;
-        Ok(Self { draft, archives })
+        Ok(Self { draft, archives, revision: None })
     }
 
     /// Returns a line per file for the screen, in place of its hashes.
     pub(crate) fn describe_files(&self) -> impl Iterator<Item = String> {
-        self.archives.iter().map(|LocalArchive { path, listed, .. }| {
+        self.archives.iter().map(|LocalArchive { file, listed, .. }| {
             let id = short_release_id(listed.release_id);
-            format!("Release {id} for {}, hashed from {}", listed.architecture, display_path(path))
+            format!("Release {id} for {}, hashed from {}", listed.architecture, file.name)
         })
     }
 
@@ -134,8 +156,8 @@ impl<'a> HashedDraft<'a> {
         self.draft
     }
 
-    pub(crate) fn archives(&self) -> &[&'a LocalArchive] {
-        &self.archives
+    pub(crate) fn files(&self) -> impl Iterator<Item = &LocalFile> {
+        self.archives.iter().map(|archive| &archive.file).chain(self.revision.as_deref())
     }
 }
 
@@ -168,6 +190,7 @@ fn read_archive(path: &Path) -> Result<LocalArchive, ReleaseError> {
     }
     let manifest = Release::from_archive(&bytes).map_err(|error| invalid(&error_chain(&error)))?.manifest().clone();
     let architecture = manifest.architecture.ok_or_else(|| invalid("it does not name its architecture"))?;
-    let listed = ReleaseArchive { architecture, release_id: manifest.id, size, sha256: Digest::of(&bytes) };
-    Ok(LocalArchive { path: path.to_owned(), version: manifest.version, listed, bytes, is_uploaded: false.into() })
+    let file = LocalFile::new(display_path(path), bytes);
+    let listed = ReleaseArchive { architecture, release_id: manifest.id, size, sha256: file.listed.sha256 };
+    Ok(LocalArchive { version: manifest.version, listed, file })
 }

@@ -9,23 +9,25 @@ use lucia_people::host_api::{EVENTS_PER_ANSWER_MAX, EventLine, NodeLine};
 use lucia_people::name_order::natural_sort_key;
 use lucia_people::order_state::DraftState;
 use lucia_people::owner_api::DraftLine;
+use lucia_people::stacks::NodeStacks;
 use lucia_people::states::NodeStates;
 use lucia_proto::base::code::Code;
 use lucia_proto::base::ids::NodeId;
-use lucia_proto::base::limits::NODES_PER_ANSWER_MAX;
+use lucia_proto::base::limits::{NODES_PER_ANSWER_MAX, ORDER_FILE_MAX};
 use lucia_proto::base::names::Hostname;
-use lucia_proto::orders::OrderKind;
+use lucia_proto::orders::{Body, OrderBody as _, OrderKind, short_revision_id};
 use lucia_proto::owners::owner::{PageOrigin, Role};
 use lucia_proto::owners::roster::VerifiedRoster;
 use lucia_proto::pki::key::VerificationCode;
+use lucia_proto::stacks::archive::StackArchive;
 
 use super::pages::Page;
 use super::route::RouteTarget;
 use crate::page::{
     AUDIT_LIST, AccountPage, AlertsPage, AuditPage, AuditSearch, CsvChunk, CurrentUser, DraftingContext, JobCandidate,
     JobFacts, KeysPage, ListFilter, LogsPage, MachinePage, ORDER_LIST, OrderFacts, OrderPage, OrderSearch, OrdersPage,
-    OwnersPage, PageContext, RemovedPage, RestartPage, RunPage, ScriptsPage, ServerFacts, ServerHistory, ServerPage,
-    ServerRecord, ServersPage, SignInPage, UpdatesPage, WindowPage, render,
+    OwnersPage, PageContext, RemovedPage, RestartPage, RevisionPage, RunPage, ScriptsPage, ServerFacts, ServerHistory,
+    ServerPage, ServerRecord, ServersPage, SignInPage, StackOrderLine, StacksPage, UpdatesPage, WindowPage, render,
 };
 use crate::parts::{Parts, Requester, SessionUser};
 use crate::refusal::{Refusal, error_chain};
@@ -244,6 +246,20 @@ impl PageRequest {
                 view: &parts.alerts.view(),
                 nodes: &parts.list_nodes().nodes,
             }),
+            Page::Stacks => render(&StacksPage::new(frame("Stacks"), &all_node_stacks(parts), &stack_orders(parts))),
+            Page::Revision => {
+                if self.session.as_ref().is_none_or(|session| session.role < Role::Owner) {
+                    return Err(Refusal::new(Code::RoleRequired, "Only owners can read a stack's files."));
+                }
+                let code = self.target.code.as_ref().ok_or_else(not_found)?;
+                let (order, bytes) = parts.orders.read_stack_archive(code, 0, ORDER_FILE_MAX)?;
+                let signed = order.files().pop().ok_or_else(not_found)?.sha256;
+                let archive = StackArchive::parse(&bytes, &signed).map_err(|error| {
+                    Refusal::with_private_reason(Code::NotFound, "Its files cannot be read.", error_chain(&error))
+                })?;
+                let title = format!("{}, revision {}", order.name, short_revision_id(signed));
+                render(&RevisionPage::new(frame(&title), code, &archive))
+            }
             Page::Logs => render(&LogsPage { frame: frame("Logs"), nodes: &parts.list_nodes().nodes }),
             Page::Keys => {
                 render(&KeysPage::new(frame("SSH keys"), &all_node_states(parts)).with_labels(parts.labels.all()))
@@ -343,6 +359,25 @@ fn all_node_states(parts: &Parts) -> Vec<NodeStates> {
     let mut nodes: Vec<NodeStates> = pages.flat_map(|page| page.nodes.to_vec()).collect();
     nodes.sort_by_cached_key(|node| natural_sort_key(node.hostname.as_str()));
     nodes
+}
+
+/// The stacks of every node, by name.
+fn all_node_stacks(parts: &Parts) -> Vec<NodeStacks> {
+    let page = |after: Option<&Hostname>| parts.orders.stacks_after(after, NODES_PER_ANSWER_MAX);
+    let pages = std::iter::successors(Some(page(None)), |last| Some(page(Some(last.next.as_ref()?))));
+    let mut nodes: Vec<NodeStacks> = pages.flat_map(|page| page.nodes.to_vec()).collect();
+    nodes.sort_by_cached_key(|node| natural_sort_key(node.hostname.as_str()));
+    nodes
+}
+
+/// The `stack` orders, newest first.
+fn stack_orders(parts: &Parts) -> Vec<StackOrderLine> {
+    let with_body = |line: DraftLine| {
+        let view = parts.orders.get_draft(&line.code).ok()?;
+        let Body::Stack(order) = Body::parse(line.kind, &view.draft.body).ok()? else { return None };
+        Some(StackOrderLine { archive: order.files().pop().map(|file| file.sha256), name: order.name, line })
+    };
+    parts.orders.list_matching(|_, head| head.kind == OrderKind::Stack).into_iter().filter_map(with_body).collect()
 }
 
 /// The newest events of one machine, newest first.

@@ -44,6 +44,8 @@ pages! {
     Scripts "/scripts" SignedIn;
     Alerts "/alerts" SignedIn;
     Updates "/updates" SignedIn;
+    Stacks "/stacks" SignedIn;
+    Revision "/stacks/{code}" SignedIn;
     Logs "/logs" SignedIn;
     Keys "/keys" SignedIn;
     Owners "/owners" SignedIn;

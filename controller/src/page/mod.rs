@@ -18,6 +18,7 @@ mod people;
 mod server;
 mod servers;
 mod small_pages;
+mod stacks;
 mod updates;
 mod words;
 
@@ -44,6 +45,7 @@ pub(crate) use people::{AccountPage, OwnersPage};
 pub(crate) use server::{RemovedPage, ServerFacts, ServerPage, ServerRecord};
 pub(crate) use servers::{LiveNodeCells, ServersPage, format_live_cells};
 pub(crate) use small_pages::{ErrorPage, SignInPage, WindowPage};
+pub(crate) use stacks::{RevisionPage, StackOrderLine, StacksPage};
 pub(crate) use updates::{LogsPage, ServerHistory, UpdatesPage};
 
 /// The signed-in person.
@@ -84,6 +86,7 @@ const NAVIGATION: &[(&str, &str)] = &[
     ("/", "Servers"),
     ("/alerts", "Alerts"),
     ("/updates", "Updates"),
+    ("/stacks", "Stacks"),
     ("/logs", "Logs"),
     ("/scripts", "Scripts"),
     ("/keys", "SSH keys"),
@@ -118,6 +121,7 @@ impl PageContext {
         let at = match self.at {
             "/servers/{id}" | "/devices/{id}" | "/run" | "/restart" => "/",
             "/orders/{code}" => "/orders",
+            "/stacks/{code}" => "/stacks",
             "/passkeys" => "/account",
             at => at,
         };

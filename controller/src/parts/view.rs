@@ -81,7 +81,7 @@ impl Parts {
         self.enrollment.fill_certificate_request_states(std::iter::once(&mut view.node), self.clock.now());
         self.fill_settings_and_conflicts(&mut view.node, view.server_time);
         view.records = self.alerts.records_of(id);
-        view.orders = report.map(|report| self.orders.node_order_status(id, &report));
+        view.orders = report.map(|report| self.orders.node_order_status(id, &report, &self.labels.for_node(id)));
         Ok(view)
     }
 
@@ -92,7 +92,7 @@ impl Parts {
             self.orders.list_drafts(None).map(|view| refused_orders_by_node(&view.drafts)).unwrap_or_default();
         let with_orders = |(mut row, report): (ServerRow, Option<OrdersReport>)| {
             let id = &row.line.node_id;
-            row.orders = report.map(|report| self.orders.node_order_status(id, &report));
+            row.orders = report.map(|report| self.orders.node_order_status(id, &report, &self.labels.for_node(id)));
             row.refused = orders.remove(id).unwrap_or_default();
             row
         };

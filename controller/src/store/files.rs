@@ -10,6 +10,7 @@ use std::time::Duration;
 use lucia_daemon::failure::{Failure, OrFailed as _};
 use lucia_durable::{FileName, FileRules, PrivateDir, StreamedFile};
 use lucia_proto::base::digest::Digest;
+use lucia_proto::base::limits::DRAFTS_MAX;
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::orders::OrderFile;
 use ring::digest::{Context, SHA256};
@@ -19,7 +20,8 @@ use crate::lock::lock;
 
 /// All files and unfinished uploads, in bytes: about forty releases for two architectures.
 pub(crate) const STORE_BYTES_MAX: u64 = 512 * 1024 * 1024;
-const FILES_MAX: usize = 256;
+/// Enough for a revision of a stack in every order.
+const FILES_MAX: usize = DRAFTS_MAX;
 /// Unfinished uploads.
 pub(crate) const UPLOADS_MAX: usize = 4;
 /// How long a new file stays although no order names it, so that its order can be drafted and read.

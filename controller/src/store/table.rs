@@ -11,7 +11,9 @@ use lucia_people::scripts::{SCRIPTS_MAX, ScriptName};
 use lucia_proto::base::bounded::{Label, Version};
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::ids::NodeId;
-use lucia_proto::base::limits::{HOST_BODY_MAX, MACHINES_MAX, ORDER_BODY_MAX, OWNERS_MAX, STATUS_ENTRIES_MAX};
+use lucia_proto::base::limits::{
+    HOST_BODY_MAX, MACHINES_MAX, ORDER_BODY_MAX, OWNERS_MAX, REPORT_MAX, STACKS_PER_NODE_MAX, STATUS_ENTRIES_MAX,
+};
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::orders::status::StatusReport;
 use lucia_proto::orders::{Interpreter, Script};
@@ -73,8 +75,11 @@ pub(crate) struct StatesRow {
 
 impl TableRow for StatesRow {
     type Key = NodeId;
-    const FILE: JsonFile =
-        JsonFile { what: "a node's report", without: "the node reports again", max: STATUS_ENTRIES_MAX * 4096 };
+    const FILE: JsonFile = JsonFile {
+        what: "a node's report",
+        without: "the node reports again",
+        max: STATUS_ENTRIES_MAX * 4096 + STACKS_PER_NODE_MAX * REPORT_MAX,
+    };
     const ENTRIES_MAX: usize = 2 * MACHINES_MAX;
 }
 

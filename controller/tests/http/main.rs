@@ -29,6 +29,7 @@ mod page_lists;
 mod page_orders;
 mod page_passkey;
 mod page_servers;
+mod page_stacks;
 mod page_updates;
 mod read_only;
 mod schemathesis;

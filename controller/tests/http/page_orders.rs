@@ -96,7 +96,7 @@ pub(crate) fn beat(site: &Site, world: &OrderWorld, node: &Machine, outcomes: Ve
     beat_with_states(site, world, node, outcomes, None)
 }
 
-fn beat_with_states(
+pub(crate) fn beat_with_states(
     site: &Site,
     world: &OrderWorld,
     node: &Machine,
@@ -122,7 +122,7 @@ fn beat_with_states(
 
 /// The node reports that it has exactly these keys.
 fn report_keys(site: &Site, world: &OrderWorld, node: &Machine, entries: Vec<StateStatus>) {
-    let report = StatusReport { entries: entries.into_iter().collect(), problem: None };
+    let report = StatusReport { stacks: Default::default(), entries: entries.into_iter().collect(), problem: None };
     beat_with_states(site, world, node, Vec::new(), Some(&report));
 }
 

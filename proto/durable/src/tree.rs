@@ -9,7 +9,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use nix::errno::Errno;
-use nix::fcntl::OFlag;
+use nix::fcntl::{AT_FDCWD, OFlag};
 use nix::sys::stat::{Mode, SFlag, mkdirat};
 use nix::unistd::{UnlinkatFlags, unlinkat};
 
@@ -87,6 +87,16 @@ impl FileTree {
     /// [`TreeError::Dir`], [`TreeError::Write`].
     pub fn create(parent: &PrivateDir, name: &FileName) -> Result<Self, TreeError> {
         Ok(Self(if parent.exists(name)? { open_subdir(parent, name)? } else { make_subdir(parent, name)? }))
+    }
+
+    /// Opens an existing directory by its absolute path, in which no name may be a link.
+    ///
+    /// # Errors
+    /// [`TreeError::Dir`], [`TreeError::Name`].
+    pub fn open(path: &str) -> Result<Self, TreeError> {
+        let root = PrivateDir::open_at(AT_FDCWD, Path::new("/"), Path::new("/"), |_| Ok(()))?;
+        let mut names = path.strip_prefix('/').unwrap_or_default().split('/');
+        names.try_fold(root, |dir, name| Ok(open_subdir(&dir, &FileName::in_tree(name)?)?)).map(Self)
     }
 
     /// Returns the directory's path. For messages and for other programs, never for access.

@@ -22,8 +22,8 @@ use serde::{Deserialize, Serialize};
 use crate::read_only::{ReadOnlyForm, ReadOnlyView, ReadScope};
 use crate::token::TokenScope;
 use crate::{
-    agents, alerts, audit, connector, history, host_api, jobs, labels, owner_api, scripts, sign_in, states, token,
-    updates, uploads, waves,
+    agents, alerts, audit, connector, history, host_api, jobs, labels, owner_api, scripts, sign_in, stacks, states,
+    token, updates, uploads, waves,
 };
 
 /// Who may make a call.
@@ -258,6 +258,10 @@ calls! {
     CancelRollout: "DELETE" "/api/host/rollouts/{code}", Access::change_fleet(AuditAction::RolloutStopped, Session), 0, () => waves::RolloutView, [Code::OrderRefused, Code::DraftNotFound, Code::PersistenceFailed];
     /// Uploads the next chunk of a file for an order. Requires an owner key.
     UploadFile: "POST" "/api/host/files", Access::change_fleet(AuditAction::FileUploaded, Proof), uploads::CHUNK_BODY_MAX, uploads::UploadChunk => uploads::UploadView, [Code::InvalidOnboardingRequest, Code::RegistryFull, Code::PersistenceFailed];
+    /// Returns the archive of a stack's deploy from the offset `after`, at most 512 KiB at a time.
+    StackArchive: "GET" "/api/host/orders/{code}/archive" ? [QueryParam::AfterNumber], Access::OWNER_READS, 0, () => stacks::ArchiveChunk, [Code::InvalidOnboardingRequest, Code::DraftNotFound, Code::PersistenceFailed];
+    /// Lists what each node reports of its stacks, and what a deploy needs to know about it. Paged like `Nodes`.
+    Stacks: "GET" "/api/host/stacks" ? [QueryParam::AfterName, QueryParam::Limit(NODES_PER_ANSWER_MAX, NODES_PER_ANSWER_MAX)], Access::viewer_read(Some(Scope::Nodes)), 0, () => stacks::StacksView, [Code::InvalidOnboardingRequest];
     /// Lists the labels of all nodes.
     Labels: "GET" "/api/host/labels", Access::viewer_read(Some(Scope::Nodes)), 0, () => labels::LabelsView;
     /// Sets and removes labels of a node.
@@ -408,7 +412,10 @@ mod tests {
                             | PeopleCall::RemoveToken
                     );
                     let reads = row.method() == "GET";
-                    let secret = matches!(row, PeopleCall::JobResult | PeopleCall::Scripts | PeopleCall::Script);
+                    let secret = matches!(
+                        row,
+                        PeopleCall::JobResult | PeopleCall::Scripts | PeopleCall::Script | PeopleCall::StackArchive
+                    );
                     let for_signers = *row == PeopleCall::WorkerTime;
                     assert_eq!(role == Role::Viewer, own || (reads && !secret && !for_signers), "{row:?}");
                     assert!(role == Role::Viewer || scope.is_none(), "{row:?}");

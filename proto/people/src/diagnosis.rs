@@ -17,6 +17,7 @@ use crate::host_api::{NodeLine, NodeOrderStatus, NodeView, Sample};
 use crate::order_state::NodeStage;
 use crate::owner_api::DraftLine;
 use crate::records::NodeRecord;
+use crate::stacks::StackProblem;
 use crate::states::StateLine;
 use crate::thresholds::Thresholds;
 use lucia_proto::base::ids::NodeId;
@@ -94,6 +95,8 @@ pub enum Finding {
     State(Hostname, Box<StateLine>),
     /// It may have more states than it reports, for this reason.
     StatesUnknown(String),
+    /// One of its stacks needs attention.
+    Stack(Hostname, Box<StackProblem>),
     /// Its last update check failed for this reason, such as a half-configured dpkg.
     UpdateCheckFailed(Hostname, Option<String>),
     /// An installation of updates is stuck. The node's text names the package, the process and the fix.
@@ -214,6 +217,7 @@ impl fmt::Display for Finding {
                  {account}"
             ),
             Self::State(name, line) => f.write_str(&line.describe_difference(name)),
+            Self::Stack(name, problem) => f.write_str(&problem.describe(name)),
             Self::StatesUnknown(why) => {
                 write!(
                     f,
@@ -261,6 +265,7 @@ impl Finding {
             Self::Refused(_) => "certificate refused by the worker".to_owned(),
             Self::KeysSkipped(account) => format!("SSH keys of {account} not installed"),
             Self::State(_, line) => line.summarize_difference(),
+            Self::Stack(_, problem) => problem.summary(),
             Self::StatesUnknown(_) => "SSH keys unknown".to_owned(),
             Self::SystemdUnreachable => "systemd unreachable".to_owned(),
             Self::FailedUnits(_, 1) => "1 failed service".to_owned(),
@@ -480,6 +485,9 @@ impl Diagnosis {
             let finding = |line: &StateLine| Finding::State(node.hostname.clone(), Box::new(line.clone()));
             found.extend(status.differences.iter().map(finding));
             found.extend(status.states_problem.iter().map(|why| Finding::StatesUnknown(escape(why.as_str()))));
+            // What an offline node last said about its containers may no longer be true.
+            let stacks = status.stack_problems.iter().filter(|_| node.state == Liveness::Online).cloned();
+            found.extend(stacks.map(|problem| Finding::Stack(node.hostname.clone(), Box::new(problem))));
         }
         // Only a node that is online can check again.
         let failed = input.updates.filter(|last| last.state == UpdateState::Failed && node.state == Liveness::Online);

@@ -434,6 +434,9 @@ pub struct NodeOrderStatus {
     pub differences: Vec<crate::states::StateLine>,
     /// Why it may have more states than it reports.
     pub states_problem: Option<lucia_proto::orders::status::StateProblem>,
+    /// The first problems with its stacks.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub stack_problems: Vec<crate::stacks::StackProblem>,
 }
 
 /// The measurements of one heartbeat. Values that the node could not measure are absent.

@@ -30,6 +30,7 @@ pub mod runtime;
 mod schemas;
 pub mod scripts;
 pub mod sign_in;
+pub mod stacks;
 pub mod states;
 pub mod thresholds;
 pub mod token;

@@ -13,7 +13,7 @@ pub const CHUNK_BODY_MAX: usize = CHUNK_MAX.div_ceil(3) * 4 + 1024;
 /// Returns what `luciactl sign` and `luciactl orders retry` need after the code of an order of this kind.
 #[must_use]
 pub const fn release_option(kind: OrderKind) -> &'static str {
-    if kind.has_files() { " --release DIR" } else { "" }
+    if matches!(kind, OrderKind::UpdateAgent) { " --release DIR" } else { "" }
 }
 
 /// Body of the call `UploadFile`.

@@ -178,6 +178,10 @@ pub const STACK_BYTES_MAX: usize = 16 * 1024 * 1024;
 pub const STACK_PATH_MAX: usize = 512;
 /// Bytes of a stack's manifest, which fits the most files with the longest paths, and a key for each node.
 pub const STACK_MANIFEST_MAX: usize = 2 * 1024 * 1024;
+/// Seconds that an order may give a stack to become healthy.
+pub const STACK_TIMEOUT_SECONDS: std::ops::RangeInclusive<u32> = 10..=3600;
+/// Stacks on one node, including removed ones that still have data: protects the controller's memory from one node.
+pub const STACKS_PER_NODE_MAX: usize = 64;
 /// How long a node tries to download such a file.
 pub const DOWNLOAD_TIME_MAX: Duration = Duration::from_secs(30 * 60);
 /// A roster's signed payload, which must fit into one enrollment answer along with a full-size bundle.

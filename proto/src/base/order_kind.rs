@@ -60,6 +60,10 @@ order_kinds! {
     UpdateAgent = "update-agent";
     /// Nodes install Docker and Compose.
     InstallRuntime = "install-runtime";
+    /// Nodes deploy, update, roll back, start, stop or remove a stack.
+    Stack = "stack";
+    /// Nodes delete a stack with its data.
+    DeleteStackData = "delete-stack-data";
 }
 
 impl OrderKind {

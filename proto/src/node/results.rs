@@ -11,6 +11,7 @@ use crate::base::ids::StartId;
 use crate::base::limits::{JOBS_RUNNING_MAX, QUERIES_MAX, RESULTS_PER_CALL_MAX};
 use crate::base::time::UnixTime;
 use crate::orders::OrderId;
+use crate::stacks::log::EncryptedLog;
 
 /// The body of a `results` call, sent in a [`BodyCall`](super::report::BodyCall).
 ///
@@ -42,6 +43,8 @@ pub struct JobResult {
     pub output: JobOutput,
     /// What `install-updates` changed.
     pub updates: Option<Box<UpdatesResult>>,
+    /// What Compose printed, if a `stack` order failed.
+    pub log: Option<Box<EncryptedLog>>,
 }
 
 /// How a job ended. It quotes nothing that the job printed.

@@ -48,6 +48,8 @@ pub enum Flow {
     Job,
     /// Stays in force until a later order about the same subject.
     State,
+    /// Is ordered like a state, and carried out once as a job. That job is started again if it is interrupted.
+    StateJob,
 }
 
 /// An order's effect on an identity, apart from what the node does. The controller acts on it.
@@ -144,6 +146,11 @@ pub trait OrderBody: Serialize + DeserializeOwned {
 
     /// Returns the subject of a state order, and what happens to it.
     fn state_change(&self) -> Option<StateChange> {
+        None
+    }
+
+    /// Returns what its job works on. Jobs with the same subject run one after the other.
+    fn job_subject(&self) -> Option<&str> {
         None
     }
 

@@ -59,6 +59,7 @@ pub use kinds::restart_service::{BadServiceName, RestartService, ServiceName};
 pub use kinds::ssh_key::{
     BadPlainSshKey, GrantKey, KeySet, LabelledKey, PlainSshKey, RevokeKey, SshKeyOrder, ssh_key_subject,
 };
+pub use kinds::stack::{DeleteStackData, StackAction, StackDeploy, StackOrder, short_revision_id};
 pub use kinds::update_agent::{ReleaseArchive, UpdateAgent};
 pub use kinds::updates::{InstallUpdates, UpdateScope};
 pub use memory::{Order, OrderMemory};
@@ -81,13 +82,19 @@ macro_rules! orders {
             /// Returns whether it sets a state. Otherwise it runs once, within a day.
             #[must_use]
             pub const fn is_state(self) -> bool {
-                matches!(match self { $(Self::$name => <$body>::FLOW,)* }, Flow::State)
+                matches!(match self { $(Self::$name => <$body>::FLOW,)* }, Flow::State | Flow::StateJob)
             }
 
             /// Whether a node runs it as a job: accepting the order queues it, and a result follows.
             #[must_use]
             pub const fn is_job(self) -> bool {
-                matches!(match self { $(Self::$name => <$body>::FLOW,)* }, Flow::Job)
+                matches!(match self { $(Self::$name => <$body>::FLOW,)* }, Flow::Job | Flow::StateJob)
+            }
+
+            /// Returns whether it is a job that sets no state, and so expires.
+            #[must_use]
+            pub const fn is_one_time_job(self) -> bool {
+                self.is_job() && !self.is_state()
             }
 
             /// See [`OrderBody::DEFAULT_LIFETIME`].
@@ -174,6 +181,12 @@ macro_rules! orders {
                 match self { $(Self::$name(body) => body.state_change(),)* }
             }
 
+            /// See [`OrderBody::job_subject`].
+            #[must_use]
+            pub fn job_subject(&self) -> Option<&str> {
+                match self { $(Self::$name(body) => body.job_subject(),)* }
+            }
+
             /// See [`OrderBody::is_revocation`].
             #[must_use]
             pub fn is_revocation(&self) -> bool {
@@ -224,4 +237,6 @@ orders! {
     InstallUpdates: InstallUpdates;
     UpdateAgent: UpdateAgent;
     InstallRuntime: InstallRuntime;
+    Stack: StackOrder;
+    DeleteStackData: DeleteStackData;
 }

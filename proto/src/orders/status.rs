@@ -13,12 +13,13 @@ use super::state::{DatedChange, StateSubject};
 use crate::base::bounded::{KeyLabel, List, Text};
 use crate::base::digest::Digest;
 use crate::base::json;
-use crate::base::limits::{ORDER_SIGNATURES_MAX, STATUS_ENTRIES_MAX};
+use crate::base::limits::{ORDER_SIGNATURES_MAX, STACKS_PER_NODE_MAX, STATUS_ENTRIES_MAX};
 use crate::base::order_kind::OrderKind;
 use crate::base::time::UnixTime;
 use crate::owners::owner::{KeyUse, OwnerId, Role};
 use crate::owners::roster::VerifiedRoster;
 use crate::pki::key::Fingerprint;
+use crate::stacks::status::StackStatus;
 
 /// The feature of an agent that takes dated state orders and reports its states, and the name of the extension.
 pub const STATES: &str = "states";
@@ -120,6 +121,9 @@ impl StateStatus {
 pub struct StatusReport {
     /// The subjects.
     pub entries: List<StateStatus, STATUS_ENTRIES_MAX>,
+    /// The stacks, by name.
+    #[serde(default, skip_serializing_if = "<[_]>::is_empty")]
+    pub stacks: List<StackStatus, STACKS_PER_NODE_MAX>,
     /// Why the node may have more than it lists.
     pub problem: Option<StateProblem>,
 }
@@ -129,10 +133,13 @@ pub struct StatusReport {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct StatusPage {
-    /// The number of entries before this page.
+    /// The number of entries and stacks before this page.
     pub offset: usize,
     /// The next entries.
     pub entries: List<StateStatus, PAGE_ENTRIES>,
+    /// The next stacks, which follow the last entry.
+    #[serde(default, skip_serializing_if = "<[_]>::is_empty")]
+    pub stacks: List<StackStatus, STACKS_PER_NODE_MAX>,
     /// Whether the report ends here.
     pub is_last: bool,
     /// See [`StatusReport::problem`].
@@ -146,16 +153,25 @@ impl StatusReport {
         Digest::of(json::to_string(self).unwrap_or_default().as_bytes())
     }
 
-    /// Returns the page that starts after `offset` entries.
+    /// Returns the page that starts after `offset` entries and stacks.
     #[must_use]
     pub fn page(&self, offset: usize) -> StatusPage {
         let mut bytes = 0;
-        let fits = |entry: &&StateStatus| {
-            bytes += json::to_string(entry).map_or(0, |text| text.len());
-            bytes <= PAGE_BYTES
-        };
-        let entries: List<_, PAGE_ENTRIES> = self.entries.iter().skip(offset).take_while(fits).cloned().collect();
-        let is_last = offset.saturating_add(entries.len()) >= self.entries.len();
-        StatusPage { offset, entries, is_last, problem: self.problem.clone() }
+        let entries = self.entries.iter().skip(offset).take_while(|entry| fits_in_page(entry, &mut bytes));
+        let entries: List<_, PAGE_ENTRIES> = entries.cloned().collect();
+        let mut next = offset.saturating_add(entries.len());
+        let first_stack = next.checked_sub(self.entries.len()).unwrap_or(usize::MAX);
+        let stacks = self.stacks.iter().skip(first_stack).take_while(|stack| fits_in_page(stack, &mut bytes));
+        let stacks: List<_, STACKS_PER_NODE_MAX> = stacks.cloned().collect();
+        next = next.saturating_add(stacks.len());
+        let is_last = next >= self.entries.len() + self.stacks.len();
+        StatusPage { offset, entries, stacks, is_last, problem: self.problem.clone() }
     }
+}
+
+/// The first item always fits, since the report could otherwise never be sent.
+fn fits_in_page(item: &impl Serialize, bytes: &mut usize) -> bool {
+    let is_first = *bytes == 0;
+    *bytes += json::to_string(item).map_or(0, |text| text.len());
+    is_first || *bytes <= PAGE_BYTES
 }

@@ -165,7 +165,7 @@ pub fn pack(
     Ok([TAG, json::to_string(&manifest)?.as_bytes(), b"\n", &contents].concat())
 }
 
-fn derive_key(seed: &[u8; 32], purpose: &[u8]) -> Zeroizing<[u8; 32]> {
+pub(super) fn derive_key(seed: &[u8; 32], purpose: &[u8]) -> Zeroizing<[u8; 32]> {
     let derived = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, seed), purpose);
     let mut key = Zeroizing::new([0; 32]);
     key.copy_from_slice(derived.as_ref());
@@ -188,7 +188,7 @@ fn cipher(key: &[u8]) -> Option<(LessSafeKey, Nonce)> {
     Some((LessSafeKey::new(UnboundKey::new(&AES_256_GCM, key).ok()?), Nonce::assume_unique_for_key([0; 12])))
 }
 
-fn encrypt(files: &[&[u8]], key: &[u8], associated_data: Aad<[u8; 32]>) -> Option<Vec<u8>> {
+pub(super) fn encrypt(files: &[&[u8]], key: &[u8], associated_data: Aad<[u8; 32]>) -> Option<Vec<u8>> {
     let padded_size = files.iter().map(|bytes| 4 + bytes.len()).sum::<usize>().next_multiple_of(PADDING);
     // A buffer that grew would leave plain text behind.
     let mut buffer = Zeroizing::new(Vec::with_capacity(padded_size + AES_256_GCM.tag_len()));
@@ -200,6 +200,21 @@ fn encrypt(files: &[&[u8]], key: &[u8], associated_data: Aad<[u8; 32]>) -> Optio
     let (cipher, nonce) = cipher(key)?;
     cipher.seal_in_place_append_tag(nonce, associated_data, &mut *buffer).ok()?;
     Some(std::mem::take(&mut buffer))
+}
+
+/// Undoes [`encrypt`] for this many files.
+pub(super) fn decrypt(
+    ciphertext: Vec<u8>,
+    count: usize,
+    key: &[u8],
+    associated_data: Aad<[u8; 32]>,
+) -> Result<Vec<Zeroizing<Vec<u8>>>, StackArchiveError> {
+    let (cipher, nonce) = cipher(key).ok_or(StackArchiveError::Decrypt)?;
+    let mut buffer = Zeroizing::new(ciphertext);
+    let mut rest: &[u8] =
+        cipher.open_in_place(nonce, associated_data, &mut buffer).map_err(|_| StackArchiveError::Decrypt)?;
+    let files: Option<Vec<_>> = (0..count).map(|_| Some(take_length_prefixed(&mut rest)?.to_vec().into())).collect();
+    files.filter(|_| rest.len() < PADDING && rest.iter().all(|byte| *byte == 0)).ok_or(StackArchiveError::Format)
 }
 
 /// An archive that has the signed hash and a valid manifest.
@@ -268,18 +283,10 @@ impl StackArchive {
         let sealed =
             self.manifest.keys.iter().find(|sealed| sealed.node == node).ok_or(StackArchiveError::NotARecipient)?;
         let key = sealed.key.unseal_with_info(node_key, &key_info(&node)).map_err(|_| StackArchiveError::Decrypt)?;
-        let (cipher, nonce) = cipher(&key).ok_or(StackArchiveError::Decrypt)?;
-        let mut buffer = Zeroizing::new(self.ciphertext);
-        let mut rest: &[u8] =
-            cipher.open_in_place(nonce, self.associated_data, &mut buffer).map_err(|_| StackArchiveError::Decrypt)?;
-
+        let contents = decrypt(self.ciphertext, self.manifest.secret.len(), &key, self.associated_data)?;
         let mut files = (*self.visible).clone();
-        for entry in self.manifest.secret.iter() {
-            let bytes = take_length_prefixed(&mut rest).ok_or(StackArchiveError::Format)?;
-            files.entry(entry.path.clone()).and_modify(|file| file.bytes = bytes.to_vec().into());
-        }
-        if rest.len() >= PADDING || rest.iter().any(|byte| *byte != 0) {
-            return Err(StackArchiveError::Format);
+        for (entry, bytes) in self.manifest.secret.iter().zip(contents) {
+            files.entry(entry.path.clone()).and_modify(|file| file.bytes = bytes);
         }
         Ok(StackFiles::new(files)?)
     }

@@ -9,6 +9,9 @@ use super::names::StackPath;
 use crate::base::limits::{STACK_BYTES_MAX, STACK_FILES_MAX};
 use crate::base::text::format_bytes;
 
+/// The names under which Compose looks for a project's file.
+pub const COMPOSE_FILES: [&str; 4] = ["compose.yaml", "compose.yml", "docker-compose.yaml", "docker-compose.yml"];
+
 /// One file of a stack.
 #[derive(Clone, PartialEq, Eq)]
 pub struct StackFile {
@@ -74,6 +77,14 @@ pub enum BadStackFiles {
 }
 
 impl StackFiles {
+    /// Returns whether Compose finds a project in these files. Otherwise it would look in the directories above.
+    #[must_use]
+    pub fn has_compose_file(&self) -> bool {
+        let env = self.get(".env").map(|env| String::from_utf8_lossy(&env.bytes)).unwrap_or_default();
+        COMPOSE_FILES.iter().any(|name| self.contains_key(*name))
+            || env.lines().any(|line| line.starts_with("COMPOSE_FILE="))
+    }
+
     /// Collects a revision. It stops at the first file that is over a limit.
     ///
     /// # Errors

@@ -5,4 +5,6 @@
 
 pub mod archive;
 pub mod files;
+pub mod log;
 pub mod names;
+pub mod status;

@@ -25,7 +25,9 @@ use crate::owners::owner::{CredentialId, OwnerId, OwnerName};
 use crate::owners::roster::SignedRoster;
 use crate::pki::bundle::SignedBundle;
 use crate::pki::key::{Fingerprint, VerificationCode};
+use crate::pki::sealed::{SECRET_MAX, SealedSecret};
 use crate::pki::signed::SignedPayload;
+use crate::stacks::names::StackName;
 
 /// Padded base64.
 const BASE64: &str = "^(?:[A-Za-z0-9+/]{4})*(?:[A-Za-z0-9+/]{2}==|[A-Za-z0-9+/]{3}=)?$";
@@ -61,6 +63,15 @@ schemas! {
     OwnerId => text("The permanent id of a member of the roster.", HEX_16, 32),
     StartId => text("One start of an agent.", HEX_16, 32),
     Subject => text("The name of an account.", "^[a-z_][a-z0-9._-]*$", 64),
+    StackName => text("The name of a stack.", "^[a-z0-9][a-z0-9_-]*$", 63),
+    SealedSecret => json!({
+        "type": "object", "description": "A secret that is sealed to a P-256 key (RFC 9180).",
+        "properties": {
+            "enc": with_keyword(base64(65), "minLength", json!(88)),
+            "ciphertext": with_keyword(base64(SECRET_MAX + 16), "minLength", json!(24)),
+        },
+        "required": ["enc", "ciphertext"], "additionalProperties": false,
+    }),
     FeatureName => text("Something an agent can do, such as a kind of order.", "^[a-z][a-z0-9-]*$", 32),
     LogPosition => text("The position in a log where a response ended.", "^[A-Za-z0-9=;]+$", 256),
     TaskId => text("One approved installation.", UUID, 36),

@@ -6,6 +6,7 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use serde::Serialize;
 
@@ -32,6 +33,22 @@ pub struct AgentFigures {
     pub exporter_resident_bytes: Option<u64>,
     /// The CPU time of one scrape of prometheus-node-exporter.
     pub exporter_cpu_micros_per_scrape: Option<u64>,
+}
+
+/// What a running agent uses, without its jobs.
+#[derive(Debug, Clone, Copy)]
+pub struct AgentUsage {
+    /// The CPU time of its live threads so far.
+    pub cpu_time: Duration,
+    /// Its resident memory.
+    pub resident_bytes: u64,
+}
+
+/// Reads the usage of a node's agent, which must be running.
+pub fn read_agent_usage(node: &Node) -> Result<AgentUsage, DemoError> {
+    let agent = pid_of(node, "lucia-node-agent")?;
+    let cpu_time = Duration::from_nanos(cpu_nanos(node, agent)?);
+    Ok(AgentUsage { cpu_time, resident_bytes: read_resident_bytes(node, agent)? })
 }
 
 /// Brings a node up and measures its agent until heartbeat number `last`, which must be at least 2. The timeline goes to standard error.

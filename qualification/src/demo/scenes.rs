@@ -9,6 +9,7 @@ mod alerts;
 mod logs;
 mod restart;
 mod scripts;
+mod stacks;
 mod updates;
 
 use std::io;
@@ -49,6 +50,7 @@ pub const SCENES: &[Scene] = &[
     Scene::new("restart", "Reboot a server, and wait until it is back", Stage::Quickstart(restart::play)),
     Scene::new("agent-update", "Update an agent, and see a bad release rolled back", Stage::Quickstart(agent_update::play)),
     Scene::new("alerts", "Follow a new address in DNS, and get an alert when a server stops", Stage::Quickstart(alerts::play)),
+    Scene::new("stacks", "Deploy a Compose stack, and see a broken image rolled back", Stage::Quickstart(stacks::play)),
     Scene::new("ssh", "Give a directory user an SSH key, log in, and revoke the key", Stage::Directory),
 ];
 

@@ -51,7 +51,7 @@ fn type_second_block(fleet: &Quickstart) {
 }
 
 /// The scene `ssh` needs the other fleet: `unknown_machine_becomes_a_node_in_one_command` plays it.
-// spec: AL-32, DE-50, UP-22, LC-796
+// spec: AL-32, DE-50, SK-55, UP-22, LC-796
 #[test]
 fn scenes_play_on_a_fleet_made_with_old_spellings() {
     let helper = built_program("lucia-qualification");
@@ -71,6 +71,10 @@ fn scenes_play_on_a_fleet_made_with_old_spellings() {
         ok(fleet.type_lines(lines.collect(), Some(&screen)));
         for scene in SCENES {
             let Stage::Quickstart(play) = scene.stage else { continue };
+            // Its Docker is that of Debian 13, and Debian 12 has no Compose 2.
+            if scene.name == "stacks" && suite != Suite::Trixie {
+                continue;
+            }
             play(&mut fleet, &screen).unwrap_or_else(|error| panic!("scene {}: {error}", scene.name));
             if scene.name == "updates" {
                 eventually(

@@ -84,7 +84,7 @@ fn compose_runs_the_controller_beside_a_host_worker() {
     assert_exit(1, &fleet.site, "docker exec lucia-controller-1 lucia-controller health");
 
     fleet.site.power_cycle().unwrap();
-    docker::start(&fleet.site);
+    lucia_qualification::docker::start(&fleet.site).unwrap();
     eventually(&fleet.site, "luciactl status && docker exec lucia-controller-1 lucia-controller health");
     sh(&fleet.site, &shell_block("container.md#upgrade"));
     // A rebooted test machine has a new MAC address.

@@ -22,4 +22,5 @@ mod real_servers;
 mod restarts;
 mod runtime;
 mod scripts;
+mod stacks;
 mod updates;

@@ -207,7 +207,7 @@ async fn run_node(
         events.send(NodeEvent::Beat(begun.elapsed()))?;
         if let Some(order) = std::mem::replace(&mut accepted, delivered) {
             let summary = JobSummary { exit_code: Some(0), ..JobSummary::new(JobEnd::Done, UnixTime::EPOCH) };
-            node.result(JobResult { order, summary, output: Default::default(), updates: None }).await?;
+            node.result(JobResult { order, summary, output: Default::default(), updates: None, log: None }).await?;
             events.send(NodeEvent::Acknowledged)?;
         }
         pause = jitter.with_jitter(HEARTBEAT_INTERVAL);

@@ -5,10 +5,11 @@ mod node;
 use std::time::Duration;
 
 use lucia_agent::host::root::Root;
-use lucia_agent::stacks::deploy::{DeployOptions, Stack};
+use lucia_agent::stacks::deploy::Stack;
 use lucia_agent::stacks::file_action::Conflict;
-use lucia_agent::stacks::outcome::DeployOutcome::{Failed, Healthy, NotStarted, RollbackFailed, RolledBack};
-use lucia_agent::stacks::outcome::{DeployFailure, FailureCause};
+use lucia_agent::stacks::outcome::StackOutcome::{Failed, Healthy, NotStarted, RollbackFailed, RolledBack};
+use lucia_agent::stacks::outcome::{FailureCause, StackOutcome, StepFailure};
+use lucia_agent::stacks::record::DeployOptions;
 use lucia_durable::crash_point;
 use lucia_proto::test_support::soak::{random_below, rounds};
 
@@ -16,8 +17,8 @@ use self::node::*;
 
 const SECRET: &str = "planted-secret";
 
-fn failure(cause: FailureCause, service: &str, exit_code: Option<i32>) -> DeployFailure {
-    DeployFailure { cause, service: service.parse().ok(), exit_code }
+fn failure(cause: FailureCause, service: &str, exit_code: Option<i32>) -> StepFailure {
+    StepFailure { cause, service: service.parse().ok(), exit_code }
 }
 
 /// Returns the names of the containers that are not among `before`.
@@ -138,7 +139,7 @@ async fn early_failure_touches_nothing_and_quotes_no_secret() {
     assert_eq!(deploy(&good, OPTIONS).await, Healthy);
     sh(&format!("echo own >{DIRECTORY}/notes"));
     let (before, malformed_env) = (containers(), format!("PASSWORD=\"{SECRET}\n"));
-    let conflict = FailureCause::Conflicts(vec![("notes".parse().unwrap(), Conflict::NotDeployed)]);
+    let conflict = FailureCause::Conflicts(vec![("notes".parse().unwrap(), Conflict::Untracked)]);
     for (files, cause, service) in [
         (with("  bad: [\n", &[]), FailureCause::Config, None),
         (with(&service("a", "true", "env_file: missing.env"), &[]), FailureCause::Config, None),
@@ -162,13 +163,74 @@ async fn early_failure_touches_nothing_and_quotes_no_secret() {
         ".state/shop/deploy.log 600"
     );
 
-    // The disk fills up while the files are saved for a rollback, and then while they are written.
-    for nth in [1, 4] {
+    // The disk fills up while the files are saved for a rollback, and then while they are written. The first two
+    // writes are the attempt and its summary.
+    for nth in [2, 5] {
         let _full = crash_point::fail_at("/var/lib/lucia".as_ref(), "replace/write", nth, nix::libc::ENOSPC);
         assert_eq!(deploy(&with("", &[]), OPTIONS).await, NotStarted(FailureCause::Files.into()));
     }
     assert_eq!((containers(), sh(&format!("cat {DIRECTORY}/conf"))), (before, "old".into()));
     assert_eq!(open().current_revision(), Some(id_of(&good)));
+}
+
+// spec: SK-29
+#[tokio::test]
+async fn deploy_that_never_starts_leaves_no_built_image() {
+    if !is_on_node() {
+        return;
+    }
+    let good = revision(&service("web", "true", ""), &[]);
+    let built = |image: &str| service(image, "true", &format!("image: '{image}:1', build: ."));
+    let other = revision(&(built("app") + &built("new")), &[("Dockerfile", "FROM app:1\nCOPY Dockerfile /version")]);
+    let images = || sh("docker images --format '{{.Repository}} {{.ID}}' | grep -v none");
+    let before = images();
+    let withdraw = || {
+        assert_ne!(images(), before);
+        Err(lucia_daemon::failure::Failure::new("withdrawn"))
+    };
+    open().deploy(next_order(), id_of(&other), &other, OPTIONS, withdraw).await.unwrap_err();
+    assert_eq!(images(), before);
+
+    let dying = async move { open().deploy(next_order(), id_of(&other), &other, OPTIONS, || panic!("killed")).await };
+    let killed = tokio::task::LocalSet::new().run_until(async { tokio::task::spawn_local(dying).await }).await;
+    assert!(killed.is_err() && images() != before);
+    assert_eq!((deploy(&good, OPTIONS).await, images()), (Healthy, before));
+    assert_eq!(read_in("web", "/version"), "good");
+}
+
+// spec: SK-31
+#[tokio::test]
+async fn deletion_needs_a_removal_and_spares_external_volumes() {
+    if !is_on_node() {
+        return;
+    }
+    let web = service("web", "true", "volumes: [own:/own, precious:/precious, ./data:/data]");
+    for precious in ["{}", "{external: true, name: shop_precious}"] {
+        let files = revision(&format!("{web}volumes: {{own: {{}}, precious: {precious}}}\n"), &[]);
+        assert_eq!(deploy(&files, OPTIONS).await, Healthy);
+    }
+    let (before, delete) = (containers(), async || open().delete_data(next_order()).await.unwrap());
+    assert_eq!((delete().await, containers()), (NotStarted(FailureCause::NotRemoved.into()), before));
+    assert_eq!(open().remove(next_order(), 60).await.unwrap(), StackOutcome::Removed);
+
+    // A failed adoption must not make the node forget that data.
+    sh(&format!(
+        "mkdir /srv/shop; cd /srv/shop; echo \"services:\n{}\" >compose.yaml; docker compose up -d",
+        service("web", "true", "")
+    ));
+    let adoption =
+        deploy(&revision(&service("other", "true", ""), &[]), DeployOptions { adopt: true, ..OPTIONS }).await;
+    assert!(matches!(adoption, NotStarted(_)), "{adoption:?}");
+    sh("cd /srv/shop; docker compose down; docker create --name backup -v shop_own:/own app:1 sh");
+
+    let outcome = delete().await;
+    assert!(
+        matches!(&outcome, StackOutcome::Incomplete(why) if why.cause == FailureCause::Volume("shop_own".into())),
+        "{outcome:?}"
+    );
+    sh(&format!("test -d {DIRECTORY}/data; docker rm backup"));
+    assert_eq!(delete().await, StackOutcome::Deleted { adopted: None });
+    assert_eq!(sh(&format!("test ! -e {DIRECTORY}; docker volume ls -q")), "shop_precious");
 }
 
 /// Starts a registry with a password, which is `registry-password` for the user `ci`.
@@ -285,11 +347,11 @@ async fn interrupted_deploy_ends_on_one_revision() {
         let version = format!("{}-{round}", ["good", "broken"][round % 2]);
         let (files, fault) = (shop(&version), round % 3);
         // The first of these crashes falls between the saved attempt and its end.
-        let step = if round < 3 { 50 } else { usize::try_from(random_below(130)).unwrap() };
+        let step = if round < 3 { 60 } else { usize::try_from(random_below(160)).unwrap() };
         let crash = (fault == 1).then(|| crash_point::crash_at("/var/lib/lucia".as_ref(), step));
         let deploying = async {
             let mut stack = Stack::open(&Root::system(), &"shop".parse()?)?;
-            stack.deploy(id_of(&files), &files, OPTIONS).await
+            stack.deploy(next_order(), id_of(&files), &files, OPTIONS, || Ok(())).await
         };
         let interruption = async {
             tokio::time::sleep(Duration::from_millis(random_below(millis))).await;

@@ -2,11 +2,15 @@
 
 use std::fs;
 use std::path::Path;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use lucia_agent::host::root::Root;
-use lucia_agent::stacks::deploy::{DeployOptions, Stack};
-use lucia_agent::stacks::outcome::DeployOutcome;
+use lucia_agent::stacks::deploy::Stack;
+use lucia_agent::stacks::outcome::StackOutcome;
+use lucia_agent::stacks::record::{DatedOrder, DeployOptions};
 use lucia_proto::base::digest::Digest;
+use lucia_proto::base::time::UnixTime;
+use lucia_proto::orders::OrderId;
 use lucia_proto::stacks::files::StackFiles;
 use lucia_proto::test_support::stack_files;
 use lucia_qualification::node::{Node, NodeSpec, check_node_support, node_root};
@@ -14,7 +18,7 @@ use lucia_qualification::skip;
 
 pub(super) const DIRECTORY: &str = "/var/lib/lucia/stacks/shop";
 pub(super) const OPTIONS: DeployOptions =
-    DeployOptions { timeout_seconds: 120, roll_back: true, overwrite: false, update_images: false };
+    DeployOptions { timeout_seconds: 120, roll_back: true, overwrite: false, update_images: false, adopt: false };
 pub(super) const START_DOCKER: &str = "systemctl reset-failed; systemd-run -u docker -p Delegate=yes -p Type=notify dockerd \
     --storage-driver vfs --bridge none --userland-proxy=false --iptables=false --ip-forward=false";
 
@@ -99,8 +103,15 @@ pub(super) fn open() -> Stack {
     Stack::open(&Root::system(), &"shop".parse().unwrap()).unwrap()
 }
 
-pub(super) async fn deploy(files: &StackFiles, options: DeployOptions) -> DeployOutcome {
-    open().deploy(id_of(files), files, options).await.unwrap()
+/// Returns an order that is later than all before it.
+pub(super) fn next_order() -> DatedOrder {
+    static SECONDS: AtomicU64 = AtomicU64::new(1_800_000_000);
+    let seconds = SECONDS.fetch_add(1, Ordering::Relaxed);
+    DatedOrder { id: OrderId::from_head_json(&seconds.to_string()), signed_at: UnixTime::from_secs(seconds) }
+}
+
+pub(super) async fn deploy(files: &StackFiles, options: DeployOptions) -> StackOutcome {
+    open().deploy(next_order(), id_of(files), files, options, || Ok(())).await.unwrap()
 }
 
 /// Returns the id, state and name of every container.

@@ -96,8 +96,9 @@ impl Attack {
             Self::OtherFleet => refused(OrderCode::OtherFleet),
             Self::Again => Some(Expected::Nothing),
             Self::UsedNonce => only(!is_state, OrderCode::AlreadyDone),
-            Self::OlderState => only(is_state, OrderCode::Overridden),
-            Self::WholeSet => only(is_state, OrderCode::NotPossible),
+            // The order that was carried out before is an `ssh-key`, and version 0.3 had no other state.
+            Self::OlderState => only(kind == OrderKind::SshKey, OrderCode::Overridden),
+            Self::WholeSet => only(kind == OrderKind::SshKey, OrderCode::NotPossible),
             // State orders last until a later one, and do not expire.
             Self::Expired => only(!is_state, OrderCode::Expired),
             Self::OfTomorrow if is_state => refused(OrderCode::NoFreshness),
@@ -120,7 +121,7 @@ pub(super) struct AttackTarget {
     pub(super) node: TestNode,
     pub(super) kind: OrderKind,
     pub(super) now: UnixTime,
-    /// An order that was carried out before: of this kind if it sets state, otherwise any one-off order.
+    /// An order that was carried out before: an `ssh-key` if this kind sets state, otherwise any one-off order.
     pub(super) done: SignedOrder,
     /// Makes nonces differ.
     pub(super) serial: u8,
@@ -168,6 +169,8 @@ pub(super) fn body(kind: OrderKind, node: &TestNode, now: UnixTime, ssh_key: &st
         | OrderKind::RestartService
         | OrderKind::InstallUpdates
         | OrderKind::InstallRuntime
+        | OrderKind::Stack
+        | OrderKind::DeleteStackData
         | OrderKind::UpdateAgent => Body::sample(kind, &OrderSample { hostname, fingerprint, now }),
     }
 }
@@ -195,6 +198,8 @@ pub(super) fn target_and_evidence(kind: OrderKind) -> (u8, Evidence) {
         | OrderKind::RestartService
         | OrderKind::InstallUpdates
         | OrderKind::InstallRuntime
+        | OrderKind::Stack
+        | OrderKind::DeleteStackData
         | OrderKind::UpdateAgent => (LEAVING, Evidence::Elsewhere),
         OrderKind::Rename => (LAPSED, Evidence::Ledger(|node| node.names.hostname.as_str() == RENAMED)),
     }
@@ -391,10 +396,10 @@ impl AttackTarget {
 fn every_kind_has_attacks_for_each_executor() {
     let mut pairs = 0;
     for kind in OrderKind::ALL {
-        for actor in [Actor::Node, Actor::Worker] {
+        for &actor in kind.executors() {
             let rows = Attack::ALL.iter().filter(|act| act.expected_outcome(actor, *kind).is_some()).count();
             assert!(rows >= 18, "{rows} rows of {} at {}", kind.as_str(), actor.as_str());
-            pairs += usize::from(kind.executors().contains(&actor));
+            pairs += 1;
         }
     }
     assert!(pairs >= 7, "{pairs}");

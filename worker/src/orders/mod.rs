@@ -42,6 +42,8 @@ pub fn execute_order(
         | Body::RestartService(_)
         | Body::InstallUpdates(_)
         | Body::InstallRuntime(_)
+        | Body::Stack(_)
+        | Body::DeleteStackData(_)
         | Body::UpdateAgent(_) => Err(ExecuteError::NotForWorker),
     }
 }

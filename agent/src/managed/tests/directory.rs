@@ -26,6 +26,7 @@ pub(super) fn succeed(request: &RunnerCall) -> ScriptedResult {
         RunnerCall::Run(
             Program::ReadJournal(..)
             | Program::ShowComposeVersion
+            | Program::StartContainer(_)
             | Program::QueryNvidia(_)
             | Program::CheckRelease(_)
             | Program::CheckUpdates { .. }

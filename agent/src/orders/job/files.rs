@@ -1,7 +1,8 @@
 //! `jobs/<order>.json`: a job's start, its output so far, and its end.
 //!
 //! A file has one writer at a time: the job while its unit exists and no end is recorded, otherwise the daemon. A job
-//! that has a file never starts again, so the file is removed only after the job has left `orders.json`.
+//! that has a file never starts again, so the file is removed only after the job has left `orders.json`. The exception is
+//! the job of a state order, which starts again until it has an end.
 
 use lucia_daemon::failure::Failure;
 use lucia_durable::{DirRules, FileName, FileRules, FormatVersion, PrivateDir};
@@ -14,6 +15,7 @@ use lucia_proto::node::output::JobOutput;
 use lucia_proto::node::results::JobSummary;
 use lucia_proto::node::updates::UpdatesResult;
 use lucia_proto::orders::OrderId;
+use lucia_proto::stacks::log::EncryptedLog;
 use serde::{Deserialize, Serialize};
 
 use crate::host::root::Root;
@@ -40,6 +42,12 @@ pub struct JobFile {
     /// What `install-updates` changed.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub updates: Option<Box<UpdatesResult>>,
+    /// What Compose printed, if a `stack` order failed.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub log: Option<Box<EncryptedLog>>,
+    /// Whether it has begun a change that it must finish, even if its order is no longer allowed.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_committed: bool,
 }
 
 /// The start of a job.
@@ -114,6 +122,17 @@ impl JobFiles {
         Ok(file)
     }
 
+    /// Records a start of a job that goes on after an interruption. Fails if the job has ended, or its file is damaged.
+    pub fn record_restart(&self, order: OrderId, start: JobStart) -> Result<JobFile, Failure> {
+        match self.read(order)? {
+            Some(file @ JobFile { start: Some(JobStart { at, .. }), summary: None, .. }) => {
+                let file = JobFile { start: Some(JobStart { at, ..start }), ..file };
+                self.write(order, &file).map(|()| file)
+            }
+            _ => self.record_first_start(order, start),
+        }
+    }
+
     /// Replaces a job's file.
     pub fn write(&self, order: OrderId, file: &JobFile) -> Result<(), Failure> {
         if file.summary.is_some() {
@@ -127,8 +146,9 @@ impl JobFiles {
 
     /// Drops the output of a job that has ended, and keeps its end.
     pub fn drop_output(&self, order: OrderId) -> Result<(), Failure> {
-        let file = self.read(order)?.filter(|file| file.output != file.output.without_content());
-        file.map_or(Ok(()), |file| self.write(order, &JobFile { output: file.output.without_content(), ..file }))
+        let file = self.read(order)?.filter(|file| file.log.is_some() || file.output != file.output.without_content());
+        let without_output = |file: JobFile| JobFile { output: file.output.without_content(), log: None, ..file };
+        file.map_or(Ok(()), |file| self.write(order, &without_output(file)))
     }
 
     /// Removes the file of a job that has left `orders.json`.

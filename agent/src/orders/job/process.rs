@@ -12,6 +12,7 @@ use lucia_proto::node::heartbeat::Message;
 use lucia_proto::node::output::{JobOutput, OutputBuffer};
 use lucia_proto::node::results::{JobEnd, JobSummary};
 use lucia_proto::node::updates::UpdatesResult;
+use lucia_proto::stacks::log::EncryptedLog;
 use nix::sys::signal::Signal::{SIGCONT, SIGKILL, SIGTERM};
 use tokio::io::AsyncReadExt as _;
 use tokio::net::unix::pipe;
@@ -40,8 +41,8 @@ const POLL: Duration = Duration::from_millis(20);
 pub trait RunAsJob {
     fn unit_limits(&self) -> JobLimits;
 
-    /// Does the work, once the start is recorded. Returns no end if only the next boot or the watcher can
-    /// determine it.
+    /// Does the work, once the start is recorded. Returns no end if only the next boot, the watcher or another
+    /// start of the job can determine it.
     ///
     /// # Errors
     /// Only if nothing was done; the job then ends as `refused`.
@@ -74,7 +75,8 @@ impl JobProcess {
         let invocation_id = invocation_id.ok_or_else(|| Failure::new("systemd did not set INVOCATION_ID"))?;
         let (files, boot_id) = (JobFiles::open_or_create(root)?, boot::boot_id(root)?);
         let start = JobStart { unit: job.unit_name(), invocation_id, boot_id, at: SystemClock.now(), reboots: false };
-        let file = files.record_first_start(job.order, start)?;
+        let record = if job.kind.is_state() { JobFiles::record_restart } else { JobFiles::record_first_start };
+        let file = record(&files, job.order, start)?;
         Ok(Self { root: root.clone(), job, cgroup, files, file, output: OutputBuffer::default(), stop })
     }
 
@@ -104,6 +106,20 @@ impl JobProcess {
     pub fn record_upcoming_reboot(&mut self) -> Result<(), Failure> {
         self.file.start.iter_mut().for_each(|start| start.reboots = true);
         self.files.write(self.job.order, &self.file)
+    }
+
+    /// Records that this job must be finished from now on. See [`JobFile::is_committed`].
+    ///
+    /// # Errors
+    /// On a disk error.
+    pub fn record_commitment(&mut self) -> Result<(), Failure> {
+        self.file.is_committed = true;
+        self.files.write(self.job.order, &self.file)
+    }
+
+    /// Adds Compose's messages to the result.
+    pub fn record_log(&mut self, log: Option<EncryptedLog>) {
+        self.file.log = log.map(Box::new);
     }
 
     /// Adds an installation's changes to the result.

@@ -267,3 +267,22 @@ fn self_test_verifies_the_order_that_installed_the_agent() {
     fixture.scratch.put("etc/lucia/agent-policy.toml", "");
     assert_eq!([passes(&fixture, Some(&unit)), passes(&fixture, None)], [false, true], "with a policy that forbids it");
 }
+
+// spec: SK-66
+#[test]
+fn replayed_or_older_deploy_is_not_run() {
+    let mut fixture = InboxFixture::ready();
+    let [older, newer] = [NOW.minus(SECOND), NOW].map(|issued_at| {
+        let head = OrderHead { issued_at, ..fixture.world.head(OrderKind::Stack) };
+        fixture.sign(head, &fixture.world.body(OrderKind::Stack))
+    });
+    assert_eq!(fixture.deliver(&newer), Some(None));
+    assert!(fixture.inbox.open_jobs().unwrap().contains(&newer.id()));
+    fixture.inbox.dequeue_job(&fixture.state, newer.id()).unwrap();
+    fixture.acknowledge_report();
+    fixture.restart();
+    fixture.refresh_worker_time();
+    fixture.deliver(&newer);
+    assert_eq!(fixture.deliver(&older), Some(Some(OrderCode::Overridden)));
+    assert!(fixture.inbox.open_jobs().unwrap().is_empty());
+}

@@ -21,6 +21,7 @@ fn open(scratch: &Scratch) -> Result<StackDirectory, Failure> {
 }
 
 fn start(directory: &mut StackDirectory, entries: Entries, overwrite: bool) -> Result<(), Failure> {
+    let overwrite = if overwrite { Overwrite::Changed } else { Overwrite::Nothing };
     directory
         .begin(directory.plan(&revision(entries), overwrite).map_err(|error| Failure::new(format!("{error:?}")))?)?;
     directory.apply()
@@ -69,7 +70,7 @@ fn deploy_changes_only_its_own_files() {
     put(&scratch, "gone", "changed by a service");
     let inode = || fs::metadata(path.join("compose.yaml")).unwrap().ino();
     let (directory, before) = (open(&scratch).unwrap(), inode());
-    let plan = directory.plan(&revision(NEW), true).unwrap();
+    let plan = directory.plan(&revision(NEW), Overwrite::Changed).unwrap();
     let changed: Vec<_> = plan.changed_paths().map(StackPath::as_str).collect();
     assert_eq!(changed, ["conf", "www/a/index", ".env", "conf/größe 1", "run.sh", "www"]);
     drop(directory);
@@ -95,9 +96,9 @@ fn conflicts_are_all_named_before_any_change() {
         Err(FilePlanError::Conflicts(all)) => all.into_iter().map(|(path, why)| format!("{path} {why:?}")).collect(),
         _ => Vec::new(),
     };
-    let all = [".env BothChanged", "conf/größe 1 Blocked", "run.sh NotDeployed", "www Blocked"];
-    assert_eq!(conflicts(false), all);
-    assert_eq!(conflicts(true), all[1..]);
+    let all = [".env BothChanged", "conf/größe 1 Blocked", "run.sh Untracked", "www Blocked"];
+    assert_eq!(conflicts(Overwrite::Nothing), all);
+    assert_eq!(conflicts(Overwrite::Changed), all[1..]);
 }
 
 // spec: SK-13
@@ -106,7 +107,7 @@ fn file_changed_after_the_plan_is_not_lost() {
     for (path, fails) in [(".env", true), ("run.sh", true), ("gone", false)] {
         let scratch = Scratch::new();
         let mut directory = deploy(&scratch, OLD).unwrap();
-        directory.begin(directory.plan(&revision(NEW), false).unwrap()).unwrap();
+        directory.begin(directory.plan(&revision(NEW), Overwrite::Nothing).unwrap()).unwrap();
         put(&scratch, path, "written meanwhile");
         assert_eq!(directory.apply().is_err(), fails, "{path}");
         directory.abort().unwrap();
@@ -116,7 +117,7 @@ fn file_changed_after_the_plan_is_not_lost() {
 
     let scratch = Scratch::new();
     let mut directory = deploy(&scratch, OLD).unwrap();
-    directory.begin(directory.plan(&revision(NEW), false).unwrap()).unwrap();
+    directory.begin(directory.plan(&revision(NEW), Overwrite::Nothing).unwrap()).unwrap();
     fs::File::create(directory.path().join(".env")).unwrap().set_len(FILE_MAX + 1).unwrap();
     assert!(directory.apply().is_err(), "it is too large to save");
 }
@@ -182,7 +183,7 @@ fn assert_recovers(scratch: &Scratch, go_on: bool, what: &str) {
     }
     let deployed = if directory.record.deployed.contains_key("run.sh") { NEW } else { OLD };
     assert_eq!(files_in(directory.path()), expected(deployed, &[]), "{what}");
-    assert_eq!(directory.plan(&revision(deployed), false).unwrap().changed_paths().count(), 0, "{what}");
+    assert_eq!(directory.plan(&revision(deployed), Overwrite::Nothing).unwrap().changed_paths().count(), 0, "{what}");
     assert_eq!(fs::read_dir(directory.contents.path()).unwrap().count(), 0, "{what}");
 }
 
@@ -243,5 +244,8 @@ fn damaged_state_is_never_used() {
     fs::write(&record, "{").unwrap();
     assert!(open(&scratch).unwrap_err().to_string().contains(record.to_str().unwrap()));
     fs::remove_file(record).unwrap();
-    assert!(matches!(open(&scratch).unwrap().plan(&revision(OLD), true), Err(FilePlanError::Conflicts(_))));
+    assert!(matches!(
+        open(&scratch).unwrap().plan(&revision(OLD), Overwrite::Changed),
+        Err(FilePlanError::Conflicts(_))
+    ));
 }

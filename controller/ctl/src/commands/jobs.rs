@@ -53,7 +53,8 @@ problems! {
             ["To run a command, give it with -c. To run the file of that name, write ./{}", escape(file)];
         NotAScript(code: VerificationCode, kind: OrderKind) = "not_a_script", FAILED,
             ["cannot stop order {code} ({}): only scripts can be stopped", kind.as_str()],
-            ["if it has waves, cancel those that have not started: luciactl orders cancel {code}"];
+            ["if it has waves, cancel those that have not started: luciactl orders cancel {code}{}",
+                if *kind == OrderKind::Stack { ". To end a failing deploy, run luciactl stack rollback NAME" } else { "" }];
         Unsigned(code: VerificationCode) = "order_unsigned", FAILED, ["nothing was signed: no current owner has signed order {code}."],
             ["To discard a draft, run luciactl orders drop {code}. To stop the script of a removed owner, run this on a terminal without --yes."];
         NotRunningOn(code: VerificationCode, node: String) = "not_found", NOT_FOUND, ["order {code} is not under way on {}.", escape(node)],
@@ -67,13 +68,13 @@ problems! {
 #[derive(Debug, Args)]
 pub(super) struct JobOptions {
     #[command(flatten)]
-    nodes: NodeChoice,
+    pub(super) nodes: NodeChoice,
     /// How long an offline or busy node may still start the job, from 1m to 24h [default: 24h; for a restart 1h, and more with waves].
     #[arg(long, value_name = "DURATION", value_parser = parse_lifetime)]
     valid_for: Option<Duration>,
     /// Sign without asking. Labels and saved scripts must have been set or confirmed on this computer before.
     #[arg(long)]
-    yes: bool,
+    pub(super) yes: bool,
     /// Print the order's code and exit after signing.
     #[arg(long)]
     pub(super) no_wait: bool,
@@ -289,6 +290,30 @@ impl<'a> JobTargets<'a> {
             verified_names::warn_about_omitted_nodes(client, me, |node| selection.nodes.contains(node)).await?;
         }
         Ok(Self { options, fleet, selection })
+    }
+
+    /// Chooses nodes that signed orders name, leaving out those that have since been removed.
+    pub(super) async fn choose_with_defaults(
+        session: &Session,
+        me: &OwnerIdentity,
+        options: &'a JobOptions,
+        kind: OrderKind,
+        ids: &BTreeSet<NodeId>,
+    ) -> Result<Self, Failure> {
+        let mut targets = Self::choose(session, me, options, kind).await?;
+        let members = targets.fleet.iter().filter(|node| !node.is_leaving_or_gone() && ids.contains(&node.node_id));
+        targets.selection.nodes.extend(members.map(|node| node.node_id.clone()));
+        Ok(targets)
+    }
+
+    pub(super) const fn ids(&self) -> &BTreeSet<NodeId> {
+        &self.selection.nodes
+    }
+
+    /// Returns the names of some nodes, as `--node` takes them.
+    pub(super) fn join_names(&self, nodes: &BTreeSet<NodeId>) -> String {
+        let lines = self.fleet.iter().filter(|line| nodes.contains(&line.node_id));
+        lines.map(|line| line.hostname.as_str()).collect::<Vec<_>>().join(",")
     }
 
     pub(super) fn count(&self) -> usize {

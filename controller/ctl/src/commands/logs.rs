@@ -24,7 +24,7 @@ use crate::problem::{Failure, NOT_FOUND, USAGE, problems};
 use crate::select::{SelectionError, resolve_for_reading};
 use crate::session::{Invocation, Session};
 
-const FOLLOW_GAP: Duration = Duration::from_secs(1);
+pub(super) const FOLLOW_GAP: Duration = Duration::from_secs(1);
 /// How many edits away a unit's name may be to be suggested.
 const TYPOS_MAX: usize = 2;
 
@@ -92,7 +92,7 @@ impl LogsArgs {
     }
 }
 
-fn parse_line_count(text: &str) -> Result<LineCount, &'static str> {
+pub(super) fn parse_line_count(text: &str) -> Result<LineCount, &'static str> {
     text.parse::<usize>().ok().and_then(|count| count.try_into().ok()).ok_or("expected 1 to 5000")
 }
 
@@ -165,7 +165,7 @@ async fn require_unit(client: &Client, node: &NodeId, node_name: &str, unit: &Un
 }
 
 /// Retries until the node, the container and the controller are back.
-async fn fetch_page_with_retries(client: &Client, node: &NodeId, body: &Logs) -> Result<LogView, CallError> {
+pub(super) async fn fetch_page_with_retries(client: &Client, node: &NodeId, body: &Logs) -> Result<LogView, CallError> {
     let mut deadline = None;
     loop {
         let error = match client.query_node(node, QueryKind::Logs, body, |view| view.logs).await {

@@ -30,6 +30,7 @@ use crate::problem::{FAILED, Failure, NOT_CONFIRMED, NOT_FOUND, USAGE, problems}
 use crate::roster::{self, OwnerNames};
 use crate::select::prefix::IdPrefix;
 use crate::session::Session;
+use crate::stacks::review;
 
 problems! {
     /// Why an order was neither signed nor dropped.
@@ -157,12 +158,17 @@ async fn review_and_sign_order(
     let view: DraftView = client.call(PeopleCall::Draft, code).await?;
     let draft = sign::parse_and_check_draft(&view.draft, code, &me.fleet_digest())?;
     sign::check_signable(&draft, &roster, now())?;
+    review::review_draft(client, me, &draft, sign::is_signed_with_an_owner_key(&view, &roster)).await?;
     if draft.head().kind.is_job()
         && let Some((rules, waves)) = rollout::fetch_unsigned_waves(client, me, code, &view.draft).await?
         && waves.iter().any(|wave| wave.draft != view.draft)
     {
         let plan = RolloutDrafts { drafts: waves.iter().map(|wave| wave.draft.clone()).collect(), rules };
         if !assume_yes {
+            for (wave, read) in waves.iter().zip(sign::parse_all(&plan.drafts)?) {
+                worker_time::check_draft_date(client, me, &read, sign::is_signed_with_an_owner_key(wave, &roster))
+                    .await?;
+            }
             shown_waves.extend(plan.drafts.iter().filter_map(|wave| Some(wave.parse().ok()?.verification_code())));
             rollout::confirm_waves(session, me, &plan, &[], &describe_issuer(me, &draft, &waves, &roster), false)
                 .await?;

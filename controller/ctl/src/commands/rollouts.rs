@@ -28,7 +28,7 @@ problems! {
         NoTerminal = "", USAGE, ["retry shows the nodes and asks, so it needs a terminal"],
             ["in a script, give the order again with its own command; luciactl orders result --json lists the nodes"];
         NotAJob(code: VerificationCode) = "not_a_job", FAILED,
-            ["cannot retry order {code}: only scripts, restarts and updates can be retried"], ["give the order again with its own command"];
+            ["cannot retry order {code}: its kind cannot be retried"], ["give the order again with its own command"];
         NothingLeft(code: VerificationCode) = "nothing_to_retry", FAILED,
             ["nothing to retry: order {code} is still open, or has succeeded on every node that is left"], ["see luciactl orders result {code}"];
         Unsigned(code: VerificationCode) = "order_unsigned", FAILED,
@@ -85,7 +85,7 @@ async fn submit_retry(session: &Session, args: &RetryArgs) -> Result<Draft, Fail
     let code = sign::resolve_order_code(client, &args.code, false).await?;
     let view: DraftView = client.call(PeopleCall::Draft, &code).await?;
     let read = sign::parse_and_check_draft(&view.draft, &code, &me.fleet_digest())?;
-    if !read.head().kind.is_job() {
+    if !read.head().kind.is_one_time_job() || read.body().job_subject().is_some() {
         return Err(RetryError::NotAJob(code).into());
     }
     me.check_files(&read)?;

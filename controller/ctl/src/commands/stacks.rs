@@ -1,19 +1,66 @@
-//! `stack`: Docker on nodes.
+//! `stack`: Compose projects on nodes, and the Docker that runs them.
+
+mod deploy;
+mod manage;
+mod show;
 
 use std::collections::BTreeSet;
 
 use clap::{Args, Subcommand};
-use lucia_proto::orders::{Body, Draft, InstallRuntime, OrderKind};
+use lucia_proto::orders::{Body, Draft, InstallRuntime, OrderKind, StackAction};
 
+use self::manage::{StackChange, StackTarget};
 use super::jobs::{JobOptions, JobTargets, watch_job};
 use crate::problem::Failure;
-use crate::select::single_list;
+use crate::select::{NodeChoice, single_list};
 use crate::session::Session;
 
-/// Prepare nodes to run Compose stacks.
+/// Deploy and manage Compose stacks.
 #[derive(Debug, Subcommand)]
-#[command(after_help = "Example:\n  luciactl stack install-runtime web-1")]
+#[command(after_help = "Examples:\n  luciactl stack deploy ./shop --node web-1\n  luciactl stack show shop")]
 pub(crate) enum StackVerb {
+    Deploy(deploy::DeployArgs),
+    /// List the stacks that nodes report.
+    #[command(after_help = "Examples:\n  luciactl stack list\n  luciactl stack list --label role=web")]
+    List(NodeChoice),
+    Show(show::ShowStackArgs),
+    Logs(show::StackLogsArgs),
+    /// Stop a stack's containers, until a later order starts them.
+    #[command(after_help = "Example:\n  luciactl stack stop shop")]
+    Stop(StackTarget),
+    /// Start a stack with the files and images that it had, and wait until it is healthy.
+    #[command(after_help = "Example:\n  luciactl stack start shop --node web-1")]
+    Start(StackTarget),
+    /// Pull newer images for a stack and run them. A node rolls back unless the stack becomes healthy.
+    #[command(after_help = "Example:\n  luciactl stack update shop --first 1")]
+    Update {
+        #[command(flatten)]
+        target: StackTarget,
+        /// Keep the new images even if the stack does not become healthy, as after a database migration.
+        #[arg(long)]
+        no_rollback: bool,
+    },
+    /// Undo a stack's last deploy or update. This restores files, secrets and images, but not data.
+    #[command(after_help = "Example:\n  luciactl stack rollback shop")]
+    Rollback {
+        #[command(flatten)]
+        target: StackTarget,
+        /// Replace deployed files that were also changed on the node.
+        #[arg(long)]
+        overwrite: bool,
+    },
+    /// Remove a stack's containers and deployed files. Its volumes and other files stay.
+    #[command(
+        after_help = "Examples:\n  luciactl stack remove shop\n  luciactl stack remove shop --node web-1 --delete-data"
+    )]
+    #[command(override_usage = "luciactl stack remove [OPTIONS] <NAME> [NODES|--node NODE|--label KEY=VALUE|--all]")]
+    Remove {
+        #[command(flatten)]
+        target: StackTarget,
+        /// Then sign a second order, which permanently deletes its named volumes and its directory.
+        #[arg(long, requires = "NodeChoice")]
+        delete_data: bool,
+    },
     /// Install Docker and Compose from each node's own apt sources.
     ///
     /// Only what is missing is installed. A Docker that is already installed is not upgraded, started or restarted. The
@@ -36,12 +83,26 @@ pub(crate) struct InstallRuntimeArgs {
 }
 
 pub(super) async fn run_stack(session: &Session, verb: StackVerb) -> Result<(), Failure> {
-    match verb {
+    let (target, change) = match verb {
+        StackVerb::Deploy(args) => return deploy::deploy_stack(session, &args).await,
+        StackVerb::List(nodes) => return show::list_stacks(session, &nodes).await,
+        StackVerb::Show(args) => return show::show_stack(session, &args).await,
+        StackVerb::Logs(args) => return show::show_stack_logs(session, &args).await,
         StackVerb::InstallRuntime(args) => {
             let first_wave = submit_installation(session, &args).await.map_err(Failure::mark_not_run)?;
-            watch_job(session, &first_wave, args.options.no_wait).await
+            return watch_job(session, &first_wave, args.options.no_wait).await;
         }
-    }
+        StackVerb::Stop(target) => (target, StackChange::Order(StackAction::Stop)),
+        StackVerb::Start(target) => (target, StackChange::Order(StackAction::Start)),
+        StackVerb::Update { target, no_rollback } => {
+            (target, StackChange::Order(StackAction::Update { roll_back: !no_rollback }))
+        }
+        StackVerb::Rollback { target, overwrite } => (target, StackChange::Rollback { overwrite }),
+        StackVerb::Remove { target, delete_data: false } => (target, StackChange::Order(StackAction::Remove)),
+        StackVerb::Remove { target, delete_data: true } => (target, StackChange::RemoveWithData),
+    };
+    let first_wave = manage::submit_change(session, &target, change).await.map_err(Failure::mark_not_run)?;
+    manage::watch_change(session, &target.name, &first_wave, &target.options).await
 }
 
 async fn submit_installation(session: &Session, args: &InstallRuntimeArgs) -> Result<Draft, Failure> {

@@ -12,7 +12,8 @@ use lucia_people::waves::{RolloutView, WaveState, WaveView};
 use lucia_proto::base::code::Code;
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::text::{escape, pluralize};
-use lucia_proto::node::output::JobOutput;
+use lucia_proto::node::output::{JobOutput, OutputBuffer};
+use lucia_proto::node::results::JobResult;
 use lucia_proto::node::updates::UpdatesResult;
 use lucia_proto::orders::{OrderId, OrderKind};
 use lucia_proto::pki::key::VerificationCode;
@@ -26,6 +27,7 @@ use crate::output::text::{abbreviated_list, format_update_facts};
 use crate::output::{print_note, write_stdout};
 use crate::problem::{FAILED, Failure, NOT_FOUND, Problem as _, UNAVAILABLE, USAGE, problems};
 use crate::session::Session;
+use crate::stacks::notes;
 
 /// The exit status when a node has not run the job.
 pub(crate) const NOT_DONE: u8 = 2;
@@ -319,7 +321,7 @@ impl<'a> JobFollower<'a> {
                 let code = &order.verification_code();
                 self.with_retries(|| client.fetch_order_result(code, id))
                     .await
-                    .map(|view| (view.result.output, view.result.updates))
+                    .map(|view| (self.output_with_log(&view.result), view.result.updates))
             }
             _ if is_script && node.summary.is_some() => {
                 return Ok(Err("it never arrived, or the controller no longer keeps it".to_owned()));
@@ -335,6 +337,17 @@ impl<'a> JobFollower<'a> {
             Err(refusal @ CallError::Refused(_)) => Ok(Err(refusal.to_string())),
             output => output.map(Ok),
         }
+    }
+
+    /// Returns a job's output, and after it what the node has encrypted for the computer that gave the order.
+    fn output_with_log(&self, result: &JobResult) -> JobOutput {
+        let Some(log) = &result.log else { return result.output.clone() };
+        let text = self.session.client.identity().and_then(|me| notes::decrypt_log(me, log));
+        let elsewhere = b"Compose's messages are encrypted for the computer that gave the order.\n";
+        let mut output = OutputBuffer::default();
+        output.push(&result.output.unescaped_bytes());
+        output.push(text.as_ref().map_or(elsewhere.as_slice(), |text| text.as_slice()));
+        output.snapshot()
     }
 
     async fn report_node_result(&mut self, view: &ProgressView, node: &NodeProgress) -> Result<(), Failure> {
@@ -378,6 +391,15 @@ impl<'a> JobFollower<'a> {
     fn describe_retry(&self) -> Option<String> {
         let remaining = pluralize(self.rollout.as_ref()?.retry_plan()?.nodes.len() as u64, "node");
         let kind = self.rollout.as_ref()?.waves.first()?.kind;
+        if matches!(kind, OrderKind::Stack | OrderKind::DeleteStackData) {
+            // A second deploy to the other nodes would become the one that their rollback undoes.
+            let nodes = self.rollout.as_ref()?.retry_plan()?.nodes;
+            let names: Vec<_> = nodes.iter().map(|node| node.display_name()).collect();
+            return Some(format!(
+                "For the remaining {remaining}, give the command again, and choose only them: --node {}",
+                names.join(",")
+            ));
+        }
         let retry =
             format!("To retry the remaining {remaining}: luciactl orders retry {}{}", self.code, release_option(kind));
         let fixed = "\nTo roll out a fixed release instead, run luciactl agents update with its directory.";

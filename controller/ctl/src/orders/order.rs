@@ -34,9 +34,13 @@ pub(crate) fn draft_one_time_order_with_lifetime(
     body: &Body,
     lifetime: Duration,
 ) -> Result<Draft, Failure> {
+    let date = now();
+    Ok(draft_with_terms(me, nodes, body, one_time_terms(date, lifetime)?, date)?)
+}
+
+pub(crate) fn one_time_terms(date: UnixTime, lifetime: Duration) -> Result<Terms, Failure> {
     let nonce = random::bytes().map_err(OwnerKeyError::from)?;
-    let terms = Terms::Once { not_after: now().plus(lifetime), nonce: Nonce::from_bytes(&nonce) };
-    Ok(draft_with_terms(me, nodes, body, terms, now())?)
+    Ok(Terms::Once { not_after: date.plus(lifetime), nonce: Nonce::from_bytes(&nonce) })
 }
 
 pub(crate) fn draft_with_terms(

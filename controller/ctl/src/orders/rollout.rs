@@ -14,13 +14,13 @@ use lucia_proto::base::code::Code;
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::text::{format_duration, parse_duration, pluralize};
 use lucia_proto::node::liveness::Liveness;
-use lucia_proto::orders::{Body, Draft, OrderCode, OrderSignature};
+use lucia_proto::orders::{Body, Draft, OrderCode, OrderSignature, Terms};
 use lucia_proto::pki::key::VerificationCode;
 
 use crate::client::{Client, OwnerIdentity};
 use crate::orders::sign::{self, SignError};
 use crate::orders::verified_names::{self, ResolvedNode};
-use crate::orders::{order, screen};
+use crate::orders::{order, screen, state_orders};
 use crate::output::text::abbreviated_list;
 use crate::output::{confirm, print_note};
 use crate::problem::{FAILED, Failure, USAGE, problems};
@@ -31,6 +31,7 @@ problems! {
     /// Why no wave was signed.
     enum RolloutError {
         Plan(why: BadPlan) = "", USAGE, ["nothing was ordered: {why}"];
+        NeverExpires = "", USAGE, ["this order does not expire: it holds until a later one replaces it"], ["leave out --valid-for"];
         Foreign(code: VerificationCode) = "order_mismatch", FAILED,
             ["nothing was signed: the controller lists other orders as waves of {code}. It is faulty or compromised"];
     }
@@ -102,12 +103,23 @@ impl JobPlan<'_> {
         assume_yes: bool,
     ) -> Result<Vec<Draft>, Failure> {
         let (waves, rules) = (self.waves.split(&self.nodes).map_err(RolloutError::Plan)?, self.waves.rules());
-        let lifetime = self.valid_for.unwrap_or_else(|| rules.default_lifetime(self.body.kind(), waves.len()));
-        rules.check_plan(waves.len(), lifetime).map_err(RolloutError::Plan)?;
+        let kind = self.body.kind();
+        if kind.is_state() && self.valid_for.is_some() {
+            return Err(RolloutError::NeverExpires.into());
+        }
+        let lifetime =
+            (!kind.is_state()).then(|| self.valid_for.unwrap_or_else(|| rules.default_lifetime(kind, waves.len())));
+        rules.check_plan(waves.len(), lifetime.unwrap_or(Duration::MAX)).map_err(RolloutError::Plan)?;
+        // A node compares the orders about one subject by their dates.
+        let date = match self.body.job_subject() {
+            Some(_) => state_orders::next_issue_time(&session.client, me, self.body).await?,
+            None => now(),
+        };
         let draft = |wave: &[NodeId]| {
             let mut nodes = wave.to_vec();
             nodes.sort();
-            order::draft_one_time_order_with_lifetime(me, nodes, self.body, lifetime)
+            let terms = lifetime.map_or(Ok(Terms::State), |lifetime| order::one_time_terms(date, lifetime))?;
+            Ok::<_, Failure>(order::draft_with_terms(me, nodes, self.body, terms, date)?)
         };
         let plan = RolloutDrafts { drafts: waves.into_iter().map(draft).collect::<Result<_, _>>()?, rules };
         let offline = self.describe_offline_nodes(fleet, lifetime, plan.drafts.len() > 1);
@@ -128,13 +140,16 @@ impl JobPlan<'_> {
         Ok(plan.drafts)
     }
 
-    fn describe_offline_nodes(&self, fleet: &[NodeLine], lifetime: Duration, has_waves: bool) -> String {
+    fn describe_offline_nodes(&self, fleet: &[NodeLine], lifetime: Option<Duration>, has_waves: bool) -> String {
         let chosen: BTreeSet<_> = self.nodes.iter().collect();
         let offline = fleet.iter().filter(|node| node.state != Liveness::Online && chosen.contains(&node.node_id));
         let Some(names) = abbreviated_list(offline.map(|node| &node.hostname), false) else { return String::new() };
         let delay = if has_waves { " Until then they hold up any wave after theirs." } else { "" };
-        let lifetime = format_duration(lifetime);
-        format!("\nOffline: {names}. These nodes will still run it if they reconnect within {lifetime}.{delay}")
+        let when = lifetime.map_or_else(
+            || "when they reconnect".to_owned(),
+            |span| format!("if they reconnect within {}", format_duration(span)),
+        );
+        format!("\nOffline: {names}. These nodes will still run it {when}.{delay}")
     }
 }
 

@@ -113,6 +113,10 @@ fn is_hash_line(body: &Body, line: &str) -> bool {
             let mut hashes = update.archives.iter().flat_map(|archive| [archive.release_id, archive.sha256]);
             return hashes.any(|hash| line.ends_with(&hash.to_string()));
         }
+        Body::Stack(stack) => {
+            let hashes = body.files().into_iter().map(|file| file.sha256.to_string());
+            return hashes.chain([stack.log_key.0.fingerprint().to_string()]).any(|hash| line.ends_with(&hash));
+        }
         _ => return false,
     })
 }

@@ -3,35 +3,42 @@
 //! A controller can lose a revocation, as in a restore, or hide it. So this computer keeps its own, and sends them again.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use lucia_people::calls::PeopleCall;
 use lucia_people::order_state::DraftState;
 use lucia_people::owner_api::{DraftView, StateOrdersView};
 use lucia_proto::base::text::pluralize;
+use lucia_proto::base::time::UnixTime;
 use lucia_proto::orders::state::DatedChange;
 use lucia_proto::orders::{Body, Draft, OrderHead, OrderId, OrderSignature, ParsedDraft, SignedOrder};
 use lucia_proto::owners::roster::VerifiedRoster;
 use serde::{Deserialize, Serialize};
+use tokio::time::sleep;
 
 use crate::call_error::CallError;
 use crate::client::{Client, OwnerIdentity};
 use crate::files::{self, DirectoryLock, FileError};
+use crate::orders::worker_time;
 use crate::output::print_note;
 use crate::problem::Failure;
 use crate::roster;
 
 const NOTE: &str = "states";
-/// The limit for each of the two lists. Both together must fit in the controller's list of orders.
+/// The limit for each of the lists. Together they must fit in the controller's list of orders.
 const OWN_ORDERS_MAX: usize = 256;
 /// Room for all of them with 512 nodes each.
 const NOTE_MAX: usize = 16 * 1024 * 1024;
 
-/// Both oldest first.
+/// Each oldest first.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct OwnOrders {
     revocations: Vec<SignedOrder>,
     others: Vec<SignedOrder>,
+    /// Apart, so that frequent deploys do not push out the grants.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    jobs: Vec<SignedOrder>,
 }
 
 impl OwnOrders {
@@ -58,7 +65,11 @@ pub(crate) fn remember(me: &OwnerIdentity, draft: &ParsedDraft<'_>, signature: &
     if draft.head().kind.is_state() {
         let order = draft.with_signatures(vec![signature.clone()]);
         OwnOrders::update(me, |own| {
-            let orders = if draft.body().is_revocation() { &mut own.revocations } else { &mut own.others };
+            let orders = match draft.body() {
+                body if body.is_revocation() => &mut own.revocations,
+                body if body.kind().is_job() => &mut own.jobs,
+                _ => &mut own.others,
+            };
             orders.retain(|other| other.id() != order.id());
             orders.push(order);
             orders.drain(..orders.len().saturating_sub(OWN_ORDERS_MAX));
@@ -66,11 +77,14 @@ pub(crate) fn remember(me: &OwnerIdentity, draft: &ParsedDraft<'_>, signature: &
     }
 }
 
-/// Forgets a revocation that the owner has dropped, so that it is not sent again.
+/// Forgets an order that the owner has dropped, so that it is not sent again and no rollback refers to it.
 pub(crate) fn forget(me: &OwnerIdentity, code: &lucia_proto::pki::key::VerificationCode) {
     let is_dropped = |order: &SignedOrder| order.id().verification_code() == *code;
-    if OwnOrders::load(me).is_ok_and(|own| own.revocations.iter().any(is_dropped)) {
-        OwnOrders::update(me, |own| own.revocations.retain(|order| !is_dropped(order)));
+    if OwnOrders::load(me).is_ok_and(|own| own.revocations.iter().chain(&own.jobs).any(is_dropped)) {
+        OwnOrders::update(me, |own| {
+            own.revocations.retain(|order| !is_dropped(order));
+            own.jobs.retain(|order| !is_dropped(order));
+        });
     }
 }
 
@@ -107,7 +121,24 @@ fn draft_of(order: &SignedOrder) -> Draft {
 /// Returns the orders that were signed on this computer.
 pub(crate) fn load_own(me: &OwnerIdentity, roster: &VerifiedRoster) -> Vec<KnownOrder> {
     let own = load_or_warn(me);
-    own.revocations.iter().chain(&own.others).filter_map(|order| KnownOrder::parse_own(order, roster)).collect()
+    own.revocations
+        .iter()
+        .chain(&own.others)
+        .chain(&own.jobs)
+        .filter_map(|order| KnownOrder::parse_own(order, roster))
+        .collect()
+}
+
+/// Returns the worker's time, once it is later than this computer's last order about the same subject. Nodes could not
+/// tell which of two orders of the same second is the later.
+pub(crate) async fn next_issue_time(client: &Client, me: &OwnerIdentity, body: &Body) -> Result<UnixTime, Failure> {
+    let own = load_own(me, &roster::fetch_verified(client, me).await?);
+    let date = worker_time::date_order(client, me, false).await?;
+    if !own.iter().any(|order| order.body.job_subject() == body.job_subject() && order.head.issued_at >= date) {
+        return Ok(date);
+    }
+    sleep(Duration::from_secs(1)).await;
+    worker_time::date_order(client, me, false).await
 }
 
 fn load_or_warn(me: &OwnerIdentity) -> OwnOrders {

@@ -6,15 +6,14 @@ use lucia_people::calls::PeopleCall;
 use lucia_people::uploads::{CHUNK_MAX, UploadChunk, UploadView};
 use lucia_proto::base::bytes::Base64;
 use lucia_proto::base::text::format_bytes;
-use lucia_proto::orders::ReleaseArchive;
+use lucia_proto::orders::OrderFile;
 use tokio::time::{Instant, sleep};
 
 use super::follow::{OUTAGE_MAX, RETRY_GAP, is_temporary};
 use crate::call_error::{CallError, malformed_response};
 use crate::client::Client;
-use crate::files::display_path;
 use crate::output::print_note;
-use crate::release::{HashedDraft, LocalArchive};
+use crate::release::{HashedDraft, LocalFile};
 use crate::retry::ProgressLine;
 
 /// How often an upload may have to start again, as after a restart of the controller.
@@ -22,21 +21,21 @@ const RESTARTS_MAX: usize = 3;
 const CHUNK_MIN: usize = 32 * 1024;
 
 pub(crate) async fn upload_files(client: &Client, draft: &HashedDraft<'_>) -> Result<(), CallError> {
-    for archive in draft.archives().iter().filter(|archive| !archive.is_uploaded.load(Ordering::Relaxed)) {
+    for archive in draft.files().filter(|archive| !archive.is_uploaded.load(Ordering::Relaxed)) {
         upload(client, archive).await.map_err(CallError::map_not_found_to_old_controller)?;
         archive.is_uploaded.store(true, Ordering::Relaxed);
     }
     Ok(())
 }
 
-async fn upload(client: &Client, archive: &LocalArchive) -> Result<(), CallError> {
-    let LocalArchive { path, listed, bytes, .. } = archive;
+async fn upload(client: &Client, archive: &LocalFile) -> Result<(), CallError> {
+    let LocalFile { name, listed, bytes, .. } = archive;
     let mut sender = ChunkSender { client, archive, chunk_size: CHUNK_MAX };
     let mut received = sender.send(0, &[]).await?;
     if received == listed.size {
         return Ok(());
     }
-    print_note(&format!("Uploading {} ({}).", display_path(path), format_bytes(listed.size)));
+    print_note(&format!("Uploading {name} ({}).", format_bytes(listed.size)));
     let (progress, mut restarts) = (ProgressLine::new("Uploading, in KiB", bytes.len().div_ceil(1024)), 0);
     while let Some(rest) = usize::try_from(received).ok().and_then(|offset| bytes.get(offset..)) {
         progress.show((bytes.len() - rest.len()) / 1024);
@@ -55,14 +54,14 @@ async fn upload(client: &Client, archive: &LocalArchive) -> Result<(), CallError
 
 struct ChunkSender<'a> {
     client: &'a Client,
-    archive: &'a LocalArchive,
+    archive: &'a LocalFile,
     chunk_size: usize,
 }
 
 impl ChunkSender<'_> {
     /// Sends the start of `rest`, and returns the next offset. Retries while the controller is down or busy.
     async fn send(&mut self, offset: u64, rest: &[u8]) -> Result<u64, CallError> {
-        let (ReleaseArchive { sha256, size, .. }, mut deadline) = (self.archive.listed.clone(), None);
+        let (OrderFile { sha256, size }, mut deadline) = (self.archive.listed, None);
         loop {
             let bytes = Base64::truncated(rest.get(..self.chunk_size).unwrap_or(rest));
             let chunk = UploadChunk { sha256, size, offset, bytes };

@@ -21,6 +21,7 @@ mod server;
 mod sessions;
 mod shortcuts;
 mod signing;
+mod stacks;
 mod tokens;
 mod updates_and_logs;
 mod workstation;

@@ -21,6 +21,7 @@ use crate::agents::{TestRelease, has_file};
 use crate::server::{
     AGENTS, Caller, ROLLOUT, ScriptedController, SeenRequest, Step, refusal, respond_with, stale_challenge, step,
 };
+use crate::stacks;
 use crate::workstation::{Workstation, assert_exit, output_text, refusal_code, roster_view, world};
 
 const SIGN: &str = "POST /api/host/orders/*/signatures";
@@ -158,11 +159,16 @@ fn what_is_signed_is_what_was_shown() {
     // An admission drafted by someone else requires typing the fingerprint; see `typed.rs`.
     for kind in OrderKind::ALL.iter().filter(|kind| **kind != OrderKind::Admit) {
         let release = TestRelease::new(&world, "0.4.1");
-        let draft = if kind.has_files() { release.draft(&world, |_| ()) } else { world.draft(*kind, |_| ()) };
+        let draft = match kind {
+            OrderKind::UpdateAgent => release.draft(&world, |_| ()),
+            OrderKind::Stack => stacks::deploy_draft(&world),
+            _ => world.draft(*kind, |_| ()),
+        };
         let code = draft.parse().unwrap().verification_code();
         let sent = view_signed_by_bob(&world, &draft);
         let look = || {
             let mut steps = vec![serve_roster(&world), respond_with(format!("GET /api/host/orders/{code}"), &sent)];
+            steps.extend((*kind == OrderKind::Stack).then(|| stacks::serve_archive(&code, stacks::TEXT)));
             if kind.is_job() {
                 steps.push(step(ROLLOUT, Caller::Alice, |_, _| (404, refusal("draft_not_found"))));
             }

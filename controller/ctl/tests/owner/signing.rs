@@ -89,7 +89,11 @@ fn yes_signs_nothing_that_a_lying_controller_chose() {
         let draft = world.draft(*kind, |_| ());
         let other = world.draft(*kind, |head| head.issued_at = head.issued_at.plus(Duration::from_secs(1)));
         for signatures in [vec![], vec![world.mallory.sign(&draft)], vec![world.bob.sign(&other)]] {
-            let code = if *kind == OrderKind::Admit { "fingerprint_needed" } else { "order_unread" };
+            let code = match kind {
+                OrderKind::Admit => "fingerprint_needed",
+                OrderKind::Stack => "order_unsigned",
+                _ => "order_unread",
+            };
             let view = DraftView { draft: draft.clone(), signatures };
             refused(&["sign", &code_of(&draft)], sign_steps(&world, &view), code);
         }
@@ -125,6 +129,7 @@ fn yes_signs_nothing_that_a_lying_controller_chose() {
     site.write("key.pub", SSH_KEY, 0o644);
     let grant = format!("alice {} --name desk --node web-1", path_arg(&site.path("key.pub")));
     let (unverified, release) = ("name_unverified", TestRelease::new(&world, "0.4.1"));
+    let stacks = || crate::stacks::serve_stack_host(&world, world.node.key.public());
     let rows: Vec<(&str, String, Vec<Step>, &str)> = vec![
         ("exec", "web-1 -c id".into(), vec![nodes()], unverified),
         ("restart", "web-1".into(), vec![nodes()], unverified),
@@ -135,6 +140,13 @@ fn yes_signs_nothing_that_a_lying_controller_chose() {
             vec![nodes(), serve_earlier_update(&world, "done")],
             unverified,
         ),
+        ("stack install-runtime", "web-1".into(), vec![nodes()], unverified),
+        ("stack deploy", format!("{} web-1", crate::stacks::write_stack(&site)), vec![nodes(), stacks()], unverified),
+        ("stack start", "shop web-1".into(), vec![nodes(), stacks()], unverified),
+        ("stack stop", "shop web-1".into(), vec![nodes(), stacks()], unverified),
+        ("stack update", "shop web-1".into(), vec![nodes(), stacks()], unverified),
+        ("stack remove", "shop web-1 --delete-data".into(), vec![nodes(), stacks()], unverified),
+        ("stack rollback", "shop web-1".into(), vec![nodes(), stacks()], "not_found"),
         ("orders stop", code_of(&script), vec![respond_with("GET /api/host/orders/*", &decoy)], "order_unsigned"),
         ("nodes remove", "web-1".into(), vec![nodes()], unverified),
         ("nodes rename", "web-1 web-2".into(), vec![nodes(), agents], unverified),

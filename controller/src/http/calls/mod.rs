@@ -15,6 +15,7 @@ mod query;
 mod request;
 mod scripts;
 mod sign_in;
+mod stacks;
 mod tokens;
 mod updates;
 
@@ -131,7 +132,7 @@ async fn dispatch_people_call(
         PeopleCall::Names => json_ok::<on::Names>(owners::get_signed_node_names(state).await),
         PeopleCall::Drafts => json_ok::<on::Drafts>(orders::list_drafts(state, request).await),
         PeopleCall::States => json_ok::<on::States>(orders::list_states(state, request).await),
-        PeopleCall::StateOrders => json_ok::<on::StateOrders>(orders::list_state_orders(state).await),
+        PeopleCall::StateOrders => json_ok::<on::StateOrders>(orders::list_state_orders(state, request).await),
         PeopleCall::AddDraft => json_ok::<on::AddDraft>(orders::add_draft(state, request).await),
         PeopleCall::MakeDraft => json_ok::<on::MakeDraft>(orders::create_draft_from_form(state, request).await),
         PeopleCall::Draft => json_ok::<on::Draft>(orders::get_draft(state, request).await),
@@ -158,6 +159,8 @@ async fn dispatch_people_call(
         PeopleCall::Rollout => json_ok::<on::Rollout>(updates::get_rollout(state, request).await),
         PeopleCall::CancelRollout => json_ok::<on::CancelRollout>(updates::cancel_rollout(state, request).await),
         PeopleCall::UploadFile => json_ok::<on::UploadFile>(files::upload(state, request).await),
+        PeopleCall::StackArchive => json_ok::<on::StackArchive>(stacks::read_archive(state, request).await),
+        PeopleCall::Stacks => json_ok::<on::Stacks>(stacks::list_stacks(state, request).await),
         PeopleCall::Labels => json_ok::<on::Labels>(fleet::list_labels(state).await),
         PeopleCall::SetLabels => json_ok::<on::SetLabels>(fleet::set_node_labels(state, request).await),
         PeopleCall::Scripts => json_ok::<on::Scripts>(scripts::list(state).await),

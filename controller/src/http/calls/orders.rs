@@ -24,8 +24,12 @@ pub(super) async fn list_drafts(state: &AppState, request: &CheckedCall<'_>) -> 
     run_blocking(state, move |parts| parts.orders.list_drafts_of_kinds(after.as_ref(), is_listed)).await
 }
 
-pub(super) async fn list_state_orders(state: &AppState) -> Result<StateOrdersView, Refusal> {
-    run_blocking(state, |parts| Ok(parts.orders.state_orders())).await
+pub(super) async fn list_state_orders(state: &AppState, request: &CheckedCall<'_>) -> Result<StateOrdersView, Refusal> {
+    let vocabulary = Vocabulary::from_headers(request.headers);
+    let mut view = run_blocking(state, |parts| Ok(parts.orders.state_orders())).await?;
+    view.orders
+        .retain(|one| OrderHead::parse(&one.order.draft.head_json).is_ok_and(|head| vocabulary.has_kind(head.kind)));
+    Ok(view)
 }
 
 pub(super) async fn list_states(state: &AppState, request: &CheckedCall<'_>) -> Result<StatesView, Refusal> {

@@ -61,6 +61,9 @@ pub(super) fn query_parameters(call: PeopleCall) -> Vec<Value> {
             "name": "after", "in": "query", "required": false, "description": "A Unix time; by default, 24 h ago.",
             "schema": {"type": "integer", "minimum": 0, "maximum": 1_u64 << 53},
         }),
+        QueryParam::AfterNumber if call == PeopleCall::StackArchive => {
+            number("after", "The number of bytes to skip.", 0, 1 << 53, 0)
+        }
         QueryParam::AfterNumber => number("after", "Return only entries with a higher number.", 0, 1 << 53, 0),
         QueryParam::AfterName => named("Return only entries whose name sorts after this one.", "Hostname"),
         QueryParam::AfterCode => named("Return only entries older than the one with this code.", "VerificationCode"),

@@ -18,6 +18,7 @@ use lucia_people::owner_api::{
 use lucia_people::read_only::{ReadOnlyForm, ReadOnlyView};
 use lucia_people::scripts::{ScriptForm, ScriptView, ScriptsView};
 use lucia_people::sign_in::{PasskeyForm, PasskeyReceipt, PasskeyView, PasskeysView, SessionsView, SignIn, SignedIn};
+use lucia_people::stacks::{ArchiveChunk, StacksView};
 use lucia_people::states::{StatesView, WorkerTimeView};
 use lucia_people::token::{CreatedToken, TokenForm, TokensView};
 use lucia_people::updates::UpdatesView;
@@ -63,6 +64,7 @@ pub(super) fn all() -> Vec<Sample> {
     all.extend(maintenance());
     all.extend(jobs());
     all.extend(alerts());
+    all.extend(stacks());
     all
 }
 
@@ -209,7 +211,7 @@ fn fleet_views() -> Vec<Sample> {
                 "renames": [{"at": AT, "actor": "owner:alice", "names": names}],
                 "orders": {
                     "bundleVersion": 1, "rosterVersion": 1, "differences": [state_line()], "statesProblem": "why", "rosterNewest": 1, "asks": true, "answeredAt": AT,
-                    "waiting": [CODE],
+                    "waiting": [CODE], "stackProblems": [{"stack": "shop", "kind": "failed", "detail": "why", "order": CODE}],
                 },
             }),
         ),
@@ -341,7 +343,9 @@ fn jobs() -> Vec<Sample> {
         "logs": {"lines": [{"at": AT, "text": "a"}], "position": "a", "more": true, "restarted": true},
     });
     let changed = list_of_one(json!({"name": "a", "from": "1", "to": "2"}));
-    let result = json!({"order": HASH, "summary": summary, "output": output, "updates": {
+    let key = json!({"enc": format!("B{}=", "A".repeat(86)), "ciphertext": "A".repeat(64)});
+    let log = json!({"key": key, "ciphertext": "AAAA"});
+    let result = json!({"order": HASH, "summary": summary, "output": output, "log": log, "updates": {
         "upgraded": changed, "added": changed, "keptBack": list_of_one(json!({"name": "a", "why": "held"})),
         "configFiles": list_of_one("/etc/a.dpkg-dist"), "servicesToRestart": list_of_one("a"), "restartRequired": true,
     }});
@@ -363,6 +367,24 @@ fn jobs() -> Vec<Sample> {
         Sample::new::<ScriptForm>("ScriptForm", json!({"name": "id", "interpreter": "sh", "script": "aWQK"})),
         Sample::new::<ScriptView>("ScriptView", json!({"line": line, "script": "aWQK"})),
         Sample::new::<ScriptsView>("ScriptsView", json!({"scripts": [line]})),
+    ]
+}
+
+fn stacks() -> Vec<Sample> {
+    let revision = json!({"archive": HASH, "order": CODE, "signedAt": AT});
+    let stack = json!({
+        "name": "shop", "state": "healthy", "revision": revision, "previous": revision,
+        "failure": {"order": CODE, "isRolledBack": true, "message": "why"},
+        "services": list_of_one(json!({"name": "web", "container": "shop-web-1", "state": "running"})),
+        "mounts": [{"name": "media", "state": "mounted"}],
+    });
+    let node = json!({
+        "nodeId": ID, "hostname": "web-1", "state": "Online", "publicKeyPem": "-----BEGIN PUBLIC KEY-----",
+        "runtime": "Ready", "reportedAt": AT, "stacks": [stack],
+    });
+    vec![
+        Sample::new::<StacksView>("StacksView", json!({"serverTime": AT, "next": "web-1", "nodes": [node]})),
+        Sample::new::<ArchiveChunk>("ArchiveChunk", json!({"bytes": "aWQK"})),
     ]
 }
 

@@ -7,6 +7,7 @@ use lucia_people::diagnosis::RefusedOrder;
 use lucia_people::host_api::{NodeLine, NodeOrderStatus, NodeView, Rename, Sample};
 use lucia_people::name_order::natural_sort_key;
 use lucia_people::runtime::RuntimeView;
+use lucia_people::stacks::NodeStacks;
 use lucia_people::updates::{UpdatesLine, UpdatesView};
 use lucia_proto::base::bounded::Label;
 use lucia_proto::base::digest::Digest;
@@ -241,14 +242,34 @@ impl Fleet {
     /// Returns the agents of at most `limit` nodes whose name sorts after `after`. A node without a heartbeat has none.
     pub(crate) fn agents_after(&self, after: Option<&Hostname>, limit: usize) -> AgentsView {
         let journal = self.journal.snapshot();
-        let mut machines = nodes_sorted_by_name(&journal);
-        machines.retain(|machine| machine.hostname.as_ref() > after);
-        // Clients check that pages are in byte order.
-        machines.sort_by_key(|machine| &machine.hostname);
-        let next = (machines.len() > limit).then(|| machines.drain(limit..).count());
-        let next = next.and_then(|_| machines.last()?.hostname.clone());
+        let (machines, next) = page_of_nodes(&journal, after, limit);
         let agents = machines.into_iter().filter_map(|machine| self.agent_line(machine)).collect();
         AgentsView { server_time: self.clock.now(), agents, next }
+    }
+
+    /// Returns at most `limit` nodes whose name sorts after `after`, still without their stacks, and the next cursor.
+    pub(crate) fn stack_hosts_after(
+        &self,
+        after: Option<&Hostname>,
+        limit: usize,
+    ) -> (Vec<NodeStacks>, Option<Hostname>) {
+        let (journal, now) = (self.journal.snapshot(), self.clock.now());
+        let (machines, next) = page_of_nodes(&journal, after, limit);
+        let host = |machine: &MachineRow| {
+            let is_revoked = self.is_locked_out_by_revocation(&machine.node_id);
+            self.with_node_state(machine, |state| {
+                Some(NodeStacks {
+                    node_id: machine.node_id.clone(),
+                    hostname: machine.hostname.clone()?,
+                    state: state.liveness(machine, is_revoked, now),
+                    public_key_pem: machine.public_key_pem.as_str().to_owned(),
+                    runtime: state.last_heartbeat().and_then(RuntimeView::from_heartbeat).map(|runtime| runtime.state),
+                    reported_at: None,
+                    stacks: Default::default(),
+                })
+            })
+        };
+        (machines.into_iter().filter_map(host).collect(), next)
     }
 
     /// Returns a node's certificate, or `None` if it has none of its own.
@@ -284,6 +305,22 @@ fn nodes_sorted_by_name(journal: &Journal) -> Vec<&MachineRow> {
     let mut nodes: Vec<_> = journal.machines.iter().filter(|machine| machine.phase == MachinePhase::Managed).collect();
     nodes.sort_by_cached_key(|machine| machine.hostname.as_ref().map(|name| natural_sort_key(name.as_str())));
     nodes
+}
+
+/// Returns at most `limit` nodes whose name sorts after `after`, and the last of their names if more follow.
+fn page_of_nodes<'a>(
+    journal: &'a Journal,
+    after: Option<&Hostname>,
+    limit: usize,
+) -> (Vec<&'a MachineRow>, Option<Hostname>) {
+    let mut machines = nodes_sorted_by_name(journal);
+    machines.retain(|machine| machine.hostname.as_ref() > after);
+    // Clients check that pages are in byte order.
+    machines.sort_by_key(|machine| &machine.hostname);
+    let has_more = machines.len() > limit;
+    machines.truncate(limit);
+    let next = machines.last().filter(|_| has_more).and_then(|last| last.hostname.clone());
+    (machines, next)
 }
 
 /// Builds a node's row. `is_revoked` means that the worker bars its key.

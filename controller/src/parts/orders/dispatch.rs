@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use lucia_people::audit::{AuditActor, AuditEntry};
 use lucia_people::host_api::{KeepInstanceForm, NodeOrderStatus, RenameForm};
+use lucia_people::labels::Labels;
 use lucia_proto::base::actions::AuditAction;
 use lucia_proto::base::bounded::Version;
 use lucia_proto::base::code::Code;
@@ -75,14 +76,15 @@ impl Orders {
         lock(&self.relay).take_heartbeat_prompt(node, supported_kinds, self.clock.now(), self.clock.since_boot())
     }
 
-    pub(crate) fn node_order_status(&self, node: &NodeId, report: &OrdersReport) -> NodeOrderStatus {
+    pub(crate) fn node_order_status(&self, node: &NodeId, report: &OrdersReport, labels: &Labels) -> NodeOrderStatus {
         let roster = self.people.verified_roster();
-        let differences = self.lasting_differences(node);
+        let (differences, stack_problems) = (self.lasting_differences(node), self.stack_problems(node, labels));
         let states_problem = lock(&self.states).last_report(node).and_then(|row| row.report.problem.clone());
         let relay = lock(&self.relay);
         NodeOrderStatus {
             differences,
             states_problem,
+            stack_problems,
             bundle_version: report.bundle_version,
             roster_version: report.roster_version,
             roster_newest: roster.map_or(0, |roster| roster.version()),
@@ -120,7 +122,7 @@ impl Orders {
         }
         while let Some((id, reported)) = by_order.pop_first() {
             let Some(entry) = orders.get(&id) else { continue };
-            if entry.change.is_some() {
+            if entry.reported_change().is_some() {
                 lock(&self.states).mark_unjudged(reported.iter().map(|one| one.node.clone()));
             }
             let mut next = entry.clone();
@@ -428,7 +430,12 @@ impl Orders {
 
     /// Of two orders with one subject the later one wins, whichever arrived first. A revocation still goes to its nodes,
     /// which may not take the later order.
-    fn supersede_earlier_orders(&self, orders: &mut OrderBook, id: &OrderId, now: UnixTime) -> Result<(), Refusal> {
+    pub(super) fn supersede_earlier_orders(
+        &self,
+        orders: &mut OrderBook,
+        id: &OrderId,
+        now: UnixTime,
+    ) -> Result<(), Refusal> {
         let is_order = |entry: &&TrackedOrder| entry.row.signed_at.is_some();
         let Some(one) = orders.get(id).filter(is_order).cloned() else { return Ok(()) };
         let pairs: Vec<(TrackedOrder, TrackedOrder)> = orders
@@ -439,7 +446,8 @@ impl Orders {
                 (_, true) => Some((one.clone(), other.clone())),
                 (false, false) => None,
             })
-            .filter(|(earlier, _)| !earlier.is_dated_revocation())
+            // A wave may never start, and its nodes must then still get the earlier order.
+            .filter(|(earlier, later)| !earlier.is_dated_revocation() && !later.is_unstarted_wave())
             .collect();
         for (earlier, later) in pairs {
             let Some(mut earlier) = orders.get(&earlier.id).cloned() else { continue };

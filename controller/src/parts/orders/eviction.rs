@@ -20,6 +20,7 @@ use lucia_proto::owners::owner::OwnerId;
 
 use super::book::OrderBook;
 use super::progress::TrackedOrder;
+use super::stacks::revisions_in_use;
 use crate::parts::fleet::Fleet;
 use crate::refusal::Refusal;
 
@@ -46,7 +47,7 @@ impl OrderBook {
         let is_ended = |entry: &TrackedOrder| entry.is_finished(now, node_exists);
         let signed = || self.all().filter(|entry| entry.row.signed_at.is_some() && !entry.kind().is_job());
         let is_own = |entry: &&TrackedOrder| entry.head.owner == *owner;
-        if kind.is_job() {
+        if kind.is_one_time_job() {
             self.make_room_for_job(owner, now, fleet)?;
         } else if kind.is_state() {
             // No limit stops a revocation.
@@ -54,7 +55,7 @@ impl OrderBook {
                 && self.undelivered_state_orders(owner, false, now, node_exists).len() >= STATE_ORDERS_PER_OWNER_MAX
             {
                 let message = format!(
-                    "{STATE_ORDERS_PER_OWNER_MAX} grants of this owner are waiting for nodes (luciactl orders). Bring those \
+                    "{STATE_ORDERS_PER_OWNER_MAX} grants and deploys of this owner are waiting for nodes (luciactl orders). Bring those \
                      nodes back, upgrade their agents, or remove them."
                 );
                 return Err(Refusal::new(Code::RegistryFull, message));
@@ -115,15 +116,18 @@ impl OrderBook {
                            orders). Check those nodes with luciactl why, or wait until the jobs expire.";
             Refusal::new(Code::RegistryFull, message)
         };
-        let waits_for_online_node = |job: &TrackedOrder| job.kind().is_job() && job.is_undelivered(now, is_online);
+        let waits_for_online_node =
+            |job: &TrackedOrder| job.kind().is_one_time_job() && job.is_undelivered(now, is_online);
         if self.all().filter(|job| job.head.owner == *owner && waits_for_online_node(job)).count()
             >= ORDERS_PER_OWNER_MAX
         {
             return Err(refusal());
         }
         loop {
-            let jobs: Vec<&TrackedOrder> =
-                self.all().filter(|entry| entry.kind().is_job() && entry.is_undelivered(now, node_exists)).collect();
+            let jobs: Vec<&TrackedOrder> = self
+                .all()
+                .filter(|entry| entry.kind().is_one_time_job() && entry.is_undelivered(now, node_exists))
+                .collect();
             if jobs.len() < DRAFTS_MAX / 2 && Self::memory_bytes(jobs.iter().copied()) < DRAFTS_BYTES_MAX / 2 {
                 return Ok(());
             }
@@ -185,7 +189,10 @@ impl OrderBook {
         ended.sort_by_cached_key(|entry| {
             (!entry.is_finished(now, node_exists), entry.row.signed_at.is_some(), entry.row.at, entry.id)
         });
-        if let Some(entry) = ended.iter().find(|entry| !self.is_in_force(entry, now, node_exists)) {
+        let revisions = revisions_in_use(self, node_exists);
+        let is_needed =
+            |entry: &TrackedOrder| revisions.contains(&entry.id) || self.is_in_force(entry, now, node_exists);
+        if let Some(entry) = ended.iter().find(|entry| !is_needed(entry)) {
             return Some(entry.id);
         }
         let mut of: BTreeMap<&OwnerId, usize> = BTreeMap::new();

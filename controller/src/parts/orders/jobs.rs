@@ -153,7 +153,7 @@ impl Orders {
         let (reason, at) = match self.applied(entry, accepted) {
             Applied::No(why) => (why, accepted.at),
             _ if stage == NodeStage::Lost => {
-                ("the node accepted the job but never reported its end".to_owned(), entry.job_lost_deadline())
+                ("the node accepted the job but never reported its end".to_owned(), entry.job_lost_deadline(accepted))
             }
             // A heartbeat has just changed the stage.
             Applied::Yes | Applied::Unknown | Applied::Replaced | Applied::Expired => return None,

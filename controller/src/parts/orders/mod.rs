@@ -13,6 +13,8 @@ mod jobs;
 mod progress;
 mod relay;
 mod removed;
+mod stack_views;
+mod stacks;
 mod state_views;
 mod states;
 #[cfg(test)]

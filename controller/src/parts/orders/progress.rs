@@ -201,8 +201,13 @@ impl TrackedOrder {
     }
 
     /// From when a job without a result counts as lost. A result that comes later still corrects that.
-    pub(super) fn job_lost_deadline(&self) -> UnixTime {
-        self.not_after().unwrap_or(self.row.at).plus(RESULT_TIMEOUT)
+    pub(super) fn job_lost_deadline(&self, accepted: &Outcome) -> UnixTime {
+        self.not_after().unwrap_or(accepted.at).plus(RESULT_TIMEOUT)
+    }
+
+    /// What it changes, if a node's status report says whether it has succeeded. For a job, the result does.
+    pub(super) fn reported_change(&self) -> Option<&DatedChange> {
+        self.change.as_ref().filter(|_| !self.kind().is_job())
     }
 
     /// How far it is on one node. This is the one table that all views derive from.
@@ -221,7 +226,7 @@ impl TrackedOrder {
                 (false, Applied::Replaced) => NodeStage::Replaced,
                 (false, Applied::Expired) => NodeStage::Expired,
                 (true, Applied::No(_)) => NodeStage::Lost,
-                (true, _) if !nodes.exists(node) || now > self.job_lost_deadline() => NodeStage::Lost,
+                (true, _) if !nodes.exists(node) || now > self.job_lost_deadline(accepted) => NodeStage::Lost,
                 (true, _) if self.row.jobs.contains_key(node) => NodeStage::Running,
                 (true, _) => NodeStage::Queued,
             },

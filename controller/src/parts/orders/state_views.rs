@@ -36,7 +36,7 @@ impl NodeEvidence for &Orders {
     fn applied(self, order: &TrackedOrder, accepted: &Outcome) -> Applied {
         let node = &accepted.node_id;
         let lost = |why: &str| Applied::No(format!("{why}, so the job may have run"));
-        match &order.change {
+        match order.reported_change() {
             Some(change) => match (self.reported_verdict(order, change, accepted), order.row.verdicts.get(node)) {
                 (reported @ (Applied::Yes | Applied::No(_)), _) | (reported, None) => reported,
                 (_, Some(StateVerdict::InPlace)) => Applied::Yes,
@@ -153,7 +153,7 @@ impl Orders {
     ) -> impl Iterator<Item = (NodeId, StateVerdict)> {
         let accepted = order.row.nodes.iter().filter(move |one| is_wanted(&one.node_id) && is_successful(one));
         accepted.filter_map(|accepted| {
-            let reported = self.reported_verdict(order, order.change.as_ref()?, accepted);
+            let reported = self.reported_verdict(order, order.reported_change()?, accepted);
             let saved = order.row.verdicts.get(&accepted.node_id);
             let verdict = match reported {
                 Applied::Yes => StateVerdict::InPlace,

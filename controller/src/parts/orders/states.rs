@@ -11,16 +11,18 @@ use lucia_people::states::{StateCondition, StateLine};
 use lucia_proto::base::bounded::Version;
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::ids::NodeId;
-use lucia_proto::base::limits::STATUS_ENTRIES_MAX;
+use lucia_proto::base::limits::{STACKS_PER_NODE_MAX, STATUS_ENTRIES_MAX};
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::orders::exchange::OrdersReport;
 use lucia_proto::orders::state::{DatedChange, StateAction, StateChange, StateSubject, SubjectPart};
 use lucia_proto::orders::status::{OrderSigner, StateOrigin, StateProblem, StateStatus, StatusPage, StatusReport};
 use lucia_proto::orders::{Body, OrderCode, OrderId, SignedOrder, Terms};
 use lucia_proto::owners::roster::VerifiedRoster;
+use lucia_proto::stacks::status::StackStatus;
 
 use super::book::{OrderBook, to_signed_order};
 use super::progress::{Applied, TrackedOrder, check_signers_authorized, is_final_outcome, is_successful};
+use super::stacks::{LabeledStack, labeled_stacks};
 use crate::store::drafts::StateVerdict;
 use crate::store::table::StatesRow;
 
@@ -37,6 +39,12 @@ struct NodeReport {
     is_current: bool,
     /// Revocations that the node has answered since. Sending them again would change nothing.
     answered: BTreeSet<OrderId>,
+}
+
+#[derive(Debug, Default)]
+struct PartialReport {
+    entries: Vec<StateStatus>,
+    stacks: Vec<StackStatus>,
 }
 
 /// A signed revocation, or a grant with an end time, which ends the earlier grants of its subject.
@@ -72,12 +80,14 @@ pub(super) struct StateIndex {
     desired_by_sets: BTreeMap<NodeId, Vec<DesiredSubject>>,
     /// The newest whole set of each node and account.
     newest_sets: BTreeMap<NodeId, BTreeMap<String, Arc<WholeSet>>>,
+    labeled_stacks: Vec<LabeledStack>,
 }
 
 impl StateIndex {
     pub(super) fn build(book: &OrderBook) -> Self {
-        let mut index = Self::default();
-        let signed = book.all().filter(|entry| entry.kind().is_state() && entry.row.signed_at.is_some());
+        let mut index = Self { labeled_stacks: labeled_stacks(book), ..Self::default() };
+        let is_compared = |entry: &&TrackedOrder| entry.kind().is_state() && !entry.kind().is_job();
+        let signed = book.all().filter(is_compared).filter(|entry| entry.row.signed_at.is_some());
         let mut by_name: BTreeMap<Option<&SubjectPart>, Vec<&TrackedOrder>> = BTreeMap::new();
         for entry in signed {
             by_name.entry(entry.change.as_ref().map(|change| &change.subject.name)).or_default().push(entry);
@@ -192,8 +202,8 @@ pub(super) struct StatesReply {
 #[derive(Debug, Default)]
 pub(super) struct NodeReports {
     reports: BTreeMap<NodeId, NodeReport>,
-    /// The entries so far of reports that are still arriving.
-    uploads: BTreeMap<NodeId, (Digest, Vec<StateStatus>)>,
+    /// The reports that are still arriving, by their digests.
+    uploads: BTreeMap<NodeId, (Digest, PartialReport)>,
     unsaved: BTreeSet<NodeId>,
     unjudged: BTreeSet<NodeId>,
     /// The orders whose saved verdicts are out of date.
@@ -251,24 +261,30 @@ impl NodeReports {
 
     /// Adds a page to the report with this digest. Returns the offset of the next, or `None` once it is complete.
     fn add_page(&mut self, node: &NodeId, digest: Digest, page: Option<&StatusPage>, now: UnixTime) -> Option<usize> {
-        let mut entries =
-            self.uploads.remove(node).filter(|(of, _)| *of == digest).map_or(Vec::new(), |(_, entries)| entries);
-        if let Some(page) = page.filter(|page| page.offset == entries.len()) {
+        let upload = self.uploads.remove(node).filter(|(of, _)| *of == digest);
+        let PartialReport { mut entries, mut stacks } = upload.map(|(_, report)| report).unwrap_or_default();
+        if let Some(page) = page.filter(|page| page.offset == entries.len() + stacks.len()) {
             entries.extend(page.entries.iter().cloned());
-            if page.is_last || entries.len() >= STATUS_ENTRIES_MAX {
+            stacks.extend(page.stacks.iter().cloned());
+            if page.is_last || entries.len() > STATUS_ENTRIES_MAX || stacks.len() > STACKS_PER_NODE_MAX {
                 if let Some((problem, known)) = page.problem.as_ref().zip(self.reports.get(node)) {
                     keep_unconfirmed(&mut entries, &known.row.report, problem);
                 }
-                let report = StatusReport { entries: entries.into_iter().collect(), problem: page.problem.clone() };
+                let (entries, stacks) = (entries.into_iter().collect(), stacks.into_iter().collect());
+                let report = StatusReport { entries, stacks, problem: page.problem.clone() };
                 let row = StatesRow { schema_version: Version, digest, confirmed_at: now, report };
                 self.reports.insert(node.clone(), NodeReport { row, is_current: false, answered: BTreeSet::new() });
                 self.unsaved.insert(node.clone());
                 return None;
             }
         }
-        let offset = entries.len();
-        self.uploads.insert(node.clone(), (digest, entries));
+        let offset = entries.len() + stacks.len();
+        self.uploads.insert(node.clone(), (digest, PartialReport { entries, stacks }));
         Some(offset)
+    }
+
+    pub(super) fn labeled_stacks(&self) -> &[LabeledStack] {
+        &self.index.labeled_stacks
     }
 
     /// Returns the node's last report, if it has sent one.
@@ -370,7 +386,7 @@ impl NodeReports {
         else {
             return Applied::Unknown;
         };
-        let StatusReport { entries, problem } = &known.row.report;
+        let StatusReport { entries, problem, .. } = &known.row.report;
         let why = if change.is_revocation {
             let remains = entries.iter().any(|status| status.is_revoked_by(change));
             let is_granted_again = |DesiredSubject { status, .. }: &DesiredSubject| {

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::fs::File;
 
-use lucia_people::uploads::{UploadChunk, UploadView};
+use lucia_people::uploads::{UploadChunk, UploadView, release_option};
 use lucia_proto::base::actions::AuditAction;
 use lucia_proto::base::code::Code;
 use lucia_proto::base::ids::NodeId;
@@ -14,6 +14,7 @@ use lucia_proto::orders::OrderFile;
 
 use super::Orders;
 use super::progress::TrackedOrder;
+use super::stacks::revisions_in_use;
 use crate::lock::lock;
 use crate::parts::audit::{AuditedChange, Requester};
 use crate::refusal::Refusal;
@@ -31,8 +32,8 @@ fn upload_refusal(error: UploadError) -> Refusal {
         }
         UploadError::Full => Refusal::new(
             Code::RegistryFull,
-            "The store of files is full: each file belongs to an open order or was uploaded in the last hour. Drop \
-             the drafts that you no longer need (luciactl orders), or try again later.",
+            "The store of files is full: each file belongs to an open order or a deployed stack, or was uploaded in the \
+             last hour. Drop the drafts and remove the stacks that you no longer need, or try again later.",
         ),
         UploadError::Mismatch => {
             Refusal::invalid_input("The file does not have the size and SHA-256 that were given. Upload it again.")
@@ -68,10 +69,12 @@ impl Orders {
         if offset == 0 {
             // Under the book's lock, no order can be signed for a file that is about to be evicted.
             let book = lock(&self.book);
-            let is_open = |entry: &&TrackedOrder| {
-                may_need_files(entry, now) && !entry.is_finished(now, |node| self.fleet.contains_node(node))
+            let node_exists = |node: &NodeId| self.fleet.contains_node(node);
+            let revisions = revisions_in_use(&book, node_exists);
+            let is_needed = |entry: &&TrackedOrder| {
+                revisions.contains(&entry.id) || (may_need_files(entry, now) && !entry.is_finished(now, node_exists))
             };
-            let needed: BTreeSet<_> = book.all().filter(is_open).flat_map(|entry| entry.body.files()).collect();
+            let needed: BTreeSet<_> = book.all().filter(is_needed).flat_map(|entry| entry.body.files()).collect();
             self.files.begin_upload(file, &needed, now).map_err(upload_refusal)?;
         }
         self.files.add_chunk(file, offset, bytes, now).map_err(upload_refusal)
@@ -83,10 +86,11 @@ impl Orders {
             return Ok(());
         };
         let (sha256, code) = (missing.sha256, entry.id.verification_code());
-        let message = format!(
-            "The order names the file {sha256}, which the controller does not have. To upload it and sign, run: \
-             luciactl sign {code} --release DIR"
-        );
+        let fix = match release_option(entry.kind()) {
+            "" => "Give the order again with its own command.".to_owned(),
+            option => format!("To upload it and sign, run: luciactl sign {code}{option}"),
+        };
+        let message = format!("The order names the file {sha256}, which the controller does not have. {fix}");
         Err(Refusal::new(Code::OrderRefused, message))
     }
 

@@ -3,6 +3,7 @@
 //! A wave's file has the hold from its first write on, so no crash can leave it as an ordinary order.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use lucia_people::audit::{AuditActor, AuditEntry};
 use lucia_people::name_order::natural_sort_key;
@@ -41,7 +42,7 @@ fn check_rollout_plan(waves: &[TrackedOrder], rules: WaveRules, now: UnixTime) -
     if let Some(node) = waves.iter().flat_map(|wave| &wave.head.nodes).find(|node| !seen.insert(*node)) {
         return Err(Refusal::invalid_input(format!("Node {node} is in more than one wave.")));
     }
-    let valid_for = waves.iter().filter_map(TrackedOrder::not_after).min().unwrap_or(now).since(now);
+    let valid_for = waves.iter().filter_map(TrackedOrder::not_after).min().map_or(Duration::MAX, |end| end.since(now));
     rules.check_plan(waves.len(), valid_for).map_err(bad_plan_refusal)
 }
 
@@ -178,8 +179,10 @@ impl Orders {
             WaveGate::PreviousEnded => book.write_wave(&id, WaveRow { former_ended_at: Some(now), ..wave })?,
             WaveGate::Start => {
                 book.write_wave(&id, WaveRow { phase: WavePhase::Started, ..wave })?;
+                let superseded = self.supersede_earlier_orders(book, &id, now);
                 self.rebuild_delivery_index(book);
                 tracing::info!(order = %id, "a wave has started");
+                superseded?;
             }
             WaveGate::Stop(why) => {
                 self.stop_waiting_waves(book, &wave.orders, &why)?;

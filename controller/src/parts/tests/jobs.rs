@@ -5,6 +5,7 @@ mod long_polls;
 mod monitoring;
 mod results;
 mod saved;
+mod stacks;
 mod waves;
 
 use lucia_people::audit::AuditEntry;
@@ -111,7 +112,9 @@ impl JobFixture {
         );
         self.fleet.draft(kind, |head| {
             head.issued_at = self.world.now();
-            head.terms = Terms::Once { not_after: head.issued_at.plus(ORDER_LIFETIME_MAX), nonce };
+            if !kind.is_state() {
+                head.terms = Terms::Once { not_after: head.issued_at.plus(ORDER_LIFETIME_MAX), nonce };
+            }
             head.nodes = nodes.iter().map(|node| node.id().clone()).collect();
             head.nodes.sort();
         })
@@ -144,7 +147,9 @@ impl JobFixture {
         output.push(printed.as_bytes());
         let summary = JobSummary { exit_code: Some(exit_code), ..JobSummary::new(JobEnd::Done, self.world.now()) };
         ResultsBody {
-            results: [JobResult { order, summary, output: output.snapshot(), updates: None }].into_iter().collect(),
+            results: [JobResult { order, summary, output: output.snapshot(), updates: None, log: None }]
+                .into_iter()
+                .collect(),
             ..empty_results()
         }
     }

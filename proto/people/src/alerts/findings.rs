@@ -126,7 +126,8 @@ pub fn undetermined_kinds(node: &NodeLine, updates: Option<&UpdatesLine>) -> Vec
 #[must_use]
 pub fn failed_jobs_by_node(drafts: &[DraftLine], now: UnixTime) -> BTreeMap<&NodeId, Vec<(&DraftLine, NodeStage)>> {
     let (mut failed, mut seen) = (BTreeMap::<_, Vec<_>>::new(), BTreeSet::new());
-    for draft in drafts.iter().filter(|draft| draft.kind.is_job() && now.since(draft.at) < FAILURE_SHOWN_FOR) {
+    // A state that has failed is a finding for as long as its node reports that.
+    for draft in drafts.iter().filter(|draft| draft.kind.is_one_time_job() && now.since(draft.at) < FAILURE_SHOWN_FOR) {
         for one in &draft.stages {
             let has_failed =
                 matches!(one.stage, NodeStage::Failed | NodeStage::Killed | NodeStage::TimedOut | NodeStage::Lost);

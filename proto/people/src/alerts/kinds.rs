@@ -50,7 +50,7 @@ macro_rules! alert_kinds {
 alert_kinds! {
     Critical: Offline Frozen CertificateExpired ControllerDown WorkerDown;
     Warning: NodeRemoved NeverSeen Certificate Directory DiskFull DiskUnmeasured UsageUnknown MemoryFull Temperature
-        OrdersPaused SshKeys UpdateFailed AgentUpdate SystemdUnreachable ServicesFailed OrderFailed OrderRefused
+        OrdersPaused SshKeys UpdateFailed AgentUpdate SystemdUnreachable ServicesFailed Stack OrderFailed OrderRefused
         RecordConflict ReceiverFailing MessagesDropped ConnectorFailing;
     Info: SecurityUpdates RebootRequired Hostname SecondOwnerNeeded MachineWaiting;
 }
@@ -87,6 +87,7 @@ impl Finding {
                 return (AlertKind::SshKeys, Some(format!("{} {}", line.account(), line.fingerprint())));
             }
             Self::StatesUnknown(_) => AlertKind::SshKeys,
+            Self::Stack(_, problem) => return (AlertKind::Stack, Some(problem.subject())),
             Self::UpdateCheckFailed(..) | Self::UpdateStalled(_) => AlertKind::UpdateFailed,
             Self::AgentRolledBack(..) | Self::AgentTrialStuck(_) => AlertKind::AgentUpdate,
             Self::SystemdUnreachable => AlertKind::SystemdUnreachable,

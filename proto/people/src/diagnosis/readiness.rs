@@ -112,6 +112,7 @@ mod tests {
         let status = |answered: Option<u64>, awaits_worker_time, roster_version| NodeOrderStatus {
             differences: Vec::new(),
             states_problem: None,
+            stack_problems: Vec::new(),
             bundle_version: 1,
             roster_version,
             roster_newest: 5,

@@ -11,5 +11,6 @@ pub(super) mod rename;
 pub(super) mod restart;
 pub(super) mod restart_service;
 pub(super) mod ssh_key;
+pub(super) mod stack;
 pub(super) mod update_agent;
 pub(super) mod updates;

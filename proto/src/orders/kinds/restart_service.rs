@@ -12,8 +12,15 @@ use crate::checked_text;
 use crate::orders::body::{Actor, Flow, OrderBody};
 
 /// The agent's own unit and the units of its jobs.
-const AGENT_UNITS: [&str; 5] =
-    ["lucia-install-runtime-", "lucia-install-updates-", "lucia-node-agent.", "lucia-exec-", "lucia-restart-"];
+const AGENT_UNITS: [&str; 7] = [
+    "lucia-stack-",
+    "lucia-delete-stack-data-",
+    "lucia-install-runtime-",
+    "lucia-install-updates-",
+    "lucia-node-agent.",
+    "lucia-exec-",
+    "lucia-restart-",
+];
 
 checked_text! {
     /// The [`UnitName`] of a service.

@@ -138,7 +138,8 @@ fn pages_of_a_report_are_small_and_complete() {
         expires_at: None,
         problem: "𝔸".repeat(200).parse().ok(),
     };
-    let (report, mut received) = (StatusReport { entries: (0..100).map(entry).collect(), problem: None }, Vec::new());
+    let (report, mut received) =
+        (StatusReport { entries: (0..100).map(entry).collect(), ..StatusReport::default() }, Vec::new());
     while received.len() < 100 {
         let page = report.page(received.len());
         assert!(!page.entries.is_empty() && json::to_string(&page).unwrap().len() < 9000);

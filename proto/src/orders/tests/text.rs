@@ -213,13 +213,15 @@ fn description_contains_everything_signed() {
             body["grant"]["key"] = grant.key.key().fingerprint().into();
         }
         // A boolean is described in words, which must differ for the opposite value.
-        for (name, value) in body.as_object().unwrap().iter().filter(|(_, value)| value.is_boolean()) {
+        for pointer in boolean_pointers(&body) {
             let (mut other, mut others) = (body.clone(), Vec::new());
-            other[name] = (value == false).into();
+            *other.pointer_mut(&pointer).unwrap() = (body.pointer(&pointer).unwrap() == false).into();
             Body::parse(*kind, &other.to_string()).unwrap().describe(&mut others);
-            assert!(!text.contains(&others.join("\n")), "{kind:?}: {name}");
+            assert!(!text.contains(&others.join("\n")), "{kind:?}: {pointer}");
         }
-        body.as_object_mut().unwrap().retain(|_, value| !value.is_boolean());
+        if let Body::Stack(stack) = read.body() {
+            body["logKey"] = stack.log_key.0.fingerprint().to_string().into();
+        }
         let mut leaves = Vec::new();
         collect_leaves(&signed, &mut leaves);
         collect_leaves(&body, &mut leaves);
@@ -239,11 +241,18 @@ fn description_contains_everything_signed() {
     assert!(lines.contains(&format!("from node {}, whose key is permanently barred", world.other.node_id)), "{lines}");
 }
 
+fn boolean_pointers(value: &serde_json::Value) -> Vec<String> {
+    let below = |(name, member)| boolean_pointers(member).into_iter().map(move |rest| format!("/{name}{rest}"));
+    let own = value.is_boolean().then(String::new);
+    value.as_object().into_iter().flatten().flat_map(below).chain(own).collect()
+}
+
 fn collect_leaves(value: &serde_json::Value, out: &mut Vec<String>) {
     match value {
         serde_json::Value::Object(members) => members.values().for_each(|value| collect_leaves(value, out)),
         serde_json::Value::Array(values) => values.iter().for_each(|value| collect_leaves(value, out)),
         serde_json::Value::String(text) => out.push(text.clone()),
+        serde_json::Value::Bool(_) => {}
         other => out.push(other.to_string()),
     }
 }

@@ -101,7 +101,7 @@ fn file_stays_while_its_order_is_open() {
     let is_stored =
         |story: &JobFixture| story.world.file("orders/files").join(Digest::of(ARCHIVE).to_string()).exists();
     story.advance_and_tick(7200);
-    let full = (0..1000_u32).find_map(|number| story.upload(&number.to_be_bytes()).err());
+    let full = (0..=lucia_proto::base::limits::DRAFTS_MAX).find_map(|number| story.upload(&number.to_be_bytes()).err());
     assert_eq!((full.map(|refusal| refusal.code), is_stored(&story)), (Some(Code::RegistryFull), true));
     story.beat(&[]);
     story.report_end(order, 0, "");

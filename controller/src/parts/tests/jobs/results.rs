@@ -55,7 +55,7 @@ fn job_state_follows_reports_and_survives_restart() {
                 end if end.starts_with("end-") => {
                     let end = serde_json::from_value(end.trim_start_matches("end-").into()).unwrap();
                     let summary = JobSummary::new(end, story.world.now());
-                    let results = [JobResult { order, summary, output: Default::default(), updates: None }];
+                    let results = [JobResult { order, summary, output: Default::default(), updates: None, log: None }];
                     story
                         .report(&story.node, &ResultsBody { results: results.into_iter().collect(), ..empty_results() })
                         .unwrap();

@@ -262,3 +262,22 @@ fn ten_node_rollout_stops_at_the_first_rollback() {
     assert_eq!(view.waves[0].nodes[0].reported_end_reason().unwrap(), reason);
     assert_eq!(story.download(&nodes[1], waves[1], b"archive"), Err(Code::DraftNotFound));
 }
+
+// spec: SK-61
+#[test]
+fn stopped_stack_rollout_is_withheld_and_replaces_nothing() {
+    let story = JobFixture::new();
+    let nodes = story.add_nodes(3);
+    let earlier = story.deploy("earlier", &nodes[2]);
+    let drafts: Vec<_> = nodes.iter().map(|node| story.deploy_draft("broken", node)).collect();
+    let waves: Vec<_> = drafts.iter().map(|draft| OrderId::from_head_json(&draft.head_json)).collect();
+    story.world.parts.orders.add_rollout(RolloutDrafts { drafts, rules: AT_ONCE }, ROOT).unwrap();
+    waves.iter().for_each(|wave| story.sign(wave).unwrap());
+    assert_eq!(story.next_wave(&nodes[..2]), [0]);
+    story.finish(&nodes[..1], waves[0], 1);
+    assert!(story.next_wave(&nodes[..2]).is_empty());
+    story.assert_wave(waves[2], WaveState::Stopped, nodes[0].node.hostname.as_str());
+    assert_eq!(story.download(&nodes[1], waves[1], b"broken"), Err(Code::DraftNotFound));
+    let reply = story.beat_as(&nodes[2], 1, &up_to_date_report(&story.fleet));
+    assert_eq!(reply.orders.unwrap().order.map(|order| order.id()), Some(earlier));
+}

@@ -35,7 +35,12 @@ fn installed(fleet: &OrderWorld, grant: &Draft) -> StateStatus {
 
 /// Sends heartbeats until the controller has this report, and returns the order in the last reply.
 fn report_states(world: &World, node: &Machine, fleet: &OrderWorld, entries: &[StateStatus]) -> Option<OrderId> {
-    send_report(world, node, fleet, &StatusReport { entries: entries.iter().cloned().collect(), problem: None })
+    send_report(
+        world,
+        node,
+        fleet,
+        &StatusReport { stacks: Default::default(), entries: entries.iter().cloned().collect(), problem: None },
+    )
 }
 
 fn send_report(world: &World, node: &Machine, fleet: &OrderWorld, report: &StatusReport) -> Option<OrderId> {
@@ -245,7 +250,7 @@ fn keys_that_a_node_cannot_read_are_unknown() {
         &world,
         &node,
         &fleet,
-        &StatusReport { entries: [status].into_iter().collect(), problem: problem.clone() },
+        &StatusReport { stacks: Default::default(), entries: [status].into_iter().collect(), problem: problem.clone() },
     );
     assert_eq!(conditions(&world), [Unknown]);
     issue_order(&world, &fleet, &key_order(&fleet, revoke_key(None, 1)));
@@ -254,7 +259,12 @@ fn keys_that_a_node_cannot_read_are_unknown() {
     // After losing its record, it lists no key.
     let other = issue_order(&world, &fleet, &key_order(&fleet, grant_key("alice", 2, None)));
     report_outcome(&world, &node, &fleet, other, None);
-    send_report(&world, &node, &fleet, &StatusReport { entries: Vec::new().into_iter().collect(), problem });
+    send_report(
+        &world,
+        &node,
+        &fleet,
+        &StatusReport { stacks: Default::default(), entries: Vec::new().into_iter().collect(), problem },
+    );
     assert_eq!(conditions(&world), [Unknown, Unknown]);
     assert!(world.parts.node_view(node.id()).unwrap().orders.unwrap().states_problem.is_some());
 }

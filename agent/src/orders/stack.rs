@@ -1,0 +1,309 @@
+//! `stack` and `delete-stack-data`. A `stack` job that is stopped or killed records no end, and the daemon starts it again.
+
+use std::time::Duration;
+
+use lucia_daemon::clock::shortened_for_tests;
+use lucia_daemon::failure::{Failure, OrFailed as _};
+use lucia_daemon::random;
+use lucia_proto::base::digest::Digest;
+use lucia_proto::base::limits::{DOWNLOAD_TIME_MAX, STACKS_PER_NODE_MAX};
+use lucia_proto::base::text::format_bytes;
+use lucia_proto::node::heartbeat::Message;
+use lucia_proto::node::results::{JobEnd, JobSummary};
+use lucia_proto::orders::{Body, DeleteStackData, OrderHead, OrderKind, StackAction, StackDeploy, StackOrder};
+use lucia_proto::owners::policy::Rule;
+use lucia_proto::stacks::archive::StackArchive;
+use lucia_proto::stacks::files::StackFiles;
+use lucia_proto::stacks::log::EncryptedLog;
+use lucia_proto::stacks::names::StackName;
+use tokio::signal::unix::{SignalKind, signal};
+use tokio::time::{Instant, sleep, timeout};
+
+use super::job::download::connect;
+use super::job::process::{JobProcess, RunAsJob};
+use super::record::{LoadedRecord, OrderRecord, issue_time, verified_body};
+use crate::client::retry::Backoff;
+use crate::host::error_chain;
+use crate::host::root::Root;
+use crate::host::state::StateDir;
+use crate::identity::key;
+use crate::owners::policy;
+use crate::runtime::{EngineState, RuntimeSetup};
+use crate::stacks::deploy::Stack;
+use crate::stacks::directory::list_stacks;
+use crate::stacks::outcome::{FailureCause, StackOutcome};
+use crate::stacks::record::{DatedOrder, DeployOptions};
+use crate::systemd::dbus::Systemd;
+use crate::systemd::job::{JobLimits, Sandbox};
+use crate::systemd::program::AGENT_UNIT;
+
+/// For pulls, builds, and a deploy and its rollback with the longest timeout.
+const DEPLOY_TIME: Duration = Duration::from_secs(5 * 3600);
+/// Enough that a stack whose share hangs holds up no other.
+const STACKS_AT_ONCE: usize = 3;
+/// An order that waited for a node to boot can arrive before Docker has started.
+const DOCKER_WAIT: Duration = Duration::from_secs(60);
+/// Half of the time after which systemd kills a job that it stops.
+const CLEANUP_LIMIT: Duration = Duration::from_secs(5);
+const RETRY_GAP: Duration = Duration::from_secs(2);
+const LIMITS: JobLimits =
+    JobLimits { sandbox: Sandbox::Stack, time: DOWNLOAD_TIME_MAX.saturating_add(DEPLOY_TIME), at_once: STACKS_AT_ONCE };
+
+impl RunAsJob for StackOrder {
+    fn unit_limits(&self) -> JobLimits {
+        LIMITS
+    }
+
+    async fn run_job(&self, process: &mut JobProcess) -> Result<Option<JobSummary>, Failure> {
+        let (state, mut stop) = (StateDir::open(&process.root)?, signal(SignalKind::terminate())?);
+        let order = DatedOrder { id: process.job.order, signed_at: issue_time(&state, process.job.order)? };
+        let stacks = list_stacks(&process.root);
+        if !stacks.contains(&self.name) {
+            match self.action {
+                StackAction::Deploy(_) if stacks.len() < STACKS_PER_NODE_MAX => {}
+                StackAction::Deploy(_) => return Ok(Some(end_with(process, &not_started(FailureCause::TooMany)))),
+                StackAction::Start | StackAction::Update { .. } => {
+                    return Ok(Some(end_with(process, &not_started(FailureCause::NotDeployed))));
+                }
+                StackAction::Rollback { .. } | StackAction::Stop | StackAction::Remove => {
+                    return Ok(Some(end_with(process, &StackOutcome::Unchanged)));
+                }
+            }
+        }
+        let root = process.root.clone();
+        let mut job = StackJob { body: self, order, state, process };
+        let (stack, outcome) = tokio::select! {
+            biased;
+            _ = stop.recv() => {
+                // Other stacks may use those tags. If this fails, the stack's next order tries again.
+                let _ = timeout(CLEANUP_LIMIT, async { Stack::open(&root, &self.name)?.restore_tags().await }).await;
+                return Ok(None);
+            }
+            ended = Box::pin(job.run_to_an_end()) => ended?,
+        };
+        if outcome == StackOutcome::Healthy {
+            let services = stack.services_without_restart_policy().await.join(", ");
+            if !services.is_empty() {
+                process.append_output_line(&format!(
+                    "To start after a reboot, these need restart: unless-stopped: {services}"
+                ));
+            }
+        } else if let (false, Some(log), Ok(seed)) = (outcome.is_success(), stack.read_log(), random::bytes()) {
+            process.record_log(EncryptedLog::seal(&log, &self.log_key, &seed));
+        }
+        Ok(Some(end_with(process, &outcome)))
+    }
+}
+
+impl RunAsJob for DeleteStackData {
+    fn unit_limits(&self) -> JobLimits {
+        LIMITS
+    }
+
+    async fn run_job(&self, process: &mut JobProcess) -> Result<Option<JobSummary>, Failure> {
+        let (root, id) = (process.root.clone(), process.job.order);
+        let order = DatedOrder { id, signed_at: issue_time(&StateDir::open(&root)?, id)? };
+        if !list_stacks(&root).contains(&self.name) {
+            return Ok(Some(end_with(process, &StackOutcome::Unchanged)));
+        }
+        wait_for_docker(&root).await;
+        wait_for_agent().await?;
+        let state = StateDir::open(&root)?;
+        require_still_ordered(process, &state, OrderKind::DeleteStackData)?;
+        // Such an order may have failed or still be queued, so the stack's own record does not show it.
+        let is_later_start = |head: &OrderHead, body: &StackOrder| {
+            head.issued_at >= order.signed_at && !matches!(body.action, StackAction::Stop | StackAction::Remove)
+        };
+        if has_accepted(&state, &self.name, |_, head, body| is_later_start(head, body))? {
+            return Ok(Some(end_with(process, &not_started(FailureCause::StartedSince))));
+        }
+        let outcome = Box::pin(Stack::open(&root, &self.name)?.delete_data(order)).await;
+        let failed = |error: Failure| StackOutcome::Incomplete(FailureCause::Node(error_chain(&*error)).into());
+        Ok(Some(end_with(process, &outcome.unwrap_or_else(failed))))
+    }
+}
+
+fn not_started(cause: FailureCause) -> StackOutcome {
+    StackOutcome::NotStarted(cause.into())
+}
+
+fn end_with(process: &JobProcess, outcome: &StackOutcome) -> JobSummary {
+    let (exit_code, reason) = (Some((!outcome.is_success()).into()), Message::from_str_lossy(&outcome.to_string()));
+    JobSummary { exit_code, reason, ..process.build_summary(JobEnd::Done) }
+}
+
+async fn wait_for_docker(root: &Root) {
+    let deadline = Instant::now() + shortened_for_tests("docker-wait", DOCKER_WAIT);
+    while RuntimeSetup::read(root).engine == EngineState::Stopped && Instant::now() < deadline {
+        sleep(RETRY_GAP).await;
+    }
+}
+
+/// Only the daemon notices that an order's signer was removed, and it then stops the job.
+async fn wait_for_agent() -> Result<(), Failure> {
+    while matches!(Systemd::service_state(&AGENT_UNIT.parse()?).await?.active.as_str(), "inactive" | "failed") {
+        sleep(RETRY_GAP).await;
+    }
+    Ok(())
+}
+
+/// Root can change the policy or the node's key while the daemon is down.
+fn require_still_ordered(process: &JobProcess, state: &StateDir, kind: OrderKind) -> Result<(), Failure> {
+    if policy::read(&process.root).rules.effective_rule(kind) == Rule::Forbid {
+        return Err(Failure::new(format!("the node's policy now forbids {}", kind.as_str())));
+    }
+    issue_time(state, process.job.order).map(drop)
+}
+
+/// Returns whether the node has accepted such an order for this stack. The first argument is whether its job is open.
+fn has_accepted(
+    state: &StateDir,
+    name: &StackName,
+    is_wanted: impl Fn(bool, &OrderHead, &StackOrder) -> bool,
+) -> Result<bool, Failure> {
+    let LoadedRecord::Found(record) = OrderRecord::load(state) else {
+        return Err(Failure::new("cannot read orders.json"));
+    };
+    Ok(record.state_orders().into_iter().any(|(id, signed)| {
+        match (OrderHead::parse(&signed.head_json), verified_body(signed)) {
+            (Ok(head), Some(Body::Stack(body))) => {
+                body.name == *name && is_wanted(record.open_job_order(id).is_some(), &head, &body)
+            }
+            _ => false,
+        }
+    }))
+}
+
+struct StackJob<'a> {
+    body: &'a StackOrder,
+    order: DatedOrder,
+    state: StateDir,
+    process: &'a mut JobProcess,
+}
+
+impl StackJob<'_> {
+    /// Once containers may have changed, it waits for Docker or the disk for as long as they need.
+    async fn run_to_an_end(&mut self) -> Result<(Stack, StackOutcome), Failure> {
+        let (root, mut last_error) = (self.process.root.clone(), String::new());
+        wait_for_docker(&root).await;
+        loop {
+            let mut stack = Stack::open(&root, &self.body.name)?;
+            let (root, name, date) = (root.clone(), self.body.name.clone(), self.order.signed_at);
+            stack.give_way_when(move || {
+                let is_later = |is_open: bool, head: &OrderHead, _: &StackOrder| is_open && head.issued_at > date;
+                StateDir::open(&root).is_ok_and(|state| has_accepted(&state, &name, is_later).unwrap_or(false))
+            });
+            let error = match self.execute(&mut stack).await {
+                Ok(outcome) => return Ok((stack, outcome)),
+                Err(error) => error_chain(&*error),
+            };
+            if !stack.is_interrupted() {
+                let outcome = stack.outcome_of(self.order);
+                let outcome = outcome.unwrap_or_else(|| stack.fail(self.order, FailureCause::Node(error)));
+                return Ok((stack, outcome));
+            }
+            if error != last_error {
+                tracing::warn!("{error}");
+                self.process.append_output_line(&format!("Waiting: {error}"));
+                last_error = error;
+            }
+            sleep(RETRY_GAP).await;
+        }
+    }
+
+    async fn execute(&mut self, stack: &mut Stack) -> Result<StackOutcome, Failure> {
+        stack.resume().await?;
+        let outcome = match stack.outcome_of(self.order) {
+            Some(outcome) => outcome,
+            None => self.run_action(stack).await?,
+        };
+        if outcome.has_started_containers() && self.was_stop_delivered_first() {
+            let stopped = stack.stop(self.order, self.body.timeout_seconds).await?;
+            return Ok(if outcome.is_success() { stopped } else { outcome });
+        }
+        Ok(outcome)
+    }
+
+    async fn run_action(&mut self, stack: &mut Stack) -> Result<StackOutcome, Failure> {
+        let (order, timeout_seconds) = (self.order, self.body.timeout_seconds);
+        let options = DeployOptions { timeout_seconds, roll_back: true, ..DeployOptions::default() };
+        // A failed download must not send the messages of the last order.
+        stack.clear_log();
+        match &self.body.action {
+            StackAction::Deploy(deploy) => {
+                let &StackDeploy { sha256, pull, roll_back, overwrite, adopt, .. } = deploy;
+                let archive = self.fetch_archive(stack, deploy).await?;
+                let files = self.unpack(&archive, sha256)?;
+                drop(archive);
+                // The controller can drag out the download, and a build runs before the commit.
+                wait_for_agent().await?;
+                require_still_ordered(self.process, &self.state, OrderKind::Stack)?;
+                let options = DeployOptions { roll_back, overwrite, update_images: pull, adopt, ..options };
+                stack.deploy(order, sha256, &files, options, || self.commit()).await
+            }
+            &StackAction::Update { roll_back } => {
+                let Some(current) = stack.current_revision() else {
+                    return Ok(stack.fail(order, FailureCause::NotDeployed));
+                };
+                let files = self.unpack(&stack.read_archive(current)?, current)?;
+                let options = DeployOptions { roll_back, update_images: true, ..options };
+                stack.deploy(order, current, &files, options, || self.commit()).await
+            }
+            &StackAction::Rollback { before, overwrite } => match stack.revision_before(before) {
+                None if stack.current_revision().is_none() => stack.leave_unchanged(order),
+                None => Ok(stack.fail(order, FailureCause::NoPreviousRevision)),
+                Some((_, true)) => self.start(stack).await,
+                Some((previous, false)) => {
+                    let files = self.unpack(&stack.read_archive(previous)?, previous)?;
+                    let options = DeployOptions { overwrite, ..options };
+                    stack.deploy_previous(order, &files, options, || self.commit()).await
+                }
+            },
+            StackAction::Start => self.start(stack).await,
+            StackAction::Stop => stack.stop(order, timeout_seconds).await,
+            StackAction::Remove => {
+                self.commit()?;
+                stack.remove(order, timeout_seconds).await
+            }
+        }
+    }
+
+    async fn start(&mut self, stack: &mut Stack) -> Result<StackOutcome, Failure> {
+        self.commit()?;
+        stack.start(self.order, self.body.timeout_seconds).await
+    }
+
+    async fn fetch_archive(&mut self, stack: &Stack, deploy: &StackDeploy) -> Result<Vec<u8>, Failure> {
+        if let Ok(bytes) = stack.read_archive(deploy.sha256) {
+            return Ok(bytes);
+        }
+        tracing::info!("downloading {}", format_bytes(deploy.size));
+        let (mut client, certificate) = connect(&self.process.root, &self.state)?;
+        let backoff = Backoff::new(u64::from_be_bytes(*random::bytes()?));
+        let bytes = client.download(self.order.id, deploy.file(), &certificate, backoff).await?;
+        stack.store_archive(deploy.sha256, &bytes).or_failed("cannot save the revision")?;
+        Ok(bytes)
+    }
+
+    fn unpack(&self, bytes: &[u8], signed: Digest) -> Result<StackFiles, Failure> {
+        let archive = StackArchive::parse(bytes, &signed)?;
+        // Otherwise an order for one stack could put the secrets of another where its containers read them.
+        if *archive.name() != self.body.name {
+            return Err(Failure::new(format!("the archive is that of stack {}", archive.name())));
+        }
+        Ok(archive.unpack(&key::load(&self.state)?)?)
+    }
+
+    /// Orders can overtake each other on their way, and a stop does not override the deploy before it.
+    fn was_stop_delivered_first(&self) -> bool {
+        let is_finished_stop =
+            |is_open: bool, _: &OrderHead, body: &StackOrder| !is_open && body.action == StackAction::Stop;
+        has_accepted(&self.state, &self.body.name, is_finished_stop).unwrap_or(false)
+    }
+
+    /// From here on the job runs to its end, whatever happens to its order.
+    fn commit(&mut self) -> Result<(), Failure> {
+        require_still_ordered(self.process, &self.state, OrderKind::Stack)?;
+        self.process.record_commitment()
+    }
+}

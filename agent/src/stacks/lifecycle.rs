@@ -1,0 +1,149 @@
+//! Starting, stopping and removing a stack. Each can be repeated after a crash.
+
+use std::time::Duration;
+
+use lucia_daemon::failure::Failure;
+use lucia_proto::stacks::files::StackFiles;
+use tokio::time::Instant;
+
+use super::compose::DeployError;
+use super::deploy::Stack;
+use super::directory::{FilePlanError, Overwrite};
+use super::outcome::{FailureCause, StackOutcome};
+use super::record::{Attempt, DatedOrder, DeployOptions, DeployPhase, StackRecord, TargetState};
+use crate::host::error_chain;
+
+/// For deleting volumes, since that order has no timeout.
+const DELETE_LIMIT: Duration = Duration::from_secs(600);
+
+impl Stack {
+    /// Starts the current revision, with the images that it had, and waits until it is healthy.
+    pub async fn start(&mut self, order: DatedOrder, timeout_seconds: u32) -> Result<StackOutcome, Failure> {
+        self.begin_order().await?;
+        let Some(revision) = self.record.current.clone() else {
+            return Ok(self.fail(order, FailureCause::NotDeployed));
+        };
+        if self.has_foreign_project().await? {
+            return Ok(self.fail(order, self.foreign_project_cause()));
+        }
+        let (options, recreate) =
+            (DeployOptions { timeout_seconds, ..Default::default() }, self.record.recreate.clone());
+        let attempt = Attempt { order, revision, options, recreate, phase: DeployPhase::Starting };
+        self.save_attempt(&attempt)?;
+        self.finish(attempt).await
+    }
+
+    /// Stops the containers, so that they also stay stopped after a reboot.
+    pub async fn stop(&mut self, order: DatedOrder, timeout_seconds: u32) -> Result<StackOutcome, Failure> {
+        self.begin_order().await?;
+        if self.record.current.is_none() {
+            return self.leave_unchanged(order);
+        }
+        let deadline = Instant::now() + Duration::from_secs(timeout_seconds.into());
+        let stopped = async {
+            self.require_own_project().await?;
+            // Docker starts a container with `always` at boot even if it was stopped.
+            let mut always = self.containers().await?;
+            always.retain(|container| container.host_config.restart_policy.name == "always");
+            self.compose.control_containers(&["update", "--restart=unless-stopped"], &always, deadline).await?;
+            self.compose.control_project(&["stop"], deadline).await
+        };
+        if let Err(error) = stopped.await {
+            return Ok(self.end_with(order, StackOutcome::Incomplete(self.classify_error(error).await?)));
+        }
+        let last_order = Some((order.id, StackOutcome::Stopped));
+        self.save(StackRecord { target: TargetState::Stopped, last_order, ..self.record.clone() })?;
+        Ok(StackOutcome::Stopped)
+    }
+
+    /// Removes the containers, the networks and the deployed files. An adopted directory keeps its files.
+    pub async fn remove(&mut self, order: DatedOrder, timeout_seconds: u32) -> Result<StackOutcome, Failure> {
+        self.begin_order().await?;
+        if self.was_never_deployed().await? {
+            self.directory.forget()?;
+            return Ok(StackOutcome::Unchanged);
+        }
+        if let Err(error) = self.take_down(Duration::from_secs(timeout_seconds.into())).await {
+            return Ok(self.end_with(order, StackOutcome::Incomplete(self.classify_error(error).await?)));
+        }
+        let StackRecord { current, started_at, external_volumes, .. } = self.record.clone();
+        let external_volumes = current.map_or(external_volumes, |current| current.project.external_volumes());
+        self.save(StackRecord {
+            target: TargetState::Removed,
+            started_at,
+            external_volumes,
+            ..StackRecord::default()
+        })?;
+        self.compose.remove_project_files();
+        if !self.directory.is_adopted() {
+            let plan = match self.directory.plan(&StackFiles::default(), Overwrite::Nothing) {
+                Ok(plan) => plan,
+                Err(FilePlanError::Conflicts(conflicts)) => {
+                    return Ok(
+                        self.end_with(order, StackOutcome::Incomplete(FailureCause::Conflicts(conflicts).into()))
+                    );
+                }
+                Err(FilePlanError::Failed(error)) => return Err(error),
+            };
+            self.directory.begin(plan)?;
+            self.directory.apply()?;
+            self.directory.commit()?;
+        }
+        self.save(StackRecord { last_order: Some((order.id, StackOutcome::Removed)), ..self.record.clone() })?;
+        Ok(StackOutcome::Removed)
+    }
+
+    /// Deletes what a removal has left: the named volumes that are not external, and the directory unless it was adopted.
+    pub async fn delete_data(mut self, order: DatedOrder) -> Result<StackOutcome, Failure> {
+        self.begin_order().await?;
+        if self.record.started_at.is_some_and(|started_at| order.signed_at <= started_at) {
+            return Ok(StackOutcome::NotStarted(FailureCause::StartedSince.into()));
+        }
+        if self.was_never_deployed().await? {
+            self.directory.forget()?;
+            return Ok(StackOutcome::Unchanged);
+        }
+        // A removal may need more owners than this order does.
+        if self.record.target != TargetState::Removed || !self.containers().await?.is_empty() {
+            return Ok(StackOutcome::NotStarted(FailureCause::NotRemoved.into()));
+        }
+        let failure = match self.delete_volumes_and_files().await {
+            Ok(()) => {
+                let adopted = self.directory.is_adopted().then(|| self.directory.path().display().to_string());
+                return self.directory.forget().map(|()| StackOutcome::Deleted { adopted });
+            }
+            Err(DeployError::Revision(failure)) => failure,
+            Err(DeployError::Node(error)) => FailureCause::Node(error_chain(&*error)).into(),
+        };
+        Ok(self.end_with(order, StackOutcome::Incomplete(failure)))
+    }
+
+    async fn delete_volumes_and_files(&self) -> Result<(), DeployError> {
+        self.directory.require_no_mounts()?;
+        let deadline = Instant::now() + DELETE_LIMIT;
+        for volume in self.volumes().await?.iter().filter(|volume| !self.record.external_volumes.contains(*volume)) {
+            self.compose.delete_volume(volume, deadline).await?;
+        }
+        Ok(self.directory.delete_contents()?)
+    }
+
+    /// Returns whether no deploy has started a container. A project of the same name is then someone else's.
+    async fn was_never_deployed(&self) -> Result<bool, Failure> {
+        let is_unknown = self.record.target == TargetState::NotDeployed;
+        // Root may have removed a damaged record.
+        Ok(is_unknown && (self.containers().await?.is_empty() || self.has_foreign_project().await?))
+    }
+
+    async fn require_own_project(&self) -> Result<(), DeployError> {
+        if self.has_foreign_project().await? {
+            Err(DeployError::Revision(self.foreign_project_cause().into()))
+        } else {
+            Ok(())
+        }
+    }
+
+    async fn take_down(&self, limit: Duration) -> Result<(), DeployError> {
+        self.require_own_project().await?;
+        self.compose.control_project(&["down", "--remove-orphans"], Instant::now() + limit).await
+    }
+}

@@ -1,0 +1,235 @@
+//! `stack list`, `show` and `logs`: what the nodes report, whatever was ordered.
+
+use std::collections::BTreeSet;
+use std::fmt::Write as _;
+
+use clap::Args;
+use lucia_daemon::clock::now;
+use lucia_people::stacks::{NodeStacks, StackGroup, StackProblem, group_stacks};
+use lucia_proto::base::ids::NodeId;
+use lucia_proto::base::names::Hostname;
+use lucia_proto::base::text::escape;
+use lucia_proto::base::time::UnixTime;
+use lucia_proto::node::logs::{LOG_LINES_MAX, LineCount, LogLine, Logs};
+use lucia_proto::node::queries::QueryKind;
+use lucia_proto::orders::short_revision_id;
+use lucia_proto::stacks::names::StackName;
+use lucia_proto::stacks::status::{DeployedRevision, StackState};
+use serde::Serialize;
+use tokio::time::sleep;
+
+use crate::commands::logs::{FOLLOW_GAP, fetch_page_with_retries, parse_line_count, parse_time};
+use crate::output::table::{Tone, plain_cell, render_table_or_message};
+use crate::output::text::{abbreviated_list, push_field, push_optional_field};
+use crate::output::{print_note, spinner, to_json, write_stdout};
+use crate::problem::{Failure, NOT_FOUND, USAGE, problems};
+use crate::select::{NodeChoice, single_list};
+use crate::session::Session;
+
+/// Each container costs one call, and an owner's calls are limited.
+const LOG_SOURCES_MAX: usize = 32;
+
+problems! {
+    /// Why nothing is shown.
+    enum ShowStackError {
+        Unknown(name: StackName) = "not_found", NOT_FOUND, ["no node reports a stack named {name}, or none that you chose"], ["see luciactl stack list"];
+        NoContainers(name: StackName) = "not_found", NOT_FOUND, ["stack {name} has no such container"], ["see luciactl stack show {name}"];
+        TooMany(count: usize) = "", USAGE, ["cannot read the logs of {count} containers at once; the limit is {LOG_SOURCES_MAX}"],
+            ["choose fewer with --node or --service"];
+    }
+}
+
+async fn fetch_hosts(session: &Session, choice: &NodeChoice) -> Result<Vec<NodeStacks>, Failure> {
+    let chosen = choice.select_for_reading(&session.client).await?;
+    let chosen: BTreeSet<_> = chosen.into_iter().map(|node| node.node_id).collect();
+    let mut hosts = session.client.fetch_stacks().await?;
+    hosts.retain(|host| chosen.contains(&host.node_id) && !host.stacks.is_empty());
+    Ok(hosts)
+}
+
+/// Returns the chosen nodes that report this stack, without their other stacks.
+async fn fetch_hosts_of(session: &Session, name: &StackName, choice: &NodeChoice) -> Result<Vec<NodeStacks>, Failure> {
+    let narrow =
+        |host: NodeStacks| Some(NodeStacks { stacks: [host.stack(name)?.clone()].into_iter().collect(), ..host });
+    let hosts: Vec<_> = fetch_hosts(session, choice).await?.into_iter().filter_map(narrow).collect();
+    if hosts.is_empty() { Err(ShowStackError::Unknown(name.clone()).into()) } else { Ok(hosts) }
+}
+
+fn node_names(group: &StackGroup<'_>, show_all: bool) -> String {
+    abbreviated_list(group.nodes.iter().map(|node| &node.hostname), show_all).unwrap_or_default()
+}
+
+pub(super) async fn list_stacks(session: &Session, choice: &NodeChoice) -> Result<(), Failure> {
+    let (hosts, out) = (fetch_hosts(session, choice).await?, session.out);
+    let row = |group: StackGroup<'_>| {
+        let tone = match group.status.state {
+            _ if !group.is_online => Tone::Attention,
+            _ if group.has_problem() => Tone::Bad,
+            StackState::Healthy => Tone::Good,
+            _ => Tone::Plain,
+        };
+        let (name, nodes) = (plain_cell(&group.status.name), plain_cell(node_names(&group, out.wide)));
+        vec![
+            name,
+            (group.describe_state(), tone),
+            plain_cell(group.revision()),
+            plain_cell(group.describe_services()),
+            nodes,
+        ]
+    };
+    out.print(&hosts, || {
+        let (heading, empty) = (
+            ["STACK", "STATE", "REVISION", "SERVICES", "NODES"],
+            "No stacks yet. Deploy one with: luciactl stack deploy DIR --node NODE",
+        );
+        render_table_or_message(&heading, group_stacks(&hosts).into_iter().map(row), empty, out.screen)
+    })
+}
+
+/// Show a stack's revisions, services, mounts and last failure on each node.
+#[derive(Debug, Args)]
+#[command(after_help = "Example:\n  luciactl stack show shop --node web-1", mut_arg("nodes", single_list))]
+pub(crate) struct ShowStackArgs {
+    /// The stack.
+    name: StackName,
+    #[command(flatten)]
+    nodes: NodeChoice,
+}
+
+pub(super) async fn show_stack(session: &Session, args: &ShowStackArgs) -> Result<(), Failure> {
+    let hosts = fetch_hosts_of(session, &args.name, &args.nodes).await?;
+    let format = |group: &StackGroup<'_>| format_group(group, session.out.wide);
+    session.out.print(&hosts, || group_stacks(&hosts).iter().map(format).collect::<Vec<_>>().join("\n"))
+}
+
+fn format_group(group: &StackGroup<'_>, show_all: bool) -> String {
+    let status = group.status;
+    let mut out = format!("{} on {}\n", status.name, node_names(group, show_all));
+    let revision = |one: &DeployedRevision| format!("{}, signed at {}", short_revision_id(one.archive), one.signed_at);
+    push_field(&mut out, "state", &group.describe_state());
+    push_optional_field(&mut out, "revision", status.revision.as_ref().map(revision));
+    push_optional_field(&mut out, "previous", status.previous.as_ref().map(revision));
+    push_field(&mut out, "services", &group.describe_services());
+    for service in status.services.first.iter() {
+        push_field(&mut out, "", &format!("{}: {}", escape(service.name.as_str()), service.state));
+    }
+    for mount in status.mounts.iter() {
+        push_field(&mut out, "share", &format!("{}: {}", escape(mount.name.as_str()), mount.state));
+    }
+    for (problem, node) in StackProblem::find_all(status).filter_map(|problem| Some((problem, group.nodes.first()?))) {
+        let _ = writeln!(out, "\n{}: {}", node.hostname, problem.describe(&node.hostname));
+    }
+    out
+}
+
+/// Show the logs of a stack's containers, merged by time.
+///
+/// With --json, each line is one object: {"node","service","at","text"}.
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:\n  luciactl stack logs shop\n  luciactl stack logs shop --service web --follow")]
+#[command(mut_arg("nodes", single_list))]
+pub(crate) struct StackLogsArgs {
+    /// The stack.
+    name: StackName,
+    #[command(flatten)]
+    nodes: NodeChoice,
+    /// Show only this service.
+    #[arg(long, value_name = "NAME")]
+    service: Option<String>,
+    /// Fetch the last N lines of each container, at most 5000.
+    #[arg(long, short = 'n', value_name = "N", default_value = "100", value_parser = parse_line_count)]
+    lines: LineCount,
+    /// Skip lines before this time: an age such as 30m, 2h or 7d, or UTC such as "2026-12-25 14:30".
+    #[arg(long, value_name = "TIME", value_parser = |text: &str| parse_time(text, now()))]
+    since: Option<UnixTime>,
+    /// Keep printing new lines.
+    #[arg(long, short)]
+    follow: bool,
+}
+
+struct ContainerLog<'a> {
+    node_id: &'a NodeId,
+    node: &'a Hostname,
+    service: &'a str,
+    query: Logs,
+}
+
+#[derive(Serialize)]
+struct StackLogLine<'a> {
+    node: &'a Hostname,
+    service: &'a str,
+    at: UnixTime,
+    text: String,
+}
+
+impl StackLogsArgs {
+    fn containers<'a>(&self, hosts: &'a [NodeStacks]) -> Result<Vec<ContainerLog<'a>>, ShowStackError> {
+        let mut containers = Vec::new();
+        for host in hosts {
+            for service in host.stacks.iter().flat_map(|stack| stack.services.first.iter()) {
+                let source = service.container.as_ref().and_then(|name| format!("container:{name}").parse().ok());
+                let service = service.name.as_str();
+                if let Some(source) = source.filter(|_| self.service.as_deref().is_none_or(|wanted| wanted == service))
+                {
+                    let query = Logs { source, lines: self.lines, since: self.since, until: None, position: None };
+                    containers.push(ContainerLog { node_id: &host.node_id, node: &host.hostname, service, query });
+                }
+            }
+        }
+        match containers.len() {
+            0 => Err(ShowStackError::NoContainers(self.name.clone())),
+            count if count > LOG_SOURCES_MAX => Err(ShowStackError::TooMany(count)),
+            _ => Ok(containers),
+        }
+    }
+}
+
+pub(super) async fn show_stack_logs(session: &Session, args: &StackLogsArgs) -> Result<(), Failure> {
+    let (client, hosts) = (&session.client, fetch_hosts_of(session, &args.name, &args.nodes).await?);
+    let mut containers = args.containers(&hosts)?;
+    loop {
+        let (mut lines, mut readable, mut last_error) = (Vec::new(), Vec::new(), None);
+        for mut container in containers {
+            let ContainerLog { node_id, node, service, ref mut query } = container;
+            let page = match query.position {
+                Some(_) => fetch_page_with_retries(client, node_id, query).await,
+                None => client.query_node(node_id, QueryKind::Logs, &*query, |view| view.logs).await,
+            };
+            match page {
+                Ok(page) => {
+                    lines.extend(page.lines.iter().map(|LogLine { at, text }| {
+                        let text = text.split('\t').map(escape).collect::<Vec<_>>().join("\t");
+                        StackLogLine { node, service, at: *at, text }
+                    }));
+                    (query.position, query.lines) =
+                        (Some(page.position), LOG_LINES_MAX.try_into().unwrap_or(args.lines));
+                    readable.push(container);
+                }
+                // One node that is off must not hide the logs of the others.
+                Err(error) => {
+                    print_note(&format!("Cannot read the log of {} on {node}: {error}", escape(service)));
+                    last_error = Some(error);
+                }
+            }
+        }
+        print_log_lines(lines, hosts.len() > 1, session.out.json)?;
+        if !args.follow || readable.is_empty() {
+            return last_error.map_or(Ok(()), |error| Err(error.into()));
+        }
+        containers = readable;
+        spinner::turn_off();
+        sleep(FOLLOW_GAP).await;
+    }
+}
+
+fn print_log_lines(mut lines: Vec<StackLogLine<'_>>, names_nodes: bool, json: bool) -> Result<(), Failure> {
+    lines.sort_by_key(|line| line.at);
+    let mut out = String::new();
+    for line in lines {
+        let node = if names_nodes { format!("{} ", line.node) } else { String::new() };
+        out +=
+            &if json { to_json(&line)? } else { format!("{} {node}{} | {}", line.at, escape(line.service), line.text) };
+        out.push('\n');
+    }
+    Ok(write_stdout(out.as_bytes())?)
+}

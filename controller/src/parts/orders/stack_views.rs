@@ -1,0 +1,70 @@
+//! The stacks that nodes report, and the files of their revisions, as people see them.
+
+use std::io::{Read as _, Seek as _, SeekFrom};
+
+use lucia_people::labels::Labels;
+use lucia_people::stacks::{StackProblem, StacksView};
+use lucia_proto::base::code::Code;
+use lucia_proto::base::ids::NodeId;
+use lucia_proto::base::limits::PENDING_ORDERS_LISTED_MAX;
+use lucia_proto::base::names::Hostname;
+use lucia_proto::orders::{Body, StackAction, StackOrder};
+use lucia_proto::pki::key::VerificationCode;
+
+use super::Orders;
+use super::drafts::order_not_found_refusal;
+use crate::lock::lock;
+use crate::refusal::Refusal;
+
+/// A response ends with the node that takes it past this many stacks.
+const STACKS_PER_ANSWER: usize = 512;
+
+impl Orders {
+    /// Returns the first problems with the stacks of a node that has these labels.
+    pub(super) fn stack_problems(&self, node: &NodeId, labels: &Labels) -> Vec<StackProblem> {
+        let states = lock(&self.states);
+        let Some(reported) = states.last_report(node).map(|row| &row.report.stacks) else { return Vec::new() };
+        let missing = states.labeled_stacks().iter().filter_map(|stack| stack.problem_of(node, labels, reported));
+        reported.iter().flat_map(StackProblem::find_all).chain(missing).take(PENDING_ORDERS_LISTED_MAX).collect()
+    }
+
+    /// Returns the stacks of the nodes whose name comes after `after`: at most `limit`, and fewer if they have many.
+    pub fn stacks_after(&self, after: Option<&Hostname>, limit: usize) -> StacksView {
+        let (mut nodes, mut next) = self.fleet.stack_hosts_after(after, limit);
+        let mut stack_count = 0;
+        for (index, node) in nodes.iter_mut().enumerate() {
+            if let Some(row) = lock(&self.states).last_report(&node.node_id) {
+                (node.reported_at, node.stacks) = (Some(row.confirmed_at), row.report.stacks.clone());
+            }
+            stack_count += node.stacks.len();
+            if stack_count >= STACKS_PER_ANSWER {
+                next = Some(node.hostname.clone());
+                nodes.truncate(index + 1);
+                break;
+            }
+        }
+        StacksView { server_time: self.clock.now(), nodes: nodes.into_iter().collect(), next }
+    }
+
+    /// Returns a deploy, and at most `max_bytes` of its archive from `offset`.
+    ///
+    /// # Errors
+    /// `draft_not_found`, also for another kind of order; `not_found` if the archive is gone.
+    pub fn read_stack_archive(
+        &self,
+        code: &VerificationCode,
+        offset: u64,
+        max_bytes: u64,
+    ) -> Result<(StackOrder, Vec<u8>), Refusal> {
+        let body = lock(&self.book).find_including_archive(code)?.map(|entry| entry.body.clone());
+        let Some(Body::Stack(order)) = body else { return Err(order_not_found_refusal(code)) };
+        let StackAction::Deploy(deploy) = &order.action else { return Err(order_not_found_refusal(code)) };
+        let gone = || Refusal::new(Code::NotFound, format!("The controller no longer has the files of order {code}."));
+        let mut file = self.files.open_file(deploy.sha256).map_err(Refusal::file_unreadable)?.ok_or_else(gone)?;
+        let mut bytes = Vec::new();
+        file.seek(SeekFrom::Start(offset.min(deploy.size)))
+            .and_then(|_| file.take(max_bytes).read_to_end(&mut bytes))
+            .map_err(Refusal::file_unreadable)?;
+        Ok((order, bytes))
+    }
+}

@@ -1,0 +1,111 @@
+//! Installs Docker on `web-1` and deploys a stack from a private registry. Then a broken image gets the same tag.
+
+use std::{fs, io};
+
+use super::{on_first_server, show};
+use crate::demo::timeline::{Actor, Timeline};
+use crate::quickstart::{Quickstart, SAMPLE_PACKAGES};
+use crate::skip;
+
+/// Debian's programs, as `make setup` unpacks them.
+const PROGRAMS: [&str; 8] = [
+    "dockerd",
+    "docker",
+    "containerd",
+    "containerd-shim-runc-v2",
+    "runc",
+    "busybox",
+    "docker-registry",
+    "docker-compose",
+];
+const PROGRAM_DIRECTORIES: [&str; 3] = ["usr/libexec/docker/cli-plugins", "usr/bin", "usr/sbin"];
+
+/// Nodes reach no mirror, so these two packages put the programs in place.
+const PUBLISH_DOCKER: &str = r#"
+    POSTINST='cd /srv/docker; mv dockerd docker containerd* runc /usr/bin
+        systemd-run -u docker -p Delegate=yes -p Type=notify dockerd --storage-driver vfs --bridge none --userland-proxy=false --iptables=false --ip-forward=false' sample docker.io 26.1
+    POSTINST='install -D -t /usr/libexec/docker/cli-plugins /srv/docker/docker-compose' sample docker-compose 2.26.1
+    publish"#;
+
+/// Its user is `ci`, with the password `registry-password`.
+const START_REGISTRY: &str = r#"set -e
+    echo 'ci:$2b$04$IE3IvlwbGh.wkCE8RcADwuzVa6lJBgh0ZuR6DVDdPTXmVnrlWDUdO' >/srv/htpasswd
+    echo '{version: 0.1, http: {addr: "localhost:5000"}, storage: {filesystem: {rootdirectory: /srv/registry}},
+        auth: {htpasswd: {realm: demo, path: /srv/htpasswd}}}' >/srv/registry.yml
+    systemd-run -u registry /srv/docker/docker-registry serve /srv/registry.yml
+    for try in $(seq 300); do
+        echo registry-password | docker --config /srv/login login -u ci --password-stdin localhost:5000 && break
+        sleep 0.1
+    done
+    mkdir -p /srv/image/bin; cp /srv/docker/busybox /srv/image/bin
+    for applet in sh sleep cat; do ln -s busybox /srv/image/bin/$applet; done"#;
+
+const WRITE_STACK: &str = r#"set -e; cd; mkdir -p shop/.docker; echo GREETING=hello >shop/.env
+echo "{\"auths\": {\"localhost:5000\": {\"auth\": \"$(printf ci:registry-password | base64)\"}}}" >shop/.docker/config.json
+cat >shop/compose.yaml <<'END'
+services:
+  web: &service
+    image: localhost:5000/shop:latest
+    command: [sh, /start]
+    environment: [GREETING]
+    network_mode: none
+    restart: unless-stopped
+  worker: *service
+END"#;
+
+pub(super) fn play(fleet: &mut Quickstart, screen: &Timeline) -> io::Result<()> {
+    copy_programs(fleet)?;
+    on_first_server(fleet, &format!("{SAMPLE_PACKAGES}{PUBLISH_DOCKER}"))?;
+    on_first_server(fleet, "echo 3 >/etc/lucia-test-stack-stable")?;
+    show(screen, fleet.sign("luciactl stack install-runtime web-1")?, &["docker.io"])?;
+    on_first_server(fleet, START_REGISTRY)?;
+    push_image(fleet, "trap exit TERM; echo version 1 says $GREETING; sleep 3600 & wait")?;
+    fleet.as_owner(WRITE_STACK)?.finish()?;
+    screen.print_entry(
+        Actor::Demo,
+        "The image is in a registry that needs a password. Healthy takes 3 s here, instead of 10 s.",
+    );
+    show(screen, fleet.as_owner("cat ~/shop/compose.yaml")?, &[])?;
+    fleet
+        .as_owner(
+            "timeout 60 sh -c 'until luciactl --json nodes show web-1 | grep composeVersion; do sleep 0.5; done'",
+        )?
+        .finish()?;
+    show(screen, fleet.sign("luciactl stack deploy ~/shop --node web-1")?, &["healthy"])?;
+
+    push_image(fleet, "echo version 2 crashes; exit 3")?;
+    screen.print_entry(Actor::Demo, "A broken image is pushed under the same tag.");
+    show(screen, fleet.sign("luciactl stack deploy ~/shop --node web-1 --pull --timeout 20s || true")?, &["failed"])?;
+    fleet
+        .as_owner("timeout 60 sh -c 'until luciactl stack list | grep \"healthy, rolled back\"; do sleep 0.5; done'")?
+        .finish()?;
+    show(screen, fleet.as_owner("luciactl stack list")?, &["2 running"])?;
+    show(screen, fleet.as_owner("luciactl stack logs shop")?, &["web | version 1 says hello"])?;
+    show(screen, fleet.sign("luciactl stack remove shop")?, &[]).map(drop)
+}
+
+fn copy_programs(fleet: &Quickstart) -> io::Result<()> {
+    let target = fleet.servers.get("web-1").ok_or(io::ErrorKind::NotFound)?.root().join("srv/docker");
+    let unpacked = skip::workspace().join("target/docker-trixie");
+    on_first_server(fleet, "mkdir -p /srv/docker")?;
+    for program in PROGRAMS {
+        let mut places = PROGRAM_DIRECTORIES.iter().map(|directory| unpacked.join(directory).join(program));
+        let missing = || {
+            io::Error::other(format!("{program} is missing from {}. Fix: run make setup as root", unpacked.display()))
+        };
+        fs::copy(places.find(|path| path.is_file()).ok_or_else(missing)?, target.join(program))?;
+    }
+    Ok(())
+}
+
+/// Pushes an image that runs `script`, and leaves the node's images as they were.
+fn push_image(fleet: &Quickstart, script: &str) -> io::Result<()> {
+    on_first_server(
+        fleet,
+        &format!(
+            "set -e; name=localhost:5000/shop; old=$(docker images -q $name); echo '{script}' >/srv/image/start
+             tar -C /srv/image -c . | docker import - $name; docker --config /srv/login push $name; docker rmi $name
+             [ -z \"$old\" ] || docker tag $old $name"
+        ),
+    )
+}
