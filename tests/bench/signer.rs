@@ -13,10 +13,13 @@ use lucia_proto::base::bytes::Base64;
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::time::Clock as _;
-use lucia_proto::orders::{Exec, Interpreter, OrderId, OrderKind, ReleaseArchive, Script, UpdateAgent};
+use lucia_proto::orders::{
+    Exec, Interpreter, OrderId, OrderKind, ReleaseArchive, Script, StackAction, StackDeploy, StackOrder, UpdateAgent,
+};
 use lucia_proto::owners::application::Application;
 use lucia_proto::owners::owner_proof::{Method, OWNER_PROOF_HEADER, OwnerProof, OwnerRequest};
 use lucia_proto::pki::chain::Root;
+use lucia_proto::stacks::log::LogKey;
 use lucia_proto::test_support::TestOwner;
 use lucia_tests::programs::CONTROLLER_NAME;
 use lucia_tests::sim::{Dialer, Failure};
@@ -61,8 +64,8 @@ impl Signer {
         Ok(self.order(DraftForm { kind: OrderKind::Exec, nodes, body: serde_json::to_string(&exec)? }).await?.1)
     }
 
-    /// Uploads an archive, and orders an update to it.
-    pub(crate) async fn update_agent(&self, nodes: Vec<NodeId>, archive: &[u8]) -> Result<OrderId, Failure> {
+    /// Uploads a file, and returns its hash and size.
+    async fn upload(&self, archive: &[u8]) -> Result<(Digest, u64), Failure> {
         let (sha256, size) = (Digest::of(archive), u64::try_from(archive.len())?);
         let question = UploadChunk { sha256, size, offset: 0, bytes: Base64::default() };
         // The controller may not have the roster with this owner yet.
@@ -77,6 +80,12 @@ impl Signer {
             self.post(PeopleCall::UploadFile.path(), &chunk).await?;
             sleep(CALL_GAP).await;
         }
+        Ok((sha256, size))
+    }
+
+    /// Uploads an archive, and orders an update to it.
+    pub(crate) async fn update_agent(&self, nodes: Vec<NodeId>, archive: &[u8]) -> Result<OrderId, Failure> {
+        let (sha256, size) = self.upload(archive).await?;
         let archive = ReleaseArchive { architecture: "amd64".parse()?, release_id: Digest::ZERO, size, sha256 };
         let update =
             UpdateAgent { version: "9.0.0".parse()?, archives: [archive].into_iter().collect(), downgrade: false };
@@ -84,6 +93,20 @@ impl Signer {
             .order(DraftForm { kind: OrderKind::UpdateAgent, nodes, body: serde_json::to_string(&update)? })
             .await?
             .0)
+    }
+
+    /// Uploads a revision, and orders its deploy. The controller relays it unread, so any bytes will do.
+    pub(crate) async fn deploy_stack(&self, nodes: Vec<NodeId>, archive: &[u8]) -> Result<OrderId, Failure> {
+        let (sha256, size) = self.upload(archive).await?;
+        let deploy =
+            StackDeploy { sha256, size, labels: None, pull: false, roll_back: true, overwrite: false, adopt: false };
+        let stack = StackOrder {
+            name: "shop".parse()?,
+            action: StackAction::Deploy(deploy),
+            timeout_seconds: 300,
+            log_key: LogKey(self.owner.key.public().clone()),
+        };
+        Ok(self.order(DraftForm { kind: OrderKind::Stack, nodes, body: serde_json::to_string(&stack)? }).await?.0)
     }
 
     /// Returns the order, and when its signature was sent.

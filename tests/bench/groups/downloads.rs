@@ -1,4 +1,4 @@
-//! A fleet that downloads a release all at once, while its heartbeats go on.
+//! A fleet that downloads a file all at once, while its heartbeats go on.
 
 use std::net::Ipv4Addr;
 use std::path::Path;
@@ -18,32 +18,72 @@ use crate::running_nodes::RunningNodes;
 use crate::signer::Signer;
 use crate::size::Size;
 
-const NODES: u32 = 200;
-/// The largest agent that the project allows.
-const ARCHIVE_KB: u32 = 6500;
-const OBSERVED: Duration = Duration::from_secs(90);
+const RELEASE: Downloads = Downloads {
+    file: DownloadedFile::Release,
+    nodes: 200,
+    // The largest agent that the project allows.
+    kilobytes: 7000,
+    observed: Duration::from_secs(90),
+    added_megabytes: Goal::AtMost(32.0),
+    seconds: None,
+};
 /// Much more often than an agent does, so that many heartbeats fall into the downloads.
 const BEAT_GAP: Duration = Duration::from_secs(2);
 /// Sooner than `Retry-After`, which is harder on the controller.
 const RETRY_GAP: Duration = Duration::from_secs(1);
 const MEMORY_SAMPLE_GAP: Duration = Duration::from_millis(20);
 
+/// What a fleet downloads at full size, and the goals for it.
+#[derive(Clone, Copy)]
+pub(super) struct Downloads {
+    pub(super) file: DownloadedFile,
+    pub(super) nodes: u32,
+    pub(super) kilobytes: u32,
+    /// How long the nodes send heartbeats.
+    pub(super) observed: Duration,
+    /// The goal for the controller's growth.
+    pub(super) added_megabytes: Goal,
+    /// The goal for the time until every node has the file, if there is one.
+    pub(super) seconds: Option<Goal>,
+}
+
+#[derive(Clone, Copy)]
+pub(super) enum DownloadedFile {
+    /// The archive of an `update-agent` order.
+    Release,
+    /// The archive of a `stack` order.
+    Revision,
+}
+
 pub(crate) fn measure(bin: &Path, size: Size, figures: &mut Figures) -> Result<(), Failure> {
-    let driver = Driver::generated(bin, size.count(NODES), Layout::OwnAddresses)?;
+    measure_fleet(RELEASE, bin, size, figures)
+}
+
+pub(super) fn measure_fleet(plan: Downloads, bin: &Path, size: Size, figures: &mut Figures) -> Result<(), Failure> {
+    let driver = Driver::generated(bin, size.count(plan.nodes), Layout::OwnAddresses)?;
     let mut table = std::mem::take(figures);
     *figures = driver.drive(move |runtime, fleet| {
-        runtime.block_on(measure_downloads(fleet, size, &mut table))?;
+        runtime.block_on(measure_downloads(plan, fleet, size, &mut table))?;
         Ok(table)
     })?;
     Ok(())
 }
 
 #[expect(clippy::cast_precision_loss, reason = "the bytes of one process are far below 2^53")]
-async fn measure_downloads(fleet: &mut Fleet, size: Size, figures: &mut Figures) -> Result<(), Failure> {
-    let (count, pid) = (size.count(NODES), fleet.controller.pid());
-    let archive = vec![7; usize::try_from(size.count(ARCHIVE_KB))? * 1000];
+async fn measure_downloads(
+    plan: Downloads,
+    fleet: &mut Fleet,
+    size: Size,
+    figures: &mut Figures,
+) -> Result<(), Failure> {
+    let (count, pid) = (size.count(plan.nodes), fleet.controller.pid());
+    let archive = vec![7; usize::try_from(size.count(plan.kilobytes))? * 1000];
     let ids = fleet.nodes.iter().map(|node| node.id.clone()).collect();
-    let (order, sha256) = (Signer::approved(fleet).await?.update_agent(ids, &archive).await?, Digest::of(&archive));
+    let (signer, sha256) = (Signer::approved(fleet).await?, Digest::of(&archive));
+    let order = match plan.file {
+        DownloadedFile::Release => signer.update_agent(ids, &archive).await?,
+        DownloadedFile::Revision => signer.deploy_stack(ids, &archive).await?,
+    };
 
     let (before, begun, mut downloads) = (cost::resident_bytes(pid)?, Instant::now(), JoinSet::new());
     let mut jobs = Vec::new();
@@ -53,7 +93,7 @@ async fn measure_downloads(fleet: &mut Fleet, size: Size, figures: &mut Figures)
         job.certificate_pem.clone_from(&node.certificate_pem);
         jobs.push(job);
     }
-    let running = RunningNodes::start(std::mem::take(&mut fleet.nodes), BEAT_GAP, size.time(OBSERVED));
+    let running = RunningNodes::start(std::mem::take(&mut fleet.nodes), BEAT_GAP, size.time(plan.observed));
     for job in jobs {
         downloads.spawn(download(job, order, sha256));
     }
@@ -66,8 +106,12 @@ async fn measure_downloads(fleet: &mut Fleet, size: Size, figures: &mut Figures)
     }
     let (ended, (_, beats)) = (Instant::now(), running.join().await?);
 
+    if let Some(goal) = plan.seconds {
+        let name = format!("until {count} nodes have a file of {:.1} MB", archive.len() as f64 / 1e6);
+        figures.add(&name, (ended - begun).as_secs_f64(), "s", goal);
+    }
     let added = (peak - before) as f64 / 1e6;
-    figures.add(&format!("memory added by {count} nodes downloading"), added, "MB", Goal::AtMost(32.0));
+    figures.add(&format!("memory added by {count} nodes downloading"), added, "MB", plan.added_megabytes);
     let refused = beats.iter().filter(|beat| !beat.accepted).count();
     figures.add("heartbeats lost meanwhile", refused as f64, "", Goal::Exactly(0.0));
     let slowest = beats.iter().map(|beat| beat.took).max().unwrap_or_default();

@@ -9,6 +9,7 @@ mod flood;
 mod page;
 mod rollback;
 mod scale;
+mod stacks;
 mod started;
 mod strangers;
 mod updates;
@@ -28,7 +29,7 @@ pub(crate) struct Group {
     measure: fn(bin: &Path, Size, &mut Figures) -> Result<(), Failure>,
 }
 
-pub(crate) const GROUPS: [Group; 14] = [
+pub(crate) const GROUPS: [Group; 15] = [
     Group { name: "worker", measure: worker::measure },
     Group { name: "controller", measure: controller::measure },
     Group { name: "ctl", measure: ctl::measure },
@@ -43,6 +44,7 @@ pub(crate) const GROUPS: [Group; 14] = [
     Group { name: "started", measure: started::measure },
     Group { name: "agent", measure: agent::measure },
     Group { name: "rollback", measure: rollback::measure },
+    Group { name: "stacks", measure: stacks::measure },
 ];
 
 impl Group {

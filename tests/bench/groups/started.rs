@@ -48,9 +48,14 @@ fn time_script_start(fleet: &Quickstart) -> Result<Duration, Failure> {
          luciactl --json --passphrase-file ~/passphrase exec --node web-1 --yes -c 'date +%s%6N'"
     );
     let started = read_micros(&fleet.laptop, &["runuser", "-u", "alice", "--", "sh", "-c", &exec], "/nodes/0/output")?;
-    let log = "journalctl --sync; journalctl -u lucia-controller -o json | grep 'an order was signed' | tail -n 1";
-    let signed = read_micros(&fleet.site, &["sh", "-c", log], "/__REALTIME_TIMESTAMP")?;
+    let signed = last_signature_micros(fleet)?;
     Ok(Duration::from_micros(started.checked_sub(signed).ok_or("the script started before its signature was logged")?))
+}
+
+/// Returns when the controller logged the latest signature, in microseconds since 1970.
+pub(super) fn last_signature_micros(fleet: &Quickstart) -> Result<u64, Failure> {
+    let log = "journalctl --sync; journalctl -u lucia-controller -o json | grep 'an order was signed' | tail -n 1";
+    read_micros(&fleet.site, &["sh", "-c", log], "/__REALTIME_TIMESTAMP")
 }
 
 /// The time at `pointer` in the JSON that a command prints.
