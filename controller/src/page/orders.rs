@@ -198,6 +198,7 @@ impl<'a> OrderPage<'a> {
     fn is_retried_with_luciactl(&self) -> bool {
         let rollout = self.job.as_ref().and_then(|job| job.rollout.as_ref());
         self.order.kind.has_files()
+            && self.order.kind.can_retry()
             && self.frame.user_is_owner()
             && rollout.is_some_and(|all| all.retry_plan().is_some())
     }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::limits::{DRAFTS_UNSIGNED_PER_PERSON_MAX, ORDER_LIFETIME_MAX, ORDER_NODES_MAX};
-use lucia_proto::base::text::format_duration;
+use lucia_proto::base::text::{format_duration, pluralize};
 use lucia_proto::orders::{Draft, OrderKind};
 use lucia_proto::pki::key::VerificationCode;
 use serde::{Deserialize, Serialize};
@@ -231,6 +231,16 @@ impl RolloutView {
         let mut sizes = self.waves.iter().map(|wave| wave.nodes.len().max(1));
         let first = sizes.next()?;
         (is_finished && !nodes.is_empty()).then(|| RolloutRetry { nodes, first, then: sizes.max().unwrap_or(first) })
+    }
+
+    /// Says how to reach the remaining nodes if its kind cannot be retried. It names them, because a second deploy to
+    /// the others would become the one that their rollback undoes.
+    #[must_use]
+    pub fn describe_manual_retry(&self) -> Option<String> {
+        self.waves.first().filter(|wave| !wave.kind.can_retry())?;
+        let names: Vec<_> = self.retry_plan()?.nodes.iter().map(|node| node.display_name()).collect();
+        let (remaining, names) = (pluralize(names.len() as u64, "node"), names.join(","));
+        Some(format!("For the remaining {remaining}, give the command again, and choose only them: --node {names}"))
     }
 }
 

@@ -124,6 +124,8 @@ pub trait OrderBody: Serialize + DeserializeOwned {
     const DEFAULT_LIFETIME: Duration = ORDER_LIFETIME_MAX;
     /// Whether it names [`OrderBody::files`]. Its signer must have hashed those, so a passkey can never sign it.
     const HAS_FILES: bool = false;
+    /// Whether a one-time job may be signed again from its first order, without the checks of its own command.
+    const CAN_RETRY: bool = true;
 
     /// Checks that the body matches its head: these nodes and, for a revision, this subject.
     ///

@@ -97,6 +97,12 @@ macro_rules! orders {
                 self.is_job() && !self.is_state()
             }
 
+            /// Returns whether `luciactl orders retry` applies to it. See [`OrderBody::CAN_RETRY`].
+            #[must_use]
+            pub const fn can_retry(self) -> bool {
+                self.is_one_time_job() && match self { $(Self::$name => <$body>::CAN_RETRY,)* }
+            }
+
             /// See [`OrderBody::DEFAULT_LIFETIME`].
             #[must_use]
             pub const fn default_lifetime(self) -> std::time::Duration {

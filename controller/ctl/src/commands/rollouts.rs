@@ -85,7 +85,7 @@ async fn submit_retry(session: &Session, args: &RetryArgs) -> Result<Draft, Fail
     let code = sign::resolve_order_code(client, &args.code, false).await?;
     let view: DraftView = client.call(PeopleCall::Draft, &code).await?;
     let read = sign::parse_and_check_draft(&view.draft, &code, &me.fleet_digest())?;
-    if !read.head().kind.is_one_time_job() || read.body().job_subject().is_some() {
+    if !read.head().kind.can_retry() {
         return Err(RetryError::NotAJob(code).into());
     }
     me.check_files(&read)?;

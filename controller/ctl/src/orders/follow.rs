@@ -391,14 +391,8 @@ impl<'a> JobFollower<'a> {
     fn describe_retry(&self) -> Option<String> {
         let remaining = pluralize(self.rollout.as_ref()?.retry_plan()?.nodes.len() as u64, "node");
         let kind = self.rollout.as_ref()?.waves.first()?.kind;
-        if matches!(kind, OrderKind::Stack | OrderKind::DeleteStackData) {
-            // A second deploy to the other nodes would become the one that their rollback undoes.
-            let nodes = self.rollout.as_ref()?.retry_plan()?.nodes;
-            let names: Vec<_> = nodes.iter().map(|node| node.display_name()).collect();
-            return Some(format!(
-                "For the remaining {remaining}, give the command again, and choose only them: --node {}",
-                names.join(",")
-            ));
+        if !kind.can_retry() {
+            return self.rollout.as_ref()?.describe_manual_retry();
         }
         let retry =
             format!("To retry the remaining {remaining}: luciactl orders retry {}{}", self.code, release_option(kind));

@@ -90,10 +90,15 @@ fn stopped_agent_update_is_retried_only_with_luciactl() {
         let job = JobFacts::new(frame, progress, None, |_| None, |_| None).with_rollout(rollout);
         let facts = OrderFacts { line: &line, read: &draft.parse().unwrap(), roster: Some(&roster()), names: &names() };
         let text = render(&OrderPage::new(frame.clone(), &facts).with_job(Some(job))).unwrap();
+        let has_manual_retry = text.contains("--node n1");
+        assert_eq!(has_manual_retry, !kind.can_retry());
         (text.contains(&format!("luciactl orders retry {code} --release")), text.contains("Retry the remaining"))
     };
     assert_eq!(offers_retry(&frame(""), OrderKind::UpdateAgent, "failed"), (true, false));
     assert_eq!(offers_retry(&frame(""), OrderKind::Exec, "failed"), (false, true));
+    for kind in [OrderKind::Stack, OrderKind::DeleteStackData] {
+        assert_eq!(offers_retry(&frame(""), kind, "failed"), (false, false));
+    }
     assert_eq!(offers_retry(&frame(""), OrderKind::UpdateAgent, "done"), (false, false));
     assert_eq!(offers_retry(&snapshot::viewer(""), OrderKind::UpdateAgent, "failed"), (false, false));
 }

@@ -287,6 +287,7 @@ impl OrderBody for DeleteStackData {
     const TITLE: &'static str = "Delete a stack's data";
     const FLOW: Flow = Flow::Job;
     const ACTORS: &'static [Actor] = &[Actor::Node];
+    const CAN_RETRY: bool = false;
 
     fn describe(&self, lines: &mut Vec<String>) {
         lines.push(format!("PERMANENTLY DELETES stack {}, with its named volumes and its directory", self.name));
