@@ -28,6 +28,7 @@ use lucia_proto::base::digest::Digest;
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::json;
 use lucia_proto::base::limits::{JSON_DEPTH_MAX, MACHINES_MAX};
+use lucia_proto::base::names::Hostname;
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::node::queries::QueryKind;
 use lucia_proto::orders::{OrderSignature, ParsedDraft};
@@ -326,44 +327,43 @@ impl Client {
         Err(malformed_response("the list of nodes never ends"))
     }
 
-    pub(crate) async fn fetch_agents(&self) -> Result<Vec<AgentLine>, CallError> {
-        let mut all: AgentsView = self.call(PeopleCall::Agents, &"").await?;
+    /// Fetches every page of a list with one row per node. `split` returns a page's rows, the lines in them, and its cursor.
+    async fn fetch_node_rows<P: DeserializeOwned, R>(
+        &self,
+        call: PeopleCall,
+        split: impl Fn(P) -> (Vec<R>, usize, Option<Hostname>),
+        hostname: impl Fn(&R) -> &Hostname,
+    ) -> Result<Vec<R>, CallError> {
+        let (mut rows, mut line_count, mut next) = split(self.call(call, &"").await?);
         for _ in 0..MACHINES_MAX {
-            let Some(last) = all.next.take() else {
-                all.agents.sort_by_cached_key(|agent| natural_sort_key(agent.hostname.as_str()));
-                return Ok(all.agents);
+            let Some(last) = next else {
+                rows.sort_by_cached_key(|row| natural_sort_key(hostname(row).as_str()));
+                return Ok(rows);
             };
-            let part: AgentsView = self.fetch_page_after(PeopleCall::Agents, &last).await?;
-            if part.next.as_ref().is_some_and(|next| *next <= last) {
-                return Err(malformed_response("the list of agents repeats"));
+            let (more, lines, after) = split(self.fetch_page_after(call, &last).await?);
+            if after.as_ref().is_some_and(|after| *after <= last) {
+                return Err(malformed_response("the list repeats"));
             }
-            all.agents.extend(part.agents);
-            all.next = part.next;
-            if all.agents.len() > LIST_ROWS_MAX {
+            rows.extend(more);
+            (line_count, next) = (line_count + lines, after);
+            if rows.len() > LIST_ROWS_MAX || line_count > STATE_LINES_MAX {
                 break;
             }
         }
-        Err(malformed_response("the list of agents never ends"))
+        Err(malformed_response("the list never ends"))
+    }
+
+    pub(crate) async fn fetch_agents(&self) -> Result<Vec<AgentLine>, CallError> {
+        let split = |page: AgentsView| (page.agents, 0, page.next);
+        self.fetch_node_rows(PeopleCall::Agents, split, |agent| &agent.hostname).await
     }
 
     /// Fetches what every node reports of its stacks, by name.
     pub(crate) async fn fetch_stacks(&self) -> Result<Vec<NodeStacks>, CallError> {
-        let first = self.call(PeopleCall::Stacks, &"").await;
-        let mut page: StacksView = first.map_err(CallError::map_not_found_to_old_controller)?;
-        let (mut nodes, mut stack_count) = (Vec::new(), 0);
-        for _ in 0..MACHINES_MAX {
-            stack_count += page.nodes.iter().map(|node| node.stacks.len()).sum::<usize>();
-            nodes.extend(page.nodes.iter().cloned());
-            if nodes.len() > LIST_ROWS_MAX || stack_count > STATE_LINES_MAX {
-                break;
-            }
-            let Some(last) = page.next else {
-                nodes.sort_by_cached_key(|node| natural_sort_key(node.hostname.as_str()));
-                return Ok(nodes);
-            };
-            page = self.fetch_page_after(PeopleCall::Stacks, &last).await?;
-        }
-        Err(malformed_response("the list of stacks never ends"))
+        let split =
+            |StacksView { nodes, next, .. }| (nodes.to_vec(), nodes.iter().map(|node| node.stacks.len()).sum(), next);
+        let fetched = self.fetch_node_rows(PeopleCall::Stacks, split, |node| &node.hostname).await;
+        fetched.map_err(CallError::map_not_found_to_old_controller)
     }
 
     /// Fetches the part of the archive of a `stack` order that starts at `offset`.
@@ -378,19 +378,10 @@ impl Client {
 
     /// Fetches what every node reports of its states, by name.
     pub(crate) async fn fetch_states(&self) -> Result<Vec<NodeStates>, CallError> {
-        let mut page: StatesView =
-            self.call(PeopleCall::States, &"").await.map_err(CallError::map_not_found_to_old_controller)?;
-        let (mut nodes, mut line_count) = (Vec::new(), 0);
-        while nodes.len() <= LIST_ROWS_MAX && line_count <= STATE_LINES_MAX {
-            line_count += page.nodes.iter().map(|node| node.lines.len()).sum::<usize>();
-            nodes.extend_from_slice(&page.nodes);
-            let Some(last) = page.next.take().filter(|_| !page.nodes.is_empty()) else {
-                nodes.sort_by_cached_key(|node| natural_sort_key(node.hostname.as_str()));
-                return Ok(nodes);
-            };
-            page = self.fetch_page_after(PeopleCall::States, &last).await?;
-        }
-        Err(malformed_response("the list of states never ends"))
+        let split =
+            |StatesView { nodes, next, .. }| (nodes.to_vec(), nodes.iter().map(|node| node.lines.len()).sum(), next);
+        let fetched = self.fetch_node_rows(PeopleCall::States, split, |node| &node.hostname).await;
+        fetched.map_err(CallError::map_not_found_to_old_controller)
     }
 
     /// Asks the worker for its time, and waits a few seconds for the answer.
