@@ -9,6 +9,8 @@ QUALIFICATION = $(TARGET)/debug/lucia-qualification
 # There are no examples, but the option gives dependencies the features that they have in tests, so both share one build.
 BUILD_DEBUG = $(CARGO) build --workspace --bins --examples
 DENY = PATH="$(CURDIR)/target/tools/bin:$$PATH" $(CARGO) deny
+# Saves every node 200 kB of disk and memory. Debian 12's linker can do it only for amd64.
+PACK_RELOCATIONS = $(if $(filter x86_64%,$(or $(CARGO_BUILD_TARGET),$(shell uname -m))),-Clink-arg=-zpack-relative-relocs)
 
 .PHONY: help setup demo quick test soak lint advisories build bench fuzz invert mutants lines install uninstall packages check-packages image pictures
 
@@ -74,7 +76,7 @@ lines: ## count the programs' lines of code, by crate
 
 build: ## build the programs for release, into target/programs; needs only Rust and a C compiler
 	$(CARGO) build --locked --release -p lucia-controller -p lucia-worker -p luciactl -p lucia-connector
-	$(CARGO) build --locked --profile agent -p lucia-agent
+	$(CARGO) rustc --locked --profile agent -p lucia-agent --bin lucia-node-agent -- $(PACK_RELOCATIONS)
 	@install -D -t "$(TARGET)/programs" $(addprefix $(BUILT)/release/,lucia-controller lucia-enrollment-worker luciactl lucia-connector) "$(BUILT)/agent/lucia-node-agent"
 
 install: ## install what `make build` built, without packages: make install DESTDIR=/tmp/x PREFIX=/usr
