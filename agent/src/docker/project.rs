@@ -16,6 +16,8 @@ pub struct ServiceContainer {
     pub image: String,
     pub state: ContainerState,
     pub config: ServiceConfig,
+    #[serde(default)]
+    pub restart_count: u64,
     pub host_config: HostConfig,
 }
 
@@ -28,7 +30,7 @@ pub struct ContainerState {
     pub health: Option<super::ContainerStatus>,
     /// Why its last start failed; empty if it did not.
     #[serde(default)]
-    error: String,
+    pub error: String,
 }
 
 #[derive(Clone, Debug, Deserialize)]
@@ -98,6 +100,12 @@ impl ListedService {
         matches!(self.state.as_str(), "running" | "restarting")
     }
 
+    /// Returns whether it has run for less than two minutes.
+    #[must_use]
+    pub fn has_just_started(&self) -> bool {
+        self.state == "running" && (self.status.contains("second") || self.status.starts_with("Up About a minute"))
+    }
+
     #[must_use]
     pub fn exit_code(&self) -> Option<i32> {
         self.status.strip_prefix("Exited (")?.split_once(')')?.0.parse().ok()
@@ -111,10 +119,9 @@ impl DockerClient<'_> {
         Ok(self.get_json(&format!("/containers/json?all=1&{filter}")).await?.unwrap_or_default())
     }
 
-    /// Returns why Docker could not start a container, or an empty text.
-    pub async fn start_error(self, id: &ContainerName) -> Result<String, Failure> {
-        let container: Option<ServiceContainer> = self.get_json(&format!("/containers/{id}/json")).await?;
-        Ok(container.map(|container| container.state.error).unwrap_or_default())
+    /// Returns a container, unless it is gone.
+    pub async fn inspect_service(self, id: &ContainerName) -> Result<Option<ServiceContainer>, Failure> {
+        self.get_json(&format!("/containers/{id}/json")).await
     }
 
     /// Returns the containers of a project's services, also stopped ones, sorted by id.

@@ -5,6 +5,7 @@ pub mod build;
 pub mod command;
 pub mod etc;
 pub mod interface;
+pub(crate) mod mounts;
 pub(crate) mod read;
 pub mod root;
 pub mod run;

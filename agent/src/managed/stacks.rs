@@ -11,7 +11,7 @@ use super::shared::DaemonState;
 use crate::host::root::Root;
 use crate::orders::record::{OrderRecord, verified_body};
 use crate::owners::OrderInbox;
-use crate::stacks::monitor::{StackSurvey, survey_stacks};
+use crate::stacks::monitor::{RestartCounts, StackSurvey, survey_stacks};
 use crate::systemd::{Program, Runner};
 
 const CHECK_EVERY: Duration = Duration::from_secs(20);
@@ -24,10 +24,11 @@ pub(super) async fn watch_stacks_forever(
     shared: &DaemonState,
     inbox: &RefCell<OrderInbox>,
 ) -> String {
-    let mut jobs = shared.outbox.subscribe();
+    let (mut jobs, mut earlier) = (shared.outbox.subscribe(), RestartCounts::new());
     loop {
         let changing = stacks_with_jobs(&inbox.borrow());
-        let StackSurvey { stacks, to_retry } = survey_stacks(root, &changing).await;
+        let StackSurvey { stacks, to_retry, restarts } = survey_stacks(root, &changing, &earlier).await;
+        earlier = restarts;
         shared.publish_stacks(stacks.into_iter().collect());
         let pause =
             sleep(shortened_for_tests("stacks", if changing.is_empty() { CHECK_EVERY } else { CHECK_CHANGING_EVERY }));

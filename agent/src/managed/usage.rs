@@ -4,7 +4,6 @@
 
 mod detail;
 mod gpu;
-mod mounts;
 mod system;
 
 use std::time::Duration;

@@ -79,7 +79,10 @@ impl RunAsJob for StackOrder {
                 let _ = timeout(CLEANUP_LIMIT, async { Stack::open(&root, &self.name)?.restore_tags().await }).await;
                 return Ok(None);
             }
-            ended = Box::pin(job.run_to_an_end()) => ended?,
+            ended = Box::pin(job.run_to_an_end()) => match ended {
+                Ok(ended) => ended,
+                Err(error) => return Ok(Some(end_with(process, &Stack::fail_unopened(&root, &self.name, order, &error)))),
+            },
         };
         if outcome == StackOutcome::Healthy {
             let services = stack.services_without_restart_policy().await.join(", ");
@@ -182,7 +185,8 @@ struct StackJob<'a> {
 }
 
 impl StackJob<'_> {
-    /// Once containers may have changed, it waits for Docker or the disk for as long as they need.
+    /// Once containers may have changed, it waits for Docker or the disk for as long as they need. Fails only if
+    /// the stack cannot be opened.
     async fn run_to_an_end(&mut self) -> Result<(Stack, StackOutcome), Failure> {
         let (root, mut last_error) = (self.process.root.clone(), String::new());
         wait_for_docker(&root).await;

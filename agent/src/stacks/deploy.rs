@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use lucia_daemon::clock::shortened_for_tests;
 use lucia_daemon::failure::{Failure, OrFailed as _};
+use lucia_durable::{DirRules, PrivateDir};
 use lucia_proto::base::bytes::Base64;
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::time::UnixTime;
@@ -17,11 +18,13 @@ use lucia_proto::stacks::names::StackName;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::compose::{Compose, DeployError};
-use super::directory::{FilePlan, FilePlanError, Overwrite, StackDirectory, is_adopted_by_another};
+use super::directory::{FilePlan, FilePlanError, Overwrite, StackDirectory, is_adopted_by_another, state_path};
 use super::health::{StackHealth, assess};
 use super::outcome::{FailureCause, StackOutcome, StepFailure};
 use super::project::Project;
-use super::record::{Attempt, DatedOrder, DeployOptions, DeployPhase, Revision, SavedTags, StackRecord, TargetState};
+use super::record::{
+    Attempt, DatedOrder, DeployOptions, DeployPhase, Revision, SavedTags, StackRecord, StackSummary, TargetState,
+};
 use crate::docker::DockerClient;
 use crate::docker::project::ServiceContainer;
 use crate::host::error_chain;
@@ -50,8 +53,13 @@ pub struct Stack {
 impl Stack {
     /// Opens a stack, and creates its directory if it is new.
     pub fn open(root: &Root, name: &StackName) -> Result<Self, Failure> {
-        let directory = StackDirectory::open(root, name)?;
-        let (record, compose) = (StackRecord::read(directory.state_dir())?, Compose::new(name, &directory));
+        let mut directory = StackDirectory::open(root, name)?;
+        let record = StackRecord::read(directory.state_dir())?;
+        if record.target != TargetState::NotDeployed && !directory.is_adopted() {
+            directory.set_adopted(record.adopted.as_deref())?;
+        }
+        record.refresh_summary(directory.state_dir());
+        let compose = Compose::new(name, &directory);
         Ok(Self {
             root: root.clone(),
             name: name.clone(),
@@ -60,6 +68,18 @@ impl Stack {
             record,
             has_later_order: Box::new(|| false),
         })
+    }
+
+    /// Ends an order for a stack that cannot be opened, and adds that to the node's report if it can.
+    pub fn fail_unopened(root: &Root, name: &StackName, order: DatedOrder, error: &Failure) -> StackOutcome {
+        let outcome = StackOutcome::NotStarted(FailureCause::Node(error_chain(&**error)).into());
+        if let Ok(state) = PrivateDir::open(&state_path(root, name), DirRules::private())
+            && let Ok(mut summary) = StackSummary::read(&state)
+        {
+            summary.failure = outcome.to_reported_failure(order.id);
+            summary.write_or_warn(&state);
+        }
+        outcome
     }
 
     /// Makes a deploy give up on a failing service as soon as this returns true, instead of at its timeout.
@@ -114,11 +134,12 @@ impl Stack {
         self.compose.read_log()
     }
 
-    /// Returns the running services that Docker will not start after a reboot.
+    /// Returns the running services that Docker may not start after a reboot.
     pub async fn services_without_restart_policy(&self) -> Vec<String> {
         let mut containers = self.containers().await.unwrap_or_default();
-        containers
-            .retain(|one| one.state.status == "running" && matches!(&*one.host_config.restart_policy.name, "" | "no"));
+        containers.retain(|one| {
+            one.state.status == "running" && matches!(&*one.host_config.restart_policy.name, "" | "no" | "on-failure")
+        });
         let services: BTreeSet<_> = containers.into_iter().map(|container| container.config.labels.service).collect();
         services.into_iter().collect()
     }
@@ -511,7 +532,10 @@ impl Stack {
         let is_healthy = matches!(outcome, StackOutcome::Healthy | StackOutcome::RolledBack(_));
         let mut containers = self.containers().await?;
         containers.retain(|one| !was_healthy || project.services.contains_key(&one.config.labels.service));
+        let finished = containers.iter().filter(|one| one.state.status != "running");
+        let finished = finished.map(|one| one.config.labels.service.clone()).collect();
         self.save(StackRecord {
+            finished,
             previous: self.record.previous_of(&revision),
             current: Some(revision),
             attempt: None,
@@ -554,7 +578,8 @@ impl Stack {
         self.save(StackRecord { attempt: Some(attempt.clone()), ..self.record.clone() })
     }
 
-    pub(super) fn save(&mut self, record: StackRecord) -> Result<(), Failure> {
+    pub(super) fn save(&mut self, mut record: StackRecord) -> Result<(), Failure> {
+        record.adopted = self.directory.adopted_path().map(str::to_owned);
         record.write(self.directory.state_dir())?;
         let attempted = record.attempt.iter().map(|attempt| &attempt.revision);
         let needed: Vec<_> = record.current.iter().chain(&record.previous).chain(attempted).map(|it| it.id).collect();

@@ -33,6 +33,7 @@ use serde::{Deserialize, Serialize};
 use zeroize::Zeroizing;
 
 use super::file_action::{Conflict, FileAction, FileVersion, OnDisk, decide};
+use crate::host::mounts::find_mount_in;
 use crate::host::root::Root;
 
 const STATE: &str = ".state";
@@ -67,12 +68,6 @@ pub enum Overwrite {
 }
 
 const MOUNTINFO: &str = "/proc/self/mountinfo";
-
-/// Returns a mount point at or below `directory`, from proc_pid_mountinfo(5).
-fn find_mount_in(mountinfo: &str, directory: &Path) -> Option<String> {
-    let mut points = mountinfo.lines().filter_map(|line| Some(line.split(' ').nth(4)?.replace("\\040", " ")));
-    points.find(|point| Path::new(point).starts_with(directory))
-}
 
 /// Returns the stacks that the node has a record of, by name.
 #[must_use]
@@ -214,6 +209,10 @@ impl StackDirectory {
     #[must_use]
     pub const fn is_adopted(&self) -> bool {
         self.record.adopted.is_some()
+    }
+
+    pub(super) fn adopted_path(&self) -> Option<&str> {
+        self.record.adopted.as_deref()
     }
 
     /// Moves the stack to the directory of an adopted project, or with `None` back to its own.

@@ -109,7 +109,7 @@ impl Stack {
         }
         let failure = match self.delete_volumes_and_files().await {
             Ok(()) => {
-                let adopted = self.directory.is_adopted().then(|| self.directory.path().display().to_string());
+                let adopted = self.directory.adopted_path().map(str::to_owned);
                 return self.directory.forget().map(|()| StackOutcome::Deleted { adopted });
             }
             Err(DeployError::Revision(failure)) => failure,

@@ -1,6 +1,6 @@
 //! What the daemon reports about stacks. It compares what their last jobs left with one list of Docker's containers.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use lucia_durable::{DirRules, PrivateDir};
@@ -31,7 +31,12 @@ pub struct StackSurvey {
     pub stacks: Vec<StackStatus>,
     /// The containers that Docker could not start because a share was unreachable. It does not try them again.
     pub to_retry: Vec<ContainerName>,
+    /// What the next survey needs of this one.
+    pub restarts: RestartCounts,
 }
+
+/// For each container that has not run for long, Docker's count of its restarts when a survey first saw that.
+pub type RestartCounts = BTreeMap<ContainerName, u64>;
 
 /// A container that waits for a share.
 #[derive(Debug)]
@@ -42,7 +47,7 @@ struct BlockedContainer {
 }
 
 /// Looks at all stacks. `changing` names those with a queued or running job.
-pub async fn survey_stacks(root: &Root, changing: &BTreeSet<String>) -> StackSurvey {
+pub async fn survey_stacks(root: &Root, changing: &BTreeSet<String>, earlier: &RestartCounts) -> StackSurvey {
     let (names, mut survey) = (list_stacks(root), StackSurvey::default());
     let docker = DockerClient::if_running(root).filter(|_| !names.is_empty());
     let all = match docker {
@@ -53,9 +58,11 @@ pub async fn survey_stacks(root: &Root, changing: &BTreeSet<String>) -> StackSur
         let state = PrivateDir::open(&state_path(root, &name), DirRules::private()).ok();
         let summary = state.and_then(|state| StackSummary::read(&state).ok());
         let is_own = |container: &&ListedService| container.labels.project == name.as_str();
-        let containers: Option<Vec<_>> = all.as_ref().map(|all| all.iter().filter(is_own).collect());
+        let mut containers: Option<Vec<_>> = all.as_ref().map(|all| all.iter().filter(is_own).cloned().collect());
         let (is_changing, mut blocked) = (changing.contains(name.as_str()), Vec::new());
-        if let (Some(docker), Some(summary), Some(containers), false) = (docker, &summary, &containers, is_changing) {
+        if let (Some(docker), Some(summary), Some(containers), false) = (docker, &summary, &mut containers, is_changing)
+        {
+            survey.restarts.extend(mark_restart_loops(docker, containers, earlier).await);
             blocked = find_blocked_containers(docker, summary, containers).await;
         }
         let mut status = assess_stack(name, summary.as_ref(), containers.as_deref(), &blocked);
@@ -68,12 +75,33 @@ pub async fn survey_stacks(root: &Root, changing: &BTreeSet<String>) -> StackSur
     survey
 }
 
+/// Docker restarts a container at once if it has run for ten seconds, so a survey would hardly ever see that.
+async fn mark_restart_loops(
+    docker: DockerClient<'_>,
+    containers: &mut [ListedService],
+    earlier: &RestartCounts,
+) -> RestartCounts {
+    let unstable = containers.iter().filter(|container| container.state != "running" || container.has_just_started());
+    let mut counts: RestartCounts = unstable.filter_map(|one| Some((one.id.clone(), *earlier.get(&one.id)?))).collect();
+    for container in containers.iter_mut().filter(|container| container.has_just_started()).take(INSPECTED_MAX) {
+        if let Ok(Ok(Some(found))) = timeout(INSPECT_LIMIT, docker.inspect_service(&container.id)).await {
+            // A start by hand resets the count.
+            let first = earlier.get(&container.id).map_or(found.restart_count, |first| found.restart_count.min(*first));
+            counts.insert(container.id.clone(), first);
+            if found.restart_count > first {
+                "restarting".clone_into(&mut container.state);
+            }
+        }
+    }
+    counts
+}
+
 async fn find_blocked_containers(
     docker: DockerClient<'_>,
     summary: &StackSummary,
-    containers: &[&ListedService],
+    containers: &[ListedService],
 ) -> Vec<BlockedContainer> {
-    let may_be_blocked = |container: &&&ListedService| {
+    let may_be_blocked = |container: &&ListedService| {
         summary.target == TargetState::Running
             && !summary.has_attempt
             && matches!(container.state.as_str(), "created" | "exited")
@@ -82,10 +110,10 @@ async fn find_blocked_containers(
     };
     let mut blocked = Vec::new();
     for ListedService { id, .. } in containers.iter().filter(may_be_blocked).take(INSPECTED_MAX) {
-        match timeout(INSPECT_LIMIT, docker.start_error(id)).await {
+        match timeout(INSPECT_LIMIT, docker.inspect_service(id)).await {
             // A start that succeeds clears the error, so a container that was stopped by hand has none.
-            Ok(Ok(error)) if error.contains("mounting volume") => {
-                blocked.push(BlockedContainer { id: id.clone(), error: Some(error) });
+            Ok(Ok(Some(found))) if found.state.error.contains("mounting volume") => {
+                blocked.push(BlockedContainer { id: id.clone(), error: Some(found.state.error) });
             }
             Ok(_) => {}
             Err(_) => blocked.push(BlockedContainer { id: id.clone(), error: None }),
@@ -98,7 +126,7 @@ async fn find_blocked_containers(
 fn assess_stack(
     name: StackName,
     summary: Option<&StackSummary>,
-    containers: Option<&[&ListedService]>,
+    containers: Option<&[ListedService]>,
     blocked: &[BlockedContainer],
 ) -> StackStatus {
     let (mut services, mut mounts) = (Vec::new(), Vec::new());
@@ -113,7 +141,9 @@ fn assess_stack(
             services = assess_services(summary, containers, blocked);
             mounts = assess_mounts(summary, containers, blocked);
             match (target, services.first().map(|worst| worst.state)) {
-                (TargetState::Stopped, _) if containers.iter().any(|one| one.is_running()) => StackState::ChangedByHand,
+                (TargetState::Stopped, _) if containers.iter().any(ListedService::is_running) => {
+                    StackState::ChangedByHand
+                }
                 (TargetState::Stopped, _) => StackState::Stopped,
                 (_, Some(ServiceState::Failed | ServiceState::Restarting | ServiceState::Unhealthy)) => {
                     StackState::Unhealthy
@@ -141,7 +171,7 @@ fn assess_stack(
 /// Returns the services, the worst first.
 fn assess_services(
     summary: &StackSummary,
-    containers: &[&ListedService],
+    containers: &[ListedService],
     blocked: &[BlockedContainer],
 ) -> Vec<ServiceStatus> {
     let mut services = Vec::new();
@@ -184,19 +214,19 @@ fn assess_services(
 
 fn assess_mounts(
     summary: &StackSummary,
-    containers: &[&ListedService],
+    containers: &[ListedService],
     blocked: &[BlockedContainer],
 ) -> Vec<MountStatus> {
     let mut mounts = Vec::new();
     for share in &summary.shares {
         let mut users = containers.iter().filter(|container| share.services.contains(&container.labels.service));
-        let is_blocked = |user: &&ListedService| {
+        let is_blocked = |user: &ListedService| {
             let names_it = |error: &String| error.contains(&format!("/{}/", share.volume));
             blocked.iter().any(|one| one.id == user.id && one.error.as_ref().is_none_or(names_it))
         };
         let state = if users.clone().any(is_blocked) {
             MountState::Unreachable
-        } else if users.any(|user| user.is_running()) {
+        } else if users.any(ListedService::is_running) {
             MountState::Mounted
         } else {
             MountState::Unused
@@ -246,7 +276,7 @@ mod tests {
                 serde_json::from_value(container).unwrap()
             };
             let (summary, name) = (serde_json::from_value(summary).unwrap(), || "shop".parse().unwrap());
-            let containers = [&listed(id, service, state, text), &listed("a2", "migrate", "exited", "Exited (0) now")];
+            let containers = [listed(id, service, state, text), listed("a2", "migrate", "exited", "Exited (0) now")];
             assert_eq!(
                 assess_stack(name(), Some(&summary), Some(&containers), &[]).state,
                 expected,

@@ -4,7 +4,9 @@ use std::fmt;
 
 use lucia_proto::base::bounded::Text;
 use lucia_proto::base::limits::STACKS_PER_NODE_MAX;
+use lucia_proto::orders::OrderId;
 use lucia_proto::stacks::names::StackPath;
+use lucia_proto::stacks::status::StackFailure;
 use serde::{Deserialize, Serialize};
 
 use super::file_action::Conflict;
@@ -103,6 +105,14 @@ impl StackOutcome {
     #[must_use]
     pub const fn has_started_containers(&self) -> bool {
         matches!(self, Self::Healthy | Self::Failed(_) | Self::RolledBack(_) | Self::RollbackFailed(..))
+    }
+
+    pub(super) fn to_reported_failure(&self, order: OrderId) -> Option<StackFailure> {
+        Some(StackFailure {
+            order: order.verification_code(),
+            is_rolled_back: matches!(self, Self::RolledBack(_)),
+            message: Text::from_str_lossy(&self.to_string())?,
+        })
     }
 
     /// Returns whether the order has had its effect.

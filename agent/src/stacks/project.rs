@@ -23,7 +23,7 @@ pub(super) struct Project {
 }
 
 /// A volume that has its source elsewhere, such as an NFS share.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Share {
     /// Its name in the Compose file.
@@ -69,9 +69,10 @@ impl Service {
         }
     }
 
-    /// Returns whether Docker starts it again even after it has exited with 0.
-    pub(super) fn is_restarted(&self) -> bool {
-        matches!(self.restart_policy(), "always" | "unless-stopped")
+    /// Returns whether an exit with 0 means that its work is done. A server also exits with 0 when it is stopped.
+    pub(super) fn may_finish(&self, has_finished_before: bool) -> bool {
+        let is_restarted = matches!(self.restart_policy(), "always" | "unless-stopped");
+        self.text("restart") == Some("no") || (has_finished_before && !is_restarted)
     }
 
     /// Corrects what Compose prints and then refuses to read.

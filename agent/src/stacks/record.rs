@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use lucia_daemon::failure::Failure;
 use lucia_durable::{FileName, FileRules, FormatVersion, PrivateDir};
-use lucia_proto::base::bounded::{Text, Version};
+use lucia_proto::base::bounded::Version;
 use lucia_proto::base::bytes::Base64;
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::limits::STACK_BYTES_MAX;
@@ -68,6 +68,10 @@ pub(super) struct StackRecord {
     pub(super) target: TargetState,
     /// The containers that the last order left, each with its service.
     pub(super) containers: BTreeMap<ContainerName, String>,
+    /// The services that were not running when that order ended.
+    pub(super) finished: BTreeSet<String>,
+    /// A copy of the adopted directory's path, for when `files.json` is lost.
+    pub(super) adopted: Option<String>,
     pub(super) last_order: Option<(OrderId, StackOutcome)>,
     /// The date of the latest order that started containers. No older order may delete their data.
     pub(super) started_at: Option<UnixTime>,
@@ -142,7 +146,7 @@ pub(super) enum DeployPhase {
 }
 
 /// `status.json`.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub(super) struct StackSummary {
     schema_version: Version<1>,
@@ -164,11 +168,16 @@ impl StackRecord {
 
     pub(super) fn write(&self, state: &PrivateDir) -> Result<(), Failure> {
         write_json(state, RECORD, RECORD_MAX, self)?;
-        // It is only shown, and the next save tries again.
-        if let Err(error) = write_json(state, SUMMARY, SUMMARY_MAX, &self.summarize()) {
-            tracing::warn!("{}", error_chain(&*error));
-        }
+        self.refresh_summary(state);
         Ok(())
+    }
+
+    /// Writes `status.json` unless it is up to date. It is only shown, and the stack's next job tries again.
+    pub(super) fn refresh_summary(&self, state: &PrivateDir) {
+        let summary = self.summarize();
+        if !StackSummary::read(state).is_ok_and(|saved| saved == summary) {
+            summary.write_or_warn(state);
+        }
     }
 
     /// Returns what becomes the previous revision when `next` becomes the current one.
@@ -193,15 +202,11 @@ impl StackRecord {
             has_attempt: self.attempt.is_some(),
             revision: self.current.as_ref().map(deployed),
             previous: self.previous.as_ref().map(deployed),
-            failure: failed.and_then(|(order, outcome)| {
-                Some(StackFailure {
-                    order: order.verification_code(),
-                    is_rolled_back: matches!(outcome, StackOutcome::RolledBack(_)),
-                    message: Text::from_str_lossy(&outcome.to_string())?,
-                })
-            }),
+            failure: failed.and_then(|(order, outcome)| outcome.to_reported_failure(*order)),
             containers: self.containers.clone(),
-            services: services.map(|(name, service)| (name.clone(), !service.is_restarted())).collect(),
+            services: services
+                .map(|(name, service)| (name.clone(), service.may_finish(self.finished.contains(name))))
+                .collect(),
             shares: project.map(Project::shares).unwrap_or_default(),
         }
     }
@@ -210,6 +215,12 @@ impl StackRecord {
 impl StackSummary {
     pub(super) fn read(state: &PrivateDir) -> Result<Self, Failure> {
         Ok(read_json(state, SUMMARY, SUMMARY_MAX)?.unwrap_or_default())
+    }
+
+    pub(super) fn write_or_warn(&self, state: &PrivateDir) {
+        if let Err(error) = write_json(state, SUMMARY, SUMMARY_MAX, self) {
+            tracing::warn!("{}", error_chain(&*error));
+        }
     }
 }
 

@@ -170,7 +170,10 @@ async fn early_failure_touches_nothing_and_quotes_no_secret() {
         assert_eq!(deploy(&with("", &[]), OPTIONS).await, NotStarted(FailureCause::Files.into()));
     }
     assert_eq!((containers(), sh(&format!("cat {DIRECTORY}/conf"))), (before, "old".into()));
-    assert_eq!(open().current_revision(), Some(id_of(&good)));
+    // A job that was killed between its last two writes leaves the summary out of date.
+    let summary = "/var/lib/lucia/stacks/.state/shop/status.json";
+    let saved = sh(&format!("cat {summary}; rm {summary}"));
+    assert_eq!((open().current_revision(), sh(&format!("cat {summary}"))), (Some(id_of(&good)), saved));
 }
 
 // spec: SK-29

@@ -8,7 +8,7 @@ use lucia_proto::base::limits::DISK_BYTES_MAX;
 use lucia_proto::node::usage::{DISKS_LISTED_MAX, DiskUsage, InterfaceUsage, MORE_DISKS, MountPoint, unescape_mount};
 use nix::sys::statvfs::statvfs;
 
-use super::mounts::{LocalFileSystem, local_file_systems};
+use crate::host::mounts::{LocalFileSystem, local_file_systems};
 use crate::host::read;
 use crate::host::root::Root;
 

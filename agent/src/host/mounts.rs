@@ -1,6 +1,7 @@
-//! Which file systems can be measured without the risk of hanging, from proc_pid_mountinfo(5).
+//! The mounts in proc_pid_mountinfo(5), and which of them can be measured without the risk of hanging.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
 
 /// Only these file systems are queried for their size: a network file system can hang, and an image is always full.
 const LOCAL: [&str; 14] = [
@@ -14,11 +15,11 @@ const DEPTH_MAX: usize = 64;
 
 /// One local file system. Its paths are escaped as in mountinfo.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct LocalFileSystem<'a> {
+pub(crate) struct LocalFileSystem<'a> {
     /// Its shortest mount point.
-    pub(super) name: &'a str,
+    pub(crate) name: &'a str,
     /// The mount points that really lead to it, shortest first.
-    pub(super) reachable_at: Vec<&'a str>,
+    pub(crate) reachable_at: Vec<&'a str>,
 }
 
 struct Mount<'a> {
@@ -45,8 +46,14 @@ impl<'a> Mount<'a> {
     }
 }
 
+/// Returns a mount point at or below `directory`.
+pub(crate) fn find_mount_in(mountinfo: &str, directory: &Path) -> Option<String> {
+    let mut points = mountinfo.lines().filter_map(Mount::parse).map(|mount| mount.point.replace("\\040", " "));
+    points.find(|point| Path::new(point).starts_with(directory))
+}
+
 /// Returns the root file system and each local one, once.
-pub(super) fn local_file_systems(mountinfo: &str) -> Vec<LocalFileSystem<'_>> {
+pub(crate) fn local_file_systems(mountinfo: &str) -> Vec<LocalFileSystem<'_>> {
     let mut mounts: Vec<_> = mountinfo.lines().filter_map(Mount::parse).collect();
     mounts.sort_by_key(|mount| mount.point.len());
     let ids: BTreeSet<_> = mounts.iter().map(|mount| mount.id).collect();
