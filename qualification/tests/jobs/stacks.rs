@@ -189,8 +189,40 @@ fn check_stop_and_start(fleet: &Quickstart, server: &Node) {
     assert!(containers(server).contains("shop-db-1 exited"));
 }
 
+/// `web` exits with 0 when it is stopped, as servers do. `db` crashes too seldom to be seen restarting.
+fn check_failures_that_look_healthy(fleet: &Quickstart, server: &Node) {
+    change_stack(fleet, 0, "start shop");
+    sh(server, "docker stop shop-web-1");
+    wait_for_stack(fleet, |stack| stack.state == StackState::ChangedByHand);
+    change_stack(fleet, 0, "start shop");
+    wait_for_stack(fleet, |stack| stack.state == StackState::Healthy);
+    sh(server, "docker exec shop-db-1 sh -c 'kill 1' || true");
+    eventually(
+        server,
+        "test $(docker inspect -f '{{.RestartCount}}{{.State.Status}}' shop-db-1) = 1running && sleep 3",
+    );
+    wait_for_stack(fleet, |stack| stack.state == StackState::Unhealthy);
+}
+
+fn check_damaged_record(fleet: &Quickstart, server: &Node) {
+    let record = "/var/lib/lucia/stacks/.state/shop/deploy.json";
+    sh(server, &format!("cp -p {record} /root; echo '{{' >{record}"));
+    change_stack(fleet, 1, "start shop");
+    wait_for_stack(fleet, |stack| stack.failure.as_ref().is_some_and(|it| it.message.as_str().contains(record)));
+    sh(server, &format!("mv /root/deploy.json {record}"));
+}
+
+fn check_former_env_file_stays_secret(fleet: &Quickstart) {
+    as_owner(fleet, 0, "echo A=1 >shop/production");
+    change_stack(fleet, 0, "deploy shop --node web-1 --env-file shop/production --no-wait");
+    let shown = as_owner(fleet, 0, &luciactl_line("stack deploy shop --node web-1 --dry-run"));
+    assert!(shown.contains(".env, production, secrets/key") && shown.contains("--env-file shop/production"), "{shown}");
+    as_owner(fleet, 0, "rm shop/production");
+}
+
 fn check_missed_deploys(fleet: &Quickstart, server: &Node) {
     sh(server, "systemctl stop lucia-node-agent");
+    check_former_env_file_stays_secret(fleet);
     let [_, latest] = ["missed", "latest"].map(|version| {
         write_revision(fleet, version);
         order(fleet, "stack deploy ~/shop --node web-1", &[])
@@ -220,7 +252,7 @@ fn check_removal(fleet: &Quickstart, server: &Node) {
     eventually(&fleet.site, r#"test "$(luciactl --json stack list)" = '[]'"#);
 }
 
-// spec: SK-41, SK-42, SK-43, SK-44, SK-45, SK-46, SK-47
+// spec: SK-41, SK-42, SK-43, SK-44, SK-45, SK-46, SK-47, SK-57, SK-33
 #[test]
 fn stack_is_deployed_rolled_back_and_removed() {
     on_both_suites("stacks", 1, |fleet| {
@@ -230,6 +262,8 @@ fn stack_is_deployed_rolled_back_and_removed() {
             check_malformed_env(fleet, server);
             check_rollbacks(fleet, server);
             check_stop_and_start(fleet, server);
+            check_failures_that_look_healthy(fleet, server);
+            check_damaged_record(fleet, server);
             check_missed_deploys(fleet, server);
             check_removal(fleet, server);
         }
@@ -293,6 +327,7 @@ fn check_adoption(fleet: &Quickstart, server: &Node) {
     sh(server, "cd /srv/old; docker compose -p twin up -d db");
     assert!(change_stack(fleet, 1, "deploy old --name twin --node web-1 --adopt").contains("other stack"));
     sh(server, "docker rm -f twin-db-1");
+    sh(server, "rm /var/lib/lucia/stacks/.state/old/files.json");
     change_stack(fleet, 0, "remove old");
     assert_eq!(containers(server), "");
 }

@@ -64,12 +64,22 @@ impl StackHistory {
         self.0.iter().filter(|order| order.nodes.iter().any(|node| nodes.contains(node)))
     }
 
-    /// Returns the last deploy that a current owner has signed, and its archive: to any of `nodes`, or else to any node.
-    pub(crate) fn last_deploy(&self, nodes: &BTreeSet<NodeId>) -> Option<(VerificationCode, OrderFile)> {
-        self.for_any_of(nodes).chain(&self.0).find_map(|order| match &order.action {
-            StackAction::Deploy(deploy) if order.is_verified => Some((order.code.clone(), deploy.file())),
+    fn deploys<'a>(&'a self, nodes: &'a BTreeSet<NodeId>) -> impl Iterator<Item = (&'a IssuedStackOrder, OrderFile)> {
+        self.for_any_of(nodes).chain(&self.0).filter_map(|order| match &order.action {
+            StackAction::Deploy(deploy) => Some((order, deploy.file())),
             _ => None,
         })
+    }
+
+    /// Returns the last deploy that a current owner has signed, and its archive: to any of `nodes`, or else to any node.
+    pub(crate) fn last_deploy(&self, nodes: &BTreeSet<NodeId>) -> Option<(VerificationCode, OrderFile)> {
+        self.deploys(nodes).find(|(order, _)| order.is_verified).map(|(order, file)| (order.code.clone(), file))
+    }
+
+    /// Like [`Self::last_deploy`], if the last one is that of a removed owner, or is forged.
+    pub(crate) fn last_deploy_if_unverified(&self, nodes: &BTreeSet<NodeId>) -> Option<(VerificationCode, OrderFile)> {
+        let last = self.deploys(nodes).next().filter(|(order, _)| !order.is_verified);
+        last.map(|(order, file)| (order.code.clone(), file))
     }
 
     /// Groups `nodes` by the date of their last deploy or update, which a rollback undoes. `None` if no current owner has
@@ -128,6 +138,8 @@ mod tests {
         assert_eq!(history.last_changes(&[node(1), node(3)].into()), Some([changed(1, 1), changed(7, 3)].into()));
         assert_eq!(history.last_changes(&[node(1), node(2)].into()), None);
         assert!(history.last_deploy(&[node(4)].into()).is_some(), "a new node inherits which files are secret");
+        let is_unverified = |number| history.last_deploy_if_unverified(&[node(number)].into()).is_some();
+        assert_eq!([is_unverified(1), is_unverified(2)], [false, true]);
         assert!(StackHistory::new(&"blog".parse().unwrap(), known()).nodes().is_empty());
     }
 }

@@ -73,16 +73,21 @@ pub(crate) fn last_env_file(me: &OwnerIdentity, stack: &StackName) -> Result<Opt
     Ok(StackNotes::load(me)?.env_files.remove(stack))
 }
 
-pub(crate) fn record_deploy(
+pub(crate) fn add_secret_paths(
     me: &OwnerIdentity,
     stack: &StackName,
-    secrets: impl Iterator<Item = StackPath>,
-    env_file: Option<String>,
+    paths: impl Iterator<Item = StackPath>,
 ) -> Result<(), Failure> {
     StackNotes::update(me, |notes| {
-        notes.secrets.entry(stack.clone()).or_default().extend(secrets);
+        notes.secrets.entry(stack.clone()).or_default().extend(paths);
+        Ok(())
+    })
+}
+
+pub(crate) fn set_env_file(me: &OwnerIdentity, stack: &StackName, file: Option<String>) -> Result<(), Failure> {
+    StackNotes::update(me, |notes| {
         notes.env_files.remove(stack);
-        notes.env_files.extend(env_file.map(|file| (stack.clone(), file)));
+        notes.env_files.extend(file.map(|file| (stack.clone(), file)));
         Ok(())
     })
 }

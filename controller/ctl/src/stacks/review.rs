@@ -10,7 +10,7 @@ use lucia_proto::base::text::{escape, format_bytes};
 use lucia_proto::orders::{Body, OrderFile, ParsedDraft, StackAction, short_revision_id};
 use lucia_proto::pki::key::VerificationCode;
 use lucia_proto::stacks::archive::{StackArchive, StackArchiveError};
-use lucia_proto::stacks::files::StackFile;
+use lucia_proto::stacks::files::{StackFile, StackFiles};
 use lucia_proto::stacks::names::StackPath;
 use similar::TextDiff;
 
@@ -33,6 +33,9 @@ problems! {
         Unsigned(code: VerificationCode) = "order_unsigned", REFUSED,
             ["nothing was signed: no owner has signed order {code} with luciactl, so anyone could have chosen its secret files and who reads its messages"],
             ["give the order yourself, with luciactl stack"];
+        WasSecret(options: String) = "stack_invalid", FAILED,
+            ["nothing was signed: the controller could read files that were secret in the last deploy, whose signer is no longer an owner"],
+            ["to encrypt them, add: {options}"];
     }
 }
 
@@ -97,6 +100,21 @@ pub(crate) async fn fetch_base(
     let warn = |error: &Failure| print_note(&format!("Cannot compare with revision {id}: {}", error.message()));
     let (_, archive) = fetch_archive(client, &code, file).await.inspect_err(warn).ok()?;
     Some(BaseRevision { id, archive })
+}
+
+/// Fails if a readable file was secret in a deploy that cannot be verified. That may refuse a revision, but not change it.
+pub(crate) async fn require_no_exposed_secret(
+    client: &Client,
+    history: &StackHistory,
+    nodes: &BTreeSet<NodeId>,
+    files: &StackFiles,
+) -> Result<(), StackReviewError> {
+    let Some((code, file)) = history.last_deploy_if_unverified(nodes) else { return Ok(()) };
+    let Ok((_, archive)) = fetch_archive(client, &code, file).await else { return Ok(()) };
+    let is_exposed = |path: &StackPath| files.get(path).is_some_and(|file| !file.is_secret);
+    let exposed = archive.listing().filter(|(path, old)| old.is_none() && is_exposed(path));
+    let options: Vec<_> = exposed.map(|(path, _)| format!("--secret {path}")).collect();
+    if options.is_empty() { Ok(()) } else { Err(StackReviewError::WasSecret(options.join(" "))) }
 }
 
 /// With `shows_new`, a new file's text is shown too, for an owner who does not have the directory.

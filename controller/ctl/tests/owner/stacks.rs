@@ -1,5 +1,7 @@
 //! A second owner signs a stack's order only after seeing its files, whatever the controller sends.
 
+use lucia_people::order_state::DraftState;
+use lucia_people::owner_api::{DraftView, StateOrder, StateOrdersView};
 use lucia_people::stacks::ArchiveChunk;
 use lucia_proto::base::bytes::Base64;
 use lucia_proto::base::digest::Digest;
@@ -11,22 +13,28 @@ use lucia_proto::test_support::{OrderWorld, key};
 
 use crate::jobs::{answer, serve};
 use crate::orders::{serve_nodes, serve_roster, unsigned_view, view_signed_by_bob};
-use crate::server::{ScriptedController, Step, respond_with};
+use crate::server::{STATE_ORDERS, ScriptedController, Step, respond_with};
 use crate::workstation::{Workstation, assert_exit, output_text, path_arg, world};
 
 pub(crate) const TEXT: &str = "image: honest";
+/// An archive has this text as a secret file.
+const SECRET_TEXT: &str = "image: private";
 
 fn archive(compose: &str) -> Vec<u8> {
     let (path, public) = ("compose.yaml".parse().unwrap(), key(1).public().clone());
-    let file = StackFile::new(&path, compose.into(), false);
+    let file = StackFile { is_secret: compose == SECRET_TEXT, ..StackFile::new(&path, compose.into(), false) };
     let recipient = Recipient::new(&public.fingerprint().node_id(), public).unwrap();
     pack(&"shop".parse().unwrap(), &StackFiles::new([(path, file)]).unwrap(), &[recipient], &[7; 32].into()).unwrap()
 }
 
 /// Returns an order that deploys [`TEXT`].
 pub(crate) fn deploy_draft(world: &OrderWorld) -> Draft {
+    draft_deploying(world, TEXT)
+}
+
+fn draft_deploying(world: &OrderWorld, compose: &str) -> Draft {
     let sample = world.draft(OrderKind::Stack, |_| ());
-    let (sample, bytes) = (sample.parse().unwrap(), archive(TEXT));
+    let (sample, bytes) = (sample.parse().unwrap(), archive(compose));
     let mut body = sample.body().clone();
     if let Body::Stack(order) = &mut body
         && let StackAction::Deploy(deploy) = &mut order.action
@@ -89,4 +97,21 @@ fn deploy_sends_nothing_for_a_substituted_node_key() {
     let output = site.run(&["--json", "stack", "deploy", &write_stack(&site), world.node.hostname.as_str(), "--yes"]);
     assert!(server.finish().iter().all(|request| request.line.starts_with("GET ")));
     assert_exit(&output, 75, "stack_invalid");
+}
+
+// spec: SK-57
+#[test]
+fn deploy_does_not_expose_a_removed_owners_secret() {
+    let world = world();
+    let (site, draft) = (Workstation::alice(&world, 1), draft_deploying(&world, SECRET_TEXT));
+    let (code, signatures) = (draft.parse().unwrap().verification_code(), vec![world.mallory.sign(&draft)]);
+    let orders =
+        vec![StateOrder { code: code.clone(), order: DraftView { draft, signatures }, state: DraftState::Done }];
+    let listed = respond_with(STATE_ORDERS, &StateOrdersView { orders });
+    let steps = vec![serve_roster(&world), serve_nodes(&world), listed, serve_archive(&code, SECRET_TEXT)];
+    let server = serve(&world, &site, steps);
+    let output = site.run(&["--json", "stack", "deploy", &write_stack(&site), world.node.hostname.as_str(), "--yes"]);
+    assert!(server.finish().iter().all(|request| request.line.starts_with("GET ")));
+    assert_exit(&output, 75, "stack_invalid");
+    assert!(output_text(&output).contains("--secret compose.yaml"));
 }

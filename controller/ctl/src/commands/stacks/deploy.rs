@@ -126,6 +126,12 @@ impl DeployArgs {
         }
     }
 
+    /// Returns the path of `--env-file` inside the directory, where a later deploy would find it as an ordinary file.
+    fn env_file_in_stack(&self) -> Option<StackPath> {
+        let (file, directory) = (self.env_file.as_ref()?.canonicalize().ok()?, self.directory.canonicalize().ok()?);
+        file.strip_prefix(directory).ok()?.to_str()?.parse().ok()
+    }
+
     fn labels(&self) -> Option<Text<1, 256>> {
         self.options.nodes.label.iter().map(ToString::to_string).collect::<Vec<_>>().join(",").parse().ok()
     }
@@ -154,12 +160,12 @@ async fn submit_deploy(session: &Session, args: &DeployArgs) -> Result<Option<(S
     let history = StackHistory::new(&name, state_orders::fetch_and_resend(client, me).await?);
     let base = review::fetch_base(client, &history, targets.ids()).await;
     let files = args.read_files(me, &name, base.as_ref())?;
+    review::require_no_exposed_secret(client, &history, targets.ids(), &files).await?;
     let mut hosts = client.fetch_stacks().await?;
     hosts.retain(|host| targets.contains(&host.node_id));
     let listing = files.iter().map(|(path, file)| (path, Some(file).filter(|file| !file.is_secret))).collect();
     review::show_files(&listing, base.as_ref(), false)?;
-    let last_env_file = notes::last_env_file(me, &name)?;
-    match (&args.env_file, &last_env_file) {
+    match (&args.env_file, notes::last_env_file(me, &name)?) {
         (Some(file), _) => print_note(&format!(".env is taken from {}.", display_path(file))),
         (None, Some(last)) => {
             print_note(&format!("Warning: the last deploy had --env-file {last}, and this one has none."))
@@ -184,16 +190,16 @@ async fn submit_deploy(session: &Session, args: &DeployArgs) -> Result<Option<(S
         StackAction::Deploy(StackDeploy { sha256, size, labels, pull, roll_back: !no_rollback, overwrite, adopt });
     me.accept_revision(archive);
     let secret_files = files.iter().filter(|(_, file)| file.is_secret).map(|(path, _)| path);
-    // The controller may get the archive even if a later step fails. An `--env-file` counts only once it is signed.
-    notes::record_deploy(me, &name, args.secret.iter().chain(secret_files).cloned(), last_env_file)?;
-    let body = Body::Stack(StackOrder { name: name.clone(), action, timeout_seconds, log_key: notes::log_key(me)? });
-    let first_wave = targets.submit(session, me, &body, "", &BTreeSet::new()).await?;
-    let _ = notes::record_deploy(
+    // The controller may get the archive even if a later step fails.
+    notes::add_secret_paths(
         me,
         &name,
-        std::iter::empty(),
-        args.env_file.as_deref().map(|file| display_path(file).to_string()),
-    );
+        args.secret.iter().chain(secret_files).cloned().chain(args.env_file_in_stack()),
+    )?;
+    let body = Body::Stack(StackOrder { name: name.clone(), action, timeout_seconds, log_key: notes::log_key(me)? });
+    let first_wave = targets.submit(session, me, &body, "", &BTreeSet::new()).await?;
+    // It only serves a warning.
+    let _ = notes::set_env_file(me, &name, args.env_file.as_deref().map(display_path));
     Ok(Some((name, first_wave)))
 }
 

@@ -144,6 +144,13 @@ fn has_stack(host: &NodeStacks, name: &StackName) -> bool {
 fn preview_rollback(name: &StackName, before: UnixTime, hosts: &[NodeStacks]) {
     let mut by_effect = BTreeMap::<_, Vec<_>>::new();
     for host in hosts {
+        let revision = host.stack(name).and_then(|stack| stack.revision.as_ref());
+        if host.state != Liveness::Online && revision.is_none_or(|revision| revision.signed_at < before) {
+            let effect =
+                "offline, and this order cancels every deploy that it has missed. Deploy to it again afterwards";
+            by_effect.entry(effect.to_owned()).or_default().push(&host.hostname);
+            continue;
+        }
         let Some(StackStatus { revision: Some(current), previous, .. }) = host.stack(name) else { continue };
         let from = short_revision_id(current.archive);
         let effect = match previous.as_ref().filter(|previous| previous.signed_at < before) {
