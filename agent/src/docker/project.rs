@@ -12,6 +12,9 @@ use super::DockerClient;
 #[serde(rename_all = "PascalCase")]
 pub struct ServiceContainer {
     pub id: ContainerName,
+    /// Starts with a slash.
+    #[serde(default)]
+    name: String,
     /// The id of its image.
     pub image: String,
     pub state: ContainerState,
@@ -46,6 +49,9 @@ pub struct ServiceConfig {
 pub struct ServiceLabels {
     #[serde(rename = "com.docker.compose.project")]
     pub project: String,
+    /// Empty unless Compose has made it in place of another.
+    #[serde(rename = "com.docker.compose.replace")]
+    replaces: String,
     #[serde(rename = "com.docker.compose.service")]
     pub service: String,
     #[serde(rename = "com.docker.compose.project.working_dir")]
@@ -80,6 +86,14 @@ pub struct ListedService {
 }
 
 impl ServiceContainer {
+    /// While Compose recreates a container, the new one is named `ID_NAME`. Returns that short id of the old one, and the name.
+    #[must_use]
+    pub fn unfinished_replacement(&self) -> Option<(&str, &str)> {
+        let is_short_id = |id: &str| id.len() == 12 && id.bytes().all(|byte| byte.is_ascii_hexdigit());
+        let (id, name) = self.name.strip_prefix('/')?.split_once('_')?;
+        (is_short_id(id) && !self.config.labels.replaces.is_empty()).then_some((id, name))
+    }
+
     /// Returns whether it has crashed or failed its health check. One that is only slow to start has not.
     #[must_use]
     pub fn is_failing(&self) -> bool {

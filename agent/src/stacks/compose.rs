@@ -261,6 +261,11 @@ impl Compose {
         self.run(tag, Instant::now() + COMMAND_LIMIT, FailureCause::RestoreImage.into()).await
     }
 
+    pub(super) async fn rename_container(&self, container: &ServiceContainer, name: &str) -> Result<(), DeployError> {
+        let rename = self.docker(&["rename", "--", container.id.as_str(), name]);
+        self.run(rename, Instant::now() + COMMAND_LIMIT, FailureCause::Start.into()).await
+    }
+
     /// Runs a command such as `docker stop` on these containers, if there are any.
     pub(super) async fn control_containers(
         &self,

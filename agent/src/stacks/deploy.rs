@@ -442,6 +442,7 @@ impl Stack {
         let deadline = Instant::now() + Duration::from_secs(attempt.options.timeout_seconds.into());
         let project = &revision.project;
         self.restore_images(revision).await?;
+        self.clean_up_replacements(deadline).await?;
         self.undo_pause_and_stop(project, deadline).await?;
         // They are removed only at the end, since a rollback needs their anonymous volumes.
         self.control_orphans("stop", project, deadline).await?;
@@ -465,6 +466,20 @@ impl Stack {
                 && !name.starts_with("sha256:")
         };
         Ok(containers.into_iter().filter(can_move).map(|container| (container.config.image, container.image)).collect())
+    }
+
+    /// If Compose was cut off while it recreated a container, its next run would fail on the new one's name, or leave that.
+    async fn clean_up_replacements(&self, deadline: Instant) -> Result<(), DeployError> {
+        let containers = self.containers().await?;
+        for container in &containers {
+            let Some((old_id, name)) = container.unfinished_replacement() else { continue };
+            if containers.iter().any(|old| old.id.as_str().starts_with(old_id)) {
+                self.compose.control_containers(&["rm", "--force"], std::slice::from_ref(container), deadline).await?;
+            } else {
+                self.compose.rename_container(container, name).await?;
+            }
+        }
+        Ok(())
     }
 
     /// Compose does not start a paused container, and does not notice the restart policy that a stop has changed.

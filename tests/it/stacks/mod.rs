@@ -346,6 +346,13 @@ async fn interrupted_deploy_ends_on_one_revision() {
     assert!(matches!(deploy(&shop("broken-first"), OPTIONS).await, RolledBack(_)));
     let (millis, mut resumed) = (u64::try_from(began.elapsed().as_millis()).unwrap(), 0);
 
+    // Compose was cut off before it removed the old `web`, and before it renamed the new `db`.
+    let before = containers();
+    sh("labels=$(docker inspect -f '{{range $k, $v := .Config.Labels}}-l {{$k}}={{$v}} {{end}}' shop-web-1)
+        docker create $labels --name $(docker ps -qf name=shop-web-1)_shop-web-1 app:1 sh
+        docker rename shop-db-1 0123456789ab_shop-db-1");
+    assert_eq!((deploy(&shop(&current), OPTIONS).await, containers()), (Healthy, before));
+
     for round in 0..rounds(3, 200) {
         let version = format!("{}-{round}", ["good", "broken"][round % 2]);
         let (files, fault) = (shop(&version), round % 3);
