@@ -36,7 +36,7 @@ services:
       - sh
       - -ec
       - |
-        trap exit TERM
+        trap 'exit 0' TERM
         cat /version >>/data/started
         test $$(cat /version) != broken || { echo FATAL $$PASSWORD; exit 3; }
         echo serving $$(cat /version)
