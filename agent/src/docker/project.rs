@@ -86,6 +86,11 @@ pub struct ListedService {
 }
 
 impl ServiceContainer {
+    #[must_use]
+    pub fn has_name(&self, name: &str) -> bool {
+        self.name.strip_prefix('/') == Some(name)
+    }
+
     /// While Compose recreates a container, the new one is named `ID_NAME`. Returns that short id of the old one, and the name.
     #[must_use]
     pub fn unfinished_replacement(&self) -> Option<(&str, &str)> {
@@ -114,10 +119,15 @@ impl ListedService {
         matches!(self.state.as_str(), "running" | "restarting")
     }
 
+    #[must_use]
+    pub fn is_in_first_minute(&self) -> bool {
+        self.state == "running" && self.status.contains("second")
+    }
+
     /// Returns whether it has run for less than two minutes.
     #[must_use]
     pub fn has_just_started(&self) -> bool {
-        self.state == "running" && (self.status.contains("second") || self.status.starts_with("Up About a minute"))
+        self.is_in_first_minute() || self.status.starts_with("Up About a minute")
     }
 
     #[must_use]

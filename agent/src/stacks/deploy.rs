@@ -72,7 +72,8 @@ impl Stack {
 
     /// Ends an order for a stack that cannot be opened, and adds that to the node's report if it can.
     pub fn fail_unopened(root: &Root, name: &StackName, order: DatedOrder, error: &Failure) -> StackOutcome {
-        let outcome = StackOutcome::NotStarted(FailureCause::Node(error_chain(&**error)).into());
+        // An earlier run of the job may have changed containers.
+        let outcome = StackOutcome::Incomplete(FailureCause::Node(error_chain(&**error)).into());
         if let Ok(state) = PrivateDir::open(&state_path(root, name), DirRules::private())
             && let Ok(mut summary) = StackSummary::read(&state)
         {
@@ -134,13 +135,18 @@ impl Stack {
         self.compose.read_log()
     }
 
-    /// Returns the running services that Docker may not start after a reboot.
+    /// Returns the running services that Docker may not start after a reboot, except one-time services.
     pub async fn services_without_restart_policy(&self) -> Vec<String> {
         let mut containers = self.containers().await.unwrap_or_default();
         containers.retain(|one| {
             one.state.status == "running" && matches!(&*one.host_config.restart_policy.name, "" | "no" | "on-failure")
         });
-        let services: BTreeSet<_> = containers.into_iter().map(|container| container.config.labels.service).collect();
+        let mut services: BTreeSet<_> = containers.into_iter().map(|one| one.config.labels.service).collect();
+        for (name, service) in self.record.current.iter().flat_map(|current| &current.project.services) {
+            if service.is_declared_one_time() {
+                services.remove(name);
+            }
+        }
         services.into_iter().collect()
     }
 
@@ -473,7 +479,7 @@ impl Stack {
         let containers = self.containers().await?;
         for container in &containers {
             let Some((old_id, name)) = container.unfinished_replacement() else { continue };
-            if containers.iter().any(|old| old.id.as_str().starts_with(old_id)) {
+            if containers.iter().any(|old| old.id.as_str().starts_with(old_id) || old.has_name(name)) {
                 self.compose.control_containers(&["rm", "--force"], std::slice::from_ref(container), deadline).await?;
             } else {
                 self.compose.rename_container(container, name).await?;

@@ -88,7 +88,8 @@ async fn mark_restart_loops(
             // A start by hand resets the count.
             let first = earlier.get(&container.id).map_or(found.restart_count, |first| found.restart_count.min(*first));
             counts.insert(container.id.clone(), first);
-            if found.restart_count > first {
+            // A minute is less than an alert's delay, so a service that only waits for its database at boot raises none.
+            if found.restart_count > first && container.is_in_first_minute() {
                 "restarting".clone_into(&mut container.state);
             }
         }

@@ -30,7 +30,7 @@ pub enum StackOutcome {
     Unchanged,
     /// The deploy failed before it touched any container.
     NotStarted(StepFailure),
-    /// A stop, a removal or a deletion failed, and may have done a part.
+    /// An order failed, and may have done a part.
     Incomplete(StepFailure),
     /// The new revision failed, and stays: it was the first, no healthy one came before it, or the order said so.
     Failed(StepFailure),

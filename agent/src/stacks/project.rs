@@ -72,7 +72,11 @@ impl Service {
     /// Returns whether an exit with 0 means that its work is done. A server also exits with 0 when it is stopped.
     pub(super) fn may_finish(&self, has_finished_before: bool) -> bool {
         let is_restarted = matches!(self.restart_policy(), "always" | "unless-stopped");
-        self.text("restart") == Some("no") || (has_finished_before && !is_restarted)
+        self.is_declared_one_time() || (has_finished_before && !is_restarted)
+    }
+
+    pub(super) fn is_declared_one_time(&self) -> bool {
+        self.text("restart") == Some("no") || self.restart_policy() == "none"
     }
 
     /// Corrects what Compose prints and then refuses to read.
