@@ -34,7 +34,7 @@ problems! {
             ["nothing was signed: no owner has signed order {code} with luciactl, so anyone could have chosen its secret files and who reads its messages"],
             ["give the order yourself, with luciactl stack"];
         WasSecret(options: String) = "stack_invalid", FAILED,
-            ["nothing was signed: the controller could read files that were secret in the last deploy, whose signer is no longer an owner"],
+            ["nothing was signed: some files would be sent unencrypted, but were secret in the last deploy, which no current owner has signed"],
             ["to encrypt them, add: {options}"];
     }
 }
@@ -95,7 +95,10 @@ pub(crate) async fn fetch_base(
     history: &StackHistory,
     nodes: &BTreeSet<NodeId>,
 ) -> Option<BaseRevision> {
-    let (code, file) = history.last_deploy(nodes)?;
+    fetch_or_warn(client, history.last_deploy(nodes)?).await
+}
+
+async fn fetch_or_warn(client: &Client, (code, file): (VerificationCode, OrderFile)) -> Option<BaseRevision> {
     let id = short_revision_id(file.sha256);
     let warn = |error: &Failure| print_note(&format!("Cannot compare with revision {id}: {}", error.message()));
     let (_, archive) = fetch_archive(client, &code, file).await.inspect_err(warn).ok()?;
@@ -109,11 +112,11 @@ pub(crate) async fn require_no_exposed_secret(
     nodes: &BTreeSet<NodeId>,
     files: &StackFiles,
 ) -> Result<(), StackReviewError> {
-    let Some((code, file)) = history.last_deploy_if_unverified(nodes) else { return Ok(()) };
-    let Ok((_, archive)) = fetch_archive(client, &code, file).await else { return Ok(()) };
+    let Some(deploy) = history.last_deploy_if_unverified(nodes) else { return Ok(()) };
+    let Some(BaseRevision { archive, .. }) = fetch_or_warn(client, deploy).await else { return Ok(()) };
     let is_exposed = |path: &StackPath| files.get(path).is_some_and(|file| !file.is_secret);
     let exposed = archive.listing().filter(|(path, old)| old.is_none() && is_exposed(path));
-    let options: Vec<_> = exposed.map(|(path, _)| format!("--secret {path}")).collect();
+    let options: Vec<_> = exposed.map(|(path, _)| secret_option(path)).collect();
     if options.is_empty() { Ok(()) } else { Err(StackReviewError::WasSecret(options.join(" "))) }
 }
 
@@ -128,13 +131,22 @@ pub(crate) fn show_files(new: &FileListing<'_>, base: Option<&BaseRevision>, sho
         lines.push(format!("{heading}: {}", if paths.is_empty() { "none".to_owned() } else { paths.join(", ") }));
     }
     for (path, line) in new.iter().filter_map(|(path, file)| Some((path, find_password(&(*file)?.bytes)?))) {
-        lines.push(format!("Warning: {path}:{line} looks like a password. Move it to .env, or add: --secret {path}"));
+        lines.push(format!(
+            "Warning: {path}:{line} looks like a password. Move it to .env, or add: {}",
+            secret_option(path)
+        ));
     }
     for (path, _) in new.iter().filter(|(path, file)| file.is_some() && is_named_like_a_secret(path.as_str())) {
-        lines.push(format!("Warning: {path} is named like a secret. To encrypt it, add: --secret {path}"));
+        lines.push(format!("Warning: {path} is named like a secret. To encrypt it, add: {}", secret_option(path)));
     }
     lines.push(String::new());
     Ok(write_stderr(&lines)?)
+}
+
+/// Returns the option that encrypts a file, as it is typed in a shell.
+fn secret_option(path: &StackPath) -> String {
+    let is_plain = path.as_str().chars().all(|c| c.is_ascii_alphanumeric() || "._/-".contains(c));
+    if is_plain { format!("--secret {path}") } else { format!("--secret '{}'", path.as_str().replace('\'', r"'\''")) }
 }
 
 fn describe_changes(old: &FileListing<'_>, new: &FileListing<'_>, shows_new: bool) -> Vec<String> {
