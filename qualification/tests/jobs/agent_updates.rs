@@ -121,6 +121,8 @@ fn set_mode_of_stored_files(fleet: &Quickstart, mode: &str) {
 
 /// Orders an update whose file the controller cannot read, and returns its code once the node is retrying.
 fn stall_download(fleet: &Quickstart, server: &Node) -> String {
+    // A paused daemon could not report that root has just allowed updates again.
+    eventually(&fleet.site, "luciactl agents -o wide | grep web-1 | grep -v 'update-agent: forbidden'");
     let pause = "pkill -f 'lucia-node-agent managed-run$' --signal";
     sh(server, &format!("{pause} STOP"));
     let code = update(fleet, "0.7.0", "");
