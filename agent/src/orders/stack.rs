@@ -88,8 +88,8 @@ impl RunAsJob for StackOrder {
             let services = stack.services_without_restart_policy().await.join(", ");
             if !services.is_empty() {
                 process.append_output_line(&format!(
-                    "To start after a reboot, these need restart: unless-stopped: {services}. Give a one-time service \
-                     restart: \"no\" instead."
+                    "These services may not start after a reboot: {services}. Give each `restart: unless-stopped`, or \
+                     `restart: \"no\"` if it runs only once."
                 ));
             }
         } else if let (false, Some(log), Ok(seed)) = (outcome.is_success(), stack.read_log(), random::bytes()) {

@@ -164,8 +164,8 @@ impl fmt::Display for StepFailure {
             }
             FailureCause::StartedSince => f.write_str("the stack was started after this order was signed; sign a new one"),
             FailureCause::NotRemoved => f.write_str(
-                "the stack is not removed. See in luciactl orders whether its removal was refused or needs a second owner, \
-                 and then give this command again",
+                "the stack has not been removed. Run luciactl orders to see whether its removal was refused or needs a \
+                 second owner, and then try again",
             ),
             FailureCause::Volume(name) => {
                 write!(f, "volume {name} could not be deleted, as when another container uses it")

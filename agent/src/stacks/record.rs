@@ -69,7 +69,6 @@ pub(super) struct StackRecord {
     /// The containers that the last order left, each with its service.
     pub(super) containers: BTreeMap<ContainerName, String>,
     /// The services that were not running when that order ended.
-    #[serde(default)]
     pub(super) finished: BTreeSet<String>,
     /// A copy of the adopted directory's path, for when `files.json` is lost.
     pub(super) adopted: Option<String>,

@@ -240,7 +240,7 @@ impl RolloutView {
         self.waves.first().filter(|wave| !wave.kind.can_retry())?;
         let names: Vec<_> = self.retry_plan()?.nodes.iter().map(|node| node.display_name()).collect();
         let (remaining, names) = (pluralize(names.len() as u64, "node"), names.join(","));
-        Some(format!("For the remaining {remaining}, give the command again with only: --node {names}"))
+        Some(format!("To retry the remaining {remaining}, run the command again for only those: --node {names}"))
     }
 }
 

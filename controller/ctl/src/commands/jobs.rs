@@ -54,7 +54,7 @@ problems! {
         NotAScript(code: VerificationCode, kind: OrderKind) = "not_a_script", FAILED,
             ["cannot stop order {code} ({}): only scripts can be stopped", kind.as_str()],
             ["if it has waves, cancel those that have not started: luciactl orders cancel {code}{}",
-                if *kind == OrderKind::Stack { ". To end a failing deploy, run luciactl stack rollback NAME" } else { "" }];
+                if *kind == OrderKind::Stack { ". To end a failing deploy, run luciactl stack rollback NAME, or stack stop NAME if it is the first" } else { "" }];
         Unsigned(code: VerificationCode) = "order_unsigned", FAILED, ["nothing was signed: no current owner has signed order {code}."],
             ["To discard a draft, run luciactl orders drop {code}. To stop the script of a removed owner, run this on a terminal without --yes."];
         NotRunningOn(code: VerificationCode, node: String) = "not_found", NOT_FOUND, ["order {code} is not under way on {}.", escape(node)],

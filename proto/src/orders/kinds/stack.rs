@@ -153,8 +153,7 @@ impl StackDeploy {
 
 impl StackAction {
     /// Returns the word by which `luciactl stack` orders it.
-    #[must_use]
-    pub const fn verb(&self) -> &'static str {
+    const fn verb(&self) -> &'static str {
         match self {
             Self::Deploy(_) => "deploy",
             Self::Update { .. } => "update",

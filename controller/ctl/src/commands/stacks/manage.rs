@@ -32,12 +32,12 @@ const REPORT_POLL_GAP: Duration = Duration::from_millis(500);
 problems! {
     /// Why no order was drafted.
     enum StackChangeError {
-        NoNodes(name: StackName) = "not_found", NOT_FOUND, ["stack {name} is on no node: it was removed, or no current owner has deployed it"],
+        NoNodes(name: StackName) = "not_found", NOT_FOUND, ["stack {name} is not on any node: it was removed, or no current owner has deployed it"],
             ["see luciactl stack list; if a node still has it, choose that with --node"];
         NothingToUndo(name: StackName) = "not_found", NOT_FOUND, ["no current owner has signed the last deploy or update of stack {name} on these nodes"],
             ["deploy the revision that you want with luciactl stack deploy"];
         SeveralDeploys(name: StackName, commands: String) = "", USAGE, ["these nodes last got stack {name} from different orders"],
-            ["roll back each group that you want, of which the first is the latest: {commands}"];
+            ["roll back each group separately (newest first): {commands}"];
     }
 }
 
@@ -156,6 +156,9 @@ fn preview_rollback(name: &StackName, before: UnixTime, hosts: &[NodeStacks]) {
         let effect = match previous.as_ref().filter(|previous| previous.signed_at < before) {
             _ if current.signed_at < before => {
                 format!("revision {from} stays, because the last deploy is not in place")
+            }
+            Some(previous) if previous.archive == current.archive => {
+                format!("revision {from} returns to its earlier images")
             }
             Some(previous) => format!("from revision {from} to {}", short_revision_id(previous.archive)),
             None => format!("this will fail, because no revision before {from} was healthy"),
