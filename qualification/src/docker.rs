@@ -8,9 +8,25 @@ use crate::skip::workspace;
 use crate::wait::wait_every;
 
 const PROGRAMS: [&str; 6] = ["dockerd", "docker", "containerd", "containerd-shim-runc-v2", "runc", "busybox"];
-const PLUGINS: &str = "usr/libexec/docker/cli-plugins";
-const START: &str = "systemd-run -u docker -p Delegate=yes -p Restart=on-failure -p RestartSec=3 dockerd \
-    --storage-driver vfs --bridge none --userland-proxy=false --iptables=false --ip-forward=false";
+/// Where Compose is, below a node's root and below an unpacked Docker.
+pub const COMPOSE_PLUGIN: &str = "usr/libexec/docker/cli-plugins/docker-compose";
+/// Starts Docker without what a container node's kernel may lack.
+pub const DOCKERD: &str =
+    "dockerd --storage-driver vfs --bridge none --userland-proxy=false --iptables=false --ip-forward=false";
+/// Makes the image `app:1` from `/srv/image`, with the node's static busybox.
+pub const IMPORT_IMAGE: &str = "set -e; umask 022; mkdir -p /srv/image/bin; cp $(command -v busybox) /srv/image/bin
+    for applet in sh sleep cat test; do ln -s busybox /srv/image/bin/$applet; done
+    tar -C /srv/image -c . | docker import - app:1";
+/// Starts a registry on `localhost:5000` for the user `ci` with `registry-password`, and saves that login in `/srv/login`.
+pub const START_REGISTRY: &str = r#"set -e
+    echo 'ci:$2b$04$IE3IvlwbGh.wkCE8RcADwuzVa6lJBgh0ZuR6DVDdPTXmVnrlWDUdO' >/srv/htpasswd
+    echo '{version: 0.1, http: {addr: "localhost:5000"}, storage: {filesystem: {rootdirectory: /srv/registry}},
+        auth: {htpasswd: {realm: test, path: /srv/htpasswd}}}' >/srv/registry.yml
+    systemd-run -u registry docker-registry serve /srv/registry.yml
+    for try in $(seq 300); do
+        echo registry-password | docker --config /srv/login login -u ci --password-stdin localhost:5000 && break
+        sleep 0.1
+    done"#;
 
 /// Installs the Docker of the node's suite and a static busybox, and starts Docker. Returns false if they were not unpacked.
 pub fn install(node: &Node) -> io::Result<bool> {
@@ -25,17 +41,17 @@ pub fn install(node: &Node) -> io::Result<bool> {
 
 /// Installs trixie's Compose, since bookworm's is too old for stacks. Returns false if it was not unpacked.
 pub fn install_compose(node: &Node) -> io::Result<bool> {
-    let plugin = workspace().join("target/docker-trixie").join(PLUGINS).join("docker-compose");
+    let plugin = workspace().join("target/docker-trixie").join(COMPOSE_PLUGIN);
     if !plugin.is_file() {
         return Ok(false);
     }
-    node.shell(&format!("umask 022; mkdir -p /{PLUGINS}"))?;
-    fs::copy(plugin, node.root().join(PLUGINS).join("docker-compose")).map(|_| true)
+    node.shell(&format!("umask 022; mkdir -p $(dirname /{COMPOSE_PLUGIN})"))?;
+    fs::copy(plugin, node.root().join(COMPOSE_PLUGIN)).map(|_| true)
 }
 
 /// Starts Docker, and waits until it answers.
 pub fn start(node: &Node) -> io::Result<()> {
-    node.shell(START)?;
+    node.shell(&format!("systemd-run -u docker -p Delegate=yes -p Restart=on-failure -p RestartSec=3 {DOCKERD}"))?;
     let ask = || node.shell("docker version || ! journalctl -u docker -n 20");
     wait_every(Duration::from_millis(250), Duration::from_secs(120), || ask().ok());
     ask().map(drop)

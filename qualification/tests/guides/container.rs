@@ -3,6 +3,7 @@
 use std::fs;
 
 use lucia_qualification::demo::timeline::Actor;
+use lucia_qualification::docker::{COMPOSE_PLUGIN, install_compose};
 use lucia_qualification::packages::{self, Suite};
 use lucia_qualification::program::Program;
 use lucia_qualification::quickstart::{Lab, Quickstart, first_block};
@@ -13,7 +14,6 @@ use crate::docker;
 use crate::fleet::{after_the_readme, assert_exit, eventually, ok, sh, shell_block};
 
 const COMPOSE: &str = "docker compose -f /etc/lucia/container/compose.yaml";
-const PLUGIN: &str = "usr/libexec/docker/cli-plugins/docker-compose";
 
 /// An order goes from the owner through the controller to the node, and its result comes back.
 #[track_caller]
@@ -26,7 +26,8 @@ fn assert_script_runs(fleet: &Quickstart) {
 #[test]
 fn compose_runs_the_controller_beside_a_host_worker() {
     let (test, helper) = ("compose", built_program("lucia-qualification"));
-    let (base, plugin) = (workspace().join("target/image-base"), workspace().join("target/docker-trixie").join(PLUGIN));
+    let (base, plugin) =
+        (workspace().join("target/image-base"), workspace().join("target/docker-trixie").join(COMPOSE_PLUGIN));
     if let Err(missing) = packages::check_prerequisites(helper.parent().unwrap()) {
         return skip::record(test, &missing.to_string()).unwrap();
     }
@@ -45,8 +46,7 @@ fn compose_runs_the_controller_beside_a_host_worker() {
     if !docker::install(&fleet.site, test) {
         return;
     }
-    fs::create_dir_all(fleet.site.root().join(PLUGIN).parent().unwrap()).unwrap();
-    fs::copy(plugin, fleet.site.root().join(PLUGIN)).unwrap();
+    assert!(install_compose(&fleet.site).unwrap());
     fs::copy(image, fleet.site.root().join("srv/lucia-controller.tar")).unwrap();
     let readme = ok(first_block("README.md")).into_iter().skip_while(|(who, _)| matches!(who, Actor::Operator));
     // The first block is "container.md#set-up-the-site".

@@ -5,6 +5,7 @@
 use std::fs;
 use std::time::Duration;
 
+use lucia_qualification::docker::COMPOSE_PLUGIN;
 use lucia_qualification::node::Node;
 use lucia_qualification::quickstart::Quickstart;
 use lucia_qualification::skip;
@@ -15,8 +16,6 @@ use crate::docker;
 use crate::fleet::{eventually, sh, shell_block};
 use crate::owner::{assert_ends, on_both_suites, order};
 use crate::updates::publish_packages;
-
-const PLUGIN: &str = "usr/libexec/docker/cli-plugins/docker-compose";
 
 const DOCKER_PACKAGE: &str = "POSTINST='mv /srv/dockerd /usr/bin; systemctl restart docker
     until docker version >/dev/null 2>&1; do sleep 0.2; done' sample docker.io";
@@ -72,8 +71,11 @@ fn check_installation(fleet: &Quickstart, server: &Node) -> bool {
         return false;
     }
     wait_for_runtime(fleet, "Failed", [true, false]);
-    fs::copy(skip::workspace().join("target/docker-trixie").join(PLUGIN), server.root().join("srv/docker-compose"))
-        .unwrap();
+    fs::copy(
+        skip::workspace().join("target/docker-trixie").join(COMPOSE_PLUGIN),
+        server.root().join("srv/docker-compose"),
+    )
+    .unwrap();
     // The engine is uninstalled, but its unit stays for the package to start.
     sh(
         server,
@@ -89,7 +91,7 @@ fn check_installation(fleet: &Quickstart, server: &Node) -> bool {
 
     let engine = || sh(server, "cat /run/docker.pid /etc/docker.io.conf");
     let before = engine();
-    sh(server, &format!("dpkg --purge docker-compose; rm /{PLUGIN}"));
+    sh(server, &format!("dpkg --purge docker-compose; rm /{COMPOSE_PLUGIN}"));
     publish_packages(server, &format!("{DOCKER_PACKAGE} 26; {COMPOSE_PACKAGE} 2.26.1 'Depends: docker.io (>= 26)'"));
     assert_ends(fleet, &install(fleet, ""), "refused", "--held-too");
     publish_packages(server, &format!("{DOCKER_PACKAGE} 26; {COMPOSE_PACKAGE} 2.26.1"));

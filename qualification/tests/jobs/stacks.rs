@@ -6,6 +6,7 @@ use std::time::Duration;
 use lucia_people::stacks::NodeStacks;
 use lucia_proto::stacks::status::{MountState, ServiceState, StackState, StackStatus};
 use lucia_proto::test_support::soak::{random_below, rounds};
+use lucia_qualification::docker::{IMPORT_IMAGE, install_compose};
 use lucia_qualification::node::Node;
 use lucia_qualification::quickstart::Quickstart;
 use lucia_qualification::wait::wait_every;
@@ -18,11 +19,8 @@ use crate::owner::{assert_ends, describe_end, luciactl_line, on_both_suites, ord
 const DIRECTORY: &str = "/var/lib/lucia/stacks/shop";
 const SECRET: &str = "planted-secret-4f9c2a7e";
 
-const PREPARE_NODE: &str = "set -e; umask 022; mkdir -p /srv/image/bin; cp /usr/bin/busybox /srv/image/bin
-    for applet in sh sleep cat test; do ln -s busybox /srv/image/bin/$applet; done
-    tar -C /srv/image -c . | docker import - app:1
-    echo 2 >/etc/lucia-test-stack-stable; echo 1 >/etc/lucia-test-stacks
-    systemctl restart lucia-node-agent";
+const SHORTEN_DELAYS: &str =
+    "echo 2 >/etc/lucia-test-stack-stable; echo 1 >/etc/lucia-test-stacks; systemctl restart lucia-node-agent";
 
 /// `web` has no restart policy, so a broken revision fails at once.
 const COMPOSE: &str = "
@@ -115,8 +113,9 @@ fn prepare_node(fleet: &Quickstart, server: &Node) -> bool {
     if !docker::install(server, "stacks") {
         return false;
     }
-    assert!(lucia_qualification::docker::install_compose(server).unwrap());
-    sh(server, PREPARE_NODE);
+    assert!(install_compose(server).unwrap());
+    sh(server, IMPORT_IMAGE);
+    sh(server, SHORTEN_DELAYS);
     eventually(&fleet.site, "luciactl --json nodes show web-1 | grep composeVersion");
     true
 }

@@ -39,9 +39,6 @@ const OBSERVED: Duration = Duration::from_secs(100);
 const POLL_GAP: Duration = Duration::from_secs(1);
 const POLL_LIMIT: Duration = Duration::from_secs(10 * 60);
 
-const IMPORT_IMAGE: &str = "set -e; umask 022; mkdir -p /srv/image/bin; cp /usr/bin/busybox /srv/image/bin
-    for applet in sh sleep; do ln -s busybox /srv/image/bin/$applet; done
-    tar -C /srv/image -c . | docker import - app:1";
 /// Only debug builds follow these files.
 const SHORTEN_DELAYS: &str = "cd /etc; echo 2 | tee lucia-test-stack-stable lucia-test-stacks lucia-test-heartbeat";
 /// Without the trap, Docker would wait 10 s for each container that it replaces.
@@ -63,7 +60,7 @@ pub(crate) fn measure(bin: &Path, size: Size, figures: &mut Figures) -> Result<(
         figures.skip("stacks on a node", "Docker or Compose is missing; run `make setup`");
         return Ok(());
     }
-    server.shell(IMPORT_IMAGE)?;
+    server.shell(docker::IMPORT_IMAGE)?;
     if size == Size::Tiny {
         server.shell(SHORTEN_DELAYS)?;
     }

@@ -12,6 +12,7 @@ use lucia_agent::stacks::outcome::{FailureCause, StackOutcome, StepFailure};
 use lucia_agent::stacks::record::DeployOptions;
 use lucia_durable::crash_point;
 use lucia_proto::test_support::soak::{random_below, rounds};
+use lucia_qualification::docker::START_REGISTRY;
 
 use self::node::*;
 
@@ -236,18 +237,6 @@ async fn deletion_needs_a_removal_and_spares_external_volumes() {
     assert_eq!(sh(&format!("test ! -e {DIRECTORY}; docker volume ls -q")), "shop_precious");
 }
 
-/// Starts a registry with a password, which is `registry-password` for the user `ci`.
-const START_REGISTRY: &str = r#"
-    echo 'ci:$2b$04$IE3IvlwbGh.wkCE8RcADwuzVa6lJBgh0ZuR6DVDdPTXmVnrlWDUdO' >/srv/htpasswd
-    echo '{version: 0.1, http: {addr: "localhost:5000"}, storage: {filesystem: {rootdirectory: /srv/registry}},
-        auth: {htpasswd: {realm: test, path: /srv/htpasswd}}}' >/srv/registry.yml
-    systemd-run docker-registry serve /srv/registry.yml
-    for try in $(seq 300); do
-        echo registry-password | docker --config /srv/login login -u ci --password-stdin localhost:5000 && break
-        sleep 0.1
-    done
-"#;
-
 // spec: SK-20, SK-24
 #[tokio::test]
 async fn rollback_restores_image_files_and_secrets_but_not_data() {
@@ -377,7 +366,8 @@ async fn interrupted_deploy_ends_on_one_revision() {
         drop(crash);
         if fault == 2 {
             // These services have no restart policy.
-            sh(&format!("{START_DOCKER}; docker start $(docker ps -aq) || true"));
+            start_docker();
+            sh("docker start $(docker ps -aq) || true");
         }
 
         let mut stack = open();

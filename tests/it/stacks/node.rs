@@ -13,14 +13,13 @@ use lucia_proto::base::time::UnixTime;
 use lucia_proto::orders::OrderId;
 use lucia_proto::stacks::files::StackFiles;
 use lucia_proto::test_support::stack_files;
+use lucia_qualification::docker::{DOCKERD, IMPORT_IMAGE};
 use lucia_qualification::node::{Node, NodeSpec, check_node_support, node_root};
 use lucia_qualification::skip;
 
 pub(super) const DIRECTORY: &str = "/var/lib/lucia/stacks/shop";
 pub(super) const OPTIONS: DeployOptions =
     DeployOptions { timeout_seconds: 120, roll_back: true, overwrite: false, update_images: false, adopt: false };
-pub(super) const START_DOCKER: &str = "systemctl reset-failed; systemd-run -u docker -p Delegate=yes -p Type=notify dockerd \
-    --storage-driver vfs --bridge none --userland-proxy=false --iptables=false --ip-forward=false";
 
 const TEST_PROGRAM: &str = "/mnt/test";
 /// `image NAME TEXT` makes an image whose `/version` is that text.
@@ -29,9 +28,7 @@ const INSTALL: &str = r#"
         ln -s "$(find /opt/usr/bin /opt/usr/sbin -name $program | head -n 1)" /usr/bin/$program
     done
     ln -s /opt/usr/libexec/docker /usr/libexec/docker
-    mkdir -p /var/lib/lucia /srv/image/bin
-    cp /opt/usr/bin/busybox /srv/image/bin
-    for applet in sh sleep cat test; do ln -s busybox /srv/image/bin/$applet; done
+    mkdir -p /var/lib/lucia
     echo 'echo $2 >/srv/image/version; tar -C /srv/image -c . | docker import - $1' >/usr/bin/image
     chmod +x /usr/bin/image
     echo 3 >/etc/lucia-test-stack-stable
@@ -41,7 +38,9 @@ const INSTALL: &str = r#"
 pub(super) fn is_on_node() -> bool {
     let program = std::env::current_exe().unwrap();
     if program == Path::new(TEST_PROGRAM) {
-        sh(&format!("{INSTALL}\n{START_DOCKER}\nimage app:1 good"));
+        sh(INSTALL);
+        start_docker();
+        sh(&format!("mkdir -p /srv/image; echo good >/srv/image/version; {IMPORT_IMAGE}"));
         return true;
     }
     let test = std::thread::current().name().unwrap().to_owned();
@@ -72,6 +71,10 @@ pub(super) fn is_on_node() -> bool {
     eprintln!("{stderr}");
     assert!(stdout.contains("1 passed"), "{stdout}\n{log}");
     false
+}
+
+pub(super) fn start_docker() {
+    sh(&format!("systemctl reset-failed; systemd-run -u docker -p Delegate=yes -p Type=notify {DOCKERD}"));
 }
 
 #[track_caller]

@@ -4,6 +4,7 @@ use std::{fs, io};
 
 use super::{on_first_server, show};
 use crate::demo::timeline::{Actor, Timeline};
+use crate::docker::{DOCKERD, IMPORT_IMAGE, START_REGISTRY};
 use crate::quickstart::{Quickstart, SAMPLE_PACKAGES};
 use crate::skip;
 
@@ -22,23 +23,10 @@ const PROGRAM_DIRECTORIES: [&str; 3] = ["usr/libexec/docker/cli-plugins", "usr/b
 
 /// Nodes reach no mirror, so these two packages put the programs in place.
 const PUBLISH_DOCKER: &str = r#"
-    POSTINST='cd /srv/docker; mv dockerd docker containerd* runc /usr/bin
-        systemd-run -u docker -p Delegate=yes -p Type=notify dockerd --storage-driver vfs --bridge none --userland-proxy=false --iptables=false --ip-forward=false' sample docker.io 26.1
+    POSTINST='cd /srv/docker; mv dockerd docker containerd* runc busybox docker-registry /usr/bin
+        systemd-run -u docker -p Delegate=yes -p Type=notify '"$DOCKERD" sample docker.io 26.1
     POSTINST='install -D -t /usr/libexec/docker/cli-plugins /srv/docker/docker-compose' sample docker-compose 2.26.1
     publish"#;
-
-/// Its user is `ci`, with the password `registry-password`.
-const START_REGISTRY: &str = r#"set -e
-    echo 'ci:$2b$04$IE3IvlwbGh.wkCE8RcADwuzVa6lJBgh0ZuR6DVDdPTXmVnrlWDUdO' >/srv/htpasswd
-    echo '{version: 0.1, http: {addr: "localhost:5000"}, storage: {filesystem: {rootdirectory: /srv/registry}},
-        auth: {htpasswd: {realm: demo, path: /srv/htpasswd}}}' >/srv/registry.yml
-    systemd-run -u registry /srv/docker/docker-registry serve /srv/registry.yml
-    for try in $(seq 300); do
-        echo registry-password | docker --config /srv/login login -u ci --password-stdin localhost:5000 && break
-        sleep 0.1
-    done
-    mkdir -p /srv/image/bin; cp /srv/docker/busybox /srv/image/bin
-    for applet in sh sleep cat; do ln -s busybox /srv/image/bin/$applet; done"#;
 
 const WRITE_STACK: &str = r#"set -e; cd; mkdir -p shop/.docker; echo GREETING=hello >shop/.env
 echo "{\"auths\": {\"localhost:5000\": {\"auth\": \"$(printf ci:registry-password | base64)\"}}}" >shop/.docker/config.json
@@ -55,10 +43,11 @@ END"#;
 
 pub(super) fn play(fleet: &mut Quickstart, screen: &Timeline) -> io::Result<()> {
     copy_programs(fleet)?;
-    on_first_server(fleet, &format!("{SAMPLE_PACKAGES}{PUBLISH_DOCKER}"))?;
+    on_first_server(fleet, &format!("DOCKERD='{DOCKERD}'\n{SAMPLE_PACKAGES}{PUBLISH_DOCKER}"))?;
     on_first_server(fleet, "echo 3 >/etc/lucia-test-stack-stable")?;
     show(screen, fleet.sign("luciactl stack install-runtime web-1")?, &["docker.io"])?;
     on_first_server(fleet, START_REGISTRY)?;
+    on_first_server(fleet, IMPORT_IMAGE)?;
     push_image(fleet, "trap exit TERM; echo version 1 says $GREETING; sleep 3600 & wait")?;
     fleet.as_owner(WRITE_STACK)?.finish()?;
     screen.print_entry(
