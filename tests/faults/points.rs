@@ -271,7 +271,7 @@ pub(crate) const WRITES: &[(&str, usize)] = &[
     ("agent/src/owners/stored.rs", 1),
     // `policy allow|two-owners|forbid`: the agent's own tests walk it (AG-442).
     ("agent/src/owners/policy/edit.rs", 1),
-    // agent/src/stacks/directory/tests.rs and tests/it/stacks walk them (SK-14, SK-24).
+    // agent/src/stacks/directory/tests.rs and tests/it/stacks walk them (SK-16, SK-25).
     ("agent/src/stacks/directory.rs", 13),
     ("agent/src/stacks/record.rs", 2),
     // Replaces text, not a file.

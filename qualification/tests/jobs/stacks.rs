@@ -27,6 +27,7 @@ const COMPOSE: &str = "
 services:
   web:
     image: app:1
+    pull_policy: never
     network_mode: none
     environment: [PASSWORD]
     volumes: [./version:/version, ./data:/data, named:/named]
@@ -41,6 +42,7 @@ services:
         sleep 3600 & wait
   db:
     image: app:1
+    pull_policy: never
     network_mode: none
     restart: unless-stopped
     user: '999'
@@ -172,6 +174,16 @@ fn check_rollbacks(fleet: &Quickstart, server: &Node) {
     assert_serves(server, "first");
 }
 
+fn check_update(fleet: &Quickstart, server: &Node) {
+    let is_newer = "docker exec shop-web-1 test -e /newer";
+    sh(server, "touch /srv/image/newer; tar -C /srv/image -c . | docker import - app:1");
+    change_stack(fleet, 0, "update shop");
+    sh(server, is_newer);
+    assert!(change_stack(fleet, 0, "rollback shop").contains("earlier images"));
+    assert_exit(1, server, is_newer);
+    assert_serves(server, "first");
+}
+
 fn check_stop_and_start(fleet: &Quickstart, server: &Node) {
     change_stack(fleet, 0, "stop shop");
     assert_eq!(sh(server, "docker ps -q"), "");
@@ -212,11 +224,15 @@ fn check_damaged_record(fleet: &Quickstart, server: &Node) {
 }
 
 fn check_former_env_file_stays_secret(fleet: &Quickstart) {
-    as_owner(fleet, 0, "echo A=1 >shop/production");
-    change_stack(fleet, 0, "deploy shop --node web-1 --env-file shop/production --no-wait");
+    as_owner(fleet, 0, "echo A=1 >shop/production; echo 1 >shop/token");
+    let shown = change_stack(fleet, 0, "deploy shop --node web-1 --env-file shop/production --secret token --no-wait");
+    assert!(shown.contains("secrets/key, token"), "{shown}");
     let shown = as_owner(fleet, 0, &luciactl_line("stack deploy shop --node web-1 --dry-run"));
-    assert!(shown.contains(".env, production, secrets/key") && shown.contains("--env-file shop/production"), "{shown}");
-    as_owner(fleet, 0, "rm shop/production");
+    assert!(
+        shown.contains(".env, production, secrets/key, token") && shown.contains("--env-file shop/production"),
+        "{shown}"
+    );
+    as_owner(fleet, 0, "rm shop/production shop/token");
 }
 
 fn check_missed_deploys(fleet: &Quickstart, server: &Node) {
@@ -251,7 +267,7 @@ fn check_removal(fleet: &Quickstart, server: &Node) {
     eventually(&fleet.site, r#"test "$(luciactl --json stack list)" = '[]'"#);
 }
 
-// spec: SK-41, SK-42, SK-43, SK-44, SK-45, SK-46, SK-47, SK-57, SK-33
+// spec: SK-41, SK-42, SK-43, SK-44, SK-45, SK-46, SK-47, SK-57, SK-33, SK-35
 #[test]
 fn stack_is_deployed_rolled_back_and_removed() {
     on_both_suites("stacks", 1, |fleet| {
@@ -260,6 +276,7 @@ fn stack_is_deployed_rolled_back_and_removed() {
             check_first_deploy(fleet, server);
             check_malformed_env(fleet, server);
             check_rollbacks(fleet, server);
+            check_update(fleet, server);
             check_stop_and_start(fleet, server);
             check_failures_that_look_healthy(fleet, server);
             check_damaged_record(fleet, server);

@@ -202,6 +202,21 @@ async fn deploy_that_never_starts_leaves_no_built_image() {
     assert_eq!(read_in("web", "/version"), "good");
 }
 
+// spec: SK-34
+#[tokio::test]
+async fn stopped_service_is_not_started_at_boot() {
+    if !is_on_node() {
+        return;
+    }
+    let state = || sh("docker inspect -f '{{.State.Status}} {{.HostConfig.RestartPolicy.Name}}' shop-web-1");
+    assert_eq!(deploy(&revision(&service("web", "true", "restart: always"), &[]), OPTIONS).await, Healthy);
+    assert_eq!(open().stop(next_order(), 60).await.unwrap(), StackOutcome::Stopped);
+    sh("systemctl stop docker");
+    start_docker();
+    assert_eq!(state(), "exited unless-stopped");
+    assert_eq!((open().start(next_order(), 120).await.unwrap(), state()), (Healthy, "running always".into()));
+}
+
 // spec: SK-31
 #[tokio::test]
 async fn deletion_needs_a_removal_and_spares_external_volumes() {
@@ -209,6 +224,7 @@ async fn deletion_needs_a_removal_and_spares_external_volumes() {
         return;
     }
     let web = service("web", "true", "volumes: [own:/own, precious:/precious, ./data:/data]");
+    let stale = next_order();
     for precious in ["{}", "{external: true, name: shop_precious}"] {
         let files = revision(&format!("{web}volumes: {{own: {{}}, precious: {precious}}}\n"), &[]);
         assert_eq!(deploy(&files, OPTIONS).await, Healthy);
@@ -216,6 +232,7 @@ async fn deletion_needs_a_removal_and_spares_external_volumes() {
     let (before, delete) = (containers(), async || open().delete_data(next_order()).await.unwrap());
     assert_eq!((delete().await, containers()), (NotStarted(FailureCause::NotRemoved.into()), before));
     assert_eq!(open().remove(next_order(), 60).await.unwrap(), StackOutcome::Removed);
+    assert_eq!(open().delete_data(stale).await.unwrap(), NotStarted(FailureCause::StartedSince.into()));
 
     // A failed adoption must not make the node forget that data.
     sh(&format!(
@@ -237,7 +254,7 @@ async fn deletion_needs_a_removal_and_spares_external_volumes() {
     assert_eq!(sh(&format!("test ! -e {DIRECTORY}; docker volume ls -q")), "shop_precious");
 }
 
-// spec: SK-20, SK-24
+// spec: SK-19, SK-20, SK-24
 #[tokio::test]
 async fn rollback_restores_image_files_and_secrets_but_not_data() {
     if !is_on_node() {
@@ -304,6 +321,7 @@ async fn service_that_never_works_is_rolled_back_once() {
     };
     let (good, exited) = ("test ! -e /data/broken || exit 3", failure(FailureCause::Exited, "web", Some(3)));
     assert_eq!(deploy(&shop(good, ""), OPTIONS).await, Healthy);
+    assert_eq!(deploy(&shop("sleep 1.5; exit 3", ""), OPTIONS).await, RolledBack(exited.clone()));
     // The deadline also covers Compose, which is slow on a busy machine.
     let outcome = deploy(&shop("exit 1", "restart: always"), DeployOptions { timeout_seconds: 30, ..OPTIONS }).await;
     assert!(matches!(&outcome, RolledBack(found) if found.service == exited.service), "{outcome:?}");

@@ -87,16 +87,20 @@ pub(crate) fn write_stack(site: &Workstation) -> String {
     path_arg(&site.path("shop")).to_owned()
 }
 
-// spec: SK-56
+// spec: SK-51, SK-56
 #[test]
 fn deploy_sends_nothing_for_a_substituted_node_key() {
     let world = world();
     let site = Workstation::alice(&world, 1);
     let steps = vec![serve_roster(&world), serve_nodes(&world), serve_stack_host(&world, key(77).public())];
     let server = serve(&world, &site, steps);
-    let output = site.run(&["--json", "stack", "deploy", &write_stack(&site), world.node.hostname.as_str(), "--yes"]);
+    let directory = write_stack(&site);
+    site.write("shop/conf", "password: hunter2", 0o644);
+    let output = site.run(&["--json", "stack", "deploy", &directory, world.node.hostname.as_str(), "--yes"]);
     assert!(server.finish().iter().all(|request| request.line.starts_with("GET ")));
     assert_exit(&output, 75, "stack_invalid");
+    let shown = output_text(&output);
+    assert!(shown.contains("conf:1") && !shown.contains("hunter2"), "{shown}");
 }
 
 // spec: SK-57
