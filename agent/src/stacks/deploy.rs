@@ -452,6 +452,7 @@ impl Stack {
         self.undo_pause_and_stop(project, deadline).await?;
         // They are removed only at the end, since a rollback needs their anonymous volumes.
         self.control_orphans("stop", project, deadline).await?;
+        self.hand_over_names(project).await?;
         let started = self.compose.up(project, &revision.env, &attempt.recreate, deadline).await;
         if let Err(DeployError::Revision(failure)) = started {
             // Compose's exit code does not say which service it waited for.
@@ -482,7 +483,26 @@ impl Stack {
             if containers.iter().any(|old| old.id.as_str().starts_with(old_id) || old.has_name(name)) {
                 self.compose.control_containers(&["rm", "--force"], std::slice::from_ref(container), deadline).await?;
             } else {
-                self.compose.rename_container(container, name).await?;
+                // Another project may have that name, which must not block a revision that no longer wants it.
+                let _ = self.compose.rename_container(container, name).await;
+            }
+        }
+        Ok(())
+    }
+
+    /// A renamed service may keep its `container_name`. The old container gives that up, and gets it back in a rollback.
+    async fn hand_over_names(&self, project: &Project) -> Result<(), DeployError> {
+        let containers = self.containers().await?;
+        for (service, definition) in &project.services {
+            let Some(name) = definition.container_name() else { continue };
+            let spare_name = |container: &ServiceContainer| format!("{name}.{}", container.config.labels.service);
+            let (own, others): (Vec<_>, Vec<_>) =
+                containers.iter().partition(|one| one.config.labels.service == *service);
+            if let Some(container) = others.into_iter().find(|other| other.has_name(name)) {
+                self.compose.rename_container(container, &spare_name(container)).await?;
+            }
+            if let Some(former) = own.into_iter().find(|own| own.has_name(&spare_name(own))) {
+                self.compose.rename_container(former, name).await?;
             }
         }
         Ok(())

@@ -45,6 +45,10 @@ impl Service {
         self.0.get(member).and_then(Value::as_array).into_iter().flatten()
     }
 
+    pub(super) fn container_name(&self) -> Option<&str> {
+        self.text("container_name")
+    }
+
     pub(super) fn is_built(&self) -> bool {
         self.0.get("build").is_some()
     }

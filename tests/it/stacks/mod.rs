@@ -202,6 +202,26 @@ async fn deploy_that_never_starts_leaves_no_built_image() {
     assert_eq!(read_in("web", "/version"), "good");
 }
 
+// spec: SK-36
+#[tokio::test]
+async fn container_name_that_is_taken_blocks_no_revision() {
+    if !is_on_node() {
+        return;
+    }
+    let named =
+        |name, script, container| revision(&service(name, script, &format!("container_name: {container}")), &[]);
+    let running = || sh(r#"docker ps --format '{{.Names}} {{.Label "com.docker.compose.service"}}'"#);
+    assert_eq!(deploy(&named("web", "true", "front"), OPTIONS).await, Healthy);
+    sh("docker create --name taken app:1 sh");
+    for failing in [named("web", "true", "taken"), named("app", "exit 3", "front")] {
+        let outcome = deploy(&failing, OPTIONS).await;
+        assert!(matches!(outcome, RolledBack(_)), "{outcome:?}");
+        assert_eq!(running(), "front web");
+    }
+    assert_eq!(deploy(&named("app", "true", "front"), OPTIONS).await, Healthy);
+    assert_eq!((running(), containers().len()), ("front app".into(), 2));
+}
+
 // spec: SK-34
 #[tokio::test]
 async fn stopped_service_is_not_started_at_boot() {
