@@ -203,8 +203,13 @@ impl StackJob<'_> {
                 Err(error) => error_chain(&*error),
             };
             if !stack.is_interrupted() {
-                let outcome = stack.outcome_of(self.order);
-                let outcome = outcome.unwrap_or_else(|| stack.fail(self.order, FailureCause::Node(error)));
+                let failure = FailureCause::Node(error).into();
+                // These two save no attempt before they change containers.
+                let failed = match self.body.action {
+                    StackAction::Stop | StackAction::Remove => StackOutcome::Incomplete(failure),
+                    _ => StackOutcome::NotStarted(failure),
+                };
+                let outcome = stack.outcome_of(self.order).unwrap_or_else(|| stack.end_with(self.order, failed));
                 return Ok((stack, outcome));
             }
             if error != last_error {

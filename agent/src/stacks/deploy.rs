@@ -217,7 +217,8 @@ impl Stack {
         self.end_with(order, StackOutcome::NotStarted(failure.into()))
     }
 
-    pub(super) fn end_with(&mut self, order: DatedOrder, outcome: StackOutcome) -> StackOutcome {
+    /// Records how an order has ended, if there is room for that.
+    pub fn end_with(&mut self, order: DatedOrder, outcome: StackOutcome) -> StackOutcome {
         let _ = self.save(StackRecord { last_order: Some((order.id, outcome.clone())), ..self.record.clone() });
         outcome
     }
@@ -234,7 +235,10 @@ impl Stack {
         self.restore_tags().await?;
         // A project whose adoption has failed is still someone else's, and a removed stack still has its data.
         if self.record.target == TargetState::NotDeployed {
-            self.move_to(None)?;
+            // If files were deployed there, root has only removed a damaged record.
+            if !self.directory.has_deployed_files() {
+                self.move_to(None)?;
+            }
             if self.record.started_at.is_some() {
                 self.save(StackRecord { target: TargetState::Removed, ..self.record.clone() })?;
             }

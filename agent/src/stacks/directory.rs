@@ -211,6 +211,10 @@ impl StackDirectory {
         self.record.adopted.is_some()
     }
 
+    pub(super) fn has_deployed_files(&self) -> bool {
+        !self.record.deployed.is_empty()
+    }
+
     pub(super) fn adopted_path(&self) -> Option<&str> {
         self.record.adopted.as_deref()
     }
@@ -338,7 +342,7 @@ impl StackDirectory {
             return Err(Failure::new("the last change of the stack's files is still open"));
         }
         // An adoption has no revision to roll back to, so nothing else keeps these.
-        for step in plan.change.steps.iter().filter(|_| self.is_adopted() && self.record.deployed.is_empty()) {
+        for step in plan.change.steps.iter().filter(|_| self.is_adopted() && !self.has_deployed_files()) {
             if let Some(bytes) = step.before.and_then(|before| plan.contents.get(&before.sha256)) {
                 let originals = FileTree::create(&self.state, &FileName::new("originals")?)?;
                 originals.replace(step.path.as_str(), bytes, PRIVATE, None)?;

@@ -36,7 +36,7 @@ impl Stack {
     /// Stops the containers, so that they also stay stopped after a reboot.
     pub async fn stop(&mut self, order: DatedOrder, timeout_seconds: u32) -> Result<StackOutcome, Failure> {
         self.begin_order().await?;
-        if self.record.current.is_none() {
+        if self.record.target == TargetState::Removed || self.was_never_deployed().await? {
             return self.leave_unchanged(order);
         }
         let deadline = Instant::now() + Duration::from_secs(timeout_seconds.into());

@@ -343,6 +343,11 @@ fn check_adoption(fleet: &Quickstart, server: &Node) {
     sh(server, "cd /srv/old; docker compose -p twin up -d db");
     assert!(change_stack(fleet, 1, "deploy old --name twin --node web-1 --adopt").contains("other stack"));
     sh(server, "docker rm -f twin-db-1");
+
+    // The cure for a damaged record is to remove it.
+    sh(server, "rm /var/lib/lucia/stacks/.state/old/deploy.json");
+    change_stack(fleet, 0, "stop old");
+    assert_eq!(sh(server, "docker ps -q"), "");
     sh(server, "rm /var/lib/lucia/stacks/.state/old/files.json");
     change_stack(fleet, 0, "remove old");
     assert_eq!(containers(server), "");
