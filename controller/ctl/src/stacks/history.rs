@@ -76,10 +76,14 @@ impl StackHistory {
         self.deploys(nodes).find(|(order, _)| order.is_verified).map(|(order, file)| (order.code.clone(), file))
     }
 
-    /// Like [`Self::last_deploy`], if the last one is that of a removed owner, or is forged.
-    pub(crate) fn last_deploy_if_unverified(&self, nodes: &BTreeSet<NodeId>) -> Option<(VerificationCode, OrderFile)> {
-        let last = self.deploys(nodes).next().filter(|(order, _)| !order.is_verified);
-        last.map(|(order, file)| (order.code.clone(), file))
+    /// Returns the last deploy to any of `nodes` and the last one of all, by any signer, except [`Self::last_deploy`].
+    pub(crate) fn other_recent_deploys(&self, nodes: &BTreeSet<NodeId>) -> Vec<(VerificationCode, OrderFile)> {
+        let (none, base) = (BTreeSet::new(), self.last_deploy(nodes).map(|(code, _)| code));
+        let recent = self.deploys(nodes).take(1).chain(self.deploys(&none).take(1));
+        let mut recent: Vec<_> = recent.map(|(order, file)| (order.code.clone(), file)).collect();
+        recent.dedup_by(|one, other| one.0 == other.0);
+        recent.retain(|(code, _)| Some(code) != base.as_ref());
+        recent
     }
 
     /// Groups `nodes` by the date of their last deploy or update, which a rollback undoes. `None` if no current owner has
@@ -138,8 +142,8 @@ mod tests {
         assert_eq!(history.last_changes(&[node(1), node(3)].into()), Some([changed(1, 1), changed(7, 3)].into()));
         assert_eq!(history.last_changes(&[node(1), node(2)].into()), None);
         assert!(history.last_deploy(&[node(4)].into()).is_some(), "a new node inherits which files are secret");
-        let is_unverified = |number| history.last_deploy_if_unverified(&[node(number)].into()).is_some();
-        assert_eq!([is_unverified(1), is_unverified(2)], [false, true]);
+        // Node 3 has the last deploy of all, and node 2's own is not verified.
+        assert_eq!([1, 2, 3].map(|number| history.other_recent_deploys(&[node(number)].into()).len()), [1, 2, 0]);
         assert!(StackHistory::new(&"blog".parse().unwrap(), known()).nodes().is_empty());
     }
 }

@@ -34,7 +34,7 @@ problems! {
             ["nothing was signed: no owner has signed order {code} with luciactl, so anyone could have chosen its secret files and who reads its messages"],
             ["give the order yourself, with luciactl stack"];
         WasSecret(options: String) = "stack_invalid", FAILED,
-            ["nothing was signed: some files would be sent unencrypted, but were secret in the last deploy, which no current owner has signed"],
+            ["nothing was signed: some files would be sent unencrypted, but were secret in a recent deploy of this stack"],
             ["to encrypt them, add: {options}"];
     }
 }
@@ -105,19 +105,21 @@ async fn fetch_or_warn(client: &Client, (code, file): (VerificationCode, OrderFi
     Some(BaseRevision { id, archive })
 }
 
-/// Fails if a readable file was secret in a deploy that cannot be verified. That may refuse a revision, but not change it.
+/// Fails if a readable file was secret in a deploy to other nodes, or in an unverified one. Those may refuse a revision, but not change it.
 pub(crate) async fn require_no_exposed_secret(
     client: &Client,
     history: &StackHistory,
     nodes: &BTreeSet<NodeId>,
     files: &StackFiles,
 ) -> Result<(), StackReviewError> {
-    let Some(deploy) = history.last_deploy_if_unverified(nodes) else { return Ok(()) };
-    let Some(BaseRevision { archive, .. }) = fetch_or_warn(client, deploy).await else { return Ok(()) };
     let is_exposed = |path: &StackPath| files.get(path).is_some_and(|file| !file.is_secret);
-    let exposed = archive.listing().filter(|(path, old)| old.is_none() && is_exposed(path));
-    let options: Vec<_> = exposed.map(|(path, _)| secret_option(path)).collect();
-    if options.is_empty() { Ok(()) } else { Err(StackReviewError::WasSecret(options.join(" "))) }
+    let mut options = BTreeSet::new();
+    for deploy in history.other_recent_deploys(nodes) {
+        let Some(BaseRevision { archive, .. }) = fetch_or_warn(client, deploy).await else { continue };
+        let exposed = archive.listing().filter(|(path, old)| old.is_none() && is_exposed(path));
+        options.extend(exposed.map(|(path, _)| secret_option(path)));
+    }
+    if options.is_empty() { Ok(()) } else { Err(StackReviewError::WasSecret(Vec::from_iter(options).join(" "))) }
 }
 
 /// With `shows_new`, a new file's text is shown too, for an owner who does not have the directory.
