@@ -355,7 +355,8 @@ impl Stack {
         let containers = self.containers().await?;
         let is_ours =
             |container: &ServiceContainer| Path::new(&container.config.labels.directory) == self.directory.path();
-        if !containers.is_empty() || self.record.target != TargetState::NotDeployed {
+        let is_known = self.record.target != TargetState::NotDeployed || self.directory.has_deployed_files();
+        if is_known || !containers.is_empty() {
             return Ok(!containers.iter().all(is_ours));
         }
         Ok(!self.volumes().await?.is_empty())

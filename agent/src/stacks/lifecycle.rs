@@ -67,7 +67,7 @@ impl Stack {
             return Ok(self.end_with(order, StackOutcome::Incomplete(self.classify_error(error).await?)));
         }
         let StackRecord { current, started_at, external_volumes, .. } = self.record.clone();
-        let external_volumes = current.map_or(external_volumes, |current| current.project.external_volumes());
+        let external_volumes = current.map(|current| current.project.external_volumes()).or(external_volumes);
         self.save(StackRecord {
             target: TargetState::Removed,
             started_at,
@@ -107,6 +107,9 @@ impl Stack {
         if self.record.target != TargetState::Removed || !self.containers().await?.is_empty() {
             return Ok(StackOutcome::NotStarted(FailureCause::NotRemoved.into()));
         }
+        if self.record.external_volumes.is_none() && !self.volumes().await?.is_empty() {
+            return Ok(self.end_with(order, StackOutcome::NotStarted(FailureCause::UnknownVolumes.into())));
+        }
         let failure = match self.delete_volumes_and_files().await {
             Ok(()) => {
                 let adopted = self.directory.adopted_path().map(str::to_owned);
@@ -121,7 +124,8 @@ impl Stack {
     async fn delete_volumes_and_files(&self) -> Result<(), DeployError> {
         self.directory.require_no_mounts()?;
         let deadline = Instant::now() + DELETE_LIMIT;
-        for volume in self.volumes().await?.iter().filter(|volume| !self.record.external_volumes.contains(*volume)) {
+        let external = self.record.external_volumes.clone().unwrap_or_default();
+        for volume in self.volumes().await?.iter().filter(|volume| !external.contains(*volume)) {
             self.compose.delete_volume(volume, deadline).await?;
         }
         Ok(self.directory.delete_contents()?)
@@ -129,9 +133,12 @@ impl Stack {
 
     /// Returns whether no deploy has started a container. A project of the same name is then someone else's.
     async fn was_never_deployed(&self) -> Result<bool, Failure> {
-        let is_unknown = self.record.target == TargetState::NotDeployed;
+        if self.record.target != TargetState::NotDeployed {
+            return Ok(false);
+        }
         // Root may have removed a damaged record.
-        Ok(is_unknown && (self.containers().await?.is_empty() || self.has_foreign_project().await?))
+        let has_traces = self.directory.has_deployed_files() || !self.containers().await?.is_empty();
+        Ok(!has_traces || self.has_foreign_project().await?)
     }
 
     async fn require_own_project(&self) -> Result<(), DeployError> {

@@ -70,6 +70,8 @@ pub enum FailureCause {
     StartedSince,
     /// The stack's data cannot be deleted before it is removed.
     NotRemoved,
+    /// The record that said which volumes are external was lost.
+    UnknownVolumes,
     /// This volume could not be deleted.
     Volume(String),
     /// The node has as many stacks as it can report.
@@ -163,6 +165,9 @@ impl fmt::Display for StepFailure {
                 f.write_str("the node has no earlier revision that was healthy; deploy a directory instead")
             }
             FailureCause::StartedSince => f.write_str("the stack was started after this order was signed; sign a new one"),
+            FailureCause::UnknownVolumes => f.write_str(
+                "the node has lost its record of which volumes are external. Deploy the stack, and then try again",
+            ),
             FailureCause::NotRemoved => f.write_str(
                 "the stack has not been removed. Run luciactl orders to see whether its removal was refused or needs a \
                  second owner, and then try again",
@@ -182,7 +187,7 @@ impl fmt::Display for StepFailure {
             }
             FailureCause::Files => f.write_str("the files could not be written; check the node's disk space"),
             FailureCause::Config => f.write_str("Compose does not accept the project"),
-            FailureCause::MissingVariable => f.write_str("the project uses a variable that .env does not set"),
+            FailureCause::MissingVariable => f.write_str("the project uses a variable that .env does not set; set it, or write ${NAME:-} if it may be empty"),
             FailureCause::Pull => write!(f, "the image of {service} could not be pulled"),
             FailureCause::Build => write!(f, "the image of {service} could not be built"),
             FailureCause::RestoreImage => f.write_str("an image of the earlier revision is no longer on the node"),

@@ -76,7 +76,8 @@ pub(super) struct StackRecord {
     /// The date of the latest order that started containers. No older order may delete their data.
     pub(super) started_at: Option<UnixTime>,
     /// The external volumes of the revision that was removed. They have the project's label if it once made them.
-    pub(super) external_volumes: BTreeSet<String>,
+    /// Absent if that revision is unknown.
+    pub(super) external_volumes: Option<BTreeSet<String>>,
 }
 
 /// `tags.json`: the image tags that a deploy is moving, until it starts its revision.

@@ -272,6 +272,15 @@ async fn deletion_needs_a_removal_and_spares_external_volumes() {
     sh(&format!("test -d {DIRECTORY}/data; docker rm backup"));
     assert_eq!(delete().await, StackOutcome::Deleted { adopted: None });
     assert_eq!(sh(&format!("test ! -e {DIRECTORY}; docker volume ls -q")), "shop_precious");
+
+    // Root has removed a damaged record, and the containers.
+    sh("docker volume rm shop_precious");
+    let files = revision(&format!("{web}volumes: {{own: {{}}, precious: {{}}}}\n"), &[]);
+    assert_eq!(deploy(&files, OPTIONS).await, Healthy);
+    sh(&format!("rm {DIRECTORY}/../.state/shop/deploy.json; docker rm -f shop-web-1"));
+    assert_eq!(open().remove(next_order(), 60).await.unwrap(), StackOutcome::Removed);
+    assert_eq!(delete().await, NotStarted(FailureCause::UnknownVolumes.into()));
+    sh(&format!("test ! -e {DIRECTORY}/compose.yaml; docker volume inspect shop_precious"));
 }
 
 // spec: SK-19, SK-20, SK-24
