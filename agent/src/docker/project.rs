@@ -87,8 +87,13 @@ pub struct ListedService {
 
 impl ServiceContainer {
     #[must_use]
+    pub fn name(&self) -> &str {
+        self.name.trim_start_matches('/')
+    }
+
+    #[must_use]
     pub fn has_name(&self, name: &str) -> bool {
-        self.name.strip_prefix('/') == Some(name)
+        self.name() == name
     }
 
     /// While Compose recreates a container, the new one is named `ID_NAME`. Returns that short id of the old one, and the name.

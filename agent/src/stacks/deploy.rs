@@ -499,10 +499,13 @@ impl Stack {
     async fn hand_over_names(&self, project: &Project) -> Result<(), DeployError> {
         let containers = self.containers().await?;
         for (service, definition) in &project.services {
-            let Some(name) = definition.container_name() else { continue };
-            let spare_name = |container: &ServiceContainer| format!("{name}.{}", container.config.labels.service);
             let (own, others): (Vec<_>, Vec<_>) =
                 containers.iter().partition(|one| one.config.labels.service == *service);
+            // It may also have given up the name that Compose chose for it.
+            let is_free = |name: &&str| project.services.values().all(|it| it.container_name() != Some(name));
+            let former_name = || own.iter().find_map(|own| own.name().strip_suffix(&format!(".{service}")));
+            let Some(name) = definition.container_name().or_else(|| former_name().filter(is_free)) else { continue };
+            let spare_name = |container: &ServiceContainer| format!("{name}.{}", container.config.labels.service);
             if let Some(container) = others.into_iter().find(|other| other.has_name(name)) {
                 self.compose.rename_container(container, &spare_name(container)).await?;
             }

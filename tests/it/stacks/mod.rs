@@ -211,6 +211,9 @@ async fn container_name_that_is_taken_blocks_no_revision() {
     let named =
         |name, script, container| revision(&service(name, script, &format!("container_name: {container}")), &[]);
     let running = || sh(r#"docker ps --format '{{.Names}} {{.Label "com.docker.compose.service"}}'"#);
+    assert_eq!(deploy(&revision(&service("web", "true", ""), &[]), OPTIONS).await, Healthy);
+    assert!(matches!(deploy(&named("app", "exit 3", "shop-web-1"), OPTIONS).await, RolledBack(_)));
+    assert_eq!(running(), "shop-web-1 web");
     assert_eq!(deploy(&named("web", "true", "front"), OPTIONS).await, Healthy);
     sh("docker create --name taken app:1 sh");
     for failing in [named("web", "true", "taken"), named("app", "exit 3", "front")] {
