@@ -36,6 +36,9 @@ problems! {
         WasSecret(options: String) = "stack_invalid", FAILED,
             ["nothing was signed: some files would be sent unencrypted, but were secret in a recent deploy of this stack"],
             ["to encrypt them, add: {options}"];
+        UnknownSecrets = "stack_invalid", FAILED,
+            ["nothing was signed: an earlier revision cannot be read, so a file that was secret in it might be sent unencrypted"],
+            ["deploy without --yes, and check which files are listed as readable"];
     }
 }
 
@@ -106,16 +109,23 @@ async fn fetch_or_warn(client: &Client, (code, file): (VerificationCode, OrderFi
 }
 
 /// Fails if a readable file was secret in a deploy to other nodes, or in an unverified one. Those may refuse a revision, but not change it.
+/// With `must_know`, it also fails if one of those deploys cannot be read.
 pub(crate) async fn require_no_exposed_secret(
     client: &Client,
     history: &StackHistory,
     nodes: &BTreeSet<NodeId>,
     files: &StackFiles,
+    must_know: bool,
 ) -> Result<(), StackReviewError> {
     let is_exposed = |path: &StackPath| files.get(path).is_some_and(|file| !file.is_secret);
     let mut options = BTreeSet::new();
     for deploy in history.other_recent_deploys(nodes) {
-        let Some(BaseRevision { archive, .. }) = fetch_or_warn(client, deploy).await else { continue };
+        let Some(BaseRevision { archive, .. }) = fetch_or_warn(client, deploy).await else {
+            if must_know {
+                return Err(StackReviewError::UnknownSecrets);
+            }
+            continue;
+        };
         let exposed = archive.listing().filter(|(path, old)| old.is_none() && is_exposed(path));
         options.extend(exposed.map(|(path, _)| secret_option(path)));
     }

@@ -119,3 +119,25 @@ fn deploy_does_not_expose_a_removed_owners_secret() {
     assert_exit(&output, 75, "stack_invalid");
     assert!(output_text(&output).contains("--secret compose.yaml"));
 }
+
+// spec: SK-57
+#[test]
+fn unattended_deploy_needs_to_know_the_earlier_secrets() {
+    let world = world();
+    let draft = draft_deploying(&world, SECRET_TEXT);
+    for signature in [world.alice.sign(&draft), world.mallory.sign(&draft)] {
+        let (site, code) = (Workstation::alice(&world, 1), draft.parse().unwrap().verification_code());
+        let order = DraftView { draft: draft.clone(), signatures: vec![signature] };
+        let orders = vec![StateOrder { code: code.clone(), order, state: DraftState::Done }];
+        let listed = respond_with(STATE_ORDERS, &StateOrdersView { orders });
+        let server = serve(
+            &world,
+            &site,
+            vec![serve_roster(&world), serve_nodes(&world), listed, serve_archive(&code, &"#".repeat(4096))],
+        );
+        let output =
+            site.run(&["--json", "stack", "deploy", &write_stack(&site), world.node.hostname.as_str(), "--yes"]);
+        assert!(server.finish().iter().all(|request| request.line.starts_with("GET ")));
+        assert_exit(&output, 75, "stack_invalid");
+    }
+}

@@ -115,7 +115,7 @@ impl DeployArgs {
         name: &StackName,
         base: Option<&BaseRevision>,
     ) -> Result<StackFiles, Failure> {
-        let mut secrets = notes::secret_paths(me, name)?;
+        let mut secrets = notes::secret_paths(me, name)?.unwrap_or_default();
         secrets.extend(self.secret.iter().cloned());
         let earlier = base.into_iter().flat_map(|base| base.archive.listing());
         secrets.extend(earlier.filter(|(_, file)| file.is_none()).map(|(path, _)| path.clone()));
@@ -160,7 +160,12 @@ async fn submit_deploy(session: &Session, args: &DeployArgs) -> Result<Option<(S
     let history = StackHistory::new(&name, state_orders::fetch_and_resend(client, me).await?);
     let base = review::fetch_base(client, &history, targets.ids()).await;
     let files = args.read_files(me, &name, base.as_ref())?;
-    review::require_no_exposed_secret(client, &history, targets.ids(), &files).await?;
+    // No person reads the list of files, and this computer has no list of its own.
+    let must_know = args.options.yes && !args.dry_run && notes::secret_paths(me, &name)?.is_none();
+    if must_know && base.is_none() && history.last_deploy(targets.ids()).is_some() {
+        return Err(StackReviewError::UnknownSecrets.into());
+    }
+    review::require_no_exposed_secret(client, &history, targets.ids(), &files, must_know).await?;
     let mut hosts = client.fetch_stacks().await?;
     hosts.retain(|host| targets.contains(&host.node_id));
     let listing = files.iter().map(|(path, file)| (path, Some(file).filter(|file| !file.is_secret))).collect();

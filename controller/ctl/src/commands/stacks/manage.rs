@@ -99,7 +99,7 @@ pub(super) async fn submit_change(
         StackChange::Order(action) => action.clone(),
         &StackChange::Rollback { overwrite } => {
             let before = find_rollback_date(name, &history, &targets)?;
-            preview_rollback(name, before, &chosen);
+            preview_rollback(name, &history, before, &chosen);
             StackAction::Rollback { before, overwrite }
         }
         StackChange::RemoveWithData => StackAction::Remove,
@@ -141,7 +141,7 @@ fn has_stack(host: &NodeStacks, name: &StackName) -> bool {
 }
 
 /// Says what the nodes' reports lead one to expect. The order names only the date.
-fn preview_rollback(name: &StackName, before: UnixTime, hosts: &[NodeStacks]) {
+fn preview_rollback(name: &StackName, history: &StackHistory, before: UnixTime, hosts: &[NodeStacks]) {
     let mut by_effect = BTreeMap::<_, Vec<_>>::new();
     for host in hosts {
         let revision = host.stack(name).and_then(|stack| stack.revision.as_ref());
@@ -159,6 +159,12 @@ fn preview_rollback(name: &StackName, before: UnixTime, hosts: &[NodeStacks]) {
             }
             Some(previous) if previous.archive == current.archive => {
                 format!("revision {from} returns to its earlier images")
+            }
+            Some(previous) if history.is_unverified(previous.archive) => {
+                format!(
+                    "from revision {from} to {}, WHICH NO CURRENT OWNER HAS SIGNED",
+                    short_revision_id(previous.archive)
+                )
             }
             Some(previous) => format!("from revision {from} to {}", short_revision_id(previous.archive)),
             None => format!("this will fail, because no revision before {from} was healthy"),
