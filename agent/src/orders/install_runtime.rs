@@ -116,8 +116,8 @@ async fn install_parts(missing: &[RuntimePart], process: &mut JobProcess) -> Res
     let refreshed = refresh_lists_if_due(&root, true);
     let policy = run_with_timeout(APT_CACHE, ["policy", "--"].into_iter().chain(PACKAGES))?;
     let packages = choose_packages(missing, &parse_candidates(&policy), installed.contains_key("docker-ce"));
-    let also = refreshed.as_ref().err().map(|why| format!(". Also, it {why}")).unwrap_or_default();
-    let packages = packages.map_err(|part| Failure::new(format!("{UNCHANGED}: {part}{also}")))?;
+    let first = refreshed.as_ref().err().map(|why| format!("it {why}. If that is not the cause, ")).unwrap_or_default();
+    let packages = packages.map_err(|part| Failure::new(format!("{UNCHANGED}: {first}{part}")))?;
     let plan = InstallPlan::simulate(&root, packages.clone(), &installed).or_failed(UNCHANGED)?;
     plan.require_free_space(&root, &installed)?;
 

@@ -22,7 +22,7 @@ problems! {
     pub(crate) enum StackDirectoryError {
         Unreadable(path: PathBuf, why: String) = "stack_invalid", FAILED, ["cannot read {}: {}", display_path(path), escape(why)],
             ["if the stack does not need it, add it to {IGNORE_FILE}"];
-        EnvFile(path: PathBuf, why: String) = "stack_invalid", FAILED, ["cannot read {}: {why}", display_path(path)],
+        EnvFile(path: PathBuf, why: String) = "not_found", NOT_FOUND, ["cannot read {}: {why}", display_path(path)],
             ["give --env-file a path from the current directory"];
         LimitAt(path: PathBuf, why: BadStackFiles) = "stack_invalid", FAILED, ["at {}: {why}", display_path(path)],
             ["List what to leave out in {IGNORE_FILE}, as in a .gitignore."];
