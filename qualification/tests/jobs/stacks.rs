@@ -256,6 +256,13 @@ fn check_removal(fleet: &Quickstart, server: &Node) {
     assert_eq!(sh(server, &format!("cat {DIRECTORY}/data/rows {}/rows", volume.trim())), "row\nrow\n");
     sh(server, &format!("test ! -e {DIRECTORY}/.env"));
 
+    // A later order to start counts even if it fails.
+    sh(server, "systemctl stop lucia-node-agent");
+    let deletion = order(fleet, "stack remove shop --node web-1 --delete-data", &[]);
+    order(fleet, "stack start shop --node web-1", &[]);
+    sh(server, "systemctl start lucia-node-agent");
+    assert_ends(fleet, &deletion, "done 1", "started after");
+
     sh(
         server,
         &format!("set -e; mkdir {DIRECTORY}/share; mount -t tmpfs none {DIRECTORY}/share; touch {DIRECTORY}/share/row"),
