@@ -178,6 +178,7 @@ async fn submit_deploy(session: &Session, args: &DeployArgs) -> Result<Option<(S
         (None, None) => {}
     }
     warn_about_project_name(&name, &files);
+    warn_about_outside_paths(&files);
     if let Some(base) = &base {
         warn_about_other_revisions(&name, base, &hosts);
     }
@@ -216,6 +217,20 @@ fn warn_about_project_name(name: &StackName, files: &StackFiles) {
         print_note(&format!(
             "Warning: the project will be {name}, although its file says {declared}. To use that, add: --name {declared}"
         ));
+    }
+}
+
+/// Docker would mount an empty directory in place of one that was not deployed.
+fn warn_about_outside_paths(files: &StackFiles) {
+    let leaves_directory = |line: &str| line.split([' ', '"', '\'', '[']).any(|word| word.starts_with("../"));
+    for path in COMPOSE_FILES {
+        let text = files.get(path).map(|file| String::from_utf8_lossy(&file.bytes)).unwrap_or_default();
+        if let Some(index) = text.lines().position(leaves_directory) {
+            print_note(&format!(
+                "Warning: {path}:{} names a path outside the directory, which is not deployed. Move it inside.",
+                index + 1
+            ));
+        }
     }
 }
 

@@ -151,12 +151,15 @@ fn preview_rollback(name: &StackName, history: &StackHistory, before: UnixTime, 
             by_effect.entry(effect.to_owned()).or_default().push(&host.hostname);
             continue;
         }
-        let Some(StackStatus { revision: Some(current), previous, .. }) = host.stack(name) else { continue };
+        let Some(StackStatus { revision: Some(current), previous, state, .. }) = host.stack(name) else { continue };
         let from = short_revision_id(current.archive);
         let effect = match previous.as_ref().filter(|previous| previous.signed_at < before) {
-            _ if current.signed_at < before => {
-                format!("revision {from} stays, because the last deploy is not in place")
+            _ if current.signed_at < before && *state == StackState::Changing => {
+                format!("the running order ends, and revision {from} returns")
             }
+            _ if current.signed_at < before => format!(
+                "revision {from} stays, because the last deploy is not in place. To go back further, deploy the old directory"
+            ),
             Some(previous) if previous.archive == current.archive => {
                 format!("revision {from} returns to its earlier images")
             }
