@@ -256,11 +256,12 @@ fn check_removal(fleet: &Quickstart, server: &Node) {
     assert_eq!(sh(server, &format!("cat {DIRECTORY}/data/rows {}/rows", volume.trim())), "row\nrow\n");
     sh(server, &format!("test ! -e {DIRECTORY}/.env"));
 
-    // A later order to start counts even if it fails.
-    sh(server, "systemctl stop lucia-node-agent");
+    // A later order to start counts even if it fails. The deletion waits for Docker until the node has both.
+    sh(server, "systemctl stop docker; rm -f /run/docker.sock");
     let deletion = order(fleet, "stack remove shop --node web-1 --delete-data", &[]);
-    order(fleet, "stack start shop --node web-1", &[]);
-    sh(server, "systemctl start lucia-node-agent");
+    let start = order(fleet, "stack start shop --node web-1", &[]);
+    eventually(server, &format!("lucia-node-agent status | grep {start}"));
+    lucia_qualification::docker::start(server).unwrap();
     assert_ends(fleet, &deletion, "done 1", "started after");
 
     sh(
