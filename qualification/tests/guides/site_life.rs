@@ -185,7 +185,9 @@ fn resolve_clones(lab: &Lab, fleet: &mut Quickstart) {
 
 fn replace_the_workers_key(_: &Lab, fleet: &mut Quickstart) {
     block("operation.md#replace-a-stolen-worker-key").run(root(&fleet.site));
-    owner(fleet).run("luciactl exec db-1 -c true");
+    // The controller gets the new bundle a moment before the lists that are signed under it.
+    let has_new_bundle = r#"grep -qr '"version": *2' --include '*bundle-*' ."#;
+    owner(fleet).run(&format!("until luciactl exec db-1 -c true --yes && {has_new_bundle}; do sleep 1; done"));
 }
 
 fn rename_a_server(_: &Lab, fleet: &mut Quickstart) {
