@@ -20,7 +20,7 @@ pub fn likely_clone_cause(instances: &[Instance]) -> Option<String> {
              file{likelier}"
         ));
     }
-    let is_same = |other: &Instance| other.address == first.address && other.boot_id == first.boot_id;
+    let is_same = |other: &Instance| other.address == first.address;
     if others.is_empty() || first.boot_id.is_none() || !others.iter().all(is_same) {
         return None;
     }
@@ -29,9 +29,13 @@ pub fn likely_clone_cause(instances: &[Instance]) -> Option<String> {
         .start_id
         .as_ref()
         .map_or_else(|| "the one without a start id".to_owned(), |start| format!("instance {start}"));
+    let cause = if others.iter().all(|other| other.boot_id == first.boot_id) {
+        " and the same boot id, so this is most likely one machine whose state was restored from a backup"
+    } else {
+        ", so this is either one machine whose disk was restored from a snapshot, or copies behind one router"
+    };
     Some(format!(
-        "all instances have the address {} and the same boot id, so this is most likely one machine whose state was \
-         restored from a backup. The last one seen was {start}, at {}",
+        "all instances have the address {}{cause}. The last one seen was {start}, at {}",
         last.address,
         last.last_seen_at.unwrap_or(last.first_seen_at)
     ))
@@ -56,7 +60,7 @@ mod tests {
         let one = instance("a", "192.0.2.1", "1", 2);
         for (address, likelier) in [("192.0.2.1", true), ("192.0.2.2", false)] {
             let two = instance("b", address, "2", 3);
-            assert_eq!(likely_clone_cause(&[one.clone(), two.clone()]), None);
+            assert!(!likely_clone_cause(&[one.clone(), two.clone()]).unwrap_or_default().contains("starts.json"));
             let cause = likely_clone_cause(&[one.clone(), Instance { memory_lost: true, ..two }]).unwrap();
             assert!(cause.contains(&"b".repeat(32)) && cause.contains("starts.json"), "{cause}");
             assert_eq!(cause.contains("more likely"), likelier, "{cause}");
@@ -71,8 +75,10 @@ mod tests {
         assert!(cause.contains(&"a".repeat(32)) && !cause.contains(&"b".repeat(32)), "{cause}");
         let cause = likely_clone_cause(&[one.clone(), instance("b", "192.0.2.1", "1", 3)]).unwrap();
         assert!(cause.contains(&"b".repeat(32)), "{cause}");
-        // Another address, another boot, or a single instance: no guess.
-        for others in [vec![instance("b", "192.0.2.2", "1", 3)], vec![instance("b", "192.0.2.1", "2", 3)], vec![]] {
+        let cause = likely_clone_cause(&[one.clone(), instance("b", "192.0.2.1", "2", 3)]).unwrap();
+        assert!(cause.contains("snapshot") && !cause.contains("boot id"), "{cause}");
+        // Another address, or a single instance: no guess.
+        for others in [vec![instance("b", "192.0.2.2", "1", 3)], vec![]] {
             assert_eq!(likely_clone_cause(&[vec![one.clone()], others].concat()), None);
         }
     }
