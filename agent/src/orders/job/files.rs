@@ -153,6 +153,8 @@ impl JobFiles {
 
     /// Removes the file of a job that has left `orders.json`.
     pub fn remove(&self, order: OrderId) -> Result<(), Failure> {
+        // A job that a power cut ended has not removed it.
+        let _ = std::fs::remove_file(self.0.entry_path(&job_file_name(order, "reserve")?));
         Ok(self.0.remove_if_exists(&job_file_name(order, "json")?).map(drop).map_err(StateError::Write)?)
     }
 }
