@@ -252,7 +252,8 @@ pub(crate) const WRITES: &[(&str, usize)] = &[
     ("agent/src/host/target.rs", 2),
     ("agent/src/identity/accept.rs", 1),
     ("agent/src/identity/installed.rs", 1),
-    ("agent/src/identity/key.rs", 2),
+    // `key seal` and `key unseal`: the agent's own tests walk them (TP-3).
+    ("agent/src/identity/key.rs", 3),
     ("agent/src/identity/mod.rs", 3),
     ("agent/src/identity/rekey.rs", 2),
     ("agent/src/identity/starts.rs", 2),

@@ -19,6 +19,7 @@ use lucia_agent::host::root::Root;
 use lucia_agent::host::state::{StateDir, StateFile};
 use lucia_agent::identity::installed::InstalledFacts;
 use lucia_agent::identity::key;
+use lucia_agent::identity::key_file::KeyFile;
 use lucia_proto::base::ids::TaskId;
 use lucia_proto::base::names::Hostname;
 use lucia_proto::pki::key::PrivateKey;
@@ -112,7 +113,7 @@ impl MixedFleet {
         put("etc/hostname", &format!("{hostname}\n"));
         put("etc/machine-id", "0123456789abcdef0123456789abcdef\n");
         let mut state = StateDir::lock(&Root::at(self.jail.root()), "story").unwrap();
-        key::store_first(&mut state, node_key).unwrap();
+        key::store_first(&mut state, &KeyFile::plain(node_key).unwrap()).unwrap();
         // The baseline creates this file with the first roster.
         state.remove(StateFile::Orders).unwrap();
         let facts = InstalledFacts {

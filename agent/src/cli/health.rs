@@ -11,12 +11,14 @@ use lucia_proto::base::ids::BootId;
 use lucia_proto::base::limits::HEARTBEAT_INTERVAL;
 use lucia_proto::base::text::{format_duration, pluralize};
 use lucia_proto::base::time::UnixTime;
+use lucia_proto::node::agent::KeyStorage;
 use lucia_proto::node::heartbeat::DirectoryState;
 use serde::Serialize;
 
 use super::obstacle::StartObstacle;
+use crate::host::disk::DiskFault;
 use crate::host::run::{DaemonRun, RunExit};
-use crate::host::status::{AgentPhase, AgentStatus, CallRefusal, NameMismatch, RefusalReason};
+use crate::host::status::{AgentPhase, AgentStatus, CallRefusal, NameMismatch, RefusalReason, UNSEAL};
 
 /// A node whose last accepted heartbeat is older than this has missed three.
 const HEARTBEAT_OVERDUE: Duration = HEARTBEAT_INTERVAL.saturating_mul(3);
@@ -41,6 +43,8 @@ pub(super) struct HealthInput<'a> {
     /// The subcommand that has locked the state directory, if any.
     pub(super) lock_owner: Option<&'a str>,
     pub(super) obstacle: Option<StartObstacle>,
+    pub(super) disk_fault: Option<DiskFault>,
+    pub(super) key_storage: Option<KeyStorage>,
     pub(super) boot: Option<&'a BootId>,
     pub(super) since_boot: Duration,
     /// The time by this machine's clock.
@@ -55,6 +59,8 @@ pub(super) enum Cause {
     Removed,
     /// An owner decided that another machine, or no machine, continues as this node.
     Stopped,
+    /// The agent cannot save its state, which may also be why it is not running.
+    Disk,
     /// No run has written a status.
     NeverStarted,
     /// Not a node yet: discovery, approval, installation, or a new key.
@@ -62,6 +68,8 @@ pub(super) enum Cause {
     NotRunning,
     /// The daemon is running, but one or more earlier runs exited early.
     Restarting,
+    /// The TPM does not unseal the key, so no call can be signed.
+    SealedKey,
     /// Calls fail because this machine's clock is wrong.
     Clock,
     /// The certificate has expired. No heartbeats are sent, so what matters is whatever blocks the renewal.
@@ -126,6 +134,7 @@ pub(super) fn relevant_refusals(status: &AgentStatus, certificate_expired: bool)
 fn refusal_cause(refusal: &CallRefusal, certificate_expired: bool) -> Cause {
     match (refusal.reason, refusal.call.as_str()) {
         (Some(RefusalReason::Clock), _) => Cause::Clock,
+        (_, UNSEAL) => Cause::SealedKey,
         (_, "renew") if certificate_expired => Cause::CertificateEnded,
         (_, "renew") => Cause::Renewal,
         (_, "enroll") => Cause::Enrollment,
@@ -179,8 +188,11 @@ impl<'a> HealthInput<'a> {
             CertificateEnded, ClockSkew, Directory, Frozen, NeverStarted, NotRunning, Onboarding, Removed, Restarting,
             Silent, Stopped, Waiting, WorkerTime,
         };
-        let Some(status) = self.status else { return vec![if self.is_running() { Waiting } else { NeverStarted }] };
-        let mut all = Vec::new();
+        let mut all = Vec::from_iter(self.disk_fault.map(|_| Cause::Disk));
+        let Some(status) = self.status else {
+            all.push(if self.is_running() { Waiting } else { NeverStarted });
+            return all;
+        };
         if !self.is_running() {
             all.push(match status.doing {
                 AgentPhase::Removed => Removed,
@@ -262,9 +274,17 @@ impl<'a> HealthInput<'a> {
                 "The agent has not run on this machine yet".to_owned(),
                 hint("run `lucia-node-agent join` to join a fleet, or `systemctl start lucia-node-agent` on a node"),
             ),
+            Cause::Disk => self.disk_fault.map_or_else(Default::default, |fault| {
+                let (what, fix) = fault.description_and_hint();
+                (format!("The disk that holds /var/lib/lucia/agent {what}, so the agent cannot save its state or take orders"), hint(fix))
+            }),
             Cause::NotRunning => self.not_running_message_and_hint(),
             Cause::Restarting => self.restarting_message_and_hint(),
             Cause::Clock => (self.describe_clock_failure(counts()), hint(CLOCK_HINT)),
+            Cause::SealedKey => counts().map_or_else(Default::default, |last| {
+                let effect = "The node sends no heartbeat, and its SSH keys keep working. The agent retries every minute";
+                (format!("Cannot unseal the node's key: {}. {effect}", last.what.trim_end_matches('.')), Some(last.hint.clone()))
+            }),
             Cause::CertificateEnded => self.expired_message_and_hint(status, counts()),
             Cause::Enrollment | Cause::Heartbeat | Cause::Renewal | Cause::Blocked => {
                 counts().map_or_else(Default::default, |last| (self.describe_refusal(last), Some(last.hint.clone())))

@@ -5,10 +5,13 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use lucia_daemon::exit::Exit;
+use lucia_proto::node::agent::KeyStorage;
 
 use super::installer::{self, block_on, require_root};
+use super::key_options::TpmOption;
 use crate::host::root::Root;
 use crate::host::state::StateDir;
+use crate::identity::key;
 use crate::identity::system_marker::is_installed_system;
 use crate::install::Installation;
 use crate::join::trust::FleetAddress;
@@ -20,7 +23,8 @@ Example, in a live system:
 
 COMMAND runs only while the approved disk may be erased. It gets LUCIA_DISK
 (such as /dev/sda), LUCIA_HOSTNAME and LUCIA_TARGET, and must leave the new
-system mounted at LUCIA_TARGET.";
+system mounted at LUCIA_TARGET. With --tpm it also gets LUCIA_TPM=1, and must
+install the package tpm2-tools there.";
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
@@ -33,6 +37,8 @@ pub(super) struct InstallArguments {
     /// The node's policy file [default: one owner may sign any kind of order]
     #[arg(long, value_name = "FILE")]
     policy: Option<PathBuf>,
+    #[command(flatten)]
+    tpm: TpmOption,
     /// The program that installs Debian, and its arguments
     #[arg(last = true, required = true)]
     command: Vec<OsString>,
@@ -40,7 +46,7 @@ pub(super) struct InstallArguments {
 
 pub(super) fn run(
     root: &Root,
-    InstallArguments { fleet, root: target, policy, command }: &InstallArguments,
+    InstallArguments { fleet, root: target, policy, tpm, command }: &InstallArguments,
 ) -> Result<(), Exit> {
     require_root("install")?;
     let (program, arguments) = command.split_first().ok_or_else(|| Exit::usage("name a command after --"))?;
@@ -53,11 +59,12 @@ pub(super) fn run(
     if !is_live_system(&String::from_utf8_lossy(&mounts)) || state.as_ref().map_or(Ok(false), is_installed_system)? {
         return Err(Exit::failed("this is an installed system. Boot a live system, or run `lucia-node-agent join`"));
     }
+    tpm.check(root)?;
     block_on(fleet.fetch_and_pin_root(root))??;
     let has_grant = state.as_ref().map_or(Ok(None), Installation::read)?.is_some();
     // A retry reuses the first approval while it is still valid.
     if !has_grant || installer::run_wait_install(root, false, None).is_err() {
-        installer::run_discover(root, false, Duration::MAX)?;
+        installer::run_discover(root, tpm.storage(), false, Duration::MAX)?;
         installer::run_wait_install(root, false, None)?;
     }
     let (hostname, disk) = installer::authorize_disk_erase(root)?;
@@ -67,6 +74,9 @@ pub(super) fn run(
     )]
     let mut child = std::process::Command::new(program);
     child.args(arguments).env("LUCIA_DISK", disk.as_str()).env("LUCIA_HOSTNAME", hostname.as_str());
+    if key::read_storage(root) == Some(KeyStorage::Tpm) {
+        child.env("LUCIA_TPM", "1");
+    }
     let failure = match child.env("LUCIA_TARGET", target).status() {
         Ok(status) if status.success() => return installer::stage_agent_on_target(root, target, policy.as_deref()),
         Ok(status) => status.to_string(),

@@ -12,6 +12,7 @@ use lucia_daemon::random;
 use lucia_proto::base::code::Code;
 use lucia_proto::base::names::Hostname;
 use lucia_proto::base::time::Clock;
+use lucia_proto::node::agent::KeyStorage;
 use lucia_proto::node::inventory::DevicePath;
 use lucia_proto::pki::key::PrivateKey;
 use serde_json::json;
@@ -29,7 +30,7 @@ use crate::host::state::StateDir;
 use crate::host::status::{self, AgentPhase, AgentStatus, CallRefusal, StatusFile};
 use crate::host::target::{InstallTarget, TARGET_FILE_MAX, TargetError};
 use crate::host::{error_chain, read_bytes};
-use crate::identity::{key, rekey, system_marker};
+use crate::identity::{key, rekey, system_marker, tpm};
 use crate::install::discover::{announce_machine as discover_once, render_verification_box};
 use crate::install::stage::{self, StageInputs};
 use crate::install::wait::{WaitError, wait_for_grant as wait};
@@ -48,16 +49,20 @@ pub(super) struct InstallerSession {
 }
 
 impl InstallerSession {
-    pub(super) fn open(root: &Root, subcommand: &str, create_key_if_missing: bool) -> Result<Self, Exit> {
+    /// With `new_key`, creates a missing key and stores it that way.
+    pub(super) fn open(root: &Root, subcommand: &str, new_key: Option<KeyStorage>) -> Result<Self, Exit> {
         disable_core_dumps_and_ptrace()?;
         let trust = TrustConfig::load(root).map_err(Failure::into_config_exit)?;
         let mut state = StateDir::lock(root, subcommand)?;
-        if create_key_if_missing && status::was_identity_removed(&state) {
+        if new_key.is_some() && status::was_identity_removed(&state) {
             // An older agent removed the identity without writing this marker, and the next status will erase the only
             // evidence.
             system_marker::mark_installed(&state)?;
         }
-        let key = if create_key_if_missing { key::load_or_generate(&mut state) } else { key::load(&state) };
+        let key = match new_key {
+            Some(storage) => key::load_or_generate(&mut state, storage),
+            None => key::load(&state),
+        };
         let key = Arc::new(key?);
         let clock: Arc<dyn Clock> = Arc::new(SystemClock);
         let tls = tls::client_config(&trust.root).map_err(Failure::into_config_exit)?;
@@ -110,8 +115,8 @@ fn call_error_to_exit(error: &CallError) -> Exit {
     Exit::failed(format!("{}; {}", error_chain(error), hint::for_error(error)))
 }
 
-pub(super) fn run_discover(root: &Root, json: bool, timeout: Duration) -> Result<(), Exit> {
-    let mut session = InstallerSession::open(root, "discover", true)?;
+pub(super) fn run_discover(root: &Root, storage: KeyStorage, json: bool, timeout: Duration) -> Result<(), Exit> {
+    let mut session = InstallerSession::open(root, "discover", Some(storage))?;
     let inventory = inventory::gather(root)?;
     let mut running = system_marker::is_installed_system(&session.state)?;
     let fingerprint = session.key.public().fingerprint();
@@ -166,7 +171,7 @@ pub(super) fn run_discover(root: &Root, json: bool, timeout: Duration) -> Result
 }
 
 pub(super) fn run_wait_install(root: &Root, json: bool, timeout: Option<Duration>) -> Result<(), Exit> {
-    let mut session = InstallerSession::open(root, "wait-install", false)?;
+    let mut session = InstallerSession::open(root, "wait-install", None)?;
     let boot = session.boot_id()?;
     session.write_status(AgentPhase::AwaitingApproval);
     let code = session.key.public().fingerprint().verification_code();
@@ -212,7 +217,7 @@ pub(super) fn run_wait_install(root: &Root, json: bool, timeout: Option<Duration
 
 /// Returns the approved name and the disk that may be erased now.
 pub(super) fn authorize_disk_erase(root: &Root) -> Result<(Hostname, DevicePath), Exit> {
-    let mut session = InstallerSession::open(root, "installation-guard", false)?;
+    let mut session = InstallerSession::open(root, "installation-guard", None)?;
     let boot = session.boot_id()?;
     let installation = Installation::read(&session.state)?;
     let inventory = inventory::gather(root)?;
@@ -228,18 +233,21 @@ pub(super) fn authorize_disk_erase(root: &Root) -> Result<(Hostname, DevicePath)
 }
 
 pub(super) fn stage_agent_on_target(root: &Root, target: &Path, policy_file: Option<&Path>) -> Result<(), Exit> {
+    if key::read_storage(root) == Some(KeyStorage::Tpm) {
+        tpm::check_target(root.path(), target)?;
+    }
     let target = InstallTarget::open(target).map_err(|error| match &error {
         TargetError::Root { .. } => Exit::usage(error_chain(&error)),
         _ => Exit::from(error),
     })?;
     let policy = load_policy_text(root, policy_file)?;
-    let mut session = InstallerSession::open(root, "stage-managed", false)?;
+    let mut session = InstallerSession::open(root, "stage-managed", None)?;
     let boot = session.boot_id()?;
     let grant = stage::grant_for_boot(&session.state, &boot)?;
     let program = read_own_binary(root)?;
     stage::install_policy(&target, policy.as_deref())?;
-    let InstallerSession { client, trust, key, .. } = &mut session;
-    let staged = StageInputs { trust, key, boot: &boot, program: &program };
+    let InstallerSession { client, trust, state, .. } = &mut session;
+    let staged = StageInputs { trust, key: &key::read(state)?, boot: &boot, program: &program };
     let facts = block_on(stage::stage_and_report(client, &target, &grant, staged))??;
     session.write_status(AgentPhase::Staged);
     print(&format!("{} is staged as node {}; reboot into it", facts.hostname, facts.node_id));
@@ -264,7 +272,7 @@ pub(super) fn load_policy_text(root: &Root, file: Option<&Path>) -> Result<Optio
 
 /// `rekey --finish`: the equivalent of `stage-managed` for an existing system with a new key.
 pub(super) fn finish_rekey(root: &Root) -> Result<(), Exit> {
-    let mut session = InstallerSession::open(root, "rekey", false)?;
+    let mut session = InstallerSession::open(root, "rekey", None)?;
     let boot = session.boot_id()?;
     let grant = stage::grant_for_boot(&session.state, &boot)?;
     let found = boot::hostname(root)?;

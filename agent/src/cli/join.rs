@@ -5,10 +5,12 @@ use std::time::Duration;
 
 use lucia_daemon::exit::Exit;
 use lucia_daemon::failure::Failure;
+use lucia_proto::node::agent::KeyStorage;
 use lucia_proto::node::heartbeat::DirectoryState;
 use nix::sys::signal::{SigSet, Signal};
 
 use super::installer::{InstallerSession, block_on, require_root, with_refusal};
+use super::key_options::{TpmOption, require_key_survives_restart};
 use super::show::print;
 use crate::client::tls;
 use crate::directory::change::{ChangeContext, ChangeError, needs_drop_in};
@@ -20,6 +22,7 @@ use crate::host::root::{AGENT_ENABLED, Root};
 use crate::host::state::{StateDir, StateFile};
 use crate::host::status::{self, AgentPhase, AgentStatus, StatusFile};
 use crate::identity::installed::InstalledFacts;
+use crate::identity::key;
 use crate::join::admission::{JoinProgress, JoinRun};
 use crate::join::leave;
 use crate::join::plan::{JoinChoices, JoinPlan};
@@ -52,18 +55,22 @@ pub(super) struct JoinArguments {
     fleet: FleetAddress,
     #[command(flatten)]
     choices: JoinChoices,
+    #[command(flatten)]
+    tpm: TpmOption,
     /// Give up if the machine is not admitted in this time [default: keep waiting]
     #[arg(long, value_name = "SECONDS")]
     timeout: Option<u32>,
 }
 
-pub(super) fn run(root: &Root, JoinArguments { fleet, choices, timeout }: &JoinArguments) -> Result<(), Exit> {
+pub(super) fn run(root: &Root, JoinArguments { fleet, choices, tpm, timeout }: &JoinArguments) -> Result<(), Exit> {
     require_root("join")?;
     let is_leaving = remove_identity::is_in_progress(root);
     let former = read_installed_facts(root)?.filter(|_| !is_leaving);
     let plan = JoinPlan::new(root, choices, former.as_ref())?;
     try_unit_sandbox().map_err(|error| Exit::failed(format!("{error}; {SANDBOX_HINT}. Then join again")))?;
     check_policy_and_sshd(root, &plan, choices)?;
+    tpm.check(root)?;
+    require_key_survives_restart(root)?;
     block_on(fleet.fetch_and_pin_root(root))??;
 
     // The daemon locks the state directory. Stopping it also shows early whether systemd responds.
@@ -73,8 +80,12 @@ pub(super) fn run(root: &Root, JoinArguments { fleet, choices, timeout }: &JoinA
     if is_leaving {
         block_on(leave::wipe_fleet_data(root, &StateDir::lock(root, "join")?, &Systemd))??;
     }
-    let admitted =
-        wait_for_admission(root, &plan, timeout.map_or(Duration::MAX, |secs| Duration::from_secs(secs.into())));
+    let admitted = wait_for_admission(
+        root,
+        &plan,
+        tpm.storage(),
+        timeout.map_or(Duration::MAX, |secs| Duration::from_secs(secs.into())),
+    );
     // Start it even after a failure, so that an existing node keeps running. Without installed.json the unit does
     // nothing.
     let started = control_service(ServiceAction::StartAgent);
@@ -118,8 +129,13 @@ pub(super) fn control_service(action: ServiceAction) -> Result<(), Exit> {
     block_on(Systemd.control_service(action))?.map_err(|error| Exit::failed(format!("{}. {hint}", error_chain(&error))))
 }
 
-fn wait_for_admission(root: &Root, plan: &JoinPlan, time_limit: Duration) -> Result<InstalledFacts, Exit> {
-    let mut session = InstallerSession::open(root, "join", true)?;
+fn wait_for_admission(
+    root: &Root,
+    plan: &JoinPlan,
+    storage: KeyStorage,
+    time_limit: Duration,
+) -> Result<InstalledFacts, Exit> {
+    let mut session = InstallerSession::open(root, "join", Some(storage))?;
     let is_new = !session.state.exists(StateFile::Certificate)?;
     if is_new {
         let fingerprint = session.key.public().fingerprint();
@@ -202,6 +218,9 @@ fn print_summary(root: &Root, facts: &InstalledFacts, status: &AgentStatus, choi
         (false, _, true) => "Directory: not used, because this machine has its own sssd configuration.",
         (false, _, false) => "Directory: not used (see --directory).",
     });
+    if let Some(storage) = key::read_storage(root) {
+        print(&format!("Key: {storage}."));
+    }
     let accounts: Vec<_> = policy::read(root).local_accounts.iter().map(ToString::to_string).collect();
     let accounts = if accounts.is_empty() { "none (see --ssh-account)".to_owned() } else { accounts.join(", ") };
     print(&format!("Local accounts that owners may give SSH keys: {accounts}."));

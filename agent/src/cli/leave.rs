@@ -7,6 +7,7 @@ use nix::unistd::{Uid, User};
 
 use super::installer::{InstallerSession, block_on, require_root};
 use super::join::{control_service, defer_interrupts};
+use super::key_options::require_key_survives_restart;
 use super::show::print;
 use crate::directory::files::{self, ConfigFile, ExistingFile};
 use crate::host::etc::EtcDir;
@@ -43,18 +44,22 @@ pub(super) fn run(root: &Root, skip_confirmation: bool, force: bool) -> Result<(
     if let Some(verb) = lock_owner.as_ref().filter(|verb| *verb != "managed-run") {
         return Err(Exit::failed(format!("`lucia-node-agent {verb}` is still running. Stop it first")));
     }
+    let suggest_force = |Exit { message, .. }| {
+        Exit::failed(format!("{message}. Nothing was removed. To leave without telling the controller, add --force"))
+    };
+    if !force && !is_under_way {
+        require_key_survives_restart(root).map_err(suggest_force)?;
+    }
     defer_interrupts()?;
     // With no daemon to stop, leaving must work even if systemd does not respond.
     let was_running = lock_owner.is_some();
     control_service(ServiceAction::StopAgent).or_else(|error| if was_running { Err(error) } else { Ok(()) })?;
     let announced = match if is_under_way { Ok(false) } else { announce_leave_if_managed(root) } {
-        Err(Exit { message, .. }) if !force => {
+        Err(exit) if !force => {
             if was_running {
                 control_service(ServiceAction::StartAgent)?;
             }
-            return Err(Exit::failed(format!(
-                "{message}. Nothing was removed. To leave without telling the controller, add --force"
-            )));
+            return Err(suggest_force(exit));
         }
         announced => announced.unwrap_or(false),
     };
@@ -77,7 +82,7 @@ pub(super) fn require_typed_confirmation(expected: &str, input: &mut impl std::i
 }
 
 fn announce_leave_if_managed(root: &Root) -> Result<bool, Exit> {
-    let mut session = InstallerSession::open(root, "leave", false)?;
+    let mut session = InstallerSession::open(root, "leave", None)?;
     Ok(block_on(leave::announce_leave_if_managed(&mut session.client, &session.state))??)
 }
 

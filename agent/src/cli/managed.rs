@@ -23,9 +23,11 @@ use crate::host::root::Root;
 use crate::host::run::{DaemonRun, RunExit};
 use crate::host::state::StateDir;
 use crate::host::status::{self, AgentPhase, AgentStatus, StatusFile};
+use crate::identity::tpm::Tpm;
 use crate::identity::{Identity, key};
 use crate::managed::shared::DaemonState;
 use crate::managed::start::{self, StartFacts, StartRefusal};
+use crate::managed::unseal::unseal_when_possible;
 use crate::managed::usage::Sampler;
 use crate::managed::{self, Daemon, ExitReason};
 use crate::orders::clone_decision::shutdown_message;
@@ -137,9 +139,9 @@ fn run_daemon(root: &Root, start_uptime_secs: u64) -> Result<(), Exit> {
     let state = StateDir::lock(root, "managed-run")?;
     require_not_stopped_by_owner(root, &state)?;
     let trust = TrustConfig::load(root).map_err(Failure::into_config_exit)?;
-    let key = Arc::new(key::load(&state)?);
+    let key_file = key::read(&state)?;
     let node = installed.facts();
-    let fingerprint = key.public().fingerprint();
+    let fingerprint = key_file.public().fingerprint();
     if fingerprint.node_id() != node.node_id {
         return Err(Exit::failed(format!(
             "the key in {} is not the installed key (node {}); restore it from a backup or reinstall. If you ran \
@@ -149,7 +151,6 @@ fn run_daemon(root: &Root, start_uptime_secs: u64) -> Result<(), Exit> {
         )));
     }
     let tls = tls::client_config(&trust.root).map_err(Failure::into_config_exit)?;
-    let identity = Identity::open(&state, &key, &node.hostname, &node.task_id, trust.root.clone())?;
     let status = AgentStatus {
         node_id: Some(node.node_id.clone()),
         verification_code: Some(fingerprint.verification_code()),
@@ -160,19 +161,24 @@ fn run_daemon(root: &Root, start_uptime_secs: u64) -> Result<(), Exit> {
     let seed = u64::from_be_bytes(*random::bytes()?);
     let notify = Notifier::from_environment();
     let shared = Arc::new(DaemonState::new(state, StatusFile::new(root), status, Arc::new(SystemClock), notify));
-    let daemon = Daemon {
-        shared: Arc::clone(&shared),
-        key,
-        identity,
-        transport: TlsTransport::factory(&trust.config, &tls).map_err(Failure::into_config_exit)?,
-        runner: Systemd,
-        directory: Ldaps::new(&tls),
-        root: root.clone(),
-        root_file: trust.config.root_file.clone(),
-        sampler: Sampler::new(root),
-        seed,
-    };
+    let transport = TlsTransport::factory(&trust.config, &tls).map_err(Failure::into_config_exit)?;
     tracing::info!("starting as node {} ({})", node.node_id, node.hostname);
+    let run = async {
+        let key = Arc::new(unseal_when_possible(&key_file, &Tpm, &shared).await);
+        let daemon = Daemon {
+            shared: Arc::clone(&shared),
+            identity: Identity::open(&shared.state, &key, &node.hostname, &node.task_id, trust.root.clone())?,
+            key,
+            transport,
+            runner: Systemd,
+            directory: Ldaps::new(&tls),
+            root: root.clone(),
+            root_file: trust.config.root_file.clone(),
+            sampler: Sampler::new(root),
+            seed,
+        };
+        Ok::<_, Exit>(managed::run_loops_until_exit(&installed, daemon).await)
+    };
 
     build_runtime()?.block_on(async {
         let signals = (signal(SignalKind::terminate()), signal(SignalKind::interrupt()));
@@ -180,7 +186,7 @@ fn run_daemon(root: &Root, start_uptime_secs: u64) -> Result<(), Exit> {
             return Err(Exit::failed("cannot listen for SIGTERM"));
         };
         tokio::select! {
-            ended = managed::run_loops_until_exit(&installed, daemon) => return Err(match ended {
+            ended = Box::pin(run) => return Err(match ended? {
                 ExitReason::LoopFailed(why) => Exit::failed(format!("{why}; the service will restart")),
                 ended @ ExitReason::Stopped(_) => Exit::new(STOPPED, ended.to_string()),
                 ended @ ExitReason::Removed => Exit::new(REMOVED, ended.to_string()),

@@ -5,6 +5,8 @@ mod install;
 mod installer;
 mod job;
 mod join;
+mod key;
+mod key_options;
 mod leave;
 mod managed;
 mod obstacle;
@@ -64,7 +66,7 @@ Exit codes:
   30  not approved in time
   31  rejected
   32  cannot be installed in its current state
-  rekey (41 also for leave):
+  rekey (40 also for key, 41 also for leave):
   40  the daemon or another command is running
   41  not confirmed
   42  no key to replace";
@@ -109,6 +111,8 @@ enum Verb {
         /// Keep retrying this long while the discovery window is closed or the controller is unreachable
         #[arg(long, value_name = "SECONDS", default_value_t = 0)]
         timeout: u64,
+        #[command(flatten)]
+        tpm: key_options::TpmOption,
     },
     /// Show the agent's state and recent problems; exit 1 unless it is healthy
     Status {
@@ -153,8 +157,16 @@ enum Verb {
         #[arg(long)]
         yes: bool,
         /// Switch the installed system to the new key, after `wait-install`
-        #[arg(long, conflicts_with = "yes")]
+        #[arg(long, conflicts_with_all = ["yes", "tpm"])]
         finish: bool,
+        #[command(flatten)]
+        tpm: key_options::TpmOption,
+    },
+    /// Seal this machine's key with its TPM, or undo that
+    #[command(after_help = key::EXAMPLES)]
+    Key {
+        #[command(subcommand)]
+        verb: key::KeyVerb,
     },
     /// End the trial of a new agent
     #[command(after_help = releases::EXAMPLES)]
@@ -238,7 +250,10 @@ fn run(verb: Verb, root: &Root) -> Result<(), Exit> {
         Verb::Inspect { json } => show::print_inventory(root, json),
         Verb::Status { json } => show::print_status(root, json),
         Verb::Why { json } => show::print_diagnosis(root, json),
-        Verb::Discover { json, timeout } => installer::run_discover(root, json, Duration::from_secs(timeout)),
+        Verb::Discover { json, timeout, tpm } => {
+            tpm.check(root)?;
+            installer::run_discover(root, tpm.storage(), json, Duration::from_secs(timeout))
+        }
         Verb::WaitInstall { timeout, json } => {
             installer::run_wait_install(root, json, timeout.map(Duration::from_secs))
         }
@@ -248,7 +263,8 @@ fn run(verb: Verb, root: &Root) -> Result<(), Exit> {
         }
         Verb::Policy { verb } => policy::run(root, verb),
         Verb::Rekey { finish: true, .. } => installer::finish_rekey(root),
-        Verb::Rekey { yes, .. } => rekey::run(root, yes),
+        Verb::Rekey { yes, tpm, .. } => rekey::run(root, yes, tpm.storage()),
+        Verb::Key { verb } => key::run(root, verb),
         Verb::Release { verb } => releases::run(root, verb),
         Verb::Adopt { package } => releases::adopt_package_release(root, &package),
         Verb::DescribeRelease { package_version } => releases::print_own_release_json(root, &package_version),

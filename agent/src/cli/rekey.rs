@@ -4,28 +4,33 @@ use lucia_daemon::exit::Exit;
 use lucia_daemon::process::disable_core_dumps_and_ptrace;
 use lucia_durable::DirError;
 use lucia_proto::base::ids::NodeId;
+use lucia_proto::node::agent::KeyStorage;
 
+use super::key_options::{lock_state, require_no_trial};
 use super::leave::{require_terminal, require_typed_confirmation, warn_about_lost_access};
 use crate::host::error_chain;
 use crate::host::root::Root;
 use crate::host::state::{StateDir, StateError};
 use crate::host::status::{AgentPhase, AgentStatus, StatusFile};
-use crate::identity::key::KeyError;
+use crate::identity::key::{self, KeyError};
 use crate::identity::rekey::{self, PreviousKey, Rekeyed};
+use crate::identity::tpm::Tpm;
 use crate::orders::remove_identity::replace_identity;
 
-/// Another agent subcommand is running.
-const IN_USE: u8 = 40;
 /// There is no key to replace.
 const NO_KEY: u8 = 42;
 
-pub(super) fn run(root: &Root, skip_confirmation: bool) -> Result<(), Exit> {
+pub(super) fn run(root: &Root, skip_confirmation: bool, storage: KeyStorage) -> Result<(), Exit> {
     disable_core_dumps_and_ptrace()?;
-    let done = replace_key(root, |former| {
+    let was_sealed = key::read_storage(root) == Some(KeyStorage::Tpm);
+    let done = replace_key(root, storage, |former| {
         if !skip_confirmation {
             require_terminal()?;
         }
         warn_about_lost_access(root);
+        if was_sealed && storage == KeyStorage::File {
+            eprintln!("WARNING: the old key is sealed with the TPM, and the new one will not be unless you add --tpm.");
+        }
         if skip_confirmation { Ok(()) } else { confirm_on_terminal(former) }
     })?;
     let Rekeyed { former, backup: aside, fingerprint } = done;
@@ -41,7 +46,7 @@ pub(super) fn run(root: &Root, skip_confirmation: bool) -> Result<(), Exit> {
     let of = former.map_or_else(String::new, |former| format!(" (it belonged to node {former})"));
     let [first, second] = fingerprint.display_rows();
     let text = format!(
-        "{old_key_note}{of}.\nThis machine has a new key. Fingerprint:\n  {first}\n  {second}\nNext: lucia-node-agent join\n\
+        "{old_key_note}{of}.\nThis machine has a new key, {storage}. Fingerprint:\n  {first}\n  {second}\nNext: lucia-node-agent join\n\
          If this machine is a copy of a node that stays, add --name with a new name."
     );
     super::show::print(&text);
@@ -49,23 +54,25 @@ pub(super) fn run(root: &Root, skip_confirmation: bool) -> Result<(), Exit> {
 }
 
 /// Replaces the key after calling `confirm` with the old identity. The caller prints the messages.
-fn replace_key(root: &Root, confirm: impl FnOnce(&PreviousKey) -> Result<(), Exit>) -> Result<Rekeyed, Exit> {
+fn replace_key(
+    root: &Root,
+    storage: KeyStorage,
+    confirm: impl FnOnce(&PreviousKey) -> Result<(), Exit>,
+) -> Result<Rekeyed, Exit> {
     if let Err(StateError::Dir(error @ DirError::Missing { .. })) = StateDir::open(root) {
         return Err(Exit::new(NO_KEY, format!("there is no key to replace: {}", error_chain(&error))));
     }
     require_no_trial(root)?;
-    let mut state = StateDir::lock(root, "rekey").map_err(|error| match &error {
-        StateError::InUse(_) => Exit::from_error(IN_USE, &error),
-        _ => Exit::from(error),
-    })?;
+    let mut state = lock_state(root, "rekey")?;
     let former = rekey::find_key_to_replace(&state).map_err(|error| match &error {
         KeyError::Removed | KeyError::None => Exit::from_error(NO_KEY, &error),
         _ => Exit::from(error),
     })?;
+    let new = key::generate(storage, &Tpm)?;
     confirm(&former)?;
     // An update may have got that far during the prompt.
     require_no_trial(root)?;
-    let done = replace_identity(root, &mut state)?;
+    let done = replace_identity(root, &mut state, &new)?;
     let status = AgentStatus {
         doing: AgentPhase::Rekeyed,
         node_id: Some(done.fingerprint.node_id()),
@@ -74,18 +81,6 @@ fn replace_key(root: &Root, confirm: impl FnOnce(&PreviousKey) -> Result<(), Exi
     };
     StatusFile::new(root).write(&state, &status);
     Ok(done)
-}
-
-/// The watcher would start the agent again, with a key that has not joined.
-fn require_no_trial(root: &Root) -> Result<(), Exit> {
-    if crate::release::has_watcher_link(root) {
-        return Err(Exit::new(
-            IN_USE,
-            "a new agent is on trial, or its update was interrupted. End that with `lucia-node-agent release rollback`, then run \
-             `systemctl stop lucia-node-agent` and this command again",
-        ));
-    }
-    Ok(())
 }
 
 fn confirm_on_terminal(previous: &PreviousKey) -> Result<(), Exit> {
@@ -111,6 +106,7 @@ fn confirmation_word(previous: &PreviousKey) -> &str {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::cli::key_options::IN_USE;
     use crate::cli::leave::NOT_CONFIRMED;
     use crate::host::scratch::Scratch;
     use crate::host::state::StateFile;
@@ -122,30 +118,30 @@ mod tests {
         let scratch = Scratch::new();
         let root = scratch.root();
         let code = |answer: Result<Rekeyed, Exit>| answer.map(drop).map_err(|exit| exit.code);
-        assert_eq!(code(replace_key(&root, |_| Ok(()))), Err(NO_KEY));
+        assert_eq!(code(replace_key(&root, KeyStorage::File, |_| Ok(()))), Err(NO_KEY));
         assert!(!root.state().exists(), "nothing was made");
         let mut state = StateDir::lock(&root, "managed-run").unwrap();
-        assert_eq!(code(replace_key(&root, |_| unreachable!())), Err(IN_USE));
-        let former = key::load_or_generate(&mut state).unwrap().public().fingerprint().node_id();
+        assert_eq!(code(replace_key(&root, KeyStorage::File, |_| unreachable!())), Err(IN_USE));
+        let former = key::load_or_generate(&mut state, KeyStorage::File).unwrap().public().fingerprint().node_id();
         let before = state.read(StateFile::Key).unwrap();
-        assert_eq!(code(replace_key(&root, |_| Ok(()))), Err(IN_USE));
+        assert_eq!(code(replace_key(&root, KeyStorage::File, |_| Ok(()))), Err(IN_USE));
         drop(state);
         scratch.put("usr/lib/lucia/updates.json", "");
         let watcher = root.join("usr/lib/lucia/watcher");
         std::os::unix::fs::symlink("former", &watcher).unwrap();
-        assert_eq!(code(replace_key(&root, |_| unreachable!())), Err(IN_USE));
+        assert_eq!(code(replace_key(&root, KeyStorage::File, |_| unreachable!())), Err(IN_USE));
         std::fs::remove_file(&watcher).unwrap();
         let begin_trial_during_prompt = |_: &PreviousKey| Ok(std::os::unix::fs::symlink("former", &watcher)?);
-        assert_eq!(code(replace_key(&root, begin_trial_during_prompt)), Err(IN_USE));
+        assert_eq!(code(replace_key(&root, KeyStorage::File, begin_trial_during_prompt)), Err(IN_USE));
         std::fs::remove_file(&watcher).unwrap();
         for typed in ["", "yes\n", "0123456789abcdef0123456789abcdef\n"] {
-            let answer = replace_key(&root, |former| {
+            let answer = replace_key(&root, KeyStorage::File, |former| {
                 require_typed_confirmation(confirmation_word(former), &mut typed.as_bytes())
             });
             assert_eq!(code(answer), Err(NOT_CONFIRMED), "{typed:?}");
         }
         assert_eq!(StateDir::open(&root).unwrap().read(StateFile::Key).unwrap(), before);
-        let done = replace_key(&root, |previous| {
+        let done = replace_key(&root, KeyStorage::File, |previous| {
             assert_eq!(previous.node_id.as_ref(), Some(&former));
             require_typed_confirmation(confirmation_word(previous), &mut format!("{former}\n").as_bytes())
         });
@@ -162,7 +158,7 @@ mod tests {
         let mut state = StateDir::lock(&root, "test").unwrap();
         let refusal_message = |state: StateDir| {
             drop(state);
-            let refused = replace_key(&root, |_| unreachable!()).unwrap_err();
+            let refused = replace_key(&root, KeyStorage::File, |_| unreachable!()).unwrap_err();
             assert_eq!(refused.code, NO_KEY);
             assert!(matches!(StateDir::open(&root).unwrap().read(StateFile::Key), Ok(None)), "no key was made");
             refused.message
@@ -182,7 +178,7 @@ mod tests {
         state = StateDir::lock(&root, "test").unwrap();
         state.replace(StateFile::Installed, b"{}").unwrap();
         drop(state);
-        let done = replace_key(&root, |former| {
+        let done = replace_key(&root, KeyStorage::File, |former| {
             assert!(former.is_lost() && former.node_id.is_none());
             require_typed_confirmation(confirmation_word(former), &mut "rekey\n".as_bytes())
         });

@@ -110,7 +110,7 @@ fn read_settings_and_state(root: &Root) -> Result<(), Failure> {
     TlsTransport::new(&trust.config, &tls::client_config(&trust.root)?)?;
     let state = StateDir::open(root)?;
     InstalledFacts::read(&state)?.ok_or_else(|| Failure::new("installed.json is missing"))?;
-    key::load(&state)?;
+    key::read(&state)?;
     if matches!(OrderRecord::load(&state), LoadedRecord::Broken) {
         return Err(Failure::new("cannot read orders.json"));
     }
@@ -145,7 +145,7 @@ pub(super) fn adopt_package_release(root: &Root, package: &Path) -> Result<(), E
     Ok(())
 }
 
-fn last_heartbeat_by_local_clock(root: &Root) -> Option<UnixTime> {
+pub(super) fn last_heartbeat_by_local_clock(root: &Root) -> Option<UnixTime> {
     let status = status::read(root).ok()??;
     let behind = status.clock_offset_seconds.unwrap_or_default().checked_neg()?;
     status.last_heartbeat?.secs().checked_add_signed(behind).map(UnixTime::from_secs)

@@ -7,6 +7,7 @@ use lucia_daemon::clock::SystemClock;
 use lucia_daemon::exit::Exit;
 use lucia_proto::base::text::{escape, format_duration, pluralize};
 use lucia_proto::base::time::Clock as _;
+use lucia_proto::node::agent::KeyStorage;
 use lucia_proto::node::heartbeat::{DirectoryReport, DirectoryState};
 use lucia_proto::node::inventory::HardwareInventory;
 use lucia_proto::owners::policy::Rule;
@@ -14,9 +15,11 @@ use lucia_proto::owners::policy::Rule;
 use super::health::{self, Cause, Health, HealthInput};
 use super::obstacle::StartObstacle;
 use crate::host::boot::{self};
+use crate::host::disk::DiskFault;
 use crate::host::root::Root;
 use crate::host::state::StateDir;
 use crate::host::status::{self, AgentStatus, NameMismatch, OwnersStatus, RecentOrder};
+use crate::identity::key;
 use crate::inventory;
 use crate::managed::keys::UNORDERED_HINT;
 use crate::release::history::{History, Trial, TrialOutcome};
@@ -39,6 +42,8 @@ struct StatusJson<'a> {
     health: &'a Health,
     #[serde(rename = "lastUpdate", skip_serializing_if = "Option::is_none")]
     last_update: Option<&'a Trial>,
+    #[serde(rename = "keyStorage", skip_serializing_if = "Option::is_none")]
+    key_storage: Option<KeyStorage>,
 }
 
 /// Prints the status, and exits with 1 unless the agent is healthy.
@@ -59,6 +64,8 @@ fn print_and_check_health(
         from_this_boot,
         lock_owner: lock_owner.as_deref(),
         obstacle: StartObstacle::find(root),
+        disk_fault: DiskFault::probe(&root.state()),
+        key_storage: key::read_storage(root),
         boot: boot.as_ref(),
         since_boot: SystemClock.since_boot(),
         now: SystemClock.now(),
@@ -67,7 +74,7 @@ fn print_and_check_health(
     let history = History::read_or_empty(root);
     let last_update = history.trials.last();
     if json {
-        print_json(&StatusJson { status: input.status, health: &health, last_update })?;
+        print_json(&StatusJson { status: input.status, health: &health, last_update, key_storage: input.key_storage })?;
     } else {
         // It comes first, because a release on trial explains the problems below it.
         if let Some(trial) = last_update.filter(|trial| shows_update(trial)) {
@@ -116,6 +123,7 @@ fn format_status_table(input: &HealthInput<'_>, health: &Health) -> String {
         ("state", Some(status.summary())),
         ("node", optional_text(status.node_id.as_ref())),
         ("code", optional_text(status.verification_code.as_ref())),
+        ("key", optional_text(input.key_storage.as_ref())),
         ("hostname", optional_text(status.hostname.as_ref())),
         ("name", status.other_name.as_ref().map(NameMismatch::describe)),
         ("controller", status.controller.clone()),

@@ -78,6 +78,8 @@ pub(crate) enum FakeReply {
     OtherJson(u16),
     /// The call was processed, but the response is lost.
     Lost,
+    /// Like `Lost`, because the node's virtual machine is paused for this long: only the controller's clock moves.
+    LostInPause(Duration),
     /// The controller is unreachable.
     Down,
 }
@@ -240,6 +242,10 @@ impl Transport for FakeController {
             },
             FakeReply::OtherJson(status) => inner.respond(status, r#"{"error":"denied"}"#.into(), true, now),
             FakeReply::Lost => return Err(down()),
+            FakeReply::LostInPause(pause) => {
+                inner.begun -= pause;
+                return Err(down());
+            }
             FakeReply::Down => {
                 // The request never arrived, so its challenge is still valid.
                 if let Some((id, Some(nonce))) = used {

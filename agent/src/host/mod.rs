@@ -3,6 +3,7 @@
 pub mod boot;
 pub mod build;
 pub mod command;
+pub mod disk;
 pub mod etc;
 pub mod interface;
 pub(crate) mod mounts;

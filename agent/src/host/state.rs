@@ -48,8 +48,8 @@ macro_rules! state_files {
 }
 
 state_files! {
-    /// The private key.
-    Key: "node.key", 1024;
+    /// The private key, plain or sealed.
+    Key: "node.key", 8192;
     /// The CSR for this hostname.
     Csr: "node.csr", 8192;
     /// The node's certificate and the issuing CA.
@@ -86,7 +86,7 @@ impl StateFile {
     pub const fn newest_format(self) -> u64 {
         match self {
             Self::Orders => 4,
-            Self::Installed => 2,
+            Self::Key | Self::Installed => 2,
             _ => 1,
         }
     }

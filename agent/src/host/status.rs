@@ -56,8 +56,11 @@ pub enum AgentPhase {
     Removed,
 }
 
+/// The `call` of the refusal that says why the key cannot be unsealed.
+pub const UNSEAL: &str = "unseal";
+
 /// Explains a frozen identity and who can resolve it.
-pub const FROZEN: &str = "this node is frozen: another machine is using its identity. It keeps working but gets no new orders other than revocations. \
+pub const FROZEN: &str = "this node is frozen: another machine is using its identity, or this one was restored from a snapshot or backup. It keeps working but gets no new orders other than revocations. \
      Compare the instance in `lucia-node-agent status` here with `luciactl nodes show`, then run `luciactl nodes clone \
      keep` or `luciactl nodes clone split`. If an owner has already kept another \
      instance, stop the agent, give a copy its own /etc/machine-id, run `lucia-node-agent rekey`, and join again, with --name NEW unless this machine replaces that one";

@@ -9,11 +9,13 @@ mod disk;
 pub mod enroll;
 pub mod installed;
 pub mod key;
+pub mod key_file;
 pub mod rekey;
 mod rename;
 pub mod renew;
 pub mod starts;
 pub mod system_marker;
+pub mod tpm;
 
 use std::sync::Arc;
 

@@ -5,15 +5,16 @@
 //! mark this as an installed system, back up the old key, remove what was issued to it, then write the new key.
 
 use lucia_daemon::failure::Failure;
-use lucia_daemon::random;
 use lucia_durable::crash_point;
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::ids::NodeId;
+use lucia_proto::node::agent::KeyStorage;
 use lucia_proto::pki::key::{Fingerprint, PrivateKey};
 use thiserror::Error;
 
 use super::installed::InstalledFacts;
 use super::key::{self, KeyError};
+use super::key_file::KeyFile;
 use super::system_marker;
 use crate::host::boot::MachineId;
 use crate::host::state::{StateDir, StateError, StateFile};
@@ -59,8 +60,13 @@ pub struct Rekeyed {
 }
 
 /// Returns the backup name for an old key. It includes the node id, so that backups never overwrite each other.
-fn key_backup_name(previous_id: &NodeId) -> String {
-    format!("former-{previous_id}.key")
+fn key_backup_name(file: &KeyFile) -> String {
+    let id = file.public().fingerprint().node_id();
+    match file.storage() {
+        KeyStorage::File => format!("former-{id}.key"),
+        // Each sealing of one key gives other bytes.
+        KeyStorage::Tpm => format!("former-{id}-sealed-{:.8}.key", Digest::of(file.as_bytes()).to_string()),
+    }
 }
 
 /// The key being replaced, intact or not.
@@ -85,28 +91,27 @@ impl PreviousKey {
 /// # Errors
 /// [`KeyError::Removed`] or [`KeyError::None`] if there is nothing to replace; [`KeyError::State`].
 pub fn find_key_to_replace(state: &StateDir) -> Result<PreviousKey, KeyError> {
-    let node_id = match key::load(state) {
-        Ok(key) => Some(key.public().fingerprint().node_id()),
+    let file = match key::read(state) {
+        Ok(file) => Some(file),
         Err(KeyError::Lost { .. } | KeyError::Damaged { .. }) => None,
         Err(error) => return Err(error),
     };
     let bytes = state.read(StateFile::Key)?.map(zeroize::Zeroizing::new);
     let key = bytes.map(|bytes| {
         // The id of a damaged key is unknown.
-        let name = node_id.as_ref().map_or_else(|| format!("damaged-{}.key", Digest::of(&bytes)), key_backup_name);
+        let name = file.as_ref().map_or_else(|| format!("damaged-{}.key", Digest::of(&bytes)), key_backup_name);
         (name, bytes)
     });
     let installed = || InstalledFacts::read(state).ok().flatten().map(|facts| facts.node_id);
-    Ok(PreviousKey { node_id: node_id.or_else(installed), key })
+    Ok(PreviousKey { node_id: file.map(|file| file.public().fingerprint().node_id()).or_else(installed), key })
 }
 
-/// Generates a new key. The caller has obtained confirmation and locked the state directory, so no daemon is running.
+/// Switches to a new key. The caller has obtained confirmation and locked the state directory, so no daemon is running.
 ///
 /// # Errors
 /// [`Failure`]; a retry resumes where this attempt stopped.
-pub fn rekey(state: &mut StateDir) -> Result<Rekeyed, Failure> {
+pub fn rekey(state: &mut StateDir, key: &KeyFile) -> Result<Rekeyed, Failure> {
     let PreviousKey { node_id, key: former } = find_key_to_replace(state)?;
-    let key = random::key()?;
     // This command implies an installed, running system, whatever other state was lost.
     system_marker::mark_installed(state)?;
     if let Some((name, bytes)) = &former {
@@ -118,7 +123,7 @@ pub fn rekey(state: &mut StateDir) -> Result<Rekeyed, Failure> {
     }
     state.remove_jobs()?;
     crash_point!("agent/identity-cleared", state.path())?;
-    key::replace(state, &key)?;
+    key::replace(state, key)?;
     let aside = former.map(|(name, _)| name);
     Ok(Rekeyed { former: node_id, backup: aside, fingerprint: key.public().fingerprint() })
 }
@@ -173,12 +178,16 @@ mod tests {
     fn node() -> (Scratch, StateDir) {
         let scratch = Scratch::new();
         let mut state = StateDir::lock(&scratch.root(), "test").unwrap();
-        key::load_or_generate(&mut state).unwrap();
+        key::load_or_generate(&mut state, KeyStorage::File).unwrap();
         for file in KEY_BOUND_FILES {
             state.replace(file, b"{}").unwrap();
         }
         state.replace(StateFile::Bundle, b"{}").unwrap();
         (scratch, state)
+    }
+
+    fn new_key() -> KeyFile {
+        key::generate(KeyStorage::File, &crate::identity::tpm::Tpm).unwrap()
     }
 
     fn id(state: &StateDir) -> NodeId {
@@ -191,7 +200,7 @@ mod tests {
         let (scratch, mut state) = node();
         let old = state.read(StateFile::Key).unwrap().unwrap();
         let former = id(&state);
-        let done = rekey(&mut state).unwrap();
+        let done = rekey(&mut state, &new_key()).unwrap();
         assert_eq!((done.former.as_ref(), done.fingerprint.node_id()), (Some(&former), id(&state)));
         assert_ne!(former, id(&state));
         assert_eq!(std::fs::read(scratch.root().state().join(done.backup.as_ref().unwrap())).unwrap(), old);
@@ -201,7 +210,7 @@ mod tests {
             assert_eq!(state.read(file).unwrap(), empty, "{file:?}");
         }
         assert!(state.exists(StateFile::Bundle).unwrap());
-        let again = rekey(&mut state).unwrap();
+        let again = rekey(&mut state, &new_key()).unwrap();
         assert_ne!(again.backup, done.backup, "no former key takes another's place");
     }
 
@@ -212,16 +221,16 @@ mod tests {
             let (scratch, mut state) = node();
             let former = id(&state);
             let plan = crash_point::crash_at(&scratch.root().state(), nth);
-            let _ = rekey(&mut state);
+            let _ = rekey(&mut state, &new_key());
             let crashed = plan.crashed().is_some();
             drop((plan, state));
             let mut state = StateDir::lock(&scratch.root(), "test").unwrap();
-            let backed_up = scratch.root().state().join(key_backup_name(&former)).exists();
+            let backed_up = scratch.root().state().join(format!("former-{former}.key")).exists();
             assert!(backed_up || id(&state) == former, "step {nth}");
             if id(&state) == former {
-                rekey(&mut state).unwrap();
+                rekey(&mut state, &new_key()).unwrap();
             }
-            assert!(scratch.root().state().join(key_backup_name(&former)).exists(), "step {nth}");
+            assert!(scratch.root().state().join(format!("former-{former}.key")).exists(), "step {nth}");
             assert!(!state.exists(StateFile::Certificate).unwrap(), "step {nth}");
             if !crashed {
                 assert!(nth > 5, "only {nth} steps were tried");
@@ -241,14 +250,14 @@ mod tests {
                 if let Some(bytes) = damaged {
                     state.replace(StateFile::Key, bytes).unwrap();
                 }
-                assert!(key::load_or_generate(&mut state).is_err(), "never by itself");
+                assert!(key::load_or_generate(&mut state, KeyStorage::File).is_err(), "never by itself");
                 let plan = crash_point::crash_at(&scratch.root().state(), nth);
-                let _ = rekey(&mut state);
+                let _ = rekey(&mut state, &new_key());
                 let crashed = plan.crashed().is_some();
                 drop((plan, state));
                 let mut state = StateDir::lock(&scratch.root(), "test").unwrap();
                 if !key::load(&state).is_ok_and(|key| key.public().fingerprint().node_id() != before) {
-                    rekey(&mut state).unwrap();
+                    rekey(&mut state, &new_key()).unwrap();
                 }
                 assert_ne!(id(&state), before, "step {nth}");
                 assert!(system_marker::is_installed_system(&state).unwrap(), "step {nth}");
@@ -321,7 +330,7 @@ mod tests {
         };
         left.write(&state).unwrap();
         assert!(matches!(installed_facts_after_rekey(&state, &key, &second, &machine), Err(RekeyError::NotRekeyed)));
-        rekey(&mut state).unwrap();
+        rekey(&mut state, &new_key()).unwrap();
         let key = key::load(&state).unwrap();
         let facts = installed_facts_after_rekey(&state, &key, &second, &machine).unwrap();
         assert_eq!((&facts.node_id, &facts.task_id), (&id(&state), &second.task_id));

@@ -39,7 +39,7 @@ struct OpenedIdentity {
 fn open(root: &HostRoot, ca: &TestCa) -> Result<OpenedIdentity, String> {
     let text = |error: &dyn std::error::Error| error_chain(error);
     let mut state = StateDir::lock(root, "test").map_err(|e| text(&e))?;
-    let key = key::load_or_generate(&mut state).map_err(|e| text(&e))?;
+    let key = key::load_or_generate(&mut state, lucia_proto::node::agent::KeyStorage::File).map_err(|e| text(&e))?;
     let node = node_of(&key);
     let identity = Identity::open(&state, &key, &node.hostname, &node.task_id, ca.root()).map_err(|e| text(&*e))?;
     Ok(OpenedIdentity { state, identity, node })

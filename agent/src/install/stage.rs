@@ -10,7 +10,6 @@ use lucia_proto::calls::Endpoint;
 use lucia_proto::node::first_contact::{Accepted, Grant};
 use lucia_proto::node::phase::MachinePhase;
 use lucia_proto::node::report::{Progress, Purpose};
-use lucia_proto::pki::key::PrivateKey;
 use thiserror::Error;
 
 use super::{Installation, fetch_machine_state};
@@ -23,6 +22,7 @@ use crate::host::state::StateDir;
 use crate::host::target::InstallTarget;
 use crate::identity::installed::InstalledFacts;
 use crate::identity::key;
+use crate::identity::key_file::KeyFile;
 use crate::owners::policy;
 use crate::release::{self, store};
 use crate::systemd::program::{AGENT_UNIT, WATCHER_UNIT};
@@ -74,7 +74,7 @@ pub struct StageInputs<'a> {
     /// The settings and root certificate.
     pub trust: &'a TrustConfig,
     /// This machine's key.
-    pub key: &'a PrivateKey,
+    pub key: &'a KeyFile,
     /// The installer's boot.
     pub boot: &'a BootId,
     /// The agent's executable.
@@ -215,7 +215,7 @@ pub fn write_agent_files(
 
     let mut state = StateDir::lock_dir(target.ensure_private_dir("var/lib/lucia/agent")?, "stage-managed")
         .or_failed(STATE_WRITE_FAILED)?;
-    match key::load_if_present(&state).or_failed(STATE_WRITE_FAILED)? {
+    match key::read_if_present(&state).or_failed(STATE_WRITE_FAILED)? {
         None => key::store_first(&mut state, inputs.key).or_failed(STATE_WRITE_FAILED)?,
         Some(found) if found.public() == inputs.key.public() => {
             state.record_key_written().or_failed(STATE_WRITE_FAILED)?

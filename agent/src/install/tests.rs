@@ -26,6 +26,7 @@ use crate::client::retry::Backoff;
 use crate::host::scratch::Scratch;
 use crate::host::state::StateFile;
 use crate::host::target::{InstallTarget, TargetError};
+use crate::identity::key_file::KeyFile;
 use crate::install::wait::WaitError;
 use crate::owners::policy;
 
@@ -307,7 +308,7 @@ fn stage_into(dir: &Path) -> Result<crate::identity::installed::InstalledFacts, 
     stage::write_agent_files(
         &target,
         &grant(),
-        StageInputs { trust: &trust, key: &node.key, boot: &boot, program: b"the agent" },
+        StageInputs { trust: &trust, key: &KeyFile::plain(&node.key).unwrap(), boot: &boot, program: b"the agent" },
     )
 }
 
@@ -321,7 +322,8 @@ fn proxy_and_its_ca_are_staged() {
     trust.config.proxy.as_mut().unwrap().ca.as_mut().unwrap().pem = "the CA".to_owned();
     let dir = scratch.root().path().to_owned();
     let target = InstallTarget::open(&dir).unwrap();
-    let staged = StageInputs { trust: &trust, key: &node.key, boot: &boot, program: b"the agent" };
+    let staged =
+        StageInputs { trust: &trust, key: &KeyFile::plain(&node.key).unwrap(), boot: &boot, program: b"the agent" };
     stage::write_agent_files(&target, &grant(), staged).unwrap();
     let files = snapshot_tree(&dir);
     assert_eq!(files["etc/lucia/proxy-ca.pem"], (0o644, b"the CA".to_vec()));
@@ -396,7 +398,8 @@ fn staging_writes_every_file_and_is_idempotent() {
     // A disk with another node's key is not taken over.
     let other = TestNode::new(8);
     let (trust, boot) = (trust(), boot());
-    let staged = StageInputs { trust: &trust, key: &other.key, boot: &boot, program: b"the agent" };
+    let staged =
+        StageInputs { trust: &trust, key: &KeyFile::plain(&other.key).unwrap(), boot: &boot, program: b"the agent" };
     let refused = stage::write_agent_files(&InstallTarget::open(&dir).unwrap(), &grant(), staged);
     assert!(matches!(refused, Err(StageError::OtherKey)), "{refused:?}");
 }
@@ -521,7 +524,8 @@ async fn staging_reports_start_end_and_failure() {
             }),
         );
         let (trust, node, boot) = (trust(), node(), boot());
-        let staged = StageInputs { trust: &trust, key: &node.key, boot: &boot, program: b"the agent" };
+        let staged =
+            StageInputs { trust: &trust, key: &KeyFile::plain(&node.key).unwrap(), boot: &boot, program: b"the agent" };
         let mut client = fake.client(&TestClock::at(start()));
         let target = InstallTarget::open(dir).unwrap();
         stage::stage_and_report(&mut client, &target, &grant(), staged).await.map(|_| ())

@@ -18,6 +18,7 @@ use lucia_proto::base::names::Hostname;
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::calls::Endpoint;
 use lucia_proto::node::agent;
+use lucia_proto::node::agent::KeyStorage;
 use lucia_proto::node::agent_update::PACKAGE_VERSION;
 use lucia_proto::node::heartbeat::{DirectoryReport, Heartbeat, HeartbeatFields, Runtime};
 use lucia_proto::node::queries::QueryKind;
@@ -52,6 +53,9 @@ use crate::runtime::nvidia::GpuUsage;
 /// Longest wait for another loop, so that this one is still seen to be alive.
 const WAIT_MAX: Duration = Duration::from_secs(60);
 
+/// A smaller jump of the controller's time is noise.
+const PAUSE_MIN: Duration = Duration::from_secs(60);
+
 /// Delay before checking for readings again.
 const NO_READINGS: Duration = Duration::from_secs(5);
 
@@ -77,6 +81,7 @@ pub struct HeartbeatContent<'a> {
     /// The usage of the GPUs that the readings cannot cover.
     pub nvidia_usage: GpuUsage,
     pub extensions: Extensions,
+    pub key_storage: KeyStorage,
 }
 
 /// Builds the heartbeat for one reading.
@@ -89,7 +94,17 @@ pub fn build_heartbeat(
     readings: &Readings,
     content: HeartbeatContent<'_>,
 ) -> Result<Heartbeat, OutOfBounds> {
-    let HeartbeatContent { details, starts, directory, orders, release, runtime, nvidia_usage, extensions } = content;
+    let HeartbeatContent {
+        details,
+        starts,
+        directory,
+        orders,
+        release,
+        runtime,
+        nvidia_usage,
+        extensions,
+        key_storage,
+    } = content;
     let gpus = nvidia_usage.max(GpuUsage { percent: readings.gpu_percent, celsius: readings.gpu_temperature_celsius });
     Heartbeat::try_from(HeartbeatFields {
         node_id: node_id.clone(),
@@ -111,7 +126,7 @@ pub fn build_heartbeat(
         cpu_temperature_celsius: readings.cpu_temperature_celsius,
         gpu_percent: gpus.percent,
         gpu_temperature_celsius: gpus.celsius,
-        features: agent::supported_features(),
+        features: key_storage.add_to(agent::supported_features()),
         start_id: starts.map(|starts| starts.start_id().clone()),
         former_starts: starts.map_or_else(Vec::new, |starts| starts.former_starts().to_vec()),
         chain: starts.and_then(StartHistory::chain_digest),
@@ -134,6 +149,8 @@ pub struct HeartbeatLoop<'a, T> {
     details: bool,
     /// The status report of which the last reply wanted a page, and that page's offset.
     wanted_page: Option<(Digest, usize)>,
+    /// When this machine booted, if its uptime is counted back from the controller's time.
+    booted_at: Option<UnixTime>,
 }
 
 /// Why a turn's heartbeat was not sent or not accepted.
@@ -154,7 +171,7 @@ impl<'a, T: Transport> HeartbeatLoop<'a, T> {
         shared: &'a DaemonState,
         inbox: &'a RefCell<OrderInbox>,
     ) -> Self {
-        Self { client, backoff, shared, inbox, starts: None, details: false, wanted_page: None }
+        Self { client, backoff, shared, inbox, starts: None, details: false, wanted_page: None, booted_at: None }
     }
 
     /// Runs one turn and returns the delay until the next.
@@ -289,6 +306,14 @@ impl<'a, T: Transport> HeartbeatLoop<'a, T> {
         };
         let since_boot = self.shared.clock.since_boot();
         let mut inbox = self.inbox.borrow_mut();
+        // A paused virtual machine's uptime stands still, and so does its worker time. New orders would seem to be from the future.
+        let booted_at = self.shared.server.now(self.shared.clock.as_ref()).map(|now| now.minus(since_boot));
+        if std::mem::replace(&mut self.booted_at, booted_at)
+            .zip(booted_at)
+            .is_some_and(|(old, new)| new.since(old) > PAUSE_MIN)
+        {
+            inbox.refresh_worker_time();
+        }
         // Without random bytes the worker time is not requested, so no order is accepted, but the heartbeat is still
         // sent.
         let drawn = inbox.needs_nonce(since_boot).then(random::bytes).transpose();
@@ -348,6 +373,7 @@ impl<'a, T: Transport> HeartbeatLoop<'a, T> {
             runtime: self.shared.runtime.borrow().clone(),
             nvidia_usage: *self.shared.nvidia_usage.borrow(),
             extensions,
+            key_storage: *self.shared.key_storage.borrow(),
         };
         let report = build_heartbeat(self.client.node_id(), hostname, &readings, content);
         let unsent = |error: &OutOfBounds| tracing::warn!("cannot send this machine's metrics: {error}");

@@ -35,6 +35,7 @@ pub mod shared;
 mod stacks;
 pub mod start;
 mod trial;
+pub mod unseal;
 mod updates;
 pub mod usage;
 

@@ -11,6 +11,7 @@ use lucia_proto::base::ids::StartId;
 use lucia_proto::base::limits::STACKS_PER_NODE_MAX;
 use lucia_proto::base::names::Hostname;
 use lucia_proto::base::time::{Clock, UnixTime};
+use lucia_proto::node::agent::KeyStorage;
 use lucia_proto::node::agent_update::LastUpdate;
 use lucia_proto::node::heartbeat::{DirectoryReport, Runtime};
 use lucia_proto::node::queries::QueryAnswer;
@@ -89,6 +90,8 @@ pub struct DaemonState {
     pub server: Arc<ServerClock>,
     /// The certificate loop's latest certificate, valid or expired.
     pub certificate: watch::Sender<Option<Arc<Certificate>>>,
+    /// How the key is stored.
+    pub key_storage: watch::Sender<KeyStorage>,
     /// The usage loop's latest readings.
     pub readings: watch::Sender<Option<Readings>>,
     /// The result of the last check of the container runtime.
@@ -143,6 +146,7 @@ impl DaemonState {
             clock,
             server: Arc::new(ServerClock::new()),
             certificate: watch::Sender::new(None),
+            key_storage: watch::Sender::new(KeyStorage::File),
             readings: watch::Sender::new(None),
             runtime: watch::Sender::new(None),
             installing_runtime: watch::Sender::new(false),

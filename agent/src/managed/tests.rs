@@ -22,6 +22,7 @@ use crate::host::scratch::Scratch;
 use crate::host::state::StateDir;
 use crate::host::status::{CallRefusal, RefusalReason, StatusFile};
 use crate::identity::installed::InstalledFacts;
+use crate::identity::key_file::KeyFile;
 use crate::systemd::fake::FakeRunner;
 
 const HOUR: u64 = 3600;
@@ -62,7 +63,7 @@ impl DaemonFixture {
         // Disable the status copy in /run: here it is on a real disk, which would slow down hours of heartbeats.
         world.scratch.put("run/lucia/agent", "");
         let mut state = StateDir::lock(&world.root(), "test").unwrap();
-        crate::identity::key::store_first(&mut state, &world.node.key).unwrap();
+        crate::identity::key::store_first(&mut state, &KeyFile::plain(&world.node.key).unwrap()).unwrap();
         world
     }
 

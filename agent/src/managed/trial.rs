@@ -99,8 +99,15 @@ impl<R: Runner + JobRunner> TrialLoop<'_, R> {
     }
 
     fn key_created_at(&self) -> Option<UnixTime> {
-        let key = std::fs::metadata(self.root.state().join(StateFile::Key.as_str())).ok()?;
-        key.mtime().try_into().ok().map(UnixTime::from_secs)
+        // Sealing rewrites the key's file, but not the request that was made with it.
+        let modified = |file: StateFile| Some(std::fs::metadata(self.root.state().join(file.as_str())).ok()?.mtime());
+        [StateFile::Key, StateFile::Csr]
+            .into_iter()
+            .filter_map(modified)
+            .min()?
+            .try_into()
+            .ok()
+            .map(UnixTime::from_secs)
     }
 
     async fn update_report(&self, trial: &Trial, before: Option<TrialReport>) -> TrialReport {

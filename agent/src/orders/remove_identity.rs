@@ -24,6 +24,7 @@ use crate::host::etc::EtcDir;
 use crate::host::root::Root;
 use crate::host::state::{StateDir, StateFile};
 use crate::host::write_error::tolerate_write_error;
+use crate::identity::key_file::KeyFile;
 use crate::identity::rekey::{self, Rekeyed};
 use crate::identity::system_marker;
 use crate::keys::OrderedKeys;
@@ -164,10 +165,10 @@ fn is_dir_empty(dir: &Path) -> bool {
 ///
 /// # Errors
 /// [`Failure`]; a retry resumes where this attempt stopped.
-pub fn replace_identity(root: &Root, state: &mut StateDir) -> Result<Rekeyed, Failure> {
+pub fn replace_identity(root: &Root, state: &mut StateDir, key: &KeyFile) -> Result<Rekeyed, Failure> {
     // First, because no owner can revoke them once the old node is gone.
     remove_ssh_key_files(root)?;
-    rekey::rekey(state)
+    rekey::rekey(state, key)
 }
 
 /// Removes the fleet's SSH keys.

@@ -171,6 +171,11 @@ impl OrderInbox {
         self.freshness.is_request_due(since_boot)
     }
 
+    /// Asks for the worker time again with the next heartbeat.
+    pub fn refresh_worker_time(&mut self) {
+        self.freshness.request_refresh();
+    }
+
     /// Builds the orders part of the next heartbeat. `nonce` holds fresh bytes if the report needs them.
     #[must_use]
     pub fn build_report(&mut self, nonce: Option<&[u8; 32]>, since_boot: Duration) -> OrdersReport {

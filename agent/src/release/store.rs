@@ -135,7 +135,8 @@ impl ReleaseStore {
     }
 
     /// Returns the release to fall back on. One that had no trial has proved itself with a heartbeat since.
-    fn last_confirmed(&self, last_heartbeat: Option<UnixTime>) -> Option<Manifest> {
+    #[must_use]
+    pub fn last_confirmed(&self, last_heartbeat: Option<UnixTime>) -> Option<Manifest> {
         let current = self.linked(CURRENT);
         let its_trial = |trial: &&Trial| current.as_ref().is_some_and(|current| current.id == trial.release.id);
         let is_unproven = self.history.trials.iter().rfind(its_trial).is_some_and(|trial| match trial.outcome() {

@@ -19,7 +19,7 @@ use lucia_proto::node::services::{LISTED_MAX, UnitList, UnitState};
 use lucia_proto::orders::{OrderKind, ServiceName};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use tokio::io::AsyncReadExt as _;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::unix::pipe;
 use tokio::time::timeout;
 use zbus::export::futures_core::Stream as _;
@@ -207,6 +207,18 @@ impl Systemd {
         .await
     }
 
+    /// Runs a program with `input` on its standard input. That is a pipe, so no property of the unit shows it.
+    ///
+    /// # Errors
+    /// If it could not be run, or `input` does not fit into a pipe.
+    pub async fn run_with_input(program: &Program, input: &[u8]) -> Result<ProgramOutput, Failure> {
+        let (run, (mut sender, receiver)) = (program.invocation(), pipe::pipe()?);
+        timeout(DRAIN_LIMIT, sender.write_all(input)).await.map_err(|_| timeout_error(run.label, DRAIN_LIMIT))??;
+        drop(sender);
+        let stdin = ("StandardInputFileDescriptor", Value::from(Fd::from(receiver.into_blocking_fd()?)));
+        run_within_limit(&run, vec![stdin]).await
+    }
+
     /// Begins a reboot.
     ///
     /// # Errors
@@ -299,11 +311,7 @@ impl Runner for Systemd {
     }
 
     async fn run(&self, program: &Program) -> Result<ProgramOutput, UnitError> {
-        let run = program.invocation();
-        let limit = run.limit.saturating_add(GRACE);
-        Ok(timeout(limit, run_transient_unit(&run, Properties::new()))
-            .await
-            .map_err(|_| timeout_error(run.label, limit))??)
+        Ok(run_within_limit(&program.invocation(), Properties::new()).await?)
     }
 
     async fn read_output_head(&self, program: &Program) -> Result<Vec<u8>, Failure> {
@@ -349,6 +357,11 @@ impl Runner for Systemd {
 
 fn timeout_error(action: &'static str, limit: Duration) -> Failure {
     Failure::new(format!("{action} timed out after {} s", limit.as_secs()))
+}
+
+async fn run_within_limit(invocation: &Invocation, more: Properties) -> Result<ProgramOutput, Failure> {
+    let limit = invocation.limit.saturating_add(GRACE);
+    timeout(limit, run_transient_unit(invocation, more)).await.map_err(|_| timeout_error(invocation.label, limit))?
 }
 
 async fn run_transient_unit(invocation: &Invocation, more: Properties) -> Result<ProgramOutput, Failure> {

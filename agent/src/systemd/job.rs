@@ -20,7 +20,7 @@ pub(super) type Properties = Vec<(&'static str, Value<'static>)>;
 pub enum Sandbox {
     /// Read the system and talk to its services.
     ReadOnly,
-    /// Like [`Sandbox::ReadOnly`], with the devices that nvidia-smi opens and a thread per processor for Docker's client.
+    /// Like [`Sandbox::ReadOnly`], with devices for nvidia-smi and the TPM, and a thread per processor for Docker's client.
     RuntimeCheck,
     /// Like [`Sandbox::ReadOnly`], and change the agent's releases.
     AgentUpdate,
@@ -52,6 +52,8 @@ impl Sandbox {
                 ("PrivateDevices", (self != Self::RuntimeCheck).into()),
                 ("TasksMax", if self == Self::RuntimeCheck { 512_u64 } else { 16 }.into()),
                 ("MemoryMax", (256_u64 << 20).into()),
+                // Some of these have the node's unsealed key in memory.
+                ("MemorySwapMax", 0_u64.into()),
             ],
             Self::PackageManager => {
                 vec![("UMask", 0o022_u32.into()), ("CPUWeight", 20_u64.into()), ("IOWeight", 20_u64.into())]

@@ -69,6 +69,12 @@ pub enum Program {
     StartContainer(ContainerName),
     /// Asks NVIDIA's driver about its GPUs.
     QueryNvidia(NvidiaQuery),
+    /// Encrypts its input with the TPM.
+    SealKey,
+    /// Like [`Program::SealKey`], bound to PCR 22. Only a dynamic launch, as by tboot, can change that one.
+    SealKeyToUnusedPcr,
+    /// Decrypts its input with the TPM.
+    UnsealKey,
 }
 
 /// What `nvidia-smi` prints.
@@ -159,7 +165,16 @@ impl Program {
             writable: None,
             sandbox: Sandbox::ReadOnly,
         };
+        let creds = |word, arguments: &str| Invocation {
+            path: "/usr/bin/systemd-creds".into(),
+            arguments: format!("{arguments} --name=lucia-node-key - -").split(' ').map(str::to_owned).collect(),
+            sandbox: Sandbox::RuntimeCheck,
+            ..getent(word, &[])
+        };
         match self {
+            Self::SealKey => creds("seal-key", "encrypt --with-key=tpm2 --tpm2-pcrs="),
+            Self::SealKeyToUnusedPcr => creds("seal-key", "encrypt --with-key=tpm2 --tpm2-pcrs=22"),
+            Self::UnsealKey => creds("unseal-key", "decrypt"),
             Self::CheckSshd => Invocation { output_max: 4096, ..sshd("sshd-check", "-t") },
             Self::ClearSssdCache => Invocation {
                 label: "sssd-clear",
@@ -328,6 +343,12 @@ mod tests {
         let names: Vec<AccountName> = ["alice", "bob.b"].map(|name| name.parse().unwrap()).to_vec();
         for (program, line) in [
             (Program::CheckSshd, "/usr/sbin/sshd -t -f /etc/ssh/sshd_config"),
+            (Program::SealKey, "/usr/bin/systemd-creds encrypt --with-key=tpm2 --tpm2-pcrs= --name=lucia-node-key - -"),
+            (
+                Program::SealKeyToUnusedPcr,
+                "/usr/bin/systemd-creds encrypt --with-key=tpm2 --tpm2-pcrs=22 --name=lucia-node-key - -",
+            ),
+            (Program::UnsealKey, "/usr/bin/systemd-creds decrypt --name=lucia-node-key - -"),
             (Program::ShowSshd, "/usr/sbin/sshd -T -f /etc/ssh/sshd_config"),
             (Program::ShowSshdFor(names[0].clone()), "/usr/sbin/sshd -T -f /etc/ssh/sshd_config -C user=alice"),
             (Program::ListGroups(names[0].clone()), "/usr/bin/id --groups --name --zero -- alice"),

@@ -253,6 +253,7 @@ impl<'a> ServerPage<'a> {
                 "Last agent update",
                 self.agent.and_then(|agent| Some(agent.last_update.as_ref()?.summary(self.frame.now))),
             ),
+            ("Key", view.key_storage.map(|storage| format!("Reported as {storage}"))),
             ("Directory", directory.or_else(|| self.node.last_seen_at.map(|_| "Not used".to_owned()))),
             ("Docker", runtime.or_else(|| self.node.last_seen_at.map(|_| "Not reported".to_owned()))),
             ("Orders", Some(self.why.orders.to_string())),

@@ -17,6 +17,7 @@ use lucia_proto::base::limits::{MESSAGE_MAX, WINDOW_MAX};
 use lucia_proto::base::names::{AccountName, DiskId, Hostname};
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::files::journal::{CloneDecisionRow, FrozenRow, Instance, NameChange};
+use lucia_proto::node::agent::KeyStorage;
 use lucia_proto::node::heartbeat::{DirectoryReport, DirectoryState, Gpu, Updates};
 use lucia_proto::node::inventory::HardwareInventory;
 use lucia_proto::node::liveness::Liveness;
@@ -405,6 +406,8 @@ pub struct NodeView {
     /// Whether it has a Docker engine.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_engine: bool,
+    /// How it stores its key, at the last heartbeat. This is the node's own report, not attestation.
+    pub key_storage: Option<KeyStorage>,
     /// Its DNS and DHCP records, while the connector is running.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub records: Vec<NodeRecord>,

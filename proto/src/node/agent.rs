@@ -5,6 +5,8 @@
 //! what an agent has declared: an order only if its kind is among the features, and a member of a reply's `extensions`
 //! only if [`EXTENSIONS`] is.
 
+use serde::{Deserialize, Serialize};
+
 use crate::base::bounded::Text;
 use crate::base::extensions::Extensions;
 use crate::node::feature::{FeatureName, Features};
@@ -19,6 +21,8 @@ use crate::owners::policy::{OrderPolicy, Rule};
 pub const EXTENSIONS: &str = "extensions";
 /// The feature of an agent that checks its container runtime, so that a heartbeat without `runtime` means no Docker.
 pub const RUNTIME_CHECK: &str = "runtime-check";
+/// The feature of an agent whose key is sealed with a TPM. This is the node's own word, not attestation.
+const SEALED_KEY: &str = "sealed-key";
 /// The kinds supported by an agent that predates features in heartbeats.
 pub const LEGACY_KINDS: [OrderKind; 3] = [OrderKind::SshKey, OrderKind::CloneDecision, OrderKind::RemoveIdentity];
 
@@ -49,6 +53,42 @@ const RULES: [(&str, Rule); 2] = [("policy.allow", Rule::Allow), ("policy.two-ow
 
 /// The version of an agent, as Cargo writes it.
 pub type AgentVersion = Text<1, 64>;
+
+/// How a node stores its private key.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "test-support", derive(schemars::JsonSchema))]
+#[serde(rename_all = "lowercase")]
+pub enum KeyStorage {
+    /// In a file that only root can read.
+    #[default]
+    File,
+    /// In a file that only the machine's TPM can decrypt.
+    Tpm,
+}
+
+impl KeyStorage {
+    /// Returns what a heartbeat with these features reports.
+    #[must_use]
+    pub fn from_features(features: &Features) -> Self {
+        if features.has(SEALED_KEY) { Self::Tpm } else { Self::File }
+    }
+
+    /// Returns `features`, with the one that reports this.
+    #[must_use]
+    pub fn add_to(self, features: Features) -> Features {
+        let sealed = SEALED_KEY.parse().ok().filter(|_| self == Self::Tpm);
+        Features::try_from(features.names().cloned().chain(sealed).collect::<Vec<_>>()).unwrap_or(features)
+    }
+}
+
+impl std::fmt::Display for KeyStorage {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(match self {
+            Self::File => "stored in a plain file",
+            Self::Tpm => "sealed with the TPM",
+        })
+    }
+}
 
 /// Returns the kinds that a node executes.
 pub fn node_order_kinds() -> impl Iterator<Item = OrderKind> {

@@ -271,6 +271,12 @@ impl StackArchive {
         self.visible.iter().map(|(path, file)| (path, (!file.is_secret).then_some(file)))
     }
 
+    /// Returns all files, if that needs no key.
+    #[must_use]
+    pub fn files_if_none_is_secret(&self) -> Option<&StackFiles> {
+        self.manifest.secret.is_empty().then_some(&self.visible)
+    }
+
     /// Returns all files, with the secret ones decrypted by this node's key.
     ///
     /// # Errors

@@ -20,3 +20,4 @@ mod fleet;
 mod people;
 mod reader;
 mod site_life;
+mod tpm;

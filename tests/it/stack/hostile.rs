@@ -11,6 +11,7 @@ use lucia_agent::client::{CallError, Client};
 use lucia_agent::host::root::Root;
 use lucia_agent::host::state::StateDir;
 use lucia_agent::identity::enroll::{self, EnrollOutcome};
+use lucia_agent::identity::key_file::KeyFile;
 use lucia_agent::identity::{Identity, key};
 use lucia_proto::base::time::{Clock, UnixTime};
 use lucia_proto::calls::Endpoint;
@@ -53,7 +54,7 @@ impl AgentParts {
         mode(&root.state(), 0o700);
         let mut state = StateDir::lock(&root, "story").unwrap();
         let node = &stack.nodes[0];
-        key::store_first(&mut state, &node.key).unwrap();
+        key::store_first(&mut state, &KeyFile::plain(&node.key).unwrap()).unwrap();
         let key = Arc::new(key::load(&state).unwrap());
         let fleet = chain::Root::from_pem(&stack.site.root_pem().unwrap()).unwrap();
         let identity = Identity::open(&state, &key, &node.hostname, &stack.task, fleet.clone()).unwrap();

@@ -12,6 +12,7 @@ use lucia_agent::host::state::{StateDir, StateFile};
 use lucia_agent::host::status::{AgentStatus, RecentOrder};
 use lucia_agent::identity::installed::InstalledFacts;
 use lucia_agent::identity::key;
+use lucia_agent::identity::key_file::KeyFile;
 use lucia_proto::base::challenge::Nonce;
 use lucia_proto::node::heartbeat::Heartbeat;
 use lucia_proto::orders::exchange::OrdersReply;
@@ -66,7 +67,7 @@ impl JailedMachine<'_> {
         put("etc/machine-id", "0123456789abcdef0123456789abcdef\n");
         put("etc/lucia/agent-policy.toml", &lucia_agent::owners::policy::edit::default_text());
         let mut state = StateDir::lock(&Root::at(jail.root()), "story").unwrap();
-        key::store_first(&mut state, &node.key).unwrap();
+        key::store_first(&mut state, &KeyFile::plain(&node.key).unwrap()).unwrap();
         let facts = InstalledFacts {
             schema_version: None,
             joined: None,

@@ -21,6 +21,7 @@ use lucia_agent::host::root::{AGENT_BINARY, Root};
 use lucia_agent::host::state::StateDir;
 use lucia_agent::host::status::{AgentStatus, CallRefusal, StatusFile};
 use lucia_agent::host::target::InstallTarget;
+use lucia_agent::identity::key_file::KeyFile;
 use lucia_agent::identity::system_marker::is_installed_system;
 use lucia_agent::identity::{Identity, key};
 use lucia_agent::install::discover::announce_machine;
@@ -124,7 +125,7 @@ impl Machine {
     pub(crate) fn with_test_key(world: &World, number: u8) -> Self {
         let machine = Self::new(world, number);
         let mut state = StateDir::lock(&machine.installer, "story").unwrap();
-        key::store_first(&mut state, &TestNode::new(number).key).unwrap();
+        key::store_first(&mut state, &KeyFile::plain(&TestNode::new(number).key).unwrap()).unwrap();
         machine
     }
 
@@ -161,7 +162,7 @@ impl Machine {
         }
         self.world.deaths().run_untracked(|| {
             let mut state = StateDir::lock(self.identity_root(), "story").unwrap();
-            key::load_or_generate(&mut state).unwrap()
+            key::load_or_generate(&mut state, lucia_proto::node::agent::KeyStorage::File).unwrap()
         })
     }
 
@@ -245,7 +246,10 @@ impl Machine {
         let root = self.identity_root();
         let trust = TrustConfig::load(root).map_err(|error| error_chain(&*error))?;
         let mut state = StateDir::lock(root, "installer").map_err(|error| error_chain(&error))?;
-        let key = Arc::new(key::load_or_generate(&mut state).map_err(|error| error_chain(&error))?);
+        let key = Arc::new(
+            key::load_or_generate(&mut state, lucia_proto::node::agent::KeyStorage::File)
+                .map_err(|error| error_chain(&error))?,
+        );
         let client = self.client(&key);
         Ok(Session {
             boot: boot_id(root).unwrap(),
@@ -297,7 +301,8 @@ impl Machine {
         let target = InstallTarget::open(self.installed.path()).map_err(|error| error_chain(&error))?;
         let grant = grant_for_boot(&state, &boot).map_err(|error| error_chain(&error))?;
         install_policy(&target, None).map_err(|error| error_chain(&error))?;
-        let staged = StageInputs { trust: &trust, key: &key, boot: &boot, program: b"the agent" };
+        let staged =
+            StageInputs { trust: &trust, key: &KeyFile::plain(&key).unwrap(), boot: &boot, program: b"the agent" };
         stage_and_report(&mut client, &target, &grant, staged).await.map(drop).map_err(|error| error_chain(&error))
     }
 

@@ -15,6 +15,8 @@ fn health_input<'a>(status: &'a AgentStatus, lock_owner: Option<&'a str>, boot: 
         from_this_boot: true,
         lock_owner,
         obstacle: None,
+        disk_fault: None,
+        key_storage: None,
         boot: Some(boot),
         since_boot,
         now: NOW,

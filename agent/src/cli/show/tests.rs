@@ -21,6 +21,8 @@ fn health_input_at(status: &AgentStatus, now: UnixTime) -> HealthInput<'_> {
         from_this_boot: true,
         lock_owner: Some("managed-run"),
         obstacle: None,
+        disk_fault: None,
+        key_storage: None,
         boot: status.run.as_ref().map(|run| &run.boot_id),
         since_boot: Duration::from_secs(5000),
         now,

@@ -12,6 +12,7 @@ use crate::host::scratch::Scratch;
 use crate::identity::Identity;
 use crate::identity::accept::AcceptError;
 use crate::identity::key;
+use crate::identity::key_file::KeyFile;
 
 fn at(seconds: u64) -> UnixTime {
     UnixTime::from_secs(1_800_000_000).plus(Duration::from_secs(seconds))
@@ -34,7 +35,7 @@ fn answer(ca: &TestCa, node: &TestNode, seconds: u64) -> SignedAnswer {
 fn installed_node(ca: &TestCa) -> Scratch {
     let (scratch, node) = (Scratch::new(), node_named("n7"));
     let mut state = StateDir::lock(&scratch.root(), "test").unwrap();
-    key::store_first(&mut state, &node.key).unwrap();
+    key::store_first(&mut state, &KeyFile::plain(&node.key).unwrap()).unwrap();
     let facts = InstalledFacts {
         schema_version: None,
         joined: None,

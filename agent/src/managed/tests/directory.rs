@@ -28,6 +28,9 @@ pub(super) fn succeed(request: &RunnerCall) -> ScriptedResult {
             | Program::ShowComposeVersion
             | Program::StartContainer(_)
             | Program::QueryNvidia(_)
+            | Program::SealKey
+            | Program::SealKeyToUnusedPcr
+            | Program::UnsealKey
             | Program::CheckRelease(_)
             | Program::CheckUpdates { .. }
             | Program::ShowSshdFor(_)

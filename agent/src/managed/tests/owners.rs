@@ -332,6 +332,26 @@ async fn orders_are_refused_a_day_after_last_worker_time() {
     assert!((110..=130).contains(&nonces.len()), "one question for ten minutes: {}", nonces.len());
 }
 
+// spec: AO-8
+#[tokio::test(start_paused = true)]
+async fn worker_time_is_requested_again_after_a_pause() {
+    for (seconds, requests) in [(10, 1), (600, 2)] {
+        let world = DaemonFixture::with_directory(FakeRunner::new(succeed));
+        let fleet = FakeFleet::new().shared();
+        let FakeReply::Ok(answer) = world.answer_with(PASSWORD, &world.node) else { unreachable!() };
+        let (inner, mut pause) = (Rc::clone(&fleet), Some(Duration::from_secs(seconds)));
+        let decide = with_challenges(move |seen: &SeenCall| match seen.call {
+            Endpoint::Enroll => FakeReply::Ok(answer.clone()),
+            _ => match pause.take_if(|_| seen.now.secs() > START + 100) {
+                Some(pause) => FakeReply::LostInPause(pause),
+                None => inner.borrow_mut().reply(seen),
+            },
+        });
+        world.run(400, decide).await;
+        assert_eq!(fleet.borrow().reports.iter().filter(|report| report.freshness.is_some()).count(), requests);
+    }
+}
+
 /// HB-22, node side: a node's stored state costs nothing while nothing changes.
 // spec: AO-14
 #[tokio::test(start_paused = true)]
@@ -438,7 +458,7 @@ async fn removed_identity_sends_a_final_report_then_wipes() {
         assert!(ran.status.node_id.is_none() && ran.status.summary().contains("join"));
         // It starts over like any new machine, with a fresh key.
         let mut state = StateDir::lock(&world.root(), "test").unwrap();
-        let new = crate::identity::key::load_or_generate(&mut state).unwrap();
+        let new = crate::identity::key::load_or_generate(&mut state, agent::KeyStorage::File).unwrap();
         assert_ne!(new.public().fingerprint().node_id(), world.node.node_id);
     }
 }
@@ -496,7 +516,10 @@ async fn interrupted_removal_is_finished_by_the_next_start() {
                 remaining_files(&world).into_iter().filter(|name| name != ".lease" && name != "status.json").collect();
             assert_eq!(left, ["system.json"], "step {nth}: what is left is an installed system");
             let mut state = StateDir::lock(&world.root(), "test").unwrap();
-            assert!(crate::identity::key::load_or_generate(&mut state).is_ok(), "step {nth}: no key is missed");
+            assert!(
+                crate::identity::key::load_or_generate(&mut state, agent::KeyStorage::File).is_ok(),
+                "step {nth}: no key is missed"
+            );
         }
         if !crashed {
             assert!(nth > 20, "only {nth} steps were tried");

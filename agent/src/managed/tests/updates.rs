@@ -16,8 +16,11 @@ async fn reported_rollback_time(rolled_back_at: u64, key_created_at: u64) -> Opt
     let trial = json!({"number": 1, "release": release, "former": release, "beganAt": at, "wasOnline": true,
         "watcherStarts": 1, "verdict": {"outcome": "rolled-back", "at": at}});
     world.scratch.put("usr/lib/lucia/updates.json", &json!({"trials": [trial]}).to_string());
-    let key = std::fs::File::open(world.root().state().join(StateFile::Key.as_str())).unwrap();
-    key.set_modified(std::time::UNIX_EPOCH + Duration::from_secs(key_created_at)).unwrap();
+    // The key has been sealed since.
+    for (file, modified) in [(StateFile::Csr, key_created_at), (StateFile::Key, START - HOUR)] {
+        let file = std::fs::File::open(world.root().state().join(file.as_str())).unwrap();
+        file.set_modified(std::time::UNIX_EPOCH + Duration::from_secs(modified)).unwrap();
+    }
 
     let ran = world.run(70, with_challenges(|_| accepted_reply())).await;
     let last = ran.fake.seen().into_iter().rfind(|seen| seen.call == Endpoint::Heartbeat).unwrap();

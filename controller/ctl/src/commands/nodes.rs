@@ -352,6 +352,7 @@ fn format_summary(view: &NodeView, labels: Option<&Labels>, screen: Screen) -> S
     let (text, tone) = certificate_cell(node, view.server_time);
     let until = node.certificate_expires_at.map(|until| format!(", until {until}")).unwrap_or_default();
     push_field(&mut out, "certificate", &format!("{}{until}", colorize(&text, tone, screen)));
+    push_optional_field(&mut out, "key", view.key_storage.map(|storage| format!("reported as {storage}")));
     push_optional_field(&mut out, "system", os_version.as_ref().map(|version| escape(version.as_str())));
     push_optional_field(&mut out, "up", uptime_seconds.map(Duration::from_secs).map(format_duration));
     if let Some(report) = directory {

@@ -201,7 +201,7 @@ fn fleet_views() -> Vec<Sample> {
                 "gpus": [{
                     "vendor": "nvidia", "model": "m", "memoryBytes": 1, "computeCapability": "9.0", "uuid": "GPU-1",
                 }],
-                "updates": updates(), "usage": usage(), "records": [record()], "hasEngine": true,
+                "updates": updates(), "usage": usage(), "records": [record()], "hasEngine": true, "keyStorage": "tpm",
                 "runtime": {
                     "state": "Failed", "dockerVersion": "28.0.1", "composeVersion": "2.33.1", "driverVersion": "550.1",
                     "cudaVersion": "12.4", "message": "why",

@@ -141,6 +141,7 @@ impl Fleet {
                 has_engine: heartbeat
                     .and_then(|heartbeat| heartbeat.runtime.as_ref())
                     .is_some_and(Runtime::is_installed),
+                key_storage: heartbeat.map(|heartbeat| agent::KeyStorage::from_features(&heartbeat.features)),
                 records: Vec::new(),
             };
             Some((view, heartbeat.and_then(|heartbeat| heartbeat.orders.clone())))

@@ -3,6 +3,7 @@
 use lucia_agent::host::boot::machine_id;
 use lucia_agent::host::error_chain;
 use lucia_agent::host::state::StateDir;
+use lucia_agent::identity::key_file::KeyFile;
 use lucia_agent::identity::rekey;
 use lucia_agent::install::stage::{grant_for_boot, with_progress_reports};
 use lucia_agent::orders::remove_identity::replace_identity;
@@ -23,7 +24,13 @@ impl Machine {
         self.kill();
         let again = async || {
             let mut state = StateDir::lock(&self.installed, "rekey").map_err(|error| error_chain(&error))?;
-            replace_identity(&self.installed, &mut state).map(drop).map_err(|error| error_chain(&*error))
+            replace_identity(
+                &self.installed,
+                &mut state,
+                &KeyFile::plain(&lucia_daemon::random::key().unwrap()).unwrap(),
+            )
+            .map(drop)
+            .map_err(|error| error_chain(&*error))
         };
         self.until_done(again).await;
     }

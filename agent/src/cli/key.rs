@@ -1,0 +1,91 @@
+//! `key seal` and `key unseal`.
+
+use lucia_daemon::exit::Exit;
+use lucia_daemon::process::disable_core_dumps_and_ptrace;
+use lucia_proto::node::agent::KeyStorage;
+
+use super::installer::require_root;
+use super::join::{control_service, defer_interrupts};
+use super::key_options::{IN_USE, lock_state, require_no_trial};
+use super::releases::last_heartbeat_by_local_clock;
+use super::show::print;
+use crate::host::root::Root;
+use crate::host::state::{StateDir, StateFile};
+use crate::identity::key::{self, KeyError};
+use crate::identity::tpm::Tpm;
+use crate::release::store::ReleaseStore;
+use crate::systemd::ServiceAction;
+
+pub(super) const EXAMPLES: &str = "\
+Examples:
+  lucia-node-agent key seal
+  lucia-node-agent key unseal    before you move the disk or clear the TPM
+
+The node keeps its key and needs no approval. The agent restarts.
+`lucia-node-agent status` shows how the key is stored.";
+
+#[derive(Clone, Copy, Debug, clap::Subcommand)]
+pub(super) enum KeyVerb {
+    /// Encrypt the key with this machine's TPM 2.0, so that a copy of the disk cannot act as the node
+    Seal,
+    /// Store the key as a plain file again
+    Unseal,
+}
+
+pub(super) fn run(root: &Root, verb: KeyVerb) -> Result<(), Exit> {
+    require_root("key")?;
+    disable_core_dumps_and_ptrace()?;
+    if !root.state().exists() {
+        return Err(KeyError::None.into());
+    }
+    let storage = match verb {
+        KeyVerb::Seal => KeyStorage::Tpm,
+        KeyVerb::Unseal => KeyStorage::File,
+    };
+    let old = key::read(&StateDir::open(root)?)?;
+    if old.storage() == storage {
+        // After a TPM was cleared, "already sealed" would be false comfort.
+        old.private_key(&Tpm).map_err(KeyError::Unseal)?;
+        print(&format!("The key is already {storage}."));
+        return Ok(());
+    }
+    require_no_trial(root)?;
+    if storage == KeyStorage::Tpm {
+        require_no_older_fallback(root)?;
+    }
+    // The agent keeps running unless the TPM works.
+    let new = key::convert(&old, storage, &Tpm)?;
+
+    defer_interrupts()?;
+    let was_running = StateDir::subcommand_holding_lock(root)?.is_some_and(|subcommand| subcommand == "managed-run");
+    if was_running {
+        control_service(ServiceAction::StopAgent)?;
+    }
+    let stored = require_no_trial(root).and_then(|()| Ok(key::store_converted(&lock_state(root, "key")?, &new)?));
+    let started = if was_running { control_service(ServiceAction::StartAgent) } else { Ok(()) };
+    stored?;
+    print(&format!("The key is now {storage}."));
+    if storage == KeyStorage::Tpm {
+        print(
+            "Old disk blocks, snapshots and backups may still hold the plain key. For a key that was never on a disk, \
+             run `systemctl stop lucia-node-agent`, `lucia-node-agent rekey --tpm` and `lucia-node-agent join`, which \
+             needs a new approval.",
+        );
+    }
+    started
+}
+
+/// An update falls back on the last release that worked, which must be able to read a sealed key.
+fn require_no_older_fallback(root: &Root) -> Result<(), Exit> {
+    match ReleaseStore::lock(root)?.last_confirmed(last_heartbeat_by_local_clock(root)) {
+        Some(release) if !release.formats.contains_key(StateFile::Key.as_str()) => Err(Exit::new(
+            IN_USE,
+            format!(
+                "an update could still roll back to agent {}, which cannot read a sealed key. Let this agent run until \
+                 `lucia-node-agent why` reports it healthy, then run this command again",
+                release.version
+            ),
+        )),
+        _ => Ok(()),
+    }
+}
