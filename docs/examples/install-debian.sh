@@ -18,8 +18,11 @@ mkfs.vfat "${part}2"
 mkfs.ext4 -qF "${part}3"
 mount --mkdir "${part}3" "$target"
 
-mmdebstrap --variant=important --include="${KERNEL:-linux-image-amd64} grub2-common grub-pc-bin grub-efi-amd64-bin e2fsprogs" \
+# The kernel comes last, so that its initramfs is built only once.
+mmdebstrap --variant=important --include='initramfs-tools zstd grub2-common grub-pc-bin grub-efi-amd64-bin e2fsprogs' \
   --include='ca-certificates dbus systemd-resolved systemd-timesyncd openssh-server sssd-ldap libnss-sss libpam-sss' \
+  ${LUCIA_TPM:+--include=tpm2-tools} \
+  --customize-hook="APT_CONFIG=\$MMDEBSTRAP_APT_CONFIG apt-get install -y -o DPkg::Chroot-Directory=\"\$1\" ${KERNEL:-linux-image-amd64}" \
   "${SUITE:-trixie}" "$target" ${MIRROR:+"$MIRROR"}
 
 mount --mkdir "${part}2" "$target/boot/efi"
@@ -31,6 +34,9 @@ printf '%s\n' '[Match]' 'Name=en* eth*' '[Network]' 'DHCP=yes' >"$target/etc/sys
 echo "$LUCIA_HOSTNAME" >"$target/etc/hostname"
 printf '%s\n' '127.0.0.1 localhost' "127.0.1.1 $LUCIA_HOSTNAME" >"$target/etc/hosts"
 if [ -f /root/.ssh/authorized_keys ]; then install -D -m 0600 /root/.ssh/authorized_keys "$target/root/.ssh/authorized_keys"; fi
+# Keep the live system's console, which on many servers is a serial port.
+echo "GRUB_CMDLINE_LINUX='$(grep -o '\bconsole=[[:alnum:],]*' /proc/cmdline | xargs)'" |
+  install -D -m 0644 /dev/stdin "$target/etc/default/grub.d/console.cfg"
 
 for dir in dev proc sys; do mount --bind "/$dir" "$target/$dir"; done
 chroot "$target" systemctl enable systemd-networkd
