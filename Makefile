@@ -12,7 +12,7 @@ DENY = PATH="$(CURDIR)/target/tools/bin:$$PATH" $(CARGO) deny
 # Saves every node 200 kB of disk and memory. Debian 12's linker can do it only for amd64.
 PACK_RELOCATIONS = $(if $(filter x86_64%,$(or $(CARGO_BUILD_TARGET),$(shell uname -m))),-Clink-arg=-zpack-relative-relocs)
 
-.PHONY: help setup demo quick test soak lint advisories build bench fuzz invert mutants lines install uninstall packages check-packages image pictures
+.PHONY: help setup demo quick test soak qualify-setup qualify lint advisories build bench fuzz invert mutants lines install uninstall packages check-packages image pictures
 
 help: ## list the commands
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / {printf "make %-14s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -46,6 +46,14 @@ test: setup ## run every test, including container nodes; ends with `N passed, N
 
 soak: setup ## run the same tests with their full round counts, on both Debian suites; FILTER=name picks tests
 	@tests/run-tests.sh soak "$(FILTER)"
+
+qualify-setup: setup ## install QEMU, and prepare a new or empty directory for make qualify: FIXTURE=DIR
+	$(BUILD_DEBUG)
+	@qualification/qemu-setup.sh "$(or $(FIXTURE),$(error name a new or empty directory: make qualify-setup FIXTURE=DIR))"
+
+qualify: ## install, reset, clone and break virtual machines: FIXTURE=DIR; ONLY=clone picks steps, SEED=N repeats random moments
+	$(BUILD_DEBUG)
+	@$(QUALIFICATION) qualify "$(or $(FIXTURE),$(error name the directory from make qualify-setup: make qualify FIXTURE=DIR))" $(ONLY:%=--only %) $(SEED:%=--seed %) $(JOBS:%=--jobs %)
 
 lint: setup ## check formatting and dependencies, and run Clippy, rustdoc and shellcheck
 	$(CARGO) fmt --all --check

@@ -1,11 +1,12 @@
 # shellcheck shell=bash
 # Sourced: Debian root file systems, made by mmdebstrap.
 
-# The mirror this machine already uses for Debian, or nothing, in which case mmdebstrap uses its default.
+# debian_mirror [LABEL]: the mirror this machine already uses for Debian, or nothing, in which case mmdebstrap uses its default.
+# shellcheck disable=SC2120  # most callers want the default label
 debian_mirror() {
   command -v apt-get >/dev/null || return 0
   # shellcheck disable=SC2016  # apt-get expands these
-  apt-get indextargets --format '$(LABEL) $(REPO_URI)' 2>/dev/null | awk '$1 == "Debian" && $2 ~ /^https?:/ {print $2; exit}' || true
+  apt-get indextargets --format '$(LABEL) $(REPO_URI)' 2>/dev/null | awk -v label="${1:-Debian}" '$1 == label && $2 ~ /^https?:/ {print $2; exit}' || true
 }
 
 # tool_root DIR SUITE PACKAGES [OPTION...]: makes DIR unless it was made from the same arguments. Options go to mmdebstrap.

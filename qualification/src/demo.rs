@@ -44,7 +44,7 @@ use self::timeline::{Actor, Timeline};
 mod cleanup;
 mod daemon;
 mod demo_dir;
-mod directory;
+pub(crate) mod directory;
 mod login;
 mod machine;
 pub mod measure;

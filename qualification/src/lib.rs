@@ -1,4 +1,5 @@
-//! Machines for the tests and the demo: container nodes that boot a real systemd Debian in about a second.
+//! Machines for the tests and the demo: container nodes that boot a real systemd Debian in about a second, and
+//! virtual machines for `make qualify`.
 //!
 //! The library starts nodes through this crate's helper binary, `lucia-qualification`.
 
@@ -12,6 +13,7 @@ pub mod packages;
 pub mod peers;
 pub mod preflight;
 pub mod program;
+pub mod qemu;
 pub mod quickstart;
 pub mod run_as;
 pub mod skip;

@@ -9,13 +9,15 @@ use lucia_qualification::demo::timeline::{Actor, Timeline};
 use lucia_qualification::demo::{self, Options};
 use lucia_qualification::node::{Node, NodeSpec, check_node_support, node_root};
 use lucia_qualification::packages::{self, Suite};
+use lucia_qualification::qemu::fixture::{Fixture, NotAFixture};
+use lucia_qualification::qemu::{self, QualifyOptions};
 use lucia_qualification::quickstart::{Lab, Quickstart, QuickstartFigures};
 use lucia_qualification::run_as::RunAs;
 use lucia_qualification::supervisor::{BootPlan, become_init, supervise};
 use lucia_qualification::{network, skip};
 
 #[derive(Parser)]
-#[command(name = "lucia-qualification", about = "Run Lucia Nodes on real machines: container nodes and the demo")]
+#[command(name = "lucia-qualification", about = "Run Lucia Nodes on real machines: container nodes, the demo and QEMU")]
 struct Arguments {
     #[command(subcommand)]
     verb: Verb,
@@ -92,6 +94,15 @@ enum Verb {
         #[arg(long)]
         bin: Option<PathBuf>,
     },
+    /// Mark a new or empty directory as a fixture; make qualify-setup also fills it
+    QualifySetup { fixture: PathBuf },
+    /// Run the qualification on QEMU; exit 78 unless FIXTURE is marked
+    Qualify {
+        /// The directory from make qualify-setup
+        fixture: PathBuf,
+        #[command(flatten)]
+        options: QualifyOptions,
+    },
     /// Check whether this machine can run container nodes; exit 1 if it cannot
     NodePossible,
     #[command(hide = true)]
@@ -112,6 +123,9 @@ enum Verb {
 /// Two, so that a scene can address several.
 const DEMO_SERVERS: u8 = 2;
 
+/// `EX_CONFIG` of sysexits(3).
+const NOT_A_FIXTURE: u8 = 78;
+
 type Failure = Box<dyn std::error::Error>;
 
 fn main() -> ExitCode {
@@ -121,7 +135,7 @@ fn main() -> ExitCode {
             let chain: Vec<String> =
                 std::iter::successors(Some(err.as_ref()), |err| err.source()).map(ToString::to_string).collect();
             eprintln!("lucia-qualification: {}", chain.join(": "));
-            ExitCode::FAILURE
+            if err.is::<NotAFixture>() { NOT_A_FIXTURE.into() } else { ExitCode::FAILURE }
         }
     }
 }
@@ -145,6 +159,12 @@ fn run(verb: Verb) -> Result<ExitCode, Failure> {
             quickstart(repository, if bookworm { Suite::Bookworm } else { Suite::Trixie }, servers, None)?;
         }
         Verb::MeasureAgent { heartbeats, json, dir, bin } => measure_agent(heartbeats, json, dir, bin)?,
+        Verb::QualifySetup { fixture } => drop(Fixture::create(&fixture)?),
+        Verb::Qualify { fixture, options } => {
+            if !qemu::qualify(Fixture::open(&fixture)?, &std::env::current_exe()?, &options)? {
+                return Ok(ExitCode::FAILURE);
+            }
+        }
         Verb::NodePossible => {
             check_node_support()?;
             println!("container nodes can run here");

@@ -100,9 +100,29 @@ impl Network {
 
     /// A command that runs `program` inside the network, with the host's files.
     pub fn command(&self, program: &Program) -> Command {
-        let mut command = Program::Nsenter.command();
-        command.arg(netns_flag(self.helper_process.id())).arg("--").arg(program.path());
-        command
+        self.enter(Program::Nsenter.command(), program)
+    }
+
+    /// Like [`Self::command`], with [`Program::command_ending_with_caller`].
+    pub fn command_ending_with_caller(&self, program: &Program) -> Command {
+        self.enter(Program::Nsenter.command_ending_with_caller(), program)
+    }
+
+    fn enter(&self, mut nsenter: Command, program: &Program) -> Command {
+        nsenter.arg(netns_flag(self.helper_process.id())).arg("--").arg(program.path());
+        nsenter
+    }
+
+    /// Connects a tap device for a virtual machine to the bridge, unless this number has one. Returns its name.
+    pub fn add_tap(&self, number: u8) -> io::Result<String> {
+        let tap = format!("tap{number}");
+        let ip = |arguments: &[&str]| {
+            let mut command = self.command(&Program::Ip);
+            command.args(arguments);
+            run(command)
+        };
+        ip(&["link", "show", &tap]).or_else(|_| ip(&["tuntap", "add", &tap, "mode", "tap"]))?;
+        ip(&["link", "set", &tap, "master", BRIDGE, "up"]).map(|()| tap)
     }
 }
 
@@ -121,7 +141,8 @@ fn netns_flag(netns_pid: u32) -> String {
 pub fn supervise() -> io::Result<()> {
     unshare(CloneFlags::CLONE_NEWNET)?;
     ip(&["link", "set", "lo", "up"])?;
-    ip(&["link", "add", BRIDGE, "type", "bridge"])?;
+    // Otherwise the bridge takes the lowest address of its ports, and changes it when another machine is plugged in.
+    ip(&["link", "add", BRIDGE, "address", "52:54:00:73:ff:01", "type", "bridge"])?;
     ip(&["address", "add", &format!("{HOST}/{PREFIX}"), "dev", BRIDGE])?;
     ip(&["link", "set", BRIDGE, "up"])?;
     println!("up");

@@ -26,6 +26,22 @@ pub enum Program {
     Script,
     /// `install` of coreutils, to write an executable without ever opening it for writing in this process.
     Install,
+    /// QEMU for amd64.
+    Qemu,
+    /// `qemu-img`, which creates and converts disk images.
+    QemuImg,
+    /// `swtpm`, a guest's TPM.
+    Swtpm,
+    /// `dnsmasq`, which gives guests their addresses and names.
+    Dnsmasq,
+    /// `ssh`, for a shell on a guest.
+    Ssh,
+    /// `apt-helper`, which downloads as the host's apt does.
+    AptHelper,
+    /// `grep`, which searches a disk image.
+    Grep,
+    /// `timeout` of coreutils.
+    Timeout,
     /// A binary of this workspace, by its path.
     Built(PathBuf),
 }
@@ -44,6 +60,14 @@ impl Program {
             Self::SshKeygen => Path::new("ssh-keygen"),
             Self::Certutil => Path::new("certutil"),
             Self::Install => Path::new("install"),
+            Self::Qemu => Path::new("qemu-system-x86_64"),
+            Self::QemuImg => Path::new("qemu-img"),
+            Self::Swtpm => Path::new("swtpm"),
+            Self::Dnsmasq => Path::new("dnsmasq"),
+            Self::Ssh => Path::new("ssh"),
+            Self::AptHelper => Path::new("/usr/lib/apt/apt-helper"),
+            Self::Grep => Path::new("grep"),
+            Self::Timeout => Path::new("timeout"),
             Self::Built(path) => path,
         }
     }
@@ -56,6 +80,24 @@ impl Program {
     pub fn command(&self) -> Command {
         let mut command = Command::new(self.path());
         command.env_clear().env("PATH", PATH).env("LC_ALL", "C.UTF-8");
+        command
+    }
+
+    /// Like [`Self::command_ending_with_caller`], for a tool that must end within ten minutes.
+    pub fn command_with_time_limit(&self) -> Command {
+        let mut command = Self::Timeout.command_ending_with_caller();
+        command
+            .args(["--foreground", "600"])
+            .arg(Self::Setpriv.path())
+            .args(["--pdeathsig", "KILL", "--"])
+            .arg(self.path());
+        command
+    }
+
+    /// Like [`Self::command`], and the kernel kills the program when the thread that started it ends, for whatever reason.
+    pub fn command_ending_with_caller(&self) -> Command {
+        let mut command = Self::Setpriv.command();
+        command.args(["--pdeathsig", "KILL", "--"]).arg(self.path());
         command
     }
 }

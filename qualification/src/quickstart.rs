@@ -44,6 +44,11 @@ impl Lab {
         Ok(Self { helper: helper.into(), dir: dir.into(), repository: fs::canonicalize(repository)?, network })
     }
 
+    /// Returns the machines' network.
+    pub const fn network(&self) -> &Network {
+        &self.network
+    }
+
     /// A machine that resolves the controller's name to machine number 1.
     pub fn spec(&self, name: &str, number: u8, suite: Suite) -> io::Result<NodeSpec> {
         let (upper, network) = (self.dir.join(name), Some(self.network.plug(number)));

@@ -1,7 +1,7 @@
 //! One shell line on a node, with a real terminal: read what it shows, answer what it asks.
 
 use std::io::{self, Read as _, Write as _};
-use std::process::{Child, ChildStdin, Stdio};
+use std::process::{Child, ChildStdin, Command, Stdio};
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
 use std::time::Duration;
@@ -22,6 +22,7 @@ pub struct Terminal {
     screen: String,
     /// How much of the screen was returned already.
     read: usize,
+    timeout: Duration,
 }
 
 impl Terminal {
@@ -41,6 +42,15 @@ impl Terminal {
         let mut command = node.command(&["env", "--default-signal=INT", "runuser", "-u", user, "--"]);
         command.args(["script", "-qefc", line, "/dev/null"]);
         command.env("TERM", "dumb").env("NO_COLOR", "1");
+        Self::spawn_with_passphrase(command, line, passphrase)
+    }
+
+    /// Talks to a program through its standard input and output. `title` names it in errors.
+    pub fn spawn(command: Command, title: &str) -> io::Result<Self> {
+        Self::spawn_with_passphrase(command, title, None)
+    }
+
+    fn spawn_with_passphrase(mut command: Command, line: &str, passphrase: Option<&'static str>) -> io::Result<Self> {
         let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?;
         let mut shown = child.stdout.take().ok_or(io::ErrorKind::BrokenPipe)?;
         let input = Arc::new(child.stdin.take().ok_or(io::ErrorKind::BrokenPipe)?);
@@ -58,19 +68,28 @@ impl Terminal {
             }
         });
         let screen = format!("$ {line}\n");
-        Ok(Self { child, input, output, read: screen.len(), screen })
+        Ok(Self { child, input, output, read: screen.len(), screen, timeout: READ_TIMEOUT })
+    }
+
+    /// Sets how long each read may take.
+    #[must_use]
+    pub const fn with_timeout(mut self, timeout: Duration) -> Self {
+        self.timeout = timeout;
+        self
     }
 
     /// Reads up to and including the first of `texts`. Returns nothing if the line ends first.
     pub fn read_until_any(&mut self, texts: &[&str]) -> io::Result<Option<String>> {
-        let start = now();
+        let (start, mut from) = (now(), self.read);
+        let longest = texts.iter().map(|text| text.len()).max().unwrap_or_default();
         loop {
-            let unread = self.screen.get(self.read..).unwrap_or_default();
-            if let Some(end) = texts.iter().filter_map(|text| Some(unread.find(text)? + text.len())).min() {
-                self.read += end;
-                return Ok(unread.get(..end).map(str::to_owned));
+            let unsearched = self.screen.get(from..).unwrap_or_default();
+            if let Some(end) = texts.iter().filter_map(|text| Some(from + unsearched.find(text)? + text.len())).min() {
+                return Ok(self.screen.get(std::mem::replace(&mut self.read, end)..end).map(str::to_owned));
             }
-            match self.output.recv_timeout(READ_TIMEOUT.saturating_sub(start.elapsed())) {
+            // A serial console delivers one byte at a time, so searching everything again would take quadratic time.
+            from = from.max(self.screen.floor_char_boundary(self.screen.len().saturating_sub(longest)));
+            match self.output.recv_timeout(self.timeout.saturating_sub(start.elapsed())) {
                 Ok(more) => self.screen.push_str(&more),
                 Err(RecvTimeoutError::Disconnected) => return Ok(None),
                 Err(RecvTimeoutError::Timeout) => return Err(self.failure(&format!("timed out waiting for {texts:?}"))),

@@ -35,6 +35,7 @@ const HOST: &[&str] = &[
     "truncate",
     "editor",
     "echo",
+    "nsenter",
     // On the host of a container.
     "pct",
     "incus",

@@ -39,9 +39,11 @@ pub(crate) fn tests() -> Vec<Test> {
                     || line.contains("#[track_caller]")
                     || line.contains("proptest!")
             });
+            // The steps of `make qualify` are plain functions.
+            let is_test = is_test || file.starts_with("qualification/src/qemu/steps/");
             assert!(is_test, "{file}:{}: `{line}` does not stand above a test", at + 1);
             let name = lines[at + 1..].iter().take(10).find_map(|line| {
-                let line = line.strip_prefix("pub(crate) ").unwrap_or(line);
+                let line = line.trim_start_matches("pub(crate) ").trim_start_matches("pub(super) ");
                 let name = line.strip_prefix("async ").unwrap_or(line).strip_prefix("fn ")?;
                 name.split(['(', '<']).next()
             });

@@ -23,7 +23,7 @@ use crate::wait::wait_every;
 const SLAPD_COPY: &str = "bin/slapd";
 
 /// alice is an owner, bob is not, and neither has a password. `prepare-directory` adds the entry for readers.
-const SEED: &str = "\
+pub(crate) const SEED: &str = "\
 dn: dc=lucia,dc=home,dc=arpa
 objectClass: dcObject
 objectClass: organization

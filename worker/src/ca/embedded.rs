@@ -3,6 +3,7 @@
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
+use lucia_daemon::clock::shortened_for_tests;
 use lucia_daemon::random;
 use lucia_proto::base::limits::{LEAF_BACKDATE, LEAF_LIFETIME};
 use lucia_proto::base::time::UnixTime;
@@ -163,7 +164,7 @@ impl Ca for EmbeddedCa {
     fn sign_node(&self, csr: &CheckedCsr, node: &LeafRules<'_>, now: UnixTime) -> Result<PemChain, CaError> {
         let names = vec![dns_san(node.hostname.as_str())?];
         let (from, usage) = (now.minus(LEAF_BACKDATE), ExtendedKeyUsagePurpose::ClientAuth);
-        let to = from.plus(LEAF_LIFETIME).min(self.issuing.not_after);
+        let to = from.plus(shortened_for_tests("certificate", LEAF_LIFETIME)).min(self.issuing.not_after);
         let leaf = self.sign_leaf(csr.public_key(), node.node_id.as_str(), names, usage, from..=to)?;
         Ok(PemChain { leaf: leaf.pem(), issuers: self.issuing.pem.clone() })
     }
