@@ -25,11 +25,16 @@ impl DiskFault {
     pub fn probe(dir: &Path) -> Option<Self> {
         let file = OpenOptions::new().write(true).mode(0o600).custom_flags(libc::O_TMPFILE).open(dir);
         let written = file.and_then(|mut file| file.write_all(&[1; 4096]).and_then(|()| file.sync_all()));
-        match written.err()?.raw_os_error()? {
-            libc::ENOSPC | libc::EDQUOT => Some(Self::Full),
-            // A caller in a sandbox has a read-only view of a healthy disk.
-            libc::EROFS => is_read_only_for_init(dir).then_some(Self::ReadOnly),
-            libc::EIO => Some(Self::Io),
+        Self::from_errno(written.err()?.raw_os_error()?, MountMode::of(dir))
+    }
+
+    const fn from_errno(errno: i32, mount: MountMode) -> Option<Self> {
+        match (errno, mount) {
+            (libc::ENOSPC | libc::EDQUOT, _) => Some(Self::Full),
+            (libc::EROFS, MountMode::ReadOnly) => Some(Self::ReadOnly),
+            // After an error, ext4 in newer kernels refuses writes and leaves the mount marked as writable.
+            // EUCLEAN and EBADMSG are how file systems report damaged metadata.
+            (libc::EROFS, MountMode::Writable) | (libc::EIO | libc::EUCLEAN | libc::EBADMSG, _) => Some(Self::Io),
             _ => None,
         }
     }
@@ -50,7 +55,42 @@ impl DiskFault {
     }
 }
 
-fn is_read_only_for_init(dir: &Path) -> bool {
-    let as_init_sees_it = Path::new("/proc/1/root").join(dir.strip_prefix("/").unwrap_or(dir));
-    statvfs(&as_init_sees_it).is_ok_and(|mount| mount.flags().contains(FsFlags::ST_RDONLY))
+/// What the flags of a directory's mount claim.
+#[derive(Clone, Copy, Debug)]
+enum MountMode {
+    Writable,
+    ReadOnly,
+    /// A caller in a sandbox has a read-only view of a healthy disk.
+    ReadOnlyForCaller,
+}
+
+impl MountMode {
+    fn of(dir: &Path) -> Self {
+        let is_read_only = |dir: &Path| statvfs(dir).is_ok_and(|mount| mount.flags().contains(FsFlags::ST_RDONLY));
+        let as_init_sees_it = Path::new("/proc/1/root").join(dir.strip_prefix("/").unwrap_or(dir));
+        match (is_read_only(dir), is_read_only(&as_init_sees_it)) {
+            (false, _) => Self::Writable,
+            (true, true) => Self::ReadOnly,
+            (true, false) => Self::ReadOnlyForCaller,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn failed_write_is_blamed_on_its_cause() {
+        for (errno, mount, expected) in [
+            (libc::ENOSPC, MountMode::Writable, Some(DiskFault::Full)),
+            (libc::EROFS, MountMode::ReadOnly, Some(DiskFault::ReadOnly)),
+            (libc::EROFS, MountMode::Writable, Some(DiskFault::Io)),
+            (libc::EROFS, MountMode::ReadOnlyForCaller, None),
+            (libc::EUCLEAN, MountMode::Writable, Some(DiskFault::Io)),
+            (libc::EACCES, MountMode::Writable, None),
+        ] {
+            assert_eq!(DiskFault::from_errno(errno, mount), expected, "{errno} on {mount:?}");
+        }
+    }
 }

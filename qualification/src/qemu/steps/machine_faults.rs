@@ -94,9 +94,10 @@ pub(super) fn node_recovers_from_disk_faults(rig: &Rig<'_>) -> io::Result<()> {
     check_recovery(&mut guest)?;
 
     guest.fail_disk()?;
-    // ext4 soon turns read-only, and the advice for that also names I/O errors.
+    // ext4 soon refuses all writes, with another error, so ask both before and after that.
     rig.wait_for_diagnosis(&mut guest, "I/O errors")?;
-    guest.run(restart_agent)?;
+    guest.run(&format!("touch /var/tmp/lost || true; sync || true; {restart_agent}"))?;
+    rig.wait_for_diagnosis(&mut guest, "I/O errors")?;
     drop(guest);
     check_recovery(&mut Guest::boot(rig.host(), &hardware)?)
 }
