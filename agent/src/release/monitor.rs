@@ -63,7 +63,7 @@ pub struct TrialMonitor {
 }
 
 impl TrialMonitor {
-    /// Unless the node `was_online`, only crashes count.
+    /// Unless the node `was_online`, the agent only has to start and stay up.
     #[must_use]
     pub const fn new(times: TrialTimes, was_online: bool) -> Self {
         Self { times, was_online, failures: BTreeMap::new(), previous: None, streak: None, has_restarted: false }
@@ -74,10 +74,12 @@ impl TrialMonitor {
     pub fn observe(&mut self, run: Option<ServiceRun>, report: Option<&TrialReport>, elapsed: Duration) -> WatchStep {
         let step = run.as_ref().map_or(WatchStep::Wait, |run| self.observe_run(run, report, elapsed));
         let is_stopped = run.as_ref().is_some_and(|run| run.phase == RunPhase::Stopped);
+        // An agent that cannot unseal its key keeps running, and writes no report.
+        let is_stuck = report.is_none() && run.as_ref().is_some_and(|run| run.phase == RunPhase::Running);
         self.previous = run.or_else(|| self.previous.take());
         match step {
             WatchStep::Wait if elapsed < self.times.limit => WatchStep::Wait,
-            WatchStep::Wait if self.was_online || !self.failures.is_empty() => {
+            WatchStep::Wait if self.was_online || is_stuck || !self.failures.is_empty() => {
                 WatchStep::RollBack(self.describe_timeout(report, is_stopped))
             }
             WatchStep::Wait => WatchStep::LeaveUnconfirmed,
@@ -116,7 +118,7 @@ impl TrialMonitor {
         if !std::mem::replace(&mut self.has_restarted, true) {
             return WatchStep::Restart;
         }
-        let is_proven = !self.was_online || report.is_some_and(|report| report.has_passed_self_test);
+        let is_proven = report.is_some_and(|report| !self.was_online || report.has_passed_self_test);
         if is_proven && now.saturating_sub(since) >= self.times.stable { WatchStep::Confirm } else { WatchStep::Wait }
     }
 
@@ -126,7 +128,7 @@ impl TrialMonitor {
         match (report, self.failures.values().next()) {
             _ if is_stopped => "it was stopped".to_owned(),
             (_, Some(how)) if problem.is_empty() => format!("it {how}"),
-            (None, _) => "it never reported that it had started".to_owned(),
+            (None, _) => "it never reported that it had started and loaded its key".to_owned(),
             (Some(report), _) if report.heartbeats == 0 => format!("none of its heartbeats was accepted{problem}"),
             (Some(report), _) if !report.has_passed_self_test => format!("it did not pass its self-test{problem}"),
             (Some(_), _) => {

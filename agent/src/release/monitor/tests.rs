@@ -86,6 +86,8 @@ fn three_failures_or_a_final_one_roll_back() {
 #[test]
 fn offline_node_only_has_to_stay_up() {
     assert_eq!(monitor(false, running(|_| false, false)), (WatchStep::Confirm, 181));
+    let without_key = |_, _| (Some(run(RunPhase::Running, 1)), None);
+    assert_rolled_back(monitor(false, without_key), "never reported", 600);
     let stopped = |_, _| (Some(run(RunPhase::Stopped, 1)), None);
     assert_eq!(monitor(false, stopped), (WatchStep::LeaveUnconfirmed, 600));
     assert_eq!(monitor(false, |_, _| (None, None)), (WatchStep::LeaveUnconfirmed, 600));
