@@ -282,7 +282,7 @@ impl<'a> HealthInput<'a> {
             Cause::Restarting => self.restarting_message_and_hint(),
             Cause::Clock => (self.describe_clock_failure(counts()), hint(CLOCK_HINT)),
             Cause::SealedKey => counts().map_or_else(Default::default, |last| {
-                let effect = "The node sends no heartbeat, and its SSH keys keep working. The agent retries every minute";
+                let effect = "The node sends no heartbeat, so its SSH keys keep working and cannot be revoked. The agent retries every minute";
                 (format!("Cannot unseal the node's key: {}. {effect}", last.what.trim_end_matches('.')), Some(last.hint.clone()))
             }),
             Cause::CertificateEnded => self.expired_message_and_hint(status, counts()),

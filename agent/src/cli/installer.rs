@@ -232,14 +232,14 @@ pub(super) fn authorize_disk_erase(root: &Root) -> Result<(Hostname, DevicePath)
     Ok((grant.hostname.clone(), disk.path.clone()))
 }
 
-pub(super) fn stage_agent_on_target(root: &Root, target: &Path, policy_file: Option<&Path>) -> Result<(), Exit> {
-    if key::read_storage(root) == Some(KeyStorage::Tpm) {
-        tpm::check_target(root.path(), target)?;
-    }
-    let target = InstallTarget::open(target).map_err(|error| match &error {
+pub(super) fn stage_agent_on_target(root: &Root, target_dir: &Path, policy_file: Option<&Path>) -> Result<(), Exit> {
+    let target = InstallTarget::open(target_dir).map_err(|error| match &error {
         TargetError::Root { .. } => Exit::usage(error_chain(&error)),
         _ => Exit::from(error),
     })?;
+    if key::read_storage(root) == Some(KeyStorage::Tpm) {
+        tpm::check_target(root.path(), target_dir)?;
+    }
     let policy = load_policy_text(root, policy_file)?;
     let mut session = InstallerSession::open(root, "stage-managed", None)?;
     let boot = session.boot_id()?;

@@ -6,14 +6,12 @@ use lucia_proto::node::agent::KeyStorage;
 
 use super::installer::require_root;
 use super::join::{control_service, defer_interrupts};
-use super::key_options::{IN_USE, lock_state, require_no_trial};
-use super::releases::last_heartbeat_by_local_clock;
+use super::key_options::{lock_state, require_no_older_fallback, require_no_trial};
 use super::show::print;
 use crate::host::root::Root;
-use crate::host::state::{StateDir, StateFile};
+use crate::host::state::StateDir;
 use crate::identity::key::{self, KeyError};
 use crate::identity::tpm::Tpm;
-use crate::release::store::ReleaseStore;
 use crate::systemd::ServiceAction;
 
 pub(super) const EXAMPLES: &str = "\
@@ -73,19 +71,4 @@ pub(super) fn run(root: &Root, verb: KeyVerb) -> Result<(), Exit> {
         );
     }
     started
-}
-
-/// An update falls back on the last release that worked, which must be able to read a sealed key.
-fn require_no_older_fallback(root: &Root) -> Result<(), Exit> {
-    match ReleaseStore::lock(root)?.last_confirmed(last_heartbeat_by_local_clock(root)) {
-        Some(release) if !release.formats.contains_key(StateFile::Key.as_str()) => Err(Exit::new(
-            IN_USE,
-            format!(
-                "an update could still roll back to agent {}, which cannot read a sealed key. Let this agent run until \
-                 `lucia-node-agent why` reports it healthy, then run this command again",
-                release.version
-            ),
-        )),
-        _ => Ok(()),
-    }
 }

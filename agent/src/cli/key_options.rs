@@ -3,10 +3,12 @@
 use lucia_daemon::exit::Exit;
 use lucia_proto::node::agent::KeyStorage;
 
-use crate::host::root::Root;
-use crate::host::state::{StateDir, StateError};
+use super::releases::last_heartbeat_by_local_clock;
+use crate::host::root::{RELEASES_HOME, Root};
+use crate::host::state::{StateDir, StateError, StateFile};
 use crate::identity::key::{self, KeyError};
 use crate::identity::tpm::Tpm;
+use crate::release::store::ReleaseStore;
 
 /// Another agent subcommand is running.
 pub(super) const IN_USE: u8 = 40;
@@ -28,14 +30,19 @@ impl TpmOption {
         if !self.tpm {
             return Ok(());
         }
-        if key::read_storage(root) == Some(KeyStorage::File) {
-            return Err(Exit::failed(
-                "this machine already has a key, which is not sealed. Run `lucia-node-agent key seal`, or \
-                 `lucia-node-agent rekey --tpm` if the key is not approved yet. Then run this command again",
-            ));
+        match key::read_storage(root) {
+            Some(KeyStorage::Tpm) => Ok(()),
+            // Not `rekey`, after which a live system counts as installed.
+            Some(KeyStorage::File) => Err(Exit::failed(
+                "this machine already has a key, which is not sealed. Run `lucia-node-agent key seal`, then this \
+                 command again",
+            )),
+            None => {
+                require_no_trial(root)?;
+                require_no_older_fallback(root)?;
+                Ok(key::generate(KeyStorage::Tpm, &Tpm).map(drop)?)
+            }
         }
-        require_no_trial(root)?;
-        Ok(key::generate(KeyStorage::Tpm, &Tpm).map(drop)?)
     }
 }
 
@@ -49,6 +56,25 @@ pub(super) fn require_no_trial(root: &Root) -> Result<(), Exit> {
         ));
     }
     Ok(())
+}
+
+/// An update falls back on the last release that worked, which must be able to read a sealed key.
+pub(super) fn require_no_older_fallback(root: &Root) -> Result<(), Exit> {
+    // A live system may have no releases.
+    if !root.join(RELEASES_HOME).exists() {
+        return Ok(());
+    }
+    match ReleaseStore::lock(root)?.last_confirmed(last_heartbeat_by_local_clock(root)) {
+        Some(release) if !release.formats.contains_key(StateFile::Key.as_str()) => Err(Exit::new(
+            IN_USE,
+            format!(
+                "an update could still roll back to agent {}, which cannot read a sealed key. Let this agent run until \
+                 `lucia-node-agent why` reports it healthy, then run this command again",
+                release.version
+            ),
+        )),
+        _ => Ok(()),
+    }
 }
 
 /// A running agent may have the last usable copy of a sealed key in memory, so check the TPM before stopping it.

@@ -23,7 +23,6 @@ use crate::host::root::Root;
 use crate::host::run::{DaemonRun, RunExit};
 use crate::host::state::StateDir;
 use crate::host::status::{self, AgentPhase, AgentStatus, StatusFile};
-use crate::identity::tpm::Tpm;
 use crate::identity::{Identity, key};
 use crate::managed::shared::DaemonState;
 use crate::managed::start::{self, StartFacts, StartRefusal};
@@ -164,7 +163,7 @@ fn run_daemon(root: &Root, start_uptime_secs: u64) -> Result<(), Exit> {
     let transport = TlsTransport::factory(&trust.config, &tls).map_err(Failure::into_config_exit)?;
     tracing::info!("starting as node {} ({})", node.node_id, node.hostname);
     let run = async {
-        let key = Arc::new(unseal_when_possible(&key_file, &Tpm, &shared).await);
+        let key = Arc::new(unseal_when_possible(key_file, &shared).await);
         let daemon = Daemon {
             shared: Arc::clone(&shared),
             identity: Identity::open(&shared.state, &key, &node.hostname, &node.task_id, trust.root.clone())?,

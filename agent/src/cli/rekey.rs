@@ -6,7 +6,7 @@ use lucia_durable::DirError;
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::node::agent::KeyStorage;
 
-use super::key_options::{lock_state, require_no_trial};
+use super::key_options::{lock_state, require_no_older_fallback, require_no_trial};
 use super::leave::{require_terminal, require_typed_confirmation, warn_about_lost_access};
 use crate::host::error_chain;
 use crate::host::root::Root;
@@ -68,6 +68,9 @@ fn replace_key(
         KeyError::Removed | KeyError::None => Exit::from_error(NO_KEY, &error),
         _ => Exit::from(error),
     })?;
+    if storage == KeyStorage::Tpm {
+        require_no_older_fallback(root)?;
+    }
     let new = key::generate(storage, &Tpm)?;
     confirm(&former)?;
     // An update may have got that far during the prompt.

@@ -63,7 +63,8 @@ pub fn unseal_hint(error: &TpmError) -> String {
         `lucia-node-agent join`, which needs a new approval";
     match error {
         TpmError::Refused(_) => format!(
-            "the TPM was cleared or replaced, or this disk is a copy. Restore the TPM that sealed the key, or {rekey}"
+            "if this lasts, the TPM was cleared or replaced, or this disk is a copy. Restore the TPM that sealed the key, \
+             or {rekey}. A copy also needs its own /etc/machine-id, and --name NEW for `join`"
         ),
         TpmError::Missing => format!("{}. If that TPM is gone, {rekey}", error.hint()),
         TpmError::NoLibraries | TpmError::Locked | TpmError::NotRun(_) => error.hint().to_owned(),

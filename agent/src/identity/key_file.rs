@@ -1,7 +1,7 @@
 //! The two forms of `node.key`: a PKCS #8 PEM, or a JSON document with that PEM sealed by the TPM.
 //!
 //! Both forms have the same name, so one rename converts the key, and an agent that predates sealing refuses the file
-//! as a newer format instead of taking the key for lost.
+//! instead of taking the key for lost.
 
 use lucia_proto::base::json;
 use lucia_proto::base::limits::JSON_DEPTH_MAX;

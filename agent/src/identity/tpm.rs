@@ -98,6 +98,8 @@ impl Sealer for Tpm {
 }
 
 fn run(program: &Program, input: &str) -> Result<Zeroizing<String>, TpmError> {
+    // Before the attempt, since at boot the driver may load during it.
+    let has_tpm = std::fs::read_dir(TPM_CLASS).is_ok_and(|mut entries| entries.next().is_some());
     let ask_systemd = || {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         runtime.block_on(Systemd::run_with_input(program, input.as_bytes()))
@@ -107,7 +109,6 @@ fn run(program: &Program, input: &str) -> Result<Zeroizing<String>, TpmError> {
         let thread = std::thread::Builder::new().spawn_scoped(scope, ask_systemd)?;
         thread.join().map_err(|_| Failure::new("its thread panicked"))?
     });
-    let has_tpm = std::fs::read_dir(TPM_CLASS).is_ok_and(|mut entries| entries.next().is_some());
     let not_run = |cause: String| if has_tpm { TpmError::NotRun(cause) } else { TpmError::Missing };
     let ended = ended.map_err(|error| not_run(error_chain(&*error)))?;
     if ended.succeeded() {

@@ -301,7 +301,7 @@ impl StackJob<'_> {
         if *archive.name() != self.body.name {
             return Err(Failure::new(format!("the archive is that of stack {}", archive.name())));
         }
-        // A stack without secrets must not depend on the TPM.
+        // Updates and rollbacks of a stack without secrets must not depend on the TPM.
         if let Some(files) = archive.files_if_none_is_secret() {
             return Ok(files.clone());
         }
