@@ -6,7 +6,7 @@ use lucia_qualification::packages::Suite;
 use lucia_qualification::quickstart::{Quickstart, SAMPLE_RELEASES, first_block};
 
 use crate::fleet::{assert_exit, eventually, in_a_lab, make_owner_keys_cheap_to_unlock, ok, sh};
-use crate::reader::{block, owner, root};
+use crate::reader::{block, finish, owner, read_code_and_fingerprint, root};
 
 /// Works while `/etc/tpm` exists.
 const STAND_IN: &str = r#"systemd-creds setup; mv /usr/bin/systemd-creds /usr/bin/real-creds
@@ -72,5 +72,36 @@ fn key_is_sealed_unsealed_and_waited_for() {
         );
         assert_exit(1, server, "lucia-node-agent join --tpm");
         sh(server, &format!("test ! -e {KEY}"));
+
+        survive_a_restore_until_removed(&fleet);
     });
+}
+
+/// A controller that has forgotten the node cannot take its sealed key away, and an owner's order can.
+fn survive_a_restore_until_removed(fleet: &Quickstart) {
+    let (server, alice) = (&fleet.servers["web-1"], owner(fleet));
+    let while_stopped = |line: &str| {
+        let services = "lucia-enrollment-worker lucia-controller";
+        let stop = format!("systemctl reset-failed; systemctl stop {services}");
+        sh(&fleet.site, &format!("{stop}; cd /var/lib/lucia && {line} && systemctl start {services}"));
+    };
+    while_stopped("cp -a controller older");
+    alice.run("luciactl machines window open");
+    sh(server, &format!("touch /etc/tpm; lucia-node-agent discover --tpm && grep -q credential {KEY}"));
+    let sealed = sh(server, &format!("cat {KEY}"));
+    let mut join = root(server).start("lucia-node-agent join --name web-2");
+    let (code, fingerprint) = read_code_and_fingerprint(&mut join);
+    ok(join.read_until("Waiting for an owner"));
+    alice.run(&format!("luciactl machines approve {code} --fingerprint {fingerprint} --hostname web-2 --yes"));
+    finish(join, &[]);
+
+    while_stopped("mv controller newer && mv older controller");
+    sh(server, "systemctl restart lucia-node-agent");
+    eventually(server, "lucia-node-agent status | grep ^problem");
+    assert_eq!(sh(server, &format!("cat {KEY}")), sealed);
+    while_stopped("rm -r controller && mv newer controller");
+    sh(server, "systemctl restart lucia-node-agent");
+    eventually(server, "lucia-node-agent why");
+    alice.run("luciactl nodes remove web-2 --yes");
+    eventually(server, &format!("test ! -e {KEY}"));
 }
