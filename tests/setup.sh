@@ -306,6 +306,9 @@ fi
   say 'AdGuard Home is unavailable (it needs Go and its module): tests of DNS records are skipped' &
 node_root trixie target/node-root || nodes=no
 node_root bookworm target/node-root-bookworm || nodes=no
+if [ "$goal" != demo ] || [ "${SHOW:-}" = join-token ]; then
+  PACKAGES=$PACKAGES,cloud-init node_root trixie target/node-root-cloud-init || nodes=no
+fi
 directory=yes
 directory || directory=no
 # Only a test calls it: a demo does not wait for it.

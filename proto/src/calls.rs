@@ -199,13 +199,15 @@ pub enum Caller {
     Anyone,
     /// Anyone, while the discovery window is open.
     WindowOpen,
+    /// Any machine, authenticated by its proof and a join token's signature.
+    WithJoinToken,
     /// A machine in the journal, authenticated by its proof.
     Machine,
     /// A managed node, authenticated by its proof and certificate.
     Node,
 }
 
-use Caller::{Anyone, Machine, Node, WindowOpen};
+use Caller::{Anyone, Machine, Node, WindowOpen, WithJoinToken};
 
 calls! {
     /// Every call of machines and nodes.
@@ -217,6 +219,8 @@ calls! {
     Discover: "POST" "/api/boot/discover", WindowOpen, DISCOVER_BODY_MAX, report::DiscoverCall => first_contact::Discovered;
     /// Returns a challenge for one machine.
     MachineChallenge: "GET" "/api/boot/devices/{id}/challenge", Anyone, 0, () => challenge::Challenge;
+    /// Introduces a machine that has a join token; 202 until the worker has answered. Works while the window is closed.
+    Join: "POST" "/api/boot/devices/{id}/join", WithJoinToken, DISCOVER_BODY_MAX, report::DiscoverCall => first_contact::Discovered;
     /// Returns the machine's current phase.
     MachineState: "GET" "/api/boot/devices/{id}", Machine, 0, () => first_contact::MachineState;
     /// Returns the installation that was approved for the machine.

@@ -4,6 +4,7 @@
 //! The library starts nodes through this crate's helper binary, `lucia-qualification`.
 
 pub mod cgroup;
+pub mod cloud_init;
 pub mod demo;
 pub mod docker;
 pub mod guide;

@@ -188,8 +188,9 @@ fn quickstart(repository: Option<PathBuf>, suite: Suite, servers: u8, scene: Opt
     );
     let repository = repository.map_or_else(|| packages::repository(&helper.with_file_name("")), Ok)?;
     let dir = skip::workspace().join(format!("target/quickstart-{}", std::process::id()));
-    let figures = Quickstart::run(&Lab::new(&helper, &dir, &repository)?, suite, servers, Some(&screen))
-        .and_then(|mut fleet| scene.map_or(Ok(()), |play| play(&mut fleet, &screen)).map(|()| fleet.figures));
+    let lab = Lab::new(&helper, &dir, &repository)?;
+    let figures = Quickstart::run(&lab, suite, servers, Some(&screen))
+        .and_then(|mut fleet| scene.map_or(Ok(()), |play| play(&lab, &mut fleet, &screen)).map(|()| fleet.figures));
     let _ = std::fs::remove_dir_all(dir);
     let QuickstartFigures { lines, setup, admission, total } = figures?;
     screen.print_plain(&format!(

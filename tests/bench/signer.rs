@@ -13,13 +13,15 @@ use lucia_proto::base::bytes::Base64;
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::time::Clock as _;
+use lucia_proto::orders::join_tokens::JoinToken;
 use lucia_proto::orders::{
-    Exec, Interpreter, OrderId, OrderKind, ReleaseArchive, Script, StackAction, StackDeploy, StackOrder, UpdateAgent,
+    Exec, Interpreter, JoinTokenOrder, JoinTokenTerms, OrderId, OrderKind, ReleaseArchive, Script, StackAction,
+    StackDeploy, StackOrder, UpdateAgent,
 };
 use lucia_proto::owners::application::Application;
 use lucia_proto::owners::owner_proof::{Method, OWNER_PROOF_HEADER, OwnerProof, OwnerRequest};
 use lucia_proto::pki::chain::Root;
-use lucia_proto::stacks::log::LogKey;
+use lucia_proto::pki::key::Base64PublicKey;
 use lucia_proto::test_support::TestOwner;
 use lucia_tests::programs::CONTROLLER_NAME;
 use lucia_tests::sim::{Dialer, Failure};
@@ -64,6 +66,20 @@ impl Signer {
         Ok(self.order(DraftForm { kind: OrderKind::Exec, nodes, body: serde_json::to_string(&exec)? }).await?.1)
     }
 
+    /// Orders a join token for so many machines.
+    pub(crate) async fn create_join_token(&self, uses: u32) -> Result<JoinToken, Failure> {
+        let (key, name, names) = (lucia_daemon::random::key()?, "web".parse()?, "*".parse()?);
+        let public = Base64PublicKey(key.public().clone());
+        let terms =
+            JoinTokenTerms { name, key: public, uses, lifetime_seconds: 3600, names, labels: "role=web".parse()? };
+        let body = serde_json::to_string(&JoinTokenOrder::Create(terms))?;
+        // The controller may not have the roster with this owner yet.
+        sleep(8 * CALL_GAP).await;
+        self.order(DraftForm { kind: OrderKind::JoinToken, nodes: vec![key.public().fingerprint().node_id()], body })
+            .await?;
+        Ok(JoinToken { controller: String::new(), fleet: self.fleet, key })
+    }
+
     /// Uploads a file, and returns its hash and size.
     async fn upload(&self, archive: &[u8]) -> Result<(Digest, u64), Failure> {
         let (sha256, size) = (Digest::of(archive), u64::try_from(archive.len())?);
@@ -104,7 +120,7 @@ impl Signer {
             name: "shop".parse()?,
             action: StackAction::Deploy(deploy),
             timeout_seconds: 300,
-            log_key: LogKey(self.owner.key.public().clone()),
+            log_key: Base64PublicKey(self.owner.key.public().clone()),
         };
         Ok(self.order(DraftForm { kind: OrderKind::Stack, nodes, body: serde_json::to_string(&stack)? }).await?.0)
     }

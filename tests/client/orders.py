@@ -19,7 +19,7 @@ from wire import DAY, DIGEST, ID, MINUTE, NONCE, POSITIVE, TIME, ListOf, require
 JOB_KINDS = "exec restart restart-service install-updates update-agent install-runtime delete-stack-data".split()
 STATE_KINDS = ("ssh-key", "stack")
 NODE_KINDS = {*JOB_KINDS, *STATE_KINDS, "exec-stop", "rename", "clone-decision", "remove-identity"}
-OTHER_KINDS = {"admit", "release-lapse"}
+OTHER_KINDS = {"admit", "join-token", "release-lapse"}
 ALLOWED_KINDS = ["exec"]  # This node's own policy: these need one owner, and all others are forbidden.
 MEMORY_SIZE = 1024
 MOST_JOBS = 8

@@ -181,7 +181,7 @@ def verifies_p1363(public_key, signature, message):
 # Errors (section 16)
 
 WAIT_FOR_A_PERSON = """admission_closed managed_device verification_code_collision not_approved approval_mismatch grant_consumed
-    not_granted enrollment_mismatch enrollment_expired not_managed registry_full node_enrollment_failed""".split()
+    not_granted enrollment_mismatch enrollment_expired not_managed registry_full node_enrollment_failed join_token_refused""".split()
 FIX_THE_CLIENT = """invalid_body invalid_request bad_key not_found method_not_allowed request_reused invalid_transition body_too_large
     unsupported_content headers_too_large""".split()
 PAUSES = {

@@ -238,6 +238,7 @@ pub(crate) const FILES: &[(Program, &str, &[DurableOp])] = {
         (Worker, "controller/nodes/owner-responses/bundle.json", &[ReplaceAll]),
         (Worker, "controller/nodes/owner-responses/barred.json", &[ReplaceAll]),
         (Worker, "controller/nodes/owner-responses/names.json", &[ReplaceAll]),
+        (Worker, "controller/nodes/owner-responses/tokens.json", &[ReplaceAll]),
         (Worker, "controller/nodes/owner-responses/freshness-ID.json", &[ReplaceAll, Remove]),
     ]
 };

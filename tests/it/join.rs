@@ -13,7 +13,7 @@ const DISK: &str = "machine-1/disk";
 fn server() -> (World, Machine) {
     let world = World::new(SEEDS[0]);
     world.disable_network_faults();
-    let machine = Machine::running(&world, "DB1.example.org");
+    let machine = Machine::running(&world, 1, "DB1.example.org");
     (world, machine)
 }
 
@@ -83,10 +83,11 @@ async fn join_refuses_changed_machine_id_and_expired_approval() {
     let (world, mut machine) = server();
     world.admit_by_journal();
     machine.join_once().await.unwrap();
-    let set_id = |digit: &str| std::fs::write(world.path(DISK).join("etc/machine-id"), digit.repeat(32)).unwrap();
-    set_id("b");
+    let set_id = |id: &[u8]| std::fs::write(world.path(DISK).join("etc/machine-id"), id).unwrap();
+    let own_id = std::fs::read(world.path(DISK).join("etc/machine-id")).unwrap();
+    set_id(&[b'b'; 32]);
     assert!(machine.join_once().await.unwrap_err().contains("lucia-node-agent rekey"));
-    set_id("a");
+    set_id(&own_id);
     world.sleep_through(180 * MINUTE).await;
     world.flush_controller();
     assert!(machine.join_once().await.unwrap_err().contains("lucia-node-agent leave"));

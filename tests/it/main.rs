@@ -13,6 +13,7 @@ mod hostile_queue;
 mod inputs;
 mod jobs;
 mod join;
+mod join_tokens;
 mod keys;
 mod lapse;
 mod lost;

@@ -48,6 +48,7 @@ fn calls_table() -> String {
         let who = match call.caller() {
             Caller::Anyone => "anyone",
             Caller::WindowOpen => "anyone, while the window is open",
+            Caller::WithJoinToken => "any key, with a proof and a claim",
             Caller::Machine => "a discovered key, with a proof",
             Caller::Node => "a node, with a proof and its certificate",
         };

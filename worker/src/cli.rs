@@ -6,6 +6,7 @@ mod audit;
 mod console;
 mod directory;
 mod fleet;
+mod join_token;
 mod node;
 mod owner;
 mod roster;
@@ -46,6 +47,7 @@ Examples:
   lucia-enrollment-worker owner approve 1a2b-3c4d-5e6f \\
     --fingerprint 1a2b3c4d5e6f... --for alice
   lucia-enrollment-worker roster policy set ssh-key=two-owners
+  lucia-enrollment-worker join-token revoke web
   lucia-enrollment-worker audit anchors
   lucia-enrollment-worker sign-directory --csr - --out - \\
     <directory.csr >directory.pem
@@ -98,6 +100,9 @@ enum Command {
     /// Show or change the roster: the signed list of owners and rules that nodes receive.
     #[command(subcommand)]
     Roster(roster::RosterVerb),
+    /// List the join tokens, or revoke one.
+    #[command(subcommand)]
+    JoinToken(join_token::JoinTokenVerb),
     /// Verify the controller's audit log against the worker's anchors.
     #[command(subcommand)]
     Audit(audit::AuditVerb),
@@ -128,6 +133,7 @@ fn dispatch(command: Command, settings_path: &Path) -> VerbResult {
         Command::Node(verb) => node::run(verb, &load_and_drop_root(settings_path)?),
         Command::Owner(verb) => owner::run(verb, &load_and_drop_root(settings_path)?),
         Command::Roster(verb) => roster::run(verb, &load_and_drop_root(settings_path)?),
+        Command::JoinToken(verb) => join_token::run(verb, &load_and_drop_root(settings_path)?),
         Command::Audit(verb) => audit::run(verb, &load_and_drop_root(settings_path)?),
         Command::Man { into } => {
             Ok(lucia_manual::run_man_command(Cli::command(), into.as_deref()).map(|()| String::new())?)

@@ -12,6 +12,7 @@ mod anchor;
 mod audit_anchors;
 mod entry;
 mod error;
+mod join_tokens;
 mod people;
 mod recent;
 mod records;
@@ -25,8 +26,11 @@ use tracing::warn;
 
 pub(crate) use anchor::ANCHOR;
 pub use audit_anchors::{AuditAnchor, AuditAnchors};
-pub use entry::{AuthorizedBy, AuthorizedBy as AdmittedBy, Entry, JournalMark, NodeNames, OrderEffect, OrderedBy};
+pub use entry::{
+    AuthorizedBy, AuthorizedBy as AdmittedBy, Entry, JoinTokenSigner, JournalMark, NodeNames, OrderEffect, OrderedBy,
+};
 pub use error::LedgerError;
+pub use join_tokens::JoinTokenRecord;
 pub use recent::HourlyWindow;
 pub use records::{NodeRecord, Rates, Records, Suspension};
 

@@ -20,6 +20,7 @@
 //! | [`log_throttle`] | was that logged already, and is the log's rate limit reached? |
 //! | [`controller_journal`] | what does the controller's journal say? |
 //! | [`decide`] | sign, reuse, wait or refuse? A pure function |
+//! | [`join_tokens`] | does a join token admit this machine? The same |
 //! | [`orders`] | carry an owner's order out, or refuse it? The same |
 //! | [`owners`] | how are owners added and removed? |
 //! | [`answers`] | which bytes go out? |
@@ -44,6 +45,7 @@ pub mod files;
 #[cfg(test)]
 mod fixture;
 pub mod init;
+pub mod join_tokens;
 pub mod ledger;
 pub mod log_throttle;
 pub mod names;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use lucia_proto::base::names::{DnsName, Hostname};
+use lucia_proto::base::names::{DnsName, Hostname, NamePattern};
 use lucia_proto::pki::endpoint_names::EndpointName;
 use thiserror::Error;
 
@@ -13,9 +13,6 @@ const BUILT_IN: [&str; 9] =
 /// Patterns of names that resemble the fleet's own services. A site may explicitly replace these.
 const BUILT_IN_PATTERNS: [&str; 6] =
     ["ca-*", "controller-*", "ldap-*", "localhost*", "lucia-controller*", "lucia-worker*"];
-
-/// Maximum length of a pattern, the same as for a name.
-const PATTERN_MAX: usize = 63;
 
 /// Why a list of names cannot be used.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
@@ -35,12 +32,8 @@ pub enum BadNames {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ReservedNames {
     names: BTreeSet<String>,
-    patterns: Vec<Pattern>,
+    patterns: Vec<NamePattern>,
 }
-
-/// A name with `*` for any text and `?` for any one character.
-#[derive(Clone, Debug, PartialEq, Eq)]
-struct Pattern(Vec<u8>);
 
 impl ReservedNames {
     /// The built-in names, the site's, and the first label of each name of the fleet's own servers; the built-in patterns, unless
@@ -62,8 +55,10 @@ impl ReservedNames {
         }
         names.extend(servers.into_iter().filter_map(colliding_hostname));
         let built_in = BUILT_IN_PATTERNS.into_iter().filter(|_| !replace_defaults);
-        let patterns =
-            built_in.chain(denied_patterns.iter().map(String::as_str)).map(Pattern::new).collect::<Result<_, _>>()?;
+        let patterns = built_in
+            .chain(denied_patterns.iter().map(String::as_str))
+            .map(parse_denied_pattern)
+            .collect::<Result<_, _>>()?;
         Ok(Self { names, patterns })
     }
 
@@ -76,45 +71,14 @@ impl ReservedNames {
     /// Returns whether no new node may have this name. An existing node keeps its name when a pattern is added.
     #[must_use]
     pub fn matches_denied_pattern(&self, name: &Hostname) -> bool {
-        self.patterns.iter().any(|pattern| pattern.matches(name.as_str().as_bytes()))
+        self.patterns.iter().any(|pattern| pattern.matches(name))
     }
 }
 
-impl Pattern {
-    fn new(text: &str) -> Result<Self, BadNames> {
-        let lower = text.to_ascii_lowercase().into_bytes();
-        let is_sign = |b: &u8| matches!(b, b'a'..=b'z' | b'0'..=b'9' | b'-' | b'*' | b'?');
-        // A pattern that matches every name is a mistake, and would stop the fleet.
-        let is_some = lower.iter().any(|b| *b != b'*' && *b != b'?');
-        if lower.is_empty() || lower.len() > PATTERN_MAX || !lower.iter().all(is_sign) || !is_some {
-            return Err(BadNames::Pattern { pattern: text.to_owned() });
-        }
-        Ok(Self(lower))
-    }
-
-    /// Matches the whole name in one pass, backtracking only to the last `*`.
-    fn matches(&self, name: &[u8]) -> bool {
-        let (mut at, mut read) = (0, 0);
-        let mut star: Option<(usize, usize)> = None;
-        while let Some(byte) = name.get(read) {
-            match self.0.get(at) {
-                Some(b'*') => {
-                    star = Some((at, read));
-                    at += 1;
-                }
-                Some(sign) if *sign == b'?' || sign == byte => (at, read) = (at + 1, read + 1),
-                _ => match star {
-                    // Let the `*` consume one more character.
-                    Some((star_at, taken)) => {
-                        star = Some((star_at, taken + 1));
-                        (at, read) = (star_at + 1, taken + 1);
-                    }
-                    None => return false,
-                },
-            }
-        }
-        self.0.iter().skip(at).all(|sign| *sign == b'*')
-    }
+fn parse_denied_pattern(text: &str) -> Result<NamePattern, BadNames> {
+    // A pattern that matches every name is a mistake, and would stop the fleet.
+    let pattern = text.to_ascii_lowercase().parse().ok().filter(|_| text.contains(|c| c != '*' && c != '?'));
+    pattern.ok_or_else(|| BadNames::Pattern { pattern: text.to_owned() })
 }
 
 /// Returns the hostname with which a node would collide with this name; `None` for an address.
@@ -139,18 +103,19 @@ mod tests {
     fn patterns_match_the_whole_name_in_lower_case() {
         for (pattern, yes, no) in [
             ("db", &["db"][..], &["db1", "adb", "d"][..]),
-            ("DB-*", &["db-", "db-1", "db-a-b"], &["db", "xdb-1"]),
+            ("DB-*", &["db-1", "db-a-b"], &["db", "xdb-1"]),
             ("*-ca", &["my-ca", "a-ca-ca"], &["my-cab", "ca"]),
+            ("db*", &["db", "db1"], &["d"]),
             ("n?", &["n1", "nx"], &["n", "n12"]),
             ("a*b*c", &["abc", "axbxc", "abbcc"], &["acb", "ab"]),
             ("*a*a", &["aa", "xaya", "aaa"], &["a", "aab"]),
         ] {
-            let pattern = Pattern::new(pattern).unwrap();
-            assert!(yes.iter().all(|name| pattern.matches(name.as_bytes())), "{pattern:?} {yes:?}");
-            assert!(!no.iter().any(|name| pattern.matches(name.as_bytes())), "{pattern:?} {no:?}");
+            let pattern = parse_denied_pattern(pattern).unwrap();
+            assert!(yes.iter().all(|name| pattern.matches(&name.parse().unwrap())), "{pattern:?} {yes:?}");
+            assert!(!no.iter().any(|name| pattern.matches(&name.parse().unwrap())), "{pattern:?} {no:?}");
         }
-        let long = Pattern::new("*a*a*a*a*a*a*a*a*a*a*a*a*b").unwrap();
-        assert!(!long.matches(&[b'a'; 63]), "and at once");
+        let long = parse_denied_pattern("*a*a*a*a*a*a*a*a*a*a*a*a*b").unwrap();
+        assert!(!long.matches(&"a".repeat(63).parse().unwrap()), "and at once");
     }
 
     // spec: WK-13

@@ -328,7 +328,12 @@ fn every_printed_worker_command_parses() {
         // The sentence may continue after the command, so take the longest prefix that parses.
         let is_one = (1..=words.len()).rev().any(|count| {
             let mut command = command();
-            command.args(&words[..count]).arg("--config").arg(nowhere).stdin(Stdio::null());
+            // In lower case, a placeholder is a valid name.
+            command
+                .args(words[..count].iter().map(|word| if word == "X" { "x" } else { word }))
+                .arg("--config")
+                .arg(nowhere)
+                .stdin(Stdio::null());
             let code = command.output().unwrap().status.code();
             code.is_some_and(|code| code != 64)
         });

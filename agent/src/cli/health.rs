@@ -317,7 +317,8 @@ impl<'a> HealthInput<'a> {
     }
 
     fn approval_message_and_hint(&self, status: &AgentStatus) -> (String, Option<String>) {
-        let resume = "run `lucia-node-agent join` again (in an installer, `lucia-node-agent wait-install`)";
+        let resume =
+            "run the same `lucia-node-agent join` command again (in an installer, `lucia-node-agent wait-install`)";
         let is_waiting = self.lock_owner.is_some();
         match status.refusals.first() {
             None => (capitalize(&status.summary()), (!is_waiting).then(|| format!("to continue, {resume}"))),

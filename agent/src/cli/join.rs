@@ -1,12 +1,14 @@
 //! `join`: from a running server to a managed node, with progress on the terminal.
 
 use std::collections::BTreeSet;
+use std::path::PathBuf;
 use std::time::Duration;
 
 use lucia_daemon::exit::Exit;
 use lucia_daemon::failure::Failure;
 use lucia_proto::node::agent::KeyStorage;
 use lucia_proto::node::heartbeat::DirectoryState;
+use lucia_proto::orders::join_tokens::JoinToken;
 use nix::sys::signal::{SigSet, Signal};
 
 use super::installer::{InstallerSession, block_on, require_root, with_refusal};
@@ -23,11 +25,11 @@ use crate::host::state::{StateDir, StateFile};
 use crate::host::status::{self, AgentPhase, AgentStatus, StatusFile};
 use crate::identity::installed::InstalledFacts;
 use crate::identity::key;
-use crate::join::admission::{JoinProgress, JoinRun};
-use crate::join::leave;
+use crate::join::admission::{JoinProgress, JoinRun, TokenRefused};
 use crate::join::plan::{JoinChoices, JoinPlan};
 use crate::join::sandbox::{SANDBOX_HINT, try_unit_sandbox};
 use crate::join::trust::FleetAddress;
+use crate::join::{leave, token};
 use crate::keys::login_rules::LoginRules;
 use crate::managed::start::read_installed_facts;
 use crate::orders::remove_identity;
@@ -39,12 +41,14 @@ use crate::systemd::{Runner as _, ServiceAction};
 const EXAMPLES: &str = "\
 Examples:
   lucia-node-agent join https://controller.example.org:8443 --root-sha256 HEX
+  lucia-node-agent join --token-file /root/token
   lucia-node-agent join --ssh-account admin    on a node: allow one more account
 
 Nothing is erased and no reboot is needed. After Ctrl-C, run the same command
 again to continue. `lucia-node-agent leave` undoes it.";
 const SSHD_CONFIG_MAX: u64 = 1 << 20;
 const EXIT_TIMED_OUT: u8 = 30;
+const EXIT_REFUSED: u8 = 31;
 /// Long enough for sssd to start and answer.
 const FIRST_HEARTBEAT: Duration = Duration::from_secs(120);
 
@@ -53,6 +57,9 @@ const FIRST_HEARTBEAT: Duration = Duration::from_secs(120);
 pub(super) struct JoinArguments {
     #[command(flatten)]
     fleet: FleetAddress,
+    /// Join with no approval, using the token from `luciactl join-token create`. The file is deleted afterwards
+    #[arg(long, value_name = "FILE", group = "fleet", conflicts_with = "root_sha256")]
+    token_file: Option<PathBuf>,
     #[command(flatten)]
     choices: JoinChoices,
     #[command(flatten)]
@@ -62,10 +69,19 @@ pub(super) struct JoinArguments {
     timeout: Option<u32>,
 }
 
-pub(super) fn run(root: &Root, JoinArguments { fleet, choices, tpm, timeout }: &JoinArguments) -> Result<(), Exit> {
+pub(super) fn run(root: &Root, arguments: &JoinArguments) -> Result<(), Exit> {
+    let JoinArguments { fleet, token_file, choices, tpm, timeout } = arguments;
     require_root("join")?;
     let is_leaving = remove_identity::is_in_progress(root);
     let former = read_installed_facts(root)?.filter(|_| !is_leaving);
+    let token = match token_file {
+        Some(file) => token::read(file, former.is_some())?,
+        None => None,
+    };
+    let fleet = match &token {
+        Some(token) => fleet.with_token(token)?,
+        None => fleet.clone(),
+    };
     let plan = JoinPlan::new(root, choices, former.as_ref())?;
     try_unit_sandbox().map_err(|error| Exit::failed(format!("{error}; {SANDBOX_HINT}. Then join again")))?;
     check_policy_and_sshd(root, &plan, choices)?;
@@ -83,6 +99,7 @@ pub(super) fn run(root: &Root, JoinArguments { fleet, choices, tpm, timeout }: &
     let admitted = wait_for_admission(
         root,
         &plan,
+        token.as_ref(),
         tpm.storage(),
         timeout.map_or(Duration::MAX, |secs| Duration::from_secs(secs.into())),
     );
@@ -91,6 +108,11 @@ pub(super) fn run(root: &Root, JoinArguments { fleet, choices, tpm, timeout }: &
     let started = control_service(ServiceAction::StartAgent);
     deferred.map_or(Ok(()), |signals| signals.thread_unblock())?;
     let facts = admitted?;
+    if token.is_some() && former.is_some_and(|former| former.node_id == facts.node_id) {
+        eprintln!("This machine is a node already, so the join token was not used, and its file stays.");
+    } else if let Some(Err(error)) = token_file.as_deref().map(token::delete) {
+        eprintln!("WARNING: {}. Delete it yourself, since it may admit more machines.", error_chain(&*error));
+    }
     started?;
     eprintln!("The agent is running. Waiting for its first heartbeat.");
     let status = block_on(async {
@@ -132,6 +154,7 @@ pub(super) fn control_service(action: ServiceAction) -> Result<(), Exit> {
 fn wait_for_admission(
     root: &Root,
     plan: &JoinPlan,
+    token: Option<&JoinToken>,
     storage: KeyStorage,
     time_limit: Duration,
 ) -> Result<InstalledFacts, Exit> {
@@ -141,8 +164,13 @@ fn wait_for_admission(
         let fingerprint = session.key.public().fingerprint();
         let (code, [first, second]) = (fingerprint.verification_code(), fingerprint.display_rows());
         // No frame, so that both rows can be copied at once.
+        let how = if token.is_some() {
+            " with a join token."
+        } else {
+            ". The owner who approves needs the fingerprint from this screen."
+        };
         print(&format!(
-            "Joining as {}. The owner who approves needs the fingerprint from this screen.\n  \
+            "Joining as {}{how}\n  \
              Verification code:  {code}\n  Fingerprint:        {first}\n                      {second}",
             plan.joined.name
         ));
@@ -159,7 +187,7 @@ fn wait_for_admission(
             StatusFile::new(root).write(state, status);
         }
     };
-    let joining = JoinRun { root, state, client, trusted: &trust.root, plan }.run(|progress| match progress {
+    let joining = JoinRun { root, state, client, trusted: &trust.root, plan, token }.run(|progress| match progress {
         JoinProgress::Waiting(line) => {
             write_status(&waiting);
             eprintln!("{line}");
@@ -173,7 +201,10 @@ fn wait_for_admission(
     let joined = block_on(async { tokio::time::timeout(time_limit, joining).await })?;
     let facts = joined
         .map_err(|_| Exit::new(EXIT_TIMED_OUT, "not admitted in time. Run the same command again to continue"))?
-        .inspect_err(|error| write_status(&with_refusal(&waiting, "join", &error_chain(&**error), "")))?;
+        .inspect_err(|error| write_status(&with_refusal(&waiting, "join", &error_chain(&**error), "")))
+        .map_err(
+            |error| if error.is::<TokenRefused>() { Exit::from_error(EXIT_REFUSED, &*error) } else { error.into() },
+        )?;
     // The daemon would remove the settings only after `join` has returned, and would leave the cached accounts.
     if !facts.uses_directory() && files::load_last_working(state).is_some_and(|had| had.sssd.is_some()) {
         block_on(remove_identity::remove_directory_from_sssd(root, state, &Systemd))??;

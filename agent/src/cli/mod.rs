@@ -23,6 +23,7 @@ use std::time::Duration;
 use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 
 use lucia_daemon::exit::{self, Exit};
+use lucia_proto::orders::join_tokens::JOIN_TOKEN_PREFIX;
 
 use crate::host::root::Root;
 
@@ -62,9 +63,9 @@ Exit codes:
   23  disk missing or not erasable
   24  not confirmed by the controller
   25  approved to join, so no disk may be erased
-  wait-install (30 also for join):
+  wait-install (30 and 31 also for join):
   30  not approved in time
-  31  rejected
+  31  rejected, or the join token was refused
   32  cannot be installed in its current state
   rekey (40 also for key, 41 also for leave):
   40  the daemon or another command is running
@@ -228,6 +229,13 @@ pub fn command() -> clap::Command {
 /// Runs the subcommand in `arguments`.
 #[must_use]
 pub fn main(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
+    let arguments: Vec<_> = arguments.into_iter().collect();
+    // Before parsing, whose errors would quote it.
+    if arguments.iter().any(|argument| argument.to_string_lossy().contains(JOIN_TOKEN_PREFIX)) {
+        let exit =
+            Exit::usage("every user can read arguments. Put the join token in a file, and pass --token-file FILE");
+        return exit::print_failure("lucia-node-agent", &exit);
+    }
     let parsed = Cli::command().try_get_matches_from(arguments);
     let arguments = match parsed.and_then(|matches| Cli::from_arg_matches(&matches)) {
         Ok(arguments) => arguments,

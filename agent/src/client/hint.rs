@@ -53,6 +53,10 @@ const fn for_code(code: Code) -> &'static str {
         Code::AdmissionClosed => {
             "have an owner open the discovery window: `luciactl machines window open --minutes 30`"
         }
+        Code::JoinTokenRefused => {
+            "the token is unknown, expired, revoked or used up, or does not allow this name or key. An owner sees which, \
+             and the fix, with `luciactl join-token list`"
+        }
         Code::AlreadyManaged => "this key already belongs to a managed node; remove the node before reinstalling it",
         Code::DiscoveryExpired => "run `lucia-node-agent discover` again",
         Code::VerificationCodeCollision => "reject the other machine with this code, or give this one a new key",

@@ -257,7 +257,7 @@ impl<T: Transport> Client<T> {
                 Some(body) => json::to_string(&BodyCall { certificate_pem, proof, body: body.to_owned() }),
                 None => json::to_string(&NodeCall { certificate_pem, proof }),
             },
-            None if endpoint == Endpoint::Discover => json::to_string(&DiscoverCall {
+            None if matches!(endpoint, Endpoint::Discover | Endpoint::Join) => json::to_string(&DiscoverCall {
                 challenge_id: proof.challenge_id,
                 public_key_pem: self.key.public().to_pem(),
                 report_json: proof.report_json,

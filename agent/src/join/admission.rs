@@ -6,9 +6,12 @@ use std::time::Duration;
 use lucia_daemon::failure::Failure;
 use lucia_proto::base::code::{AgentAction, Code};
 use lucia_proto::base::digest::Digest;
+use lucia_proto::calls::Endpoint;
 use lucia_proto::node::first_contact::{Grant, KEY_BARRED};
 use lucia_proto::node::inventory::{HardwareInventory, RunningSystem};
 use lucia_proto::node::phase::MachinePhase;
+use lucia_proto::node::report::{JoinReport, Purpose};
+use lucia_proto::orders::join_tokens::JoinToken;
 use lucia_proto::pki::chain;
 
 use super::plan::JoinPlan;
@@ -45,6 +48,8 @@ pub struct JoinRun<'a, T> {
     pub trusted: &'a chain::Root,
     /// What root chose.
     pub plan: &'a JoinPlan,
+    /// Admits the machine in place of an owner.
+    pub token: Option<&'a JoinToken>,
 }
 
 /// Why `join` is still waiting.
@@ -60,6 +65,11 @@ pub enum JoinProgress {
         hint: &'static str,
     },
 }
+
+/// The fleet does not accept the join token, so retrying cannot help. Has the fix.
+#[derive(Debug, thiserror::Error)]
+#[error("the fleet refused this machine: {0}")]
+pub struct TokenRefused(&'static str);
 
 enum JoinStep {
     /// Waiting for a person or the worker.
@@ -173,13 +183,20 @@ impl<T: Transport> JoinRun<'_, T> {
         }
         let expired = machine.as_ref().is_some_and(|machine| self.client.server_now() > Some(machine.expires_at));
         match (machine.map(|machine| machine.phase), &mut identity) {
-            (Some(MachinePhase::Discovered), _) if *announced && !expired => {
-                Ok(JoinStep::Waiting("Waiting for an owner to approve this machine with `luciactl machines approve`."))
-            }
+            (Some(MachinePhase::Discovered), _) if *announced && !expired => Ok(JoinStep::Waiting(match self.token {
+                None => "Waiting for an owner to approve this machine with `luciactl machines approve`.",
+                Some(_) => {
+                    "A join token cannot give this name, because it is taken or reserved. Join again with --name NAME, or \
+                     wait for an owner to run `luciactl machines approve`."
+                }
+            })),
             (None | Some(MachinePhase::Discovered | MachinePhase::Failed), _) => {
-                announce_machine(self.client, inventory, true).await?;
-                *announced = true;
-                Ok(JoinStep::Advanced)
+                *announced = self.announce(inventory).await?;
+                Ok(if *announced {
+                    JoinStep::Advanced
+                } else {
+                    JoinStep::Waiting("Waiting for the worker to check the token.")
+                })
             }
             (Some(MachinePhase::Approved | MachinePhase::Installing), _) => {
                 if load_or_request_grant(self.client, self.state, &boot::boot_id(self.root)?).await?.is_none() {
@@ -210,6 +227,15 @@ impl<T: Transport> JoinRun<'_, T> {
         }
     }
 
+    /// Introduces the machine, and returns whether the controller now lists it.
+    async fn announce(&mut self, inventory: &HardwareInventory) -> Result<bool, CallError> {
+        let Some(token) = self.token else { return announce_machine(self.client, inventory, true).await.map(|_| true) };
+        let claim = token.sign_claim(self.client.key().public().fingerprint(), self.plan.joined.name.clone());
+        let node_id = self.client.node_id().clone();
+        let report = JoinReport { node_id, purpose: Purpose::Join, inventory: inventory.clone(), claim };
+        Ok(!self.client.call(Endpoint::Join, &report, None).await?.is_pending())
+    }
+
     fn gather_inventory(&self) -> Result<HardwareInventory, Failure> {
         let text =
             |found: Option<String>| found.and_then(|text| read::sanitize(&text)).map_or_else(|| "unknown".parse(), Ok);
@@ -232,6 +258,7 @@ fn retry_or_fail(error: &CallError) -> Result<JoinProgress, Failure> {
         Some(Code::AdmissionClosed) => {
             Ok(JoinProgress::Waiting("Discovery is closed. An owner opens it with `luciactl machines approve`."))
         }
+        Some(Code::JoinTokenRefused) => Err(TokenRefused(hint).into()),
         Some(Code::RegistryFull) => Ok(JoinProgress::Waiting(
             "Waiting for room in the controller's list. Approving or dismissing other machines frees some.",
         )),

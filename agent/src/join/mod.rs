@@ -11,4 +11,5 @@ pub mod admission;
 pub mod leave;
 pub mod plan;
 pub mod sandbox;
+pub mod token;
 pub mod trust;

@@ -5,6 +5,7 @@ use lucia_daemon::failure::{Failure, OrFailed as _};
 use lucia_durable::{DirRules, FileName, Owner, PrivateDir};
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::names::DnsName;
+use lucia_proto::orders::join_tokens::JoinToken;
 use lucia_proto::pki::chain;
 
 use crate::client::config::{Config, DEFAULT_ROOT_FILE, TrustConfig, parse_host_and_port};
@@ -16,16 +17,16 @@ use crate::host::root::Root;
 #[derive(Clone, Debug, clap::Args)]
 pub struct FleetAddress {
     /// The controller's URL, with its port [default: the one in /etc/lucia/agent.toml]
-    #[arg(value_name = "URL", requires = "root_sha256", value_parser = parse_controller_url)]
+    #[arg(value_name = "URL", group = "fleet", requires = "root_sha256", value_parser = parse_controller_url)]
     controller: Option<(String, u16)>,
     /// The SHA-256 of the fleet's root certificate, from `lucia-enrollment-worker status`
     #[arg(long, value_name = "HEX", requires = "controller", value_parser = Digest::parse_lenient)]
     root_sha256: Option<Digest>,
     /// The name in the controller's certificate [default: the host of URL]
-    #[arg(long, value_name = "NAME", requires = "controller")]
+    #[arg(long, value_name = "NAME", requires = "fleet")]
     controller_name: Option<DnsName>,
     /// Reach the controller through this HTTP proxy
-    #[arg(long, value_name = "URL", requires = "controller", value_parser = parse_proxy_url)]
+    #[arg(long, value_name = "URL", requires = "fleet", value_parser = parse_proxy_url)]
     proxy: Option<Proxy>,
 }
 
@@ -40,6 +41,17 @@ fn parse_proxy_url(text: &str) -> Result<Proxy, &'static str> {
 }
 
 impl FleetAddress {
+    /// Returns the fleet that a join token names, through the same proxy.
+    ///
+    /// # Errors
+    /// If the token's address is invalid.
+    pub fn with_token(&self, token: &JoinToken) -> Result<Self, Failure> {
+        let controller = parse_host_and_port(&token.controller, "");
+        let controller =
+            controller.ok_or_else(|| Failure::new("the join token has an invalid address; create it again"))?;
+        Ok(Self { controller: Some(controller), root_sha256: Some(token.fleet), ..self.clone() })
+    }
+
     /// Points the settings at this fleet. Nothing is written until the controller has presented the expected root.
     ///
     /// # Errors

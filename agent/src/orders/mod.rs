@@ -81,7 +81,7 @@ macro_rules! executors {
 executors! {
     SshKey CloneDecision RemoveIdentity Rename ExecStop;
     jobs Exec Restart RestartService InstallUpdates UpdateAgent InstallRuntime Stack DeleteStackData;
-    elsewhere Admit ReleaseLapse
+    elsewhere Admit ReleaseLapse JoinToken
 }
 
 /// Returns the states in force for the loops. If an order is no longer readable, what it set up stays on disk

@@ -55,14 +55,14 @@ Exit codes:
 const HEADINGS: [(&str, &[&str]); 4] = [
     ("Daily work", &["nodes", "why", "alerts", "logs", "services", "exec", "restart", "updates", "agents", "stack"]),
     ("Orders", &["sign", "orders"]),
-    ("Fleet", &["machines", "keys", "audit", "status"]),
+    ("Fleet", &["machines", "join-token", "keys", "audit", "status"]),
     ("Your account", &["login", "lock", "account"]),
 ];
 
 /// Returns the command definition. clap cannot group commands, so the help's template lists them.
 pub(crate) fn command() -> Command {
     let command = Args::command();
-    let row = |name: &&str| Some(format!("  {name:<10}{}\n", command.find_subcommand(name)?.get_about()?));
+    let row = |name: &&str| Some(format!("  {name:<12}{}\n", command.find_subcommand(name)?.get_about()?));
     let styled = command.get_styles().get_header();
     let section = |(heading, names): (&str, &[&str])| {
         format!("{styled}{heading}:{styled:#}\n{}\n", names.iter().filter_map(row).collect::<String>())
@@ -190,7 +190,7 @@ mod tests {
             let words = plain.split_whitespace().map(|word| match word {
                 "HEX" => hex.clone(),
                 "ID" => "0".repeat(32),
-                word => word.replace("HEX", &hex),
+                word => word.trim_matches('\'').replace("HEX", &hex),
             });
             let taken = Args::try_parse_from(words);
             assert!(taken.is_ok(), "{example}: {}", taken.unwrap_err());

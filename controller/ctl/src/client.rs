@@ -224,8 +224,13 @@ impl OwnerIdentity {
         Ok(answer)
     }
 
+    /// Returns the controller's `HOST:PORT`.
+    pub(crate) fn controller_address(&self) -> String {
+        self.tls.address.authority()
+    }
+
     pub(crate) fn join_command(&self) -> String {
-        display::join_command(&self.tls.address.authority(), self.fleet_digest())
+        display::join_command(&self.controller_address(), self.fleet_digest())
     }
 
     /// Returns the challenge to sign: the one from the last response, or a new one.

@@ -13,6 +13,7 @@ mod commands;
 mod context;
 mod files;
 mod input;
+mod join_tokens;
 mod keys;
 mod old_spellings;
 mod orders;
@@ -31,6 +32,7 @@ use std::process::ExitCode;
 
 use clap::FromArgMatches as _;
 use lucia_daemon::exit;
+use lucia_proto::orders::join_tokens::JOIN_TOKEN_PREFIX;
 
 use crate::args::{Args, OutputFormat};
 use crate::keys::unlocked;
@@ -44,6 +46,13 @@ fn main() -> ExitCode {
     }
     // The owner key is in memory while signing. Continue even if the system refuses the protection.
     let _ = lucia_daemon::process::disable_core_dumps_and_ptrace();
+    // Before parsing, whose errors would quote it.
+    if std::env::args_os().any(|word| word.to_string_lossy().starts_with(JOIN_TOKEN_PREFIX)) {
+        output::print_note(
+            "luciactl: that is a join token's secret. Give its name instead; see luciactl join-token list",
+        );
+        return exit::USAGE.into();
+    }
     let command = args::command();
     let line = old_spellings::to_current_spelling(&command, std::env::args_os().collect());
     let args = match command.try_get_matches_from(line).and_then(|matches| Args::from_arg_matches(&matches)) {

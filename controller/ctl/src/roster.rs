@@ -11,7 +11,7 @@ use lucia_proto::base::json;
 use lucia_proto::base::limits::{JSON_DEPTH_MAX, ROSTER_PAYLOAD_MAX};
 use lucia_proto::base::text::{error_chain, escape};
 use lucia_proto::orders::OrderKind;
-use lucia_proto::orders::lists::ListError;
+use lucia_proto::orders::lists::{ListEntry, ListError, SignedList, VerifiedList};
 use lucia_proto::owners::owner::{Owner, OwnerId, OwnerName, Role};
 use lucia_proto::owners::policy::Rule;
 use lucia_proto::owners::roster::{self, Roster, RosterError, TakenRoster, VerifiedRoster};
@@ -160,6 +160,26 @@ pub(crate) fn verify_and_record_bundle(
         taken.map_err(|why| RosterProblem::OldBundle(why, file.to_string_lossy().into_owned()))
     })?;
     Ok(bundle)
+}
+
+/// Verifies one of the worker's lists, checks that it is recent and not older than one seen before, and records it in
+/// the note `note_name`. Otherwise returns the reason, which is safe to display.
+pub(crate) fn verify_and_record_list<E: ListEntry>(
+    signed: &SignedList<E>,
+    bundle: Option<&SignedBundle>,
+    me: &OwnerIdentity,
+    note_name: &str,
+) -> Result<VerifiedList<E>, String> {
+    let bundle = bundle.ok_or("the list came without the bundle needed to verify it")?;
+    let bundle = verify_and_record_bundle(bundle, me).map_err(|why| why.to_string())?;
+    let list = signed.verify(&bundle, &me.fleet_digest()).map_err(|why| escape(&error_chain(&why)))?;
+    let supersedes = |current: Option<&_>| list.check_supersedes(current, &bundle).map_err(RosterProblem::List);
+    advance_high_water_mark(&fleet_note_path(me, note_name), None, list.high_water_mark(), supersedes)
+        .map_err(|why| why.to_string())?;
+    if !list.is_fresh(lucia_daemon::clock::now()) {
+        return Err(format!("the list is dated {}, more than 24 h from this computer's clock", list.payload().time));
+    }
+    Ok(list)
 }
 
 /// Identifies a bundle that the root signed.

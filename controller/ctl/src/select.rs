@@ -190,7 +190,7 @@ pub(crate) fn leaving_or_removed_nodes(fleet: &[NodeLine]) -> BTreeSet<NodeId> {
     fleet.iter().filter(|node| node.is_leaving_or_gone()).map(|node| node.node_id.clone()).collect()
 }
 
-fn merge_selectors(selectors: &[LabelSelector]) -> Result<Labels, SelectionError> {
+pub(crate) fn merge_selectors(selectors: &[LabelSelector]) -> Result<Labels, SelectionError> {
     selectors.iter().map(ToString::to_string).collect::<Vec<_>>().join(",").parse().map_err(SelectionError::Invalid)
 }
 

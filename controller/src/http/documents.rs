@@ -6,6 +6,7 @@ use std::time::Duration;
 use lucia_people::audit::AuditVia;
 use lucia_people::diagnosis::Diagnosis;
 use lucia_people::host_api::{EVENTS_PER_ANSWER_MAX, EventLine, NodeLine};
+use lucia_people::join_tokens::sort_for_display;
 use lucia_people::name_order::natural_sort_key;
 use lucia_people::order_state::DraftState;
 use lucia_people::owner_api::DraftLine;
@@ -25,9 +26,10 @@ use super::pages::Page;
 use super::route::RouteTarget;
 use crate::page::{
     AUDIT_LIST, AccountPage, AlertsPage, AuditPage, AuditSearch, CsvChunk, CurrentUser, DraftingContext, JobCandidate,
-    JobFacts, KeysPage, ListFilter, LogsPage, MachinePage, ORDER_LIST, OrderFacts, OrderPage, OrderSearch, OrdersPage,
-    OwnersPage, PageContext, RemovedPage, RestartPage, RevisionPage, RunPage, ScriptsPage, ServerFacts, ServerHistory,
-    ServerPage, ServerRecord, ServersPage, SignInPage, StackOrderLine, StacksPage, UpdatesPage, WindowPage, render,
+    JobFacts, JoinTokensPage, KeysPage, ListFilter, LogsPage, MachinePage, ORDER_LIST, OrderFacts, OrderPage,
+    OrderSearch, OrdersPage, OwnersPage, PageContext, RemovedPage, RestartPage, RevisionPage, RunPage, ScriptsPage,
+    ServerFacts, ServerHistory, ServerPage, ServerRecord, ServersPage, SignInPage, StackOrderLine, StacksPage,
+    UpdatesPage, WindowPage, render,
 };
 use crate::parts::{Parts, Requester, SessionUser};
 use crate::refusal::{Refusal, error_chain};
@@ -278,6 +280,12 @@ impl PageRequest {
                 render(&AuditPage::new(frame("Audit"), part, older, parts.audit.line_and_byte_counts().lines))
             }),
             Page::Window => render(&WindowPage::new(frame("Discovery window"), &parts.enrollment.onboarding_view())),
+            Page::JoinTokens => {
+                let (list, refusals) = (parts.people.join_tokens(), &parts.join_tokens.view().refusals);
+                let tokens = list.as_ref().map(|list| sort_for_display(&list.payload().entries, parts.clock.now()));
+                let names = &parts.list_nodes().nodes.into_iter().map(|node| (node.node_id, node.hostname)).collect();
+                render(&JoinTokensPage { frame: frame("Join tokens"), tokens, refusals, names })
+            }
             Page::SignIn => render(&SignInPage::new(frame("Sign in"), self.origin.rp_id())),
             Page::Account | Page::Passkeys => {
                 let passkeys =

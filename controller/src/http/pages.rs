@@ -54,6 +54,7 @@ pages! {
     OrdersExport "/export/orders" SignedIn;
     Account "/account" SignedIn;
     Window "/window" SignedIn;
+    JoinTokens "/join-tokens" SignedIn;
     SignIn "/sign-in" Anyone;
     Passkeys "/passkeys" Anyone;
 }

@@ -136,7 +136,7 @@ impl Route {
     pub(super) const fn requires_signed_challenge(self) -> bool {
         match self {
             Self::Node(call) => match call.caller() {
-                Caller::Machine | Caller::Node => true,
+                Caller::WithJoinToken | Caller::Machine | Caller::Node => true,
                 Caller::WindowOpen => matches!(call, Endpoint::Discover),
                 Caller::Anyone => false,
             },
@@ -152,7 +152,7 @@ impl Route {
             Self::Node(call) => match call.caller() {
                 Caller::Node => true,
                 Caller::Machine => matches!(call, Endpoint::Enroll),
-                Caller::Anyone | Caller::WindowOpen => false,
+                Caller::Anyone | Caller::WindowOpen | Caller::WithJoinToken => false,
             },
             Self::People(_) | Self::Page(_) => self.required_member_access().is_some() || self.is_for_connector(),
         }

@@ -153,6 +153,9 @@ impl AppState {
         if route == Route::Node(Endpoint::Discover) {
             return self.shared.parts.enrollment.check_discovery_allowed(source);
         }
+        if route == Route::Node(Endpoint::Join) {
+            return self.shared.parts.join_tokens.check_any_token_exists();
+        }
         if route.is_for_connector() {
             return self.shared.parts.alerts.authenticate_connector(token::bearer_token(headers), source);
         }

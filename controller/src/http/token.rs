@@ -62,7 +62,7 @@ mod tests {
         let scope_of = |row: &PeopleCall| row.member_access().and_then(|person| person.scope);
         for row in PeopleCall::ALL.iter().filter(|row| scope_of(row).is_some()) {
             assert_eq!(row.method(), "GET", "{row:?}");
-            let own = ["sessions", "passkeys", "tokens", "stream"];
+            let own = ["sessions", "passkeys", "/tokens", "stream"];
             assert!(own.iter().all(|word| !row.path().contains(word)), "{row:?}");
         }
         // Every scope covers some call, except the one that only stored tokens have.

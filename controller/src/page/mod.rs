@@ -10,6 +10,7 @@ mod audit;
 mod chart;
 mod filter;
 mod jobs;
+mod join_tokens;
 mod keys;
 mod machine;
 mod order_list;
@@ -37,6 +38,7 @@ pub(crate) use assets::{Asset, gzip};
 pub(crate) use audit::{AUDIT_LIST, AuditPage, AuditSearch};
 pub(crate) use filter::{CsvChunk, ListFilter};
 pub(crate) use jobs::{JobCandidate, JobFacts, RestartPage, RunPage, ScriptsPage};
+pub(crate) use join_tokens::JoinTokensPage;
 pub(crate) use keys::KeysPage;
 pub(crate) use machine::MachinePage;
 pub(crate) use order_list::{ORDER_LIST, OrderSearch, OrdersPage};
@@ -123,6 +125,7 @@ impl PageContext {
             "/orders/{code}" => "/orders",
             "/stacks/{code}" => "/stacks",
             "/passkeys" => "/account",
+            "/join-tokens" => "/window",
             at => at,
         };
         let allowed =

@@ -66,8 +66,10 @@ struct PasskeySigning {
 impl PasskeySigning {
     /// Returns `None` unless the roster allows the kind here and the user has a passkey for orders.
     fn new(frame: &PageContext, kind: OrderKind, roster: &Roster) -> Option<Self> {
-        let drafting =
-            frame.drafting.as_ref().filter(|drafting| drafting.page_kinds.contains(&kind) && !kind.has_files())?;
+        let drafting = frame
+            .drafting
+            .as_ref()
+            .filter(|drafting| drafting.page_kinds.contains(&kind) && kind.can_be_signed_by_passkey())?;
         let owner = roster.owners.iter().find(|owner| owner.id == drafting.owner && owner.role == Role::Owner)?;
         let passkey = |key: &OwnerKey| match key.key_use {
             KeyUse::OrderPasskey => {

@@ -18,6 +18,7 @@ use super::*;
 
 mod about;
 mod jobs;
+mod join_tokens;
 mod lists;
 mod modules;
 mod passkey;
@@ -316,6 +317,7 @@ fn documents() -> Vec<(&'static str, String)> {
         ("owners", text(render(&OwnersPage::new(frame("/owners"), Some(&roster()), &[applicant()], None)))),
         ("audit", lists::audit(&[audit_entry()])),
         ("window", text(render(&WindowPage::new(frame("/window"), &onboarding(vec![]))))),
+        ("join-tokens", join_tokens::render_page(frame("/join-tokens"), Some(&join_tokens::tokens()))),
         ("sign-in", text(render(&SignInPage::new(PageContext::new("Sign in", "", None, time(NOW)), "c.test")))),
         (
             "account",

@@ -33,11 +33,12 @@ impl FleetLabels {
     /// Every node that has a label, by name.
     pub fn all(&self) -> LabelsView {
         let (journal, table) = (self.journal.snapshot(), lock(&self.table));
+        let nodes = journal.machines.iter().filter(|machine| machine.phase == MachinePhase::Managed);
         let labelled = |machine: &MachineRow| {
             let labels = table.rows().get(&machine.node_id)?.labels.clone();
             Some(NodeLabels { node_id: machine.node_id.clone(), hostname: machine.hostname.clone()?, labels })
         };
-        let mut nodes: Vec<NodeLabels> = journal.machines.iter().filter_map(labelled).collect();
+        let mut nodes: Vec<NodeLabels> = nodes.filter_map(labelled).collect();
         nodes.sort_by_cached_key(|node| natural_sort_key(node.hostname.as_str()));
         LabelsView { nodes }
     }
@@ -59,13 +60,23 @@ impl FleetLabels {
         let mut table = lock(&self.table);
         let before = table.rows().get(node).map(|row| row.labels.clone()).unwrap_or_default();
         let labels = before
-            .with_changes(form)
+            .with_changes(&form.set, &form.remove)
             .map_err(|error| Refusal::invalid_input(format!("Cannot label {hostname}: {error}.")))?;
+        self.store(&mut table, node, &labels)?;
+        Ok(NodeLabels { node_id: node.clone(), hostname, labels })
+    }
+
+    /// Sets the labels that a machine will have once it is a node.
+    pub(super) fn set_first_labels(&self, machine: &NodeId, labels: &Labels) -> Result<(), Refusal> {
+        self.store(&mut lock(&self.table), machine, labels)
+    }
+
+    fn store(&self, table: &mut FileTable<LabelsRow>, node: &NodeId, labels: &Labels) -> Result<(), Refusal> {
         let row = LabelsRow { schema_version: Version, labels: labels.clone() };
         let written = if labels.is_empty() { table.delete(node) } else { table.put(node.clone(), row) };
         written.map_err(Refusal::persistence_failed)?;
         self.changes.fetch_add(1, Ordering::Relaxed);
-        Ok(NodeLabels { node_id: node.clone(), hostname, labels })
+        Ok(())
     }
 
     pub(crate) fn change_count(&self) -> u64 {

@@ -1,5 +1,5 @@
 //! The controller's logic, in parts: `challenges`, `verifier`, `journal`, `audit`, `fleet`, `people`, `enrollment`,
-//! `long_polls`, `orders`, `jobs`, `labels`, `scripts`, `history`, `alerts`. Each owns its locks and files and calls only parts
+//! `long_polls`, `orders`, `jobs`, `labels`, `join_tokens`, `scripts`, `history`, `alerts`. Each owns its locks and files and calls only parts
 //! before it, so a thread that holds one part's lock may only lock earlier parts.
 //!
 //! Methods that change the journal or use the enrollment queue block on the disk, so they must be called where blocking
@@ -14,6 +14,7 @@ mod fleet;
 mod foundation;
 mod history;
 mod jobs;
+mod join_tokens;
 mod journal;
 mod labels;
 mod long_polls;
@@ -64,6 +65,7 @@ pub use fleet::{CertificateFacts, Fleet, MachineFacts, NodeCounts, ServerRow, So
 pub use history::UsageHistory;
 pub(crate) use jobs::queries::answer_to_view;
 pub use jobs::{JobCounts, Jobs};
+pub use join_tokens::JoinTokens;
 pub use journal::JournalStore;
 pub use labels::FleetLabels;
 pub use open_error::OpenError;
@@ -85,7 +87,8 @@ pub struct Parts {
     pub enrollment: Arc<Enrollment>,
     pub orders: Arc<Orders>,
     pub jobs: Jobs,
-    pub labels: FleetLabels,
+    pub labels: Arc<FleetLabels>,
+    pub join_tokens: JoinTokens,
     pub scripts: SavedScripts,
     pub history: UsageHistory,
     pub alerts: Alerts,
@@ -154,14 +157,19 @@ impl Parts {
         };
         let (files, states) = (OrderFiles::new(dir), FileTable::open(states).map_err(OpenError::Jobs)?);
         let uploaded = FileStore::open(uploaded, STORE_BYTES_MAX)?;
-        let orders = Orders::open(&foundation, below, owner_queue, files, Arc::clone(&results), states, uploaded)?;
+        let orders =
+            Orders::open(&foundation, below, Arc::clone(&owner_queue), files, Arc::clone(&results), states, uploaded)?;
         let orders = Arc::new(orders);
         let jobs =
             Jobs::new(&foundation, Arc::clone(&audit), Arc::clone(&fleet), Arc::clone(&orders), long_polls, results);
-        let labels = FleetLabels::new(
-            Arc::clone(&journal),
-            Arc::clone(&fleet),
-            FileTable::open(labels).map_err(OpenError::Jobs)?,
+        let labels = FileTable::open(labels).map_err(OpenError::Jobs)?;
+        let labels = Arc::new(FleetLabels::new(Arc::clone(&journal), Arc::clone(&fleet), labels));
+        let join_tokens = JoinTokens::new(
+            &foundation,
+            Arc::clone(&people),
+            Arc::clone(&enrollment),
+            Arc::clone(&labels),
+            owner_queue,
         );
         let scripts = SavedScripts::new(
             Arc::clone(&clock),
@@ -192,6 +200,7 @@ impl Parts {
             orders,
             jobs,
             labels,
+            join_tokens,
             scripts,
             history,
             alerts,
@@ -225,6 +234,7 @@ impl Parts {
         self.orders.tick();
         self.jobs.tick();
         self.labels.tick();
+        self.join_tokens.tick();
         self.alerts.tick();
         self.audit.tick();
         self.fleet.write_due_records();

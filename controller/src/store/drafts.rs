@@ -23,7 +23,7 @@ use super::layout::{file_name_for_id, id_from_file_name};
 
 /// The format of jobs and later kinds. The others have format 1.
 const JOBS_FORMAT: u64 = 2;
-/// The format of kinds that name files.
+/// The format of kinds that name files, or no node.
 const FILES_FORMAT: u64 = 3;
 /// A [`NodeJob`] with the longest reason.
 const NODE_JOB_MAX: usize = 512 + 4 * MESSAGE_MAX;
@@ -165,7 +165,10 @@ impl OrderRow {
     /// The same row in the format of its kind.
     pub(crate) fn with_format_for(self, kind: OrderKind) -> Self {
         let without_files = if predates_jobs(kind) { 1 } else { JOBS_FORMAT };
-        Self { schema_version: if kind.has_files() { FILES_FORMAT } else { without_files }, ..self }
+        Self {
+            schema_version: if kind.has_files() || !kind.names_nodes() { FILES_FORMAT } else { without_files },
+            ..self
+        }
     }
 }
 

@@ -23,6 +23,7 @@ use crate::webdriver::{self, Browser};
 pub(crate) const DOCUMENTS: &[&str] = &[
     "/",
     "/window",
+    "/join-tokens",
     "/orders",
     "/run",
     "/restart",

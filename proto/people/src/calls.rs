@@ -22,8 +22,8 @@ use serde::{Deserialize, Serialize};
 use crate::read_only::{ReadOnlyForm, ReadOnlyView, ReadScope};
 use crate::token::TokenScope;
 use crate::{
-    agents, alerts, audit, connector, history, host_api, jobs, labels, owner_api, scripts, sign_in, stacks, states,
-    token, updates, uploads, waves,
+    agents, alerts, audit, connector, history, host_api, jobs, join_tokens, labels, owner_api, scripts, sign_in,
+    stacks, states, token, updates, uploads, waves,
 };
 
 /// Who may make a call.
@@ -220,6 +220,8 @@ calls! {
     Roster: "GET" "/api/host/roster", Access::viewer_read(Some(Scope::Owners)), 0, () => owner_api::RosterView;
     /// Returns the list of node names, as signed by the worker.
     Names: "GET" "/api/host/names", Access::viewer_read(Some(Scope::Nodes)), 0, () => owner_api::NamesView;
+    /// Returns the list of join tokens, as signed by the worker, and the machines that they refused last.
+    JoinTokens: "GET" "/api/host/join-tokens", Access::viewer_read(Some(Scope::Onboarding)), 0, () => join_tokens::JoinTokensView;
     /// Lists drafts, orders in progress, and the outcomes of recent orders.
     Drafts: "GET" "/api/host/orders" ? [QueryParam::AfterCode], Access::viewer_read(Some(Scope::Orders)), 0, () => owner_api::DraftsView, [Code::InvalidOnboardingRequest, Code::DraftNotFound];
     /// Lists the signed state orders, with their bodies and signatures.

@@ -28,6 +28,7 @@ pub fn join_command(authority: &str, root: Digest) -> String {
 pub fn actor_display_name(label: &str) -> String {
     match label.split_once(':') {
         Some(("owner", name)) if !name.is_empty() => escape(name),
+        Some(("join-token", name)) if !name.is_empty() => format!("the join token {}", escape(name)),
         Some(("operator", uid)) if uid.parse::<u32>().is_ok() => format!("the operator (uid {uid})"),
         _ => match label {
             "device" => "the machine".to_owned(),

@@ -1,113 +1,13 @@
-//! Labels help people choose nodes. They authorize nothing: an order still names each node.
+//! Selecting nodes by label, and the calls that read and change labels.
 
-use std::collections::BTreeMap;
 use std::fmt;
 use std::str::FromStr;
 
 use lucia_proto::base::ids::NodeId;
+pub(crate) use lucia_proto::base::labels::is_valid_name;
+pub use lucia_proto::base::labels::{BadLabels, LABELS_MAX, LabelKey, LabelValue, Labels};
 use lucia_proto::base::names::Hostname;
-use lucia_proto::checked_text;
 use serde::{Deserialize, Serialize};
-
-/// The maximum number of labels on one node.
-pub const LABELS_MAX: usize = 16;
-
-/// Whether `text` has 1 to `max_len` letters, digits, `_`, `.` and `-`, and starts with a letter or digit.
-pub(crate) fn is_valid_name(text: &str, max_len: usize) -> bool {
-    text.len() <= max_len
-        && text.starts_with(|c: char| c.is_ascii_alphanumeric())
-        && text.bytes().all(|b| b.is_ascii_alphanumeric() || b"_.-".contains(&b))
-}
-
-checked_text! {
-    /// The key of a label.
-    LabelKey, BadLabelKey, "a label key of up to 32 letters, digits, '_', '.' and '-', starting with a letter or digit",
-    |text| is_valid_name(text, 32)
-}
-
-checked_text! {
-    /// The value of a label.
-    LabelValue, BadLabelValue, "a label value of up to 63 letters, digits, '_', '.' and '-', starting with a letter or digit",
-    |text| is_valid_name(text, 63)
-}
-
-/// Up to 16 labels. As text: `rack=b,role=db`, with commas or spaces between.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(try_from = "BTreeMap<LabelKey, LabelValue>")]
-pub struct Labels(BTreeMap<LabelKey, LabelValue>);
-
-/// Why labels are invalid.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum BadLabels {
-    /// Not `KEY=VALUE`.
-    #[error("expected KEY=VALUE, for example role=db")]
-    Form,
-    /// An invalid key.
-    #[error("expected {0}")]
-    Key(BadLabelKey),
-    /// An invalid value.
-    #[error("expected {0}")]
-    Value(BadLabelValue),
-    /// One key with two values.
-    #[error("the key {0} is given twice")]
-    Twice(LabelKey),
-    /// Too many.
-    #[error("a node can have at most {LABELS_MAX} labels")]
-    TooMany,
-}
-
-impl Labels {
-    pub(crate) fn is_unset(&self) -> bool {
-        self.0.is_empty()
-    }
-
-    /// Returns these labels with a change applied, removals first.
-    ///
-    /// # Errors
-    /// [`BadLabels::TooMany`].
-    pub fn with_changes(&self, form: &LabelsForm) -> Result<Self, BadLabels> {
-        let mut labels = self.0.clone();
-        labels.retain(|key, _| !form.remove.contains(key));
-        labels.extend(form.set.0.clone());
-        labels.try_into()
-    }
-}
-
-impl std::ops::Deref for Labels {
-    type Target = BTreeMap<LabelKey, LabelValue>;
-    fn deref(&self) -> &Self::Target {
-        &self.0
-    }
-}
-
-impl TryFrom<BTreeMap<LabelKey, LabelValue>> for Labels {
-    type Error = BadLabels;
-    fn try_from(labels: BTreeMap<LabelKey, LabelValue>) -> Result<Self, BadLabels> {
-        if labels.len() > LABELS_MAX { Err(BadLabels::TooMany) } else { Ok(Self(labels)) }
-    }
-}
-
-impl FromStr for Labels {
-    type Err = BadLabels;
-    fn from_str(text: &str) -> Result<Self, BadLabels> {
-        let mut labels = BTreeMap::new();
-        for pair in text.split([',', ' ']).filter(|pair| !pair.is_empty()) {
-            let (key, value) = pair.split_once('=').ok_or(BadLabels::Form)?;
-            let key: LabelKey = key.parse().map_err(BadLabels::Key)?;
-            if labels.insert(key.clone(), value.parse().map_err(BadLabels::Value)?).is_some() {
-                return Err(BadLabels::Twice(key));
-            }
-        }
-        labels.try_into()
-    }
-}
-
-impl fmt::Display for Labels {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let pairs: Vec<String> = self.iter().map(|(key, value)| format!("{key}={value}")).collect();
-        f.write_str(&pairs.join(","))
-    }
-}
 
 /// Selects the nodes that have all of its labels. It is never empty, so an unset variable cannot select the whole
 /// fleet.

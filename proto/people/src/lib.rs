@@ -18,6 +18,7 @@ pub mod history;
 pub mod host_api;
 pub mod job_text;
 pub mod jobs;
+pub mod join_tokens;
 pub mod labels;
 pub mod name_order;
 pub mod node_status;

@@ -13,7 +13,6 @@ use crate::alerts::kinds::AlertName;
 use crate::audit::AuditActor;
 use crate::calls::{EventStream, OpenApiDocument};
 use crate::host_api::Minutes;
-use crate::labels::{LABELS_MAX, LabelKey, LabelValue, Labels};
 use crate::scripts::ScriptName;
 use crate::token::{Days, TokenName, TokenScope, TokenScopes, TokenSecret};
 
@@ -33,13 +32,6 @@ schemas! {
         "type": "array", "description": "What a token may read.",
         "items": generator.subschema_for::<TokenScope>(), "minItems": 1,
         "maxItems": TokenScope::ALL.len(), "uniqueItems": true,
-    }),
-    LabelKey => text("The key of a label.", "^[A-Za-z0-9][A-Za-z0-9_.-]{0,31}$", 32),
-    LabelValue => text("The value of a label.", "^[A-Za-z0-9][A-Za-z0-9_.-]{0,62}$", 63),
-    Labels => json!({
-        "type": "object", "description": "Labels by key.", "maxProperties": LABELS_MAX,
-        "propertyNames": generator.subschema_for::<LabelKey>(),
-        "additionalProperties": generator.subschema_for::<LabelValue>(),
     }),
     ScriptName => text("The name of a saved script.", "^[A-Za-z0-9][A-Za-z0-9_.-]{0,63}$", 64),
     ReceiverName => text("The name of a receiver of alerts.", "^[A-Za-z0-9][A-Za-z0-9_.-]{0,31}$", 32),

@@ -79,6 +79,9 @@ codes! {
     ActorRequired = "actor_required", 403, Report, "caller not in the roster";
     /// The caller is a read-only roster member, or has a token that may not read this.
     RoleRequired = "role_required", 403, Report, "caller has read-only access";
+    /// The join token is unknown, expired, revoked or used up, or does not allow this name. These cases are
+    /// indistinguishable.
+    JoinTokenRefused = "join_token_refused", 403, AwaitPerson, "join token refused";
     /// The caller's address is not in `allowed-networks`.
     NetworkNotAllowed = "network_not_allowed", 403, BackOff, "address not in allowed-networks";
     /// No such path.

@@ -20,6 +20,10 @@ impl Digest {
     /// All zeros: the head of an empty chain.
     pub const ZERO: Self = Self([0; 32]);
 
+    pub(crate) const fn from_bytes(bytes: [u8; 32]) -> Self {
+        Self(bytes)
+    }
+
     /// Returns the SHA-256 of `bytes`.
     #[must_use]
     pub fn of(bytes: &[u8]) -> Self {

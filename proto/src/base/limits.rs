@@ -348,6 +348,14 @@ pub const LIST_INTERVAL: Duration = Duration::from_secs(3600);
 pub const LIST_AGE_MAX: Duration = Duration::from_secs(24 * 3600);
 /// How far a list's timestamp may be ahead of the reader's clock; beyond that, its age is meaningless.
 pub const LIST_AHEAD: Duration = Duration::from_secs(5 * 60);
+/// Machines that one join token can admit.
+pub const JOIN_TOKEN_USES_MAX: u32 = 1000;
+/// How long a join token can be valid.
+pub const JOIN_TOKEN_LIFETIME_MAX: Duration = Duration::from_secs(365 * 24 * 3600);
+/// Join tokens that have neither expired nor been revoked or used up.
+pub const JOIN_TOKENS_MAX: usize = 256;
+/// The tokens in the worker's list.
+pub const LISTED_JOIN_TOKENS_MAX: usize = 2 * JOIN_TOKENS_MAX;
 
 /// How long the controller holds a `requests` call: under the idle timeout of common proxies.
 pub const REQUESTS_LONG_POLL: Duration = Duration::from_secs(25);

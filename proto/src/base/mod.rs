@@ -10,6 +10,7 @@ pub mod digest;
 pub mod extensions;
 pub mod ids;
 pub mod json;
+pub mod labels;
 pub mod limits;
 pub mod names;
 pub mod network;

@@ -30,6 +30,49 @@ checked_text! {
 }
 
 checked_text! {
+    /// A hostname with `*` for any text and `?` for any one character.
+    NamePattern, BadNamePattern, "a name pattern: 1 to 63 of a-z, 0-9, -, * (any text) and ? (any one character)",
+    |text| {
+        (1..=LABEL_MAX).contains(&text.len())
+            && text.bytes().all(|b| matches!(b, b'a'..=b'z' | b'0'..=b'9' | b'-' | b'*' | b'?'))
+    }
+}
+
+impl NamePattern {
+    /// Matches the whole name in one pass, backtracking only to the last `*`.
+    #[must_use]
+    pub fn matches(&self, name: &Hostname) -> bool {
+        let (pattern, name) = (self.0.as_bytes(), name.as_str().as_bytes());
+        let (mut at, mut read) = (0, 0);
+        let mut star: Option<(usize, usize)> = None;
+        while let Some(byte) = name.get(read) {
+            match pattern.get(at) {
+                Some(b'*') => {
+                    star = Some((at, read));
+                    at += 1;
+                }
+                Some(sign) if *sign == b'?' || sign == byte => (at, read) = (at + 1, read + 1),
+                _ => match star {
+                    // Let the `*` consume one more character.
+                    Some((star_at, taken)) => {
+                        star = Some((star_at, taken + 1));
+                        (at, read) = (star_at + 1, taken + 1);
+                    }
+                    None => return false,
+                },
+            }
+        }
+        pattern.iter().skip(at).all(|sign| *sign == b'*')
+    }
+}
+
+checked_text! {
+    /// The name of a join token.
+    JoinTokenName, BadJoinTokenName, "a token name: a-z first, then up to 31 of a-z, 0-9, _, . and -",
+    |text| is_identifier(text, 32, "", "_.-")
+}
+
+checked_text! {
     /// The name in a controller's certificate: a lower-case DNS name of one or more labels.
     DnsName, BadDnsName, "a DNS name: lower-case labels joined by dots, at most 253 characters",
     |text| text.len() <= DNS_NAME_MAX && text.split('.').all(is_dns_label)

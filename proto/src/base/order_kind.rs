@@ -64,6 +64,8 @@ order_kinds! {
     Stack = "stack";
     /// Nodes delete a stack with its data.
     DeleteStackData = "delete-stack-data";
+    /// Creates or revokes a join token.
+    JoinToken = "join-token";
 }
 
 impl OrderKind {

@@ -2,9 +2,9 @@
 //! worker.
 //!
 //! The controller writes `owner-requests/`: `application-<owner>.json`, `freshness-<node>.json`
-//! ([`crate::owners::freshness::FreshnessRequest`]), `intent-<id>.json` ([`crate::orders::SignedOrder`]) and
+//! ([`crate::owners::freshness::FreshnessRequest`]), `intent-<id>.json` ([`crate::orders::SignedOrder`]), `join-<node>.json` and
 //! `audit-head.json`, the head of its audit log. The worker writes `owner-responses/`: `roster.json`, `bundle.json`,
-//! `barred.json`, `names.json`, `freshness-<node>.json` and `intent-<id>.json`. A file carries no authority: an
+//! `barred.json`, `names.json`, `tokens.json`, `freshness-<node>.json`, `join-<node>.json` and `intent-<id>.json`. A file carries no authority: an
 //! application is only displayed, and an order is checked just as a node checks it.
 
 use serde::{Deserialize, Serialize};
@@ -15,8 +15,10 @@ use crate::base::digest::Digest;
 use crate::base::ids::NodeId;
 use crate::base::json::json_file;
 use crate::base::limits::{AUDIT_HEAD_FILE_MAX, FRESHNESS_FILE_MAX, MESSAGE_MAX, QUEUE_FILE_MAX};
+use crate::base::names::Hostname;
 use crate::base::time::UnixTime;
 use crate::files::audit_chain::AuditChain;
+use crate::orders::join_tokens::{ClaimRefusal, JoinClaim};
 use crate::orders::{OrderCode, OrderId};
 use crate::owners::application::Application;
 use crate::owners::freshness::SignedFreshness;
@@ -32,6 +34,9 @@ pub const REVOKED_FILE: &str = "barred.json";
 /// The node names in the worker's ledger, [`crate::orders::lists::SignedNames`], in `owner-responses/`.
 pub const NAMES_FILE: &str = "names.json";
 
+/// The join tokens in the worker's ledger, [`crate::orders::join_tokens::SignedJoinTokens`], in `owner-responses/`.
+pub const JOIN_TOKENS_FILE: &str = "tokens.json";
+
 /// A file in `owner-requests/`, and its namesake in `owner-responses/`. A closed list.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum OwnerFile {
@@ -41,6 +46,8 @@ pub enum OwnerFile {
     Freshness(NodeId),
     /// An owner's order for the worker; answered by an [`OrderAnswerFile`].
     Order(OrderId),
+    /// A machine's [`ClaimFile`]; answered by a [`ClaimAnswerFile`].
+    Claim(NodeId),
     /// The head of the controller's audit log, [`AuditHeadFile`]. It has no answer.
     AuditHead,
 }
@@ -53,6 +60,7 @@ impl OwnerFile {
             Self::Application(owner) => format!("application-{owner}.json"),
             Self::Freshness(node) => format!("freshness-{node}.json"),
             Self::Order(order_id) => format!("intent-{order_id}.json"),
+            Self::Claim(node) => format!("join-{node}.json"),
             Self::AuditHead => "audit-head.json".to_owned(),
         }
     }
@@ -65,6 +73,7 @@ impl OwnerFile {
             "application" => id.parse().ok().map(Self::Application),
             "freshness" => id.parse().ok().map(Self::Freshness),
             "intent" => id.parse().ok().map(Self::Order),
+            "join" => id.parse().ok().map(Self::Claim),
             "audit" if id == "head" => Some(Self::AuditHead),
             _ => None,
         }
@@ -120,6 +129,69 @@ pub struct OrderAnswerFile {
     pub message: Text<0, MESSAGE_MAX>,
 }
 
+/// A machine's claim on a join token, as forwarded by the controller.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, rename_all = "camelCase")]
+pub struct ClaimFile {
+    /// Always 1.
+    pub schema_version: Version<1>,
+    /// What the token has signed.
+    pub claim: JoinClaim,
+}
+
+/// The worker's answer to a claim.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, rename_all = "camelCase")]
+pub struct ClaimAnswerFile {
+    /// Always 1.
+    pub schema_version: Version<1>,
+    /// The claim that it answers.
+    pub claim: JoinClaim,
+    /// The decision.
+    pub verdict: ClaimVerdict,
+}
+
+/// What the worker has decided about a claim.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(from = "ClaimVerdictWire", into = "ClaimVerdictWire")]
+pub enum ClaimVerdict {
+    /// The ledger has the machine under this name: the one that it asked for first.
+    Admitted(Hostname),
+    /// The token is good, but cannot give the machine this name. No use was counted.
+    NeedsOwner,
+    /// The token does not admit it.
+    Refused(ClaimRefusal),
+}
+
+/// With neither member, the machine needs an owner.
+#[serde_with::skip_serializing_none]
+#[derive(Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct ClaimVerdictWire {
+    admitted: Option<Hostname>,
+    refused: Option<ClaimRefusal>,
+}
+
+impl From<ClaimVerdictWire> for ClaimVerdict {
+    fn from(wire: ClaimVerdictWire) -> Self {
+        match (wire.refused, wire.admitted) {
+            (Some(reason), _) => Self::Refused(reason),
+            (None, Some(hostname)) => Self::Admitted(hostname),
+            (None, None) => Self::NeedsOwner,
+        }
+    }
+}
+
+impl From<ClaimVerdict> for ClaimVerdictWire {
+    fn from(verdict: ClaimVerdict) -> Self {
+        match verdict {
+            ClaimVerdict::Admitted(hostname) => Self { admitted: Some(hostname), refused: None },
+            ClaimVerdict::NeedsOwner => Self { admitted: None, refused: None },
+            ClaimVerdict::Refused(reason) => Self { admitted: None, refused: Some(reason) },
+        }
+    }
+}
+
 /// The head of the controller's audit log, which the worker records in its ledger once an hour.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
@@ -134,6 +206,8 @@ json_file!(ApplicationFile, QUEUE_FILE_MAX);
 json_file!(RejectionFile, QUEUE_FILE_MAX);
 json_file!(FreshnessFile, FRESHNESS_FILE_MAX);
 json_file!(OrderAnswerFile, QUEUE_FILE_MAX);
+json_file!(ClaimFile, QUEUE_FILE_MAX);
+json_file!(ClaimAnswerFile, QUEUE_FILE_MAX);
 json_file!(AuditHeadFile, AUDIT_HEAD_FILE_MAX);
 
 /// The outcome of an order on one node, or on the worker.
@@ -165,6 +239,7 @@ mod tests {
             (OwnerId::from_first_key(&key(7).public().fingerprint()), TestNode::new(7), OrderId::from_head_json("{}"));
         for file in [
             OwnerFile::Application(owner.clone()),
+            OwnerFile::Claim(node.node_id.clone()),
             OwnerFile::Freshness(node.node_id),
             OwnerFile::Order(order_id),
             OwnerFile::AuditHead,

@@ -27,6 +27,8 @@ use crate::pki::key::{KeyError, NodePublicKey, PrivateKey, Signature};
 pub enum Purpose {
     /// First contact: key and inventory.
     Discover,
+    /// First contact with a join token.
+    Join,
     /// The machine asks for its state.
     #[serde(rename = "device-state")]
     MachineState,
@@ -194,15 +196,15 @@ impl<T> Deref for Verified<T> {
     }
 }
 
-/// Body of a discovery call. It includes the key, which the controller does not know yet.
+/// Body of `discover` and `join`. It includes the key, which the controller does not know yet.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct DiscoverCall {
-    /// The challenge that was signed over, of scope `boot`.
+    /// The challenge that was signed over: of scope `boot` for `discover`, and of the machine for `join`.
     pub challenge_id: ChallengeId,
     /// The machine's key, one PEM block.
     pub public_key_pem: String,
-    /// The [`Discover`] report, exactly as it was signed.
+    /// The [`Discover`] or [`JoinReport`], exactly as it was signed.
     pub report_json: String,
     /// P1363, 64 bytes in 88 base64 characters.
     pub signature: String,
@@ -384,6 +386,20 @@ pub struct Discover {
     pub running: bool,
 }
 
+/// The first message of an installed system that has a join token.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, rename_all = "camelCase")]
+pub struct JoinReport {
+    /// The id of the key that signs.
+    pub node_id: NodeId,
+    /// `join`.
+    pub purpose: Purpose,
+    /// The machine's hardware.
+    pub inventory: crate::node::inventory::HardwareInventory,
+    /// What the token has signed.
+    pub claim: crate::orders::join_tokens::JoinClaim,
+}
+
 macro_rules! report {
     ($name:ident, $purposes:expr, $max:expr) => {
         impl Report for $name {
@@ -404,6 +420,7 @@ report!(GrantRequest, &[Purpose::Grant], REPORT_MAX);
 report!(Progress, &[Purpose::Progress], REPORT_MAX);
 report!(EnrollRequest, &[Purpose::Enroll, Purpose::Renew], REPORT_MAX);
 report!(Discover, &[Purpose::Discover], DISCOVER_REPORT_MAX);
+report!(JoinReport, &[Purpose::Join], DISCOVER_REPORT_MAX);
 report!(DownloadRequest, &[Purpose::Download], REPORT_MAX);
 report!(BodyProof, &[Purpose::RequestResult], REPORT_MAX);
 

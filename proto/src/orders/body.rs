@@ -124,6 +124,9 @@ pub trait OrderBody: Serialize + DeserializeOwned {
     const DEFAULT_LIFETIME: Duration = ORDER_LIFETIME_MAX;
     /// Whether it names [`OrderBody::files`]. Its signer must have hashed those, so a passkey can never sign it.
     const HAS_FILES: bool = false;
+    /// Whether the ids in its head are those of nodes. If not, it is about a key that its signer must have made, so a
+    /// passkey can never sign it.
+    const NAMES_NODES: bool = true;
     /// Whether a one-time job may be signed again from its first order, without the checks of its own command.
     const CAN_RETRY: bool = true;
 
@@ -196,7 +199,7 @@ pub struct OrderSample {
     /// The node's name.
     pub hostname: Hostname,
     /// Its key.
-    pub fingerprint: Fingerprint,
+    pub key: crate::pki::key::NodePublicKey,
     /// The current time.
     pub now: crate::base::time::UnixTime,
 }

@@ -54,7 +54,7 @@ impl SignedOrder {
             let now = self.check_revocation(&head, &body, &signers, context)?;
             (body, now)
         } else {
-            let rule = context.policy.stricter_rule(context.roster.policy(), head.kind);
+            let rule = self.required_rule(&head, context.policy, context.roster);
             check_policy(head.kind, &signers, context.actor, rule)?;
             self.check_issued_for_node(&head, &signers, context)?
         };
@@ -84,6 +84,12 @@ impl SignedOrder {
         let order = memory.record_for_execution(VerifiedOrder { id: self.id(), head, body, signers, now }).ok()?;
         memory.mark_refused(self.id(), order.head(), code);
         Some(memory)
+    }
+
+    /// Returns the stricter rule of both policies. No policy stops a one-time revocation.
+    fn required_rule(&self, head: &OrderHead, policy: &OrderPolicy, roster: &VerifiedRoster) -> Rule {
+        let is_revocation = !head.kind.is_state() && self.verified_body(head).is_ok_and(|body| body.is_revocation());
+        if is_revocation { Rule::Allow } else { policy.stricter_rule(roster.policy(), head.kind) }
     }
 
     /// Returns the body if the order is a dated revocation. Its signatures are not checked yet.
@@ -144,7 +150,7 @@ impl SignedOrder {
     ) -> Result<(), OrderRefusal> {
         let head = OrderHead::parse(&self.head_json).map_err(OrderRefusal::Malformed)?;
         let signers = self.claimed_signers()?;
-        check_policy(head.kind, &signers, actor, policy.stricter_rule(roster.policy(), head.kind))?;
+        check_policy(head.kind, &signers, actor, self.required_rule(&head, policy, roster))?;
         self.check_signers(&head, &signers, roster)
     }
 
@@ -203,7 +209,7 @@ impl SignedOrder {
             }
             SignatureForm::Passkey(assertion) => {
                 let key = key(KeyUse::OrderPasskey)?;
-                let origin = roster.passkey_origin_for(kind).filter(|_| !kind.has_files());
+                let origin = roster.passkey_origin_for(kind).filter(|_| kind.can_be_signed_by_passkey());
                 let origin = origin.ok_or(OrderRefusal::PageNotAllowed(kind))?;
                 passkey::verify_assertion(assertion, key, &passkey::order_challenge(&self.head_json), origin)
                     .map_err(|source| OrderRefusal::Assertion { owner: owner.name.clone(), source })

@@ -29,8 +29,8 @@ impl OrderDescription {
     pub(super) fn new(head_json: &str, head: &OrderHead, order: &Body) -> Self {
         let mut body = Vec::new();
         order.describe(&mut body);
-        let mut nodes =
-            vec![format!("For {}:", pluralize(u64::try_from(head.nodes.len()).unwrap_or(u64::MAX), "node"))];
+        let noun = if head.kind.names_nodes() { "node" } else { "token" };
+        let mut nodes = vec![format!("For {}:", pluralize(u64::try_from(head.nodes.len()).unwrap_or(u64::MAX), noun))];
         nodes.extend(head.nodes.iter().map(|node| format!("  {node}")));
         let terms = match &head.terms {
             Terms::Once { not_after, nonce } => {

@@ -10,6 +10,7 @@
 //! `description`.
 
 pub mod exchange;
+pub mod join_tokens;
 pub mod lists;
 pub mod self_test;
 pub mod ssh_key;
@@ -51,6 +52,7 @@ pub use kinds::clone_decision::{CloneDecision, Decision};
 pub use kinds::exec::{BadScript, Exec, Interpreter, Script, parse_script_seconds};
 pub use kinds::exec_stop::ExecStop;
 pub use kinds::install_runtime::InstallRuntime;
+pub use kinds::join_token::{JoinTokenOrder, JoinTokenTerms, RevokeJoinToken};
 pub use kinds::release_lapse::ReleaseLapse;
 pub use kinds::remove_identity::RemoveIdentity;
 pub use kinds::rename::RenameNode;
@@ -113,6 +115,19 @@ macro_rules! orders {
             #[must_use]
             pub const fn has_files(self) -> bool {
                 match self { $(Self::$name => <$body>::HAS_FILES,)* }
+            }
+
+            /// See [`OrderBody::NAMES_NODES`].
+            #[must_use]
+            pub const fn names_nodes(self) -> bool {
+                match self { $(Self::$name => <$body>::NAMES_NODES,)* }
+            }
+
+            /// Returns whether the roster can allow it on the page. Other kinds vouch for files or keys that only their
+            /// signer's computer has.
+            #[must_use]
+            pub const fn can_be_signed_by_passkey(self) -> bool {
+                self.names_nodes() && !self.has_files()
             }
 
             /// Returns who executes it; any other actor refuses it.
@@ -245,4 +260,5 @@ orders! {
     InstallRuntime: InstallRuntime;
     Stack: StackOrder;
     DeleteStackData: DeleteStackData;
+    JoinToken: JoinTokenOrder;
 }

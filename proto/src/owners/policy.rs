@@ -101,10 +101,11 @@ impl OrderPolicy {
         self.kinds.get(&kind).copied()
     }
 
-    /// Returns the rule for `kind`.
+    /// Returns the rule for `kind`. A join token admits machines, so its rule is at least that of `admit`.
     #[must_use]
     pub fn effective_rule(&self, kind: OrderKind) -> Rule {
-        self.explicit_rule(kind).unwrap_or(self.default)
+        let own = self.explicit_rule(kind).unwrap_or(self.default);
+        if kind == OrderKind::JoinToken { own.max(self.effective_rule(OrderKind::Admit)) } else { own }
     }
 
     /// Returns the stricter of both policies' rules for `kind`.

@@ -12,6 +12,7 @@ use p256::ecdsa::signature::Signer as _;
 use p256::pkcs8::{DecodePrivateKey as _, EncodePrivateKey as _, EncodePublicKey as _, LineEnding};
 use ring::signature::{ECDSA_P256_SHA256_ASN1, ECDSA_P256_SHA256_FIXED, UnparsedPublicKey};
 use serde::{Deserialize, Deserializer, Serialize, de};
+use serde_with::{DeserializeFromStr, SerializeDisplay};
 use thiserror::Error;
 use zeroize::Zeroizing;
 
@@ -300,6 +301,24 @@ impl NodePublicKey {
     /// The uncompressed point, 65 bytes.
     pub(crate) fn uncompressed_point(&self) -> &[u8] {
         self.der.get(SPKI_PREFIX.len()..).unwrap_or_default()
+    }
+}
+
+/// A P-256 public key as orders carry it: its DER, in base64.
+#[derive(Clone, Debug, PartialEq, Eq, SerializeDisplay, DeserializeFromStr)]
+pub struct Base64PublicKey(pub NodePublicKey);
+
+impl std::str::FromStr for Base64PublicKey {
+    type Err = &'static str;
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        let key = STANDARD.decode(text).ok().and_then(|der| NodePublicKey::from_der(&der).ok());
+        key.map(Self).ok_or("a P-256 public key, as DER in base64")
+    }
+}
+
+impl fmt::Display for Base64PublicKey {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&STANDARD.encode(self.0.der()))
     }
 }
 

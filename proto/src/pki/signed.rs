@@ -116,13 +116,15 @@ mod tests {
     use std::path::Path;
 
     /// The project's signed first lines, and the file that defines each.
-    const HEADS: [(&str, &str); 11] = [
+    const HEADS: [(&str, &str); 13] = [
         ("lucia-answer-v1", "node/answer.rs"),
         ("lucia-bundle-v1", "pki/bundle.rs"),
         ("lucia-discovery-v1", "base/challenge.rs"),
         ("lucia-freshness-v1", "owners/freshness.rs"),
         ("lucia-intent-passkey-v1", "orders/passkey.rs"),
         ("lucia-intent-v1", "orders/head.rs"),
+        ("lucia-join-tokens-v1", "orders/join_tokens.rs"),
+        ("lucia-join-v1", "orders/join_tokens.rs"),
         ("lucia-owner-application-v2", "owners/application.rs"),
         ("lucia-owner-passkey-v1", "owners/application.rs"),
         ("lucia-owner-v1", "owners/owner_proof.rs"),

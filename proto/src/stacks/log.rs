@@ -1,43 +1,20 @@
 //! Compose's messages, which can quote secrets, on their way from a node to the `luciactl` that gave the order.
 //!
-//! They are padded and encrypted like an archive's secret files. Their key is sealed to the order's [`LogKey`] with the
+//! They are padded and encrypted like an archive's secret files. Their key is sealed to the order's log key with the
 //! `info` `lucia-stack-log-v1`. Anyone can encrypt to that key, so the text is no proof of what a node did.
-
-use std::fmt;
-use std::str::FromStr;
 
 use ring::aead::Aad;
 use serde::{Deserialize, Serialize};
-use serde_with::{DeserializeFromStr, SerializeDisplay};
 use zeroize::Zeroizing;
 
 use super::archive::{decrypt, derive_key, encrypt};
 use crate::base::bytes::Base64;
-use crate::base::limits::SPKI_DER_MAX;
-use crate::pki::key::{NodePublicKey, PrivateKey};
+use crate::pki::key::{Base64PublicKey, PrivateKey};
 use crate::pki::sealed::SealedSecret;
 
 const INFO: &[u8] = b"lucia-stack-log-v1";
 /// Bytes from the end of a log that are sent.
 pub const LOG_TAIL_MAX: usize = 16 * 1024;
-
-/// A P-256 public key that logs are encrypted to: its DER, in base64.
-#[derive(Clone, Debug, PartialEq, Eq, SerializeDisplay, DeserializeFromStr)]
-pub struct LogKey(pub NodePublicKey);
-
-impl FromStr for LogKey {
-    type Err = &'static str;
-    fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let key = text.parse::<Base64<SPKI_DER_MAX>>().ok().and_then(|der| NodePublicKey::from_der(&der).ok());
-        key.map(Self).ok_or("a P-256 public key, as DER in base64")
-    }
-}
-
-impl fmt::Display for LogKey {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        Base64::<SPKI_DER_MAX>::truncated(self.0.der()).fmt(f)
-    }
-}
 
 /// The end of Compose's messages, which only the computer that gave the order can decrypt.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -53,7 +30,7 @@ pub struct EncryptedLog {
 impl EncryptedLog {
     /// Encrypts the last [`LOG_TAIL_MAX`] bytes of `log`. `seed` must be 32 fresh random bytes.
     #[must_use]
-    pub fn seal(log: &[u8], LogKey(public): &LogKey, seed: &Zeroizing<[u8; 32]>) -> Option<Self> {
+    pub fn seal(log: &[u8], Base64PublicKey(public): &Base64PublicKey, seed: &Zeroizing<[u8; 32]>) -> Option<Self> {
         let (tail, key) = (log.get(log.len().saturating_sub(LOG_TAIL_MAX)..)?, derive_key(seed, b"text"));
         Some(Self {
             key: SealedSecret::seal_with_info(key.as_slice(), public, INFO, &derive_key(seed, b"ephemeral")).ok()?,
@@ -77,7 +54,7 @@ mod tests {
     // spec: SK-30
     #[test]
     fn only_the_deployer_reads_the_end_of_a_log() {
-        let public: LogKey = LogKey(key(1).public().clone()).to_string().parse().unwrap();
+        let public: Base64PublicKey = Base64PublicKey(key(1).public().clone()).to_string().parse().unwrap();
         let seal = |log: &[u8]| EncryptedLog::seal(log, &public, &Zeroizing::new([7; 32])).unwrap();
         let long = [vec![b'a'; 9], vec![b'b'; LOG_TAIL_MAX]].concat();
         assert_eq!(*seal(&long).unseal(&key(1)).unwrap(), long[9..]);

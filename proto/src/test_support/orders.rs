@@ -213,7 +213,7 @@ impl OrderWorld {
     #[must_use]
     pub fn body(&self, kind: OrderKind) -> Body {
         let Self { node, now, .. } = self;
-        Body::sample(kind, &OrderSample { hostname: node.hostname.clone(), fingerprint: node.fingerprint, now: *now })
+        Body::sample(kind, &OrderSample { hostname: node.hostname.clone(), key: node.key.public().clone(), now: *now })
     }
 
     /// Returns the head of Alice's order of this kind for the node, issued now.

@@ -11,13 +11,15 @@ use crate::base::bytes::Base64;
 use crate::base::challenge::{ChallengeId, Nonce};
 use crate::base::digest::Digest;
 use crate::base::ids::{BootId, NodeId, StartId, TaskId};
+use crate::base::labels::{LABELS_MAX, LabelKey, LabelValue, Labels};
 use crate::base::limits::{CREDENTIAL_ID_MAX, LIST_PAYLOAD_MAX, SCRIPT_MAX, SIGNATURE_DER_MAX, SIGNED_PAYLOAD_MAX};
-use crate::base::names::{DiskId, Hostname};
+use crate::base::names::{DiskId, Hostname, JoinTokenName};
 use crate::base::time::UnixTime;
 use crate::node::feature::FeatureName;
 use crate::node::heartbeat::{CudaVersion, GpuUuid};
 use crate::node::inventory::{DevicePath, HardwareInventory, InterfaceName, InventoryFields, MacAddress};
 use crate::node::logs::LogPosition;
+use crate::orders::join_tokens::SignedJoinTokens;
 use crate::orders::lists::SignedNames;
 use crate::orders::{Assertion, OrderId, OrderSignature, Script, Subject};
 use crate::owners::freshness::SignedFreshness;
@@ -64,6 +66,15 @@ schemas! {
     StartId => text("One start of an agent.", HEX_16, 32),
     Subject => text("The name of an account.", "^[a-z_][a-z0-9._-]*$", 64),
     StackName => text("The name of a stack.", "^[a-z0-9][a-z0-9_-]*$", 63),
+    LabelKey => text("The key of a label.", "^[A-Za-z0-9][A-Za-z0-9_.-]{0,31}$", 32),
+    LabelValue => text("The value of a label.", "^[A-Za-z0-9][A-Za-z0-9_.-]{0,62}$", 63),
+    Labels => json!({
+        "type": "object", "description": "Labels by key.", "maxProperties": LABELS_MAX,
+        "propertyNames": generator.subschema_for::<LabelKey>(),
+        "additionalProperties": generator.subschema_for::<LabelValue>(),
+    }),
+    JoinTokenName => text("The name of a join token.", "^[a-z][a-z0-9_.-]*$", 32),
+    SignedJoinTokens => signed_payload_schema("The list of join tokens, signed by a worker listed in the bundle.", LIST_PAYLOAD_MAX),
     SealedSecret => json!({
         "type": "object", "description": "A secret that is sealed to a P-256 key (RFC 9180).",
         "properties": {

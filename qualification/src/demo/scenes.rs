@@ -6,6 +6,7 @@
 
 mod agent_update;
 mod alerts;
+mod join_token;
 mod logs;
 mod restart;
 mod scripts;
@@ -15,7 +16,7 @@ mod updates;
 use std::io;
 
 use super::timeline::{Actor, Timeline};
-use crate::quickstart::Quickstart;
+use crate::quickstart::{Lab, Quickstart};
 use crate::terminal::Terminal;
 
 /// One feature, shown on real machines.
@@ -30,7 +31,7 @@ pub struct Scene {
 }
 
 /// Plays a scene on the fleet of the quick start.
-pub type Play = fn(&mut Quickstart, &Timeline) -> io::Result<()>;
+pub type Play = fn(&Lab, &mut Quickstart, &Timeline) -> io::Result<()>;
 
 /// The fleet on which a scene plays.
 #[derive(Debug, Clone, Copy)]
@@ -51,6 +52,7 @@ pub const SCENES: &[Scene] = &[
     Scene::new("agent-update", "Update an agent, and see a bad release rolled back", Stage::Quickstart(agent_update::play)),
     Scene::new("alerts", "Follow a new address in DNS, and get an alert when a server stops", Stage::Quickstart(alerts::play)),
     Scene::new("stacks", "Deploy a Compose stack, and see a broken image rolled back", Stage::Quickstart(stacks::play)),
+    Scene::new("join-token", "Boot a server that joins by itself, with cloud-init and a token", Stage::Quickstart(join_token::play)),
     Scene::new("ssh", "Give a directory user an SSH key, log in, and revoke the key", Stage::Directory),
 ];
 

@@ -75,7 +75,7 @@ fn scenes_play_on_a_fleet_made_with_old_spellings() {
             if scene.name == "stacks" && suite != Suite::Trixie {
                 continue;
             }
-            play(&mut fleet, &screen).unwrap_or_else(|error| panic!("scene {}: {error}", scene.name));
+            play(&lab, &mut fleet, &screen).unwrap_or_else(|error| panic!("scene {}: {error}", scene.name));
             if scene.name == "updates" {
                 eventually(
                     &fleet.site,

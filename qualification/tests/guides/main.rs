@@ -17,6 +17,7 @@ mod daily_use;
 mod docker;
 #[path = "../common/fleet.rs"]
 mod fleet;
+mod join_tokens;
 mod people;
 mod reader;
 mod site_life;

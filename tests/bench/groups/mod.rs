@@ -12,6 +12,7 @@ mod scale;
 mod stacks;
 mod started;
 mod strangers;
+mod tokens;
 mod updates;
 mod waiting;
 mod worker;
@@ -29,7 +30,7 @@ pub(crate) struct Group {
     measure: fn(bin: &Path, Size, &mut Figures) -> Result<(), Failure>,
 }
 
-pub(crate) const GROUPS: [Group; 15] = [
+pub(crate) const GROUPS: [Group; 16] = [
     Group { name: "worker", measure: worker::measure },
     Group { name: "controller", measure: controller::measure },
     Group { name: "ctl", measure: ctl::measure },
@@ -45,6 +46,7 @@ pub(crate) const GROUPS: [Group; 15] = [
     Group { name: "agent", measure: agent::measure },
     Group { name: "rollback", measure: rollback::measure },
     Group { name: "stacks", measure: stacks::measure },
+    Group { name: "tokens", measure: tokens::measure },
 ];
 
 impl Group {

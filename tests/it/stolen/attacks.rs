@@ -171,7 +171,8 @@ pub(super) fn body(kind: OrderKind, node: &TestNode, now: UnixTime, ssh_key: &st
         | OrderKind::InstallRuntime
         | OrderKind::Stack
         | OrderKind::DeleteStackData
-        | OrderKind::UpdateAgent => Body::sample(kind, &OrderSample { hostname, fingerprint, now }),
+        | OrderKind::JoinToken
+        | OrderKind::UpdateAgent => Body::sample(kind, &OrderSample { hostname, key: node.key.public().clone(), now }),
     }
 }
 
@@ -180,6 +181,8 @@ pub(super) enum Evidence {
     Certificate,
     /// The node's record in the worker's ledger.
     Ledger(fn(&NodeRecord) -> bool),
+    /// A join token with the target's key is in the worker's ledger.
+    JoinToken,
     /// The node carries it out, not the worker.
     Elsewhere,
 }
@@ -189,6 +192,7 @@ pub(super) fn target_and_evidence(kind: OrderKind) -> (u8, Evidence) {
     match kind {
         OrderKind::Admit => (STRANGER, Evidence::Certificate),
         OrderKind::ReleaseLapse => (LAPSED, Evidence::Certificate),
+        OrderKind::JoinToken => (STRANGER, Evidence::JoinToken),
         OrderKind::CloneDecision => (COPIED, Evidence::Ledger(is_revoked)),
         OrderKind::RemoveIdentity => (LEAVING, Evidence::Ledger(is_revoked)),
         OrderKind::SshKey

@@ -72,9 +72,11 @@ impl StolenFleet {
 
     /// Whether the node's ledger record satisfies `predicate`.
     fn ledger_record_matches(&self, node: &TestNode, predicate: fn(&NodeRecord) -> bool) -> bool {
-        let dir = PrivateDir::open(&self.path("worker"), DirRules::private()).unwrap();
-        let ledger = Ledger::load(&dir).unwrap();
-        ledger.records().node(&node.node_id).is_some_and(predicate)
+        self.ledger().records().node(&node.node_id).is_some_and(predicate)
+    }
+
+    fn ledger(&self) -> Ledger {
+        Ledger::load(&PrivateDir::open(&self.path("worker"), DirRules::private()).unwrap()).unwrap()
     }
 
     fn has_certificate(&self, node: &TestNode) -> bool {
@@ -86,6 +88,7 @@ impl StolenFleet {
         match target_and_evidence(kind).1 {
             Evidence::Certificate => until(|| self.has_certificate(node).then_some(())).is_some(),
             Evidence::Ledger(predicate) => self.ledger_record_matches(node, predicate),
+            Evidence::JoinToken => self.ledger().records().join_tokens().contains_key(&node.fingerprint),
             Evidence::Elsewhere => false,
         }
     }

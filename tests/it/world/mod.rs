@@ -314,7 +314,9 @@ impl World {
             serving.controller.tick();
             self.0.ticked.set(self.elapsed());
         }
-        if matches!(call, Endpoint::Enroll | Endpoint::Renew) || (self.0.owned.get() && call == Endpoint::Heartbeat) {
+        if matches!(call, Endpoint::Join | Endpoint::Enroll | Endpoint::Renew)
+            || (self.0.owned.get() && call == Endpoint::Heartbeat)
+        {
             // The worker polls every 5 s, which is observable only at these calls.
             self.run_worker_cycle(self.worker_clock().now());
         }

@@ -1,6 +1,8 @@
 //! The owner files between controller and worker, and their names.
 
-use lucia_proto::files::owner_queue::{ApplicationFile, FreshnessFile, OrderAnswerFile, OwnerFile};
+use lucia_proto::files::owner_queue::{
+    ApplicationFile, ClaimAnswerFile, ClaimFile, FreshnessFile, OrderAnswerFile, OwnerFile,
+};
 use lucia_proto::orders::SignedOrder;
 use lucia_proto::owners::application::Application;
 use lucia_proto::owners::freshness::FreshnessRequest;
@@ -30,6 +32,8 @@ pub(super) fn run(input: &[u8]) {
     file!(FreshnessRequest, input);
     file!(FreshnessFile, input);
     file!(OrderAnswerFile, input);
+    file!(ClaimFile, input);
+    file!(ClaimAnswerFile, input);
     if let Some(order) = file!(SignedOrder, input) {
         assert_eq!(
             OwnerFile::from_file_name(&OwnerFile::Order(order.id()).file_name()),

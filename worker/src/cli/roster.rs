@@ -244,9 +244,9 @@ fn set_page_kinds(config: &Config, kinds: &[String], origin: Option<&str>, assum
         [] => return Err(Exit::usage("also list the kinds, or `none`")),
         kinds => kinds.iter().map(|text| parse_kind(text)).collect::<Result<Vec<_>, _>>()?,
     };
-    if let Some(kind) = wanted.iter().find(|kind| kind.has_files()) {
+    if let Some(kind) = wanted.iter().find(|kind| !kind.can_be_signed_by_passkey()) {
         return Err(Exit::usage(format!(
-            "{} can never be signed on the page, because its signer must hash its files; leave it out, and sign it \
+            "{} can never be signed on the page, because it is about files or a key on its signer's computer; leave it out, and sign it \
              with luciactl",
             kind.as_str()
         )));

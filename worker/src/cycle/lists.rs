@@ -3,7 +3,7 @@
 
 use lucia_proto::base::limits::{LIST_ENTRIES_MAX, LIST_FILE_MAX, LIST_INTERVAL};
 use lucia_proto::base::time::UnixTime;
-use lucia_proto::files::owner_queue::{NAMES_FILE, REVOKED_FILE};
+use lucia_proto::files::owner_queue::{JOIN_TOKENS_FILE, NAMES_FILE, REVOKED_FILE};
 use lucia_proto::orders::lists::{ListEntry, ListPayload, NamedNode, SignedList, VerifiedList};
 use lucia_proto::pki::key::Fingerprint;
 
@@ -18,6 +18,7 @@ use crate::owners::queue::OwnerQueue;
 pub(super) struct PublishedLists {
     revoked: Option<PublishedList>,
     names: Option<PublishedList>,
+    join_tokens: Option<PublishedList>,
 }
 
 /// One list as it was published.
@@ -56,15 +57,26 @@ impl Pass<'_> {
         owner_queue: &OwnerQueue,
         lists: &mut PublishedLists,
     ) -> Result<(), CycleError> {
-        self.publish_list(owner_queue, REVOKED_FILE, revoked_keys, &mut lists.revoked)?;
-        self.publish_list(owner_queue, NAMES_FILE, unrevoked_node_names, &mut lists.names)
+        self.publish_list(
+            owner_queue,
+            REVOKED_FILE,
+            |pass| revoked_keys(pass.transaction.records()),
+            &mut lists.revoked,
+        )?;
+        self.publish_list(
+            owner_queue,
+            NAMES_FILE,
+            |pass| unrevoked_node_names(pass.transaction.records()),
+            &mut lists.names,
+        )?;
+        self.publish_list(owner_queue, JOIN_TOKENS_FILE, |pass| pass.join_tokens().list(), &mut lists.join_tokens)
     }
 
     fn publish_list<E: ListEntry + PartialEq>(
         &mut self,
         owner_queue: &OwnerQueue,
         name: &str,
-        entries: fn(&Records) -> Vec<E>,
+        entries: fn(&Self) -> Vec<E>,
         last: &mut Option<PublishedList>,
     ) -> Result<(), CycleError> {
         let (records, name) = (self.transaction.records(), known_file_name(name));
@@ -76,7 +88,7 @@ impl Pass<'_> {
         if last.as_ref().is_some_and(stands) {
             return Ok(());
         }
-        let entries = entries(records);
+        let entries = entries(self);
         if entries.len() > LIST_ENTRIES_MAX {
             // The ledger predates this limit. A partial list would let in the keys that it omits.
             let text = format!(

@@ -8,12 +8,14 @@ use lucia_proto::base::bounded::Version;
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::json::{self, JsonError};
 use lucia_proto::base::limits::{ORDER_LIFETIME_MAX, SIGNED_PAYLOAD_MAX};
+use lucia_proto::base::names::Hostname;
 use lucia_proto::base::text::escape;
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::files::owner_queue::{
-    AuditHeadFile, BUNDLE_FILE, FreshnessFile, OrderAnswerFile, Outcome, OwnerFile, ROSTER_FILE,
+    AuditHeadFile, BUNDLE_FILE, ClaimAnswerFile, ClaimFile, FreshnessFile, OrderAnswerFile, Outcome, OwnerFile,
+    ROSTER_FILE,
 };
-use lucia_proto::orders::{Body, OrderCode, OrderHead, OrderId, SignedOrder};
+use lucia_proto::orders::{Body, OrderCode, OrderHead, OrderId, OrderSignature, SignedOrder};
 use lucia_proto::owners::freshness::FreshnessRequest;
 use lucia_proto::owners::roster::VerifiedRoster;
 use tracing::{info, warn};
@@ -24,7 +26,8 @@ use crate::answers;
 use crate::audit;
 use crate::error_chain;
 use crate::files::known_file_name;
-use crate::ledger::{AuthorizedBy, Entry, OrderEffect, OrderedBy};
+use crate::join_tokens::JoinTokens;
+use crate::ledger::{AuthorizedBy, Entry, JoinTokenSigner, NodeNames, OrderEffect, OrderedBy};
 use crate::orders::store::{OrderStore, PendingOrder};
 use crate::orders::{self, Execution, OrderContext, OrderVerdict};
 use crate::owners::queue::{OwnerQueue, OwnerScan, file_name};
@@ -84,8 +87,9 @@ impl Pass<'_> {
             Ok(Err(obstacle)) => (OrderCode::NotPossible, error_chain(&obstacle)),
             Ok(Ok(execution)) => {
                 let by = OrderedBy { order_id: id, signers: pending_order.signers.clone() };
+                let signed = pending_order.signed.clone();
                 store.open.push(pending_order);
-                return self.record_execution(owner_queue, execution, by);
+                return self.record_execution(owner_queue, execution, &signed, by);
             }
         };
         // It was remembered but not carried out, so a resubmission must not be reported as done.
@@ -118,8 +122,8 @@ impl Pass<'_> {
             OrderVerdict::Accept { order, memory, execution } => {
                 let signers = order.signers().to_vec();
                 store.memory = memory;
-                store.open.push(PendingOrder { signed, signers: signers.clone() });
-                self.record_execution(owner_queue, execution, OrderedBy { order_id: id, signers })
+                store.open.push(PendingOrder { signed: signed.clone(), signers: signers.clone() });
+                self.record_execution(owner_queue, execution, &signed, OrderedBy { order_id: id, signers })
             }
             OrderVerdict::Refuse { code, text, memory } => {
                 store.memory = memory.unwrap_or_else(|| store.memory.clone());
@@ -144,14 +148,47 @@ impl Pass<'_> {
         &mut self,
         owner_queue: &OwnerQueue,
         execution: Execution,
+        signed: &SignedOrder,
         by: OrderedBy,
     ) -> Result<(), CycleError> {
-        let Execution { mut node, renamed, effect: act } = execution;
-        let (id, node_id) = (by.order_id, node.node_id.clone());
-        info!(order = %id, node = %node_id, hostname = %node.hostname, ?act, "order done");
+        let order_id = by.order_id;
+        let (subject, entry) = match execution {
+            Execution::OnNode { node, renamed, effect } => {
+                (node.node_id.clone(), self.prepare_node_entry(node, renamed, effect, by)?)
+            }
+            Execution::CreateJoinToken { terms, not_after } => {
+                info!(order = %order_id, token = %terms.name, uses = terms.uses, until = %not_after, "join token created");
+                let signer = |signature: &OrderSignature| {
+                    Some(JoinTokenSigner {
+                        name: self.roster?.owner(&signature.owner)?.name.clone(),
+                        key: signature.key,
+                    })
+                };
+                let signers = signed.signatures.iter().filter_map(signer).collect();
+                (terms.key.0.fingerprint().node_id(), Entry::JoinTokenCreated { order_id, terms, not_after, signers })
+            }
+            Execution::RevokeJoinToken(token) => {
+                info!(order = %order_id, token = %token.verification_code(), "join token revoked");
+                (token.node_id(), Entry::JoinTokenRevoked { token, order_id: Some(order_id) })
+            }
+        };
+        self.add_ledger_entry(entry)?;
+        self.summary.ordered += 1;
+        self.stage_order_result(owner_queue, order_id, &subject, None)
+    }
+
+    /// Does what precedes the line of an order about a node, and returns that line.
+    fn prepare_node_entry(
+        &mut self,
+        mut node: NodeNames,
+        renamed: Option<Hostname>,
+        act: OrderEffect,
+        by: OrderedBy,
+    ) -> Result<Entry, CycleError> {
+        info!(order = %by.order_id, node = %node.node_id, hostname = %node.hostname, ?act, "order done");
         // A barred node's files are deleted in this turn.
         match &act {
-            OrderEffect::Bar => self.pending.revoked_nodes.push(node_id.clone()),
+            OrderEffect::Bar => self.pending.revoked_nodes.push(node.node_id.clone()),
             OrderEffect::Admit { replaces: Some(former) } => self.pending.revoked_nodes.push(former.clone()),
             OrderEffect::Admit { replaces: None } | OrderEffect::Release { .. } | OrderEffect::Note => {}
         }
@@ -160,9 +197,44 @@ impl Pass<'_> {
             self.add_ledger_entry(Entry::Renamed { node: node.clone(), new: new.clone(), by: AuthorizedBy::Owner })?;
             node.hostname = new;
         }
-        self.add_ledger_entry(Entry::Ordered { node, by, act })?;
-        self.summary.ordered += 1;
-        self.stage_order_result(owner_queue, id, &node_id, None)
+        Ok(Entry::Ordered { node, by, act })
+    }
+
+    /// Decides the claims of machines that have a join token, after barring those that did not finish joining.
+    pub(super) fn process_claims(&mut self, owner_queue: &OwnerQueue, scan: &OwnerScan) -> Result<(), CycleError> {
+        for node in self.join_tokens().abandoned_admissions() {
+            warn!(node = %node.node_id, hostname = %node.hostname, "barred: it never finished joining with its token");
+            self.pending.revoked_nodes.push(node.node_id.clone());
+            self.add_ledger_entry(Entry::Barred { node, by: AuthorizedBy::JoinToken })?;
+        }
+        for node in &scan.claims {
+            let owner_file = OwnerFile::Claim(node.clone());
+            let Some(ClaimFile { claim, .. }) =
+                self.read_valid_request(owner_queue, &owner_file, ClaimFile::from_bytes)
+            else {
+                continue;
+            };
+            let name = file_name(&owner_file);
+            let previous = owner_queue.read_response(&name, ClaimAnswerFile::MAX);
+            if previous
+                .is_some_and(|bytes| ClaimAnswerFile::from_bytes(&bytes).is_ok_and(|answer| answer.claim == claim))
+            {
+                continue;
+            }
+            let (verdict, entry) = self.join_tokens().decide_claim(&claim);
+            if let Some(entry) = entry {
+                let token = claim.token.verification_code();
+                info!(node = %claim.fingerprint.node_id(), hostname = %claim.hostname, %token, "admitted by a join token");
+                self.add_ledger_entry(entry)?;
+            }
+            let answer = ClaimAnswerFile { schema_version: Version, claim, verdict };
+            self.stage_owner_answer(owner_queue, name, answer.to_bytes()?);
+        }
+        Ok(())
+    }
+
+    pub(super) fn join_tokens(&self) -> JoinTokens<'_> {
+        JoinTokens { config: self.config, records: self.transaction.records(), roster: self.roster, now: self.now }
     }
 
     /// Drafts an order's result, unless it was already reported.

@@ -7,10 +7,11 @@ use crate::orders::store::ORDERS_PER_CYCLE;
 use crate::owners::queue::OwnerScan;
 use crate::queue::{ENTRIES_PER_CYCLE, next_batch_wrapping};
 
-/// The last request for worker time and the last order that were handled.
+/// The last request for worker time, claim and order that were handled.
 #[derive(Debug, Default)]
 pub(super) struct RoundRobin {
     last_freshness_request: Option<NodeId>,
+    last_claim: Option<NodeId>,
     last_order: Option<OrderId>,
 }
 
@@ -21,6 +22,8 @@ impl RoundRobin {
             next_batch_wrapping(&scan.freshness_requests, self.last_freshness_request.as_ref(), ENTRIES_PER_CYCLE);
         let orders = next_batch_wrapping(&scan.orders, self.last_order.as_ref(), ORDERS_PER_CYCLE);
         (self.last_freshness_request, self.last_order) = (freshness_requests.last().cloned(), orders.last().copied());
-        OwnerScan { freshness_requests, orders, ..scan }
+        let claims = next_batch_wrapping(&scan.claims, self.last_claim.as_ref(), ENTRIES_PER_CYCLE);
+        self.last_claim = claims.last().cloned();
+        OwnerScan { freshness_requests, orders, claims, ..scan }
     }
 }

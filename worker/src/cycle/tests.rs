@@ -5,6 +5,7 @@ mod authority;
 mod ca;
 mod directory;
 mod faults;
+mod join_tokens;
 mod lists;
 mod orders;
 mod owners;

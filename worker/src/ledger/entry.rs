@@ -12,7 +12,7 @@ use lucia_proto::base::limits::JSON_DEPTH_MAX;
 use lucia_proto::base::names::Hostname;
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::files::audit_chain::AuditChain;
-use lucia_proto::orders::OrderId;
+use lucia_proto::orders::{JoinTokenTerms, OrderId};
 use lucia_proto::owners::owner::{OwnerId, OwnerName, Role};
 use lucia_proto::owners::roster::RosterMark;
 use lucia_proto::pki::endpoint_names::EndpointNames;
@@ -29,6 +29,18 @@ pub enum AuthorizedBy {
     Journal,
     /// An owner in the roster, by a signed order.
     Owner,
+    /// A join token that an owner created.
+    JoinToken,
+}
+
+/// An owner who signed a join token.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct JoinTokenSigner {
+    /// Their name.
+    pub name: OwnerName,
+    /// The key that they used. The token ends when that leaves the roster.
+    pub key: Fingerprint,
 }
 
 /// An order and its signers.
@@ -137,6 +149,9 @@ line! {
     act: EffectKind,
     replaces: NodeId,
     audit: AuditChain,
+    token: Fingerprint,
+    terms: JoinTokenTerms,
+    token_signers: Vec<JoinTokenSigner>,
 }
 
 /// The table of entries. `member: Type as place` is one member of the line, `as optional place` is one that may be
@@ -342,6 +357,31 @@ entries! {
         by: OrderedBy,
         /// Its effect.
         act: OrderEffect,
+    };
+    /// An owner's order created a join token.
+    JoinTokenCreated {
+        /// The order.
+        order_id: OrderId as order_id,
+        /// What the token allows.
+        terms: JoinTokenTerms as terms,
+        /// When it expires.
+        not_after: UnixTime as not_after,
+        /// Who signed it.
+        signers: Vec<JoinTokenSigner> as token_signers,
+    };
+    /// A join token was revoked.
+    JoinTokenRevoked {
+        /// The fingerprint of its key.
+        token: Fingerprint as token,
+        /// The owner's order; absent if an operator revoked it.
+        order_id: Option<OrderId> as optional order_id,
+    };
+    /// A join token admitted a node. One line does both, so that no crash can separate a use from its node.
+    JoinTokenUsed {
+        /// The fingerprint of its key.
+        token: Fingerprint as token,
+        /// The node.
+        node: NodeNames,
     };
     /// The journal was read.
     JournalSeen(whole: JournalMark);

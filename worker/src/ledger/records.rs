@@ -16,6 +16,7 @@ use lucia_proto::pki::key::Fingerprint;
 
 use super::audit_anchors::AuditAnchors;
 use super::error::ApplyResult;
+use super::join_tokens::JoinTokenRecord;
 use super::people::RosterHistory;
 use super::{AuthorizedBy, Entry, HourlyWindow, JournalMark, NodeNames, OrderEffect, OrderedBy};
 
@@ -92,6 +93,7 @@ pub struct Records {
     acceptances: u64,
     torn: Option<(u64, UnixTime)>,
     people: RosterHistory,
+    join_tokens: BTreeMap<Fingerprint, JoinTokenRecord>,
     anchors: AuditAnchors,
     /// Orders that were carried out, and when.
     orders: BTreeMap<OrderId, UnixTime>,
@@ -252,6 +254,12 @@ impl Records {
         self.people.is_key_revoked(key)
     }
 
+    /// Returns every join token that was ever created, by the fingerprint of its key.
+    #[must_use]
+    pub fn join_tokens(&self) -> &BTreeMap<Fingerprint, JoinTokenRecord> {
+        &self.join_tokens
+    }
+
     /// When an owner's order was carried out here, if it was.
     #[must_use]
     pub fn order_executed_at(&self, order_id: &OrderId) -> Option<UnixTime> {
@@ -331,6 +339,27 @@ impl Records {
             Entry::OwnerKeyRemoved { owner, key, roster, .. } => self.people.revoke_key(owner, *key, roster)?,
             Entry::RosterChanged { roster } => self.people.set_roster(roster)?,
             Entry::Ordered { node, by, act: effect } => self.apply_order(at, node, by, effect)?,
+            Entry::JoinTokenCreated { order_id, terms, not_after, signers } => {
+                let record = JoinTokenRecord {
+                    terms: terms.clone(),
+                    signers: signers.clone(),
+                    created_at: at,
+                    not_after: *not_after,
+                    is_revoked: false,
+                    revoked_by: None,
+                    nodes: Vec::new(),
+                };
+                if self.join_tokens.insert(terms.key.0.fingerprint(), record).is_some() {
+                    return Err("a join token is created twice");
+                }
+                self.orders.insert(*order_id, at);
+            }
+            Entry::JoinTokenRevoked { token, order_id } => {
+                let record = self.join_token_mut(token)?;
+                (record.is_revoked, record.revoked_by) = (true, order_id.or(record.revoked_by));
+                self.orders.extend(order_id.map(|id| (id, at)));
+            }
+            Entry::JoinTokenUsed { token, node } => self.apply_token_use(at, token, node)?,
             Entry::JournalSeen(mark) => {
                 if self.mark.is_some_and(|known| mark.generation < known.generation) {
                     return Err("the journal went back");
@@ -377,6 +406,20 @@ impl Records {
             OrderEffect::Note => drop(self.record_mut(node)?),
         }
         self.orders.insert(by.order_id, at);
+        Ok(())
+    }
+
+    fn join_token_mut(&mut self, token: &Fingerprint) -> Result<&mut JoinTokenRecord, &'static str> {
+        self.join_tokens.get_mut(token).ok_or("the join token was never created")
+    }
+
+    fn apply_token_use(&mut self, at: UnixTime, token: &Fingerprint, node: &NodeNames) -> ApplyResult {
+        let record = self.join_token_mut(token)?;
+        if record.is_revoked || record.is_used_up() {
+            return Err("a join token is used after it has ended");
+        }
+        self.apply_admission(at, node, AuthorizedBy::JoinToken)?;
+        self.join_token_mut(token)?.nodes.push(node.node_id.clone());
         Ok(())
     }
 

@@ -1,10 +1,12 @@
 //! How the worker carries out a kind of order: a pure function of the order and the ledger.
 
 use lucia_proto::base::ids::NodeId;
-use lucia_proto::base::names::Hostname;
+use lucia_proto::base::limits::JOIN_TOKENS_MAX;
+use lucia_proto::base::names::{Hostname, JoinTokenName};
 use lucia_proto::base::time::UnixTime;
-use lucia_proto::orders::{OrderBody, OrderHead};
+use lucia_proto::orders::{JoinTokenTerms, OrderBody, OrderHead};
 use lucia_proto::owners::roster::VerifiedRoster;
+use lucia_proto::pki::key::Fingerprint;
 use thiserror::Error;
 
 use crate::config::Config;
@@ -60,25 +62,46 @@ pub enum ExecuteError {
          release"
     )]
     NotLapsed { name: Hostname },
+    /// An open join token has this name, or an earlier one had this key.
+    #[error("the join token {0} already exists; revoke it, or choose another name")]
+    TokenExists(JoinTokenName),
+    /// The signed list has no room for another open join token.
+    #[error("the fleet has {JOIN_TOKENS_MAX} join tokens, which is the limit; revoke some")]
+    TooManyTokens,
+    /// The ledger has no such join token.
+    #[error("the worker's ledger has no join token {0} with this key; nothing was changed")]
+    UnknownToken(JoinTokenName),
     /// Nodes carry out this kind, not the worker.
     #[error("this kind of order is carried out by the node, not the worker")]
     NotForWorker,
 }
 
-/// An order's effect: one ledger line, preceded by another if the node is renamed.
+/// An order's effect on the ledger.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Execution {
-    /// The node, as the ledger had it before.
-    pub node: NodeNames,
-    /// Its new name.
-    pub renamed: Option<Hostname>,
-    /// Any other effect.
-    pub effect: OrderEffect,
+pub enum Execution {
+    /// One line about a node, preceded by another if it is renamed.
+    OnNode {
+        /// The node, as the ledger had it before.
+        node: NodeNames,
+        /// Its new name.
+        renamed: Option<Hostname>,
+        /// Any other effect.
+        effect: OrderEffect,
+    },
+    /// A new join token.
+    CreateJoinToken {
+        /// What it allows.
+        terms: JoinTokenTerms,
+        /// When it expires.
+        not_after: UnixTime,
+    },
+    /// The end of the join token with this key.
+    RevokeJoinToken(Fingerprint),
 }
 
 impl From<(NodeNames, OrderEffect)> for Execution {
     fn from((node, effect): (NodeNames, OrderEffect)) -> Self {
-        Self { node, renamed: None, effect }
+        Self::OnNode { node, renamed: None, effect }
     }
 }
 

@@ -4,6 +4,7 @@
 mod admit;
 mod clone_decision;
 mod execute;
+mod join_token;
 mod release_lapse;
 mod remove_identity;
 mod rename;
@@ -35,6 +36,7 @@ pub fn execute_order(
         Body::CloneDecision(body) => body.execute(head, context, now),
         Body::RemoveIdentity(body) => body.execute(head, context, now),
         Body::Rename(body) => body.execute(head, context, now),
+        Body::JoinToken(body) => body.execute(head, context, now),
         Body::SshKey(_)
         | Body::Exec(_)
         | Body::ExecStop(_)

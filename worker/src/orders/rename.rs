@@ -24,7 +24,7 @@ impl Execute for RenameNode {
         }
         decide::check_name_available(context.config, context.records, &node.node_id, &self.new_hostname, None, now)
             .map_err(ExecuteError::Name)?;
-        Ok(Execution { node, renamed: Some(self.new_hostname.clone()), effect: OrderEffect::Note })
+        Ok(Execution::OnNode { node, renamed: Some(self.new_hostname.clone()), effect: OrderEffect::Note })
     }
 }
 
@@ -57,7 +57,11 @@ mod tests {
         let context = OrderContext { config: &config, records: &records, roster, bundle_version };
         let body = RenameNode { hostname: world.node.hostname.clone(), new_hostname: new.parse().unwrap() };
         let acted = body.execute(&world.head(OrderKind::Rename), &context, NOW);
-        acted.map_or_else(|error| format!("{error:?}"), |acted| format!("{:?} {:?}", acted.renamed, acted.effect))
+        match acted {
+            Ok(Execution::OnNode { renamed, effect, .. }) => format!("{renamed:?} {effect:?}"),
+            Ok(other) => format!("{other:?}"),
+            Err(error) => format!("{error:?}"),
+        }
     }
 
     // spec: OA-440

@@ -69,9 +69,10 @@ impl OrderFixture {
     /// Returns the effect or the refusal code, with the variant of any obstacle.
     fn outcome(&self, order: &SignedOrder) -> String {
         match self.evaluate(order, NOW) {
-            OrderVerdict::Accept { execution: Execution { node, effect, .. }, .. } => {
+            OrderVerdict::Accept { execution: Execution::OnNode { node, effect, .. }, .. } => {
                 format!("{} {effect:?}", node.hostname)
             }
+            OrderVerdict::Accept { execution, .. } => format!("{execution:?}"),
             OrderVerdict::Refuse { code: code @ OrderCode::NotPossible, text, .. } => {
                 let head = OrderHead::parse(&order.head_json).unwrap();
                 let body = Body::parse(head.kind, &order.body).unwrap();

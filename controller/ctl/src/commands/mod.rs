@@ -11,6 +11,7 @@ mod contexts;
 mod events;
 mod history;
 mod jobs;
+mod join_tokens;
 mod keys;
 mod labels;
 mod lock;
@@ -72,6 +73,7 @@ verbs! {
     Sign(orders::Sign) = session orders::run_sign;
     Orders(OrdersCommand) = at run_orders;
     Machines(MachinesCommand) = at run_machines;
+    #[command(subcommand)] JoinToken(join_tokens::JoinTokenVerb) = session join_tokens::run_join_token;
     #[command(subcommand)] Keys(keys::Keys) = session keys::run_keys;
     Audit(audit::Audit) = at audit::run_audit;
     Status(status::Status) = session status::show_status;

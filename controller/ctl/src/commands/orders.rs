@@ -14,7 +14,7 @@ use lucia_people::owner_api::{DraftLine, DraftView, DraftsView};
 use lucia_people::uploads::release_option;
 use lucia_people::waves::RolloutDrafts;
 use lucia_proto::base::text::{escape, format_duration, pluralize};
-use lucia_proto::orders::{Body, ParsedDraft, SshKeyOrder};
+use lucia_proto::orders::{Body, JoinTokenOrder, ParsedDraft, SshKeyOrder};
 use lucia_proto::owners::owner::OwnerId;
 use lucia_proto::owners::roster::VerifiedRoster;
 use lucia_proto::pki::key::{Fingerprint, VerificationCode};
@@ -53,6 +53,9 @@ problems! {
             ["nothing was signed: this draft comes from the controller, and no owner has signed it with their key yet."],
             ["Run luciactl sign {code} again on a terminal without --yes, and read it. For automation, give the order with its \
                  own command, such as luciactl exec --yes."];
+        ForeignToken(code: VerificationCode) = "order_unread", FAILED,
+            ["nothing was signed: the owner who ordered this join token has not signed it, so anyone may have made its key"],
+            ["drop it with luciactl orders drop {code}, and create your own with luciactl join-token create"];
         NoTerminal = "", USAGE, ["sign without a code asks about each order, so it needs a terminal"],
             ["see luciactl sign --list, then run luciactl sign CODE"];
         Incomplete(count: usize) = "not_signed", FAILED, ["{count} of the orders could not be signed"], ["see the messages above"];
@@ -190,6 +193,12 @@ async fn review_and_sign_order(
     // The code of a draft also comes from the controller, so typing it proves nothing about the order. Nor does a
     // passkey's signature, which was given on the controller's page.
     let has_owner_key = sign::is_signed_with_an_owner_key(&view, &roster);
+    // No reader can tell who has the private half of a token's key, so the owner in whose name it is must vouch for it.
+    if matches!(draft.body(), Body::JoinToken(JoinTokenOrder::Create(_)))
+        && !sign::valid_signatures(&view, &roster).any(|signature| signature.owner == draft.head().owner)
+    {
+        return Err(OrdersError::ForeignToken(code.clone()).into());
+    }
     if assume_yes && !has_owner_key {
         return Err(OrdersError::Unread(code.clone()).into());
     }

@@ -1,30 +1,38 @@
 //! `why`: what the controller knows about a node, its problems, and their fixes.
 
+use std::collections::BTreeSet;
+
 use clap::Args;
 use lucia_people::alerts::findings::{failed_jobs_by_node, notices};
 use lucia_people::calls::PeopleCall;
-use lucia_people::host_api::NodeView;
+use lucia_people::host_api::{NodeLine, NodeView};
+use lucia_people::labels::Labels;
 use lucia_people::owner_api::{DraftLine, DraftsView};
 use lucia_people::records::NodeRecord;
+use lucia_people::states::{StateCondition, StateLine};
 use lucia_people::updates::UpdatesLine;
 use lucia_people::{diagnosis, display};
 use lucia_proto::base::code::Code;
 use lucia_proto::base::ids::NodeId;
-use lucia_proto::base::names::Hostname;
+use lucia_proto::base::names::{AccountName, Hostname, JoinTokenName};
 use lucia_proto::base::text::escape;
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::node::liveness::Liveness;
-use lucia_proto::orders::{OrderCode, OrderKind};
+use lucia_proto::orders::ssh_key::SshFingerprint;
+use lucia_proto::orders::{JoinTokenTerms, OrderCode, OrderKind};
 use lucia_proto::pki::key::VerificationCode;
 use serde::Serialize;
 
 use super::nodes::{certificate_cell, format_last_seen, push_clone_fields, state_cell};
 use super::onboarding::format_pending_machine;
+use crate::client::Client;
+use crate::join_tokens::JoinTokenList;
 use crate::output::table::{Screen, colorize};
 use crate::output::text::{push_field, push_optional_field};
 use crate::problem::Failure;
 use crate::select::OneNode;
 use crate::select::find::{NodeLookup, fetch_node, lookup_for_viewing};
+use crate::select::labeled_nodes;
 use crate::session::Session;
 
 /// Diagnose a node, a removed node or a waiting machine, and suggest fixes.
@@ -49,8 +57,49 @@ pub(super) async fn diagnose_node(session: &Session, args: Why) -> Result<(), Fa
         Err(error) if matches!(error.refusal_code(), Some(Code::NotFound | Code::NoRoster)) => Vec::new(),
         view => view?.drafts,
     };
-    let why = DiagnosisReport::new(&view, &drafts);
+    let why = DiagnosisReport {
+        joined: TokenAdmission::fetch(client, &view.node).await,
+        ..DiagnosisReport::new(&view, &drafts)
+    };
     out.print(&why, || why.describe(&view, out.screen))
+}
+
+/// How a node joined with a token, and what it still lacks, since it gets no earlier orders.
+#[derive(Debug, Serialize)]
+#[serde(rename_all = "camelCase")]
+struct TokenAdmission {
+    token: JoinTokenName,
+    /// The commands that give it the SSH keys of the token's labels.
+    key_commands: BTreeSet<String>,
+}
+
+impl TokenAdmission {
+    /// Returns `None` also if the tokens are unknown, which must not hide the diagnosis.
+    async fn fetch(client: &Client, node: &NodeLine) -> Option<Self> {
+        let list = JoinTokenList::fetch(client).await.ok()?;
+        let JoinTokenTerms { name, labels, .. } = &list.token_of(&node.node_id)?.terms;
+        let key_commands = missing_key_commands(client, node, labels).await.unwrap_or_default();
+        Some(Self { token: name.clone(), key_commands })
+    }
+}
+
+/// Returns a command for each SSH key that another node with these labels has, and this one lacks.
+async fn missing_key_commands(client: &Client, node: &NodeLine, labels: &Labels) -> Option<BTreeSet<String>> {
+    let peers = labeled_nodes(client, &[labels.to_string().parse().ok()?]).await.ok()?;
+    let fleet = client.fetch_states().await.ok()?;
+    let own = fleet.iter().filter(|states| states.node_id == node.node_id).flat_map(|states| states.lines.iter());
+    let own: Vec<_> = own.map(|line| &line.status.subject).collect();
+    let others = fleet.iter().filter(|states| peers.contains(&states.node_id)).flat_map(|states| states.lines.iter());
+    let missing =
+        others.filter(|line| line.condition == StateCondition::Installed && !own.contains(&&line.status.subject));
+    Some(missing.filter_map(|line| grant_command(line, &node.hostname)).collect())
+}
+
+/// The key itself comes from its file, never from the controller. A stolen node could report text that a shell would run.
+fn grant_command(line: &StateLine, node: &Hostname) -> Option<String> {
+    let (account, key) =
+        (line.account().parse::<AccountName>().ok()?, line.fingerprint().parse::<SshFingerprint>().ok()?);
+    Some(format!("luciactl keys add {account} FILE.pub {node}  # {key}"))
 }
 
 /// A refused order for this node.
@@ -87,6 +136,9 @@ struct DiagnosisReport {
     /// What is worth an alert although the node is healthy.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     notices: Vec<String>,
+    /// Present if a join token admitted it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    joined: Option<TokenAdmission>,
     /// Its DNS and DHCP records.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     records: Vec<NodeRecord>,
@@ -106,6 +158,7 @@ impl DiagnosisReport {
         let failed = failed_jobs_by_node(drafts, view.server_time).remove(&node.node_id).unwrap_or_default();
         Self {
             notices: notices(node, Some(&updates), &failed).iter().map(|notice| notice.text.to_string()).collect(),
+            joined: None,
             records: view.records.clone(),
             node_id: node.node_id.clone(),
             hostname: node.hostname.clone(),
@@ -132,6 +185,26 @@ impl DiagnosisReport {
         push_optional_field(&mut out, "muted until", view.node.muted_until);
         for record in self.records.iter().filter(|record| !record.state.needs_attention()) {
             push_field(&mut out, &record.kind.to_string(), &escape(&record.describe()));
+        }
+        if let Some(TokenAdmission { token, key_commands }) = &self.joined {
+            push_field(
+                &mut out,
+                "joined",
+                &format!("with the join token {token}, so no owner compared its fingerprint"),
+            );
+            if !key_commands.is_empty() {
+                push_field(
+                    &mut out,
+                    "SSH keys",
+                    "it lacks keys that others with its labels have. With each key's own file, run:",
+                );
+                key_commands.iter().for_each(|command| push_field(&mut out, "", command));
+                push_field(
+                    &mut out,
+                    "",
+                    "For a local account, first run on the server: lucia-node-agent join --ssh-account ACCOUNT",
+                );
+            }
         }
         push_clone_fields(&mut out, view);
         for finding in &self.findings {

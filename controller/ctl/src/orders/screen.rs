@@ -109,6 +109,7 @@ fn is_hash_line(body: &Body, line: &str) -> bool {
         Body::ExecStop(stop) => stop.order.to_string(),
         Body::Admit(admit) => admit.fingerprint.to_string(),
         Body::ReleaseLapse(release) => release.fingerprint.to_string(),
+        Body::JoinToken(token) => token.fingerprint().to_string(),
         Body::UpdateAgent(update) => {
             let mut hashes = update.archives.iter().flat_map(|archive| [archive.release_id, archive.sha256]);
             return hashes.any(|hash| line.ends_with(&hash.to_string()));

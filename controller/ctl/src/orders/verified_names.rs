@@ -8,7 +8,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use lucia_daemon::clock;
 use lucia_people::calls::PeopleCall;
 use lucia_people::name_order::natural_sort_key;
 use lucia_people::owner_api::NamesView;
@@ -16,7 +15,7 @@ use lucia_proto::base::code::Code;
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::limits::LIST_ENTRIES_MAX;
 use lucia_proto::base::names::Hostname;
-use lucia_proto::base::text::{error_chain, escape};
+use lucia_proto::base::text::escape;
 use lucia_proto::orders::lists::VerifiedNames;
 use lucia_proto::orders::{Body, ParsedDraft};
 use lucia_proto::pki::key::VerificationCode;
@@ -29,7 +28,7 @@ use crate::output::table;
 use crate::output::text::{abbreviated_list, wrapped};
 use crate::output::{TerminalError, print_note, prompt};
 use crate::problem::{FAILED, Failure, USAGE, problems};
-use crate::roster::{self, RosterProblem};
+use crate::roster;
 
 /// The note beside the key that marks the last verified list.
 const NOTE: &str = "names";
@@ -127,23 +126,18 @@ async fn fetch_verified_names(client: &Client, me: &OwnerIdentity) -> Result<Res
 
 fn verify_name_list(view: NamesView, me: &OwnerIdentity) -> Result<VerifiedNames, String> {
     let signed = view.names.ok_or("the controller has no list of names from the worker")?;
-    let bundle = view.bundle.ok_or("the list came without the bundle needed to verify it")?;
-    let bundle = roster::verify_and_record_bundle(&bundle, me).map_err(|why| why.to_string())?;
-    let names = signed.verify(&bundle, &me.fleet_digest()).map_err(|why| escape(&error_chain(&why)))?;
-    let supersedes = |current: Option<&_>| names.check_supersedes(current, &bundle).map_err(RosterProblem::List);
-    roster::advance_high_water_mark(&roster::fleet_note_path(me, NOTE), None, names.high_water_mark(), supersedes)
-        .map_err(|why| why.to_string())?;
-    if !names.is_fresh(clock::now()) {
-        return Err(format!("the list is dated {}, more than 24 h from this computer's clock", names.payload().time));
-    }
-    Ok(names)
+    roster::verify_and_record_list(&signed, view.bundle.as_ref(), me, NOTE)
 }
 
 /// Returns the nodes that an order is about. A machine being admitted is not a node yet; its fingerprint is compared
 /// instead. A revocation for the whole fleet applies whichever nodes it names.
 fn existing_target_nodes<'a>(draft: &'a ParsedDraft<'_>) -> &'a [NodeId] {
     let covers_fleet = draft.body().covers_whole_fleet();
-    if draft.body().new_key().is_some() || covers_fleet { &[] } else { &draft.head().nodes }
+    if draft.body().new_key().is_some() || covers_fleet || !draft.head().kind.names_nodes() {
+        &[]
+    } else {
+        &draft.head().nodes
+    }
 }
 
 /// What is known about the nodes of the orders on one signing screen.
@@ -342,7 +336,8 @@ fn load_seen_nodes(me: &OwnerIdentity) -> Result<BTreeSet<NodeId>, FileError> {
 /// Records the nodes of a signed order, including one that it admits, since the owner has compared that key. If this
 /// fails, they are shown as new next time.
 pub(crate) fn record_seen_nodes(me: &OwnerIdentity, draft: &ParsedDraft<'_>) {
-    if let Err(error) = try_record_seen_nodes(me, &draft.head().nodes) {
+    let nodes = if draft.head().kind.names_nodes() { draft.head().nodes.as_slice() } else { &[] };
+    if let Err(error) = try_record_seen_nodes(me, nodes) {
         print_note(&NodeNameError::Note(error).to_string());
     }
 }

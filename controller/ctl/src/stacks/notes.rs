@@ -3,8 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use lucia_daemon::random;
+use lucia_proto::pki::key::Base64PublicKey;
 use lucia_proto::pki::key::PrivateKey;
-use lucia_proto::stacks::log::{EncryptedLog, LogKey};
+use lucia_proto::stacks::log::EncryptedLog;
 use lucia_proto::stacks::names::{StackName, StackPath};
 use serde::{Deserialize, Serialize};
 use zeroize::Zeroizing;
@@ -49,14 +50,14 @@ impl StackNotes {
 }
 
 /// Returns the key that nodes encrypt Compose's messages to. The first call makes it.
-pub(crate) fn log_key(me: &OwnerIdentity) -> Result<LogKey, Failure> {
+pub(crate) fn log_key(me: &OwnerIdentity) -> Result<Base64PublicKey, Failure> {
     StackNotes::update(me, |notes| {
         let key = match notes.log_key() {
             Some(key) => key,
             None => random::key().map_err(OwnerKeyError::from)?,
         };
         notes.log_key_pem = key.to_pem().ok().map(|pem| pem.to_string());
-        Ok(LogKey(key.public().clone()))
+        Ok(Base64PublicKey(key.public().clone()))
     })
 }
 

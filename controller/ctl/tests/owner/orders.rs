@@ -162,6 +162,7 @@ fn what_is_signed_is_what_was_shown() {
         let draft = match kind {
             OrderKind::UpdateAgent => release.draft(&world, |_| ()),
             OrderKind::Stack => stacks::deploy_draft(&world),
+            OrderKind::JoinToken => world.draft(*kind, |head| head.owner = world.bob.id.clone()),
             _ => world.draft(*kind, |_| ()),
         };
         let code = draft.parse().unwrap().verification_code();
@@ -198,7 +199,8 @@ fn what_is_signed_is_what_was_shown() {
         }
         server.finish();
         let signature = captured.lock().unwrap().take().unwrap();
-        assert_accepted(&world, &world.signed(&draft, vec![signature]), *kind);
+        let authors = (*kind == OrderKind::JoinToken).then(|| world.bob.sign(&draft));
+        assert_accepted(&world, &world.signed(&draft, authors.into_iter().chain([signature]).collect()), *kind);
 
         // Without a terminal, everything is shown and nothing is signed.
         let server = ScriptedController::new(world.clone(), look());

@@ -38,6 +38,7 @@ pub(crate) const WORKER_TIME: &str = "GET /api/host/worker-time";
 
 /// The call for the worker's list of node names.
 pub(crate) const NAMES: &str = "GET /api/host/names";
+pub(crate) const JOIN_TOKENS: &str = "GET /api/host/join-tokens";
 /// A pseudo-status that closes the connection without a response.
 pub(crate) const HANG_UP: u16 = 0;
 /// The name in the endpoint's certificate.
@@ -226,6 +227,9 @@ fn serve_connection(
     let is_unscripted = |call: &str| line.starts_with(call) && script_line.as_deref() != Some(call);
     if is_unscripted(WORKER_TIME) {
         return write_response(&mut stream, 200, &worker_time(world, &line, world.now), None);
+    }
+    if is_unscripted(JOIN_TOKENS) {
+        return write_response(&mut stream, 200, r#"{"refusals":[]}"#, None);
     }
     if is_unscripted(STATES) {
         return write_response(&mut stream, 200, &node_states(world).to_string(), None);

@@ -19,7 +19,7 @@ use crate::orders::{
     accept_draft, accept_signature, nodes_view, onboarding_view, serve_node, serve_nodes, serve_roster, unsigned_view,
     view_signed_by_bob,
 };
-use crate::server::{AGENTS, Caller, NAMES, Step, names_of, refusal, respond_with, step};
+use crate::server::{AGENTS, Caller, JOIN_TOKENS, NAMES, Step, names, names_of, refusal, respond_with, step};
 use crate::updates_and_logs::serve_updates;
 use crate::workstation::{Workstation, assert_exit, output_text, path_arg, world};
 
@@ -54,6 +54,21 @@ fn exec_screen_has_four_lines_and_no_hash() {
     assert!(done && screen.lines().count() <= 4, "{text}");
     assert!(screen.split_whitespace().all(|word| word.len() < 32), "{text}");
     assert!(["| uptime", "as root", "On n7", "expires at"].iter().all(|part| screen.contains(part)), "{text}");
+}
+
+/// Even a person who reads it cannot tell who has the token.
+// spec: JT-15
+#[test]
+fn join_token_drafted_by_the_controller_is_never_signed() {
+    let world = world();
+    let (site, draft) = (Workstation::alice(&world, 1), world.draft(OrderKind::JoinToken, |_| ()));
+    // The controller could drop bob's signature later, and his token would outlast his removal.
+    for signatures in [vec![], vec![world.bob.sign(&draft)]] {
+        let server = serve(&world, &site, sign_steps(&world, &DraftView { draft: draft.clone(), signatures }));
+        let (done, text) = site.on_terminal(&["sign", &code_of(&draft)], &[]);
+        server.finish();
+        assert!(!done && text.contains("anyone may have made its key") && !text.contains("Type yes"), "{text}");
+    }
 }
 
 /// Collects every command that has `--yes`, from the help.
@@ -130,7 +145,12 @@ fn yes_signs_nothing_that_a_lying_controller_chose() {
     let grant = format!("alice {} --name desk --node web-1", path_arg(&site.path("key.pub")));
     let (unverified, release) = ("name_unverified", TestRelease::new(&world, "0.4.1"));
     let stacks = || crate::stacks::serve_stack_host(&world, world.node.key.public());
+    // The worker has signed this, but as another list.
+    let other_list = names(&world);
+    let tokens = serde_json::json!({"tokens": other_list.names, "bundle": other_list.bundle, "refusals": []});
     let rows: Vec<(&str, String, Vec<Step>, &str)> = vec![
+        ("join-token create", "web".into(), vec![respond_with(JOIN_TOKENS, &tokens)], "list_invalid"),
+        ("join-token revoke", "web".into(), vec![respond_with(JOIN_TOKENS, &tokens)], "list_invalid"),
         ("exec", "web-1 -c id".into(), vec![nodes()], unverified),
         ("restart", "web-1".into(), vec![nodes()], unverified),
         ("updates install", "web-1".into(), vec![nodes(), serve_updates(&world, "Idle", 2, 0)], unverified),

@@ -30,6 +30,15 @@ pub(super) async fn register_discovered_machine(
     Ok(answer)
 }
 
+pub(super) async fn join_with_token(state: &AppState, request: &CheckedCall<'_>) -> Result<HttpAnswer, Refusal> {
+    let (id, call, from) =
+        (request.path_node_id()?.clone(), request.json_body::<on::Join>()?, request.source_address()?);
+    match run_blocking(state, move |parts| parts.join_tokens.handle_join(&id, call, from)).await? {
+        Some(discovered) => json_ok::<on::Join>(Ok(discovered)),
+        None => Ok(HttpAnswer::json(StatusCode::ACCEPTED, &Pending { state: PendingState::Pending })),
+    }
+}
+
 pub(super) async fn get_machine_state(state: &AppState, request: &CheckedCall<'_>) -> Result<MachineState, Refusal> {
     let (id, proof, from) = (request.path_node_id()?.clone(), request.header_proof()?, request.source_address()?);
     run_blocking(state, move |parts| parts.enrollment.machine_state(&id, &proof, from)).await

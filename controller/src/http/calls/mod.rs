@@ -78,6 +78,7 @@ async fn dispatch_node_call(
         Endpoint::MachineChallenge | Endpoint::NodeChallenge => {
             json_ok::<on::NodeChallenge>(machines::issue_challenge(state, request))
         }
+        Endpoint::Join => machines::join_with_token(state, request).await,
         Endpoint::MachineState => json_ok::<on::MachineState>(machines::get_machine_state(state, request).await),
         Endpoint::Installation => json_ok::<on::Installation>(machines::get_installation(state, request).await),
         Endpoint::Grant => json_ok::<on::Grant>(machines::issue_install_grant(state, request).await),
@@ -130,6 +131,7 @@ async fn dispatch_people_call(
         PeopleCall::Me => json_ok::<on::Me>(owners::get_caller_identity(state, request)),
         PeopleCall::Roster => json_ok::<on::Roster>(owners::get_roster(state).await),
         PeopleCall::Names => json_ok::<on::Names>(owners::get_signed_node_names(state).await),
+        PeopleCall::JoinTokens => json_ok::<on::JoinTokens>(owners::list_join_tokens(state).await),
         PeopleCall::Drafts => json_ok::<on::Drafts>(orders::list_drafts(state, request).await),
         PeopleCall::States => json_ok::<on::States>(orders::list_states(state, request).await),
         PeopleCall::StateOrders => json_ok::<on::StateOrders>(orders::list_state_orders(state, request).await),

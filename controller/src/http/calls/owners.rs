@@ -2,6 +2,7 @@
 
 use lucia_people::audit::AuditActor;
 use lucia_people::calls::{CallerView, on};
+use lucia_people::join_tokens::JoinTokensView;
 use lucia_people::owner_api::{ApplicationReceipt, NamesView, RosterView};
 use lucia_proto::base::challenge::{Challenge, Scope};
 
@@ -42,4 +43,8 @@ pub(super) async fn get_roster(state: &AppState) -> Result<RosterView, Refusal> 
 /// Returns the exact bytes that the worker signed.
 pub(super) async fn get_signed_node_names(state: &AppState) -> Result<NamesView, Refusal> {
     run_blocking(state, |parts| Ok(parts.people.signed_names())).await
+}
+
+pub(super) async fn list_join_tokens(state: &AppState) -> Result<JoinTokensView, Refusal> {
+    run_blocking(state, |parts| Ok(parts.join_tokens.view())).await
 }

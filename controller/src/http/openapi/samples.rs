@@ -11,6 +11,7 @@ use lucia_people::host_api::{
     ApproveForm, EventsView, KeepInstanceForm, NodeView, NodesView, OnboardingView, OpenWindow, RenameForm, StatusView,
 };
 use lucia_people::jobs::{ProgressView, QueryForm, QueryView, ResultView};
+use lucia_people::join_tokens::JoinTokensView;
 use lucia_people::labels::{LabelsForm, LabelsView};
 use lucia_people::owner_api::{
     ApplicationReceipt, DraftForm, DraftView, DraftsView, NamesView, RosterView, StateOrdersView,
@@ -269,6 +270,12 @@ fn people() -> Vec<Sample> {
         Sample::new::<ApplicationReceipt>("Applied", json!({"verificationCode": CODE, "expiresAt": AT})),
         Sample::new::<RosterView>("RosterView", json!({"roster": signed, "bundle": signed})),
         Sample::new::<NamesView>("NamesView", json!({"names": signed, "bundle": signed})),
+        Sample::new::<JoinTokensView>(
+            "JoinTokensView",
+            json!({"tokens": signed, "bundle": signed, "refusals": [
+                {"token": "web", "at": AT, "address": "192.0.2.1", "hostname": "web-1", "reason": "expired"},
+            ]}),
+        ),
         Sample::new::<DraftsView>(
             "DraftsView",
             json!({"serverTime": AT, "drafts": [{

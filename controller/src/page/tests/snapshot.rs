@@ -189,6 +189,14 @@ fn window() {
     expect_file!["snapshots/window.txt"].assert_eq(&join_states(&[full_document("window"), closed, viewed]));
 }
 
+// spec: JT-10
+#[test]
+fn join_tokens() {
+    let empty = ("none, for a viewer", join_tokens::render_page(viewer("/join-tokens"), Some(&[])));
+    let unknown = ("unknown", join_tokens::render_page(viewer("/join-tokens"), None));
+    expect_file!["snapshots/join-tokens.txt"].assert_eq(&join_states(&[full_document("join-tokens"), empty, unknown]));
+}
+
 // spec: PG-87, PG-221
 #[test]
 fn account() {

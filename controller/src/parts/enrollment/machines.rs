@@ -6,12 +6,13 @@ use lucia_proto::base::challenge::{Challenge, Scope};
 use lucia_proto::base::code::Code;
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::limits::{CHAIN_PEM_MAX, PUBLIC_KEY_PEM_MAX};
+use lucia_proto::base::names::Hostname;
 use lucia_proto::node::first_contact::{Accepted, Discovered, Grant, Installation, KEY_BARRED, MachineState};
 use lucia_proto::node::report::{
     BareReport, Discover, DiscoverCall, EnrollRequest, GrantRequest, HeaderProof, MachineCall, Progress, Proof,
-    Purpose, Verified,
+    Purpose, Report, Verified,
 };
-use lucia_proto::pki::key::NodePublicKey;
+use lucia_proto::pki::key::{Fingerprint, NodePublicKey};
 
 use super::{CertificateStatus, Enrollment};
 use crate::lock::lock;
@@ -51,6 +52,26 @@ impl Enrollment {
     /// See [`Refusal`]; nothing is changed then.
     pub fn handle_discovery(&self, call: DiscoverCall, from: IpAddr) -> Result<Discovered, Refusal> {
         self.check_discovery_window_open()?;
+        let report: Verified<Discover> = self.authenticate_new_key(call, &Scope::Boot, Purpose::Discover, from)?;
+        let (key, inventory, running) = (report.signing_key(), report.inventory.clone(), report.running);
+        self.record_machine(Discovery {
+            key,
+            inventory,
+            running,
+            is_admitted: false,
+            address: from,
+            limits: self.limits,
+        })
+    }
+
+    /// Verifies a report with the key that came beside it.
+    pub(in crate::parts) fn authenticate_new_key<R: Report>(
+        &self,
+        call: DiscoverCall,
+        scope: &Scope,
+        purpose: Purpose,
+        from: IpAddr,
+    ) -> Result<Verified<R>, Refusal> {
         if call.public_key_pem.len() > PUBLIC_KEY_PEM_MAX {
             return Err(Refusal::new(
                 Code::BadKey,
@@ -58,35 +79,46 @@ impl Enrollment {
             ));
         }
         let proof = Proof { challenge_id: call.challenge_id, report_json: call.report_json, signature: call.signature };
-        check_proof_syntax::<Discover>(&proof)?;
-        let nonce = self.challenges.verify_and_derive_nonce(&proof.challenge_id, &Scope::Boot, from)?;
+        check_proof_syntax::<R>(&proof)?;
+        let nonce = self.challenges.verify_and_derive_nonce(&proof.challenge_id, scope, from)?;
         let key = NodePublicKey::from_pem(&call.public_key_pem)
             .map_err(|error| Refusal::new(Code::BadKey, format!("publicKeyPem: {error}.")))?;
         let id = key.fingerprint().node_id();
         self.verifier.count_public_key_operation();
-        let verified: Verified<Discover> =
-            proof.verify(&nonce, &key, &id, Purpose::Discover).map_err(|error| proof_refusal(&id, &error))?;
+        let verified = proof.verify(&nonce, &key, &id, purpose).map_err(|error| proof_refusal(&id, &error))?;
         let is_known = self.fleet.contains_node(&id);
         let whose =
             if is_known { ChallengeUser::Machine(&id) } else { ChallengeUser::Stranger(Source::from_address(from)) };
         self.challenges.consume(&proof.challenge_id, whose)?;
-        let now = self.clock.now();
-        let Discover { inventory, running, .. } = verified.into_report();
-        let limits = self.limits;
-        let known = self.journal.snapshot();
-        let is_new = known.machine(&id).is_some_and(|known| known.inventory != inventory || known.running != running);
+        Ok(verified)
+    }
+
+    /// Puts an authenticated machine on the list of those that ask to join.
+    pub(in crate::parts) fn record_machine(&self, discovery: Discovery<'_>) -> Result<Discovered, Refusal> {
+        let (key, now, known) = (discovery.key.clone(), self.clock.now(), self.journal.snapshot());
+        let id = key.fingerprint().node_id();
+        let is_new = known
+            .machine(&id)
+            .is_some_and(|known| known.inventory != discovery.inventory || known.running != discovery.running);
         if is_new && !lock(&self.changes).try_take_token(&id, self.clock.since_boot()) {
             return Err(Refusal::new(
                 Code::TooManyRequests,
                 "This machine already changed its inventory in the last minute. Try again in 1 min.",
             ));
         }
-        let answer = self.journal.transact(|journal| {
-            journal::record_discovery(journal, Discovery { key: &key, inventory, running, address: from, limits }, now)
-        })?;
+        let answer = self.journal.transact(|journal| journal::record_discovery(journal, discovery, now))?;
         self.fleet.add_machine_if_absent(key);
         self.fleet.forget_removed_machines();
         Ok(answer)
+    }
+
+    pub(in crate::parts) fn is_key_revoked(&self, key: &Fingerprint) -> bool {
+        self.fleet.is_key_revoked(key)
+    }
+
+    /// Returns whether a machine could be approved under this name with no decision about another node.
+    pub(in crate::parts) fn is_name_free(&self, id: &NodeId, hostname: &Hostname) -> bool {
+        journal::is_name_free(&self.journal.snapshot(), id, hostname, &self.names)
     }
 
     /// Returns a machine's state.

@@ -101,6 +101,13 @@ pub(crate) fn approve_installation(
     append_event(journal, now, AuditAction::Approved, actor, Some(id), Some(&task_id))
 }
 
+/// Whether this machine could be approved under this name without replacing a node.
+pub(crate) fn is_name_free(journal: &Journal, id: &NodeId, hostname: &Hostname, own_names: &EndpointNames) -> bool {
+    !conflicts_with_controller_name(hostname, own_names)
+        && find_hostname_owner(journal, hostname).is_none_or(|name_owner| name_owner == id)
+        && removed_nodes_by_name(journal).get(hostname).is_none_or(|old| *old == id)
+}
+
 /// Whether a node with this name could be mistaken for the controller.
 pub(super) fn conflicts_with_controller_name(hostname: &Hostname, own_names: &EndpointNames) -> bool {
     own_names.iter().any(|name| match name {

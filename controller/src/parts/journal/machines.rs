@@ -28,6 +28,8 @@ pub(crate) struct Discovery<'a> {
     pub(crate) inventory: HardwareInventory,
     /// It came from an installed system, not an installer.
     pub(crate) running: bool,
+    /// The worker has admitted it, so it does not wait behind others from its address.
+    pub(crate) is_admitted: bool,
     pub(crate) address: IpAddr,
     pub(crate) limits: Limits,
 }
@@ -69,7 +71,9 @@ fn add_machine(journal: &mut Journal, id: &NodeId, discovery: Discovery<'_>, now
             ),
         ));
     }
-    check_source_limit(journal, discovery.address, now)?;
+    if !discovery.is_admitted {
+        check_source_limit(journal, discovery.address, now)?;
+    }
     evict_machine_if_full(journal, discovery.limits.machines, now)?;
     check_inventory_fits(journal, id, &discovery)?;
     let public_key_pem = PemText::try_from(discovery.key.to_pem())

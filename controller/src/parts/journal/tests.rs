@@ -6,6 +6,7 @@ use crate::parts::tests::bench::{Machine, inventory};
 
 fn discovery(machine: &Machine) -> Discovery<'_> {
     Discovery {
+        is_admitted: false,
         key: machine.node.key.public(),
         inventory: inventory(1 << 30),
         running: false,

@@ -156,7 +156,7 @@ impl Orders {
     }
 }
 
-/// Returns the orders queued before the start. Questions are deleted, since a waiting node asks again.
+/// Returns the orders queued before the start. Questions and claims are deleted, since their senders ask again.
 fn recover_queued_orders(queue: &OwnerQueue) -> Result<BTreeSet<OrderId>, Refusal> {
     let mut worker_queued = BTreeSet::new();
     for file in queue.list_requests()? {
@@ -164,7 +164,7 @@ fn recover_queued_orders(queue: &OwnerQueue) -> Result<BTreeSet<OrderId>, Refusa
             OwnerFile::Order(id) => {
                 worker_queued.insert(*id);
             }
-            OwnerFile::Freshness(_) => queue.withdraw_request(&file)?,
+            OwnerFile::Freshness(_) | OwnerFile::Claim(_) => queue.withdraw_request(&file)?,
             OwnerFile::Application(_) | OwnerFile::AuditHead => {}
         }
     }

@@ -1,13 +1,14 @@
 //! The lists that the worker signs from its ledger. A barred key is refused here regardless of the journal, and the
-//! nodes' names are passed to owners as signed.
+//! nodes' names and the join tokens are passed to owners as signed.
 
-use std::sync::Arc;
+use std::sync::{Arc, RwLock};
 
 use lucia_people::owner_api::NamesView;
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::limits::LIST_FILE_MAX;
 use lucia_proto::base::text::escape;
-use lucia_proto::files::owner_queue::{NAMES_FILE, REVOKED_FILE};
+use lucia_proto::files::owner_queue::{JOIN_TOKENS_FILE, NAMES_FILE, REVOKED_FILE};
+use lucia_proto::orders::join_tokens::VerifiedJoinTokens;
 use lucia_proto::orders::lists::{ListEntry, ListError, SignedList, VerifiedList};
 use lucia_proto::pki::bundle::VerifiedBundle;
 use lucia_proto::pki::key::Fingerprint;
@@ -43,16 +44,38 @@ fn read_changed_list<E: ListEntry>(
     Ok(Some(list))
 }
 
+/// Replaces a list that is only in memory, if its file has changed.
+fn reload_list<E: ListEntry>(
+    answers: Option<&AnswerDir>,
+    file: &str,
+    last_read: &mut Option<(Digest, u64)>,
+    list: &RwLock<Option<Arc<VerifiedList<E>>>>,
+    bundle: &VerifiedBundle,
+    fleet: &Digest,
+) -> Result<(), String> {
+    let current = read_lock(list).clone();
+    let mark = current.as_ref().map(|current| current.high_water_mark());
+    if let Some(new) = read_changed_list(answers, file, last_read, mark, bundle, fleet)? {
+        *write_lock(list) = Some(Arc::new(new));
+    }
+    Ok(())
+}
+
 impl People {
+    /// Returns the worker's list of join tokens, once it has published one.
+    pub(crate) fn join_tokens(&self) -> Option<Arc<VerifiedJoinTokens>> {
+        read_lock(&self.join_tokens).clone()
+    }
+
     /// Loads the worker's lists if they have changed. If one is rejected, the current one stays.
-    pub(super) fn reload_revocations_and_names(&self) {
+    pub(super) fn reload_lists(&self) {
         let Some(trust) = self.current_trust() else { return };
         let fleet = self.verifier.fleet_id();
         let bundle = trust.bundle.as_ref();
         // Problems with the directory are reported when the roster is read.
         let answers = self.queue.open_answer_dir().ok();
         let mut seen = lock(&self.lists);
-        let ListsRead { revoked: looked_at, names, stored, .. } = &mut *seen;
+        let ListsRead { revoked: looked_at, names, join_tokens, stored, .. } = &mut *seen;
         let mut trouble = Vec::new();
         let mut current = self.fleet.verified_revocations();
         // A list not signed by the bundle's worker is from a retired worker. Its successor's list replaces it whatever
@@ -90,19 +113,10 @@ impl People {
             Ok(None) => {}
             Err(error) => trouble.push(error),
         }
-        let current = read_lock(&self.names).clone();
-        match read_changed_list(
-            answers.as_ref(),
-            NAMES_FILE,
-            names,
-            current.as_ref().map(|current| current.high_water_mark()),
-            bundle,
-            &fleet,
-        ) {
-            Ok(Some(list)) => *write_lock(&self.names) = Some(Arc::new(list)),
-            Ok(None) => {}
-            Err(error) => trouble.push(error),
-        }
+        trouble.extend(reload_list(answers.as_ref(), NAMES_FILE, names, &self.names, bundle, &fleet).err());
+        trouble.extend(
+            reload_list(answers.as_ref(), JOIN_TOKENS_FILE, join_tokens, &self.join_tokens, bundle, &fleet).err(),
+        );
         let message = trouble.join("; ");
         if message != seen.last_warning && !message.is_empty() {
             tracing::warn!("the worker's lists: {}", escape(&message));

@@ -26,6 +26,7 @@ use lucia_proto::base::limits::{
     TOKEN_CALLS_PER_SOURCE,
 };
 use lucia_proto::base::time::{Clock, UnixTime};
+use lucia_proto::orders::join_tokens::VerifiedJoinTokens;
 use lucia_proto::orders::lists::VerifiedNames;
 use lucia_proto::owners::owner::OwnerId;
 
@@ -56,7 +57,7 @@ pub(super) use trust::Trust;
 
 /// The controller's state about people.
 ///
-/// Locks are taken in field order. `trust` and `names` may be held briefly inside any of them.
+/// Locks are taken in field order. `trust`, `names` and `join_tokens` may be held briefly inside any of them.
 pub struct People {
     clock: Arc<dyn Clock>,
     challenges: Arc<Challenges>,
@@ -81,6 +82,7 @@ pub struct People {
     latest_addresses: Mutex<BTreeMap<OwnerId, IpAddr>>,
     trust: RwLock<Option<Trust>>,
     names: RwLock<Option<Arc<VerifiedNames>>>,
+    join_tokens: RwLock<Option<Arc<VerifiedJoinTokens>>>,
     /// Calls with a proof, and changes in a session.
     calls: SourceRateLimiter,
     application_rates: SourceRateLimiter,
@@ -141,6 +143,7 @@ impl People {
             latest_addresses: Mutex::default(),
             trust: RwLock::default(),
             names: RwLock::default(),
+            join_tokens: RwLock::default(),
             queue,
             calls: SourceRateLimiter::new(OWNER_CALLS_PER_SOURCE, second),
             application_rates: SourceRateLimiter::new(APPLICATIONS_PER_SOURCE, minute),
@@ -152,7 +155,7 @@ impl People {
 
     pub(super) fn reload_worker_files(&self) {
         self.reload_bundle_and_roster();
-        self.reload_revocations_and_names();
+        self.reload_lists();
     }
 
     /// Runs periodic work: loads the worker's newest files and removes what has expired.

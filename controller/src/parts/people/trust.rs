@@ -38,6 +38,7 @@ pub(super) struct ListsRead {
     /// The same bytes are not verified twice with the same bundle.
     pub(super) revoked: Option<(Digest, u64)>,
     pub(super) names: Option<(Digest, u64)>,
+    pub(super) join_tokens: Option<(Digest, u64)>,
     /// The barred list stored before the start, until one is verified, and the bundle version with which its
     /// verification last failed.
     pub(super) stored: Option<(SignedRevokedKeys, Option<u64>)>,

@@ -5,6 +5,7 @@ use serde_with::SerializeDisplay;
 
 use crate::base::bounded::{BadText, Text};
 use crate::base::limits::ACTOR_MAX;
+use crate::base::names::JoinTokenName;
 use crate::owners::owner::OwnerName;
 
 /// Who caused an event. It is stored as it is displayed.
@@ -18,6 +19,9 @@ pub enum EventActor {
     /// A member of the roster.
     #[strum(to_string = "owner:{0}")]
     Owner(OwnerName),
+    /// A join token.
+    #[strum(to_string = "join-token:{0}")]
+    JoinToken(JoinTokenName),
     /// The machine that the event is about.
     #[strum(to_string = "device")]
     Machine,
@@ -36,6 +40,7 @@ impl From<Text<1, ACTOR_MAX>> for EventActor {
             ("controller", _) => Some(Self::Controller),
             (_, Some(("operator", uid))) => uid.parse().ok().map(Self::Operator),
             (_, Some(("owner", name))) => name.parse().ok().map(Self::Owner),
+            (_, Some(("join-token", name))) => name.parse().ok().map(Self::JoinToken),
             _ => None,
         };
         // `operator:007` parses, but would be written back as other bytes.
@@ -61,6 +66,7 @@ mod tests {
         let known = [
             ("operator:1000", EventActor::Operator(1000)),
             ("owner:alice", EventActor::Owner("alice".parse().unwrap())),
+            ("join-token:web", EventActor::JoinToken("web".parse().unwrap())),
             ("device", EventActor::Machine),
             ("controller", EventActor::Controller),
         ];

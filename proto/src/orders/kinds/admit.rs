@@ -61,6 +61,6 @@ impl OrderBody for Admit {
 
     #[cfg(any(test, feature = "test-support"))]
     fn sample(sample: &crate::orders::body::OrderSample) -> Self {
-        Self { fingerprint: sample.fingerprint, hostname: sample.hostname.clone(), replaces: None }
+        Self { fingerprint: sample.key.fingerprint(), hostname: sample.hostname.clone(), replaces: None }
     }
 }

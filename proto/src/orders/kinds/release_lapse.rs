@@ -58,7 +58,7 @@ impl OrderBody for ReleaseLapse {
     #[cfg(any(test, feature = "test-support"))]
     fn sample(sample: &crate::orders::body::OrderSample) -> Self {
         Self {
-            fingerprint: sample.fingerprint,
+            fingerprint: sample.key.fingerprint(),
             hostname: sample.hostname.clone(),
             ended_at: UnixTime::from_secs(sample.now.secs() - 40 * 24 * 3600),
             former_address: Some([192, 0, 2, 7].into()),

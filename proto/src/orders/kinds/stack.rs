@@ -9,7 +9,7 @@ use crate::base::limits::{ORDER_FILE_MAX, STACK_TIMEOUT_SECONDS};
 use crate::base::time::UnixTime;
 use crate::orders::body::{Actor, Flow, OrderBody, OrderFile};
 use crate::orders::state::{StateAction, StateChange, StateSubject};
-use crate::stacks::log::LogKey;
+use crate::pki::key::Base64PublicKey;
 use crate::stacks::names::StackName;
 
 /// The scope of the orders that keep the stack's files. A deploy, a rollback and a removal have none, so they override
@@ -27,7 +27,7 @@ pub struct StackOrder {
     /// Seconds in which its services must become healthy, or stop. A rollback gets as long again.
     pub timeout_seconds: u32,
     /// Who can read Compose's messages.
-    pub log_key: LogKey,
+    pub log_key: Base64PublicKey,
 }
 
 /// What a `stack` order does. Only a deploy names files, so a controller cannot choose the revision of any other.

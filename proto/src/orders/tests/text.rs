@@ -222,6 +222,9 @@ fn description_contains_everything_signed() {
         if let Body::Stack(stack) = read.body() {
             body["logKey"] = stack.log_key.0.fingerprint().to_string().into();
         }
+        if let Body::JoinToken(order) = read.body() {
+            body["create"]["key"] = order.fingerprint().to_string().into();
+        }
         let mut leaves = Vec::new();
         collect_leaves(&signed, &mut leaves);
         collect_leaves(&body, &mut leaves);

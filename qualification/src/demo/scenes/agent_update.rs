@@ -4,12 +4,12 @@ use std::io;
 
 use super::{on_first_server, show};
 use crate::demo::timeline::{Actor, Timeline};
-use crate::quickstart::{Quickstart, SAMPLE_RELEASES};
+use crate::quickstart::{Lab, Quickstart, SAMPLE_RELEASES};
 use crate::terminal::Terminal;
 
 const RELEASES: &str = "release /tmp/good 0.4.1; release /tmp/bad 0.4.2 exit-at-once";
 
-pub(super) fn play(fleet: &mut Quickstart, screen: &Timeline) -> io::Result<()> {
+pub(super) fn play(_: &Lab, fleet: &mut Quickstart, screen: &Timeline) -> io::Result<()> {
     Terminal::open(&fleet.laptop, "root", &format!("{SAMPLE_RELEASES}{RELEASES}"))?.finish()?;
     on_first_server(fleet, &format!("{SAMPLE_RELEASES}shorten_trials 5"))?;
     screen.print_entry(

@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::{on_first_server, show};
 use crate::demo::timeline::{Actor, Timeline};
 use crate::peers::{PASSWORD, Peers};
-use crate::quickstart::Quickstart;
+use crate::quickstart::{Lab, Quickstart};
 use crate::terminal::Terminal;
 use crate::wait::wait_every;
 
@@ -15,7 +15,7 @@ const NEW_ADDRESS: &str = "10.73.0.99";
 const SHORTEN_DELAYS: &str = "cd /etc; echo 10 >lucia-test-alert-offline; echo 3 | tee lucia-test-alert-recovery lucia-test-address-stable; \
      echo 1 >lucia-test-connector-poll";
 
-pub(super) fn play(fleet: &mut Quickstart, screen: &Timeline) -> io::Result<()> {
+pub(super) fn play(_: &Lab, fleet: &mut Quickstart, screen: &Timeline) -> io::Result<()> {
     let on_site = |line: &str| Terminal::open(&fleet.site, "root", line)?.finish();
     let peers = Peers::new(Some(&fleet.site))?;
     let (ntfy, (adguard, dns_port)) = (peers.ntfy()?, peers.adguard()?);

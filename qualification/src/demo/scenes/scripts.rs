@@ -6,10 +6,10 @@ use lucia_proto::pki::key::VerificationCode;
 
 use super::show;
 use crate::demo::timeline::{Actor, Timeline, now};
-use crate::quickstart::Quickstart;
+use crate::quickstart::{Lab, Quickstart};
 use crate::terminal::Terminal;
 
-pub(super) fn play(fleet: &mut Quickstart, screen: &Timeline) -> io::Result<()> {
+pub(super) fn play(_: &Lab, fleet: &mut Quickstart, screen: &Timeline) -> io::Result<()> {
     let receipt = show(screen, fleet.sign("luciactl exec --all --no-wait -c 'echo started; exec sleep 600'")?, &[])?;
     let code = receipt.split_whitespace().find(|word| word.parse::<VerificationCode>().is_ok()).unwrap_or_default();
     for server in fleet.servers.values() {

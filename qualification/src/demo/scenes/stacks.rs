@@ -5,7 +5,7 @@ use std::{fs, io};
 use super::{on_first_server, show};
 use crate::demo::timeline::{Actor, Timeline};
 use crate::docker::{DOCKERD, IMPORT_IMAGE, START_REGISTRY};
-use crate::quickstart::{Quickstart, SAMPLE_PACKAGES};
+use crate::quickstart::{Lab, Quickstart, SAMPLE_PACKAGES};
 use crate::skip;
 
 /// Debian's programs, as `make setup` unpacks them.
@@ -41,7 +41,7 @@ services:
   worker: *service
 END"#;
 
-pub(super) fn play(fleet: &mut Quickstart, screen: &Timeline) -> io::Result<()> {
+pub(super) fn play(_: &Lab, fleet: &mut Quickstart, screen: &Timeline) -> io::Result<()> {
     copy_programs(fleet)?;
     on_first_server(fleet, &format!("DOCKERD='{DOCKERD}'\n{SAMPLE_PACKAGES}{PUBLISH_DOCKER}"))?;
     on_first_server(fleet, "echo 3 >/etc/lucia-test-stack-stable")?;

@@ -4,12 +4,12 @@ use std::io;
 
 use super::{on_first_server, show};
 use crate::demo::timeline::{Actor, Timeline};
-use crate::quickstart::{Quickstart, SAMPLE_PACKAGES};
+use crate::quickstart::{Lab, Quickstart, SAMPLE_PACKAGES};
 
 const PUBLISH_UPDATES: &str = "have shop libcart; echo 'port 8080' >>/etc/shop.conf
     sample shop 2; SUITE=stable-security sample libcart 1.1; publish";
 
-pub(super) fn play(fleet: &mut Quickstart, screen: &Timeline) -> io::Result<()> {
+pub(super) fn play(_: &Lab, fleet: &mut Quickstart, screen: &Timeline) -> io::Result<()> {
     on_first_server(fleet, &format!("{SAMPLE_PACKAGES}{PUBLISH_UPDATES}"))?;
     screen.print_entry(Actor::Demo, "Two packages on web-1 have new versions, and root has edited /etc/shop.conf.");
     show(screen, fleet.as_owner("luciactl updates check web-1")?, &[])?;

@@ -8,18 +8,21 @@ use lucia_agent::join::admission::JoinRun;
 use lucia_agent::join::plan::{JoinChoices, JoinPlan};
 use lucia_agent::join::{leave, trust};
 use lucia_agent::orders::remove_identity::is_in_progress;
+use lucia_daemon::failure::Failure;
+use lucia_proto::orders::join_tokens::JoinToken;
+use lucia_proto::pki::key::Fingerprint;
 
 use super::{Failed, Machine, Session, put};
 use crate::world::World;
 
 impl Machine {
     /// Creates a server with the agent's package and nothing else of Lucia.
-    pub(crate) fn running(world: &World, hostname: &str) -> Self {
-        let mut machine = Self { rekeyed: true, ..Self::new(world, 1) };
+    pub(crate) fn running(world: &World, number: u8, hostname: &str) -> Self {
+        let mut machine = Self { rekeyed: true, ..Self::new(world, number) };
         let disk = machine.installed.path().to_owned();
         for (path, text) in [
             ("etc/hostname", hostname),
-            ("etc/machine-id", &"a".repeat(32)),
+            ("etc/machine-id", &format!("{number:032x}")),
             (AGENT_BINARY.trim_start_matches('/'), "the agent"),
         ] {
             put(&disk, path, text.as_bytes());
@@ -31,15 +34,32 @@ impl Machine {
 
     /// One run of `join`, while an operator approves.
     pub(crate) async fn join_once(&self) -> Result<(), Failed> {
+        let name = JoinPlan::new(&self.installed, &JoinChoices::default(), None).unwrap().joined.name;
+        let (fingerprint, joining) = self.start_join(None)?;
+        tokio::select! {
+            () = self.world.keep_approving(fingerprint, name.as_str(), None) => unreachable!("an operator never ends"),
+            joined = joining => joined.map_err(|error| error_chain(&*error)),
+        }
+    }
+
+    /// One run of `join --token-file`, with no operator.
+    pub(crate) async fn join_with(&self, token: &JoinToken) -> Result<(), Failure> {
+        self.start_join(Some(token)).map_err(Failure::new)?.1.await
+    }
+
+    fn start_join(
+        &self,
+        token: Option<&JoinToken>,
+    ) -> Result<(Fingerprint, impl Future<Output = Result<(), Failure>>), Failed> {
         let root = &self.installed;
         let plan = JoinPlan::new(root, &JoinChoices::default(), None).unwrap();
         trust::save(root, &TrustConfig::load(&self.installer).unwrap()).map_err(|error| error_chain(&*error))?;
         let Session { state, trust, key, mut client, .. } = self.session()?;
-        let joining = JoinRun { root, state: &state, client: &mut client, trusted: &trust.root, plan: &plan };
-        tokio::select! {
-            () = self.world.keep_approving(key.public().fingerprint(), plan.joined.name.as_str(), None) => unreachable!("an operator never ends"),
-            joined = tokio::time::timeout(super::INSTALL_TIMEOUT, joining.run(|_| {})) => joined.unwrap().map(drop).map_err(|error| error_chain(&*error)),
-        }
+        Ok((key.public().fingerprint(), async move {
+            let joining =
+                JoinRun { root, state: &state, client: &mut client, trusted: &trust.root, plan: &plan, token };
+            tokio::time::timeout(super::INSTALL_TIMEOUT, joining.run(|_| {})).await.unwrap().map(drop)
+        }))
     }
 
     /// One run of `leave`.

@@ -87,7 +87,10 @@ impl Story {
     }
 
     /// What `roster policy set` does.
-    fn change_rules(&self, change: impl FnOnce(&mut Roster)) -> Result<VerifiedRoster, Box<dyn std::error::Error>> {
+    pub(super) fn change_rules(
+        &self,
+        change: impl FnOnce(&mut Roster),
+    ) -> Result<VerifiedRoster, Box<dyn std::error::Error>> {
         let (home, identity) = (self.home(), self.identity());
         let mut ledger = Ledger::load(&home.dir)?;
         let transaction = ledger.begin_transaction(&home.dir, Ledger::try_lock(&home.dir)?)?;

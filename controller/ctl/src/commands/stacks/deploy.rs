@@ -21,6 +21,7 @@ use super::manage::{parse_stack_timeout, watch_change};
 use crate::client::OwnerIdentity;
 use crate::commands::jobs::{JobOptions, JobTargets};
 use crate::files::display_path;
+use crate::join_tokens::JoinTokenList;
 use crate::keys::owner_key::OwnerKeyError;
 use crate::orders::state_orders;
 use crate::output::print_note;
@@ -43,6 +44,9 @@ problems! {
             ["give its path inside the stack's directory"];
         NoDocker(nodes: String) = "runtime_missing", FAILED, ["Docker is not installed on {nodes}."],
             ["Install it, and then deploy again: luciactl stack install-runtime {nodes}"];
+        JoinedByToken(nodes: String) = "label_unconfirmed", USAGE,
+            ["nothing was signed: --all would give this stack's secrets to {nodes}, which may have joined with a token"],
+            ["Choose the nodes by name or by label, or check them on a terminal without --yes"];
     }
 }
 
@@ -185,6 +189,9 @@ async fn submit_deploy(session: &Session, args: &DeployArgs) -> Result<Option<(S
     if args.dry_run {
         return print_preview(session, &name, &files, &hosts).map(|()| None);
     }
+    if args.options.yes && args.options.nodes.all && files.values().any(|file| file.is_secret) {
+        require_none_joined_by_token(&JoinTokenList::fetch(client).await?, targets.ids(), &hosts)?;
+    }
     require_docker(&hosts)?;
 
     let seed = random::bytes().map_err(OwnerKeyError::from)?;
@@ -255,6 +262,18 @@ fn print_preview(session: &Session, name: &StackName, files: &StackFiles, hosts:
     session
         .out
         .print(&preview, || format!("Nothing was signed. Without --dry-run, this deploys stack {name} to {names}.\n"))
+}
+
+/// Anyone who has a join token can add a node, and `--all` has no confirmation as a label has.
+fn require_none_joined_by_token(
+    tokens: &JoinTokenList,
+    nodes: &BTreeSet<NodeId>,
+    hosts: &[NodeStacks],
+) -> Result<(), DeployError> {
+    let name = |node: &NodeId| hosts.iter().find(|host| host.node_id == *node).map(|host| host.hostname.to_string());
+    let joined = nodes.iter().filter(|node| tokens.may_have_admitted(node));
+    let names = abbreviated_list(joined.map(|node| name(node).unwrap_or_else(|| node.to_string())), false);
+    names.map_or(Ok(()), |names| Err(DeployError::JoinedByToken(names)))
 }
 
 /// A node tries each order only once, so it must have Docker before it gets this one.

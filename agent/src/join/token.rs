@@ -1,0 +1,36 @@
+//! The file of a join token. The token itself never leaves this machine.
+
+use std::io::ErrorKind;
+use std::path::Path;
+
+use lucia_daemon::failure::{Failure, OrFailed as _};
+use lucia_proto::orders::join_tokens::JoinToken;
+use zeroize::Zeroizing;
+
+use crate::host::read_bytes;
+
+const FILE_MAX: u64 = 4096;
+
+/// Reads a token. Returns `None` on a machine that `is_admitted` if the file is gone, so that `join` can be repeated.
+///
+/// # Errors
+/// If the file is unreadable or has anything else. The message never quotes it.
+pub fn read(file: &Path, is_admitted: bool) -> Result<Option<JoinToken>, Failure> {
+    let bytes = match read_bytes(file, FILE_MAX) {
+        Err(error) if error.kind() == ErrorKind::NotFound && is_admitted => return Ok(None),
+        bytes => Zeroizing::new(bytes.or_failed(format!("cannot read the join token in {}", file.display()))?),
+    };
+    let token = str::from_utf8(&bytes).unwrap_or_default().parse();
+    token.map(Some).map_err(|error| Failure::new(format!("{}: {error}. Copy it again", file.display())))
+}
+
+/// Deletes a token's file. A pipe, or a link such as `/dev/stdin`, is not ours to delete.
+///
+/// # Errors
+/// If the file stays.
+pub fn delete(file: &Path) -> Result<(), Failure> {
+    if !file.symlink_metadata().is_ok_and(|metadata| metadata.is_file()) {
+        return Ok(());
+    }
+    std::fs::remove_file(file).or_failed(format!("cannot delete the token in {}", file.display()))
+}

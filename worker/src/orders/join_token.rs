@@ -1,0 +1,34 @@
+//! `join-token`: creates a token under a name that no open one has, or revokes one.
+
+use std::time::Duration;
+
+use lucia_proto::base::limits::JOIN_TOKENS_MAX;
+use lucia_proto::base::time::UnixTime;
+use lucia_proto::orders::{JoinTokenOrder, OrderHead};
+
+use super::execute::{Execute, ExecuteError, Execution, OrderContext};
+use crate::join_tokens::JoinTokens;
+
+impl Execute for JoinTokenOrder {
+    fn execute(&self, head: &OrderHead, context: &OrderContext<'_>, now: UnixTime) -> Result<Execution, ExecuteError> {
+        let OrderContext { config, records, roster, .. } = *context;
+        let known = records.join_tokens().get(&self.fingerprint());
+        match self {
+            Self::Create(terms) => {
+                let tokens = JoinTokens { config, records, roster: Some(roster), now };
+                if known.is_some() || tokens.open().any(|token| token.terms.name == terms.name) {
+                    return Err(ExecuteError::TokenExists(terms.name.clone()));
+                }
+                if tokens.open().count() >= JOIN_TOKENS_MAX {
+                    return Err(ExecuteError::TooManyTokens);
+                }
+                let not_after = head.issued_at.plus(Duration::from_secs(terms.lifetime_seconds));
+                Ok(Execution::CreateJoinToken { terms: terms.clone(), not_after })
+            }
+            Self::Revoke(revoke) if known.is_some_and(|token| token.terms.name == revoke.name) => {
+                Ok(Execution::RevokeJoinToken(revoke.fingerprint))
+            }
+            Self::Revoke(revoke) => Err(ExecuteError::UnknownToken(revoke.name.clone())),
+        }
+    }
+}
