@@ -21,7 +21,7 @@ use lucia_proto::pki::key::Base64PublicKey;
 use lucia_proto::test_support::{TestOwner, key};
 use tokio::time::{sleep, timeout};
 
-use crate::world::{Machine, RawClient, Reply, SEEDS, World, seeds};
+use crate::world::{Machine, RawClient, Reply, SEEDS, Tamper, World, seeds};
 
 const MINUTE: Duration = Duration::from_secs(60);
 
@@ -284,4 +284,19 @@ fn token_and_claim_match_their_vectors() {
     ] {
         assert_eq!(bytes, vector(name), "{name}");
     }
+}
+
+// spec: JT-16
+#[tokio::test(start_paused = true)]
+async fn revocation_in_the_middle_of_a_join_is_final() {
+    let (world, token) = quiet_fleet(1);
+    let machine = Machine::running(&world, 1, "web-1");
+    world.set_fault_script(|outgoing| (outgoing.call == Endpoint::Enroll).then_some(Tamper::LoseRequest));
+    assert!(timeout(MINUTE, machine.join_with(&token)).await.is_err());
+    world.clear_fault_script();
+    let (name, fingerprint) = ("token-200".parse().unwrap(), token.key.public().fingerprint());
+    world.order_token(JoinTokenOrder::Revoke(RevokeJoinToken { name, fingerprint }), 1);
+    world.run_site(1).await;
+    let error = timeout(MINUTE, machine.join_with(&token)).await.unwrap().unwrap_err();
+    assert!(error.is::<TokenRefused>() && world.token_uses() == 1, "{error}");
 }

@@ -73,11 +73,11 @@ impl JoinTokens<'_> {
         self.records.join_tokens().values().filter(|token| !self.state(token).has_ended())
     }
 
-    /// Returns the open tokens and the newest of the others, in the order of a signed list.
+    /// Returns the open tokens and the last changed of the others, in the order of a signed list.
     #[must_use]
     pub fn list(&self) -> Vec<ListedJoinToken> {
         let mut tokens: Vec<_> = self.records.join_tokens().values().collect();
-        tokens.sort_by_key(|token| (self.state(token).has_ended(), Reverse(token.created_at)));
+        tokens.sort_by_key(|token| (self.state(token).has_ended(), Reverse(token.changed_at)));
         let mut listed: Vec<_> =
             tokens.into_iter().take(LISTED_JOIN_TOKENS_MAX).map(|token| self.to_listed(token)).collect();
         listed.sort_by_key(|token| token.fingerprint);

@@ -77,6 +77,8 @@ enum JoinStep {
     /// Something changed; poll again immediately.
     Advanced,
     Certified(Box<Grant>),
+    /// No retry with a join token can help, for this reason.
+    Refused(&'static str),
 }
 
 impl<T: Transport> JoinRun<'_, T> {
@@ -140,6 +142,7 @@ impl<T: Transport> JoinRun<'_, T> {
         loop {
             let (progress, pause) = match self.run_next_step(&inventory, &mut announced).await {
                 Ok(JoinStep::Certified(grant)) => return Ok(*grant),
+                Ok(JoinStep::Refused(reason)) => return Err(TokenRefused(reason).into()),
                 // Not zero: a controller that never moves on must not make this loop spin.
                 Ok(JoinStep::Advanced) => (None, POLL / 10),
                 Ok(JoinStep::Waiting(line)) => (Some(JoinProgress::Waiting(line)), POLL),
@@ -179,6 +182,11 @@ impl<T: Transport> JoinRun<'_, T> {
             machine => Some(machine?),
         };
         if machine.as_ref().is_some_and(|machine| machine.message.as_deref() == Some(KEY_BARRED)) {
+            if self.token.is_some() {
+                return Ok(JoinStep::Refused(
+                    "its key is barred. Run `lucia-node-agent leave`, and join again with --name NEW",
+                ));
+            }
             return Err(start_over_error(&format!("this machine cannot be approved: {KEY_BARRED}")).into());
         }
         let expired = machine.as_ref().is_some_and(|machine| self.client.server_now() > Some(machine.expires_at));
@@ -223,6 +231,9 @@ impl<T: Transport> JoinRun<'_, T> {
                 Err(start_over_error("the controller already approved this key, but this machine has no record of it")
                     .into())
             }
+            (Some(MachinePhase::Rejected), _) if self.token.is_some() => Ok(JoinStep::Refused(
+                "an owner has rejected it, and can undo that with `luciactl machines restore CODE`",
+            )),
             (Some(MachinePhase::Rejected), _) => Err(StepError::Final(WaitError::Rejected)),
         }
     }

@@ -13,8 +13,8 @@ pub struct JoinTokenRecord {
     pub terms: JoinTokenTerms,
     /// Who signed it.
     pub signers: Vec<JoinTokenSigner>,
-    /// When it was created.
-    pub created_at: UnixTime,
+    /// When it was last created, used or revoked.
+    pub changed_at: UnixTime,
     /// When it expires.
     pub not_after: UnixTime,
     /// Whether it was revoked.

@@ -343,7 +343,7 @@ impl Records {
                 let record = JoinTokenRecord {
                     terms: terms.clone(),
                     signers: signers.clone(),
-                    created_at: at,
+                    changed_at: at,
                     not_after: *not_after,
                     is_revoked: false,
                     revoked_by: None,
@@ -356,6 +356,7 @@ impl Records {
             }
             Entry::JoinTokenRevoked { token, order_id } => {
                 let record = self.join_token_mut(token)?;
+                record.changed_at = at;
                 (record.is_revoked, record.revoked_by) = (true, order_id.or(record.revoked_by));
                 self.orders.extend(order_id.map(|id| (id, at)));
             }
@@ -419,7 +420,9 @@ impl Records {
             return Err("a join token is used after it has ended");
         }
         self.apply_admission(at, node, AuthorizedBy::JoinToken)?;
-        self.join_token_mut(token)?.nodes.push(node.node_id.clone());
+        let record = self.join_token_mut(token)?;
+        record.nodes.push(node.node_id.clone());
+        record.changed_at = at;
         Ok(())
     }
 

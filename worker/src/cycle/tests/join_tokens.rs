@@ -1,18 +1,22 @@
 //! Join tokens at the worker: what they admit, what ends them, and that no crash changes the count.
 
 use lucia_proto::base::bounded::Version;
+use lucia_proto::base::digest::Digest;
+use lucia_proto::base::limits::LISTED_JOIN_TOKENS_MAX;
 use lucia_proto::files::owner_queue::{ClaimAnswerFile, ClaimFile, ClaimVerdict, OwnerFile};
 use lucia_proto::orders::join_tokens::{ClaimRefusal, JoinClaim, JoinToken};
-use lucia_proto::orders::{Body, JoinTokenOrder, JoinTokenTerms, OrderCode, OrderKind, RevokeJoinToken};
+use lucia_proto::orders::{Body, JoinTokenOrder, JoinTokenTerms, OrderCode, OrderId, OrderKind, RevokeJoinToken};
 use lucia_proto::owners::owner::Role;
 use lucia_proto::owners::policy::Rule;
-use lucia_proto::pki::key::Base64PublicKey;
+use lucia_proto::pki::key::{Base64PublicKey, PrivateKey};
 use lucia_proto::test_support::{TestNode, TestOwner, key};
 
 use super::orders::remove_body;
 use super::owners::{alice, bob};
 use super::{NOW, Story, UnixTime};
 use crate::fixture::{admit_body, draft, secs, signed};
+use crate::join_tokens::JoinTokens;
+use crate::ledger::Entry;
 
 const LIFETIME: u64 = 600;
 
@@ -254,4 +258,25 @@ fn admission_without_a_certificate_does_not_last() {
         assert_eq!(story.decide(&hidden, at), ClaimVerdict::Refused(ClaimRefusal::KeyRemoved));
         assert!(story.ledger().is_revoked(&hidden.fingerprint) && !story.ledger().is_revoked(&finished.fingerprint));
     }
+}
+
+// spec: JT-5
+#[test]
+fn full_list_shows_the_revocation_of_an_old_token() {
+    let story = Story::with_token(1);
+    let (config, mut records) = (story.config(), story.ledger());
+    let JoinTokenOrder::Create(terms) = create(WEB, 1) else { unreachable!() };
+    for number in 0..LISTED_JOIN_TOKENS_MAX {
+        let key = PrivateKey::from_random(&(*Digest::of(&number.to_be_bytes()).as_bytes()).into()).unwrap();
+        let terms = JoinTokenTerms { key: Base64PublicKey(key.public().clone()), ..terms.clone() };
+        let order_id = OrderId::from_head_json(&number.to_string());
+        records.apply_in_test(
+            NOW.plus(secs(1)),
+            &Entry::JoinTokenCreated { order_id, terms, not_after: NOW, signers: vec![] },
+        );
+    }
+    let (token, now) = (key(WEB).public().fingerprint(), NOW.plus(secs(2)));
+    records.apply_in_test(now, &Entry::JoinTokenRevoked { token, order_id: None });
+    let list = JoinTokens { config: &config, records: &records, roster: None, now }.list();
+    assert!(list.len() == LISTED_JOIN_TOKENS_MAX && list.iter().any(|listed| listed.fingerprint == token));
 }
