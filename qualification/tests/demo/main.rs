@@ -2,6 +2,7 @@
 
 #![expect(clippy::unwrap_used, clippy::panic, reason = "helpers of tests stop the test where it stands")]
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::path::{Path, PathBuf};
@@ -212,11 +213,26 @@ fn check_page_instructions(demo: &Demo) {
     let digest = openssl(&["dgst", "-sha256", "-binary"], &key);
     let advertised_pin = after("--ignore-certificate-errors-spki-list=").split(' ').next().unwrap();
     assert_eq!(advertised_pin, String::from_utf8(openssl(&["base64", "-A"], &digest)).unwrap());
-    // It listens only on loopback.
-    let listening = fs::read_to_string("/proc/net/tcp").unwrap();
-    let local = |line: &str| line.split_whitespace().nth(1).unwrap_or_default().to_owned();
-    let at_port = listening.lines().map(local).filter(|local| local.ends_with(&format!(":{port:04X}")));
-    assert!(at_port.collect::<Vec<_>>().iter().all(|local| local.starts_with("0100007F:")), "{listening}");
+    let listening = listening_addresses(demo.child.id());
+    assert_eq!(listening, [format!("0100007F:{port:04X}")], "the demo listens only on loopback");
+}
+
+/// Lists where a process listens in this network namespace, in the notation of `/proc/net/tcp`.
+///
+/// Other tests use the same port numbers on other addresses, so only the process's own sockets count.
+fn listening_addresses(pid: u32) -> Vec<String> {
+    const LISTEN: &str = "0A";
+    let descriptors = fs::read_dir(format!("/proc/{pid}/fd")).unwrap().flatten();
+    let open: Vec<PathBuf> = descriptors.filter_map(|entry| fs::read_link(entry.path()).ok()).collect();
+    let sockets = fs::read_to_string("/proc/net/tcp").unwrap();
+    let own_listener = |line: &str| match line.split_whitespace().collect::<Vec<_>>()[..] {
+        [_, local, _, LISTEN, _, _, _, _, _, inode, ..] if open.contains(&format!("socket:[{inode}]").into()) => {
+            Some(local.to_owned())
+        }
+        _ => None,
+    };
+    // The kernel can list a socket twice while others open and close.
+    sockets.lines().filter_map(own_listener).collect::<BTreeSet<_>>().into_iter().collect()
 }
 
 // spec: MR-6
