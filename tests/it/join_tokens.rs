@@ -1,5 +1,6 @@
 //! Servers join with a token and no person, whatever crashes, is restored, or listens.
 
+use std::path::Path;
 use std::time::Duration;
 
 use base64::Engine as _;
@@ -7,10 +8,12 @@ use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
 use futures_util::future::join_all;
 use lucia_agent::join::admission::TokenRefused;
 use lucia_durable::crash_point::crash_at;
+use lucia_people::host_api::ApproveForm;
 use lucia_proto::base::bounded::Version;
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::time::Clock as _;
 use lucia_proto::calls::Endpoint;
+use lucia_proto::files::journal::EventActor;
 use lucia_proto::files::owner_queue::{ClaimAnswerFile, ClaimFile, ClaimVerdict};
 use lucia_proto::node::phase::MachinePhase;
 use lucia_proto::node::report::{DiscoverCall, JoinReport, Proof, Purpose};
@@ -52,7 +55,8 @@ impl World {
             names: "web-*".parse().unwrap(),
             labels: "role=web".parse().unwrap(),
         };
-        self.order_token(JoinTokenOrder::Create(terms), number);
+        // With the same number, the order's nonce would be the token's key.
+        self.order_token(JoinTokenOrder::Create(terms), !number);
         JoinToken { controller: String::new(), fleet: self.ca().root().sha256(), key: key(number) }
     }
 
@@ -98,6 +102,13 @@ async fn assert_managed_and_labeled(world: &World, machine: &mut Machine) {
     assert_eq!(labels.unwrap().labels.to_string(), "role=web");
 }
 
+fn read_all_files(path: &Path) -> Vec<Vec<u8>> {
+    match std::fs::read_dir(path) {
+        Ok(entries) => entries.flat_map(|entry| read_all_files(&entry.unwrap().path())).collect(),
+        Err(_) => vec![std::fs::read(path).unwrap()],
+    }
+}
+
 // spec: JT-8, JT-9
 #[tokio::test(start_paused = true)]
 async fn server_joins_a_closed_window_and_sends_no_secret() {
@@ -114,7 +125,7 @@ async fn server_joins_a_closed_window_and_sends_no_secret() {
         let hex: String = scalar.iter().map(|byte| format!("{byte:02x}")).collect();
         let forms = [text[30..90].to_owned(), hex, STANDARD.encode(scalar), URL_SAFE_NO_PAD.encode(scalar)];
         let sent = world.seen().into_iter().filter_map(|seen| seen.request.body);
-        let stored = world.durable_files().into_iter().map(|(_, bytes)| bytes);
+        let stored = ["controller", "worker"].into_iter().flat_map(|dir| read_all_files(&world.path(dir)));
         let everything = String::from_utf8_lossy(&sent.chain(stored).flatten().collect::<Vec<_>>()).into_owned();
         assert!(everything.contains(&token.key.public().fingerprint().to_string()));
         assert!(!forms.iter().any(|form| everything.contains(form)));
@@ -183,9 +194,17 @@ async fn controller_crash_at_any_point_costs_no_use() {
         let (world, token) = quiet_fleet(1);
         let mut machine = Machine::running(&world, 1, "web-1");
         let armed = crash_at(&world.path("controller"), point);
-        let first = timeout(MINUTE, machine.join_with(&token)).await;
+        let crash = async {
+            while armed.crashed().is_none() {
+                sleep(Duration::from_millis(100)).await;
+            }
+        };
+        let first = tokio::select! {
+            joined = machine.join_with(&token) => Some(joined),
+            () = crash => None,
+        };
         let Some(crashed) = armed.crashed() else {
-            return assert!(matches!(first, Ok(Ok(()))) && point > 30, "{point}");
+            return assert!(matches!(first, Some(Ok(()))) && point > 30, "{point}");
         };
         drop(armed);
         world.restart_controller().await;
@@ -248,6 +267,38 @@ async fn stolen_token_fills_neither_queue_nor_waiting_list() {
     assert_eq!(world.queued_claims(), 65);
     world.run_site(2).await;
     assert_eq!(world.queued_claims(), 0, "abandoned claims are withdrawn");
+}
+
+// spec: JT-17
+#[tokio::test(start_paused = true)]
+async fn token_with_many_uses_has_sixteen_machines_waiting() {
+    let (world, token) = quiet_fleet(100);
+    Machine::running(&world, 1, "web-1").join_with(&token).await.unwrap();
+    for number in 2..=20 {
+        let machine = Machine::running(&world, number, "thief");
+        send_claim(&world, &machine, token.sign_claim(machine.fingerprint(), "web-1".parse().unwrap())).await;
+    }
+    assert_eq!(world.journal().machines.len(), 1 + 16);
+}
+
+// spec: JT-10
+#[tokio::test(start_paused = true)]
+async fn machine_that_took_too_long_can_be_replaced() {
+    let (world, token) = quiet_fleet(2);
+    let late = Machine::running(&world, 1, "web-1");
+    late.join_with(&token).await.unwrap();
+    world.run_site(121).await;
+    assert!(late.join_with(&token).await.unwrap_err().is::<TokenRefused>());
+
+    let heir = Machine::running(&world, 2, "web-1");
+    assert!(timeout(MINUTE, heir.join_with(&token)).await.is_err());
+    let form = ApproveForm {
+        hostname: "web-1".parse().unwrap(),
+        disk_id: None,
+        confirmation: None,
+        replaces: Some(late.id()),
+    };
+    world.controller().enrollment.approve_installation(&heir.id(), &form, &EventActor::Operator(0)).unwrap();
 }
 
 // spec: JT-7

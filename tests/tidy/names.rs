@@ -74,12 +74,12 @@ fn check_name(name: &str) -> Option<String> {
 
 /// Returns every identifier in order, including those in macros. Comments and strings have none.
 fn identifiers(tokens: TokenStream) -> Vec<String> {
-    let with_token = |token| match token {
+    let of_token = |token| match token {
         TokenTree::Ident(name) => vec![name.to_string()],
         TokenTree::Group(group) => identifiers(group.stream()),
         TokenTree::Punct(_) | TokenTree::Literal(_) => Vec::new(),
     };
-    tokens.into_iter().flat_map(with_token).collect()
+    tokens.into_iter().flat_map(of_token).collect()
 }
 
 fn check_source(source: &str) -> Vec<String> {

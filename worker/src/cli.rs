@@ -20,7 +20,8 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use clap::{CommandFactory as _, Parser, Subcommand};
-use lucia_daemon::exit;
+use lucia_daemon::exit::{self, Exit};
+use lucia_proto::orders::join_tokens::contains_join_token;
 
 use self::console::{VerbResult, print};
 use self::user::load_and_drop_root;
@@ -112,6 +113,12 @@ enum Command {
 
 /// Runs the program; the only thing `main` calls.
 pub fn main(args: impl IntoIterator<Item = OsString>) -> ExitCode {
+    let args: Vec<_> = args.into_iter().collect();
+    // Before parsing, whose errors would quote it.
+    if args.iter().any(|word| contains_join_token(&word.to_string_lossy())) {
+        let exit = Exit::usage("that is a join token's secret. Give its name instead; see `join-token list`");
+        return exit::print_failure("lucia-enrollment-worker", &exit);
+    }
     let cli = match Cli::try_parse_from(args) {
         Ok(cli) => cli,
         Err(error) => return exit::print_clap_error(&error),

@@ -84,13 +84,13 @@ impl JoinTokens<'_> {
         listed
     }
 
-    /// Returns the admitted machines that have no certificate, and whose time or token has been taken away. The controller
+    /// Returns the admitted machines that have no certificate, and that timed out or whose token was withdrawn. The controller
     /// may not list them, so no owner could remove them.
     #[must_use]
     pub fn abandoned_admissions(&self) -> Vec<NodeNames> {
         let mut abandoned = Vec::new();
         for token in self.records.join_tokens().values() {
-            let is_withdrawn = matches!(self.state(token), JoinTokenState::Revoked | JoinTokenState::SignerRemoved);
+            let is_withdrawn = self.state(token).is_withdrawn();
             let nodes = token.nodes.iter().filter_map(|node| self.records.node(node));
             let unfinished = nodes.filter(|node| node.issued == 0 && node.revoked_at.is_none());
             let late = unfinished.filter(|node| is_withdrawn || self.now > node.admitted_at.plus(ENROLLMENT_TIME_MAX));

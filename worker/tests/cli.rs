@@ -231,6 +231,14 @@ fn config_option_works_before_or_after_the_verb() {
 }
 
 /// Receives the next message to systemd. The kernel does not restart a read with a timeout after a signal.
+// spec: JT-14
+#[test]
+fn join_token_in_an_argument_is_not_quoted() {
+    let token = include_str!("../../tests/vectors/join-tokens-v1/token.txt");
+    let ran = Site::bare("").run(&["join-token", "revoke", token]);
+    assert!(!ran.exit(64).err.contains(&token[20..60]));
+}
+
 fn next_message(socket: &UnixDatagram) -> String {
     let mut buffer = [0; 512];
     loop {

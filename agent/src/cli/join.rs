@@ -109,7 +109,7 @@ pub(super) fn run(root: &Root, arguments: &JoinArguments) -> Result<(), Exit> {
     deferred.map_or(Ok(()), |signals| signals.thread_unblock())?;
     let facts = admitted?;
     if token.is_some() && former.is_some_and(|former| former.node_id == facts.node_id) {
-        eprintln!("This machine is a node already, so the join token was not used, and its file stays.");
+        eprintln!("This machine was a node already, so the token's file stays. Delete it unless you need it.");
     } else if let Some(Err(error)) = token_file.as_deref().map(token::delete) {
         eprintln!("WARNING: {}. Delete it yourself, since it may admit more machines.", error_chain(&*error));
     }

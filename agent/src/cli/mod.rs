@@ -23,7 +23,7 @@ use std::time::Duration;
 use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 
 use lucia_daemon::exit::{self, Exit};
-use lucia_proto::orders::join_tokens::JOIN_TOKEN_PREFIX;
+use lucia_proto::orders::join_tokens::contains_join_token;
 
 use crate::host::root::Root;
 
@@ -231,7 +231,7 @@ pub fn command() -> clap::Command {
 pub fn main(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
     let arguments: Vec<_> = arguments.into_iter().collect();
     // Before parsing, whose errors would quote it.
-    if arguments.iter().any(|argument| argument.to_string_lossy().contains(JOIN_TOKEN_PREFIX)) {
+    if arguments.iter().any(|argument| contains_join_token(&argument.to_string_lossy())) {
         let exit =
             Exit::usage("every user can read arguments. Put the join token in a file, and pass --token-file FILE");
         return exit::print_failure("lucia-node-agent", &exit);

@@ -126,6 +126,10 @@ impl<T: Transport> JoinRun<'_, T> {
     /// it.
     async fn check_certificate_still_accepted(&mut self) -> Result<(), Failure> {
         match tokio::time::timeout(RETRY, fetch_machine_state(self.client)).await {
+            Ok(Ok(machine)) if machine.phase == MachinePhase::Failed && self.token.is_some() => Err(TokenRefused(
+                "it took too long to finish. Run `lucia-node-agent leave`, and join again with a new token and --name NEW",
+            )
+            .into()),
             Ok(Ok(machine)) if machine.phase == MachinePhase::Failed => {
                 Err(start_over_error("this machine's approval has expired"))
             }
@@ -184,7 +188,7 @@ impl<T: Transport> JoinRun<'_, T> {
         if machine.as_ref().is_some_and(|machine| machine.message.as_deref() == Some(KEY_BARRED)) {
             if self.token.is_some() {
                 return Ok(JoinStep::Refused(
-                    "its key is barred. Run `lucia-node-agent leave`, and join again with --name NEW",
+                    "its key is barred. Run `lucia-node-agent leave`, and join again with a new token and --name NEW",
                 ));
             }
             return Err(start_over_error(&format!("this machine cannot be approved: {KEY_BARRED}")).into());
@@ -194,7 +198,7 @@ impl<T: Transport> JoinRun<'_, T> {
             (Some(MachinePhase::Discovered), _) if *announced && !expired => Ok(JoinStep::Waiting(match self.token {
                 None => "Waiting for an owner to approve this machine with `luciactl machines approve`.",
                 Some(_) => {
-                    "A join token cannot give this name, because it is taken or reserved. Join again with --name NAME, or \
+                    "This name is taken or reserved, so the token does not apply. Join again with --name NAME, or \
                      wait for an owner to run `luciactl machines approve`."
                 }
             })),

@@ -18,7 +18,7 @@ const NOTE: &str = "join-tokens";
 
 problems! {
     /// Why the tokens are unknown.
-    enum TokenListError {
+    pub(crate) enum TokenListError {
         Unusable(why: String) = "list_invalid", FAILED, ["cannot read the join tokens: {why}"],
             ["On the worker's host, check lucia-enrollment-worker status and lucia-enrollment-worker join-token list"];
     }

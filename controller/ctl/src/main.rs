@@ -32,7 +32,7 @@ use std::process::ExitCode;
 
 use clap::FromArgMatches as _;
 use lucia_daemon::exit;
-use lucia_proto::orders::join_tokens::JOIN_TOKEN_PREFIX;
+use lucia_proto::orders::join_tokens::contains_join_token;
 
 use crate::args::{Args, OutputFormat};
 use crate::keys::unlocked;
@@ -47,7 +47,7 @@ fn main() -> ExitCode {
     // The owner key is in memory while signing. Continue even if the system refuses the protection.
     let _ = lucia_daemon::process::disable_core_dumps_and_ptrace();
     // Before parsing, whose errors would quote it.
-    if std::env::args_os().any(|word| word.to_string_lossy().starts_with(JOIN_TOKEN_PREFIX)) {
+    if std::env::args_os().any(|word| contains_join_token(&word.to_string_lossy())) {
         output::print_note(
             "luciactl: that is a join token's secret. Give its name instead; see luciactl join-token list",
         );

@@ -220,7 +220,7 @@ calls! {
     Roster: "GET" "/api/host/roster", Access::viewer_read(Some(Scope::Owners)), 0, () => owner_api::RosterView;
     /// Returns the list of node names, as signed by the worker.
     Names: "GET" "/api/host/names", Access::viewer_read(Some(Scope::Nodes)), 0, () => owner_api::NamesView;
-    /// Returns the list of join tokens, as signed by the worker, and the machines that they refused last.
+    /// Returns the list of join tokens, as signed by the worker, and each token's latest refusal.
     JoinTokens: "GET" "/api/host/join-tokens", Access::viewer_read(Some(Scope::Onboarding)), 0, () => join_tokens::JoinTokensView;
     /// Lists drafts, orders in progress, and the outcomes of recent orders.
     Drafts: "GET" "/api/host/orders" ? [QueryParam::AfterCode], Access::viewer_read(Some(Scope::Orders)), 0, () => owner_api::DraftsView, [Code::InvalidOnboardingRequest, Code::DraftNotFound];

@@ -27,6 +27,15 @@ const CLAIM_TAG: &str = "lucia-join-v1\n";
 /// Bytes of SHA-256 that reveal a token that was cut off or mistyped.
 const CHECKSUM_LEN: usize = 4;
 
+/// Returns whether `text` has a token in it, even one that was cut off. A file name such as `lucia_join_token` is not one.
+#[must_use]
+pub fn contains_join_token(text: &str) -> bool {
+    const SHORTEST: usize = 40;
+    let length =
+        |rest: &str| rest.bytes().take_while(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(byte)).count();
+    text.match_indices(JOIN_TOKEN_PREFIX).any(|(at, _)| text.get(at..).is_some_and(|rest| length(rest) >= SHORTEST))
+}
+
 /// The secret. As text: [`JOIN_TOKEN_PREFIX`], then unpadded base64url of a checksum, the root's SHA-256, the private scalar
 /// and the address. Its Debug output has no secret.
 #[derive(Debug)]
@@ -135,6 +144,12 @@ impl JoinTokenState {
         !matches!(self, Self::Active | Self::Blocked)
     }
 
+    /// Returns whether trust in the token was withdrawn, so that its machines may not finish joining either.
+    #[must_use]
+    pub const fn is_withdrawn(self) -> bool {
+        matches!(self, Self::Revoked | Self::SignerRemoved)
+    }
+
     const fn check_active(self) -> Result<(), ClaimRefusal> {
         match self {
             Self::Revoked => Err(ClaimRefusal::Revoked),
@@ -174,7 +189,7 @@ pub enum ClaimRefusal {
     #[strum(to_string = "the token does not allow this name. Run join again with --name NAME")]
     Name,
     /// The machine's key is barred: its node was removed, or never finished joining.
-    #[strum(to_string = "its key is barred. Run lucia-node-agent leave on it, and join again")]
+    #[strum(to_string = "its key is barred. Run lucia-node-agent leave on it, and join again with --name NEW")]
     KeyRemoved,
     /// The worker's ledger has no room for another node.
     #[strum(to_string = "the worker's ledger has no room for another node")]
@@ -215,7 +230,7 @@ impl ListedJoinToken {
         usize::try_from(self.terms.uses).unwrap_or(usize::MAX).saturating_sub(self.nodes.len())
     }
 
-    /// Checks that this token has signed the claim, and admits its machine now or has admitted it before.
+    /// Checks that this token has signed the claim, and admits its machine now, or did so and was not withdrawn since.
     ///
     /// # Errors
     /// Why it does not.
@@ -224,7 +239,7 @@ impl ListedJoinToken {
         Signature::from_text(&claim.signature)
             .and_then(|signature| self.terms.key.0.verify(text.as_bytes(), &signature))
             .map_err(|_| ClaimRefusal::UnknownToken)?;
-        if !self.nodes.contains(&claim.fingerprint.node_id()) {
+        if self.state.is_withdrawn() || !self.nodes.contains(&claim.fingerprint.node_id()) {
             self.state_at(now).check_active()?;
         }
         if self.terms.names.matches(&claim.hostname) { Ok(()) } else { Err(ClaimRefusal::Name) }
@@ -273,6 +288,14 @@ mod tests {
             assert!(text[..at].parse::<JoinToken>().is_err(), "cut at {at}");
             assert!([&text[..at], other, &text[at + 1..]].concat().parse::<JoinToken>().is_err(), "typo at {at}");
         }
+    }
+
+    // spec: JT-14
+    #[test]
+    fn token_is_recognized_inside_any_argument() {
+        let text = token(1).reveal();
+        assert!([&*text, &text[..60], &format!("--names={}", *text)].into_iter().all(contains_join_token));
+        assert!(!["/root/lucia_join_token", "lucia_join_", ""].into_iter().any(contains_join_token));
     }
 
     // spec: JT-15

@@ -167,8 +167,12 @@ impl Pass<'_> {
                 let signers = signed.signatures.iter().filter_map(signer).collect();
                 (terms.key.0.fingerprint().node_id(), Entry::JoinTokenCreated { order_id, terms, not_after, signers })
             }
-            Execution::RevokeJoinToken(token) => {
+            Execution::RevokeJoinToken { token, namesakes } => {
                 info!(order = %order_id, token = %token.verification_code(), "join token revoked");
+                // The order's own line comes last, so that a crash before it repeats the order.
+                for token in namesakes {
+                    self.add_ledger_entry(Entry::JoinTokenRevoked { token, order_id: None })?;
+                }
                 (token.node_id(), Entry::JoinTokenRevoked { token, order_id: Some(order_id) })
             }
         };
@@ -200,13 +204,18 @@ impl Pass<'_> {
         Ok(Entry::Ordered { node, by, act })
     }
 
-    /// Decides the claims of machines that have a join token, after barring those that did not finish joining.
-    pub(super) fn process_claims(&mut self, owner_queue: &OwnerQueue, scan: &OwnerScan) -> Result<(), CycleError> {
+    /// Bars the machines that a join token admitted and that did not finish joining.
+    pub(super) fn bar_abandoned_admissions(&mut self) -> Result<(), CycleError> {
         for node in self.join_tokens().abandoned_admissions() {
             warn!(node = %node.node_id, hostname = %node.hostname, "barred: it never finished joining with its token");
             self.pending.revoked_nodes.push(node.node_id.clone());
             self.add_ledger_entry(Entry::Barred { node, by: AuthorizedBy::JoinToken })?;
         }
+        Ok(())
+    }
+
+    /// Decides the claims of machines that have a join token.
+    pub(super) fn process_claims(&mut self, owner_queue: &OwnerQueue, scan: &OwnerScan) -> Result<(), CycleError> {
         for node in &scan.claims {
             let owner_file = OwnerFile::Claim(node.clone());
             let Some(ClaimFile { claim, .. }) =

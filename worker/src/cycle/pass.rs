@@ -97,6 +97,10 @@ impl Pass<'_> {
         if let Some((queue, scan)) = owners {
             // First, so that nothing of this turn is in the ledger before the orders are stored.
             self.process_orders(queue, scan)?;
+        }
+        // Also without the owners' queue, which a stolen controller can make unreadable.
+        self.bar_abandoned_admissions()?;
+        if let Some((queue, scan)) = owners {
             // After the orders, so that a revocation wins against a claim of the same turn.
             self.process_claims(queue, scan)?;
             self.publish_freshness_and_roster(queue, scan)?;

@@ -96,7 +96,12 @@ pub enum Execution {
         not_after: UnixTime,
     },
     /// The end of the join token with this key.
-    RevokeJoinToken(Fingerprint),
+    RevokeJoinToken {
+        /// The one that the order names.
+        token: Fingerprint,
+        /// The others of its name.
+        namesakes: Vec<Fingerprint>,
+    },
 }
 
 impl From<(NodeNames, OrderEffect)> for Execution {

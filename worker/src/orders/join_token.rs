@@ -1,4 +1,4 @@
-//! `join-token`: creates a token under a name that no open one has, or revokes one.
+//! `join-token`: creates a token under a name that no open one has, or revokes all of a name.
 
 use std::time::Duration;
 
@@ -26,7 +26,11 @@ impl Execute for JoinTokenOrder {
                 Ok(Execution::CreateJoinToken { terms: terms.clone(), not_after })
             }
             Self::Revoke(revoke) if known.is_some_and(|token| token.terms.name == revoke.name) => {
-                Ok(Execution::RevokeJoinToken(revoke.fingerprint))
+                // An owner chose the key from a list, which may be too old to have the newest token of this name.
+                let named = records.join_tokens().iter().filter(|(_, token)| token.terms.name == revoke.name);
+                let others = named.filter(|(key, token)| **key != revoke.fingerprint && !token.is_revoked);
+                let namesakes = others.map(|(key, _)| *key).collect();
+                Ok(Execution::RevokeJoinToken { token: revoke.fingerprint, namesakes })
             }
             Self::Revoke(revoke) => Err(ExecuteError::UnknownToken(revoke.name.clone())),
         }

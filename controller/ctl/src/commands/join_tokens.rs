@@ -22,7 +22,7 @@ use tokio::time::{Instant, sleep};
 
 use self::cloud_init::CloudInitOptions;
 use crate::client::OwnerIdentity;
-use crate::join_tokens::JoinTokenList;
+use crate::join_tokens::{JoinTokenList, TokenListError};
 use crate::keys::owner_key::OwnerKeyError;
 use crate::orders::{order, sign};
 use crate::output::names::DisplayNames;
@@ -45,7 +45,7 @@ problems! {
             ["choose another name, or run luciactl join-token revoke {name}"];
         TooMany = "too_many", FAILED, ["nothing was ordered: the fleet has {JOIN_TOKENS_MAX} join tokens, which is the limit"],
             ["revoke some of those in luciactl join-token list"];
-        Unknown(name: JoinTokenName) = "not_found", NOT_FOUND, ["the worker has no join token \"{name}\""],
+        Unknown(name: JoinTokenName) = "not_found", NOT_FOUND, ["the list of join tokens has no \"{name}\""],
             ["see luciactl join-token list. If its order is still in luciactl orders, drop that, or revoke it once it is listed"];
         NotCreated(code: VerificationCode) = "not_confirmed", FAILED,
             ["the worker has not created the token yet, so it does not work"],
@@ -66,7 +66,7 @@ pub(crate) enum JoinTokenVerb {
     /// List the tokens, the nodes that used them, and why machines were refused.
     #[command(after_help = "Example:\n  luciactl join-token list -o wide")]
     List,
-    /// End a token. The nodes that it admitted stay.
+    /// Revoke a token. The nodes that it admitted stay.
     ///
     /// One owner is enough, whatever the policy says.
     #[command(after_help = "Example:\n  luciactl join-token revoke web")]
@@ -139,7 +139,11 @@ pub(super) async fn run_join_token(session: &Session, verb: JoinTokenVerb) -> Re
         JoinTokenVerb::Create(args) => create_token(session, args).await,
         JoinTokenVerb::List => list_tokens(session).await,
         JoinTokenVerb::Revoke { name, yes } => revoke_token(session, name.clone(), yes).await.inspect_err(|failure| {
-            if failure.exit_status() == UNAVAILABLE && !session.out.json {
+            // An old or invalid list is what a stolen controller would serve.
+            let may_be_withheld = failure.exit_status() == UNAVAILABLE
+                || failure.downcast_ref::<TokenListError>().is_some()
+                || matches!(failure.downcast_ref(), Some(JoinTokenError::Unknown(_)));
+            if may_be_withheld && !session.out.json {
                 print_note(&format!(
                     "Root on the worker's host can run: lucia-enrollment-worker join-token revoke {name}"
                 ));
@@ -204,7 +208,7 @@ async fn revoke_token(session: &Session, name: JoinTokenName, assume_yes: bool) 
     let order = sign_order(session, me, JoinTokenOrder::Revoke(revoke), assume_yes).await?;
     let is_revoked = |tokens: &[ListedJoinToken]| {
         tokens.iter().any(|token| token.revoked_by == Some(order))
-            && tokens.iter().all(|token| token.terms.name != name || token.state.has_ended())
+            && tokens.iter().all(|token| token.terms.name != name || token.state == JoinTokenState::Revoked)
     };
     if !wait_for_worker(session, is_revoked).await {
         return Err(JoinTokenError::NotRevoked(name).into());
@@ -225,7 +229,7 @@ async fn sign_order(
     Ok(OrderId::from_head_json(&draft.head_json))
 }
 
-/// Returns whether the worker's own list is soon as expected. The controller's word would not do.
+/// Waits until the worker's signed list shows a change, and returns whether it did. The controller's word would not do.
 async fn wait_for_worker(session: &Session, is_expected: impl Fn(&[ListedJoinToken]) -> bool) -> bool {
     let deadline = Instant::now() + WORKER_WAIT;
     while Instant::now() < deadline {

@@ -160,6 +160,8 @@ fn resolve_replaced_node(journal: &Journal, id: &NodeId, form: &ApproveForm) -> 
         Some(row) if row.former_hostname.as_ref() == Some(&form.hostname) => {
             Err(Refusal::new(Code::HostnameInUse, hostname_in_use_message(journal, old, &form.hostname)))
         }
+        // It was admitted and never finished, so only the worker still reserves its name.
+        Some(row) if row.phase == MachinePhase::Failed && row.hostname.as_ref() == Some(&form.hostname) => Ok(None),
         // The removed node's key has asked to join again.
         Some(row) if !row.phase.needs_task() && removed_nodes_by_name(journal).get(&form.hostname) == Some(&old) => {
             Ok(None)

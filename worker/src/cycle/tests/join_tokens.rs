@@ -254,10 +254,38 @@ fn admission_without_a_certificate_does_not_last() {
     let [late, revoked, orphaned] = [(); 3].map(|()| prepared.fork());
     assert_eq!(revoked.order_token(revoke(WEB), &[&bob()], 2), None);
     orphaned.remove_member("alice").unwrap();
-    for (story, at) in [(late, day.plus(secs(1))), (revoked, NOW), (orphaned, NOW)] {
-        assert_eq!(story.decide(&hidden, at), ClaimVerdict::Refused(ClaimRefusal::KeyRemoved));
+    for (story, at, reason) in [
+        (late, day.plus(secs(1)), ClaimRefusal::KeyRemoved),
+        (revoked, NOW, ClaimRefusal::Revoked),
+        (orphaned, NOW, ClaimRefusal::SignerRemoved),
+    ] {
+        assert_eq!(story.decide(&hidden, at), ClaimVerdict::Refused(reason));
+        // A machine with a certificate may never have sent a heartbeat.
+        assert_eq!(story.decide(&finished, at) == admits(&finished), reason == ClaimRefusal::KeyRemoved);
         assert!(story.ledger().is_revoked(&hidden.fingerprint) && !story.ledger().is_revoked(&finished.fingerprint));
     }
+}
+
+// spec: JT-16
+#[test]
+fn unreadable_owners_queue_does_not_stop_the_barring() {
+    let story = Story::with_token(1);
+    let hidden = story.claim(1, "web-1");
+    assert_eq!(story.decide(&hidden, NOW), admits(&hidden));
+    std::fs::remove_dir_all(story.queue_file("owner-requests")).unwrap();
+    story.run_cycle(NOW.plus(secs(24 * 3600 + 1)));
+    assert!(story.ledger().is_revoked(&hidden.fingerprint));
+}
+
+/// The owner chose the key from a list that predates the second token.
+// spec: JT-5
+#[test]
+fn revocation_ends_every_token_of_that_name() {
+    let story = Story::with_token(1);
+    story.decide(&story.claim(1, "web-1"), NOW);
+    assert_eq!(story.order_token(create(201, 1), &[&alice()], 2), None);
+    assert_eq!(story.order_token(revoke(WEB), &[&alice()], 3), None);
+    assert_eq!(story.ledger().join_tokens().values().filter(|token| token.is_revoked).count(), 2);
 }
 
 // spec: JT-5

@@ -189,8 +189,14 @@ async fn submit_deploy(session: &Session, args: &DeployArgs) -> Result<Option<(S
     if args.dry_run {
         return print_preview(session, &name, &files, &hosts).map(|()| None);
     }
-    if args.options.yes && args.options.nodes.all && files.values().any(|file| file.is_secret) {
-        require_none_joined_by_token(&JoinTokenList::fetch(client).await?, targets.ids(), &hosts)?;
+    if args.options.nodes.all && files.values().any(|file| file.is_secret) {
+        match names_joined_by_token(&JoinTokenList::fetch(client).await?, targets.ids(), &hosts) {
+            Some(names) if args.options.yes => return Err(DeployError::JoinedByToken(names).into()),
+            Some(names) => {
+                print_note(&format!("Warning: servers that may have joined with a token get the secrets: {names}."))
+            }
+            None => {}
+        }
     }
     require_docker(&hosts)?;
 
@@ -265,15 +271,10 @@ fn print_preview(session: &Session, name: &StackName, files: &StackFiles, hosts:
 }
 
 /// Anyone who has a join token can add a node, and `--all` has no confirmation as a label has.
-fn require_none_joined_by_token(
-    tokens: &JoinTokenList,
-    nodes: &BTreeSet<NodeId>,
-    hosts: &[NodeStacks],
-) -> Result<(), DeployError> {
+fn names_joined_by_token(tokens: &JoinTokenList, nodes: &BTreeSet<NodeId>, hosts: &[NodeStacks]) -> Option<String> {
     let name = |node: &NodeId| hosts.iter().find(|host| host.node_id == *node).map(|host| host.hostname.to_string());
     let joined = nodes.iter().filter(|node| tokens.may_have_admitted(node));
-    let names = abbreviated_list(joined.map(|node| name(node).unwrap_or_else(|| node.to_string())), false);
-    names.map_or(Ok(()), |names| Err(DeployError::JoinedByToken(names)))
+    abbreviated_list(joined.map(|node| name(node).unwrap_or_else(|| node.to_string())), false)
 }
 
 /// A node tries each order only once, so it must have Docker before it gets this one.
