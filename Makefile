@@ -12,7 +12,7 @@ DENY = PATH="$(CURDIR)/target/tools/bin:$$PATH" $(CARGO) deny
 # Saves every node 200 kB of disk and memory. Debian 12's linker can do it only for amd64.
 PACK_RELOCATIONS = $(if $(filter x86_64%,$(or $(CARGO_BUILD_TARGET),$(shell uname -m))),-Clink-arg=-zpack-relative-relocs)
 
-.PHONY: help setup demo quick test soak qualify-setup qualify lint advisories build bench fuzz invert mutants lines install uninstall packages check-packages image pictures
+.PHONY: help setup demo quick test soak qualify-setup qualify interop lint advisories build bench fuzz invert mutants lines install uninstall packages check-packages image pictures
 
 help: ## list the commands
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / {printf "make %-14s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -55,11 +55,17 @@ qualify: ## install, reset, clone and break virtual machines: FIXTURE=DIR; ONLY=
 	$(BUILD_DEBUG)
 	@$(QUALIFICATION) qualify "$(or $(FIXTURE),$(error name the directory from make qualify-setup: make qualify FIXTURE=DIR))" $(ONLY:%=--only %) $(SEED:%=--seed %) $(JOBS:%=--jobs %)
 
+interop: setup ## run Janus's example scripts for first contact against our machines: DIR=where they are
+	@tests/setup.sh interop
+	$(BUILD_DEBUG)
+	INTEROP_DIR="$(abspath $(or $(DIR),$(error name the directory with the scripts: make interop DIR=PATH)))" CI=true \
+	  $(CARGO) test --workspace --test interop -- --nocapture
+
 lint: setup ## check formatting and dependencies, and run Clippy, rustdoc and shellcheck
 	$(CARGO) fmt --all --check
 	shellcheck qualification/*.sh tests/*.sh docs/examples/*.sh .ci/* debian/*.sh debian/*.p*inst debian/*.p*rm debian/add-repository debian/tests/site debian/tests/agent
 	$(DENY) check bans licenses sources
-	$(CARGO) clippy --workspace --all-targets --test packages-slow -- -D warnings
+	$(CARGO) clippy --workspace --all-targets --test packages-slow --test interop -- -D warnings
 	RUSTDOCFLAGS="-D warnings" $(CARGO) doc --workspace --lib --bin luciactl --examples --no-deps --document-private-items
 
 advisories: setup ## check the dependencies against the RustSec database; needs the internet
@@ -85,7 +91,8 @@ lines: ## count the programs' lines of code, by crate
 build: ## build the programs for release, into target/programs; needs only Rust and a C compiler
 	$(CARGO) build --locked --release -p lucia-controller -p lucia-worker -p luciactl -p lucia-connector
 	$(CARGO) rustc --locked --profile agent -p lucia-agent --bin lucia-node-agent -- $(PACK_RELOCATIONS)
-	@install -D -t "$(TARGET)/programs" $(addprefix $(BUILT)/release/,lucia-controller lucia-enrollment-worker luciactl lucia-connector) "$(BUILT)/agent/lucia-node-agent"
+	$(CARGO) rustc --locked --profile agent -p lucia-contact --bin lucia-node-contact -- $(PACK_RELOCATIONS)
+	@install -D -t "$(TARGET)/programs" $(addprefix $(BUILT)/release/,lucia-controller lucia-enrollment-worker luciactl lucia-connector) $(addprefix $(BUILT)/agent/,lucia-node-agent lucia-node-contact)
 
 install: ## install what `make build` built, without packages: make install DESTDIR=/tmp/x PREFIX=/usr
 	@debian/install.sh "$(TARGET)/programs" "$(DESTDIR)" "$(PREFIX)"

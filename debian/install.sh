@@ -6,7 +6,7 @@ cd "$(dirname "$0")/.."
 umask 022
 built=$1 prefix=${3%/} top=$2${3%/}
 shift 3
-[ $# -gt 0 ] || set -- lucia-node-agent lucia-controller lucia-enrollment-worker luciactl lucia-connector
+[ $# -gt 0 ] || set -- lucia-node-agent lucia-controller lucia-enrollment-worker luciactl lucia-connector lucia-node-contact
 version=$(sed -n '1s/.*(\(.*\)).*/\1/p' debian/changelog)
 
 put() { install -D -m 0644 /dev/stdin "$top/$1"; }
@@ -27,13 +27,18 @@ settings_manual() {
 }
 
 daemon() {
-  local role=$1 template=${2:-$1}/$1.toml document
-  unit "$package.service" | put "lib/systemd/system/$package.service"
+  local role=$1 template=${2:-$1}/$1.toml
   put "lib/tmpfiles.d/$package.conf" <"systemd/$package.tmpfiles"
   put "share/lucia/$role.toml" <"$template"
+  settings_manual "$role.toml" <"$template"
+  service_with_documents
+}
+
+service_with_documents() {
+  local document
+  unit "$package.service" | put "lib/systemd/system/$package.service"
   manual 8
   put "share/bash-completion/completions/$package" <debian/completion.sh
-  settings_manual "$role.toml" <"$template"
   # Keep the source paths, because units, settings and other documents refer to them.
   find README.md THREATS.md systemd/README.md docs -type f ! -name '*.png' | while read -r document; do
     put "share/doc/$package/$document" <"$document"
@@ -67,6 +72,15 @@ for package; do
       install -t "$top/bin" "$built/$package"
       put "lib/sysusers.d/$package.conf" <"systemd/$package.sysusers"
       daemon connector controller/connector
+      ;;
+    lucia-node-contact)
+      install -t "$top/bin" "$built/$package"
+      put "lib/sysusers.d/$package.conf" <"systemd/$package.sysusers"
+      service_with_documents
+      for name in join.service key.path bundle.path refresh.service; do
+        unit "$package-$name" | put "lib/systemd/system/$package-$name"
+      done
+      install -D -m 0644 -t "$top/share/lucia/proto/janus/v1alpha1" agent/contact/proto/janus/v1alpha1/*.proto
       ;;
     luciactl)
       install -t "$top/bin" "$built/$package"

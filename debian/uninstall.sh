@@ -3,7 +3,7 @@
 # Usage: debian/uninstall.sh DESTDIR PREFIX
 set -euo pipefail
 dest=$1 top=$1${2%/}
-daemons=(lucia-node-agent lucia-controller lucia-enrollment-worker lucia-connector)
+daemons=(lucia-node-agent lucia-controller lucia-enrollment-worker lucia-connector lucia-node-contact)
 runs_systemd() { [ -z "$dest" ] && [ -d /run/systemd/system ]; }
 
 for package in "${daemons[@]}" luciactl; do
@@ -12,6 +12,7 @@ for package in "${daemons[@]}" luciactl; do
     exit 1
   fi
 done
+if runs_systemd; then systemctl stop 'lucia-node-contact-*'; fi
 for package in lucia-agent-watch "${daemons[@]}"; do
   if runs_systemd && [ -e "$top/lib/systemd/system/$package.service" ]; then systemctl disable --now "$package"; fi
 done
@@ -26,6 +27,7 @@ for package in "${daemons[@]}" luciactl; do
 done
 rm -f "$top/lib/systemd/system/lucia-agent-watch.service" "$top"/share/man/man5/{agent,agent-policy,connector,controller,luciactl,worker}.toml.5 \
   "$top"/share/{zsh/vendor-completions/_luciactl,fish/vendor_completions.d/luciactl.fish}
+rm -f "$top"/lib/systemd/system/lucia-node-contact-* "$dest/etc/issue.d/lucia-node-contact.issue"
 rm -rf "$top/share/lucia"
 if runs_systemd; then systemctl daemon-reload; fi
 echo 'uninstall: done. Settings (/etc/lucia), keys and state (/var/lib/lucia) and users were kept.'

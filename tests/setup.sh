@@ -25,6 +25,8 @@ apt-ftparchive apt-utils nodes
 gpg gpg nodes
 gpg-agent gpg-agent nodes
 jq jq nodes
+isoinfo genisoimage nodes
+mtype mtools nodes
 curl curl nodes
 strace strace nodes
 /usr/share/keyrings/debian-archive-keyring.gpg debian-archive-keyring nodes
@@ -42,7 +44,7 @@ dig bind9-dnsutils peers
 
 # The recipe of the node's file system. After any change, the next `make setup` rebuilds it.
 # sssd comes as Debian installs it: without a configuration it does not start and nothing is degraded.
-PACKAGES=systemd,systemd-sysv,dbus,iproute2,procps,less,netbase,iputils-ping,libnss-myhostname,sssd-ldap,libnss-sss,libpam-sss,openssh-server
+PACKAGES=systemd,systemd-sysv,dbus,iproute2,procps,less,netbase,iputils-ping,libnss-myhostname,sssd-ldap,libnss-sss,libpam-sss,openssh-server,genisoimage,mtools,jq
 recipe() {
   printf '%s\n' 2 "$SUITE" "$PACKAGES"
 }
@@ -298,6 +300,11 @@ exporter || say 'prometheus-node-exporter is unavailable: make bench skips the c
 if [ "$goal" != demo ]; then
   cargo_tool cargo-nextest 0.9.132 || { say 'make test needs cargo-nextest (see target/setup.log); make quick does not' && exit 1; }
   cargo_tool cargo-deny 0.19.0 || say 'cargo-deny is unavailable (see target/setup.log): make lint will not run'
+fi
+if [ "$goal" = interop ]; then
+  there xorriso || install_packages xorriso
+  go_tool grpcurl github.com/fullstorydev/grpcurl/cmd/grpcurl v1.9.3 || { say 'make interop needs Go, to build grpcurl' && exit 1; }
+  exit 0
 fi
 # These compile while the rest downloads and unpacks.
 [ "$goal" = demo ] || go_tool step-ca github.com/smallstep/certificates/cmd/step-ca v0.30.2 ||

@@ -10,7 +10,7 @@ use std::time::Duration;
 use crate::base::challenge;
 use crate::base::code::Code;
 use crate::base::limits::{BODY_MAX, DISCOVER_BODY_MAX, DOWNLOAD_TIME_MAX, REQUESTS_LONG_POLL, RESULTS_CALL_MAX};
-use crate::node::{answer, first_contact, heartbeat, report, requests};
+use crate::node::{answer, first_contact, heartbeat, registration, report, requests};
 
 /// One call; `W` says who may make it.
 #[derive(Clone, Copy, Debug)]
@@ -201,13 +201,15 @@ pub enum Caller {
     WindowOpen,
     /// Any machine, authenticated by its proof and a join token's signature.
     WithJoinToken,
+    /// Anyone, if the registration endpoint is enabled.
+    Registering,
     /// A machine in the journal, authenticated by its proof.
     Machine,
     /// A managed node, authenticated by its proof and certificate.
     Node,
 }
 
-use Caller::{Anyone, Machine, Node, WindowOpen, WithJoinToken};
+use Caller::{Anyone, Machine, Node, Registering, WindowOpen, WithJoinToken};
 
 calls! {
     /// Every call of machines and nodes.
@@ -245,6 +247,10 @@ calls! {
     Results: "POST" "/api/nodes/{id}/results", Node, RESULTS_CALL_MAX, report::BodyCall => first_contact::Accepted;
     /// Returns the bytes of a file that a signed order names; its report is a [`report::DownloadRequest`].
     Download: "GET" "/api/nodes/{id}/agent", Node, 0, () => Vec<u8> as Delivery::Stream(DOWNLOAD_TIME_MAX);
+    /// Announces a machine's CA, as Janus specifies; 201.
+    Register: "POST" "/register", Registering, registration::ANNOUNCEMENT_MAX, registration::Announcement => registration::Registered;
+    /// Returns the fleet's trust to a caller with the announcement's poll secret; 202 until it is approved.
+    PollRegistration: "GET" "/register/{id}", Registering, 0, () => registration::FleetTrust;
 }
 
 #[cfg(test)]
@@ -259,7 +265,10 @@ mod tests {
         for spec in Endpoint::ALL {
             assert!(seen.insert((spec.method(), spec.path())), "{spec:?}");
             assert!(spec.method() == "POST" || spec.body_max() == 0, "{spec:?}");
-            assert!(spec.path().starts_with("/api/"), "{spec:?}");
+            assert!(
+                spec.path().starts_with(if spec.caller() == Registering { "/register" } else { "/api/" }),
+                "{spec:?}"
+            );
         }
     }
 

@@ -18,11 +18,18 @@ use crate::skip::workspace;
 pub const REPOSITORY: &str = "/srv/lucia";
 
 /// The packages, each named after its program.
-pub const PACKAGES: [&str; 5] =
-    ["lucia-node-agent", "lucia-controller", "lucia-enrollment-worker", "luciactl", "lucia-connector"];
+pub const PACKAGES: [&str; 6] = [
+    "lucia-node-agent",
+    "lucia-controller",
+    "lucia-enrollment-worker",
+    "luciactl",
+    "lucia-connector",
+    "lucia-node-contact",
+];
 
 /// The inputs of a package, besides its program.
-const SOURCES: [&str; 10] = [
+const SOURCES: [&str; 11] = [
+    "agent/contact/proto",
     "debian",
     "systemd",
     "docs",

@@ -33,6 +33,10 @@ const HOST: &[&str] = &[
     "systemd-tmpfiles",
     "test",
     "truncate",
+    "genisoimage",
+    "grpcurl",
+    "jq",
+    "touch",
     "editor",
     "echo",
     "nsenter",
@@ -41,8 +45,14 @@ const HOST: &[&str] = &[
     "incus",
 ];
 /// Programs of ours.
-const OURS: &[&str] =
-    &["lucia-connector", "lucia-controller", "lucia-enrollment-worker", "lucia-node-agent", "luciactl"];
+const OURS: &[&str] = &[
+    "lucia-connector",
+    "lucia-controller",
+    "lucia-enrollment-worker",
+    "lucia-node-agent",
+    "lucia-node-contact",
+    "luciactl",
+];
 
 fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap().to_path_buf()

@@ -55,12 +55,22 @@ fn the_connector_is_exposed_by_at_most_1_5() {
     exposure_is_at_most(15, "lucia-connector.service");
 }
 
+// spec: FC-7
+#[test]
+fn first_contact_is_exposed_by_at_most_2_5() {
+    exposure_is_at_most(25, "lucia-node-contact.service");
+}
+
 /// Every hardening line is explained, so a reader of the unit can see what breaks without it.
 // spec: SD-13
 #[test]
 fn every_hardening_line_is_explained() {
     let readme = fs::read_to_string(workspace().join("systemd/README.md")).unwrap();
-    for name in UNITS.map(|(unit, _, _)| unit).into_iter().chain([USER_UNIT, "lucia-agent-watch.service"]) {
+    for name in UNITS.map(|(unit, _, _)| unit).into_iter().chain([
+        USER_UNIT,
+        "lucia-agent-watch.service",
+        "lucia-node-contact.service",
+    ]) {
         let text = fs::read_to_string(unit_path(name)).unwrap();
         let service = text.split("[Service]").nth(1).unwrap().split("[Install]").next().unwrap();
         for key in service.lines().filter_map(|line| line.split_once('=')).map(|(key, _)| key) {
@@ -70,7 +80,8 @@ fn every_hardening_line_is_explained() {
 }
 
 /// Each unit's limits: memory, tasks, open files, and log lines per 30 s.
-const BOUNDS: [(&str, [&str; 5]); 5] = [
+const BOUNDS: [(&str, [&str; 5]); 6] = [
+    ("lucia-node-contact.service", ["128M", "64", "256", "30s", "500"]),
     ("lucia-node-agent.service", ["128M", "64", "1024", "30s", "500"]),
     ("lucia-controller.service", ["1280M", "256", "16384", "30s", "2000"]),
     ("lucia-enrollment-worker.service", ["384M", "32", "256", "30s", "500"]),
@@ -81,7 +92,7 @@ const BOUNDS: [(&str, [&str; 5]); 5] = [
 // spec: SD-18
 #[test]
 fn every_unit_bounds_its_memory_its_tasks_and_its_log() {
-    assert_eq!(BOUNDS.len(), UNITS.len() + 1);
+    assert_eq!(BOUNDS.len(), UNITS.len() + 2);
     for (name, bounds) in BOUNDS {
         let text = fs::read_to_string(unit_path(name)).unwrap();
         let keys = ["MemoryMax=", "TasksMax=", "LimitNOFILE=", "LogRateLimitIntervalSec=", "LogRateLimitBurst="];

@@ -26,7 +26,7 @@ pub(crate) struct Fleet {
     pub(crate) resident_empty: u64,
     /// Ticks as often as every node may send a proof, which only a small fleet could exceed.
     pub(crate) rounds: Interval,
-    _worker: Running,
+    worker: Running,
 }
 
 /// The source addresses of the generated nodes.
@@ -231,7 +231,7 @@ impl Fleet {
         let controller = site.start("lucia-controller", &["run", "--config", &site.file("controller.toml")])?;
         let mut rounds = interval(Duration::from_millis(125));
         rounds.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let mut fleet = Self { site, target, controller, nodes: Vec::new(), resident_empty, rounds, _worker: worker };
+        let mut fleet = Self { site, target, controller, nodes: Vec::new(), resident_empty, rounds, worker };
         fleet.pin_and_await_controller().await?;
         Ok(fleet)
     }
@@ -242,6 +242,13 @@ impl Fleet {
         self.controller =
             self.site.start("lucia-controller", &["run", "--config", &self.site.file("controller.toml")])?;
         self.pin_and_await_controller().await
+    }
+
+    pub(crate) fn restart_worker(&mut self) -> Result<(), Failure> {
+        self.worker.terminate();
+        self.worker =
+            self.site.start("lucia-enrollment-worker", &["run", "--config", &self.site.file("worker.toml")])?;
+        Ok(())
     }
 
     pub(crate) async fn pin_and_await_controller(&mut self) -> Result<(), Failure> {

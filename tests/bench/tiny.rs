@@ -49,5 +49,5 @@ macro_rules! test_groups {
 
 test_groups!(
     worker, controller, ctl, page, updates, scale, flood, strangers, waiting, downloads, connector, started, agent,
-    rollback, stacks, tokens
+    rollback, stacks, tokens, contact
 );

@@ -198,6 +198,8 @@ pub(crate) const FILES: &[(Program, &str, &[DurableOp])] = {
         (Controller, "controller/orders/barred.json", &[Replace]),
         (Controller, "controller/orders/.barred.json.pending", &[Leftover]),
         (Controller, "controller/orders/addresses", &[MakeDir]),
+        (Controller, "controller/orders/announcements", &[MakeDir]),
+        (Controller, "controller/orders/plain-tokens", &[MakeDir]),
         (Controller, "controller/orders/files", &[MakeDir]),
         (Controller, "controller/orders/connector", &[MakeDir]),
         (Controller, "controller/orders/labels", &[MakeDir]),
@@ -316,6 +318,8 @@ pub(crate) const WRITES: &[(&str, usize)] = &[
     // The new key beside the old one, the bundle, then the key again: worker/src/cycle/tests/rotation.rs crashes at each
     // (OA-91).
     ("worker/src/retire.rs", 3),
+    // The same file walks these (FC-23).
+    ("worker/src/orchestrators.rs", 2),
     ("worker/src/owners/roster.rs", 3),
     ("worker/src/cycle.rs", 3),
     ("worker/src/cycle/deliver.rs", 1),

@@ -28,12 +28,12 @@ use crate::world::{Machine, RawClient, Reply, SEEDS, Tamper, World, seeds};
 
 const MINUTE: Duration = Duration::from_secs(60);
 
-fn alice() -> TestOwner {
+pub(crate) fn alice() -> TestOwner {
     TestOwner::new("alice", 41)
 }
 
 impl World {
-    fn with_owner(seed: u64) -> Self {
+    pub(crate) fn with_owner(seed: u64) -> Self {
         let world = Self::new(seed);
         world.approve_owner(&alice(), Role::Owner);
         world
@@ -46,7 +46,7 @@ impl World {
         self.controller().tick();
     }
 
-    fn create_token(&self, number: u8, uses: u32, lifetime: Duration) -> JoinToken {
+    pub(crate) fn create_token(&self, number: u8, uses: u32, lifetime: Duration) -> JoinToken {
         let terms = JoinTokenTerms {
             name: format!("token-{number}").parse().unwrap(),
             key: Base64PublicKey(key(number).public().clone()),
@@ -61,7 +61,7 @@ impl World {
     }
 
     /// Lets so many minutes pass with no call from a machine.
-    async fn run_site(&self, minutes: u32) {
+    pub(crate) async fn run_site(&self, minutes: u32) {
         for _ in 0..minutes {
             sleep(MINUTE).await;
             self.run_worker_cycle(self.worker_clock().now());
@@ -74,7 +74,7 @@ impl World {
         files.filter(|file| file.file_name().to_string_lossy().starts_with("join-")).count()
     }
 
-    fn token_uses(&self) -> usize {
+    pub(crate) fn token_uses(&self) -> usize {
         self.ledger().iter().filter(|line| line["kind"] == "joinTokenUsed").count()
     }
 }

@@ -20,6 +20,7 @@ mod lost;
 mod orders;
 mod outsider;
 mod proxy;
+mod registration;
 mod rejoin;
 mod remove;
 mod rename;

@@ -353,7 +353,7 @@ fn upgrade_before_the_first_owner_is_no_loss() {
     }
 }
 
-// spec: VE-407, VE-409, VE-410, VE-411, VE-1200
+// spec: VE-407, VE-409, VE-410, VE-411, VE-1200, FC-26
 #[tokio::test]
 async fn two_versions_interoperate_on_the_same_state() {
     let Some((before, ours)) = program_dirs() else { return };
@@ -387,6 +387,9 @@ async fn two_versions_interoperate_on_the_same_state() {
     phase.owner(&["label", &name, "rack=b"]);
     drop(phase);
 
+    // A bundle with a CA for orchestrators is signed in another form, which the baseline's agent must accept too.
+    run(&ours.join("lucia-enrollment-worker"), &["orchestrator-ca", "--config", &story.site.file("worker.toml")])
+        .unwrap();
     for (number, client_bin) in [(2, &before), (3, &ours)] {
         let mut phase = story.phase(&ours, client_bin).await;
         if client_bin == &before {
@@ -395,6 +398,9 @@ async fn two_versions_interoperate_on_the_same_state() {
             phase.upgraded_agent_keeps_and_revokes_old_keys(&name);
         }
         phase.a_script_reaches_the_node(number, &name);
+        let bundle = |path: PathBuf| serde_json::from_slice::<Value>(&fs::read(path).unwrap()).unwrap();
+        let on_node = bundle(phase.story.jail.path("var/lib/lucia/agent/bundle.json"));
+        assert_eq!(on_node, bundle(phase.story.path("worker/bundle.json")), "phase {number}");
         assert!(phase.owner(&["nodes", "--label", "rack=b"]).contains(&name));
         for read in ["status", "agents", "updates", "onboarding", "whoami", "owners", "audit"] {
             phase.owner(&[read]);

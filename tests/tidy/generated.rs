@@ -49,6 +49,7 @@ fn calls_table() -> String {
             Caller::Anyone => "anyone",
             Caller::WindowOpen => "anyone, while the window is open",
             Caller::WithJoinToken => "any key, with a proof and a claim",
+            Caller::Registering => "anyone, if registration is enabled",
             Caller::Machine => "a discovered key, with a proof",
             Caller::Node => "a node, with a proof and its certificate",
         };

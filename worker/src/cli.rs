@@ -8,6 +8,7 @@ mod directory;
 mod fleet;
 mod join_token;
 mod node;
+mod orchestrator;
 mod owner;
 mod roster;
 mod service;
@@ -109,6 +110,8 @@ enum Command {
     Audit(audit::AuditVerb),
     #[command(flatten)]
     Directory(directory::DirectoryVerb),
+    #[command(flatten)]
+    Orchestrator(orchestrator::OrchestratorVerb),
 }
 
 /// Runs the program; the only thing `main` calls.
@@ -137,6 +140,7 @@ fn dispatch(command: Command, settings_path: &Path) -> VerbResult {
         Command::Fleet(verb) => fleet::run(verb, settings_path),
         Command::Service(verb) => service::dispatch(verb, settings_path),
         Command::Directory(verb) => directory::run(verb, settings_path),
+        Command::Orchestrator(verb) => orchestrator::run(verb, settings_path),
         Command::Node(verb) => node::run(verb, &load_and_drop_root(settings_path)?),
         Command::Owner(verb) => owner::run(verb, &load_and_drop_root(settings_path)?),
         Command::Roster(verb) => roster::run(verb, &load_and_drop_root(settings_path)?),

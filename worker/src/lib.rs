@@ -49,6 +49,7 @@ pub mod join_tokens;
 pub mod ledger;
 pub mod log_throttle;
 pub mod names;
+pub mod orchestrators;
 pub mod orders;
 pub mod owners;
 pub mod queue;

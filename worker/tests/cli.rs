@@ -230,7 +230,6 @@ fn config_option_works_before_or_after_the_verb() {
     }
 }
 
-/// Receives the next message to systemd. The kernel does not restart a read with a timeout after a signal.
 // spec: JT-14
 #[test]
 fn join_token_in_an_argument_is_not_quoted() {
@@ -239,6 +238,7 @@ fn join_token_in_an_argument_is_not_quoted() {
     assert!(!ran.exit(64).err.contains(&token[20..60]));
 }
 
+/// Receives the next message to systemd. The kernel does not restart a read with a timeout after a signal.
 fn next_message(socket: &UnixDatagram) -> String {
     let mut buffer = [0; 512];
     loop {

@@ -1,4 +1,4 @@
-//! `key seal` and `key unseal`.
+//! `key seal`, `key unseal` and `key fingerprint`.
 
 use lucia_daemon::exit::Exit;
 use lucia_daemon::process::disable_core_dumps_and_ptrace;
@@ -28,15 +28,16 @@ pub(super) enum KeyVerb {
     Seal,
     /// Store the key as a plain file again
     Unseal,
+    /// Print the key's fingerprint, or "none" after leave. On a new machine, create the key
+    Fingerprint,
 }
 
 pub(super) fn run(root: &Root, verb: KeyVerb) -> Result<(), Exit> {
     require_root("key")?;
     disable_core_dumps_and_ptrace()?;
-    if !root.state().exists() {
-        return Err(KeyError::None.into());
-    }
     let storage = match verb {
+        KeyVerb::Fingerprint => return print_fingerprint(root),
+        _ if !root.state().exists() => return Err(KeyError::None.into()),
         KeyVerb::Seal => KeyStorage::Tpm,
         KeyVerb::Unseal => KeyStorage::File,
     };
@@ -71,4 +72,25 @@ pub(super) fn run(root: &Root, verb: KeyVerb) -> Result<(), Exit> {
         );
     }
     started
+}
+
+/// A lost key is not replaced, nor a removed one while the settings still name its fleet. A sealed one stays sealed.
+fn print_fingerprint(root: &Root) -> Result<(), Exit> {
+    let existing = if root.state().exists() { key::read(&StateDir::open(root)?) } else { Err(KeyError::None) };
+    let is_new = match &existing {
+        Err(KeyError::None) => true,
+        Err(KeyError::Removed) if root.config().exists() => {
+            print("none");
+            return Ok(());
+        }
+        Err(KeyError::Removed) => true,
+        _ => false,
+    };
+    let fingerprint = if is_new {
+        key::load_or_generate(&mut lock_state(root, "key")?, KeyStorage::File)?.public().fingerprint()
+    } else {
+        existing?.public().fingerprint()
+    };
+    print(&fingerprint.to_string());
+    Ok(())
 }

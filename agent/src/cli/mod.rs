@@ -163,7 +163,7 @@ enum Verb {
         #[command(flatten)]
         tpm: key_options::TpmOption,
     },
-    /// Seal this machine's key with its TPM, or undo that
+    /// Seal this machine's key with its TPM, undo that, or print its fingerprint
     #[command(after_help = key::EXAMPLES)]
     Key {
         #[command(subcommand)]

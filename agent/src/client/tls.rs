@@ -134,7 +134,7 @@ pub async fn fetch_root(config: &Config, sha256: &Digest) -> Result<chain::Root,
             format!("{}; {}", crate::host::error_chain(&error), error.hint())
         }
         Err(error) => format!(
-            "{}. Check the URL, that lucia-controller is running, and that firewalls allow outgoing TCP to port {}",
+            "{}. Check the URL and DNS, that lucia-controller is running, and that firewalls allow outgoing TCP to port {}",
             crate::host::error_chain(&error),
             server.port
         ),

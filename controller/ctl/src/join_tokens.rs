@@ -1,5 +1,6 @@
 //! The worker's list of join tokens, which the controller only relays.
 
+use lucia_people::announcements::PlainTokenView;
 use lucia_people::calls::PeopleCall;
 use lucia_people::join_tokens::{JoinTokensView, RefusedJoin};
 use lucia_proto::base::ids::NodeId;
@@ -24,10 +25,11 @@ problems! {
     }
 }
 
-/// The tokens as the worker signed them, and their last refusals according to the controller.
+/// The tokens as the worker signed them, and their last refusals and the plain tokens according to the controller.
 pub(crate) struct JoinTokenList {
     pub(crate) tokens: Vec<ListedJoinToken>,
     pub(crate) refusals: Vec<RefusedJoin>,
+    pub(crate) plain: Vec<PlainTokenView>,
 }
 
 impl JoinTokenList {
@@ -42,7 +44,11 @@ impl JoinTokenList {
                 .map(|list: ListPayload<_>| list.entries)
                 .map_err(|error| escape(&error.to_string())),
         });
-        Ok(Self { tokens: tokens.map_err(TokenListError::Unusable)?, refusals: view.refusals.to_vec() })
+        Ok(Self {
+            tokens: tokens.map_err(TokenListError::Unusable)?,
+            refusals: view.refusals.to_vec(),
+            plain: view.plain.to_vec(),
+        })
     }
 
     /// A full list lacks the oldest tokens.

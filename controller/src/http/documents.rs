@@ -148,7 +148,7 @@ impl PageRequest {
         };
         match self.page {
             Page::Servers => render(
-                &ServersPage::new(frame("Servers"), &parts.enrollment.onboarding_view(), &parts.server_rows())
+                &ServersPage::new(frame("Servers"), &parts.onboarding_view(), &parts.server_rows())
                     .with_labels(|id| parts.labels.for_node(id)),
             ),
             // A machine may become a node, or a node be removed, while its page is open. Show what it is now.
@@ -281,10 +281,16 @@ impl PageRequest {
             }),
             Page::Window => render(&WindowPage::new(frame("Discovery window"), &parts.enrollment.onboarding_view())),
             Page::JoinTokens => {
-                let (list, refusals) = (parts.people.join_tokens(), &parts.join_tokens.view().refusals);
+                let (list, view) = (parts.people.join_tokens(), parts.join_tokens_view());
                 let tokens = list.as_ref().map(|list| sort_for_display(&list.payload().entries, parts.clock.now()));
                 let names = &parts.list_nodes().nodes.into_iter().map(|node| (node.node_id, node.hostname)).collect();
-                render(&JoinTokensPage { frame: frame("Join tokens"), tokens, refusals, names })
+                render(&JoinTokensPage {
+                    frame: frame("Join tokens"),
+                    tokens,
+                    refusals: &view.refusals,
+                    plain: &view.plain,
+                    names,
+                })
             }
             Page::SignIn => render(&SignInPage::new(frame("Sign in"), self.origin.rp_id())),
             Page::Account | Page::Passkeys => {

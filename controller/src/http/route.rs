@@ -138,7 +138,7 @@ impl Route {
             Self::Node(call) => match call.caller() {
                 Caller::WithJoinToken | Caller::Machine | Caller::Node => true,
                 Caller::WindowOpen => matches!(call, Endpoint::Discover),
-                Caller::Anyone => false,
+                Caller::Anyone | Caller::Registering => false,
             },
             Self::People(_) | Self::Page(_) => self.required_member_access().is_some(),
         }
@@ -152,7 +152,7 @@ impl Route {
             Self::Node(call) => match call.caller() {
                 Caller::Node => true,
                 Caller::Machine => matches!(call, Endpoint::Enroll),
-                Caller::Anyone | Caller::WindowOpen | Caller::WithJoinToken => false,
+                Caller::Anyone | Caller::WindowOpen | Caller::WithJoinToken | Caller::Registering => false,
             },
             Self::People(_) | Self::Page(_) => self.required_member_access().is_some() || self.is_for_connector(),
         }

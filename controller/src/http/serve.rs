@@ -151,7 +151,10 @@ impl AppState {
     /// and `Alerts::authenticate_connector`.
     fn check_before_body(&self, route: Route, headers: &http::HeaderMap, source: IpAddr) -> Result<(), Refusal> {
         if route == Route::Node(Endpoint::Discover) {
-            return self.shared.parts.enrollment.check_discovery_allowed(source);
+            return self.shared.parts.registration.check_discovery_allowed(source);
+        }
+        if matches!(route, Route::Node(Endpoint::Register | Endpoint::PollRegistration)) {
+            return self.shared.parts.registration.check_enabled();
         }
         if route == Route::Node(Endpoint::Join) {
             return self.shared.parts.join_tokens.check_any_token_exists();

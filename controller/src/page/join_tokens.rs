@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use askama::Template;
+use lucia_people::announcements::PlainTokenView;
 use lucia_people::join_tokens::RefusedJoin;
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::names::Hostname;
@@ -17,6 +18,7 @@ pub(crate) struct JoinTokensPage<'a> {
     /// `None` until the worker has published its list.
     pub(crate) tokens: Option<Vec<&'a ListedJoinToken>>,
     pub(crate) refusals: &'a [RefusedJoin],
+    pub(crate) plain: &'a [PlainTokenView],
     pub(crate) names: &'a BTreeMap<NodeId, Hostname>,
 }
 

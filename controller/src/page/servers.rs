@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use askama::Template;
 use lucia_people::agents::describe_release;
+use lucia_people::announcements::AnnouncementView;
 use lucia_people::diagnosis::NextStep;
 use lucia_people::disks::{fullest_disk_percent, percent_used};
 use lucia_people::host_api::{MachineView, NodeLine, OnboardingView, Sample};
@@ -47,6 +48,9 @@ const OPTIONAL_COLUMNS: [(&str, &str); 13] = [
 const COUNTS: [&str; 9] =
     ["attention", "offline", "stale", "frozen", "barred", "left", "updates", "security", "reboot"];
 
+/// Strangers can announce a thousand machines, which must not bury the servers.
+const ANNOUNCED_SHOWN: usize = 3;
+
 #[derive(Template)]
 #[template(path = "servers.html")]
 pub(crate) struct ServersPage<'a> {
@@ -56,6 +60,8 @@ pub(crate) struct ServersPage<'a> {
     /// What is wrong with the worker.
     worker: Option<String>,
     pending: Vec<PendingMachine<'a>>,
+    /// Those that wait for an owner, or are about to join.
+    announced: Vec<&'a AnnouncementView>,
     nodes: Vec<NodeListRow>,
 }
 
@@ -289,6 +295,7 @@ impl<'a> ServersPage<'a> {
             window: onboarding.window_expires_at.map(|until| format_time_left(now, until)),
             worker: describe_worker_problem(onboarding),
             pending: onboarding.machines.iter().map(|machine| PendingMachine::new(machine, now)).collect(),
+            announced: onboarding.announcements.iter().filter(|it| it.needs_owner() || it.hostname.is_some()).collect(),
             nodes: rows,
             frame,
         }

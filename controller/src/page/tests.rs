@@ -82,6 +82,7 @@ fn waiting_machine() -> MachineView {
 
 fn onboarding(machines: Vec<MachineView>) -> OnboardingView {
     OnboardingView {
+        announcements: Default::default(),
         server_time: time(NOW),
         window_expires_at: Some(time(NOW + 300)),
         worker: WorkerView {

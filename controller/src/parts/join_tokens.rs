@@ -219,6 +219,7 @@ impl JoinTokens {
             tokens: self.people.join_tokens().map(|list| list.signed().clone()),
             bundle: self.people.current_trust().map(|trust| trust.bundle.signed().clone()),
             refusals: refusals.into_iter().collect(),
+            plain: Default::default(),
         }
     }
 

@@ -1,5 +1,5 @@
 //! The controller's logic, in parts: `challenges`, `verifier`, `journal`, `audit`, `fleet`, `people`, `enrollment`,
-//! `long_polls`, `orders`, `jobs`, `labels`, `join_tokens`, `scripts`, `history`, `alerts`. Each owns its locks and files and calls only parts
+//! `long_polls`, `orders`, `jobs`, `labels`, `join_tokens`, `registration`, `scripts`, `history`, `alerts`. Each owns its locks and files and calls only parts
 //! before it, so a thread that holds one part's lock may only lock earlier parts.
 //!
 //! Methods that change the journal or use the enrollment queue block on the disk, so they must be called where blocking
@@ -22,6 +22,7 @@ mod open_error;
 mod orders;
 mod people;
 mod readings;
+mod registration;
 mod scripts;
 #[cfg(test)]
 pub(crate) mod tests;
@@ -72,6 +73,7 @@ pub use open_error::OpenError;
 pub use orders::Orders;
 pub use people::{Applicant, NewSession, OwnerCall, PasskeyStatus, People, SessionUser, VerifiedToken, WaitingPasskey};
 pub use readings::Readings;
+pub use registration::{PlainTokens, Registration};
 pub use scripts::SavedScripts;
 pub use verifier::{Verifier, read_root_certificate};
 
@@ -89,6 +91,7 @@ pub struct Parts {
     pub jobs: Jobs,
     pub labels: Arc<FleetLabels>,
     pub join_tokens: JoinTokens,
+    pub registration: Registration,
     pub scripts: SavedScripts,
     pub history: UsageHistory,
     pub alerts: Alerts,
@@ -118,8 +121,9 @@ impl Parts {
         let [results, labels, scripts, states, history, uploaded] =
             [layout.results, layout.labels, layout.scripts, layout.states, layout.history, layout.files]
                 .map(|dir| dir.with_write_guard(file.lease_checker()));
-        let [credentials, mutes] =
-            [layout.connector, layout.mutes].map(|dir| dir.with_write_guard(file.lease_checker()));
+        let [credentials, mutes, announcements, plain_tokens] =
+            [layout.connector, layout.mutes, layout.announcements, layout.plain_tokens]
+                .map(|dir| dir.with_write_guard(file.lease_checker()));
         let journal = Arc::new(JournalStore::new(file, journal));
         let verifier = Arc::new(Verifier::new(root)?);
         let challenges = Arc::new(Challenges::new(&challenge_key, config.source_binding, Arc::clone(&clock)));
@@ -171,6 +175,15 @@ impl Parts {
             Arc::clone(&labels),
             owner_queue,
         );
+        let plain_tokens = FileTable::open(plain_tokens).map_err(OpenError::Jobs)?;
+        let registration = Registration::new(
+            &foundation,
+            Arc::clone(&people),
+            Arc::clone(&enrollment),
+            &config.names,
+            FileTable::open(announcements).map_err(OpenError::Jobs)?,
+            PlainTokens::new(Arc::clone(&clock), Arc::clone(&audit), Arc::clone(&people), plain_tokens),
+        );
         let scripts = SavedScripts::new(
             Arc::clone(&clock),
             Arc::clone(&audit),
@@ -201,6 +214,7 @@ impl Parts {
             jobs,
             labels,
             join_tokens,
+            registration,
             scripts,
             history,
             alerts,
@@ -235,6 +249,7 @@ impl Parts {
         self.jobs.tick();
         self.labels.tick();
         self.join_tokens.tick();
+        self.registration.tick();
         self.alerts.tick();
         self.audit.tick();
         self.fleet.write_due_records();

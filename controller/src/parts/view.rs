@@ -7,7 +7,8 @@ use lucia_people::alerts::kinds::AlertKind;
 use lucia_people::connector::{FleetSnapshot, NodeSnapshot};
 use lucia_people::diagnosis::{Diagnosis, DiagnosisInput, refused_orders_by_node};
 use lucia_people::disks::ignore_keys;
-use lucia_people::host_api::{Message, NodeLine, NodeView, NodesView};
+use lucia_people::host_api::{Message, NodeLine, NodeView, NodesView, OnboardingView};
+use lucia_people::join_tokens::JoinTokensView;
 use lucia_people::thresholds::Thresholds;
 use lucia_proto::base::code::Code;
 use lucia_proto::base::ids::NodeId;
@@ -41,6 +42,19 @@ impl ServerRow {
 }
 
 impl Parts {
+    /// Returns the discovery window, and every machine that is not a node, whether discovered or announced.
+    pub fn onboarding_view(&self) -> OnboardingView {
+        OnboardingView {
+            announcements: self.registration.view().into_iter().collect(),
+            ..self.enrollment.onboarding_view()
+        }
+    }
+
+    /// Returns the tokens of both kinds.
+    pub fn join_tokens_view(&self) -> JoinTokensView {
+        JoinTokensView { plain: self.registration.plain_tokens.view().into_iter().collect(), ..self.join_tokens.view() }
+    }
+
     /// Every node.
     pub fn list_nodes(&self) -> NodesView {
         let now = self.clock.now();
@@ -154,7 +168,7 @@ impl Parts {
             names: self.people.names_sha256(),
             report,
             tests: tests.into_iter().collect(),
-            findings: site_findings(&self.enrollment.onboarding_view(), &drafts).into_iter().collect(),
+            findings: site_findings(&self.onboarding_view(), &drafts).into_iter().collect(),
             nodes: self.server_rows().into_iter().map(node).collect(),
         }
     }

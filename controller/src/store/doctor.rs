@@ -11,7 +11,9 @@ use super::history::HistoryFiles;
 use super::journal_file::{ENTRIES_MAX, JournalFileError, JournalFileNames, MARKER, read_journal};
 use super::json_file::JsonFileError;
 use super::layout::{Layout, SHARED_FILE};
-use super::table::{AddressesRow, ConnectorRow, FileTable, LabelsRow, MuteRow, ScriptRow, StatesRow};
+use super::table::{
+    AddressesRow, AnnouncementRow, ConnectorRow, FileTable, LabelsRow, MuteRow, PlainTokenRow, ScriptRow, StatesRow,
+};
 use crate::config::Config;
 use crate::refusal::error_chain;
 
@@ -166,6 +168,8 @@ fn order_store_faults(config: &Config) -> Vec<JsonFileError> {
     };
     let mut all = faults("orders", OrderFiles::find_faulty_files);
     all.extend(faults("orders/addresses", FileTable::<AddressesRow>::find_faulty_files));
+    all.extend(faults("orders/announcements", FileTable::<AnnouncementRow>::find_faulty_files));
+    all.extend(faults("orders/plain-tokens", FileTable::<PlainTokenRow>::find_faulty_files));
     all.extend(faults("orders/labels", FileTable::<LabelsRow>::find_faulty_files));
     all.extend(faults("orders/connector", FileTable::<ConnectorRow>::find_faulty_files));
     all.extend(faults("orders/mutes", FileTable::<MuteRow>::find_faulty_files));

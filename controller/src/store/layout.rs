@@ -6,6 +6,7 @@
 //!   history/                       0700
 //!   orders/                        0700
 //!     addresses/ states/           0700
+//!     announcements/ plain-tokens/ 0700
 //!     connector/ mutes/            0700
 //!     files/                       0700: what orders name, by hash
 //!     labels/ results/ scripts/    0700
@@ -55,6 +56,8 @@ pub(crate) struct Layout {
     pub(crate) history: PrivateDir,
     pub(crate) orders: PrivateDir,
     pub(crate) addresses: PrivateDir,
+    pub(crate) announcements: PrivateDir,
+    pub(crate) plain_tokens: PrivateDir,
     pub(crate) connector: PrivateDir,
     pub(crate) labels: PrivateDir,
     pub(crate) mutes: PrivateDir,
@@ -105,6 +108,8 @@ impl Layout {
             files: create_subdir(&orders, "files", DirRules::private())?,
             history: create_subdir(&state, "history", DirRules::private())?,
             addresses: create_subdir(&orders, "addresses", DirRules::private())?,
+            announcements: create_subdir(&orders, "announcements", DirRules::private())?,
+            plain_tokens: create_subdir(&orders, "plain-tokens", DirRules::private())?,
             connector: create_subdir(&orders, "connector", DirRules::private())?,
             labels: create_subdir(&orders, "labels", DirRules::private())?,
             mutes: create_subdir(&orders, "mutes", DirRules::private())?,

@@ -1,4 +1,4 @@
-//! `labels`, `scripts`, `addresses`, `states`, `mutes` and `connector` below `orders`: small tables in memory, with one file for each row.
+//! The small tables below `orders`, such as `labels` and `scripts`. They are in memory, with one file for each row.
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
@@ -6,6 +6,7 @@ use std::net::IpAddr;
 use std::str::FromStr;
 
 use lucia_durable::PrivateDir;
+use lucia_people::announcements::{ANNOUNCEMENTS_MAX, AnnouncedText, AnnouncementApproval, PLAIN_TOKENS_MAX};
 use lucia_people::labels::Labels;
 use lucia_people::scripts::{SCRIPTS_MAX, ScriptName};
 use lucia_proto::base::bounded::{Label, Version};
@@ -14,7 +15,9 @@ use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::limits::{
     HOST_BODY_MAX, MACHINES_MAX, ORDER_BODY_MAX, OWNERS_MAX, REPORT_MAX, STACKS_PER_NODE_MAX, STATUS_ENTRIES_MAX,
 };
+use lucia_proto::base::names::JoinTokenName;
 use lucia_proto::base::time::UnixTime;
+use lucia_proto::node::registration::MachineCa;
 use lucia_proto::orders::status::StatusReport;
 use lucia_proto::orders::{Interpreter, Script};
 use lucia_proto::owners::owner::OwnerId;
@@ -125,6 +128,50 @@ impl TableRow for ConnectorRow {
     const FILE: JsonFile =
         JsonFile { what: "the connector's credential", without: "run lucia-connector setup again", max: 1024 };
     const ENTRIES_MAX: usize = 16;
+}
+
+/// A machine that announced itself, by the id of its CA.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, rename_all = "camelCase")]
+pub(crate) struct AnnouncementRow {
+    pub(crate) schema_version: Version<1>,
+    pub(crate) ca: MachineCa,
+    pub(crate) name: AnnouncedText,
+    pub(crate) api_address: AnnouncedText,
+    pub(crate) source: IpAddr,
+    /// By their SHA-256.
+    pub(crate) poll_secrets: Vec<Digest>,
+    pub(crate) announced_at: UnixTime,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) expires_at: Option<UnixTime>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) trusted_by: Option<Label>,
+    pub(crate) approval: AnnouncementApproval,
+}
+
+impl TableRow for AnnouncementRow {
+    type Key = NodeId;
+    const FILE: JsonFile = JsonFile { what: "an announcement", without: "the machine is not listed", max: 8192 };
+    const ENTRIES_MAX: usize = 2 * ANNOUNCEMENTS_MAX;
+}
+
+/// A plain token, by its SHA-256.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, rename_all = "camelCase")]
+pub(crate) struct PlainTokenRow {
+    pub(crate) schema_version: Version<1>,
+    pub(crate) name: JoinTokenName,
+    pub(crate) owner: OwnerId,
+    pub(crate) uses: u32,
+    pub(crate) expires_at: UnixTime,
+    /// The ids of the announcements.
+    pub(crate) used_by: Vec<NodeId>,
+}
+
+impl TableRow for PlainTokenRow {
+    type Key = Digest;
+    const FILE: JsonFile = JsonFile { what: "a plain token", without: "create the token again", max: 64 * 1024 };
+    const ENTRIES_MAX: usize = 2 * PLAIN_TOKENS_MAX;
 }
 
 /// The rows of one directory. Each change goes to the disk first.

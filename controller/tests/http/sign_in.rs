@@ -119,6 +119,9 @@ fn session_has_owner_rights_except_key_only_calls() {
         assert_eq!(call_in_session(&site, &victors, row.method(), &path, &body).code(), "role_required", "{row:?}");
         assert_eq!(call(&site, &world.alice, row.method(), &path, &body).code(), "unknown_node", "{row:?}");
     }
+    // An announcement's approval can replace a node too.
+    let announced = PeopleCall::ApproveAnnouncement.path_for(&"01".repeat(16));
+    assert_eq!(call_in_session(&site, &alices, "POST", &announced, "{}").code(), "owners_sign");
     // Nor can it replace a node with a machine, which would remove that node.
     let approve = PeopleCall::Approve.path_for(&"01".repeat(16));
     let form = format!(r#"{{"hostname":"n1","diskId":"d1","confirmation":"ERASE","replaces":"{}"}}"#, "02".repeat(16));

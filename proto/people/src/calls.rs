@@ -22,8 +22,8 @@ use serde::{Deserialize, Serialize};
 use crate::read_only::{ReadOnlyForm, ReadOnlyView, ReadScope};
 use crate::token::TokenScope;
 use crate::{
-    agents, alerts, audit, connector, history, host_api, jobs, join_tokens, labels, owner_api, scripts, sign_in,
-    stacks, states, token, updates, uploads, waves,
+    agents, alerts, announcements, audit, connector, history, host_api, jobs, join_tokens, labels, owner_api, scripts,
+    sign_in, stacks, states, token, updates, uploads, waves,
 };
 
 /// Who may make a call.
@@ -190,6 +190,10 @@ calls! {
     Dismiss: "POST" "/api/host/devices/{id}/dismiss", Access::change_fleet(AuditAction::Dismissed, Session), 0, () => host_api::OnboardingView, [Code::MachineNotFound, Code::NotPending, Code::NotRejected, Code::PersistenceFailed];
     /// Puts a rejected machine back on the list.
     Restore: "POST" "/api/host/devices/{id}/restore", Access::change_fleet(AuditAction::Restored, Session), 0, () => host_api::OnboardingView, [Code::MachineNotFound, Code::NotPending, Code::NotRejected, Code::PersistenceFailed];
+    /// Gives an announced machine the fleet's root and bundle. One with a node key then joins, and still needs a signed admission. Requires an owner key.
+    ApproveAnnouncement: "POST" "/api/host/announcements/{id}/approve", Access::change_fleet(AuditAction::Approved, Key("luciactl machines approve")), HOST_BODY_MAX, announcements::AnnouncementApproval => host_api::OnboardingView, [Code::InvalidOnboardingRequest, Code::MachineNotFound, Code::KeyBarred, Code::HostnameInUse, Code::RegistryFull, Code::PersistenceFailed];
+    /// Removes an announced machine from the list.
+    DismissAnnouncement: "DELETE" "/api/host/announcements/{id}", Access::change_fleet(AuditAction::Dismissed, Session), 0, () => host_api::OnboardingView, [Code::MachineNotFound, Code::PersistenceFailed];
     /// Shows the controller's version, start time, certificate and counters.
     Status: "GET" "/api/host/status", Access::viewer_read(Some(Scope::Status)), 0, () => host_api::StatusView;
     /// Lists nodes by name, at most 1000 per response. Continue with `?after=HOSTNAME`.
@@ -222,6 +226,10 @@ calls! {
     Names: "GET" "/api/host/names", Access::viewer_read(Some(Scope::Nodes)), 0, () => owner_api::NamesView;
     /// Returns the list of join tokens, as signed by the worker, and each token's latest refusal.
     JoinTokens: "GET" "/api/host/join-tokens", Access::viewer_read(Some(Scope::Onboarding)), 0, () => join_tokens::JoinTokensView;
+    /// Adds a plain token, by its hash. Requires an owner key.
+    AddPlainToken: "POST" "/api/host/plain-tokens", Access::change_fleet(AuditAction::PlainTokenAdded, Key("luciactl join-token create NAME --plain")), HOST_BODY_MAX, announcements::PlainTokenForm => join_tokens::JoinTokensView, [Code::InvalidOnboardingRequest, Code::PersistenceFailed];
+    /// Revokes a plain token.
+    RevokePlainToken: "DELETE" "/api/host/plain-tokens/{code}", Access::change_fleet(AuditAction::PlainTokenRevoked, Session), 0, () => join_tokens::JoinTokensView, [Code::TokenNotFound, Code::PersistenceFailed];
     /// Lists drafts, orders in progress, and the outcomes of recent orders.
     Drafts: "GET" "/api/host/orders" ? [QueryParam::AfterCode], Access::viewer_read(Some(Scope::Orders)), 0, () => owner_api::DraftsView, [Code::InvalidOnboardingRequest, Code::DraftNotFound];
     /// Lists the signed state orders, with their bodies and signatures.

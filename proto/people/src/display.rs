@@ -11,6 +11,8 @@ use lucia_proto::pki::key::VerificationCode;
 /// Returns the hex digits at the end of a pasted line, without any label, frame or log prefix copied with them.
 #[must_use]
 pub fn trailing_hex_digits(line: &str) -> String {
+    // The label of a CA's line ends in digits.
+    let line = line.rsplit("SHA-256").next().unwrap_or(line);
     let is_hex = |word: &&str| word.chars().all(|c| c.is_ascii_hexdigit() || matches!(c, ':' | '-' | '|'));
     let words: Vec<_> = line.split_whitespace().rev().take_while(is_hex).collect();
     words.iter().rev().flat_map(|word| word.chars()).filter(char::is_ascii_hexdigit).collect()

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Deserializer, Serialize, de};
 
-use lucia_proto::base::bounded::Text;
+use lucia_proto::base::bounded::{List, Text};
 use lucia_proto::base::code::Code;
 use lucia_proto::base::ids::{NodeId, StartId, TaskId};
 use lucia_proto::base::limits::{MESSAGE_MAX, WINDOW_MAX};
@@ -28,6 +28,7 @@ pub use rename::{Rename, RenameForm, RenameStep};
 
 use lucia_proto::base::bounded::Label;
 
+use crate::announcements::{ANNOUNCEMENTS_MAX, AnnouncementView};
 use crate::labels::LabelKey;
 use crate::records::NodeRecord;
 use crate::runtime::RuntimeView;
@@ -136,6 +137,9 @@ pub struct OnboardingView {
     /// Every machine that is not a node yet, oldest first.
     #[serde(rename = "devices")]
     pub machines: Vec<MachineView>,
+    /// The machines that announced themselves at `POST /register` and have not joined, oldest first.
+    #[serde(default, skip_serializing_if = "<[_]>::is_empty")]
+    pub announcements: List<AnnouncementView, ANNOUNCEMENTS_MAX>,
 }
 
 /// The enrollment worker's status, as the controller sees it.

@@ -10,6 +10,8 @@ use lucia_proto::orders::join_tokens::{ClaimRefusal, ListedJoinToken, SignedJoin
 use lucia_proto::pki::bundle::SignedBundle;
 use serde::{Deserialize, Serialize};
 
+use crate::announcements::{PLAIN_TOKENS_MAX, PlainTokenView};
+
 /// One for each listed token, and one for all unknown ones.
 const REFUSALS_MAX: usize = LISTED_JOIN_TOKENS_MAX + 1;
 
@@ -25,6 +27,9 @@ pub struct JoinTokensView {
     pub bundle: Option<SignedBundle>,
     /// Each token's last refusal since the controller started, newest first.
     pub refusals: List<RefusedJoin, REFUSALS_MAX>,
+    /// The plain tokens, which only the controller knows.
+    #[serde(default, skip_serializing_if = "<[_]>::is_empty")]
+    pub plain: List<PlainTokenView, PLAIN_TOKENS_MAX>,
 }
 
 /// A machine that a token did not admit.

@@ -8,6 +8,7 @@
 
 pub mod agents;
 pub mod alerts;
+pub mod announcements;
 pub mod audit;
 pub mod calls;
 pub mod connector;

@@ -141,6 +141,10 @@ acts! {
     TokenMade = "token-made", "Created an API token";
     /// An API token was removed.
     TokenRemoved = "token-removed", "Removed an API token";
+    /// An owner created a plain token.
+    PlainTokenAdded = "plain-token-added", "Created a plain token";
+    /// A plain token was revoked.
+    PlainTokenRevoked = "plain-token-revoked", "Revoked a plain token";
     /// This caller had more refused calls than are logged individually; `more` has the count.
     RefusalsCounted = "refusals-counted", "Further refusals";
 }

@@ -6,6 +6,7 @@ use std::fmt;
 use std::str::FromStr;
 use std::time::Duration;
 
+use serde::{Deserialize as _, Deserializer, de};
 use serde_with::{DeserializeFromStr, SerializeDisplay};
 use thiserror::Error;
 use time::OffsetDateTime;
@@ -82,6 +83,13 @@ impl FromStr for UnixTime {
         // Reject a leap second, which would parse as its neighbor: each instant has one text.
         if parsed.to_string() == text { Ok(parsed) } else { Err(BadTime) }
     }
+}
+
+/// Deserializes a time that another implementation wrote, which may have an offset and a fraction of a second.
+pub(crate) fn from_any_rfc3339<'de, D: Deserializer<'de>>(deserializer: D) -> Result<UnixTime, D::Error> {
+    let at = OffsetDateTime::parse(&String::deserialize(deserializer)?, &Rfc3339).ok();
+    let secs = at.and_then(|at| u64::try_from(at.unix_timestamp()).ok());
+    secs.map(UnixTime::from_secs).ok_or_else(|| de::Error::custom(BadTime))
 }
 
 /// The time source for a loop. One of the few traits with two implementations.

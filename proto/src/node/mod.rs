@@ -16,6 +16,7 @@ pub mod logs;
 pub mod output;
 pub mod phase;
 pub mod queries;
+pub mod registration;
 pub mod report;
 pub mod requests;
 pub mod results;

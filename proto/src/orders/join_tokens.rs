@@ -22,18 +22,21 @@ use crate::pki::key::{Fingerprint, PrivateKey, Signature};
 
 /// How a token's text starts, so that people and secret scanners can recognize it.
 pub const JOIN_TOKEN_PREFIX: &str = "lucia_join_";
+/// How a plain token starts, which gives a machine only the fleet's root and bundle. 64 hex digits follow.
+pub const PLAIN_TOKEN_PREFIX: &str = "lucia_plain_";
 /// First line of the text that a token's key signs.
 const CLAIM_TAG: &str = "lucia-join-v1\n";
 /// Bytes of SHA-256 that reveal a token that was cut off or mistyped.
 const CHECKSUM_LEN: usize = 4;
 
-/// Returns whether `text` has a token in it, even one that was cut off. A file name such as `lucia_join_token` is not one.
+/// Returns whether `text` has a token of either kind in it, even one that was cut off. A file name such as `lucia_join_token` is not one.
 #[must_use]
 pub fn contains_join_token(text: &str) -> bool {
     const SHORTEST: usize = 40;
     let length =
         |rest: &str| rest.bytes().take_while(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(byte)).count();
-    text.match_indices(JOIN_TOKEN_PREFIX).any(|(at, _)| text.get(at..).is_some_and(|rest| length(rest) >= SHORTEST))
+    let mut starts = text.match_indices(JOIN_TOKEN_PREFIX).chain(text.match_indices(PLAIN_TOKEN_PREFIX));
+    starts.any(|(at, _)| text.get(at..).is_some_and(|rest| length(rest) >= SHORTEST))
 }
 
 /// The secret. As text: [`JOIN_TOKEN_PREFIX`], then unpadded base64url of a checksum, the root's SHA-256, the private scalar
@@ -295,6 +298,7 @@ mod tests {
     fn token_is_recognized_inside_any_argument() {
         let text = token(1).reveal();
         assert!([&*text, &text[..60], &format!("--names={}", *text)].into_iter().all(contains_join_token));
+        assert!(contains_join_token(&format!("{PLAIN_TOKEN_PREFIX}{}", Digest::ZERO)));
         assert!(!["/root/lucia_join_token", "lucia_join_", ""].into_iter().any(contains_join_token));
     }
 

@@ -4,8 +4,8 @@
 //! The root signs `lucia-bundle-v1\n` and its exact bytes, and its version only increases. One invalid CA or key
 //! invalidates the bundle.
 //!
-//! Older bundles, signed without that first line, are still accepted. They start with `{`, which no text with a first
-//! line does, so the two forms cannot be confused.
+//! A bundle that grants roles to orchestrators is signed without that first line, as other implementations expect and as our
+//! oldest bundles were. It starts with `{`, which no text with a first line does, so the two forms cannot be confused.
 
 use std::collections::BTreeMap;
 
@@ -15,7 +15,7 @@ use crate::base::digest::Digest;
 use crate::base::extensions::Extensions;
 use crate::base::json::{self, JsonError};
 use crate::base::limits::{BUNDLE_ENTRIES_MAX, BUNDLE_PAYLOAD_MAX, JSON_DEPTH_MAX};
-use crate::base::time::UnixTime;
+use crate::base::time::{UnixTime, from_any_rfc3339};
 use crate::pki::certificate::CertificateError;
 use crate::pki::chain::Root;
 use crate::pki::key::{KeyError, NodePublicKey, PrivateKey};
@@ -24,8 +24,8 @@ use crate::pki::x509::ParsedCertificate;
 
 /// The first line of what the root signs.
 const TAG: &[u8] = b"lucia-bundle-v1\n";
-/// The empty tag of bundles signed before there was a first line.
-const LEGACY_TAG: &[u8] = b"";
+/// The form of Janus.
+const NO_TAG: &[u8] = b"";
 
 /// What the root signs, as JSON. Member names follow the reference; `workers` and `release_keys` are our additions.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -34,6 +34,7 @@ pub struct Bundle {
     /// Greater than 0, and only increases.
     pub version: u64,
     /// When it was created; displayed but not checked.
+    #[serde(deserialize_with = "from_any_rfc3339")]
     pub issued: UnixTime,
     /// CAs signed directly by the root, PEM, at most 8.
     pub issuing_cas: Vec<String>,
@@ -50,6 +51,14 @@ pub struct Bundle {
     /// Members unknown to this version, so that later versions can add some without breaking older readers.
     #[serde(default, skip_serializing_if = "Extensions::is_empty")]
     pub extensions: Extensions,
+}
+
+impl Bundle {
+    /// Returns whether it names roles for a CA, which orchestrators then use.
+    #[must_use]
+    pub fn grants_roles(&self) -> bool {
+        self.limits.values().any(|roles| !roles.is_empty())
+    }
 }
 
 /// Why a bundle was refused.
@@ -120,7 +129,7 @@ impl SignedBundle {
     /// The bundle cannot be written as JSON.
     pub fn sign(bundle: &Bundle, root_key: &PrivateKey) -> Result<Self, BundleError> {
         let payload = json::to_string(bundle).map_err(BundleError::Json)?.into_bytes();
-        Ok(Self(SignedPayload::sign(TAG, payload, root_key)))
+        Ok(Self(SignedPayload::sign(if bundle.grants_roles() { NO_TAG } else { TAG }, payload, root_key)))
     }
 
     /// Checks the signature, the version, and every CA and key. CA lifetimes are checked when a chain is built.
@@ -130,7 +139,7 @@ impl SignedBundle {
     pub fn verify(&self, root: &Root) -> Result<VerifiedBundle, BundleError> {
         let payload = self.0.payload();
         let root_key = [root.public_key().clone()];
-        if ![TAG, LEGACY_TAG].iter().any(|tag| self.0.is_signed_by(tag, &root_key)) {
+        if ![TAG, NO_TAG].iter().any(|tag| self.0.is_signed_by(tag, &root_key)) {
             return Err(BundleError::Signature);
         }
         let bundle: Bundle =

@@ -60,6 +60,11 @@ pub enum KeyError {
 pub struct Fingerprint(Digest);
 
 impl Fingerprint {
+    /// Lets a certificate's SHA-256 be shown and compared like that of a key.
+    pub(crate) const fn of_certificate(sha256: Digest) -> Self {
+        Self(sha256)
+    }
+
     /// Returns the node id: the first 32 hex digits.
     #[must_use]
     pub fn node_id(&self) -> NodeId {

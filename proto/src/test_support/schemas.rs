@@ -19,6 +19,7 @@ use crate::node::feature::FeatureName;
 use crate::node::heartbeat::{CudaVersion, GpuUuid};
 use crate::node::inventory::{DevicePath, HardwareInventory, InterfaceName, InventoryFields, MacAddress};
 use crate::node::logs::LogPosition;
+use crate::node::registration::{MACHINE_CA_PEM_MAX, MachineCa};
 use crate::orders::join_tokens::SignedJoinTokens;
 use crate::orders::lists::SignedNames;
 use crate::orders::{Assertion, OrderId, OrderSignature, Script, Subject};
@@ -73,6 +74,7 @@ schemas! {
         "propertyNames": generator.subschema_for::<LabelKey>(),
         "additionalProperties": generator.subschema_for::<LabelValue>(),
     }),
+    MachineCa => json!({"type": "string", "description": "A CA certificate in PEM.", "pattern": "-----BEGIN CERTIFICATE-----", "maxLength": MACHINE_CA_PEM_MAX}),
     JoinTokenName => text("The name of a join token.", "^[a-z][a-z0-9_.-]*$", 32),
     SignedJoinTokens => signed_payload_schema("The list of join tokens, signed by a worker listed in the bundle.", LIST_PAYLOAD_MAX),
     SealedSecret => json!({

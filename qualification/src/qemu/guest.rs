@@ -267,6 +267,12 @@ impl<'a> Guest<'a> {
         digits.parse().map_err(io::Error::other)
     }
 
+    /// Reads the 64 hex digits that next follow `label` on the console.
+    pub(super) fn read_digest_after(&mut self, label: &str) -> io::Result<Fingerprint> {
+        self.read_console_until(label)?;
+        self.console.read_until("\n")?.trim().parse().map_err(io::Error::other)
+    }
+
     /// Returns how many bytes have been written to a disk since the power came on.
     pub(super) fn bytes_written(&mut self, disk: &str) -> io::Result<u64> {
         let all = self.qmp("query-blockstats", &json!({}))?;

@@ -176,23 +176,23 @@ impl<'a> Rig<'a> {
         Guest::boot(self.host(), hardware)
     }
 
-    /// Installs the agent's package without apt, which takes long to read its lists under emulation.
-    pub(super) fn install_agent(&self, guest: &mut Guest<'_>) -> io::Result<()> {
+    /// Installs one of our packages without apt, which takes long to read its lists under emulation.
+    pub(super) fn install_package(&self, guest: &mut Guest<'_>, name: &str) -> io::Result<()> {
         let index = fs::read_to_string(self.context.repository.join("Packages"))?;
         let file = index
             .lines()
             .filter_map(|line| line.strip_prefix("Filename: "))
-            .find(|file| file.contains("lucia-node-agent_"));
+            .find(|file| file.contains(&format!("{name}_")));
         let url = format!("{REPOSITORY_URL}/{}", file.unwrap_or_default());
         guest
-            .run(&format!("/usr/lib/apt/apt-helper download-file {url} /tmp/agent.deb; dpkg -i /tmp/agent.deb; sync"))
+            .run(&format!("/usr/lib/apt/apt-helper download-file {url} /tmp/{name}.deb; dpkg -i /tmp/{name}.deb; sync"))
             .map(drop)
     }
 
     /// Returns [`NODE`], new and online.
     pub(super) fn new_node(&self, suite: Suite) -> io::Result<Guest<'_>> {
         let mut guest = self.boot_installed(suite, &Hardware::new("node", 1))?;
-        self.install_agent(&mut guest)?;
+        self.install_package(&mut guest, "lucia-node-agent")?;
         self.join(&mut guest, NODE, "")?;
         guest.run("sync").map(|_| guest)
     }

@@ -1,6 +1,7 @@
 //! The steps. They cover only what container nodes cannot: firmware, a boot loader, a kernel, disks and a TPM.
 
 mod copies;
+mod first_contact;
 mod install;
 mod machine_faults;
 mod power;
@@ -25,7 +26,7 @@ pub(super) struct Step {
 }
 
 /// The longest come first, so that parallel steps end together.
-pub(super) const STEPS: [Step; 12] = [
+pub(super) const STEPS: [Step; 13] = [
     installing("live", Trixie, install::live_system_installs_only_the_approved_disk),
     installing("live-12", Bookworm, install::live_system_installs_debian_12_for_bios),
     Step { name: "installer", installs: None, starts_from: None, run: install::debian_installer_gives_an_online_node },
@@ -34,6 +35,7 @@ pub(super) const STEPS: [Step; 12] = [
     starting_from("tpm-12", Bookworm, |rig| tpm::sealed_key_stays_with_its_machine(rig, Bookworm)),
     starting_from("snapshot", Bookworm, copies::restored_disk_freezes_and_a_pause_does_not),
     starting_from("shares", Trixie, shares::services_wait_for_their_shares),
+    starting_from("first-contact", Bookworm, first_contact::machine_is_pinned_and_approved_from_its_console),
     starting_from("reboot", Bookworm, machine_faults::restart_boots_the_new_kernel),
     starting_from("disk", Bookworm, machine_faults::node_recovers_from_disk_faults),
     starting_from("clock", Bookworm, machine_faults::node_recovers_from_a_wrong_clock),

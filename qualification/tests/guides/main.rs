@@ -15,6 +15,7 @@ mod container;
 mod daily_use;
 #[path = "../common/docker.rs"]
 mod docker;
+mod first_contact;
 #[path = "../common/fleet.rs"]
 mod fleet;
 mod join_tokens;

@@ -19,6 +19,7 @@ const SHELL_STATE: [&str; 3] = ["for ", "export ", "umask "];
 const USUAL_ANSWERS: [(&str, &str); 4] =
     [("Type yes to ", "yes"), ("[Y/n] ", "y"), ("Repeat it: ", PASSPHRASE), ("Type leave to continue: ", "leave")];
 const NUMBER_PROMPT: &str = "to accept it: ";
+const PROMPTS_MAX: usize = 50;
 
 /// A machine, and the user who types there.
 #[derive(Clone, Copy)]
@@ -53,11 +54,12 @@ impl Shell<'_> {
 pub(crate) fn finish(mut terminal: Terminal, answers: &[(&str, &str)]) -> String {
     let answers = [answers, &USUAL_ANSWERS].concat();
     let prompts: Vec<_> = answers.iter().map(|(prompt, _)| *prompt).chain([NUMBER_PROMPT]).collect();
-    while let Some(shown) = ok(terminal.read_until_any(&prompts)) {
+    for _ in 0..PROMPTS_MAX {
+        let Some(shown) = ok(terminal.read_until_any(&prompts)) else { return ok(terminal.finish()) };
         let known = answers.iter().find(|(prompt, _)| shown.ends_with(prompt));
         ok(terminal.answer(known.map_or_else(|| number_to_accept(&shown), |(_, answer)| answer)));
     }
-    ok(terminal.finish())
+    panic!("the command keeps asking, and these answers do not end it: {answers:?}");
 }
 
 /// The number that `accept-journal` or `audit accept` has shown.

@@ -95,13 +95,15 @@ pub(crate) fn check_no_trace(versions: &Versions, suite: Suite) {
     let node = Node::boot(versions.bare_spec(scratch.spec("bare"), suite)).unwrap();
     sh(&node, "rm -r /etc/ssh /etc/sssd");
     let before = list_files(&node);
-    for (package, user) in PACKAGES.into_iter().zip(["", "lucia-controller", "lucia-worker", "", "lucia-connector"]) {
-        sh(
-            &node,
-            &format!("dpkg -i /srv/lucia/{package}_*_amd64.deb; {package} --version; systemctl is-system-running"),
-        );
+    for (package, user) in
+        PACKAGES.into_iter().zip(["", "lucia-controller", "lucia-worker", "", "lucia-connector", "lucia-contact"])
+    {
+        let needs = if package == "lucia-node-contact" { "lucia-node-agent" } else { "" };
+        sh(&node, &format!("for name in {needs} {package}; do dpkg -i /srv/lucia/${{name}}_*_amd64.deb; done"));
+        sh(&node, &format!("{package} --version; systemctl is-system-running"));
         assert_eq!(sh(&node, "pgrep -l lucia || ls -d /etc/ssh /etc/sssd /etc/lucia 2>/dev/null || true"), "");
         if package != "luciactl" {
+            sh(&node, &format!("for name in {needs}; do dpkg -i /srv/newer/${{name}}_*.deb; done"));
             assert_eq!(sh(&node, &format!("systemctl is-enabled {package}")), "enabled");
             for (act, state) in [("disable", "disabled"), ("mask", "masked")] {
                 sh(&node, &format!("systemctl {act} {package}; dpkg -i /srv/newer/{package}_*.deb"));
@@ -109,7 +111,7 @@ pub(crate) fn check_no_trace(versions: &Versions, suite: Suite) {
             }
             sh(&node, &format!("systemctl unmask {package}; systemctl enable {package}"));
         }
-        let printed = sh(&node, &format!("dpkg --purge {package}"));
+        let printed = sh(&node, &format!("dpkg --purge {package} {needs}"));
         assert!(!printed.contains("warning"), "{printed}");
         let after = list_files(&node);
         assert_eq!(before.symmetric_difference(&after).collect::<Vec<_>>(), [""; 0], "{package}");

@@ -2,6 +2,7 @@
 
 mod agent;
 mod connector;
+mod contact;
 mod controller;
 mod ctl;
 mod downloads;
@@ -30,7 +31,7 @@ pub(crate) struct Group {
     measure: fn(bin: &Path, Size, &mut Figures) -> Result<(), Failure>,
 }
 
-pub(crate) const GROUPS: [Group; 16] = [
+pub(crate) const GROUPS: [Group; 17] = [
     Group { name: "worker", measure: worker::measure },
     Group { name: "controller", measure: controller::measure },
     Group { name: "ctl", measure: ctl::measure },
@@ -47,6 +48,7 @@ pub(crate) const GROUPS: [Group; 16] = [
     Group { name: "rollback", measure: rollback::measure },
     Group { name: "stacks", measure: stacks::measure },
     Group { name: "tokens", measure: tokens::measure },
+    Group { name: "contact", measure: contact::measure },
 ];
 
 impl Group {

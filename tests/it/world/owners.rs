@@ -56,7 +56,7 @@ impl World {
         self.controller().tick();
     }
 
-    pub(super) fn worker_home(&self) -> (StateDir, lucia_worker::state_dir::Identity) {
+    pub(crate) fn worker_home(&self) -> (StateDir, lucia_worker::state_dir::Identity) {
         let text = std::fs::read_to_string(self.path("worker.toml")).unwrap();
         let config = Settings::parse(&text).unwrap().validate_and_resolve().unwrap();
         let home = StateDir::open(&config).unwrap();

@@ -25,6 +25,7 @@ use super::server::ServerCsr;
 const ROOT_LIFETIME: Duration = Duration::from_secs(7305 * 24 * 3600);
 /// Two years.
 const ISSUING_LIFETIME: Duration = Duration::from_secs(731 * 24 * 3600);
+const CLIENT_LIFETIME: Duration = Duration::from_secs(12 * 3600);
 /// Offset of the point in the DER of a P-256 public key.
 const POINT_AT: usize = 26;
 
@@ -73,11 +74,29 @@ pub fn generate_root_ca(now: UnixTime) -> Result<CaKeyPair, CaError> {
 /// # Errors
 /// As [`generate_root_ca`].
 pub fn generate_issuing_ca(root: &CaKeyPair, now: UnixTime) -> Result<CaKeyPair, CaError> {
+    generate_intermediate_ca("issuing", Vec::new(), root, now)
+}
+
+/// Like [`generate_issuing_ca`], for a CA whose certificates are valid only for clients.
+///
+/// # Errors
+/// As [`generate_root_ca`].
+pub fn generate_orchestrator_ca(root: &CaKeyPair, now: UnixTime) -> Result<CaKeyPair, CaError> {
+    generate_intermediate_ca("orchestrator", vec![ExtendedKeyUsagePurpose::ClientAuth], root, now)
+}
+
+fn generate_intermediate_ca(
+    kind: &str,
+    usages: Vec<ExtendedKeyUsagePurpose>,
+    root: &CaKeyPair,
+    now: UnixTime,
+) -> Result<CaKeyPair, CaError> {
     let key = generate_key()?;
     let issuer = Issuer::from_ca_cert_pem(&root.pem, to_rcgen_key_pair(&root.key)?).map_err(CaError::Sign)?;
     // The year distinguishes issuing CAs under the same root.
     let year = now.to_string().chars().take(4).collect::<String>();
-    let mut params = ca_params(&format!("Lucia Nodes issuing CA {year}"), now, ISSUING_LIFETIME)?;
+    let mut params = ca_params(&format!("Lucia Nodes {kind} CA {year}"), now, ISSUING_LIFETIME)?;
+    params.extended_key_usages = usages;
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     let pem = params.signed_by(&SubjectKey(key.public()), &issuer).map_err(CaError::Sign)?.pem();
     Ok(CaKeyPair { key, pem })
@@ -142,6 +161,19 @@ impl EmbeddedCa {
         }
         let issuer = Issuer::from_ca_cert_pem(pem, key).map_err(CaError::Sign)?;
         Ok(Self { issuer, issuing })
+    }
+
+    /// Signs an orchestrator's certificate, with its role as the organization, and returns it with this CA in PEM.
+    ///
+    /// # Errors
+    /// Random bytes are unavailable, or the certificate cannot be signed.
+    pub fn sign_client(&self, key: &NodePublicKey, name: &str, role: &str, now: UnixTime) -> Result<String, CaError> {
+        let mut params =
+            base_params(name, now.minus(LEAF_BACKDATE), now.plus(CLIENT_LIFETIME).min(self.issuing.not_after))?;
+        params.distinguished_name.push(DnType::OrganizationName, role);
+        params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
+        params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
+        Ok(params.signed_by(&SubjectKey(key), &self.issuer).map_err(CaError::Sign)?.pem() + &self.issuing.pem)
     }
 
     fn sign_leaf(

@@ -21,7 +21,7 @@ pub use backoff::CaBackoff;
 use contract::certificate_ders;
 pub use contract::{Ca, CaError, IssuedCertificate, IssuingCert, PemChain, Trust};
 pub(crate) use embedded::generate_key;
-pub use embedded::{CaKeyPair, EmbeddedCa, generate_issuing_ca, generate_root_ca};
+pub use embedded::{CaKeyPair, EmbeddedCa, generate_issuing_ca, generate_orchestrator_ca, generate_root_ca};
 pub use server::{ServerCsr, ServerCsrError};
 pub use step::{KEY_FILE, StepCa, StepError};
 

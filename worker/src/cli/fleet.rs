@@ -96,6 +96,11 @@ fn run_worker_key_rotation(settings_path: &Path, root_key: &Path) -> VerbResult 
     let _lease = lock_ledger(&home)?;
     let identity = home.load_identity(&config)?;
     let version = rotate_worker_key(&home, &identity, &root_key, now())?;
+    if identity.bundle.bundle().grants_roles() {
+        print(
+            "The CA for orchestrators has its key on this host too. Replace it: lucia-enrollment-worker orchestrator-ca\n",
+        );
+    }
     Ok(format!(
         "bundle {version} lists only the new key. Take the root key offline again, then run:\n  systemctl start \
          lucia-enrollment-worker\nNodes fetch the bundle and roster with their next heartbeat. Until then they trust \
@@ -113,7 +118,7 @@ fn read_external_ca(files: &ExternalCaFiles) -> Result<Option<ExternalCa>, Exit>
     Ok(Some(ExternalCa { root: text(root)?, root_key: read_pem(root_key)?, issuing: text(issuing)? }))
 }
 
-fn read_pem(path: &Path) -> Result<Zeroizing<String>, Exit> {
+pub(super) fn read_pem(path: &Path) -> Result<Zeroizing<String>, Exit> {
     let max = u64::try_from(CHAIN_PEM_MAX).unwrap_or(u64::MAX);
     let mut text = Zeroizing::new(String::new());
     std::fs::File::open(path)

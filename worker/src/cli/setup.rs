@@ -97,6 +97,7 @@ fn notes_on_the_name(host: &SiteHost) -> Result<String, Exit> {
     let (name, mut notes) = (host.name.to_string(), String::new());
     if let Some(change) = host.name_change.as_ref().filter(|change| change.new.len() > change.old.len())
         && !change.old.is_empty()
+        && !change.old.contains(&name)
     {
         let _ = writeln!(
             notes,

@@ -8,17 +8,20 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use clap::Args;
+use lucia_people::announcements::AnnouncementView;
 use lucia_people::calls::PeopleCall;
 use lucia_people::diagnosis::NextStep;
 use lucia_people::host_api::{ApproveForm, MachineView, Minutes, OnboardingView, OpenWindow};
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::limits::DISCOVERED_PER_SOURCE_MAX;
 use lucia_proto::base::names::Hostname;
+use lucia_proto::base::text::escape;
 use lucia_proto::orders::{Draft, OrderKind};
 use lucia_proto::owners::policy::Rule;
 use lucia_proto::pki::key::Fingerprint;
 use tokio::time::{Instant, sleep};
 
+use super::announcements;
 use super::approve::{draft_admission, find_replaced_node, submit_admission};
 use super::onboarding::push_inventory;
 use crate::client::{Client, OwnerIdentity};
@@ -79,6 +82,8 @@ pub(crate) struct ApproveArgs {
 struct ComparedMachine {
     fingerprint: Fingerprint,
     form: ApproveForm,
+    /// Present if it has only announced itself so far.
+    announcement: Option<AnnouncementView>,
 }
 
 pub(super) async fn approve_machines(session: &Session, args: ApproveArgs) -> Result<(), Failure> {
@@ -118,7 +123,7 @@ pub(super) async fn approve_machines(session: &Session, args: ApproveArgs) -> Re
 async fn admit_waiting_machines(session: &Session, me: &OwnerIdentity) -> Result<OnboardingView, Failure> {
     let client = &session.client;
     let (mut seen, mut batch) = (BTreeSet::new(), Vec::new());
-    let (mut failed, mut crowded, mut last_act) = (0, false, None);
+    let (mut failed, mut crowded, mut skips_announced, mut last_act) = (0, false, false, None);
     loop {
         let view: OnboardingView = client.call(PeopleCall::Onboarding, &"").await?;
         let waits = |machine: &&MachineView| {
@@ -133,6 +138,8 @@ async fn admit_waiting_machines(session: &Session, me: &OwnerIdentity) -> Result
             );
         }
         let next = waiting.into_iter().find(|machine| !seen.contains(&machine.node_id));
+        let is_due = |machine: &&AnnouncementView| machine.needs_owner() && !seen.contains(&machine.ca.id());
+        let announced: Vec<_> = view.announcements.iter().filter(is_due).collect();
         if let Some(machine) = next.filter(|_| batch.len() < BATCH_MAX) {
             seen.insert(machine.node_id.clone());
             let Some(system) = machine.inventory.system.as_ref().filter(|_| machine.running) else {
@@ -143,6 +150,14 @@ async fn admit_waiting_machines(session: &Session, me: &OwnerIdentity) -> Result
                 continue;
             };
             batch.extend(prompt_to_verify_machine(client, machine, &system.requested_name, &batch).await?);
+            last_act = Some(Instant::now());
+        } else if !skips_announced && !announced.is_empty() && batch.len() < BATCH_MAX {
+            let Some(machine) = announcements::prompt_for_ca(&announced)? else {
+                skips_announced = true;
+                continue;
+            };
+            seen.insert(machine.ca.id());
+            batch.extend(prepare_announced_admission(client, machine, &batch).await?);
             last_act = Some(Instant::now());
         } else if !batch.is_empty() {
             failed += sign_batch_counting_failures(session, me, &std::mem::take(&mut batch)).await?;
@@ -182,12 +197,53 @@ async fn prompt_to_verify_machine(
     push_inventory(&mut text, machine);
     print_note(text.trim_end());
     let rename = "To give it another name, run lucia-node-agent join on it again with --name NAME.";
-    if batch.iter().any(|other| other.form.hostname == *name) {
-        print_note(&format!("Skipped: you have just compared another machine called {name}. {rename}"));
+    if is_name_in_batch(name, batch, rename) {
         return Ok(None);
     }
     let Some(fingerprint) = prompt_matching_fingerprint(machine, name)? else { return Ok(None) };
-    let name_owner = find_node_to_replace(client, name).await?.filter(|(id, _)| *id != machine.node_id);
+    prompt_to_take_name(client, fingerprint, name, rename).await
+}
+
+/// Continues with a machine whose CA was compared. Another vendor's needs no signature, so it is approved at once.
+async fn prepare_announced_admission(
+    client: &Client,
+    machine: &AnnouncementView,
+    batch: &[ComparedMachine],
+) -> Result<Option<ComparedMachine>, Failure> {
+    let rename = format!("To give it another name: luciactl machines approve {} --hostname NAME", machine.code());
+    print_note(&format!("That is the CA of {}, at {}.", escape(machine.name.as_str()), machine.source));
+    let Some(key) = machine.ca.node_key() else {
+        announcements::submit_approval(client, machine, None, None).await?;
+        print_note("It gets the fleet's root and bundle. It has no Lucia agent, and is not a node.");
+        return Ok(None);
+    };
+    let Some(name) = machine.requested_name().filter(|_| !machine.is_name_shared) else {
+        print_note(&format!("Skipped: {}", machine.next_step()));
+        return Ok(None);
+    };
+    if is_name_in_batch(&name, batch, &rename) {
+        return Ok(None);
+    }
+    let compared = prompt_to_take_name(client, key, &name, &rename).await?;
+    Ok(compared.map(|compared| ComparedMachine { announcement: Some(machine.clone()), ..compared }))
+}
+
+fn is_name_in_batch(name: &Hostname, batch: &[ComparedMachine], rename: &str) -> bool {
+    let is_taken = batch.iter().any(|other| other.form.hostname == *name);
+    if is_taken {
+        print_note(&format!("Skipped: you have just compared another machine called {name}. {rename}"));
+    }
+    is_taken
+}
+
+/// Asks before a compared key replaces the node that has its name. Returns `None` if it is skipped.
+async fn prompt_to_take_name(
+    client: &Client,
+    fingerprint: Fingerprint,
+    name: &Hostname,
+    rename: &str,
+) -> Result<Option<ComparedMachine>, Failure> {
+    let name_owner = find_node_to_replace(client, name).await?.filter(|(id, _)| *id != fingerprint.node_id());
     if let Some((_, consequence)) = &name_owner {
         print_note(&format!("The name {name} is taken. If you replace its node with this machine:\n{consequence}"));
         if !prompt_yes_no(&format!("Type yes to replace {name} (Enter to skip): "), "yes", "")? {
@@ -197,7 +253,7 @@ async fn prompt_to_verify_machine(
     }
     let replaces = name_owner.map(|(id, _)| id);
     let form = ApproveForm { hostname: name.clone(), disk_id: None, confirmation: None, replaces };
-    Ok(Some(ComparedMachine { fingerprint, form }))
+    Ok(Some(ComparedMachine { fingerprint, form, announcement: None }))
 }
 
 fn prompt_matching_fingerprint(machine: &MachineView, name: &Hostname) -> Result<Option<Fingerprint>, Failure> {
@@ -248,7 +304,7 @@ async fn sign_batch_counting_failures(
     batch: &[ComparedMachine],
 ) -> Result<usize, Failure> {
     // Drafted together, so that they normally share their validity period.
-    let order = |ComparedMachine { fingerprint, form }: &ComparedMachine| {
+    let order = |ComparedMachine { fingerprint, form, .. }: &ComparedMachine| {
         draft_admission(me, *fingerprint, form.hostname.clone(), form.replaces.clone())
     };
     let orders = batch.iter().map(order).collect::<Result<Vec<_>, _>>()?;
@@ -279,6 +335,10 @@ async fn approve_and_admit(
     machine: &ComparedMachine,
     order: &Draft,
 ) -> Result<String, Failure> {
-    let _: OnboardingView = client.post(PeopleCall::Approve, &machine.fingerprint.node_id(), &machine.form).await?;
+    let ApproveForm { hostname, replaces, .. } = machine.form.clone();
+    let _: OnboardingView = match &machine.announcement {
+        Some(announced) => announcements::submit_approval(client, announced, Some(hostname), replaces).await?,
+        None => client.post(PeopleCall::Approve, &machine.fingerprint.node_id(), &machine.form).await?,
+    };
     submit_admission(client, me, order, machine.fingerprint, machine.form.replaces.as_ref()).await
 }

@@ -4,6 +4,7 @@ use lucia_people::calls::PeopleCall;
 use std::fmt::Write as _;
 
 use clap::Args;
+use lucia_people::announcements::AnnouncementView;
 use lucia_people::host_api::{ApproveForm, ERASE, MachineView, NodeLine, OnboardingView};
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::names::{DiskId, Hostname};
@@ -14,6 +15,7 @@ use lucia_proto::node::phase::MachinePhase;
 use lucia_proto::orders::{self, Body, Draft, OrderKind};
 use lucia_proto::pki::key::{Fingerprint, VerificationCode};
 
+use super::announcements;
 use super::onboarding::print_onboarding;
 use crate::client::{Client, OwnerIdentity};
 use crate::orders::fingerprint::{self, FingerprintError};
@@ -62,7 +64,8 @@ pub(crate) struct Approve {
     /// The full verification code from the machine's own screen.
     #[arg(required = false)]
     code: VerificationCode,
-    /// The full fingerprint from the machine's own screen, since a code alone can be imitated. Prompted for if omitted.
+    /// The full fingerprint from the machine's own screen, since a code alone can be imitated. For an announced machine,
+    /// the SHA-256 of its CA. Prompted for if omitted.
     #[arg(long, value_name = "HEX", value_parser = fingerprint::parse)]
     fingerprint: Option<Fingerprint>,
     /// The node's name. Required with CODE.
@@ -90,6 +93,10 @@ pub(super) async fn approve_machine(session: &Session, args: Approve) -> Result<
     }
     let seen: OnboardingView = client.call(PeopleCall::Onboarding, &"").await?;
     let now = seen.server_time;
+    let announced: Vec<_> = seen.announcements.iter().filter(|machine| machine.code() == args.code).collect();
+    if !announced.is_empty() && seen.machines.iter().all(|machine| machine.verification_code != args.code) {
+        return approve_announced_machine(session, &announced, args).await;
+    }
     let machine = machine_by_code(seen, args.code.clone())?;
     let fingerprint = fingerprint::argument_or_prompt(args.fingerprint, args.yes)?;
     check_fingerprint(&machine, &fingerprint)?;
@@ -130,6 +137,51 @@ pub(super) async fn approve_machine(session: &Session, args: Approve) -> Result<
     if let (Some(me), Some(draft)) = (client.identity(), &admission) {
         print_note(&submit_admission(client, me, draft, fingerprint, form.replaces.as_ref()).await?);
     }
+    print_onboarding(session.out, &view)
+}
+
+/// The key in the order comes from the certificate whose SHA-256 the owner typed, so the controller cannot choose it.
+async fn approve_announced_machine(
+    session: &Session,
+    with_code: &[&AnnouncementView],
+    args: Approve,
+) -> Result<(), Failure> {
+    let (client, code, name) = (&session.client, &args.code, &args.hostname);
+    if args.disk.is_some() {
+        return Err(ApproveError::Runs(args.code).into());
+    }
+    let typed = fingerprint::argument_or_prompt(args.fingerprint, args.yes)?;
+    let machine = announcements::pick_by_ca(with_code, &typed).ok_or_else(|| FindError::NoMachine(code.clone()))?;
+    if machine.ca.fingerprint() != typed {
+        return Err(FingerprintError::Other(typed, machine.ca.fingerprint()).into());
+    }
+    let Some(key) = machine.ca.node_key() else {
+        confirm(
+            &format!(
+                "This gives {code} the fleet's root and bundle. It has no Lucia agent, and does not become a node."
+            ),
+            args.yes,
+        )?;
+        return print_onboarding(session.out, &announcements::submit_approval(client, machine, None, None).await?);
+    };
+    let me = session.require_owner("approving an announced machine")?;
+    let (replaces, removed) = match &args.replaces {
+        Some(text) => Some(find_replaced_node(client, text).await?),
+        None => None,
+    }
+    .unzip();
+    check_name_free_at_worker(client, name, &key.node_id(), replaces.as_ref()).await?;
+    let draft = draft_admission(me, key, name.clone(), replaces.clone())?;
+    let resolved = args.replaces.as_deref().zip(replaces.as_ref()).map(|(text, id)| ResolvedNode::new(text, id));
+    screen::show_orders(session, me, &sign::parse_all(std::slice::from_ref(&draft))?, resolved.as_slice(), args.yes)
+        .await?;
+    let removed = removed.map(|sentence| format!("\n{sentence}")).unwrap_or_default();
+    let sentence =
+        format!("The CA of {code} names the key above. This adds it as node {name}, and signs the order.{removed}");
+    confirm(&sentence, args.yes).map_err(|error| Failure::from(error).mark_unsigned())?;
+    let view = announcements::submit_approval(client, machine, Some(name.clone()), replaces.clone()).await;
+    let view = view.map_err(Failure::mark_unsigned)?;
+    print_note(&submit_admission(client, me, &draft, key, replaces.as_ref()).await?);
     print_onboarding(session.out, &view)
 }
 

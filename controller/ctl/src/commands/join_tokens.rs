@@ -1,12 +1,14 @@
 //! `join-token`: secrets that let a server join with no approval. They are made here, and only their public half is sent.
 
 mod cloud_init;
+mod plain;
 
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use lucia_daemon::clock::now;
 use lucia_daemon::random;
+use lucia_people::announcements::PlainTokenView;
 use lucia_people::join_tokens::{RefusedJoin, sort_for_display};
 use lucia_people::labels::LabelSelector;
 use lucia_proto::base::limits::{JOIN_TOKEN_LIFETIME_MAX, JOIN_TOKEN_USES_MAX, JOIN_TOKENS_MAX};
@@ -46,7 +48,8 @@ problems! {
         TooMany = "too_many", FAILED, ["nothing was ordered: the fleet has {JOIN_TOKENS_MAX} join tokens, which is the limit"],
             ["revoke some of those in luciactl join-token list"];
         Unknown(name: JoinTokenName) = "not_found", NOT_FOUND, ["the list of join tokens has no \"{name}\""],
-            ["see luciactl join-token list. If its order is still in luciactl orders, drop that, or revoke it once it is listed"];
+            ["see luciactl join-token list; a plain token needs --plain. If its order is still in luciactl orders, drop that, or revoke it once it is listed"];
+        UnknownPlain(name: JoinTokenName) = "not_found", NOT_FOUND, ["there is no plain token \"{name}\""], ["see luciactl join-token list"];
         NotCreated(code: VerificationCode) = "not_confirmed", FAILED,
             ["the worker has not created the token yet, so it does not work"],
             ["see order {code} in luciactl orders, and lucia-enrollment-worker status on the worker's host"];
@@ -73,6 +76,9 @@ pub(crate) enum JoinTokenVerb {
     Revoke {
         /// The token's name.
         name: JoinTokenName,
+        /// Revoke a plain token. Only the controller knows those, so the worker confirms nothing.
+        #[arg(long)]
+        plain: bool,
         /// Sign without asking.
         #[arg(long)]
         yes: bool,
@@ -104,6 +110,9 @@ pub(crate) struct CreateArgs {
     label: Vec<LabelSelector>,
     #[command(flatten)]
     cloud_init: CloudInitOptions,
+    /// Create a token for another vendor's machines. It gives them the fleet's root and bundle, and makes no node.
+    #[arg(long, conflicts_with_all = ["names", "label", "cloud_init"])]
+    plain: bool,
     /// Sign without asking.
     #[arg(long)]
     yes: bool,
@@ -132,29 +141,41 @@ struct CreatedJoinToken<'a> {
 struct TokenListing<'a> {
     tokens: Vec<ListedJoinToken>,
     refusals: &'a [RefusedJoin],
+    plain: &'a [PlainTokenView],
 }
 
 pub(super) async fn run_join_token(session: &Session, verb: JoinTokenVerb) -> Result<(), Failure> {
     match verb {
         JoinTokenVerb::Create(args) => create_token(session, args).await,
         JoinTokenVerb::List => list_tokens(session).await,
-        JoinTokenVerb::Revoke { name, yes } => revoke_token(session, name.clone(), yes).await.inspect_err(|failure| {
-            // An old or invalid list is what a stolen controller would serve.
-            let may_be_withheld = failure.exit_status() == UNAVAILABLE
-                || failure.downcast_ref::<TokenListError>().is_some()
-                || matches!(failure.downcast_ref(), Some(JoinTokenError::Unknown(_)));
-            if may_be_withheld && !session.out.json {
-                print_note(&format!(
-                    "Root on the worker's host can run: lucia-enrollment-worker join-token revoke {name}"
-                ));
+        JoinTokenVerb::Revoke { name, plain: true, .. } => {
+            if !plain::revoke(session, &name).await? {
+                return Err(JoinTokenError::UnknownPlain(name).into());
             }
-        }),
+            list_tokens(session).await
+        }
+        JoinTokenVerb::Revoke { name, yes, .. } => {
+            revoke_token(session, name.clone(), yes).await.inspect_err(|failure| {
+                // An old or invalid list is what a stolen controller would serve.
+                let may_be_withheld = failure.exit_status() == UNAVAILABLE
+                    || failure.downcast_ref::<TokenListError>().is_some()
+                    || matches!(failure.downcast_ref(), Some(JoinTokenError::Unknown(_)));
+                if may_be_withheld && !session.out.json {
+                    print_note(&format!(
+                        "Root on the worker's host can run: lucia-enrollment-worker join-token revoke {name}"
+                    ));
+                }
+            })
+        }
     }
 }
 
 async fn create_token(session: &Session, args: CreateArgs) -> Result<(), Failure> {
-    let CreateArgs { name, uses, expires, names, label, cloud_init, yes } = args;
+    let CreateArgs { name, uses, expires, names, label, cloud_init, plain, yes } = args;
     let (client, me) = (&session.client, session.require_owner("creating a join token")?);
+    if plain {
+        return plain::create(session, name, uses, expires).await;
+    }
     let (labels, repository) = (merge_selectors(&label)?, cloud_init.repository()?);
     let roster = roster::require_signing_permission(client, me, &[OrderKind::Admit, OrderKind::JoinToken]).await?;
     let mut open = JoinTokenList::fetch(client).await.map_err(Failure::mark_not_run)?.tokens;
@@ -214,6 +235,9 @@ async fn revoke_token(session: &Session, name: JoinTokenName, assume_yes: bool) 
         return Err(JoinTokenError::NotRevoked(name).into());
     }
     print_note(&format!("The worker confirms that the token {name} is revoked."));
+    if list.plain.iter().any(|plain| plain.name == name) {
+        print_note(&format!("A plain token of that name still works. Run: luciactl join-token revoke {name} --plain"));
+    }
     list_tokens(session).await
 }
 
@@ -246,13 +270,14 @@ async fn list_tokens(session: &Session) -> Result<(), Failure> {
     let (out, list, now) = (session.out, JoinTokenList::fetch(&session.client).await?, now());
     let current = |token: &ListedJoinToken| ListedJoinToken { state: token.state_at(now), ..token.clone() };
     let tokens = sort_for_display(&list.tokens, now).into_iter().map(current).collect();
-    let listing = TokenListing { tokens, refusals: &list.refusals };
+    let listing = TokenListing { tokens, refusals: &list.refusals, plain: &list.plain };
     let mut names = DisplayNames::default();
     if !out.json {
         names.fetch_missing(&session.client, list.tokens.iter().flat_map(|token| &token.nodes), false).await;
     }
     out.print(&listing, || {
         let rows = listing.tokens.iter().map(|token| token_row(token, &names, now, out.wide));
+        let rows = rows.chain(list.plain.iter().map(|token| plain::row(token, now)));
         let empty = "No join tokens. Create one with: luciactl join-token create NAME";
         let heading = ["NAME", "STATE", "USED", "EXPIRES IN", "NODES", "NAMES", "LABELS", "SIGNED BY"];
         let mut text = render_table_or_message(&heading, rows, empty, out.screen);

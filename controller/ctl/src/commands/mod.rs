@@ -3,6 +3,7 @@
 mod admissions;
 mod agents;
 mod alerts;
+mod announcements;
 mod approve;
 mod audit;
 mod clones;

@@ -4,6 +4,7 @@ use lucia_people::calls::PeopleCall;
 use std::fmt::Write as _;
 
 use clap::{Args, Subcommand};
+use lucia_people::announcements::AnnouncementView;
 use lucia_people::diagnosis::NextStep;
 use lucia_people::host_api::{MachineView, Minutes, OnboardingView, OpenWindow};
 use lucia_proto::base::names::DiskId;
@@ -11,6 +12,7 @@ use lucia_proto::base::text::{escape, format_bytes, format_duration, pluralize};
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::node::phase::MachinePhase;
 
+use super::announcements::format_announcement;
 use crate::output::Output;
 use crate::output::table::{Screen, Tone, colorize};
 use crate::output::text::{format_time_left, push_field, push_fingerprint};
@@ -89,8 +91,18 @@ pub(super) async fn restore_machine(session: &Session, args: Restore) -> Result<
 async fn apply_machine_action(session: &Session, action: PeopleCall, code: IdPrefix) -> Result<(), Failure> {
     let client = &session.client;
     let view: OnboardingView = client.call(PeopleCall::Onboarding, &"").await?;
-    let codes = view.machines.iter().map(|machine| machine.verification_code.clone()).collect();
-    let machine = machine_by_code(view, code.resolve_code("luciactl machines", async { Ok(codes) }).await?)?;
+    let announced = || view.announcements.iter().filter(|_| action != PeopleCall::Restore);
+    let codes = view.machines.iter().map(|machine| machine.verification_code.clone());
+    let codes = codes.chain(announced().map(AnnouncementView::code)).collect();
+    let code = code.resolve_code("luciactl machines", async { Ok(codes) }).await?;
+    // A rejected announcement is forgotten, so both verbs do the same to it.
+    let announcement = announced().find(|machine| machine.code() == code).map(|machine| machine.ca.id());
+    let machine = match (machine_by_code(view, code), announcement) {
+        (Err(_), Some(id)) => {
+            return print_onboarding(session.out, &client.call(PeopleCall::DismissAnnouncement, &id).await?);
+        }
+        (machine, _) => machine?,
+    };
     print_onboarding(session.out, &client.call(action, &machine.node_id).await?)
 }
 
@@ -116,7 +128,7 @@ fn format_onboarding(view: &OnboardingView, screen: Screen) -> String {
         (None, false) => colorize("not ready", Tone::Bad, screen),
     };
     push_field(&mut out, "worker", &worker);
-    if view.machines.is_empty() {
+    if view.machines.is_empty() && view.announcements.is_empty() {
         out.push('\n');
         out.push_str(match view.window_expires_at {
             None => "No machines are waiting. To add running servers: luciactl machines approve\nFor an installer: luciactl machines window open\n",
@@ -126,6 +138,10 @@ fn format_onboarding(view: &OnboardingView, screen: Screen) -> String {
     for machine in &view.machines {
         out.push('\n');
         push_machine(&mut out, machine, now, screen);
+    }
+    for machine in view.announcements.iter() {
+        out.push('\n');
+        out.push_str(&format_announcement(machine, screen));
     }
     out
 }

@@ -23,6 +23,7 @@ use lucia_proto::orders::{JoinTokenTerms, OrderCode, OrderKind};
 use lucia_proto::pki::key::VerificationCode;
 use serde::Serialize;
 
+use super::announcements::format_announcement;
 use super::nodes::{certificate_cell, format_last_seen, push_clone_fields, state_cell};
 use super::onboarding::format_pending_machine;
 use crate::client::Client;
@@ -31,7 +32,7 @@ use crate::output::table::{Screen, colorize};
 use crate::output::text::{push_field, push_optional_field};
 use crate::problem::Failure;
 use crate::select::OneNode;
-use crate::select::find::{NodeLookup, fetch_node, lookup_for_viewing};
+use crate::select::find::{FindError, NodeLookup, fetch_node, find_announcement, lookup_for_viewing};
 use crate::select::labeled_nodes;
 use crate::session::Session;
 
@@ -45,7 +46,13 @@ pub(crate) struct Why {
 
 pub(super) async fn diagnose_node(session: &Session, args: Why) -> Result<(), Failure> {
     let (client, out) = (&session.client, session.out);
-    let id = match lookup_for_viewing(client, args.node.name()).await? {
+    let found = lookup_for_viewing(client, args.node.name()).await;
+    if found.as_ref().is_err_and(|failure| matches!(failure.downcast_ref(), Some(FindError::NoNode(_))))
+        && let Some(machine) = find_announcement(client, args.node.name()).await
+    {
+        return out.print(&machine, || format_announcement(&machine, out.screen));
+    }
+    let id = match found? {
         NodeLookup::Node(id) => id,
         NodeLookup::Machine(machine, now) => {
             return out.print(&machine, || format_pending_machine(&machine, now, out.screen));

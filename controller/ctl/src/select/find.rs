@@ -1,5 +1,6 @@
 //! Finds a node or machine by hostname, id or code.
 
+use lucia_people::announcements::AnnouncementView;
 use lucia_people::calls::PeopleCall;
 use lucia_people::host_api::{MachineView, NodeLine, NodeView, OnboardingView};
 use lucia_proto::base::ids::NodeId;
@@ -72,6 +73,19 @@ async fn find_machine(client: &Client, name_or_id: &str) -> Result<Option<(Machi
     };
     let now = view.server_time;
     Ok(view.machines.into_iter().find(is_match).map(|machine| (machine, now)))
+}
+
+/// Finds an announced machine by name or code, for viewing only. A stranger chooses that name.
+pub(crate) async fn find_announcement(client: &Client, name_or_code: &str) -> Option<AnnouncementView> {
+    let view: OnboardingView = client.call(PeopleCall::Onboarding, &"").await.ok()?;
+    let is_match = |machine: &&AnnouncementView| {
+        let has_name = [&machine.hostname, &machine.requested_name()]
+            .into_iter()
+            .flatten()
+            .any(|name| name.as_str() == name_or_code);
+        matches_node(&machine.ca.id(), has_name, name_or_code)
+    };
+    view.announcements.iter().find(is_match).cloned()
 }
 
 /// The result of [`lookup_for_viewing`].

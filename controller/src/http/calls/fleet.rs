@@ -16,7 +16,7 @@ use crate::parts::Enrollment;
 use crate::refusal::Refusal;
 
 pub(super) async fn get_onboarding(state: &AppState) -> Result<OnboardingView, Refusal> {
-    run_blocking(state, |parts| Ok(parts.enrollment.onboarding_view())).await
+    run_blocking(state, |parts| Ok(parts.onboarding_view())).await
 }
 
 pub(super) async fn open_enrollment_window(

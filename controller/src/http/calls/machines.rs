@@ -14,7 +14,7 @@ use crate::parts::{CertificateStatus, Parts};
 use crate::refusal::Refusal;
 
 pub(super) fn issue_boot_challenge(state: &AppState, request: &CheckedCall<'_>) -> Result<Challenge, Refusal> {
-    state.shared.parts.enrollment.issue_discovery_challenge(request.source_address()?)
+    state.shared.parts.registration.issue_discovery_challenge(request.source_address()?)
 }
 
 pub(super) async fn register_discovered_machine(
@@ -22,7 +22,7 @@ pub(super) async fn register_discovered_machine(
     request: &CheckedCall<'_>,
 ) -> Result<HttpAnswer, Refusal> {
     let (call, from) = (request.json_body::<on::Discover>()?, request.source_address()?);
-    let discovered = run_blocking(state, move |parts| parts.enrollment.handle_discovery(call, from)).await?;
+    let discovered = run_blocking(state, move |parts| parts.registration.handle_discovery(call, from)).await?;
     // The path has no id, but the machine's next call does.
     let next = state.shared.parts.challenges.issue(&Scope::Node(discovered.node_id.clone()), from);
     let mut answer = json_ok::<on::Discover>(Ok(discovered))?;

@@ -12,6 +12,7 @@ mod old_client;
 mod orders;
 mod owners;
 mod query;
+mod registration;
 mod request;
 mod scripts;
 mod sign_in;
@@ -88,6 +89,8 @@ async fn dispatch_node_call(
         Endpoint::Renew => machines::renew_certificate(state, request).await,
         Endpoint::Leave => json_ok::<on::Leave>(machines::leave_fleet(state, request).await),
         Endpoint::Results => json_ok::<on::Results>(jobs::accept_node_results(state, request).await),
+        Endpoint::Register => registration::announce(state, request).await,
+        Endpoint::PollRegistration => registration::poll_announcement(state, request).await,
         // These do not complete immediately, so `dispatch` starts them.
         Endpoint::Requests | Endpoint::Download => Err(not_found_and_close()),
     }
@@ -121,6 +124,16 @@ async fn dispatch_people_call(
         ),
         PeopleCall::KeepClone => json_ok::<on::KeepClone>(fleet::keep_one_clone_instance(state, request).await),
         PeopleCall::Rename => json_ok::<on::Rename>(fleet::rename_node(state, request).await),
+        PeopleCall::ApproveAnnouncement => {
+            json_ok::<on::ApproveAnnouncement>(registration::approve_announcement(state, request).await)
+        }
+        PeopleCall::DismissAnnouncement => {
+            json_ok::<on::DismissAnnouncement>(registration::dismiss_announcement(state, request).await)
+        }
+        PeopleCall::AddPlainToken => json_ok::<on::AddPlainToken>(registration::add_plain_token(state, request).await),
+        PeopleCall::RevokePlainToken => {
+            json_ok::<on::RevokePlainToken>(registration::revoke_plain_token(state, request).await)
+        }
         PeopleCall::Status => json_ok::<on::Status>(fleet::get_controller_status(state).await),
         PeopleCall::Nodes => json_ok::<on::Nodes>(fleet::list_nodes(state, request).await),
         PeopleCall::Agents => json_ok::<on::Agents>(fleet::list_agents(state, request).await),

@@ -46,5 +46,5 @@ pub(super) async fn get_signed_node_names(state: &AppState) -> Result<NamesView,
 }
 
 pub(super) async fn list_join_tokens(state: &AppState) -> Result<JoinTokensView, Refusal> {
-    run_blocking(state, |parts| Ok(parts.join_tokens.view())).await
+    run_blocking(state, |parts| Ok(parts.join_tokens_view())).await
 }

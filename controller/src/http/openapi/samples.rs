@@ -4,6 +4,7 @@ use lucia_people::agents::AgentsView;
 use lucia_people::alerts::{
     AlertsView, ConnectForm, ConnectorReport, MuteForm, MuteView, Notification, TestForm, TestRequest,
 };
+use lucia_people::announcements::{AnnouncementApproval, PlainTokenForm};
 use lucia_people::audit::AuditView;
 use lucia_people::connector::{FleetSnapshot, ReportReceipt};
 use lucia_people::history::HistoryView;
@@ -27,8 +28,10 @@ use lucia_people::uploads::{UploadChunk, UploadView};
 use lucia_people::waves::{RolloutDrafts, RolloutForm, RolloutView};
 use lucia_proto::base::challenge::Challenge;
 use lucia_proto::base::code::ErrorBody;
+use lucia_proto::base::time::UnixTime;
 use lucia_proto::orders::{Draft, OrderSignature};
 use lucia_proto::owners::application::Application;
+use lucia_proto::test_support::TestCa;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
@@ -97,6 +100,11 @@ fn forms() -> Vec<Sample> {
         Sample::new::<ApproveForm>(
             "ApproveForm",
             json!({"hostname": "web-1", "diskId": "ata-1", "confirmation": "ERASE", "replaces": ID}),
+        ),
+        Sample::new::<AnnouncementApproval>("AnnouncementApproval", json!({"hostname": "web-1", "replaces": ID})),
+        Sample::new::<PlainTokenForm>(
+            "PlainTokenForm",
+            json!({"name": "lab", "sha256": HASH, "uses": 1, "lifetimeSeconds": 60}),
         ),
         Sample::new::<RenameForm>("RenameForm", json!({"hostname": "web-2"})),
         Sample::new::<KeepInstanceForm>("KeepForm", json!({"startId": ID})),
@@ -174,6 +182,10 @@ fn fleet_views() -> Vec<Sample> {
             json!({
                 "serverTime": AT, "windowExpiresAt": AT,
                 "worker": {"ready": false, "checkedAt": AT, "message": "why"},
+                "announcements": [{
+                    "caCertPem": TestCa::new(UnixTime::EPOCH).root_pem(), "name": "edge-1", "apiAddress": "192.0.2.1:9505", "source": "192.0.2.1",
+                    "announcedAt": AT, "trustedBy": "owner:alice", "hostname": "edge-1", "isNameShared": true,
+                }],
                 "devices": [{
                     "deviceId": ID, "fingerprint": HASH, "verificationCode": CODE, "phase": "Approved",
                     "address": "192.0.2.1", "discoveredAt": AT, "expiresAt": AT, "inventoryRevision": 1,
@@ -274,7 +286,7 @@ fn people() -> Vec<Sample> {
             "JoinTokensView",
             json!({"tokens": signed, "bundle": signed, "refusals": [
                 {"token": "web", "at": AT, "address": "192.0.2.1", "hostname": "web-1", "reason": "expired"},
-            ]}),
+            ], "plain": [{"code": CODE, "name": "lab", "owner": "alice", "uses": 2, "used": 1, "expiresAt": AT}]}),
         ),
         Sample::new::<DraftsView>(
             "DraftsView",

@@ -1,5 +1,6 @@
 //! Samples for the page of join tokens.
 
+use lucia_people::announcements::PlainTokenView;
 use lucia_people::join_tokens::RefusedJoin;
 use lucia_proto::orders::JoinTokenTerms;
 use lucia_proto::orders::join_tokens::{ClaimRefusal, JoinTokenState, ListedJoinToken};
@@ -39,6 +40,15 @@ pub(super) fn render_page(frame: PageContext, tokens: Option<&[ListedJoinToken]>
     };
     let refusals: Vec<_> = tokens.and_then(<[_]>::first).map(refusal).into_iter().collect();
     let names = &[(TestNode::new(1).node_id, "web-1".parse().unwrap())].into();
+    let to_plain = |token: &ListedJoinToken| PlainTokenView {
+        code: token.fingerprint.verification_code(),
+        name: "lab".parse().unwrap(),
+        owner: "alice".parse().unwrap(),
+        uses: 5,
+        used: 1,
+        expires_at: token.expires_at,
+    };
+    let plain = Vec::from_iter(tokens.and_then(<[_]>::first).map(to_plain));
     let tokens = tokens.map(|tokens| tokens.iter().collect());
-    render(&JoinTokensPage { frame, tokens, refusals: &refusals, names }).unwrap()
+    render(&JoinTokensPage { frame, tokens, refusals: &refusals, plain: &plain, names }).unwrap()
 }

@@ -4,8 +4,11 @@
 use std::fmt::Write as _;
 
 use expect_test::expect_file;
+use lucia_people::announcements::AnnouncementView;
 use lucia_proto::node::inventory::InventoryFields;
 use lucia_proto::node::phase::MachinePhase;
+use lucia_proto::node::registration::MachineCa;
+use lucia_proto::test_support::TestCa;
 
 use super::*;
 use crate::parts::PasskeyStatus;
@@ -69,12 +72,24 @@ fn closed_window() -> OnboardingView {
     OnboardingView { window_expires_at: None, ..onboarding(vec![]) }
 }
 
-// spec: PG-12, PG-96
+// spec: PG-12, PG-96, FC-19
 #[test]
 fn servers() {
     let none = rendered("no node, the window closed", ServersPage::new(frame("/"), &closed_window(), &[]));
     let open = rendered("no node, the window open", ServersPage::new(frame("/"), &onboarding(vec![]), &[]));
-    expect_file!["snapshots/servers.txt"].assert_eq(&join_states(&[full_document("servers"), none, open]));
+    let machine = |number: u8| AnnouncementView {
+        ca: MachineCa::from_pem(&TestCa::with_keys(time(NOW), number).root_pem()).unwrap(),
+        name: if number > 1 { "twin" } else { "edge-1" }.parse().unwrap(),
+        api_address: "192.0.2.7:9505".parse().unwrap(),
+        source: [192, 0, 2, 7].into(),
+        announced_at: time(NOW - 60),
+        trusted_by: None,
+        hostname: None,
+        is_name_shared: number > 1,
+    };
+    let announced = OnboardingView { announcements: (1..=4).map(machine).collect(), ..closed_window() };
+    let announced = rendered("announced machines", ServersPage::new(frame("/"), &announced, &[]));
+    expect_file!["snapshots/servers.txt"].assert_eq(&join_states(&[full_document("servers"), none, open, announced]));
 }
 
 // spec: PG-12, PG-32

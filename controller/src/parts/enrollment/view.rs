@@ -40,7 +40,8 @@ impl Enrollment {
             .collect();
         machines.sort_by_key(|machine| machine.discovered_at);
         let worker = worker::status_view(queue.response_dir(), now);
-        OnboardingView { server_time: now, window_expires_at: self.discovery_window_expires_at(), worker, machines }
+        let window_expires_at = self.discovery_window_expires_at();
+        OnboardingView { server_time: now, window_expires_at, worker, machines, announcements: Default::default() }
     }
 
     /// Adds the state of the certificate request to nodes that are being renamed or are late to renew. The queue is not

@@ -51,25 +51,7 @@ pub(crate) fn approve_installation(
             "This discovery is more than 30 min old; run discovery on the machine again.",
         ));
     }
-    if conflicts_with_controller_name(&form.hostname, own_names) {
-        return Err(Refusal::invalid_input("hostname: this is the controller's own name."));
-    }
-    let replaced = resolve_replaced_node(journal, id, form)?;
-    if let Some(name_owner) =
-        find_hostname_owner(journal, &form.hostname).filter(|name_owner| Some(*name_owner) != replaced.as_ref())
-    {
-        return Err(Refusal::new(Code::HostnameInUse, hostname_in_use_message(journal, name_owner, &form.hostname)));
-    }
-    if form.replaces.is_none()
-        && let Some(old) = removed_nodes_by_name(journal).remove(&form.hostname).filter(|old| *old != id)
-    {
-        let message = format!(
-            "{} was the name of the removed node {old}, and the worker gives it only to a replacement. Approve the \
-             machine with --replaces {old}, or choose another name.",
-            form.hostname
-        );
-        return Err(Refusal::new(Code::HostnameInUse, message));
-    }
+    let replaced = check_approved_name(journal, id, form, own_names)?;
     check_install_disk(machine, form.disk_id.as_ref())?;
     let row = TaskRow {
         task_id: task_id.clone(),
@@ -99,6 +81,35 @@ pub(crate) fn approve_installation(
     }
     journal.tasks.push(row);
     append_event(journal, now, AuditAction::Approved, actor, Some(id), Some(&task_id))
+}
+
+/// Checks that a machine may have the name in an approval, and returns the node that it then replaces.
+pub(crate) fn check_approved_name(
+    journal: &Journal,
+    id: &NodeId,
+    form: &ApproveForm,
+    own_names: &EndpointNames,
+) -> Result<Option<NodeId>, Refusal> {
+    if conflicts_with_controller_name(&form.hostname, own_names) {
+        return Err(Refusal::invalid_input("hostname: this is the controller's own name."));
+    }
+    let replaced = resolve_replaced_node(journal, id, form)?;
+    if let Some(name_owner) =
+        find_hostname_owner(journal, &form.hostname).filter(|name_owner| Some(*name_owner) != replaced.as_ref())
+    {
+        return Err(Refusal::new(Code::HostnameInUse, hostname_in_use_message(journal, name_owner, &form.hostname)));
+    }
+    if form.replaces.is_none()
+        && let Some(old) = removed_nodes_by_name(journal).remove(&form.hostname).filter(|old| *old != id)
+    {
+        let message = format!(
+            "{} was the name of the removed node {old}, and the worker gives it only to a replacement. Approve the \
+             machine with --replaces {old}, or choose another name.",
+            form.hostname
+        );
+        return Err(Refusal::new(Code::HostnameInUse, message));
+    }
+    Ok(replaced)
 }
 
 /// Whether this machine could be approved under this name without replacing a node.

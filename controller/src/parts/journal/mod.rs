@@ -30,7 +30,7 @@ use crate::lock::{lock, read_lock, write_lock};
 use crate::refusal::{Refusal, error_chain};
 use crate::store::journal_file::JournalFile;
 
-pub(super) use approvals::{Approval, approve_installation, is_name_free, machine_has_name};
+pub(super) use approvals::{Approval, approve_installation, check_approved_name, is_name_free, machine_has_name};
 pub(super) use clones::{freeze_identity, keep_clone_instance, not_frozen_refusal, remove_frozen_identity};
 pub(super) use expiry::{expire_entries, has_expired_entries};
 pub(super) use installs::{

@@ -11,6 +11,7 @@ use lucia_proto::node::phase::MachinePhase;
 use serde::{Deserialize, Serialize};
 
 use super::kinds::{AlertKind, AlertName, Severity};
+use crate::announcements::AnnouncementView;
 use crate::diagnosis::{Diagnosis, FROZEN_SUMMARY, Finding};
 use crate::display::describe_order_refusal;
 use crate::host_api::{NodeLine, OnboardingView};
@@ -169,5 +170,11 @@ pub fn site_findings(onboarding: &OnboardingView, drafts: &[DraftLine]) -> Vec<A
         let text = format!("{summary}. If you expect it, run: luciactl machines approve");
         AlertFinding::new(AlertKind::MachineWaiting, Some(machine.verification_code.as_str()), &summary, &text)
     });
-    worker.into_iter().chain(orders).chain(machines).flatten().collect()
+    // One for all, since any stranger can announce a machine.
+    let announced = onboarding.announcements.iter().any(AnnouncementView::needs_owner).then(|| {
+        let summary = "an announced machine is waiting for approval";
+        let text = format!("{summary}. See luciactl machines, and if you expect it, run: luciactl machines approve");
+        AlertFinding::new(AlertKind::MachineWaiting, Some("announced"), summary, &text)
+    });
+    worker.into_iter().chain(orders).chain(machines).chain(announced).flatten().collect()
 }

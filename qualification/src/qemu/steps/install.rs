@@ -169,7 +169,7 @@ fn boot_live_system<'a>(rig: &'a Rig<'_>, hardware: &Hardware) -> io::Result<Gue
 fn start_installation(rig: &Rig<'_>, guest: &mut Guest<'_>, options: &str, approval: &str) -> io::Result<Fingerprint> {
     // While it looks for its medium, live-boot replays the journal that a power cut has left.
     let written_at_boot = guest.bytes_written(guest.hardware.name)?;
-    rig.install_agent(guest)?;
+    rig.install_package(guest, "lucia-node-agent")?;
     guest.run(&format!(
         "/usr/lib/apt/apt-helper download-file {EXAMPLES_URL}/install-debian.sh /root/install-debian.sh"
     ))?;

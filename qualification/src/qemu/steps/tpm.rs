@@ -27,7 +27,7 @@ const SCALAR: std::ops::Range<usize> = 36..68;
 pub(super) fn sealed_key_stays_with_its_machine(rig: &Rig<'_>, suite: Suite) -> io::Result<()> {
     let hardware = Hardware { has_tpm: true, ..Hardware::new("node", 1) };
     let mut guest = rig.boot_installed(suite, &hardware)?;
-    rig.install_agent(&mut guest)?;
+    rig.install_package(&mut guest, "lucia-node-agent")?;
     if suite == Suite::Bookworm {
         let refusal = guest.run_failing(&format!("lucia-node-agent join {} --tpm", rig.site_arguments()))?;
         ensure_contains(&refusal, "apt install tpm2-tools")?;

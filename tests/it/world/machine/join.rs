@@ -47,6 +47,11 @@ impl Machine {
         self.start_join(Some(token)).map_err(Failure::new)?.1.await
     }
 
+    /// One run of `join`, with no token and no operator.
+    pub(crate) async fn join_unattended(&self) -> Result<(), Failure> {
+        self.start_join(None).map_err(Failure::new)?.1.await
+    }
+
     fn start_join(
         &self,
         token: Option<&JoinToken>,

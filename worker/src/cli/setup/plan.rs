@@ -10,6 +10,7 @@ use clap::Args;
 use lucia_daemon::exit::{CONFIG, Exit};
 use lucia_durable::{Owner, PrivateDir};
 use lucia_proto::base::names::DnsName;
+use lucia_proto::node::registration::FLEET_SERVER_NAME;
 use lucia_proto::pki::chain::Root;
 use lucia_proto::pki::endpoint_names::EndpointName;
 use serde::Deserialize;
@@ -40,6 +41,9 @@ pub(in crate::cli) struct SetupArgs {
     /// Set up the worker only, for a controller that runs in a container under this user id of the host.
     #[arg(long, value_name = "UID", value_parser = clap::value_parser!(u32).range(1..))]
     controller_uid: Option<u32>,
+    /// Let machines with lucia-node-contact announce themselves. This adds the name controller.fleet.janus.
+    #[arg(long)]
+    registration: bool,
     /// Show every step and change nothing.
     #[arg(long)]
     pub(super) dry_run: bool,
@@ -114,9 +118,11 @@ pub(super) fn plan_setup(args: &SetupArgs, settings_path: &Path) -> Result<(Site
     }
     steps.push(SetupStep::Check(WORKER, settings_path.to_owned()));
     steps.extend(has_controller.then(|| SetupStep::Check(CONTROLLER, controller_file.clone())));
+    // The worker reads the bundle of `orchestrator-ca` only when it starts.
+    let must_restart = args.registration || host.name_change.is_some();
     // Both stop before either starts, or the worker would refuse the controller's new names.
     for (unit, file) in [(CONTROLLER, controller_file.as_path()), (WORKER, settings_path)] {
-        if (unit == WORKER || has_controller) && (host.name_change.is_some() || has_changed_since_start(file, unit)) {
+        if (unit == WORKER || has_controller) && (must_restart || has_changed_since_start(file, unit)) {
             steps.push(SetupStep::Stop(unit));
         }
     }
@@ -191,6 +197,11 @@ fn plan_worker_settings(
         let change = NameChange::new(&settings.endpoint_names, name, is_in_use);
         settings.endpoint_names.clone_from(&change.new);
         name_change = Some(change);
+    }
+    if args.registration && !settings.endpoint_names.iter().any(|name| name == FLEET_SERVER_NAME) {
+        let old = name_change.map_or_else(|| settings.endpoint_names.clone(), |change| change.old);
+        settings.endpoint_names.push(FLEET_SERVER_NAME.to_owned());
+        name_change = Some(NameChange { old, new: settings.endpoint_names.clone() });
     }
     if let Some(uid) = args.controller_uid.filter(|uid| settings.controller_user != NameOrId::Id(*uid)) {
         return Err(settings_mismatch_error(path, &format!("controller-user = {uid}")));

@@ -13,6 +13,7 @@ use super::owners::bob;
 use super::{NOW, Story};
 use crate::cycle::{CycleError, Worker};
 use crate::error_chain;
+use crate::orchestrators::{issue_certificate, replace_ca};
 use crate::owners::roster;
 use crate::owners::roster::RosterFileError;
 use crate::retire::RetireError;
@@ -156,4 +157,30 @@ fn key_retirement_completes_despite_crashes() {
             break;
         }
     }
+}
+
+// spec: FC-23
+#[test]
+fn ca_for_orchestrators_is_replaced_despite_crashes() {
+    let prepared = Story::with_owner("");
+    let root_key = std::fs::read_to_string(prepared.worker_file("ca/root.key")).unwrap();
+    let replace = |story: &Story| replace_ca(&story.home(), &story.identity(), &root_key, NOW);
+    let can_issue = |story: &Story| issue_certificate(&story.home(), &story.identity(), "ci", "os:admin", NOW).is_ok();
+    let ca_key = |story: &Story| std::fs::read(story.worker_file("ca/orchestrator.key")).unwrap();
+    let former_version = replace(&prepared).unwrap();
+    for nth in 0..100 {
+        let story = prepared.fork();
+        let plan = crash_at(&story.scratch.path().join("worker"), nth);
+        let _ = replace(&story);
+        if plan.crashed().is_none() {
+            return assert!(nth > 10, "only {nth} steps were tried");
+        }
+        drop(plan);
+        // It issues only with the key of the CA that the bundle lists.
+        let version = story.identity().bundle.bundle().version;
+        assert_eq!(can_issue(&story), (ca_key(&story) == ca_key(&prepared)) == (version == former_version), "{nth}");
+        story.run_cycle(NOW);
+        assert!(replace(&story).unwrap() == version + 1 && can_issue(&story), "{nth}");
+    }
+    panic!("there is no last step");
 }

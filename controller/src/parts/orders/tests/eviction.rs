@@ -107,8 +107,8 @@ fn full_book_evicts_oldest_finished_drafts() {
     world.parts.orders.add_draft(fleet.draft(OrderKind::SshKey, |_| ()), &OPERATOR).unwrap();
     assert_eq!(
         std::fs::read_dir(world.file("orders")).unwrap().count(),
-        DRAFTS_MAX + 9,
-        "and the mark and eight directories"
+        DRAFTS_MAX + 11,
+        "and the mark and ten directories"
     );
     let known = |draft: &Draft| world.parts.orders.get_draft(&code_of(draft)).is_ok();
     assert!(known(&nth_draft(&fleet, most)));
