@@ -1,5 +1,6 @@
 //! A real Docker engine and Compose inside a node, from what `make setup` unpacked.
 
+use std::path::Path;
 use std::time::Duration;
 use std::{fs, io};
 
@@ -34,7 +35,7 @@ pub fn install(node: &Node) -> io::Result<bool> {
     for program in PROGRAMS {
         let places = ["bin", "usr/bin", "usr/sbin"].map(|dir| unpacked.join(dir).join(program));
         let Some(path) = places.iter().find(|path| path.is_file()) else { return Ok(false) };
-        fs::copy(path, node.root().join("usr/bin").join(program))?;
+        copy_program(path, &node.root().join("usr/bin").join(program))?;
     }
     start(node).map(|()| true)
 }
@@ -46,7 +47,14 @@ pub fn install_compose(node: &Node) -> io::Result<bool> {
         return Ok(false);
     }
     node.shell(&format!("umask 022; mkdir -p $(dirname /{COMPOSE_PLUGIN})"))?;
-    fs::copy(plugin, node.root().join(COMPOSE_PLUGIN)).map(|_| true)
+    copy_program(&plugin, &node.root().join(COMPOSE_PLUGIN)).map(|()| true)
+}
+
+/// The agent may run the program as soon as it exists, so it gets its name only when it is whole, as with dpkg.
+fn copy_program(from: &Path, to: &Path) -> io::Result<()> {
+    let partial = to.with_extension("partial");
+    fs::copy(from, &partial)?;
+    fs::rename(partial, to)
 }
 
 /// Starts Docker, and waits until it answers.
