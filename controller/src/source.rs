@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use lucia_proto::base::code::Code;
 use lucia_proto::base::limits::SOURCES_MAX;
+use lucia_proto::base::network::source_of;
 
 use crate::lock::lock;
 use crate::refusal::Refusal;
@@ -20,10 +21,7 @@ pub(crate) struct Source(IpAddr);
 
 impl Source {
     pub(crate) fn from_address(from: IpAddr) -> Self {
-        Self(match from.to_canonical() {
-            IpAddr::V4(v4) => IpAddr::V4(v4),
-            IpAddr::V6(v6) => IpAddr::V6(Ipv6Addr::from_bits(v6.to_bits() & !u128::from(u64::MAX))),
-        })
+        Self(source_of(from))
     }
 
     /// The networks that contain it, widest first and each as its first source: /48, /56 and /64, or /24 and twice the

@@ -2,10 +2,13 @@
 //!
 //! It is separate from the issuing CA, so that a node's or the controller's certificate has no role.
 
+use std::path::Path;
+
 use lucia_daemon::failure::{Failure, OrFailed as _};
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::json;
 use lucia_proto::base::time::UnixTime;
+use lucia_proto::node::registration::{ADMIN_ROLE, OPERATOR_ROLE, READER_ROLE};
 use lucia_proto::pki::bundle::{Bundle, SignedBundle};
 use lucia_proto::pki::key::PrivateKey;
 use zeroize::Zeroizing;
@@ -15,11 +18,17 @@ use crate::files::{known_file_name, read_text};
 use crate::state_dir::{BUNDLE, Identity, StateDir};
 
 /// The roles that a certificate can have, from the least to the most powerful.
-pub const ROLES: [&str; 3] = ["os:reader", "os:operator", "os:admin"];
+pub const ROLES: [&str; 3] = [READER_ROLE, OPERATOR_ROLE, ADMIN_ROLE];
 
 const CERTIFICATE_FILE: &str = "orchestrator.pem";
 const KEY_FILE: &str = "orchestrator.key";
 const SECRET_MODE: u32 = 0o600;
+
+/// Returns whether the worker with this state directory has the CA.
+#[must_use]
+pub fn has_ca(state_dir: &Path) -> bool {
+    state_dir.join("ca").join(CERTIFICATE_FILE).exists()
+}
 
 /// Creates the CA, and signs a bundle that lists it in place of any earlier one. Returns that bundle's version.
 ///

@@ -4,18 +4,17 @@ use std::time::Duration;
 
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::time::UnixTime;
-use lucia_proto::node::registration::Subject;
+use lucia_proto::node::registration::{ADMIN_ROLE, OPERATOR_ROLE, READER_ROLE, Subject};
 use rustls::pki_types::CertificateDer;
 use tonic::metadata::MetadataMap;
 use webpki::{ALL_VERIFICATION_ALGS, EndEntityCert, KeyUsage, anchor_from_trusted_cert};
 
-use crate::ca::ADMIN_ROLE;
 use crate::state::State;
 
 /// A certificate with this role acts for the user that the call's metadata names.
 const CONTROLLER_ROLE: &str = "janus:controller";
 
-/// What a call requires. An operator can do no more than a reader here.
+/// What a call requires.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Permission {
     Read,
@@ -61,7 +60,7 @@ pub(crate) fn authenticate(certificate: &CertificateDer<'_>, state: &State, now:
 
 fn permission_of(role: &str) -> Option<Permission> {
     match role {
-        "os:reader" | "os:operator" => Some(Permission::Read),
+        READER_ROLE | OPERATOR_ROLE => Some(Permission::Read),
         ADMIN_ROLE => Some(Permission::Administer),
         _ => None,
     }

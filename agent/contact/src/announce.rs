@@ -95,7 +95,7 @@ fn pause_after(progress: Option<Progress>, failures: u32) -> Duration {
 pub(crate) async fn run(daemon: &Daemon, notifier: &Notifier) {
     let (mut failures, mut last_message) = (0, String::new());
     while let Some(announcing) =
-        daemon.state().ok().and_then(|state| state.announcing).filter(|_| !daemon.host.has_joined())
+        daemon.state().ok().and_then(|state| state.announcing).filter(|_| !daemon.host.has_agent_settings())
     {
         let result = call_once(daemon, &announcing).await;
         let pause = pause_after(result.as_ref().ok().copied(), failures);

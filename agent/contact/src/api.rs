@@ -6,6 +6,7 @@ use lucia_daemon::clock::now;
 use lucia_daemon::failure::Failure;
 use lucia_proto::base::pem;
 use lucia_proto::base::text::error_chain;
+use lucia_proto::node::registration::{ADMIN_ROLE, READER_ROLE};
 use lucia_proto::pki::key::NodePublicKey;
 use rcgen::SubjectPublicKeyInfo;
 use rustls::pki_types::CertificateDer;
@@ -55,11 +56,11 @@ impl Api {
         let client = authenticate(&self.certificate, &state, now());
         let client = client.ok_or_else(|| Status::unauthenticated("this machine no longer trusts the certificate"))?;
         if client.permission(request.metadata()) < Some(required) {
-            let role = if required == Permission::Read { "os:reader" } else { "os:admin" };
+            let role = if required == Permission::Read { READER_ROLE } else { ADMIN_ROLE };
             return Err(Status::permission_denied(format!("this call needs the role {role}")));
         }
-        if required == Permission::Administer && self.daemon.host.has_joined() {
-            return Err(Status::failed_precondition("this machine has joined a fleet, so only TrustGet works"));
+        if required == Permission::Administer && self.daemon.host.has_agent_settings() {
+            return Err(Status::failed_precondition("join has run on this machine, so only TrustGet works"));
         }
         Ok((client, state))
     }

@@ -7,7 +7,7 @@ use lucia_daemon::random;
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::limits::LEAF_BACKDATE;
 use lucia_proto::base::time::UnixTime;
-use lucia_proto::node::registration::{MachineCa, NODE_CA_ORGANIZATION};
+use lucia_proto::node::registration::{ADMIN_ROLE, MachineCa, NODE_CA_ORGANIZATION};
 use lucia_proto::pki::key::Fingerprint;
 use rcgen::{
     BasicConstraints, Certificate, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer,
@@ -16,8 +16,6 @@ use rcgen::{
 use serde::{Deserialize, Serialize};
 use time::OffsetDateTime;
 
-/// The role of the certificates that this CA gives to clients.
-pub(crate) const ADMIN_ROLE: &str = "os:admin";
 const YEAR: Duration = Duration::from_secs(365 * 24 * 3600);
 /// A machine's clock is often wrong at first boot, so the CA and the server's certificate do not depend on it. The end is
 /// that of RFC 5280, 4.1.2.5, for a certificate without one.

@@ -31,8 +31,8 @@ impl Host {
         self.0.join(below_root)
     }
 
-    /// Returns whether `join` has pointed the agent at a fleet. Any user can see that, and if in doubt it has.
-    pub(crate) fn has_joined(&self) -> bool {
+    /// Returns whether `join` has pointed the agent at a fleet, also before admission and after `leave`. True if in doubt.
+    pub(crate) fn has_agent_settings(&self) -> bool {
         !matches!(self.path("etc/lucia/agent.toml").try_exists(), Ok(false))
     }
 
@@ -75,6 +75,11 @@ impl Host {
 
     pub(crate) fn has_agent_file(&self, name: &str) -> bool {
         self.path("var/lib/lucia/agent").join(name).exists()
+    }
+
+    /// A key does not count once its removal has begun.
+    pub(crate) fn has_node_key(&self) -> bool {
+        self.has_agent_file("node.key") && !self.has_agent_file("leaving.json")
     }
 
     pub(crate) fn agent(&self) -> Command {

@@ -13,7 +13,7 @@ use lucia_proto::pki::chain::Root;
 use rustls::pki_types::ServerName;
 use zeroize::Zeroizing;
 
-use crate::host::Host;
+use crate::host::{Host, SecretBytes};
 use crate::state::State;
 use crate::user_data::{UserData, split_address};
 
@@ -32,9 +32,16 @@ impl SavedUserData {
     }
 
     pub(crate) fn read(&self) -> Result<Option<UserData>, Failure> {
-        let bytes = self.0.read(&FileName::new(FILE)?, 1 << 20, FileRules::private())?.into_bytes();
-        let parsed = bytes.map(|bytes| UserData::parse(&Zeroizing::new(bytes))).transpose();
+        let parsed = self.read_bytes()?.map(|bytes| UserData::parse(&bytes)).transpose();
         Ok(parsed.or_failed(format!("/{DIR}/{FILE} is damaged; delete it, and run lucia-node-agent join"))?.flatten())
+    }
+
+    fn read_bytes(&self) -> Result<Option<SecretBytes>, Failure> {
+        Ok(self.0.read(&FileName::new(FILE)?, 1 << 20, FileRules::private())?.into_bytes().map(Zeroizing::new))
+    }
+
+    pub(crate) fn is_copy_of(&self, bytes: &SecretBytes) -> bool {
+        self.read_bytes().is_ok_and(|saved| saved.as_ref() == Some(bytes))
     }
 
     pub(crate) fn write(&self, bytes: &[u8]) -> Result<(), Failure> {
@@ -50,7 +57,7 @@ impl SavedUserData {
 /// Returns the root of the fleet to join now, if there is one.
 pub(crate) fn fleet_to_join<'a>(host: &Host, user_data: &UserData, state: &'a State) -> Option<&'a Root> {
     // It was admitted already, or it left before it was. It must not come back by itself.
-    if host.has_agent_file("installed.json") || (host.has_joined() && !host.has_agent_file("node.key")) {
+    if host.has_agent_file("installed.json") || (host.has_agent_settings() && !host.has_node_key()) {
         return None;
     }
     let fleet = state.fleet.as_ref().filter(|fleet| state.registered_at.is_some() && fleet.is_lucia())?;

@@ -26,12 +26,13 @@ pub(crate) fn run(host: &Host) -> Result<(), Failure> {
     // It may hold a token, and stays if it is not used. Usually it does not exist.
     let _ = std::fs::set_permissions(host.path(FIRST_BOOT_FILE), Permissions::from_mode(0o600));
     let (saved, former) = (SavedUserData::open(host)?, State::load(host)?);
-    let is_new = !host.has_joined() && former.as_ref().is_none_or(|state| !state.is_configured);
+    let is_new = !host.has_agent_settings() && former.as_ref().is_none_or(|state| !state.is_configured);
     if is_new {
         save_user_data(host, &saved)?;
     } else if former.as_ref().is_some_and(|state| is_key_gone(host, state)) {
-        // After `leave`, it must not come back by itself with a new key.
+        // After `leave`, it must not come back by itself with a new key. A running join has the token in memory.
         saved.delete()?;
+        host.queue_unit_job("stop", join::UNIT)?;
     }
     let user_data = saved.read()?;
     let checked_key = host.node_key().inspect_err(|error| host.print_note(&error_chain(&**error)));
@@ -48,7 +49,7 @@ pub(crate) fn run(host: &Host) -> Result<(), Failure> {
         (Some(state), None) => (state, false),
     };
     state.announcing = state.announcing.filter(|_| user_data.is_some());
-    if host.has_joined() {
+    if host.has_agent_settings() {
         (state.is_configured, state.announcing) = (true, None);
         state.fleet = newer_fleet_of_agent(host, &state).or(state.fleet);
     } else if has_new_ca && state.fleet.is_none() && state.announcing.is_none() {
@@ -56,6 +57,10 @@ pub(crate) fn run(host: &Host) -> Result<(), Failure> {
         print_admin_credential(host, &state.ca)?;
     }
     state.save(host)?;
+    // Only now, or after a crash a volume would take its place.
+    if host.read(FIRST_BOOT_FILE).ok().flatten().is_some_and(|bytes| saved.is_copy_of(&bytes)) {
+        std::fs::remove_file(host.path(FIRST_BOOT_FILE)).or_failed(format!("cannot delete /{FIRST_BOOT_FILE}"))?;
+    }
 
     let endpoint = user_data.as_ref().and_then(|user_data| user_data.endpoint.as_ref());
     if let Some(endpoint) = endpoint.filter(|_| state.announcing.is_some()) {
@@ -79,7 +84,7 @@ pub(crate) fn run(host: &Host) -> Result<(), Failure> {
 /// announcement, and with it a token of one use.
 pub(crate) fn restart_if_outdated(host: &Host) -> Result<(), Failure> {
     let Some(state) = State::load(host)? else { return Ok(()) };
-    let has_newer_fleet = host.has_joined() && newer_fleet_of_agent(host, &state).is_some();
+    let has_newer_fleet = host.has_agent_settings() && newer_fleet_of_agent(host, &state).is_some();
     if has_newer_fleet || is_key_gone(host, &state) || host.node_key()? != state.ca.certificate.node_key() {
         host.queue_unit_job("try-restart", "lucia-node-contact.service")?;
     }
@@ -87,7 +92,7 @@ pub(crate) fn restart_if_outdated(host: &Host) -> Result<(), Failure> {
 }
 
 fn is_key_gone(host: &Host, state: &State) -> bool {
-    state.ca.certificate.node_key().is_some() && !host.has_agent_file("node.key")
+    state.ca.certificate.node_key().is_some() && !host.has_node_key()
 }
 
 /// Copies valid user data to where only root can read it. The file wins over a volume.
@@ -101,10 +106,6 @@ fn save_user_data(host: &Host, saved: &SavedUserData) -> Result<(), Failure> {
         Ok(None) => return Ok(()),
         Err(error) => error,
         Ok(Some((source, bytes))) => match UserData::parse(&bytes) {
-            Ok(Some(_)) if source == file => {
-                saved.write(&bytes)?;
-                return std::fs::remove_file(&file).or_failed(format!("cannot delete /{FIRST_BOOT_FILE}"));
-            }
             Ok(Some(_)) => return saved.write(&bytes),
             Ok(None) if source == file => Failure::new(format!("/{FIRST_BOOT_FILE} is not a JSON object")),
             // It is for cloud-init.

@@ -14,13 +14,14 @@ use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use lucia_daemon::clock::now;
 use lucia_daemon::failure::Failure;
 use lucia_proto::base::names::DnsName;
+use lucia_proto::base::network::source_of;
 use lucia_proto::base::text::error_chain;
 use rcgen::{KeyPair, SanType};
 use rustls::client::danger::HandshakeSignatureValid;
 use rustls::crypto::{CryptoProvider, ring, verify_tls13_signature};
 use rustls::pki_types::{CertificateDer, PrivatePkcs8KeyDer, UnixTime};
-use rustls::server::NoServerSessionStorage;
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
+use rustls::server::{Acceptor, NoServerSessionStorage};
 use rustls::{
     CertificateError, DigitallySignedStruct, DistinguishedName, PeerIncompatible, ServerConfig, SignatureScheme,
 };
@@ -28,7 +29,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::mpsc;
 use tokio::task::AbortHandle;
 use tokio::time::{sleep, timeout};
-use tokio_rustls::TlsAcceptor;
+use tokio_rustls::LazyConfigAcceptor;
 use tokio_rustls::server::TlsStream;
 use tonic::codegen::Service as _;
 
@@ -67,14 +68,6 @@ impl<Peer: PartialEq> FairTasks<Peer> {
             }
         }
         self.tasks.push((peer, tokio::spawn(task).abort_handle()));
-    }
-}
-
-/// One host can use any address of its IPv6 /64.
-fn source_of(address: IpAddr) -> u128 {
-    match address {
-        IpAddr::V4(address) => address.to_bits().into(),
-        IpAddr::V6(address) => address.to_bits() >> 64 << 64,
     }
 }
 
@@ -118,8 +111,9 @@ pub(crate) async fn serve(listener: TcpListener, daemon: Arc<Daemon>, key: KeyPa
 
 /// Each connection gets a new certificate, which therefore has the machine's current addresses and never needs renewing.
 async fn handshake(tcp: TcpStream, daemon: &Arc<Daemon>, key: &KeyPair) -> Result<TlsStream<TcpStream>, Failure> {
-    tcp.readable().await?;
     tcp.set_nodelay(true)?;
+    // Nothing is signed for a peer that does not speak TLS.
+    let hello = LazyConfigAcceptor::new(Acceptor::default(), tcp).await?;
     let (ca, provider) = (daemon.state()?.ca, Arc::new(ring::default_provider()));
     let leaf = ca.sign_server(key, own_names(&daemon.host))?.der().clone();
     let chain = [leaf].into_iter().chain(ca.cross_signed.map(|ca| ca.der().to_vec().into())).collect();
@@ -130,7 +124,7 @@ async fn handshake(tcp: TcpStream, daemon: &Arc<Daemon>, key: &KeyPair) -> Resul
     config.alpn_protocols = vec![b"h2".to_vec()];
     config.session_storage = Arc::new(NoServerSessionStorage {});
     config.send_tls13_tickets = 0;
-    Ok(TlsAcceptor::from(Arc::new(config)).accept(tcp).await?)
+    Ok(hello.into_stream(Arc::new(config)).await?)
 }
 
 fn own_names(host: &Host) -> Vec<SanType> {

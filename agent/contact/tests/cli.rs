@@ -50,3 +50,14 @@ fn other_volumes_are_ignored_and_broken_ones_explained() {
         assert_eq!(output.contains("ignoring"), is_explained, "{volume}: {output}");
     }
 }
+
+// spec: FC-10
+#[test]
+fn status_says_joined_only_while_it_is_a_node() {
+    let with_agent_files =
+        "mkdir etc/lucia var/lib/lucia/agent; touch etc/lucia/agent.toml; cd var/lib/lucia/agent; touch";
+    for (files, state) in [("node.key installed.json", "joined"), ("node.key", "joining"), ("status.json", "left")] {
+        let output = boot_with(&format!("({with_agent_files} {files})"));
+        assert!(output.contains(&format!("\"state\":\"{state}\"")), "{files}: {output}");
+    }
+}

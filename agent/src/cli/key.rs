@@ -12,6 +12,7 @@ use crate::host::root::Root;
 use crate::host::state::StateDir;
 use crate::identity::key::{self, KeyError};
 use crate::identity::tpm::Tpm;
+use crate::orders::remove_identity;
 use crate::systemd::ServiceAction;
 
 pub(super) const EXAMPLES: &str = "\
@@ -78,6 +79,10 @@ pub(super) fn run(root: &Root, verb: KeyVerb) -> Result<(), Exit> {
 fn print_fingerprint(root: &Root) -> Result<(), Exit> {
     let existing = if root.state().exists() { key::read(&StateDir::open(root)?) } else { Err(KeyError::None) };
     let is_new = match &existing {
+        Err(_) if remove_identity::is_in_progress(root) => {
+            print("none");
+            return Ok(());
+        }
         Err(KeyError::None) => true,
         Err(KeyError::Removed) if root.config().exists() => {
             print("none");

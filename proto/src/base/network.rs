@@ -54,6 +54,14 @@ impl FromStr for Network {
     }
 }
 
+/// Returns the source that limits count `address` under: an IPv4 address, or the first address of an IPv6 /64, since one
+/// host can use all of that.
+#[must_use]
+pub fn source_of(address: IpAddr) -> IpAddr {
+    let address = address.to_canonical();
+    mask_to_prefix(address, if address.is_ipv4() { 32 } else { 64 })
+}
+
 fn mask_to_prefix(address: IpAddr, prefix_len: u8) -> IpAddr {
     match address {
         IpAddr::V4(v4) => IpAddr::V4(v4 & !Ipv4Addr::from_bits(u32::MAX.unbounded_shr(prefix_len.into()))),

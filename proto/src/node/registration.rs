@@ -31,6 +31,12 @@ pub const REGISTRATION_ANSWER_MAX: usize = 64 * 1024;
 pub const MACHINE_CA_PEM_MAX: usize = 2400;
 /// The organization of a CA whose common name is the fingerprint of a node's key.
 pub const NODE_CA_ORGANIZATION: &str = "Lucia Nodes machine";
+/// The role that may read a machine's trust.
+pub const READER_ROLE: &str = "os:reader";
+/// A role between the other two. Our API has no call that needs it.
+pub const OPERATOR_ROLE: &str = "os:operator";
+/// The role that may change a machine's trust.
+pub const ADMIN_ROLE: &str = "os:admin";
 
 const TOKEN_ID_PREFIX: &str = "lucia_token_id_";
 const COMMON_NAME: ObjectIdentifier = ObjectIdentifier::new_unwrap("2.5.4.3");

@@ -25,6 +25,7 @@ pub(super) use self::root_key::find_root_key;
 use super::console::{VerbResult, print};
 use crate::config::Config;
 use crate::config::DEFAULT_PATH;
+use crate::orchestrators;
 use crate::status::root_key_reminder;
 
 const DNS_TIMEOUT: Duration = Duration::from_secs(5);
@@ -50,7 +51,13 @@ pub(super) fn run(args: &SetupArgs, settings_path: &Path) -> VerbResult {
     }
     let outcome =
         if args.dry_run { "\nDry run: nothing was changed.\n".to_owned() } else { next_steps_message(&host)? };
-    Ok(outcome + &notes_on_the_name(&host)?)
+    let warning = if args.registration && !orchestrators::has_ca(&host.config.state_dir) {
+        "\nWarning: announcements are refused until the fleet has a CA for orchestrators. Run:\n   \
+         lucia-enrollment-worker orchestrator-ca\n"
+    } else {
+        ""
+    };
+    Ok(outcome + &notes_on_the_name(&host)? + warning)
 }
 
 /// The unit runs this as root before each start, which covers an upgrade, a restored backup and `init` by hand.

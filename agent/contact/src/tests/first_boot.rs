@@ -249,10 +249,28 @@ fn machine_that_was_admitted_or_left_stays_away() {
     }
 
     // It left while it was still announcing itself.
-    let machine = Machine::with_user_data(&fleet.announcing("a.test:1", &join_token(&fleet)));
-    std::fs::remove_file(machine.0.path(NODE_KEY)).unwrap();
+    for was_interrupted in [false, true] {
+        let machine = Machine::with_user_data(&fleet.announcing("a.test:1", &join_token(&fleet)));
+        match was_interrupted {
+            false => std::fs::remove_file(machine.0.path(NODE_KEY)).unwrap(),
+            true => machine.put("var/lib/lucia/agent/leaving.json", "{}"),
+        }
+        machine.start();
+        assert!(machine.text(SAVED).is_empty() && machine.state().announcing.is_none());
+        assert_eq!(machine.text("systemctl.log"), format!("stop --no-block {}\n", join::UNIT));
+    }
+}
+
+// spec: FC-10
+#[test]
+fn first_boot_file_stays_until_it_has_taken_effect() {
+    let (machine, file) = (Machine::new(), "etc/lucia/first-boot.json");
+    machine.put(file, r#"{"network": {"hostname": "edge-1"}}"#);
+    let armed = crash_at(&machine.0.path("var/lib/lucia/contact"), 0);
+    assert!(prepare::run(&machine.0).is_err() && !machine.text(file).is_empty());
+    drop(armed);
     machine.start();
-    assert!(machine.text(SAVED).is_empty() && machine.state().announcing.is_none());
+    assert!(machine.state().is_configured && machine.text(file).is_empty());
 }
 
 // spec: FC-14, FC-15

@@ -15,6 +15,7 @@ use lucia_people::host_api::{ApproveForm, MachineView, Minutes, OnboardingView, 
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::limits::DISCOVERED_PER_SOURCE_MAX;
 use lucia_proto::base::names::Hostname;
+use lucia_proto::base::network::source_of;
 use lucia_proto::base::text::escape;
 use lucia_proto::orders::{Draft, OrderKind};
 use lucia_proto::owners::policy::Rule;
@@ -175,13 +176,9 @@ async fn admit_waiting_machines(session: &Session, me: &OwnerIdentity) -> Result
 /// Returns whether the controller is currently rejecting further machines from some source (an IPv4 address or an IPv6
 /// /64).
 fn is_any_source_at_limit(waiting: &[&MachineView]) -> bool {
-    let mut counts = BTreeMap::<u128, usize>::new();
+    let mut counts = BTreeMap::<IpAddr, usize>::new();
     for address in waiting.iter().filter_map(|machine| machine.address) {
-        let source = match address {
-            IpAddr::V4(address) => address.to_bits().into(),
-            IpAddr::V6(address) => address.to_bits() >> 64 << 64,
-        };
-        *counts.entry(source).or_default() += 1;
+        *counts.entry(source_of(address)).or_default() += 1;
     }
     counts.values().any(|count| *count >= DISCOVERED_PER_SOURCE_MAX)
 }

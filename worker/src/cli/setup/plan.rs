@@ -43,7 +43,7 @@ pub(in crate::cli) struct SetupArgs {
     controller_uid: Option<u32>,
     /// Let machines with lucia-node-contact announce themselves. This adds the name controller.fleet.janus.
     #[arg(long)]
-    registration: bool,
+    pub(super) registration: bool,
     /// Show every step and change nothing.
     #[arg(long)]
     pub(super) dry_run: bool,
