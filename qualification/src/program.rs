@@ -102,5 +102,14 @@ impl Program {
     }
 }
 
+/// Copies a program without its symbols, with which a debug build of the agent is too large to stage.
+///
+/// # Errors
+/// If `install` or `strip` fails.
+pub fn copy_stripped(from: &Path, to: &Path) -> std::io::Result<()> {
+    let status = Program::Install.command().arg("--strip").args([from, to]).status()?;
+    if status.success() { Ok(()) } else { Err(std::io::Error::other(format!("cannot strip {}", from.display()))) }
+}
+
 /// The search path, on the host and inside a node.
 pub const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";

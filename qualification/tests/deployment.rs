@@ -10,7 +10,7 @@ use std::time::Duration;
 use common::{Scratch, built_program, skipped, stdout_of};
 use lucia_qualification::network::Network;
 use lucia_qualification::node::{Node, NodeSpec};
-use lucia_qualification::program::Program;
+use lucia_qualification::program::{Program, copy_stripped};
 use lucia_qualification::skip::workspace;
 use lucia_qualification::wait::wait_every;
 
@@ -53,7 +53,7 @@ fn write_host_files(root: &Path) {
 fn write_installer_files(root: &Path, pem: &str) {
     fs::create_dir_all(root.join("usr/bin")).unwrap();
     fs::create_dir_all(root.join("etc/lucia")).unwrap();
-    fs::copy(built_program("lucia-node-agent"), root.join("usr/bin/lucia-node-agent")).unwrap();
+    copy_stripped(&built_program("lucia-node-agent"), &root.join("usr/bin/lucia-node-agent")).unwrap();
     let settings = "controller-url = \"https://10.73.0.11:8443\"\ncontroller-name = \"controller.lucia.home.arpa\"\n";
     fs::write(root.join("etc/lucia/agent.toml"), settings).unwrap();
     fs::write(root.join("etc/lucia/root.pem"), pem).unwrap();

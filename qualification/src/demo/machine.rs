@@ -21,6 +21,7 @@ use super::site::Site;
 use super::timeline::{Actor, Timeline};
 use super::{DemoError, Options};
 use crate::node::{Node, NodeSpec, node_root};
+use crate::program::copy_stripped;
 use crate::supervisor::DROPPED_CAPABILITIES;
 
 /// The longest wait between two heartbeats: 30 s, plus slack for a busy machine.
@@ -192,7 +193,7 @@ fn write_installer_files(place: &DemoDir, upper: &str) -> std::io::Result<()> {
     let root = place.path(upper).join("root");
     fs::create_dir_all(root.join("usr/bin"))?;
     fs::create_dir_all(root.join("etc/lucia"))?;
-    fs::copy(place.program(AGENT), root.join("usr/bin").join(AGENT))?;
+    copy_stripped(&place.program(AGENT), &root.join("usr/bin").join(AGENT))?;
     fs::copy(place.root_file(), root.join("etc/lucia/root.pem"))?;
     let settings = format!("controller-url = \"https://10.73.0.1:8443\"\ncontroller-name = \"{NAME}\"\n");
     fs::write(root.join("etc/lucia/agent.toml"), settings)
