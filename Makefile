@@ -63,7 +63,7 @@ interop: setup ## run Janus's example scripts for first contact against our mach
 
 lint: setup ## check formatting and dependencies, and run Clippy, rustdoc and shellcheck
 	$(CARGO) fmt --all --check
-	shellcheck qualification/*.sh tests/*.sh docs/examples/*.sh .ci/* debian/*.sh debian/*.p*inst debian/*.p*rm debian/add-repository debian/tests/site debian/tests/agent
+	shellcheck qualification/*.sh tests/*.sh docs/examples/*.sh systemd/run-provisioning-helper .ci/* debian/*.sh debian/*.p*inst debian/*.p*rm debian/add-repository debian/tests/site debian/tests/agent
 	$(DENY) check bans licenses sources
 	$(CARGO) clippy --workspace --all-targets --test packages-slow --test interop -- -D warnings
 	RUSTDOCFLAGS="-D warnings" $(CARGO) doc --workspace --lib --bin luciactl --examples --no-deps --document-private-items
@@ -92,7 +92,8 @@ build: ## build the programs for release, into target/programs; needs only Rust 
 	$(CARGO) build --locked --release -p lucia-controller -p lucia-worker -p luciactl -p lucia-connector
 	$(CARGO) rustc --locked --profile agent -p lucia-agent --bin lucia-node-agent -- $(PACK_RELOCATIONS)
 	$(CARGO) rustc --locked --profile agent -p lucia-contact --bin lucia-node-contact -- $(PACK_RELOCATIONS)
-	@install -D -t "$(TARGET)/programs" $(addprefix $(BUILT)/release/,lucia-controller lucia-enrollment-worker luciactl lucia-connector) $(addprefix $(BUILT)/agent/,lucia-node-agent lucia-node-contact)
+	$(CARGO) rustc --locked --profile agent -p lucia-provision --bin lucia-node-provision -- $(PACK_RELOCATIONS)
+	@install -D -t "$(TARGET)/programs" $(addprefix $(BUILT)/release/,lucia-controller lucia-enrollment-worker luciactl lucia-connector) $(addprefix $(BUILT)/agent/,lucia-node-agent lucia-node-contact lucia-node-provision)
 
 install: ## install what `make build` built, without packages: make install DESTDIR=/tmp/x PREFIX=/usr
 	@debian/install.sh "$(TARGET)/programs" "$(DESTDIR)" "$(PREFIX)"

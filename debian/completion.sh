@@ -12,4 +12,4 @@ _lucia_daemon() {
   [[ $2 != -* ]] || commands=$(sed -nE 's/^  (-.,|   ) (--[a-z0-9-]+).*/\2/p' <<<"$help")
   mapfile -t COMPREPLY < <(compgen -W "$commands" -- "$2")
 }
-complete -o default -F _lucia_daemon lucia-node-agent lucia-controller lucia-enrollment-worker lucia-connector lucia-node-contact
+complete -o default -F _lucia_daemon lucia-node-agent lucia-controller lucia-enrollment-worker lucia-connector lucia-node-contact lucia-node-provision

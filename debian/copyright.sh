@@ -7,7 +7,7 @@ export LC_ALL=C.UTF-8
 platform=x86_64-unknown-linux-gnu
 
 linked=$(qualification/cargo.sh tree --locked --target $platform --edges normal,no-proc-macro --prefix none \
-  -p lucia-agent -p lucia-controller -p lucia-worker -p luciactl -p lucia-connector -p lucia-contact | cut -d' ' -f1,2 | sort -u)
+  -p lucia-agent -p lucia-controller -p lucia-worker -p luciactl -p lucia-connector -p lucia-contact -p lucia-provision | cut -d' ' -f1,2 | sort -u)
 # Where a crate offers a choice, only the licences that deny.toml allows are listed.
 crates=$(qualification/cargo.sh metadata --locked --format-version 1 --filter-platform $platform | jq -r --arg linked "$linked" '
   [.packages[] | select(.source and ("\(.name) v\(.version)" | IN($linked | split("\n")[])))] | unique_by(.name)[]

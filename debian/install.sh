@@ -6,7 +6,7 @@ cd "$(dirname "$0")/.."
 umask 022
 built=$1 prefix=${3%/} top=$2${3%/}
 shift 3
-[ $# -gt 0 ] || set -- lucia-node-agent lucia-controller lucia-enrollment-worker luciactl lucia-connector lucia-node-contact
+[ $# -gt 0 ] || set -- lucia-node-agent lucia-controller lucia-enrollment-worker luciactl lucia-connector lucia-node-contact lucia-node-provision
 version=$(sed -n '1s/.*(\(.*\)).*/\1/p' debian/changelog)
 
 put() { install -D -m 0644 /dev/stdin "$top/$1"; }
@@ -14,7 +14,8 @@ put() { install -D -m 0644 /dev/stdin "$top/$1"; }
 # The programs write their own manuals, so a cross build needs an EMULATOR.
 run() { ${EMULATOR:+"$EMULATOR"} "$built/$package" "$@"; }
 
-unit() { sed -e "s|/usr/bin/lucia-|$prefix/bin/lucia-|g" -e "s|/usr/share/doc/|$prefix/share/doc/|g" "systemd/$1"; }
+unit() { sed -e "s|/usr/bin/lucia-|$prefix/bin/lucia-|g" -e "s|/usr/share/doc/|$prefix/share/doc/|g" \
+  -e "s|/usr/share/lucia/run-|$prefix/share/lucia/run-|g" "systemd/$1"; }
 
 manual() {
   mkdir -p "$top/share/man/man$1"
@@ -67,6 +68,10 @@ for package; do
       if [ -e "systemd/user/$package.service" ]; then
         unit "user/$package.service" | put "lib/systemd/user/$package.service"
       fi
+      if [ "$package" = lucia-enrollment-worker ]; then
+        install -t "$top/share/lucia" systemd/run-provisioning-helper docs/examples/provisioning-*.sh
+        for name in lucia-provisioning-helper{.socket,@.service}; do unit "$name" | put "lib/systemd/system/$name"; done
+      fi
       ;;
     lucia-connector)
       install -t "$top/bin" "$built/$package"
@@ -81,6 +86,13 @@ for package; do
         unit "$package-$name" | put "lib/systemd/system/$package-$name"
       done
       install -D -m 0644 -t "$top/share/lucia/proto/janus/v1alpha1" agent/contact/proto/janus/v1alpha1/*.proto
+      ;;
+    lucia-node-provision)
+      install -t "$top/bin" "$built/$package"
+      put share/lucia/provision.toml <agent/provision/provision.toml
+      settings_manual provision.toml <agent/provision/provision.toml
+      service_with_documents
+      unit "$package.timer" | put "lib/systemd/system/$package.timer"
       ;;
     luciactl)
       install -t "$top/bin" "$built/$package"

@@ -106,7 +106,7 @@ from() {
   key_file=$(dirname "$out")/key.asc
   copy_source "$work"
   mkdir -p "$work/programs"
-  for program in lucia-node-agent lucia-controller lucia-enrollment-worker luciactl lucia-connector lucia-node-contact; do
+  for program in lucia-node-agent lucia-controller lucia-enrollment-worker luciactl lucia-connector lucia-node-contact lucia-node-provision; do
     strip -o "$work/programs/$program" "$programs/$program"
     # Another version has other bytes, and so another release id. A debug agent also reports it (agent/src/host/build.rs).
     [ -z "$version" ] || printf '\nlucia-test:%s:' "$version" >>"$work/programs/$program"

@@ -3,7 +3,7 @@
 # Usage: debian/uninstall.sh DESTDIR PREFIX
 set -euo pipefail
 dest=$1 top=$1${2%/}
-daemons=(lucia-node-agent lucia-controller lucia-enrollment-worker lucia-connector lucia-node-contact)
+daemons=(lucia-node-agent lucia-controller lucia-enrollment-worker lucia-connector lucia-node-contact lucia-node-provision)
 runs_systemd() { [ -z "$dest" ] && [ -d /run/systemd/system ]; }
 
 for package in "${daemons[@]}" luciactl; do
@@ -13,6 +13,7 @@ for package in "${daemons[@]}" luciactl; do
   fi
 done
 if runs_systemd; then systemctl stop 'lucia-node-contact-*'; fi
+if runs_systemd && [ -e "$top/lib/systemd/system/lucia-node-provision.timer" ]; then systemctl disable --now lucia-node-provision.timer; fi
 for package in lucia-agent-watch "${daemons[@]}"; do
   if runs_systemd && [ -e "$top/lib/systemd/system/$package.service" ]; then systemctl disable --now "$package"; fi
 done
@@ -25,9 +26,9 @@ for package in "${daemons[@]}" luciactl; do
     "$top"/share/man/man[18]/"$package"{,-*}.[18] "$top/share/bash-completion/completions/$package"
   rm -rf "$top/share/doc/$package"
 done
-rm -f "$top/lib/systemd/system/lucia-agent-watch.service" "$top"/share/man/man5/{agent,agent-policy,connector,controller,luciactl,worker}.toml.5 \
+rm -f "$top/lib/systemd/system/lucia-agent-watch.service" "$top"/share/man/man5/{agent,agent-policy,connector,controller,luciactl,provision,worker}.toml.5 \
   "$top"/share/{zsh/vendor-completions/_luciactl,fish/vendor_completions.d/luciactl.fish}
-rm -f "$top"/lib/systemd/system/lucia-node-contact-* "$dest/etc/issue.d/lucia-node-contact.issue"
+rm -f "$top"/lib/systemd/system/lucia-{node-contact-*,node-provision.timer,provisioning-helper*} "$dest/etc/issue.d/lucia-node-contact.issue"
 rm -rf "$top/share/lucia"
 if runs_systemd; then systemctl daemon-reload; fi
 echo 'uninstall: done. Settings (/etc/lucia), keys and state (/var/lib/lucia) and users were kept.'

@@ -44,7 +44,7 @@ dig bind9-dnsutils peers
 
 # The recipe of the node's file system. After any change, the next `make setup` rebuilds it.
 # sssd comes as Debian installs it: without a configuration it does not start and nothing is degraded.
-PACKAGES=systemd,systemd-sysv,dbus,iproute2,procps,less,netbase,iputils-ping,libnss-myhostname,sssd-ldap,libnss-sss,libpam-sss,openssh-server,genisoimage,mtools,jq
+PACKAGES=systemd,systemd-sysv,dbus,iproute2,procps,less,netbase,iputils-ping,libnss-myhostname,sssd-ldap,libnss-sss,libpam-sss,openssh-server,genisoimage,mtools,jq,openssl
 recipe() {
   printf '%s\n' 2 "$SUITE" "$PACKAGES"
 }
@@ -215,6 +215,18 @@ go_tool() {
   say "built $name in target/tools; it was not started"
 }
 
+# Builds tests/choria, whose go.sum pins every module.
+choria_peer() {
+  local want
+  want=$(cat tests/choria/* | cksum)
+  [ "$(cat target/tools/choria-peer.version 2>/dev/null)" = "$want" ] && [ -x target/tools/choria-peer ] && return 0
+  command -v go >/dev/null || return 1
+  mkdir -p target/tools
+  CGO_ENABLED=0 go -C tests/choria build -buildvcs=false -o "$PWD/target/tools/choria-peer" . >>target/setup.log 2>&1 || return 1
+  printf '%s\n' "$want" >target/tools/choria-peer.version
+  callers target/tools
+}
+
 # python_tools NAME makes the virtual environment target/NAME from tests/NAME.txt, where every package is pinned by hash.
 # The recipe is written last, so an incomplete environment is rebuilt.
 python_tools() {
@@ -309,6 +321,8 @@ fi
 # These compile while the rest downloads and unpacks.
 [ "$goal" = demo ] || go_tool step-ca github.com/smallstep/certificates/cmd/step-ca v0.30.2 ||
   say 'step-ca is unavailable (it needs Go and its module): tests of it are skipped' &
+[ "$goal" = demo ] || choria_peer ||
+  say "Choria's library is unavailable (it needs Go and its module): tests against it are skipped" &
 ! needs_peers || go_tool AdGuardHome github.com/AdguardTeam/AdGuardHome v0.107.71 ||
   say 'AdGuard Home is unavailable (it needs Go and its module): tests of DNS records are skipped' &
 node_root trixie target/node-root || nodes=no

@@ -22,6 +22,7 @@
 //! | [`queries`] | reads that need no order |
 //! | [`inventory`] | what the machine is |
 //! | [`install`] | the installer's verbs: discover, wait-install, installation-guard, stage-managed |
+//! | [`provisioning`] | admission by a provisioning token, and the request for Choria credentials |
 //! | [`join`] | how a running server joins and leaves |
 //! | [`managed`] | `managed-run`: its four refusals and its loops |
 //! | [`cli`] | verbs, help, exit codes |
@@ -44,6 +45,7 @@ pub mod keys;
 pub mod managed;
 pub mod orders;
 pub mod owners;
+pub mod provisioning;
 pub mod queries;
 pub mod release;
 pub mod runtime;

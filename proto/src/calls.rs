@@ -9,8 +9,10 @@ use std::time::Duration;
 
 use crate::base::challenge;
 use crate::base::code::Code;
-use crate::base::limits::{BODY_MAX, DISCOVER_BODY_MAX, DOWNLOAD_TIME_MAX, REQUESTS_LONG_POLL, RESULTS_CALL_MAX};
-use crate::node::{answer, first_contact, heartbeat, registration, report, requests};
+use crate::base::limits::{
+    ANSWER_MAX, BODY_MAX, DISCOVER_BODY_MAX, DOWNLOAD_TIME_MAX, REQUESTS_LONG_POLL, RESULTS_CALL_MAX,
+};
+use crate::node::{answer, first_contact, heartbeat, provisioning, registration, report, requests};
 
 /// One call; `W` says who may make it.
 #[derive(Clone, Copy, Debug)]
@@ -201,6 +203,8 @@ pub enum Caller {
     WindowOpen,
     /// Any machine, authenticated by its proof and a join token's signature.
     WithJoinToken,
+    /// Any machine, authenticated by its proof. Only the worker can check its provisioning token.
+    Provisioning,
     /// Anyone, if the registration endpoint is enabled.
     Registering,
     /// A machine in the journal, authenticated by its proof.
@@ -209,7 +213,7 @@ pub enum Caller {
     Node,
 }
 
-use Caller::{Anyone, Machine, Node, Registering, WindowOpen, WithJoinToken};
+use Caller::{Anyone, Machine, Node, Provisioning, Registering, WindowOpen, WithJoinToken};
 
 calls! {
     /// Every call of machines and nodes.
@@ -223,6 +227,8 @@ calls! {
     MachineChallenge: "GET" "/api/boot/devices/{id}/challenge", Anyone, 0, () => challenge::Challenge;
     /// Introduces a machine that has a join token; 202 until the worker has answered. Works while the window is closed.
     Join: "POST" "/api/boot/devices/{id}/join", WithJoinToken, DISCOVER_BODY_MAX, report::DiscoverCall => first_contact::Discovered;
+    /// Relays a sealed request to the worker, for admission or Choria credentials; 202 until the worker has answered.
+    Provision: "POST" "/api/boot/devices/{id}/provision", Provisioning, DISCOVER_BODY_MAX, report::DiscoverCall => provisioning::ProvisioningAnswer;
     /// Returns the machine's current phase.
     MachineState: "GET" "/api/boot/devices/{id}", Machine, 0, () => first_contact::MachineState;
     /// Returns the installation that was approved for the machine.
@@ -251,6 +257,14 @@ calls! {
     Register: "POST" "/register", Registering, registration::ANNOUNCEMENT_MAX, registration::Announcement => registration::Registered;
     /// Returns the fleet's trust to a caller with the announcement's poll secret; 202 until it is approved.
     PollRegistration: "GET" "/register/{id}", Registering, 0, () => registration::FleetTrust;
+}
+
+impl Endpoint {
+    /// Returns the size of the largest answer, in bytes. Clients read no further.
+    #[must_use]
+    pub const fn answer_max(self) -> usize {
+        if matches!(self, Self::Provision) { provisioning::PROVISIONING_ANSWER_MAX } else { ANSWER_MAX }
+    }
 }
 
 #[cfg(test)]

@@ -15,6 +15,7 @@ pub mod packages;
 pub mod peers;
 pub mod preflight;
 pub mod program;
+pub mod provisioning;
 pub mod qemu;
 pub mod quickstart;
 pub mod run_as;

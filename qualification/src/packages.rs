@@ -18,18 +18,20 @@ use crate::skip::workspace;
 pub const REPOSITORY: &str = "/srv/lucia";
 
 /// The packages, each named after its program.
-pub const PACKAGES: [&str; 6] = [
+pub const PACKAGES: [&str; 7] = [
     "lucia-node-agent",
     "lucia-controller",
     "lucia-enrollment-worker",
     "luciactl",
     "lucia-connector",
     "lucia-node-contact",
+    "lucia-node-provision",
 ];
 
 /// The inputs of a package, besides its program.
-const SOURCES: [&str; 11] = [
+const SOURCES: [&str; 12] = [
     "agent/contact/proto",
+    "agent/provision/provision.toml",
     "debian",
     "systemd",
     "docs",

@@ -14,6 +14,7 @@ const HOST: &[&str] = &[
     "journalctl",
     "mv",
     "rm",
+    "runuser",
     "ssh",
     "ssh-add",
     "ssh-agent",
@@ -51,6 +52,7 @@ const OURS: &[&str] = &[
     "lucia-enrollment-worker",
     "lucia-node-agent",
     "lucia-node-contact",
+    "lucia-node-provision",
     "luciactl",
 ];
 

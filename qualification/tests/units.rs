@@ -61,6 +61,12 @@ fn first_contact_is_exposed_by_at_most_2_5() {
     exposure_is_at_most(25, "lucia-node-contact.service");
 }
 
+// spec: PV-18
+#[test]
+fn the_provisioning_helper_is_exposed_by_at_most_2_5() {
+    exposure_is_at_most(25, "lucia-provisioning-helper@.service");
+}
+
 /// Every hardening line is explained, so a reader of the unit can see what breaks without it.
 // spec: SD-13
 #[test]
@@ -70,6 +76,8 @@ fn every_hardening_line_is_explained() {
         USER_UNIT,
         "lucia-agent-watch.service",
         "lucia-node-contact.service",
+        "lucia-node-provision.service",
+        "lucia-provisioning-helper@.service",
     ]) {
         let text = fs::read_to_string(unit_path(name)).unwrap();
         let service = text.split("[Service]").nth(1).unwrap().split("[Install]").next().unwrap();

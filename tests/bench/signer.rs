@@ -21,9 +21,10 @@ use lucia_proto::orders::{
 use lucia_proto::owners::application::Application;
 use lucia_proto::owners::owner_proof::{Method, OWNER_PROOF_HEADER, OwnerProof, OwnerRequest};
 use lucia_proto::pki::chain::Root;
+use lucia_proto::pki::issuer::IssuerKey;
 use lucia_proto::pki::key::Base64PublicKey;
 use lucia_proto::test_support::TestOwner;
-use lucia_tests::programs::CONTROLLER_NAME;
+use lucia_tests::programs::{CONTROLLER_NAME, Site};
 use lucia_tests::sim::{Dialer, Failure};
 use serde::Serialize;
 use tokio::time::{Instant, sleep};
@@ -51,7 +52,15 @@ impl Signer {
         let code = serde_json::from_slice::<ApplicationReceipt>(&applied)?.verification_code;
         let approve = ["owner", "approve", code.as_str(), "--fingerprint", &hex, "--config", &site.file("worker.toml")];
         retry_until_ok(|| site.run("lucia-enrollment-worker", &approve)).await?;
-        Ok(signer)
+        // Asks about an upload, which succeeds once the controller has the roster with this owner.
+        let question = UploadChunk { sha256: Digest::ZERO, size: 1, offset: 0, bytes: Base64::default() };
+        for _ in 0..60 {
+            sleep(CALL_GAP).await;
+            if signer.post(PeopleCall::UploadFile.path(), &question).await.is_ok() {
+                return Ok(signer);
+            }
+        }
+        Err("the controller does not accept the new owner".into())
     }
 
     /// Orders a script. Returns when its signature was sent.
@@ -66,31 +75,42 @@ impl Signer {
         Ok(self.order(DraftForm { kind: OrderKind::Exec, nodes, body: serde_json::to_string(&exec)? }).await?.1)
     }
 
-    /// Orders a join token for so many machines.
-    pub(crate) async fn create_join_token(&self, uses: u32) -> Result<JoinToken, Failure> {
+    /// Orders a join token for so many machines, and waits until the worker has published it.
+    pub(crate) async fn create_join_token(
+        &self,
+        site: &Site,
+        uses: u32,
+        issuer: Option<IssuerKey>,
+    ) -> Result<JoinToken, Failure> {
         let (key, name, names) = (lucia_daemon::random::key()?, "web".parse()?, "*".parse()?);
         let public = Base64PublicKey(key.public().clone());
-        let terms =
-            JoinTokenTerms { name, key: public, uses, lifetime_seconds: 3600, names, labels: "role=web".parse()? };
+        let terms = JoinTokenTerms {
+            name,
+            key: public,
+            issuer,
+            uses,
+            lifetime_seconds: 3600,
+            names,
+            labels: "role=web".parse()?,
+        };
         let body = serde_json::to_string(&JoinTokenOrder::Create(terms))?;
-        // The controller may not have the roster with this owner yet.
-        sleep(8 * CALL_GAP).await;
         self.order(DraftForm { kind: OrderKind::JoinToken, nodes: vec![key.public().fingerprint().node_id()], body })
             .await?;
+        retry_until_ok(|| {
+            let list = site.ctl(&["join-token", "list"])?.stdout;
+            if String::from_utf8_lossy(&list).contains("active") {
+                Ok(())
+            } else {
+                Err("the token is not listed".into())
+            }
+        })
+        .await?;
         Ok(JoinToken { controller: String::new(), fleet: self.fleet, key })
     }
 
     /// Uploads a file, and returns its hash and size.
     async fn upload(&self, archive: &[u8]) -> Result<(Digest, u64), Failure> {
         let (sha256, size) = (Digest::of(archive), u64::try_from(archive.len())?);
-        let question = UploadChunk { sha256, size, offset: 0, bytes: Base64::default() };
-        // The controller may not have the roster with this owner yet.
-        for _ in 0..60 {
-            if self.post(PeopleCall::UploadFile.path(), &question).await.is_ok() {
-                break;
-            }
-            sleep(CALL_GAP).await;
-        }
         for (offset, bytes) in (0..).step_by(CHUNK_MAX).zip(archive.chunks(CHUNK_MAX)) {
             let chunk = UploadChunk { sha256, size, offset, bytes: Base64::truncated(bytes) };
             self.post(PeopleCall::UploadFile.path(), &chunk).await?;

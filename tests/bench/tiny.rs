@@ -48,6 +48,22 @@ macro_rules! test_groups {
 }
 
 test_groups!(
-    worker, controller, ctl, page, updates, scale, flood, strangers, waiting, downloads, connector, started, agent,
-    rollback, stacks, tokens, contact
+    worker,
+    controller,
+    ctl,
+    page,
+    updates,
+    scale,
+    flood,
+    strangers,
+    waiting,
+    downloads,
+    connector,
+    started,
+    agent,
+    rollback,
+    stacks,
+    tokens,
+    contact,
+    provisioning
 );

@@ -261,6 +261,8 @@ pub(crate) const WRITES: &[(&str, usize)] = &[
     ("agent/src/identity/rekey.rs", 2),
     ("agent/src/identity/starts.rs", 2),
     ("agent/src/install/mod.rs", 1),
+    // The provisioning token, which a repeated `join` writes again.
+    ("agent/src/join/admission.rs", 1),
     // `join` and `leave`: tests/it/join.rs walks them (JN-604, JN-613).
     ("agent/src/join/leave.rs", 1),
     ("agent/src/join/trust.rs", 2),
@@ -312,7 +314,8 @@ pub(crate) const WRITES: &[(&str, usize)] = &[
     ("worker/src/init.rs", 4),
     ("worker/src/ledger.rs", 2),
     ("worker/src/ledger/anchor.rs", 1),
-    ("worker/src/ledger/records.rs", 1),
+    // Removals from maps in memory.
+    ("worker/src/ledger/records.rs", 2),
     ("worker/src/orders/store.rs", 1),
     ("worker/src/queue.rs", 1),
     // The new key beside the old one, the bundle, then the key again: worker/src/cycle/tests/rotation.rs crashes at each

@@ -131,6 +131,18 @@ fn audit() {
     bounded("audit");
 }
 
+// spec: FZ-16
+#[test]
+fn jwt() {
+    bounded("jwt");
+}
+
+// spec: FZ-17
+#[test]
+fn helper() {
+    bounded("helper");
+}
+
 /// Checks that no target is missing here.
 #[test]
 fn every_target_has_its_run() {

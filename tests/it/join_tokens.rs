@@ -39,7 +39,7 @@ impl World {
         world
     }
 
-    fn order_token(&self, order: JoinTokenOrder, number: u8) {
+    pub(crate) fn order_token(&self, order: JoinTokenOrder, number: u8) {
         let id = order.fingerprint().node_id();
         self.submit_order(&alice(), &self.draft_one_off(&alice(), &id, &Body::JoinToken(order), number));
         self.run_worker_cycle(self.worker_clock().now());
@@ -50,6 +50,7 @@ impl World {
         let terms = JoinTokenTerms {
             name: format!("token-{number}").parse().unwrap(),
             key: Base64PublicKey(key(number).public().clone()),
+            issuer: None,
             uses,
             lifetime_seconds: lifetime.as_secs(),
             names: "web-*".parse().unwrap(),
@@ -102,7 +103,7 @@ async fn assert_managed_and_labeled(world: &World, machine: &mut Machine) {
     assert_eq!(labels.unwrap().labels.to_string(), "role=web");
 }
 
-fn read_all_files(path: &Path) -> Vec<Vec<u8>> {
+pub(crate) fn read_all_files(path: &Path) -> Vec<Vec<u8>> {
     match std::fs::read_dir(path) {
         Ok(entries) => entries.flat_map(|entry| read_all_files(&entry.unwrap().path())).collect(),
         Err(_) => vec![std::fs::read(path).unwrap()],

@@ -19,6 +19,7 @@ mod lapse;
 mod lost;
 mod orders;
 mod outsider;
+mod provisioning;
 mod proxy;
 mod registration;
 mod rejoin;

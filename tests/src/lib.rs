@@ -9,4 +9,5 @@ pub mod hostile_queue;
 pub mod jail;
 pub mod load;
 pub mod programs;
+pub mod provisioning;
 pub mod sim;

@@ -48,6 +48,7 @@ fn calls_table() -> String {
         let who = match call.caller() {
             Caller::Anyone => "anyone",
             Caller::WindowOpen => "anyone, while the window is open",
+            Caller::Provisioning => "any key, with a proof",
             Caller::WithJoinToken => "any key, with a proof and a claim",
             Caller::Registering => "anyone, if registration is enabled",
             Caller::Machine => "a discovered key, with a proof",

@@ -11,17 +11,20 @@ const ALLOWED_IMPORTS: &[(&str, &[&str])] = &[
     ("lucia-daemon", &["lucia-proto"]),
     ("lucia-durable", &[]),
     ("lucia-manual", &[]),
+    ("lucia-choria", &["lucia-proto", "lucia-daemon"]),
+    ("lucia-provision", &["lucia-proto", "lucia-choria", "lucia-daemon", "lucia-durable", "lucia-manual"]),
     ("lucia-agent", &["lucia-proto", "lucia-daemon", "lucia-durable", "lucia-manual"]),
     ("lucia-contact", &["lucia-proto", "lucia-daemon", "lucia-durable", "lucia-manual"]),
     ("lucia-controller", &["lucia-people", "lucia-proto", "lucia-daemon", "lucia-durable", "lucia-manual"]),
     ("lucia-connector", &["lucia-people", "lucia-proto", "lucia-daemon", "lucia-durable", "lucia-manual"]),
     ("luciactl", &["lucia-people", "lucia-proto", "lucia-daemon", "lucia-durable", "lucia-manual"]),
-    ("lucia-worker", &["lucia-people", "lucia-proto", "lucia-daemon", "lucia-durable", "lucia-manual"]),
+    ("lucia-worker", &["lucia-people", "lucia-proto", "lucia-choria", "lucia-daemon", "lucia-durable", "lucia-manual"]),
     (
         "lucia-tests",
         &[
             "lucia-people",
             "lucia-proto",
+            "lucia-choria",
             "lucia-daemon",
             "lucia-durable",
             "lucia-agent",
@@ -36,6 +39,7 @@ const ALLOWED_IMPORTS: &[(&str, &[&str])] = &[
 /// The only dependencies allowed in the bottom layer: no I/O, clock or runtime.
 const PROTO_DEPENDENCIES: &[&str] = &[
     "base64",
+    "hex",
     "hpke",
     "icu_properties",
     "p256",
@@ -76,6 +80,7 @@ const ORDER: &[(&str, &[&str])] = &[
             "queries",
             "inventory",
             "install",
+            "provisioning",
             "managed",
             "join",
             "cli",
@@ -118,6 +123,7 @@ const ORDER: &[(&str, &[&str])] = &[
             "log_throttle",
             "controller_journal",
             "decide",
+            "provisioning",
             "orders",
             "owners",
             "answers",
@@ -214,6 +220,7 @@ fn assert_only_in(home: &str, words: &[&str]) {
         let is_program = [
             "agent/src/",
             "agent/contact/src/",
+            "agent/provision/src/",
             "controller/src/",
             "controller/ctl/src/",
             "controller/connector/src/",

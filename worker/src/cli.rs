@@ -10,6 +10,7 @@ mod join_token;
 mod node;
 mod orchestrator;
 mod owner;
+mod provisioning;
 mod roster;
 mod service;
 mod setup;
@@ -105,6 +106,9 @@ enum Command {
     /// List the join tokens, or revoke one.
     #[command(subcommand)]
     JoinToken(join_token::JoinTokenVerb),
+    /// Check a provisioning token or the site's helper, or undo the helper's refusal.
+    #[command(subcommand)]
+    Provisioning(provisioning::ProvisioningVerb),
     /// Verify the controller's audit log against the worker's anchors.
     #[command(subcommand)]
     Audit(audit::AuditVerb),
@@ -141,6 +145,7 @@ fn dispatch(command: Command, settings_path: &Path) -> VerbResult {
         Command::Service(verb) => service::dispatch(verb, settings_path),
         Command::Directory(verb) => directory::run(verb, settings_path),
         Command::Orchestrator(verb) => orchestrator::run(verb, settings_path),
+        Command::Provisioning(verb) => provisioning::run(verb, settings_path),
         Command::Node(verb) => node::run(verb, &load_and_drop_root(settings_path)?),
         Command::Owner(verb) => owner::run(verb, &load_and_drop_root(settings_path)?),
         Command::Roster(verb) => roster::run(verb, &load_and_drop_root(settings_path)?),

@@ -5,6 +5,7 @@
 
 mod ca;
 mod directory;
+mod provisioning;
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -19,6 +20,7 @@ use thiserror::Error;
 pub use crate::names::{BadNames, ReservedNames};
 pub use ca::{BadCa, CaKind, CaSettings, StepCaConfig};
 pub use directory::{BadDirectory, DirectoryConfig, DirectoryKind, DirectorySettings, ServerConfig};
+pub use provisioning::{BadProvisioning, ProvisioningConfig, ProvisioningSettings};
 
 /// Where the settings are unless `--config` says otherwise.
 pub const DEFAULT_PATH: &str = "/etc/lucia/worker.toml";
@@ -102,6 +104,8 @@ pub struct Settings {
     pub ca: CaSettings,
     /// The directory of accounts.
     pub directory: DirectorySettings,
+    /// The site's helper and Choria credentials; off if absent.
+    pub provisioning: Option<ProvisioningSettings>,
 }
 
 impl Default for Settings {
@@ -123,6 +127,7 @@ impl Default for Settings {
             log: LogFormat::default(),
             ca: CaSettings::default(),
             directory: DirectorySettings::default(),
+            provisioning: None,
         }
     }
 }
@@ -160,6 +165,9 @@ pub enum ConfigError {
     /// The directory's section cannot be used.
     #[error("invalid directory settings; correct this value")]
     Directory(#[source] BadDirectory),
+    /// The section for provisioning cannot be used.
+    #[error("invalid provisioning settings; correct this value")]
+    Provisioning(#[source] BadProvisioning),
     /// A number out of its range.
     #[error("{key} = {value} is out of range; use a number from 1 to {max}")]
     Range { key: &'static str, value: usize, max: usize },
@@ -205,6 +213,8 @@ pub struct Config {
     pub directory: Option<DirectoryConfig>,
     /// What may be signed for its server.
     pub directory_server: Option<ServerConfig>,
+    /// The site's helper and Choria credentials, if any.
+    pub provisioning: Option<ProvisioningConfig>,
 }
 
 impl Settings {
@@ -253,6 +263,11 @@ impl Settings {
                 .map_err(ConfigError::Names)?,
             limits: HourlyLimits { new_nodes: self.new_nodes_per_hour, certificates: self.certificates_per_hour },
             max_lapse: Duration::from_secs(u64::from(self.max_lapse) * 24 * 3600),
+            provisioning: self
+                .provisioning
+                .map(ProvisioningSettings::validate)
+                .transpose()
+                .map_err(ConfigError::Provisioning)?,
             directory_server,
             endpoint_names,
             admission: self.admission,

@@ -19,6 +19,7 @@ mod error;
 mod lists;
 mod owners;
 mod pass;
+mod provisioning;
 mod round_robin;
 mod summary;
 #[cfg(test)]
@@ -53,6 +54,7 @@ use crate::log_throttle::LogThrottle;
 use crate::orders::store::OrderStoreError;
 use crate::owners::queue::{OwnerQueue, OwnerScan};
 use crate::owners::roster::{self, RosterFileError};
+use crate::provisioning::Provisioner;
 use crate::queue::{ENTRIES_PER_CYCLE, Queue, next_batch_wrapping};
 use crate::state_dir::{Identity, StateDir};
 use crate::{answers, controller_journal, directory, error_chain};
@@ -69,6 +71,7 @@ pub struct Worker {
     identity: Identity,
     ledger: Ledger,
     readers: Readers,
+    provisioner: Provisioner,
     memory: CycleMemory,
     _lease: Lease,
 }
@@ -122,7 +125,9 @@ impl Worker {
             Err(error) => return Err(CycleError::Ledger(error)),
         }
         let readers = directory::open_readers(&config, &identity.root)?;
-        Ok(Self { config, home, identity, ledger, readers, memory: CycleMemory::default(), _lease: lease })
+        let provisioner =
+            Provisioner::start(config.provisioning.as_ref()).map_err(|error| CycleError::Provisioning(error.into()))?;
+        Ok(Self { config, home, identity, ledger, readers, provisioner, memory: CycleMemory::default(), _lease: lease })
     }
 
     /// The settings it runs with.
@@ -176,7 +181,7 @@ impl Worker {
             Err(LedgerError::Busy) => return Ok(CycleSummary { more: true, busy: true, ..summary }),
             Err(error) => return Err(CycleError::Ledger(error)),
         };
-        let Self { config, home, identity, ledger, readers, memory, .. } = self;
+        let Self { config, home, identity, ledger, readers, provisioner, memory, .. } = self;
         let CycleMemory { queue_log, health_log, seen, ca_backoff, last, swept, lists, .. } = memory;
         let transaction = ledger.begin_transaction(&home.dir, guard)?;
         let in_force = roster::load_and_repair(&home.dir, identity, &transaction)?;
@@ -206,6 +211,7 @@ impl Worker {
             queue_log,
             ca_backoff,
             readers,
+            provisioner,
             queue: &queue,
             roster: in_force.as_ref(),
             transaction,

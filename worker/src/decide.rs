@@ -362,6 +362,14 @@ fn check_known_node_eligible(
     if record.names.fingerprint != request.public_key_fingerprint {
         return Err(Refusal::OtherKey);
     }
+    check_not_suspended_or_lapsed(record, config, now)
+}
+
+/// Checks that a node is neither suspended nor lapsed.
+///
+/// # Errors
+/// [`Refusal::Suspended`], [`Refusal::Lapsed`].
+pub fn check_not_suspended_or_lapsed(record: &NodeRecord, config: &Config, now: UnixTime) -> Result<(), Refusal> {
     let name = &record.names.hostname;
     if let Some(suspension) = record.suspended {
         return Err(Refusal::Suspended { at: suspension.at, name: name.clone() });

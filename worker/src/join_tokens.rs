@@ -33,7 +33,7 @@ pub struct JoinTokens<'a> {
 }
 
 impl JoinTokens<'_> {
-    fn state(&self, token: &JoinTokenRecord) -> JoinTokenState {
+    pub(crate) fn state(&self, token: &JoinTokenRecord) -> JoinTokenState {
         let rule =
             |roster: &VerifiedRoster| self.config.order_policy.stricter_rule(roster.policy(), OrderKind::JoinToken);
         let is_allowed = match self.roster.map_or(Rule::Forbid, rule) {
@@ -56,7 +56,7 @@ impl JoinTokens<'_> {
         }
     }
 
-    fn to_listed(self, token: &JoinTokenRecord) -> ListedJoinToken {
+    pub(crate) fn to_listed(self, token: &JoinTokenRecord) -> ListedJoinToken {
         ListedJoinToken {
             fingerprint: token.terms.key.0.fingerprint(),
             terms: token.terms.clone(),

@@ -14,6 +14,7 @@ mod entry;
 mod error;
 mod join_tokens;
 mod people;
+mod provisioning;
 mod recent;
 mod records;
 #[cfg(test)]
@@ -28,9 +29,11 @@ pub(crate) use anchor::ANCHOR;
 pub use audit_anchors::{AuditAnchor, AuditAnchors};
 pub use entry::{
     AuthorizedBy, AuthorizedBy as AdmittedBy, Entry, JoinTokenSigner, JournalMark, NodeNames, OrderEffect, OrderedBy,
+    ShutdownReason,
 };
 pub use error::LedgerError;
 pub use join_tokens::JoinTokenRecord;
+pub use provisioning::{AcceptedToken, Shutdown};
 pub use recent::HourlyWindow;
 pub use records::{NodeRecord, Rates, Records, Suspension};
 

@@ -21,6 +21,7 @@
 //! | [`controller_journal`] | what does the controller's journal say? |
 //! | [`decide`] | sign, reuse, wait or refuse? A pure function |
 //! | [`join_tokens`] | does a join token admit this machine? The same |
+//! | [`provisioning`] | does a provisioning token admit it, and what does the site's helper give it? |
 //! | [`orders`] | carry an owner's order out, or refuse it? The same |
 //! | [`owners`] | how are owners added and removed? |
 //! | [`answers`] | which bytes go out? |
@@ -52,6 +53,7 @@ pub mod names;
 pub mod orchestrators;
 pub mod orders;
 pub mod owners;
+pub mod provisioning;
 pub mod queue;
 mod remote;
 pub mod retire;

@@ -4,6 +4,7 @@ use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use lucia_choria::server_token::TOO_SHORT;
 use lucia_durable::{Lease, process_may_exist};
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::limits::WORKER_STATUS_MAX;
@@ -16,7 +17,7 @@ use lucia_proto::owners::owner::{OwnerName, Role};
 use serde::Serialize;
 
 use crate::audit;
-use crate::config::Config;
+use crate::config::{Config, ProvisioningConfig};
 use crate::controller_journal;
 use crate::cycle::{ENDPOINT_PER_HOUR, REMOVALS_PER_HOUR, STATUS_FILE, lease_file_name};
 use crate::directory;
@@ -26,6 +27,7 @@ use crate::ledger::{AuditAnchor, HourlyWindow, Ledger, Records};
 use crate::owners::applications::read_applications;
 use crate::owners::queue::OwnerQueue;
 use crate::owners::roster;
+use crate::provisioning::credentials::load_signer;
 use crate::queue::{Queue, blocking_directories, controller_can_move_queues};
 use crate::state_dir::{Identity, StateDir};
 use crate::survey::{Outlook, Survey, SurveyRow, ok_or_report, survey_queue};
@@ -36,6 +38,7 @@ pub use pending::pending_table;
 
 /// Warn if the issuing CA expires sooner than this.
 const CA_ENDS_SOON: Duration = Duration::from_secs(60 * 24 * 3600);
+const SIGNING_TOKEN_ENDS_SOON: Duration = Duration::from_secs(30 * 24 * 3600);
 
 /// Maximum node names in one line.
 const NAMES_SHOWN: usize = 100;
@@ -145,8 +148,23 @@ pub fn collect_status(config: &Config, now: UnixTime) -> Status {
         Err(error) => status.problems.push(error_chain(&error)),
     }
     check_queues_and_liveness(&mut status, config, now);
+    status.acts.extend(config.provisioning.as_ref().and_then(|config| check_signing_key(config, now)));
     status.ready = status.problems.is_empty();
     status
+}
+
+/// A problem here stops no enrollment by other means, so the worker stays ready.
+fn check_signing_key(config: &ProvisioningConfig, now: UnixTime) -> Option<String> {
+    match load_signer(config, now) {
+        Err(error) => Some(format!("no server JWT is issued: {}", error_chain(&*error))),
+        Ok(Some(_)) if config.validity <= TOO_SHORT => Some(
+            "server JWTs last a year, because server-jwt-validity is an hour or less; set it to 2h or more".to_owned(),
+        ),
+        Ok(signer) => signer?
+            .expires_at()
+            .filter(|end| end.since(now) < SIGNING_TOKEN_ENDS_SOON)
+            .map(|end| format!("jwt-signing-token expires at {end}, and with it every server JWT; replace that file")),
+    }
 }
 
 fn check_state_dir(status: &mut Status, config: &Config, state_dir: &StateDir, now: UnixTime) {

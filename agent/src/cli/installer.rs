@@ -64,10 +64,7 @@ impl InstallerSession {
             None => key::load(&state),
         };
         let key = Arc::new(key?);
-        let clock: Arc<dyn Clock> = Arc::new(SystemClock);
-        let tls = tls::client_config(&trust.root).map_err(Failure::into_config_exit)?;
-        let transport = TlsTransport::new(&trust.config, &tls).map_err(Failure::into_config_exit)?;
-        let client = Client::new(transport, Arc::clone(&key), clock, Arc::new(ServerClock::new()));
+        let client = connect(&trust, Arc::clone(&key))?;
         let seed = u64::from_be_bytes(*random::bytes()?);
         Ok(Self { root: root.clone(), state, trust, key, client, backoff: Backoff::new(seed) })
     }
@@ -90,6 +87,12 @@ impl InstallerSession {
             ..AgentStatus::default()
         }
     }
+}
+
+pub(super) fn connect(trust: &TrustConfig, key: Arc<PrivateKey>) -> Result<Client<TlsTransport>, Exit> {
+    let tls = tls::client_config(&trust.root).map_err(Failure::into_config_exit)?;
+    let transport = TlsTransport::new(&trust.config, &tls).map_err(Failure::into_config_exit)?;
+    Ok(Client::new(transport, key, Arc::new(SystemClock), Arc::new(ServerClock::new())))
 }
 
 /// Returns `status` with what keeps `subcommand` from getting approved, for `why`.

@@ -8,11 +8,11 @@ use lucia_daemon::exit::Exit;
 use lucia_daemon::failure::Failure;
 use lucia_proto::node::agent::KeyStorage;
 use lucia_proto::node::heartbeat::DirectoryState;
-use lucia_proto::orders::join_tokens::JoinToken;
 use nix::sys::signal::{SigSet, Signal};
 
 use super::installer::{InstallerSession, block_on, require_root, with_refusal};
 use super::key_options::{TpmOption, require_key_survives_restart};
+use super::provision;
 use super::show::print;
 use crate::client::tls;
 use crate::directory::change::{ChangeContext, ChangeError, needs_drop_in};
@@ -25,7 +25,8 @@ use crate::host::state::{StateDir, StateFile};
 use crate::host::status::{self, AgentPhase, AgentStatus, StatusFile};
 use crate::identity::installed::InstalledFacts;
 use crate::identity::key;
-use crate::join::admission::{JoinProgress, JoinRun, TokenRefused};
+use crate::join::admission::{JoinProgress, JoinRun, Token, TokenRefused};
+use crate::join::credentials::RenewalOutcome;
 use crate::join::plan::{JoinChoices, JoinPlan};
 use crate::join::sandbox::{SANDBOX_HINT, try_unit_sandbox};
 use crate::join::trust::FleetAddress;
@@ -34,6 +35,8 @@ use crate::keys::login_rules::LoginRules;
 use crate::managed::start::read_installed_facts;
 use crate::orders::remove_identity;
 use crate::owners::policy;
+use crate::provisioning;
+use crate::provisioning::ProvisionProgram;
 use crate::systemd::dbus::Systemd;
 use crate::systemd::program::SSHD_CONFIG;
 use crate::systemd::{Runner as _, ServiceAction};
@@ -42,6 +45,8 @@ const EXAMPLES: &str = "\
 Examples:
   lucia-node-agent join https://controller.example.org:8443 --root-sha256 HEX
   lucia-node-agent join --token-file /root/token
+  lucia-node-agent join https://controller.example.org:8443 --root-sha256 HEX \\
+    --provisioning-token /etc/choria/provisioning.jwt
   lucia-node-agent join --ssh-account admin    on a node: allow one more account
 
 Nothing is erased and no reboot is needed. After Ctrl-C, run the same command
@@ -60,6 +65,9 @@ pub(super) struct JoinArguments {
     /// Join with no approval, using the token from `luciactl join-token create`. The file is deleted afterwards
     #[arg(long, value_name = "FILE", group = "fleet", conflicts_with = "root_sha256")]
     token_file: Option<PathBuf>,
+    /// Join with no approval, using the site's provisioning token (a JWT). The agent keeps a copy, to renew Choria credentials
+    #[arg(long, value_name = "FILE", conflicts_with = "token_file")]
+    provisioning_token: Option<PathBuf>,
     #[command(flatten)]
     choices: JoinChoices,
     #[command(flatten)]
@@ -70,7 +78,7 @@ pub(super) struct JoinArguments {
 }
 
 pub(super) fn run(root: &Root, arguments: &JoinArguments) -> Result<(), Exit> {
-    let JoinArguments { fleet, token_file, choices, tpm, timeout } = arguments;
+    let JoinArguments { fleet, token_file, provisioning_token, choices, tpm, timeout } = arguments;
     require_root("join")?;
     let is_leaving = remove_identity::is_in_progress(root);
     let former = read_installed_facts(root)?.filter(|_| !is_leaving);
@@ -78,6 +86,7 @@ pub(super) fn run(root: &Root, arguments: &JoinArguments) -> Result<(), Exit> {
         Some(file) => token::read(file, former.is_some())?,
         None => None,
     };
+    let provisioning_token = provisioning_token.as_deref().map(provisioning::read_token).transpose()?;
     let fleet = match &token {
         Some(token) => fleet.with_token(token)?,
         None => fleet.clone(),
@@ -99,7 +108,7 @@ pub(super) fn run(root: &Root, arguments: &JoinArguments) -> Result<(), Exit> {
     let admitted = wait_for_admission(
         root,
         &plan,
-        token.as_ref(),
+        token.as_ref().map(Token::Join).or_else(|| provisioning_token.as_deref().map(|text| Token::Provisioning(text))),
         tpm.storage(),
         timeout.map_or(Duration::MAX, |secs| Duration::from_secs(secs.into())),
     );
@@ -120,7 +129,20 @@ pub(super) fn run(root: &Root, arguments: &JoinArguments) -> Result<(), Exit> {
     })?;
     let status =
         status.ok_or_else(|| Exit::failed("no heartbeat was accepted. `lucia-node-agent why` shows the reason"))?;
+    let renewed = provision::renew_if_due(root, false);
+    match renewed {
+        Ok(RenewalOutcome::NotOffered) => print("Choria credentials: the site issues none."),
+        Ok(_) if ProvisionProgram::is_installed(root) => {
+            print("Choria credentials: stored (see lucia-node-provision status).")
+        }
+        _ => {}
+    }
     print_summary(root, &facts, &status, choices);
+    match renewed {
+        Err(exit) if provisioning_token.is_some() => return Err(exit),
+        Err(exit) => eprintln!("WARNING: {}", exit.message),
+        Ok(_) => {}
+    }
     Ok(())
 }
 
@@ -154,7 +176,7 @@ pub(super) fn control_service(action: ServiceAction) -> Result<(), Exit> {
 fn wait_for_admission(
     root: &Root,
     plan: &JoinPlan,
-    token: Option<&JoinToken>,
+    token: Option<Token<'_>>,
     storage: KeyStorage,
     time_limit: Duration,
 ) -> Result<InstalledFacts, Exit> {
@@ -165,7 +187,7 @@ fn wait_for_admission(
         let (code, [first, second]) = (fingerprint.verification_code(), fingerprint.display_rows());
         // No frame, so that both rows can be copied at once.
         let how = if token.is_some() {
-            " with a join token."
+            " with a token."
         } else {
             ". The owner who approves needs the fingerprint from this screen."
         };

@@ -17,6 +17,7 @@ use crate::host::state::{StateDir, StateFile};
 use crate::join::leave;
 use crate::keys::passwd;
 use crate::orders::remove_identity;
+use crate::provisioning::ProvisionProgram;
 use crate::systemd::ServiceAction;
 use crate::systemd::dbus::Systemd;
 
@@ -66,6 +67,11 @@ pub(super) fn run(root: &Root, skip_confirmation: bool, force: bool) -> Result<(
     block_on(leave::wipe_fleet_data(root, &StateDir::lock(root, "leave")?, &Systemd))??;
     if !announced {
         print("The controller may still list this machine; an owner can check with `luciactl nodes`.");
+    }
+    if ProvisionProgram::is_installed(root) {
+        print(
+            "Its Choria credentials stay valid until they expire. `lucia-node-provision status` shows where they are.",
+        );
     }
     print("This machine has left the fleet. Its settings remain in /etc/lucia.");
     Ok(())

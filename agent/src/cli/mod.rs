@@ -11,6 +11,7 @@ mod leave;
 mod managed;
 mod obstacle;
 mod policy;
+mod provision;
 mod rekey;
 mod releases;
 mod show;
@@ -169,6 +170,13 @@ enum Verb {
         #[command(subcommand)]
         verb: key::KeyVerb,
     },
+    /// Fetch Choria credentials if they are due; `lucia-node-provision renew` runs this
+    #[command(hide = true)]
+    Provision {
+        /// Fetch them even if they are not due
+        #[arg(long)]
+        force: bool,
+    },
     /// End the trial of a new agent
     #[command(after_help = releases::EXAMPLES)]
     Release {
@@ -273,6 +281,7 @@ fn run(verb: Verb, root: &Root) -> Result<(), Exit> {
         Verb::Rekey { finish: true, .. } => installer::finish_rekey(root),
         Verb::Rekey { yes, tpm, .. } => rekey::run(root, yes, tpm.storage()),
         Verb::Key { verb } => key::run(root, verb),
+        Verb::Provision { force } => provision::run(root, force),
         Verb::Release { verb } => releases::run(root, verb),
         Verb::Adopt { package } => releases::adopt_package_release(root, &package),
         Verb::DescribeRelease { package_version } => releases::print_own_release_json(root, &package_version),

@@ -54,7 +54,7 @@ const fn for_code(code: Code) -> &'static str {
             "have an owner open the discovery window: `luciactl machines window open --minutes 30`"
         }
         Code::JoinTokenRefused => {
-            "the token is unknown, expired, revoked or used up, or does not allow this name or key. An owner sees which, \
+            "the token is unknown, invalid, expired, revoked or used up, or does not allow this name or key. An owner sees which, \
              and the fix, with `luciactl join-token list`"
         }
         Code::AlreadyManaged => "this key already belongs to a managed node; remove the node before reinstalling it",

@@ -119,7 +119,7 @@ impl ControllerAnswer {
     /// # Errors
     /// [`CallError::BadAnswer`].
     pub fn parse_json<T: DeserializeOwned>(&self) -> Result<T, CallError> {
-        json::from_slice(&self.body, ANSWER_MAX, JSON_DEPTH_MAX)
+        json::from_slice(&self.body, self.call.answer_max(), JSON_DEPTH_MAX)
             .map_err(|source| CallError::BadAnswer(self.call, source))
     }
 }
@@ -242,7 +242,7 @@ impl<T: Transport> Client<T> {
         body: Option<&str>,
     ) -> Result<Request, CallError> {
         let long_poll = if let Delivery::LongPoll(span) = endpoint.row().delivery { span } else { Duration::ZERO };
-        let path = endpoint.path_for(&self.node_id);
+        let (path, answer_max) = (endpoint.path_for(&self.node_id), endpoint.answer_max());
         let certificate_pem = match (endpoint.caller(), certificate) {
             (Caller::Node, None) => return Err(CallError::NoCertificate),
             (Caller::Node, Some(pem)) => Some(pem.to_owned()),
@@ -250,23 +250,39 @@ impl<T: Transport> Client<T> {
         };
         if endpoint.method() == "GET" {
             let proof = HeaderProof { certificate_pem, proof }.to_header();
-            return Ok(Request { method: endpoint.method(), path, proof: Some(proof), body: None, long_poll });
+            return Ok(Request {
+                method: endpoint.method(),
+                path,
+                proof: Some(proof),
+                body: None,
+                long_poll,
+                answer_max,
+            });
         }
         let text = match certificate_pem {
             Some(certificate_pem) => match body {
                 Some(body) => json::to_string(&BodyCall { certificate_pem, proof, body: body.to_owned() }),
                 None => json::to_string(&NodeCall { certificate_pem, proof }),
             },
-            None if matches!(endpoint, Endpoint::Discover | Endpoint::Join) => json::to_string(&DiscoverCall {
-                challenge_id: proof.challenge_id,
-                public_key_pem: self.key.public().to_pem(),
-                report_json: proof.report_json,
-                signature: proof.signature,
-            }),
+            None if matches!(endpoint, Endpoint::Discover | Endpoint::Join | Endpoint::Provision) => {
+                json::to_string(&DiscoverCall {
+                    challenge_id: proof.challenge_id,
+                    public_key_pem: self.key.public().to_pem(),
+                    report_json: proof.report_json,
+                    signature: proof.signature,
+                })
+            }
             None => json::to_string(&MachineCall { proof }),
         };
         let text = text.map_err(|source| CallError::BadAnswer(endpoint, source))?;
-        Ok(Request { method: endpoint.method(), path, proof: None, body: Some(text.into_bytes()), long_poll })
+        Ok(Request {
+            method: endpoint.method(),
+            path,
+            proof: None,
+            body: Some(text.into_bytes()),
+            long_poll,
+            answer_max,
+        })
     }
 
     async fn take_or_fetch_challenge(&mut self, endpoint: Endpoint) -> Result<UnusedChallenge, CallError> {
@@ -290,6 +306,7 @@ impl<T: Transport> Client<T> {
             proof: None,
             body: None,
             long_poll: Duration::ZERO,
+            answer_max: ANSWER_MAX,
         };
         let challenge: Challenge = self.send(challenge_endpoint, &request).await?.parse_json()?;
         // The challenge was just issued, so its expiry gives the controller's time.

@@ -225,7 +225,7 @@ impl ControllerRoute {
 impl TlsTransport {
     async fn send_and_receive(&mut self, request: &Request) -> Result<Response, TransportError> {
         let mut connection = self.take_or_open_connection().await?;
-        let (head, body) = connection.send(self.to_http_request(request)?, ANSWER_MAX).await?.into_parts();
+        let (head, body) = connection.send(self.to_http_request(request)?, request.answer_max).await?.into_parts();
         self.connection = Some(connection);
         Ok(to_response(&head, &body))
     }

@@ -23,6 +23,8 @@ pub struct Request {
     pub body: Option<Vec<u8>>,
     /// How long the controller may hold the request before responding.
     pub long_poll: Duration,
+    /// The most that is read of the response, in bytes.
+    pub answer_max: usize,
 }
 
 /// A response, not necessarily from the controller.
@@ -36,7 +38,7 @@ pub struct Response {
     pub next_challenge: Option<String>,
     /// Value of `Retry-After`.
     pub retry_after: Option<Duration>,
-    /// At most 64 KiB.
+    /// At most [`Request::answer_max`] bytes.
     pub body: Vec<u8>,
 }
 

@@ -76,6 +76,8 @@ state_files! {
     Orders: "orders.json", 8 << 20;
     /// The status that `status` and `why` show.
     Status: "status.json", 16 * 1024;
+    /// The provisioning token that `join` was given, with which Choria credentials are renewed.
+    ProvisioningToken: "provisioning.jwt", 16 * 1024;
 }
 
 impl StateFile {

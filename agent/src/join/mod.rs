@@ -8,6 +8,7 @@
 //! | [`leave`] | the way back |
 
 pub mod admission;
+pub mod credentials;
 pub mod leave;
 pub mod plan;
 pub mod sandbox;

@@ -190,6 +190,8 @@ mod tests {
             let words = plain.split_whitespace().map(|word| match word {
                 "HEX" => hex.clone(),
                 "ID" => "0".repeat(32),
+                // The parser reads this file, and also takes the key itself (here from RFC 8032).
+                "issuer.pub" => "d75a980182b10ab7d54bfed3c964073a0ee172f3daa62325af021a68f707511a".to_owned(),
                 word => word.trim_matches('\'').replace("HEX", &hex),
             });
             let taken = Args::try_parse_from(words);

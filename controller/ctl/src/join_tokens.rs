@@ -2,7 +2,7 @@
 
 use lucia_people::announcements::PlainTokenView;
 use lucia_people::calls::PeopleCall;
-use lucia_people::join_tokens::{JoinTokensView, RefusedJoin};
+use lucia_people::join_tokens::{JoinTokensView, RefusedJoin, Unprovisioned};
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::json;
 use lucia_proto::base::limits::{JSON_DEPTH_MAX, LIST_PAYLOAD_MAX, LISTED_JOIN_TOKENS_MAX};
@@ -25,11 +25,12 @@ problems! {
     }
 }
 
-/// The tokens as the worker signed them, and their last refusals and the plain tokens according to the controller.
+/// The tokens as the worker signed them, and the rest according to the controller.
 pub(crate) struct JoinTokenList {
     pub(crate) tokens: Vec<ListedJoinToken>,
     pub(crate) refusals: Vec<RefusedJoin>,
     pub(crate) plain: Vec<PlainTokenView>,
+    pub(crate) unprovisioned: Vec<Unprovisioned>,
 }
 
 impl JoinTokenList {
@@ -48,6 +49,7 @@ impl JoinTokenList {
             tokens: tokens.map_err(TokenListError::Unusable)?,
             refusals: view.refusals.to_vec(),
             plain: view.plain.to_vec(),
+            unprovisioned: view.unprovisioned.to_vec(),
         })
     }
 

@@ -54,6 +54,11 @@ impl OwnerQueue {
         self.requests.remove_if_exists(&file.file_name())
     }
 
+    /// Returns one of the worker's files, if it can be read.
+    pub(crate) fn read_answer(&self, name: &str, max_bytes: usize) -> Option<Vec<u8>> {
+        self.open_answer_dir().ok()?.read(name, max_bytes).ok()?
+    }
+
     /// Opens the worker's directory.
     ///
     /// # Errors

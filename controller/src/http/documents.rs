@@ -161,7 +161,7 @@ impl PageRequest {
                         &recent_events(parts, id),
                     ));
                 }
-                let onboarding = parts.enrollment.onboarding_view();
+                let onboarding = parts.onboarding_view();
                 if let Some(machine) = onboarding.machines.iter().find(|machine| machine.node_id == *id) {
                     let title = match &machine.task {
                         Some(task) => task.hostname.to_string(),
@@ -289,6 +289,7 @@ impl PageRequest {
                     tokens,
                     refusals: &view.refusals,
                     plain: &view.plain,
+                    unprovisioned: &view.unprovisioned,
                     names,
                 })
             }

@@ -10,7 +10,6 @@ use lucia_people::host_api::HOST_ANSWER_MAX;
 use lucia_people::scripts::ScriptName;
 use lucia_proto::base::challenge::Scope;
 use lucia_proto::base::ids::NodeId;
-use lucia_proto::base::limits::ANSWER_MAX;
 use lucia_proto::calls::{Caller, Delivery, Endpoint, QueryParam};
 use lucia_proto::pki::key::VerificationCode;
 
@@ -115,7 +114,7 @@ impl Route {
     /// The maximum size of a buffered answer in bytes. Clients read no further.
     pub(super) const fn max_answer_bytes(self) -> usize {
         match self {
-            Self::Node(_) => ANSWER_MAX,
+            Self::Node(call) => call.answer_max(),
             Self::People(_) | Self::Page(_) => HOST_ANSWER_MAX,
         }
     }
@@ -136,7 +135,7 @@ impl Route {
     pub(super) const fn requires_signed_challenge(self) -> bool {
         match self {
             Self::Node(call) => match call.caller() {
-                Caller::WithJoinToken | Caller::Machine | Caller::Node => true,
+                Caller::WithJoinToken | Caller::Provisioning | Caller::Machine | Caller::Node => true,
                 Caller::WindowOpen => matches!(call, Endpoint::Discover),
                 Caller::Anyone | Caller::Registering => false,
             },
@@ -152,7 +151,11 @@ impl Route {
             Self::Node(call) => match call.caller() {
                 Caller::Node => true,
                 Caller::Machine => matches!(call, Endpoint::Enroll),
-                Caller::Anyone | Caller::WindowOpen | Caller::WithJoinToken | Caller::Registering => false,
+                Caller::Anyone
+                | Caller::WindowOpen
+                | Caller::WithJoinToken
+                | Caller::Provisioning
+                | Caller::Registering => false,
             },
             Self::People(_) | Self::Page(_) => self.required_member_access().is_some() || self.is_for_connector(),
         }

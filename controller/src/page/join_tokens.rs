@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use askama::Template;
 use lucia_people::announcements::PlainTokenView;
-use lucia_people::join_tokens::RefusedJoin;
+use lucia_people::join_tokens::{RefusedJoin, Unprovisioned};
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::names::Hostname;
 use lucia_proto::orders::join_tokens::{JoinTokenState, ListedJoinToken};
@@ -19,6 +19,7 @@ pub(crate) struct JoinTokensPage<'a> {
     pub(crate) tokens: Option<Vec<&'a ListedJoinToken>>,
     pub(crate) refusals: &'a [RefusedJoin],
     pub(crate) plain: &'a [PlainTokenView],
+    pub(crate) unprovisioned: &'a [Unprovisioned],
     pub(crate) names: &'a BTreeMap<NodeId, Hostname>,
 }
 

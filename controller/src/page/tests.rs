@@ -132,6 +132,7 @@ fn node_line() -> NodeLine {
         ignored_disks: Vec::new(),
         thresholds: None,
         record_conflicts: Vec::new(),
+        unprovisioned: None,
         muted_until: None,
         usage_unknown: false,
         directory: None,

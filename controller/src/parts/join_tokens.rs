@@ -15,15 +15,16 @@ use lucia_proto::base::bounded::Version;
 use lucia_proto::base::challenge::Scope;
 use lucia_proto::base::code::Code;
 use lucia_proto::base::ids::NodeId;
-use lucia_proto::base::names::JoinTokenName;
+use lucia_proto::base::names::{Hostname, JoinTokenName};
 use lucia_proto::base::time::Clock;
 use lucia_proto::files::journal::EventActor;
 use lucia_proto::files::owner_queue::{ClaimAnswerFile, ClaimFile, ClaimVerdict, OwnerFile};
 use lucia_proto::node::first_contact::Discovered;
+use lucia_proto::node::inventory::HardwareInventory;
 use lucia_proto::node::phase::MachinePhase;
 use lucia_proto::node::report::{DiscoverCall, JoinReport, Purpose, Verified};
 use lucia_proto::orders::join_tokens::{ClaimRefusal, JoinClaim, ListedJoinToken};
-use lucia_proto::pki::key::Fingerprint;
+use lucia_proto::pki::key::{Fingerprint, NodePublicKey};
 
 use super::enrollment::Enrollment;
 use super::foundation::Foundation;
@@ -62,8 +63,16 @@ pub struct JoinTokens {
     refusals: Mutex<BTreeMap<Option<JoinTokenName>, RefusedJoin>>,
 }
 
+/// A machine that has proven its key, and asks for a name.
+pub(super) struct JoiningMachine<'a> {
+    pub(super) key: &'a NodePublicKey,
+    pub(super) hostname: &'a Hostname,
+    pub(super) inventory: &'a HardwareInventory,
+    pub(super) from: IpAddr,
+}
+
 /// All refusals get the same code and message.
-fn token_refusal(log_detail: impl Into<String>) -> Refusal {
+pub(super) fn token_refusal(log_detail: impl Into<String>) -> Refusal {
     Refusal::with_private_reason(Code::JoinTokenRefused, "This join token does not admit this machine.", log_detail)
 }
 
@@ -99,38 +108,56 @@ impl JoinTokens {
     pub fn handle_join(&self, id: &NodeId, call: DiscoverCall, from: IpAddr) -> Result<Option<Discovered>, Refusal> {
         let report: Verified<JoinReport> =
             self.enrollment.authenticate_new_key(call, &Scope::Node(id.clone()), Purpose::Join, from)?;
-        let (key, claim, limits) = (report.signing_key(), &report.claim, self.enrollment.limits());
+        let (key, claim) = (report.signing_key(), &report.claim);
         if report.node_id != *id || claim.fingerprint != key.fingerprint() {
             return Err(token_refusal("the claim or the path is for another key"));
         }
         let token = self.check_claim(claim, from)?;
-        let record = |is_admitted| {
-            let inventory = report.inventory.clone();
-            self.enrollment.record_machine(Discovery {
-                key,
-                inventory,
-                running: true,
-                is_admitted,
-                address: from,
-                limits,
-            })
-        };
-        let phase = self.journal.snapshot().machine(id).map(|machine| machine.phase);
-        if !matches!(phase, None | Some(MachinePhase::Discovered | MachinePhase::Failed)) {
-            // It has been approved or rejected already.
-            return record(false).map(Some);
+        let machine = JoiningMachine { key, hostname: &claim.hostname, inventory: &report.inventory, from };
+        if self.is_decided(id) {
+            return self.record(&machine, false).map(Some);
         }
-        match self.decide(id, claim, from)? {
-            None => Ok(None),
-            Some(ClaimVerdict::Refused(reason)) => Err(self.refuse(Some(token.terms.name), claim, from, reason)),
-            Some(ClaimVerdict::NeedsOwner) => self.add_to_waiting_list(id, &token, || record(false)).map(Some),
-            Some(ClaimVerdict::Admitted(hostname)) => {
-                let discovered = record(true)?;
+        self.decide(id, claim, from)?.map(|verdict| self.apply_verdict(&machine, token, verdict)).transpose()
+    }
+
+    /// Returns whether the machine has been approved or rejected already.
+    pub(super) fn is_decided(&self, id: &NodeId) -> bool {
+        let phase = self.journal.snapshot().machine(id).map(|machine| machine.phase);
+        !matches!(phase, None | Some(MachinePhase::Discovered | MachinePhase::Failed))
+    }
+
+    fn record(&self, machine: &JoiningMachine<'_>, is_admitted: bool) -> Result<Discovered, Refusal> {
+        let (key, inventory, limits) = (machine.key, machine.inventory.clone(), self.enrollment.limits());
+        self.enrollment.record_machine(Discovery {
+            key,
+            inventory,
+            running: true,
+            is_admitted,
+            address: machine.from,
+            limits,
+        })
+    }
+
+    /// Approves the machine, lists it for an owner, or refuses it, as the worker has decided.
+    pub(super) fn apply_verdict(
+        &self,
+        machine: &JoiningMachine<'_>,
+        token: ListedJoinToken,
+        verdict: ClaimVerdict,
+    ) -> Result<Discovered, Refusal> {
+        let id = &machine.key.fingerprint().node_id();
+        match verdict {
+            ClaimVerdict::Refused(reason) => {
+                Err(self.refuse(Some(token.terms.name), machine.hostname, machine.from, reason))
+            }
+            ClaimVerdict::NeedsOwner => self.add_to_waiting_list(id, &token, || self.record(machine, false)),
+            ClaimVerdict::Admitted(hostname) => {
+                let discovered = self.record(machine, true)?;
                 // Labels first: once it is approved, the machine does not call here again.
                 self.labels.set_first_labels(id, &token.terms.labels)?;
                 let form = ApproveForm { hostname, disk_id: None, confirmation: None, replaces: None };
                 self.enrollment.approve_installation(id, &form, &EventActor::JoinToken(token.terms.name))?;
-                Ok(Some(discovered))
+                Ok(discovered)
             }
         }
     }
@@ -162,7 +189,7 @@ impl JoinTokens {
         waiting.retain(|node, _| node != id && phase(node) == Some(MachinePhase::Discovered));
         let others = waiting.values().filter(|other| **other == token.fingerprint).count();
         if others >= token.uses_left().clamp(1, WAITING_PER_TOKEN) {
-            let message = "This name is taken, and other machines with this token are already waiting for an owner.";
+            let message = "This machine needs an owner, and others with this token are already waiting for one.";
             return Err(Refusal::new(Code::RegistryFull, message));
         }
         waiting.insert(id.clone(), token.fingerprint);
@@ -173,11 +200,11 @@ impl JoinTokens {
     fn check_claim(&self, claim: &JoinClaim, from: IpAddr) -> Result<ListedJoinToken, Refusal> {
         let list = self.people.join_tokens();
         let token = list.as_ref().and_then(|list| list.get(&claim.token));
-        let token = token.ok_or_else(|| self.refuse(None, claim, from, ClaimRefusal::UnknownToken))?;
+        let token = token.ok_or_else(|| self.refuse(None, &claim.hostname, from, ClaimRefusal::UnknownToken))?;
         self.verifier.count_public_key_operation();
         token.check_claim(claim, &self.verifier.fleet_id(), self.clock.now()).map_err(|reason| {
             let name = (reason != ClaimRefusal::UnknownToken).then(|| token.terms.name.clone());
-            self.refuse(name, claim, from, reason)
+            self.refuse(name, &claim.hostname, from, reason)
         })?;
         Ok(token.clone())
     }
@@ -194,8 +221,7 @@ impl JoinTokens {
             self.queue.write_request(&file, &request.to_bytes().map_err(Refusal::persistence_failed)?)?;
         }
         queued.insert(id.clone(), (claim.clone(), self.clock.since_boot()));
-        let answers = self.queue.open_answer_dir().ok();
-        let bytes = answers.and_then(|answers| answers.read(&file.file_name(), ClaimAnswerFile::MAX).ok().flatten());
+        let bytes = self.queue.read_answer(&file.file_name(), ClaimAnswerFile::MAX);
         let answer = bytes.and_then(|bytes| ClaimAnswerFile::from_bytes(&bytes).ok());
         let Some(answer) = answer.filter(|answer| answer.claim == *claim) else { return Ok(None) };
         self.queue.withdraw_request(&file)?;
@@ -203,8 +229,14 @@ impl JoinTokens {
         Ok(Some(answer.verdict))
     }
 
-    fn refuse(&self, token: Option<JoinTokenName>, claim: &JoinClaim, from: IpAddr, reason: ClaimRefusal) -> Refusal {
-        let (at, address, hostname) = (self.clock.now(), from.to_canonical(), claim.hostname.clone());
+    pub(super) fn refuse(
+        &self,
+        token: Option<JoinTokenName>,
+        hostname: &Hostname,
+        from: IpAddr,
+        reason: ClaimRefusal,
+    ) -> Refusal {
+        let (at, address, hostname) = (self.clock.now(), from.to_canonical(), hostname.clone());
         let refused = RefusedJoin { token: token.clone(), at, address, hostname, reason };
         let refusal = token_refusal(refused.describe());
         lock(&self.refusals).insert(token, refused);
@@ -220,6 +252,7 @@ impl JoinTokens {
             bundle: self.people.current_trust().map(|trust| trust.bundle.signed().clone()),
             refusals: refusals.into_iter().collect(),
             plain: Default::default(),
+            unprovisioned: Default::default(),
         }
     }
 

@@ -1,5 +1,5 @@
 //! The controller's logic, in parts: `challenges`, `verifier`, `journal`, `audit`, `fleet`, `people`, `enrollment`,
-//! `long_polls`, `orders`, `jobs`, `labels`, `join_tokens`, `registration`, `scripts`, `history`, `alerts`. Each owns its locks and files and calls only parts
+//! `long_polls`, `orders`, `jobs`, `labels`, `join_tokens`, `provisioning`, `registration`, `scripts`, `history`, `alerts`. Each owns its locks and files and calls only parts
 //! before it, so a thread that holds one part's lock may only lock earlier parts.
 //!
 //! Methods that change the journal or use the enrollment queue block on the disk, so they must be called where blocking
@@ -21,6 +21,7 @@ mod long_polls;
 mod open_error;
 mod orders;
 mod people;
+mod provisioning;
 mod readings;
 mod registration;
 mod scripts;
@@ -72,6 +73,7 @@ pub use labels::FleetLabels;
 pub use open_error::OpenError;
 pub use orders::Orders;
 pub use people::{Applicant, NewSession, OwnerCall, PasskeyStatus, People, SessionUser, VerifiedToken, WaitingPasskey};
+pub use provisioning::Provisioning;
 pub use readings::Readings;
 pub use registration::{PlainTokens, Registration};
 pub use scripts::SavedScripts;
@@ -90,7 +92,8 @@ pub struct Parts {
     pub orders: Arc<Orders>,
     pub jobs: Jobs,
     pub labels: Arc<FleetLabels>,
-    pub join_tokens: JoinTokens,
+    pub join_tokens: Arc<JoinTokens>,
+    pub provisioning: Provisioning,
     pub registration: Registration,
     pub scripts: SavedScripts,
     pub history: UsageHistory,
@@ -168,11 +171,19 @@ impl Parts {
             Jobs::new(&foundation, Arc::clone(&audit), Arc::clone(&fleet), Arc::clone(&orders), long_polls, results);
         let labels = FileTable::open(labels).map_err(OpenError::Jobs)?;
         let labels = Arc::new(FleetLabels::new(Arc::clone(&journal), Arc::clone(&fleet), labels));
-        let join_tokens = JoinTokens::new(
+        let join_tokens = Arc::new(JoinTokens::new(
             &foundation,
             Arc::clone(&people),
             Arc::clone(&enrollment),
             Arc::clone(&labels),
+            Arc::clone(&owner_queue),
+        ));
+        let provisioning = Provisioning::new(
+            &foundation,
+            Arc::clone(&people),
+            Arc::clone(&enrollment),
+            Arc::clone(&fleet),
+            Arc::clone(&join_tokens),
             owner_queue,
         );
         let plain_tokens = FileTable::open(plain_tokens).map_err(OpenError::Jobs)?;
@@ -214,6 +225,7 @@ impl Parts {
             jobs,
             labels,
             join_tokens,
+            provisioning,
             registration,
             scripts,
             history,
@@ -249,6 +261,7 @@ impl Parts {
         self.jobs.tick();
         self.labels.tick();
         self.join_tokens.tick();
+        self.provisioning.tick();
         self.registration.tick();
         self.alerts.tick();
         self.audit.tick();

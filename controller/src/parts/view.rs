@@ -44,15 +44,21 @@ impl ServerRow {
 impl Parts {
     /// Returns the discovery window, and every machine that is not a node, whether discovered or announced.
     pub fn onboarding_view(&self) -> OnboardingView {
-        OnboardingView {
-            announcements: self.registration.view().into_iter().collect(),
-            ..self.enrollment.onboarding_view()
+        let mut view = self.enrollment.onboarding_view();
+        // An owner who is about to approve a machine must see that the helper has refused it.
+        for machine in &mut view.machines {
+            machine.message = self.provisioning.last_reason(&machine.node_id).or_else(|| machine.message.take());
         }
+        OnboardingView { announcements: self.registration.view().into_iter().collect(), ..view }
     }
 
-    /// Returns the tokens of both kinds.
+    /// Returns the tokens of both kinds, and the machines that wait to be provisioned.
     pub fn join_tokens_view(&self) -> JoinTokensView {
-        JoinTokensView { plain: self.registration.plain_tokens.view().into_iter().collect(), ..self.join_tokens.view() }
+        JoinTokensView {
+            plain: self.registration.plain_tokens.view().into_iter().collect(),
+            unprovisioned: self.provisioning.view().into_iter().collect(),
+            ..self.join_tokens.view()
+        }
     }
 
     /// Every node.
@@ -129,6 +135,7 @@ impl Parts {
         node.thresholds = Some(self.thresholds).filter(|set| *set != Thresholds::default());
         node.record_conflicts = self.alerts.records_of(&node.node_id);
         node.record_conflicts.retain(|record| record.state.needs_attention());
+        node.unprovisioned = self.provisioning.last_reason(&node.node_id);
         node.muted_until = self.alerts.muted_until(&node.node_id, now);
     }
 

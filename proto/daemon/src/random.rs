@@ -30,3 +30,9 @@ pub fn key() -> Result<PrivateKey, NoRandomness> {
         }
     }
 }
+
+/// Returns the same source in the form that ring's key agreement and RSA signing take.
+#[must_use]
+pub fn for_ring() -> impl ring::rand::SecureRandom {
+    ring::rand::SystemRandom::new()
+}

@@ -16,16 +16,18 @@ use clap_mangen::roff::{Roff, bold, italic, roman};
 /// Maximum length of a title.
 const TITLE_MAX: usize = 48;
 /// The pages that each program's main page refers to.
-const MAIN_PAGES: [(&str, &str); 12] = [
+const MAIN_PAGES: [(&str, &str); 14] = [
     ("luciactl", "1"),
     ("agent-policy.toml", "5"),
     ("agent.toml", "5"),
     ("connector.toml", "5"),
     ("controller.toml", "5"),
     ("luciactl.toml", "5"),
+    ("provision.toml", "5"),
     ("worker.toml", "5"),
     ("lucia-connector", "8"),
     ("lucia-node-contact", "8"),
+    ("lucia-node-provision", "8"),
     ("lucia-controller", "8"),
     ("lucia-enrollment-worker", "8"),
     ("lucia-node-agent", "8"),

@@ -89,6 +89,8 @@ pub enum Finding {
     Renaming(PendingRename),
     /// The worker refuses to issue its certificate, for this reason.
     Refused(String),
+    /// It asked for Choria credentials, and got none for this reason.
+    Unprovisioned(String),
     /// Its agent is version 0.3, and does not install the SSH keys that were ordered for this account.
     KeysSkipped(AccountName),
     /// One of its states differs from the orders, or needs a review.
@@ -210,6 +212,7 @@ impl fmt::Display for Finding {
             ),
             Self::Renaming(renaming) => renaming.fmt(f),
             Self::Refused(why) => write!(f, "the worker refuses to issue its certificate: {why}"),
+            Self::Unprovisioned(why) => write!(f, "it got no Choria credentials when it last asked: {why}"),
             Self::KeysSkipped(account) => write!(
                 f,
                 "the SSH keys of {account} are not installed: the account does not exist on the node, or root has not \
@@ -263,6 +266,7 @@ impl Finding {
             Self::OtherName(_, other) => format!("reports hostname {other}: rename it"),
             Self::Renaming(renaming) => renaming.summary(),
             Self::Refused(_) => "certificate refused by the worker".to_owned(),
+            Self::Unprovisioned(_) => "Choria credentials not renewed".to_owned(),
             Self::KeysSkipped(account) => format!("SSH keys of {account} not installed"),
             Self::State(_, line) => line.summarize_difference(),
             Self::Stack(_, problem) => problem.summary(),
@@ -311,6 +315,7 @@ fn node_findings(input: &DiagnosisInput<'_>, now: UnixTime) -> Vec<Finding> {
         Some(until) if until.since(now) < CERTIFICATE_LOW => found.push(Finding::NotRenewed(until.since(now))),
         Some(_) => (),
     }
+    found.extend(node.unprovisioned.as_ref().map(|why| Finding::Unprovisioned(escape(why.as_str()))));
     let failed = node.directory == Some(DirectoryState::Failed);
     let detail = directory.and_then(|report| report.message.as_ref()).map(|message| escape(message.as_str()));
     if failed || detail.is_some() {

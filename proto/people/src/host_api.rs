@@ -318,6 +318,8 @@ pub struct NodeLine {
     /// Its DNS and DHCP records that need attention.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub record_conflicts: Vec<NodeRecord>,
+    /// Why the worker did not give it Choria credentials when it last asked.
+    pub unprovisioned: Option<Message>,
     /// When the mute of its alerts expires.
     pub muted_until: Option<UnixTime>,
     /// What needs attention, in a few words and most urgent first. Only in the list of nodes.

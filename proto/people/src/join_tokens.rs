@@ -3,9 +3,12 @@
 use std::net::IpAddr;
 
 use lucia_proto::base::bounded::List;
+use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::limits::LISTED_JOIN_TOKENS_MAX;
 use lucia_proto::base::names::{Hostname, JoinTokenName};
+use lucia_proto::base::text::escape;
 use lucia_proto::base::time::UnixTime;
+use lucia_proto::node::provisioning::ProvisioningMessage;
 use lucia_proto::orders::join_tokens::{ClaimRefusal, ListedJoinToken, SignedJoinTokens};
 use lucia_proto::pki::bundle::SignedBundle;
 use serde::{Deserialize, Serialize};
@@ -14,6 +17,8 @@ use crate::announcements::{PLAIN_TOKENS_MAX, PlainTokenView};
 
 /// One for each listed token, and one for all unknown ones.
 const REFUSALS_MAX: usize = LISTED_JOIN_TOKENS_MAX + 1;
+/// The most machines of which the controller remembers why they are not provisioned.
+pub const UNPROVISIONED_MAX: usize = 2048;
 
 /// Response of `JoinTokens`. The client must verify the signature: the controller only relays the list.
 #[serde_with::skip_serializing_none]
@@ -30,6 +35,36 @@ pub struct JoinTokensView {
     /// The plain tokens, which only the controller knows.
     #[serde(default, skip_serializing_if = "<[_]>::is_empty")]
     pub plain: List<PlainTokenView, PLAIN_TOKENS_MAX>,
+    /// The machines and nodes whose last attempt at provisioning did not succeed, newest first.
+    #[serde(default, skip_serializing_if = "<[_]>::is_empty")]
+    pub unprovisioned: List<Unprovisioned, UNPROVISIONED_MAX>,
+}
+
+/// A machine or node that the worker has not provisioned.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "test-support", derive(schemars::JsonSchema))]
+#[serde(rename_all = "camelCase")]
+pub struct Unprovisioned {
+    /// The id of its key.
+    pub node_id: NodeId,
+    /// False if it is still joining.
+    pub is_node: bool,
+    /// Its name, as it reports it.
+    pub hostname: Hostname,
+    /// When it last tried.
+    pub at: UnixTime,
+    /// Where it called from.
+    pub address: IpAddr,
+    /// What the worker answered, with the helper's message.
+    pub reason: ProvisioningMessage,
+}
+
+impl Unprovisioned {
+    /// Returns a sentence without its time.
+    #[must_use]
+    pub fn describe(&self) -> String {
+        format!("{} at {} is not provisioned: {}", self.hostname, self.address, escape(self.reason.as_str()))
+    }
 }
 
 /// A machine that a token did not admit.

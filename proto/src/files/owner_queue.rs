@@ -2,9 +2,10 @@
 //! worker.
 //!
 //! The controller writes `owner-requests/`: `application-<owner>.json`, `freshness-<node>.json`
-//! ([`crate::owners::freshness::FreshnessRequest`]), `intent-<id>.json` ([`crate::orders::SignedOrder`]), `join-<node>.json` and
-//! `audit-head.json`, the head of its audit log. The worker writes `owner-responses/`: `roster.json`, `bundle.json`,
-//! `barred.json`, `names.json`, `tokens.json`, `freshness-<node>.json`, `join-<node>.json` and `intent-<id>.json`. A file carries no authority: an
+//! ([`crate::owners::freshness::FreshnessRequest`]), `intent-<id>.json` ([`crate::orders::SignedOrder`]), `join-<node>.json`,
+//! `provision-<node>.json` and `audit-head.json`, the head of its audit log. The worker writes `owner-responses/`: `roster.json`, `bundle.json`,
+//! `barred.json`, `names.json`, `tokens.json`, `encryption-key.json`, `freshness-<node>.json`, `join-<node>.json`,
+//! `provision-<node>.json` and `intent-<id>.json`. A file carries no authority: an
 //! application is only displayed, and an order is checked just as a node checks it.
 
 use serde::{Deserialize, Serialize};
@@ -18,11 +19,15 @@ use crate::base::limits::{AUDIT_HEAD_FILE_MAX, FRESHNESS_FILE_MAX, MESSAGE_MAX, 
 use crate::base::names::Hostname;
 use crate::base::time::UnixTime;
 use crate::files::audit_chain::AuditChain;
+use crate::node::provisioning::{
+    PROVISIONING_ANSWER_MAX, ProvisioningMessage, REQUEST_MAX, SignedReply, SignedRequest,
+};
 use crate::orders::join_tokens::{ClaimRefusal, JoinClaim};
 use crate::orders::{OrderCode, OrderId};
 use crate::owners::application::Application;
 use crate::owners::freshness::SignedFreshness;
 use crate::owners::owner::OwnerId;
+use crate::pki::key::Fingerprint;
 
 /// The current roster, [`crate::owners::roster::SignedRoster`], in `owner-responses/`.
 pub const ROSTER_FILE: &str = "roster.json";
@@ -36,6 +41,8 @@ pub const NAMES_FILE: &str = "names.json";
 
 /// The join tokens in the worker's ledger, [`crate::orders::join_tokens::SignedJoinTokens`], in `owner-responses/`.
 pub const JOIN_TOKENS_FILE: &str = "tokens.json";
+/// [`crate::node::provisioning::SignedEncryptionKey`], in `owner-responses/` once the site uses provisioning.
+pub const ENCRYPTION_KEY_FILE: &str = "encryption-key.json";
 
 /// A file in `owner-requests/`, and its namesake in `owner-responses/`. A closed list.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -48,6 +55,8 @@ pub enum OwnerFile {
     Order(OrderId),
     /// A machine's [`ClaimFile`]; answered by a [`ClaimAnswerFile`].
     Claim(NodeId),
+    /// A machine's [`ProvisioningFile`]; answered by a [`ProvisioningAnswerFile`].
+    Provisioning(NodeId),
     /// The head of the controller's audit log, [`AuditHeadFile`]. It has no answer.
     AuditHead,
 }
@@ -61,6 +70,7 @@ impl OwnerFile {
             Self::Freshness(node) => format!("freshness-{node}.json"),
             Self::Order(order_id) => format!("intent-{order_id}.json"),
             Self::Claim(node) => format!("join-{node}.json"),
+            Self::Provisioning(node) => format!("provision-{node}.json"),
             Self::AuditHead => "audit-head.json".to_owned(),
         }
     }
@@ -74,6 +84,7 @@ impl OwnerFile {
             "freshness" => id.parse().ok().map(Self::Freshness),
             "intent" => id.parse().ok().map(Self::Order),
             "join" => id.parse().ok().map(Self::Claim),
+            "provision" => id.parse().ok().map(Self::Provisioning),
             "audit" if id == "head" => Some(Self::AuditHead),
             _ => None,
         }
@@ -151,6 +162,37 @@ pub struct ClaimAnswerFile {
     pub verdict: ClaimVerdict,
 }
 
+/// A machine's provisioning request, as forwarded by the controller.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, rename_all = "camelCase")]
+pub struct ProvisioningFile {
+    /// Always 1.
+    pub schema_version: Version<1>,
+    /// What the machine has signed.
+    pub request: SignedRequest,
+    /// Whether the controller has another machine under this name, which the worker may not know yet.
+    pub is_name_taken: bool,
+}
+
+/// The worker's answer to a provisioning request. Only `reply` reaches the machine.
+#[serde_with::skip_serializing_none]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, rename_all = "camelCase")]
+pub struct ProvisioningAnswerFile {
+    /// Always 1.
+    pub schema_version: Version<1>,
+    /// The hash of the request that it answers.
+    pub request: Digest,
+    /// The join token whose issuer has signed the machine's provisioning token.
+    pub token: Option<Fingerprint>,
+    /// Absent while the machine is neither admitted nor refused.
+    pub verdict: Option<ClaimVerdict>,
+    /// Why it waits, for its owners. Absent for a stranger.
+    pub message: Option<ProvisioningMessage>,
+    /// Absent if its token is refused.
+    pub reply: Option<SignedReply>,
+}
+
 /// What the worker has decided about a claim.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "ClaimVerdictWire", into = "ClaimVerdictWire")]
@@ -208,6 +250,8 @@ json_file!(FreshnessFile, FRESHNESS_FILE_MAX);
 json_file!(OrderAnswerFile, QUEUE_FILE_MAX);
 json_file!(ClaimFile, QUEUE_FILE_MAX);
 json_file!(ClaimAnswerFile, QUEUE_FILE_MAX);
+json_file!(ProvisioningFile, 3 * REQUEST_MAX / 2);
+json_file!(ProvisioningAnswerFile, PROVISIONING_ANSWER_MAX);
 json_file!(AuditHeadFile, AUDIT_HEAD_FILE_MAX);
 
 /// The outcome of an order on one node, or on the worker.
@@ -240,6 +284,7 @@ mod tests {
         for file in [
             OwnerFile::Application(owner.clone()),
             OwnerFile::Claim(node.node_id.clone()),
+            OwnerFile::Provisioning(node.node_id.clone()),
             OwnerFile::Freshness(node.node_id),
             OwnerFile::Order(order_id),
             OwnerFile::AuditHead,

@@ -15,6 +15,7 @@ pub mod liveness;
 pub mod logs;
 pub mod output;
 pub mod phase;
+pub mod provisioning;
 pub mod queries;
 pub mod registration;
 pub mod report;

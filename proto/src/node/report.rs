@@ -18,6 +18,7 @@ use crate::base::json::{self, JsonError};
 use crate::base::limits::{DISCOVER_REPORT_MAX, JSON_DEPTH_MAX, PROOF_HEADER_MAX, REPORT_MAX, REPORT_MIN};
 use crate::base::names::DiskId;
 use crate::node::phase::MachinePhase;
+use crate::node::provisioning;
 use crate::pki::key::{KeyError, NodePublicKey, PrivateKey, Signature};
 
 /// What a report is for. It is signed and compared with the receiving endpoint, so a signature is only valid for one
@@ -29,6 +30,8 @@ pub enum Purpose {
     Discover,
     /// First contact with a join token.
     Join,
+    /// A machine asks for admission by a provisioning token, or for credentials.
+    Provision,
     /// The machine asks for its state.
     #[serde(rename = "device-state")]
     MachineState,
@@ -196,15 +199,15 @@ impl<T> Deref for Verified<T> {
     }
 }
 
-/// Body of `discover` and `join`. It includes the key, which the controller does not know yet.
+/// Body of `discover`, `join` and `provision`. It includes the key, which the controller does not know yet.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct DiscoverCall {
-    /// The challenge that was signed over: of scope `boot` for `discover`, and of the machine for `join`.
+    /// The challenge that was signed over: of scope `boot` for `discover`, and otherwise of the machine.
     pub challenge_id: ChallengeId,
     /// The machine's key, one PEM block.
     pub public_key_pem: String,
-    /// The [`Discover`] or [`JoinReport`], exactly as it was signed.
+    /// The [`Discover`], [`JoinReport`] or [`ProvisionReport`], exactly as it was signed.
     pub report_json: String,
     /// P1363, 64 bytes in 88 base64 characters.
     pub signature: String,
@@ -400,6 +403,21 @@ pub struct JoinReport {
     pub claim: crate::orders::join_tokens::JoinClaim,
 }
 
+/// A message for the worker, from a new machine or a node.
+#[serde_with::skip_serializing_none]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, rename_all = "camelCase")]
+pub struct ProvisionReport {
+    /// The id of the key that signs.
+    pub node_id: NodeId,
+    /// `provision`.
+    pub purpose: Purpose,
+    /// Absent if it only asks for the worker's encryption key.
+    pub request: Option<provisioning::SignedRequest>,
+    /// Whether it is joining, so that the controller should approve it once the worker has admitted it.
+    pub joining: bool,
+}
+
 macro_rules! report {
     ($name:ident, $purposes:expr, $max:expr) => {
         impl Report for $name {
@@ -421,6 +439,7 @@ report!(Progress, &[Purpose::Progress], REPORT_MAX);
 report!(EnrollRequest, &[Purpose::Enroll, Purpose::Renew], REPORT_MAX);
 report!(Discover, &[Purpose::Discover], DISCOVER_REPORT_MAX);
 report!(JoinReport, &[Purpose::Join], DISCOVER_REPORT_MAX);
+report!(ProvisionReport, &[Purpose::Provision], 3 * provisioning::REQUEST_MAX / 2);
 report!(DownloadRequest, &[Purpose::Download], REPORT_MAX);
 report!(BodyProof, &[Purpose::RequestResult], REPORT_MAX);
 

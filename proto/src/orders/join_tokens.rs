@@ -197,6 +197,17 @@ pub enum ClaimRefusal {
     /// The worker's ledger has no room for another node.
     #[strum(to_string = "the worker's ledger has no room for another node")]
     FleetFull,
+    /// The provisioning token is not a JWT, has a claim of the wrong type, or has another purpose.
+    #[strum(
+        to_string = "its provisioning token is malformed. On the worker's host, run lucia-enrollment-worker provisioning check FILE"
+    )]
+    Malformed,
+    /// No issuer in a join token has signed the provisioning token.
+    #[strum(to_string = "no trusted issuer has signed its provisioning token")]
+    UnknownIssuer,
+    /// The provisioning token has expired, or is not valid yet.
+    #[strum(to_string = "its provisioning token has expired, or is not valid yet")]
+    OutsideValidity,
 }
 
 /// A token, as the worker's ledger has it.
@@ -238,14 +249,25 @@ impl ListedJoinToken {
     /// # Errors
     /// Why it does not.
     pub fn check_claim(&self, claim: &JoinClaim, fleet: &Digest, now: UnixTime) -> Result<(), ClaimRefusal> {
+        if self.terms.issuer.is_some() {
+            return Err(ClaimRefusal::UnknownToken);
+        }
         let text = claim_text(fleet, &claim.fingerprint, &claim.hostname);
         Signature::from_text(&claim.signature)
             .and_then(|signature| self.terms.key.0.verify(text.as_bytes(), &signature))
             .map_err(|_| ClaimRefusal::UnknownToken)?;
-        if self.state.is_withdrawn() || !self.nodes.contains(&claim.fingerprint.node_id()) {
+        self.check_admits(&claim.fingerprint.node_id(), &claim.hostname, now)
+    }
+
+    /// As [`Self::check_claim`], for a machine whose right to this token is already proven.
+    ///
+    /// # Errors
+    /// Why it does not admit the machine.
+    pub fn check_admits(&self, node: &NodeId, hostname: &Hostname, now: UnixTime) -> Result<(), ClaimRefusal> {
+        if self.state.is_withdrawn() || !self.nodes.contains(node) {
             self.state_at(now).check_active()?;
         }
-        if self.terms.names.matches(&claim.hostname) { Ok(()) } else { Err(ClaimRefusal::Name) }
+        if self.terms.names.matches(hostname) { Ok(()) } else { Err(ClaimRefusal::Name) }
     }
 }
 
@@ -312,12 +334,13 @@ mod tests {
         assert_eq!(order.verify(&world.check_context(kind)).unwrap_err().code(), OrderCode::PageNotAllowed);
     }
 
-    // spec: JT-2
+    // spec: JT-2, PV-1
     #[test]
     fn claim_holds_for_one_fleet_key_and_name() {
         let terms = JoinTokenTerms {
             name: "web".parse().unwrap(),
             key: Base64PublicKey(key(1).public().clone()),
+            issuer: None,
             uses: 1,
             lifetime_seconds: 60,
             names: "web-*".parse().unwrap(),
@@ -347,5 +370,9 @@ mod tests {
         ] {
             assert_eq!(check(&forged), Err(ClaimRefusal::UnknownToken), "{forged:?}");
         }
+
+        let mut with_issuer = listed.clone();
+        with_issuer.terms.issuer = Some("58".repeat(32).parse().unwrap());
+        assert_eq!(with_issuer.check_claim(&claim, &token(1).fleet, NOW), Err(ClaimRefusal::UnknownToken));
     }
 }

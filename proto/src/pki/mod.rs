@@ -7,6 +7,7 @@ pub mod chain;
 pub mod csr;
 pub mod endpoint_names;
 pub(crate) mod general_names;
+pub mod issuer;
 pub mod key;
 pub mod manifest;
 pub mod release;

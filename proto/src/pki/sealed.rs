@@ -34,10 +34,10 @@ const TAG_LEN: usize = 16;
 /// Longest secret: protects the recipient.
 pub const SECRET_MAX: usize = 256;
 
-/// A sealed secret in wire form: `{"enc": base64, "ciphertext": base64}`, in canonical padded base64.
+/// A sealed secret of at most `MAX` bytes, in wire form: `{"enc": base64, "ciphertext": base64}`, in canonical padded base64.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "SealedWire", into = "SealedWire")]
-pub struct SealedSecret {
+pub struct SealedSecret<const MAX: usize = SECRET_MAX> {
     enc: [u8; ENC_LEN],
     ciphertext: Vec<u8>,
 }
@@ -53,14 +53,10 @@ struct SealedWire {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum SealedError {
     /// Not `{enc, ciphertext}` with valid lengths.
-    #[error(
-        "a sealed secret: enc of {ENC_LEN} bytes and ciphertext of {} to {} bytes, in padded base64",
-        TAG_LEN + 1,
-        TAG_LEN + SECRET_MAX
-    )]
+    #[error("a sealed secret: enc of {ENC_LEN} bytes and a ciphertext within its limit, in padded base64")]
     Form,
     /// Empty or too long.
-    #[error("a secret must be 1 to {SECRET_MAX} bytes to be sealed")]
+    #[error("the secret is empty, or too long to be sealed")]
     Length,
     /// The key cannot be sealed to.
     #[error("cannot seal a secret to this key")]
@@ -111,6 +107,21 @@ impl SealedSecret {
         Self::seal_with_info(secret, key, &hpke_info(node_id, csr_sha256), ephemeral)
     }
 
+    /// Opens it with the node's key; wiped from memory when dropped.
+    ///
+    /// # Errors
+    /// [`SealedError::Open`]: not for this key, node and CSR, or changed on its way.
+    pub fn unseal(
+        &self,
+        key: &PrivateKey,
+        node_id: &NodeId,
+        csr_sha256: &Digest,
+    ) -> Result<Zeroizing<Vec<u8>>, SealedError> {
+        self.unseal_with_info(key, &hpke_info(node_id, csr_sha256))
+    }
+}
+
+impl<const MAX: usize> SealedSecret<MAX> {
     /// Seals for another purpose, whose `info` must start with a tag of its own.
     pub(crate) fn seal_with_info(
         secret: &[u8],
@@ -118,7 +129,7 @@ impl SealedSecret {
         info: &[u8],
         ephemeral: &Zeroizing<[u8; 32]>,
     ) -> Result<Self, SealedError> {
-        if secret.is_empty() || secret.len() > SECRET_MAX {
+        if secret.is_empty() || secret.len() > MAX {
             return Err(SealedError::Length);
         }
         let to = <Kem256 as Kem>::PublicKey::from_bytes(key.uncompressed_point()).map_err(|_| SealedError::Key)?;
@@ -135,19 +146,6 @@ impl SealedSecret {
         Ok(Self { enc, ciphertext })
     }
 
-    /// Opens it with the node's key; wiped from memory when dropped.
-    ///
-    /// # Errors
-    /// [`SealedError::Open`]: not for this key, node and CSR, or changed on its way.
-    pub fn unseal(
-        &self,
-        key: &PrivateKey,
-        node_id: &NodeId,
-        csr_sha256: &Digest,
-    ) -> Result<Zeroizing<Vec<u8>>, SealedError> {
-        self.unseal_with_info(key, &hpke_info(node_id, csr_sha256))
-    }
-
     pub(crate) fn unseal_with_info(&self, key: &PrivateKey, info: &[u8]) -> Result<Zeroizing<Vec<u8>>, SealedError> {
         let scalar = key.secret_scalar();
         let key = <Kem256 as Kem>::PrivateKey::from_bytes(scalar.as_slice()).map_err(|_| SealedError::Open)?;
@@ -162,32 +160,32 @@ fn hpke_info(node_id: &NodeId, csr_sha256: &Digest) -> Vec<u8> {
     format!("lucia-reader-v1\n{node_id}\n{csr_sha256}").into_bytes()
 }
 
-impl std::fmt::Debug for SealedSecret {
+impl<const MAX: usize> std::fmt::Debug for SealedSecret<MAX> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "Sealed({} bytes)", self.ciphertext.len())
     }
 }
 
-impl TryFrom<SealedWire> for SealedSecret {
+impl<const MAX: usize> TryFrom<SealedWire> for SealedSecret<MAX> {
     type Error = SealedError;
 
     fn try_from(wire: SealedWire) -> Result<Self, SealedError> {
         // Check the length first, to avoid decoding oversized input.
-        if wire.enc.len() > 2 * ENC_LEN || wire.ciphertext.len() > 2 * (TAG_LEN + SECRET_MAX) {
+        if wire.enc.len() > 2 * ENC_LEN || wire.ciphertext.len() > 2 * (TAG_LEN + MAX) {
             return Err(SealedError::Form);
         }
         let read = |text: &str| STANDARD.decode(text).map_err(|_| SealedError::Form);
         let enc = read(&wire.enc)?.try_into().map_err(|_| SealedError::Form)?;
         let ciphertext = read(&wire.ciphertext)?;
-        if !(TAG_LEN + 1..=TAG_LEN + SECRET_MAX).contains(&ciphertext.len()) {
+        if !(TAG_LEN + 1..=TAG_LEN + MAX).contains(&ciphertext.len()) {
             return Err(SealedError::Form);
         }
         Ok(Self { enc, ciphertext })
     }
 }
 
-impl From<SealedSecret> for SealedWire {
-    fn from(sealed: SealedSecret) -> Self {
+impl<const MAX: usize> From<SealedSecret<MAX>> for SealedWire {
+    fn from(sealed: SealedSecret<MAX>) -> Self {
         Self { enc: STANDARD.encode(sealed.enc), ciphertext: STANDARD.encode(sealed.ciphertext) }
     }
 }

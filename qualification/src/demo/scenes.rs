@@ -8,6 +8,7 @@ mod agent_update;
 mod alerts;
 mod join_token;
 mod logs;
+mod provisioning;
 mod restart;
 mod scripts;
 mod stacks;
@@ -53,6 +54,7 @@ pub const SCENES: &[Scene] = &[
     Scene::new("alerts", "Follow a new address in DNS, and get an alert when a server stops", Stage::Quickstart(alerts::play)),
     Scene::new("stacks", "Deploy a Compose stack, and see a broken image rolled back", Stage::Quickstart(stacks::play)),
     Scene::new("join-token", "Boot a server that joins by itself, with cloud-init and a token", Stage::Quickstart(join_token::play)),
+    Scene::new("provisioning", "Boot servers from one image, which join and get Choria credentials", Stage::Quickstart(provisioning::play)),
     Scene::new("ssh", "Give a directory user an SSH key, log in, and revoke the key", Stage::Directory),
 ];
 

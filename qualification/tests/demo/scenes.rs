@@ -51,7 +51,7 @@ fn type_second_block(fleet: &Quickstart) {
 }
 
 /// The scene `ssh` needs the other fleet: `unknown_machine_becomes_a_node_in_one_command` plays it.
-// spec: AL-32, DE-50, SK-55, UP-22, LC-796
+// spec: AL-32, DE-50, SK-55, UP-22, LC-796, PV-20
 #[test]
 fn scenes_play_on_a_fleet_made_with_old_spellings() {
     let helper = built_program("lucia-qualification");

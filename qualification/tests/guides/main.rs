@@ -20,6 +20,7 @@ mod first_contact;
 mod fleet;
 mod join_tokens;
 mod people;
+mod provisioning;
 mod reader;
 mod site_life;
 mod tpm;

@@ -80,7 +80,7 @@ fn make_install_and_the_packages_lay_the_same_tree() {
     let script = r#"umask 022
         for deb in "$1"/*.deb; do dpkg-deb -x "$deb" packaged; done
         mkdir programs
-        cp packaged/usr/bin/lucia{ctl,-connector,-controller,-enrollment-worker,-node-contact} packaged/usr/lib/lucia/package/lucia-node-agent programs
+        cp packaged/usr/bin/lucia{ctl,-connector,-controller,-enrollment-worker,-node-contact,-node-provision} packaged/usr/lib/lucia/package/lucia-node-agent programs
         "$source/debian/install.sh" "$PWD/programs" "$PWD/made" /usr
         # What Debian policy adds.
         rm packaged/usr/share/doc/*/{copyright,changelog.gz,CHANGELOG.md}

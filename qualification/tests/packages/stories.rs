@@ -95,14 +95,23 @@ pub(crate) fn check_no_trace(versions: &Versions, suite: Suite) {
     let node = Node::boot(versions.bare_spec(scratch.spec("bare"), suite)).unwrap();
     sh(&node, "rm -r /etc/ssh /etc/sssd");
     let before = list_files(&node);
-    for (package, user) in
-        PACKAGES.into_iter().zip(["", "lucia-controller", "lucia-worker", "", "lucia-connector", "lucia-contact"])
-    {
-        let needs = if package == "lucia-node-contact" { "lucia-node-agent" } else { "" };
+    for (package, user) in PACKAGES.into_iter().zip([
+        "",
+        "lucia-controller",
+        "lucia-worker\nlucia-helper",
+        "",
+        "lucia-connector",
+        "lucia-contact",
+        "",
+    ]) {
+        let needs =
+            if matches!(package, "lucia-node-contact" | "lucia-node-provision") { "lucia-node-agent" } else { "" };
         sh(&node, &format!("for name in {needs} {package}; do dpkg -i /srv/lucia/${{name}}_*_amd64.deb; done"));
         sh(&node, &format!("{package} --version; systemctl is-system-running"));
         assert_eq!(sh(&node, "pgrep -l lucia || ls -d /etc/ssh /etc/sssd /etc/lucia 2>/dev/null || true"), "");
-        if package != "luciactl" {
+        if package == "lucia-node-provision" {
+            assert_eq!(sh(&node, &format!("systemctl is-enabled {package}.timer")), "enabled");
+        } else if package != "luciactl" {
             sh(&node, &format!("for name in {needs}; do dpkg -i /srv/newer/${{name}}_*.deb; done"));
             assert_eq!(sh(&node, &format!("systemctl is-enabled {package}")), "enabled");
             for (act, state) in [("disable", "disabled"), ("mask", "masked")] {

@@ -8,6 +8,7 @@ mod ctl;
 mod downloads;
 mod flood;
 mod page;
+mod provisioning;
 mod rollback;
 mod scale;
 mod stacks;
@@ -31,7 +32,7 @@ pub(crate) struct Group {
     measure: fn(bin: &Path, Size, &mut Figures) -> Result<(), Failure>,
 }
 
-pub(crate) const GROUPS: [Group; 17] = [
+pub(crate) const GROUPS: [Group; 18] = [
     Group { name: "worker", measure: worker::measure },
     Group { name: "controller", measure: controller::measure },
     Group { name: "ctl", measure: ctl::measure },
@@ -49,6 +50,7 @@ pub(crate) const GROUPS: [Group; 17] = [
     Group { name: "stacks", measure: stacks::measure },
     Group { name: "tokens", measure: tokens::measure },
     Group { name: "contact", measure: contact::measure },
+    Group { name: "provisioning", measure: provisioning::measure },
 ];
 
 impl Group {

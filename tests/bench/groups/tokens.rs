@@ -11,16 +11,15 @@ use lucia_agent::client::{Client, tls, tls::TlsTransport};
 use lucia_agent::host::root::Root;
 use lucia_agent::host::state::StateDir;
 use lucia_agent::identity::key;
-use lucia_agent::join::admission::JoinRun;
+use lucia_agent::join::admission::{JoinRun, Token};
 use lucia_agent::join::plan::{JoinChoices, JoinPlan};
 use lucia_daemon::clock::SystemClock;
 use lucia_proto::node::agent::KeyStorage;
-use lucia_proto::orders::join_tokens::JoinToken;
 use lucia_qualification::packages::{self, Suite};
 use lucia_qualification::quickstart::{Lab, Quickstart};
 use lucia_tests::programs::{CONTROLLER_NAME, Scratch, Site, run};
 use lucia_tests::sim::Failure;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, timeout};
 
 use crate::figures::{Figures, Goal};
 use crate::fleet::Driver;
@@ -32,12 +31,10 @@ pub(crate) fn measure(bin: &Path, size: Size, figures: &mut Figures) -> Result<(
     let seconds = Driver::enrolled(bin, 0)?.drive(move |runtime, fleet| {
         runtime.block_on(async {
             fleet.site.ctl(&["window", "close"])?;
-            let token = Signer::approved(fleet).await?.create_join_token(count).await?;
-            // The worker publishes it at its next turn.
-            sleep(Duration::from_secs(4)).await;
+            let token = Signer::approved(fleet).await?.create_join_token(&fleet.site, count, None).await?;
             let roots = (0..count).map(|number| prepare_server(&fleet.site, number)).collect::<Result<Vec<_>, _>>()?;
             let began = Instant::now();
-            let joins = join_all(roots.iter().map(|root| join(root, &token)));
+            let joins = join_all(roots.iter().map(|root| join(root, Token::Join(&token))));
             timeout(Duration::from_secs(600), joins).await?.into_iter().collect::<Result<(), _>>()?;
             Ok(began.elapsed().as_secs_f64())
         })
@@ -53,7 +50,7 @@ pub(crate) fn measure(bin: &Path, size: Size, figures: &mut Figures) -> Result<(
 }
 
 /// Returns the file system of a server that has the agent's settings.
-fn prepare_server(site: &Site, number: u32) -> Result<Root, Failure> {
+pub(super) fn prepare_server(site: &Site, number: u32) -> Result<Root, Failure> {
     let (fixture, dir) = (
         concat!(env!("CARGO_MANIFEST_DIR"), "/../agent/tests/fixtures/firecracker-guest"),
         site.file(&format!("web-{number}")),
@@ -75,7 +72,7 @@ fn prepare_server(site: &Site, number: u32) -> Result<Root, Failure> {
 }
 
 /// Runs the agent's own `join`, up to where it would start the service.
-async fn join(root: &Root, token: &JoinToken) -> Result<(), Failure> {
+pub(super) async fn join(root: &Root, token: Token<'_>) -> Result<(), Failure> {
     let (trust, mut state) = (TrustConfig::load(root)?, StateDir::lock(root, "join")?);
     let key = Arc::new(key::load_or_generate(&mut state, KeyStorage::File)?);
     let transport = TlsTransport::new(&trust.config, &tls::client_config(&trust.root)?)?;

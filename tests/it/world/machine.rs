@@ -428,7 +428,10 @@ impl Machine {
         for (from, to) in [(&self.installer, &installer), (&self.installed, &installed)] {
             copy(from.path(), to);
             let state = Root::at(to).state();
-            fs::set_permissions(state, fs::Permissions::from_mode(0o700)).unwrap();
+            // A server that ran `join` has no state in the installer.
+            if state.exists() {
+                fs::set_permissions(state, fs::Permissions::from_mode(0o700)).unwrap();
+            }
         }
         let mut machine = Self {
             world: self.world.clone(),

@@ -4,7 +4,6 @@ use lucia_agent::client::retry::parse_retry_after;
 use lucia_agent::client::transport::{Response, TransportError};
 use lucia_proto::base::challenge::NEXT_CHALLENGE_HEADER;
 use lucia_proto::base::ids::NodeId;
-use lucia_proto::base::limits::ANSWER_MAX;
 use lucia_proto::calls::Endpoint;
 use lucia_tests::hostile_controller::{Reply, ReplyAction, Tape, Trick, TrickInput};
 
@@ -43,9 +42,9 @@ impl World {
 }
 
 /// Converts an answer to what the agent's own transport would return.
-pub(super) fn response(reply: Reply) -> Result<Response, TransportError> {
+pub(super) fn response(reply: Reply, answer_max: usize) -> Result<Response, TransportError> {
     let (head, body) = reply.into_parts();
-    if body.len() > ANSWER_MAX {
+    if body.len() > answer_max {
         return Err(TransportError::TooLarge);
     }
     let text = |name: &str| head.headers.get(name).and_then(|value| value.to_str().ok());

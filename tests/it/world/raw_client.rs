@@ -102,6 +102,7 @@ impl RawClient {
         match (call.method(), call.caller()) {
             ("GET", _) => Request {
                 long_poll: std::time::Duration::ZERO,
+                answer_max: call.answer_max(),
                 method: "GET",
                 path: call.path_for(&self.id),
                 proof: Some(HeaderProof { certificate_pem: None, proof }.to_header()),
@@ -124,6 +125,7 @@ impl RawClient {
             proof: None,
             body: Some(body),
             long_poll: std::time::Duration::ZERO,
+            answer_max: call.answer_max(),
         }
     }
 

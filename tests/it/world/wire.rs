@@ -184,7 +184,7 @@ impl Wire {
             answer = answer.map(|body| String::from_utf8_lossy(&body).replace("\"requests\":", "\"unknown\":").into());
         }
         match self.world.apply_trick(call, &self.node, answer) {
-            ReplyAction::Respond(reply) => response(reply),
+            ReplyAction::Respond(reply) => response(reply, request.answer_max),
             ReplyAction::Cut(..) => {
                 self.connection = None;
                 Err(TransportError::ConnectionLost("the controller cut it".into()))

@@ -24,6 +24,7 @@ pub mod mutate;
 mod order;
 mod owner_queue;
 mod proof;
+mod provisioning;
 mod queue;
 mod release;
 mod report;
@@ -107,6 +108,8 @@ pub const TARGETS: &[FuzzTarget] = &[
     FuzzTarget { name: "sign-in", run: sign_in::run, vectors: &["owners-v1/ssh-key-two"] },
     FuzzTarget { name: "owner-queue", run: owner_queue::run, vectors: &["owners-v1"] },
     FuzzTarget { name: "audit", run: audit::run, vectors: &[] },
+    FuzzTarget { name: "jwt", run: provisioning::run_jwt, vectors: &[] },
+    FuzzTarget { name: "helper", run: provisioning::run_helper, vectors: &[] },
 ];
 
 impl FuzzTarget {

@@ -58,6 +58,9 @@ fn format_tokens(tokens: &[ListedJoinToken]) -> String {
     for ListedJoinToken { terms, state, nodes, expires_at, .. } in tokens {
         let (name, used, uses, names) = (&terms.name, nodes.len(), terms.uses, &terms.names);
         let _ = writeln!(text, "{name}: {state}, used {used} of {uses}, names {names}, valid until {expires_at}");
+        if let Some(issuer) = &terms.issuer {
+            let _ = writeln!(text, "  issuer: {}", issuer.describe());
+        }
     }
     text
 }

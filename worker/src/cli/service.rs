@@ -64,7 +64,8 @@ fn show_status(settings_path: &Path, output: Output) -> VerbResult {
     // Only root can see the key once it has been moved.
     let root_key = find_root_key(&config.state_dir);
     become_state_dir_owner(&config)?;
-    let status = Status { root_key, ..status::collect_status(&config, now()) };
+    let mut status = Status { root_key, ..status::collect_status(&config, now()) };
+    status.acts.extend(super::provisioning::check_settings_applied(settings_path, &config));
     print_report(status.ready, &output.render(&status, Status::format_table)?)
 }
 
@@ -125,6 +126,10 @@ fn run_once(settings_path: &Path, output: Output) -> VerbResult {
         all.merge(cycle);
         if !all.more {
             return print_report(all.ready, &output.render(&all, CycleSummary::describe)?);
+        }
+        // It may be waiting for a helper.
+        if worker.config().provisioning.is_some() && watch.sleep_unless_signaled(BUSY_MILLIS)? == WakeReason::Stop {
+            return Err(Exit::failed("stopped"));
         }
     }
     Err(Exit::failed("the ledger is in use by another process; try again in a moment"))

@@ -17,6 +17,9 @@ use crate::state_dir::StateDirError;
 /// Why the worker must stop. The service manager restarts it; the message covers what a restart cannot fix.
 #[derive(Debug, Error)]
 pub enum CycleError {
+    /// Its encryption key or the helper's threads cannot be created.
+    #[error("cannot start provisioning")]
+    Provisioning(#[source] lucia_daemon::failure::Cause),
     /// Its own directory cannot be used.
     #[error("the worker cannot start")]
     StateDir(#[from] StateDirError),

@@ -309,7 +309,7 @@ impl Pass<'_> {
         Ok(())
     }
 
-    fn stage_if_changed(&mut self, owner_queue: &OwnerQueue, name: &str, bytes: Vec<u8>) {
+    pub(super) fn stage_if_changed(&mut self, owner_queue: &OwnerQueue, name: &str, bytes: Vec<u8>) {
         let name = known_file_name(name);
         if owner_queue.read_response(&name, 2 * SIGNED_PAYLOAD_MAX).as_ref() != Some(&bytes) {
             self.stage_owner_answer(owner_queue, name, bytes);
@@ -363,7 +363,7 @@ impl Pass<'_> {
         Ok(())
     }
 
-    fn read_valid_request<T>(
+    pub(super) fn read_valid_request<T>(
         &mut self,
         owner_queue: &OwnerQueue,
         owner_file: &OwnerFile,
@@ -374,7 +374,7 @@ impl Pass<'_> {
         read.inspect_err(|text| self.warn_ignored(owner_file, text)).ok()
     }
 
-    fn warn_ignored(&mut self, owner_file: &OwnerFile, text: &str) {
+    pub(super) fn warn_ignored(&mut self, owner_file: &OwnerFile, text: &str) {
         self.warn_about_owner_file(&owner_file.file_name(), &format!("ignored: {text}"));
     }
 

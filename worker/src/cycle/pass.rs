@@ -29,6 +29,7 @@ use crate::files::{known_file_name, node_file_name};
 use crate::ledger::{AuthorizedBy, Entry, NodeRecord, Transaction};
 use crate::log_throttle::LogThrottle;
 use crate::owners::queue::{OwnerQueue, OwnerScan};
+use crate::provisioning::Provisioner;
 use crate::queue::Queue;
 use crate::state_dir::{Identity, Receipt, StateDir};
 use crate::{answers, error_chain};
@@ -65,6 +66,7 @@ pub(super) struct Pass<'a> {
     pub(super) queue_log: &'a mut LogThrottle,
     pub(super) ca_backoff: &'a mut CaBackoff,
     pub(super) readers: &'a mut Readers,
+    pub(super) provisioner: &'a mut Provisioner,
     pub(super) queue: &'a Queue,
     pub(super) roster: Option<&'a VerifiedRoster>,
     pub(super) transaction: Transaction<'a>,
@@ -108,6 +110,10 @@ impl Pass<'_> {
         }
         if let Some(journal) = journal {
             self.process_removals(removals, journal)?;
+        }
+        if let Some((queue, scan)) = owners {
+            // After the removals, so that a node which was just removed gets nothing.
+            self.process_provisioning(queue, scan, journal)?;
         }
         self.handle_endpoint_request()?;
         let records = self.transaction.records();

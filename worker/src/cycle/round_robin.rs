@@ -7,11 +7,12 @@ use crate::orders::store::ORDERS_PER_CYCLE;
 use crate::owners::queue::OwnerScan;
 use crate::queue::{ENTRIES_PER_CYCLE, next_batch_wrapping};
 
-/// The last request for worker time, claim and order that were handled.
+/// The last request for worker time, claim, provisioning request and order that were handled.
 #[derive(Debug, Default)]
 pub(super) struct RoundRobin {
     last_freshness_request: Option<NodeId>,
     last_claim: Option<NodeId>,
+    last_provisioning: Option<NodeId>,
     last_order: Option<OrderId>,
 }
 
@@ -24,6 +25,8 @@ impl RoundRobin {
         (self.last_freshness_request, self.last_order) = (freshness_requests.last().cloned(), orders.last().copied());
         let claims = next_batch_wrapping(&scan.claims, self.last_claim.as_ref(), ENTRIES_PER_CYCLE);
         self.last_claim = claims.last().cloned();
-        OwnerScan { freshness_requests, orders, claims, ..scan }
+        let provisioning = next_batch_wrapping(&scan.provisioning, self.last_provisioning.as_ref(), ENTRIES_PER_CYCLE);
+        self.last_provisioning = provisioning.last().cloned();
+        OwnerScan { freshness_requests, orders, claims, provisioning, ..scan }
     }
 }

@@ -5,6 +5,7 @@
 
 use std::net::IpAddr;
 
+use lucia_proto::base::bounded::Text;
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::json::{self, JsonError};
@@ -18,6 +19,9 @@ use lucia_proto::owners::roster::RosterMark;
 use lucia_proto::pki::endpoint_names::EndpointNames;
 use lucia_proto::pki::key::Fingerprint;
 use serde::{Deserialize, Serialize};
+
+/// What a helper said when it shut a machine down.
+pub type ShutdownReason = Text<1, 256>;
 
 /// Who authorized admitting or barring a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -152,6 +156,8 @@ line! {
     token: Fingerprint,
     terms: JoinTokenTerms,
     token_signers: Vec<JoinTokenSigner>,
+    token_sha256: Digest,
+    reason: ShutdownReason,
 }
 
 /// The table of entries. `member: Type as place` is one member of the line, `as optional place` is one that may be
@@ -381,6 +387,29 @@ entries! {
         /// The fingerprint of its key.
         token: Fingerprint as token,
         /// The node.
+        node: NodeNames,
+    };
+    /// A node was provisioned with a token, which stays valid for it after it expires.
+    ProvisioningTokenAccepted {
+        /// The node.
+        node: NodeNames,
+        /// The join token whose issuer has signed it.
+        token: Fingerprint as token,
+        /// The SHA-256 of the provisioning token.
+        sha256: Digest as token_sha256,
+    };
+    /// The helper refused a machine or node. That stands until it is admitted or allowed.
+    ProvisioningShutDown {
+        /// The machine or node.
+        node: NodeNames,
+        /// The join token that it came with.
+        token: Option<Fingerprint> as optional token,
+        /// The helper's message.
+        reason: ShutdownReason as reason,
+    };
+    /// An operator let the helper decide again.
+    ProvisioningAllowed {
+        /// The machine or node.
         node: NodeNames,
     };
     /// The journal was read.

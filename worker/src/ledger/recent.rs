@@ -14,7 +14,7 @@ const HOUR: Duration = Duration::from_secs(3600);
 pub struct HourlyWindow(VecDeque<UnixTime>);
 
 impl HourlyWindow {
-    pub(super) fn push(&mut self, at: UnixTime) {
+    pub(crate) fn push(&mut self, at: UnixTime) {
         if self.0.len() >= HOURLY_MAX {
             self.0.pop_front();
         }

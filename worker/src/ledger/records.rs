@@ -18,6 +18,7 @@ use super::audit_anchors::AuditAnchors;
 use super::error::ApplyResult;
 use super::join_tokens::JoinTokenRecord;
 use super::people::RosterHistory;
+use super::provisioning::{AcceptedToken, Shutdown};
 use super::{AuthorizedBy, Entry, HourlyWindow, JournalMark, NodeNames, OrderEffect, OrderedBy};
 
 /// A node released from its lapse must renew within this time, or be released again.
@@ -55,6 +56,8 @@ pub struct NodeRecord {
     pub address: Option<IpAddr>,
     /// Certificates signed so far.
     pub issued: u64,
+    /// The provisioning token that it was last provisioned with.
+    pub provisioning_token: Option<AcceptedToken>,
     /// When it was released from its lapse, and the lapsed certificate.
     released: Option<(UnixTime, String)>,
     /// When a person last decided about it.
@@ -94,6 +97,7 @@ pub struct Records {
     torn: Option<(u64, UnixTime)>,
     people: RosterHistory,
     join_tokens: BTreeMap<Fingerprint, JoinTokenRecord>,
+    shutdowns: BTreeMap<NodeId, Shutdown>,
     anchors: AuditAnchors,
     /// Orders that were carried out, and when.
     orders: BTreeMap<OrderId, UnixTime>,
@@ -260,6 +264,12 @@ impl Records {
         &self.join_tokens
     }
 
+    /// Returns the machines and nodes that the helper has shut down.
+    #[must_use]
+    pub fn shutdowns(&self) -> &BTreeMap<NodeId, Shutdown> {
+        &self.shutdowns
+    }
+
     /// When an owner's order was carried out here, if it was.
     #[must_use]
     pub fn order_executed_at(&self, order_id: &OrderId) -> Option<UnixTime> {
@@ -361,6 +371,18 @@ impl Records {
                 self.orders.extend(order_id.map(|id| (id, at)));
             }
             Entry::JoinTokenUsed { token, node } => self.apply_token_use(at, token, node)?,
+            Entry::ProvisioningTokenAccepted { node, token, sha256 } => {
+                self.join_token_mut(token)?;
+                let accepted = AcceptedToken { join_token: *token, sha256: *sha256, at };
+                self.unrevoked_record_mut(node)?.provisioning_token = Some(accepted);
+            }
+            Entry::ProvisioningShutDown { node, token, reason } => {
+                let shutdown = Shutdown { node: node.clone(), join_token: *token, reason: reason.clone() };
+                self.shutdowns.insert(node.node_id.clone(), shutdown);
+            }
+            Entry::ProvisioningAllowed { node } => {
+                self.shutdowns.remove(&node.node_id).ok_or("an allowed machine was not shut down")?;
+            }
             Entry::JournalSeen(mark) => {
                 if self.mark.is_some_and(|known| mark.generation < known.generation) {
                     return Err("the journal went back");
@@ -454,6 +476,9 @@ impl Records {
         if self.node_with_name(&names.hostname).is_some_and(|owner| owner.successor.as_ref() != Some(&names.node_id)) {
             return Err("a name is given twice");
         }
+        // After `rekey`, the machine still has the token, which may have expired.
+        let provisioning_token = self.node_with_name(&names.hostname).and_then(|replaced| replaced.provisioning_token);
+        self.shutdowns.remove(&names.node_id);
         self.former.remove(&names.hostname);
         self.names.insert(names.hostname.clone(), names.node_id.clone());
         if by == AuthorizedBy::Journal {
@@ -470,6 +495,7 @@ impl Records {
             leaf: None,
             address: None,
             issued: 0,
+            provisioning_token,
             released: None,
             acted_at: (by != AuthorizedBy::Journal).then_some(at),
         };

@@ -117,7 +117,14 @@ fn transport_via(root: &chain::Root, port: u16, proxy: Option<super::super::prox
 }
 
 fn get() -> Request {
-    Request { method: "GET", path: "/api/x".into(), proof: None, body: None, long_poll: Duration::ZERO }
+    Request {
+        method: "GET",
+        path: "/api/x".into(),
+        proof: None,
+        body: None,
+        long_poll: Duration::ZERO,
+        answer_max: ANSWER_MAX,
+    }
 }
 
 // spec: AG-26

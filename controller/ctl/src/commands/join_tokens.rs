@@ -3,13 +3,15 @@
 mod cloud_init;
 mod plain;
 
+use std::io::Read as _;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use lucia_daemon::clock::now;
 use lucia_daemon::random;
 use lucia_people::announcements::PlainTokenView;
-use lucia_people::join_tokens::{RefusedJoin, sort_for_display};
+use lucia_people::display::join_command;
+use lucia_people::join_tokens::{RefusedJoin, Unprovisioned, sort_for_display};
 use lucia_people::labels::LabelSelector;
 use lucia_proto::base::limits::{JOIN_TOKEN_LIFETIME_MAX, JOIN_TOKEN_USES_MAX, JOIN_TOKENS_MAX};
 use lucia_proto::base::names::{JoinTokenName, NamePattern};
@@ -18,6 +20,7 @@ use lucia_proto::base::time::UnixTime;
 use lucia_proto::orders::join_tokens::{JoinToken, JoinTokenState, ListedJoinToken};
 use lucia_proto::orders::{Body, JoinTokenOrder, JoinTokenTerms, OrderId, OrderKind, RevokeJoinToken};
 use lucia_proto::owners::policy::Rule;
+use lucia_proto::pki::issuer::IssuerKey;
 use lucia_proto::pki::key::{Base64PublicKey, VerificationCode};
 use serde::Serialize;
 use tokio::time::{Instant, sleep};
@@ -92,7 +95,8 @@ pub(crate) enum JoinTokenVerb {
 #[command(after_help = "\
 Examples:
   luciactl join-token create web --uses 20 --expires 7d --names 'web-*' --label role=web
-  luciactl join-token create db --cloud-init --repository http://packages.example.org/lucia")]
+  luciactl join-token create db --cloud-init --repository http://packages.example.org/lucia
+  luciactl join-token create images --issuer issuer.pub --uses 200 --names 'edge-*'")]
 pub(crate) struct CreateArgs {
     /// A name for the token: a-z, 0-9, _, . and -, starting with a letter.
     name: JoinTokenName,
@@ -110,6 +114,9 @@ pub(crate) struct CreateArgs {
     label: Vec<LabelSelector>,
     #[command(flatten)]
     cloud_init: CloudInitOptions,
+    /// Admit machines that have a provisioning token signed by this public key: a file, or 64 hex digits. Prints no secret.
+    #[arg(long, value_name = "KEY", value_parser = parse_issuer, conflicts_with_all = ["cloud_init", "plain"])]
+    issuer: Option<IssuerKey>,
     /// Create a token for another vendor's machines. It gives them the fleet's root and bundle, and makes no node.
     #[arg(long, conflicts_with_all = ["names", "label", "cloud_init"])]
     plain: bool,
@@ -123,12 +130,30 @@ fn parse_lifetime(text: &str) -> Result<Duration, &'static str> {
     parse_duration(text).filter(is_allowed).ok_or("expected a time such as 30m, 8h or 7d, up to 365d")
 }
 
+/// As in Choria, a file of that name wins over the digits.
+fn parse_issuer(argument: &str) -> Result<IssuerKey, String> {
+    const FILE_MAX: u64 = 16 * 1024;
+    // A seed looks like a public key, and the order would send it to the controller.
+    if argument.ends_with(".seed") {
+        return Err("that is the issuer's secret. Give its public key".to_owned());
+    }
+    let mut text = String::new();
+    match std::fs::File::open(argument).and_then(|file| file.take(FILE_MAX).read_to_string(&mut text)) {
+        Ok(_) if text.contains("PRIVATE KEY") => Err("that is the issuer's secret. Give its public key".to_owned()),
+        Ok(_) if text.starts_with("eyJ") => Err("that is a token. Give the public key of its issuer".to_owned()),
+        Ok(_) => IssuerKey::from_file_text(&text).map_err(|expected| format!("the file must have {expected}")),
+        Err(error) => IssuerKey::from_hex(argument).map_err(|_| format!("expected a file or 64 hex digits: {error}")),
+    }
+}
+
 /// What `create --json` prints.
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
 struct CreatedJoinToken<'a> {
     name: &'a JoinTokenName,
-    token: &'a str,
+    /// Absent with an issuer.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    token: Option<&'a str>,
     #[serde(skip_serializing_if = "Option::is_none")]
     user_data: Option<&'a str>,
     order: &'a VerificationCode,
@@ -142,6 +167,7 @@ struct TokenListing<'a> {
     tokens: Vec<ListedJoinToken>,
     refusals: &'a [RefusedJoin],
     plain: &'a [PlainTokenView],
+    unprovisioned: &'a [Unprovisioned],
 }
 
 pub(super) async fn run_join_token(session: &Session, verb: JoinTokenVerb) -> Result<(), Failure> {
@@ -171,7 +197,7 @@ pub(super) async fn run_join_token(session: &Session, verb: JoinTokenVerb) -> Re
 }
 
 async fn create_token(session: &Session, args: CreateArgs) -> Result<(), Failure> {
-    let CreateArgs { name, uses, expires, names, label, cloud_init, plain, yes } = args;
+    let CreateArgs { name, uses, expires, names, label, cloud_init, issuer, plain, yes } = args;
     let (client, me) = (&session.client, session.require_owner("creating a join token")?);
     if plain {
         return plain::create(session, name, uses, expires).await;
@@ -189,21 +215,43 @@ async fn create_token(session: &Session, args: CreateArgs) -> Result<(), Failure
 
     let key = random::key().map_err(OwnerKeyError::from)?;
     let (public, fingerprint) = (Base64PublicKey(key.public().clone()), key.public().fingerprint());
-    let terms =
-        JoinTokenTerms { name: name.clone(), key: public, uses, lifetime_seconds: expires.as_secs(), names, labels };
+    let has_issuer = issuer.is_some();
+    let terms = JoinTokenTerms {
+        name: name.clone(),
+        key: public,
+        issuer,
+        uses,
+        lifetime_seconds: expires.as_secs(),
+        names,
+        labels,
+    };
     let code = sign_order(session, me, JoinTokenOrder::Create(terms), yes).await?.verification_code();
     let needs_second_owner = roster.policy().effective_rule(OrderKind::JoinToken) == Rule::TwoOwners;
     let is_created = |tokens: &[ListedJoinToken]| tokens.iter().any(|token| token.fingerprint == fingerprint);
     let active = !needs_second_owner && wait_for_worker(session, is_created).await;
 
-    // It is printed in any case, since the order may still be carried out.
-    let token = JoinToken { controller: me.controller_address(), fleet: me.fleet_digest(), key }.reveal();
-    let user_data = repository.map(|repository| repository.user_data(&token));
-    let created =
-        CreatedJoinToken { name: &name, token: &token, user_data: user_data.as_deref(), order: &code, active };
-    // The secret goes only to standard output.
-    let text = || user_data.clone().unwrap_or_else(|| format!("{}\n", *token));
-    session.out.without_wrapping().print(&created, text).inspect_err(|_| {
+    let created = CreatedJoinToken { name: &name, token: None, user_data: None, order: &code, active };
+    let (controller, fleet) = (me.controller_address(), me.fleet_digest());
+    if has_issuer {
+        let command = format!("{} --provisioning-token FILE", join_command(&controller, fleet));
+        session.out.without_wrapping().print(&created, || format!("On each machine, run as root:\n  {command}\n"))?;
+    } else {
+        // It is printed in any case, since the order may still be carried out.
+        let token = JoinToken { controller, fleet, key }.reveal();
+        let user_data = repository.map(|repository| repository.user_data(&token));
+        print_secret(session, &CreatedJoinToken { token: Some(&token), user_data: user_data.as_deref(), ..created })?;
+    }
+    if needs_second_owner {
+        print_note(&format!("A second owner must sign it within a day: luciactl sign {code}"));
+    }
+    if active || needs_second_owner { Ok(()) } else { Err(JoinTokenError::NotCreated(code).into()) }
+}
+
+/// The secret goes only to standard output.
+fn print_secret(session: &Session, created: &CreatedJoinToken<'_>) -> Result<(), Failure> {
+    let CreatedJoinToken { name, token, user_data, .. } = created;
+    let text = || user_data.map_or_else(|| format!("{}\n", token.unwrap_or_default()), str::to_owned);
+    session.out.without_wrapping().print(created, text).inspect_err(|_| {
         print_note(&format!("The token was ordered, and its secret is lost. Run: luciactl join-token revoke {name}"));
     })?;
     print_note(&format!("The token {name} is shown only once. Anyone who has it can add a machine."));
@@ -211,10 +259,7 @@ async fn create_token(session: &Session, args: CreateArgs) -> Result<(), Failure
         Some(_) => "Give this user data to each new server.",
         None => "Put it in a file on the server, and run as root: lucia-node-agent join --token-file FILE",
     });
-    if needs_second_owner {
-        print_note(&format!("A second owner must sign it within a day: luciactl sign {code}"));
-    }
-    if active || needs_second_owner { Ok(()) } else { Err(JoinTokenError::NotCreated(code).into()) }
+    Ok(())
 }
 
 async fn revoke_token(session: &Session, name: JoinTokenName, assume_yes: bool) -> Result<(), Failure> {
@@ -235,6 +280,12 @@ async fn revoke_token(session: &Session, name: JoinTokenName, assume_yes: bool) 
         return Err(JoinTokenError::NotRevoked(name).into());
     }
     print_note(&format!("The worker confirms that the token {name} is revoked."));
+    let has_same_issuer =
+        |other: &&ListedJoinToken| other.terms.issuer.is_some() && other.terms.issuer == token.terms.issuer;
+    let others = list.tokens.iter().filter(|other| other.terms.name != name && !other.state_at(now()).has_ended());
+    if let Some(names) = abbreviated_list(others.filter(has_same_issuer).map(|other| &other.terms.name), true) {
+        print_note(&format!("Its issuer's provisioning tokens still work through: {names}."));
+    }
     if list.plain.iter().any(|plain| plain.name == name) {
         print_note(&format!("A plain token of that name still works. Run: luciactl join-token revoke {name} --plain"));
     }
@@ -270,7 +321,8 @@ async fn list_tokens(session: &Session) -> Result<(), Failure> {
     let (out, list, now) = (session.out, JoinTokenList::fetch(&session.client).await?, now());
     let current = |token: &ListedJoinToken| ListedJoinToken { state: token.state_at(now), ..token.clone() };
     let tokens = sort_for_display(&list.tokens, now).into_iter().map(current).collect();
-    let listing = TokenListing { tokens, refusals: &list.refusals, plain: &list.plain };
+    let listing =
+        TokenListing { tokens, refusals: &list.refusals, plain: &list.plain, unprovisioned: &list.unprovisioned };
     let mut names = DisplayNames::default();
     if !out.json {
         names.fetch_missing(&session.client, list.tokens.iter().flat_map(|token| &token.nodes), false).await;
@@ -287,6 +339,10 @@ async fn list_tokens(session: &Session) -> Result<(), Failure> {
                 .iter()
                 .map(|refused| format!("{}  {}\n", out.screen.format_time(refused.at), refused.describe())),
         );
+        text.push_str(if list.unprovisioned.is_empty() { "" } else { "\nProvisioning:\n" });
+        text.extend(
+            list.unprovisioned.iter().map(|it| format!("{}  {}\n", out.screen.format_time(it.at), it.describe())),
+        );
         text
     })
 }
@@ -300,7 +356,7 @@ fn token_row(token: &ListedJoinToken, names: &DisplayNames, now: UnixTime, is_wi
     let terms = &token.terms;
     vec![
         plain_cell(&terms.name),
-        (token.state.to_string(), tone),
+        (format!("{}{}", token.state, if terms.issuer.is_some() { ", issuer" } else { "" }), tone),
         plain_cell(format!("{} of {}", token.nodes.len(), terms.uses)),
         plain_cell_or((!token.state.has_ended()).then(|| format_time_left(now, token.expires_at)), "-"),
         plain_cell_or(abbreviated_list(token.nodes.iter().map(|node| names.display_name(node)), is_wide), "-"),

@@ -181,9 +181,6 @@ fn push_machine(out: &mut String, machine: &MachineView, now: UnixTime, screen: 
             push_field(out, "disk", text.trim_end());
         }
     }
-    if let Some(message) = &machine.message {
-        push_field(out, "message", &escape(message.as_str()));
-    }
     push_field(out, "next", &describe_next_step(machine, now));
 }
 
@@ -209,6 +206,9 @@ pub(super) fn push_inventory(out: &mut String, machine: &MachineView) {
     }
     if let Some(twin) = &machine.same_machine_id {
         push_field(out, "warning", &twin.warning());
+    }
+    if let Some(message) = &machine.message {
+        push_field(out, "message", &escape(message.as_str()));
     }
 }
 

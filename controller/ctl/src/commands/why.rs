@@ -6,6 +6,7 @@ use clap::Args;
 use lucia_people::alerts::findings::{failed_jobs_by_node, notices};
 use lucia_people::calls::PeopleCall;
 use lucia_people::host_api::{NodeLine, NodeView};
+use lucia_people::join_tokens::Unprovisioned;
 use lucia_people::labels::Labels;
 use lucia_people::owner_api::{DraftLine, DraftsView};
 use lucia_people::records::NodeRecord;
@@ -47,15 +48,22 @@ pub(crate) struct Why {
 pub(super) async fn diagnose_node(session: &Session, args: Why) -> Result<(), Failure> {
     let (client, out) = (&session.client, session.out);
     let found = lookup_for_viewing(client, args.node.name()).await;
-    if found.as_ref().is_err_and(|failure| matches!(failure.downcast_ref(), Some(FindError::NoNode(_))))
-        && let Some(machine) = find_announcement(client, args.node.name()).await
-    {
-        return out.print(&machine, || format_announcement(&machine, out.screen));
+    if found.as_ref().is_err_and(|failure| matches!(failure.downcast_ref(), Some(FindError::NoNode(_)))) {
+        if let Some(machine) = find_unprovisioned(client, args.node.name()).await {
+            return out.print(&machine, || format_unprovisioned(&machine, out.screen));
+        }
+        if let Some(machine) = find_announcement(client, args.node.name()).await {
+            return out.print(&machine, || format_announcement(&machine, out.screen));
+        }
     }
     let id = match found? {
         NodeLookup::Node(id) => id,
         NodeLookup::Machine(machine, now) => {
-            return out.print(&machine, || format_pending_machine(&machine, now, out.screen));
+            let mut text = format_pending_machine(&machine, now, out.screen);
+            if let Some(Unprovisioned { reason, .. }) = find_unprovisioned(client, machine.node_id.as_str()).await {
+                push_field(&mut text, "waits for", &format!("an owner, because {}", escape(reason.as_str())));
+            }
+            return out.print(&machine, || text);
         }
     };
     let view = fetch_node(client, &id).await?;
@@ -69,6 +77,22 @@ pub(super) async fn diagnose_node(session: &Session, args: Why) -> Result<(), Fa
         ..DiagnosisReport::new(&view, &drafts)
     };
     out.print(&why, || why.describe(&view, out.screen))
+}
+
+/// Finds a machine that waits to be provisioned, for viewing only. It chooses its own name.
+async fn find_unprovisioned(client: &Client, name_or_id: &str) -> Option<Unprovisioned> {
+    let is_match =
+        |machine: &Unprovisioned| [machine.hostname.as_str(), machine.node_id.as_str()].contains(&name_or_id);
+    JoinTokenList::fetch(client).await.ok()?.unprovisioned.into_iter().find(is_match)
+}
+
+fn format_unprovisioned(machine: &Unprovisioned, screen: Screen) -> String {
+    let mut out = format!("{}  Not provisioned\n", machine.hostname);
+    push_field(&mut out, "id", machine.node_id.as_str());
+    push_field(&mut out, "address", &machine.address.to_string());
+    push_field(&mut out, "last tried", &screen.format_time(machine.at));
+    push_field(&mut out, "reason", &escape(machine.reason.as_str()));
+    out
 }
 
 /// How a node joined with a token, and what it still lacks, since it gets no earlier orders.

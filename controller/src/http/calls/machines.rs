@@ -1,5 +1,8 @@
 //! `/api/boot` and `/api/nodes`: the calls of machines from first contact on, and of managed nodes.
 
+use std::sync::Arc;
+use std::time::Duration;
+
 use http::{HeaderName, HeaderValue, StatusCode};
 use lucia_proto::base::challenge::{Challenge, NEXT_CHALLENGE_HEADER, Scope};
 use lucia_proto::base::ids::NodeId;
@@ -12,6 +15,11 @@ use crate::http::answer::HttpAnswer;
 use crate::http::state::{AppState, run_blocking};
 use crate::parts::{CertificateStatus, Parts};
 use crate::refusal::Refusal;
+
+/// A call waits 3 s for the worker, because every further call counts against the rate of its source.
+const PROVISIONING_PAUSES_MILLIS: [u64; 7] = [0, 200, 300, 400, 500, 700, 900];
+/// A larger call does not wait, because its body is charged to the memory that all strangers share.
+const WAITING_BODY_MAX: usize = 16 * 1024;
 
 pub(super) fn issue_boot_challenge(state: &AppState, request: &CheckedCall<'_>) -> Result<Challenge, Refusal> {
     state.shared.parts.registration.issue_discovery_challenge(request.source_address()?)
@@ -37,6 +45,21 @@ pub(super) async fn join_with_token(state: &AppState, request: &CheckedCall<'_>)
         Some(discovered) => json_ok::<on::Join>(Ok(discovered)),
         None => Ok(HttpAnswer::json(StatusCode::ACCEPTED, &Pending { state: PendingState::Pending })),
     }
+}
+
+pub(super) async fn relay_provisioning(state: &AppState, request: &CheckedCall<'_>) -> Result<HttpAnswer, Refusal> {
+    let (id, call, from) =
+        (request.path_node_id()?.clone(), request.json_body::<on::Provision>()?, request.source_address()?);
+    let call = Arc::new(run_blocking(state, move |parts| parts.provisioning.authenticate(&id, call, from)).await?);
+    let tries = if request.body.len() <= WAITING_BODY_MAX { PROVISIONING_PAUSES_MILLIS.len() } else { 1 };
+    for pause in PROVISIONING_PAUSES_MILLIS.into_iter().take(tries) {
+        tokio::time::sleep(Duration::from_millis(pause)).await;
+        let call = Arc::clone(&call);
+        if let Some(answer) = run_blocking(state, move |parts| parts.provisioning.relay(&call)).await? {
+            return json_ok::<on::Provision>(Ok(answer));
+        }
+    }
+    Ok(HttpAnswer::json(StatusCode::ACCEPTED, &Pending { state: PendingState::Pending }))
 }
 
 pub(super) async fn get_machine_state(state: &AppState, request: &CheckedCall<'_>) -> Result<MachineState, Refusal> {

@@ -79,6 +79,7 @@ async fn dispatch_node_call(
         Endpoint::MachineChallenge | Endpoint::NodeChallenge => {
             json_ok::<on::NodeChallenge>(machines::issue_challenge(state, request))
         }
+        Endpoint::Provision => machines::relay_provisioning(state, request).await,
         Endpoint::Join => machines::join_with_token(state, request).await,
         Endpoint::MachineState => json_ok::<on::MachineState>(machines::get_machine_state(state, request).await),
         Endpoint::Installation => json_ok::<on::Installation>(machines::get_installation(state, request).await),

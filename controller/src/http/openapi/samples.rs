@@ -149,7 +149,7 @@ fn node_line() -> Value {
         "usageUnknown": true, "stalledUpdate": "shop", "unmeasuredDisks": ["/srv"], "ignoredDisks": ["disk.srv"],
         "agentUpdate": agent_update(), "attention": "update check failed", "removing": true,
         "refused": "why", "verificationCode": CODE, "state": "Online", "address": "2001:db8::1", "lastSeenAt": AT, "certificateExpiresAt": AT, "frozen": true,
-        "directory": "Ready", "recordConflicts": [record()], "mutedUntil": AT,
+        "directory": "Ready", "recordConflicts": [record()], "mutedUntil": AT, "unprovisioned": "why",
         "thresholds": {"diskPercent": 80, "memoryPercent": 95, "temperatureCelsius": 70},
     })
 }
@@ -286,6 +286,8 @@ fn people() -> Vec<Sample> {
             "JoinTokensView",
             json!({"tokens": signed, "bundle": signed, "refusals": [
                 {"token": "web", "at": AT, "address": "192.0.2.1", "hostname": "web-1", "reason": "expired"},
+            ], "unprovisioned": [
+                {"nodeId": ID, "isNode": true, "hostname": "edge-1", "at": AT, "address": "192.0.2.1", "reason": "why"},
             ], "plain": [{"code": CODE, "name": "lab", "owner": "alice", "uses": 2, "used": 1, "expiresAt": AT}]}),
         ),
         Sample::new::<DraftsView>(

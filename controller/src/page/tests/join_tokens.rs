@@ -1,7 +1,7 @@
 //! Samples for the page of join tokens.
 
 use lucia_people::announcements::PlainTokenView;
-use lucia_people::join_tokens::RefusedJoin;
+use lucia_people::join_tokens::{RefusedJoin, Unprovisioned};
 use lucia_proto::orders::JoinTokenTerms;
 use lucia_proto::orders::join_tokens::{ClaimRefusal, JoinTokenState, ListedJoinToken};
 use lucia_proto::pki::key::Base64PublicKey;
@@ -17,6 +17,7 @@ pub(super) fn tokens() -> [ListedJoinToken; 2] {
         terms: JoinTokenTerms {
             name: name.parse().unwrap(),
             key: Base64PublicKey(key(1).public().clone()),
+            issuer: (name == "old").then(|| "58".repeat(32).parse().unwrap()),
             uses: 20,
             lifetime_seconds: 7200,
             names: "web-*".parse().unwrap(),
@@ -49,6 +50,15 @@ pub(super) fn render_page(frame: PageContext, tokens: Option<&[ListedJoinToken]>
         expires_at: token.expires_at,
     };
     let plain = Vec::from_iter(tokens.and_then(<[_]>::first).map(to_plain));
+    let to_waiting = |refused: &RefusedJoin| Unprovisioned {
+        node_id: TestNode::new(3).node_id,
+        is_node: false,
+        hostname: "web-3".parse().unwrap(),
+        at: refused.at,
+        address: refused.address,
+        reason: "the helper has deferred it: <not in the inventory>".parse().unwrap(),
+    };
+    let unprovisioned = &Vec::from_iter(refusals.iter().map(to_waiting));
     let tokens = tokens.map(|tokens| tokens.iter().collect());
-    render(&JoinTokensPage { frame, tokens, refusals: &refusals, plain: &plain, names }).unwrap()
+    render(&JoinTokensPage { frame, tokens, refusals: &refusals, plain: &plain, unprovisioned, names }).unwrap()
 }

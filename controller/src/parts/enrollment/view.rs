@@ -10,6 +10,7 @@ use super::Enrollment;
 use crate::bridge::queue::QueuedRequest;
 use crate::bridge::worker;
 use crate::lock::lock;
+use crate::refusal::Refusal;
 
 impl Enrollment {
     /// Returns the window, the worker's status, and the machines that are not nodes yet.
@@ -42,6 +43,11 @@ impl Enrollment {
         let worker = worker::status_view(queue.response_dir(), now);
         let window_expires_at = self.discovery_window_expires_at();
         OnboardingView { server_time: now, window_expires_at, worker, machines, announcements: Default::default() }
+    }
+
+    /// Checks that the worker is ready, and has said so lately.
+    pub(crate) fn check_worker_ready(&self) -> Result<(), Refusal> {
+        worker::check_available(lock(&self.queue).response_dir(), self.clock.now())
     }
 
     /// Adds the state of the certificate request to nodes that are being renamed or are late to renew. The queue is not

@@ -129,9 +129,13 @@ impl Fleet {
 
     /// Whether this node has left, or has been silent for two minutes while this controller ran.
     pub(super) fn is_offline(&self, id: &NodeId, now: UnixTime) -> bool {
+        self.has_left(id)
+            || now.since(self.last_seen(id).unwrap_or(UnixTime::EPOCH).max(self.started_at)) >= HEARTBEAT_FRESH
+    }
+
+    pub(super) fn has_left(&self, id: &NodeId) -> bool {
         let (journal, known) = (self.journal.snapshot(), self.nodes.get(id));
-        let has_left = journal.machine(id).zip(known).is_some_and(|(row, known)| lock(&known.state).has_left(row));
-        has_left || now.since(self.last_seen(id).unwrap_or(UnixTime::EPOCH).max(self.started_at)) >= HEARTBEAT_FRESH
+        journal.machine(id).zip(known).is_some_and(|(row, known)| lock(&known.state).has_left(row))
     }
 
     /// Reads or takes the means of this node that are not on disk yet.

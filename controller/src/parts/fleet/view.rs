@@ -358,6 +358,7 @@ fn build_node_line(machine: &MachineRow, state: &NodeState, is_revoked: bool, no
         ignored_disks: Vec::new(),
         thresholds: None,
         record_conflicts: Vec::new(),
+        unprovisioned: None,
         muted_until: None,
         usage_unknown: extension(agent::STALE_USAGE).is_some(),
         keys_skipped: heartbeat.map(|heartbeat| accounts_with_skipped_ssh_keys(heartbeat)).unwrap_or_default(),

@@ -164,7 +164,9 @@ fn recover_queued_orders(queue: &OwnerQueue) -> Result<BTreeSet<OrderId>, Refusa
             OwnerFile::Order(id) => {
                 worker_queued.insert(*id);
             }
-            OwnerFile::Freshness(_) | OwnerFile::Claim(_) => queue.withdraw_request(&file)?,
+            OwnerFile::Freshness(_) | OwnerFile::Claim(_) | OwnerFile::Provisioning(_) => {
+                queue.withdraw_request(&file)?
+            }
             OwnerFile::Application(_) | OwnerFile::AuditHead => {}
         }
     }

@@ -72,6 +72,7 @@ impl Finding {
             Self::Offline(_) => AlertKind::Offline,
             Self::Lapsed(..) => AlertKind::CertificateExpired,
             Self::NoCertificate | Self::NotRenewed(_) | Self::Refused(_) => AlertKind::Certificate,
+            Self::Unprovisioned(_) => return (AlertKind::Certificate, Some("choria".to_owned())),
             Self::Directory(..) => AlertKind::Directory,
             Self::DiskFull(_, mount, _) | Self::InodesFull(_, mount, _) => {
                 return (AlertKind::DiskFull, Some(mount.to_string()));

@@ -11,6 +11,7 @@ use crate::base::limits::{JOIN_TOKEN_LIFETIME_MAX, JOIN_TOKEN_USES_MAX};
 use crate::base::names::{JoinTokenName, NamePattern};
 use crate::base::text::{format_duration, pluralize};
 use crate::orders::body::{Actor, Flow, OrderBody, ensure_single_node_has_key};
+use crate::pki::issuer::IssuerKey;
 use crate::pki::key::{Base64PublicKey, Fingerprint};
 
 /// Body of `join-token`. In place of a node, its head has the token's id: the first half of its key's fingerprint.
@@ -58,8 +59,11 @@ impl From<JoinTokenOrder> for JoinTokenOrderWire {
 pub struct JoinTokenTerms {
     /// Its name, which no other active token has.
     pub name: JoinTokenName,
-    /// The public half of its key.
+    /// The public half of its key. With an issuer, this is only its id, and signs nothing.
     pub key: Base64PublicKey,
+    /// If present, it admits the machines that have a provisioning token signed by this key.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub issuer: Option<IssuerKey>,
     /// How many machines it admits, 1 to 1,000.
     pub uses: u32,
     /// How long it is valid from the order's date, at most 365 days.
@@ -108,11 +112,19 @@ impl OrderBody for JoinTokenOrder {
 
     fn describe(&self, lines: &mut Vec<String>) {
         match self {
-            Self::Create(JoinTokenTerms { name, uses, lifetime_seconds: seconds, names, labels, key: _ }) => {
+            Self::Create(JoinTokenTerms { name, uses, lifetime_seconds: seconds, names, labels, issuer, key: _ }) => {
                 let (machines, time) =
                     (pluralize((*uses).into(), "machine"), format_duration(Duration::from_secs(*seconds)));
                 lines.push(format!("Creates the join token {name}, valid for {time} ({seconds} s)"));
-                lines.push(format!("Anyone who has it can add {machines} with no approval"));
+                match issuer {
+                    None => lines.push(format!("Anyone who has it can add {machines} with no approval")),
+                    Some(issuer) => {
+                        lines.push(format!(
+                            "Anyone who has a provisioning token from this issuer can add {machines} with no approval"
+                        ));
+                        lines.push(format!("  issuer: {}", issuer.describe()));
+                    }
+                }
                 lines.push(format!("  names: {names}"));
                 lines.push(if labels.is_empty() { "  no labels".to_owned() } else { format!("  labels: {labels}") });
             }
@@ -140,6 +152,7 @@ impl OrderBody for JoinTokenOrder {
         Self::Create(JoinTokenTerms {
             name: OrderSample::text("web"),
             key: Base64PublicKey(sample.key.clone()),
+            issuer: None,
             uses: 20,
             lifetime_seconds: 7 * 24 * 3600,
             names: OrderSample::text("web-*"),

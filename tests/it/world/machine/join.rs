@@ -1,14 +1,19 @@
 //! A server that already runs: `join` and `leave`, as `cli::join` and `cli::leave` put them together.
 
+use std::path::PathBuf;
+use std::sync::Arc;
+
 use lucia_agent::client::config::TrustConfig;
 use lucia_agent::host::error_chain;
 use lucia_agent::host::root::AGENT_BINARY;
 use lucia_agent::host::state::StateDir;
-use lucia_agent::join::admission::JoinRun;
+use lucia_agent::join::admission::{JoinRun, Token};
+use lucia_agent::join::credentials::{CredentialRenewal, RenewalOutcome};
 use lucia_agent::join::plan::{JoinChoices, JoinPlan};
 use lucia_agent::join::{leave, trust};
 use lucia_agent::orders::remove_identity::is_in_progress;
 use lucia_daemon::failure::Failure;
+use lucia_proto::base::time::Clock as _;
 use lucia_proto::orders::join_tokens::JoinToken;
 use lucia_proto::pki::key::Fingerprint;
 
@@ -44,7 +49,26 @@ impl Machine {
 
     /// One run of `join --token-file`, with no operator.
     pub(crate) async fn join_with(&self, token: &JoinToken) -> Result<(), Failure> {
-        self.start_join(Some(token)).map_err(Failure::new)?.1.await
+        self.start_join(Some(Token::Join(token))).map_err(Failure::new)?.1.await
+    }
+
+    /// One run of `join --provisioning-token`, with no operator.
+    pub(crate) async fn join_provisioned(&self, token: &str) -> Result<(), Failure> {
+        self.start_join(Some(Token::Provisioning(token))).map_err(Failure::new)?.1.await
+    }
+
+    /// One run of `provision`.
+    pub(crate) async fn renew_credentials(&self, force: bool) -> Result<RenewalOutcome, Failure> {
+        let (root, now) = (&self.installed, (!force).then(|| self.clock.now()));
+        let state = StateDir::open(root)?;
+        let Some(renewal) = CredentialRenewal::find(root, &state, now)? else { return Ok(RenewalOutcome::NotDue) };
+        let mut client = self.client(&Arc::new(self.key()));
+        renewal.run(root, &state, &mut client, &self.world.ca().root()).await
+    }
+
+    /// Returns where an absolute path of this machine is.
+    pub(crate) fn path(&self, path: &str) -> PathBuf {
+        self.installed.join(path)
     }
 
     /// One run of `join`, with no token and no operator.
@@ -54,7 +78,7 @@ impl Machine {
 
     fn start_join(
         &self,
-        token: Option<&JoinToken>,
+        token: Option<Token<'_>>,
     ) -> Result<(Fingerprint, impl Future<Output = Result<(), Failure>>), Failed> {
         let root = &self.installed;
         let plan = JoinPlan::new(root, &JoinChoices::default(), None).unwrap();

@@ -22,6 +22,7 @@ const LIFETIME: u64 = 600;
 
 fn create(number: u8, uses: u32) -> JoinTokenOrder {
     JoinTokenOrder::Create(JoinTokenTerms {
+        issuer: None,
         name: "web".parse().unwrap(),
         key: Base64PublicKey(key(number).public().clone()),
         uses,
