@@ -23,6 +23,7 @@ use std::process::ExitCode;
 
 use clap::{CommandFactory as _, Parser, Subcommand};
 use lucia_daemon::exit::{self, Exit};
+use lucia_proto::node::provisioning::is_jwt_argument;
 use lucia_proto::orders::join_tokens::contains_join_token;
 
 use self::console::{VerbResult, print};
@@ -124,6 +125,10 @@ pub fn main(args: impl IntoIterator<Item = OsString>) -> ExitCode {
     // Before parsing, whose errors would quote it.
     if args.iter().any(|word| contains_join_token(&word.to_string_lossy())) {
         let exit = Exit::usage("that is a join token's secret. Give its name instead; see `join-token list`");
+        return exit::print_failure("lucia-enrollment-worker", &exit);
+    }
+    if args.iter().any(|word| is_jwt_argument(&word.to_string_lossy())) {
+        let exit = Exit::usage("every user can read arguments. Put the token in a file, and give the file's name");
         return exit::print_failure("lucia-enrollment-worker", &exit);
     }
     let cli = match Cli::try_parse_from(args) {

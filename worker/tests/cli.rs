@@ -232,10 +232,13 @@ fn config_option_works_before_or_after_the_verb() {
 
 // spec: JT-14
 #[test]
-fn join_token_in_an_argument_is_not_quoted() {
+fn token_in_an_argument_is_not_quoted() {
     let token = include_str!("../../tests/vectors/join-tokens-v1/token.txt");
     let ran = Site::bare("").run(&["join-token", "revoke", token]);
     assert!(!ran.exit(64).err.contains(&token[20..60]));
+    for verb in [["check", "eyJ9.e30.c2VjcmV0"], ["test-helper", "--name=eyJ9.e30.c2VjcmV0"]] {
+        assert!(!Site::bare("").run(&["provisioning", verb[0], verb[1]]).exit(64).err.contains("c2VjcmV0"));
+    }
 }
 
 /// Receives the next message to systemd. The kernel does not restart a read with a timeout after a signal.

@@ -24,6 +24,7 @@ use std::time::Duration;
 use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 
 use lucia_daemon::exit::{self, Exit};
+use lucia_proto::node::provisioning::is_jwt_argument;
 use lucia_proto::orders::join_tokens::contains_join_token;
 
 use crate::host::root::Root;
@@ -234,14 +235,20 @@ pub fn command() -> clap::Command {
     Cli::command()
 }
 
+/// Returns the option that takes this token's file, or `None` if the argument is not a token.
+fn file_option_for_token(argument: &str) -> Option<&'static str> {
+    let for_jwt = is_jwt_argument(argument).then_some("--provisioning-token");
+    contains_join_token(argument).then_some("--token-file").or(for_jwt)
+}
+
 /// Runs the subcommand in `arguments`.
 #[must_use]
 pub fn main(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
     let arguments: Vec<_> = arguments.into_iter().collect();
     // Before parsing, whose errors would quote it.
-    if arguments.iter().any(|argument| contains_join_token(&argument.to_string_lossy())) {
+    if let Some(option) = arguments.iter().find_map(|argument| file_option_for_token(&argument.to_string_lossy())) {
         let exit =
-            Exit::usage("every user can read arguments. Put the join token in a file, and pass --token-file FILE");
+            Exit::usage(format!("every user can read arguments. Put the token in a file, and pass {option} FILE"));
         return exit::print_failure("lucia-node-agent", &exit);
     }
     let parsed = Cli::command().try_get_matches_from(arguments);

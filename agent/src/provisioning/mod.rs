@@ -38,11 +38,6 @@ const LOSSES_MAX: u32 = 5;
 /// # Errors
 /// If the file is unreadable, or does not look like a JWT. The message never quotes it.
 pub fn read_token(file: &Path) -> Result<Zeroizing<String>, Failure> {
-    if file.as_os_str().as_encoded_bytes().starts_with(b"eyJ") {
-        return Err(Failure::new(
-            "every user can read arguments. Put the provisioning token in a file, and give its name",
-        ));
-    }
     let bytes = read_bytes(file, 2 * PROVISIONING_TOKEN_MAX as u64);
     let bytes = Zeroizing::new(bytes.or_failed(format!("cannot read the provisioning token in {}", file.display()))?);
     let text = str::from_utf8(bytes.trim_ascii()).unwrap_or_default();

@@ -32,6 +32,7 @@ use std::process::ExitCode;
 
 use clap::FromArgMatches as _;
 use lucia_daemon::exit;
+use lucia_proto::node::provisioning::is_jwt_argument;
 use lucia_proto::orders::join_tokens::contains_join_token;
 
 use crate::args::{Args, OutputFormat};
@@ -57,6 +58,11 @@ fn main() -> ExitCode {
     let line = old_spellings::to_current_spelling(&command, std::env::args_os().collect());
     let args = match command.try_get_matches_from(line).and_then(|matches| Args::from_arg_matches(&matches)) {
         Ok(args) => args,
+        // Only on an error, since a script may take a JWT as an argument.
+        Err(_) if std::env::args_os().any(|word| is_jwt_argument(&word.to_string_lossy())) => {
+            output::print_note("luciactl: one argument is a token. --issuer takes the public key of its issuer");
+            return exit::USAGE.into();
+        }
         // The arguments did not parse, so search the raw words for a JSON flag.
         Err(error)
             if error.use_stderr()

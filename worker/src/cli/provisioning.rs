@@ -93,10 +93,6 @@ pub(super) fn check_settings_applied(settings_path: &Path, config: &Config) -> O
 }
 
 fn read_token(file: &Path) -> Result<ProvisioningToken, Exit> {
-    // An error would quote the argument.
-    if file.as_os_str().as_encoded_bytes().starts_with(b"eyJ") {
-        return Err(Exit::usage("that is the token itself, which every user can read here; give the name of its file"));
-    }
     Ok(ProvisioningToken::parse(&read_pem(file)?)
         .or_failed(format!("{} is not a provisioning token", file.display()))?)
 }
