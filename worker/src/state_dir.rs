@@ -103,11 +103,11 @@ pub struct EndpointReceipt {
 /// Why the directory cannot be used.
 #[derive(Debug, Error)]
 pub enum StateDirError {
-    /// It is missing or not private to us.
-    #[error(
-        "cannot use the worker's directory; run `lucia-enrollment-worker init` first, and run this as root or as the \
-         worker's user (lucia-worker)"
-    )]
+    /// It, or a part of it, is missing.
+    #[error("cannot use the worker's directory; run `lucia-enrollment-worker init` first")]
+    Missing(#[source] DirError),
+    /// It is not private to us.
+    #[error("cannot use the worker's directory; run this as root or as the worker's user (lucia-worker)")]
     Dir(#[source] DirError),
     /// One of its text files cannot be loaded.
     #[error(transparent)]
@@ -139,10 +139,14 @@ impl StateDir {
     /// Opens a directory created by `init`.
     ///
     /// # Errors
-    /// [`StateDirError::Dir`].
+    /// [`StateDirError::Missing`], [`StateDirError::Dir`].
     pub fn open(config: &Config) -> Result<Self, StateDirError> {
-        let dir = PrivateDir::open(&config.state_dir, DirRules::private()).map_err(StateDirError::Dir)?;
-        let sub = |name| dir.subdir(&known_file_name(name), DirRules::private()).map_err(StateDirError::Dir);
+        let explain = |error| match error {
+            DirError::Missing { .. } => StateDirError::Missing(error),
+            _ => StateDirError::Dir(error),
+        };
+        let dir = PrivateDir::open(&config.state_dir, DirRules::private()).map_err(explain)?;
+        let sub = |name| dir.subdir(&known_file_name(name), DirRules::private()).map_err(explain);
         Ok(Self { ca: sub("ca")?, receipts: sub("receipts")?, dir })
     }
 
