@@ -64,9 +64,8 @@ pub fn serve_helper(dir: &Path) -> io::Result<String> {
 /// # Errors
 /// If a file cannot be written.
 pub fn install_provision(root: &Path, bin: &Path) -> io::Result<()> {
-    write_file(&root.join("provision.toml"), &format!("directory = {:?}\n", root.join("credentials")), 0o644)?;
+    write_file(&root.join("etc/lucia/provision.toml"), "directory = '/credentials'\n", 0o644)?;
     let program = bin.join("lucia-node-provision");
-    let script =
-        format!("#!/bin/sh\ncd {root:?}\necho $1 >>provision.log\nexec {program:?} --config provision.toml \"$@\"\n");
+    let script = format!("#!/bin/sh\ncd {root:?}\necho $1 >>provision.log\nexec {program:?} --root {root:?} \"$@\"\n");
     write_file(&root.join("usr/bin/lucia-node-provision"), &script, 0o755)
 }

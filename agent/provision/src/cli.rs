@@ -2,7 +2,6 @@
 
 use std::ffi::OsString;
 use std::io::{BufRead as _, ErrorKind, Read as _, Write as _};
-use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
 
@@ -26,7 +25,9 @@ use crate::exchange::Exchange;
 use crate::store::{self, CredentialStatus, Store};
 
 const PROGRAM: &str = "lucia-node-provision";
-const AGENT: &str = "/usr/lib/lucia/agent/lucia-node-agent";
+const AGENT: &str = "usr/lib/lucia/agent/lucia-node-agent";
+/// What the unit's sandbox replaces, or makes read-only.
+const UNWRITABLE: [&str; 8] = ["/usr", "/boot", "/efi", "/home", "/root", "/run/user", "/tmp", "/var/tmp"];
 
 const AFTER_HELP: &str = "\
 Examples:
@@ -38,7 +39,8 @@ A timer renews the credentials when a third of their lifetime is left. See
 
 Exit codes:
   0   success
-  1   failure; for status, the credentials are missing or have expired
+  1   failure; for status, the credentials are missing or have expired, or the
+      machine is no longer a node
   64  invalid usage
   78  invalid settings";
 
@@ -46,9 +48,9 @@ Exit codes:
 #[derive(Debug, Parser)]
 #[command(name = "lucia-node-provision", version, after_help = AFTER_HELP)]
 struct Cli {
-    /// The settings file
-    #[arg(long, hide = true, default_value = "/etc/lucia/provision.toml")]
-    config: PathBuf,
+    /// The directory that stands for / in tests
+    #[arg(long, hide = true, default_value = "/")]
+    root: PathBuf,
     #[command(subcommand)]
     verb: Verb,
 }
@@ -94,13 +96,20 @@ impl Default for Settings {
     }
 }
 
-fn read_directory(settings_path: &Path) -> Result<PathBuf, Exit> {
+fn read_directory(root: &Path) -> Result<PathBuf, Exit> {
+    let settings_path = root.join("etc/lucia/provision.toml");
     let parse = || {
-        let Settings { directory } = match std::fs::read_to_string(settings_path) {
+        let Settings { directory } = match std::fs::read_to_string(&settings_path) {
             Err(error) if error.kind() == ErrorKind::NotFound => Settings::default(),
             text => toml::from_str(&text?)?,
         };
-        if directory.is_absolute() { Ok(directory) } else { Err(Failure::new("directory must be an absolute path")) }
+        if let Some(parent) = UNWRITABLE.iter().find(|parent| directory.starts_with(parent)) {
+            return Err(Failure::new(format!(
+                "the timer cannot write to {parent}. Choose a directory in /var/lib or /etc"
+            )));
+        }
+        let below_root = directory.strip_prefix("/").map_err(|_| Failure::new("directory must be an absolute path"));
+        below_root.map(|path| root.join(path))
     };
     parse().or_failed(format!("cannot use {}", settings_path.display())).map_err(Failure::into_config_exit)
 }
@@ -116,27 +125,36 @@ pub fn main(args: impl IntoIterator<Item = OsString>) -> ExitCode {
     run(cli).map_or_else(|exit| exit::print_failure(PROGRAM, &exit), |()| ExitCode::SUCCESS)
 }
 
-fn run(Cli { config, verb }: Cli) -> Result<(), Exit> {
+fn run(Cli { root, verb }: Cli) -> Result<(), Exit> {
     match verb {
-        Verb::Status { json } => print_status(&read_directory(&config)?, json),
-        Verb::Renew { force } => Err(run_agent(force)),
+        Verb::Status { json } => print_status(&root, json),
+        Verb::Renew { force } => run_agent(&root, force),
         Verb::IsDue { node, name, now } => {
             let is_current = |set: CredentialStatus| {
                 (set.node_id, set.hostname) == (node, name)
                     && set.renew_at.is_none_or(|at| UnixTime::from_secs(now) < at)
             };
-            Ok(print_line(&(!store::read_status(&read_directory(&config)?)?.is_some_and(is_current)).to_string())?)
+            Ok(print_line(&(!store::read_status(&read_directory(&root)?)?.is_some_and(is_current)).to_string())?)
         }
-        Verb::Exchange { node, name } => Ok(run_exchange(&read_directory(&config)?, node, name)?),
+        Verb::Exchange { node, name } => Ok(run_exchange(&read_directory(&root)?, node, name)?),
         Verb::Man { into } => Ok(lucia_manual::run_man_command(Cli::command(), into.as_deref())?),
     }
 }
 
-/// Only the agent has the node's key and the connection. Returns only if it cannot be run.
+/// Only the agent has the node's key and the connection.
 #[expect(clippy::disallowed_methods, reason = "this is a command, not a daemon")]
-fn run_agent(force: bool) -> Exit {
-    let error = Command::new(AGENT).arg("provision").args(force.then_some("--force")).exec();
-    Exit::failed(format!("cannot run {AGENT}: {error}"))
+fn run_agent(root: &Path, force: bool) -> Result<(), Exit> {
+    let status = Command::new(root.join(AGENT)).arg("provision").args(force.then_some("--force")).status();
+    let status = status.or_failed(format!("cannot run /{AGENT}"))?;
+    match status.code().and_then(|code| u8::try_from(code).ok()) {
+        Some(0) => Ok(()),
+        // An owner can order an older agent than the package's.
+        Some(exit::USAGE) => Err(Exit::failed(
+            "this node's agent is too old for provisioning. An owner can update it; see luciactl agents update --help",
+        )),
+        Some(code) => Err(Exit::silent(code)),
+        None => Err(Exit::failed(format!("the agent failed ({status})"))),
+    }
 }
 
 fn run_exchange(directory: &Path, node: NodeId, name: Hostname) -> Result<(), Failure> {
@@ -158,12 +176,17 @@ fn print_line(text: &str) -> Result<(), Failure> {
     Ok(writeln!(std::io::stdout(), "{text}")?)
 }
 
-fn print_status(directory: &Path, as_json: bool) -> Result<(), Exit> {
-    let (set, now, path) = (store::read_status(directory)?, now(), store::current_path(directory));
-    let (renew_at, expires_at) = set.as_ref().map_or((None, None), |set| (set.renew_at, set.expires_at));
+fn print_status(root: &Path, as_json: bool) -> Result<(), Exit> {
+    let directory = read_directory(root)?;
+    let (set, now, path) = (store::read_status(&directory)?, now(), store::current_path(&directory));
+    // Unknown to any user but root.
+    let is_node = root.join("var/lib/lucia/agent/installed.json").try_exists().ok();
+    let renew_at = set.as_ref().and_then(|set| set.renew_at).filter(|_| is_node != Some(false));
+    let expires_at = set.as_ref().and_then(|set| set.expires_at);
     let state = match (&set, renew_at, expires_at) {
         (None, ..) => "missing",
         (_, _, Some(end)) if end <= now => "expired",
+        _ if is_node == Some(false) => "orphaned",
         (_, Some(due), _) if due <= now => "due",
         _ => "current",
     };
@@ -172,10 +195,10 @@ fn print_status(directory: &Path, as_json: bool) -> Result<(), Exit> {
     let details = identity.map(|identity| {
         format!("\nidentity   {identity}\nrenews     {}\nexpires    {}", time(renew_at), time(expires_at))
     });
-    let next = if state == "current" {
-        ""
-    } else {
-        "\nnext       run lucia-node-provision renew as root, which says why if it fails"
+    let next = match (is_node, state) {
+        (Some(false), _) => "\nnext       this machine is not a node. To get credentials, run lucia-node-agent join",
+        (_, "current") => "",
+        _ => "\nnext       run lucia-node-provision renew as root, which says why if it fails",
     };
     print_line(&match as_json {
         true => json!({"state": state, "directory": path, "identity": identity, "renewAt": renew_at, "expiresAt": expires_at})

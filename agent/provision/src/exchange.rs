@@ -102,6 +102,9 @@ impl<'a> Exchange<'a> {
             add("certificate.pem", certificate.as_str().as_bytes(), 0o644);
             add("ca.pem", ca.as_str().as_bytes(), 0o644);
         }
+        if lifetimes.is_empty() {
+            check_nothing_valid_is_lost(store, now)?;
+        }
         // It may have passwords.
         add("server.conf", &credentials.configuration, 0o600);
         for (name, text) in &credentials.policies {
@@ -113,6 +116,16 @@ impl<'a> Exchange<'a> {
         status.expires_at = lifetimes.iter().map(|(_, end)| *end).min();
         store.replace_set(&status, &files)
     }
+}
+
+/// A mistake in the site's settings or its helper must not take a working server off its broker.
+fn check_nothing_valid_is_lost(store: &Store, now: UnixTime) -> Result<(), Failure> {
+    let Some(end) = store.read_status()?.and_then(|set| set.expires_at).filter(|end| *end > now) else { return Ok(()) };
+    Err(Failure::new(format!(
+        "the site sent neither a server JWT nor a certificate, so the current one stays; it expires at {end}. Check \
+         the helper and [provisioning] in worker.toml. If that is intended, delete {} and renew again",
+        store.current_path().display()
+    )))
 }
 
 fn check_server_jwt(text: &str, public_key: &str, identity: &DnsName) -> Result<Lifetime, Failure> {

@@ -97,6 +97,10 @@ impl Store {
         current_path(self.dir.path())
     }
 
+    pub(crate) fn read_status(&self) -> Result<Option<CredentialStatus>, Failure> {
+        read_status(self.dir.path())
+    }
+
     /// Keys are named after the node, so that a copy of this disk gets its own once it is rekeyed.
     pub(crate) fn load_or_create_key(
         &self,

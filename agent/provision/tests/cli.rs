@@ -6,17 +6,21 @@ use std::process::Command;
 
 const NODE: &str = "aaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaa";
 
-/// Runs the program with a set that has these times, or with none, and returns its exit code and output.
-fn run(times: Option<(&str, &str)>, arguments: &str) -> (Option<i32>, String) {
-    let write = times.map_or(String::new(), |(renew, expire)| {
-        format!(
-            r#"mkdir current; echo '{{"schemaVersion": 1, "nodeId": "{NODE}", "hostname": "edge-1", "identity": "edge-1.test",
-            "renewAt": "{renew}-01-01T00:00:00Z", "expiresAt": "{expire}-01-01T00:00:00Z"}}' >current/status.json"#
-        )
-    });
+/// Returns a script that writes a set which is due and expires in these years.
+fn write_set(renew: u32, expire: u32) -> String {
+    format!(
+        r#"echo '{{"schemaVersion": 1, "nodeId": "{NODE}", "hostname": "edge-1", "identity": "edge-1.test",
+        "renewAt": "{renew}-01-01T00:00:00Z", "expiresAt": "{expire}-01-01T00:00:00Z"}}' >var/lib/lucia/credentials/current/status.json"#
+    )
+}
+
+/// Runs the program on a node that the script has prepared, and returns its exit code and output.
+fn run(prepare: &str, arguments: &str) -> (Option<i32>, String) {
     let script = format!(
-        r#"dir=$(mktemp -d); trap 'rm -r "$dir"' EXIT; cd "$dir"; echo "directory = '$dir'" >settings; {write}
-        "$0" --config settings {arguments}"#
+        r#"dir=$(mktemp -d); trap 'rm -r "$dir"' EXIT; cd "$dir"
+        mkdir -p etc/lucia var/lib/lucia/agent var/lib/lucia/credentials/current; touch var/lib/lucia/agent/installed.json
+        {prepare}
+        "$0" --root "$dir" {arguments}"#
     );
     let output =
         Command::new("sh").args(["-ec", &script, env!("CARGO_BIN_EXE_lucia-node-provision")]).output().unwrap();
@@ -25,24 +29,46 @@ fn run(times: Option<(&str, &str)>, arguments: &str) -> (Option<i32>, String) {
 
 // spec: PV-16
 #[test]
-fn status_fails_when_credentials_are_missing_or_expired() {
-    for (times, state, code) in [
-        (None, "missing", 1),
-        (Some(("2998", "2999")), "current", 0),
-        (Some(("2000", "2999")), "due", 0),
-        (Some(("2000", "2001")), "expired", 1),
+fn status_fails_when_credentials_are_missing_expired_or_orphaned() {
+    for (prepare, state, code) in [
+        (String::new(), "missing", 1),
+        (write_set(2998, 2999), "current", 0),
+        (write_set(2000, 2999), "due", 0),
+        (write_set(2000, 2001), "expired", 1),
+        (write_set(2998, 2999) + "; rm var/lib/lucia/agent/installed.json", "orphaned", 1),
     ] {
-        let (exit, output) = run(times, "status --json");
+        let (exit, output) = run(&prepare, "status --json");
         assert!(exit == Some(code) && output.contains(&format!("\"state\":\"{state}\"")), "{output}");
+    }
+}
+
+// spec: PV-15
+#[test]
+fn directory_that_the_timer_cannot_write_is_refused() {
+    for (directory, code) in [("/root/choria", 78), ("/usr/local/etc", 78), ("choria", 78), ("/etc/choria", 1)] {
+        let prepare = format!("echo \"directory = '{directory}'\" >etc/lucia/provision.toml");
+        assert_eq!(run(&prepare, "status").0, Some(code), "{directory}");
     }
 }
 
 // spec: PV-16
 #[test]
 fn credentials_are_due_after_a_rename_or_rekey() {
-    let is_due = |node: &str, name: &str| run(Some(("2998", "2999")), &format!("is-due {node} {name} 1800000000")).1;
+    let is_due = |node: &str, name: &str| run(&write_set(2998, 2999), &format!("is-due {node} {name} 1800000000")).1;
     assert_eq!(
         [is_due(NODE, "edge-1"), is_due(NODE, "edge-2"), is_due(&"b".repeat(32), "edge-1")],
         ["false\n", "true\n", "true\n"]
     );
+}
+
+// spec: PV-16
+#[test]
+fn renew_explains_an_agent_without_provisioning() {
+    for (agent_exit, exit, is_explained) in [(0, 0, false), (78, 78, false), (64, 1, true)] {
+        let prepare = format!(
+            "echo 'exit {agent_exit}' | sed '1i#!/bin/sh' | install -D /dev/stdin usr/lib/lucia/agent/lucia-node-agent"
+        );
+        let (code, output) = run(&prepare, "renew 2>&1");
+        assert_eq!((code, output.contains("luciactl agents update")), (Some(exit), is_explained));
+    }
 }

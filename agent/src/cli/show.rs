@@ -16,12 +16,16 @@ use super::health::{self, Cause, Health, HealthInput};
 use super::obstacle::StartObstacle;
 use crate::host::boot::{self};
 use crate::host::disk::DiskFault;
+use crate::host::error_chain;
 use crate::host::root::Root;
 use crate::host::state::StateDir;
 use crate::host::status::{self, AgentStatus, NameMismatch, OwnersStatus, RecentOrder};
+use crate::identity::installed::InstalledFacts;
 use crate::identity::key;
 use crate::inventory;
+use crate::join::credentials::CredentialRenewal;
 use crate::managed::keys::UNORDERED_HINT;
+use crate::provisioning::ProvisionProgram;
 use crate::release::history::{History, Trial, TrialOutcome};
 
 pub(super) fn print(text: &str) {
@@ -44,6 +48,20 @@ struct StatusJson<'a> {
     last_update: Option<&'a Trial>,
     #[serde(rename = "keyStorage", skip_serializing_if = "Option::is_none")]
     key_storage: Option<KeyStorage>,
+    #[serde(rename = "choriaCredentials", skip_serializing_if = "Option::is_none")]
+    choria_credentials: Option<&'a str>,
+}
+
+/// Returns what is wrong with a node's Choria credentials, if it takes any. The agent is healthy without them.
+fn describe_choria_problem(root: &Root) -> Option<String> {
+    let state = ProvisionProgram::is_installed(root).then(|| StateDir::open(root).ok())??;
+    InstalledFacts::read(&state).ok()??;
+    match CredentialRenewal::find(root, &state, Some(SystemClock.now())) {
+        Ok(due) => {
+            due.map(|_| "missing or due. Run `lucia-node-provision renew`, which says why if it fails".to_owned())
+        }
+        Err(error) => Some(error_chain(&*error)),
+    }
 }
 
 /// Prints the status, and exits with 1 unless the agent is healthy.
@@ -73,14 +91,19 @@ fn print_and_check_health(
     let health = input.diagnose();
     let history = History::read_or_empty(root);
     let last_update = history.trials.last();
+    let choria_problem = describe_choria_problem(root);
     if json {
-        print_json(&StatusJson { status: input.status, health: &health, last_update, key_storage: input.key_storage })?;
+        let (status, key_storage, choria_credentials) = (input.status, input.key_storage, choria_problem.as_deref());
+        print_json(&StatusJson { status, health: &health, last_update, key_storage, choria_credentials })?;
     } else {
         // It comes first, because a release on trial explains the problems below it.
         if let Some(trial) = last_update.filter(|trial| shows_update(trial)) {
             print(&format!("Last update of the agent: {}.", escape(&trial.describe())));
         }
         print(&render(&input, &health));
+        if let Some(problem) = choria_problem {
+            print(&format!("Choria credentials: {}.", escape(&problem)));
+        }
     }
     if health.healthy { Ok(()) } else { Err(Exit::silent(1)) }
 }

@@ -39,6 +39,7 @@ const POLL: Duration = Duration::from_secs(1);
 const RETRY: Duration = Duration::from_secs(2);
 const DEFERRAL_MAX: Duration = Duration::from_secs(60);
 const START_OVER: &str = "To start over with a new key, run `lucia-node-agent leave`, then join again";
+const TRY_AGAIN: &str = "Run this again later: if only the worker's answer was lost, the old token no longer works";
 
 /// One run of `join`.
 pub struct JoinRun<'a, T> {
@@ -172,8 +173,12 @@ impl<'a, T: Transport> JoinRun<'a, T> {
             Ok(Outcome::Stored | Outcome::NothingIssued | Outcome::NotStored(_)) => {
                 return self.store_provisioning_token();
             }
-            Ok(Outcome::Waiting(why) | Outcome::NeedsOwner(why) | Outcome::Refused(why)) => why,
-            Err(error) => error.describe(),
+            Ok(Outcome::NeedsOwner(why) | Outcome::Refused(why)) => why,
+            Err(AttemptError::Call(error)) if error.code() == Some(Code::JoinTokenRefused) => {
+                hint::for_error(&error).to_owned()
+            }
+            Ok(Outcome::Waiting(why)) => format!("{why}. {TRY_AGAIN}"),
+            Err(error) => format!("{}. {TRY_AGAIN}", error.describe()),
         };
         Err(Failure::new(format!("this node has not taken the new provisioning token: {reason}")))
     }

@@ -44,7 +44,7 @@ impl ProvisionProgram {
         find_path(root).is_some()
     }
 
-    #[expect(clippy::disallowed_methods, reason = "only join and provision run it, and the daemon does not")]
+    #[expect(clippy::disallowed_methods, reason = "only commands run it, and the daemon does not")]
     fn command(&self, verb: &str) -> Command {
         let mut command = Command::new(&self.path);
         command.arg(verb).args(&self.node).env_clear().env("PATH", "/usr/sbin:/usr/bin:/sbin:/bin");

@@ -9,6 +9,8 @@ use crate::fleet::{after_the_readme, assert_exit, eventually, ok, sh};
 use crate::reader::{block, finish, follow_chapters, owner, remove_name_server, root};
 
 const CURRENT: &str = "/var/lib/lucia/credentials/current";
+const JWT: &str = "eyJ9.e30.$(printf secret | base64)";
+const SIGNATURE: &str = "c2VjcmV0";
 /// Succeeds only if the helper has a network, and neither the worker's files nor the socket.
 const PROBE: &str = r#"ls /sys/class/net | grep -qv '^lo$' && [ "$(id -un)" = lucia-helper ] &&
     ! ls /var/lib/lucia/worker && ! cat /etc/lucia/choria.seed && ! test -w /run/lucia-provisioning-helper.sock &&
@@ -39,6 +41,7 @@ fn join_with_a_server_jwt(lab: &Lab, fleet: &mut Quickstart) {
     block("provisioning.md#trust-an-issuer").run(site);
     assert_exit(1, &fleet.site, "lucia-enrollment-worker provisioning check /root/provisioning.jwt");
     ok(give_issuer_to_owner(fleet));
+    assert!(!alice.run(&format!("! luciactl join-token create images --issuer {JWT}")).contains(SIGNATURE));
     block("provisioning.md#trust-an-issuer/2").run(alice);
     assert!(block("provisioning.md#if-a-machine-is-not-provisioned").run(site).contains("images: active"));
 
@@ -61,6 +64,9 @@ fn join_with_a_server_jwt(lab: &Lab, fleet: &mut Quickstart) {
     set_helper(fleet, r#"echo '{"defer": true, "msg": "not in the inventory yet"}'"#);
     let mut lines = block("provisioning.md#join-a-machine").with("HEX", &fleet.root_sha256);
     lines.run_next(root(&machine));
+    assert!(
+        !assert_exit(64, &machine, &format!("lucia-node-agent join --provisioning-token {JWT}")).contains(SIGNATURE)
+    );
     let mut join = lines.start_next(root(&machine));
     ok(join.read_until("not in the inventory yet"));
     alice.run("luciactl why edge-1 | grep 'not in the inventory yet'");
@@ -100,8 +106,9 @@ fn shut_down_and_allow(_: &Lab, fleet: &mut Quickstart) {
     set_helper(fleet, "echo {}");
     assert!(assert_exit(1, machine, "lucia-node-provision renew --force").contains("it was sold"));
     owner(fleet).run("luciactl why edge-1 | tr -s ' \\n' ' ' | grep 'it was sold'");
+    sh(machine, &format!("rm -r {CURRENT}; lucia-node-agent why | grep 'lucia-node-provision renew'"));
     block("provisioning.md#delay-or-refuse-a-machine").run(root(&fleet.site));
-    sh(machine, "lucia-node-provision renew --force");
+    sh(machine, "lucia-node-provision renew && ! lucia-node-agent why | grep Choria");
 }
 
 fn issue_certificates(_: &Lab, fleet: &mut Quickstart) {
@@ -119,6 +126,7 @@ fn issue_certificates(_: &Lab, fleet: &mut Quickstart) {
         machine,
         "cp -a /var/lib/lucia/agent /root; lucia-node-agent leave --yes; test ! -e /var/lib/lucia/agent/provisioning.jwt",
     );
+    assert!(assert_exit(1, machine, "lucia-node-provision status").contains("orphaned"));
     let from_a_backup = "cp -a /root/agent /var/lib/lucia; lucia-node-provision renew --force";
     assert!(assert_exit(1, machine, from_a_backup).contains("has left"));
     sh(&fleet.site, "systemctl is-system-running || ! systemctl --failed");
