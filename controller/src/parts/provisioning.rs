@@ -161,6 +161,10 @@ impl Provisioning {
             (Some(verdict), Some(token)) if is_joining => {
                 drop(self.join_tokens.apply_verdict(&machine, token, verdict)?)
             }
+            // The ledger also has keys whose approval expired, and nodes that a restore lost.
+            (Some(ClaimVerdict::Admitted(_)), None) if !is_node => {
+                return Err(token_refusal("it is not a node, and no join token admits it"));
+            }
             _ => {}
         }
         Ok(Some(ProvisioningAnswer { reply: decided.reply, ..self.answer_without_reply()? }))
@@ -220,8 +224,10 @@ impl Provisioning {
             all.remove(&node_id);
         }
         let Some(reason) = answer.message.clone() else { return };
+        all.remove(&node_id);
+        // Nodes go last, or anyone with an image could clear their findings.
         if all.len() >= UNPROVISIONED_MAX
-            && let Some(oldest) = all.values().min_by_key(|other| other.at).map(|other| other.node_id.clone())
+            && let Some(oldest) = all.values().min_by_key(|it| (it.is_node, it.at)).map(|it| it.node_id.clone())
         {
             all.remove(&oldest);
         }

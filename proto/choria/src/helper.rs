@@ -15,9 +15,9 @@ use lucia_proto::node::provisioning::{
 use lucia_proto::pki::issuer::IssuerKey;
 use rustls::pki_types::PrivateKeyDer;
 use rustls::pki_types::pem::PemObject as _;
-use serde::de::{Error as _, IgnoredAny, MapAccess, Visitor};
+use serde::de::{DeserializeOwned, Error as _, IgnoredAny, MapAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize};
-use serde_json::json;
+use serde_json::{Map, Value, json};
 use zeroize::Zeroizing;
 
 use crate::csr;
@@ -140,7 +140,9 @@ impl<'de> Visitor<'de> for OutputVisitor {
                 "key" => output.key = members.next_value()?,
                 "certificate" => output.certificate = members.next_value()?,
                 "ca" => output.ca = members.next_value()?,
-                "server_claims" => output.server_claims = members.next_value()?,
+                "server_claims" => {
+                    output.server_claims = in_any_case(members.next_value()?).map_err(A::Error::custom)?
+                }
                 "configuration" => output.configuration = members.next_value()?,
                 "action_policies" => output.action_policies = members.next_value()?,
                 "opa_policies" => output.opa_policies = members.next_value()?,
@@ -160,6 +162,21 @@ impl<'de> Visitor<'de> for OutputVisitor {
         }
         Ok(output)
     }
+}
+
+/// Reads a value whose members, at any depth, may be named in any case.
+fn in_any_case<T: DeserializeOwned>(value: Value) -> serde_json::Result<T> {
+    fn lower_names(value: Value) -> serde_json::Result<Value> {
+        let Value::Object(members) = value else { return Ok(value) };
+        let mut lowered = Map::new();
+        for (name, value) in members {
+            if lowered.insert(name.to_lowercase(), lower_names(value)?).is_some() {
+                return Err(serde_json::Error::custom("a member appears twice"));
+            }
+        }
+        Ok(lowered.into())
+    }
+    serde_json::from_value(lower_names(value)?)
 }
 
 /// The claims that a helper may choose. It cannot choose the identity, the key or the issuer.

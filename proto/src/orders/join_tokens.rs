@@ -153,7 +153,11 @@ impl JoinTokenState {
         matches!(self, Self::Revoked | Self::SignerRemoved)
     }
 
-    const fn check_active(self) -> Result<(), ClaimRefusal> {
+    /// Checks that the token can still be used.
+    ///
+    /// # Errors
+    /// Why it cannot.
+    pub const fn check_active(self) -> Result<(), ClaimRefusal> {
         match self {
             Self::Revoked => Err(ClaimRefusal::Revoked),
             Self::SignerRemoved => Err(ClaimRefusal::SignerRemoved),

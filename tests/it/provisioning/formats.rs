@@ -137,6 +137,8 @@ fn claims_merge_in_the_references_order() {
             "permissions",
             json!({"governor": true}),
         ),
+        (chosen(json!({"Exp": after(3601)})), "exp", after(3601)),
+        (chosen(json!({"Permissions": {"Streams": true}})), "permissions", json!({"streams": true})),
         (json!({}), "pub_subjects", Value::Null),
         (chosen(json!({"additional_publish_subjects": ["x"]})), "pub_subjects", json!(["x"])),
         (chosen(json!({"identity": "other"})), "identity", json!(IDENTITY)),

@@ -133,6 +133,7 @@ async fn shutdown_stands_until_an_owner_admits_the_machine() {
     site.set_helper(r#"echo '{"Shutdown": true, "Msg": "unknown serial number"}'"#);
     site.join_until(&machine, "unknown serial number").await;
     assert_eq!(site.world.phase(&machine.id()), Some(MachinePhase::Discovered));
+    machine.join_provisioned("a.b.c").await.unwrap_err();
     assert!(
         site.world.controller().onboarding_view().machines[0].message.as_ref().unwrap().as_str().contains("serial")
     );
@@ -151,19 +152,21 @@ async fn shutdown_stands_until_an_owner_admits_the_machine() {
 
 // spec: PV-1, PV-14
 #[tokio::test(start_paused = true)]
-async fn revocation_wins_against_a_running_helper() {
-    let site = Site::with_server_jwts(1);
-    let machine = site.machine(1);
-    site.set_helper("until [ -e revoked ]; do sleep 0.1; done; echo '{}'");
-    let revoke = async {
-        while site.helper_inputs().is_empty() {
-            sleep(Duration::from_millis(500)).await;
-        }
-        site.revoke_issuer();
-        fs::write(site.world.path("site/revoked"), "").unwrap();
-    };
-    let (joined, ()) = tokio::join!(machine.join_provisioned(&site.token), revoke);
-    assert!(joined.unwrap_err().is::<TokenRefused>() && site.world.token_uses() == 0);
+async fn revocation_or_owner_removal_wins_against_a_running_helper() {
+    for end_token in [Site::revoke_issuer, |site: &Site| site.world.remove_owner(&alice())] {
+        let site = Site::with_server_jwts(1);
+        let machine = site.machine(1);
+        site.set_helper("until [ -e revoked ]; do sleep 0.1; done; echo '{}'");
+        let revoke = async {
+            while site.helper_inputs().is_empty() {
+                sleep(Duration::from_millis(500)).await;
+            }
+            end_token(&site);
+            fs::write(site.world.path("site/revoked"), "").unwrap();
+        };
+        let (joined, ()) = tokio::join!(machine.join_provisioned(&site.token), revoke);
+        assert!(joined.unwrap_err().is::<TokenRefused>() && site.world.token_uses() == 0);
+    }
 }
 
 // spec: PV-1, PV-11

@@ -1,15 +1,22 @@
 //! Hostile tokens, and a hostile controller.
 
+use std::sync::Arc;
+
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
+use lucia_agent::host::root::Root;
+use lucia_agent::host::state::StateDir;
+use lucia_agent::provisioning::{AttemptError, ProvisionProgram, Provisioning};
 use lucia_proto::base::bounded::Version;
+use lucia_proto::base::code::Code;
 use lucia_proto::base::digest::Digest;
+use lucia_proto::base::time::Clock as _;
 use lucia_proto::files::owner_queue::{OwnerFile, ProvisioningAnswerFile, ProvisioningFile};
 use lucia_proto::node::provisioning::{
     ProvisioningChallenge, ProvisioningReply, ReplyState, RequestSecrets, SignedEncryptionKey, SignedReply,
     SignedRequest,
 };
-use lucia_proto::node::report::{DiscoverCall, ProvisionReport};
+use lucia_proto::node::report::{DiscoverCall, Proof, ProvisionReport};
 use lucia_proto::orders::join_tokens::ClaimRefusal::{self, Malformed, OutsideValidity, UnknownIssuer};
 use lucia_proto::pki::key::{NodePublicKey, PrivateKey};
 use lucia_proto::test_support::TestCa;
@@ -19,8 +26,7 @@ use serde_json::json;
 
 use super::*;
 use crate::join_tokens::read_all_files;
-use crate::world::START;
-use lucia_proto::base::time::Clock as _;
+use crate::world::{RawClient, START};
 
 const PURPOSE: &str = r#""purpose":"choria_provisioning""#;
 
@@ -197,6 +203,78 @@ async fn response_works_once() {
         }
         assert_eq!(site.helper_inputs().len(), 1);
     }
+}
+
+/// Returns a node's call with a request whose token has this many bytes.
+fn call_with_token_of(site: &Site, machine: &Machine, bytes: usize) -> DiscoverCall {
+    let (client, secrets) = (
+        RawClient::in_machine(&site.world, machine),
+        RequestSecrets { token: Some("x".repeat(bytes)), response: None },
+    );
+    let (name, inventory) = ("edge-1".parse().unwrap(), lucia_tests::sim::inventory().unwrap());
+    let request = SignedRequest::new(&machine.key(), name, inventory, &secrets, key(8).public(), &[1; 32].into());
+    let report = json!({"nodeId": machine.id(), "purpose": "provision", "joining": false, "request": request.unwrap()});
+    let Proof { challenge_id, report_json, signature } = client.prove(&report.to_string(), &client.challenge());
+    DiscoverCall { challenge_id, public_key_pem: machine.key().public().to_pem(), report_json, signature }
+}
+
+// spec: PV-19
+#[tokio::test(start_paused = true)]
+async fn machine_that_is_not_a_node_gets_no_certificate() {
+    let site = Site::with_certificates();
+    site.world.back_up_controller().await;
+    let mut machine = site.machine(1);
+    site.approve(&mut machine, "edge-1", None).await;
+    site.world.restore_controller().await;
+    site.world.accept_journal();
+
+    let (root, name) = (Root::at(&machine.path("/")), &"edge-1".parse().unwrap());
+    let attempt = Provisioning {
+        client: &mut machine.client(&Arc::new(machine.key())),
+        state: &StateDir::open(&root).unwrap(),
+        token: None,
+        trusted: &site.world.ca().root(),
+        name,
+        inventory: &lucia_tests::sim::inventory().unwrap(),
+        store: ProvisionProgram::find(&root, &machine.id(), name),
+        is_joining: true,
+    }
+    .attempt()
+    .await;
+    assert!(
+        matches!(&attempt, Err(AttemptError::Call(error)) if error.code() == Some(Code::JoinTokenRefused)),
+        "{attempt:?}"
+    );
+}
+
+// spec: PV-22
+#[tokio::test(start_paused = true)]
+async fn only_a_small_call_waits_for_the_worker() {
+    let site = Site::with_server_jwts(1);
+    let machine = site.node(1).await;
+    let mut client = RawClient::in_machine(&site.world, &machine);
+    for (bytes, seconds) in [(100, 3), (16_000, 0)] {
+        let (call, began) = (call_with_token_of(&site, &machine, bytes), tokio::time::Instant::now());
+        let reply = client.send(&client.post(Endpoint::Provision, &call)).await;
+        assert_eq!((reply.status, began.elapsed().as_secs()), (202, seconds));
+    }
+}
+
+// spec: PV-22
+#[tokio::test(start_paused = true)]
+async fn rival_calls_each_write_to_the_queue_once() {
+    let site = Site::with_server_jwts(1);
+    let (machine, controller) = (site.node(1).await, site.world.controller());
+    let [first, second] = [1, 2].map(|bytes| {
+        let call = call_with_token_of(&site, &machine, bytes);
+        controller.provisioning.authenticate(&machine.id(), call, machine.address()).unwrap()
+    });
+    let name = OwnerFile::Provisioning(machine.id()).file_name();
+    let queued = [&first, &second, &first].map(|call| {
+        assert_eq!(controller.provisioning.relay(call).unwrap(), None);
+        fs::read(site.world.path(&format!("controller/nodes/owner-requests/{name}"))).unwrap()
+    });
+    assert!(queued[0] != queued[1] && queued[1] == queued[2]);
 }
 
 fn challenge_reply() -> ProvisioningReply {

@@ -42,6 +42,36 @@ async fn server_jwt_renews_after_its_provisioning_token_expired() {
     assert_eq!(site.helper_inputs().iter().map(|input| &input["jwt"]["extensions"]).collect::<Vec<_>>(), ["first"; 2]);
 }
 
+// spec: PV-15
+#[tokio::test(start_paused = true)]
+async fn settings_alone_replace_no_valid_credential() {
+    let site = Site::with_server_jwts(1);
+    // The program on the machine reads the real clock.
+    site.set_helper(r#"echo '{"server_claims": {"exp": 30000000000}}'"#);
+    let machine = site.node(1).await;
+    site.configure("");
+    assert!(machine.renew_credentials(true).await.is_err() && !credential(&machine, "server.jwt").is_empty());
+    fs::remove_dir_all(machine.path("/credentials/current")).unwrap();
+    assert_eq!(machine.renew_credentials(false).await.unwrap(), Renewed);
+    assert_eq!(machine.renew_credentials(true).await.unwrap(), Renewed);
+}
+
+// spec: PV-19
+#[tokio::test(start_paused = true)]
+async fn renewal_survives_five_lost_connections() {
+    let site = Site::with_server_jwts(1);
+    let machine = site.node(1).await;
+    for losses in [5, 6] {
+        let mut count = 0;
+        site.world.set_fault_script(move |outgoing| {
+            count += i32::from(outgoing.call == Endpoint::Provision);
+            // The first call has no request.
+            (outgoing.call == Endpoint::Provision && (2..2 + losses).contains(&count)).then_some(Tamper::LoseRequest)
+        });
+        assert_eq!(machine.renew_credentials(true).await.is_ok(), losses == 5, "{losses}");
+    }
+}
+
 // spec: PV-17
 #[tokio::test(start_paused = true)]
 async fn only_pki_works_without_a_provisioning_token() {
@@ -82,6 +112,22 @@ async fn removed_frozen_and_lapsed_nodes_get_nothing() {
     assert_eq!(site.helper_inputs().len(), 3);
 }
 
+fn status_mentions(world: &World, text: &str) -> bool {
+    let settings = ["worker.toml", "admission.toml"].map(|name| fs::read_to_string(world.path(name)).unwrap()).concat();
+    let config = Settings::parse(&settings).unwrap().validate_and_resolve().unwrap();
+    collect_status(&config, world.worker_clock().now()).acts.iter().any(|line| line.contains(text))
+}
+
+// spec: PV-8
+#[tokio::test(start_paused = true)]
+async fn status_warns_of_a_validity_that_is_ignored() {
+    let site = Site::new(SEEDS[0], 1);
+    for (validity, is_ignored) in [("1h", true), ("61m", false)] {
+        site.issue_server_jwts(&format!("server-jwt-validity = '{validity}'"));
+        assert_eq!(status_mentions(&site.world, "server-jwt-validity"), is_ignored);
+    }
+}
+
 // spec: PV-9
 #[tokio::test(start_paused = true)]
 async fn signing_files_are_read_for_each_server_and_watched() {
@@ -97,14 +143,7 @@ async fn signing_files_are_read_for_each_server_and_watched() {
         });
         fs::write(&token_file, sign_as_issuer(&claims)).unwrap();
     };
-    let is_in_status = || {
-        let text = ["worker.toml", "admission.toml"].map(|name| fs::read_to_string(world.path(name)).unwrap()).concat();
-        let status = collect_status(
-            &Settings::parse(&text).unwrap().validate_and_resolve().unwrap(),
-            world.worker_clock().now(),
-        );
-        status.acts.iter().any(|line| line.contains("jwt-signing-"))
-    };
+    let is_in_status = || status_mentions(world, "jwt-signing-");
     let mut machine = site.machine(1);
     site.join_until(&machine, "jwt-signing-token").await;
     assert!(is_in_status() && world.token_uses() == 0);
@@ -144,16 +183,31 @@ async fn rekeyed_node_renews_after_its_join_token_ended() {
 // spec: PV-16
 #[tokio::test(start_paused = true)]
 async fn node_keeps_its_token_unless_the_new_one_is_accepted() {
-    let site = Site::with_server_jwts(1);
+    let site = Site::with_server_jwts(2);
     let machine = site.node(1).await;
     let new = sign_as_issuer(&json!({"sub": "choria_provisioning"}));
-    for (token, minutes, is_taken) in [("a.b.c", 0, false), (&*new, 0, false), (&*new, 60, true)] {
-        tokio::time::advance(minutes * MINUTE).await;
-        assert_eq!(machine.join_provisioned(token).await.is_ok(), is_taken);
+    let is_taken = async |token: &str| {
+        let is_taken = machine.join_provisioned(token).await.is_ok();
         assert_eq!(machine.file("provisioning.jwt").unwrap(), if is_taken { token } else { &site.token }.as_bytes());
-    }
+        is_taken
+    };
+    assert!(!is_taken("a.b.c").await && !is_taken(&new).await);
+    tokio::time::advance(60 * MINUTE).await;
+    assert!(is_taken(&new).await);
     site.revoke_issuer();
     for count in 2..=21 {
         assert_eq!(machine.renew_credentials(true).await.is_ok(), count <= 20, "{count}");
+    }
+}
+
+// spec: PV-16
+#[tokio::test(start_paused = true)]
+async fn ended_join_token_vouches_for_no_new_token() {
+    for (uses, age) in [(1, 60 * MINUTE), (2, DAY)] {
+        let site = Site::with_server_jwts(uses);
+        let machine = site.node(1).await;
+        tokio::time::advance(age).await;
+        assert!(machine.join_provisioned(&sign_as_issuer(&json!({"sub": "choria_provisioning"}))).await.is_err());
+        assert_eq!(machine.renew_credentials(true).await.unwrap(), Renewed);
     }
 }

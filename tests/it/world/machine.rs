@@ -306,7 +306,7 @@ impl Machine {
         stage_and_report(&mut client, &target, &grant, staged).await.map(drop).map_err(|error| error_chain(&error))
     }
 
-    fn client(&self, key: &Arc<PrivateKey>) -> Client<Wire> {
+    pub(crate) fn client(&self, key: &Arc<PrivateKey>) -> Client<Wire> {
         let clock: Arc<dyn Clock> = Arc::<StoryClock>::clone(&self.clock);
         let wire = Wire::new(&self.world, &key.public().fingerprint().node_id(), self.address());
         Client::new(wire, Arc::clone(key), clock, Arc::new(ServerClock::new()))

@@ -22,7 +22,7 @@ use crate::error_chain;
 use crate::files::known_file_name;
 use crate::join_tokens::JoinTokens;
 use crate::owners::queue::{OwnerQueue, OwnerScan, file_name};
-use crate::provisioning::{Obstacle, Outcome, Progress, ProvisioningContext};
+use crate::provisioning::{Obstacle, Outcome, Progress, ProvisioningContext, describe_shutdown};
 
 impl Pass<'_> {
     pub(super) fn process_provisioning(
@@ -110,8 +110,12 @@ impl Pass<'_> {
                 reply.message = ProvisioningMessage::from_str_lossy(&text);
             }
         }
-        // Only a machine with a right to something appears in the log and before its owners.
-        let message = reply.message.clone().filter(|_| is_node || outcome.join_token.is_some());
+        let message = match self.transaction.records().shutdowns().get(&node) {
+            // A machine must not hide the helper's refusal from its owners by causing another one.
+            Some(shutdown) => ProvisioningMessage::from_str_lossy(&describe_shutdown(&node, &shutdown.reason)),
+            // Only a machine with a right to something appears in the log and before its owners.
+            None => reply.message.clone().filter(|_| is_node || outcome.join_token.is_some()),
+        };
         if let Some(message) = &message
             && self.queue_log.should_log(&format!("provisioning {node}"), message.as_str())
         {

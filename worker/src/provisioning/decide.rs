@@ -6,6 +6,7 @@ use std::time::Duration;
 use lucia_choria::jwt::Claims;
 use lucia_choria::provisioning_token::ProvisioningToken;
 use lucia_proto::base::digest::Digest;
+use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::limits::JOIN_TOKEN_USES_MAX;
 use lucia_proto::files::journal::Journal;
 use lucia_proto::node::provisioning::Model;
@@ -119,7 +120,9 @@ impl<'a> ProvisioningContext<'a> {
         let mut first_refusal = None;
         for listed in trusting_tokens(self.tokens, &token).into_iter().map(|record| self.tokens.to_listed(record)) {
             let in_time = if token.is_valid_at(now) { Ok(()) } else { Err(ClaimRefusal::OutsideValidity) };
-            match in_time.and_then(|()| listed.check_admits(&node.node_id, &node.hostname, now)) {
+            // A join token that has ended still knows its nodes, but must not vouch for a token that is new to them.
+            let is_open = if accepted.is_some() { listed.state_at(now).check_active() } else { Ok(()) };
+            match in_time.and(is_open).and_then(|()| listed.check_admits(&node.node_id, &node.hostname, now)) {
                 Ok(()) => return Ok(verified(listed.fingerprint)),
                 Err(reason) => first_refusal.get_or_insert((Some(listed.fingerprint), reason)),
             };
@@ -199,12 +202,17 @@ impl Candidate<'_> {
     }
 
     pub(super) fn shutdown_obstacle(&self, reason: &ShutdownReason) -> Obstacle {
-        let text = format!(
-            "the helper has refused it (shutdown): {}. To ask the helper again, run on the worker's host: \
-             lucia-enrollment-worker provisioning allow {}",
-            reason.as_str().trim_end_matches('.'),
-            self.node.node_id
-        );
+        let text = describe_shutdown(&self.node.node_id, reason);
         if self.record.is_some() { Obstacle::Refused(text) } else { Obstacle::NeedsOwner(text) }
     }
+}
+
+/// Returns the helper's refusal, with the command that undoes it.
+#[must_use]
+pub fn describe_shutdown(node: &NodeId, reason: &ShutdownReason) -> String {
+    format!(
+        "the helper has refused it (shutdown): {}. To ask the helper again, run on the worker's host: \
+         lucia-enrollment-worker provisioning allow {node}",
+        reason.as_str().trim_end_matches('.'),
+    )
 }

@@ -25,7 +25,7 @@ use lucia_proto::pki::key::{Fingerprint, NodePublicKey, PrivateKey};
 use tracing::info;
 
 use self::decide::Candidate;
-pub use self::decide::{Obstacle, ProvisioningContext, trusting_tokens};
+pub use self::decide::{Obstacle, ProvisioningContext, describe_shutdown, trusting_tokens};
 use self::helper::{HelperPool, HelperRun};
 use crate::config::ProvisioningConfig;
 use crate::error_chain;
