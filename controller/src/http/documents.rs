@@ -289,7 +289,7 @@ impl PageRequest {
                     tokens,
                     refusals: &view.refusals,
                     plain: &view.plain,
-                    unprovisioned: &view.unprovisioned,
+                    unprovisioned: view.unprovisioned.iter().filter(|it| !it.is_among(&view.refusals)).collect(),
                     names,
                 })
             }

@@ -19,7 +19,7 @@ pub(crate) struct JoinTokensPage<'a> {
     pub(crate) tokens: Option<Vec<&'a ListedJoinToken>>,
     pub(crate) refusals: &'a [RefusedJoin],
     pub(crate) plain: &'a [PlainTokenView],
-    pub(crate) unprovisioned: &'a [Unprovisioned],
+    pub(crate) unprovisioned: Vec<&'a Unprovisioned>,
     pub(crate) names: &'a BTreeMap<NodeId, Hostname>,
 }
 

@@ -65,6 +65,15 @@ impl Unprovisioned {
     pub fn describe(&self) -> String {
         format!("{} at {} is not provisioned: {}", self.hostname, self.address, escape(self.reason.as_str()))
     }
+
+    /// Returns whether one of the refusals says the same, so that a list need not show both.
+    #[must_use]
+    pub fn is_among(&self, refusals: &[RefusedJoin]) -> bool {
+        refusals.iter().any(|refused| {
+            (&refused.hostname, refused.address) == (&self.hostname, self.address)
+                && refused.reason.to_string() == self.reason.as_str()
+        })
+    }
 }
 
 /// A machine that a token did not admit.

@@ -339,10 +339,9 @@ async fn list_tokens(session: &Session) -> Result<(), Failure> {
                 .iter()
                 .map(|refused| format!("{}  {}\n", out.screen.format_time(refused.at), refused.describe())),
         );
-        text.push_str(if list.unprovisioned.is_empty() { "" } else { "\nProvisioning:\n" });
-        text.extend(
-            list.unprovisioned.iter().map(|it| format!("{}  {}\n", out.screen.format_time(it.at), it.describe())),
-        );
+        let waiting: Vec<_> = list.unprovisioned.iter().filter(|machine| !machine.is_among(&list.refusals)).collect();
+        text.push_str(if waiting.is_empty() { "" } else { "\nProvisioning:\n" });
+        text.extend(waiting.iter().map(|it| format!("{}  {}\n", out.screen.format_time(it.at), it.describe())));
         text
     })
 }

@@ -58,7 +58,8 @@ pub(super) fn render_page(frame: PageContext, tokens: Option<&[ListedJoinToken]>
         address: refused.address,
         reason: "the helper has deferred it: <not in the inventory>".parse().unwrap(),
     };
-    let unprovisioned = &Vec::from_iter(refusals.iter().map(to_waiting));
+    let waiting = Vec::from_iter(refusals.iter().map(to_waiting));
+    let unprovisioned = waiting.iter().filter(|machine| !machine.is_among(&refusals)).collect();
     let tokens = tokens.map(|tokens| tokens.iter().collect());
     render(&JoinTokensPage { frame, tokens, refusals: &refusals, plain: &plain, unprovisioned, names }).unwrap()
 }
