@@ -10,14 +10,14 @@ use http_body_util::Full;
 use hyper::{Request, StatusCode};
 use lucia_proto::node::registration::FLEET_SERVER_NAME;
 use lucia_qualification::first_contact::{boot_image, read_ca};
-use lucia_qualification::packages::{self, Suite};
-use lucia_qualification::quickstart::{Lab, Quickstart};
-use lucia_tests::programs::{CONTROLLER_NAME, Scratch};
+use lucia_qualification::packages::Suite;
+use lucia_tests::programs::CONTROLLER_NAME;
 use lucia_tests::sim::{Dialer, Failure};
 use rcgen::{BasicConstraints, CertificateParams, IsCa, KeyPair};
 use serde_json::json;
 use tokio::time::{Instant, interval, sleep};
 
+use super::ContainerFleet;
 use crate::figures::{Figures, Goal};
 use crate::fleet::{Driver, Fleet};
 use crate::running_nodes::RunningNodes;
@@ -91,14 +91,11 @@ async fn announce(target: &Dialer) -> Result<StatusCode, Failure> {
 }
 
 fn measure_one_machine(bin: &Path, figures: &mut Figures) -> Result<(), Failure> {
-    if let Err(missing) = packages::check_prerequisites(bin) {
-        figures.skip("first contact on a node", missing);
+    let Some(ContainerFleet { fleet, lab, .. }) = &ContainerFleet::start(bin, figures, "first contact on a node")?
+    else {
         return Ok(());
-    }
-    let scratch = Scratch::new("bench-contact")?;
-    let lab = Lab::new(&bin.join("lucia-qualification"), scratch.path(), &packages::repository(bin)?)?;
-    let (fleet, machine) =
-        (Quickstart::run(&lab, Suite::Trixie, 1, None)?, boot_image(&lab, "edge-1", 20, Suite::Trixie)?);
+    };
+    let machine = boot_image(lab, "edge-1", 20, Suite::Trixie)?;
     fleet.site.shell("lucia-enrollment-worker orchestrator-ca && lucia-enrollment-worker setup --registration")?;
     let root = fleet.site.shell("cat /etc/lucia/root.pem")?;
     let user_data = json!({"controller_address": "controller.example.org:8443", "controller_ca_cert": root, "controller_fleet_root_cert": root});

@@ -21,6 +21,9 @@ mod worker;
 
 use std::path::Path;
 
+use lucia_qualification::packages::{self, Suite};
+use lucia_qualification::quickstart::{Lab, Quickstart};
+use lucia_tests::programs::Scratch;
 use lucia_tests::sim::Failure;
 
 use crate::cost;
@@ -61,5 +64,25 @@ impl Group {
         cost::raise_file_limit()?;
         figures.group = self.name;
         (self.measure)(bin, size, figures).map_err(|err| format!("group {}: {err}", self.name).into())
+    }
+}
+
+/// The README's fleet on container nodes, with packages of the measured programs. Its fields are dropped in this order.
+struct ContainerFleet {
+    fleet: Quickstart,
+    lab: Lab,
+    _scratch: Scratch,
+}
+
+impl ContainerFleet {
+    /// Returns `None` if this machine cannot run one, and records `what` as skipped.
+    fn start(bin: &Path, figures: &mut Figures, what: &str) -> Result<Option<Self>, Failure> {
+        if let Err(missing) = packages::check_prerequisites(bin) {
+            figures.skip(what, missing);
+            return Ok(None);
+        }
+        let scratch = Scratch::new(&format!("bench-{}", figures.group))?;
+        let lab = Lab::new(&bin.join("lucia-qualification"), scratch.path(), &packages::repository(bin)?)?;
+        Ok(Some(Self { fleet: Quickstart::run(&lab, Suite::Trixie, 1, None)?, lab, _scratch: scratch }))
     }
 }

@@ -6,14 +6,13 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use lucia_agent::join::admission::Token;
-use lucia_qualification::packages::{self, Suite};
+use lucia_qualification::packages::Suite;
 use lucia_qualification::provisioning::{install_package, set_up_site};
-use lucia_qualification::quickstart::{Lab, Quickstart};
-use lucia_tests::programs::Scratch;
 use lucia_tests::provisioning::{SIGNING_SEED, install_provision, issuer_and_token, serve_helper, write_file};
 use lucia_tests::sim::Failure;
 use tokio::time::{Instant, timeout};
 
+use super::ContainerFleet;
 use super::tokens::{join, prepare_server};
 use crate::figures::{Figures, Goal};
 use crate::fleet::Driver;
@@ -53,16 +52,14 @@ pub(crate) fn measure(bin: &Path, size: Size, figures: &mut Figures) -> Result<(
 }
 
 fn measure_one_server(bin: &Path, figures: &mut Figures) -> Result<(), Failure> {
-    if let Err(missing) = packages::check_prerequisites(bin) {
-        figures.skip("provisioning on a node", missing);
+    let Some(ContainerFleet { fleet, lab, .. }) = &ContainerFleet::start(bin, figures, "provisioning on a node")?
+    else {
         return Ok(());
-    }
-    let scratch = Scratch::new("bench-provisioning")?;
-    let lab = Lab::new(&bin.join("lucia-qualification"), scratch.path(), &packages::repository(bin)?)?;
-    let (fleet, server) = (Quickstart::run(&lab, Suite::Trixie, 1, None)?, lab.boot("edge-1", 20, Suite::Trixie)?);
-    set_up_site(&fleet)?;
+    };
+    let server = lab.boot("edge-1", 20, Suite::Trixie)?;
+    set_up_site(fleet)?;
     fleet.sign("luciactl join-token create images --issuer ~/issuer.pub")?.finish()?;
-    let (join, began) = (install_package(&fleet, &server)?, Instant::now());
+    let (join, began) = (install_package(fleet, &server)?, Instant::now());
     server.shell(&format!("{join} && lucia-node-provision status"))?;
     figures.add(
         "from join to managed with a server JWT, real agent",

@@ -4,14 +4,13 @@ use std::path::Path;
 use std::time::Duration;
 
 use lucia_qualification::node::Node;
-use lucia_qualification::packages::{self, Suite};
-use lucia_qualification::quickstart::{Lab, Quickstart, SAMPLE_RELEASES};
+use lucia_qualification::quickstart::SAMPLE_RELEASES;
 use lucia_qualification::terminal::Terminal;
 use lucia_qualification::wait::wait_every;
-use lucia_tests::programs::Scratch;
 use lucia_tests::sim::Failure;
 use tokio::time::Instant;
 
+use super::ContainerFleet;
 use crate::figures::{Figures, Goal};
 use crate::size::Size;
 
@@ -36,13 +35,9 @@ fn seconds_until(node: &Node, condition: &str) -> Result<f64, Failure> {
 }
 
 pub(crate) fn measure(bin: &Path, size: Size, figures: &mut Figures) -> Result<(), Failure> {
-    if let Err(missing) = packages::check_prerequisites(bin) {
-        figures.skip("an update on a node", missing);
+    let Some(ContainerFleet { fleet, .. }) = &ContainerFleet::start(bin, figures, "an update on a node")? else {
         return Ok(());
-    }
-    let scratch = Scratch::new("bench-agent-update")?;
-    let lab = Lab::new(&bin.join("lucia-qualification"), scratch.path(), &packages::repository(bin)?)?;
-    let fleet = Quickstart::run(&lab, Suite::Trixie, 1, None)?;
+    };
     let server = fleet.servers.get("web-1").ok_or("no server")?;
     run(&fleet.laptop, &format!("{SAMPLE_RELEASES}{RELEASES}"))?;
     if size == Size::Tiny {

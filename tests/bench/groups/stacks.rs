@@ -8,13 +8,12 @@ use lucia_proto::stacks::status::StackState;
 use lucia_qualification::demo::measure::read_agent_usage;
 use lucia_qualification::docker;
 use lucia_qualification::node::Node;
-use lucia_qualification::packages::{self, Suite};
-use lucia_qualification::quickstart::{Lab, PASSPHRASE, Quickstart};
+use lucia_qualification::quickstart::{PASSPHRASE, Quickstart};
 use lucia_qualification::wait::wait_every;
-use lucia_tests::programs::Scratch;
 use lucia_tests::sim::Failure;
 use tokio::time::Instant;
 
+use super::ContainerFleet;
 use super::downloads::{self, DownloadedFile, Downloads};
 use super::started::last_signature_micros;
 use crate::cost;
@@ -47,14 +46,10 @@ const SERVICE: &str = "image: 'app:1', network_mode: none, restart: unless-stopp
 
 pub(crate) fn measure(bin: &Path, size: Size, figures: &mut Figures) -> Result<(), Failure> {
     downloads::measure_fleet(REVISION, bin, size, figures)?;
-    if let Err(missing) = packages::check_prerequisites(bin) {
-        figures.skip("stacks on a node", missing);
-        return Ok(());
-    }
     cost::unpin()?;
-    let scratch = Scratch::new("bench-stacks")?;
-    let lab = Lab::new(&bin.join("lucia-qualification"), scratch.path(), &packages::repository(bin)?)?;
-    let fleet = Quickstart::run(&lab, Suite::Trixie, 1, None)?;
+    let Some(ContainerFleet { fleet, .. }) = &ContainerFleet::start(bin, figures, "stacks on a node")? else {
+        return Ok(());
+    };
     let server = fleet.servers.get("web-1").ok_or("no server")?;
     if !(docker::install_compose(server)? && docker::install(server)?) {
         figures.skip("stacks on a node", "Docker or Compose is missing; run `make setup`");
@@ -69,12 +64,12 @@ pub(crate) fn measure(bin: &Path, size: Size, figures: &mut Figures) -> Result<(
     let has_compose = || fleet.site.shell("luciactl --json nodes show web-1 | grep composeVersion").ok();
     wait_every(POLL_GAP, POLL_LIMIT, has_compose).ok_or("the node never reported its Compose")?;
 
-    let first = time_deploy(&fleet, server, 0)?;
-    let delays = (1..=size.count(DEPLOYS)).map(|revision| time_deploy(&fleet, server, revision));
+    let first = time_deploy(fleet, server, 0)?;
+    let delays = (1..=size.count(DEPLOYS)).map(|revision| time_deploy(fleet, server, revision));
     let [median, _] = percentiles(delays.collect::<Result<_, _>>()?);
     figures.add("stored signature to two running services, median", median / 1e3, "s", Goal::AtMost(5.0));
     figures.note(&format!("each replaced two containers; the first deploy, which replaced none, took {first:.2?}"));
-    measure_idle_agent(&fleet, server, size, figures)
+    measure_idle_agent(fleet, server, size, figures)
 }
 
 /// Deploys `stack-NUMBER`. Its containers carry the revision as a label, so that a new revision replaces all of them.

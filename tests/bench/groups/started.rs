@@ -6,30 +6,25 @@ use std::path::Path;
 use std::time::Duration;
 
 use lucia_qualification::node::Node;
-use lucia_qualification::packages::{self, Suite};
-use lucia_qualification::quickstart::{Lab, PASSPHRASE, Quickstart};
-use lucia_tests::programs::Scratch;
+use lucia_qualification::quickstart::{PASSPHRASE, Quickstart};
 use lucia_tests::sim::Failure;
 use serde_json::Value;
 
+use super::ContainerFleet;
 use crate::cost;
 use crate::figures::{Figures, Goal, percentiles};
 use crate::size::Size;
 
 pub(crate) fn measure(bin: &Path, size: Size, figures: &mut Figures) -> Result<(), Failure> {
-    if let Err(missing) = packages::check_prerequisites(bin) {
-        figures.skip("the start of a script", missing);
-        return Ok(());
-    }
     cost::unpin()?;
-    let scratch = Scratch::new("started")?;
-    let lab = Lab::new(&bin.join("lucia-qualification"), scratch.path(), &packages::repository(bin)?)?;
-    let fleet = Quickstart::run(&lab, Suite::Trixie, 1, None)?;
-    let first = time_script_start(&fleet)?;
-    let delays = (0..size.count(200)).map(|_| time_script_start(&fleet)).collect::<Result<_, _>>()?;
+    let Some(ContainerFleet { fleet, .. }) = &ContainerFleet::start(bin, figures, "the start of a script")? else {
+        return Ok(());
+    };
+    let first = time_script_start(fleet)?;
+    let delays = (0..size.count(200)).map(|_| time_script_start(fleet)).collect::<Result<_, _>>()?;
     figures.add_latency("stored signature to script start, real agent", percentiles(delays));
     figures.note(&format!("the first order after joining, which may wait for the worker's time, took {first:.2?}"));
-    let [median, _] = percentiles((0..size.count(9)).map(|_| time_log_read(&fleet)).collect::<Result<_, _>>()?);
+    let [median, _] = percentiles((0..size.count(9)).map(|_| time_log_read(fleet)).collect::<Result<_, _>>()?);
     figures.add("200 lines of a log in luciactl, real agent, median", median, "ms", Goal::AtMost(500.0));
     Ok(())
 }

@@ -15,12 +15,12 @@ use lucia_agent::join::admission::{JoinRun, Token};
 use lucia_agent::join::plan::{JoinChoices, JoinPlan};
 use lucia_daemon::clock::SystemClock;
 use lucia_proto::node::agent::KeyStorage;
-use lucia_qualification::packages::{self, Suite};
-use lucia_qualification::quickstart::{Lab, Quickstart};
-use lucia_tests::programs::{CONTROLLER_NAME, Scratch, Site, run};
+use lucia_qualification::packages::Suite;
+use lucia_tests::programs::{CONTROLLER_NAME, Site, run};
 use lucia_tests::sim::Failure;
 use tokio::time::{Instant, timeout};
 
+use super::ContainerFleet;
 use crate::figures::{Figures, Goal};
 use crate::fleet::Driver;
 use crate::signer::Signer;
@@ -84,13 +84,10 @@ pub(super) async fn join(root: &Root, token: Token<'_>) -> Result<(), Failure> {
 }
 
 fn measure_one_server(bin: &Path, figures: &mut Figures) -> Result<(), Failure> {
-    if let Err(missing) = packages::check_prerequisites(bin) {
-        figures.skip("a join on a node", missing);
+    let Some(ContainerFleet { fleet, lab, .. }) = &ContainerFleet::start(bin, figures, "a join on a node")? else {
         return Ok(());
-    }
-    let scratch = Scratch::new("bench-join-token")?;
-    let lab = Lab::new(&bin.join("lucia-qualification"), scratch.path(), &packages::repository(bin)?)?;
-    let (fleet, server) = (Quickstart::run(&lab, Suite::Trixie, 1, None)?, lab.boot("web-2", 20, Suite::Trixie)?);
+    };
+    let server = lab.boot("web-2", 20, Suite::Trixie)?;
     server.shell("sh /srv/lucia/add-repository && apt-get install -y lucia-node-agent")?;
     fleet.sign("luciactl join-token create web >~/token")?.finish()?;
     std::fs::write(server.root().join("root/token"), fleet.laptop.shell("cat /home/alice/token")?)?;
