@@ -37,7 +37,10 @@ fn machines_make_first_contact_as_the_guide_says() {
 
 fn approve_by_console(lab: &Lab, fleet: &mut Quickstart) {
     assert!(assert_exit(1, &fleet.site, "lucia-enrollment-worker orchestrator-cert early").contains("orchestrator-ca"));
+    let advises_ca = "lucia-enrollment-worker setup --registration --dry-run | grep orchestrator-ca";
+    sh(&fleet.site, advises_ca);
     block("first-contact.md#enable-registration").run(root(&fleet.site));
+    assert_exit(1, &fleet.site, advises_ca);
     let machine = ok(boot_image(lab, "image", 20, Suite::Bookworm));
     block("first-contact.md#prepare-an-image").run(root(&machine));
     sh(
@@ -150,6 +153,7 @@ fn rekey_and_leave(_: &Lab, fleet: &mut Quickstart) {
     sh(machine, "systemctl stop lucia-node-agent; lucia-node-agent rekey --yes");
     eventually(machine, &format!("grep pki: /root/console | tail -1 | grep -v {former}"));
     sh(machine, "lucia-node-agent leave --yes --force; systemctl restart lucia-node-contact");
+    assert_eq!(sh(machine, "lucia-node-agent key fingerprint"), "none\n");
     sh(
         machine,
         "test ! -e /var/lib/lucia/agent/node.key && ! grep PRIVATE /root/console && ! systemctl is-active lucia-node-contact-join",
