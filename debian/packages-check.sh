@@ -53,7 +53,7 @@ for check; do
       tool_root "$work/arm64" bookworm libc6,libgcc-s1 --variant=extract --architectures=arm64
       cp "$emulator" "$work/arm64/qemu"
       for deb in target/packages/*_arm64.deb; do dpkg-deb -x "$deb" "$work/arm64"; done
-      for program in lib/lucia/package/lucia-node-agent bin/lucia{ctl,-connector,-controller,-enrollment-worker}; do
+      for program in lib/lucia/package/lucia-node-agent bin/lucia{ctl,-connector,-controller,-enrollment-worker,-node-contact,-node-provision}; do
         chroot "$work/arm64" /qemu -E LD_BIND_NOW=1 "/usr/$program" --version
       done
       ;;
