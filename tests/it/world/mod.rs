@@ -314,10 +314,6 @@ impl World {
             serving.controller.tick();
             self.0.ticked.set(self.elapsed());
         }
-        if call == Endpoint::Provision {
-            // A helper takes real time, while the story's clock would race ahead.
-            std::thread::park_timeout(Duration::from_millis(20));
-        }
         if matches!(call, Endpoint::Join | Endpoint::Provision | Endpoint::Enroll | Endpoint::Renew)
             || (self.0.owned.get() && call == Endpoint::Heartbeat)
         {

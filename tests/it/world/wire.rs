@@ -112,6 +112,8 @@ pub(crate) struct Wire {
     node: NodeId,
     from: IpAddr,
     connection: Option<Connection>,
+    /// Calls of `provision` in a row that the worker had not answered.
+    pending_calls: u32,
 }
 
 /// An answer with all its headers.
@@ -119,7 +121,7 @@ pub(crate) type Raw = hyper::Response<Bytes>;
 
 impl Wire {
     pub(crate) fn new(world: &World, node: &NodeId, from: IpAddr) -> Self {
-        Self { world: world.clone(), node: node.clone(), from, connection: None }
+        Self { world: world.clone(), node: node.clone(), from, connection: None, pending_calls: 0 }
     }
 
     pub(crate) const fn from(&self) -> IpAddr {
@@ -180,6 +182,11 @@ impl Wire {
             return Err(TransportError::ConnectionLost("the controller died".into()));
         }
         let mut answer = answer?;
+        if call == Endpoint::Provision {
+            // A helper takes real time, up to 10 s. The story's clock would race ahead, and the agent give up before that.
+            self.pending_calls = if answer.status() == 202 { self.pending_calls + 1 } else { 0 };
+            std::thread::park_timeout(Duration::from_millis(10) * self.pending_calls);
+        }
         if call == Endpoint::Heartbeat && !self.world.long_polls_enabled() {
             answer = answer.map(|body| String::from_utf8_lossy(&body).replace("\"requests\":", "\"unknown\":").into());
         }
