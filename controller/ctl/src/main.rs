@@ -54,15 +54,14 @@ fn main() -> ExitCode {
         );
         return exit::USAGE.into();
     }
+    if std::env::args_os().any(|word| is_jwt_argument(&word.to_string_lossy())) {
+        output::print_note("luciactl: that is a secret token. To trust its issuer, give --issuer the public key");
+        return exit::USAGE.into();
+    }
     let command = args::command();
     let line = old_spellings::to_current_spelling(&command, std::env::args_os().collect());
     let args = match command.try_get_matches_from(line).and_then(|matches| Args::from_arg_matches(&matches)) {
         Ok(args) => args,
-        // Only on an error, since a script may take a JWT as an argument.
-        Err(_) if std::env::args_os().any(|word| is_jwt_argument(&word.to_string_lossy())) => {
-            output::print_note("luciactl: one argument is a token. --issuer takes the public key of its issuer");
-            return exit::USAGE.into();
-        }
         // The arguments did not parse, so search the raw words for a JSON flag.
         Err(error)
             if error.use_stderr()

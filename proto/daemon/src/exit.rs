@@ -5,6 +5,8 @@ use std::io::Write as _;
 use std::process::ExitCode;
 
 use lucia_proto::base::text::error_chain;
+use lucia_proto::node::provisioning::is_jwt_argument;
+use lucia_proto::orders::join_tokens::contains_join_token;
 
 /// General failure.
 pub const FAILED: u8 = 1;
@@ -71,10 +73,15 @@ pub fn print_failure(program: &str, exit: &Exit) -> ExitCode {
     exit.code.into()
 }
 
-/// Prints the argument parser's output: help or version, which are not errors, or a usage error.
+/// Prints the argument parser's output: help or version, which are not errors, or a usage error. It never quotes a token.
 #[must_use]
 pub fn print_clap_error(error: &clap::Error) -> ExitCode {
+    let mut values = error.context().map(|(_, value)| value.to_string());
     // A closed pipe must not change the exit code.
-    let _ = error.print();
+    let _ = if values.any(|value| is_jwt_argument(&value) || contains_join_token(&value)) {
+        writeln!(std::io::stderr(), "error: one argument is a secret token, which this program does not take")
+    } else {
+        error.print()
+    };
     if error.use_stderr() { USAGE.into() } else { ExitCode::SUCCESS }
 }

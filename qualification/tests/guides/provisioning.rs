@@ -41,7 +41,11 @@ fn join_with_a_server_jwt(lab: &Lab, fleet: &mut Quickstart) {
     block("provisioning.md#trust-an-issuer").run(site);
     assert_exit(1, &fleet.site, "lucia-enrollment-worker provisioning check /root/provisioning.jwt");
     ok(give_issuer_to_owner(fleet));
-    assert!(!alice.run(&format!("! luciactl join-token create images --issuer {JWT}")).contains(SIGNATURE));
+    assert!(
+        !alice
+            .run(&format!("! luciactl join-token create images --issuer {JWT} && ! luciactl why {JWT}"))
+            .contains(SIGNATURE)
+    );
     block("provisioning.md#trust-an-issuer/2").run(alice);
     assert!(block("provisioning.md#if-a-machine-is-not-provisioned").run(site).contains("images: active"));
 
