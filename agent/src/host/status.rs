@@ -149,9 +149,9 @@ impl NameMismatch {
                  run `luciactl nodes rename {known} {machine}`; otherwise write {known} to /etc/hostname"
             ),
             NameState::Approved => format!(
-                "rename to {machine} is pending: {goes_on} until it has a certificate for {machine}. On the worker's \
-                 host, run `lucia-enrollment-worker rename {fleet} {machine}` (automatic with admission = \
-                 \"journal\")"
+                "rename to {machine} is pending: {goes_on} until it has a certificate for {machine}. If this lasts, \
+                 `luciactl why {machine}` shows what it waits for. In a fleet with no owner, run \
+                 `lucia-enrollment-worker rename {fleet} {machine}` on the worker's host"
             ),
         }
     }
