@@ -39,8 +39,8 @@ A timer renews the credentials when a third of their lifetime is left. See
 
 Exit codes:
   0   success
-  1   failure; for status, the credentials are missing or have expired, or the
-      machine is no longer a node
+  1   failure; for status, the credentials are missing or have expired, or root
+      sees that the machine is no longer a node
   64  invalid usage
   78  invalid settings";
 
@@ -130,11 +130,9 @@ fn run(Cli { root, verb }: Cli) -> Result<(), Exit> {
         Verb::Status { json } => print_status(&root, json),
         Verb::Renew { force } => run_agent(&root, force),
         Verb::IsDue { node, name, now } => {
-            let is_current = |set: CredentialStatus| {
-                (set.node_id, set.hostname) == (node, name)
-                    && set.renew_at.is_none_or(|at| UnixTime::from_secs(now) < at)
-            };
-            Ok(print_line(&(!store::read_status(&read_directory(&root)?)?.is_some_and(is_current)).to_string())?)
+            let (set, node) = (store::read_status(&read_directory(&root)?)?, Node { node_id: node, hostname: name });
+            let is_due = set.is_none_or(|set| !node.has(&set) || set.is_due_at(UnixTime::from_secs(now)));
+            Ok(print_line(&is_due.to_string())?)
         }
         Verb::Exchange { node, name } => Ok(run_exchange(&read_directory(&root)?, node, name)?),
         Verb::Man { into } => Ok(lucia_manual::run_man_command(Cli::command(), into.as_deref())?),
@@ -176,33 +174,60 @@ fn print_line(text: &str) -> Result<(), Failure> {
     Ok(writeln!(std::io::stdout(), "{text}")?)
 }
 
+/// The part of the agent's `installed.json` that credentials depend on.
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Node {
+    node_id: NodeId,
+    hostname: Hostname,
+}
+
+impl Node {
+    /// Returns `None` if the machine is not a node. Fails for any user but root.
+    fn read(root: &Path) -> Result<Option<Self>, Failure> {
+        match std::fs::read(root.join("var/lib/lucia/agent/installed.json")) {
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+            bytes => Ok(Some(json::from_slice(&bytes?, REPLY_MAX, JSON_DEPTH_MAX)?)),
+        }
+    }
+
+    /// False after a rename or a rekey.
+    fn has(&self, set: &CredentialStatus) -> bool {
+        (&self.node_id, &self.hostname) == (&set.node_id, &set.hostname)
+    }
+}
+
 fn print_status(root: &Path, as_json: bool) -> Result<(), Exit> {
     let directory = read_directory(root)?;
-    let (set, now, path) = (store::read_status(&directory)?, now(), store::current_path(&directory));
-    // Unknown to any user but root.
-    let is_node = root.join("var/lib/lucia/agent/installed.json").try_exists().ok();
-    let renew_at = set.as_ref().and_then(|set| set.renew_at).filter(|_| is_node != Some(false));
-    let expires_at = set.as_ref().and_then(|set| set.expires_at);
-    let state = match (&set, renew_at, expires_at) {
-        (None, ..) => "missing",
-        (_, _, Some(end)) if end <= now => "expired",
-        _ if is_node == Some(false) => "orphaned",
-        (_, Some(due), _) if due <= now => "due",
+    let (set, node, now) = (store::read_status(&directory)?, Node::read(root), now());
+    let state = match (&set, &node) {
+        (None, _) => "missing",
+        (Some(set), _) if set.expires_at.is_some_and(|end| end <= now) => "expired",
+        (_, Ok(None)) => "orphaned",
+        (Some(set), Ok(Some(node))) if !node.has(set) => "due",
+        (Some(set), _) if set.is_due_at(now) => "due",
         _ => "current",
     };
+    let next = match (&node, state) {
+        (Ok(None), _) => "\nnext       this machine is not a node. To get credentials, run lucia-node-agent join",
+        (Err(_), "current") => "\nnote       only root can see whether this machine is still a node, and renews them",
+        (_, "current") => "",
+        _ => "\nnext       run lucia-node-provision renew as root, which says why if it fails",
+    };
+    let (path, is_node) = (store::current_path(&directory), node.ok().map(|node| node.is_some()));
     let identity = set.as_ref().map(|set| set.identity.as_str());
+    let renew_at = set.as_ref().and_then(|set| set.renew_at).filter(|_| is_node != Some(false));
+    let expires_at = set.as_ref().and_then(|set| set.expires_at);
     let time = |at: Option<UnixTime>| at.map_or_else(|| "never".to_owned(), |at| at.to_string());
     let details = identity.map(|identity| {
         format!("\nidentity   {identity}\nrenews     {}\nexpires    {}", time(renew_at), time(expires_at))
     });
-    let next = match (is_node, state) {
-        (Some(false), _) => "\nnext       this machine is not a node. To get credentials, run lucia-node-agent join",
-        (_, "current") => "",
-        _ => "\nnext       run lucia-node-provision renew as root, which says why if it fails",
-    };
     print_line(&match as_json {
-        true => json!({"state": state, "directory": path, "identity": identity, "renewAt": renew_at, "expiresAt": expires_at})
-            .to_string(),
+        true => json!({
+            "state": state, "isNode": is_node, "directory": path, "identity": identity, "renewAt": renew_at,
+            "expiresAt": expires_at,
+        })
+        .to_string(),
         false => format!("state      {state}\ndirectory  {}{}{next}", path.display(), details.unwrap_or_default()),
     })?;
     if matches!(state, "current" | "due") { Ok(()) } else { Err(Exit::silent(exit::FAILED)) }

@@ -48,6 +48,12 @@ pub(crate) struct CredentialStatus {
     pub(crate) expires_at: Option<UnixTime>,
 }
 
+impl CredentialStatus {
+    pub(crate) fn is_due_at(&self, now: UnixTime) -> bool {
+        self.renew_at.is_some_and(|due| due <= now)
+    }
+}
+
 /// One file of a set, by its path in `current`.
 pub(crate) struct SetFile {
     pub(crate) path: String,

@@ -18,7 +18,8 @@ fn write_set(renew: u32, expire: u32) -> String {
 fn run(prepare: &str, arguments: &str) -> (Option<i32>, String) {
     let script = format!(
         r#"dir=$(mktemp -d); trap 'rm -r "$dir"' EXIT; cd "$dir"
-        mkdir -p etc/lucia var/lib/lucia/agent var/lib/lucia/credentials/current; touch var/lib/lucia/agent/installed.json
+        mkdir -p etc/lucia var/lib/lucia/agent var/lib/lucia/credentials/current
+        echo '{{"nodeId": "{NODE}", "hostname": "edge-1"}}' >var/lib/lucia/agent/installed.json
         {prepare}
         "$0" --root "$dir" {arguments}"#
     );
@@ -34,6 +35,7 @@ fn status_fails_when_credentials_are_missing_expired_or_orphaned() {
         (String::new(), "missing", 1),
         (write_set(2998, 2999), "current", 0),
         (write_set(2000, 2999), "due", 0),
+        (write_set(2998, 2999) + "; sed -i s/edge-1/edge-2/ var/lib/lucia/agent/installed.json", "due", 0),
         (write_set(2000, 2001), "expired", 1),
         (write_set(2998, 2999) + "; rm var/lib/lucia/agent/installed.json", "orphaned", 1),
     ] {
@@ -70,5 +72,14 @@ fn renew_explains_an_agent_without_provisioning() {
         );
         let (code, output) = run(&prepare, "renew 2>&1");
         assert_eq!((code, output.contains("luciactl agents update")), (Some(exit), is_explained));
+    }
+}
+
+// spec: JT-14
+#[test]
+fn token_in_an_argument_is_not_quoted() {
+    for arguments in ["eyJ9.e30.c2VjcmV0 2>&1", "renew eyJ9.e30.c2VjcmV0 2>&1"] {
+        let (code, output) = run("", arguments);
+        assert!(code == Some(64) && !output.contains("c2VjcmV0"), "{output}");
     }
 }

@@ -39,7 +39,7 @@ const POLL: Duration = Duration::from_secs(1);
 const RETRY: Duration = Duration::from_secs(2);
 const DEFERRAL_MAX: Duration = Duration::from_secs(60);
 const START_OVER: &str = "To start over with a new key, run `lucia-node-agent leave`, then join again";
-const TRY_AGAIN: &str = "Run this again later: if only the worker's answer was lost, the old token no longer works";
+const TRY_AGAIN: &str = "Repeat this until it works, since a lost answer can leave the worker expecting the new token";
 
 /// One run of `join`.
 pub struct JoinRun<'a, T> {
