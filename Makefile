@@ -9,8 +9,8 @@ QUALIFICATION = $(TARGET)/debug/lucia-qualification
 # There are no examples, but the option gives dependencies the features that they have in tests, so both share one build.
 BUILD_DEBUG = $(CARGO) build --workspace --bins --examples
 DENY = PATH="$(CURDIR)/target/tools/bin:$$PATH" $(CARGO) deny
-# Saves every node 200 kB of disk and memory. Debian 12's linker can do it only for amd64.
-PACK_RELOCATIONS = $(if $(filter x86_64%,$(or $(CARGO_BUILD_TARGET),$(shell uname -m))),-Clink-arg=-zpack-relative-relocs)
+# Packs relocations and folds identical functions, which saves every node disk and memory. Only the linker for amd64 can.
+SMALL_LINK = $(if $(filter x86_64%,$(or $(CARGO_BUILD_TARGET),$(shell uname -m))),-Clink-arg=-zpack-relative-relocs -Clink-arg=-Xlinker -Clink-arg=--icf=all)
 
 .PHONY: help setup demo quick test soak qualify-setup qualify interop lint advisories build bench fuzz invert mutants lines install uninstall packages check-packages image pictures
 
@@ -90,9 +90,9 @@ lines: ## count the programs' lines of code, by crate
 
 build: ## build the programs for release, into target/programs; needs only Rust and a C compiler
 	$(CARGO) build --locked --release -p lucia-controller -p lucia-worker -p luciactl -p lucia-connector
-	$(CARGO) rustc --locked --profile agent -p lucia-agent --bin lucia-node-agent -- $(PACK_RELOCATIONS)
-	$(CARGO) rustc --locked --profile agent -p lucia-contact --bin lucia-node-contact -- $(PACK_RELOCATIONS)
-	$(CARGO) rustc --locked --profile agent -p lucia-provision --bin lucia-node-provision -- $(PACK_RELOCATIONS)
+	$(CARGO) rustc --locked --profile agent -p lucia-agent --bin lucia-node-agent -- $(SMALL_LINK)
+	$(CARGO) rustc --locked --profile agent -p lucia-contact --bin lucia-node-contact -- $(SMALL_LINK)
+	$(CARGO) rustc --locked --profile agent -p lucia-provision --bin lucia-node-provision -- $(SMALL_LINK)
 	@install -D -t "$(TARGET)/programs" $(addprefix $(BUILT)/release/,lucia-controller lucia-enrollment-worker luciactl lucia-connector) $(addprefix $(BUILT)/agent/,lucia-node-agent lucia-node-contact lucia-node-provision)
 
 install: ## install what `make build` built, without packages: make install DESTDIR=/tmp/x PREFIX=/usr
