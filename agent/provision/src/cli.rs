@@ -210,7 +210,9 @@ fn print_status(root: &Path, as_json: bool) -> Result<(), Exit> {
     };
     let next = match (&node, state) {
         (Ok(None), _) => "\nnext       this machine is not a node. To get credentials, run lucia-node-agent join",
-        (Err(_), "current") => "\nnote       only root can see whether this machine is still a node, and renews them",
+        (Err(_), "current") => {
+            "\nnote       cannot tell whether this machine is still a node. As root, run lucia-node-agent why"
+        }
         (_, "current") => "",
         _ => "\nnext       run lucia-node-provision renew as root, which says why if it fails",
     };

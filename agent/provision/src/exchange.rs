@@ -103,7 +103,7 @@ impl<'a> Exchange<'a> {
             add("ca.pem", ca.as_str().as_bytes(), 0o644);
         }
         if lifetimes.is_empty() {
-            check_nothing_valid_is_lost(store, now)?;
+            check_nothing_valid_is_lost(store, &status.node_id, now)?;
         }
         // It may have passwords.
         add("server.conf", &credentials.configuration, 0o600);
@@ -119,8 +119,10 @@ impl<'a> Exchange<'a> {
 }
 
 /// A mistake in the site's settings or its helper must not take a working server off its broker.
-fn check_nothing_valid_is_lost(store: &Store, now: UnixTime) -> Result<(), Failure> {
-    let Some(end) = store.read_status()?.and_then(|set| set.expires_at).filter(|end| *end > now) else { return Ok(()) };
+fn check_nothing_valid_is_lost(store: &Store, node: &NodeId, now: UnixTime) -> Result<(), Failure> {
+    // A rekeyed copy must not keep the credentials of its original.
+    let own = store.read_status()?.filter(|set| set.node_id == *node);
+    let Some(end) = own.and_then(|set| set.expires_at).filter(|end| *end > now) else { return Ok(()) };
     Err(Failure::new(format!(
         "the site sent neither a server JWT nor a certificate, so the current one stays; it expires at {end}. Check \
          the helper and [provisioning] in worker.toml. If that is intended, delete {} and renew again",

@@ -48,8 +48,8 @@ struct StatusJson<'a> {
     last_update: Option<&'a Trial>,
     #[serde(rename = "keyStorage", skip_serializing_if = "Option::is_none")]
     key_storage: Option<KeyStorage>,
-    #[serde(rename = "choriaCredentials", skip_serializing_if = "Option::is_none")]
-    choria_credentials: Option<&'a str>,
+    #[serde(rename = "choriaProblem", skip_serializing_if = "Option::is_none")]
+    choria_problem: Option<&'a str>,
 }
 
 /// Returns what is wrong with a node's Choria credentials, if it takes any. The agent is healthy without them.
@@ -93,8 +93,8 @@ fn print_and_check_health(
     let last_update = history.trials.last();
     let choria_problem = describe_choria_problem(root);
     if json {
-        let (status, key_storage, choria_credentials) = (input.status, input.key_storage, choria_problem.as_deref());
-        print_json(&StatusJson { status, health: &health, last_update, key_storage, choria_credentials })?;
+        let (status, key_storage, choria_problem) = (input.status, input.key_storage, choria_problem.as_deref());
+        print_json(&StatusJson { status, health: &health, last_update, key_storage, choria_problem })?;
     } else {
         // It comes first, because a release on trial explains the problems below it.
         if let Some(trial) = last_update.filter(|trial| shows_update(trial)) {

@@ -174,9 +174,7 @@ impl<'a, T: Transport> JoinRun<'a, T> {
                 return self.store_provisioning_token();
             }
             Ok(Outcome::NeedsOwner(why) | Outcome::Refused(why)) => why,
-            Err(AttemptError::Call(error)) if error.code() == Some(Code::JoinTokenRefused) => {
-                hint::for_error(&error).to_owned()
-            }
+            Err(error) if error.is_final() => error.describe(),
             Ok(Outcome::Waiting(why)) => format!("{why}. {TRY_AGAIN}"),
             Err(error) => format!("{}. {TRY_AGAIN}", error.describe()),
         };

@@ -68,7 +68,7 @@ impl CredentialRenewal {
                 return Ok(RenewalOutcome::NotOffered);
             }
             Err(AttemptError::Call(error)) if error.code() == Some(Code::JoinTokenRefused) => {
-                "it has left, was removed, or must join again with its new key; see `lucia-node-agent why`. Otherwise its provisioning token is refused, and an owner sees why with `luciactl join-token list`".to_owned()
+                "it has left, was removed, or must join again with its new key; see `lucia-node-agent why`. Otherwise its provisioning token is refused, and an owner sees why with `luciactl join-token list`. If a change of its token was interrupted, repeat that".to_owned()
             }
             Ok(Outcome::Waiting(why) | Outcome::NeedsOwner(why) | Outcome::Refused(why)) => why,
             Ok(Outcome::NotStored(error)) => error_chain(&*error),

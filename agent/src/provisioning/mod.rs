@@ -84,6 +84,12 @@ impl From<Failure> for AttemptError {
 }
 
 impl AttemptError {
+    /// Returns whether the token was refused, or the site does not use provisioning.
+    #[must_use]
+    pub fn is_final(&self) -> bool {
+        matches!(self, Self::Call(error) if matches!(error.code(), Some(Code::JoinTokenRefused | Code::NotFound)))
+    }
+
     /// Returns the error, with its fix.
     #[must_use]
     pub fn describe(&self) -> String {

@@ -25,6 +25,8 @@ use lucia_proto::node::provisioning::{
     ProvisioningAnswer, ProvisioningMessage, ProvisioningRequest, SignedEncryptionKey, SignedRequest,
 };
 use lucia_proto::node::report::{DiscoverCall, ProvisionReport, Purpose, Verified};
+use lucia_proto::orders::join_tokens::ListedJoinToken;
+use lucia_proto::pki::key::Fingerprint;
 
 use super::enrollment::Enrollment;
 use super::fleet::Fleet;
@@ -148,7 +150,7 @@ impl Provisioning {
         let machine =
             JoiningMachine { key: &request.key.0, hostname: &request.hostname, inventory: &request.inventory, from };
         self.remember_reason(&machine, &decided, is_node);
-        let token = decided.token.and_then(|key| self.people.join_tokens()?.get(&key).cloned());
+        let token = decided.token.and_then(|key| self.find_join_token(&key));
         match (decided.verdict, token) {
             (Some(ClaimVerdict::Refused(reason)), token) => {
                 return Err(self.join_tokens.refuse(
@@ -168,6 +170,15 @@ impl Provisioning {
             _ => {}
         }
         Ok(Some(ProvisioningAnswer { reply: decided.reply, ..self.answer_without_reply()? }))
+    }
+
+    fn find_join_token(&self, key: &Fingerprint) -> Option<ListedJoinToken> {
+        let find = || self.people.join_tokens()?.get(key).cloned();
+        find().or_else(|| {
+            // The worker may have created it a moment ago.
+            self.people.reload_worker_files();
+            find()
+        })
     }
 
     fn check_any_issuer_exists(&self) -> Result<(), Refusal> {

@@ -160,7 +160,7 @@ impl<'a> ProvisioningContext<'a> {
             && old.sha256 != new.sha256
             && now.since(old.at) < TOKEN_CHANGE_INTERVAL
         {
-            return Err(Obstacle::Wait("a node can change its provisioning token only once an hour".to_owned()));
+            return Err(Obstacle::Wait("it got its current provisioning token less than an hour ago".to_owned()));
         }
         check_not_suspended_or_lapsed(record, config, now).map_err(|why| Obstacle::Refused(error_chain(&why)))?;
         let unknown = || {
