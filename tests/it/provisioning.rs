@@ -17,20 +17,24 @@ use lucia_agent::join::credentials::RenewalOutcome::{NotDue, NotOffered, Renewed
 use lucia_choria::jwt::{Jwt, SigningKey};
 use lucia_durable::crash_point::crash_at;
 use lucia_proto::base::ids::NodeId;
+use lucia_proto::base::time::Clock as _;
 use lucia_proto::calls::Endpoint;
+use lucia_proto::node::phase::MachinePhase;
+use lucia_proto::node::provisioning::{RequestSecrets, SignedEncryptionKey, SignedRequest};
+use lucia_proto::node::report::{DiscoverCall, Proof};
 use lucia_proto::orders::{Admit, Body, JoinTokenOrder, JoinTokenTerms, RevokeJoinToken};
 use lucia_proto::pki::issuer::IssuerKey;
-use lucia_proto::pki::key::Base64PublicKey;
+use lucia_proto::pki::key::{Base64PublicKey, NodePublicKey};
 use lucia_proto::test_support::key;
 use lucia_tests::provisioning::{
     ISSUER_SEED, SIGNING_SEED, install_provision, issuer_and_token, serve_helper, write_file,
 };
-use serde_json::Value;
+use serde_json::{Value, json};
 use tokio::time::sleep;
 
 use crate::join_tokens::alice;
 use crate::second::built_programs_dir;
-use crate::world::{Machine, SEEDS, Tamper, World, seeds};
+use crate::world::{Machine, RawClient, SEEDS, Tamper, World, seeds};
 
 const MINUTE: Duration = Duration::from_secs(60);
 const ACCEPT: &str = "echo '{}'";
@@ -74,16 +78,7 @@ impl Site {
     }
 
     fn trust_issuer(&self, number: u8, issuer: IssuerKey, uses: u32) {
-        let terms = JoinTokenTerms {
-            name: format!("images-{number}").parse().unwrap(),
-            key: Base64PublicKey(key(number).public().clone()),
-            issuer: Some(issuer),
-            uses,
-            lifetime_seconds: 24 * 3600,
-            names: "edge-*".parse().unwrap(),
-            labels: "role=edge".parse().unwrap(),
-        };
-        self.world.order_token(JoinTokenOrder::Create(terms), !number);
+        self.world.order_token(issuer_order(number, issuer, uses), !number);
     }
 
     fn configure(&self, settings: &str) {
@@ -162,9 +157,32 @@ impl Site {
     }
 }
 
+fn issuer_order(number: u8, issuer: IssuerKey, uses: u32) -> JoinTokenOrder {
+    JoinTokenOrder::Create(JoinTokenTerms {
+        name: format!("images-{number}").parse().unwrap(),
+        key: Base64PublicKey(key(number).public().clone()),
+        issuer: Some(issuer),
+        uses,
+        lifetime_seconds: 24 * 3600,
+        names: "edge-*".parse().unwrap(),
+        labels: "role=edge".parse().unwrap(),
+    })
+}
+
 async fn send_first_heartbeat(machine: &mut Machine) {
     machine.run_until(10 * MINUTE, |machine| machine.status().heartbeats > 0).await;
     machine.kill();
+}
+
+/// Returns the first call of a machine that asks to be edge-1, with its token sealed to `key`.
+fn sealed_call(site: &Site, machine: &Machine, token: &str, key: &NodePublicKey) -> DiscoverCall {
+    let secrets = RequestSecrets { token: Some(token.to_owned()), response: None };
+    let (name, inventory) = ("edge-1".parse().unwrap(), lucia_tests::sim::inventory().unwrap());
+    let request = SignedRequest::new(&machine.key(), name, inventory, &secrets, key, &[1; 32].into()).unwrap();
+    let report = json!({"nodeId": machine.id(), "purpose": "provision", "joining": true, "request": request});
+    let client = RawClient::in_machine(&site.world, machine);
+    let Proof { challenge_id, report_json, signature } = client.prove(&report.to_string(), &client.challenge());
+    DiscoverCall { challenge_id, public_key_pem: machine.key().public().to_pem(), report_json, signature }
 }
 
 fn credential(machine: &Machine, name: &str) -> String {
@@ -251,6 +269,31 @@ async fn parallel_machines_get_no_more_than_the_uses() {
     let refused = results.iter().filter(|result| result.as_ref().is_err_and(|error| error.is::<TokenRefused>()));
     let with_jwt = machines.iter().filter(|machine| !credential(machine, "server.jwt").is_empty());
     assert_eq!((site.world.token_uses(), refused.count(), with_jwt.count()), (3, 5, 3));
+}
+
+// spec: PV-4
+#[tokio::test(start_paused = true)]
+async fn join_token_admits_before_the_controller_has_loaded_it() {
+    let site = Site::new(SEEDS[0], 1);
+    let (world, machine) = (&site.world, site.machine(1));
+    let order = issuer_order(201, issuer_and_token().unwrap().0, 1);
+    site.revoke_issuer();
+    world.submit_order(
+        &alice(),
+        &world.draft_one_off(&alice(), &order.fingerprint().node_id(), &Body::JoinToken(order), 2),
+    );
+    world.run_worker_cycle(world.worker_clock().now());
+
+    // Not through the wire, which lets the controller do its periodic work.
+    let key = fs::read(world.path("controller/nodes/owner-responses/encryption-key.json")).unwrap();
+    let bundle = world.ca().signed_bundle(1, world.now()).verify(&world.ca().root()).unwrap();
+    let key = serde_json::from_slice::<SignedEncryptionKey>(&key).unwrap().verify(&bundle).unwrap();
+    let (controller, call) = (world.controller(), sealed_call(&site, &machine, &site.token, &key));
+    let call = controller.provisioning.authenticate(&machine.id(), call, machine.address()).unwrap();
+    assert_eq!(controller.provisioning.relay(&call).unwrap(), None);
+    world.run_worker_cycle(world.worker_clock().now());
+    controller.provisioning.relay(&call).unwrap();
+    assert_eq!(world.phase(&machine.id()), Some(MachinePhase::Approved));
 }
 
 // spec: PV-4

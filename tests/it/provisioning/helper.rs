@@ -1,7 +1,5 @@
 //! What a helper gets, and what follows from each of its answers.
 
-use lucia_proto::node::phase::MachinePhase;
-use serde_json::json;
 use tokio::time::timeout;
 
 use super::*;

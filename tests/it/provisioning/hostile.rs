@@ -10,19 +10,17 @@ use lucia_agent::provisioning::{AttemptError, ProvisionProgram, Provisioning};
 use lucia_proto::base::bounded::Version;
 use lucia_proto::base::code::Code;
 use lucia_proto::base::digest::Digest;
-use lucia_proto::base::time::Clock as _;
 use lucia_proto::files::owner_queue::{OwnerFile, ProvisioningAnswerFile, ProvisioningFile};
 use lucia_proto::node::provisioning::{
     ProvisioningChallenge, ProvisioningReply, ReplyState, RequestSecrets, SignedEncryptionKey, SignedReply,
     SignedRequest,
 };
-use lucia_proto::node::report::{DiscoverCall, Proof, ProvisionReport};
+use lucia_proto::node::report::{DiscoverCall, ProvisionReport};
 use lucia_proto::orders::join_tokens::ClaimRefusal::{self, Malformed, OutsideValidity, UnknownIssuer};
 use lucia_proto::pki::key::{NodePublicKey, PrivateKey};
 use lucia_proto::test_support::TestCa;
 use lucia_tests::hostile_controller::{ReplyAction, Trick};
 use ring::hmac;
-use serde_json::json;
 
 use super::*;
 use crate::join_tokens::read_all_files;
@@ -205,19 +203,6 @@ async fn response_works_once() {
     }
 }
 
-/// Returns a node's call with a request whose token has this many bytes.
-fn call_with_token_of(site: &Site, machine: &Machine, bytes: usize) -> DiscoverCall {
-    let (client, secrets) = (
-        RawClient::in_machine(&site.world, machine),
-        RequestSecrets { token: Some("x".repeat(bytes)), response: None },
-    );
-    let (name, inventory) = ("edge-1".parse().unwrap(), lucia_tests::sim::inventory().unwrap());
-    let request = SignedRequest::new(&machine.key(), name, inventory, &secrets, key(8).public(), &[1; 32].into());
-    let report = json!({"nodeId": machine.id(), "purpose": "provision", "joining": false, "request": request.unwrap()});
-    let Proof { challenge_id, report_json, signature } = client.prove(&report.to_string(), &client.challenge());
-    DiscoverCall { challenge_id, public_key_pem: machine.key().public().to_pem(), report_json, signature }
-}
-
 // spec: PV-19
 #[tokio::test(start_paused = true)]
 async fn machine_that_is_not_a_node_gets_no_certificate() {
@@ -254,7 +239,8 @@ async fn only_a_small_call_waits_for_the_worker() {
     let machine = site.node(1).await;
     let mut client = RawClient::in_machine(&site.world, &machine);
     for (bytes, seconds) in [(100, 3), (16_000, 0)] {
-        let (call, began) = (call_with_token_of(&site, &machine, bytes), tokio::time::Instant::now());
+        let (call, began) =
+            (sealed_call(&site, &machine, &"x".repeat(bytes), key(8).public()), tokio::time::Instant::now());
         let reply = client.send(&client.post(Endpoint::Provision, &call)).await;
         assert_eq!((reply.status, began.elapsed().as_secs()), (202, seconds));
     }
@@ -266,7 +252,7 @@ async fn rival_calls_each_write_to_the_queue_once() {
     let site = Site::with_server_jwts(1);
     let (machine, controller) = (site.node(1).await, site.world.controller());
     let [first, second] = [1, 2].map(|bytes| {
-        let call = call_with_token_of(&site, &machine, bytes);
+        let call = sealed_call(&site, &machine, &"x".repeat(bytes), key(8).public());
         controller.provisioning.authenticate(&machine.id(), call, machine.address()).unwrap()
     });
     let name = OwnerFile::Provisioning(machine.id()).file_name();

@@ -1,10 +1,8 @@
 //! Credentials over time: renewal, and who no longer gets any.
 
-use lucia_proto::base::time::Clock as _;
 use lucia_proto::orders::RemoveIdentity;
 use lucia_worker::config::Settings;
 use lucia_worker::status::collect_status;
-use serde_json::json;
 
 use super::*;
 
@@ -45,11 +43,16 @@ async fn server_jwt_renews_after_its_provisioning_token_expired() {
 // spec: PV-15
 #[tokio::test(start_paused = true)]
 async fn settings_alone_replace_no_valid_credential() {
-    let site = Site::with_server_jwts(1);
+    let site = Site::with_server_jwts(2);
     // The program on the machine reads the real clock.
     site.set_helper(r#"echo '{"server_claims": {"exp": 30000000000}}'"#);
-    let machine = site.node(1).await;
+    let (machine, mut rekeyed) = (site.node(1).await, site.node(2).await);
     site.configure("");
+    let former = rekeyed.id();
+    rekeyed.new_key().await;
+    site.approve(&mut rekeyed, "edge-2", Some(former)).await;
+    assert!(rekeyed.renew_credentials(false).await.is_ok() && credential(&rekeyed, "server.seed").is_empty());
+
     assert!(machine.renew_credentials(true).await.is_err() && !credential(&machine, "server.jwt").is_empty());
     fs::remove_dir_all(machine.path("/credentials/current")).unwrap();
     assert_eq!(machine.renew_credentials(false).await.unwrap(), Renewed);
