@@ -78,7 +78,9 @@ pub fn find(name: &str) -> Result<&'static Scene, UnknownScene> {
 fn show(screen: &Timeline, terminal: Terminal, expected: &[&str]) -> io::Result<String> {
     let text = terminal.finish()?;
     screen.print_entry(Actor::Person, &text);
-    match expected.iter().find(|part| !text.contains(**part)) {
+    // Where a line wraps depends on the names and addresses in it.
+    let unwrap_lines = |text: &str| text.split_whitespace().collect::<Vec<_>>().join(" ");
+    match expected.iter().find(|part| !unwrap_lines(&text).contains(&unwrap_lines(part))) {
         Some(part) => Err(io::Error::other(format!("{part:?} is missing from the output:\n{text}"))),
         None => Ok(text),
     }
