@@ -15,7 +15,7 @@ use lucia_proto::node::provisioning::{
 use lucia_proto::pki::issuer::IssuerKey;
 use rustls::pki_types::PrivateKeyDer;
 use rustls::pki_types::pem::PemObject as _;
-use serde::de::{DeserializeOwned, Error as _, IgnoredAny, MapAccess, Visitor};
+use serde::de::{Error as _, IgnoredAny, MapAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::{Map, Value, json};
 use zeroize::Zeroizing;
@@ -141,7 +141,8 @@ impl<'de> Visitor<'de> for OutputVisitor {
                 "certificate" => output.certificate = members.next_value()?,
                 "ca" => output.ca = members.next_value()?,
                 "server_claims" => {
-                    output.server_claims = in_any_case(members.next_value()?).map_err(A::Error::custom)?
+                    let claims = members.next_value::<Option<AnyCaseObject>>()?.map(|object| object.0).into();
+                    output.server_claims = serde_json::from_value(claims).map_err(A::Error::custom)?;
                 }
                 "configuration" => output.configuration = members.next_value()?,
                 "action_policies" => output.action_policies = members.next_value()?,
@@ -164,19 +165,35 @@ impl<'de> Visitor<'de> for OutputVisitor {
     }
 }
 
-/// Reads a value whose members, at any depth, may be named in any case.
-fn in_any_case<T: DeserializeOwned>(value: Value) -> serde_json::Result<T> {
-    fn lower_names(value: Value) -> serde_json::Result<Value> {
-        let Value::Object(members) = value else { return Ok(value) };
-        let mut lowered = Map::new();
-        for (name, value) in members {
-            if lowered.insert(name.to_lowercase(), lower_names(value)?).is_some() {
-                return Err(serde_json::Error::custom("a member appears twice"));
+/// `server_claims`, or its `permissions`, with every name in lower case. No name may appear twice.
+#[derive(Default)]
+struct AnyCaseObject(Map<String, Value>);
+
+impl<'de> Deserialize<'de> for AnyCaseObject {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        deserializer.deserialize_map(Self::default())
+    }
+}
+
+impl<'de> Visitor<'de> for AnyCaseObject {
+    type Value = Self;
+
+    fn expecting(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str("an object")
+    }
+
+    fn visit_map<A: MapAccess<'de>>(mut self, mut members: A) -> Result<Self, A::Error> {
+        while let Some(name) = members.next_key::<String>()?.map(|name| name.to_lowercase()) {
+            let value = match name.as_str() {
+                "permissions" => members.next_value::<Option<Self>>()?.map(|object| object.0).into(),
+                _ => members.next_value()?,
+            };
+            if self.0.insert(name, value).is_some() {
+                return Err(A::Error::custom("a member appears twice"));
             }
         }
-        Ok(lowered.into())
+        Ok(self)
     }
-    serde_json::from_value(lower_names(value)?)
 }
 
 /// The claims that a helper may choose. It cannot choose the identity, the key or the issuer.

@@ -156,6 +156,21 @@ fn members_without_effect_are_named_for_the_log() {
     assert_eq!(HelperOutput::parse(output).unwrap().ignored_members(), ["upgrade", "ca", "new"]);
 }
 
+// spec: PV-8
+#[test]
+fn no_claim_may_appear_twice() {
+    for (claims, is_valid) in [
+        (r#"{"exp": 1, "permissions": null}"#, true),
+        ("null", true),
+        (r#"{"exp": 1, "exp": 2}"#, false),
+        (r#"{"exp": 1, "Exp": 2}"#, false),
+        (r#"{"permissions": {"streams": false, "streams": true}}"#, false),
+    ] {
+        let output = format!(r#"{{"server_claims": {claims}}}"#);
+        assert_eq!(HelperOutput::parse(output.as_bytes()).is_ok(), is_valid, "{claims}");
+    }
+}
+
 // spec: PV-10
 #[test]
 fn csr_may_ask_only_for_the_identity() {
