@@ -236,7 +236,9 @@ fn token_in_an_argument_is_not_quoted() {
     let token = include_str!("../../tests/vectors/join-tokens-v1/token.txt");
     let ran = Site::bare("").run(&["join-token", "revoke", token]);
     assert!(!ran.exit(64).err.contains(&token[20..60]));
-    for verb in [["check", "eyJ9.e30.c2VjcmV0"], ["test-helper", "--name=eyJ9.e30.c2VjcmV0"]] {
+    for verb in
+        [["check", "eyJ9.e30.c2VjcmV0"], ["check", "eyJ9.c2VjcmV0"], ["test-helper", "--name=eyJ9.e30.c2VjcmV0"]]
+    {
         assert!(!Site::bare("").run(&["provisioning", verb[0], verb[1]]).exit(64).err.contains("c2VjcmV0"));
     }
 }

@@ -43,12 +43,12 @@ const KEY_TAG: &[u8] = b"lucia-provisioning-key-v1\n";
 const REQUEST_TAG: &[u8] = b"lucia-provisioning-request-v1\n";
 const REPLY_TAG: &str = "lucia-provisioning-reply-v1\n";
 
-/// Returns whether a program's argument is a JWT, such as a provisioning token, or an option with one as its value.
+/// Returns whether a program's argument is a JWT, even one that was cut off, or an option with one as its value.
 #[must_use]
 pub fn is_jwt_argument(argument: &str) -> bool {
     let value = argument.strip_prefix("--").and_then(|option| option.split_once('=')).map_or(argument, |(_, it)| it);
-    // Its header is a JSON object in base64url.
-    value.starts_with("eyJ") && value.split('.').count() == 3
+    // Its header is a JSON object in base64url, and its secrets follow the first dot.
+    value.starts_with("eyJ") && value.contains('.')
 }
 
 /// A sentence for people. It may quote the helper.
