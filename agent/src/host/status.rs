@@ -150,7 +150,7 @@ impl NameMismatch {
             ),
             NameState::Approved => format!(
                 "rename to {machine} is pending: {goes_on} until it has a certificate for {machine}. If this lasts, \
-                 `luciactl why {machine}` shows what it waits for. In a fleet with no owner, run \
+                 `luciactl why {fleet}` shows what it waits for. In a fleet with no owner, run \
                  `lucia-enrollment-worker rename {fleet} {machine}` on the worker's host"
             ),
         }
