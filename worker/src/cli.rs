@@ -4,6 +4,7 @@
 
 mod audit;
 mod console;
+mod controller;
 mod directory;
 mod fleet;
 mod join_token;
@@ -52,6 +53,8 @@ Examples:
     --fingerprint 1a2b3c4d5e6f... --for alice
   lucia-enrollment-worker roster policy set ssh-key=two-owners
   lucia-enrollment-worker join-token revoke web
+  lucia-enrollment-worker controller approve ctl-a \\
+    --fingerprint 1a2b3c4d5e6f...
   lucia-enrollment-worker audit anchors
   lucia-enrollment-worker sign-directory --csr - --out - \\
     <directory.csr >directory.pem
@@ -107,6 +110,9 @@ enum Command {
     /// List the join tokens, or revoke one.
     #[command(subcommand)]
     JoinToken(join_token::JoinTokenVerb),
+    /// Approve, list or remove the controllers of a site that has several.
+    #[command(subcommand)]
+    Controller(controller::ControllerVerb),
     /// Check a provisioning token or the site's helper, or undo the helper's refusal.
     #[command(subcommand)]
     Provisioning(provisioning::ProvisioningVerb),
@@ -155,6 +161,7 @@ fn dispatch(command: Command, settings_path: &Path) -> VerbResult {
         Command::Owner(verb) => owner::run(verb, &load_and_drop_root(settings_path)?),
         Command::Roster(verb) => roster::run(verb, &load_and_drop_root(settings_path)?),
         Command::JoinToken(verb) => join_token::run(verb, &load_and_drop_root(settings_path)?),
+        Command::Controller(verb) => controller::run(verb, &load_and_drop_root(settings_path)?),
         Command::Audit(verb) => audit::run(verb, &load_and_drop_root(settings_path)?),
         Command::Man { into } => {
             Ok(lucia_manual::run_man_command(Cli::command(), into.as_deref()).map(|()| String::new())?)

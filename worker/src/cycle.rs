@@ -31,6 +31,7 @@ use lucia_durable::crash_point::crash_point;
 use lucia_durable::{AppendError, FileName, Lease, LeaseError, WriteError};
 use lucia_proto::base::bounded::Version;
 use lucia_proto::base::ids::NodeId;
+use lucia_proto::base::names::Hostname;
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::files::worker_status::WorkerStatus;
 use tracing::{debug, info, warn};
@@ -94,6 +95,13 @@ struct CycleMemory {
     lists: PublishedLists,
     /// Requests handled since the last complete sweep.
     swept: usize,
+}
+
+/// What a turn takes from the requests directory.
+#[derive(Default)]
+struct RequestBatch {
+    requests: Vec<(NodeId, Vec<u8>)>,
+    controllers: Vec<Hostname>,
 }
 
 impl Worker {
@@ -163,7 +171,7 @@ impl Worker {
         for text in &shut {
             self.add_problem(&mut summary, "queue", text);
         }
-        let requests = self.read_request_batch(&queue, &mut summary);
+        let RequestBatch { requests, controllers } = self.read_request_batch(&queue, &mut summary);
         let removals = queue.list_removals().unwrap_or_default();
         let owners = self.scan_owner_queue(&mut summary);
         let journal = self.ok_or_report(&mut summary, "journal", controller_journal::read(&self.config));
@@ -219,7 +227,7 @@ impl Worker {
             summary: &mut summary,
             now,
         };
-        let drafted = pass.run_until_deferred(journal.as_ref(), &removals, owners.as_ref(), &requests);
+        let drafted = pass.run_until_deferred(journal.as_ref(), &removals, owners.as_ref(), &controllers, &requests);
         // Publish last, so that the lists include this turn's ledger entries.
         let listed = owners.as_ref().map_or(Ok(()), |(queue, _)| pass.publish_due_lists(queue, lists));
         let drafted = drafted.and_then(|next| listed.map(|()| next));
@@ -249,8 +257,10 @@ impl Worker {
         Ok(summary)
     }
 
-    fn read_request_batch(&mut self, queue: &Queue, summary: &mut CycleSummary) -> Vec<(NodeId, Vec<u8>)> {
-        let Some(scan) = self.ok_or_report(summary, "requests", queue.scan_requests()) else { return Vec::new() };
+    fn read_request_batch(&mut self, queue: &Queue, summary: &mut CycleSummary) -> RequestBatch {
+        let Some(scan) = self.ok_or_report(summary, "requests", queue.scan_requests()) else {
+            return RequestBatch::default();
+        };
         for name in &scan.unexpected {
             if self.memory.queue_log.should_log(name.as_str(), "strange") {
                 warn!(file = %name, "ignored an unexpected file in enrollment-requests");
@@ -283,7 +293,7 @@ impl Worker {
                 }
             }
         }
-        requests
+        RequestBatch { requests, controllers: scan.controllers }
     }
 
     /// Opens the owners' queue and selects this turn's files. Problems with it never delay certificates.

@@ -4,6 +4,7 @@ use std::path::PathBuf;
 
 use lucia_durable::{FileContents, FileName, FileRules, FormatVersion, PrivateDir, ReadError};
 use lucia_proto::base::ids::NodeId;
+use lucia_proto::base::names::Hostname;
 use thiserror::Error;
 use zeroize::Zeroizing;
 
@@ -28,13 +29,19 @@ pub enum FileError {
 
 /// Converts a constant name, for which the checks in [`FileName`] cannot fail.
 pub(crate) fn known_file_name(name: &str) -> FileName {
-    FileName::new(name).unwrap_or_else(|_| unreachable!("a constant name, or an id in hex"))
+    FileName::new(name).unwrap_or_else(|_| unreachable!("a constant name, a hostname, or an id in hex"))
 }
 
 /// `<id>.json`.
 #[must_use]
 pub fn node_file_name(node_id: &NodeId) -> FileName {
     known_file_name(&format!("{node_id}.json"))
+}
+
+/// Names the request, answer and receipt for a controller's certificate: `controller-NAME.json`, or `endpoint.json` for
+/// the unnamed controller of a site with one host.
+pub(crate) fn endpoint_file_name(controller: Option<&Hostname>) -> FileName {
+    known_file_name(&controller.map_or_else(|| "endpoint.json".to_owned(), |name| format!("controller-{name}.json")))
 }
 
 /// Reads one of the worker's text files. The text is zeroized on drop, since some are keys.

@@ -15,12 +15,14 @@ use lucia_proto::base::time::UnixTime;
 use lucia_proto::files::audit_chain::AuditChain;
 use lucia_proto::files::journal::{Event, GrantRow, Journal, MachineRow, TaskRow};
 use lucia_proto::files::owner_queue::{ApplicationFile, AuditHeadFile, FreshnessFile, OrderAnswerFile, OwnerFile};
-use lucia_proto::node::enrollment::{EnrollmentAnswerFile, EnrollmentRequest};
+use lucia_proto::node::enrollment::{EndpointAnswer, EndpointRequest, EnrollmentAnswerFile, EnrollmentRequest};
 use lucia_proto::node::inventory::HardwareInventory;
 use lucia_proto::node::phase::{MachinePhase, TaskPhase};
 use lucia_proto::orders::{Admit, Body, Draft, OrderHead, OrderId, SignedOrder, Terms};
 use lucia_proto::owners::application::Application;
 use lucia_proto::owners::freshness::FreshnessRequest;
+use lucia_proto::pki::csr::build_endpoint_pem;
+use lucia_proto::pki::endpoint_names::EndpointNames;
 use lucia_proto::pki::key::PrivateKey;
 use lucia_proto::test_support::{TestNode, TestOwner};
 
@@ -141,6 +143,19 @@ impl FakeController {
 
     pub(crate) fn put_request(&self, request: &EnrollmentRequest) {
         self.put(&format!("nodes/enrollment-requests/{}.json", request.node_id), &request.to_bytes().unwrap());
+    }
+
+    /// Queues `<stem>.json`, a request for a certificate for `controller.example`.
+    pub(crate) fn request_tls_certificate(&self, stem: &str, key: &PrivateKey) {
+        let names = EndpointNames::new(vec!["controller.example".parse().unwrap()]).unwrap();
+        let csr_pem = PemText::try_from(build_endpoint_pem(&names, key)).unwrap();
+        let request = EndpointRequest { schema_version: Version, csr_pem };
+        self.put(&format!("nodes/enrollment-requests/{stem}.json"), &request.to_bytes().unwrap());
+    }
+
+    pub(crate) fn tls_answer(&self, stem: &str) -> Option<EndpointAnswer> {
+        let bytes = std::fs::read(self.dir.join(format!("nodes/enrollment-responses/{stem}.json"))).ok()?;
+        Some(EndpointAnswer::from_bytes(&bytes).unwrap())
     }
 
     pub(crate) fn answer_path(&self, id: &NodeId) -> PathBuf {

@@ -10,6 +10,7 @@
 
 mod anchor;
 mod audit_anchors;
+mod controllers;
 mod entry;
 mod error;
 mod join_tokens;
@@ -27,6 +28,7 @@ use tracing::warn;
 
 pub(crate) use anchor::ANCHOR;
 pub use audit_anchors::{AuditAnchor, AuditAnchors};
+pub use controllers::ControllerRecord;
 pub use entry::{
     AuthorizedBy, AuthorizedBy as AdmittedBy, Entry, JoinTokenSigner, JournalMark, NodeNames, OrderEffect, OrderedBy,
     ShutdownReason,

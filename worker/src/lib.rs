@@ -20,6 +20,7 @@
 //! | [`log_throttle`] | was that logged already, and is the log's rate limit reached? |
 //! | [`controller_journal`] | what does the controller's journal say? |
 //! | [`decide`] | sign, reuse, wait or refuse? A pure function |
+//! | [`controllers`] | which keys get a certificate for the site's names? |
 //! | [`join_tokens`] | does a join token admit this machine? The same |
 //! | [`provisioning`] | does a provisioning token admit it, and what does the site's helper give it? |
 //! | [`orders`] | carry an owner's order out, or refuse it? The same |
@@ -39,6 +40,7 @@ pub mod ca;
 pub mod cli;
 pub mod config;
 pub mod controller_journal;
+pub mod controllers;
 pub mod cycle;
 pub mod decide;
 pub mod directory;

@@ -9,12 +9,13 @@ use std::path::PathBuf;
 
 use lucia_durable::{DirError, DirRules, FileContents, FileName, FileRules, Owner, PrivateDir, ReadError};
 use lucia_proto::base::ids::NodeId;
+use lucia_proto::base::names::Hostname;
 use lucia_proto::node::enrollment::{
     EndpointAnswer, EndpointRequest, EnrollmentAnswerFile, EnrollmentRequest, Removal,
 };
 
 use crate::config::Config;
-use crate::files::{known_file_name, node_file_name};
+use crate::files::{endpoint_file_name, known_file_name, node_file_name};
 
 /// Requests handled per turn.
 pub const ENTRIES_PER_CYCLE: usize = 128;
@@ -47,6 +48,8 @@ pub struct RequestScan {
     pub nodes: Vec<NodeId>,
     /// Whether the endpoint's request is there.
     pub endpoint: bool,
+    /// Named controllers with a request, approved or not.
+    pub controllers: Vec<Hostname>,
     /// The first [`ENTRIES_PER_CYCLE`] unexpected names.
     pub unexpected: Vec<FileName>,
     /// Whether the whole directory was listed.
@@ -134,6 +137,10 @@ impl Queue {
         let listing = requests.list(SCAN_MAX)?;
         let mut scan = RequestScan { complete: listing.complete, ..RequestScan::default() };
         for name in listing {
+            if let Some(controller) = controller_from_file_name(&name) {
+                scan.controllers.push(controller);
+                continue;
+            }
             match node_id_from_file_name(&name) {
                 Some(id) => scan.nodes.push(id),
                 None if name.as_str() == "endpoint.json" => scan.endpoint = true,
@@ -154,9 +161,18 @@ impl Queue {
     }
 
     /// Waiting notes, and answers for keys that the ledger does not know, whose request is gone; at most a turn's worth.
-    pub(crate) fn orphaned_answers(&self, is_known: impl Fn(&NodeId) -> bool) -> Vec<FileName> {
+    /// A controller's answer is also orphaned unless it is one of `answered_controllers`.
+    pub(crate) fn orphaned_answers(
+        &self,
+        is_known: impl Fn(&NodeId) -> bool,
+        answered_controllers: &[Hostname],
+    ) -> Vec<FileName> {
         let Ok(requests) = &self.requests else { return Vec::new() };
         let orphans = self.responses.list(SCAN_MAX).into_iter().flatten().filter(|name| {
+            if let Some(controller) = controller_from_file_name(name) {
+                let is_wanted = answered_controllers.contains(&controller) && requests.exists(name).unwrap_or(true);
+                return !is_wanted && !self.is_blocked_by_directory(name);
+            }
             let waiting = name.as_str().strip_suffix(".waiting").and_then(|id| id.parse().ok());
             let id = waiting.or_else(|| node_id_from_file_name(name).filter(|id| !is_known(id)));
             id.is_some_and(|id| !requests.exists(&node_file_name(&id)).unwrap_or(true))
@@ -185,12 +201,12 @@ impl Queue {
             .map_or(Ok(None), |dir| read_if_exists(dir, &node_file_name(id), EnrollmentRequest::MAX, self.rules))
     }
 
-    /// The bytes of the endpoint's request.
+    /// The bytes of a named controller's request, or of the endpoint's.
     ///
     /// # Errors
     /// As [`Queue::read_request`].
-    pub fn read_endpoint_request(&self) -> Result<Option<Vec<u8>>, ReadError> {
-        let name = known_file_name("endpoint.json");
+    pub fn read_endpoint_request(&self, controller: Option<&Hostname>) -> Result<Option<Vec<u8>>, ReadError> {
+        let name = endpoint_file_name(controller);
         self.requests.as_ref().map_or(Ok(None), |dir| read_if_exists(dir, &name, EndpointRequest::MAX, self.rules))
     }
 
@@ -201,10 +217,10 @@ impl Queue {
         EnrollmentAnswerFile::from_bytes(&bytes).ok()
     }
 
-    /// Reads the endpoint's last answer.
+    /// Reads the last answer to a named controller, or to the endpoint.
     #[must_use]
-    pub fn read_endpoint_answer(&self) -> Option<EndpointAnswer> {
-        EndpointAnswer::from_bytes(&self.read_response(&known_file_name("endpoint.json"), EndpointAnswer::MAX)?).ok()
+    pub fn read_endpoint_answer(&self, controller: Option<&Hostname>) -> Option<EndpointAnswer> {
+        EndpointAnswer::from_bytes(&self.read_response(&endpoint_file_name(controller), EndpointAnswer::MAX)?).ok()
     }
 
     /// Returns whether a directory occupies an answer's name, which no rename can replace. Only the worker's own user
@@ -246,6 +262,11 @@ fn node_id_from_file_name(name: &FileName) -> Option<NodeId> {
     name.as_str().strip_suffix(".json").and_then(|id| id.parse().ok())
 }
 
+/// `controller-<hostname>.json`.
+fn controller_from_file_name(name: &FileName) -> Option<Hostname> {
+    name.as_str().strip_prefix("controller-")?.strip_suffix(".json")?.parse().ok()
+}
+
 /// Returns the next `max` of the sorted `sorted` (or orders) after `last`, wrapping around.
 #[must_use]
 pub fn next_batch_wrapping<T: Ord + Clone>(sorted: &[T], last: Option<&T>, max: usize) -> Vec<T> {
@@ -282,7 +303,17 @@ mod tests {
 
     // spec: QU-8
     #[test]
-    fn only_two_kinds_of_name_are_requests() {
+    fn controller_request_is_named_after_a_hostname() {
+        let longest = "a".repeat(63).parse().unwrap();
+        assert_eq!(controller_from_file_name(&endpoint_file_name(Some(&longest))), Some(longest));
+        for name in ["controller-.json", "controller-a.b.json", "controller-1.json", "controller-a", "endpoint.json"] {
+            assert_eq!(controller_from_file_name(&FileName::new(name).unwrap()), None, "{name}");
+        }
+    }
+
+    // spec: QU-8
+    #[test]
+    fn node_request_is_named_after_its_id() {
         for (name, is_node) in [
             ("0123456789abcdef0123456789abcdef.json", true),
             ("0123456789ABCDEF0123456789abcdef.json", false),

@@ -10,6 +10,7 @@ use lucia_proto::base::digest::Digest;
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::json::{self, JsonError};
 use lucia_proto::base::limits::{ANSWER_FILE_MAX, CHAIN_PEM_MAX, JSON_DEPTH_MAX, SIGNED_PAYLOAD_MAX};
+use lucia_proto::base::names::Hostname;
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::node::answer::{AnswerPayload, SignedAnswer};
 use lucia_proto::pki::bundle::{BundleError, SignedBundle, VerifiedBundle};
@@ -23,10 +24,8 @@ use thiserror::Error;
 use crate::ca::{self, Ca, CaError};
 use crate::config::Config;
 use crate::directory::readers::ReaderRecord;
-use crate::files::{FileError, known_file_name, node_file_name, read_own_json, read_text};
+use crate::files::{FileError, endpoint_file_name, known_file_name, node_file_name, read_own_json, read_text};
 
-/// The endpoint's receipt, and its answer in the queue.
-pub const ENDPOINT: &str = "endpoint.json";
 /// The key that signs answers and rosters.
 pub const WORKER_KEY: &str = "worker.key";
 /// Its replacement, during a key rotation.
@@ -43,7 +42,7 @@ pub struct StateDir {
     pub dir: PrivateDir,
     /// `ca`: root and issuing CA.
     pub ca: PrivateDir,
-    /// `receipts`: the live certificate of each node and of the endpoint.
+    /// `receipts`: the live certificate of each node and controller.
     pub receipts: PrivateDir,
 }
 
@@ -194,12 +193,15 @@ impl StateDir {
         self.read_receipt(&node_file_name(node_id))
     }
 
-    /// The endpoint's receipt, if there is one.
+    /// The receipt of a named controller or of the endpoint, if there is one.
     ///
     /// # Errors
     /// As [`StateDir::read_node_receipt`].
-    pub fn read_endpoint_receipt(&self) -> Result<Option<EndpointReceipt>, StateDirError> {
-        self.read_receipt(&known_file_name(ENDPOINT))
+    pub fn read_endpoint_receipt(
+        &self,
+        controller: Option<&Hostname>,
+    ) -> Result<Option<EndpointReceipt>, StateDirError> {
+        self.read_receipt(&endpoint_file_name(controller))
     }
 
     fn read_receipt<T: DeserializeOwned>(&self, name: &FileName) -> Result<Option<T>, StateDirError> {

@@ -19,6 +19,7 @@ use serde::Serialize;
 use crate::audit;
 use crate::config::{Config, ProvisioningConfig};
 use crate::controller_journal;
+use crate::controllers::{ControllerState, ListedController, list_controllers};
 use crate::cycle::{ENDPOINT_PER_HOUR, REMOVALS_PER_HOUR, STATUS_FILE, lease_file_name};
 use crate::directory;
 use crate::error_chain;
@@ -103,6 +104,8 @@ pub struct Status {
     pub acts: Vec<String>,
     /// When the endpoint's newest certificate expires.
     pub endpoint_not_after: Option<UnixTime>,
+    /// The approved controllers, and those that wait for approval.
+    pub controllers: Vec<ListedController>,
     /// When the newest directory server certificate signed here expires.
     pub directory_certificate_not_after: Option<UnixTime>,
     /// `none`, or the directory's address if it responds.
@@ -202,7 +205,7 @@ fn check_state_dir(status: &mut Status, config: &Config, state_dir: &StateDir, n
     status.journal.acceptances = records.journal_acceptance_count();
     check_audit(status, config, records, now);
     status.limits = hourly_limit_usage(config, records, now);
-    status.endpoint_not_after = records.endpoint_serial_and_expiry().map(|(_, not_after)| *not_after);
+    check_controllers(status, config, records, now);
     check_directory(status, config, records, now);
     let Survey { requests, problems } = survey_queue(config, state_dir, records, now);
     let renames = requests.iter().filter(|row| row.outlook == Outlook::AwaitsRename).count();
@@ -249,6 +252,16 @@ fn check_applications(status: &mut Status, config: &Config, identity: &Identity,
     if status.applications > 0 {
         let count = pluralize(u64::try_from(status.applications).unwrap_or(u64::MAX), "person");
         status.acts.push(format!("{count} waiting for approval; see: lucia-enrollment-worker owner pending"));
+    }
+}
+
+fn check_controllers(status: &mut Status, config: &Config, records: &Records, now: UnixTime) {
+    // A site that has moved to approved controllers lets this certificate expire.
+    let endpoint = records.endpoint_serial_and_expiry().map(|(_, not_after)| *not_after);
+    status.endpoint_not_after = endpoint.filter(|not_after| records.controllers().is_empty() || now <= *not_after);
+    status.controllers = list_controllers(config, records);
+    if status.controllers.iter().any(|controller| controller.state != ControllerState::Approved) {
+        status.acts.push("a controller's key is not approved; see: lucia-enrollment-worker controller list".to_owned());
     }
 }
 
@@ -436,6 +449,7 @@ impl Status {
             ("directory until", time(self.directory_certificate_not_after)),
             ("awaiting admission", some(self.awaiting, "in the queue")),
         ];
+        rows.extend(self.controllers.iter().map(|controller| ("controller", Some(controller.describe()))));
         for LimitUsage { what, used, max } in self.limits.iter().filter(|limit| limit.used > 0) {
             rows.push(("in the last hour", Some(format!("{what}: {used} of {max}"))));
         }
@@ -544,6 +558,12 @@ mod tests {
             ],
             acts: vec!["somebody has to do this".to_owned()],
             endpoint_not_after: at(2000),
+            controllers: vec![ListedController {
+                name: "ctl-a".parse().unwrap(),
+                state: ControllerState::Approved,
+                fingerprint: None,
+                certificate_not_after: at(2500),
+            }],
             directory_certificate_not_after: at(3000),
             directory: Some("none".to_owned()),
             awaiting: 2,

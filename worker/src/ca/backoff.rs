@@ -32,7 +32,7 @@ struct Pause {
 #[derive(Debug, Default)]
 pub struct CaBackoff {
     global: Option<Pause>,
-    /// By node, or `endpoint`.
+    /// By node, by controller, or `endpoint`.
     by_subject: BTreeMap<String, Pause>,
     requests: u8,
 }

@@ -9,6 +9,7 @@ use lucia_proto::base::actions::AuditAction;
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::json;
+use lucia_proto::base::names::Hostname;
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::files::journal::Journal;
 use lucia_proto::node::enrollment::{EnrollmentAnswerFile, EnrollmentRequest, request_hash};
@@ -94,6 +95,7 @@ impl Pass<'_> {
         journal: Option<&Journal>,
         removals: &[NodeId],
         owners: Option<&(OwnerQueue, OwnerScan)>,
+        controllers: &[Hostname],
         requests: &[(NodeId, Vec<u8>)],
     ) -> Result<Option<usize>, CycleError> {
         if let Some((queue, scan)) = owners {
@@ -115,9 +117,9 @@ impl Pass<'_> {
             // After the removals, so that a node which was just removed gets nothing.
             self.process_provisioning(queue, scan, journal)?;
         }
-        self.handle_endpoint_request()?;
+        let answered = self.handle_endpoint_requests(controllers)?;
         let records = self.transaction.records();
-        self.pending.withdrawn.extend(self.queue.orphaned_answers(|id| records.node(id).is_some()));
+        self.pending.withdrawn.extend(self.queue.orphaned_answers(|id| records.node(id).is_some(), &answered));
         let Some(journal) = journal else { return Ok(None) };
         for (at, (id, bytes)) in requests.iter().enumerate() {
             if self.process_request(id, bytes, journal)? == RequestProgress::Deferred {

@@ -32,7 +32,7 @@ pub struct CycleSummary {
     pub ordered: usize,
     /// Owners' orders newly reported as refused.
     pub orders_refused: usize,
-    /// Whether the endpoint's certificate was signed.
+    /// Whether a controller's certificate was signed.
     pub endpoint: bool,
     /// Whether another turn should follow at once.
     pub more: bool,

@@ -3,6 +3,7 @@
 mod audit;
 mod authority;
 mod ca;
+mod controllers;
 mod directory;
 mod faults;
 mod join_tokens;

@@ -249,6 +249,27 @@ entries! {
         /// When it expires.
         not_after: UnixTime as not_after,
     };
+    /// An operator approved a controller's TLS key, in place of any earlier key of that controller.
+    ControllerApproved {
+        /// The controller.
+        name: Hostname as hostname,
+        /// Its key.
+        key: Fingerprint as fingerprint,
+    };
+    /// An operator removed a controller, which gets no further certificates.
+    ControllerRemoved {
+        /// The controller.
+        name: Hostname as hostname,
+    };
+    /// A certificate was signed for an approved controller.
+    ControllerIssued {
+        /// The controller.
+        name: Hostname as hostname,
+        /// The certificate's serial number, in hex.
+        serial: String as serial,
+        /// When the certificate expires.
+        not_after: UnixTime as not_after,
+    };
     /// An operator had a certificate signed for a directory server.
     DirectoryIssued {
         /// Its serial number, hex.

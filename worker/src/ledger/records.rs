@@ -15,6 +15,7 @@ use lucia_proto::owners::roster::RosterMark;
 use lucia_proto::pki::key::Fingerprint;
 
 use super::audit_anchors::AuditAnchors;
+use super::controllers::ControllerRecord;
 use super::error::ApplyResult;
 use super::join_tokens::JoinTokenRecord;
 use super::people::RosterHistory;
@@ -91,6 +92,7 @@ pub struct Records {
     former: BTreeMap<Hostname, (NodeId, UnixTime)>,
     orphans: BTreeMap<NodeId, (String, UnixTime)>,
     endpoint: Option<(String, UnixTime)>,
+    controllers: BTreeMap<Hostname, ControllerRecord>,
     directory: Option<UnixTime>,
     mark: Option<JournalMark>,
     acceptances: u64,
@@ -177,6 +179,18 @@ impl Records {
     #[must_use]
     pub fn endpoint_serial_and_expiry(&self) -> Option<&(String, UnixTime)> {
         self.endpoint.as_ref()
+    }
+
+    /// Returns the approved controllers, by name.
+    #[must_use]
+    pub fn controllers(&self) -> &BTreeMap<Hostname, ControllerRecord> {
+        &self.controllers
+    }
+
+    /// Returns the name of the controller for which this key is approved.
+    #[must_use]
+    pub fn controller_with_key(&self, key: &Fingerprint) -> Option<&Hostname> {
+        self.controllers.iter().find(|(_, record)| record.key == *key).map(|(name, _)| name)
     }
 
     /// Returns the expiry of the newest directory server certificate.
@@ -310,6 +324,20 @@ impl Records {
             Entry::EndpointIssued { serial, not_after } => {
                 self.endpoint = Some((serial.clone(), *not_after));
                 self.rates.endpoint.push(at);
+            }
+            Entry::ControllerApproved { name, key } => {
+                if self.controller_with_key(key).is_some() {
+                    return Err("a controller's key is approved twice");
+                }
+                self.controllers.insert(name.clone(), ControllerRecord::new(*key));
+            }
+            Entry::ControllerRemoved { name } => {
+                self.controllers.remove(name).ok_or("a removed controller was not approved")?;
+            }
+            Entry::ControllerIssued { name, serial, not_after } => {
+                let record = self.controllers.get_mut(name).ok_or("a certificate for an unapproved controller")?;
+                record.certificate = Some((serial.clone(), *not_after));
+                record.issued.push(at);
             }
             Entry::DirectoryIssued { not_after, .. } => self.directory = Some(*not_after),
             Entry::Suspended { node, needs_confirmation } => {

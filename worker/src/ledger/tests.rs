@@ -217,6 +217,9 @@ fn every_kind_of_line_round_trips() {
         Entry::Issued { node: node.clone(), serial: serial(), not_after: NOW, address },
         Entry::Orphaned { node: node.clone(), serial: serial(), not_after: NOW },
         Entry::EndpointIssued { serial: serial(), not_after: NOW },
+        Entry::ControllerApproved { name: node.hostname.clone(), key: node.fingerprint },
+        Entry::ControllerRemoved { name: node.hostname.clone() },
+        Entry::ControllerIssued { name: node.hostname.clone(), serial: serial(), not_after: NOW },
         Entry::DirectoryIssued { serial: serial(), not_after: NOW, names: servers() },
         Entry::Suspended { node: node.clone(), needs_confirmation: true },
         Entry::Resumed { node: node.clone() },
@@ -281,6 +284,22 @@ fn replay(entries: &[Entry]) -> Result<Records, &'static str> {
     let mut records = Records::default();
     records.apply(NOW, &Entry::Initialised { root: Digest::ZERO }).unwrap();
     entries.iter().try_for_each(|entry| records.apply(NOW, entry)).map(|()| records)
+}
+
+// spec: WK-32
+#[test]
+fn contradictory_controller_entries_are_rejected() {
+    let approved = |name, key| Entry::ControllerApproved { name: names(name).hostname, key: names(key).fingerprint };
+    let removed = || Entry::ControllerRemoved { name: names(1).hostname };
+    let certified = || Entry::ControllerIssued { name: names(1).hostname, serial: "7f".to_owned(), not_after: NOW };
+    for (good, entries) in [
+        (true, vec![approved(1, 1), certified(), approved(1, 2), certified(), removed(), approved(2, 2)]),
+        (false, vec![approved(1, 1), approved(2, 1)]),
+        (false, vec![approved(1, 1), removed(), certified()]),
+        (false, vec![removed()]),
+    ] {
+        assert_eq!(replay(&entries).is_ok(), good, "{entries:?}");
+    }
 }
 
 // spec: WK-61

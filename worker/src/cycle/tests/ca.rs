@@ -178,3 +178,27 @@ fn endpoint_request_waits_for_the_ca_without_refusal() {
     assert!(worker.run_cycle(at).unwrap().endpoint);
     assert!(endpoint_answer(&story).success);
 }
+
+// spec: WK-1903
+#[test]
+fn controllers_beyond_the_ca_quota_follow_in_the_next_cycle() {
+    let story = Story::new("endpoint-names = [\"controller.example\"]");
+    let mut worker = story.worker();
+    let text = |name: &str| std::fs::read_to_string(story.worker_file(name)).unwrap();
+    let own = EmbeddedCa::from_pem(&text("ca/issuing.pem"), &text("ca/issuing.key")).unwrap();
+    let (fake, script) = FakeCa::new(own.issuing_certificate());
+    worker.identity.ca = Box::new(fake);
+    let names = EndpointNames::new(vec![EndpointName::parse("controller.example").unwrap()]).unwrap();
+    for (name, number) in [("a", 1), ("b", 2), ("c", 3), ("d", 4)] {
+        controllers::approve(&story, name, number);
+        controllers::queue_request(&story, name, number);
+        let csr = csr::check_endpoint(&csr::build_endpoint_pem(&names, &key(number)), &names).unwrap();
+        let leaf = own.sign_server(&csr.into(), lucia_proto::base::limits::LEAF_LIFETIME, NOW).unwrap();
+        let answer = Ok(PemChain { leaf: leaf.pem, issuers: String::new() });
+        script.lock().unwrap().push_back(ScriptedResponse { about: "controller.example".to_owned(), answer });
+    }
+    for expected in [(true, 3), (false, 4)] {
+        let more = worker.run_cycle(NOW).unwrap().more;
+        assert_eq!((more, story.count_ledger_lines("controllerIssued")), expected);
+    }
+}

@@ -54,7 +54,7 @@ fn endpoint_gets_same_certificate_after_a_crash() {
         die(&story, at, 0);
         assert_eq!(story.count_ledger_lines("endpointIssued"), usize::from(at == "worker/recorded"), "{at}");
         (1..=u64::try_from(ENDPOINT_PER_HOUR).unwrap()).for_each(|cycle| die(&story, "worker/recorded", cycle));
-        let receipt = story.home().read_endpoint_receipt().unwrap().unwrap();
+        let receipt = story.home().read_endpoint_receipt(None).unwrap().unwrap();
         assert!(story.run_cycle(NOW.plus(secs(60))).endpoint, "{at}");
         let answer = endpoint_answer(&story);
         assert_eq!(answer.certificate_pem.unwrap().as_str(), receipt.certificate_pem);
@@ -62,7 +62,7 @@ fn endpoint_gets_same_certificate_after_a_crash() {
         // Another key is another request, and a day later the same one gets another certificate.
         request_endpoint_certificate(&story, &["controller.example"], &key(8));
         assert!(story.run_cycle(NOW.plus(secs(61))).endpoint);
-        assert_ne!(story.home().read_endpoint_receipt().unwrap().unwrap().serial, receipt.serial);
+        assert_ne!(story.home().read_endpoint_receipt(None).unwrap().unwrap().serial, receipt.serial);
         assert!(story.run_cycle(NOW.plus(secs(61 + 24 * 3600))).endpoint);
         assert_eq!(story.count_ledger_lines("endpointIssued"), 3);
     }
