@@ -40,6 +40,7 @@ chromedriver chromium-driver page
 certutil libnss3-tools page
 /usr/lib/python3/dist-packages/cryptography python3-cryptography client
 dig bind9-dnsutils peers
+/usr/sbin/haproxy haproxy balancer
 '
 
 # The recipe of the node's file system. After any change, the next `make setup` rebuilds it.
@@ -73,6 +74,13 @@ directory() {
   if command -v update-rc.d >/dev/null; then update-rc.d slapd disable >>target/setup.log 2>&1 || true; fi
 }
 
+# HAProxy for the test of the PROXY protocol, which starts its own. As with slapd, only the binary is wanted.
+balancer() {
+  [ -n "$(missing_for balancer)" ] || return 0
+  without_daemons "$SAID_NO" install_packages haproxy || return 1
+  if command -v update-rc.d >/dev/null; then update-rc.d haproxy disable >>target/setup.log 2>&1 || true; fi
+}
+
 # A headless browser for the page's tests and the demo, and certutil, which imports the demo's root into it.
 page() {
   local packages
@@ -86,7 +94,7 @@ client() {
   [ -z "$(missing_for client)" ] || install_packages python3-cryptography
 }
 
-# Installs packages, refreshing the lists if the first attempt fails. Only slapd has a daemon, which directory() blocks.
+# Installs packages, refreshing the lists if the first attempt fails. For a package with a daemon, use without_daemons.
 install_packages() {
   if ! as_root; then
     say "missing: $*"
@@ -340,6 +348,7 @@ directory || directory=no
   say 'cannot download Docker: tests of containers are skipped'
 [ "$goal" != demo ] || [ "${SHOW:-}" != stacks ] || stack_engine || say 'cannot download Docker: the scene will fail'
 [ "$goal" = demo ] || client || say 'cannot install python3-cryptography: the test of the independent client is skipped'
+[ "$goal" = demo ] || balancer || say 'cannot install haproxy: the test behind a real load balancer is skipped'
 ! needs_peers || peers || say "cannot install ntfy, dig or the Python packages in tests/peers.txt: tests of the connector's peers are skipped"
 page=yes
 page || page=no

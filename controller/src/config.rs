@@ -38,8 +38,10 @@ pub struct Config {
     pub worker_user: Option<String>,
     /// How a challenge is bound to the caller's address.
     pub source_binding: SourceBinding,
-    /// Peers whose forwarded header is trusted.
+    /// Peers that are trusted to state their client's address.
     pub trusted_proxies: Vec<Network>,
+    /// Whether they state it in a PROXY v2 header instead of `X-Forwarded-For`.
+    pub proxy_protocol: bool,
     /// Networks that machines and nodes may call from.
     pub allowed_networks: Vec<Network>,
     /// Size limits of the journal.
@@ -166,6 +168,7 @@ struct RawConfig {
     worker_user: String,
     source_binding: SourceBinding,
     trusted_proxies: Vec<String>,
+    proxy_protocol: bool,
     allowed_networks: Vec<String>,
     limits: Limits,
     connections: RawConnections,
@@ -256,6 +259,9 @@ impl Config {
                 return invalid_setting(setting, "must be an absolute path");
             }
         }
+        if raw.proxy_protocol && raw.trusted_proxies.is_empty() {
+            return invalid_setting("proxy-protocol", "needs the load balancer's addresses in trusted-proxies");
+        }
         let Limits { machines, tasks } = raw.limits;
         if machines == 0 || machines > MACHINES_MAX {
             return invalid_setting("limits.devices", "must be 1 to 6000");
@@ -301,6 +307,7 @@ impl Config {
             worker_user: Some(raw.worker_user).filter(|name| !name.is_empty()),
             source_binding: raw.source_binding,
             trusted_proxies: parse_networks("trusted-proxies", &raw.trusted_proxies)?,
+            proxy_protocol: raw.proxy_protocol,
             allowed_networks: parse_networks("allowed-networks", &raw.allowed_networks)?,
             limits: raw.limits,
             connections,
@@ -407,6 +414,7 @@ impl Default for RawConfig {
             worker_user: "lucia-worker".to_owned(),
             source_binding: SourceBinding::Strict,
             trusted_proxies: Vec::new(),
+            proxy_protocol: false,
             allowed_networks: PRIVATE_NETWORKS.map(str::to_owned).to_vec(),
             limits: Limits::default(),
             connections: RawConnections::default(),

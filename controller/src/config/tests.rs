@@ -28,6 +28,7 @@ fn shipped_file_documents_the_real_defaults() {
         "worker-user",
         "source-binding",
         "trusted-proxies",
+        "proxy-protocol",
         "allowed-networks",
         "devices",
         "tasks",
@@ -44,7 +45,7 @@ fn shipped_file_documents_the_real_defaults() {
     }
 }
 
-// spec: CF-2
+// spec: CF-2, LB-7
 #[test]
 fn invalid_setting_is_named_in_the_error() {
     for (text, word) in [
@@ -59,6 +60,7 @@ fn invalid_setting_is_named_in_the_error() {
         ("names = [\"a\"]\nsource-binding = \"loose\"", "loose"),
         ("names = [\"a\"]\nallowed-networks = [\"10.0.0.1/8\"]", "allowed-networks"),
         ("names = [\"a\"]\ntrusted-proxies = [\"x\"]", "trusted-proxies"),
+        ("names = [\"a\"]\nproxy-protocol = true", "trusted-proxies"),
         ("names = [\"a\"]\n[limits]\ndevices = 0", "limits.devices"),
         ("names = [\"a\"]\n[limits]\ndevices = 9\ntasks = 8", "limits.tasks"),
         ("names = [\"a\"]\n[limits]\ndevices = 6000\ntasks = 8192", "limits.devices"),

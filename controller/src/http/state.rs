@@ -48,7 +48,10 @@ pub(super) struct Shared {
     pub(super) observed: Arc<Mutex<Option<CachedReadings>>>,
     /// The subscribers of the live stream.
     pub(super) hub: Arc<LiveUpdateHub>,
+    /// Peers whose `X-Forwarded-For` is trusted.
     pub(super) proxies: Vec<Network>,
+    /// Peers that must send a PROXY header.
+    pub(super) load_balancers: Vec<Network>,
     pub(super) allowed: Vec<Network>,
     /// The page's origin, or `None` if the page cannot be served.
     pub(super) origin: Option<PageOrigin>,
@@ -68,7 +71,11 @@ impl AppState {
         timeouts: Timeouts,
         stop: watch::Receiver<bool>,
     ) -> Self {
-        let gate = ConnectionGate::new(config.connections, config.trusted_proxies.clone());
+        // Behind a TCP load balancer the client itself writes `X-Forwarded-For`, so no peer is a proxy for HTTP.
+        let trusted = config.trusted_proxies.clone();
+        let (proxies, load_balancers) =
+            if config.proxy_protocol { (Vec::new(), trusted) } else { (trusted, Vec::new()) };
+        let gate = ConnectionGate::new(config.connections, proxies.clone());
         let addresses = parts.people.stored_addresses().into_iter().chain(parts.fleet.node_addresses());
         gate.seed_known_sources(addresses, Instant::now());
         let shared = Shared {
@@ -81,7 +88,8 @@ impl AppState {
             refusals: RefusalLog::new(Instant::now()),
             observed: Arc::default(),
             hub: Arc::default(),
-            proxies: config.trusted_proxies.clone(),
+            proxies,
+            load_balancers,
             allowed: config.allowed_networks.clone(),
             origin: config.page_origin(),
             login_address: config.login_address(),

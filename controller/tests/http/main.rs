@@ -19,6 +19,7 @@ mod edge;
 mod files;
 mod jobs;
 mod json;
+mod load_balancer;
 mod machine;
 mod observe;
 mod openapi;

@@ -38,6 +38,8 @@ pub(crate) struct Site {
     /// The CA's start time. Another CA with the same time is identical.
     pub(crate) at: UnixTime,
     pub(crate) address: SocketAddr,
+    /// What each connection sends before TLS, such as a PROXY header.
+    pub(crate) preamble: Vec<u8>,
     pub(crate) metrics: Option<SocketAddr>,
     root: CertificateDer<'static>,
     clock: Arc<ShiftedClock>,
@@ -123,7 +125,8 @@ impl Site {
         });
         let (address, metrics, stop) = receiver.recv_timeout(TIMEOUT).unwrap();
         let address = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), address.port());
-        let site = Self { dir, ca, at: now, address, metrics, root, clock, stop, thread: Some(thread) };
+        let site =
+            Self { dir, ca, at: now, address, preamble: Vec::new(), metrics, root, clock, stop, thread: Some(thread) };
         site.write_worker_status();
         site
     }
@@ -162,9 +165,10 @@ impl Site {
 
     /// Opens a connection without TLS, with timeouts.
     pub(crate) fn connect_plain(&self) -> io::Result<TcpStream> {
-        let stream = TcpStream::connect(self.address)?;
+        let mut stream = TcpStream::connect(self.address)?;
         stream.set_read_timeout(Some(TIMEOUT))?;
         stream.set_write_timeout(Some(TIMEOUT))?;
+        stream.write_all(&self.preamble)?;
         Ok(stream)
     }
 

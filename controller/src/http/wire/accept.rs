@@ -14,6 +14,7 @@ use http::Request;
 use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
+use lucia_proto::base::code::Code;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::task::{AbortHandle, JoinSet};
@@ -24,6 +25,7 @@ use super::gate::ConnectionPermit;
 use super::head::HEAD_MAX;
 use super::memory::{OBSERVERS_MAX, SOCKET_IN, SOCKET_OUT, TLS_OUT};
 use super::pace::{ConnectionDeadlines, DeadlineStream, DeadlineWatch, LINGER, RequestEnd, RequestWait};
+use super::proxy_protocol::{HeaderError, PendingHeader, PendingHeaders, ProxyHeader};
 use crate::http::serve::Served;
 use crate::http::state::{AppState, Peer, wait_for_stop};
 use crate::lock::lock;
@@ -50,25 +52,67 @@ pub fn bind_tls(address: SocketAddr) -> io::Result<TcpListener> {
 /// Serves machines and nodes until the edge's stop signal, then drains calls in progress until the drain timeout.
 pub async fn serve_tls(listener: TcpListener, tls: Arc<rustls::ServerConfig>, state: AppState) {
     let acceptor = TlsAcceptor::from(tls);
+    let mut pending_headers = PendingHeaders::default();
     let serve = |(stream, address): (TcpStream, SocketAddr), connections: &mut JoinSet<()>| {
         let source = address.ip();
-        // Reject before the handshake: checking the limits is cheaper than a public-key operation.
-        let Some(permit) = state.admit_connection(source) else { return };
-        let peer = Peer::Network(Arc::clone(&permit), source);
-        let (acceptor, state) = (acceptor.clone(), state.clone());
-        let serving = Box::pin(async move {
-            let _ = stream.set_nodelay(true);
-            // Boxed, because the task reserves room for the TLS state in every future that it is moved through.
-            let handshake = Box::pin(async move { acceptor.accept_with(stream, limit_tls_buffer).await.map(Box::new) });
-            match timeout(state.shared.timeouts.handshake, handshake).await {
-                Ok(Ok(stream)) => serve_connection(stream, state, peer).await,
-                Ok(Err(error)) => log_closed_without_request(source, &error.to_string()),
-                Err(_) => log_closed_without_request(source, "TLS handshake timed out"),
-            }
-        });
-        connections.spawn(serve_until_evicted(permit, serving));
+        if state.shared.load_balancers.iter().any(|network| network.contains(source.to_canonical())) {
+            let header = pending_headers.add();
+            connections.spawn(serve_load_balancer(stream, source, header, acceptor.clone(), state.clone()));
+        } else if let Some(serving) = admit_tls_client(stream, source, &acceptor, &state) {
+            connections.spawn(serving);
+        }
     };
     accept_loop(&state, usize::MAX, move |cx| listener.poll_accept(cx), serve).await;
+}
+
+/// Reads the PROXY header, and then treats the connection as if its client had made it directly.
+async fn serve_load_balancer(
+    mut stream: TcpStream,
+    balancer: IpAddr,
+    header: PendingHeader,
+    acceptor: TlsAcceptor,
+    state: AppState,
+) {
+    let source = match header.read(&mut stream, state.shared.timeouts.handshake).await {
+        Ok(ProxyHeader::Client(client)) => client,
+        Ok(ProxyHeader::Local) => balancer,
+        // Some health checks only connect.
+        Err(error @ HeaderError::Closed(_)) => return log_closed_without_request(balancer, &error.to_string()),
+        Err(error) => {
+            let code = Code::InvalidRequest;
+            if state.shared.refusals.count_and_should_log(code, Instant::now()) {
+                tracing::warn!(code = code.as_str(), from = %balancer, "dropped a connection from trusted-proxies: {error}");
+            }
+            return;
+        }
+    };
+    if let Some(serving) = admit_tls_client(stream, source, &acceptor, &state) {
+        serving.await;
+    }
+}
+
+/// Returns the future that serves the connection, or `None` if the connection gets no slot.
+fn admit_tls_client(
+    stream: TcpStream,
+    source: IpAddr,
+    acceptor: &TlsAcceptor,
+    state: &AppState,
+) -> Option<impl Future<Output = ()> + use<>> {
+    // Reject before the handshake: checking the limits is cheaper than a public-key operation.
+    let permit = state.admit_connection(source)?;
+    let peer = Peer::Network(Arc::clone(&permit), source);
+    let (acceptor, state) = (acceptor.clone(), state.clone());
+    let serving = Box::pin(async move {
+        let _ = stream.set_nodelay(true);
+        // Boxed, because the task reserves room for the TLS state in every future that it is moved through.
+        let handshake = Box::pin(async move { acceptor.accept_with(stream, limit_tls_buffer).await.map(Box::new) });
+        match timeout(state.shared.timeouts.handshake, handshake).await {
+            Ok(Ok(stream)) => serve_connection(stream, state, peer).await,
+            Ok(Err(error)) => log_closed_without_request(source, &error.to_string()),
+            Err(_) => log_closed_without_request(source, "TLS handshake timed out"),
+        }
+    });
+    Some(serve_until_evicted(permit, serving))
 }
 
 /// Takes `serving` boxed, because a future that is moved into another takes its room twice.

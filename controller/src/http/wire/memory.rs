@@ -18,6 +18,8 @@ pub(crate) const OPERATORS_MAX: usize = 64;
 /// Maximum metrics connections; a scraper needs one or two. A new one evicts the oldest, so that no local client can
 /// lock out the others.
 pub(crate) const OBSERVERS_MAX: usize = 16;
+/// Maximum connections from load balancers whose PROXY header has not arrived. A new one evicts the oldest.
+pub(super) const PENDING_HEADERS_MAX: usize = 512;
 const KIB: usize = 1024;
 /// The unit's memory limit.
 const UNIT_MAX: usize = 1280 * KIB * KIB;
@@ -55,12 +57,17 @@ const RESULT: usize = 384;
 /// Descriptors besides those of TLS connections: the other listeners' connections, directories, and files being written.
 const OTHER_FILES: usize = OPERATORS_MAX + OBSERVERS_MAX + 432;
 
+const fn max_pending_headers(config: &Config) -> usize {
+    if config.proxy_protocol { PENDING_HEADERS_MAX } else { 0 }
+}
+
 const fn peak_memory_bytes(config: &Config) -> usize {
     let (connections, Limits { machines, tasks }) = (config.connections.max, config.limits);
     let rows = machines * (MACHINE_ROW_MAX + DISCOVER_REPORT_MAX) + tasks * TASK_ROW_MAX;
     let journal = if rows < JOURNAL_MAX { rows } else { JOURNAL_MAX };
     PROGRAM
         + (connections + OPERATORS_MAX + OBSERVERS_MAX) * CONNECTION
+        + max_pending_headers(config) * (STATE + SOCKET)
         + BODY * BODIES_MAX
         + DOWNLOADS_MAX * 3 * CHUNK
         + machines * NODE
@@ -86,7 +93,7 @@ pub fn connection_limit_warning(config: &Config, open_files: u64) -> Option<Stri
              it to use the default"
         ));
     }
-    let files = max.saturating_add(OTHER_FILES);
+    let files = max.saturating_add(OTHER_FILES + max_pending_headers(config));
     (files as u64 > open_files).then(|| {
         format!(
             "connections.max needs {files} open files, but the limit is {open_files}: set LimitNOFILE={files} with systemctl edit \

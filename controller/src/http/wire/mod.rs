@@ -8,5 +8,6 @@ pub(super) mod gate;
 pub(super) mod head;
 pub(super) mod memory;
 pub(super) mod pace;
+mod proxy_protocol;
 pub(super) mod timeouts;
 mod unproven;

@@ -5,7 +5,7 @@ use std::time::Duration;
 /// The timeout of each phase of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Timeouts {
-    /// The TLS handshake.
+    /// The TLS handshake; and separately the PROXY header before it.
     pub handshake: Duration,
     /// A request's head, from its first byte; on a new connection from the handshake.
     pub head: Duration,
