@@ -74,11 +74,13 @@ pub(crate) enum SigningOutcome {
     Unanswered(String),
     /// The controller refused the signature.
     Rejected(String),
+    /// The first of several orders were sent, and one of the others failed.
+    Partial { sent: usize, total: usize },
 }
 
 impl SigningOutcome {
-    fn message_and_next_command(&self) -> (&'static str, String) {
-        match self {
+    fn message_and_next_command(&self) -> (String, String) {
+        let (message, command) = match self {
             Self::Unsigned => ("Nothing was signed.", String::new()),
             Self::Unsent(args) => ("The order was signed but not sent:", format!("run luciactl sign {args} again.")),
             Self::Unanswered(args) => (
@@ -89,7 +91,13 @@ impl SigningOutcome {
                 "The order was signed, but the controller rejected the signature.",
                 format!("After fixing that, run: luciactl sign {args}"),
             ),
-        }
+            Self::Partial { sent, total } => {
+                let message =
+                    format!("Only {sent} of the {total} orders reached the controller, and will take effect.");
+                return (message, "Run the command again to reach the other nodes.".to_owned());
+            }
+        };
+        (message.to_owned(), command)
     }
 }
 
@@ -159,6 +167,11 @@ impl Failure {
     /// Records that the order was shown but not signed.
     pub(crate) fn mark_unsigned(self) -> Self {
         if self.code() == NOT_CONFIRMED { self } else { self.with_outcome(SigningOutcome::Unsigned) }
+    }
+
+    /// Records that earlier orders of the same command were sent, which replaces what is recorded about this one.
+    pub(crate) fn mark_partial(self, sent: usize, total: usize) -> Self {
+        Self { outcome: Some(SigningOutcome::Partial { sent, total }), ..self }
     }
 
     pub(crate) const fn was_order_signed(&self) -> bool {

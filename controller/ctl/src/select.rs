@@ -10,7 +10,6 @@ use clap::{Arg, ArgAction, Args};
 use lucia_people::host_api::NodeLine;
 use lucia_people::labels::{BadLabels, LabelSelector, Labels};
 use lucia_proto::base::ids::NodeId;
-use lucia_proto::base::limits::ORDER_NODES_MAX;
 use lucia_proto::base::text::escape;
 use lucia_proto::orders::Draft;
 
@@ -31,8 +30,6 @@ problems! {
         Arguments(usage: &'static str) = "", USAGE, ["wrong number of arguments"],
             ["use luciactl {usage}"];
         Invalid(why: BadLabels) = "", USAGE, ["invalid labels: {why}"];
-        TooMany(count: usize) = "", USAGE, ["{count} nodes were chosen, and one order can name at most {ORDER_NODES_MAX}"],
-            ["choose fewer with --label"];
     }
 }
 
@@ -156,11 +153,6 @@ impl Selection {
         let members = fleet.iter().filter(|node| !node.is_leaving_or_gone());
         self.nodes.extend(members.map(|node| node.node_id.clone()));
         if self.nodes.is_empty() { Err(SelectionError::NoNodes) } else { Ok(()) }
-    }
-
-    /// A job needs no such check, since it is split into waves.
-    pub(crate) fn require_fits_one_order(&self) -> Result<(), SelectionError> {
-        if self.nodes.len() > ORDER_NODES_MAX { Err(SelectionError::TooMany(self.nodes.len())) } else { Ok(()) }
     }
 
     /// After signing: records the nodes that were shown as new, and forgets labels that nodes no longer have.

@@ -192,7 +192,8 @@ impl<'a> OrderPage<'a> {
         let RolloutRetry { nodes, first, then } = rollout.retry_plan().filter(|_| self.frame.user_is_owner())?;
         let ids = nodes.iter().map(|node| node.node_id.as_str()).collect::<Vec<_>>().join(",");
         let (pause, stop_after) = (rollout.rules.pause_seconds.div_ceil(60), rollout.rules.stop_after);
-        let link = format!("{form}&nodes={ids}&first={first}&then={then}&pause={pause}&stop-after={stop_after}");
+        let waves = format!("&first={first}&then={then}&pause={pause}&stop-after={stop_after}");
+        let link = format!("{form}&nodes={ids}{}", if rollout.rules.all_at_once { "" } else { &waves });
         Some((link, pluralize(nodes.len() as u64, "node")))
     }
 

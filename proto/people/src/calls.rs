@@ -259,7 +259,7 @@ calls! {
     /// Returns a node's usage since the Unix time `after` (default: 24 h ago), averaged into at most `limit` points.
     History: "GET" "/api/host/nodes/{id}/history" ? [QueryParam::AfterNumber, QueryParam::Limit(history::POINTS_MAX, 288)], Access::viewer_read(Some(Scope::Nodes)), 0, () => history::HistoryView, [Code::InvalidOnboardingRequest, Code::UnknownNode, Code::PersistenceFailed];
     /// Submits drafts as the waves of a rollout. The first wave starts once all are signed.
-    AddRollout: "POST" "/api/host/rollouts", Access::change_fleet(AuditAction::DraftAdded, Session), BODY_MAX, waves::RolloutDrafts => waves::RolloutView, [Code::InvalidOnboardingRequest, Code::OrderRefused, Code::NoRoster, Code::UnknownNode, Code::VerificationCodeCollision, Code::RegistryFull, Code::PersistenceFailed];
+    AddRollout: "POST" "/api/host/rollouts", Access::change_fleet(AuditAction::DraftAdded, Session), waves::ROLLOUT_BODY_MAX, waves::RolloutDrafts => waves::RolloutView, [Code::InvalidOnboardingRequest, Code::OrderRefused, Code::NoRoster, Code::UnknownNode, Code::VerificationCodeCollision, Code::RegistryFull, Code::PersistenceFailed];
     /// Splits nodes into waves and drafts one order per wave for the caller.
     MakeRollout: "POST" "/api/host/rollout-drafts", Access::change_fleet(AuditAction::DraftAdded, Session), BODY_MAX, waves::RolloutForm => waves::RolloutView, [Code::InvalidOnboardingRequest, Code::OrderRefused, Code::NoRoster, Code::UnknownNode, Code::VerificationCodeCollision, Code::RegistryFull, Code::PersistenceFailed];
     /// Shows a rollout, given the code of any of its waves.

@@ -1,6 +1,7 @@
 //! Text for a node's updates, shared by the page and `luciactl`. Everything returned is safe to display.
 
 use lucia_proto::base::bounded::Counted;
+use lucia_proto::base::limits::ORDER_NODES_MAX;
 use lucia_proto::base::text::{escape, format_duration, pluralize};
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::node::heartbeat::{UpdateState, Updates};
@@ -143,9 +144,14 @@ pub fn describe_totals(nodes: &[UpdatesLine]) -> String {
 }
 
 impl WaveRules {
-    /// Describes the rules in one sentence.
+    /// Describes the rules in full sentences.
     #[must_use]
     pub fn describe(self) -> String {
+        if self.all_at_once {
+            return format!(
+                "One order names at most {ORDER_NODES_MAX} nodes, so there are several waves. They all start at the same time."
+            );
+        }
         let when = if self.pause_seconds == 0 {
             "as soon as".to_owned()
         } else {

@@ -15,8 +15,14 @@ use crate::jobs::{NodeProgress, ProgressView};
 use crate::order_state::{JobVerdict, NodeStage};
 pub use crate::wave_view::{WaveState, WaveView};
 
-/// The maximum number of waves in a rollout.
+/// The maximum number of waves in a rollout, unless its nodes need more orders than that.
 pub const WAVES_MAX: usize = 20;
+/// The maximum number of nodes in a rollout.
+pub const ROLLOUT_NODES_MAX: usize = 40 * ORDER_NODES_MAX;
+/// The maximum number of waves in the largest rollout.
+pub const ROLLOUT_ORDERS_MAX: usize = max_waves(ROLLOUT_NODES_MAX);
+/// Size of the largest [`RolloutDrafts`], in which each head takes up to 20 KiB.
+pub const ROLLOUT_BODY_MAX: usize = 1024 * 1024;
 /// The minimum time that a plan must allow for each wave but the last.
 const WAVE_MIN: Duration = Duration::from_secs(60);
 /// The time that a rollout's usual lifetime allows for each wave. Enough for a slow reboot.
@@ -33,9 +39,12 @@ pub enum BadPlan {
     /// No nodes.
     #[error("a rollout needs at least one node")]
     Empty,
-    /// Over [`WAVES_MAX`].
-    #[error("that makes {0} waves, and the limit is {WAVES_MAX}; use larger waves")]
-    TooManyWaves(usize),
+    /// Over [`ROLLOUT_NODES_MAX`].
+    #[error("that is {0} nodes, and the limit is {ROLLOUT_NODES_MAX}; choose fewer by their labels")]
+    TooManyNodes(usize),
+    /// The number of waves, and the limit for that many nodes.
+    #[error("that makes {0} waves, and the limit is {1}; use larger waves")]
+    TooManyWaves(usize, usize),
     /// `stop_after` is 0.
     #[error("the number of failures to stop after must be at least 1")]
     StopAfter,
@@ -77,18 +86,25 @@ impl WaveSize {
 /// Splits nodes into waves, keeping their order. No wave has more nodes than an order can name.
 ///
 /// # Errors
-/// No nodes, or too many waves.
+/// No nodes, or too many nodes or waves.
 pub fn split_into_waves<T>(nodes: &[T], first_size: WaveSize, later_size: WaveSize) -> Result<Vec<&[T]>, BadPlan> {
     let (head, rest) = nodes.split_at(first_size.node_count(nodes.len()).min(nodes.len()));
     let waves: Vec<_> = std::iter::once(head).chain(rest.chunks(later_size.node_count(nodes.len()))).collect();
-    check_wave_count(if nodes.is_empty() { 0 } else { waves.len() }).map(|()| waves)
+    check_size(waves.len(), nodes.len()).map(|()| waves)
 }
 
-const fn check_wave_count(waves: usize) -> Result<(), BadPlan> {
-    match waves {
+/// A large fleet may have a small first wave, and as many full orders as the other nodes need.
+const fn max_waves(node_count: usize) -> usize {
+    let needed = 1 + node_count.div_ceil(ORDER_NODES_MAX);
+    if needed > WAVES_MAX { needed } else { WAVES_MAX }
+}
+
+const fn check_size(wave_count: usize, node_count: usize) -> Result<(), BadPlan> {
+    match node_count {
         0 => Err(BadPlan::Empty),
-        1..=WAVES_MAX => Ok(()),
-        _ => Err(BadPlan::TooManyWaves(waves)),
+        _ if node_count > ROLLOUT_NODES_MAX => Err(BadPlan::TooManyNodes(node_count)),
+        _ if wave_count > max_waves(node_count) => Err(BadPlan::TooManyWaves(wave_count, max_waves(node_count))),
+        _ => Ok(()),
     }
 }
 
@@ -101,6 +117,9 @@ pub struct WaveRules {
     pub pause_seconds: u32,
     /// No further wave starts once this many nodes have failed in total. At least 1.
     pub stop_after: u32,
+    /// Start all waves together, whatever the other rules say. This is for a job with more nodes than one order can name.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub all_at_once: bool,
 }
 
 impl WaveRules {
@@ -113,20 +132,26 @@ impl WaveRules {
     /// Returns how long the orders of this many waves are valid, unless their owner chooses otherwise.
     #[must_use]
     pub fn default_lifetime(self, kind: OrderKind, wave_count: usize) -> Duration {
-        let later: Duration = (1..wave_count).map(|_| self.pause_between_waves() + WAVE_USUAL).sum();
-        (kind.default_lifetime() + later).min(ORDER_LIFETIME_MAX)
+        (kind.default_lifetime() + self.time_until_last_wave(wave_count, WAVE_USUAL)).min(ORDER_LIFETIME_MAX)
+    }
+
+    fn time_until_last_wave(self, wave_count: usize, per_wave: Duration) -> Duration {
+        if self.all_at_once {
+            return Duration::ZERO;
+        }
+        (1..wave_count).map(|_| self.pause_between_waves() + per_wave).sum()
     }
 
     /// Checks that this many waves can start while their orders are valid.
     ///
     /// # Errors
     /// See [`BadPlan`].
-    pub fn check_plan(self, wave_count: usize, valid_for: Duration) -> Result<(), BadPlan> {
-        check_wave_count(wave_count)?;
+    pub fn check_plan(self, wave_count: usize, node_count: usize, valid_for: Duration) -> Result<(), BadPlan> {
+        check_size(wave_count, node_count)?;
         if self.stop_after == 0 {
             return Err(BadPlan::StopAfter);
         }
-        let needed: Duration = (1..wave_count).map(|_| self.pause_between_waves() + WAVE_MIN).sum();
+        let needed = self.time_until_last_wave(wave_count, WAVE_MIN);
         if needed > valid_for { Err(BadPlan::TooLong(valid_for)) } else { Ok(()) }
     }
 }
@@ -156,7 +181,7 @@ impl RolloutDrafts {
     #[must_use]
     pub fn with_all_bodies(mut self) -> Self {
         if let Some((first, later)) = self.drafts.split_first_mut() {
-            let empty = later.iter_mut().take(WAVES_MAX).filter(|wave| wave.body.is_empty());
+            let empty = later.iter_mut().take(ROLLOUT_ORDERS_MAX).filter(|wave| wave.body.is_empty());
             empty.for_each(|wave| wave.body.clone_from(&first.body));
         }
         self
@@ -251,10 +276,13 @@ mod tests {
     // spec: WV-60
     #[test]
     fn short_lifetime_grows_with_the_waves() {
-        let rules = WaveRules { pause_seconds: 900, stop_after: 1 };
+        let rules = WaveRules { pause_seconds: 900, stop_after: 1, all_at_once: false };
         let minutes = |kind, waves| rules.default_lifetime(kind, waves).as_secs() / 60;
         assert_eq!([1, 3].map(|waves| minutes(OrderKind::Restart, waves)), [60, 120]);
         assert_eq!(minutes(OrderKind::Exec, 3), 24 * 60);
+        let together = WaveRules { all_at_once: true, ..rules };
+        assert_eq!(together.default_lifetime(OrderKind::Restart, 40), Duration::from_secs(3600));
+        assert_eq!(together.check_plan(40, 20_000, Duration::from_secs(60)), Ok(()));
     }
 
     // spec: WV-50
@@ -284,7 +312,7 @@ mod tests {
             };
             let rollout = RolloutView {
                 code: "1a2b-3c4d-5e6f".parse().unwrap(),
-                rules: WaveRules { pause_seconds: 0, stop_after: 1 },
+                rules: WaveRules { pause_seconds: 0, stop_after: 1, all_at_once: false },
                 waves: stages.split('|').map(wave).collect(),
             };
             let retry = rollout.retry_plan().map(|RolloutRetry { nodes, first, then }| {
@@ -306,7 +334,10 @@ mod tests {
             (3, "9", "1", Ok(vec![3])),
             (600, "1", "100%", Ok(vec![1, 512, 87])),
             (20, "1", "1", Ok(vec![1; 20])),
-            (21, "1", "1", Err(BadPlan::TooManyWaves(21))),
+            (21, "1", "1", Err(BadPlan::TooManyWaves(21, 20))),
+            (20_480, "1", "100%", Ok([vec![1], vec![512; 39], vec![511]].concat())),
+            (20_000, "1", "2%", Err(BadPlan::TooManyWaves(51, 41))),
+            (20_481, "100%", "100%", Err(BadPlan::TooManyNodes(20_481))),
             (0, "1", "1", Err(BadPlan::Empty)),
         ] {
             let nodes: Vec<u32> = (0..count).collect();

@@ -14,7 +14,7 @@ use lucia_people::scripts::{ScriptName, ScriptView};
 use lucia_people::waves::{RolloutView, WaveState};
 use lucia_proto::base::code::Code;
 use lucia_proto::base::ids::NodeId;
-use lucia_proto::base::limits::{ORDER_LIFETIME_MAX, ORDER_NODES_MAX, SCRIPT_MEMORY_MIB};
+use lucia_proto::base::limits::{ORDER_LIFETIME_MAX, SCRIPT_MEMORY_MIB};
 use lucia_proto::base::names::BadAccountName;
 use lucia_proto::base::text::{escape, parse_duration, pluralize};
 use lucia_proto::node::liveness::Liveness;
@@ -322,7 +322,7 @@ impl<'a> JobTargets<'a> {
 
     /// Whether several nodes would run the job at the same time.
     pub(super) fn is_all_at_once(&self) -> bool {
-        (2..=ORDER_NODES_MAX).contains(&self.count()) && !self.options.waves.is_requested()
+        self.count() > 1 && !self.options.waves.is_requested()
     }
 
     pub(super) fn contains(&self, node: &NodeId) -> bool {
@@ -383,6 +383,15 @@ pub(super) async fn watch_job(session: &Session, draft: &Draft, no_wait: bool) -
     };
     print_note(&format!("Ctrl-C only stops watching. {next}\n"));
     JobFollower::new(session, code, WaitMode::Reachable).follow_and_report(&[]).await
+}
+
+/// Watches separate orders one after the other, and returns the first failure.
+pub(super) async fn watch_orders(session: &Session, drafts: &[Draft], no_wait: bool) -> Result<(), Failure> {
+    let mut result = Ok(());
+    for draft in drafts {
+        result = result.and(watch_job(session, draft, no_wait).await);
+    }
+    result
 }
 
 fn all_of_order(all: Arg) -> Arg {
@@ -451,13 +460,15 @@ pub(crate) struct StopArgs {
 }
 
 pub(super) async fn stop_job(session: &Session, args: StopArgs) -> Result<(), Failure> {
-    let Some(draft) = submit_stop(session, &args).await.map_err(Failure::mark_not_run)? else {
+    let drafts = submit_stop(session, &args).await.map_err(Failure::mark_not_run)?;
+    if drafts.is_empty() {
         return session.out.print(&None::<OrderReceipt>, || "No wave is running.\n".to_owned());
-    };
-    watch_job(session, &draft, args.no_wait).await
+    }
+    watch_orders(session, &drafts, args.no_wait).await
 }
 
-async fn submit_stop(session: &Session, args: &StopArgs) -> Result<Option<Draft>, Failure> {
+/// Signs one stop for each order of the script that is running on the chosen nodes, and returns them.
+async fn submit_stop(session: &Session, args: &StopArgs) -> Result<Vec<Draft>, Failure> {
     let (client, me) = (&session.client, session.require_owner("stopping a script")?);
     let code = sign::resolve_order_code(client, &args.code, args.yes).await?;
     let roster = roster::require_signing_permission(client, me, &[OrderKind::ExecStop]).await?;
@@ -473,11 +484,17 @@ async fn submit_stop(session: &Session, args: &StopArgs) -> Result<Option<Draft>
         let is_refused = view.signatures.is_empty() || (args.yes && !is_signed);
         if is_refused { Err(JobOrderError::Unsigned(code.clone())) } else { Ok(is_signed) }
     };
-    let is_typed_signed = check_signed(&view)?;
+    let mut is_signed = check_signed(&view)?;
     let stops_everywhere = args.nodes.is_empty() || args.nodes.all;
-    let Some(view) = find_order_to_stop(session, me, &code, &view, stops_everywhere).await? else { return Ok(None) };
-    let (is_signed, read) = (check_signed(&view)? && is_typed_signed, view.draft.parse().map_err(SignError::Draft)?);
-    let (fleet, mut nodes) = (client.fetch_nodes().await?.nodes, read.head().nodes.clone());
+    let views = find_orders_to_stop(session, me, &code, &view, stops_everywhere).await?;
+    let mut running = Vec::new();
+    for view in &views {
+        is_signed &= check_signed(view)?;
+        running.push((OrderId::from_head_json(&view.draft.head_json), view.draft.parse().map_err(SignError::Draft)?));
+    }
+    let Some(issued_at) = running.first().map(|(_, order)| order.head().issued_at) else { return Ok(Vec::new()) };
+    let mut nodes: BTreeSet<&NodeId> = running.iter().flat_map(|(_, order)| &order.head().nodes).collect();
+    let (fleet, total) = (client.fetch_nodes().await?.nodes, nodes.len());
     let mut selection = Selection::new(client, me, &fleet, &args.nodes.node_names(), &args.nodes.label).await?;
     // A label may also be on nodes outside the order; a name may not.
     selection.resolved.retain(|resolved| !resolved.new_under_label || nodes.contains(&resolved.node));
@@ -485,51 +502,56 @@ async fn submit_stop(session: &Session, args: &StopArgs) -> Result<Option<Draft>
         return Err(JobOrderError::NotRunningOn(code, other.typed.clone()).into());
     }
     if !stops_everywhere {
-        nodes.retain(|id| selection.nodes.contains(id));
+        nodes.retain(|id| selection.nodes.contains(*id));
         if nodes.is_empty() {
             return Err(JobOrderError::NotRunningOn(code, "any node with that label".to_owned()).into());
         }
     }
-    nodes.retain(|id| fleet.iter().any(|node| node.node_id == *id));
+    let members: BTreeSet<&NodeId> = fleet.iter().map(|node| &node.node_id).collect();
+    nodes.retain(|id| members.contains(id));
     if nodes.is_empty() {
         return Err(JobOrderError::NoNodes(code).into());
     }
     let sentence = format!(
-        "This stops the {}, ordered at {}, on {} of {}.{}",
+        "This stops the {}, ordered at {issued_at}, on {} of {}.{}",
         script.summary(),
-        read.head().issued_at,
         nodes.len(),
-        pluralize(read.head().nodes.len() as u64, "node"),
+        pluralize(total as u64, "node"),
         if is_signed { "" } else { "\nWarning: no current owner has signed that order." },
     );
-    // The longest lifetime, so that the stop outlasts the order that it stops.
-    let draft = order::draft_one_time_order_with_lifetime(
-        me,
-        nodes,
-        &Body::ExecStop(ExecStop { order: OrderId::from_head_json(&view.draft.head_json) }),
-        ORDER_LIFETIME_MAX,
-    )?;
-    let signature = sign::confirm_and_submit(session, me, &draft, &selection.resolved, &sentence, args.yes).await?;
-    print_note(&sign::next_steps_message(&draft, &signature));
-    selection.save_label_confirmations(me, std::slice::from_ref(&draft));
-    Ok(Some(draft))
+    let mut drafts = Vec::new();
+    for (id, order) in &running {
+        let targets: Vec<_> = order.head().nodes.iter().filter(|node| nodes.contains(node)).cloned().collect();
+        if !targets.is_empty() {
+            // The longest lifetime, so that the stop outlasts the order that it stops.
+            let body = Body::ExecStop(ExecStop { order: *id });
+            drafts.push(order::draft_one_time_order_with_lifetime(me, targets, &body, ORDER_LIFETIME_MAX)?);
+        }
+    }
+    let signatures =
+        sign::confirm_and_submit_all(session, me, &drafts, &selection.resolved, &sentence, args.yes).await?;
+    for (draft, signature) in drafts.iter().zip(&signatures) {
+        print_note(&sign::next_steps_message(draft, signature));
+    }
+    selection.save_label_confirmations(me, &drafts);
+    Ok(drafts)
 }
 
-/// Returns `typed` itself or, in a rollout, the wave that is running. With `cancels`, the later waves are canceled first,
-/// so that none starts while the owner reads the prompt. `None` if that has left nothing to stop.
-async fn find_order_to_stop(
+/// Returns `typed` itself or, in a rollout, the waves that are running. With `cancels`, the later waves are canceled first,
+/// so that none starts while the owner reads the prompt. Empty if that has left nothing to stop.
+async fn find_orders_to_stop(
     session: &Session,
     me: &OwnerIdentity,
     code: &VerificationCode,
     typed: &DraftView,
     cancels: bool,
-) -> Result<Option<DraftView>, Failure> {
+) -> Result<Vec<DraftView>, Failure> {
     let client = &session.client;
     let is_running = |wave: &ProgressView| wave.has_wave_state(WaveState::Started) && !wave.state.is_finished();
     let fetch = || rollout::fetch_waves(client, me, code, &typed.draft, is_running);
-    let Some((rollout, running)) = fetch().await? else { return Ok(Some(typed.clone())) };
+    let Some((rollout, running)) = fetch().await? else { return Ok(vec![typed.clone()]) };
     if !cancels || !rollout.waves.iter().any(|wave| wave.has_wave_state(WaveState::Waiting)) {
-        return Ok(Some(running.into_iter().next().ok_or_else(|| JobOrderError::NoRunningWave(code.clone()))?));
+        return if running.is_empty() { Err(JobOrderError::NoRunningWave(code.clone()).into()) } else { Ok(running) };
     }
     match client.call::<RolloutView>(PeopleCall::CancelRollout, code).await {
         Ok(_) => {
@@ -539,7 +561,7 @@ async fn find_order_to_stop(
         Err(error) if error.refusal_code() == Some(Code::OrderRefused) => {}
         Err(error) => return Err(error.into()),
     }
-    Ok(fetch().await?.and_then(|(_, running)| running.into_iter().next()))
+    Ok(fetch().await?.map(|(_, running)| running).unwrap_or_default())
 }
 
 #[cfg(test)]

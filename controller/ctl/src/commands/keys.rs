@@ -17,12 +17,12 @@ use lucia_people::states::NodeStates;
 use lucia_proto::base::bounded::KeyLabel;
 use lucia_proto::base::names::AccountName;
 use lucia_proto::base::text::parse_duration;
-use lucia_proto::orders::{Body, Draft, GrantKey, OrderKind, RevokeKey, SshKeyOrder, Terms};
+use lucia_proto::orders::{Body, Draft, GrantKey, OrderKind, RevokeKey, SshKeyOrder};
 
 use self::revoke::Revoker;
-use super::jobs::watch_job;
+use super::jobs::watch_orders;
 use crate::client::OwnerIdentity;
-use crate::orders::order::draft_with_terms;
+use crate::orders::order::draft_state_orders;
 use crate::orders::ssh_keys::{parse_fingerprint_or_file, read_public_key};
 use crate::orders::{sign, state_orders, verified_names, worker_time};
 use crate::output::print_note;
@@ -133,7 +133,6 @@ impl KeyOrderOptions {
             selection.add_all_active_nodes(&fleet)?;
             verified_names::warn_about_omitted_nodes(&session.client, me, |id| selection.nodes.contains(id)).await?;
         }
-        selection.require_fits_one_order()?;
         Ok(selection)
     }
 }
@@ -147,8 +146,8 @@ pub(super) async fn run_keys(session: &Session, args: Keys) -> Result<(), Failur
         Keys::List(choice) => list::list_keys(session, &choice).await,
         Keys::Add(args) => {
             let (no_wait, account) = (args.options.no_wait, args.account.clone());
-            let (draft, key) = submit_grant(session, args).await.map_err(Failure::mark_not_run)?;
-            watch_job(session, &draft, no_wait).await.inspect_err(|_| {
+            let (drafts, key) = submit_grant(session, args).await.map_err(Failure::mark_not_run)?;
+            watch_orders(session, &drafts, no_wait).await.inspect_err(|_| {
                 if !session.out.json {
                     print_note(&format!("The grant stays, and may still take effect. To withdraw it: luciactl keys remove {account} {key}"));
                 }
@@ -163,11 +162,11 @@ pub(super) async fn run_keys(session: &Session, args: Keys) -> Result<(), Failur
     }
 }
 
-/// Returns the signed draft, and the key's fingerprint.
+/// Returns the signed drafts, and the key's fingerprint.
 async fn submit_grant(
     session: &Session,
     AddKey { account, file, name, expires, options }: AddKey,
-) -> Result<(Draft, String), Failure> {
+) -> Result<(Vec<Draft>, String), Failure> {
     let (client, me) = (&session.client, session.require_owner("managing SSH keys")?);
     // In version 0.3 this line named the key, so it must not silently grant access to more nodes.
     if name.is_none() && !options.nodes.label.is_empty() && (options.yes || !options.nodes.node.is_empty()) {
@@ -191,11 +190,10 @@ async fn submit_grant(
     }
     let grant = GrantKey { account, label, key: key.into(), expires_at: expires.map(|time| date.plus(time)) };
     notes::explain_grant(&grant, &selection.nodes, &client.fetch_states().await.unwrap_or_default());
-    let (nodes, body) = (selection.nodes.iter().cloned().collect(), Body::SshKey(SshKeyOrder::Grant(grant)));
-    let draft = draft_with_terms(me, nodes, &body, Terms::State, date)?;
-    sign::confirm_and_submit(session, me, &draft, &selection.resolved, "", options.yes).await?;
-    selection.save_label_confirmations(me, std::slice::from_ref(&draft));
-    Ok((draft, fingerprint))
+    let drafts = draft_state_orders(me, &selection.nodes, &Body::SshKey(SshKeyOrder::Grant(grant)), date)?;
+    sign::confirm_and_submit_all(session, me, &drafts, &selection.resolved, "", options.yes).await?;
+    selection.save_label_confirmations(me, &drafts);
+    Ok((drafts, fingerprint))
 }
 
 /// Returns the signed drafts, and the nodes as they were before.

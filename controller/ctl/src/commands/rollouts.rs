@@ -8,7 +8,7 @@ use clap::Args;
 use lucia_people::calls::PeopleCall;
 use lucia_people::order_state::NodeStage;
 use lucia_people::owner_api::DraftView;
-use lucia_people::waves::{RolloutRetry, RolloutView, WaveSize, WaveState};
+use lucia_people::waves::{RolloutRetry, RolloutView, WaveRules, WaveSize, WaveState};
 use lucia_proto::base::text::pluralize;
 use lucia_proto::orders::Draft;
 use lucia_proto::pki::key::VerificationCode;
@@ -114,15 +114,21 @@ async fn submit_retry(session: &Session, args: &RetryArgs) -> Result<Draft, Fail
         read.head().issued_at,
         lost.unwrap_or_default()
     );
+    let WaveRules { pause_seconds, stop_after, all_at_once } = rollout.rules;
+    let waves = if all_at_once {
+        WaveOptions::default()
+    } else {
+        WaveOptions {
+            first: Some(WaveSize::Nodes(first)),
+            then: Some(WaveSize::Nodes(then)),
+            pause: Some(pause_seconds),
+            stop_after: Some(stop_after),
+        }
+    };
     let plan = JobPlan {
         body: read.body(),
         nodes: nodes.iter().map(|node| node.node_id.clone()).collect(),
-        waves: WaveOptions {
-            first: Some(WaveSize::Nodes(first)),
-            then: Some(WaveSize::Nodes(then)),
-            pause: Some(rollout.rules.pause_seconds),
-            stop_after: Some(rollout.rules.stop_after),
-        },
+        waves,
         valid_for: read.head().not_after().map(|end| end.since(read.head().issued_at)),
         resolved: &[],
         warning: &warning,

@@ -209,7 +209,12 @@ impl<'a> JobFollower<'a> {
             return Ok(view);
         }
         let rollout: RolloutView = self.with_retries(|| client.call(PeopleCall::Rollout, &self.code)).await?;
-        let open = rollout.waves.iter().find(|wave| wave.nodes.iter().any(|node| !node.stage.is_finished()));
+        let first_wave_with = |mode: WaitMode| {
+            rollout.waves.iter().find(|wave| wave.nodes.iter().any(|node| mode.waits_for(node, Duration::ZERO)))
+        };
+        // A wave that only waits for offline nodes has no news, while those that run beside it do.
+        let active = first_wave_with(WaitMode::Reachable).filter(|_| rollout.rules.all_at_once);
+        let open = active.or_else(|| first_wave_with(WaitMode::All));
         self.awaited = open.map(|wave| (wave.order.verification_code(), wave.version));
         view.nodes.clear();
         self.rollout = Some(rollout.clone());
@@ -230,6 +235,9 @@ impl<'a> JobFollower<'a> {
 
     /// Announces when the first unfinished wave starts, or what it is waiting for.
     fn announce_wave(&mut self, view: &ProgressView) {
+        if self.rollout.as_ref().is_some_and(|rollout| rollout.rules.all_at_once) {
+            return;
+        }
         let open = view
             .nodes
             .iter()

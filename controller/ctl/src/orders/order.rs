@@ -1,5 +1,6 @@
 //! Drafts orders on the owner's machine, with their nodes and validity period.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use lucia_daemon::clock::now;
@@ -7,7 +8,7 @@ use lucia_daemon::random;
 use lucia_proto::base::challenge::Nonce;
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::ids::NodeId;
-use lucia_proto::base::limits::ORDER_LIFETIME_MAX;
+use lucia_proto::base::limits::{ORDER_LIFETIME_MAX, ORDER_NODES_MAX};
 use lucia_proto::base::text::{error_chain, escape};
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::orders::{Body, Draft, DraftError, OrderHead, Terms};
@@ -36,6 +37,20 @@ pub(crate) fn draft_one_time_order_with_lifetime(
 ) -> Result<Draft, Failure> {
     let date = now();
     Ok(draft_with_terms(me, nodes, body, one_time_terms(date, lifetime)?, date)?)
+}
+
+/// Drafts as many state orders as it takes to name these nodes.
+pub(crate) fn draft_state_orders(
+    me: &OwnerIdentity,
+    nodes: &BTreeSet<NodeId>,
+    body: &Body,
+    issued_at: UnixTime,
+) -> Result<Vec<Draft>, OrderError> {
+    let nodes: Vec<_> = nodes.iter().cloned().collect();
+    nodes
+        .chunks(ORDER_NODES_MAX)
+        .map(|nodes| draft_with_terms(me, nodes.to_vec(), body, Terms::State, issued_at))
+        .collect()
 }
 
 pub(crate) fn one_time_terms(date: UnixTime, lifetime: Duration) -> Result<Terms, Failure> {

@@ -9,7 +9,9 @@ use lucia_people::calls::PeopleCall;
 use lucia_people::host_api::NodeLine;
 use lucia_people::jobs::ProgressView;
 use lucia_people::owner_api::DraftView;
-use lucia_people::waves::{BadPlan, RolloutDrafts, RolloutView, WAVES_MAX, WaveRules, WaveSize, split_into_waves};
+use lucia_people::waves::{
+    BadPlan, ROLLOUT_ORDERS_MAX, RolloutDrafts, RolloutView, WaveRules, WaveSize, split_into_waves,
+};
 use lucia_proto::base::code::Code;
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::text::{format_duration, parse_duration, pluralize};
@@ -19,10 +21,10 @@ use lucia_proto::pki::key::VerificationCode;
 
 use crate::client::{Client, OwnerIdentity};
 use crate::orders::sign::{self, SignError};
-use crate::orders::verified_names::{self, ResolvedNode};
-use crate::orders::{order, screen, state_orders};
+use crate::orders::verified_names::ResolvedNode;
+use crate::orders::{order, state_orders};
+use crate::output::print_note;
 use crate::output::text::abbreviated_list;
-use crate::output::{confirm, print_note};
 use crate::problem::{FAILED, Failure, USAGE, problems};
 use crate::roster;
 use crate::session::Session;
@@ -69,7 +71,11 @@ impl WaveOptions {
     }
 
     pub(crate) fn rules(self) -> WaveRules {
-        WaveRules { pause_seconds: self.pause.unwrap_or(0), stop_after: self.stop_after.unwrap_or(1) }
+        WaveRules {
+            pause_seconds: self.pause.unwrap_or(0),
+            stop_after: self.stop_after.unwrap_or(1),
+            all_at_once: !self.is_requested(),
+        }
     }
 
     /// Without any option there is one wave, unless one order cannot name all the nodes.
@@ -109,7 +115,9 @@ impl JobPlan<'_> {
         }
         let lifetime =
             (!kind.is_state()).then(|| self.valid_for.unwrap_or_else(|| rules.default_lifetime(kind, waves.len())));
-        rules.check_plan(waves.len(), lifetime.unwrap_or(Duration::MAX)).map_err(RolloutError::Plan)?;
+        rules
+            .check_plan(waves.len(), self.nodes.len(), lifetime.unwrap_or(Duration::MAX))
+            .map_err(RolloutError::Plan)?;
         // A node compares the orders about one subject by their dates.
         let date = match self.body.job_subject() {
             Some(_) => state_orders::next_issue_time(&session.client, me, self.body).await?,
@@ -122,7 +130,7 @@ impl JobPlan<'_> {
             Ok::<_, Failure>(order::draft_with_terms(me, nodes, self.body, terms, date)?)
         };
         let plan = RolloutDrafts { drafts: waves.into_iter().map(draft).collect::<Result<_, _>>()?, rules };
-        let offline = self.describe_offline_nodes(fleet, lifetime, plan.drafts.len() > 1);
+        let offline = self.describe_offline_nodes(fleet, lifetime, plan.drafts.len() > 1 && !rules.all_at_once);
         if let [only] = plan.drafts.as_slice() {
             let sentence = format!("{}{offline}", self.warning);
             let signature = sign::confirm_and_submit(session, me, only, self.resolved, &sentence, assume_yes).await?;
@@ -162,13 +170,8 @@ pub(crate) async fn confirm_waves(
     warnings: &str,
     assume_yes: bool,
 ) -> Result<(), Failure> {
-    let waves =
-        plan.drafts.iter().map(Draft::parse_for_signing).collect::<Result<Vec<_>, _>>().map_err(SignError::Draft)?;
-    screen::show_orders(session, me, &waves, resolved, assume_yes).await?;
-    let unconfirmed = waves.first().and_then(|wave| verified_names::name_mismatch_warning(wave, resolved));
-    let unconfirmed = unconfirmed.map(|line| format!("\n{line}")).unwrap_or_default();
-    let sentence = format!("{}{warnings}{unconfirmed}", plan.rules.describe());
-    confirm(&sentence, assume_yes).map_err(|error| Failure::from(error).mark_unsigned())
+    let sentence = format!("{}{warnings}", plan.rules.describe());
+    sign::show_and_confirm(session, me, &plan.drafts, resolved, &sentence, assume_yes).await
 }
 
 /// Signs waves that were confirmed and submitted to the controller.
@@ -187,10 +190,13 @@ pub(crate) async fn sign_waves(
 }
 
 pub(crate) fn next_steps_message(plan: &RolloutDrafts, code: &VerificationCode) -> String {
-    format!(
-        "Signed {}.\nFollow the rollout with: luciactl orders result {code} --wait\nCancel the rest with: luciactl orders cancel {code}",
-        pluralize(plan.drafts.len() as u64, "wave")
-    )
+    let waves = pluralize(plan.drafts.len() as u64, "wave");
+    let signed = format!("Signed {waves}.\nFollow the rollout with: luciactl orders result {code} --wait");
+    if plan.rules.all_at_once {
+        signed
+    } else {
+        format!("{signed}\nCancel the rest with: luciactl orders cancel {code}")
+    }
 }
 
 /// Returns the rollout of `selected_draft`, the draft with this code, and the orders of the waves that `is_wanted` picks.
@@ -206,7 +212,9 @@ pub(crate) async fn fetch_waves(
         Err(error) if error.refusal_code() == Some(Code::DraftNotFound) => return Ok(None),
         rollout => rollout?,
     };
-    if rollout.waves.len() > WAVES_MAX || !rollout.waves.iter().any(|wave| wave.order.verification_code() == *code) {
+    if rollout.waves.len() > ROLLOUT_ORDERS_MAX
+        || !rollout.waves.iter().any(|wave| wave.order.verification_code() == *code)
+    {
         return Err(RolloutError::Foreign(code.clone()).into());
     }
     let typed = sign::parse_and_check_draft(selected_draft, code, &me.fleet_digest())?;

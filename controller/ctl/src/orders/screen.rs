@@ -3,12 +3,15 @@
 //! Every line is derived from the signed bytes, or from a list that the worker signed. What luciactl checks itself
 //! (fleet, owner, nonce, ids and hashes) appears only with `--verbose`, because a long screen is not read.
 
+use std::collections::BTreeSet;
+
 use lucia_people::agents::Obstacle;
+use lucia_proto::base::limits::ORDER_NODES_MAX;
 use lucia_proto::base::text::pluralize;
 use lucia_proto::orders::{Actor, Body, OrderDescription, ParsedDraft};
 
 use crate::client::{Client, OwnerIdentity};
-use crate::orders::verified_names::{NodeNames, ResolvedNode};
+use crate::orders::verified_names::{NodeNames, ResolvedNode, existing_target_nodes};
 use crate::output::table;
 use crate::output::text::{abbreviated_list, wrapped};
 use crate::output::{print_note, write_stderr};
@@ -18,7 +21,7 @@ use crate::session::Session;
 /// The most rows of a script that are sure to be seen together with the prompt.
 const SHORT_SCRIPT_ROWS: usize = 8;
 
-/// Shows an order, or the waves of a rollout, which have the same body. Then verifies the nodes, which may prompt.
+/// Shows the orders that one confirmation covers. Then verifies the nodes, which may prompt.
 ///
 /// It all goes to the same stream as the prompt, even if standard output is redirected.
 pub(crate) async fn show_orders(
@@ -28,15 +31,26 @@ pub(crate) async fn show_orders(
     resolved: &[ResolvedNode],
     assume_yes: bool,
 ) -> Result<(), Failure> {
-    let Some(first) = orders.first() else { return Ok(()) };
-    let hashed = me.check_files(first).map_err(|error| Failure::from(error).mark_unsigned())?;
+    let width = table::stderr_width();
+    let mut actions = Vec::new();
+    for order in orders.chunk_by(|one, next| one.body() == next.body()).filter_map(<[_]>::first) {
+        let hashed = me.check_files(order).map_err(|error| Failure::from(error).mark_unsigned())?;
+        actions.extend(action_lines(order, width));
+        actions.extend(hashed.describe_files());
+    }
     let warnings = fetch_obstacle_warnings(&session.client, orders).await;
     let names = NodeNames::fetch(&session.client, me, orders, resolved).await.map_err(Failure::mark_unsigned)?;
-    let width = table::stderr_width();
     let mut lines = if session.out.verbose { detail_lines(me, orders) } else { Vec::new() };
-    lines.extend(action_lines(first, width));
-    lines.extend(hashed.describe_files());
-    lines.extend(names.describe_targets(orders, &describe_validity(orders)).iter().map(|line| wrapped(line, width)));
+    let targets = names.describe_targets(orders, &describe_validity(orders));
+    let targets = targets.iter().map(|line| wrapped(line, width));
+    let node_count: usize = orders.iter().map(|order| existing_target_nodes(order).len()).sum();
+    if node_count > ORDER_NODES_MAX {
+        // So many names would push the action far off the screen.
+        lines.extend(targets.chain([String::new()]).chain(actions));
+        lines.push(wrapped(&format!("On the {node_count} nodes listed above. {}", describe_validity(orders)), width));
+    } else {
+        lines.extend(actions.into_iter().chain(targets));
+    }
     write_stderr(&lines)?;
     for order in orders {
         names.verify_nodes(order, orders.len() > 1, assume_yes).map_err(Failure::mark_unsigned)?;
@@ -156,11 +170,11 @@ async fn fetch_obstacle_warnings(client: &Client, orders: &[ParsedDraft<'_>]) ->
     // No policy stops a revocation.
     let kind = orders.first().filter(|order| !order.body().is_revocation()).map(|order| order.head().kind);
     let Some(kind) = kind.filter(|kind| kind.executors().contains(&Actor::Node)) else { return Vec::new() };
-    let nodes: Vec<_> = orders.iter().flat_map(|order| &order.head().nodes).collect();
+    let nodes: BTreeSet<_> = orders.iter().flat_map(|order| &order.head().nodes).collect();
     let agents = client.fetch_agents().await.unwrap_or_default();
     let warning = |obstacle: Obstacle| {
         let hit =
-            agents.iter().filter(|agent| nodes.contains(&&agent.node_id) && agent.obstacle_for(kind) == Some(obstacle));
+            agents.iter().filter(|agent| nodes.contains(&agent.node_id) && agent.obstacle_for(kind) == Some(obstacle));
         Some(format!(
             "Warning for {}: {}",
             abbreviated_list(hit.map(|agent| &agent.hostname), true)?,

@@ -182,12 +182,45 @@ pub(crate) async fn confirm_and_submit(
     confirmation: &str,
     assume_yes: bool,
 ) -> Result<OrderSignature, Failure> {
-    let read = draft.parse_for_signing().map_err(SignError::Draft)?;
-    screen::show_orders(session, me, std::slice::from_ref(&read), resolved, assume_yes).await?;
-    let otherwise =
-        verified_names::name_mismatch_warning(&read, resolved).map(|line| format!("\n{line}")).unwrap_or_default();
-    confirm(&format!("{confirmation}{otherwise}"), assume_yes).map_err(|error| Failure::from(error).mark_unsigned())?;
+    show_and_confirm(session, me, std::slice::from_ref(draft), resolved, confirmation, assume_yes).await?;
     submit_and_sign_draft(&session.client, me, draft).await
+}
+
+/// Like [`confirm_and_submit`], for several orders that are not the waves of a rollout. Each takes effect once it is signed.
+pub(crate) async fn confirm_and_submit_all(
+    session: &Session,
+    me: &OwnerIdentity,
+    drafts: &[Draft],
+    resolved: &[ResolvedNode],
+    confirmation: &str,
+    assume_yes: bool,
+) -> Result<Vec<OrderSignature>, Failure> {
+    show_and_confirm(session, me, drafts, resolved, confirmation, assume_yes).await?;
+    let mut signatures = Vec::new();
+    for draft in drafts {
+        match submit_and_sign_draft(&session.client, me, draft).await {
+            Ok(signature) => signatures.push(signature),
+            Err(failure) if signatures.is_empty() => return Err(failure),
+            Err(failure) => return Err(failure.mark_partial(signatures.len(), drafts.len())),
+        }
+    }
+    Ok(signatures)
+}
+
+/// Shows orders on one screen, and asks once. `confirmation` goes right above the question.
+pub(crate) async fn show_and_confirm(
+    session: &Session,
+    me: &OwnerIdentity,
+    drafts: &[Draft],
+    resolved: &[ResolvedNode],
+    confirmation: &str,
+    assume_yes: bool,
+) -> Result<(), Failure> {
+    let orders = parse_all(drafts)?;
+    screen::show_orders(session, me, &orders, resolved, assume_yes).await?;
+    let mismatch = orders.first().and_then(|order| verified_names::name_mismatch_warning(order, resolved));
+    let mismatch = mismatch.map(|line| format!("\n{line}")).unwrap_or_default();
+    confirm(&format!("{confirmation}{mismatch}"), assume_yes).map_err(|error| Failure::from(error).mark_unsigned())
 }
 
 /// Returns the order's signatures that are valid, and by an owner who is in the roster now.

@@ -131,7 +131,7 @@ fn verify_name_list(view: NamesView, me: &OwnerIdentity) -> Result<VerifiedNames
 
 /// Returns the nodes that an order is about. A machine being admitted is not a node yet; its fingerprint is compared
 /// instead. A revocation for the whole fleet applies whichever nodes it names.
-fn existing_target_nodes<'a>(draft: &'a ParsedDraft<'_>) -> &'a [NodeId] {
+pub(super) fn existing_target_nodes<'a>(draft: &'a ParsedDraft<'_>) -> &'a [NodeId] {
     let covers_fleet = draft.body().covers_whole_fleet();
     if draft.body().new_key().is_some() || covers_fleet || !draft.head().kind.names_nodes() {
         &[]
@@ -146,6 +146,8 @@ pub(crate) struct NodeNames<'a> {
     names: Result<VerifiedNames, String>,
     seen: BTreeSet<NodeId>,
     resolved: &'a [ResolvedNode],
+    /// The unconfirmed label by which a node was chosen.
+    new_labels: BTreeMap<&'a NodeId, &'a str>,
 }
 
 impl<'a> NodeNames<'a> {
@@ -158,14 +160,16 @@ impl<'a> NodeNames<'a> {
         let is_needed = orders.iter().any(|order| !existing_target_nodes(order).is_empty())
             || resolved.iter().any(|resolved| !resolved.was_typed_as_id_or_code());
         let names = if is_needed { fetch_verified_names(client, me).await? } else { Err(String::new()) };
-        Ok(Self { names, seen: load_seen_nodes(me).map_err(NodeNameError::Note)?, resolved })
+        let new = resolved.iter().filter(|resolved| resolved.new_under_label);
+        let new_labels = new.map(|resolved| (&resolved.node, resolved.typed.as_str())).collect();
+        Ok(Self { names, seen: load_seen_nodes(me).map_err(NodeNameError::Note)?, resolved, new_labels })
     }
 
     fn name(&self, id: &NodeId) -> Option<&Hostname> {
         self.names.as_ref().ok()?.get(id).map(|node| &node.hostname)
     }
 
-    /// Returns the lines that name every node, with `validity` after the list. Several orders are the waves of a rollout.
+    /// Returns the lines that name every node, with `validity` after the list.
     pub(crate) fn describe_targets(&self, orders: &[ParsedDraft<'_>], validity: &str) -> Vec<String> {
         let (mut waves, mut marked, mut count) = (Vec::new(), BTreeMap::<String, Vec<String>>::new(), 0);
         for order in orders {
@@ -186,8 +190,9 @@ impl<'a> NodeNames<'a> {
             }
             [nodes] => vec![format!("On {count} nodes: {nodes}. {validity}")],
             _ => {
-                let heading = format!("On {count} nodes in {} waves. {validity}", waves.len());
-                let rows = waves.iter().zip(1..).map(|(nodes, number)| format!("  wave {number}: {nodes}"));
+                let unit = if orders.iter().all(|order| order.head().kind.is_job()) { "wave" } else { "order" };
+                let heading = format!("On {count} nodes in {} {unit}s. {validity}", waves.len());
+                let rows = waves.iter().zip(1..).map(|(nodes, number)| format!("  {unit} {number}: {nodes}"));
                 [heading].into_iter().chain(rows).collect()
             }
         };
@@ -205,20 +210,25 @@ impl<'a> NodeNames<'a> {
             None if self.names.is_ok() => Some("WARNING: barred, or unknown to the worker"),
             _ => None,
         };
-        let label = self.resolved.iter().find(|resolved| resolved.new_under_label && resolved.node == *id);
         let first_seen = (!self.seen.contains(id)).then_some("first seen here");
-        let label = label.map(|resolved| format!("NEW under {}", resolved.typed));
+        let label = self.new_labels.get(id).map(|label| format!("NEW under {label}"));
         warning.into_iter().chain(first_seen).map(str::to_owned).chain(label)
     }
 
     /// Prompts for the code of each node without a verified name, and for anything else needed to confirm that a node is
     /// the intended one.
-    pub(crate) fn verify_nodes(&self, order: &ParsedDraft<'_>, is_wave: bool, assume_yes: bool) -> Result<(), Failure> {
+    pub(crate) fn verify_nodes(
+        &self,
+        order: &ParsedDraft<'_>,
+        is_one_of_several: bool,
+        assume_yes: bool,
+    ) -> Result<(), Failure> {
         let nodes = existing_target_nodes(order);
         let (new, by_name): (Vec<_>, Vec<_>) = self
             .resolved
             .iter()
-            .filter(|resolved| !resolved.was_typed_as_id_or_code() && (!is_wave || nodes.contains(&resolved.node)))
+            .filter(|resolved| !is_one_of_several || nodes.binary_search(&resolved.node).is_ok())
+            .filter(|resolved| !resolved.was_typed_as_id_or_code())
             .partition(|resolved| resolved.new_under_label);
         if let Some(first) = new.first().filter(|_| assume_yes) {
             return Err(NodeNameError::NewUnderLabel(first.typed.clone()).into());

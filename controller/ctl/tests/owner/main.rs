@@ -13,6 +13,7 @@ mod drafts;
 mod hostile_controller;
 mod jobs;
 mod keys;
+mod large_fleet;
 mod login;
 mod marks;
 mod orders;

@@ -64,7 +64,7 @@ pub(super) fn member_bound(type_name: &str, key: &str) -> Option<Value> {
         ("Updates", "packages") => items(UPDATE_PACKAGES_MAX),
         ("UpdatesLine", "otherUpgraders") => items(4),
         ("HistoryView", "points") => items(lucia_people::history::POINTS_MAX),
-        ("RolloutView", "waves") | ("RolloutDrafts", "drafts") => items(lucia_people::waves::WAVES_MAX),
+        ("RolloutView", "waves") | ("RolloutDrafts", "drafts") => items(lucia_people::waves::ROLLOUT_ORDERS_MAX),
         ("RolloutForm", "first" | "then") => chars(32),
         ("WaveView", "why") => chars(4096),
         ("LogView", "lines") => items(LOG_LINES_MAX),

@@ -418,7 +418,7 @@ fn wave() -> Value {
 }
 
 fn rules() -> Value {
-    json!({"pauseSeconds": 900, "stopAfter": 1})
+    json!({"pauseSeconds": 900, "stopAfter": 1, "allAtOnce": true})
 }
 
 fn usage() -> Value {

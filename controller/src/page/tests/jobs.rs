@@ -85,7 +85,7 @@ fn stopped_agent_update_is_retried_only_with_luciactl() {
             kind.as_str(),
             1
         ));
-        let rules = WaveRules { pause_seconds: 0, stop_after: 1 };
+        let rules = WaveRules { pause_seconds: 0, stop_after: 1, all_at_once: false };
         let rollout = Some(RolloutView { code: code.clone(), rules, waves: vec![progress.clone(); 2] });
         let job = JobFacts::new(frame, progress, None, |_| None, |_| None).with_rollout(rollout);
         let facts = OrderFacts { line: &line, read: &draft.parse().unwrap(), roster: Some(&roster()), names: &names() };

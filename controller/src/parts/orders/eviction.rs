@@ -6,6 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use lucia_people::waves::WAVES_MAX;
 use lucia_proto::base::bounded::Label;
 use lucia_proto::base::code::Code;
 use lucia_proto::base::ids::NodeId;
@@ -24,8 +25,12 @@ use super::stacks::revisions_in_use;
 use crate::parts::fleet::Fleet;
 use crate::refusal::Refusal;
 
+/// Unsigned drafts beyond their authors' limits, in total. Only a rollout for a large fleet may add to them.
+const SURPLUS_DRAFTS_MAX: usize = 80;
+
 // Even with a full roster, plus root and the controller's own user on the socket, room is left for signed orders.
-const _: () = assert!((OWNERS_MAX + 2) * DRAFTS_UNSIGNED_PER_PERSON_MAX <= DRAFTS_MAX - DRAFTS_MAX / 8);
+const _: () =
+    assert!((OWNERS_MAX + 2) * DRAFTS_UNSIGNED_PER_PERSON_MAX + SURPLUS_DRAFTS_MAX <= DRAFTS_MAX - DRAFTS_MAX / 8);
 
 /// One owner's undelivered grants, and also the undelivered revocations that a full book keeps for them.
 pub(super) const STATE_ORDERS_PER_OWNER_MAX: usize = ORDERS_PER_OWNER_MAX / 2;
@@ -70,7 +75,9 @@ impl OrderBook {
             return Err(Refusal::new(Code::RegistryFull, message));
         }
         // Otherwise a stolen cookie could block a revocation with drafts in its owner's name.
-        self.enforce_draft_limit(&new.row.drafted_by, |entry| new.body.is_revocation() || is_ended(entry))?;
+        self.enforce_draft_limit(&new.row.drafted_by, self.draft_limit_for(new), |entry| {
+            new.body.is_revocation() || is_ended(entry)
+        })?;
         while self.all().count() >= DRAFTS_MAX || Self::memory_bytes(self.all()) + bytes > DRAFTS_BYTES_MAX {
             let Some(leaves) =
                 self.next_to_evict(now, node_exists).or_else(|| self.surplus_revocation(now, node_exists))
@@ -145,10 +152,25 @@ impl OrderBook {
         }
     }
 
+    /// A rollout's waves are all drafted before the first is signed, so those beyond [`WAVES_MAX`] raise the limit.
+    fn draft_limit_for(&self, new: &TrackedOrder) -> usize {
+        let extra_waves = new.row.wave.as_ref().map_or(0, |wave| wave.orders.len().saturating_sub(WAVES_MAX));
+        let mut drafts_of_others: BTreeMap<&Label, usize> = BTreeMap::new();
+        for entry in
+            self.all().filter(|entry| entry.row.signed_at.is_none() && entry.row.drafted_by != new.row.drafted_by)
+        {
+            *drafts_of_others.entry(&entry.row.drafted_by).or_default() += 1;
+        }
+        let surplus: usize =
+            drafts_of_others.values().map(|count| count.saturating_sub(DRAFTS_UNSIGNED_PER_PERSON_MAX)).sum();
+        DRAFTS_UNSIGNED_PER_PERSON_MAX + extra_waves.min(SURPLUS_DRAFTS_MAX.saturating_sub(surplus))
+    }
+
     /// Limits one person's unsigned drafts, evicting those that `is_ended` picks.
     fn enforce_draft_limit(
         &mut self,
         drafted_by: &Label,
+        limit: usize,
         is_ended: impl Fn(&TrackedOrder) -> bool,
     ) -> Result<(), Refusal> {
         let mut own: Vec<(bool, &TrackedOrder)> = self
@@ -156,12 +178,12 @@ impl OrderBook {
             .filter(|entry| entry.row.signed_at.is_none() && entry.row.drafted_by == *drafted_by)
             .map(|entry| (is_ended(entry), entry))
             .collect();
-        let Some(over) = (own.len() + 1).checked_sub(DRAFTS_UNSIGNED_PER_PERSON_MAX) else { return Ok(()) };
+        let Some(over) = (own.len() + 1).checked_sub(limit) else { return Ok(()) };
         own.retain(|(ended, _)| *ended);
         own.sort_by_key(|(_, entry)| (entry.row.at, entry.id));
         if own.len() < over {
             let message = format!(
-                "{drafted_by} has reached the limit of {DRAFTS_UNSIGNED_PER_PERSON_MAX} unsigned drafts; sign or drop some \
+                "{drafted_by} has reached the limit of {limit} unsigned drafts; sign or drop some \
                  first (luciactl sign --list, luciactl orders drop CODE)."
             );
             return Err(Refusal::new(Code::RegistryFull, message));

@@ -59,7 +59,7 @@ pub(super) fn evaluate_gate<'a>(
     if all.iter().any(|entry| entry.row.signed_at.is_none()) {
         return WaveGate::Unsigned;
     }
-    let Some(former) = earlier.last() else { return WaveGate::Start };
+    let Some(former) = earlier.last().filter(|_| !wave.rules.all_at_once) else { return WaveGate::Start };
     if former.is_unstarted_wave() {
         return WaveGate::Behind;
     }

@@ -43,7 +43,7 @@ fn check_rollout_plan(waves: &[TrackedOrder], rules: WaveRules, now: UnixTime) -
         return Err(Refusal::invalid_input(format!("Node {node} is in more than one wave.")));
     }
     let valid_for = waves.iter().filter_map(TrackedOrder::not_after).min().map_or(Duration::MAX, |end| end.since(now));
-    rules.check_plan(waves.len(), valid_for).map_err(bad_plan_refusal)
+    rules.check_plan(waves.len(), seen.len(), valid_for).map_err(bad_plan_refusal)
 }
 
 impl OrderBook {

@@ -15,7 +15,7 @@ use crate::call_error::malformed_response;
 use crate::client::OwnerIdentity;
 use crate::commands::jobs::watch_job;
 use crate::orders::follow::{JobFollower, WaitMode};
-use crate::orders::order::draft_with_terms;
+use crate::orders::order::{draft_state_orders, draft_with_terms};
 use crate::orders::state_orders::KnownOrder;
 use crate::orders::verified_names::ResolvedNode;
 use crate::orders::{sign, worker_time};
@@ -114,10 +114,8 @@ impl Revoker<'_> {
         let (client, me) = (&self.session.client, self.me);
         let covered: Vec<_> =
             self.fleet.iter().filter(|node| revocation.whole_fleet || nodes.contains(&node.node_id)).collect();
-        let ids = |nodes: &[&NodeStates]| {
-            Vec::from_iter(nodes.iter().map(|node| node.node_id.clone()).collect::<BTreeSet<_>>())
-        };
-        let nodes: Vec<_> = if revocation.whole_fleet { ids(&covered) } else { nodes.iter().cloned().collect() };
+        let ids = |nodes: &[&NodeStates]| nodes.iter().map(|node| node.node_id.clone()).collect::<BTreeSet<_>>();
+        let nodes = if revocation.whole_fleet { ids(&covered) } else { nodes.clone() };
         let old: Vec<_> = covered.iter().copied().filter(|node| node.has_old_agent).collect();
         let emptied = if old.is_empty() { BTreeSet::new() } else { self.accounts_on_old_agents(revocation) };
         if let Some(names) = abbreviated_list(old.iter().map(|node| &node.hostname), true) {
@@ -133,22 +131,13 @@ impl Revoker<'_> {
             .filter(|change| !change.is_revocation && change.subject.name.as_str() == revocation.fingerprint.as_str());
         let date = grants.map(|grant| grant.signed_at).fold(worker_time::date_order(client, me, true).await?, Ord::max);
         let body = Body::SshKey(SshKeyOrder::Revoke(revocation.clone()));
-        let mut drafts = Vec::new();
-        for nodes in nodes.chunks(ORDER_NODES_MAX) {
-            let draft = draft_with_terms(me, nodes.to_vec(), &body, Terms::State, date)?;
-            if drafts.is_empty() {
-                sign::confirm_and_submit(self.session, me, &draft, resolved, "", self.assume_yes).await?;
-            } else {
-                // It has the same effect, and only lets the controller track more nodes.
-                sign::submit_and_sign_draft(client, me, &draft).await?;
-            }
-            drafts.push(draft);
-        }
+        let mut drafts = draft_state_orders(me, &nodes, &body, date)?;
         if drafts.is_empty() {
             return Err(SelectionError::NoNodes.into());
         }
+        sign::confirm_and_submit_all(self.session, me, &drafts, resolved, "", self.assume_yes).await?;
         for account in emptied {
-            for nodes in ids(&old).chunks(ORDER_NODES_MAX) {
+            for nodes in Vec::from_iter(ids(&old)).chunks(ORDER_NODES_MAX) {
                 let draft = self.draft_emptying(&account, nodes)?;
                 sign::confirm_and_submit(self.session, me, &draft, &[], "", self.assume_yes).await?;
                 drafts.push(draft);

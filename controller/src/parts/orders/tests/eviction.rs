@@ -1,6 +1,7 @@
 //! Eviction: no one can push out what another person needs.
 
 use lucia_people::order_state::DraftState;
+use lucia_people::waves::{ROLLOUT_ORDERS_MAX, WaveRules};
 use lucia_proto::base::limits::{
     DRAFTS_MAX, DRAFTS_PER_ANSWER_MAX, DRAFTS_UNSIGNED_PER_PERSON_MAX, ORDER_LIFETIME_MAX, ORDERS_PER_OWNER_MAX,
 };
@@ -13,7 +14,7 @@ use super::{OPERATOR, SECOND, assert_refused, code_of, draft_line, nth_draft, wo
 use crate::lock::lock;
 use crate::parts::Requester;
 use crate::parts::orders::book::parse_order_row;
-use crate::store::drafts::OrderRow;
+use crate::store::drafts::{OrderRow, WavePhase, WaveRow};
 use lucia_proto::base::code::Code;
 
 /// The n-th person who drafts something.
@@ -209,4 +210,30 @@ fn no_limit_blocks_a_revocation() {
             world.parts.orders.add_signature_and_dispatch(&code_of(&draft), fleet.alice.sign(&draft), &by).unwrap();
         }
     }
+}
+
+// spec: WV-71
+#[test]
+fn largest_rollouts_fit_until_the_shared_surplus_is_used() {
+    let (world, fleet) = world_with_owners();
+    let orders = &world.parts.orders;
+    let stored_waves = |author: usize| {
+        let drafts = (0..ROLLOUT_ORDERS_MAX).map(|n| nth_draft(&fleet, (author * ROLLOUT_ORDERS_MAX + n) as u64));
+        let waves: Vec<_> =
+            drafts.map(|draft| orders.validate_new_draft(draft, &person(&fleet, author), fleet.now).unwrap()).collect();
+        let row = WaveRow {
+            orders: waves.iter().map(|wave| wave.id).collect(),
+            rules: WaveRules { pause_seconds: 0, stop_after: 1, all_at_once: true },
+            former_ended_at: None,
+            phase: WavePhase::NotStarted,
+        };
+        let stored = waves.into_iter().map_while(|mut wave| {
+            wave.row.wave = Some(row.clone());
+            orders.store_draft(&mut lock(&orders.book), wave, fleet.now).ok()
+        });
+        stored.count()
+    };
+    // Each takes 17 of the 80, which leaves 12 for the fifth.
+    assert_eq!([0, 1, 2, 3, 4, 5].map(stored_waves), [41, 41, 41, 41, 24 + 12, 24]);
+    assert_refused(orders.add_draft(nth_draft(&fleet, 999), &person(&fleet, 0)), Code::RegistryFull, "owner:p0");
 }

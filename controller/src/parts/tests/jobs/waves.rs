@@ -7,7 +7,7 @@ use lucia_proto::orders::{Body, InstallUpdates, UpdateScope};
 
 use super::*;
 
-const AT_ONCE: WaveRules = WaveRules { pause_seconds: 0, stop_after: 1 };
+const AT_ONCE: WaveRules = WaveRules { pause_seconds: 0, stop_after: 1, all_at_once: false };
 
 impl JobFixture {
     fn add_nodes(&self, count: u8) -> Vec<Machine> {
@@ -187,6 +187,20 @@ fn a_plan_that_cannot_work_is_refused_whole() {
     }
     let fresh = draft(&[&other]);
     assert_eq!([add(&fresh, AT_ONCE), add(&fresh, AT_ONCE)], [None; 2]);
+}
+
+// spec: WV-70
+#[test]
+fn simultaneous_waves_start_together_once_all_are_signed() {
+    let story = JobFixture::new();
+    let nodes = story.add_nodes(3);
+    let waves = story.draft_rollout(&nodes, WaveRules { all_at_once: true, ..AT_ONCE }).unwrap();
+    waves[..2].iter().try_for_each(|wave| story.sign(wave)).unwrap();
+    assert!(story.next_wave(&nodes).is_empty());
+    story.world.parts.flush();
+    let story = story.restart();
+    story.sign(&waves[2]).unwrap();
+    assert_eq!(story.next_wave(&nodes[1..]), [0, 1], "the first wave's node holds up no other");
 }
 
 // spec: WV-1, WV-60
