@@ -1,6 +1,7 @@
 // The script of the list of servers: live rows, sorting, filters, columns, selection and keys.
 import './lucia.js';
 import { by } from './notice.js';
+import { refresh } from './refresh.js';
 import { SLICE } from './servers.js';
 
 const table = document.querySelector('.nodes');
@@ -8,6 +9,10 @@ const [body, filter, menu] = [table.tBodies[0], by('fleet-filter'), by('columns'
 const heads = new Map([...table.tHead.querySelectorAll('th')].map((head) => [head.className, head]));
 const counts = [...document.querySelectorAll('[data-only]')];
 const rows = new Map();
+// In a paged list the controller filters, sorts and counts, and each change of the view fetches the document again.
+const isPaged = Boolean(document.querySelector('[data-live="paged"]'));
+const pageButtons = [...document.querySelectorAll('[data-page]')];
+let positions = new Map([...body.rows].map((row, at) => [row.dataset.node, at]));
 
 const cell = (row, column) => row.cells[heads.get(column).cellIndex];
 const text = (row, column) => cell(row, column).textContent.trim();
@@ -19,27 +24,32 @@ const visible = () => [...body.rows].filter((row) => !row.hidden);
 const set = (object, name, value) => { if (object[name] !== value) object[name] = value; };
 
 // The view is kept in the address, so it survives Back and can be shared.
-const DEFAULTS = { q: '', only: '', sort: 'state', order: 'ascending' };
+const DEFAULTS = { q: '', only: '', sort: 'state', order: 'ascending', rows: '', page: '' };
 const view = { ...DEFAULTS };
 
+const hasHashView = () => location.hash.includes('=');
+
 function readAddress() {
-  const given = new URLSearchParams(location.hash.slice(1));
+  const given = new URLSearchParams(hasHashView() ? location.hash.slice(1) : location.search);
   for (const name in DEFAULTS) view[name] = given.get(name) ?? DEFAULTS[name];
   if (!heads.has(view.sort)) view.sort = DEFAULTS.sort;
   if (view.order !== 'descending') view.order = DEFAULTS.order;
   if (!counts.some(({ dataset }) => dataset.only === view.only)) view.only = '';
   filter.value = view.q;
+  // A bookmark from when the fleet was small.
+  if (isPaged && hasHashView()) change({});
   sort();
   show();
 }
 
 function change(changes) {
-  Object.assign(view, changes);
+  Object.assign(view, { page: isPaged ? '1' : '' }, changes);
   set(filter, 'value', view.q);
   if (changes.sort) sort();
   show();
-  const hash = String(new URLSearchParams(Object.entries(view).filter(([name, value]) => value !== DEFAULTS[name])));
-  history.replaceState(null, '', hash ? `#${hash}` : location.pathname);
+  const query = String(new URLSearchParams(Object.entries(view).filter(([name, value]) => value !== DEFAULTS[name])));
+  history.replaceState(null, '', query ? `${isPaged ? '?' : '#'}${query}` : location.pathname);
+  if (isPaged) refresh();
 }
 
 // After rows have moved, the browser would lay out several windows full of them in one frame. So those in view are drawn
@@ -80,13 +90,14 @@ const seconds = (words) => [...words.matchAll(/(\d+) (\w+)/g)].reduce((sum, [, c
 const NUMBERS = { cpu: number, load: number, memory: number, storage: number, temperature: number, updates: number, uptime: seconds, certificate: seconds };
 
 function sortKey(row) {
+  if (isPaged) return positions.get(row.dataset.node) ?? null;
   if (view.sort === 'state') return Number(row.dataset.rank);
   const words = text(row, view.sort);
   return words === '' || words === '–' ? null : NUMBERS[view.sort]?.(words) ?? words;
 }
 
 function sort() {
-  const sign = view.order === 'ascending' ? 1 : -1;
+  const sign = isPaged || view.order === 'ascending' ? 1 : -1;
   const order = (a, b) => (a === null || b === null ? (a === null) - (b === null) : sign * (typeof a === 'number' ? a - b : compare(a, b)));
   const keyed = [...rows.values()].map((row) => ({ row, key: sortKey(row), name: link(row).textContent }));
   keyed.sort((a, b) => order(a.key, b.key) || compare(a.name, b.name));
@@ -110,12 +121,15 @@ function matches(row, words) {
   return words.every((word) => (/=./.test(word) ? all.split(' ').includes(word) : all.includes(word)));
 }
 
+const countIn = (root, flag) => root.querySelector(`[data-only="${flag}"] strong`).textContent;
+
 function show() {
   const [all, words] = [[...rows.values()], view.q.toLowerCase().split(/[\s,]+/).filter(Boolean)];
-  const changed = all.filter((row) => row.hidden === (has(row, view.only) && (words.length === 0 || matches(row, words))));
+  const passes = (row) => has(row, view.only) && (words.length === 0 || matches(row, words));
+  const changed = all.filter((row) => row.hidden === (isPaged ? positions.has(row.dataset.node) : passes(row)));
   for (const row of changed) row.hidden = !row.hidden;
   if (changed.length > 0) drawInSteps();
-  const count = (flag) => all.filter((row) => has(row, flag)).length;
+  const count = (flag) => (isPaged ? Number(countIn(document, flag)) : all.filter((row) => has(row, flag)).length);
   for (const button of counts) {
     const { only } = button.dataset;
     set(button.firstChild, 'textContent', String(count(only)));
@@ -123,7 +137,7 @@ function show() {
     set(button, 'ariaPressed', String(only === view.only));
   }
   const shown = visible();
-  set(by('matching'), 'textContent', shown.length < all.length ? `${shown.length} of ${all.length} shown` : '');
+  if (!isPaged) set(by('matching'), 'textContent', shown.length < all.length ? `${shown.length} of ${all.length} shown` : '');
   set(by('no-match'), 'hidden', shown.length > 0);
   const toDo = count('attention') + Number(document.querySelector('[data-undecided]')?.dataset.undecided ?? 0);
   set(document, 'title', document.title.replace(/^(\(\d+\) )?/, toDo ? `(${toDo}) ` : ''));
@@ -140,7 +154,7 @@ function showSelection() {
   const [chosen, shown] = [selected(), visible()];
   const hidden = chosen.filter((row) => row.hidden).length;
   set(by('selection'), 'hidden', chosen.length === 0);
-  set(by('selected'), 'textContent', `${chosen.length} selected${hidden ? ` (${hidden} hidden by the filter)` : ''}`);
+  set(by('selected'), 'textContent', `${chosen.length} selected${hidden ? ` (${hidden} ${isPaged ? 'not on this page' : 'hidden by the filter'})` : ''}`);
   for (const action of by('selection').querySelectorAll('a')) set(action, 'hash', `#nodes=${chosen.map((row) => row.dataset.node)}`);
   const ticked = chosen.length - hidden;
   Object.assign(by('select-all'), { checked: ticked > 0 && ticked === shown.length, indeterminate: ticked > 0 && ticked < shown.length });
@@ -253,21 +267,43 @@ function wake() {
   working = true;
 }
 
+// Reads a row of a fresh document, in the form that the stream sends.
+function cellsOf(row) {
+  const texts = Object.fromEntries([...heads.keys()].map((column) => [column, text(row, column)]));
+  const [tone, spark] = [cell(row, 'state').classList[1], row.querySelector('path').getAttribute('d')];
+  return { ...texts, ...row.dataset, tone, spark, silent: row.classList.contains('silent') };
+}
+
+function showPage(next, freshRows) {
+  positions = new Map([...freshRows.keys()].map((id, at) => [id, at]));
+  for (const [id, row] of freshRows) put(rows.get(id), cellsOf(row));
+  for (const { dataset, firstChild } of counts) set(firstChild, 'textContent', countIn(next, dataset.only));
+  next.querySelectorAll('[data-page]').forEach(({ dataset, disabled }, at) => {
+    pageButtons[at].dataset.page = dataset.page;
+    pageButtons[at].disabled = disabled;
+  });
+  set(by('matching'), 'textContent', next.getElementById('matching').textContent);
+  sort();
+  show();
+}
+
 document.addEventListener('lucia-rows', ({ detail }) => {
+  if (isPaged) return refresh();
   for (const cells of detail) waiting.set(cells.id, cells);
-  wake();
+  return wake();
 });
 // The stream changes cells. Nodes that come or go, and labels, arrive with a fresh document.
 document.addEventListener('lucia-refreshed', ({ detail }) => {
   const fresh = new Map([...detail.querySelectorAll('.nodes tbody tr')].map((row) => [row.dataset.node, row]));
   // The role has changed, and the columns with it.
   if (Boolean(detail.getElementById('select-all')) !== Boolean(by('select-all'))) return location.reload();
-  for (const [id, row] of rows) if (!fresh.has(id) && rows.delete(id)) row.remove();
+  // A selected row from another page stays, hidden.
+  for (const [id, row] of rows) if (!fresh.has(id) && !(isPaged && box(row)?.checked) && rows.delete(id)) row.remove();
   for (const [id, row] of fresh) {
     if (rows.has(id)) set(cell(rows.get(id), 'labels'), 'textContent', text(row, 'labels'));
     else add(body.appendChild(row));
   }
-  return wake();
+  return isPaged ? showPage(detail, fresh) : wake();
 });
 
 function toggleDetails(row) {
@@ -330,6 +366,12 @@ document.addEventListener('keydown', (event) => {
   else change({ q: '', only: '' });
 });
 for (const button of counts) button.addEventListener('click', () => change({ only: view.only === button.dataset.only ? '' : button.dataset.only }));
+for (const button of pageButtons) {
+  button.addEventListener('click', () => {
+    change({ page: button.dataset.page });
+    scrollTo(0, 0);
+  });
+}
 by('filter-reset').addEventListener('click', () => {
   change({ q: '', only: '' });
   filter.focus();

@@ -39,6 +39,10 @@ function live() {
     if (rows.some(({ id }) => id === server?.dataset.node)) refresh();
     document.dispatchEvent(new CustomEvent('lucia-rows', { detail: rows }));
   });
+  // In a large fleet this comes every few seconds, instead of the rows.
+  source.addEventListener('poll', () => {
+    if (!document.hidden && document.querySelector('[data-live="paged"], [data-live="server"]')) refresh();
+  });
   // Also sent on connecting, because the document may be older than the stream.
   source.addEventListener('list', (event) => {
     if (String(JSON.parse(event.data).sequence) !== main.dataset.sequence) refresh();

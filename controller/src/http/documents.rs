@@ -28,8 +28,8 @@ use crate::page::{
     AUDIT_LIST, AccountPage, AlertsPage, AuditPage, AuditSearch, CsvChunk, CurrentUser, DraftingContext, JobCandidate,
     JobFacts, JoinTokensPage, KeysPage, ListFilter, LogsPage, MachinePage, ORDER_LIST, OrderFacts, OrderPage,
     OrderSearch, OrdersPage, OwnersPage, PageContext, RemovedPage, RestartPage, RevisionPage, RunPage, ScriptsPage,
-    ServerFacts, ServerHistory, ServerPage, ServerRecord, ServersPage, SignInPage, StackOrderLine, StacksPage,
-    UpdatesPage, WindowPage, render,
+    ServerFacts, ServerHistory, ServerPage, ServerQuery, ServerRecord, ServersPage, SignInPage, StackOrderLine,
+    StacksPage, UpdatesPage, WindowPage, render,
 };
 use crate::parts::{Parts, Requester, SessionUser};
 use crate::refusal::{Refusal, error_chain};
@@ -147,10 +147,15 @@ impl PageRequest {
             frame.with_drafting(self.drafting_context(parts)).with_event_sequence(sequence)
         };
         match self.page {
-            Page::Servers => render(
-                &ServersPage::new(frame("Servers"), &parts.onboarding_view(), &parts.server_rows())
-                    .with_labels(|id| parts.labels.for_node(id)),
-            ),
+            Page::Servers => {
+                let query = self.target.query.as_deref().map(|text| ServerQuery::parse(text).ok_or_else(not_found));
+                let query = query.transpose()?;
+                render(
+                    &ServersPage::new(frame("Servers"), &parts.onboarding_view(), &parts.server_rows())
+                        .with_labels(|id| parts.labels.for_node(id))
+                        .with_query(query),
+                )
+            }
             // A machine may become a node, or a node be removed, while its page is open. Show what it is now.
             Page::Server | Page::Machine => {
                 let id = self.path_node_id()?;

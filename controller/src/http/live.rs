@@ -1,5 +1,5 @@
 //! Live updates as Server-Sent Events. While there are watchers, all nodes are polled every two seconds and rendered
-//! once for all of them.
+//! once for all of them. In a large fleet that would be megabytes, so watchers are asked to fetch what they show instead.
 //!
 //! A slow reader is disconnected and reconnects. A stream in a session ends with the session and does not extend it. A
 //! stream authenticated by proof ends after an hour, or as soon as its owner or key leaves the roster.
@@ -20,7 +20,7 @@ use super::hub::{WatchGrant, Watcher};
 use super::state::{AppState, run_blocking, wait_for_stop};
 use super::wire::body::{ChunkStream, ResponseBody};
 use super::{answer, auth, checks};
-use crate::page::{LiveNodeCells, format_live_cells};
+use crate::page::{LiveNodeCells, UNPAGED_NODES_MAX, format_live_cells};
 use crate::parts::Requester;
 use crate::refusal::Refusal;
 
@@ -155,13 +155,17 @@ impl AppState {
         }
         let polled = run_blocking(self, move |parts| {
             let now = parts.clock.now();
-            let rows =
-                parts.server_rows().iter().map(|row| (row.line.node_id.clone(), format_live_cells(row, now))).collect();
+            let is_large = parts.fleet.node_count() > UNPAGED_NODES_MAX;
+            let rows = if is_large { Vec::new() } else { parts.server_rows() };
+            let rows = rows.iter().map(|row| (row.line.node_id.clone(), format_live_cells(row, now))).collect();
             let orders = *parts.orders.subscribe_changes().borrow() + parts.labels.change_count();
             let new = LiveSnapshot { rows, orders, sequence: parts.journal.events_after(u64::MAX, 1).last_sequence };
             let mut update = diff_events(&previous, &new);
             if send_keepalive {
                 update.push_str(&keepalive_event(now));
+                if is_large {
+                    update.push_str(&sse_event("poll", &()));
+                }
             }
             let update = (!update.is_empty()).then(|| Bytes::from(update));
             hub.broadcast(&Bytes::from(snapshot_events(&new, now)), update.as_ref());

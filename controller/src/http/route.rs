@@ -97,6 +97,7 @@ impl Route {
                         | Page::Order
                         | Page::Passkeys
                         | Page::Server
+                        | Page::Servers
                 )
             }
             Self::Node(_) | Self::People(_) => !self.accepted_query_params().is_empty(),

@@ -45,7 +45,7 @@ pub(crate) use order_list::{ORDER_LIST, OrderSearch, OrdersPage};
 pub(crate) use orders::{OrderFacts, OrderPage};
 pub(crate) use people::{AccountPage, OwnersPage};
 pub(crate) use server::{RemovedPage, ServerFacts, ServerPage, ServerRecord};
-pub(crate) use servers::{LiveNodeCells, ServersPage, format_live_cells};
+pub(crate) use servers::{LiveNodeCells, ServerQuery, ServersPage, UNPAGED_NODES_MAX, format_live_cells};
 pub(crate) use small_pages::{ErrorPage, SignInPage, WindowPage};
 pub(crate) use stacks::{RevisionPage, StackOrderLine, StacksPage};
 pub(crate) use updates::{LogsPage, ServerHistory, UpdatesPage};

@@ -1,5 +1,8 @@
 //! The list: machines that wait for a decision first, then nodes.
 
+mod query;
+mod row;
+
 use std::time::Duration;
 
 use askama::Template;
@@ -17,8 +20,11 @@ use lucia_proto::base::time::UnixTime;
 use lucia_proto::node::inventory::{BootMode, HardwareInventory};
 use lucia_proto::node::liveness::Liveness;
 use lucia_proto::node::phase::MachinePhase;
-use serde::Serialize;
 
+use self::query::PagePosition;
+pub(crate) use self::query::{ServerQuery, UNPAGED_NODES_MAX};
+pub(crate) use self::row::LiveNodeCells;
+use self::row::{COUNTS, NodeListRow, OPTIONAL_COLUMNS};
 use super::chart::sparkline_path;
 use super::words::{
     NOTHING, fingerprint_rows, format_duration, format_one_decimal, format_time_ago, format_time_left, or_placeholder,
@@ -26,27 +32,6 @@ use super::words::{
 };
 use super::{PageContext, Tone};
 use crate::parts::ServerRow;
-
-/// The columns after name and state: the member of [`LiveNodeCells`], which is also the cell's class, and the heading.
-const OPTIONAL_COLUMNS: [(&str, &str); 13] = [
-    ("cpu", "CPU"),
-    ("load", "Load"),
-    ("memory", "Memory"),
-    ("storage", "Storage"),
-    ("temperature", "Temp."),
-    ("updates", "Updates"),
-    ("system", "System"),
-    ("address", "Address"),
-    ("agent", "Agent"),
-    ("uptime", "Uptime"),
-    ("certificate", "Certificate"),
-    ("labels", "Labels"),
-    ("look", "Attention"),
-];
-
-/// The counts above the list, as words of [`LiveNodeCells::flags`].
-const COUNTS: [&str; 9] =
-    ["attention", "offline", "stale", "frozen", "barred", "left", "updates", "security", "reboot"];
 
 /// Strangers can announce a thousand machines, which must not bury the servers.
 const ANNOUNCED_SHOWN: usize = 3;
@@ -62,7 +47,14 @@ pub(crate) struct ServersPage<'a> {
     pending: Vec<PendingMachine<'a>>,
     /// Those that wait for an owner, or are about to join.
     announced: Vec<&'a AnnouncementView>,
+    /// The rows that are shown.
     nodes: Vec<NodeListRow>,
+    /// The size of the whole fleet.
+    total: usize,
+    /// How many nodes of the whole fleet have each of [`COUNTS`].
+    counts: [(&'static str, usize); COUNTS.len()],
+    /// `None` if all nodes are shown, and the browser filters and sorts them.
+    page: Option<PagePosition>,
 }
 
 /// A machine that is not a node yet, as the list and its own document show it.
@@ -87,55 +79,6 @@ impl<'a> PendingMachine<'a> {
         let (next, acts) = (NextStep::for_machine(view, now), MachineActions::for_machine(view, now));
         Self { view, machine, address, announced, phase, tone, message, next, acts }
     }
-}
-
-/// A node in the list.
-struct NodeListRow {
-    id: NodeId,
-    labels: String,
-    cells: LiveNodeCells,
-}
-
-/// The cells of a node's row that update live.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub(crate) struct LiveNodeCells {
-    /// Its name, or both names during a rename.
-    pub(crate) name: String,
-    pub(crate) state: String,
-    /// The tone of its state.
-    pub(crate) tone: Tone,
-    /// Its sort key, worst first.
-    pub(crate) rank: u8,
-    /// The counts that include it, with spaces between.
-    pub(crate) flags: String,
-    /// Its numbers are as old as its last heartbeat.
-    pub(crate) silent: bool,
-    /// Processor use.
-    pub(crate) cpu: String,
-    /// Load average over a minute.
-    pub(crate) load: String,
-    /// The last hour of load, as a sparkline path.
-    pub(crate) spark: String,
-    /// Memory used.
-    pub(crate) memory: String,
-    /// Storage used.
-    pub(crate) storage: String,
-    /// Temperature of the processor.
-    pub(crate) temperature: String,
-    /// Pending updates.
-    pub(crate) updates: String,
-    /// Operating system.
-    pub(crate) system: String,
-    /// The address it calls from.
-    pub(crate) address: String,
-    /// Version of its agent.
-    pub(crate) agent: String,
-    /// Time since it booted.
-    pub(crate) uptime: String,
-    /// Time until its certificate expires.
-    pub(crate) certificate: String,
-    /// What needs attention, or empty.
-    pub(crate) look: String,
 }
 
 pub(crate) fn format_live_cells(row: &ServerRow, now: UnixTime) -> LiveNodeCells {
@@ -296,17 +239,12 @@ impl<'a> ServersPage<'a> {
             worker: describe_worker_problem(onboarding),
             pending: onboarding.machines.iter().map(|machine| PendingMachine::new(machine, now)).collect(),
             announced: onboarding.announcements.iter().filter(|it| it.needs_owner() || it.hostname.is_some()).collect(),
+            total: rows.len(),
+            counts: COUNTS.map(|flag| (flag, rows.iter().filter(|row| row.has_flag(flag)).count())),
+            page: None,
             nodes: rows,
             frame,
         }
-    }
-
-    fn count_nodes_with_flag(&self, flag: &str) -> usize {
-        self.nodes.iter().filter(|row| row.cells.flags.split(' ').any(|word| word == flag)).count()
-    }
-
-    fn node_counts_by_flag(&self) -> impl Iterator<Item = (&'static str, usize)> {
-        COUNTS.into_iter().map(|flag| (flag, self.count_nodes_with_flag(flag)))
     }
 
     fn describe_waiting_count(&self) -> String {
@@ -319,12 +257,22 @@ impl<'a> ServersPage<'a> {
 
     /// The count in the title.
     fn action_needed_count(&self) -> usize {
-        self.count_nodes_with_flag("attention") + self.undecided_machine_count()
+        let attention = self.counts.iter().find(|(flag, _)| *flag == "attention");
+        attention.map_or(0, |(_, count)| *count) + self.undecided_machine_count()
     }
 
     pub(crate) fn with_labels(mut self, lookup_labels: impl Fn(&NodeId) -> Labels) -> Self {
         self.nodes.iter_mut().for_each(|row| row.labels = space_separated_labels(&lookup_labels(&row.id)));
         self
+    }
+
+    /// Keeps one page of the nodes, if there is a query or the fleet is large. It searches labels, so add those first.
+    pub(crate) fn with_query(self, query: Option<ServerQuery>) -> Self {
+        if query.is_none() && self.total <= UNPAGED_NODES_MAX {
+            return self;
+        }
+        let (nodes, position) = query.unwrap_or_default().select_page(self.nodes);
+        Self { nodes, page: Some(position), ..self }
     }
 }
 

@@ -339,7 +339,7 @@ fn not_found_is_html_for_browsers_json_for_programs() {
     let alices = cookie(&sign_in_with_passkey(&site, 71));
     let html = ("accept", "text/html,application/xhtml+xml;q=0.9,*/*;q=0.8");
     let get = |path: &str, headers: &[(&str, &str)]| site.send(&request("GET", path, headers, ""));
-    for path in ["/nowhere", "/servers/web-1", "/?x", "/assets/other.css", "/apis", "/orders/1a2b"] {
+    for path in ["/nowhere", "/servers/web-1", "/keys?x", "/assets/other.css", "/apis", "/orders/1a2b"] {
         let answer = get(path, &[html]);
         assert_eq!((answer.status, answer.header("content-type")), (404, Some("text/html; charset=utf-8")), "{path}");
         assert!(answer.body.contains("href=\"/\""), "{path}");

@@ -156,6 +156,39 @@ fn list_sorting_and_filter_survive_live_updates() {
     browser.wait_for_text("6.12.57-amd64");
 }
 
+// spec: PG-581, PG-582
+#[test]
+fn paged_list_searches_stays_live_and_keeps_the_selection() {
+    let Some(list) = ListSite::new("paged_list_searches_stays_live_and_keeps_the_selection") else { return };
+    let ListSite { browser, site, world, nodes: [db, nine, ..], .. } = &list;
+    browser.go("/?sort=name&rows=2");
+    browser.wait_for_text("1 to 2 of 4");
+    browser.run("window.here = true");
+    browser.click(&format!("[data-node='{}'] input", db.id()));
+    browser.click("[data-page='2']");
+    list.wait_for_rows(&["web-9", "web-10"]);
+    browser.click(&format!("[data-node='{}'] input", nine.id()));
+    browser.wait_for_text("2 selected (1 not on this page)");
+    let target = browser.run("return document.querySelector('#selection a').hash");
+    assert_eq!(target, format!("#nodes={},{}", nine.id(), db.id()));
+    list.assert_clean();
+
+    // The node is on another page, which the browser does not have.
+    browser.type_in("#fleet-filter", "mail");
+    list.wait_for_rows(&["mail"]);
+    list.press([ESCAPE]);
+    browser.type_in("#fleet-filter", "web");
+    browser.click("thead .cpu button");
+    list.wait_for_rows(&["web-10", "web-9"]);
+    beat(site, world, &list.nodes[2], json!({"cpuPercent": 17}));
+    list.wait_for_rows(&["web-9", "web-10"]);
+    browser.wait_for_text("17 %");
+    assert!(browser.is_true("window.here && document.querySelector('[data-only] strong').textContent === '4'"));
+    browser.call("POST", "/refresh", &json!({}));
+    list.wait_for_rows(&["web-9", "web-10"]);
+    list.assert_clean();
+}
+
 // spec: PG-503, PG-504, PG-507, PG-508
 #[test]
 fn columns_selection_keys_and_phone_rows() {

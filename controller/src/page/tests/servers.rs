@@ -1,6 +1,7 @@
 //! The list of servers, and what a server's document says about outages and its system.
 
 use lucia_people::updates::UpdatesLine;
+use lucia_proto::base::ids::NodeId;
 use serde_json::json;
 
 use super::*;
@@ -47,6 +48,62 @@ fn the_worst_come_first_and_are_counted() {
     }
     assert!(list.contains("<title>(6) "), "five nodes and a machine");
     assert!(list.contains(&escaped(HOSTILE)) && !list.contains("<img"));
+}
+
+fn paged_list(rows: &[ServerRow], query: Option<&str>) -> String {
+    let labels = |id: &NodeId| if *id == rows[7].line.node_id { "role=db" } else { "role=db2" }.parse().unwrap();
+    let onboarding = onboarding(vec![]);
+    let list = ServersPage::new(frame("/"), &onboarding, rows).with_labels(labels);
+    render(&list.with_query(query.map(|text| ServerQuery::parse(text).unwrap()))).unwrap()
+}
+
+/// The numbers in the names of the listed nodes.
+fn listed_numbers(list: &str) -> Vec<u32> {
+    list.split(">web-").skip(1).map(|rest| rest.split_once('<').unwrap().0.parse().unwrap()).collect()
+}
+
+// spec: PG-580
+#[test]
+fn large_fleet_is_paged_and_counted_whole() {
+    let mut rows: Vec<ServerRow> = (0..20_000).map(varied_row).collect();
+    rows[19_999].line.frozen = true;
+    let first = paged_list(&rows, None);
+    assert_eq!((listed_numbers(&first)[0], listed_numbers(&first).len()), (19_999, 100));
+    assert!(first.contains("20000</strong> total") && first.contains("19999</strong> updates"));
+    assert!(first.len() < 150 * 1024, "{}", first.len());
+    assert_eq!([500, 501].map(|count| listed_numbers(&paged_list(&rows[..count], None)).len()), [500, 100]);
+}
+
+// spec: PG-581
+#[test]
+fn query_searches_and_sorts_the_whole_fleet() {
+    let mut rows: Vec<ServerRow> = (0..250).map(varied_row).collect();
+    rows[3].software = None;
+    let descending = |numbers: std::ops::Range<u32>| numbers.rev().collect::<Vec<_>>();
+    for (query, expected) in [
+        ("sort=name&page=2", (100..200).collect()),
+        ("sort=name&page=18446744073709551615", (200..250).collect()),
+        ("sort=name&order=descending", descending(150..250)),
+        ("sort=uptime&order=descending", descending(150..250)),
+        ("sort=updates&order=descending&page=3", [descending(4..50), vec![2, 1, 0, 3]].concat()),
+        ("sort=updates&page=3", (201..250).chain([3]).collect()),
+        ("q=WEB-249,debian+online", vec![249]),
+        ("q=role%3Ddb", vec![7]),
+        ("sort=name&rows=2&page=2", vec![2, 3]),
+        ("only=reboot", vec![4]),
+        ("only=reboot&q=web-5", vec![]),
+    ] {
+        let list = paged_list(&rows, Some(query));
+        assert_eq!(listed_numbers(&list), expected, "{query}");
+        assert!(list.contains("250</strong> total"), "{query}");
+    }
+    assert!(!paged_list(&rows, Some("q=canary")).contains("canary"));
+    let many_words = format!("q={}", "a+".repeat(51));
+    for query in
+        ["", "x", "q=a&q=b", "page=0", "page=-1", "rows=0", "rows=501", "only=x", "sort=x", "order=x", &many_words]
+    {
+        assert!(ServerQuery::parse(query).is_none(), "{query}");
+    }
 }
 
 // spec: PG-506

@@ -103,6 +103,11 @@ impl Fleet {
             .collect()
     }
 
+    /// Counts the nodes without building a view of each.
+    pub(crate) fn node_count(&self) -> usize {
+        self.journal.snapshot().machines.iter().filter(|machine| machine.phase == MachinePhase::Managed).count()
+    }
+
     /// One node with its last hour.
     ///
     /// # Errors
