@@ -45,6 +45,7 @@ test: setup ## run every test, including container nodes; ends with `N passed, N
 	@tests/run-tests.sh test "$(FILTER)"
 
 soak: setup ## run the same tests with their full round counts, on both Debian suites; FILTER=name picks tests
+	@tests/setup.sh soak
 	@tests/run-tests.sh soak "$(FILTER)"
 
 qualify-setup: setup ## install QEMU, and prepare a new or empty directory for make qualify: FIXTURE=DIR

@@ -14,7 +14,7 @@ for package in "${daemons[@]}" luciactl; do
 done
 if runs_systemd; then systemctl stop 'lucia-node-contact-*'; fi
 if runs_systemd && [ -e "$top/lib/systemd/system/lucia-node-provision.timer" ]; then systemctl disable --now lucia-node-provision.timer; fi
-for package in lucia-agent-watch "${daemons[@]}"; do
+for package in lucia-agent-watch lucia-relay "${daemons[@]}"; do
   if runs_systemd && [ -e "$top/lib/systemd/system/$package.service" ]; then systemctl disable --now "$package"; fi
 done
 if [ -d "$top/lib/lucia/package" ]; then
@@ -26,7 +26,7 @@ for package in "${daemons[@]}" luciactl; do
     "$top"/share/man/man[18]/"$package"{,-*}.[18] "$top/share/bash-completion/completions/$package"
   rm -rf "$top/share/doc/$package"
 done
-rm -f "$top/lib/systemd/system/lucia-agent-watch.service" "$top"/share/man/man5/{agent,agent-policy,connector,controller,luciactl,provision,worker}.toml.5 \
+rm -f "$top"/lib/systemd/system/lucia-{agent-watch,relay}.service "$top"/share/man/man5/{agent,agent-policy,connector,controller,luciactl,provision,worker}.toml.5 \
   "$top"/share/{zsh/vendor-completions/_luciactl,fish/vendor_completions.d/luciactl.fish}
 rm -f "$top"/lib/systemd/system/lucia-{node-contact-*,node-provision.timer,provisioning-helper*} "$dest/etc/issue.d/lucia-node-contact.issue"
 rm -rf "$top/share/lucia"

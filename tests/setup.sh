@@ -41,6 +41,11 @@ certutil libnss3-tools page
 /usr/lib/python3/dist-packages/cryptography python3-cryptography client
 dig bind9-dnsutils peers
 /usr/sbin/haproxy haproxy balancer
+/usr/lib/postgresql postgresql database
+ip iproute2 database
+patroni patroni soak
+etcd etcd-server soak
+/usr/lib/python3/dist-packages/etcd python3-etcd soak
 '
 
 # The recipe of the node's file system. After any change, the next `make setup` rebuilds it.
@@ -79,6 +84,15 @@ balancer() {
   [ -n "$(missing_for balancer)" ] || return 0
   without_daemons "$SAID_NO" install_packages haproxy || return 1
   if command -v update-rc.d >/dev/null; then update-rc.d haproxy disable >>target/setup.log 2>&1 || true; fi
+}
+
+# PostgreSQL for the tests of failover, and Patroni for those of `make soak`. They start their own servers.
+database() {
+  local packages service
+  mapfile -t packages < <(missing_for database && missing_for "$goal")
+  [ ${#packages[@]} -gt 0 ] || return 0
+  without_daemons "$SAID_NO" install_packages "${packages[@]}" || return 1
+  for service in "${packages[@]}"; do update-rc.d "${service%-server}" disable >>target/setup.log 2>&1 || true; done
 }
 
 # A headless browser for the page's tests and the demo, and certutil, which imports the demo's root into it.
@@ -349,6 +363,7 @@ directory || directory=no
 [ "$goal" != demo ] || [ "${SHOW:-}" != stacks ] || stack_engine || say 'cannot download Docker: the scene will fail'
 [ "$goal" = demo ] || client || say 'cannot install python3-cryptography: the test of the independent client is skipped'
 [ "$goal" = demo ] || balancer || say 'cannot install haproxy: the test behind a real load balancer is skipped'
+{ [ "$goal" = demo ] && [ "${SHOW:-}" != failover ]; } || database || say 'cannot install PostgreSQL: the tests of failover are skipped'
 ! needs_peers || peers || say "cannot install ntfy, dig or the Python packages in tests/peers.txt: tests of the connector's peers are skipped"
 page=yes
 page || page=no

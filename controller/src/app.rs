@@ -16,17 +16,22 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{MissedTickBehavior, interval};
 
-use crate::config::Config;
+use crate::config::{Config, PostgresUrl};
+use crate::failover::{Member, StandbyStatus};
 use crate::http::{
     AppState, Timeouts, bind_operator, bind_tls, connection_limit_warning, mib_needed_if_over_unit_limit,
     serve_monitoring, serve_operator, serve_tls, wait_for_stop,
 };
-use crate::parts::Parts;
+use crate::parts::{Parts, read_root_certificate};
 use crate::refusal::error_chain;
+use crate::store::open::LEASE_POLL;
+use crate::store::{Database, StoreError};
 use crate::tls::{EndpointCertificate, server_config};
 
 /// Interval between calls of [`Parts::tick`] and checks of the certificate.
 const TICK: Duration = Duration::from_secs(1);
+/// Interval between checks of the lease in PostgreSQL.
+const LEASE_CHECK: Duration = Duration::from_millis(50);
 
 /// Why the controller failed to start or stopped.
 #[derive(Debug, Error)]
@@ -34,20 +39,22 @@ pub enum AppError {
     /// It cannot start, or one of its tasks ended unexpectedly.
     #[error(transparent)]
     Failed(#[from] Failure),
-    /// A write failed and left the state on disk unknown (F-6).
-    #[error(
-        "a write to the journal failed, so its state on disk is unknown; check the disk (dmesg). The next start uses \
-         whatever is on disk"
-    )]
-    DiskStateUnknown,
+    /// A commit has an unknown result (F-6), or another process has taken over (F-12).
+    #[error("stopping, because {0}. The next start uses whatever the database has")]
+    WritingStopped(String),
 }
 
+const STATE_ERROR: &str = "cannot open the controller's state";
+const EXPIRED: &str = "giving up the lease, because this controller's TLS certificate has expired; on the worker's host, \
+    run: lucia-enrollment-worker controller list";
 const TLS_KEY_ERROR: &str = "cannot use the controller's TLS key";
 
 /// A controller that is open and bound, but not yet serving.
 pub struct App {
     controller: Arc<Parts>,
     certificate: Arc<EndpointCertificate>,
+    /// With PostgreSQL.
+    member: Option<Arc<Member>>,
     state: AppState,
     tls: TcpListener,
     operator: tokio::net::UnixListener,
@@ -62,7 +69,46 @@ impl App {
     /// See [`AppError`]; nothing is served then.
     pub async fn open(config: &Config, clock: Arc<dyn Clock>, timeouts: Timeouts) -> Result<Self, AppError> {
         let secret = *random::bytes().map_err(Failure::from)?;
-        let now = clock.now();
+        let parts = Parts::open(config, clock, secret).or_failed(STATE_ERROR)?;
+        let certificate =
+            EndpointCertificate::open(&config.state_dir, config.names.clone()).or_failed(TLS_KEY_ERROR)?;
+        let certificate = Arc::new(certificate.with_root(parts.verifier.root_certificate()));
+        Self::bind(config, parts, certificate, None, timeouts).await
+    }
+
+    /// Waits as a standby, without a port, until it has the lease in PostgreSQL. Then it does what [`App::open`] does.
+    ///
+    /// # Errors
+    /// See [`AppError`]. An unreachable database is no error: it is reported, and waited for.
+    pub async fn open_after_takeover(
+        config: &Config,
+        url: &PostgresUrl,
+        clock: Arc<dyn Clock>,
+        timeouts: Timeouts,
+        notify: &Notifier,
+    ) -> Result<Self, AppError> {
+        let root = read_root_certificate(&config.root_file)?;
+        let certificate =
+            EndpointCertificate::open(&config.state_dir, config.names.clone()).or_failed(TLS_KEY_ERROR)?;
+        let certificate = Arc::new(certificate.with_root(&root));
+        let member = Arc::new(Member::open(config, url, root.sha256(), Arc::clone(&certificate), Arc::clone(&clock))?);
+        tracing::info!(name = %member.name(), fingerprint = %certificate.fingerprint(), "starting as a standby");
+        notify.notify_ready();
+        let database = wait_for_lease(&member, notify).await?;
+        tracing::info!("took the lease; loading the state");
+        let secret = *random::bytes().map_err(Failure::from)?;
+        let parts = Parts::open_shared(config, clock, secret, database).or_failed(STATE_ERROR)?;
+        Self::bind(config, parts, certificate, Some(member), timeouts).await
+    }
+
+    async fn bind(
+        config: &Config,
+        parts: Parts,
+        certificate: Arc<EndpointCertificate>,
+        member: Option<Arc<Member>>,
+        timeouts: Timeouts,
+    ) -> Result<Self, AppError> {
+        let (now, controller) = (parts.clock.now(), Arc::new(parts));
         if let Some(mebibytes) = mib_needed_if_over_unit_limit(config) {
             tracing::warn!(
                 "with these connections.max and limits.devices the controller may need {mebibytes} MiB of memory, \
@@ -73,11 +119,6 @@ impl App {
         if let Some(warning) = connection_limit_warning(config, open_files) {
             tracing::warn!("{warning}");
         }
-        let parts = Parts::open(config, clock, secret).or_failed("cannot open the controller's state")?;
-        let controller = Arc::new(parts);
-        let certificate =
-            EndpointCertificate::open(&config.state_dir, config.names.clone()).or_failed(TLS_KEY_ERROR)?;
-        let certificate = Arc::new(certificate.with_root(controller.verifier.root_certificate()));
         let operator = bind_operator(&config.socket).or_failed("cannot use the operator's socket")?;
         let no_port = format!(
             "cannot listen on {}; check that the port is free and that `listen` is an address of this machine. A \
@@ -97,7 +138,7 @@ impl App {
         let bound = Config { listen: tls.local_addr().or_failed(no_port)?, ..config.clone() };
         let state =
             AppState::new(Arc::clone(&controller), Arc::clone(&certificate), &bound, now, timeouts, stop_signal);
-        Ok(Self { controller, certificate, state, tls, operator, metrics, stop })
+        Ok(Self { controller, certificate, member, state, tls, operator, metrics, stop })
     }
 
     /// Returns the address of the TLS listener, which is useful with port 0.
@@ -125,9 +166,27 @@ impl App {
     /// The TLS listener starts serving once there is a certificate to present.
     ///
     /// # Errors
-    /// One of its tasks ended unexpectedly.
+    /// One of its tasks ended unexpectedly, or writing has stopped.
     pub async fn serve(self, notify: &Notifier) -> Result<(), AppError> {
-        let Self { controller, certificate, state, tls, operator, metrics, stop } = self;
+        let database = Arc::clone(&self.controller.database);
+        let (certificate, clock) = (Arc::clone(&self.certificate), Arc::clone(&self.controller.clock));
+        let Some(member) = self.member.clone() else { return self.serve_and_drain(notify).await };
+        // A standby may be about to serve, so nothing is drained once the lease is lost.
+        let result = tokio::select! {
+            biased;
+            reason = wait_for_lease_loss(&database) => Err(AppError::WritingStopped(reason)),
+            () = wait_for_expiry(&certificate, &*clock) => Err(Failure::new(EXPIRED).into()),
+            result = self.serve_and_drain(notify) => result,
+        };
+        member.save_last_seen(Some(&database));
+        if database.stop_reason().is_none() {
+            database.release();
+        }
+        result
+    }
+
+    async fn serve_and_drain(self, notify: &Notifier) -> Result<(), AppError> {
+        let Self { controller, certificate, member, state, tls, operator, metrics, stop } = self;
         let tls_config = server_config(Arc::clone(&certificate)).or_failed(TLS_KEY_ERROR)?;
         let mut stop_signal = stop.subscribe();
         let mut parts = JoinSet::new();
@@ -158,7 +217,7 @@ impl App {
                 }
                 _ = watchdog.tick() => notify.ping_watchdog(),
                 _ = tick.tick() => {
-                    let TickOutcome { status, is_journal_writable } = run_maintenance_tick(&controller, &certificate, &state).await;
+                    let TickOutcome { status, is_journal_writable } = run_maintenance_tick(&controller, &certificate, member.clone(), &state).await;
                     if !is_journal_writable {
                         let _ = stop.send(true);
                         break;
@@ -168,11 +227,7 @@ impl App {
                     {
                         parts.spawn(run_and_return_name("the TLS listener", serve_tls(listener, config, state.clone())));
                     }
-                    if status != last_status {
-                        tracing::info!("{status}");
-                        notify.set_status(&status);
-                        last_status = status;
-                    }
+                    report_status(notify, &mut last_status, status);
                 }
             }
         }
@@ -180,13 +235,52 @@ impl App {
         notify.notify_stopping();
         while parts.join_next().await.is_some() {}
         // Flush the writes that heartbeats left pending.
-        let writes = tokio::task::spawn_blocking(move || {
-            controller.flush();
-            controller.journal.is_writable()
-        });
-        let writes = writes.await.unwrap_or(true);
+        let database = Arc::clone(&controller.database);
+        let _ = tokio::task::spawn_blocking(move || controller.flush()).await;
         tracing::info!("stopped");
-        if writes { Ok(()) } else { Err(AppError::DiskStateUnknown) }
+        database.stop_reason().map_or(Ok(()), |reason| Err(AppError::WritingStopped(reason.to_owned())))
+    }
+}
+
+async fn wait_for_lease(member: &Arc<Member>, notify: &Notifier) -> Result<Arc<Database>, Failure> {
+    let mut last_status = String::new();
+    loop {
+        let member = Arc::clone(member);
+        let status = match tokio::task::spawn_blocking(move || member.poll_lease()).await? {
+            Ok(StandbyStatus::Active(database)) => return Ok(database),
+            Ok(StandbyStatus::Waiting(status)) => status,
+            Err(StoreError::Failed(error)) => format!("not serving: {}", error_chain(&*error)),
+            Err(error) => return Err(Failure::with_context(STATE_ERROR, error)),
+        };
+        report_status(notify, &mut last_status, status);
+        notify.ping_watchdog();
+        tokio::time::sleep(LEASE_POLL).await;
+    }
+}
+
+async fn wait_for_lease_loss(database: &Database) -> String {
+    loop {
+        match database.lease_loss() {
+            Some(reason) => return reason.to_owned(),
+            None => tokio::time::sleep(LEASE_CHECK).await,
+        }
+    }
+}
+
+async fn wait_for_expiry(certificate: &EndpointCertificate, clock: &dyn Clock) {
+    while certificate.not_after().is_some_and(|until| clock.now() < until) {
+        tokio::time::sleep(TICK).await;
+    }
+}
+
+/// Tells the log and systemd about a status that has changed.
+pub(crate) fn report_status(notify: &Notifier, last_status: &mut String, status: String) {
+    // It may quote the database or the worker.
+    let status = lucia_proto::base::text::escape(&status).to_string();
+    if status != *last_status {
+        tracing::info!("{status}");
+        notify.set_status(&status);
+        *last_status = status;
     }
 }
 
@@ -204,6 +298,7 @@ struct TickOutcome {
 async fn run_maintenance_tick(
     controller: &Arc<Parts>,
     certificate: &Arc<EndpointCertificate>,
+    member: Option<Arc<Member>>,
     state: &AppState,
 ) -> TickOutcome {
     state.log_suppressed_refusals();
@@ -215,7 +310,7 @@ async fn run_maintenance_tick(
             // Another controller may own the state directory by now.
             return TickOutcome { status: "writing has stopped".to_owned(), is_journal_writable: false };
         }
-        let status = renew_tls_and_describe_status(&controller, &certificate);
+        let status = renew_tls_and_describe_status(&controller, &certificate, member.as_deref());
         TickOutcome { status, is_journal_writable: controller.journal.is_writable() }
     });
     status.await.unwrap_or_else(|_| TickOutcome {
@@ -227,25 +322,18 @@ async fn run_maintenance_tick(
 /// Requests the endpoint's certificate, and loads the worker's answer or a manually installed one.
 ///
 /// The request is the same bytes each time, so repeating it is idempotent. The worker signs it again daily.
-fn renew_tls_and_describe_status(controller: &Parts, certificate: &EndpointCertificate) -> String {
-    let mut problem = None;
-    match certificate.reload_if_changed() {
-        Ok(true) => tracing::info!("reloaded the TLS certificate from its file"),
-        Ok(false) => {}
-        Err(error) => problem = Some(error_chain(&*error)),
-    }
-    if let Err(refusal) = controller.enrollment.request_endpoint_certificate(certificate.csr_pem()) {
-        problem = Some(refusal.log);
-    }
-    match controller.enrollment.poll_endpoint_certificate() {
-        Ok(Some(answer)) => match certificate.install_if_better(&answer) {
-            Ok(true) => tracing::info!("received a new TLS certificate"),
-            Ok(false) => {}
-            Err(error) => problem = Some(error_chain(&*error)),
-        },
-        Ok(None) => {}
-        Err(refusal) => problem = Some(refusal.log),
-    }
+fn renew_tls_and_describe_status(
+    controller: &Parts,
+    certificate: &EndpointCertificate,
+    member: Option<&Member>,
+) -> String {
+    let problem = match member {
+        Some(member) => member.tick_as_active(&controller.database),
+        None => certificate.renew(|csr| {
+            controller.enrollment.request_endpoint_certificate(csr)?;
+            controller.enrollment.poll_endpoint_certificate()
+        }),
+    };
     let state = match certificate.not_after() {
         Some(until) => format!("serving, certificate valid until {until}"),
         None => "waiting for the enrollment worker to sign the first TLS certificate".to_owned(),

@@ -6,27 +6,31 @@ use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use clap::{CommandFactory as _, Parser, Subcommand};
-use lucia_daemon::clock::SystemClock;
+use lucia_daemon::clock::{self, SystemClock};
 use lucia_daemon::dial::Dialer;
 use lucia_daemon::exit::{self, Exit};
-use lucia_daemon::failure::OrFailed as _;
+use lucia_daemon::failure::{Failure, OrFailed as _};
 use lucia_daemon::log;
 use lucia_daemon::notify::Notifier;
 use lucia_daemon::process::disable_core_dumps_and_ptrace;
-use lucia_proto::base::text::pluralize;
+use lucia_proto::base::digest::Digest;
+use lucia_proto::base::text::{escape, pluralize};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::signal::unix::{SignalKind, signal};
 
-use crate::app::{App, AppError};
+use crate::app::{App, AppError, report_status};
 use crate::config::{Config, DEFAULT_FILE};
+use crate::failover::{Destination, QueueRelay, move_store};
 use crate::http::Timeouts;
 use crate::parts::read_root_certificate;
 use crate::refusal::error_chain;
-use crate::store::{AuditReport, Generation, Health, Report, diagnose_state, restore, verify_audit};
+use crate::store::{AuditPosition, Report, accept_database, diagnose_state, discard, verify_audit};
+use crate::tls::EndpointCertificate;
 
 /// The Lucia controller: authenticates nodes, relays signed orders, and serves the API and the web page
 #[derive(Debug, Parser)]
@@ -41,8 +45,9 @@ Examples:
   lucia-controller check-config /etc/lucia/controller.toml
   lucia-controller run --config /etc/lucia/controller.toml
   lucia-controller doctor
-  lucia-controller doctor --restore 1
   lucia-controller audit verify
+  lucia-controller store move --to postgresql://lucia@db.example.com/lucia
+  lucia-controller fingerprint
 
 Exit codes:
   0   success
@@ -51,7 +56,7 @@ Exit codes:
   78  invalid settings
 
 Permissions:
-`doctor` and `audit` read the controller's state directory, so run them as its user:
+`doctor`, `audit`, `store` and `fingerprint` use the controller's state directory, so run them as its user:
   runuser -u lucia-controller -- lucia-controller doctor
 To manage the fleet, use luciactl.";
 
@@ -72,14 +77,34 @@ enum Subcommands {
         #[arg(value_name = "FILE", default_value = DEFAULT_FILE)]
         config: PathBuf,
     },
-    /// Diagnose the journal when the controller does not start, and optionally restore an earlier generation
+    /// Copy requests from PostgreSQL to the enrollment worker and its answers back, until SIGTERM or SIGINT
+    Relay {
+        /// The settings file
+        #[arg(long, value_name = "FILE", default_value = DEFAULT_FILE)]
+        config: PathBuf,
+    },
+    /// Print this controller's name and the fingerprint of its TLS key, for approval on the worker's host
+    Fingerprint {
+        /// The settings file
+        #[arg(long, value_name = "FILE", default_value = DEFAULT_FILE)]
+        config: PathBuf,
+    },
+    /// Work with the database
+    Store {
+        #[command(subcommand)]
+        verb: StoreCommand,
+    },
+    /// Diagnose the database and the journal's export when the controller does not start, and optionally repair them
     Doctor {
         /// The settings file
         #[arg(long, value_name = "FILE", default_value = DEFAULT_FILE)]
         config: PathBuf,
-        /// Restore an earlier journal: 1 is the newest, 3 the oldest; 0 adopts the current one
-        #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(0..=3))]
-        restore: Option<u8>,
+        /// Trust the database, and export its journal again
+        #[arg(long)]
+        accept_database: bool,
+        /// Delete a damaged row (TABLE/ID) or the whole audit log (audit), after saving a copy
+        #[arg(long, value_name = "ROW", conflicts_with = "accept_database")]
+        discard: Option<String>,
     },
     /// Check that the running controller is ready, for a container's health check. Needs metrics.listen
     Health {
@@ -98,6 +123,19 @@ enum Subcommands {
     Audit {
         #[command(subcommand)]
         verb: AuditCommand,
+    },
+}
+
+#[derive(Debug, Subcommand)]
+enum StoreCommand {
+    /// Move a stopped site from the configured database to another. Run it again if it is interrupted
+    Move {
+        /// The settings file
+        #[arg(long, value_name = "FILE", default_value = DEFAULT_FILE)]
+        config: PathBuf,
+        /// `sqlite`, or a PostgreSQL URL without a password. It uses store.password-file and store.ca-file
+        #[arg(long, value_name = "sqlite|URL")]
+        to: String,
     },
 }
 
@@ -140,8 +178,13 @@ fn run_subcommand(subcommand: Subcommands) -> Result<(), Exit> {
         Subcommands::Man { into } => lucia_manual::run_man_command(Cli::command(), into.as_deref())
             .map_err(|error| Exit::failed(format!("cannot write the manual: {error}"))),
         Subcommands::Health { config } => check_health(&config),
-        Subcommands::Doctor { config, restore } => run_doctor(&config, restore),
-        Subcommands::Audit { verb: AuditCommand::Verify { config } } => run_audit_verify(&config),
+        Subcommands::Relay { config } => run_relay(&load_config(&config)?),
+        Subcommands::Fingerprint { config } => print_fingerprint(&load_config(&config)?),
+        Subcommands::Store { verb: StoreCommand::Move { config, to } } => run_store_move(&config, &to),
+        Subcommands::Doctor { config, accept_database, discard } => {
+            run_doctor(&load_config(&config)?, accept_database, discard.as_deref())
+        }
+        Subcommands::Audit { verb: AuditCommand::Verify { config } } => run_audit_verify(&load_config(&config)?),
     }
 }
 
@@ -175,7 +218,7 @@ fn check_health(config_path: &Path) -> Result<(), Exit> {
             Exit::failed(format!("health check failed: {error}. Check that the controller is running."))
         })?;
     if !answer.starts_with("HTTP/1.1 200 ") {
-        let checks = lucia_proto::base::text::escape(answer.lines().last().unwrap_or_default());
+        let checks = escape(answer.lines().last().unwrap_or_default());
         let hint = "See the controller's log and lucia-enrollment-worker status.";
         return Err(Exit::failed(format!("the controller is not ready: {checks}. {hint}")));
     }
@@ -183,57 +226,65 @@ fn check_health(config_path: &Path) -> Result<(), Exit> {
     Ok(())
 }
 
-fn run_doctor(config_path: &Path, restore_generation: Option<u8>) -> Result<(), Exit> {
-    let config = load_config(config_path)?;
-    if let Some(generation) = restore_generation.and_then(Generation::from_number) {
-        restore(&config, generation)?;
-        print_line("restored; you can start the controller now");
-        return Ok(());
-    }
-    let report = diagnose_state(&config)?;
-    print_line(&format_doctor_report(&report));
-    if report.healthy { Ok(()) } else { Err(Exit::silent(exit::FAILED)) }
+fn read_fleet_id(config: &Config) -> Result<Digest, Failure> {
+    Ok(read_root_certificate(&config.root_file)?.sha256())
 }
 
-fn run_audit_verify(config_path: &Path) -> Result<(), Exit> {
-    let report = verify_audit(&load_config(config_path)?)?;
-    let AuditReport { path, files, bytes, chain, torn } = report;
-    let files = pluralize(u64::try_from(files).unwrap_or(u64::MAX), "file");
-    let lines = pluralize(chain.entries, "line");
-    print_line(&format!("{}: {lines} verified, head {}; {files}, {bytes} bytes", path.display(), chain.head));
-    if torn > 0 {
-        print_line(&format!(
-            "the last {torn} bytes are an incomplete line: it is still being written, or a crash cut it off"
-        ));
+fn run_doctor(config: &Config, accepts_database: bool, discarded_row: Option<&str>) -> Result<(), Exit> {
+    let fleet = read_fleet_id(config)?;
+    if accepts_database {
+        accept_database(config, fleet)?;
+        print_line("accepted the database");
     }
+    if let Some(row) = discarded_row {
+        let copy = discard(config, fleet, row, clock::now())?;
+        print_line(&format!("discarded {}; a copy is in {}", escape(row), copy.display()));
+    }
+    let Report { findings, hints } = diagnose_state(config, fleet)?;
+    findings.iter().for_each(|finding| print_line(&escape(finding)));
+    hints.iter().for_each(|hint| print_line(&format!("fix: {}", escape(hint))));
+    if !hints.is_empty() {
+        return Err(Exit::silent(exit::FAILED));
+    }
+    print_line("the controller can start with this state");
     Ok(())
 }
 
-fn format_doctor_report(report: &Report) -> String {
-    let mut lines = Vec::new();
-    for finding in &report.findings {
-        let health = match &finding.health {
-            Health::Intact { generation, machines, tasks } => {
-                format!("intact: generation {generation}, machines {machines}, tasks {tasks}")
-            }
-            Health::Missing => "missing".to_owned(),
-            Health::Refused(reason) => format!("unreadable: {reason}"),
-            Health::Damaged(reason) => format!("damaged: {reason}"),
-            Health::Lease(state) => state.clone(),
-        };
-        lines.push(format!("{}  {health}", finding.path.display()));
-    }
-    lines.extend(report.hints.iter().map(|hint| format!("fix: {hint}")));
-    if report.healthy {
-        lines.push("the controller can start with this state".to_owned());
-    }
-    lines.join("\n")
+fn run_audit_verify(config: &Config) -> Result<(), Exit> {
+    let AuditPosition { chain, bytes } = verify_audit(config, read_fleet_id(config)?)?;
+    print_line(&format!("{} verified, head {}; {bytes} bytes", pluralize(chain.entries, "line"), chain.head));
+    Ok(())
 }
 
-fn run_controller(config_path: &Path, ready_file: Option<&Path>) -> Result<(), Exit> {
+fn print_fingerprint(config: &Config) -> Result<(), Exit> {
+    let certificate = EndpointCertificate::open(&config.state_dir, config.names.clone())?;
+    print_line(&format!("{}  {}", config.store.name()?, certificate.fingerprint()));
+    Ok(())
+}
+
+fn run_store_move(config_path: &Path, to: &str) -> Result<(), Exit> {
+    // Not parsed by clap, whose error would repeat a password in the URL.
+    let to: Destination = to.parse().map_err(|error| Exit::usage(format!("invalid --to: {error}")))?;
     let config = load_config(config_path)?;
+    log::init_text(tracing::Level::INFO);
+    move_store(&config, read_fleet_id(&config)?, &to, clock::now())?;
+    let path = config_path.display();
+    print_line(&match &to {
+        Destination::Sqlite => {
+            format!("The site is now in SQLite. Remove url under [store] in {path}, and start the controller.")
+        }
+        Destination::Postgres(url) => format!(
+            "The site is now in PostgreSQL. Set url = \"{url}\" under [store] in {path}, and start the relay and the \
+             controller."
+        ),
+    });
+    Ok(())
+}
+
+/// Runs a daemon, and logs why it has failed.
+fn run_daemon(config: &Config, daemon: impl Future<Output = Result<(), AppError>>) -> Result<(), Exit> {
     log::init(config.log.format, config.log.level.into());
-    let result = tokio::runtime::Builder::new_multi_thread()
+    let runtime = tokio::runtime::Builder::new_multi_thread()
         .enable_io()
         .enable_time()
         // One thread: a call takes a tenth of a millisecond, so waking a second one costs more than it gains
@@ -242,20 +293,68 @@ fn run_controller(config_path: &Path, ready_file: Option<&Path>) -> Result<(), E
         // Blocking calls are serialised on one journal, so more threads would only use more memory.
         .max_blocking_threads(16)
         .build()
-        .or_failed("cannot start the runtime")
-        .map_err(AppError::from)
-        .and_then(|runtime| runtime.block_on(serve_until_signal(&config, ready_file)));
+        .or_failed("cannot start the runtime");
+    let result = runtime.map_err(AppError::from).and_then(|runtime| {
+        let result = runtime.block_on(daemon);
+        // Do not wait for calls that wait for an unreachable database. Whatever was acknowledged is committed.
+        runtime.shutdown_background();
+        result
+    });
     result.map_err(|error| {
-        tracing::error!("{}", lucia_proto::base::text::escape(&error_chain(&error)));
+        tracing::error!("{}", escape(&error_chain(&error)));
         Exit::silent(exit::FAILED)
     })
 }
 
-async fn serve_until_signal(config: &Config, ready_file: Option<&Path>) -> Result<(), AppError> {
+/// Installs the handlers, and returns what waits for SIGTERM or SIGINT.
+fn stop_signal() -> Result<impl Future<Output = ()>, Failure> {
     let mut terminate = signal(SignalKind::terminate()).or_failed("cannot install signal handlers")?;
     let mut interrupt = signal(SignalKind::interrupt()).or_failed("cannot install signal handlers")?;
-    let notify = Notifier::from_environment();
-    let app = App::open(config, Arc::new(SystemClock), Timeouts::default()).await?;
+    Ok(async move {
+        tokio::select! {
+            _ = terminate.recv() => {}
+            _ = interrupt.recv() => {}
+        }
+    })
+}
+
+fn run_relay(config: &Config) -> Result<(), Exit> {
+    run_daemon(config, async {
+        let (signal, is_stopping) = (stop_signal()?, Arc::new(AtomicBool::new(false)));
+        let mut relay = QueueRelay::open(config, read_fleet_id(config)?, Arc::new(SystemClock))
+            .or_failed("cannot start the relay")?;
+        let stop = Arc::clone(&is_stopping);
+        tokio::spawn(async move {
+            signal.await;
+            stop.store(true, Ordering::Relaxed);
+        });
+        let (notify, mut last_status) = (Notifier::from_environment(), String::new());
+        notify.notify_ready();
+        while !is_stopping.load(Ordering::Relaxed) {
+            report_status(&notify, &mut last_status, relay.copy_once()?);
+            notify.ping_watchdog();
+            relay.wait();
+        }
+        notify.notify_stopping();
+        Ok(())
+    })
+}
+
+fn run_controller(config_path: &Path, ready_file: Option<&Path>) -> Result<(), Exit> {
+    let config = load_config(config_path)?;
+    run_daemon(&config, serve_until_signal(&config, ready_file))
+}
+
+async fn serve_until_signal(config: &Config, ready_file: Option<&Path>) -> Result<(), AppError> {
+    let (mut signal, notify) = (Box::pin(stop_signal()?), Notifier::from_environment());
+    let (clock, timeouts) = (Arc::new(SystemClock), Timeouts::default());
+    let app = match &config.store.url {
+        None => App::open(config, clock, timeouts).await?,
+        Some(url) => tokio::select! {
+            () = &mut signal => return Ok(()),
+            app = App::open_after_takeover(config, url, clock, timeouts, &notify) => app?,
+        },
+    };
     let address = app.tls_address().or_failed("cannot determine the listening port")?;
     if let Some(address) = app.metrics_address() {
         tracing::info!(%address, "serving metrics and health checks on loopback");
@@ -266,10 +365,7 @@ async fn serve_until_signal(config: &Config, ready_file: Option<&Path>) -> Resul
     }
     let stop = app.stop_handle();
     tokio::spawn(async move {
-        tokio::select! {
-            _ = terminate.recv() => {}
-            _ = interrupt.recv() => {}
-        }
+        signal.await;
         let _ = stop.send(true);
     });
     app.serve(&notify).await

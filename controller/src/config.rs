@@ -1,5 +1,7 @@
 //! Settings: parsed and validated once ([`Config::parse`]), with all defaults filled in.
 
+mod store;
+
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -13,6 +15,9 @@ use lucia_proto::files::journal::inventory_byte_budget;
 use lucia_proto::owners::owner::PageOrigin;
 use lucia_proto::pki::endpoint_names::{EndpointName, EndpointNames};
 use serde::Deserialize;
+
+use store::RawStore;
+pub use store::{PostgresUrl, StoreSettings};
 
 /// The default path of the settings file.
 pub const DEFAULT_FILE: &str = "/etc/lucia/controller.toml";
@@ -44,6 +49,8 @@ pub struct Config {
     pub proxy_protocol: bool,
     /// Networks that machines and nodes may call from.
     pub allowed_networks: Vec<Network>,
+    /// The database.
+    pub store: StoreSettings,
     /// Size limits of the journal.
     pub limits: Limits,
     /// Connection limits.
@@ -170,6 +177,7 @@ struct RawConfig {
     trusted_proxies: Vec<String>,
     proxy_protocol: bool,
     allowed_networks: Vec<String>,
+    store: RawStore,
     limits: Limits,
     connections: RawConnections,
     results: Retention,
@@ -309,6 +317,7 @@ impl Config {
             trusted_proxies: parse_networks("trusted-proxies", &raw.trusted_proxies)?,
             proxy_protocol: raw.proxy_protocol,
             allowed_networks: parse_networks("allowed-networks", &raw.allowed_networks)?,
+            store: raw.store.parse()?,
             limits: raw.limits,
             connections,
             results: raw.results,
@@ -416,6 +425,7 @@ impl Default for RawConfig {
             trusted_proxies: Vec::new(),
             proxy_protocol: false,
             allowed_networks: PRIVATE_NETWORKS.map(str::to_owned).to_vec(),
+            store: RawStore::default(),
             limits: Limits::default(),
             connections: RawConnections::default(),
             results: Retention::default(),

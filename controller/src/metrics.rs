@@ -1,11 +1,12 @@
 //! Metrics in Prometheus' text format, and readiness, as pure functions of the readings.
 //!
 //! Names follow the convention: `lucia_controller_`, base units, `_total` on counters. Counters start with the process,
-//! because a restored journal goes backwards and a counter must not. Labels hold only words of closed enums, never a
-//! node, name or address, so the number of series is constant.
+//! because a restored journal goes backwards and a counter must not. Labels hold only words of closed enums and the
+//! names of up to 16 controllers, never a node or an address, so the number of series is bounded.
 
 use std::fmt::{Display, Write as _};
 
+use lucia_people::failover::{ControllerRole, FailoverView};
 use lucia_proto::base::code::Code;
 use lucia_proto::base::time::UnixTime;
 
@@ -184,7 +185,28 @@ pub(crate) fn render_prometheus_text(input: &MetricsInput<'_>) -> String {
         "Maximum size of stored results in bytes (results.max-mib).",
         jobs.result_bytes_max,
     );
+    readings.failover.iter().for_each(|failover| write_failover_metrics(&mut page, failover));
     page.0
+}
+
+fn write_failover_metrics(page: &mut MetricsWriter, failover: &FailoverView) {
+    let has_role = |role| failover.controllers.iter().map(move |it| (&it.name, u8::from(it.role == role)));
+    page.write_labeled_metric(
+        "active",
+        "controller",
+        "Whether this controller has the lease.",
+        has_role(ControllerRole::Active),
+    );
+    let help = "Whether this controller is ready to take over.";
+    page.write_labeled_metric("standby", "controller", help, has_role(ControllerRole::Standby));
+    let help = "Whether the relay is running and passes everything on.";
+    page.write_metric("relay_ready", help, u8::from(failover.relay_problem.is_none()));
+    let help = "Whether a commit waits until a replica has it.";
+    page.write_metric("database_synchronous", help, u8::from(failover.is_synchronous));
+    if let Some(lost) = failover.lost_changes {
+        let help = "Unix time at which a controller last noticed that the database had lost changes.";
+        page.write_metric("changes_lost_timestamp_seconds", help, lost.noticed_at.secs());
+    }
 }
 
 /// The output buffer. Writing to a String cannot fail.
@@ -202,7 +224,7 @@ impl MetricsWriter {
         let _ = writeln!(self.0, "lucia_controller_{name} {value}");
     }
 
-    /// Writes one series per value of `label`. The values are our own words and need no escaping.
+    /// Writes one series per value of `label`. The values are our own words or hostnames, and need no escaping.
     fn write_labeled_metric(
         &mut self,
         name: &str,

@@ -8,6 +8,7 @@ use std::fmt;
 use std::net::IpAddr;
 use std::path::Path;
 use std::sync::{Arc, RwLock};
+use std::time::Duration;
 
 use lucia_daemon::failure::{Failure, OrFailed as _};
 use lucia_daemon::random;
@@ -18,7 +19,9 @@ use lucia_proto::base::time::UnixTime;
 use lucia_proto::pki::chain::Root;
 use lucia_proto::pki::csr;
 use lucia_proto::pki::endpoint_names::{EndpointName, EndpointNames};
-use lucia_proto::pki::key::PrivateKey;
+use lucia_proto::pki::key::{Fingerprint, PrivateKey};
+use rustls::client::WebPkiServerVerifier;
+use rustls::client::danger::ServerCertVerifier as _;
 use rustls::crypto::ring;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer};
 use rustls::server::{ClientHello, NoServerSessionStorage, ResolvesServerCert};
@@ -28,7 +31,7 @@ use x509_cert::ext::pkix::SubjectAltName;
 use x509_cert::ext::pkix::name::GeneralName;
 
 use crate::lock::{read_lock, write_lock};
-use crate::refusal::error_chain;
+use crate::refusal::{Refusal, error_chain};
 use crate::store::layout::parse_file_name;
 
 /// Mode of both files.
@@ -152,6 +155,45 @@ impl EndpointCertificate {
         self.dir.replace(&self.file, chain.as_bytes(), MODE).or_failed(UNWRITABLE)?;
         self.set_current(current);
         Ok(true)
+    }
+
+    /// Loads a certificate that was installed by hand, and the one that `ask_worker` returns for our CSR. Returns what
+    /// went wrong, if anything did.
+    pub(crate) fn renew(&self, ask_worker: impl FnOnce(&str) -> Result<Option<String>, Refusal>) -> Option<String> {
+        let reloaded = self.reload_if_changed();
+        if matches!(reloaded, Ok(true)) {
+            tracing::info!("reloaded the TLS certificate from its file");
+        }
+        let installed = match ask_worker(&self.csr) {
+            Ok(answer) => answer.map_or(Ok(false), |chain| self.install_if_better(&chain)),
+            Err(refusal) => return Some(refusal.log),
+        };
+        if matches!(installed, Ok(true)) {
+            tracing::info!("received a new TLS certificate");
+        }
+        installed.and(reloaded).err().map(|error| error_chain(&*error))
+    }
+
+    /// Checks a chain as a node would. Anyone who can write to the database can offer one for our key.
+    pub(crate) fn verify_chain(&self, chain: &str, now: UnixTime) -> Result<(), Failure> {
+        const FORGED: &str = "rejected a TLS certificate that nodes would not accept";
+        let mut roots = rustls::RootCertStore::empty();
+        roots.add_parsable_certificates(self.root.clone());
+        let provider = Arc::new(ring::default_provider());
+        let verifier =
+            WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider).build().or_failed(NO_TLS)?;
+        let certificates = self.parse_chain(chain.to_owned())?.certified.cert;
+        let (leaf, issuers) = certificates.split_first().ok_or_else(|| Failure::new(NOT_OURS))?;
+        let name = self.names.iter().next().map(ToString::to_string).unwrap_or_default();
+        let now = rustls::pki_types::UnixTime::since_unix_epoch(Duration::from_secs(now.secs()));
+        verifier.verify_server_cert(leaf, issuers, &name.try_into().or_failed(NO_TLS)?, &[], now).or_failed(FORGED)?;
+        Ok(())
+    }
+
+    /// Returns the fingerprint of the key, by which the worker's operator approves this controller.
+    #[must_use]
+    pub fn fingerprint(&self) -> Fingerprint {
+        self.key.public().fingerprint()
     }
 
     fn is_serving_chain(&self, pem: &str) -> bool {

@@ -118,7 +118,8 @@ fn exit_codes_distinguish_failures() {
         (vec![], 64, "Usage:"),
         (vec!["dance"], 64, "dance"),
         (vec!["run", "--no-such-flag"], 64, "--no-such-flag"),
-        (vec!["doctor", "--restore", "4"], 64, "4"),
+        (vec!["store", "move", "--to", "mysql://db"], 64, "postgresql://"),
+        (vec!["relay", "--config", &settings], 1, "store.url"),
         (vec!["check-config", &settings], 0, "controller.toml"),
         (vec!["check-config", &rootless], 0, "/nowhere/root.pem"),
         (vec!["check-config", &wrong], 78, "no-such-setting"),
@@ -127,7 +128,7 @@ fn exit_codes_distinguish_failures() {
         (vec!["doctor", "--config", &settings], 1, "onboarding"),
         (vec!["health", "--config", &settings], 78, "[metrics]"),
         (vec!["audit"], 64, "verify"),
-        (vec!["audit", "verify", "--config", &settings], 1, "audit"),
+        (vec!["audit", "verify", "--config", &settings], 1, "controller.db"),
     ] {
         let output = run(&args);
         let text = [output.stdout, output.stderr].concat();
@@ -185,12 +186,12 @@ fn starts_notifies_systemd_and_stops_cleanly_on_sigterm() {
     let whole = verify();
     assert_eq!(whole.status.code(), Some(0), "{whole:?}");
     assert!(String::from_utf8_lossy(&whole.stdout).contains(&"0".repeat(64)), "{whole:?}");
-    let audit = dir.0.join("state/audit/audit.jsonl");
-    std::fs::write(&audit, "{}\n").unwrap();
+    let database = rusqlite::Connection::open(dir.0.join("state/store/controller.db")).unwrap();
+    database.execute("INSERT INTO audit VALUES ('1', '{}' || char(10))", []).unwrap();
     let edited = verify();
     assert_eq!(edited.status.code(), Some(1), "{edited:?}");
     assert!(String::from_utf8_lossy(&edited.stderr).contains("line 1"), "{edited:?}");
-    std::fs::write(&audit, "").unwrap();
+    assert!(run(&["doctor", "--discard", "audit", "--config", &dir.file("controller.toml")]).status.success());
 
     // The key is the same at the next start.
     std::fs::remove_file(&ready).unwrap();

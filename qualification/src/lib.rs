@@ -7,6 +7,7 @@ pub mod cgroup;
 pub mod cloud_init;
 pub mod demo;
 pub mod docker;
+pub mod failover;
 pub mod first_contact;
 pub mod guide;
 pub mod network;

@@ -116,7 +116,7 @@ pub fn first_block(document: &str) -> io::Result<Vec<(Actor, String)>> {
 }
 
 /// A command's screen; of apt, only the command.
-fn abridged(screen: &str) -> &str {
+pub(crate) fn abridged(screen: &str) -> &str {
     screen.lines().next().filter(|line| line.starts_with("$ apt ") || line.starts_with("$ sh ")).unwrap_or(screen)
 }
 

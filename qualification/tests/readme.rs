@@ -11,6 +11,9 @@ use lucia_qualification::program::Program;
 const HOST: &[&str] = &[
     "apt",
     "apt-get",
+    "sed",
+    "chmod",
+    "chgrp",
     "journalctl",
     "mv",
     "rm",

@@ -53,6 +53,7 @@ fn the_worker_is_exposed_by_at_most_1_5() {
 #[test]
 fn the_connector_is_exposed_by_at_most_1_5() {
     exposure_is_at_most(15, "lucia-connector.service");
+    exposure_is_at_most(15, "lucia-relay.service");
 }
 
 // spec: FC-7
@@ -75,6 +76,7 @@ fn every_hardening_line_is_explained() {
     for name in UNITS.map(|(unit, _, _)| unit).into_iter().chain([
         USER_UNIT,
         "lucia-agent-watch.service",
+        "lucia-relay.service",
         "lucia-node-contact.service",
         "lucia-node-provision.service",
         "lucia-provisioning-helper@.service",
@@ -88,11 +90,12 @@ fn every_hardening_line_is_explained() {
 }
 
 /// Each unit's limits: memory, tasks, open files, and log lines per 30 s.
-const BOUNDS: [(&str, [&str; 5]); 6] = [
+const BOUNDS: [(&str, [&str; 5]); 7] = [
     ("lucia-node-contact.service", ["128M", "64", "256", "30s", "500"]),
     ("lucia-node-agent.service", ["128M", "64", "1024", "30s", "500"]),
     ("lucia-controller.service", ["1280M", "256", "16384", "30s", "2000"]),
     ("lucia-enrollment-worker.service", ["384M", "32", "256", "30s", "500"]),
+    ("lucia-relay.service", ["512M", "64", "2048", "30s", "500"]),
     ("lucia-connector.service", ["384M", "64", "256", "30s", "2500"]),
     (USER_UNIT, ["256M", "32", "256", "30s", "500"]),
 ];
@@ -100,7 +103,7 @@ const BOUNDS: [(&str, [&str; 5]); 6] = [
 // spec: SD-18
 #[test]
 fn every_unit_bounds_its_memory_its_tasks_and_its_log() {
-    assert_eq!(BOUNDS.len(), UNITS.len() + 2);
+    assert_eq!(BOUNDS.len(), UNITS.len() + 3);
     for (name, bounds) in BOUNDS {
         let text = fs::read_to_string(unit_path(name)).unwrap();
         let keys = ["MemoryMax=", "TasksMax=", "LimitNOFILE=", "LogRateLimitIntervalSec=", "LogRateLimitBurst="];
@@ -157,7 +160,7 @@ const UNITS: [(&str, &str, &str); 4] = [
          mapped /var/lib/lucia/controller/nodes/owner-responses\nwrite /var/lib/lucia/controller/nodes/owner-requests\n\
          write /var/lib/lucia/controller/tls\n\
          write /var/lib/lucia/controller/nodes/enrollment-requests\nwrite /var/lib/lucia/controller/nodes/removals\n\
-         write /var/lib/lucia/controller/nodes/identities\nwrite /run/lucia\nread /etc/lucia/controller.toml\n\
+         write /var/lib/lucia/controller/store\nwrite /run/lucia\nread /etc/lucia/controller.toml\n\
          refused /var/lib/lucia/controller\nrefused /var/lib/lucia/controller/nodes\n\
          refused /var/lib/lucia/controller/nodes/enrollment-responses\n\
          refused /var/lib/lucia/controller/nodes/owner-responses\nrefused /etc/lucia\nrefused /run/lucia/agent\n\
@@ -176,7 +179,7 @@ const UNITS: [(&str, &str, &str); 4] = [
          refused /var/lib/lucia/controller/onboarding\nrefused /var/lib/lucia/controller/nodes\n\
          refused /var/lib/lucia/controller/nodes/enrollment-requests\n\
          refused /var/lib/lucia/controller/nodes/owner-requests\nrefused /run/lucia\nrefused /etc/lucia\n\
-         hidden /var/lib/lucia/controller/tls\nhidden /var/lib/lucia/controller/nodes/identities\n\
+         hidden /var/lib/lucia/controller/tls\nhidden /var/lib/lucia/controller/store\n\
          hidden /var/lib/lucia/agent\nhidden /var/lib/lucia/worker-root-key\nhidden /root\nnoexec /usr/bin/true",
     ),
     (
@@ -270,8 +273,6 @@ fn assert_ownership(node: &Node) {
     let base = "/var/lib/lucia/controller";
     for (path, want) in [
         ("", "2750 root:lucia-enrollment"),
-        ("/audit", "700 lucia-controller:lucia-enrollment"),
-        ("/tokens", "700 lucia-controller:lucia-enrollment"),
         ("/onboarding", "2750 lucia-controller:lucia-enrollment"),
         ("/onboarding/probe", "600 lucia-controller:lucia-enrollment"),
         ("/nodes", "2750 root:lucia-enrollment"),
@@ -281,7 +282,7 @@ fn assert_ownership(node: &Node) {
         ("/nodes/owner-requests", "2750 lucia-controller:lucia-enrollment"),
         ("/nodes/owner-responses", "2750 lucia-worker:lucia-enrollment"),
         ("/nodes/owner-responses/probe", "600 lucia-worker:lucia-enrollment"),
-        ("/nodes/identities", "700 lucia-controller:lucia-enrollment"),
+        ("/store", "700 lucia-controller:lucia-enrollment"),
         ("/tls", "700 lucia-controller:lucia-controller"),
         ("/../worker", "700 lucia-worker:lucia-worker"),
         ("/../agent", "700 root:root"),

@@ -7,9 +7,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use lucia_agent::host::status::AgentPhase;
-use lucia_controller::config::Config;
 use lucia_controller::parts::Parts;
-use lucia_controller::store::{Generation, diagnose_state, restore};
+use lucia_controller::store::{accept_database, diagnose_state};
 use lucia_people::host_api::Minutes;
 use lucia_proto::base::code::Code;
 use lucia_proto::base::time::Clock;
@@ -34,21 +33,17 @@ fn damaged_variants(whole: &[u8], every: usize) -> Vec<(String, Vec<u8>)> {
     out
 }
 
-fn config(world: &World) -> Config {
-    Config::parse(&fs::read_to_string(world.path("controller.toml")).unwrap()).unwrap()
-}
-
 /// Starts the controller on this world's directory, or returns the full error.
 fn start(world: &World) -> Result<Parts, String> {
     let clock: Arc<dyn Clock> = Arc::new(lucia_proto::base::time::ManualClock::at(world.now()));
-    Parts::open(&config(world), clock, [9; 32]).map_err(|error| lucia_worker::error_chain(&error))
+    Parts::open(&world.controller_config(), clock, [9; 32]).map_err(|error| lucia_worker::error_chain(&error))
 }
 
-/// F-10: a damaged journal stops the start and is left untouched, whatever the damage. One command, `lucia-controller
-/// doctor --restore 1`, restores the last change but one. The registry is never empty.
+/// F-10: a damaged export stops the start and is left untouched, whatever the damage. `lucia-controller doctor
+/// --accept-database` writes it again, and nothing is lost.
 // spec: FT-10
 #[tokio::test(start_paused = true)]
-async fn f_10_damaged_journal_blocks_start_until_restored() {
+async fn f_10_damaged_export_blocks_start_until_rewritten() {
     let world = World::new(SEEDS[0]);
     world.admit_by_journal();
     let mut machine = Machine::new(&world, 1);
@@ -58,9 +53,9 @@ async fn f_10_damaged_journal_blocks_start_until_restored() {
     let path = world.path("controller/onboarding/state.json");
     let whole = fs::read(&path).unwrap();
     let text = String::from_utf8(whole.clone()).unwrap();
-    let version = |to: u32| text.replacen("\"version\":4", &format!("\"version\":{to}"), 1).into_bytes();
-    let mut all = damaged_variants(&whole, 512);
-    all.extend([("version 3".to_owned(), version(3)), ("version 5".to_owned(), version(5))]);
+    let version = |to: u32| text.replacen("\"version\":5", &format!("\"version\":{to}"), 1).into_bytes();
+    let mut all = damaged_variants(&whole, 384);
+    all.extend([("version 3".to_owned(), version(3)), ("version 6".to_owned(), version(6))]);
     let (mut refused, before) = (0, Journal::from_bytes(&whole).unwrap());
     for (what, bytes) in all {
         fs::write(&path, &bytes).unwrap();
@@ -92,8 +87,8 @@ async fn f_10_damaged_journal_blocks_start_until_restored() {
     }
     fs::write(&path, &whole[..whole.len() / 2]).unwrap();
     assert!(start(&world).is_err());
-    assert!(!diagnose_state(&config(&world)).unwrap().healthy);
-    restore(&config(&world), Generation::First).unwrap();
+    assert!(!diagnose_state(&world.controller_config(), world.fleet_id()).unwrap().hints.is_empty());
+    accept_database(&world.controller_config(), world.fleet_id()).unwrap();
     world.start_controller();
     let back = world.now();
     machine.run(HOUR).await;
@@ -175,7 +170,7 @@ async fn f_11_damaged_identity_heals_unless_key_is_damaged() {
 }
 
 /// F-12: a second controller on the same directory is refused at once, naming the first. If the directory is taken over
-/// by force while the first is suspended (its lease removed, `doctor --restore 0`), the first writes nothing more when
+/// by force while the first is suspended (its lease removed, `doctor --accept-database`), the first writes nothing more when
 /// it resumes.
 // spec: FT-12
 #[tokio::test(start_paused = true)]
@@ -192,7 +187,7 @@ async fn f_12_only_one_of_two_controllers_writes() {
     let why = start(&world).err().unwrap();
     assert!(why.contains("lucia-controller doctor"), "{why}");
     let _ = fs::remove_file(world.path("controller/onboarding/.onboarding.lease"));
-    restore(&config(&world), Generation::Current).unwrap();
+    accept_database(&world.controller_config(), world.fleet_id()).unwrap();
     let second = start(&world).unwrap();
     let minutes = Minutes::new(10).unwrap();
     second.enrollment.open_discovery_window(minutes, &EventActor::Operator(0)).unwrap();

@@ -15,7 +15,6 @@ use lucia_people::host_api::Minutes;
 use lucia_proto::base::code::Code;
 use lucia_proto::files::journal::EventActor;
 use nix::mount::{MsFlags, mount};
-use nix::sched::{CloneFlags, unshare};
 
 use crate::skip;
 use crate::walk::classify_step;
@@ -29,9 +28,7 @@ const DAY: Duration = Duration::from_secs(86_400);
 fn with_mounts(name: &str, story: impl AsyncFnOnce() + Send + 'static) {
     let name = name.to_owned();
     let thread = std::thread::spawn(move || {
-        let private = unshare(CloneFlags::CLONE_NEWNS)
-            .and_then(|()| mount::<str, str, str, str>(None, "/", None, MsFlags::MS_REC | MsFlags::MS_PRIVATE, None));
-        if let Err(errno) = private {
+        if let Err(errno) = crate::real_programs::enter_private_mounts() {
             return skip(&name, &format!("this machine gives no mount name space ({errno})"));
         }
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().start_paused(true).build().unwrap();
@@ -69,7 +66,7 @@ fn copy(from: &Path, to: &Path) {
 const PAGES_MAX: usize = 4096;
 
 /// Uses up all free space, and can be repeated. Returns the path to remove.
-fn fill(dir: &Path) -> PathBuf {
+pub(crate) fn fill(dir: &Path) -> PathBuf {
     let path = dir.join("filler");
     let mut file = fs::File::create(&path).unwrap();
     let pages = (0..=PAGES_MAX).take_while(|_| file.write_all(&[0; 4096]).is_ok()).count();
@@ -127,7 +124,8 @@ async fn renew_on_full_disk(faulty: Program, options: &'static str, take: fn(&Pa
     assert!(heartbeats > 100, "{what}: {heartbeats} heartbeats in an hour");
     assert_eq!(machine.file("node.key"), key, "{what}");
     assert_eq!(world.journal().machines, journal.machines, "{what}");
-    if faulty == Program::Controller {
+    // A commit needs space, but no inode.
+    if faulty == Program::Controller && !options.contains("inodes") {
         // A request that expired meanwhile freed space for one file.
         take(&dir);
         let minutes = Minutes::new(5).unwrap();
@@ -238,7 +236,11 @@ async fn renew_with_failing_sync(faulty: Program, nth: usize) -> bool {
     let plan = decide_with(&world.path(""), move |step, path| {
         let (program, name) = classify_step(step, path.strip_prefix(&dir).unwrap());
         // Status files are only informational.
-        if program != faulty || !step.ends_with("sync") || name.contains("status.json") || deaths.is_untracked() {
+        if program != faulty
+            || !(step.ends_with("sync") || step == "database/commit")
+            || name.contains("status.json")
+            || deaths.is_untracked()
+        {
             return StepFate::Live;
         }
         let mut seen = noted.lock().unwrap();
@@ -261,7 +263,7 @@ async fn renew_with_failing_sync(faulty: Program, nth: usize) -> bool {
     let what = format!("{faulty:?}, sync {nth}: {failed:?}");
     if faulty == Program::Controller && !controller.journal.is_writable() {
         assert_eq!(seen.lock().unwrap().again, 0, "{what}");
-        // `serve` would exit by itself here: see `controller_exits_when_journal_sync_fails`.
+        // `serve` would exit by itself here: see `controller_exits_when_a_commit_result_is_unknown`.
         drop(controller);
         world.restart_controller().await;
     }
@@ -332,7 +334,7 @@ async fn f_7_read_only_disk_loses_no_heartbeat_and_recovers() {
 /// intact state.
 // spec: FT-6
 #[tokio::test]
-async fn controller_exits_when_journal_sync_fails() {
+async fn controller_exits_when_a_commit_result_is_unknown() {
     use lucia_controller::app::{App, AppError};
     use lucia_controller::http::Timeouts;
     use lucia_daemon::notify::Notifier;
@@ -354,9 +356,8 @@ async fn controller_exits_when_journal_sync_fails() {
     let config = lucia_controller::config::Config::parse(&text).unwrap();
     let clock = || Arc::new(lucia_daemon::clock::SystemClock);
     let app = App::open(&config, clock(), Timeouts::default()).await.unwrap();
-    // Only the journal's directory: the endpoint's request is written at the first tick, perhaps before the window.
-    let journal = dir.join("controller/onboarding");
-    let _plan = lucia_durable::crash_point::fail_at(&journal, "replace/sync", 0, nix::libc::EIO);
+    let _plan =
+        lucia_durable::crash_point::fail_at(&dir.join("controller/store"), "database/commit", 0, nix::libc::EIO);
     let ask = async {
         let mut socket = tokio::net::UnixStream::connect(dir.join("controller.sock")).await.unwrap();
         let body = "{\"minutes\":5}";
@@ -373,7 +374,7 @@ async fn controller_exits_when_journal_sync_fails() {
     let notify = Notifier::from_environment();
     let both = async { tokio::join!(app.serve(&notify), ask) };
     let (ended, response) = tokio::time::timeout(MINUTE, both).await.expect("serve ends by itself");
-    assert!(matches!(ended, Err(AppError::DiskStateUnknown)), "{ended:?}");
+    assert!(matches!(ended, Err(AppError::WritingStopped(_))), "{ended:?}");
     assert!(response.contains("persistence_failed"), "{response}");
     drop(App::open(&config, clock(), Timeouts::default()).await.unwrap());
 }

@@ -10,7 +10,7 @@ use lucia_durable::crash_point::{StepFate, decide_with};
 use lucia_proto::node::results::JobEnd;
 use lucia_proto::test_support::TestOwner;
 
-use crate::points::DurableOp::{self, Append, Create, MakeDir, Remove, Replace};
+use crate::points::DurableOp::{self, Commit, Create, MakeDir, Remove, Replace};
 use crate::walk::classify_step;
 use crate::world::World;
 
@@ -19,18 +19,43 @@ const FILES: &[(&str, &[DurableOp])] = &[
     ("agent machine/disk/var/lib/lucia/agent/orders.json", &[Replace]),
     ("agent machine/disk/var/lib/lucia/agent/jobs", &[MakeDir]),
     ("agent machine/disk/var/lib/lucia/agent/jobs/ID.json", &[Create, Replace, Remove]),
-    ("controller controller/orders/ID.json", &[Replace]),
-    ("controller controller/orders/results/ID.ID.ID.json", &[Replace]),
-    ("controller controller/audit/audit.jsonl", &[Append]),
+    ("controller controller/store/orders", &[Commit]),
+    ("controller controller/store/results", &[Commit]),
 ];
 /// Files written with or without a job. `walk` covers their crash points.
-const ELSEWHERE: [&str; 7] =
-    ["controller/record-", "/history/", "status.json", "starts.json", "controller/nodes/", "worker", "/run/"];
+const ELSEWHERE: &[&str] = &[
+    "/node_records",
+    "/history",
+    "status.json",
+    "starts.json",
+    "controller/nodes/",
+    "worker",
+    "/run/",
+    "/leases",
+    "/requests",
+    "/answers",
+    "/site",
+];
 
 // spec: JB-30
 #[tokio::test(start_paused = true)]
 async fn crash_at_any_step_neither_loses_nor_repeats_job() {
-    let (world, owners) = (World::new(1), [TestOwner::new("alice", 41)]);
+    walk_a_job(World::new(1)).await;
+}
+
+// spec: DB-5
+#[tokio::test(start_paused = true)]
+async fn postgres_neither_loses_nor_repeats_a_job() {
+    if lucia_tests::postgres::installed_programs().is_none() {
+        return crate::skip("faults-postgres", "PostgreSQL is not installed");
+    }
+    let world = World::new(1);
+    world.move_to_other_database().await;
+    walk_a_job(world).await;
+}
+
+async fn walk_a_job(world: World) {
+    let owners = [TestOwner::new("alice", 41)];
     world.disable_network_faults();
     let mut machine = world.node_with_owners(&owners).await;
     let (mut hit, mut survived) = (BTreeSet::new(), false);
@@ -59,7 +84,7 @@ async fn crash_at_any_step_neither_loses_nor_repeats_job() {
             (JobEnd::Lost, 0 | 1) if in_the_job => {}
             other => panic!("{died:?}: {other:?}"),
         }
-        let audit = std::fs::read_to_string(world.path("controller/audit/audit.jsonl")).unwrap();
+        let audit = world.rows("audit").into_values().collect::<String>();
         assert_eq!(audit.matches("job-ended").count(), usize::from(nth) + 1, "{died:?}");
         // It is empty again, and the next round walks its creation too.
         std::fs::remove_dir(machine.root().jobs()).unwrap_or_else(|error| panic!("{died:?}: {error}"));
@@ -70,9 +95,7 @@ async fn crash_at_any_step_neither_loses_nor_repeats_job() {
     let points = |&(file, does): &(&'static str, &'static [DurableOp])| {
         does.iter().flat_map(|does| does.steps()).map(move |step| format!("{file} {step}"))
     };
-    // The audit's directory is synced only when the controller starts.
-    let registered: BTreeSet<_> =
-        FILES.iter().flat_map(points).filter(|point| !point.ends_with("append/dir-sync")).collect();
+    let registered: BTreeSet<_> = FILES.iter().flat_map(points).collect();
     writeln!(std::io::stderr(), "crash points of jobs: {} registered, {} hit", registered.len(), hit.len()).unwrap();
     assert!(survived && hit == registered, "{:#?}", hit.symmetric_difference(&registered).collect::<Vec<_>>());
 }

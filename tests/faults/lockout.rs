@@ -171,8 +171,8 @@ async fn luciactl_names_allowed_networks_when_it_is_dropped() {
 async fn owners_address_is_known_after_a_restart() {
     let Some(mut fixture) = Fixture::start("lockout-restart", "127.0.0.0/8").await else { return };
     fixture.add_owner().await;
-    let stored = fixture.site.file("controller/orders/addresses");
-    retry(|| Ok(fs::read_dir(&stored)?.next().ok_or("no address is stored")??)).await;
+    let state = fixture.site.dir.path().join("controller");
+    retry(|| Ok(lucia_tests::database::rows(&state, "addresses")?.pop_first().ok_or("no address is stored")?)).await;
     fixture.controller.terminate();
     let settings = fixture.site.file("controller.toml");
     let one_stranger = "[connections]\nmax = 64\nreserved = 63\n";

@@ -9,6 +9,7 @@ mod world;
 
 mod damage;
 mod disks;
+mod failover;
 mod flood;
 mod jobs;
 mod lapse;

@@ -22,14 +22,14 @@ pub(crate) enum DurableOp {
     Create,
     /// `PrivateDir::remove_if_exists`.
     Remove,
+    /// A transaction of the controller's database. Its "file" is the first table that it writes.
+    Commit,
     /// `PrivateDir::remove_pending_files`.
     Leftover,
     /// `AppendFile::open` of a new file.
     Begin,
     /// `AppendFile::open` of an existing file, `append`, `sync`.
     Append,
-    /// `AppendFile::open` of a file to which nothing is added.
-    Opened,
     /// `AppendFile::truncate_torn_tail`.
     Cut,
     /// `Lease::try_acquire` of a new file.
@@ -65,12 +65,12 @@ impl DurableOp {
             Self::ReplaceAll => staged(0, &[]),
             Self::Create => staged(1, &["create/rename", "create/dir-sync", "create/done"]),
             Self::Remove => vec!["remove/unlink", "remove/dir-sync", "remove/done"],
+            Self::Commit => vec!["database/write", "database/commit"],
             Self::Leftover => vec!["leftover/unlink"],
             Self::Begin => vec!["append/make"],
             Self::Append => {
                 vec!["append/dir-sync", "append/write", "append/half-written", "append/sync", "append/done"]
             }
-            Self::Opened => vec!["append/dir-sync"],
             Self::Cut => vec!["append/cut", "append/cut-sync"],
             Self::Take => vec!["lease/make", "lease/sign", "lease/sync", "lease/made-sync"],
             Self::TakeAgain => vec!["lease/sign"],
@@ -166,53 +166,29 @@ pub(crate) const FILES: &[(Program, &str, &[DurableOp])] = {
         (Controller, "controller/nodes", &[MakeDir]),
         (Controller, "controller/nodes/enrollment-requests", &[MakeDir, Share]),
         (Controller, "controller/nodes/removals", &[MakeDir, Share]),
-        (Controller, "controller/nodes/identities", &[MakeDir, OpenUp]),
+        (Controller, "controller/nodes/owner-requests", &[MakeDir]),
+        (Controller, "controller/store", &[MakeDir, OpenUp]),
+        (Controller, "controller/store/controller.db", &[Create]),
+        // Without owners; controller/src/parts walks the other tables.
+        (Controller, "controller/store/site", &[Commit]),
+        (Controller, "controller/store/machines", &[Commit]),
+        (Controller, "controller/store/tasks", &[Commit]),
+        (Controller, "controller/store/node_records", &[Commit]),
+        (Controller, "controller/store/states", &[Commit]),
+        (Controller, "controller/store/events", &[Commit]),
         (Controller, "controller/onboarding/.onboarding.lease", &[Take, TakeAgain, Confirm]),
-        (Controller, "controller/onboarding/state.json", &[Replace, ReplaceAll]),
-        (Controller, "controller/onboarding/state.json.1", &[ReplaceAll]),
-        (Controller, "controller/onboarding/state.json.2", &[ReplaceAll]),
-        (Controller, "controller/onboarding/state.json.3", &[ReplaceAll]),
-        (Controller, "controller/onboarding/state.json.before-restore", &[Replace]),
+        (Controller, "controller/onboarding/state.json", &[Replace]),
         (Controller, "controller/onboarding/..onboarding.lease.pending", &[Leftover]),
         (Controller, "controller/onboarding/.state.json.pending", &[Leftover]),
-        (Controller, "controller/onboarding/.state.json.1.pending", &[Leftover]),
-        (Controller, "controller/onboarding/.state.json.2.pending", &[Leftover]),
-        (Controller, "controller/onboarding/.state.json.3.pending", &[Leftover]),
-        (Controller, "controller/onboarding/.state.json.before-restore.pending", &[Leftover]),
         (Controller, "controller/tls/endpoint.key", &[Create]),
         (Controller, "controller/tls/endpoint.pem", &[Replace]),
-        (Controller, "controller/nodes/enrollment-requests/ID.json", &[Replace, Remove]),
-        (Controller, "controller/nodes/enrollment-requests/endpoint.json", &[Replace]),
-        (Controller, "controller/nodes/removals/ID.json", &[Replace, Remove]),
-        (Controller, "controller/nodes/identities/ID.json", &[Replace, ReplaceAll, Remove]),
+        (Controller, "controller/nodes/enrollment-requests/ID.json", &[ReplaceAll, Remove]),
+        (Controller, "controller/nodes/enrollment-requests/endpoint.json", &[ReplaceAll]),
+        (Controller, "controller/nodes/removals/ID.json", &[ReplaceAll, Remove]),
+        (Controller, "controller/nodes/owner-requests/freshness-ID.json", &[ReplaceAll, Remove]),
         (Controller, "controller/nodes/enrollment-requests/.ID.json.pending", &[Leftover]),
         (Controller, "controller/nodes/enrollment-requests/.endpoint.json.pending", &[Leftover]),
         (Controller, "controller/nodes/removals/.ID.json.pending", &[Leftover]),
-        (Controller, "controller/nodes/identities/.ID.json.pending", &[Leftover]),
-        // Without owners; controller/src/parts walks applications, drafts, the roster's mark, passkeys, tokens and the audit's lines
-        // and files.
-        (Controller, "controller/audit", &[MakeDir]),
-        (Controller, "controller/audit/audit.jsonl", &[Opened]),
-        (Controller, "controller/history", &[MakeDir]),
-        (Controller, "controller/orders", &[MakeDir]),
-        (Controller, "controller/orders/barred.json", &[Replace]),
-        (Controller, "controller/orders/.barred.json.pending", &[Leftover]),
-        (Controller, "controller/orders/addresses", &[MakeDir]),
-        (Controller, "controller/orders/announcements", &[MakeDir]),
-        (Controller, "controller/orders/plain-tokens", &[MakeDir]),
-        (Controller, "controller/orders/files", &[MakeDir]),
-        (Controller, "controller/orders/connector", &[MakeDir]),
-        (Controller, "controller/orders/labels", &[MakeDir]),
-        (Controller, "controller/orders/mutes", &[MakeDir]),
-        (Controller, "controller/orders/results", &[MakeDir]),
-        (Controller, "controller/orders/scripts", &[MakeDir]),
-        (Controller, "controller/orders/states", &[MakeDir]),
-        (Controller, "controller/orders/states/ID.json", &[Replace, Remove]),
-        (Controller, "controller/orders/states/.ID.json.pending", &[Leftover]),
-        (Controller, "controller/passkeys", &[MakeDir]),
-        (Controller, "controller/tokens", &[MakeDir]),
-        (Controller, "controller/nodes/owner-requests", &[MakeDir]),
-        (Controller, "controller/nodes/owner-requests/freshness-ID.json", &[Replace, Remove]),
         (Controller, "controller/nodes/owner-requests/.freshness-ID.json.pending", &[Leftover]),
         // The worker: `init`, then its turns.
         (Worker, "fleet", &[MakeDir]),
@@ -284,38 +260,35 @@ pub(crate) const WRITES: &[(&str, usize)] = &[
     ("agent/src/stacks/project.rs", 1),
     ("controller/src/bridge/files.rs", 3),
     ("controller/src/bridge/queue.rs", 2),
-    ("controller/src/parts/fleet/mod.rs", 1),
-    ("controller/src/parts/fleet/records.rs", 1),
     ("controller/src/parts/history.rs", 1),
-    ("controller/src/parts/journal/approvals.rs", 1),
-    ("controller/src/parts/orders/book.rs", 1),
     ("controller/src/parts/orders/drafts.rs", 1),
-    ("controller/src/parts/orders/waves.rs", 1),
     ("controller/src/parts/people/passkey_requests.rs", 1),
     ("controller/src/parts/people/sign_in.rs", 1),
     ("controller/src/parts/people/tokens.rs", 1),
-    ("controller/src/store/audit_log.rs", 3),
-    ("controller/src/store/doctor.rs", 5),
-    // controller/src/store/files/tests.rs walks them (AF-43).
-    ("controller/src/store/files.rs", 4),
-    // controller/src/parts/tests/jobs/monitoring.rs walks them (WV-21).
-    ("controller/src/store/history.rs", 5),
-    ("controller/src/store/journal_file.rs", 5),
-    ("controller/src/store/json_file.rs", 4),
-    ("controller/src/store/layout.rs", 4),
-    ("controller/src/store/records.rs", 2),
-    // Results, labels and saved scripts: tests/faults/jobs.rs and controller/src/parts/tests/jobs walk them.
-    ("controller/src/store/results.rs", 1),
-    ("controller/src/store/table.rs", 1),
+    // The copy of a discarded row, and what a controller last saw in PostgreSQL. Neither is state of the site.
+    ("controller/src/store/doctor.rs", 1),
+    ("controller/src/failover/member.rs", 1),
+    ("controller/src/failover/mirror.rs", 1),
+    ("controller/src/store/export.rs", 5),
+    // controller/src/parts/tests/import.rs walks them (DB-3).
+    ("controller/src/store/import.rs", 5),
+    ("controller/src/store/layout.rs", 5),
+    ("controller/src/store/open.rs", 1),
+    // Parts of a commit.
+    ("controller/src/store/audited.rs", 2),
+    ("controller/src/store/database.rs", 1),
+    ("controller/src/store/files.rs", 1),
+    ("controller/src/store/lease.rs", 1),
     ("controller/src/tls.rs", 3),
     ("worker/src/owners/applications.rs", 1),
+    ("worker/src/cli/controller.rs", 1),
     ("worker/src/cli/node.rs", 2),
     ("worker/src/directory/prepare.rs", 1),
     ("worker/src/init.rs", 4),
     ("worker/src/ledger.rs", 2),
     ("worker/src/ledger/anchor.rs", 1),
     // Removals from maps in memory.
-    ("worker/src/ledger/records.rs", 2),
+    ("worker/src/ledger/records.rs", 3),
     ("worker/src/orders/store.rs", 1),
     ("worker/src/queue.rs", 1),
     // The new key beside the old one, the bundle, then the key again: worker/src/cycle/tests/rotation.rs crashes at each
@@ -336,8 +309,6 @@ pub(crate) const WRITES: &[(&str, usize)] = &[
     ("agent/src/managed/trial.rs", 1),
     ("controller/src/parts/enrollment/mod.rs", 1),
     ("controller/src/parts/mod.rs", 1),
-    ("controller/src/store/passkeys.rs", 1),
-    ("controller/src/store/tokens.rs", 1),
 ];
 
 /// Returns the sources of the three programs, without test files or trailing test modules.
@@ -390,9 +361,14 @@ pub(crate) fn named_points() -> BTreeSet<String> {
     out
 }
 
-/// Returns every crash point.
+pub(crate) fn needs_postgres(name: &str) -> bool {
+    name.starts_with("controller/move-")
+}
+
+/// Returns every crash point of a site in SQLite.
 pub(crate) fn registered_points() -> BTreeSet<String> {
     let mut out = named_points();
+    out.retain(|name| !needs_postgres(name));
     for (program, file, ops) in FILES {
         for step in ops.iter().flat_map(|ops| ops.steps()) {
             out.insert(format!("{} {file} {step}", program.as_str()));
@@ -419,7 +395,7 @@ fn is_write(line: &str, next: &str) -> bool {
         ".create_new(",
         ".remove(",
         ".remove_if_exists(",
-        ".finish_streamed(",
+        ".remove_all(",
         ".remove_where(",
         ".remove_pending_files(",
         ".remove_crash_leftovers(",

@@ -67,13 +67,17 @@ pub(crate) fn snapshot(dir: &Path) -> Vec<(PathBuf, u32, Vec<u8>)> {
     out
 }
 
+/// Makes later mounts private to this thread and to what it starts.
+pub(crate) fn enter_private_mounts() -> nix::Result<()> {
+    unshare(CloneFlags::CLONE_NEWNS)?;
+    mount::<str, str, str, str>(None, "/", None, MsFlags::MS_REC | MsFlags::MS_PRIVATE, None)
+}
+
 /// Runs a story in its own thread, which may mount in-memory disks so that disk latency does not slow the race. The
 /// story's argument says whether it may.
 pub(crate) fn run_with_tmpfs(story: impl AsyncFnOnce(bool) + Send + 'static) {
     let thread = std::thread::spawn(move || {
-        let none: Option<&str> = None;
-        let private = unshare(CloneFlags::CLONE_NEWNS)
-            .and_then(|()| mount(none, "/", none, MsFlags::MS_REC | MsFlags::MS_PRIVATE, none));
+        let private = enter_private_mounts();
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().start_paused(true).build().unwrap();
         runtime.block_on(story(private.is_ok()));
     });

@@ -33,7 +33,7 @@ const FAULTS: &[(&str, Recovery, &[&str])] = &[
         &[
             "tests/it/lost.rs: f_2_controller_crash_loses_nothing_acknowledged",
             "controller/src/parts/tests/durability.rs: f_2_removal_recovers_from_every_crash",
-            "controller/src/store/journal_file/tests.rs: f_2_interrupted_change_is_atomic",
+            "controller/src/store/export/tests.rs: f_2_interrupted_change_is_atomic",
         ],
     ),
     (
@@ -60,7 +60,7 @@ const FAULTS: &[(&str, Recovery, &[&str])] = &[
         Automatic,
         &[
             "tests/faults/disks.rs: f_6_failed_sync_is_never_treated_as_success",
-            "tests/faults/disks.rs: controller_exits_when_journal_sync_fails",
+            "tests/faults/disks.rs: controller_exits_when_a_commit_result_is_unknown",
         ],
     ),
     (
@@ -92,10 +92,10 @@ const FAULTS: &[(&str, Recovery, &[&str])] = &[
     ),
     (
         "F-10",
-        Manual("lucia-controller doctor --restore 1"),
+        Manual("lucia-controller doctor --accept-database"),
         &[
-            "tests/faults/damage.rs: f_10_damaged_journal_blocks_start_until_restored",
-            "controller/src/parts/tests/durability.rs: f_10_damaged_journal_prevents_startup",
+            "tests/faults/damage.rs: f_10_damaged_export_blocks_start_until_rewritten",
+            "controller/src/parts/tests/durability.rs: f_10_damaged_export_prevents_startup",
         ],
     ),
     (

@@ -11,7 +11,7 @@ use crate::real_programs::{is_up, join_node, programs_dir, snapshot};
 use crate::skip;
 
 /// Waits until a process is stopped.
-fn suspend(program: &Running) {
+pub(crate) fn suspend(program: &Running) {
     program.signal(Signal::SIGSTOP);
     for _ in 0..2000 {
         let stat = fs::read_to_string(format!("/proc/{}/stat", program.pid())).unwrap();
@@ -52,7 +52,7 @@ async fn f_12_resumed_controller_writes_nothing_after_takeover() {
         "{lease_error}"
     );
     fs::remove_file(site.dir.path().join("controller/onboarding/.onboarding.lease")).unwrap();
-    site.run("lucia-controller", &["doctor", "--restore", "0", "--config", &own]).unwrap();
+    site.run("lucia-controller", &["doctor", "--accept-database", "--config", &own]).unwrap();
     let log = site.dir.path().join("second.log");
     let mut second = Running::start(&bin.join("lucia-controller"), &["run", "--config", &own], &log).unwrap();
     let second_target = Dialer::new(free, CONTROLLER_NAME, &site.root_pem().unwrap()).unwrap();
@@ -62,14 +62,18 @@ async fn f_12_resumed_controller_writes_nothing_after_takeover() {
     ask(&["window", "open", "--minutes", "20"]).unwrap();
     suspend(&second);
 
-    let before = snapshot(&site.dir.path().join("controller"));
+    // SQLite's shared memory has only locks and an index.
+    let state = || {
+        snapshot(&site.dir.path().join("controller")).into_iter().filter(|file| !file.0.ends_with("controller.db-shm"))
+    };
+    let before: Vec<_> = state().collect();
     first.signal(Signal::SIGCONT);
     let refused = site.ctl(&["window", "open", "--minutes", "5"]);
     assert!(refused.is_err(), "it changed a state that is not its own any more");
     let status = first.wait_for_exit();
     assert!(status.is_some_and(|status| !status.success()), "{status:?}: {}", first.output());
     assert!(first.output().contains(".onboarding.lease"), "{}", first.output());
-    let after = snapshot(&site.dir.path().join("controller"));
+    let after: Vec<_> = state().collect();
     let names = |files: &[(std::path::PathBuf, u32, Vec<u8>)]| -> Vec<_> {
         files.iter().filter(|file| !before.contains(file) || !after.contains(file)).map(|file| file.0.clone()).collect()
     };

@@ -19,8 +19,7 @@ use lucia_agent::host::status::AgentPhase;
 use lucia_agent::keys::files::KeyFiles;
 use lucia_agent::keys::passwd::LocalAccounts;
 use lucia_agent::systemd::{Program as Run, ProgramOutput, Runner, ServiceAction, UnitError};
-use lucia_controller::config::Config;
-use lucia_controller::store::{Generation, restore};
+use lucia_controller::store::accept_database;
 use lucia_durable::crash_point::{Armed, StepFate, decide_with};
 use lucia_proto::files::journal::EventActor;
 use lucia_proto::node::phase::MachinePhase;
@@ -75,7 +74,8 @@ fn decide_fate(
         return StepFate::Die;
     }
     // Which of these steps a story reaches depends on the clock, so the controller's own tests walk them (WV-21).
-    if point.contains("controller/history/") {
+    // The lease is renewed in real time.
+    if point.contains("store/history") || point.contains("store/leases") {
         return StepFate::Live;
     }
     let kills = match at {
@@ -109,7 +109,7 @@ pub(crate) fn classify_step(step: &'static str, path: &Path) -> (Program, String
         Some("machine") => Program::Agent,
         other => panic!("{step} at {other:?}: whose is it?"),
     };
-    let steps = ["append/", "create/", "dir/", "lease/", "leftover/", "remove/", "replace/"];
+    let steps = ["append/", "create/", "database/", "dir/", "lease/", "leftover/", "remove/", "replace/"];
     if !steps.iter().any(|group| step.starts_with(group)) {
         return (program, step.to_owned());
     }
@@ -249,15 +249,16 @@ fn init_fleet(world: &World) {
     panic!("init died {CRASHES_MAX} times");
 }
 
-/// Repeats `lucia-controller doctor --restore` until it completes.
-fn restore_journal(world: &World, generation: Generation) {
-    let config = Config::parse(&fs::read_to_string(world.path("controller.toml")).unwrap()).unwrap();
+/// Repeats `lucia-controller doctor --accept-database` until it completes.
+async fn rewrite_export(world: &World) {
+    world.kill_controller().await;
+    let config = world.controller_config();
     for _ in 0..CRASHES_MAX {
         world.deaths().revive(Program::Controller);
-        let Err(error) = restore(&config, generation) else { return };
+        let Err(error) = accept_database(&config, world.fleet_id()) else { return world.start_controller() };
         assert!(world.deaths().is_dead(Program::Controller), "{}", lucia_worker::error_chain(&*error));
     }
-    panic!("the restore died {CRASHES_MAX} times");
+    panic!("doctor died {CRASHES_MAX} times");
 }
 
 async fn retry_with_controller_restarts(world: &World, mut act: impl FnMut() -> bool) {
@@ -352,14 +353,8 @@ async fn exercise_node_lifecycle(world: &World) {
     }
     for id in [&first, &second] {
         assert!(!world.path(&format!("worker/receipts/{id}.json")).exists());
-        assert!(!world.path(&format!("controller/nodes/identities/{id}.json")).exists());
+        assert!(!world.rows("node_records").contains_key(id.as_str()));
     }
-    drop((machine, heir));
-    world.kill_controller().await;
-    restore_journal(world, Generation::First);
-    world.start_controller();
-    // One change older. That may be the heartbeat's change, which is then repeated.
-    assert!(world.phase(&third).is_some());
 }
 
 fn new_world(seed: u64) -> World {
@@ -372,7 +367,7 @@ fn new_world(seed: u64) -> World {
 async fn blank_world(seed: u64) -> World {
     let world = new_world(seed);
     world.kill_controller().await;
-    for dir in ["onboarding", "tls", "nodes/enrollment-requests", "nodes/removals", "nodes/identities"] {
+    for dir in ["onboarding", "tls", "nodes/enrollment-requests", "nodes/removals", "store"] {
         fs::remove_dir_all(world.path("controller").join(dir)).unwrap();
     }
     world
@@ -392,6 +387,7 @@ async fn lifecycle_survives_a_crash_at_every_point() {
         exercise_first_start(&world).await;
         exercise_directory(&world).await;
         exercise_node_lifecycle(&world).await;
+        rewrite_export(&world).await;
         drop(plan);
         println!("round {round}: {} deaths", count(&walked) - before);
         if count(&walked) == before || round == ROUNDS_MAX {
@@ -412,7 +408,7 @@ async fn lifecycle_survives_a_crash_at_every_point() {
 // spec: FT-1
 #[tokio::test(start_paused = true)]
 async fn lifecycle_survives_each_single_crash() {
-    for (at, name) in points::named_points().into_iter().enumerate() {
+    for (at, name) in points::named_points().into_iter().filter(|name| !points::needs_postgres(name)).enumerate() {
         let world = blank_world(1 + u64::try_from(at).unwrap()).await;
         let walked = VisitedPoints::default();
         let plan = arm_crashes(&world, CrashAt::At(name.clone()), &walked);
@@ -425,4 +421,40 @@ async fn lifecycle_survives_each_single_crash() {
         drop(plan);
         assert!(walked.lock().unwrap().contains(&name), "{name} was not come by");
     }
+}
+
+/// The same life cycle in PostgreSQL, between a move there and a move back.
+// spec: DB-5, DB-6
+#[tokio::test(start_paused = true)]
+async fn postgres_and_moves_survive_every_crash_point() {
+    if lucia_tests::postgres::installed_programs().is_none() {
+        return crate::skip("faults-postgres", "PostgreSQL is not installed");
+    }
+    let (world, walked) = (blank_world(1).await, VisitedPoints::default());
+    exercise_first_start(&world).await;
+    let mut first = Machine::new(&world, 7);
+    first.join().await;
+    first.kill();
+    let _plan = arm_crashes(&world, CrashAt::Everywhere, &walked);
+    let move_and_compare = async || {
+        world.kill_controller().await;
+        let state = || ["machines", "tasks", "node_records", "audit"].map(|table| world.rows(table));
+        let before = state();
+        world.move_to_other_database().await;
+        assert!(state() == before && !before[0].is_empty());
+    };
+    move_and_compare().await;
+    exercise_node_lifecycle(&world).await;
+    // The way back has the same points.
+    let in_postgres = std::mem::take(&mut *walked.lock().unwrap());
+    move_and_compare().await;
+    first.run_until(6 * HOUR, |first| first.status().doing == AgentPhase::Heartbeating).await;
+
+    let is_of_database = |point: &String| point.contains(" database/") || point.starts_with("controller/");
+    let moves: BTreeSet<_> = points::named_points().into_iter().filter(|name| points::needs_postgres(name)).collect();
+    let expected = points::registered_points().into_iter().filter(is_of_database).chain(moves.clone());
+    let only_in_sqlite = ["controller/database-filled", "controller/endpoint-answered"];
+    let missed: Vec<_> =
+        expected.filter(|point| !in_postgres.contains(point) && !only_in_sqlite.contains(&point.as_str())).collect();
+    assert!(missed.is_empty() && moves.is_subset(&walked.lock().unwrap()), "{missed:#?}");
 }

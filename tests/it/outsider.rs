@@ -204,7 +204,9 @@ async fn independent_client_joins_renews_runs_an_order_and_leaves() {
     });
     assert_eq!(renewed["csrSha256"], first["csrSha256"], "the client must send the same CSR");
     wait_for_event(&mut client, &[("event", "heartbeat"), ("certificate", &certificate_hash(&renewed))]);
-    assert_eq!(certificate_hash(&fleet.json(&file("controller/nodes/identities"))), certificate_hash(&renewed));
+    let record = lucia_tests::database::rows(&fleet.site.dir.path().join("controller"), "node_records").unwrap();
+    let record = serde_json::from_str(record.values().next().unwrap()).unwrap();
+    assert_eq!(certificate_hash(&record), certificate_hash(&renewed));
     wait_for_event(
         &mut client,
         &[("event", "order"), ("id", &forged.id().to_string()), ("refused", "signature_invalid")],

@@ -143,11 +143,7 @@ async fn announcement_waits_for_approval_and_keeps_its_record() {
         [(&id, SECRET), (&id, &other_secret), (&id, ""), (&unknown, SECRET)].map(|it| world.poll(it.0, it.1)),
         [202, 202, 404, 404]
     );
-    assert!(
-        !fs::read_to_string(world.path(&format!("controller/orders/announcements/{id}.json")))
-            .unwrap()
-            .contains(SECRET)
-    );
+    assert!(!world.rows("announcements")[&id.to_string()].contains(SECRET));
 
     assert_eq!(world.approve_announcement(&first, Some("edge-1")), Err(Code::InvalidOnboardingRequest));
     world.approve_announcement(&first, None).unwrap();
@@ -206,11 +202,7 @@ async fn flood_is_bounded_and_a_token_skips_the_queue() {
     let expired = with(&announcement("web-1", None), "registration_token", active);
     assert!(!world.announce(&expired, HERE).is_ok_and(|answer| answer.admitted));
     (0..64).for_each(|_| world.controller().tick());
-    assert_eq!(
-        fs::read_dir(world.path("controller/orders/announcements")).unwrap().count(),
-        1,
-        "the trusted one stays"
-    );
+    assert_eq!(world.rows("announcements").len(), 1, "the trusted one stays");
 }
 
 // spec: FC-20
@@ -221,10 +213,10 @@ async fn plain_token_counts_each_ca_once_whatever_crashes() {
         let secret = format!("token-{point}");
         world.add_plain_token(&alice(), &secret, 1);
         let [first, second] = [(); 2].map(|()| with(&announcement("edge", None), "registration_token", &*secret));
-        let armed = crash_at(&world.path("controller/orders"), point);
+        let armed = crash_at(&world.path("controller/store"), point);
         let _ = world.announce(&first, HERE);
         if armed.crashed().is_none() {
-            return assert!(point > 6, "{point}");
+            return assert!(point >= 4, "{point}");
         }
         drop(armed);
         world.restart_controller().await;
@@ -288,7 +280,7 @@ async fn approval_lets_one_key_through_the_closed_window() {
 // spec: FC-16
 #[tokio::test(start_paused = true)]
 async fn approved_machine_joins_after_a_crash_in_its_discovery() {
-    for dir in ["controller/onboarding", "controller/orders/announcements"] {
+    for dir in ["controller/store/machines", "controller/onboarding", "controller/store/announcements"] {
         let world = World::with_registration().await;
         let machine = waiting_server(&world, 1).await;
         let announced = announcement("edge-1", Some(machine.fingerprint()));

@@ -45,7 +45,7 @@ async fn reinstalled_machine_regains_its_name_only_by_replacement() {
         let new_id = new.id();
         assert_eq!((world.phase(&old_id), world.phase(&new_id)), (None, Some(MachinePhase::AwaitingEnrollment)));
         assert!(event_kinds(&world, &old_id).ends_with(&[AuditAction::Replaced, AuditAction::Removed]), "seed {seed}");
-        let identities = || std::fs::read_dir(world.path("controller/nodes/identities")).unwrap().count();
+        let identities = || world.rows("node_records").len();
         assert_eq!(identities(), 0, "seed {seed}: no record of the old one");
         let refused = client.send_report(Endpoint::Heartbeat, &heartbeat).await.code();
         assert_eq!(refused, Some(Code::NodeIdentityInvalid), "seed {seed}: the old key is out at once");

@@ -140,6 +140,31 @@ impl MixedFleet {
         Phase { story: self, luciactl: client_bin.join("luciactl"), controller, worker }
     }
 
+    fn move_to_postgres_and_back(&self) {
+        let Ok(server) = lucia_tests::postgres::PostgresServer::create() else {
+            return skip("versions-postgres", "PostgreSQL is not installed");
+        };
+        let settings = fs::read_to_string(self.path("controller.toml")).unwrap();
+        fs::write(self.path("shared.toml"), format!("{settings}[store]\nurl = {:?}\n", server.url())).unwrap();
+        let run = |settings: &str, args: &[&str]| {
+            self.site
+                .run("lucia-controller", &[args, &["--config", &self.site.file(settings)]].concat())
+                .unwrap()
+                .stdout
+        };
+        let tables = ["machines", "orders", "labels", "node_records"];
+        let in_sqlite = || {
+            let rows = tables.map(|table| lucia_tests::database::rows(&self.path("controller"), table).unwrap());
+            (rows, run("controller.toml", &["audit", "verify"]))
+        };
+        let before = in_sqlite();
+        run("controller.toml", &["store", "move", "--to", &server.url()]);
+        assert_eq!((tables.map(|table| server.rows(table).unwrap()), run("shared.toml", &["audit", "verify"])), before);
+        run("shared.toml", &["store", "move", "--to", "sqlite"]);
+        assert_eq!(in_sqlite(), before);
+        assert_eq!(before.0.map(|rows| rows.is_empty()), [false; 4]);
+    }
+
     /// The site's programs in `bin` name a file of a later format and the fix, and leave the file as it is.
     fn assert_later_format_is_refused(&self, bin: &Path) {
         for (program, config, file, member) in [
@@ -353,7 +378,7 @@ fn upgrade_before_the_first_owner_is_no_loss() {
     }
 }
 
-// spec: VE-407, VE-409, VE-410, VE-411, VE-1200, FC-26
+// spec: VE-407, VE-409, VE-410, VE-411, VE-1200, FC-26, DB-3, DB-6
 #[tokio::test]
 async fn two_versions_interoperate_on_the_same_state() {
     let Some((before, ours)) = program_dirs() else { return };
@@ -410,6 +435,7 @@ async fn two_versions_interoperate_on_the_same_state() {
 
     story.assert_later_format_is_refused(&before);
     story.assert_later_format_is_refused(&ours);
+    story.move_to_postgres_and_back();
     // Nothing was lost.
     let phase = story.phase(&ours, &ours).await;
     assert!(phase.owner(&["nodes", "--label", "rack=b"]).contains(&name));

@@ -1,5 +1,5 @@
-//! A fleet of thousands, generated as files. Enrolling each node would write the journal five times per node, and the
-//! benchmarks of a large fleet do not measure enrollment.
+//! A fleet of thousands, generated as the files of version 0.3, which the next start imports. Enrolling each node would take
+//! five commits, and the benchmarks of a large fleet do not measure enrollment.
 
 use std::fs;
 use std::net::{IpAddr, Ipv4Addr};
@@ -10,7 +10,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use lucia_proto::base::bounded::PemText;
 use lucia_proto::base::ids::{RequestId, TaskId};
 use lucia_proto::base::time::UnixTime;
-use lucia_proto::files::journal::{GrantRow, Journal, MachineRow, TaskRow};
+use lucia_proto::files::journal::{GrantRow, Journal, JournalFormat, MachineRow, TaskRow};
 use lucia_proto::node::enrollment::IdentityRecord;
 use lucia_proto::node::phase::{MachinePhase, TaskPhase};
 use lucia_proto::pki::certificate::LeafRules;
@@ -25,7 +25,7 @@ const LIFETIME: Duration = Duration::from_secs(7 * 24 * 3600 - 600);
 /// The validity period of a managed node's discovery and installation.
 const HOUR: Duration = Duration::from_secs(3600);
 
-/// Adds `count` managed nodes to the state of a stopped controller, and returns their certificates in order.
+/// Gives a stopped controller without machines `count` managed nodes, and returns their certificates in order.
 ///
 /// # Errors
 /// When a file cannot be read or written.
@@ -35,9 +35,12 @@ pub fn generate(site: &Site, count: u32) -> Result<Vec<String>, Failure> {
     let pem = |name: &str| fs::read_to_string(dir.join("worker/ca").join(name));
     let ca = EmbeddedCa::from_pem(&pem("issuing.pem")?, &pem("issuing.key")?)?;
     let now = now()?;
-    let mut journal = Journal::from_bytes(&fs::read(&state)?)?;
+    let mut journal = Journal { version: JournalFormat::Complete, ..Journal::from_bytes(&fs::read(&state)?)? };
     journal.generation += 1;
     let identities = dir.join("controller/nodes/identities");
+    fs::remove_dir_all(dir.join("controller/store"))?;
+    fs::create_dir(&identities)?;
+    fs::set_permissions(&identities, fs::Permissions::from_mode(0o700))?;
     let mut certificates = Vec::new();
     for number in 0..count {
         let (key, hostname) = (key_of(number)?, hostname_of(number)?);
@@ -84,7 +87,7 @@ fn rows(number: u32, now: UnixTime) -> Result<(MachineRow, TaskRow), Failure> {
         phase: MachinePhase::Managed,
         hostname: Some(hostname.clone()),
         former_hostname: None,
-        inventory,
+        inventory: Some(inventory),
         running: false,
         inventory_hash: hash,
         inventory_revision: 1,

@@ -292,11 +292,11 @@ pub const JOURNALS: &[(&str, &str, Forge)] = &[
     }),
     ("a device twice", "journal", |at, now, _| {
         let mut journal = now.clone();
-        journal.machines.extend(now.machines.clone());
+        now.machines.iter().for_each(|machine| journal.machines.push(machine.clone()));
         replace_by_rename(at, &bytes(&journal))
     }),
-    ("version 5", "journal", |at, now, _| {
-        replace_by_rename(at, &replaced(&bytes(now), r#""version":4"#, r#""version":5"#))
+    ("version 6", "journal", |at, now, _| {
+        replace_by_rename(at, &replaced(&bytes(now), r#""version":4"#, r#""version":6"#))
     }),
     ("a generation beyond 2^53", "journal", |at, now, _| {
         let was = format!(r#""generation":{}"#, now.generation);

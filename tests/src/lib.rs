@@ -2,12 +2,15 @@
 //! targets.
 
 pub mod cgroup;
+pub mod database;
 pub mod fuzz;
 pub mod generated_fleet;
 pub mod hostile_controller;
 pub mod hostile_queue;
+pub mod hosts;
 pub mod jail;
 pub mod load;
+pub mod postgres;
 pub mod programs;
 pub mod provisioning;
 pub mod sim;

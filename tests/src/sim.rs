@@ -165,7 +165,8 @@ pub struct SimNode {
     target: Dialer,
     sender: SendRequest<Full<Bytes>>,
     next: Option<Challenge>,
-    start_id: StartId,
+    /// Names this instance of the node.
+    pub start_id: StartId,
     boot_id: BootId,
     /// The chain value from the last reply, for the next heartbeat.
     chain: Option<Digest>,

@@ -104,7 +104,10 @@ const ORDER: &[(&str, &[&str])] = &[
             "cli",
         ],
     ),
-    ("controller", &["config", "refusal", "source", "store", "bridge", "parts", "page", "http", "app", "cli"]),
+    (
+        "controller",
+        &["config", "refusal", "source", "store", "bridge", "parts", "failover", "page", "http", "app", "cli"],
+    ),
     (
         "controller/connector",
         &["state", "peer", "config", "controller", "alerts", "receivers", "records", "daemon", "setup", "cli"],
@@ -121,6 +124,7 @@ const ORDER: &[(&str, &[&str])] = &[
             "state_dir",
             "queue",
             "log_throttle",
+            "controllers",
             "controller_journal",
             "decide",
             "provisioning",

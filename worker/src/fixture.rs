@@ -96,7 +96,7 @@ impl FakeController {
     }
 
     pub(crate) fn write_journal(&self) {
-        self.put("onboarding/state.json", &self.journal.to_bytes().unwrap());
+        self.put("onboarding/state.json", &self.journal.to_export_bytes().unwrap());
     }
 
     /// Advances the journal by one generation and one event.
@@ -197,7 +197,7 @@ pub(crate) fn journal_rows(node: &TestNode, now: UnixTime) -> (MachineRow, TaskR
         hostname: Some(node.hostname.clone()),
         former_hostname: None,
         inventory_hash: inventory().inventory_hash(),
-        inventory: inventory(),
+        inventory: Some(inventory()),
         running: false,
         inventory_revision: 1,
         verification_code: node.fingerprint.verification_code(),

@@ -174,7 +174,7 @@ fn rekeyed_machine_regains_its_name_with_replaces() {
         };
         site.controller.forget(&old.node_id);
         site.controller.approve(&new);
-        site.controller.journal.tasks.last_mut().unwrap().replaces = Some(old.node_id.clone());
+        site.controller.journal.tasks.iter_mut().next_back().unwrap().replaces = Some(old.node_id.clone());
         site.controller.advance_journal();
         site.controller.request_certificate(&new);
         site.once().expect_counts(0, &[("awaiting", 1)]);

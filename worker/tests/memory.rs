@@ -47,8 +47,7 @@ fn inventory() -> HardwareInventory {
 /// A part of a journal of nearly 48 MiB.
 fn journal(now: UnixTime, part: usize) -> Vec<u8> {
     let (mut row, _) = journal_rows(&TestNode::new(1), now);
-    row.inventory = inventory();
-    row.inventory_hash = row.inventory.inventory_hash();
+    (row.inventory_hash, row.inventory) = (inventory().inventory_hash(), Some(inventory()));
     (row.phase, row.hostname, row.task_id) = (MachinePhase::Discovered, None, None);
     let machine = |number: usize| {
         // The journal identifies keys by hash and does not validate the curve.

@@ -114,7 +114,7 @@ fn former_node_name_is_refused_until_certificate_expires() {
     site.once().expect_counts(0, &[("issued", 1)]);
     node.hostname = "web".parse().unwrap();
     let journal = &mut site.controller.journal;
-    let (machine, task) = (journal.machines.first_mut().unwrap(), journal.tasks.first_mut().unwrap());
+    let (machine, task) = (&mut journal.machines[0], &mut journal.tasks[0]);
     (machine.phase, task.phase) = (MachinePhase::Managed, TaskPhase::Managed);
     machine.former_hostname = machine.hostname.replace(node.hostname.clone());
     task.hostname = node.hostname.clone();

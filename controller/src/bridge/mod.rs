@@ -4,6 +4,7 @@
 //! if it is in the worker's directory, is owned by the worker, and acknowledges the exact bytes of the request.
 
 pub(crate) mod files;
+pub(crate) mod open;
 pub(crate) mod owners;
 pub(crate) mod queue;
 pub(crate) mod worker;

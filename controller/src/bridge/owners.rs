@@ -5,27 +5,25 @@
 
 use std::collections::BTreeSet;
 
-use lucia_durable::{DirError, PrivateDir};
+use lucia_durable::DirError;
 use lucia_proto::base::limits::{APPLICATIONS_MAX, DRAFTS_MAX, MACHINES_MAX};
 use lucia_proto::files::owner_queue::OwnerFile;
 
-use super::files::{AnswerDir, Outbox};
+use super::files::{AnswerDir, AnswerSource, Outbox};
 use crate::refusal::Refusal;
-use crate::store::layout::ResponseDir;
 
 /// Maximum entries scanned in one directory: a question for each node, and every draft.
 const ENTRIES_MAX: usize = 2 * (MACHINES_MAX + DRAFTS_MAX + APPLICATIONS_MAX);
 
 /// The two directories. Callers serialise their calls.
-#[derive(Debug)]
 pub(crate) struct OwnerQueue {
     requests: Outbox,
-    responses: ResponseDir,
+    responses: AnswerSource,
 }
 
 impl OwnerQueue {
-    pub(crate) const fn new(requests: PrivateDir, responses: ResponseDir) -> Self {
-        Self { requests: Outbox(requests), responses }
+    pub(crate) const fn new(requests: Outbox, responses: AnswerSource) -> Self {
+        Self { requests, responses }
     }
 
     pub(crate) fn remove_crash_leftovers(&self) -> Result<(), Refusal> {
@@ -49,6 +47,16 @@ impl OwnerQueue {
         self.requests.write(&file.file_name(), bytes)
     }
 
+    /// Withdraws some requests and writes others, as one batch.
+    pub(crate) fn update_requests(
+        &self,
+        written: Vec<(OwnerFile, Vec<u8>)>,
+        withdrawn: &[OwnerFile],
+    ) -> Result<(), Refusal> {
+        let written = written.into_iter().map(|(file, bytes)| (file.file_name(), bytes)).collect();
+        self.requests.update(written, &withdrawn.iter().map(OwnerFile::file_name).collect::<Vec<_>>())
+    }
+
     /// Withdraws a request if it exists.
     pub(crate) fn withdraw_request(&self, file: &OwnerFile) -> Result<(), Refusal> {
         self.requests.remove_if_exists(&file.file_name())
@@ -64,13 +72,13 @@ impl OwnerQueue {
     /// # Errors
     /// An older worker has not created it, or it cannot be trusted.
     pub(crate) fn open_answer_dir(&self) -> Result<AnswerDir, DirError> {
-        AnswerDir::open(&self.responses)
+        self.responses.open()
     }
 }
 
 impl AnswerDir {
     pub(crate) fn list_owner_answers(&self) -> BTreeSet<OwnerFile> {
-        let names = self.dir.list(ENTRIES_MAX).map(|listing| listing.names).unwrap_or_default();
+        let names = self.list(ENTRIES_MAX).unwrap_or_default();
         names.iter().filter_map(|file| OwnerFile::from_file_name(file.as_str())).collect()
     }
 }

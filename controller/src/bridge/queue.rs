@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use lucia_durable::{FileName, PrivateDir};
+use lucia_durable::FileName;
 use lucia_proto::base::bounded::{PemText, Version};
 use lucia_proto::base::code::Code;
 use lucia_proto::base::ids::{NodeId, TaskId};
@@ -15,25 +15,24 @@ use lucia_proto::node::enrollment::{
 };
 use lucia_proto::pki::key::Fingerprint;
 
-use super::files::{AnswerDir, Outbox};
+use super::files::{AnswerSource, Outbox};
 use super::worker;
 use crate::refusal::{Refusal, error_chain};
-use crate::store::layout::{ResponseDir, file_name_for_id, id_from_file_name};
+use crate::store::layout::{file_name_for_id, id_from_file_name};
 
 /// An unanswered request expires after this long. Asking again then creates a new one.
 const REQUEST_LIFETIME: std::time::Duration = std::time::Duration::from_secs(10 * 60);
 /// An answered request can be collected for this much longer. A waiting node may back off for up to 15 minutes, and
 /// would wait forever if its answer were gone by then.
 const COLLECTION_WINDOW: std::time::Duration = std::time::Duration::from_secs(50 * 60);
-/// The controller's own request.
-const ENDPOINT: &str = "endpoint.json";
+/// The request of a controller on the worker's host.
+pub(crate) const ENDPOINT: &str = "endpoint.json";
 
 /// The directories of the queue. Callers serialise their calls.
-#[derive(Debug)]
 pub(crate) struct EnrollmentQueue {
     requests: Outbox,
     removals: Outbox,
-    responses: ResponseDir,
+    responses: AnswerSource,
 }
 
 /// A node's certificate request.
@@ -99,15 +98,15 @@ fn is_answer_collectable(request: &EnrollmentRequest, now: UnixTime) -> bool {
 }
 
 impl EnrollmentQueue {
-    pub(crate) const fn new(requests: PrivateDir, removals: PrivateDir, responses: ResponseDir) -> Self {
-        Self { requests: Outbox(requests), removals: Outbox(removals), responses }
+    pub(crate) const fn new(requests: Outbox, removals: Outbox, responses: AnswerSource) -> Self {
+        Self { requests, removals, responses }
     }
 
     pub(crate) fn request_dir_path(&self) -> &Path {
-        self.requests.0.path()
+        self.requests.step_dir()
     }
 
-    pub(crate) const fn response_dir(&self) -> &ResponseDir {
+    pub(crate) const fn response_dir(&self) -> &AnswerSource {
         &self.responses
     }
 
@@ -263,24 +262,24 @@ impl EnrollmentQueue {
         self.removals.remove_crash_leftovers(MACHINES_MAX * 8)
     }
 
-    /// Requests the endpoint's certificate. Idempotent for the same CSR.
-    pub(crate) fn request_endpoint_certificate(&self, csr_pem: &str) -> Result<(), Refusal> {
+    /// Requests the endpoint's certificate in `file`. Idempotent for the same CSR.
+    pub(crate) fn request_endpoint_certificate(&self, file: &str, csr_pem: &str) -> Result<(), Refusal> {
         let csr_pem = PemText::try_from(csr_pem.to_owned()).map_err(|error| {
             Refusal::new(Code::InvalidBody, format!("The controller's CSR is invalid: expected {error}."))
         })?;
         let request = EndpointRequest { schema_version: Version, csr_pem };
         let bytes = request.to_bytes().map_err(Refusal::persistence_failed)?;
-        if self.requests.read(ENDPOINT, QUEUE_FILE_MAX)?.as_deref() == Some(bytes.as_slice()) {
+        if self.requests.read(file, QUEUE_FILE_MAX)?.as_deref() == Some(bytes.as_slice()) {
             return Ok(());
         }
-        self.requests.write(ENDPOINT, &bytes)
+        self.requests.write(file, &bytes)
     }
 
-    pub(crate) fn poll_endpoint_certificate(&self, now: UnixTime) -> Result<Option<String>, Refusal> {
-        let Some(request) = self.requests.read(ENDPOINT, QUEUE_FILE_MAX)? else { return Ok(None) };
-        let answer = self.read_answer(ENDPOINT, QUEUE_FILE_MAX)?.as_deref().map(EndpointAnswer::from_bytes).transpose();
+    pub(crate) fn poll_endpoint_certificate(&self, file: &str, now: UnixTime) -> Result<Option<String>, Refusal> {
+        let Some(request) = self.requests.read(file, QUEUE_FILE_MAX)? else { return Ok(None) };
+        let answer = self.read_answer(file, QUEUE_FILE_MAX)?.as_deref().map(EndpointAnswer::from_bytes).transpose();
         let answer = answer
-            .map_err(|error| worker::worker_unavailable(format!("rejected the worker's answer {ENDPOINT}: {error}")))?;
+            .map_err(|error| worker::worker_unavailable(format!("rejected the worker's answer {file}: {error}")))?;
         match answer.filter(|answer| answer.request_hash == request_hash(&request)) {
             None => worker::check_available(&self.responses, now).map(|()| None),
             Some(EndpointAnswer { certificate_pem: Some(pem), .. }) => Ok(Some(pem.as_str().to_owned())),
@@ -289,7 +288,7 @@ impl EnrollmentQueue {
     }
 
     fn read_answer(&self, file: &str, max_bytes: usize) -> Result<Option<Vec<u8>>, Refusal> {
-        let answers = AnswerDir::open(&self.responses).map_err(|error| error_chain(&error));
+        let answers = self.responses.open().map_err(|error| error_chain(&error));
         answers.and_then(|answers| answers.read(file, max_bytes)).map_err(worker::worker_unavailable)
     }
 }

@@ -6,20 +6,19 @@ use lucia_proto::base::limits::WORKER_STATUS_MAX;
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::files::worker_status::WorkerStatus;
 
-use super::files::AnswerDir;
+use super::files::AnswerSource;
 use crate::refusal::{Refusal, error_chain};
-use crate::store::layout::ResponseDir;
 
 /// The worker's status file.
 const STATUS: &str = "enrollment-worker.json";
 
 /// Fails unless the worker reported in the last 45 s that it can issue.
-pub(crate) fn check_available(responses: &ResponseDir, now: UnixTime) -> Result<(), Refusal> {
+pub(crate) fn check_available(responses: &AnswerSource, now: UnixTime) -> Result<(), Refusal> {
     let status = read_status(responses).map_err(worker_unavailable)?;
     status.check_available(now).map_err(|error| worker_unavailable(error.to_string()))
 }
 
-pub(crate) fn status_view(responses: &ResponseDir, now: UnixTime) -> WorkerView {
+pub(crate) fn status_view(responses: &AnswerSource, now: UnixTime) -> WorkerView {
     let status = read_status(responses);
     let checked_at = status.as_ref().ok().map(|status| status.checked_at);
     let trouble = status.and_then(|status| status.check_available(now).map_err(|error| error.to_string())).err();
@@ -30,11 +29,11 @@ pub(crate) fn status_view(responses: &ResponseDir, now: UnixTime) -> WorkerView 
     }
 }
 
-fn read_status(responses: &ResponseDir) -> Result<WorkerStatus, String> {
-    let path = responses.path.join(STATUS);
-    let bytes = AnswerDir::open(responses).map_err(|error| error_chain(&error))?.read(STATUS, WORKER_STATUS_MAX)?;
-    let bytes = bytes.ok_or_else(|| format!("the enrollment worker has not written {}", path.display()))?;
-    WorkerStatus::from_bytes(&bytes).map_err(|error| format!("rejected {}: {error}", path.display()))
+fn read_status(responses: &AnswerSource) -> Result<WorkerStatus, String> {
+    let path = responses.describe(STATUS);
+    let bytes = responses.open().map_err(|error| error_chain(&error))?.read(STATUS, WORKER_STATUS_MAX)?;
+    let bytes = bytes.ok_or_else(|| format!("the enrollment worker has not written {path}"))?;
+    WorkerStatus::from_bytes(&bytes).map_err(|error| format!("rejected {path}: {error}"))
 }
 
 pub(crate) fn worker_unavailable(log_detail: impl Into<String>) -> Refusal {

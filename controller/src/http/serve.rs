@@ -73,6 +73,12 @@ impl AppState {
         let mut from = None;
         let mut target = None;
         let result: Result<Reply, Refusal> = async {
+            // After a freeze, a request may be read before the program has noticed that another has taken over.
+            if let Some(reason) = self.shared.parts.database.lease_loss() {
+                return Err(
+                    Refusal::with_private_reason(Code::Busy, "the controller is stopping", reason).closing_connection()
+                );
+            }
             let source = self.client_address(&peer, &parts.headers)?;
             from = source;
             if let (Peer::Network(permit, _), Some(source)) = (&peer, source)

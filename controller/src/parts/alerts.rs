@@ -33,7 +33,7 @@ use crate::lock::lock;
 use crate::refusal::{Refusal, error_chain};
 use crate::source::SourceRateLimiter;
 use crate::store::results::DELETED_AT_ONCE;
-use crate::store::table::{ConnectorRow, FileTable, MuteRow};
+use crate::store::table::{CachedTable, ConnectorRow, MuteRow};
 
 /// A test that the connector has not fetched by then is forgotten, since its owner no longer waits.
 const TEST_LIFETIME: Duration = Duration::from_secs(60);
@@ -47,8 +47,10 @@ pub struct Alerts {
     audit: Arc<Audit>,
     people: Arc<People>,
     /// Has one row, unless a backup was copied over it; then the newest counts.
-    credentials: Mutex<FileTable<ConnectorRow>>,
-    mutes: Mutex<FileTable<MuteRow>>,
+    credentials: Mutex<CachedTable<ConnectorRow>>,
+    /// Apart from `credentials`, so that a call never waits for a commit.
+    token_sha256: Mutex<Option<Digest>>,
+    mutes: Mutex<CachedTable<MuteRow>>,
     connector: Mutex<ConnectorState>,
     /// The calls with the connector's token.
     calls: SourceRateLimiter,
@@ -79,10 +81,11 @@ impl Alerts {
         foundation: &Foundation,
         audit: Arc<Audit>,
         people: Arc<People>,
-        credentials: FileTable<ConnectorRow>,
-        mutes: FileTable<MuteRow>,
+        credentials: CachedTable<ConnectorRow>,
+        mutes: CachedTable<MuteRow>,
     ) -> Self {
         let Foundation { clock, journal, .. } = foundation.clone();
+        let newest = credentials.rows().iter().max_by_key(|(_, row)| row.added_at).map(|(hash, _)| *hash);
         let (credentials, mutes) = (Mutex::new(credentials), Mutex::new(mutes));
         Self {
             started: clock.since_boot(),
@@ -91,6 +94,7 @@ impl Alerts {
             audit,
             people,
             credentials,
+            token_sha256: Mutex::new(newest),
             mutes,
             connector: Mutex::default(),
             calls: SourceRateLimiter::new(TOKEN_CALLS_PER_SOURCE, Duration::from_secs(1)),
@@ -103,7 +107,7 @@ impl Alerts {
     }
 
     fn token_sha256(&self) -> Option<Digest> {
-        lock(&self.credentials).rows().iter().max_by_key(|(_, row)| row.added_at).map(|(hash, _)| *hash)
+        *lock(&self.token_sha256)
     }
 
     /// Checks the connector's token. Its calls have a rate of their own, which others at its address cannot use up.
@@ -133,12 +137,13 @@ impl Alerts {
         let mut table = lock(&self.credentials);
         self.audit.run_audited(requester, &AuditedChange::new(action, None), || {
             let former: Vec<_> = table.rows().keys().copied().filter(|hash| Some(*hash) != token_sha256).collect();
-            for hash in former {
-                table.delete(&hash).map_err(Refusal::persistence_failed)?;
+            let row = |hash| (hash, ConnectorRow { schema_version: Version, added_at: self.clock.now() });
+            table.update(&former, token_sha256.into_iter().map(row).collect()).map_err(Refusal::persistence_failed)?;
+            *lock(&self.token_sha256) = token_sha256;
+            if !former.is_empty() {
                 *lock(&self.connector) = ConnectorState::default();
             }
-            let row = ConnectorRow { schema_version: Version, added_at: self.clock.now() };
-            token_sha256.map_or(Ok(()), |hash| table.put(hash, row)).map_err(Refusal::persistence_failed)
+            Ok(())
         })
     }
 
@@ -251,8 +256,8 @@ impl Alerts {
         let (mut table, now) = (lock(&self.mutes), self.clock.now());
         let expired = table.rows().iter().filter(|(_, row)| row.until <= now).map(|(node, _)| node.clone());
         let expired: Vec<NodeId> = expired.take(DELETED_AT_ONCE).collect();
-        if let Err(error) = expired.iter().try_for_each(|node| table.delete(node)) {
-            tracing::warn!("cannot delete an expired mute: {}", error_chain(&error));
+        if let Err(error) = table.update(&expired, Vec::new()) {
+            tracing::warn!("cannot delete an expired mute: {}", error_chain(&*error));
         }
     }
 }

@@ -1,8 +1,5 @@
 //! The nodes' usage over days. A heartbeat only adds to sums in memory; the ticks write them, one node after another.
-//!
-//! Several controllers would have to share the files.
 
-use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -17,15 +14,18 @@ use super::foundation::Foundation;
 use super::journal::JournalStore;
 use crate::lock::lock;
 use crate::refusal::{Refusal, error_chain};
-use crate::store::history::HistoryFiles;
+use crate::store::history::{DAY, HistoryStore, NodeHistory};
 use crate::store::means::{Outage, STEP, downsample};
 use crate::store::results::DELETED_AT_ONCE;
 
-const DAY: u64 = 86_400;
 /// A tick writes one node, or as many as it takes to reach every node within this many ticks.
 const ROUND_TICKS: usize = 3000;
 /// The most that a stop spends on history, because systemd is waiting.
 const FLUSH_MAX: Duration = Duration::from_secs(5);
+/// The same while a standby is waiting.
+const SHARED_FLUSH_MAX: Duration = Duration::from_secs(1);
+/// Nodes in one commit at a stop.
+const FLUSHED_AT_ONCE: usize = 128;
 
 /// The history of all nodes.
 pub struct UsageHistory {
@@ -33,9 +33,10 @@ pub struct UsageHistory {
     journal: Arc<JournalStore>,
     fleet: Arc<Fleet>,
     keep_days: u64,
-    /// Held while means move from memory to a file, so that a reader finds them in one of the two.
-    files: Mutex<HistoryFiles>,
-    /// The node whose turn was last. Taken before `files`.
+    /// Held while means move from memory to the database, so that a reader finds them in one of the two.
+    rows: Mutex<HistoryStore>,
+    flush_max: Duration,
+    /// The node whose turn was last. Taken before `rows`.
     last: Mutex<Option<NodeId>>,
     /// The generation of the journal whose removed nodes have no history left.
     swept: AtomicU64,
@@ -43,40 +44,41 @@ pub struct UsageHistory {
 }
 
 impl UsageHistory {
-    pub(super) fn open(foundation: &Foundation, fleet: Arc<Fleet>, files: HistoryFiles, keep_days: u64) -> Self {
-        let Foundation { clock, journal, .. } = foundation.clone();
-        let (cleaned, (last, swept, failures)) = (files.remove_temp_files(), Default::default());
-        let history = Self { clock, journal, fleet, keep_days, files: Mutex::new(files), last, swept, failures };
-        history.count_and_log_failure(cleaned);
-        history
+    pub(super) fn new(foundation: &Foundation, fleet: Arc<Fleet>, keep_days: u64) -> Self {
+        let Foundation { clock, store, journal, .. } = foundation.clone();
+        let flush_max = if store.database.is_shared() { SHARED_FLUSH_MAX } else { FLUSH_MAX };
+        let (rows, (last, swept, failures)) =
+            (Mutex::new(HistoryStore::new(Arc::clone(&store.database))), Default::default());
+        Self { clock, journal, fleet, keep_days, rows, flush_max, last, swept, failures }
     }
 
     /// A node's usage since `after`, by default for the last 24 hours, in at most `limit` points.
     ///
     /// # Errors
-    /// `unknown_node`; `persistence_failed` if its file cannot be read.
+    /// `unknown_node`; `persistence_failed` if its rows cannot be read.
     pub fn view(&self, node: &NodeId, after: Option<UnixTime>, limit: usize) -> Result<HistoryView, Refusal> {
-        let files = lock(&self.files);
-        let mut means = self
-            .fleet
-            .with_unwritten_means(node, |means| means.all_means())
-            .ok_or_else(|| Refusal::unknown_node(node))?;
-        means.extend(files.read_means(node).map_err(Refusal::file_unreadable)?);
-        drop(files);
         let (server_time, keep_days) = (self.clock.now(), self.keep_days);
         let now = server_time.secs();
         let after =
             after.map_or_else(|| now.saturating_sub(DAY), UnixTime::secs).max(self.retention_cutoff_secs()).min(now);
+        let rows = lock(&self.rows);
+        let mut means = self
+            .fleet
+            .with_unwritten_means(node, |means| means.all_means())
+            .ok_or_else(|| Refusal::unknown_node(node))?;
+        means.extend(rows.read(node, after).map_err(Refusal::file_unreadable)?.means);
+        drop(rows);
         let from = (after / STEP + 1) * STEP;
         let step_seconds = (now / STEP - after / STEP).div_ceil(limit.max(1) as u64).max(1) * STEP;
         let points = downsample(&means, from..=now, step_seconds);
         Ok(HistoryView { server_time, from: UnixTime::from_secs(from), step_seconds, keep_days, points })
     }
 
-    /// When a node was offline and came back, oldest first. An unreadable file is reported by [`Self::view`].
+    /// When a node was offline and came back, oldest first. A failure to read is reported by [`Self::view`].
     pub(crate) fn outages(&self, node: &NodeId) -> Vec<Outage> {
-        let files = lock(&self.files);
-        let mut outages = files.read_outages(node).unwrap_or_default();
+        let rows = lock(&self.rows);
+        let mut outages =
+            rows.read(node, self.retention_cutoff_secs()).map(|history| history.outages).unwrap_or_default();
         outages.extend(self.fleet.with_unwritten_means(node, |means| means.outages.clone()).unwrap_or_default());
         outages
             .retain(|outage| (self.retention_cutoff_secs()..=self.clock.now().secs()).contains(&outage.until.secs()));
@@ -91,31 +93,28 @@ impl UsageHistory {
     pub fn tick(&self) {
         self.count_and_log_failure(self.delete_history_of_removed_nodes());
         let mut last = lock(&self.last);
-        for node in self.fleet.next_node_batch(last.as_ref(), ROUND_TICKS) {
-            self.flush_node_means(&node, Some(self.clock.now()));
-            *last = Some(node);
-        }
+        let nodes = self.fleet.next_node_batch(last.as_ref(), ROUND_TICKS);
+        self.flush_means(&nodes, Some(self.clock.now()));
+        *last = nodes.last().cloned();
     }
 
     /// Writes everything before the program ends, starting with the nodes that have waited longest.
     pub(super) fn flush(&self) {
-        let until = self.clock.since_boot().saturating_add(FLUSH_MAX);
-        if self.journal.owns_lease() {
-            let nodes = self.fleet.next_node_batch(lock(&self.last).as_ref(), 1);
-            nodes
-                .iter()
-                .take_while(|_| self.clock.since_boot() < until)
-                .for_each(|node| self.flush_node_means(node, None));
+        let until = self.clock.since_boot().saturating_add(self.flush_max);
+        let nodes = self.fleet.next_node_batch(lock(&self.last).as_ref(), 1);
+        for nodes in nodes.chunks(FLUSHED_AT_ONCE).take_while(|_| self.clock.since_boot() < until) {
+            self.flush_means(nodes, None);
         }
     }
 
-    fn flush_node_means(&self, node: &NodeId, now: Option<UnixTime>) {
-        let files = lock(&self.files);
-        let (means, outages) =
-            self.fleet.with_unwritten_means(node, |means| means.take_finished(now)).unwrap_or_default();
-        if self.keep_days > 0 && !means.is_empty() {
-            self.count_and_log_failure(files.append_and_trim(node, &means, &outages, self.retention_cutoff_secs()));
-        }
+    fn flush_means(&self, nodes: &[NodeId], now: Option<UnixTime>) {
+        let mut rows = lock(&self.rows);
+        let take_finished = |node: &NodeId| {
+            let (means, outages) = self.fleet.with_unwritten_means(node, |means| means.take_finished(now))?;
+            (self.keep_days > 0 && !means.is_empty()).then(|| NodeHistory { node: node.clone(), means, outages })
+        };
+        let additions: Vec<_> = nodes.iter().filter_map(take_finished).collect();
+        self.count_and_log_failure(rows.append_and_trim(&additions, self.retention_cutoff_secs()));
     }
 
     fn delete_history_of_removed_nodes(&self) -> Result<(), Failure> {
@@ -123,12 +122,12 @@ impl UsageHistory {
         if self.swept.load(Ordering::Relaxed) == journal.generation {
             return Ok(());
         }
-        let existing: BTreeSet<&NodeId> = journal.machines.iter().map(|machine| &machine.node_id).collect();
-        let files = lock(&self.files);
-        let mut gone = files.nodes_with_history()?;
-        gone.retain(|node| self.keep_days == 0 || !existing.contains(node));
-        gone.iter().take(DELETED_AT_ONCE).try_for_each(|node| files.remove(node))?;
-        if gone.len() <= DELETED_AT_ONCE {
+        let mut rows = lock(&self.rows);
+        let gone =
+            rows.nodes_with_history()?.iter().filter(|node| self.keep_days == 0 || journal.machine(node).is_none());
+        let gone: Vec<NodeId> = gone.take(DELETED_AT_ONCE).cloned().collect();
+        rows.remove(&gone)?;
+        if gone.len() < DELETED_AT_ONCE {
             self.swept.store(journal.generation, Ordering::Relaxed);
         }
         Ok(())
@@ -139,7 +138,7 @@ impl UsageHistory {
         let Err(error) = result else { return };
         let failures = self.failures.fetch_add(1, Ordering::Relaxed) + 1;
         if failures.is_power_of_two() {
-            tracing::warn!(failures, "{}", error_chain(&*error));
+            tracing::warn!(failures, "cannot save the nodes' history: {}", error_chain(&*error));
         }
     }
 

@@ -15,18 +15,18 @@ use super::journal::JournalStore;
 use crate::lock::lock;
 use crate::refusal::{Refusal, error_chain};
 use crate::store::results::DELETED_AT_ONCE;
-use crate::store::table::{FileTable, LabelsRow};
+use crate::store::table::{CachedTable, LabelsRow};
 
 /// The labels of all nodes.
 pub struct FleetLabels {
     journal: Arc<JournalStore>,
     fleet: Arc<Fleet>,
-    table: Mutex<FileTable<LabelsRow>>,
+    table: Mutex<CachedTable<LabelsRow>>,
     changes: AtomicU64,
 }
 
 impl FleetLabels {
-    pub(super) const fn new(journal: Arc<JournalStore>, fleet: Arc<Fleet>, table: FileTable<LabelsRow>) -> Self {
+    pub(super) const fn new(journal: Arc<JournalStore>, fleet: Arc<Fleet>, table: CachedTable<LabelsRow>) -> Self {
         Self { journal, fleet, table: Mutex::new(table), changes: AtomicU64::new(0) }
     }
 
@@ -71,7 +71,7 @@ impl FleetLabels {
         self.store(&mut lock(&self.table), machine, labels)
     }
 
-    fn store(&self, table: &mut FileTable<LabelsRow>, node: &NodeId, labels: &Labels) -> Result<(), Refusal> {
+    fn store(&self, table: &mut CachedTable<LabelsRow>, node: &NodeId, labels: &Labels) -> Result<(), Refusal> {
         let row = LabelsRow { schema_version: Version, labels: labels.clone() };
         let written = if labels.is_empty() { table.delete(node) } else { table.put(node.clone(), row) };
         written.map_err(Refusal::persistence_failed)?;
@@ -88,8 +88,8 @@ impl FleetLabels {
         let mut table = lock(&self.table);
         let gone = table.rows().keys().filter(|node| !self.fleet.contains_node(node));
         let gone: Vec<NodeId> = gone.take(DELETED_AT_ONCE).cloned().collect();
-        if let Err(error) = gone.iter().try_for_each(|node| table.delete(node)) {
-            tracing::warn!("cannot delete the labels of a removed node: {}", error_chain(&error));
+        if let Err(error) = table.update(&gone, Vec::new()) {
+            tracing::warn!("cannot delete the labels of a removed node: {}", error_chain(&*error));
         }
     }
 }

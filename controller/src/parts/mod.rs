@@ -1,8 +1,9 @@
 //! The controller's logic, in parts: `challenges`, `verifier`, `journal`, `audit`, `fleet`, `people`, `enrollment`,
-//! `long_polls`, `orders`, `jobs`, `labels`, `join_tokens`, `provisioning`, `registration`, `scripts`, `history`, `alerts`. Each owns its locks and files and calls only parts
+//! `long_polls`, `orders`, `jobs`, `labels`, `join_tokens`, `provisioning`, `registration`, `scripts`, `history`, `alerts`,
+//! `failover`. Each owns its locks and tables and calls only parts
 //! before it, so a thread that holds one part's lock may only lock earlier parts.
 //!
-//! Methods that change the journal or use the enrollment queue block on the disk, so they must be called where blocking
+//! Methods that change the journal or use the enrollment queue block on the database, so they must be called where blocking
 //! is allowed. Anything that spans parts is composed from their return values, with no lock held (`view`,
 //! `readings`).
 
@@ -10,6 +11,7 @@ mod alerts;
 mod audit;
 mod challenges;
 mod enrollment;
+mod failover;
 mod fleet;
 mod foundation;
 mod history;
@@ -37,32 +39,32 @@ use lucia_people::thresholds::Thresholds;
 use lucia_proto::base::actions::AuditAction;
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::time::Clock;
+use lucia_proto::files::journal::Journal;
 use lucia_proto::node::heartbeat::HeartbeatReply;
 use lucia_proto::node::report::NodeCall;
 
-use crate::bridge::owners::OwnerQueue;
-use crate::bridge::queue::EnrollmentQueue;
+use crate::bridge::open::QueueEnds;
 use crate::config::Config;
-use crate::store::audit_log::AuditLog;
-use crate::store::drafts::OrderFiles;
-use crate::store::files::{FileStore, STORE_BYTES_MAX};
-use crate::store::history::HistoryFiles;
-use crate::store::journal_file::JournalFile;
+use crate::store::Database;
+use crate::store::audited::Store;
+use crate::store::export::{ExportFile, Exporter};
+use crate::store::journal_rows::load_journal;
 use crate::store::layout::Layout;
-use crate::store::records::RecordFiles;
-use crate::store::results::ResultFiles;
-use crate::store::table::FileTable;
+use crate::store::open::{SqliteSite, open_postgres_exclusively};
+use crate::store::results::ResultStore;
+use crate::store::site::SiteState;
+use crate::store::table::CachedTable;
 use fleet::AcceptedHeartbeat;
 use foundation::Foundation;
 use journal::CONTROLLER;
 use orders::PartsBelowOrders;
-use people::PeopleDirs;
 
 pub use crate::refusal::Refusal;
 pub use alerts::Alerts;
 pub use audit::{Audit, AuditLogSize, AuditedChange, Requester};
 pub use challenges::Challenges;
 pub use enrollment::{CertificateStatus, Enrollment};
+pub use failover::Failover;
 pub use fleet::{CertificateFacts, Fleet, MachineFacts, NodeCounts, ServerRow, Software};
 pub use history::UsageHistory;
 pub(crate) use jobs::queries::answer_to_view;
@@ -82,6 +84,7 @@ pub use verifier::{Verifier, read_root_certificate};
 /// All parts. Share it through an [`Arc`].
 pub struct Parts {
     pub clock: Arc<dyn Clock>,
+    pub database: Arc<Database>,
     pub challenges: Arc<Challenges>,
     pub verifier: Arc<Verifier>,
     pub journal: Arc<JournalStore>,
@@ -98,11 +101,20 @@ pub struct Parts {
     pub scripts: SavedScripts,
     pub history: UsageHistory,
     pub alerts: Alerts,
+    pub failover: Failover,
     thresholds: Thresholds,
 }
 
+/// A database that this process may write, with what depends on its kind.
+struct OpenSite {
+    database: Arc<Database>,
+    journal: Arc<Journal>,
+    exporter: Option<Arc<Exporter>>,
+    queues: QueueEnds,
+}
+
 impl Parts {
-    /// Takes the lease of the state directory and loads everything in it. The discovery window starts closed.
+    /// Takes the site's lease and loads its state. The discovery window starts closed.
     ///
     /// `challenge_key` is the key for challenges: 32 random bytes, new at each start.
     ///
@@ -110,25 +122,41 @@ impl Parts {
     /// Another controller holds the lease; state that is corrupt, torn, foreign or open to others; no root.
     pub fn open(config: &Config, clock: Arc<dyn Clock>, challenge_key: [u8; 32]) -> Result<Self, OpenError> {
         let root = read_root_certificate(&config.root_file)?;
-        let layout = Layout::open(config)?;
-        let Layout { onboarding, requests, removals, identities, responses, .. } = layout;
-        let (orders, owner_requests) = (layout.orders, layout.owner_requests);
-        let (file, journal) = JournalFile::open(onboarding).map_err(OpenError::Journal)?;
-        // A controller that was suspended while another took over the state must not write any of it (F-12).
-        let passkeys = layout.passkeys.with_write_guard(file.lease_checker());
-        let tokens = layout.tokens.with_write_guard(file.lease_checker());
-        let addresses = layout.addresses.with_write_guard(file.lease_checker());
-        let [requests, removals, identities, orders, owner_requests] =
-            [requests, removals, identities, orders, owner_requests]
-                .map(|dir| dir.with_write_guard(file.lease_checker()));
-        let [results, labels, scripts, states, history, uploaded] =
-            [layout.results, layout.labels, layout.scripts, layout.states, layout.history, layout.files]
-                .map(|dir| dir.with_write_guard(file.lease_checker()));
-        let [credentials, mutes, announcements, plain_tokens] =
-            [layout.connector, layout.mutes, layout.announcements, layout.plain_tokens]
-                .map(|dir| dir.with_write_guard(file.lease_checker()));
-        let journal = Arc::new(JournalStore::new(file, journal));
-        let verifier = Arc::new(Verifier::new(root)?);
+        if let Some(url) = &config.store.url {
+            let database = open_postgres_exclusively(config, url, root.sha256())?;
+            return Self::open_shared(config, clock, challenge_key, Arc::new(database));
+        }
+        let Layout { onboarding, queues } = Layout::open(config)?;
+        let export = ExportFile::acquire(onboarding, "lucia-controller")?;
+        let SqliteSite { database, journal, export, exporter } =
+            SqliteSite::open(config, export, root.sha256(), clock.now())?;
+        let queues = QueueEnds::in_files(queues, Some(&export), Some(&exporter));
+        let site = OpenSite { database, journal, exporter: Some(exporter), queues };
+        Self::load(config, clock, challenge_key, Verifier::new(root)?, site)
+    }
+
+    /// Like [`Parts::open`], for a controller that has taken the lease in PostgreSQL.
+    pub(crate) fn open_shared(
+        config: &Config,
+        clock: Arc<dyn Clock>,
+        challenge_key: [u8; 32],
+        database: Arc<Database>,
+    ) -> Result<Self, OpenError> {
+        let verifier = Verifier::new(read_root_certificate(&config.root_file)?)?;
+        SiteState::check_in_use(SiteState::read(&mut database.reader(), verifier.fleet_id())?)?;
+        let (journal, queues) = (Arc::new(load_journal(&mut database.reader())?), QueueEnds::in_database(&database));
+        Self::load(config, clock, challenge_key, verifier, OpenSite { database, journal, exporter: None, queues })
+    }
+
+    fn load(
+        config: &Config,
+        clock: Arc<dyn Clock>,
+        challenge_key: [u8; 32],
+        verifier: Verifier,
+        OpenSite { database, journal, exporter, queues }: OpenSite,
+    ) -> Result<Self, OpenError> {
+        let store = Arc::new(Store::open(Arc::clone(&database))?);
+        let journal = Arc::new(JournalStore::new(Arc::clone(&store), journal, exporter));
         let challenges = Arc::new(Challenges::new(&challenge_key, config.source_binding, Arc::clone(&clock)));
         let now = clock.now();
         // Always start closed: the operator who opened it may not know about the restart.
@@ -137,24 +165,18 @@ impl Parts {
                 journal::close_discovery_window(journal, AuditAction::WindowClosedAtStart, CONTROLLER, now)
             })
             .map_err(OpenError::Write)?;
-        let foundation = Foundation { clock, challenges, verifier, journal };
-        let Foundation { clock, challenges, verifier, journal } = foundation.clone();
-        let records = RecordFiles::new(identities);
-        let fleet = Arc::new(Fleet::open(&foundation, records.clone())?);
-        let queue = EnrollmentQueue::new(requests, removals, responses);
+        let foundation = Foundation { clock, store, challenges, verifier: Arc::new(verifier), journal };
+        let Foundation { clock, store, challenges, verifier, journal } = foundation.clone();
+        let fleet = Arc::new(Fleet::open(&foundation)?);
+        let (queue, owner_queue) = queues.into_queues();
         let enrollment = Enrollment::open(&foundation, Arc::clone(&fleet), config.names.clone(), config.limits, queue);
-        let enrollment = Arc::new(enrollment.map_err(OpenError::Write)?);
-        let owner_queue = Arc::new(OwnerQueue::new(owner_requests, layout.owner_responses));
+        let (enrollment, owner_queue) = (Arc::new(enrollment.map_err(OpenError::Write)?), Arc::new(owner_queue));
         owner_queue.remove_crash_leftovers().map_err(OpenError::Write)?;
-        let log = AuditLog::open(layout.audit, now).map_err(OpenError::Audit)?;
-        let audit =
-            Arc::new(Audit::new(Arc::clone(&clock), Arc::clone(&journal), Arc::clone(&owner_queue), log, records));
-        let dir = Arc::new(orders);
-        let dirs = PeopleDirs { orders: Arc::clone(&dir), passkeys, tokens, addresses };
-        let people = People::open(&foundation, Arc::clone(&audit), Arc::clone(&fleet), Arc::clone(&owner_queue), dirs);
-        let people = Arc::new(people?);
+        let audit = Arc::new(Audit::new(Arc::clone(&clock), Arc::clone(&store), Arc::clone(&owner_queue)));
+        let people =
+            Arc::new(People::open(&foundation, Arc::clone(&audit), Arc::clone(&fleet), Arc::clone(&owner_queue))?);
         let long_polls = Arc::default();
-        let results = Arc::new(ResultFiles::open(results, config.results).map_err(OpenError::Jobs)?);
+        let results = Arc::new(ResultStore::open(&store, config.results)?);
         let below = PartsBelowOrders {
             audit: Arc::clone(&audit),
             fleet: Arc::clone(&fleet),
@@ -162,14 +184,10 @@ impl Parts {
             enrollment: Arc::clone(&enrollment),
             long_polls: Arc::clone(&long_polls),
         };
-        let (files, states) = (OrderFiles::new(dir), FileTable::open(states).map_err(OpenError::Jobs)?);
-        let uploaded = FileStore::open(uploaded, STORE_BYTES_MAX)?;
-        let orders =
-            Orders::open(&foundation, below, Arc::clone(&owner_queue), files, Arc::clone(&results), states, uploaded)?;
-        let orders = Arc::new(orders);
+        let orders = Arc::new(Orders::open(&foundation, below, Arc::clone(&owner_queue), Arc::clone(&results))?);
         let jobs =
             Jobs::new(&foundation, Arc::clone(&audit), Arc::clone(&fleet), Arc::clone(&orders), long_polls, results);
-        let labels = FileTable::open(labels).map_err(OpenError::Jobs)?;
+        let labels = CachedTable::open(&store)?;
         let labels = Arc::new(FleetLabels::new(Arc::clone(&journal), Arc::clone(&fleet), labels));
         let join_tokens = Arc::new(JoinTokens::new(
             &foundation,
@@ -186,34 +204,31 @@ impl Parts {
             Arc::clone(&join_tokens),
             owner_queue,
         );
-        let plain_tokens = FileTable::open(plain_tokens).map_err(OpenError::Jobs)?;
+        let plain_tokens = CachedTable::open(&store)?;
         let registration = Registration::new(
             &foundation,
             Arc::clone(&people),
             Arc::clone(&enrollment),
             &config.names,
-            FileTable::open(announcements).map_err(OpenError::Jobs)?,
+            CachedTable::open(&store)?,
             PlainTokens::new(Arc::clone(&clock), Arc::clone(&audit), Arc::clone(&people), plain_tokens),
         );
-        let scripts = SavedScripts::new(
-            Arc::clone(&clock),
-            Arc::clone(&audit),
-            FileTable::open(scripts).map_err(OpenError::Jobs)?,
-        );
-        let history =
-            UsageHistory::open(&foundation, Arc::clone(&fleet), HistoryFiles::new(history), config.history_days);
+        let scripts = SavedScripts::new(Arc::clone(&clock), Arc::clone(&audit), CachedTable::open(&store)?);
+        let history = UsageHistory::new(&foundation, Arc::clone(&fleet), config.history_days);
         let alerts = Alerts::new(
             &foundation,
             Arc::clone(&audit),
             Arc::clone(&people),
-            FileTable::open(credentials).map_err(OpenError::Jobs)?,
-            FileTable::open(mutes).map_err(OpenError::Jobs)?,
+            CachedTable::open(&store)?,
+            CachedTable::open(&store)?,
         );
+        let failover = Failover::new(&foundation, Arc::clone(&audit));
         // Load this before the first call, or owners would be refused for a second after each start.
         people.reload_worker_files();
         orders.push_trust_to_relay();
         Ok(Self {
             clock,
+            database,
             challenges,
             verifier,
             journal,
@@ -230,6 +245,7 @@ impl Parts {
             scripts,
             history,
             alerts,
+            failover,
             thresholds: config.thresholds,
         })
     }
@@ -250,7 +266,7 @@ impl Parts {
     /// collects the worker's answers and forgets used challenges.
     pub fn tick(&self) {
         self.challenges.prune_expired();
-        if !self.journal.owns_lease() {
+        if !self.database.is_writable() {
             return;
         }
         self.fleet.write_pending_freezes();
@@ -267,6 +283,8 @@ impl Parts {
         self.audit.tick();
         self.fleet.write_due_records();
         self.history.tick();
+        self.failover.tick();
+        self.journal.export_if_stale();
     }
 
     /// Writes everything still pending. Call it at shutdown, after the last call.
@@ -274,5 +292,6 @@ impl Parts {
         self.fleet.flush_dirty_records();
         self.audit.flush_refusal_counts();
         self.history.flush();
+        self.journal.export_if_stale();
     }
 }

@@ -4,7 +4,7 @@ use lucia_daemon::failure::Failure;
 use thiserror::Error;
 
 use crate::refusal::Refusal;
-use crate::store::{AuditLogError, JournalFileError, JsonFileError};
+use crate::store::{AuditLogError, ExportError, SiteError, StoreError};
 
 /// Why the controller does not start.
 #[derive(Debug, Error)]
@@ -12,34 +12,25 @@ pub enum OpenError {
     /// The root, the directories, a machine's key, or the system.
     #[error(transparent)]
     Failed(#[from] Failure),
-    /// The journal.
-    #[error("cannot load the journal")]
-    Journal(#[source] JournalFileError),
-    /// A node's record.
-    #[error("cannot load a node's record")]
-    Record(#[source] JsonFileError),
-    /// The mark of the roster.
-    #[error("cannot load the last known roster version")]
-    RosterMark(#[source] JsonFileError),
-    /// The audit.
-    #[error("cannot load the audit log")]
-    Audit(#[source] AuditLogError),
-    /// An order.
-    #[error("cannot load an order")]
-    Drafts(#[source] JsonFileError),
-    /// Results, labels or saved scripts.
-    #[error("cannot load results, labels or saved scripts")]
-    Jobs(#[source] JsonFileError),
-    /// People's addresses.
-    #[error("cannot load the addresses of owners and viewers")]
-    Addresses(#[source] JsonFileError),
-    /// The passkeys.
-    #[error("cannot load the passkeys")]
-    Passkeys(#[source] JsonFileError),
-    /// The automation tokens.
-    #[error("cannot load the API tokens")]
-    Tokens(#[source] JsonFileError),
+    /// The database, or one of its rows.
+    #[error(transparent)]
+    Store(#[from] StoreError),
+    /// The journal's export, or its lease.
+    #[error(transparent)]
+    Export(#[from] ExportError),
+    /// The audit log.
+    #[error(transparent)]
+    Audit(#[from] AuditLogError),
     /// The queue or the first change could not be written.
     #[error("cannot write to the journal at startup")]
     Write(#[source] Refusal),
+}
+
+impl From<SiteError> for OpenError {
+    fn from(error: SiteError) -> Self {
+        match error {
+            SiteError::Store(error) => Self::Store(error),
+            SiteError::Export(error) => Self::Export(error),
+        }
+    }
 }

@@ -1,7 +1,8 @@
-//! Numbers for metrics and health. They never include a name, an id or an address.
+//! Numbers for metrics and health. They never include a node's name, id or address.
 
 use std::collections::BTreeMap;
 
+use lucia_people::failover::FailoverView;
 use lucia_people::host_api::CountersView;
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::node::phase::MachinePhase;
@@ -45,6 +46,8 @@ pub struct Readings {
     pub jobs: JobCounts,
     /// Failed writes of usage history since the start.
     pub history_failures: u64,
+    /// Absent with SQLite, and while PostgreSQL cannot be read.
+    pub failover: Option<FailoverView>,
 }
 
 impl Parts {
@@ -69,6 +72,7 @@ impl Parts {
             counters: self.counters(),
             jobs: self.jobs.counts(),
             history_failures: self.history.write_failure_count(),
+            failover: self.failover.view().ok().flatten(),
         }
     }
 

@@ -41,7 +41,7 @@ use crate::lock::lock;
 use crate::refusal::{Refusal, error_chain};
 use crate::source::Source;
 use crate::store::results::DELETED_AT_ONCE;
-use crate::store::table::{AnnouncementRow, FileTable};
+use crate::store::table::{AnnouncementRow, CachedTable};
 
 const WAITING_PER_SOURCE: usize = 16;
 const TRUSTED_MAX: usize = ANNOUNCEMENTS_MAX - WAITING_ANNOUNCEMENTS_MAX;
@@ -62,7 +62,7 @@ pub struct Registration {
     enrollment: Arc<Enrollment>,
     names: EndpointNames,
     is_enabled: bool,
-    table: Mutex<FileTable<AnnouncementRow>>,
+    table: Mutex<CachedTable<AnnouncementRow>>,
     /// Whether an approved machine has yet to join. It is read where waiting for the table's disk would delay heartbeats.
     expects_machine: AtomicBool,
     /// The tokens that give the trust with no person.
@@ -143,7 +143,7 @@ impl Registration {
         people: Arc<People>,
         enrollment: Arc<Enrollment>,
         names: &EndpointNames,
-        table: FileTable<AnnouncementRow>,
+        table: CachedTable<AnnouncementRow>,
         plain_tokens: PlainTokens,
     ) -> Self {
         let registration = Self {
@@ -284,7 +284,7 @@ impl Registration {
         Ok(())
     }
 
-    fn update_expects_machine(&self, table: &FileTable<AnnouncementRow>) {
+    fn update_expects_machine(&self, table: &CachedTable<AnnouncementRow>) {
         self.expects_machine.store(table.rows().values().any(|row| row.approval.hostname.is_some()), Ordering::Relaxed);
     }
 
@@ -393,8 +393,8 @@ impl Registration {
         if expired.is_empty() {
             return;
         }
-        if let Err(error) = expired.iter().try_for_each(|id| table.delete(id)) {
-            tracing::warn!("cannot delete an expired announcement: {}", error_chain(&error));
+        if let Err(error) = table.update(&expired, Vec::new()) {
+            tracing::warn!("cannot delete an expired announcement: {}", error_chain(&*error));
         }
         self.update_expects_machine(&table);
     }

@@ -11,17 +11,17 @@ use lucia_proto::base::time::Clock;
 use super::audit::{Audit, AuditedChange, Requester};
 use crate::lock::lock;
 use crate::refusal::Refusal;
-use crate::store::table::{FileTable, ScriptRow};
+use crate::store::table::{CachedTable, ScriptRow};
 
 /// The saved scripts.
 pub struct SavedScripts {
     clock: Arc<dyn Clock>,
     audit: Arc<Audit>,
-    table: Mutex<FileTable<ScriptRow>>,
+    table: Mutex<CachedTable<ScriptRow>>,
 }
 
 impl SavedScripts {
-    pub(super) fn new(clock: Arc<dyn Clock>, audit: Arc<Audit>, table: FileTable<ScriptRow>) -> Self {
+    pub(super) fn new(clock: Arc<dyn Clock>, audit: Arc<Audit>, table: CachedTable<ScriptRow>) -> Self {
         Self { clock, audit, table: Mutex::new(table) }
     }
 

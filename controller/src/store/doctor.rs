@@ -1,192 +1,127 @@
-//! Diagnoses a journal that prevents the start, and restores earlier generations.
+//! Diagnoses a state that prevents the start, and makes the two repairs that need a person's decision.
 
 use std::path::PathBuf;
+use std::sync::Arc;
 
 use lucia_daemon::failure::{Failure, OrFailed as _};
-use lucia_durable::{DirRules, FileName, Lease, MarkerState, PrivateDir, ReadError, RuleBreach};
+use lucia_durable::{AppendFile, MarkerState, PrivateDir, ReadError, RuleBreach};
+use lucia_proto::base::digest::Digest;
+use lucia_proto::base::time::UnixTime;
 use lucia_proto::files::journal::Journal;
 
-use super::drafts::OrderFiles;
-use super::history::HistoryFiles;
-use super::journal_file::{ENTRIES_MAX, JournalFileError, JournalFileNames, MARKER, read_journal};
-use super::json_file::JsonFileError;
-use super::layout::{Layout, SHARED_FILE};
-use super::table::{
-    AddressesRow, AnnouncementRow, ConnectorRow, FileTable, LabelsRow, MuteRow, PlainTokenRow, ScriptRow, StatesRow,
-};
+use super::audit_log::{ANCHOR, AuditLogError, AuditPosition};
+use super::damaged_rows::find_damaged_rows;
+use super::document::StoreError;
+use super::export::{ExportError, ExportFile, ExportedJournal, STATE, check_dir_is_unused, read_marker};
+use super::journal_rows::{HEAD, load_journal};
+use super::layout::{Layout, parse_file_name};
+use super::open::{StartPlan, connect_sqlite, open_postgres_exclusively, open_sqlite, plan_start, sqlite_path};
+use super::site::SiteState;
+use super::sql::{Connection, ROW_BYTES_MAX, Table, Write};
 use crate::config::Config;
 use crate::refusal::error_chain;
 
+const NO_DIRECTORY: &str = "cannot use the journal's directory; run this as the controller's user (runuser -u lucia-controller -- \
+     lucia-controller doctor)";
+const PROGRAM: &str = "lucia-controller doctor";
+
 /// What `doctor` found.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Report {
-    /// Whether a controller would start on this journal.
-    pub healthy: bool,
-    /// The files that were examined, in reading order.
-    pub findings: Vec<Finding>,
-    /// What to do, a sentence each. Unreadable history is listed although it does not stop the start.
+    /// What was examined, a line each.
+    pub findings: Vec<String>,
+    /// What prevents the start and how to fix it, a sentence each. Empty if nothing does.
     pub hints: Vec<String>,
 }
 
-/// One file of the journal.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Finding {
-    /// Where it is or should be.
-    pub path: PathBuf,
-    /// Its condition.
-    pub health: Health,
-}
-
-/// The condition of a journal file.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Health {
-    /// Intact.
-    Intact {
-        /// Which change wrote it.
-        generation: u64,
-        /// Machines and nodes in it.
-        machines: usize,
-        /// Tasks in it.
-        tasks: usize,
-    },
-    /// It does not exist.
-    Missing,
-    /// Not read because of its mode, its owner, a hard link or a system error. The reason includes the remedy; the
-    /// content may be intact.
-    Refused(String),
-    /// Present but unusable, with the reason.
-    Damaged(String),
-    /// A lease, with its content.
-    Lease(String),
-}
-
-/// Which file to restore.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Generation {
-    /// `state.json` as it is, deliberately copied here without its lease.
-    Current,
-    /// `state.json.1`, the journal before its last change.
-    First,
-    /// `state.json.2`.
-    Second,
-    /// `state.json.3`.
-    Third,
-}
-
-impl Generation {
-    /// 0 is the current one, 1 to 3 are the former ones.
-    #[must_use]
-    pub fn from_number(number: u8) -> Option<Self> {
-        [Self::Current, Self::First, Self::Second, Self::Third].get(usize::from(number)).copied()
-    }
-
-    fn file_name(self, names: &JournalFileNames) -> &FileName {
-        let [first, second, third] = &names.former;
-        match self {
-            Self::Current => &names.state,
-            Self::First => first,
-            Self::Second => second,
-            Self::Third => third,
-        }
+impl Report {
+    fn add_journal(&mut self, place: &str, journal: &Journal) {
+        let (generation, machines, tasks) = (journal.generation, journal.machines.len(), journal.tasks.len());
+        self.findings.push(format!("{place}  intact: generation {generation}, machines {machines}, tasks {tasks}"));
     }
 }
 
-const NO_DIRECTORY: &str = "cannot use the journal's directory; run this as the controller's user (runuser -u lucia-controller -- \
-     lucia-controller doctor)";
-const NO_LEASE: &str = "cannot acquire the journal's lease";
-const UNWRITABLE: &str = "cannot write the journal";
+fn database_name(config: &Config) -> String {
+    config.store.url.as_ref().map_or_else(|| sqlite_path(config).display().to_string(), ToString::to_string)
+}
 
-/// Examines the journal without changing anything. The controller may be running.
+/// Connects to the configured database without a lease. Returns `None` if its file is missing.
+fn connect(config: &Config) -> Result<Option<Connection>, Failure> {
+    match &config.store.url {
+        Some(url) => Connection::postgres(url, &config.store).map(Some),
+        None => connect_sqlite(config),
+    }
+}
+
+fn connect_to_site(config: &Config, fleet: Digest) -> Result<Connection, StoreError> {
+    let missing = || {
+        StoreError::Unusable(format!(
+            "{} is missing or empty; start the controller, or restore it",
+            database_name(config)
+        ))
+    };
+    let mut connection = connect(config)?.ok_or_else(missing)?;
+    match SiteState::read(&mut connection, fleet)? {
+        None if config.store.url.is_none() => return Err(missing()),
+        state => SiteState::check_in_use(state)?,
+    }
+    Ok(connection)
+}
+
+/// Examines the state without changing anything. The controller may be running.
 ///
 /// # Errors
-/// The directory cannot be opened at all.
-pub fn diagnose_state(config: &Config) -> Result<Report, Failure> {
-    let dir = Layout::open_journal_dir(config).or_failed(NO_DIRECTORY)?;
-    let names = JournalFileNames::new()?;
-    let look = |file: &FileName| Finding { path: dir.entry_path(file), health: journal_file_health(&dir, file) };
-    let state = look(&names.state);
-    let former: Vec<Finding> = names.former.iter().map(look).collect();
-    let marker = Lease::read_marker(&dir, &names.lease, MARKER);
-    let whole = matches!(state.health, Health::Intact { .. });
-    let exists = state.health != Health::Missing;
-    let mut hints = Vec::new();
-    let healthy = match &marker {
-        Err(error) => {
-            hints.push(error_chain(error));
-            false
-        }
-        Ok(MarkerState::Absent) if exists => {
-            hints.push(
-                "the lease is missing, so this journal came from elsewhere; if it is the right one, adopt it with \
-                 `lucia-controller doctor --restore 0`"
-                    .to_owned(),
-            );
-            false
-        }
-        Ok(MarkerState::Absent | MarkerState::Starting) => whole || !exists,
-        Ok(MarkerState::Present) => whole,
+/// The state directory of a site in SQLite cannot be opened at all.
+pub fn diagnose_state(config: &Config, fleet: Digest) -> Result<Report, Failure> {
+    let mut report = Report::default();
+    let dir = match Layout::open_journal_dir(config) {
+        // With PostgreSQL, only the relay's host has an export.
+        Err(_) if config.store.url.is_some() && !config.state_dir.join("onboarding").exists() => None,
+        dir => Some(dir.or_failed(NO_DIRECTORY)?),
     };
-    if let Health::Refused(reason) = &state.health {
-        hints.push(format!("{reason}; this needs no restore. Then run `lucia-controller doctor` again"));
-    } else if !whole && (exists || matches!(marker, Ok(MarkerState::Present))) {
-        let whole = |(finding, _): &(&Finding, _)| matches!(finding.health, Health::Intact { .. });
-        let mut refused = former.iter().filter_map(|finding| match &finding.health {
-            Health::Refused(reason) => Some(reason),
-            _ => None,
-        });
-        match (former.iter().zip(1..).find(whole), refused.next()) {
-            (Some((_, number)), _) => hints.push(format!(
-                "stop the controller, then run `lucia-controller doctor --restore {number}`; later changes will be \
-                 lost, and the enrollment worker will ask its operator to accept the older journal"
-            )),
-            (None, Some(reason)) => {
-                hints.push(format!("{reason}; then run `lucia-controller doctor` again: the journal may be intact"));
-            }
-            (None, None) => hints.push("no generation is intact: restore the directory from a backup".to_owned()),
-        }
+    // The export first, or it could be newer than our view of the database.
+    let exported = dir.as_ref().and_then(|dir| examine_export(config, dir, &mut report));
+    let has_marker = dir.is_some_and(|dir| matches!(read_marker(&dir), Ok(MarkerState::Present)));
+    if let Err(error) = examine_database(config, fleet, exported.as_ref(), has_marker, &mut report) {
+        report.hints.push(error_chain(&error));
     }
-    let lease = match marker {
-        Ok(MarkerState::Absent) => Health::Missing,
-        Ok(MarkerState::Starting) => Health::Lease("left by an interrupted first start".to_owned()),
-        Ok(MarkerState::Present) => Health::Lease("ok".to_owned()),
-        Err(error) => Health::Damaged(error_chain(&error)),
-    };
-    let lease = Finding { path: dir.entry_path(&names.lease), health: lease };
-    let findings = [state].into_iter().chain(former).chain([lease]).collect();
-    let faults = order_store_faults(config);
-    hints.extend(faults.iter().map(|fault| error_chain(fault)));
-    if let Ok(dir) = PrivateDir::open(&config.state_dir.join("history"), DirRules::private()) {
-        hints.extend(HistoryFiles::new(dir).find_faulty_files().iter().map(|fault| error_chain(&**fault)));
-    }
-    Ok(Report { healthy: healthy && faults.is_empty(), findings, hints })
+    Ok(report)
 }
 
-/// Orders, addresses, labels and saved scripts that would stop the start. A damaged result does not.
-fn order_store_faults(config: &Config) -> Vec<JsonFileError> {
-    let faults = |path: &str, find: fn(&PrivateDir) -> Vec<JsonFileError>| {
-        PrivateDir::open(&config.state_dir.join(path), DirRules::private()).map(|dir| find(&dir)).unwrap_or_default()
-    };
-    let mut all = faults("orders", OrderFiles::find_faulty_files);
-    all.extend(faults("orders/addresses", FileTable::<AddressesRow>::find_faulty_files));
-    all.extend(faults("orders/announcements", FileTable::<AnnouncementRow>::find_faulty_files));
-    all.extend(faults("orders/plain-tokens", FileTable::<PlainTokenRow>::find_faulty_files));
-    all.extend(faults("orders/labels", FileTable::<LabelsRow>::find_faulty_files));
-    all.extend(faults("orders/connector", FileTable::<ConnectorRow>::find_faulty_files));
-    all.extend(faults("orders/mutes", FileTable::<MuteRow>::find_faulty_files));
-    all.extend(faults("orders/scripts", FileTable::<ScriptRow>::find_faulty_files));
-    all.extend(faults("orders/states", FileTable::<StatesRow>::find_faulty_files));
-    all
+fn accept_hint(config: &Config) -> String {
+    let program = if config.store.url.is_some() { "relay" } else { "controller" };
+    format!("stop the {program}, run `lucia-controller doctor --accept-database`, and start it again")
 }
 
-fn journal_file_health(dir: &PrivateDir, file: &FileName) -> Health {
-    match read_journal(dir, file) {
-        Ok(None) => Health::Missing,
-        Ok(Some(Journal { generation, machines, tasks, .. })) => {
-            Health::Intact { generation, machines: machines.len(), tasks: tasks.len() }
-        }
-        Err(JournalFileError::Read(error)) if may_be_intact(&error) => Health::Refused(error_chain(&error)),
-        Err(error) => Health::Damaged(error_chain(&error)),
+fn examine_export(config: &Config, dir: &PrivateDir, report: &mut Report) -> Option<ExportedJournal> {
+    let path = dir.path().join(STATE).display().to_string();
+    let marker = read_marker(dir);
+    match marker.and_then(|marker| if marker == MarkerState::Absent { check_dir_is_unused(dir, 0) } else { Ok(()) }) {
+        Ok(()) => {}
+        Err(ExportError::Foreign { .. }) => report.hints.push(format!(
+            "the lease is missing, so this state came from elsewhere; if it is the right one, {}",
+            accept_hint(config)
+        )),
+        Err(error) => report.hints.push(error_chain(&error)),
     }
+    let error = match ExportedJournal::read(dir) {
+        Ok(exported) => {
+            exported.iter().for_each(|exported| report.add_journal(&path, &exported.journal));
+            return exported;
+        }
+        Err(error) => error,
+    };
+    let cause = std::error::Error::source(&error).map_or_else(|| error.to_string(), error_chain);
+    report.findings.push(format!("{path}  unusable: {cause}"));
+    let has_database = config.store.url.is_some() || sqlite_path(config).exists();
+    report.hints.push(match error {
+        ExportError::Read(error) if may_be_intact(&error) => {
+            format!("{cause}. Then run `lucia-controller doctor` again")
+        }
+        _ if has_database => format!("the export is only a copy of the database, so {}", accept_hint(config)),
+        _ => format!("restore {path} from a backup; if version 0.3 wrote it, {path}.1 is only one change older"),
+    });
+    None
 }
 
 /// Whether the content may be intact: it is a regular file whose bytes were not read.
@@ -199,32 +134,111 @@ const fn may_be_intact(error: &ReadError) -> bool {
     }
 }
 
-/// Makes `generation` the journal. No controller may be running. The previous journal, intact or not, is kept as
-/// `state.json.before-restore`.
+fn examine_database(
+    config: &Config,
+    fleet: Digest,
+    exported: Option<&ExportedJournal>,
+    has_marker: bool,
+    report: &mut Report,
+) -> Result<(), StoreError> {
+    let (name, mut connection) = (database_name(config), connect(config)?);
+    let state = connection.as_mut().map(|connection| SiteState::read(connection, fleet)).transpose()?.flatten();
+    if config.store.url.is_some() {
+        SiteState::check_in_use(state)?;
+    } else if plan_start(config, state, exported, has_marker)? == StartPlan::Import {
+        report.findings.push(format!("{name}  not created yet: the next start imports the files of version 0.3"));
+    }
+    let Some(mut connection) = connection.filter(|_| state.is_some()) else { return Ok(()) };
+    if let Some(damage) = connection.find_corruption()? {
+        return Err(StoreError::Unusable(format!(
+            "{name} is damaged ({damage}); restore the state directory from a backup"
+        )));
+    }
+    report.hints.extend(find_damaged_rows(&mut connection).iter().map(|fault| error_chain(fault)));
+    report
+        .hints
+        .extend(connection.in_snapshot(AuditPosition::verify_since_anchor).err().map(|error| error_chain(&error)));
+    let journal = connection.in_snapshot(load_journal)?;
+    report.add_journal(&name, &journal);
+    if exported.is_some_and(|exported| exported.position().check_is_part_of(&journal).is_err()) {
+        report.hints.push(format!(
+            "the export has changes that the database lacks, so the database was restored or has lost commits. If there \
+             is no newer copy of it, {}. Then run `lucia-enrollment-worker accept-journal` and \
+             `lucia-enrollment-worker audit accept`, and repeat any removals",
+            accept_hint(config)
+        ));
+    }
+    Ok(())
+}
+
+/// Trusts the database: writes the export again, and adopts a directory that came from elsewhere.
 ///
 /// # Errors
-/// A controller is running, the generation is damaged, or the disk fails. Nothing is changed then.
-pub fn restore(config: &Config, generation: Generation) -> Result<(), Failure> {
+/// The controller or relay that writes the export is running, or the database is damaged. Nothing is changed then.
+pub fn accept_database(config: &Config, fleet: Digest) -> Result<(), Failure> {
     let dir = Layout::open_journal_dir(config).or_failed(NO_DIRECTORY)?;
-    let names = JournalFileNames::new()?;
-    let mut lease =
-        Lease::try_acquire(&dir, &names.lease, MARKER, "lucia-controller doctor --restore").or_failed(NO_LEASE)?;
-    dir.remove_pending_files(ENTRIES_MAX).or_failed(UNWRITABLE)?;
-    let file = generation.file_name(&names);
-    let journal = read_journal(&dir, file)
-        .or_failed("cannot restore the chosen generation")?
-        .ok_or_else(|| Failure::new(format!("{} is missing", dir.entry_path(file).display())))?;
-    if generation != Generation::Current {
-        let bytes = journal.to_bytes().or_failed(UNWRITABLE)?;
-        let max = u64::try_from(lucia_proto::base::limits::JOURNAL_MAX).unwrap_or(u64::MAX);
-        // If it cannot even be read (wrong owner, too large), let the write report the error.
-        if let Ok(lucia_durable::FileContents::Found(former)) =
-            dir.read(&names.state, max, super::journal_file::file_rules())
-        {
-            let backup = super::layout::parse_file_name("state.json.before-restore")?;
-            dir.replace(&backup, &former, SHARED_FILE).or_failed(UNWRITABLE)?;
-        }
-        dir.replace(&names.state, &bytes, SHARED_FILE).or_failed(UNWRITABLE)?;
+    if ExportedJournal::read(&dir).is_ok_and(|exported| exported.is_some_and(|exported| exported.predates_database())) {
+        // It is no export, but the only copy of a journal that has yet to be imported.
+        return ExportFile::adopt(dir, PROGRAM)?.write_marker();
     }
-    lease.write_marker(&dir).or_failed(NO_LEASE)
+    let mut connection = connect_to_site(config, fleet)?;
+    // Check before creating a lease, which would make the directory look like ours.
+    connection.in_snapshot(load_journal)?;
+    let export = ExportFile::adopt(dir, PROGRAM)?;
+    export.write(&connection.in_snapshot(load_journal)?).map(drop)
+}
+
+/// Deletes the row `TABLE/ID`, or the whole log for `audit`, after saving it in a file. Returns that file.
+///
+/// # Errors
+/// A controller is running, the row does not exist, or the site cannot do without it.
+pub fn discard(config: &Config, fleet: Digest, target: &str, now: UnixTime) -> Result<PathBuf, Failure> {
+    let (table, id) = target.split_once('/').unwrap_or((target, ""));
+    let table = match (table.parse(), id) {
+        (Ok(Table::Audit), "") => Table::Audit,
+        (Ok(Table::Audit | Table::Machines | Table::Tasks | Table::Events | Table::Leases), _)
+        | (_, "")
+        | (Err(_), _) => {
+            return Err(Failure::new("only a row that `lucia-controller doctor` names, or audit, can be discarded"));
+        }
+        (Ok(Table::Site), id) if id == HEAD.id || id == "site" => {
+            return Err(Failure::new("the site cannot do without this row; restore the database from a backup"));
+        }
+        (Ok(table), _) => table,
+    };
+    connect_to_site(config, fleet)?;
+    let database = match &config.store.url {
+        Some(url) => open_postgres_exclusively(config, url, fleet)?,
+        None => {
+            let dir = Layout::open_journal_dir(config).or_failed(NO_DIRECTORY)?;
+            open_sqlite(config, &Arc::new(ExportFile::acquire(dir, PROGRAM)?))?
+        }
+    };
+    let row = database.reader().get(table, id, ROW_BYTES_MAX)?;
+    if table != Table::Audit && row.is_none() {
+        return Err(Failure::new("the database has no such row; `lucia-controller doctor` lists the damaged ones"));
+    }
+    let (dir, name) = (Layout::open_store_dir(config)?, parse_file_name(&format!("discarded-{table}-{}", now.secs()))?);
+    let mut copy = AppendFile::open(&dir, &name, 0o600)?;
+    let mut save = |body: &[u8]| copy.append(&[body.strip_suffix(b"\n").unwrap_or(body), b"\n"].concat());
+    let writes = match row {
+        Some(body) => save(&body).map(|()| vec![Write::Delete(table, id.to_owned())])?,
+        None => {
+            let save_all =
+                |rows: Vec<(String, Vec<u8>)>| rows.iter().try_for_each(|(_, line)| save(line)).map_err(Failure::from);
+            database.reader().scan(table, ("", ""), ROW_BYTES_MAX, save_all)?;
+            vec![Write::DeleteAll(table), ANCHOR.kind.delete(ANCHOR.id)]
+        }
+    };
+    copy.sync()?;
+    database.commit(writes)?;
+    Ok(dir.entry_path(&name))
+}
+
+/// Verifies the whole audit log without changing it, and returns its end. The controller may be running.
+///
+/// # Errors
+/// See [`AuditLogError`].
+pub fn verify_audit(config: &Config, fleet: Digest) -> Result<AuditPosition, AuditLogError> {
+    AuditPosition::verify_all(&mut connect_to_site(config, fleet)?)
 }

@@ -1,16 +1,15 @@
-//! `orders/<id>.json`: one file per draft, with its signatures and outcomes.
+//! The table `orders`: one row per draft, with its signatures and outcomes.
 //!
-//! A signed order must never be lost silently, so an unreadable file prevents the start, with a message that gives the
+//! A signed order must never be lost silently, so an unreadable row prevents the start, with a message that gives the
 //! remedy.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
-use lucia_durable::PrivateDir;
+use lucia_daemon::failure::{Cause, Failure};
 use lucia_people::waves::WaveRules;
 use lucia_proto::base::bounded::{Counted, Label, OutOfBounds};
 use lucia_proto::base::ids::NodeId;
-use lucia_proto::base::limits::{DRAFT_FILE_MAX, DRAFTS_MAX, MESSAGE_MAX, ORDER_NODES_MAX};
+use lucia_proto::base::limits::{DRAFT_ROW_MAX, DRAFTS_MAX, MESSAGE_MAX, ORDER_NODES_MAX};
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::files::owner_queue::Outcome;
 use lucia_proto::node::results::JobSummary;
@@ -18,8 +17,8 @@ use lucia_proto::orders::status::StateProblem;
 use lucia_proto::orders::{Draft, OrderId, OrderKind, OrderSignature};
 use serde::{Deserialize, Serialize};
 
-use super::json_file::{JsonFile, JsonFileError};
-use super::layout::{file_name_for_id, id_from_file_name};
+use super::document::{Document, DocumentKind, check_own_key};
+use super::sql::{Table, Write};
 
 /// The format of jobs and later kinds. The others have format 1.
 const JOBS_FORMAT: u64 = 2;
@@ -27,13 +26,6 @@ const JOBS_FORMAT: u64 = 2;
 const FILES_FORMAT: u64 = 3;
 /// A [`NodeJob`] with the longest reason.
 const NODE_JOB_MAX: usize = 512 + 4 * MESSAGE_MAX;
-pub(super) const ORDER: JsonFile = JsonFile {
-    what: "an order",
-    without: "only this order is lost",
-    max: DRAFT_FILE_MAX + ORDER_NODES_MAX * NODE_JOB_MAX,
-};
-/// Maximum directory entries scanned: every draft, a crash leftover for each, and the mark.
-const ENTRIES_MAX: usize = 2 * DRAFTS_MAX + 16;
 
 /// A draft as stored.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -107,7 +99,7 @@ pub(crate) enum WavePhase {
 pub(crate) enum WaveStop {
     Failed(Counted<NodeId, NODES_NAMED>),
     Canceled(String),
-    /// A crash interrupted the drafting, or an order's file was moved away.
+    /// A crash interrupted the drafting, or one of the orders was discarded.
     Incomplete,
 }
 
@@ -170,50 +162,27 @@ impl OrderRow {
             ..self
         }
     }
-}
 
-#[derive(Debug)]
-pub(crate) struct OrderFiles {
-    dir: Arc<PrivateDir>,
-}
-
-impl OrderFiles {
-    pub(crate) const fn new(dir: Arc<PrivateDir>) -> Self {
-        Self { dir }
-    }
-
-    /// Loads every draft. An unreadable one is an error and is never skipped.
-    pub(crate) fn load_all(&self) -> Result<Vec<OrderRow>, JsonFileError> {
-        let ids = ORDER.clean_and_list_ids(&self.dir, ENTRIES_MAX, DRAFTS_MAX)?;
-        ids.iter().filter_map(|id| read_order(&self.dir, &file_name_for_id(id), id).transpose()).collect()
-    }
-
-    /// Every file that would make `load_all` fail. Changes nothing.
-    pub(super) fn find_faulty_files(dir: &PrivateDir) -> Vec<JsonFileError> {
-        let files = dir.list(ENTRIES_MAX).map(|listing| listing.names).unwrap_or_default();
-        files.iter().filter_map(|file| read_order(dir, file.as_str(), &id_from_file_name(file)?).err()).collect()
-    }
-
-    pub(crate) fn write(&self, id: &OrderId, row: &OrderRow) -> Result<(), JsonFileError> {
-        let sequence = row.sequence.filter(|_| row.schema_version >= JOBS_FORMAT);
-        ORDER.write(&self.dir, &file_name_for_id(id), &OrderRow { sequence, ..row.clone() })
-    }
-
-    /// Removes a draft if it exists.
-    pub(crate) fn remove(&self, id: &OrderId) -> Result<(), JsonFileError> {
-        ORDER.remove(&self.dir, &file_name_for_id(id))
+    /// Returns the write that stores it.
+    pub(crate) fn put(&self, id: &OrderId) -> Result<Write, Failure> {
+        let sequence = self.sequence.filter(|_| self.schema_version >= JOBS_FORMAT);
+        Self::KIND.put(id, &Self { sequence, ..self.clone() })
     }
 }
 
-pub(super) fn read_order(dir: &PrivateDir, file: &str, id: &OrderId) -> Result<Option<OrderRow>, JsonFileError> {
-    let Some(row) = ORDER.read_versioned::<OrderRow>(FILES_FORMAT, dir, file)? else { return Ok(None) };
-    if !(1..=FILES_FORMAT).contains(&row.schema_version) {
-        return Err(ORDER.damaged_error_mapper(dir, file)(OutOfBounds { field: "schemaVersion", rule: "1 to 3" }));
+impl Document for OrderRow {
+    type Key = OrderId;
+    const KIND: DocumentKind = DocumentKind {
+        format: FILES_FORMAT,
+        ..DocumentKind::new(Table::Orders, DRAFT_ROW_MAX + ORDER_NODES_MAX * NODE_JOB_MAX, "only this order is lost")
+    };
+    const ROWS_MAX: usize = DRAFTS_MAX;
+
+    fn check(&self, id: &OrderId) -> Result<(), Cause> {
+        if !(1..=FILES_FORMAT).contains(&self.schema_version) {
+            return Err(OutOfBounds { field: "schemaVersion", rule: "1 to 3" }.into());
+        }
+        check_own_key(&OrderId::from_head_json(&self.draft.head_json), id)?;
+        Ok(self.draft.parse().map(drop)?)
     }
-    let found = OrderId::from_head_json(&row.draft.head_json);
-    if found != *id {
-        return Err(JsonFileError::WrongId { path: dir.path().join(file), found: found.to_string() });
-    }
-    row.draft.parse().map_err(ORDER.damaged_error_mapper(dir, file))?;
-    Ok(Some(row))
 }

@@ -1,23 +1,28 @@
-//! `orders/files`: the files that orders name, each under its SHA-256. A file gets that name only once it is verified.
+//! The files that orders name, each under its SHA-256. Their bytes are in the table `file_chunks`, and a file gets its
+//! row in `files` only once they are verified.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs::File;
-use std::io::{self, Read as _};
-use std::os::unix::fs::MetadataExt as _;
-use std::sync::Mutex;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use lucia_daemon::failure::{Failure, OrFailed as _};
-use lucia_durable::{FileName, FileRules, PrivateDir, StreamedFile};
+use lucia_daemon::failure::{Cause, Failure};
+use lucia_proto::base::bounded::Version;
 use lucia_proto::base::digest::Digest;
-use lucia_proto::base::limits::DRAFTS_MAX;
+use lucia_proto::base::limits::{DRAFTS_MAX, ORDER_FILE_MAX};
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::orders::OrderFile;
 use ring::digest::{Context, SHA256};
+use serde::{Deserialize, Serialize};
 
-use super::layout::parse_file_name;
+use super::audited::Store;
+use super::database::Database;
+use super::document::{Document, DocumentKind, StoreError};
+use super::sql::{Table, Write};
 use crate::lock::lock;
 
+/// Bytes in each row of `file_chunks` but a file's last.
+pub(crate) const FILE_CHUNK: usize = 32 * 1024;
+const SHA256_LENGTH: usize = 64;
 /// All files and unfinished uploads, in bytes: about forty releases for two architectures.
 pub(crate) const STORE_BYTES_MAX: u64 = 512 * 1024 * 1024;
 /// Enough for a revision of a stack in every order.
@@ -28,7 +33,98 @@ pub(crate) const UPLOADS_MAX: usize = 4;
 const FRESH_FOR: Duration = Duration::from_secs(3600);
 /// How long an unfinished upload waits for its next chunk.
 const UPLOAD_IDLE: Duration = Duration::from_secs(120);
-const UNREADABLE: &str = "cannot read the store of files";
+
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, rename_all = "camelCase")]
+pub(super) struct FileRow {
+    schema_version: Version<1>,
+    size: u64,
+    uploaded_at: UnixTime,
+}
+
+impl Document for FileRow {
+    type Key = Digest;
+    const KIND: DocumentKind =
+        DocumentKind::new(Table::Files, 1024, "the next order that names the file uploads it again");
+    const ROWS_MAX: usize = 2 * FILES_MAX;
+
+    fn check(&self, _: &Digest) -> Result<(), Cause> {
+        if self.size <= ORDER_FILE_MAX { Ok(()) } else { Err("its size is too large".into()) }
+    }
+}
+
+fn chunk_id(sha256: Digest, offset: u64) -> String {
+    format!("{sha256}/{:06}", offset / FILE_CHUNK as u64)
+}
+
+/// Returns the writes for `bytes` of a file, which start at a multiple of [`FILE_CHUNK`].
+pub(super) fn put_chunks(sha256: Digest, offset: u64, bytes: &[u8]) -> impl Iterator<Item = Write> {
+    let chunks = (offset..).step_by(FILE_CHUNK).zip(bytes.chunks(FILE_CHUNK));
+    chunks.map(move |(offset, chunk)| Write::Put(Table::FileChunks, chunk_id(sha256, offset), chunk.to_vec()))
+}
+
+/// Returns the write that makes a file's chunks count.
+pub(super) fn put_file(file: OrderFile, uploaded_at: UnixTime) -> Result<Write, Failure> {
+    FileRow::KIND.put(file.sha256, &FileRow { schema_version: Version, size: file.size, uploaded_at })
+}
+
+fn delete_chunks(sha256: &impl std::fmt::Display) -> Write {
+    Write::delete_prefix(Table::FileChunks, &sha256.to_string())
+}
+
+/// A stored file. Reading fails if it is evicted meanwhile, which happens only once no order needs it.
+#[derive(Clone)]
+pub(crate) struct StoredFile {
+    database: Arc<Database>,
+    file: OrderFile,
+}
+
+impl StoredFile {
+    pub(crate) const fn size(&self) -> u64 {
+        self.file.size
+    }
+
+    /// Whether it has its full size. The node checks its hash.
+    pub(crate) fn has_last_chunk(&self) -> Result<bool, Failure> {
+        let last_byte = self.file.size.saturating_sub(1);
+        let chunk =
+            self.database.reader().get(Table::FileChunks, &chunk_id(self.file.sha256, last_byte), FILE_CHUNK)?;
+        Ok(chunk.is_some_and(|chunk| chunk.len() as u64 == last_byte % FILE_CHUNK as u64 + 1))
+    }
+
+    /// Reads from `offset` to the end of its chunk.
+    pub(crate) fn read_chunk(&self, offset: u64) -> Result<Vec<u8>, Failure> {
+        let skipped = usize::try_from(offset % FILE_CHUNK as u64).unwrap_or(0);
+        let left = self.file.size.saturating_sub(offset - skipped as u64);
+        let length = usize::try_from(left).map_or(FILE_CHUNK, |left| left.min(FILE_CHUNK));
+        let chunk = self.database.reader().get(Table::FileChunks, &chunk_id(self.file.sha256, offset), FILE_CHUNK)?;
+        match chunk {
+            Some(mut chunk) if chunk.len() == length && skipped < length => Ok(chunk.split_off(skipped)),
+            _ => Err(Failure::new(format!("the stored file {} is incomplete; upload it again", self.file.sha256))),
+        }
+    }
+
+    /// Reads at most `max_bytes` from `offset`.
+    pub(crate) fn read(&self, offset: u64, max_bytes: usize) -> Result<Vec<u8>, Failure> {
+        let mut bytes = Vec::new();
+        while bytes.len() < max_bytes && offset.saturating_add(bytes.len() as u64) < self.file.size {
+            bytes.extend(self.read_chunk(offset + bytes.len() as u64)?);
+        }
+        bytes.truncate(max_bytes);
+        Ok(bytes)
+    }
+
+    /// Whether its chunks have its hash. An error says nothing about that.
+    fn is_intact(&self) -> Result<bool, Failure> {
+        let mut hash = Context::new(&SHA256);
+        for offset in (0..self.file.size).step_by(FILE_CHUNK) {
+            let chunk =
+                self.database.reader().get(Table::FileChunks, &chunk_id(self.file.sha256, offset), FILE_CHUNK)?;
+            hash.update(&chunk.unwrap_or_default());
+        }
+        Ok(hash.finish().as_ref() == self.file.sha256.as_bytes())
+    }
+}
 
 /// Why a chunk was not stored.
 #[derive(Debug)]
@@ -49,7 +145,8 @@ impl From<Failure> for UploadError {
 }
 
 struct PartialFile {
-    pending: StreamedFile,
+    /// The bytes after the last full chunk.
+    tail: Vec<u8>,
     hash: Context,
     received: u64,
     last_chunk_at: UnixTime,
@@ -70,36 +167,33 @@ impl Contents {
 
 /// The store of files by hash.
 pub(crate) struct FileStore {
-    dir: PrivateDir,
+    store: Arc<Store>,
     bytes_max: u64,
     contents: Mutex<Contents>,
 }
 
 impl FileStore {
     /// Lists the files, and deletes unfinished uploads.
-    pub(crate) fn open(dir: PrivateDir, bytes_max: u64) -> Result<Self, Failure> {
-        dir.remove_pending_files(2 * FILES_MAX).or_failed(UNREADABLE)?;
-        let mut contents = Contents::default();
-        for name in dir.list(2 * FILES_MAX).or_failed(UNREADABLE)?.names {
-            let Ok(sha256) = name.as_str().parse() else { continue };
-            let Some(file) = dir.open_for_reading(&name, FileRules::private()).or_failed(UNREADABLE)? else { continue };
-            let metadata = file.metadata().or_failed(UNREADABLE)?;
-            let written_at = UnixTime::from_secs(metadata.mtime().try_into().unwrap_or_default());
-            contents.files.insert(OrderFile { sha256, size: metadata.len() }, written_at);
-        }
-        Ok(Self { dir, bytes_max, contents: Mutex::new(contents) })
+    pub(crate) fn open(store: &Arc<Store>, bytes_max: u64) -> Result<Self, StoreError> {
+        let rows = FileRow::load_all(&mut store.reader())?;
+        let names: BTreeSet<String> = rows.iter().map(|(sha256, _)| sha256.to_string()).collect();
+        let uploaded = store.reader().id_prefixes(Table::FileChunks, SHA256_LENGTH)?;
+        let unfinished = uploaded.iter().filter(|name| name.len() == SHA256_LENGTH && !names.contains(*name));
+        store.database.commit(unfinished.map(delete_chunks).collect())?;
+        let files = rows.into_iter().map(|(sha256, row)| (OrderFile { sha256, size: row.size }, row.uploaded_at));
+        let contents = Contents { files: files.collect(), uploads: BTreeMap::new() };
+        Ok(Self { store: Arc::clone(store), bytes_max, contents: Mutex::new(contents) })
     }
 
     pub(crate) fn contains(&self, file: OrderFile) -> bool {
         lock(&self.contents).files.contains_key(&file)
     }
 
-    /// Opens a file. It stays readable even if it is evicted meanwhile.
-    pub(crate) fn open_file(&self, sha256: Digest) -> Result<Option<File>, Failure> {
-        self.dir.open_for_reading(&file_name(sha256)?, FileRules::private()).or_failed(UNREADABLE)
+    pub(crate) fn open_file(&self, file: OrderFile) -> Option<StoredFile> {
+        self.contains(file).then(|| StoredFile { database: Arc::clone(&self.store.database), file })
     }
 
-    /// Returns how much of a file is here. A stored file counts as fresh again; one that was damaged or deleted on disk
+    /// Returns how much of a file is here. A stored file counts as fresh again; one that was damaged in the database
     /// is forgotten, so that an upload repairs it.
     pub(crate) fn received(&self, file: OrderFile, now: UnixTime) -> Result<u64, Failure> {
         let contents = lock(&self.contents);
@@ -109,10 +203,9 @@ impl FileStore {
         let Some(stored) = contents.files.keys().copied().find(|stored| stored.sha256 == file.sha256) else {
             return Ok(0);
         };
-        let content = self.open_file(stored.sha256)?;
         // Hash without the lock, because signing waits for it while holding the order book.
         drop(contents);
-        let is_intact = content.is_some_and(|content| has_hash(content, stored).unwrap_or(false));
+        let is_intact = self.open_file(stored).map_or(Ok(false), |content| content.is_intact())?;
         let mut contents = lock(&self.contents);
         let Some(uploaded_at) = contents.files.get_mut(&stored).filter(|_| is_intact) else {
             return self.remove(&mut contents, stored).map(|()| 0);
@@ -139,11 +232,8 @@ impl FileStore {
         for unused in self.choose_evictions(&contents, file, needed, now).ok_or(UploadError::Full)? {
             self.remove(&mut contents, unused)?;
         }
-        let pending = self.dir.begin_streamed(&file_name(file.sha256)?, FileRules::private().mode);
-        let pending = pending.map_err(Failure::from)?;
-        contents
-            .uploads
-            .insert(file, PartialFile { pending, hash: Context::new(&SHA256), received: 0, last_chunk_at: now });
+        let upload = PartialFile { tail: Vec::new(), hash: Context::new(&SHA256), received: 0, last_chunk_at: now };
+        contents.uploads.insert(file, upload);
         Ok(())
     }
 
@@ -178,55 +268,45 @@ impl FileStore {
     ) -> Result<bool, UploadError> {
         let mut contents = lock(&self.contents);
         let is_next = contents.uploads.get(&file).is_some_and(|upload| upload.received == offset);
-        let Some(PartialFile { pending, mut hash, .. }) = is_next.then(|| contents.uploads.remove(&file)).flatten()
+        let Some(PartialFile { mut tail, mut hash, .. }) = is_next.then(|| contents.uploads.remove(&file)).flatten()
         else {
             return Ok(false);
         };
-        let received = offset + bytes.len() as u64;
+        let (start, received) = (offset - tail.len() as u64, offset + bytes.len() as u64);
         hash.update(bytes);
-        if received > file.size || (received == file.size && hash.clone().finish().as_ref() != file.sha256.as_bytes()) {
-            self.dir.discard_streamed(pending);
-            return Err(UploadError::Mismatch);
-        }
-        let pending = self.dir.extend_streamed(pending, bytes).map_err(Failure::from)?;
-        if received < file.size {
-            contents.uploads.insert(file, PartialFile { pending, hash, received, last_chunk_at: now });
-            return Ok(false);
-        }
-        self.dir.finish_streamed(pending).map_err(Failure::from)?;
-        contents.files.insert(file, now);
-        Ok(true)
+        tail.extend(bytes);
+        let stored = if received < file.size {
+            let rest = tail.split_off(tail.len() / FILE_CHUNK * FILE_CHUNK);
+            let written = self.store.database.commit(put_chunks(file.sha256, start, &tail).collect());
+            let upload = PartialFile { tail: rest, hash, received, last_chunk_at: now };
+            written.map(|()| contents.uploads.extend([(file, upload)])).map_err(UploadError::Disk)
+        } else if received == file.size && hash.finish().as_ref() == file.sha256.as_bytes() {
+            let writes = std::iter::once(put_file(file, now)?).chain(put_chunks(file.sha256, start, &tail));
+            self.store
+                .commit(writes.collect())
+                .map(|()| contents.files.extend([(file, now)]))
+                .map_err(UploadError::Disk)
+        } else {
+            Err(UploadError::Mismatch)
+        };
+        stored.inspect_err(|_| self.discard_upload(file)).map(|()| received == file.size)
     }
 
     pub(crate) fn discard_idle_uploads(&self, now: UnixTime) {
         let uploads = &mut lock(&self.contents).uploads;
-        for (file, upload) in std::mem::take(uploads) {
-            if now.since(upload.last_chunk_at) < UPLOAD_IDLE {
-                uploads.insert(file, upload);
-            } else {
-                self.dir.discard_streamed(upload.pending);
-            }
-        }
+        let idle = uploads.extract_if(.., |_, upload| now.since(upload.last_chunk_at) >= UPLOAD_IDLE);
+        idle.for_each(|(file, _)| self.discard_upload(file));
+    }
+
+    /// If this fails, the next start deletes the chunks.
+    fn discard_upload(&self, file: OrderFile) {
+        let _ = self.store.database.commit(vec![delete_chunks(&file.sha256)]);
     }
 
     fn remove(&self, contents: &mut Contents, file: OrderFile) -> Result<(), Failure> {
-        self.dir.remove_if_exists(&file_name(file.sha256)?)?;
+        self.store.database.commit(vec![FileRow::KIND.delete(file.sha256), delete_chunks(&file.sha256)])?;
         contents.files.remove(&file);
         Ok(())
-    }
-}
-
-fn file_name(sha256: Digest) -> Result<FileName, Failure> {
-    parse_file_name(&sha256.to_string())
-}
-
-fn has_hash(content: File, file: OrderFile) -> io::Result<bool> {
-    let (mut content, mut hash, mut buffer) = (content.take(file.size + 1), Context::new(&SHA256), [0; 16 * 1024]);
-    loop {
-        match content.read(&mut buffer)? {
-            0 => return Ok(hash.finish().as_ref() == file.sha256.as_bytes()),
-            count => hash.update(buffer.get(..count).unwrap_or_default()),
-        }
     }
 }
 

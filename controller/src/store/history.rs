@@ -1,108 +1,129 @@
-//! `history/<node>.v1.csv`: one line for each five-minute mean, oldest first. The format's number is in the name.
-//! Between them are lines `offline,FROM,UNTIL`, which expire with the means around them.
+//! The table `history`: one row for each node and day, with the id `<node>/<days since 1970>`. It has a line for each
+//! five-minute mean, and lines `offline,FROM,UNTIL`.
 //!
-//! Nothing depends on a chart, so a damaged line is skipped and no file here can stop the start.
+//! Nothing depends on a chart, so a damaged line is skipped and no row here can stop the start.
 
-use lucia_daemon::failure::{Failure, OrFailed as _};
-use lucia_durable::{AppendFile, FileName, FileRules, PrivateDir};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use lucia_daemon::failure::Failure;
 use lucia_proto::base::ids::NodeId;
-use lucia_proto::base::limits::MACHINES_MAX;
 
-use super::json_file::MODE;
-use super::layout::parse_file_name;
+use super::database::Database;
 use super::means::{Outage, UsageMean};
+use super::sql::{Table, Write};
 
-const FILE_MAX: u64 = 2_000_000;
-/// What a file that reaches the limit is cut down to.
-const TRIMMED_MAX: usize = 1_800_000;
-/// Expired lines stay this long, so that a file is rewritten only every three days.
-const SLACK_SECONDS: u64 = 3 * 86_400;
-const LINE_MAX: usize = 256;
-const ENTRIES_MAX: usize = 4 * MACHINES_MAX;
-const SUFFIX: &str = ".v1.csv";
-const UNREADABLE: &str = "cannot read a node's history; deleting its file loses only its charts";
-const UNWRITABLE: &str = "cannot write a node's history";
+pub(crate) const DAY: u64 = 86_400;
+/// A day usually takes 20 KB. Restarts and clock changes repeat lines, and then the oldest are dropped.
+const ROW_MAX: usize = 32 * 1024;
+const NODE_ID_LENGTH: usize = 32;
 
-#[derive(Debug)]
-pub(crate) struct HistoryFiles {
-    dir: PrivateDir,
+/// Some of one node's history.
+pub(crate) struct NodeHistory {
+    pub(crate) node: NodeId,
+    pub(crate) means: Vec<UsageMean>,
+    pub(crate) outages: Vec<Outage>,
 }
 
-fn history_file_name(node: &NodeId) -> Result<FileName, Failure> {
-    parse_file_name(&format!("{node}{SUFFIX}"))
-}
-
-fn split_lines_inclusive(bytes: &[u8]) -> impl Iterator<Item = &[u8]> {
-    bytes.split_inclusive(|byte| *byte == b'\n')
-}
-
-impl HistoryFiles {
-    pub(crate) const fn new(dir: PrivateDir) -> Self {
-        Self { dir }
-    }
-
-    fn read_bytes(&self, node: &NodeId) -> Result<Vec<u8>, Failure> {
-        let loaded = self.dir.read(&history_file_name(node)?, FILE_MAX, FileRules::private()).or_failed(UNREADABLE)?;
-        Ok(loaded.into_bytes().unwrap_or_default())
-    }
-
-    pub(crate) fn read_means(&self, node: &NodeId) -> Result<Vec<UsageMean>, Failure> {
-        Ok(split_lines_inclusive(&self.read_bytes(node)?).filter_map(UsageMean::parse).collect())
-    }
-
-    pub(crate) fn read_outages(&self, node: &NodeId) -> Result<Vec<Outage>, Failure> {
-        Ok(split_lines_inclusive(&self.read_bytes(node)?).filter_map(Outage::parse).collect())
-    }
-
-    /// Adds means and outages, and now and then drops those from before the Unix time `cutoff_secs`.
-    pub(crate) fn append_and_trim(
-        &self,
-        node: &NodeId,
-        means: &[UsageMean],
-        outages: &[Outage],
-        cutoff_secs: u64,
-    ) -> Result<(), Failure> {
-        let new: String = means.iter().map(UsageMean::to_string).chain(outages.iter().map(Outage::to_string)).collect();
-        let name = history_file_name(node)?;
-        let mut log = AppendFile::open(&self.dir, &name, MODE).or_failed(UNWRITABLE)?;
-        log.truncate_torn_tail().or_failed(UNWRITABLE)?;
-        let first = log
-            .read_lines_from(0, LINE_MAX)
-            .ok()
-            .and_then(|head| UsageMean::parse(split_lines_inclusive(&head).next()?));
-        let is_fresh = log.is_empty() || first.is_some_and(|mean| mean.at >= cutoff_secs.saturating_sub(SLACK_SECONDS));
-        if is_fresh && log.len() + new.len() as u64 <= FILE_MAX {
-            // Not synced: a power cut loses more from memory than from the page cache.
-            return log.append(new.as_bytes()).or_failed(UNWRITABLE);
+impl NodeHistory {
+    /// Parses a node's lines.
+    pub(super) fn parse(node: NodeId, bytes: &[u8]) -> Self {
+        let lines = || bytes.split_inclusive(|byte| *byte == b'\n');
+        Self {
+            node,
+            means: lines().filter_map(UsageMean::parse).collect(),
+            outages: lines().filter_map(Outage::parse).collect(),
         }
-        let mut bytes = self.read_bytes(node)?;
-        bytes.extend(new.as_bytes());
-        let mut start = 0;
-        for line in split_lines_inclusive(&bytes) {
-            if bytes.len() - start <= TRIMMED_MAX && UsageMean::parse(line).is_some_and(|mean| mean.at >= cutoff_secs) {
-                break;
+    }
+
+    /// Returns its lines by the ids of their rows.
+    pub(super) fn lines_by_row(&self) -> BTreeMap<String, Vec<u8>> {
+        let means = self.means.iter().map(|mean| (mean.at, mean.to_string()));
+        let outages = self.outages.iter().map(|outage| (outage.until.secs(), outage.to_string()));
+        let mut rows = BTreeMap::<_, Vec<u8>>::new();
+        means
+            .chain(outages)
+            .for_each(|(at, line)| rows.entry(row_id(&self.node, at)).or_default().extend(line.bytes()));
+        rows
+    }
+}
+
+fn row_id(node: &NodeId, at_secs: u64) -> String {
+    format!("{node}/{:07}", at_secs / DAY)
+}
+
+/// Returns the write that stores the newest lines that fit.
+pub(super) fn put_history_row(id: String, mut lines: Vec<u8>) -> Write {
+    let mut surplus = 0;
+    for line in lines.split_inclusive(|byte| *byte == b'\n') {
+        if lines.len() - surplus <= ROW_MAX {
+            break;
+        }
+        surplus += line.len();
+    }
+    Write::Put(Table::History, id, lines.split_off(surplus))
+}
+
+pub(crate) struct HistoryStore {
+    database: Arc<Database>,
+    /// The nodes that have rows, once they were listed.
+    nodes: Option<BTreeSet<NodeId>>,
+}
+
+impl HistoryStore {
+    pub(crate) const fn new(database: Arc<Database>) -> Self {
+        Self { database, nodes: None }
+    }
+
+    /// Reads a node's history from the day of the Unix time `from_secs` on.
+    pub(crate) fn read(&self, node: &NodeId, from_secs: u64) -> Result<NodeHistory, Failure> {
+        let day_before = from_secs.checked_sub(DAY).map(|at| row_id(node, at)).unwrap_or_default();
+        let mut bytes = Vec::new();
+        self.database.reader().scan(Table::History, (&format!("{node}/"), &day_before), ROW_MAX, |rows| {
+            rows.into_iter().for_each(|(_, lines)| bytes.extend(lines.into_iter().chain(*b"\n")));
+            Ok::<_, Failure>(())
+        })?;
+        Ok(NodeHistory::parse(node.clone(), &bytes))
+    }
+
+    /// Adds to the history of several nodes in one commit, and deletes their days before the Unix time `cutoff_secs`.
+    pub(crate) fn append_and_trim(&mut self, additions: &[NodeHistory], cutoff_secs: u64) -> Result<(), Failure> {
+        let mut writes = Vec::new();
+        for addition in additions {
+            for (id, lines) in addition.lines_by_row() {
+                let stored = self.database.reader().get(Table::History, &id, ROW_MAX)?;
+                if stored.is_none() {
+                    // A new day has begun, so an old one may have expired.
+                    let node = &addition.node;
+                    writes.push(Write::DeleteRange(Table::History, format!("{node}/"), row_id(node, cutoff_secs)));
+                }
+                let mut stored = stored.unwrap_or_default();
+                stored.truncate(stored.iter().rposition(|byte| *byte == b'\n').map_or(0, |at| at + 1));
+                writes.push(put_history_row(id, [stored, lines].concat()));
             }
-            start += line.len();
         }
-        self.dir.replace(&name, bytes.get(start..).unwrap_or_default(), MODE).or_failed(UNWRITABLE)
+        self.database.commit(writes)?;
+        if let Some(nodes) = &mut self.nodes {
+            nodes.extend(additions.iter().map(|addition| addition.node.clone()));
+        }
+        Ok(())
     }
 
-    pub(crate) fn nodes_with_history(&self) -> Result<Vec<NodeId>, Failure> {
-        let names = self.dir.list(ENTRIES_MAX).or_failed("cannot list the nodes' history")?.names;
-        Ok(names.iter().filter_map(|name| name.as_str().strip_suffix(SUFFIX)?.parse().ok()).collect())
+    pub(crate) fn nodes_with_history(&mut self) -> Result<&BTreeSet<NodeId>, Failure> {
+        let nodes = match self.nodes.take() {
+            Some(nodes) => nodes,
+            None => {
+                let ids = self.database.reader().id_prefixes(Table::History, NODE_ID_LENGTH)?;
+                ids.iter().filter_map(|id| id.parse().ok()).collect()
+            }
+        };
+        Ok(self.nodes.insert(nodes))
     }
 
-    /// Removes leftovers of a rewrite that crashed.
-    pub(crate) fn remove_temp_files(&self) -> Result<(), Failure> {
-        self.dir.remove_pending_files(ENTRIES_MAX).map(drop).or_failed(UNWRITABLE)
-    }
-
-    pub(crate) fn remove(&self, node: &NodeId) -> Result<(), Failure> {
-        self.dir.remove_if_exists(&history_file_name(node)?).map(drop).or_failed("cannot delete a node's history")
-    }
-
-    /// Every file that cannot be read. Changes nothing.
-    pub(super) fn find_faulty_files(&self) -> Vec<Failure> {
-        self.nodes_with_history().unwrap_or_default().iter().filter_map(|node| self.read_bytes(node).err()).collect()
+    pub(crate) fn remove(&mut self, removed: &[NodeId]) -> Result<(), Failure> {
+        let writes = removed.iter().map(|node| Write::delete_prefix(Table::History, &format!("{node}/")));
+        self.database.commit(writes.collect())?;
+        self.nodes.iter_mut().for_each(|nodes| nodes.retain(|node| !removed.contains(node)));
+        Ok(())
     }
 }

@@ -2,22 +2,13 @@
 //!
 //! ```text
 //! state-dir/                       2750, root's, group lucia-enrollment: the worker passes through
-//!   audit/                         0700
-//!   history/                       0700
-//!   orders/                        0700
-//!     addresses/ states/           0700
-//!     announcements/ plain-tokens/ 0700
-//!     connector/ mutes/            0700
-//!     files/                       0700: what orders name, by hash
-//!     labels/ results/ scripts/    0700
-//!   passkeys/                      0700
-//!   tokens/                        0700
-//!   onboarding/                    2750: state.json, its former generations, the lease
+//!   store/                         0700: the SQLite database; with PostgreSQL, what this controller last saw
+//!   tls/                           0700
+//!   onboarding/                    2750: state.json and the lease
 //!   nodes/                         2750, root's
 //!     enrollment-requests/         2750: the controller writes, the worker reads
 //!     enrollment-responses/        2750, the worker's own: it writes, the controller reads
 //!     removals/                    2750: the controller writes, the worker reads
-//!     identities/                  0700
 //!     owner-requests/              2750: the controller writes, the worker reads
 //!     owner-responses/             2750, the worker's own: it writes, the controller reads
 //! ```
@@ -43,29 +34,19 @@ pub(crate) const SHARED_FILE: u32 = 0o640;
 
 const UNUSABLE: &str = "cannot use the state directory";
 
-/// The opened directories.
+/// The directories that are shared with the worker.
 #[derive(Debug)]
 pub(crate) struct Layout {
     pub(crate) onboarding: PrivateDir,
+    pub(crate) queues: QueueDirs,
+}
+
+/// The directories below `nodes`.
+#[derive(Debug)]
+pub(crate) struct QueueDirs {
     pub(crate) requests: PrivateDir,
     pub(crate) removals: PrivateDir,
-    pub(crate) identities: PrivateDir,
     pub(crate) responses: ResponseDir,
-    pub(crate) audit: PrivateDir,
-    pub(crate) files: PrivateDir,
-    pub(crate) history: PrivateDir,
-    pub(crate) orders: PrivateDir,
-    pub(crate) addresses: PrivateDir,
-    pub(crate) announcements: PrivateDir,
-    pub(crate) plain_tokens: PrivateDir,
-    pub(crate) connector: PrivateDir,
-    pub(crate) labels: PrivateDir,
-    pub(crate) mutes: PrivateDir,
-    pub(crate) results: PrivateDir,
-    pub(crate) scripts: PrivateDir,
-    pub(crate) states: PrivateDir,
-    pub(crate) passkeys: PrivateDir,
-    pub(crate) tokens: PrivateDir,
     pub(crate) owner_requests: PrivateDir,
     pub(crate) owner_responses: ResponseDir,
 }
@@ -97,36 +78,20 @@ impl Layout {
                 PrivateDir::create(&dir.path, dir.rules).or_failed(UNUSABLE)?;
             }
         }
-        let orders = create_subdir(&state, "orders", DirRules::private())?;
-        Ok(Self {
-            onboarding: create_subdir(&state, "onboarding", shared)?,
+        let onboarding = create_subdir(&state, "onboarding", shared)?;
+        let queues = QueueDirs {
             requests: create_subdir(&nodes, "enrollment-requests", shared)?,
             removals: create_subdir(&nodes, "removals", shared)?,
-            identities: create_subdir(&nodes, "identities", DirRules::private())?,
             responses,
-            audit: create_subdir(&state, "audit", DirRules::private())?,
-            files: create_subdir(&orders, "files", DirRules::private())?,
-            history: create_subdir(&state, "history", DirRules::private())?,
-            addresses: create_subdir(&orders, "addresses", DirRules::private())?,
-            announcements: create_subdir(&orders, "announcements", DirRules::private())?,
-            plain_tokens: create_subdir(&orders, "plain-tokens", DirRules::private())?,
-            connector: create_subdir(&orders, "connector", DirRules::private())?,
-            labels: create_subdir(&orders, "labels", DirRules::private())?,
-            mutes: create_subdir(&orders, "mutes", DirRules::private())?,
-            results: create_subdir(&orders, "results", DirRules::private())?,
-            scripts: create_subdir(&orders, "scripts", DirRules::private())?,
-            states: create_subdir(&orders, "states", DirRules::private())?,
-            orders,
-            passkeys: create_subdir(&state, "passkeys", DirRules::private())?,
-            tokens: create_subdir(&state, "tokens", DirRules::private())?,
             owner_requests: create_subdir(&nodes, "owner-requests", shared)?,
             owner_responses,
-        })
+        };
+        Ok(Self { onboarding, queues })
     }
 
-    /// Opens only the audit directory, without changing it.
-    pub(crate) fn open_audit_dir(config: &Config) -> Result<PrivateDir, Failure> {
-        PrivateDir::open(&config.state_dir.join("audit"), DirRules::private()).or_failed(UNUSABLE)
+    /// Opens or creates the directory `store`.
+    pub(crate) fn open_store_dir(config: &Config) -> Result<PrivateDir, Failure> {
+        PrivateDir::create(&config.state_dir.join("store"), DirRules::private()).or_failed(UNUSABLE)
     }
 
     /// Opens only the journal's directory, without changing it, for `doctor`.
@@ -162,7 +127,7 @@ pub(crate) fn file_name_for_id(id: &impl Display) -> String {
     format!("{id}.json")
 }
 
-/// Returns the id of the node or order in a file name, or `None` for other files.
+/// Returns the id of the node in a file name, or `None` for other files.
 pub(crate) fn id_from_file_name<T: FromStr>(file: &FileName) -> Option<T> {
     file.as_str().strip_suffix(".json")?.parse().ok()
 }

@@ -168,7 +168,7 @@ impl UnwrittenMeans {
         }
     }
 
-    /// Takes the means of every step but the one that `now` is in. Outages go only with means: a file starts with a mean.
+    /// Takes the means of every step but the one that `now` is in. Outages wait for a mean, to share its write.
     pub(crate) fn take_finished(&mut self, now: Option<UnixTime>) -> (Vec<UsageMean>, Vec<Outage>) {
         self.close_finished_interval(now);
         let outages = if self.closed.is_empty() { Vec::new() } else { std::mem::take(&mut self.outages) };

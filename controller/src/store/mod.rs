@@ -1,28 +1,42 @@
-//! Storage: the journal under its lease and one record per node, which survive a restart, and the last hour of samples,
-//! which does not.
+//! Storage. The site's state is in SQLite or PostgreSQL, as JSON documents in rows; only the last hour of samples is
+//! not. Nothing here decides a document's content.
 //!
-//! Every byte goes through `lucia_durable`. Nothing here decides a file's content.
+//! From the bottom: `sql` (both databases), `document` (parsing rows), `lease` and `database` (who may write), `audited`
+//! (a change with its audit entries), one module for each kind of state, `export` (the journal for the worker), `open`
+//! and `doctor`.
 
-pub(crate) mod audit_log;
+pub(crate) mod audited;
+pub(crate) mod database;
+pub(crate) mod document;
 pub(crate) mod drafts;
+pub(crate) mod export;
 pub(crate) mod files;
 pub(crate) mod history;
-pub(crate) mod journal_file;
-pub(crate) mod json_file;
+pub(crate) mod journal_rows;
 pub(crate) mod layout;
+pub(crate) mod lease;
 pub(crate) mod means;
+pub(crate) mod members;
+pub(crate) mod open;
 pub(crate) mod passkeys;
 pub(crate) mod records;
 pub(crate) mod results;
 pub(crate) mod revoked;
 pub(crate) mod roster_mark;
 pub(crate) mod samples;
+pub(crate) mod site;
+pub(crate) mod sql;
 pub(crate) mod table;
 pub(crate) mod tokens;
 
+mod audit_log;
+mod damaged_rows;
 mod doctor;
+mod import;
 
-pub use audit_log::{AuditLogError, AuditReport, verify_audit};
-pub use doctor::{Finding, Generation, Health, Report, diagnose_state, restore};
-pub use journal_file::JournalFileError;
-pub use json_file::JsonFileError;
+pub use audit_log::{AuditLogError, AuditPosition};
+pub use database::Database;
+pub use doctor::{Report, accept_database, diagnose_state, discard, verify_audit};
+pub use document::StoreError;
+pub use export::ExportError;
+pub use open::SiteError;

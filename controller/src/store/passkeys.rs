@@ -1,28 +1,31 @@
-//! `passkeys/passkeys.json`: the passkeys that sign people in to the page, each bound to a member of the roster.
+//! The row `site/passkeys`: the passkeys that sign people in to the page, each bound to a member of the roster.
 //!
-//! They are local to the controller, are not in the roster, and sign no orders. Forging this file allows viewing and
+//! They are local to the controller, are not in the roster, and sign no orders. Forging this row allows viewing and
 //! drafting on the page, but no order that a node or the worker would accept.
 
-use lucia_durable::PrivateDir;
+use std::sync::Arc;
+
+use lucia_daemon::failure::Failure;
 use lucia_proto::base::bounded::KeyLabel;
 use lucia_proto::base::bounded::Version;
-use lucia_proto::base::limits::{OWNERS_MAX, PASSKEYS_FILE_MAX, PASSKEYS_PER_OWNER_MAX};
+use lucia_proto::base::limits::{OWNERS_MAX, PASSKEYS_PER_OWNER_MAX, PASSKEYS_ROW_MAX};
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::owners::owner::{CredentialId, OwnerId};
 use lucia_proto::pki::key::{Fingerprint, NodePublicKey, VerificationCode};
 use serde::{Deserialize, Serialize};
 
-use super::json_file::{JsonFile, JsonFileError};
+use super::audited::Store;
+use super::document::{SiteDocument, StoreError};
+use super::sql::Connection;
 
-const FILE: &str = "passkeys.json";
-const PASSKEYS: JsonFile =
-    JsonFile { what: "the passkeys", without: "everyone must add their passkeys again", max: PASSKEYS_FILE_MAX };
+const PASSKEYS: SiteDocument<PasskeysRow> =
+    SiteDocument::new("passkeys", PASSKEYS_ROW_MAX, Some("everyone must add their passkeys again"));
 /// Maximum rows for all people together.
 const ROWS_MAX: usize = OWNERS_MAX * PASSKEYS_PER_OWNER_MAX;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
-struct PasskeysFile {
+struct PasskeysRow {
     schema_version: Version<1>,
     passkeys: Vec<StoredPasskey>,
 }
@@ -36,7 +39,7 @@ struct StoredPasskey {
     credential_id: CredentialId,
     public_key_pem: String,
     added_at: UnixTime,
-    /// Absent in older files.
+    /// Absent in older rows.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     confirmed_by: Option<Fingerprint>,
 }
@@ -57,26 +60,26 @@ pub(crate) struct Passkey {
     pub(crate) confirmed_by: Option<Fingerprint>,
 }
 
-/// The list and its file.
-#[derive(Debug)]
+pub(super) fn load_passkeys(connection: &mut Connection) -> Result<Vec<Passkey>, StoreError> {
+    let read = |row: StoredPasskey| {
+        let key =
+            NodePublicKey::from_pem(&row.public_key_pem).map_err(|error| PASSKEYS.kind.damaged(PASSKEYS.id, error))?;
+        let StoredPasskey { owner, code, label, credential_id, added_at, confirmed_by, .. } = row;
+        Ok(Passkey { owner, code, label, credential_id, key, added_at, confirmed_by })
+    };
+    PASSKEYS.read(connection)?.into_iter().flat_map(|file| file.passkeys).map(read).collect()
+}
+
+/// The list and its row.
 pub(crate) struct Passkeys {
-    dir: PrivateDir,
+    store: Arc<Store>,
     list: Vec<Passkey>,
 }
 
 impl Passkeys {
     /// Reads the list if it exists.
-    pub(crate) fn open(dir: PrivateDir) -> Result<Self, JsonFileError> {
-        PASSKEYS.remove_temp_files(&dir, 16)?;
-        let rows = PASSKEYS.read(&dir, FILE)?.map_or_else(Vec::new, |read: PasskeysFile| read.passkeys);
-        let read = |row: StoredPasskey| {
-            let key =
-                NodePublicKey::from_pem(&row.public_key_pem).map_err(PASSKEYS.damaged_error_mapper(&dir, FILE))?;
-            let StoredPasskey { owner, code, label, credential_id, added_at, confirmed_by, .. } = row;
-            Ok(Passkey { owner, code, label, credential_id, key, added_at, confirmed_by })
-        };
-        let list = rows.into_iter().map(read).collect::<Result<_, JsonFileError>>()?;
-        Ok(Self { dir, list })
+    pub(crate) fn open(store: &Arc<Store>) -> Result<Self, StoreError> {
+        Ok(Self { store: Arc::clone(store), list: load_passkeys(&mut store.reader())? })
     }
 
     /// Returns all passkeys, in the order they were added.
@@ -96,11 +99,7 @@ impl Passkeys {
     }
 
     /// Adds a passkey. If the list is full, drops those of people whom `is_in_roster` rejects.
-    pub(crate) fn add(
-        &mut self,
-        passkey: Passkey,
-        is_in_roster: impl Fn(&OwnerId) -> bool,
-    ) -> Result<(), JsonFileError> {
+    pub(crate) fn add(&mut self, passkey: Passkey, is_in_roster: impl Fn(&OwnerId) -> bool) -> Result<(), Failure> {
         let mut list = self.list.clone();
         if list.len() >= ROWS_MAX {
             list.retain(|existing| is_in_roster(&existing.owner));
@@ -110,7 +109,7 @@ impl Passkeys {
     }
 
     /// Removes the passkeys that `should_remove` selects, and returns how many.
-    pub(crate) fn remove_where(&mut self, should_remove: impl Fn(&Passkey) -> bool) -> Result<usize, JsonFileError> {
+    pub(crate) fn remove_where(&mut self, should_remove: impl Fn(&Passkey) -> bool) -> Result<usize, Failure> {
         let list: Vec<Passkey> = self.list.iter().filter(|passkey| !should_remove(passkey)).cloned().collect();
         let gone = self.list.len() - list.len();
         if gone > 0 {
@@ -119,8 +118,8 @@ impl Passkeys {
         Ok(gone)
     }
 
-    /// Writes to disk first, so that a passkey that works also works after a restart.
-    fn persist(&mut self, list: Vec<Passkey>) -> Result<(), JsonFileError> {
+    /// Commits first, so that a passkey that works also works after a restart.
+    fn persist(&mut self, list: Vec<Passkey>) -> Result<(), Failure> {
         let row = |passkey: &Passkey| StoredPasskey {
             owner: passkey.owner.clone(),
             code: passkey.code.clone(),
@@ -130,8 +129,8 @@ impl Passkeys {
             added_at: passkey.added_at,
             confirmed_by: passkey.confirmed_by,
         };
-        let file = PasskeysFile { schema_version: Version, passkeys: list.iter().map(row).collect() };
-        PASSKEYS.write(&self.dir, FILE, &file)?;
+        let file = PasskeysRow { schema_version: Version, passkeys: list.iter().map(row).collect() };
+        self.store.commit(vec![PASSKEYS.put(&file)?])?;
         self.list = list;
         Ok(())
     }

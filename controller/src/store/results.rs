@@ -1,13 +1,12 @@
-//! `orders/results/`: one file for each result, and one for each job order that has left the list of orders.
+//! The table `results`: one row for each result, and one for each job order that has left the list of orders.
 //!
-//! A file is called `<order>.<node>.<Unix time>.json` or `<order>.order.<Unix time>.json`. The start reads only names and
-//! sizes, so a damaged file costs nothing but itself. The oldest files are deleted first, and an order is never older than
-//! its results.
+//! A row's id is `<order>.<node>.<Unix time>` or `<order>.order.<Unix time>`. The start reads only ids and sizes, so a
+//! damaged row costs nothing but itself. The oldest rows are deleted first, and an order is never older than its results.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Mutex;
+use std::sync::{Arc, Mutex};
 
-use lucia_durable::PrivateDir;
+use lucia_daemon::failure::Failure;
 use lucia_proto::base::bounded::Version;
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::limits::RESULTS_CALL_MAX;
@@ -17,47 +16,54 @@ use lucia_proto::orders::OrderId;
 use lucia_proto::pki::key::VerificationCode;
 use serde::{Deserialize, Serialize};
 
-use super::drafts::{ORDER, OrderRow, read_order};
-use super::json_file::{JsonFile, JsonFileError};
+use super::audited::Store;
+use super::document::{Document as _, DocumentKind, StoreError};
+use super::drafts::OrderRow;
+use super::sql::{Table, Write};
 use crate::config::{RESULTS_MIB_MAX, Retention};
 use crate::lock::lock;
 use crate::refusal::error_chain;
 
-const RESULT: JsonFile = JsonFile { what: "a result", without: "only its output is lost", max: RESULTS_CALL_MAX };
-/// Files count in whole blocks, as on the disk. That also bounds how many there are.
+const RESULT: DocumentKind = DocumentKind::new(Table::Results, RESULTS_CALL_MAX, "only its output is lost");
+pub(super) const ARCHIVED_ORDER: DocumentKind = DocumentKind { table: Table::Results, ..OrderRow::KIND };
+/// Rows count in whole blocks, which also bounds how many there are.
 pub(crate) const BLOCK: usize = 4096;
-const ENTRIES_MAX: usize = 2 * RESULTS_MIB_MAX * ((1 << 20) / BLOCK);
-/// Files deleted in one go: each waits for the disk.
+pub(super) const RESULTS_MAX: usize = 2 * RESULTS_MIB_MAX * ((1 << 20) / BLOCK);
+/// Rows deleted in one go, so that no commit waits long.
 pub(crate) const DELETED_AT_ONCE: usize = 32;
 
-/// A result as its file has it.
+/// A result as it is stored.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub(crate) struct ResultRow {
-    pub(crate) schema_version: Version<1>,
+    schema_version: Version<1>,
     pub(crate) received_at: UnixTime,
-    /// How many lines the audit had when it arrived. Its own line, if it has one yet, comes after those.
-    pub(crate) audit_after: u64,
+    /// Only version 0.3 wrote this.
+    #[serde(default, skip_serializing, rename = "auditAfter")]
+    _audit_after: Option<u64>,
     pub(crate) result: JobResult,
 }
 
 /// Results sort before their order, so within one second they are deleted first.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum FileKey {
+enum ResultKey {
     Result(OrderId, NodeId),
     Order(OrderId),
 }
 
-impl FileKey {
-    fn file_name(&self, at: UnixTime) -> String {
+/// A row, by the time at which it was written.
+type DatedKey = (UnixTime, ResultKey);
+
+impl ResultKey {
+    fn id(&self, at: UnixTime) -> String {
         match self {
-            Self::Result(order, node) => format!("{order}.{node}.{}.json", at.secs()),
-            Self::Order(order) => format!("{order}.order.{}.json", at.secs()),
+            Self::Result(order, node) => format!("{order}.{node}.{}", at.secs()),
+            Self::Order(order) => format!("{order}.order.{}", at.secs()),
         }
     }
 
-    fn parse_file_stem(stem: &str) -> Option<(UnixTime, Self)> {
-        let (order, rest) = stem.split_once('.')?;
+    fn parse_id(id: &str) -> Option<DatedKey> {
+        let (order, rest) = id.split_once('.')?;
         let (order, (node, at)) = (order.parse().ok()?, rest.split_once('.')?);
         let key = if node == "order" { Self::Order(order) } else { Self::Result(order, node.parse().ok()?) };
         Some((UnixTime::from_secs(at.parse().ok()?), key))
@@ -65,19 +71,34 @@ impl FileKey {
 }
 
 #[derive(Debug, Default)]
-struct FileIndex {
-    newest: BTreeMap<FileKey, UnixTime>,
+struct ResultIndex {
+    newest: BTreeMap<ResultKey, UnixTime>,
     /// Oldest first.
-    sizes: BTreeMap<(UnixTime, FileKey), u64>,
+    sizes: BTreeMap<DatedKey, u64>,
     bytes: u64,
 }
 
-/// The directory. No other lock is taken while its own is held.
-#[derive(Debug)]
-pub(crate) struct ResultFiles {
-    dir: PrivateDir,
+impl ResultIndex {
+    fn insert(&mut self, (at, key): DatedKey, size: usize) {
+        let size = size.clamp(1, ARCHIVED_ORDER.max).next_multiple_of(BLOCK) as u64;
+        self.bytes += size;
+        self.bytes -= self.sizes.insert((at, key.clone()), size).unwrap_or(0);
+        self.newest.insert(key, at);
+    }
+
+    fn remove(&mut self, row: &DatedKey) {
+        if self.newest.get(&row.1) == Some(&row.0) {
+            self.newest.remove(&row.1);
+        }
+        self.bytes -= self.sizes.remove(row).unwrap_or(0);
+    }
+}
+
+/// The table. No lock of a part is taken while its own is held.
+pub(crate) struct ResultStore {
+    store: Arc<Store>,
     retention: Retention,
-    index: Mutex<FileIndex>,
+    index: Mutex<ResultIndex>,
 }
 
 pub(crate) struct StorageUsage {
@@ -85,113 +106,114 @@ pub(crate) struct StorageUsage {
     pub(crate) max_bytes: u64,
 }
 
-impl ResultFiles {
-    pub(crate) fn open(dir: PrivateDir, retention: Retention) -> Result<Self, JsonFileError> {
-        let stems: Vec<String> = RESULT.clean_and_list_ids(&dir, ENTRIES_MAX, ENTRIES_MAX)?;
-        let found: BTreeSet<_> = stems.iter().filter_map(|stem| FileKey::parse_file_stem(stem)).collect();
-        let files = Self { dir, retention, index: Mutex::default() };
-        found
-            .into_iter()
-            .try_for_each(|(at, key)| files.index_file_and_delete_previous(&mut lock(&files.index), key, at))?;
-        Ok(files)
+impl ResultStore {
+    pub(crate) fn open(store: &Arc<Store>, retention: Retention) -> Result<Self, Failure> {
+        let rows = store.reader().list(Table::Results, "", RESULTS_MAX)?;
+        let rows: BTreeMap<_, _> =
+            rows.iter().filter_map(|row| Some((ResultKey::parse_id(&row.id)?, row.size))).collect();
+        let mut index = ResultIndex::default();
+        rows.into_iter().for_each(|(row, size)| index.insert(row, size));
+        Ok(Self { store: Arc::clone(store), retention, index: Mutex::new(index) })
     }
 
-    fn index_file_and_delete_previous(
+    /// Writes a row in place of the key's former one.
+    fn put(
         &self,
-        index: &mut FileIndex,
-        key: FileKey,
-        at: UnixTime,
-    ) -> Result<(), JsonFileError> {
-        let size = self.dir.path().join(key.file_name(at)).symlink_metadata().map_or(0, |file| file.len());
-        let size = size.max(1).next_multiple_of(BLOCK as u64);
-        index.bytes += size;
-        index.bytes -= index.sizes.insert((at, key.clone()), size).unwrap_or(0);
-        let former = index.newest.insert(key.clone(), at).filter(|former| *former != at);
-        former.map_or(Ok(()), |former| self.delete_file(index, key, former))
-    }
-
-    fn delete_file(&self, index: &mut FileIndex, key: FileKey, at: UnixTime) -> Result<(), JsonFileError> {
-        RESULT.remove(&self.dir, &key.file_name(at))?;
-        if index.newest.get(&key) == Some(&at) {
-            index.newest.remove(&key);
-        }
-        index.bytes -= index.sizes.remove(&(at, key)).unwrap_or(0);
+        index: &mut ResultIndex,
+        kind: DocumentKind,
+        (at, key): DatedKey,
+        document: &impl Serialize,
+    ) -> Result<(), Failure> {
+        let put = kind.put(key.id(at), document)?;
+        let size = if let Write::Put(_, _, body) = &put { body.len() } else { 0 };
+        let former = index.newest.get(&key).map(|at| (*at, key.clone()));
+        self.store.commit(former.iter().map(|(at, key)| RESULT.delete(key.id(*at))).chain([put]).collect())?;
+        former.iter().for_each(|former| index.remove(former));
+        index.insert((at, key), size);
         Ok(())
     }
 
-    fn newest_file_name(&self, key: &FileKey) -> Option<String> {
-        lock(&self.index).newest.get(key).map(|at| key.file_name(*at))
+    fn delete(&self, index: &mut ResultIndex, rows: &[DatedKey]) -> Result<(), Failure> {
+        self.store.database.commit(rows.iter().map(|(at, key)| RESULT.delete(key.id(*at))).collect())?;
+        rows.iter().for_each(|row| index.remove(row));
+        Ok(())
     }
 
     /// Stores a result unless the node has already sent one for that order. Returns the one that stands.
-    pub(crate) fn insert_if_absent(&self, node: &NodeId, mut row: ResultRow) -> Result<ResultRow, JsonFileError> {
-        self.prune_by_age_and_size(row.received_at)?;
-        let key = FileKey::Result(row.result.order, node.clone());
+    pub(crate) fn insert_if_absent(
+        &self,
+        node: &NodeId,
+        result: JobResult,
+        now: UnixTime,
+    ) -> Result<JobResult, StoreError> {
+        self.prune_by_age_and_size(now)?;
+        let key = ResultKey::Result(result.order, node.clone());
         let index = &mut lock(&self.index);
         if let Some(at) = index.newest.get(&key) {
-            if let Some(first) = treat_damaged_as_missing(RESULT.read(&self.dir, &key.file_name(*at)))? {
-                return Ok(first);
+            let first = RESULT.read::<ResultRow>(&mut self.store.reader(), &key.id(*at));
+            if let Some(first) = treat_damaged_as_missing(first)? {
+                return Ok(first.result);
             }
-            // The lost one may have a line anywhere in the audit.
-            row.audit_after = 0;
         }
-        RESULT.write(&self.dir, &key.file_name(row.received_at), &row)?;
-        self.index_file_and_delete_previous(index, key, row.received_at)?;
-        Ok(row)
+        let row = ResultRow { schema_version: Version, received_at: now, _audit_after: None, result };
+        self.put(index, RESULT, (now, key), &row)?;
+        Ok(row.result)
     }
 
-    pub(crate) fn read_result(&self, order: OrderId, node: &NodeId) -> Result<Option<ResultRow>, JsonFileError> {
-        self.newest_file_name(&FileKey::Result(order, node.clone()))
-            .map_or(Ok(None), |file| RESULT.read(&self.dir, &file))
+    pub(crate) fn read_result(&self, order: OrderId, node: &NodeId) -> Result<Option<ResultRow>, StoreError> {
+        let key = ResultKey::Result(order, node.clone());
+        let id = lock(&self.index).newest.get(&key).map(|at| key.id(*at));
+        id.map_or(Ok(None), |id| RESULT.read(&mut self.store.reader(), &id))
     }
 
     pub(crate) fn nodes_with_result(&self, order: OrderId, nodes: impl Iterator<Item = NodeId>) -> BTreeSet<NodeId> {
         let index = lock(&self.index);
-        nodes.filter(|node| index.newest.contains_key(&FileKey::Result(order, node.clone()))).collect()
+        nodes.filter(|node| index.newest.contains_key(&ResultKey::Result(order, node.clone()))).collect()
     }
 
     /// Keeps an order beside its results.
-    pub(crate) fn archive_order(&self, id: OrderId, row: &OrderRow, now: UnixTime) -> Result<(), JsonFileError> {
-        let (key, index) = (FileKey::Order(id), &mut lock(&self.index));
-        ORDER.write(&self.dir, &key.file_name(now), row)?;
-        self.index_file_and_delete_previous(index, key, now)
+    pub(crate) fn archive_order(&self, id: OrderId, row: &OrderRow, now: UnixTime) -> Result<(), Failure> {
+        self.put(&mut lock(&self.index), ARCHIVED_ORDER, (now, ResultKey::Order(id)), row)
     }
 
-    pub(crate) fn find_archived_order(&self, code: &VerificationCode) -> Result<Option<OrderRow>, JsonFileError> {
+    pub(crate) fn find_archived_order(&self, code: &VerificationCode) -> Result<Option<OrderRow>, StoreError> {
         // A code is the first twelve digits of an id.
         let Ok(lowest) = format!("{:0<64}", code.as_str().replace('-', "")).parse() else { return Ok(None) };
-        match lock(&self.index).newest.range(FileKey::Order(lowest)..).next() {
-            Some((key @ FileKey::Order(id), at)) if id.verification_code() == *code => {
-                treat_damaged_as_missing(read_order(&self.dir, &key.file_name(*at), id))
-            }
-            Some(_) | None => Ok(None),
-        }
+        let index = lock(&self.index);
+        let (order, id) = match index.newest.range(ResultKey::Order(lowest)..).next() {
+            Some((key @ ResultKey::Order(order), at)) if order.verification_code() == *code => (order, key.id(*at)),
+            Some(_) | None => return Ok(None),
+        };
+        let checked =
+            |row: OrderRow| row.check(order).map(|()| row).map_err(|error| ARCHIVED_ORDER.damaged(&id, error));
+        let row = ARCHIVED_ORDER.read(&mut self.store.reader(), &id);
+        treat_damaged_as_missing(row.and_then(|row| row.map(checked).transpose()))
     }
 
-    /// Deletes some of the files that are too old or over the size limit.
-    pub(crate) fn prune_by_age_and_size(&self, now: UnixTime) -> Result<(), JsonFileError> {
+    /// Deletes some of the rows that are too old or over the size limit.
+    pub(crate) fn prune_by_age_and_size(&self, now: UnixTime) -> Result<(), Failure> {
         let index = &mut lock(&self.index);
-        for _ in 0..DELETED_AT_ONCE {
-            let Some((at, key)) = index.sizes.keys().next().cloned() else { break };
-            if index.bytes <= self.retention.max_bytes() && now.since(at) <= self.retention.max_age() {
+        let (mut bytes, mut pruned) = (index.bytes, Vec::new());
+        for (row, size) in index.sizes.iter().take(DELETED_AT_ONCE) {
+            if bytes <= self.retention.max_bytes() && now.since(row.0) <= self.retention.max_age() {
                 break;
             }
-            self.delete_file(index, key, at)?;
+            bytes -= size;
+            pruned.push(row.clone());
         }
-        Ok(())
+        self.delete(index, &pruned)
     }
 
     /// Deletes some of the results of other nodes than these. Returns whether that was all of them.
-    pub(crate) fn prune_removed_nodes_batch(&self, existing_nodes: &BTreeSet<&NodeId>) -> Result<bool, JsonFileError> {
+    pub(crate) fn prune_removed_nodes_batch(&self, existing_nodes: &BTreeSet<&NodeId>) -> Result<bool, Failure> {
         let index = &mut lock(&self.index);
         let gone = index
             .sizes
             .keys()
-            .filter(|(_, key)| matches!(key, FileKey::Result(_, node) if !existing_nodes.contains(node)));
+            .filter(|(_, key)| matches!(key, ResultKey::Result(_, node) if !existing_nodes.contains(node)));
         let gone: Vec<_> = gone.take(DELETED_AT_ONCE).cloned().collect();
-        let is_all = gone.len() < DELETED_AT_ONCE;
-        gone.into_iter().try_for_each(|(at, key)| self.delete_file(index, key, at))?;
-        Ok(is_all)
+        self.delete(index, &gone)?;
+        Ok(gone.len() < DELETED_AT_ONCE)
     }
 
     pub(crate) fn used_and_max_bytes(&self) -> StorageUsage {
@@ -199,10 +221,10 @@ impl ResultFiles {
     }
 }
 
-/// A damaged file counts as missing. Otherwise its node would repeat the same call for ever, and report nothing else.
-fn treat_damaged_as_missing<T>(result: Result<Option<T>, JsonFileError>) -> Result<Option<T>, JsonFileError> {
-    if let Err(error @ (JsonFileError::Damaged { .. } | JsonFileError::WrongId { .. })) = &result {
-        tracing::warn!("ignoring a file: {}", error_chain(error));
+/// A damaged row counts as missing. Otherwise its node would repeat the same call for ever, and report nothing else.
+fn treat_damaged_as_missing<T>(result: Result<Option<T>, StoreError>) -> Result<Option<T>, StoreError> {
+    if let Err(error @ StoreError::Damaged { .. }) = &result {
+        tracing::warn!("ignoring a row: {}", error_chain(error));
         return Ok(None);
     }
     result

@@ -1,24 +1,9 @@
-//! `orders/roster-mark.json`: identifies the last accepted roster, so that no older one is accepted after a restart.
+//! The row `site/roster-mark`: identifies the last accepted roster, so that no older one is accepted after a restart.
 
-use lucia_durable::PrivateDir;
 use lucia_proto::owners::roster::TakenRoster;
 
-use super::json_file::{JsonFile, JsonFileError};
+use super::document::SiteDocument;
 
-const FILE: &str = "roster-mark.json";
-/// The actual size is 230 bytes.
-const MARK: JsonFile = JsonFile {
-    what: "the last known roster version",
-    without: "the worker's next roster will be accepted regardless of its version",
-    max: 1024,
-};
-
-/// Reads the mark, if a roster was ever accepted.
-pub(crate) fn read_high_water_mark(dir: &PrivateDir) -> Result<Option<TakenRoster>, JsonFileError> {
-    MARK.read(dir, FILE)
-}
-
-/// Writes the mark. Call this before the roster takes effect.
-pub(crate) fn write_high_water_mark(dir: &PrivateDir, mark: &TakenRoster) -> Result<(), JsonFileError> {
-    MARK.write(dir, FILE, mark)
-}
+/// Commit a mark before its roster takes effect. The actual size is 230 bytes.
+pub(crate) const ROSTER_MARK: SiteDocument<TakenRoster> =
+    SiteDocument::new("roster-mark", 1024, Some("the worker's next roster will be accepted regardless of its version"));

@@ -1,11 +1,10 @@
-//! The small tables below `orders`, such as `labels` and `scripts`. They are in memory, with one file for each row.
+//! The small tables, such as `labels` and `scripts`, which are also in memory.
 
 use std::collections::BTreeMap;
-use std::fmt::Display;
 use std::net::IpAddr;
-use std::str::FromStr;
+use std::sync::Arc;
 
-use lucia_durable::PrivateDir;
+use lucia_daemon::failure::Failure;
 use lucia_people::announcements::{ANNOUNCEMENTS_MAX, AnnouncedText, AnnouncementApproval, PLAIN_TOKENS_MAX};
 use lucia_people::labels::Labels;
 use lucia_people::scripts::{SCRIPTS_MAX, ScriptName};
@@ -21,19 +20,11 @@ use lucia_proto::node::registration::MachineCa;
 use lucia_proto::orders::status::StatusReport;
 use lucia_proto::orders::{Interpreter, Script};
 use lucia_proto::owners::owner::OwnerId;
-use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use super::json_file::{JsonFile, JsonFileError};
-use super::layout::{file_name_for_id, id_from_file_name};
-
-/// A row with a file of its own.
-pub(crate) trait TableRow: Serialize + DeserializeOwned {
-    type Key: Ord + Display + FromStr;
-    const FILE: JsonFile;
-    /// Entries of the directory, including what a crash or a removal left.
-    const ENTRIES_MAX: usize;
-}
+use super::audited::Store;
+use super::document::{Document, DocumentKind, StoreError};
+use super::sql::Table;
 
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
@@ -42,10 +33,10 @@ pub(crate) struct LabelsRow {
     pub(crate) labels: Labels,
 }
 
-impl TableRow for LabelsRow {
+impl Document for LabelsRow {
     type Key = NodeId;
-    const FILE: JsonFile = JsonFile { what: "a node's labels", without: "the node has no labels", max: HOST_BODY_MAX };
-    const ENTRIES_MAX: usize = 2 * MACHINES_MAX;
+    const KIND: DocumentKind = DocumentKind::new(Table::Labels, HOST_BODY_MAX, "the node has no labels");
+    const ROWS_MAX: usize = 2 * MACHINES_MAX;
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -58,10 +49,10 @@ pub(crate) struct ScriptRow {
     pub(crate) saved_by: Label,
 }
 
-impl TableRow for ScriptRow {
+impl Document for ScriptRow {
     type Key = ScriptName;
-    const FILE: JsonFile = JsonFile { what: "a saved script", without: "save the script again", max: ORDER_BODY_MAX };
-    const ENTRIES_MAX: usize = 2 * SCRIPTS_MAX;
+    const KIND: DocumentKind = DocumentKind::new(Table::Scripts, ORDER_BODY_MAX, "save the script again");
+    const ROWS_MAX: usize = 2 * SCRIPTS_MAX;
 }
 
 /// A node's last complete report of its states.
@@ -71,19 +62,19 @@ pub(crate) struct StatesRow {
     pub(crate) schema_version: Version<1>,
     /// As the node names the report.
     pub(crate) digest: Digest,
-    /// The last heartbeat that confirmed it; on disk, the first.
+    /// The last heartbeat that confirmed it; in the database, the first.
     pub(crate) confirmed_at: UnixTime,
     pub(crate) report: StatusReport,
 }
 
-impl TableRow for StatesRow {
+impl Document for StatesRow {
     type Key = NodeId;
-    const FILE: JsonFile = JsonFile {
-        what: "a node's report",
-        without: "the node reports again",
-        max: STATUS_ENTRIES_MAX * 4096 + STACKS_PER_NODE_MAX * REPORT_MAX,
-    };
-    const ENTRIES_MAX: usize = 2 * MACHINES_MAX;
+    const KIND: DocumentKind = DocumentKind::new(
+        Table::States,
+        STATUS_ENTRIES_MAX * 4096 + STACKS_PER_NODE_MAX * REPORT_MAX,
+        "the node reports again",
+    );
+    const ROWS_MAX: usize = 2 * MACHINES_MAX;
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -94,11 +85,10 @@ pub(crate) struct AddressesRow {
     pub(crate) addresses: Vec<IpAddr>,
 }
 
-impl TableRow for AddressesRow {
+impl Document for AddressesRow {
     type Key = OwnerId;
-    const FILE: JsonFile =
-        JsonFile { what: "a person's addresses", without: "they are learned again with the next call", max: 1024 };
-    const ENTRIES_MAX: usize = 4 * OWNERS_MAX;
+    const KIND: DocumentKind = DocumentKind::new(Table::Addresses, 1024, "they are learned again with the next call");
+    const ROWS_MAX: usize = 4 * OWNERS_MAX;
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -109,10 +99,10 @@ pub(crate) struct MuteRow {
     pub(crate) muted_by: Label,
 }
 
-impl TableRow for MuteRow {
+impl Document for MuteRow {
     type Key = NodeId;
-    const FILE: JsonFile = JsonFile { what: "a node's mute", without: "the node is not muted", max: 1024 };
-    const ENTRIES_MAX: usize = 2 * MACHINES_MAX;
+    const KIND: DocumentKind = DocumentKind::new(Table::Mutes, 1024, "the node is not muted");
+    const ROWS_MAX: usize = 2 * MACHINES_MAX;
 }
 
 /// The connector's token, by its SHA-256.
@@ -123,11 +113,10 @@ pub(crate) struct ConnectorRow {
     pub(crate) added_at: UnixTime,
 }
 
-impl TableRow for ConnectorRow {
+impl Document for ConnectorRow {
     type Key = Digest;
-    const FILE: JsonFile =
-        JsonFile { what: "the connector's credential", without: "run lucia-connector setup again", max: 1024 };
-    const ENTRIES_MAX: usize = 16;
+    const KIND: DocumentKind = DocumentKind::new(Table::Connector, 1024, "run lucia-connector setup again");
+    const ROWS_MAX: usize = 16;
 }
 
 /// A machine that announced itself, by the id of its CA.
@@ -149,10 +138,10 @@ pub(crate) struct AnnouncementRow {
     pub(crate) approval: AnnouncementApproval,
 }
 
-impl TableRow for AnnouncementRow {
+impl Document for AnnouncementRow {
     type Key = NodeId;
-    const FILE: JsonFile = JsonFile { what: "an announcement", without: "the machine is not listed", max: 8192 };
-    const ENTRIES_MAX: usize = 2 * ANNOUNCEMENTS_MAX;
+    const KIND: DocumentKind = DocumentKind::new(Table::Announcements, 8192, "the machine is not listed");
+    const ROWS_MAX: usize = 2 * ANNOUNCEMENTS_MAX;
 }
 
 /// A plain token, by its SHA-256.
@@ -168,50 +157,43 @@ pub(crate) struct PlainTokenRow {
     pub(crate) used_by: Vec<NodeId>,
 }
 
-impl TableRow for PlainTokenRow {
+impl Document for PlainTokenRow {
     type Key = Digest;
-    const FILE: JsonFile = JsonFile { what: "a plain token", without: "create the token again", max: 64 * 1024 };
-    const ENTRIES_MAX: usize = 2 * PLAIN_TOKENS_MAX;
+    const KIND: DocumentKind = DocumentKind::new(Table::PlainTokens, 64 * 1024, "create the token again");
+    const ROWS_MAX: usize = 2 * PLAIN_TOKENS_MAX;
 }
 
-/// The rows of one directory. Each change goes to the disk first.
-pub(crate) struct FileTable<R: TableRow> {
-    dir: PrivateDir,
+/// The rows of one table. Each change is committed first.
+pub(crate) struct CachedTable<R: Document> {
+    store: Arc<Store>,
     rows: BTreeMap<R::Key, R>,
 }
 
-impl<R: TableRow> FileTable<R> {
-    pub(crate) fn open(dir: PrivateDir) -> Result<Self, JsonFileError> {
-        let mut rows = BTreeMap::new();
-        for key in R::FILE.clean_and_list_ids::<R::Key>(&dir, R::ENTRIES_MAX, R::ENTRIES_MAX)? {
-            rows.extend(R::FILE.read(&dir, &file_name_for_id(&key))?.map(|row| (key, row)));
-        }
-        Ok(Self { dir, rows })
-    }
-
-    /// Every file that would make `open` fail. Changes nothing.
-    pub(super) fn find_faulty_files(dir: &PrivateDir) -> Vec<JsonFileError> {
-        let files = dir.list(R::ENTRIES_MAX).map(|listing| listing.names).unwrap_or_default();
-        files
-            .iter()
-            .filter_map(id_from_file_name::<R::Key>)
-            .filter_map(|key| R::FILE.read::<R>(dir, &file_name_for_id(&key)).err())
-            .collect()
+impl<R: Document> CachedTable<R> {
+    pub(crate) fn open(store: &Arc<Store>) -> Result<Self, StoreError> {
+        let rows = R::load_all(&mut store.reader())?.into_iter().collect();
+        Ok(Self { store: Arc::clone(store), rows })
     }
 
     pub(crate) const fn rows(&self) -> &BTreeMap<R::Key, R> {
         &self.rows
     }
 
-    pub(crate) fn put(&mut self, key: R::Key, row: R) -> Result<(), JsonFileError> {
-        R::FILE.write(&self.dir, &file_name_for_id(&key), &row)?;
-        self.rows.insert(key, row);
+    /// Deletes some rows and writes others, in one commit.
+    pub(crate) fn update(&mut self, deleted: &[R::Key], written: Vec<(R::Key, R)>) -> Result<(), Failure> {
+        let deletes = deleted.iter().map(|key| Ok(R::KIND.delete(key)));
+        let puts = written.iter().map(|(key, row)| R::KIND.put(key, row));
+        self.store.commit(deletes.chain(puts).collect::<Result<_, _>>()?)?;
+        deleted.iter().for_each(|key| drop(self.rows.remove(key)));
+        self.rows.extend(written);
         Ok(())
     }
 
-    pub(crate) fn delete(&mut self, key: &R::Key) -> Result<(), JsonFileError> {
-        R::FILE.remove(&self.dir, &file_name_for_id(key))?;
-        self.rows.remove(key);
-        Ok(())
+    pub(crate) fn put(&mut self, key: R::Key, row: R) -> Result<(), Failure> {
+        self.update(&[], vec![(key, row)])
+    }
+
+    pub(crate) fn delete(&mut self, key: &R::Key) -> Result<(), Failure> {
+        self.update(std::slice::from_ref(key), Vec::new())
     }
 }

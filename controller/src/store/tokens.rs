@@ -1,26 +1,29 @@
-//! `tokens/tokens.json`: the automation tokens, each as its hash, bound to the owner who made it.
+//! The row `site/tokens`: the automation tokens, each as its hash, bound to the owner who made it.
 //!
-//! They are local to the controller, are not in the roster, and sign nothing. Reading this file does not yield a token.
+//! They are local to the controller, are not in the roster, and sign nothing. Reading this row does not yield a token.
 //! Writing it grants read access, which anyone who controls the controller has anyway.
 
-use lucia_durable::PrivateDir;
+use std::sync::{Arc, Mutex};
+
 use lucia_people::token::{TokenName, TokenScopes};
 use lucia_proto::base::bounded::Version;
 use lucia_proto::base::digest::Digest;
-use lucia_proto::base::limits::TOKENS_FILE_MAX;
+use lucia_proto::base::limits::TOKENS_ROW_MAX;
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::owners::owner::OwnerId;
 use serde::{Deserialize, Serialize};
 
-use super::json_file::{JsonFile, JsonFileError};
+use super::audited::Store;
+use super::document::{SiteDocument, StoreError};
+use crate::lock::lock;
+use crate::refusal::Refusal;
 
-const FILE: &str = "tokens.json";
-const TOKENS: JsonFile =
-    JsonFile { what: "the API tokens", without: "owners must create their tokens again", max: TOKENS_FILE_MAX };
+pub(super) const TOKENS: SiteDocument<TokensRow> =
+    SiteDocument::new("tokens", TOKENS_ROW_MAX, Some("owners must create their tokens again"));
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
-struct TokensFile {
+pub(super) struct TokensRow {
     schema_version: Version<1>,
     tokens: Vec<Token>,
 }
@@ -37,46 +40,39 @@ pub(crate) struct Token {
     pub(crate) expires_at: UnixTime,
 }
 
-/// The list and its file.
-#[derive(Debug)]
+/// The list and its row.
 pub(crate) struct TokenStore {
-    dir: PrivateDir,
-    list: Vec<Token>,
+    /// Locked during a change.
+    store: Mutex<Arc<Store>>,
+    /// Apart from `store`, so that a call never waits for a commit.
+    list: Mutex<Arc<[Token]>>,
 }
 
 impl TokenStore {
     /// Reads the list if it exists.
-    pub(crate) fn open(dir: PrivateDir) -> Result<Self, JsonFileError> {
-        TOKENS.remove_temp_files(&dir, 16)?;
-        let list = TOKENS.read(&dir, FILE)?.map_or_else(Vec::new, |file: TokensFile| file.tokens);
-        Ok(Self { dir, list })
+    pub(crate) fn open(store: &Arc<Store>) -> Result<Self, StoreError> {
+        let list = TOKENS.read(&mut store.reader())?.map(|row| row.tokens).unwrap_or_default();
+        Ok(Self { store: Mutex::new(Arc::clone(store)), list: Mutex::new(list.into()) })
     }
 
     /// Returns all tokens, in the order they were created.
-    pub(crate) fn list(&self) -> &[Token] {
-        &self.list
+    pub(crate) fn list(&self) -> Arc<[Token]> {
+        Arc::clone(&lock(&self.list))
     }
 
-    /// Adds a token, and drops those that `keep` rejects.
-    pub(crate) fn add_and_prune(&mut self, token: Token, keep: impl Fn(&Token) -> bool) -> Result<(), JsonFileError> {
-        let existing = self.list.iter().filter(|existing| keep(existing)).cloned();
-        let list = existing.chain(std::iter::once(token)).collect();
-        self.persist(list)
-    }
-
-    pub(crate) fn remove_where(&mut self, should_remove: impl Fn(&Token) -> bool) -> Result<Vec<Token>, JsonFileError> {
-        let (gone, list): (Vec<Token>, Vec<Token>) = self.list.iter().cloned().partition(|token| should_remove(token));
-        if !gone.is_empty() {
-            self.persist(list)?;
+    /// Replaces the list, unless `change` refuses. Commits first, so that a token that works also works after a restart.
+    pub(crate) fn update<T>(&self, change: impl FnOnce(&mut Vec<Token>) -> Result<T, Refusal>) -> Result<T, Refusal> {
+        let (store, former) = (lock(&self.store), self.list());
+        let mut row = TokensRow { schema_version: Version, tokens: former.to_vec() };
+        let result = change(&mut row.tokens)?;
+        if *row.tokens != *former {
+            TOKENS.put(&row).and_then(|write| store.commit(vec![write])).map_err(Refusal::persistence_failed)?;
+            *lock(&self.list) = row.tokens.into();
         }
-        Ok(gone)
+        Ok(result)
     }
 
-    /// Writes to disk first, so that a token that works also works after a restart.
-    fn persist(&mut self, list: Vec<Token>) -> Result<(), JsonFileError> {
-        let file = TokensFile { schema_version: Version, tokens: list };
-        TOKENS.write(&self.dir, FILE, &file)?;
-        self.list = file.tokens;
-        Ok(())
+    pub(crate) fn remove_where(&self, should_remove: impl Fn(&Token) -> bool) -> Result<Vec<Token>, Refusal> {
+        self.update(|list| Ok(list.extract_if(.., |token| should_remove(token)).collect()))
     }
 }

@@ -79,7 +79,9 @@ fn every_change_is_audited_with_its_result() {
     let lines: String = view.entries.iter().map(|entry| entry.to_line().unwrap()).collect();
     let chain = verify_whole_log(lines.as_bytes(), None).unwrap();
     assert_eq!((chain.entries, chain.head), (view.last_sequence, view.head), "what is read can be verified");
-    assert_eq!(lines.as_bytes(), std::fs::read(site.file("audit/audit.jsonl")).unwrap());
+    let database = rusqlite::Connection::open(site.file("store/controller.db")).unwrap();
+    let select = "SELECT group_concat(CAST(body AS TEXT), '' ORDER BY id) FROM audit";
+    assert_eq!(lines, database.query_row(select, [], |row| row.get::<_, String>(0)).unwrap());
     for query in ["?after=1&wait=5", "?limit=0", "?limit=501", "?x=1"] {
         let path = format!("{}{query}", PeopleCall::Audit.path());
         assert_eq!(call(&site, &world.victor, "GET", &path, "").code(), "invalid_onboarding_request", "{query}");

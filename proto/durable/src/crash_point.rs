@@ -44,6 +44,17 @@ macro_rules! crash_point {
     };
 }
 
+/// Marks a step of a writer that does its own I/O, such as a database. A test can stop the program here, or fail the step.
+///
+/// # Errors
+/// Only under `test-support`, and only when a test armed it.
+pub fn external_step(step: &'static str, path: &Path) -> io::Result<()> {
+    check(step, path).map_err(|error| match error {
+        StepError::Crashed(crashed) => io::Error::other(crashed),
+        StepError::Failed(error) => error,
+    })
+}
+
 pub(crate) enum StepError {
     #[cfg_attr(not(any(test, feature = "test-support")), expect(dead_code, reason = "only a test stops the program"))]
     Crashed(Crashed),

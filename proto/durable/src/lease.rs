@@ -15,7 +15,6 @@ use std::fs::{File, TryLockError};
 use std::io;
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 
 use nix::errno::Errno;
 use nix::fcntl::OFlag;
@@ -252,13 +251,6 @@ impl Lease {
             true => Ok(()),
             false => Err(LeaseError::TakenOver { path: self.path.clone() }),
         }
-    }
-
-    /// Returns [`Lease::check_still_owned`] as a guard for other directories ([`PrivateDir::with_write_guard`]) that are written under this
-    /// lease.
-    pub fn write_guard(self: &Arc<Self>, dir: &Arc<PrivateDir>) -> impl Fn() -> io::Result<()> + Send + Sync + use<> {
-        let (lease, dir) = (Arc::clone(self), Arc::clone(dir));
-        move || lease.check_still_owned(&dir).map_err(io::Error::other)
     }
 
     /// Writes the marker, so that missing state counts as lost from now on. Call this after the first state is written

@@ -1,6 +1,6 @@
-//! The only code in Lucia Nodes that writes files which must survive a crash.
+//! Apart from SQLite, the only code in Lucia Nodes that writes files which must survive a crash.
 //!
-//! Three programs keep files whose loss or theft would matter: keys, certificates, the journal, the worker's ledger,
+//! Three programs keep files whose loss or theft would matter: keys, certificates, the journal's export, the worker's ledger,
 //! and the queue between controller and worker. The rules for such files belong together because each depends on the
 //! others: atomic replacement protects nothing if others can write to the directory or reads are unbounded.
 //!
@@ -16,7 +16,7 @@
 //! - [`mod@crash_point`]: lets a test stop a program at each of these steps in turn.
 //!
 //! Reading order, each module depending only on earlier ones: `file_name`, `rules`, `crash_point`, `private_dir`,
-//! `read`, `replace`, `streamed`, `tree`, `append`, `lease`, `file_lock`. Nothing here knows what a file contains, reads
+//! `read`, `replace`, `tree`, `append`, `lease`, `file_lock`. Nothing here knows what a file contains, reads
 //! a clock or has a runtime: calls block for as long as the disk takes.
 
 #![warn(missing_docs)]
@@ -33,7 +33,6 @@ mod replace;
 mod rules;
 #[cfg(test)]
 mod scratch;
-mod streamed;
 mod tree;
 
 pub use append::{AppendError, AppendFile, AppendLock};
@@ -45,5 +44,4 @@ pub use private_dir::{DirError, Listing, PrivateDir};
 pub use read::{FileContents, FormatVersion, ReadError};
 pub use replace::WriteError;
 pub use rules::{DirRules, FileRules, Owner, RuleBreach};
-pub use streamed::StreamedFile;
 pub use tree::{FileTree, TreeEntry, TreeError};

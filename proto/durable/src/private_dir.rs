@@ -149,7 +149,7 @@ impl PrivateDir {
     }
 
     /// Blocks writes to this directory while `guard` fails. For directories written under another directory's lease
-    /// ([`crate::Lease::write_guard`]).
+    /// ([`crate::Lease::check_still_owned`]).
     #[must_use]
     pub fn with_write_guard(self, guard: impl Fn() -> io::Result<()> + Send + Sync + 'static) -> Self {
         Self { guard: Some(WriteGuard(Box::new(guard))), ..self }

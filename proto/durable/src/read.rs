@@ -149,14 +149,6 @@ impl PrivateDir {
         Ok(loaded)
     }
 
-    /// Opens a file that is too large to read at once; `None` if it does not exist.
-    ///
-    /// # Errors
-    /// As [`PrivateDir::read`], except that the caller limits how much it reads.
-    pub fn open_for_reading(&self, name: &FileName, rules: FileRules) -> Result<Option<File>, ReadError> {
-        self.open_checked(name, OFlag::O_RDONLY, rules)
-    }
-
     /// Opens an existing file that satisfies the rules.
     pub(crate) fn open_checked(
         &self,

@@ -146,15 +146,7 @@ impl PrivateDir {
         self.check_lease(&path)?;
         let staged = self.write_pending(name, bytes, mode).and_then(|file| {
             prepare(&file).map_err(|error| write_error("set the owner of", &path, StepError::Failed(error)))?;
-            sync_file(&file, &path)
-        });
-        self.commit_pending(name, staged)
-    }
-
-    /// Renames the pending file of `name` if it was written and synced, and otherwise discards it.
-    pub(crate) fn commit_pending(&self, name: &FileName, synced: Result<(), WriteError>) -> Result<(), WriteError> {
-        let path = self.entry_path(name);
-        let staged = synced.and_then(|()| {
+            sync_file(&file, &path)?;
             run_step("replace/rename", &path, || self.rename_pending(name))
                 .map_err(|stop| write_error("rename", &path, stop))
         });
@@ -228,6 +220,22 @@ impl PrivateDir {
         self.sync_directory("remove/dir-sync", &path)?;
         final_crash_point("remove/done", &path)?;
         Ok(existed)
+    }
+
+    /// Removes several files with one wait for the disk. After an error, some of them may remain.
+    ///
+    /// # Errors
+    /// As [`PrivateDir::remove_if_exists`].
+    pub fn remove_all(&self, names: &[FileName]) -> Result<(), WriteError> {
+        let Some((last, others)) = names.split_last() else { return Ok(()) };
+        self.check_lease(self.path())?;
+        for name in others {
+            let path = self.entry_path(name);
+            run_step("remove/unlink", &path, || self.unlink_if_exists(name.as_str()))
+                .map_err(|stop| write_error("remove", &path, stop))?;
+        }
+        // Its sync of the directory covers the others.
+        self.remove_if_exists(last).map(drop)
     }
 
     /// Removes pending files left by a crash, examining at most `max_entries` entries, and returns how many. Call this at

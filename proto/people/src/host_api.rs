@@ -534,6 +534,9 @@ pub struct StatusView {
     pub audit_bytes: u64,
     /// Counters since the controller started.
     pub counters: CountersView,
+    /// The site's controllers and relay; absent unless it uses PostgreSQL.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub failover: Option<crate::failover::FailoverView>,
 }
 
 /// Counters since the controller started.

@@ -15,6 +15,7 @@ pub mod connector;
 pub mod diagnosis;
 pub mod disks;
 pub mod display;
+pub mod failover;
 pub mod history;
 pub mod host_api;
 pub mod job_text;

@@ -129,6 +129,8 @@ acts! {
     ConnectorRemoved = "connector-removed", "Disconnected the connector";
     /// A last line truncated by a crash was dropped. No response had depended on it.
     TornLineDropped = "torn-line-dropped", "Dropped a line cut off by a crash";
+    /// The database lost changes that a controller had seen committed, as when a lagging replica is promoted.
+    ChangesLost = "changes-lost", "Noticed that the database lost changes";
     /// Someone signed in to the page.
     SignedIn = "signed-in", "Signed in";
     /// Page sessions were ended.

@@ -84,7 +84,7 @@ pub const MACHINES_DEFAULT: usize = 128;
 pub const TASKS_DEFAULT: usize = 256;
 /// Events kept in the journal. Older ones are dropped, and the hash chain continues.
 pub const EVENTS_MAX: usize = 2048;
-/// Size of the journal file, 1.5 times the reference's so that 5,000 machines fit: protects its readers.
+/// Size of the journal, 1.5 times the reference's so that 5,000 machines fit: protects its readers.
 pub const JOURNAL_MAX: usize = 48 * 1024 * 1024;
 /// Bytes of a machine's journal row without its inventory, used to compute the journal's capacity.
 pub const MACHINE_ROW_MAX: usize = 3072;
@@ -94,7 +94,7 @@ pub const TASK_ROW_MAX: usize = 1280;
 pub const EVENT_ROW_MAX: usize = 832;
 /// Inventory bytes reserved for each machine that the settings allow; larger inventories share the remainder.
 pub const INVENTORY_ASSURED: usize = 4096;
-/// Minimum time between a machine's inventory changes, since each rewrites the whole journal.
+/// Minimum time between a machine's inventory changes, since each is a commit and a new export.
 pub const INVENTORY_CHANGE_INTERVAL: Duration = Duration::from_secs(60);
 /// Length of a machine's or task's message.
 pub const MESSAGE_MAX: usize = 512;
@@ -190,10 +190,10 @@ pub const ROSTER_PAYLOAD_MAX: usize = 12 * 1024;
 pub const OWNERS_MAX: usize = 32;
 /// Keys per owner: protects a node from an unbounded list.
 pub const OWNER_KEYS_MAX: usize = 8;
-/// Sign-in passkeys per person: bounds the controller's file.
+/// Sign-in passkeys per person: bounds their row.
 pub const PASSKEYS_PER_OWNER_MAX: usize = 8;
-/// Size of the passkeys file: protects the controller at startup.
-pub const PASSKEYS_FILE_MAX: usize = 512 * 1024;
+/// Size of the row of passkeys: protects the controller at startup.
+pub const PASSKEYS_ROW_MAX: usize = 512 * 1024;
 /// Passkeys awaiting confirmation by an owner key: bounds memory and keeps the list reviewable.
 pub const PASSKEY_REQUESTS_MAX: usize = 16;
 /// Pending passkeys per source, so that one host cannot fill the list.
@@ -216,10 +216,10 @@ pub const SESSION_LIFETIME: Duration = Duration::from_secs(12 * 3600);
 pub const SESSIONS_PER_OWNER_MAX: usize = 8;
 /// Maximum lifetime of an API token.
 pub const TOKEN_LIFETIME_MAX: Duration = Duration::from_secs(90 * 24 * 3600);
-/// API tokens per owner: bounds the controller's file and keeps the list reviewable.
+/// API tokens per owner: bounds their row and keeps the list reviewable.
 pub const TOKENS_PER_OWNER_MAX: usize = 8;
-/// Size of the passkeys file: protects the controller at startup.
-pub const TOKENS_FILE_MAX: usize = 256 * 1024;
+/// Size of the row of API tokens: protects the controller at startup.
+pub const TOKENS_ROW_MAX: usize = 256 * 1024;
 /// Token calls per source per second, valid or not: protects against guessing and runaway scripts.
 pub const TOKEN_CALLS_PER_SOURCE: u32 = 20;
 /// Calls per token per second from all sources: protects against guessing and runaway scripts.
@@ -303,7 +303,7 @@ pub const SOURCES_MAX: usize = 4096;
 /// Total bytes of stored orders: protects the controller's memory, where they wait for nodes.
 pub const DRAFTS_BYTES_MAX: usize = 16 * 1024 * 1024;
 /// Size of one stored order with its signatures and outcomes for 512 nodes: protects the controller at startup.
-pub const DRAFT_FILE_MAX: usize = 256 * 1024;
+pub const DRAFT_ROW_MAX: usize = 256 * 1024;
 /// Drafts per response.
 pub const DRAFTS_PER_ANSWER_MAX: usize = 100;
 /// Total per-node entries in one such response, so a page holds fewer orders when they name hundreds of nodes.
@@ -324,10 +324,6 @@ pub const AUDIT_HEAD_INTERVAL: Duration = Duration::from_secs(5 * 60);
 pub const AUDIT_ANCHOR_INTERVAL: Duration = Duration::from_secs(3600);
 /// One audit line, which actually takes 700 bytes: protects its readers.
 pub const AUDIT_LINE_MAX: usize = 2048;
-/// Size at which an audit file is rotated; the next file continues the chain.
-pub const AUDIT_FILE_MAX: usize = 64 * 1024 * 1024;
-/// Entries scanned in the audit directory: more files than a disk can hold.
-pub const AUDIT_FILES_MAX: usize = 4096;
 /// Refused calls per caller per minute that are logged individually; the rest are counted in one line.
 pub const REFUSED_LINES_PER_MINUTE: u32 = 10;
 /// Nodes per response, at 400 bytes each: protects the controller, which builds the response in memory.

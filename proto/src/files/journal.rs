@@ -1,5 +1,5 @@
-//! `onboarding/state.json`, version 4: discovered machines, approved installations and events. The schema is here
-//! because the controller writes the file and the worker reads it.
+//! The journal: discovered machines, approved installations and events. The schema is here because the controller
+//! exports it as `onboarding/state.json`, which the worker reads.
 //!
 //! Nothing in it is trusted until [`Journal::from_bytes`] has checked bounds, uniqueness, references, phases and the
 //! events' hash chain. An invalid journal needs an operator; it is never repaired or recreated automatically.
@@ -10,6 +10,7 @@ mod check;
 mod clone;
 mod error;
 mod name;
+mod rows;
 #[cfg(test)]
 mod tests;
 
@@ -22,9 +23,10 @@ pub use capacity::inventory_byte_budget;
 pub use clone::{CloneDecisionRow, FrozenRow};
 pub use error::JournalError;
 pub use name::NameChange;
+pub use rows::{Keyed, RowChanges, Rows};
 
 use crate::base::actions::{AuditAction, in_journal};
-use crate::base::bounded::{PemText, Text, Version};
+use crate::base::bounded::{OutOfBounds, PemText, Text};
 use crate::base::digest::Digest;
 use crate::base::ids::{NodeId, RequestId, TaskId};
 use crate::base::json::{self, JsonError};
@@ -36,13 +38,41 @@ use crate::node::inventory::HardwareInventory;
 use crate::node::phase::{MachinePhase, TaskKind, TaskPhase};
 use crate::pki::key::{Fingerprint, VerificationCode};
 
-/// The whole file.
+/// The two formats of `state.json`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(try_from = "u64", into = "u64")]
+pub enum JournalFormat {
+    /// Version 4: every machine has its inventory. The controller has this in memory, and version 0.3 kept it in the file.
+    Complete,
+    /// Version 5: a copy of the database for the worker, without inventories.
+    Export,
+}
+
+impl From<JournalFormat> for u64 {
+    fn from(format: JournalFormat) -> Self {
+        match format {
+            JournalFormat::Complete => 4,
+            JournalFormat::Export => 5,
+        }
+    }
+}
+
+impl TryFrom<u64> for JournalFormat {
+    type Error = OutOfBounds;
+
+    fn try_from(version: u64) -> Result<Self, OutOfBounds> {
+        let format = [Self::Complete, Self::Export].into_iter().find(|format| u64::from(*format) == version);
+        format.ok_or(OutOfBounds { field: "version", rule: "4 or 5" })
+    }
+}
+
+/// The whole journal.
 #[serde_with::skip_serializing_none]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct Journal {
-    /// Always 4.
-    pub version: Version<4>,
+    /// Whether it has the inventories.
+    pub version: JournalFormat,
     /// Incremented by each write, so a decrease means that an old copy was restored.
     pub generation: u64,
     /// The hash chain after the last event.
@@ -55,9 +85,9 @@ pub struct Journal {
     pub last_event_id: u64,
     /// Machines, without duplicates.
     #[serde(rename = "devices")]
-    pub machines: Vec<MachineRow>,
+    pub machines: Rows<MachineRow>,
     /// Tasks, without duplicates. An ended task may outlive its machine.
-    pub tasks: Vec<TaskRow>,
+    pub tasks: Rows<TaskRow>,
     /// The last events, at most 2048, without gaps.
     pub events: Vec<Event>,
 }
@@ -81,8 +111,8 @@ pub struct MachineRow {
     /// Its previous name, for which it still has a certificate. Set from a rename until the node calls under the
     /// approved name.
     pub former_hostname: Option<Hostname>,
-    /// Its hardware.
-    pub inventory: HardwareInventory,
+    /// Its hardware; absent only in a [`JournalFormat::Export`].
+    pub inventory: Option<HardwareInventory>,
     /// Set if an installed system asked to join as it is. Absent for installers and in rows older than this member.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub running: bool,
@@ -209,14 +239,14 @@ impl Journal {
     #[must_use]
     pub const fn empty() -> Self {
         Self {
-            version: Version,
+            version: JournalFormat::Complete,
             generation: 0,
             chain_head: Digest::ZERO,
             chain_base: Digest::ZERO,
             window_expires_at: None,
             last_event_id: 0,
-            machines: Vec::new(),
-            tasks: Vec::new(),
+            machines: Rows::new(),
+            tasks: Rows::new(),
             events: Vec::new(),
         }
     }
@@ -237,6 +267,19 @@ impl Journal {
     /// If the journal is invalid or larger than 48 MiB.
     pub fn to_bytes(&self) -> Result<Vec<u8>, JournalError> {
         self.validate()?;
+        self.serialize_bounded()
+    }
+
+    /// Serializes a valid journal as a [`JournalFormat::Export`].
+    ///
+    /// # Errors
+    /// If that is larger than the worker reads.
+    pub fn to_export_bytes(&self) -> Result<Vec<u8>, JournalError> {
+        let machines = self.machines.iter().map(|row| MachineRow { inventory: None, ..row.clone() }).collect();
+        Self { version: JournalFormat::Export, machines, ..self.clone() }.serialize_bounded()
+    }
+
+    fn serialize_bounded(&self) -> Result<Vec<u8>, JournalError> {
         let bytes = json::to_string(self).map_err(JournalError::Json)?.into_bytes();
         if bytes.len() > JOURNAL_MAX { Err(JournalError::TooLarge) } else { Ok(bytes) }
     }
@@ -274,23 +317,39 @@ impl Journal {
     /// Returns the machine with this id.
     #[must_use]
     pub fn machine(&self, id: &NodeId) -> Option<&MachineRow> {
-        self.machines.iter().find(|machine| machine.node_id == *id)
+        self.machines.get(id)
     }
 
     /// Returns the task with this id.
     #[must_use]
     pub fn task(&self, id: &TaskId) -> Option<&TaskRow> {
-        self.tasks.iter().find(|task| task.task_id == *id)
+        self.tasks.get(id)
     }
 
     /// Returns the machine with this id, mutably.
     pub fn machine_mut(&mut self, id: &NodeId) -> Option<&mut MachineRow> {
-        self.machines.iter_mut().find(|machine| machine.node_id == *id)
+        self.machines.get_mut(id)
     }
 
     /// Returns the task with this id, mutably.
     pub fn task_mut(&mut self, id: &TaskId) -> Option<&mut TaskRow> {
-        self.tasks.iter_mut().find(|task| task.task_id == *id)
+        self.tasks.get_mut(id)
+    }
+}
+
+impl Keyed for MachineRow {
+    type Key = NodeId;
+
+    fn key(&self) -> &NodeId {
+        &self.node_id
+    }
+}
+
+impl Keyed for TaskRow {
+    type Key = TaskId;
+
+    fn key(&self) -> &TaskId {
+        &self.task_id
     }
 }
 

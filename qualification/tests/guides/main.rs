@@ -18,6 +18,7 @@ mod docker;
 mod first_contact;
 #[path = "../common/fleet.rs"]
 mod fleet;
+mod high_availability;
 mod join_tokens;
 mod people;
 mod provisioning;

@@ -197,13 +197,18 @@ fn rename_a_server(_: &Lab, fleet: &mut Quickstart) {
     eventually(&fleet.servers["web-2"], "lucia-node-agent status | grep '^hostname *web-4'");
 }
 
+/// Offers a machine the same programs as version 999.0.0.
+pub(crate) fn add_newer_repository(host: &Node) {
+    let newer = ok(packages::repository_as(built_program("luciactl").parent().unwrap(), "999.0.0"));
+    on_host(r#"cp -r "$1" "$2/srv/newer""#, &[&newer, &host.root()]);
+    root(host).run("sh /srv/newer/add-repository");
+}
+
 fn upgrade_and_go_back(_: &Lab, fleet: &mut Quickstart) {
     let site = root(&fleet.site);
     let version = "dpkg-query -Wf '${Version}' lucia-controller";
     let before = sh(&fleet.site, version);
-    let newer = ok(packages::repository_as(built_program("luciactl").parent().unwrap(), "999.0.0"));
-    on_host(r#"cp -r "$1" "$2/srv/newer""#, &[&newer, &fleet.site.root()]);
-    site.run("sh /srv/newer/add-repository");
+    add_newer_repository(&fleet.site);
     block("install.md#upgrade").run(site);
     assert_eq!(sh(&fleet.site, version), "999.0.0");
     site.run("sh /srv/lucia/add-repository");
@@ -212,7 +217,7 @@ fn upgrade_and_go_back(_: &Lab, fleet: &mut Quickstart) {
 }
 
 /// What a controller writes to tell the worker that it has removed its nodes.
-const ANNOUNCE_REMOVALS: &str = r#"for id in $(ls newer/nodes/identities | cut -d . -f 1); do
+const ANNOUNCE_REMOVALS: &str = r#"for id in $(grep -o '"deviceId":"[0-9a-f]*' newer/onboarding/state.json | cut -d '"' -f 4 | sort -u); do
   printf '{"schemaVersion":1,"nodeId":"%s"}' $id | install -m 640 -o lucia-controller /dev/stdin controller/nodes/removals/$id.json
 done"#;
 

@@ -108,15 +108,16 @@ fn hostile_controller(fleet: &Quickstart, server: &Node) {
     let (before, pause) = (sh(server, LIST_HOME), "pkill -f 'lucia-node-agent managed-run$' --signal");
     sh(server, &format!("{pause} STOP"));
     let code = update(fleet, "0.6.0", "");
-    let stored = "$(find /var/lib/lucia/controller -type f -size +1M)";
-    sh(&fleet.site, &format!("for file in {stored}; do printf evil | dd of=$file bs=1 seek=4096 conv=notrunc; done"));
+    edit_second_chunks(fleet, "body = zeroblob(length(body))");
     sh(server, &format!("{pause} CONT"));
     assert_ends(fleet, &code, "refused", "not the one that was signed");
     assert_eq!(sh(server, LIST_HOME), before);
 }
 
-fn set_mode_of_stored_files(fleet: &Quickstart, mode: &str) {
-    sh(&fleet.site, &format!("find /var/lib/lucia/controller -type f -size +1M -exec chmod {mode} {{}} +"));
+/// Changes the second chunk of each stored release.
+fn edit_second_chunks(fleet: &Quickstart, assignment: &str) {
+    let update = format!("UPDATE file_chunks SET {assignment} WHERE id LIKE '%/000001%'");
+    assert!(crate::owner::open_database(fleet).execute(&update, []).unwrap() > 0);
 }
 
 /// Orders an update whose file the controller cannot read, and returns its code once the node is retrying.
@@ -126,7 +127,7 @@ fn stall_download(fleet: &Quickstart, server: &Node) -> String {
     let pause = "pkill -f 'lucia-node-agent managed-run$' --signal";
     sh(server, &format!("{pause} STOP"));
     let code = update(fleet, "0.7.0", "");
-    set_mode_of_stored_files(fleet, "000");
+    edit_second_chunks(fleet, "id = id || '-hidden'");
     sh(server, &format!("{pause} CONT"));
     eventually(server, &format!("journalctl -u 'lucia-update-agent-{code}' | grep 'trying again'"));
     code
@@ -137,7 +138,7 @@ fn withdrawn_during_the_download(fleet: &Quickstart, server: &Node) {
     let (before, code) = (sh(server, LIST_HOME), stall_download(fleet, server));
     sh(server, "lucia-node-agent policy forbid update-agent");
     assert_ends(fleet, &code, "stopped", "nothing was installed");
-    set_mode_of_stored_files(fleet, "600");
+    edit_second_chunks(fleet, "id = replace(id, '-hidden', '')");
     sh(server, "lucia-node-agent policy allow update-agent");
     assert_eq!(sh(server, LIST_HOME), before);
 }
@@ -146,7 +147,7 @@ fn withdrawn_during_the_download(fleet: &Quickstart, server: &Node) {
 fn change_behind_the_daemon(fleet: &Quickstart, server: &Node, change: &str) -> String {
     let (before, code) = (sh(server, LIST_HOME), stall_download(fleet, server));
     sh(server, change);
-    set_mode_of_stored_files(fleet, "600");
+    edit_second_chunks(fleet, "id = replace(id, '-hidden', '')");
     eventually(server, &format!("! systemctl is-active 'lucia-update-agent-{code}'"));
     assert_eq!(sh(server, LIST_HOME), before);
     code

@@ -1,6 +1,5 @@
 //! Ways in which a revoked SSH key once kept working or came back. Each is judged by a login with the real `ssh`.
 
-use std::fs;
 use std::time::Duration;
 
 use lucia_qualification::quickstart::{PASSPHRASE, Quickstart, URL, answer_approval_prompts};
@@ -192,15 +191,15 @@ fn revocation_shown_as_a_draft_still_holds(fleet: &Quickstart) {
     revoke(fleet, "three");
     sh(&fleet.site, "systemctl stop lucia-controller");
     let mut forged = 0;
-    for entry in fs::read_dir(fleet.site.root().join("var/lib/lucia/controller/orders")).unwrap() {
-        let path = entry.unwrap().path();
-        let Some(mut row) = fs::read(&path).ok().and_then(|row| serde_json::from_slice::<Value>(&row).ok()) else {
-            continue;
-        };
+    let database = crate::owner::open_database(fleet);
+    let mut select = database.prepare("SELECT id, body FROM orders").unwrap();
+    let rows: Vec<(String, Vec<u8>)> = select.query_map([], |row| row.try_into()).unwrap().flatten().collect();
+    for (id, body) in rows {
+        let mut row: Value = serde_json::from_slice(&body).unwrap();
         if row["draft"]["body"].as_str().is_some_and(|body| body.contains("revoke")) {
             row.as_object_mut().unwrap().retain(|name, _| !["signedAt", "nodes", "sequence"].contains(&name.as_str()));
             row["signatures"] = Value::Array(Vec::new());
-            fs::write(path, row.to_string()).unwrap();
+            database.execute("UPDATE orders SET body = ?1 WHERE id = ?2", (row.to_string().into_bytes(), id)).unwrap();
             forged += 1;
         }
     }

@@ -77,3 +77,16 @@ pub(crate) fn assert_ends(fleet: &Quickstart, code: &str, expected: &str, part: 
     );
     result
 }
+
+/// Opens the controller's database, as someone who has broken in.
+pub(crate) fn open_database(fleet: &Quickstart) -> rusqlite::Connection {
+    // SQLite resolves links itself, and would leave the machine's root. So one thread enters it, and opens the files.
+    let root = fleet.site.root();
+    let open = move || {
+        nix::sched::unshare(nix::sched::CloneFlags::CLONE_FS).and_then(|()| nix::unistd::chroot(&root)).unwrap();
+        let database = rusqlite::Connection::open("/var/lib/lucia/controller/store/controller.db").unwrap();
+        database.execute_batch("UPDATE site SET id = id").unwrap();
+        database
+    };
+    std::thread::spawn(open).join().unwrap()
+}

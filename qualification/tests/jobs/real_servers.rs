@@ -255,11 +255,13 @@ fn script_that_ran_is_lost_after_a_restore(fleet: &Quickstart, server: &Node) {
         |line| sh(&fleet.site, &format!("systemctl stop lucia-controller; {line}; systemctl start lucia-controller"));
     let code = exec(fleet, "", "until test -e /run/go; do sleep 0.1; done");
     soon(&fleet.site, &format!("luciactl orders | grep '^{code}.*running'"));
-    with_controller_stopped("cp -a /var/lib/lucia/controller/orders /var/tmp");
+    // A start closes the discovery window, and a database from before that would be older than its export.
+    with_controller_stopped("true");
+    with_controller_stopped("cp -a /var/lib/lucia/controller/store /var/tmp");
     sh(server, "touch /run/go; systemctl restart lucia-node-agent");
     assert_ends(fleet, &code, "done 0", "");
     soon(server, "! ls /var/lib/lucia/agent/jobs | grep json");
-    with_controller_stopped("cd /var/lib/lucia/controller; rm -r orders; cp -a /var/tmp/orders .");
+    with_controller_stopped("cd /var/lib/lucia/controller; rm -r store; cp -a /var/tmp/store .");
     sh(server, "systemctl restart lucia-node-agent");
     soon(&fleet.site, &format!("luciactl orders | grep '^{code}.*  lost  '"));
 }

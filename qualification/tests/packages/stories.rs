@@ -17,7 +17,7 @@ pub(crate) fn check_lifecycle(versions: &Versions, suites: [Suite; 2]) {
     let Fleet { site, server, join, .. } = &fleet;
     let settings = || [site, server].map(|node| sh(node, "sha256sum /etc/lucia/*"));
     let identities = || {
-        let ours = "cd /var/lib/lucia; sha256sum worker/ca/*; ls controller/nodes/identities; id lucia-worker lucia-controller";
+        let ours = "cd /var/lib/lucia; sha256sum worker/ca/*; ls -i controller/store/controller.db; id lucia-worker lucia-controller";
         [sh(site, ours), sh(server, "cd /var/lib/lucia/agent; sha256sum node.key certificate.pem")]
     };
     let processes = || sh(site, &format!("systemctl show -P MainPID {SITE_UNITS}"));

@@ -2,7 +2,6 @@
 
 use std::fs;
 use std::net::Ipv4Addr;
-use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::time::Duration;
 
@@ -43,8 +42,8 @@ pub(crate) fn measure(bin: &Path, size: Size, figures: &mut Figures) -> Result<(
                 let from = fleet.target.from_source(Ipv4Addr::from(FIRST_SOURCE + source).into());
                 accepted += u32::from(announce(&from).await? == StatusCode::CREATED);
             }
-            let files = fs::read_dir(fleet.site.file("controller/orders/announcements"))?;
-            let bytes = files.map(|file| Ok(file?.metadata()?.blocks() * 512)).sum::<Result<u64, Failure>>()?;
+            let rows = lucia_tests::database::rows(&fleet.site.dir.path().join("controller"), "announcements")?;
+            let bytes: u64 = rows.iter().map(|(id, body)| (id.len() + body.len()) as u64).sum();
             Ok((nodes.join().await?.1, accepted, bytes))
         })
     })?;

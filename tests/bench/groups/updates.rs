@@ -1,7 +1,6 @@
 //! Updates, logs and history with 300 simulated nodes that each report 50 pending packages.
 
 use std::fs;
-use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,7 +9,7 @@ use lucia_browser::{Browser, BrowserOptions};
 use lucia_controller::config::Config;
 use lucia_controller::parts::Parts;
 use lucia_proto::base::challenge::Scope;
-use lucia_proto::base::time::{Clock as _, ManualClock};
+use lucia_proto::base::time::ManualClock;
 use lucia_proto::calls::Endpoint;
 use lucia_proto::node::agent::supported_features;
 use lucia_proto::node::heartbeat::{Heartbeat, HeartbeatFields};
@@ -30,10 +29,8 @@ const NODES: u32 = 300;
 /// With 5,000 nodes, each is written every 2,500 s, which gives this many means after this many heartbeats.
 const MEANS: u32 = 8;
 const BEATS: f64 = 2500.0 / 30.0;
-/// A file is rewritten every three days, when it holds 33.
-const BEATS_PER_REWRITE: f64 = 3.0 * 2880.0;
-const FULLEST: u64 = 33 * 288 + 1;
-const REWRITTEN: usize = 50;
+/// Thirty days and the current one.
+const DAYS: f64 = 31.0;
 
 /// Submits the form, and returns the milliseconds until the frame after the first line.
 const FIRST_LINE: &str = "const done = arguments[arguments.length - 1], log = document.querySelector('#log');
@@ -64,8 +61,8 @@ pub(crate) fn measure(bin: &Path, size: Size, figures: &mut Figures) -> Result<(
         }
         Err(missing) => figures.skip("the page", missing),
     }
-    let [append, rewrite, bytes] = driver.drive(|_, fleet| measure_history(fleet))?;
-    let share = (append / BEATS + rewrite / BEATS_PER_REWRITE) / plain;
+    let [append, bytes] = driver.drive(|_, fleet| measure_history(fleet))?;
+    let share = append / BEATS / plain;
     figures.add(
         "history of 5,000 nodes, as a share of their heartbeats' CPU time",
         share * 100.0,
@@ -74,10 +71,8 @@ pub(crate) fn measure(bin: &Path, size: Size, figures: &mut Figures) -> Result<(
     );
     figures.add("history of one node on disk, at its largest", bytes / 1e6, "MB", Goal::AtMost(2.0));
     figures.add("history of 5,000 nodes on disk, extrapolated", bytes * 5000.0 / 1e9, "GB", Goal::AtMost(12.0));
-    let [append, rewrite, plain, long] = [append, rewrite, plain, long].map(|seconds| seconds * 1e6);
-    figures.note(&format!(
-        "append {append:.0} us, rewrite {rewrite:.0} us; heartbeat {plain:.0} us, with 50 packages {long:.0} us"
-    ));
+    let [append, plain, long] = [append, plain, long].map(|seconds| seconds * 1e6);
+    figures.note(&format!("append {append:.0} us; heartbeat {plain:.0} us, with 50 packages {long:.0} us"));
     Ok(())
 }
 
@@ -158,9 +153,9 @@ async fn measure_updates_page(fleet: &mut Fleet, size: Size) -> Result<(f64, f64
     }
 }
 
-/// CPU seconds of one append and of one rewrite, and the bytes of a full file. The controller runs in this process on a
+/// CPU seconds of one append to a day that is nearly full, and the bytes of a full history. The controller runs in this process on a
 /// manual clock, because a real one would take days.
-fn measure_history(fleet: &mut Fleet) -> Result<[f64; 3], Failure> {
+fn measure_history(fleet: &mut Fleet) -> Result<[f64; 2], Failure> {
     fleet.controller.terminate();
     let clock = Arc::new(ManualClock::at(lucia_daemon::clock::now()));
     let config = Config::parse(&fs::read_to_string(fleet.site.file("controller.toml"))?)?;
@@ -179,21 +174,12 @@ fn measure_history(fleet: &mut Fleet) -> Result<[f64; 3], Failure> {
         (0..NODES).for_each(|_| parts.history.tick());
         Ok((cost::thread_time()? - before).as_secs_f64() / nodes.len() as f64)
     };
-    // The first round creates the files.
+    // The first round creates the rows.
     round(&fleet.nodes, 1)?;
-    let append = round(&fleet.nodes, MEANS)?;
-    let file = |node: &SimNode| config.state_dir.join(format!("history/{}.v1.csv", node.id));
-    let some = fleet.nodes.get(..REWRITTEN.min(fleet.nodes.len())).ok_or("too few nodes")?;
-    let first = file(some.first().ok_or("no node")?);
-    let written = fs::read_to_string(&first)?;
-    let (_, values) =
-        written.lines().nth(MEANS as usize).and_then(|line| line.split_once(',')).ok_or("means are missing")?;
-    let full: String =
-        (1..=FULLEST).rev().map(|age| format!("{},{values}\n", clock.now().secs() - age * 300)).collect();
-    some.iter().try_for_each(|node| fs::write(file(node), &full))?;
-    let (blocks, rewrite) = (first.metadata()?.blocks(), round(some, 1)?);
-    if first.metadata()?.blocks() >= blocks {
-        return Err("the history was not trimmed".into());
-    }
-    Ok([append, rewrite, blocks as f64 * 512.0])
+    let rows = lucia_tests::database::rows(&config.state_dir, "history")?;
+    let line = rows.values().find_map(|row| row.split_inclusive('\n').next()).ok_or("means are missing")?;
+    let update = "UPDATE history SET body = CAST(?1 AS BLOB)";
+    lucia_tests::database::open(&config.state_dir)?.execute(update, [line.repeat(288 - MEANS as usize)])?;
+    // SQLite stores a row in pages of 4 KiB.
+    Ok([round(&fleet.nodes, MEANS)?, DAYS * (288 * line.len()).next_multiple_of(4096) as f64])
 }

@@ -10,6 +10,7 @@ mod machine;
 mod mitm;
 mod owners;
 mod people;
+mod postgres;
 mod programs;
 mod raw_client;
 mod site;
@@ -74,6 +75,7 @@ struct Inner {
     controller_clock: Arc<StoryClock>,
     worker_clock: Arc<StoryClock>,
     controller: RefCell<Option<RunningController>>,
+    shared: RefCell<Option<postgres::SharedStore>>,
     starts: Cell<u8>,
     worker: RefCell<WorkerService>,
     chaos: RefCell<Chaos>,
@@ -122,6 +124,7 @@ impl World {
             controller_clock: Arc::new(StoryClock::new(begun)),
             worker_clock: Arc::new(StoryClock::new(begun)),
             controller: RefCell::new(None),
+            shared: RefCell::new(None),
             starts: Cell::new(0),
             worker: RefCell::new(WorkerService::default()),
             chaos: RefCell::new(Chaos::new(seed)),
@@ -255,6 +258,7 @@ impl World {
 
     /// Reads the controller's journal from its file, independently of the controller.
     pub(crate) fn journal(&self) -> Journal {
+        self.run_relay();
         Journal::from_bytes(&std::fs::read(self.path("controller/onboarding/state.json")).unwrap()).unwrap()
     }
 
@@ -272,17 +276,24 @@ impl World {
     /// What must not change when a call is refused: the journal, the records, the worker's ledger.
     pub(crate) fn durable_files(&self) -> Vec<(PathBuf, Vec<u8>)> {
         let mut files = vec![self.path("controller/onboarding/state.json"), self.path("worker/ledger.jsonl")];
-        for dir in [
-            "controller/nodes/identities",
-            "controller/nodes/enrollment-requests",
-            "controller/nodes/removals",
-            "worker/receipts",
-        ] {
+        for dir in ["controller/nodes/enrollment-requests", "controller/nodes/removals", "worker/receipts"] {
             let entries = std::fs::read_dir(self.path(dir)).unwrap();
             files.extend(entries.map(|entry| entry.unwrap().path()));
         }
         files.sort();
-        files.into_iter().map(|path| (path.clone(), std::fs::read(path).unwrap())).collect()
+        let rows = ["machines", "tasks", "node_records"].into_iter().flat_map(|table| self.rows(table));
+        let rows = rows.map(|(id, body)| (PathBuf::from(id), body.into_bytes()));
+        files.into_iter().map(|path| (path.clone(), std::fs::read(path).unwrap())).chain(rows).collect()
+    }
+
+    pub(crate) fn fleet_id(&self) -> lucia_proto::base::digest::Digest {
+        lucia_controller::parts::read_root_certificate(&self.path("worker/ca/root.pem")).unwrap().sha256()
+    }
+
+    /// Reads a table of the controller's database, independently of the controller.
+    pub(crate) fn rows(&self, table: &str) -> std::collections::BTreeMap<String, String> {
+        let shared = self.0.shared.borrow().as_ref().map(|store| store.server.rows(table));
+        shared.unwrap_or_else(|| lucia_tests::database::rows(&self.path("controller"), table)).unwrap()
     }
 
     /// Flushes the controller's pending writes.

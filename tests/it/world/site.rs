@@ -24,7 +24,7 @@ use tokio::task::JoinSet;
 use super::{Program, START, World};
 
 /// How many consecutive starts a plan may crash: far more than one start has durable steps.
-const STARTS: usize = 1000;
+pub(super) const STARTS: usize = 1000;
 
 /// A running controller and its connections.
 pub(super) struct RunningController {
@@ -102,9 +102,9 @@ impl RunningController {
 impl World {
     /// Starts the controller, and restarts it as systemd would if it crashes on start-up.
     pub(crate) fn start_controller(&self) {
-        let text = fs::read_to_string(self.path("controller.toml")).unwrap();
-        let config = Config::parse(&text).unwrap();
+        let config = self.controller_config();
         for _ in 0..STARTS {
+            self.0.shared.borrow().iter().for_each(|store| store.free_lease("controller"));
             self.0.deaths.revive(Program::Controller);
             match self.open_controller(&config) {
                 Ok(serving) => return *self.0.controller.borrow_mut() = Some(serving),
@@ -204,6 +204,12 @@ impl World {
 
     /// Runs one turn of the worker, if its service is started. A crashed worker restarts at its next turn.
     pub(crate) fn run_worker_cycle(&self, now: UnixTime) {
+        self.run_relay();
+        self.run_worker_alone(now);
+        self.run_relay();
+    }
+
+    fn run_worker_alone(&self, now: UnixTime) {
         let mut enrolling = self.0.worker.borrow_mut();
         if !enrolling.wanted {
             return;

@@ -375,7 +375,7 @@ fn removal_counts_only_once_journal_drops_the_node() {
     assert_eq!(story.run_cycle(NOW).removed, 0);
     assert!(receipt.exists());
 
-    (story.controller.journal.machines, story.controller.journal.tasks) = (vec![], vec![]);
+    (story.controller.journal.machines, story.controller.journal.tasks) = Default::default();
     story.controller.write_journal();
     // A removal that names another node is invalid.
     story.controller.put(&removal, format!("{{\"schemaVersion\":1,\"nodeId\":\"{}\"}}", "0".repeat(32)).as_bytes());

@@ -187,8 +187,8 @@ fn q6_request_disagreeing_with_journal_is_refused_by_field() {
             ("nodeId Ids", |w| w.request.node_id = TestNode::new(2).node_id),
             ("nodeId Ids", |w| w.request.public_key_fingerprint = TestNode::new(2).fingerprint),
             ("taskId Journal", |w| w.request.task_id = TestNode::new(2).task_id),
-            ("nodeId Journal", |w| w.journal.machines.clear()),
-            ("taskId Journal", |w| w.journal.tasks.clear()),
+            ("nodeId Journal", |w| w.journal.machines.retain(|_| false)),
+            ("taskId Journal", |w| w.journal.tasks.retain(|_| false)),
             ("hostname Journal", |w| w.journal.tasks[0].hostname = TestNode::new(2).hostname),
             ("hostname Journal", |w| w.journal.machines[0].hostname = None),
             ("publicKeyFingerprint Journal", |w| {
@@ -241,7 +241,8 @@ fn c7_reserved_and_taken_names_are_always_refused() {
             node.hostname = name.parse().unwrap();
             let mut world = DecisionFixture::new();
             let (machine, task) = journal_rows(&node, NOW);
-            (world.journal.machines, world.journal.tasks) = (vec![machine], vec![task]);
+            (world.journal.machines, world.journal.tasks) =
+                ([machine].into_iter().collect(), [task].into_iter().collect());
             world.request = request(&node, NOW.plus(secs(600)));
             (world.admission, world.reserved) = (admission, vec!["NAS".to_owned()]);
             assert!(world.outcome().starts_with("hostname Reserved"), "{name}: {}", world.outcome());

@@ -3,10 +3,12 @@
 use clap::Args;
 use lucia_people::calls::PeopleCall;
 use lucia_people::display;
+use lucia_people::failover::{ControllerRole, FailoverView};
 use lucia_people::host_api::StatusView;
 use lucia_proto::base::text::{escape, format_bytes, pluralize};
 
 use crate::output::Output;
+use crate::output::table::Screen;
 use crate::output::text::push_field;
 use crate::problem::Failure;
 use crate::session::Session;
@@ -33,6 +35,7 @@ fn format_status(view: &StatusView, Output { wide, screen, .. }: Output) -> Stri
         None => push_field(&mut out, "certificate", "none yet: check that the enrollment worker is running"),
     }
     push_field(&mut out, "worker", if view.worker_available { "ready" } else { "not ready" });
+    view.failover.iter().for_each(|failover| push_failover(&mut out, failover, screen));
     push_field(&mut out, "audit", &format!("{} on disk (never pruned)", format_bytes(view.audit_bytes)));
     push_field(&mut out, "heartbeats", &format!("{} since start", view.counters.heartbeats));
     let refused: u64 = view.counters.refusals.values().fold(0, |all, one| all.saturating_add(*one));
@@ -56,4 +59,31 @@ fn format_status(view: &StatusView, Output { wide, screen, .. }: Output) -> Stri
         push_field(&mut out, "signatures", &format!("{} verified since start", view.counters.public_key_operations));
     }
     out
+}
+
+fn push_failover(out: &mut String, view: &FailoverView, screen: Screen) {
+    for (at, controller) in view.controllers.iter().enumerate() {
+        let role = match controller.role {
+            ControllerRole::Active => "active".to_owned(),
+            ControllerRole::Standby => "standby".to_owned(),
+            ControllerRole::Uncertified => "no certificate; see lucia-enrollment-worker controller list".to_owned(),
+            ControllerRole::Offline => format!("offline, last seen {}", screen.format_time(controller.seen_at)),
+        };
+        let label = if at == 0 { "controllers" } else { "" };
+        push_field(out, label, &format!("{} ({}): {role}", controller.name, escape(&controller.version)));
+    }
+    push_field(out, "relay", &escape(view.relay_problem.as_deref().unwrap_or("ready")));
+    let replication = match view.is_synchronous {
+        true => "PostgreSQL, replicated synchronously",
+        false => "PostgreSQL, not replicated synchronously: a database failover can lose changes",
+    };
+    push_field(out, "database", replication);
+    if let Some(lost) = view.lost_changes {
+        let (count, at) = (pluralize(lost.count, "change"), screen.format_time(lost.noticed_at));
+        push_field(
+            out,
+            "",
+            &format!("lost at least {count} (noticed {at}); repeat any removals and revocations from then"),
+        );
+    }
 }

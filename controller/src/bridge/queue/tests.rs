@@ -67,7 +67,7 @@ fn symlinked_or_world_writable_answer_is_rejected() {
     let queue = queue_of(&world);
     let path = world.file("nodes/enrollment-responses/endpoint.json");
     let csr = lucia_proto::pki::csr::build_endpoint_pem(&world.config.names, &lucia_proto::test_support::key(9));
-    queue.request_endpoint_certificate(&csr).unwrap();
+    queue.request_endpoint_certificate(ENDPOINT, &csr).unwrap();
     let request = std::fs::read(world.file("nodes/enrollment-requests/endpoint.json")).unwrap();
     let answer = EndpointAnswer {
         schema_version: Version,
@@ -80,20 +80,23 @@ fn symlinked_or_world_writable_answer_is_rejected() {
     std::fs::write(&path, answer.to_bytes().unwrap()).unwrap();
     for (mode, code) in [(0o640, Code::NodeEnrollmentFailed), (0o666, Code::NodeWorkerUnavailable)] {
         std::fs::set_permissions(&path, std::fs::Permissions::from_mode(mode)).unwrap();
-        assert_eq!(queue.poll_endpoint_certificate(world.now()).unwrap_err().code, code, "{mode:o}");
+        assert_eq!(queue.poll_endpoint_certificate(ENDPOINT, world.now()).unwrap_err().code, code, "{mode:o}");
     }
     std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o640)).unwrap();
     let elsewhere = world.file("nodes/elsewhere.json");
     std::fs::rename(&path, &elsewhere).unwrap();
     for link in [elsewhere.as_path(), Path::new("/etc/passwd")] {
         std::os::unix::fs::symlink(link, &path).unwrap();
-        assert_eq!(queue.poll_endpoint_certificate(world.now()).unwrap_err().code, Code::NodeWorkerUnavailable);
+        assert_eq!(
+            queue.poll_endpoint_certificate(ENDPOINT, world.now()).unwrap_err().code,
+            Code::NodeWorkerUnavailable
+        );
         std::fs::remove_file(&path).unwrap();
     }
-    assert_eq!(queue.poll_endpoint_certificate(world.now()).unwrap(), None);
+    assert_eq!(queue.poll_endpoint_certificate(ENDPOINT, world.now()).unwrap(), None);
     std::fs::remove_file(world.file("nodes/enrollment-responses/enrollment-worker.json")).unwrap();
     std::fs::remove_dir(world.file("nodes/enrollment-responses")).unwrap();
-    let refusal = queue.poll_endpoint_certificate(world.now()).unwrap_err();
+    let refusal = queue.poll_endpoint_certificate(ENDPOINT, world.now()).unwrap_err();
     assert_eq!(refusal.code, Code::NodeWorkerUnavailable);
     assert!(refusal.log.contains("enrollment-responses"), "{refusal}");
 }
@@ -101,5 +104,5 @@ fn symlinked_or_world_writable_answer_is_rejected() {
 /// A queue on the directories of a world whose own queue is idle.
 fn queue_of(world: &crate::parts::tests::bench::World) -> EnrollmentQueue {
     let layout = crate::store::layout::Layout::open(&world.config).unwrap();
-    EnrollmentQueue::new(layout.requests, layout.removals, layout.responses)
+    crate::bridge::open::QueueEnds::in_files(layout.queues, None, None).into_queues().0
 }

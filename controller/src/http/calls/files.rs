@@ -20,12 +20,12 @@ pub(super) async fn upload(state: &AppState, request: &CheckedCall<'_>) -> Resul
 pub(super) async fn download(state: &AppState, request: &CheckedCall<'_>) -> Result<Reply, Refusal> {
     let (id, proof, from) = (request.path_node_id()?.clone(), request.header_proof()?, request.source_address()?);
     let downloads = Arc::clone(&state.shared.downloads);
-    let (slot, file, offset, size) = run_blocking(state, move |parts| {
+    let (slot, file, offset) = run_blocking(state, move |parts| {
         let wanted = parts.fleet.verify_download_call(&id, proof, from)?;
-        let (file, size) = parts.orders.open_download(&id, &wanted)?;
-        Ok((downloads.reserve(&id)?, file, wanted.offset, size))
+        let file = parts.orders.open_download(&id, &wanted)?;
+        Ok((downloads.reserve(&id)?, file, wanted.offset))
     })
     .await?;
-    let body = ResponseBody::Streamed(slot.stream(file, offset, size));
+    let body = ResponseBody::Streamed(slot.stream(file, offset));
     Ok(Reply::Now(response_with_common_headers(StatusCode::OK, "application/octet-stream", body)))
 }

@@ -67,8 +67,9 @@ pub(super) async fn keep_one_clone_instance(state: &AppState, request: &CheckedC
 }
 
 pub(super) async fn get_controller_status(state: &AppState) -> Result<StatusView, Refusal> {
-    let (worker_available, counters, audit_bytes) = run_blocking(state, |parts| {
-        Ok((parts.enrollment.worker_status().ready, parts.counters(), parts.audit.line_and_byte_counts().bytes))
+    let (worker_available, counters, audit_bytes, failover) = run_blocking(state, |parts| {
+        let audit_bytes = parts.audit.line_and_byte_counts().bytes;
+        Ok((parts.enrollment.worker_status().ready, parts.counters(), audit_bytes, parts.failover.view()?))
     })
     .await?;
     Ok(StatusView {
@@ -77,6 +78,7 @@ pub(super) async fn get_controller_status(state: &AppState) -> Result<StatusView
         certificate_expires_at: state.shared.certificate.not_after(),
         worker_available,
         audit_bytes,
+        failover,
         counters: CountersView {
             refusals: state.shared.refusals.totals_by_code().into_iter().filter(|(_, count)| *count > 0).collect(),
             ..counters

@@ -240,6 +240,10 @@ fn fleet_views() -> Vec<Sample> {
             json!({
                 "version": "0.1.0", "startedAt": AT, "certificateExpiresAt": AT, "workerAvailable": true,
                 "auditBytes": 1,
+                "failover": {
+                    "controllers": [{"name": "a", "role": "active", "version": "0.4.0", "seenAt": AT, "certificateExpiresAt": AT}],
+                    "relayProblem": "not running", "isSynchronous": true, "lostChanges": {"noticedAt": AT, "count": 1},
+                },
                 "counters": {
                     "publicKeyOperations": 1, "heartbeats": 1, "usedChallenges": 1, "refusals": {"actor_required": 1},
                 },

@@ -1,8 +1,6 @@
 //! Downloads of files: how many run at once, and how little of each is in memory.
 
 use std::collections::BTreeMap;
-use std::fs::File;
-use std::os::unix::fs::FileExt as _;
 use std::sync::{Arc, Mutex};
 
 use hyper::body::Bytes;
@@ -13,13 +11,14 @@ use tokio::sync::mpsc;
 use super::body::ChunkStream;
 use crate::lock::lock;
 use crate::refusal::Refusal;
+use crate::store::files::{FILE_CHUNK, StoredFile};
 
 /// Downloads at once. They share the thread that answers heartbeats.
 pub(crate) const DOWNLOADS_MAX: usize = 64;
 /// The second is for a node whose first connection was cut without us noticing.
 const PER_NODE: usize = 2;
 /// One chunk of a download waits in its channel, while another is being written.
-pub(crate) const CHUNK: usize = 32 * 1024;
+pub(crate) const CHUNK: usize = FILE_CHUNK;
 
 /// The running downloads of each node.
 #[derive(Debug, Default)]
@@ -56,22 +55,20 @@ impl Drop for DownloadSlot {
 }
 
 impl DownloadSlot {
-    /// Streams `file` from `offset` to `size` at the reader's pace. The slot is released with the stream, which the
+    /// Streams `file` from `offset` at the reader's pace. The slot is released with the stream, which the
     /// connection's deadlines drop if the reader stalls.
-    pub(crate) fn stream(self, file: File, offset: u64, size: u64) -> ChunkStream {
-        let (sender, chunks) = mpsc::channel(1);
+    pub(crate) fn stream(self, file: StoredFile, offset: u64) -> ChunkStream {
+        let ((sender, chunks), size) = (mpsc::channel(1), file.size());
         tokio::spawn(async move {
-            let file = Arc::new(file);
-            for start in (offset..size).step_by(CHUNK) {
+            let mut start = offset;
+            while start < size {
                 let Ok(permit) = sender.reserve().await else { return };
-                let (file, length) =
-                    (Arc::clone(&file), usize::try_from(size - start).map_or(CHUNK, |left| left.min(CHUNK)));
-                let read = move || {
-                    let mut chunk = vec![0; length];
-                    file.read_exact_at(&mut chunk, start).map(|()| Bytes::from(chunk))
-                };
-                match tokio::task::spawn_blocking(read).await {
-                    Ok(Ok(chunk)) => permit.send(chunk),
+                let file = file.clone();
+                match tokio::task::spawn_blocking(move || file.read_chunk(start)).await {
+                    Ok(Ok(chunk)) => {
+                        start += chunk.len() as u64;
+                        permit.send(Bytes::from(chunk));
+                    }
                     Ok(Err(error)) => {
                         return tracing::warn!(id = %self.node, "cannot read a file for download: {error}");
                     }

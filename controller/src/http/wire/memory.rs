@@ -52,7 +52,7 @@ const JOURNAL: usize = 4;
 const BODY: usize = 2;
 /// Orders as signed, as parsed and as delivered, plus the saved scripts.
 const ORDERS: usize = 3 * DRAFTS_BYTES_MAX + SCRIPTS_MAX * SCRIPT_MAX;
-/// One result in the index of their files.
+/// One result in the index of their rows.
 const RESULT: usize = 384;
 /// Descriptors besides those of TLS connections: the other listeners' connections, directories, and files being written.
 const OTHER_FILES: usize = OPERATORS_MAX + OBSERVERS_MAX + 432;

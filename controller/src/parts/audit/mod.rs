@@ -1,8 +1,7 @@
 //! The audit log. Every change, signature and outcome is recorded before its answer is sent.
 //!
-//! An entry is written after its change, because it records the result. While an entry cannot be written, no other
-//! change is made. A change whose entry failed is not acknowledged, and that entry is written first once the disk
-//! recovers.
+//! The entry of a change commits with it. Entries that belong to no commit, such as refusals, wait in memory while they
+//! cannot be written, and no change is made meanwhile.
 
 mod refused_calls;
 mod requester;
@@ -15,7 +14,6 @@ use lucia_people::scripts::AuditedScript;
 use lucia_people::token::TokenName;
 use lucia_proto::base::actions::AuditAction;
 use lucia_proto::base::bounded::{Text, Version};
-use lucia_proto::base::code::Code;
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::limits::AUDIT_HEAD_INTERVAL;
@@ -25,47 +23,24 @@ use lucia_proto::files::owner_queue::{AuditHeadFile, OwnerFile};
 use lucia_proto::node::queries::QueryKind;
 use lucia_proto::orders::OrderId;
 
-use super::journal::JournalStore;
 use crate::bridge::owners::OwnerQueue;
 use crate::lock::lock;
 use crate::refusal::Refusal;
-use crate::store::audit_log::AuditLog;
-use crate::store::records::RecordFiles;
+use crate::store::audited::Store;
 use refused_calls::RefusedCalls;
 
 pub use requester::Requester;
 
-/// Actions that the first format of the audit log does not have.
-const NEWER_ACTIONS: [(AuditAction, u64); 12] = [
-    (AuditAction::RolloutStopped, 2),
-    (AuditAction::JobEnded, 2),
-    (AuditAction::NodeQueried, 2),
-    (AuditAction::LabelsChanged, 2),
-    (AuditAction::ScriptSaved, 2),
-    (AuditAction::ScriptRemoved, 2),
-    (AuditAction::FileUploaded, 3),
-    (AuditAction::AlertsMuted, 4),
-    (AuditAction::AlertsUnmuted, 4),
-    (AuditAction::AlertTested, 4),
-    (AuditAction::ConnectorAdded, 4),
-    (AuditAction::ConnectorRemoved, 4),
-];
-
-/// Entries that a search reads while it holds the log's lock.
+/// Entries that a search reads at a time.
 const SEARCH_STEP: u64 = 500;
 /// Entries that a search may read while another long one is running.
 const SEARCH_SHORT: u64 = 2500;
 
 /// The audit log. No change is acknowledged before it is recorded.
-///
-/// Only one controller can write it, since each line carries the hash of the previous one.
 pub struct Audit {
     clock: Arc<dyn Clock>,
-    journal: Arc<JournalStore>,
+    store: Arc<Store>,
     queue: Arc<OwnerQueue>,
-    log: Mutex<AuditLog>,
-    /// Only for the format marker.
-    records: RecordFiles,
     /// Never held together with another lock.
     refused_calls: Mutex<RefusedCalls>,
     /// The head of the chain as last reported to the worker.
@@ -115,7 +90,7 @@ impl AuditedChange {
     }
 }
 
-/// The size of the audit log, over all its files.
+/// The size of the audit log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct AuditLogSize {
     pub lines: u64,
@@ -123,24 +98,9 @@ pub struct AuditLogSize {
 }
 
 impl Audit {
-    pub(super) fn new(
-        clock: Arc<dyn Clock>,
-        journal: Arc<JournalStore>,
-        queue: Arc<OwnerQueue>,
-        log: AuditLog,
-        records: RecordFiles,
-    ) -> Self {
-        let (refused_calls, published_head) = (Mutex::default(), Mutex::default());
-        Self {
-            clock,
-            journal,
-            queue,
-            log: Mutex::new(log),
-            records,
-            refused_calls,
-            published_head,
-            searching: Mutex::default(),
-        }
+    pub(super) fn new(clock: Arc<dyn Clock>, store: Arc<Store>, queue: Arc<OwnerQueue>) -> Self {
+        let (refused_calls, published_head, searching) = Default::default();
+        Self { clock, store, queue, refused_calls, published_head, searching }
     }
 
     /// Makes a change, and records its author and result.
@@ -155,7 +115,37 @@ impl Audit {
     ) -> Result<T, Refusal> {
         // Flush pending entries first: no change is made while the audit log is unwritable.
         self.append_entries(Vec::new())?;
-        self.record_result(requester, audited, apply())
+        let (result, unwritten) = Store::with_entries(vec![self.entry_for(requester, audited)], apply);
+        if result.is_ok() && unwritten.is_empty() {
+            return result;
+        }
+        self.record_result(requester, audited, result)
+    }
+
+    /// Makes a change whose first commit also writes these entries. If it succeeds without one, they are appended.
+    pub(super) fn commit_with<T>(
+        &self,
+        entries: Vec<AuditEntry>,
+        apply: impl FnOnce() -> Result<T, Refusal>,
+    ) -> Result<T, Refusal> {
+        let (result, unwritten) = Store::with_entries(entries, apply);
+        if result.is_ok() && !unwritten.is_empty() {
+            self.append_entries(unwritten)?;
+        }
+        result
+    }
+
+    /// Returns the entry of a change that succeeds.
+    pub(super) fn entry_for(&self, requester: &Requester, audited: &AuditedChange) -> AuditEntry {
+        let (actor, from, via) = match requester {
+            Requester::Operator(uid) => (AuditActor::Operator(*uid), None, None),
+            Requester::Owner { id, name, from, via } => {
+                (AuditActor::Owner(id.clone(), name.clone()), Some(*from), Some(*via))
+            }
+        };
+        let note = AuditEntry::new(self.clock.now(), actor, audited.action);
+        let AuditedChange { node, order_id, token, script, file, until, query, log, .. } = audited.clone();
+        AuditEntry { from, via, node, order_id, token, script, file, until, ask: query, log, ..note }
     }
 
     /// Records a change that was made or refused. For changes that are safe to make even if they cannot be recorded
@@ -169,17 +159,8 @@ impl Audit {
         audited: &AuditedChange,
         result: Result<T, Refusal>,
     ) -> Result<T, Refusal> {
-        let (actor, from, via) = match requester {
-            Requester::Operator(uid) => (AuditActor::Operator(*uid), None, None),
-            Requester::Owner { id, name, from, via } => {
-                (AuditActor::Owner(id.clone(), name.clone()), Some(*from), Some(*via))
-            }
-        };
         let refused = result.as_ref().err().map(|refusal| refusal.code);
-        let note = AuditEntry::new(self.clock.now(), actor, audited.action);
-        let AuditedChange { node, order_id, token, script, file, until, query, log, .. } = audited.clone();
-        let note =
-            AuditEntry { from, via, node, order_id, token, script, file, until, ask: query, log, refused, ..note };
+        let note = AuditEntry { refused, ..self.entry_for(requester, audited) };
         self.append_entries(match refused {
             None => vec![note],
             Some(_) => lock(&self.refused_calls).record_refusal(
@@ -216,24 +197,8 @@ impl Audit {
     /// # Errors
     /// `persistence_failed`; the entries then stay pending.
     pub(super) fn append_entries(&self, entries: Vec<AuditEntry>) -> Result<(), Refusal> {
-        let mut log = lock(&self.log);
-        // A controller that was suspended while another took over the state must not write to it (F-12).
-        if !entries.is_empty() && !self.journal.owns_lease() {
-            return Err(Refusal::with_private_reason(
-                Code::PersistenceFailed,
-                "Another controller has taken over.",
-                "another controller has taken over the audit log",
-            ));
-        }
-        // The marker only improves an error message, so a failure must not cost an entry.
-        let used = NEWER_ACTIONS.iter().filter(|(action, _)| entries.iter().any(|note| note.action == *action));
-        if let Some(format) = used.map(|(_, format)| *format).max()
-            && let Err(error) = self.records.write_format_marker(format)
-        {
-            tracing::warn!("cannot record the state's format: {error}");
-        }
         let is_news = !entries.is_empty();
-        log.append_entries(entries).map_err(|error| {
+        self.store.append_entries(entries).map_err(|error| {
             let refusal = Refusal::persistence_failed(error);
             if is_news {
                 tracing::error!("audit log: {refusal}");
@@ -242,14 +207,9 @@ impl Audit {
         })
     }
 
-    #[cfg(test)]
-    pub(super) fn set_file_max(&self, bytes: u64) {
-        lock(&self.log).set_file_max(bytes);
-    }
-
     pub fn line_and_byte_counts(&self) -> AuditLogSize {
-        let log = lock(&self.log);
-        AuditLogSize { lines: log.chain_head().entries, bytes: log.size_bytes() }
+        let end = self.store.audit_end();
+        AuditLogSize { lines: end.chain.entries, bytes: end.bytes }
     }
 
     /// Returns at most `limit` entries numbered above `after_sequence`.
@@ -257,10 +217,8 @@ impl Audit {
     /// # Errors
     /// `persistence_failed` when it cannot be read.
     pub fn entries_after(&self, after_sequence: u64, limit: usize) -> Result<AuditView, Refusal> {
-        let log = lock(&self.log);
-        let entries = log.read_entries_after(after_sequence, limit).map_err(Refusal::persistence_failed)?;
-        let chain = log.chain_head();
-        Ok(AuditView { entries, last_sequence: chain.entries, head: chain.head })
+        let (entries, end) = self.store.read_entries(after_sequence, limit).map_err(Refusal::persistence_failed)?;
+        Ok(AuditView { entries, last_sequence: end.chain.entries, head: end.chain.head })
     }
 
     /// Offers `keep_scanning` the entries below `before_sequence`, newest first, until it returns false or about `max_entries` were read.
@@ -299,10 +257,10 @@ impl Audit {
     }
 
     fn publish_head_if_changed(&self) -> Result<(), Refusal> {
-        let (chain, since_boot) = (lock(&self.log).chain_head(), self.clock.since_boot());
+        let (chain, since_boot) = (self.store.audit_end().chain, self.clock.since_boot());
         let is_due = lock(&self.published_head).is_publish_due(chain, since_boot);
         // A controller that was suspended while another took over the state has an outdated chain.
-        if chain.entries == 0 || !is_due || !self.journal.owns_lease() {
+        if chain.entries == 0 || !is_due || !self.store.database.is_writable() {
             return Ok(());
         }
         let file = AuditHeadFile { schema_version: Version, chain };
@@ -339,7 +297,6 @@ mod tests {
     fn search_is_bounded_and_resumes_without_gaps() {
         let world = World::new();
         let audit = &world.parts.audit;
-        audit.set_file_max(1 << 17);
         for _ in 0..6 {
             let entry = AuditEntry::new(world.parts.clock.now(), AuditActor::Operator(0), AuditAction::WindowClosed);
             audit.append_entries(vec![entry; 550]).unwrap();
@@ -372,7 +329,7 @@ mod tests {
         // The roster gets an audit entry.
         publish_roster(&world, &order_world(&world));
         let published = || AuditHeadFile::from_bytes(&std::fs::read(&path).unwrap()).unwrap().chain;
-        let first = lock(&world.parts.audit.log).chain_head();
+        let first = world.parts.audit.store.audit_end().chain;
         assert_eq!((first.entries, published()), (1, first));
         let operator = Requester::Operator(0);
         let act = || {
@@ -385,7 +342,7 @@ mod tests {
         assert_eq!(published(), first, "each is a write");
         world.advance(1);
         world.parts.tick();
-        assert_eq!(published(), lock(&world.parts.audit.log).chain_head());
+        assert_eq!(published(), world.parts.audit.store.audit_end().chain);
         let plan = lucia_durable::crash_point::record(&world.file("nodes/owner-requests"));
         world.advance(AUDIT_HEAD_INTERVAL.as_secs());
         world.parts.tick();
@@ -394,6 +351,6 @@ mod tests {
         std::fs::write(&path, b"{}").unwrap();
         let world = world.restart();
         world.parts.tick();
-        assert_eq!(published(), lock(&world.parts.audit.log).chain_head(), "whatever lay there before");
+        assert_eq!(published(), world.parts.audit.store.audit_end().chain, "whatever lay there before");
     }
 }

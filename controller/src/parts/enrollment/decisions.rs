@@ -28,9 +28,9 @@ impl Enrollment {
         let now = self.clock.now();
         let span = minutes.duration();
         let until = self.clock.since_boot().saturating_add(span);
-        let mut window = lock(&self.window);
+        let _changing = lock(&self.window_change);
         self.journal.transact(|journal| journal::open_discovery_window(journal, now.plus(span), actor, now))?;
-        *window = Some(until);
+        *lock(&self.window) = Some(until);
         Ok(())
     }
 
@@ -40,9 +40,9 @@ impl Enrollment {
     /// `persistence_failed`.
     pub fn close_discovery_window(&self, actor: &EventActor) -> Result<(), Refusal> {
         let now = self.clock.now();
-        let mut window = lock(&self.window);
+        let _changing = lock(&self.window_change);
         // Close it immediately, even if the journal write fails.
-        *window = None;
+        *lock(&self.window) = None;
         self.journal.transact(|journal| journal::close_discovery_window(journal, AuditAction::WindowClosed, actor, now))
     }
 
@@ -61,17 +61,16 @@ impl Enrollment {
 
     pub(super) fn expire_window_and_journal_entries(&self) {
         let now = self.clock.now();
-        let mut window = lock(&self.window);
-        let over = window.is_some_and(|until| until <= self.clock.since_boot());
+        let _changing = lock(&self.window_change);
+        let over = lock(&self.window).is_some_and(|until| until <= self.clock.since_boot());
         let expired = if journal::has_expired_entries(&self.journal.snapshot(), over, now) {
             self.journal.transact(|journal| journal::expire_entries(journal, over, now))
         } else {
             Ok(())
         };
         if self.journal.snapshot().window_expires_at.is_none() || over {
-            *window = None;
+            *lock(&self.window) = None;
         }
-        drop(window);
         if let Err(refusal) = expired {
             tracing::error!(code = refusal.code.as_str(), "cannot save expired entries: {refusal}");
         }

@@ -97,9 +97,9 @@ impl Enrollment {
     pub(in crate::parts) fn record_machine(&self, discovery: Discovery<'_>) -> Result<Discovered, Refusal> {
         let (key, now, known) = (discovery.key.clone(), self.clock.now(), self.journal.snapshot());
         let id = key.fingerprint().node_id();
-        let is_new = known
-            .machine(&id)
-            .is_some_and(|known| known.inventory != discovery.inventory || known.running != discovery.running);
+        let is_new = known.machine(&id).is_some_and(|known| {
+            known.inventory.as_ref() != Some(&discovery.inventory) || known.running != discovery.running
+        });
         if is_new && !lock(&self.changes).try_take_token(&id, self.clock.since_boot()) {
             return Err(Refusal::new(
                 Code::TooManyRequests,

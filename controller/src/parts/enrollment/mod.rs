@@ -1,7 +1,4 @@
 //! Enrollment: a machine's life cycle from discovery, through its certificates, to removal.
-//!
-//! The discovery window lives in one process, and the queue is tied to the worker. With several controllers, one would
-//! have to own both.
 
 mod certificates;
 mod decisions;
@@ -23,7 +20,7 @@ use super::fleet::Fleet;
 use super::foundation::Foundation;
 use super::journal::JournalStore;
 use super::verifier::Verifier;
-use crate::bridge::queue::EnrollmentQueue;
+use crate::bridge::queue::{ENDPOINT, EnrollmentQueue};
 use crate::bridge::worker;
 use crate::config::Limits;
 use crate::lock::lock;
@@ -37,7 +34,7 @@ const QUEUE_SCAN_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Admits and removes nodes.
 ///
-/// Locks are taken in this order: `window`, `queue`, then those of the parts below.
+/// Locks are taken in this order: `window_change`, `window`, `queue`, then those of the parts below.
 pub struct Enrollment {
     clock: Arc<dyn Clock>,
     challenges: Arc<Challenges>,
@@ -48,10 +45,12 @@ pub struct Enrollment {
     limits: Limits,
     /// When the discovery window closes, as time since boot, so that a step of the wall clock cannot extend it.
     window: Mutex<Option<Duration>>,
+    /// Locked during a commit in place of `window`, which any caller reads.
+    window_change: Mutex<()>,
     queue: Mutex<EnrollmentQueue>,
     /// When the queue was last scanned, by time since boot.
     queue_scanned_at: Mutex<Option<Duration>>,
-    /// Rate limit on inventory changes, because each one rewrites the whole journal and delays other calls.
+    /// Rate limit on inventory changes, because each one is a commit and an export.
     changes: Mutex<TokenBuckets<NodeId>>,
     /// Nodes whose new address went into the journal within the last minute.
     moves: Mutex<TokenBuckets<NodeId>>,
@@ -66,7 +65,7 @@ impl Enrollment {
         limits: Limits,
         queue: EnrollmentQueue,
     ) -> Result<Self, Refusal> {
-        let Foundation { clock, challenges, verifier, journal } = foundation.clone();
+        let Foundation { clock, challenges, verifier, journal, .. } = foundation.clone();
         reconcile_announced_removals(&queue, &journal.snapshot())?;
         let changes = || TokenBuckets::new(Rate::new(1, INVENTORY_CHANGE_INTERVAL), usize::MAX);
         Ok(Self {
@@ -78,6 +77,7 @@ impl Enrollment {
             names,
             limits,
             window: Mutex::default(),
+            window_change: Mutex::default(),
             queue: Mutex::new(queue),
             queue_scanned_at: Mutex::default(),
             changes: Mutex::new(changes()),
@@ -112,7 +112,7 @@ impl Enrollment {
     /// # Errors
     /// `persistence_failed`.
     pub fn request_endpoint_certificate(&self, csr_pem: &str) -> Result<(), Refusal> {
-        lock(&self.queue).request_endpoint_certificate(csr_pem)
+        lock(&self.queue).request_endpoint_certificate(ENDPOINT, csr_pem)
     }
 
     /// Returns the worker's answer to the last [`Enrollment::request_endpoint_certificate`] as a PEM chain, or `None` while it is
@@ -121,7 +121,7 @@ impl Enrollment {
     /// # Errors
     /// `node_worker_unavailable`, `node_enrollment_failed` with the worker's reason.
     pub fn poll_endpoint_certificate(&self) -> Result<Option<String>, Refusal> {
-        lock(&self.queue).poll_endpoint_certificate(self.clock.now())
+        lock(&self.queue).poll_endpoint_certificate(ENDPOINT, self.clock.now())
     }
 
     pub(super) const fn limits(&self) -> Limits {

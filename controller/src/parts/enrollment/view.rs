@@ -22,7 +22,8 @@ impl Enrollment {
             .machines
             .iter()
             .filter(|machine| machine.phase != MachinePhase::Managed)
-            .map(|machine| MachineView {
+            .filter_map(|machine| Some((machine, machine.inventory.clone()?)))
+            .map(|(machine, inventory)| MachineView {
                 node_id: machine.node_id.clone(),
                 fingerprint: machine.fingerprint,
                 verification_code: machine.verification_code.clone(),
@@ -31,7 +32,7 @@ impl Enrollment {
                 discovered_at: machine.discovered_at,
                 expires_at: machine.expires_at,
                 inventory_revision: machine.inventory_revision,
-                inventory: machine.inventory.clone(),
+                inventory,
                 running: machine.running,
                 task: task_view(&journal, machine, || queue.queued_request(&machine.node_id)),
                 message: machine.message.as_ref().and_then(|text| Message::from_str_lossy(text.as_str())),
@@ -80,13 +81,13 @@ impl Enrollment {
 }
 
 fn find_duplicate_machine_id(journal: &Journal, machine: &MachineRow) -> Option<MachineTwin> {
-    let own = machine.inventory.system.as_ref()?;
+    let own = machine.inventory.as_ref()?.system.as_ref()?;
     let id = own.machine_id?;
     // A server that left and joins again is not a duplicate of itself.
     let is_former =
         |other: &MachineRow| other.left_at.is_some() && other.hostname.as_ref() == Some(&own.requested_name);
     journal.machines.iter().filter(|other| !is_former(other)).find_map(|other| {
-        let system = other.inventory.system.as_ref()?;
+        let system = other.inventory.as_ref()?.system.as_ref()?;
         (system.machine_id == Some(id) && other.node_id != machine.node_id).then(|| MachineTwin {
             hostname: other.hostname.as_ref().unwrap_or(&system.requested_name).clone(),
             verification_code: other.verification_code.clone(),

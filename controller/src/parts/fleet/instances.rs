@@ -17,6 +17,7 @@ use super::nodes::NodeState;
 use crate::lock::lock;
 use crate::parts::{challenges, journal};
 use crate::refusal::Refusal;
+use crate::store::audited::Store;
 
 impl Fleet {
     /// Identifies the sender of a heartbeat from the node's starts.
@@ -64,7 +65,8 @@ impl Fleet {
                 state.lineage().filter(|lineage| lineage.frozen_at.is_some()).map(clones::conflicting_instances)
             });
             let written = instances.map_or(Ok(()), |instances| {
-                self.journal.transact(|journal| journal::freeze_identity(journal, &id, instances, self.clock.now()))
+                let freeze = |journal: &mut _| journal::freeze_identity(journal, &id, instances, self.clock.now());
+                Store::without_entries(|| self.journal.transact(freeze))
             });
             match written {
                 Ok(()) => {

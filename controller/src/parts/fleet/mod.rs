@@ -1,7 +1,7 @@
 //! The nodes: authentication with one verification per call, heartbeats, and clone detection.
 //!
-//! A record is loaded at the start and written back whole. Several controllers would have to share each start's last
-//! chain value (`clones::ChainState`); a controller without it would take the next heartbeat for a clone's.
+//! A record is loaded at the start and written back whole. Each start's last chain value (`clones::ChainState`) is only in
+//! memory, so a takeover, like a restart, begins its chain again.
 
 mod calls;
 mod clones;
@@ -35,8 +35,9 @@ use super::foundation::Foundation;
 use super::journal::{JournalStore, machine_has_name};
 use super::open_error::OpenError;
 use crate::lock::{lock, read_lock, write_lock};
+use crate::store::Database;
+use crate::store::document::Document as _;
 use crate::store::means::UnwrittenMeans;
-use crate::store::records::RecordFiles;
 use nodes::NodeRegistry;
 
 pub(super) use calls::check_proof_syntax;
@@ -54,7 +55,8 @@ pub struct Fleet {
     challenges: Arc<Challenges>,
     journal: Arc<JournalStore>,
     nodes: NodeRegistry,
-    records: Mutex<RecordFiles>,
+    /// Its lock orders the writes and removals of records.
+    records: Mutex<Arc<Database>>,
     /// The node whose record was written last.
     last_written: Mutex<Option<NodeId>>,
     /// Nodes that are frozen in memory but not yet in the journal.
@@ -74,13 +76,13 @@ pub struct Fleet {
 
 impl Fleet {
     /// Reads the record of each machine in the journal.
-    pub(super) fn open(foundation: &Foundation, files: RecordFiles) -> Result<Self, OpenError> {
-        let Foundation { clock, challenges, verifier, journal } = foundation.clone();
+    pub(super) fn open(foundation: &Foundation) -> Result<Self, OpenError> {
+        let Foundation { clock, store, challenges, verifier, journal } = foundation.clone();
         let snapshot = journal.snapshot();
         let nodes = NodeRegistry::new(verifier);
-        let mut known = load_and_prune_records(&files, &snapshot)?;
+        let mut known = load_and_prune_records(&store.database, &snapshot)?;
         let mut to_freeze = BTreeSet::new();
-        for machine in &snapshot.machines {
+        for machine in snapshot.machines.iter() {
             let id = &machine.node_id;
             let key = NodePublicKey::from_pem(machine.public_key_pem.as_str()).or_failed(format!(
                 "machine {id} has no usable key in the journal; run `lucia-controller doctor` to see how to restore \
@@ -107,7 +109,7 @@ impl Fleet {
             challenges,
             journal,
             nodes,
-            records: Mutex::new(files),
+            records: Mutex::new(Arc::clone(&store.database)),
             last_written: Mutex::default(),
             to_freeze: Mutex::new(to_freeze),
             new_starts: Mutex::default(),
@@ -231,11 +233,12 @@ impl Fleet {
 /// Loads the records of the journal's machines. A record that the journal does not know is left from a crashed removal,
 /// and one of another installation from a crashed approval. Neither may be inherited.
 fn load_and_prune_records(
-    files: &RecordFiles,
+    database: &Database,
     journal: &Journal,
 ) -> Result<BTreeMap<NodeId, IdentityRecord>, OpenError> {
     let mut loaded = BTreeMap::new();
-    for record in files.load_all().map_err(OpenError::Record)? {
+    let stored = IdentityRecord::load_all(&mut database.reader())?;
+    for (_, record) in stored {
         let known = journal.machine(&record.node_id).is_some_and(|machine| {
             machine.fingerprint == record.public_key_fingerprint
                 && machine.task_id.as_ref() == Some(&record.task_id)
@@ -245,7 +248,7 @@ fn load_and_prune_records(
             loaded.insert(record.node_id.clone(), record);
         } else {
             tracing::warn!(node = %record.node_id, "deleted the record of a removed node");
-            files.remove(&record.node_id).map_err(OpenError::Record)?;
+            database.commit(vec![IdentityRecord::KIND.delete(&record.node_id)])?;
         }
     }
     Ok(loaded)

@@ -48,7 +48,7 @@ pub(super) struct NodeEntry {
 pub(super) struct NodeState {
     /// Present once the worker has answered.
     pub(super) record: Option<IdentityRecord>,
-    /// Whether `record` is newer than its file.
+    /// Whether `record` is newer than its row.
     pub(super) dirty: bool,
     /// Whether it is queued for a priority write because of a new start.
     pub(super) has_priority_write: bool,

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use lucia_daemon::failure::Failure;
 use lucia_proto::base::bounded::PemText;
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::limits::CHAIN_PEM_MAX;
@@ -14,13 +15,16 @@ use super::nodes::{NodeEntry, NodeState};
 use crate::bridge::queue::CertificateRequest;
 use crate::lock::lock;
 use crate::refusal::{Refusal, error_chain};
+use crate::store::Database;
+use crate::store::document::Document as _;
+use crate::store::records::put_record;
 
-/// Records written per tick. Each waits for the disk, and heartbeats are not worth keeping it busy.
+/// Records written per tick. Heartbeats are not worth keeping the disk busy.
 const RECORDS_PER_TICK: usize = 8;
 /// Records written per batch at shutdown. Written one by one, thousands exceeded systemd's stop timeout.
 const RECORDS_AT_ONCE: usize = 256;
 /// Records with a new start written first at each tick. Each start names eight earlier ones, so after a crash the
-/// controller can tell a restarting machine from a clone as long as its file is fewer than nine starts old.
+/// controller can tell a restarting machine from a clone as long as its row is fewer than nine starts old.
 const NEW_STARTS_PER_TICK: usize = 32;
 
 impl Fleet {
@@ -71,7 +75,7 @@ impl Fleet {
             };
             (record, std::mem::replace(&mut state.dirty, false))
         };
-        if let Err(error) = records.write(&record) {
+        if let Err(error) = write_records(&records, std::slice::from_ref(&record)) {
             lock(&known.state).dirty |= was_dirty;
             return Err(Refusal::persistence_failed(error));
         }
@@ -98,7 +102,7 @@ impl Fleet {
         if let Some(node) = self.nodes.get(id) {
             *lock(&node.state) = NodeState::default();
         }
-        records.remove(id).map_err(Refusal::persistence_failed)
+        records.commit(vec![IdentityRecord::KIND.delete(id)]).map_err(Refusal::persistence_failed)
     }
 
     /// Writes the next `limit` records round-robin, so that none starves. Returns whether that succeeded.
@@ -142,13 +146,17 @@ impl Fleet {
             nodes.iter().filter_map(|(_, node)| take_dirty_record(node)).collect();
         let (written_of, drafts): (Vec<&NodeEntry>, Vec<IdentityRecord>) = drafts.into_iter().unzip();
         // Heartbeats of these nodes continue during the write.
-        let Err(error) = records.write_all(&drafts) else { return true };
+        let Err(error) = write_records(&records, &drafts) else { return true };
         written_of.iter().for_each(|node| lock(&node.state).dirty = true);
         let first = drafts.first().map(|record| record.node_id.to_string()).unwrap_or_default();
         let others = drafts.len().saturating_sub(1);
-        tracing::warn!(node = %first, others, "cannot save the nodes' last heartbeats: {}", error_chain(&error));
+        tracing::warn!(node = %first, others, "cannot save the nodes' last heartbeats: {}", error_chain(&*error));
         false
     }
+}
+
+fn write_records(database: &Database, records: &[IdentityRecord]) -> Result<(), Failure> {
+    database.commit(records.iter().map(put_record).collect::<Result<_, _>>()?)
 }
 
 /// Returns a node's record if it is dirty, and marks it clean.

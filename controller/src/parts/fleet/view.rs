@@ -236,7 +236,7 @@ impl Fleet {
         let machine = journal.machine(id)?;
         let kernel = self
             .with_node_state(machine, |state| Some(state.last_heartbeat()?.extensions.get(agent::KERNEL)?.to_owned()));
-        Some(MachineFacts { kernel, inventory: machine.inventory.clone() })
+        Some(MachineFacts { kernel, inventory: machine.inventory.clone()? })
     }
 
     fn agent_line(&self, machine: &MachineRow) -> Option<AgentLine> {

@@ -1,7 +1,6 @@
 //! What nodes wait for and what they report: held calls, asks, and the results of jobs.
 //!
-//! Nothing here checks a person's role: callers show results to owners and the operator only. Several controllers would have
-//! to share the files of results.
+//! Nothing here checks a person's role: callers show results to owners and the operator only.
 
 pub(super) mod queries;
 
@@ -11,10 +10,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use lucia_daemon::failure::Failure;
 use lucia_people::jobs::{ProgressView, ResultView};
 use lucia_people::name_order::natural_sort_key;
 use lucia_people::waves::RolloutView;
-use lucia_proto::base::bounded::Version;
 use lucia_proto::base::code::Code;
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::ids::NodeId;
@@ -31,8 +30,7 @@ use super::journal::{JournalStore, removal_events_by_node};
 use super::long_polls::{LongPollCounts, LongPolls, OpenPoll};
 use super::orders::{JobNote, Orders, ReportedJobEnd};
 use crate::refusal::{Refusal, error_chain};
-use crate::store::JsonFileError;
-use crate::store::results::{ResultFiles, ResultRow, StorageUsage};
+use crate::store::results::{ResultRow, ResultStore, StorageUsage};
 
 /// Held calls, asks and results.
 pub struct Jobs {
@@ -42,7 +40,7 @@ pub struct Jobs {
     fleet: Arc<Fleet>,
     orders: Arc<Orders>,
     long_polls: Arc<LongPolls>,
-    files: Arc<ResultFiles>,
+    result_store: Arc<ResultStore>,
     /// Recently audited asks, and when. Never held together with another lock.
     audited_queries: Mutex<BTreeMap<Digest, Duration>>,
     /// The generation of the journal whose removed nodes have no results left.
@@ -75,11 +73,11 @@ impl Jobs {
         fleet: Arc<Fleet>,
         orders: Arc<Orders>,
         long_polls: Arc<LongPolls>,
-        files: Arc<ResultFiles>,
+        result_store: Arc<ResultStore>,
     ) -> Self {
         let Foundation { clock, journal, .. } = foundation.clone();
         let (audited_queries, swept, wakes, results) = Default::default();
-        Self { clock, journal, audit, fleet, orders, long_polls, files, audited_queries, swept, wakes, results }
+        Self { clock, journal, audit, fleet, orders, long_polls, result_store, audited_queries, swept, wakes, results }
     }
 
     /// Verifies and holds a `requests` call, without waiting for the disk. Also returns the jobs that it says are running.
@@ -127,16 +125,11 @@ impl Jobs {
             if !self.orders.awaits_result(result.order, id)? {
                 continue;
             }
-            let (received_at, audit_after) = (self.clock.now(), self.audit.line_and_byte_counts().lines);
-            let row = ResultRow { schema_version: Version, received_at, audit_after, result: result.clone() };
-            let ResultRow { audit_after, result: first, .. } =
-                self.files.insert_if_absent(id, row).map_err(Refusal::persistence_failed)?;
+            let first = self.result_store.insert_if_absent(id, result.clone(), self.clock.now());
+            let first = first.map_err(Refusal::persistence_failed)?;
             self.results.fetch_add(1, Ordering::Relaxed);
-            let end = ReportedJobEnd {
-                output_sha256: Digest::of(&first.output.unescaped_bytes()),
-                summary: first.summary,
-                audit_after,
-            };
+            let end =
+                ReportedJobEnd { output_sha256: Digest::of(&first.output.unescaped_bytes()), summary: first.summary };
             notes.push(JobNote { order: result.order, node: id.clone(), end: Some(end) });
         }
         self.orders.record_job_notes(notes)
@@ -149,7 +142,7 @@ impl Jobs {
     pub fn order_progress(&self, code: &VerificationCode) -> Result<ProgressView, Refusal> {
         let mut view = self.orders.order_progress(code)?;
         let ended = view.nodes.iter().filter(|node| node.summary.is_some());
-        let stored = self.files.nodes_with_result(view.order, ended.map(|node| node.node_id.clone()));
+        let stored = self.result_store.nodes_with_result(view.order, ended.map(|node| node.node_id.clone()));
         let journal = self.journal.snapshot();
         let removed = removal_events_by_node(&journal).into_iter().map(|(id, event)| (id, &event.hostname));
         for (id, hostname) in
@@ -183,11 +176,11 @@ impl Jobs {
     /// The result of an order on one node, with its output.
     ///
     /// # Errors
-    /// `draft_not_found`, `result_not_found`; `persistence_failed` if its file is damaged.
+    /// `draft_not_found`, `result_not_found`; `persistence_failed` if its row is damaged.
     pub fn node_result(&self, code: &VerificationCode, node: &NodeId) -> Result<ResultView, Refusal> {
         let order = OrderId::from_head_json(&self.orders.get_draft(code)?.draft.head_json);
         let row = self
-            .files
+            .result_store
             .read_result(order, node)
             .map_err(Refusal::file_unreadable)?
             .filter(|_| self.fleet.contains_node(node));
@@ -202,25 +195,26 @@ impl Jobs {
     /// Deletes old results and those of removed nodes.
     pub(super) fn tick(&self) {
         if let Err(error) = self.prune_results() {
-            tracing::warn!("cannot delete old results: {}", error_chain(&error));
+            tracing::warn!("cannot delete old results: {}", error_chain(&*error));
         }
     }
 
-    fn prune_results(&self) -> Result<(), JsonFileError> {
+    fn prune_results(&self) -> Result<(), Failure> {
         let journal = self.journal.snapshot();
         if self.swept.load(Ordering::Relaxed) != journal.generation
             && self
-                .files
+                .result_store
                 .prune_removed_nodes_batch(&journal.machines.iter().map(|machine| &machine.node_id).collect())?
         {
             self.swept.store(journal.generation, Ordering::Relaxed);
         }
-        self.files.prune_by_age_and_size(self.clock.now())
+        self.result_store.prune_by_age_and_size(self.clock.now())
     }
 
     pub(super) fn counts(&self) -> JobCounts {
         let LongPollCounts { open_polls, open_queries } = self.long_polls.poll_and_query_counts();
-        let StorageUsage { used_bytes: result_bytes, max_bytes: result_bytes_max } = self.files.used_and_max_bytes();
+        let StorageUsage { used_bytes: result_bytes, max_bytes: result_bytes_max } =
+            self.result_store.used_and_max_bytes();
         let [wakes, results] = [&self.wakes, &self.results].map(|count| count.load(Ordering::Relaxed));
         JobCounts { open_polls, open_queries, wakes, results, result_bytes, result_bytes_max }
     }

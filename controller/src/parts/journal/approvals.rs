@@ -200,7 +200,7 @@ fn check_install_disk(machine: &MachineRow, disk_id: Option<&DiskId>) -> Result<
         Some(id) => id,
     };
     let refuse = |why: &str| refuse(&format!("Disk {id} {why}; luciactl machines lists the machine's disks."));
-    match machine.inventory.disk(id) {
+    match machine.inventory.as_ref().and_then(|inventory| inventory.disk(id)) {
         None => refuse("is not in the machine's inventory"),
         Some(disk) if disk.is_removable => refuse("is removable"),
         Some(disk) if disk.is_read_only => refuse("is read-only"),
@@ -216,8 +216,9 @@ fn evict_task_if_full(journal: &mut Journal, max: usize) -> Result<(), Refusal> 
     }
     let is_referenced = |id: &TaskId| journal.machines.iter().any(|machine| machine.task_id.as_ref() == Some(id));
     let oldest =
-        journal.tasks.iter().position(|task| task.phase.is_failed_or_invalidated() && !is_referenced(&task.task_id));
+        journal.tasks.iter().find(|task| task.phase.is_failed_or_invalidated() && !is_referenced(&task.task_id));
     let full = format!("The limit of {max} installations has been reached; remove machines, or raise limits.tasks.");
-    journal.tasks.remove(oldest.ok_or_else(|| Refusal::new(Code::RegistryFull, full))?);
+    let oldest = oldest.ok_or_else(|| Refusal::new(Code::RegistryFull, full))?.task_id.clone();
+    journal.tasks.retain(|task| task.task_id != oldest);
     Ok(())
 }

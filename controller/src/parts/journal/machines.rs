@@ -86,7 +86,7 @@ fn add_machine(journal: &mut Journal, id: &NodeId, discovery: Discovery<'_>, now
         hostname: None,
         former_hostname: None,
         inventory_hash: discovery.inventory.inventory_hash(),
-        inventory: discovery.inventory,
+        inventory: Some(discovery.inventory),
         running: discovery.running,
         inventory_revision: 1,
         verification_code,
@@ -159,7 +159,7 @@ fn evict_machine_if_full(journal: &mut Journal, max_machines: usize, now: UnixTi
     append_event(journal, now, AuditAction::DiscoveryExpired, super::CONTROLLER, Some(&id), None)
 }
 
-/// Refuses an inventory that would leave no room in the journal's file for another machine.
+/// Refuses an inventory that would leave no room in the journal for another machine.
 fn check_inventory_fits(journal: &Journal, id: &NodeId, discovery: &Discovery<'_>) -> Result<(), Refusal> {
     let Limits { machines, tasks } = discovery.limits;
     if journal.inventory_fits_budget(id, &discovery.inventory, machines, tasks) {
@@ -178,7 +178,7 @@ fn record_rediscovery(
 ) -> Result<(), Refusal> {
     let hash = discovery.inventory.inventory_hash();
     let Some(machine) = journal.machine(id) else { return Err(super::machine_removed_refusal(id)) };
-    if machine.inventory != discovery.inventory {
+    if machine.inventory.as_ref() != Some(&discovery.inventory) {
         check_inventory_fits(journal, id, &discovery)?;
     }
     let task = machine.task_id.clone();
@@ -206,7 +206,7 @@ fn record_rediscovery(
     }
     let machine = machine_row_mut(journal, id)?;
     // Addresses may change without a new decision.
-    machine.inventory = discovery.inventory;
+    machine.inventory = Some(discovery.inventory);
     machine.address = discovery.address.to_canonical();
     let undecided = matches!(machine.phase, MachinePhase::Discovered | MachinePhase::Failed | MachinePhase::Rejected);
     // A machine that has just failed keeps its row, so that people can see why.

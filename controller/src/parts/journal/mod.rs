@@ -1,9 +1,8 @@
 //! The in-memory journal and the only way to change it.
 //!
 //! Every change is a function of (journal, input, now) that either modifies the journal or fails, in which case the
-//! copy is discarded. [`JournalStore::transact`] runs it on a copy, writes the copy, and only then publishes it: an
-//! acknowledged change is on disk, and a refused one leaves no trace. With several controllers, one holds the lease and
-//! writes.
+//! copy is discarded. [`JournalStore::transact`] runs it on a copy, commits the rows that differ, and only then
+//! publishes it: an acknowledged change is in the database, and a refused one leaves no trace.
 
 mod approvals;
 mod clones;
@@ -15,9 +14,10 @@ mod removed;
 #[cfg(test)]
 mod tests;
 
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, RwLock};
 
-use lucia_durable::{LeaseError, crash_point};
+use lucia_durable::crash_point;
 use lucia_proto::base::actions::AuditAction;
 use lucia_proto::base::code::Code;
 use lucia_proto::base::ids::{NodeId, TaskId};
@@ -28,7 +28,9 @@ use tokio::sync::watch;
 
 use crate::lock::{lock, read_lock, write_lock};
 use crate::refusal::{Refusal, error_chain};
-use crate::store::journal_file::JournalFile;
+use crate::store::audited::Store;
+use crate::store::export::Exporter;
+use crate::store::journal_rows::journal_writes;
 
 pub(super) use approvals::{Approval, approve_installation, check_approved_name, is_name_free, machine_has_name};
 pub(super) use clones::{freeze_identity, keep_clone_instance, not_frozen_refusal, remove_frozen_identity};
@@ -49,10 +51,14 @@ pub(super) const CONTROLLER: &EventActor = &EventActor::Controller;
 /// The actor of events caused by an authenticated machine.
 pub(super) const MACHINE: &EventActor = &EventActor::Machine;
 
-/// The journal, its file and the subscribers to its events.
+/// The journal, its rows and the subscribers to its events.
 pub struct JournalStore {
     current: RwLock<Arc<Journal>>,
-    writer: Mutex<JournalWriter>,
+    /// Its lock is held during a change.
+    store: Mutex<Arc<Store>>,
+    /// With PostgreSQL, the relay exports the journal instead.
+    exporter: Option<Arc<Exporter>>,
+    export_failures: AtomicU64,
     events: watch::Sender<u64>,
     /// The counts since the journal was created, as they were at the start.
     opened: JournalCounts,
@@ -64,18 +70,12 @@ pub(super) struct JournalCounts {
     pub(super) writes: u64,
 }
 
-struct JournalWriter {
-    file: JournalFile,
-    /// Why writing has stopped.
-    broken: Option<String>,
-}
-
 impl JournalStore {
-    pub(super) fn new(file: JournalFile, journal: Journal) -> Self {
+    pub(super) fn new(store: Arc<Store>, journal: Arc<Journal>, exporter: Option<Arc<Exporter>>) -> Self {
         let events = watch::Sender::new(journal.last_event_id);
-        let writer = Mutex::new(JournalWriter { file, broken: None });
         let opened = JournalCounts { events: journal.last_event_id, writes: journal.generation };
-        Self { current: RwLock::new(Arc::new(journal)), writer, events, opened }
+        let (current, store) = (RwLock::new(journal), Mutex::new(store));
+        Self { current, store, exporter, export_failures: AtomicU64::new(0), events, opened }
     }
 
     /// Events and writes since the start.
@@ -95,53 +95,42 @@ impl JournalStore {
     ///
     /// # Errors
     /// The change's own refusal; `persistence_failed` if the write fails. If nothing was written, as on a full disk,
-    /// only this change is refused. Any other failure leaves the disk state unknown and stops all writes until a
-    /// restart.
+    /// only this change is refused. Any other failure stops all writes until a restart.
     pub(super) fn transact<T>(&self, apply: impl FnOnce(&mut Journal) -> Result<T, Refusal>) -> Result<T, Refusal> {
-        let mut writer = lock(&self.writer);
+        let store = lock(&self.store);
         let former = self.snapshot();
         let mut journal = Journal::clone(&former);
         let answer = apply(&mut journal)?;
         if journal == *former {
             return Ok(answer);
         }
-        if let Some(reason) = &writer.broken {
-            let message = "The controller could not write its state and must be restarted.";
-            return Err(
-                Refusal::new(Code::PersistenceFailed, message).log_detail(format!("writing has stopped: {reason}"))
-            );
-        }
         journal.generation = journal.generation.saturating_add(1);
-        let bytes = journal.to_bytes().map_err(Refusal::persistence_failed)?;
-        if let Err(error) = writer.file.write(&bytes, journal.generation) {
-            if !error.wrote_nothing() {
-                writer.broken = Some(error_chain(&error));
-            }
-            return Err(Refusal::persistence_failed(error));
-        }
-        crash_point!("controller/journal-written", writer.file.path()).map_err(Refusal::persistence_failed)?;
-        let last = journal.last_event_id;
-        *write_lock(&self.current) = Arc::new(journal);
+        journal.validate_change(&former).map_err(Refusal::persistence_failed)?;
+        journal_writes(&former, &journal)
+            .and_then(|writes| store.commit(writes))
+            .map_err(Refusal::persistence_failed)?;
+        crash_point!("controller/journal-written", store.database.step_dir()).map_err(Refusal::persistence_failed)?;
+        let (last, journal) = (journal.last_event_id, Arc::new(journal));
+        // The exporter first, so that no queue file can be based on a journal that it does not know.
+        self.exporter.iter().for_each(|exporter| exporter.note_commit(&journal));
+        *write_lock(&self.current) = journal;
         self.events.send_if_modified(|known| std::mem::replace(known, last) != last);
         Ok(answer)
     }
 
-    /// Whether this process still owns the state. Once another has taken over, writing stops and the program exits. A
-    /// check that fails for another reason, such as lack of descriptors, is inconclusive.
-    pub(super) fn owns_lease(&self) -> bool {
-        let mut writer = lock(&self.writer);
-        let Err(error @ LeaseError::TakenOver { .. }) = writer.file.check_lease() else { return true };
-        if writer.broken.is_none() {
-            tracing::error!("{error}");
-            writer.broken = Some(error.to_string());
+    /// A full disk fails every tick, so failures are logged less and less often.
+    pub(super) fn export_if_stale(&self) {
+        if let Some(Err(error)) = self.exporter.as_ref().map(|exporter| exporter.write_if_stale())
+            && (self.export_failures.fetch_add(1, Ordering::Relaxed) + 1).is_power_of_two()
+        {
+            tracing::warn!("certificates are delayed: {}", error_chain(&*error));
         }
-        false
     }
 
-    /// Whether the journal is still writable. After a failure that leaves the disk state unknown, only a restart helps.
-    /// Waits for a write in progress, so that a hung disk does not look healthy.
+    /// Whether the journal is still writable. After a commit with an unknown result, only a restart helps. Waits for a
+    /// change in progress, so that a hung disk does not look healthy.
     pub fn is_writable(&self) -> bool {
-        lock(&self.writer).broken.is_none()
+        lock(&self.store).database.stop_reason().is_none()
     }
 
     /// Changes with each event; its value is the newest sequence number.

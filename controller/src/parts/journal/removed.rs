@@ -24,7 +24,7 @@ pub(crate) fn last_removal_event<'a>(journal: &'a Journal, id: &NodeId) -> Optio
 pub(crate) fn removal_events_by_node(journal: &Journal) -> BTreeMap<&NodeId, &Event> {
     let removed = journal.events.iter().filter(|event| event.kind == AuditAction::Removed);
     let mut removals: BTreeMap<_, _> = removed.filter_map(|event| Some((event.node_id.as_ref()?, event))).collect();
-    for machine in &journal.machines {
+    for machine in journal.machines.iter() {
         removals.remove(&machine.node_id);
     }
     removals

@@ -1,4 +1,4 @@
-//! All orders and their files.
+//! All orders and their rows.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -11,30 +11,32 @@ use tokio::sync::watch;
 
 use super::progress::TrackedOrder;
 use crate::refusal::Refusal;
-use crate::store::JsonFileError;
-use crate::store::drafts::{OrderFiles, OrderRow};
-use crate::store::results::ResultFiles;
+use crate::store::StoreError;
+use crate::store::audited::Store;
+use crate::store::document::Document as _;
+use crate::store::drafts::OrderRow;
+use crate::store::results::ResultStore;
 
 /// Memory that a job takes for each of its nodes, without the reason of its end.
 const NODE_JOB_BYTES: usize = 256;
 
-/// All orders and their files.
+/// All orders and their rows.
 pub(super) struct OrderBook {
-    files: OrderFiles,
+    store: Arc<Store>,
     entries: BTreeMap<OrderId, TrackedOrder>,
     codes: BTreeMap<String, OrderId>,
     /// Where job orders go when they leave the book.
-    archive: Arc<ResultFiles>,
+    archive: Arc<ResultStore>,
     /// Counts changes.
     pub(super) changes: watch::Sender<u64>,
 }
 
 impl OrderBook {
-    pub(super) fn open(files: OrderFiles, archive: Arc<ResultFiles>) -> Result<Self, JsonFileError> {
-        let mut orders =
-            Self { files, entries: BTreeMap::new(), codes: BTreeMap::new(), archive, changes: watch::Sender::new(0) };
-        for row in orders.files.load_all()? {
-            // The file has already been validated.
+    pub(super) fn open(store: &Arc<Store>, archive: Arc<ResultStore>) -> Result<Self, StoreError> {
+        let (entries, codes, changes) = Default::default();
+        let mut orders = Self { store: Arc::clone(store), entries, codes, archive, changes };
+        for (_, row) in OrderRow::load_all(&mut store.reader())? {
+            // The row has already been validated.
             if let Some(entry) = parse_order_row(row) {
                 orders.insert_in_memory(entry);
             }
@@ -106,16 +108,20 @@ impl OrderBook {
         self.entries.insert(entry.id, entry);
     }
 
-    /// Writes to disk first, then to memory.
+    /// Commits first, then changes memory.
     pub(super) fn save(&mut self, entry: TrackedOrder) -> Result<(), Refusal> {
-        self.files.write(&entry.id, &entry.row).map_err(Refusal::persistence_failed)?;
+        entry
+            .row
+            .put(&entry.id)
+            .and_then(|write| self.store.commit(vec![write]))
+            .map_err(Refusal::persistence_failed)?;
         self.insert_in_memory(entry);
         self.changes.send_modify(|count| *count += 1);
         Ok(())
     }
 
     pub(super) fn remove(&mut self, id: &OrderId) -> Result<(), Refusal> {
-        self.files.remove(id).map_err(Refusal::persistence_failed)?;
+        self.store.commit(vec![OrderRow::KIND.delete(id)]).map_err(Refusal::persistence_failed)?;
         self.entries.remove(id);
         self.codes.remove(id.verification_code().as_str());
         self.changes.send_modify(|count| *count += 1);

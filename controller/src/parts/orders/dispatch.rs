@@ -1,6 +1,6 @@
-//! Moves orders from files to heartbeat replies, and outcomes back, a little at each tick.
+//! Moves orders from the database to heartbeat replies, and outcomes back, a little at each tick.
 //!
-//! An order is on disk before it is delivered, and its outcome before it is reported. Every step can be repeated after
+//! An order is committed before it is delivered, and its outcome before it is reported. Every step can be repeated after
 //! a crash, because executors remember the orders they have run.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -11,6 +11,7 @@ use lucia_people::host_api::{KeepInstanceForm, NodeOrderStatus, RenameForm};
 use lucia_people::labels::Labels;
 use lucia_proto::base::actions::AuditAction;
 use lucia_proto::base::bounded::Version;
+use lucia_proto::base::challenge::Nonce;
 use lucia_proto::base::code::Code;
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::text::escape;
@@ -35,8 +36,8 @@ use crate::lock::lock;
 use crate::parts::fleet::{CallerKind, HeartbeatCaller};
 use crate::refusal::Refusal;
 
-/// Node questions written per tick. Each waits for the disk.
-const FRESHNESS_QUERIES_PER_TICK: usize = 8;
+/// Node questions written per tick, as one batch.
+const FRESHNESS_QUERIES_PER_TICK: usize = 512;
 
 impl Orders {
     /// Records what a heartbeat says about orders and states, and completes its reply.
@@ -160,11 +161,6 @@ impl Orders {
         executor: Actor,
     ) -> Result<(), Refusal> {
         let (id, kind) = (updated.id, updated.kind().as_str());
-        orders.save(updated)?;
-        for outcome in new_outcomes {
-            let result = outcome.refused.map_or("done", OrderCode::as_str);
-            tracing::info!(order = %id, kind, node = %outcome.node_id, by = executor.as_str(), result, "received the outcome of an order");
-        }
         let note = |outcome: &Outcome| {
             let actor = match executor {
                 Actor::Node => AuditActor::Node(outcome.node_id.clone()),
@@ -175,7 +171,12 @@ impl Orders {
             let note = AuditEntry::new(self.clock.now(), actor, AuditAction::OrderSettled);
             AuditEntry { node, order_id, order_refused: outcome.refused, ..note }
         };
-        self.audit.append_entries(new_outcomes.iter().map(note).collect())
+        self.audit.commit_with(new_outcomes.iter().map(note).collect(), || orders.save(updated))?;
+        for outcome in new_outcomes {
+            let result = outcome.refused.map_or("done", OrderCode::as_str);
+            tracing::info!(order = %id, kind, node = %outcome.node_id, by = executor.as_str(), result, "received the outcome of an order");
+        }
+        Ok(())
     }
 
     /// Keeps requests and answers of the worker in step with the orders that wait for it.
@@ -331,7 +332,7 @@ impl Orders {
             roster: &roster,
             bundle_version,
             time: Some(WorkerTime::from_worker_clock(at, bundle_version, roster.version())),
-            // The order's own file records what was carried out here.
+            // The order's own row records what was carried out here.
             memory: &OrderMemory::starting_at(UnixTime::EPOCH),
         };
         if let Err(refusal) = to_signed_order(entry).verify(&checker) {
@@ -384,15 +385,13 @@ impl Orders {
             return Ok(());
         }
         let queue = &self.queue;
-        for node in withdrawn {
-            queue.withdraw_request(&OwnerFile::Freshness(node))?;
-        }
-        for (node, nonce) in unwritten {
+        let to_request = |(node, nonce): &(NodeId, Nonce)| {
             let request = FreshnessRequest { schema_version: Version, node_id: node.clone(), nonce: nonce.clone() };
-            let bytes = request.to_bytes().map_err(Refusal::persistence_failed)?;
-            queue.write_request(&OwnerFile::Freshness(node.clone()), &bytes)?;
-            lock(&self.relay).mark_query_written(&node, &nonce, since_boot);
-        }
+            Ok((OwnerFile::Freshness(node.clone()), request.to_bytes().map_err(Refusal::persistence_failed)?))
+        };
+        let requests = unwritten.iter().map(to_request).collect::<Result<_, Refusal>>()?;
+        queue.update_requests(requests, &withdrawn.into_iter().map(OwnerFile::Freshness).collect::<Vec<_>>())?;
+        unwritten.iter().for_each(|(node, nonce)| lock(&self.relay).mark_query_written(node, nonce, since_boot));
         let Ok(answers) = queue.open_answer_dir() else { return Ok(()) };
         let present = if unanswered.is_empty() { BTreeSet::new() } else { answers.list_owner_answers() };
         for (node, nonce) in unanswered {

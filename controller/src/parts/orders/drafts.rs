@@ -41,6 +41,7 @@ use crate::lock::lock;
 use crate::parts::audit::{AuditedChange, Requester};
 use crate::parts::journal::removal_events_by_node;
 use crate::refusal::{Refusal, error_chain};
+use crate::store::audited::Store;
 use crate::store::drafts::OrderRow;
 
 /// The lifetime of a one-time order drafted here. An owner with the page open signs soon.
@@ -253,7 +254,7 @@ impl Orders {
             let message = "Another draft has the same code; draft the order again to get a new code.";
             return Err(Refusal::new(Code::VerificationCodeCollision, message));
         }
-        orders.evict_to_fit_order(&draft, now, &self.fleet)?;
+        Store::without_entries(|| orders.evict_to_fit_order(&draft, now, &self.fleet))?;
         let answer = draft_view(&draft);
         orders.save(draft)?;
         Ok(answer)
@@ -470,20 +471,20 @@ impl Orders {
             if is_new {
                 let last = orders.all().filter_map(|entry| entry.row.sequence).max();
                 next.row.sequence = Some(last.unwrap_or(0).saturating_add(1));
-                self.remove_if_revoked(&mut next, now)?;
             }
-            orders.save(next.clone())?;
+            // The submission has its own entry. This one records whose order it is.
+            let given = |actor| AuditEntry { order_id: Some(next.id), ..AuditEntry::new(now, actor, AuditAction::OrderGiven) };
+            self.audit.commit_with(signer.filter(|_| is_new).map(given).into_iter().collect(), || {
+                if is_new {
+                    self.remove_if_revoked(&mut next, now)?;
+                }
+                orders.save(next.clone())
+            })?;
             if is_new {
                 tracing::info!(order = %next.id, kind = next.kind().as_str(), owner = %next.head.owner, "an order was signed");
             }
-            // The order is on disk, so it goes to its executors even if its audit entry fails.
             self.dispatch_signed_order(&mut orders, &next.id, now);
             self.advance_waves(&mut orders, now);
-            if is_new && let Some(actor) = signer {
-                // The submission has its own entry. This one records whose order it is.
-                let note = AuditEntry::new(now, actor, AuditAction::OrderGiven);
-                self.audit.append_entries(vec![AuditEntry { order_id: Some(next.id), ..note }])?;
-            }
             Ok(answer)
         })
     }

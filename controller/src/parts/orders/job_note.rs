@@ -18,6 +18,4 @@ pub(crate) struct JobNote {
 pub(crate) struct ReportedJobEnd {
     pub(crate) summary: JobSummary,
     pub(crate) output_sha256: Digest,
-    /// Its audit line, if it has one yet, comes after this line number.
-    pub(crate) audit_after: u64,
 }

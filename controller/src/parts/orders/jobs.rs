@@ -1,7 +1,7 @@
-//! Starts and ends of jobs, in the file of their order and in the audit.
+//! Starts and ends of jobs, in the row of their order and in the audit.
 //!
-//! An end is written three times: the result's file, the audit line, the order's file. The node repeats it until all three are
-//! done, and each step finds out whether it was done before. So a crash loses no end and doubles no line.
+//! An end takes two commits: the result, then the order with its audit line. The node repeats it until both are done,
+//! and each finds out whether it was done before. So a crash loses no end and doubles no line.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +11,6 @@ use lucia_people::order_state::NodeStage;
 use lucia_proto::base::actions::AuditAction;
 use lucia_proto::base::bounded::Text;
 use lucia_proto::base::ids::NodeId;
-use lucia_proto::base::limits::AUDIT_PER_ANSWER_MAX;
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::files::owner_queue::Outcome;
 use lucia_proto::node::agent::SupportedKinds;
@@ -50,6 +49,17 @@ impl TrackedOrder {
     }
 }
 
+fn job_end_entries(entry: &TrackedOrder, ends: &BTreeMap<&NodeId, &ReportedJobEnd>, now: UnixTime) -> Vec<AuditEntry> {
+    let script_sha256 = if let Body::Exec(exec) = &entry.body { Some(exec.script.sha256()) } else { None };
+    let line = |(&node, noted): (&&NodeId, &&ReportedJobEnd)| {
+        let JobSummary { end, exit_code, .. } = noted.summary;
+        let job = Some(AuditedJob { end, exit_code, script_sha256, output_sha256: noted.output_sha256 });
+        let line = AuditEntry::new(now, AuditActor::Node(node.clone()), AuditAction::JobEnded);
+        AuditEntry { node: Some(node.clone()), order_id: Some(entry.id), job, ..line }
+    };
+    ends.iter().map(line).collect()
+}
+
 impl Orders {
     /// Whether this is a signed job that names the node and has no result from it yet.
     pub(crate) fn awaits_result(&self, order: OrderId, node: &NodeId) -> Result<bool, Refusal> {
@@ -81,39 +91,13 @@ impl Orders {
                 ends.extend(note.end.as_ref().map(|end| (&note.node, end)));
             }
         }
-        self.audit_job_ends(&next, ends, now)?;
-        book.save_to_book_or_archive(next, now)?;
+        self.audit.commit_with(job_end_entries(&next, &ends, now), || book.save_to_book_or_archive(next, now))?;
+        for (node, ReportedJobEnd { summary: JobSummary { end, exit_code, .. }, .. }) in ends {
+            tracing::info!(%order, %node, %end, exit_code, "a job has ended");
+        }
         let mut relay = lock(&self.relay);
         notes.iter().for_each(|note| relay.mark_delivered(&note.node, order));
         Ok(())
-    }
-
-    /// Writes a line for each end that has none yet.
-    fn audit_job_ends(
-        &self,
-        entry: &TrackedOrder,
-        mut ends: BTreeMap<&NodeId, &ReportedJobEnd>,
-        now: UnixTime,
-    ) -> Result<(), Refusal> {
-        let Some(after) = ends.values().map(|end| end.audit_after).min() else { return Ok(()) };
-        // Lines that waited for disk space must be found too.
-        self.audit.append_entries(Vec::new())?;
-        for after in (after..self.audit.line_and_byte_counts().lines).step_by(AUDIT_PER_ANSWER_MAX) {
-            for line in self.audit.entries_after(after, AUDIT_PER_ANSWER_MAX)?.entries {
-                if line.action == AuditAction::JobEnded && line.order_id == Some(entry.id) {
-                    ends.retain(|node, _| line.node.as_ref() != Some(*node));
-                }
-            }
-        }
-        let script_sha256 = if let Body::Exec(exec) = &entry.body { Some(exec.script.sha256()) } else { None };
-        let line = |(node, noted): (&NodeId, &ReportedJobEnd)| {
-            let JobSummary { end, exit_code, .. } = noted.summary;
-            tracing::info!(order = %entry.id, %node, %end, exit_code, "a job has ended");
-            let job = Some(AuditedJob { end, exit_code, script_sha256, output_sha256: noted.output_sha256 });
-            let line = AuditEntry::new(now, AuditActor::Node(node.clone()), AuditAction::JobEnded);
-            AuditEntry { node: Some(node.clone()), order_id: Some(entry.id), job, ..line }
-        };
-        self.audit.append_entries(ends.into_iter().map(line).collect())
     }
 
     /// An order's progress by node id, still without names, results and version.

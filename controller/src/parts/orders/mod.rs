@@ -1,7 +1,6 @@
 //! Orders: drafted and signed by people, delivered to the worker and to nodes, and their outcomes.
 //!
-//! Each order has one file, and the delivery queues are in memory. Several controllers would have to share nodes'
-//! unwritten reports and the worker times that they requested.
+//! Each order has one row, and the delivery queues are in memory.
 
 mod book;
 mod dispatch;
@@ -45,10 +44,9 @@ use super::verifier::Verifier;
 use crate::bridge::owners::OwnerQueue;
 use crate::lock::lock;
 use crate::refusal::Refusal;
-use crate::store::drafts::OrderFiles;
-use crate::store::files::FileStore;
-use crate::store::results::ResultFiles;
-use crate::store::table::{FileTable, StatesRow};
+use crate::store::files::{FileStore, STORE_BYTES_MAX};
+use crate::store::results::ResultStore;
+use crate::store::table::{CachedTable, StatesRow};
 use book::OrderBook;
 use relay::{OwnerQuery, Relay};
 use states::NodeReports;
@@ -75,7 +73,7 @@ pub struct Orders {
     worker_queued: Mutex<BTreeSet<OrderId>>,
     relay: Mutex<Relay>,
     states: Mutex<NodeReports>,
-    state_files: Mutex<FileTable<StatesRow>>,
+    state_rows: Mutex<CachedTable<StatesRow>>,
     /// Owners' open requests for the worker time.
     owner_queries: Mutex<BTreeMap<NodeId, OwnerQuery>>,
     /// Starts and ends whose callers wait for the book; the first caller writes them all. Never held together with
@@ -99,15 +97,13 @@ impl Orders {
         foundation: &Foundation,
         below: PartsBelowOrders,
         queue: Arc<OwnerQueue>,
-        order_files: OrderFiles,
-        archive: Arc<ResultFiles>,
-        state_files: FileTable<StatesRow>,
-        files: FileStore,
+        archive: Arc<ResultStore>,
     ) -> Result<Self, OpenError> {
-        let Foundation { clock, verifier, journal, .. } = foundation.clone();
+        let Foundation { clock, store, verifier, journal, .. } = foundation.clone();
         let PartsBelowOrders { audit, fleet, people, enrollment, long_polls } = below;
         let worker_queued = Mutex::new(recover_queued_orders(&queue).map_err(OpenError::Write)?);
-        let book = Mutex::new(OrderBook::open(order_files, archive).map_err(OpenError::Drafts)?);
+        let book = Mutex::new(OrderBook::open(&store, archive)?);
+        let (state_rows, files) = (CachedTable::open(&store)?, FileStore::open(&store, STORE_BYTES_MAX)?);
         let (relay, unwritten) = (Mutex::new(Relay::new(long_polls)), Mutex::default());
         let changes = lock(&book).changes.clone();
         let orders = Self {
@@ -123,8 +119,8 @@ impl Orders {
             files,
             worker_queued,
             relay,
-            states: Mutex::new(NodeReports::new(state_files.rows())),
-            state_files: Mutex::new(state_files),
+            states: Mutex::new(NodeReports::new(state_rows.rows())),
+            state_rows: Mutex::new(state_rows),
             owner_queries: Mutex::default(),
             unwritten,
             changes,
@@ -158,17 +154,16 @@ impl Orders {
 
 /// Returns the orders queued before the start. Questions and claims are deleted, since their senders ask again.
 fn recover_queued_orders(queue: &OwnerQueue) -> Result<BTreeSet<OrderId>, Refusal> {
-    let mut worker_queued = BTreeSet::new();
+    let (mut worker_queued, mut withdrawn) = (BTreeSet::new(), Vec::new());
     for file in queue.list_requests()? {
         match &file {
             OwnerFile::Order(id) => {
                 worker_queued.insert(*id);
             }
-            OwnerFile::Freshness(_) | OwnerFile::Claim(_) | OwnerFile::Provisioning(_) => {
-                queue.withdraw_request(&file)?
-            }
+            OwnerFile::Freshness(_) | OwnerFile::Claim(_) | OwnerFile::Provisioning(_) => withdrawn.push(file),
             OwnerFile::Application(_) | OwnerFile::AuditHead => {}
         }
     }
+    queue.update_requests(Vec::new(), &withdrawn)?;
     Ok(worker_queued)
 }

@@ -50,7 +50,7 @@ pub(super) enum Applied {
     Expired,
 }
 
-/// What the table of stages needs to know about nodes, beyond the order's own file.
+/// What the table of stages needs to know about nodes, beyond the order's own row.
 pub(super) trait NodeEvidence: Copy {
     fn exists(self, node: &NodeId) -> bool;
 

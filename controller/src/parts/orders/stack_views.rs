@@ -1,14 +1,12 @@
 //! The stacks that nodes report, and the files of their revisions, as people see them.
 
-use std::io::{Read as _, Seek as _, SeekFrom};
-
 use lucia_people::labels::Labels;
 use lucia_people::stacks::{StackProblem, StacksView};
 use lucia_proto::base::code::Code;
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::limits::PENDING_ORDERS_LISTED_MAX;
 use lucia_proto::base::names::Hostname;
-use lucia_proto::orders::{Body, StackAction, StackOrder};
+use lucia_proto::orders::{Body, OrderFile, StackAction, StackOrder};
 use lucia_proto::pki::key::VerificationCode;
 
 use super::Orders;
@@ -60,11 +58,9 @@ impl Orders {
         let Some(Body::Stack(order)) = body else { return Err(order_not_found_refusal(code)) };
         let StackAction::Deploy(deploy) = &order.action else { return Err(order_not_found_refusal(code)) };
         let gone = || Refusal::new(Code::NotFound, format!("The controller no longer has the files of order {code}."));
-        let mut file = self.files.open_file(deploy.sha256).map_err(Refusal::file_unreadable)?.ok_or_else(gone)?;
-        let mut bytes = Vec::new();
-        file.seek(SeekFrom::Start(offset.min(deploy.size)))
-            .and_then(|_| file.take(max_bytes).read_to_end(&mut bytes))
-            .map_err(Refusal::file_unreadable)?;
+        let file = self.files.open_file(OrderFile { sha256: deploy.sha256, size: deploy.size }).ok_or_else(gone)?;
+        let bytes =
+            file.read(offset, usize::try_from(max_bytes).unwrap_or(usize::MAX)).map_err(Refusal::file_unreadable)?;
         Ok((order, bytes))
     }
 }

@@ -168,13 +168,12 @@ impl Orders {
 
     /// Writes new reports, and deletes those of removed nodes.
     pub(super) fn save_reports(&self) {
-        let mut table = lock(&self.state_files);
+        let mut table = lock(&self.state_rows);
         let unsaved = lock(&self.states).take_unsaved(REPORTS_PER_TICK);
-        for (node, row) in unsaved {
-            if let Err(error) = table.put(node.clone(), row) {
-                tracing::warn!(%node, "cannot save a node's report of its states: {}", error_chain(&error));
-                lock(&self.states).mark_unsaved(node);
-            }
+        let nodes: Vec<NodeId> = unsaved.iter().map(|(node, _)| node.clone()).collect();
+        if let Err(error) = table.update(&[], unsaved) {
+            tracing::warn!("cannot save the nodes' reports of their states: {}", error_chain(&*error));
+            nodes.into_iter().for_each(|node| lock(&self.states).mark_unsaved(node));
         }
         let uploading = lock(&self.states).uploading_nodes();
         for node in uploading.iter().filter(|node| !self.fleet.contains_node(node)) {
@@ -184,7 +183,7 @@ impl Orders {
         for node in gone.take(DELETED_AT_ONCE).cloned().collect::<Vec<_>>() {
             lock(&self.states).forget(&node);
             if let Err(error) = table.delete(&node) {
-                tracing::warn!(%node, "cannot delete the states of a removed node: {}", error_chain(&error));
+                tracing::warn!(%node, "cannot delete the states of a removed node: {}", error_chain(&*error));
             }
         }
     }

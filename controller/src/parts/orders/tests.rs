@@ -15,11 +15,11 @@ use lucia_proto::pki::key::VerificationCode;
 use lucia_proto::test_support::OrderWorld;
 
 use super::super::Requester;
-use super::super::tests::bench::{World, refusal_code, start};
+use super::super::tests::bench::{World, refusal_code};
 use super::super::tests::owners::{order_world, publish_roster};
 use crate::lock::lock;
-use crate::parts::{OpenError, Refusal};
-use crate::store::JsonFileError;
+use crate::parts::Refusal;
+use crate::store::sql::Table;
 
 mod eviction;
 mod outcomes;
@@ -225,7 +225,7 @@ fn signed_order_survives_a_crash_at_every_step() {
         act(&world, &fleet, &draft).unwrap();
         plan.steps().len()
     };
-    assert!(steps > 20, "{steps}");
+    assert!(steps > 10, "{steps}");
     for at in 0..steps {
         let (world, fleet, draft) = begin();
         let plan = crash_at(world.scratch.path(), at);
@@ -246,40 +246,15 @@ fn signed_order_survives_a_crash_at_every_step() {
 // spec: CO-12
 #[test]
 fn damaged_order_prevents_startup_with_a_hint() {
-    let (world, fleet) = world_with_owners();
+    let (mut world, fleet) = world_with_owners();
     let draft = fleet.draft(OrderKind::SshKey, |_| ());
     world.parts.orders.add_draft(draft.clone(), &OPERATOR).unwrap();
     let id = draft_line(&world, &draft).order_id;
-    let path = world.file(&format!("orders/{id}.json"));
-    let World { scratch, clock, ca: _, config, parts } = world;
-    drop(parts);
-    let good = std::fs::read_to_string(&path).unwrap();
-    let other = path.with_file_name(format!("{}.json", "0".repeat(64)));
-    let refused = || match start(&config, &clock, 9) {
-        Err(OpenError::Drafts(refused)) => refused,
-        end => panic!("another end: {:?}", end.err()),
-    };
-    for (name, text, is_read) in [
-        ("torn", good[..good.len() / 2].to_owned(), false),
-        ("empty", String::new(), false),
-        ("one member more", good.replacen('{', r#"{"more":1,"#, 1), false),
-        ("another body", good.replacen("laptop", "desktop", 1), true),
-    ] {
-        std::fs::write(&path, text).unwrap();
-        let refused = refused();
-        let is_right = match &refused {
-            JsonFileError::Damaged { source, .. } if is_read => source.is::<lucia_proto::orders::DraftError>(),
-            JsonFileError::Damaged { source, .. } => source.is::<lucia_proto::base::json::JsonError>(),
-            _ => false,
-        };
-        assert!(is_right && refused.to_string().contains("move"), "{name}: {refused:?}");
+    let good = world.row(Table::Orders, id).unwrap();
+    let (one_member_more, another_body) =
+        (good.replacen('{', r#"{"more":1,"#, 1), good.replacen("laptop", "desktop", 1));
+    for text in [&good[..good.len() / 2], "", &one_member_more, &another_body] {
+        world = world.assert_row_is_refused(Table::Orders, id, text);
     }
-    std::fs::rename(&path, &other).unwrap();
-    std::fs::write(&other, &good).unwrap();
-    let copied = refused();
-    assert!(matches!(&copied, JsonFileError::WrongId { found, .. } if *found == id.to_string()), "{copied:?}");
-    // Following the advice fixes it.
-    std::fs::remove_file(&other).unwrap();
-    drop(start(&config, &clock, 9).unwrap());
-    drop(scratch);
+    world.assert_row_is_refused(Table::Orders, "0".repeat(64), &good);
 }

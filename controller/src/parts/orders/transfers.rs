@@ -1,7 +1,6 @@
 //! The files that orders name: owners upload them, and the nodes of a signed order download them.
 
 use std::collections::BTreeSet;
-use std::fs::File;
 
 use lucia_people::uploads::{UploadChunk, UploadView, release_option};
 use lucia_proto::base::actions::AuditAction;
@@ -18,7 +17,8 @@ use super::stacks::revisions_in_use;
 use crate::lock::lock;
 use crate::parts::audit::{AuditedChange, Requester};
 use crate::refusal::Refusal;
-use crate::store::files::{UPLOADS_MAX, UploadError};
+use crate::store::audited::Store;
+use crate::store::files::{StoredFile, UPLOADS_MAX, UploadError};
 
 /// A node stops its download when the order expires, although its result is awaited for much longer.
 fn may_need_files(entry: &TrackedOrder, now: UnixTime) -> bool {
@@ -51,10 +51,13 @@ impl Orders {
         let (file, now) = (OrderFile { sha256: chunk.sha256, size: chunk.size }, self.clock.now());
         // No change is made while the audit log is unwritable.
         self.audit.append_entries(Vec::new())?;
-        let is_complete = self.store_chunk(file, chunk.offset, &chunk.bytes, now);
-        if is_complete != Ok(false) {
-            let act = AuditedChange { file: Some(file.sha256), ..AuditedChange::new(AuditAction::FileUploaded, None) };
-            self.audit.record_result(requester, &act, is_complete)?;
+        let act = AuditedChange { file: Some(file.sha256), ..AuditedChange::new(AuditAction::FileUploaded, None) };
+        // Only the commit that completes the file takes the entry.
+        let (stored, _) = Store::with_entries(vec![self.audit.entry_for(requester, &act)], || {
+            self.store_chunk(file, chunk.offset, &chunk.bytes, now)
+        });
+        if stored.is_err() {
+            self.audit.record_result(requester, &act, stored)?;
         }
         Ok(UploadView { received: self.files.received(file, now).map_err(Refusal::file_unreadable)? })
     }
@@ -94,12 +97,12 @@ impl Orders {
         Err(Refusal::new(Code::OrderRefused, message))
     }
 
-    /// Opens a file for an authenticated node, and returns it with its size.
+    /// Opens a file for an authenticated node.
     ///
     /// # Errors
     /// `draft_not_found` unless a signed order that is still open on this node names the file; `not_found` if the file
     /// is gone; `invalid_body` for an offset beyond its end.
-    pub(crate) fn open_download(&self, node: &NodeId, request: &DownloadRequest) -> Result<(File, u64), Refusal> {
+    pub(crate) fn open_download(&self, node: &NodeId, request: &DownloadRequest) -> Result<StoredFile, Refusal> {
         let now = self.clock.now();
         let is_open_on_node = |entry: &TrackedOrder| {
             entry.row.signed_at.is_some()
@@ -119,10 +122,11 @@ impl Orders {
         if request.offset > file.size {
             return Err(Refusal::new(Code::InvalidBody, format!("offset: the file has only {} bytes.", file.size)));
         }
-        let content = self.files.open_file(file.sha256).map_err(Refusal::file_unreadable)?;
-        let content = content.filter(|content| content.metadata().is_ok_and(|stored| stored.len() == file.size));
         let message =
             "The controller's copy of the file is missing or damaged. Sign a new order, which uploads it again.";
-        Ok((content.ok_or_else(|| Refusal::new(Code::NotFound, message))?, file.size))
+        match self.files.open_file(file) {
+            Some(stored) if stored.has_last_chunk().map_err(Refusal::persistence_failed)? => Ok(stored),
+            Some(_) | None => Err(Refusal::new(Code::NotFound, message)),
+        }
     }
 }

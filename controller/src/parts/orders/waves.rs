@@ -1,6 +1,6 @@
-//! Rollouts: their waves are drafted together, and each is held back until its file says that it has started.
+//! Rollouts: their waves are drafted together, and each is held back until its row says that it has started.
 //!
-//! A wave's file has the hold from its first write on, so no crash can leave it as an ordinary order.
+//! A wave's row has the hold from its first write on, so no crash can leave it as an ordinary order.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -26,6 +26,7 @@ use crate::lock::lock;
 use crate::parts::audit::{AuditedChange, Requester};
 use crate::parts::journal::last_removal_event;
 use crate::refusal::Refusal;
+use crate::store::audited::Store;
 use crate::store::drafts::{NODES_NAMED, WavePhase, WaveRow, WaveStop};
 
 fn bad_plan_refusal(reason: BadPlan) -> Refusal {
@@ -79,10 +80,14 @@ impl Orders {
             let wave = WaveRow { orders, rules, former_ended_at: None, phase: WavePhase::NotStarted };
             let mut book = lock(&self.book);
             let new: Vec<&OrderId> = wave.orders.iter().filter(|id| book.get(id).is_none()).collect();
-            for mut entry in waves {
+            for (number, mut entry) in (1..).zip(waves) {
                 entry.row.wave = Some(wave.clone());
-                if let Err(refusal) = self.store_draft(&mut book, entry, now) {
-                    new.into_iter().try_for_each(|id| if book.get(id).is_some() { book.remove(id) } else { Ok(()) })?;
+                // The audit entry commits with the last wave, since any of them may be refused.
+                let store = || self.store_draft(&mut book, entry, now);
+                if let Err(refusal) = if number == wave.orders.len() { store() } else { Store::without_entries(store) }
+                {
+                    let undo = |id| if book.get(id).is_some() { book.remove(id) } else { Ok(()) };
+                    Store::without_entries(|| new.into_iter().try_for_each(undo))?;
                     return Err(refusal);
                 }
             }
@@ -185,10 +190,10 @@ impl Orders {
                 superseded?;
             }
             WaveGate::Stop(why) => {
-                self.stop_waiting_waves(book, &wave.orders, &why)?;
-                tracing::warn!(order = %id, "{}", self.describe_wave_stop(book, &wave, &why));
                 let line = AuditEntry::new(now, AuditActor::Controller, AuditAction::RolloutStopped);
-                self.audit.append_entries(vec![AuditEntry { order_id: Some(id), ..line }])?;
+                let line = AuditEntry { order_id: Some(id), ..line };
+                self.audit.commit_with(vec![line], || self.stop_waiting_waves(book, &wave.orders, &why))?;
+                tracing::warn!(order = %id, "{}", self.describe_wave_stop(book, &wave, &why));
             }
         }
         Ok(())

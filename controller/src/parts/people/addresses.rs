@@ -41,7 +41,7 @@ impl People {
         let removed: Vec<OwnerId> = table.rows().keys().filter(|id| roster.owner(id).is_none()).cloned().collect();
         results.extend(removed.iter().map(|owner| table.delete(owner)));
         if let Some(error) = results.into_iter().find_map(Result::err) {
-            tracing::warn!("{}", error_chain(&error));
+            tracing::warn!("{}", error_chain(&*error));
         }
     }
 }

@@ -20,7 +20,7 @@ use crate::bridge::files::AnswerDir;
 use crate::lock::{lock, read_lock, write_lock};
 use crate::parts::fleet::RevokedKeySet;
 use crate::refusal::error_chain;
-use crate::store::revoked;
+use crate::store::revoked::REVOCATIONS;
 
 /// Reads one of the worker's lists and verifies it as its consumers do. Returns `None` if it has been read before.
 fn read_changed_list<E: ListEntry>(
@@ -99,7 +99,7 @@ impl People {
             bundle,
             &fleet,
         ) {
-            Ok(Some(list)) => match revoked::write_revocations(&self.dir, list.signed()) {
+            Ok(Some(list)) => match REVOCATIONS.put(list.signed()).and_then(|write| self.store.commit(vec![write])) {
                 Ok(()) => {
                     self.fleet.set_revoked_keys(RevokedKeySet::Verified(Arc::new(list)));
                     *stored = None;
@@ -107,7 +107,7 @@ impl People {
                 Err(error) => {
                     // A list that is not on disk does not take effect, and is retried.
                     *looked_at = before;
-                    trouble.push(error_chain(&error));
+                    trouble.push(error_chain(&*error));
                 }
             },
             Ok(None) => {}

@@ -1,6 +1,6 @@
 //! People: the roster, applications, and sign-in credentials.
 //!
-//! Several controllers would have to share the sessions, the unconfirmed passkeys, and the mark of the last roster.
+//! Sessions and unconfirmed passkeys are only in memory, so people sign in again after a restart or a takeover.
 
 mod addresses;
 mod applications;
@@ -19,7 +19,6 @@ use std::net::IpAddr;
 use std::sync::{Arc, Mutex, RwLock};
 use std::time::Duration;
 
-use lucia_durable::PrivateDir;
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::limits::{
     APPLICATIONS_PER_SOURCE, OWNER_CALLS_PER_SOURCE, PASSKEY_REQUESTS_PER_SOURCE, SIGN_INS_PER_SOURCE,
@@ -38,10 +37,11 @@ use super::open_error::OpenError;
 use super::verifier::Verifier;
 use crate::bridge::owners::OwnerQueue;
 use crate::source::{SourceRateLimiter, TokenBucket};
+use crate::store::audited::Store;
 use crate::store::passkeys::Passkeys;
-use crate::store::table::{AddressesRow, FileTable};
+use crate::store::table::{AddressesRow, CachedTable};
 use crate::store::tokens::TokenStore;
-use crate::store::{revoked, roster_mark};
+use crate::store::{revoked, roster_mark::ROSTER_MARK};
 use passkey_requests::PasskeyRequests;
 use pending_applications::WaitingApplications;
 use read_only::ReadOnlySessions;
@@ -66,7 +66,7 @@ pub struct People {
     fleet: Arc<Fleet>,
     queue: Arc<OwnerQueue>,
     /// Holds the mark of the last roster and the barred keys.
-    dir: Arc<PrivateDir>,
+    store: Arc<Store>,
     seen: Mutex<FilesRead>,
     lists: Mutex<ListsRead>,
     requests: Mutex<PasskeyRequests>,
@@ -74,10 +74,10 @@ pub struct People {
     passkeys: Mutex<Passkeys>,
     sessions: Mutex<Sessions>,
     read_only: Mutex<ReadOnlySessions>,
-    tokens: Mutex<TokenStore>,
+    tokens: TokenStore,
     /// By hash, since the start.
     tokens_used: Mutex<BTreeMap<Digest, TokenUse>>,
-    addresses: Mutex<FileTable<AddressesRow>>,
+    addresses: Mutex<CachedTable<AddressesRow>>,
     /// Apart from `addresses`, so that a call never waits for the disk.
     latest_addresses: Mutex<BTreeMap<OwnerId, IpAddr>>,
     trust: RwLock<Option<Trust>>,
@@ -90,15 +90,6 @@ pub struct People {
     passkey_request_rates: SourceRateLimiter,
     /// Calls with a token, valid or not.
     token_calls: SourceRateLimiter,
-}
-
-/// Where [`People`] keeps its files.
-pub(super) struct PeopleDirs {
-    /// Shared with the orders; it holds the mark of the last roster and the barred keys.
-    pub(super) orders: Arc<PrivateDir>,
-    pub(super) passkeys: PrivateDir,
-    pub(super) tokens: PrivateDir,
-    pub(super) addresses: PrivateDir,
 }
 
 /// A token's last use and rate limit.
@@ -115,13 +106,12 @@ impl People {
         audit: Arc<Audit>,
         fleet: Arc<Fleet>,
         queue: Arc<OwnerQueue>,
-        dirs: PeopleDirs,
     ) -> Result<Self, OpenError> {
-        let Foundation { clock, challenges, verifier, .. } = foundation.clone();
-        let stored = revoked::read_revocations(&dirs.orders).map_err(OpenError::RosterMark)?;
+        let Foundation { clock, store, challenges, verifier, .. } = foundation.clone();
+        let stored = revoked::read_revocations(&mut store.reader())?;
         let (stored, keys) = stored.map(|stored| ((stored.signed, None), stored.keys)).unzip();
         fleet.set_revoked_keys(RevokedKeySet::Stored(keys.unwrap_or_default()));
-        let mark = roster_mark::read_high_water_mark(&dirs.orders).map_err(OpenError::RosterMark)?;
+        let mark = ROSTER_MARK.read(&mut store.reader())?;
         let (second, minute) = (Duration::from_secs(1), Duration::from_secs(60));
         Ok(Self {
             clock,
@@ -129,22 +119,22 @@ impl People {
             verifier,
             audit,
             fleet,
-            dir: dirs.orders,
             seen: Mutex::new(FilesRead { mark, ..FilesRead::default() }),
             lists: Mutex::new(ListsRead { stored, ..ListsRead::default() }),
             requests: Mutex::default(),
             waiting: Mutex::new(WaitingApplications::load_and_prune(&queue).map_err(OpenError::Write)?),
-            passkeys: Mutex::new(Passkeys::open(dirs.passkeys).map_err(OpenError::Passkeys)?),
+            passkeys: Mutex::new(Passkeys::open(&store)?),
             sessions: Mutex::default(),
             read_only: Mutex::default(),
-            tokens: Mutex::new(TokenStore::open(dirs.tokens).map_err(OpenError::Tokens)?),
+            tokens: TokenStore::open(&store)?,
             tokens_used: Mutex::default(),
-            addresses: Mutex::new(FileTable::open(dirs.addresses).map_err(OpenError::Addresses)?),
+            addresses: Mutex::new(CachedTable::open(&store)?),
             latest_addresses: Mutex::default(),
             trust: RwLock::default(),
             names: RwLock::default(),
             join_tokens: RwLock::default(),
             queue,
+            store,
             calls: SourceRateLimiter::new(OWNER_CALLS_PER_SOURCE, second),
             application_rates: SourceRateLimiter::new(APPLICATIONS_PER_SOURCE, minute),
             sign_in_rates: SourceRateLimiter::new(SIGN_INS_PER_SOURCE, minute),

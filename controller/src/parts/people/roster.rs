@@ -1,7 +1,6 @@
 //! The roster, as published by the worker and verified against the root.
 //!
-//! The controller never decides who is an owner, and trusts nothing that it cannot verify. Several controllers would
-//! each read the worker's files and share the mark of the last roster.
+//! The controller never decides who is an owner, and trusts nothing that it cannot verify.
 
 use std::net::IpAddr;
 use std::sync::{Arc, MutexGuard};
@@ -26,7 +25,7 @@ use super::trust::{self, FilesRead, Trust};
 use crate::lock::{lock, read_lock, write_lock};
 use crate::parts::challenges::ChallengeUser;
 use crate::refusal::{Refusal, error_chain};
-use crate::store::roster_mark;
+use crate::store::roster_mark::ROSTER_MARK;
 
 /// A request that came with an owner's proof.
 #[derive(Clone, Copy, Debug)]
@@ -139,16 +138,20 @@ impl People {
     fn persist_roster_mark(&self, files_read: &mut FilesRead, next: Trust) -> Result<Trust, Refusal> {
         let Some(roster) = &next.roster else { return Ok(next) };
         let (taken, former) = (roster.high_water_mark(), files_read.mark);
-        if former != Some(taken) {
-            roster_mark::write_high_water_mark(&self.dir, &taken).map_err(Refusal::persistence_failed)?;
-            files_read.mark = Some(taken);
+        if former == Some(taken) {
+            return Ok(next);
         }
-        if former.is_none_or(|former| former.version_mark() != taken.version_mark()) {
+        let is_new = former.is_none_or(|former| former.version_mark() != taken.version_mark());
+        let entry = is_new.then(|| AuditEntry::new(self.clock.now(), AuditActor::Worker, AuditAction::RosterTaken));
+        self.audit.commit_with(entry.into_iter().collect(), || {
+            ROSTER_MARK
+                .put(&taken)
+                .and_then(|write| self.store.commit(vec![write]))
+                .map_err(Refusal::persistence_failed)
+        })?;
+        files_read.mark = Some(taken);
+        if is_new {
             tracing::info!(version = roster.version(), "the worker published a roster");
-            // If the entry cannot be written it stays pending. The roster takes effect anyway, since it may have
-            // removed someone.
-            let now = self.clock.now();
-            let _ = self.audit.append_entries(vec![AuditEntry::new(now, AuditActor::Worker, AuditAction::RosterTaken)]);
         }
         Ok(next)
     }

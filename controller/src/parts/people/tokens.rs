@@ -63,10 +63,10 @@ impl People {
         self.charge_token_call(from)?;
         let secret = presented.and_then(|text| text.parse::<TokenSecret>().ok());
         let hash = secret.ok_or_else(|| invalid_token_refusal("malformed token"))?.digest();
-        let store = lock(&self.tokens);
+        let tokens = self.tokens.list();
         // Compare with all of them in constant time, so that timing reveals nothing.
         let mut found = None;
-        for token in store.list() {
+        for token in tokens.iter() {
             if bool::from(token.hash.as_bytes().ct_eq(hash.as_bytes())) {
                 found = Some(token);
             }
@@ -101,29 +101,29 @@ impl People {
                 return Err(Refusal::actor_required("the operator has no tokens"));
             };
             let now = self.clock.now();
-            let mut store = lock(&self.tokens);
-            let own = store.list().iter().filter(|token| token.owner == *id && self.is_token_valid(token, now));
-            let refuse = |message: String| Err(Refusal::invalid_input(message));
-            if own.clone().any(|token| token.name == form.name) {
-                return refuse(format!("name: you already have a token named {}; remove it first.", form.name));
-            }
-            if own.count() >= TOKENS_PER_OWNER_MAX {
-                return refuse(format!("You already have {TOKENS_PER_OWNER_MAX} tokens; remove one first."));
-            }
-            let secret = TokenSecret::from_random(&*random::bytes()?);
-            let token = Token {
-                owner: id.clone(),
-                name: form.name,
-                scopes: form.scopes,
-                hash: secret.digest(),
-                added_at: now,
-                expires_at: now.plus(form.days.duration()),
-            };
-            let view = self.token_view(&token).ok_or_else(|| Refusal::new(Code::Busy, "The token has no code."))?;
-            store
-                .add_and_prune(token, |existing| self.is_token_valid(existing, now))
-                .map_err(Refusal::persistence_failed)?;
-            Ok(CreatedToken { token: view, secret })
+            self.tokens.update(|tokens| {
+                tokens.retain(|token| self.is_token_valid(token, now));
+                let own = tokens.iter().filter(|token| token.owner == *id);
+                let refuse = |message: String| Err(Refusal::invalid_input(message));
+                if own.clone().any(|token| token.name == form.name) {
+                    return refuse(format!("name: you already have a token named {}; remove it first.", form.name));
+                }
+                if own.count() >= TOKENS_PER_OWNER_MAX {
+                    return refuse(format!("You already have {TOKENS_PER_OWNER_MAX} tokens; remove one first."));
+                }
+                let secret = TokenSecret::from_random(&*random::bytes()?);
+                let token = Token {
+                    owner: id.clone(),
+                    name: form.name,
+                    scopes: form.scopes,
+                    hash: secret.digest(),
+                    added_at: now,
+                    expires_at: now.plus(form.days.duration()),
+                };
+                let view = self.token_view(&token).ok_or_else(|| Refusal::new(Code::Busy, "The token has no code."))?;
+                tokens.push(token);
+                Ok(CreatedToken { token: view, secret })
+            })
         })
     }
 
@@ -142,8 +142,8 @@ impl People {
     /// Lists the caller's tokens, or all for the operator.
     pub fn list_tokens(&self, requester: &Requester) -> TokensView {
         let (of, now) = (requester.owner_id(), self.clock.now());
-        let store = lock(&self.tokens);
-        let shown = store.list().iter().filter(|token| of.is_none_or(|owner| token.owner == *owner));
+        let tokens = self.tokens.list();
+        let shown = tokens.iter().filter(|token| of.is_none_or(|owner| token.owner == *owner));
         let tokens = shown.filter(|token| now < token.expires_at).filter_map(|token| self.token_view(token)).collect();
         TokensView { server_time: now, tokens }
     }
@@ -156,11 +156,10 @@ impl People {
         let of = requester.owner_id();
         let is_meant =
             |token: &Token| token_code(token).as_ref() == Some(code) && of.is_none_or(|owner| token.owner == *owner);
-        let name = lock(&self.tokens).list().iter().find(|token| is_meant(token)).map(|token| token.name.clone());
+        let name = self.tokens.list().iter().find(|token| is_meant(token)).map(|token| token.name.clone());
         let act = AuditedChange { token: name, ..AuditedChange::new(AuditAction::TokenRemoved, None) };
         self.audit.run_audited(requester, &act, || {
-            let mut store = lock(&self.tokens);
-            let gone = store.remove_where(is_meant).map_err(Refusal::persistence_failed)?;
+            let gone = self.tokens.remove_where(is_meant)?;
             if gone.is_empty() {
                 return Err(Refusal::new(Code::TokenNotFound, format!("You have no token {code}.")));
             }
@@ -177,8 +176,7 @@ impl People {
         if self.verified_roster().is_none() {
             return;
         }
-        let mut store = lock(&self.tokens);
-        match store.remove_where(|token| !self.is_token_valid(token, now)) {
+        match self.tokens.remove_where(|token| !self.is_token_valid(token, now)) {
             Ok(gone) => {
                 let mut used = lock(&self.tokens_used);
                 used.retain(|hash, _| gone.iter().all(|token| token.hash != *hash));
@@ -188,7 +186,7 @@ impl People {
             }
             // They no longer work anyway, and are deleted once the disk recovers.
             Err(error) => {
-                tracing::warn!("cannot delete expired API tokens: {}", crate::refusal::error_chain(&error))
+                tracing::warn!("cannot delete expired API tokens: {error}")
             }
         }
     }

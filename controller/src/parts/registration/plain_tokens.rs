@@ -19,14 +19,15 @@ use crate::lock::lock;
 use crate::parts::audit::{Audit, AuditedChange, Requester};
 use crate::parts::people::People;
 use crate::refusal::Refusal;
-use crate::store::table::{FileTable, PlainTokenRow};
+use crate::store::audited::Store;
+use crate::store::table::{CachedTable, PlainTokenRow};
 
 /// The plain tokens, by the SHA-256 of their text.
 pub struct PlainTokens {
     clock: Arc<dyn Clock>,
     audit: Arc<Audit>,
     people: Arc<People>,
-    table: Mutex<FileTable<PlainTokenRow>>,
+    table: Mutex<CachedTable<PlainTokenRow>>,
 }
 
 fn audited(action: AuditAction, name: Option<&JoinTokenName>) -> AuditedChange {
@@ -42,7 +43,7 @@ impl PlainTokens {
         clock: Arc<dyn Clock>,
         audit: Arc<Audit>,
         people: Arc<People>,
-        table: FileTable<PlainTokenRow>,
+        table: CachedTable<PlainTokenRow>,
     ) -> Self {
         Self { clock, audit, people, table: Mutex::new(table) }
     }
@@ -81,11 +82,8 @@ impl PlainTokens {
             }
             let mut table = lock(&self.table);
             let ended = table.rows().iter().filter(|(_, token)| !self.is_valid(token)).map(|(hash, _)| *hash);
-            ended
-                .collect::<Vec<_>>()
-                .iter()
-                .try_for_each(|hash| table.delete(hash))
-                .map_err(Refusal::persistence_failed)?;
+            let ended: Vec<Digest> = ended.collect();
+            Store::without_entries(|| table.update(&ended, Vec::new())).map_err(Refusal::persistence_failed)?;
             if table.rows().iter().any(|(hash, token)| *hash == form.sha256 || token.name == form.name) {
                 return Err(Refusal::invalid_input(format!(
                     "The plain token {} already exists; revoke it first.",

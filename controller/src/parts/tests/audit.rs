@@ -1,23 +1,23 @@
 //! The audit log on disk: written before the answer, intact after every crash, and required for every change.
 
-use lucia_durable::crash_point::{crash_at, fail_at, record};
+use lucia_durable::crash_point::{StepFate, crash_at, decide_with, fail_at, record};
 use lucia_people::audit::AuditError;
 use lucia_people::audit::{AuditActor, AuditEntry, AuditVia, verify_whole_log};
 use lucia_people::host_api::Minutes;
 use lucia_proto::base::actions::AuditAction;
 use lucia_proto::base::code::Code;
-use lucia_proto::base::json;
 use lucia_proto::base::limits::AUDIT_PER_ANSWER_MAX;
 use lucia_proto::orders::{OrderCode, OrderId, OrderKind};
 use lucia_proto::test_support::OrderWorld;
 
-use super::bench::{World, refusal_code, start, write};
+use super::bench::{World, refusal_code, write};
+use super::durability::{start_error, stopped};
 use super::owners::{order_world, publish_roster};
 use crate::parts::{AuditedChange, OpenError, Refusal, Requester};
 use crate::refusal::error_chain;
-use crate::store::{AuditLogError, verify_audit};
-
-mod files;
+use crate::store::sql::{Table, Write};
+use crate::store::{AuditLogError, discard, verify_audit};
+use lucia_proto::base::limits::REFUSED_LINES_PER_MINUTE;
 
 const OPERATOR: Requester = Requester::Operator(0);
 
@@ -27,7 +27,7 @@ fn alice(fleet: &OrderWorld) -> Requester {
 }
 
 fn audit_bytes(world: &World) -> Vec<u8> {
-    std::fs::read(world.file("audit/audit.jsonl")).unwrap()
+    world.rows(Table::Audit).into_values().collect::<String>().into_bytes()
 }
 
 /// Makes an audited change.
@@ -42,7 +42,7 @@ fn audit_entries(world: &World) -> Vec<AuditEntry> {
     world.parts.audit.entries_after(0, AUDIT_PER_ANSWER_MAX).unwrap().entries
 }
 
-// spec: AU-5
+// spec: AU-5, DB-2
 #[test]
 fn audit_log_survives_a_crash_at_every_step() {
     let steps = {
@@ -51,7 +51,7 @@ fn audit_log_survives_a_crash_at_every_step() {
         open_window_audited(&world).unwrap();
         plan.steps()
     };
-    assert!(steps.contains(&"append/half-written") && steps.contains(&"append/sync"), "{steps:?}");
+    assert!(steps.iter().filter(|step| **step == "database/commit").count() == 1, "{steps:?}");
     for at in 0..steps.len() {
         let world = World::new();
         open_window_audited(&world).unwrap();
@@ -63,6 +63,8 @@ fn audit_log_survives_a_crash_at_every_step() {
         let entries = audit_entries(&world);
         let opened = entries.iter().filter(|entry| entry.action == AuditAction::WindowOpened).count();
         assert!(opened >= before && (answer.is_err() || opened == before + 1), "step {at}: {entries:?}");
+        let events = world.parts.journal.snapshot().events.clone();
+        assert_eq!(events.iter().filter(|event| event.kind == AuditAction::WindowOpened).count(), opened, "step {at}");
         let text = audit_bytes(&world);
         let chain = verify_whole_log(&text, None).unwrap();
         assert_eq!(chain.entries, u64::try_from(entries.len()).unwrap(), "step {at}");
@@ -77,73 +79,73 @@ fn audit_log_survives_a_crash_at_every_step() {
 fn unwritable_audit_log_blocks_changes() {
     let world = World::new();
     open_window_audited(&world).unwrap();
-    // A full disk: the change is recorded once there is room, and no other is made until then.
-    {
-        let _plan = fail_at(&world.file("audit"), "append/write", 0, nix::libc::ENOSPC);
-        assert_eq!(refusal_code(open_window_audited(&world)), Some(Code::PersistenceFailed));
-    }
     let journal = world.journal_bytes();
-    {
-        let _plan = fail_at(&world.file("audit"), "append/write", 0, nix::libc::ENOSPC);
-        assert_eq!(refusal_code(open_window_audited(&world)), Some(Code::PersistenceFailed));
-        assert_eq!(world.journal_bytes(), journal, "not even begun");
-    }
-    world.parts.tick();
-    assert_eq!(audit_entries(&world).len(), 2, "there is room: it is noted without anybody asking");
-    open_window_audited(&world).unwrap();
-    assert_eq!(audit_entries(&world).len(), 3);
-    // A failing disk: no changes until a restart.
-    {
-        let _plan = fail_at(&world.file("audit"), "append/sync", 0, nix::libc::EIO);
-        assert_eq!(refusal_code(open_window_audited(&world)), Some(Code::PersistenceFailed));
-    }
-    let journal = world.journal_bytes();
+    let is_full = || decide_with(&world.commits_to(Table::Audit), |_, _| StepFate::Fail(nix::libc::ENOSPC));
+    // An entry without a commit of its own waits for room, and no change is made until then.
+    let (plan, act) = (is_full(), AuditedChange::new(AuditAction::WindowClosed, None));
+    assert_eq!(refusal_code(world.parts.audit.run_audited(&OPERATOR, &act, || Ok(()))), Some(Code::PersistenceFailed));
     assert_eq!(refusal_code(open_window_audited(&world)), Some(Code::PersistenceFailed));
-    assert_eq!(world.journal_bytes(), journal);
-    let world = world.restart();
+    assert_eq!((world.journal_bytes(), audit_entries(&world).len()), (journal, 1));
+    drop(plan);
+    world.parts.tick();
+    assert_eq!(audit_entries(&world).len(), 2, "it is written as soon as there is room");
+    // A change that is rolled back is recorded as refused, never as done.
+    let plan = fail_at(&world.file("store"), "database/write", 0, nix::libc::ENOSPC);
+    assert_eq!(refusal_code(open_window_audited(&world)), Some(Code::PersistenceFailed));
+    drop(plan);
     open_window_audited(&world).unwrap();
+    let results: Vec<_> = audit_entries(&world).iter().skip(2).map(|entry| entry.refused).collect();
+    assert_eq!(results, [Some(Code::PersistenceFailed), None]);
 }
 
 // spec: AU-7
 #[test]
-fn tampering_prevents_startup_but_a_torn_line_does_not() {
+fn tampering_prevents_startup_until_the_log_is_discarded() {
     let world = World::new();
     (0..5).for_each(|_| open_window_audited(&world).unwrap());
-    let path = world.file("audit/audit.jsonl");
-    let World { scratch, clock, ca: _, config, parts } = world;
-    drop(parts);
-    let good = std::fs::read_to_string(&path).unwrap();
-    let lines: Vec<&str> = good.split_inclusive('\n').collect();
+    let world = stopped(world);
+    let (ids, lines): (Vec<_>, Vec<_>) = world.rows(Table::Audit).into_iter().unzip();
+    let put = |at: usize, line: &str| Write::Put(Table::Audit, ids[at].clone(), line.into());
     type Is = fn(&AuditError) -> bool;
-    let damages: [(&str, String, Is); 4] = [
-        ("edited", good.replacen("window-opened", "window-closed", 1), |why| {
-            matches!(why, AuditError::Chain { number: 2 })
+    let damages: [(Vec<Write>, Is); 4] = [
+        (vec![put(0, &lines[0].replace("opened", "closed"))], |why| matches!(why, AuditError::Chain { number: 2 })),
+        (vec![Write::Delete(Table::Audit, ids[1].clone())], |why| {
+            matches!(why, AuditError::Sequence { number: 2, found: 3 })
         }),
-        ("cut out", [lines[0], lines[2]].concat(), |why| matches!(why, AuditError::Sequence { number: 2, found: 3 })),
-        ("swapped", [lines[1], lines[0]].concat(), |why| matches!(why, AuditError::Sequence { number: 1, found: 2 })),
-        ("garbage", format!("{good}x\n"), |why| matches!(why, AuditError::Line { number: 6, .. })),
+        (vec![put(0, &lines[1]), put(1, &lines[0])], |why| matches!(why, AuditError::Sequence { number: 1, found: 2 })),
+        (vec![put(4, "x\n")], |why| matches!(why, AuditError::Line { number: 5, .. })),
     ];
-    for (name, text, is) in damages {
-        std::fs::write(&path, text).unwrap();
-        let Err(OpenError::Audit(refused)) = start(&config, &clock, 9) else { panic!("{name}: another end") };
-        for refused in [refused, verify_audit(&config).unwrap_err()] {
-            assert!(matches!(&refused, AuditLogError::Damaged { source, .. } if is(source)), "{name}: {refused:?}");
-            assert!(error_chain(&refused).contains("move"), "{name}: {refused}");
+    for (damage, is) in damages {
+        world.edit_database(lines.iter().enumerate().map(|(at, line)| put(at, line)).chain(damage).collect());
+        let OpenError::Audit(refused) = start_error(&world) else { panic!("another error") };
+        for refused in [refused, verify_audit(&world.config, world.fleet_id()).unwrap_err()] {
+            assert!(matches!(&refused, AuditLogError::Damaged(why) if is(why)), "{refused:?}");
+            assert!(error_chain(&refused).contains("--discard audit"), "{refused}");
         }
     }
-    std::fs::write(&path, &good[..good.len() - 7]).unwrap();
-    let report = verify_audit(&config).unwrap();
-    assert_eq!((report.chain.entries, report.torn > 0), (4, true));
-    let parts = start(&config, &clock, 9).unwrap();
-    let last = parts.audit.entries_after(4, 9).unwrap().entries;
-    assert_eq!(
-        (last.len(), last[0].action, &last[0].actor),
-        (1, AuditAction::TornLineDropped, &AuditActor::Controller)
-    );
-    drop(parts);
-    std::fs::remove_file(&path).unwrap();
-    assert!(matches!(verify_audit(&config), Err(AuditLogError::Missing { .. })));
-    drop(scratch);
+    let evidence = audit_bytes(&world);
+    let copy = discard(&world.config, world.fleet_id(), "audit", world.now()).unwrap();
+    assert_eq!(std::fs::read(copy).unwrap(), evidence);
+    open_window_audited(&world.restart()).unwrap();
+}
+
+// spec: AU-40
+#[test]
+fn start_verifies_only_the_lines_since_the_anchor() {
+    let world = World::new();
+    let entry = AuditEntry::new(world.now(), AuditActor::Operator(0), AuditAction::WindowClosed);
+    world.parts.audit.append_entries(vec![entry; 1030]).unwrap();
+    let (size, id) = (world.parts.audit.line_and_byte_counts(), |number: u64| format!("{number:020}"));
+    assert_eq!((size.lines, size.bytes), (1030, audit_bytes(&world).len() as u64));
+    world.put_row(Table::Audit, id(7), "x\n");
+    let world = world.restart();
+    assert_eq!(world.parts.audit.line_and_byte_counts(), size);
+    let verified = verify_audit(&world.config, world.fleet_id());
+    assert!(matches!(verified, Err(AuditLogError::Damaged(AuditError::Line { number: 7, .. }))), "{verified:?}");
+    // The anchor shows that the end was cut off.
+    let world = stopped(world);
+    world.edit_database(vec![Write::DeleteRange(Table::Audit, id(1020), id(2000))]);
+    assert!(matches!(start_error(&world), OpenError::Audit(AuditLogError::Damaged(_))));
 }
 
 // spec: AU-8
@@ -219,24 +221,39 @@ fn order_is_audited_from_draft_to_outcome() {
     assert_eq!(entries, want);
 }
 
-/// Every act, by the operator and by an owner, done and refused, as stored on disk; and its journal.
-// spec: AU-441
+// spec: AU-41
 #[test]
-fn previous_version_audit_and_journal_verify_and_continue() {
-    const BEFORE: &str = include_str!("../../../../tests/vectors/state-0.1/audit.jsonl");
+fn refusals_beyond_ten_per_minute_share_one_line() {
     let world = World::new();
-    open_window_audited(&world).unwrap();
-    let world = super::durability::stopped(world);
-    std::fs::write(world.file("audit/audit.jsonl"), BEFORE).unwrap();
-    let journal = include_bytes!("../../../../tests/vectors/state-0.1/journal.json");
-    write(&world.file("onboarding/state.json"), journal);
-    let world = world.restart();
-    let entries = audit_entries(&world);
-    let before: Vec<_> = entries.iter().map(|entry| json::to_string(entry).unwrap() + "\n").take(28).collect();
-    assert_eq!(before.concat(), BEFORE, "each line is read and written as it was");
-    assert_eq!(world.parts.journal.snapshot().machines.len(), 1);
-    open_window_audited(&world).unwrap();
-    let text = audit_bytes(&world);
-    assert!(text.starts_with(BEFORE.as_bytes()));
-    assert_eq!(verify_whole_log(&text, None).unwrap().entries, u64::try_from(entries.len() + 1).unwrap());
+    let fleet = order_world(&world);
+    publish_roster(&world, &fleet);
+    let alice = alice(&fleet);
+    let drop_one = |by| refusal_code(world.parts.orders.drop_draft(&"0000-0000-0000".parse().unwrap(), by));
+    for _ in 0..50 {
+        assert_eq!(drop_one(&alice), Some(Code::DraftNotFound));
+    }
+    let of = |action| {
+        let of: Vec<AuditEntry> = audit_entries(&world).into_iter().filter(|entry| entry.action == action).collect();
+        of
+    };
+    let lines = usize::try_from(REFUSED_LINES_PER_MINUTE).unwrap();
+    assert_eq!(of(AuditAction::DraftDropped).len(), lines);
+    // Another caller has their own allowance, and a successful change always gets a line.
+    drop_one(&OPERATOR);
+    (0..20).for_each(|_| open_window_audited(&world).unwrap());
+    assert_eq!((of(AuditAction::DraftDropped).len(), of(AuditAction::WindowOpened).len()), (lines + 1, 20));
+    world.parts.tick();
+    assert_eq!(of(AuditAction::RefusalsCounted), []);
+    world.advance(60);
+    world.parts.tick();
+    let counted = of(AuditAction::RefusalsCounted);
+    let Requester::Owner { id, name, from, .. } = alice.clone() else { panic!("{alice:?}") };
+    let actor = AuditActor::Owner(id, name);
+    assert_eq!((counted.len(), &counted[0].actor, counted[0].from), (1, &actor, Some(from)));
+    assert_eq!((counted[0].more, counted[0].refused), (Some(40), Some(Code::DraftNotFound)));
+    // The next minute has its own allowance, and no count is lost at shutdown.
+    (0..lines + 3).for_each(|_| assert_eq!(drop_one(&alice), Some(Code::DraftNotFound)));
+    world.parts.flush();
+    let counted = of(AuditAction::RefusalsCounted);
+    assert_eq!((of(AuditAction::DraftDropped).len(), counted.last().unwrap().more), (2 * lines + 1, Some(3)));
 }

@@ -1,17 +1,17 @@
 //! Starts that must fail, failing writes, and what doctor reports.
 
 use std::os::unix::fs::PermissionsExt as _;
-use std::path::Path;
 
+use lucia_durable::LeaseError;
 use lucia_durable::crash_point::{crash_at, fail_at, record};
-use lucia_durable::{LeaseError, ReadError, RuleBreach};
 use lucia_proto::base::code::Code;
 use lucia_proto::node::phase::MachinePhase as P;
 
-use super::bench::{Machine, OPERATOR, World, refusal_code, start, write};
+use super::bench::{Machine, OPERATOR, World, refusal_code, start};
 use crate::parts::OpenError;
 use crate::refusal::error_chain;
-use crate::store::{Generation, Health, JournalFileError as Journal, JsonFileError, diagnose_state, restore};
+use crate::store::sql::{Table, Write};
+use crate::store::{ExportError, accept_database, discard};
 
 /// Returns the error of a start that must fail.
 #[track_caller]
@@ -32,99 +32,105 @@ pub(crate) fn stopped(world: World) -> World {
 fn a_second_controller_is_refused_naming_the_first() {
     let world = World::new();
     let refused = start_error(&world);
-    assert!(matches!(refused, OpenError::Journal(Journal::Lease(LeaseError::InUse { .. }))), "{refused:?}");
+    assert!(matches!(refused, OpenError::Export(ExportError::Lease(LeaseError::InUse { .. }))), "{refused:?}");
     let text = error_chain(&refused);
     assert!(text.contains(".onboarding.lease") && text.contains("pid"), "{text}");
 }
 
 // spec: JO-11
 #[test]
-fn f_10_damaged_journal_prevents_startup() {
-    let cut = |path: &Path, keep: usize| {
-        let bytes = std::fs::read(path).unwrap();
-        std::fs::write(path, &bytes[..keep.min(bytes.len())]).unwrap();
-    };
-    type Damage = fn(&Path, &dyn Fn(&Path, usize));
-    type Is = fn(&Journal) -> bool;
-    let is_damaged: Is = |refused| matches!(refused, Journal::Damaged { .. });
-    let is_newer: Is = |refused| matches!(refused, Journal::Read(ReadError::Newer { .. }));
-    let is_link: Is =
-        |refused| matches!(refused, Journal::Read(ReadError::Refused { breach: RuleBreach::Kind { .. }, .. }));
-    let damages: [(&str, Damage, Is); 7] = [
-        ("missing", |path, _| std::fs::remove_file(path).unwrap(), |refused| matches!(refused, Journal::Lost { .. })),
-        ("empty", |path, cut| cut(path, 0), is_damaged),
-        ("torn", |path, cut| cut(path, 512), is_damaged),
-        (
-            "one byte",
-            |path, _| {
-                let text = std::fs::read_to_string(path).unwrap();
-                std::fs::write(path, text.replace("\"generation\":", "\"generatiom\":")).unwrap();
-            },
-            is_damaged,
-        ),
-        (
-            "chain",
-            |path, _| {
-                let text = std::fs::read_to_string(path).unwrap();
-                std::fs::write(path, text.replace(&OPERATOR.to_string(), "operator:1")).unwrap();
-            },
-            is_damaged,
-        ),
-        (
-            "version",
-            |path, _| {
-                let text = std::fs::read_to_string(path).unwrap();
-                std::fs::write(path, text.replace("\"version\":4", "\"version\":5")).unwrap();
-            },
-            is_newer,
-        ),
-        (
-            "link",
-            |path, _| {
-                std::fs::rename(path, path.with_extension("moved")).unwrap();
-                std::os::unix::fs::symlink(path.with_extension("moved"), path).unwrap();
-            },
-            is_link,
-        ),
-    ];
-    for (name, damage, is) in damages {
-        let world = World::new();
-        world.node(1);
-        let world = stopped(world);
-        let path = world.file("onboarding/state.json");
-        damage(&path, &cut);
-        let before = std::fs::read(&path).ok();
-        let refused = start_error(&world);
-        assert!(matches!(&refused, OpenError::Journal(why) if is(why)), "{name}: {refused:?}");
-        let text = error_chain(&refused);
-        assert!(text.contains("state.json") && text.contains("doctor"), "{name}: {text}");
-        assert_eq!(std::fs::read(&path).ok(), before, "{name}: left as it is");
-        let report = diagnose_state(&world.config).unwrap();
-        let restores = report.hints.iter().any(|hint| hint.contains("--restore 1"));
-        // A later version's journal is intact and must not be replaced.
-        assert!(!report.healthy && restores == (name != "version"), "{name}: {report:?}");
-        if name == "version" {
-            continue;
-        }
-        if name == "link" {
-            continue;
-        }
-        restore(&world.config, Generation::First).unwrap();
-        assert!(diagnose_state(&world.config).unwrap().healthy, "{name}");
-        start(&world.config, &world.clock, 9).unwrap();
+fn f_10_damaged_export_prevents_startup() {
+    let world = World::new();
+    let machine = world.node(1);
+    let world = stopped(world);
+    let path = world.file("onboarding/state.json");
+    let good = std::fs::read_to_string(&path).unwrap();
+    for (name, text) in [
+        ("empty", String::new()),
+        ("torn", good[..512].to_owned()),
+        ("one byte", good.replace("\"generation\":", "\"generatiom\":")),
+        ("chain", good.replace(&OPERATOR.to_string(), "operator:1")),
+        ("newer than the database", good.replace("\"generation\":", "\"generation\":9")),
+    ] {
+        std::fs::write(&path, &text).unwrap();
+        let refusal = error_chain(&start_error(&world));
+        assert!(refusal.contains("state.json") && refusal.contains("doctor"), "{name}: {refusal}");
+        assert_eq!(std::fs::read_to_string(&path).unwrap(), text, "{name}: left as it is");
+        assert!(world.hints().concat().contains("--accept-database"), "{name}: {:?}", world.hints());
+        accept_database(&world.config, world.fleet_id()).unwrap();
+        assert_eq!((world.hints(), std::fs::read_to_string(&path).unwrap()), (Vec::new(), good.clone()), "{name}");
     }
+    let elsewhere = world.file("elsewhere.json");
+    std::fs::rename(&path, &elsewhere).and_then(|()| std::os::unix::fs::symlink(&elsewhere, &path)).unwrap();
+    assert!(matches!(start_error(&world), OpenError::Export(ExportError::Read(_))));
+    assert!(world.hints().concat().contains("--accept-database"));
+    // A missing export loses nothing.
+    std::fs::remove_file(&path).unwrap();
+    let world = world.restart();
+    assert!(path.exists() && world.phase(&machine) == Some(P::Managed));
+}
+
+// spec: DB-1
+#[test]
+fn lost_or_foreign_database_is_never_recreated() {
+    let world = World::new();
+    let machine = world.node(1);
+    let world = stopped(world);
+    let (file, root) = (world.file("store/controller.db"), std::fs::read(&world.config.root_file).unwrap());
+    let good = std::fs::read(&file).unwrap();
+    let other_root =
+        lucia_proto::test_support::TestCa::new(world.now().plus(std::time::Duration::from_secs(9))).root_pem();
+    let (task, site) = (world.rows(Table::Tasks).into_keys().next().unwrap(), world.row(Table::Site, "site").unwrap());
+    let damages: [(&str, &dyn Fn()); 8] = [
+        ("backup", &|| std::fs::remove_file(&file).unwrap()),
+        ("backup", &|| std::fs::write(&file, "").unwrap()),
+        ("backup", &|| std::fs::write(&file, &good[..good.len() / 2]).unwrap()),
+        ("machines/", &|| world.put_row(Table::Machines, machine.id(), "{}")),
+        ("backup", &|| world.edit_database(vec![Write::Delete(Table::Tasks, task.clone())])),
+        ("backup", &|| world.edit_database(vec![Write::DeleteAll(Table::Machines), Write::DeleteAll(Table::Tasks)])),
+        ("newer version", &|| world.put_row(Table::Site, "site", site.replace("Version\":1", "Version\":2"))),
+        ("another fleet", &|| std::fs::write(&world.config.root_file, &other_root).unwrap()),
+    ];
+    for (says, damage) in damages {
+        damage();
+        for _ in 0..2 {
+            let refusal = error_chain(&start_error(&world));
+            assert!(refusal.contains(says) && world.hints().concat().contains(says), "{says}: {refusal}");
+        }
+        assert!(accept_database(&world.config, world.fleet_id()).is_err(), "{says}");
+        std::fs::write(&file, &good).unwrap();
+        std::fs::write(&world.config.root_file, &root).unwrap();
+    }
+    for target in ["site/site", "site/journal", &format!("machines/{}", machine.id()), "orders", "labels/x", "x/y"] {
+        assert!(discard(&world.config, world.fleet_id(), target, world.now()).is_err(), "{target}");
+    }
+    assert_eq!(world.restart().phase(&machine), Some(P::Managed));
+}
+
+// spec: DB-7
+#[test]
+fn restore_over_a_crashed_site_replays_no_later_log() {
+    let copy = |world: &World| -> Vec<_> {
+        let files = std::fs::read_dir(world.file("store")).unwrap().map(|entry| entry.unwrap().path());
+        files.map(|path| (std::fs::read(&path).unwrap(), path)).collect()
+    };
+    let world = stopped(World::new());
+    let (backup, world) = (copy(&world), world.restart());
+    world.node(1);
+    let (crashed, world) = (copy(&world), stopped(world));
+    crashed.into_iter().chain(backup).for_each(|(bytes, path)| std::fs::write(path, bytes).unwrap());
+    assert_eq!(world.rows(Table::Machines).len(), 0);
 }
 
 // spec: JO-45
 #[test]
-fn doctor_suggests_restore_only_for_a_damaged_journal() {
+fn doctor_suggests_rewriting_only_a_damaged_export() {
     let world = World::new();
     world.node(1);
     let world = stopped(world);
     let chmod = |file: &str, mode| {
         std::fs::set_permissions(world.file(file), std::fs::Permissions::from_mode(mode)).unwrap();
     };
-    let hints = || diagnose_state(&world.config).unwrap().hints;
     let (state, second) = ("onboarding/state.json", world.file("onboarding/second-name"));
     let before = std::fs::read(world.file(state)).unwrap();
     let hurts: [(&str, &dyn Fn()); 2] = [
@@ -135,55 +141,34 @@ fn doctor_suggests_restore_only_for_a_damaged_journal() {
         hurt();
         let text = error_chain(&start_error(&world));
         assert!(text.contains("state.json") && text.contains("doctor") && text.contains(hint), "{text}");
-        let found = hints();
-        assert!(found.len() == 1 && found[0].contains(hint) && !found[0].contains("--restore"), "{found:?}");
+        let found = world.hints();
+        assert!(found.len() == 1 && found[0].contains(hint) && !found[0].contains("--accept"), "{found:?}");
         // Following its advice fixes it.
         chmod(state, 0o640);
         let _ = std::fs::remove_file(&second);
-        assert!(diagnose_state(&world.config).unwrap().healthy);
+        assert!(world.hints().is_empty());
         assert_eq!(std::fs::read(world.file(state)).unwrap(), before);
     }
-    // An earlier generation with loose permissions may still be intact.
-    std::fs::write(world.file(state), "{").unwrap();
-    for number in 1..=3 {
-        chmod(&format!("onboarding/state.json.{number}"), 0o666);
-    }
-    let found = hints();
-    assert!(found.len() == 1 && found[0].contains("state.json.1") && found[0].contains("chmod"), "{found:?}");
-    chmod("onboarding/state.json.1", 0o640);
-    assert!(hints()[0].contains("--restore 1"));
 }
 
 // spec: JO-12
 #[test]
-fn marker_and_journal_belong_together() {
+fn export_without_its_lease_is_refused() {
     let world = stopped(World::new());
     let lease = world.file("onboarding/.onboarding.lease");
     assert!(std::fs::read_to_string(&lease).unwrap().starts_with("Lucia.Onboarding.v1\n"));
     // A journal without its lease came from elsewhere.
     std::fs::remove_file(&lease).unwrap();
     let foreign = start_error(&world);
-    assert!(matches!(foreign, OpenError::Journal(Journal::Foreign { .. })), "{foreign:?}");
+    assert!(matches!(foreign, OpenError::Export(ExportError::Foreign { .. })), "{foreign:?}");
     let _ = std::fs::remove_file(&lease);
-    let report = diagnose_state(&world.config).unwrap();
-    assert!(report.hints.iter().any(|hint| hint.contains("--restore 0")), "{report:?}");
-    restore(&world.config, Generation::Current).unwrap();
-    drop(start(&world.config, &world.clock, 9).unwrap());
-    // A lease without its journal means lost state, which is never recreated.
-    let state = world.file("onboarding/state.json");
-    let journal = std::fs::read(&state).unwrap();
-    std::fs::remove_file(&state).unwrap();
-    for _ in 0..2 {
-        let lost = start_error(&world);
-        assert!(matches!(lost, OpenError::Journal(Journal::Lost { .. })), "{lost:?}");
-        assert!(!state.exists());
-    }
-    write(&state, &journal);
+    assert!(world.hints().concat().contains("--accept-database"));
+    accept_database(&world.config, world.fleet_id()).unwrap();
     drop(start(&world.config, &world.clock, 9).unwrap());
     // Another program's lease.
     std::fs::write(&lease, "Somebody.else\nx\n").unwrap();
     let foreign = start_error(&world);
-    assert!(matches!(foreign, OpenError::Journal(Journal::Lease(LeaseError::Foreign { .. }))), "{foreign:?}");
+    assert!(matches!(foreign, OpenError::Export(ExportError::Lease(LeaseError::Foreign { .. }))), "{foreign:?}");
 }
 
 // spec: JO-13
@@ -193,12 +178,9 @@ fn leftovers_prevent_only_the_first_start() {
     world.open_window();
     let world = stopped(world);
     let pending = world.file("onboarding/.state.json.pending");
-    // A leftover of a rarely written file, which no later write would clear.
-    let rare = world.file("onboarding/.state.json.3.pending");
     std::fs::write(&pending, "{").unwrap();
-    std::fs::write(&rare, "{").unwrap();
     drop(start(&world.config, &world.clock, 9).unwrap());
-    assert!(!pending.exists() && !rare.exists());
+    assert!(!pending.exists());
     // At the first start the directory must be empty.
     let dir = world.file("onboarding");
     for entry in std::fs::read_dir(&dir).unwrap() {
@@ -206,44 +188,37 @@ fn leftovers_prevent_only_the_first_start() {
     }
     std::fs::write(&pending, "{").unwrap();
     let refused = start_error(&world);
-    assert!(matches!(refused, OpenError::Journal(Journal::NotEmpty { .. })), "{refused:?}");
+    assert!(matches!(refused, OpenError::Export(ExportError::NotEmpty { .. })), "{refused:?}");
     assert!(!world.file("onboarding/state.json").exists());
 }
 
 // spec: JO-14
 #[test]
-fn former_generations_are_retained() {
+fn worker_can_read_the_export_but_not_the_database() {
     let world = World::new();
-    for _ in 0..40 {
-        world.open_window();
-    }
-    let report = diagnose_state(&world.config).unwrap();
-    let generations: Vec<u64> = report
-        .findings
-        .iter()
-        .filter_map(|finding| match finding.health {
-            Health::Intact { generation, .. } => Some(generation),
-            _ => None,
-        })
-        .collect();
-    assert_eq!(generations.len(), 4, "{report:?}");
-    assert_eq!((generations[0], generations[1]), (40, 39));
-    assert!(generations[2] < 39 && generations[2] >= 24 && generations[3] < generations[2], "{generations:?}");
-    let mode = std::fs::metadata(world.file("onboarding/state.json")).unwrap().permissions().mode();
-    assert_eq!(mode & 0o7777, 0o640);
-    let mode = std::fs::metadata(world.file("onboarding")).unwrap().permissions().mode();
-    assert_eq!(mode & 0o7777, 0o2750);
+    world.node(1);
+    let mode = |file| std::fs::metadata(world.file(file)).unwrap().permissions().mode() & 0o3777;
+    assert_eq!(["onboarding", "onboarding/state.json"].map(mode), [0o2750, 0o640]);
+    assert_eq!(
+        ["store", "store/controller.db", "store/controller.db-wal"].map(|file| mode(file) & 0o777),
+        [0o700, 0o600, 0o600]
+    );
+    let (export, row) = (
+        String::from_utf8(world.journal_bytes()).unwrap(),
+        world.rows(Table::Machines).into_values().collect::<String>(),
+    );
+    assert!(row.contains("macAddress") && !export.contains("macAddress"));
 }
 
 // spec: JO-15
 #[test]
-fn failed_write_blocks_changes_until_restart() {
+fn commit_with_unknown_result_blocks_changes_until_restart() {
     let world = World::new();
     let machine = world.node(1);
     let journal = world.journal_bytes();
     let other = Machine::new(2);
     {
-        let _plan = fail_at(&world.file("onboarding"), "replace/rename", 1, nix::libc::EIO);
+        let _plan = fail_at(&world.file("store"), "database/commit", 0, nix::libc::EIO);
         assert_eq!(refusal_code(other.discover(&world)), Some(Code::PersistenceFailed));
     }
     assert_eq!(refusal_code(other.discover(&world)), Some(Code::PersistenceFailed));
@@ -269,7 +244,7 @@ fn f_5_full_disk_refuses_changes_but_not_heartbeats() {
     let journal = world.journal_bytes();
     let other = Machine::new(2);
     {
-        let _plan = fail_at(world.scratch.path(), "replace/write", 0, nix::libc::ENOSPC);
+        let _plan = fail_at(world.scratch.path(), "database/write", 0, nix::libc::ENOSPC);
         assert_eq!(refusal_code(other.discover(&world)), Some(Code::PersistenceFailed));
         machine.heartbeat(&world).unwrap();
     }
@@ -279,38 +254,22 @@ fn f_5_full_disk_refuses_changes_but_not_heartbeats() {
 
 // spec: JO-44
 #[test]
-fn failure_before_writing_refuses_only_that_change() {
+fn failure_before_the_commit_refuses_only_that_change() {
     let world = World::new();
     let machine = world.node(1);
     let journal = world.journal_bytes();
-    for step in ["replace/clear", "replace/create"] {
-        for errno in [nix::libc::EACCES, nix::libc::EMFILE, nix::libc::EIO, nix::libc::EROFS] {
-            let plan = fail_at(&world.file("onboarding"), step, 0, errno);
-            assert_eq!(
-                refusal_code(world.parts.enrollment.remove_node_or_machine(machine.id(), OPERATOR)),
-                Some(Code::PersistenceFailed),
-                "{step}"
-            );
-            drop(plan);
-            assert_eq!(world.journal_bytes(), journal, "{step}");
-        }
+    for errno in [nix::libc::EACCES, nix::libc::EMFILE, nix::libc::EIO, nix::libc::EROFS] {
+        let _plan = fail_at(&world.commits_to(Table::Machines), "database/write", 0, errno);
+        let removed = world.parts.enrollment.remove_node_or_machine(machine.id(), OPERATOR);
+        assert_eq!((refusal_code(removed), world.journal_bytes()), (Some(Code::PersistenceFailed), journal.clone()));
     }
-    // A journal that cannot be read back does not become an earlier generation.
-    let path = world.file("onboarding/state.json");
-    for mode in [0o666, 0o640] {
-        std::fs::set_permissions(&path, std::fs::Permissions::from_mode(mode)).unwrap();
-        let answer = Machine::new(2).discover(&world);
-        assert_eq!(refusal_code(answer), (mode != 0o640).then_some(Code::PersistenceFailed));
-    }
-    // A write that may have reached the disk stops all later ones; see JO-15.
-    for step in ["replace/write", "replace/sync", "replace/rename", "replace/dir-sync"] {
-        let world = World::new();
-        world.open_window();
-        let plan = fail_at(&world.file("onboarding"), step, 0, nix::libc::EIO);
-        assert_eq!(refusal_code(Machine::new(2).discover(&world)), Some(Code::PersistenceFailed), "{step}");
-        drop(plan);
-        assert_eq!(refusal_code(Machine::new(2).discover(&world)), Some(Code::PersistenceFailed), "{step}");
-    }
+    // A committed change stands although its export fails, and the next tick exports it.
+    let plan = fail_at(&world.file("onboarding"), "replace/sync", 0, nix::libc::EIO);
+    Machine::new(2).discover(&world).unwrap();
+    drop(plan);
+    assert_eq!(world.journal_bytes(), journal);
+    world.parts.tick();
+    assert_eq!(lucia_proto::files::journal::Journal::from_bytes(&world.journal_bytes()).unwrap().machines.len(), 2);
 }
 
 // spec: JO-17
@@ -341,7 +300,7 @@ fn f_2_removal_recovers_from_every_crash() {
             }
             None => {
                 assert!(world.file(&format!("nodes/removals/{}.json", machine.id())).exists(), "step {at}");
-                assert!(!world.file(&format!("nodes/identities/{}.json", machine.id())).exists(), "step {at}");
+                assert!(world.row(Table::NodeRecords, machine.id()).is_none(), "step {at}");
                 assert!(!world.file(&format!("nodes/enrollment-requests/{}.json", machine.id())).exists(), "step {at}");
                 assert_eq!(refusal_code(machine.heartbeat(&world)), Some(Code::NodeIdentityInvalid), "step {at}");
             }
@@ -371,21 +330,18 @@ fn records_are_written_in_batches_and_flushed() {
     for machine in &machines {
         machine.heartbeat(&world).unwrap();
     }
-    let written = |world: &World| {
-        let plan = record(&world.file("nodes/identities"));
-        world.parts.tick();
-        plan.steps().iter().filter(|step| **step == "replace/rename").count()
+    let commits_and_rows = |write: &dyn Fn()| {
+        let (before, plan) = (world.rows(Table::NodeRecords), record(&world.commits_to(Table::NodeRecords)));
+        write();
+        let changed = world.rows(Table::NodeRecords).into_iter().filter(|(id, row)| before[id] != *row).count();
+        (plan.steps().iter().filter(|step| **step == "database/commit").count(), changed)
     };
-    assert_eq!([written(&world), written(&world), written(&world), written(&world)], [8, 8, 4, 0]);
+    assert_eq!([(); 4].map(|()| commits_and_rows(&|| world.parts.tick())), [(1, 8), (1, 8), (1, 4), (0, 0)]);
     world.advance(30);
     for machine in &machines {
         machine.heartbeat(&world).unwrap();
     }
-    let plan = record(&world.file("nodes/identities"));
-    world.parts.flush();
-    let steps = plan.steps();
-    let count = |step: &str| steps.iter().filter(|done| **done == step).count();
-    assert_eq!((count("replace/rename"), count("replace/dir-sync")), (20, 1), "with one wait for the disk");
+    assert_eq!(commits_and_rows(&|| world.parts.flush()), (1, 20));
 }
 
 // spec: HB-24
@@ -393,22 +349,9 @@ fn records_are_written_in_batches_and_flushed() {
 fn a_foreign_or_damaged_record_stops_the_start() {
     let world = World::new();
     let (machine, other) = (world.node(1), world.node(2));
-    world.parts.flush();
-    let path = |machine: &Machine| format!("nodes/identities/{}.json", machine.id());
-    let (one, two) = (world.file(&path(&machine)), world.file(&path(&other)));
-    let world = stopped(world);
-    let bytes = std::fs::read(&one).unwrap();
-    std::fs::write(&one, std::fs::read(&two).unwrap()).unwrap();
-    let copied = start_error(&world);
-    assert!(
-        matches!(&copied, OpenError::Record(JsonFileError::WrongId { found, .. }) if found == other.id().as_str()),
-        "{copied:?}"
-    );
-    std::fs::write(&one, &bytes[..bytes.len() / 2]).unwrap();
-    let damaged = start_error(&world);
-    assert!(matches!(damaged, OpenError::Record(JsonFileError::Damaged { .. })), "{damaged:?}");
-    std::fs::write(&one, &bytes).unwrap();
-    start(&world.config, &world.clock, 9).unwrap();
+    let record = world.row(Table::NodeRecords, other.id()).unwrap();
+    let world = world.assert_row_is_refused(Table::NodeRecords, machine.id(), &record);
+    world.assert_row_is_refused(Table::NodeRecords, other.id(), &record[..record.len() / 2]);
 }
 
 // spec: VE-408
@@ -416,36 +359,25 @@ fn a_foreign_or_damaged_record_stops_the_start() {
 fn newer_format_prevents_startup_and_is_left_untouched() {
     let world = World::new();
     let node = world.node(1);
-    node.heartbeat(&world).unwrap();
-    world.parts.flush();
-    let record = format!("nodes/identities/{}.json", node.id());
-    let World { scratch, clock, config, parts, .. } = world;
-    drop(parts);
-    let at = |file: &str| scratch.path().join("state").join(file);
-    let newer = |file: &str| match std::fs::read_to_string(at(file)) {
-        Ok(text) if file.ends_with("state.json") => text.replacen("\"version\":4", "\"version\":5", 1),
-        Ok(_) | Err(_) => r#"{"schemaVersion":2,"later":{}}"#.to_owned(),
-    };
-    for file in [
-        "onboarding/state.json",
-        &record,
-        "tokens/tokens.json",
-        "passkeys/passkeys.json",
-        "orders/roster-mark.json",
-        "orders/barred.json",
-    ] {
-        let (before, text) = (std::fs::read(at(file)).ok(), newer(file));
-        std::fs::write(at(file), &text).unwrap();
-        std::fs::set_permissions(at(file), std::fs::Permissions::from_mode(0o600)).unwrap();
-        let refused = start(&config, &clock, 8).err().unwrap_or_else(|| panic!("{file} is taken"));
-        let message = error_chain(&refused);
-        let name = file.rsplit('/').next().unwrap();
-        assert!(message.contains(name) && message.contains("reinstall the newer version"), "{file}: {message}");
-        assert_eq!(std::fs::read_to_string(at(file)).unwrap(), text, "{file} is left alone");
-        match before {
-            Some(bytes) => std::fs::write(at(file), bytes).unwrap(),
-            None => std::fs::remove_file(at(file)).unwrap(),
+    let world = stopped(world);
+    let assert_refused = |name: &str| {
+        for message in [error_chain(&start_error(&world)), world.hints().concat()] {
+            assert!(message.contains(name) && message.contains("reinstall the newer version"), "{name}: {message}");
         }
+    };
+    let site_rows = ["journal", "tokens", "passkeys", "roster-mark", "barred"].map(|id| (Table::Site, id));
+    for (table, id) in site_rows.into_iter().chain([(Table::NodeRecords, node.id().as_str())]) {
+        let (before, newer) = (world.row(table, id), r#"{"schemaVersion":2,"later":{}}"#);
+        world.put_row(table, id, newer);
+        assert_refused(id);
+        assert_eq!(world.row(table, id).unwrap(), newer);
+        let undo = before
+            .map_or_else(|| Write::Delete(table, id.to_owned()), |row| Write::Put(table, id.to_owned(), row.into()));
+        world.edit_database(vec![undo]);
     }
-    assert!(start(&config, &clock, 8).is_ok());
+    drop(start(&world.config, &world.clock, 8).unwrap());
+    let newer = String::from_utf8(world.journal_bytes()).unwrap().replacen("\"version\":5", "\"version\":6", 1);
+    std::fs::write(world.file("onboarding/state.json"), &newer).unwrap();
+    assert_refused("state.json");
+    assert_eq!(world.journal_bytes(), newer.as_bytes());
 }

@@ -9,6 +9,7 @@ use lucia_proto::test_support::{TestCa, hostile_answers, hostile_csrs};
 
 use super::bench::{Machine, OPERATOR, WORKER_REFUSES, World, refusal_code};
 use crate::parts::CertificateStatus;
+use crate::store::sql::Table;
 
 /// A machine that may ask for its certificate.
 fn machine_awaiting_enrollment(world: &World, number: u8) -> Machine {
@@ -171,7 +172,7 @@ fn answer_must_match_the_exact_request_bytes() {
         world.write_worker_status();
         world.worker_answers(&machine, Some(answer));
         assert_eq!(refusal_code(machine.enroll(&world)), Some(Code::NodeEnrollmentFailed), "{name}");
-        assert!(!world.file(&format!("nodes/identities/{}.json", machine.id())).exists(), "{name}");
+        assert_eq!(world.row(Table::NodeRecords, machine.id()), None, "{name}");
     }
 }
 
@@ -284,15 +285,15 @@ fn s_11_removed_node_leaves_nothing_to_inherit() {
     machine.heartbeat(&world).unwrap();
     world.parts.flush();
     let id = machine.id().clone();
-    let record = world.file(&format!("nodes/identities/{id}.json"));
-    assert!(record.exists());
+    let has_record = || world.row(Table::NodeRecords, &id).is_some();
+    assert!(has_record());
     world.parts.enrollment.remove_node_or_machine(&id, OPERATOR).unwrap();
-    assert!(!record.exists());
+    assert!(!has_record());
     assert!(!world.file(&format!("nodes/enrollment-requests/{id}.json")).exists());
     assert!(world.file(&format!("nodes/removals/{id}.json")).exists());
     world.parts.tick();
     world.parts.flush();
-    assert!(!record.exists());
+    assert!(!has_record());
     // Its next calls get exactly the answer that an unknown id gets.
     let stranger = Machine { certificate: machine.certificate.clone(), ..Machine::new(50) };
     for (removed, unknown) in [

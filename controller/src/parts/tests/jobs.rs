@@ -33,6 +33,7 @@ use super::bench::{Machine, OPERATOR, World, refusal_code};
 use super::owners::{order_world, publish_roster};
 use super::relay::{issue_order, send_heartbeat, up_to_date_report};
 use crate::parts::{Refusal, Requester};
+use crate::store::sql::Table;
 
 const ROOT: &Requester = &Requester::Operator(0);
 const DAY: u64 = 86_400;
@@ -185,7 +186,7 @@ impl JobFixture {
             .collect()
     }
 
-    fn file_count(&self, dir: &str) -> usize {
-        std::fs::read_dir(self.world.file("orders").join(dir)).unwrap().count()
+    fn row_count(&self, table: Table) -> usize {
+        self.world.rows(table).len()
     }
 }

@@ -97,6 +97,7 @@ fn equal_machine_ids_are_pointed_out() {
         });
         machine.inventory = InventoryFields { system, ..(*machine.inventory).clone() }.try_into().unwrap();
         machine.discover(&world).unwrap();
+        world.advance(1);
     }
     let machines = world.restart().parts.enrollment.onboarding_view().machines;
     let twins: Vec<_> = machines.into_iter().map(|row| Some(row.same_machine_id?.hostname)).collect();

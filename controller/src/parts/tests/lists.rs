@@ -12,8 +12,8 @@ use lucia_proto::test_support::{OrderWorld, key};
 
 use super::bench::{Machine, World, refusal_code, write};
 use super::owners::{order_world, publish_roster};
-use crate::parts::OpenError;
-use crate::store::JsonFileError;
+use crate::store::sql::Table;
+use lucia_proto::base::json;
 
 /// A list as the worker of `fleet` signs it.
 fn list<E: ListEntry>(fleet: &OrderWorld, number: u64, entries: Vec<E>) -> ListPayload<E> {
@@ -109,8 +109,7 @@ fn revocations_survive_restart_without_a_matching_bundle() {
     publish_roster(&world, &fleet);
     revoke(&world, &fleet, 5, &[&gone]);
     let bundle = world.file("nodes/owner-responses/bundle.json");
-    let (by_worker, stored) =
-        (std::fs::read(&bundle).unwrap(), std::fs::read(world.file("orders/barred.json")).unwrap());
+    let (by_worker, stored) = (std::fs::read(&bundle).unwrap(), world.row(Table::Site, "barred").unwrap());
     std::fs::remove_file(&bundle).unwrap();
     std::fs::remove_file(world.file("nodes/owner-responses/barred.json")).unwrap();
     let world = world.restart();
@@ -128,7 +127,7 @@ fn revocations_survive_restart_without_a_matching_bundle() {
     says(&world, "the bundle and no list");
     // A bundle whose worker did not sign the stored list.
     let other = SignedList::sign(&list(&fleet, 9, vec![gone.node.fingerprint]), &key(93)).unwrap();
-    std::fs::write(world.file("orders/barred.json"), other.to_bytes().unwrap()).unwrap();
+    world.put_row(Table::Site, "barred", other.to_bytes().unwrap());
     let world = world.restart();
     for _ in 0..2 {
         world.parts.tick();
@@ -136,7 +135,7 @@ fn revocations_survive_restart_without_a_matching_bundle() {
     }
     revoke(&world, &fleet, 6, &[]);
     assert_eq!(heartbeat_refusal(&world, &gone), None);
-    assert_ne!(std::fs::read(world.file("orders/barred.json")).unwrap(), stored);
+    assert_ne!(world.row(Table::Site, "barred").unwrap(), stored);
 }
 
 // spec: CO-371
@@ -147,10 +146,7 @@ fn damaged_stored_list_prevents_startup() {
     publish_roster(&world, &fleet);
     revoke(&world, &fleet, 5, &[]);
     let stored = SignedRevokedKeys::from_parts(b"{}".to_vec(), key(93).sign_der(b"{}"));
-    std::fs::write(world.file("orders/barred.json"), stored.to_bytes().unwrap()).unwrap();
-    let refused = super::durability::start_error(&super::durability::stopped(world));
-    let OpenError::RosterMark(JsonFileError::Damaged { path, .. }) = &refused else { panic!("{refused:?}") };
-    assert!(path.ends_with("barred.json"), "{path:?}");
+    world.assert_row_is_refused(Table::Site, "barred", &json::to_string(&stored).unwrap());
 }
 
 // spec: CO-261

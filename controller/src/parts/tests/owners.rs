@@ -17,9 +17,9 @@ use lucia_proto::owners::owner::{CredentialId, KeyUse, OwnerId, OwnerKey};
 use lucia_proto::pki::key::PrivateKey;
 use lucia_proto::test_support::{OrderWorld, key};
 
-use super::bench::{World, refusal_code, start, write};
-use crate::parts::{OpenError, Refusal};
-use crate::store::JsonFileError;
+use super::bench::{World, refusal_code, write};
+use crate::parts::Refusal;
+use crate::store::sql::Table;
 
 /// A fleet with owners around the controller of `world`.
 pub(crate) fn order_world(world: &World) -> OrderWorld {
@@ -292,15 +292,7 @@ fn older_roster_is_rejected_even_after_restart() {
     publish_roster(&world, &fleet);
     let world = world.restart();
     assert_eq!(world.parts.people.roster_view().roster.as_ref(), Some(fleet.roster.signed()), "before the first tick");
-    // An unreadable mark prevents the start, with a remedy in the message.
-    let mark = world.file("orders/roster-mark.json");
-    let World { scratch, clock, ca: _, config, parts } = world;
-    drop(parts);
-    std::fs::write(&mark, "{").unwrap();
-    let Err(OpenError::RosterMark(refused)) = start(&config, &clock, 9) else { panic!("another end") };
-    let JsonFileError::Damaged { path, .. } = &refused else { panic!("{refused:?}") };
-    assert!(path.ends_with("roster-mark.json") && refused.to_string().contains("move"), "{refused}");
-    drop(scratch);
+    world.assert_row_is_refused(Table::Site, "roster-mark", "{");
 }
 
 #[test]

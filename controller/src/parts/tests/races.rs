@@ -11,6 +11,7 @@ use lucia_proto::node::report::Proof;
 
 use super::bench::{Machine, World, refusal_code};
 use crate::parts::CertificateStatus;
+use crate::store::sql::Table;
 
 /// Counts how many of `callers` concurrent calls succeed. The others must get `refused`.
 fn count_winners<T>(
@@ -104,10 +105,10 @@ fn slow_renewal_write_does_not_block_heartbeats() {
     let answer = world.signed_answer(&machine);
     world.worker_answers(&machine, Some(answer.clone()));
     let heard = world.now().plus(Duration::from_secs(5));
-    let plan = hold_at(&world.file("nodes/identities"), "replace/sync");
+    let plan = hold_at(&world.commits_to(Table::NodeRecords), "database/write");
     std::thread::scope(|scope| {
         let renewal = scope.spawn(|| machine.renew(&world));
-        plan.wait_until_reached("replace/sync");
+        plan.wait_until_reached("database/write");
         world.advance(5);
         let (done, wait) = channel();
         let (machine, world) = (&machine, &world);
@@ -126,4 +127,34 @@ fn slow_renewal_write_does_not_block_heartbeats() {
     world.parts.tick();
     let world = world.restart();
     assert_eq!((seen(&world).certificate_expires_at, seen(&world).last_seen_at), (expires, last_seen));
+}
+
+/// These checks run on the one thread that also serves heartbeats.
+// spec: DB-8
+#[test]
+fn stalled_commit_delays_no_check_of_a_caller() {
+    let world = World::new();
+    let (fleet, parts, from) = (super::owners::order_world(&world), &world.parts, "192.0.2.1".parse().unwrap());
+    super::owners::publish_roster(&world, &fleet);
+    let changes: [&(dyn Fn() + Sync); 3] =
+        [&|| world.open_window(), &|| drop(super::tokens::create_token(&world, "one", &fleet.alice).unwrap()), &|| {
+            parts.alerts.replace_connector(Some(world.fleet_id()), &crate::parts::Requester::Operator(0)).unwrap()
+        }];
+    let token = lucia_people::token::TokenSecret::from_random(&[1; 32]);
+    for change in changes {
+        let plan = hold_at(&world.file("store"), "database/write");
+        std::thread::scope(|scope| {
+            scope.spawn(change);
+            plan.wait_until_reached("database/write");
+            let ((done, wait), token) = (channel(), Some(token.reveal()));
+            scope.spawn(move || {
+                let _ =
+                    (parts.registration.check_discovery_allowed(from), parts.people.authenticate_token(token, from));
+                done.send(parts.alerts.authenticate_connector(token, from))
+            });
+            let checked = wait.recv_timeout(Duration::from_secs(20));
+            drop(plan);
+            assert!(checked.is_ok());
+        });
+    }
 }

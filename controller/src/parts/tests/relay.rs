@@ -138,7 +138,7 @@ fn orders_are_delivered_oldest_first_until_reported() {
         assert_eq!(reply.order.map(|order| order.id()), Some(first), "{code:?}");
         assert_eq!(order_line(&world, first).state, DraftState::Signed);
         assert_eq!(order_line(&world, first).outcomes.first().unwrap().refused, Some(code));
-        let plan = lucia_durable::crash_point::record(&world.file("orders"));
+        let plan = lucia_durable::crash_point::record(&world.commits_to(crate::store::sql::Table::Orders));
         report_outcome(&world, &node, &fleet, first, Some(code));
         assert!(plan.steps().is_empty(), "{:?}", plan.steps());
         drop(plan);
@@ -173,7 +173,7 @@ fn changing_refusal_reasons_cannot_flood_disk_or_audit() {
     let codes = [OrderCode::NoFreshness, OrderCode::RosterBehind, OrderCode::BundleBehind];
     report_outcome(&world, &node, &fleet, order, Some(codes[0]));
     assert_eq!(lines(), before + 1, "the first reason");
-    let plan = lucia_durable::crash_point::record(&world.file("orders"));
+    let plan = lucia_durable::crash_point::record(&world.commits_to(crate::store::sql::Table::Orders));
     for code in codes.into_iter().cycle().take(50) {
         let reply = report_outcome(&world, &node, &fleet, order, Some(code));
         assert_eq!(reply.order.map(|signed| signed.id()), Some(order), "it waits for the node all the same");
@@ -198,33 +198,21 @@ fn bobs_key_draft(fleet: &OrderWorld) -> Draft {
 
 // spec: CO-21
 #[test]
-fn stored_order_is_dispatched_despite_audit_failure() {
-    let (world, fleet, node) = world_with_owners();
-    let (key, released) = (key_draft(&fleet, 4), fleet.draft(OrderKind::ReleaseLapse, |_| ()));
-    for draft in [&key, &released] {
+fn order_and_its_audit_entry_commit_together() {
+    for (step, is_stored) in [("database/write", false), ("database/commit", true)] {
+        let (world, fleet, node) = world_with_owners();
+        let draft = key_draft(&fleet, 4);
+        let id = OrderId::from_head_json(&draft.head_json);
         world.parts.orders.add_draft(draft.clone(), &OPERATOR).unwrap();
-    }
-    let sign = |draft: &Draft| {
-        let _plan = fail_at(&world.file("audit"), "append/write", 0, nix::libc::ENOSPC);
-        let signed = world.parts.orders.add_signature_and_dispatch(
-            &draft.parse().unwrap().verification_code(),
-            fleet.alice.sign(draft),
-            &OPERATOR,
-        );
+        let plan = fail_at(&world.file("store"), step, 0, nix::libc::EIO);
+        let signed =
+            world.parts.orders.add_signature_and_dispatch(&id.verification_code(), fleet.alice.sign(&draft), &OPERATOR);
         assert_eq!(refusal_code(signed), Some(Code::PersistenceFailed));
-        OrderId::from_head_json(&draft.head_json)
-    };
-    let key = sign(&key);
-    assert_eq!(delivered_order(&world, &node, &fleet), Some(key), "before any tick");
-    world.parts.tick();
-    let released = sign(&released);
-    assert!(world.file(&format!("nodes/owner-requests/intent-{released}.json")).exists());
-    world.parts.tick();
-    let entries = world.parts.audit.entries_after(0, 100).unwrap().entries;
-    for id in [key, released] {
-        let given =
-            entries.iter().filter(|entry| entry.action == AuditAction::OrderGiven && entry.order_id == Some(id));
-        assert_eq!(given.count(), 1, "and noted once there is room");
+        drop(plan);
+        let world = world.restart();
+        let entries = world.parts.audit.entries_after(0, 100).unwrap().entries;
+        let given = entries.iter().filter(|entry| entry.action == AuditAction::OrderGiven).count();
+        assert_eq!((delivered_order(&world, &node, &fleet), given), (is_stored.then_some(id), usize::from(is_stored)));
     }
 }
 

@@ -9,6 +9,7 @@ use lucia_proto::node::phase::MachinePhase;
 
 use super::bench::{Machine, OPERATOR, World, refusal_code};
 use crate::parts::Refusal;
+use crate::store::sql::Table;
 
 /// A discovered machine that wants the name of another.
 fn discovered_with_name_of(world: &World, number: u8, name_of: &Machine) -> Machine {
@@ -55,7 +56,7 @@ fn name_in_use_requires_replaces() {
     assert_eq!(view.machines[0].task.as_ref().unwrap().replaces.as_ref(), Some(old.id()));
     // As after any removal: the worker is notified, the record is gone, and the key is unknown.
     assert!(world.file(&format!("nodes/removals/{}.json", old.id())).exists());
-    assert!(!world.file(&format!("nodes/identities/{}.json", old.id())).exists());
+    assert!(world.row(Table::NodeRecords, old.id()).is_none());
     assert!(!world.file(&format!("nodes/enrollment-requests/{}.json", old.id())).exists());
     assert_eq!(refusal_code(old.heartbeat(&world)), Some(Code::NodeIdentityInvalid));
     assert_eq!(refusal_code(world.parts.node_view(old.id())), Some(Code::UnknownNode));
@@ -164,7 +165,7 @@ fn replacement_is_atomic_across_crashes() {
             assert_eq!(world.phase(&new), Some(MachinePhase::Approved), "step {at}");
         }
         assert!(removal.exists(), "step {at}: the worker is notified");
-        assert!(!world.file(&format!("nodes/identities/{}.json", old.id())).exists(), "step {at}");
+        assert!(world.row(Table::NodeRecords, old.id()).is_none(), "step {at}");
         assert_eq!(refusal_code(old.heartbeat(&world)), Some(Code::NodeIdentityInvalid), "step {at}");
     }
 }

@@ -22,7 +22,8 @@ use lucia_proto::test_support::{OrderWorld, TestOwner, assertion, key};
 
 use super::bench::{World, refusal_code};
 use super::owners::{order_world, publish_roster};
-use crate::parts::{NewSession, OpenError, PasskeyStatus, Refusal, Requester};
+use crate::parts::{NewSession, PasskeyStatus, Refusal, Requester};
+use crate::store::sql::Table;
 
 fn ip(last: u8) -> IpAddr {
     IpAddr::from([198, 51, 100, last])
@@ -194,12 +195,12 @@ fn sign_in_and_passkey_changes_are_audited() {
     world.advance(1);
     // A sign-in that cannot be audited fails, but signing out always works.
     {
-        let _plan = fail_at(&world.file("audit"), "append/write", 0, nix::libc::ENOSPC);
+        let _plan = fail_at(&world.file("store"), "database/write", 0, nix::libc::ENOSPC);
         assert_eq!(refusal_code(sign_in_with(&world, 71)), Some(Code::PersistenceFailed));
         assert_eq!(world.parts.people.list_sessions(&requester(&fleet.alice), None).sessions.len(), 1);
     }
     {
-        let _plan = fail_at(&world.file("audit"), "append/write", 0, nix::libc::ENOSPC);
+        let _plan = fail_at(&world.file("store"), "database/write", 0, nix::libc::ENOSPC);
         assert_eq!(
             refusal_code(world.parts.people.end_sessions(&requester(&fleet.alice), None)),
             Some(Code::PersistenceFailed)
@@ -484,18 +485,18 @@ fn a_passkey_survives_every_crash_whole_or_not_at_all() {
         let world = World::new();
         let fleet = order_world(&world);
         publish_roster(&world, &fleet);
-        let armed = record(&world.file("passkeys"));
+        let armed = record(&world.commits_to(Table::Site));
         add_passkey(&world, 71, &fleet.alice).unwrap();
         armed.steps().len()
     };
-    assert!(steps > 5, "{steps} steps only");
+    assert!(steps >= 2, "{steps} steps only");
     for nth in 0..steps {
         let world = World::new();
         let fleet = order_world(&world);
         publish_roster(&world, &fleet);
         add_passkey(&world, 70, &fleet.alice).unwrap();
         let added = {
-            let armed = crash_at(&world.file("passkeys"), nth);
+            let armed = crash_at(&world.commits_to(Table::Site), nth);
             let added = add_passkey(&world, 71, &fleet.alice);
             assert!(armed.crashed().is_some(), "{nth}");
             added
@@ -506,12 +507,5 @@ fn a_passkey_survives_every_crash_whole_or_not_at_all() {
         let count = world.parts.people.list_passkeys(&requester(&fleet.alice)).passkeys.len();
         assert_eq!(sign_in_with(&world, 71).is_ok(), count == 2, "{nth}");
     }
-    // A malformed list prevents the start, with a remedy in the message.
-    let world = World::new();
-    std::fs::write(world.file("passkeys/passkeys.json"), "{").unwrap();
-    let World { scratch, clock, config, parts, .. } = world;
-    drop(parts);
-    let Err(OpenError::Passkeys(refused)) = super::bench::start(&config, &clock, 9) else { panic!("another end") };
-    assert!(crate::refusal::error_chain(&refused).contains("passkeys.json"), "{refused:?}");
-    drop(scratch);
+    World::new().assert_row_is_refused(Table::Site, "passkeys", "{");
 }

@@ -14,6 +14,7 @@ use lucia_proto::test_support::{OrderWorld, TestOwner};
 use super::bench::{World, refusal_code};
 use super::owners::{order_world, publish_roster};
 use crate::parts::{Refusal, Requester};
+use crate::store::sql::Table;
 
 const DAY: u64 = 24 * 3600;
 
@@ -30,7 +31,7 @@ fn form(name: &str, days: u32) -> TokenForm {
     TokenForm { name: name.parse().unwrap(), scopes, days: Days::new(days).unwrap() }
 }
 
-fn create_token(world: &World, name: &str, owner: &TestOwner) -> Result<CreatedToken, Refusal> {
+pub(super) fn create_token(world: &World, name: &str, owner: &TestOwner) -> Result<CreatedToken, Refusal> {
     world.parts.people.create_token(form(name, 30), &requester(owner))
 }
 
@@ -56,7 +57,7 @@ fn token_grants_its_scopes_until_it_expires() {
     assert_eq!((looking.name, looking.scopes), (made.token.name.clone(), made.token.scopes.clone()));
     assert_eq!(world.parts.people.list_tokens(&requester(&fleet.alice)).tokens[0].used_at, Some(world.now()));
     // Only the hash is stored.
-    let stored = std::fs::read_to_string(world.file("tokens/tokens.json")).unwrap();
+    let stored = world.row(Table::Site, "tokens").unwrap();
     assert!(stored.contains(&made.secret.digest().to_string()) && !stored.contains(&made.secret.reveal()[3..]));
     // The refusal is the same, whatever is wrong.
     let mut messages = std::collections::BTreeSet::new();
@@ -80,7 +81,7 @@ fn token_grants_its_scopes_until_it_expires() {
     assert_eq!(messages.len(), 1, "{messages:?}");
     assert!(world.parts.people.list_tokens(&requester(&fleet.alice)).tokens.is_empty());
     world.parts.tick();
-    assert!(!std::fs::read_to_string(world.file("tokens/tokens.json")).unwrap().contains("prometheus"));
+    assert!(!world.row(Table::Site, "tokens").unwrap().contains("prometheus"));
 }
 
 // spec: AP-25
@@ -195,16 +196,16 @@ fn strangers_at_its_address_cannot_delay_the_connector() {
 fn a_token_survives_every_crash_whole_or_not_at_all() {
     let steps = {
         let (world, fleet) = world_with_owners();
-        let armed = record(&world.file("tokens"));
+        let armed = record(&world.commits_to(Table::Site));
         create_token(&world, "two", &fleet.alice).unwrap();
         armed.steps().len()
     };
-    assert!(steps > 5, "{steps} steps only");
+    assert!(steps >= 2, "{steps} steps only");
     for nth in 0..steps {
         let (world, fleet) = world_with_owners();
         let first = create_token(&world, "one", &fleet.alice).unwrap();
         let second = {
-            let armed = crash_at(&world.file("tokens"), nth);
+            let armed = crash_at(&world.commits_to(Table::Site), nth);
             let second = create_token(&world, "two", &fleet.alice);
             assert!(armed.crashed().is_some(), "{nth}");
             second
@@ -214,12 +215,5 @@ fn a_token_survives_every_crash_whole_or_not_at_all() {
         assert_eq!(present_token(&world, &first), None, "{nth}");
         assert!(matches!(world.parts.people.list_tokens(&requester(&fleet.alice)).tokens.len(), 1 | 2), "{nth}");
     }
-    // A malformed list prevents the start, with a remedy in the message.
-    let (world, _) = world_with_owners();
-    std::fs::write(world.file("tokens/tokens.json"), "{").unwrap();
-    let World { scratch, clock, config, parts, .. } = world;
-    drop(parts);
-    let text = crate::refusal::error_chain(&super::bench::start(&config, &clock, 9).err().unwrap());
-    assert!(text.contains("tokens.json"), "{text}");
-    drop(scratch);
+    World::new().assert_row_is_refused(Table::Site, "tokens", "{");
 }

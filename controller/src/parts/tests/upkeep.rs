@@ -8,6 +8,7 @@ use lucia_proto::node::heartbeat::Heartbeat;
 use lucia_proto::node::report::{NodeCall, Proof};
 
 use super::bench::{Machine, World};
+use crate::store::sql::Table;
 
 fn address(world: &World, machine: &Machine) -> IpAddr {
     world.parts.journal.snapshot().machine(machine.id()).unwrap().address
@@ -82,10 +83,7 @@ fn record_with_a_new_start_is_written_first() {
     // Pick the node whose turn comes last.
     nodes.sort_by_key(|node| node.id().clone());
     let restless = nodes.pop().unwrap();
-    let record = |world: &World| {
-        let path = world.file(&format!("nodes/identities/{}.json", restless.id()));
-        String::from_utf8(std::fs::read(path).unwrap()).unwrap()
-    };
+    let record = |world: &World| world.row(Table::NodeRecords, restless.id()).unwrap();
     let mut number = 1;
     for round in 0..3 {
         // Eleven starts in eleven seconds, more than a heartbeat names, while all other records are pending.

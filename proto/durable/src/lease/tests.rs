@@ -1,5 +1,7 @@
 //! Who holds the lease, what its marker says, and that no crash needs manual repair.
 
+use std::sync::Arc;
+
 use super::*;
 use crate::DirRules;
 use crate::crash_point::{crash_at, fail_at};
@@ -249,8 +251,8 @@ fn guarded_writes_fail_after_a_takeover() {
     let dir = Arc::new(home.open());
     let mut first = take(&dir, "pid 1").unwrap();
     first.write_marker(&dir).unwrap();
-    let lease = Arc::new(first);
-    let other = beside.open().with_write_guard(lease.write_guard(&dir));
+    let (lease, guarded) = (first, Arc::clone(&dir));
+    let other = beside.open().with_write_guard(move || lease.check_still_owned(&guarded).map_err(io::Error::other));
     other.replace(&name("a"), b"ours", 0o600).unwrap();
     std::fs::remove_file(home.path().join("lease")).unwrap();
     let second = take(&home.open(), "pid 2").unwrap();

@@ -36,9 +36,13 @@ impl Journal {
         let Some(room) = inventory_byte_budget(max_machines, max_tasks) else { return false };
         let others = self.machines.iter().filter(|machine| machine.node_id != *id);
         let (mut count, mut used) = (1_usize, inventory_bytes(inventory));
-        for other in others {
+        // That much is reserved for it, so there is no need to measure the others.
+        if used == INVENTORY_ASSURED {
+            return true;
+        }
+        for other in others.filter_map(|machine| machine.inventory.as_ref()) {
             count += 1;
-            used = used.saturating_add(inventory_bytes(&other.inventory));
+            used = used.saturating_add(inventory_bytes(other));
         }
         used.saturating_add(max_machines.saturating_sub(count).saturating_mul(INVENTORY_ASSURED)) <= room
     }

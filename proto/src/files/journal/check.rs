@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::error::JournalError;
-use super::{AuditAction, EventActor, Journal, MachineRow, TaskRow};
+use super::{AuditAction, EventActor, Journal, JournalFormat, MachineRow, TaskRow};
 use crate::base::digest::Digest;
 use crate::base::ids::{NodeId, TaskId};
 use crate::base::limits::{EVENTS_MAX, FORMER_STARTS_MAX, MACHINES_MAX, PUBLIC_KEY_PEM_MAX, TASKS_MAX};
@@ -17,9 +17,7 @@ impl Journal {
     /// # Errors
     /// The first violation found.
     pub fn validate(&self) -> Result<(), JournalError> {
-        check_row_count("devices", self.machines.len(), MACHINES_MAX)?;
-        check_row_count("tasks", self.tasks.len(), TASKS_MAX)?;
-        check_row_count("events", self.events.len(), EVENTS_MAX)?;
+        self.check_row_counts()?;
         let machines: BTreeMap<_, _> = self.machines.iter().map(|row| (&row.node_id, row)).collect();
         let tasks: BTreeMap<_, _> = self.tasks.iter().map(|row| (&row.task_id, row)).collect();
         self.check_machines(&tasks)?;
@@ -27,9 +25,48 @@ impl Journal {
         self.check_events()
     }
 
+    /// Like [`Journal::validate`], for a changed copy of the valid journal `former`. It checks only the machines that
+    /// have changed or could conflict with those, and their tasks.
+    ///
+    /// # Errors
+    /// The first violation found.
+    pub fn validate_change(&self, former: &Self) -> Result<(), JournalError> {
+        self.check_row_counts()?;
+        let (machines, tasks) =
+            (self.machines.changes_since(&former.machines), self.tasks.changes_since(&former.tasks));
+        let codes: BTreeSet<_> = machines.written.iter().map(|row| &row.verification_code).collect();
+        let names: BTreeSet<_> =
+            machines.written.iter().flat_map(|row| row.hostname.iter().chain(&row.former_hostname)).collect();
+        let task_ids: BTreeSet<_> = tasks.written.iter().map(|row| &row.task_id).collect();
+        let requests: BTreeSet<_> =
+            tasks.written.iter().filter_map(|row| Some(&row.grant.as_ref()?.request_id)).collect();
+        let related_machines = self.machines.iter().filter(|row| {
+            codes.contains(&row.verification_code)
+                || row.hostname.iter().chain(&row.former_hostname).any(|name| names.contains(name))
+                || row.task_id.as_ref().is_some_and(|id| task_ids.contains(id))
+        });
+        let related_tasks = self.tasks.iter().filter(|row| {
+            task_ids.contains(&row.task_id)
+                || row.grant.as_ref().is_some_and(|grant| requests.contains(&grant.request_id))
+        });
+        let mut affected: BTreeSet<&NodeId> =
+            related_machines.chain(machines.removed).map(|row| &row.node_id).collect();
+        affected.extend(related_tasks.chain(tasks.removed).map(|row| &row.node_id));
+        let mut part = self.clone();
+        part.machines.retain(|row| affected.contains(&row.node_id));
+        part.tasks.retain(|row| affected.contains(&row.node_id));
+        part.validate()
+    }
+
+    fn check_row_counts(&self) -> Result<(), JournalError> {
+        check_row_count("devices", self.machines.len(), MACHINES_MAX)?;
+        check_row_count("tasks", self.tasks.len(), TASKS_MAX)?;
+        check_row_count("events", self.events.len(), EVENTS_MAX)
+    }
+
     fn check_machines(&self, tasks: &BTreeMap<&TaskId, &TaskRow>) -> Result<(), JournalError> {
         let (mut ids, mut codes, mut names) = (BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
-        for row in &self.machines {
+        for row in self.machines.iter() {
             let refuse = |field, rule| Err(JournalError::Machine { machine: row.node_id.clone(), field, rule });
             let ensure = |condition: bool, field, rule| if condition { Ok(()) } else { refuse(field, rule) };
             ensure(row.fingerprint.node_id() == row.node_id, "fingerprint", "belongs to another machine")?;
@@ -40,8 +77,9 @@ impl Journal {
             ensure(code == row.verification_code, "verificationCode", "does not match the fingerprint")?;
             ensure(ids.insert(&row.node_id), "deviceId", "is a duplicate")?;
             ensure(codes.insert(&row.verification_code), "verificationCode", "is a duplicate")?;
+            ensure(row.inventory.is_some() || self.version == JournalFormat::Export, "inventory", "is missing")?;
             ensure(
-                row.inventory.inventory_hash() == row.inventory_hash,
+                row.inventory.as_ref().is_none_or(|inventory| inventory.inventory_hash() == row.inventory_hash),
                 "inventoryHash",
                 "does not match the inventory",
             )?;
@@ -84,7 +122,7 @@ impl Journal {
 
     fn check_tasks(&self, machines: &BTreeMap<&NodeId, &MachineRow>) -> Result<(), JournalError> {
         let (mut ids, mut requests) = (BTreeSet::new(), BTreeSet::new());
-        for row in &self.tasks {
+        for row in self.tasks.iter() {
             let refuse = |field, rule| Err(JournalError::Task { task: row.task_id.clone(), field, rule });
             let ensure = |condition: bool, field, rule| if condition { Ok(()) } else { refuse(field, rule) };
             ensure(ids.insert(&row.task_id), "taskId", "is a duplicate")?;

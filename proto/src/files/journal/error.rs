@@ -10,7 +10,7 @@ use crate::base::json::JsonError;
 #[non_exhaustive]
 pub enum JournalError {
     /// The file does not match the schema.
-    #[error("the journal is not a valid version 4 state.json")]
+    #[error("the journal is not a valid state.json")]
     Json(#[source] JsonError),
     /// More than 48 MiB.
     #[error("the journal is larger than 48 MiB")]

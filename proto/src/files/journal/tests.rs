@@ -25,7 +25,7 @@ fn machine_row(number: u8, phase: MachinePhase) -> MachineRow {
         hostname: None,
         former_hostname: None,
         inventory_hash: inventory().inventory_hash(),
-        inventory: inventory(),
+        inventory: Some(inventory()),
         running: false,
         inventory_revision: 1,
         verification_code: fingerprint.verification_code(),
@@ -115,9 +115,8 @@ fn journal_with_legacy_text_still_loads() {
     let text = json::to_string(&inventory()).unwrap().replacen('{', &format!("{{\"manufacturer\":\"{hidden}\","), 1);
     let fields: InventoryFields = json::from_str(&text, 4096, JSON_DEPTH_MAX).unwrap();
     let mut journal = journal();
-    let [row, ..] = journal.machines.as_mut_slice() else { panic!("no device") };
-    row.inventory = HardwareInventory::try_from(fields).unwrap();
-    row.inventory_hash = row.inventory.inventory_hash();
+    let (row, legacy) = (&mut journal.machines[0], HardwareInventory::try_from(fields).unwrap());
+    (row.inventory_hash, row.inventory) = (legacy.inventory_hash(), Some(legacy));
     row.message = serde_json::from_str(&format!("\"{hidden}\"")).unwrap();
     assert_ne!(row.inventory_hash, inventory().inventory_hash());
     let bytes = journal.to_bytes().unwrap();
@@ -274,7 +273,7 @@ fn the_schema_is_strict() {
     for (from, to) in [
         ("\"version\":4", "\"version\":3"),
         ("\"version\":4", "\"version\":\"4\""),
-        ("\"version\":4", "\"version\":5"),
+        ("\"version\":4", "\"version\":6"),
         ("\"generation\":7,", ""),
         ("\"generation\":7", "\"generation\":-1"),
         ("\"generation\":7", "\"generation\":7,\"generation\":7"),
@@ -289,10 +288,10 @@ fn the_schema_is_strict() {
     for cut in [0, 1, text.len() / 2, text.len() - 1] {
         assert!(Journal::from_bytes(&text.as_bytes()[..cut]).is_err(), "{cut}");
     }
-    let rows = |count: usize| vec![journal().machines[0].clone(); count];
+    let rows = |count: usize| std::iter::repeat_n(journal().machines[0].clone(), count).collect();
     let many = Journal { machines: rows(crate::base::limits::MACHINES_MAX + 1), ..Journal::empty() };
     assert_eq!(many.validate(), Err(JournalError::TooMany { what: "devices", max: crate::base::limits::MACHINES_MAX }));
-    let rows = |count: usize| vec![journal().tasks[0].clone(); count];
+    let rows = |count: usize| std::iter::repeat_n(journal().tasks[0].clone(), count).collect();
     let many = Journal { tasks: rows(crate::base::limits::TASKS_MAX + 1), ..Journal::empty() };
     assert_eq!(many.validate(), Err(JournalError::TooMany { what: "tasks", max: crate::base::limits::TASKS_MAX }));
 }
@@ -366,7 +365,7 @@ fn former_hostname_is_unique_and_requires_a_managed_node() {
     assert_eq!(field(with(MachinePhase::Managed, "node-7")), Some("formerHostname"));
     assert_eq!(field(with(MachinePhase::Managed, "node-6")), Some("formerHostname"));
     let mut other = journal();
-    other.machines.reverse();
+    other.machines = other.machines.iter().rev().cloned().collect();
     other.machines.iter_mut().find(|row| row.phase == MachinePhase::Managed).unwrap().former_hostname =
         Some("node-6".parse().unwrap());
     assert_eq!(field(other.validate()), Some("hostname"));

@@ -1,4 +1,4 @@
-//! `identities/<id>.json`: the controller's record of a node that has a certificate.
+//! The controller's record of a node that has a certificate.
 
 use std::net::IpAddr;
 

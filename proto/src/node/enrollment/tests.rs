@@ -41,7 +41,7 @@ fn the_first_field_that_differs_is_named() {
         ("expiresAt", |r, _| r.expires_at = NOW.plus(15 * MINUTE).plus(Duration::from_secs(1))),
         ("publicKeyFingerprint", |r, _| r.public_key_fingerprint = other_key()),
         ("publicKeyFingerprint", |r, _| r.node_id = other_key().node_id()),
-        ("nodeId", |_, j| j.machines.clear()),
+        ("nodeId", |_, j| j.machines.retain(|_| false)),
         ("nodeId", |r, _| {
             r.public_key_fingerprint = other_key();
             r.node_id = other_key().node_id();
@@ -50,7 +50,7 @@ fn the_first_field_that_differs_is_named() {
         ("publicKeyFingerprint", |_, j| j.tasks[0].fingerprint = other_key()),
         ("taskId", |r, _| r.task_id = TaskId::from_random([9; 16])),
         ("taskId", |_, j| j.machines[0].task_id = None),
-        ("taskId", |_, j| j.tasks.clear()),
+        ("taskId", |_, j| j.tasks.retain(|_| false)),
         ("taskId", |_, j| j.tasks[0].node_id = other_key().node_id()),
         ("hostname", |r, _| r.hostname = "web-02".parse().unwrap()),
         ("hostname", |_, j| j.machines[0].hostname = None),

@@ -211,11 +211,11 @@ fn taken_name_moves_only_after_operator_action() {
     assert_eq!(story.run_cycle(NOW).refused, 1);
     assert!(story.message(&new.node_id).contains("--replaces n1"), "{}", story.message(&new.node_id));
     // The controller's claim only makes it wait.
-    story.controller.journal.tasks.last_mut().unwrap().replaces = Some(old.node_id.clone());
+    story.controller.journal.tasks.iter_mut().next_back().unwrap().replaces = Some(old.node_id.clone());
     story.controller.advance_journal();
     story.controller.put_request(&request(&new, NOW.plus(secs(599))));
     assert_eq!(story.run_cycle(NOW).awaiting, 1);
-    story.controller.journal.tasks.last_mut().unwrap().replaces = Some(TestNode::new(3).node_id);
+    story.controller.journal.tasks.iter_mut().next_back().unwrap().replaces = Some(TestNode::new(3).node_id);
     story.controller.advance_journal();
     assert_eq!(story.run_cycle(NOW).refused, 1, "it names somebody else");
     let names = crate::decide::node_names(&request(&new, NOW));

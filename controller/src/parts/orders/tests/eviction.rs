@@ -15,6 +15,7 @@ use crate::lock::lock;
 use crate::parts::Requester;
 use crate::parts::orders::book::parse_order_row;
 use crate::store::drafts::{OrderRow, WavePhase, WaveRow};
+use crate::store::sql::Table;
 use lucia_proto::base::code::Code;
 
 /// The n-th person who drafts something.
@@ -106,11 +107,7 @@ fn full_book_evicts_oldest_finished_drafts() {
     // A day later, all but the last have expired.
     world.advance(ORDER_LIFETIME_MAX.as_secs());
     world.parts.orders.add_draft(fleet.draft(OrderKind::SshKey, |_| ()), &OPERATOR).unwrap();
-    assert_eq!(
-        std::fs::read_dir(world.file("orders")).unwrap().count(),
-        DRAFTS_MAX + 11,
-        "and the mark and ten directories"
-    );
+    assert_eq!(world.rows(Table::Orders).len(), DRAFTS_MAX);
     let known = |draft: &Draft| world.parts.orders.get_draft(&code_of(draft)).is_ok();
     assert!(known(&nth_draft(&fleet, most)));
     let gone = (0..most).filter(|n| *n != 9 && !known(&nth_draft(&fleet, *n))).count();

@@ -15,7 +15,8 @@ impl JobFixture {
             HeaderProof { certificate_pem: Some(node.certificate.clone()), proof: node.sign(&self.world, &request) };
         let verified = parts.fleet.verify_download_call(node.id(), proof, node.from);
         let opened = verified.and_then(|request| parts.orders.open_download(node.id(), &request));
-        opened.map(|(file, _)| std::io::read_to_string(file).unwrap()).map_err(|refusal| refusal.code)
+        let bytes = opened.map_err(|refusal| refusal.code)?.read(0, usize::MAX).unwrap();
+        Ok(String::from_utf8(bytes).unwrap())
     }
 
     fn with_signed_update() -> (Self, OrderId) {
@@ -64,7 +65,7 @@ fn download_needs_an_open_order_naming_node_and_file() {
         assert_eq!(story.download(node, order, content), Err(Code::DraftNotFound));
     }
     assert_eq!(story.download(&story.node, order, ARCHIVE).unwrap(), "archive");
-    std::fs::write(story.world.file("orders/files").join(Digest::of(ARCHIVE).to_string()), "arch").unwrap();
+    story.world.put_row(Table::FileChunks, format!("{}/000000", Digest::of(ARCHIVE)), "arch");
     assert_eq!(story.download(&story.node, order, ARCHIVE), Err(Code::NotFound));
     story.beat(&[]);
     story.report_end(order, 0, "");
@@ -98,8 +99,7 @@ fn expired_order_and_frozen_or_removed_node_get_nothing() {
 #[test]
 fn file_stays_while_its_order_is_open() {
     let (mut story, order) = JobFixture::with_signed_update();
-    let is_stored =
-        |story: &JobFixture| story.world.file("orders/files").join(Digest::of(ARCHIVE).to_string()).exists();
+    let is_stored = |story: &JobFixture| story.world.row(Table::Files, Digest::of(ARCHIVE)).is_some();
     story.advance_and_tick(7200);
     let full = (0..=lucia_proto::base::limits::DRAFTS_MAX).find_map(|number| story.upload(&number.to_be_bytes()).err());
     assert_eq!((full.map(|refusal| refusal.code), is_stored(&story)), (Some(Code::RegistryFull), true));

@@ -1,8 +1,6 @@
 //! Updates, logs and history as people see them.
 
-use std::fs;
 use std::ops::Range;
-use std::path::PathBuf;
 
 use lucia_durable::crash_point::{crash_at, fail_at, record};
 use lucia_people::diagnosis::Diagnosis;
@@ -18,6 +16,7 @@ use serde_json::{Value, json as value};
 
 use super::*;
 use crate::parts::answer_to_view;
+use crate::store::sql::Write;
 
 const USAGE: &str = r#""usage":{"disks":[{"mount":"/srv","totalBytes":100,"availableBytes":5,"inodesPercent":7}],
     "network":[{"name":"a","receivedPerSecond":1,"sentPerSecond":2},{"name":"b","receivedPerSecond":3,"sentPerSecond":4}]}"#;
@@ -40,14 +39,17 @@ impl JobFixture {
         self.world.parts.history.view(self.node.id(), Some(UnixTime::EPOCH), limit).unwrap().points
     }
 
-    fn history_file(&self) -> PathBuf {
-        self.world.file(&format!("history/{}.v1.csv", self.node.id()))
+    fn stored_history(&self) -> String {
+        self.world.rows(Table::History).into_values().collect()
     }
 
-    /// Replaces the file: one mean for each of these days ago, then `tail`.
-    fn write_history(&self, days: Range<u64>, tail: &str) {
-        let lines = days.rev().map(|day| format!("{},1,,,,,,,,\n", self.world.now().secs() - day * DAY + 3600));
-        fs::write(self.history_file(), lines.collect::<String>() + tail).unwrap();
+    /// Replaces the history: one mean for each of these days ago, and `today`.
+    fn write_history(&self, days: Range<u64>, today: &str) {
+        let (now, node) = (self.world.now().secs(), self.node.id());
+        let put = |at: u64, lines: String| Write::Put(Table::History, format!("{node}/{:07}", at / DAY), lines.into());
+        let means = days.map(|day| now - day * DAY + 3600).map(|at| put(at, format!("{at},1,,,,,,,,\n")));
+        let today = Some(put(now, today.to_owned())).filter(|_| !today.is_empty());
+        self.world.edit_database([Write::DeleteAll(Table::History)].into_iter().chain(means).chain(today).collect());
     }
 }
 
@@ -70,7 +72,7 @@ fn updates_sort_worst_first_and_details_are_not_persisted() {
         parts.flush();
         let view = parts.node_view(node.id()).unwrap();
         assert!(view.has_engine && view.usage.is_some() && value!(view.updates) == updates);
-        let record = fs::read_to_string(story.world.file(&format!("nodes/identities/{}.json", node.id()))).unwrap();
+        let record = story.world.row(Table::NodeRecords, node.id()).unwrap();
         assert_eq!(["securityCount", "\"usage\"", "\"detail\""].map(|word| record.contains(word)), [true, true, false]);
         best_first.push(node.id().clone());
     }
@@ -157,12 +159,12 @@ fn answers_are_validated_and_refusals_have_hints() {
 #[test]
 fn history_survives_restart_and_is_deleted_with_node() {
     let story = JobFixture::with("[history]\nkeep-days = 1");
-    let armed = record(&story.world.file("history"));
+    let armed = record(&story.world.file("store"));
     story.report_cpu(10);
     story.report_cpu(21);
     story.world.advance(600);
     story.report_cpu(50);
-    assert!(armed.steps().is_empty(), "a heartbeat touches no file");
+    assert!(armed.steps().is_empty(), "a heartbeat commits nothing");
     drop(armed);
     let points = story.history_points(288);
     let first = value!({
@@ -172,7 +174,7 @@ fn history_survives_restart_and_is_deleted_with_node() {
     assert_eq!(value!(points[0]).to_string(), first.to_string());
     assert_eq!(story.history_points(1).iter().map(|point| point.cpu_percent).collect::<Vec<_>>(), [Some(32.75)]);
     story.world.parts.tick();
-    let file = fs::read_to_string(story.history_file()).unwrap();
+    let file = story.stored_history();
     assert!(file.split_once("offline,").unwrap().0.ends_with(",15.5,50,0.5,,95,7,4,6,0\n"), "{file}");
     story.world.parts.flush();
     let mut story = story.restart();
@@ -181,9 +183,9 @@ fn history_survives_restart_and_is_deleted_with_node() {
     assert_eq!(story.history_points(288), points[1..]);
     story.world.parts.enrollment.remove_node_or_machine(story.node.id(), OPERATOR).unwrap();
     story.advance_and_tick(1);
-    assert!(!story.history_file().exists());
+    assert!(story.stored_history().is_empty());
     let off = JobFixture::with("[history]\nkeep-days = 0");
-    assert!(off.history_points(288).is_empty() && !off.history_file().exists());
+    assert!(off.history_points(288).is_empty() && off.stored_history().is_empty());
 }
 
 // spec: PG-505
@@ -216,10 +218,10 @@ fn history_is_trimmed_and_survives_damage_and_crashes() {
         story.report_cpu(9);
         story.world.parts.flush();
     };
-    for days in [31, 40] {
+    for (days, today) in [(31, "\0\0\n1795982400,inf,,,,,,,,\n1795982400,7"), (40, "")] {
         for nth in 0.. {
-            story.write_history(1..days, "\0\0\n1795982400,inf,,,,,,,,\n1795982400,7");
-            let armed = crash_at(&story.world.file("history"), nth);
+            story.write_history(1..days, today);
+            let armed = crash_at(&story.world.commits_to(Table::History), nth);
             write(&story);
             let crashed = armed.crashed();
             drop(armed);
@@ -227,23 +229,20 @@ fn history_is_trimmed_and_survives_damage_and_crashes() {
             write(&story);
             let cpu: Vec<_> = story.history_points(2016).iter().map(|point| point.cpu_percent.unwrap()).collect();
             assert_eq!(cpu, [&[1.0; 30][..], &[9.0]].concat(), "{crashed:?}");
-            assert_eq!(fs::read_to_string(story.history_file()).unwrap().matches(",1,").count(), 30);
+            assert_eq!(story.stored_history().matches(",1,").count(), 30);
             if crashed.is_none() {
                 break;
             }
         }
     }
-    story.write_history(1..2, &"1795982400,9,,,,,,,,\n".repeat(2_000_000 / 21 - 1));
+    story.write_history(0..0, &"1795982400,9,,,,,,,,\n".repeat(10_000));
     write(&story);
-    assert!((1_700_000..2_000_000).contains(&story.history_file().metadata().unwrap().len()));
+    assert!((30_000..=32 * 1024).contains(&story.stored_history().len()));
     assert_eq!(story.history_points(2016).len(), 1);
 
-    let _full = fail_at(&story.world.file("history"), "append/write", 0, nix::libc::ENOSPC);
+    let _full = fail_at(&story.world.commits_to(Table::History), "database/write", 0, nix::libc::ENOSPC);
     write(&story);
-    assert_eq!(story.world.parts.collect_metrics().history_failures, 1);
-    fs::write(story.history_file(), vec![b'\n'; 2_000_001]).unwrap();
-    let report = crate::store::diagnose_state(&story.world.config).unwrap();
-    assert!(report.healthy && report.hints.concat().contains(".v1.csv"), "{report:?}");
+    assert_eq!((story.world.parts.collect_metrics().history_failures, story.world.hints()), (1, Vec::new()));
 }
 
 // spec: RT-2, RT-20

@@ -124,7 +124,7 @@ fn results_body_must_match_its_signed_hash() {
         assert_eq!(send(forged), Some(Code::NodeIdentityInvalid));
     }
     assert!(send(signed(&other, Purpose::RequestResult)).is_some());
-    assert_eq!(story.file_count("results"), 0);
+    assert_eq!(story.row_count(Table::Results), 0);
     let call = good();
     assert_eq!((send(call.clone()), send(call)), (None, Some(Code::ChallengeRefused)));
 }
@@ -156,7 +156,7 @@ fn assert_ended_once(story: &JobFixture, order: OrderId) {
     assert_eq!((line.order_id, job.end, job.output_sha256), (Some(order), JobEnd::Done, Digest::of(output.as_bytes())));
     assert_eq!(job.script_sha256, Some(Digest::of(b"uptime\n")));
     assert_eq!(job.exit_code, story.progress(order).summary.unwrap().exit_code);
-    assert_eq!(story.file_count("results"), 1);
+    assert_eq!(story.row_count(Table::Results), 1);
 }
 
 // spec: RQ-12
@@ -171,10 +171,10 @@ fn result_is_recorded_exactly_once_despite_crashes() {
         drop(plan);
         let story = story.restart();
         if is_acknowledged {
-            assert!(nth > 20, "only {nth} steps");
+            assert!(nth >= 4, "only {nth} steps");
             return assert_ended_once(&story, order);
         }
-        // Even if the node changes its story, file, line and order agree.
+        // Even if the node changes its story, result, line and order agree.
         story.report_end(order, 1, "second");
         assert_ended_once(&story, order);
     }
@@ -183,12 +183,10 @@ fn result_is_recorded_exactly_once_despite_crashes() {
 // spec: RQ-12
 #[test]
 fn a_result_is_not_acknowledged_while_the_disk_is_full() {
-    for (dir, step, nth) in
-        [("orders", "replace/write", 0), ("audit", "append/write", 0), ("orders", "replace/write", 1)]
-    {
+    for table in [Table::Results, Table::Orders] {
         let story = JobFixture::new();
         let order = story.order(OrderKind::Exec);
-        let plan = fail_at(&story.world.file(dir), step, nth, nix::libc::ENOSPC);
+        let plan = fail_at(&story.world.commits_to(table), "database/write", 0, nix::libc::ENOSPC);
         assert_eq!(
             refusal_code(story.report(&story.node, &story.result_body(order, 0, "x"))),
             Some(Code::PersistenceFailed)
@@ -212,7 +210,7 @@ fn oldest_results_are_pruned_by_size_and_age() {
         assert_eq!((story.output(order).is_ok(), story.progress(order).has_result), (nth >= 2, nth >= 2), "{nth}");
     }
     story.advance_and_tick(61);
-    assert_eq!((story.file_count("results"), story.world.parts.collect_metrics().jobs.result_bytes), (0, 0));
+    assert_eq!((story.row_count(Table::Results), story.world.parts.collect_metrics().jobs.result_bytes), (0, 0));
     assert_eq!((story.output(orders[24]), story.state(orders[24])), (Err(Code::ResultNotFound), DraftState::Done));
 }
 
@@ -228,7 +226,7 @@ fn replacement_inherits_no_results_or_labels() {
         .update_node_labels(old.id(), &LabelsForm { set: "role=db".parse().unwrap(), remove: Vec::new() })
         .unwrap();
     world.parts.tick();
-    assert_eq!((story.file_count("results"), story.file_count("labels")), (1, 1));
+    assert_eq!((story.row_count(Table::Results), story.row_count(Table::Labels)), (1, 1));
     let mut new = Machine::new(9);
     new.node.hostname = old.node.hostname.clone();
     new.discover(world).unwrap();
@@ -242,7 +240,7 @@ fn replacement_inherits_no_results_or_labels() {
     }
     assert_eq!(world.parts.labels.all().nodes, []);
     world.parts.tick();
-    assert_eq!((story.file_count("results"), story.file_count("labels")), (0, 0));
+    assert_eq!((story.row_count(Table::Results), story.row_count(Table::Labels)), (0, 0));
 }
 
 // spec: RQ-15
@@ -254,19 +252,15 @@ fn archived_job_retains_results_and_accepts_late_ones() {
     story.report_end(ended, 0, "kept");
     story.advance_and_tick(2 * DAY);
     story.world.parts.orders.drop_draft(&dropped.verification_code(), ROOT).unwrap();
-    let dir = lucia_durable::PrivateDir::open(&story.world.file("orders"), lucia_durable::DirRules::private()).unwrap();
-    let files = crate::store::drafts::OrderFiles::new(dir.into());
+    let mut fillers = Vec::new();
     for age in 3..DRAFTS_MAX as u64 {
         let draft = story.fleet.draft(OrderKind::SshKey, |head| {
             head.issued_at = head.issued_at.minus(std::time::Duration::from_secs(age))
         });
-        files
-            .write(
-                &OrderId::from_head_json(&draft.head_json),
-                &OrderRow::new(draft, "filler".parse().unwrap(), story.world.now()),
-            )
-            .unwrap();
+        let id = OrderId::from_head_json(&draft.head_json);
+        fillers.push(OrderRow::new(draft, "filler".parse().unwrap(), story.world.now()).put(&id).unwrap());
     }
+    story.world.edit_database(fillers);
     let story = story.restart();
     let add = |()| refusal_code(story.world.parts.orders.add_draft(story.draft(OrderKind::Exec, &[&story.node]), ROOT));
     assert_eq!([(); 2].map(add), [None; 2]);
@@ -284,9 +278,9 @@ fn archived_job_retains_results_and_accepts_late_ones() {
     for order in [running, ended, silent, dropped] {
         assert_eq!((story.output(order).unwrap().as_str(), story.state(order)), ("kept", DraftState::Done));
     }
-    assert_eq!(story.file_count("results"), 8);
+    assert_eq!(story.row_count(Table::Results), 8);
     story.advance_and_tick(4 * DAY);
-    assert_eq!((story.file_count("results"), story.output(ended)), (0, Err(Code::DraftNotFound)));
+    assert_eq!((story.row_count(Table::Results), story.output(ended)), (0, Err(Code::DraftNotFound)));
 }
 
 // spec: RQ-16
@@ -294,7 +288,7 @@ fn archived_job_retains_results_and_accepts_late_ones() {
 fn only_the_new_kinds_are_written_in_the_new_format() {
     let story = JobFixture::new();
     for (kind, format) in [(OrderKind::ReleaseLapse, 1), (OrderKind::Exec, 2), (OrderKind::ExecStop, 2)] {
-        let text = std::fs::read_to_string(story.world.file(&format!("orders/{}.json", story.order(kind)))).unwrap();
+        let text = story.world.row(Table::Orders, story.order(kind)).unwrap();
         assert!(
             text.starts_with(&format!(r#"{{"schemaVersion":{format},"#)) && text.contains("sequence") == (format == 2),
             "{text}"
@@ -306,17 +300,17 @@ fn only_the_new_kinds_are_written_in_the_new_format() {
 fn with_waiting_jobs(count: usize) -> (JobFixture, OrderId) {
     let story = JobFixture::new();
     let first = story.order(OrderKind::Exec);
-    let dir = lucia_durable::PrivateDir::open(&story.world.file("orders"), lucia_durable::DirRules::private()).unwrap();
-    let files = crate::store::drafts::OrderFiles::new(dir.into());
-    let mut row = files.load_all().unwrap().remove(0);
+    let mut fillers = Vec::new();
+    let mut row: OrderRow = serde_json::from_str(&story.world.row(Table::Orders, first).unwrap()).unwrap();
     row.signed_at = row.signed_at.map(|at| at.plus(std::time::Duration::from_secs(1)));
     for nth in 1..count as u64 {
         let not_after = story.world.now().plus(std::time::Duration::from_secs(3600 + nth));
         row.draft = story
             .fleet
             .draft(OrderKind::Exec, |head| head.terms = Terms::Once { not_after, nonce: Nonce::from_bytes(&[1; 32]) });
-        files.write(&OrderId::from_head_json(&row.draft.head_json), &row).unwrap();
+        fillers.push(row.put(&OrderId::from_head_json(&row.draft.head_json)).unwrap());
     }
+    story.world.edit_database(fillers);
     (story.restart(), first)
 }
 
@@ -331,12 +325,12 @@ fn jobs_for_an_offline_node_block_no_other_job() {
             story.world.parts.orders.add_draft(story.draft(OrderKind::Exec, nodes), ROOT).unwrap();
         }
         assert_eq!(story.progress(oldest).stage, oldest_stage);
-        let waits = |file: &std::fs::DirEntry| {
-            std::fs::read_to_string(file.path())
-                .is_ok_and(|text| text.contains("signedAt") && !text.contains("expired"))
-        };
-        let files = std::fs::read_dir(story.world.file("orders")).unwrap().flatten();
-        assert_eq!(files.filter(waits).count(), waiting.min(DRAFTS_MAX / 2 - 1), "drafts cost one job at most");
+        let waits = |row: &String| row.contains("signedAt") && !row.contains("expired");
+        assert_eq!(
+            story.world.rows(Table::Orders).into_values().filter(waits).count(),
+            waiting.min(DRAFTS_MAX / 2 - 1),
+            "drafts cost one job at most"
+        );
     }
 }
 
@@ -358,17 +352,15 @@ fn pending_jobs_leave_room_for_a_stop() {
 
 // spec: RQ-33
 #[test]
-fn damaged_files_do_not_block_new_results() {
+fn damaged_rows_do_not_block_new_results() {
     let mut story = JobFixture::new();
     let [archived, repeated] = [OrderKind::Exec; 2].map(|kind| story.order(kind));
     story.advance_and_tick(2 * DAY);
     story.world.parts.orders.drop_draft(&archived.verification_code(), ROOT).unwrap();
-    let plan = fail_at(&story.world.file("orders"), "replace/write", 1, nix::libc::ENOSPC);
+    let plan = fail_at(&story.world.commits_to(Table::Orders), "database/write", 0, nix::libc::ENOSPC);
     story.report(&story.node, &story.result_body(repeated, 0, "x")).unwrap_err();
     drop(plan);
-    for file in std::fs::read_dir(story.world.file("orders/results")).unwrap() {
-        std::fs::write(file.unwrap().path(), "{").unwrap();
-    }
+    story.world.rows(Table::Results).keys().for_each(|id| story.world.put_row(Table::Results, id, "{"));
     story.report_end(archived, 0, "x");
     story.report_end(repeated, 0, "x");
     assert_eq!((story.output(repeated).unwrap().as_str(), story.audit_lines(AuditAction::JobEnded).len()), ("x", 1));

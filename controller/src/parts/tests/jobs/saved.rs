@@ -7,7 +7,6 @@ use lucia_people::scripts::{SCRIPTS_MAX, ScriptForm};
 use lucia_proto::orders::{Interpreter, Script};
 
 use super::*;
-use crate::store::diagnose_state;
 
 fn save(story: &JobFixture, name: &str, text: &str) -> Option<Code> {
     let form = ScriptForm {
@@ -60,28 +59,22 @@ fn saved_scripts_are_bounded_replaceable_and_audited() {
         [refusal_code(scripts.get(&name)), refusal_code(scripts.delete(&name, ROOT))],
         [Some(Code::ScriptNotFound); 2]
     );
-    assert_eq!(story.file_count("scripts"), SCRIPTS_MAX - 1);
+    assert_eq!(story.row_count(Table::Scripts), SCRIPTS_MAX - 1);
 }
 
 // spec: RQ-33
 #[test]
-fn doctor_names_the_damaged_files_that_stop_the_start() {
-    for (dir, starts) in [("labels", false), ("scripts", false), ("results", true)] {
-        let story = JobFixture::new();
-        assert_eq!((save(&story, "id", "id"), label(&story, "role=db", &[])), (None, None));
-        story.report_end(story.order(OrderKind::Exec), 0, "");
-        let path = std::fs::read_dir(story.world.file("orders").join(dir)).unwrap().next().unwrap().unwrap().path();
-        std::fs::write(&path, "{").unwrap();
-        let World { config, clock, parts, scratch: _scratch, .. } = story.world;
-        drop(parts);
-        let report = diagnose_state(&config).unwrap();
-        assert_eq!(
-            (report.healthy, report.hints.concat().contains(path.to_str().unwrap())),
-            (starts, !starts),
-            "{dir}"
-        );
-        assert_eq!(crate::parts::tests::bench::start(&config, &clock, 9).is_ok(), starts, "{dir}");
-    }
+fn doctor_names_the_damaged_rows_that_stop_the_start() {
+    let story = JobFixture::new();
+    assert_eq!((save(&story, "id", "id"), label(&story, "role=db", &[])), (None, None));
+    story.report_end(story.order(OrderKind::Exec), 0, "");
+    // A damaged result stops nothing.
+    story.world.put_row(Table::Results, story.world.rows(Table::Results).keys().next().unwrap(), "{");
+    story.world.assert_row_is_refused(Table::Labels, story.node.id(), "{").assert_row_is_refused(
+        Table::Scripts,
+        "id",
+        "{",
+    );
 }
 
 // spec: RS-10

@@ -83,8 +83,7 @@ fn full_store_keeps_the_current_and_the_previous_revision() {
     story.advance_and_tick(7200);
     let full = (0..=lucia_proto::base::limits::DRAFTS_MAX).find_map(|number| story.upload(&number.to_be_bytes()).err());
     assert_eq!(full.map(|refusal| refusal.code), Some(Code::RegistryFull));
-    let files = story.world.file("orders/files");
-    let is_stored = |archive: &&str| files.join(Digest::of(archive.as_bytes()).to_string()).exists();
+    let is_stored = |archive: &&str| story.world.row(Table::Files, Digest::of(archive.as_bytes())).is_some();
     let stored: Vec<_> = deploys.into_iter().map(|(archive, _)| archive).filter(is_stored).collect();
     assert_eq!(stored, ["previous", "current", "last"]);
 }

@@ -229,11 +229,11 @@ fn crash_never_starts_early_or_loses_a_wave() {
     let mut story = JobFixture::new();
     let nodes = story.add_nodes(2);
     for nth in 0.. {
-        let armed = crash_at(&story.world.file("orders"), nth);
+        let armed = crash_at(&story.world.commits_to(Table::Orders), nth);
         let _ =
             story.draft_rollout(&nodes, AT_ONCE).and_then(|waves| waves.iter().try_for_each(|wave| story.sign(wave)));
         if armed.crashed().is_none() {
-            return assert!(nth > 40, "only {nth} steps");
+            return assert!(nth >= 8, "only {nth} steps");
         }
         drop(armed);
         story = story.restart();
@@ -247,6 +247,22 @@ fn crash_never_starts_early_or_loses_a_wave() {
         }
         assert!(story.nodes_offered_an_order(&nodes).is_empty(), "step {nth}");
     }
+}
+
+// spec: DB-2
+#[test]
+fn refused_rollout_is_not_audited_as_drafted() {
+    let story = JobFixture::new();
+    let nodes = story.add_nodes(2);
+    let _plan = lucia_durable::crash_point::fail_at(
+        &story.world.commits_to(Table::Orders),
+        "database/write",
+        1,
+        nix::libc::ENOSPC,
+    );
+    assert!(story.draft_rollout(&nodes, AT_ONCE).is_err());
+    let results: Vec<_> = story.audit_lines(AuditAction::DraftAdded).iter().map(|line| line.refused).collect();
+    assert_eq!((results, story.row_count(Table::Orders)), (vec![Some(Code::PersistenceFailed)], 0));
 }
 
 // spec: AF-48

@@ -13,6 +13,7 @@ use lucia_proto::orders::{OrderHead, SshKeyOrder};
 use lucia_proto::test_support::revoke_key;
 
 use super::*;
+use crate::store::sql::Table;
 
 fn key_order(fleet: &OrderWorld, body: SshKeyOrder) -> Draft {
     Draft::new(fleet.head(OrderKind::SshKey), &Body::SshKey(body)).unwrap()
@@ -353,8 +354,7 @@ fn one_report_rewrites_only_a_few_orders_per_tick() {
     report_states(&world, &node, &fleet, &[]);
     let saved_after_a_tick = |_| {
         world.parts.tick();
-        let files = std::fs::read_dir(world.file("orders")).unwrap().map(|file| file.unwrap().path());
-        files.filter(|file| std::fs::read_to_string(file).is_ok_and(|text| text.contains("verdicts"))).count()
+        world.rows(Table::Orders).values().filter(|row| row.contains("verdicts")).count()
     };
     assert_eq!([1, 2].map(saved_after_a_tick), [8, 12]);
 }
@@ -397,8 +397,7 @@ fn revoked_grant_keeps_what_was_last_known() {
         }
         issue_order(&world, &fleet, &key_order(&fleet, revoke_key(None, 1)));
         assert_eq!(order_line(&world, id).state == DraftState::Done, expected.is_none());
-        let files = std::fs::read_dir(world.file("orders")).unwrap().map(|file| file.unwrap().path());
-        let saved: String = files.filter_map(|file| std::fs::read_to_string(file).ok()).collect();
+        let saved: String = world.rows(Table::Orders).into_values().collect();
         assert!(expected.is_none_or(|why| saved.contains(why)), "{saved}");
     }
 }
