@@ -93,8 +93,12 @@ fn next_steps_message(host: &SiteHost) -> VerbResult {
          luciactl login https://{name}:{port} --name \"$USER\" --root-sha256 {root}\n\
          2. On this host:\n   lucia-enrollment-worker owner approve\n\
          3. On your own computer:\n   luciactl machines approve\n\
-         4. On each server, as root:\n   {}\n",
-        join_command(&format!("{name}:{port}"), root)
+         4. On each server, as root:\n   {}\n\
+         5. Open the web page at https://{name}:{port}/ (or at page-origin, if you set it).\n   \
+         Your browser must trust {}. Add a passkey there, then confirm its code on your own computer:\n   \
+         luciactl account passkey approve CODE\n",
+        join_command(&format!("{name}:{port}"), root),
+        host.root_file.display()
     );
     if LastBackup::read(&host.config).is_none() {
         out.push_str("\nSet up backups: lucia-enrollment-worker backup setup --to DIR\n");
