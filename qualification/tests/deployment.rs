@@ -114,7 +114,7 @@ fn the_documents_commands_make_a_fleet_and_its_first_node() {
 
     let node = Node::boot(spec("web-1", 2)).unwrap();
     wait_for_output(&host, "runuser -u lucia-worker -- lucia-enrollment-worker pending", code);
-    sh(&host, &format!("runuser -u lucia-worker -- lucia-enrollment-worker admit {code} --fingerprint {hex}"));
+    sh(&host, &format!("runuser -u lucia-worker -- lucia-enrollment-worker approve {code} --fingerprint {hex}"));
     wait_for_output(&host, "luciactl nodes", "Online");
     wait_for_output(&node, "lucia-node-agent why", "Healthy");
     check_troubleshooting_commands(&host);

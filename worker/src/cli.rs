@@ -46,8 +46,8 @@ Examples:
   lucia-enrollment-worker check-config
   lucia-enrollment-worker status
   lucia-enrollment-worker pending
-  lucia-enrollment-worker admit 1a2b-3c4d-5e6f --fingerprint 1a2b3c4d5e6f...
-  lucia-enrollment-worker admit 1a2b-3c4d-5e6f --fingerprint 1a2b3c4d5e6f... \\
+  lucia-enrollment-worker approve 1a2b-3c4d-5e6f --fingerprint 1a2b3c4d5e6f...
+  lucia-enrollment-worker approve 1a2b-3c4d-5e6f --fingerprint 1a2b3c4d5e6f... \\
     --replaces n1
   lucia-enrollment-worker confirm-removals n1 n2
   lucia-enrollment-worker accept-journal

@@ -148,7 +148,7 @@ pub enum Refusal {
     Lapsed { gone: Duration, max: Duration, name: Hostname },
     /// The ledger has as many nodes as its signed lists can hold.
     #[error(
-        "nodeId: the fleet has reached its limit of {LIST_ENTRIES_MAX} admitted nodes, the most that the list of \
+        "nodeId: the fleet has reached its limit of {LIST_ENTRIES_MAX} approved nodes, the most that the list of \
          barred keys can hold; create a new fleet for more machines (lucia-enrollment-worker init)"
     )]
     Full,
@@ -161,7 +161,7 @@ pub enum Refusal {
     /// Another node has or had this name.
     #[error(
         "hostname: already used by node {owner} in the worker's ledger; approve the machine under another name. If it \
-         is the same machine with a new key, run `lucia-enrollment-worker admit CODE --fingerprint HEX --replaces \
+         is the same machine with a new key, run `lucia-enrollment-worker approve CODE --fingerprint HEX --replaces \
          {name}` on the worker's host"
     )]
     NameTaken { name: Hostname, owner: NodeId },

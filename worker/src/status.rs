@@ -115,7 +115,7 @@ pub struct Status {
     pub directory_certificate_not_after: Option<UnixTime>,
     /// `none`, or the directory's address if it responds.
     pub directory: Option<String>,
-    /// Requests that wait for `admit`.
+    /// Requests that wait for `approve`.
     pub awaiting: usize,
     /// Problems, one sentence each, with the fix.
     pub problems: Vec<String>,
@@ -225,8 +225,8 @@ fn check_state_dir(status: &mut Status, config: &Config, state_dir: &StateDir, n
     status.awaiting = owner + operator;
     for (count, noun, what) in [
         (renames, "node", "for `rename`"),
-        (operator, "request", "for `admit`"),
-        (owner, "request", "for an owner to sign the admission (`luciactl sign CODE`), or for `admit` here"),
+        (operator, "request", "for `approve`"),
+        (owner, "request", "for an owner to sign the approval (`luciactl sign CODE`), or for `approve` here"),
     ] {
         if count > 0 {
             let count = pluralize(u64::try_from(count).unwrap_or(u64::MAX), noun);
@@ -466,7 +466,7 @@ impl Status {
             ("audit", self.audit.map(|seen| describe_anchor(&seen))),
             ("directory", self.directory.clone()),
             ("directory until", time(self.directory_certificate_not_after)),
-            ("awaiting admission", some(self.awaiting, "in the queue")),
+            ("awaiting approval", some(self.awaiting, "in the queue")),
         ];
         rows.extend(self.controllers.iter().map(|controller| ("controller", Some(controller.describe()))));
         for LimitUsage { what, used, max } in self.limits.iter().filter(|limit| limit.used > 0) {
@@ -492,7 +492,7 @@ impl Status {
         let without = self.uncertified;
         for (count, what) in [
             (self.nodes.saturating_sub(without), "with a certificate"),
-            (without, "admitted without a certificate yet"),
+            (without, "approved without a certificate yet"),
             (self.suspended, "suspended"),
             (self.barred.saturating_sub(self.removed), "permanently barred"),
             (self.removed, "removed and permanently barred"),

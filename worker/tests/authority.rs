@@ -179,7 +179,7 @@ fn rekeyed_machine_regains_its_name_with_replaces() {
         site.controller.request_certificate(&new);
         site.once().expect_counts(0, &[("awaiting", 1)]);
         let shown = site.run(&["pending"]);
-        shown.expect(0, &format!("admit {code} --fingerprint HEX --replaces n1"));
+        shown.expect(0, &format!("approve {code} --fingerprint HEX --replaces n1"));
         assert!(!shown.out.contains(&whole), "nothing to paste: {}", shown.out);
         site.run(&admit(&[])).expect(1, "--replaces n1");
         site.run(&admit(&["--replaces", "n9"])).expect(1, "n9");

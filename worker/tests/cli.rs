@@ -72,7 +72,7 @@ fn a_node_is_admitted_by_code_and_whole_fingerprint() {
     let [first, second] = node.fingerprint.display_rows();
     site.run(&["pending"])
         .expect(0, &format!("    {first}\n    {second}\n"))
-        .expect(0, &format!("admit {code} --fingerprint {fingerprint}"))
+        .expect(0, &format!("approve {code} --fingerprint {fingerprint}"))
         .expect(0, "n1");
     let json: serde_json::Value = serde_json::from_str(&site.run(&["pending", "--json"]).out).unwrap();
     assert_eq!(json["requests"][0]["outlook"], "awaitsAdmission");

@@ -234,12 +234,12 @@ impl<'a> HealthInput<'a> {
         let owners = self.status?.owners.as_ref().filter(|owners| owners.roster_version != 0)?;
         match (owners.answered_at, owners.taken_until) {
             (None, _) => Some(
-                "missing since the agent started, so orders are refused. Run `lucia-enrollment-worker status` \
-                 on the worker's host to check that it is running",
+                "has not answered since the agent started, so orders are refused. Run `lucia-enrollment-worker \
+                 status` on the worker's host to check that it is running",
             ),
             (Some(_), Some(until)) if until <= self.controller_time() => Some(
-                "too old, so orders are refused. Run `lucia-enrollment-worker status` on the worker's host; if it is \
-                 running, the controller is withholding its answers",
+                "has not answered for too long, so orders are refused. Run `lucia-enrollment-worker status` on the \
+                 worker's host; if it is running, the controller is withholding its answers",
             ),
             (Some(_), Some(_) | None) => None,
         }
@@ -299,7 +299,7 @@ impl<'a> HealthInput<'a> {
             }
             Cause::WorkerTime => {
                 let why = self.worker_time_problem().unwrap_or_default();
-                (format!("Heartbeats are accepted, but worker time is {why}"), None)
+                (format!("Heartbeats are accepted, but the worker {why}"), None)
             }
             Cause::ClockSkew => {
                 (format!("Clock skew: {}", self.describe_clock_skew().unwrap_or_default()), hint(SET_CLOCK))

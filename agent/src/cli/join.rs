@@ -72,7 +72,7 @@ pub(super) struct JoinArguments {
     choices: JoinChoices,
     #[command(flatten)]
     tpm: TpmOption,
-    /// Give up if the machine is not admitted in this time [default: keep waiting]
+    /// Give up if the machine is not approved in this time [default: keep waiting]
     #[arg(long, value_name = "SECONDS")]
     timeout: Option<u32>,
 }
@@ -120,7 +120,7 @@ pub(super) fn run(root: &Root, arguments: &JoinArguments) -> Result<(), Exit> {
     if token.is_some() && former.is_some_and(|former| former.node_id == facts.node_id) {
         eprintln!("This machine was a node already, so the token's file stays. Delete it unless you need it.");
     } else if let Some(Err(error)) = token_file.as_deref().map(token::delete) {
-        eprintln!("WARNING: {}. Delete it yourself, since it may admit more machines.", error_chain(&*error));
+        eprintln!("WARNING: {}. Delete it yourself, since more machines may join with it.", error_chain(&*error));
     }
     started?;
     eprintln!("The agent is running. Waiting for its first heartbeat.");
@@ -222,7 +222,7 @@ fn wait_for_admission(
     });
     let joined = block_on(async { tokio::time::timeout(time_limit, joining).await })?;
     let facts = joined
-        .map_err(|_| Exit::new(EXIT_TIMED_OUT, "not admitted in time. Run the same command again to continue"))?
+        .map_err(|_| Exit::new(EXIT_TIMED_OUT, "not approved in time. Run the same command again to continue"))?
         .inspect_err(|error| write_status(&with_refusal(&waiting, "join", &error_chain(&**error), "")))
         .map_err(
             |error| if error.is::<TokenRefused>() { Exit::from_error(EXIT_REFUSED, &*error) } else { error.into() },

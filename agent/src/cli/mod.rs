@@ -111,7 +111,7 @@ enum Verb {
         /// Print JSON
         #[arg(long)]
         json: bool,
-        /// Keep retrying this long while the discovery window is closed or the controller is unreachable
+        /// Keep retrying this long while the controller is unreachable or not accepting new machines
         #[arg(long, value_name = "SECONDS", default_value_t = 0)]
         timeout: u64,
         #[command(flatten)]

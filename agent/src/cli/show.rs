@@ -206,7 +206,7 @@ fn owners_rows(owners: &OwnersStatus, input: &HealthInput<'_>) -> Vec<(&'static 
         (version, true) => format!("{version}; owners {}", names.join(", ")),
     };
     let now = input.controller_time();
-    let answered = owners.answered_at.map(|at| format!("received at {at}, {} ago", format_duration(now.since(at))));
+    let answered = owners.answered_at.map(|at| format!("answered at {at}, {} ago", format_duration(now.since(at))));
     let taken = answered.map(|answered| match (input.worker_time_problem(), owners.taken_until) {
         (Some(why), _) => format!("{answered}; {why}"),
         (None, Some(until)) => format!("{answered}; orders are accepted until {until}"),
@@ -221,7 +221,7 @@ fn owners_rows(owners: &OwnersStatus, input: &HealthInput<'_>) -> Vec<(&'static 
         Some(what) => format!("everything is forbidden: {what}; {}", crate::owners::policy::POLICY_HINT),
         None => rules.join(", "),
     };
-    vec![("roster", Some(roster)), ("worker time", taken.or_else(unknown)), ("policy", Some(policy))]
+    vec![("roster", Some(roster)), ("worker", taken.or_else(unknown)), ("policy", Some(policy))]
 }
 
 fn format_order_line(order: &RecentOrder) -> String {

@@ -50,9 +50,7 @@ const fn for_code(code: Code) -> &'static str {
              agent"
         }
         Code::NetworkNotAllowed => "add this machine's network to the controller's allowed-networks",
-        Code::AdmissionClosed => {
-            "have an owner open the discovery window: `luciactl machines window open --minutes 30`"
-        }
+        Code::AdmissionClosed => "have an owner run `luciactl machines open --minutes 30`",
         Code::JoinTokenRefused => {
             "the token is unknown, invalid, expired, revoked or used up, or does not allow this name or key. An owner sees which, \
              and the fix, with `luciactl join-token list`"

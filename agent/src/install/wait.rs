@@ -148,7 +148,7 @@ async fn poll_approval_once<T: Transport>(
             ended("run `lucia-node-agent rekey`, then `lucia-node-agent discover`")
         }
         MachinePhase::Discovered if client.server_now().is_some_and(|now| now > expires_at) => {
-            ended("its discovery has expired; run `lucia-node-agent discover` again")
+            ended("its request has expired; run `lucia-node-agent discover` again")
         }
         MachinePhase::Discovered => Ok(WaitStep::Waiting("waiting for approval")),
         MachinePhase::Approved | MachinePhase::Installing => match load_or_request_grant(client, state, boot).await? {

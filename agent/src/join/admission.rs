@@ -287,7 +287,7 @@ impl<'a, T: Transport> JoinRun<'a, T> {
                 match enroll::request_certificate(self.client, identity, self.state).await {
                     Ok(enroll::EnrollOutcome::Accepted) => Ok(JoinStep::Advanced),
                     Ok(enroll::EnrollOutcome::Pending) => {
-                        Ok(JoinStep::Waiting("Approved. Waiting for the signed admission and the certificate.".into()))
+                        Ok(JoinStep::Waiting("Approved. Waiting for the signed approval and the certificate.".into()))
                     }
                     Err(EnrollError::Call(error)) => Err(error.into()),
                     Err(EnrollError::Accept(error)) => {
@@ -381,9 +381,9 @@ pub fn gather_inventory(root: &Root, name: &Hostname, wants_directory: bool) -> 
 fn retry_or_fail(error: &CallError) -> Result<JoinProgress, Failure> {
     let (what, hint) = (error_chain(error), hint::for_error(error));
     match error.code() {
-        Some(Code::AdmissionClosed) => {
-            Ok(JoinProgress::Waiting("Discovery is closed. An owner opens it with `luciactl machines approve`.".into()))
-        }
+        Some(Code::AdmissionClosed) => Ok(JoinProgress::Waiting(
+            "Not accepting new machines. An owner must run `luciactl machines approve`.".into(),
+        )),
         Some(Code::JoinTokenRefused) => Err(TokenRefused(hint.into()).into()),
         Some(Code::RegistryFull) => Ok(JoinProgress::Waiting(
             "Waiting for room in the controller's list. Approving or dismissing other machines frees some.".into(),

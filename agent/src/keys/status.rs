@@ -12,7 +12,7 @@ use super::files::InstalledKeys;
 use super::line::KeyLine;
 use super::{OrderedKeys, SkippedEntry};
 
-const CLOCK_WENT_BACK: &str = "the node's clock went back, so keys that expire stay off until a worker time arrives";
+const CLOCK_WENT_BACK: &str = "the node's clock went back, so keys that expire stay off until the worker answers";
 
 /// Lists the installed keys, then the granted ones that are not installed, with the reason.
 #[must_use]

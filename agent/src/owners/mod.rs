@@ -304,7 +304,7 @@ impl OrderInbox {
             Ok(()) => {}
             // A repeat of the last answer, which was already accepted.
             Err(FreshnessError::NotRequested) => return Ok(()),
-            Err(error) => return Err(OfferError::Refused("worker time", error.into())),
+            Err(error) => return Err(OfferError::Refused("worker's answer", error.into())),
         }
         let Some(time) = self.freshness.worker_time(node.since_boot) else { return Ok(()) };
         self.answered_at = Some(time.now());

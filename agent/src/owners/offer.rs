@@ -25,7 +25,7 @@ pub enum OfferError {
     #[error("rejected the {0} in the controller's reply")]
     Refused(&'static str, #[source] Failure),
     /// There is no bundle to identify the fleet's worker.
-    #[error("rejected a roster or worker time: there is no bundle to verify it with")]
+    #[error("rejected a roster or the worker's answer: there is no bundle to verify it with")]
     NoBundle,
     /// The part is valid but cannot be stored.
     #[error("cannot save the controller's reply; it will be sent again")]

@@ -20,7 +20,7 @@ const MOVED: [(&str, &str); 27] = [
     ("dismiss", "machines dismiss"),
     ("reject", "machines reject"),
     ("restore", "machines restore"),
-    ("window", "machines window"),
+    ("window", "machines"),
     ("clone", "nodes clone"),
     ("events", "nodes events"),
     ("history", "nodes history"),
@@ -40,8 +40,12 @@ const MOVED: [(&str, &str); 27] = [
 pub(crate) fn to_current_spelling(command: &Command, mut argv: Vec<OsString>) -> Vec<OsString> {
     let mut words = positional_words(command, &argv).into_iter().skip_while(|(_, word)| word == "help");
     let Some((position, first)) = words.next() else { return argv };
-    if first == "keys" && words.next().is_some_and(|(_, second)| second == "add") {
+    let (second_position, second) = words.next().unwrap_or_default();
+    if first == "keys" && second == "add" {
         rewrite_key_label_option(&mut argv);
+    }
+    if first == "machines" && second == "window" {
+        argv.remove(second_position);
     }
     let Some(&(_, mut current)) = MOVED.iter().find(|(old, _)| *old == first) else { return argv };
     let mut rest = argv.split_off(position);
@@ -98,7 +102,9 @@ mod tests {
     const SPELLINGS: &str = "\
 onboarding => machines
 onboarding --minutes 5 --approve => machines approve --minutes 5
-window open => machines window open
+window open => machines open
+machines window open --minutes 5 => machines open --minutes 5
+--context window machines window close => machines close --context window
 approve CODE --hostname approve --disk d --erase ERASE => machines approve CODE --hostname approve --disk d --erase ERASE
 admit CODE => machines admit CODE
 reject CODE => machines reject CODE

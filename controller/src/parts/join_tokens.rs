@@ -73,7 +73,7 @@ pub(super) struct JoiningMachine<'a> {
 
 /// All refusals get the same code and message.
 pub(super) fn token_refusal(log_detail: impl Into<String>) -> Refusal {
-    Refusal::with_private_reason(Code::JoinTokenRefused, "This join token does not admit this machine.", log_detail)
+    Refusal::with_private_reason(Code::JoinTokenRefused, "This machine cannot join with this join token.", log_detail)
 }
 
 impl JoinTokens {

@@ -165,7 +165,7 @@ impl Provisioning {
             }
             // The ledger also has keys whose approval expired, and nodes that a restore lost.
             (Some(ClaimVerdict::Admitted(_)), None) if !is_node => {
-                return Err(token_refusal("it is not a node, and no join token admits it"));
+                return Err(token_refusal("it is not a node, and no join token lets it join"));
             }
             _ => {}
         }

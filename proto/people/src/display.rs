@@ -68,7 +68,7 @@ pub const fn describe_order_refusal(code: OrderCode) -> &'static str {
         OrderCode::KeyUnknown => "the signing key is not in the roster",
         OrderCode::PageNotAllowed => "this kind of order cannot be signed on the page",
         OrderCode::SignatureInvalid => "the signature is invalid",
-        OrderCode::NoFreshness => "no recent worker time is available",
+        OrderCode::NoFreshness => "the node has not heard from the worker recently",
         OrderCode::BundleBehind => "a newer bundle has not arrived yet",
         OrderCode::RosterBehind => "a newer roster has not arrived yet",
         OrderCode::NotYet => "it is dated in the future",

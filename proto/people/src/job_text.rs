@@ -50,7 +50,8 @@ impl ProgressView {
             }
             // Every agent needs a new one after it starts, which takes a second or two.
             (None, None, Some(OrderCode::NoFreshness)) if !node.stage.is_finished() => {
-                "the node is asking for the worker time; if this lasts, run lucia-enrollment-worker status".to_owned()
+                "the node is waiting to hear from the worker; if this lasts, run lucia-enrollment-worker status"
+                    .to_owned()
             }
             (None, None, Some(code)) => refusal(code),
             (None, None, None) => String::new(),

@@ -36,17 +36,17 @@ macro_rules! acts {
 
 acts! {
     /// The discovery window was opened.
-    WindowOpened = "window-opened" journal "AdmissionOpened", "Opened the discovery window";
+    WindowOpened = "window-opened" journal "AdmissionOpened", "Started accepting new machines";
     /// A person closed the discovery window.
-    WindowClosed = "window-closed" journal "AdmissionClosed", "Closed the discovery window";
+    WindowClosed = "window-closed" journal "AdmissionClosed", "Stopped accepting new machines";
     /// The discovery window was open when the controller last stopped.
-    WindowClosedAtStart = "window-closed-at-start" journal "AdmissionClosedOnStartup", "Closed the discovery window at start";
+    WindowClosedAtStart = "window-closed-at-start" journal "AdmissionClosedOnStartup", "Stopped accepting new machines at start";
     /// The discovery window expired.
-    WindowExpired = "window-expired" journal "AdmissionExpired", "Discovery window expired";
+    WindowExpired = "window-expired" journal "AdmissionExpired", "Time for new machines ran out";
     /// A machine introduced itself.
     Discovered = "discovered" journal "Discovered", "Requested to join";
     /// A discovery expired without a decision.
-    DiscoveryExpired = "discovery-expired" journal "DiscoveryExpired", "Discovery expired";
+    DiscoveryExpired = "discovery-expired" journal "DiscoveryExpired", "Request to join expired";
     /// A machine reported different hardware, which invalidates any approval.
     InventoryChanged = "inventory-changed" journal "InventoryChanged", "Reported changed hardware";
     /// A person approved a machine.

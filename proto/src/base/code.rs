@@ -109,11 +109,11 @@ codes! {
     /// The request took too long to arrive.
     RequestTimeout = "request_timeout", 408, BackOff, "request timed out";
     /// The discovery window is closed.
-    AdmissionClosed = "admission_closed", 409, AwaitPerson, "discovery window closed";
+    AdmissionClosed = "admission_closed", 409, AwaitPerson, "not accepting new machines";
     /// This key already belongs to a node.
     AlreadyManaged = "managed_device", 409, AwaitPerson, "key already belongs to a node";
     /// The discovery is older than half an hour: discover again.
-    DiscoveryExpired = "discovery_expired", 409, AwaitPerson, "discovery expired";
+    DiscoveryExpired = "discovery_expired", 409, AwaitPerson, "request to join expired";
     /// Another machine has the same verification code.
     VerificationCodeCollision = "verification_code_collision", 409, AwaitPerson, "another machine has the same code";
     /// The machine is not waiting for approval.

@@ -72,7 +72,7 @@ codes! {
     SignatureInvalid = "signature_invalid", "sign it again; if that fails too, the order is being altered in transit";
     /// There is no worker time less than 24 hours old.
     NoFreshness = "no_freshness",
-        "wait for the next worker time; if it does not arrive, check lucia-enrollment-worker status and the \
+        "wait for the worker to answer; if it does not, check lucia-enrollment-worker status and the \
          controller";
     /// The worker reports a newer bundle than the executor's.
     BundleBehind = "bundle_behind", "wait: the newer bundle will arrive with the worker's next answer";
@@ -194,7 +194,7 @@ pub enum OrderRefusal {
         source: AssertionError,
     },
     /// See [`OrderCode::NoFreshness`].
-    #[error("no worker time has arrived since the start, or the last is over 24 h old")]
+    #[error("the node has not heard from the worker since it started, or for over 24 h")]
     NoFreshness,
     /// See [`OrderCode::BundleBehind`].
     #[error("the worker has bundle {current}, but the local one is {local}")]
@@ -258,7 +258,7 @@ pub enum OrderRefusal {
     #[error("an order that was signed after this revocation is in force")]
     LaterGrant,
     /// A state order is dated after the worker time, so it must wait.
-    #[error("the order is dated {issued_at}, after the worker time {now}, so it must wait")]
+    #[error("the order is dated {issued_at}, but the worker's clock says {now}, so it must wait")]
     AwaitingTime {
         /// The order's date.
         issued_at: UnixTime,

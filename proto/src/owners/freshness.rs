@@ -61,19 +61,19 @@ pub struct FreshnessAnswer {
 #[derive(Debug, thiserror::Error)]
 pub enum FreshnessError {
     /// No worker in the bundle signed it.
-    #[error("the worker time is not signed by a worker listed in the bundle")]
+    #[error("the worker's answer is not signed by a worker listed in the bundle")]
     Signature,
     /// A worker signed it, but the payload is invalid.
-    #[error("the worker time is malformed")]
+    #[error("the worker's answer is malformed")]
     Json(#[source] JsonError),
     /// A field does not match the request.
-    #[error("the worker time's {field} does not match the request")]
+    #[error("the {field} in the worker's answer does not match the request")]
     Field {
         /// Its name on the wire.
         field: &'static str,
     },
     /// No request is pending.
-    #[error("the worker time was not requested")]
+    #[error("the worker's answer was not requested")]
     NotRequested,
 }
 

@@ -66,7 +66,7 @@ pub(super) fn install(site: &mut Site, screen: &Timeline) -> Result<StagedMachin
     let installer = boot_installer(site, screen)?;
     let installer_boot = installer.boot_id().to_owned();
     site.ctl(&["window", "open", "--minutes", "15"])?;
-    screen.print_entry(Actor::Operator, "luciactl machines window open --minutes 15");
+    screen.print_entry(Actor::Operator, "luciactl machines open --minutes 15");
 
     screen.print_entry(Actor::Console, "lucia-node-agent discover");
     let shown = run_on(&installer, &[AGENT, "discover"])?;

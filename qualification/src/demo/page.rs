@@ -135,7 +135,7 @@ impl Page {
         screen.print_entry(Actor::Browser, &format!("shows {} without a reload", machine.code));
         self.approve(machine, screen)?;
         let code = self.wait_for_code("draft-code")?;
-        screen.print_entry(Actor::Browser, &format!("drafted its admission, code {code}"));
+        screen.print_entry(Actor::Browser, &format!("drafted its approval, code {code}"));
         self.admit(site, machine, &code, screen)?;
         self.wait_until_done("admitted", screen)?;
         browser.navigate(&format!("/orders/{code}"))?;

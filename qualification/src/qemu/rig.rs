@@ -141,7 +141,7 @@ impl<'a> Rig<'a> {
     }
 
     pub(super) fn open_window(&self) -> io::Result<()> {
-        self.as_owner("luciactl machines window open --minutes 60").map(drop)
+        self.as_owner("luciactl machines open --minutes 60").map(drop)
     }
 
     /// Approves a machine once the controller has discovered it. `options` name it, and perhaps its disk.

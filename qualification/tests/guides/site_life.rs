@@ -171,7 +171,7 @@ fn resolve_clones(lab: &Lab, fleet: &mut Quickstart) {
     ok(join.read_until("Waiting for an owner"));
     site.run(&format!("luciactl machines approve {code} --fingerprint {fingerprint} --hostname web-3"));
     eventually(&fleet.site, &format!("lucia-enrollment-worker pending | grep {code}"));
-    block("deployment.md#admit-a-server-without-an-owner").with(CODE, &code).with("HEX", &fingerprint).run(site);
+    block("deployment.md#approve-a-server-without-an-owner").with(CODE, &code).with("HEX", &fingerprint).run(site);
     finish(join, &[]);
     drop(first);
 

@@ -45,7 +45,7 @@ pub(super) fn run(verb: JoinTokenVerb, config: &Config) -> VerbResult {
             let entries: Vec<_> =
                 unrevoked.map(|(token, _)| Entry::JoinTokenRevoked { token: *token, order_id: None }).collect();
             transaction.add_and_commit(now, entries)?;
-            Ok(format!("The join token {name} is revoked. The nodes that it admitted stay.\n"))
+            Ok(format!("The join token {name} is revoked. The nodes that joined with it stay.\n"))
         }
     }
 }

@@ -28,7 +28,8 @@ use crate::survey::{Outlook, SurveyRow, survey_by_code, survey_queue};
 pub(super) enum NodeVerb {
     /// Show the queued requests and what each is waiting for.
     Pending(Output),
-    /// Admit a new node, after comparing its fingerprint with the machine's own screen.
+    /// Approve a new machine, after comparing its fingerprint with its own screen.
+    #[command(name = "approve", alias = "admit")]
     Admit {
         /// The verification code on the machine's screen.
         code: String,
@@ -122,7 +123,7 @@ fn admit_node(config: &Config, code: &str, fingerprint: &str, replaces: Option<&
 fn describe_known_node(record: &NodeRecord, fingerprint: &Fingerprint) -> VerbResult {
     let (name, id) = (&record.names.hostname, &record.names.node_id);
     if record.names.fingerprint != *fingerprint {
-        return Err(Exit::failed("the ledger has a different key for this node id; nothing was admitted"));
+        return Err(Exit::failed("the ledger has a different key for this node id; nothing was approved"));
     }
     match (record.revoked_at, record.suspended) {
         (Some(at), _) => Err(Exit::failed(format!(
@@ -132,7 +133,7 @@ fn describe_known_node(record: &NodeRecord, fingerprint: &Fingerprint) -> VerbRe
             "{name} ({id}) was removed by the controller at {at} and is suspended; run `lucia-enrollment-worker \
              resume {name}` or `lucia-enrollment-worker confirm-removals {name}`"
         ))),
-        (None, None) => Ok(format!("{name} ({id}) was already admitted at {}\n", record.admitted_at)),
+        (None, None) => Ok(format!("{name} ({id}) was already approved at {}\n", record.admitted_at)),
     }
 }
 
@@ -150,7 +151,7 @@ fn find_request<'a>(
     }
     let Some(row) = same_code.find(|row| row.fingerprint == *fingerprint) else {
         return Err(format!(
-            "the fingerprint does not match the request with code {code}; nothing was admitted. Compare all 64 \
+            "the fingerprint does not match the request with code {code}; nothing was approved. Compare all 64 \
              digits with the machine's own screen; if you typed them correctly, the request is from a different \
              machine"
         ));
@@ -167,7 +168,7 @@ fn check_admissible(row: &SurveyRow, replaces: Option<&str>) -> Result<(), Strin
         )),
         (Outlook::AwaitsReplacement | Outlook::Refused(_), Some(_), Some(given)) if given == name.as_str() => Ok(()),
         (_, Some(owner), Some(given)) => {
-            Err(format!("the request is for {name} (used by node {owner}), not for {given}; nothing was admitted"))
+            Err(format!("the request is for {name} (used by node {owner}), not for {given}; nothing was approved"))
         }
         (Outlook::AwaitsReplacement | Outlook::Refused(_), Some(owner), None) => Err(format!(
             "{name} is the name of node {owner}. If this is the same machine with a new key, bar the old key \
@@ -178,10 +179,10 @@ fn check_admissible(row: &SurveyRow, replaces: Option<&str>) -> Result<(), Strin
             Err(format!("no other key uses the name {name}, so there is nothing to replace; omit --replaces"))
         }
         (Outlook::Answered | Outlook::AwaitsRoom(_) | Outlook::AwaitsReplacement, _, _) => Err(format!(
-            "{name} needs no admission: it is already in the ledger, or admission = \"journal\" is set; nothing was \
+            "{name} needs no approval: it is already in the ledger, or admission = \"journal\" is set; nothing was \
              changed"
         )),
-        (Outlook::Refused(why), _, _) => Err(format!("cannot admit {name}: {why}")),
+        (Outlook::Refused(why), _, _) => Err(format!("cannot approve {name}: {why}")),
     }
 }
 
@@ -213,7 +214,7 @@ fn record_admission(state_dir: &StateDir, ledger: &mut Ledger, row: &SurveyRow, 
         state_dir.receipts.remove_if_exists(&node_file_name(&owner.names.node_id))?;
     }
     Ok(format!(
-        "{message}admitted {} (node {}, fingerprint {}); it will get its certificate within seconds\n",
+        "{message}approved {} (node {}, fingerprint {}); it will get its certificate within seconds\n",
         row.hostname, row.node_id, row.fingerprint
     ))
 }

@@ -307,8 +307,9 @@ fn add_person(config: &Config, edit: RosterEdit, code: &VerificationCode, key: F
     let next = edit.add_member(applicant.to_owner(role), key)?;
     let mut message = format!("Approved {named} as {} (roster version {}).\n", role_name(role), next.version());
     if config.admission.is_none() && role == Role::Owner && !had_owner {
-        message
-            .push_str("From now on, an owner admits new nodes. On that owner's computer: luciactl machines approve\n");
+        message.push_str(
+            "From now on, an owner approves new machines. On that owner's computer: luciactl machines approve\n",
+        );
     }
     Ok(message)
 }
@@ -449,7 +450,7 @@ fn remove_owner(config: &Config, name: &OwnerName, assume_yes: bool, allow_last_
         {
             return Err(Exit::failed(format!(
                 "{name} is the last owner; nothing was removed. To continue anyway, add --last: until another owner \
-                 is approved, the operator admits new nodes and no orders can be signed"
+                 is approved, the operator approves new machines and no orders can be signed"
             )));
         }
         let version = edit.remove_member(person)?.version();

@@ -35,7 +35,7 @@ const SECRET_CLAIMS: [&str; 2] = ["cht", "chpwd"];
 
 #[derive(Debug, Subcommand)]
 pub(super) enum ProvisioningVerb {
-    /// Explain a provisioning token. Exits 1 unless it admits a machine now.
+    /// Explain a provisioning token. Exits 1 unless a machine can join with it now.
     #[command(after_help = "Example:\n  lucia-enrollment-worker provisioning check provisioning.jwt")]
     Check {
         /// The token's file.
@@ -143,16 +143,16 @@ impl TokenReport {
         });
         let create = "luciactl join-token create NAME --issuer FILE";
         let result = match (self.admits, self.is_valid_now, self.join_tokens.is_empty()) {
-            (true, ..) => "It admits machines.".to_owned(),
+            (true, ..) => "Machines can join with it.".to_owned(),
             (false, false, _) if self.not_before > Some(now()) => {
-                "It admits no machine: it is not valid yet.".to_owned()
+                "No machine can join with it: it is not valid yet.".to_owned()
             }
-            (false, false, _) => "It admits no machine: it has expired. Create a new one.".to_owned(),
+            (false, false, _) => "No machine can join with it: it has expired. Create a new one.".to_owned(),
             (false, true, true) => {
-                format!("It admits no machine: no trusted issuer has signed it. An owner runs: {create}")
+                format!("No machine can join with it: no trusted issuer has signed it. An owner runs: {create}")
             }
             (false, true, false) => {
-                format!("It admits no machine: no join token for its issuer is active. An owner runs: {create}")
+                format!("No machine can join with it: no join token for its issuer is active. An owner runs: {create}")
             }
         };
         format!(

@@ -233,7 +233,7 @@ impl Pass<'_> {
             let (verdict, entry) = self.join_tokens().decide_claim(&claim);
             if let Some(entry) = entry {
                 let token = claim.token.verification_code();
-                info!(node = %claim.fingerprint.node_id(), hostname = %claim.hostname, %token, "admitted by a join token");
+                info!(node = %claim.fingerprint.node_id(), hostname = %claim.hostname, %token, "approved by a join token");
                 self.add_ledger_entry(entry)?;
             }
             let answer = ClaimAnswerFile { schema_version: Version, claim, verdict };

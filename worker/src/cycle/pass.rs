@@ -304,17 +304,17 @@ impl Pass<'_> {
         let awaited = match decision {
             Decision::AwaitAdmission => {
                 format!(
-                    "{name} is waiting for admission, code {code}: see `lucia-enrollment-worker pending`, then \
-                     `lucia-enrollment-worker admit CODE --fingerprint HEX`"
+                    "{name} is waiting for approval, code {code}: see `lucia-enrollment-worker pending`, then \
+                     `lucia-enrollment-worker approve CODE --fingerprint HEX`"
                 )
             }
             Decision::AwaitOwner => format!(
-                "{name} is waiting for an owner to sign its admission, code {code}: an owner runs `luciactl sign \
+                "{name} is waiting for an owner to sign its approval, code {code}: an owner runs `luciactl sign \
                  CODE`"
             ),
             Decision::AwaitReplacement { owner } => format!(
                 "{name} is waiting to replace node {owner}, which needs an owner's order or the worker's operator: \
-                 see `lucia-enrollment-worker pending`, then `lucia-enrollment-worker admit CODE --fingerprint HEX \
+                 see `lucia-enrollment-worker pending`, then `lucia-enrollment-worker approve CODE --fingerprint HEX \
                  --replaces NAME`"
             ),
             Decision::AwaitRename { from } => format!(

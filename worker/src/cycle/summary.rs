@@ -20,7 +20,7 @@ pub struct CycleSummary {
     pub reused: usize,
     /// Requests refused.
     pub refused: usize,
-    /// Requests that wait for `admit`.
+    /// Requests that wait for `approve`.
     pub awaiting: usize,
     /// Requests that wait for an hourly limit.
     pub limited: usize,
@@ -65,7 +65,7 @@ impl CycleSummary {
         let Self { issued, reused, refused, awaiting, limited, suspended, removed, ordered, orders_refused, .. } = self;
         let problems: String = self.problems.iter().map(|problem| format!("! {problem}\n")).collect();
         format!(
-            "issued {issued}, resent {reused}, refused {refused}, awaiting admission {awaiting}, rate-limited \
+            "issued {issued}, resent {reused}, refused {refused}, awaiting approval {awaiting}, rate-limited \
              {limited}, suspended {suspended}, removed {removed}, orders done {ordered}, orders refused \
              {orders_refused}\n{problems}"
         )

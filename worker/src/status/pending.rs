@@ -17,24 +17,24 @@ pub fn pending_table(survey: &Survey) -> String {
     }
     for SurveyRow { code, hostname, expires_at, outlook, fingerprint, name_of, renamed_from, .. } in &survey.requests {
         let state = match outlook {
-            Outlook::AwaitsAdmission => "waiting for admission".to_owned(),
+            Outlook::AwaitsAdmission => "waiting for approval".to_owned(),
             Outlook::AwaitsOwner => "waiting for an owner".to_owned(),
             Outlook::AwaitsReplacement => "waiting to replace the node with this name".to_owned(),
             Outlook::AwaitsRename => "waiting to be renamed".to_owned(),
             Outlook::AwaitsRoom(why) => format!("waiting: {}", escape(why)),
-            Outlook::Answered => "admitted".to_owned(),
+            Outlook::Answered => "approved".to_owned(),
             Outlook::Refused(why) => format!("refused: {}", escape(why)),
         };
         let _ = writeln!(out, "{:<15} {:<20} {:<20} {state}", code.as_str(), hostname.as_str(), expires_at.to_string());
         if *outlook == Outlook::AwaitsOwner {
             let _ =
-                writeln!(out, "  An owner drafts its admission and signs it on their own computer: luciactl sign CODE");
+                writeln!(out, "  An owner drafts its approval and signs it on their own computer: luciactl sign CODE");
             let _ = writeln!(out, "  Or, as the operator of this host:");
         }
         if matches!(outlook, Outlook::AwaitsAdmission | Outlook::AwaitsOwner) {
             let [first, second] = fingerprint.display_rows();
             let _ = writeln!(out, "  Compare with the machine's own screen:\n    {first}\n    {second}\n  Then run:");
-            let _ = writeln!(out, "  lucia-enrollment-worker admit {code} --fingerprint {fingerprint}");
+            let _ = writeln!(out, "  lucia-enrollment-worker approve {code} --fingerprint {fingerprint}");
         }
         if let (Outlook::AwaitsRename, Some(from)) = (outlook, renamed_from) {
             let _ =
@@ -50,7 +50,7 @@ pub fn pending_table(survey: &Survey) -> String {
             );
             let _ =
                 writeln!(out, "  HEX from there (the fingerprint that `lucia-node-agent discover` showed). Then run:");
-            let _ = writeln!(out, "  lucia-enrollment-worker admit {code} --fingerprint HEX --replaces {hostname}");
+            let _ = writeln!(out, "  lucia-enrollment-worker approve {code} --fingerprint HEX --replaces {hostname}");
         }
     }
     for problem in &survey.problems {
@@ -102,7 +102,7 @@ mod tests {
         expect_test::expect_file!["snapshots/pending.txt"].assert_eq(&views);
         let table = pending_table(&Survey { requests: vec![row(1), row(200)], problems: Vec::new() });
         let head = table.lines().next().unwrap();
-        for (title, text) in [("UNTIL", until.to_string()), ("STATE", "admitted".to_owned())] {
+        for (title, text) in [("UNTIL", until.to_string()), ("STATE", "approved".to_owned())] {
             let at = head.find(title).unwrap();
             assert!(table.lines().skip(1).all(|line| line.find(&text) == Some(at)), "{table}");
         }

@@ -47,18 +47,18 @@ problems! {
     pub(crate) enum AdmissionsError {
         NoTerminal = "", USAGE, ["without a code, approve asks for fingerprints and needs a terminal"],
             ["In a script, use: luciactl machines approve CODE --fingerprint HEX --hostname NAME --yes"];
-        NobodyCame = "window_closed", FAILED, ["the discovery window closed before any machine asked to join"],
+        NobodyCame = "window_closed", FAILED, ["the controller stopped accepting new machines before any asked to join"],
             ["run luciactl machines approve again"];
-        Incomplete(count: usize) = "not_approved", FAILED, ["{count} of the admissions failed"], ["see the messages above"];
+        Incomplete(count: usize) = "not_approved", FAILED, ["{count} of the approvals failed"], ["see the messages above"];
     }
 }
 
 /// Approve the servers that ask to join, or one machine by its code.
 ///
-/// Without CODE, open the discovery window, ask for the fingerprint of each server that runs lucia-node-agent join, and
-/// sign up to 20 admissions at a time.
+/// Without CODE, accept new machines, ask for the fingerprint of each server that runs lucia-node-agent join, and
+/// sign up to 20 approvals at a time.
 ///
-/// For an owner, this also signs the admit order, which the machine needs to get a certificate.
+/// For an owner, this also signs the approval, which the machine needs to get a certificate.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -74,7 +74,7 @@ erases nothing.")]
 pub(crate) struct ApproveArgs {
     #[command(flatten)]
     machine: Option<super::approve::Approve>,
-    /// Without CODE: how long the window stays open, 1 to 60 minutes.
+    /// Without CODE: how long to accept new machines, 1 to 60 minutes.
     #[arg(long, value_name = "N", default_value = "30", conflicts_with = "code")]
     minutes: Minutes,
 }
@@ -102,10 +102,10 @@ pub(super) async fn approve_machines(session: &Session, args: ApproveArgs) -> Re
         .effective_rule(OrderKind::Admit)
         == Rule::TwoOwners
     {
-        print_note("A second owner must sign each admission as well: luciactl orders, then luciactl sign CODE.");
+        print_note("A second owner must sign each approval as well: luciactl orders, then luciactl sign CODE.");
     }
     let _: OnboardingView = client.post(PeopleCall::OpenWindow, &"", &OpenWindow { minutes: args.minutes }).await?;
-    print_note("The discovery window is open. On each server, run as root:");
+    print_note("Accepting new machines. On each server, run as root:");
     // Not wrapped, so that it can be pasted.
     write_stderr(&[format!("\n  {}\n", me.join_command())])?;
     print_note("Waiting for machines. Press Ctrl-C to stop.");
@@ -113,7 +113,7 @@ pub(super) async fn approve_machines(session: &Session, args: ApproveArgs) -> Re
     session.out.print(&view, || {
         let window = view.window_expires_at.map(|until| {
             format!(
-                "The window stays open for {}. To close it: luciactl machines window close\n",
+                "Accepting new machines for {}. To stop: luciactl machines close\n",
                 format_time_left(view.server_time, until)
             )
         });

@@ -34,8 +34,8 @@ problems! {
     pub(crate) enum ApproveError {
         NotDiscovered(code: VerificationCode, phase: MachinePhase) = "not_approved", FAILED,
             ["nothing was approved: {code} is not waiting for approval (its phase is {phase:?})"], ["see luciactl machines for the next step"];
-        Over(code: VerificationCode) = "not_approved", FAILED, ["nothing was approved: the discovery of {code} has expired"],
-            ["run its installer or lucia-node-agent join again while the window is open"];
+        Over(code: VerificationCode) = "not_approved", FAILED, ["nothing was approved: the request of {code} has expired"],
+            ["run luciactl machines open, then its installer or lucia-node-agent join again"];
         Runs(code: VerificationCode) = "not_approved", FAILED,
             ["nothing was approved: {code} is a running server, which joins without erasing a disk"],
             ["omit --disk"];
@@ -195,17 +195,17 @@ pub(super) async fn submit_admission(
 ) -> Result<String, Failure> {
     let given = sign::submit_and_sign_draft(client, me, draft).await.inspect_err(|failure| {
         if failure.was_order_signed() {
-            print_note("The machine is approved and is waiting for its admission order.");
+            print_note("The machine is approved and is waiting for its signed approval to arrive.");
         } else {
             let replaces = replaces.map(|node| format!(" --replaces {node}")).unwrap_or_default();
-            print_note("The machine is approved, but its admission order was not signed. To sign it, run:");
+            print_note("The machine is approved, but its approval was not signed. To sign it, run:");
             print_note(&format!("  luciactl machines admit {} --fingerprint {key}{replaces}", key.verification_code()));
         }
     })?;
     Ok(sign::next_steps_message(draft, &given))
 }
 
-/// Sign the order that lets a machine become a node.
+/// Sign the approval of a machine that was approved without a signature.
 #[derive(Debug, Args)]
 #[command(after_help = "Example:\n  luciactl machines admit 1a2b-3c4d-5e6f --fingerprint HEX")]
 pub(crate) struct Admit {
@@ -227,7 +227,7 @@ pub(crate) struct Admit {
 }
 
 pub(super) async fn admit_machine(session: &Session, args: Admit) -> Result<(), Failure> {
-    let (client, me) = (&session.client, session.require_owner("admitting a machine")?);
+    let (client, me) = (&session.client, session.require_owner("signing an approval")?);
     roster::require_signing_permission(client, me, &[OrderKind::Admit]).await?;
     let machine = find::fetch_machine_by_code(client, args.code.clone()).await?;
     let fingerprint = fingerprint::argument_or_prompt(args.fingerprint, args.yes)?;

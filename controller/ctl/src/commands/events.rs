@@ -11,7 +11,7 @@ use crate::output::table::{PrintedRow, Screen, plain_cell, plain_cell_or};
 use crate::problem::Failure;
 use crate::session::Session;
 
-/// Show recent events of nodes, machines and the discovery window.
+/// Show recent events of nodes and new machines.
 #[derive(Debug, Args)]
 #[command(
     after_help = "Examples:\n  luciactl nodes events\n  luciactl nodes events --follow\n  luciactl nodes events -o wide"

@@ -72,7 +72,7 @@ pub(crate) enum JoinTokenVerb {
     /// List the tokens, the nodes that used them, and why machines were refused.
     #[command(after_help = "Example:\n  luciactl join-token list -o wide")]
     List,
-    /// Revoke a token. The nodes that it admitted stay.
+    /// Revoke a token. The nodes that joined with it stay.
     ///
     /// One owner is enough, whatever the policy says.
     #[command(after_help = "Example:\n  luciactl join-token revoke web")]
@@ -100,7 +100,7 @@ Examples:
 pub(crate) struct CreateArgs {
     /// A name for the token: a-z, 0-9, _, . and -, starting with a letter.
     name: JoinTokenName,
-    /// How many machines it admits, 1 to 1000.
+    /// How many machines can join with it, 1 to 1000.
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=i64::from(JOIN_TOKEN_USES_MAX)))]
     uses: u32,
     /// How long it is valid, such as 30m, 8h or 7d, up to 365d.
@@ -114,7 +114,8 @@ pub(crate) struct CreateArgs {
     label: Vec<LabelSelector>,
     #[command(flatten)]
     cloud_init: CloudInitOptions,
-    /// Admit machines that have a provisioning token signed by this public key: a file, or 64 hex digits. Prints no secret.
+    /// Let machines join with a provisioning token signed by this public key: a file, or 64 hex digits. Prints no
+    /// secret.
     #[arg(long, value_name = "KEY", value_parser = parse_issuer, conflicts_with_all = ["cloud_init", "plain"])]
     issuer: Option<IssuerKey>,
     /// Create a token for another vendor's machines. It gives them the fleet's root and bundle, and makes no node.

@@ -186,11 +186,12 @@ verbs! {
     #[command(after_help = "Example:\n  luciactl machines list")]
     List(NoArguments) = session list_machines;
     Approve(admissions::ApproveArgs) = session admissions::approve_machines;
-    Admit(approve::Admit) = session approve::admit_machine;
+    #[command(hide = true)] Admit(approve::Admit) = session approve::admit_machine;
     Reject(onboarding::Reject) = session onboarding::reject_machine;
     Dismiss(onboarding::Dismiss) = session onboarding::dismiss_machine;
     Restore(onboarding::Restore) = session onboarding::restore_machine;
-    #[command(subcommand)] Window(onboarding::Window) = session onboarding::open_or_close_window;
+    Open(onboarding::Open) = session onboarding::open_window;
+    Close(onboarding::Close) = session onboarding::close_window;
 }
 
 async fn list_machines(session: &Session, _: NoArguments) -> Result<(), Failure> {

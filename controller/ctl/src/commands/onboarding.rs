@@ -3,7 +3,7 @@
 use lucia_people::calls::PeopleCall;
 use std::fmt::Write as _;
 
-use clap::{Args, Subcommand};
+use clap::Args;
 use lucia_people::announcements::AnnouncementView;
 use lucia_people::diagnosis::NextStep;
 use lucia_people::host_api::{MachineView, Minutes, OnboardingView, OpenWindow};
@@ -25,34 +25,30 @@ pub(super) async fn list_machines(session: &Session) -> Result<(), Failure> {
     print_onboarding(session.out, &session.client.call(PeopleCall::Onboarding, &"").await?)
 }
 
-/// Open or close the discovery window.
-#[derive(Debug, Subcommand)]
-#[command(after_help = "Examples:\n  luciactl machines window open --minutes 30\n  luciactl machines window close")]
-pub(crate) enum Window {
-    /// Let new machines ask to join for a limited time.
-    #[command(after_help = "Example:\n  luciactl machines window open --minutes 30")]
-    Open {
-        /// How long the window stays open, 1 to 60 minutes.
-        #[arg(long, value_name = "N", default_value = "15")]
-        minutes: Minutes,
-    },
-    /// Close the window now.
-    #[command(after_help = "Example:\n  luciactl machines window close")]
-    Close,
+/// Accept new machines for a limited time. Each still needs an approval.
+#[derive(Debug, Args)]
+#[command(after_help = "Example:\n  luciactl machines open --minutes 30")]
+pub(crate) struct Open {
+    /// How long to accept new machines, 1 to 60 minutes.
+    #[arg(long, value_name = "N", default_value = "15")]
+    minutes: Minutes,
 }
 
-pub(super) async fn open_or_close_window(session: &Session, args: Window) -> Result<(), Failure> {
-    let client = &session.client;
-    print_onboarding(
-        session.out,
-        &match args {
-            Window::Open { minutes } => client.post(PeopleCall::OpenWindow, &"", &OpenWindow { minutes }).await?,
-            Window::Close => client.call(PeopleCall::CloseWindow, &"").await?,
-        },
-    )
+pub(super) async fn open_window(session: &Session, args: Open) -> Result<(), Failure> {
+    let form = OpenWindow { minutes: args.minutes };
+    print_onboarding(session.out, &session.client.post(PeopleCall::OpenWindow, &"", &form).await?)
 }
 
-/// Reject a discovered machine.
+/// Stop accepting new machines. Join tokens keep working.
+#[derive(Debug, Args)]
+#[command(after_help = "Example:\n  luciactl machines close")]
+pub(crate) struct Close;
+
+pub(super) async fn close_window(session: &Session, _: Close) -> Result<(), Failure> {
+    print_onboarding(session.out, &session.client.call(PeopleCall::CloseWindow, &"").await?)
+}
+
+/// Reject a machine that is waiting for approval.
 #[derive(Debug, Args)]
 #[command(after_help = "Example:\n  luciactl machines reject 1a2b-3c4d-5e6f")]
 pub(crate) struct Reject {
@@ -64,7 +60,7 @@ pub(super) async fn reject_machine(session: &Session, args: Reject) -> Result<()
     apply_machine_action(session, PeopleCall::Reject, args.code).await
 }
 
-/// Remove a discovered, rejected or failed machine from the list.
+/// Remove a waiting, rejected or failed machine from the list.
 #[derive(Debug, Args)]
 #[command(after_help = "Example:\n  luciactl machines dismiss 1a2b-3c4d-5e6f")]
 pub(crate) struct Dismiss {
@@ -114,14 +110,13 @@ pub(super) fn print_onboarding(out: Output, view: &OnboardingView) -> Result<(),
 fn format_onboarding(view: &OnboardingView, screen: Screen) -> String {
     let now = view.server_time;
     let mut out = String::new();
-    match view.window_expires_at {
-        Some(until) => push_field(
-            &mut out,
-            "window",
-            &colorize(&format!("open for {}", format_time_left(now, until)), Tone::Good, screen),
-        ),
-        None => push_field(&mut out, "window", "closed"),
-    }
+    let accepting = match view.window_expires_at {
+        Some(until) => {
+            colorize(&format!("Accepting new machines for {}.", format_time_left(now, until)), Tone::Good, screen)
+        }
+        None => "Not accepting new machines.".to_owned(),
+    };
+    let _ = writeln!(out, "{accepting}");
     let worker = match (&view.worker.message, view.worker.ready) {
         (_, true) => colorize("ready", Tone::Good, screen),
         (Some(message), false) => colorize(&format!("not ready: {}", escape(message.as_str())), Tone::Bad, screen),
@@ -131,7 +126,7 @@ fn format_onboarding(view: &OnboardingView, screen: Screen) -> String {
     if view.machines.is_empty() && view.announcements.is_empty() {
         out.push('\n');
         out.push_str(match view.window_expires_at {
-            None => "No machines are waiting. To add running servers: luciactl machines approve\nFor an installer: luciactl machines window open\n",
+            None => "No machines are waiting. To add running servers: luciactl machines approve\nFor an installer: luciactl machines open\n",
             Some(_) => "No machines yet. Run lucia-node-agent join, or start the installer, on a machine.\n",
         });
     }
@@ -156,7 +151,12 @@ pub(super) fn format_pending_machine(machine: &MachineView, now: UnixTime, scree
 
 fn push_machine(out: &mut String, machine: &MachineView, now: UnixTime, screen: Screen) {
     let code = machine.verification_code.as_str();
-    let _ = writeln!(out, "{code}  {}", colorize(&format!("{:?}", machine.phase), phase_tone(machine.phase), screen));
+    let phase = if machine.phase == MachinePhase::Discovered {
+        "Waiting for approval".to_owned()
+    } else {
+        format!("{:?}", machine.phase)
+    };
+    let _ = writeln!(out, "{code}  {}", colorize(&phase, phase_tone(machine.phase), screen));
     // In full and on its own lines, because the user compares it with the machine's screen.
     push_fingerprint(out, "fingerprint", &machine.fingerprint);
     let inventory = &machine.inventory;
@@ -232,7 +232,7 @@ fn describe_next_step(machine: &MachineView, now: UnixTime) -> String {
             )
         }
         NextStep::TakeName(hostname) => format!(
-            "its name belonged to another key, so run on the worker's host:\n{:15}lucia-enrollment-worker admit \
+            "its name belonged to another key, so run on the worker's host:\n{:15}lucia-enrollment-worker approve \
              {code} --replaces {hostname} --fingerprint {}",
             "", machine.fingerprint
         ),

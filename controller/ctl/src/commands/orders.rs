@@ -46,12 +46,12 @@ problems! {
         Already(code: VerificationCode) = "already_signed", FAILED, ["you have already signed {code}"],
             ["see its state in luciactl orders"];
         TypeAdmission(code: VerificationCode) = "fingerprint_needed", USAGE,
-            ["nothing was signed: to sign a drafted admission, you must type the fingerprint from the machine's \
+            ["nothing was signed: to sign a drafted approval, you must type the fingerprint from the machine's \
                  own screen. Run this on a terminal without --yes."],
             ["If you have the fingerprint, you can create the order yourself: luciactl machines admit {code} \
                  --fingerprint HEX"];
         OtherMachine(code: VerificationCode) = "fingerprint_mismatch", FAILED,
-            ["nothing was signed: the fingerprint you typed does not match the machine that this order admits."],
+            ["nothing was signed: the fingerprint you typed does not match the machine that this order approves."],
             ["If you typed all 64 digits correctly from the machine's own screen, someone may be intercepting it. \
                  Do not sign, and check who drafted this order in luciactl orders. The order is for machine {code}"];
         Unread(code: VerificationCode) = "order_unread", USAGE,
@@ -85,7 +85,7 @@ pub(crate) struct Sign {
     #[arg(long, conflicts_with_all = ["code", "list"])]
     watch: bool,
     /// Add the second signature without asking. Allowed only if another owner has signed the order with luciactl, and
-    /// never for an admission. In a rollout, it signs only the wave with this code.
+    /// never for a machine's approval. In a rollout, it signs only the wave with this code.
     #[arg(long, requires = "code")]
     yes: bool,
     /// For the grant of an SSH key that is new to this computer: its .pub file or its SHA256:... fingerprint, from the

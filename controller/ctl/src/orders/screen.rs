@@ -72,7 +72,7 @@ pub(crate) fn show_admissions(
     for order in orders {
         if let Body::Admit(admit) = order.body() {
             let old = admit.replaces.as_ref().map(|old| format!(" in place of {old}, whose key is permanently barred"));
-            lines.push(format!("Admits {}{}", admit.hostname, old.unwrap_or_default()));
+            lines.push(format!("Approves {}{}", admit.hostname, old.unwrap_or_default()));
         }
     }
     lines.push(describe_validity(orders));

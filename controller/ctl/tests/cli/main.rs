@@ -166,7 +166,7 @@ const NEW: &str = "0b0b0b0b0b0b0b0b0b0b0b0b0b0b0b0b";
 fn empty_lists_suggest_the_next_step() {
     let mut shown = String::new();
     for (args, answers, says) in [
-        (vec!["machines"], vec![(200, onboarding_json(false, &[]))], "luciactl machines window open"),
+        (vec!["machines"], vec![(200, onboarding_json(false, &[]))], "luciactl machines open"),
         (vec!["machines"], vec![(200, onboarding_json(true, &[]))], "30 min"),
         (vec!["nodes"], vec![(200, nodes_json(""))], "luciactl machines"),
         (vec!["nodes", "events"], vec![(200, r#"{"events":[],"lastSequence":0}"#.to_owned())], ""),
@@ -288,7 +288,7 @@ fn replacement_approval_names_old_node_and_worker_command() {
     let more = format!(r#","enrollmentPendingSince":"2026-11-29T19:59:59Z","replaces":"{OLD}""#);
     let waits = onboarding_json(true, &[machine_json("AwaitingEnrollment", &task_json(&more))]);
     let output = output_text(&FakeController::new(vec![(200, waits)]).run(&["machines"]));
-    let act = format!("lucia-enrollment-worker admit 1a2b-3c4d-5e6f --replaces web-1 --fingerprint {FINGERPRINT}");
+    let act = format!("lucia-enrollment-worker approve 1a2b-3c4d-5e6f --replaces web-1 --fingerprint {FINGERPRINT}");
     assert!(output.contains(&act) && output.contains(OLD), "{output}");
 }
 
@@ -504,7 +504,7 @@ fn manual_and_completions_come_from_the_program_itself() {
     std::fs::create_dir_all(&pages).unwrap();
     let output = luciactl().args(["man", "--into"]).arg(&pages).output().unwrap();
     assert!(output.status.success(), "{output:?}");
-    for page in ["luciactl", "luciactl-machines-approve", "luciactl-machines-window-open"] {
+    for page in ["luciactl", "luciactl-machines-approve", "luciactl-machines-open"] {
         assert!(pages.join(format!("{page}.1")).exists(), "{page}");
     }
     let page = std::fs::read_to_string(pages.join("luciactl-machines-approve.1")).unwrap();

@@ -81,7 +81,7 @@ fn run_dialogue(world: &Arc<OrderWorld>, dialogue: Dialogue<'_>) -> (bool, Strin
     let admitted: Vec<_> = orders.map(|calls| submitted_admission(world, calls).unwrap()).collect();
     for Admit { hostname, replaces, .. } in &admitted {
         assert!(
-            [format!("Admits {hostname}"), format!("as node {hostname}:")].iter().any(|words| text.contains(words)),
+            [format!("Approves {hostname}"), format!("as node {hostname}:")].iter().any(|words| text.contains(words)),
             "{text}"
         );
         assert!(replaces.iter().all(|old| text.contains(old.as_str())), "{text}");

@@ -199,6 +199,8 @@ fn yes_signs_nothing_that_a_lying_controller_chose() {
     covered.extend(signs_no_order.into_iter().chain(["sign"]).map(str::to_owned));
     let mut all = BTreeSet::new();
     collect_commands_with_yes(&site, &[], &mut all);
+    // The help does not list this one.
+    collect_commands_with_yes(&site, &["machines", "admit"], &mut all);
     assert_eq!(all, covered, "a new command with --yes needs a row");
 }
 

@@ -56,7 +56,7 @@ impl Enrollment {
         if self.discovery_window_expires_at().is_some() {
             return Ok(());
         }
-        Err(Refusal::new(Code::AdmissionClosed, "The discovery window is closed; an owner must open it."))
+        Err(Refusal::new(Code::AdmissionClosed, "The controller is not accepting new machines."))
     }
 
     pub(super) fn expire_window_and_journal_entries(&self) {

@@ -48,7 +48,7 @@ pub(crate) fn approve_installation(
     if machine.expires_at <= now {
         return Err(Refusal::new(
             Code::DiscoveryExpired,
-            "This discovery is more than 30 min old; run discovery on the machine again.",
+            "This request is more than 30 min old; the machine must ask to join again.",
         ));
     }
     let replaced = check_approved_name(journal, id, form, own_names)?;

@@ -56,19 +56,19 @@ impl NextStep {
         match machine.phase {
             _ if machine.barred => Self::Revoked,
             MachinePhase::Discovered if joins && machine.expires_at <= now => Self::RunOnMachine(
-                "its request has expired: open the discovery window and run lucia-node-agent join on it again",
+                "its request has expired: run luciactl machines open, then run lucia-node-agent join on it again",
             ),
             MachinePhase::Approved | MachinePhase::Installing | MachinePhase::AwaitingEnrollment
                 if joins && !requested =>
             {
                 Self::RunOnMachine(
-                    "it is approved. If its admit order is not signed yet, an owner must sign it before \
+                    "it is approved. If its approval is not signed yet, an owner must sign it before \
                      lucia-node-agent join can finish. If join was interrupted, run it again",
                 )
             }
             MachinePhase::Failed if joins => Self::RunOnMachine("run lucia-node-agent join on it again, or dismiss it"),
             MachinePhase::Discovered if machine.running && machine.expires_at <= now => Self::RunOnMachine(
-                "its discovery has expired: open the discovery window and run lucia-node-agent discover on it \
+                "its request has expired: run luciactl machines open, then run lucia-node-agent discover on it \
                      again",
             ),
             MachinePhase::Approved if machine.running && until.is_none() => Self::RunOnMachine(
@@ -122,7 +122,7 @@ impl fmt::Display for NextStep {
                  rekey, or reinstall it) and reject this entry",
             ),
             Self::Expired => {
-                f.write_str("its discovery has expired: open the discovery window and restart its installer")
+                f.write_str("its request has expired: run luciactl machines open, then restart its installer")
             }
             Self::CompareFingerprint(left) => {
                 write!(
@@ -153,15 +153,15 @@ impl fmt::Display for NextStep {
             }
             Self::Admit(waited) => write!(
                 f,
-                "it has been waiting {} for its certificate. The worker issues it once an owner signs an admit \
-                 order, or once it is admitted on the worker's host. For details, run there: lucia-enrollment-worker \
-                 pending",
+                "it has been waiting {} for its certificate. The worker issues it once an owner signs its \
+                 approval, or once root approves it on the worker's host. For details, run there: \
+                 lucia-enrollment-worker pending",
                 format_duration(*waited)
             ),
             Self::TakeName(name) => write!(
                 f,
                 "it has requested its certificate, but the name {name} belonged to another key. The worker issues it \
-                 once an owner signs an admit order that replaces that node, or once it is admitted as the \
+                 once an owner signs an approval that replaces that node, or once root approves it as the \
                  replacement on the worker's host"
             ),
             Self::Refused(why) => {

@@ -58,7 +58,7 @@ impl Readiness {
                  its next heartbeat"
             )),
             Self::AwaitingWorkerTime => Some(
-                "orders are paused until it receives the worker time. That takes up to a minute after a start; if it \
+                "orders are paused until it hears from the worker. That takes up to a minute after a start; if it \
                  takes longer, check that the worker is running: lucia-enrollment-worker status"
                     .to_owned(),
             ),
@@ -86,15 +86,15 @@ impl fmt::Display for Readiness {
             Self::Fresh(ago, left) => {
                 write!(
                     f,
-                    "accepts orders; worker time received {} ago, valid for {}",
+                    "accepts orders; heard from the worker {} ago, and must again within {}",
                     format_duration(*ago),
                     format_duration(*left)
                 )
             }
             Self::Left => f.write_str("accepts no orders because it left the fleet"),
-            Self::AwaitingWorkerTime => f.write_str("orders are paused until it receives the worker time"),
+            Self::AwaitingWorkerTime => f.write_str("orders are paused until it hears from the worker"),
             Self::FreshBeforeRestart => {
-                f.write_str("accepts orders; worker time received before the controller started")
+                f.write_str("accepts orders; heard from the worker before the controller started")
             }
         }
     }

@@ -12,7 +12,7 @@ const CREATE: &str = "luciactl join-token create edge --names 'edge-*' --label r
 
 pub(super) fn play(lab: &Lab, fleet: &mut Quickstart, screen: &Timeline) -> io::Result<()> {
     cloud_init::serve_packages(fleet)?;
-    show(screen, fleet.as_owner("luciactl machines window close")?, &["closed"])?;
+    show(screen, fleet.as_owner("luciactl machines close")?, &["Not accepting"])?;
     show(screen, fleet.sign(CREATE)?, &["shown only once"])?;
 
     screen.print_entry(Actor::Demo, "A new Debian machine, edge-1, boots with that user data.");

@@ -22,7 +22,7 @@ pub(super) fn play(lab: &Lab, fleet: &mut Quickstart, screen: &Timeline) -> io::
         "The site gets an issuer, a signing key and a helper. An image gets the issuer's token.",
     );
     set_up_site(fleet)?;
-    show(screen, fleet.as_owner("luciactl machines window close")?, &["closed"])?;
+    show(screen, fleet.as_owner("luciactl machines close")?, &["Not accepting"])?;
     show(screen, fleet.sign(CREATE)?, &["--provisioning-token"])?;
     let (image, builder) = (lab.spec("image", 31, Suite::Trixie)?.upper, lab.boot("image", 31, Suite::Trixie)?);
     let join = install_package(fleet, &builder)?;

@@ -19,7 +19,7 @@ write_files:
       ExecStartPre=dpkg --configure --pending
       ExecStartPre=sh /run/add-repository {url}
       ExecStartPre=apt-get install --yes lucia-node-agent
-      # join leaves the file if it was interrupted just after the admission.
+      # join leaves the file if it was interrupted just after the approval.
       ExecStart=sh -c 'lucia-node-agent join --token-file /root/lucia-join-token && rm -f /root/lucia-join-token'
       StandardOutput=journal+console
       TimeoutStartSec=30min
