@@ -130,7 +130,12 @@ pub(super) fn classify_heartbeat(
         return HeartbeatVerdict::AlreadyFrozen;
     }
     let Some(start) = claim.start else {
-        return if lineage.heard.is_empty() { first } else { HeartbeatVerdict::Frozen(CloneEvidence::NoStart) };
+        return match (lineage.heard.is_empty(), lineage.refused.is_empty()) {
+            (true, true) => first,
+            // The copy that an owner chose has always reported its start.
+            (true, false) => HeartbeatVerdict::Refused,
+            (false, _) => HeartbeatVerdict::Frozen(CloneEvidence::NoStart),
+        };
     };
     let itself = start_position_in_lineage(lineage, start);
     // Its newest known predecessor identifies it.

@@ -233,6 +233,8 @@ fn restore_keeps_rejected_instances_out_and_frozen_ones_frozen() {
     lineage.forget_current_start();
     assert_eq!(verdict(&lineage, 9, &[3]), HeartbeatVerdict::Refused);
     assert_eq!(verdict(&lineage, 10, &[9, 3]), HeartbeatVerdict::Refused);
+    let without_start = claim_with(None, &[], None, 1);
+    assert_eq!(classify_heartbeat(Some(&lineage), &ChainState::default(), &without_start), HeartbeatVerdict::Refused);
     for (number, former) in [(5, &[9][..]), (6, &[5, 9]), (40, &[39])] {
         assert_eq!(verdict(&lineage, number, former), HeartbeatVerdict::Fresh, "{number}");
     }
