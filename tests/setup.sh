@@ -364,8 +364,8 @@ directory || directory=no
   say 'cannot download Docker: tests of containers are skipped'
 [ "$goal" != demo ] || [ "${SHOW:-}" != stacks ] || stack_engine || say 'cannot download Docker: the scene will fail'
 [ "$goal" = demo ] || unpack_tool caddy || say 'cannot download Caddy: the test behind a reverse proxy is skipped'
-[ "$goal" = demo ] || ! as_root || tool_root target/integrations trixie ansible-core,prometheus --variant=extract ||
-  say 'cannot download Ansible and Prometheus: their test is skipped'
+[ "$goal" = demo ] || ! as_root || tool_root target/integrations trixie ansible-core,prometheus,pssh --variant=extract ||
+  say 'cannot download Ansible, Prometheus and parallel-ssh: their tests are skipped'
 [ "$goal" = demo ] || client || say 'cannot install python3-cryptography: the test of the independent client is skipped'
 [ "$goal" = demo ] || balancer || say 'cannot install haproxy: the test behind a real load balancer is skipped'
 { [ "$goal" = demo ] && [ "${SHOW:-}" != failover ]; } || database || say 'cannot install PostgreSQL: the tests of failover are skipped'

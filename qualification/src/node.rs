@@ -101,6 +101,11 @@ pub struct Node {
     boot_id: String,
 }
 
+/// Where `make setup` unpacks Ansible, Prometheus and parallel-ssh for nodes, which reach no mirror.
+pub fn unpacked_tools() -> PathBuf {
+    crate::skip::workspace().join("target/integrations")
+}
+
 impl Node {
     /// Boots a node and waits until its init has finished starting (`running` or `degraded`).
     pub fn boot(spec: NodeSpec) -> Result<Self, NodeError> {
@@ -192,6 +197,18 @@ impl Node {
             Program::Built("sh".into()).command().args(["-ec", script, "sh"]).arg(self.root()).arg(program).output()?;
         let missing = || io::Error::other(format!("{program} is missing; run make setup: {output:?}"));
         output.status.success().then_some(()).ok_or_else(missing)
+    }
+
+    /// Copies paths of [`unpacked_tools`], given as shell patterns, without replacing a file.
+    pub fn copy_tools(&self, paths: &str) -> io::Result<()> {
+        let script = format!("cd \"$1\"; tar -c {paths} | tar -x --skip-old-files -C \"$2\"");
+        let mut shell = Program::Built("sh".into()).command();
+        let output = shell.args(["-ec", &script, "sh"]).arg(unpacked_tools()).arg(self.root()).output()?;
+        output
+            .status
+            .success()
+            .then_some(())
+            .ok_or_else(|| io::Error::other(format!("cannot copy {paths}: {output:?}")))
     }
 
     /// Process id of the node's init, as the host sees it.

@@ -61,6 +61,7 @@ test_groups!(
     downloads,
     connector,
     started,
+    ssh,
     agent,
     rollback,
     stacks,

@@ -1,12 +1,10 @@
 //! The guides for other tools, with the real Prometheus and Ansible.
 
 use std::fs;
-use std::path::PathBuf;
 
 use lucia_qualification::guide::block_text;
-use lucia_qualification::node::Node;
+use lucia_qualification::node::{self, Node};
 use lucia_qualification::packages::Suite;
-use lucia_qualification::program::Program;
 use lucia_qualification::quickstart::{Lab, Quickstart, URL};
 use lucia_qualification::{cloud_init, skip};
 
@@ -17,10 +15,10 @@ const TEST: &str = "guide-integrations";
 const CHAPTERS: &[Chapter] =
     &[join_with_the_playbook, use_the_inventory, scrape_with_prometheus, watch_for_drafts, certify_the_page];
 
-// spec: IG-1, IG-10
+// spec: IG-1, IG-10, IG-12
 #[test]
 fn other_tools_work_as_the_guides_say() {
-    if !unpacked_tools().join("usr/bin/ansible").exists() {
+    if !node::unpacked_tools().join("usr/bin/ansible").exists() {
         return skip::record(TEST, "Ansible and Prometheus are missing; run make setup").unwrap();
     }
     after_the_readme(TEST, Suite::Trixie, 1, |lab, fleet| {
@@ -32,30 +30,18 @@ fn other_tools_work_as_the_guides_say() {
         );
         let key = sh(&fleet.laptop, "cat /home/alice/.ssh/id_ed25519.pub");
         for (name, server) in &fleet.servers {
-            copy_tools(server, "usr/bin/python3* usr/lib/python3.* usr/lib/*-linux-gnu");
+            ok(server.copy_tools("usr/bin/python3* usr/lib/python3.* usr/lib/*-linux-gnu"));
             sh(server, &format!("mkdir -p /root/.ssh; echo '{key}' >/root/.ssh/authorized_keys; systemctl start ssh"));
             sh(server, "echo 10.73.0.12 packages.example.org >>/etc/hosts");
             let address = sh(server, "hostname -I | cut -d ' ' -f 1");
             sh(&fleet.laptop, &format!("echo {} {name} >>/etc/hosts", address.trim()));
         }
-        copy_tools(&fleet.laptop, "usr/bin/python3* usr/lib/python3* usr/lib/*-linux-gnu usr/bin/ansible*");
-        copy_tools(&fleet.site, "usr/bin/prometheus usr/bin/promtool");
+        ok(fleet.laptop.copy_tools("usr/bin/python3* usr/lib/python3* usr/lib/*-linux-gnu usr/bin/ansible*"));
+        ok(fleet.site.copy_tools("usr/bin/prometheus usr/bin/promtool"));
         fleet.servers.values().chain([&fleet.site, &fleet.laptop]).for_each(remove_name_server);
         lend_program(&fleet.site, "curl");
         follow_chapters(lab, fleet, CHAPTERS);
     });
-}
-
-fn unpacked_tools() -> PathBuf {
-    skip::workspace().join("target/integrations")
-}
-
-/// Nodes reach no mirror, so they get what `make setup` has unpacked.
-fn copy_tools(node: &Node, paths: &str) {
-    let script = format!("cd \"$1\"; tar -c {paths} | tar -x --skip-old-files -C \"$2\"");
-    let mut shell = Program::Built("sh".into()).command();
-    let output = shell.args(["-ec", &script, "sh"]).arg(unpacked_tools()).arg(node.root()).output().unwrap();
-    assert!(output.status.success(), "{output:?}");
 }
 
 fn write_file(node: &Node, path: &str, text: &str) {
@@ -88,6 +74,7 @@ fn use_the_inventory(_: &Lab, fleet: &mut Quickstart) {
     let shown = block("integrations.md#use-your-nodes-as-an-ansible-inventory").run(alice);
     assert!(shown.contains("web-1 | SUCCESS") && !shown.contains("web-2 | "), "{shown}");
     sh(&fleet.site, "luciactl nodes label web-1 role-");
+    ok(ok(fleet.sign("luciactl exec --label role=web -c true")).finish());
     assert!(alice.run("! luciactl inventory").contains("web-1 role-"));
     alice.run("luciactl nodes label web-1 role-; luciactl inventory; luciactl nodes label web-1 role=web");
     sh(&fleet.laptop, "sed -i /web-/d /etc/hosts");

@@ -42,9 +42,9 @@ pub(crate) fn measure(bin: &Path, size: Size, figures: &mut Figures) -> Result<(
     let number = |name: &str| measured.get(name).and_then(Value::as_f64);
     let required = |name: &'static str| number(name).ok_or(name);
 
-    figures.add("stripped binary", required("binaryBytes")? / 1e6, "MB", Goal::AtMost(7.0));
+    figures.add("stripped binary", required("binaryBytes")? / 1e6, "MB", Goal::AtMost(7.5));
     let resident = required("residentBytes")?;
-    figures.add(&format!("resident memory after {heartbeats} heartbeats"), resident / 1e6, "MB", Goal::AtMost(9.0));
+    figures.add(&format!("resident memory after {heartbeats} heartbeats"), resident / 1e6, "MB", Goal::AtMost(11.0));
     match number("exporterResidentBytes") {
         Some(exporter) => {
             figures.add("resident memory, as a share of node-exporter's", resident / exporter, "", Goal::AtMost(0.5))

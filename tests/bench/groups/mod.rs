@@ -13,6 +13,7 @@ mod page;
 mod provisioning;
 mod rollback;
 mod scale;
+mod ssh;
 mod stacks;
 mod started;
 mod strangers;
@@ -37,7 +38,7 @@ pub(crate) struct Group {
     measure: fn(bin: &Path, Size, &mut Figures) -> Result<(), Failure>,
 }
 
-pub(crate) const GROUPS: [Group; 20] = [
+pub(crate) const GROUPS: [Group; 21] = [
     Group { name: "worker", measure: worker::measure },
     Group { name: "controller", measure: controller::measure },
     Group { name: "ctl", measure: ctl::measure },
@@ -50,6 +51,7 @@ pub(crate) const GROUPS: [Group; 20] = [
     Group { name: "downloads", measure: downloads::measure },
     Group { name: "connector", measure: connector::measure },
     Group { name: "started", measure: started::measure },
+    Group { name: "ssh", measure: ssh::measure },
     Group { name: "agent", measure: agent::measure },
     Group { name: "rollback", measure: rollback::measure },
     Group { name: "stacks", measure: stacks::measure },
@@ -81,12 +83,16 @@ struct ContainerFleet {
 impl ContainerFleet {
     /// Returns `None` if this machine cannot run one, and records `what` as skipped.
     fn start(bin: &Path, figures: &mut Figures, what: &str) -> Result<Option<Self>, Failure> {
+        Self::start_with_servers(bin, figures, what, 1)
+    }
+
+    fn start_with_servers(bin: &Path, figures: &mut Figures, what: &str, servers: u8) -> Result<Option<Self>, Failure> {
         if let Err(missing) = packages::check_prerequisites(bin) {
             figures.skip(what, missing);
             return Ok(None);
         }
         let scratch = Scratch::new(&format!("bench-{}", figures.group))?;
         let lab = Lab::new(&bin.join("lucia-qualification"), scratch.path(), &packages::repository(bin)?)?;
-        Ok(Some(Self { fleet: Quickstart::run(&lab, Suite::Trixie, 1, None)?, lab, _scratch: scratch }))
+        Ok(Some(Self { fleet: Quickstart::run(&lab, Suite::Trixie, servers, None)?, lab, _scratch: scratch }))
     }
 }
