@@ -36,7 +36,8 @@ groups:
           description: "Run on the site's host: lucia-enrollment-worker doctor"
 
       - alert: LuciaSecurityUpdatesWaiting
-        expr: lucia_node_updates_security > 0 unless lucia_node_muted == 1
+        # A node that is off, or a restart of the controller, must not restart the three days.
+        expr: last_over_time(lucia_node_updates_security[1d]) > 0 unless lucia_node_muted == 1
         for: 3d
         labels:
           severity: warning

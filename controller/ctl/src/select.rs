@@ -155,7 +155,7 @@ impl Selection {
         if self.nodes.is_empty() { Err(SelectionError::NoNodes) } else { Ok(()) }
     }
 
-    /// After signing: records the nodes that were shown as new, and forgets labels that nodes no longer have.
+    /// After signing: records the nodes that were shown as new, and withdraws labels that nodes no longer have.
     ///
     /// Only the nodes of the `signed` orders were shown. A controller can keep a node out of them by omitting it from a list.
     pub(crate) fn save_label_confirmations(&self, me: &OwnerIdentity, signed: &[Draft]) {
@@ -165,9 +165,8 @@ impl Selection {
         let orders = signed.iter().filter_map(|draft| draft.parse().ok());
         let shown: BTreeSet<NodeId> = orders.flat_map(|order| order.head().nodes.clone()).collect();
         Confirmations::update(me, |confirmed| {
-            for (node, labels) in &mut confirmed.labels {
-                labels.retain(|key, value| self.current.get(node).and_then(|now| now.get(key)) == Some(&*value));
-            }
+            confirmed
+                .withdraw_labels(|node, key, value| self.current.get(node).and_then(|now| now.get(key)) != Some(value));
             for new in
                 self.resolved.iter().filter(|resolved| resolved.new_under_label && shown.contains(&resolved.node))
             {

@@ -30,6 +30,9 @@ problems! {
         LabelGone(node: Hostname, key: LabelKey, value: LabelValue) = "label_unconfirmed", FAILED,
             ["you confirmed {key}={value} on {node}, but the controller no longer reports it"],
             ["Set it again, or confirm that it is gone: luciactl nodes label {node} {key}-"];
+        LabelChanged(node: Hostname, key: LabelKey, old: LabelValue, new: LabelValue) = "label_unconfirmed", FAILED,
+            ["you confirmed {key}={old} on {node}, but the controller reports {key}={new}"],
+            ["Set the right value, for example: luciactl nodes label {node} {key}={new}"];
     }
 }
 
@@ -76,13 +79,19 @@ pub(super) async fn print_inventory(session: &Session, args: InventoryArgs) -> R
     let names = fetch_verified_names(client, me).await?.map_err(InventoryError::Unverified)?;
     let lines = client.fetch_nodes().await?.nodes;
     let lines: BTreeMap<_, _> = lines.iter().map(|line| (&line.node_id, line)).collect();
-    let (reported, confirmed) = (client.fetch_labels().await?, Confirmations::load(me)?.labels);
+    let reported = client.fetch_labels().await?;
+    let Confirmations { labels: confirmed, vanished_labels, .. } = Confirmations::load(me)?;
     let (mut hostvars, mut unconfirmed, mut omitted) = (BTreeMap::new(), BTreeSet::new(), BTreeSet::new());
     for node in &names.payload().entries {
         let Some(line) = lines.get(&node.id).filter(|line| !line.is_leaving_or_gone()) else {
             omitted.insert(&node.hostname);
             continue;
         };
+        // Ansible prefers a host to a group of the same name, so this one would get every play of the fleet.
+        if [FLEET_GROUP, "all", "ungrouped"].contains(&node.hostname.as_str()) {
+            print_note(&format!("Warning: left out {}, which is the name of a group. Rename the node.", node.hostname));
+            continue;
+        }
         let mut labels = BTreeMap::new();
         for (key, value) in reported.get(&node.id).into_iter().flat_map(|labels| labels.iter()) {
             if args.trust_labels || confirmed.get(&node.id).and_then(|labels| labels.get(key)) == Some(value) {
@@ -92,9 +101,15 @@ pub(super) async fn print_inventory(session: &Session, args: InventoryArgs) -> R
             }
         }
         // A missing label would put the node into a pattern such as `lucia:!label_role_db`.
-        let mut expected = confirmed.get(&node.id).filter(|_| !args.trust_labels).into_iter().flatten();
-        if let Some((key, value)) = expected.find(|(key, _)| !labels.contains_key(*key)) {
-            return Err(InventoryError::LabelGone(node.hostname.clone(), key.clone(), value.clone()).into());
+        let expected = [&confirmed, &vanished_labels].into_iter().filter_map(|labels| labels.get(&node.id)).flatten();
+        if let Some((key, value)) = expected.filter(|_| !args.trust_labels).find(|(key, _)| !labels.contains_key(*key))
+        {
+            let (name, new) = (node.hostname.clone(), reported.get(&node.id).and_then(|labels| labels.get(key)));
+            return Err(match new {
+                Some(new) => InventoryError::LabelChanged(name, key.clone(), value.clone(), new.clone()),
+                None => InventoryError::LabelGone(name, key.clone(), value.clone()),
+            }
+            .into());
         }
         let address = line.address;
         hostvars.insert(node.hostname.clone(), HostVariables { id: node.id.clone(), address, labels });

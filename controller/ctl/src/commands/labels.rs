@@ -2,7 +2,7 @@
 
 use clap::Args;
 use lucia_people::calls::PeopleCall;
-use lucia_people::labels::{BadLabels, Labels, LabelsForm, NodeLabels};
+use lucia_people::labels::{BadLabels, LabelKey, Labels, LabelsForm, NodeLabels};
 
 use crate::orders::confirmed::Confirmations;
 use crate::output::print_note;
@@ -42,10 +42,15 @@ pub(super) async fn show_or_change_labels(session: &Session, args: LabelArgs) ->
             let verified = resolved.is_verified(client, me).await.unwrap_or(false);
             // Only what was typed counts: the controller could add labels to its answer.
             Confirmations::update(me, |confirmed| {
-                let labels = confirmed.labels.entry(resolved.node).or_default();
-                labels.retain(|key, _| !form.remove.contains(key) && !form.set.contains_key(key));
+                let is_changed = |key: &LabelKey| form.remove.contains(key) || form.set.contains_key(key);
+                confirmed.withdraw_labels(|node, key, _| *node == resolved.node && is_changed(key));
                 if verified {
-                    labels.extend((*form.set).clone());
+                    confirmed
+                        .vanished_labels
+                        .entry(resolved.node.clone())
+                        .or_default()
+                        .retain(|key, _| !is_changed(key));
+                    confirmed.labels.entry(resolved.node).or_default().extend((*form.set).clone());
                 }
             });
             if !verified {

@@ -144,8 +144,10 @@ async fn watch_drafts(invocation: &Invocation, args: &Sign) -> Result<(), Failur
     }
 }
 
+/// Only the controller's counts: a draft that needs the worker must not delay a revocation, which does not.
 fn is_outage(failure: &Failure) -> bool {
-    failure.exit_status() == UNAVAILABLE || failure.code() == Code::Busy.as_str()
+    failure.downcast_ref::<CallError>().is_some()
+        && (failure.exit_status() == UNAVAILABLE || failure.code() == Code::Busy.as_str())
 }
 
 /// Opens the context for polling, in such a way that it neither keeps a protected key nor asks for it.

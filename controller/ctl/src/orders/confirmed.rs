@@ -25,12 +25,23 @@ const NOTE_MAX: usize = MACHINES_MAX * 2100;
 #[serde(deny_unknown_fields)]
 pub(crate) struct Confirmations {
     pub(crate) labels: BTreeMap<NodeId, BTreeMap<LabelKey, LabelValue>>,
+    /// Labels that were confirmed, and have since gone or changed without a confirmation.
+    #[serde(default)]
+    pub(crate) vanished_labels: BTreeMap<NodeId, BTreeMap<LabelKey, LabelValue>>,
     pub(crate) scripts: BTreeMap<ScriptName, (Interpreter, Digest)>,
 }
 
 impl Confirmations {
     pub(crate) fn load(me: &OwnerIdentity) -> Result<Self, FileError> {
         Ok(files::read_note(&me.fleet_note_path(NOTE), NOTE_MAX)?.unwrap_or_default())
+    }
+
+    /// Stops counting these labels as confirmed, but remembers them, so that a controller cannot erase one unnoticed.
+    pub(crate) fn withdraw_labels(&mut self, has_vanished: impl Fn(&NodeId, &LabelKey, &LabelValue) -> bool) {
+        for (node, labels) in &mut self.labels {
+            let vanished = labels.extract_if(.., |key, value| has_vanished(node, key, value));
+            self.vanished_labels.entry(node.clone()).or_default().extend(vanished);
+        }
     }
 
     /// Records a change. It follows something that has already happened, so a failure is only a warning.
@@ -40,6 +51,7 @@ impl Confirmations {
             let mut confirmed = Self::load(me)?;
             change(&mut confirmed);
             confirmed.labels.retain(|_, labels| !labels.is_empty());
+            confirmed.vanished_labels.retain(|_, labels| !labels.is_empty());
             lock.write_note(&file, &confirmed)
         });
         if let Err(error) = written {

@@ -486,7 +486,11 @@ fn watch_offers_each_draft_once_and_ignores_type_ahead() {
     let review = |draft| [serve_roster(&world), serve_draft(&world, draft), respond_with(NAMES, &names(&world))];
     let mut script = vec![serve_roster(&world), list(&[&skipped])];
     script.extend(review(&skipped));
-    script.extend([list(&[&skipped]), list(&[&injected, &skipped])]);
+    // A grant cannot be signed while the worker is down, and is not offered again.
+    let grant = world.draft(OrderKind::SshKey, |_| ());
+    script.extend([list(&[&skipped, &grant]), serve_roster(&world), serve_draft(&world, &grant)]);
+    script.push(respond_with(crate::server::WORKER_TIME, &serde_json::json!({})));
+    script.extend([list(&[&skipped, &grant]), list(&[&injected, &skipped])]);
     script.extend(review(&injected));
     script.push(step("GET /api/host/orders", Caller::Alice, |_, _| (503, refusal("busy"))));
     script.push(list(&[&signed, &injected, &skipped]));

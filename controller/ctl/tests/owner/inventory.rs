@@ -28,7 +28,11 @@ fn inventory(site: &Workstation, options: &[&str]) -> Value {
 fn inventory_has_only_signed_names() {
     let world = world();
     let named = |id, name: &str| NamedNode { id, hostname: name.parse().unwrap() };
-    let entries = vec![named(world.node.node_id.clone(), "signed"), named("ab".repeat(16).parse().unwrap(), "removed")];
+    let entries = vec![
+        named(world.node.node_id.clone(), "signed"),
+        named(world.other.node_id.clone(), "all"),
+        named("ab".repeat(16).parse().unwrap(), "removed"),
+    ];
     let steps = serve_fleet(&world, &names_of(&world, |list| list.entries = entries));
     let no_list = respond_with(NAMES, &NamesView { names: None, bundle: None });
     let server = ScriptedController::new(world.clone(), steps.into_iter().chain([no_list]).collect());
