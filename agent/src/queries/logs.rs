@@ -1,4 +1,4 @@
-//! `logs`: lines from a unit's journal or a container's log. The position carries all the state needed to continue.
+//! `logs`: lines from the journal or a container's log. The position carries all the state needed to continue.
 
 mod container;
 mod journal;
@@ -11,12 +11,17 @@ use lucia_proto::node::logs::{LogPage, LogSource, Logs};
 
 use crate::host::root::Root;
 use crate::systemd::Runner;
+use crate::systemd::program::JournalFilter;
 
 pub(crate) async fn read_page(query: &Logs, root: &Root, runner: &impl Runner) -> Result<LogPage, Failure> {
-    match &query.source {
-        LogSource::Unit(unit) => {
-            journal::build_page(query, &runner.read_output_head(&journal::journalctl_program(unit, query)).await?)
+    let filter = match &query.source {
+        LogSource::Journal => JournalFilter::All,
+        LogSource::Kernel => JournalFilter::Kernel,
+        LogSource::Unit(unit) => JournalFilter::Unit(unit.clone()),
+        LogSource::Container(_) if query.priority.is_some() => {
+            return Err(Failure::new("a container's log has no priorities; read it without one"));
         }
-        LogSource::Container(name) => container::read_page(query, root, name).await,
-    }
+        LogSource::Container(name) => return container::read_page(query, root, name).await,
+    };
+    journal::build_page(query, &runner.read_output_head(&journal::journalctl_program(filter, query)).await?)
 }

@@ -8,7 +8,7 @@ use lucia_proto::base::digest::Digest;
 use lucia_proto::base::names::{AccountName, ContainerName, UnitName};
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::node::directory::GroupDn;
-use lucia_proto::node::logs::LogPosition;
+use lucia_proto::node::logs::{LogPosition, LogPriority};
 
 use super::job::Sandbox;
 use crate::host::root::{AGENT_BINARY, RELEASES_HOME};
@@ -61,8 +61,8 @@ pub enum Program {
     },
     /// Has the agent of a signed release, which is not the current one yet, read the node's settings and state.
     CheckRelease(Digest),
-    /// Entries of a unit's journal, in the export format.
-    ReadJournal(UnitName, JournalRange),
+    /// Entries of the journal that are at least this severe, in the export format.
+    ReadJournal(JournalFilter, Option<LogPriority>, JournalRange),
     /// Prints the version of Compose.
     ShowComposeVersion,
     /// Starts a stack's container, which Docker could not start because a share was unreachable.
@@ -100,6 +100,17 @@ impl NvidiaQuery {
         };
         vec![format!("--query-gpu={columns}"), "--format=csv,noheader,nounits".to_owned()]
     }
+}
+
+/// Whose entries are read.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum JournalFilter {
+    /// All, with the name of each entry's program.
+    All,
+    /// The kernel's, of any boot.
+    Kernel,
+    /// One unit's.
+    Unit(UnitName),
 }
 
 /// Which entries of a journal are read.
@@ -188,8 +199,13 @@ impl Program {
                 writable: Some(SSSD_STATE),
                 sandbox: Sandbox::ReadOnly,
             },
-            Self::ReadJournal(unit, range) => {
-                let fixed = ["--quiet", "--output=export", "--output-fields=MESSAGE"].map(str::to_owned);
+            Self::ReadJournal(filter, priority, range) => {
+                let (fields, filter) = match filter {
+                    JournalFilter::All => ("MESSAGE,SYSLOG_IDENTIFIER", None),
+                    JournalFilter::Kernel => ("MESSAGE", Some("_TRANSPORT=kernel".to_owned())),
+                    JournalFilter::Unit(unit) => ("MESSAGE", Some(format!("--unit={unit}"))),
+                };
+                let fixed = ["--quiet", "--output=export", &format!("--output-fields={fields}")].map(str::to_owned);
                 let range = match range {
                     JournalRange::Last(lines, None) => format!("--reverse --lines={lines}"),
                     JournalRange::Last(lines, Some(until)) => {
@@ -203,7 +219,8 @@ impl Program {
                     path: "/bin/journalctl".into(),
                     arguments: fixed
                         .into_iter()
-                        .chain([format!("--unit={unit}")])
+                        .chain(filter)
+                        .chain(priority.map(|priority| format!("--priority={priority}")))
                         .chain(range.split(' ').map(str::to_owned))
                         .collect(),
                     limit: Duration::from_secs(8),

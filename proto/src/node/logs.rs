@@ -1,4 +1,4 @@
-//! The ask `logs`: lines of a unit's journal or of a container's log.
+//! The ask `logs`: lines of the journal or of a container's log.
 
 use std::fmt;
 use std::str::FromStr;
@@ -19,9 +19,13 @@ pub const LOG_LINES_MAX: usize = 5000;
 /// Bytes of one answer.
 pub const LOG_BYTES_MAX: usize = 96 * 1024;
 
-/// The log to read: `nginx.service` or `container:web`. A node's policy lists logs in the same form.
+/// The log to read: `journal`, `kernel`, `nginx.service` or `container:web`. A node's policy lists logs in the same form.
 #[derive(Clone, Debug, PartialEq, Eq, SerializeDisplay, DeserializeFromStr)]
 pub enum LogSource {
+    /// The whole journal. Each entry starts with the name that its program gave.
+    Journal,
+    /// The kernel's entries in the journal.
+    Kernel,
     /// A unit's journal.
     Unit(UnitName),
     /// A container's log.
@@ -30,7 +34,7 @@ pub enum LogSource {
 
 /// The text is not a valid log source.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
-#[error("a unit such as nginx.service, or a container such as container:web")]
+#[error("a unit such as nginx.service, a container such as container:web, kernel, or journal")]
 pub struct BadLogSource;
 
 impl FromStr for LogSource {
@@ -38,6 +42,8 @@ impl FromStr for LogSource {
     fn from_str(text: &str) -> Result<Self, BadLogSource> {
         match text.strip_prefix("container:") {
             Some(name) => name.parse().map(Self::Container).map_err(|_| BadLogSource),
+            None if text == "journal" => Ok(Self::Journal),
+            None if text == "kernel" => Ok(Self::Kernel),
             None => text.parse().map(Self::Unit).map_err(|_| BadLogSource),
         }
     }
@@ -46,10 +52,35 @@ impl FromStr for LogSource {
 impl fmt::Display for LogSource {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
+            Self::Journal => f.write_str("journal"),
+            Self::Kernel => f.write_str("kernel"),
             Self::Unit(name) => name.fmt(f),
             Self::Container(name) => write!(f, "container:{name}"),
         }
     }
+}
+
+/// The severity of a journal entry (RFC 5424, section 6.2.1), as journalctl names it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, strum::Display, strum::EnumString)]
+#[serde(rename_all = "lowercase")]
+#[strum(serialize_all = "lowercase")]
+pub enum LogPriority {
+    /// The system is unusable.
+    Emerg,
+    /// Someone must act immediately.
+    Alert,
+    /// A critical condition.
+    Crit,
+    /// An error.
+    Err,
+    /// A warning.
+    Warning,
+    /// Normal, but significant.
+    Notice,
+    /// Information.
+    Info,
+    /// For debugging.
+    Debug,
 }
 
 checked_text! {
@@ -87,6 +118,8 @@ pub struct Logs {
     pub source: LogSource,
     /// The maximum number of lines.
     pub lines: LineCount,
+    /// Skip less severe entries. A container's log has no priorities.
+    pub priority: Option<LogPriority>,
     /// Skip lines before this time, by the node's clock. Repeat it when following.
     pub since: Option<UnixTime>,
     /// Skip lines after this time.

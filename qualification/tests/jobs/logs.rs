@@ -68,6 +68,11 @@ fn check_journal_logs(fleet: &Quickstart, server: &Node) {
     ] {
         assert_eq!(luciactl_output(fleet, &format!("logs web-1 odd {range}")).contains("<b>"), found, "{range}");
     }
+    sh(server, "logger -t backup -p err failed-badly; logger -t backup -p info went-well; journalctl --sync");
+    assert_shows(fleet, "logs web-1", &["backup: failed-badly", "backup: went-well", "<b>x</b>"]);
+    let severe = luciactl_output(fleet, "logs web-1 --priority warning --since 15m");
+    assert!(severe.contains("failed-badly") && !severe.contains("went-well"), "{severe}");
+    assert!(!sh(&fleet.site, "luciactl logs web-1 kernel").contains("failed-badly"));
     assert_shows(fleet, "services web-1", &["odd.service", "failed", "dbus.service"]);
     assert_shows(fleet, "services web-1 lucia-node-agent --json", &["running", "restarts", "memoryBytes"]);
     assert_shows(fleet, "services web-1 nosuch", &["no unit named"]);
@@ -123,7 +128,7 @@ fn check_container_logs(fleet: &Quickstart, server: &Node) {
     }
 }
 
-// spec: LG-10, LG-11, LG-12, LG-14
+// spec: LG-10, LG-11, LG-12, LG-14, LG-15
 #[test]
 fn logs_arrive_once_and_in_order_across_restarts() {
     on_both_suites("logs", 1, |fleet| {

@@ -1,24 +1,25 @@
-//! A unit's journal, from journalctl's export format. The position is the cursor of the last entry.
+//! The journal, from journalctl's export format. The position is the cursor of the last entry.
 
 use lucia_daemon::failure::Failure;
-use lucia_proto::base::names::UnitName;
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::node::logs::{LogPage, LogPosition, Logs};
 
 use super::page::{LogEntry, PageBuilder};
 use crate::systemd::Program;
-use crate::systemd::program::{JOURNAL_BYTES_MAX, JournalRange};
+use crate::systemd::program::{JOURNAL_BYTES_MAX, JournalFilter, JournalRange};
 
 /// The position in a log that has no entries yet.
 const EMPTY: &str = "empty";
+/// Bytes of a program's name that are shown.
+const IDENTIFIER_MAX: usize = 64;
 
-pub(super) fn journalctl_program(unit: &UnitName, query: &Logs) -> Program {
+pub(super) fn journalctl_program(filter: JournalFilter, query: &Logs) -> Program {
     let range = match &query.position {
         None => JournalRange::Last(query.lines.get(), query.until),
         Some(position) if position.as_str() == EMPTY => JournalRange::Since(query.since.unwrap_or(UnixTime::EPOCH)),
         Some(cursor) => JournalRange::From(cursor.clone()),
     };
-    Program::ReadJournal(unit.clone(), range)
+    Program::ReadJournal(filter, query.priority, range)
 }
 
 #[derive(Default)]
@@ -26,6 +27,8 @@ struct JournalEntry<'a> {
     cursor: &'a str,
     at: u64,
     message: LogEntry,
+    /// Bytes of its values in the export.
+    size: usize,
 }
 
 /// Parses an export; the last entry may be truncated. A value is a line of text or length-prefixed binary.
@@ -34,7 +37,7 @@ fn parse_entries(mut export: &[u8]) -> Vec<JournalEntry<'_>> {
     while !export.is_empty() {
         let (line, rest) = split_at_byte(export, b'\n');
         let ((name, mut value), mut next) = (split_at_byte(line, b'='), rest);
-        if line == b"MESSAGE"
+        if matches!(line, b"MESSAGE" | b"SYSLOG_IDENTIFIER")
             && let Some((length, rest)) = rest.split_first_chunk()
         {
             (value, next) =
@@ -46,7 +49,14 @@ fn parse_entries(mut export: &[u8]) -> Vec<JournalEntry<'_>> {
             (b"__CURSOR", _) => entries.push(JournalEntry { cursor: text(), ..JournalEntry::default() }),
             (b"__REALTIME_TIMESTAMP", Some(entry)) => entry.at = text().parse::<u64>().unwrap_or(0) / 1_000_000,
             (b"MESSAGE", Some(entry)) => entry.message.extend(value),
+            (b"SYSLOG_IDENTIFIER", Some(entry)) => {
+                let name = split_at_byte(value, b'\n').0.iter().take(IDENTIFIER_MAX);
+                entry.message.prefix = name.chain(b": ").copied().collect();
+            }
             _ => {}
+        }
+        if let Some(entry) = entries.last_mut() {
+            entry.size += value.len();
         }
     }
     entries
@@ -67,7 +77,7 @@ pub(super) fn build_page(query: &Logs, export: &[u8]) -> Result<LogPage, Failure
     }
     let is_cut = export.len() >= JOURNAL_BYTES_MAX;
     // A truncated entry is sent whole in the next answer, unless it is too large for any answer.
-    if is_cut && entries.last().is_some_and(|last| last.message.length < JOURNAL_BYTES_MAX / 4) {
+    if is_cut && entries.last().is_some_and(|last| last.size < JOURNAL_BYTES_MAX / 4) {
         entries.pop();
     }
     let before = query.position.as_ref().map(LogPosition::as_str);
@@ -80,7 +90,7 @@ pub(super) fn build_page(query: &Logs, export: &[u8]) -> Result<LogPage, Failure
     let taken = entries.iter().take_while(|entry| page.try_push(entry.at, &entry.message)).count();
     page.more |= is_cut && taken == entries.len();
     match entries.iter().take(taken).next_back() {
-        Some(last) if last.message.length >= JOURNAL_BYTES_MAX / 4 => page.finish(&cursor_after(last.cursor)),
+        Some(last) if last.size >= JOURNAL_BYTES_MAX / 4 => page.finish(&cursor_after(last.cursor)),
         Some(last) => page.finish(last.cursor),
         None => page.finish(before.unwrap_or(EMPTY)),
     }

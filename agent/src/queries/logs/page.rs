@@ -17,6 +17,8 @@ const TIME_MAX: usize = 12;
 /// One message of a log.
 #[derive(Debug, Default)]
 pub(super) struct LogEntry {
+    /// Shown before its first line.
+    pub(super) prefix: Vec<u8>,
     content: Vec<u8>,
     /// The length before truncation.
     pub(super) length: usize,
@@ -34,7 +36,8 @@ impl LogEntry {
         for line in
             self.content.strip_suffix(b"\n").unwrap_or(&self.content).split(|byte| *byte == b'\n').take(ENTRY_LINES_MAX)
         {
-            text.extend([b" ", line.strip_suffix(b"\r").unwrap_or(line), b"\n"].concat());
+            let prefix = if lines == 0 { self.prefix.as_slice() } else { &[] };
+            text.extend([b" ", prefix, line.strip_suffix(b"\r").unwrap_or(line), b"\n"].concat());
             (lines, used) = (lines + 1, used + line.len() + 1);
         }
         let omitted = self.length - used.min(self.content.len());

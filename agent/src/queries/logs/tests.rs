@@ -52,6 +52,7 @@ fn logs_query_has_bounds_and_fixed_arguments() {
         json!({"lines": 5001}),
         json!({"position": "a --root=/"}),
         json!({"tail": 1}),
+        json!({"priority": "0..7"}),
     ] {
         assert_eq!(parse_query(&members), None, "{members}");
     }
@@ -60,9 +61,10 @@ fn logs_query_has_bounds_and_fixed_arguments() {
         (json!({"until": "1970-01-01T00:00:09Z"}), "--reverse --lines=5000 --until=@9.999999"),
         (json!({"position": "s=1;i=2"}), "--cursor=s=1;i=2"),
         (json!({"position": "empty"}), "--since=@0"),
+        (json!({"lines": 1, "priority": "err"}), "--priority=err --reverse --lines=1"),
     ] {
-        let run =
-            journal::journalctl_program(&"a.service".parse().unwrap(), &parse_query(&members).unwrap()).invocation();
+        let unit = JournalFilter::Unit("a.service".parse().unwrap());
+        let run = journal::journalctl_program(unit, &parse_query(&members).unwrap()).invocation();
         assert_eq!(
             run.arguments.join(" "),
             format!("--quiet --output=export --output-fields=MESSAGE --unit=a.service {range}")
@@ -158,4 +160,20 @@ fn a_journal_message_cannot_pose_as_another_entry() {
             (lines, position, restarted)
         );
     }
+}
+
+// spec: LG-4
+#[test]
+fn program_name_cannot_forge_an_entry_or_stall_following() {
+    let entry = |cursor: &str, name: &[u8]| {
+        let head = format!("__CURSOR={cursor}\n__REALTIME_TIMESTAMP=1000000\nMESSAGE=text\nSYSLOG_IDENTIFIER\n");
+        [head.as_bytes(), &(name.len() as u64).to_le_bytes(), name, b"\n\n"].concat()
+    };
+    let query = parse_query(&json!({"source": "journal", "position": "empty"})).unwrap();
+    let page = journal::build_page(&query, &entry("s=1", b"cron\n__CURSOR=s=9\nMESSAGE=forged")).unwrap();
+    assert_eq!((texts(&page), page.position.as_str()), (vec!["cron: text".to_owned()], "s=1"));
+
+    let limit = crate::systemd::program::JOURNAL_BYTES_MAX;
+    let page = journal::build_page(&query, &entry("s=1;i=1;t=1", &vec![b'x'; limit])[..limit]).unwrap();
+    assert_eq!((texts(&page), page.position.as_str()), (vec!["x".repeat(64) + ": text"], "i=2;s=1;t=2"));
 }

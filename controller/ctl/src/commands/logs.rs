@@ -1,4 +1,4 @@
-//! `logs`: a unit's journal or a container's log.
+//! `logs`: the journal or a container's log.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::names::UnitName;
 use lucia_proto::base::text::{escape, parse_duration};
 use lucia_proto::base::time::UnixTime;
-use lucia_proto::node::logs::{BadLogSource, LOG_LINES_MAX, LineCount, LogLine, LogSource, Logs};
+use lucia_proto::node::logs::{BadLogSource, LOG_LINES_MAX, LineCount, LogLine, LogPriority, LogSource, Logs};
 use lucia_proto::node::queries::QueryKind;
 use lucia_proto::node::services::{Services, UnitList};
 use tokio::time::{Instant, sleep};
@@ -39,22 +39,25 @@ problems! {
     }
 }
 
-/// Show the log of a service or container.
+/// Show a node's journal, or the log of a service or container.
 ///
 /// Times are in UTC, and control characters are escaped. With --json, each line is one object: {"at","text"}, or
 /// {"restarted":true} where lines may be missing.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
+  luciactl logs web-1 --priority warning --since 15m
+  luciactl logs web-1 kernel
   luciactl logs web-1 nginx
   luciactl logs --node web-1 container:shop --follow
   luciactl logs web-1 ssh -n 5000 --since 2h --grep failed")]
-#[command(override_usage = "luciactl logs [OPTIONS] <NODE|--node NODE> <SOURCE>")]
+#[command(override_usage = "luciactl logs [OPTIONS] <NODE|--node NODE> [SOURCE]")]
 pub(crate) struct LogsArgs {
     /// The node's hostname, or a unique prefix of its id or code.
     #[arg(id = "nodes", value_name = "NODE")]
     first: Option<String>,
-    /// A service such as nginx, another unit such as apt-daily.timer, or container:NAME. See luciactl services NODE.
+    /// A service such as nginx, another unit such as apt-daily.timer, container:NAME, or kernel. The default is the
+    /// whole journal. For a list, see luciactl services NODE.
     source: Option<String>,
     /// The same as NODE.
     #[arg(long, value_name = "NODE")]
@@ -62,6 +65,9 @@ pub(crate) struct LogsArgs {
     /// Fetch the last N lines, at most 5000.
     #[arg(long, short = 'n', value_name = "N", default_value = "200", value_parser = parse_line_count)]
     lines: LineCount,
+    /// Show only entries that are at least this severe: emerg, alert, crit, err, warning, notice, info or debug.
+    #[arg(long, short, value_name = "LEVEL", value_parser = parse_priority)]
+    priority: Option<LogPriority>,
     /// Skip lines before this time: an age such as 30m, 2h or 7d, or UTC such as 2026-12-25 or "2026-12-25 14:30".
     #[arg(long, value_name = "TIME", value_parser = |text: &str| parse_time(text, now()))]
     since: Option<UnixTime>,
@@ -79,14 +85,13 @@ pub(crate) struct LogsArgs {
 impl LogsArgs {
     /// With `--node`, the first argument is the source.
     fn node_and_source(&self) -> Result<(&str, LogSource), Failure> {
-        let ((Some(node), Some(source), None) | (None, Some(node), Some(source))) =
-            (&self.node, &self.first, &self.source)
-        else {
+        let ((Some(node), source, None) | (None, Some(node), source)) = (&self.node, &self.first, &self.source) else {
             return Err(SelectionError::Arguments(
-                "logs NODE SOURCE, where SOURCE is a service or container from luciactl services NODE",
+                "logs NODE [SOURCE], where SOURCE is a service or container from luciactl services NODE",
             )
             .into());
         };
+        let Some(source) = source else { return Ok((node, LogSource::Journal)) };
         let parsed = source.parse().or_else(|_| format!("{source}.service").parse());
         Ok((node, parsed.map_err(|why| LogsError::Source(source.clone(), why))?))
     }
@@ -94,6 +99,10 @@ impl LogsArgs {
 
 pub(super) fn parse_line_count(text: &str) -> Result<LineCount, &'static str> {
     text.parse::<usize>().ok().and_then(|count| count.try_into().ok()).ok_or("expected 1 to 5000")
+}
+
+fn parse_priority(text: &str) -> Result<LogPriority, &'static str> {
+    text.parse().map_err(|_| "expected emerg, alert, crit, err, warning, notice, info or debug")
 }
 
 pub(super) fn parse_time(text: &str, now: UnixTime) -> Result<UnixTime, &'static str> {
@@ -108,9 +117,16 @@ pub(super) fn parse_time(text: &str, now: UnixTime) -> Result<UnixTime, &'static
 pub(super) async fn show_logs(at: &Invocation, args: LogsArgs) -> Result<(), Failure> {
     let (name, source) = args.node_and_source()?;
     let session = Session::open(at).await?;
-    let (client, LogsArgs { lines, since, until, .. }) = (&session.client, &args);
+    let (client, LogsArgs { lines, priority, since, until, .. }) = (&session.client, &args);
     let node = resolve_for_reading(&client.fetch_nodes().await?.nodes, name)?;
-    let mut body = Logs { source: source.clone(), lines: *lines, since: *since, until: *until, position: None };
+    let mut body = Logs {
+        source: source.clone(),
+        lines: *lines,
+        priority: *priority,
+        since: *since,
+        until: *until,
+        position: None,
+    };
     let wanted = args.grep.as_deref().unwrap_or_default().to_lowercase();
     let mut page = client.query_node(&node, QueryKind::Logs, &body, |view| view.logs).await?;
     let printed = print_matching_lines(&page, &wanted, session.out.json)?;
@@ -123,12 +139,19 @@ pub(super) async fn show_logs(at: &Invocation, args: LogsArgs) -> Result<(), Fai
         require_unit(client, &node, name, unit).await?;
     }
     match page.lines.first() {
+        None if priority.is_some() || since.or(*until).is_some() => {
+            print_note(&format!("No lines of {source} match the time or the priority."))
+        }
         None => {
             print_note(&format!("No lines for {source}. To see what runs there: luciactl services {}", escape(name)))
         }
         Some(first) if page.more => {
             print_note(&format!("Only the newest 96 KiB fit. For earlier lines, use --until {}", first.at))
         }
+        Some(first) if since.is_some() && page.lines.len() >= lines.get() => print_note(&format!(
+            "These are the newest lines, from {} on. Fetch more with -n, or use --until.",
+            first.at
+        )),
         Some(_) if !printed => {
             print_note(&format!("None of the last {} lines matches. Fetch more with -n.", page.lines.len()))
         }

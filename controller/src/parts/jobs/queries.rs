@@ -95,6 +95,12 @@ pub(crate) fn answer_to_view(kind: QueryKind, answer: QueryAnswer) -> Result<Que
             let message = format!("The node reports: {}", escape(message.as_str()));
             return Err(Refusal::with_private_reason(Code::AskFailed, message, "a query failed on its node"));
         }
+        // The controller has checked the body, so the agent does not know a part of it.
+        (Some(QueryRefusal::Malformed), _) if kind == QueryKind::Logs => {
+            let message = "The node's agent is too old to read the whole journal or the kernel's log, or to filter by \
+                           priority. Choose a unit, or update the agent: luciactl agents update --help";
+            return Err(Refusal::new(Code::AskFailed, message));
+        }
         (Some(why), _) => return Err(query_refusal(kind, why)),
         (None, _) => {}
     }
@@ -130,7 +136,7 @@ fn query_refusal(kind: QueryKind, reason: QueryRefusal) -> Refusal {
         ),
         QueryRefusal::Failed => format!("The node could not answer {kind}. Run on the node: journalctl -u lucia-node-agent"),
         QueryRefusal::Forbidden if is_log => "The node's policy does not allow this log. List it under [asks] in the node's \
-            /etc/lucia/agent-policy.toml, as in logs = ['nginx.service', 'container:web']. To allow all logs, run on the node: \
+            /etc/lucia/agent-policy.toml, as in logs = ['nginx.service', 'container:web', 'kernel']. To allow all logs, run on the node: \
             lucia-node-agent policy allow logs".to_owned(),
         QueryRefusal::Forbidden => {
             format!(

@@ -103,6 +103,8 @@ impl<'a> BootedMachine<'a> {
         self.sh("sed -i 's/^logs = .*/logs = [\"open\", \"container:open\"]/' /etc/lucia/agent-policy.toml \
             && systemd-run --wait -u closed echo secret && systemd-run --wait -u open echo public && journalctl --sync");
         for source in [
+            "journal",
+            "kernel",
             "closed.service",
             "*.service",
             "open.service closed.service",

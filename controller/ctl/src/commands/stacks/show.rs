@@ -171,7 +171,14 @@ impl StackLogsArgs {
                 let service = service.name.as_str();
                 if let Some(source) = source.filter(|_| self.service.as_deref().is_none_or(|wanted| wanted == service))
                 {
-                    let query = Logs { source, lines: self.lines, since: self.since, until: None, position: None };
+                    let query = Logs {
+                        source,
+                        lines: self.lines,
+                        priority: None,
+                        since: self.since,
+                        until: None,
+                        position: None,
+                    };
                     containers.push(ContainerLog { node_id: &host.node_id, node: &host.hostname, service, query });
                 }
             }
