@@ -1,13 +1,14 @@
 // Testing a receiver, and muting a node.
 import { ACTS, FORMS } from './lucia.js';
 import { call } from './call.js';
-import { showNotice } from './notice.js';
+import { closeDialog, showNotice } from './notice.js';
 import { refresh } from './refresh.js';
 
-async function mute(id, seconds, near) {
+async function mute(id, seconds) {
   const { hostname, until } = await call('POST', `/api/host/nodes/${id}/mute`, { seconds });
+  closeDialog();
   await refresh();
-  showNotice(until ? `Muted ${hostname}.` : `${hostname} is no longer muted.`, false, near);
+  showNotice(until ? `Muted ${hostname}.` : `${hostname} is no longer muted.`);
 }
 
 Object.assign(ACTS, {
@@ -17,4 +18,4 @@ Object.assign(ACTS, {
   },
   unmute: ({ dataset: { id } }) => mute(id, 0),
 });
-FORMS['mute-form'] = ({ elements: { node, seconds } }) => mute(node.value, Number(seconds.value), seconds);
+FORMS['mute-form'] = ({ elements: { node, seconds } }) => mute(node.value, Number(seconds.value));

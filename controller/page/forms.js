@@ -1,5 +1,5 @@
 // Carries unsent input across a sign-in. It is stored only for this tab, and only until the page is back.
-import { main, showNotice } from './notice.js';
+import { main, openDialog, showNotice } from './notice.js';
 import { isPrivateKey } from './text.js';
 
 // Confirmations are marked data-forget, so they must be given again.
@@ -22,10 +22,10 @@ export function restore() {
     const [property, value] = [propertyOf(field), values[keyOf(field)]];
     if (value === undefined || value === field[property]) continue;
     field[property] = value;
-    field.form?.removeAttribute('hidden');
+    if (field.closest('dialog')) openDialog();
     field.dispatchEvent(new Event('input', { bubbles: true }));
     // On other fields, a change would load data over what was restored.
     if (property === 'checked') field.dispatchEvent(new Event('change', { bubbles: true }));
-    showNotice('You are signed in again. Your input was restored and has not been sent.');
+    showNotice('You are signed in again. Your input was restored and has not been sent.', false, document.querySelector('dialog[open] h2'));
   }
 }

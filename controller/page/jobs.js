@@ -3,7 +3,7 @@ import { QUIET, call } from './call.js';
 import { showChosenCount } from './keys.js';
 import { draft, signHere } from './orders.js';
 import { refresh } from './refresh.js';
-import { by, showNotice } from './notice.js';
+import { by, closeDialog, openDialog, showNotice } from './notice.js';
 import { base64, bytes, codeOf, utf8 } from './text.js';
 
 const all = (css) => [...document.querySelectorAll(css)];
@@ -173,13 +173,21 @@ export const ACTS = {
     await call('POST', '/api/host/scripts', { name, ...readScript() });
     editing = null;
     form.reset();
+    closeDialog();
     await refresh();
-    showNotice(`Saved ${name}.`, false, form.querySelector('button'));
+    showNotice(`Saved ${name}.`);
+  },
+  'new-script': () => {
+    // A new script that was closed by mistake is still there.
+    if (editing) by('script-form').reset();
+    editing = null;
+    openDialog();
   },
   'edit-script': async (button) => {
     await loadScript(keyOf(button));
     editing = keyOf(button);
     by('script-name').value = editing;
+    openDialog();
     by('script').focus();
   },
   'remove-script': async (button) => {

@@ -2,7 +2,7 @@
 import { ACTS, FORMS } from './lucia.js';
 import { draft } from './orders.js';
 import { refresh } from './refresh.js';
-import { by, showNotice } from './notice.js';
+import { by, openDialog, showNotice } from './notice.js';
 import { matches } from './servers.js';
 import { bytes, isPrivateKey, utf8 } from './text.js';
 
@@ -93,7 +93,6 @@ if (by('choose') && location.hash.length === 33) {
   if (box) {
     box.checked = true;
     showChosenCount();
-    by('give').scrollIntoView();
-    by('account').focus();
+    openDialog();
   }
 }

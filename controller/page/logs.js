@@ -1,6 +1,7 @@
 // Reads and follows a log. The controller has already escaped each line.
 import { ask, element, pause } from './updates.js';
-import { by } from './notice.js';
+import { by, showNotice } from './notice.js';
+import { localStamp } from './time.js';
 
 // The browser lays out only the blocks in view, so their size bounds its work.
 const BLOCK = { lines: 100, size: 8000 };
@@ -49,15 +50,54 @@ function add(lines) {
 }
 
 function request() {
-  const time = (id) => (by(id).value ? new Date(by(id).valueAsNumber).toISOString().replace(/\.\d+/, '') : undefined);
-  const name = by('source').value.trim();
-  const isWhole = /^container:|\.(service|socket|timer|mount|automount|swap|path|scope|target)$/.test(name);
-  return { source: isWhole ? name : `${name}.service`, lines: by('lines').valueAsNumber, since: time('since'), until: time('until') };
+  const instant = (ms) => (Number.isNaN(ms) ? undefined : new Date(ms).toISOString().replace(/\.\d+/, ''));
+  const typed = (id) => (by(id).disabled ? undefined : instant(Date.parse(by(id).value)));
+  const name = by('source').value || by('other').value.trim();
+  const isWhole = /^container:|^(journal|kernel)$|\.(service|socket|timer|mount|automount|swap|path|scope|target)$/.test(name);
+  return {
+    source: isWhole ? name : `${name}.service`,
+    lines: by('lines').valueAsNumber,
+    priority: by('priority').value || undefined,
+    since: typed('since') ?? instant(Date.now() - 1000 * parseInt(by('range').value, 10)),
+    until: typed('until'),
+  };
 }
 
 function show({ lines, restarted }) {
   const gap = restarted ? ['--- The log was recreated or rotated. Lines may be missing. ---'] : [];
-  add([...gap, ...lines.map(({ at, text }) => `${at.replace('T', ' ').slice(0, -1)}  ${text}`)]);
+  add([...gap, ...lines.map(({ at, text }) => `${localStamp(at)}  ${text}`)]);
+}
+
+// Shows the fields that the other choices call for.
+function showFields() {
+  const showField = (id, isShown) => { by(id).closest('p').hidden = by(id).disabled = !isShown; };
+  showField('other', by('source').value === '');
+  for (const id of ['since', 'until']) showField(id, by('range').value === 'custom');
+  by('priority').disabled = (by('source').value || by('other').value).startsWith('container:');
+  if (by('priority').disabled) by('priority').value = '';
+}
+
+// Lists these sources, and keeps the chosen one even if it is not among them.
+function listSources(sources, chosen = by('source').value) {
+  const all = [...new Set([chosen, ...sources])].filter((source) => !/^(journal|kernel|)$/.test(source)).sort();
+  for (const id of ['units', 'containers']) {
+    const own = all.filter((source) => source.startsWith('container:') === (id === 'containers'));
+    by(id).replaceChildren(...own.map((source) => new Option(source.replace(/^container:|\.service$/, ''), source)));
+    by(id).hidden = own.length === 0;
+  }
+  by('source').value = chosen;
+}
+
+let listedNode = null;
+async function loadSources(node) {
+  if (node === listedNode) return;
+  listedNode = node;
+  listSources([]);
+  // The node's policy may forbid either list. A name can still be typed.
+  const names = (kind, pick) => ask(node, kind).then((view) => pick(view[kind])?.first ?? [], () => []);
+  const units = (await names('services', (view) => view.units)).map(({ name }) => name);
+  const containers = (await names('containers', (view) => view.containers)).map(({ name }) => `container:${name}`);
+  if (node === listedNode) listSources([...units, ...containers]);
 }
 
 async function follow(mine, node, body) {
@@ -77,28 +117,44 @@ async function follow(mine, node, body) {
   }
 }
 
+function describeLimit({ lines, more }, body) {
+  if (more) return 'Only the newest 96 KiB fit. For earlier lines, choose a custom time and set Until.';
+  if (lines.length === 0) return `No lines of ${body.source} match.`;
+  return body.since && lines.length >= body.lines ? `These are the newest ${lines.length} lines of that time. Raise Lines to see more.` : '';
+}
+
 async function read() {
   const [mine, node, body] = [++reading, by('node').value, request()];
   history.replaceState(null, '', `#${new URLSearchParams({ node, source: body.source })}`);
-  by('output').hidden = true;
-  const { logs } = await ask(node, 'logs', body);
+  by('output').hidden = by('no-log').hidden = true;
+  const { logs, error } = await ask(node, 'logs', body).catch((failure) => ({ error: failure }));
   if (mine !== reading) return;
+  loadSources(node);
+  if (error) {
+    showNotice(error.message, true, by('logs-form'));
+    return;
+  }
   [blocks, dropped] = [[], false];
   by('log').replaceChildren();
   by('output').hidden = false;
-  const empty = logs.lines.length ? '' : `No lines for ${body.source}. Check the name and the times.`;
-  setText('log-state', logs.more ? 'Only the newest 96 KiB fit. Set Until to read earlier lines.' : empty);
+  setText('log-state', describeLimit(logs, body));
   show(logs);
-  by('output').scrollIntoView({ block: 'nearest' });
   follow(mine, node, { ...body, lines: 5000, position: logs.position });
+}
+
+function update() {
+  showFields();
+  if (by('logs-form').checkValidity()) by('logs-form').requestSubmit();
 }
 
 export const ACTS = {
   start: () => {
     by('search').addEventListener('input', () => draw(blocks));
+    by('logs-form').addEventListener('change', update);
     const params = new URLSearchParams(location.hash.slice(1));
-    for (const id of ['node', 'source']) if (params.has(id)) by(id).value = params.get(id);
-    return by('logs-form').checkValidity() && read();
+    by('node').value = params.get('node') ?? '';
+    listSources([], params.get('source') ?? 'journal');
+    update();
   },
   'logs-form': read,
 };

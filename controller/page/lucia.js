@@ -3,7 +3,7 @@ import { call } from './call.js';
 import './live.js';
 import * as machines from './machines.js';
 import * as orders from './orders.js';
-import { main, notice, showNotice } from './notice.js';
+import { closeDialog, main, notice, openDialog, showNotice } from './notice.js';
 import { choose, index } from './servers.js';
 
 const copy = async (button) => {
@@ -18,7 +18,7 @@ async function signOut() {
   location.assign('/sign-in');
 }
 
-export const ACTS = { ...machines.ACTS, ...orders.ACTS, copy, 'sign-out': signOut };
+export const ACTS = { ...machines.ACTS, ...orders.ACTS, copy, 'sign-out': signOut, 'open-dialog': openDialog, 'close-dialog': closeDialog };
 export const FORMS = { ...machines.FORMS };
 
 // Loaded only where it is used.
@@ -27,10 +27,12 @@ for (const part of document.querySelectorAll('[data-jobs], [data-module]')) run(
 
 async function run(act, element, button) {
   if (!act || button?.disabled) return;
-  if (button) button.disabled = true;
   showNotice('');
   try {
-    await act(element);
+    // A dialog returns the focus to the button that opened it, which a disabled one would have lost.
+    const done = act(element);
+    if (button) button.disabled = true;
+    await done;
   } catch (error) {
     const words = error.name === 'NotAllowedError' ? 'Canceled, or not allowed by this browser. Nothing was changed.' : error.message;
     showNotice(words, true, button ?? element.querySelector?.('[type="submit"]'));
@@ -47,7 +49,7 @@ document.addEventListener('click', (event) => {
 // A slash goes to the document's filter.
 document.addEventListener('keydown', (event) => {
   const isTyping = event.target.matches('textarea, select, input:not([type="checkbox"], [type="radio"])');
-  const filter = [...document.querySelectorAll('input[type="search"]')].find((input) => input.offsetWidth > 0);
+  const filter = [...document.querySelectorAll('input[type="search"]')].find((input) => input.offsetWidth > 0 && input.closest('dialog') === document.querySelector('dialog[open]'));
   if (event.key !== '/' || event.ctrlKey || event.metaKey || isTyping || !filter) return;
   event.preventDefault();
   filter.focus();

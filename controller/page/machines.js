@@ -1,8 +1,9 @@
-// Waiting machines, the discovery window, and renaming.
+// Waiting machines, accepting new ones, and a node's fixes.
 import { call } from './call.js';
 import { draft } from './orders.js';
 import { refresh } from './refresh.js';
 import { by, main, showNotice } from './notice.js';
+import { localStamp } from './time.js';
 
 async function approve(form) {
   const { machine, code, fingerprint } = form.dataset;
@@ -18,7 +19,7 @@ async function approve(form) {
   await call('POST', `/api/host/devices/${machine}/approve-install`, { hostname, ...erased });
   form.closest('section').hidden = true;
   // The page never fills in the fingerprint: it must be typed from the machine's own screen.
-  const atWorker = `admit it on the worker's host: lucia-enrollment-worker admit ${code} --fingerprint HEX, where HEX is the fingerprint on the machine's own screen.`;
+  const atWorker = `approve it on the worker's host: lucia-enrollment-worker approve ${code} --fingerprint HEX, where HEX is the fingerprint on the machine's own screen.`;
   if (!main.dataset.fleet) {
     showNotice(`Approved as ${hostname}. Now ${atWorker}`);
     return;
@@ -27,7 +28,7 @@ async function approve(form) {
   try {
     await draft('admit', [machine], JSON.stringify({ fingerprint, hostname }));
   } catch (error) {
-    showNotice(`Approved as ${hostname}, but its admission could not be drafted (${error.message}). Draft it below, or ${atWorker}`, true);
+    showNotice(`Approved as ${hostname}, but the order for your signature could not be drafted (${error.message}). Draft it below, or ${atWorker}`, true);
   }
   refresh();
 }
@@ -48,7 +49,7 @@ export async function isKnown(form) {
   if (form.elements.disk) by('replaces-disk').textContent = form.elements.disk.value || 'ID';
   if (!node) return;
   by('replaces-id').textContent = node.verificationCode;
-  by('replaces-seen').textContent = node.lastSeenAt ? ` (last seen ${node.lastSeenAt})` : ' (never seen)';
+  by('replaces-seen').textContent = node.lastSeenAt ? ` (last seen ${localStamp(node.lastSeenAt)})` : ' (never seen)';
 }
 
 const machineAction = (verb, done, question) => async ({ dataset }) => {
@@ -63,16 +64,25 @@ const machineAction = (verb, done, question) => async ({ dataset }) => {
   }
 };
 
+const setWindow = (method, body, done) => async () => {
+  await call(method, '/api/host/onboarding/window', body);
+  await refresh();
+  showNotice(done);
+  main.focus();
+};
+
 export const ACTS = {
-  'close-window': async () => {
-    await call('DELETE', '/api/host/onboarding/window');
-    await refresh();
-    showNotice('The window is closed.');
-    main.focus();
+  'open-window': setWindow('POST', { minutes: 30 }, 'New machines can ask to join for 30 minutes.'),
+  'close-window': setWindow('DELETE', undefined, 'New machines can no longer ask to join.'),
+  'ignore-disk': async ({ dataset: { id, label } }) => {
+    if (!confirm('Stop watching this disk? It will raise no alert, even when it is full.')) return;
+    await call('POST', `/api/host/nodes/${id}/labels`, { set: Object.fromEntries([label.split('=')]) });
+    // The form for labels is not live, and would be out of date.
+    location.reload();
   },
   reject: machineAction('reject', 'Rejected.', 'Reject this machine? It stays on the list until it is dismissed or restored.'),
   restore: machineAction('restore', 'Machine restored.'),
-  dismiss: machineAction('dismiss', 'Machine dismissed.', 'Dismiss this machine? It can ask to join again while the discovery window is open.'),
+  dismiss: machineAction('dismiss', 'Machine dismissed.', 'Dismiss this machine? It can ask to join again while the controller accepts new machines.'),
   rename: async ({ dataset: { node, to } }) => {
     await call('POST', `/api/host/nodes/${node}/rename`, { hostname: to });
     // The same button undoes it once the document is fresh.
@@ -82,11 +92,4 @@ export const ACTS = {
   },
 };
 
-export const FORMS = {
-  'approve-form': approve,
-  'window-form': async (form) => {
-    await call('POST', '/api/host/onboarding/window', { minutes: Number(form.elements.minutes.value) });
-    await refresh();
-    showNotice('The window is open. Machines that ask to join appear on Servers.');
-  },
-};
+export const FORMS = { 'approve-form': approve };

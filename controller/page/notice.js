@@ -1,4 +1,4 @@
-// Messages to the user. They are set as text, so nothing from a node can become markup.
+// Dialogs, and messages to the user. Those are set as text, so nothing from a node can become markup.
 export const main = document.getElementById('main');
 export const notice = document.getElementById('notice');
 export const by = (id) => document.getElementById(id);
@@ -12,3 +12,7 @@ export const showNotice = (text, bad, near) => {
   notice.setAttribute('role', bad ? 'alert' : 'status');
   notice.textContent = text;
 };
+
+// A document has at most one dialog.
+export const openDialog = () => document.querySelector('dialog:not([open])')?.showModal();
+export const closeDialog = () => document.querySelector('dialog[open]')?.close();

@@ -1,7 +1,7 @@
 // Drafting orders, and signing those that the roster allows on this page.
 import { call, look } from './call.js';
 import { refresh } from './refresh.js';
-import { by, main, showNotice } from './notice.js';
+import { by, closeDialog, main, showNotice } from './notice.js';
 import { agree, followOnly, isFollowed, standing } from './standing.js';
 import { asserted, base64, bytes, codeOf, sha256, utf8 } from './text.js';
 
@@ -15,6 +15,7 @@ export async function draft(kind, nodes, body) {
   by('draft-sign').hidden = false;
   by('draft-not-here').hidden = by('draft-not-here').dataset.kinds.split(' ').includes(kind);
   by('draft').hidden = false;
+  closeDialog();
   by('draft-head').focus();
   follow(code);
   return code;

@@ -101,7 +101,7 @@ export function refresh() {
   return refreshing;
 }
 
-// The discovery window's countdown.
+// Counts down the time in which new machines are accepted.
 let counted = null;
 function countDown() {
   const shown = by('countdown');

@@ -1,7 +1,7 @@
 // Checking and installing updates, and a server's services and containers.
 import { call } from './call.js';
 import { refresh } from './refresh.js';
-import { by, showNotice } from './notice.js';
+import { by, openDialog, showNotice } from './notice.js';
 
 export const pause = (ms) => new Promise((go) => setTimeout(go, ms));
 export const ask = (node, kind, body = {}) => call('POST', `/api/host/nodes/${node}/asks`, { kind, body: JSON.stringify(body) });
@@ -35,8 +35,9 @@ function chosen(otherwise = []) {
 }
 
 function plan() {
-  by('install-form').hidden = false;
-  by('scope').focus();
+  const { length } = chosen();
+  by('install').textContent = `Install updates on ${length} server${length === 1 ? '' : 's'}`;
+  openDialog();
 }
 
 async function check(nodes, button) {
@@ -102,11 +103,11 @@ export const ACTS = {
     if (nodes) plan();
   },
   services,
-  plan: () => chosen() && plan(),
+  plan,
   'choose-shown': () => choose((row) => !row.hidden),
   'choose-none': () => choose(() => false),
   'check-one': async (button) => {
-    await check([[button.closest('section').dataset.id, document.querySelector('h1').textContent]], button);
+    await check([[button.closest('[data-id]').dataset.id, document.querySelector('h1').textContent]], button);
     for (const seconds of [3, 10, 30]) setTimeout(refresh, seconds * 1000);
   },
   'check-chosen': (button) => check(chosen(rows(':not([hidden])')).map((row) => [idOf(row), row.querySelector('a').textContent]), button),

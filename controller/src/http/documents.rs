@@ -25,11 +25,11 @@ use lucia_proto::stacks::archive::StackArchive;
 use super::pages::Page;
 use super::route::RouteTarget;
 use crate::page::{
-    AUDIT_LIST, AccountPage, AlertsPage, AuditPage, AuditSearch, CsvChunk, CurrentUser, DraftingContext, JobCandidate,
-    JobFacts, JoinTokensPage, KeysPage, ListFilter, LogsPage, MachinePage, ORDER_LIST, OrderFacts, OrderPage,
-    OrderSearch, OrdersPage, OwnersPage, PageContext, RemovedPage, RestartPage, RevisionPage, RunPage, ScriptHeadlines,
-    ScriptsPage, ServerFacts, ServerHistory, ServerPage, ServerQuery, ServerRecord, ServersPage, SignInPage,
-    StackOrderLine, StacksPage, UpdatesPage, WindowPage, render,
+    AUDIT_LIST, AccountPage, AddServerPage, AlertsPage, AuditPage, AuditSearch, CsvChunk, CurrentUser, DraftingContext,
+    JobCandidate, JobFacts, JoinTokensPage, KeysPage, ListFilter, LogsPage, MachinePage, ORDER_LIST, OrderFacts,
+    OrderPage, OrderSearch, OrdersPage, OwnersPage, PageContext, RemovedPage, RestartPage, RevisionPage, RunPage,
+    ScriptHeadlines, ScriptsPage, ServerFacts, ServerHistory, ServerPage, ServerQuery, ServerRecord, ServersPage,
+    SignInPage, StackOrderLine, StacksPage, UpdatesPage, render,
 };
 use crate::parts::{Parts, Requester, SessionUser};
 use crate::refusal::{Refusal, error_chain};
@@ -306,7 +306,9 @@ impl PageRequest {
             Page::Audit => self.with_audit_search(parts, |part, older| {
                 render(&AuditPage::new(frame("Audit"), part, older, parts.audit.line_and_byte_counts().lines))
             }),
-            Page::Window => render(&WindowPage::new(frame("Discovery window"), &parts.enrollment.onboarding_view())),
+            Page::AddServer => {
+                render(&AddServerPage::new(frame("Add server"), &parts.onboarding_view(), &parts.fleet.newest_nodes()))
+            }
             Page::JoinTokens => {
                 let (list, view) = (parts.people.join_tokens(), parts.join_tokens_view());
                 let tokens = list.as_ref().map(|list| sort_for_display(&list.payload().entries, parts.clock.now()));

@@ -53,7 +53,7 @@ pages! {
     AuditExport "/export/audit" SignedIn;
     OrdersExport "/export/orders" SignedIn;
     Account "/account" SignedIn;
-    Window "/window" SignedIn;
+    AddServer "/add-server" SignedIn;
     JoinTokens "/join-tokens" SignedIn;
     SignIn "/sign-in" Anyone;
     Passkeys "/passkeys" Anyone;

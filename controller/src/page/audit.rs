@@ -13,7 +13,6 @@ use lucia_proto::orders::{OrderId, OrderKind};
 use lucia_proto::pki::key::VerificationCode;
 
 use super::filter::{CsvChunk, ListFilter, ListKind, NodeNames, PAGE_LINES, abbreviated_list, node_name_or_id};
-use super::words::format_utc_datetime;
 use super::{PageContext, Tone};
 
 pub(crate) static AUDIT_LIST: ListKind =
@@ -172,12 +171,7 @@ impl<'a> AuditSearch<'a> {
         }
         let words = |(first, result, actors): (&AuditEntry, String, Vec<String>)| {
             let result = if result == DONE { String::new() } else { format!(" ({result})") };
-            format!(
-                "{} {}: {}{result}",
-                format_utc_datetime(first.at),
-                first.action.describe(),
-                abbreviated_list(&actors, 3)
-            )
+            format!("{} {}: {}{result}", first.at, first.action.describe(), abbreviated_list(&actors, 3))
         };
         steps.into_iter().map(words).collect()
     }

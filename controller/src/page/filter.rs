@@ -19,6 +19,7 @@ const FIELDS: [&str; 6] = ["q", "by", "node", "state", "since", "until"];
 const VALUE_MAX: usize = 400;
 /// A shorter prefix of an id could be a name, such as `db`.
 const ID_PREFIX_MIN: usize = 8;
+const DAY_LENGTH: usize = "2026-11-30".len();
 
 /// One of the two lists.
 #[derive(Debug)]
@@ -62,8 +63,8 @@ impl ListFilter {
         }
         let cursor = fields.remove(kind.cursor);
         fields.retain(|_, value| !value.is_empty());
-        let day = |name: &str| fields.get(name).map(|day| format!("{day}T00:00:00Z").parse::<UnixTime>()).transpose();
-        let (since, until) = (day("since").ok()?, day("until").ok()?);
+        let day = |name: &str| fields.get(name).map_or(Some(None), |day| parse_start_of_day(day).map(Some));
+        let (since, until) = (day("since")?, day("until")?);
         let until = until.map(|day| day.plus(Duration::from_secs(86_399)));
         let is_known = fields.get("state").is_none_or(|state| (kind.states)().iter().any(|(known, _)| known == state));
         is_known.then_some(Self { kind, fields, cursor, since, until })
@@ -79,6 +80,11 @@ impl ListFilter {
 
     pub(super) fn field_value(&self, name: &str) -> &str {
         self.fields.get(name).map_or("", String::as_str)
+    }
+
+    /// The value of a date field, without its offset.
+    pub(super) fn day(&self, name: &str) -> &str {
+        self.field_value(name).get(..DAY_LENGTH).unwrap_or_default()
     }
 
     pub(super) const fn list_path(&self) -> &'static str {
@@ -150,6 +156,18 @@ impl ListFilter {
             text: header.into_iter().chain(rows.map(row)).map(|line| line + "\r\n").collect(),
             next: next_cursor.map(|cursor| self.export_link(Some(cursor))),
         }
+    }
+}
+
+/// Parses `2026-11-30`, which is in UTC, or `2026-11-30+01:00`.
+fn parse_start_of_day(text: &str) -> Option<UnixTime> {
+    let (day, zone) = text.split_at_checked(DAY_LENGTH)?;
+    let midnight: UnixTime = format!("{day}T00:00:00Z").parse().ok()?;
+    let offset = |clock| Some(format!("1970-01-01T{clock}:00Z").parse::<UnixTime>().ok()?.since(UnixTime::EPOCH));
+    match zone.split_at_checked(1) {
+        Some(("+", clock)) => Some(midnight.minus(offset(clock)?)),
+        Some(("-", clock)) => Some(midnight.plus(offset(clock)?)),
+        _ => zone.is_empty().then_some(midnight),
     }
 }
 

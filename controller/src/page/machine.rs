@@ -98,12 +98,12 @@ fn admission_next_step(machine: &MachineView, admission: Option<&DraftLine>) -> 
     let line = admission.filter(|_| machine.phase == MachinePhase::AwaitingEnrollment)?;
     match line.state {
         DraftState::Drafted => {
-            Some(format!("The machine is waiting for its certificate. Sign its admission: luciactl sign {}", line.code))
+            Some(format!("The machine is waiting for its certificate. Sign its approval: luciactl sign {}", line.code))
         }
         DraftState::Signed | DraftState::Queued | DraftState::Running => {
-            Some("The admission is signed. The worker will issue the certificate next.".to_owned())
+            Some("The approval is signed. The worker will issue the certificate next.".to_owned())
         }
-        DraftState::Done => Some("The machine is admitted. It becomes a node with its first heartbeat.".to_owned()),
+        DraftState::Done => Some("The machine is approved. It becomes a node with its first heartbeat.".to_owned()),
         DraftState::Refused
         | DraftState::Failed
         | DraftState::Lost
@@ -125,9 +125,9 @@ fn admit_button(machine: &MachineView) -> Option<OrderButton> {
     });
     let words = match &task.replaces {
         Some(old) => {
-            format!("Admits this machine as {}, replacing {old}, whose key is barred permanently.", task.hostname)
+            format!("Approves this machine as {}, replacing {old}, whose key is barred permanently.", task.hostname)
         }
-        None => format!("Admits this machine as {}.", task.hostname),
+        None => format!("Approves this machine as {}.", task.hostname),
     };
-    OrderButton::new("Draft the admission", &machine.node_id, &body, words)
+    OrderButton::new("Draft the approval", &machine.node_id, &body, words)
 }

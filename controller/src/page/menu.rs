@@ -26,7 +26,7 @@ const GROUPS: [(&str, &[Link]); 3] = [
         "Access",
         &[
             ("/keys", "SSH keys", "M7 8a4 4 0 1 0 .01 0M11 12h10v4M17 12v3"),
-            ("/window", "Discovery", "M12 3a9 9 0 1 0 .01 0M12 8v8M8 12h8"),
+            ("/add-server", "Add server", "M12 3a9 9 0 1 0 .01 0M12 8v8M8 12h8"),
             ("/owners", "Owners", "M12 3l8 3v6c0 4-3 7-8 9-5-2-8-5-8-9V6z"),
             ("/account", "Account", "M12 3a4 4 0 1 0 .01 0M4 21a8 6 0 0 1 16 0"),
         ],
@@ -52,7 +52,7 @@ pub(super) fn menu_groups(route: &str, is_owner: bool) -> Vec<MenuGroup> {
         "/orders/{code}" => "/orders",
         "/stacks/{code}" => "/stacks",
         "/passkeys" => "/account",
-        "/join-tokens" => "/window",
+        "/join-tokens" => "/add-server",
         route => route,
     };
     let group = |(name, links): (&'static str, &[Link])| {

@@ -9,6 +9,7 @@ mod assets;
 mod audit;
 mod chart;
 mod filter;
+mod fixes;
 mod jobs;
 mod join_tokens;
 mod keys;
@@ -47,7 +48,7 @@ pub(crate) use orders::{OrderFacts, OrderPage, ScriptHeadlines};
 pub(crate) use people::{AccountPage, OwnersPage};
 pub(crate) use server::{RemovedPage, ServerFacts, ServerPage, ServerRecord};
 pub(crate) use servers::{LiveNodeCells, ServerQuery, ServersPage, UNPAGED_NODES_MAX, format_live_cells};
-pub(crate) use small_pages::{ErrorPage, SignInPage, WindowPage};
+pub(crate) use small_pages::{AddServerPage, ErrorPage, SignInPage};
 pub(crate) use stacks::{RevisionPage, StackOrderLine, StacksPage};
 pub(crate) use updates::{LogsPage, ServerHistory, UpdatesPage};
 

@@ -23,12 +23,12 @@ use lucia_proto::node::liveness::Liveness;
 use lucia_proto::orders::{Body, CloneDecision, Decision, OrderKind, ReleaseLapse, RemoveIdentity, RenameNode};
 
 use super::chart::{Chart, recent_sample_charts};
+use super::fixes::{FixButton, fix_button};
 use super::orders::{ScriptHeadlines, describe_action};
 use super::servers::{describe_hardware, state_label_and_tone};
 use super::updates::ServerHistory;
 use super::words::{
-    fingerprint_rows, format_duration, format_time_ago, format_time_left, format_utc_datetime, or_placeholder,
-    space_separated_labels,
+    fingerprint_rows, format_duration, format_time_ago, format_time_left, or_placeholder, space_separated_labels,
 };
 use super::{PageContext, Tone};
 use crate::parts::{CertificateFacts, MachineFacts};
@@ -243,7 +243,7 @@ impl<'a> ServerPage<'a> {
         orders.truncate(RECENT);
         let is_offline = NodeStatus::from_node(self.node, self.frame.now) == NodeStatus::Offline;
         if let Some(at) = self.node.last_seen_at.filter(|_| is_offline) {
-            self.events.push(EventRow::from_observation(at, format!("Offline since {} UTC", format_utc_datetime(at))));
+            self.events.push(EventRow::from_observation(at, format!("Offline since {at}")));
         }
         for &Outage { from, until } in outages.iter().rev().take(RECENT) {
             self.events

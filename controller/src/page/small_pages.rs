@@ -1,25 +1,30 @@
-//! The small documents: the discovery window, signing in, and errors.
+//! The small documents: adding a server, signing in, and errors.
 
 use askama::Template;
-use lucia_people::host_api::OnboardingView;
+use lucia_people::host_api::{NodeLine, OnboardingView};
 use lucia_proto::base::text::escape;
 
 use super::PageContext;
-use super::words::format_time_left;
+use super::servers::{PendingMachine, state_label_and_tone};
+use super::words::{fingerprint_rows, format_time_left, or_placeholder};
 
+/// Names no root hash, token or installer, because a stolen controller could swap them.
 #[derive(Template)]
-#[template(path = "window.html")]
-pub(crate) struct WindowPage {
+#[template(path = "add-server.html")]
+pub(crate) struct AddServerPage<'a> {
     frame: PageContext,
-    /// The time left, in words and in seconds.
+    /// For how long machines may still ask to join, in words and in seconds.
     open: Option<(String, u64)>,
+    pending: Vec<PendingMachine<'a>>,
+    added: &'a [NodeLine],
 }
 
-impl WindowPage {
-    pub(crate) fn new(frame: PageContext, view: &OnboardingView) -> Self {
+impl<'a> AddServerPage<'a> {
+    pub(crate) fn new(frame: PageContext, view: &'a OnboardingView, added: &'a [NodeLine]) -> Self {
         let now = frame.now;
         let open = view.window_expires_at.map(|until| (format_time_left(now, until), until.since(now).as_secs()));
-        Self { open, frame }
+        let pending = view.machines.iter().map(|machine| PendingMachine::new(machine, now)).collect();
+        Self { frame, open, pending, added }
     }
 }
 

@@ -319,7 +319,7 @@ fn documents() -> Vec<(&'static str, String)> {
         ("keys", text(render(&KeysPage::new(frame("/keys"), &[node_states(true)])))),
         ("owners", text(render(&OwnersPage::new(frame("/owners"), Some(&roster()), &[applicant()], None)))),
         ("audit", lists::audit(&[audit_entry()])),
-        ("window", text(render(&WindowPage::new(frame("/window"), &onboarding(vec![]))))),
+        ("add-server", text(render(&AddServerPage::new(frame("/add-server"), &onboarding(vec![]), &[node_line()])))),
         ("join-tokens", join_tokens::render_page(frame("/join-tokens"), Some(&join_tokens::tokens()))),
         ("sign-in", text(render(&SignInPage::new(PageContext::new("Sign in", "", None, time(NOW)), "c.test")))),
         (
@@ -409,6 +409,8 @@ fn the_page_of_300_nodes_stays_under_150_kib() {
         &(0..300).map(servers::varied_row).collect::<Vec<_>>(),
     ))
     .unwrap();
+    let uncompressed: usize = Asset::ALL.iter().map(|asset| asset.text().len()).sum();
+    assert!(uncompressed + list.len() < 600 * 1024, "{uncompressed} + {}", list.len());
     let list = gzip(&list).unwrap();
     assert!(files + list.len() < 150 * 1024, "{files} + {}", list.len());
     for (name, text) in documents() {
@@ -447,7 +449,7 @@ fn empty_lists_show_guidance() {
         Ok(lists::orders(&[])),
         render(&OwnersPage::new(frame("/owners"), None, &[], None)),
         Ok(lists::audit(&[])),
-        render(&WindowPage::new(frame("/window"), &closed)),
+        render(&AddServerPage::new(frame("/add-server"), &closed, &[])),
         render(&AccountPage::new(frame("/passkeys"), "c.test", &[], &[], None)),
         render(&ServerPage::new(frame("/servers/{id}"), &bare)),
     ];

@@ -42,11 +42,6 @@ pub(super) fn format_time_ago(now: UnixTime, then: UnixTime) -> String {
     if then >= now { "just now".to_owned() } else { format!("{} ago", format_duration(now.since(then))) }
 }
 
-/// Formats a date and time in UTC: `2026-11-30 20:51:20`.
-pub(super) fn format_utc_datetime(at: UnixTime) -> String {
-    at.to_string().replace('T', " ").trim_end_matches('Z').to_owned()
-}
-
 pub(super) fn format_time_left(now: UnixTime, until: UnixTime) -> String {
     if until <= now { "expired".to_owned() } else { format_duration(until.since(now)) }
 }
@@ -71,7 +66,6 @@ mod tests {
             (format_time_ago(at(85), at(40)).as_str(), format_time_ago(at(1), at(2)).as_str()),
             ("45 s ago", "just now")
         );
-        assert_eq!(format_utc_datetime(at(1_795_982_400)), "2026-11-29 20:00:00");
         assert_eq!(
             (format_time_left(at(40), at(85)).as_str(), format_time_left(at(2), at(1)).as_str()),
             ("45 s", "expired")

@@ -24,7 +24,8 @@ const RUN: &str = "const done = arguments[arguments.length - 1];
     axe.run(document).then((result) => done([result.passes.length, result.violations.filter(bad).map(words)]),
       (error) => done([0, [String(error)]]));";
 /// Elements that appear only after an action are checked too.
-const SHOW_ALL: &str = "for (const hidden of document.querySelectorAll('main [hidden]')) hidden.hidden = false";
+const SHOW_ALL: &str = "for (const hidden of document.querySelectorAll('main [hidden]')) hidden.hidden = false;
+    document.querySelector('dialog:not([open])')?.show()";
 
 /// Returns the script, or records `test` as skipped if it is missing.
 pub(crate) fn load_axe(test: &str) -> Option<String> {

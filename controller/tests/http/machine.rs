@@ -155,6 +155,15 @@ impl Machine {
         self.node_call(site, Endpoint::Renew, self.sign(site, &self.enroll_request(Purpose::Renew)))
     }
 
+    /// Renews its certificate through the queue.
+    pub(crate) fn get_new_certificate(&mut self, site: &Site) {
+        site.write_worker_status();
+        assert_eq!(self.renew(site).status, 202);
+        self.worker_answers(site);
+        assert_eq!(self.renew(site).status, 200);
+        self.certificate = site.ca.issue(&self.node, site.now());
+    }
+
     pub(crate) fn leave(&self, site: &Site) -> RawResponse {
         let report = BareReport { node_id: self.id().clone(), purpose: Purpose::Leave };
         self.node_call(site, Endpoint::Leave, self.sign(site, &report))

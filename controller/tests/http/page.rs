@@ -22,7 +22,7 @@ use crate::webdriver::{self, Browser};
 /// Every document whose path needs no id.
 pub(crate) const DOCUMENTS: &[&str] = &[
     "/",
-    "/window",
+    "/add-server",
     "/join-tokens",
     "/orders",
     "/run",

@@ -120,6 +120,8 @@ fn saved_script_runs_stops_and_its_output_is_escaped() {
     assert_eq!([&quick, &slow].map(|node| beat(&site, &world, node, &[])), [None; 2]);
 
     browser.go("/scripts");
+    browser.click("[data-act=new-script]");
+    browser.wait_for_element("dialog[open]");
     browser.type_in("#script-name", "disk-usage");
     browser.type_in("#script", SCRIPT);
     browser.click("#script-form button");

@@ -170,7 +170,7 @@ fn assert_not_reloaded(browser: &Browser) {
     assert_eq!(browser.run("return window.here"), true, "the document was reloaded");
 }
 
-// spec: PG-36, PG-348, PG-570
+// spec: PG-36, PG-348, PG-570, PG-599
 #[test]
 fn ssh_key_is_added_by_keyboard_then_revoked() {
     if !webdriver::is_available("ssh_key_is_added_by_keyboard_then_revoked") {
@@ -187,7 +187,14 @@ fn ssh_key_is_added_by_keyboard_then_revoked() {
     press(&browser, TAB);
     assert_eq!(browser.run("return document.activeElement.className"), "skip");
     press(&browser, ENTER);
-    tab_to(&browser, "#account");
+    tab_to(&browser, "[data-act=open-dialog]");
+    press(&browser, ENTER);
+    press(&browser, "\u{e00c}");
+    browser.until("Escape to return the focus", |browser| {
+        browser.is_true("document.activeElement.dataset.act === 'open-dialog'")
+    });
+    press(&browser, ENTER);
+    assert_eq!(browser.run("return document.activeElement.id"), "account");
     press(&browser, "alice");
     tab_to(&browser, "#key-label");
     press(&browser, "laptop");
@@ -400,6 +407,7 @@ fn errors_appear_beside_the_button_and_block_submission() {
         browser.until("what is wrong, beside what was pressed", |browser| browser.run(&seen) == true);
     };
     browser.go("/keys");
+    browser.click("[data-act=open-dialog]");
     browser.type_in("#account", "alise");
     browser.type_in("#key-label", "laptop");
     browser.until("a word on the account", |browser| browser.is_true("!document.getElementById('account-new').hidden"));
@@ -443,6 +451,7 @@ fn a_pasted_private_key_stays_in_no_field() {
     let node = Machine::managed(&site, 1);
     let browser = signed_in(&site, &world);
     browser.go("/keys");
+    browser.click("[data-act=open-dialog]");
     browser.type_in("#account", "alise");
     browser.type_in("#key-label", "laptop");
     browser.run(&format!("document.querySelector(\"#choose input[value='{}']\").click()", node.id()));
@@ -539,6 +548,7 @@ fn order_for_a_removed_node_shows_its_end() {
     wait_for_state(&browser, BOX, DraftState::Drafted);
     // Keys for two nodes, one of which is removed before it receives the order.
     browser.go("/keys");
+    browser.click("[data-act=open-dialog]");
     browser.type_in("#account", "alice");
     browser.type_in("#key-label", "laptop");
     browser.type_in("#key-text", KEY);

@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
+use lucia_daemon::clock::SystemClock;
 use lucia_people::calls::PeopleCall;
+use lucia_proto::base::time::Clock as _;
 use lucia_proto::calls::Endpoint;
 use lucia_proto::node::agent;
 use lucia_proto::node::heartbeat::Heartbeat;
@@ -16,6 +18,7 @@ use crate::machine::Machine;
 use crate::owners::site_with_owners;
 use crate::sign_in::{add_passkey, cookie, sign_in_with_passkey};
 use crate::site::{Site, request};
+use crate::slow::wait_until;
 use crate::webdriver::{self, Browser};
 
 /// Keys as WebDriver names them.
@@ -255,6 +258,74 @@ fn columns_selection_keys_and_phone_rows() {
     list.assert_clean();
 }
 
+// spec: PG-597
+#[test]
+fn add_server_follows_a_machine_until_it_is_online() {
+    let Some(list) = ListSite::new("add_server_follows_a_machine_until_it_is_online") else { return };
+    let ListSite { browser, site, .. } = &list;
+    browser.click(".toolbar [href='/add-server']");
+    browser.wait_for_text("luciactl machines approve");
+    browser.run("window.here = true");
+    browser.click("[data-act=close-window]");
+    browser.wait_for_element("[data-act=open-window]");
+    let machine = Machine::new(9);
+    assert_eq!(site.send(&request("GET", Endpoint::BootChallenge.path(), &[], "")).code(), "admission_closed");
+    browser.click("[data-act=open-window]");
+    browser.wait_for_element("#countdown");
+    assert_eq!(machine.discover(site).status, 200);
+    browser.wait_for_element(&format!(".cards [data-key='{}']", machine.id()));
+    let node = Machine::named(site, 10, "web-11");
+    browser.wait_for_element(&format!("tr[data-key='{}'] .tag.ok", node.id()));
+    assert!(browser.is_true("window.here"));
+    let root_hash = site.ca.root().sha256().to_string();
+    assert!(!browser.is_true(&format!("document.body.innerText.includes('{root_hash}')")));
+    crate::page_jobs::take_screenshots(browser, "add-server");
+    list.assert_clean();
+}
+
+// spec: PG-598
+#[test]
+fn buttons_beside_findings_fix_them() {
+    let Some(list) = ListSite::new("buttons_beside_findings_fix_them") else { return };
+    let ListSite { browser, site, world, nodes: [db, ..], .. } = &list;
+    let updates = json!({"state": "Failed", "count": 0, "securityCount": 0, "restartRequired": false});
+    beat(
+        site,
+        world,
+        db,
+        json!({"memoryAvailableBytes": 10, "storageTotalBytes": 100, "storageAvailableBytes": 0, "updates": updates}),
+    );
+    browser.go(&format!("/servers/{}", db.id()));
+    browser.wait_for_element(".why [data-act=check-one]");
+    crate::page_jobs::take_screenshots(browser, "fixes");
+    list.assert_clean();
+    browser.click(".why a[href='#tab=services']");
+    browser.wait_for_element("[data-tab=services]:not([hidden])");
+    browser.run("window.confirm = () => true");
+    browser.click(".why [data-act=ignore-disk]");
+    browser.wait_for_element("#labels[value$='=ignore']");
+    assert!(!browser.is_true("document.querySelector('.why').innerText.includes('disk')"));
+}
+
+// spec: PG-600
+#[test]
+fn sentences_and_filters_use_the_browsers_time_zone() {
+    let Some(list) = ListSite::new("sentences_and_filters_use_the_browsers_time_zone") else { return };
+    let ListSite { browser, nodes: [.., mail], .. } = &list;
+    browser.set_time_zone("Asia/Kolkata");
+    browser.go(&format!("/servers/{}#tab=activity", mail.id()));
+    browser.wait_for_text("GMT+5:30");
+    assert!(!browser.is_true(r"/\d:\d\dZ/.test(document.querySelector('main').textContent)"));
+    browser.go("/audit");
+    browser.run(
+        "document.getElementById('since').value = '2026-11-28'; document.querySelector('.filter').requestSubmit()",
+    );
+    browser.until("the offset", |browser| {
+        browser.is_true("location.search.includes('since=2026-11-28%2B05%3A30&until=')")
+    });
+    browser.wait_for_element("#since[value='2026-11-28']");
+}
+
 // spec: PG-509
 #[test]
 fn only_assets_and_list_are_compressed_on_request() {
@@ -330,6 +401,26 @@ fn a_laptop_screen_shows_24_servers() {
     }
 }
 
+/// Busy working days, quiet weekends, a memory leak that a restart ends, and a disk that fills until it is cleaned.
+fn simulate_month(site: &Site, world: &OrderWorld, node: &mut Machine) {
+    for hour in (0..720_u32).step_by(4) {
+        site.advance_clock(Duration::from_secs(4 * 3600));
+        if hour % 120 == 116 {
+            node.get_new_certificate(site);
+        }
+        if hour % 60 == 0 {
+            // The controller writes history once a second, and keeps little of it in memory.
+            let since = SystemClock.since_boot();
+            wait_until("the next tick", || SystemClock.since_boot() > since + Duration::from_millis(1100));
+        }
+        let (is_weekend, noise) = (hour / 24 % 7 >= 5, hour * hour * 7 % 61 % 7);
+        let cpu = 12 + noise + [0, 6, 22, 30, 24, 9][hour as usize / 4 % 6] / if is_weekend { 4 } else { 1 };
+        let readings = json!({"cpuPercent": cpu, "loadAverage": f64::from(cpu) / 25.0, "memoryTotalBytes": 1000,
+            "memoryAvailableBytes": 640 - hour % 290 - noise, "storageTotalBytes": 1000, "storageAvailableBytes": 620 - hour % 500 / 2});
+        beat(site, world, node, readings);
+    }
+}
+
 /// `make pictures` takes the picture of a server from this test.
 // spec: PG-590, PG-591, PG-592, PG-593
 #[test]
@@ -338,8 +429,10 @@ fn server_overview_fits_a_laptop_screen() {
         return;
     }
     let (site, world) = site_with_owners();
-    let (node, full) = (Machine::named(&site, 1, "web-1"), Machine::named(&site, 2, "db-1"));
+    let mut node = Machine::named(&site, 1, "web-1");
     label(&site, &node, json!({"role": "web"}));
+    simulate_month(&site, &world, &mut node);
+    let full = Machine::named(&site, 2, "db-1");
     for round in 0..120_u32 {
         site.advance_clock(Duration::from_secs(30));
         // A backup runs for ten minutes.
@@ -365,6 +458,9 @@ fn server_overview_fits_a_laptop_screen() {
     let ticks = "[...document.querySelectorAll('.x-axis time')]";
     let in_kolkata = "new Date(Date.parse(tick.dateTime) + 330 * 60000).toISOString().slice(11, 16)";
     assert!(browser.is_true(&format!("{ticks}.length && {ticks}.every((tick) => tick.textContent === {in_kolkata})")));
+    browser.click(".ranges [href='?days=30']");
+    browser.wait_for_element(".ranges [href='?days=30'][aria-current]");
+    browser.wait_until_live();
     for (scheme, name) in [("light", "server"), ("dark", "server-dark")] {
         browser.set_color_scheme(scheme);
         browser.screenshot(name);

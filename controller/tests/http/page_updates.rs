@@ -139,6 +139,7 @@ fn updates_are_checked_and_installed_in_waves_until_one_fails() {
     updates_site.beat(&first, 4711, &[]);
     browser.wait_for_text("4711");
     browser.click("[data-act=plan]");
+    browser.wait_for_text("Install updates on 3 servers");
     assert!(
         browser.is_true("!!document.querySelector('#install-form:has([value=all]:checked) #held-too:not(:checked)')")
     );
@@ -237,9 +238,13 @@ fn container_log_is_followed_escaped_ordered_and_bounded() {
             LogPage { text: Base64::truncated(text), position: position.parse().unwrap(), more: false, restarted };
         updates_site.answer_query(node, "logs", json!(page))
     };
+    browser.set_time_zone("UTC");
     browser.click("#running a[href$=web]");
     let text = [b"60 {\"a\":1}\n \xff\0\n ", HOSTILE.replace('\n', "").as_bytes(), b"\n"].concat();
     assert_eq!(log(&text, "a", false), json!({"source": "container:web", "lines": 200}));
+    // The lists are optional.
+    updates_site.answer_query(node, "services", Value::Null);
+    updates_site.answer_query(node, "containers", Value::Null);
     browser.wait_for_text(r"1970-01-01 00:01:00  \xff\u{0}");
     browser.wait_for_text(r"\u{1b}[2J\u{202e}<script>");
     updates_site.assert_page_is_clean("logs");
@@ -275,4 +280,40 @@ fn updates_are_listed_by_package() {
     assert_eq!((&cells[0], &cells[1], &cells[3]), (&json!("openssl security"), &json!("5"), &Value::Null));
     browser.wait_for_text("incomplete");
     updates_site.assert_page_is_clean("packages");
+}
+
+// spec: CP-20
+#[test]
+fn logs_open_on_the_journal_and_list_its_units() {
+    let Some(updates_site) = UpdatesSite::new("logs_open_on_the_journal_and_list_its_units") else { return };
+    let (browser, node) = (&updates_site.browser, &Machine::managed(&updates_site.site, 1));
+    updates_site.beat(node, 1, &[]);
+    let log = || {
+        let (text, position) = (Base64::truncated(b"60 cron: started\n"), "a".parse().unwrap());
+        updates_site.answer_query(node, "logs", json!(LogPage { text, position, more: false, restarted: false }))
+    };
+    browser.set_time_zone("Asia/Kolkata");
+    browser.go(&format!("/logs#node={}", node.id()));
+    assert_eq!(log(), json!({"source": "journal", "lines": 200}));
+    let units = json!([{"name": "ssh.service", "active": "active", "sub": "running"}]);
+    updates_site.answer_query(node, "services", json!({"units": {"count": 1, "first": units}}));
+    let web = json!({"name": "web", "image": "nginx", "state": "running", "restarts": 0});
+    updates_site.answer_query(node, "containers", json!({"containers": {"count": 1, "first": [web]}}));
+    browser.wait_for_text("1970-01-01 05:31:00  cron: started");
+    browser.wait_for_element("#units option");
+    updates_site.assert_page_is_clean("journal");
+
+    let choose = |option: &str| {
+        browser.click(option);
+        log()
+    };
+    assert_eq!(choose("#source [value=kernel]")["source"], "kernel");
+    assert_eq!(choose("#priority [value=err]")["priority"], "err");
+    assert_eq!(choose("#units option"), json!({"source": "ssh.service", "lines": 200, "priority": "err"}));
+    assert_eq!(choose("#containers option"), json!({"source": "container:web", "lines": 200}));
+    let since = choose("#range [value='900']")["since"].clone();
+    assert!(browser.is_true(&format!("Math.abs(Date.now() - Date.parse({since}) - 900000) < 60000")), "{since}");
+    browser.run("document.getElementById('until').value = '2026-11-30T12:00'");
+    assert_eq!(choose("#range [value=custom]")["until"], "2026-11-30T06:30:00Z");
+    assert_eq!(browser.errors(), [""; 0]);
 }

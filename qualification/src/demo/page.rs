@@ -97,6 +97,7 @@ impl Page {
         let browser = &self.browser;
         browser.navigate("/keys")?;
         browser.wait_for_path("/keys")?;
+        browser.click("[data-act=open-dialog]")?;
         browser.type_in("#account", OWNER)?;
         browser.type_in("#key-label", "demo")?;
         browser.type_in("#key-text", public.trim())?;

@@ -269,7 +269,7 @@ const LOG: &str = "const done = arguments[arguments.length - 1];
     const lines = Array.from({ length: 5000 }, (_, n) => ({ at: '2026-12-25T10:00:00Z', text: `GET /item/${n} 200` }));
     const answer = JSON.stringify({ logs: { lines, position: 'a' } });
     window.fetch = async () => new Response(answer);
-    [by('source').value, by('search').value, by('follow').checked] = ['nginx', '', false];
+    by('node').selectedIndex = 1;
     const start = performance.now();
     let [last, longest, drawn] = [start, 0, null];
     setInterval(() => { longest = Math.max(longest, performance.now() - last); last = performance.now(); }, 1);

@@ -34,7 +34,6 @@ const DAYS: f64 = 31.0;
 
 /// Submits the form, and returns the milliseconds until the frame after the first line.
 const FIRST_LINE: &str = "const done = arguments[arguments.length - 1], log = document.querySelector('#log');
-    document.querySelector('#source').value = 'nginx.service';
     const start = performance.now();
     new MutationObserver(() => {
       if (log.textContent.includes('GET /')) requestAnimationFrame(() => setTimeout(() => done(performance.now() - start)));

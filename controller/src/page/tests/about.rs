@@ -60,5 +60,5 @@ fn audit_shows_time_and_links_only_existing_orders() {
     let document = |retained: bool| lists::audit_with("", &entries, retained.then_some(line.order_id).as_slice());
     let link = format!("href=\"/orders/{}\"", line.code);
     assert!(document(true).contains(&link) && !document(false).contains(&link));
-    assert!(document(false).contains(&line.code.to_string()) && document(true).contains("2026-11-29 20:00:00"));
+    assert!(document(false).contains(&line.code.to_string()) && document(true).contains("2026-11-29T20:00:00Z"));
 }

@@ -123,13 +123,25 @@ fn each_filter_of_the_audit_selects_its_entries() {
         ("state=done", &["4", "1"]),
         ("since=2026-11-29", &["4"]),
         ("until=2026-11-28", &["1"]),
+        ("since=2026-11-30%2B05:30", &["4"]),
+        ("since=2026-11-29-23:00", &[]),
         ("q=WINDOW+opened", &["1"]),
         ("q=kind_forbidden&by=alice", &[]),
     ] {
         assert_eq!(row_keys(&audit_with(query, &entries, &[])), want, "{query}");
     }
     let long = format!("q={}", "x".repeat(401));
-    for query in ["", "x=1", "q=a&q=b", "state=other", "since=yesterday", "until=2026-13-01", "after=1", &long] {
+    for query in [
+        "",
+        "x=1",
+        "q=a&q=b",
+        "state=other",
+        "since=yesterday",
+        "until=2026-13-01",
+        "until=2026-11-28%2B24:00",
+        "after=1",
+        &long,
+    ] {
         assert!(ListFilter::parse(&AUDIT_LIST, Some(query)).is_none(), "{query}");
     }
     assert!(!audit_with("q=%22%3E%3Cimg+src%3Dx%3E", &entries, &[]).contains("<img"));

@@ -40,7 +40,7 @@ fn the_worst_come_first_and_are_counted() {
         "6</strong> total",
         "5</strong> attention",
         "1</strong> offline",
-        "5</strong> updates",
+        "5</strong> to update",
         "3</strong> security",
         "1</strong> reboot",
     ] {
@@ -98,7 +98,7 @@ fn large_fleet_is_paged_and_counted_whole() {
     rows[19_999].line.frozen = true;
     let first = paged_list(&rows, None);
     assert_eq!((listed_numbers(&first)[0], listed_numbers(&first).len()), (19_999, 100));
-    assert!(first.contains("20000</strong> total") && first.contains("19999</strong> updates"));
+    assert!(first.contains("20000</strong> total") && first.contains("19999</strong> to update"));
     assert!(first.len() < 150 * 1024, "{}", first.len());
     assert_eq!([500, 501].map(|count| listed_numbers(&paged_list(&rows[..count], None)).len()), [500, 100]);
 }
@@ -150,7 +150,7 @@ fn server_page_shows_kernel_orders_and_outages() {
         render(&ServerPage::new(frame("/servers/{id}"), &facts).with_orders_outages_and_hardware(record)).unwrap()
     };
     let offline = document(NodeLine { state: Liveness::Stale, last_seen_at: Some(time(NOW - 3600)), ..node_line() });
-    let events = ["Offline since 2026-11-29 19:00:00", "Back after 20 min", "Went offline"];
+    let events = ["Offline since 2026-11-29T19:00:00Z", "Back after 20 min", "Went offline"];
     assert!(events.map(|event| offline.find(event).unwrap()).is_sorted());
     let online = document(node_line());
     assert!(!online.contains("Offline since") && online.contains("Back after 20 min"));

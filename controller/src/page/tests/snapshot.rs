@@ -198,10 +198,10 @@ fn audit() {
 
 // spec: PG-12
 #[test]
-fn window() {
-    let closed = rendered("closed", WindowPage::new(frame("/window"), &closed_window()));
-    let viewed = rendered("for a viewer", WindowPage::new(viewer("/window"), &onboarding(vec![])));
-    expect_file!["snapshots/window.txt"].assert_eq(&join_states(&[full_document("window"), closed, viewed]));
+fn add_server() {
+    let closed = rendered("closed", AddServerPage::new(frame("/add-server"), &closed_window(), &[]));
+    let viewed = rendered("for a viewer", AddServerPage::new(viewer("/add-server"), &onboarding(vec![]), &[]));
+    expect_file!["snapshots/add-server.txt"].assert_eq(&join_states(&[full_document("add-server"), closed, viewed]));
 }
 
 // spec: JT-10

@@ -117,6 +117,16 @@ impl Fleet {
         names
     }
 
+    /// Returns the last ten nodes that asked to join within a day, newest first.
+    pub(crate) fn newest_nodes(&self) -> Vec<NodeLine> {
+        let (journal, now) = (self.journal.snapshot(), self.clock.now());
+        let is_new = |machine: &&MachineRow| now.since(machine.discovered_at).as_secs() < 86_400;
+        let managed = journal.machines.iter().filter(|machine| machine.phase == MachinePhase::Managed);
+        let mut nodes: Vec<_> = managed.filter(is_new).collect();
+        nodes.sort_by_key(|machine| std::cmp::Reverse(machine.discovered_at));
+        nodes.into_iter().take(10).filter_map(|machine| self.node_line(machine, now)).collect()
+    }
+
     /// Counts the nodes without building a view of each.
     pub(crate) fn node_count(&self) -> usize {
         self.journal.snapshot().machines.iter().filter(|machine| machine.phase == MachinePhase::Managed).count()

@@ -1,0 +1,36 @@
+//! What an owner can do about a finding without leaving the page.
+
+use lucia_people::diagnosis::Finding;
+use lucia_people::disks::ignore_label;
+use lucia_proto::base::ids::NodeId;
+use lucia_proto::node::usage::MORE_DISKS;
+
+/// The button beside a finding.
+pub(super) enum FixButton {
+    /// Its text and its target.
+    Link(&'static str, String),
+    /// Sets this label.
+    IgnoreDisk(String),
+    CheckUpdates,
+    RemoveNode,
+}
+
+/// Renames, expired certificates and clones have buttons of their own, which explain the order that they draft.
+pub(super) fn fix_button(finding: &Finding, node: &NodeId) -> Option<FixButton> {
+    let link = |text, target: &str| FixButton::Link(text, target.to_owned());
+    Some(match finding {
+        Finding::DiskFull(_, mount, _) | Finding::InodesFull(_, mount, _) | Finding::DiskUnmeasured(_, mount) => {
+            FixButton::IgnoreDisk(ignore_label(mount.as_str()))
+        }
+        Finding::MoreDisks(_) => FixButton::IgnoreDisk(ignore_label(MORE_DISKS)),
+        Finding::UpdateCheckFailed(..) => FixButton::CheckUpdates,
+        Finding::Revoked(_) | Finding::Left(_) => FixButton::RemoveNode,
+        Finding::FailedUnits(..) | Finding::MemoryFull(_) => link("Show services", "#tab=services"),
+        Finding::AgentRolledBack(..) => {
+            link("Read its log", &format!("/logs#node={node}&source=lucia-node-agent.service"))
+        }
+        Finding::State(..) => link("Review SSH keys", "/keys"),
+        Finding::Stack(..) => link("Show stacks", "/stacks"),
+        _ => return None,
+    })
+}
