@@ -33,7 +33,10 @@ async fn the_controllers_approval_alone_installs_nothing() {
     assert!(machine.file("installed.json").is_none() && !policy.exists());
     assert!(world.admit(&machine.fingerprint()));
     machine.join_once().await.unwrap();
-    assert!(policy.exists());
+    std::fs::remove_file(&policy).unwrap();
+    machine.join_once().await.unwrap();
+    let rules = lucia_agent::owners::policy::read(&lucia_agent::host::root::Root::at(&world.path(DISK))).rules;
+    assert_eq!(rules.effective_rule(lucia_proto::orders::OrderKind::Exec), lucia_proto::owners::policy::Rule::Forbid);
     assert_becomes_managed(&world, &mut machine).await;
 }
 

@@ -115,7 +115,9 @@ impl<'a, T: Transport> JoinRun<'a, T> {
     pub async fn run(mut self, on_progress: impl FnMut(&JoinProgress)) -> Result<InstalledFacts, Failure> {
         system_marker::mark_installed(self.state)?;
         let (node_id, joined) = (self.client.node_id().clone(), self.plan.joined.clone());
-        let facts = if let Some(facts) = InstalledFacts::read(self.state)?.filter(|facts| facts.node_id == node_id) {
+        let existing = InstalledFacts::read(self.state)?.filter(|facts| facts.node_id == node_id);
+        let is_new = existing.is_none();
+        let facts = if let Some(facts) = existing {
             if facts.machine_id != self.plan.machine_id {
                 // Not `leave`: on a copy, that would announce the departure of the original.
                 return Err(Failure::new(
@@ -144,7 +146,10 @@ impl<'a, T: Transport> JoinRun<'a, T> {
             }
         };
         self.check_certificate_still_accepted().await?;
-        policy::edit::install_default(self.root)?;
+        // On a node, a missing policy allows little, and no owner has approved more.
+        if is_new {
+            policy::edit::install_default(self.root)?;
+        }
         policy::edit::update_local_accounts(self.root, |listed| listed.extend(self.plan.accounts.iter().cloned()))?;
         facts.write(self.state)?;
         Ok(facts)
