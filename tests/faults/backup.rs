@@ -246,7 +246,17 @@ async fn thief_leaves_nothing_that_survives_a_revocation() {
     let Some(RunningSite { services, site, mut node, .. }) = start_site("revoke-thief").await else { return };
     site.add_member(&TestOwner::new("alice", 41), Role::Owner, now()).unwrap();
     site.add_member(&TestOwner::new("mallory", 43), Role::Owner, now()).unwrap();
-    site.edit_roster(now(), |edit| Ok(edit.change_rules(|roster| roster.version = (1 << 53) - 1).map(drop)?)).unwrap();
+    let forge = |roster: &mut lucia_proto::owners::roster::Roster| {
+        roster.version = (1 << 53) - 1;
+        // The ledger has no line for this owner.
+        let (eve, mut planted) = (TestOwner::new("eve", 61), roster.owners[0].clone());
+        (planted.id, planted.name, planted.keys[0].public_key_pem) =
+            (eve.id, eve.name.parse().unwrap(), eve.key.public().to_pem());
+        planted.keys.truncate(1);
+        roster.owners.push(planted);
+        roster.owners.sort_by(|one, other| one.id.cmp(&other.id));
+    };
+    site.edit_roster(now(), |edit| Ok(edit.change_rules(forge).map(drop)?)).unwrap();
     let operator = Operator::set_up(&site).unwrap();
     drop(services);
     let count = "grep -c endpointIssued worker/ledger.jsonl";
@@ -259,6 +269,8 @@ async fn thief_leaves_nothing_that_survives_a_revocation() {
     operator.run("! cmp stolen.key controller/tls/endpoint.key").unwrap();
     let roster: Value = serde_json::from_str(&operator.run("worker roster show --json").unwrap()).unwrap();
     assert!(roster["version"].as_u64().unwrap() < now().secs() + 60, "{roster}");
+    let owners = operator.run("worker owner list").unwrap();
+    assert!(owners.contains("alice") && !owners.contains("eve "), "{owners}");
     let _services = site.up().await.unwrap();
     assert_heartbeat_is_accepted(&mut node).await;
 }

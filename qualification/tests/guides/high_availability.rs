@@ -23,6 +23,8 @@ const FOLLOWED_BY_THE_SCENE: [&str; 7] = [
     "high-availability.md#approve-each-controller",
     "high-availability.md#approve-each-controller/2",
 ];
+const PRINT_FINGERPRINT: &str =
+    "runuser -u lucia-controller -- lucia-controller fingerprint | grep -oE '[0-9a-f]{64}' | head -n 1";
 const EMPTY_THE_DATABASE: &str = "cd /; runuser -u postgres -- sh -c 'dropdb lucia && createdb --owner lucia lucia'";
 const SITE_ADDRESS: &str = "10.73.0.11";
 const SETTINGS: &str = "/etc/lucia/controller.toml";
@@ -136,11 +138,9 @@ fn restore_the_database_and_the_host(added: &FailoverSite, fleet: &Quickstart) {
     let site = root(&fleet.site);
     let restore = |commands: &str| {
         ok(finish_review(ok(start_review(&fleet.site, commands)), &[]));
-        let fingerprint =
-            "runuser -u lucia-controller -- lucia-controller fingerprint | grep -oE '[0-9a-f]{64}' | head -n 1";
         eventually(
             &fleet.site,
-            &format!("lucia-enrollment-worker controller approve site --fingerprint $({fingerprint})"),
+            &format!("lucia-enrollment-worker controller approve site --fingerprint $({PRINT_FINGERPRINT})"),
         );
         sh(&added.standby, "systemctl start lucia-controller");
         ok(added.wait_until_ready(fleet));
@@ -158,6 +158,13 @@ fn restore_the_database_and_the_host(added: &FailoverSite, fleet: &Quickstart) {
         "{} --only worker",
         ok(fill_in_block(fleet, "backup.md#restore-the-site")).lines().last().unwrap()
     ));
+    // The restore has withdrawn the standby's approval.
+    sh(&fleet.site, "! lucia-enrollment-worker controller remove spare");
+    let spare = sh(&added.standby, PRINT_FINGERPRINT);
+    eventually(
+        &fleet.site,
+        &format!("lucia-enrollment-worker controller approve spare --fingerprint {}", spare.trim()),
+    );
 }
 
 fn use_a_load_balancer(added: &FailoverSite, fleet: &Quickstart) {

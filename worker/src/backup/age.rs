@@ -3,10 +3,12 @@
 use std::fmt;
 use std::fs::File;
 use std::io::{self, Read, Write};
+use std::os::fd::AsRawFd as _;
 use std::path::Path;
 use std::str::FromStr;
 
 use lucia_daemon::failure::{Failure, OrFailed as _};
+use nix::fcntl::{FcntlArg, FdFlag, fcntl};
 use serde::Deserialize;
 use zeroize::Zeroizing;
 
@@ -73,13 +75,23 @@ pub fn encrypt(
     output: &File,
     write: impl FnOnce(&mut dyn Write) -> Result<(), Failure>,
 ) -> Result<(), Failure> {
+    // Any user can read arguments, and the recipient is needed to forge a backup.
+    let (recipients, mut writer) = io::pipe()?;
+    writeln!(writer, "{recipient}")?;
+    drop(writer);
+    fcntl(&recipients, FcntlArg::F_SETFD(FdFlag::empty()))?;
     let mut age = Program::new("age");
-    age.command.args(["--recipient", &recipient.0]).stdout(output.try_clone()?);
+    age.command.args(["--recipients-file", &format!("/dev/fd/{}", recipients.as_raw_fd())]).stdout(output.try_clone()?);
     age.explain_failure = |message| {
         let is_full = message.contains("no space left") || message.contains("quota exceeded");
         is_full.then_some("the disk for backups has no space left; make room on it")
     };
-    age.write_input(write).map(drop)
+    // No program that `write` starts may inherit the pipe.
+    let close_and_write = |input: &mut dyn Write| {
+        drop(recipients);
+        write(input)
+    };
+    age.write_input(close_and_write).map(drop)
 }
 
 /// Decrypts `file` with the secret key in `key_file`, and lets `read` read it.

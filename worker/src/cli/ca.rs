@@ -10,15 +10,14 @@ use lucia_proto::base::digest::Digest;
 
 use super::console::{VerbResult, format_next_steps, print};
 use super::fleet::read_pem;
-use super::review::{review, revoke_tokens_and_orders};
+use super::review::{remove_approved_controllers, review, revoke_tokens_and_orders};
 use super::setup::read_protected_root_key;
 use super::site::{Recovery, Site};
-use super::state::{begin_transaction, lock_ledger, open_ledger};
+use super::state::{lock_ledger, open_ledger};
 use super::user::{as_state_dir_owner, load_as_administrator};
 use crate::ca::IssuingCert;
 use crate::config::Config;
 use crate::files::{endpoint_file_name, known_file_name};
-use crate::ledger::Entry;
 use crate::renewal::{CaSource, RenewalReason, is_renewal_due, plan_renewal, renew_ca};
 use crate::state_dir::{Identity, StateDir};
 
@@ -162,12 +161,4 @@ fn delete_controller_key(config: &Config) -> Result<(), Exit> {
         remove_files(&tls, ["endpoint.key", "endpoint.pem"].map(known_file_name).into())?;
     }
     Ok(())
-}
-
-/// The thief may have approved a key, and has that of the controller on this host.
-fn remove_approved_controllers(config: &Config) -> Result<(), Exit> {
-    let (home, mut ledger) = open_ledger(config)?;
-    let transaction = begin_transaction(&home, &mut ledger)?;
-    let names: Vec<_> = transaction.records().controllers().keys().cloned().collect();
-    Ok(transaction.add_and_commit(now(), names.into_iter().map(|name| Entry::ControllerRemoved { name }))?)
 }

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use clap::{Args, Subcommand};
 use lucia_daemon::clock::now;
 use lucia_daemon::exit::{self, Exit};
+use lucia_daemon::process::disable_core_dumps_and_ptrace;
 use lucia_proto::base::limits::CHAIN_PEM_MAX;
 use zeroize::Zeroizing;
 
@@ -75,6 +76,7 @@ fn init_fleet(settings_path: &Path, names: &[String], ca_files: &ExternalCaFiles
         let hint = "nothing was created: edit the file, then run `lucia-enrollment-worker init` without --names";
         return Err(Exit::new(exit::CONFIG, format!("endpoint-names in {path} differs from --names; {hint}")));
     }
+    disable_core_dumps_and_ptrace()?;
     let given = read_external_ca(ca_files)?;
     become_state_dir_owner(&config)?;
     Ok(init::next_steps_message(&init::create_fleet_with_ca(&config, given.as_ref(), now())?, settings_path))
@@ -89,6 +91,7 @@ fn write_settings(path: &Path, names: &[String]) -> std::io::Result<()> {
 }
 
 fn run_worker_key_rotation(settings_path: &Path, root_key: &Path) -> VerbResult {
+    disable_core_dumps_and_ptrace()?;
     let root_key = read_pem(root_key)?;
     let config = load_and_drop_root(settings_path)?;
     let home = StateDir::open(&config)?;

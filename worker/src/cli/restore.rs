@@ -22,7 +22,7 @@ use super::backup::read_last_restore;
 use super::ca::with_identity;
 use super::console::{VerbResult, format_next_steps, parse_argument, print, to_failure};
 use super::fleet::read_pem;
-use super::review::{review, revoke_tokens_and_orders};
+use super::review::{remove_approved_controllers, review, revoke_tokens_and_orders};
 use super::setup::{create_exchange_dirs, protected_dir, read_protected_root_key, write_protected_root_key};
 use super::site::{PartialControllerSettings, Recovery, Site, is_site_setting, open_settings_dir};
 use super::state::{begin_transaction, open_ledger, read_roster};
@@ -253,6 +253,7 @@ impl Restoration<'_> {
         }
         as_state_dir_owner(config, || {
             if self.includes(SitePart::Worker) {
+                remove_approved_controllers(config)?;
                 revoke_tokens_and_orders(config, self.root_key.is_some())?;
                 print("\nThe backup brings back what you removed since. Remove that again, before anything starts.\n");
             }
@@ -350,7 +351,7 @@ impl Restoration<'_> {
     fn next_steps(&self) -> String {
         let mut steps = Vec::new();
         if self.site.uses_postgres() {
-            steps.push("Approve this controller's new key: lucia-enrollment-worker controller list");
+            steps.push("Approve each controller that is not approved: lucia-enrollment-worker controller list");
         }
         if read_protected_root_key(&self.site.config.state_dir).is_ok_and(|key| key.is_some()) {
             steps.push(

@@ -10,12 +10,13 @@ use lucia_proto::orders::OrderKind;
 use lucia_proto::owners::owner::{KeyUse, Owner};
 use lucia_proto::owners::policy::Rule;
 use lucia_proto::owners::roster::Roster;
+use lucia_proto::pki::key::NodePublicKey;
 
 use super::console::{VerbResult, print, prompt_line_or_end};
 use super::owner::{find_key, owner_rows, owners_table};
 use super::state::{begin_transaction, open_ledger, read_roster};
 use crate::config::Config;
-use crate::ledger::{AuthorizedBy, Entry, Ledger};
+use crate::ledger::{AuthorizedBy, Entry, Ledger, Records};
 use crate::orders::store::OrderStore;
 use crate::owners::RosterEdit;
 use crate::state_dir::StateDir;
@@ -46,15 +47,41 @@ pub(super) fn revoke_tokens_and_orders(config: &Config, has_new_key: bool) -> Re
     transaction.add_and_commit(now(), revocations.into_iter().chain(replaced))?;
     if ledger.records().roster_mark().is_some() {
         OrderStore::empty_since(now()).save(&home.dir)?;
-        // A thief of the old key may have left no higher version.
-        let renumber = |roster: &mut Roster| {
+        let records = ledger.records().clone();
+        let repair = |roster: &mut Roster| {
+            // A thief of the old key may have left no higher version.
             if has_new_key && roster.version > now().plus(Duration::from_secs(86_400)).secs() {
                 roster.version = 0;
             }
+            roster.owners.retain_mut(|person| drop_unapproved_keys(person, &records));
         };
-        RosterEdit::begin(&home, &identity, begin_transaction(&home, &mut ledger)?, now())?.change_rules(renumber)?;
+        RosterEdit::begin(&home, &identity, begin_transaction(&home, &mut ledger)?, now())?.change_rules(repair)?;
     }
     Ok(())
+}
+
+/// A thief can sign a roster with keys that the ledger lacks, which no command could remove. Returns whether the person stays.
+fn drop_unapproved_keys(person: &mut Owner, records: &Records) -> bool {
+    let count = person.keys.len();
+    person.keys.retain(|key| {
+        NodePublicKey::from_pem(&key.public_key_pem)
+            .is_ok_and(|key| records.has_member_key(&person.id, &key.fingerprint()))
+    });
+    if person.keys.len() < count {
+        print(&format!(
+            "WARNING: removed a key of {} that was never approved. Someone has forged a roster.\n",
+            person.name
+        ));
+    }
+    person.keys.iter().any(|key| key.key_use == KeyUse::OwnerKey)
+}
+
+/// Any of them may have been stolen, or removed since the backup.
+pub(super) fn remove_approved_controllers(config: &Config) -> Result<(), Exit> {
+    let (home, mut ledger) = open_ledger(config)?;
+    let transaction = begin_transaction(&home, &mut ledger)?;
+    let names: Vec<_> = transaction.records().controllers().keys().cloned().collect();
+    Ok(transaction.add_and_commit(now(), names.into_iter().map(|name| Entry::ControllerRemoved { name }))?)
 }
 
 /// Shows the owners and nodes, and removes those that the person names, until they confirm the rest.

@@ -28,6 +28,10 @@ impl RosterHistory {
         self.members.values().any(|(role, _)| *role == Role::Owner)
     }
 
+    pub(super) fn has_member_key(&self, owner: &OwnerId, key: &Fingerprint) -> bool {
+        self.members.get(owner).is_some_and(|(_, keys)| keys.contains(key))
+    }
+
     pub(super) fn is_key_revoked(&self, key: &Fingerprint) -> bool {
         self.revoked_keys.contains(key)
     }

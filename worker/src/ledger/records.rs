@@ -270,6 +270,12 @@ impl Records {
         self.people.has_owner()
     }
 
+    /// Returns whether this key was approved for this person, and has not been removed.
+    #[must_use]
+    pub fn has_member_key(&self, owner: &lucia_proto::owners::owner::OwnerId, key: &Fingerprint) -> bool {
+        self.people.has_member_key(owner, key)
+    }
+
     /// Returns whether this key was removed from the roster.
     #[must_use]
     pub fn is_owner_key_revoked(&self, key: &Fingerprint) -> bool {
