@@ -269,8 +269,9 @@ async fn review_and_sign_order(
         let plan = RolloutDrafts { drafts: waves.iter().map(|wave| wave.draft.clone()).collect(), rules };
         if !assume_yes {
             for (wave, read) in waves.iter().zip(sign::parse_all(&plan.drafts)?) {
-                worker_time::check_draft_date(client, me, &read, sign::is_signed_with_an_owner_key(wave, &roster))
-                    .await?;
+                let is_signed = sign::is_signed_with_an_owner_key(wave, &roster);
+                review::require_signed_if_stack(&read, is_signed)?;
+                worker_time::check_draft_date(client, me, &read, is_signed).await?;
             }
             shown_waves.extend(plan.drafts.iter().filter_map(|wave| Some(wave.parse().ok()?.verification_code())));
             rollout::confirm_waves(session, me, &plan, &[], &describe_issuer(me, &draft, &waves, &roster), false)

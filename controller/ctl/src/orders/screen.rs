@@ -175,9 +175,10 @@ async fn fetch_obstacle_warnings(client: &Client, orders: &[ParsedDraft<'_>]) ->
     let warning = |obstacle: Obstacle| {
         let hit =
             agents.iter().filter(|agent| nodes.contains(&agent.node_id) && agent.obstacle_for(kind) == Some(obstacle));
+        // The controller chooses this list, and a long one would push the order off the screen.
         Some(format!(
             "Warning for {}: {}",
-            abbreviated_list(hit.map(|agent| &agent.hostname), true)?,
+            abbreviated_list(hit.map(|agent| &agent.hostname), false)?,
             obstacle.describe(kind)
         ))
     };

@@ -119,11 +119,11 @@ pub(crate) async fn sign_and_submit_signature(
     let signature = signature.map_err(|error| Failure::from(error).mark_unsigned())?;
     // Before it is sent, because the controller may lose it.
     state_orders::remember(me, draft, &signature);
+    verified_names::record_seen_nodes(me, draft);
     if let Err(error) = client.submit_signature(&code, &signature).await {
         let ending = error.to_signing_outcome(format!("{code}{}", release_option(draft.head().kind)));
         return Err(Failure::from(error).with_outcome(ending));
     }
-    verified_names::record_seen_nodes(me, draft);
     Ok(signature)
 }
 

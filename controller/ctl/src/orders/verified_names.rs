@@ -17,7 +17,7 @@ use lucia_proto::base::limits::LIST_ENTRIES_MAX;
 use lucia_proto::base::names::Hostname;
 use lucia_proto::base::text::escape;
 use lucia_proto::orders::lists::VerifiedNames;
-use lucia_proto::orders::{Body, ParsedDraft};
+use lucia_proto::orders::{Body, Decision, ParsedDraft};
 use lucia_proto::pki::key::VerificationCode;
 use serde::{Deserialize, Serialize};
 
@@ -35,7 +35,7 @@ const NOTE: &str = "names";
 /// The note beside the key that lists the nodes of orders signed on this machine.
 const SEEN: &str = "nodes-seen";
 /// The maximum size of that note, at 35 bytes per node.
-const SEEN_MAX: usize = 2 * 1024 * 1024;
+const SEEN_MAX: usize = 3 * 1024 * 1024;
 
 problems! {
     /// Why an order is not signed.
@@ -47,6 +47,10 @@ problems! {
         NotListed(node: NodeId) = "code_needed", USAGE,
             ["nothing was signed: node {node} is not in the worker's list. Its key is barred, or it has only just joined"],
             ["See luciactl why {node}. To sign anyway, run this on a terminal without --yes and type its code"];
+        Removed(node: NodeId) = "node_removed", USAGE,
+            ["nothing was signed: you signed the removal or replacement of node {node}, but the controller still offers it"],
+            ["Check on the worker's host that the removal arrived: lucia-enrollment-worker status. To sign anyway, run this on a \
+                 terminal without --yes and type the node's code"];
         OtherCode(node: NodeId, typed: String) = "code_mismatch", FAILED,
             ["nothing was signed: {} is not the code of node {node}, so the order is for a different machine", escape(typed)];
         OtherName(typed: String, node: NodeId, signed: Hostname) = "name_mismatch", USAGE,
@@ -105,10 +109,13 @@ pub(crate) fn matches_node_code(node: &NodeId, text: &str) -> bool {
 }
 
 /// The nodes of orders that were signed on this machine.
-#[derive(Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct SeenNodes {
     nodes: BTreeSet<NodeId>,
+    /// Those whose removal was signed here. A controller can withhold that order, or serve a list from before it.
+    #[serde(default)]
+    removed: BTreeSet<NodeId>,
 }
 
 /// Fetches the worker's list if it is valid and recent, or else the reason why names cannot be shown.
@@ -147,7 +154,7 @@ pub(super) fn existing_target_nodes<'a>(draft: &'a ParsedDraft<'_>) -> &'a [Node
 pub(crate) struct NodeNames<'a> {
     /// The worker's list, or why it is unavailable.
     names: Result<VerifiedNames, String>,
-    seen: BTreeSet<NodeId>,
+    seen: SeenNodes,
     resolved: &'a [ResolvedNode],
     /// The unconfirmed label by which a node was chosen.
     new_labels: BTreeMap<&'a NodeId, &'a str>,
@@ -204,16 +211,21 @@ impl<'a> NodeNames<'a> {
         lines
     }
 
+    fn was_removed(&self, order: &ParsedDraft<'_>, id: &NodeId) -> bool {
+        self.seen.removed.contains(id) && !takes_access_away(order)
+    }
+
     /// Returns what the reader should know about one node.
     fn marks(&self, order: &ParsedDraft<'_>, id: &NodeId) -> impl Iterator<Item = String> {
         let warning = match self.name(id) {
+            _ if self.was_removed(order, id) => Some("WARNING: you signed its removal"),
             Some(name) if hostname_in_order(order).is_some_and(|signed| signed != name) => {
                 Some("WARNING: the order uses a different name")
             }
             None if self.names.is_ok() => Some("WARNING: barred, or unknown to the worker"),
             _ => None,
         };
-        let first_seen = (!self.seen.contains(id)).then_some("first seen here");
+        let first_seen = (!self.seen.nodes.contains(id)).then_some("first seen here");
         let label = self.new_labels.get(id).map(|label| format!("NEW under {label}"));
         warning.into_iter().chain(first_seen).map(str::to_owned).chain(label)
     }
@@ -238,8 +250,11 @@ impl<'a> NodeNames<'a> {
         }
         // The list omits barred nodes. Their removal is safe without it, because the worker checks the signed name.
         let removes_typed_node = matches!(order.body(), Body::RemoveIdentity(_)) && !self.resolved.is_empty();
-        for id in nodes.iter().filter(|id| self.name(id).is_none()) {
+        for id in nodes.iter().filter(|id| self.name(id).is_none() || self.was_removed(order, id)) {
             match self.names {
+                Ok(_) if self.name(id).is_some() => {
+                    confirm_node_code(id, assume_yes, || NodeNameError::Removed(id.clone()))?
+                }
                 Ok(_) if removes_typed_node => {}
                 Ok(_) => confirm_node_code(id, assume_yes, || NodeNameError::NotListed(id.clone()))?,
                 Err(_) => confirm_node_code(id, assume_yes, || NodeNameError::NobodyKnows(id.clone()))?,
@@ -342,30 +357,54 @@ pub(crate) fn name_mismatch_warning(draft: &ParsedDraft<'_>, resolved: &[Resolve
     Some(format!("You typed {}; the order is for {signed} ({}).", escape(&other.typed), other.node))
 }
 
-fn load_seen_nodes(me: &OwnerIdentity) -> Result<BTreeSet<NodeId>, FileError> {
-    Ok(files::read_note::<SeenNodes>(&me.fleet_note_path(SEEN), SEEN_MAX)?.unwrap_or_default().nodes)
+fn load_seen_nodes(me: &OwnerIdentity) -> Result<SeenNodes, FileError> {
+    Ok(files::read_note(&me.fleet_note_path(SEEN), SEEN_MAX)?.unwrap_or_default())
+}
+
+/// Returns the nodes whose keys an order bars.
+fn removed_nodes<'a>(draft: &'a ParsedDraft<'_>) -> &'a [NodeId] {
+    match draft.body() {
+        Body::RemoveIdentity(_) => &draft.head().nodes,
+        Body::CloneDecision(clone) if clone.decision == Decision::Split => &draft.head().nodes,
+        Body::Admit(admit) => admit.replaces.as_slice(),
+        _ => &[],
+    }
+}
+
+fn takes_access_away(draft: &ParsedDraft<'_>) -> bool {
+    draft.body().is_revocation() || !removed_nodes(draft).is_empty()
+}
+
+impl SeenNodes {
+    fn add_order(&mut self, draft: &ParsedDraft<'_>) {
+        // No fleet has this many nodes. Start over; they will be shown as new.
+        for ids in [&mut self.nodes, &mut self.removed].into_iter().filter(|ids| ids.len() >= LIST_ENTRIES_MAX) {
+            ids.clear();
+        }
+        if draft.head().kind.names_nodes() {
+            self.nodes.extend(draft.head().nodes.iter().cloned());
+        }
+        // The owner has typed the code of any such node, and so taken its removal back.
+        if !takes_access_away(draft) {
+            self.removed.retain(|id| !existing_target_nodes(draft).contains(id));
+        }
+        self.removed.extend(removed_nodes(draft).iter().cloned());
+    }
 }
 
 /// Records the nodes of a signed order, including one that it admits, since the owner has compared that key. If this
 /// fails, they are shown as new next time.
 pub(crate) fn record_seen_nodes(me: &OwnerIdentity, draft: &ParsedDraft<'_>) {
-    let nodes = if draft.head().kind.names_nodes() { draft.head().nodes.as_slice() } else { &[] };
-    if let Err(error) = try_record_seen_nodes(me, nodes) {
+    if let Err(error) = try_record_seen_nodes(me, draft) {
         print_note(&NodeNameError::Note(error).to_string());
     }
 }
 
-fn try_record_seen_nodes(me: &OwnerIdentity, nodes: &[NodeId]) -> Result<(), FileError> {
-    let (file, known) = (me.fleet_note_path(SEEN), load_seen_nodes(me)?);
-    if nodes.iter().all(|id| known.contains(id)) {
-        return Ok(());
-    }
+fn try_record_seen_nodes(me: &OwnerIdentity, draft: &ParsedDraft<'_>) -> Result<(), FileError> {
+    let file = me.fleet_note_path(SEEN);
     let lock = DirectoryLock::acquire_for(&file)?;
-    let mut known = load_seen_nodes(me)?;
-    known.extend(nodes.iter().cloned());
-    if known.len() > LIST_ENTRIES_MAX {
-        // No fleet has this many nodes. Start over; they will be shown as new.
-        known = nodes.iter().cloned().collect();
-    }
-    lock.write_note(&file, &SeenNodes { nodes: known })
+    let before = load_seen_nodes(me)?;
+    let mut after = before.clone();
+    after.add_order(draft);
+    if after == before { Ok(()) } else { lock.write_note(&file, &after) }
 }

@@ -65,9 +65,8 @@ pub(crate) fn decrypt_log(me: &OwnerIdentity, log: &EncryptedLog) -> Option<Zero
     log.unseal(&StackNotes::load(me).ok()?.log_key()?)
 }
 
-/// Returns `None` if this computer has never deployed the stack.
-pub(crate) fn secret_paths(me: &OwnerIdentity, stack: &StackName) -> Result<Option<BTreeSet<StackPath>>, FileError> {
-    Ok(StackNotes::load(me)?.secrets.remove(stack))
+pub(crate) fn secret_paths(me: &OwnerIdentity, stack: &StackName) -> Result<BTreeSet<StackPath>, FileError> {
+    Ok(StackNotes::load(me)?.secrets.remove(stack).unwrap_or_default())
 }
 
 pub(crate) fn last_env_file(me: &OwnerIdentity, stack: &StackName) -> Result<Option<String>, FileError> {

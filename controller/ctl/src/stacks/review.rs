@@ -47,6 +47,12 @@ problems! {
 /// Each path with its contents, or `None` for a secret file.
 pub(crate) type FileListing<'a> = BTreeMap<&'a StackPath, Option<&'a StackFile>>;
 
+/// Refuses a `stack` order that no owner has signed with luciactl.
+pub(crate) fn require_signed_if_stack(draft: &ParsedDraft<'_>, is_signed: bool) -> Result<(), StackReviewError> {
+    let is_refused = matches!(draft.body(), Body::Stack(_)) && !is_signed;
+    if is_refused { Err(StackReviewError::Unsigned(draft.verification_code())) } else { Ok(()) }
+}
+
 /// Shows the files of a `stack` order that was drafted elsewhere, after which it may be signed. Other kinds pass.
 pub(crate) async fn review_draft(
     client: &Client,
@@ -55,9 +61,7 @@ pub(crate) async fn review_draft(
     is_signed: bool,
 ) -> Result<(), Failure> {
     let (Body::Stack(order), code) = (draft.body(), draft.verification_code()) else { return Ok(()) };
-    if !is_signed {
-        return Err(StackReviewError::Unsigned(code).into());
-    }
+    require_signed_if_stack(draft, is_signed)?;
     let StackAction::Deploy(deploy) = &order.action else { return Ok(()) };
     let (bytes, archive) = fetch_archive(client, &code, deploy.file()).await?;
     // Against a revision that only the other owner has read, a diff would hide what that one brought in.
@@ -112,19 +116,20 @@ async fn fetch_or_warn(client: &Client, (code, file): (VerificationCode, OrderFi
 }
 
 /// Fails if a readable file was secret in a deploy to other nodes, or in an unverified one. Those may refuse a revision, but not change it.
-/// With `must_know`, it also fails if one of those deploys cannot be read.
+/// It also fails if one of those deploys cannot be read, and `must_know` says so for its order.
 pub(crate) async fn require_no_exposed_secret(
     client: &Client,
     history: &StackHistory,
     nodes: &BTreeSet<NodeId>,
     files: &StackFiles,
-    must_know: bool,
+    must_know: impl Fn(&VerificationCode) -> bool,
 ) -> Result<(), StackReviewError> {
     let is_exposed = |path: &StackPath| files.get(path).is_some_and(|file| !file.is_secret);
     let mut options = BTreeSet::new();
     for deploy in history.other_recent_deploys(nodes) {
+        let is_required = must_know(&deploy.0);
         let Some(BaseRevision { archive, .. }) = fetch_or_warn(client, deploy).await else {
-            if must_know {
+            if is_required {
                 return Err(StackReviewError::UnknownSecrets);
             }
             continue;

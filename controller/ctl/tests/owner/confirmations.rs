@@ -503,3 +503,27 @@ fn watch_offers_each_draft_once_and_ignores_type_ahead() {
     assert!(!done && text.contains(&format!("Signed order {}", signed.parse().unwrap().verification_code())), "{text}");
     server.finish();
 }
+
+// spec: SK-67
+#[test]
+fn withheld_removal_blocks_unread_orders_for_that_node() {
+    let world = world();
+    let (site, name) = (Workstation::alice(&world, 1), world.node.hostname.as_str());
+    let serve_node = || {
+        let script = vec![serve_roster(&world), crate::orders::serve_nodes(&world), accept_draft(), accept_signature()];
+        crate::jobs::serve(&world, &site, script)
+    };
+    let (exec, unread) =
+        (["exec", name, "-c", "true", "--no-wait"], ["exec", name, "-c", "true", "--no-wait", "--yes"]);
+    for _ in 0..2 {
+        serve_node();
+        assert_exit(&site.run(&["remove", name, "--yes"]), 0, "");
+    }
+    serve_node();
+    site.assert_refused(&unread, 64, "node_removed");
+    serve_node();
+    let (done, text) = site.on_terminal(&exec, &[world.node.fingerprint.verification_code().as_str(), "yes"]);
+    assert!(done && text.contains("you signed its removal"), "{text}");
+    serve_node();
+    assert_exit(&site.run(&unread), 0, "");
+}

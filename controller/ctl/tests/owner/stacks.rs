@@ -129,6 +129,14 @@ fn unattended_deploy_needs_to_know_the_earlier_secrets() {
     let draft = draft_deploying(&world, SECRET_TEXT);
     for signature in [world.alice.sign(&draft), world.mallory.sign(&draft)] {
         let (site, code) = (Workstation::alice(&world, 1), draft.parse().unwrap().verification_code());
+        // An earlier attempt has left this computer a list of secret files.
+        let directory = write_stack(&site);
+        serve(
+            &world,
+            &site,
+            vec![serve_roster(&world), serve_nodes(&world), serve_stack_host(&world, world.node.key.public())],
+        );
+        assert_exit(&site.run(&["stack", "deploy", &directory, world.node.hostname.as_str()]), 64, "");
         let order = DraftView { draft: draft.clone(), signatures: vec![signature] };
         let orders = vec![StateOrder { code: code.clone(), order, state: DraftState::Done }];
         let listed = respond_with(STATE_ORDERS, &StateOrdersView { orders });
@@ -137,8 +145,7 @@ fn unattended_deploy_needs_to_know_the_earlier_secrets() {
             &site,
             vec![serve_roster(&world), serve_nodes(&world), listed, serve_archive(&code, &"#".repeat(4096))],
         );
-        let output =
-            site.run(&["--json", "stack", "deploy", &write_stack(&site), world.node.hostname.as_str(), "--yes"]);
+        let output = site.run(&["--json", "stack", "deploy", &directory, world.node.hostname.as_str(), "--yes"]);
         assert!(server.finish().iter().all(|request| request.line.starts_with("GET ")));
         assert_exit(&output, 75, "stack_invalid");
     }

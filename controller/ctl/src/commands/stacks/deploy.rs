@@ -12,6 +12,7 @@ use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::names::Hostname;
 use lucia_proto::orders::{Body, Draft, OrderKind, StackAction, StackDeploy, StackOrder, short_revision_id};
 use lucia_proto::pki::key::NodePublicKey;
+use lucia_proto::pki::key::VerificationCode;
 use lucia_proto::stacks::archive::{Recipient, StackArchiveError, pack};
 use lucia_proto::stacks::files::{COMPOSE_FILES, StackFiles};
 use lucia_proto::stacks::names::{BadStackPath, StackName, StackPath};
@@ -28,6 +29,7 @@ use crate::output::print_note;
 use crate::output::text::abbreviated_list;
 use crate::problem::{FAILED, Failure, NOT_FOUND, USAGE, problems};
 use crate::release::LocalFile;
+use crate::roster;
 use crate::select::single_list;
 use crate::session::Session;
 use crate::stacks::directory::{is_at_or_below, read_revision, require_project};
@@ -119,7 +121,7 @@ impl DeployArgs {
         name: &StackName,
         base: Option<&BaseRevision>,
     ) -> Result<StackFiles, Failure> {
-        let mut secrets = notes::secret_paths(me, name)?.unwrap_or_default();
+        let mut secrets = notes::secret_paths(me, name)?;
         secrets.extend(self.secret.iter().cloned());
         let earlier = base.into_iter().flat_map(|base| base.archive.listing());
         secrets.extend(earlier.filter(|(_, file)| file.is_none()).map(|(path, _)| path.clone()));
@@ -164,9 +166,13 @@ async fn submit_deploy(session: &Session, args: &DeployArgs) -> Result<Option<(S
     let history = StackHistory::new(&name, state_orders::fetch_and_resend(client, me).await?);
     let base = review::fetch_base(client, &history, targets.ids()).await;
     let files = args.read_files(me, &name, base.as_ref())?;
-    // No person reads the list of files, and this computer has no list of its own.
-    let must_know = args.options.yes && !args.dry_run && notes::secret_paths(me, &name)?.is_none();
-    if must_know && base.is_none() && history.last_deploy(targets.ids()).is_some() {
+    // No person reads the list of files, and this computer remembers only the secrets of its own deploys.
+    let own = state_orders::load_own(me, &roster::fetch_verified(client, me).await?);
+    let is_own = |code: &VerificationCode| {
+        own.iter().any(|order| order.head.owner == *me.id() && order.id.verification_code() == *code)
+    };
+    let must_know = |code: &VerificationCode| args.options.yes && !args.dry_run && !is_own(code);
+    if base.is_none() && history.last_deploy(targets.ids()).is_some_and(|(code, _)| must_know(&code)) {
         return Err(StackReviewError::UnknownSecrets.into());
     }
     review::require_no_exposed_secret(client, &history, targets.ids(), &files, must_know).await?;
