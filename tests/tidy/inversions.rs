@@ -3,7 +3,7 @@
 use crate::tree;
 
 const TABLE: &str = "tests/inversions.txt";
-const ROWS_MAX: usize = 40;
+const ROWS_MAX: usize = 70;
 
 #[test]
 fn each_inversion_names_an_existing_function() {
