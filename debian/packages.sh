@@ -50,20 +50,6 @@ copy_source() {
   tar -c --exclude=target --exclude='./.?*' --exclude=./tests/fuzz . | tar -x --no-same-owner -C "$1/source"
 }
 
-# cross_rust DIR PINNED: makes DIR a toolchain for arm64 that runs in a bookworm root. It takes only rustc and the standard
-# library from Debian testing, so the C compiler, the linker and libc are still bookworm's.
-cross_rust() {
-  mkdir -p "$1/bin"
-  tool_root "$1/testing" testing rustc,libstd-rust-dev:arm64 --variant=extract --architectures=amd64,arm64
-  install "$2/bin/cargo" "$1/bin"
-  install /dev/stdin "$1/bin/rustc" <<'END'
-#!/bin/sh
-usr=/opt/rust/testing/usr
-lib=$usr/lib/x86_64-linux-gnu
-exec $lib/ld-linux-x86-64.so.2 --library-path $lib $usr/bin/rustc --sysroot $usr "$@"
-END
-}
-
 # build WORK ARCH. Linked against the older suite's libc, the programs run on both.
 build() {
   local root=target/build-root tools=build-essential,debhelper rust
@@ -71,8 +57,7 @@ build() {
   if [ "$2" = amd64 ]; then
     tool_root $root bookworm $tools
   else
-    cross_rust target/rust-arm64 "$rust"
-    root=$root-arm64 rust=target/rust-arm64
+    root=$root-arm64
     tool_root $root bookworm $tools,gcc-aarch64-linux-gnu,libc6-dev-arm64-cross,libc6:arm64,qemu-user --architectures=amd64,arm64
   fi
   in_root $root "$1" "$rust" env -C source CARGO_TARGET_DIR=/build/target dpkg-buildpackage --host-arch "$2" --build=binary --no-sign
@@ -83,6 +68,8 @@ release() {
   [ $# -gt 0 ] || set -- amd64
   for arch; do
     [[ $arch =~ ^(amd64|arm64)$ ]] || fail "unknown architecture $arch. Use ARCH=amd64, ARCH=arm64 or ARCH='amd64 arm64'."
+    [ "$arch" = amd64 ] || [ -d "$(qualification/cargo.sh sysroot)/lib/rustlib/aarch64-unknown-linux-gnu" ] ||
+      fail "Rust's standard library for arm64 is missing. Run 'rustup target add aarch64-unknown-linux-gnu' in this directory."
   done
   [ "$(uname -m)" = x86_64 ] || fail "packages are built on amd64, also those for arm64. On this machine, use 'make build'."
   key_file=target/packages-key.asc
