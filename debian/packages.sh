@@ -7,41 +7,17 @@ cd "$(dirname "$0")/.."
 umask 022
 # shellcheck source=debian/debian-root.sh
 . debian/debian-root.sh
+# shellcheck source=debian/repository.sh
+. debian/repository.sh
 
 fail() { echo "packages: $*" >&2 && exit 1; }
-
-# Signs with KEY of the caller's keyring, or else with a key made once for this checkout.
-signer() {
-  if [ -n "${KEY:-}" ]; then
-    gpg --local-user "$KEY" "$@"
-    return
-  fi
-  # gpg-agent's socket needs a short path, so the keyring is temporary and only the key is kept.
-  (
-    umask 077
-    GNUPGHOME=$(mktemp -d)
-    export GNUPGHOME
-    trap 'gpgconf --kill gpg-agent; rm -rf "$GNUPGHOME"' EXIT
-    if [ -s "$key_file" ]; then
-      gpg --batch --quiet --import "$key_file"
-    else
-      gpg --batch --quiet --passphrase '' --quick-generate-key 'Lucia Nodes packages' ed25519 sign never
-      gpg --batch --armor --export-secret-keys >"$key_file"
-    fi
-    gpg --batch --quiet "$@"
-  )
-}
 
 # publish WORK OUT: OUT becomes the repository of what was built in WORK.
 publish() {
   local new=$1/repository
   rm -rf "$new" && mkdir "$new"
   mv "$1"/lucia*_* "$new"
-  (cd "$new" && for deb in *.deb; do apt-ftparchive packages "$deb"; done >Packages)
-  apt-ftparchive -o APT::FTPArchive::Release::Origin='Lucia Nodes' release "$new" >"$1/Release"
-  signer --digest-algo SHA512 --clearsign <"$1/Release" >"$new/InRelease"
-  signer --armor --export ${KEY:+"$KEY"} | sed 's/^$/./; s/^/ /' >"$1/key"
-  sed -e "/^#KEY#$/{r $1/key" -e 'd}' debian/add-repository >"$new/add-repository"
+  sign_repository "$new"
   rm -rf "$2" && mv "$new" "$2"
 }
 

@@ -92,6 +92,35 @@ fn make_install_and_the_packages_lay_the_same_tree() {
     on_host(&Scratch::new("same-tree"), &versions.present, script);
 }
 
+// spec: PK-620, PK-621
+#[test]
+fn apt_installs_a_release_signed_with_the_given_key() {
+    let test = "apt_installs_a_release_signed_with_the_given_key";
+    let Some(versions) = versions(test) else { return };
+    let script = r#"version=$("$source/debian/version.sh")
+        "$source/debian/version.sh" "v$version"
+        fails() { if "$@"; then exit 1; fi; }
+        for tag in "$version" "v$version.1" ''; do fails "$source/debian/version.sh" "$tag"; done
+        cp -r "$1" packages
+        touch image "luciactl_${version}_macos_arm64.tar.gz" packages/unexpected.deb
+        release() { ARCH=amd64 "$source/debian/release.sh" "$PWD/packages" "$PWD/image" "$PWD" "$PWD/dist"; }
+        export KEY= URL=https://packages.example.org/lucia SIGNING_KEY=$(cat "$1/../key.asc")
+        SIGNING_KEY= fails release
+        SIGNING_KEY=invalid fails release
+        URL= fails release
+        URL='https://example.org/$(id)' fails release
+        release
+        grep -x "address=$URL" dist/add-repository
+        fails grep -r 'PRIVATE KEY BLOCK' dist
+        test ! -e dist/unexpected.deb
+        "$source/debian/release-check.sh" "$PWD/dist" "$source"/target/node-root{,-bookworm}
+        echo >>dist/SHA256SUMS
+        fails "$source/debian/release-check.sh" "$PWD/dist" "$source/target/node-root"
+        ln -sf /etc/passwd "packages/luciactl_${version}_amd64.deb"
+        fails release"#;
+    on_host(&Scratch::new("release"), &versions.present, script);
+}
+
 // spec: SD-15, SD-94
 #[test]
 fn install_stays_below_prefix_and_uninstall_reverts_it() {

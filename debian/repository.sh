@@ -1,0 +1,40 @@
+# shellcheck shell=bash
+# Sourced: signs a flat apt repository.
+
+key_file=
+
+# Signs with KEY of the caller's keyring, or else with the key in $key_file, which is created if it is missing.
+signer() {
+  if [ -n "${KEY:-}" ]; then
+    gpg --local-user "$KEY" "$@"
+    return
+  fi
+  # gpg-agent's socket needs a short path, so the keyring is temporary and only the key remains.
+  (
+    umask 077
+    GNUPGHOME=$(mktemp -d)
+    export GNUPGHOME
+    trap 'gpgconf --kill gpg-agent; rm -rf "$GNUPGHOME"' EXIT
+    if [ -s "$key_file" ]; then
+      # GnuPG's complaints can quote lines of the key.
+      gpg --batch --quiet --import "$key_file" 2>/dev/null ||
+        { echo "cannot read the signing key. It must be the output of 'gpg --armor --export-secret-keys'." >&2 && exit 1; }
+    else
+      gpg --batch --quiet --passphrase '' --quick-generate-key 'Lucia Nodes packages' ed25519 sign never
+      gpg --batch --armor --export-secret-keys >"$key_file"
+    fi
+    gpg --batch --quiet "$@"
+  )
+}
+
+public_key() { signer --armor --export ${KEY:+"$KEY"}; }
+
+# sign_repository DIR [URL]: adds the signed index of DIR's packages, and add-repository with the public key and the address.
+sign_repository() {
+  local index key
+  (cd "$1" && for deb in *.deb; do apt-ftparchive packages "$deb"; done >Packages)
+  index=$(apt-ftparchive -o APT::FTPArchive::Release::Origin='Lucia Nodes' release "$1")
+  signer --digest-algo SHA512 --clearsign <<<"$index" >"$1/InRelease"
+  key=$(public_key | sed 's/^$/./; s/^/ /')
+  sed -e "s|^address=$|address=${2:-}|" -e '/^#KEY#$/{r /dev/stdin' -e 'd}' debian/add-repository <<<"$key" >"$1/add-repository"
+}
