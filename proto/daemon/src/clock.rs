@@ -5,6 +5,12 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use lucia_proto::base::time::{Clock, UnixTime};
 use nix::time::{ClockId, clock_gettime};
 
+#[cfg(target_os = "linux")]
+const SINCE_BOOT: ClockId = ClockId::CLOCK_BOOTTIME;
+/// Unlike Linux's clock of this name, it also runs during sleep.
+#[cfg(target_os = "macos")]
+const SINCE_BOOT: ClockId = ClockId::CLOCK_MONOTONIC;
+
 /// The machine's own clocks.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct SystemClock;
@@ -15,8 +21,8 @@ impl Clock for SystemClock {
     }
 
     fn since_boot(&self) -> Duration {
-        // CLOCK_BOOTTIME exists since Linux 2.6.39 and cannot fail for a valid clock.
-        clock_gettime(ClockId::CLOCK_BOOTTIME).map(Duration::from).unwrap_or_default()
+        // The call cannot fail for a valid clock.
+        clock_gettime(SINCE_BOOT).map(Duration::from).unwrap_or_default()
     }
 }
 

@@ -10,6 +10,7 @@ pub mod exit;
 pub mod failure;
 pub mod http;
 pub mod log;
+#[cfg(target_os = "linux")]
 pub mod notify;
 pub mod process;
 pub mod random;

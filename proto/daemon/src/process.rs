@@ -1,5 +1,6 @@
 //! Hardens a process before it reads a key: no core dumps, and no access from other processes of the same user.
 
+#[cfg(target_os = "linux")]
 use nix::sys::prctl;
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 
@@ -14,10 +15,13 @@ pub struct HardeningError {
 
 /// Disables core dumps and tracing by other processes. Call this before reading any key.
 ///
+/// On macOS it disables only core dumps. There, the system decides who may attach a debugger.
+///
 /// # Errors
 /// Fails if the kernel refuses. The agent then reads no key; the other programs, whose units also forbid core dumps,
 /// continue.
 pub fn disable_core_dumps_and_ptrace() -> Result<(), HardeningError> {
+    #[cfg(target_os = "linux")]
     prctl::set_dumpable(false).map_err(|source| HardeningError { what: "make the process undumpable", source })?;
     // An undumpable process leaves no core whatever its limit; the limit still applies if that is undone. In our unit
     // it is already 0 (LimitCORE=) and the call itself is not allowed.
@@ -39,6 +43,7 @@ mod tests {
     fn a_protected_process_leaves_no_core_file() {
         disable_core_dumps_and_ptrace().unwrap();
         assert_eq!(getrlimit(Resource::RLIMIT_CORE).unwrap(), (0, 0));
+        #[cfg(target_os = "linux")]
         assert!(!prctl::get_dumpable().unwrap());
     }
 }

@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 const PAUSE: Duration = Duration::from_millis(10);
+const LOCK_LISTER: &str = if cfg!(target_os = "macos") { "lsof" } else { "lslocks" };
 
 /// An exclusive lock, released on drop or when the process ends. Its file exists only meanwhile, or after a crash.
 #[derive(Debug)]
@@ -41,7 +42,7 @@ impl FileLock {
             }
         }
         let message = format!(
-            "another process has had this lock for {} s; find it with `lslocks`, and try again once it has ended",
+            "another process has had this lock for {} s; find it with `{LOCK_LISTER}`, and try again once it has ended",
             limit.as_secs()
         );
         Err(io::Error::new(io::ErrorKind::TimedOut, message))

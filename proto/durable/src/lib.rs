@@ -16,32 +16,54 @@
 //! - [`mod@crash_point`]: lets a test stop a program at each of these steps in turn.
 //!
 //! Reading order, each module depending only on earlier ones: `file_name`, `rules`, `crash_point`, `private_dir`,
-//! `read`, `replace`, `tree`, `append`, `lease`, `file_lock`. Nothing here knows what a file contains, reads
-//! a clock or has a runtime: calls block for as long as the disk takes.
+//! `format_version`, `read`, `replace`, `tree`, `append`, `lease`, `file_lock`. Nothing here knows what a file contains,
+//! reads a clock or has a runtime: calls block for as long as the disk takes.
+//!
+//! luciactl also runs on macOS, and needs only [`FileLock`] and [`FormatVersion`]. The rest relies on Linux's system calls.
 
 #![warn(missing_docs)]
 
+#[cfg(target_os = "linux")]
 pub mod crash_point;
 
+#[cfg(target_os = "linux")]
 mod append;
 mod file_lock;
+#[cfg(target_os = "linux")]
 mod file_name;
+mod format_version;
+#[cfg(target_os = "linux")]
 mod lease;
+#[cfg(target_os = "linux")]
 mod private_dir;
+#[cfg(target_os = "linux")]
 mod read;
+#[cfg(target_os = "linux")]
 mod replace;
+#[cfg(target_os = "linux")]
 mod rules;
 #[cfg(test)]
 mod scratch;
+#[cfg(target_os = "linux")]
 mod tree;
 
+#[cfg(target_os = "linux")]
 pub use append::{AppendError, AppendFile, AppendLock};
+#[cfg(target_os = "linux")]
 pub use crash_point::{Crashed, crash_point};
 pub use file_lock::FileLock;
+#[cfg(target_os = "linux")]
 pub use file_name::{BadName, FileName};
+pub use format_version::FormatVersion;
+#[cfg(target_os = "linux")]
 pub use lease::{Lease, LeaseError, MarkerState, process_may_exist};
+#[cfg(target_os = "linux")]
 pub use private_dir::{DirError, Listing, PrivateDir};
-pub use read::{FileContents, FormatVersion, ReadError};
+#[cfg(target_os = "linux")]
+pub use read::{FileContents, ReadError};
+#[cfg(target_os = "linux")]
 pub use replace::WriteError;
+#[cfg(target_os = "linux")]
 pub use rules::{DirRules, FileRules, Owner, RuleBreach};
+#[cfg(target_os = "linux")]
 pub use tree::{FileTree, TreeEntry, TreeError};

@@ -22,11 +22,11 @@ const SOCKET_WAIT_MAX: Duration = Duration::from_secs(1);
 
 /// The start of the function that clap generates for bash and zsh.
 const FUNCTION: &str = "_luciactl() {\n";
-/// Splits the line itself, because bash's own words end at each `=`.
+/// Splits the line itself, because bash's own words end at each `=`. The bash of macOS has no `mapfile`.
 const BASH: &str = r#"    local -a typed nodes
     read -ra typed <<<"${COMP_LINE:0:COMP_POINT}"
     [[ ${COMP_LINE:0:COMP_POINT} != *' ' ]] || typed+=('')
-    mapfile -t nodes < <("$1" completions bash -- "${typed[@]}" 2>/dev/null)
+    IFS=$'\n' read -rd '' -a nodes < <("$1" completions bash -- "${typed[@]}" 2>/dev/null) || true
     if ((${#nodes[@]})); then
         COMPREPLY=("${nodes[@]#*=}")
         return 0

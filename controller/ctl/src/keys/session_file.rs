@@ -20,13 +20,18 @@ use crate::problem::{CONFIG, problems};
 /// The file has about 600 bytes.
 const FILE_MAX: usize = 4096;
 const OPT_OUT: &str = "LUCIACTL_NO_SESSION";
+const NO_DIRECTORY_HINT: &str = if cfg!(target_os = "macos") {
+    "If FileVault is on, set it to $TMPDIR. The session's key is then stored on the disk."
+} else {
+    "Set it to a directory in memory that only you can access, usually /run/user/$(id -u)."
+};
 
 problems! {
     /// Why a read-only session cannot be stored.
     pub(crate) enum SessionFileError {
         OptedOut = "session_unavailable", CONFIG, ["read-only sessions are turned off"], ["Unset {OPT_OUT}."];
         NoDirectory = "session_unavailable", CONFIG, ["a read-only session is kept in XDG_RUNTIME_DIR, which is not set"],
-            ["Set it to a directory in memory that only you can access, usually /run/user/$(id -u)."];
+            ["{NO_DIRECTORY_HINT}"];
         NotPrivate(path: PathBuf) = "session_unavailable", CONFIG,
             ["cannot keep a read-only session in {}: it is not a directory that only you can access", display_path(path)],
             ["It must be yours, have mode 0700 and not be a link. Check with: ls -ld {}", display_path(path)];

@@ -8,7 +8,6 @@ use std::path::PathBuf;
 
 use lucia_proto::orders::ssh_key::SshKey;
 use lucia_proto::pki::key::Signature;
-use nix::sys::socket::{getsockopt, sockopt::PeerCredentials};
 
 use crate::files::display_path;
 use crate::problem::{FAILED, problems};
@@ -64,10 +63,19 @@ pub(crate) fn sign(key: &SshKey, text: &[u8]) -> Result<Signature, SshAgentError
 }
 
 /// Whether an SSH server listens on the socket. This catches a mistake; an attacker would not use luciactl.
+#[cfg(target_os = "linux")]
 fn is_forwarded(agent: &UnixStream) -> bool {
+    use nix::sys::socket::{getsockopt, sockopt::PeerCredentials};
     let Ok(peer) = getsockopt(agent, PeerCredentials) else { return false };
     std::fs::read_to_string(format!("/proc/{}/comm", peer.pid()))
         .is_ok_and(|program| program.starts_with("sshd") || program.starts_with("dropbear"))
+}
+
+/// macOS has no file that names the peer's program. In an SSH session, `SSH_AUTH_SOCK` is the forwarded agent.
+#[cfg(target_os = "macos")]
+fn is_forwarded(_agent: &UnixStream) -> bool {
+    let is_set = |name| std::env::var_os(name).is_some_and(|value| !value.is_empty());
+    is_set("SSH_CONNECTION") && !is_set("LUCIACTL_AUTH_SOCK")
 }
 
 fn encode_ssh_string(bytes: &[u8]) -> Vec<u8> {

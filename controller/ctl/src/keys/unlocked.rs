@@ -4,10 +4,10 @@
 //! never hands the key out, and it ends when its time is up or its socket is removed. The kernel's keyring would give
 //! the key itself to every program of the user, and container runtimes block it.
 
-use std::fs::{self, File, Permissions};
+use std::fs::{self, Permissions};
 use std::io::{self, Read as _, Write as _};
 use std::net::Shutdown;
-use std::os::fd::{AsFd, AsRawFd as _, OwnedFd, RawFd};
+use std::os::fd::{AsFd, OwnedFd, RawFd};
 use std::os::unix::fs::{FileTypeExt as _, MetadataExt as _, PermissionsExt as _};
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::os::unix::process::CommandExt as _;
@@ -20,12 +20,9 @@ use lucia_daemon::failure::Failure;
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::time::Clock as _;
 use lucia_proto::pki::key::{NodePublicKey, PrivateKey, Signature};
-use nix::sys::socket::{getsockopt, sockopt::PeerCredentials};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::time::timeout;
 use zeroize::Zeroizing;
-
-use crate::files;
 
 /// The name under which luciactl runs as the background process.
 pub(crate) const PROCESS_NAME: &str = "luciactl-unlocked";
@@ -34,6 +31,8 @@ const MESSAGE_MAX: usize = 64 * 1024;
 /// How often the process checks its time and its socket, and how long it waits for a request.
 const TICK: Duration = Duration::from_secs(1);
 const REPLY_TIMEOUT: Duration = Duration::from_secs(5);
+/// Lists the open files of the process that reads it.
+const OPEN_FILES: &str = if cfg!(target_os = "macos") { "/dev/fd" } else { "/proc/self/fd" };
 
 /// A client of the background process that holds one unlocked key.
 ///
@@ -66,10 +65,11 @@ impl UnlockedKey {
             .stdout(OwnedFd::from(listener))
             .stderr(Stdio::null())
             .spawn()?;
+        // macOS refuses options on a socket whose other end has closed.
+        ours.set_read_timeout(Some(REPLY_TIMEOUT))?;
         ours.write_all(key.to_pem()?.as_bytes())?;
         ours.shutdown(Shutdown::Write)?;
         // It replies once it has left the terminal's session, which may end with this command.
-        ours.set_read_timeout(Some(REPLY_TIMEOUT))?;
         Ok(ours.read_exact(&mut [0])?)
     }
 
@@ -102,16 +102,27 @@ impl UnlockedKey {
     }
 
     /// A socket's address is limited to 107 bytes, which a deep directory exceeds.
+    #[cfg(target_os = "linux")]
     fn with_short_path<T>(&self, action: impl FnOnce(&Path) -> io::Result<T>) -> io::Result<T> {
-        let directory = File::open(files::parent_dir(&self.socket).unwrap_or_else(|| Path::new(".")))?;
+        use std::os::fd::AsRawFd as _;
+        let directory = fs::File::open(crate::files::parent_dir(&self.socket).unwrap_or_else(|| Path::new(".")))?;
         let short = PathBuf::from(format!("/proc/self/fd/{}", directory.as_raw_fd()));
         action(&short.join(self.socket.file_name().unwrap_or_default()))
+    }
+
+    /// macOS has no path through a descriptor, so a key whose socket's path exceeds 103 bytes does not stay unlocked.
+    #[cfg(target_os = "macos")]
+    fn with_short_path<T>(&self, action: impl FnOnce(&Path) -> io::Result<T>) -> io::Result<T> {
+        action(&self.socket)
     }
 }
 
 fn check_same_user(stream: &impl AsFd) -> io::Result<()> {
-    let is_same = getsockopt(stream, PeerCredentials)?.uid() == nix::unistd::geteuid().as_raw();
-    if is_same { Ok(()) } else { Err(io::ErrorKind::PermissionDenied.into()) }
+    #[cfg(target_os = "linux")]
+    let peer = nix::sys::socket::getsockopt(stream, nix::sys::socket::sockopt::PeerCredentials)?.uid();
+    #[cfg(target_os = "macos")]
+    let peer = nix::unistd::getpeereid(stream)?.0.as_raw();
+    if peer == nix::unistd::geteuid().as_raw() { Ok(()) } else { Err(io::ErrorKind::PermissionDenied.into()) }
 }
 
 /// Runs as the process that [`UnlockedKey::start`] starts.
@@ -137,7 +148,7 @@ pub(crate) fn run_background_process() -> Result<(), Failure> {
 
 /// A pipe or a lock that the user's shell passed to luciactl must not stay open for minutes.
 fn close_inherited_files() -> io::Result<()> {
-    let numbers = fs::read_dir("/proc/self/fd")?.filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok());
+    let numbers = fs::read_dir(OPEN_FILES)?.filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok());
     let numbers: Vec<RawFd> = numbers.collect();
     for number in numbers.into_iter().filter(|number| *number > 2) {
         // One of them was the listing itself, which is closed by now.
@@ -205,7 +216,7 @@ mod tests {
     #[test]
     fn unlocked_key_signs_until_it_expires_or_is_locked() {
         let top = std::env::temp_dir().join(format!("luciactl-unlocked-{}", std::process::id()));
-        let directory = top.join("deep".repeat(40));
+        let directory = top.join("deep".repeat(if cfg!(target_os = "macos") { 1 } else { 40 }));
         fs::create_dir_all(&directory).unwrap();
         let unlocked = UnlockedKey::of(&directory.join("owner.key"));
         for (seconds, locks) in [(3, false), (3600, true)] {
