@@ -12,7 +12,7 @@ DENY = PATH="$(CURDIR)/target/tools/bin:$$PATH" $(CARGO) deny
 # Packs relocations and folds identical functions, which saves every node disk and memory. Only the linker for amd64 can.
 SMALL_LINK = $(if $(filter x86_64%,$(or $(CARGO_BUILD_TARGET),$(shell uname -m))),-Clink-arg=-zpack-relative-relocs -Clink-arg=-Xlinker -Clink-arg=--icf=all)
 
-.PHONY: help setup demo quick test soak qualify-setup qualify interop lint advisories build bench fuzz invert mutants lines install uninstall packages check-packages image pictures
+.PHONY: help setup demo quick test soak qualify-setup qualify interop lint advisories build bench fuzz invert mutants lines install uninstall packages check-packages image macos check-version release check-release pictures
 
 help: ## list the commands
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / {printf "make %-14s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -112,3 +112,15 @@ image: ## the controller's container image, from target/packages into target/luc
 
 check-packages: setup ## run the slow checks on target/packages; CHECKS="size copyright lintian arm64 lifecycle power rebuild" picks some
 	@debian/packages-check.sh $(CHECKS)
+
+macos: ## cross-compile luciactl for Apple silicon, into target/macos
+	@debian/macos.sh
+
+check-version: ## check that a tag matches Cargo.toml and debian/changelog: TAG=v1.2.3
+	@debian/version.sh "$$TAG"
+
+release: ## sign the packages, the image and luciactl for macOS, into target/dist; compiles nothing: URL=where it will be served KEY=ID
+	@debian/release.sh target/packages target/lucia-controller.tar target/macos target/dist
+
+check-release: ## verify target/dist, and let apt install from it over HTTP on Debian 12 and 13
+	@debian/release-check.sh target/dist

@@ -41,6 +41,7 @@ const HOST: &[&str] = &[
     "truncate",
     "genisoimage",
     "grpcurl",
+    "gpg",
     "jq",
     "touch",
     "editor",
