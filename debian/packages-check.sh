@@ -37,6 +37,11 @@ for check; do
     size)
       wc -c target/packages/*.deb
       [ -z "$(find target/packages -name 'lucia-node-agent_*.deb' -size +3000000c)" ] || fail "the agent's package is over 3 MB"
+      for deb in target/packages/lucia-node-agent_*.deb; do
+        bytes=$(dpkg-deb --fsys-tarfile "$deb" | tar -xO ./usr/lib/lucia/package/lucia-node-agent | wc -c)
+        echo "$bytes the agent in $deb"
+        [ "$bytes" -le 7500000 ] || fail 'the agent is over 7.5 MB'
+      done
       ;;
     copyright)
       debian/copyright.sh | diff debian/copyright - || fail 'run debian/copyright.sh >debian/copyright'
@@ -47,16 +52,7 @@ for check; do
         in_root target/lintian-$suite target/packages '' sh -c 'lintian --allow-root --fail-on error,warning ./*.changes'
       done
       ;;
-    arm64)
-      # Each program starts in a root that has nothing but bookworm's libraries for arm64.
-      emulator=$(command -v qemu-aarch64-static) || fail "qemu-aarch64-static is missing. Run 'apt install qemu-user-static'."
-      tool_root "$work/arm64" bookworm libc6,libgcc-s1 --variant=extract --architectures=arm64
-      cp "$emulator" "$work/arm64/qemu"
-      for deb in target/packages/*_arm64.deb; do dpkg-deb -x "$deb" "$work/arm64"; done
-      for program in lib/lucia/package/lucia-node-agent bin/lucia{ctl,-connector,-controller,-enrollment-worker,-node-contact,-node-provision}; do
-        chroot "$work/arm64" /qemu -E LD_BIND_NOW=1 "/usr/$program" --version
-      done
-      ;;
+    arm64) debian/arm64-check.sh "$work/arm64" ;;
     lifecycle) on_nodes --skip power:: ;;
     power) on_nodes power:: ;;
     rebuild)

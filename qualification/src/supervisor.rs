@@ -12,6 +12,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicI32, Ordering};
 use std::time::Duration;
 
+use nix::errno::Errno;
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use nix::sched::{CloneFlags, unshare};
 use nix::sys::signal::{Signal, kill};
@@ -60,6 +61,9 @@ pub struct Layers {
 
 /// The private socket of a node's init. It appears as soon as units can be queried.
 const READY: &str = "run/systemd/private";
+
+/// The kernel gives its first user namespace this fixed name.
+const HOST_USERS: &str = "user:[4026531837]";
 
 /// Capabilities over the host's own kernel, clock and devices, which nothing in a node gets.
 pub const DROPPED_CAPABILITIES: &str =
@@ -148,9 +152,11 @@ fn is_init(pid: u32) -> bool {
 
 /// Mounts the overlays and gives the node its names.
 fn mount_root(plan: &BootPlan) -> io::Result<()> {
+    // Without attributes that it may set, an overlay cannot rename the directories that dpkg unpacks.
+    let attributes = if fs::read_link("/proc/self/ns/user")? == Path::new(HOST_USERS) { "" } else { ",userxattr" };
     for layers in std::iter::once(&plan.own).chain(&plan.target) {
         let [lower, upper, work] = [&plan.lower, &layers.upper, &layers.work].map(|path| path.display());
-        let options = format!("lowerdir={lower},upperdir={upper},workdir={work}");
+        let options = format!("lowerdir={lower},upperdir={upper},workdir={work}{attributes}");
         mount(Some("overlay"), &layers.root, Some("overlay"), MsFlags::empty(), Some(options.as_str()))?;
     }
     let machine_id = plan.own.root.join("etc/machine-id");
@@ -282,7 +288,12 @@ fn mount_dev() -> io::Result<()> {
     for (name, major, minor) in
         [("null", 1, 3), ("zero", 1, 5), ("full", 1, 7), ("random", 1, 8), ("urandom", 1, 9), ("tty", 5, 0)]
     {
-        mknod(&Path::new("dev").join(name), SFlag::S_IFCHR, everyone, makedev(major, minor))?;
+        let path = Path::new("dev").join(name);
+        match mknod(&path, SFlag::S_IFCHR, everyone, makedev(major, minor)) {
+            // The check of arm64 runs in a user namespace, which cannot create devices.
+            Err(Errno::EPERM) => fs::write(&path, "").and_then(|()| bind(&Path::new("/").join(&path), &path))?,
+            created => created?,
+        }
     }
     fs::create_dir("dev/pts")?;
     fs::create_dir("dev/shm")?;
