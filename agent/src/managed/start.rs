@@ -23,7 +23,8 @@ pub struct FileId {
 
 impl FileId {
     fn from_path(path: &Path) -> Option<Self> {
-        let facts = fs::metadata(path).ok()?;
+        // Opened first, because qemu-user redirects /proc/self/exe for `open` but not for `stat`.
+        let facts = fs::File::open(path).and_then(|file| file.metadata()).ok()?;
         facts.is_file().then(|| Self { dev: facts.dev(), inode: facts.ino() })
     }
 }
