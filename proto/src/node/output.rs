@@ -45,9 +45,19 @@ impl JobOutput {
     }
 
     /// [`JobOutput::unescaped_bytes`] as text that is safe to show.
+    ///
+    /// apt and progress bars end their lines with carriage returns. These become line breaks, so they overwrite nothing.
     #[must_use]
     pub fn escaped_text(&self) -> String {
-        escape_bytes(&self.unescaped_bytes())
+        let (mut text, mut previous) = (Vec::new(), None);
+        for byte in self.unescaped_bytes() {
+            match (previous.replace(byte), byte) {
+                (Some(b'\r'), b'\r' | b'\n') => {}
+                (_, b'\r') => text.push(b'\n'),
+                _ => text.push(byte),
+            }
+        }
+        escape_bytes(&text)
     }
 }
 
@@ -120,10 +130,10 @@ mod tests {
     // spec: JB-2
     #[test]
     fn output_is_stored_raw_and_escaped_when_shown() {
-        let bytes = b"a\tb\r\n\n\x1b[2J\0\xff\xe2\x80\xae\xc3\xa4";
+        let bytes = b"5%\r99%\r\r\na\tb\r\n\n\x1b[2J\0\xff\xe2\x80\xae\xc3\xa4";
         let text = crate::base::json::to_string(&output(bytes, 3)).unwrap();
         let read: JobOutput = crate::base::json::from_str(&text, 1024, 2).unwrap();
         assert_eq!(read.unescaped_bytes(), bytes);
-        assert_eq!(read.escaped_text(), "a\tb\\u{d}\n\n\\u{1b}[2J\\u{0}\\xff\\u{202e}ä");
+        assert_eq!(read.escaped_text(), "5%\n99%\na\tb\n\n\\u{1b}[2J\\u{0}\\xff\\u{202e}ä");
     }
 }

@@ -12,7 +12,7 @@ const SCRIPTS: &[(&str, &str, &str, &str)] = &[
     ("--timeout 2", "exec >&- 2>&-; sleep 600", "timed-out 15", ""),
     ("--timeout 2", "yes", "timed-out 15", " bytes left out]"),
     ("", "echo out; echo err >&2; echo out; exit 3", "done 3", "out\nerr\nout\n"),
-    ("", "echo '$HOME %n\r'", "done 0", "$HOME %n\\u{d}\n"),
+    ("", "echo '$HOME %n\r.'", "done 0", "$HOME %n\n.\n"),
     ("", "printf '\\033[2J\\377\\000'", "done 0", "\\u{1b}[2J\\xff\\u{0}"),
     ("", "head -c 1000000000 /dev/zero; echo end", "done 0", "[999967236 bytes left out]"),
     (
