@@ -203,8 +203,12 @@ impl AgentLine {
     /// Returns one line per obstacle, each with its fix.
     #[must_use]
     pub fn describe_obstacles(&self) -> Vec<String> {
-        let line = |kind: OrderKind| Some(self.obstacle_for(kind)?.describe(kind));
-        agent::node_order_kinds().filter_map(line).collect()
+        let line = |obstacle: Obstacle| {
+            let blocked = agent::node_order_kinds().filter(|kind| self.obstacle_for(*kind) == Some(obstacle));
+            let kinds: Vec<_> = blocked.map(OrderKind::as_str).collect();
+            (!kinds.is_empty()).then(|| obstacle.describe_for_kinds(&kinds))
+        };
+        [Obstacle::Unsupported, Obstacle::Forbidden, Obstacle::TwoOwners].into_iter().filter_map(line).collect()
     }
 }
 
@@ -212,16 +216,20 @@ impl Obstacle {
     /// Describes the obstacle and its fix.
     #[must_use]
     pub fn describe(self, kind: OrderKind) -> String {
-        let kind = kind.as_str();
+        self.describe_for_kinds(&[kind.as_str()])
+    }
+
+    fn describe_for_kinds(self, kinds: &[&str]) -> String {
+        let (list, arguments) = (kinds.join(", "), kinds.join(" "));
         match self {
-            Self::Unsupported => format!("{kind}: not supported by this agent; update lucia-node-agent on the node"),
+            Self::Unsupported => format!("{list}: not supported by this agent; update lucia-node-agent on the node"),
             Self::Forbidden => {
                 format!(
-                    "{kind}: forbidden by the node's policy; to allow it, run on the node: lucia-node-agent policy \
-                     allow {kind}"
+                    "{list}: forbidden by the node's policy; to allow it, run on the node: lucia-node-agent policy \
+                     allow {arguments}"
                 )
             }
-            Self::TwoOwners => format!("{kind}: needs the signatures of two owners"),
+            Self::TwoOwners => format!("{list}: needs the signatures of two owners"),
         }
     }
 }

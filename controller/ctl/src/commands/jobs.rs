@@ -46,7 +46,7 @@ problems! {
     enum JobOrderError {
         User(why: BadAccountName) = "", USAGE, ["invalid --user: expected {why}"];
         Incomplete = "", USAGE, ["exec needs nodes and one script"],
-            ["Choose the nodes by name or with --node, --label or --all. Then give a file, -c 'COMMAND' in quotes, or --script NAME."];
+            ["Name the nodes, as in web-1,web-2, or use --label or --all. Then give a file, -c 'COMMAND' in quotes, or --script NAME."];
         NoScriptFile(file: String) = "not_found", NOT_FOUND, ["there is no script file \"{}\" on this computer", escape(file)],
             ["to run a command on the nodes, give it with -c"];
         NodeAsFile(file: String) = "", USAGE, ["{} is a node, but a script file was expected", escape(file)],

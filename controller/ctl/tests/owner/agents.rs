@@ -240,3 +240,13 @@ fn agents_lists_releases_packages_and_last_updates() {
     serve(&world, &site, vec![serve_agents(&world, &agents)]);
     expect_test::expect_file!["snapshots/agents.txt"].assert_eq(&output_text(&site.run(&["agents"])));
 }
+
+// spec: AF-56
+#[test]
+fn one_command_allows_every_forbidden_kind() {
+    let world = world();
+    let (site, mut agent) = (Workstation::alice(&world, 1), agent(&world.node, "0.4.0", Digest::ZERO, true, "forbid"));
+    agent["kinds"].as_array_mut().unwrap().push(json!({"kind": "stack", "carried": true, "rule": "forbid"}));
+    serve(&world, &site, vec![serve_agents(&world, &[agent])]);
+    assert_exit(&site.run(&["agents"]), 0, "lucia-node-agent policy allow update-agent stack");
+}
