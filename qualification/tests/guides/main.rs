@@ -27,3 +27,4 @@ mod reader;
 mod recovery;
 mod site_life;
 mod tpm;
+mod upgrade;

@@ -48,7 +48,7 @@ fn guides_for_a_sites_whole_life_work_as_written() {
 }
 
 /// Runs a shell line on this machine, with the paths as its arguments.
-fn on_host(line: &str, paths: &[&std::path::Path]) {
+pub(crate) fn on_host(line: &str, paths: &[&std::path::Path]) {
     let output = Program::Built("sh".into()).command().args(["-ec", line, "sh"]).args(paths).output().unwrap();
     assert!(output.status.success(), "{line}: {output:?}");
 }
