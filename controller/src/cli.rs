@@ -3,6 +3,7 @@
 use std::ffi::OsString;
 use std::fs;
 use std::io::{self, Write as _};
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::sync::Arc;
@@ -16,9 +17,10 @@ use lucia_daemon::exit::{self, Exit};
 use lucia_daemon::failure::{Failure, OrFailed as _};
 use lucia_daemon::log;
 use lucia_daemon::notify::Notifier;
-use lucia_daemon::process::disable_core_dumps_and_ptrace;
+use lucia_daemon::process::{disable_core_dumps_and_ptrace, drop_root};
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::text::{escape, pluralize};
+use nix::unistd::Uid;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::signal::unix::{SignalKind, signal};
@@ -50,7 +52,7 @@ Examples:
   lucia-controller doctor
   lucia-controller audit verify
   lucia-controller store move --to postgresql://lucia@db.example.com/lucia
-  runuser -u lucia-controller -- lucia-controller fingerprint
+  lucia-controller fingerprint
 
 Exit codes:
   0   success
@@ -59,8 +61,7 @@ Exit codes:
   78  invalid settings
 
 Permissions:
-`doctor`, `audit`, `store` and `fingerprint` use the controller's state directory, so run them as its user:
-  runuser -u lucia-controller -- lucia-controller doctor
+`doctor`, `audit`, `store` and `fingerprint` use the controller's state directory. Run them as root: they change to its user.
 To manage the fleet, use luciactl.";
 
 #[derive(Debug, Subcommand)]
@@ -197,16 +198,16 @@ fn run_subcommand(subcommand: Subcommands) -> Result<(), Exit> {
             .map_err(|error| Exit::failed(format!("cannot write the manual: {error}"))),
         Subcommands::Health { config } => check_health(&config),
         Subcommands::Relay { config } => run_relay(&load_config(&config)?),
-        Subcommands::Fingerprint { config } => print_fingerprint(&load_config(&config)?),
+        Subcommands::Fingerprint { config } => print_fingerprint(&load_and_drop_root(&config)?),
         Subcommands::Store { verb: StoreCommand::Move { config, to } } => run_store_move(&config, &to),
-        Subcommands::Store { verb: StoreCommand::Export { config } } => run_store_export(&load_config(&config)?),
+        Subcommands::Store { verb: StoreCommand::Export { config } } => run_store_export(&load_and_drop_root(&config)?),
         Subcommands::Store { verb: StoreCommand::Import { config, dry_run } } => {
-            run_store_import(&load_config(&config)?, dry_run)
+            run_store_import(&load_and_drop_root(&config)?, dry_run)
         }
         Subcommands::Doctor { config, accept_database, discard } => {
-            run_doctor(&load_config(&config)?, accept_database, discard.as_deref())
+            run_doctor(&load_and_drop_root(&config)?, accept_database, discard.as_deref())
         }
-        Subcommands::Audit { verb: AuditCommand::Verify { config } } => run_audit_verify(&load_config(&config)?),
+        Subcommands::Audit { verb: AuditCommand::Verify { config } } => run_audit_verify(&load_and_drop_root(&config)?),
     }
 }
 
@@ -220,6 +221,20 @@ fn load_config(config_path: &Path) -> Result<Config, Exit> {
     let text = fs::read_to_string(config_path)
         .map_err(|error| config(format!("cannot read the settings file {}: {error}", config_path.display())))?;
     Config::parse(&text).map_err(|error| config(format!("{}: {}", config_path.display(), error_chain(&*error))))
+}
+
+/// Root continues as the owner of the controller's files, so that nothing in them can redirect root or becomes root's.
+fn load_and_drop_root(config_path: &Path) -> Result<Config, Exit> {
+    let config = load_config(config_path)?;
+    if Uid::effective().is_root()
+        && let Ok(shared) = fs::metadata(&config.state_dir)
+        && let tls = fs::symlink_metadata(config.state_dir.join("tls")).ok()
+        && let Some(own) = [Some(&shared), tls.as_ref()].into_iter().flatten().find(|dir| dir.uid() != 0)
+    {
+        drop_root(own.uid().into(), own.gid().into(), shared.gid().into())
+            .or_failed("cannot change to the controller's user; nothing was opened")?;
+    }
+    Ok(config)
 }
 
 /// Asks `/health/ready`, so that the image needs no HTTP client.
@@ -283,7 +298,7 @@ fn run_audit_verify(config: &Config) -> Result<(), Exit> {
 
 fn print_fingerprint(config: &Config) -> Result<(), Exit> {
     let certificate = EndpointCertificate::open(&config.state_dir, config.names.clone())
-        .or_failed("run this as the controller's user: runuser -u lucia-controller -- lucia-controller fingerprint")?;
+        .or_failed("cannot read the TLS key; run this as root")?;
     print_line(&format!("{}  {}", config.store.name()?, certificate.fingerprint()));
     Ok(())
 }
@@ -291,7 +306,7 @@ fn print_fingerprint(config: &Config) -> Result<(), Exit> {
 fn run_store_move(config_path: &Path, to: &str) -> Result<(), Exit> {
     // Not parsed by clap, whose error would repeat a password in the URL.
     let to: Destination = to.parse().map_err(|error| Exit::usage(format!("invalid --to: {error}")))?;
-    let config = load_config(config_path)?;
+    let config = load_and_drop_root(config_path)?;
     log::init_text(tracing::Level::INFO);
     move_store(&config, read_fleet_id(&config)?, &to, clock::now())?;
     let path = config_path.display();

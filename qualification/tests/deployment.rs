@@ -274,7 +274,7 @@ fn setup_configures_the_worker_for_a_remote_controller() {
 #[track_caller]
 fn check_troubleshooting_commands(host: &Node) {
     sh(host, "runuser -u lucia-worker -- lucia-enrollment-worker status");
-    assert!(sh(host, "runuser -u lucia-controller -- lucia-controller doctor").contains("intact"));
+    assert!(sh(host, "lucia-controller doctor").contains("intact"));
     assert!(sh(host, "luciactl nodes events").contains("web-1"));
 }
 

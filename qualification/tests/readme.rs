@@ -110,8 +110,7 @@ fn every_command_of_the_documents_exists() {
     for line in commands.iter().flat_map(parts) {
         let words: Vec<&str> = line.split_whitespace().collect();
         let words = match words.as_slice() {
-            ["runuser", "-u", "lucia-worker" | "lucia-controller", "--", rest @ ..]
-            | ["sudo" | "LUCIA_ALLOW_DOWNGRADE=1" | "SSH_AUTH_SOCK=$LUCIACTL_AUTH_SOCK", rest @ ..] => rest,
+            ["sudo" | "LUCIA_ALLOW_DOWNGRADE=1" | "SSH_AUTH_SOCK=$LUCIACTL_AUTH_SOCK", rest @ ..] => rest,
             all => all,
         };
         match words {

@@ -111,7 +111,21 @@ fn assert_worker_answers(node: &Node, attack: &str, number: usize) {
     assert!(found, "{attack}: no answer: {}", log(node));
 }
 
-// spec: SD-240
+/// Root's commands run as the controller's user outside its unit, perhaps on root's terminal.
+fn assert_other_processes_are_out_of_reach(node: &Node) {
+    let start = "systemd-run -q -u outside -p Type=exec -p User=lucia-controller sleep 600";
+    let pid = sh(node, &format!("{start}; systemctl show -P MainPID outside"));
+    let open = format!("(exec 3<>/proc/{}/mem)", pid.trim());
+    sh(node, &format!("runuser -u lucia-controller -- sh -c '{open}' || grep -v 0 /proc/sys/kernel/yama/ptrace_scope"));
+    as_the_controller(node, &format!("{open} && touch /run/lucia/reached; ls /run/dbus/* && touch /run/lucia/reached"));
+    sh(node, "systemctl stop outside; test ! -e /run/lucia/reached");
+    sh(node, "! systemctl show -P SystemCallFilter lucia-controller | grep -wE 'ptrace|process_vm_writev|pidfd_getfd'");
+    // It would create the database's side files as root if it stayed root.
+    sh(node, "lucia-controller doctor && lucia-controller audit verify");
+    assert_eq!(sh(node, "find /var/lib/lucia/controller/store -user root"), "");
+}
+
+// spec: SD-240, SD-282
 #[test]
 fn a_stolen_controller_does_not_stop_the_worker() {
     if skipped("a_stolen_controller_does_not_stop_the_worker") {
@@ -141,6 +155,7 @@ fn a_stolen_controller_does_not_stop_the_worker() {
         log(&node)
     );
     sh(&node, "systemctl stop lucia-controller");
+    assert_other_processes_are_out_of_reach(&node);
     assert_worker_answers(&node, "before", 0);
     for (number, (attack, script)) in ATTACKS.iter().enumerate() {
         as_the_controller(&node, script);

@@ -120,7 +120,7 @@ pub(crate) fn check_request(
 /// Says how to approve a controller.
 pub(crate) fn hint(name: &str) -> String {
     format!(
-        "Run `runuser -u lucia-controller -- lucia-controller fingerprint` on the controller's own host, then on the worker's host: \
+        "Run `lucia-controller fingerprint` on the controller's own host, then on the worker's host: \
          lucia-enrollment-worker controller approve {name} --fingerprint HEX"
     )
 }

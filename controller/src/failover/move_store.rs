@@ -65,8 +65,7 @@ pub fn move_store(config: &Config, fleet: Digest, to: &Destination, now: UnixTim
         let hint = "store.url names the source of a move, so change it only afterwards";
         return Err(Failure::new(format!("the settings say that the site is in {to} already; {hint}")));
     }
-    let Layout { onboarding, queues } = Layout::open(config)
-        .or_failed("run this on the worker's host, as the controller's user (runuser -u lucia-controller -- ...)")?;
+    let Layout { onboarding, queues } = Layout::open(config).or_failed("run this on the worker's host, as root")?;
     let export = ExportFile::acquire(onboarding, "lucia-controller store move").map_err(|error| match error {
         ExportError::Lease(_) => Failure::with_context("first run: systemctl stop lucia-controller lucia-relay", error),
         error => error.into(),

@@ -23,8 +23,7 @@ use super::sql::{Connection, ROW_BYTES_MAX, Table, Write};
 use crate::config::Config;
 use crate::refusal::error_chain;
 
-const NO_DIRECTORY: &str = "cannot use the journal's directory; run this as the controller's user (runuser -u lucia-controller -- \
-     lucia-controller doctor)";
+const NO_DIRECTORY: &str = "cannot use the journal's directory; run this as root";
 const PROGRAM: &str = "lucia-controller doctor";
 
 /// What `doctor` found.

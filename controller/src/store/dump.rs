@@ -40,11 +40,12 @@ const TRUNCATED: &str = "the export is truncated or damaged";
 /// Writes one consistent view of the site. The controller may be running.
 ///
 /// # Errors
-/// The database cannot be read, or `output` cannot be written.
+/// The database cannot be read, has damage that [`import_site`] would refuse, or `output` cannot be written.
 pub fn export_site(config: &Config, fleet: Digest, output: &mut impl IoWrite) -> Result<(), Failure> {
     output.write_all(FIRST_LINE)?;
     connect_to_site(config, fleet)?.in_snapshot(|connection| {
         connection.allow_idle_transaction()?;
+        check_importable(connection).or_failed("this could not be restored; run: lucia-controller doctor")?;
         Table::all().filter(|table| table.is_state()).try_for_each(|table| {
             connection.scan(table, ("", ""), ROW_BYTES_MAX, |rows| {
                 rows.iter().try_for_each(|(id, body)| write_row(output, table, id, body))
@@ -53,6 +54,13 @@ pub fn export_site(config: &Config, fleet: Digest, output: &mut impl IoWrite) ->
     })?;
     output.write_all(b"null\n")?;
     Ok(output.flush()?)
+}
+
+/// Reads what an import reads. A backup that cannot be restored would otherwise replace those that can.
+fn check_importable(connection: &mut Connection) -> Result<(), Failure> {
+    load_journal(connection)?;
+    read_report(connection, UnixTime::EPOCH, AuditPosition::default())?;
+    Ok(AuditPosition::verify_since_anchor(connection).map(drop)?)
 }
 
 fn write_row(output: &mut impl IoWrite, table: Table, id: &str, body: &[u8]) -> Result<(), Failure> {
@@ -113,8 +121,7 @@ pub fn import_site(
     if read_line(input)? != FIRST_LINE {
         return Err(Failure::new("this is not the output of `store export`, or that of a newer version"));
     }
-    let Layout { onboarding, .. } = Layout::open(config)
-        .or_failed("run this on the worker's host, as the controller's user (runuser -u lucia-controller -- ...)")?;
+    let Layout { onboarding, .. } = Layout::open(config).or_failed("run this on the worker's host, as root")?;
     check_can_import(config, fleet)?;
     let export = ExportFile::adopt(onboarding, "lucia-controller store import")?;
     let mut connection = match &config.store.url {
@@ -185,6 +192,10 @@ fn audit_and_report(connection: &mut Connection, now: UnixTime) -> Result<Import
     let mut end = AuditPosition::verify_since_anchor(connection)?;
     connection
         .write(end.append([AuditEntry::new(now, AuditActor::Controller, AuditAction::SiteRestored)].into_iter())?)?;
+    read_report(connection, now, end)
+}
+
+fn read_report(connection: &mut Connection, now: UnixTime, end: AuditPosition) -> Result<ImportReport, Failure> {
     let passkeys = load_passkeys(connection)?.into_iter().map(|key| (key.owner, CredentialKind::Passkey(key.code)));
     let tokens =
         TOKENS.read(connection)?.into_iter().flat_map(|row| row.tokens).filter(|token| now <= token.expires_at);

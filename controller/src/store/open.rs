@@ -35,8 +35,7 @@ pub(crate) fn sqlite_path(config: &Config) -> PathBuf {
 /// Connects to the SQLite file if it exists.
 pub(crate) fn connect_sqlite(config: &Config) -> Result<Option<Connection>, Failure> {
     let path = sqlite_path(config);
-    let exists =
-        path.try_exists().or_failed(format!("cannot access {}; run this as the controller's user", path.display()))?;
+    let exists = path.try_exists().or_failed(format!("cannot access {}; run this as root", path.display()))?;
     // The directory's owner and mode protect the file.
     exists.then(|| Layout::open_store_dir(config).and_then(|_| Connection::sqlite(&path))).transpose()
 }

@@ -194,3 +194,16 @@ fn restore_lists_each_passkey_that_works_again() {
     let commands: Vec<_> = report.credentials.iter().map(|credential| credential.kind.removal_command()).collect();
     assert_eq!(commands, [format!("luciactl account passkey remove {}", passkey.code)]);
 }
+
+// spec: BK-31
+#[test]
+fn export_fails_if_an_import_would_refuse_it() {
+    let (site, world) = site_with_owners();
+    add_passkey(&site, 71, &world.alice);
+    let fleet = Root::from_pem(&site.ca.root_pem()).unwrap().sha256();
+    let config = Config::parse(&settings(site.dir.path(), "")).unwrap();
+    export_site(&config, fleet, &mut Vec::new()).unwrap();
+    let database = rusqlite::Connection::open(config.state_dir.join("store/controller.db")).unwrap();
+    database.execute("UPDATE audit SET body = x'7b7d' WHERE id = (SELECT max(id) FROM audit)", []).unwrap();
+    assert!(export_site(&config, fleet, &mut Vec::new()).is_err());
+}

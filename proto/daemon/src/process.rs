@@ -34,6 +34,40 @@ pub fn disable_core_dumps_and_ptrace() -> Result<(), HardeningError> {
     }
 }
 
+/// Permanently changes from root to a user, with that user's groups and `exchange`. `gid` is the primary group of a
+/// user who has no entry in the user database.
+///
+/// Unlike a program that was started as that user, this process is never open to the user's other processes.
+///
+/// # Errors
+/// The user database cannot be read, or the kernel refuses. The caller must then open nothing.
+#[cfg(target_os = "linux")]
+pub fn drop_root(uid: nix::unistd::Uid, gid: nix::unistd::Gid, exchange: nix::unistd::Gid) -> nix::Result<()> {
+    use nix::unistd::{
+        Uid, User, getgrouplist, getgroups, getresgid, getresuid, seteuid, setgroups, setresgid, setresuid,
+    };
+
+    let user = User::from_uid(uid)?;
+    let gid = user.as_ref().map_or(gid, |user| user.gid);
+    let mut groups = match user.map(|user| std::ffi::CString::new(user.name)) {
+        Some(Ok(name)) => getgrouplist(&name, gid)?,
+        _ => vec![gid],
+    };
+    if !groups.contains(&exchange) {
+        groups.push(exchange);
+    }
+    groups.retain(|group| group.as_raw() != 0);
+    setgroups(&groups)?;
+    setresgid(gid, gid, gid)?;
+    setresuid(uid, uid, uid)?;
+    let (uids, gids) = (getresuid()?, getresgid()?);
+    let is_dropped = [uids.real, uids.effective, uids.saved] == [uid; 3]
+        && [gids.real, gids.effective, gids.saved] == [gid; 3]
+        && getgroups()?.iter().all(|group| groups.contains(group))
+        && seteuid(Uid::from_raw(0)).is_err();
+    if is_dropped { Ok(()) } else { Err(nix::Error::EPERM) }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -23,8 +23,7 @@ const FOLLOWED_BY_THE_SCENE: [&str; 7] = [
     "high-availability.md#approve-each-controller",
     "high-availability.md#approve-each-controller/2",
 ];
-const PRINT_FINGERPRINT: &str =
-    "runuser -u lucia-controller -- lucia-controller fingerprint | grep -oE '[0-9a-f]{64}' | head -n 1";
+const PRINT_FINGERPRINT: &str = "lucia-controller fingerprint | grep -oE '[0-9a-f]{64}' | head -n 1";
 const EMPTY_THE_DATABASE: &str = "cd /; runuser -u postgres -- sh -c 'dropdb lucia && createdb --owner lucia lucia'";
 const SITE_ADDRESS: &str = "10.73.0.11";
 const SETTINGS: &str = "/etc/lucia/controller.toml";

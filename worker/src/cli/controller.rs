@@ -18,7 +18,7 @@ use crate::ledger::{Entry, Records};
 const APPROVE_HELP: &str = "\
 Example:
   On the controller's own host:
-    runuser -u lucia-controller -- lucia-controller fingerprint
+    lucia-controller fingerprint
   Then on this host:
     lucia-enrollment-worker controller approve ctl-a \\
       --fingerprint 1a2b3c4d5e6f...

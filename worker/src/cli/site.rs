@@ -104,7 +104,10 @@ impl Site<'_> {
             let gid = User::from_uid(uid.into())?.map_or(exchange, |user| user.gid.as_raw());
             // In a session of its own, so that it cannot type into root's terminal.
             program.command.args(["setsid", "--wait", "setpriv", "--no-new-privs", "--inh-caps=-all"]);
-            program.command.args([format!("--reuid={uid}"), format!("--regid={gid}"), format!("--groups={exchange}")]);
+            program.command.args([format!("--reuid={uid}"), format!("--groups={gid},{exchange}")]);
+            // With two different groups, the kernel closes it to the user's other processes from its first instruction.
+            // Older kernels then reset the effective group, so both are in the list.
+            program.command.args([format!("--rgid={gid}"), format!("--egid={exchange}")]);
         }
         let settings = std::path::absolute(self.controller_settings_path())?;
         program.command.arg(controller).args(arguments).arg("--config").arg(settings);

@@ -3,17 +3,14 @@
 //! That way nothing in the directory becomes root's, and no link in it can redirect root. Files named on the command
 //! line (a CSR, the root key) belong to the caller and are read first.
 
-use std::ffi::CString;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
 use nix::errno::Errno;
-use nix::unistd::{
-    Gid, Uid, User, getgrouplist, getgroups, getresgid, getresuid, setegid, seteuid, setgroups, setresgid, setresuid,
-};
+use nix::unistd::{Gid, Uid, setegid, seteuid, setgroups};
 
 use lucia_daemon::exit::Exit;
-use lucia_daemon::process::disable_core_dumps_and_ptrace;
+use lucia_daemon::process::{disable_core_dumps_and_ptrace, drop_root};
 
 use crate::config::Config;
 
@@ -27,27 +24,7 @@ pub(super) fn load_and_drop_root(settings_path: &Path) -> Result<Config, Exit> {
 /// Switches from root to the owner of the worker's directory, with that user's groups and the exchange group.
 pub(super) fn become_state_dir_owner(config: &Config) -> Result<(), Exit> {
     let Some((uid, gid)) = user_to_switch_to(&config.state_dir)? else { return Ok(()) };
-    let user = User::from_uid(uid).map_err(user_switch_error)?;
-    let gid = user.as_ref().map_or(gid, |user| user.gid);
-    let mut groups = match user.map(|user| CString::new(user.name)) {
-        Some(Ok(name)) => getgrouplist(&name, gid).map_err(user_switch_error)?,
-        _ => vec![gid],
-    };
-    let exchange = Gid::from_raw(config.group);
-    if !groups.contains(&exchange) {
-        groups.push(exchange);
-    }
-    groups.retain(|group| group.as_raw() != 0);
-    setgroups(&groups).map_err(user_switch_error)?;
-    setresgid(gid, gid, gid).map_err(user_switch_error)?;
-    setresuid(uid, uid, uid).map_err(user_switch_error)?;
-    let (users, of) = (getresuid().map_err(user_switch_error)?, getresgid().map_err(user_switch_error)?);
-    let now = getgroups().map_err(user_switch_error)?;
-    let gone = [users.real, users.effective, users.saved].iter().all(|now| *now == uid)
-        && [of.real, of.effective, of.saved].iter().all(|now| *now == gid)
-        && now.iter().all(|group| groups.contains(group))
-        && seteuid(Uid::from_raw(0)).is_err();
-    if gone { Ok(()) } else { Err(user_switch_error(Errno::EPERM)) }
+    drop_root(uid, gid, Gid::from_raw(config.group)).map_err(user_switch_error)
 }
 
 /// For the one command that needs root again, to reach slapd's socket: root stays the real user. Its supplementary
