@@ -354,3 +354,36 @@ fn access_requires_current_roster_membership() {
     assert_eq!(call(&site, &world.alice, "GET", "/api/host/nodes", "").code(), "actor_required");
     assert_eq!(call(&site, &world.bob, "GET", "/api/host/nodes", "").status, 200);
 }
+
+// spec: IN-1202
+#[test]
+fn unsigned_calls_follow_the_rule_for_removals() {
+    use lucia_proto::orders::OrderKind;
+    use lucia_proto::owners::policy::{OrderPolicy, Rule};
+
+    let (site, mut world) = site_with_owners();
+    let (node, waiting) = (Machine::managed(&site, 1), Machine::new(9));
+    waiting.discover(&site);
+    freeze(&site, &node);
+    let replacing = format!(r#"{{"hostname":"n1","replaces":"{}"}}"#, node.id());
+    let keeping = format!(r#"{{"startId":"{}"}}"#, lucia_proto::base::ids::StartId::from_random([9; 16]));
+    let removal = PeopleCall::Remove.path_for(node.id());
+    for rule in [Rule::TwoOwners, Rule::Forbid, Rule::Allow] {
+        world.change_roster(|roster| {
+            roster.policy = OrderPolicy::allow_all().with_rule(OrderKind::RemoveIdentity, rule)
+        });
+        publish_roster(&site, &world);
+        if rule == Rule::Allow {
+            assert_eq!(call(&site, &world.alice, "DELETE", &removal, "").status, 200);
+            continue;
+        }
+        for (method, target, body) in [
+            ("DELETE", removal.clone(), ""),
+            ("POST", PeopleCall::SplitClone.path_for(node.id()), ""),
+            ("POST", PeopleCall::KeepClone.path_for(node.id()), &keeping),
+            ("POST", PeopleCall::Approve.path_for(waiting.id()), &replacing),
+        ] {
+            assert_eq!(call(&site, &world.alice, method, &target, body).status, 403, "{target}");
+        }
+    }
+}

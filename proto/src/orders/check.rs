@@ -1,6 +1,6 @@
 //! The pure function that decides whether an order may be executed.
 
-use super::body::Actor;
+use super::body::{Actor, Effect};
 use super::head::{OrderHead, Terms, signed_text};
 use super::memory::OrderMemory;
 use super::refusal::OrderRefusal;
@@ -39,6 +39,22 @@ pub struct CheckContext<'a> {
     pub time: Option<WorkerTime>,
     /// The record of earlier orders.
     pub memory: &'a OrderMemory,
+}
+
+impl Body {
+    /// Returns the rule of `policy` for this order. No policy stops a revocation. An order that ends a machine's identity
+    /// is a removal by another name, so the rule of `remove-identity` applies too.
+    #[must_use]
+    pub fn rule_under(&self, policy: &OrderPolicy) -> Rule {
+        let own = policy.effective_rule(self.kind());
+        match self.effect() {
+            _ if self.is_revocation() => Rule::Allow,
+            Effect::None | Effect::Renames(_) | Effect::Wipes => own,
+            Effect::Keeps(_) | Effect::Ends | Effect::Replaces(_) => {
+                own.max(policy.effective_rule(OrderKind::RemoveIdentity))
+            }
+        }
+    }
 }
 
 impl SignedOrder {
@@ -88,8 +104,10 @@ impl SignedOrder {
 
     /// Returns the stricter rule of both policies. No policy stops a one-time revocation.
     fn required_rule(&self, head: &OrderHead, policy: &OrderPolicy, roster: &VerifiedRoster) -> Rule {
-        let is_revocation = !head.kind.is_state() && self.verified_body(head).is_ok_and(|body| body.is_revocation());
-        if is_revocation { Rule::Allow } else { policy.stricter_rule(roster.policy(), head.kind) }
+        match (!head.kind.is_state()).then(|| self.verified_body(head)) {
+            Some(Ok(body)) => body.rule_under(policy).max(body.rule_under(roster.policy())),
+            Some(Err(_)) | None => policy.stricter_rule(roster.policy(), head.kind),
+        }
     }
 
     /// Returns the body if the order is a dated revocation. Its signatures are not checked yet.

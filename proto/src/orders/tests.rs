@@ -30,6 +30,30 @@ fn assert_refused(signed: &SignedOrder, by: &CheckContext<'_>, code: OrderCode) 
     }
 }
 
+// spec: IN-1202
+#[test]
+fn ending_an_identity_follows_the_rule_for_removals() {
+    let world = world();
+    let Body::Admit(admit) = world.body(OrderKind::Admit) else { unreachable!() };
+    let admitting = |replaces| Body::Admit(Admit { replaces, ..admit.clone() });
+    let split = CloneDecision { hostname: world.node.hostname.clone(), decision: Decision::Split, start_id: None };
+    for (body, is_removal) in [
+        (world.body(OrderKind::CloneDecision), true),
+        (Body::CloneDecision(split), true),
+        (admitting(Some(world.other.node_id.clone())), true),
+        (admitting(None), false),
+    ] {
+        let draft = Draft::new(world.head(body.kind()), &body).unwrap();
+        let order = world.signed(&draft, vec![world.alice.sign(&draft)]);
+        for (rule, code) in [(Rule::Forbid, OrderCode::KindForbidden), (Rule::TwoOwners, OrderCode::SecondOwnerNeeded)]
+        {
+            let policy = OrderPolicy::allow_all().with_rule(OrderKind::RemoveIdentity, rule);
+            let verdict = order.verify(&CheckContext { policy: &policy, ..world.check_context(body.kind()) });
+            assert_eq!(verdict.err().map(|refusal| refusal.code()), is_removal.then_some(code), "{body:?}");
+        }
+    }
+}
+
 // spec: IN-6
 #[test]
 fn each_kind_is_accepted_only_by_its_actors() {

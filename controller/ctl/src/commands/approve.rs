@@ -366,5 +366,8 @@ fn describe_replacement(id: &NodeId, name: &str, node: Option<&NodeLine>, now: U
     let last =
         node.and_then(|node| node.last_seen_at).map(|at| format!("last seen {} ago", format_duration(now.since(at))));
     let _ = write!(out, " ({}).", last.unwrap_or_else(|| "never seen".to_owned()));
+    if node.is_some_and(|node| node.state != Liveness::Left) {
+        out.push_str(" That machine keeps the fleet's SSH keys until you run lucia-node-agent leave --force on it.");
+    }
     out
 }

@@ -10,7 +10,7 @@ use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::files::journal::EventActor;
 
-use super::request::{Caller, CheckedCall, run_audited};
+use super::request::{Caller, CheckedCall, require_removal_allowed, run_audited};
 use crate::http::state::{AppState, run_blocking};
 use crate::parts::Enrollment;
 use crate::refusal::Refusal;
@@ -39,6 +39,7 @@ pub(super) async fn close_enrollment_window(
 
 pub(super) async fn approve_machine(state: &AppState, request: &CheckedCall<'_>) -> Result<OnboardingView, Refusal> {
     let (id, form) = (request.path_node_id()?.clone(), request.json_body::<on::Approve>()?);
+    require_removal_allowed(state, request, form.replaces.as_ref()).await?;
     run_audited(state, request, move |parts, actor| parts.enrollment.approve_installation(&id, &form, actor)).await?;
     get_onboarding(state).await
 }
@@ -54,6 +55,16 @@ pub(super) async fn change_enrollment(
     get_onboarding(state).await
 }
 
+/// Like [`change_enrollment`], for a change that removes a node.
+pub(super) async fn remove_without_order(
+    state: &AppState,
+    request: &CheckedCall<'_>,
+    removal: fn(&Enrollment, &NodeId, &EventActor) -> Result<(), Refusal>,
+) -> Result<OnboardingView, Refusal> {
+    require_removal_allowed(state, request, Some(request.path_node_id()?)).await?;
+    change_enrollment(state, request, removal).await
+}
+
 pub(super) async fn rename_node(state: &AppState, request: &CheckedCall<'_>) -> Result<NodeView, Refusal> {
     let (id, form) = (request.path_node_id()?.clone(), request.json_body::<on::Rename>()?);
     run_audited(state, request, move |parts, actor| parts.enrollment.rename_node(&id, &form, actor)).await?;
@@ -62,6 +73,7 @@ pub(super) async fn rename_node(state: &AppState, request: &CheckedCall<'_>) -> 
 
 pub(super) async fn keep_one_clone_instance(state: &AppState, request: &CheckedCall<'_>) -> Result<NodeView, Refusal> {
     let (id, form) = (request.path_node_id()?.clone(), request.json_body::<on::KeepClone>()?);
+    require_removal_allowed(state, request, Some(&id)).await?;
     run_audited(state, request, move |parts, actor| parts.fleet.keep_clone_instance(&id, &form, actor)).await?;
     get_node(state, request).await
 }

@@ -118,10 +118,10 @@ async fn dispatch_people_call(
             json_ok::<on::Restore>(fleet::change_enrollment(state, request, Enrollment::undo_rejection).await)
         }
         PeopleCall::Remove => {
-            json_ok::<on::Remove>(fleet::change_enrollment(state, request, Enrollment::remove_node_or_machine).await)
+            json_ok::<on::Remove>(fleet::remove_without_order(state, request, Enrollment::remove_node_or_machine).await)
         }
         PeopleCall::SplitClone => json_ok::<on::SplitClone>(
-            fleet::change_enrollment(state, request, Enrollment::remove_frozen_identity).await,
+            fleet::remove_without_order(state, request, Enrollment::remove_frozen_identity).await,
         ),
         PeopleCall::KeepClone => json_ok::<on::KeepClone>(fleet::keep_one_clone_instance(state, request).await),
         PeopleCall::Rename => json_ok::<on::Rename>(fleet::rename_node(state, request).await),

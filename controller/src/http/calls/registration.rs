@@ -8,7 +8,7 @@ use lucia_proto::node::first_contact::{Pending, PendingState};
 
 use super::fleet::get_onboarding;
 use super::owners::list_join_tokens;
-use super::request::{CheckedCall, run_audited};
+use super::request::{CheckedCall, require_removal_allowed, run_audited};
 use crate::http::answer::HttpAnswer;
 use crate::http::state::{AppState, run_blocking};
 use crate::http::token::bearer_token;
@@ -33,6 +33,7 @@ pub(super) async fn approve_announcement(
     request: &CheckedCall<'_>,
 ) -> Result<OnboardingView, Refusal> {
     let (id, approval) = (request.path_node_id()?.clone(), request.json_body::<on::ApproveAnnouncement>()?);
+    require_removal_allowed(state, request, approval.replaces.as_ref()).await?;
     run_audited(state, request, move |parts, actor| parts.registration.approve(&id, approval, actor)).await?;
     get_onboarding(state).await
 }

@@ -6,10 +6,13 @@ use std::pin::Pin;
 use http::{HeaderMap, Response, StatusCode};
 use lucia_people::read_only::ReadScope;
 use lucia_people::scripts::ScriptName;
+use lucia_proto::base::code::Code;
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::calls::Call;
 use lucia_proto::files::journal::EventActor;
 use lucia_proto::node::report::HeaderProof;
+use lucia_proto::orders::OrderKind;
+use lucia_proto::owners::policy::Rule;
 use lucia_proto::pki::key::VerificationCode;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -109,6 +112,26 @@ where
         request.target.row.required_member_access().and_then(|person| person.action).ok_or_else(not_found_and_close)?;
     let act = AuditedChange::new(act, id);
     run_blocking(state, move |parts| parts.audit.run_audited(&by, &act, || change(parts, &by.to_event_actor()))).await
+}
+
+/// Refuses an owner's call that would shut out `node` without an order, unless one owner may remove a node.
+pub(super) async fn require_removal_allowed(
+    state: &AppState,
+    request: &CheckedCall<'_>,
+    node: Option<&NodeId>,
+) -> Result<(), Refusal> {
+    let (Some(node), Requester::Owner { .. }) = (node.cloned(), request.requester()?) else { return Ok(()) };
+    run_blocking(state, move |parts| {
+        let rule =
+            parts.people.verified_roster().map(|roster| roster.policy().effective_rule(OrderKind::RemoveIdentity));
+        if rule == Some(Rule::Allow) || parts.node_view(&node).is_err_and(|refusal| refusal.code == Code::UnknownNode) {
+            return Ok(());
+        }
+        let message = "This would remove a node, and the rule for remove-identity does not let one owner do that. \
+                       Remove it first, with luciactl nodes remove.";
+        Err(Refusal::new(Code::RoleRequired, message))
+    })
+    .await
 }
 
 /// Serializes a response of the type given in the call's row.

@@ -97,7 +97,7 @@ fn check_draft(draft: &Draft, roster: &VerifiedRoster, now: UnixTime) -> Result<
     if owner.role < Role::Owner {
         return Err(order_refusal(OrderCode::NotAnOwner, "the draft's owner is a viewer"));
     }
-    if rule_for(read.body(), roster) == Rule::Forbid {
+    if read.body().rule_under(roster.policy()) == Rule::Forbid {
         return Err(order_refusal(OrderCode::KindForbidden, "the roster's policy forbids this kind of order"));
     }
     if matches!(head.terms, Terms::Revision { .. }) && !read.body().is_revocation() {
@@ -116,14 +116,10 @@ fn check_draft(draft: &Draft, roster: &VerifiedRoster, now: UnixTime) -> Result<
     }
 }
 
-fn rule_for(body: &Body, roster: &VerifiedRoster) -> Rule {
-    if body.is_revocation() { Rule::Allow } else { roster.policy().effective_rule(body.kind()) }
-}
-
 pub(super) fn has_enough_signatures(entry: &TrackedOrder, roster: &VerifiedRoster) -> bool {
     let signers = signers(&entry.row);
     signers.contains(&entry.head.owner)
-        && match rule_for(&entry.body, roster) {
+        && match entry.body.rule_under(roster.policy()) {
             Rule::Allow => true,
             Rule::TwoOwners => signers.len() >= 2,
             Rule::Forbid => false,

@@ -11,8 +11,10 @@ use crate::base::names::UnitName;
 use crate::checked_text;
 use crate::orders::body::{Actor, Flow, OrderBody};
 
-/// The agent's own unit and the units of its jobs.
-const AGENT_UNITS: [&str; 7] = [
+/// The agent's own units and those of its jobs.
+const AGENT_UNITS: [&str; 9] = [
+    "lucia-agent-watch.",
+    "lucia-update-agent-",
     "lucia-stack-",
     "lucia-delete-stack-data-",
     "lucia-install-runtime-",
