@@ -15,11 +15,15 @@ use super::{PageContext, Tone};
 /// Nodes named in one cell; the rest are counted.
 const NODES_NAMED: usize = 6;
 
+/// Rows that one node may add, so that it can neither bloat the page nor push out the rows of others.
+const ROWS_PER_NODE: usize = 200;
+
 #[derive(Template)]
 #[template(path = "keys.html")]
 pub(crate) struct KeysPage<'a> {
     frame: PageContext,
     groups: Vec<StateGroup<'a>>,
+    omitted_rows: usize,
     nodes: &'a [NodeStates],
     /// The key types that nodes accept, separated by spaces.
     kinds: String,
@@ -46,7 +50,16 @@ const fn tone(condition: &StateCondition) -> Tone {
 impl<'a> KeysPage<'a> {
     pub(crate) fn new(frame: PageContext, nodes: &'a [NodeStates]) -> Self {
         let kinds = SshKeyKind::ALL.map(SshKeyKind::as_str).join(" ");
-        Self { frame, groups: group_lines(nodes), nodes, kinds, labels: BTreeMap::new() }
+        let (mut groups, mut rows) = (group_lines(nodes), BTreeMap::<&NodeId, usize>::new());
+        let total = groups.len();
+        groups.retain(|group| {
+            group.nodes.iter().any(|node| {
+                let added = rows.entry(&node.node_id).or_default();
+                *added += 1;
+                *added <= ROWS_PER_NODE
+            })
+        });
+        Self { frame, omitted_rows: total - groups.len(), groups, nodes, kinds, labels: BTreeMap::new() }
     }
 
     pub(crate) fn with_labels(self, view: LabelsView) -> Self {

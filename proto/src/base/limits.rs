@@ -255,6 +255,12 @@ pub const ORDER_SUBJECTS_MAX: usize = 1024;
 pub const REVOCATIONS_MAX: usize = 1024;
 /// Entries of a node's status report: protects the controller's memory from one node.
 pub const STATUS_ENTRIES_MAX: usize = 2 * ORDER_SUBJECTS_MAX;
+/// Bytes of JSON reserved for each node's status report, enough for about 80 SSH keys.
+pub const STATUS_ASSURED: usize = 32 * 1024;
+/// Bytes that one status report may take beyond [`STATUS_ASSURED`].
+pub const STATUS_EXTRA_MAX: usize = 768 * 1024;
+/// Bytes that all status reports together may take beyond [`STATUS_ASSURED`] each: protects the controller's memory.
+pub const STATUS_SHARED_MAX: usize = 8 * 1024 * 1024;
 /// Size of the order memory file: protects its reader at startup.
 pub const ORDER_MEMORY_MAX: usize = 512 * 1024;
 /// Size of the file in which a node stores its order memory and the signed orders in force.

@@ -5,7 +5,7 @@
 use lucia_people::scripts::SCRIPTS_MAX;
 use lucia_proto::base::limits::{
     DISCOVER_REPORT_MAX, DRAFTS_BYTES_MAX, INVENTORY_ASSURED, INVENTORY_SHARED_MAX, MACHINE_ROW_MAX, REPORT_MAX,
-    SCRIPT_MAX, TASK_ROW_MAX,
+    SCRIPT_MAX, STATUS_ASSURED, STATUS_SHARED_MAX, TASK_ROW_MAX,
 };
 
 use super::budget::{BODIES_MAX, SMALL};
@@ -49,6 +49,8 @@ const PROGRAM: usize = 48 * KIB * KIB;
 const NODE: usize = 32 * KIB + 2 * REPORT_MAX;
 /// Copies of the journal: as read, as changed, and as written.
 const JOURNAL: usize = 4;
+/// Copies of a node's status report: the last one, its row, the next one, and what parsing adds.
+const STATUS: usize = 4;
 /// Copies of a body: raw and parsed.
 const BODY: usize = 2;
 /// Orders as signed, as parsed and as delivered, plus the saved scripts.
@@ -74,6 +76,7 @@ const fn peak_memory_bytes(config: &Config) -> usize {
         + DOWNLOADS_MAX * 3 * CHUNK
         + machines * NODE
         + JOURNAL * journal
+        + STATUS * (machines * STATUS_ASSURED + STATUS_SHARED_MAX)
         + ORDERS
         + config.results.max_mib * (KIB * KIB / BLOCK) * RESULT
 }

@@ -52,6 +52,22 @@ fn keys_page_offers_revocation_and_names_nodes_without_report() {
     }
 }
 
+// spec: CO-1207
+#[test]
+fn one_node_cannot_crowd_others_off_the_keys_page() {
+    let (mut flooding, mut honest) = (node_states(true), node_states(true));
+    honest.node_id = lucia_proto::test_support::TestNode::new(99).node_id;
+    let line = |number| {
+        let mut line = honest.lines.first().unwrap().clone();
+        line.status.subject.scope = format!("a{number}").parse().ok();
+        line
+    };
+    flooding.lines = (0..1000).map(line).collect();
+    let account = format!("data-account=\"{}\"", escaped(honest.lines.first().unwrap().account().as_ref()));
+    let text = render(&KeysPage::new(frame("/keys"), &[flooding, honest])).unwrap();
+    assert!(text.contains(&account) && text.contains("data-key=\"omitted\"") && text.matches("<tr").count() < 300);
+}
+
 // spec: PG-104
 #[test]
 fn audit_shows_time_and_links_only_existing_orders() {

@@ -11,7 +11,10 @@ use lucia_people::states::{StateCondition, StateLine};
 use lucia_proto::base::bounded::Version;
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::ids::NodeId;
-use lucia_proto::base::limits::{STACKS_PER_NODE_MAX, STATUS_ENTRIES_MAX};
+use lucia_proto::base::json;
+use lucia_proto::base::limits::{
+    STACKS_PER_NODE_MAX, STATUS_ASSURED, STATUS_ENTRIES_MAX, STATUS_EXTRA_MAX, STATUS_SHARED_MAX,
+};
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::orders::exchange::OrdersReport;
 use lucia_proto::orders::state::{DatedChange, StateAction, StateChange, StateSubject, SubjectPart};
@@ -28,6 +31,8 @@ use crate::store::table::StatesRow;
 
 /// The problem of a grant that its node does not report.
 pub(super) const DROPPED: &str = "the node accepted the order and no longer has it; see luciactl keys list";
+const TOO_LARGE: &str =
+    "its report is larger than the controller has room for; run on the node: lucia-node-agent status";
 /// A node drops a state when it expires by its own clock, which may be this far ahead.
 const EXPIRY_SKEW: Duration = Duration::from_secs(300);
 
@@ -45,6 +50,7 @@ struct NodeReport {
 struct PartialReport {
     entries: Vec<StateStatus>,
     stacks: Vec<StackStatus>,
+    bytes: usize,
 }
 
 /// A signed revocation, or a grant with an end time, which ends the earlier grants of its subject.
@@ -204,6 +210,8 @@ pub(super) struct NodeReports {
     reports: BTreeMap<NodeId, NodeReport>,
     /// The reports that are still arriving, by their digests.
     uploads: BTreeMap<NodeId, (Digest, PartialReport)>,
+    /// What the larger of a node's report and its upload takes of [`STATUS_SHARED_MAX`]. Most nodes take nothing.
+    shared_bytes: BTreeMap<NodeId, usize>,
     unsaved: BTreeSet<NodeId>,
     unjudged: BTreeSet<NodeId>,
     /// The orders whose saved verdicts are out of date.
@@ -214,7 +222,12 @@ pub(super) struct NodeReports {
 impl NodeReports {
     pub(super) fn new(rows: &BTreeMap<NodeId, StatesRow>) -> Self {
         let report = |row: &StatesRow| NodeReport { row: row.clone(), is_current: false, answered: BTreeSet::new() };
-        Self { reports: rows.iter().map(|(node, row)| (node.clone(), report(row))).collect(), ..Self::default() }
+        let reports = rows.iter().map(|(node, row)| (node.clone(), report(row))).collect();
+        let mut all = Self { reports, ..Self::default() };
+        for (node, StatesRow { report, .. }) in rows {
+            all.reserve(node, report_size(&report.entries, &report.stacks));
+        }
+        all
     }
 
     pub(super) const fn replace_index(&mut self, index: StateIndex) -> StateIndex {
@@ -262,25 +275,44 @@ impl NodeReports {
     /// Adds a page to the report with this digest. Returns the offset of the next, or `None` once it is complete.
     fn add_page(&mut self, node: &NodeId, digest: Digest, page: Option<&StatusPage>, now: UnixTime) -> Option<usize> {
         let upload = self.uploads.remove(node).filter(|(of, _)| *of == digest);
-        let PartialReport { mut entries, mut stacks } = upload.map(|(_, report)| report).unwrap_or_default();
+        let PartialReport { mut entries, mut stacks, mut bytes } = upload.map(|(_, report)| report).unwrap_or_default();
         if let Some(page) = page.filter(|page| page.offset == entries.len() + stacks.len()) {
             entries.extend(page.entries.iter().cloned());
             stacks.extend(page.stacks.iter().cloned());
-            if page.is_last || entries.len() > STATUS_ENTRIES_MAX || stacks.len() > STACKS_PER_NODE_MAX {
-                if let Some((problem, known)) = page.problem.as_ref().zip(self.reports.get(node)) {
+            bytes += report_size(&page.entries, &page.stacks);
+            let room = self.room_for(node);
+            let is_too_large = bytes > room || entries.len() > STATUS_ENTRIES_MAX || stacks.len() > STACKS_PER_NODE_MAX;
+            if page.is_last || is_too_large {
+                let problem = if is_too_large { TOO_LARGE.parse().ok() } else { page.problem.clone() };
+                if let Some((problem, known)) = problem.as_ref().zip(self.reports.get(node)) {
                     keep_unconfirmed(&mut entries, &known.row.report, problem);
                 }
-                let (entries, stacks) = (entries.into_iter().collect(), stacks.into_iter().collect());
-                let report = StatusReport { entries, stacks, problem: page.problem.clone() };
+                let report = truncated_report(entries, stacks, problem, room);
+                self.shared_bytes.remove(node);
+                self.reserve(node, report_size(&report.entries, &report.stacks));
                 let row = StatesRow { schema_version: Version, digest, confirmed_at: now, report };
                 self.reports.insert(node.clone(), NodeReport { row, is_current: false, answered: BTreeSet::new() });
                 self.unsaved.insert(node.clone());
                 return None;
             }
+            self.reserve(node, bytes);
         }
         let offset = entries.len() + stacks.len();
-        self.uploads.insert(node.clone(), (digest, PartialReport { entries, stacks }));
+        self.uploads.insert(node.clone(), (digest, PartialReport { entries, stacks, bytes }));
         Some(offset)
+    }
+
+    /// Returns how many bytes this node's report may have.
+    fn room_for(&self, node: &NodeId) -> usize {
+        let taken: usize = self.shared_bytes.iter().filter(|(other, _)| *other != node).map(|(_, bytes)| bytes).sum();
+        STATUS_ASSURED + STATUS_SHARED_MAX.saturating_sub(taken).min(STATUS_EXTRA_MAX)
+    }
+
+    fn reserve(&mut self, node: &NodeId, report_bytes: usize) {
+        if let Some(extra) = report_bytes.checked_sub(STATUS_ASSURED) {
+            let reserved = self.shared_bytes.entry(node.clone()).or_default();
+            *reserved = extra.max(*reserved);
+        }
     }
 
     pub(super) fn labeled_stacks(&self) -> &[LabeledStack] {
@@ -443,12 +475,34 @@ impl NodeReports {
     pub(super) fn forget(&mut self, node: &NodeId) {
         self.reports.remove(node);
         self.uploads.remove(node);
+        self.shared_bytes.remove(node);
     }
 
     /// Returns the nodes whose report is still arriving.
     pub(super) fn uploading_nodes(&self) -> Vec<NodeId> {
         self.uploads.keys().cloned().collect()
     }
+}
+
+fn json_size(item: &impl serde::Serialize) -> usize {
+    json::to_string(item).map_or(0, |text| text.len())
+}
+
+fn report_size(entries: &[StateStatus], stacks: &[StackStatus]) -> usize {
+    entries.iter().map(json_size).chain(stacks.iter().map(json_size)).sum()
+}
+
+/// Returns a report with what fits in `room` bytes.
+fn truncated_report(
+    entries: Vec<StateStatus>,
+    stacks: Vec<StackStatus>,
+    problem: Option<StateProblem>,
+    mut room: usize,
+) -> StatusReport {
+    let mut fits = |size: usize| room.checked_sub(size).inspect(|left| room = *left).is_some();
+    let entries = entries.into_iter().filter(|entry| fits(json_size(entry))).collect();
+    let stacks = stacks.into_iter().filter(|stack| fits(json_size(stack))).collect();
+    StatusReport { entries, stacks, problem }
 }
 
 /// Adds the subjects of the `last` report that an incomplete one leaves out, since the node may still have them.
@@ -460,4 +514,43 @@ fn keep_unconfirmed(entries: &mut Vec<StateStatus>, last: &StatusReport, problem
 
 fn order_of(status: &StateStatus) -> Option<OrderId> {
     status.origin.as_ref().map(|origin| origin.order)
+}
+
+#[cfg(test)]
+mod tests {
+    use lucia_proto::orders::{OrderBody as _, OrderKind};
+    use lucia_proto::test_support::{TestNode, grant_key};
+
+    use super::*;
+
+    fn report(entries: usize) -> StatusReport {
+        let subject = grant_key("alice", 1, None).state_change().unwrap().subject;
+        let problem = "😀".repeat(200).parse().ok().or_else(|| "😀".repeat(50).parse().ok());
+        let status = StateStatus { kind: OrderKind::SshKey, subject, origin: None, expires_at: None, problem };
+        StatusReport { entries: vec![status; entries].into_iter().collect(), ..StatusReport::default() }
+    }
+
+    fn upload(all: &mut NodeReports, number: u8, report: &StatusReport) -> StatusReport {
+        let (node, digest) = (TestNode::new(number).node_id, report.digest());
+        let next = |offset: &usize| all.add_page(&node, digest, Some(&report.page(*offset)), UnixTime::EPOCH);
+        assert!(std::iter::successors(Some(0), next).nth(STATUS_ENTRIES_MAX).is_none());
+        all.last_report(&node).unwrap().report.clone()
+    }
+
+    // spec: CO-1207
+    #[test]
+    fn huge_reports_are_cut_and_crowd_out_no_usual_one() {
+        let (mut all, huge, usual) = (NodeReports::default(), report(STATUS_ENTRIES_MAX), report(20));
+        let stored: Vec<_> = (1..=16).map(|number| upload(&mut all, number, &huge)).collect();
+        let bytes: usize = stored.iter().map(|report| report_size(&report.entries, &[])).sum();
+        assert!(bytes <= 16 * STATUS_ASSURED + STATUS_SHARED_MAX, "{bytes}");
+        assert!(stored.last().unwrap().problem.is_some());
+        assert_eq!(upload(&mut all, 17, &usual), usual);
+
+        let rows = all.reports.iter().map(|(node, known)| (node.clone(), known.row.clone())).collect();
+        let (mut restarted, large) = (NodeReports::new(&rows), report(200));
+        assert_ne!(upload(&mut restarted, 18, &large), large);
+        restarted.forget(&TestNode::new(1).node_id);
+        assert_eq!(upload(&mut restarted, 18, &large), large);
+    }
 }
