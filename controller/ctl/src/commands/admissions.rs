@@ -266,7 +266,7 @@ fn prompt_matching_fingerprint(machine: &MachineView, name: &Hostname) -> Result
                 return Ok(Some(typed));
             }
             Ok(_) => print_note(&format!(
-                "That is not this machine's fingerprint. If you typed it correctly, another machine is posing as {name}: \
+                "That is not this machine's fingerprint. If you copied it correctly from {name}, another machine is posing as {name}: \
                  skip it, then run luciactl machines reject {}",
                 machine.verification_code
             )),
@@ -309,7 +309,7 @@ async fn sign_batch_counting_failures(
         print_note("");
         screen::show_orders(session, me, &sign::parse_all(&orders)?, &[], false).await?;
     } else {
-        screen::show_admissions(session, me, &sign::parse_all(&orders)?)?;
+        screen::show_admissions(session, me, &sign::parse_all(&orders)?).await?;
     }
     print_note("Nothing is erased.");
     if !prompt_yes_no("Type yes to sign, or no to stop: ", "yes", "no")? {

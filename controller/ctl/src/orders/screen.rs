@@ -60,7 +60,7 @@ pub(crate) async fn show_orders(
 }
 
 /// Shows admissions whose fingerprints were just typed, so they need no second comparison.
-pub(crate) fn show_admissions(
+pub(crate) async fn show_admissions(
     session: &Session,
     me: &OwnerIdentity,
     orders: &[ParsedDraft<'_>],
@@ -76,7 +76,9 @@ pub(crate) fn show_admissions(
         }
     }
     lines.push(describe_validity(orders));
-    Ok(write_stderr(&lines)?)
+    write_stderr(&lines)?;
+    let names = NodeNames::fetch(&session.client, me, orders, &[]).await.map_err(Failure::mark_unsigned)?;
+    orders.iter().try_for_each(|order| names.check_removes_no_decoy(order, false)).map_err(Failure::mark_unsigned)
 }
 
 /// Returns the signed lines that the short screen leaves out or shortens.

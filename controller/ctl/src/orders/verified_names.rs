@@ -16,7 +16,7 @@ use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::limits::LIST_ENTRIES_MAX;
 use lucia_proto::base::names::Hostname;
 use lucia_proto::base::text::escape;
-use lucia_proto::orders::lists::VerifiedNames;
+use lucia_proto::orders::lists::{NamedNode, VerifiedNames};
 use lucia_proto::orders::{Body, Decision, ParsedDraft};
 use lucia_proto::pki::key::VerificationCode;
 use serde::{Deserialize, Serialize};
@@ -36,6 +36,8 @@ const NOTE: &str = "names";
 const SEEN: &str = "nodes-seen";
 /// The maximum size of that note, at 35 bytes per node.
 const SEEN_MAX: usize = 3 * 1024 * 1024;
+/// The hex digits of a verification code.
+const CODE_DIGITS: usize = 12;
 
 problems! {
     /// Why an order is not signed.
@@ -51,6 +53,10 @@ problems! {
             ["nothing was signed: you signed the removal or replacement of node {node}, but the controller still offers it"],
             ["Check on the worker's host that the removal arrived: lucia-enrollment-worker status. To sign anyway, run this on a \
                  terminal without --yes and type the node's code"];
+        Decoy(node: NodeId, name: Hostname, listed: NodeId) = "name_mismatch", FAILED,
+            ["nothing was signed: the order would bar {node}, but the worker lists {name} as {listed}, which would stay."],
+            ["If you mean that node, the controller is lying: run lucia-enrollment-worker status on the site's host. If you mean an \
+                 earlier node of that name, give its full id"];
         OtherCode(node: NodeId, typed: String) = "code_mismatch", FAILED,
             ["nothing was signed: {} is not the code of node {node}, so the order is for a different machine", escape(typed)];
         OtherName(typed: String, node: NodeId, signed: Hostname) = "name_mismatch", USAGE,
@@ -106,6 +112,11 @@ impl ResolvedNode {
 pub(crate) fn matches_node_code(node: &NodeId, text: &str) -> bool {
     let code = text.trim().parse::<VerificationCode>().ok();
     code.is_some_and(|code| node.as_str().starts_with(&code.as_str().replace('-', "")))
+}
+
+/// A person types only the code, so a controller can invent the other digits of an id.
+pub(crate) fn share_code(one: &NodeId, other: &NodeId) -> bool {
+    one.as_str().get(..CODE_DIGITS) == other.as_str().get(..CODE_DIGITS)
 }
 
 /// The nodes of orders that were signed on this machine.
@@ -167,8 +178,9 @@ impl<'a> NodeNames<'a> {
         orders: &[ParsedDraft<'_>],
         resolved: &'a [ResolvedNode],
     ) -> Result<Self, Failure> {
-        let is_needed = orders.iter().any(|order| !existing_target_nodes(order).is_empty())
-            || resolved.iter().any(|resolved| !resolved.was_typed_as_id_or_code());
+        let is_needed =
+            orders.iter().any(|order| !existing_target_nodes(order).is_empty() || !removed_nodes(order).is_empty())
+                || resolved.iter().any(|resolved| !resolved.was_typed_as_id_or_code());
         let names = if is_needed { fetch_verified_names(client, me).await? } else { Err(String::new()) };
         let new = resolved.iter().filter(|resolved| resolved.new_under_label);
         let new_labels = new.map(|resolved| (&resolved.node, resolved.typed.as_str())).collect();
@@ -212,7 +224,7 @@ impl<'a> NodeNames<'a> {
     }
 
     fn was_removed(&self, order: &ParsedDraft<'_>, id: &NodeId) -> bool {
-        self.seen.removed.contains(id) && !takes_access_away(order)
+        self.seen.removed.iter().any(|removed| share_code(removed, id)) && !takes_access_away(order)
     }
 
     /// Returns what the reader should know about one node.
@@ -230,6 +242,32 @@ impl<'a> NodeNames<'a> {
         warning.into_iter().chain(first_seen).map(str::to_owned).chain(label)
     }
 
+    /// Checks that the order bars no invented id in place of the node that has its name or its code.
+    pub(super) fn check_removes_no_decoy(&self, order: &ParsedDraft<'_>, assume_yes: bool) -> Result<(), Failure> {
+        let was_typed = |id: &NodeId| self.resolved.iter().any(|resolved| resolved.typed == id.as_str());
+        for id in removed_nodes(order).iter().filter(|id| self.name(id).is_none() && !was_typed(id)) {
+            let Ok(names) = &self.names else {
+                // The code of an order's own nodes is asked for anyway.
+                if !existing_target_nodes(order).contains(id) {
+                    confirm_node_code(id, assume_yes, || NodeNameError::NobodyKnows(id.clone()))?;
+                }
+                continue;
+            };
+            let mut others = names.payload().entries.iter().filter(|node| !order.head().nodes.contains(&node.id));
+            let is_meant =
+                |node: &&NamedNode| Some(&node.hostname) == order.body().hostname() || share_code(&node.id, id);
+            if let Some(NamedNode { id: listed, hostname }) = others.find(is_meant) {
+                let question = format!(
+                    "WARNING: the worker lists {hostname} as {listed}, which would stay.\nType {id} to bar that one anyway: "
+                );
+                if prompt(&question, assume_yes)?.is_none_or(|text| text.trim() != id.as_str()) {
+                    return Err(NodeNameError::Decoy(id.clone(), hostname.clone(), listed.clone()).into());
+                }
+            }
+        }
+        Ok(())
+    }
+
     /// Prompts for the code of each node without a verified name, and for anything else needed to confirm that a node is
     /// the intended one.
     pub(crate) fn verify_nodes(
@@ -238,6 +276,7 @@ impl<'a> NodeNames<'a> {
         is_one_of_several: bool,
         assume_yes: bool,
     ) -> Result<(), Failure> {
+        self.check_removes_no_decoy(order, assume_yes)?;
         let nodes = existing_target_nodes(order);
         let (new, by_name): (Vec<_>, Vec<_>) = self
             .resolved
@@ -361,6 +400,11 @@ fn load_seen_nodes(me: &OwnerIdentity) -> Result<SeenNodes, FileError> {
     Ok(files::read_note(&me.fleet_note_path(SEEN), SEEN_MAX)?.unwrap_or_default())
 }
 
+/// Returns the nodes whose removal was signed on this machine.
+pub(crate) fn load_removed_nodes(me: &OwnerIdentity) -> Result<BTreeSet<NodeId>, NodeNameError> {
+    Ok(load_seen_nodes(me).map_err(NodeNameError::Note)?.removed)
+}
+
 /// Returns the nodes whose keys an order bars.
 fn removed_nodes<'a>(draft: &'a ParsedDraft<'_>) -> &'a [NodeId] {
     match draft.body() {
@@ -386,7 +430,7 @@ impl SeenNodes {
         }
         // The owner has typed the code of any such node, and so taken its removal back.
         if !takes_access_away(draft) {
-            self.removed.retain(|id| !existing_target_nodes(draft).contains(id));
+            self.removed.retain(|id| !existing_target_nodes(draft).iter().any(|node| share_code(node, id)));
         }
         self.removed.extend(removed_nodes(draft).iter().cloned());
     }

@@ -527,3 +527,23 @@ fn withheld_removal_blocks_unread_orders_for_that_node() {
     serve_node();
     assert_exit(&site.run(&unread), 0, "");
 }
+
+// spec: SK-67
+#[test]
+fn removal_of_a_decoy_is_refused() {
+    let world = world();
+    let (site, node) = (Workstation::alice(&world, 1), &world.node);
+    let code = node.fingerprint.verification_code();
+    let same_code = format!("{:0<32}", code.as_str().replace('-', ""));
+    for (typed, id, name) in
+        [(node.hostname.as_str(), "f".repeat(32), node.hostname.as_str()), (code.as_str(), same_code, "another-name")]
+    {
+        let mut view = crate::orders::nodes_view(&world);
+        let line = view.nodes.iter_mut().find(|line| line.node_id == node.node_id).unwrap();
+        (line.node_id, line.hostname) = (id.parse().unwrap(), name.parse().unwrap());
+        let server =
+            crate::jobs::serve(&world, &site, vec![serve_roster(&world), respond_with("GET /api/host/nodes", &view)]);
+        site.assert_refused(&["remove", typed, "--yes"], 1, "name_mismatch");
+        server.finish();
+    }
+}
