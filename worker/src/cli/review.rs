@@ -73,6 +73,10 @@ fn drop_unapproved_keys(person: &mut Owner, records: &Records) -> bool {
             person.name
         ));
     }
+    if let Some(approved) = records.member_role(&person.id).filter(|approved| *approved != person.role) {
+        print(&format!("WARNING: gave {} the role that was approved. Someone has forged a roster.\n", person.name));
+        person.role = approved;
+    }
     person.keys.iter().any(|key| key.key_use == KeyUse::OwnerKey)
 }
 

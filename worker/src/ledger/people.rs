@@ -32,6 +32,10 @@ impl RosterHistory {
         self.members.get(owner).is_some_and(|(_, keys)| keys.contains(key))
     }
 
+    pub(super) fn member_role(&self, owner: &OwnerId) -> Option<Role> {
+        self.members.get(owner).map(|(role, _)| *role)
+    }
+
     pub(super) fn is_key_revoked(&self, key: &Fingerprint) -> bool {
         self.revoked_keys.contains(key)
     }

@@ -167,8 +167,9 @@ impl Records {
     pub fn find_by_name_or_id(&self, text: &str) -> Option<&NodeRecord> {
         let name = text.parse::<Hostname>().ok();
         let named = name.as_ref().and_then(|name| self.names.get(name).or_else(|| Some(&self.former.get(name)?.0)));
-        let id = text.parse::<NodeId>().ok();
-        named.or(id.as_ref()).and_then(|id| self.nodes.get(id))
+        // The id comes first, because a machine chooses its own name, which may be another node's id.
+        let with_id = text.parse::<NodeId>().ok().and_then(|id| self.nodes.get(&id));
+        with_id.or_else(|| self.nodes.get(named?))
     }
 
     /// Returns the node that was renamed from this name and the expiry of its certificate for it, if that is in the
@@ -274,6 +275,12 @@ impl Records {
     #[must_use]
     pub fn has_member_key(&self, owner: &lucia_proto::owners::owner::OwnerId, key: &Fingerprint) -> bool {
         self.people.has_member_key(owner, key)
+    }
+
+    /// Returns the role that this person was approved for.
+    #[must_use]
+    pub fn member_role(&self, owner: &lucia_proto::owners::owner::OwnerId) -> Option<lucia_proto::owners::owner::Role> {
+        self.people.member_role(owner)
     }
 
     /// Returns whether this key was removed from the roster.
