@@ -28,7 +28,9 @@ use crate::systemd::program::AGENT_UNIT;
 use crate::systemd::{JobRunner, Runner};
 
 /// The polling interval grows from the first value to the second, since most scripts are short.
-const POLL: (Duration, Duration) = (Duration::from_millis(40), Duration::from_secs(1));
+const POLL: (Duration, Duration) = (Duration::from_millis(10), Duration::from_secs(1));
+/// The longest interval while a job is being stopped, which can take seconds.
+const STOPPING_POLL: Duration = Duration::from_millis(40);
 const IDLE: Duration = Duration::from_secs(60);
 /// Maximum attempts to have PID 1 start a job's unit.
 const STARTS_MAX: u8 = 5;
@@ -120,7 +122,11 @@ impl<'a, R: Runner + JobRunner> JobsLoop<'a, R> {
                     *self.start_attempts.entry(order).or_default() += 1;
                     self.runner.start_job(&job).await?;
                 }
-                (JobStep::Stop, _) => self.runner.stop_job(&unit).await.or_else(tolerate_write_error)?,
+                (JobStep::Stop, _) => {
+                    self.runner.stop_job(&unit).await.or_else(tolerate_write_error)?;
+                    self.pause = self.pause.min(STOPPING_POLL);
+                    continue;
+                }
                 (JobStep::End(end, reason), _) => {
                     file.summary = Some(JobSummary {
                         exit_code: (end == JobEnd::Done).then_some(0),

@@ -41,12 +41,12 @@ pub(super) async fn upload_until_fatal_error(
 ) -> String {
     let (mut outbox, mut announced) = (shared.outbox.subscribe(), Vec::new());
     loop {
-        let has_news = |outbox: &Outbox| {
-            !outbox.ended.is_empty()
-                || !outbox.answers.is_empty()
-                || outbox.running.iter().any(|order| !announced.contains(order))
-        };
+        let is_urgent = |outbox: &Outbox| !outbox.ended.is_empty() || !outbox.answers.is_empty();
+        let has_news =
+            |outbox: &Outbox| is_urgent(outbox) || outbox.running.iter().any(|order| !announced.contains(order));
         drop(outbox.wait_for(has_news).await);
+        // A call that only says "running" would make a short job's result wait for the pause after it.
+        drop(timeout(RESULTS_GAP, outbox.wait_for(is_urgent)).await);
         let (start_id, certificate) = shared.wait_for_call_credentials().await;
         let sent = async {
             let body = next_batch(root, &shared.outbox.borrow(), start_id)?;

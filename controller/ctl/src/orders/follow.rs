@@ -32,8 +32,9 @@ use crate::stacks::notes;
 
 /// The exit status when a node has not run the job.
 pub(crate) const NOT_DONE: u8 = 2;
-/// The shortest time between two polls.
-const POLL_GAP: Duration = Duration::from_millis(200);
+/// The time between two polls is a quarter of the time so far, within these bounds, since most jobs are short.
+const POLL_GAP_MIN: Duration = Duration::from_millis(5);
+const POLL_GAP_MAX: Duration = Duration::from_millis(200);
 /// Added for each node, because every poll lists them all: one second for 20,000.
 const POLL_GAP_PER_NODE: Duration = Duration::from_micros(50);
 /// With fewer nodes, results are fetched individually.
@@ -168,11 +169,12 @@ impl<'a> JobFollower<'a> {
 
     /// Reports on the labeled nodes and those in `node_filter`, or on all if there are neither. Fails unless the job succeeded on each.
     pub(crate) async fn follow_and_report(mut self, node_filter: &[String]) -> Result<(), Failure> {
-        let mut last_online = BTreeMap::new();
+        let (mut last_online, started_at) = (BTreeMap::new(), Instant::now());
         loop {
             let polled_at = Instant::now();
             let view = self.wait_for_progress().await?;
-            let poll_gap = POLL_GAP + POLL_GAP_PER_NODE * u32::try_from(view.nodes.len()).unwrap_or(0);
+            let poll_gap = ((polled_at - started_at) / 4).clamp(POLL_GAP_MIN, POLL_GAP_MAX)
+                + POLL_GAP_PER_NODE * u32::try_from(view.nodes.len()).unwrap_or(0);
             let view = self.filter_nodes(view, node_filter)?;
             let (mut is_last, mut is_blocked) = (true, false);
             for node in &view.nodes {

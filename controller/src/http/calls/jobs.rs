@@ -20,7 +20,9 @@ use crate::http::state::{AppState, run_blocking, wait_for_stop};
 use crate::parts::{Parts, answer_to_view};
 use crate::refusal::Refusal;
 
-/// The shortest interval between checks of an order's progress, however often orders change.
+/// The first interval between checks of an order's progress. It doubles, so that a short job is seen at once.
+const POLL_INTERVAL_FIRST: Duration = Duration::from_millis(3);
+/// The shortest interval after that, however often orders change.
 const POLL_INTERVAL_MIN: Duration = Duration::from_millis(50);
 /// The longest interval: nodes go offline and orders expire without a write.
 const POLL_INTERVAL_MAX: Duration = Duration::from_secs(2);
@@ -95,7 +97,7 @@ pub(super) fn long_poll_progress(state: &AppState, request: &CheckedCall<'_>) ->
     let (after, until) = (params.parse_after_cursor::<u64>()?, Instant::now() + params.wait);
     let (state, vocabulary) = (state.clone_without_body_reservation(), Vocabulary::from_headers(request.headers));
     Ok(Reply::Later(Box::pin(async move {
-        let mut changes = state.shared.parts.orders.subscribe_changes();
+        let (mut changes, mut interval) = (state.shared.parts.orders.subscribe_changes(), POLL_INTERVAL_FIRST);
         loop {
             changes.mark_unchanged();
             let code = code.clone();
@@ -105,9 +107,10 @@ pub(super) fn long_poll_progress(state: &AppState, request: &CheckedCall<'_>) ->
             }
             drop(view);
             await_before_deadline(&state, until, async {
-                tokio::join!(sleep(POLL_INTERVAL_MIN), timeout(POLL_INTERVAL_MAX, changes.changed()))
+                tokio::join!(sleep(interval), timeout(POLL_INTERVAL_MAX, changes.changed()))
             })
             .await;
+            interval = (interval * 2).min(POLL_INTERVAL_MIN);
         }
     })))
 }
