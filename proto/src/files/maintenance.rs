@@ -16,6 +16,8 @@ use crate::orders::lists::{ListEntry, SignedList};
 pub const MAINTENANCE_FILE: &str = "maintenance.json";
 /// [`SignedRestores`], in `owner-responses/` once the site was restored.
 pub const RESTORES_FILE: &str = "restores.json";
+/// The [`BackupStatus::failure`] of a site that was restored, until its backups are set up.
+pub const NO_BACKUPS_SINCE_RESTORE: &str = "backups have not been set up again since the restore";
 /// A backup runs after this long, even if nothing has changed.
 pub const BACKUP_INTERVAL: Duration = Duration::from_secs(24 * 3600);
 

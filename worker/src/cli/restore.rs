@@ -14,6 +14,7 @@ use lucia_durable::{DirRules, FileTree, PrivateDir};
 use lucia_people::restore::ImportReport;
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::text::format_duration;
+use lucia_proto::files::maintenance::NO_BACKUPS_SINCE_RESTORE;
 use lucia_proto::pki::chain::Root;
 use nix::unistd::{Group, User};
 use zeroize::Zeroizing;
@@ -248,7 +249,7 @@ impl Restoration<'_> {
         }
         if !self.has_backups() {
             // So that every status says so, instead of taking it for a site that never had any.
-            let state = LastBackup::default().with_failure("backups have not been set up again since the restore");
+            let state = LastBackup::default().with_failure(NO_BACKUPS_SINCE_RESTORE);
             state.write(&state::open_dir(config)?)?;
         }
         as_state_dir_owner(config, || {
@@ -360,6 +361,9 @@ impl Restoration<'_> {
         }
         if !self.has_backups() {
             steps.push("Set up backups again: lucia-enrollment-worker backup setup --to DIR");
+        }
+        if self.site.settings_path.with_file_name("connector.toml").exists() {
+            steps.push("For alerts, the connector must run again: apt install lucia-connector; systemctl restart lucia-connector");
         }
         if self.includes(SitePart::Worker) {
             steps.push("After a theft, even one that you had dealt with since the backup: lucia-enrollment-worker ca renew --revoke --root-key FILE");

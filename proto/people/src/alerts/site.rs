@@ -5,7 +5,7 @@ use std::time::Duration;
 use lucia_proto::base::names::Hostname;
 use lucia_proto::base::text::{escape, pluralize};
 use lucia_proto::base::time::UnixTime;
-use lucia_proto::files::maintenance::{BACKUP_INTERVAL, MaintenanceStatus};
+use lucia_proto::files::maintenance::{BACKUP_INTERVAL, MaintenanceStatus, NO_BACKUPS_SINCE_RESTORE};
 
 use super::findings::{AlertFinding, failover_findings};
 use super::kinds::AlertKind;
@@ -73,6 +73,10 @@ pub fn backup_finding(status: &MaintenanceStatus, now: UnixTime) -> Option<Alert
     let backup = status.backup.as_ref()?;
     let hint = "On the site's host, run: lucia-enrollment-worker backup now";
     let (summary, text) = match (&backup.failure, backup.succeeded_at) {
+        (Some(reason), _) if reason.as_str() == NO_BACKUPS_SINCE_RESTORE => {
+            let hint = "On the site's host, run: lucia-enrollment-worker backup setup --to DIR";
+            ("no backups", format!("{NO_BACKUPS_SINCE_RESTORE}. {hint}"))
+        }
         (Some(reason), _) => ("backup failed", format!("the last backup failed: {}. {hint}", escape(reason.as_str()))),
         (None, Some(at)) if now.since(at) <= BACKUP_INTERVAL + BACKUP_GRACE => return None,
         (None, Some(at)) => ("backup overdue", format!("no backup has run since {at}. {hint}")),
