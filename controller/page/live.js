@@ -60,6 +60,8 @@ function live() {
     // An EventSource reconnects after a network error, but not after a refusal.
     if (source.readyState === EventSource.CLOSED) {
       over();
+      // A restart ends every session. If that is the reason, this leads to the sign-in.
+      refresh();
       setTimeout(live, 30000);
     }
   });

@@ -18,7 +18,11 @@ async function signOut() {
   location.assign('/sign-in');
 }
 
-export const ACTS = { ...machines.ACTS, ...orders.ACTS, copy, 'sign-out': signOut, 'open-dialog': openDialog, 'close-dialog': closeDialog };
+function menu(button) {
+  button.setAttribute('aria-expanded', button.getAttribute('aria-expanded') === 'false');
+}
+
+export const ACTS = { ...machines.ACTS, ...orders.ACTS, copy, menu, 'sign-out': signOut, 'open-dialog': openDialog, 'close-dialog': closeDialog };
 export const FORMS = { ...machines.FORMS };
 
 // Loaded only where it is used.
@@ -55,8 +59,6 @@ document.addEventListener('keydown', (event) => {
   filter.focus();
   filter.select();
 });
-// On a phone the navigation scrolls sideways.
-document.querySelector('header nav')?.scrollTo((document.querySelector('header [aria-current]')?.offsetLeft ?? 0) - innerWidth / 3, 0);
 document.addEventListener('submit', (event) => {
   // A filter is an ordinary GET form.
   if (event.target.hasAttribute('action')) return;

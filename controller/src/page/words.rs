@@ -24,7 +24,9 @@ pub(super) fn space_separated_labels(labels: &Labels) -> String {
     labels.to_string().replace(',', " ")
 }
 
-/// Splits a message at its backticks, into pairs of plain text and the command after it, which may be empty.
+/// Splits a message into pairs of plain text and the command after it, which may be empty.
+///
+/// A command stands in backticks, or follows a colon and ends the message.
 pub(super) fn split_text_and_code_spans(message: impl ToString) -> Vec<(String, String)> {
     let (message, mut spans) = (message.to_string(), Vec::new());
     let mut rest = message.as_str();
@@ -34,8 +36,16 @@ pub(super) fn split_text_and_code_spans(message: impl ToString) -> Vec<(String, 
         spans.push((text.to_owned(), code.to_owned()));
         rest = after;
     }
-    spans.push((rest.to_owned(), String::new()));
+    spans.push(match rest.rsplit_once(": ") {
+        Some((text, command)) if is_command(command) => (format!("{text}: "), command.to_owned()),
+        _ => (rest.to_owned(), String::new()),
+    });
     spans
+}
+
+fn is_command(text: &str) -> bool {
+    let is_ours = ["luciactl ", "lucia-", "sudo "].iter().any(|start| text.starts_with(start));
+    is_ours && !text.ends_with('.') && ![". ", ", ", "; "].iter().any(|pause| text.contains(pause))
 }
 
 pub(super) fn format_time_ago(now: UnixTime, then: UnixTime) -> String {

@@ -261,6 +261,12 @@ fn passkey_sign_in_approval_and_sign_out_work() {
                        e.textContent || e.ariaLabel || (e.labels && e.labels.length))).map((e) => e.outerHTML)";
         assert_eq!(browser.run(unnamed), serde_json::json!([]), "{path}: everything has a name");
     }
+    let links_in_view = "return [...document.querySelectorAll('header a')].map((link) => link.getBoundingClientRect())
+        .map((box) => box.width > 0 && box.right <= innerWidth)";
+    assert!(browser.run(links_in_view).as_array().unwrap().iter().all(|is_shown| is_shown == false));
+    browser.click("[data-act='menu']");
+    browser.screenshot("menu-320-light");
+    assert!(browser.run(links_in_view).as_array().unwrap().iter().all(|is_shown| is_shown == true));
     browser.set_width(1280);
     browser.set_color_scheme("light");
     // Approval cannot proceed until the form is complete.

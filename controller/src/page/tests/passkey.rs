@@ -133,6 +133,8 @@ fn a_node_says_whether_it_takes_orders() {
         Some(from_json(&format!(r#"{{"bundleVersion":1,"rosterVersion":5,"rosterNewest":5,"asks":{asks}}}"#)))
     };
     let wrong = Readiness::AwaitingWorkerTime.describe_problem().unwrap();
+    // The command at its end has markup around it.
+    let wrong = wrong.rsplit_once(": ").unwrap().0.to_owned();
     for (orders, readiness) in [
         (order_status(false), Readiness::FreshBeforeRestart),
         (order_status(true), Readiness::AwaitingWorkerTime),
