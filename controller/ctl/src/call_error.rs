@@ -27,7 +27,8 @@ problems! {
             ["{}", socket_hint(err)];
         Closed = "", UNAVAILABLE, ["the controller closed the connection: its socket accepts only root and the controller's own user"];
         Unreachable(to: String, err: io::Error) = "", UNAVAILABLE, ["cannot reach the controller at {to} ({err})"],
-            ["check that lucia-controller is running, and check the address in luciactl account context show"];
+            ["{}", if to.ends_with(":443") { "the controller usually listens on port 8443, so end its address with :8443" }
+                else { "check that lucia-controller is running, and check the address in luciactl account context show" }];
         Resolve(host: String, err: io::Error) = "", UNAVAILABLE, ["cannot resolve {host} ({err})"],
             ["Check the name and this computer's DNS. {NEW_NAME_HINT}"];
         NameRefused(to: String) = "", UNAVAILABLE, ["the controller at {to} has no certificate for that name"],
@@ -121,6 +122,7 @@ impl CallError {
     /// send it again with these arguments.
     pub(crate) fn to_signing_outcome(&self, args: String) -> SigningOutcome {
         match self {
+            _ if self.refusal_code() == Some(Code::DraftNotFound) => SigningOutcome::DraftGone,
             Self::Refused(_) | Self::OldController => SigningOutcome::Rejected(args),
             Self::NoSocket(..)
             | Self::Resolve(..)

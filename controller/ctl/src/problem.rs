@@ -74,6 +74,8 @@ pub(crate) enum SigningOutcome {
     Unanswered(String),
     /// The controller refused the signature.
     Rejected(String),
+    /// The controller no longer has the draft.
+    DraftGone,
     /// The first of several orders were sent, and one of the others failed.
     Partial { sent: usize, total: usize },
 }
@@ -91,6 +93,9 @@ impl SigningOutcome {
                 "The order was signed, but the controller rejected the signature.",
                 format!("After fixing that, run: luciactl sign {args}"),
             ),
+            Self::DraftGone => {
+                ("The draft was discarded meanwhile, so the controller took no signature.", String::new())
+            }
             Self::Partial { sent, total } => {
                 let message =
                     format!("At least {sent} of the {total} orders reached the controller, and will take effect.");

@@ -177,6 +177,7 @@ async fn offer_next_draft(
     let me = poller.require_owner("signing")?;
     let DraftsView { mut drafts, .. } = poller.client.call(PeopleCall::Drafts, &"").await?;
     drafts.retain(|line| line.state == DraftState::Drafted && !line.signers.contains(me.id()));
+    put_first_waves_last(&mut drafts);
     offered.retain(|code| drafts.iter().any(|line| line.code == *code));
     let Some(line) = drafts.iter().rfind(|line| !offered.contains(&line.code)) else { return Ok(false) };
     // A context of its own, so that the key is forgotten afterwards.
@@ -209,6 +210,7 @@ async fn sign_or_list(session: &Session, args: Sign) -> Result<(), Failure> {
     }
     roster::require_signing_permission(&session.client, me, &[]).await?;
     view.drafts.retain(|line| !line.signers.contains(me.id()));
+    put_first_waves_last(&mut view.drafts);
     print_note(&match view.drafts.len() {
         0 => "No orders are waiting for your signature.".to_owned(),
         count => format!("{} to sign. Press Enter at a question to skip an order.", pluralize(count as u64, "order")),
@@ -223,6 +225,11 @@ async fn sign_or_list(session: &Session, args: Sign) -> Result<(), Failure> {
         }
     }
     if failed == 0 { Ok(()) } else { Err(OrdersError::Incomplete(failed).into()) }
+}
+
+/// Drafts are offered from the end of the list, and the page names a rollout by the code of its first wave.
+fn put_first_waves_last(drafts: &mut [DraftLine]) {
+    drafts.sort_by_key(|line| std::cmp::Reverse(line.wave.as_ref().map_or(1, |wave| wave.number)));
 }
 
 /// Does what `sign CODE` does, except that to decline is no error.

@@ -50,7 +50,14 @@ pub(crate) fn argument_or_prompt(argument: Option<Fingerprint>, assume_yes: bool
         return Ok(given);
     }
     let question = "Full fingerprint from the machine's own screen: ";
-    let text = prompt_fingerprint_digits(question, assume_yes)?.ok_or(FingerprintError::Missing)?;
+    let mut text = prompt_fingerprint_digits(question, assume_yes)?.ok_or(FingerprintError::Missing)?;
+    // Every other order is answered with this word.
+    if text.trim() == "yes" {
+        output::print_note(
+            "An approval needs the fingerprint that the machine shows. Paste it, or press Enter to skip.",
+        );
+        text = prompt_fingerprint_digits(question, assume_yes)?.unwrap_or_default();
+    }
     parse(&text).map_err(|_| FingerprintError::Malformed.into())
 }
 
