@@ -112,7 +112,7 @@ client() {
 
 # Installs packages, refreshing the lists if the first attempt fails. For a package with a daemon, use without_daemons.
 install_packages() {
-  [ $# -gt 0 ] || return 0
+  [ -n "$*" ] || return 0
   if ! as_root; then
     say "missing: $*"
     say "fix: run 'sudo make setup', or as root: apt-get install $*"

@@ -251,6 +251,8 @@ fn passkey_sign_in_approval_and_sign_out_work() {
             browser.wait_for_path(path);
             let over = browser.run("return document.documentElement.scrollWidth - window.innerWidth");
             assert!(over.as_i64().unwrap() <= 0, "{path} is {over} too wide at {width}");
+            let has_button = browser.run("return document.querySelector('[data-act=menu]').offsetWidth > 0");
+            assert_eq!(has_button, width < 1280, "the button for the menu, on {path} at {width}");
             let name = path.split('/').nth(1).filter(|name| !name.is_empty()).unwrap_or("list");
             browser.screenshot(&format!("{name}-{width}-{scheme}"));
         }
