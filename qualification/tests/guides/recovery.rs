@@ -112,7 +112,7 @@ fn check_what_the_backup_missed(fleet: &Quickstart) {
 }
 
 fn restore_only_the_worker(fleet: &Quickstart) {
-    eventually(&fleet.site, "luciactl status | grep 'backup failed'");
+    eventually(&fleet.site, "luciactl status | grep 'since the restore'");
     ok(set_up_backups(&fleet.site, "backup.md#set-up-backups"));
     let commands = ok(fill_in_block(fleet, "backup.md#restore-only-the-worker"));
     ok(finish_review(ok(start_review(&fleet.site, &commands)), &[]));
