@@ -137,7 +137,8 @@ mod tests {
     fn failed_reader_kills_a_program_with_a_limit() {
         let dir = crate::fixture::Scratch::new();
         let survived = dir.path().join("survived");
-        let script = format!("trap '' TERM ALRM; echo started; sleep 10; touch {}", survived.display());
+        // `timeout` forgets its child if the signal arrives right after the fork.
+        let script = format!("trap '' TERM ALRM; sleep 1; echo started; sleep 10; touch {}", survived.display());
         shell("1h", &script).read_output(|_| Err::<(), _>(Failure::new("malformed"))).unwrap_err();
         assert!(!survived.exists());
     }

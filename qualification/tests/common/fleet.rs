@@ -35,8 +35,10 @@ pub(crate) fn sh(node: &Node, line: &str) -> String {
 #[track_caller]
 pub(crate) fn eventually(node: &Node, line: &str) {
     let succeeds = || node.exec(&["sh", "-c", line]).unwrap().status.success().then_some(());
-    wait_every(Duration::from_millis(250), Duration::from_secs(120), succeeds);
-    sh(node, line);
+    if wait_every(Duration::from_millis(250), Duration::from_secs(120), succeeds).is_none() {
+        // Once more, to fail with its output.
+        sh(node, line);
+    }
 }
 
 /// A block of a guide, such as `backup.md#back-up-the-site`, as a script that stops at a failure.
