@@ -86,6 +86,11 @@ impl AuditPosition {
         Ok(self)
     }
 
+    /// Returns the id from which [`Self::verify_since_anchor`] reads.
+    pub(super) fn anchor_id(connection: &mut Connection) -> Result<String, StoreError> {
+        Ok(line_id(ANCHOR.read(connection)?.unwrap_or_default().chain.entries))
+    }
+
     /// Verifies the anchor's line and those after it.
     pub(super) fn verify_since_anchor(connection: &mut Connection) -> Result<Self, AuditLogError> {
         let Some(anchor) = ANCHOR.read(connection)? else { return Self::default().verify_rest(connection) };

@@ -35,6 +35,8 @@ const FIRST_LINE: &[u8] = b"lucia-store 1\n";
 const LINE_MAX: u64 = 4096;
 /// Bytes of rows that one statement of an import writes.
 const BATCH_BYTES: usize = 4 << 20;
+const UNRESTORABLE: &str =
+    "the database is damaged, so a backup of it could not be restored; run: lucia-controller doctor";
 const TRUNCATED: &str = "the export is truncated or damaged";
 
 /// Writes one consistent view of the site. The controller may be running.
@@ -43,27 +45,46 @@ const TRUNCATED: &str = "the export is truncated or damaged";
 /// The database cannot be read, has damage that [`import_site`] would refuse, or `output` cannot be written.
 pub fn export_site(config: &Config, fleet: Digest, output: &mut impl IoWrite) -> Result<(), Failure> {
     output.write_all(FIRST_LINE)?;
+    // What an import interprets is also copied here. Reading the source instead would trust its schema.
+    let mut copy = Connection::in_memory()?;
+    copy.create_or_empty_tables()?;
     connect_to_site(config, fleet)?.in_snapshot(|connection| {
         connection.allow_idle_transaction()?;
-        check_importable(connection).or_failed("this could not be restored; run: lucia-controller doctor")?;
         Table::all().filter(|table| table.is_state()).try_for_each(|table| {
-            connection.scan(table, ("", ""), ROW_BYTES_MAX, |rows| {
-                rows.iter().try_for_each(|(id, body)| write_row(output, table, id, body))
+            let first_id = first_id_that_an_import_reads(table, &mut copy).or_failed(UNRESTORABLE)?;
+            connection.scan(table, ("", ""), ROW_BYTES_MAX, |mut rows| {
+                rows.iter().try_for_each(|(id, body)| write_row(output, table, id, body))?;
+                rows.retain(|(id, _)| first_id.as_ref().is_some_and(|first| first <= id));
+                copy.write(rows.into_iter().map(|(id, body)| Write::Put(table, id, body)).collect())
             })
         })
     })?;
+    check_importable(&mut copy, fleet).or_failed(UNRESTORABLE)?;
     output.write_all(b"null\n")?;
     Ok(output.flush()?)
 }
 
+/// Returns `None` for a table whose rows an import only stores. The site's table, with the audit anchor, comes first.
+fn first_id_that_an_import_reads(table: Table, copy: &mut Connection) -> Result<Option<String>, StoreError> {
+    Ok(match table {
+        Table::Site | Table::Machines | Table::Tasks | Table::Events | Table::Connector => Some(String::new()),
+        Table::Audit => Some(AuditPosition::anchor_id(copy)?),
+        _ => None,
+    })
+}
+
 /// Reads what an import reads. A backup that cannot be restored would otherwise replace those that can.
-fn check_importable(connection: &mut Connection) -> Result<(), Failure> {
-    load_journal(connection)?;
-    read_report(connection, UnixTime::EPOCH, AuditPosition::default())?;
-    Ok(AuditPosition::verify_since_anchor(connection).map(drop)?)
+fn check_importable(copy: &mut Connection, fleet: Digest) -> Result<(), Failure> {
+    SiteState::check_in_use(SiteState::read(copy, fleet)?)?;
+    load_journal(copy)?;
+    audit_and_report(copy, UnixTime::EPOCH).map(drop)
 }
 
 fn write_row(output: &mut impl IoWrite, table: Table, id: &str, body: &[u8]) -> Result<(), Failure> {
+    // SQLite measures an id only up to a NUL, so the query may have let a long one through.
+    if id.contains('\0') {
+        return Err(Failure::new(UNRESTORABLE));
+    }
     if body.len() > ROW_BYTES_MAX {
         return Err(Failure::new(format!("the row {table}/{} is too large; run: lucia-controller doctor", escape(id))));
     }
@@ -192,10 +213,6 @@ fn audit_and_report(connection: &mut Connection, now: UnixTime) -> Result<Import
     let mut end = AuditPosition::verify_since_anchor(connection)?;
     connection
         .write(end.append([AuditEntry::new(now, AuditActor::Controller, AuditAction::SiteRestored)].into_iter())?)?;
-    read_report(connection, now, end)
-}
-
-fn read_report(connection: &mut Connection, now: UnixTime, end: AuditPosition) -> Result<ImportReport, Failure> {
     let passkeys = load_passkeys(connection)?.into_iter().map(|key| (key.owner, CredentialKind::Passkey(key.code)));
     let tokens =
         TOKENS.read(connection)?.into_iter().flat_map(|row| row.tokens).filter(|token| now <= token.expires_at);

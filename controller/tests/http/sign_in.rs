@@ -198,12 +198,19 @@ fn restore_lists_each_passkey_that_works_again() {
 // spec: BK-31
 #[test]
 fn export_fails_if_an_import_would_refuse_it() {
-    let (site, world) = site_with_owners();
-    add_passkey(&site, 71, &world.alice);
-    let fleet = Root::from_pem(&site.ca.root_pem()).unwrap().sha256();
-    let config = Config::parse(&settings(site.dir.path(), "")).unwrap();
-    export_site(&config, fleet, &mut Vec::new()).unwrap();
-    let database = rusqlite::Connection::open(config.state_dir.join("store/controller.db")).unwrap();
-    database.execute("UPDATE audit SET body = x'7b7d' WHERE id = (SELECT max(id) FROM audit)", []).unwrap();
-    assert!(export_site(&config, fleet, &mut Vec::new()).is_err());
+    for damage in [
+        "UPDATE audit SET body = x'7b7d' WHERE id = (SELECT max(id) FROM audit)",
+        "INSERT INTO scripts VALUES ('a' || char(0) || hex(zeroblob(5000)), x'7b7d')",
+        // A query by id finds the first of two rows, and an import stores the last.
+        "ALTER TABLE site RENAME TO old; CREATE TABLE site AS SELECT * FROM old; INSERT INTO site SELECT id, x'7b7d' FROM old",
+    ] {
+        let (site, world) = site_with_owners();
+        add_passkey(&site, 71, &world.alice);
+        let fleet = Root::from_pem(&site.ca.root_pem()).unwrap().sha256();
+        let config = Config::parse(&settings(site.dir.path(), "")).unwrap();
+        export_site(&config, fleet, &mut Vec::new()).unwrap();
+        let database = rusqlite::Connection::open(config.state_dir.join("store/controller.db")).unwrap();
+        database.execute_batch(damage).unwrap();
+        assert!(export_site(&config, fleet, &mut Vec::new()).is_err(), "{damage}");
+    }
 }

@@ -140,6 +140,10 @@ impl Connection {
         Ok(Self(Box::new(Sqlite::open(file)?)))
     }
 
+    pub(crate) fn in_memory() -> Result<Self, Failure> {
+        Ok(Self(Box::new(Sqlite::in_memory()?)))
+    }
+
     pub(crate) fn postgres(url: &PostgresUrl, settings: &StoreSettings) -> Result<Self, Failure> {
         Ok(Self(Box::new(Postgres::new(url, settings)?)))
     }

@@ -47,6 +47,10 @@ impl Sqlite {
         Ok(Self { connection: opened.map_err(|error| explain(&path, &error))?, path })
     }
 
+    pub(super) fn in_memory() -> Result<Self, Failure> {
+        Ok(Self { connection: rusqlite::Connection::open_in_memory()?, path: "the copy in memory".to_owned() })
+    }
+
     fn query(&self, Statement { sql, parameters }: &Statement) -> rusqlite::Result<SqlRows> {
         let mut statement = self.connection.prepare_cached(sql)?;
         let columns = statement.column_count();
