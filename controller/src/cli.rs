@@ -223,7 +223,7 @@ fn load_config(config_path: &Path) -> Result<Config, Exit> {
     Config::parse(&text).map_err(|error| config(format!("{}: {}", config_path.display(), error_chain(&*error))))
 }
 
-/// Root continues as the owner of the controller's files, so that nothing in them can redirect root or becomes root's.
+/// Switches from root to the owner of the controller's files, so that root follows no planted link and creates no file there.
 fn load_and_drop_root(config_path: &Path) -> Result<Config, Exit> {
     let config = load_config(config_path)?;
     if Uid::effective().is_root()

@@ -4,7 +4,7 @@ use std::error::Error;
 use std::io::Write as _;
 use std::process::ExitCode;
 
-use lucia_proto::base::text::error_chain;
+use lucia_proto::base::text::{error_chain, escape_bytes};
 use lucia_proto::node::provisioning::is_jwt_argument;
 use lucia_proto::orders::join_tokens::contains_join_token;
 
@@ -68,9 +68,14 @@ impl<E: Error> From<E> for Exit {
 #[must_use]
 pub fn print_failure(program: &str, exit: &Exit) -> ExitCode {
     if !exit.message.is_empty() {
-        let _ = std::io::stderr().write_all(format!("{program}: {}\n", exit.message).as_bytes());
+        let _ = std::io::stderr().write_all(format_failure(program, exit).as_bytes());
     }
     exit.code.into()
+}
+
+/// A library's error may quote a file or a database that an attacker has written.
+fn format_failure(program: &str, exit: &Exit) -> String {
+    format!("{program}: {}\n", escape_bytes(exit.message.as_bytes()))
 }
 
 /// Prints the argument parser's output: help or version, which are not errors, or a usage error. It never quotes a token.
@@ -84,4 +89,14 @@ pub fn print_clap_error(error: &clap::Error) -> ExitCode {
         error.print()
     };
     if error.use_stderr() { USAGE.into() } else { ExitCode::SUCCESS }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn failure_cannot_control_the_terminal() {
+        assert_eq!(format_failure("x", &Exit::failed("a\x1b[2J\r\nb")), "x: a\\u{1b}[2J\\u{d}\nb\n");
+    }
 }

@@ -60,6 +60,8 @@ pub fn drop_root(uid: nix::unistd::Uid, gid: nix::unistd::Gid, exchange: nix::un
     setgroups(&groups)?;
     setresgid(gid, gid, gid)?;
     setresuid(uid, uid, uid)?;
+    // A change of user resets this to the sysctl fs.suid_dumpable.
+    prctl::set_dumpable(false)?;
     let (uids, gids) = (getresuid()?, getresgid()?);
     let is_dropped = [uids.real, uids.effective, uids.saved] == [uid; 3]
         && [gids.real, gids.effective, gids.saved] == [gid; 3]
