@@ -56,6 +56,8 @@ pub(crate) struct ReceiverSettings {
     pub(crate) peer: Peer,
     pub(crate) protocol: Protocol,
     pub(crate) filter: Filter,
+    /// The address of the web page, without a final slash.
+    pub(crate) page_url: Option<String>,
 }
 
 pub(crate) enum Protocol {
@@ -150,8 +152,9 @@ impl Config {
         if raw.alerts.len() > RECEIVERS_MAX {
             return Err(top.invalid("alerts", format!("can have at most {RECEIVERS_MAX} receivers")));
         }
+        let page_url = raw.page_url.map(|url| top.page_url(&url)).transpose()?;
         let receiver = |(name, raw): (ReceiverName, RawReceiver)| {
-            Table(format!("alerts.{name}.")).receiver(raw, &zone).map(|receiver| (name, receiver))
+            Table(format!("alerts.{name}.")).receiver(raw, &zone, page_url.clone()).map(|receiver| (name, receiver))
         };
         let state_dir = raw.state_dir.unwrap_or_else(|| DEFAULT_STATE_DIR.into());
         if !state_dir.is_absolute() {
@@ -227,7 +230,20 @@ impl Table {
         texts.iter().map(|text| text.parse()).collect::<Result<_, _>>().or_failed(format!("{}networks", self.0))
     }
 
-    fn receiver(&self, mut raw: RawReceiver, zone: &TimeZone) -> Result<ReceiverSettings, Failure> {
+    fn page_url(&self, text: &str) -> Result<String, Failure> {
+        let url = Url::parse(text, &[("https", 443)]).map_err(|rule| self.invalid("page-url", rule))?;
+        if url.has_path() {
+            return Err(self.invalid("page-url", "must have no path"));
+        }
+        Ok(format!("https://{}", url.authority()))
+    }
+
+    fn receiver(
+        &self,
+        mut raw: RawReceiver,
+        zone: &TimeZone,
+        page_url: Option<String>,
+    ) -> Result<ReceiverSettings, Failure> {
         let (setting, url, schemes, protocol) =
             match (raw.ntfy.take(), raw.slack.take(), raw.webhook.take(), raw.email.take()) {
                 (Some(url), None, None, None) => ("ntfy", url, HTTP, self.ntfy(&mut raw)?),
@@ -252,7 +268,7 @@ impl Table {
         if matches!(protocol, Protocol::Ntfy(_)) && !peer.url.has_path() {
             return Err(self.invalid("ntfy", "must end with the topic, as in https://ntfy.example.org/servers"));
         }
-        Ok(ReceiverSettings { peer, protocol, filter })
+        Ok(ReceiverSettings { peer, protocol, filter, page_url })
     }
 
     fn ntfy(&self, raw: &mut RawReceiver) -> Result<Protocol, Failure> {

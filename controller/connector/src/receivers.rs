@@ -14,7 +14,7 @@ use lucia_proto::base::time::UnixTime;
 use ring::hmac;
 
 use crate::alerts::outbox::Message;
-use crate::alerts::text::{body, title, truncate};
+use crate::alerts::text::{body, link, title, truncate};
 use crate::config::{Protocol, ReceiverSettings};
 use crate::peer::{HttpPeer, PeerError, require_success, with_json};
 
@@ -27,22 +27,26 @@ const RESPONSE_MAX: usize = 256 * 1024;
 pub(crate) struct Receiver {
     http: HttpPeer,
     protocol: Protocol,
+    page_url: Option<String>,
 }
 
 impl Receiver {
-    pub(crate) fn new(ReceiverSettings { peer, protocol, .. }: ReceiverSettings) -> Self {
-        Self { http: HttpPeer::new(peer), protocol }
+    pub(crate) fn new(ReceiverSettings { peer, protocol, page_url, .. }: ReceiverSettings) -> Self {
+        Self { http: HttpPeer::new(peer), protocol, page_url }
     }
 
     pub(crate) async fn send(&mut self, message: &Message, now: UnixTime) -> Result<(), PeerError> {
         let (request, notification) = (self.http.request(Method::POST, ""), &message.notification);
+        let link = self.page_url.as_ref().map(|page_url| link(notification, page_url));
+        let last_line = link.as_ref().map(|link| format!("\n{link}")).unwrap_or_default();
         let (request, content) = match &self.protocol {
-            Protocol::Email(settings) => return email::send(&mut self.http.peer, settings, message).await,
+            Protocol::Email(settings) => return email::send(&mut self.http.peer, settings, message, &last_line).await,
             Protocol::Ntfy(authorization) => {
                 let request = authorization.iter().fold(request, |request, value| request.header(AUTHORIZATION, value));
+                let request = link.iter().fold(request, |request, link| request.header("click", link));
                 (with_ntfy_headers(request, notification), truncate(&body(notification), NTFY_MAX).into_bytes())
             }
-            Protocol::Slack => (with_json(request), slack_json(notification).into_bytes()),
+            Protocol::Slack => (with_json(request), slack_json(notification, &last_line).into_bytes()),
             Protocol::Webhook(keys) => {
                 let json = serde_json::to_vec(notification).map_err(Failure::from)?;
                 (with_signatures(with_json(request), keys, &format!("msg_{}", message.id), now, &json), json)
@@ -74,7 +78,7 @@ fn with_ntfy_headers(request: Builder, notification: &Notification) -> Builder {
     request.header("title", title).header("priority", priority).header("tags", tag).header(CONTENT_TYPE, "text/plain")
 }
 
-fn slack_json(notification: &Notification) -> String {
+fn slack_json(notification: &Notification, last_line: &str) -> String {
     // Compatible servers take plain `@channel` as a mention and `[text](URL)` as a link; a zero-width space ends both.
     let text = format!("{}\n{}", title(notification), body(notification))
         .replace('&', "&amp;")
@@ -82,7 +86,7 @@ fn slack_json(notification: &Notification) -> String {
         .replace('>', "&gt;")
         .replace('@', "@\u{200b}")
         .replace("](", "]\u{200b}(");
-    serde_json::json!({"text": truncate(&text, SLACK_MAX), "mrkdwn": false, "unfurl_links": false, "unfurl_media": false})
+    serde_json::json!({"text": truncate(&text, SLACK_MAX) + last_line, "mrkdwn": false, "unfurl_links": false, "unfurl_media": false})
         .to_string()
 }
 

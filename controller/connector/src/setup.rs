@@ -28,6 +28,7 @@ use crate::config::{DEFAULT_FILE, TEMPLATE, USER};
 use crate::controller::Controller;
 use crate::peer::{PeerError, in_time, require_success, with_json};
 
+const PAGE_URL_EXAMPLE: &str = r#"#page-url = "https://controller.example.org:8443""#;
 const CONTROLLER_FILE: &str = "/etc/lucia/controller.toml";
 const POLL: Duration = Duration::from_secs(2);
 /// Ten minutes, for an owner to run one command.
@@ -85,7 +86,8 @@ pub(crate) async fn run(remote: Option<(String, Digest)>, print: fn(&str)) -> Re
 
     let is_new = !settings.exists();
     if is_new {
-        write_file(settings, TEMPLATE)?;
+        let page_url = format!("page-url = {}", toml::Value::from(credentials.controller.as_str()));
+        write_file(settings, &TEMPLATE.replace(PAGE_URL_EXAMPLE, &page_url))?;
     }
     write_file(&Credentials::path(settings), &toml::to_string(&credentials)?)?;
     for path in [settings, &Credentials::path(settings)] {

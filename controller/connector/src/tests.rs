@@ -59,6 +59,8 @@ fn listed(number: u64, hostname: &str, last: u64) -> ListedNode {
     ListedNode { id: node_id(number), hostname: hostname.parse().unwrap(), address: NodeAddress::Stable(own) }
 }
 
+const PAGE_URL: &str = "https://lucia.example.org";
+
 /// A healthy node named `web-NUMBER`.
 fn online(number: u64, now: UnixTime) -> NodeSnapshot {
     let own = Some(address(number % 256));
@@ -113,7 +115,9 @@ fn parse_settings(text: &str) -> Config {
 }
 
 fn receiver(settings: &str) -> Receiver {
-    Receiver::new(parse_settings(&format!("[alerts.it]\n{settings}")).receivers.pop_first().unwrap().1)
+    Receiver::new(
+        parse_settings(&format!("page-url = '{PAGE_URL}/'\n[alerts.it]\n{settings}")).receivers.pop_first().unwrap().1,
+    )
 }
 
 /// One pass, which must succeed.

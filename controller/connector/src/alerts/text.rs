@@ -39,6 +39,14 @@ pub(crate) fn body(notification: &Notification) -> String {
     lines.join("\n")
 }
 
+/// Returns the address of the node's page if the message is about one node, and otherwise that of all alerts.
+pub(crate) fn link(notification: &Notification, page_url: &str) -> String {
+    match &*notification.data.first {
+        [Alert { node: Some(node), .. }] if !node.removed => format!("{page_url}/servers/{}", node.node_id),
+        _ => format!("{page_url}/alerts"),
+    }
+}
+
 fn line(alert: &Alert) -> String {
     let headline = escape(&alert.headline());
     match alert.ended_at {

@@ -16,6 +16,7 @@ use crate::peer::url::is_path_segment;
 pub(super) struct RawConfig {
     pub(super) offline_after: Option<String>,
     pub(super) heartbeat_url: Option<String>,
+    pub(super) page_url: Option<String>,
     pub(super) time_zone: Option<String>,
     pub(super) state_dir: Option<PathBuf>,
     #[serde(default)]
@@ -134,7 +135,7 @@ pub(super) fn parse_toml<T: DeserializeOwned>(text: &str) -> Result<T, Failure> 
 fn advice(key: &str, message: &str) -> Option<&'static str> {
     let is_unknown = message.starts_with("unknown field");
     Some(match key {
-        "offline-after" | "heartbeat-url" | "time-zone" | "state-dir" if is_unknown => {
+        "offline-after" | "heartbeat-url" | "page-url" | "time-zone" | "state-dir" if is_unknown => {
             "move it to the top of the file, before any [table]"
         }
         "password" | "token" | "secret" | "api-key" if is_unknown => {

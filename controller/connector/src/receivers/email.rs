@@ -25,8 +25,13 @@ const RESPONSES_MAX: u64 = 256 * 1024;
 /// After STARTTLS the server does not greet again (RFC 3207), but lettre begins each session by reading a greeting.
 const GREETING: &[u8] = b"220 TLS\r\n";
 
-pub(super) async fn send(peer: &mut Peer, settings: &EmailSettings, message: &Message) -> Result<(), PeerError> {
-    let email = build(settings, message)?;
+pub(super) async fn send(
+    peer: &mut Peer,
+    settings: &EmailSettings,
+    message: &Message,
+    last_line: &str,
+) -> Result<(), PeerError> {
+    let email = build(settings, message, last_line)?;
     let name = ClientId::Domain(settings.from.email.domain().to_owned());
     let tcp = peer.connect().await?;
     let mut session = match peer.url.scheme() {
@@ -52,7 +57,11 @@ pub(super) async fn send(peer: &mut Peer, settings: &EmailSettings, message: &Me
     Ok(())
 }
 
-fn build(settings: &EmailSettings, Message { id, notification }: &Message) -> Result<lettre::Message, Failure> {
+fn build(
+    settings: &EmailSettings,
+    Message { id, notification }: &Message,
+    last_line: &str,
+) -> Result<lettre::Message, Failure> {
     let builder = lettre::Message::builder()
         .from(settings.from.clone())
         .subject(format!("[Lucia] {}", title(notification).replace("=?", "= ?")))
@@ -60,7 +69,11 @@ fn build(settings: &EmailSettings, Message { id, notification }: &Message) -> Re
         .date(UNIX_EPOCH + Duration::from_secs(notification.timestamp.secs()))
         .raw_header(HeaderValue::new(HeaderName::new_from_ascii_str("Auto-Submitted"), "auto-generated".to_owned()))
         .header(ContentType::TEXT_PLAIN);
-    Ok(settings.to.iter().fold(builder, |builder, to| builder.to(to.clone())).body(body(notification) + "\n")?)
+    Ok(settings
+        .to
+        .iter()
+        .fold(builder, |builder, to| builder.to(to.clone()))
+        .body(body(notification) + last_line + "\n")?)
 }
 
 /// Runs one step of a session. Of a refusal only the code is reported, since its text may repeat what we sent.

@@ -33,7 +33,7 @@ fn pin(peers: &Peers) -> String {
     format!("certificate-sha256 = '{}'\n", Digest::of(&CertificateDer::from_pem_file(peers.file("peer.pem")).unwrap()))
 }
 
-// spec: AL-23, AL-24
+// spec: AL-23, AL-24, AL-34
 #[tokio::test]
 async fn ntfy_gets_whole_titles_and_bounded_messages() {
     let Some(peers) = start("connector-ntfy") else { return };
@@ -45,6 +45,8 @@ async fn ntfy_gets_whole_titles_and_bounded_messages() {
     }
     let [one, many] = <[Value; 2]>::try_from(peers.ntfy_messages(&topic).unwrap()).unwrap();
     assert!(one["title"].as_str().unwrap().starts_with("web-1: é") && one["priority"] == 4, "{one}");
+    assert_eq!(one["click"], format!("{PAGE_URL}/servers/{}", node_id(1)));
+    assert_eq!(many["click"], format!("{PAGE_URL}/alerts"));
     assert!(
         (3000..4096).contains(&many["message"].as_str().unwrap().len()) && many.get("attachment").is_none(),
         "{many}"

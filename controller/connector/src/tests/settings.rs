@@ -21,6 +21,8 @@ fn errors_name_the_setting_and_never_its_value() {
     for (text, named) in [
         ("offline-after = '11m'".to_owned(), "offline-after"),
         ("heartbeat-url = 'SECRET'".to_owned(), "heartbeat-url"),
+        ("page-url = 'SECRET'".to_owned(), "page-url"),
+        ("page-url = 'https://example.org/SECRET'".to_owned(), "page-url"),
         ("time-zone = 'SECRET'".to_owned(), "time-zone"),
         ("[alerts.a]\nslack = https://example.org/SECRET".to_owned(), "slack"),
         ("[alerts.a]\nslack = 'http://8.8.8.8/SECRET'".to_owned(), "alerts.a.slack"),
