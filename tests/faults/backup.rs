@@ -246,8 +246,10 @@ async fn thief_leaves_nothing_that_survives_a_revocation() {
     let Some(RunningSite { services, site, mut node, .. }) = start_site("revoke-thief").await else { return };
     site.add_member(&TestOwner::new("alice", 41), Role::Owner, now()).unwrap();
     site.add_member(&TestOwner::new("mallory", 43), Role::Owner, now()).unwrap();
+    site.add_member(&TestOwner::new("victor", 47), Role::Viewer, now()).unwrap();
     let forge = |roster: &mut lucia_proto::owners::roster::Roster| {
         roster.version = (1 << 53) - 1;
+        roster.owners.iter_mut().for_each(|person| person.role = Role::Owner);
         // The ledger has no line for this owner.
         let (eve, mut planted) = (TestOwner::new("eve", 61), roster.owners[0].clone());
         (planted.id, planted.name, planted.keys[0].public_key_pem) =
@@ -271,6 +273,7 @@ async fn thief_leaves_nothing_that_survives_a_revocation() {
     assert!(roster["version"].as_u64().unwrap() < now().secs() + 60, "{roster}");
     let owners = operator.run("worker owner list").unwrap();
     assert!(owners.contains("alice") && !owners.contains("eve "), "{owners}");
+    assert!(owners.lines().any(|line| line.contains("victor") && line.contains("viewer")), "{owners}");
     let _services = site.up().await.unwrap();
     assert_heartbeat_is_accepted(&mut node).await;
 }
@@ -407,6 +410,8 @@ async fn doctor_names_each_problem_and_changes_nothing() {
         operator.run(repair).unwrap();
         eventually(&operator, "worker doctor");
     }
+    site.ctl(&["alerts", "connect", &"ab".repeat(32)]).unwrap();
+    assert_found("", "connector", "status lucia-connector");
     drop(services);
     assert_found("", "controller", "systemctl status");
     let config = lucia_worker::config::Config::load(site.file("worker.toml").as_ref()).unwrap();

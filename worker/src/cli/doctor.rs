@@ -9,6 +9,7 @@ use lucia_daemon::clock::now;
 use lucia_daemon::exit::Exit;
 use lucia_daemon::failure::Failure;
 use lucia_daemon::http::Connection;
+use lucia_people::alerts::AlertsView;
 use lucia_people::alerts::findings::failover_findings;
 use lucia_people::calls::PeopleCall;
 use lucia_people::host_api::{HOST_ANSWER_MAX, StatusView};
@@ -16,6 +17,7 @@ use lucia_people::maintenance::MaintenanceView;
 use lucia_proto::base::text::{escape, format_bytes, format_duration};
 use nix::sys::statvfs::statvfs;
 use serde::Serialize;
+use serde::de::DeserializeOwned;
 
 use super::backup::{TIMER, is_closed_to_others};
 use super::console::{Output, VerbResult, print_report, to_failure};
@@ -85,6 +87,7 @@ fn run_checks(args: &DoctorArgs, site: &Site<'_>) -> Result<Vec<Check>, Exit> {
     Ok(vec![
         check_worker(&status),
         check_controller(site),
+        check_connector(site),
         check_certificates(&status),
         check_root_key(site, args.root_key.as_deref()),
         check_backups(site, &backups, last_backup.as_ref(), &status),
@@ -118,7 +121,7 @@ fn check_worker(status: &Status) -> Check {
 fn check_controller(site: &Site<'_>) -> Check {
     let diagnosed = site.controller(&["doctor"]).map_err(to_failure).and_then(|doctor| doctor.run());
     let mut problems = Vec::from_iter(diagnosed.err().map(|failure| error_chain(&*failure)));
-    let summary = match fetch_controller_status(site) {
+    let summary = match fetch_from_controller::<StatusView>(site, PeopleCall::Status) {
         Ok(view) => {
             // The other checks know more than the controller about CAs and backups.
             let revocation = view.maintenance.iter().filter_map(MaintenanceView::revocation_finding);
@@ -144,11 +147,22 @@ fn check_controller(site: &Site<'_>) -> Check {
     Check::new("controller", summary, problems)
 }
 
-fn fetch_controller_status(site: &Site<'_>) -> Result<StatusView, Failure> {
+fn check_connector(site: &Site<'_>) -> Check {
+    let (summary, problem) = match fetch_from_controller::<AlertsView>(site, PeopleCall::Alerts) {
+        // The check of the controller says why.
+        Err(_) => ("unknown, because the controller did not answer", None),
+        Ok(view) if view.connector.is_none() => ("not set up, so no alerts are sent", None),
+        Ok(view) if view.report.is_none() => ("silent", Some(view.describe_missing_report())),
+        Ok(_) => ("running", None),
+    };
+    Check::new("connector", summary, problem)
+}
+
+fn fetch_from_controller<T: DeserializeOwned>(site: &Site<'_>, call: PeopleCall) -> Result<T, Failure> {
     let socket = site.controller_settings().socket.unwrap_or_else(|| DEFAULT_SOCKET.into());
     let fetch = async {
         let mut connection = Connection::start(Box::new(tokio::net::UnixStream::connect(socket).await?)).await?;
-        let request = hyper::Request::get(PeopleCall::Status.path()).header("host", "localhost").body(Vec::new())?;
+        let request = hyper::Request::get(call.path()).header("host", "localhost").body(Vec::new())?;
         Ok(serde_json::from_slice(connection.send(request, HOST_ANSWER_MAX).await?.body())?)
     };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;

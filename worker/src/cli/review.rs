@@ -53,15 +53,15 @@ pub(super) fn revoke_tokens_and_orders(config: &Config, has_new_key: bool) -> Re
             if has_new_key && roster.version > now().plus(Duration::from_secs(86_400)).secs() {
                 roster.version = 0;
             }
-            roster.owners.retain_mut(|person| drop_unapproved_keys(person, &records));
+            roster.owners.retain_mut(|person| undo_forged_changes(person, &records));
         };
         RosterEdit::begin(&home, &identity, begin_transaction(&home, &mut ledger)?, now())?.change_rules(repair)?;
     }
     Ok(())
 }
 
-/// A thief can sign a roster with keys that the ledger lacks, which no command could remove. Returns whether the person stays.
-fn drop_unapproved_keys(person: &mut Owner, records: &Records) -> bool {
+/// A thief can sign a roster with keys or roles that the ledger lacks, which no command could undo. Returns whether the person stays.
+fn undo_forged_changes(person: &mut Owner, records: &Records) -> bool {
     let count = person.keys.len();
     person.keys.retain(|key| {
         NodePublicKey::from_pem(&key.public_key_pem)
@@ -74,7 +74,10 @@ fn drop_unapproved_keys(person: &mut Owner, records: &Records) -> bool {
         ));
     }
     if let Some(approved) = records.member_role(&person.id).filter(|approved| *approved != person.role) {
-        print(&format!("WARNING: gave {} the role that was approved. Someone has forged a roster.\n", person.name));
+        print(&format!(
+            "WARNING: reset the role of {} to the approved one. Someone has forged a roster.\n",
+            person.name
+        ));
         person.role = approved;
     }
     person.keys.iter().any(|key| key.key_use == KeyUse::OwnerKey)

@@ -105,8 +105,8 @@ impl Site<'_> {
             // In a session of its own, so that it cannot type into root's terminal.
             program.command.args(["setsid", "--wait", "setpriv", "--no-new-privs", "--inh-caps=-all"]);
             program.command.args([format!("--reuid={uid}"), format!("--groups={gid},{exchange}")]);
-            // With two different groups, the kernel closes it to the user's other processes from its first instruction.
-            // Older kernels then reset the effective group, so both are in the list.
+            // Different real and effective groups make the process undumpable from exec on, so the user's other processes
+            // cannot trace it. Older kernels reset the effective group, so `--groups` has both.
             program.command.args([format!("--rgid={gid}"), format!("--egid={exchange}")]);
         }
         let settings = std::path::absolute(self.controller_settings_path())?;

@@ -12,6 +12,7 @@ use lucia_proto::base::time::UnixTime;
 use lucia_proto::files::journal::Journal;
 use lucia_proto::files::maintenance::Restore;
 use lucia_proto::orders::OrderId;
+use lucia_proto::owners::owner::{OwnerId, Role};
 use lucia_proto::owners::roster::RosterMark;
 use lucia_proto::pki::key::Fingerprint;
 
@@ -273,13 +274,13 @@ impl Records {
 
     /// Returns whether this key was approved for this person, and has not been removed.
     #[must_use]
-    pub fn has_member_key(&self, owner: &lucia_proto::owners::owner::OwnerId, key: &Fingerprint) -> bool {
+    pub fn has_member_key(&self, owner: &OwnerId, key: &Fingerprint) -> bool {
         self.people.has_member_key(owner, key)
     }
 
     /// Returns the role that this person was approved for.
     #[must_use]
-    pub fn member_role(&self, owner: &lucia_proto::owners::owner::OwnerId) -> Option<lucia_proto::owners::owner::Role> {
+    pub fn member_role(&self, owner: &OwnerId) -> Option<Role> {
         self.people.member_role(owner)
     }
 

@@ -473,3 +473,11 @@ impl Records {
         self.apply(at, entry).unwrap();
     }
 }
+
+#[test]
+fn id_finds_its_node_although_another_has_that_name() {
+    let id = names(1).node_id;
+    let impostor = NodeNames { hostname: id.as_str().parse().unwrap(), ..names(2) };
+    let records = replay(&[admitted(1), Entry::Admitted { node: impostor, by: AdmittedBy::Operator }]).unwrap();
+    assert_eq!(records.find_by_name_or_id(id.as_str()).unwrap().names, names(1));
+}
