@@ -165,7 +165,10 @@ impl<'a> OrderPage<'a> {
             refused: outcome.refused.filter(|code| !code.is_duplicate_delivery()),
         };
         let left = read.head().not_after().map(|last| format_time_left(now, last));
-        let page = roster.filter(|roster| roster.page_kinds.contains(&line.kind));
+        let may_end = |roster: &Roster| roster.page_kinds.contains(&OrderKind::RemoveIdentity);
+        let page = roster.filter(|roster| {
+            roster.page_kinds.contains(&line.kind) && (may_end(roster) || !read.body().ends_an_identity())
+        });
         let has_signed = frame.drafting.as_ref().is_some_and(|drafting| line.signers.contains(&drafting.owner));
         let sign_here = |kind| roster.and_then(|roster| PasskeySigning::new(&frame, kind, roster));
         let mut names: Vec<String> = read.head().nodes.iter().filter_map(hostname).collect();
@@ -193,11 +196,11 @@ impl<'a> OrderPage<'a> {
             signers: line.signers.iter().map(name).collect(),
             left: left.filter(|_| !line.state.is_finished()),
             outcomes,
-            here: sign_here(line.kind).filter(|_| line.state == DraftState::Drafted && !has_signed),
+            here: sign_here(line.kind).filter(|_| page.is_some() && line.state == DraftState::Drafted && !has_signed),
             stop_here: sign_here(OrderKind::ExecStop),
             job: None,
             page: page.and_then(|roster| roster.page_origin.as_ref()).map(ToString::to_string),
-            two: roster.is_some_and(|roster| roster.policy.effective_rule(line.kind) == Rule::TwoOwners),
+            two: roster.is_some_and(|roster| read.body().rule_under(&roster.policy) == Rule::TwoOwners),
             headlines: ScriptHeadlines::new(),
             frame,
         }

@@ -383,7 +383,7 @@ fn unsigned_calls_follow_the_rule_for_removals() {
             ("POST", PeopleCall::KeepClone.path_for(node.id()), &keeping),
             ("POST", PeopleCall::Approve.path_for(waiting.id()), &replacing),
         ] {
-            assert_eq!(call(&site, &world.alice, method, &target, body).status, 403, "{target}");
+            assert_eq!(call(&site, &world.alice, method, &target, body).code(), "owners_sign", "{target}");
         }
     }
 }

@@ -42,17 +42,26 @@ pub struct CheckContext<'a> {
 }
 
 impl Body {
-    /// Returns the rule of `policy` for this order. No policy stops a revocation. An order that ends a machine's identity
-    /// is a removal by another name, so the rule of `remove-identity` applies too.
+    /// Returns whether the order ends a machine's identity, as a replacement or a clone decision does too.
+    #[must_use]
+    pub fn ends_an_identity(&self) -> bool {
+        match self.effect() {
+            Effect::None | Effect::Renames(_) | Effect::Wipes => false,
+            Effect::Keeps(_) | Effect::Ends | Effect::Replaces(_) => true,
+        }
+    }
+
+    /// Returns the rule of `policy` for this order. No policy stops a revocation. If the order
+    /// [ends an identity](Self::ends_an_identity), the rule of `remove-identity` applies too.
     #[must_use]
     pub fn rule_under(&self, policy: &OrderPolicy) -> Rule {
         let own = policy.effective_rule(self.kind());
-        match self.effect() {
-            _ if self.is_revocation() => Rule::Allow,
-            Effect::None | Effect::Renames(_) | Effect::Wipes => own,
-            Effect::Keeps(_) | Effect::Ends | Effect::Replaces(_) => {
-                own.max(policy.effective_rule(OrderKind::RemoveIdentity))
-            }
+        if self.is_revocation() {
+            Rule::Allow
+        } else if self.ends_an_identity() {
+            own.max(policy.effective_rule(OrderKind::RemoveIdentity))
+        } else {
+            own
         }
     }
 }
@@ -229,6 +238,11 @@ impl SignedOrder {
                 let key = key(KeyUse::OrderPasskey)?;
                 let origin = roster.passkey_origin_for(kind).filter(|_| kind.can_be_signed_by_passkey());
                 let origin = origin.ok_or(OrderRefusal::PageNotAllowed(kind))?;
+                if roster.passkey_origin_for(OrderKind::RemoveIdentity).is_none()
+                    && Body::parse(kind, &self.body).is_ok_and(|body| body.ends_an_identity())
+                {
+                    return Err(OrderRefusal::PageNotAllowed(OrderKind::RemoveIdentity));
+                }
                 passkey::verify_assertion(assertion, key, &passkey::order_challenge(&self.head_json), origin)
                     .map_err(|source| OrderRefusal::Assertion { owner: owner.name.clone(), source })
             }

@@ -101,11 +101,16 @@ impl OrderPolicy {
         self.kinds.get(&kind).copied()
     }
 
-    /// Returns the rule for `kind`. A join token admits machines, so its rule is at least that of `admit`.
+    /// Returns the rule for `kind`. A join token admits machines, so its rule is at least that of `admit`. A clone
+    /// decision shuts one out, so its rule is at least that of `remove-identity`.
     #[must_use]
     pub fn effective_rule(&self, kind: OrderKind) -> Rule {
         let own = self.explicit_rule(kind).unwrap_or(self.default);
-        if kind == OrderKind::JoinToken { own.max(self.effective_rule(OrderKind::Admit)) } else { own }
+        match kind {
+            OrderKind::JoinToken => own.max(self.effective_rule(OrderKind::Admit)),
+            OrderKind::CloneDecision => own.max(self.effective_rule(OrderKind::RemoveIdentity)),
+            _ => own,
+        }
     }
 
     /// Returns the stricter of both policies' rules for `kind`.

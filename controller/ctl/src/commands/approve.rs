@@ -89,7 +89,10 @@ pub(crate) struct Approve {
 pub(super) async fn approve_machine(session: &Session, args: Approve) -> Result<(), Failure> {
     let client = &session.client;
     if let Some(me) = client.identity() {
-        roster::require_signing_permission(client, me, &[OrderKind::Admit]).await?;
+        let roster = roster::require_signing_permission(client, me, &[OrderKind::Admit]).await?;
+        if args.replaces.is_some() {
+            roster::check_policy_allows(&roster, OrderKind::RemoveIdentity)?;
+        }
     }
     let seen: OnboardingView = client.call(PeopleCall::Onboarding, &"").await?;
     let now = seen.server_time;

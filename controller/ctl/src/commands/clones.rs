@@ -69,7 +69,7 @@ pub(super) async fn resolve_cloned_node(session: &Session, args: Clone) -> Resul
         Clone::Split { node, yes } => (node, Decision::Split, None, yes),
     };
     if let Some(me) = client.identity() {
-        roster::require_signing_permission(client, me, &[OrderKind::CloneDecision, OrderKind::RemoveIdentity]).await?;
+        roster::require_signing_permission(client, me, &[OrderKind::RemoveIdentity, OrderKind::CloneDecision]).await?;
     }
     let (id, name) = find_node_or_machine(client, &node).await?;
     let view = fetch_node(client, &id).await?;

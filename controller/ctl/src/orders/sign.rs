@@ -12,7 +12,6 @@ use lucia_proto::base::text::{error_chain, escape};
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::orders::{Body, Draft, DraftError, OrderKind, OrderSignature, ParsedDraft, Terms};
 use lucia_proto::owners::owner::{KeyUse, Role};
-use lucia_proto::owners::policy::Rule;
 use lucia_proto::owners::roster::VerifiedRoster;
 use lucia_proto::pki::key::VerificationCode;
 
@@ -88,10 +87,10 @@ fn check_fleet(draft: &ParsedDraft<'_>, fleet: &Digest) -> Result<(), SignError>
 pub(crate) fn check_signable(draft: &ParsedDraft<'_>, roster: &VerifiedRoster, now: UnixTime) -> Result<(), Failure> {
     let (head, code) = (draft.head(), draft.verification_code());
     if !draft.body().is_revocation() {
-        roster::check_policy_allows(roster, head.kind)?;
-        if draft.body().rule_under(roster.policy()) == Rule::Forbid {
-            return Err(roster::RosterProblem::Forbidden(OrderKind::RemoveIdentity).into());
+        if draft.body().ends_an_identity() {
+            roster::check_policy_allows(roster, OrderKind::RemoveIdentity)?;
         }
+        roster::check_policy_allows(roster, head.kind)?;
         if matches!(head.terms, Terms::Revision { .. }) {
             return Err(SignError::WholeSet(code).into());
         }

@@ -127,9 +127,12 @@ pub(super) async fn require_removal_allowed(
         if rule == Some(Rule::Allow) || parts.node_view(&node).is_err_and(|refusal| refusal.code == Code::UnknownNode) {
             return Ok(());
         }
-        let message = "This would remove a node, and the rule for remove-identity does not let one owner do that. \
-                       Remove it first, with luciactl nodes remove.";
-        Err(Refusal::new(Code::RoleRequired, message))
+        let message = if rule == Some(Rule::TwoOwners) {
+            "This would remove a node, which needs two owners. Run luciactl nodes remove NODE, and have a second owner sign it."
+        } else {
+            "This would remove a node, and the fleet's policy forbids remove-identity. Ask root on the site's host."
+        };
+        Err(Refusal::new(Code::OwnersSign, message))
     })
     .await
 }

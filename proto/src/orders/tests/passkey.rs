@@ -155,3 +155,21 @@ fn passkey_never_signs_an_order_with_files() {
     let refusal = order.verify(&world.check_context(kind)).err();
     assert_eq!(refusal.map(|refusal| refusal.code()), Some(OrderCode::PageNotAllowed));
 }
+
+// spec: IN-1202
+#[test]
+fn passkey_replaces_nodes_only_if_it_may_remove_them() {
+    let (mut world, kind) = (world(), OrderKind::Admit);
+    let Body::Admit(admit) = world.body(kind) else { unreachable!() };
+    let replaced = Some(world.other.node_id.clone());
+    for (page_kinds, replaces, refusal) in [
+        (vec![kind], None, None),
+        (vec![kind], replaced.clone(), Some(OrderCode::PageNotAllowed)),
+        (vec![kind, OrderKind::RemoveIdentity], replaced, None),
+    ] {
+        world.change_roster(|roster| roster.page_kinds = page_kinds.into());
+        let draft = Draft::new(world.head(kind), &Body::Admit(Admit { replaces, ..admit.clone() })).unwrap();
+        let order = world.signed(&draft, vec![world.alice.sign_with_passkey(&draft, &OrderWorld::origin())]);
+        assert_eq!(order.verify(&world.check_context(kind)).err().map(|refusal| refusal.code()), refusal);
+    }
+}
