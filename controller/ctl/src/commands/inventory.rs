@@ -13,7 +13,7 @@ use lucia_proto::base::names::Hostname;
 use serde::Serialize;
 
 use crate::orders::confirmed::Confirmations;
-use crate::orders::verified_names::{fetch_verified_names, load_removed_nodes, share_code};
+use crate::orders::verified_names::{fetch_verified_names, have_same_code, load_removed_nodes};
 use crate::output::text::abbreviated_list;
 use crate::output::{print_note, to_json, write_stdout};
 use crate::problem::{FAILED, Failure, problems};
@@ -33,7 +33,7 @@ problems! {
         LabelChanged(node: Hostname, key: LabelKey, old: LabelValue, new: LabelValue) = "label_unconfirmed", FAILED,
             ["you confirmed {key}={old} on {node}, but the controller reports {key}={new}"],
             ["Set the right value, for example: luciactl nodes label {node} {key}={old}"];
-        LabelBack(node: Hostname, key: LabelKey, value: LabelValue) = "label_unconfirmed", FAILED,
+        LabelReappeared(node: Hostname, key: LabelKey, value: LabelValue) = "label_unconfirmed", FAILED,
             ["the controller left out {key}={value} on {node} earlier, and now reports it again"],
             ["If it is right, confirm it: luciactl nodes label {node} {key}={value}"];
     }
@@ -87,10 +87,10 @@ pub(super) async fn print_inventory(session: &Session, args: InventoryArgs) -> R
     let (mut hostvars, mut unconfirmed, mut omitted) = (BTreeMap::new(), BTreeSet::new(), BTreeSet::new());
     let removed = load_removed_nodes(me)?;
     for node in &names.payload().entries {
-        if removed.iter().any(|id| share_code(id, &node.id)) {
+        if removed.iter().any(|id| have_same_code(id, &node.id)) {
             print_note(&format!(
-                "Warning: left out {}. You signed its removal, but the worker still lists it. \
-                 To take that back, sign any order for it on a terminal.",
+                "Warning: left out {0}. You signed its removal, but the worker still lists it. \
+                 If it should stay, run this on a terminal and type its code: luciactl exec {0} -c true",
                 node.hostname
             ));
             continue;
@@ -118,7 +118,7 @@ pub(super) async fn print_inventory(session: &Session, args: InventoryArgs) -> R
         {
             let (name, new) = (node.hostname.clone(), reported.get(&node.id).and_then(|labels| labels.get(key)));
             return Err(match new {
-                Some(new) if new == value => InventoryError::LabelBack(name, key.clone(), value.clone()),
+                Some(new) if new == value => InventoryError::LabelReappeared(name, key.clone(), value.clone()),
                 Some(new) => InventoryError::LabelChanged(name, key.clone(), value.clone(), new.clone()),
                 None => InventoryError::LabelGone(name, key.clone(), value.clone()),
             }

@@ -54,9 +54,12 @@ problems! {
             ["Check on the worker's host that the removal arrived: lucia-enrollment-worker status. To sign anyway, run this on a \
                  terminal without --yes and type the node's code"];
         Decoy(node: NodeId, name: Hostname, listed: NodeId) = "name_mismatch", FAILED,
-            ["nothing was signed: the order would bar {node}, but the worker lists {name} as {listed}, which would stay."],
+            ["nothing was signed: the order would bar {node}, but the worker lists {name} under another id, {listed}, which would stay in the fleet."],
             ["If you mean that node, the controller is lying: run lucia-enrollment-worker status on the site's host. If you mean an \
                  earlier node of that name, give its full id"];
+        SameCode(node: NodeId, known: NodeId) = "name_mismatch", FAILED,
+            ["nothing was signed: the order would bar {node}, but the node that you know by that code is {known}."],
+            ["The controller is lying: run lucia-enrollment-worker status on the site's host"];
         OtherCode(node: NodeId, typed: String) = "code_mismatch", FAILED,
             ["nothing was signed: {} is not the code of node {node}, so the order is for a different machine", escape(typed)];
         OtherName(typed: String, node: NodeId, signed: Hostname) = "name_mismatch", USAGE,
@@ -115,7 +118,7 @@ pub(crate) fn matches_node_code(node: &NodeId, text: &str) -> bool {
 }
 
 /// A person types only the code, so a controller can invent the other digits of an id.
-pub(crate) fn share_code(one: &NodeId, other: &NodeId) -> bool {
+pub(crate) fn have_same_code(one: &NodeId, other: &NodeId) -> bool {
     one.as_str().get(..CODE_DIGITS) == other.as_str().get(..CODE_DIGITS)
 }
 
@@ -224,7 +227,7 @@ impl<'a> NodeNames<'a> {
     }
 
     fn was_removed(&self, order: &ParsedDraft<'_>, id: &NodeId) -> bool {
-        self.seen.removed.iter().any(|removed| share_code(removed, id)) && !takes_access_away(order)
+        self.seen.removed.iter().any(|removed| have_same_code(removed, id)) && !takes_access_away(order)
     }
 
     /// Returns what the reader should know about one node.
@@ -242,11 +245,14 @@ impl<'a> NodeNames<'a> {
         warning.into_iter().chain(first_seen).map(str::to_owned).chain(label)
     }
 
-    /// Checks that the order bars no invented id in place of the node that has its name or its code.
+    /// Refuses to bar an unlisted id that has the name or code of a listed node, since a controller may have invented it.
     pub(super) fn check_removes_no_decoy(&self, order: &ParsedDraft<'_>, assume_yes: bool) -> Result<(), Failure> {
         let was_typed = |id: &NodeId| self.resolved.iter().any(|resolved| resolved.typed == id.as_str());
         for id in removed_nodes(order).iter().filter(|id| self.name(id).is_none() && !was_typed(id)) {
             let Ok(names) = &self.names else {
+                if let Some(known) = self.seen.nodes.iter().find(|known| *known != id && have_same_code(known, id)) {
+                    return Err(NodeNameError::SameCode(id.clone(), known.clone()).into());
+                }
                 // The code of an order's own nodes is asked for anyway.
                 if !existing_target_nodes(order).contains(id) {
                     confirm_node_code(id, assume_yes, || NodeNameError::NobodyKnows(id.clone()))?;
@@ -255,10 +261,10 @@ impl<'a> NodeNames<'a> {
             };
             let mut others = names.payload().entries.iter().filter(|node| !order.head().nodes.contains(&node.id));
             let is_meant =
-                |node: &&NamedNode| Some(&node.hostname) == order.body().hostname() || share_code(&node.id, id);
+                |node: &&NamedNode| Some(&node.hostname) == order.body().hostname() || have_same_code(&node.id, id);
             if let Some(NamedNode { id: listed, hostname }) = others.find(is_meant) {
                 let question = format!(
-                    "WARNING: the worker lists {hostname} as {listed}, which would stay.\nType {id} to bar that one anyway: "
+                    "WARNING: this order bars {id}, but the worker lists {hostname} as {listed}, which would stay in the fleet.\nType {id} to sign anyway: "
                 );
                 if prompt(&question, assume_yes)?.is_none_or(|text| text.trim() != id.as_str()) {
                     return Err(NodeNameError::Decoy(id.clone(), hostname.clone(), listed.clone()).into());
@@ -430,7 +436,7 @@ impl SeenNodes {
         }
         // The owner has typed the code of any such node, and so taken its removal back.
         if !takes_access_away(draft) {
-            self.removed.retain(|id| !existing_target_nodes(draft).iter().any(|node| share_code(node, id)));
+            self.removed.retain(|id| !existing_target_nodes(draft).iter().any(|node| have_same_code(node, id)));
         }
         self.removed.extend(removed_nodes(draft).iter().cloned());
     }

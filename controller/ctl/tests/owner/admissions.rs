@@ -163,6 +163,22 @@ fn a_taken_name_is_replaced_only_on_request() {
     }
 }
 
+// spec: SK-67
+#[test]
+fn replacement_of_a_decoy_is_refused() {
+    let world = world();
+    let new = joining_machine(&world, 1, world.node.hostname.as_str());
+    let mut nodes = crate::orders::nodes_view(&world);
+    nodes.nodes.iter_mut().find(|line| line.node_id == world.node.node_id).unwrap().node_id =
+        "f".repeat(32).parse().unwrap();
+    let mut dialogue = Dialogue::new(&world, std::slice::from_ref(&new));
+    dialogue.expect_poll(&[&new.fingerprint.to_string(), "yes"]);
+    dialogue.calls.extend([(); 2].map(|()| respond_with("GET /api/host/nodes", &nodes)));
+    dialogue.expect_poll(&["yes"]);
+    let (done, text, admitted) = run_dialogue(&world, dialogue);
+    assert!(!done && admitted.is_empty() && text.contains(world.node.node_id.as_str()), "{text}");
+}
+
 // spec: ST-623
 #[test]
 fn a_refused_machine_does_not_stop_the_others() {

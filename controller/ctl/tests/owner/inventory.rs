@@ -5,7 +5,7 @@ use lucia_proto::orders::lists::NamedNode;
 use lucia_proto::test_support::OrderWorld;
 use serde_json::{Value, json};
 
-use crate::orders::serve_nodes;
+use crate::orders::{accept_draft, accept_signature, serve_nodes, serve_roster};
 use crate::server::{NAMES, ScriptedController, Step, names, names_of, respond_with};
 use crate::workstation::{Workstation, assert_exit, world};
 
@@ -52,4 +52,16 @@ fn trusted_labels_form_groups_unless_two_share_one() {
     assert_eq!(groups["label_role_db"], json!([world.node.hostname]));
     assert_eq!(groups["label_zone_a_1"], Value::Null);
     server.finish();
+}
+
+// spec: SK-67
+#[test]
+fn inventory_omits_a_node_whose_removal_was_signed() {
+    let world = world();
+    let site = Workstation::alice(&world, 1);
+    let removal = vec![serve_roster(&world), serve_nodes(&world), accept_draft(), accept_signature()];
+    crate::jobs::serve(&world, &site, removal);
+    assert_exit(&site.run(&["remove", world.node.hostname.as_str(), "--yes"]), 0, "");
+    crate::jobs::serve(&world, &site, serve_fleet(&world, &names(&world)).into());
+    assert_eq!(inventory(&site, &[])["lucia"], json!([world.other.hostname]));
 }
