@@ -18,11 +18,11 @@ async function signOut() {
   location.assign('/sign-in');
 }
 
-function menu(button) {
+function toggleMenu(button) {
   button.setAttribute('aria-expanded', button.getAttribute('aria-expanded') === 'false');
 }
 
-export const ACTS = { ...machines.ACTS, ...orders.ACTS, copy, menu, 'sign-out': signOut, 'open-dialog': openDialog, 'close-dialog': closeDialog };
+export const ACTS = { ...machines.ACTS, ...orders.ACTS, copy, menu: toggleMenu, 'sign-out': signOut, 'open-dialog': openDialog, 'close-dialog': closeDialog };
 export const FORMS = { ...machines.FORMS };
 
 // Loaded only where it is used.

@@ -47,23 +47,29 @@ async function makePasskey(form) {
   const request = await call('POST', '/api/host/passkeys', { label, credentialId: base64(id), publicKey: base64(key) });
   if (request.code !== code) throw new Error('The controller returned the code of a different passkey and may be compromised. Do not confirm it.');
   by('passkey-code').textContent = code;
+  showConfirmed(false);
   by('passkey-made').hidden = false;
   by('passkey-head').focus();
   followPasskey(code);
+}
+
+function showConfirmed(isConfirmed) {
+  by('passkey-head').textContent = isConfirmed ? 'Your passkey is ready' : 'Confirm it with your owner key';
+  by('passkey-steps').hidden = isConfirmed;
+  by('passkey-next').textContent = isConfirmed ? 'Sign in' : 'Then sign in';
 }
 
 // Polls until the passkey is confirmed, for about an hour.
 let awaited = null;
 async function followPasskey(code) {
   awaited = code;
-  const [shown, next] = [by('passkey-state'), by('passkey-next')];
-  next.textContent = 'Then sign in';
+  const shown = by('passkey-state');
   for (let times = 0; times < 1300 && awaited === code; times += 1) {
     const state = await look(`/passkeys?asked=${code}`).then((fresh) => fresh?.getElementById('passkey-state'), () => null);
     if (awaited !== code) return;
     if (state && shown.textContent !== state.textContent) shown.textContent = state.textContent;
     if (state?.dataset.state === 'confirmed') {
-      next.textContent = 'Sign in';
+      showConfirmed(true);
       refresh();
       return;
     }

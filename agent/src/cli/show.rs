@@ -1,6 +1,6 @@
 //! Output for people: `status`, `why`, `inspect`.
 
-use std::io::Write as _;
+use std::io::{ErrorKind, Write as _};
 use std::time::Duration;
 
 use lucia_daemon::clock::SystemClock;
@@ -71,6 +71,9 @@ fn print_and_check_health(
     render: impl FnOnce(&HealthInput<'_>, &Health) -> String,
     shows_update: fn(&Trial) -> bool,
 ) -> Result<(), Exit> {
+    if std::fs::read_dir(root.state()).is_err_and(|error| error.kind() == ErrorKind::PermissionDenied) {
+        return Err(Exit::failed("only root can read the agent's state. Run this with sudo"));
+    }
     // Check the lock first: a daemon that exits in between has already recorded why.
     let lock_owner = StateDir::subcommand_holding_lock(root)?;
     let found = status::read_with_runtime_flag(root)?;

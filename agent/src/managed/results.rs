@@ -45,7 +45,7 @@ pub(super) async fn upload_until_fatal_error(
         let has_news =
             |outbox: &Outbox| is_urgent(outbox) || outbox.running.iter().any(|order| !announced.contains(order));
         drop(outbox.wait_for(has_news).await);
-        // A call that only says "running" would make a short job's result wait for the pause after it.
+        // Wait briefly for a result, so that a short job needs one call instead of two.
         drop(timeout(RESULTS_GAP, outbox.wait_for(is_urgent)).await);
         let (start_id, certificate) = shared.wait_for_call_credentials().await;
         let sent = async {

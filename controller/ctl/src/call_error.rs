@@ -27,7 +27,7 @@ problems! {
             ["{}", socket_hint(err)];
         Closed = "", UNAVAILABLE, ["the controller closed the connection: its socket accepts only root and the controller's own user"];
         Unreachable(to: String, err: io::Error) = "", UNAVAILABLE, ["cannot reach the controller at {to} ({err})"],
-            ["{}", if to.ends_with(":443") { "the controller usually listens on port 8443, so end its address with :8443" }
+            ["{}", if to.ends_with(":443") { "check that lucia-controller is running. It usually listens on port 8443, so the address may need :8443" }
                 else { "check that lucia-controller is running, and check the address in luciactl account context show" }];
         Resolve(host: String, err: io::Error) = "", UNAVAILABLE, ["cannot resolve {host} ({err})"],
             ["Check the name and this computer's DNS. {NEW_NAME_HINT}"];

@@ -94,7 +94,7 @@ impl SigningOutcome {
                 format!("After fixing that, run: luciactl sign {args}"),
             ),
             Self::DraftGone => {
-                ("The draft was discarded meanwhile, so the controller took no signature.", String::new())
+                ("The controller no longer has this draft, so your signature was not used.", String::new())
             }
             Self::Partial { sent, total } => {
                 let message =

@@ -11,6 +11,7 @@ use lucia_people::alerts::findings::AlertFinding;
 use lucia_people::announcements::AnnouncementView;
 use lucia_people::diagnosis::NextStep;
 use lucia_people::disks::{fullest_disk_percent, percent_used};
+use lucia_people::display::describe_phase;
 use lucia_people::failover::FailoverView;
 use lucia_people::host_api::{MachineView, NodeLine, OnboardingView, Sample};
 use lucia_people::labels::Labels;
@@ -79,7 +80,7 @@ pub(super) struct PendingMachine<'a> {
 
 impl<'a> PendingMachine<'a> {
     pub(super) fn new(view: &'a MachineView, now: UnixTime) -> Self {
-        let (phase, tone) = phase_label_and_tone(view.phase);
+        let (phase, tone) = (describe_phase(view.phase), phase_tone(view.phase));
         let (machine, address, announced) =
             (describe_hardware(&view.inventory), or_placeholder(view.address), describe_announcement(view, now));
         let message = view.message.as_ref().map(|message| escape(message.as_str()));
@@ -174,15 +175,15 @@ pub(super) fn describe_hardware(inventory: &HardwareInventory) -> String {
     words.join(", ")
 }
 
-const fn phase_label_and_tone(phase: MachinePhase) -> (&'static str, Tone) {
+const fn phase_tone(phase: MachinePhase) -> Tone {
     match phase {
-        MachinePhase::Discovered => ("Waiting for approval", Tone::Wait),
-        MachinePhase::Approved => ("Approved", Tone::Wait),
-        MachinePhase::Installing => ("Installing", Tone::Wait),
-        MachinePhase::AwaitingEnrollment => ("Enrolling", Tone::Wait),
-        MachinePhase::Managed => ("Managed", Tone::Ok),
-        MachinePhase::Failed => ("Failed", Tone::Bad),
-        MachinePhase::Rejected => ("Rejected", Tone::Calm),
+        MachinePhase::Discovered
+        | MachinePhase::Approved
+        | MachinePhase::Installing
+        | MachinePhase::AwaitingEnrollment => Tone::Wait,
+        MachinePhase::Managed => Tone::Ok,
+        MachinePhase::Failed => Tone::Bad,
+        MachinePhase::Rejected => Tone::Calm,
     }
 }
 

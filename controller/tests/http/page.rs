@@ -394,6 +394,7 @@ fn passkey_confirmation_appears_without_reload() {
     browser.until("that it was confirmed", |browser| {
         ["passkey-state", "passkey-next"].iter().zip(&before).all(|(id, before)| element_text(browser, id) != *before)
     });
+    assert_eq!(browser.run("return document.getElementById('passkey-steps').offsetHeight"), 0);
     browser.screenshot("passkey-confirmed");
     assert_no_console_errors(&browser);
     browser.click("#passkey-next");

@@ -5,6 +5,7 @@ use lucia_proto::base::actions::in_journal;
 use lucia_proto::base::code::Code;
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::text::escape;
+use lucia_proto::node::phase::MachinePhase;
 use lucia_proto::orders::{OrderCode, OrderKind};
 use lucia_proto::pki::key::VerificationCode;
 
@@ -41,6 +42,20 @@ pub fn actor_display_name(label: &str) -> String {
     }
 }
 
+/// Returns the display text of a machine's phase.
+#[must_use]
+pub const fn describe_phase(phase: MachinePhase) -> &'static str {
+    match phase {
+        MachinePhase::Discovered => "Waiting for approval",
+        MachinePhase::Approved => "Approved",
+        MachinePhase::Installing => "Installing",
+        MachinePhase::AwaitingEnrollment => "Enrolling",
+        MachinePhase::Managed => "Managed",
+        MachinePhase::Failed => "Failed",
+        MachinePhase::Rejected => "Rejected",
+    }
+}
+
 /// Returns the display text of a journal event. Unknown names are returned unchanged.
 #[must_use]
 pub fn describe_event(kind: &str) -> String {
@@ -50,7 +65,12 @@ pub fn describe_event(kind: &str) -> String {
 /// Returns the fix for a refusal, with the order's kind and code in its commands.
 #[must_use]
 pub fn describe_refusal_fix(refused: OrderCode, kind: OrderKind, order: &VerificationCode) -> String {
-    refused.hint().replace("KIND", kind.as_str()).replace("CODE", order.as_str())
+    let kinds = match (refused, kind) {
+        // The refusal does not say which of the two rules applied.
+        (OrderCode::KindForbidden, OrderKind::CloneDecision) => "clone-decision remove-identity",
+        _ => kind.as_str(),
+    };
+    refused.hint().replace("KIND", kinds).replace("CODE", order.as_str())
 }
 
 /// Briefly describes why an order was refused.

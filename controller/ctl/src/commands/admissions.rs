@@ -17,6 +17,7 @@ use lucia_proto::base::limits::DISCOVERED_PER_SOURCE_MAX;
 use lucia_proto::base::names::Hostname;
 use lucia_proto::base::network::source_of;
 use lucia_proto::base::text::escape;
+use lucia_proto::node::phase::MachinePhase;
 use lucia_proto::orders::{Draft, OrderKind};
 use lucia_proto::owners::policy::Rule;
 use lucia_proto::pki::key::Fingerprint;
@@ -29,7 +30,7 @@ use crate::client::{Client, OwnerIdentity};
 use crate::orders::fingerprint;
 use crate::orders::screen;
 use crate::orders::sign;
-use crate::output::text::format_time_left;
+use crate::output::text::{abbreviated_list, format_time_left};
 use crate::output::{TerminalError, print_note, prompt, write_stderr};
 use crate::problem::{FAILED, Failure, USAGE, problems};
 use crate::roster;
@@ -104,7 +105,8 @@ pub(super) async fn approve_machines(session: &Session, args: ApproveArgs) -> Re
     {
         print_note("A second owner must sign each approval as well: luciactl orders, then luciactl sign CODE.");
     }
-    let _: OnboardingView = client.post(PeopleCall::OpenWindow, &"", &OpenWindow { minutes: args.minutes }).await?;
+    let view: OnboardingView = client.post(PeopleCall::OpenWindow, &"", &OpenWindow { minutes: args.minutes }).await?;
+    note_unfinished_joins(&view);
     print_note("Accepting new machines. On each server, run as root:");
     // Not wrapped, so that it can be pasted.
     write_stderr(&[format!("\n  {}\n", me.join_command())])?;
@@ -119,6 +121,15 @@ pub(super) async fn approve_machines(session: &Session, args: ApproveArgs) -> Re
         });
         format!("No other machine is waiting. To see your nodes: luciactl nodes\n{}", window.unwrap_or_default())
     })
+}
+
+/// A server that was approved on the page is not offered again, although its approval may still be unsigned.
+fn note_unfinished_joins(view: &OnboardingView) {
+    let joining = view.machines.iter().filter(|it| it.running && it.phase == MachinePhase::AwaitingEnrollment);
+    let names = joining.filter_map(|machine| Some(&machine.task.as_ref()?.hostname));
+    if let Some(names) = abbreviated_list(names, false) {
+        print_note(&format!("Approved, but not a node yet: {names}. To sign a waiting approval, run: luciactl sign\n"));
+    }
 }
 
 async fn admit_waiting_machines(session: &Session, me: &OwnerIdentity) -> Result<OnboardingView, Failure> {

@@ -203,9 +203,19 @@ async fn submit_update(session: &Session, args: &UpdateArgs) -> Result<Submitted
         return Ok(SubmittedUpdate { version, first_wave: None, skipped });
     }
     warn_about_open_update(session, &targets).await?;
+    warn_if_newer_than_luciactl(&version);
     let warning = if targets.is_all_at_once() { "All nodes update at the same time." } else { "" };
     let first_wave = targets.submit(session, me, &Body::UpdateAgent(update), warning, &BTreeSet::new()).await?;
     Ok(SubmittedUpdate { version, first_wave: Some(first_wave), skipped })
+}
+
+fn warn_if_newer_than_luciactl(version: &ReleaseVersion) {
+    let own = env!("CARGO_PKG_VERSION");
+    if own.parse::<ReleaseVersion>().is_ok_and(|own| own.number() < version.number()) {
+        print_note(&format!(
+            "Warning: {version} is newer than this luciactl, {own}. Upgrade the site's host and this computer before the agents."
+        ));
+    }
 }
 
 /// Warns about an earlier update of these nodes, whose waves and pauses a new order would bypass.

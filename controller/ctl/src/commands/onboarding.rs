@@ -6,6 +6,7 @@ use std::fmt::Write as _;
 use clap::Args;
 use lucia_people::announcements::AnnouncementView;
 use lucia_people::diagnosis::NextStep;
+use lucia_people::display::describe_phase;
 use lucia_people::host_api::{MachineView, Minutes, OnboardingView, OpenWindow};
 use lucia_proto::base::names::DiskId;
 use lucia_proto::base::text::{escape, format_bytes, format_duration, pluralize};
@@ -151,12 +152,8 @@ pub(super) fn format_pending_machine(machine: &MachineView, now: UnixTime, scree
 
 fn push_machine(out: &mut String, machine: &MachineView, now: UnixTime, screen: Screen) {
     let code = machine.verification_code.as_str();
-    let phase = if machine.phase == MachinePhase::Discovered {
-        "Waiting for approval".to_owned()
-    } else {
-        format!("{:?}", machine.phase)
-    };
-    let _ = writeln!(out, "{code}  {}", colorize(&phase, phase_tone(machine.phase), screen));
+    let phase = describe_phase(machine.phase);
+    let _ = writeln!(out, "{code}  {}", colorize(phase, phase_tone(machine.phase), screen));
     // In full and on its own lines, because the user compares it with the machine's screen.
     push_fingerprint(out, "fingerprint", &machine.fingerprint);
     let inventory = &machine.inventory;

@@ -177,6 +177,8 @@ async fn offer_next_draft(
     let me = poller.require_owner("signing")?;
     let DraftsView { mut drafts, .. } = poller.client.call(PeopleCall::Drafts, &"").await?;
     drafts.retain(|line| line.state == DraftState::Drafted && !line.signers.contains(me.id()));
+    // The command that drafted such an order is uploading its files, and signs it afterwards.
+    drafts.retain(|line| !(line.kind.has_files() && line.owner == *me.id() && line.signers.is_empty()));
     put_first_waves_last(&mut drafts);
     offered.retain(|code| drafts.iter().any(|line| line.code == *code));
     let Some(line) = drafts.iter().rfind(|line| !offered.contains(&line.code)) else { return Ok(false) };

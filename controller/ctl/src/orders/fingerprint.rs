@@ -51,11 +51,9 @@ pub(crate) fn argument_or_prompt(argument: Option<Fingerprint>, assume_yes: bool
     }
     let question = "Full fingerprint from the machine's own screen: ";
     let mut text = prompt_fingerprint_digits(question, assume_yes)?.ok_or(FingerprintError::Missing)?;
-    // Every other order is answered with this word.
+    // People type yes out of habit, because every other order asks for it.
     if text.trim() == "yes" {
-        output::print_note(
-            "An approval needs the fingerprint that the machine shows. Paste it, or press Enter to skip.",
-        );
+        output::print_note("An approval needs the fingerprint that the machine shows. Paste it here.");
         text = prompt_fingerprint_digits(question, assume_yes)?.unwrap_or_default();
     }
     parse(&text).map_err(|_| FingerprintError::Malformed.into())

@@ -493,6 +493,12 @@ fn watch_offers_each_draft_once_and_ignores_type_ahead() {
     script.extend([list(&[&skipped, &grant]), list(&[&injected, &skipped])]);
     script.extend(review(&injected));
     script.push(step("GET /api/host/orders", Caller::Alice, |_, _| (503, refusal("busy"))));
+    // An update that another terminal is still uploading is not offered.
+    let update = world.draft(OrderKind::UpdateAgent, |_| ());
+    let mut uploading =
+        drafts_view(&world, &[&update, &injected, &skipped].map(|draft| (draft, DraftState::Drafted, Vec::new())));
+    uploading.drafts[0].signers.clear();
+    script.push(respond_with("GET /api/host/orders", &uploading));
     script.push(list(&[&signed, &injected, &skipped]));
     script.extend(review(&signed));
     script.push(accept_signature());
@@ -546,4 +552,20 @@ fn removal_of_a_decoy_is_refused() {
         site.assert_refused(&["remove", typed, "--yes"], 1, "name_mismatch");
         server.finish();
     }
+}
+
+// spec: SK-67
+#[test]
+fn known_nodes_decoy_is_refused_without_the_workers_list() {
+    let world = world();
+    let (site, node) = (Workstation::alice(&world, 1), &world.node);
+    let script = vec![serve_roster(&world), crate::orders::serve_nodes(&world), accept_draft(), accept_signature()];
+    crate::jobs::serve(&world, &site, script);
+    assert_exit(&site.run(&["exec", node.hostname.as_str(), "-c", "true", "--no-wait", "--yes"]), 0, "");
+    let (code, mut view) = (node.fingerprint.verification_code(), crate::orders::nodes_view(&world));
+    let line = view.nodes.iter_mut().find(|line| line.node_id == node.node_id).unwrap();
+    line.node_id = format!("{:0<32}", code.as_str().replace('-', "")).parse().unwrap();
+    let no_list = respond_with(NAMES, &serde_json::json!({}));
+    crate::jobs::serve(&world, &site, vec![serve_roster(&world), respond_with("GET /api/host/nodes", &view), no_list]);
+    site.assert_refused(&["remove", node.hostname.as_str(), "--yes"], 1, "name_mismatch");
 }

@@ -31,8 +31,7 @@ use crate::store::table::StatesRow;
 
 /// The problem of a grant that its node does not report.
 pub(super) const DROPPED: &str = "the node accepted the order and no longer has it; see luciactl keys list";
-const TOO_LARGE: &str =
-    "its report is larger than the controller has room for; run on the node: lucia-node-agent status";
+const TOO_LARGE: &str = "the controller has no room for its whole report, so some keys or stacks are not listed";
 /// A node drops a state when it expires by its own clock, which may be this far ahead.
 const EXPIRY_SKEW: Duration = Duration::from_secs(300);
 
@@ -210,7 +209,7 @@ pub(super) struct NodeReports {
     reports: BTreeMap<NodeId, NodeReport>,
     /// The reports that are still arriving, by their digests.
     uploads: BTreeMap<NodeId, (Digest, PartialReport)>,
-    /// What the larger of a node's report and its upload takes of [`STATUS_SHARED_MAX`]. Most nodes take nothing.
+    /// Each node's share of [`STATUS_SHARED_MAX`], for the larger of its stored report and its upload. Most nodes have none.
     shared_bytes: BTreeMap<NodeId, usize>,
     unsaved: BTreeSet<NodeId>,
     unjudged: BTreeSet<NodeId>,

@@ -62,8 +62,8 @@ impl NextStep {
                 if joins && !requested =>
             {
                 Self::RunOnMachine(
-                    "it is approved. If its approval is not signed yet, an owner must sign it before \
-                     lucia-node-agent join can finish. If join was interrupted, run it again",
+                    "join finishes once an owner has signed its approval. To sign a waiting one, run luciactl sign. If \
+                     join was interrupted, run it again",
                 )
             }
             MachinePhase::Failed if joins => Self::RunOnMachine("run lucia-node-agent join on it again, or dismiss it"),
@@ -154,7 +154,7 @@ impl fmt::Display for NextStep {
             Self::Admit(waited) => write!(
                 f,
                 "it has been waiting {} for its certificate. The worker issues it once an owner signs its \
-                 approval, or once root approves it on the worker's host. For details, run there: \
+                 approval (luciactl sign), or once root approves it on the worker's host. For details, run there: \
                  lucia-enrollment-worker pending",
                 format_duration(*waited)
             ),

@@ -219,6 +219,10 @@ pub(super) async fn show_stack_logs(session: &Session, args: &StackLogsArgs) -> 
                 }
             }
         }
+        if lines.is_empty() && last_error.is_none() && !args.follow {
+            let time = if args.since.is_some() { "in that time" } else { "yet" };
+            print_note(&format!("The containers have printed nothing {time}."));
+        }
         print_log_lines(lines, hosts.len() > 1, session.out.json)?;
         if !args.follow || readable.is_empty() {
             return last_error.map_or(Ok(()), |error| Err(error.into()));
