@@ -41,7 +41,7 @@ pictures: ## renew the screenshots in docs/pictures, light and dark, from the de
 quick: ## run the unit tests and tests/tidy; needs no root and no setup; FILTER=name picks tests
 	@tests/run-tests.sh quick "$(FILTER)"
 
-test: setup ## run every test, including container nodes; ends with `N passed, N failed`; FILTER=name picks tests
+test: setup ## run the tests, including container nodes; ends with `N passed, N failed`; FILTER=name picks tests
 	@tests/run-tests.sh test "$(FILTER)"
 
 soak: setup ## run the same tests with their full round counts, on both Debian suites; FILTER=name picks tests
