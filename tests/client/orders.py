@@ -121,6 +121,8 @@ def check_signers(order, intent, trust):
     check(all(owners[signer]["role"] == "owner" for signer in signers), "not_an_owner")
     keys = [find_key(owners[entry["owner"]], entry) for entry in entries]
     page_kinds = set(roster.get("pageKinds", [])) - {"update-agent"}
+    if "remove-identity" not in page_kinds:
+        page_kinds.discard("clone-decision")
     check(intent["kind"] in page_kinds or not any("assertion" in entry for entry in entries), "page_not_allowed")
     text = order["intentJson"].encode()
     with refusing_with("signature_invalid"):

@@ -412,6 +412,7 @@ async fn doctor_names_each_problem_and_changes_nothing() {
     }
     site.ctl(&["alerts", "connect", &"ab".repeat(32)]).unwrap();
     assert_found("", "connector", "status lucia-connector");
+    site.ctl(&["alerts", "disconnect"]).unwrap();
     drop(services);
     assert_found("", "controller", "systemctl status");
     let config = lucia_worker::config::Config::load(site.file("worker.toml").as_ref()).unwrap();

@@ -168,6 +168,11 @@ fn set_rules(root: &Root, kind_names: &[String], rule: Rule) -> Result<(), Exit>
         edited.transpose().map_err(edit_exit)?;
         print(&format!("{word} = {}, effective now", rule.as_str()));
     }
+    let clones = OrderKind::CloneDecision;
+    let effective = policy::read(root).rules.effective_rule(clones);
+    if effective != rule && kind_names.iter().any(|word| word == clones.as_str()) {
+        print(&format!("But remove-identity = {}, and that rule applies to clone-decision too.", effective.as_str()));
+    }
     Ok(())
 }
 

@@ -165,9 +165,9 @@ impl<'a> OrderPage<'a> {
             refused: outcome.refused.filter(|code| !code.is_duplicate_delivery()),
         };
         let left = read.head().not_after().map(|last| format_time_left(now, last));
-        let may_end = |roster: &Roster| roster.page_kinds.contains(&OrderKind::RemoveIdentity);
+        let allows_removal = |roster: &Roster| roster.page_kinds.contains(&OrderKind::RemoveIdentity);
         let page = roster.filter(|roster| {
-            roster.page_kinds.contains(&line.kind) && (may_end(roster) || !read.body().ends_an_identity())
+            roster.page_kinds.contains(&line.kind) && (allows_removal(roster) || !read.body().ends_an_identity())
         });
         let has_signed = frame.drafting.as_ref().is_some_and(|drafting| line.signers.contains(&drafting.owner));
         let sign_here = |kind| roster.and_then(|roster| PasskeySigning::new(&frame, kind, roster));

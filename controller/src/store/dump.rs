@@ -37,6 +37,10 @@ const LINE_MAX: u64 = 4096;
 const BATCH_BYTES: usize = 4 << 20;
 const UNRESTORABLE: &str =
     "the database is damaged, so a backup of it could not be restored; run: lucia-controller doctor";
+/// We write no longer id.
+const ID_BYTES_MAX: usize = 256;
+/// Bytes of rows that an export copies into memory to check them. The largest fleet has less.
+const CHECKED_BYTES_MAX: usize = 512 << 20;
 const TRUNCATED: &str = "the export is truncated or damaged";
 
 /// Writes one consistent view of the site. The controller may be running.
@@ -45,8 +49,8 @@ const TRUNCATED: &str = "the export is truncated or damaged";
 /// The database cannot be read, has damage that [`import_site`] would refuse, or `output` cannot be written.
 pub fn export_site(config: &Config, fleet: Digest, output: &mut impl IoWrite) -> Result<(), Failure> {
     output.write_all(FIRST_LINE)?;
-    // What an import interprets is also copied here. Reading the source instead would trust its schema.
-    let mut copy = Connection::in_memory()?;
+    // The rows that an import parses are copied here and checked. A second query of the source could return other rows.
+    let (mut copy, mut copied_bytes) = (Connection::in_memory()?, 0);
     copy.create_or_empty_tables()?;
     connect_to_site(config, fleet)?.in_snapshot(|connection| {
         connection.allow_idle_transaction()?;
@@ -55,6 +59,10 @@ pub fn export_site(config: &Config, fleet: Digest, output: &mut impl IoWrite) ->
             connection.scan(table, ("", ""), ROW_BYTES_MAX, |mut rows| {
                 rows.iter().try_for_each(|(id, body)| write_row(output, table, id, body))?;
                 rows.retain(|(id, _)| first_id.as_ref().is_some_and(|first| first <= id));
+                copied_bytes += rows.iter().map(|(id, body)| id.len() + body.len()).sum::<usize>();
+                if copied_bytes > CHECKED_BYTES_MAX {
+                    return Err(Failure::new(format!("the table {table} is too large; run: lucia-controller doctor")));
+                }
                 copy.write(rows.into_iter().map(|(id, body)| Write::Put(table, id, body)).collect())
             })
         })
@@ -81,8 +89,8 @@ fn check_importable(copy: &mut Connection, fleet: Digest) -> Result<(), Failure>
 }
 
 fn write_row(output: &mut impl IoWrite, table: Table, id: &str, body: &[u8]) -> Result<(), Failure> {
-    // SQLite measures an id only up to a NUL, so the query may have let a long one through.
-    if id.contains('\0') {
+    // SQLite's `length` undercounts an id with a NUL or invalid UTF-8, so the query may have let a long one through.
+    if id.len() > ID_BYTES_MAX || id.contains('\0') {
         return Err(Failure::new(UNRESTORABLE));
     }
     if body.len() > ROW_BYTES_MAX {
@@ -172,7 +180,7 @@ fn copy_rows(input: &mut impl BufRead, connection: &mut Connection) -> Result<()
     let (mut batch, mut bytes) = (Vec::new(), 0);
     while let Some((table, id, body)) = read_row(input)? {
         bytes += id.len() + body.len();
-        batch.extend(restored_row(table, id, body)?);
+        batch.extend(restored_row(table, id, body));
         if bytes >= BATCH_BYTES {
             connection.write(std::mem::take(&mut batch))?;
             bytes = 0;
@@ -182,17 +190,18 @@ fn copy_rows(input: &mut impl BufRead, connection: &mut Connection) -> Result<()
 }
 
 /// Drops what is wrong once the fleet has moved on. A damaged row stays as it is, for `doctor` to report.
-fn restored_row(table: Table, id: String, body: Vec<u8>) -> Result<Option<Write>, Failure> {
+/// One that is too large once it is corrected was padded by an attacker, and is dropped.
+fn restored_row(table: Table, id: String, body: Vec<u8>) -> Option<Write> {
     match table {
         // They may have been used up or revoked since.
-        Table::PlainTokens => return Ok(None),
+        Table::PlainTokens => return None,
         Table::NodeRecords => {
             // The agent may have restarted more often than it remembers, and would then look like a clone.
             if let Ok((_, mut record)) = IdentityRecord::parse_row(&id, &body)
                 && let Some(lineage) = record.lineage.as_mut()
             {
                 lineage.forget_current_start();
-                return IdentityRecord::KIND.put(&id, &record).map(Some);
+                return IdentityRecord::KIND.put(&id, &record).ok();
             }
         }
         Table::Orders => {
@@ -201,12 +210,12 @@ fn restored_row(table: Table, id: String, body: Vec<u8>) -> Result<Option<Write>
                 && let Some(wave) = order.wave.as_mut().filter(|wave| wave.phase == WavePhase::NotStarted)
             {
                 wave.phase = WavePhase::Stopped(WaveStop::Canceled("a restore".to_owned()));
-                return OrderRow::KIND.put(&id, &order).map(Some);
+                return OrderRow::KIND.put(&id, &order).ok();
             }
         }
         _ => {}
     }
-    Ok(Some(Write::Put(table, id, body)))
+    Some(Write::Put(table, id, body))
 }
 
 fn audit_and_report(connection: &mut Connection, now: UnixTime) -> Result<ImportReport, Failure> {

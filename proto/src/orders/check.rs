@@ -42,7 +42,7 @@ pub struct CheckContext<'a> {
 }
 
 impl Body {
-    /// Returns whether the order ends a machine's identity, as a replacement or a clone decision does too.
+    /// Returns whether the order ends a machine's identity: a removal, a replacement or a clone decision.
     #[must_use]
     pub fn ends_an_identity(&self) -> bool {
         match self.effect() {

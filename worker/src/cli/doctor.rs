@@ -33,6 +33,8 @@ use crate::status::{Status, collect_status};
 
 const DEFAULT_SOCKET: &str = "/run/lucia/controller.sock";
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
+/// The connector calls every 5 s.
+const CONNECTOR_WAIT_SECS: u32 = 10;
 /// Free bytes below which a disk is reported.
 const FREE_MIN: u64 = 512 << 20;
 
@@ -121,7 +123,7 @@ fn check_worker(status: &Status) -> Check {
 fn check_controller(site: &Site<'_>) -> Check {
     let diagnosed = site.controller(&["doctor"]).map_err(to_failure).and_then(|doctor| doctor.run());
     let mut problems = Vec::from_iter(diagnosed.err().map(|failure| error_chain(&*failure)));
-    let summary = match fetch_from_controller::<StatusView>(site, PeopleCall::Status) {
+    let summary = match block_on(fetch_from_controller::<StatusView>(site, PeopleCall::Status)) {
         Ok(view) => {
             // The other checks know more than the controller about CAs and backups.
             let revocation = view.maintenance.iter().filter_map(MaintenanceView::revocation_finding);
@@ -148,7 +150,18 @@ fn check_controller(site: &Site<'_>) -> Check {
 }
 
 fn check_connector(site: &Site<'_>) -> Check {
-    let (summary, problem) = match fetch_from_controller::<AlertsView>(site, PeopleCall::Alerts) {
+    let fetch = async || {
+        // A controller that has just started has no report until the connector's next call.
+        for _ in 0..CONNECTOR_WAIT_SECS {
+            let view: AlertsView = fetch_from_controller(site, PeopleCall::Alerts).await?;
+            if view.connector.is_none() || view.seen_at.is_some() {
+                return Ok(view);
+            }
+            tokio::time::sleep(Duration::from_secs(1)).await;
+        }
+        fetch_from_controller(site, PeopleCall::Alerts).await
+    };
+    let (summary, problem) = match block_on(fetch()) {
         // The check of the controller says why.
         Err(_) => ("unknown, because the controller did not answer", None),
         Ok(view) if view.connector.is_none() => ("not set up, so no alerts are sent", None),
@@ -158,15 +171,18 @@ fn check_connector(site: &Site<'_>) -> Check {
     Check::new("connector", summary, problem)
 }
 
-fn fetch_from_controller<T: DeserializeOwned>(site: &Site<'_>, call: PeopleCall) -> Result<T, Failure> {
+async fn fetch_from_controller<T: DeserializeOwned>(site: &Site<'_>, call: PeopleCall) -> Result<T, Failure> {
     let socket = site.controller_settings().socket.unwrap_or_else(|| DEFAULT_SOCKET.into());
     let fetch = async {
         let mut connection = Connection::start(Box::new(tokio::net::UnixStream::connect(socket).await?)).await?;
         let request = hyper::Request::get(call.path()).header("host", "localhost").body(Vec::new())?;
         Ok(serde_json::from_slice(connection.send(request, HOST_ANSWER_MAX).await?.body())?)
     };
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    runtime.block_on(async { tokio::time::timeout(CALL_TIMEOUT, fetch).await? })
+    tokio::time::timeout(CALL_TIMEOUT, fetch).await?
+}
+
+fn block_on<T>(work: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
+    tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(work)
 }
 
 /// Without units there is nothing to check.

@@ -215,6 +215,10 @@ fn describe_page_kinds_change(former: &Roster, kinds: &[OrderKind], origin: Opti
         };
         let _ = writeln!(out, "{}: {how}", kind.as_str());
     }
+    let is_new = |kind| kinds.contains(&kind) && !former.page_kinds.contains(&kind);
+    if (is_new(OrderKind::Admit) || is_new(OrderKind::CloneDecision)) && !kinds.contains(&OrderKind::RemoveIdentity) {
+        out.push_str("To replace a node or resolve a clone on the page, remove-identity must be listed too.\n");
+    }
     for kind in former.page_kinds.unknown_kinds().iter().map(LaterKind::as_str) {
         let _ = writeln!(out, "{kind}, which this version does not know: no longer signed on the page; narrower");
     }
