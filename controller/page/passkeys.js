@@ -1,8 +1,18 @@
 // Signing in, and Account: passkeys, sessions and tokens.
-import { call, look } from './call.js';
+import { QUIET, call, look } from './call.js';
 import { refresh } from './refresh.js';
 import { by, main, showNotice } from './notice.js';
 import { asserted, base64, codeOf, sha256, utf8 } from './text.js';
+
+// The page that an alert links to. Another site can write the fragment, so it can name no other page.
+const linked = /^#(\/alerts|\/servers\/[0-9a-f]{32})$/.exec(location.hash)?.[1];
+
+// A link from another site is followed without the session's cookie, even if there is one.
+async function followLinkIfSignedIn() {
+  if (!linked) return;
+  const answer = await fetch(linked, { headers: QUIET, credentials: 'same-origin' });
+  if (!answer.redirected) location.replace(linked);
+}
 
 async function signIn(button) {
   const offered = await call('GET', '/api/host/challenge');
@@ -16,7 +26,7 @@ async function signIn(button) {
     assertion: asserted(made),
   });
   // Back to where the last session expired.
-  location.assign(JSON.parse(sessionStorage.unsent ?? '{}').url ?? '/');
+  location.assign(linked ?? JSON.parse(sessionStorage.unsent ?? '{}').url ?? '/');
 }
 
 // Creates a P-256 passkey for this site. A sign-in passkey is resident, so signing in needs no user name.
@@ -95,6 +105,7 @@ async function remove(path, done) {
 }
 
 export const ACTS = {
+  start: followLinkIfSignedIn,
   'sign-in': signIn,
   'end-session': async ({ dataset }) => {
     if (!dataset.current) return remove(`sessions/${dataset.code}`, 'Session ended.');

@@ -78,8 +78,15 @@ fn csv_answer(chunk: CsvChunk) -> HttpAnswer {
     link.into_iter().fold(answer, |answer, link| answer.with_header(header::LINK, link))
 }
 
-fn redirect_to(path: &'static str) -> HttpAnswer {
-    html_answer(StatusCode::SEE_OTHER, String::new()).with_header(header::LOCATION, HeaderValue::from_static(path))
+/// The fragment lets the sign-in page go on to a page that an alert links to.
+fn redirect_to_sign_in(page: Page, target: &RouteTarget) -> HttpAnswer {
+    let location = match (page, &target.id) {
+        (Page::Server, Some(id)) => HeaderValue::try_from(format!("/sign-in#/servers/{id}")).ok(),
+        (Page::Alerts, _) => Some(HeaderValue::from_static("/sign-in#/alerts")),
+        _ => None,
+    };
+    html_answer(StatusCode::SEE_OTHER, String::new())
+        .with_header(header::LOCATION, location.unwrap_or(HeaderValue::from_static("/sign-in")))
 }
 
 /// Whether the Accept header shows a browser asking for a document. A program that accepts anything does not count.
@@ -134,7 +141,7 @@ pub(super) async fn serve_page(
     let uses = !headers.contains_key(BACKGROUND);
     let session = token.as_deref().and_then(|token| state.shared.parts.people.authenticate_session(token, uses).ok());
     if session.is_none() && !page.is_public() {
-        return Ok(redirect_to("/sign-in"));
+        return Ok(redirect_to_sign_in(page, target));
     }
     let login_address = state.shared.login_address.clone();
     let request = PageRequest { page, target: target.clone(), session, token, origin, login_address };

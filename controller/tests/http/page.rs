@@ -56,7 +56,8 @@ fn documents_require_sign_in_and_have_security_headers() {
             (call_in_session(&site, &alices, "GET", path, ""), if known { 200 } else { 404 }),
         ] {
             assert_eq!(answer.status, status, "{path}");
-            assert_eq!(answer.header("location"), (status == 303).then_some("/sign-in"), "{path}");
+            let location = answer.header("location").and_then(|location| location.split('#').next());
+            assert_eq!(location, (status == 303).then_some("/sign-in"), "{path}");
             let policy = answer.header("content-security-policy").unwrap();
             for rule in ["default-src 'none'", "script-src 'self'", "frame-ancestors 'none'", "base-uri 'none'"] {
                 assert!(policy.contains(rule) && !policy.contains("unsafe"), "{path}: {policy}");
@@ -290,6 +291,15 @@ fn passkey_sign_in_approval_and_sign_out_work() {
     browser.until("the steps that are over", |browser| browser.run(over) == true);
     browser.screenshot("approved");
     // Sign out, which ends the session.
+    browser.click("[data-act='sign-out']");
+    browser.wait_for_path("/sign-in");
+    // An alert's link survives the sign-in, and the redirect that a link from another site gets.
+    browser.go("/alerts");
+    browser.wait_for_path("/sign-in#/alerts");
+    browser.click("[data-act='sign-in']");
+    browser.wait_for_path("/alerts");
+    browser.go("/sign-in#/alerts");
+    browser.wait_for_path("/alerts");
     browser.click("[data-act='sign-out']");
     browser.wait_for_path("/sign-in");
     browser.go("/");
