@@ -261,6 +261,20 @@ fn removal_of_a_revoked_node_does_not_lift_the_bar() {
     assert_eq!(state, lucia_people::order_state::DraftState::Done);
 }
 
+// spec: PG-91
+#[test]
+fn removed_node_needs_no_confirmation_once_it_is_barred() {
+    let world = World::new();
+    let (node, fleet) = (world.node(7), order_world(&world));
+    publish_roster(&world, &fleet);
+    let operator = lucia_proto::files::journal::EventActor::Operator(0);
+    world.parts.enrollment.remove_node_or_machine(node.id(), &operator).unwrap();
+    let command = || world.parts.orders.removal_summary(node.id()).unwrap().pending_confirm_command();
+    assert!(command().is_some());
+    revoke(&world, &fleet, 5, &[&node]);
+    assert_eq!(command(), None);
+}
+
 // spec: CO-264
 #[test]
 fn names_are_relayed_as_signed() {
