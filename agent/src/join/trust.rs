@@ -31,7 +31,8 @@ pub struct FleetAddress {
 }
 
 fn parse_controller_url(text: &str) -> Result<(String, u16), &'static str> {
-    parse_host_and_port(&text.to_ascii_lowercase(), "https://").ok_or("expected https://HOST:PORT")
+    parse_host_and_port(&text.to_ascii_lowercase(), "https://")
+        .ok_or("expected https://HOST:PORT; the port is usually 8443")
 }
 
 fn parse_proxy_url(text: &str) -> Result<Proxy, &'static str> {

@@ -1,5 +1,7 @@
 //! The global options of `luciactl`.
 
+use clap::builder::StyledStr;
+use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{Command, CommandFactory as _, Parser, ValueEnum};
 
 use crate::commands::Commands;
@@ -77,6 +79,21 @@ pub(crate) fn command() -> Command {
     command.help_template(template)
 }
 
+/// Replaces clap's advice where it misleads, or where we know the usual mistake.
+pub(crate) fn correct_tips(error: &mut clap::Error) {
+    // No argument of ours starts with a dash, so putting `--` before it only leads to another error.
+    if error.to_string().contains("as a value, use '-- ") {
+        error.remove(ContextKind::Suggested);
+    }
+    let [word, usage] = [ContextKind::InvalidArg, ContextKind::Usage]
+        .map(|kind| error.get(kind).map(ToString::to_string).unwrap_or_default());
+    if error.kind() == ErrorKind::UnknownArgument && !word.starts_with('-') && usage.contains("NODES") {
+        let service = usage.contains(" restart ").then_some("to restart a service, name it with --service");
+        let tips = service.into_iter().chain(["separate several nodes with commas, as in web-1,web-2"]);
+        error.insert(ContextKind::Suggested, ContextValue::StyledStrs(tips.map(StyledStr::from).collect()));
+    }
+}
+
 const GLOBAL_HEADING: &str = "Global options";
 
 /// Command-line client for a Lucia controller: view the fleet and sign orders.
@@ -139,6 +156,15 @@ mod tests {
         }
         for verb in command.get_subcommands() {
             collect_missing_examples(verb, &format!("{name} {}", verb.get_name()), without);
+        }
+    }
+
+    #[test]
+    fn surplus_word_after_the_nodes_gets_a_tip() {
+        for (line, tip) in [("restart web-1 nginx", "with --service"), ("updates install web-1 web-2", "with commas")] {
+            let mut error = command().try_get_matches_from(format!("luciactl {line}").split(' ')).unwrap_err();
+            correct_tips(&mut error);
+            assert!(error.to_string().contains(tip), "{error}");
         }
     }
 

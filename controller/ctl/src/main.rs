@@ -71,10 +71,7 @@ fn main() -> ExitCode {
             return exit::USAGE.into();
         }
         Err(mut error) => {
-            // No argument of ours starts with a dash, so clap's advice to put `--` before it only leads to another error.
-            if error.to_string().contains("as a value, use '-- ") {
-                error.remove(clap::error::ContextKind::Suggested);
-            }
+            args::correct_tips(&mut error);
             return exit::print_clap_error(&error);
         }
     };

@@ -247,7 +247,9 @@ fn check_backups(
         Some((at, file)) => format!("{} ago: {}", format_duration(now().since(at)), file.display()),
         None => "none".to_owned(),
     };
-    Check::new("backups", summary, problem.into_iter().chain(status.backup_problems.iter().cloned()))
+    // Without backups, the worker would only say the same.
+    let reported = status.backup_problems.iter().filter(|_| !matches!(settings, Ok(None))).cloned();
+    Check::new("backups", summary, problem.into_iter().chain(reported))
 }
 
 fn check_disks(site: &Site<'_>, destination: Option<&Path>, last: Option<&LastBackup>) -> Check {

@@ -288,7 +288,9 @@ impl Restoration<'_> {
             let owner = resolve_owner(access);
             if owner.is_none() {
                 let (file, user, group) = (file.display(), access.user.escape_debug(), access.group.escape_debug());
-                print(&format!("Only root can read {file}, because this host has no {user}:{group}.\n"));
+                print(&format!(
+                    "Only root can read {file} until you install the package that creates {user}:{group}.\n"
+                ));
             }
             tree.replace(path.as_str(), bytes, owner.map_or(0o600, |_| access.mode), owner)?;
         }

@@ -119,7 +119,12 @@ pub(super) async fn approve_machines(session: &Session, args: ApproveArgs) -> Re
                 format_time_left(view.server_time, until)
             )
         });
-        format!("No other machine is waiting. To see your nodes: luciactl nodes\n{}", window.unwrap_or_default())
+        let others = if view.machines.iter().any(|machine| machine.phase == MachinePhase::Discovered) {
+            "To see the machines that still wait: luciactl machines\n"
+        } else {
+            "No other machine is waiting. "
+        };
+        format!("{others}To see your nodes: luciactl nodes\n{}", window.unwrap_or_default())
     })
 }
 
@@ -161,6 +166,9 @@ async fn admit_waiting_machines(session: &Session, me: &OwnerIdentity) -> Result
                 ));
                 continue;
             };
+            if !batch.is_empty() {
+                print_note("Another machine is waiting. You sign once, after the last one.");
+            }
             batch.extend(prompt_to_verify_machine(client, machine, &system.requested_name, &batch).await?);
             last_act = Some(Instant::now());
         } else if !skips_announced && !announced.is_empty() && batch.len() < BATCH_MAX {

@@ -1,7 +1,6 @@
 //! `exec`, `restart`, `stop` and `result`: jobs that nodes run on an owner's order.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::convert::Infallible;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -223,7 +222,7 @@ Examples:
   luciactl restart --label role=web --first 1 --then 1")]
 #[command(mut_group("NodeChoice", |nodes| nodes.required(true)), mut_arg("all", |all| all.conflicts_with_all(["nodes", "node"])))]
 // A further word is more likely a service without --service than another node to reboot.
-#[command(mut_arg("nodes", |nodes| single_list(nodes).index(1)))]
+#[command(mut_arg("nodes", single_list))]
 pub(crate) struct RestartArgs {
     #[command(flatten)]
     options: JobOptions,
@@ -233,12 +232,6 @@ pub(crate) struct RestartArgs {
     /// Reboot even while apt or another job is running, or a program blocks shutdowns.
     #[arg(long, conflicts_with = "service")]
     anyway: bool,
-    #[arg(hide = true, index = 2, value_name = "NODES", value_parser = refuse_second_word)]
-    _second_word: Option<Infallible>,
-}
-
-fn refuse_second_word(_: &str) -> Result<Infallible, &'static str> {
-    Err("name a service with --service, and separate several nodes with commas")
 }
 
 fn parse_service(text: &str) -> Result<ServiceName, BadServiceName> {

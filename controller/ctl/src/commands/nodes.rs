@@ -441,7 +441,7 @@ pub(super) fn push_clone_fields(out: &mut String, view: &NodeView) {
         push_field(out, "", &format!("luciactl nodes clone split {name}             if you are not sure"));
     } else if let Some(present) = &view.instance {
         let start = present.start_id.as_ref().map_or("not reported", StartId::as_str);
-        push_field(out, "agent", &format!("running since {} (start id {start})", present.first_seen_at));
+        push_field(out, "agent", &format!("seen since {} (start id {start})", present.first_seen_at));
     }
     push_optional_field(
         out,

@@ -161,7 +161,7 @@ fn a_rename_is_shown_with_both_names() {
 }
 
 #[test]
-fn a_node_shows_since_when_its_agent_runs() {
+fn node_shows_since_when_its_agent_is_seen() {
     let fake = FakeController::new(vec![
         (200, nodes_json(NODE)),
         (200, node_json(&format!(r#","holder":{}"#, instance_json(NEW, 2)))),
