@@ -131,7 +131,7 @@ pub(super) fn review(config: &Config) -> Result<(), Exit> {
 
 fn describe_fleet(config: &Config, ledger: &Ledger) -> VerbResult {
     let nodes = ledger.records().nodes().filter(|node| node.revoked_at.is_none());
-    let mut names: Vec<&str> = nodes.map(|node| node.names.hostname.as_str()).collect();
+    let mut names: Vec<&str> = nodes.map(|node| ledger.records().unambiguous_name(&node.names)).collect();
     names.sort_by_cached_key(|name| natural_sort_key(name));
     let mut lines = vec![pluralize(names.len() as u64, "node")];
     for (index, name) in names.iter().enumerate() {
@@ -187,6 +187,7 @@ fn bar_node(home: &StateDir, ledger: &mut Ledger, name: &str) -> VerbResult {
     let transaction = begin_transaction(home, ledger)?;
     let record = transaction.records().find_by_name_or_id(name).filter(|record| record.revoked_at.is_none());
     let node = record.ok_or_else(|| not_found("node", name))?.names.clone();
+    let message = format!("Removed {}, and barred its key.\n", node.hostname);
     transaction.add_and_commit(now(), [Entry::Barred { node, by: AuthorizedBy::Operator }])?;
-    Ok(format!("Removed {name}, and barred its key.\n"))
+    Ok(message)
 }

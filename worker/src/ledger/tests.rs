@@ -474,10 +474,15 @@ impl Records {
     }
 }
 
+// spec: BK-32
 #[test]
-fn id_finds_its_node_although_another_has_that_name() {
+fn name_that_is_another_nodes_id_hides_neither() {
     let id = names(1).node_id;
     let impostor = NodeNames { hostname: id.as_str().parse().unwrap(), ..names(2) };
     let records = replay(&[admitted(1), Entry::Admitted { node: impostor, by: AdmittedBy::Operator }]).unwrap();
     assert_eq!(records.find_by_name_or_id(id.as_str()).unwrap().names, names(1));
+    for node in records.nodes() {
+        assert_eq!(records.find_by_name_or_id(records.unambiguous_name(&node.names)).unwrap().names, node.names);
+    }
+    assert_eq!(records.unambiguous_name(&names(1)), names(1).hostname.as_str());
 }
