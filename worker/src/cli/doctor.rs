@@ -154,7 +154,7 @@ fn check_connector(site: &Site<'_>) -> Check {
         // A controller that has just started has no report until the connector's next call.
         for _ in 0..CONNECTOR_WAIT_SECS {
             let view: AlertsView = fetch_from_controller(site, PeopleCall::Alerts).await?;
-            if view.connector.is_none() || view.seen_at.is_some() {
+            if view.connector.is_none() || view.report.is_some() {
                 return Ok(view);
             }
             tokio::time::sleep(Duration::from_secs(1)).await;
