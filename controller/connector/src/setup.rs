@@ -1,7 +1,7 @@
 //! `setup`: creates the connector's token, has the controller accept it, and starts the service.
 
 use std::fs;
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::os::unix::fs::{PermissionsExt as _, chown};
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -37,10 +37,40 @@ const POLLS_MAX: usize = 300;
 /// What `setup` needs of the controller's settings.
 #[derive(Deserialize)]
 #[serde(rename_all = "kebab-case")]
-struct LocalController {
+struct ControllerSettings {
     names: Vec<String>,
     listen: Option<SocketAddr>,
     root_file: Option<PathBuf>,
+    socket: Option<PathBuf>,
+    #[serde(default)]
+    page_origin: String,
+}
+
+impl ControllerSettings {
+    fn address(&self) -> SocketAddr {
+        let mut address = self.listen.unwrap_or_else(|| (Ipv4Addr::UNSPECIFIED, 8443).into());
+        if address.ip().is_unspecified() {
+            address.set_ip(Ipv4Addr::LOCALHOST.into());
+        }
+        address
+    }
+
+    /// Passkeys work at only this origin. The controller derives it in the same way.
+    fn page_url(&self) -> Option<String> {
+        if !self.page_origin.is_empty() {
+            return Some(self.page_origin.clone());
+        }
+        let name = self.names.iter().find(|name| name.parse::<IpAddr>().is_err())?;
+        Some(format!("https://{name}:{}", self.address().port()))
+    }
+}
+
+/// How to reach the site. Only a controller on this host has an `address` and a `socket`.
+struct Site {
+    url: String,
+    page_url: Option<String>,
+    root_sha256: Digest,
+    address: Option<SocketAddr>,
     socket: Option<PathBuf>,
 }
 
@@ -51,9 +81,9 @@ pub(crate) async fn run(remote: Option<(String, Digest)>, print: fn(&str)) -> Re
         User::from_name(USER)?.ok_or_else(|| Failure::new(format!("{USER} has no user. Run: systemd-sysusers")))?;
     let former =
         fs::read_to_string(Credentials::path(settings)).ok().and_then(|text| toml::from_str::<Credentials>(&text).ok());
-    let (controller, address, root_sha256, socket) = match remote {
-        Some((url, root_sha256)) => (url, None, root_sha256, None),
-        None => read_local_controller().map(|(url, address, root, socket)| (url, Some(address), root, Some(socket)))?,
+    let Site { url: controller, page_url, root_sha256, address, socket } = match remote {
+        Some((url, root_sha256)) => Site { page_url: Some(url.clone()), url, root_sha256, address: None, socket: None },
+        None => read_local_controller()?,
     };
     let mut credentials =
         Credentials { controller, address, root_sha256, token: TokenSecret::from_random(&*random::bytes()?) };
@@ -86,8 +116,8 @@ pub(crate) async fn run(remote: Option<(String, Digest)>, print: fn(&str)) -> Re
 
     let is_new = !settings.exists();
     if is_new {
-        let page_url = format!("page-url = {}", toml::Value::from(credentials.controller.as_str()));
-        write_file(settings, &TEMPLATE.replace(PAGE_URL_EXAMPLE, &page_url))?;
+        let line = page_url.map(|url| format!("page-url = {}", toml::Value::from(url)));
+        write_file(settings, &TEMPLATE.replace(PAGE_URL_EXAMPLE, line.as_deref().unwrap_or(PAGE_URL_EXAMPLE)))?;
     }
     write_file(&Credentials::path(settings), &toml::to_string(&credentials)?)?;
     for path in [settings, &Credentials::path(settings)] {
@@ -110,24 +140,21 @@ pub(crate) async fn run(remote: Option<(String, Digest)>, print: fn(&str)) -> Re
     Ok(())
 }
 
-/// Returns its URL, its address, the SHA-256 of its root, and its socket.
-fn read_local_controller() -> Result<(String, SocketAddr, Digest, PathBuf), Failure> {
+fn read_local_controller() -> Result<Site, Failure> {
     let advice = format!(
         "cannot read {CONTROLLER_FILE}. If this is not the site's host, run: sudo lucia-connector setup URL --root-sha256 \
          HEX, with the values that servers join with"
     );
-    let local: LocalController = toml::from_str(&fs::read_to_string(CONTROLLER_FILE).or_failed(advice)?)?;
+    let local: ControllerSettings = toml::from_str(&fs::read_to_string(CONTROLLER_FILE).or_failed(advice)?)?;
+    let (address, page_url) = (local.address(), local.page_url());
     let root_file = local.root_file.unwrap_or_else(|| "/etc/lucia/root.pem".into());
     let root =
         Root::from_pem(&fs::read_to_string(&root_file).or_failed(format!("cannot read {}", root_file.display()))?)?;
-    let mut address = local.listen.unwrap_or_else(|| (Ipv4Addr::UNSPECIFIED, 8443).into());
-    if address.ip().is_unspecified() {
-        address.set_ip(Ipv4Addr::LOCALHOST.into());
-    }
     let name = local.names.first().ok_or_else(|| Failure::new(format!("{CONTROLLER_FILE} has no names")))?;
     let host = if name.contains(':') { format!("[{name}]") } else { name.clone() };
     let socket = local.socket.unwrap_or_else(|| "/run/lucia/controller.sock".into());
-    Ok((format!("https://{host}:{}", address.port()), address, root.sha256(), socket))
+    let url = format!("https://{host}:{}", address.port());
+    Ok(Site { url, page_url, root_sha256: root.sha256(), address: Some(address), socket: Some(socket) })
 }
 
 fn write_file(path: &Path, text: &str) -> Result<(), Failure> {
@@ -179,4 +206,23 @@ fn start_service() -> Result<(), Failure> {
         }
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    // spec: AL-34
+    #[test]
+    fn links_lead_to_where_people_can_sign_in() {
+        for (settings, url) in [
+            ("names = ['a.example']\npage-origin = 'https://b.example'", Some("https://b.example")),
+            ("names = ['::1', '192.0.2.1', 'a.example']\npage-origin = ''", Some("https://a.example:8443")),
+            ("names = ['a.example']\nlisten = '0.0.0.0:444'", Some("https://a.example:444")),
+            ("names = ['192.0.2.1']", None),
+        ] {
+            assert_eq!(toml::from_str::<ControllerSettings>(settings).unwrap().page_url().as_deref(), url);
+        }
+        assert!(TEMPLATE.contains(PAGE_URL_EXAMPLE));
+    }
 }
