@@ -132,7 +132,7 @@ pub(crate) fn render_prometheus_text(input: &MetricsInput<'_>) -> String {
     page.write_metric("devices_limit", "Maximum number of machines (limits.devices).", readings.limits.machines);
     page.write_metric("tasks", "Installation tasks in the journal, including finished ones.", readings.tasks);
     page.write_metric("tasks_limit", "Maximum number of tasks (limits.tasks).", readings.limits.tasks);
-    page.write_metric("window_open", "Whether the discovery window is open.", u8::from(readings.window_open));
+    page.write_metric("window_open", "Whether new machines may ask for approval.", u8::from(readings.window_open));
 
     page.write_metric("events_total", "Events added to the journal.", readings.events);
     page.write_metric("journal_writes_total", "Writes to the journal.", readings.writes);

@@ -15,7 +15,7 @@ const MOVED: [(&str, &str); 27] = [
     ("token", "account token"),
     ("whoami", "account whoami"),
     ("onboarding", "machines"),
-    ("admit", "machines admit"),
+    ("admit", "machines sign-approval"),
     ("approve", "machines approve"),
     ("dismiss", "machines dismiss"),
     ("reject", "machines reject"),
@@ -106,7 +106,7 @@ window open => machines open
 machines window open --minutes 5 => machines open --minutes 5
 --context window machines window close => machines close --context window
 approve CODE --hostname approve --disk d --erase ERASE => machines approve CODE --hostname approve --disk d --erase ERASE
-admit CODE => machines admit CODE
+admit CODE => machines sign-approval CODE
 reject CODE => machines reject CODE
 dismiss CODE => machines dismiss CODE
 restore CODE => machines restore CODE

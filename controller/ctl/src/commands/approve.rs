@@ -5,6 +5,7 @@ use std::fmt::Write as _;
 
 use clap::Args;
 use lucia_people::announcements::AnnouncementView;
+use lucia_people::display::describe_phase;
 use lucia_people::host_api::{ApproveForm, ERASE, MachineView, NodeLine, OnboardingView};
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::names::{DiskId, Hostname};
@@ -33,7 +34,7 @@ problems! {
     /// Why a machine was not admitted.
     pub(crate) enum ApproveError {
         NotDiscovered(code: VerificationCode, phase: MachinePhase) = "not_approved", FAILED,
-            ["nothing was approved: {code} is not waiting for approval (its phase is {phase:?})"], ["see luciactl machines for the next step"];
+            ["nothing was approved: {code} is not waiting for approval (its state is: {})", describe_phase(*phase)], ["see luciactl machines for the next step"];
         Over(code: VerificationCode) = "not_approved", FAILED, ["nothing was approved: the request of {code} has expired"],
             ["run luciactl machines open, then its installer or lucia-node-agent join again"];
         Runs(code: VerificationCode) = "not_approved", FAILED,
@@ -202,7 +203,10 @@ pub(super) async fn submit_admission(
         } else {
             let replaces = replaces.map(|node| format!(" --replaces {node}")).unwrap_or_default();
             print_note("The machine is approved, but its approval was not signed. To sign it, run:");
-            print_note(&format!("  luciactl machines admit {} --fingerprint {key}{replaces}", key.verification_code()));
+            print_note(&format!(
+                "  luciactl machines sign-approval {} --fingerprint {key}{replaces}",
+                key.verification_code()
+            ));
         }
     })?;
     Ok(sign::next_steps_message(draft, &given))
@@ -210,7 +214,7 @@ pub(super) async fn submit_admission(
 
 /// Sign the approval of a machine that was approved without a signature.
 #[derive(Debug, Args)]
-#[command(after_help = "Example:\n  luciactl machines admit 1a2b-3c4d-5e6f --fingerprint HEX")]
+#[command(after_help = "Example:\n  luciactl machines sign-approval 1a2b-3c4d-5e6f --fingerprint HEX")]
 pub(crate) struct Admit {
     /// The full verification code from the machine's own screen.
     code: VerificationCode,

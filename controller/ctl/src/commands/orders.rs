@@ -48,7 +48,7 @@ problems! {
         TypeAdmission(code: VerificationCode) = "fingerprint_needed", USAGE,
             ["nothing was signed: to sign a drafted approval, you must type the fingerprint from the machine's \
                  own screen. Run this on a terminal without --yes."],
-            ["If you have the fingerprint, you can create the order yourself: luciactl machines admit {code} \
+            ["If you have the fingerprint, you can create the order yourself: luciactl machines sign-approval {code} \
                  --fingerprint HEX"];
         OtherMachine(code: VerificationCode) = "fingerprint_mismatch", FAILED,
             ["nothing was signed: the fingerprint you typed does not match the machine that this order approves."],

@@ -37,7 +37,7 @@ fn drafted_admission_needs_its_typed_fingerprint() {
     for args in [&["sign", code.as_str(), "--yes"][..], &["sign", code.as_str()]] {
         let server = ScriptedController::new(world.clone(), vec![serve_roster(&world), serve_draft(&world, &draft)]);
         let text = Workstation::alice(&world, server.port).assert_refused(args, 64, "fingerprint_needed");
-        let hint = format!("luciactl machines admit {} --fingerprint", print.verification_code());
+        let hint = format!("luciactl machines sign-approval {} --fingerprint", print.verification_code());
         // The text to type is not shown anywhere, so it cannot be copied.
         assert!(text.contains(&hint) && !shows(&text), "{text}");
         server.finish();

@@ -173,7 +173,7 @@ fn failure_after_showing_an_order_reports_signing_outcome() {
     ];
     let server = ScriptedController::new(world.clone(), script);
     let text = Workstation::alice(&world, server.port).assert_refused(&args, 77, "intent_refused");
-    assert!(again(&text) && !text.contains("luciactl machines admit"), "{text}");
+    assert!(again(&text) && !text.contains("luciactl machines sign-approval"), "{text}");
     server.finish();
 }
 

@@ -173,7 +173,7 @@ fn yes_signs_nothing_that_a_lying_controller_chose() {
         ("nodes release-lapse", "web-1".into(), vec![nodes(), lapsed], "name_mismatch"),
         ("nodes clone keep", format!("web-1 --start {start}"), vec![nodes(), frozen()], "name_mismatch"),
         ("nodes clone split", "web-1".into(), vec![nodes(), frozen()], "name_mismatch"),
-        ("machines admit", admission.clone(), vec![waiting(), replaced(), replaced()], unverified),
+        ("machines sign-approval", admission.clone(), vec![waiting(), replaced(), replaced()], unverified),
         (
             "machines approve",
             format!("{admission} --disk wwn-0x5"),
@@ -200,7 +200,7 @@ fn yes_signs_nothing_that_a_lying_controller_chose() {
     let mut all = BTreeSet::new();
     collect_commands_with_yes(&site, &[], &mut all);
     // The help does not list this one.
-    collect_commands_with_yes(&site, &["machines", "admit"], &mut all);
+    collect_commands_with_yes(&site, &["machines", "sign-approval"], &mut all);
     assert_eq!(all, covered, "a new command with --yes needs a row");
 }
 

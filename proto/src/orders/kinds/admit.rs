@@ -22,7 +22,7 @@ pub struct Admit {
 }
 
 impl OrderBody for Admit {
-    const TITLE: &'static str = "Admit a machine";
+    const TITLE: &'static str = "Approve a machine";
     const FLOW: Flow = Flow::Once;
     const ACTORS: &'static [Actor] = &[Actor::Worker];
 
