@@ -46,8 +46,8 @@ impl Body {
     #[must_use]
     pub fn ends_an_identity(&self) -> bool {
         match self.effect() {
-            Effect::None | Effect::Renames(_) | Effect::Wipes => false,
-            Effect::Keeps(_) | Effect::Ends | Effect::Replaces(_) => true,
+            Effect::None | Effect::Renames(_) => false,
+            Effect::Wipes | Effect::Keeps(_) | Effect::Ends | Effect::Replaces(_) => true,
         }
     }
 
