@@ -32,6 +32,8 @@ use serde_json::Value;
 
 use crate::second::{built_programs_dir, skip};
 
+/// Kills a move at its 30th message to PostgreSQL. A whole move in either direction sends more.
+const KILL_DURING_MOVE: &str = "--inject=sendto:signal=KILL:when=30";
 /// A key installed before the fleet's owners ordered one.
 const OLD_KEY: &str = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIAMDAwMDAwMDAwMDAwMDAwMDAwMDAwMDAwMDAwMDAwMD\n";
 const KEYS: &str = "etc/ssh/lucia-authorized-keys";
@@ -153,15 +155,23 @@ impl MixedFleet {
                 .unwrap()
                 .stdout
         };
+        let kill_and_repeat_move = |settings: &str, to: &str| {
+            let (program, file) = (self.site.bin.join("lucia-controller"), self.site.file(settings));
+            let strace = ["-fqq", "--trace=sendto", KILL_DURING_MOVE, program.to_str().unwrap()];
+            let arguments = ["store", "move", "--to", to];
+            let killed = self::run(Path::new("strace"), &[&strace[..], &arguments, &["--config", &file]].concat());
+            assert!(killed.as_ref().is_err_and(|error| error.to_string().contains("SIGKILL")), "{killed:?}");
+            run(settings, &arguments);
+        };
         let tables = ["machines", "orders", "labels", "node_records", "results"];
         let in_sqlite = || {
             let rows = tables.map(|table| lucia_tests::database::rows(&self.path("controller"), table).unwrap());
             (rows, run("controller.toml", &["audit", "verify"]))
         };
         let before = in_sqlite();
-        run("controller.toml", &["store", "move", "--to", &server.url()]);
+        kill_and_repeat_move("controller.toml", &server.url());
         assert_eq!((tables.map(|table| server.rows(table).unwrap()), run("shared.toml", &["audit", "verify"])), before);
-        run("shared.toml", &["store", "move", "--to", "sqlite"]);
+        kill_and_repeat_move("shared.toml", "sqlite");
         assert_eq!(in_sqlite(), before);
         assert_eq!(before.0.map(|rows| rows.is_empty()), [false; 5]);
     }
