@@ -63,7 +63,7 @@ pub struct Layers {
 const READY: &str = "run/systemd/private";
 
 /// The kernel gives its first user namespace this fixed name.
-const HOST_USERS: &str = "user:[4026531837]";
+const INITIAL_USER_NAMESPACE: &str = "user:[4026531837]";
 
 /// Capabilities over the host's own kernel, clock and devices, which nothing in a node gets.
 pub const DROPPED_CAPABILITIES: &str =
@@ -153,7 +153,8 @@ fn is_init(pid: u32) -> bool {
 /// Mounts the overlays and gives the node its names.
 fn mount_root(plan: &BootPlan) -> io::Result<()> {
     // Without attributes that it may set, an overlay cannot rename the directories that dpkg unpacks.
-    let attributes = if fs::read_link("/proc/self/ns/user")? == Path::new(HOST_USERS) { "" } else { ",userxattr" };
+    let attributes =
+        if fs::read_link("/proc/self/ns/user")? == Path::new(INITIAL_USER_NAMESPACE) { "" } else { ",userxattr" };
     for layers in std::iter::once(&plan.own).chain(&plan.target) {
         let [lower, upper, work] = [&plan.lower, &layers.upper, &layers.work].map(|path| path.display());
         let options = format!("lowerdir={lower},upperdir={upper},workdir={work}{attributes}");

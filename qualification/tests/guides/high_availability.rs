@@ -158,7 +158,7 @@ fn restore_the_database_and_the_host(added: &FailoverSite, fleet: &Quickstart) {
         ok(fill_in_block(fleet, "backup.md#restore-the-site")).lines().last().unwrap()
     ));
     // The restore has withdrawn the standby's approval.
-    sh(&fleet.site, "! lucia-enrollment-worker controller remove spare");
+    sh(&fleet.site, "lucia-enrollment-worker controller remove spare 2>&1 | grep 'not approved'");
     let spare = sh(&added.standby, PRINT_FINGERPRINT);
     eventually(
         &fleet.site,

@@ -26,11 +26,11 @@ fn start_baseline_fleet(lab: &Lab) -> Quickstart {
     for server in fleet.servers.values() {
         sh(server, "useradd -m admin");
     }
-    let as_then = |(who, line): (Actor, String)| {
+    let to_baseline_command = |(who, line): (Actor, String)| {
         let line = line.replace("machines approve", "onboarding --approve");
         (who, line.replace(" join ", " join --ssh-account admin "))
     };
-    ok(fleet.type_lines(ok(first_block("README.md")).into_iter().map(as_then).collect(), None));
+    ok(fleet.type_lines(ok(first_block("README.md")).into_iter().map(to_baseline_command).collect(), None));
     make_owner_keys_cheap_to_unlock(&fleet);
     for name in ["laptop", "visitor"] {
         let add = format!("luciactl keys add admin {name}.pub --label {name} --all --yes");
@@ -57,7 +57,7 @@ fn upgrade(fleet: &Quickstart) {
         eventually(server, "lucia-node-agent status | grep 'replaced 0.3.0, and was confirmed'");
         sh(server, "lucia-node-agent policy allow update-agent install-runtime stack delete-stack-data");
     }
-    eventually(&fleet.site, "! luciactl agents | grep update-agent");
+    eventually(&fleet.site, "luciactl agents >/tmp/agents && ! grep update-agent /tmp/agents");
 }
 
 // spec: PK-622

@@ -70,6 +70,8 @@ fn logs_query_has_bounds_and_fixed_arguments() {
             format!("--quiet --output=export --output-fields=MESSAGE --unit=a.service {range}")
         );
     }
+    let kernel = journal::journalctl_program(JournalFilter::Kernel, &parse_query(&json!({})).unwrap()).invocation();
+    assert!(kernel.arguments.iter().any(|argument| argument == "_TRANSPORT=kernel"));
 }
 
 // spec: LG-2

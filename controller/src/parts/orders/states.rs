@@ -524,7 +524,7 @@ mod tests {
 
     fn report(entries: usize) -> StatusReport {
         let subject = grant_key("alice", 1, None).state_change().unwrap().subject;
-        let problem = "😀".repeat(200).parse().ok().or_else(|| "😀".repeat(50).parse().ok());
+        let problem = Some("😀".repeat(200).parse().unwrap());
         let status = StateStatus { kind: OrderKind::SshKey, subject, origin: None, expires_at: None, problem };
         StatusReport { entries: vec![status; entries].into_iter().collect(), ..StatusReport::default() }
     }
