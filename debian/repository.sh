@@ -32,7 +32,8 @@ public_key() { signer --armor --export ${KEY:+"$KEY"}; }
 # sign_repository DIR [URL]: adds the signed index of DIR's packages, and add-repository with the public key and the address.
 sign_repository() {
   local index key
-  (cd "$1" && for deb in *.deb; do apt-ftparchive packages "$deb"; done >Packages)
+  # apt computes each listed hash at every install, and SHA-256 is enough.
+  (cd "$1" && for deb in *.deb; do apt-ftparchive --no-md5 --no-sha1 --no-sha512 packages "$deb"; done >Packages)
   index=$(apt-ftparchive -o APT::FTPArchive::Release::Origin='Lucia Nodes' release "$1")
   signer --digest-algo SHA512 --clearsign <<<"$index" >"$1/InRelease"
   key=$(public_key | sed 's/^$/./; s/^/ /')

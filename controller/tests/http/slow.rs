@@ -14,11 +14,12 @@ const ID: &str = "0123456789abcdef0123456789abcdef";
 
 /// Waits until `condition` holds, or fails with `what`.
 #[track_caller]
+#[expect(clippy::disallowed_methods, reason = "spinning would take a core from what is awaited")]
 pub(crate) fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
     let until = Instant::now() + Duration::from_secs(20);
     while !condition() {
         assert!(Instant::now() < until, "{what} did not come about");
-        std::thread::yield_now();
+        std::thread::sleep(Duration::from_millis(1));
     }
 }
 

@@ -21,8 +21,9 @@ use driver::Driver;
 
 /// The timeout for any wait in a browser.
 pub const TIMEOUT: Duration = Duration::from_secs(60);
-/// The polling interval.
-const POLL_INTERVAL: Duration = Duration::from_millis(10);
+/// The polling interval grows with the wait, because each poll takes CPU time from the page.
+const POLL_INTERVAL_MIN: Duration = Duration::from_millis(10);
+const POLL_INTERVAL_MAX: Duration = Duration::from_millis(200);
 /// The name WebDriver gives to an element's id.
 const ELEMENT: &str = "element-6066-11e4-a52e-4f735466cecf";
 /// What has to be installed.
@@ -236,7 +237,7 @@ impl Browser {
             if begun.elapsed() > TIMEOUT {
                 return Err(BrowserError::TimedOut { what: what.to_owned(), at: self.path()?, shown: self.text()? });
             }
-            std::thread::park_timeout(POLL_INTERVAL);
+            std::thread::park_timeout((begun.elapsed() / 4).clamp(POLL_INTERVAL_MIN, POLL_INTERVAL_MAX));
         }
         Ok(())
     }
