@@ -19,7 +19,7 @@
 //! `format_version`, `read`, `replace`, `tree`, `append`, `lease`, `file_lock`. Nothing here knows what a file contains,
 //! reads a clock or has a runtime: calls block for as long as the disk takes.
 //!
-//! luciactl also runs on macOS, and needs only [`FileLock`] and [`FormatVersion`]. The rest relies on Linux's system calls.
+//! luciactl is also built for macOS, and needs only [`FileLock`] and [`FormatVersion`]. The rest relies on Linux's system calls.
 
 #![warn(missing_docs)]
 
