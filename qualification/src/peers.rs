@@ -116,7 +116,10 @@ impl Peers {
 
     /// Returns what `mail` or `webhook` has accepted.
     pub fn accepted_by(&self, kind: &str) -> io::Result<Vec<Value>> {
-        json_lines(&fs::read_to_string(self.file(&format!("{kind}.jsonl"))).unwrap_or_default())
+        let text = fs::read_to_string(self.file(&format!("{kind}.jsonl"))).unwrap_or_default();
+        // The peer may still be writing the last line.
+        let (complete, _) = text.rsplit_once('\n').unwrap_or_default();
+        json_lines(complete)
     }
 
     /// Returns the messages of an ntfy topic.

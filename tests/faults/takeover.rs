@@ -13,12 +13,13 @@ use crate::skip;
 /// The bytes of SQLite's WAL index that even a reader changes (sqlite.org/walformat.html).
 const READ_MARKS: std::ops::Range<usize> = 100..120;
 
-/// Waits until a process is stopped.
+/// Waits until every thread of a process is stopped, since one may finish a write after the main thread stops.
 pub(crate) fn suspend(program: &Running) {
     program.signal(Signal::SIGSTOP);
     for _ in 0..2000 {
-        let stat = fs::read_to_string(format!("/proc/{}/stat", program.pid())).unwrap();
-        if stat.rsplit_once(')').unwrap().1.starts_with(" T") {
+        let threads = fs::read_dir(format!("/proc/{}/task", program.pid())).unwrap();
+        let mut stats = threads.map(|thread| fs::read_to_string(thread.unwrap().path().join("stat")));
+        if stats.all(|stat| stat.is_ok_and(|stat| stat.rsplit_once(')').unwrap().1.starts_with(" T"))) {
             return;
         }
         std::thread::park_timeout(std::time::Duration::from_millis(5));

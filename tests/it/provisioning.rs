@@ -95,13 +95,19 @@ impl Site {
 
     /// The script finds its input in the file `input`, unless several run at once.
     fn set_helper(&self, script: &str) {
-        let script = format!("#!/bin/bash\nline=$(cat)\necho \"$line\" >>inputs\necho \"$line\" >input\n{script}\n");
-        write_file(&self.world.path("site/helper"), &script, 0o755).unwrap();
+        // bash writes a long line in pieces, which would mix with those of another helper.
+        let record = r#"line=$(cat); { flock 9; echo "$line" >&9; } 9>>inputs; echo "$line" >input"#;
+        // An abandoned run may still be executing the old script.
+        let new = self.world.path("site/helper.new");
+        write_file(&new, &format!("#!/bin/bash\n{record}\n{script}\n"), 0o755).unwrap();
+        fs::rename(new, self.world.path("site/helper")).unwrap();
     }
 
     fn helper_inputs(&self) -> Vec<Value> {
         let text = fs::read_to_string(self.world.path("site/inputs")).unwrap_or_default();
-        text.lines().map(|line| serde_json::from_str(line).unwrap()).collect()
+        // A helper may still be writing the last line.
+        let (complete, _) = text.rsplit_once('\n').unwrap_or_default();
+        complete.lines().map(|line| serde_json::from_str(line).unwrap()).collect()
     }
 
     /// Returns a server with `lucia-node-provision`.

@@ -84,15 +84,7 @@ fn liveness_is_immediate_readiness_needs_worker_and_certificate() {
 // spec: OB-7
 #[test]
 fn metrics_port_enforces_the_same_limits() {
-    let millis = Duration::from_millis;
-    let limits = Timeouts {
-        handshake: millis(300),
-        head: millis(400),
-        request: millis(600),
-        idle: millis(1500),
-        drain: millis(800),
-    };
-    let site = Site::with_settings(METRICS, limits);
+    let site = Site::with_settings(METRICS, crate::slow::short_timeouts());
     for (bytes, status) in [
         ("GET /metrics HTTP/1.1\r\n\r\n", 400),
         ("GET /metrics HTTP/1.1\r\nHost: 127.0.0.1\r\nHost: 127.0.0.1\r\n\r\n", 400),

@@ -201,8 +201,7 @@ impl Site {
     /// Returns the served certificate without verifying it, or `None` before the first one.
     pub(crate) fn served_certificate(&self) -> Option<Vec<u8>> {
         let mut stream = TcpStream::connect(self.address).ok()?;
-        // Before the first certificate nothing answers, and the test retries.
-        stream.set_read_timeout(Some(Duration::from_millis(500))).ok()?;
+        stream.set_read_timeout(Some(TIMEOUT)).ok()?;
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let shown = Arc::new(RecordingVerifier::default());
         let config = rustls::ClientConfig::builder_with_provider(provider)

@@ -23,15 +23,16 @@ pub(crate) fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
     }
 }
 
-fn short_timeouts() -> Timeouts {
-    let millis = Duration::from_millis;
-    Timeouts { handshake: millis(300), head: millis(400), request: millis(600), idle: millis(1500), drain: millis(800) }
+pub(crate) fn short_timeouts() -> Timeouts {
+    // Prompt clients must meet these too, on a busy machine.
+    let [handshake, head, request, idle, drain] = [1000, 1200, 1500, 2400, 800].map(Duration::from_millis);
+    Timeouts { handshake, head, request, idle, drain }
 }
 
-/// How long the peer takes to close the connection.
-fn time_until_closed(stream: &mut impl std::io::Read) -> Duration {
+/// How long the peer takes to close the connection, including `connect`, during which its deadline starts.
+fn time_until_closed<S: std::io::Read>(connect: impl FnOnce() -> S) -> Duration {
     let start = Instant::now();
-    until_closed(stream);
+    until_closed(&mut connect());
     start.elapsed()
 }
 
@@ -44,17 +45,15 @@ fn h_1_slow_clients_are_disconnected() {
     let before = site.journal();
     let path = format!("/api/nodes/{ID}/heartbeat");
 
-    let mut silent = site.connect_plain().unwrap();
-    let took = time_until_closed(&mut silent);
+    let took = time_until_closed(|| site.connect_plain().unwrap());
     assert!(took >= limits.handshake / 2 && took < slack, "no handshake: {took:?}");
 
-    let mut no_request = site.tls();
-    let took = time_until_closed(&mut no_request);
+    let took = time_until_closed(|| site.tls());
     assert!(took >= limits.head / 2 && took < slack, "no request: {took:?}");
 
     // Trickling bytes does not extend the head timeout.
-    let mut drip = site.tls();
     let start = Instant::now();
+    let mut drip = site.tls();
     let head = format!("GET {path} HTTP/1.1\r\nHost: c\r\nX: {}", "a".repeat(4000));
     for byte in head.bytes() {
         if drip.write_all(&[byte]).and_then(|()| drip.flush()).is_err() || start.elapsed() > slack {
@@ -77,7 +76,7 @@ fn h_1_slow_clients_are_disconnected() {
     let mut idle = site.tls();
     let one = request("GET", &format!("/api/nodes/{ID}/challenge"), &[], "");
     assert_eq!(exchange(&mut idle, &one).unwrap().status, 200);
-    let took = time_until_closed(&mut idle);
+    let took = time_until_closed(|| idle);
     assert!(took > limits.head && took < slack, "idle: {took:?}");
     assert_eq!(site.journal(), before);
     assert_eq!(site.send(&one).status, 200);
@@ -142,7 +141,8 @@ fn stop_finishes_current_calls_and_refuses_new_ones() {
 // spec: HT-17
 #[test]
 fn stuck_call_delays_stop_only_until_drain_timeout() {
-    let mut site = Site::with_settings("", Timeouts { request: Duration::from_secs(3600), ..short_timeouts() });
+    let limits = Timeouts { request: Duration::from_secs(3600), drain: short_timeouts().drain, ..Timeouts::default() };
+    let mut site = Site::with_settings("", limits);
     let mut stream = begin_call(&site);
     assert_eq!(site.send(&request("GET", &format!("/api/nodes/{ID}/challenge"), &[], "")).status, 200);
     site.stop();

@@ -40,8 +40,10 @@ fn update(fleet: &Quickstart, release: &str, options: &str) -> String {
 fn assert_settles_on(server: &Node, version: &str) {
     eventually(server, &format!("{TRIAL_IS_OVER} && ! systemctl is-active lucia-agent-watch 'lucia-update-agent-*'"));
     let is_accepted = "lucia-node-agent status --json | grep '\"heartbeats\":[1-9]' | grep '\"running\":true'";
-    // Twice, because a daemon that has just started has not yet replaced the status of a killed one.
-    eventually(server, &format!("{is_accepted} && sleep 1 && {is_accepted}"));
+    // The status of the previous run stays until the new one writes its own.
+    let run = "/run/systemd/units/invocation:lucia-node-agent.service";
+    let is_fresh = format!("id=$(readlink {run}) && find /run/lucia/agent/status.json -newer {run} | grep .");
+    eventually(server, &format!("{is_fresh} && {is_accepted} && readlink {run} | grep -x $id"));
     let program = "$(readlink /proc/$(systemctl show -P MainPID lucia-node-agent)/exe)";
     assert_eq!(sh(server, &format!("{program} --version")).trim(), format!("lucia-node-agent {version}"));
     assert!(sh(server, &format!("ls {HOME}/releases")).lines().count() <= 2, "{}", sh(server, LIST_HOME));

@@ -195,6 +195,8 @@ pub(crate) fn walk(dir: &Path, files: &mut BTreeMap<PathBuf, Vec<u8>>) {
         let path = entry.path();
         let name = entry.file_name();
         let name = name.to_string_lossy();
+        // A running worker replaces the ignored files at any moment, through a pending file.
+        let name = name.strip_prefix('.').and_then(|rest| rest.strip_suffix(".pending")).unwrap_or(&name);
         if entry.file_type().unwrap().is_dir() {
             walk(&path, files);
         } else if name != "enrollment-worker.json" && name != "ledger.head" && !name.contains("lease") {

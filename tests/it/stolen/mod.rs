@@ -148,9 +148,11 @@ impl StolenFleet {
         if let Some(database) = &self.database {
             return database.forge_answer(file, bytes);
         }
-        let path = self.disk.path("nodes/owner-responses").join(file);
-        std::fs::write(&path, bytes).unwrap();
-        std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o640)).unwrap();
+        // The running worker may delete the answer as soon as it appears.
+        let beside = self.disk.path("forged-answer");
+        std::fs::write(&beside, bytes).unwrap();
+        std::fs::set_permissions(&beside, std::fs::Permissions::from_mode(0o640)).unwrap();
+        std::fs::rename(beside, self.disk.path("nodes/owner-responses").join(file)).unwrap();
     }
 
     /// Returns what a controller would read there.

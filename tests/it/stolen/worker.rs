@@ -182,6 +182,10 @@ fn attack_with_forgeries(access: Access) {
     let (stranger, copied) = (TestNode::new(STRANGER), TestNode::new(COPIED));
     story.forge_approval(&stranger);
     story.forge_approval(&copied);
+    // The worker publishes these after the certificate that brought the site up.
+    for file in ["roster.json", "bundle.json"] {
+        until(|| story.published_answer(file)).expect(file);
+    }
     let before = story.worker_files();
 
     // The journal claims that a machine replaces another.
@@ -240,6 +244,8 @@ fn attack_with_forgeries(access: Access) {
     let log = story.worker.output();
     assert!(log.contains(&format!("freshness-{}.json", stranger.node_id)), "{log}");
     assert!(log.lines().any(|line| line.contains(stranger.node_id.as_str()) && line.contains("n40")), "{log}");
+    // The turn that wrote the denial may still have pending files.
+    story.run_one_more_cycle(2);
     let mut after = story.worker_files();
     // The answers to these two are the only new files.
     for node in [&stranger, &copied] {
