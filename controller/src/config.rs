@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use lucia_daemon::failure::{Failure, OrFailed as _};
 use lucia_daemon::log::LogFormat;
+use lucia_people::sign_in::default_page_origin;
 use lucia_people::thresholds::Thresholds;
 use lucia_proto::base::limits::{MACHINES_DEFAULT, MACHINES_MAX, TASKS_DEFAULT, TASKS_MAX};
 use lucia_proto::base::network::Network;
@@ -348,28 +349,18 @@ impl Config {
         })
     }
 
-    /// Returns the configured origin of the page, or else derives it from the first DNS name. Returns `None` without
-    /// one, because passkeys are bound to names, never to addresses.
+    /// Returns the configured origin of the page, or else its [default](default_page_origin).
     #[must_use]
     pub fn page_origin(&self) -> Option<PageOrigin> {
-        self.page.clone().or_else(|| self.origin_from_first_dns_name())
+        self.page.clone().or_else(|| default_page_origin(&self.names, self.listen.port()))
     }
 
     /// Where `luciactl` reaches the controller: at the page's origin, unless the page has a name of its own.
     pub(crate) fn login_address(&self) -> Option<PageOrigin> {
-        self.page.clone().filter(|page| is_among_names(page, &self.names)).or_else(|| self.origin_from_first_dns_name())
-    }
-
-    fn origin_from_first_dns_name(&self) -> Option<PageOrigin> {
-        let port = match self.listen.port() {
-            443 => String::new(),
-            port => format!(":{port}"),
-        };
-        let dns = |name: &EndpointName| match name {
-            EndpointName::Dns(name) => format!("https://{name}{port}").parse().ok(),
-            EndpointName::Ip(_) => None,
-        };
-        self.names.iter().find_map(dns)
+        self.page
+            .clone()
+            .filter(|page| is_among_names(page, &self.names))
+            .or_else(|| default_page_origin(&self.names, self.listen.port()))
     }
 }
 

@@ -1,7 +1,7 @@
 //! `setup`: creates the connector's token, has the controller accept it, and starts the service.
 
 use std::fs;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::{Ipv4Addr, SocketAddr};
 use std::os::unix::fs::{PermissionsExt as _, chown};
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -16,9 +16,11 @@ use lucia_durable::{DirRules, FileName, PrivateDir};
 use lucia_people::alerts::ConnectForm;
 use lucia_people::calls::PeopleCall;
 use lucia_people::host_api::HOST_ANSWER_MAX;
+use lucia_people::sign_in::default_page_origin;
 use lucia_people::token::TokenSecret;
 use lucia_proto::base::digest::Digest;
 use lucia_proto::pki::chain::Root;
+use lucia_proto::pki::endpoint_names::EndpointNames;
 use nix::unistd::User;
 use serde::Deserialize;
 use tokio::net::UnixStream;
@@ -26,6 +28,7 @@ use tokio::net::UnixStream;
 use crate::config::credentials::Credentials;
 use crate::config::{DEFAULT_FILE, TEMPLATE, USER};
 use crate::controller::Controller;
+use crate::peer::url::Url;
 use crate::peer::{PeerError, in_time, require_success, with_json};
 
 const PAGE_URL_EXAMPLE: &str = r#"#page-url = "https://controller.example.org:8443""#;
@@ -38,7 +41,7 @@ const POLLS_MAX: usize = 300;
 #[derive(Deserialize)]
 #[serde(rename_all = "kebab-case")]
 struct ControllerSettings {
-    names: Vec<String>,
+    names: EndpointNames,
     listen: Option<SocketAddr>,
     root_file: Option<PathBuf>,
     socket: Option<PathBuf>,
@@ -55,13 +58,12 @@ impl ControllerSettings {
         address
     }
 
-    /// Passkeys work at only this origin. The controller derives it in the same way.
+    /// Passkeys work at only this origin.
     fn page_url(&self) -> Option<String> {
         if !self.page_origin.is_empty() {
             return Some(self.page_origin.clone());
         }
-        let name = self.names.iter().find(|name| name.parse::<IpAddr>().is_err())?;
-        Some(format!("https://{name}:{}", self.address().port()))
+        default_page_origin(&self.names, self.address().port()).map(|origin| origin.to_string())
     }
 }
 
@@ -82,7 +84,9 @@ pub(crate) async fn run(remote: Option<(String, Digest)>, print: fn(&str)) -> Re
     let former =
         fs::read_to_string(Credentials::path(settings)).ok().and_then(|text| toml::from_str::<Credentials>(&text).ok());
     let Site { url: controller, page_url, root_sha256, address, socket } = match remote {
-        Some((url, root_sha256)) => Site { page_url: Some(url.clone()), url, root_sha256, address: None, socket: None },
+        Some((url, root_sha256)) => {
+            Site { page_url: remote_page_url(&url), url, root_sha256, address: None, socket: None }
+        }
         None => read_local_controller()?,
     };
     let mut credentials =
@@ -140,6 +144,13 @@ pub(crate) async fn run(remote: Option<(String, Digest)>, print: fn(&str)) -> Re
     Ok(())
 }
 
+/// Another host's `page-origin` is unknown here, so this assumes the default.
+fn remote_page_url(controller: &str) -> Option<String> {
+    let url = Url::parse(controller, &[("https", 443)]).ok()?;
+    let names = EndpointNames::new(vec![url.host().parse().ok()?]).ok()?;
+    default_page_origin(&names, url.port()).map(|origin| origin.to_string())
+}
+
 fn read_local_controller() -> Result<Site, Failure> {
     let advice = format!(
         "cannot read {CONTROLLER_FILE}. If this is not the site's host, run: sudo lucia-connector setup URL --root-sha256 \
@@ -150,8 +161,8 @@ fn read_local_controller() -> Result<Site, Failure> {
     let root_file = local.root_file.unwrap_or_else(|| "/etc/lucia/root.pem".into());
     let root =
         Root::from_pem(&fs::read_to_string(&root_file).or_failed(format!("cannot read {}", root_file.display()))?)?;
-    let name = local.names.first().ok_or_else(|| Failure::new(format!("{CONTROLLER_FILE} has no names")))?;
-    let host = if name.contains(':') { format!("[{name}]") } else { name.clone() };
+    let name = local.names.common_name().to_string();
+    let host = if name.contains(':') { format!("[{name}]") } else { name };
     let socket = local.socket.unwrap_or_else(|| "/run/lucia/controller.sock".into());
     let url = format!("https://{host}:{}", address.port());
     Ok(Site { url, page_url, root_sha256: root.sha256(), address: Some(address), socket: Some(socket) })
@@ -219,10 +230,13 @@ mod tests {
             ("names = ['a.example']\npage-origin = 'https://b.example'", Some("https://b.example")),
             ("names = ['::1', '192.0.2.1', 'a.example']\npage-origin = ''", Some("https://a.example:8443")),
             ("names = ['a.example']\nlisten = '0.0.0.0:444'", Some("https://a.example:444")),
+            ("names = ['192.0.2.1', 'b.example', 'a.example']", Some("https://a.example:8443")),
             ("names = ['192.0.2.1']", None),
         ] {
             assert_eq!(toml::from_str::<ControllerSettings>(settings).unwrap().page_url().as_deref(), url);
         }
+        assert_eq!(remote_page_url("https://a.example:8443").as_deref(), Some("https://a.example:8443"));
+        assert_eq!(["https://192.0.2.1:8443", "https://[::1]:8443"].map(remote_page_url), [None, None]);
         assert!(TEMPLATE.contains(PAGE_URL_EXAMPLE));
     }
 }

@@ -15,6 +15,7 @@ use lucia_proto::base::limits::SPKI_DER_MAX;
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::orders::{Assertion, AssertionError, verify_assertion};
 use lucia_proto::owners::owner::{CredentialId, OwnerName, PageOrigin, Role};
+use lucia_proto::pki::endpoint_names::{EndpointName, EndpointNames};
 use lucia_proto::pki::key::{KeyError, NodePublicKey, VerificationCode};
 use lucia_proto::pki::signed::{from_base64, to_base64};
 
@@ -26,6 +27,17 @@ pub const SIGN_IN_HEAD: &str = "lucia-sign-in-v1";
 pub const PASSKEY_CODE_HEAD: &str = "lucia-sign-in-passkey-v1\n";
 /// The name of the session cookie. Browsers accept this name only with `Secure`, `Path=/` and no domain.
 pub const SESSION_COOKIE: &str = "__Host-lucia-session";
+
+/// Returns the page's origin for a controller without `page-origin`, or `None` if it has no DNS name: passkeys are
+/// bound to names, never to addresses.
+#[must_use]
+pub fn default_page_origin(names: &EndpointNames, port: u16) -> Option<PageOrigin> {
+    let port = if port == 443 { String::new() } else { format!(":{port}") };
+    names.iter().find_map(|name| match name {
+        EndpointName::Dns(name) => format!("https://{name}{port}").parse().ok(),
+        EndpointName::Ip(_) => None,
+    })
+}
 
 /// Returns the challenge that a passkey signs to sign in: the SHA-256 of prefix, id and nonce, one per line.
 #[must_use]
