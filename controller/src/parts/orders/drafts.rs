@@ -488,8 +488,10 @@ impl Orders {
             let was_signed = existing.row.signed_at.is_some();
             let (answer, is_new) = (draft_view(&next), !was_signed && next.row.signed_at.is_some());
             if is_new {
-                let last = orders.all().filter_map(|entry| entry.row.sequence).max();
-                next.row.sequence = Some(last.unwrap_or(0).saturating_add(1));
+                let of_this_second = orders.all().filter(|entry| entry.row.signed_at == next.row.signed_at);
+                // After a forged number, ours could be too large to read again.
+                let last = of_this_second.filter_map(|entry| u32::try_from(entry.row.sequence?).ok()).max();
+                next.row.sequence = Some(last.map_or(0, u64::from) + 1);
             }
             // The submission has its own entry. This one records whose order it is.
             let given = |actor| AuditEntry { order_id: Some(next.id), ..AuditEntry::new(now, actor, AuditAction::OrderGiven) };

@@ -106,6 +106,20 @@ fn stops_go_first_then_signing_order() {
     assert_eq!(delivered.take(10).collect::<Vec<_>>(), expected);
 }
 
+// spec: RQ-3
+#[test]
+fn forged_sequence_damages_no_later_order() {
+    let story = JobFixture::new();
+    let (table, forged) = (Table::Orders, story.order(OrderKind::Exec));
+    let mut row: serde_json::Value = serde_json::from_str(&story.world.row(table, forged).unwrap()).unwrap();
+    row["sequence"] = ((1_u64 << 53) - 1).into();
+    story.world.put_row(table, forged, row.to_string());
+    let story = story.restart();
+    let [first, second] = [OrderKind::Exec; 2].map(|kind| story.order(kind));
+    let story = story.restart();
+    assert_eq!([story.beat(&[]), story.beat(&[(first, None)])], [Some(first), Some(second)]);
+}
+
 // spec: RQ-4
 #[test]
 fn deferred_order_blocks_none_and_wakes_when_ready() {
