@@ -249,10 +249,11 @@ impl<'a> NodeNames<'a> {
     pub(super) fn check_removes_no_decoy(&self, order: &ParsedDraft<'_>, assume_yes: bool) -> Result<(), Failure> {
         let was_typed = |id: &NodeId| self.resolved.iter().any(|resolved| resolved.typed == id.as_str());
         for id in removed_nodes(order).iter().filter(|id| self.name(id).is_none() && !was_typed(id)) {
+            // The list may be missing, or from before that node joined.
+            if let Some(known) = self.seen.nodes.iter().find(|known| *known != id && have_same_code(known, id)) {
+                return Err(NodeNameError::SameCode(id.clone(), known.clone()).into());
+            }
             let Ok(names) = &self.names else {
-                if let Some(known) = self.seen.nodes.iter().find(|known| *known != id && have_same_code(known, id)) {
-                    return Err(NodeNameError::SameCode(id.clone(), known.clone()).into());
-                }
                 // The code of an order's own nodes is asked for anyway.
                 if !existing_target_nodes(order).contains(id) {
                     confirm_node_code(id, assume_yes, || NodeNameError::NobodyKnows(id.clone()))?;

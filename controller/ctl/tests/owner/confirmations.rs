@@ -556,7 +556,7 @@ fn removal_of_a_decoy_is_refused() {
 
 // spec: SK-67
 #[test]
-fn known_nodes_decoy_is_refused_without_the_workers_list() {
+fn decoy_of_a_known_but_unlisted_node_is_refused() {
     let world = world();
     let (site, node) = (Workstation::alice(&world, 1), &world.node);
     let script = vec![serve_roster(&world), crate::orders::serve_nodes(&world), accept_draft(), accept_signature()];
@@ -565,7 +565,12 @@ fn known_nodes_decoy_is_refused_without_the_workers_list() {
     let (code, mut view) = (node.fingerprint.verification_code(), crate::orders::nodes_view(&world));
     let line = view.nodes.iter_mut().find(|line| line.node_id == node.node_id).unwrap();
     line.node_id = format!("{:0<32}", code.as_str().replace('-', "")).parse().unwrap();
-    let no_list = respond_with(NAMES, &serde_json::json!({}));
-    crate::jobs::serve(&world, &site, vec![serve_roster(&world), respond_with("GET /api/host/nodes", &view), no_list]);
-    site.assert_refused(&["remove", node.hostname.as_str(), "--yes"], 1, "name_mismatch");
+    let without_node = names_of(&world, |list| {
+        list.entries.clear();
+        list.number += 1;
+    });
+    for list in [respond_with(NAMES, &serde_json::json!({})), respond_with(NAMES, &without_node)] {
+        crate::jobs::serve(&world, &site, vec![serve_roster(&world), respond_with("GET /api/host/nodes", &view), list]);
+        site.assert_refused(&["remove", node.hostname.as_str(), "--yes"], 1, "name_mismatch");
+    }
 }
