@@ -62,16 +62,15 @@ fn main() -> ExitCode {
     let line = old_spellings::to_current_spelling(&command, std::env::args_os().collect());
     let args = match command.try_get_matches_from(line).and_then(|matches| Args::from_arg_matches(&matches)) {
         Ok(args) => args,
-        // The arguments did not parse, so search the raw words for a JSON flag.
-        Err(error)
-            if error.use_stderr()
-                && std::env::args().any(|word| matches!(word.as_str(), "--json" | "--output=json" | "-ojson")) =>
-        {
-            output::print_json_error("usage", &error.to_string(), None);
-            return exit::USAGE.into();
-        }
         Err(mut error) => {
             args::correct_tips(&mut error);
+            // The arguments did not parse, so search the raw words for a JSON flag.
+            let wants_json =
+                std::env::args_os().any(|word| matches!(word.to_str(), Some("--json" | "--output=json" | "-ojson")));
+            if error.use_stderr() && wants_json {
+                output::print_json_error("usage", &error.to_string(), None);
+                return exit::USAGE.into();
+            }
             return exit::print_clap_error(&error);
         }
     };

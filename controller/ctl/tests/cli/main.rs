@@ -572,3 +572,9 @@ fn hostile_response_cannot_control_the_terminal() {
     let output = FakeController::new(vec![(200, nodes_json(NODE))]).run(&["nodes"]);
     assert!(!output_text(&output).contains('\u{1b}'), "{output:?}");
 }
+
+#[test]
+fn argument_that_is_not_utf8_is_a_usage_error() {
+    let word = <std::ffi::OsStr as std::os::unix::ffi::OsStrExt>::from_bytes(b"\xff");
+    assert_eq!(luciactl().arg("why").arg(word).output().unwrap().status.code(), Some(64));
+}
