@@ -154,6 +154,7 @@ async fn full_or_missing_directory_fails_and_is_reported() {
     let is_reported = format!("{}/luciactl --socket controller.sock status | grep 'backup failed'", site.bin.display());
     for (fault, repair, reason) in [
         ("mv backups away", "mv away backups", "is mounted"),
+        ("seq -f worker/ca/.x%g 2000 | xargs touch", "rm worker/ca/.x*", "more than 1024 files"),
         (
             "printf = | dd of=worker/ledger.jsonl conv=notrunc",
             "printf { | dd of=worker/ledger.jsonl conv=notrunc",
@@ -206,6 +207,7 @@ async fn refused_restore_writes_nothing() {
         assert_unchanged(&site, &before);
     };
     refuse(&[("restore good", "never overwritten"), ("restore good --only controller", "never overwritten")]);
+    refuse(&[("restore good", "controller.old")]);
     // The worker is moved away for a restore that is then abandoned, and moved back.
     operator.run("mv worker intact; mkdir -m 700 worker").unwrap();
     assert_fails(&operator, "printf 'remove onwer bob\\nyes\\n' | restore good --only worker", "not a command");
@@ -217,8 +219,11 @@ async fn refused_restore_writes_nothing() {
     assert_fails(&operator, &format!(": >first; {during_review}"), "another restore");
     operator.run("rm -r worker; mv intact worker").unwrap();
     refuse(&[("restore good --only worker", "never overwritten"), ("restore good", "etc/recovery-in-progress")]);
-    operator.wipe_host().unwrap();
     let other_fleet = format!("worker restore good --key key --root-sha256 {}", "0".repeat(64));
+    let advice = operator.run(&format!("! {other_fleet} 2>&1")).unwrap().replace("/etc/lucia", "worker/ca");
+    let hash = operator.run(advice.split_once("prints it: ").unwrap().1.lines().next().unwrap()).unwrap();
+    operator.run(&format!("worker restore good --check --key key --root-sha256 {}", &hash[..64])).unwrap();
+    operator.wipe_host().unwrap();
     refuse(&[
         ("restore good --only worker", "no controller"),
         ("restore cut", "truncated"),

@@ -39,7 +39,7 @@ pub(crate) async fn node_with_owners(seed: u64) -> (World, Machine) {
 }
 
 /// The same, with a local account `alice` that may get keys. Without it, a grant is accepted and then fails.
-async fn node_with_account(seed: u64) -> (World, Machine) {
+pub(crate) async fn node_with_account(seed: u64) -> (World, Machine) {
     let (world, machine) = node_with_owners(seed).await;
     let root = machine.root();
     std::fs::write(root.join("etc/passwd"), "alice:x:1000:1000::/:/bin/sh\n").unwrap();

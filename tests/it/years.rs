@@ -2,16 +2,20 @@
 
 use std::time::Duration;
 
+use lucia_agent::host::etc::EtcDir;
 use lucia_agent::host::status::AgentPhase;
 use lucia_controller::store::{export_site, import_site};
+use lucia_people::order_state::DraftState;
+use lucia_people::restore::ImportReport;
 use lucia_proto::base::time::Clock as _;
 use lucia_proto::node::liveness::Liveness;
 use lucia_proto::node::results::JobEnd;
 use lucia_proto::pki::bundle::CaCutoff;
-use lucia_proto::test_support::TestOwner;
 use lucia_proto::test_support::soak::rounds;
+use lucia_proto::test_support::{TestOwner, grant_key, revoke_key, ssh_key};
 use lucia_worker::renewal::{RenewalReason, is_renewal_due};
 
+use crate::orders::{alice, node_with_account};
 use crate::world::{Machine, SEEDS, World};
 
 const MINUTE: Duration = Duration::from_secs(60);
@@ -176,5 +180,58 @@ async fn restore_freezes_no_node_that_restarted_often() {
     import_site(&config, world.fleet_id(), &mut &export[..export.len() - 5], world.now()).unwrap_err();
     import_site(&config, world.fleet_id(), &mut export.as_slice(), world.now()).unwrap();
     world.start_controller();
+    assert_script_runs(&world, &alice, &mut machine).await;
+}
+
+/// Backs up the controller, and restores it from what `change` makes of that backup.
+async fn back_up_and_restore(world: &World, change: impl FnOnce(&mut Vec<u8>)) -> ImportReport {
+    let (config, mut export) = (world.controller_config(), Vec::new());
+    world.flush_controller();
+    export_site(&config, world.fleet_id(), &mut export).unwrap();
+    change(&mut export);
+    world.kill_controller().await;
+    std::fs::remove_dir_all(world.path("controller/store")).unwrap();
+    std::fs::remove_dir_all(world.path("controller/onboarding")).unwrap();
+    let report = import_site(&config, world.fleet_id(), &mut export.as_slice(), world.now()).unwrap();
+    world.start_controller();
+    report
+}
+
+// spec: BK-33
+#[tokio::test(start_paused = true)]
+async fn restore_delivers_revocations_but_no_grant_or_script() {
+    let (world, mut machine) = node_with_account(SEEDS[0]).await;
+    let id = machine.id();
+    let order = |body| {
+        let draft = world.draft_ssh_key(&alice(), &id, body);
+        world.submit_order(&alice(), &draft);
+        draft
+    };
+    for key in [1, 2] {
+        world.run_until_state(&mut machine, &order(grant_key("alice", key, None)), DraftState::Done).await;
+    }
+    machine.kill();
+    let (revocation, grant) = (order(revoke_key(None, 2)), order(grant_key("alice", 3, None)));
+    let script = world.exec(&alice(), &machine, 1, 2);
+    assert_eq!(back_up_and_restore(&world, |_| ()).await.canceled_orders, 2);
+
+    world.run_until_state(&mut machine, &revocation, DraftState::Done).await;
+    assert_script_runs(&world, &alice(), &mut machine).await;
+    assert_eq!([&grant, &script].map(|draft| world.order_line(draft).state), [DraftState::Refused; 2]);
+    let keys = std::fs::read_to_string(machine.root().join(EtcDir::AuthorizedKeys.path()).join("alice")).unwrap();
+    assert_eq!([1, 2, 3].map(|key| keys.contains(&ssh_key(key).to_string())), [true, false, false]);
+    world.run_until_state(&mut machine, &order(grant_key("alice", 3, None)), DraftState::Done).await;
+}
+
+// spec: BK-34
+#[tokio::test(start_paused = true)]
+async fn forged_roster_mark_does_not_survive_a_restore() {
+    let (world, alice, mut machine) = fleet().await;
+    let mark = serde_json::json!({"version": 1_u64 << 52, "sha256": world.fleet_id()}).to_string();
+    let add_last_row = |export: &mut Vec<u8>| {
+        export.truncate(export.len() - "null\n".len());
+        export.extend(format!("[\"site\",\"roster-mark\",{}]\n{mark}null\n", mark.len()).bytes());
+    };
+    back_up_and_restore(&world, add_last_row).await;
     assert_script_runs(&world, &alice, &mut machine).await;
 }

@@ -201,6 +201,8 @@ impl Transaction<'_> {
         if text.len() > LINE_MAX {
             return Err(LedgerError::Entry("it is too long"));
         }
+        // Some values are the controller's, and one unreadable line would stop the worker permanently.
+        Line::parse(text.as_bytes(), LINE_MAX).map_err(|_| LedgerError::Entry("it could not be read back"))?;
         self.ledger.records.apply(at, &entry).map_err(LedgerError::Entry)?;
         self.ledger.stale = true;
         self.ledger.head = Digest::of(text.as_bytes());

@@ -3,7 +3,7 @@
 //! A signed order must never be lost silently, so an unreadable row prevents the start, with a message that gives the
 //! remedy.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use lucia_daemon::failure::{Cause, Failure};
 use lucia_people::waves::WaveRules;
@@ -14,7 +14,7 @@ use lucia_proto::base::time::UnixTime;
 use lucia_proto::files::owner_queue::Outcome;
 use lucia_proto::node::results::JobSummary;
 use lucia_proto::orders::status::StateProblem;
-use lucia_proto::orders::{Draft, OrderId, OrderKind, OrderSignature};
+use lucia_proto::orders::{Actor, Draft, OrderCode, OrderId, OrderKind, OrderSignature};
 use serde::{Deserialize, Serialize};
 
 use super::document::{Document, DocumentKind, check_own_key};
@@ -161,6 +161,36 @@ impl OrderRow {
             schema_version: if kind.has_files() || !kind.names_nodes() { FILES_FORMAT } else { without_files },
             ..self
         }
+    }
+
+    /// Ends its delivery to each of `nodes` that has not accepted it, because it may have been stopped or revoked after
+    /// the backup. What takes access away goes on. Returns whether anything changed.
+    pub(super) fn cancel_after_restore(&mut self, nodes: &BTreeSet<NodeId>, now: UnixTime) -> bool {
+        if let Some(wave) = self.wave.as_mut().filter(|wave| wave.phase != WavePhase::Started) {
+            let is_waiting = wave.phase == WavePhase::NotStarted;
+            if is_waiting {
+                wave.phase = WavePhase::Stopped(WaveStop::Canceled("a restore".to_owned()));
+            }
+            return is_waiting;
+        }
+        let Ok(draft) = self.draft.parse() else { return false };
+        let head = draft.head();
+        let is_open =
+            self.signed_at.is_some() && self.controller.is_none() && head.not_after().is_none_or(|last| now <= last);
+        // The worker decides about the orders that it takes part in.
+        let goes_on =
+            head.kind.executors() != [Actor::Node] || head.kind == OrderKind::ExecStop || draft.body().is_revocation();
+        if !is_open || goes_on {
+            return false;
+        }
+        let mut waiting: BTreeSet<_> = head.nodes.iter().filter(|node| nodes.contains(node)).collect();
+        for outcome in self.nodes.iter().filter(|outcome| !outcome.refused.is_some_and(OrderCode::is_retryable)) {
+            waiting.remove(&outcome.node_id);
+        }
+        self.nodes.retain(|outcome| !waiting.contains(&outcome.node_id));
+        let refused = Some(OrderCode::BeforeMemory);
+        self.nodes.extend(waiting.iter().map(|&node| Outcome { node_id: node.clone(), at: now, refused }));
+        !waiting.is_empty()
     }
 
     /// Returns the write that stores it.

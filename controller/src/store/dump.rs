@@ -3,6 +3,7 @@
 //! The stream is the line `lucia-store 1`, then for each row the JSON line `[TABLE, ID, LENGTH]` and that many bytes, and
 //! last the line `null`, so that a truncated one is noticed.
 
+use std::collections::BTreeSet;
 use std::io::{BufRead, Read as _, Write as IoWrite};
 
 use lucia_daemon::failure::{Failure, OrFailed as _};
@@ -10,20 +11,23 @@ use lucia_people::audit::{AuditActor, AuditEntry};
 use lucia_people::restore::{CredentialKind, ImportReport, RestoredCredential};
 use lucia_proto::base::actions::AuditAction;
 use lucia_proto::base::digest::Digest;
+use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::text::escape;
 use lucia_proto::base::time::UnixTime;
+use lucia_proto::files::journal::Journal;
 use lucia_proto::node::enrollment::IdentityRecord;
 
 use super::audit_log::AuditPosition;
 use super::doctor::{connect, connect_to_site, database_name};
 use super::document::{Document as _, StoreError};
-use super::drafts::{OrderRow, WavePhase, WaveStop};
+use super::drafts::OrderRow;
 use super::export::ExportFile;
 use super::journal_rows::load_journal;
 use super::layout::Layout;
 use super::lease::LeaseKind;
 use super::open::connect_or_create_sqlite;
 use super::passkeys::load_passkeys;
+use super::roster_mark::ROSTER_MARK;
 use super::site::SiteState;
 use super::sql::{Connection, ROW_BYTES_MAX, Table, Write};
 use super::table::ConnectorRow;
@@ -41,6 +45,8 @@ const UNRESTORABLE: &str =
 const ID_BYTES_MAX: usize = 256;
 /// Bytes of rows that an export copies into memory to check them. The largest fleet has less.
 const CHECKED_BYTES_MAX: usize = 512 << 20;
+/// No site counts this far, and a counter that passes 2^53 can no longer be read.
+const COUNTER_MAX: u64 = 1 << 48;
 const TRUNCATED: &str = "the export is truncated or damaged";
 
 /// Writes one consistent view of the site. The controller may be running.
@@ -84,8 +90,7 @@ fn first_id_that_an_import_reads(table: Table, copy: &mut Connection) -> Result<
 /// Reads what an import reads. A backup that cannot be restored would otherwise replace those that can.
 fn check_importable(copy: &mut Connection, fleet: Digest) -> Result<(), Failure> {
     SiteState::check_in_use(SiteState::read(copy, fleet)?)?;
-    load_journal(copy)?;
-    audit_and_report(copy, UnixTime::EPOCH).map(drop)
+    finish_import(copy, UnixTime::EPOCH).map(drop)
 }
 
 fn write_row(output: &mut impl IoWrite, table: Table, id: &str, body: &[u8]) -> Result<(), Failure> {
@@ -162,13 +167,14 @@ pub fn import_site(
         check_is_unused(config, connection, fleet)?;
         connection.allow_idle_transaction()?;
         connection.create_or_empty_tables()?;
-        copy_rows(input, connection)?;
+        let canceled_orders = copy_rows(input, connection, now)?;
         SiteState::check_in_use(SiteState::read(connection, fleet)?)?;
         connection.write(vec![SiteState::Restored(now).put(fleet)?])?;
         if config.store.url.is_some() {
             LeaseKind::ALL.iter().try_for_each(|kind| connection.write(vec![kind.create(None)?]))?;
         }
-        imported = Some((load_journal(connection)?, audit_and_report(connection, now)?));
+        let (journal, report) = finish_import(connection, now)?;
+        imported = Some((journal, ImportReport { canceled_orders, ..report }));
         Ok(())
     })?;
     let (journal, report) = imported.ok_or_else(|| Failure::new(TRUNCATED))?;
@@ -176,50 +182,72 @@ pub fn import_site(
     Ok(report)
 }
 
-fn copy_rows(input: &mut impl BufRead, connection: &mut Connection) -> Result<(), Failure> {
-    let (mut batch, mut bytes) = (Vec::new(), 0);
+/// Returns how many orders it has canceled.
+fn copy_rows(input: &mut impl BufRead, connection: &mut Connection, now: UnixTime) -> Result<u64, Failure> {
+    let (mut batch, mut bytes, mut corrections) = (Vec::new(), 0, Corrections::default());
     while let Some((table, id, body)) = read_row(input)? {
         bytes += id.len() + body.len();
-        batch.extend(restored_row(table, id, body));
+        batch.extend(corrections.apply(table, id, body, now));
         if bytes >= BATCH_BYTES {
             connection.write(std::mem::take(&mut batch))?;
             bytes = 0;
         }
     }
-    connection.write(batch)
+    connection.write(batch)?;
+    Ok(corrections.canceled_orders)
 }
 
-/// Drops what is wrong once the fleet has moved on. A damaged row stays as it is, for `doctor` to report.
-/// One that is too large once it is corrected was padded by an attacker, and is dropped.
-fn restored_row(table: Table, id: String, body: Vec<u8>) -> Option<Write> {
-    match table {
-        // They may have been used up or revoked since.
-        Table::PlainTokens => return None,
-        Table::NodeRecords => {
-            // The agent may have restarted more often than it remembers, and would then look like a clone.
-            if let Ok((_, mut record)) = IdentityRecord::parse_row(&id, &body)
-                && let Some(lineage) = record.lineage.as_mut()
-            {
-                lineage.forget_current_start();
-                return IdentityRecord::KIND.put(&id, &record).ok();
+/// Drops what is wrong once the fleet has moved on.
+#[derive(Default)]
+struct Corrections {
+    /// An export has these before the orders.
+    machines: BTreeSet<NodeId>,
+    canceled_orders: u64,
+}
+
+impl Corrections {
+    /// A damaged row stays as it is, for `doctor` to report. One that is too large once it is corrected was padded by an
+    /// attacker, and is dropped.
+    fn apply(&mut self, table: Table, id: String, body: Vec<u8>, now: UnixTime) -> Option<Write> {
+        match table {
+            // They may have been used up or revoked since.
+            Table::PlainTokens => return None,
+            // It is not signed, and a forged one would reject every roster.
+            Table::Site if id == ROSTER_MARK.id => return None,
+            Table::Machines => self.machines.extend(id.parse::<NodeId>()),
+            Table::NodeRecords => {
+                // The agent may have restarted more often than it remembers, and would then look like a clone.
+                if let Ok((_, mut record)) = IdentityRecord::parse_row(&id, &body)
+                    && let Some(lineage) = record.lineage.as_mut()
+                {
+                    lineage.forget_current_start();
+                    return IdentityRecord::KIND.put(&id, &record).ok();
+                }
             }
-        }
-        Table::Orders => {
-            // The rollout may have been canceled, or have failed, since.
-            if let Ok((_, mut order)) = OrderRow::parse_row(&id, &body)
-                && let Some(wave) = order.wave.as_mut().filter(|wave| wave.phase == WavePhase::NotStarted)
-            {
-                wave.phase = WavePhase::Stopped(WaveStop::Canceled("a restore".to_owned()));
-                return OrderRow::KIND.put(&id, &order).ok();
+            Table::Orders => {
+                if let Ok((_, mut order)) = OrderRow::parse_row(&id, &body)
+                    && order.cancel_after_restore(&self.machines, now)
+                {
+                    self.canceled_orders += 1;
+                    return OrderRow::KIND.put(&id, &order).ok();
+                }
             }
+            _ => {}
         }
-        _ => {}
+        Some(Write::Put(table, id, body))
     }
-    Some(Write::Put(table, id, body))
 }
 
-fn audit_and_report(connection: &mut Connection, now: UnixTime) -> Result<ImportReport, Failure> {
+/// Checks the journal and the audit log, and records the restore there.
+fn finish_import(connection: &mut Connection, now: UnixTime) -> Result<(Journal, ImportReport), Failure> {
+    let journal = load_journal(connection)?;
     let mut end = AuditPosition::verify_since_anchor(connection)?;
+    if [journal.generation, journal.last_event_id, end.chain.entries, end.bytes]
+        .iter()
+        .any(|count| *count > COUNTER_MAX)
+    {
+        return Err(Failure::new("a counter of the journal or the audit log is forged; restore an older backup"));
+    }
     connection
         .write(end.append([AuditEntry::new(now, AuditActor::Controller, AuditAction::SiteRestored)].into_iter())?)?;
     let passkeys = load_passkeys(connection)?.into_iter().map(|key| (key.owner, CredentialKind::Passkey(key.code)));
@@ -228,5 +256,5 @@ fn audit_and_report(connection: &mut Connection, now: UnixTime) -> Result<Import
     let credentials = passkeys.chain(tokens.map(|token| (token.owner, CredentialKind::Token(token.name))));
     let credentials = credentials.map(|(owner, kind)| RestoredCredential { owner, kind }).collect();
     let has_connector_token = !ConnectorRow::load_all(connection)?.is_empty();
-    Ok(ImportReport { audit: end.chain, credentials, has_connector_token })
+    Ok((journal, ImportReport { audit: end.chain, credentials, has_connector_token, canceled_orders: 0 }))
 }

@@ -202,6 +202,7 @@ fn export_fails_if_an_import_would_refuse_it() {
         "UPDATE audit SET body = x'7b7d' WHERE id = (SELECT max(id) FROM audit)",
         "INSERT INTO scripts VALUES ('a' || char(0) || hex(zeroblob(5000)), x'7b7d')",
         "INSERT INTO scripts VALUES (CAST(x'61c0' AS TEXT) || replace(hex(zeroblob(2500)), '0', CAST(x'80' AS TEXT)), x'7b7d')",
+        "UPDATE site SET body = CAST(json_set(CAST(body AS TEXT), '$.generation', 1 << 52) AS BLOB) WHERE id = 'journal'",
         // A query by id finds the first of two rows, and an import stores the last.
         "ALTER TABLE site RENAME TO old; CREATE TABLE site AS SELECT * FROM old; INSERT INTO site SELECT id, x'7b7d' FROM old",
     ] {

@@ -16,6 +16,8 @@ pub struct ImportReport {
     pub credentials: Vec<RestoredCredential>,
     /// Whether a connector has a token, which may have been replaced too.
     pub has_connector_token: bool,
+    /// How many orders were canceled because they had not reached all their nodes.
+    pub canceled_orders: u64,
 }
 
 /// A passkey or an API token.

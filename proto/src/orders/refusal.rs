@@ -86,8 +86,8 @@ codes! {
     BodyMismatch = "body_mismatch", "draft and sign the order again; its body was altered after signing";
     /// The name that the owner saw is not this node's.
     NameDiffers = "name_differs", "check the node's current name, then draft the order again";
-    /// It is older than what the order memory still covers.
-    BeforeMemory = "before_memory", "draft and sign the order again; the record of earlier orders does not go back that far";
+    /// It is older than what the order memory still covers, or it was undelivered in a restored backup.
+    BeforeMemory = "before_memory", "it may have been carried out before a restore or a loss of records; check that, then draft and sign it again";
     /// It has already been executed.
     AlreadyDone = "already_done", "no action needed: it was already carried out; to repeat it, draft a new order";
     /// It is already in force.

@@ -348,7 +348,8 @@ fn verify_signature(
     if root.sha256() != fleet {
         // Its own hash is not shown: a person would copy it instead of looking up the right one.
         return Err(Failure::new(
-            "it belongs to another fleet, or --root-sha256 is wrong. `lucia-node-agent status` shows the right one on any server",
+            "it belongs to another fleet, or --root-sha256 is wrong. You saved the right one with the recovery key. \
+             On any server, this prints it: sed /-/d /etc/lucia/root.pem | base64 -di | sha256sum",
         ));
     }
     let bundle =

@@ -76,6 +76,11 @@ fn set_up(site: &Site<'_>, to: PathBuf, recipient: Option<&str>) -> VerbResult {
     let fleet = read_fleet(site.config)?;
     age::check_installed()?;
     prepare_directory(site, &to)?;
+    if matches!(BackupSettings::read(settings_dir(site.settings_path)), Ok(Some(_))) {
+        print(
+            "Backups are already set up. KEEP THE OLD KEY: the existing backups need it, and it stays in use unless this command finishes.\n\n",
+        );
+    }
     let recipient = recipient.map_or_else(|| create_recovery_key(fleet), Ok)?;
     let mount_point = to.canonicalize()?.ancestors().find(|dir| is_mount_point(dir)).map(Path::to_owned);
     let settings = BackupSettings { mount_point: mount_point.unwrap_or_else(|| "/".into()), to, recipient };
@@ -330,7 +335,14 @@ impl WorkerSnapshot {
 fn read_files(dir: &PrivateDir, to_part: fn(FileName) -> Part) -> Result<Vec<(Part, Contents)>, Exit> {
     let (mut files, mut room) = (Vec::new(), 4 * PIECE_MAX as u64);
     let is_small_file = |name: &FileName| name.as_str() != ledger::NAME && !dir.entry_path(name).is_dir();
-    for name in dir.list(OWN_FILES_MAX)?.names.into_iter().filter(is_small_file) {
+    let listing = dir.list(OWN_FILES_MAX)?;
+    if !listing.complete {
+        let path = dir.path().display();
+        return Err(Exit::failed(format!(
+            "{path} has more than {OWN_FILES_MAX} files; move away those that are not the worker's (see ls -A {path})"
+        )));
+    }
+    for name in listing.names.into_iter().filter(is_small_file) {
         let bytes = dir.read(&name, room.min(PIECE_MAX as u64), FileRules::private())?.into_bytes().unwrap_or_default();
         room -= bytes.len() as u64;
         files.push((to_part(name), Zeroizing::new(bytes)));

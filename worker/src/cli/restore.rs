@@ -13,7 +13,7 @@ use lucia_daemon::failure::Failure;
 use lucia_durable::{DirRules, FileTree, PrivateDir};
 use lucia_people::restore::ImportReport;
 use lucia_proto::base::digest::Digest;
-use lucia_proto::base::text::format_duration;
+use lucia_proto::base::text::{format_duration, pluralize};
 use lucia_proto::files::maintenance::NO_BACKUPS_SINCE_RESTORE;
 use lucia_proto::pki::chain::Root;
 use nix::unistd::{Group, User};
@@ -188,9 +188,15 @@ impl Restoration<'_> {
                     file.display()
                 )
             });
+            let has_sqlite = !self.site.uses_postgres() && has_files(&config.controller_state.join("store"));
+            let move_controller = (self.includes(SitePart::Controller) && has_sqlite).then(|| {
+                let dir = config.controller_state.display();
+                format!("\nThen add --only worker to keep the controller's state, or move that away too:\n  mv {dir} {dir}.old")
+            });
             return Err(Exit::failed(format!(
                 "{dir} has a worker, which is never overwritten. If it is intact, add --only controller. To replace it, run:\n  \
-                 {STOP_SERVICES}\n  mv {dir} {dir}.old{}",
+                 {STOP_SERVICES}\n  mv {dir} {dir}.old{}{}",
+                move_controller.unwrap_or_default(),
                 unblock.unwrap_or_default()
             )));
         }
@@ -256,12 +262,15 @@ impl Restoration<'_> {
             if self.includes(SitePart::Worker) {
                 remove_approved_controllers(config)?;
                 revoke_tokens_and_orders(config, self.root_key.is_some())?;
-                print("\nThe backup brings back what you removed since. Remove that again, before anything starts.\n");
+                print(
+                    "\nThe backup brings back what you removed since. Remove that again, before anything starts.\n\
+                    Also remove each node that got a new key since, and let it join again.\n",
+                );
             }
             if is_repeated {
                 print("WARNING: this restore has started over. What you removed in an unfinished review is back.\n");
             }
-            report.iter().try_for_each(|report| print_credentials(config, report))?;
+            report.iter().try_for_each(|report| print_import_report(config, report))?;
             review(config)?;
             let (home, mut ledger) = open_ledger(config)?;
             let entry =
@@ -289,7 +298,9 @@ impl Restoration<'_> {
             if owner.is_none() {
                 let (file, user, group) = (file.display(), access.user.escape_debug(), access.group.escape_debug());
                 print(&format!(
-                    "Only root can read {file} until you install the package that creates {user}:{group}.\n"
+                    "Only root can read {file}. Install the package that creates {user}:{group}, then run:\n  \
+                     chown {user}:{group} '{file}' && chmod {:o} '{file}'\n",
+                    access.mode
                 ));
             }
             tree.replace(path.as_str(), bytes, owner.map_or(0o600, |_| access.mode), owner)?;
@@ -354,7 +365,9 @@ impl Restoration<'_> {
     fn next_steps(&self) -> String {
         let mut steps = Vec::new();
         if self.site.uses_postgres() {
-            steps.push("Approve each controller that is not approved: lucia-enrollment-worker controller list");
+            steps.push(
+                "Approve each controller that should stay, but no lost one: lucia-enrollment-worker controller list",
+            );
         }
         if read_protected_root_key(&self.site.config.state_dir).is_ok_and(|key| key.is_some()) {
             steps.push(
@@ -370,6 +383,7 @@ impl Restoration<'_> {
         if self.includes(SitePart::Worker) {
             steps.push("After a theft, even one that you had dealt with since the backup: lucia-enrollment-worker ca renew --revoke --root-key FILE");
         }
+        steps.push("Delete the recovery key from this host. Keep your own copy, for the older backups.");
         steps.push("Check the site. Nodes reconnect within five minutes: lucia-enrollment-worker doctor");
         steps.push("Go through \"Check what the backup missed\" in the guide for backups.");
         format_next_steps(&steps)
@@ -417,7 +431,7 @@ fn write_worker_file(home: &StateDir, part: Part, bytes: &[u8]) -> Result<(), Ex
 }
 
 /// Only their owners can revoke these, and only once the controller runs.
-fn print_credentials(config: &Config, report: &ImportReport) -> Result<(), Exit> {
+fn print_import_report(config: &Config, report: &ImportReport) -> Result<(), Exit> {
     let roster = read_roster(config)?;
     let lines = report.credentials.iter().filter_map(|credential| {
         let owner = &roster.as_ref()?.owner(&credential.owner)?.name;
@@ -426,6 +440,12 @@ fn print_credentials(config: &Config, report: &ImportReport) -> Result<(), Exit>
     let lines: String = lines.collect();
     if !lines.is_empty() {
         print(&format!("\nThese passkeys and API tokens work again. To revoke one, its owner later runs:\n{lines}"));
+    }
+    if report.canceled_orders > 0 {
+        print(&format!(
+            "\nCanceled {} that had not reached every node at the time of the backup. To see which, later run: luciactl orders\n",
+            pluralize(report.canceled_orders, "order")
+        ));
     }
     if report.has_connector_token {
         print(

@@ -130,8 +130,18 @@ pub(super) fn review(config: &Config) -> Result<(), Exit> {
 }
 
 fn describe_fleet(config: &Config, ledger: &Ledger) -> VerbResult {
-    let nodes = ledger.records().nodes().filter(|node| node.revoked_at.is_none());
-    let mut names: Vec<&str> = nodes.map(|node| ledger.records().unambiguous_name(&node.names)).collect();
+    let roster = read_roster(config)?;
+    let rules = roster.as_ref().map(|roster| describe_rules(roster.roster())).unwrap_or_default();
+    Ok(format!("\n{}{rules}\n{}\n", owners_table(&owner_rows(roster.as_ref())), describe_nodes(ledger.records())))
+}
+
+/// Lists each node by a word that selects it. That is its id if a thief has named it after another node's id.
+fn describe_nodes(records: &Records) -> String {
+    let mut names = Vec::new();
+    for node in records.nodes().filter(|node| node.revoked_at.is_none()).map(|node| &node.names) {
+        let is_found = records.find_by_name_or_id(node.hostname.as_str()).is_some_and(|found| found.names == *node);
+        names.push(if is_found { node.hostname.as_str() } else { node.node_id.as_str() });
+    }
     names.sort_by_cached_key(|name| natural_sort_key(name));
     let mut lines = vec![pluralize(names.len() as u64, "node")];
     for (index, name) in names.iter().enumerate() {
@@ -140,9 +150,7 @@ fn describe_fleet(config: &Config, ledger: &Ledger) -> VerbResult {
             None => lines.push(format!("  {name}")),
         }
     }
-    let roster = read_roster(config)?;
-    let rules = roster.as_ref().map(|roster| describe_rules(roster.roster())).unwrap_or_default();
-    Ok(format!("\n{}{rules}\n{}\n", owners_table(&owner_rows(roster.as_ref())), lines.join("\n")))
+    lines.join("\n")
 }
 
 fn describe_rules(roster: &Roster) -> String {
@@ -187,7 +195,39 @@ fn bar_node(home: &StateDir, ledger: &mut Ledger, name: &str) -> VerbResult {
     let transaction = begin_transaction(home, ledger)?;
     let record = transaction.records().find_by_name_or_id(name).filter(|record| record.revoked_at.is_none());
     let node = record.ok_or_else(|| not_found("node", name))?.names.clone();
-    let message = format!("Removed {}, and barred its key.\n", node.hostname);
+    let message = format!("Removed {} (id {}), and barred its key.\n", node.hostname, node.node_id);
     transaction.add_and_commit(now(), [Entry::Barred { node, by: AuthorizedBy::Operator }])?;
     Ok(message)
+}
+
+#[cfg(test)]
+mod tests {
+    use lucia_proto::base::digest::Digest;
+    use lucia_proto::base::time::UnixTime;
+    use lucia_proto::test_support::TestNode;
+
+    use super::*;
+    use crate::ledger::NodeNames;
+
+    // spec: BK-32
+    #[test]
+    fn name_that_is_another_nodes_id_hides_neither() {
+        let [honest, mut impostor] = [1, 2].map(TestNode::new).map(|node| NodeNames {
+            node_id: node.node_id,
+            fingerprint: node.fingerprint,
+            hostname: node.hostname,
+        });
+        impostor.hostname = honest.node_id.as_str().parse().unwrap();
+        let mut records = Records::default();
+        records.apply_in_test(UnixTime::EPOCH, &Entry::Initialised { root: Digest::ZERO });
+        for node in [honest.clone(), impostor.clone()] {
+            records.apply_in_test(UnixTime::EPOCH, &Entry::Admitted { node, by: AuthorizedBy::Operator });
+        }
+        let list = describe_nodes(&records);
+        let select = |word| &records.find_by_name_or_id(word).unwrap().names;
+        let selected: Vec<_> = list.lines().skip(1).flat_map(str::split_whitespace).map(select).collect();
+        assert_eq!(selected, [&impostor, &honest]);
+        assert_eq!(select(honest.node_id.as_str()), &honest);
+        assert!(list.contains(honest.hostname.as_str()), "{list}");
+    }
 }

@@ -173,13 +173,6 @@ impl Records {
         with_id.or_else(|| self.nodes.get(named?))
     }
 
-    /// Returns what a person must type to select this node: its name, or its id if that name selects another node.
-    #[must_use]
-    pub fn unambiguous_name<'a>(&self, node: &'a NodeNames) -> &'a str {
-        let found = self.find_by_name_or_id(node.hostname.as_str());
-        if found.is_some_and(|found| found.names == *node) { node.hostname.as_str() } else { node.node_id.as_str() }
-    }
-
     /// Returns the node that was renamed from this name and the expiry of its certificate for it, if that is in the
     /// future. A name that its node has taken back is not a former one.
     #[must_use]

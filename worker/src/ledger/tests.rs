@@ -474,15 +474,14 @@ impl Records {
     }
 }
 
-// spec: BK-32
+// spec: BK-35
 #[test]
-fn name_that_is_another_nodes_id_hides_neither() {
-    let id = names(1).node_id;
-    let impostor = NodeNames { hostname: id.as_str().parse().unwrap(), ..names(2) };
-    let records = replay(&[admitted(1), Entry::Admitted { node: impostor, by: AdmittedBy::Operator }]).unwrap();
-    assert_eq!(records.find_by_name_or_id(id.as_str()).unwrap().names, names(1));
-    for node in records.nodes() {
-        assert_eq!(records.find_by_name_or_id(records.unambiguous_name(&node.names)).unwrap().names, node.names);
-    }
-    assert_eq!(records.unambiguous_name(&names(1)), names(1).hostname.as_str());
+fn line_that_could_not_be_read_back_is_refused() {
+    let (_scratch, dir) = new_ledger();
+    let mut ledger = Ledger::load(&dir).unwrap();
+    let restored =
+        |entries| Entry::Restored { backup_at: NOW, audit: Some(AuditChain { entries, head: Digest::ZERO }) };
+    add(&mut ledger, &dir, &[restored((1 << 53) + 1)]).unwrap_err();
+    add(&mut ledger, &dir, &[restored(1)]).unwrap();
+    assert_eq!(Ledger::load(&dir).unwrap().records().line_count(), 2);
 }

@@ -10,7 +10,7 @@ use lucia_people::order_state::NodeStage;
 use lucia_people::owner_api::DraftView;
 use lucia_people::waves::{RolloutRetry, RolloutView, WaveRules, WaveSize, WaveState};
 use lucia_proto::base::text::pluralize;
-use lucia_proto::orders::Draft;
+use lucia_proto::orders::{Draft, OrderCode};
 use lucia_proto::pki::key::VerificationCode;
 
 use super::jobs::watch_job;
@@ -106,7 +106,10 @@ async fn submit_retry(session: &Session, args: &RetryArgs) -> Result<Draft, Fail
     if !sign::is_signed_with_an_owner_key(&view, &roster) || !nodes.iter().all(|node| allowed.remove(&node.node_id)) {
         return Err(RetryError::Unsigned(code).into());
     }
-    let lost = nodes.iter().filter(|node| node.stage == NodeStage::Lost).map(|node| node.display_name());
+    let lost = nodes
+        .iter()
+        .filter(|node| node.stage == NodeStage::Lost || node.refused == Some(OrderCode::BeforeMemory))
+        .map(|node| node.display_name());
     let lost = abbreviated_list(lost, false).map(|names| format!(" It may already have run on {names}."));
     let issuer = roster.owner(&read.head().owner).map_or("a former owner", |owner| owner.name.as_str());
     let warning = format!(
