@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::names::{DnsName, Hostname, NamePattern};
 use lucia_proto::pki::endpoint_names::EndpointName;
 use thiserror::Error;
@@ -71,7 +72,8 @@ impl ReservedNames {
     /// Returns whether no new node may have this name. An existing node keeps its name when a pattern is added.
     #[must_use]
     pub fn matches_denied_pattern(&self, name: &Hostname) -> bool {
-        self.patterns.iter().any(|pattern| pattern.matches(name))
+        // Commands take a name or an id, so a name that reads as an id could select another node.
+        name.as_str().parse::<NodeId>().is_ok() || self.patterns.iter().any(|pattern| pattern.matches(name))
     }
 }
 
@@ -116,6 +118,14 @@ mod tests {
         }
         let long = parse_denied_pattern("*a*a*a*a*a*a*a*a*a*a*a*a*b").unwrap();
         assert!(!long.matches(&"a".repeat(63).parse().unwrap()), "and at once");
+    }
+
+    // spec: WK-13
+    #[test]
+    fn name_that_reads_as_an_id_is_always_denied() {
+        let reserved = ReservedNames::new(&[], None, &[], true).unwrap();
+        let is_denied = |length| reserved.matches_denied_pattern(&"a".repeat(length).parse().unwrap());
+        assert_eq!([31, 32, 33].map(is_denied), [false, true, false]);
     }
 
     // spec: WK-13

@@ -135,6 +135,10 @@ fn root_runs_every_verb_as_the_worker_user() {
             assert!(!text.contains("ermission denied") && !text.contains("uid 0"), "{verb:?}: {text}");
         }
     }
+    let mut by_stranger = command();
+    std::os::unix::process::CommandExt::uid(&mut by_stranger, WORKER + 7);
+    let shown = by_stranger.arg("status").arg("--config").arg(&settings).output().unwrap();
+    assert!(shown.stdout.is_empty() && String::from_utf8_lossy(&shown.stderr).contains("as root"), "{shown:?}");
     // Files that the caller names are read as the caller: the worker's user cannot read this one.
     let key = site.path("root.key");
     fs::copy(home.join("ca/root.key"), &key).unwrap();

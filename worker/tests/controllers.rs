@@ -49,11 +49,12 @@ fn controller_commands_match_snapshot() {
     assert!(site.controller.tls_answer("controller-ctl-b").unwrap().success);
     run(&["list"]);
     run(&["remove", "ctl-b"]);
+    run(&["approve", "ctl-a", "--fingerprint", &fingerprint(23)]);
     run(&["remove", "ctl-a"]);
     site.once().exit(0);
     assert!(!site.controller.tls_answer("controller-ctl-b").unwrap().success);
     assert!(!site.path("worker/receipts/controller-ctl-b.json").exists());
-    assert_eq!(site.count_ledger_lines("controllerApproved"), 3);
+    assert_eq!(site.count_ledger_lines("controllerApproved"), 4);
     expect_file!["snapshots/controller.txt"].assert_eq(&site.normalize(&transcript.join("\n")));
 }
 

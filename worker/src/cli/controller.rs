@@ -90,10 +90,18 @@ fn approve(config: &Config, name: &Hostname, key: Fingerprint) -> VerbResult {
              fingerprint` on {name} again. If it prints the key that you approved, find out who wrote that request."
         );
     }
+    let mut others = list_controllers(config, ledger.records()).into_iter().map(|listed| listed.name);
+    if let Some(other) = others.find(|other| other != name && requested_key(config, Some(other)) == Some(key)) {
+        let _ = writeln!(
+            text,
+            "Warning: this key asks under the name {other}. If that is its name, approve it as {other} after: \
+             lucia-enrollment-worker controller remove {name}"
+        );
+    }
     if is_first && has_other_key(None) {
         text.push_str(
             "Warning: a controller on this host has another key (endpoint.json), and its certificate is no longer \
-             renewed. If it is still in use, approve it too.\n",
+             renewed. If it is still in use, approve the name and key that `lucia-controller fingerprint` prints here.\n",
         );
     }
     Ok(text)
@@ -119,7 +127,7 @@ fn remove(config: &Config, name: &Hostname) -> VerbResult {
     let transaction = begin_transaction(&home, &mut ledger)?;
     let approved = transaction.records().controllers();
     let record = approved.get(name).ok_or_else(|| {
-        Exit::failed(format!("controller {name} is not approved; see `lucia-enrollment-worker controller list`"))
+        Exit::failed(format!("controller {name} is not approved, so there is nothing to remove; see `lucia-enrollment-worker controller list`"))
     })?;
     let mut text = match &record.certificate {
         Some((_, end)) => {
@@ -154,6 +162,9 @@ fn format_controllers(listed: &[ListedController]) -> String {
     }
     if listed.iter().any(|controller| controller.state != ControllerState::Approved) {
         let _ = writeln!(text, "\n{}", controllers::hint("NAME"));
+        text.push_str(
+            "Do not approve one that was retired, lost or stolen. Its request disappears after a week offline.\n",
+        );
     }
     text
 }

@@ -61,6 +61,10 @@ fn check_config(settings_path: &Path) -> VerbResult {
 
 fn show_status(settings_path: &Path, output: Output) -> VerbResult {
     let config = Config::load(settings_path).map_err(Exit::config)?;
+    // Every value would be unknown.
+    if config.state_dir.read_dir().is_err_and(|error| error.kind() == std::io::ErrorKind::PermissionDenied) {
+        return Err(Exit::failed(format!("cannot read {}; run this command as root", config.state_dir.display())));
+    }
     // Only root can see the key once it has been moved.
     let root_key = find_root_key(&config.state_dir);
     become_state_dir_owner(&config)?;
