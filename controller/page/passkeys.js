@@ -10,8 +10,8 @@ const linked = /^#(\/alerts|\/servers\/[0-9a-f]{32})$/.exec(location.hash)?.[1];
 // A link from another site is followed without the session's cookie, even if there is one.
 async function followLinkIfSignedIn() {
   if (!linked) return;
-  const answer = await fetch(linked, { headers: QUIET, credentials: 'same-origin' });
-  if (!answer.redirected) location.replace(linked);
+  const answer = await fetch(linked, { headers: QUIET, credentials: 'same-origin' }).catch(() => null);
+  if (answer && !answer.redirected && [200, 404].includes(answer.status)) location.replace(linked);
 }
 
 async function signIn(button) {

@@ -33,7 +33,7 @@ export function localize(root) {
     if (time.dataset.format) time.textContent = format(time.dateTime, time.dataset.format);
     else if (time.textContent === time.dateTime) time.textContent = format(time.dateTime, 'full');
   }
-  root.querySelectorAll('.why, .notice, .lead, dl, .rows, .ledger').forEach(localizeSentences);
+  root.querySelectorAll('.why, .notice, .lead, dl, .rows, .ledger, [data-live=removed]').forEach(localizeSentences);
 }
 
 // A filter's day is sent with its offset from UTC, such as 2026-11-30+01:00.

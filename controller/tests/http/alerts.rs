@@ -185,7 +185,7 @@ fn page_shows_alerts_and_tests_and_mutes() {
     browser.wait_for_text("Requested a test");
     assert_eq!(fetch_fleet(&site, &token).read::<FleetSnapshot>().tests[0].receiver.as_str(), "phone");
     browser.click("[data-act=open-dialog]");
-    browser.screenshot("mute");
+    take_screenshots(&browser, "mute");
     browser.click("#mute-form [type=submit]");
     browser.wait_for_element("[data-act=unmute]");
     assert!(fetch_fleet(&site, &token).read::<FleetSnapshot>().nodes[0].muted);

@@ -210,7 +210,7 @@ fn passkey_sign_in_approval_and_sign_out_work() {
     // A visitor who is not signed in gets instructions instead.
     browser.go("/");
     browser.wait_for_path("/sign-in");
-    browser.screenshot("sign-in");
+    crate::page_jobs::take_screenshots(&browser, "sign-in");
     browser.click("main a[href='/passkeys']");
     browser.wait_for_path("/passkeys");
     // A passkey, and its code on the owner's own machine.

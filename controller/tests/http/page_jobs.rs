@@ -124,6 +124,7 @@ fn saved_script_runs_stops_and_its_output_is_escaped() {
     browser.wait_for_element("dialog[open]");
     browser.type_in("#script-name", "disk-usage");
     browser.type_in("#script", SCRIPT);
+    take_screenshots(&browser, "new-script");
     browser.click("#script-form button");
     browser.wait_for_message(false);
     take_screenshots(&browser, "scripts");

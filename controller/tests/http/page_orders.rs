@@ -203,7 +203,7 @@ fn ssh_key_is_added_by_keyboard_then_revoked() {
     tab_to(&browser, &format!("#choose input[value='{}']", node.id()));
     press(&browser, " ");
     assert_eq!(element_text(&browser, "chosen"), "1 selected");
-    browser.screenshot("keys-form");
+    crate::page_jobs::take_screenshots(&browser, "keys-form");
     tab_to(&browser, "#keys-form button[type='submit']");
     press(&browser, ENTER);
     let (code, view) = latest_draft(&site, &world, &browser);
@@ -568,7 +568,8 @@ fn order_for_a_removed_node_shows_its_end() {
     browser.click(&format!("main a[href='/servers/{}']", node.id()));
     browser.wait_for_element("[data-live=removed]");
     browser.wait_for_text(&format!("lucia-enrollment-worker confirm-removals {name}"));
-    browser.screenshot("removed");
+    assert!(browser.is_true(r"!/\dT\d\d:/.test(document.querySelector('main').innerText)"), "times are local");
+    crate::page_jobs::take_screenshots(&browser, "removed");
     browser.go(&format!("/servers/{}", other.id()));
     browser.wait_for_text("Last heartbeat");
     assert_eq!(browser.errors(), Vec::<String>::new());

@@ -14,10 +14,11 @@ use serde_json::json;
 
 use crate::machine::Machine;
 use crate::owners::{call, site_with_owners};
-use crate::page_jobs::HOSTILE;
+use crate::page_jobs::{HOSTILE, take_screenshots};
 use crate::page_orders::beat_with_states;
 use crate::sign_in::{add_passkey, call_in_session, cookie, sign_in_with_passkey};
 use crate::site::Site;
+use crate::webdriver::{self, Browser};
 
 /// Uploads these files as the stack `shop`, and signs their deploy.
 fn deploy(site: &Site, world: &OrderWorld, node: &Machine, files: &[(&str, &str)]) -> VerificationCode {
@@ -60,6 +61,16 @@ fn stacks_page_shows_the_report_and_escapes_it() {
         assert!(page.contains(text), "no {text} in {page}");
     }
     assert!(!page.contains("<img src=x"), "{page}");
+
+    if webdriver::is_available("stacks_page_shows_the_report_and_escapes_it") {
+        let browser = Browser::new(&site);
+        browser.set_session_cookie(&cookie(&sign_in_with_passkey(&site, 71)));
+        for (name, path) in [("stacks", "/stacks"), ("revision", &link), ("error", "/stacks/0123-4567-89ab")] {
+            browser.go(path);
+            browser.run("document.querySelectorAll('main details').forEach((file) => { file.open = true; })");
+            take_screenshots(&browser, name);
+        }
+    }
 }
 
 // spec: SK-65
