@@ -315,8 +315,8 @@ fn run_store_move(config_path: &Path, to: &str) -> Result<(), Exit> {
             format!("The site is now in SQLite. Remove url under [store] in {path}, and start the controller.")
         }
         Destination::Postgres(url) => format!(
-            "The site is now in PostgreSQL. Set url = \"{url}\" under [store] in {path}, and start the relay and the \
-             controller."
+            "The site is now in PostgreSQL. Set url = \"{url}\" under [store] in {path}, and run: systemctl \
+             enable --now lucia-relay lucia-controller"
         ),
     });
     Ok(())

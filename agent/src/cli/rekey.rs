@@ -6,6 +6,7 @@ use lucia_durable::DirError;
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::node::agent::KeyStorage;
 
+use super::installer::require_root;
 use super::key_options::{lock_state, require_no_older_fallback, require_no_trial};
 use super::leave::{require_terminal, require_typed_confirmation, warn_about_lost_access};
 use crate::host::error_chain;
@@ -21,6 +22,7 @@ use crate::orders::remove_identity::replace_identity;
 const NO_KEY: u8 = 42;
 
 pub(super) fn run(root: &Root, skip_confirmation: bool, storage: KeyStorage) -> Result<(), Exit> {
+    require_root("rekey")?;
     disable_core_dumps_and_ptrace()?;
     let was_sealed = key::read_storage(root) == Some(KeyStorage::Tpm);
     let done = replace_key(root, storage, |former| {

@@ -72,8 +72,8 @@ fn exit_status_for_code(code: Code) -> u8 {
 fn socket_hint(err: &io::Error) -> &'static str {
     match err.kind() {
         io::ErrorKind::NotFound => {
-            "on the controller's host, run systemctl start lucia-controller (the first time, lucia-enrollment-worker \
-             setup); on your own computer, run luciactl login first"
+            "on your own computer or a standby, run luciactl login first; on the controller's host, run systemctl start \
+             lucia-controller (the first time, lucia-enrollment-worker setup)"
         }
         io::ErrorKind::PermissionDenied => "run it as root or as the controller's user: sudo luciactl ...",
         _ => {

@@ -248,7 +248,7 @@ fn announce_restore_once(view: &RosterView, me: &OwnerIdentity) -> Result<(), Ro
         && record_if_later(&me.fleet_note_path(RESTORE_NOTE), &ShownRestore { restored_at })?
     {
         print_note(&format!(
-            "Note: at {restored_at} the site was restored from a backup of {backup_at}, and has forgotten what happened \
+            "Note: at {restored_at} the site was restored from a backup of {backup_at}, and may have forgotten what happened \
              in between. Check luciactl keys list, luciactl account token list and luciactl account passkey list."
         ));
     }

@@ -67,7 +67,10 @@ pub fn move_store(config: &Config, fleet: Digest, to: &Destination, now: UnixTim
     }
     let Layout { onboarding, queues } = Layout::open(config).or_failed("run this on the worker's host, as root")?;
     let export = ExportFile::acquire(onboarding, "lucia-controller store move").map_err(|error| match error {
-        ExportError::Lease(_) => Failure::with_context("first run: systemctl stop lucia-controller lucia-relay", error),
+        ExportError::Lease(_) => Failure::with_context(
+            "the site is in use, so first run `systemctl stop lucia-controller lucia-relay`",
+            error,
+        ),
         error => error.into(),
     })?;
     if !export.has_marker() {

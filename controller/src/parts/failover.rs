@@ -107,7 +107,7 @@ impl Failover {
             StoredLease::read(&mut self.store.reader(), LeaseKind::Relay).is_ok_and(|it| it.row.owner.is_some());
         let relay_problem = match relay.filter(|relay| has_lease && now.since(relay.seen_at) < OFFLINE_AFTER) {
             None => Some(
-                "not running; on the worker's host, run: systemctl start lucia-relay; systemctl status lucia-relay"
+                "not running; on the worker's host, run: systemctl enable --now lucia-relay; systemctl status lucia-relay"
                     .to_owned(),
             ),
             Some(relay) => relay.problem.map(|problem| problem.to_string()),

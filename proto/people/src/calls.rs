@@ -180,11 +180,11 @@ calls! {
     /// Every call that people can make.
     PeopleCall by Access, schemas if cfg(feature = "test-support");
 
-    /// Shows the discovery window, machines that are not nodes yet, and their installation tasks.
+    /// Shows whether new machines are accepted, machines that are not nodes yet, and their installation tasks.
     Onboarding: "GET" "/api/host/onboarding", Access::viewer_read(Some(Scope::Onboarding)), 0, () => host_api::OnboardingView;
-    /// Opens the discovery window.
+    /// Lets new machines ask for approval, for a limited time.
     OpenWindow: "POST" "/api/host/onboarding/window", Access::change_fleet(AuditAction::WindowOpened, Session), HOST_BODY_MAX, host_api::OpenWindow => host_api::OnboardingView, [Code::PersistenceFailed];
-    /// Closes the discovery window.
+    /// Stops accepting new machines.
     CloseWindow: "DELETE" "/api/host/onboarding/window", Access::change_fleet(AuditAction::WindowClosed, Session), 0, () => host_api::OnboardingView, [Code::PersistenceFailed];
     /// Approves an installation.
     Approve: "POST" "/api/host/devices/{id}/approve-install", Access::change_fleet(AuditAction::Approved, Session), HOST_BODY_MAX, host_api::ApproveForm => host_api::OnboardingView, [Code::InvalidOnboardingRequest, Code::MachineNotFound, Code::NotPending, Code::KeyBarred, Code::DiscoveryExpired, Code::IneligibleDisk, Code::OwnersSign, Code::HostnameInUse, Code::RegistryFull, Code::PersistenceFailed];

@@ -52,7 +52,7 @@ pub type Message = Text<1, MESSAGE_MAX>;
 #[cfg_attr(feature = "test-support", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct OpenWindow {
-    /// How long the discovery window stays open.
+    /// How long new machines may ask for approval.
     pub minutes: Minutes,
 }
 
@@ -130,7 +130,7 @@ pub struct KeepInstanceForm {
 pub struct OnboardingView {
     /// The controller's clock when it answered.
     pub server_time: UnixTime,
-    /// When the discovery window closes; absent while it is closed.
+    /// Until when new machines may ask for approval; absent while they may not.
     pub window_expires_at: Option<UnixTime>,
     /// Whether the enrollment worker is available.
     pub worker: WorkerView,
@@ -487,7 +487,7 @@ pub struct EventsView {
     pub last_sequence: u64,
 }
 
-/// An event concerning the discovery window, a machine or a node.
+/// An event concerning a machine, a node, or whether new machines are accepted.
 #[serde_with::skip_serializing_none]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "test-support", derive(schemars::JsonSchema))]

@@ -19,7 +19,7 @@ use crate::token::{Days, TokenName, TokenScope, TokenScopes, TokenSecret};
 schemas! {
     generator;
     Minutes => json!({
-        "type": "integer", "description": "How long the discovery window stays open.",
+        "type": "integer", "description": "How long new machines may ask for approval.",
         "minimum": 1, "maximum": WINDOW_MAX.as_secs() / 60,
     }),
     Days => json!({

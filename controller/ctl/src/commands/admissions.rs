@@ -119,11 +119,12 @@ pub(super) async fn approve_machines(session: &Session, args: ApproveArgs) -> Re
                 format_time_left(view.server_time, until)
             )
         });
-        let others = if view.machines.iter().any(|machine| machine.phase == MachinePhase::Discovered) {
-            "To see the machines that still wait: luciactl machines\n"
-        } else {
-            "No other machine is waiting. "
-        };
+        let others =
+            if !waiting_machines(&view).is_empty() || view.announcements.iter().any(AnnouncementView::needs_owner) {
+                "To see the machines that still wait: luciactl machines\n"
+            } else {
+                "No other machine is waiting. "
+            };
         format!("{others}To see your nodes: luciactl nodes\n{}", window.unwrap_or_default())
     })
 }
@@ -137,16 +138,20 @@ fn note_unfinished_joins(view: &OnboardingView) {
     }
 }
 
+fn waiting_machines(view: &OnboardingView) -> Vec<&MachineView> {
+    let waits = |machine: &&MachineView| {
+        matches!(NextStep::for_machine(machine, view.server_time), NextStep::CompareFingerprint(_))
+    };
+    view.machines.iter().filter(waits).collect()
+}
+
 async fn admit_waiting_machines(session: &Session, me: &OwnerIdentity) -> Result<OnboardingView, Failure> {
     let client = &session.client;
     let (mut seen, mut batch) = (BTreeSet::new(), Vec::new());
     let (mut failed, mut crowded, mut skips_announced, mut last_act) = (0, false, false, None);
     loop {
         let view: OnboardingView = client.call(PeopleCall::Onboarding, &"").await?;
-        let waits = |machine: &&MachineView| {
-            matches!(NextStep::for_machine(machine, view.server_time), NextStep::CompareFingerprint(_))
-        };
-        let waiting: Vec<_> = view.machines.iter().filter(waits).collect();
+        let waiting = waiting_machines(&view);
         if !crowded && is_any_source_at_limit(&waiting) {
             crowded = true;
             print_note(
@@ -167,7 +172,7 @@ async fn admit_waiting_machines(session: &Session, me: &OwnerIdentity) -> Result
                 continue;
             };
             if !batch.is_empty() {
-                print_note("Another machine is waiting. You sign once, after the last one.");
+                print_note(&format!("Another machine is waiting. You sign up to {BATCH_MAX} together."));
             }
             batch.extend(prompt_to_verify_machine(client, machine, &system.requested_name, &batch).await?);
             last_act = Some(Instant::now());

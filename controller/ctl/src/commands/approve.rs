@@ -215,7 +215,7 @@ pub(super) async fn submit_admission(
 /// Sign the approval of a machine that was approved without a signature.
 #[derive(Debug, Args)]
 #[command(after_help = "Example:\n  luciactl machines sign-approval 1a2b-3c4d-5e6f --fingerprint HEX")]
-pub(crate) struct Admit {
+pub(crate) struct SignApproval {
     /// The full verification code from the machine's own screen.
     code: VerificationCode,
     /// The full fingerprint from the machine's own screen. Prompted for if omitted.
@@ -233,7 +233,7 @@ pub(crate) struct Admit {
     yes: bool,
 }
 
-pub(super) async fn admit_machine(session: &Session, args: Admit) -> Result<(), Failure> {
+pub(super) async fn sign_approval(session: &Session, args: SignApproval) -> Result<(), Failure> {
     let (client, me) = (&session.client, session.require_owner("signing an approval")?);
     roster::require_signing_permission(client, me, &[OrderKind::Admit]).await?;
     let machine = find::fetch_machine_by_code(client, args.code.clone()).await?;
@@ -374,7 +374,7 @@ fn describe_replacement(id: &NodeId, name: &str, node: Option<&NodeLine>, now: U
         node.and_then(|node| node.last_seen_at).map(|at| format!("last seen {} ago", format_duration(now.since(at))));
     let _ = write!(out, " ({}).", last.unwrap_or_else(|| "never seen".to_owned()));
     if node.is_some_and(|node| node.state != Liveness::Left) {
-        out.push_str(" That machine keeps the fleet's SSH keys until you run lucia-node-agent leave --force on it.");
+        out.push_str(" If that is another machine, it keeps the fleet's SSH keys until you run lucia-node-agent leave --force on it.");
     }
     out
 }

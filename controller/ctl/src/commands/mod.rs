@@ -186,7 +186,7 @@ verbs! {
     #[command(after_help = "Example:\n  luciactl machines list")]
     List(NoArguments) = session list_machines;
     Approve(admissions::ApproveArgs) = session admissions::approve_machines;
-    #[command(hide = true)] SignApproval(approve::Admit) = session approve::admit_machine;
+    #[command(hide = true)] SignApproval(approve::SignApproval) = session approve::sign_approval;
     Reject(onboarding::Reject) = session onboarding::reject_machine;
     Dismiss(onboarding::Dismiss) = session onboarding::dismiss_machine;
     Restore(onboarding::Restore) = session onboarding::restore_machine;

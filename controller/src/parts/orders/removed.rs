@@ -30,7 +30,8 @@ impl Orders {
         let ordered = self.find_revoking_order(id);
         let has_owner = self.people.verified_roster().is_some();
         let barred = self.fleet.verified_revocations();
-        let is_listed = barred.is_some_and(|list| list.payload().entries.iter().any(|key| key.node_id() == *id));
+        let is_barred =
+            || barred.as_ref().is_some_and(|list| list.payload().entries.iter().any(|key| key.node_id() == *id));
         let journal = self.journal.snapshot();
         let event = last_removal_event(&journal, id)?;
         let before = event.sequence.checked_sub(1);
@@ -49,7 +50,7 @@ impl Orders {
             machine: ordered.as_ref().map_or(WipeState::NotWiped, |(_, machine)| *machine),
             key: match (ordered, has_owner) {
                 (Some((code, _)), _) => KeyRevocation::Revoked(code),
-                (None, _) if is_listed => KeyRevocation::Listed,
+                (None, _) if is_barred() => KeyRevocation::Barred,
                 (None, true) => KeyRevocation::AwaitsConfirmation,
                 (None, false) => KeyRevocation::AwaitsWorker,
             },

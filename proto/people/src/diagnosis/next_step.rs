@@ -149,7 +149,7 @@ impl fmt::Display for NextStep {
             Self::AwaitInstall(None) => f.write_str("its installer will continue automatically"),
             Self::AwaitBoot => f.write_str("it will boot its new system and request its certificate automatically"),
             Self::AwaitWorker => {
-                f.write_str("it has requested its certificate; the worker issues it within seconds once its approval is signed (luciactl sign)")
+                f.write_str("it has requested its certificate; the worker normally answers within seconds. If its approval is unsigned, run luciactl sign")
             }
             Self::Admit(waited) => write!(
                 f,

@@ -35,8 +35,8 @@ pub struct RemovalSummary {
 pub enum KeyRevocation {
     /// The worker carried out this order, which bars it.
     Revoked(VerificationCode),
-    /// It is on the worker's list of barred keys, although no order says so.
-    Listed,
+    /// It is on the worker's list of barred keys, and the controller knows of no order for that.
+    Barred,
     /// No owner signed the removal. The worker suspends the key and waits for confirmation on its host.
     AwaitsConfirmation,
     /// The fleet has no owner. The worker bars keys automatically, a few per hour.
@@ -86,7 +86,7 @@ impl RemovalSummary {
             KeyRevocation::AwaitsConfirmation => {
                 Some(format!("lucia-enrollment-worker confirm-removals {}", self.hostname_or_id()))
             }
-            KeyRevocation::Revoked(_) | KeyRevocation::Listed | KeyRevocation::AwaitsWorker => None,
+            KeyRevocation::Revoked(_) | KeyRevocation::Barred | KeyRevocation::AwaitsWorker => None,
         }
     }
 
@@ -98,7 +98,7 @@ impl RemovalSummary {
             KeyRevocation::Revoked(code) => {
                 format!("Its key is permanently barred: the worker carried out order {code}.")
             }
-            KeyRevocation::Listed => "The worker has permanently barred its key.".to_owned(),
+            KeyRevocation::Barred => "The worker has permanently barred its key.".to_owned(),
             KeyRevocation::AwaitsConfirmation => format!(
                 "It was removed without a signed order, so the worker issues nothing for its key but has not barred \
                  it yet. To bar it permanently, run on the worker's host: lucia-enrollment-worker confirm-removals \
