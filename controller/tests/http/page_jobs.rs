@@ -287,7 +287,10 @@ fn script_runs_in_waves_and_is_stopped_and_retried() {
 
     // This is the page of the first wave, and the stop must name the second.
     browser.wait_for_text("1 done, 1 running, 1 waiting");
-    assert!(browser.is_true("document.querySelectorAll('li [data-act=stop]').length === 1"));
+    // A refresh updates the counts before the rows.
+    browser.until("one node to stop", |browser| {
+        browser.is_true("document.querySelectorAll('li [data-act=stop]').length === 1")
+    });
     take_screenshots(&browser, "script-waves");
     browser.click("[data-act=stop]");
     assert_eq!(latest_draft(&site, &world, &browser).1.draft.body, json!({"order": waves[1]}).to_string());

@@ -279,6 +279,9 @@ fn removed_node_name_shows_the_replace_command() {
     let browser = signed_in(&site, &world);
     browser.go(&format!("/devices/{}", waiting.id()));
     browser.type_in("#hostname", old.node.hostname.as_str());
+    // Leaving the field brings up a notice, which moves the disks.
+    press(&browser, TAB);
+    browser.wait_for_element("#replaces:not([hidden])");
     browser.click("[name='disk']");
     browser.wait_for_text(&format!("--hostname {0} --disk disk0 --replaces {0}", old.node.hostname));
     assert!(browser.is_true("!document.getElementById('hostname').validity.valid"));
@@ -358,6 +361,8 @@ fn clone_is_resolved_and_another_session_is_ended() {
     );
     let path = PeopleCall::Approve.path_for(waiting.id());
     assert_eq!(call(&site, &world.alice, "POST", &path, &form).status, 200);
+    // The refresh that adds the button then shortens the page, which can scroll it.
+    browser.wait_for_element("section[hidden] > #approve-form");
     browser.click("[data-kind='admit']");
     assert_not_reloaded(&browser);
     let (_, view) = latest_draft(&site, &world, &browser);

@@ -267,6 +267,8 @@ fn add_server_follows_a_machine_until_it_is_online() {
     browser.wait_for_text("luciactl machines approve");
     browser.run("window.here = true");
     browser.click("[data-act=close-window]");
+    // The message comes after the new button, and moves it.
+    browser.wait_for_message(false);
     browser.wait_for_element("[data-act=open-window]");
     let machine = Machine::new(9);
     assert_eq!(site.send(&request("GET", Endpoint::BootChallenge.path(), &[], "")).code(), "admission_closed");

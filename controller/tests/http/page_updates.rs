@@ -171,6 +171,8 @@ fn updates_are_checked_and_installed_in_waves_until_one_fails() {
     install(&second, waves[1], 100);
     browser.wait_for_text(&format!("failed on {}", second.node.hostname));
     browser.wait_for_text("1 done, 1 failed, 1 skipped");
+    // A refresh updates the counts before the rows.
+    browser.wait_for_element(&format!(".jobs [data-key='{}'] pre", second.id()));
     assert!(
         browser.is_true("document.querySelectorAll('.jobs pre').length === 1"),
         "apt's output, of the failure only"

@@ -27,7 +27,6 @@ const SCRIPTS: &[(&str, &str, &str, &str)] = &[
     ("", "kill -9 0", "killed 9", ""),
     ("", "exec tail /dev/zero", "killed 9", "out of memory"),
     ("", "while :; do sleep 600 & done", "done 2", "fork"),
-    ("--interpreter bash --timeout 3", "f() { f | f & }; f; read -t 600 <> /dev/ptmx", "timed-out 15", ""),
     ("--interpreter bash", "exec > >(sleep 0.1; cat); echo ${BASH##*/}", "done 0", "bash\n"),
     ("--interpreter python3", "print('x' * 3)", "done 0", "xxx\n"),
     (
@@ -41,6 +40,8 @@ const SCRIPTS: &[(&str, &str, &str, &str)] = &[
     ("--user nobody", "cat /var/lib/lucia/agent/node.key", "done 1", "Permission denied"),
     ("--user nosuch", "id", "refused", "no local account"),
     ("--user toor", "id", "refused", "uid 0"),
+    // The fork bomb runs beside the two refused scripts, which have no deadline to miss.
+    ("--interpreter bash --timeout 3", "f() { f | f & }; f; read -t 600 <> /dev/ptmx", "timed-out 15", ""),
 ];
 
 fn check_scripts(fleet: &mut Quickstart) {
