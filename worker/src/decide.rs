@@ -126,7 +126,9 @@ pub enum Refusal {
     #[error("the request does not match the journal")]
     Journal(#[source] JournalMismatch),
     /// A name no node may have.
-    #[error("hostname: {name} is reserved by the worker's settings; approve the machine under another name")]
+    #[error(
+        "hostname: {name} is reserved (see reserved-names and denied-names in worker.toml); approve the machine under another name"
+    )]
     Reserved { name: Hostname },
     /// The node was removed or replaced.
     #[error(
@@ -258,7 +260,7 @@ fn check_against_ledger(
     if records.is_at_node_limit() {
         return Err(Refusal::Full);
     }
-    if config.reserved.matches_denied_pattern(&request.hostname) {
+    if config.reserved.is_denied(&request.hostname) {
         return Err(Refusal::Reserved { name: request.hostname.clone() });
     }
     if let Some(owner) = records.node_with_name(&request.hostname) {
@@ -338,7 +340,7 @@ pub fn check_name_available(
     replaces: Option<&NodeId>,
     now: UnixTime,
 ) -> Result<(), Refusal> {
-    if config.reserved.contains(name) || config.reserved.matches_denied_pattern(name) {
+    if config.reserved.contains(name) || config.reserved.is_denied(name) {
         return Err(Refusal::Reserved { name: name.clone() });
     }
     match (records.node_with_name(name).map(|owner| owner.names.node_id.clone()), replaces) {

@@ -71,7 +71,7 @@ impl ReservedNames {
 
     /// Returns whether no new node may have this name. An existing node keeps its name when a pattern is added.
     #[must_use]
-    pub fn matches_denied_pattern(&self, name: &Hostname) -> bool {
+    pub fn is_denied(&self, name: &Hostname) -> bool {
         // Commands take a name or an id, so a name that reads as an id could select another node.
         name.as_str().parse::<NodeId>().is_ok() || self.patterns.iter().any(|pattern| pattern.matches(name))
     }
@@ -124,7 +124,7 @@ mod tests {
     #[test]
     fn name_that_reads_as_an_id_is_always_denied() {
         let reserved = ReservedNames::new(&[], None, &[], true).unwrap();
-        let is_denied = |length| reserved.matches_denied_pattern(&"a".repeat(length).parse().unwrap());
+        let is_denied = |length| reserved.is_denied(&"a".repeat(length).parse().unwrap());
         assert_eq!([31, 32, 33].map(is_denied), [false, true, false]);
     }
 
@@ -138,7 +138,7 @@ mod tests {
         let denied = |name: &str, own: &[&str], replace| {
             let own: Vec<String> = own.iter().map(|text| (*text).to_owned()).collect();
             let reserved = ReservedNames::new(&[], None, &own, replace).unwrap();
-            reserved.matches_denied_pattern(&name.parse().unwrap())
+            reserved.is_denied(&name.parse().unwrap())
         };
         assert!(denied("ldap-2", &[], false) && denied("ldap-2", &["db-*"], false) && denied("db-2", &["DB-*"], false));
         assert!(!denied("ldap-2", &[], true) && denied("db-2", &["db-*"], true) && !denied("n1", &["db-*"], false));

@@ -280,7 +280,7 @@ fn check_controllers(status: &mut Status, config: &Config, records: &Records, no
     let local_key = requested_key(config, None).filter(|_| records.controllers().is_empty());
     let is_local = |name| local_key.is_some() && requested_key(config, Some(name)) == local_key;
     if status.controllers.iter().any(|it| it.state != ControllerState::Approved && !is_local(&it.name)) {
-        status.acts.push("a controller's key is not approved, which lasts a week after you retire or lose one; see: lucia-enrollment-worker controller list".to_owned());
+        status.acts.push("a controller's key is not approved; see: lucia-enrollment-worker controller list".to_owned());
     }
 }
 

@@ -164,7 +164,7 @@ impl OrderRow {
     }
 
     /// Ends its delivery to each of `nodes` that has not accepted it, because it may have been stopped or revoked after
-    /// the backup. What takes access away goes on. Returns whether anything changed.
+    /// the backup. Revocations and stops of scripts go on. Returns whether anything changed.
     pub(super) fn cancel_after_restore(&mut self, nodes: &BTreeSet<NodeId>, now: UnixTime) -> bool {
         if let Some(wave) = self.wave.as_mut().filter(|wave| wave.phase != WavePhase::Started) {
             let is_waiting = wave.phase == WavePhase::NotStarted;

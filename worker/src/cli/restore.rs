@@ -383,7 +383,7 @@ impl Restoration<'_> {
         if self.includes(SitePart::Worker) {
             steps.push("After a theft, even one that you had dealt with since the backup: lucia-enrollment-worker ca renew --revoke --root-key FILE");
         }
-        steps.push("Delete the recovery key from this host. Keep your own copy, for the older backups.");
+        steps.push("Delete the recovery key from this host, and keep your own copy.");
         steps.push("Check the site. Nodes reconnect within five minutes: lucia-enrollment-worker doctor");
         steps.push("Go through \"Check what the backup missed\" in the guide for backups.");
         format_next_steps(&steps)

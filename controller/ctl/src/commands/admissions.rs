@@ -172,7 +172,7 @@ async fn admit_waiting_machines(session: &Session, me: &OwnerIdentity) -> Result
                 continue;
             };
             if !batch.is_empty() {
-                print_note(&format!("Another machine is waiting. You sign up to {BATCH_MAX} together."));
+                print_note(&format!("Another machine is waiting. You sign once for up to {BATCH_MAX} machines."));
             }
             batch.extend(prompt_to_verify_machine(client, machine, &system.requested_name, &batch).await?);
             last_act = Some(Instant::now());
