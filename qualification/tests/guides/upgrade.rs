@@ -97,6 +97,7 @@ fn baseline_site_upgrades_and_uses_the_new_features() {
     if docker::install(web, TEST) {
         assert!(ok(install_compose(web)));
         sh(web, IMPORT_IMAGE);
+        eventually(&fleet.site, "luciactl --json nodes show web-1 | grep composeVersion");
         alice.run(&format!("mkdir shop; echo \"{SHOP}\" >shop/compose.yaml"));
         block("stacks.md#deploy-a-stack").run(alice);
         sh(web, "docker ps | grep shop-web");
