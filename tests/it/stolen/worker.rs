@@ -239,13 +239,13 @@ fn attack_with_forgeries(access: Access) {
     assert!(own_again("roster.json") && own_again("bundle.json"), "{}", story.worker.output());
     let denied = until(|| story.disk.queue().answer(&copied.node_id)).unwrap();
     assert!(!denied.success && denied.message.to_string().contains("csr"), "{}", denied.message);
+    // The turn that wrote the denial may not have reached the stranger, and may still have pending files.
+    story.run_one_more_cycle(2);
     assert!(story.disk.queue().answer(&stranger.node_id).is_none_or(|answer| !answer.success));
     assert!(story.disk.queue().freshness(&stranger.node_id).is_none());
     let log = story.worker.output();
     assert!(log.contains(&format!("freshness-{}.json", stranger.node_id)), "{log}");
     assert!(log.lines().any(|line| line.contains(stranger.node_id.as_str()) && line.contains("n40")), "{log}");
-    // The turn that wrote the denial may still have pending files.
-    story.run_one_more_cycle(2);
     let mut after = story.worker_files();
     // The answers to these two are the only new files.
     for node in [&stranger, &copied] {
