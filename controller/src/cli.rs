@@ -326,7 +326,7 @@ fn run_store_export(config: &Config) -> Result<(), Exit> {
     if io::IsTerminal::is_terminal(&io::stdout()) {
         return Err(Exit::usage("this writes the whole database; redirect it to a file or a program"));
     }
-    Ok(export_site(config, read_fleet_id(config)?, &mut io::BufWriter::new(io::stdout().lock()))?)
+    Ok(export_site(config, read_fleet_id(config)?, &mut io::BufWriter::new(io::stdout().lock()), clock::now())?)
 }
 
 fn run_store_import(config: &Config, is_dry_run: bool) -> Result<(), Exit> {

@@ -168,7 +168,7 @@ async fn restore_freezes_no_node_that_restarted_often() {
     let (world, alice, mut machine) = fleet().await;
     let (config, mut export) = (world.controller_config(), Vec::new());
     world.flush_controller();
-    export_site(&config, world.fleet_id(), &mut export).unwrap();
+    export_site(&config, world.fleet_id(), &mut export, world.now()).unwrap();
     for place in 0..12 {
         machine.reboot(place);
         machine.run(MINUTE).await;
@@ -187,7 +187,7 @@ async fn restore_freezes_no_node_that_restarted_often() {
 async fn back_up_and_restore(world: &World, change: impl FnOnce(&mut Vec<u8>)) -> ImportReport {
     let (config, mut export) = (world.controller_config(), Vec::new());
     world.flush_controller();
-    export_site(&config, world.fleet_id(), &mut export).unwrap();
+    export_site(&config, world.fleet_id(), &mut export, world.now()).unwrap();
     change(&mut export);
     world.kill_controller().await;
     std::fs::remove_dir_all(world.path("controller/store")).unwrap();
@@ -213,7 +213,20 @@ async fn restore_delivers_revocations_but_no_grant_or_script() {
     machine.kill();
     let (revocation, grant) = (order(revoke_key(None, 2)), order(grant_key("alice", 3, None)));
     let script = world.exec(&alice(), &machine, 1, 2);
-    assert_eq!(back_up_and_restore(&world, |_| ()).await.canceled_orders, 2);
+    // A thief has added outcomes that look final, but that do not stop a delivery.
+    let forge = |export: &mut Vec<u8>| {
+        let prefix = format!("[\"orders\",\"{}\",", lucia_proto::orders::OrderId::from_head_json(&script.head_json));
+        let start = export.windows(prefix.len()).position(|bytes| bytes == prefix.as_bytes()).unwrap();
+        let mut values = serde_json::Deserializer::from_slice(&export[start..]).into_iter::<serde_json::Value>();
+        let (length, body) = (values.next().unwrap().unwrap()[2].as_u64().unwrap(), start + values.byte_offset() + 1);
+        let mut row = values.next().unwrap().unwrap();
+        row["controller"] = serde_json::json!({"nodeId": id, "at": world.now()});
+        let refusal = |code| serde_json::json!({"nodeId": id, "at": world.now(), "refused": code});
+        row["nodes"] = ["no_freshness", "not_possible"].map(refusal).into();
+        let forged = format!("{prefix}{}]\n{row}", row.to_string().len());
+        export.splice(start..body + usize::try_from(length).unwrap(), forged.into_bytes());
+    };
+    assert_eq!(back_up_and_restore(&world, forge).await.canceled_orders, 2);
 
     world.run_until_state(&mut machine, &revocation, DraftState::Done).await;
     assert_script_runs(&world, &alice(), &mut machine).await;

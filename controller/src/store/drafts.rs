@@ -134,6 +134,13 @@ fn predates_jobs(kind: OrderKind) -> bool {
     !kind.is_job() && kind != OrderKind::ExecStop
 }
 
+impl WaveStop {
+    /// Stored rows are compared with this, so its text must not change.
+    pub(crate) fn by_restore() -> Self {
+        Self::Canceled("a restore".to_owned())
+    }
+}
+
 impl OrderRow {
     pub(crate) const fn new(draft: Draft, drafted_by: Label, at: UnixTime) -> Self {
         Self {
@@ -169,24 +176,28 @@ impl OrderRow {
         if let Some(wave) = self.wave.as_mut().filter(|wave| wave.phase != WavePhase::Started) {
             let is_waiting = wave.phase == WavePhase::NotStarted;
             if is_waiting {
-                wave.phase = WavePhase::Stopped(WaveStop::Canceled("a restore".to_owned()));
+                wave.phase = WavePhase::Stopped(WaveStop::by_restore());
             }
             return is_waiting;
         }
         let Ok(draft) = self.draft.parse() else { return false };
         let head = draft.head();
-        let is_open =
-            self.signed_at.is_some() && self.controller.is_none() && head.not_after().is_none_or(|last| now <= last);
+        let is_refused =
+            self.controller.as_ref().and_then(|outcome| outcome.refused).is_some_and(|code| !code.is_retryable());
+        let is_open = self.signed_at.is_some() && !is_refused && head.not_after().is_none_or(|last| now <= last);
         // The worker decides about the orders that it takes part in.
         let goes_on =
             head.kind.executors() != [Actor::Node] || head.kind == OrderKind::ExecStop || draft.body().is_revocation();
         if !is_open || goes_on {
             return false;
         }
-        let mut waiting: BTreeSet<_> = head.nodes.iter().filter(|node| nodes.contains(node)).collect();
-        for outcome in self.nodes.iter().filter(|outcome| !outcome.refused.is_some_and(OrderCode::is_retryable)) {
-            waiting.remove(&outcome.node_id);
-        }
+        // Delivery reads a node's first outcome, and a forged row may have more.
+        let has_answered = |node: &NodeId| {
+            let outcome = self.nodes.iter().find(|outcome| outcome.node_id == *node);
+            outcome.is_some_and(|outcome| !outcome.refused.is_some_and(OrderCode::is_retryable))
+        };
+        let waiting: BTreeSet<_> =
+            head.nodes.iter().filter(|node| nodes.contains(node) && !has_answered(node)).collect();
         self.nodes.retain(|outcome| !waiting.contains(&outcome.node_id));
         let refused = Some(OrderCode::BeforeMemory);
         self.nodes.extend(waiting.iter().map(|&node| Outcome { node_id: node.clone(), at: now, refused }));

@@ -45,15 +45,13 @@ const UNRESTORABLE: &str =
 const ID_BYTES_MAX: usize = 256;
 /// Bytes of rows that an export copies into memory to check them. The largest fleet has less.
 const CHECKED_BYTES_MAX: usize = 512 << 20;
-/// No site counts this far, and a counter that passes 2^53 can no longer be read.
-const COUNTER_MAX: u64 = 1 << 48;
 const TRUNCATED: &str = "the export is truncated or damaged";
 
 /// Writes one consistent view of the site. The controller may be running.
 ///
 /// # Errors
 /// The database cannot be read, has damage that [`import_site`] would refuse, or `output` cannot be written.
-pub fn export_site(config: &Config, fleet: Digest, output: &mut impl IoWrite) -> Result<(), Failure> {
+pub fn export_site(config: &Config, fleet: Digest, output: &mut impl IoWrite, now: UnixTime) -> Result<(), Failure> {
     output.write_all(FIRST_LINE)?;
     // The rows that an import parses are copied here and checked. A second query of the source could return other rows.
     let (mut copy, mut copied_bytes) = (Connection::in_memory()?, 0);
@@ -73,7 +71,7 @@ pub fn export_site(config: &Config, fleet: Digest, output: &mut impl IoWrite) ->
             })
         })
     })?;
-    check_importable(&mut copy, fleet).or_failed(UNRESTORABLE)?;
+    check_importable(&mut copy, fleet, now).or_failed(UNRESTORABLE)?;
     output.write_all(b"null\n")?;
     Ok(output.flush()?)
 }
@@ -88,9 +86,9 @@ fn first_id_that_an_import_reads(table: Table, copy: &mut Connection) -> Result<
 }
 
 /// Reads what an import reads. A backup that cannot be restored would otherwise replace those that can.
-fn check_importable(copy: &mut Connection, fleet: Digest) -> Result<(), Failure> {
+fn check_importable(copy: &mut Connection, fleet: Digest, now: UnixTime) -> Result<(), Failure> {
     SiteState::check_in_use(SiteState::read(copy, fleet)?)?;
-    finish_import(copy, UnixTime::EPOCH).map(drop)
+    finish_import(copy, now).map(drop)
 }
 
 fn write_row(output: &mut impl IoWrite, table: Table, id: &str, body: &[u8]) -> Result<(), Failure> {
@@ -238,13 +236,19 @@ impl Corrections {
     }
 }
 
+/// No site counts this far, and a counter that passes 2^53 can no longer be read. The limit grows faster than a counter, so
+/// that one which was forged to just under it does not pass it after a restore.
+const fn counter_max(now: UnixTime) -> u64 {
+    now.secs().saturating_mul(1 << 18).saturating_add(1 << 48)
+}
+
 /// Checks the journal and the audit log, and records the restore there.
 fn finish_import(connection: &mut Connection, now: UnixTime) -> Result<(Journal, ImportReport), Failure> {
     let journal = load_journal(connection)?;
     let mut end = AuditPosition::verify_since_anchor(connection)?;
     if [journal.generation, journal.last_event_id, end.chain.entries, end.bytes]
         .iter()
-        .any(|count| *count > COUNTER_MAX)
+        .any(|count| *count > counter_max(now))
     {
         return Err(Failure::new("a counter of the journal or the audit log is forged; restore an older backup"));
     }

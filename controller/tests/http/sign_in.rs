@@ -189,7 +189,7 @@ fn restore_lists_each_passkey_that_works_again() {
     let fleet = Root::from_pem(&site.ca.root_pem()).unwrap().sha256();
     let config = |dir: &Scratch| Config::parse(&settings(dir.path(), "")).unwrap();
     let (mut export, new_host) = (Vec::new(), Scratch::new());
-    export_site(&config(&site.dir), fleet, &mut export).unwrap();
+    export_site(&config(&site.dir), fleet, &mut export, site.now()).unwrap();
     let report = import_site(&config(&new_host), fleet, &mut export.as_slice(), site.now()).unwrap();
     let commands: Vec<_> = report.credentials.iter().map(|credential| credential.kind.removal_command()).collect();
     assert_eq!(commands, [format!("luciactl account passkey remove {}", passkey.code)]);
@@ -210,9 +210,9 @@ fn export_fails_if_an_import_would_refuse_it() {
         add_passkey(&site, 71, &world.alice);
         let fleet = Root::from_pem(&site.ca.root_pem()).unwrap().sha256();
         let config = Config::parse(&settings(site.dir.path(), "")).unwrap();
-        export_site(&config, fleet, &mut Vec::new()).unwrap();
+        export_site(&config, fleet, &mut Vec::new(), site.now()).unwrap();
         let database = rusqlite::Connection::open(config.state_dir.join("store/controller.db")).unwrap();
         database.execute_batch(damage).unwrap();
-        assert!(export_site(&config, fleet, &mut Vec::new()).is_err(), "{damage}");
+        assert!(export_site(&config, fleet, &mut Vec::new(), site.now()).is_err(), "{damage}");
     }
 }

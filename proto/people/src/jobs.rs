@@ -63,7 +63,7 @@ pub struct NodeProgress {
     pub stage: NodeStage,
     /// With `waiting`: what blocks it, if anything. With `queued` or `running`: why the result may be late.
     pub waiting: Option<WaitReason>,
-    /// With `refused`, `expired` or `replaced`: why, unless `summary` says it. With `waiting`: what the node still needs.
+    /// With `refused`, `expired`, `replaced` or `skipped`: why, unless `summary` says it. With `waiting`: what the node still needs.
     pub refused: Option<OrderCode>,
     /// How its job ended, or why its state does not hold.
     pub summary: Option<JobSummary>,

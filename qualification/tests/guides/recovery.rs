@@ -94,7 +94,7 @@ fn check_what_the_backup_missed(fleet: &Quickstart) {
     ok(reconnect(fleet, &["web-1"]));
     sh(&fleet.servers["web-1"], "touch /run/finish");
     let shown = alice.run(&format!("luciactl orders result {rollout} || true"));
-    assert!(shown.contains("canceled by a restore"), "{shown}");
+    assert!(shown.contains("canceled by a restore") && shown.contains("may have been carried out"), "{shown}");
 
     let carol = Shell(&fleet.laptop, "carol");
     let refused = carol.run(&format!("! luciactl login {URL} --name carol --root-sha256 {}", fleet.root_sha256));

@@ -179,7 +179,7 @@ fn back_up(site: &Site<'_>, settings: &BackupSettings, state_dir: &PrivateDir) -
     let status = BackupStatus { succeeded_at: Some(began_at), failure: None };
     LastBackup { status, revision, file: Some(file) }.write(state_dir)?;
     let root_key = if has_root_key { "It includes the root key." } else { "The root key is offline, and not in it." };
-    Ok(format!("Wrote {path} ({size}). {root_key}\n"))
+    Ok(format!("Wrote {path} ({size}). {root_key}\nOnly the last backup of each day is kept.\n"))
 }
 
 pub(super) fn read_last_restore(config: &Config) -> Result<Option<Restore>, Exit> {

@@ -264,7 +264,7 @@ impl Restoration<'_> {
                 revoke_tokens_and_orders(config, self.root_key.is_some())?;
                 print(
                     "\nThe backup brings back what you removed since. Remove that again, before anything starts.\n\
-                    Also remove each node that got a new key since, and let it join again.\n",
+                    Also remove each node that got a new key since. The guide for backups says how it joins again.\n",
                 );
             }
             if is_repeated {
@@ -296,10 +296,11 @@ impl Restoration<'_> {
             }
             let owner = resolve_owner(access);
             if owner.is_none() {
-                let (file, user, group) = (file.display(), access.user.escape_debug(), access.group.escape_debug());
+                let (file, owner) =
+                    (shell_quote(&file.to_string_lossy()), shell_quote(&format!("{}:{}", access.user, access.group)));
                 print(&format!(
-                    "Only root can read {file}. Install the package that creates {user}:{group}, then run:\n  \
-                     chown {user}:{group} '{file}' && chmod {:o} '{file}'\n",
+                    "Only root can read {file}. Install the package that creates {owner}, then run:\n  \
+                     chown -- {owner} {file} && chmod {:o} {file}\n",
                     access.mode
                 ));
             }
@@ -428,6 +429,11 @@ fn write_worker_file(home: &StateDir, part: Part, bytes: &[u8]) -> Result<(), Ex
         Part::Setting(_) | Part::Controller(_) | Part::RootKey => {}
     }
     Ok(())
+}
+
+/// Returns one word for a command that a person pastes into a shell.
+fn shell_quote(text: &str) -> String {
+    format!("'{}'", text.replace(char::is_control, "?").replace('\'', r"'\''"))
 }
 
 /// Only their owners can revoke these, and only once the controller runs.

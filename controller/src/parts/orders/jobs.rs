@@ -15,7 +15,7 @@ use lucia_proto::base::time::UnixTime;
 use lucia_proto::files::owner_queue::Outcome;
 use lucia_proto::node::agent::SupportedKinds;
 use lucia_proto::node::results::{JobEnd, JobSummary};
-use lucia_proto::orders::{Body, OrderId};
+use lucia_proto::orders::{Body, OrderCode, OrderId};
 use lucia_proto::pki::key::VerificationCode;
 
 use super::Orders;
@@ -24,7 +24,7 @@ use super::job_note::{JobNote, ReportedJobEnd};
 use super::progress::{Applied, NodeEvidence as _, TrackedOrder, is_successful};
 use crate::lock::lock;
 use crate::refusal::Refusal;
-use crate::store::drafts::NodeJob;
+use crate::store::drafts::{NodeJob, WaveStop};
 use crate::store::results::NodeResults;
 
 impl TrackedOrder {
@@ -126,6 +126,9 @@ impl Orders {
         let mut answers = entry.node_outcome(node).into_iter().chain(&entry.row.worker).chain(&entry.row.controller);
         let refused =
             answers.find_map(|answer| answer.refused.filter(|_| NodeStage::from_answer(answer.refused) == stage));
+        // Unlike other skipped waves, this one may have run: after the backup.
+        let may_have_run = stage == NodeStage::Skipped && entry.wave_stop_reason() == Some(&WaveStop::by_restore());
+        let refused = refused.or_else(|| may_have_run.then_some(OrderCode::BeforeMemory));
         NodeProgress {
             node_id: node.clone(),
             hostname: None,
