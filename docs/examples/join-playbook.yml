@@ -9,6 +9,13 @@
     # Otherwise the token would be written to a temporary file on the server.
     ansible_pipelining: true
   tasks:
+    # A server could otherwise read your files or send its tasks elsewhere, by returning facts.
+    - name: Check that facts cannot replace variables
+      ansible.builtin.assert:
+        that: not lookup('ansible.builtin.config', 'INJECT_FACTS_AS_VARS')
+        fail_msg: "First run: export ANSIBLE_INJECT_FACT_VARS=False"
+        quiet: true
+
     - name: Add the package repository
       ansible.builtin.script:
         # Your own copy has the signing key, so the web server needs no trust.

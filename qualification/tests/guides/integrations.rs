@@ -55,6 +55,8 @@ fn join_with_the_playbook(_: &Lab, fleet: &mut Quickstart) {
     alice.run("printf 'web-1\\nweb-2\\n' >servers.txt; echo lucia_join_cut >cut.token");
     let commands = ok(block_text("integrations.md#join-servers-with-ansible"));
     let playbook = commands.lines().next_back().unwrap();
+    assert!(alice.run(&format!("! {playbook}")).contains("ANSIBLE_INJECT_FACT_VARS=False"));
+    let playbook = &format!("ANSIBLE_INJECT_FACT_VARS=False {playbook}");
     let refusal = alice.run(&format!("! {}", playbook.replace("rollout.token", "cut.token")));
     assert!(refusal.contains("lucia-node-agent: "), "{refusal}");
     let shown =
@@ -78,9 +80,7 @@ fn use_the_inventory(_: &Lab, fleet: &mut Quickstart) {
     assert!(alice.run("! luciactl inventory").contains("web-1 role-"));
     alice.run("luciactl nodes label web-1 role-; luciactl inventory; luciactl nodes label web-1 role=web");
     sh(&fleet.laptop, "sed -i /web-/d /etc/hosts");
-    alice.run("mkdir group_vars");
-    let variables = ok(block_text("integrations.md#use-your-nodes-as-an-ansible-inventory/2"));
-    write_file(&fleet.laptop, "home/alice/group_vars/lucia.yml", &variables);
+    alice.run("sed -i 's/inventory$/& --use-addresses/' lucia-inventory; rm -r .ansible/cp");
     alice.run("echo StrictHostKeyChecking yes >.ssh/config");
     assert_eq!(alice.run("ansible -i lucia-inventory -u root -m ping lucia").matches("SUCCESS").count(), 2);
 }

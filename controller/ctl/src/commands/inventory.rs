@@ -49,6 +49,9 @@ pub(crate) struct InventoryArgs {
     /// Use all labels that the controller reports.
     #[arg(long)]
     trust_labels: bool,
+    /// Connect to the address where each node was last seen, for names that do not resolve. SSH still checks host keys by name.
+    #[arg(long)]
+    use_addresses: bool,
     /// Ansible passes this to an inventory script. It has no effect.
     #[arg(long = "list", hide = true)]
     _list: bool,
@@ -59,7 +62,12 @@ struct AnsibleInventory {
     #[serde(rename = "_meta")]
     meta: InventoryMeta,
     #[serde(flatten)]
-    groups: BTreeMap<String, BTreeSet<Hostname>>,
+    groups: BTreeMap<String, Group>,
+}
+
+#[derive(Serialize)]
+struct Group {
+    hosts: BTreeSet<Hostname>,
 }
 
 #[derive(Serialize)]
@@ -69,6 +77,10 @@ struct InventoryMeta {
 
 #[derive(Serialize)]
 struct HostVariables {
+    /// Ansible reuses connections by this value, so it must never be an address that two nodes could share.
+    ansible_host: Hostname,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    ansible_ssh_common_args: Option<String>,
     #[serde(rename = "lucia_id")]
     id: NodeId,
     #[serde(rename = "lucia_address", skip_serializing_if = "Option::is_none")]
@@ -124,8 +136,15 @@ pub(super) async fn print_inventory(session: &Session, args: InventoryArgs) -> R
             }
             .into());
         }
-        let address = line.address;
-        hostvars.insert(node.hostname.clone(), HostVariables { id: node.id.clone(), address, labels });
+        let ssh_options = |address| format!("-o HostName={address} -o HostKeyAlias={}", node.hostname);
+        let variables = HostVariables {
+            ansible_host: node.hostname.clone(),
+            ansible_ssh_common_args: line.address.filter(|_| args.use_addresses).map(ssh_options),
+            id: node.id.clone(),
+            address: line.address,
+            labels,
+        };
+        hostvars.insert(node.hostname.clone(), variables);
     }
     if let Some(names) = abbreviated_list(omitted, true) {
         print_note(&format!(
@@ -143,7 +162,7 @@ pub(super) async fn print_inventory(session: &Session, args: InventoryArgs) -> R
     Ok(write_stdout(format!("{}\n", to_json(&inventory)?.trim_end()).as_bytes())?)
 }
 
-fn group_by_label(hosts: &BTreeMap<Hostname, HostVariables>) -> BTreeMap<String, BTreeSet<Hostname>> {
+fn group_by_label(hosts: &BTreeMap<Hostname, HostVariables>) -> BTreeMap<String, Group> {
     let mut by_group = BTreeMap::<String, BTreeMap<_, BTreeSet<_>>>::new();
     for (name, variables) in hosts {
         for label @ (key, value) in &variables.labels {
@@ -152,10 +171,10 @@ fn group_by_label(hosts: &BTreeMap<Hostname, HostVariables>) -> BTreeMap<String,
             by_group.entry(group).or_default().entry(label).or_default().insert(name.clone());
         }
     }
-    let mut groups = BTreeMap::from([(FLEET_GROUP.to_owned(), hosts.keys().cloned().collect())]);
+    let mut groups = BTreeMap::from([(FLEET_GROUP.to_owned(), Group { hosts: hosts.keys().cloned().collect() })]);
     for (group, by_label) in by_group {
         if by_label.len() == 1 {
-            groups.insert(group, by_label.into_values().flatten().collect());
+            groups.insert(group, Group { hosts: by_label.into_values().flatten().collect() });
         } else {
             let labels: Vec<_> = by_label.keys().map(|(key, value)| format!("{key}={value}")).collect();
             print_note(&format!(

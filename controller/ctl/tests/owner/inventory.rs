@@ -37,8 +37,11 @@ fn inventory_has_only_signed_names() {
     let no_list = respond_with(NAMES, &NamesView { names: None, bundle: None });
     let server = ScriptedController::new(world.clone(), steps.into_iter().chain([no_list]).collect());
     let site = Workstation::alice(&world, server.port);
-    let variables = json!({"lucia_id": world.node.node_id, "lucia_labels": {}});
-    assert_eq!(inventory(&site, &[]), json!({"_meta": {"hostvars": {"signed": variables}}, "lucia": ["signed"]}));
+    let variables = json!({"ansible_host": "signed", "lucia_id": world.node.node_id, "lucia_labels": {}});
+    assert_eq!(
+        inventory(&site, &[]),
+        json!({"_meta": {"hostvars": {"signed": variables}}, "lucia": {"hosts": ["signed"]}})
+    );
     site.assert_refused(&["inventory"], 1, "name_unverified");
     server.finish();
 }
@@ -49,7 +52,7 @@ fn trusted_labels_form_groups_unless_two_share_one() {
     let world = world();
     let server = ScriptedController::new(world.clone(), serve_fleet(&world, &names(&world)).into());
     let groups = inventory(&Workstation::alice(&world, server.port), &["--trust-labels"]);
-    assert_eq!(groups["label_role_db"], json!([world.node.hostname]));
+    assert_eq!(groups["label_role_db"]["hosts"], json!([world.node.hostname]));
     assert_eq!(groups["label_zone_a_1"], Value::Null);
     server.finish();
 }
@@ -63,5 +66,24 @@ fn inventory_omits_a_node_whose_removal_was_signed() {
     crate::jobs::serve(&world, &site, removal);
     assert_exit(&site.run(&["remove", world.node.hostname.as_str(), "--yes"]), 0, "");
     crate::jobs::serve(&world, &site, serve_fleet(&world, &names(&world)).into());
-    assert_eq!(inventory(&site, &[])["lucia"], json!([world.other.hostname]));
+    assert_eq!(inventory(&site, &[])["lucia"]["hosts"], json!([world.other.hostname]));
+}
+
+// spec: IG-12
+#[test]
+fn inventory_fails_if_a_confirmed_label_is_gone_or_changed() {
+    let world = world();
+    let (site, node) = (Workstation::alice(&world, 1), &world.node);
+    let labeled = |labels| json!({"nodeId": node.node_id, "hostname": node.hostname, "labels": labels});
+    let set = respond_with(format!("POST /api/host/nodes/{}/labels", node.node_id), &labeled(json!({"role": "db"})));
+    crate::jobs::serve(&world, &site, vec![serve_nodes(&world), set]);
+    assert_exit(&site.run(&["nodes", "label", node.hostname.as_str(), "role=db"]), 0, "");
+    for labels in [json!({}), json!({"role": "web"})] {
+        let [names, nodes, _] = serve_fleet(&world, &names(&world));
+        let lie = respond_with("GET /api/host/labels", &json!({"nodes": [labeled(labels)]}));
+        crate::jobs::serve(&world, &site, vec![names, nodes, lie]);
+        site.assert_refused(&["inventory"], 1, "label_unconfirmed");
+    }
+    crate::jobs::serve(&world, &site, serve_fleet(&world, &names(&world)).into());
+    assert_eq!(inventory(&site, &[])["label_role_db"]["hosts"], json!([node.hostname]));
 }
