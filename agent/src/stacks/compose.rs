@@ -159,7 +159,15 @@ impl Compose {
                 .envs(docker_config.iter().map(|dir| ("DOCKER_CONFIG", &dir.0)));
             command
         };
-        let project = self.resolve(in_copy(&["config", "--format", "json"]), &top.0, original).await?;
+        let mut project = self.resolve(in_copy(&["config", "--format", "json"]), &top.0, original).await?;
+        let read_signed = |path: &Path| Some(String::from_utf8_lossy(&files.get(path.to_str()?)?.bytes).into_owned());
+        if let Err(path) = project.embed_seccomp_profiles(&self.directory, &self.seccomp_dir(), read_signed) {
+            self.log(&format!(
+                "The seccomp profile {} is not among the stack's files. Add it, and deploy again.",
+                path.display()
+            ));
+            return Err(DeployError::Revision(FailureCause::Config.into()));
+        }
 
         let (mut saved, mut to_pull) = (SavedTags::default(), Vec::new());
         for (name, service) in &project.services {
@@ -189,6 +197,10 @@ impl Compose {
             self.run(in_copy(&[build, &[name]].concat()), deadline, FailureCause::Build.in_service(name, None)).await?;
         }
         Ok(project)
+    }
+
+    fn seccomp_dir(&self) -> PathBuf {
+        self.state.join("seccomp")
     }
 
     /// Returns a directory with the stack's logins, if it has any. Docker writes there, so it is outside the build context.
@@ -299,6 +311,11 @@ impl Compose {
         let (project_file, env_file) = (self.state.join("project.json"), self.state.join("project.env"));
         fs::write(&project_file, serde_json::to_vec(project)?)?;
         fs::write(&env_file, env)?;
+        // Docker keeps a copy with each container.
+        let profiles = TemporaryDir::create(self.seccomp_dir())?;
+        for (name, profile) in project.seccomp_profiles() {
+            profiles.write(Path::new(&name), profile.as_bytes(), false)?;
+        }
         let up = |arguments: &[&str]| {
             let mut command = self.docker(&["compose", "--project-name", self.name.as_str()]);
             command.arg("--project-directory").arg(&self.directory).arg("--file").arg(&project_file);

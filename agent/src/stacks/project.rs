@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
+use lucia_proto::base::digest::Digest;
 use lucia_proto::stacks::names::StackPath;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
@@ -18,6 +19,9 @@ pub(super) struct Project {
     secrets: BTreeMap<String, Value>,
     #[serde(default)]
     configs: BTreeMap<String, Value>,
+    /// The signed seccomp profiles by their SHA-256, with `$` doubled as in all of Compose's text.
+    #[serde(rename = "x-lucia-seccomp", default, skip_serializing_if = "BTreeMap::is_empty")]
+    seccomp_profiles: BTreeMap<Digest, String>,
     #[serde(flatten)]
     rest: Map<String, Value>,
 }
@@ -83,11 +87,13 @@ impl Service {
         self.text("restart") == Some("no") || self.restart_policy() == "none"
     }
 
-    /// Corrects what Compose prints and then refuses to read.
+    /// Corrects what Compose prints and then refuses to read, or must not read.
     fn normalize(&mut self) -> Option<()> {
         let members = self.0.as_object_mut()?;
         // Only the services of active profiles are listed, and the profiles would not be active the next time.
         members.remove("profiles");
+        // Its values are in `labels`. Compose would read the file again, from where a container may write.
+        members.remove("label_file");
         if let Some(limit) = members.get_mut("memswap_limit").filter(|limit| **limit == "-1") {
             *limit = Value::from(-1);
         }
@@ -111,6 +117,33 @@ impl Project {
         let mut project: Self = serde_json::from_str(&output.replace(copy.to_str()?, directory.to_str()?)).ok()?;
         project.services.values_mut().try_for_each(Service::normalize)?;
         Some(project)
+    }
+
+    /// Keeps each seccomp profile from `directory` in the project, and has its services read it from `profiles_dir`.
+    /// Compose opens a profile only when it creates a container, and by then another container may have rewritten it.
+    ///
+    /// # Errors
+    /// The path of a profile that `read_signed` does not have.
+    pub(super) fn embed_seccomp_profiles(
+        &mut self,
+        directory: &Path,
+        profiles_dir: &Path,
+        read_signed: impl Fn(&Path) -> Option<String>,
+    ) -> Result<(), PathBuf> {
+        let lists = self.services.values_mut().filter_map(|service| service.0.get_mut("security_opt")?.as_array_mut());
+        for option in lists.flatten() {
+            let Some(path) = option.as_str().and_then(|option| seccomp_profile_in(directory, option)) else { continue };
+            let profile = read_signed(&path).ok_or(path)?;
+            let sha256 = Digest::of(profile.as_bytes());
+            *option = format!("seccomp={}/{sha256}", profiles_dir.display()).into();
+            self.seccomp_profiles.insert(sha256, profile.replace('$', "$$"));
+        }
+        Ok(())
+    }
+
+    /// Returns the file name and the text of each embedded profile.
+    pub(super) fn seccomp_profiles(&self) -> impl Iterator<Item = (String, String)> {
+        self.seccomp_profiles.iter().map(|(sha256, profile)| (sha256.to_string(), profile.replace("$$", "$")))
     }
 
     fn volumes(&self) -> impl Iterator<Item = (&String, &Value)> {
@@ -176,6 +209,17 @@ impl Project {
     }
 }
 
+/// Returns the path, relative to `directory`, of the profile that a `security_opt` names there.
+fn seccomp_profile_in(directory: &Path, option: &str) -> Option<PathBuf> {
+    let profile = option.strip_prefix("seccomp")?.strip_prefix(['=', ':'])?;
+    // Not `builtin`, which older versions of Compose take for a file.
+    if profile == "unconfined" {
+        return None;
+    }
+    let path = directory.join(profile.replace("$$", "$"));
+    path.strip_prefix(directory).ok().filter(|inner| !inner.starts_with("..")).map(|inner| inner.components().collect())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -193,6 +237,35 @@ mod tests {
             "configs": {"key": {"content": inline}},
         });
         Project::parse(&text.to_string(), Path::new("/copy"), Path::new("/shop")).unwrap()
+    }
+
+    // spec: SK-68
+    #[test]
+    fn seccomp_profile_comes_from_the_signed_files() {
+        let embed = |option: &str| {
+            let text = serde_json::json!({"services": {"web": {"security_opt": [option]}}}).to_string();
+            let mut project = Project::parse(&text, Path::new("/copy"), Path::new("/shop")).unwrap();
+            let read_signed = |path: &Path| (path.as_os_str() == "conf/p.json").then(|| "$signed".to_owned());
+            project.embed_seccomp_profiles(Path::new("/shop"), Path::new("/state"), read_signed).ok()?;
+            let stored: Project = serde_json::from_slice(&serde_json::to_vec(&project).unwrap()).unwrap();
+            Some((stored.services["web"].0["security_opt"][0].clone(), Vec::from_iter(stored.seccomp_profiles())))
+        };
+        let name = Digest::of(b"$signed").to_string();
+        for option in ["seccomp=./conf/./p.json", "seccomp:conf/p.json", "seccomp=/copy/conf/p.json"] {
+            let expected = (format!("seccomp=/state/{name}").into(), vec![(name.clone(), "$signed".to_owned())]);
+            assert_eq!(embed(option), Some(expected), "{option}");
+        }
+        for option in ["seccomp=unconfined", "seccomp=/etc/p.json", "seccomp=../p.json", "no-new-privileges:true"] {
+            assert_eq!(embed(option), Some((option.into(), Vec::new())));
+        }
+        assert_eq!(["seccomp=unsigned.json", "seccomp=data/../unsigned.json"].map(embed), [None, None]);
+    }
+
+    #[test]
+    fn label_file_is_not_read_again() {
+        let text = r#"{"services": {"web": {"label_file": ["/copy/labels"], "labels": {"a": "signed"}}}}"#;
+        let project = Project::parse(text, Path::new("/copy"), Path::new("/shop")).unwrap();
+        assert_eq!(project.services["web"].0, serde_json::json!({"labels": {"a": "signed"}}));
     }
 
     // spec: SK-17

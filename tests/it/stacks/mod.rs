@@ -42,7 +42,7 @@ async fn change_recreates_only_the_services_that_use_it() {
         service(
             "proxy",
             "echo \"$$PRICE\" >/price",
-            "depends_on: [web, db], env_file: '${PWD}/proxy.env', volumes: ['.:/stack']",
+            "depends_on: [web, db], env_file: '${PWD}/proxy.env', volumes: ['.:/stack'], security_opt: [seccomp=./p.json]",
         ),
     ]
     .concat();
@@ -50,10 +50,17 @@ async fn change_recreates_only_the_services_that_use_it() {
     services += &service("client", "true", "depends_on: [web, db]");
     services += "secrets: {key: {file: secrets/key}, token: {environment: TOKEN}}\n";
     let env = "COMPOSE_PROFILES=database\nCOMPOSE_PROJECT_NAME=other\nTOKEN=t1\n";
+    let profile = r#"{"defaultAction": "SCMP_ACT_ALLOW", "comment": "${signed"}"#;
     let shop = |conf, key| {
         revision(
             &services,
-            &[(".env", env), ("proxy.env", "PRICE='$5 ${A}'"), ("web.conf", conf), ("secrets/key", key)],
+            &[
+                (".env", env),
+                ("proxy.env", "PRICE='$5 ${A}'"),
+                ("web.conf", conf),
+                ("secrets/key", key),
+                ("p.json", profile),
+            ],
         )
     };
     assert_eq!(deploy(&shop("c1", "k1"), OPTIONS).await, Healthy);
@@ -61,6 +68,7 @@ async fn change_recreates_only_the_services_that_use_it() {
 
     // What a container that has the directory mounted could write.
     sh(&format!("echo 'services: {{web: {{privileged: true}}}}' >{DIRECTORY}/compose.override.yaml"));
+    sh(&format!("sed -i s/signed/forged/ {DIRECTORY}/p.json"));
     for (conf, key, recreated) in [
         ("c1", "k1", &[][..]),
         ("c2", "k1", &["shop-proxy-1", "shop-web-1"]),
@@ -72,6 +80,7 @@ async fn change_recreates_only_the_services_that_use_it() {
         assert_eq!([read_in("web", "/conf"), read_in("db", "/run/secrets/key")], [conf, key]);
     }
     assert_eq!(sh("docker inspect -f '{{.HostConfig.Privileged}}' shop-web-1"), "false");
+    assert!(sh("docker inspect -f '{{.HostConfig.SecurityOpt}}' shop-proxy-1").contains("\"${signed"));
 }
 
 const UNUSUAL_PROJECT: &str = r#"
