@@ -88,7 +88,7 @@ pub(crate) struct Sign {
     /// never for a machine's approval. In a rollout, it signs only the wave with this code.
     #[arg(long, requires = "code")]
     yes: bool,
-    /// For the grant of an SSH key that is new to this computer: its .pub file or its SHA256:... fingerprint, from the
+    /// For the grant of an SSH key: its .pub file or its SHA256:... fingerprint, from the
     /// person whose key it is. Prompted for if omitted.
     #[arg(long, value_name = "KEY", requires = "code")]
     key: Option<String>,
@@ -314,7 +314,7 @@ async fn review_and_sign_order(
     }
     worker_time::check_draft_date(client, me, &draft, has_owner_key).await?;
     if let Body::SshKey(SshKeyOrder::Grant(grant)) = draft.body() {
-        confirm_granted_key(me, &roster, grant, ssh_key, assume_yes)?;
+        confirm_granted_key(grant, ssh_key, assume_yes)?;
     } else if ssh_key.is_some() {
         return Err(SshKeyError::Mismatch.into());
     }

@@ -5,11 +5,8 @@ use std::path::Path;
 use lucia_proto::base::limits::SSH_KEY_LINE_MAX;
 use lucia_proto::orders::GrantKey;
 use lucia_proto::orders::ssh_key::{BadSshFingerprint, SshFingerprint, SshKey};
-use lucia_proto::owners::roster::VerifiedRoster;
 
-use crate::client::OwnerIdentity;
 use crate::input::{self, InputError};
-use crate::orders::state_orders;
 use crate::output::{TerminalError, print_note, prompt};
 use crate::problem::{FAILED, Failure, USAGE, problems};
 
@@ -19,7 +16,7 @@ problems! {
         File(why: InputError) = "", USAGE, ["{why}"];
         Fingerprint(why: BadSshFingerprint) = "", USAGE, ["nothing was ordered: expected {why}"],
             ["copy it from luciactl keys list -o wide, or from ssh-keygen -l -f FILE"];
-        Needed = "fingerprint_needed", USAGE, ["nothing was signed: this computer has not seen the SSH key in this draft"],
+        Needed = "fingerprint_needed", USAGE, ["nothing was signed: the SSH key in this draft must be checked"],
             ["get its .pub file or its fingerprint from the person whose key it is, and pass that as --key"];
         Mismatch = "fingerprint_mismatch", FAILED, ["nothing was signed: the draft does not grant that SSH key"],
             ["check who drafted it in luciactl orders. To grant your key, use luciactl keys add"];
@@ -47,31 +44,16 @@ pub(crate) fn parse_fingerprint_or_file(typed: &str) -> Result<SshFingerprint, F
     Ok(text.parse().map_err(SshKeyError::Fingerprint)?)
 }
 
-/// Has the owner prove that a drafted grant is for the key that they mean, since the controller could swap it. That is
-/// not needed for a key that was granted on this computer and not revoked here since.
-pub(crate) fn confirm_granted_key(
-    me: &OwnerIdentity,
-    roster: &VerifiedRoster,
-    grant: &GrantKey,
-    given: Option<&str>,
-    assume_yes: bool,
-) -> Result<(), Failure> {
+/// Has the owner prove that a drafted grant is for the key that they mean. The controller could swap it, even for one that
+/// this owner once granted to someone else.
+pub(crate) fn confirm_granted_key(grant: &GrantKey, given: Option<&str>, assume_yes: bool) -> Result<(), Failure> {
     let expected = grant.key.key().fingerprint();
-    let own = state_orders::load_own(me, roster).into_iter().filter_map(|order| order.change);
-    let latest = own
-        .filter(|change| change.subject.name.as_str() == expected)
-        .max_by_key(|change| (change.signed_at, change.is_revocation));
-    let typed = match given {
-        Some(typed) => typed.to_owned(),
-        None if latest.is_some_and(|change| !change.is_revocation) => return Ok(()),
-        None => {
-            print_note(&format!(
-                "This draft gives {} an SSH key that is new to this computer, or revoked.",
-                grant.account
-            ));
-            prompt("Its .pub file or fingerprint, from the person whose key it is: ", assume_yes)?
-                .ok_or(SshKeyError::Needed)?
-        }
+    let typed = if let Some(typed) = given {
+        typed.to_owned()
+    } else {
+        print_note(&format!("This draft gives {} an SSH key.", grant.account));
+        prompt("Its .pub file or fingerprint, from the person whose key it is: ", assume_yes)?
+            .ok_or(SshKeyError::Needed)?
     };
     match typed.trim() {
         "" => Err(TerminalError::NotConfirmed.into()),

@@ -260,13 +260,32 @@ fn drafted_grant_needs_its_key_and_a_current_date() {
     sign(grant("alice"), &|head| head.issued_at = world.now.plus(MINUTE * 4), Some(1), Some("draft_misdated"));
     sign(revoke_key(None, 1), &|head| head.issued_at = world.now.minus(MINUTE * 3000), None, Some("draft_misdated"));
     sign(grant("alice"), &|_| (), Some(1), None);
-    sign(grant("bob"), &|_| (), None, None);
+    sign(grant("bob"), &|_| (), None, Some("fingerprint_needed"));
     sign(revoke_key(None, 1), &|_| (), None, None);
     sign(grant("carol"), &|_| (), None, Some("fingerprint_needed"));
     let set = world.whole_set_draft("alice", 900, &[1]);
     let read = set.parse().unwrap();
     let Body::SshKey(keys) = read.body().clone() else { unreachable!() };
     sign(keys, &|head| head.terms = read.head().terms.clone(), Some(1), Some("not_possible"));
+}
+
+// spec: LC-560
+#[test]
+fn name_that_a_removed_owners_key_shares_is_ambiguous() {
+    let world = world();
+    let SshKeyOrder::Grant(mut orphan) = grant_key("alice", 2, None) else { unreachable!() };
+    orphan.label = "key1".parse().unwrap();
+    let orders = [
+        (SshKeyOrder::Grant(orphan.clone()), &world.alice, 11),
+        (revoke_key(None, 2), &world.alice, 10),
+        (grant_key("alice", 1, None), &world.alice, 9),
+        (SshKeyOrder::Grant(orphan), &world.mallory, 8),
+    ];
+    let origin = json!({"order": "00".repeat(32), "signedAt": world.now, "signers": [], "label": "key1"});
+    let states = states_with_key(&world, 2, "orphaned", json!({"origin": origin}));
+    let server = controller(&world, vec![state_orders(&world, &orders), respond_with(STATES, &states)]);
+    assert_exit(&remove(&Workstation::alice(&world, server.port), &["alice", "key1"]), 64, &ssh_key(2).fingerprint());
+    server.finish();
 }
 
 // spec: LC-560

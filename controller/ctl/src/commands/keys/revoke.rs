@@ -52,10 +52,10 @@ pub(super) fn resolve_key_name(
     fleet: &[NodeStates],
 ) -> Result<SshFingerprint, Failure> {
     let verified = || orders.iter().filter(|order| order.is_verified);
+    let has_name =
+        |grant: &GrantKey| grant.label.as_str() == name && account.is_none_or(|account| *account == grant.account);
     let (mut live, mut ended) = (BTreeSet::new(), BTreeSet::new());
     for order in verified() {
-        let has_name =
-            |grant: &GrantKey| grant.label.as_str() == name && account.is_none_or(|account| *account == grant.account);
         for grant in grants_of(order).into_iter().filter(has_name) {
             let date =
                 order.change.as_ref().map_or(lucia_proto::base::time::UnixTime::EPOCH, |change| change.signed_at);
@@ -74,6 +74,18 @@ pub(super) fn resolve_key_name(
         lines.filter(|line| line.label() == name && account.is_none_or(|account| line.account() == account.as_str()));
     let reported: BTreeSet<_> =
         named.map(|line| line.fingerprint()).filter(|text| text.parse::<SshFingerprint>().is_ok()).collect();
+    let other_keys: Vec<_> = reported.iter().filter(|key| !live.contains(*key)).collect();
+    if let Some(listed) = abbreviated_list(&other_keys, true).filter(|_| !live.is_empty()) {
+        // A report alone gives only a warning, or one node could block every revocation by name.
+        let mut orphans = orders.iter().filter(|order| !order.is_verified).flat_map(grants_of).filter(has_name);
+        if orphans.any(|grant| other_keys.contains(&&grant.key.key().fingerprint())) {
+            let keys = format!("{}, or, signed by no current owner, {listed}", Vec::from_iter(live).join(", "));
+            return Err(KeyNameError::Ambiguous(name.to_owned(), keys).into());
+        }
+        print_note(&format!(
+            "WARNING: nodes also report that name for {listed}, which this does not revoke. See luciactl keys review."
+        ));
+    }
     // A name is often given again to the key that replaces a revoked one, perhaps by an owner who was removed since.
     let keys = Vec::from_iter(if live.is_empty() && reported.is_subset(&ended) { ended } else { live });
     match keys.as_slice() {
