@@ -65,7 +65,7 @@ struct ConnectionSlots {
     all: usize,
     /// Connections that count against an unknown source.
     strangers: UnprovenConnections,
-    /// Connections that count against a known source.
+    /// Connections that count against a known source or a trusted proxy.
     neighbors: UnprovenConnections,
     /// Recently authenticated identities, connected or not. Tokens share a name that no one else can have.
     by_principal: BTreeMap<String, PrincipalEntry>,
@@ -267,7 +267,7 @@ impl ConnectionGate {
     }
 
     /// Takes a slot for a connection, if one is free or can be freed. A trusted proxy represents many clients, so it has
-    /// no limit of its own, counts as known and is never evicted.
+    /// no limit of its own and counts as known. Strangers can hold its connections open, so they can be evicted.
     pub(crate) fn try_acquire(self: &Arc<Self>, from: IpAddr, now: Instant) -> Option<ConnectionPermit> {
         let is_proxy = self.proxies.iter().any(|network| network.contains(from.to_canonical()));
         let source = Source::from_address(from);
@@ -296,8 +296,7 @@ impl ConnectionGate {
         let connection = UnprovenConnection { source, opened: now, evicted: Arc::clone(&evicted) };
         match kind {
             SourceKind::Stranger => slots.strangers.insert(id, connection),
-            SourceKind::Known => slots.neighbors.insert(id, connection),
-            SourceKind::Proxy => {}
+            SourceKind::Known | SourceKind::Proxy => slots.neighbors.insert(id, connection),
         }
         Some(ConnectionPermit { gate: Arc::clone(self), source, is_proxy, id, evicted, principal: OnceLock::new() })
     }
@@ -407,7 +406,7 @@ impl Drop for ConnectionPermit {
     fn drop(&mut self) {
         let mut slots = lock(&self.gate.slots);
         // An evicted connection has passed its slot on.
-        if slots.remove_unproven(self.id).is_some() || self.is_proxy || self.principal.get().is_some() {
+        if slots.remove_unproven(self.id).is_some() || self.principal.get().is_some() {
             slots.all = slots.all.saturating_sub(1);
         }
     }

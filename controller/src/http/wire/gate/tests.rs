@@ -108,7 +108,19 @@ async fn mapped_addresses_share_a_limit_and_proxies_have_none() {
     let _one = gate.try_acquire("10.0.0.1".parse().unwrap(), now).unwrap();
     assert!(gate.try_acquire("::ffff:10.0.0.1".parse().unwrap(), now).is_none());
     let many: Vec<_> = (0..20).filter_map(|_| gate.try_acquire("10.9.0.1".parse().unwrap(), now)).collect();
-    assert_eq!(many.len(), 10, "the last one replaces the stranger");
+    assert_eq!(many.len(), 9, "every free slot");
+}
+
+// spec: HT-367
+#[tokio::test(start_paused = true)]
+async fn proxy_that_has_every_slot_locks_nobody_out() {
+    let gate = gate(10, 1, 5);
+    let now = Instant::now();
+    gate.seed_known_sources([ip(1)], now);
+    let proxied: Vec<_> = (0..10).map(|_| gate.try_acquire("10.9.0.1".parse().unwrap(), now).unwrap()).collect();
+    let _direct = [ip(1), ip(2)].map(|from| gate.try_acquire(from, now).unwrap());
+    drop(proxied);
+    assert_eq!(gate.connection_counts().all, 2);
 }
 
 // spec: HT-220
