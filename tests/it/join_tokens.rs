@@ -352,3 +352,20 @@ async fn revocation_in_the_middle_of_a_join_is_final() {
     let error = timeout(MINUTE, machine.join_with(&token)).await.unwrap().unwrap_err();
     assert!(error.is::<TokenRefused>() && world.token_uses() == 1, "{error}");
 }
+
+// spec: JT-16
+#[tokio::test(start_paused = true)]
+async fn dismissed_machine_with_a_certificate_cannot_return() {
+    let (world, token) = quiet_fleet(1);
+    let machine = Machine::running(&world, 1, "web-1");
+    machine.join_with(&token).await.unwrap();
+    // Without a heartbeat, its join fails after two hours.
+    world.run_site(121).await;
+    world.controller().enrollment.dismiss_machine(&machine.id(), &EventActor::Operator(0)).unwrap();
+    world.run_site(2).await;
+    let claim = token.sign_claim(machine.fingerprint(), "web-1".parse().unwrap());
+    send_claim(&world, &machine, claim.clone()).await;
+    world.run_worker_cycle(world.worker_clock().now());
+    send_claim(&world, &machine, claim).await;
+    assert_eq!(world.phase(&machine.id()), None);
+}

@@ -146,7 +146,9 @@ impl JoinTokens {
         verdict: ClaimVerdict,
     ) -> Result<Discovered, Refusal> {
         let id = &machine.key.fingerprint().node_id();
-        match verdict {
+        // The worker may have decided while this was a renewal, which a withdrawn token does not end.
+        let withdrawal = token.state.check_active().err().filter(|_| token.state.is_withdrawn());
+        match withdrawal.map_or(verdict, ClaimVerdict::Refused) {
             ClaimVerdict::Refused(reason) => {
                 Err(self.refuse(Some(token.terms.name), machine.hostname, machine.from, reason))
             }

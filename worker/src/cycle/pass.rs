@@ -153,7 +153,8 @@ impl Pass<'_> {
         Ok(())
     }
 
-    /// Returns whether a node missing from the journal was removed, rather than never added.
+    /// Returns whether a node missing from the journal was removed, rather than never added. Dismissing or evicting a
+    /// token's machine counts too, once that has a certificate.
     fn was_removed_by_controller(
         &mut self,
         record: &NodeRecord,
@@ -161,8 +162,15 @@ impl Pass<'_> {
         journal: &Journal,
     ) -> bool {
         let id = &record.names.node_id;
-        let has_event = journal.events.iter().rev().any(|event| {
-            event.kind == AuditAction::Removed && event.node_id.as_ref() == Some(id) && event.at >= record.admitted_at
+        // Off the controller's lists, no owner could remove such a machine, and its token would let it return.
+        let could_return = || {
+            record.issued > 0 && self.transaction.records().join_tokens().values().any(|token| token.nodes.contains(id))
+        };
+        let mut events =
+            journal.events.iter().filter(|event| event.node_id.as_ref() == Some(id) && event.at >= record.admitted_at);
+        let has_event = events.any(|event| {
+            let was_dropped = matches!(event.kind, AuditAction::Dismissed | AuditAction::DiscoveryExpired);
+            event.kind == AuditAction::Removed || (was_dropped && could_return())
         });
         if has_event || !removal_files.contains(id) {
             return has_event;
