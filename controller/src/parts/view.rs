@@ -196,7 +196,8 @@ impl Parts {
         };
         let (_, failover) = self.failover.view_and_findings();
         let maintenance = self.maintenance.view().map(|view| view.findings(now)).unwrap_or_default();
-        let site = site_findings(&self.onboarding_view(), &drafts).into_iter().chain(failover).chain(maintenance);
+        // The list is cut at a limit, and strangers can add waiting machines.
+        let site = failover.into_iter().chain(maintenance).chain(site_findings(&self.onboarding_view(), &drafts));
         FleetReadings { site_findings: site.collect(), nodes: self.server_rows().into_iter().map(node).collect() }
     }
 }
