@@ -80,8 +80,8 @@ bench: build ## run the benchmarks and compare each with its goal; QUICK=1 runs 
 fuzz: ## run libFuzzer on one target, starting from its seeds: TARGET=csr SECONDS=900
 	@tests/fuzz/run.sh "$(TARGET)" "$(or $(SECONDS),60)"
 
-invert: ## disable each check in tests/inversions.txt, in a copy, and expect a test to fail
-	@tests/mutants.sh
+invert: setup ## disable each check in tests/inversions.txt, in a copy, and expect its test to fail; FILTER=text picks rows
+	@tests/invert.sh "$(FILTER)"
 
 mutants: ## run mutation tests on some files: FILES="proto/src/pki/csr.rs worker/src/decide.rs"
 	@tests/mutants.sh $(or $(FILES),$(error name the files: make mutants FILES="proto/src/pki/csr.rs"))

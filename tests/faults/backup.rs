@@ -154,6 +154,11 @@ async fn full_or_missing_directory_fails_and_is_reported() {
     let is_reported = format!("{}/luciactl --socket controller.sock status | grep 'backup failed'", site.bin.display());
     for (fault, repair, reason) in [
         ("mv backups away", "mv away backups", "is mounted"),
+        (
+            concat!("cp '", env!("CARGO_MANIFEST_DIR"), "/vectors/certificates-v1/root.pem' etc"),
+            "cp worker/ca/root.pem etc",
+            "another fleet",
+        ),
         ("seq -f worker/ca/.x%g 2000 | xargs touch", "rm worker/ca/.x*", "more than 1024 files"),
         (
             "printf = | dd of=worker/ledger.jsonl conv=notrunc",
@@ -266,6 +271,7 @@ async fn thief_leaves_nothing_that_survives_a_revocation() {
     site.edit_roster(now(), |edit| Ok(edit.change_rules(forge).map(drop)?)).unwrap();
     let operator = Operator::set_up(&site).unwrap();
     drop(services);
+    operator.run(&format!("worker controller approve planted --fingerprint {}", "ab".repeat(32))).unwrap();
     let count = "grep -c endpointIssued worker/ledger.jsonl";
     let before = operator.run(count).unwrap();
     operator
@@ -274,6 +280,7 @@ async fn thief_leaves_nothing_that_survives_a_revocation() {
     operator.run("printf 'remove owner mallory\\nyes\\n' | worker ca renew --revoke --root-key worker/ca/root.key; worker once").unwrap();
     assert_eq!(operator.run(count).unwrap(), before);
     operator.run("! cmp stolen.key controller/tls/endpoint.key").unwrap();
+    assert!(!operator.run("worker controller list").unwrap().contains("planted"));
     let roster: Value = serde_json::from_str(&operator.run("worker roster show --json").unwrap()).unwrap();
     assert!(roster["version"].as_u64().unwrap() < now().secs() + 60, "{roster}");
     let owners = operator.run("worker owner list").unwrap();

@@ -259,6 +259,18 @@ mod tests {
         }
     }
 
+    // spec: JB-13
+    #[test]
+    fn list_of_logs_allows_no_other_log() {
+        let scratch = Scratch::new();
+        scratch.put(PATH, "[asks]\nlogs = [\"web.service\"]\n");
+        let policy = read(&scratch.root());
+        assert!(policy.allows_log(&"web.service".parse().unwrap()));
+        for other in ["ssh.service", "container:web", "kernel", "journal"] {
+            assert!(!policy.allows_log(&other.parse().unwrap()), "{other}");
+        }
+    }
+
     // spec: AG-442
     #[test]
     fn editing_one_rule_preserves_the_rest() {

@@ -20,6 +20,7 @@ use lucia_daemon::failure::Failure;
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::time::Clock as _;
 use lucia_proto::pki::key::{NodePublicKey, PrivateKey, Signature};
+use nix::unistd::Uid;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::time::timeout;
 use zeroize::Zeroizing;
@@ -94,7 +95,7 @@ impl UnlockedKey {
 
     fn request(&self, file_text: &str, text: &[u8]) -> io::Result<String> {
         let mut stream = self.with_short_path(|path| UnixStream::connect(path))?;
-        check_same_user(&stream)?;
+        check_peer_user(&stream, Uid::effective())?;
         stream.set_read_timeout(Some(REPLY_TIMEOUT))?;
         stream.write_all(&[Digest::of(file_text.as_bytes()).to_string().as_bytes(), text].concat())?;
         stream.shutdown(Shutdown::Write)?;
@@ -117,12 +118,12 @@ impl UnlockedKey {
     }
 }
 
-fn check_same_user(stream: &impl AsFd) -> io::Result<()> {
+fn check_peer_user(stream: &impl AsFd, user: Uid) -> io::Result<()> {
     #[cfg(target_os = "linux")]
     let peer = nix::sys::socket::getsockopt(stream, nix::sys::socket::sockopt::PeerCredentials)?.uid();
     #[cfg(target_os = "macos")]
     let peer = nix::unistd::getpeereid(stream)?.0.as_raw();
-    if peer == nix::unistd::geteuid().as_raw() { Ok(()) } else { Err(io::ErrorKind::PermissionDenied.into()) }
+    if peer == user.as_raw() { Ok(()) } else { Err(io::ErrorKind::PermissionDenied.into()) }
 }
 
 /// Runs as the process that [`UnlockedKey::start`] starts.
@@ -195,7 +196,7 @@ impl SigningService {
     }
 
     async fn answer(&self, mut stream: tokio::net::UnixStream) -> io::Result<()> {
-        check_same_user(&stream)?;
+        check_peer_user(&stream, Uid::effective())?;
         let mut request = Vec::new();
         (&mut stream).take(MESSAGE_MAX as u64).read_to_end(&mut request).await?;
         let reply = match request.strip_prefix(self.file_sha256.as_bytes()).filter(|_| self.is_unlocked()) {
@@ -211,6 +212,14 @@ impl SigningService {
 mod tests {
     use super::*;
     use lucia_proto::test_support::key;
+
+    // spec: LC-1111
+    #[test]
+    fn peer_of_another_user_is_refused() {
+        let ((stream, _peer), own) = (UnixStream::pair().unwrap(), Uid::effective());
+        assert!(check_peer_user(&stream, own).is_ok());
+        assert!(check_peer_user(&stream, Uid::from_raw(own.as_raw() + 1)).is_err());
+    }
 
     // spec: LC-1111
     #[test]

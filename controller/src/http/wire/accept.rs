@@ -55,7 +55,7 @@ pub async fn serve_tls(listener: TcpListener, tls: Arc<rustls::ServerConfig>, st
     let mut pending_headers = PendingHeaders::default();
     let serve = |(stream, address): (TcpStream, SocketAddr), connections: &mut JoinSet<()>| {
         let source = address.ip();
-        if state.shared.load_balancers.iter().any(|network| network.contains(source.to_canonical())) {
+        if is_load_balancer(&state, source) {
             let header = pending_headers.add();
             connections.spawn(serve_load_balancer(stream, source, header, acceptor.clone(), state.clone()));
         } else if let Some(serving) = admit_tls_client(stream, source, &acceptor, &state) {
@@ -63,6 +63,10 @@ pub async fn serve_tls(listener: TcpListener, tls: Arc<rustls::ServerConfig>, st
         }
     };
     accept_loop(&state, usize::MAX, move |cx| listener.poll_accept(cx), serve).await;
+}
+
+fn is_load_balancer(state: &AppState, source: IpAddr) -> bool {
+    state.shared.load_balancers.iter().any(|network| network.contains(source.to_canonical()))
 }
 
 /// Reads the PROXY header, and then treats the connection as if its client had made it directly.
