@@ -19,6 +19,7 @@ nsenter util-linux nodes
 unshare util-linux nodes
 systemd-analyze systemd units
 shellcheck shellcheck units
+rsync rsync units
 mmdebstrap mmdebstrap nodes
 dh debhelper nodes
 apt-ftparchive apt-utils nodes
@@ -227,6 +228,9 @@ cargo_tool() {
 docker_engine() { tool_root "target/docker-$1" "$1" "$2,busybox-static" --variant=extract; }
 stack_engine() { docker_engine trixie docker.io,docker-cli,docker-compose,docker-registry; }
 
+# These only answer tests, and compile faster without inlining and debug information.
+GO_OPTIONS=(-gcflags='all=-l -dwarf=false' -ldflags=-w)
+
 # go_tool NAME PACKAGE VERSION builds a server that Debian has no package of into target/tools, if Go is installed.
 go_tool() {
   local name=$1 package=$2 version=$3
@@ -234,7 +238,7 @@ go_tool() {
   command -v go >/dev/null || return 1
   say "building $name $version (a few minutes, first time only)"
   mkdir -p target/tools
-  GOBIN="$PWD/target/tools" GOFLAGS=-mod=mod CGO_ENABLED=0 go install "$package@$version" >>target/setup.log 2>&1 || return 1
+  GOBIN="$PWD/target/tools" GOFLAGS=-mod=mod CGO_ENABLED=0 go install "${GO_OPTIONS[@]}" "$package@$version" >>target/setup.log 2>&1 || return 1
   printf '%s\n' "$version" >"target/tools/$name.version"
   callers target/tools
   say "built $name in target/tools; it was not started"
@@ -247,7 +251,7 @@ choria_peer() {
   [ "$(cat target/tools/choria-peer.version 2>/dev/null)" = "$want" ] && [ -x target/tools/choria-peer ] && return 0
   command -v go >/dev/null || return 1
   mkdir -p target/tools
-  CGO_ENABLED=0 go -C tests/choria build -buildvcs=false -o "$PWD/target/tools/choria-peer" . >>target/setup.log 2>&1 || return 1
+  CGO_ENABLED=0 go -C tests/choria build "${GO_OPTIONS[@]}" -buildvcs=false -o "$PWD/target/tools/choria-peer" . >>target/setup.log 2>&1 || return 1
   printf '%s\n' "$want" >target/tools/choria-peer.version
   callers target/tools
 }
