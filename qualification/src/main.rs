@@ -151,6 +151,9 @@ fn run(verb: Verb) -> Result<ExitCode, Failure> {
                 None if no_quickstart => demo::demo(&options)?,
                 None => {
                     quickstart(None, Suite::Trixie, DEMO_SERVERS, None)?;
+                    Timeline::stdout().print_plain(
+                        "\nPart 2: another fleet, with a machine that is installed from scratch, SSH logins and the web page.\n",
+                    );
                     demo::demo(&options)?;
                 }
             }

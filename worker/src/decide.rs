@@ -127,7 +127,7 @@ pub enum Refusal {
     Journal(#[source] JournalMismatch),
     /// A name no node may have.
     #[error(
-        "hostname: {name} is reserved (see reserved-names and denied-names in worker.toml); approve the machine under another name"
+        "hostname: {name} is reserved (see reserved-names and denied-names in worker.toml); choose another. If the machine has not joined yet, first run luciactl nodes remove CODE"
     )]
     Reserved { name: Hostname },
     /// The node was removed or replaced.

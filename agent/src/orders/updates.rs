@@ -26,8 +26,7 @@ const LISTS_OUTDATED_AFTER: Duration = Duration::from_secs(48 * 3600);
 const DOWNLOAD_LIMIT: Duration = Duration::from_secs(2 * 3600);
 const DOWNLOAD_FAILED: &str =
     "the download failed and nothing was installed; run `apt-get update` on the node and try again";
-const NOTHING_LISTED: &str =
-    "its package lists offer nothing to install; they can be a day old, and `luciactl updates check` refreshes them";
+const NOTHING_LISTED: &str = "its package lists offer none of the ordered updates; they can be a day old, and `luciactl updates check NODE` refreshes them";
 
 impl RunAsJob for InstallUpdates {
     fn unit_limits(&self) -> JobLimits {

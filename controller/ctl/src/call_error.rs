@@ -43,7 +43,8 @@ problems! {
         Stranger(to: String, name: String) = "server_unverified", FAILED,
             ["the server at {to} has no valid certificate for {name} from this context's root, so nothing was \
                  sent"],
-            ["compare the root certificate and the controller's name with those on the worker's host"];
+            ["use the name that the site was set up with (a line in /etc/hosts is enough). If you did, compare the root \
+                 certificate with that on the site's host"];
         Clock(to: String) = "", FAILED, ["the certificate of {to} has expired or is not yet valid by this computer's clock, so nothing was sent"],
             ["check the clock, then run luciactl status on the controller's host"];
         Root(why: String) = "", CONFIG, ["cannot set up TLS with this context's root certificate and address ({why})"],

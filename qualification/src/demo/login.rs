@@ -106,7 +106,7 @@ fn check_unsigned_key_refused(site: &mut Site, public: &str, screen: &Timeline) 
         Err(DemoError::CommandFailed { output, .. }) => {
             screen.print_entry(
                 Actor::Operator,
-                &format!("luciactl keys add alice, over the controller's socket\n{output}"),
+                &format!("luciactl keys add alice, over the controller's socket\nrefused, as it must be, because only an owner can add a key:\n{output}"),
             );
             Ok(())
         }

@@ -120,7 +120,7 @@ impl OwnerIdentity {
         static PRINTED: Once = Once::new();
         let will_ask = self.key.needs_user_interaction() && (!self.key.is_unlocked() || self.key.is_in_ssh_agent());
         if will_ask && io::stderr().is_terminal() {
-            let text = "Logs, scripts and job results need your owner key. To read them without it: luciactl account session start --with-logs";
+            let text = "Logs, scripts and job results need your owner key; signed orders go on meanwhile. To read them without it: luciactl account session start --with-logs";
             PRINTED.call_once(|| print_note(text));
         }
     }

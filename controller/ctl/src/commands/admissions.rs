@@ -290,8 +290,8 @@ fn prompt_matching_fingerprint(machine: &MachineView, name: &Hostname) -> Result
                 return Ok(Some(typed));
             }
             Ok(_) => print_note(&format!(
-                "That is not this machine's fingerprint. If you copied it correctly from {name}, another machine is posing as {name}: \
-                 skip it, then run luciactl machines reject {}",
+                "That is not this machine's fingerprint. Machines come one at a time, so check that you copied the one of {name}.\n\
+                 If you did, another machine is posing as {name}: skip it, then run luciactl machines reject {}",
                 machine.verification_code
             )),
             Err(why) => print_note(&format!("Try again: {why}.")),

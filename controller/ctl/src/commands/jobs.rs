@@ -375,8 +375,11 @@ pub(super) async fn watch_job(session: &Session, draft: &Draft, no_wait: bool) -
     if no_wait {
         return session.out.print(&OrderReceipt { code: code.clone(), order }, || format!("{code}\n"));
     }
-    let is_script = draft.parse().is_ok_and(|read| read.head().kind == OrderKind::Exec);
-    let next = if is_script {
+    let is_kind = |kind| draft.parse().is_ok_and(|read| read.head().kind == kind);
+    if is_kind(OrderKind::UpdateAgent) {
+        print_note("Each node tries the new agent for 3 to 10 minutes, and needs the controller meanwhile.");
+    }
+    let next = if is_kind(OrderKind::Exec) {
         format!("To stop the script: luciactl orders stop {code}")
     } else {
         format!("To look again: luciactl orders result {code}")

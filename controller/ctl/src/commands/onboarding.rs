@@ -128,7 +128,7 @@ fn format_onboarding(view: &OnboardingView, screen: Screen) -> String {
         out.push('\n');
         out.push_str(match view.window_expires_at {
             None => "No machines are waiting. To add running servers: luciactl machines approve\nFor an installer: luciactl machines open\n",
-            Some(_) => "No machines yet. Run lucia-node-agent join, or start the installer, on a machine.\n",
+            Some(_) => "No machines are waiting. Run lucia-node-agent join, or start the installer, on a machine.\n",
         });
     }
     for machine in &view.machines {

@@ -136,7 +136,7 @@ async fn show_updates(session: &Session, args: &UpdatesArgs) -> Result<(), Failu
 
 fn format_fleet_updates(view: &UpdatesView, screen: Screen) -> String {
     if view.nodes.is_empty() {
-        return "No nodes yet. See luciactl machines.\n".to_owned();
+        return "No nodes yet. To add servers: luciactl machines approve\n".to_owned();
     }
     let row = |line: &UpdatesLine| {
         let count = |count: u32, tone| {

@@ -10,7 +10,7 @@ pub(super) const OPTIONAL_COLUMNS: [(&str, &str); 13] = [
     ("cpu", "CPU"),
     ("load", "Load"),
     ("memory", "Memory"),
-    ("storage", "Storage"),
+    ("storage", "Disk"),
     ("temperature", "Temp."),
     ("updates", "Updates"),
     ("system", "System"),
@@ -61,7 +61,7 @@ pub(crate) struct LiveNodeCells {
     pub(crate) spark: String,
     /// Memory used.
     pub(crate) memory: String,
-    /// Storage used.
+    /// Use of its fullest disk.
     pub(crate) storage: String,
     /// Temperature of the processor.
     pub(crate) temperature: String,

@@ -261,7 +261,10 @@ fn warn_about_other_revisions(name: &StackName, base: &BaseRevision, hosts: &[No
     };
     if let Some(names) = abbreviated_list(hosts.iter().filter(|host| !has_base(host)).map(|host| &host.hostname), false)
     {
-        print_note(&format!("Revision {} is not in place on {names}, so more may change there.", base.id));
+        print_note(&format!(
+            "This compares with revision {}, which is not in place on {names}, so more may change there.",
+            base.id
+        ));
     }
 }
 
