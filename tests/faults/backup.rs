@@ -155,9 +155,13 @@ async fn full_or_missing_directory_fails_and_is_reported() {
     for (fault, repair, reason) in [
         ("mv backups away", "mv away backups", "is mounted"),
         (
-            concat!("cp '", env!("CARGO_MANIFEST_DIR"), "/vectors/certificates-v1/root.pem' etc"),
+            concat!(
+                "sed -i s,etc/root,worker/ca/root, etc/controller.toml; cp '",
+                env!("CARGO_MANIFEST_DIR"),
+                "/vectors/certificates-v1/root.pem' etc"
+            ),
             "cp worker/ca/root.pem etc",
-            "another fleet",
+            "worker belongs to another fleet",
         ),
         ("seq -f worker/ca/.x%g 2000 | xargs touch", "rm worker/ca/.x*", "more than 1024 files"),
         (
