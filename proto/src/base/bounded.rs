@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use serde::de::{Error as _, Visitor};
+use serde::de::{Error as _, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use thiserror::Error;
 
@@ -156,8 +156,29 @@ impl<T, const MAX: usize> std::ops::Deref for List<T, MAX> {
 
 impl<'de, T: Deserialize<'de>, const MAX: usize> Deserialize<'de> for List<T, MAX> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        let items = Vec::deserialize(deserializer)?;
-        if items.len() > MAX { Err(D::Error::custom(format_args!("at most {MAX} items"))) } else { Ok(Self(items)) }
+        deserializer.deserialize_seq(ListVisitor(Self::default()))
+    }
+}
+
+/// Stops at the limit, because an item can take a hundred times the memory of its JSON.
+struct ListVisitor<T, const MAX: usize>(List<T, MAX>);
+
+impl<'de, T: Deserialize<'de>, const MAX: usize> Visitor<'de> for ListVisitor<T, MAX> {
+    type Value = List<T, MAX>;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a sequence")
+    }
+
+    fn visit_seq<A: SeqAccess<'de>>(self, mut sequence: A) -> Result<Self::Value, A::Error> {
+        let Self(List(mut items)) = self;
+        while let Some(item) = sequence.next_element()? {
+            if items.len() == MAX {
+                return Err(A::Error::custom(format_args!("at most {MAX} items")));
+            }
+            items.push(item);
+        }
+        Ok(List(items))
     }
 }
 
@@ -229,6 +250,8 @@ pub(crate) fn ensure(condition: bool, field: &'static str, rule: &'static str) -
 mod tests {
     use std::collections::BTreeMap;
 
+    use serde::de::value::{self, SeqDeserializer};
+
     use super::*;
 
     #[test]
@@ -241,6 +264,16 @@ mod tests {
         assert_eq!(Text::<1, 4>::from_str_lossy(" a\tbcdef ").as_ref().map(Text::as_str), Some("a?bc"));
         assert_eq!(Text::<1, 4>::from_str_lossy(" "), None);
         assert_eq!("".parse::<Text<0, 4>>().map(|t| t.to_string()), Ok(String::new()));
+    }
+
+    #[test]
+    fn list_stops_reading_at_its_limit() {
+        let read = |items: &mut std::ops::Range<u8>| {
+            List::<u8, 3>::deserialize(SeqDeserializer::<_, value::Error>::new(items)).is_ok()
+        };
+        let mut many = 0..100;
+        assert_eq!([read(&mut (0..3)), read(&mut (0..4)), read(&mut many)], [true, false, false]);
+        assert_eq!(many, 4..100);
     }
 
     // spec: JS-321

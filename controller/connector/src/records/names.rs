@@ -40,8 +40,8 @@ impl NameList {
         let bundle = bundle.verify(root)?;
         let list = signed.verify(&bundle, &root.sha256())?;
         list.check_supersedes(current.map(|current| &current.mark), &bundle).or_failed(
-            "the controller offers an older list of names. If the worker was restored from a backup, delete names.json in \
-             /var/lib/lucia/connector, and restart lucia-connector",
+            "the controller offers an older list of names, so it is behind or compromised. Run on its host: \
+             lucia-enrollment-worker status",
         )?;
         let signed_at = list.payload().time;
         if !list.is_fresh(now) {

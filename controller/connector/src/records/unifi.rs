@@ -7,6 +7,7 @@ use http::header::{COOKIE, SET_COOKIE};
 use http::{HeaderMap, Method, Response};
 use hyper::body::Bytes;
 use lucia_people::records::RecordKind;
+use lucia_proto::base::bounded::List;
 use lucia_proto::base::network::Network;
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -16,11 +17,13 @@ use super::fleet::ListedNode;
 use super::{Change, Claim, Plan, RecordServer};
 use crate::config::{DhcpSettings, Login, UnifiAccess};
 use crate::peer::url::is_path_segment;
-use crate::peer::{HttpPeer, PeerError, parse_json, require_success, with_json};
+use crate::peer::{HttpPeer, PeerError, require_success, with_json};
 use crate::state::StateFile;
 
 /// A connected client takes about 3 KB.
 const RESPONSE_MAX: usize = 32 << 20;
+/// Without it, a response of empty clients would take over a gigabyte.
+const CLIENTS_MAX: usize = 100_000;
 /// UniFi locks an account after a few failed logins.
 const LOGIN_PAUSE: Duration = Duration::from_secs(3600);
 
@@ -51,7 +54,7 @@ pub(crate) struct Clients {
 struct Envelope {
     meta: Meta,
     #[serde(default)]
-    data: Vec<Client>,
+    data: List<Client, CLIENTS_MAX>,
 }
 
 #[derive(Deserialize)]
@@ -60,7 +63,7 @@ struct Meta {
     msg: Option<String>,
 }
 
-#[derive(Deserialize)]
+#[derive(Clone, Deserialize)]
 struct Client {
     #[serde(rename = "_id")]
     id: Option<String>,
@@ -156,8 +159,9 @@ impl Unifi {
             }
             Some(code) => Err(PeerError { status: Some(status.as_u16()), ..PeerError::new(format!("api.err.{code}")) }),
             None => match envelope {
-                Ok(Envelope { meta, data }) if meta.rc == "ok" && status.is_success() => Ok(data),
-                _ => parse_json::<()>(response).and_then(|()| Err(PeerError::new("its response is empty"))),
+                Ok(Envelope { meta, data }) if meta.rc == "ok" && status.is_success() => Ok(data.to_vec()),
+                _ => require_success(response)
+                    .and_then(|_| Err(PeerError::new("its response is not the expected JSON; check the URL"))),
             },
         }
     }
@@ -212,5 +216,19 @@ impl RecordServer for Unifi {
 
     fn disconnect(&mut self) {
         self.http.disconnect();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn response_with_too_many_clients_is_refused() {
+        let is_read = |clients| {
+            let text = format!(r#"{{"meta":{{"rc":"ok"}},"data":[{}]}}"#, vec!["{}"; clients].join(","));
+            serde_json::from_str::<Envelope>(&text).is_ok()
+        };
+        assert_eq!([100_000, 100_001].map(is_read), [true, false]);
     }
 }
