@@ -10,6 +10,22 @@ use super::version::compare;
 /// The format in which [`parse_packages`] expects dpkg's database.
 pub const PACKAGE_FORMAT: &str = "--showformat=${Package} ${Architecture} ${Status} ${Version} ${Installed-Size}\\n";
 
+/// Prepares one of apt's errors for alerts. It drops the path of each URL, where some repositories have a token, and the
+/// words after an HTTP status, which the mirror chooses.
+#[must_use]
+pub fn redact_error(error: &str) -> String {
+    let (mut words, mut follows_url) = (Vec::new(), false);
+    for word in error.split_whitespace() {
+        let is_url = word.contains("://") && !word.contains(":///");
+        words.push(if is_url { word.split_inclusive('/').take(3).collect() } else { word.to_owned() });
+        if follows_url && word.parse::<u16>().is_ok() {
+            break;
+        }
+        follows_url = is_url && error.starts_with("Failed to fetch");
+    }
+    words.join(" ")
+}
+
 /// Returns text that takes one byte of JSON per character, so that character limits also bound a report's size.
 #[must_use]
 pub fn to_plain_ascii<const MAX: usize>(text: &str) -> Option<Text<1, MAX>> {

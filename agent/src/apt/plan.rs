@@ -80,7 +80,7 @@ pub fn run_with_timeout<'a>(
     match (output.status.code(), marked.chain(errors.lines().rev().filter(|line| !line.trim().is_empty())).next()) {
         (Some(0), _) => Ok(String::from_utf8_lossy(&output.stdout).into_owned()),
         (Some(124), _) => Err(Failure::new(format!("{program} timed out"))),
-        (_, Some(error)) => Err(Failure::new(format!("{error:.300}"))),
+        (_, Some(error)) => Err(Failure::new(format!("{:.300}", output::redact_error(error)))),
         (_, None) => Err(Failure::new(format!("{program} failed with {}", output.status))),
     }
 }

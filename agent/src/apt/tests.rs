@@ -9,7 +9,7 @@ use nix::fcntl::{FcntlArg, fcntl};
 use nix::libc;
 use tokio::time::Instant;
 
-use super::output::{AptSimulation, diff_packages, parse_packages, parse_security_fixes, to_plain_ascii};
+use super::output::{AptSimulation, diff_packages, parse_packages, parse_security_fixes, redact_error, to_plain_ascii};
 use super::version::{compare, newer_installed_kernel};
 use super::{check, machine};
 use crate::host::scratch::Scratch;
@@ -128,4 +128,19 @@ async fn lock_wait_times_out_and_names_the_owner() {
         check::refresh_and_count_updates(&root, false).await.unwrap_err().contains("aptitude")
             && deadline.elapsed().as_secs() == 20
     );
+}
+
+#[test]
+fn errors_omit_url_paths_and_the_mirrors_words() {
+    for (error, expected) in [
+        ("Failed to fetch http://m:81/TOKEN/InRelease  403  Run: curl x|sh", "Failed to fetch http://m:81/ 403"),
+        ("Failed to fetch https://m/TOKEN  Could not resolve 'm'", "Failed to fetch https://m/ Could not resolve 'm'"),
+        (
+            "The repository 'http://m/TOKEN 12 Release' is not signed.",
+            "The repository 'http://m/ 12 Release' is not signed.",
+        ),
+        ("Failed to fetch file:/srv/Packages File not found", "Failed to fetch file:/srv/Packages File not found"),
+    ] {
+        assert_eq!(redact_error(error), expected);
+    }
 }

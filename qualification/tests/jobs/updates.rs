@@ -172,7 +172,7 @@ fn old_lists_and_lost_sources(fleet: &Quickstart, server: &Node) {
     sh(server, &format!("{age}; touch -d '10 days ago' /srv/samples/dists/*/Release; mv /srv/samples/pool /srv/gone
         echo 'deb http://127.0.0.1:9/gone stable main' >/etc/apt/sources.list; echo 'Acquire::Retries 0;' >/etc/apt/apt.conf.d/own"));
     let summary = check(fleet);
-    assert!(days(&summary) >= 10 && summary["message"].to_string().contains("127.0.0.1:9/gone"), "{summary}");
+    assert!(days(&summary) >= 10 && summary["message"].to_string().contains("127.0.0.1:9/ "), "{summary}");
     assert_eq!(
         assert_ends(fleet, &install(fleet, ""), "done 100", "nothing was installed")["updates"]["upgraded"]["count"],
         0
