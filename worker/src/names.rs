@@ -12,8 +12,8 @@ const BUILT_IN: [&str; 9] =
     ["ca", "controller", "directory", "enrollment", "ldap", "localhost", "lucia", "step-ca", "worker"];
 
 /// Patterns of names that resemble the fleet's own services. A site may explicitly replace these.
-const BUILT_IN_PATTERNS: [&str; 6] =
-    ["ca-*", "controller-*", "ldap-*", "localhost*", "lucia-controller*", "lucia-worker*"];
+const BUILT_IN_PATTERNS: [&str; 8] =
+    ["ca-*", "controller-*", "ldap-*", "localhost*", "lucia-controller*", "lucia-worker*", "isatap", "wpad"];
 
 /// Why a list of names cannot be used.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
