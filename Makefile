@@ -104,7 +104,7 @@ install: ## install what `make build` built, without packages: make install DEST
 uninstall: ## undo `make install`, keeping settings and state
 	@debian/uninstall.sh "$(DESTDIR)" "$(PREFIX)"
 
-packages: ## build Debian packages and a signed apt repository, into target/packages; ARCH="amd64 arm64" builds both, KEY=ID signs with your GnuPG key
+packages: ## build Debian packages and a signed apt repository, into target/packages; ARCH="amd64 arm64" builds both, KEY=FINGERPRINT signs with your GnuPG key
 	@KEY="$(KEY)" debian/packages.sh release $(ARCH)
 
 image: ## the controller's container image, from target/packages into target/lucia-controller.tar
@@ -119,7 +119,7 @@ macos: ## cross-compile luciactl for Apple silicon, into target/macos
 check-version: ## check that a tag matches Cargo.toml and debian/changelog: TAG=v1.2.3
 	@debian/version.sh "$$TAG"
 
-release: ## sign the packages, the image and luciactl for macOS, into target/dist; compiles nothing: URL=where it will be served KEY=ID
+release: ## sign the packages, the image and luciactl for macOS, into target/dist; compiles nothing: URL=where it will be served KEY=FINGERPRINT
 	@debian/release.sh target/packages target/lucia-controller.tar target/macos target/dist
 
 check-release: ## verify target/dist, and let apt install from it over HTTP on Debian 12 and 13

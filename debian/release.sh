@@ -3,7 +3,7 @@
 # It compiles nothing and runs nothing that was built, so it is the only step that needs the key.
 # Usage: debian/release.sh PACKAGES IMAGE MACOS OUT, with these in the environment:
 #   URL          where OUT will be served
-#   KEY          a key of the caller's GnuPG keyring, or else
+#   KEY          the fingerprint of a key in the caller's GnuPG keyring, or else
 #   SIGNING_KEY  the text of a secret key without a passphrase
 #   ARCH         the architectures [default: amd64 arm64]
 set +x -euo pipefail
@@ -20,7 +20,7 @@ fail() { echo "release: $*" >&2 && exit 1; }
 # The address becomes part of a script that root runs.
 [[ ${URL:-} =~ ^https?://[A-Za-z0-9][A-Za-z0-9._:/-]*$ ]] ||
   fail "URL must be the address where the release will be served: http:// or https://, then letters, digits and . _ : / -"
-[ -n "${KEY:-}$secret" ] || fail "there is no signing key. Set KEY to a key of your GnuPG keyring, or SIGNING_KEY to an exported secret key."
+[ -n "${KEY:-}$secret" ] || fail "there is no signing key. Set KEY to the fingerprint of a key in your GnuPG keyring, or SIGNING_KEY to an exported secret key."
 version=$(debian/version.sh) out=$4 new=$4.new
 private=$(mktemp -d)
 trap 'rm -rf "$private" "$new"' EXIT

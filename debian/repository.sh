@@ -3,6 +3,9 @@
 
 key_file=
 
+# A name could match other keys of the keyring too, and all of them would be published as trusted.
+[[ ${KEY:-} =~ ^([0-9A-Fa-f]{40,64})?$ ]] || { echo "KEY must be a full fingerprint; see 'gpg --list-secret-keys'." >&2 && exit 1; }
+
 # Signs with KEY of the caller's keyring, or else with the key in $key_file, which is created if it is missing.
 signer() {
   if [ -n "${KEY:-}" ]; then

@@ -96,6 +96,8 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 15
     environment: release
+    outputs:
+      sha256: ${{ steps.hash.outputs.sha256 }}
     steps:
       - uses: actions/checkout@v5
         with:
@@ -113,6 +115,9 @@ jobs:
         env:
           URL: ${{ vars.PACKAGES_URL }}
           SIGNING_KEY: ${{ secrets.SIGNING_KEY }}
+      - id: hash
+        working-directory: target/dist
+        run: echo "sha256=$(find . ! -type d -exec sha256sum {} + | LC_ALL=C sort | sha256sum)" >>"$GITHUB_OUTPUT"
       - uses: actions/upload-artifact@v4
         with:
           name: dist
@@ -136,7 +141,7 @@ jobs:
 
   publish:
     name: Publish
-    needs: check
+    needs: [sign, check]
     runs-on: ubuntu-24.04
     timeout-minutes: 30
     environment: github-pages
@@ -149,6 +154,12 @@ jobs:
         with:
           name: dist
           path: dist
+      # The check has run the built programs as root, and they could have replaced the artifact.
+      - name: Compare with what was signed
+        working-directory: dist
+        env:
+          SIGNED: ${{ needs.sign.outputs.sha256 }}
+        run: test "$(find . ! -type d -exec sha256sum {} + | LC_ALL=C sort | sha256sum)" = "$SIGNED"
       - uses: actions/upload-pages-artifact@v4
         with:
           path: dist
