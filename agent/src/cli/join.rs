@@ -169,7 +169,7 @@ pub(super) fn defer_interrupts() -> nix::Result<SigSet> {
 }
 
 pub(super) fn control_service(action: ServiceAction) -> Result<(), Exit> {
-    let hint = "See `systemctl status dbus lucia-node-agent`; both must be installed, and not masked";
+    let hint = "See `systemctl status lucia-node-agent`; it must be installed, and not masked";
     block_on(Systemd.control_service(action))?.map_err(|error| Exit::failed(format!("{}. {hint}", error_chain(&error))))
 }
 

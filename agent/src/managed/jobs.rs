@@ -10,7 +10,7 @@ use lucia_proto::node::logs::{LogSource, Logs};
 use lucia_proto::node::output::OutputBuffer;
 use lucia_proto::node::results::{JobEnd, JobSummary};
 use lucia_proto::orders::{Body, OrderId, OrderKind};
-use tokio::time::timeout;
+use tokio::time::{Instant, sleep};
 
 use super::shared::DaemonState;
 use crate::host::root::Root;
@@ -29,6 +29,9 @@ use crate::systemd::{JobRunner, Runner};
 
 /// The polling interval grows from the first value to the second, since most scripts are short.
 const POLL: (Duration, Duration) = (Duration::from_millis(10), Duration::from_secs(1));
+/// For this long after a script's start only its file is polled, because asking PID 1 costs more than most scripts do.
+const SHORT_SCRIPT: Duration = Duration::from_millis(500);
+const FILE_POLL: Duration = Duration::from_millis(4);
 /// The longest interval while a job is being stopped, which can take seconds.
 const STOPPING_POLL: Duration = Duration::from_millis(40);
 const IDLE: Duration = Duration::from_secs(60);
@@ -36,8 +39,7 @@ const IDLE: Duration = Duration::from_secs(60);
 const STARTS_MAX: u8 = 5;
 /// How many lines of a rolled-back agent's log its job reports.
 const LOG_LINES: usize = 20;
-pub(super) const JOBS_HINT: &str =
-    "check `systemctl status dbus` and the disk space for /var/lib/lucia; the agent retries";
+pub(super) const JOBS_HINT: &str = "check `systemctl status` and the disk space for /var/lib/lucia; the agent retries";
 
 pub(super) struct JobsLoop<'a, R> {
     runner: &'a R,
@@ -46,6 +48,8 @@ pub(super) struct JobsLoop<'a, R> {
     inbox: &'a RefCell<OrderInbox>,
     start_attempts: BTreeMap<OrderId, u8>,
     pause: Duration,
+    /// The script that was started last, and when it stops counting as short.
+    short_script: Option<(OrderId, Instant)>,
 }
 
 /// A job that is not in the outbox yet.
@@ -69,7 +73,7 @@ impl<'a, R: Runner + JobRunner> JobsLoop<'a, R> {
         shared: &'a DaemonState,
         inbox: &'a RefCell<OrderInbox>,
     ) -> Self {
-        Self { runner, root, shared, inbox, start_attempts: BTreeMap::new(), pause: POLL.0 }
+        Self { runner, root, shared, inbox, start_attempts: BTreeMap::new(), pause: POLL.0, short_script: None }
     }
 
     pub(super) async fn run_until_fatal_error(mut self) -> String {
@@ -82,8 +86,21 @@ impl<'a, R: Runner + JobRunner> JobsLoop<'a, R> {
                 Err(error) if disk_state_unknown(&error) => return error_chain(&*error),
                 Err(error) => self.shared.record_refusal("jobs", error_chain(&*error), JOBS_HINT),
             }
-            let _ = timeout(self.pause, heartbeats.changed()).await;
+            tokio::select! {
+                biased;
+                _ = heartbeats.changed() => {}
+                () = self.wait_for_next_tick() => {}
+            }
         }
+    }
+
+    async fn wait_for_next_tick(&mut self) {
+        let Some((order, deadline)) = self.short_script else { return sleep(self.pause).await };
+        let read_end = || JobFiles::open_or_create(self.root).ok()?.read(order).ok()??.summary;
+        while Instant::now() < deadline && read_end().is_none() {
+            sleep(FILE_POLL).await;
+        }
+        self.short_script = None;
     }
 
     async fn tick(&mut self) -> Result<(), Failure> {
@@ -121,6 +138,7 @@ impl<'a, R: Runner + JobRunner> JobsLoop<'a, R> {
                     active.push(job);
                     *self.start_attempts.entry(order).or_default() += 1;
                     self.runner.start_job(&job).await?;
+                    self.short_script = (job.kind == OrderKind::Exec).then(|| (order, Instant::now() + SHORT_SCRIPT));
                 }
                 (JobStep::Stop, _) => {
                     self.runner.stop_job(&unit).await.or_else(tolerate_write_error)?;
@@ -262,6 +280,7 @@ impl<'a, R: Runner + JobRunner> JobsLoop<'a, R> {
         let exit_code = summary.exit_code.map(|code| format!(", exit code {code}")).unwrap_or_default();
         tracing::info!("the job for order {} ended: {}{exit_code}", order.verification_code(), summary.end);
         self.start_attempts.remove(&order);
+        self.short_script.take_if(|(script, _)| *script == order);
         let installers = [OrderKind::InstallUpdates, OrderKind::InstallRuntime];
         if file.start.as_ref().is_some_and(|start| installers.iter().any(|kind| start.unit.contains(kind.as_str()))) {
             self.shared.updates.check.notify_one();

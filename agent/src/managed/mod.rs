@@ -75,7 +75,7 @@ use crate::systemd::{JobRunner, Runner};
 
 /// How long PID 1 may take to count the failed units.
 const COUNT_WITHIN: Duration = Duration::from_secs(5);
-const NO_DBUS: &str = "cannot reach it over D-Bus, so jobs cannot run";
+const NO_DBUS: &str = "cannot reach it over D-Bus, so logs, update checks and some jobs do not work";
 /// The watchdog interval if systemd sets none. An overdue loop is then only logged.
 const WATCH_EVERY: Duration = Duration::from_secs(60);
 
@@ -236,7 +236,11 @@ async fn sample_usage_forever(
             shared.failed_units.send_replace(failed);
             match failed {
                 Some(_) => shared.clear_refusal_if_any("systemd"),
-                None => shared.record_refusal("systemd", NO_DBUS.to_owned(), "run `systemctl restart dbus`"),
+                None => shared.record_refusal(
+                    "systemd",
+                    NO_DBUS.to_owned(),
+                    "run `systemctl start dbus`; if it is running, end the process that holds many connections to it",
+                ),
             }
         }
         has_missed_count = failed.is_none();

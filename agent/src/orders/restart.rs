@@ -46,7 +46,7 @@ impl RunAsJob for Restart {
         }
         process.record_upcoming_reboot()?;
         let requested = Systemd::reboot().await;
-        // The shutdown may take the bus away before PID 1's answer arrives.
+        // The shutdown may close the connection before PID 1's answer arrives.
         if process.wait_for_stop_signal(SHUTDOWN).await { Ok(None) } else { requested.map(|()| None) }
     }
 }

@@ -1,6 +1,9 @@
 //! PID 1 over D-Bus (org.freedesktop.systemd1(5)): runs transient units and waits for their exit and output, and
 //! controls services.
 //!
+//! Jobs and services go through a [`DirectConnection`], so that no local user can delay a script, a stop or a rollback.
+//! Programs with pipes need the system bus, because only its clients can hold a reference to a unit.
+//!
 //! Each request opens its own connection: requests are rare, and a restart of the bus then does not matter. The unit is
 //! referenced (`AddRef`) until its exit status has been read. systemd then forgets it, failed or not, so that failures
 //! cannot fill its memory (B-32).
@@ -24,9 +27,10 @@ use tokio::net::unix::pipe;
 use tokio::time::timeout;
 use zbus::export::futures_core::Stream as _;
 use zbus::proxy::SignalStream;
-use zbus::zvariant::{Fd, ObjectPath, OwnedObjectPath, OwnedValue, Type, Value};
+use zbus::zvariant::{Fd, OwnedObjectPath, OwnedValue, Type, Value};
 use zbus::{Connection, Proxy, connection};
 
+use super::direct::DirectConnection;
 use super::job::{Job, Properties, Sandbox, base_unit_properties, to_micros_value};
 use super::program::{ENVIRONMENT, Invocation, UnitJob};
 use super::service_run::{EXITED, ServiceRun, format_invocation_id};
@@ -89,14 +93,40 @@ impl SystemBus {
     async fn start_transient_unit(&self, name: &str, properties: Properties) -> zbus::Result<OwnedObjectPath> {
         self.call("StartTransientUnit", &(name, "fail", properties, Vec::<(&str, Properties)>::new())).await
     }
+}
+
+impl DirectConnection {
+    async fn call<R: DeserializeOwned + Type>(
+        &mut self,
+        method: &str,
+        body: &(impl Serialize + Type),
+    ) -> zbus::Result<R> {
+        self.call_method(MANAGER_PATH, MANAGER, method, body).await
+    }
+
+    async fn get_property<R>(&mut self, path: &str, interface: &str, name: &str) -> zbus::Result<R>
+    where
+        R: TryFrom<OwnedValue, Error = zbus::zvariant::Error>,
+    {
+        Ok(self.call_method::<OwnedValue>(path, PROPERTIES, "Get", &(interface, name)).await?.try_into()?)
+    }
 
     /// Loading also succeeds for a unit that does not exist, which is then `inactive`.
-    async fn load_unit(&self, name: &str) -> zbus::Result<OwnedObjectPath> {
+    async fn load_unit(&mut self, name: &str) -> zbus::Result<OwnedObjectPath> {
         self.call("LoadUnit", &(name,)).await
     }
 }
 
 /// Runs a short exchange with PID 1.
+async fn with_direct_connection<T>(
+    action: &'static str,
+    exchange: impl AsyncFn(&mut DirectConnection) -> zbus::Result<T>,
+) -> Result<T, Failure> {
+    let talked = timeout(CALL_LIMIT, DirectConnection::run(exchange)).await;
+    talked.map_err(|_| timeout_error(action, CALL_LIMIT))?.map_err(bus_error_mapper(action))
+}
+
+/// Like [`with_direct_connection`], on the system bus.
 async fn with_bus<T>(
     action: &'static str,
     exchange: impl AsyncFnOnce(SystemBus) -> zbus::Result<T>,
@@ -124,9 +154,9 @@ impl Systemd {
     /// # Errors
     /// If PID 1 is unreachable.
     pub async fn service_state(name: &ServiceName) -> Result<ServiceState, Failure> {
-        with_bus("look up a service", async |bus| {
-            let unit = bus.load_unit(name.as_str()).await?;
-            let get = |name| bus.get_property(&unit, UNIT, name);
+        with_direct_connection("look up a service", async |pid1| {
+            let unit = pid1.load_unit(name.as_str()).await?;
+            let mut get = async |name| pid1.get_property::<String>(&unit, UNIT, name).await;
             let (id, load) = (get("Id").await?, get("LoadState").await?);
             Ok(ServiceState { id, load, active: get("ActiveState").await?, file: get("UnitFileState").await? })
         })
@@ -138,11 +168,11 @@ impl Systemd {
     /// # Errors
     /// If PID 1 is unreachable.
     pub async fn service_run(unit: &str) -> Result<ServiceRun, Failure> {
-        with_bus("look up a service", async |bus| {
+        with_direct_connection("look up a service", async |pid1| {
             // One call for all interfaces, so that the properties are of one moment.
-            let path = bus.load_unit(unit).await?;
-            let reply = bus.0.call_method(Some(SYSTEMD), &path, Some(PROPERTIES), "GetAll", &("",)).await?;
-            ServiceRun::from_properties(&reply.body().deserialize()?).ok_or(zbus::Error::InvalidReply)
+            let path = pid1.load_unit(unit).await?;
+            let properties = pid1.call_method(&path, PROPERTIES, "GetAll", &("",)).await?;
+            ServiceRun::from_properties(&properties).ok_or(zbus::Error::InvalidReply)
         })
         .await
     }
@@ -153,10 +183,12 @@ impl Systemd {
     /// # Errors
     /// If PID 1 is unreachable.
     pub async fn list_units(name: Option<&UnitName>) -> Result<UnitList, Failure> {
-        with_bus("list units", async |bus| {
+        with_direct_connection("list units", async |pid1| {
             let mut listed: Vec<ListedUnit> = match name {
-                Some(name) => bus.call("ListUnitsByNames", &(vec![name.as_str()],)).await?,
-                None => bus.call("ListUnitsFiltered", &(vec!["failed", "running", "activating", "reloading"],)).await?,
+                Some(name) => pid1.call("ListUnitsByNames", &(vec![name.as_str()],)).await?,
+                None => {
+                    pid1.call("ListUnitsFiltered", &(vec!["failed", "running", "activating", "reloading"],)).await?
+                }
             };
             listed.retain(|(unit, _, load, active, ..)| {
                 active == "failed" || if name.is_some() { load != "not-found" } else { unit.ends_with(".service") }
@@ -169,12 +201,12 @@ impl Systemd {
                 else {
                     continue;
                 };
-                let changed: u64 = bus.get_property(path, UNIT, "StateChangeTimestamp").await?;
+                let changed: u64 = pid1.get_property(path, UNIT, "StateChangeTimestamp").await?;
                 let since = (changed > 0).then(|| UnixTime::from_secs(changed / 1_000_000));
                 // Only services have these, and systemd writes "unknown" as the largest number.
-                let restarts = bus.get_property(path, SERVICE, "NRestarts").await.ok();
+                let restarts = pid1.get_property(path, SERVICE, "NRestarts").await.ok();
                 let memory_bytes =
-                    bus.get_property(path, SERVICE, "MemoryCurrent").await.ok().filter(|bytes| *bytes != u64::MAX);
+                    pid1.get_property(path, SERVICE, "MemoryCurrent").await.ok().filter(|bytes| *bytes != u64::MAX);
                 units.push(UnitState { name, active, sub, since, restarts, memory_bytes });
             }
             Ok(UnitList { units: Counted { count, first: units.into_iter().collect() } })
@@ -225,7 +257,10 @@ impl Systemd {
     /// If PID 1 is unreachable or refuses.
     pub async fn reboot() -> Result<(), Failure> {
         let target = ("reboot.target", "replace-irreversibly");
-        with_bus("reboot", async |bus| bus.call::<OwnedObjectPath>("StartUnit", &target).await.map(drop)).await
+        with_direct_connection("reboot", async |pid1| {
+            pid1.call::<OwnedObjectPath>("StartUnit", &target).await.map(drop)
+        })
+        .await
     }
 }
 
@@ -233,17 +268,17 @@ impl JobRunner for Systemd {
     async fn list_job_units(&self) -> Result<JobUnits, Failure> {
         let kinds = OrderKind::ALL.iter().filter(|kind| kind.is_job());
         let patterns: Vec<_> = kinds.map(|kind| format!("lucia-{}-*", kind.as_str())).collect();
-        with_bus("list job units", async |bus| {
-            let listed: Vec<ListedUnit> = bus.call("ListUnitsByPatterns", &(Vec::<String>::new(), patterns)).await?;
+        with_direct_connection("list job units", async |pid1| {
+            let listed: Vec<ListedUnit> = pid1.call("ListUnitsByPatterns", &(Vec::<String>::new(), &patterns)).await?;
             let mut live = BTreeMap::new();
             for (name, _, _, active, _, _, path, queued, ..) in listed {
                 if queued != 0 || !matches!(active.as_str(), "inactive" | "failed") {
-                    let invocation: Vec<u8> = bus.get_property(&path, UNIT, "InvocationID").await?;
+                    let invocation: Vec<u8> = pid1.get_property(&path, UNIT, "InvocationID").await?;
                     live.insert(name, format_invocation_id(&invocation));
                 }
             }
             // Query this last: a unit that a shutdown has stopped must not be mistaken for a lost one.
-            let state: String = bus.get_property(MANAGER_PATH, MANAGER, "SystemState").await?;
+            let state: String = pid1.get_property(MANAGER_PATH, MANAGER, "SystemState").await?;
             Ok(JobUnits { live, shutting_down: state == "stopping" })
         })
         .await
@@ -251,18 +286,21 @@ impl JobRunner for Systemd {
 
     async fn start_job(&self, job: &Job) -> Result<(), Failure> {
         let unit = job.unit_name();
-        with_bus("start a job", async |bus| {
+        with_direct_connection("start a job", async |pid1| {
             // A failed unit with this name would block the start. Usually there is no such unit, and that error is
             // ignored.
-            let _ = bus.call::<()>("ResetFailedUnit", &(unit.as_str(),)).await;
-            bus.start_transient_unit(&unit, job.unit_properties()).await.map(drop)
+            let _ = pid1.call::<()>("ResetFailedUnit", &(unit.as_str(),)).await;
+            let arguments = (unit.as_str(), "fail", job.unit_properties(), Vec::<(&str, Properties)>::new());
+            pid1.call::<OwnedObjectPath>("StartTransientUnit", &arguments).await.map(drop)
         })
         .await
     }
 
     async fn stop_job(&self, unit: &str) -> Result<(), Failure> {
-        with_bus("stop a job", async |bus| bus.call::<OwnedObjectPath>("StopUnit", &(unit, "replace")).await.map(drop))
-            .await
+        with_direct_connection("stop a job", async |pid1| {
+            pid1.call::<OwnedObjectPath>("StopUnit", &(unit, "replace")).await.map(drop)
+        })
+        .await
     }
 }
 
@@ -274,6 +312,9 @@ type InhibitorLock = (String, String, String, String, u32, u32);
 
 /// A systemd job's result: `done`, `failed`, `timeout`, ...
 type SystemdJobResult = String;
+
+/// Its id, path, unit and result.
+type RemovedJob = (u32, OwnedObjectPath, String, SystemdJobResult);
 
 fn bus_error_mapper(action: &'static str) -> impl Fn(zbus::Error) -> Failure {
     move |error| Failure::with_context(format!("cannot ask systemd over D-Bus to {action}"), error)
@@ -294,10 +335,9 @@ impl Manager {
         loop {
             let signal = poll_fn(|cx| Pin::new(&mut self.removed).poll_next(cx)).await;
             let signal = signal.ok_or_else(|| bus_error_mapper(action)(zbus::Error::InterfaceNotFound))?;
-            let body = signal.body();
-            let parts = body.deserialize::<(u32, ObjectPath<'_>, &str, &str)>().map_err(bus_error_mapper(action))?;
-            if parts.1 == **job {
-                return Ok(parts.3.to_owned());
+            let (_, removed, _, result): RemovedJob = signal.body().deserialize().map_err(bus_error_mapper(action))?;
+            if removed == *job {
+                return Ok(result);
             }
         }
     }
@@ -305,6 +345,7 @@ impl Manager {
 
 impl Runner for Systemd {
     async fn count_failed_units(&self) -> Option<u32> {
+        // On the system bus, so that its outage is reported.
         with_bus("count failed units", async |bus| bus.get_property(MANAGER_PATH, MANAGER, "NFailedUnits").await)
             .await
             .ok()
@@ -342,13 +383,17 @@ impl Runner for Systemd {
 
     async fn control_service(&self, action: ServiceAction) -> Result<(), UnitError> {
         let UnitJob { unit, method, doing } = action.unit_method_and_description();
-        let done = async {
-            let mut manager = Manager::connect_and_subscribe(doing).await?;
-            let job: OwnedObjectPath =
-                manager.bus.call(method, &(unit, "replace")).await.map_err(bus_error_mapper(doing))?;
-            manager.wait_for_job(&job, doing).await
-        };
-        match timeout(JOB_LIMIT, done).await.map_err(|_| timeout_error(doing, JOB_LIMIT))??.as_str() {
+        let done = DirectConnection::run(async |pid1| {
+            let job: OwnedObjectPath = pid1.call(method, &(unit, "replace")).await?;
+            loop {
+                let (_, removed, _, result): RemovedJob = pid1.receive_signal("JobRemoved").await?;
+                if removed == job {
+                    return Ok(result);
+                }
+            }
+        });
+        let result = timeout(JOB_LIMIT, done).await.map_err(|_| timeout_error(doing, JOB_LIMIT))?;
+        match result.map_err(bus_error_mapper(doing))?.as_str() {
             "done" | "skipped" => Ok(()),
             result => Err(UnitError::Job { doing, result: result.to_owned() }),
         }

@@ -12,6 +12,7 @@
 //! | [`dbus`] | the one way to run them: PID 1 |
 
 pub mod dbus;
+mod direct;
 #[cfg(test)]
 pub(crate) mod fake;
 pub mod job;

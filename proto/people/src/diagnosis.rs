@@ -228,8 +228,9 @@ impl fmt::Display for Finding {
                 )
             }
             Self::SystemdUnreachable => f.write_str(
-                "its agent cannot reach systemd over D-Bus, so it can neither run jobs nor see failed services. Run on \
-                 the node: systemctl restart dbus",
+                "its agent cannot reach systemd over D-Bus, so it cannot read logs, check for updates or count failed \
+                 services. Scripts still work. If dbus is running, end the process that holds many connections to it. \
+                 Otherwise run on the node: systemctl start dbus",
             ),
             Self::FailedUnits(name, _) => write!(
                 f,

@@ -297,7 +297,7 @@ pub struct NodeLine {
     pub keys_skipped: Vec<AccountName>,
     /// How many systemd units have failed, according to its last heartbeat. Absent if zero or not reported.
     pub failed_units: Option<u32>,
-    /// Set if its agent cannot reach systemd, so that `failedUnits` is unknown and no job can start.
+    /// Set if its agent cannot reach systemd, so that `failedUnits` is unknown.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub systemd_unreachable: bool,
     /// What an installation of updates has been stuck in for 15 minutes, and the fix, in the node's own words.

@@ -290,9 +290,10 @@ fn stopped_bus_is_a_finding(fleet: &Quickstart, server: &Node) {
     sh(server, "echo 1 >/etc/lucia-test-sample; systemctl restart lucia-node-agent");
     sh(server, "systemctl stop dbus.socket dbus.service");
     let why = soon(&fleet.site, "luciactl why web-1 | grep D-Bus");
+    // Any local user can stall the bus, so a script must not need it.
+    assert_ends(fleet, &exec(fleet, "", "systemctl is-active dbus || true"), "done 0", "inactive");
     run_printed_fix(server, &why, "systemctl");
     soon(&fleet.site, "! luciactl why web-1 | grep D-Bus");
-    assert_ends(fleet, &exec(fleet, "", "echo again"), "done 0", "again");
     sh(server, "rm /etc/lucia-test-sample");
 }
 
