@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use lucia_agent::host::state::StateDir;
+use lucia_agent::orders::job::signers::require_authorized;
 use lucia_agent::owners::policy::edit;
 use lucia_people::order_state::DraftState;
 use lucia_proto::calls::Endpoint;
@@ -89,6 +91,21 @@ async fn queued_job_rechecks_time_roster_and_policy() {
         assert_eq!((end, machine.init.ran.borrow().len()), expected, "{change}");
         assert_eq!(world.wait_for_result(&mut machine, &running[0]).await.summary.end, JobEnd::Lost);
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn running_job_can_see_that_its_signer_was_removed() {
+    let (world, mut machine) = idle_node().await;
+    let orders = [(alice(), 1), (bob(), 2)].map(|(owner, number)| id(&world.exec(&owner, &machine, 600, number)));
+    let authorized = |machine: &Machine| {
+        let state = StateDir::open(machine.root()).unwrap();
+        orders.map(|order| require_authorized(machine.root(), &state, order).is_ok())
+    };
+    machine.run(5 * SECOND).await;
+    assert_eq!(authorized(&machine), [true, true]);
+    world.remove_owner(&bob());
+    machine.run(2 * MINUTE).await;
+    assert_eq!(authorized(&machine), [true, false]);
 }
 
 // spec: JB-23

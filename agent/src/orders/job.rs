@@ -8,6 +8,7 @@ mod cgroup;
 pub(super) mod download;
 pub mod files;
 pub mod process;
+pub mod signers;
 
 use std::time::Duration;
 

@@ -477,11 +477,14 @@ impl OrderRecord {
 /// # Errors
 /// If the job is no longer queued.
 pub fn issue_time(state: &StateDir, order: OrderId) -> Result<UnixTime, Failure> {
+    Ok(OrderHead::parse(&queued_order(state, order)?.head_json)?.issued_at)
+}
+
+pub(super) fn queued_order(state: &StateDir, order: OrderId) -> Result<SignedOrder, Failure> {
     let LoadedRecord::Found(record) = OrderRecord::load(state) else {
         return Err(Failure::new("cannot read orders.json"));
     };
-    let signed = record.open_job_order(order).ok_or_else(|| Failure::new("its order is no longer queued"))?;
-    Ok(OrderHead::parse(&signed.head_json)?.issued_at)
+    record.open_job_order(order).cloned().ok_or_else(|| Failure::new("its order is no longer queued"))
 }
 
 /// Returns an order's body, if it matches the one that was signed.

@@ -21,6 +21,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::job::download::connect;
 use super::job::process::{JobProcess, RunAsJob};
+use super::job::signers::require_authorized;
 use super::record::{LoadedRecord, OrderRecord, issue_time, verified_body};
 use crate::client::retry::Backoff;
 use crate::host::error_chain;
@@ -156,7 +157,8 @@ fn require_still_ordered(process: &JobProcess, state: &StateDir, kind: OrderKind
     if policy::read(&process.root).rules.effective_rule(kind) == Rule::Forbid {
         return Err(Failure::new(format!("the node's policy now forbids {}", kind.as_str())));
     }
-    issue_time(state, process.job.order).map(drop)
+    issue_time(state, process.job.order)?;
+    if process.is_committed() { Ok(()) } else { require_authorized(&process.root, state, process.job.order) }
 }
 
 /// Returns whether the node has accepted such an order for this stack. The first argument is whether its job is open.

@@ -17,6 +17,7 @@ use nix::sys::statvfs::{FsFlags, statvfs};
 
 use super::job::download::connect;
 use super::job::process::{JobProcess, RunAsJob};
+use super::job::signers::require_authorized;
 use super::record::issue_time;
 use crate::client::download::DownloadError;
 use crate::client::retry::Backoff;
@@ -141,7 +142,11 @@ async fn require_not_withdrawn(process: &mut JobProcess, state: &StateDir) -> Re
              Start it, and update again",
         ));
     }
-    if process.wait_for_stop_signal(SIGNAL_DELIVERY).await { Err(Failure::new(STOPPED)) } else { Ok(()) }
+    if process.wait_for_stop_signal(SIGNAL_DELIVERY).await {
+        return Err(Failure::new(STOPPED));
+    }
+    // Last, because PID 1 may have taken long to answer.
+    require_authorized(&process.root, state, process.job.order).or_failed("nothing was installed")
 }
 
 fn own_archive(order: &UpdateAgent) -> Result<&ReleaseArchive, Failure> {

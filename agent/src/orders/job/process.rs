@@ -117,6 +117,12 @@ impl JobProcess {
         self.files.write(self.job.order, &self.file)
     }
 
+    /// Returns whether this or an earlier start of the job has recorded that.
+    #[must_use]
+    pub const fn is_committed(&self) -> bool {
+        self.file.is_committed
+    }
+
     /// Adds Compose's messages to the result.
     pub fn record_log(&mut self, log: Option<EncryptedLog>) {
         self.file.log = log.map(Box::new);
