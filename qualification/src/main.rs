@@ -196,9 +196,11 @@ fn quickstart(repository: Option<PathBuf>, suite: Suite, servers: u8, scene: Opt
         .and_then(|mut fleet| scene.map_or(Ok(()), |play| play(&lab, &mut fleet, &screen)).map(|()| fleet.figures));
     let _ = std::fs::remove_dir_all(dir);
     let QuickstartFigures { lines, setup, admission, total } = figures?;
-    screen.print_plain(&format!(
-        "quickstart: {lines} lines in {total:.1?}; the site took {setup:.1?}, signature to managed {admission:.1?}"
-    ));
+    if scene.is_none() {
+        screen.print_plain(&format!(
+            "quickstart: {lines} lines in {total:.1?}; the site took {setup:.1?}, signature to managed {admission:.1?}"
+        ));
+    }
     Ok(())
 }
 

@@ -85,6 +85,11 @@ pub(crate) fn correct_tips(error: &mut clap::Error) {
     if error.to_string().contains("as a value, use '-- ") {
         error.remove(ContextKind::Suggested);
     }
+    let command = error.get(ContextKind::InvalidSubcommand).map(ToString::to_string).unwrap_or_default();
+    if let Some(tip) = tip_for_unknown_command(&command) {
+        error.remove(ContextKind::SuggestedSubcommand);
+        error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip.into()]));
+    }
     let [word, usage] = [ContextKind::InvalidArg, ContextKind::Usage]
         .map(|kind| error.get(kind).map(ToString::to_string).unwrap_or_default());
     if error.kind() == ErrorKind::UnknownArgument && !word.starts_with('-') && usage.contains("NODES") {
@@ -92,6 +97,17 @@ pub(crate) fn correct_tips(error: &mut clap::Error) {
         let package = usage.contains(" updates install ").then_some("to update only one package, use luciactl exec");
         let tips = service.into_iter().chain(package).chain(["separate several nodes with commas, as in web-1,web-2"]);
         error.insert(ContextKind::Suggested, ContextValue::StyledStrs(tips.map(StyledStr::from).collect()));
+    }
+}
+
+/// Covers the words that people try, for which the command with the closest spelling is the wrong one.
+fn tip_for_unknown_command(word: &str) -> Option<String> {
+    match word {
+        "server" | "servers" | "hosts" => Some("to list your servers, run: luciactl nodes".to_owned()),
+        "backup" | "doctor" | "setup" => {
+            Some(format!("as root on the site's host, run: lucia-enrollment-worker {word} --help"))
+        }
+        _ => None,
     }
 }
 
@@ -162,7 +178,12 @@ mod tests {
 
     #[test]
     fn surplus_word_after_the_nodes_gets_a_tip() {
-        for (line, tip) in [("restart web-1 nginx", "with --service"), ("updates install web-1 web-2", "with commas")] {
+        for (line, tip) in [
+            ("restart web-1 nginx", "with --service"),
+            ("updates install web-1 web-2", "with commas"),
+            ("servers", "luciactl nodes"),
+            ("backup", "worker backup"),
+        ] {
             let mut error = command().try_get_matches_from(format!("luciactl {line}").split(' ')).unwrap_err();
             correct_tips(&mut error);
             assert!(error.to_string().contains(tip), "{error}");

@@ -1,7 +1,7 @@
 //! Translates the command lines of version 0.3 before they are parsed, so that help, man pages and completions know only
 //! the current spellings.
 
-use std::ffi::OsString;
+use std::ffi::{OsStr, OsString};
 
 use clap::Command;
 
@@ -80,6 +80,11 @@ fn positional_words(command: &Command, argv: &[OsString]) -> Vec<(usize, String)
 /// In `keys add`, a `--label` without `=` names the key.
 fn rewrite_key_label_option(argv: &mut [OsString]) {
     let is_name = |value: &str| !value.contains('=');
+    // Beside a label in the current spelling it is a typo, and ignoring it would choose more nodes.
+    let line = argv.join(OsStr::new(" ")).to_string_lossy().replace("--label=", "--label ");
+    if line.split("--label ").skip(1).filter_map(|rest| rest.split(' ').next()).any(|value| !is_name(value)) {
+        return;
+    }
     let mut words = argv.iter_mut().take_while(|word| *word != "--").peekable();
     while let Some(word) = words.next() {
         let Some(text) = word.to_str() else { continue };
@@ -156,5 +161,8 @@ keys remove bob desk --nodes a => keys remove bob desk --node a";
             assert!(SPELLINGS.lines().any(|line| line.split(' ').next() == Some(old)), "{old}");
         }
         assert_eq!(to_current_spelling(&command(), words("help drop")), words("help orders drop"));
+        for typo in ["keys add bob k --label a=b --label prod", "keys add bob k --label=prod --label=a=b"] {
+            assert!(Args::try_parse_from(to_current_spelling(&command(), words(typo))).is_err(), "{typo}");
+        }
     }
 }

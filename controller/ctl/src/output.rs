@@ -122,8 +122,11 @@ pub(crate) fn confirm(sentence: &str, assume_yes: bool) -> Result<(), TerminalEr
         return Ok(());
     }
     let question = format!("{}\nType yes to continue: ", wrapped(sentence, table::stderr_width()));
-    let line = prompt(question.trim_start_matches('\n'), false)?.ok_or(TerminalError::NobodyToAsk)?;
-    if line.trim_end_matches(['\r', '\n']) == "yes" { Ok(()) } else { Err(TerminalError::NotConfirmed) }
+    let mut line = prompt(question.trim_start_matches('\n'), false)?.ok_or(TerminalError::NobodyToAsk)?;
+    if ["y", "Y", "Yes", "YES"].contains(&line.trim()) {
+        line = prompt("That needs the whole word, in lowercase. Type yes to continue: ", false)?.unwrap_or_default();
+    }
+    if line.trim() == "yes" { Ok(()) } else { Err(TerminalError::NotConfirmed) }
 }
 
 /// Prints a note on standard error.

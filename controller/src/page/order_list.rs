@@ -142,7 +142,7 @@ impl<'a> OrderSearch<'a> {
     }
 
     fn sorted_node_names(&self, orders: &[&ListedOrder]) -> Vec<String> {
-        let ids = orders.iter().flat_map(|(_, nodes)| nodes);
+        let ids = orders.iter().filter(|(line, _)| line.kind.names_nodes()).flat_map(|(_, nodes)| nodes);
         let mut names: Vec<_> = ids.map(|id| node_name_or_id(id, self.names)).collect();
         names.sort_by_cached_key(|name| natural_sort_key(name));
         names

@@ -583,6 +583,6 @@ fn order_page_explains_where_to_sign() {
 #[test]
 fn owners_page_shows_applicants_and_the_approve_command() {
     let text = render(&OwnersPage::new(frame("/owners"), None, &[applicant()], None)).unwrap();
-    assert!(text.contains("lucia-enrollment-worker owner approve 0123-4567-89ab --fingerprint HEX"));
+    assert!(text.contains(r#"worker owner approve 0123-4567-89ab <span class="whole">--fingerprint HEX"#));
     assert!(text.contains("carol"));
 }

@@ -509,7 +509,10 @@ fn applicant_is_shown_with_the_approve_command() {
     let body = json::to_string(&application).unwrap();
     assert_eq!(site.send(&request(apply.method(), apply.path(), &[], &body)).status, 200);
     let key = world.mallory.key.public();
-    let typed = format!("owner approve {} --fingerprint HEX", lucia_proto::owners::owner::verification_code(key));
+    let typed = format!(
+        r#"owner approve {} <span class="whole">--fingerprint HEX"#,
+        lucia_proto::owners::owner::verification_code(key)
+    );
     let shown = call_in_session(&site, &alices, "GET", "/owners", "").body;
     assert!(shown.contains(&typed) && shown.contains("carol"), "{shown}");
     let first = key.fingerprint().display_rows()[0].split(' ').take(4).collect::<Vec<_>>().join(" ");

@@ -37,7 +37,12 @@ fn join_with_a_token(lab: &Lab, fleet: &mut Quickstart) {
     let (server, token) = (&fleet.servers["web-2"], sh(&fleet.laptop, "cat /home/alice/web.token"));
     let secret = &token[30..90];
     assert!(token.starts_with("lucia_join_") && token.lines().count() == 1 && !shown.contains(secret), "{shown}");
-    assert!(owner(fleet).run("! luciactl join-token create web --yes").contains("already exists"));
+    let again = "! luciactl join-token create web --yes --to new.token && test ! -e new.token";
+    assert!(owner(fleet).run(again).contains("already exists"));
+    owner(fleet)
+        .run("! luciactl join-token create spare --yes --to web.token && ! luciactl join-token list | grep spare");
+    assert_eq!(sh(&fleet.laptop, "cat /home/alice/web.token"), token);
+    assert_eq!(sh(&fleet.laptop, "stat -c %a /home/alice/web.token").trim(), "600");
 
     give_token(fleet, "web-2");
     sh(server, "head -c 120 /root/token >/root/cut");

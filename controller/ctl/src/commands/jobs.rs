@@ -379,12 +379,8 @@ pub(super) async fn watch_job(session: &Session, draft: &Draft, no_wait: bool) -
     if is_kind(OrderKind::UpdateAgent) {
         print_note("Each node tries the new agent for 3 to 10 minutes, and needs the controller meanwhile.");
     }
-    let next = if is_kind(OrderKind::Exec) {
-        format!("To stop the script: luciactl orders stop {code}")
-    } else {
-        format!("To look again: luciactl orders result {code}")
-    };
-    print_note(&format!("Ctrl-C only stops watching. {next}\n"));
+    let stop = is_kind(OrderKind::Exec).then(|| format!(" To stop the script: luciactl orders stop {code}"));
+    print_note(&format!("Ctrl-C only stops watching.{}\n", stop.unwrap_or_default()));
     JobFollower::new(session, code, WaitMode::Reachable).follow_and_report(&[]).await
 }
 

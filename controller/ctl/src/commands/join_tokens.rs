@@ -2,8 +2,10 @@
 
 mod cloud_init;
 mod plain;
+mod token_file;
 
 use std::io::Read as _;
+use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
@@ -26,6 +28,7 @@ use serde::Serialize;
 use tokio::time::{Instant, sleep};
 
 use self::cloud_init::CloudInitOptions;
+use self::token_file::TokenFile;
 use crate::client::OwnerIdentity;
 use crate::join_tokens::{JoinTokenList, TokenListError};
 use crate::keys::owner_key::OwnerKeyError;
@@ -88,13 +91,13 @@ pub(crate) enum JoinTokenVerb {
     },
 }
 
-/// Create a token and print it once.
+/// Create a token, and save or print it once.
 ///
 /// Anyone who has it can add a machine. Put it in a file on the server, and run lucia-node-agent join --token-file FILE.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
-  luciactl join-token create web --uses 20 --expires 7d --names 'web-*' --label role=web
+  luciactl join-token create web --uses 20 --expires 7d --names 'web-*' --to web.token
   luciactl join-token create db --cloud-init --repository http://packages.example.org/lucia
   luciactl join-token create images --issuer issuer.pub --uses 200 --names 'edge-*'")]
 pub(crate) struct CreateArgs {
@@ -112,6 +115,9 @@ pub(crate) struct CreateArgs {
     /// Give its machines this label. Can be repeated.
     #[arg(long, value_name = "KEY=VALUE")]
     label: Vec<LabelSelector>,
+    /// Save the token in this new file, which only you can read, instead of printing it.
+    #[arg(long, value_name = "FILE", conflicts_with = "issuer")]
+    to: Option<PathBuf>,
     #[command(flatten)]
     cloud_init: CloudInitOptions,
     /// Let machines join with a provisioning token signed by this public key: a file, or 64 hex digits. Prints no
@@ -152,7 +158,7 @@ fn parse_issuer(argument: &str) -> Result<IssuerKey, String> {
 #[serde(rename_all = "camelCase")]
 struct CreatedJoinToken<'a> {
     name: &'a JoinTokenName,
-    /// Absent with an issuer.
+    /// Absent with an issuer, or with `--to`.
     #[serde(skip_serializing_if = "Option::is_none")]
     token: Option<&'a str>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -198,10 +204,11 @@ pub(super) async fn run_join_token(session: &Session, verb: JoinTokenVerb) -> Re
 }
 
 async fn create_token(session: &Session, args: CreateArgs) -> Result<(), Failure> {
-    let CreateArgs { name, uses, expires, names, label, cloud_init, issuer, plain, yes } = args;
+    let CreateArgs { name, uses, expires, names, label, to, cloud_init, issuer, plain, yes } = args;
     let (client, me) = (&session.client, session.require_owner("creating a join token")?);
+    let file = to.map(TokenFile::check).transpose()?;
     if plain {
-        return plain::create(session, name, uses, expires).await;
+        return plain::create(session, name, uses, expires, file).await;
     }
     let (labels, repository) = (merge_selectors(&label)?, cloud_init.repository()?);
     let roster = roster::require_signing_permission(client, me, &[OrderKind::Admit, OrderKind::JoinToken]).await?;
@@ -229,38 +236,43 @@ async fn create_token(session: &Session, args: CreateArgs) -> Result<(), Failure
     let code = sign_order(session, me, JoinTokenOrder::Create(terms), yes).await?.verification_code();
     let needs_second_owner = roster.policy().effective_rule(OrderKind::JoinToken) == Rule::TwoOwners;
     let is_created = |tokens: &[ListedJoinToken]| tokens.iter().any(|token| token.fingerprint == fingerprint);
+    let (controller, fleet) = (me.controller_address(), me.fleet_digest());
+    let command = format!("{} --provisioning-token FILE", join_command(&controller, fleet));
+    let token = JoinToken { controller, fleet, key }.reveal();
+    let user_data = repository.map(|repository| repository.user_data(&token));
+    let secret = || user_data.as_deref().map_or_else(|| format!("{}\n", token.as_str()), str::to_owned);
+    let warn_of_loss = || {
+        print_note(&format!("The token was ordered, and its secret is lost. Run: luciactl join-token revoke {name}"))
+    };
+    // Before the wait, which Ctrl-C may end.
+    if let Some(file) = &file {
+        file.write(&secret()).inspect_err(|_| warn_of_loss())?;
+    }
     let active = !needs_second_owner && wait_for_worker(session, is_created).await;
 
+    let out = session.out.without_wrapping();
     let created = CreatedJoinToken { name: &name, token: None, user_data: None, order: &code, active };
-    let (controller, fleet) = (me.controller_address(), me.fleet_digest());
     if has_issuer {
-        let command = format!("{} --provisioning-token FILE", join_command(&controller, fleet));
-        session.out.without_wrapping().print(&created, || format!("On each machine, run as root:\n  {command}\n"))?;
+        out.print(&created, || format!("On each machine, run as root:\n  {command}\n"))?;
     } else {
-        // It is printed in any case, since the order may still be carried out.
-        let token = JoinToken { controller, fleet, key }.reveal();
-        let user_data = repository.map(|repository| repository.user_data(&token));
-        print_secret(session, &CreatedJoinToken { token: Some(&token), user_data: user_data.as_deref(), ..created })?;
+        if file.is_some() {
+            out.print(&created, String::new)?;
+        } else {
+            // It is printed in any case, since the order may still be carried out.
+            let created = CreatedJoinToken { token: Some(&token), user_data: user_data.as_deref(), ..created };
+            out.print(&created, secret).inspect_err(|_| warn_of_loss())?;
+            print_note(&format!("The token {name} is shown only once."));
+        }
+        print_note("Anyone who has it can add a machine.");
+        print_note(match user_data {
+            Some(_) => "Give this user data to each new server.",
+            None => "Copy it to a file on the server, and run as root: lucia-node-agent join --token-file FILE",
+        });
     }
     if needs_second_owner {
         print_note(&format!("A second owner must sign it within a day: luciactl sign {code}"));
     }
     if active || needs_second_owner { Ok(()) } else { Err(JoinTokenError::NotCreated(code).into()) }
-}
-
-/// The secret goes only to standard output.
-fn print_secret(session: &Session, created: &CreatedJoinToken<'_>) -> Result<(), Failure> {
-    let CreatedJoinToken { name, token, user_data, .. } = created;
-    let text = || user_data.map_or_else(|| format!("{}\n", token.unwrap_or_default()), str::to_owned);
-    session.out.without_wrapping().print(created, text).inspect_err(|_| {
-        print_note(&format!("The token was ordered, and its secret is lost. Run: luciactl join-token revoke {name}"));
-    })?;
-    print_note(&format!("The token {name} is shown only once. Anyone who has it can add a machine."));
-    print_note(match user_data {
-        Some(_) => "Give this user data to each new server.",
-        None => "Put it in a file on the server, and run as root: lucia-node-agent join --token-file FILE",
-    });
-    Ok(())
 }
 
 async fn revoke_token(session: &Session, name: JoinTokenName, assume_yes: bool) -> Result<(), Failure> {

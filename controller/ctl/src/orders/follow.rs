@@ -32,7 +32,7 @@ use crate::stacks::notes;
 
 /// The exit status when a node has not run the job.
 pub(crate) const NOT_DONE: u8 = 2;
-/// The time between two polls is a quarter of the time so far, within these bounds, since most jobs are short.
+/// The time between two polls is a tenth of the time so far, within these bounds, since most jobs are short.
 const POLL_GAP_MIN: Duration = Duration::from_millis(5);
 const POLL_GAP_MAX: Duration = Duration::from_millis(200);
 /// Added for each node, because every poll lists them all: one second for 20,000.
@@ -53,6 +53,8 @@ problems! {
         Failed(nodes: String, retry: String) = "job_failed", FAILED, ["the job did not succeed on {nodes}"], ["{retry}"];
         Stopped(why: String, retry: String) = "rollout_stopped", FAILED, ["not all waves were started. {why}"], ["{retry}"];
         NotDone(nodes: String, retry: String) = "job_not_done", NOT_DONE, ["the order was not completed on {nodes}"], ["{retry}"];
+        Lost(nodes: String, retry: String) = "job_not_done", NOT_DONE,
+            ["the result is unknown on {nodes}. The job may have run, so check that before you repeat it"], ["{retry}"];
         Pending(code: VerificationCode, nodes: String) = "job_pending", NOT_DONE, ["the order is still open on {nodes}."],
             ["To wait for it: luciactl orders result {code} --wait"];
         NotNamed(code: VerificationCode, node: String) = "not_found", NOT_FOUND, ["order {code} is not for {}", escape(node)],
@@ -173,7 +175,7 @@ impl<'a> JobFollower<'a> {
         loop {
             let polled_at = Instant::now();
             let view = self.wait_for_progress().await?;
-            let poll_gap = ((polled_at - started_at) / 4).clamp(POLL_GAP_MIN, POLL_GAP_MAX)
+            let poll_gap = ((polled_at - started_at) / 10).clamp(POLL_GAP_MIN, POLL_GAP_MAX)
                 + POLL_GAP_PER_NODE * u32::try_from(view.nodes.len()).unwrap_or(0);
             let view = self.filter_nodes(view, node_filter)?;
             let (mut is_last, mut is_blocked) = (true, false);
@@ -444,7 +446,8 @@ impl<'a> JobFollower<'a> {
                 colorize(status, tone, out.screen),
                 parenthesized_suffix(&view.describe_node_progress(node))
             );
-            text.extend(node.reported_end_reason().map(|reason| format!("  reason: {reason}\n")));
+            let label = if verdict == JobVerdict::Succeeded { "note" } else { "reason" };
+            text.extend(node.reported_end_reason().map(|reason| format!("  {label}: {reason}\n")));
             text.extend(report.updates.as_deref().map(|result| format_update_facts(&install_result_sections(result))));
             if report.updates.is_none() || verdict != JobVerdict::Succeeded {
                 // The margin keeps one node's output from passing for the result of another.
@@ -497,8 +500,11 @@ impl<'a> JobFollower<'a> {
                 false,
             )
         };
+        let mut not_done = view.nodes.iter().filter(|node| node.stage.verdict() == JobVerdict::NotDone);
+        let are_all_lost = not_done.all(|node| node.stage == NodeStage::Lost);
         match (with(JobVerdict::Pending), with(JobVerdict::NotDone), with(JobVerdict::Failed)) {
             (Some(nodes), ..) => Err(FollowError::Pending(self.code, nodes).into()),
+            (None, Some(nodes), _) if are_all_lost => Err(FollowError::Lost(nodes, retry_hint).into()),
             (None, Some(nodes), _) => Err(FollowError::NotDone(nodes, retry_hint).into()),
             (None, None, Some(nodes)) => Err(FollowError::Failed(nodes, retry_hint).into()),
             (None, None, None) => Ok(()),

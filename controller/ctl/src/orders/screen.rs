@@ -141,6 +141,10 @@ fn is_hash_line(body: &Body, line: &str) -> bool {
 fn describe_validity(orders: &[ParsedDraft<'_>]) -> String {
     match orders.iter().filter_map(|order| order.head().not_after()).max() {
         Some(last) if orders.len() > 1 => format!("The orders expire at {last}."),
+        // A token has an expiry of its own.
+        Some(last) if orders.iter().all(|order| matches!(order.body(), Body::JoinToken(_))) => {
+            format!("The worker must receive this order by {last}.")
+        }
         Some(last) => format!("The order expires at {last}."),
         None => {
             orders.first().map(|order| format!("The order is dated {}.", order.head().issued_at)).unwrap_or_default()

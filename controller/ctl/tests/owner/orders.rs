@@ -221,7 +221,9 @@ fn only_typing_yes_confirms() {
     let draft = world.draft(OrderKind::RemoveIdentity, |_| ());
     let code = draft.parse().unwrap().verification_code();
     let look = || respond_with(format!("GET /api/host/orders/{code}"), &unsigned_view(draft.clone()));
-    for (answer, signs) in [("yes", true), ("y", false), ("YES", false), ("", false), ("yes please", false)] {
+    for (answer, signs) in
+        [("yes", true), ("y,y", false), ("y,yes", true), ("YES,YES", false), ("", false), ("yes please", false)]
+    {
         let script = if signs {
             vec![serve_roster(&world), look(), accept_signature()]
         } else {
@@ -229,7 +231,7 @@ fn only_typing_yes_confirms() {
         };
         let server = ScriptedController::new(world.clone(), script);
         let site = Workstation::alice(&world, server.port);
-        let (done, text) = site.on_terminal(&["sign", code.as_str(), "--json"], &[answer]);
+        let (done, text) = site.on_terminal(&["sign", code.as_str(), "--json"], &Vec::from_iter(answer.split(',')));
         assert_eq!(done, signs, "{answer}: {text}");
         assert!(signs || refusal_code(&text) == "not_confirmed", "{answer}: {text}");
         server.finish();

@@ -92,7 +92,10 @@ fn stopped_agent_update_is_retried_only_with_luciactl() {
         let text = render(&OrderPage::new(frame.clone(), &facts).with_job(Some(job))).unwrap();
         let has_manual_retry = text.contains("--node n1");
         assert_eq!(has_manual_retry, !kind.can_retry());
-        (text.contains(&format!("luciactl orders retry {code} --release")), text.contains("Retry the remaining"))
+        (
+            text.contains(&format!(r#"luciactl orders retry {code} <span class="whole">--release"#)),
+            text.contains("Retry the remaining"),
+        )
     };
     assert_eq!(offers_retry(&frame(""), OrderKind::UpdateAgent, "failed"), (true, false));
     assert_eq!(offers_retry(&frame(""), OrderKind::Exec, "failed"), (false, true));

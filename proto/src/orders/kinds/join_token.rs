@@ -97,7 +97,7 @@ impl JoinTokenOrder {
 }
 
 impl OrderBody for JoinTokenOrder {
-    const TITLE: &'static str = "Create or revoke a join token";
+    const TITLE: &'static str = "Manage join tokens";
     const FLOW: Flow = Flow::Once;
     const ACTORS: &'static [Actor] = &[Actor::Worker];
     const NAMES_NODES: bool = false;

@@ -8,12 +8,12 @@ use crate::demo::timeline::{Actor, Timeline};
 use crate::quickstart::{Lab, Quickstart};
 
 const CREATE: &str = "luciactl join-token create edge --names 'edge-*' --label role=edge \
-    --cloud-init --repository http://packages.example.org/lucia >~/user-data";
+    --cloud-init --repository http://packages.example.org/lucia --to ~/user-data";
 
 pub(super) fn play(lab: &Lab, fleet: &mut Quickstart, screen: &Timeline) -> io::Result<()> {
     cloud_init::serve_packages(fleet)?;
     show(screen, fleet.as_owner("luciactl machines close")?, &["Not accepting"])?;
-    show(screen, fleet.sign(CREATE)?, &["shown only once"])?;
+    show(screen, fleet.sign(CREATE)?, &["Saved"])?;
 
     screen.print_entry(Actor::Demo, "A new Debian machine, edge-1, boots with that user data.");
     let server = cloud_init::boot(lab, "edge-1", 30, &fleet.laptop.shell("cat /home/alice/user-data")?)?;

@@ -12,6 +12,7 @@ use lucia_proto::base::names::JoinTokenName;
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::orders::join_tokens::PLAIN_TOKEN_PREFIX;
 
+use super::token_file::TokenFile;
 use crate::keys::owner_key::OwnerKeyError;
 use crate::output::print_note;
 use crate::output::table::{Tone, plain_cell};
@@ -24,16 +25,25 @@ pub(super) async fn create(
     name: JoinTokenName,
     uses: u32,
     lifetime: Duration,
+    file: Option<TokenFile>,
 ) -> Result<(), Failure> {
     let token = format!("{PLAIN_TOKEN_PREFIX}{}", Digest::of(&*random::bytes::<32>().map_err(OwnerKeyError::from)?));
     let form =
         PlainTokenForm { name, sha256: Digest::of(token.as_bytes()), uses, lifetime_seconds: lifetime.as_secs() };
     let _: JoinTokensView = session.client.post(PeopleCall::AddPlainToken, &"", &form).await?;
-    session
-        .out
-        .without_wrapping()
-        .print(&BTreeMap::from([("name", form.name.as_str()), ("token", &token)]), || format!("{token}\n"))?;
-    print_note(&format!("The token {} is shown only once. Give it to each machine as registration_token.", form.name));
+    let (out, name, text) = (session.out.without_wrapping(), form.name.as_str(), format!("{token}\n"));
+    if let Some(file) = file {
+        file.write(&text).inspect_err(|_| {
+            print_note(&format!("The token's secret is lost. Run: luciactl join-token revoke {name} --plain"));
+        })?;
+        out.print(&BTreeMap::from([("name", name)]), String::new)?;
+    } else {
+        out.print(&BTreeMap::from([("name", name), ("token", &token)]), || text)?;
+        print_note(&format!("The token {name} is shown only once."));
+    }
+    print_note(
+        "Give it to another vendor's machines as registration_token. For lucia-node-agent, create one without --plain.",
+    );
     Ok(())
 }
 
