@@ -147,8 +147,12 @@ impl JoinTokens {
     ) -> Result<Discovered, Refusal> {
         let id = &machine.key.fingerprint().node_id();
         // The worker may have decided while this was a renewal, which a withdrawn token does not end.
-        let withdrawal = token.state.check_active().err().filter(|_| token.state.is_withdrawn());
-        match withdrawal.map_or(verdict, ClaimVerdict::Refused) {
+        if token.state.is_withdrawn()
+            && let Err(reason) = token.state.check_active()
+        {
+            return Err(self.refuse(Some(token.terms.name), machine.hostname, machine.from, reason));
+        }
+        match verdict {
             ClaimVerdict::Refused(reason) => {
                 Err(self.refuse(Some(token.terms.name), machine.hostname, machine.from, reason))
             }

@@ -251,6 +251,11 @@ impl Registration {
                 let message = "This key is permanently barred. Run lucia-node-agent rekey on the machine.";
                 return Err(Refusal::new(Code::KeyBarred, message));
             }
+            (Some(key), Some(_)) if self.is_approved_in_journal(&key.node_id()) => {
+                return Err(Refusal::invalid_input(
+                    "Its CA names the key of a machine that has joined already. Reject it.",
+                ));
+            }
             (Some(key), Some(form)) => {
                 check_approved_name(&self.foundation.journal.snapshot(), &key.node_id(), &form, &self.names)?;
             }
@@ -275,13 +280,27 @@ impl Registration {
     /// Forgets an announcement. A machine that still waits announces itself again after an hour.
     ///
     /// # Errors
-    /// `device_not_found`, `persistence_failed`.
+    /// `device_not_found`, `persistence_failed`; `invalid_onboarding_request` while its signed approval holds.
     pub fn dismiss(&self, id: &NodeId) -> Result<(), Refusal> {
         let mut table = lock(&self.table);
-        table.rows().get(id).ok_or_else(unknown_announcement)?;
+        let row = table.rows().get(id).ok_or_else(unknown_announcement)?;
+        // The announcement is the only sign that the worker has admitted this key.
+        if let (Some(key), Some(name)) = (row.ca.node_key(), &row.approval.hostname)
+            && self.people.is_listed_by_worker(&key.node_id())
+            && !self.is_approved_in_journal(&key.node_id())
+        {
+            let message = format!(
+                "This machine's approval is signed. To withdraw that, an owner runs: luciactl nodes remove {name}"
+            );
+            return Err(Refusal::invalid_input(message));
+        }
         table.delete(id).map_err(Refusal::persistence_failed)?;
         self.update_expects_machine(&table);
         Ok(())
+    }
+
+    fn is_approved_in_journal(&self, node: &NodeId) -> bool {
+        self.foundation.journal.snapshot().machine(node).is_some_and(|machine| machine.hostname.is_some())
     }
 
     fn update_expects_machine(&self, table: &CachedTable<AnnouncementRow>) {
@@ -388,7 +407,11 @@ impl Registration {
     /// Deletes what has expired.
     pub(super) fn tick(&self) {
         let (now, mut table) = (self.foundation.clock.now(), lock(&self.table));
-        let expired = table.rows().iter().filter(|(_, row)| has_expired(row, now)).map(|(id, _)| id.clone());
+        let was_removed = |row: &AnnouncementRow| {
+            row.approval.hostname.is_some() && row.ca.node_key().is_some_and(|key| self.enrollment.is_key_revoked(&key))
+        };
+        let expired =
+            table.rows().iter().filter(|(_, row)| has_expired(row, now) || was_removed(row)).map(|(id, _)| id.clone());
         let expired: Vec<NodeId> = expired.take(DELETED_AT_ONCE).collect();
         if expired.is_empty() {
             return;

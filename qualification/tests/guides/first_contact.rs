@@ -22,7 +22,7 @@ announce() {
 poll() { call "/$(jq -r .id "$1.json")" -H "Authorization: Bearer ${2:-$(printf 's%.0s' {1..64})}"; }
 "#;
 
-// spec: FC-1, FC-2, FC-7, FC-8, FC-15, FC-17, FC-19, FC-20, FC-21, FC-22, FC-23, FC-24
+// spec: FC-1, FC-2, FC-7, FC-8, FC-15, FC-17, FC-19, FC-20, FC-21, FC-22, FC-23, FC-24, FC-27
 #[test]
 fn machines_make_first_contact_as_the_guide_says() {
     after_the_readme("guide-first-contact", Suite::Trixie, 1, |lab, fleet| {
@@ -55,7 +55,15 @@ fn approve_by_console(lab: &Lab, fleet: &mut Quickstart) {
     sh(&machine, "lucia-node-agent rekey --yes");
     eventually(&machine, &format!("grep pki: /root/console | tail -1 | grep -v {former}"));
     let ca = ok(read_ca(&machine));
-    owner(fleet).run(&format!("luciactl machines reject {}", former.verification_code()));
+    // A signed approval cannot just be rejected.
+    let (alice, code) = (owner(fleet), former.verification_code());
+    alice.run(&format!("luciactl machines approve {code} --hostname spare --fingerprint {former} --yes"));
+    alice.run(
+        "for _ in $(seq 60); do luciactl exec --all --yes -c true 2>&1 | grep 'skips spare' && break; sleep 1; done",
+    );
+    assert!(alice.run(&format!("! luciactl machines reject {code}")).contains("remove spare"));
+    alice.run("luciactl nodes remove spare --yes");
+    eventually(&fleet.site, &format!("! luciactl machines | grep {code}"));
     eventually(&machine, "lucia-node-contact status | grep 'waiting for approval'");
     assert!(block("first-contact.md#if-a-machine-does-not-join").run(root(&machine)).contains("waiting"));
 

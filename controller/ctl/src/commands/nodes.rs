@@ -25,11 +25,11 @@ use lucia_proto::owners::policy::Rule;
 use super::onboarding;
 use super::sparklines::last_hour_charts;
 use crate::call_error::CallError;
-use crate::client::Client;
+use crate::client::{Client, OwnerIdentity};
 use crate::orders::follow::{NOT_DONE, RETRY_GAP, is_temporary};
 use crate::orders::order;
 use crate::orders::sign;
-use crate::orders::verified_names::ResolvedNode;
+use crate::orders::verified_names::{ResolvedNode, fetch_verified_names, find_listed_node};
 use crate::output::spinner;
 use crate::output::table::{Screen, Tone, colorize, plain_cell, render_table};
 use crate::output::text::{format_time_left, push_field, push_fingerprint, push_optional_field};
@@ -37,7 +37,9 @@ use crate::output::{Output, confirm, print_note, write_stdout};
 use crate::problem::{FAILED, Failure, NOT_FOUND, problems};
 use crate::roster;
 use crate::select::OneNode;
-use crate::select::find::{FindError, NodeLookup, fetch_node, find_node, find_node_or_machine, lookup_for_viewing};
+use crate::select::find::{
+    FindError, NodeLookup, fetch_node, find_node, find_node_or_machine, is_id_or_code, lookup_for_viewing,
+};
 use crate::session::Session;
 
 problems! {
@@ -46,6 +48,8 @@ problems! {
         Pending(name: Hostname) = "job_pending", NOT_DONE,
             ["{name} has not been removed yet."],
             ["See luciactl orders. A controller that has just started first gives the node two minutes to connect"];
+        NotBarred(name: Hostname) = "job_pending", NOT_DONE, ["the worker still lists {name}."],
+            ["See luciactl orders, and lucia-enrollment-worker status on the worker's host"];
     }
 }
 
@@ -217,7 +221,15 @@ pub(super) async fn remove_node(session: &Session, args: Remove) -> Result<(), F
         };
         return session.out.print(&signature, || format!("{text}\n"));
     }
-    let (id, name) = find_node_or_machine(client, node).await?;
+    let found = find_node_or_machine(client, node).await;
+    if found.as_ref().is_err_and(|failure| matches!(failure.downcast_ref(), Some(FindError::NoNode(_))))
+        && let (Some(me), Ok(name)) = (client.identity(), node.parse())
+        && !is_id_or_code(node)
+        && let Some(id) = find_listed_node(client, node).await?
+    {
+        return withdraw_approval(session, me, &id, name, args.yes).await;
+    }
+    let (id, name) = found?;
     confirm(&format!("This permanently removes {name} ({id}). Its key will be refused."), args.yes)?;
     let view = client.call(PeopleCall::Remove, &id).await?;
     print_note(&format!(
@@ -225,6 +237,45 @@ pub(super) async fn remove_node(session: &Session, args: Remove) -> Result<(), F
          lucia-enrollment-worker confirm-removals on the worker's host."
     ));
     onboarding::print_onboarding(session.out, &view)
+}
+
+/// Bars a key that the worker lists and the controller does not, such as that of an approved machine that never joined.
+async fn withdraw_approval(
+    session: &Session,
+    me: &OwnerIdentity,
+    id: &NodeId,
+    name: Hostname,
+    assume_yes: bool,
+) -> Result<(), Failure> {
+    let (client, kind) = (&session.client, OrderKind::RemoveIdentity);
+    let roster = roster::require_signing_permission(client, me, &[kind]).await?;
+    let body = Body::RemoveIdentity(RemoveIdentity { hostname: name.clone() });
+    let draft = order::draft_one_time_order(me, id.clone(), &body)?;
+    let sentence = format!(
+        "{name} was approved, but the controller has no such node. This permanently bars its key, and wipes nothing."
+    );
+    let resolved = [ResolvedNode::new(name.as_str(), id)];
+    let signature = sign::confirm_and_submit(session, me, &draft, &resolved, &sentence, assume_yes).await?;
+    let needs_second_owner = roster.policy().effective_rule(kind) == Rule::TwoOwners;
+    if !needs_second_owner && wait_until_barred(client, me, id).await? {
+        let reuse = format!("To give its name to another machine, approve that with --replaces {id}");
+        return session.out.print(&signature, || format!("The worker confirms that {name} is removed.\n{reuse}\n"));
+    }
+    session.out.print(&signature, || format!("{}\n", sign::next_steps_message(&draft, &signature)))?;
+    if needs_second_owner { Ok(()) } else { Err(RemoveError::NotBarred(name).into()) }
+}
+
+/// Like [`wait_until_removed`], for the worker's signed list.
+async fn wait_until_barred(client: &Client, me: &OwnerIdentity, id: &NodeId) -> Result<bool, CallError> {
+    for _ in 0..20 {
+        tokio::time::sleep(RETRY_GAP).await;
+        match fetch_verified_names(client, me).await {
+            Ok(Ok(names)) if names.payload().entries.iter().all(|node| node.id != *id) => return Ok(true),
+            Err(error) if !is_temporary(&error) => return Err(error),
+            Ok(_) | Err(_) => {}
+        }
+    }
+    Ok(false)
 }
 
 /// Waits for a few of the worker's cycles, and returns whether the controller has removed the node.

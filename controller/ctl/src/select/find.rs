@@ -49,8 +49,11 @@ pub(crate) fn matches_name_id_or_code(node: &NodeLine, text: &str) -> bool {
 
 /// A machine proposes its own name, so a name never matches text that has the form of an id or a code.
 fn matches_node(id: &NodeId, has_name: bool, text: &str) -> bool {
-    let is_id_or_code = text.parse::<NodeId>().is_ok() || text.parse::<VerificationCode>().is_ok();
-    if is_id_or_code { id.as_str() == text || matches_node_code(id, text) } else { has_name }
+    if is_id_or_code(text) { id.as_str() == text || matches_node_code(id, text) } else { has_name }
+}
+
+pub(crate) fn is_id_or_code(text: &str) -> bool {
+    text.parse::<NodeId>().is_ok() || text.parse::<VerificationCode>().is_ok()
 }
 
 /// Finds a node or machine by hostname, id or code. Returns its id and the name to confirm it with.

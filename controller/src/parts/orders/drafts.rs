@@ -222,10 +222,13 @@ impl Orders {
         let new = parse_order_row(OrderRow::new(draft, by, now));
         let new =
             new.ok_or_else(|| order_refusal(OrderCode::Malformed, "cannot parse a draft that was already validated"))?;
+        // An approved machine can be removed before it has joined.
+        let is_removal = matches!(new.body.effect(), Effect::Wipes);
+        let is_known = |node| self.fleet.contains_node(node) || (is_removal && self.people.is_listed_by_worker(node));
         // A revocation may be sent again to a restored controller, which has never heard of some of its nodes.
         if new.involves_executor(Actor::Node)
             && !new.body.is_revocation()
-            && let Some(node) = new.head.nodes.iter().find(|node| !self.fleet.contains_node(node))
+            && let Some(node) = new.head.nodes.iter().find(|node| !is_known(node))
         {
             return Err(Refusal::unknown_node(node));
         }

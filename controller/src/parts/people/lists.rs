@@ -5,6 +5,7 @@ use std::sync::{Arc, RwLock};
 
 use lucia_people::owner_api::NamesView;
 use lucia_proto::base::digest::Digest;
+use lucia_proto::base::ids::NodeId;
 use lucia_proto::base::limits::LIST_FILE_MAX;
 use lucia_proto::base::text::escape;
 use lucia_proto::files::maintenance::RESTORES_FILE;
@@ -131,6 +132,11 @@ impl People {
             tracing::warn!("the worker's lists: {}", escape(&message));
         }
         seen.last_warning = message;
+    }
+
+    /// Whether the worker has admitted this key and not barred it.
+    pub(crate) fn is_listed_by_worker(&self, node: &NodeId) -> bool {
+        read_lock(&self.names).as_ref().is_some_and(|names| names.payload().entries.iter().any(|it| it.id == *node))
     }
 
     /// Returns the SHA-256 of the list of names, by which a reader knows whether it has changed.
