@@ -143,7 +143,8 @@ impl App {
         // Use the assigned port if 0 was configured, because the page's origin includes it.
         let bound = Config { listen: tls.local_addr().or_failed(no_port)?, ..config.clone() };
         let state =
-            AppState::new(Arc::clone(&controller), Arc::clone(&certificate), &bound, now, timeouts, stop_signal);
+            AppState::new(Arc::clone(&controller), Arc::clone(&certificate), &bound, now, timeouts, stop_signal)
+                .with_member(member.clone());
         let page_certificate = config.page_tls.clone().map(|files| Arc::new(PageCertificate::new(files)));
         Ok(Self { controller, certificate, page_certificate, member, state, tls, operator, metrics, stop })
     }

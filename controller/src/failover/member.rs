@@ -110,13 +110,16 @@ impl Member {
         let is_certified = || self.certificate.not_after().is_some_and(|until| self.clock.now() < until);
         let port_problem = self.find_port_problem();
         // Without a certificate or its port it could serve no node, and would only keep another standby out.
-        if is_free
-            && is_certified()
-            && port_problem.is_none()
-            && let Some(database) = Database::take_over(&self.config, &self.url, &mut candidate, &lease)?
-        {
-            *lock(&self.published) = None;
-            return Ok(StandbyStatus::Active(Arc::new(database)));
+        if is_free && is_certified() && port_problem.is_none() {
+            let row = self.own_row()?;
+            if row.gap.is_some() {
+                // The state is loaded next, and only a published gap cancels its waiting orders.
+                self.database.commit(vec![ControllerRow::KIND.put(&self.name, &row)?])?;
+            }
+            if let Some(database) = Database::take_over(&self.config, &self.url, &mut candidate, &lease)? {
+                *lock(&self.published) = None;
+                return Ok(StandbyStatus::Active(Arc::new(database)));
+            }
         }
         let problem = self.publish_status_if_due(port_problem)?;
         let status = match &lease.row.owner {

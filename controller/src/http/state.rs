@@ -18,6 +18,7 @@ use super::wire::downloads::Downloads;
 use super::wire::gate::{ConnectionGate, ConnectionPermit};
 use super::wire::timeouts::Timeouts;
 use crate::config::Config;
+use crate::failover::Member;
 use crate::metrics::Readiness;
 use crate::parts::Parts;
 use crate::refusal::Refusal;
@@ -27,6 +28,8 @@ use crate::tls::EndpointCertificate;
 #[derive(Clone)]
 pub struct AppState {
     pub(super) shared: Arc<Shared>,
+    /// Present with PostgreSQL.
+    pub(super) member: Option<Arc<Member>>,
     /// The budget held for the body of the current call.
     pub(super) reservation: Option<Arc<Reservation>>,
 }
@@ -102,7 +105,11 @@ impl AppState {
             timeouts,
             stop,
         };
-        Self { shared: Arc::new(shared), reservation: None }
+        Self { shared: Arc::new(shared), member: None, reservation: None }
+    }
+
+    pub(crate) fn with_member(self, member: Option<Arc<Member>>) -> Self {
+        Self { member, ..self }
     }
 
     /// Returns the page's origin, which passkeys require.
@@ -113,7 +120,7 @@ impl AppState {
 
     /// Returns a clone for work that outlives the body of its call.
     pub(super) fn clone_without_body_reservation(&self) -> Self {
-        Self { shared: Arc::clone(&self.shared), reservation: None }
+        Self { reservation: None, ..self.clone() }
     }
 
     /// Keeps people's addresses known however long ago they called, since they have no heartbeat. Blocks on the disk.

@@ -1,4 +1,4 @@
-//! What the active controller of a site in PostgreSQL knows about the others: it shows them, audits the gaps that they
+//! What the active controller of a site in PostgreSQL knows about the others: it shows them, acts on the gaps that they
 //! have noticed, and forgets those that are gone.
 
 use std::sync::{Arc, Mutex};
@@ -14,6 +14,7 @@ use lucia_proto::base::time::{Clock, UnixTime};
 
 use super::audit::Audit;
 use super::foundation::Foundation;
+use super::orders::Orders;
 use crate::bridge::files::{RequestDir, controller_request_file};
 use crate::lock::lock;
 use crate::refusal::Refusal;
@@ -38,14 +39,21 @@ pub struct Failover {
     clock: Arc<dyn Clock>,
     store: Arc<Store>,
     audit: Arc<Audit>,
+    orders: Arc<Orders>,
     /// As time since boot.
     checked_at: Mutex<Option<Duration>>,
 }
 
 impl Failover {
-    pub(super) fn new(foundation: &Foundation, audit: Arc<Audit>) -> Self {
+    /// Acts on the gaps that are known already, before any order can be delivered.
+    pub(super) fn open(foundation: &Foundation, audit: Arc<Audit>, orders: Arc<Orders>) -> Result<Self, Refusal> {
         let Foundation { clock, store, .. } = foundation.clone();
-        Self { clock, store, audit, checked_at: Mutex::default() }
+        let failover = Self { clock, store, audit, orders, checked_at: Mutex::default() };
+        if failover.store.database.is_shared() {
+            let (controllers, _) = failover.controllers().map_err(Refusal::file_unreadable)?;
+            failover.handle_new_gaps(&controllers, failover.clock.now())?;
+        }
+        Ok(failover)
     }
 
     /// Returns the valid rows, and the ids of the others.
@@ -133,7 +141,7 @@ impl Failover {
         let done = controllers.and_then(|(controllers, invalid)| {
             let deletes = invalid.iter().map(|id| ControllerRow::KIND.delete(id));
             self.store.commit(deletes.collect()).map_err(Refusal::persistence_failed)?;
-            self.audit_new_gaps(controllers.iter().filter_map(|(_, row)| row.gap).collect(), now)?;
+            self.handle_new_gaps(&controllers, now)?;
             self.forget_gone_controllers(&controllers, now)
         });
         if let Err(refusal) = done {
@@ -141,13 +149,16 @@ impl Failover {
         }
     }
 
-    fn audit_new_gaps(&self, mut gaps: Vec<NoticedGap>, now: UnixTime) -> Result<(), Refusal> {
+    fn handle_new_gaps(&self, controllers: &[NamedController], now: UnixTime) -> Result<(), Refusal> {
+        let mut gaps: Vec<NoticedGap> = controllers.iter().filter_map(|(_, row)| row.gap).collect();
         gaps.sort_by_key(|noticed| std::cmp::Reverse(noticed.gap.changes));
         for noticed in gaps {
             let audited = self.audited_gaps().map_err(Refusal::file_unreadable)?;
             if audited.iter().any(|known| known.gap.token == noticed.gap.token) {
                 continue;
             }
+            // First, so that it is repeated after a crash.
+            self.orders.cancel_after_lost_commits()?;
             let row = AuditedGaps { schema_version: Version, gaps: std::iter::once(noticed).chain(audited).collect() };
             let entry = AuditEntry::new(now, AuditActor::Controller, AuditAction::ChangesLost);
             self.audit.commit_with(vec![entry], || {

@@ -228,7 +228,8 @@ impl Parts {
             CachedTable::open(&store)?,
             CachedTable::open(&store)?,
         );
-        let failover = Failover::new(&foundation, Arc::clone(&audit));
+        let failover =
+            Failover::open(&foundation, Arc::clone(&audit), Arc::clone(&orders)).map_err(OpenError::Write)?;
         let maintenance = Maintenance::open(
             &foundation,
             Arc::clone(&fleet),

@@ -170,9 +170,9 @@ impl OrderRow {
         }
     }
 
-    /// Ends its delivery to each of `nodes` that has not accepted it, because it may have been stopped or revoked after
-    /// the backup. Revocations and stops of scripts go on. Returns whether anything changed.
-    pub(super) fn cancel_after_restore(&mut self, nodes: &BTreeSet<NodeId>, now: UnixTime) -> bool {
+    /// Ends its delivery to each node of the fleet that has not accepted it, because it may have been stopped or revoked
+    /// in the changes that a backup or a replica lacks. Revocations and stops of scripts go on. Returns whether anything changed.
+    pub(crate) fn cancel_undelivered(&mut self, is_in_fleet: impl Fn(&NodeId) -> bool, now: UnixTime) -> bool {
         if let Some(wave) = self.wave.as_mut().filter(|wave| wave.phase != WavePhase::Started) {
             let is_waiting = wave.phase == WavePhase::NotStarted;
             if is_waiting {
@@ -196,8 +196,7 @@ impl OrderRow {
             let outcome = self.nodes.iter().find(|outcome| outcome.node_id == *node);
             outcome.is_some_and(|outcome| !outcome.refused.is_some_and(OrderCode::is_retryable))
         };
-        let waiting: BTreeSet<_> =
-            head.nodes.iter().filter(|node| nodes.contains(node) && !has_answered(node)).collect();
+        let waiting: BTreeSet<_> = head.nodes.iter().filter(|node| is_in_fleet(node) && !has_answered(node)).collect();
         self.nodes.retain(|outcome| !waiting.contains(&outcome.node_id));
         let refused = Some(OrderCode::BeforeMemory);
         self.nodes.extend(waiting.iter().map(|&node| Outcome { node_id: node.clone(), at: now, refused }));

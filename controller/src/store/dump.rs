@@ -224,7 +224,7 @@ impl Corrections {
             }
             Table::Orders => {
                 if let Ok((_, mut order)) = OrderRow::parse_row(&id, &body)
-                    && order.cancel_after_restore(&self.machines, now)
+                    && order.cancel_undelivered(|node| self.machines.contains(node), now)
                 {
                     self.canceled_orders += 1;
                     return OrderRow::KIND.put(&id, &order).ok();

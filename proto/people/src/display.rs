@@ -95,7 +95,7 @@ pub const fn describe_order_refusal(code: OrderCode) -> &'static str {
         OrderCode::Expired => "it had expired",
         OrderCode::BodyMismatch => "its body does not match what was signed",
         OrderCode::NameDiffers => "the node's name differs from the one in the order",
-        OrderCode::BeforeMemory => "it is older than a restore, or than the record of past orders",
+        OrderCode::BeforeMemory => "it is older than a restore or a loss of changes, or than the record of past orders",
         OrderCode::AlreadyDone => "it was already carried out",
         OrderCode::AlreadyInForce => "it is already in force",
         OrderCode::Overridden => "a later order replaced it",

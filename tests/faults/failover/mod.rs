@@ -164,12 +164,17 @@ async fn commit_that_missed_the_replica_is_not_acknowledged() {
     move_node(&cluster, node, active).await;
 }
 
-// spec: DB-15
+// spec: DB-15, DB-69
 #[tokio::test]
 async fn promoting_a_lagging_replica_is_reported() {
     let Some((mut cluster, node)) = Cluster::start("failover-gap").await else { return };
     let mut replica = cluster.database.replica().unwrap();
-    assert!((0..100).all(|_| is_acknowledged(send_change(&cluster, 0))));
+    let last_seen = || fs::read(cluster.site.dir.path().join("a/store/last-seen.json")).ok();
+    for _ in 0..100 {
+        let before = last_seen();
+        assert!(is_acknowledged(send_change(&cluster, 0)));
+        assert_ne!(last_seen(), before, "a controller that is killed now would not notice the loss");
+    }
     join_node(&cluster.site, &cluster.dialer(0), 2).await;
     cluster.database.crash();
     cluster.database_hosts[1].run(|| replica.start()).unwrap();

@@ -3,8 +3,10 @@
 use std::time::Duration;
 
 use lucia_people::host_api::Minutes;
+use lucia_people::order_state::DraftState;
 use lucia_people::token::CreatedToken;
 use lucia_proto::base::code::Code;
+use lucia_proto::base::digest::Digest;
 use lucia_proto::base::ids::NodeId;
 use lucia_proto::calls::Endpoint;
 use lucia_proto::files::journal::EventActor;
@@ -13,6 +15,7 @@ use lucia_proto::node::phase::MachinePhase;
 use lucia_proto::orders::{Body, Draft, OrderId, RemoveIdentity};
 use lucia_proto::owners::owner::Role;
 use lucia_tests::postgres::PostgresServer;
+use serde_json::json;
 
 use super::{create_api_token, has_postgres};
 use crate::orders::{alice, bob, node_with_owners};
@@ -109,6 +112,40 @@ async fn lost_commits_repeat_no_job_and_no_proof() {
         assert!(line.state.is_finished(), "nobody waits for a lost result: {line:?}");
     }
     assert_eq!(world.controller().node_view(&node).unwrap().node.state, Liveness::Online);
+}
+
+// spec: DB-69
+#[tokio::test(start_paused = true)]
+async fn noticed_loss_cancels_waiting_orders_once() {
+    if !has_postgres("database-lost-stop") {
+        return;
+    }
+    let (world, mut machine) = node_with_owners(SEEDS[0]).await;
+    world.disable_network_faults();
+    world.move_to_other_database().await;
+    world.exchange_with_worker();
+    for (loss, is_known_at_start) in [(1, true), (2, false)] {
+        machine.kill();
+        let waiting = world.exec(&alice(), &machine, 2, loss);
+        let gap = json!({"gap": {"token": Digest::of(&[loss]), "changes": 1}, "noticedAt": world.now()});
+        let row = json!({"version": "0.4.0", "seenAt": world.now(), "gap": gap});
+        let report = format!("INSERT INTO controllers VALUES ('standby-{loss}', '{row}')");
+        if is_known_at_start {
+            world.kill_controller().await;
+            world.sql(&report);
+            world.start_controller();
+        } else {
+            world.sql(&report);
+            world.run_site(1).await;
+        }
+        assert_eq!(world.order_line(&waiting).state, DraftState::Refused, "{is_known_at_start}");
+        machine.run(2 * MINUTE).await;
+    }
+    machine.kill();
+    let later = world.exec(&alice(), &machine, 2, 3);
+    world.restart_controller().await;
+    world.wait_for_result(&mut machine, &later).await;
+    assert_eq!(*machine.init.ran.borrow(), [id(&later)]);
 }
 
 // spec: DB-23

@@ -20,6 +20,8 @@ mod stacks;
 mod tokens;
 mod updates;
 
+use std::sync::Arc;
+
 use http::StatusCode;
 use lucia_people::calls::{PeopleCall, on};
 use lucia_proto::calls::Endpoint;
@@ -64,6 +66,12 @@ pub(super) async fn dispatch(state: &AppState, request: CheckedCall<'_>) -> Resu
         Route::People(call) => dispatch_people_call(state, call, &request).await?,
         Route::Page(page) => page::serve_page(state, page, target, headers).await?,
     };
+    // A crash right after the answer must not hide the loss of a stop or a revocation.
+    let is_change = target.row.required_member_access().is_some_and(|access| access.action.is_some());
+    if is_change && let Some(member) = state.member.clone() {
+        let database = Arc::clone(&state.shared.parts.database);
+        let _ = tokio::task::spawn_blocking(move || member.save_last_seen(Some(&database))).await;
+    }
     Ok(Reply::Now(into_response(buffered)))
 }
 

@@ -110,7 +110,7 @@ impl Orders {
     }
 
     /// Writes the outcomes that nodes reported, with one write per order.
-    fn flush_outcomes(&self) -> Result<(), Refusal> {
+    pub(super) fn flush_outcomes(&self) -> Result<(), Refusal> {
         // Lock the book first: an index built between taking and writing would deliver these orders again.
         let mut orders = lock(&self.book);
         let reported = lock(&self.delivery).take_outcomes();

@@ -331,6 +331,20 @@ impl Orders {
         self.draft_lines(&orders, entries.iter().copied(), self.clock.now())
     }
 
+    /// Treats waiting orders as a restore does, because their stop or revocation may be among the
+    /// commits that the database has lost.
+    pub(crate) fn cancel_after_lost_commits(&self) -> Result<(), Refusal> {
+        self.flush_outcomes()?;
+        let (mut book, now) = (lock(&self.book), self.clock.now());
+        let cancel = |mut entry: TrackedOrder| {
+            entry.row.cancel_undelivered(|node| self.fleet.contains_node(node), now).then_some(entry)
+        };
+        let canceled: Vec<_> = book.all().cloned().filter_map(cancel).collect();
+        let saved = canceled.into_iter().try_for_each(|entry| book.save(entry));
+        self.rebuild_delivery_index(&book);
+        saved
+    }
+
     /// Returns the start of each script. Only owners may see them.
     pub(crate) fn script_headlines(&self) -> BTreeMap<OrderId, String> {
         let headline = |entry: &TrackedOrder| match &entry.body {

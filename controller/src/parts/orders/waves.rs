@@ -278,6 +278,9 @@ impl Orders {
                 };
                 format!("The rollout stopped because {}{more}.", causes.join(", and "))
             }
+            stop if *stop == WaveStop::by_restore() => {
+                "The rollout was canceled by a restore or a loss of commits.".to_owned()
+            }
             WaveStop::Canceled(by) => format!("The rollout was canceled by {by}."),
             WaveStop::Incomplete => {
                 "The rollout stopped because one of its orders is missing. Start a new one.".to_owned()

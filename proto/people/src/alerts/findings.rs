@@ -212,7 +212,7 @@ pub fn failover_findings(view: &FailoverView) -> Vec<AlertFinding> {
         let (count, at) = (pluralize(lost.count, "change"), lost.noticed_at);
         let text = format!(
             "the database lost at least {count} in a failover or a restore, noticed at {at}. Repeat the removals and \
-             revocations that it lacks"
+             revocations that it lacks. Orders that were waiting for a node were canceled; see luciactl orders"
         );
         finding("lost-changes", "database lost changes", text)
     });
