@@ -25,13 +25,15 @@ use crate::queries::logs;
 use crate::release::history::{History, Trial, TrialOutcome};
 use crate::systemd::job::{Job, Sandbox};
 use crate::systemd::program::AGENT_UNIT;
-use crate::systemd::{JobRunner, Runner};
+use crate::systemd::{JobRunner, JobUnits, Runner};
 
 /// The polling interval grows from the first value to the second, since most scripts are short.
 const POLL: (Duration, Duration) = (Duration::from_millis(10), Duration::from_secs(1));
-/// For this long after a script's start only its file is polled, because asking PID 1 costs more than most scripts do.
-const SHORT_SCRIPT: Duration = Duration::from_millis(500);
-const FILE_POLL: Duration = Duration::from_millis(4);
+/// For this long after a script's start its file is polled, because asking PID 1 costs more than most scripts do.
+const SHORT_SCRIPT: Duration = Duration::from_secs(2);
+const FILE_POLL: Duration = Duration::from_millis(8);
+/// How often PID 1 is still asked meanwhile.
+const SHORT_SCRIPT_POLL: Duration = Duration::from_millis(500);
 /// The longest interval while a job is being stopped, which can take seconds.
 const STOPPING_POLL: Duration = Duration::from_millis(40);
 const IDLE: Duration = Duration::from_secs(60);
@@ -94,13 +96,24 @@ impl<'a, R: Runner + JobRunner> JobsLoop<'a, R> {
         }
     }
 
-    async fn wait_for_next_tick(&mut self) {
-        let Some((order, deadline)) = self.short_script else { return sleep(self.pause).await };
-        let read_end = || JobFiles::open_or_create(self.root).ok()?.read(order).ok()??.summary;
-        while Instant::now() < deadline && read_end().is_none() {
+    async fn wait_for_next_tick(&self) {
+        let Some(order) = self.current_short_script() else { return sleep(self.pause).await };
+        let deadline = Instant::now() + SHORT_SCRIPT_POLL;
+        while Instant::now() < deadline {
             sleep(FILE_POLL).await;
+            if self.has_recorded_end(order) {
+                break;
+            }
         }
-        self.short_script = None;
+    }
+
+    fn current_short_script(&self) -> Option<OrderId> {
+        self.short_script.and_then(|(order, until)| (Instant::now() < until).then_some(order))
+    }
+
+    fn has_recorded_end(&self, order: OrderId) -> bool {
+        let file = JobFiles::open_or_create(self.root).and_then(|files| files.read(order));
+        matches!(file, Ok(Some(JobFile { summary: Some(_), .. })))
     }
 
     async fn tick(&mut self) -> Result<(), Failure> {
@@ -142,7 +155,7 @@ impl<'a, R: Runner + JobRunner> JobsLoop<'a, R> {
                 }
                 (JobStep::Stop, _) => {
                     self.runner.stop_job(&unit).await.or_else(tolerate_write_error)?;
-                    self.pause = self.pause.min(STOPPING_POLL);
+                    (self.pause, self.short_script) = (self.pause.min(STOPPING_POLL), None);
                     continue;
                 }
                 (JobStep::End(end, reason), _) => {
@@ -175,7 +188,12 @@ impl<'a, R: Runner + JobRunner> JobsLoop<'a, R> {
             self.pause = IDLE;
             return Ok(Vec::new());
         }
-        let units = self.runner.list_job_units().await?;
+        let units = match orders.as_slice() {
+            [(order, _)] if self.current_short_script() == Some(*order) && self.has_recorded_end(*order) => {
+                JobUnits::default()
+            }
+            _ => self.runner.list_job_units().await?,
+        };
         let (files, boot) = (JobFiles::open_or_create(self.root)?, boot::boot_id(self.root)?);
         let mut open = Vec::new();
         for (order, body) in orders.into_iter().filter(|_| !units.shutting_down) {
