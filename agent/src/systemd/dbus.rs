@@ -1,7 +1,7 @@
 //! PID 1 over D-Bus (org.freedesktop.systemd1(5)): runs transient units and waits for their exit and output, and
 //! controls services.
 //!
-//! Jobs and services go through a [`DirectConnection`], so that no local user can delay a script, a stop or a rollback.
+//! Jobs and services go through a `DirectConnection`, so that no local user can delay a script, a stop or a rollback.
 //! Programs with pipes need the system bus, because only its clients can hold a reference to a unit.
 //!
 //! Each request opens its own connection: requests are rare, and a restart of the bus then does not matter. The unit is
