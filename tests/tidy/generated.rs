@@ -227,3 +227,16 @@ fn the_protocol_has_the_current_calls_codes_limits_and_vectors() {
 fn troubleshooting_lists_every_code_with_its_hint() {
     assert_up_to_date("docs/troubleshooting.md");
 }
+
+/// lintian checks this only in source packages, which we do not build.
+#[test]
+fn copyright_file_has_the_text_of_every_license() {
+    let copyright = tree::read("debian/copyright");
+    let expressions = copyright.lines().filter_map(|line| line.strip_prefix("License: "));
+    for name in expressions.flat_map(|line| line.split([' ', ','])).filter(|word| !["", "and", "or"].contains(word)) {
+        assert!(
+            copyright.contains(&format!("\n\nLicense: {name}\n ")),
+            "add the text of {name} to debian/copyright.sh"
+        );
+    }
+}
