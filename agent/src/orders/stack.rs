@@ -21,7 +21,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::job::download::connect;
 use super::job::process::{JobProcess, RunAsJob};
-use super::job::signers::require_authorized;
+use super::job::signers::{require_authorized, wait_for_recent_heartbeat};
 use super::record::{LoadedRecord, OrderRecord, issue_time, verified_body};
 use crate::client::retry::Backoff;
 use crate::host::error_chain;
@@ -114,7 +114,7 @@ impl RunAsJob for DeleteStackData {
         wait_for_docker(&root).await;
         wait_for_agent().await?;
         let state = StateDir::open(&root)?;
-        require_still_ordered(process, &state, OrderKind::DeleteStackData)?;
+        require_still_ordered(process, &state, OrderKind::DeleteStackData).await?;
         // Such an order may have failed or still be queued, so the stack's own record does not show it.
         let is_later_start = |head: &OrderHead, body: &StackOrder| {
             head.issued_at >= order.signed_at && !matches!(body.action, StackAction::Stop | StackAction::Remove)
@@ -152,13 +152,16 @@ async fn wait_for_agent() -> Result<(), Failure> {
     Ok(())
 }
 
-/// Root can change the policy or the node's key while the daemon is down.
-fn require_still_ordered(process: &JobProcess, state: &StateDir, kind: OrderKind) -> Result<(), Failure> {
-    if policy::read(&process.root).rules.effective_rule(kind) == Rule::Forbid {
+/// While the daemon is down, root can change the policy or the node's key, and a signer can be removed unnoticed.
+async fn require_still_ordered(process: &JobProcess, state: &StateDir, kind: OrderKind) -> Result<(), Failure> {
+    let (root, order) = (&process.root, process.job.order);
+    if !process.is_committed() {
+        wait_for_recent_heartbeat(root, async || require_authorized(root, state, order)).await?;
+    }
+    if policy::read(root).rules.effective_rule(kind) == Rule::Forbid {
         return Err(Failure::new(format!("the node's policy now forbids {}", kind.as_str())));
     }
-    issue_time(state, process.job.order)?;
-    if process.is_committed() { Ok(()) } else { require_authorized(&process.root, state, process.job.order) }
+    issue_time(state, order).map(drop)
 }
 
 /// Returns whether the node has accepted such an order for this stack. The first argument is whether its job is open.
@@ -249,17 +252,18 @@ impl StackJob<'_> {
                 drop(archive);
                 // The controller can drag out the download, and a build runs before the commit.
                 wait_for_agent().await?;
-                require_still_ordered(self.process, &self.state, OrderKind::Stack)?;
+                require_still_ordered(self.process, &self.state, OrderKind::Stack).await?;
                 let options = DeployOptions { roll_back, overwrite, update_images: pull, adopt, ..options };
-                stack.deploy(order, sha256, &files, options, || self.commit()).await
+                stack.deploy(order, sha256, &files, options, self.commit()).await
             }
             &StackAction::Update { roll_back } => {
                 let Some(current) = stack.current_revision() else {
                     return Ok(stack.fail(order, FailureCause::NotDeployed));
                 };
                 let files = self.unpack(&stack.read_archive(current)?, current)?;
+                require_still_ordered(self.process, &self.state, OrderKind::Stack).await?;
                 let options = DeployOptions { roll_back, update_images: true, ..options };
-                stack.deploy(order, current, &files, options, || self.commit()).await
+                stack.deploy(order, current, &files, options, self.commit()).await
             }
             &StackAction::Rollback { before, overwrite } => match stack.revision_before(before) {
                 None if stack.current_revision().is_none() => stack.leave_unchanged(order),
@@ -268,20 +272,23 @@ impl StackJob<'_> {
                 Some((previous, false)) => {
                     let files = self.unpack(&stack.read_archive(previous)?, previous)?;
                     let options = DeployOptions { overwrite, ..options };
-                    stack.deploy_previous(order, &files, options, || self.commit()).await
+                    stack.deploy_previous(order, &files, options, self.commit()).await
                 }
             },
             StackAction::Start => self.start(stack).await,
-            StackAction::Stop => stack.stop(order, timeout_seconds).await,
+            StackAction::Stop => {
+                require_still_ordered(self.process, &self.state, OrderKind::Stack).await?;
+                stack.stop(order, timeout_seconds).await
+            }
             StackAction::Remove => {
-                self.commit()?;
+                self.commit().await?;
                 stack.remove(order, timeout_seconds).await
             }
         }
     }
 
     async fn start(&mut self, stack: &mut Stack) -> Result<StackOutcome, Failure> {
-        self.commit()?;
+        self.commit().await?;
         stack.start(self.order, self.body.timeout_seconds).await
     }
 
@@ -318,8 +325,8 @@ impl StackJob<'_> {
     }
 
     /// From here on the job runs to its end, whatever happens to its order.
-    fn commit(&mut self) -> Result<(), Failure> {
-        require_still_ordered(self.process, &self.state, OrderKind::Stack)?;
+    async fn commit(&mut self) -> Result<(), Failure> {
+        require_still_ordered(self.process, &self.state, OrderKind::Stack).await?;
         self.process.record_commitment()
     }
 }

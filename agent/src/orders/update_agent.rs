@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use lucia_daemon::clock::{SystemClock, shortened_for_tests};
+use lucia_daemon::clock::SystemClock;
 use lucia_daemon::failure::{Failure, OrFailed as _};
 use lucia_daemon::random;
 use lucia_proto::base::limits::DOWNLOAD_TIME_MAX;
@@ -17,13 +17,13 @@ use nix::sys::statvfs::{FsFlags, statvfs};
 
 use super::job::download::connect;
 use super::job::process::{JobProcess, RunAsJob};
-use super::job::signers::require_authorized;
+use super::job::signers::{require_authorized, wait_for_recent_heartbeat};
 use super::record::issue_time;
 use crate::client::download::DownloadError;
 use crate::client::retry::Backoff;
+use crate::host::error_chain;
 use crate::host::root::{RELEASES_HOME, Root};
 use crate::host::state::StateDir;
-use crate::host::{error_chain, status};
 use crate::owners::policy;
 use crate::release::history::{History, TrialCause};
 use crate::release::store::{ReleaseStore, Supervision};
@@ -37,11 +37,6 @@ use crate::systemd::{Program, Runner, ServiceAction};
 const INSTALL_TIME: Duration = Duration::from_secs(5 * 60);
 /// Room for the links and `updates.json`.
 const SPARE_BYTES: u64 = 1 << 20;
-
-/// A heartbeat that is older says too little about the order's signers.
-const HEARTBEAT_AGE_MAX: Duration = Duration::from_secs(60);
-/// Lets the daemon stop the job after a heartbeat.
-const HEARTBEAT_POLL: Duration = Duration::from_secs(3);
 
 /// A signal that has arrived is seen only once the runtime has waited.
 const SIGNAL_DELIVERY: Duration = Duration::from_millis(10);
@@ -88,7 +83,7 @@ impl RunAsJob for UpdateAgent {
                 return Ok(Some(JobSummary { reason, ..process.build_summary(JobEnd::Stopped) }));
             }
         };
-        wait_for_recent_heartbeat(process, &state).await?;
+        wait_for_recent_heartbeat(&root, async || require_not_withdrawn(process, &state).await).await?;
         let cause =
             TrialCause { order_issued_at: Some(issued_at), job_unit: Some(process.job.unit_name()), was_online: true };
         let new = Release::from_archive(&bytes)?;
@@ -101,33 +96,6 @@ impl RunAsJob for UpdateAgent {
         }
         Ok(None)
     }
-}
-
-/// Only a heartbeat tells the node that a signer was removed, so a daemon that hangs or keeps crashing would not know.
-async fn wait_for_recent_heartbeat(process: &mut JobProcess, state: &StateDir) -> Result<(), Failure> {
-    let (root, age_max) = (process.root.clone(), shortened_for_tests("heartbeat-age", HEARTBEAT_AGE_MAX));
-    let is_recent = || {
-        let at = status::read(&root).ok().flatten().and_then(|status| status.run?.heartbeat);
-        at.is_some_and(|at| SystemClock.since_boot().saturating_sub(Duration::from_secs(at)) <= age_max)
-    };
-    if is_recent() {
-        return Ok(());
-    }
-    let deadline = SystemClock.since_boot() + 3 * age_max;
-    while SystemClock.since_boot() < deadline {
-        require_not_withdrawn(process, state).await?;
-        let has_arrived = is_recent();
-        if process.wait_for_stop_signal(HEARTBEAT_POLL).await {
-            return Err(Failure::new(STOPPED));
-        }
-        if has_arrived {
-            return Ok(());
-        }
-    }
-    Err(Failure::new(
-        "nothing was installed, because the agent's heartbeats have stopped, so it could not check that the order is still \
-         valid. Run `lucia-node-agent why` on the node, and update again",
-    ))
 }
 
 /// The daemon checks the whole order and stops the job, but it may be down, be waiting for a roster, or have a new key.

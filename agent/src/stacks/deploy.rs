@@ -150,14 +150,14 @@ impl Stack {
         services.into_iter().collect()
     }
 
-    /// Deploys a revision whose archive has the SHA-256 `id`. `commit` is called before any file or container changes.
+    /// Deploys a revision whose archive has the SHA-256 `id`. `commit` is awaited before any file or container changes.
     pub async fn deploy(
         &mut self,
         order: DatedOrder,
         id: Digest,
         files: &StackFiles,
         options: DeployOptions,
-        commit: impl FnOnce() -> Result<(), Failure>,
+        commit: impl Future<Output = Result<(), Failure>>,
     ) -> Result<StackOutcome, Failure> {
         self.begin_order().await?;
         let (project, plan) = match self.prepare(files, options).await {
@@ -168,7 +168,7 @@ impl Stack {
                 return Ok(self.fail(order, failure));
             }
         };
-        if let Err(withdrawn) = commit() {
+        if let Err(withdrawn) = commit.await {
             self.restore_tags().await?;
             return Err(withdrawn);
         }
@@ -182,7 +182,7 @@ impl Stack {
         order: DatedOrder,
         files: &StackFiles,
         options: DeployOptions,
-        commit: impl FnOnce() -> Result<(), Failure>,
+        commit: impl Future<Output = Result<(), Failure>>,
     ) -> Result<StackOutcome, Failure> {
         self.begin_order().await?;
         let Some(previous) = self.record.previous.clone() else {
@@ -193,7 +193,7 @@ impl Stack {
         }
         match self.plan_files(files, options) {
             Ok(plan) => {
-                commit()?;
+                commit.await?;
                 self.switch_to(order, previous, plan, options).await
             }
             Err(error) => Ok(self.fail(order, self.classify_error(error).await?)),

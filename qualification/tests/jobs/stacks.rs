@@ -264,6 +264,20 @@ fn check_missed_deploys(fleet: &Quickstart, server: &Node) {
     assert_exit(1, server, &format!("grep missed {DIRECTORY}/data/started"));
 }
 
+/// A daemon that hangs would not hear that the signer was removed. The job waits for Docker until then.
+fn check_silent_agent(fleet: &Quickstart, server: &Node) {
+    sh(server, "mv /run/docker.sock /run/docker.away");
+    let removal = order(fleet, "stack remove shop --node web-1", &[]);
+    let job_runs = "systemctl list-units --state running 'lucia-stack-*-*' | grep -q lucia-stack";
+    eventually(server, job_runs);
+    sh(server, "systemctl kill --signal STOP lucia-node-agent; echo 1 >/etc/lucia-test-heartbeat-age; sleep 2");
+    sh(server, "mv /run/docker.away /run/docker.sock");
+    eventually(server, &format!("! {job_runs}"));
+    sh(server, "rm /etc/lucia-test-heartbeat-age; systemctl kill --signal CONT lucia-node-agent");
+    assert_ends(fleet, &removal, "done 1", "heartbeats have stopped");
+    assert_serves(server, "latest");
+}
+
 fn check_removal(fleet: &Quickstart, server: &Node) {
     change_stack(fleet, 0, "remove shop");
     assert_eq!(containers(server), "");
@@ -290,7 +304,7 @@ fn check_removal(fleet: &Quickstart, server: &Node) {
     eventually(&fleet.site, r#"test "$(luciactl --json stack list)" = '[]'"#);
 }
 
-// spec: SK-41, SK-42, SK-43, SK-44, SK-45, SK-46, SK-47, SK-57, SK-33, SK-35, BK-27
+// spec: SK-41, SK-42, SK-43, SK-44, SK-45, SK-46, SK-47, SK-57, SK-33, SK-35, SK-69, BK-27
 #[test]
 fn stack_is_deployed_rolled_back_and_removed() {
     on_both_suites("stacks", 1, |fleet| {
@@ -305,6 +319,7 @@ fn stack_is_deployed_rolled_back_and_removed() {
             check_failures_that_look_healthy(fleet, server);
             check_damaged_record(fleet, server);
             check_missed_deploys(fleet, server);
+            check_silent_agent(fleet, server);
             check_removal(fleet, server);
         }
     });

@@ -197,14 +197,15 @@ async fn deploy_that_never_starts_leaves_no_built_image() {
     let other = revision(&(built("app") + &built("new")), &[("Dockerfile", "FROM app:1\nCOPY Dockerfile /version")]);
     let images = || sh("docker images --format '{{.Repository}} {{.ID}}' | grep -v none");
     let before = images();
-    let withdraw = || {
+    let withdraw = async {
         assert_ne!(images(), before);
         Err(lucia_daemon::failure::Failure::new("withdrawn"))
     };
     open().deploy(next_order(), id_of(&other), &other, OPTIONS, withdraw).await.unwrap_err();
     assert_eq!(images(), before);
 
-    let dying = async move { open().deploy(next_order(), id_of(&other), &other, OPTIONS, || panic!("killed")).await };
+    let dying =
+        async move { open().deploy(next_order(), id_of(&other), &other, OPTIONS, async { panic!("killed") }).await };
     let killed = tokio::task::LocalSet::new().run_until(async { tokio::task::spawn_local(dying).await }).await;
     assert!(killed.is_err() && images() != before);
     assert_eq!((deploy(&good, OPTIONS).await, images()), (Healthy, before));
@@ -409,7 +410,7 @@ async fn interrupted_deploy_ends_on_one_revision() {
         let crash = (fault == 1).then(|| crash_point::crash_at("/var/lib/lucia".as_ref(), step));
         let deploying = async {
             let mut stack = Stack::open(&Root::system(), &"shop".parse()?)?;
-            stack.deploy(next_order(), id_of(&files), &files, OPTIONS, || Ok(())).await
+            stack.deploy(next_order(), id_of(&files), &files, OPTIONS, async { Ok(()) }).await
         };
         let interruption = async {
             tokio::time::sleep(Duration::from_millis(random_below(millis))).await;

@@ -114,7 +114,7 @@ pub(super) fn next_order() -> DatedOrder {
 }
 
 pub(super) async fn deploy(files: &StackFiles, options: DeployOptions) -> StackOutcome {
-    open().deploy(next_order(), id_of(files), files, options, || Ok(())).await.unwrap()
+    open().deploy(next_order(), id_of(files), files, options, async { Ok(()) }).await.unwrap()
 }
 
 /// Returns the id, state and name of every container.

@@ -1,15 +1,55 @@
 //! A job's own check of its signers. The daemon stops a withdrawn job too, but through PID 1, which can be slow.
 
+use std::time::Duration;
+
+use lucia_daemon::clock::{SystemClock, shortened_for_tests};
 use lucia_daemon::failure::{Failure, OrFailed as _};
+use lucia_proto::base::time::Clock as _;
 use lucia_proto::orders::{Actor, OrderId};
 use lucia_proto::pki::bundle::SignedBundle;
 
 use crate::client::config::TrustConfig;
 use crate::host::root::Root;
 use crate::host::state::{StateDir, StateFile};
+use crate::host::status;
 use crate::orders::record::queued_order;
 use crate::owners::policy;
 use crate::owners::stored::CurrentRoster;
+
+/// A heartbeat that is older says too little about the order's signers.
+const HEARTBEAT_AGE_MAX: Duration = Duration::from_secs(60);
+/// Lets the daemon stop the job after a heartbeat.
+const HEARTBEAT_POLL: Duration = Duration::from_secs(3);
+
+/// Only a heartbeat tells the node that a signer was removed, so a daemon that hangs or keeps crashing would not know.
+/// `check` is called while it waits, and once more at the end.
+///
+/// # Errors
+/// If no heartbeat arrives within three minutes, or `check` fails.
+pub(in crate::orders) async fn wait_for_recent_heartbeat(
+    root: &Root,
+    mut check: impl AsyncFnMut() -> Result<(), Failure>,
+) -> Result<(), Failure> {
+    let age_max = shortened_for_tests("heartbeat-age", HEARTBEAT_AGE_MAX);
+    let is_recent = || {
+        let at = status::read(root).ok().flatten().and_then(|status| status.run?.heartbeat);
+        at.is_some_and(|at| SystemClock.since_boot().saturating_sub(Duration::from_secs(at)) <= age_max)
+    };
+    let deadline = SystemClock.since_boot() + 3 * age_max;
+    let mut has_arrived = is_recent();
+    while !has_arrived {
+        check().await?;
+        if SystemClock.since_boot() >= deadline {
+            return Err(Failure::new(
+                "the agent's heartbeats have stopped, so it could not check that the order is still valid. \
+                 Run `lucia-node-agent why` on the node, and try again",
+            ));
+        }
+        has_arrived = is_recent();
+        tokio::time::sleep(HEARTBEAT_POLL).await;
+    }
+    check().await
+}
 
 /// Checks a queued order against the roster and the policy that are on disk now.
 ///
