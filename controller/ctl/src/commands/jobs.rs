@@ -19,7 +19,7 @@ use lucia_proto::base::names::BadAccountName;
 use lucia_proto::base::text::{escape, parse_duration, pluralize};
 use lucia_proto::node::liveness::Liveness;
 use lucia_proto::orders::{
-    BadServiceName, Body, Draft, Exec, ExecStop, Interpreter, OrderBody as _, OrderId, OrderKind, Restart,
+    BadServiceName, Body, Draft, Exec, ExecStop, Interpreter, OrderBody as _, OrderCode, OrderId, OrderKind, Restart,
     RestartService, Script, ServiceName, parse_script_seconds,
 };
 use lucia_proto::pki::key::VerificationCode;
@@ -536,7 +536,7 @@ async fn submit_stop(session: &Session, args: &StopArgs) -> Result<Vec<Draft>, F
     Ok(drafts)
 }
 
-/// Returns `typed` itself or, in a rollout, the waves that are running. With `cancels`, the later waves are canceled first,
+/// Returns `typed` itself or, in a rollout, the waves that may be running. With `cancels`, the later waves are canceled first,
 /// so that none starts while the owner reads the prompt. Empty if that has left nothing to stop.
 async fn find_orders_to_stop(
     session: &Session,
@@ -546,7 +546,11 @@ async fn find_orders_to_stop(
     cancels: bool,
 ) -> Result<Vec<DraftView>, Failure> {
     let client = &session.client;
-    let is_running = |wave: &ProgressView| wave.has_wave_state(WaveState::Started) && !wave.state.is_finished();
+    let is_running = |wave: &ProgressView| {
+        // After a restore or a loss of commits, the controller cannot know whether these nodes have the script.
+        let is_unknown = wave.nodes.iter().any(|node| node.refused == Some(OrderCode::BeforeMemory));
+        is_unknown || (wave.has_wave_state(WaveState::Started) && !wave.state.is_finished())
+    };
     let fetch = || rollout::fetch_waves(client, me, code, &typed.draft, is_running);
     let Some((rollout, running)) = fetch().await? else { return Ok(vec![typed.clone()]) };
     if !cancels || !rollout.waves.iter().any(|wave| wave.has_wave_state(WaveState::Waiting)) {
