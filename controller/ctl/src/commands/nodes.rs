@@ -203,8 +203,8 @@ pub(super) async fn remove_node(session: &Session, args: Remove) -> Result<(), F
         let mut sentence = format!("This permanently removes {name} and bars its key.");
         if !can_wipe && found.state != Liveness::Left {
             sentence.push_str(
-                "\nIt is not online, so it is removed at once and wipes nothing. If the machine still exists, it keeps \
-                 the fleet's SSH keys until you run lucia-node-agent leave --force on it.",
+                "\nThe controller says that it is not online, so it is removed at once. If that is wrong, the machine wipes \
+                 its identity. Otherwise it keeps the fleet's SSH keys until you run lucia-node-agent leave --force on it.",
             );
         }
         let resolved = [ResolvedNode::new(node, id)];
@@ -252,7 +252,8 @@ async fn withdraw_approval(
     let body = Body::RemoveIdentity(RemoveIdentity { hostname: name.clone() });
     let draft = order::draft_one_time_order(me, id.clone(), &body)?;
     let sentence = format!(
-        "{name} was approved, but the controller has no such node. This permanently bars its key, and wipes nothing."
+        "{name} was approved, but the controller says that it has no such node. This permanently bars its key.\n\
+         If the machine did join, this can also wipe its identity and the fleet's SSH keys on it."
     );
     let resolved = [ResolvedNode::new(name.as_str(), id)];
     let signature = sign::confirm_and_submit(session, me, &draft, &resolved, &sentence, assume_yes).await?;
