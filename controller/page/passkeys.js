@@ -95,6 +95,7 @@ async function makeOrdersPasskey(form) {
   by('orders-code').textContent = await codeOf(key);
   by('orders-made').hidden = false;
   by('orders-head').focus();
+  by('orders-made').scrollIntoView({ block: 'nearest' });
 }
 
 async function remove(path, done) {
