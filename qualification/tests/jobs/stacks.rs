@@ -266,16 +266,16 @@ fn check_missed_deploys(fleet: &Quickstart, server: &Node) {
 
 /// A daemon that hangs would not hear that the signer was removed. The job waits for Docker until then.
 fn check_silent_agent(fleet: &Quickstart, server: &Node) {
-    sh(server, "mv /run/docker.sock /run/docker.away");
-    let removal = order(fleet, "stack remove shop --node web-1", &[]);
+    sh(server, "docker stop shop-db-1 && mv /run/docker.sock /run/docker.away");
+    let start = order(fleet, "stack start shop --node web-1", &[]);
     let job_runs = "systemctl list-units --state running 'lucia-stack-*-*' | grep -q lucia-stack";
     eventually(server, job_runs);
     sh(server, "systemctl kill --signal STOP lucia-node-agent; echo 1 >/etc/lucia-test-heartbeat-age; sleep 2");
     sh(server, "mv /run/docker.away /run/docker.sock");
     eventually(server, &format!("! {job_runs}"));
     sh(server, "rm /etc/lucia-test-heartbeat-age; systemctl kill --signal CONT lucia-node-agent");
-    assert_ends(fleet, &removal, "done 1", "heartbeats have stopped");
-    assert_serves(server, "latest");
+    assert_ends(fleet, &start, "done 1", "heartbeats have stopped");
+    assert!(containers(server).contains("shop-db-1 exited"));
 }
 
 fn check_removal(fleet: &Quickstart, server: &Node) {
