@@ -144,7 +144,7 @@ async fn wait_for_docker(root: &Root) {
     }
 }
 
-/// Only the daemon notices that an order's signer was removed, and it then stops the job.
+/// A stopped daemon cannot notice that a signer was removed, even if its last heartbeat is still recent.
 async fn wait_for_agent() -> Result<(), Failure> {
     while matches!(Systemd::service_state(&AGENT_UNIT.parse()?).await?.active.as_str(), "inactive" | "failed") {
         sleep(RETRY_GAP).await;
@@ -153,12 +153,12 @@ async fn wait_for_agent() -> Result<(), Failure> {
 }
 
 /// While the daemon is down, root can change the policy or the node's key, and a signer can be removed unnoticed.
-async fn require_still_ordered(process: &JobProcess, state: &StateDir, kind: OrderKind) -> Result<(), Failure> {
-    let (root, order) = (&process.root, process.job.order);
+async fn require_still_ordered(process: &mut JobProcess, state: &StateDir, kind: OrderKind) -> Result<(), Failure> {
+    let order = process.job.order;
     if !process.is_committed() {
-        wait_for_recent_heartbeat(root, async || require_authorized(root, state, order)).await?;
+        wait_for_recent_heartbeat(process, async |process| require_authorized(&process.root, state, order)).await?;
     }
-    if policy::read(root).rules.effective_rule(kind) == Rule::Forbid {
+    if policy::read(&process.root).rules.effective_rule(kind) == Rule::Forbid {
         return Err(Failure::new(format!("the node's policy now forbids {}", kind.as_str())));
     }
     issue_time(state, order).map(drop)

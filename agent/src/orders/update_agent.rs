@@ -83,7 +83,7 @@ impl RunAsJob for UpdateAgent {
                 return Ok(Some(JobSummary { reason, ..process.build_summary(JobEnd::Stopped) }));
             }
         };
-        wait_for_recent_heartbeat(&root, async || require_not_withdrawn(process, &state).await).await?;
+        wait_for_recent_heartbeat(process, async |process| require_not_withdrawn(process, &state).await).await?;
         let cause =
             TrialCause { order_issued_at: Some(issued_at), job_unit: Some(process.job.unit_name()), was_online: true };
         let new = Release::from_archive(&bytes)?;

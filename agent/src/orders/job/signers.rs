@@ -8,6 +8,7 @@ use lucia_proto::base::time::Clock as _;
 use lucia_proto::orders::{Actor, OrderId};
 use lucia_proto::pki::bundle::SignedBundle;
 
+use super::process::JobProcess;
 use crate::client::config::TrustConfig;
 use crate::host::root::Root;
 use crate::host::state::{StateDir, StateFile};
@@ -20,6 +21,7 @@ use crate::owners::stored::CurrentRoster;
 const HEARTBEAT_AGE_MAX: Duration = Duration::from_secs(60);
 /// Lets the daemon stop the job after a heartbeat.
 const HEARTBEAT_POLL: Duration = Duration::from_secs(3);
+const WAITING: &str = "Waiting for a heartbeat, to check that the order is still valid.";
 
 /// Only a heartbeat tells the node that a signer was removed, so a daemon that hangs or keeps crashing would not know.
 /// `check` is called while it waits, and once more at the end.
@@ -27,28 +29,33 @@ const HEARTBEAT_POLL: Duration = Duration::from_secs(3);
 /// # Errors
 /// If no heartbeat arrives within three minutes, or `check` fails.
 pub(in crate::orders) async fn wait_for_recent_heartbeat(
-    root: &Root,
-    mut check: impl AsyncFnMut() -> Result<(), Failure>,
+    process: &mut JobProcess,
+    mut check: impl AsyncFnMut(&mut JobProcess) -> Result<(), Failure>,
 ) -> Result<(), Failure> {
     let age_max = shortened_for_tests("heartbeat-age", HEARTBEAT_AGE_MAX);
-    let is_recent = || {
-        let at = status::read(root).ok().flatten().and_then(|status| status.run?.heartbeat);
-        at.is_some_and(|at| SystemClock.since_boot().saturating_sub(Duration::from_secs(at)) <= age_max)
-    };
     let deadline = SystemClock.since_boot() + 3 * age_max;
-    let mut has_arrived = is_recent();
+    let mut has_arrived = has_recent_heartbeat(&process.root, age_max, SystemClock.since_boot());
+    if !has_arrived {
+        tracing::warn!("{WAITING}");
+        process.append_output_line(WAITING);
+    }
     while !has_arrived {
-        check().await?;
+        check(process).await?;
         if SystemClock.since_boot() >= deadline {
             return Err(Failure::new(
-                "the agent's heartbeats have stopped, so it could not check that the order is still valid. \
-                 Run `lucia-node-agent why` on the node, and try again",
+                "the agent's heartbeats have stopped, so it could not check the order and did not carry it out. \
+                 Run `lucia-node-agent why` on the node, then repeat the command with --node",
             ));
         }
-        has_arrived = is_recent();
+        has_arrived = has_recent_heartbeat(&process.root, age_max, SystemClock.since_boot());
         tokio::time::sleep(HEARTBEAT_POLL).await;
     }
-    check().await
+    check(process).await
+}
+
+fn has_recent_heartbeat(root: &Root, age_max: Duration, since_boot: Duration) -> bool {
+    let at = status::read(root).ok().flatten().and_then(|status| status.run?.heartbeat);
+    at.is_some_and(|at| since_boot.saturating_sub(Duration::from_secs(at)) <= age_max)
 }
 
 /// Checks a queued order against the roster and the policy that are on disk now.
@@ -68,4 +75,34 @@ pub fn require_authorized(root: &Root, state: &StateDir, order: OrderId) -> Resu
             roster.trusted_roster().ok_or_else(unknown)?,
         )
         .or_failed("its order is no longer allowed")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::host::run::DaemonRun;
+    use crate::host::scratch::Scratch;
+    use crate::host::status::{AgentStatus, StatusFile};
+
+    // spec: SK-69
+    #[test]
+    fn heartbeat_counts_for_a_minute_of_the_same_boot() {
+        let scratch = Scratch::new();
+        let root = scratch.root();
+        let state = StateDir::lock(&root, "test").unwrap();
+        let is_recent_at = |seconds| has_recent_heartbeat(&root, HEARTBEAT_AGE_MAX, Duration::from_secs(seconds));
+        let write_status = |heartbeat| {
+            let boot_id = "6f9619ff-8b86-4011-b42d-00c04fc964ff".parse().unwrap();
+            let run = Some(DaemonRun { boot_id, began: 0, heartbeat });
+            StatusFile::new(&root).write(&state, &AgentStatus { run, ..AgentStatus::default() });
+        };
+        assert!(!is_recent_at(0));
+        write_status(None);
+        assert!(!is_recent_at(0));
+        write_status(Some(100));
+        assert_eq!([100, 160, 161].map(is_recent_at), [true, true, false]);
+        // A reboot empties /run.
+        std::fs::remove_dir_all(root.runtime()).unwrap();
+        assert!(!is_recent_at(100));
+    }
 }
