@@ -24,7 +24,7 @@ async function approve(form) {
     showNotice(`Approved as ${hostname}. Now ${atWorker}`);
     return;
   }
-  showNotice(`Approved as ${hostname}.${disk ? ' The installation can start.' : ''}`);
+  showNotice(`Approved as ${hostname}.${disk ? ' The installation can start, but the machine joins only once you sign.' : ''}`);
   try {
     await draft('admit', [machine], JSON.stringify({ fingerprint, hostname }));
   } catch (error) {
@@ -72,7 +72,7 @@ const setWindow = (method, body, done) => async () => {
 };
 
 export const ACTS = {
-  'open-window': setWindow('POST', { minutes: 30 }, 'New machines can ask to join for 30 minutes.'),
+  'open-window': setWindow('POST', { minutes: 30 }, 'New machines can now ask to join.'),
   'close-window': setWindow('DELETE', undefined, 'New machines can no longer ask to join.'),
   'ignore-disk': async ({ dataset: { id, label } }) => {
     if (!confirm('Stop watching this disk? It will raise no alert, even when it is full.')) return;

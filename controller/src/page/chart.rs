@@ -51,6 +51,11 @@ impl Chart {
         if self.seconds > 86_400 { "day" } else { "clock" }
     }
 
+    /// The `x,y` of the dot at the end of the line. Without it, a new node's chart would look empty.
+    pub(super) fn newest_point(&self) -> Option<&str> {
+        self.lines.last()?.split_whitespace().next_back()
+    }
+
     /// The polygon between a line and the bottom edge.
     pub(super) fn area_polygon_points(line_points: &str) -> String {
         let mut xs = line_points.split_whitespace().filter_map(|point| Some(point.split_once(',')?.0));
@@ -253,6 +258,7 @@ mod tests {
         assert_eq!(drawn.iter().map(|chart| chart.name).collect::<Vec<_>>(), ["Load", "Memory"]);
         // A missing value or a missed heartbeat ends a line.
         assert_eq!(drawn[0].lines, ["0.0,30.0 0.0,30.0 ", "225.0,0.0 225.0,0.0 ", "300.0,45.0 300.0,45.0 "]);
+        assert_eq!(drawn[0].newest_point(), Some("300.0,45.0"));
         let near = [sample(9910, Some(4.0)), sample(10_000, Some(1.0))];
         assert_eq!(recent_sample_charts(&near, now)[0].lines, ["292.5,0.0 300.0,45.0 "]);
         assert!(["Load", "now 1.0", "4.0"].iter().all(|word| drawn[0].words.contains(word)), "{}", drawn[0].words);

@@ -199,9 +199,9 @@ fn removed_node_page_shows_next_steps() {
     let text = render_removed();
     for words in [
         escaped(&removed().describe()),
-        escaped(&removed().describe_revocation()),
-        "lucia-enrollment-worker confirm-removals web-1".to_owned(),
-        "lucia-node-agent rekey".to_owned(),
+        "has not barred it yet".to_owned(),
+        "<code>lucia-enrollment-worker confirm-removals web-1</code>".to_owned(),
+        "<code>lucia-node-agent rekey</code>".to_owned(),
     ] {
         assert!(text.contains(&words), "{words}: {text}");
     }

@@ -101,13 +101,13 @@ impl RemovalSummary {
             KeyRevocation::Barred => "The worker has permanently barred its key.".to_owned(),
             KeyRevocation::AwaitsConfirmation => format!(
                 "It was removed without a signed order, so the worker issues nothing for its key but has not barred \
-                 it yet. To bar it permanently, run on the worker's host: lucia-enrollment-worker confirm-removals \
-                 {typed}."
+                 it yet. To bar it permanently, run on the worker's host: `lucia-enrollment-worker confirm-removals \
+                 {typed}`."
             ),
             KeyRevocation::AwaitsWorker => format!(
                 "The worker issues nothing for its key and bars it automatically. If more than five nodes are \
-                 removed within an hour, it waits for lucia-enrollment-worker confirm-removals {typed} on its host; \
-                 check with lucia-enrollment-worker status."
+                 removed within an hour, it waits for `lucia-enrollment-worker confirm-removals {typed}` on its host; \
+                 check with `lucia-enrollment-worker status`."
             ),
         }
     }
@@ -120,22 +120,22 @@ impl RemovalSummary {
     pub fn rejoin_instructions(&self) -> String {
         let key = match self.machine {
             WipeState::Wiped => {
-                "The machine has wiped its identity. To add it again, run lucia-node-agent join on it, which creates \
+                "The machine has wiped its identity. To add it again, run `lucia-node-agent join` on it, which creates \
                  a new key."
             }
             WipeState::Unconfirmed => {
-                "The machine has not reported wiping its identity. To add it again, run lucia-node-agent status on \
-                 it. If that says an owner removed the identity, run lucia-node-agent join, which creates a new key. \
-                 Otherwise run systemctl stop lucia-node-agent, then lucia-node-agent rekey and lucia-node-agent \
-                 join."
+                "The machine has not reported wiping its identity. To add it again, run `lucia-node-agent status` on \
+                 it. If that says an owner removed the identity, run `lucia-node-agent join`, which creates a new key. \
+                 Otherwise run `systemctl stop lucia-node-agent`, then `lucia-node-agent rekey` and `lucia-node-agent \
+                 join`."
             }
             WipeState::NotWiped => {
-                "The machine still has its old key and needs a new one to rejoin: run systemctl stop \
-                 lucia-node-agent on it, then lucia-node-agent rekey and lucia-node-agent join."
+                "The machine still has its old key and needs a new one to rejoin: run `systemctl stop \
+                 lucia-node-agent` on it, then `lucia-node-agent rekey` and `lucia-node-agent join`."
             }
         };
         let name = self.hostname.as_ref().map_or("the old node", Hostname::as_str);
-        format!("{key} Nothing is erased. Approve it with luciactl machines approve, which offers to replace {name}.")
+        format!("{key} Nothing is erased. Approve it with `luciactl machines approve`, which offers to replace {name}.")
     }
 }
 
