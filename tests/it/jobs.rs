@@ -5,6 +5,7 @@ use std::time::Duration;
 use lucia_agent::host::state::StateDir;
 use lucia_agent::orders::job::signers::require_authorized;
 use lucia_agent::owners::policy::edit;
+use lucia_durable::crash_point::{StepFate, decide_with};
 use lucia_people::order_state::DraftState;
 use lucia_proto::calls::Endpoint;
 use lucia_proto::node::results::JobEnd;
@@ -29,6 +30,11 @@ async fn idle_node() -> (World, Machine) {
     world.disable_network_faults();
     machine.run(2 * MINUTE).await;
     (world, machine)
+}
+
+fn are_authorized(machine: &Machine, orders: [OrderId; 2]) -> [bool; 2] {
+    let state = StateDir::open(machine.root()).unwrap();
+    orders.map(|order| require_authorized(machine.root(), &state, order).is_ok())
 }
 
 fn stop(world: &World, machine: &Machine, draft: &Draft, number: u8) {
@@ -97,15 +103,29 @@ async fn queued_job_rechecks_time_roster_and_policy() {
 async fn running_job_can_see_that_its_signer_was_removed() {
     let (world, mut machine) = idle_node().await;
     let orders = [(alice(), 1), (bob(), 2)].map(|(owner, number)| id(&world.exec(&owner, &machine, 600, number)));
-    let authorized = |machine: &Machine| {
-        let state = StateDir::open(machine.root()).unwrap();
-        orders.map(|order| require_authorized(machine.root(), &state, order).is_ok())
-    };
     machine.run(5 * SECOND).await;
-    assert_eq!(authorized(&machine), [true, true]);
+    assert_eq!(are_authorized(&machine, orders), [true, true]);
     world.remove_owner(&bob());
     machine.run(2 * MINUTE).await;
-    assert_eq!(authorized(&machine), [true, false]);
+    assert_eq!(are_authorized(&machine, orders), [true, false]);
+}
+
+// spec: SK-70
+#[tokio::test(start_paused = true)]
+async fn full_disk_hides_no_removal_from_a_running_job() {
+    let (world, mut machine) = idle_node().await;
+    let orders = [(alice(), 1), (bob(), 2)].map(|(owner, number)| id(&world.exec(&owner, &machine, 600, number)));
+    machine.run(5 * SECOND).await;
+    let full = decide_with(&machine.root().state(), |step, _| match step {
+        "replace/write" => StepFate::Fail(nix::libc::ENOSPC),
+        _ => StepFate::Live,
+    });
+    world.remove_owner(&bob());
+    machine.run(2 * MINUTE).await;
+    assert_eq!(are_authorized(&machine, orders), [false, false]);
+    drop(full);
+    machine.run(2 * MINUTE).await;
+    assert_eq!(are_authorized(&machine, orders), [true, false]);
 }
 
 // spec: JB-23

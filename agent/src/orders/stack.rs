@@ -144,7 +144,7 @@ async fn wait_for_docker(root: &Root) {
     }
 }
 
-/// A stopped daemon cannot notice that a signer was removed, even if its last heartbeat is still recent.
+/// Only the daemon notices that a signer was removed. A job that has changed nothing yet can wait until it is started.
 async fn wait_for_agent() -> Result<(), Failure> {
     while matches!(Systemd::service_state(&AGENT_UNIT.parse()?).await?.active.as_str(), "inactive" | "failed") {
         sleep(RETRY_GAP).await;

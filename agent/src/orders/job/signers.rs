@@ -63,7 +63,7 @@ fn has_recent_heartbeat(root: &Root, age_max: Duration, since_boot: Duration) ->
 /// # Errors
 /// If its signers may no longer give it, or that is unknown.
 pub fn require_authorized(root: &Root, state: &StateDir, order: OrderId) -> Result<(), Failure> {
-    let (fleet_root, mut roster) = (TrustConfig::load(root)?.root, CurrentRoster::load(state));
+    let (fleet_root, mut roster) = (TrustConfig::load(root)?.root, load_newest_roster(root, state)?);
     if let Some(bundle) = state.read_json_or_ignore::<SignedBundle>(StateFile::Bundle) {
         roster.reverify_with_bundle(&bundle.verify(&fleet_root)?, &fleet_root.sha256());
     }
@@ -75,6 +75,20 @@ pub fn require_authorized(root: &Root, state: &StateDir, order: OrderId) -> Resu
             roster.trusted_roster().ok_or_else(unknown)?,
         )
         .or_failed("its order is no longer allowed")
+}
+
+/// On a full disk, the daemon has a new roster only in memory, and its status in `/run` shows that.
+fn load_newest_roster(root: &Root, state: &StateDir) -> Result<CurrentRoster, Failure> {
+    // Read first, so that a roster that arrives in between is not taken for unsaved.
+    let in_use = status::read(root).ok().flatten().and_then(|status| status.owners);
+    let saved = CurrentRoster::load(state);
+    if in_use.is_some_and(|in_use| in_use.roster_version > saved.version()) {
+        return Err(Failure::new(
+            "the node could not save its newest roster, so the order's signer may have been removed. \
+             Free space in /var/lib/lucia, then repeat the command with --node",
+        ));
+    }
+    Ok(saved)
 }
 
 #[cfg(test)]
