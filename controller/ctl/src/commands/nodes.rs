@@ -185,6 +185,9 @@ pub(crate) struct Remove {
     yes: bool,
 }
 
+const WIPE_CAVEAT: &str = "The machine wipes its identity only if this order reaches it, and the removal does not wait for \
+    one that is offline. Otherwise it keeps the fleet's SSH keys until you run lucia-node-agent leave --force on it.";
+
 pub(super) async fn remove_node(session: &Session, args: Remove) -> Result<(), Failure> {
     let (client, node) = (&session.client, args.node.name());
     // A machine that is not a node yet has nothing to wipe, so it needs no order.
@@ -200,13 +203,8 @@ pub(super) async fn remove_node(session: &Session, args: Remove) -> Result<(), F
             &Body::RemoveIdentity(RemoveIdentity { hostname: name.clone() }),
         )?;
         let can_wipe = found.state == Liveness::Online;
-        let mut sentence = format!("This permanently removes {name} and bars its key.");
-        if !can_wipe && found.state != Liveness::Left {
-            sentence.push_str(
-                "\nThe controller says that it is not online, so it is removed at once. If that is wrong, the machine wipes \
-                 its identity. Otherwise it keeps the fleet's SSH keys until you run lucia-node-agent leave --force on it.",
-            );
-        }
+        // The same for every state, because the controller's may be out of date or false.
+        let sentence = format!("This permanently removes {name} and bars its key.\n{WIPE_CAVEAT}");
         let resolved = [ResolvedNode::new(node, id)];
         let signature = sign::confirm_and_submit(session, me, &draft, &resolved, &sentence, args.yes).await?;
         let needs_second_owner = roster.policy().effective_rule(OrderKind::RemoveIdentity) == Rule::TwoOwners;
@@ -253,7 +251,7 @@ async fn withdraw_approval(
     let draft = order::draft_one_time_order(me, id.clone(), &body)?;
     let sentence = format!(
         "{name} was approved, but the controller says that it has no such node. This permanently bars its key.\n\
-         If the machine did join, this can also wipe its identity and the fleet's SSH keys on it."
+         It may have joined all the same. {WIPE_CAVEAT}"
     );
     let resolved = [ResolvedNode::new(name.as_str(), id)];
     let signature = sign::confirm_and_submit(session, me, &draft, &resolved, &sentence, assume_yes).await?;
