@@ -21,7 +21,8 @@ pub fn read(file: &Path, is_admitted: bool) -> Result<Option<JoinToken>, Failure
         bytes => Zeroizing::new(bytes.or_failed(format!("cannot read the join token in {}", file.display()))?),
     };
     let token = str::from_utf8(&bytes).unwrap_or_default().parse();
-    token.map(Some).map_err(|error| Failure::new(format!("{}: {error}. Copy it again", file.display())))
+    let hint = "Copy it again. If it was made with --plain, create one without that";
+    token.map(Some).map_err(|error| Failure::new(format!("{}: {error}. {hint}", file.display())))
 }
 
 /// Deletes a token's file. A pipe, or a link such as `/dev/stdin`, is not ours to delete.

@@ -53,8 +53,8 @@ problems! {
             ["choose another name, or run luciactl join-token revoke {name}"];
         TooMany = "too_many", FAILED, ["nothing was ordered: the fleet has {JOIN_TOKENS_MAX} join tokens, which is the limit"],
             ["revoke some of those in luciactl join-token list"];
-        Unknown(name: JoinTokenName) = "not_found", NOT_FOUND, ["the list of join tokens has no \"{name}\""],
-            ["see luciactl join-token list; a plain token needs --plain. If its order is still in luciactl orders, drop that, or revoke it once it is listed"];
+        Unknown(name: JoinTokenName) = "not_found", NOT_FOUND, ["the list of signed join tokens has no \"{name}\""],
+            ["if it is a plain token, run luciactl join-token revoke {name} --plain. If its order is still in luciactl orders, drop that, or revoke it once it is listed"];
         UnknownPlain(name: JoinTokenName) = "not_found", NOT_FOUND, ["there is no plain token \"{name}\""], ["see luciactl join-token list"];
         NotCreated(code: VerificationCode) = "not_confirmed", FAILED,
             ["the worker has not created the token yet, so it does not work"],
