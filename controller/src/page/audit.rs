@@ -136,13 +136,17 @@ impl<'a> AuditSearch<'a> {
         };
         let entry = *entries.iter().rfind(is_decision).or_else(|| entries.first())?;
         let is_folded = entries.len() > 1;
-        let failures = entries.iter().filter(|entry| EntryResult::from_entry(entry).tone == Tone::Bad).count();
+        let failures = || entries.iter().filter(|entry| EntryResult::from_entry(entry).tone == Tone::Bad);
         let mut result = EntryResult::from_entry(entry);
-        if is_folded && failures > 0 {
-            result = EntryResult { words: format!("{failures} refused or failed"), code: "", tone: Tone::Bad };
+        if is_folded && failures().next().is_some() {
+            // One node's failure can take several entries.
+            let count = failures().filter_map(|entry| entry.node.as_ref()).collect::<BTreeSet<_>>().len().max(1);
+            result = EntryResult { words: format!("{count} refused or failed"), code: "", tone: Tone::Bad };
         }
         let nodes: BTreeSet<_> = entries.iter().filter_map(|entry| entry.node.as_ref()).collect();
-        let node = nodes.first().filter(|_| nodes.len() == 1);
+        // A join token's order has the token's id in the place of a node's.
+        let kind = entry.order_id.and_then(|order| self.kinds.get(&order));
+        let node = nodes.first().filter(|_| nodes.len() == 1 && kind.is_none_or(|kind| kind.names_nodes()));
         Some(AuditLine {
             entry,
             actor: self.actor_label(entry),

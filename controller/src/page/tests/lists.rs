@@ -74,6 +74,18 @@ pub(super) fn order_entries(order: &str, nodes: u32) -> Vec<AuditEntry> {
     numbered(signed.into_iter().chain((1..=nodes).map(report)))
 }
 
+#[test]
+fn audit_counts_failed_nodes_and_links_no_token_as_server() {
+    let (wanted, names, entries) = (audit_filter(""), names(), order_entries("one", 1));
+    for (kind, has_link) in [(OrderKind::Exec, true), (OrderKind::JoinToken, false)] {
+        let mut part = AuditSearch::new(&wanted, &names, [(OrderId::from_head_json("one"), kind)].into());
+        assert!(entries.iter().chain(entries.last()).rev().all(|entry| part.collect_unless_full(entry.clone())));
+        let text = render(&AuditPage::new(frame("/audit"), &part, None, 5)).unwrap();
+        assert!(text.contains(">1 refused or failed"), "{text}");
+        assert_eq!(text.contains("href=\"/servers/"), has_link, "{text}");
+    }
+}
+
 // spec: PG-35
 #[test]
 fn audit_pages_newest_first_and_links_preserve_filter() {
