@@ -63,7 +63,7 @@ fn has_recent_heartbeat(root: &Root, age_max: Duration, since_boot: Duration) ->
 /// # Errors
 /// If its signers may no longer give it, or that is unknown.
 pub fn require_authorized(root: &Root, state: &StateDir, order: OrderId) -> Result<(), Failure> {
-    let (fleet_root, mut roster) = (TrustConfig::load(root)?.root, load_newest_roster(root, state)?);
+    let (fleet_root, mut roster) = (TrustConfig::load(root)?.root, load_roster_unless_stale(root, state)?);
     if let Some(bundle) = state.read_json_or_ignore::<SignedBundle>(StateFile::Bundle) {
         roster.reverify_with_bundle(&bundle.verify(&fleet_root)?, &fleet_root.sha256());
     }
@@ -77,15 +77,15 @@ pub fn require_authorized(root: &Root, state: &StateDir, order: OrderId) -> Resu
         .or_failed("its order is no longer allowed")
 }
 
-/// On a full disk, the daemon has a new roster only in memory, and its status in `/run` shows that.
-fn load_newest_roster(root: &Root, state: &StateDir) -> Result<CurrentRoster, Failure> {
+/// On a full disk, the daemon has a new roster only in memory, and its status shows that.
+fn load_roster_unless_stale(root: &Root, state: &StateDir) -> Result<CurrentRoster, Failure> {
     // Read first, so that a roster that arrives in between is not taken for unsaved.
     let in_use = status::read(root).ok().flatten().and_then(|status| status.owners);
     let saved = CurrentRoster::load(state);
     if in_use.is_some_and(|in_use| in_use.roster_version > saved.version()) {
         return Err(Failure::new(
-            "the node could not save its newest roster, so the order's signer may have been removed. \
-             Free space in /var/lib/lucia, then repeat the command with --node",
+            "the node's saved roster is out of date or damaged, so the order's signer may have been removed. \
+             On the node, check `df /var/lib/lucia` and `lucia-node-agent why`, then repeat the command with --node",
         ));
     }
     Ok(saved)

@@ -185,8 +185,8 @@ pub(crate) struct Remove {
     yes: bool,
 }
 
-const WIPE_CAVEAT: &str = "The machine wipes its identity only if this order reaches it, and the removal does not wait for \
-    one that is offline. Otherwise it keeps the fleet's SSH keys until you run lucia-node-agent leave --force on it.";
+const WIPE_CAVEAT: &str = "The removal does not wait for a machine that is offline. If the order does not reach it, it wipes \
+    nothing, and keeps the fleet's SSH keys until you run lucia-node-agent leave --force on it.";
 
 pub(super) async fn remove_node(session: &Session, args: Remove) -> Result<(), Failure> {
     let (client, node) = (&session.client, args.node.name());
@@ -251,7 +251,7 @@ async fn withdraw_approval(
     let draft = order::draft_one_time_order(me, id.clone(), &body)?;
     let sentence = format!(
         "{name} was approved, but the controller says that it has no such node. This permanently bars its key.\n\
-         It may have joined all the same. {WIPE_CAVEAT}"
+         If the machine did join, this can also wipe its identity. {WIPE_CAVEAT}"
     );
     let resolved = [ResolvedNode::new(name.as_str(), id)];
     let signature = sign::confirm_and_submit(session, me, &draft, &resolved, &sentence, assume_yes).await?;
