@@ -44,7 +44,7 @@ pub(in crate::orders) async fn wait_for_recent_heartbeat(
         if SystemClock.since_boot() >= deadline {
             return Err(Failure::new(
                 "the agent's heartbeats have stopped, so it could not check the order and did not carry it out. \
-                 Run `lucia-node-agent why` on the node, then repeat the command with --node",
+                 Run `lucia-node-agent why` on the node. If you still want it, repeat the command with --node",
             ));
         }
         has_arrived = has_recent_heartbeat(&process.root, age_max, SystemClock.since_boot());
@@ -54,7 +54,9 @@ pub(in crate::orders) async fn wait_for_recent_heartbeat(
 }
 
 fn has_recent_heartbeat(root: &Root, age_max: Duration, since_boot: Duration) -> bool {
-    let at = status::read(root).ok().flatten().and_then(|status| status.run?.heartbeat);
+    // An earlier run's heartbeat may have brought a roster that it could not save.
+    let status = status::read(root).ok().flatten().filter(|status| status.heartbeats > 0);
+    let at = status.and_then(|status| status.run?.heartbeat);
     at.is_some_and(|at| since_boot.saturating_sub(Duration::from_secs(at)) <= age_max)
 }
 
@@ -85,7 +87,7 @@ fn load_roster_unless_stale(root: &Root, state: &StateDir) -> Result<CurrentRost
     if in_use.is_some_and(|in_use| in_use.roster_version > saved.version()) {
         return Err(Failure::new(
             "the node's saved roster is out of date or damaged, so the order's signer may have been removed. \
-             On the node, check `df /var/lib/lucia` and `lucia-node-agent why`, then repeat the command with --node",
+             On the node, check `df /var/lib/lucia` and `lucia-node-agent why`. If you still want it, repeat the command with --node",
         ));
     }
     Ok(saved)
@@ -100,20 +102,20 @@ mod tests {
 
     // spec: SK-69
     #[test]
-    fn heartbeat_counts_for_a_minute_of_the_same_boot() {
+    fn heartbeat_counts_for_a_minute_of_the_same_run() {
         let scratch = Scratch::new();
         let root = scratch.root();
         let state = StateDir::lock(&root, "test").unwrap();
         let is_recent_at = |seconds| has_recent_heartbeat(&root, HEARTBEAT_AGE_MAX, Duration::from_secs(seconds));
-        let write_status = |heartbeat| {
+        let write_status = |heartbeats, heartbeat| {
             let boot_id = "6f9619ff-8b86-4011-b42d-00c04fc964ff".parse().unwrap();
             let run = Some(DaemonRun { boot_id, began: 0, heartbeat });
-            StatusFile::new(&root).write(&state, &AgentStatus { run, ..AgentStatus::default() });
+            StatusFile::new(&root).write(&state, &AgentStatus { heartbeats, run, ..AgentStatus::default() });
         };
         assert!(!is_recent_at(0));
-        write_status(None);
-        assert!(!is_recent_at(0));
-        write_status(Some(100));
+        write_status(0, Some(100));
+        assert!(!is_recent_at(100));
+        write_status(1, Some(100));
         assert_eq!([100, 160, 161].map(is_recent_at), [true, true, false]);
         // A reboot empties /run.
         std::fs::remove_dir_all(root.runtime()).unwrap();
