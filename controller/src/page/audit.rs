@@ -23,6 +23,17 @@ const ENTRIES_MAX: usize = 2000;
 const DONE: &str = "done";
 const CSV_HEADER: &str = "entry,time,action,description,by,source,node,node_id,order,details,result,code";
 
+/// Counts the failures among one order's entries, oldest first. A node may refuse an order for now and accept it a moment
+/// later, so its refusal counts only if it has reported nothing since.
+fn count_failures(entries: &[&AuditEntry]) -> usize {
+    let mut reported_later = BTreeSet::new();
+    let still_holds = |entry: &&&AuditEntry| {
+        let AuditActor::Node(id) = &entry.actor else { return true };
+        reported_later.insert(id.clone()) || entry.order_refused.is_none()
+    };
+    entries.iter().rev().filter(still_holds).filter(|entry| EntryResult::from_entry(entry).tone == Tone::Bad).count()
+}
+
 /// Collects the matching entries of one page or one part of an export, newest first.
 #[derive(Debug)]
 pub(crate) struct AuditSearch<'a> {
@@ -136,12 +147,10 @@ impl<'a> AuditSearch<'a> {
         };
         let entry = *entries.iter().rfind(is_decision).or_else(|| entries.first())?;
         let is_folded = entries.len() > 1;
-        let failures = || entries.iter().filter(|entry| EntryResult::from_entry(entry).tone == Tone::Bad);
+        let failures = count_failures(entries);
         let mut result = EntryResult::from_entry(entry);
-        if is_folded && failures().next().is_some() {
-            // One node's failure can take several entries.
-            let count = failures().filter_map(|entry| entry.node.as_ref()).collect::<BTreeSet<_>>().len().max(1);
-            result = EntryResult { words: format!("{count} refused or failed"), code: "", tone: Tone::Bad };
+        if is_folded && failures > 0 {
+            result = EntryResult { words: format!("{failures} refused or failed"), code: "", tone: Tone::Bad };
         }
         let nodes: BTreeSet<_> = entries.iter().filter_map(|entry| entry.node.as_ref()).collect();
         // A join token's order has the token's id in the place of a node's.

@@ -86,6 +86,14 @@ fn audit_counts_failed_nodes_and_links_no_token_as_server() {
     }
 }
 
+#[test]
+fn refusal_that_the_node_took_back_is_no_failure() {
+    let mut entries = order_entries("one", 1);
+    assert!(audit(&entries).contains("tag bad"));
+    entries.push(AuditEntry { order_refused: None, ..entries.last().unwrap().clone() });
+    assert!(!audit(&entries).contains("tag bad"));
+}
+
 // spec: PG-35
 #[test]
 fn audit_pages_newest_first_and_links_preserve_filter() {
