@@ -1,6 +1,9 @@
 //! Scripts that behave and scripts that do not, and what may happen around a running one.
 
+use std::time::Duration;
+
 use lucia_qualification::quickstart::Quickstart;
+use lucia_qualification::wait::wait_every;
 
 use crate::fleet::{assert_exit, eventually, sh};
 use crate::owner::{assert_ends, exec, luciactl, on_both_suites};
@@ -80,7 +83,12 @@ fn check_mishaps(fleet: &mut Quickstart) {
     ] {
         assert!(unit.lines().any(|found| found == line), "{line}");
     }
-    assert_eq!(luciactl(fleet, "result", &[&code]).unwrap()["nodes"][0]["output"], "begun\n");
+    // The agent holds back its report of the start, in case the script is short.
+    let running = wait_every(Duration::from_millis(250), Duration::from_secs(30), || {
+        Some(luciactl(fleet, "result", &[&code]).unwrap()["nodes"][0].take()).filter(|node| node["status"] == "running")
+    });
+    let running = running.unwrap();
+    assert_eq!(running["output"], "begun\n", "{running}");
     assert_exit(1, server, "INVOCATION_ID=1 lucia-node-agent job $(basename /var/lib/lucia/agent/jobs/*.json .json)");
     luciactl(fleet, "stop --yes", &[&code]).unwrap();
     assert_ends(fleet, &code, "stopped 15", "begun\n");
