@@ -82,7 +82,7 @@ pub fn require_authorized(root: &Root, state: &StateDir, order: OrderId) -> Resu
 /// On a full disk, the daemon has a new roster only in memory, and its status shows that.
 fn load_roster_unless_stale(root: &Root, state: &StateDir) -> Result<CurrentRoster, Failure> {
     // Read first, so that a roster that arrives in between is not taken for unsaved.
-    let in_use = status::read(root).ok().flatten().and_then(|status| status.owners);
+    let in_use = status::read(root)?.and_then(|status| status.owners);
     let saved = CurrentRoster::load(state);
     if in_use.is_some_and(|in_use| in_use.roster_version > saved.version()) {
         return Err(Failure::new(
@@ -99,6 +99,18 @@ mod tests {
     use crate::host::run::DaemonRun;
     use crate::host::scratch::Scratch;
     use crate::host::status::{AgentStatus, StatusFile};
+
+    // spec: SK-70
+    #[test]
+    fn saved_roster_is_refused_while_the_status_is_unreadable() {
+        let scratch = Scratch::new();
+        let root = scratch.root();
+        let state = StateDir::lock(&root, "test").unwrap();
+        state.replace_json(StateFile::Status, &AgentStatus::default()).unwrap();
+        assert!(load_roster_unless_stale(&root, &state).is_ok());
+        state.replace_json(StateFile::Status, &"damaged").unwrap();
+        assert!(load_roster_unless_stale(&root, &state).is_err());
+    }
 
     // spec: SK-69
     #[test]
