@@ -135,7 +135,15 @@ impl RemovalSummary {
             }
         };
         let name = self.hostname.as_ref().map_or("the old node", Hostname::as_str);
-        format!("{key} Nothing is erased. Approve it with `luciactl machines approve`, which offers to replace {name}.")
+        let otherwise = match self.machine {
+            WipeState::Wiped => "",
+            WipeState::Unconfirmed | WipeState::NotWiped => {
+                " If it will not rejoin, run `lucia-node-agent leave --force` on it, or it may keep the fleet's SSH keys."
+            }
+        };
+        format!(
+            "{key} Nothing is erased. Approve it with `luciactl machines approve`, which offers to replace {name}.{otherwise}"
+        )
     }
 }
 
@@ -178,6 +186,7 @@ mod tests {
             let text = RemovalSummary { machine, ..removed.clone() }.to_string();
             assert!(text.contains("lucia-node-agent join"), "{text}");
             assert_eq!(text.contains("systemctl stop lucia-node-agent"), rekeys, "{text}");
+            assert_eq!(text.contains("lucia-node-agent leave --force"), rekeys, "{text}");
             shown.push_str(&format!("\n{text}\n"));
         }
         for (replaced, heir, key, names) in [
