@@ -274,7 +274,8 @@ fn check_silent_agent(fleet: &Quickstart, server: &Node) {
     sh(server, "mv /run/docker.away /run/docker.sock");
     eventually(server, &format!("! {job_runs}"));
     sh(server, "rm /etc/lucia-test-heartbeat-age; systemctl kill --signal CONT lucia-node-agent");
-    assert_ends(fleet, &start, "done 1", "heartbeats have stopped");
+    let result = assert_ends(fleet, &start, "done 1", "heartbeats have stopped");
+    assert_eq!(result["output"].as_str().unwrap().matches("Waiting for a heartbeat").count(), 1, "{result}");
     assert!(containers(server).contains("shop-db-1 exited"));
 }
 

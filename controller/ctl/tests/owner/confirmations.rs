@@ -305,6 +305,7 @@ fn unverified_name_cannot_target_another_node() {
         assert!(before.contains(&meant) && before.contains(&victim), "{text}");
         assert_eq!(after.contains(&format!("removes {victim} ")), goes_on, "{text}");
         assert!(!after.contains(&format!("removes {meant} ")), "{text}");
+        assert_eq!(after.contains("lucia-node-agent leave --force"), goes_on, "{text}");
         server.finish();
     }
 }
