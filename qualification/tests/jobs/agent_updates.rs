@@ -91,7 +91,7 @@ fn broken_releases(fleet: &mut Quickstart) {
     }
 
     shorten_trials(server, "");
-    let script = exec(fleet, "", "until test -e /run/finish; do sleep 0.2; done; echo outlived");
+    let script = exec(fleet, "--timeout 1800", "until test -e /run/finish; do sleep 0.2; done; echo outlived");
     let last = rounds(2, 10);
     for patch in 1..=last {
         assert_ends(fleet, &update(fleet, &format!("0.5.{patch}"), ""), "done 0", "confirmed");
