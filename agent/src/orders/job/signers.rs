@@ -1,4 +1,5 @@
-//! A job's own check of its signers. The daemon stops a withdrawn job too, but through PID 1, which can be slow.
+//! A job's own check of its signers. The daemon stops only withdrawn stack orders and agent updates, and does so
+//! through PID 1, which can be slow.
 
 use std::time::Duration;
 
