@@ -203,6 +203,27 @@ fn why_says_whether_a_node_takes_orders_now() {
     server.finish();
 }
 
+#[test]
+fn why_names_a_rejected_clone_while_it_keeps_calling() {
+    for (seconds_ago, is_finding) in [(600, true), (601, false)] {
+        let world = world();
+        let at = lucia_proto::base::time::UnixTime::from_secs(world.now.secs() - seconds_ago);
+        let clone = format!(r#","lastRefused":{{"address":"192.0.2.7","firstSeenAt":"{at}","lastSeenAt":"{at}"}}"#);
+        let drafts = DraftsView { server_time: world.now, drafts: Vec::new() };
+        let script = vec![
+            serve_nodes(&world),
+            serve_node(&world, "", &clone),
+            respond_with("GET /api/host/orders", &drafts),
+            step("GET /api/host/status", Caller::Alice, |_, _| (404, refusal("not_found"))),
+        ];
+        let server = ScriptedController::new(world.clone(), script);
+        let output = Workstation::alice(&world, server.port).run(&["--json", "why", world.node.hostname.as_str()]);
+        assert_exit(&output, 0, "findings");
+        assert_eq!(output_text(&output).contains("192.0.2.7"), is_finding, "{}", output_text(&output));
+        server.finish();
+    }
+}
+
 /// A response with events. The controller rejects numbers that JSON cannot represent exactly.
 fn serve_events(after: u64, events: &str, last: u64) -> Step {
     assert!(after <= 1 << 53);
