@@ -13,7 +13,9 @@ export async function draft(kind, nodes, body) {
   by('draft-state').textContent = '';
   by('draft-head').textContent = 'Waiting for your signature';
   by('draft-sign').hidden = false;
-  by('draft-not-here').hidden = by('draft-not-here').dataset.kinds.split(' ').includes(kind);
+  const takesPasskey = by('draft-not-here').dataset.kinds.split(' ').includes(kind);
+  by('draft-not-here').hidden = takesPasskey;
+  by('draft-link').textContent = takesPasskey ? 'View the order, or sign it with a passkey' : 'View the order';
   by('draft').hidden = false;
   closeDialog();
   by('draft-head').focus();

@@ -7,7 +7,7 @@ use askama::Template;
 use lucia_people::agents::{AgentLine, Obstacle};
 use lucia_people::diagnosis::{Diagnosis, RemovalSummary, likely_clone_cause};
 use lucia_people::display::{actor_display_name, describe_event, describe_order_refusal};
-use lucia_people::host_api::{EventLine, NodeLine, NodeView};
+use lucia_people::host_api::{EventLine, NodeLine, NodeView, RenameStep};
 use lucia_people::labels::Labels;
 use lucia_people::node_status::NodeStatus;
 use lucia_people::owner_api::DraftLine;
@@ -197,8 +197,8 @@ impl<'a> ServerPage<'a> {
             likely: freeze.and_then(|frozen| likely_clone_cause(&frozen.instances)),
             frozen: freeze.map(|frozen| format_time_ago(now, frozen.at)),
             events: events.iter().map(EventRow::from_event).collect(),
-            rename: rename_prompt(view),
-            rename_order: rename_button(line, agent).filter(|_| drafts),
+            rename: rename_prompt(view).filter(|_| !why.frozen),
+            rename_order: rename_button(line, agent).filter(|_| drafts && !why.frozen),
             release: allow_expired_renewal_button(view, now).filter(|_| drafts),
             remove: remove_node_button(line).filter(|_| drafts),
             split: split_clones_button(view).filter(|_| drafts && why.frozen),
@@ -327,7 +327,7 @@ fn certificate_rows(
     let due = if renews <= now { "due now".to_owned() } else { format!("in {}", format_time_left(now, renews)) };
     facts.push(("Next renewal", format!("{renews}, {due}")));
     if let Some(certificate) = certificate {
-        facts.insert(0, ("Issued", format!("{}, {}", certificate.from, format_time_ago(now, certificate.from))));
+        facts.insert(0, ("Valid from", format!("{}, {}", certificate.from, format_time_ago(now, certificate.from))));
         facts.push(("Serial number", certificate.serial.clone()));
         facts.push(("SHA-256", certificate.sha256.to_string()));
     }
@@ -345,6 +345,10 @@ fn rename_button(line: &NodeLine, agent: Option<&AgentLine>) -> Option<OrderButt
 
 fn rename_prompt(view: &NodeView) -> Option<RenamePrompt> {
     let line = &view.node;
+    // The worker already has the new name, so going back would be a second rename and not a cancellation.
+    if line.rename_step == Some(RenameStep::Heartbeat) {
+        return None;
+    }
     if let Some(former) = &line.former_hostname {
         return Some(RenamePrompt {
             to: former.to_string(),

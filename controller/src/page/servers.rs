@@ -38,7 +38,12 @@ use super::{PageContext, Tone};
 use crate::parts::ServerRow;
 
 /// Strangers can announce a thousand machines, which must not bury the servers.
-const ANNOUNCED_SHOWN: usize = 3;
+pub(super) const ANNOUNCED_SHOWN: usize = 3;
+
+/// The announced machines that wait for an owner, or are about to join.
+pub(super) fn open_announcements(onboarding: &OnboardingView) -> Vec<&AnnouncementView> {
+    onboarding.announcements.iter().filter(|it| it.needs_owner() || it.hostname.is_some()).collect()
+}
 
 #[derive(Template)]
 #[template(path = "servers.html")]
@@ -108,7 +113,7 @@ pub(crate) fn format_live_cells(row: &ServerRow, now: UnixTime) -> LiveNodeCells
         ("reboot", updates.is_some_and(|updates| updates.restart_required)),
     ];
     LiveNodeCells {
-        name: line.display_name(),
+        name: line.hostname.to_string(),
         state: state.to_owned(),
         tone,
         rank: sort_rank(status, !look.is_empty()),
@@ -249,7 +254,7 @@ impl<'a> ServersPage<'a> {
             failover_findings: Vec::new(),
             maintenance_findings: Vec::new(),
             pending: onboarding.machines.iter().map(|machine| PendingMachine::new(machine, now)).collect(),
-            announced: onboarding.announcements.iter().filter(|it| it.needs_owner() || it.hostname.is_some()).collect(),
+            announced: open_announcements(onboarding),
             total: rows.len(),
             counts: COUNTS.map(|flag| (flag, rows.iter().filter(|row| row.has_flag(flag)).count())),
             page: None,

@@ -1,11 +1,12 @@
 //! The small documents: adding a server, signing in, and errors.
 
 use askama::Template;
+use lucia_people::announcements::AnnouncementView;
 use lucia_people::host_api::{NodeLine, OnboardingView};
 use lucia_proto::base::text::escape;
 
 use super::PageContext;
-use super::servers::{PendingMachine, state_label_and_tone};
+use super::servers::{ANNOUNCED_SHOWN, PendingMachine, open_announcements, state_label_and_tone};
 use super::words::{fingerprint_rows, format_time_left, or_placeholder};
 
 /// Names no root hash, token or installer, because a stolen controller could swap them.
@@ -16,6 +17,7 @@ pub(crate) struct AddServerPage<'a> {
     /// For how long machines may still ask to join, in words and in seconds.
     open: Option<(String, u64)>,
     pending: Vec<PendingMachine<'a>>,
+    announced: Vec<&'a AnnouncementView>,
     added: &'a [NodeLine],
 }
 
@@ -24,7 +26,7 @@ impl<'a> AddServerPage<'a> {
         let now = frame.now;
         let open = view.window_expires_at.map(|until| (format_time_left(now, until), until.since(now).as_secs()));
         let pending = view.machines.iter().map(|machine| PendingMachine::new(machine, now)).collect();
-        Self { frame, open, pending, added }
+        Self { frame, open, pending, announced: open_announcements(view), added }
     }
 }
 

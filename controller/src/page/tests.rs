@@ -467,17 +467,21 @@ fn empty_lists_show_guidance() {
     let line = &mut worse.line;
     (line.frozen, line.state, line.certificate_expires_at) = (true, Liveness::Stale, Some(time(NOW - 1)));
     line.new_hostname = Some("n2".parse().unwrap());
-    let worse = format_live_cells(&worse, time(NOW));
-    let looks: Vec<&str> = worse.look.split("; ").collect();
-    assert!(looks.len() == 4 && looks[1].contains("10 s") && looks[3].contains("n2"), "{looks:?}");
+    let frozen = format_live_cells(&worse, time(NOW));
+    let looks: Vec<&str> = frozen.look.split("; ").collect();
+    assert!(looks.len() == 3 && looks[1].contains("10 s") && !frozen.look.contains("n2"), "{looks:?}");
+    worse.line.frozen = false;
+    let resolved = format_live_cells(&worse, time(NOW));
+    assert!(resolved.name == "n1" && resolved.look.contains("n2"), "{}", resolved.look);
+}
+
+fn attribute(rest: &str, name: &str) -> String {
+    let (_, value) = rest.split_once(&format!("{name}=\"")).unwrap();
+    value.split('"').next().unwrap().replace("&#34;", "\"")
 }
 
 /// The body of each order that a document drafts.
 fn draftable_orders(text: &str) -> Vec<(OrderKind, Body)> {
-    let attribute = |rest: &str, name: &str| -> String {
-        let (_, value) = rest.split_once(&format!("{name}=\"")).unwrap();
-        value.split('"').next().unwrap().replace("&#34;", "\"")
-    };
     let buttons = text.split("data-act=\"draft\"").skip(1);
     buttons
         .map(|rest| {
@@ -490,7 +494,8 @@ fn draftable_orders(text: &str) -> Vec<(OrderKind, Body)> {
 // spec: PG-560
 #[test]
 fn rename_uses_an_order_if_the_agent_supports_it() {
-    let view = node_view();
+    let mut view = node_view();
+    (view.node.frozen, view.frozen) = (false, None);
     let why = Diagnosis::from_view(&view, &[]);
     for supported in [true, false] {
         let agent = format!(
@@ -511,16 +516,39 @@ fn rename_uses_an_order_if_the_agent_supports_it() {
 
 // spec: PG-32
 #[test]
+fn rename_is_offered_only_where_it_would_work() {
+    use lucia_people::host_api::RenameStep::{Heartbeat, Worker};
+    for (frozen, step, offered) in [
+        (false, None, Some("n2")),
+        (true, None, None),
+        (false, Some(Worker), Some("n0")),
+        (false, Some(Heartbeat), None),
+    ] {
+        let mut view = node_view();
+        view.node.frozen = frozen;
+        view.node.rename_step = step;
+        view.node.former_hostname = step.map(|_| "n0".parse().unwrap());
+        let why = Diagnosis::from_view(&view, &[]);
+        let facts = ServerFacts { view: &view, why: &why, events: &[], certificate: None, agent: None };
+        let text = render(&ServerPage::new(frame("/servers/{id}"), &facts)).unwrap();
+        let name = text.split_once("data-act=\"rename\"").map(|(_, button)| attribute(button, "data-to"));
+        assert_eq!(name.as_deref(), offered, "{frozen} {step:?}");
+        assert_eq!(text.contains("luciactl nodes rename"), offered.is_some(), "{frozen} {step:?}");
+    }
+}
+
+// spec: PG-32
+#[test]
 fn server_page_explains_problems_and_offers_valid_orders() {
     let documents = documents();
     let text = |name: &str| &documents.iter().find(|(other, _)| *other == name).unwrap().1;
     let server = text("server");
     let why = Diagnosis::from_view(&node_view(), &[draft_line(DraftState::Refused)]);
-    assert!(why.frozen && matches!(why.findings[..], [Finding::Lapsed(..), _, Finding::OtherName(..)]), "{why:?}");
+    assert!(why.frozen && matches!(why.findings[..], [Finding::Lapsed(..), _]), "{why:?}");
     for hint in why.findings.iter().map(ToString::to_string).chain(["policy allow ssh-key".to_owned()]) {
         assert!(server.contains(&escaped(&hint)), "{hint}");
     }
-    for mark in ["data-act=\"rename\"", "data-to=\"n2\"", "(kind_forbidden)", "n0", "data-refused"] {
+    for mark in ["(kind_forbidden)", "n0", "data-refused"] {
         assert!(server.contains(mark), "{mark}");
     }
     let kinds: Vec<OrderKind> = draftable_orders(server).into_iter().map(|(kind, _)| kind).collect();

@@ -105,7 +105,7 @@ impl fmt::Display for AuditActor {
         match self {
             Self::Operator(uid) => write!(f, "operator (uid {uid})"),
             Self::Owner(_, name) => write!(f, "{name}"),
-            Self::Applicant(_, name) => write!(f, "{name} (applying to become an owner)"),
+            Self::Applicant(_, name) => write!(f, "{name} (applicant)"),
             Self::Node(node) => write!(f, "node {node}"),
             Self::Worker => f.write_str("worker"),
             Self::Controller => f.write_str("controller"),

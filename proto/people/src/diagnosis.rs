@@ -207,8 +207,8 @@ impl fmt::Display for Finding {
             Self::NoOrders(_, why) => f.write_str(why),
             Self::OtherName(name, other) => write!(
                 f,
-                "it reports the hostname {other}. To accept that, run luciactl nodes rename {name} {other}; otherwise put \
-                 {name} back in its /etc/hostname, or undo lucia-node-agent join --name"
+                "it reports the hostname {other}. To accept that, run `luciactl nodes rename {name} {other}`; otherwise put \
+                 {name} back in its /etc/hostname, or undo `lucia-node-agent join --name`"
             ),
             Self::Renaming(renaming) => renaming.fmt(f),
             Self::Refused(why) => write!(f, "the worker refuses to issue its certificate: {why}"),
@@ -484,7 +484,12 @@ impl Diagnosis {
                 && node.state != Liveness::Left
                 && !(orders.is_transient() && is_in_new_certificate_grace(node, now))
         });
-        let name = node.new_hostname.clone().map(|other| Finding::OtherName(node.hostname.clone(), other));
+        // On a frozen node, the other name may be the clone's.
+        let name = node
+            .new_hostname
+            .clone()
+            .filter(|_| !node.frozen)
+            .map(|other| Finding::OtherName(node.hostname.clone(), other));
         let name = PendingRename::from_node(node).map(Finding::Renaming).or(name);
         let mut found = node_findings(input, now);
         if let Some(status) = input.orders.filter(|_| !matches!(node.state, Liveness::Barred | Liveness::Left)) {

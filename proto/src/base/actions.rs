@@ -89,8 +89,8 @@ acts! {
     SshKeyAdded = "ssh-key-added" journal "SshKeyAdded", "Added an SSH key";
     /// The operator removed an unsigned SSH key. Only written before 2026-12.
     SshKeyRemoved = "ssh-key-removed" journal "SshKeyRemoved", "Removed an SSH key";
-    /// Someone applied to become an owner.
-    ApplicationReceived = "application-received", "Applied to become an owner";
+    /// Someone asked to add a key to the roster.
+    ApplicationReceived = "application-received", "Applied for access";
     /// The worker published a roster.
     RosterTaken = "roster-taken", "Published a roster";
     /// A draft was submitted.

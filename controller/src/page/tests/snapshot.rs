@@ -88,6 +88,10 @@ fn servers() {
         is_name_shared: number > 1,
     };
     let announced = OnboardingView { announcements: (1..=4).map(machine).collect(), ..closed_window() };
+    let add_server = render(&AddServerPage::new(frame("/add-server"), &announced, &[])).unwrap();
+    assert!(
+        add_server.contains(announced.announcements[0].code().as_str()) && !add_server.contains("data-key=\"none\"")
+    );
     let announced = rendered("announced machines", ServersPage::new(frame("/"), &announced, &[]));
     expect_file!["snapshots/servers.txt"].assert_eq(&join_states(&[full_document("servers"), none, open, announced]));
 }
