@@ -134,10 +134,13 @@ impl Job {
 }
 
 pub(super) fn base_unit_properties(path: &str, arguments: &[String], sandbox: Sandbox) -> Properties {
-    let argv: Vec<_> = std::iter::once(path.to_owned()).chain(arguments.iter().cloned()).collect();
+    // A doubled `$` is never expanded as a variable (B-31).
+    let arguments = arguments.iter().map(|argument| argument.replace('$', "$$"));
+    let argv: Vec<_> = std::iter::once(path.to_owned()).chain(arguments).collect();
+    let ignore_failure = false;
     let mut properties = vec![
-        // A `$` in an argument is never expanded as a variable (B-31).
-        ("ExecStartEx", vec![(path.to_owned(), argv, vec!["no-env-expand".to_owned()])].into()),
+        // Not `ExecStartEx`: systemd 252 cannot read that back, so a `daemon-reload` would invalidate the unit.
+        ("ExecStart", vec![(path.to_owned(), argv, ignore_failure)].into()),
         // Failed units must not pile up in PID 1 (B-32).
         ("CollectMode", "inactive-or-failed".into()),
         ("StandardInput", "null".into()),
@@ -154,6 +157,14 @@ pub(super) fn to_micros_value(span: Duration) -> Value<'static> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    // spec: JB-10
+    #[test]
+    fn arguments_cannot_name_a_variable() {
+        let properties = base_unit_properties("/bin/echo", &["$A", "${B}$$"].map(str::to_owned), Sandbox::ReadOnly);
+        let command = vec![("/bin/echo", vec!["/bin/echo", "$$A", "$${B}$$$$"], false)];
+        assert_eq!(properties[0], ("ExecStart", Value::from(command)));
+    }
 
     // spec: JB-10
     #[test]

@@ -73,8 +73,9 @@ fn start_waiting_script(fleet: &Quickstart) -> String {
 fn check_mishaps(fleet: &mut Quickstart) {
     let server = &fleet.servers["web-1"];
     let code = start_waiting_script(fleet);
-    let unit = sh(server, &format!("systemctl show lucia-exec-{code}"));
+    let unit = sh(server, &format!("systemctl daemon-reload && systemctl show lucia-exec-{code}"));
     for line in [
+        "LoadState=loaded",
         "Slice=lucia-exec.slice",
         "MemoryMax=1073741824",
         "TasksMax=512",
