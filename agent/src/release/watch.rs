@@ -25,6 +25,8 @@ use crate::systemd::{Runner as _, ServiceAction, UnitError};
 const POLL: Duration = Duration::from_millis(500);
 /// A release that brings the machine down would otherwise never reach its time limit.
 const INTERRUPTIONS_MAX: u32 = 3;
+/// The sum of the timeouts for a stop and a start in the agent's unit.
+const RESTART_TIME_MAX: Duration = Duration::from_secs(110);
 /// The pause between attempts to record a verdict on a full disk.
 const SAVE_RETRY: Duration = Duration::from_secs(5);
 
@@ -121,7 +123,13 @@ fn report_of(root: &Root, release: &Digest) -> Option<TrialReport> {
 
 /// Stops the agent, and says what went wrong with that.
 async fn stop_agent() -> Option<String> {
-    let _ = Systemd.control_service(ServiceAction::StopAgent).await;
+    // A package's script may be restarting the agent just now, and would fail if that were canceled.
+    let deadline = Instant::now() + RESTART_TIME_MAX;
+    while let Err(UnitError::Failed(_)) = Systemd.control_service(ServiceAction::StopAgentUnlessStarting).await
+        && Instant::now() < deadline
+    {
+        sleep(POLL).await;
+    }
     match Systemd::service_run(AGENT_UNIT).await.ok()?.phase {
         RunPhase::Failed(how) => Some(how),
         _ => None,

@@ -384,7 +384,7 @@ impl Runner for Systemd {
     async fn control_service(&self, action: ServiceAction) -> Result<(), UnitError> {
         let UnitJob { unit, method, doing } = action.unit_method_and_description();
         let done = DirectConnection::run(async |pid1| {
-            let job: OwnedObjectPath = pid1.call(method, &(unit, "replace")).await?;
+            let job: OwnedObjectPath = pid1.call(method, &(unit, action.job_mode())).await?;
             loop {
                 let (_, removed, _, result): RemovedJob = pid1.receive_signal("JobRemoved").await?;
                 if removed == job {

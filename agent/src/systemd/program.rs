@@ -302,8 +302,10 @@ pub enum ServiceAction {
     ReloadSshd,
     /// For `join` and `leave`, never for the daemon.
     StartAgent,
-    /// For `join`, `leave` and the watcher, never for the daemon.
+    /// For `join` and `leave`, never for the daemon.
     StopAgent,
+    /// For the watcher. Refused while a start or a restart is pending, instead of canceling it.
+    StopAgentUnlessStarting,
     /// For the watcher.
     RestartAgent,
     /// Does nothing unless a trial has begun.
@@ -323,6 +325,11 @@ pub struct UnitJob {
 }
 
 impl ServiceAction {
+    /// Returns what PID 1 does about a conflicting job: see `--job-mode` in systemctl(1).
+    pub(super) const fn job_mode(self) -> &'static str {
+        if matches!(self, Self::StopAgentUnlessStarting) { "fail" } else { "replace" }
+    }
+
     /// Returns what to ask of PID 1.
     #[must_use]
     pub const fn unit_method_and_description(self) -> UnitJob {
@@ -331,7 +338,9 @@ impl ServiceAction {
             Self::StartAgent => {
                 UnitJob { unit: AGENT_UNIT, method: "StartUnit", doing: "start lucia-node-agent.service" }
             }
-            Self::StopAgent => UnitJob { unit: AGENT_UNIT, method: "StopUnit", doing: "stop lucia-node-agent.service" },
+            Self::StopAgent | Self::StopAgentUnlessStarting => {
+                UnitJob { unit: AGENT_UNIT, method: "StopUnit", doing: "stop lucia-node-agent.service" }
+            }
             Self::RestartAgent => {
                 UnitJob { unit: AGENT_UNIT, method: "RestartUnit", doing: "restart lucia-node-agent.service" }
             }

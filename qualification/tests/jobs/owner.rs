@@ -72,7 +72,7 @@ pub(crate) fn assert_ends(fleet: &Quickstart, code: &str, expected: &str, part: 
     let text = [&result["output"], &result["summary"]["reason"]].map(|text| text.as_str().unwrap_or_default()).concat();
     assert!(
         describe_end(&result) == expected && text.contains(part),
-        "not {expected} with {part:?}: {} {text:.600}",
+        "not {expected} with {part:?}: {} {text:.6000}",
         result["summary"]
     );
     result
