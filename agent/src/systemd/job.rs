@@ -134,7 +134,8 @@ impl Job {
 }
 
 pub(super) fn base_unit_properties(path: &str, arguments: &[String], sandbox: Sandbox) -> Properties {
-    // A doubled `$` is never expanded as a variable (B-31).
+    // No type of argument admits `$` (B-31). Doubling it is only a second guard, since systemd 252 undoes that if it
+    // reloads before the unit starts.
     let arguments = arguments.iter().map(|argument| argument.replace('$', "$$"));
     let argv: Vec<_> = std::iter::once(path.to_owned()).chain(arguments).collect();
     let ignore_failure = false;
@@ -160,7 +161,7 @@ mod tests {
 
     // spec: JB-10
     #[test]
-    fn arguments_cannot_name_a_variable() {
+    fn dollar_signs_in_arguments_are_escaped() {
         let properties = base_unit_properties("/bin/echo", &["$A", "${B}$$"].map(str::to_owned), Sandbox::ReadOnly);
         let command = vec![("/bin/echo", vec!["/bin/echo", "$$A", "$${B}$$$$"], false)];
         assert_eq!(properties[0], ("ExecStart", Value::from(command)));
