@@ -193,7 +193,10 @@ struct DiagnosisReport {
 fn describe_rejected_instance(view: &NodeView) -> Option<String> {
     const RECENT: std::time::Duration = std::time::Duration::from_secs(600);
     let instance = view.last_refused.as_ref()?;
-    (view.server_time.since(instance.last_seen_at?) <= RECENT).then(|| {
+    // The decision itself records the loser, which after a restored snapshot no longer exists.
+    let called_at =
+        instance.last_seen_at.filter(|at| view.clone_decision.as_ref().is_none_or(|decision| *at > decision.at))?;
+    (view.server_time.since(called_at) <= RECENT).then(|| {
         format!("a rejected instance called from {}. Find that machine: it still has the key", instance.address)
     })
 }

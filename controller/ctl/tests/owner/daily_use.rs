@@ -3,6 +3,7 @@
 use expect_test::expect_file;
 use lucia_people::order_state::DraftState;
 use lucia_people::owner_api::{DraftsView, RemovedNode};
+use lucia_proto::base::time::UnixTime;
 use lucia_proto::files::owner_queue::Outcome;
 use lucia_proto::orders::{OrderCode, OrderKind};
 use lucia_proto::test_support::OrderWorld;
@@ -205,10 +206,13 @@ fn why_says_whether_a_node_takes_orders_now() {
 
 #[test]
 fn why_names_a_rejected_clone_while_it_keeps_calling() {
-    for (seconds_ago, is_finding) in [(600, true), (601, false)] {
+    for (called_ago, decided_ago, is_finding) in [(600, 900, true), (601, 900, false), (60, 30, false)] {
         let world = world();
-        let at = lucia_proto::base::time::UnixTime::from_secs(world.now.secs() - seconds_ago);
-        let clone = format!(r#","lastRefused":{{"address":"192.0.2.7","firstSeenAt":"{at}","lastSeenAt":"{at}"}}"#);
+        let [at, decided_at] = [called_ago, decided_ago].map(|ago| UnixTime::from_secs(world.now.secs() - ago));
+        let clone = format!(
+            r#","lastRefused":{{"address":"192.0.2.7","firstSeenAt":"{at}","lastSeenAt":"{at}"}},
+            "kept":{{"at":"{decided_at}","holder":{{"address":"192.0.2.8","firstSeenAt":"{at}"}},"refused":[]}}"#
+        );
         let drafts = DraftsView { server_time: world.now, drafts: Vec::new() };
         let script = vec![
             serve_nodes(&world),
