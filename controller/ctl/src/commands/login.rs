@@ -348,11 +348,11 @@ fn application_message(
 }
 
 fn approval_message(owner: &Owner) -> String {
-    format!(
-        "You are in the roster as {}, {}. To add servers: luciactl machines approve",
-        owner.name,
-        role_name(owner.role)
-    )
+    let next = match owner.role {
+        owner::Role::Owner => "To add servers: luciactl machines approve",
+        owner::Role::Viewer => "To see the servers: luciactl nodes",
+    };
+    format!("You are in the roster as {}, {}. {next}", owner.name, role_name(owner.role))
 }
 
 #[cfg(test)]
