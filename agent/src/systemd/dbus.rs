@@ -497,7 +497,17 @@ fn unique_unit_name(invocation: &Invocation) -> Result<String, NoRandomness> {
     Ok(format!("lucia-{}-{:016x}.service", invocation.label, u64::from_be_bytes(*random)))
 }
 
+/// systemd expands variables in arguments. No type of argument admits `$`, so this is a second guard (B-31).
+fn refuse_variables(arguments: &[String]) -> std::io::Result<()> {
+    // Escaping is not enough: systemd 252 undoes it if it reloads before the unit starts.
+    if arguments.iter().any(|argument| argument.contains('$')) {
+        return Err(std::io::Error::other("an argument contains `$`, which systemd would expand"));
+    }
+    Ok(())
+}
+
 fn invocation_properties(invocation: &Invocation) -> std::io::Result<(Properties, ProgramPipes)> {
+    refuse_variables(&invocation.arguments)?;
     let mut properties = base_unit_properties(&invocation.path, &invocation.arguments, invocation.sandbox);
     properties.extend([
         ("Description", Value::from(format!("Lucia node agent: {}", invocation.label))),
@@ -528,4 +538,27 @@ fn invocation_properties(invocation: &Invocation) -> std::io::Result<(Properties
     let (errors, to_errors) = CapturedPipe::new(ERRORS_MAX)?;
     properties.extend([("StandardOutputFileDescriptor", to_output), ("StandardErrorFileDescriptor", to_errors)]);
     Ok((properties, ProgramPipes { output, errors }))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    // spec: JB-10
+    #[tokio::test]
+    async fn argument_with_a_dollar_sign_is_refused() {
+        for (argument, is_accepted) in [("alice", true), ("$A", false), ("a${B}", false)] {
+            let invocation = Invocation {
+                label: "echo",
+                path: "/bin/echo".into(),
+                arguments: vec!["-n".to_owned(), argument.to_owned()],
+                limit: GRACE,
+                output_max: 0,
+                needs_run_sshd: false,
+                writable: None,
+                sandbox: Sandbox::ReadOnly,
+            };
+            assert_eq!(invocation_properties(&invocation).is_ok(), is_accepted, "{argument}");
+        }
+    }
 }

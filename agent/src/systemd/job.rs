@@ -134,10 +134,7 @@ impl Job {
 }
 
 pub(super) fn base_unit_properties(path: &str, arguments: &[String], sandbox: Sandbox) -> Properties {
-    // No type of argument admits `$` (B-31). Doubling it is only a second guard, since systemd 252 undoes that if it
-    // reloads before the unit starts.
-    let arguments = arguments.iter().map(|argument| argument.replace('$', "$$"));
-    let argv: Vec<_> = std::iter::once(path.to_owned()).chain(arguments).collect();
+    let argv: Vec<_> = std::iter::once(path.to_owned()).chain(arguments.iter().cloned()).collect();
     let ignore_failure = false;
     let mut properties = vec![
         // Not `ExecStartEx`: systemd 252 cannot read that back, so a `daemon-reload` would invalidate the unit.
@@ -158,14 +155,6 @@ pub(super) fn to_micros_value(span: Duration) -> Value<'static> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    // spec: JB-10
-    #[test]
-    fn dollar_signs_in_arguments_are_escaped() {
-        let properties = base_unit_properties("/bin/echo", &["$A", "${B}$$"].map(str::to_owned), Sandbox::ReadOnly);
-        let command = vec![("/bin/echo", vec!["/bin/echo", "$$A", "$${B}$$$$"], false)];
-        assert_eq!(properties[0], ("ExecStart", Value::from(command)));
-    }
 
     // spec: JB-10
     #[test]
