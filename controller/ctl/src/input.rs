@@ -20,6 +20,7 @@ pub(crate) fn invalid_file_error(file: &Path, reason: impl Display) -> InputErro
 }
 
 /// Reads at most `max_bytes` bytes of a file. `-` means standard input, where the user is asked to paste `description`.
+/// Later questions are then asked on the terminal.
 pub(crate) fn read_file_or_stdin(file: &Path, max_bytes: usize, description: &str) -> Result<String, InputError> {
     let max = u64::try_from(max_bytes).unwrap_or(u64::MAX);
     let mut text = String::new();
@@ -27,9 +28,22 @@ pub(crate) fn read_file_or_stdin(file: &Path, max_bytes: usize, description: &st
         if io::stdin().is_terminal() {
             print_note(&format!("Paste {description} here, then press Enter and Ctrl-D."));
         }
-        io::stdin().lock().take(max).read_to_string(&mut text)
+        let read = io::stdin().lock().take(max).read_to_string(&mut text);
+        // The rest of a longer input is still buffered, and would answer the next question.
+        if text.len() < max_bytes {
+            reattach_stdin_to_terminal();
+        }
+        read
     } else {
         File::open(file).and_then(|file| file.take(max).read_to_string(&mut text))
     };
     read.map(|_| text).map_err(|error| invalid_file_error(file, error))
+}
+
+/// Reads further answers from the terminal, if there is one, after standard input was used up for a file.
+fn reattach_stdin_to_terminal() {
+    if let Ok(terminal) = File::open("/dev/tty") {
+        // If this fails, the next question says that there is no terminal.
+        let _ = nix::unistd::dup2_stdin(terminal);
+    }
 }

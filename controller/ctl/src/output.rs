@@ -108,14 +108,6 @@ pub(crate) fn guard_unattended_prompts() {
     IS_UNATTENDED.store(true, Ordering::Relaxed);
 }
 
-/// Reads further answers from the terminal, if there is one, after standard input was used up for a file.
-pub(crate) fn reattach_stdin_to_terminal() {
-    if let Ok(terminal) = std::fs::File::open("/dev/tty") {
-        // If this fails, the next question says that there is no terminal.
-        let _ = nix::unistd::dup2_stdin(terminal);
-    }
-}
-
 /// Asks the user to type yes, unless `assume_yes` is set. `sentence` may be empty.
 pub(crate) fn confirm(sentence: &str, assume_yes: bool) -> Result<(), TerminalError> {
     if assume_yes {

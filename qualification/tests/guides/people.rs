@@ -80,7 +80,7 @@ pub(crate) fn use_tokens_and_passkeys(_: &Lab, fleet: &mut Quickstart) {
     block("owners.md#sign-in-to-the-web-page/2").with(CODE, &code).run(alice);
 
     create_passkey(alice, "orders.json");
-    let mut signing = block("orders.md#sign-orders-on-the-page").with("orders -", "orders orders.json");
+    let mut signing = block("orders.md#sign-orders-on-the-page").with("orders -", "orders - <orders.json");
     signing.run_next(site);
     let shown = signing.run_next(alice);
     let fingerprint = shown.split_whitespace().next_back().unwrap();

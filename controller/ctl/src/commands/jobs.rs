@@ -33,7 +33,7 @@ use crate::orders::order;
 use crate::orders::rollout::{self, JobPlan, WaveOptions};
 use crate::orders::sign::{self, SignError};
 use crate::orders::verified_names;
-use crate::output::{print_note, reattach_stdin_to_terminal};
+use crate::output::print_note;
 use crate::problem::{FAILED, Failure, NOT_FOUND, USAGE, problems};
 use crate::roster;
 use crate::select::find::matches_name_id_or_code;
@@ -194,11 +194,7 @@ async fn submit_script(session: &Session, args: &ExecArgs) -> Result<Draft, Fail
         if file != Path::new("-") && matches!(file.try_exists(), Ok(false)) {
             return Err(JobOrderError::NoScriptFile(file.display().to_string()).into());
         }
-        let script = scripts::read_script(file)?;
-        if file == Path::new("-") && !options.yes {
-            reattach_stdin_to_terminal();
-        }
-        script
+        scripts::read_script(file)?
     } else {
         Script::new(source.command.as_deref().unwrap_or_default().as_bytes()).map_err(ScriptError::Invalid)?
     };

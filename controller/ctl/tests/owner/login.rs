@@ -333,8 +333,10 @@ fn order_passkey_application_needs_owner_key_and_confirmation() {
         public_key: passkey.public().der().to_vec(),
     };
     let roster = || respond_with("GET /api/host/roster", &roster_view(&world));
-    let server =
-        ScriptedController::new(world.clone(), vec![roster(), roster(), accept_application(), roster(), roster()]);
+    let server = ScriptedController::new(
+        world.clone(),
+        vec![roster(), roster(), accept_application(), roster(), roster(), roster(), roster()],
+    );
     let site = Workstation::alice(&world, server.port);
     site.write("passkey.json", &json::to_string(&form).unwrap(), 0o600);
     site.write("broken.json", "{}", 0o600);
@@ -355,6 +357,12 @@ fn order_passkey_application_needs_owner_key_and_confirmation() {
     let pasted = format!("{}\r\u{4}", json::to_string(&form).unwrap());
     let (done, text) = site.on_terminal(&["passkey", "orders", "-", "--json"], &[&pasted, "no"]);
     assert!(!done && text.contains("Ctrl-D") && refusal_code(&text) == "not_confirmed", "{text}");
+    // Redirected, the terminal still answers. The file cannot, even with text beyond the limit.
+    let (done, text) = site.on_terminal(&["passkey", "orders", "-", "--json", "<", &file("passkey.json")], &["no"]);
+    assert!(!done && refusal_code(&text) == "not_confirmed", "{text}");
+    site.write("padded.json", &format!("{:HOST_BODY_MAX$}yes\n", site.read("passkey.json")), 0o600);
+    let (done, text) = site.on_terminal(&["passkey", "orders", "-", "<", &file("padded.json")], &[]);
+    assert!(!done && text.contains("--yes"), "{text}");
     let application: Application = json::from_str(&server.finish()[2].body, HOST_BODY_MAX, 8).unwrap();
     assert_eq!(application.verify_with_roster(Some(&world.roster)).unwrap(), *passkey.public());
     assert_eq!(application.passkey.unwrap().owner, world.alice.id);
