@@ -10,6 +10,7 @@ use lucia_proto::base::time::Clock as _;
 use lucia_proto::node::agent::KeyStorage;
 use lucia_proto::node::heartbeat::{DirectoryReport, DirectoryState};
 use lucia_proto::node::inventory::HardwareInventory;
+use lucia_proto::orders::{OrderCode, OrderKind};
 use lucia_proto::owners::policy::Rule;
 
 use super::health::{self, Cause, Health, HealthInput};
@@ -25,6 +26,7 @@ use crate::identity::key;
 use crate::inventory;
 use crate::join::credentials::CredentialRenewal;
 use crate::managed::keys::UNORDERED_HINT;
+use crate::orders::execute::OrderError;
 use crate::provisioning::ProvisionProgram;
 use crate::release::history::{History, Trial, TrialOutcome};
 
@@ -228,10 +230,14 @@ fn owners_rows(owners: &OwnersStatus, input: &HealthInput<'_>) -> Vec<(&'static 
 }
 
 fn format_order_line(order: &RecentOrder) -> String {
-    let kind = order.kind.map_or("unreadable", lucia_proto::orders::OrderKind::as_str);
+    let kind = order.kind.map_or("unreadable", OrderKind::as_str);
     let became = match order.refused {
         None if order.kind.is_some_and(|kind| kind.is_job()) => "accepted as a job".to_owned(),
         None => "done".to_owned(),
+        // The usual fix, a new order, is refused once the other machine was kept.
+        Some(OrderCode::NotPossible) if order.kind == Some(OrderKind::CloneDecision) => {
+            format!("refused: {}", OrderError::FormerStart)
+        }
         Some(code) => format!("refused ({}). Fix: {}", code.as_str(), code.hint()),
     };
     format!("{} {kind} at {}: {became}", order.code, order.at)

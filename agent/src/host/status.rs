@@ -61,9 +61,10 @@ pub const UNSEAL: &str = "unseal";
 
 /// Explains a frozen identity and who can resolve it.
 pub const FROZEN: &str = "this node is frozen: another machine is using its identity, or this one was restored from a snapshot or backup. It keeps working but gets no new orders other than revocations. \
-     Compare the instance in `lucia-node-agent status` here with `luciactl nodes show`, then run `luciactl nodes clone \
-     keep` or `luciactl nodes clone split`. If an owner has already kept another \
-     instance, stop the agent, give a copy its own /etc/machine-id, run `lucia-node-agent rekey`, and join again, with --name NEW unless this machine replaces that one";
+     If an owner has already kept another instance: stop the agent, give a copy its own /etc/machine-id, run \
+     `lucia-node-agent rekey`, and join again, with --name NEW unless this machine replaces that one. If no owner has decided \
+     yet: compare the instance in `lucia-node-agent status` here with `luciactl nodes show`, then run `luciactl nodes clone \
+     keep` or `luciactl nodes clone split`";
 
 /// Like [`FROZEN`], for a machine whose current start lists no earlier ones.
 pub const FROZEN_WITHOUT_MEMORY: &str = "this node is frozen: either another machine is using its identity, or this one lost starts.json. It keeps \

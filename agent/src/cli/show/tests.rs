@@ -1,7 +1,7 @@
 use expect_test::expect_file;
 use lucia_proto::base::ids::StartId;
 use lucia_proto::base::time::UnixTime;
-use lucia_proto::orders::{OrderCode, OrderId, OrderKind};
+use lucia_proto::orders::OrderId;
 use lucia_proto::pki::key::{Fingerprint, VerificationCode};
 
 use super::*;
@@ -317,4 +317,13 @@ fn the_table_leaves_out_what_is_not_known() {
     let text = render_status(health_input(&AgentStatus::default()));
     let names: Vec<_> = text.lines().filter_map(|line| line.split("  ").next()).collect();
     assert_eq!(names, ["health", "state"]);
+}
+
+#[test]
+fn refused_clone_decision_suggests_no_new_order() {
+    for (kind, needs_new_order) in [(OrderKind::CloneDecision, false), (OrderKind::SshKey, true)] {
+        let order =
+            RecentOrder { kind: Some(kind), refused: Some(OrderCode::NotPossible), ..owners_status().orders.remove(0) };
+        assert_eq!(format_order_line(&order).contains(OrderCode::NotPossible.hint()), needs_new_order);
+    }
 }
