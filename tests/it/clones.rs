@@ -121,6 +121,24 @@ async fn chosen_instance_continues_and_the_other_stays_frozen() {
     }
 }
 
+// spec: TS-41
+#[tokio::test(start_paused = true)]
+async fn rejected_clone_needs_attention_only_while_it_calls() {
+    let world = World::new(SEEDS[0]);
+    let (mut machine, mut copy) = node_and_copy(&world).await;
+    let id = machine.id();
+    let rejected_clone = || world.controller().node_view(&id).unwrap().node.rejected_clone_address;
+    run_both(&mut machine, &mut copy, 5 * MINUTE).await;
+    world.keep(&id, machine.status().start_id.expect("a start"));
+    run_both(&mut machine, &mut copy, MINUTE).await;
+    assert_eq!(rejected_clone(), None, "it may call to receive the decision");
+    run_both(&mut machine, &mut copy, 3 * MINUTE).await;
+    machine.run(8 * MINUTE).await;
+    assert_eq!(rejected_clone(), Some(copy.address()));
+    machine.run(3 * MINUTE).await;
+    assert_eq!(rejected_clone(), None);
+}
+
 // spec: TS-42
 #[tokio::test(start_paused = true)]
 async fn split_removes_both_instances() {

@@ -63,7 +63,6 @@ pub(crate) struct ServerPage<'a> {
     charts: Vec<Chart>,
     /// Its instances, each with the order that keeps it and freezes the others.
     instances: Vec<(&'a Instance, Option<OrderButton>)>,
-    refused: Option<&'a Instance>,
     frozen: Option<String>,
     /// The most likely explanation for its instances.
     likely: Option<String>,
@@ -193,7 +192,6 @@ impl<'a> ServerPage<'a> {
             certificate: certificate_rows(view, certificate, now),
             charts: recent_sample_charts(&view.samples, now),
             instances,
-            refused: view.last_refused.as_ref(),
             likely: freeze.and_then(|frozen| likely_clone_cause(&frozen.instances)),
             frozen: freeze.map(|frozen| format_time_ago(now, frozen.at)),
             events: events.iter().map(EventRow::from_event).collect(),

@@ -127,6 +127,7 @@ fn node_line() -> NodeLine {
         removing: false,
         failed_units: None,
         systemd_unreachable: false,
+        rejected_clone_address: None,
         stalled_update: None,
         agent_update: None,
         unmeasured_disks: Vec::new(),
@@ -177,7 +178,7 @@ fn node_view() -> NodeView {
         "memoryAvailableBytes":2,"cpuPercent":4.5}}],"gpus":[{{"vendor":"nvidia","model":{text},"memoryBytes":1000,
         "computeCapability":"8.9","uuid":"GPU-00000000-0000-0000-0000-000000000000"}}],"uptimeSeconds":60,
         "runtime":{{"state":"Failed","dockerVersion":"26.1.5","composeVersion":"2.19.1","message":{text}}},
-        "frozen":{{"at":"{at}","holders":[{one},{two}]}},"lastRefused":{two},
+        "frozen":{{"at":"{at}","holders":[{one},{two}]}},
         "renames":[{{"at":"{at}","actor":{text},"names":{{"from":"n0","to":"n1"}}}}]}}"#,
         at = time(NOW),
         print = "0123456789abcdef".repeat(4),
@@ -546,9 +547,10 @@ fn server_page_explains_problems_and_offers_valid_orders() {
     let why = Diagnosis::from_view(&node_view(), &[draft_line(DraftState::Refused)]);
     assert!(why.frozen && matches!(why.findings[..], [Finding::Lapsed(..), _]), "{why:?}");
     for hint in why.findings.iter().map(ToString::to_string).chain(["policy allow ssh-key".to_owned()]) {
-        assert!(server.contains(&escaped(&hint)), "{hint}");
+        let mut parts = words::split_text_and_code_spans(&hint).into_iter().flat_map(<[String; 2]>::from);
+        assert!(parts.all(|part| server.contains(&escaped(&part))), "{hint}");
     }
-    for mark in ["(kind_forbidden)", "n0", "data-refused"] {
+    for mark in ["(kind_forbidden)", "n0"] {
         assert!(server.contains(mark), "{mark}");
     }
     let kinds: Vec<OrderKind> = draftable_orders(server).into_iter().map(|(kind, _)| kind).collect();

@@ -44,7 +44,7 @@ pub(super) fn split_text_and_code_spans(message: impl ToString) -> Vec<(String, 
 }
 
 fn is_command(text: &str) -> bool {
-    let is_ours = ["luciactl ", "lucia-", "sudo "].iter().any(|start| text.starts_with(start));
+    let is_ours = ["luciactl ", "lucia-", "sudo ", "systemctl "].iter().any(|start| text.starts_with(start));
     is_ours && !text.ends_with('.') && ![". ", ", ", "; "].iter().any(|pause| text.contains(pause))
 }
 

@@ -9,6 +9,7 @@ mod renaming;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+use std::net::IpAddr;
 use std::time::Duration;
 
 use crate::disks::{ignore_label, is_ignored, percent_used, watched_disks};
@@ -59,6 +60,8 @@ pub enum Finding {
     NeverSeen,
     /// Its last heartbeat was this long ago.
     Offline(Duration),
+    /// An instance that an owner rejected still calls from this address.
+    RejectedClone(Hostname, IpAddr),
     /// It has no certificate yet.
     NoCertificate,
     /// Its certificate expired this long ago.
@@ -125,8 +128,8 @@ impl fmt::Display for Finding {
             ),
             Self::Left(name) => write!(
                 f,
-                "it has left the fleet. Remove it with luciactl nodes remove {name}, or run lucia-node-agent join on it \
-                 and approve it as the replacement with luciactl machines approve"
+                "it has left the fleet. Remove it with `luciactl nodes remove {name}`, or run `lucia-node-agent join` on it \
+                 and approve it as the replacement: luciactl machines approve"
             ),
             Self::NeverSeen => f.write_str("it has never sent a heartbeat. Start the machine and check its console"),
             Self::Offline(ago) => write!(
@@ -135,6 +138,12 @@ impl fmt::Display for Finding {
                  its clock is correct",
                 format_duration(*ago)
             ),
+            Self::RejectedClone(name, address) => write!(
+                f,
+                "a rejected clone called from {address} in the last few minutes, with this node's key. If that machine \
+                 is yours, run `lucia-node-agent why` on it. If not, revoke the key with `luciactl nodes remove {name}`. \
+                 Your own machine then loses the fleet's SSH keys, and must join again"
+            ),
             Self::NoCertificate => f.write_str(
                 "it has no certificate yet. To see what the worker is waiting for, run on its host: \
                      lucia-enrollment-worker pending",
@@ -142,7 +151,7 @@ impl fmt::Display for Finding {
             Self::Lapsed(name, ago) => write!(
                 f,
                 "its certificate expired {} ago. It renews automatically within the worker's grace period; after \
-                 that, run luciactl nodes release-lapse {name}",
+                 that, run: luciactl nodes release-lapse {name}",
                 format_duration(*ago)
             ),
             Self::NotRenewed(left) => write!(
@@ -188,13 +197,13 @@ impl fmt::Display for Finding {
             ),
             Self::AgentRolledBack(name, sentence) => write!(
                 f,
-                "agent {sentence}. Read its log with luciactl logs {name} lucia-node-agent. Once the cause is fixed, \
+                "agent {sentence}. Read its log with `luciactl logs {name} lucia-node-agent`. Once the cause is fixed, \
                  update again: luciactl agents update PATH {name}"
             ),
             Self::AgentTrialStuck(summary) => write!(
                 f,
                 "its agent update is stuck: {summary}, but a trial takes at most 10 min. As root on the node, check \
-                 journalctl -u lucia-agent-watch, then run lucia-node-agent release confirm or lucia-node-agent release rollback"
+                 `journalctl -u lucia-agent-watch`, then run `lucia-node-agent release confirm` or `lucia-node-agent release rollback`"
             ),
             Self::RecordConflict(record) => {
                 write!(f, "its {} record: {}", record.kind, escape(&record.explain().unwrap_or_default()))
@@ -234,7 +243,7 @@ impl fmt::Display for Finding {
             ),
             Self::FailedUnits(name, _) => write!(
                 f,
-                "it has {}. See which with luciactl services {name}. To clear one that no longer matters, run on the \
+                "it has {}. See which with `luciactl services {name}`. To clear one that no longer matters, run on the \
                  node: systemctl reset-failed UNIT",
                 self.summary()
             ),
@@ -258,6 +267,7 @@ impl Finding {
             Self::Left(_) => "left the fleet".to_owned(),
             Self::NeverSeen => "never seen".to_owned(),
             Self::Offline(ago) => format!("last seen {} ago", format_duration(*ago)),
+            Self::RejectedClone(..) => "rejected clone still calls".to_owned(),
             Self::NoCertificate => "no certificate yet".to_owned(),
             Self::Lapsed(..) => "certificate expired".to_owned(),
             Self::NotRenewed(left) => format!("certificate expires in {}", format_duration(*left)),
@@ -306,6 +316,7 @@ fn node_findings(input: &DiagnosisInput<'_>, now: UnixTime) -> Vec<Finding> {
         (Liveness::AwaitingHeartbeat, _) | (Liveness::Stale, None) => found.push(Finding::NeverSeen),
         (Liveness::Stale, Some(at)) => found.push(Finding::Offline(now.since(at))),
     }
+    found.extend(node.rejected_clone_address.map(|address| Finding::RejectedClone(node.hostname.clone(), address)));
     // A refused rename has its own finding.
     let refused = node.refused.as_ref().filter(|_| node.rename_step.is_none());
     found.extend(refused.map(|why| Finding::Refused(escape(why.as_str()))));
@@ -639,6 +650,7 @@ mod tests {
             (format!(r#"{HEALTHY},"keysSkipped":["admin"]"#), NO_SAMPLES, vec!["join --ssh-account admin"]),
             (format!(r#"{HEALTHY},"failedUnits":2"#), NO_SAMPLES, vec!["luciactl services web-1"]),
             (format!(r#"{HEALTHY},"systemdUnreachable":true"#), NO_SAMPLES, vec!["dbus"]),
+            (format!(r#"{HEALTHY},"rejectedCloneAddress":"192.0.2.7""#), NO_SAMPLES, vec!["192.0.2.7"]),
             (format!(r#"{HEALTHY},"failedUnits":0"#), NO_SAMPLES, vec![]),
         ] {
             let why = Diagnosis::from_view(&view(&more, about), &[]);

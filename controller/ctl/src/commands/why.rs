@@ -189,18 +189,6 @@ struct DiagnosisReport {
     records: Vec<NodeRecord>,
 }
 
-/// A clone that lost the decision is a problem for as long as it keeps calling.
-fn describe_rejected_instance(view: &NodeView) -> Option<String> {
-    const RECENT: std::time::Duration = std::time::Duration::from_secs(600);
-    let instance = view.last_refused.as_ref()?;
-    // The decision itself records the loser, which after a restored snapshot no longer exists.
-    let called_at =
-        instance.last_seen_at.filter(|at| view.clone_decision.as_ref().is_none_or(|decision| *at > decision.at))?;
-    (view.server_time.since(called_at) <= RECENT).then(|| {
-        format!("a rejected instance called from {}. Find that machine: it still has the key", instance.address)
-    })
-}
-
 impl DiagnosisReport {
     /// Diagnoses a node from its view and the outcomes of its orders.
     fn new(view: &NodeView, drafts: &[DraftLine]) -> Self {
@@ -222,7 +210,7 @@ impl DiagnosisReport {
             hostname: node.hostname.clone(),
             state: node.state,
             frozen: why.frozen,
-            findings: why.findings.iter().map(ToString::to_string).chain(describe_rejected_instance(view)).collect(),
+            findings: why.findings.iter().map(ToString::to_string).collect(),
             freshness: why.orders.to_string(),
             pending,
             agent_trial: diagnosis::describe_agent_trial(node, drafts, view.server_time),

@@ -3,7 +3,6 @@
 use expect_test::expect_file;
 use lucia_people::order_state::DraftState;
 use lucia_people::owner_api::{DraftsView, RemovedNode};
-use lucia_proto::base::time::UnixTime;
 use lucia_proto::files::owner_queue::Outcome;
 use lucia_proto::orders::{OrderCode, OrderKind};
 use lucia_proto::test_support::OrderWorld;
@@ -202,30 +201,6 @@ fn why_says_whether_a_node_takes_orders_now() {
     assert_exit(&output, 0, "");
     expect_file!["snapshots/why.txt"].assert_eq(&output_text(&output));
     server.finish();
-}
-
-#[test]
-fn why_names_a_rejected_clone_while_it_keeps_calling() {
-    for (called_ago, decided_ago, is_finding) in [(600, 900, true), (601, 900, false), (60, 30, false)] {
-        let world = world();
-        let [at, decided_at] = [called_ago, decided_ago].map(|ago| UnixTime::from_secs(world.now.secs() - ago));
-        let clone = format!(
-            r#","lastRefused":{{"address":"192.0.2.7","firstSeenAt":"{at}","lastSeenAt":"{at}"}},
-            "kept":{{"at":"{decided_at}","holder":{{"address":"192.0.2.8","firstSeenAt":"{at}"}},"refused":[]}}"#
-        );
-        let drafts = DraftsView { server_time: world.now, drafts: Vec::new() };
-        let script = vec![
-            serve_nodes(&world),
-            serve_node(&world, "", &clone),
-            respond_with("GET /api/host/orders", &drafts),
-            step("GET /api/host/status", Caller::Alice, |_, _| (404, refusal("not_found"))),
-        ];
-        let server = ScriptedController::new(world.clone(), script);
-        let output = Workstation::alice(&world, server.port).run(&["--json", "why", world.node.hostname.as_str()]);
-        assert_exit(&output, 0, "findings");
-        assert_eq!(output_text(&output).contains("192.0.2.7"), is_finding, "{}", output_text(&output));
-        server.finish();
-    }
 }
 
 /// A response with events. The controller rejects numbers that JSON cannot represent exactly.

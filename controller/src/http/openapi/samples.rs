@@ -145,7 +145,7 @@ fn agent_update() -> Value {
 fn node_line() -> Value {
     json!({
         "nodeId": ID, "hostname": "web-1", "newHostname": "web-2", "formerHostname": "web-0", "renameStep": "worker",
-        "keysSkipped": ["alice"], "failedUnits": 2, "systemdUnreachable": true,
+        "keysSkipped": ["alice"], "failedUnits": 2, "systemdUnreachable": true, "rejectedCloneAddress": "192.0.2.7",
         "usageUnknown": true, "stalledUpdate": "shop", "unmeasuredDisks": ["/srv"], "ignoredDisks": ["disk.srv"],
         "agentUpdate": agent_update(), "attention": "update check failed", "removing": true,
         "refused": "why", "verificationCode": CODE, "state": "Online", "address": "2001:db8::1", "lastSeenAt": AT, "certificateExpiresAt": AT, "frozen": true,

@@ -1,5 +1,8 @@
 //! Views of nodes, built from journal, records and samples.
 
+use std::net::IpAddr;
+use std::time::Duration;
+
 use lucia_people::agents::{
     AgentLine, AgentUpdate, AgentsView, accounts_with_skipped_ssh_keys, versions_with_several_builds,
 };
@@ -33,6 +36,10 @@ use crate::store::samples::LOADS;
 
 /// How many renames are shown per node.
 const RENAMES_SHOWN: usize = 8;
+/// A rejected clone must call once more to receive the decision that stops it.
+const CLONE_STOPS_WITHIN: Duration = Duration::from_secs(120);
+/// How long a rejected clone needs attention after its last call.
+const REJECTED_CLONE_SHOWN_FOR: Duration = Duration::from_secs(600);
 
 /// A row of the node list.
 #[derive(Clone, Debug)]
@@ -372,6 +379,14 @@ fn page_of_nodes<'a>(
     (machines, next)
 }
 
+fn rejected_clone_address(state: &NodeState, now: UnixTime) -> Option<IpAddr> {
+    let lineage = state.lineage().filter(|lineage| lineage.frozen_at.is_none())?;
+    let instance = lineage.last_refused.as_ref()?;
+    let stop_by = lineage.decided_at?.plus(CLONE_STOPS_WITHIN);
+    let called_at = instance.last_seen_at.filter(|at| *at > stop_by)?;
+    (now.since(called_at) <= REJECTED_CLONE_SHOWN_FOR).then_some(instance.address)
+}
+
 /// Builds a node's row. `is_revoked` means that the worker bars its key.
 fn build_node_line(machine: &MachineRow, state: &NodeState, is_revoked: bool, now: UnixTime) -> Option<NodeLine> {
     let record = state.record.as_ref();
@@ -394,6 +409,7 @@ fn build_node_line(machine: &MachineRow, state: &NodeState, is_revoked: bool, no
         last_seen_at,
         certificate_expires_at: record.map(|record| record.certificate_expires_at),
         frozen: current_frozen_row(machine, state).is_some(),
+        rejected_clone_address: rejected_clone_address(state, now),
         attention: None,
         removing: false,
         failed_units: extension(agent::FAILED_UNITS).and_then(|count| count.parse().ok()),

@@ -51,7 +51,7 @@ alert_kinds! {
     Critical: Offline Frozen CertificateExpired ControllerDown WorkerDown;
     Warning: NodeRemoved NeverSeen Certificate Directory DiskFull DiskUnmeasured UsageUnknown MemoryFull Temperature
         OrdersPaused SshKeys UpdateFailed AgentUpdate SystemdUnreachable ServicesFailed Stack OrderFailed OrderRefused
-        RecordConflict Failover Ca Backup ReceiverFailing MessagesDropped ConnectorFailing;
+        RejectedClone RecordConflict Failover Ca Backup ReceiverFailing MessagesDropped ConnectorFailing;
     Info: SecurityUpdates RebootRequired Hostname SecondOwnerNeeded MachineWaiting;
 }
 
@@ -70,6 +70,7 @@ impl Finding {
             Self::Revoked(_) | Self::Left(_) => AlertKind::NodeRemoved,
             Self::NeverSeen => AlertKind::NeverSeen,
             Self::Offline(_) => AlertKind::Offline,
+            Self::RejectedClone(..) => AlertKind::RejectedClone,
             Self::Lapsed(..) => AlertKind::CertificateExpired,
             Self::NoCertificate | Self::NotRenewed(_) | Self::Refused(_) => AlertKind::Certificate,
             Self::Unprovisioned(_) => return (AlertKind::Certificate, Some("choria".to_owned())),
