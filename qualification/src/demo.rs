@@ -290,6 +290,7 @@ fn suggestions(site: &Site, second: Option<&SecondMachine>, options: &Options) -
          {dir}/luciactl nodes\n\x20 {dir}/luciactl nodes show {host}\n\x20 {dir}/luciactl nodes events --follow\n\x20 \
          {dir}/luciactl status\n\x20 {dir}/worker status\n\x20 {dir}/node lucia-node-agent why\n\x20 {dir}/node \
          systemctl status lucia-node-agent\n\x20 {dir}/node                    a shell on the node\n{login}\x20 \
+         {dir}/{owner} exec {host} -c uptime    sign a script, and see its output\n\x20 \
          {dir}/{owner} nodes remove {host}    order the node to wipe its identity and the fleet's access\nDo not reboot {host}: \
          nothing here powers it on again.\nFor one feature at a time, see make demo SHOW=list.\nLogs: {dir}/log; \
          settings: {dir}/etc",

@@ -152,7 +152,7 @@ fn run(verb: Verb) -> Result<ExitCode, Failure> {
                 None => {
                     quickstart(None, Suite::Trixie, DEMO_SERVERS, None)?;
                     Timeline::stdout().print_plain(
-                        "\nPart 2: another fleet, with a machine that is installed from scratch, SSH logins and the web page.\n",
+                        "\nPart 2: another fleet, with a machine that joins through the installer's steps, and the web page.\n",
                     );
                     demo::demo(&options)?;
                 }
@@ -187,7 +187,7 @@ fn quickstart(repository: Option<PathBuf>, suite: Suite, servers: u8, scene: Opt
     let (helper, screen) = (std::env::current_exe()?, Timeline::stdout());
     screen.print_entry(
         Actor::Demo,
-        &format!("Preparing packages and bare {suite:?} machines for the README's first block."),
+        &format!("Preparing packages and bare {suite:?} machines for the README's first block (about a minute)."),
     );
     let repository = repository.map_or_else(|| packages::repository(&helper.with_file_name("")), Ok)?;
     let dir = skip::workspace().join(format!("target/quickstart-{}", std::process::id()));
