@@ -124,6 +124,7 @@ fn report_of(root: &Root, release: &Digest) -> Option<TrialReport> {
 /// Stops the agent, and says what went wrong with that.
 async fn stop_agent() -> Option<String> {
     // A package's script may be restarting the agent just now, and would fail if that were canceled.
+    // Other errors are retried too, since PID 1 is unreachable while it is upgraded.
     let deadline = Instant::now() + RESTART_TIME_MAX;
     while let Err(UnitError::Failed(_)) = Systemd.control_service(ServiceAction::StopAgentUnlessStarting).await
         && Instant::now() < deadline
