@@ -41,8 +41,9 @@ pub enum OrderError {
     Refused(#[from] OrderRefusal),
     /// The order keeps one of this machine's earlier starts rather than its current one.
     #[error(
-        "the order keeps an earlier instance of this machine. If this machine is a copy, see `lucia-node-agent why`; \
-         otherwise decide again with the current instance"
+        "the order keeps an earlier instance of this machine. If this machine is a copy, stop the agent and leave it \
+         stopped, then run `rm -f /etc/machine-id /var/lib/dbus/machine-id && systemd-machine-id-setup`, `lucia-node-agent rekey` and \
+         `lucia-node-agent join --name NEW`. Otherwise decide again with the current instance"
     )]
     FormerStart,
     /// The machine's hostname does not match the order.

@@ -140,9 +140,9 @@ impl fmt::Display for Finding {
             ),
             Self::RejectedClone(name, address) => write!(
                 f,
-                "a rejected clone called from {address} in the last few minutes, with this node's key. If that machine \
-                 is yours, run `lucia-node-agent why` on it. If not, revoke the key with `luciactl nodes remove {name}`. \
-                 Your own machine then loses the fleet's SSH keys, and must join again"
+                "a rejected clone called from {address} with this node's key. This clears 10 min after its last call. If \
+                 the clone is yours, run `lucia-node-agent why` on the clone. If not, revoke the key with `luciactl nodes \
+                 remove {name}`; {name} then loses the fleet's SSH keys, and must join again"
             ),
             Self::NoCertificate => f.write_str(
                 "it has no certificate yet. To see what the worker is waiting for, run on its host: \
@@ -267,7 +267,7 @@ impl Finding {
             Self::Left(_) => "left the fleet".to_owned(),
             Self::NeverSeen => "never seen".to_owned(),
             Self::Offline(ago) => format!("last seen {} ago", format_duration(*ago)),
-            Self::RejectedClone(..) => "rejected clone still calls".to_owned(),
+            Self::RejectedClone(..) => "rejected clone called".to_owned(),
             Self::NoCertificate => "no certificate yet".to_owned(),
             Self::Lapsed(..) => "certificate expired".to_owned(),
             Self::NotRenewed(left) => format!("certificate expires in {}", format_duration(*left)),
