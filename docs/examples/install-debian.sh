@@ -30,7 +30,9 @@ cat >"$target/etc/fstab" <<END
 UUID=$(blkid -s UUID -o value "${part}3") / ext4 errors=remount-ro 0 1
 UUID=$(blkid -s UUID -o value "${part}2") /boot/efi vfat umask=0077 0 0
 END
-printf '%s\n' '[Match]' 'Name=en* eth*' '[Network]' 'DHCP=yes' >"$target/etc/systemd/network/50-dhcp.network"
+# With the default identifier, Debian 12 sometimes boots without an address (systemd issue 24201).
+printf '%s\n' '[Match]' 'Name=en* eth*' '[Network]' 'DHCP=yes' '[DHCPv4]' 'ClientIdentifier=mac' \
+  >"$target/etc/systemd/network/50-dhcp.network"
 echo "$LUCIA_HOSTNAME" >"$target/etc/hostname"
 printf '%s\n' '127.0.0.1 localhost' "127.0.1.1 $LUCIA_HOSTNAME" >"$target/etc/hosts"
 if [ -f /root/.ssh/authorized_keys ]; then install -D -m 0600 /root/.ssh/authorized_keys "$target/root/.ssh/authorized_keys"; fi
