@@ -61,7 +61,7 @@ pub const UNSEAL: &str = "unseal";
 
 /// Explains a frozen identity and who can resolve it.
 pub const FROZEN: &str = "this node is frozen: another machine is using its identity, or this one was restored from a snapshot or backup. It keeps working but gets no new orders other than revocations. \
-     If an owner has already kept another instance: stop the agent, give a copy its own /etc/machine-id, run \
+     If an owner has already kept another instance: stop the agent, give a copy its own id with `systemd-id128 new >/etc/machine-id`, run \
      `lucia-node-agent rekey`, and join again, with --name NEW unless this machine replaces that one. If no owner has decided \
      yet: compare the instance in `lucia-node-agent status` here with `luciactl nodes show`, then run `luciactl nodes clone \
      keep` or `luciactl nodes clone split`";
@@ -69,8 +69,8 @@ pub const FROZEN: &str = "this node is frozen: another machine is using its iden
 /// Like [`FROZEN`], for a machine whose current start lists no earlier ones.
 pub const FROZEN_WITHOUT_MEMORY: &str = "this node is frozen: either another machine is using its identity, or this one lost starts.json. It keeps \
      working but gets no new orders other than revocations. If this is the original machine, run `luciactl nodes clone \
-     keep` for the instance in `lucia-node-agent status`. If it is a copy, stop the agent, give it its own \
-     /etc/machine-id, and run `lucia-node-agent rekey` and `lucia-node-agent join --name NEW`. To keep \
+     keep` for the instance in `lucia-node-agent status`. If it is a copy, stop the agent, and run \
+     `systemd-id128 new >/etc/machine-id`, `lucia-node-agent rekey` and `lucia-node-agent join --name NEW`. To keep \
      neither, run `luciactl nodes clone split`";
 
 /// The kind of problem that blocks a call, if that affects which of several problems is reported.

@@ -64,7 +64,7 @@ pub fn unseal_hint(error: &TpmError) -> String {
     match error {
         TpmError::Refused(_) => format!(
             "if this lasts, the TPM was cleared or replaced, or this disk is a copy. Restore the TPM that sealed the key, \
-             or {rekey}. A copy also needs its own /etc/machine-id, and --name NEW for `join`"
+             or {rekey}. On a copy, also run `systemd-id128 new >/etc/machine-id` before `rekey`, and add --name NEW to `join`"
         ),
         TpmError::Missing => format!("{}. If that TPM is gone, {rekey}", error.hint()),
         TpmError::NoLibraries | TpmError::Locked | TpmError::NotRun(_) => error.hint().to_owned(),

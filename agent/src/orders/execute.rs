@@ -42,7 +42,7 @@ pub enum OrderError {
     /// The order keeps one of this machine's earlier starts rather than its current one.
     #[error(
         "the order keeps an earlier instance of this machine. If this machine is a copy, stop the agent and leave it \
-         stopped, then run `rm -f /etc/machine-id /var/lib/dbus/machine-id && systemd-machine-id-setup`, `lucia-node-agent rekey` and \
+         stopped, then run `systemd-id128 new >/etc/machine-id`, `lucia-node-agent rekey` and \
          `lucia-node-agent join --name NEW`. Otherwise decide again with the current instance"
     )]
     FormerStart,
