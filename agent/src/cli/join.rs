@@ -123,7 +123,7 @@ pub(super) fn run(root: &Root, arguments: &JoinArguments) -> Result<(), Exit> {
         eprintln!("WARNING: {}. Delete it yourself, since more machines may join with it.", error_chain(&*error));
     }
     started?;
-    eprintln!("The agent is running. Waiting for its first heartbeat.");
+    eprintln!("Started the agent. Waiting for its first heartbeat.");
     let status = block_on(async {
         tokio::time::timeout(FIRST_HEARTBEAT, wait_until_agent_is_ready_or_exits(root)).await.ok().flatten()
     })?;
