@@ -139,6 +139,23 @@ async fn rejected_clone_needs_attention_only_while_it_calls() {
     assert_eq!(rejected_clone(), None);
 }
 
+// spec: TS-41
+#[tokio::test(start_paused = true)]
+async fn new_freeze_replaces_the_rejected_clone_finding() {
+    let world = World::new(SEEDS[0]);
+    let (mut machine, mut copy) = node_and_copy(&world).await;
+    let id = machine.id();
+    let rejected_clone = || world.controller().node_view(&id).unwrap().node.rejected_clone_address;
+    run_both(&mut machine, &mut copy, 5 * MINUTE).await;
+    world.keep(&id, machine.status().start_id.expect("a start"));
+    run_both(&mut machine, &mut copy, 4 * MINUTE).await;
+    assert_eq!(rejected_clone(), Some(copy.address()));
+    let mut second_copy = machine.copied(3);
+    run_both(&mut machine, &mut second_copy, 5 * MINUTE).await;
+    assert!(is_frozen(&world, &id));
+    assert_eq!(rejected_clone(), None);
+}
+
 // spec: TS-42
 #[tokio::test(start_paused = true)]
 async fn split_removes_both_instances() {
