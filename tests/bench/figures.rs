@@ -3,7 +3,7 @@
 use std::fmt;
 use std::time::Duration;
 
-/// Every figure measured so far.
+/// The figures of one group.
 #[derive(Default)]
 pub(crate) struct Figures {
     /// The group that is running.

@@ -22,7 +22,7 @@ mod waiting_nodes;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use figures::Figures;
+use figures::{Figure, Figures};
 use groups::GROUPS;
 use lucia_tests::sim::Failure;
 use size::Size;
@@ -49,17 +49,30 @@ fn run() -> Result<(), Failure> {
         return Err(format!("unknown group {unknown}; choose from {}", names.join(",")).into());
     }
 
-    let mut figures = Figures::default();
+    let (mut rows, mut failed) = (Vec::new(), Vec::new());
+    // A whole run is long, so neither a failed group nor an interruption may lose the other figures.
     for group in GROUPS.iter().filter(|group| only.contains(&group.name)) {
-        group.run(&bin, size, &mut figures)?;
+        let mut figures = Figures::default();
+        match group.run(&bin, size, &mut figures) {
+            Ok(()) => rows.extend(figures.rows),
+            Err(err) => {
+                eprintln!("bench: {err}");
+                failed.push(group.name);
+            }
+        }
+        if !rows.is_empty() {
+            std::fs::write(target.join("bench.md"), markdown_table(&rows))?;
+        }
     }
-    if figures.rows.is_empty() {
+    if !failed.is_empty() {
+        return Err(format!("not every group finished. To repeat those: make bench ONLY={}", failed.join(",")).into());
+    }
+    if rows.is_empty() {
         return Err("nothing could be measured on this machine".into());
     }
-    std::fs::write(target.join("bench.md"), markdown_table(&figures))?;
     // A miss does not fail the run: BENCHMARKS.md explains it.
-    let missed = figures.rows.iter().filter(|row| !row.meets_goal()).count();
-    println!("bench: {} figures, {missed} missed; the table is in target/bench.md", figures.rows.len());
+    let missed = rows.iter().filter(|row| !row.meets_goal()).count();
+    println!("bench: {} figures, {missed} missed; the table is in target/bench.md", rows.len());
     if size != Size::Full {
         println!("bench: QUICK=1 uses a fifth of the nodes and of the time, but the goals are for a full run");
     }
@@ -67,8 +80,8 @@ fn run() -> Result<(), Failure> {
 }
 
 /// The table of BENCHMARKS.md.
-fn markdown_table(figures: &Figures) -> String {
-    let rows = figures.rows.iter().map(|row| {
+fn markdown_table(figures: &[Figure]) -> String {
+    let rows = figures.iter().map(|row| {
         let verdict = if row.meets_goal() { "" } else { "**miss**" };
         let measured = format!("{} {}", row.rounded_value(), row.unit);
         format!("| {} | {} | {} | {} | {verdict} |\n", row.group, row.name, measured.trim_end(), row.goal)
