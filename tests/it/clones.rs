@@ -156,6 +156,20 @@ async fn new_freeze_replaces_the_rejected_clone_finding() {
     assert_eq!(rejected_clone(), None);
 }
 
+// spec: CL-7
+#[tokio::test(start_paused = true)]
+async fn reverted_copy_cannot_replace_the_chosen_instance() {
+    let world = World::new(SEEDS[0]);
+    let (mut machine, mut copy) = node_and_copy(&world).await;
+    let (id, mut reverted_copy) = (machine.id(), machine.copied(3));
+    run_both(&mut machine, &mut copy, 5 * MINUTE).await;
+    world.keep(&id, machine.status().start_id.expect("a start"));
+    run_both(&mut machine, &mut copy, 2 * MINUTE).await;
+    assert!(!is_frozen(&world, &id));
+    reverted_copy.run(2 * MINUTE).await;
+    assert!(reverted_copy.status().frozen && is_frozen(&world, &id));
+}
+
 // spec: TS-42
 #[tokio::test(start_paused = true)]
 async fn split_removes_both_instances() {

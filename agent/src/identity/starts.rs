@@ -44,6 +44,10 @@ pub struct StartHistory {
     chain: Option<Digest>,
     /// When it began, as time since boot.
     since: Duration,
+    /// Whether the node was frozen during it, so that a copy may know its id.
+    is_disputed: bool,
+    /// Whether the start before it was disputed.
+    follows_dispute: bool,
 }
 
 impl StartHistory {
@@ -72,7 +76,7 @@ impl StartHistory {
                 stored
             }
         };
-        Ok(Self { stored, chain: None, since: since_boot })
+        Ok(Self { stored, chain: None, since: since_boot, is_disputed: false, follows_dispute: false })
     }
 
     /// The current start.
@@ -107,13 +111,27 @@ impl StartHistory {
         Ok(())
     }
 
-    /// Begins a new start if this one is a day old and has been answered.
+    /// Records that the node is frozen, so that this start ends soon after the freeze does.
+    pub const fn mark_disputed(&mut self) {
+        self.is_disputed = true;
+    }
+
+    /// Begins a new start if this one has been answered, and is a day old or disputed. It does not end early while replies
+    /// carry orders, since the decision that names it may be next.
     ///
     /// # Errors
     /// [`Failure`]; this start continues, unless the state of the disk is uncertain.
-    pub fn rotate_if_due(&mut self, state: &StateDir, since_boot: Duration) -> Result<(), Failure> {
-        if self.stored.answered && since_boot.saturating_sub(self.since) >= START_AGE_MAX {
-            *self = Self::record_new_start(state, since_boot)?;
+    pub fn rotate_if_due(
+        &mut self,
+        state: &StateDir,
+        since_boot: Duration,
+        reply_has_order: bool,
+    ) -> Result<(), Failure> {
+        // Never twice in a row. Otherwise a controller could fake freezes until the start that an owner kept has left the
+        // history, and that owner's decision would then stop this machine.
+        let ends_early = self.is_disputed && !self.follows_dispute && !reply_has_order;
+        if self.stored.answered && (ends_early || since_boot.saturating_sub(self.since) >= START_AGE_MAX) {
+            *self = Self { follows_dispute: self.is_disputed, ..Self::record_new_start(state, since_boot)? };
         }
         Ok(())
     }
@@ -140,6 +158,21 @@ mod tests {
 
     fn chain_value(number: u8) -> Option<Digest> {
         Some(Digest::of(&[number]))
+    }
+
+    // spec: CL-7
+    #[test]
+    fn disputed_start_ends_early_but_never_twice_running() {
+        let scratch = Scratch::new();
+        let state = StateDir::lock(&scratch.root(), "test").unwrap();
+        let mut starts = StartHistory::record_new_start(&state, NOW).unwrap();
+        for (secs, reply_has_order, rotations) in [(0, true, 0), (1, false, 1), (86_400, false, 1), (86_401, false, 2)]
+        {
+            starts.mark_disputed();
+            starts.record_reply(&state, None).unwrap();
+            starts.rotate_if_due(&state, NOW + Duration::from_secs(secs), reply_has_order).unwrap();
+            assert_eq!(starts.former_starts().len(), rotations, "{secs} s");
+        }
     }
 
     // spec: AO-1201
@@ -258,12 +291,12 @@ mod tests {
         let state = StateDir::lock(&scratch.root(), "test").unwrap();
         let mut starts = StartHistory::record_new_start(&state, NOW).unwrap();
         let first = starts.start_id().clone();
-        starts.rotate_if_due(&state, NOW + 2 * START_AGE_MAX).unwrap();
+        starts.rotate_if_due(&state, NOW + 2 * START_AGE_MAX, false).unwrap();
         assert_eq!(*starts.start_id(), first, "it was not answered yet");
         starts.record_reply(&state, chain_value(1)).unwrap();
-        starts.rotate_if_due(&state, NOW + START_AGE_MAX - Duration::from_secs(1)).unwrap();
+        starts.rotate_if_due(&state, NOW + START_AGE_MAX - Duration::from_secs(1), false).unwrap();
         assert_eq!(*starts.start_id(), first);
-        starts.rotate_if_due(&state, NOW + START_AGE_MAX).unwrap();
+        starts.rotate_if_due(&state, NOW + START_AGE_MAX, false).unwrap();
         assert_eq!((starts.former_starts(), starts.chain_digest()), (&[first][..], None));
         state.replace(StateFile::Starts, b"{").unwrap();
         assert!(StartHistory::record_new_start(&state, NOW).unwrap().former_starts().is_empty());

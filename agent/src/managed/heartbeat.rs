@@ -236,6 +236,7 @@ impl<'a, T: Transport> HeartbeatLoop<'a, T> {
         let LenientReply { chain, frozen, hostname, orders, extensions, .. } = answer.parse_json()?;
         names::record_approved_name(self.shared, &certificate.hostname, hostname);
         let offer = orders.as_ref().map(Offer::parse).unwrap_or_default();
+        let reply_has_order = offer.has_order();
         self.process_orders(&certificate.hostname, report.orders.as_ref(), offer)?;
         let owners_status = self.inbox.borrow().status(&policy);
         // Another loop writes the keys, so that a slow disk or directory delays no heartbeat.
@@ -260,11 +261,15 @@ impl<'a, T: Transport> HeartbeatLoop<'a, T> {
         });
         if let Some(starts) = &mut self.starts {
             let noted = starts.record_reply(&self.shared.state, chain);
-            // Keep this start while frozen: it is the one that an owner is deciding about.
-            let grown =
-                noted.and_then(|()| if frozen { Ok(()) } else { starts.rotate_if_due(&self.shared.state, since_boot) });
+            let saved = if frozen {
+                // Keep this start for now: it is the one that an owner is deciding about.
+                starts.mark_disputed();
+                noted
+            } else {
+                noted.and_then(|()| starts.rotate_if_due(&self.shared.state, since_boot, reply_has_order))
+            };
             // A full disk is harmless here: this start continues, either as unanswered or unchanged.
-            grown.or_else(tolerate_write_error)?;
+            saved.or_else(tolerate_write_error)?;
         }
         self.shared.contact.send_replace(report.start_id.clone().filter(|_| extensions.get(REQUESTS).is_some()));
         self.details = extensions.get(DETAILS).is_some();
@@ -275,7 +280,8 @@ impl<'a, T: Transport> HeartbeatLoop<'a, T> {
         let has_next_page = std::mem::replace(&mut self.wanted_page, wanted) != wanted && wanted.is_some();
         // If the call had to reconnect, the report has named the former connection's address.
         let has_moved = self.client.local_address().await.is_some_and(|address| Some(address) != local_address);
-        Ok(Some(if has_next_page || has_moved { HEARTBEAT_GAP } else { delay }))
+        let has_new_start = self.starts.as_ref().map(StartHistory::start_id) != report.start_id.as_ref();
+        Ok(Some(if has_next_page || has_moved || has_new_start { HEARTBEAT_GAP } else { delay }))
     }
 
     /// Returns the delay from an accepted heartbeat to the next.

@@ -80,6 +80,12 @@ struct RawOffer {
 }
 
 impl Offer {
+    /// Returns whether it carries an order, valid or not.
+    #[must_use]
+    pub const fn has_order(&self) -> bool {
+        self.order.is_some()
+    }
+
     /// Splits a reply's `orders` member into its parts.
     #[must_use]
     pub fn parse(orders: &Value) -> Self {
