@@ -312,21 +312,35 @@ fn first_unique_starts(starts: impl Iterator<Item = StartId>) -> Vec<StartId> {
 }
 
 fn attribute_heartbeat_to_instance(instances: &mut Vec<Instance>, claim: &InstanceClaim<'_>, now: UnixTime) {
-    let same = |instance: &Instance| instance.start_id.as_ref() == claim.start;
     // Copies of one memory image report the same start, so only the address can tell them apart.
-    let at = instances.iter().position(|instance| same(instance) && instance.address == claim.from);
-    let at = at.or_else(|| instances.iter().position(same));
-    // A restarted instance names its earlier starts, and the newest is the best match.
-    let comes_after =
-        |former: &StartId| instances.iter().position(|instance| instance.start_id.as_ref() == Some(former));
-    let at = at.or_else(|| claim.former.iter().find_map(comes_after));
-    if let Some(at) = at
-        && let Some(instance) = instances.get_mut(at)
-    {
+    let row_of = |start: &StartId| {
+        let rows = instances.iter().enumerate().filter(|(_, instance)| instance.start_id.as_ref() == Some(start));
+        rows.min_by_key(|(_, instance)| instance.address != claim.from).map(|(at, _)| at)
+    };
+    let update = |instance: &mut Instance| {
         *instance = Instance { memory_lost: instance.memory_lost, ..claim.to_instance(instance.first_seen_at, now) };
-    } else if instances.len() < INSTANCES_MAX {
-        instances.push(claim.to_instance(now, now));
+    };
+    // A restarted instance names its earlier starts, and the newest is the best match.
+    let at = claim.start.into_iter().chain(claim.former).find_map(row_of);
+    match at.and_then(|at| instances.get_mut(at)) {
+        Some(instance) if instance.address == claim.from => return update(instance),
+        // Either it moved, or this is a copy. The row stays in view, but cannot be kept until that address calls again.
+        Some(instance) => (instance.start_id, instance.memory_lost) = (None, false),
+        None => (),
     }
+    if let Some(instance) = instances.iter_mut().find(|row| row.start_id.is_none() && row.address == claim.from) {
+        return update(instance);
+    }
+    if instances.len() >= INSTANCES_MAX {
+        // The address with the most rows makes room, so that one address cannot push out the others.
+        let rows_at = |address| instances.iter().filter(|instance| instance.address == address).count();
+        let crowded =
+            instances.iter().enumerate().max_by_key(|(_, row)| (rows_at(row.address), row.address == claim.from));
+        if let Some((at, _)) = crowded {
+            instances.remove(at);
+        }
+    }
+    instances.push(claim.to_instance(now, now));
 }
 
 /// Returns the two instances that caused the freeze, as the journal records them.

@@ -564,6 +564,39 @@ fn shared_start_id_cannot_select_an_instance() {
     assert_eq!(instances.len(), INSTANCES_MAX);
 }
 
+/// Applies calls of a start, its predecessor and an address to a node that is frozen with instances 5 and 6.
+fn frozen_after_calls(calls: &[(u8, u8, u8)]) -> Lineage {
+    let mut instances = vec![instance_at(5), instance_at(6)];
+    for &(own, former, from) in calls {
+        let (own, former) = (start(own), starts(&[former]));
+        let claim = InstanceClaim { from: address(from), ..claim_with(Some(&own), &former, None, 1) };
+        attribute_heartbeat_to_instance(&mut instances, &claim, NOW);
+    }
+    Lineage { frozen_at: Some(NOW), instances, ..empty_lineage() }
+}
+
+// spec: CL-8
+#[test]
+fn copy_cannot_hide_another_address() {
+    let lineage = frozen_after_calls(&[(7, 5, 6), (8, 0, 6), (9, 0, 9), (10, 0, 6), (11, 9, 6)]);
+    for original in [5, 9] {
+        assert!(lineage.instances.iter().any(|instance| instance.address == address(original)), "{lineage:?}");
+    }
+    let returned = frozen_after_calls(&[(7, 5, 6), (5, 4, 5)]);
+    assert_eq!(returned.instances[0].start_id, Some(start(5)));
+}
+
+// spec: CL-8
+#[test]
+fn moved_instance_is_chosen_only_by_its_current_start() {
+    let choose = |call, number| {
+        build_keep_decision(Some(&frozen_after_calls(&[call])), &start(number), NOW).map(|row| row.instance.address)
+    };
+    assert_eq!(choose((5, 4, 9), 5), Ok(address(9)));
+    assert_eq!(choose((7, 5, 9), 7), Ok(address(9)));
+    assert_eq!(choose((7, 5, 9), 5), Err(KeepError::UnknownStart));
+}
+
 /// A crash between any two writes of freezing and deciding: the journal wins, and what only a record has is written.
 // spec: CL-6
 #[test]
