@@ -123,8 +123,8 @@ impl fmt::Display for Finding {
         match self {
             Self::Revoked(name) => write!(
                 f,
-                "its key is barred because the node was removed, but the controller was restored from an older \
-                 backup and still lists it. All its calls are refused. Remove it again: luciactl nodes remove {name}"
+                "its key is barred because the node was removed, but the controller still lists it after a restore. \
+                 All its calls are refused, so no order can wipe it. Remove it again: luciactl nodes remove {name}"
             ),
             Self::Left(name) => write!(
                 f,
@@ -484,15 +484,11 @@ impl Diagnosis {
     #[must_use]
     pub fn from_input(input: &DiagnosisInput<'_>, refused: Vec<RefusedOrder>, now: UnixTime) -> Self {
         let node = input.node;
-        let orders = if node.state == Liveness::Left {
-            Readiness::Left
-        } else {
-            Readiness::from_status(input.orders, node.frozen, now)
-        };
+        let is_gone = matches!(node.state, Liveness::Barred | Liveness::Left);
+        let orders = if is_gone { Readiness::Gone } else { Readiness::from_status(input.orders, node.frozen, now) };
         // A node that sends no heartbeats has a more basic problem.
         let wrong = orders.describe_problem().filter(|_| {
             (input.orders.is_some() || node.state == Liveness::Online)
-                && node.state != Liveness::Left
                 && !(orders.is_transient() && is_in_new_certificate_grace(node, now))
         });
         // On a frozen node, the other name may be the clone's.
@@ -503,7 +499,7 @@ impl Diagnosis {
             .map(|other| Finding::OtherName(node.hostname.clone(), other));
         let name = PendingRename::from_node(node).map(Finding::Renaming).or(name);
         let mut found = node_findings(input, now);
-        if let Some(status) = input.orders.filter(|_| !matches!(node.state, Liveness::Barred | Liveness::Left)) {
+        if let Some(status) = input.orders.filter(|_| !is_gone) {
             let finding = |line: &StateLine| Finding::State(node.hostname.clone(), Box::new(line.clone()));
             found.extend(status.differences.iter().map(finding));
             found.extend(status.states_problem.iter().map(|why| Finding::StatesUnknown(escape(why.as_str()))));
@@ -663,6 +659,12 @@ mod tests {
             }
         }
         expect_test::expect_file!["snapshots/why.txt"].assert_eq(&shown);
+    }
+
+    #[test]
+    fn barred_node_is_not_expected_to_take_orders() {
+        let why = Diagnosis::from_view(&view(&HEALTHY.replace("Online", "Barred"), NO_SAMPLES), &[]);
+        assert_eq!(why.orders, Readiness::Gone);
     }
 
     // spec: UP-50

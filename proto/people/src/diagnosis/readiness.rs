@@ -13,8 +13,8 @@ use lucia_proto::base::time::UnixTime;
 pub enum Readiness {
     /// It is frozen, and receives only revocations until that is resolved.
     Frozen,
-    /// It left the fleet.
-    Left,
+    /// It left the fleet, or its key is barred.
+    Gone,
     /// Its heartbeats do not report support for orders.
     Unsupported,
     /// It has the first roster version, but the second is current.
@@ -63,7 +63,7 @@ impl Readiness {
                     .to_owned(),
             ),
             // A frozen node is reported first and separately, with its fix.
-            Self::Frozen | Self::Left | Self::Fresh(..) | Self::FreshBeforeRestart => None,
+            Self::Frozen | Self::Gone | Self::Fresh(..) | Self::FreshBeforeRestart => None,
         }
     }
 
@@ -72,7 +72,7 @@ impl Readiness {
     pub const fn is_transient(self) -> bool {
         match self {
             Self::OlderRoster(..) | Self::AwaitingWorkerTime => true,
-            Self::Left | Self::Frozen | Self::Unsupported | Self::Fresh(..) | Self::FreshBeforeRestart => false,
+            Self::Gone | Self::Frozen | Self::Unsupported | Self::Fresh(..) | Self::FreshBeforeRestart => false,
         }
     }
 }
@@ -91,7 +91,7 @@ impl fmt::Display for Readiness {
                     format_duration(*left)
                 )
             }
-            Self::Left => f.write_str("accepts no orders because it left the fleet"),
+            Self::Gone => f.write_str("accepts no orders because it is no longer in the fleet"),
             Self::AwaitingWorkerTime => f.write_str("orders are paused until it hears from the worker"),
             Self::FreshBeforeRestart => {
                 f.write_str("accepts orders; heard from the worker before the controller started")
