@@ -72,6 +72,8 @@ pub(crate) struct OrderPage<'a> {
     /// How the current user may sign it on this page.
     here: Option<PasskeySigning>,
     two: bool,
+    /// Whether the current user has signed it.
+    has_signed: bool,
     job: Option<JobFacts>,
     /// How the current user may sign a stop on this page.
     stop_here: Option<PasskeySigning>,
@@ -201,6 +203,7 @@ impl<'a> OrderPage<'a> {
             job: None,
             page: page.and_then(|roster| roster.page_origin.as_ref()).map(ToString::to_string),
             two: roster.is_some_and(|roster| read.body().rule_under(&roster.policy) == Rule::TwoOwners),
+            has_signed,
             headlines: ScriptHeadlines::new(),
             frame,
         }

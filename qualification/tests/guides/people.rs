@@ -40,6 +40,7 @@ pub(crate) fn require_two_owners(_: &Lab, fleet: &mut Quickstart) {
     eventually(server, "lucia-node-agent status | grep 'exec two-owners'");
     let [first, _] = ["first", "second"]
         .map(|file| owner(fleet).run(&format!("luciactl exec web-1 --yes --no-wait -c 'touch /run/{file}'")));
+    assert!(first.contains(&format!("luciactl sign {}", last_code(&first))), "{first}");
     block("orders.md#sign-an-order").with(CODE, &last_code(&first)).run(Shell(&fleet.laptop, "bob"));
     eventually(server, "test -e /run/first && test -e /run/second");
     site.run("lucia-enrollment-worker roster policy set exec=allow stack=allow ssh-key=allow");

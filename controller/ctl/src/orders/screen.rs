@@ -6,9 +6,11 @@
 use std::collections::BTreeSet;
 
 use lucia_people::agents::Obstacle;
+use lucia_people::uploads::release_option;
 use lucia_proto::base::limits::ORDER_NODES_MAX;
 use lucia_proto::base::text::pluralize;
 use lucia_proto::orders::{Actor, Body, OrderDescription, ParsedDraft};
+use lucia_proto::owners::policy::Rule;
 
 use crate::client::{Client, OwnerIdentity};
 use crate::orders::verified_names::{NodeNames, ResolvedNode, existing_target_nodes};
@@ -55,8 +57,21 @@ pub(crate) async fn show_orders(
     for order in orders {
         names.verify_nodes(order, orders.len() > 1, assume_yes).map_err(Failure::mark_unsigned)?;
     }
-    warnings.iter().for_each(|warning| print_note(warning));
+    warnings.into_iter().chain(second_owner_note(me, orders)).for_each(|note| print_note(&note));
     Ok(())
+}
+
+/// Tells the author of these orders if the roster requires a second signature.
+fn second_owner_note(me: &OwnerIdentity, orders: &[ParsedDraft<'_>]) -> Option<String> {
+    let policy = me.roster.get()?.policy();
+    let order = orders
+        .iter()
+        .find(|order| order.head().owner == *me.id() && order.body().rule_under(policy) == Rule::TwoOwners)?;
+    let (code, option) = (order.verification_code(), release_option(order.head().kind));
+    Some(match orders {
+        [_] => format!("This order needs two owners. The other one signs with: luciactl sign {code}{option}"),
+        _ => "These orders need two owners. The other one finds them with: luciactl orders".to_owned(),
+    })
 }
 
 /// Shows admissions whose fingerprints were just typed, so they need no second comparison.
