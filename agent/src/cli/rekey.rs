@@ -49,7 +49,7 @@ pub(super) fn run(root: &Root, skip_confirmation: bool, storage: KeyStorage) -> 
     let [first, second] = fingerprint.display_rows();
     let text = format!(
         "{old_key_note}{of}.\nThis machine has a new key, {storage}. Fingerprint:\n  {first}\n  {second}\nNext: lucia-node-agent join\n\
-         If this machine is a copy of a node that stays, add --name with a new name, and delete any saved key now: that node still uses it."
+         If this machine is a copy of a node that stays, add --name with a new name, and delete the saved key from this copy, because it is still that node's key."
     );
     super::show::print(&text);
     Ok(())

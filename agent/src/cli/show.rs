@@ -20,7 +20,7 @@ use crate::host::disk::DiskFault;
 use crate::host::error_chain;
 use crate::host::root::Root;
 use crate::host::state::StateDir;
-use crate::host::status::{self, AgentStatus, NameMismatch, OwnersStatus, RecentOrder};
+use crate::host::status::{self, AgentPhase, AgentStatus, NameMismatch, OwnersStatus, RecentOrder};
 use crate::identity::installed::InstalledFacts;
 use crate::identity::key;
 use crate::inventory;
@@ -162,7 +162,7 @@ fn format_status_table(input: &HealthInput<'_>, health: &Health) -> String {
         ("SSH keys", status.ssh_accounts.map(|count| format!("for {}", pluralize(count, "account")))),
         ("other keys", (status.ssh_unsigned > 0).then(|| describe_keys_with_lost_orders(status.ssh_unsigned))),
         ("removed keys", describe_removed_keys(status)),
-        ("frozen", status.frozen.then(|| status.describe_frozen().to_owned())),
+        ("frozen", (status.frozen && status.doing != AgentPhase::Stopped).then(|| status.describe_frozen().to_owned())),
         ("clock skew", status.clock_offset_seconds.map(|secs| format!("{secs} s"))),
     ]);
     if let Some(owners) = &status.owners {

@@ -351,7 +351,7 @@ impl AgentStatus {
             AgentPhase::Heartbeating => "heartbeats are accepted",
             AgentPhase::Stopped => {
                 "stopped permanently by an owner's clone decision. To make this machine a separate node, run \
-                 `lucia-node-agent rekey` or reinstall it"
+                 `systemd-id128 new >/etc/machine-id` and `lucia-node-agent rekey`, or reinstall it"
             }
             AgentPhase::Removed => "left the fleet or was removed by an owner; to rejoin, run `lucia-node-agent join`",
             AgentPhase::Lapsed => "certificate expired; waiting for a new one",

@@ -32,7 +32,7 @@ pub fn shutdown_message(shutdown: PendingShutdown) -> Option<String> {
     };
     Some(format!(
         "stopped permanently: an owner decided (order {}) that {what}. Local settings are unchanged. To make this \
-         machine a separate node, run `lucia-node-agent rekey` or reinstall it",
+         machine a separate node, run `systemd-id128 new >/etc/machine-id` and `lucia-node-agent rekey`, or reinstall it",
         shutdown.order_id.verification_code()
     ))
 }
