@@ -25,6 +25,9 @@ use crate::host::write_error::disk_state_unknown;
 
 /// A daemon that runs longer than this begins a new start, so that state restored from an older backup is detected.
 const START_AGE_MAX: Duration = Duration::from_secs(24 * 3600);
+/// How many starts in a row may end early. Without a limit, a controller could fake freezes until the start that an owner
+/// kept has left the history, and that owner's decision would then stop this machine.
+const EARLY_ROTATIONS_MAX: usize = FORMER_STARTS_MAX / 2;
 
 /// `starts.json`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -46,8 +49,8 @@ pub struct StartHistory {
     since: Duration,
     /// Whether the node was frozen during it, so that a copy may know its id.
     is_disputed: bool,
-    /// Whether the start before it was disputed.
-    follows_dispute: bool,
+    /// How many starts right before it ended early.
+    early_rotations: usize,
 }
 
 impl StartHistory {
@@ -76,7 +79,7 @@ impl StartHistory {
                 stored
             }
         };
-        Ok(Self { stored, chain: None, since: since_boot, is_disputed: false, follows_dispute: false })
+        Ok(Self { stored, chain: None, since: since_boot, is_disputed: false, early_rotations: 0 })
     }
 
     /// The current start.
@@ -127,11 +130,10 @@ impl StartHistory {
         since_boot: Duration,
         reply_has_order: bool,
     ) -> Result<(), Failure> {
-        // Never twice in a row. Otherwise a controller could fake freezes until the start that an owner kept has left the
-        // history, and that owner's decision would then stop this machine.
-        let ends_early = self.is_disputed && !self.follows_dispute && !reply_has_order;
+        let ends_early = self.is_disputed && self.early_rotations < EARLY_ROTATIONS_MAX && !reply_has_order;
         if self.stored.answered && (ends_early || since_boot.saturating_sub(self.since) >= START_AGE_MAX) {
-            *self = Self { follows_dispute: self.is_disputed, ..Self::record_new_start(state, since_boot)? };
+            let early_rotations = if ends_early { self.early_rotations + 1 } else { 0 };
+            *self = Self { early_rotations, ..Self::record_new_start(state, since_boot)? };
         }
         Ok(())
     }
@@ -162,11 +164,12 @@ mod tests {
 
     // spec: CL-7
     #[test]
-    fn disputed_start_ends_early_but_never_twice_running() {
+    fn disputed_starts_end_early_four_times_a_day() {
         let scratch = Scratch::new();
         let state = StateDir::lock(&scratch.root(), "test").unwrap();
         let mut starts = StartHistory::record_new_start(&state, NOW).unwrap();
-        for (secs, reply_has_order, rotations) in [(0, true, 0), (1, false, 1), (86_400, false, 1), (86_401, false, 2)]
+        let first_day = [(0, true, 0), (1, false, 1), (2, false, 2), (3, false, 3), (4, false, 4), (86_403, false, 4)];
+        for (secs, reply_has_order, rotations) in first_day.into_iter().chain([(86_404, false, 5), (86_405, false, 6)])
         {
             starts.mark_disputed();
             starts.record_reply(&state, None).unwrap();
