@@ -280,6 +280,11 @@ pub(super) fn apply_heartbeat(
             let speaker = claim.to_instance(known.map_or(now, |instance| instance.first_seen_at), now);
             let speaker = Instance { memory_lost, ..speaker };
             lineage.instances = lineage.heard.first().cloned().into_iter().chain([speaker]).collect();
+            // A copy can conflict with itself, which must not look like one restored machine.
+            if lineage.instances.iter().all(|instance| instance.address == claim.from) {
+                let elsewhere = lineage.heard.iter().find(|instance| instance.address != claim.from);
+                lineage.instances.extend(elsewhere.map(|instance| Instance { start_id: None, ..instance.clone() }));
+            }
             lineage.frozen_at = Some(now);
             *chain_state = ChainState::default();
             heard(None, true)

@@ -588,6 +588,20 @@ fn copy_cannot_hide_another_address() {
 
 // spec: CL-8
 #[test]
+fn copy_that_conflicts_with_itself_lists_the_earlier_address() {
+    let (mut site, mut original, mut next) = (ControllerModel::new(), AgentModel::new(1), 1);
+    exchange_heartbeat(&mut site, &mut original);
+    for is_frozen in [false, true] {
+        let mut copy = AgentModel { from: address(2), ..original.clone() };
+        copy.restart(&mut next);
+        assert_eq!(exchange_heartbeat(&mut site, &mut copy).frozen, is_frozen);
+    }
+    let addresses: Vec<_> = site.lineage.unwrap().instances.iter().map(|instance| instance.address).collect();
+    assert_eq!(addresses, [2, 2, 1].map(address));
+}
+
+// spec: CL-8
+#[test]
 fn moved_instance_is_chosen_only_by_its_current_start() {
     let choose = |call, number| {
         build_keep_decision(Some(&frozen_after_calls(&[call])), &start(number), NOW).map(|row| row.instance.address)
