@@ -89,6 +89,17 @@ pub(crate) fn list_files(node: &Node) -> BTreeSet<String> {
     sh(node, &find).lines().map(str::to_owned).collect()
 }
 
+/// Starts each installed timer and its service, which then runs until it is stopped.
+fn start_timed_services(node: &Node) {
+    let script = r"cd /run/systemd/system
+        for name in $(ls /usr/lib/systemd/system | sed -n '/^lucia/s/[.]timer$//p'); do
+            printf '[Service]\nType=oneshot\nExecStart=sleep infinity\n' >$name.service
+            systemctl daemon-reload
+            systemctl start --no-block $name.timer $name.service
+        done";
+    sh(node, script);
+}
+
 /// What piuparts checks, under a real systemd: each package alone is installed, upgraded and purged without a trace.
 pub(crate) fn check_no_trace(versions: &Versions, suite: Suite) {
     let scratch = Scratch::new(&format!("no-trace-{suite:?}"));
@@ -120,7 +131,9 @@ pub(crate) fn check_no_trace(versions: &Versions, suite: Suite) {
             }
             sh(&node, &format!("systemctl unmask {package}; systemctl enable {package}"));
         }
+        start_timed_services(&node);
         let printed = sh(&node, &format!("dpkg --purge {package} {needs}"));
+        assert_eq!(sh(&node, "systemctl list-units --no-legend 'lucia*'"), "");
         assert!(!printed.contains("warning"), "{printed}");
         let after = list_files(&node);
         assert_eq!(before.symmetric_difference(&after).collect::<Vec<_>>(), [""; 0], "{package}");
