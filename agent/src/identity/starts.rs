@@ -25,7 +25,7 @@ use crate::host::write_error::disk_state_unknown;
 
 /// A daemon that runs longer than this begins a new start, so that state restored from an older backup is detected.
 const START_AGE_MAX: Duration = Duration::from_secs(24 * 3600);
-/// How many starts in a row may end early. Without a limit, a controller could fake freezes until the start that an owner
+/// How many former starts may have ended early. Without a limit, a controller could fake freezes until the start that an owner
 /// kept has left the history, and that owner's decision would then stop this machine.
 const EARLY_ROTATIONS_MAX: usize = FORMER_STARTS_MAX / 2;
 
@@ -38,6 +38,9 @@ struct StoredStarts {
     former_starts: Vec<StartId>,
     /// Whether `start_id` was answered.
     answered: bool,
+    /// The former starts that ended early. Omitted if empty, since version 0.3 refuses the member.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    ended_early: Vec<StartId>,
 }
 
 /// The current start.
@@ -49,8 +52,6 @@ pub struct StartHistory {
     since: Duration,
     /// Whether the node was frozen during it, so that a copy may know its id.
     is_disputed: bool,
-    /// How many starts right before it ended early.
-    early_rotations: usize,
 }
 
 impl StartHistory {
@@ -59,15 +60,22 @@ impl StartHistory {
     /// # Errors
     /// [`Failure`]; nothing may be reported in that case.
     pub fn record_new_start(state: &StateDir, since_boot: Duration) -> Result<Self, Failure> {
+        Self::begin(state, since_boot, None)
+    }
+
+    /// Begins a start, and notes the one that `ends_early`, if any.
+    fn begin(state: &StateDir, since_boot: Duration, ends_early: Option<&StartId>) -> Result<Self, Failure> {
         // An unreadable file counts as absent, and the controller judges the start that follows.
         let stored = match state.read_json_or_ignore::<StoredStarts>(StateFile::Starts) {
             Some(stored) if !stored.answered => stored,
             former => {
                 let has_record = former.is_some();
                 let noted = || status::last_answered_start_id(state).into_iter().collect();
-                let former = former.map_or_else(noted, StoredStarts::into_former_starts);
+                let former_starts = former.as_ref().map_or_else(noted, StoredStarts::next_former_starts);
+                let ended_early = former.iter().flat_map(|former| &former.ended_early).chain(ends_early);
+                let ended_early = ended_early.filter(|id| former_starts.contains(id)).cloned().collect();
                 let start_id = StartId::from_random(*random::bytes()?);
-                let stored = StoredStarts { start_id, former_starts: former, answered: false };
+                let stored = StoredStarts { start_id, former_starts, answered: false, ended_early };
                 match stored.write(state) {
                     // Without a heartbeat no revocation arrives, so on a full disk the saved status makes room.
                     Err(error) if has_record && !disk_state_unknown(&error) => {
@@ -79,7 +87,7 @@ impl StartHistory {
                 stored
             }
         };
-        Ok(Self { stored, chain: None, since: since_boot, is_disputed: false, early_rotations: 0 })
+        Ok(Self { stored, chain: None, since: since_boot, is_disputed: false })
     }
 
     /// The current start.
@@ -130,18 +138,17 @@ impl StartHistory {
         since_boot: Duration,
         reply_has_order: bool,
     ) -> Result<(), Failure> {
-        let ends_early = self.is_disputed && self.early_rotations < EARLY_ROTATIONS_MAX && !reply_has_order;
+        let ends_early = self.is_disputed && self.stored.ended_early.len() < EARLY_ROTATIONS_MAX && !reply_has_order;
         if self.stored.answered && (ends_early || since_boot.saturating_sub(self.since) >= START_AGE_MAX) {
-            let early_rotations = if ends_early { self.early_rotations + 1 } else { 0 };
-            *self = Self { early_rotations, ..Self::record_new_start(state, since_boot)? };
+            *self = Self::begin(state, since_boot, ends_early.then_some(self.start_id()))?;
         }
         Ok(())
     }
 }
 
 impl StoredStarts {
-    fn into_former_starts(self) -> Vec<StartId> {
-        std::iter::once(self.start_id).chain(self.former_starts).take(FORMER_STARTS_MAX).collect()
+    fn next_former_starts(&self) -> Vec<StartId> {
+        std::iter::once(&self.start_id).chain(&self.former_starts).take(FORMER_STARTS_MAX).cloned().collect()
     }
 
     fn write(&self, state: &StateDir) -> Result<(), Failure> {
@@ -164,18 +171,21 @@ mod tests {
 
     // spec: CL-7
     #[test]
-    fn disputed_starts_end_early_four_times_a_day() {
+    fn faked_freezes_replace_half_the_history_at_most() {
         let scratch = Scratch::new();
         let state = StateDir::lock(&scratch.root(), "test").unwrap();
-        let mut starts = StartHistory::record_new_start(&state, NOW).unwrap();
-        let first_day = [(0, true, 0), (1, false, 1), (2, false, 2), (3, false, 3), (4, false, 4), (86_403, false, 4)];
-        for (secs, reply_has_order, rotations) in first_day.into_iter().chain([(86_404, false, 5), (86_405, false, 6)])
-        {
-            starts.mark_disputed();
-            starts.record_reply(&state, None).unwrap();
-            starts.rotate_if_due(&state, NOW + Duration::from_secs(secs), reply_has_order).unwrap();
-            assert_eq!(starts.former_starts().len(), rotations, "{secs} s");
-        }
+        let restart_and_fake_freezes = || {
+            let mut starts = StartHistory::record_new_start(&state, NOW).unwrap();
+            let first = starts.start_id().clone();
+            for _ in 0..10 {
+                starts.mark_disputed();
+                starts.record_reply(&state, None).unwrap();
+                starts.rotate_if_due(&state, NOW, false).unwrap();
+            }
+            std::iter::once(starts.start_id()).chain(starts.former_starts()).position(|id| *id == first).unwrap()
+        };
+        let rotations: Vec<_> = std::iter::repeat_with(restart_and_fake_freezes).take(7).collect();
+        assert_eq!(rotations, [4, 0, 0, 0, 0, 4, 0]);
     }
 
     // spec: AO-1201

@@ -71,6 +71,31 @@ async fn superseded_instance_stops_and_chosen_one_continues() {
     }
 }
 
+// spec: CL-7
+#[tokio::test(start_paused = true)]
+async fn start_changes_only_after_the_queued_decision() {
+    let world = DaemonFixture::with_directory(FakeRunner::new(succeed));
+    let fleet = FakeFleet::new().shared();
+    fleet.borrow_mut().frozen = true;
+    let inner = Rc::clone(&fleet);
+    world.run_in_fleet(&fleet, 150).await;
+    fleet.borrow_mut().reports.clear();
+    let controller = with_challenges(move |seen: &SeenCall| {
+        let mut fleet = inner.borrow_mut();
+        if fleet.reports.len() == 2 {
+            let beat: Value = serde_json::from_str(&seen.report).unwrap();
+            let keep = |start: &Value| clone_order(&fleet.owners, Decision::Keep, start.as_str());
+            fleet.orders = vec![keep(&beat["formerStarts"][0]), keep(&beat["startId"])];
+            fleet.frozen = false;
+        }
+        fleet.reply(seen)
+    });
+    let heartbeats = sent_heartbeats(&world.run(400, controller).await);
+    let outcome = fleet.borrow().reports.iter().flat_map(|report| report.outcomes.clone()).next_back();
+    assert_eq!(outcome.unwrap().refused, None);
+    assert_eq!(heartbeats.last().unwrap()["formerStarts"][0], heartbeats[0]["startId"]);
+}
+
 /// A frozen identity keeps the start that its owner is deciding about.
 // spec: AO-17
 #[tokio::test(start_paused = true)]
