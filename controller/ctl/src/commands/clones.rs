@@ -26,7 +26,7 @@ problems! {
         NotFrozen(name: String) = "not_frozen", FAILED,
             ["{} is not frozen, so there is nothing to decide", escape(name)];
         NoInstance(name: String, start: StartId) = "not_found", NOT_FOUND, ["no instance of {} has the start id {start}", escape(name)],
-            ["see luciactl nodes show {}", escape(name)];
+            ["if that machine is running, wait a minute for its next heartbeat; then see luciactl nodes show {}", escape(name)];
     }
 }
 
