@@ -25,9 +25,12 @@ use crate::host::write_error::disk_state_unknown;
 
 /// A daemon that runs longer than this begins a new start, so that state restored from an older backup is detected.
 const START_AGE_MAX: Duration = Duration::from_secs(24 * 3600);
-/// How many former starts may have ended early. Without a limit, a controller could fake freezes until the start that an owner
+/// How many starts in the history may be early ones. Without a limit, a controller could fake freezes until the start that an owner
 /// kept has left the history, and that owner's decision would then stop this machine.
 const EARLY_ROTATIONS_MAX: usize = FORMER_STARTS_MAX / 2;
+/// An early start's id ends in this many zero bytes. A new member of `starts.json` would cost version 0.3 its
+/// history after a rollback.
+const EARLY_ZERO_BYTES: usize = 4;
 
 /// `starts.json`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -38,9 +41,6 @@ struct StoredStarts {
     former_starts: Vec<StartId>,
     /// Whether `start_id` was answered.
     answered: bool,
-    /// The former starts that ended early. Omitted if empty, since version 0.3 refuses the member.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    ended_early: Vec<StartId>,
 }
 
 /// The current start.
@@ -60,22 +60,22 @@ impl StartHistory {
     /// # Errors
     /// [`Failure`]; nothing may be reported in that case.
     pub fn record_new_start(state: &StateDir, since_boot: Duration) -> Result<Self, Failure> {
-        Self::begin(state, since_boot, None)
+        Self::begin(state, since_boot, false)
     }
 
-    /// Begins a start, and notes the one that `ends_early`, if any.
-    fn begin(state: &StateDir, since_boot: Duration, ends_early: Option<&StartId>) -> Result<Self, Failure> {
+    fn begin(state: &StateDir, since_boot: Duration, is_early: bool) -> Result<Self, Failure> {
         // An unreadable file counts as absent, and the controller judges the start that follows.
         let stored = match state.read_json_or_ignore::<StoredStarts>(StateFile::Starts) {
             Some(stored) if !stored.answered => stored,
             former => {
                 let has_record = former.is_some();
                 let noted = || status::last_answered_start_id(state).into_iter().collect();
-                let former_starts = former.as_ref().map_or_else(noted, StoredStarts::next_former_starts);
-                let ended_early = former.iter().flat_map(|former| &former.ended_early).chain(ends_early);
-                let ended_early = ended_early.filter(|id| former_starts.contains(id)).cloned().collect();
-                let start_id = StartId::from_random(*random::bytes()?);
-                let stored = StoredStarts { start_id, former_starts, answered: false, ended_early };
+                let former_starts = former.map_or_else(noted, StoredStarts::into_former_starts);
+                let mut bytes = *random::bytes()?;
+                if is_early {
+                    bytes.iter_mut().rev().take(EARLY_ZERO_BYTES).for_each(|byte| *byte = 0);
+                }
+                let stored = StoredStarts { start_id: StartId::from_random(bytes), former_starts, answered: false };
                 match stored.write(state) {
                     // Without a heartbeat no revocation arrives, so on a full disk the saved status makes room.
                     Err(error) if has_record && !disk_state_unknown(&error) => {
@@ -138,17 +138,22 @@ impl StartHistory {
         since_boot: Duration,
         reply_has_order: bool,
     ) -> Result<(), Failure> {
-        let ends_early = self.is_disputed && self.stored.ended_early.len() < EARLY_ROTATIONS_MAX && !reply_has_order;
+        let ends_early = self.is_disputed && self.stored.early_rotations() < EARLY_ROTATIONS_MAX && !reply_has_order;
         if self.stored.answered && (ends_early || since_boot.saturating_sub(self.since) >= START_AGE_MAX) {
-            *self = Self::begin(state, since_boot, ends_early.then_some(self.start_id()))?;
+            *self = Self::begin(state, since_boot, ends_early)?;
         }
         Ok(())
     }
 }
 
 impl StoredStarts {
-    fn next_former_starts(&self) -> Vec<StartId> {
-        std::iter::once(&self.start_id).chain(&self.former_starts).take(FORMER_STARTS_MAX).cloned().collect()
+    fn early_rotations(&self) -> usize {
+        let suffix = "00".repeat(EARLY_ZERO_BYTES);
+        self.former_starts.iter().chain([&self.start_id]).filter(|id| id.as_str().ends_with(&suffix)).count()
+    }
+
+    fn into_former_starts(self) -> Vec<StartId> {
+        std::iter::once(self.start_id).chain(self.former_starts).take(FORMER_STARTS_MAX).collect()
     }
 
     fn write(&self, state: &StateDir) -> Result<(), Failure> {
@@ -185,7 +190,10 @@ mod tests {
             std::iter::once(starts.start_id()).chain(starts.former_starts()).position(|id| *id == first).unwrap()
         };
         let rotations: Vec<_> = std::iter::repeat_with(restart_and_fake_freezes).take(7).collect();
-        assert_eq!(rotations, [4, 0, 0, 0, 0, 4, 0]);
+        assert_eq!(rotations, [4, 0, 0, 0, 0, 0, 4]);
+        let file: std::collections::BTreeMap<String, serde_json::Value> =
+            state.read_json_or_ignore(StateFile::Starts).unwrap();
+        assert!(file.keys().eq(["answered", "formerStarts", "startId"]), "version 0.3 reads no other member");
     }
 
     // spec: AO-1201
