@@ -102,8 +102,11 @@ pub(super) async fn resolve_cloned_node(session: &Session, args: Clone) -> Resul
 fn describe_keep(view: &NodeView, start: &StartId) -> String {
     let mut out = String::new();
     for instance in view.frozen.iter().flat_map(|frozen| &frozen.instances) {
-        let stays = instance.start_id.as_ref() == Some(start);
-        let becomes = if stays { "continues as this node" } else { "stays frozen and receives nothing new" };
+        let becomes = match &instance.start_id {
+            Some(id) if id == start => "continues as this node",
+            Some(_) => "stays frozen and receives nothing new",
+            None => "may freeze this node again if a machine is still there",
+        };
         let _ = writeln!(out, "{}\n  {becomes}", format_instance(instance));
     }
     out + "The other machine still has the key and could use it to renew the certificate. Run `lucia-node-agent rekey` \

@@ -405,10 +405,12 @@ pub(super) fn apply_clone_decision(
     let refused = first_unique_starts(refused.cloned());
     let heard = former.heard.iter().filter_map(|instance| instance.start_id.as_ref());
     let superseded = heard.chain(&former.superseded).filter(|old| Some(*old) != start && !refused.contains(*old));
+    // A row without a start id may be a former address of the chosen machine.
+    let others = former.instances.iter().filter(|instance| instance.start_id.as_ref() != start);
     *lineage = Some(Lineage {
         heard: vec![chosen.clone()],
         superseded: first_unique_starts(superseded.cloned()),
-        last_refused: former.instances.iter().find(|instance| instance.start_id.as_ref() != start).cloned(),
+        last_refused: others.min_by_key(|instance| instance.start_id.is_none()).cloned(),
         refused,
         decided_at: Some(decision.at),
         ..empty_lineage()

@@ -611,6 +611,15 @@ fn moved_instance_is_chosen_only_by_its_current_start() {
     assert_eq!(choose((7, 5, 9), 5), Err(KeepError::UnknownStart));
 }
 
+// spec: CL-8
+#[test]
+fn former_address_of_the_chosen_instance_is_not_blamed() {
+    let mut lineage = Some(frozen_after_calls(&[(5, 4, 9)]));
+    let decision = build_keep_decision(lineage.as_ref(), &start(5), NOW).unwrap();
+    apply_clone_decision(&mut lineage, &mut ChainState::default(), &decision);
+    assert_eq!(lineage.unwrap().last_refused.unwrap().address, address(6));
+}
+
 /// A crash between any two writes of freezing and deciding: the journal wins, and what only a record has is written.
 // spec: CL-6
 #[test]
