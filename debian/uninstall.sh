@@ -14,7 +14,10 @@ for package in "${daemons[@]}" luciactl; do
 done
 if runs_systemd; then systemctl stop 'lucia-node-contact-*'; fi
 for timer in lucia-{node-provision,backup,ca-renew}.timer; do
-  if runs_systemd && [ -e "$top/lib/systemd/system/$timer" ]; then systemctl disable --now "$timer"; fi
+  if runs_systemd && [ -e "$top/lib/systemd/system/$timer" ]; then
+    systemctl disable --now "$timer"
+    systemctl stop "${timer%.timer}.service"
+  fi
 done
 for package in lucia-agent-watch lucia-relay "${daemons[@]}"; do
   if runs_systemd && [ -e "$top/lib/systemd/system/$package.service" ]; then systemctl disable --now "$package"; fi
@@ -32,5 +35,8 @@ rm -f "$top"/lib/systemd/system/lucia-{agent-watch,relay}.service "$top"/share/m
   "$top"/share/{zsh/vendor-completions/_luciactl,fish/vendor_completions.d/luciactl.fish}
 rm -f "$top"/lib/systemd/system/lucia-{node-contact-*,node-provision.timer,provisioning-helper*,backup.*,ca-renew.*} "$dest/etc/issue.d/lucia-node-contact.issue"
 rm -rf "$top/share/lucia"
-if runs_systemd; then systemctl daemon-reload; fi
+if runs_systemd; then
+  systemctl reset-failed 'lucia-*'
+  systemctl daemon-reload
+fi
 echo 'uninstall: done. Settings (/etc/lucia), keys and state (/var/lib/lucia) and users were kept.'
