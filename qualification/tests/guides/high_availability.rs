@@ -98,7 +98,7 @@ fn upgrade_and_reinstall(added: &FailoverSite, fleet: &Quickstart) {
 
     sh(&fleet.site, "apt-get remove -y lucia-controller");
     assert_eq!(sh(&fleet.site, "systemctl show -P ActiveState lucia-relay"), "inactive\n");
-    sh(&fleet.site, "apt-get install -y lucia-controller && systemctl start lucia-relay");
+    sh(&fleet.site, "apt-get install -y lucia-controller && systemctl is-active lucia-relay");
     ok(added.wait_until_ready(fleet));
 }
 

@@ -142,4 +142,12 @@ pub(crate) fn check_no_trace(versions: &Versions, suite: Suite) {
             user
         );
     }
+    check_backups_resume(&node);
+}
+
+/// Installs the worker with settings from before a purge, and then again after a removal.
+fn check_backups_resume(node: &Node) {
+    let install = "dpkg -i /srv/lucia/lucia-enrollment-worker_*_amd64.deb; systemctl is-active lucia-backup.timer";
+    sh(node, &format!("install -D /dev/null /etc/lucia/backup.toml; {install}"));
+    sh(node, &format!("dpkg --remove lucia-enrollment-worker; {install}"));
 }
