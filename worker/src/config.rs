@@ -138,8 +138,8 @@ impl Default for Settings {
 pub enum ConfigError {
     /// The file cannot be read.
     #[error(
-        "cannot read {path}; run `lucia-enrollment-worker setup --name NAME` for a new site, or choose another file \
-         with --config"
+        "cannot read {path}; run `lucia-enrollment-worker setup --name NAME`, which keeps an existing CA, or choose \
+         another file with --config"
     )]
     Read { path: PathBuf, source: std::io::Error },
     /// Invalid TOML, an unknown key, or a value of the wrong type.

@@ -80,7 +80,7 @@ impl State {
 /// Root works there as the directory's owner, so the daemon gains nothing by what it leaves there.
 fn in_state_dir<T>(host: &Host, work: impl FnOnce(&PrivateDir, &FileName) -> Result<T, Failure>) -> Result<T, Failure> {
     let (path, us) = (host.path(DIR), geteuid());
-    let owner = path.metadata().or_failed("there is no state yet. Run: systemctl start lucia-node-contact")?.uid();
+    let owner = path.metadata().or_failed("run `systemctl start lucia-node-contact` to create the state")?.uid();
     let switch = |user: Uid| if user == geteuid() { Ok(()) } else { seteuid(user).or_failed("this needs root") };
     switch(owner.into())?;
     let result = PrivateDir::open(&path, DirRules::private())

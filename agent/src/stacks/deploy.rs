@@ -620,7 +620,9 @@ impl Stack {
         query: impl AsyncFnOnce(DockerClient<'_>) -> Result<T, Failure>,
     ) -> Result<T, Failure> {
         let docker = DockerClient::if_running(&self.root).ok_or_else(|| Failure::new(DOCKER_DOWN))?;
-        timeout(DOCKER_LIMIT, query(docker)).await.or_failed("Docker does not answer; see: systemctl status docker")?
+        timeout(DOCKER_LIMIT, query(docker))
+            .await
+            .or_failed("Docker does not answer (see `systemctl status docker`)")?
     }
 
     pub(super) fn save_attempt(&mut self, attempt: &Attempt) -> Result<(), Failure> {
