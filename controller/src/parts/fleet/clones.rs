@@ -3,7 +3,8 @@
 //! An agent is a sequence of processes on one machine, each of which waits for an answer before it calls again. So the
 //! reports of one instance are totally ordered, and their challenges show that order: a report over an older challenge
 //! than one already seen was merely delayed. That is why lost answers, retries and processes killed during a request
-//! freeze nothing, while two alternating machines do.
+//! freeze nothing, while two alternating machines do. A copy that calls often can make every report of the original look
+//! delayed, but the original then shows that it read the answer, which the sender of a delayed report never does.
 
 use std::collections::VecDeque;
 use std::net::IpAddr;
@@ -91,7 +92,7 @@ pub(super) enum CloneEvidence {
     Superseded,
     /// A start that does not descend from the current one: two share a predecessor, or an earlier state was restored.
     TwoStarts,
-    /// The current start presents a value that it already used or should never have had.
+    /// A start presents a chain value that it already used or should never have had.
     StaleChain,
     /// The heartbeat no longer names a start.
     NoStart,
@@ -144,8 +145,12 @@ pub(super) fn classify_heartbeat(
         (_, Some(StartPosition::Refused)) => HeartbeatVerdict::Refused,
         _ if lineage.heard.is_empty() => first,
         (Some(_), Some(StartPosition::Present)) => chain_state.classify_heartbeat(claim),
-        (None, Some(StartPosition::Present)) => HeartbeatVerdict::Successor,
-        (Some(_), Some(StartPosition::Superseded)) if claim.order < chain_state.first => HeartbeatVerdict::Late,
+        (None, Some(StartPosition::Present)) => chain_state.classify_successor(claim),
+        (Some(_), Some(StartPosition::Superseded))
+            if claim.order < chain_state.first && chain_state.may_be_late(claim) =>
+        {
+            HeartbeatVerdict::Late
+        }
         (Some(_), Some(StartPosition::Superseded)) => HeartbeatVerdict::Frozen(CloneEvidence::Superseded),
         (None, None) if is_restart_after_state_loss(lineage, chain_state, claim) => HeartbeatVerdict::Successor,
         (None, Some(StartPosition::Superseded)) | (_, None) => HeartbeatVerdict::Frozen(CloneEvidence::TwoStarts),
@@ -187,14 +192,39 @@ pub(super) fn is_new_start(lineage: Option<&Lineage>, claim: &InstanceClaim<'_>)
     claim.start.is_some_and(|start| lineage.is_none_or(|lineage| start_position_in_lineage(lineage, start).is_none()))
 }
 
+/// The chain value in the reply to a late heartbeat. It is constant, so that no flood makes the controller forget it.
+fn late_chain_value() -> Digest {
+    Digest::of(b"lucia-late-heartbeat-v1")
+}
+
 impl ChainState {
+    /// Whether neither this heartbeat nor the last one proves that its sender read the reply to a late heartbeat.
+    fn may_be_late(&self, claim: &InstanceClaim<'_>) -> bool {
+        let last_presented = self.last_exchange.and_then(|exchange| exchange.presented);
+        ![claim.chain, last_presented].contains(&Some(late_chain_value()))
+    }
+
+    /// A new start has no chain value, unless the controller answered it and then restarted. Otherwise it is an old start
+    /// that a copy has pushed out of the lineage.
+    const fn classify_successor(&self, claim: &InstanceClaim<'_>) -> HeartbeatVerdict {
+        if claim.chain.is_some() && self.last_exchange.is_some() {
+            HeartbeatVerdict::Frozen(CloneEvidence::StaleChain)
+        } else {
+            HeartbeatVerdict::Successor
+        }
+    }
+
     fn classify_heartbeat(&self, claim: &InstanceClaim<'_>) -> HeartbeatVerdict {
         let Some(ChainExchange { presented, given }) = self.last_exchange else { return HeartbeatVerdict::Present };
         if claim.chain.is_some_and(|chain| self.dropped.contains(&chain)) {
             return HeartbeatVerdict::Frozen(CloneEvidence::StaleChain);
         }
         if claim.order < self.last {
-            return HeartbeatVerdict::Late;
+            return if self.may_be_late(claim) {
+                HeartbeatVerdict::Late
+            } else {
+                HeartbeatVerdict::Frozen(CloneEvidence::StaleChain)
+            };
         }
         if claim.chain == presented || (claim.chain.is_some() && claim.chain == given) {
             HeartbeatVerdict::Present
@@ -289,7 +319,8 @@ pub(super) fn apply_heartbeat(
             *chain_state = ChainState::default();
             heard(None, true)
         }
-        (HeartbeatVerdict::NoStartReported | HeartbeatVerdict::Late, _) | (_, None) => heard(None, false),
+        (HeartbeatVerdict::Late, _) => heard(Some(late_chain_value()), false),
+        (HeartbeatVerdict::NoStartReported, _) | (_, None) => heard(None, false),
     }
 }
 

@@ -438,6 +438,52 @@ fn nothing_that_happens_to_one_machine_freezes_it() {
     }
 }
 
+/// The original signs over the challenge from its last reply, so whatever the copy sends meanwhile is newer.
+// spec: CL-3
+#[test]
+fn busy_copy_cannot_hide_the_running_original() {
+    type Trick = fn(&mut AgentModel, u64);
+    let tricks: [(&str, Trick); 3] = [
+        ("calls often", |_, _| ()),
+        ("restarts often, and keeps the original's start known", |copy, call| {
+            copy.restart(&mut (100 + call));
+            copy.former = vec![copy.former[0], 2];
+        }),
+        ("pushes the original out, and poses as its predecessor", |copy, call| {
+            copy.restart(&mut if call % 40 == 39 { 0 } else { 100 + call });
+        }),
+    ];
+    for (name, trick) in tricks {
+        let mut site = ControllerModel::new();
+        let mut original = AgentModel { start: 2, former: vec![1], ..AgentModel::new(1) };
+        exchange_heartbeat(&mut site, &mut original);
+        let mut copy = AgentModel { from: address(2), ..original.clone() };
+        let is_frozen = [0..40, 40..80].into_iter().any(|calls| {
+            let sent = original.send(&mut site);
+            for call in calls {
+                trick(&mut copy, call);
+                assert!(!exchange_heartbeat(&mut site, &mut copy).frozen, "{name}");
+            }
+            let heard = site.receive(&sent);
+            original.on_reply(&heard, true);
+            heard.frozen
+        });
+        assert!(is_frozen, "{name}");
+    }
+}
+
+/// A restarted controller accepts any first value. The original must not be sent one that it could then repeat.
+// spec: CL-3
+#[test]
+fn copy_cannot_make_the_late_value_current() {
+    let (mut site, mut original) = (ControllerModel::new(), AgentModel::new(1));
+    exchange_heartbeat(&mut site, &mut original);
+    site.restart();
+    let sent = original.send(&mut site);
+    exchange_heartbeat(&mut site, &mut AgentModel { chain: Some(late_chain_value()), ..original });
+    assert!(site.receive(&sent).frozen);
+}
+
 /// A machine and a copy of its disk or memory, reporting independently, are frozen after at most two heartbeats each.
 // spec: CL-3
 #[test]
