@@ -43,7 +43,7 @@ pub enum OrderError {
     #[error(
         "the order keeps an earlier instance of this machine. If this machine is a copy, stop the agent and leave it \
          stopped, then run `systemd-id128 new >/etc/machine-id`, `lucia-node-agent rekey` and \
-         `lucia-node-agent join --name NEW`. Otherwise decide again with the current instance"
+         `lucia-node-agent join --name NEW`. Otherwise, if the node is still frozen, decide again with the current instance"
     )]
     FormerStart,
     /// The machine's hostname does not match the order.
