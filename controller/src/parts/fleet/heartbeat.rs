@@ -54,7 +54,7 @@ pub(crate) struct HeartbeatCaller {
 /// The reply to a heartbeat except for orders, and the heartbeat's report on orders.
 pub(crate) struct AcceptedHeartbeat {
     pub(crate) reply: HeartbeatReply,
-    /// `None` for an agent that does not support orders.
+    /// `None` for an agent that does not support orders, and for a late heartbeat.
     pub(crate) orders: Option<OrdersReport>,
     pub(crate) caller: HeartbeatCaller,
     pub(crate) at: UnixTime,
@@ -117,7 +117,9 @@ impl Fleet {
             orders: None,
             extensions,
         };
-        let orders = heartbeat.orders.clone();
+        // A copy can hold a challenge to be late on purpose, which freezes nothing. So being late must gain nothing.
+        let is_late = heard.verdict == HeartbeatVerdict::Late;
+        let orders = heartbeat.orders.clone().filter(|_| !is_late);
         let querying_start =
             orders.as_ref().and_then(|report| report.freshness.as_ref()).and_then(|_| heartbeat.start_id.clone());
         let supported_kinds = SupportedKinds::from_features(&heartbeat.features);
@@ -125,8 +127,8 @@ impl Fleet {
         let caller = HeartbeatCaller { querying_start, kind: caller, supported_kinds, states_digest };
         let accepted = AcceptedHeartbeat { reply, orders, caller, at: now };
         self.heartbeats.fetch_add(1, Ordering::Relaxed);
-        if heard.verdict == HeartbeatVerdict::Refused {
-            // Its start is recorded, but the node's state comes only from the instance that was kept.
+        if is_late || heard.verdict == HeartbeatVerdict::Refused {
+            // The node's state comes only from the newest heartbeat of the instance that was kept.
             return Ok(accepted);
         }
         if let Some(former) = record.address.replace(from)

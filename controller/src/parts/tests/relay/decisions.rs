@@ -49,6 +49,26 @@ fn frozen_identity_receives_only_the_decision() {
     assert!(send_heartbeat(&world, &node, &report, &first).orders.is_none());
 }
 
+// spec: CL-9
+#[test]
+fn late_heartbeat_gets_no_order_and_changes_nothing() {
+    let (world, fleet, node) = world_with_owners();
+    let id = issue_order(&world, &fleet, &key_draft(&fleet, 4));
+    let [late, current] = [(); 2].map(|()| {
+        let mut fields = (*node.heartbeat_report()).clone();
+        fields.start_id = Some("01".repeat(16).parse().unwrap());
+        fields.features = serde_json::from_str(r#"["ssh-key","states"]"#).unwrap();
+        fields.orders = Some(up_to_date_report(&fleet));
+        node.call_with(&fields.try_into().unwrap(), &node.challenge(&world))
+    });
+    let send = |call| world.parts.handle_heartbeat(node.id(), call, node.from).unwrap().orders;
+    let last_seen = || world.parts.node_view(node.id()).unwrap().node.last_seen_at;
+    assert_eq!(send(&current).unwrap().order.unwrap().id(), id);
+    let before = last_seen();
+    world.advance(60);
+    assert_eq!((send(&late).is_some(), last_seen()), (false, before));
+}
+
 /// A split keeps no instance, so both must receive it before the controller forgets them.
 // spec: CO-50
 #[test]
