@@ -181,11 +181,16 @@ fn start_position_in_lineage(lineage: &Lineage, start: &StartId) -> Option<Start
         Some(StartPosition::Present)
     } else if lineage.refused.contains(start) {
         Some(StartPosition::Refused)
-    } else if lineage.superseded.contains(start) {
+    } else if lineage.superseded.contains(start) || is_chosen_start(lineage, start) {
         Some(StartPosition::Superseded)
     } else {
         None
     }
+}
+
+/// If a copy could push the chosen start out of the lineage, it could then present it as a successor of a refused one.
+fn is_chosen_start(lineage: &Lineage, start: &StartId) -> bool {
+    lineage.chosen_start.as_ref() == Some(start)
 }
 
 pub(super) fn is_new_start(lineage: Option<&Lineage>, claim: &InstanceClaim<'_>) -> bool {
@@ -331,6 +336,7 @@ const fn empty_lineage() -> Lineage {
         refused: Vec::new(),
         last_refused: None,
         decided_at: None,
+        chosen_start: None,
         frozen_at: None,
         instances: Vec::new(),
     }
@@ -444,6 +450,7 @@ pub(super) fn apply_clone_decision(
         last_refused: others.min_by_key(|instance| instance.start_id.is_none()).cloned(),
         refused,
         decided_at: Some(decision.at),
+        chosen_start: start.cloned(),
         ..empty_lineage()
     });
     *chain_state = ChainState::default();
@@ -456,10 +463,12 @@ pub(super) fn reconcile_with_journal(
     frozen: Option<&FrozenRow>,
     decision: Option<&CloneDecisionRow>,
 ) -> bool {
-    if let Some(decision) = decision
-        && lineage.as_ref().and_then(|lineage| lineage.decided_at) != Some(decision.at)
-    {
-        apply_clone_decision(lineage, &mut ChainState::default(), decision);
+    if let Some(decision) = decision {
+        match lineage.as_mut().filter(|lineage| lineage.decided_at == Some(decision.at)) {
+            // Version 0.3 did not record it.
+            Some(lineage) => lineage.chosen_start.clone_from(&decision.instance.start_id),
+            None => apply_clone_decision(lineage, &mut ChainState::default(), decision),
+        }
     }
     let known = lineage.as_ref().and_then(|lineage| lineage.frozen_at);
     match frozen {

@@ -589,6 +589,33 @@ fn decision_applies_to_both_instances_and_later_starts() {
     }
 }
 
+// spec: CL-10
+#[test]
+fn rejected_copy_cannot_have_the_chosen_instance_refused() {
+    for is_restored in [false, true] {
+        let (mut lineage, mut chain_state) = (Some(frozen_after_calls(&[])), ChainState::default());
+        let decision = build_keep_decision(lineage.as_ref(), &start(5), NOW).unwrap();
+        apply_clone_decision(&mut lineage, &mut chain_state, &decision);
+        if is_restored {
+            lineage.as_mut().unwrap().forget_current_start();
+        }
+        let mut order = 0;
+        let mut call = |own, former| {
+            order += 1;
+            let (own, former) = (start(own), starts(&[former]));
+            let claim = claim_with(Some(&own), &former, None, order);
+            apply_heartbeat(&mut lineage, &mut chain_state, &claim, Some(chain_value(1)), NOW).verdict
+        };
+        // The copy succeeds the chosen start until the history has no room for it, and then links it to its own.
+        call(100, 5);
+        for own in (101..).take(KNOWN_STARTS_MAX) {
+            assert_eq!(call(own, own - 1), HeartbeatVerdict::Successor);
+        }
+        call(5, 6);
+        assert_eq!(call(5, 4), HeartbeatVerdict::AlreadyFrozen, "restored: {is_restored}");
+    }
+}
+
 #[test]
 fn shared_start_id_cannot_select_an_instance() {
     let lineage = Lineage { frozen_at: Some(NOW), instances: vec![instance_at(5), instance_at(5)], ..empty_lineage() };
@@ -690,6 +717,7 @@ fn journal_and_record_agree_after_any_crash() {
         (Some(calm), None, Some(&decision_row), false, false),
         (None, None, Some(&decision_row), false, false),
         (decided.clone(), None, Some(&decision_row), false, false),
+        (Some(Lineage { chosen_start: None, ..after }), None, Some(&decision_row), false, false),
         (decided.clone(), Some(&frozen), Some(&decision_row), true, false),
         (decided.map(|lineage| Lineage { frozen_at: Some(NOW), ..lineage }), None, Some(&decision_row), true, true),
     ]
@@ -702,6 +730,7 @@ fn journal_and_record_agree_after_any_crash() {
         if decision.is_some() && !is_frozen {
             let lineage = lineage.unwrap();
             assert_eq!(lineage.heard[0].start_id, Some(start(6)), "case {at}");
+            assert_eq!(lineage.chosen_start, Some(start(6)), "case {at}");
             assert!(lineage.refused.contains(&start(5)), "case {at}");
         }
     }
