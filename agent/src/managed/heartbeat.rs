@@ -20,7 +20,7 @@ use lucia_proto::calls::Endpoint;
 use lucia_proto::node::agent;
 use lucia_proto::node::agent::KeyStorage;
 use lucia_proto::node::agent_update::PACKAGE_VERSION;
-use lucia_proto::node::heartbeat::{DirectoryReport, Heartbeat, HeartbeatFields, Runtime};
+use lucia_proto::node::heartbeat::{DirectoryReport, Heartbeat, HeartbeatFields, Runtime, late_chain_value};
 use lucia_proto::node::queries::QueryKind;
 use lucia_proto::node::report::Purpose;
 use lucia_proto::node::requests::REQUESTS;
@@ -237,7 +237,8 @@ impl<'a, T: Transport> HeartbeatLoop<'a, T> {
         names::record_approved_name(self.shared, &certificate.hostname, hostname);
         let offer = orders.as_ref().map(Offer::parse).unwrap_or_default();
         let reply_has_order = offer.has_order();
-        self.process_orders(&certificate.hostname, report.orders.as_ref(), offer)?;
+        let accepted_report = report.orders.as_ref().filter(|_| chain != Some(late_chain_value()));
+        self.process_orders(&certificate.hostname, accepted_report, offer)?;
         let owners_status = self.inbox.borrow().status(&policy);
         // Another loop writes the keys, so that a slow disk or directory delays no heartbeat.
         self.shared.replies.send_replace(());
@@ -387,19 +388,19 @@ impl<'a, T: Transport> HeartbeatLoop<'a, T> {
         Ok(report.inspect_err(unsent).ok().map(|report| attach_updates_that_fit(report, updates, self.details)))
     }
 
-    /// Processes the orders part of the reply to `sent_report` and records the outcome.
+    /// Processes the orders part of a reply and records the outcome. The outcomes in `accepted_report` are not sent again.
     fn process_orders(
         &self,
         hostname: &Hostname,
-        sent_report: Option<&OrdersReport>,
+        accepted_report: Option<&OrdersReport>,
         offer: Offer,
     ) -> Result<(), Failure> {
         let (state, clock) = (&self.shared.state, &self.shared.clock);
         let start_id = self.starts.as_ref().map(StartHistory::start_id);
         let former_starts = self.starts.as_ref().map_or(&[][..], StartHistory::former_starts);
         let mut inbox = self.inbox.borrow_mut();
-        if let Some(sent_report) = sent_report {
-            inbox.acknowledge_report(state, sent_report).or_else(tolerate_write_error)?;
+        if let Some(accepted_report) = accepted_report {
+            inbox.acknowledge_report(state, accepted_report).or_else(tolerate_write_error)?;
         }
         let machine = names::machine_hostname(self.shared).and_then(|name| name.parse::<Hostname>().ok());
         let machine = machine.as_ref();

@@ -296,6 +296,13 @@ pub struct HeartbeatReply {
     pub extensions: Extensions,
 }
 
+/// The [`HeartbeatReply::chain`] for a heartbeat that a newer one has overtaken, and whose report is therefore ignored.
+/// It is constant, so that no flood makes the controller forget it.
+#[must_use]
+pub fn late_chain_value() -> Digest {
+    Digest::of(b"lucia-late-heartbeat-v1")
+}
+
 impl TryFrom<HeartbeatFields> for Heartbeat {
     type Error = OutOfBounds;
 

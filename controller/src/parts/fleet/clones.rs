@@ -15,7 +15,7 @@ use lucia_proto::base::limits::{FORMER_STARTS_MAX, INSTANCES_MAX, KNOWN_STARTS_M
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::files::journal::{CloneDecisionRow, FrozenRow, Instance};
 use lucia_proto::node::enrollment::Lineage;
-use lucia_proto::node::heartbeat::HeartbeatFields;
+use lucia_proto::node::heartbeat::{HeartbeatFields, late_chain_value};
 
 /// How many issued but skipped chain values are remembered.
 const DROPPED_MAX: usize = 4;
@@ -195,11 +195,6 @@ fn is_chosen_start(lineage: &Lineage, start: &StartId) -> bool {
 
 pub(super) fn is_new_start(lineage: Option<&Lineage>, claim: &InstanceClaim<'_>) -> bool {
     claim.start.is_some_and(|start| lineage.is_none_or(|lineage| start_position_in_lineage(lineage, start).is_none()))
-}
-
-/// The chain value in the reply to a late heartbeat. It is constant, so that no flood makes the controller forget it.
-fn late_chain_value() -> Digest {
-    Digest::of(b"lucia-late-heartbeat-v1")
 }
 
 impl ChainState {

@@ -1,6 +1,7 @@
 //! An owner's decisions about two instances of one identity.
 
 use lucia_proto::base::ids::StartId;
+use lucia_proto::node::heartbeat::late_chain_value;
 
 use super::*;
 
@@ -94,6 +95,32 @@ async fn start_changes_only_after_the_queued_decision() {
     let outcome = fleet.borrow().reports.iter().flat_map(|report| report.outcomes.clone()).next_back();
     assert_eq!(outcome.unwrap().refused, None);
     assert_eq!(heartbeats.last().unwrap()["formerStarts"][0], heartbeats[0]["startId"]);
+}
+
+// spec: CL-9
+#[tokio::test(start_paused = true)]
+async fn outcome_in_a_late_heartbeat_is_sent_again() {
+    let world = DaemonFixture::with_directory(FakeRunner::new(succeed));
+    let fleet = FakeFleet::new().shared();
+    world.run_in_fleet(&fleet, 150).await;
+    fleet.borrow_mut().reports.clear();
+    let (inner, was_late) = (Rc::clone(&fleet), Cell::new(false));
+    let controller = with_challenges(move |seen: &SeenCall| {
+        let mut fleet = inner.borrow_mut();
+        if seen.report.contains("\"outcomes\":[{") && !was_late.replace(true) {
+            // Otherwise a second offer would bring the outcome back.
+            fleet.orders.clear();
+            return FakeReply::Ok(serde_json::json!({"accepted": true, "chain": late_chain_value()}).to_string());
+        }
+        if fleet.reports.len() == 2 {
+            fleet.order_key(grant_key(ALICE, 1, None));
+        }
+        fleet.reply(seen)
+    });
+    world.run(400, controller).await;
+    let outcomes: Vec<_> =
+        fleet.borrow().reports.iter().flat_map(|report| &report.outcomes).map(|outcome| outcome.refused).collect();
+    assert_eq!(outcomes, [None]);
 }
 
 /// A frozen identity keeps the start that its owner is deciding about.
