@@ -18,7 +18,7 @@ add_switch() {
   awk -v wanted="$2" -v statement="if ::std::path::Path::new(\"$(switch_of "$1" "$2")\").exists() { return $3; }" '
     /^impl/ { type = $0; sub(/^impl(<[^ ]*>|<[^>]*>)? (.* for )?/, "", type); sub(/[^A-Za-z0-9].*/, "::", type) }
     /^}/ { type = "" }
-    match($0, /fn [a-z0-9_]+/) && (type != "" || !/^ /) && type substr($0, RSTART + 3, RLENGTH - 3) == wanted { is_open = 1 }
+    match($0, /fn [a-z0-9_]+/) && (type != "" || !/^ /) && type substr($0, RSTART + 3, RLENGTH - 3) == wanted { is_open = 1; sub(/const fn/, "fn") }
     is_open && /\{$/ { $0 = $0 statement; is_open = 0; found++ }
     { print }
     END { exit found != 1 }' "$staged/$1"
