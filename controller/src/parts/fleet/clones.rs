@@ -188,7 +188,7 @@ fn start_position_in_lineage(lineage: &Lineage, start: &StartId) -> Option<Start
     }
 }
 
-/// If a copy could push the chosen start out of the lineage, it could then present it as a successor of a refused one.
+/// If a copy could push the chosen start out of the lineage, a refused predecessor would identify that machine.
 fn is_chosen_start(lineage: &Lineage, start: &StartId) -> bool {
     lineage.chosen_start.as_ref() == Some(start)
 }
@@ -297,7 +297,7 @@ pub(super) fn apply_heartbeat(
         (HeartbeatVerdict::Refused, Some(lineage)) => {
             let since = lineage.last_refused.as_ref().filter(|last| last.start_id.as_ref() == claim.start);
             lineage.last_refused = Some(claim.to_instance(since.map_or(now, |last| last.first_seen_at), now));
-            lineage.refused = first_unique_starts(claim.start.cloned().into_iter().chain(lineage.refused.clone()));
+            // Only a decision adds to `refused`. A copy could name the chosen machine's start as its own.
             heard(None, true)
         }
         (HeartbeatVerdict::AlreadyFrozen, Some(lineage)) => {

@@ -38,6 +38,7 @@ impl Fleet {
         let fresh = random::bytes::<32>().ok().map(|bytes| Digest::of(bytes.as_slice()));
         let is_new = clones::is_new_start(record.lineage.as_ref(), &claim);
         let heard = clones::apply_heartbeat(&mut record.lineage, thread, &claim, fresh, now);
+        let is_new = is_new && heard.verdict != HeartbeatVerdict::Refused;
         if (is_new || heard.verdict == HeartbeatVerdict::Fresh) && !*first {
             *first = true;
             lock(&self.new_starts).push_back(id.clone());

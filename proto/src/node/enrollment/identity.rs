@@ -60,7 +60,7 @@ pub struct Lineage {
     /// The last [`CloneDecisionRow::at`](crate::files::journal::CloneDecisionRow::at) that this reflects.
     #[serde(rename = "keptAt")]
     pub decided_at: Option<UnixTime>,
-    /// The start that this decision chose. A rejected instance can read it there, so it is never forgotten.
+    /// The start that this decision chose. A rejected instance can read it there, so it stays known until the next decision.
     pub chosen_start: Option<StartId>,
     /// When it was frozen.
     pub frozen_at: Option<UnixTime>,

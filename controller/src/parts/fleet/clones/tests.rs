@@ -550,8 +550,8 @@ fn a_restored_state_is_frozen() {
     assert!(exchange_heartbeat(&mut site, &mut restored).frozen);
 }
 
-/// The kept instance continues, whichever it is. The other stays refused however it restarts, and never causes another
-/// freeze.
+/// The kept instance continues, whichever it is. The other stays refused for as long as it names the rejected start,
+/// and then freezes the node again.
 // spec: CL-5
 #[test]
 fn decision_applies_to_both_instances_and_later_starts() {
@@ -572,7 +572,7 @@ fn decision_applies_to_both_instances_and_later_starts() {
         let decision_row = build_keep_decision(site.lineage.as_ref(), &stays, NOW).unwrap();
         apply_clone_decision(&mut site.lineage, &mut site.thread, &decision_row);
         assert_eq!(build_keep_decision(site.lineage.as_ref(), &stays, NOW), Err(KeepError::NotFrozen));
-        for turn in 0..40 {
+        for turn in 0..=FORMER_STARTS_MAX {
             let (chosen, other) = if keep_first { (&mut one, &mut two) } else { (&mut two, &mut one) };
             for _ in 0..3 {
                 let heard = exchange_heartbeat(&mut site, chosen);
@@ -584,15 +584,17 @@ fn decision_applies_to_both_instances_and_later_starts() {
             one.restart(&mut next);
             two.restart(&mut next);
         }
-        let refused = site.lineage.unwrap().last_refused.unwrap();
-        assert_eq!(refused.address, address(if keep_first { 2 } else { 1 }));
+        let other = if keep_first { &mut two } else { &mut one };
+        assert_eq!(exchange_heartbeat(&mut site, other).verdict, HeartbeatVerdict::Frozen(CloneEvidence::TwoStarts));
+        assert_eq!(site.lineage.unwrap().last_refused.unwrap().address, other.from);
     }
 }
 
 // spec: CL-10
 #[test]
 fn rejected_copy_cannot_have_the_chosen_instance_refused() {
-    for is_restored in [false, true] {
+    // The chosen start 5 descends from the rejected start 6, and may have been followed by 7.
+    for (current, predecessor, is_restored) in [(5, 6, false), (5, 6, true), (7, 5, false), (7, 5, true)] {
         let (mut lineage, mut chain_state) = (Some(frozen_after_calls(&[])), ChainState::default());
         let decision = build_keep_decision(lineage.as_ref(), &start(5), NOW).unwrap();
         apply_clone_decision(&mut lineage, &mut chain_state, &decision);
@@ -611,8 +613,9 @@ fn rejected_copy_cannot_have_the_chosen_instance_refused() {
         for own in (101..).take(KNOWN_STARTS_MAX) {
             assert_eq!(call(own, own - 1), HeartbeatVerdict::Successor);
         }
-        call(5, 6);
-        assert_eq!(call(5, 4), HeartbeatVerdict::AlreadyFrozen, "restored: {is_restored}");
+        call(current, 6);
+        assert_ne!(call(current, predecessor), HeartbeatVerdict::Refused, "{current}, restored: {is_restored}");
+        assert!(lineage.unwrap().frozen_at.is_some());
     }
 }
 
