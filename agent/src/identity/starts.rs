@@ -17,6 +17,7 @@ use lucia_daemon::random;
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::ids::StartId;
 use lucia_proto::base::limits::FORMER_STARTS_MAX;
+use lucia_proto::node::heartbeat::late_chain_value;
 use serde::{Deserialize, Serialize};
 
 use crate::host::state::{StateDir, StateFile};
@@ -27,7 +28,7 @@ use crate::host::write_error::disk_state_unknown;
 const START_AGE_MAX: Duration = Duration::from_secs(24 * 3600);
 /// How many starts in the history may be early ones. Without a limit, a controller could fake freezes until the start that an owner
 /// kept has left the history, and that owner's decision would then stop this machine.
-const EARLY_ROTATIONS_MAX: usize = FORMER_STARTS_MAX / 2;
+const EARLY_STARTS_MAX: usize = FORMER_STARTS_MAX / 2;
 /// An early start's id ends in this many zero bytes. A new member of `starts.json` would cost version 0.3 its
 /// history after a rollback.
 const EARLY_ZERO_BYTES: usize = 4;
@@ -123,8 +124,10 @@ impl StartHistory {
     }
 
     /// Records that the node is frozen, so that this start ends soon after the freeze does.
-    pub const fn mark_disputed(&mut self) {
+    pub fn mark_disputed(&mut self) {
         self.is_disputed = true;
+        // This evidence has been heard. After the decision, it would turn one delayed heartbeat into another freeze.
+        self.chain.take_if(|chain| *chain == late_chain_value());
     }
 
     /// Begins a new start if this one has been answered, and is a day old or disputed. It does not end early while replies
@@ -138,7 +141,11 @@ impl StartHistory {
         since_boot: Duration,
         reply_has_order: bool,
     ) -> Result<(), Failure> {
-        let ends_early = self.is_disputed && self.stored.early_rotations() < EARLY_ROTATIONS_MAX && !reply_has_order;
+        // A new start would drop the evidence that a copy has overtaken this one.
+        if self.chain == Some(late_chain_value()) {
+            return Ok(());
+        }
+        let ends_early = self.is_disputed && self.stored.early_starts() < EARLY_STARTS_MAX && !reply_has_order;
         if self.stored.answered && (ends_early || since_boot.saturating_sub(self.since) >= START_AGE_MAX) {
             *self = Self::begin(state, since_boot, ends_early)?;
         }
@@ -147,7 +154,7 @@ impl StartHistory {
 }
 
 impl StoredStarts {
-    fn early_rotations(&self) -> usize {
+    fn early_starts(&self) -> usize {
         let suffix = "00".repeat(EARLY_ZERO_BYTES);
         self.former_starts.iter().chain([&self.start_id]).filter(|id| id.as_str().ends_with(&suffix)).count()
     }
@@ -194,6 +201,20 @@ mod tests {
         let file: std::collections::BTreeMap<String, serde_json::Value> =
             state.read_json_or_ignore(StateFile::Starts).unwrap();
         assert!(file.keys().eq(["answered", "formerStarts", "startId"]), "version 0.3 reads no other member");
+    }
+
+    // spec: CL-9
+    #[test]
+    fn late_value_is_presented_until_the_freeze() {
+        let scratch = Scratch::new();
+        let state = StateDir::lock(&scratch.root(), "test").unwrap();
+        let mut starts = StartHistory::record_new_start(&state, NOW).unwrap();
+        starts.mark_disputed();
+        starts.record_reply(&state, Some(late_chain_value())).unwrap();
+        starts.rotate_if_due(&state, NOW + START_AGE_MAX, false).unwrap();
+        assert_eq!((starts.chain_digest(), starts.former_starts()), (Some(late_chain_value()), &[][..]));
+        starts.mark_disputed();
+        assert_eq!(starts.chain_digest(), None);
     }
 
     // spec: AO-1201
