@@ -462,7 +462,7 @@ fn busy_copy_cannot_hide_the_running_original() {
             let sent = original.send(&mut site);
             for call in calls {
                 trick(&mut copy, call);
-                assert!(!exchange_heartbeat(&mut site, &mut copy).frozen, "{name}");
+                assert!(!exchange_heartbeat(&mut site, &mut copy).frozen, "{name}: only the original may expose it");
             }
             let heard = site.receive(&sent);
             original.on_reply(&heard, true);
