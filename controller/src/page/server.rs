@@ -163,7 +163,10 @@ impl<'a> ServerPage<'a> {
                 let start = instance_row.start_id.clone()?;
                 let hostname = line.certified_name().clone();
                 let at = instance_row.address;
-                let words = format!("Keeps the instance at {at} (start id {start}). All others stay frozen.");
+                let words = format!(
+                    "Keeps the instance at {at} (start id {start}). All others stay frozen. They still have the key. \
+                     If someone else may have it, use luciactl nodes clone split instead."
+                );
                 let body = CloneDecision { hostname, decision: Decision::Keep, start_id: Some(start) };
                 OrderButton::new("Keep this instance…", &line.node_id, &Body::CloneDecision(body), words)
             };
