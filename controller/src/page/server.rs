@@ -400,9 +400,13 @@ fn allow_expired_renewal_button(view: &NodeView, now: UnixTime) -> Option<OrderB
 
 fn remove_node_button(line: &NodeLine) -> Option<OrderButton> {
     let body = Body::RemoveIdentity(RemoveIdentity { hostname: line.certified_name().clone() });
-    let words = "Deletes the node's Lucia state and bars its key. Its system and data are not touched. Nothing happens \
-                 until you sign the order.";
-    OrderButton::new("Remove from the fleet…", &line.node_id, &body, words.to_owned())
+    let effect = if line.state == Liveness::Barred {
+        "Takes the node off the list. Its key is already barred, so the machine will not hear of it."
+    } else {
+        "Deletes the node's Lucia state and bars its key. Its system and data are not touched."
+    };
+    let words = format!("{effect} Nothing happens until you sign the order.");
+    OrderButton::new("Remove from the fleet…", &line.node_id, &body, words)
 }
 
 /// The order that keeps no instance.
