@@ -20,7 +20,19 @@ const SUFFIX: &str = "Z.tar.age";
 
 /// Returns the name of a backup, such as `lucia-1a2b3c4d-2026-12-30T070000Z.tar.age`. The hash protects another fleet's backups.
 fn file_name(fleet: Digest, at: UnixTime) -> String {
-    format!("lucia-{:.8}-{}.tar.age", fleet.to_string(), at.to_string().replace(':', ""))
+    format!("{}{}.tar.age", name_prefix(fleet), at.to_string().replace(':', ""))
+}
+
+fn name_prefix(fleet: Digest) -> String {
+    format!("lucia-{:.8}-", fleet.to_string())
+}
+
+/// Returns whether `dir` can be read and holds a backup of this fleet.
+#[must_use]
+pub fn has_backup(dir: &Path, fleet: Digest) -> bool {
+    let Ok(entries) = dir.read_dir() else { return false };
+    let prefix = name_prefix(fleet);
+    entries.take(ENTRIES_MAX).flatten().any(|entry| entry.file_name().to_string_lossy().starts_with(&prefix))
 }
 
 /// Returns the backups that `newest` makes unnecessary. Later ones stay: the clock may have been set back.
@@ -99,6 +111,13 @@ mod tests {
         let deleted = superseded(&names, newest.as_str(), "");
         let remaining: Vec<_> = names.iter().filter(|name| !deleted.contains(name)).cloned().collect();
         assert_eq!(remaining, Vec::from_iter((10..40).map(|day| name(1, 3 * day * DAY + 2)).chain(others)));
+    }
+
+    #[test]
+    fn only_this_fleets_backups_are_found() {
+        let scratch = Scratch::new();
+        store(scratch.path(), Digest::ZERO, UnixTime::from_secs(1), None, |_| Ok(())).unwrap();
+        assert_eq!([Digest::ZERO, Digest::of(b"other")].map(|fleet| has_backup(scratch.path(), fleet)), [true, false]);
     }
 
     // spec: BK-13

@@ -80,6 +80,8 @@ fn set_up(site: &Site<'_>, to: PathBuf, recipient: Option<&str>) -> VerbResult {
         print(
             "Backups are already set up. KEEP THE OLD KEY: the existing backups need it, and it stays in use unless this command finishes.\n\n",
         );
+    } else if destination::has_backup(&to, fleet) {
+        print("This directory already has backups of this fleet. KEEP THE OLD KEY: they need it.\n\n");
     }
     let recipient = recipient.map_or_else(|| create_recovery_key(fleet), Ok)?;
     let mount_point = to.canonicalize()?.ancestors().find(|dir| is_mount_point(dir)).map(Path::to_owned);

@@ -236,7 +236,7 @@ fn check_backups(
     let problem = match (settings, last.map(|last| &last.file)) {
         (Err(failure), _) => Some(error_chain(&**failure)),
         (Ok(None), _) => Some("backups are not set up; run: lucia-enrollment-worker backup setup --to DIR".to_owned()),
-        (Ok(Some(_)), None) => Some(format!("no backup has run; {run_one}")),
+        (Ok(Some(_)), None) => check_timer(site, TIMER).or_else(|| Some(format!("no backup has run; {run_one}"))),
         (Ok(Some(_)), Some(Some(file))) if !file.exists() => Some(format!(
             "the last backup, {}, is gone; check that its drive is mounted, and {run_one}",
             file.display()

@@ -24,7 +24,8 @@ pub(super) use self::plan::SetupArgs;
 pub(super) use self::root_key::{find_root_key, protected_dir, read_protected_root_key, write_protected_root_key};
 pub(super) use self::steps::create_exchange_dirs;
 use super::console::{VerbResult, print};
-use crate::backup::state::LastBackup;
+use super::user::settings_dir;
+use crate::backup::state::BackupSettings;
 use crate::config::Config;
 use crate::config::DEFAULT_PATH;
 use crate::orchestrators;
@@ -100,7 +101,7 @@ fn next_steps_message(host: &SiteHost) -> VerbResult {
         join_command(&format!("{name}:{port}"), root),
         host.root_file.display()
     );
-    if LastBackup::read(&host.config).is_none() {
+    if matches!(BackupSettings::read(settings_dir(Path::new(DEFAULT_PATH))), Ok(None)) {
         out.push_str("\nSet up backups: lucia-enrollment-worker backup setup --to DIR\n");
     }
     if let Some(path) = find_root_key(&host.config.state_dir) {
