@@ -218,8 +218,14 @@ fn print_line(line: &str) {
 
 fn load_config(config_path: &Path) -> Result<Config, Exit> {
     let config = |text| Exit::new(exit::CONFIG, text);
-    let text = fs::read_to_string(config_path)
-        .map_err(|error| config(format!("cannot read the settings file {}: {error}", config_path.display())))?;
+    let text = fs::read_to_string(config_path).map_err(|error| {
+        let hint = if error.kind() == io::ErrorKind::NotFound {
+            "; check --config, or create it with: lucia-enrollment-worker setup --name NAME"
+        } else {
+            ""
+        };
+        config(format!("cannot read the settings file {}: {error}{hint}", config_path.display()))
+    })?;
     Config::parse(&text).map_err(|error| config(format!("{}: {}", config_path.display(), error_chain(&*error))))
 }
 

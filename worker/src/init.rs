@@ -95,7 +95,13 @@ pub enum InitError {
     /// The directory cannot be made or used.
     #[error("cannot use the worker's directory; run this as root or as the worker's user (lucia-worker)")]
     Dir(#[from] DirError),
-    /// A file already exists.
+    /// The ledger exists, so the fleet is complete.
+    #[error(
+        "{path} already exists and is never overwritten, because a fleet's root is permanent. To check this fleet, \
+         run: lucia-enrollment-worker doctor"
+    )]
+    FleetExists { path: PathBuf },
+    /// Another file already exists.
     #[error(
         "{path} already exists and is never overwritten, because a fleet's root is permanent. If an earlier `init` \
          was interrupted (there is no ledger.jsonl), nothing was issued: move the directory's contents away, then run \
@@ -172,7 +178,11 @@ pub fn create_fleet_with_ca(
         (Some(_), Some(_)) | (None, None) => {}
     }
     let dir = PrivateDir::create(&config.state_dir, DirRules::private())?;
-    for name in ["ledger.jsonl", ANCHOR, "ca", "worker.key", "bundle.json", "receipts"] {
+    let ledger_name = known_file_name("ledger.jsonl");
+    if dir.exists(&ledger_name)? {
+        return Err(InitError::FleetExists { path: dir.entry_path(&ledger_name) });
+    }
+    for name in [ANCHOR, "ca", "worker.key", "bundle.json", "receipts"] {
         if dir.exists(&known_file_name(name))? {
             return Err(InitError::AlreadyExists { path: dir.entry_path(&known_file_name(name)) });
         }

@@ -124,6 +124,7 @@ enum Verb {
         json: bool,
     },
     /// Explain what is wrong and how to fix it; exit 1 unless the agent is healthy
+    #[command(alias = "doctor")]
     Why {
         /// Print JSON
         #[arg(long)]

@@ -54,8 +54,9 @@ impl Verifier {
 /// It cannot be read, or is not a root.
 pub fn read_root_certificate(path: &Path) -> Result<Root, Failure> {
     let at = path.display();
-    let hint =
-        format!("cannot read root-file {at}; copy the root certificate from `lucia-enrollment-worker init` there");
+    let hint = format!(
+        "cannot read root-file {at}; put the fleet's root certificate there, or repeat your `lucia-enrollment-worker setup` command"
+    );
     let mut text = String::new();
     let most = u64::try_from(ROOT_PEM_MAX).unwrap_or(u64::MAX).saturating_add(1);
     File::open(path).and_then(|file| file.take(most).read_to_string(&mut text)).or_failed(hint)?;
