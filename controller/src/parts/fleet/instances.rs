@@ -3,7 +3,7 @@
 use lucia_daemon::random;
 use lucia_people::host_api::KeepInstanceForm;
 use lucia_proto::base::digest::Digest;
-use lucia_proto::base::ids::NodeId;
+use lucia_proto::base::ids::{NodeId, StartId};
 use lucia_proto::base::text::escape;
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::files::journal::{CloneDecisionRow, EventActor};
@@ -87,6 +87,11 @@ impl Fleet {
         let mut lineage = None;
         clones::reconcile_with_journal(&mut lineage, machine.frozen.as_ref(), machine.clone_decision.as_ref());
         lineage
+    }
+
+    /// Returns whether the last decision about this node chose this start.
+    pub(crate) fn is_chosen_start(&self, id: &NodeId, start: &StartId) -> bool {
+        self.lineage_from_journal(id).is_some_and(|lineage| clones::is_chosen_start(&lineage, start))
     }
 
     /// Keeps one instance of a frozen identity. The others learn that they are frozen.

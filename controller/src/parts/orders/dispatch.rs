@@ -291,8 +291,9 @@ impl Orders {
         for mut entry in due {
             let Some(outcome) = self.execute_controller_step(&entry, now) else { continue };
             entry.row.controller = Some(outcome.clone());
-            let settled =
-                self.save_and_audit_outcomes(&mut orders, entry, std::slice::from_ref(&outcome), Actor::Controller);
+            let settled = supersede_earlier_keeps(&mut orders, &entry, now).and_then(|()| {
+                self.save_and_audit_outcomes(&mut orders, entry, std::slice::from_ref(&outcome), Actor::Controller)
+            });
             self.rebuild_delivery_index(&orders);
             settled?;
         }
@@ -341,7 +342,13 @@ impl Orders {
         let actor = roster.owner(&entry.head.owner).map(|owner| EventActor::Owner(owner.name.clone()))?;
         let done = match entry.body.effect() {
             Effect::Keeps(Some(start)) => {
-                self.fleet.keep_clone_instance(node, &KeepInstanceForm { start_id: start.clone() }, &actor)
+                match self.fleet.keep_clone_instance(node, &KeepInstanceForm { start_id: start.clone() }, &actor) {
+                    // Another decision came first, and this one would stop the machine that it chose.
+                    Err(refusal) if refusal.code == Code::NotFrozen && !self.fleet.is_chosen_start(node, start) => {
+                        return outcome(Some(OrderCode::NotPossible));
+                    }
+                    done => done,
+                }
             }
             Effect::Keeps(None) => return outcome(Some(OrderCode::Malformed)),
             Effect::Ends => match self.enrollment.remove_frozen_identity(node, &actor) {
@@ -481,6 +488,24 @@ impl Orders {
         delivery.set_pending_orders(waiting, decisions);
         delivery.set_superseded_orders(overtaken);
     }
+}
+
+/// An earlier decision that is still undelivered would stop the machine that `later` keeps.
+fn supersede_earlier_keeps(orders: &mut OrderBook, later: &TrackedOrder, now: UnixTime) -> Result<(), Refusal> {
+    let is_applied_keep = |entry: &TrackedOrder| {
+        matches!(entry.body.effect(), Effect::Keeps(_)) && entry.row.controller.as_ref().is_some_and(is_successful)
+    };
+    if !is_applied_keep(later) {
+        return Ok(());
+    }
+    let applied: Vec<_> =
+        orders.all().filter(|entry| is_applied_keep(entry) && !entry.is_expired(now)).cloned().collect();
+    for mut earlier in applied {
+        if earlier.supersede_on_shared_nodes(later, now) {
+            orders.save(earlier)?;
+        }
+    }
+    Ok(())
 }
 
 /// Whether this is the worker's answer to this order with its current signatures.

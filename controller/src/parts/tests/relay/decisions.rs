@@ -1,5 +1,7 @@
 //! Two instances of one identity, and what each receives of the decision.
 
+use lucia_proto::base::ids::StartId;
+
 use super::*;
 
 // spec: CO-17
@@ -47,6 +49,49 @@ fn frozen_identity_receives_only_the_decision() {
     assert_eq!(handed(send_heartbeat(&world, &node, &report, &first)), id);
     world.advance(ORDER_LIFETIME_MAX.as_secs());
     assert!(send_heartbeat(&world, &node, &report, &first).orders.is_none());
+}
+
+/// Sends a heartbeat of a start without predecessors, and returns the order that it gets.
+fn call_as(world: &World, fleet: &OrderWorld, node: &Machine, start: u8) -> Option<OrderId> {
+    let instance = format!(r#","startId":"{}""#, StartId::from_random([start; 16]));
+    Some(send_heartbeat(world, node, &up_to_date_report(fleet), &instance).orders?.order?.id())
+}
+
+fn sign_keep(world: &World, fleet: &OrderWorld, node: &Machine, start: u8) -> OrderId {
+    let (hostname, start_id) = (node.node.hostname.clone(), Some(StartId::from_random([start; 16])));
+    let body = Body::CloneDecision(CloneDecision { hostname, decision: Decision::Keep, start_id });
+    issue_order(world, fleet, &Draft::new(fleet.head(OrderKind::CloneDecision), &body).unwrap())
+}
+
+fn execute(world: &World, node: &Machine, order: OrderId) {
+    worker_reports(world, node, order, None);
+    world.parts.tick();
+}
+
+// spec: CL-11
+#[test]
+fn newer_decision_replaces_an_undelivered_one() {
+    let (world, fleet, node) = world_with_owners();
+    call_as(&world, &fleet, &node, 1);
+    let [_, newer] = [(2, 1), (3, 3)].map(|(copy, chosen)| {
+        call_as(&world, &fleet, &node, copy);
+        let order = sign_keep(&world, &fleet, &node, chosen);
+        execute(&world, &node, order);
+        order
+    });
+    assert_eq!([3, 1].map(|start| call_as(&world, &fleet, &node, start)), [Some(newer); 2]);
+}
+
+// spec: CL-11
+#[test]
+fn second_decision_about_one_freeze_is_refused() {
+    let (world, fleet, node) = world_with_owners();
+    assert_eq!([1, 2].map(|start| call_as(&world, &fleet, &node, start)), [None; 2]);
+    let [first, second] = [1, 2].map(|start| sign_keep(&world, &fleet, &node, start));
+    execute(&world, &node, first);
+    execute(&world, &node, second);
+    assert_eq!(order_line(&world, second).state, DraftState::Refused);
+    assert_eq!([1, 2].map(|start| call_as(&world, &fleet, &node, start)), [Some(first); 2]);
 }
 
 // spec: CL-9
