@@ -94,6 +94,17 @@ fn second_decision_about_one_freeze_is_refused() {
     assert_eq!([1, 2].map(|start| call_as(&world, &fleet, &node, start)), [Some(first); 2]);
 }
 
+// spec: CL-12
+#[test]
+fn decision_restores_the_chosen_instances_address() {
+    let (world, fleet, mut node) = world_with_owners();
+    call_as(&world, &fleet, &node, 1);
+    let original = std::mem::replace(&mut node.from, [192, 0, 2, 66].into());
+    call_as(&world, &fleet, &node, 2);
+    execute(&world, &node, sign_keep(&world, &fleet, &node, 1));
+    assert_eq!(world.parts.node_view(node.id()).unwrap().node.address, Some(original));
+}
+
 // spec: CL-9
 #[test]
 fn late_heartbeat_gets_no_order_and_changes_nothing() {
