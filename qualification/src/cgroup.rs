@@ -114,6 +114,11 @@ impl Subtree {
         }
         Ok(tree)
     }
+
+    /// Returns the file that suspends all its processes, if the host has cgroup2. They can still be killed then.
+    pub fn freeze_file(&self) -> Option<PathBuf> {
+        self.directories.iter().map(|directory| directory.join("cgroup.freeze")).find(|file| file.exists())
+    }
 }
 
 impl Drop for Subtree {

@@ -73,14 +73,14 @@ pub const DROPPED_CAPABILITIES: &str =
 pub fn supervise(plan: &BootPlan) -> io::Result<()> {
     let hierarchies = if plan.nspawn { Vec::new() } else { cgroup::host_hierarchies()? };
     let subtree = Subtree::create(&hierarchies, &plan.cgroup)?;
-    let outcome = run_node(plan);
+    let outcome = run_node(plan, subtree.freeze_file());
     let unmounted = umount2(&plan.own.root, MntFlags::MNT_DETACH); // fails if it was never mounted
     drop(subtree);
     outcome.and_then(|()| Ok(unmounted?))
 }
 
-fn run_node(plan: &BootPlan) -> io::Result<()> {
-    let killer = InitKiller::spawn();
+fn run_node(plan: &BootPlan, freeze_file: Option<PathBuf>) -> io::Result<()> {
+    let killer = InitKiller::spawn(freeze_file);
     unshare(CloneFlags::CLONE_NEWNS | CloneFlags::CLONE_NEWNET)?;
     mount(none(), "/", none(), MsFlags::MS_REC | MsFlags::MS_PRIVATE, none())?;
     network::bring_up_loopback()?;
@@ -115,7 +115,7 @@ fn run_node(plan: &BootPlan) -> io::Result<()> {
 struct InitKiller(Arc<AtomicI32>);
 
 impl InitKiller {
-    fn spawn() -> Self {
+    fn spawn(freeze_file: Option<PathBuf>) -> Self {
         let init = Arc::new(AtomicI32::new(0));
         let tied = Arc::clone(&init);
         std::thread::spawn(move || {
@@ -123,6 +123,10 @@ impl InitKiller {
             wait_for(Duration::from_secs(30), || (tied.load(Ordering::Acquire) > 0).then_some(()));
             let pid = tied.load(Ordering::Acquire);
             if pid > 0 {
+                // The others outlive the init by a moment, and could record its death. A power cut leaves no such time.
+                if let Some(file) = freeze_file {
+                    let _ = fs::write(file, "1");
+                }
                 let _ = kill(Pid::from_raw(pid), Signal::SIGKILL);
             }
         });
