@@ -74,7 +74,8 @@ pub(super) async fn rename_node(state: &AppState, request: &CheckedCall<'_>) -> 
 pub(super) async fn keep_one_clone_instance(state: &AppState, request: &CheckedCall<'_>) -> Result<NodeView, Refusal> {
     let (id, form) = (request.path_node_id()?.clone(), request.json_body::<on::KeepClone>()?);
     require_removal_allowed(state, request, Some(&id)).await?;
-    run_audited(state, request, move |parts, actor| parts.fleet.keep_clone_instance(&id, &form, actor)).await?;
+    run_audited(state, request, move |parts, actor| parts.orders.keep_clone_instance_directly(&id, &form, actor))
+        .await?;
     get_node(state, request).await
 }
 

@@ -189,7 +189,7 @@ fn start_position_in_lineage(lineage: &Lineage, start: &StartId) -> Option<Start
 }
 
 /// If a copy could push the chosen start out of the lineage, a refused predecessor would identify that machine.
-pub(super) fn is_chosen_start(lineage: &Lineage, start: &StartId) -> bool {
+fn is_chosen_start(lineage: &Lineage, start: &StartId) -> bool {
     lineage.chosen_start.as_ref() == Some(start)
 }
 

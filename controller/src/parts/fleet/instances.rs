@@ -91,7 +91,9 @@ impl Fleet {
 
     /// Returns whether the last decision about this node chose this start.
     pub(crate) fn is_chosen_start(&self, id: &NodeId, start: &StartId) -> bool {
-        self.lineage_from_journal(id).is_some_and(|lineage| clones::is_chosen_start(&lineage, start))
+        let journal = self.journal.snapshot();
+        let decision = journal.machine(id).and_then(|machine| machine.clone_decision.as_ref());
+        decision.is_some_and(|decision| decision.instance.start_id.as_ref() == Some(start))
     }
 
     /// Keeps one instance of a frozen identity. The others learn that they are frozen.

@@ -13,7 +13,7 @@ use lucia_proto::base::actions::AuditAction;
 use lucia_proto::base::bounded::Version;
 use lucia_proto::base::challenge::Nonce;
 use lucia_proto::base::code::Code;
-use lucia_proto::base::ids::NodeId;
+use lucia_proto::base::ids::{NodeId, StartId};
 use lucia_proto::base::text::escape;
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::files::journal::EventActor;
@@ -470,10 +470,24 @@ impl Orders {
         Ok(())
     }
 
+    /// Keeps an instance without an order, and stops delivering the keeps that this overrules.
+    pub(crate) fn keep_clone_instance_directly(
+        &self,
+        node: &NodeId,
+        form: &KeepInstanceForm,
+        actor: &EventActor,
+    ) -> Result<(), Refusal> {
+        let orders = lock(&self.book);
+        self.fleet.keep_clone_instance(node, form, actor)?;
+        self.rebuild_delivery_index(&orders);
+        Ok(())
+    }
+
     pub(super) fn rebuild_delivery_index(&self, orders: &OrderBook) {
         // Every heartbeat needs the lock of `delivery`, so do the slow work before taking it.
         let now = self.clock.now();
-        let DeliveryIndex { waiting, decisions } = build_delivery_index(orders, now);
+        let DeliveryIndex { waiting, decisions } =
+            build_delivery_index(orders, |node, start| self.fleet.is_chosen_start(node, start), now);
         let overtaken = orders.all().flat_map(TrackedOrder::superseded_nodes).collect();
         let withheld = scripts_withheld_by_stops(orders, now);
         let ends = orders.all().filter(|entry| entry.is_pending_removal(now));
@@ -490,7 +504,7 @@ impl Orders {
     }
 }
 
-/// An earlier decision that is still undelivered would stop the machine that `later` keeps.
+/// Ends the undelivered keeps that `later` replaces, which would otherwise show as waiting until they expire.
 fn supersede_earlier_keeps(orders: &mut OrderBook, later: &TrackedOrder, now: UnixTime) -> Result<(), Refusal> {
     let is_applied_keep = |entry: &TrackedOrder| {
         matches!(entry.body.effect(), Effect::Keeps(_)) && entry.row.controller.as_ref().is_some_and(is_successful)
@@ -540,7 +554,11 @@ pub(super) struct DeliveryIndex {
     pub(super) decisions: BTreeMap<NodeId, Arc<PendingOrder>>,
 }
 
-pub(super) fn build_delivery_index(orders: &OrderBook, now: UnixTime) -> DeliveryIndex {
+pub(super) fn build_delivery_index(
+    orders: &OrderBook,
+    is_chosen_start: impl Fn(&NodeId, &StartId) -> bool,
+    now: UnixTime,
+) -> DeliveryIndex {
     let mut entries: Vec<&TrackedOrder> = orders
         .all()
         .filter(|entry| {
@@ -555,6 +573,12 @@ pub(super) fn build_delivery_index(orders: &OrderBook, now: UnixTime) -> Deliver
     for entry in entries {
         let nodes: Vec<&NodeId> = entry.head.nodes.iter().filter(|node| entry.waits_for_node(node, now)).collect();
         let effect = entry.body.effect();
+        // A keep that is not yet or no longer in force would stop the machine that is the node.
+        if let (Effect::Keeps(Some(start)), Some(node)) = (effect, entry.single_target_node())
+            && !is_chosen_start(node, start)
+        {
+            continue;
+        }
         // A decision that the controller could not carry out, or whose signer left, does not block the node's other
         // orders.
         let decides = effect.resolves_clone()

@@ -48,6 +48,8 @@ fn clone_decision_must_be_signed_executed_and_unexpired() {
         (entry.row.signed_at, entry.row.worker) = (is_signed.then_some(now), is_done.then(|| outcome(&fleet, None)));
         let mut book = lock(&world.parts.orders.book);
         book.save(entry.clone()).unwrap();
-        assert_eq!(build_delivery_index(&book, at).decisions.len(), holds, "{is_signed} {is_done} {at}");
+        let not_in_force = build_delivery_index(&book, |_, _| false, at);
+        assert!(not_in_force.decisions.is_empty() && not_in_force.waiting.is_empty());
+        assert_eq!(build_delivery_index(&book, |_, _| true, at).decisions.len(), holds, "{is_signed} {is_done} {at}");
     }
 }

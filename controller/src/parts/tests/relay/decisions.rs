@@ -1,6 +1,8 @@
 //! Two instances of one identity, and what each receives of the decision.
 
+use lucia_people::host_api::KeepInstanceForm;
 use lucia_proto::base::ids::StartId;
+use lucia_proto::files::journal::EventActor;
 
 use super::*;
 
@@ -73,13 +75,23 @@ fn execute(world: &World, node: &Machine, order: OrderId) {
 fn newer_decision_replaces_an_undelivered_one() {
     let (world, fleet, node) = world_with_owners();
     call_as(&world, &fleet, &node, 1);
-    let [_, newer] = [(2, 1), (3, 3)].map(|(copy, chosen)| {
+    let [older, newer] = [(2, 1), (3, 3)].map(|(copy, chosen)| {
         call_as(&world, &fleet, &node, copy);
         let order = sign_keep(&world, &fleet, &node, chosen);
         execute(&world, &node, order);
         order
     });
     assert_eq!([3, 1].map(|start| call_as(&world, &fleet, &node, start)), [Some(newer); 2]);
+    assert!(order_line(&world, older).state.is_finished());
+    // So does a decision without an order.
+    call_as(&world, &fleet, &node, 4);
+    let form = KeepInstanceForm { start_id: StartId::from_random([4; 16]) };
+    world
+        .parts
+        .orders
+        .keep_clone_instance_directly(node.id(), &form, &EventActor::Owner("alice".parse().unwrap()))
+        .unwrap();
+    assert_eq!(call_as(&world, &fleet, &node, 4), None);
 }
 
 // spec: CL-11
