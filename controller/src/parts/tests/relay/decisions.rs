@@ -114,7 +114,9 @@ fn decision_restores_the_chosen_instances_address() {
     let original = std::mem::replace(&mut node.from, [192, 0, 2, 66].into());
     call_as(&world, &fleet, &node, 2);
     execute(&world, &node, sign_keep(&world, &fleet, &node, 1));
-    assert_eq!(world.parts.node_view(node.id()).unwrap().node.address, Some(original));
+    let address = |world: &World| world.parts.node_view(node.id()).unwrap().node.address;
+    assert_eq!(address(&world), Some(original));
+    assert_eq!(address(&world.restart()), Some(original));
 }
 
 // spec: CL-9
