@@ -33,7 +33,7 @@ use crate::store::means::Outage;
 pub(crate) enum CallerKind {
     /// The only instance.
     Sole,
-    /// An instance of a frozen identity. It receives only the decision and revocations.
+    /// An instance of a frozen identity. It receives only a split and revocations.
     Frozen,
     /// A rejected instance. It receives only the decision, and its reports and questions do not count as the
     /// node's.

@@ -16,7 +16,7 @@ use lucia_proto::base::limits::{
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::node::agent::SupportedKinds;
 use lucia_proto::orders::exchange::{NodeOutcome, OrdersReply, OrdersReport};
-use lucia_proto::orders::{Effect, OrderCode, OrderId, OrderKind, SignedOrder};
+use lucia_proto::orders::{OrderCode, OrderId, OrderKind, SignedOrder};
 use lucia_proto::owners::freshness::SignedFreshness;
 use lucia_proto::pki::key::VerificationCode;
 
@@ -54,8 +54,6 @@ pub(super) struct OwnerQuery {
 pub(super) struct PendingOrder {
     pub(super) id: OrderId,
     kind: OrderKind,
-    /// Whether it decides about a cloned identity.
-    is_about_instances: bool,
     pub(super) not_after: Option<UnixTime>,
     pub(super) signed: SignedOrder,
     /// Whether it ends all instances of the identity. Each must receive it, whichever reports first.
@@ -68,25 +66,9 @@ pub(super) struct PendingOrder {
 }
 
 impl PendingOrder {
-    pub(super) fn new(
-        id: OrderId,
-        kind: OrderKind,
-        effect: Effect<'_>,
-        not_after: Option<UnixTime>,
-        signed: SignedOrder,
-    ) -> Self {
+    pub(super) fn new(id: OrderId, kind: OrderKind, not_after: Option<UnixTime>, signed: SignedOrder) -> Self {
         let bytes = signed.to_bytes().map_or(usize::MAX, |bytes| bytes.len());
-        Self {
-            id,
-            kind,
-            is_about_instances: effect.resolves_clone(),
-            not_after,
-            signed,
-            splits: false,
-            is_dated: false,
-            is_revocation: false,
-            bytes,
-        }
+        Self { id, kind, not_after, signed, splits: false, is_dated: false, is_revocation: false, bytes }
     }
 
     fn is_expired(&self, now: UnixTime) -> bool {
@@ -441,9 +423,8 @@ impl DeliveryState {
         let is_ready = |order: &&Arc<PendingOrder>| self.deferred.get(node).is_none_or(|ids| !ids.contains(&order.id));
         let order = match caller_kind {
             CallerKind::Sole => split.or_else(|| waiting.clone().find(is_ready)).or_else(|| waiting.next()),
-            CallerKind::Frozen => {
-                split.or_else(|| waiting.find(|order| order.is_about_instances || order.is_revocation))
-            }
+            // A keep ends its freeze, so one that still waits is about an earlier freeze.
+            CallerKind::Frozen => split.or_else(|| waiting.find(|order| order.splits || order.is_revocation)),
             CallerKind::Refused => decision,
         };
         order.map(AsRef::as_ref)

@@ -588,7 +588,7 @@ pub(super) fn build_delivery_index(
         if nodes.is_empty() && !decides {
             continue;
         }
-        let mut order = PendingOrder::new(entry.id, entry.kind(), effect, entry.not_after(), to_signed_order(entry));
+        let mut order = PendingOrder::new(entry.id, entry.kind(), entry.not_after(), to_signed_order(entry));
         order.splits = decides && effect.removes_identity();
         order.is_dated = entry.change.is_some();
         order.is_revocation = entry.body.is_revocation();

@@ -30,7 +30,7 @@ fn overflow_is_sent_with_the_next_heartbeat() {
     let mut delivery = delivery_with_trust(&world);
     let mut signed = world.order(OrderKind::SshKey);
     signed.body = "x".repeat(61 * 1024);
-    let order = Arc::new(PendingOrder::new(signed.id(), OrderKind::SshKey, Effect::None, None, signed));
+    let order = Arc::new(PendingOrder::new(signed.id(), OrderKind::SshKey, None, signed));
     let node = &world.node.node_id;
     delivery.set_pending_orders([(node.clone(), vec![order])].into(), BTreeMap::new());
     let holding = |bundle_version, roster_version| {
@@ -51,7 +51,7 @@ fn overflow_is_sent_with_the_next_heartbeat() {
     // An expired order is no longer delivered, even before the next tick.
     let mut signed = world.order(OrderKind::RemoveIdentity);
     signed.body.clear();
-    let order = Arc::new(PendingOrder::new(signed.id(), OrderKind::RemoveIdentity, Effect::Wipes, Some(NOW), signed));
+    let order = Arc::new(PendingOrder::new(signed.id(), OrderKind::RemoveIdentity, Some(NOW), signed));
     delivery.set_pending_orders([(node.clone(), vec![order])].into(), BTreeMap::new());
     let report = holding(3, 5).1;
     assert!(
@@ -78,7 +78,7 @@ fn unsupported_order_waits_without_blocking_later_ones() {
     let mut delivery = delivery_with_trust(&world);
     let order = |kind: OrderKind| {
         let signed = world.order(kind);
-        Arc::new(PendingOrder::new(signed.id(), kind, Effect::None, None, signed))
+        Arc::new(PendingOrder::new(signed.id(), kind, None, signed))
     };
     let (first, second) = (order(OrderKind::RemoveIdentity), order(OrderKind::SshKey));
     let node = &world.node.node_id;
@@ -164,7 +164,7 @@ fn instances_cannot_displace_each_others_queries() {
     assert_eq!(delivery.take_nodes_with_withdrawn_query(), [], "the other one's question takes its place");
     assert_eq!(delivery.unwritten_freshness_queries(8, at + interval / 2), [], "each is a write");
     let signed = world.order(OrderKind::SshKey);
-    let order = Arc::new(PendingOrder::new(signed.id(), OrderKind::SshKey, Effect::None, None, signed));
+    let order = Arc::new(PendingOrder::new(signed.id(), OrderKind::SshKey, None, signed));
     delivery.set_pending_orders([(node.clone(), vec![order])].into(), BTreeMap::new());
     assert_eq!(delivery.unwritten_freshness_queries(8, at + interval / 2).len(), 1, "unless an owner waits for it");
     delivery.set_pending_orders(BTreeMap::new(), BTreeMap::new());

@@ -76,7 +76,7 @@ fn newer_decision_replaces_an_undelivered_one() {
     let (world, fleet, node) = world_with_owners();
     call_as(&world, &fleet, &node, 1);
     let [older, newer] = [(2, 1), (3, 3)].map(|(copy, chosen)| {
-        call_as(&world, &fleet, &node, copy);
+        assert_eq!(call_as(&world, &fleet, &node, copy), None, "the owner may yet choose this one");
         let order = sign_keep(&world, &fleet, &node, chosen);
         execute(&world, &node, order);
         order
