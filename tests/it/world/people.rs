@@ -71,7 +71,7 @@ impl World {
 
     /// Keeps the instance with this start id.
     pub(crate) fn keep(&self, id: &NodeId, start_id: StartId) {
-        self.controller().fleet.keep_clone_instance(id, &KeepInstanceForm { start_id }, ACTOR).unwrap();
+        self.controller().orders.keep_clone_instance_directly(id, &KeepInstanceForm { start_id }, ACTOR).unwrap();
     }
 
     /// Keeps neither instance.

@@ -90,17 +90,19 @@ impl Fleet {
     }
 
     /// Returns whether the last decision about this node chose this start.
-    pub(crate) fn is_chosen_start(&self, id: &NodeId, start: &StartId) -> bool {
+    pub(crate) fn is_keep_in_force(&self, id: &NodeId, start: &StartId) -> bool {
         let journal = self.journal.snapshot();
         let decision = journal.machine(id).and_then(|machine| machine.clone_decision.as_ref());
         decision.is_some_and(|decision| decision.instance.start_id.as_ref() == Some(start))
     }
 
     /// Keeps one instance of a frozen identity. The others learn that they are frozen.
-    ///
-    /// # Errors
-    /// `not_frozen`, `unknown_node`, `invalid_onboarding_request` unless exactly one instance has that start.
-    pub fn keep_clone_instance(&self, id: &NodeId, form: &KeepInstanceForm, actor: &EventActor) -> Result<(), Refusal> {
+    pub(crate) fn keep_clone_instance(
+        &self,
+        id: &NodeId,
+        form: &KeepInstanceForm,
+        actor: &EventActor,
+    ) -> Result<(), Refusal> {
         let now = self.clock.now();
         let unknown = || Refusal::unknown_node(id);
         let known = self.nodes.get(id).ok_or_else(unknown)?;

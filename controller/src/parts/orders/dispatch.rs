@@ -291,7 +291,7 @@ impl Orders {
         for mut entry in due {
             let Some(outcome) = self.execute_controller_step(&entry, now) else { continue };
             entry.row.controller = Some(outcome.clone());
-            let settled = supersede_earlier_keeps(&mut orders, &entry, now).and_then(|()| {
+            let settled = self.supersede_overruled_keeps(&mut orders, &outcome.node_id, now).and_then(|()| {
                 self.save_and_audit_outcomes(&mut orders, entry, std::slice::from_ref(&outcome), Actor::Controller)
             });
             self.rebuild_delivery_index(&orders);
@@ -344,7 +344,7 @@ impl Orders {
             Effect::Keeps(Some(start)) => {
                 match self.fleet.keep_clone_instance(node, &KeepInstanceForm { start_id: start.clone() }, &actor) {
                     // Another decision came first, and this one would stop the machine that it chose.
-                    Err(refusal) if refusal.code == Code::NotFrozen && !self.fleet.is_chosen_start(node, start) => {
+                    Err(refusal) if refusal.code == Code::NotFrozen && !self.fleet.is_keep_in_force(node, start) => {
                         return outcome(Some(OrderCode::NotPossible));
                     }
                     done => done,
@@ -471,15 +471,34 @@ impl Orders {
     }
 
     /// Keeps an instance without an order, and stops delivering the keeps that this overrules.
-    pub(crate) fn keep_clone_instance_directly(
+    ///
+    /// # Errors
+    /// `not_frozen`, `unknown_node`, `invalid_onboarding_request` unless exactly one instance has that start.
+    pub fn keep_clone_instance_directly(
         &self,
         node: &NodeId,
         form: &KeepInstanceForm,
         actor: &EventActor,
     ) -> Result<(), Refusal> {
-        let orders = lock(&self.book);
+        let mut orders = lock(&self.book);
         self.fleet.keep_clone_instance(node, form, actor)?;
         self.rebuild_delivery_index(&orders);
+        self.supersede_overruled_keeps(&mut orders, node, self.clock.now())
+    }
+
+    /// Ends a node's undelivered keeps that are no longer in force, which would otherwise show as waiting until they expire.
+    fn supersede_overruled_keeps(&self, orders: &mut OrderBook, node: &NodeId, now: UnixTime) -> Result<(), Refusal> {
+        let is_overruled = |entry: &&TrackedOrder| {
+            matches!(entry.body.effect(), Effect::Keeps(Some(start)) if !self.fleet.is_keep_in_force(node, start))
+                && entry.row.controller.as_ref().is_some_and(is_successful)
+                && entry.waits_for_node(node, now)
+        };
+        let overruled: Vec<_> = orders.all().filter(is_overruled).cloned().collect();
+        for mut entry in overruled {
+            let refused = Some(OrderCode::Overridden);
+            entry.update_node_outcome_if_changed(Outcome { node_id: node.clone(), at: now, refused });
+            orders.save(entry)?;
+        }
         Ok(())
     }
 
@@ -487,7 +506,7 @@ impl Orders {
         // Every heartbeat needs the lock of `delivery`, so do the slow work before taking it.
         let now = self.clock.now();
         let DeliveryIndex { waiting, decisions } =
-            build_delivery_index(orders, |node, start| self.fleet.is_chosen_start(node, start), now);
+            build_delivery_index(orders, |node, start| self.fleet.is_keep_in_force(node, start), now);
         let overtaken = orders.all().flat_map(TrackedOrder::superseded_nodes).collect();
         let withheld = scripts_withheld_by_stops(orders, now);
         let ends = orders.all().filter(|entry| entry.is_pending_removal(now));
@@ -502,24 +521,6 @@ impl Orders {
         delivery.set_pending_orders(waiting, decisions);
         delivery.set_superseded_orders(overtaken);
     }
-}
-
-/// Ends the undelivered keeps that `later` replaces, which would otherwise show as waiting until they expire.
-fn supersede_earlier_keeps(orders: &mut OrderBook, later: &TrackedOrder, now: UnixTime) -> Result<(), Refusal> {
-    let is_applied_keep = |entry: &TrackedOrder| {
-        matches!(entry.body.effect(), Effect::Keeps(_)) && entry.row.controller.as_ref().is_some_and(is_successful)
-    };
-    if !is_applied_keep(later) {
-        return Ok(());
-    }
-    let applied: Vec<_> =
-        orders.all().filter(|entry| is_applied_keep(entry) && !entry.is_expired(now)).cloned().collect();
-    for mut earlier in applied {
-        if earlier.supersede_on_shared_nodes(later, now) {
-            orders.save(earlier)?;
-        }
-    }
-    Ok(())
 }
 
 /// Whether this is the worker's answer to this order with its current signatures.
@@ -556,7 +557,7 @@ pub(super) struct DeliveryIndex {
 
 pub(super) fn build_delivery_index(
     orders: &OrderBook,
-    is_chosen_start: impl Fn(&NodeId, &StartId) -> bool,
+    is_keep_in_force: impl Fn(&NodeId, &StartId) -> bool,
     now: UnixTime,
 ) -> DeliveryIndex {
     let mut entries: Vec<&TrackedOrder> = orders
@@ -575,7 +576,7 @@ pub(super) fn build_delivery_index(
         let effect = entry.body.effect();
         // A keep that is not yet or no longer in force would stop the machine that is the node.
         if let (Effect::Keeps(Some(start)), Some(node)) = (effect, entry.single_target_node())
-            && !is_chosen_start(node, start)
+            && !is_keep_in_force(node, start)
         {
             continue;
         }

@@ -196,7 +196,7 @@ fn frozen_node_gets_no_calls_until_resolved() {
     assert_eq!(story.reply(&call), Some(RequestsReply::default()));
     assert_eq!((calls(1), calls(2), refusal_code(ask())), (busy, busy, Some(Code::AskFailed)));
     assert_eq!(story.progress(order).waiting, Some(WaitReason::Frozen));
-    parts.fleet.keep_clone_instance(node.id(), &KeepInstanceForm { start_id: start(2) }, OPERATOR).unwrap();
+    parts.orders.keep_clone_instance_directly(node.id(), &KeepInstanceForm { start_id: start(2) }, OPERATOR).unwrap();
     assert_eq!((calls(1), calls(2)), (busy, [None; 2]));
     assert_eq!(story.output(order).unwrap(), "2");
 }

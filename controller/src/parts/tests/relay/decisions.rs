@@ -92,6 +92,7 @@ fn newer_decision_replaces_an_undelivered_one() {
         .keep_clone_instance_directly(node.id(), &form, &EventActor::Owner("alice".parse().unwrap()))
         .unwrap();
     assert_eq!(call_as(&world, &fleet, &node, 4), None);
+    assert!(order_line(&world, newer).state.is_finished());
 }
 
 // spec: CL-11
