@@ -14,7 +14,7 @@ use lucia_proto::base::ids::{BootId, StartId};
 use lucia_proto::base::limits::{FORMER_STARTS_MAX, INSTANCES_MAX, KNOWN_STARTS_MAX};
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::files::journal::{CloneDecisionRow, FrozenRow, Instance};
-use lucia_proto::node::enrollment::Lineage;
+use lucia_proto::node::enrollment::{IdentityRecord, Lineage};
 use lucia_proto::node::heartbeat::{HeartbeatFields, late_chain_value};
 
 /// How many issued but skipped chain values are remembered.
@@ -449,6 +449,12 @@ pub(super) fn apply_clone_decision(
         ..empty_lineage()
     });
     *chain_state = ChainState::default();
+}
+
+/// A rejected instance may have called last, and DNS, DHCP reservations and the inventory follow the record.
+pub(super) fn forget_rejected_reports(record: &mut IdentityRecord, decision: &CloneDecisionRow) {
+    record.address = Some(decision.instance.address);
+    record.last_heartbeat.take_if(|heartbeat| heartbeat.start_id != decision.instance.start_id);
 }
 
 /// Reconciles a record with the journal at startup. What the journal has is decided. What only the record has is also

@@ -117,8 +117,7 @@ impl Fleet {
         let mut state = lock(&known.state);
         let NodeState { record: Some(record), chain_state: thread, dirty, .. } = &mut *state else { return Ok(()) };
         clones::apply_clone_decision(&mut record.lineage, thread, &decision);
-        // The rejected instance may have called last, and DNS and the inventory follow this address.
-        record.address = Some(decision.instance.address);
+        clones::forget_rejected_reports(record, &decision);
         *dirty = true;
         Ok(())
     }

@@ -92,11 +92,11 @@ impl Fleet {
                  it"
             ))?;
             let mut record = known.remove(id);
-            // A record from before the decision may have the rejected instance's address.
+            // Records are written later than the journal, so this one may predate the decision.
             if let (Some(record), Some(decision)) = (&mut record, &machine.clone_decision)
                 && record.lineage.as_ref().and_then(|lineage| lineage.decided_at) != Some(decision.at)
             {
-                record.address = Some(decision.instance.address);
+                clones::forget_rejected_reports(record, decision);
             }
             if let Some(record) = &mut record
                 && clones::reconcile_with_journal(

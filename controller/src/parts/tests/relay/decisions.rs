@@ -117,6 +117,7 @@ fn decision_restores_the_chosen_instances_address() {
     execute(&world, &node, sign_keep(&world, &fleet, &node, 1));
     let address = |world: &World| world.parts.node_view(node.id()).unwrap().node.address;
     assert_eq!(address(&world), Some(original));
+    assert!(world.parts.fleet.supported_kinds(node.id()).is_none(), "only the copy's heartbeat was on record");
     assert_eq!(address(&world.restart()), Some(original));
 }
 
