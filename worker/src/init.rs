@@ -101,13 +101,13 @@ pub enum InitError {
          run: lucia-enrollment-worker doctor"
     )]
     FleetExists { path: PathBuf },
-    /// Another file already exists.
+    /// A file of a fleet exists, but no ledger.
     #[error(
-        "{path} already exists and is never overwritten, because a fleet's root is permanent. If an earlier `init` \
-         was interrupted (there is no ledger.jsonl), nothing was issued: move the directory's contents away, then run \
-         `lucia-enrollment-worker init` again"
+        "{path} already exists and is never overwritten, but ledger.jsonl is missing. If this was a working fleet, \
+         restore it from a backup. If an earlier `init` was interrupted, nothing was issued: move the directory's \
+         contents away, then run `lucia-enrollment-worker init` again"
     )]
-    AlreadyExists { path: PathBuf },
+    LeftoverFile { path: PathBuf },
     /// There was a fleet, and its files are gone.
     #[error(
         "{path} held a fleet whose files are missing; restore them from a backup. To create a new fleet here \
@@ -184,7 +184,7 @@ pub fn create_fleet_with_ca(
     }
     for name in [ANCHOR, "ca", "worker.key", "bundle.json", "receipts"] {
         if dir.exists(&known_file_name(name))? {
-            return Err(InitError::AlreadyExists { path: dir.entry_path(&known_file_name(name)) });
+            return Err(InitError::LeftoverFile { path: dir.entry_path(&known_file_name(name)) });
         }
     }
     if Lease::read_marker(&dir, &lease_file_name(), MARKER)? == MarkerState::Present {
