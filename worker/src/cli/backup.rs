@@ -76,12 +76,16 @@ fn set_up(site: &Site<'_>, to: PathBuf, recipient: Option<&str>) -> VerbResult {
     let fleet = read_fleet(site.config)?;
     age::check_installed()?;
     prepare_directory(site, &to)?;
+    let has_backup = destination::has_backup(&to, fleet);
     if matches!(BackupSettings::read(settings_dir(site.settings_path)), Ok(Some(_))) {
         print(
             "Backups are already set up. KEEP THE OLD KEY: the existing backups need it, and it stays in use unless this command finishes.\n\n",
         );
-    } else if destination::has_backup(&to, fleet) {
+    } else if has_backup {
         print("This directory already has backups of this fleet. KEEP THE OLD KEY: they need it.\n\n");
+    }
+    if has_backup && recipient.is_none() {
+        print("The new backup replaces any from today. If you need that one, copy it before you continue.\n\n");
     }
     let recipient = recipient.map_or_else(|| create_recovery_key(fleet), Ok)?;
     let mount_point = to.canonicalize()?.ancestors().find(|dir| is_mount_point(dir)).map(Path::to_owned);
