@@ -125,7 +125,8 @@ impl TransportError {
             }
             Self::Unverified { .. } => {
                 "check controller-url, controller-name and root-file in /etc/lucia/agent.toml, and what is answering \
-                 at that address; exempt this connection from TLS inspection"
+                 at that address; exempt this connection from TLS inspection. If the site has a new root, run \
+                 `lucia-node-agent join` with its URL and --root-sha256"
             }
             Self::RevokedCa(_) => {
                 "it may be a thief's server, so check this machine's DNS; if the site was restored from before the \

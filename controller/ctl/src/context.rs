@@ -59,7 +59,7 @@ problems! {
         NoHome = "", CONFIG, ["cannot find the contexts file: neither XDG_CONFIG_HOME nor HOME is set"], ["pass --config FILE"];
         Taken(name: ContextName) = "context_taken", USAGE,
             ["context {name} already exists with a different controller, root or owner"],
-            ["choose another name with --context NAME, or run luciactl account context remove {name}"];
+            ["choose another name with --context NAME, or, if it is the same fleet, run luciactl account context remove {name}"];
         Write(why: String) = "", CONFIG, ["cannot save the contexts: {why}"];
     }
 }
