@@ -46,7 +46,7 @@ impl OrderBody for CloneDecision {
         lines.push(match self.decision {
             Decision::Keep => {
                 let start = display_or_unknown(self.start_id.as_ref());
-                format!("Keeps instance {start} and permanently freezes all others")
+                format!("Keeps instance {start} and stops the others. They still have the key: if one is not yours, split instead")
             }
             Decision::Split => "Keeps no instance and permanently bars the key".to_owned(),
         });
