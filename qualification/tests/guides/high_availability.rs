@@ -105,6 +105,11 @@ fn upgrade_and_reinstall(added: &FailoverSite, fleet: &Quickstart) {
 /// Restores a dump, after the worker has seen later changes.
 fn recover_from_lost_commits(added: &FailoverSite, fleet: &Quickstart) {
     let (site, alice) = (&fleet.site, owner(fleet));
+    // A takeover while they stop would lose two terms, and the second loss would cancel the order at the end.
+    sh(&added.standby, "systemctl reset-failed; systemctl stop lucia-controller");
+    eventually(site, "luciactl nodes");
+    sh(&added.standby, "systemctl start lucia-controller");
+    ok(added.wait_until_ready(fleet));
     sh(&added.database, "cd /; runuser -u postgres -- pg_dump lucia >/root/lucia.sql");
     let exported = "/var/lib/lucia/controller/onboarding/state.json";
     let exports_nodes = |count: u8| format!("test $(grep -o publicKeyPem {exported} | wc -l) = {count}");
