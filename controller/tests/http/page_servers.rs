@@ -494,5 +494,9 @@ fn server_overview_fits_a_laptop_screen() {
             "{width}"
         );
         browser.screenshot(&format!("attention-{width}"));
+        // In an outage every row needs attention, and laying them all out would block the page.
+        browser.run("document.querySelector('.nodes').style.marginTop = '1000vh'");
+        let is_drawn = "document.querySelector('td.look:not(:empty)').checkVisibility({ contentVisibilityAuto: true })";
+        browser.until("rows outside the window to be skipped", |browser| !browser.is_true(is_drawn));
     }
 }
