@@ -454,7 +454,12 @@ pub(super) fn apply_clone_decision(
 /// A rejected instance may have called last, and DNS, DHCP reservations and the inventory follow the record.
 pub(super) fn forget_rejected_reports(record: &mut IdentityRecord, decision: &CloneDecisionRow) {
     record.address = Some(decision.instance.address);
-    record.last_heartbeat.take_if(|heartbeat| heartbeat.start_id != decision.instance.start_id);
+    let start = &decision.instance.start_id;
+    if record.last_heartbeat.take_if(|heartbeat| heartbeat.start_id != *start).is_some() {
+        let instances = record.lineage.iter().flat_map(|lineage| lineage.instances.iter().chain(&lineage.heard));
+        let chosen = instances.filter(|instance| instance.start_id == *start);
+        record.last_seen_at = chosen.filter_map(|instance| instance.last_seen_at).max().or(record.last_seen_at);
+    }
 }
 
 /// Reconciles a record with the journal at startup. What the journal has is decided. What only the record has is also

@@ -50,9 +50,11 @@ impl Readiness {
     #[must_use]
     pub fn describe_problem(self) -> Option<String> {
         match self {
-            Self::Unsupported => {
-                Some("its agent does not support orders: update it to the controller's version".to_owned())
-            }
+            Self::Unsupported => Some(
+                "its agent has not reported that it supports orders; if that lasts, update it to the controller's \
+                 version"
+                    .to_owned(),
+            ),
             Self::OlderRoster(current, newest) => Some(format!(
                 "orders are paused until it has roster version {newest} (it has {current}), which it will receive with \
                  its next heartbeat"

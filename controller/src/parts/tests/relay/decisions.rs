@@ -112,11 +112,15 @@ fn second_decision_about_one_freeze_is_refused() {
 fn decision_restores_the_chosen_instances_address() {
     let (world, fleet, mut node) = world_with_owners();
     call_as(&world, &fleet, &node, 1);
+    let id = node.id().clone();
+    let last_seen = |world: &World| world.parts.node_view(&id).unwrap().node.last_seen_at;
+    let original_seen_at = last_seen(&world);
+    world.advance(5);
     let original = std::mem::replace(&mut node.from, [192, 0, 2, 66].into());
     call_as(&world, &fleet, &node, 2);
     execute(&world, &node, sign_keep(&world, &fleet, &node, 1));
     let address = |world: &World| world.parts.node_view(node.id()).unwrap().node.address;
-    assert_eq!(address(&world), Some(original));
+    assert_eq!((address(&world), last_seen(&world)), (Some(original), original_seen_at));
     assert!(world.parts.fleet.supported_kinds(node.id()).is_none(), "only the copy's heartbeat was on record");
     assert_eq!(address(&world.restart()), Some(original));
 }
