@@ -482,8 +482,9 @@ impl Orders {
     ) -> Result<(), Refusal> {
         let mut orders = lock(&self.book);
         self.fleet.keep_clone_instance(node, form, actor)?;
+        let superseded = self.supersede_overruled_keeps(&mut orders, node, self.clock.now());
         self.rebuild_delivery_index(&orders);
-        self.supersede_overruled_keeps(&mut orders, node, self.clock.now())
+        superseded
     }
 
     /// Ends a node's undelivered keeps that are no longer in force, which would otherwise show as waiting until they expire.

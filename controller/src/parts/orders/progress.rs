@@ -406,7 +406,7 @@ impl TrackedOrder {
         is_news
     }
 
-    /// Returns the nodes where `supersede_on_shared_nodes` ended it but which may have carried it out before.
+    /// Returns the nodes where a later order or decision ended it but which may have carried it out before.
     pub(super) fn superseded_nodes(&self) -> impl Iterator<Item = (NodeId, OrderId)> {
         let ended = self.row.nodes.iter().filter(|outcome| is_superseded(outcome));
         ended.map(|outcome| (outcome.node_id.clone(), self.id))
