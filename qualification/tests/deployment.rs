@@ -162,6 +162,11 @@ fn set_up(host: &Node) {
         assert_setup_refuses(host, "lucia-enrollment-worker setup --name other.example.org", file);
         sh(host, "rm -r /etc/lucia");
     }
+    for file in [ROOT_KEY, "/var/lib/lucia/controller/store/former"] {
+        sh(host, &format!("install -D -m 600 /etc/passwd {file}"));
+        assert_setup_refuses(host, SETUP, "restore");
+        sh(host, &format!("{SETUP} 2>&1 | grep mktemp | sh -e && test ! -e {file}"));
+    }
     // Stopped halfway, and under a umask that would hide the settings from the services.
     sh(host, &format!("systemctl mask lucia-enrollment-worker && umask 077 && ! {SETUP}"));
     let made = settings_and_ca(host);

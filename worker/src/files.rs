@@ -13,6 +13,12 @@ pub(crate) const SMALL_FILE_MAX: u64 = 64 * 1024;
 /// Far more files than the worker's directory or its `ca` ever has.
 pub(crate) const OWN_FILES_MAX: usize = 1024;
 
+/// A file whose write was interrupted does not count.
+pub(crate) fn has_files(dir: &Path) -> bool {
+    let mut entries = dir.read_dir().into_iter().flatten().flatten();
+    entries.any(|entry| entry.path().extension().is_none_or(|extension| extension != "pending"))
+}
+
 /// Why one of the worker's text files cannot be loaded.
 #[derive(Debug, Error)]
 pub enum FileError {

@@ -34,7 +34,7 @@ use crate::backup::state::{self, LastBackup};
 use crate::bundle_update::parse_root_key;
 use crate::config::{Config, Settings};
 use crate::error_chain;
-use crate::files::{OWN_FILES_MAX, known_file_name};
+use crate::files::{OWN_FILES_MAX, has_files, known_file_name};
 use crate::ledger::{self, Entry};
 use crate::program::Program;
 use crate::renewal::{CaSource, RenewalReason, renew_ca};
@@ -389,12 +389,6 @@ impl Restoration<'_> {
         steps.push("Go through \"Check what the backup missed\" in the guide for backups.");
         format_next_steps(&steps)
     }
-}
-
-/// A file whose write was interrupted does not count.
-fn has_files(dir: &Path) -> bool {
-    let mut entries = dir.read_dir().into_iter().flatten().flatten();
-    entries.any(|entry| entry.path().extension().is_none_or(|extension| extension != "pending"))
 }
 
 fn resolve_owner(FileOwnership { user, group, .. }: &FileOwnership) -> Option<(u32, u32)> {

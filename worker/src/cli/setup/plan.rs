@@ -21,6 +21,7 @@ use super::root_key::{protected_dir, read_copies};
 use super::steps::{SetupStep, has_changed_since_start, program_output, run_program, socket_dir_tmpfiles_rules};
 use crate::cli::site::{CONTROLLER, WORKER};
 use crate::config::{Config, NameOrId, Settings, default_settings_text, parse_endpoint_names};
+use crate::files::has_files;
 
 const CONTROLLER_TEMPLATE: &str = include_str!("../../../../controller/controller.toml");
 const COMPOSE_TEMPLATE: &str = include_str!("../../../../controller/compose.yaml");
@@ -107,6 +108,7 @@ pub(super) fn plan_setup(args: &SetupArgs, settings_path: &Path) -> Result<(Site
     };
     if !host.has_fleet() {
         refuse_unfinished_ca(&host.config.state_dir)?;
+        refuse_former_sites_state(&host.config)?;
         steps.push(SetupStep::Init(host.config.state_dir.clone()));
     }
     steps.extend(plan_root_certificate(&host)?);
@@ -153,6 +155,23 @@ fn refuse_unfinished_ca(state_dir: &Path) -> Result<(), Exit> {
          backup. If its first setup was interrupted, run this and then setup again:\n  \
          mv {0}/* \"$(mktemp -d {0}.unfinished.XXXX)\"",
         state_dir.display()
+    )))
+}
+
+/// A new CA would match neither the root key nor the controller's database of a site that lost only its worker.
+fn refuse_former_sites_state(config: &Config) -> Result<(), Exit> {
+    let (key_dir, controller) = (protected_dir(&config.state_dir), &config.controller_state);
+    let left = [has_files(&key_dir).then_some(&key_dir), has_files(&controller.join("store")).then_some(controller)];
+    let left: Vec<_> = left.into_iter().flatten().map(|dir| dir.display().to_string()).collect();
+    if left.is_empty() {
+        return Ok(());
+    }
+    Err(Exit::failed(format!(
+        "this host has state of a site whose CA is not in {0}. To keep that fleet, restore a backup: see \
+         `lucia-enrollment-worker restore --help`. For a new fleet, run this and then setup again:\n  \
+         systemctl stop 'lucia-controller*'; mv {1} \"$(mktemp -d {0}.former.XXXX)\"; systemd-tmpfiles --create --prefix /var/lib/lucia",
+        config.state_dir.display(),
+        left.join(" ")
     )))
 }
 
