@@ -173,7 +173,7 @@ fn agent_supports_rename(agents: &[AgentLine], node: &NodeId) -> bool {
 /// Remove a node or machine permanently, and refuse its key from then on.
 ///
 /// For an owner, this signs an order that makes the node delete its fleet data and become an unmanaged machine. A node
-/// that is offline is removed at once, and deletes nothing.
+/// that is offline or frozen is removed at once, and deletes nothing.
 #[derive(Debug, Args)]
 #[command(after_help = "Example:\n  luciactl nodes remove web-1")]
 #[command(mut_arg("nodes", |node| node.help("The node's hostname, id or verification code")))]
@@ -185,8 +185,8 @@ pub(crate) struct Remove {
     yes: bool,
 }
 
-const WIPE_CAVEAT: &str = "The removal does not wait for a machine that is offline. If the order does not reach it, it wipes \
-    nothing, and keeps the fleet's SSH keys until you run lucia-node-agent leave --force on it.";
+const WIPE_CAVEAT: &str = "The removal does not wait for a machine that is offline or frozen. If the order does not reach it, \
+    it wipes nothing, and keeps the fleet's SSH keys until you run lucia-node-agent leave --force on it.";
 
 pub(super) async fn remove_node(session: &Session, args: Remove) -> Result<(), Failure> {
     let (client, node) = (&session.client, args.node.name());

@@ -144,6 +144,11 @@ impl Fleet {
             || now.since(self.last_seen(id).unwrap_or(UnixTime::EPOCH).max(self.started_at)) >= HEARTBEAT_FRESH
     }
 
+    pub(super) fn is_frozen(&self, id: &NodeId) -> bool {
+        let Some(known) = self.nodes.get(id) else { return false };
+        lock(&known.state).lineage().is_some_and(|lineage| lineage.frozen_at.is_some())
+    }
+
     pub(super) fn has_left(&self, id: &NodeId) -> bool {
         let (journal, known) = (self.journal.snapshot(), self.nodes.get(id));
         journal.machine(id).zip(known).is_some_and(|(row, known)| lock(&known.state).has_left(row))

@@ -282,9 +282,11 @@ impl Orders {
     fn execute_due_controller_steps(&self, now: UnixTime) -> Result<(), Refusal> {
         let mut orders = lock(&self.book);
         let due = |entry: &&TrackedOrder| {
-            // A server that no longer exists would stay listed until its removal expires.
-            let is_gone =
-                |node: &NodeId| matches!(entry.body.effect(), Effect::Wipes) && self.fleet.is_offline(node, now);
+            // Neither an offline nor a frozen node receives its removal, so its barred key would work until that expires.
+            let is_gone = |node: &NodeId| {
+                matches!(entry.body.effect(), Effect::Wipes)
+                    && (self.fleet.is_offline(node, now) || self.fleet.is_frozen(node))
+            };
             entry.waits_for_controller(now, |node| self.fleet.contains_node(node) && !is_gone(node))
         };
         let due: Vec<TrackedOrder> = orders.all().filter(due).cloned().collect();

@@ -2,7 +2,7 @@
 //!
 //! An order of a kind that the worker carries out goes to the worker first, and no further if the worker refuses it.
 //! Nodes come next. The controller keeps a clone as soon as the worker has recorded the decision, so that the remaining
-//! instance is served. It removes a node once that has received its removal or is offline, or the order has expired. A
+//! instance is served. It removes a node once that has received its removal or is offline or frozen, or the order has expired. A
 //! split must reach two instances, so it stays on offer for a while after the first one reports.
 
 use std::time::Duration;

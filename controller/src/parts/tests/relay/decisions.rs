@@ -107,6 +107,17 @@ fn second_decision_about_one_freeze_is_refused() {
     assert_eq!([1, 2].map(|start| call_as(&world, &fleet, &node, start)), [Some(first); 2]);
 }
 
+// spec: CL-13
+#[test]
+fn frozen_node_is_removed_without_waiting_for_it() {
+    let (world, fleet, node) = world_with_owners();
+    call_as(&world, &fleet, &node, 1);
+    call_as(&world, &fleet, &node, 2);
+    let removal = issue_order(&world, &fleet, &fleet.draft(OrderKind::RemoveIdentity, |_| ()));
+    execute(&world, &node, removal);
+    assert_eq!((world.phase(&node), order_line(&world, removal).state), (None, DraftState::Done));
+}
+
 // spec: CL-12
 #[test]
 fn decision_restores_the_chosen_instances_address() {
