@@ -196,6 +196,13 @@ async fn report_and_take_order(
     Ok(delivered)
 }
 
+/// The report of a node that needs neither bundle nor roster.
+pub(crate) fn up_to_date_report() -> OrdersReport {
+    // Versions follow the clock.
+    const NEWEST: u64 = 1 << 52;
+    OrdersReport { bundle_version: NEWEST, roster_version: NEWEST, freshness: None, outcomes: Vec::new(), states: None }
+}
+
 /// Sends one heartbeat of a node that lacks neither bundle nor roster. With `freshness`, it asks for the worker time.
 pub(crate) async fn send_heartbeat(
     node: &mut SimNode,
@@ -203,7 +210,7 @@ pub(crate) async fn send_heartbeat(
     freshness: Option<Nonce>,
 ) -> Result<OrdersReply, Failure> {
     let outcomes = accepted.map(|order_id| NodeOutcome { order_id, refused: None }).into_iter().collect();
-    node.orders = Some(OrdersReport { bundle_version: 1000, roster_version: 1000, freshness, outcomes, states: None });
+    node.orders = Some(OrdersReport { freshness, outcomes, ..up_to_date_report() });
     reconnect_if_closed(node).await?;
     let mut answer = node.heartbeat().await?;
     if answer.status == hyper::StatusCode::UNAUTHORIZED {

@@ -12,7 +12,6 @@ use std::time::Duration;
 
 use lucia_browser::{Browser, BrowserOptions};
 use lucia_proto::base::digest::Digest;
-use lucia_proto::orders::exchange::OrdersReport;
 use lucia_proto::pki::key::PrivateKey;
 use lucia_qualification::wait::wait_every;
 use lucia_tests::programs::Scratch;
@@ -29,6 +28,7 @@ use crate::people::{Page, Person};
 use crate::running_nodes::send_heartbeat;
 use crate::size::Size;
 use crate::trace::Trace;
+use crate::waiting_nodes::up_to_date_report;
 
 /// Nodes on the page.
 const NODES: u32 = 300;
@@ -155,13 +155,7 @@ async fn run_node(
     mut node: SimNode,
     stop: &mut tokio::sync::watch::Receiver<bool>,
 ) -> Result<SimNode, Failure> {
-    node.orders = (number < HEALTHY).then(|| OrdersReport {
-        bundle_version: 1000,
-        roster_version: 1000,
-        freshness: None,
-        outcomes: Vec::new(),
-        states: None,
-    });
+    node.orders = (number < HEALTHY).then(up_to_date_report);
     let mut seed = number.wrapping_mul(7919);
     loop {
         seed = seed.wrapping_mul(1_103_515_245).wrapping_add(12_345);
