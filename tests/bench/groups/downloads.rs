@@ -2,6 +2,7 @@
 
 use std::net::Ipv4Addr;
 use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 
 use hyper::StatusCode;
@@ -77,7 +78,7 @@ async fn measure_downloads(
     figures: &mut Figures,
 ) -> Result<(), Failure> {
     let (count, pid) = (size.count(plan.nodes), fleet.controller.pid());
-    let archive = vec![7; usize::try_from(size.count(plan.kilobytes))? * 1000];
+    let archive: Arc<[u8]> = vec![7; usize::try_from(size.count(plan.kilobytes))? * 1000].into();
     let ids = fleet.nodes.iter().map(|node| node.id.clone()).collect();
     let (signer, sha256) = (Signer::approved(fleet).await?, Digest::of(&archive));
     let order = match plan.file {
@@ -95,7 +96,7 @@ async fn measure_downloads(
     }
     let running = RunningNodes::start(std::mem::take(&mut fleet.nodes), BEAT_GAP, size.time(plan.observed));
     for job in jobs {
-        downloads.spawn(download(job, order, sha256));
+        downloads.spawn(download(job, order, sha256, Arc::clone(&archive)));
     }
     let mut peak = before;
     while !downloads.is_empty() {
@@ -123,13 +124,14 @@ async fn measure_downloads(
     Ok(())
 }
 
-async fn download(mut job: SimNode, order: OrderId, sha256: Digest) -> Result<(), Failure> {
+async fn download(mut job: SimNode, order: OrderId, sha256: Digest, archive: Arc<[u8]>) -> Result<(), Failure> {
     for _ in 0..300 {
         let answer = job.download(order, sha256).await?;
         match answer.status {
-            StatusCode::OK if Digest::of(&answer.body) == sha256 => return Ok(()),
+            // Hashing here would delay the heartbeats that are being timed, which share this thread.
+            StatusCode::OK if answer.body[..] == archive[..] => return Ok(()),
             StatusCode::SERVICE_UNAVAILABLE => sleep(RETRY_GAP).await,
-            status => return Err(format!("a download failed, or had another hash: {status}").into()),
+            status => return Err(format!("a download failed, or had other bytes: {status}").into()),
         }
         job.reconnect().await?;
     }
