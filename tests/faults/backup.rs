@@ -469,3 +469,14 @@ async fn interrupted_restore_offers_no_shortcut_and_loses_no_backup() {
     let _services = site.up().await.unwrap();
     operator.run("worker backup now; worker backup now; test -e backups/$(cat newer)").unwrap();
 }
+
+// spec: BK-13
+#[tokio::test]
+async fn backup_for_the_old_key_outlasts_a_new_key() {
+    let Some(RunningSite { services: _services, site, .. }) = start_site("backup-new-key").await else { return };
+    let operator = Operator::set_up(&site).unwrap();
+    operator
+        .run("newest >old; sleep 1; worker backup setup --to backups --recipient $(age-keygen | age-keygen -y)")
+        .unwrap();
+    operator.run("worker backup now; worker backup now; restore $(cat old) --check").unwrap();
+}

@@ -37,8 +37,8 @@ pub fn has_backup(dir: &Path, fleet: Digest) -> bool {
 
 /// Returns the backups that `newest` makes unnecessary. Later ones stay: the clock may have been set back.
 ///
-/// One that sorts before `last_restore` may have what the restore left out, so only its age supersedes it.
-fn superseded<'a>(names: &'a [FileName], newest: &'a str, last_restore: &str) -> Vec<&'a FileName> {
+/// Up to the name `last_spared`, only its age supersedes a backup.
+fn superseded<'a>(names: &'a [FileName], newest: &'a str, last_spared: &str) -> Vec<&'a FileName> {
     let fleet_and_day = |name: &'a str| name.split_once('T').filter(|_| name.ends_with(SUFFIX)).map(|(start, _)| start);
     let fleet = newest.get(.."lucia-1a2b3c4d-".len()).unwrap_or(newest);
     let is_earlier = |name: &str| name.starts_with(fleet) && name.len() == newest.len() && name < newest;
@@ -47,7 +47,7 @@ fn superseded<'a>(names: &'a [FileName], newest: &'a str, last_restore: &str) ->
     let (mut days, mut superseded) = (BTreeSet::from_iter(fleet_and_day(newest)), Vec::new());
     for name in earlier {
         let Some(day) = fleet_and_day(name.as_str()) else { continue };
-        let is_needed = days.insert(day) || name.as_str() <= last_restore;
+        let is_needed = days.insert(day) || name.as_str() <= last_spared;
         if !is_needed || days.len() > DAYS {
             superseded.push(name);
         }
@@ -57,13 +57,15 @@ fn superseded<'a>(names: &'a [FileName], newest: &'a str, last_restore: &str) ->
 
 /// Has `write` fill a new backup. Once that is on the disk, deletes those that it supersedes. Returns its path.
 ///
+/// A backup made until `spared_until` stays even beside a later one of its day.
+///
 /// # Errors
 /// The directory is missing or full, or `write` fails. No earlier backup is deleted then.
 pub fn store(
     dir: &Path,
     fleet: Digest,
     at: UnixTime,
-    restored_at: Option<UnixTime>,
+    spared_until: Option<UnixTime>,
     write: impl FnOnce(&File) -> Result<(), Failure>,
 ) -> Result<PathBuf, Failure> {
     let unusable = || format!("cannot use the directory {}; check that its drive is mounted", dir.display());
@@ -78,8 +80,8 @@ pub fn store(
         failure.as_ref().map_or(Ok(()), |_| Err(io::ErrorKind::Other.into()))
     });
     failure.map_or_else(|| Ok(written?), Err)?;
-    let last_restore = restored_at.map(|at| file_name(fleet, at)).unwrap_or_default();
-    for old in superseded(&opened.list(ENTRIES_MAX)?.names, name.as_str(), &last_restore) {
+    let last_spared = spared_until.map(|at| file_name(fleet, at)).unwrap_or_default();
+    for old in superseded(&opened.list(ENTRIES_MAX)?.names, name.as_str(), &last_spared) {
         opened.remove_if_exists(old).or_failed("the new one is complete, but an old one cannot be deleted")?;
     }
     Ok(dir.join(name.as_str()))

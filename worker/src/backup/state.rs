@@ -69,6 +69,8 @@ pub struct LastBackup {
     pub revision: Option<Digest>,
     /// That one's file.
     pub file: Option<PathBuf>,
+    /// When the first backup of the latest `backup setup` began.
+    pub set_up_at: Option<UnixTime>,
 }
 
 impl LastBackup {

@@ -76,23 +76,19 @@ fn set_up(site: &Site<'_>, to: PathBuf, recipient: Option<&str>) -> VerbResult {
     let fleet = read_fleet(site.config)?;
     age::check_installed()?;
     prepare_directory(site, &to)?;
-    let has_backup = destination::has_backup(&to, fleet);
     if matches!(BackupSettings::read(settings_dir(site.settings_path)), Ok(Some(_))) {
         print(
             "Backups are already set up. KEEP THE OLD KEY: the existing backups need it, and it stays in use unless this command finishes.\n\n",
         );
-    } else if has_backup {
+    } else if destination::has_backup(&to, fleet) {
         print("This directory already has backups of this fleet. KEEP THE OLD KEY: they need it.\n\n");
-    }
-    if has_backup && recipient.is_none() {
-        print("The new backup replaces any from today. If you need that one, copy it before you continue.\n\n");
     }
     let recipient = recipient.map_or_else(|| create_recovery_key(fleet), Ok)?;
     let mount_point = to.canonicalize()?.ancestors().find(|dir| is_mount_point(dir)).map(Path::to_owned);
     let settings = BackupSettings { mount_point: mount_point.unwrap_or_else(|| "/".into()), to, recipient };
     // Settings that do not work must not replace those that do.
     let (state_dir, _lock) = lock_backups(site.config)?;
-    let mut message = back_up(site, &settings, &state_dir).map_err(|failure| {
+    let mut message = back_up(site, &settings, &state_dir, Some(now())).map_err(|failure| {
         Exit::failed(format!("the first backup failed, so nothing was set up: {}", error_chain(&*failure)))
     })?;
     settings.write(settings_dir(site.settings_path))?;
@@ -170,7 +166,7 @@ fn back_up_now(site: &Site<'_>, only_if_due: bool) -> VerbResult {
     let Some(settings) = BackupSettings::read(settings_dir(site.settings_path)).transpose() else {
         return Err(Exit::failed("backups are not set up; run: lucia-enrollment-worker backup setup --to DIR"));
     };
-    settings.and_then(|settings| back_up(site, &settings, &state_dir)).or_else(|failure| {
+    settings.and_then(|settings| back_up(site, &settings, &state_dir, last.set_up_at)).or_else(|failure| {
         let reason = error_chain(&*failure);
         last.with_failure(&reason).write(&state_dir)?;
         Err(Exit::failed(format!("the backup failed: {reason}")))
@@ -178,12 +174,17 @@ fn back_up_now(site: &Site<'_>, only_if_due: bool) -> VerbResult {
 }
 
 /// Makes a backup, records its success, and describes it.
-fn back_up(site: &Site<'_>, settings: &BackupSettings, state_dir: &PrivateDir) -> Result<String, Failure> {
+fn back_up(
+    site: &Site<'_>,
+    settings: &BackupSettings,
+    state_dir: &PrivateDir,
+    set_up_at: Option<UnixTime>,
+) -> Result<String, Failure> {
     let (revision, began_at) = (read_revision(site.config), now());
-    let (file, has_root_key) = write_backup(site, settings, began_at)?;
+    let (file, has_root_key) = write_backup(site, settings, began_at, set_up_at)?;
     let (path, size) = (file.display().to_string(), format_bytes(file.metadata()?.len()));
     let status = BackupStatus { succeeded_at: Some(began_at), failure: None };
-    LastBackup { status, revision, file: Some(file) }.write(state_dir)?;
+    LastBackup { status, revision, file: Some(file), set_up_at }.write(state_dir)?;
     let root_key = if has_root_key { "It includes the root key." } else { "The root key is offline, and not in it." };
     Ok(format!("Wrote {path} ({size}). {root_key}\nOnly the last backup of each day is kept.\n"))
 }
@@ -199,7 +200,12 @@ fn read_revision(config: &Config) -> Option<Digest> {
 }
 
 /// Returns the new file, and whether it has the root key.
-fn write_backup(site: &Site<'_>, settings: &BackupSettings, at: UnixTime) -> Result<(PathBuf, bool), Failure> {
+fn write_backup(
+    site: &Site<'_>,
+    settings: &BackupSettings,
+    at: UnixTime,
+    set_up_at: Option<UnixTime>,
+) -> Result<(PathBuf, bool), Failure> {
     if !is_mount_point(&settings.mount_point) {
         return Err(Failure::new(format!("{} is not mounted", settings.mount_point.display())));
     }
@@ -219,8 +225,10 @@ fn write_backup(site: &Site<'_>, settings: &BackupSettings, at: UnixTime) -> Res
     let fleet = read_fleet(site.config).map_err(to_failure)?;
     // The snapshot reports a damaged ledger.
     let restored_at = read_last_restore(site.config).ok().flatten().map(|restore| restore.restored_at);
+    // Earlier backups may have what a restore left out, or be the only ones whose key anyone has.
+    let spared_until = restored_at.max(set_up_at.map(|at| at.minus(Duration::from_secs(1))));
     let encrypt = |file: &std::fs::File| age::encrypt(&settings.recipient, file, write_archive);
-    let file = destination::store(&settings.to, fleet, at, restored_at, encrypt)?;
+    let file = destination::store(&settings.to, fleet, at, spared_until, encrypt)?;
     Ok((file, has_root_key))
 }
 
