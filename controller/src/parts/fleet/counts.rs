@@ -70,7 +70,7 @@ impl NodeCounts {
             return;
         }
         let (record, frozen) = (state.record.as_ref(), machine.frozen.is_some());
-        self.frozen += u64::from(frozen || state.lineage().is_some_and(|lineage| lineage.frozen_at.is_some()));
+        self.frozen += u64::from(frozen || state.is_frozen());
         self.expired += u64::from(record.is_some_and(|record| record.certificate_expires_at <= now));
         self.unwritten += u64::from(state.dirty);
         let has = |test: fn(&Updates) -> bool| state.package_updates().is_some_and(test);

@@ -89,7 +89,7 @@ impl Fleet {
             from,
             self.clock.now(),
         )?;
-        if lock(&entry.state).lineage().is_some_and(|lineage| lineage.frozen_at.is_some()) {
+        if lock(&entry.state).is_frozen() {
             return Err(not_current_instance_refusal());
         }
         Ok(report.into_report())
@@ -114,7 +114,7 @@ impl Fleet {
     ) -> Option<WaitReason> {
         let known = self.nodes.get(id)?;
         let state = lock(&known.state);
-        if !reaches_frozen && state.lineage().is_some_and(|lineage| lineage.frozen_at.is_some()) {
+        if !reaches_frozen && state.is_frozen() {
             Some(WaitReason::Frozen)
         } else if state.last_heartbeat().is_some_and(|heartbeat| !is_supported(&heartbeat.features)) {
             Some(WaitReason::OldAgent)

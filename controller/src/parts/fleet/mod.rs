@@ -145,8 +145,7 @@ impl Fleet {
     }
 
     pub(super) fn is_frozen(&self, id: &NodeId) -> bool {
-        let Some(known) = self.nodes.get(id) else { return false };
-        lock(&known.state).lineage().is_some_and(|lineage| lineage.frozen_at.is_some())
+        self.nodes.get(id).is_some_and(|known| lock(&known.state).is_frozen())
     }
 
     pub(super) fn has_left(&self, id: &NodeId) -> bool {

@@ -120,6 +120,10 @@ impl NodeState {
         self.record.as_ref()?.lineage.as_ref()
     }
 
+    pub(super) fn is_frozen(&self) -> bool {
+        self.lineage().is_some_and(|lineage| lineage.frozen_at.is_some())
+    }
+
     pub(super) fn set_name_from_journal(&mut self, machine: Option<&MachineRow>) {
         let named = |row: &MachineRow| Some(Renaming { from: row.former_hostname.clone()?, to: row.hostname.clone()? });
         let renaming = machine.and_then(named);
