@@ -14,6 +14,7 @@ use lucia_proto::base::bounded::Version;
 use lucia_proto::base::challenge::Nonce;
 use lucia_proto::base::code::Code;
 use lucia_proto::base::ids::{NodeId, StartId};
+use lucia_proto::base::limits::HEARTBEAT_FRESH;
 use lucia_proto::base::text::escape;
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::files::journal::EventActor;
@@ -283,11 +284,12 @@ impl Orders {
         let mut orders = lock(&self.book);
         let due = |entry: &&TrackedOrder| {
             // Neither an offline nor a frozen node receives its removal, so its barred key would work until that expires.
-            let is_gone = |node: &NodeId| {
+            let is_unreachable = |node: &NodeId| {
                 matches!(entry.body.effect(), Effect::Wipes)
-                    && (self.fleet.is_offline(node, now) || self.fleet.is_frozen(node))
+                    && (self.fleet.is_offline(node, now)
+                        || (self.fleet.is_frozen(node) && !follows_recent_revocation(&orders, entry, node, now)))
             };
-            entry.waits_for_controller(now, |node| self.fleet.contains_node(node) && !is_gone(node))
+            entry.waits_for_controller(now, |node| self.fleet.contains_node(node) && !is_unreachable(node))
         };
         let due: Vec<TrackedOrder> = orders.all().filter(due).cloned().collect();
         for mut entry in due {
@@ -605,4 +607,12 @@ pub(super) fn build_delivery_index(
         }
     }
     index
+}
+
+/// Returns whether a revocation from before this removal may still be on its way to an instance of a frozen node.
+/// Only time ends this, because one instance's report says nothing about the other.
+fn follows_recent_revocation(orders: &OrderBook, removal: &TrackedOrder, node: &NodeId, now: UnixTime) -> bool {
+    let revocations = orders.all().filter(|order| order.is_dated_revocation() && order.applies_to_node(node));
+    let mut dates = revocations.filter_map(|order| order.row.signed_at);
+    dates.any(|at| Some(at) <= removal.row.signed_at && now.since(at) < HEARTBEAT_FRESH)
 }

@@ -3,6 +3,7 @@
 use lucia_people::host_api::KeepInstanceForm;
 use lucia_proto::base::ids::StartId;
 use lucia_proto::files::journal::EventActor;
+use lucia_proto::test_support::revoke_key;
 
 use super::*;
 
@@ -116,6 +117,27 @@ fn frozen_node_is_removed_without_waiting_for_it() {
     let removal = issue_order(&world, &fleet, &fleet.draft(OrderKind::RemoveIdentity, |_| ()));
     execute(&world, &node, removal);
     assert_eq!((world.phase(&node), order_line(&world, removal).state), (None, DraftState::Done));
+}
+
+// spec: CL-13
+#[test]
+fn removal_gives_a_frozen_nodes_revocation_two_minutes() {
+    let (world, fleet, node) = world_with_owners();
+    let call_both = || [1, 2].map(|start| call_as(&world, &fleet, &node, start));
+    let revoke = |key| {
+        let body = Body::SshKey(revoke_key(None, key));
+        issue_order(&world, &fleet, &Draft::new(fleet.head(OrderKind::SshKey), &body).unwrap())
+    };
+    call_both();
+    let revocation = revoke(1);
+    execute(&world, &node, issue_order(&world, &fleet, &fleet.draft(OrderKind::RemoveIdentity, |_| ())));
+    world.advance(100);
+    world.parts.tick();
+    assert_eq!(call_both(), [Some(revocation); 2]);
+    revoke(2);
+    world.advance(20);
+    world.parts.tick();
+    assert_eq!(world.phase(&node), None, "a later revocation does not prolong the wait");
 }
 
 // spec: CL-12
