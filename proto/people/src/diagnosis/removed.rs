@@ -120,7 +120,7 @@ impl RemovalSummary {
     pub fn rejoin_instructions(&self) -> String {
         let key = match self.machine {
             WipeState::Wiped => {
-                "The machine has wiped its identity. To add it again, run `lucia-node-agent join` on it, which creates \
+                "The machine reported wiping its identity. To add it again, run `lucia-node-agent join` on it, which creates \
                  a new key."
             }
             WipeState::Unconfirmed => {
@@ -138,7 +138,7 @@ impl RemovalSummary {
         let otherwise = match self.machine {
             WipeState::Wiped => "",
             WipeState::Unconfirmed | WipeState::NotWiped => {
-                " If it will not rejoin, run `lucia-node-agent leave --force` on it, or it may keep the fleet's SSH keys."
+                " If it will not rejoin, run `lucia-node-agent leave --force` on it and on any copy, or it may keep the fleet's SSH keys."
             }
         };
         format!(

@@ -65,7 +65,10 @@ pub(super) fn explain_revocation(
     let mut revoked = changes().filter(|change| change.is_revocation && change.subject.name.as_str() == key);
     print_note(&match revoked.next() {
         Some(change) => {
-            format!("No node reports this key. Order {} has revoked it.", change.order_id.verification_code())
+            format!(
+                "No node reports this key. Order {} revokes it, but reaches no removed machine.",
+                change.order_id.verification_code()
+            )
         }
         None => "No node reports this key, so check the spelling. It can be revoked anyway.".to_owned(),
     });
