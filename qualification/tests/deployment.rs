@@ -162,10 +162,16 @@ fn set_up(host: &Node) {
         assert_setup_refuses(host, "lucia-enrollment-worker setup --name other.example.org", file);
         sh(host, "rm -r /etc/lucia");
     }
-    for file in [ROOT_KEY, "/var/lib/lucia/controller/store/former"] {
-        sh(host, &format!("install -D -m 600 /etc/passwd {file}"));
-        assert_setup_refuses(host, SETUP, "restore");
-        sh(host, &format!("{SETUP} 2>&1 | grep mktemp | sh -e && test ! -e {file}"));
+    let postgres = "names = ['controller.lucia.home.arpa']\nstore.url = 'postgresql:///lucia'";
+    for (file, text, hint) in [
+        (ROOT_KEY, "", "HEX\n"),
+        ("/var/lib/lucia/controller/store/former", "", "--only worker"),
+        ("/etc/lucia/controller.toml", postgres, "--only worker"),
+    ] {
+        sh(host, &format!("echo \"{text}\" | install -D -m 600 /dev/stdin {file}"));
+        sh(host, "mkdir -p /etc/lucia && touch /etc/lucia/root.pem /etc/lucia/backup.toml");
+        assert_setup_refuses(host, SETUP, hint);
+        sh(host, &format!("{SETUP} 2>&1 | grep '^  ' | sh -e && rmdir /etc/lucia && {SETUP} --dry-run"));
     }
     // Stopped halfway, and under a umask that would hide the settings from the services.
     sh(host, &format!("systemctl mask lucia-enrollment-worker && umask 077 && ! {SETUP}"));

@@ -140,7 +140,9 @@ pub struct EndpointReceipt {
 #[derive(Debug, Error)]
 pub enum StateDirError {
     /// It, or a part of it, is missing.
-    #[error("cannot use the worker's directory; run `lucia-enrollment-worker init` first")]
+    #[error(
+        "cannot use the worker's directory; for a new site run `lucia-enrollment-worker setup`, otherwise restore a backup"
+    )]
     Missing(#[source] DirError),
     /// It is not private to us.
     #[error("cannot use the worker's directory; run this as root or as the worker's user (lucia-worker)")]

@@ -73,7 +73,7 @@ impl FleetAddress {
         {
             return Err(Failure::new(format!(
                 "{0} is a different root certificate. Check --root-sha256. To move this machine to another fleet, run \
-                 `lucia-node-agent leave` and `rm {0}` first",
+                 `lucia-node-agent leave` (with --force if the old site is gone) and `rm {0}` first",
                 root_file.display()
             )));
         }

@@ -108,7 +108,9 @@ impl LastBackup {
     }
 }
 
-fn dir_path(config: &Config) -> PathBuf {
+/// Returns root's directory for [`LastBackup`].
+#[must_use]
+pub fn dir_path(config: &Config) -> PathBuf {
     sibling_dir(&config.state_dir, "-backup")
 }
 

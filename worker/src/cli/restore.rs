@@ -40,7 +40,6 @@ use crate::program::Program;
 use crate::renewal::{CaSource, RenewalReason, renew_ca};
 use crate::state_dir::{RESTORE_MARKER, StateDir};
 
-const STOP_SERVICES: &str = "systemctl stop lucia-controller lucia-enrollment-worker";
 const WITHOUT_ROOT_KEY: &str = "The root key is not in the backup, so the CA and the worker's key stay as they were. \
     If either was replaced after the backup, nodes will refuse this site. In that case end this with Ctrl-D, and run it \
     again with --root-key FILE.\n";
@@ -72,7 +71,7 @@ pub(super) struct RestoreArgs {
 enum SitePart {
     /// The worker is intact, and remembers which keys were revoked.
     Controller,
-    /// The controller's state is intact in PostgreSQL.
+    /// The controller's database is intact.
     Worker,
 }
 
@@ -195,7 +194,8 @@ impl Restoration<'_> {
             });
             return Err(Exit::failed(format!(
                 "{dir} has a worker, which is never overwritten. If it is intact, add --only controller. To replace it, run:\n  \
-                 {STOP_SERVICES}\n  mv {dir} {dir}.old{}{}",
+                 {}\n  mv {dir} {dir}.old{}{}",
+                self.site.stop_command(),
                 move_controller.unwrap_or_default(),
                 unblock.unwrap_or_default()
             )));
@@ -237,8 +237,9 @@ impl Restoration<'_> {
         let moves =
             dirs.into_iter().filter(|dir| has_files(dir)).map(|dir| format!("\n  mv {0} {0}.old", dir.display()));
         Exit::failed(format!(
-            "{} belongs to another fleet than the backup, as after running `setup` here. If you do not need that fleet, run:\n  {STOP_SERVICES}{}",
+            "{} belongs to another fleet than the backup, as after running `setup` here. If you do not need that fleet, run:\n  {}{}",
             path.display(),
+            self.site.stop_command(),
             moves.collect::<String>()
         ))
     }

@@ -119,6 +119,14 @@ impl Site<'_> {
         self.settings_path == Path::new(DEFAULT_PATH)
     }
 
+    /// What a person runs before moving the site's directories. A container would go on using the old ones.
+    pub(super) fn stop_command(&self) -> String {
+        match self.compose_file() {
+            Some(file) => format!("docker compose --file {} down; systemctl stop {WORKER}", file.display()),
+            None => format!("systemctl stop {CONTROLLER} {RELAY} {WORKER}"),
+        }
+    }
+
     pub(super) fn stop_services(&self) -> Result<(), Exit> {
         if !self.has_units() {
             return Ok(());

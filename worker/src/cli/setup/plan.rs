@@ -19,7 +19,8 @@ use super::host::{OWN_DIR_RULES, ROOT_KEY, SiteHost, read_secret};
 use super::names::NameChange;
 use super::root_key::{protected_dir, read_copies};
 use super::steps::{SetupStep, has_changed_since_start, program_output, run_program, socket_dir_tmpfiles_rules};
-use crate::cli::site::{CONTROLLER, WORKER};
+use crate::backup;
+use crate::cli::site::{CONTROLLER, Site, WORKER};
 use crate::config::{Config, NameOrId, Settings, default_settings_text, parse_endpoint_names};
 use crate::files::has_files;
 
@@ -108,7 +109,7 @@ pub(super) fn plan_setup(args: &SetupArgs, settings_path: &Path) -> Result<(Site
     };
     if !host.has_fleet() {
         refuse_unfinished_ca(&host.config.state_dir)?;
-        refuse_former_sites_state(&host.config)?;
+        refuse_former_sites_state(&host)?;
         steps.push(SetupStep::Init(host.config.state_dir.clone()));
     }
     steps.extend(plan_root_certificate(&host)?);
@@ -159,19 +160,40 @@ fn refuse_unfinished_ca(state_dir: &Path) -> Result<(), Exit> {
 }
 
 /// A new CA would match neither the root key nor the controller's database of a site that lost only its worker.
-fn refuse_former_sites_state(config: &Config) -> Result<(), Exit> {
-    let (key_dir, controller) = (protected_dir(&config.state_dir), &config.controller_state);
-    let left = [has_files(&key_dir).then_some(&key_dir), has_files(&controller.join("store")).then_some(controller)];
-    let left: Vec<_> = left.into_iter().flatten().map(|dir| dir.display().to_string()).collect();
-    if left.is_empty() {
+fn refuse_former_sites_state(host: &SiteHost) -> Result<(), Exit> {
+    let (config, site) = (&host.config, Site { settings_path: &host.settings, config: &host.config });
+    let key_dir = protected_dir(&config.state_dir);
+    let has_postgres = site.uses_postgres() && host.root_file.exists();
+    let has_database = has_postgres || has_files(&config.controller_state.join("store"));
+    if !has_database && !has_files(&key_dir) {
         return Ok(());
     }
+    let mut former = vec![
+        key_dir,
+        config.controller_state.clone(),
+        backup::state::dir_path(config),
+        host.settings.with_file_name(backup::state::SETTINGS_FILE),
+        host.root_file.clone(),
+    ];
+    let mut commands = vec![site.stop_command()];
+    if has_postgres {
+        // These settings lead to the former site's database.
+        former.push(site.controller_settings_path());
+        commands.push(
+            "systemctl disable lucia-relay # and stop the other controllers: a new site begins with SQLite".into(),
+        );
+    }
+    let former: Vec<_> = former.iter().filter(|path| path.exists()).map(|path| path.display().to_string()).collect();
+    let state_dir = config.state_dir.display();
+    commands.push(format!("mv {} \"$(mktemp -d {state_dir}.former.XXXX)\"", former.join(" ")));
+    commands.push("systemd-tmpfiles --create --prefix /var/lib/lucia".into());
     Err(Exit::failed(format!(
-        "this host has state of a site whose CA is not in {0}. To keep that fleet, restore a backup: see \
-         `lucia-enrollment-worker restore --help`. For a new fleet, run this and then setup again:\n  \
-         systemctl stop 'lucia-controller*'; mv {1} \"$(mktemp -d {0}.former.XXXX)\"; systemd-tmpfiles --create --prefix /var/lib/lucia",
-        config.state_dir.display(),
-        left.join(" ")
+        "this host has state of a site whose CA is not in {state_dir}.\n\
+         To keep that fleet, run: {WORKER} restore FILE --key recovery.key --root-sha256 HEX{}\n\
+         Every server must join a new fleet again (\"Move to a new fleet\" in loss.md). To make one, run this and then \
+         setup again:\n  {}",
+        if has_database { " --only worker" } else { "" },
+        commands.join("\n  ")
     )))
 }
 
