@@ -106,9 +106,15 @@ impl Enrollment {
                 "This machine already changed its inventory in the last minute. Try again in 1 min.",
             ));
         }
-        let answer = self.journal.transact(|journal| journal::record_discovery(journal, discovery, now))?;
+        let (answer, has_grown) = self.journal.transact(|journal| {
+            let before = journal.machines.len();
+            journal::record_discovery(journal, discovery, now).map(|answer| (answer, journal.machines.len() > before))
+        })?;
         self.fleet.add_machine_if_absent(key);
-        self.fleet.forget_removed_machines();
+        // This goes through the whole fleet, and is needed only if the machine displaced another.
+        if !has_grown {
+            self.fleet.forget_removed_machines();
+        }
         Ok(answer)
     }
 
