@@ -14,7 +14,7 @@ use super::onboarding;
 use crate::orders::order;
 use crate::orders::sign;
 use crate::orders::verified_names::ResolvedNode;
-use crate::output::confirm;
+use crate::output::{confirm, print_note};
 use crate::problem::{FAILED, Failure, NOT_FOUND, problems};
 use crate::roster;
 use crate::select::find::{fetch_node, find_node_or_machine};
@@ -79,6 +79,10 @@ pub(super) async fn resolve_cloned_node(session: &Session, args: Clone) -> Resul
         Some(start) => return Err(CloneError::NoInstance(name, start.clone()).into()),
         None => describe_split(&view),
     };
+    print_note(
+        "A machine that does not continue as this node keeps the fleet's SSH keys until you run lucia-node-agent rekey \
+         on it. No revocation reaches it afterwards, so after revoking a key, wait two minutes before you decide.",
+    );
     if let Some(me) = client.identity() {
         let hostname = view.node.certified_name().clone();
         let draft = order::draft_one_time_order(
