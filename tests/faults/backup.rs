@@ -476,7 +476,7 @@ async fn backup_for_the_old_key_outlasts_a_new_key() {
     let Some(RunningSite { services: _services, site, .. }) = start_site("backup-new-key").await else { return };
     let operator = Operator::set_up(&site).unwrap();
     operator
-        .run("newest >old; sleep 1; worker backup setup --to backups --recipient $(age-keygen | age-keygen -y)")
+        .run("worker backup now; newest >old; worker backup setup --to backups --recipient $(age-keygen | age-keygen -y)")
         .unwrap();
     operator.run("worker backup now; worker backup now; restore $(cat old) --check").unwrap();
 }

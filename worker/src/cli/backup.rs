@@ -88,6 +88,10 @@ fn set_up(site: &Site<'_>, to: PathBuf, recipient: Option<&str>) -> VerbResult {
     let settings = BackupSettings { mount_point: mount_point.unwrap_or_else(|| "/".into()), to, recipient };
     // Settings that do not work must not replace those that do.
     let (state_dir, _lock) = lock_backups(site.config)?;
+    if LastBackup::read(site.config).is_some_and(|last| last.status.succeeded_at == Some(now())) {
+        #[expect(clippy::disallowed_methods, reason = "a backup of the same second would get the old key's file name")]
+        std::thread::sleep(Duration::from_secs(1));
+    }
     let mut message = back_up(site, &settings, &state_dir, Some(now())).map_err(|failure| {
         Exit::failed(format!("the first backup failed, so nothing was set up: {}", error_chain(&*failure)))
     })?;
