@@ -165,11 +165,12 @@ fn set_up(host: &Node) {
     let postgres = "names = ['controller.lucia.home.arpa']\nstore.url = 'postgresql:///lucia'";
     for (file, text, hint) in [
         (ROOT_KEY, "", "HEX\n"),
+        ("/etc/lucia/backup.toml", "", "HEX\n"),
         ("/var/lib/lucia/controller/store/former", "", "--only worker"),
         ("/etc/lucia/controller.toml", postgres, "--only worker"),
     ] {
         sh(host, &format!("echo \"{text}\" | install -D -m 600 /dev/stdin {file}"));
-        sh(host, "mkdir -p /etc/lucia && touch /etc/lucia/root.pem /etc/lucia/backup.toml");
+        sh(host, "mkdir -p /etc/lucia && touch /etc/lucia/root.pem");
         assert_setup_refuses(host, SETUP, hint);
         sh(host, &format!("{SETUP} 2>&1 | grep '^  ' | sh -e && rmdir /etc/lucia && {SETUP} --dry-run"));
     }

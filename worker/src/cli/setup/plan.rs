@@ -159,20 +159,21 @@ fn refuse_unfinished_ca(state_dir: &Path) -> Result<(), Exit> {
     )))
 }
 
-/// A new CA would match neither the root key nor the controller's database of a site that lost only its worker.
+/// A new CA would match neither the root key, the database nor the backups of a site that lost its worker.
 fn refuse_former_sites_state(host: &SiteHost) -> Result<(), Exit> {
     let (config, site) = (&host.config, Site { settings_path: &host.settings, config: &host.config });
     let key_dir = protected_dir(&config.state_dir);
     let has_postgres = site.uses_postgres() && host.root_file.exists();
     let has_database = has_postgres || has_files(&config.controller_state.join("store"));
-    if !has_database && !has_files(&key_dir) {
+    let backup_settings = host.settings.with_file_name(backup::state::SETTINGS_FILE);
+    if !has_database && !has_files(&key_dir) && !backup_settings.exists() {
         return Ok(());
     }
     let mut former = vec![
         key_dir,
         config.controller_state.clone(),
         backup::state::dir_path(config),
-        host.settings.with_file_name(backup::state::SETTINGS_FILE),
+        backup_settings,
         host.root_file.clone(),
     ];
     let mut commands = vec![site.stop_command()];
