@@ -182,6 +182,7 @@ impl DemoDir {
         let worker = self.run_as_line(&self.as_worker(netns_pid), &self.program("lucia-enrollment-worker"))?;
         self.write_command(
             "worker",
+            netns_pid,
             &format!("{worker} \"$@\" --config {}", quoted_path(&self.path("etc/worker.toml"))),
         )
     }
@@ -192,9 +193,14 @@ impl DemoDir {
         Ok(format!("{} take-seat {seat} -- {}", quoted_path(&self.helper), quoted_path(program)))
     }
 
-    /// Writes `DIR/NAME`, a command that execs the shell line `line`.
-    pub(super) fn write_command(&self, name: &str, line: &str) -> io::Result<()> {
-        self.write_script(name, &format!("exec {line}\n"))
+    /// Writes `DIR/NAME`, which execs a shell line that enters the namespaces of `pid`. The file outlives that process,
+    /// whose id another one may get, so it compares the start time in field 22 of `proc_pid_stat(5)`.
+    pub(super) fn write_command(&self, name: &str, pid: u32, line: &str) -> io::Result<()> {
+        let stat = fs::read_to_string(format!("/proc/{pid}/stat"))?;
+        let started = stat.split(' ').nth(21).ok_or(io::ErrorKind::InvalidData)?;
+        let is_running = format!("[ \"$(cut -d ' ' -f 22 /proc/{pid}/stat 2>/dev/null)\" = {started} ]");
+        let refuse = "echo 'The demo has ended. Start it again with: make demo' >&2; exit 1";
+        self.write_script(name, &format!("{is_running} || {{ {refuse}; }}\nexec {line}\n"))
     }
 
     /// Writes `DIR/NAME`, a script with these lines.

@@ -145,7 +145,7 @@ fn set_up_ssh_client(site: &Site, managed: &ManagedNode) -> io::Result<Result<()
         quoted_path(&dir.join("known_hosts")),
         options.join(" "),
     );
-    site.place.write_command("ssh", &line)?;
+    site.place.write_command("ssh", site.network.netns_pid(), &line)?;
     Ok(Ok(()))
 }
 

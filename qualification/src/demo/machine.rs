@@ -235,7 +235,7 @@ pub(super) fn boot_managed(
         "nsenter --target={} --all -- setpriv --bounding-set={DROPPED_CAPABILITIES} \"${{@:-bash}}\"",
         node.leader_pid()
     );
-    let made = site.place.write_command("node", &enter);
+    let made = site.place.write_command("node", node.leader_pid(), &enter);
     made.map_err(|err| DemoError::Io { path: site.place.path("node"), err })?;
     wait_for_admission(site, screen)?;
     if options.late_directory {

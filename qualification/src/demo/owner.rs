@@ -83,7 +83,7 @@ fn set_up_computer(place: &DemoDir, netns_pid: u32) -> io::Result<()> {
         "nsenter --net=/proc/{netns_pid}/ns/net unshare --mount --propagation private sh -c {} {OWNER} \"$@\"",
         super::demo_dir::quoted(&inside)
     );
-    place.write_command(OWNER, &line)
+    place.write_command(OWNER, netns_pid, &line)
 }
 
 impl Site {
