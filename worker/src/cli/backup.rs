@@ -190,7 +190,9 @@ fn back_up(
     let status = BackupStatus { succeeded_at: Some(began_at), failure: None };
     LastBackup { status, revision, file: Some(file), set_up_at }.write(state_dir)?;
     let root_key = if has_root_key { "It includes the root key." } else { "The root key is offline, and not in it." };
-    Ok(format!("Wrote {path} ({size}). {root_key}\nOnly the last backup of each day is kept.\n"))
+    Ok(format!(
+        "Wrote {path} ({size}). {root_key}\nIt replaces earlier backups of today, except from before a setup or a restore.\n"
+    ))
 }
 
 pub(super) fn read_last_restore(config: &Config) -> Result<Option<Restore>, Exit> {

@@ -81,7 +81,7 @@ pub(super) async fn resolve_cloned_node(session: &Session, args: Clone) -> Resul
     };
     print_note(
         "A machine that does not continue as this node keeps the fleet's SSH keys until you run lucia-node-agent rekey \
-         on it. No revocation reaches it afterwards, so after revoking a key, wait two minutes before you decide.",
+         on it. No revocation reaches it after this decision, so if you just revoked a key, wait two minutes.",
     );
     if let Some(me) = client.identity() {
         let hostname = view.node.certified_name().clone();
