@@ -81,9 +81,10 @@ pub(super) async fn resolve_cloned_node(session: &Session, args: Clone) -> Resul
     };
     print_note(
         "A machine that does not continue as this node keeps the fleet's SSH keys until you run lucia-node-agent rekey \
-         on it. No revocation reaches it after this decision, so if you just revoked a key, wait two minutes.",
+         on it. No revocation reaches it after this decision.",
     );
     if let Some(me) = client.identity() {
+        print_note("The controller holds the decision for up to two minutes, to deliver earlier revocations first.");
         let hostname = view.node.certified_name().clone();
         let draft = order::draft_one_time_order(
             me,
@@ -93,6 +94,7 @@ pub(super) async fn resolve_cloned_node(session: &Session, args: Clone) -> Resul
         return sign::confirm_submit_and_print(session, me, &draft, &[ResolvedNode::new(&node, &id)], &sentence, yes)
             .await;
     }
+    print_note("Without an owner's order, this acts at once. If a key was just revoked, wait two minutes.");
     confirm(&sentence, yes)?;
     match start_id {
         Some(start_id) => nodes::print_node(

@@ -185,7 +185,7 @@ pub(crate) struct Remove {
     yes: bool,
 }
 
-const WIPE_CAVEAT: &str = "The removal does not wait for a machine that is offline or frozen. If the order does not reach it, \
+const WIPE_CAVEAT: &str = "A machine that is offline or frozen is removed within two minutes. If the order does not reach it, \
     it wipes nothing, and keeps the fleet's SSH keys until you run lucia-node-agent leave --force on it.";
 
 pub(super) async fn remove_node(session: &Session, args: Remove) -> Result<(), Failure> {

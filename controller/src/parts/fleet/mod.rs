@@ -144,6 +144,10 @@ impl Fleet {
             || now.since(self.last_seen(id).unwrap_or(UnixTime::EPOCH).max(self.started_at)) >= HEARTBEAT_FRESH
     }
 
+    pub(super) const fn started_at(&self) -> UnixTime {
+        self.started_at
+    }
+
     pub(super) fn is_frozen(&self, id: &NodeId) -> bool {
         self.nodes.get(id).is_some_and(|known| lock(&known.state).is_frozen())
     }

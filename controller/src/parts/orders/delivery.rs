@@ -54,6 +54,8 @@ pub(super) struct OwnerQuery {
 pub(super) struct PendingOrder {
     pub(super) id: OrderId,
     kind: OrderKind,
+    /// Until when it is held back, so that it does not overtake a revocation.
+    pub(super) not_before: Option<UnixTime>,
     pub(super) not_after: Option<UnixTime>,
     pub(super) signed: SignedOrder,
     /// Whether it ends all instances of the identity. Each must receive it, whichever reports first.
@@ -68,7 +70,21 @@ pub(super) struct PendingOrder {
 impl PendingOrder {
     pub(super) fn new(id: OrderId, kind: OrderKind, not_after: Option<UnixTime>, signed: SignedOrder) -> Self {
         let bytes = signed.to_bytes().map_or(usize::MAX, |bytes| bytes.len());
-        Self { id, kind, not_after, signed, splits: false, is_dated: false, is_revocation: false, bytes }
+        Self {
+            id,
+            kind,
+            not_before: None,
+            not_after,
+            signed,
+            splits: false,
+            is_dated: false,
+            is_revocation: false,
+            bytes,
+        }
+    }
+
+    fn is_delayed(&self, now: UnixTime) -> bool {
+        self.not_before.is_some_and(|first| now < first)
     }
 
     fn is_expired(&self, now: UnixTime) -> bool {
@@ -415,10 +431,12 @@ impl DeliveryState {
             supported_kinds.contains(order.kind)
                 && (!order.is_dated || supported_kinds.reads_dated_states())
                 && self.is_deliverable(order, now)
+                && !order.is_delayed(now)
                 && !self.withheld.contains_key(&(node.clone(), order.id))
         };
         let mut waiting = self.waiting.get(node).into_iter().flatten().filter(is_due);
-        let decision = self.decisions.get(node).filter(|order| self.is_deliverable(order, now));
+        let decision =
+            self.decisions.get(node).filter(|order| self.is_deliverable(order, now) && !order.is_delayed(now));
         let split = decision.filter(|order| order.splits);
         let is_ready = |order: &&Arc<PendingOrder>| self.deferred.get(node).is_none_or(|ids| !ids.contains(&order.id));
         let order = match caller_kind {

@@ -283,15 +283,20 @@ impl Orders {
     fn execute_due_controller_steps(&self, now: UnixTime) -> Result<(), Refusal> {
         let mut orders = lock(&self.book);
         let due = |entry: &&TrackedOrder| {
+            let effect = entry.body.effect();
+            let is_delayed =
+                || revocation_deadline(&orders, entry, self.fleet.started_at()).is_some_and(|end| now < end);
             // Neither an offline nor a frozen node receives its removal, so its barred key would work until that expires.
             let is_unreachable = |node: &NodeId| {
-                matches!(entry.body.effect(), Effect::Wipes)
-                    && (self.fleet.is_offline(node, now)
-                        || (self.fleet.is_frozen(node) && !follows_recent_revocation(&orders, entry, node, now)))
+                matches!(effect, Effect::Wipes)
+                    && (self.fleet.is_offline(node, now) || (self.fleet.is_frozen(node) && !is_delayed()))
             };
             entry.waits_for_controller(now, |node| self.fleet.contains_node(node) && !is_unreachable(node))
+                && !(effect.resolves_clone() && is_delayed())
         };
-        let due: Vec<TrackedOrder> = orders.all().filter(due).cloned().collect();
+        let mut due: Vec<TrackedOrder> = orders.all().filter(due).cloned().collect();
+        // Of two decisions that waited together, the first one counts, as it does without a wait.
+        due.sort_by_key(|entry| (entry.row.signed_at, entry.row.sequence));
         for mut entry in due {
             let Some(outcome) = self.execute_controller_step(&entry, now) else { continue };
             entry.row.controller = Some(outcome.clone());
@@ -510,8 +515,9 @@ impl Orders {
     pub(super) fn rebuild_delivery_index(&self, orders: &OrderBook) {
         // Every heartbeat needs the lock of `delivery`, so do the slow work before taking it.
         let now = self.clock.now();
+        let is_keep_in_force = |node: &NodeId, start: &StartId| self.fleet.is_keep_in_force(node, start);
         let DeliveryIndex { waiting, decisions } =
-            build_delivery_index(orders, |node, start| self.fleet.is_keep_in_force(node, start), now);
+            build_delivery_index(orders, is_keep_in_force, self.fleet.started_at(), now);
         let overtaken = orders.all().flat_map(TrackedOrder::superseded_nodes).collect();
         let withheld = scripts_withheld_by_stops(orders, now);
         let ends = orders.all().filter(|entry| entry.is_pending_removal(now));
@@ -563,6 +569,7 @@ pub(super) struct DeliveryIndex {
 pub(super) fn build_delivery_index(
     orders: &OrderBook,
     is_keep_in_force: impl Fn(&NodeId, &StartId) -> bool,
+    started_at: UnixTime,
     now: UnixTime,
 ) -> DeliveryIndex {
     let mut entries: Vec<&TrackedOrder> = orders
@@ -596,6 +603,9 @@ pub(super) fn build_delivery_index(
         }
         let mut order = PendingOrder::new(entry.id, entry.kind(), entry.not_after(), to_signed_order(entry));
         order.splits = decides && effect.removes_identity();
+        if decides {
+            order.not_before = revocation_deadline(orders, entry, started_at);
+        }
         order.is_dated = entry.change.is_some();
         order.is_revocation = entry.body.is_revocation();
         let order = Arc::new(order);
@@ -609,10 +619,14 @@ pub(super) fn build_delivery_index(
     index
 }
 
-/// Returns whether a revocation from before this removal may still be on its way to an instance of a frozen node.
-/// Only time ends this, because one instance's report says nothing about the other.
-fn follows_recent_revocation(orders: &OrderBook, removal: &TrackedOrder, node: &NodeId, now: UnixTime) -> bool {
+/// Returns the time before which a keep, a split or the removal of a frozen node must not take effect.
+///
+/// Each cuts off a machine that keeps its SSH keys, so earlier revocations get two minutes in which this controller runs.
+/// Only time ends the wait, because one instance's report says nothing about the other.
+fn revocation_deadline(orders: &OrderBook, decision: &TrackedOrder, started_at: UnixTime) -> Option<UnixTime> {
+    let has_taken_effect = decision.row.controller.is_some() || decision.row.nodes.iter().any(is_successful);
+    let node = decision.single_target_node().filter(|_| !has_taken_effect)?;
     let revocations = orders.all().filter(|order| order.is_dated_revocation() && order.applies_to_node(node));
-    let mut dates = revocations.filter_map(|order| order.row.signed_at);
-    dates.any(|at| Some(at) <= removal.row.signed_at && now.since(at) < HEARTBEAT_FRESH)
+    let earlier = revocations.filter_map(|order| order.row.signed_at).filter(|at| Some(*at) <= decision.row.signed_at);
+    Some(earlier.max()?.max(started_at).plus(HEARTBEAT_FRESH))
 }

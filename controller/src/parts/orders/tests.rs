@@ -201,7 +201,7 @@ fn index_is_built_without_the_relay_lock() {
     let orders = lock(&world.parts.orders.book);
     // A heartbeat holds the lock of `delivery`, and nothing here waits for it.
     let heartbeat = lock(&world.parts.orders.delivery);
-    let index = super::dispatch::build_delivery_index(&orders, |_, _| true, world.now());
+    let index = super::dispatch::build_delivery_index(&orders, |_, _| true, world.now(), world.now());
     drop(heartbeat);
     assert_eq!(index.waiting.get(&fleet.node.node_id).map(Vec::len), Some(1));
     assert!(index.decisions.is_empty());

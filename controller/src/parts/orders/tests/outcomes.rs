@@ -48,8 +48,12 @@ fn clone_decision_must_be_signed_executed_and_unexpired() {
         (entry.row.signed_at, entry.row.worker) = (is_signed.then_some(now), is_done.then(|| outcome(&fleet, None)));
         let mut book = lock(&world.parts.orders.book);
         book.save(entry.clone()).unwrap();
-        let not_in_force = build_delivery_index(&book, |_, _| false, at);
+        let not_in_force = build_delivery_index(&book, |_, _| false, at, at);
         assert!(not_in_force.decisions.is_empty() && not_in_force.waiting.is_empty());
-        assert_eq!(build_delivery_index(&book, |_, _| true, at).decisions.len(), holds, "{is_signed} {is_done} {at}");
+        assert_eq!(
+            build_delivery_index(&book, |_, _| true, at, at).decisions.len(),
+            holds,
+            "{is_signed} {is_done} {at}"
+        );
     }
 }

@@ -119,25 +119,65 @@ fn frozen_node_is_removed_without_waiting_for_it() {
     assert_eq!((world.phase(&node), order_line(&world, removal).state), (None, DraftState::Done));
 }
 
+fn sign_revocation(world: &World, fleet: &OrderWorld, key: u16) -> OrderId {
+    let body = Body::SshKey(revoke_key(None, key));
+    issue_order(world, fleet, &Draft::new(fleet.head(OrderKind::SshKey), &body).unwrap())
+}
+
 // spec: CL-13
 #[test]
-fn removal_gives_a_frozen_nodes_revocation_two_minutes() {
+fn nothing_cuts_off_a_clone_before_its_revocation() {
+    for decision in [None, Some(Decision::Keep), Some(Decision::Split)] {
+        let (world, fleet, node) = world_with_owners();
+        let call_both_after = |world: &World, seconds| {
+            world.advance(seconds);
+            world.parts.tick();
+            [1, 2].map(|start| call_as(world, &fleet, &node, start))
+        };
+        call_both_after(&world, 0);
+        call_both_after(&world, 100);
+        let revocation = sign_revocation(&world, &fleet, 1);
+        let order = match decision {
+            None => issue_order(&world, &fleet, &fleet.draft(OrderKind::RemoveIdentity, |_| ())),
+            Some(Decision::Keep) => sign_keep(&world, &fleet, &node, 1),
+            Some(decision @ Decision::Split) => {
+                let body = CloneDecision { hostname: node.node.hostname.clone(), decision, start_id: None };
+                let draft = Draft::new(fleet.head(OrderKind::CloneDecision), &Body::CloneDecision(body));
+                issue_order(&world, &fleet, &draft.unwrap())
+            }
+        };
+        execute(&world, &node, order);
+        assert_eq!(call_both_after(&world, 110), [Some(revocation); 2], "{decision:?}");
+        // An outage does not use up the wait, and a later revocation does not prolong it.
+        world.advance(600);
+        let world = world.restart();
+        assert_eq!(call_both_after(&world, 110), [Some(revocation); 2], "{decision:?}");
+        sign_revocation(&world, &fleet, 2);
+        world.advance(8); // and one second for each heartbeat
+        world.parts.tick();
+        if decision.is_none() {
+            assert_eq!(world.phase(&node), None);
+            continue;
+        }
+        assert_eq!(call_as(&world, &fleet, &node, 2), Some(order), "{decision:?}");
+    }
+}
+
+// spec: CL-11
+#[test]
+fn first_of_several_delayed_decisions_counts() {
     let (world, fleet, node) = world_with_owners();
-    let call_both = || [1, 2].map(|start| call_as(&world, &fleet, &node, start));
-    let revoke = |key| {
-        let body = Body::SshKey(revoke_key(None, key));
-        issue_order(&world, &fleet, &Draft::new(fleet.head(OrderKind::SshKey), &body).unwrap())
-    };
-    call_both();
-    let revocation = revoke(1);
-    execute(&world, &node, issue_order(&world, &fleet, &fleet.draft(OrderKind::RemoveIdentity, |_| ())));
-    world.advance(100);
+    let starts = [1, 2, 3, 4];
+    assert_eq!(starts.map(|start| call_as(&world, &fleet, &node, start)), [None; 4]);
+    sign_revocation(&world, &fleet, 1);
+    let [_, later @ ..] = starts.map(|start| {
+        let order = sign_keep(&world, &fleet, &node, start);
+        execute(&world, &node, order);
+        order
+    });
+    world.advance(120);
     world.parts.tick();
-    assert_eq!(call_both(), [Some(revocation); 2]);
-    revoke(2);
-    world.advance(20);
-    world.parts.tick();
-    assert_eq!(world.phase(&node), None, "a later revocation does not prolong the wait");
+    assert_eq!(later.map(|order| order_line(&world, order).state), [DraftState::Refused; 3]);
 }
 
 // spec: CL-12
