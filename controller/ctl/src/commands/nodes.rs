@@ -205,9 +205,6 @@ pub(super) async fn remove_node(session: &Session, args: Remove) -> Result<(), F
         let can_wipe = found.state == Liveness::Online;
         // The same for every state, because the controller's may be out of date or false.
         let sentence = format!("This permanently removes {name} and bars its key.\n{WIPE_CAVEAT}");
-        if args.yes {
-            print_note(WIPE_CAVEAT);
-        }
         let resolved = [ResolvedNode::new(node, id)];
         let signature = sign::confirm_and_submit(session, me, &draft, &resolved, &sentence, args.yes).await?;
         let needs_second_owner = roster.policy().effective_rule(OrderKind::RemoveIdentity) == Rule::TwoOwners;

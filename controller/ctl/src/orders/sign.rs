@@ -19,7 +19,7 @@ use crate::call_error::CallError;
 use crate::client::{Client, OwnerIdentity};
 use crate::orders::verified_names::{self, ResolvedNode};
 use crate::orders::{screen, state_orders, upload};
-use crate::output::confirm;
+use crate::output::{confirm, print_note};
 use crate::problem::{FAILED, Failure, REFUSED, USAGE, problems};
 use crate::roster;
 use crate::select::prefix::IdPrefix;
@@ -219,7 +219,11 @@ pub(crate) async fn show_and_confirm(
     screen::show_orders(session, me, &orders, resolved, assume_yes).await?;
     let mismatch = orders.first().and_then(|order| verified_names::name_mismatch_warning(order, resolved));
     let mismatch = mismatch.map(|line| format!("\n{line}")).unwrap_or_default();
-    confirm(&format!("{confirmation}{mismatch}"), assume_yes).map_err(|error| Failure::from(error).mark_unsigned())
+    let warnings = format!("{confirmation}{mismatch}");
+    if assume_yes && !warnings.is_empty() {
+        print_note(warnings.trim_start());
+    }
+    confirm(&warnings, assume_yes).map_err(|error| Failure::from(error).mark_unsigned())
 }
 
 /// Returns the order's signatures that are valid, and by an owner who is in the roster now.

@@ -490,6 +490,9 @@ fn node_decisions_are_signed_orders() {
         let server = ScriptedController::new(world.clone(), script);
         let output = Workstation::alice(&world, server.port).run(&[args, &["--verbose"]].concat());
         assert_exit(&output, 0, kind.as_str());
+        // --yes skips the question, not the warning about what stays on the machine.
+        let leaves_keys = matches!(kind, OrderKind::CloneDecision | OrderKind::RemoveIdentity);
+        assert!(!leaves_keys || output_text(&output).contains("SSH"), "{args:?}");
         let given = submitted_order(&server.finish());
         let (body, named, _) = assert_accepted(&world, &given, kind);
         let draft = Draft { head_json: given.head_json, body: given.body };
