@@ -163,10 +163,13 @@ fn refuse_unfinished_ca(state_dir: &Path) -> Result<(), Exit> {
 fn refuse_former_sites_state(host: &SiteHost) -> Result<(), Exit> {
     let (config, site) = (&host.config, Site { settings_path: &host.settings, config: &host.config });
     let key_dir = protected_dir(&config.state_dir);
-    let has_postgres = site.uses_postgres() && host.root_file.exists();
-    let has_database = has_postgres || has_files(&config.controller_state.join("store"));
+    let has_postgres = site.uses_postgres();
+    let has_sqlite = has_files(&config.controller_state.join("store"));
     let backup_settings = host.settings.with_file_name(backup::state::SETTINGS_FILE);
-    if !has_database && !has_files(&key_dir) && !backup_settings.exists() {
+    // Without a root, settings for PostgreSQL may have been written for a site that is yet to be made.
+    let had_site =
+        has_sqlite || (has_postgres && host.root_file.exists()) || has_files(&key_dir) || backup_settings.exists();
+    if !had_site {
         return Ok(());
     }
     let mut former = vec![
@@ -185,15 +188,20 @@ fn refuse_former_sites_state(host: &SiteHost) -> Result<(), Exit> {
         );
     }
     let former: Vec<_> = former.iter().filter(|path| path.exists()).map(|path| path.display().to_string()).collect();
+    let settings_note = if has_postgres {
+        "\nThen copy your own settings, such as allowed-networks and listen, from the moved controller.toml."
+    } else {
+        ""
+    };
     let state_dir = config.state_dir.display();
     commands.push(format!("mv {} \"$(mktemp -d {state_dir}.former.XXXX)\"", former.join(" ")));
     commands.push("systemd-tmpfiles --create --prefix /var/lib/lucia".into());
     Err(Exit::failed(format!(
         "this host has state of a site whose CA is not in {state_dir}.\n\
          To keep that fleet, run: {WORKER} restore FILE --key recovery.key --root-sha256 HEX{}\n\
-         Every server must join a new fleet again (\"Move to a new fleet\" in loss.md). To make one, run this and then \
-         setup again:\n  {}",
-        if has_database { " --only worker" } else { "" },
+         Or make a new fleet, which every server must join again (\"Move to a new fleet\" in loss.md). For that, run \
+         this and then setup again:\n  {}{settings_note}",
+        if has_postgres || has_sqlite { " --only worker" } else { "" },
         commands.join("\n  ")
     )))
 }
