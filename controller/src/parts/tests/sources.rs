@@ -72,3 +72,15 @@ fn discovery_flood_does_not_starve_other_machines() {
     known.discover(&world).unwrap();
     world.parts.enrollment.reject_machine(honest.id(), OPERATOR).unwrap();
 }
+
+#[test]
+fn displaced_machine_is_forgotten_at_once() {
+    let world = World::with("[limits]\ndevices = 1");
+    let [old, new] = [1, 2].map(Machine::new);
+    for machine in [&old, &new] {
+        world.advance(86_400);
+        world.open_window();
+        machine.discover(&world).unwrap();
+    }
+    assert_eq!([&old, &new].map(|machine| world.parts.fleet.contains_node(machine.id())), [false, true]);
+}
