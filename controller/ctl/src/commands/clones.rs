@@ -84,7 +84,10 @@ pub(super) async fn resolve_cloned_node(session: &Session, args: Clone) -> Resul
          on it. No revocation reaches it after this decision.",
     );
     if let Some(me) = client.identity() {
-        print_note("The controller holds the decision for up to two minutes, to deliver earlier revocations first.");
+        print_note(
+            "The controller holds the decision for up to two minutes, to deliver earlier revocations first. \
+             Do not restart the agents until luciactl orders shows it as done.",
+        );
         let hostname = view.node.certified_name().clone();
         let draft = order::draft_one_time_order(
             me,

@@ -310,7 +310,7 @@ impl DeliveryState {
             return;
         }
         let Some(orders) = self.waiting.get_mut(node) else { return };
-        if !orders.iter().any(|order| order.id == outcome.order_id) {
+        if !orders.iter().any(|order| order.id == outcome.order_id && !order.is_delayed(now)) {
             return;
         }
         if done {

@@ -199,6 +199,8 @@ pub(super) struct StatesReply {
     pub(super) wanted_page: Option<usize>,
     /// A revocation of something that the node still has.
     pub(super) revocation: Option<SignedOrder>,
+    /// One that its report calls for although it was answered, perhaps by another instance.
+    pub(super) answered_revocation: Option<SignedOrder>,
     /// Whether what is known about the node has changed.
     pub(super) has_news: bool,
 }
@@ -260,9 +262,11 @@ impl NodeReports {
             if outcomes.any(|outcome| !outcome.refused.is_some_and(OrderCode::is_retryable)) {
                 known.answered.insert(change.order_id);
             }
-            let is_due = is_current && reply.revocation.is_none() && !known.answered.contains(&change.order_id);
+            let is_answered = known.answered.contains(&change.order_id);
+            let slot = if is_answered { &mut reply.answered_revocation } else { &mut reply.revocation };
+            let is_due = is_current && slot.is_none();
             if is_due && roster.is_some_and(|roster| check_signers_authorized(&order.signatures, roster).is_ok()) {
-                reply.revocation = Some(order.clone());
+                *slot = Some(order.clone());
             }
         }
         if is_current {

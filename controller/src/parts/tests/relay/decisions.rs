@@ -147,6 +147,12 @@ fn nothing_cuts_off_a_clone_before_its_revocation() {
             }
         };
         execute(&world, &node, order);
+        if decision.is_some() {
+            let outcomes = vec![NodeOutcome { order_id: order, refused: None }];
+            let copy = format!(r#","startId":"{}""#, StartId::from_random([2; 16]));
+            // A copy's claim to have the decision already does not end the wait.
+            send_heartbeat(&world, &node, &OrdersReport { outcomes, ..up_to_date_report(&fleet) }, &copy);
+        }
         assert_eq!(call_both_after(&world, 110), [Some(revocation); 2], "{decision:?}");
         // An outage does not use up the wait, and a later revocation does not prolong it.
         world.advance(600);

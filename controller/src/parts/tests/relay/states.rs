@@ -113,6 +113,23 @@ fn node_that_reports_a_revoked_key_gets_the_revocation() {
     }
 }
 
+// spec: CL-13
+#[test]
+fn copy_cannot_answer_a_revocation_for_the_real_machine() {
+    let (world, fleet, node) = world_with_owners();
+    let status = installed(&fleet, &key_order(&fleet, grant_key("alice", 1, None)));
+    let report = StatusReport { entries: [status].into_iter().collect(), ..StatusReport::default() };
+    let call = |start: &str, outcomes| {
+        let more = format!(r#","startId":"{}","extensions":{{"states":"{}"}}"#, start.repeat(32), report.digest());
+        let orders = OrdersReport { states: Some(report.page(0)), outcomes, ..up_to_date_report(&fleet) };
+        Some(send_heartbeat(&world, &node, &orders, &more).orders?.order?.id())
+    };
+    assert_eq!(["1", "2"].map(|start| call(start, vec![])), [None; 2]);
+    let order_id = issue_order(&world, &fleet, &key_order(&fleet, revoke_key(None, 1)));
+    assert_eq!(call("2", vec![NodeOutcome { order_id, refused: None }]), None);
+    assert_eq!(call("1", vec![]), Some(order_id));
+}
+
 // spec: HB-1200
 #[test]
 fn long_report_arrives_in_pages() {
