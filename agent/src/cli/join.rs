@@ -129,6 +129,9 @@ pub(super) fn run(root: &Root, arguments: &JoinArguments) -> Result<(), Exit> {
     })?;
     let status =
         status.ok_or_else(|| Exit::failed("no heartbeat was accepted. `lucia-node-agent why` shows the reason"))?;
+    if status.frozen {
+        return Err(Exit::failed(status.describe_frozen()));
+    }
     let renewed = provision::renew_if_due(root, false);
     match renewed {
         Ok(RenewalOutcome::NotOffered) => print("Choria credentials: the site issues none."),

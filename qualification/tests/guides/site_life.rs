@@ -175,7 +175,8 @@ fn resolve_clones(lab: &Lab, fleet: &mut Quickstart) {
     finish(join, &[]);
     drop(first);
 
-    let _second = boot_clone(lab, fleet, "second-copy", 21);
+    let second = boot_clone(lab, fleet, "second-copy", 21);
+    assert!(sh(&second, "! lucia-node-agent join 2>&1").contains("rekey"), "a copy cannot join with the same key");
     decisions.run(alice);
     let mut join = rekey_and_join(server, block("operation.md#bring-back-a-server-that-was-removed-or-lost-its-key"));
     let (code, fingerprint) = read_code_and_fingerprint(&mut join);
