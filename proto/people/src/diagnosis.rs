@@ -456,6 +456,8 @@ pub struct Diagnosis {
     pub refused: Vec<RefusedOrder>,
     /// Its identity was seen twice, and that has not been resolved.
     pub frozen: bool,
+    /// The signed order that will keep, split or remove it.
+    pub decision: Option<VerificationCode>,
     /// Whether it can accept an order now.
     pub orders: Readiness,
     /// Orders that it will receive with its next heartbeats; empty while it is frozen.
@@ -518,6 +520,7 @@ impl Diagnosis {
             waiting: input.orders.filter(|_| !node.frozen).map(|status| status.waiting.clone()).unwrap_or_default(),
             refused,
             frozen: node.frozen,
+            decision: input.orders.and_then(|status| status.decision.clone()),
         }
     }
 
@@ -535,7 +538,8 @@ impl Diagnosis {
     /// Returns a short form of everything that needs attention, most urgent first; empty if nothing is wrong.
     #[must_use]
     pub fn problem_summaries(&self) -> Vec<String> {
-        let frozen = self.frozen.then(|| FROZEN_SUMMARY.to_owned());
+        let summary = if self.decision.is_some() { "identity seen twice: decision under way" } else { FROZEN_SUMMARY };
+        let frozen = self.frozen.then(|| summary.to_owned());
         let refused = match self.refused.len() {
             0 => None,
             1 => Some("an order was refused".to_owned()),

@@ -440,6 +440,8 @@ pub struct NodeOrderStatus {
     /// The first orders queued for it. It receives one with each heartbeat.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub waiting: Vec<VerificationCode>,
+    /// The signed order that will keep, split or remove it, until that has taken effect.
+    pub decision: Option<VerificationCode>,
     /// The first lasting differences between its states and the orders.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub differences: Vec<crate::states::StateLine>,

@@ -481,14 +481,23 @@ pub(super) fn push_clone_fields(out: &mut String, view: &NodeView) {
             push_field(out, "instance", &format_instance(instance));
         }
         push_optional_field(out, "likely", likely_clone_cause(&frozen.instances));
-        let name = &view.node.hostname;
-        push_field(
-            out,
-            "next",
-            "run `lucia-node-agent status` on each machine's console and compare the start ids, then:",
-        );
-        push_field(out, "", &format!("luciactl nodes clone keep {name} --start ID   if the other machine is harmless"));
-        push_field(out, "", &format!("luciactl nodes clone split {name}             if you are not sure"));
+        if let Some(code) = view.orders.as_ref().and_then(|status| status.decision.as_ref()) {
+            push_field(out, "next", "an owner has decided, which takes a few minutes if the machines are running:");
+            push_field(out, "", &format!("luciactl orders result {code}"));
+        } else {
+            let name = &view.node.hostname;
+            push_field(
+                out,
+                "next",
+                "run `lucia-node-agent status` on each machine's console and compare the start ids, then:",
+            );
+            push_field(
+                out,
+                "",
+                &format!("luciactl nodes clone keep {name} --start ID   if the other machine is harmless"),
+            );
+            push_field(out, "", &format!("luciactl nodes clone split {name}             if you are not sure"));
+        }
     } else if let Some(present) = &view.instance {
         let start = present.start_id.as_ref().map_or("not reported", StartId::as_str);
         push_field(out, "agent", &format!("seen since {} (start id {start})", present.first_seen_at));

@@ -223,7 +223,7 @@ fn fleet_views() -> Vec<Sample> {
                 "kept": {"at": AT, "holder": instance(), "refused": [ID]}, "lastRefused": instance(),
                 "renames": [{"at": AT, "actor": "owner:alice", "names": names}],
                 "orders": {
-                    "bundleVersion": 1, "rosterVersion": 1, "differences": [state_line()], "statesProblem": "why", "rosterNewest": 1, "asks": true, "answeredAt": AT,
+                    "bundleVersion": 1, "rosterVersion": 1, "differences": [state_line()], "statesProblem": "why", "decision": "1a2b-3c4d-5e6f", "rosterNewest": 1, "asks": true, "answeredAt": AT,
                     "waiting": [CODE], "stackProblems": [{"stack": "shop", "kind": "failed", "detail": "why", "order": CODE}],
                 },
             }),

@@ -137,6 +137,8 @@ pub(super) struct DeliveryState {
     /// Decisions about cloned identities (another instance is kept, or none), for instances that have not received them
     /// yet.
     decisions: BTreeMap<NodeId, Arc<PendingOrder>>,
+    /// For views: the keep, split or removal of each node that has not taken effect yet.
+    pub(super) pending_decisions: BTreeMap<NodeId, OrderId>,
     /// Orders replaced by a later one with the same subject, which the node may already have carried out.
     overtaken: BTreeSet<(NodeId, OrderId)>,
     reported: Vec<OutcomeNote>,

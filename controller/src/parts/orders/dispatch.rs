@@ -94,6 +94,7 @@ impl Orders {
             roster_newest: roster.map_or(0, |roster| roster.version()),
             asks: report.freshness.is_some(),
             answered_at: delivery.freshness_delivered_at(node),
+            decision: delivery.pending_decisions.get(node).map(OrderId::verification_code),
             waiting: delivery.pending_order_codes(node, self.clock.now()),
         }
     }
@@ -525,11 +526,14 @@ impl Orders {
         let ends = orders.all().filter(|entry| entry.is_pending_removal(now));
         let leaving = ends.filter_map(|entry| entry.single_target_node().cloned()).collect();
         self.fleet.set_pending_removals(leaving);
+        let pending = orders.all().filter(|entry| entry.is_pending_decision(now));
+        let pending = pending.filter_map(|entry| Some((entry.single_target_node()?.clone(), entry.id))).collect();
         let states = StateIndex::build(orders);
         // The old index is freed after the lock, which every heartbeat needs.
         let old_states = lock(&self.states).replace_index(states);
         drop(old_states);
         let mut delivery = lock(&self.delivery);
+        delivery.pending_decisions = pending;
         delivery.set_withheld_scripts(withheld);
         delivery.set_pending_orders(waiting, decisions);
         delivery.set_superseded_orders(overtaken);

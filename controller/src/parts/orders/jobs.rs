@@ -160,7 +160,8 @@ impl Orders {
         if stage == NodeStage::Waiting && lock(&self.delivery).is_script_permanently_withheld(node, entry.id, now) {
             return Some(WaitReason::Stopped);
         }
-        let of_node = self.fleet.delivery_wait_reason(node, entry.body.is_revocation(), |features| {
+        let reaches_frozen = entry.body.is_revocation() || entry.body.effect().resolves_clone();
+        let of_node = self.fleet.delivery_wait_reason(node, reaches_frozen, |features| {
             let kinds = SupportedKinds::from_features(features);
             kinds.contains(entry.kind()) && (entry.change.is_none() || kinds.reads_dated_states())
         });

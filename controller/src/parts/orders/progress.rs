@@ -275,8 +275,14 @@ impl TrackedOrder {
 
     /// Whether it is a signed removal that the node must receive before the controller removes it.
     pub(super) fn is_pending_removal(&self, now: UnixTime) -> bool {
+        self.removes_identity() && self.is_pending_decision(now)
+    }
+
+    /// Whether it is a signed keep, split or removal that the controller has yet to carry out.
+    pub(super) fn is_pending_decision(&self, now: UnixTime) -> bool {
         let is_open = self.row.signed_at.is_some() && self.row.controller.is_none();
-        self.removes_identity() && is_open && !self.is_stopped_or_refused() && !self.is_expired(now)
+        let decides = self.removes_identity() || self.body.effect().resolves_clone();
+        decides && is_open && !self.is_stopped_or_refused() && !self.is_expired(now)
     }
 
     pub(super) fn has_revoked_node_key(&self, node: &NodeId) -> bool {

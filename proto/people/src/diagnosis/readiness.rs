@@ -113,6 +113,7 @@ mod tests {
     fn readiness_explains_why_orders_are_paused() {
         let status = |answered: Option<u64>, awaits_worker_time, roster_version| NodeOrderStatus {
             differences: Vec::new(),
+            decision: None,
             states_problem: None,
             stack_problems: Vec::new(),
             bundle_version: 1,

@@ -213,6 +213,7 @@ impl DraftLine {
             (true, true, true) => {
                 "It is waiting for the worker, and then for the node. If that takes more than a few seconds, run: luciactl status"
             }
+            _ if self.kind == OrderKind::CloneDecision => "It waits up to two minutes for earlier revocations.",
             (true, false, _) | (false, _, _) => "Online nodes receive it immediately.",
         })
     }

@@ -158,6 +158,8 @@ fn nothing_cuts_off_a_clone_before_its_revocation() {
         world.advance(600);
         let world = world.restart();
         assert_eq!(call_both_after(&world, 110), [Some(revocation); 2], "{decision:?}");
+        let shown = || world.parts.node_view(node.id()).unwrap().orders?.decision;
+        assert_eq!(shown(), Some(order.verification_code()));
         sign_revocation(&world, &fleet, 2);
         world.advance(8); // and one second for each heartbeat
         world.parts.tick();
@@ -166,6 +168,7 @@ fn nothing_cuts_off_a_clone_before_its_revocation() {
             continue;
         }
         assert_eq!(call_as(&world, &fleet, &node, 2), Some(order), "{decision:?}");
+        assert_eq!(shown().is_none(), decision == Some(Decision::Keep), "a split stays on offer");
     }
 }
 
