@@ -60,13 +60,15 @@ impl Maintenance {
     pub(super) fn tick(&self) {
         let mut restored_at = lock(&self.restored_at);
         let Some((at, barred)) = restored_at.zip(self.fleet.verified_revocations()) else { return };
-        for id in barred.payload().entries.iter().map(|key| key.node_id()).filter(|id| self.fleet.contains_node(id)) {
+        let listed = barred.payload().entries.iter().map(|key| key.node_id()).filter(|id| self.fleet.contains_node(id));
+        let (later, due): (Vec<_>, Vec<_>) = listed.partition(|id| self.fleet.may_await_revocations(id));
+        for id in due {
             if let Err(refusal) = self.enrollment.remove_node_or_machine(&id, &EventActor::Controller) {
                 tracing::warn!(node = %id, "cannot remove a barred node: {refusal}");
             }
         }
         // Until then the list may be the one in the backup.
-        if barred.payload().time >= at {
+        if barred.payload().time >= at && later.is_empty() {
             *restored_at = None;
         }
     }

@@ -123,7 +123,8 @@ impl fmt::Display for Finding {
         match self {
             Self::Revoked(name) => write!(
                 f,
-                "its key is barred because the node was removed, but the controller still lists it after a restore. \
+                "its key is barred because the node was removed, but the controller still lists it, after a restore \
+                 or because the signer is no longer an owner. \
                  All its calls are refused, so no order can wipe it. Remove it again: luciactl nodes remove {name}"
             ),
             Self::Left(name) => write!(

@@ -222,6 +222,13 @@ impl Fleet {
         key.is_some_and(|key| self.is_key_revoked(&key)) && !read_lock(&self.leaving).contains(id)
     }
 
+    /// Whether this node is frozen, may still call, and has not had two minutes since the start to fetch revocations.
+    pub(super) fn may_await_revocations(&self, id: &NodeId) -> bool {
+        self.is_frozen(id)
+            && !self.is_locked_out_by_revocation(id)
+            && self.clock.now().since(self.started_at) < HEARTBEAT_FRESH
+    }
+
     /// Whether this node's next accepted heartbeat writes the journal, and so blocks on the disk.
     pub fn next_heartbeat_writes_journal(&self, id: &NodeId) -> bool {
         self.nodes.get(id).is_some_and(|known| {

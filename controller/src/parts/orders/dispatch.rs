@@ -256,6 +256,11 @@ impl Orders {
             .filter(|entry| entry.row.signed_at.is_some() && !entry.is_stopped_or_refused())
             .filter_map(|entry| Some((entry, check_signers_authorized(&entry.row.signatures, &roster).err()?)))
             .filter(|(entry, _)| !entry.is_finished(now, |node| self.fleet.contains_node(node)))
+            // The key is barred already, so stopping this now would lock the node out before its revocations arrive.
+            .filter(|(entry, _)| {
+                let is_barred_clone = |node: &NodeId| entry.has_revoked_node_key(node) && self.fleet.is_frozen(node);
+                !(entry.single_target_node().is_some_and(is_barred_clone) && self.is_delayed(&orders, entry, now))
+            })
             // A job that every node has is out of the controller's hands.
             .filter(|(entry, _)| {
                 !entry.kind().is_job() || entry.is_undelivered(now, |node| self.fleet.contains_node(node))
@@ -282,13 +287,16 @@ impl Orders {
         all
     }
 
+    fn is_delayed(&self, orders: &OrderBook, decision: &TrackedOrder, now: UnixTime) -> bool {
+        revocation_deadline(orders, decision, self.fleet.started_at()).is_some_and(|end| now < end)
+    }
+
     /// Does the controller's own part of orders that the worker carried out.
     fn execute_due_controller_steps(&self, now: UnixTime) -> Result<(), Refusal> {
         let mut orders = lock(&self.book);
         let due = |entry: &&TrackedOrder| {
             let effect = entry.body.effect();
-            let is_delayed =
-                || revocation_deadline(&orders, entry, self.fleet.started_at()).is_some_and(|end| now < end);
+            let is_delayed = || self.is_delayed(&orders, entry, now);
             // Neither an offline nor a frozen node receives its removal, so its barred key would work until that expires.
             let is_unreachable = |node: &NodeId| {
                 matches!(effect, Effect::Wipes)

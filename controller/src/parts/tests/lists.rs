@@ -30,7 +30,7 @@ fn publish_list<E: ListEntry>(world: &World, file: &str, list: &SignedList<E>) {
     world.parts.tick();
 }
 
-fn revoke(world: &World, fleet: &OrderWorld, number: u64, machines: &[&Machine]) {
+pub(super) fn revoke(world: &World, fleet: &OrderWorld, number: u64, machines: &[&Machine]) {
     let mut keys: Vec<Fingerprint> = machines.iter().map(|machine| machine.node.fingerprint).collect();
     keys.sort();
     publish_list(world, "barred", &signed_list(fleet, number, keys));

@@ -6,6 +6,8 @@ use lucia_proto::files::journal::EventActor;
 use lucia_proto::test_support::revoke_key;
 
 use super::*;
+use crate::parts::tests::lists::revoke;
+use crate::store::site::SiteState;
 
 // spec: CO-17
 #[test]
@@ -169,6 +171,35 @@ fn nothing_cuts_off_a_clone_before_its_revocation() {
         }
         assert_eq!(call_as(&world, &fleet, &node, 2), Some(order), "{decision:?}");
         assert_eq!(shown().is_none(), decision == Some(Decision::Keep), "a split stays on offer");
+    }
+}
+
+// spec: CL-13
+#[test]
+fn wait_outlasts_a_restore_and_the_signers_removal() {
+    for is_restored in [false, true] {
+        let (mut world, mut fleet, node) = world_with_owners();
+        assert_eq!([1, 2].map(|start| call_as(&world, &fleet, &node, start)), [None; 2]);
+        let revocation = sign_revocation(&world, &fleet, 1);
+        let removal = fleet.draft(OrderKind::RemoveIdentity, |head| head.owner = fleet.bob.id.clone());
+        let (id, orders) = (OrderId::from_head_json(&removal.head_json), &world.parts.orders);
+        orders.add_draft(removal.clone(), &OPERATOR).unwrap();
+        orders.add_signature_and_dispatch(&id.verification_code(), fleet.bob.sign(&removal), &OPERATOR).unwrap();
+        execute(&world, &node, id);
+        revoke(&world, &fleet, 5, &[&node]);
+        fleet.change_roster(|roster| roster.owners.retain(|owner| owner.name.as_str() != "bob"));
+        publish_roster(&world, &fleet);
+        if is_restored {
+            world.parts.database.commit(vec![SiteState::Restored(fleet.now).put(fleet.fleet).unwrap()]).unwrap();
+            world = world.restart();
+        }
+        world.advance(100);
+        world.parts.tick();
+        assert_eq!([1, 2].map(|start| call_as(&world, &fleet, &node, start)), [Some(revocation); 2]);
+        world.advance(20);
+        world.parts.tick();
+        assert!(node.heartbeat(&world).is_err());
+        assert_eq!(world.phase(&node).is_none(), is_restored, "a former owner's order removes nothing");
     }
 }
 
