@@ -59,7 +59,8 @@ impl Orders {
         let mut orders = lock(&self.delivery).on_heartbeat(node, report, caller, now, self.clock.since_boot());
         // A copy must not answer for the real machine. Only an idle heartbeat gets the repeat, so it cannot loop.
         let may_repeat = caller.kind == CallerKind::Frozen && orders.order.is_none() && report.outcomes.is_empty();
-        if let Some(revocation) = states.revocation.or(states.answered_revocation.filter(|_| may_repeat)) {
+        let repeated = states.answered_revocation.filter(|_| may_repeat);
+        if let Some(revocation) = states.revocation.or(repeated) {
             let other = orders.order.replace(Box::new(revocation));
             // Beside a large roster there may be no room, and the next heartbeat brings it.
             if !super::delivery::fits_in_reply(&orders) {
