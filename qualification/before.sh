@@ -30,8 +30,10 @@ sed -i '/^\[profile\./,$d' "$manifest"
 sed -n '/^\[profile\./,$p' Cargo.toml >>"$manifest"
 qualification/cargo.sh fetch --quiet --locked --manifest-path "$manifest" || absent "cannot fetch the baseline's crates"
 shared=${CARGO_BUILD_BUILD_DIR:-${CARGO_TARGET_DIR:-$PWD/target}}
-# --workspace gives the dependencies the same features as in our own build.
+# --workspace gives most dependencies the same features as in our own build.
+# These programs sign too seldom to repay the optimization of lucia-proto.
 env CARGO_BUILD_BUILD_DIR="$shared" CARGO_TARGET_DIR="$PWD/$before" qualification/cargo.sh build --quiet --locked \
+  --config profile.dev.package.lucia-proto.opt-level=0 \
   --manifest-path "$manifest" --workspace --examples --bin={lucia-node-agent,lucia-controller,lucia-enrollment-worker,luciactl}
 rm -rf "$before/tree"
 echo "$commit" >"$before/commit"
