@@ -230,6 +230,10 @@ stack_engine() { docker_engine trixie docker.io,docker-cli,docker-compose,docker
 
 # These only answer tests, and compile faster without inlining and debug information.
 GO_OPTIONS=(-gcflags='all=-l -dwarf=false' -ldflags=-w)
+# A fifth of step-ca is key stores and databases that no test uses.
+GO_OPTIONS+=(-tags 'noawskms,noazurekms,nocloudkms,notpmkms,nobadger,nobbolt,nomysql,nopgx')
+# By default, the compiler spends a fifth of its time collecting garbage.
+export GOGC=400
 
 # go_tool NAME PACKAGE VERSION builds a server that Debian has no package of into target/tools, if Go is installed.
 go_tool() {
