@@ -3,6 +3,8 @@
 mod join;
 mod new_key;
 
+use std::cell::RefCell;
+use std::collections::BTreeMap;
 use std::fs;
 use std::net::IpAddr;
 use std::os::unix::fs::PermissionsExt as _;
@@ -61,6 +63,8 @@ pub(crate) struct Machine {
     boots: u32,
     /// Whether the installed system has replaced the installer's key.
     rekeyed: bool,
+    /// By the content of the key file. Stories ask in every simulated second, and deriving a public key is slow.
+    fingerprints: RefCell<BTreeMap<Vec<u8>, Fingerprint>>,
     /// The part of its address that changes when it moves.
     place: u8,
     daemon: Option<Running>,
@@ -112,6 +116,7 @@ impl Machine {
             installed: Root::at(&installed),
             boots: 0,
             rekeyed: false,
+            fingerprints: RefCell::default(),
             place: 0,
             daemon: None,
             init: StoryInit::new(&Root::at(&installed)),
@@ -172,7 +177,9 @@ impl Machine {
     }
 
     pub(crate) fn fingerprint(&self) -> Fingerprint {
-        self.key().public().fingerprint()
+        let derive = || self.key().public().fingerprint();
+        let Ok(file) = fs::read(self.identity_root().state().join("node.key")) else { return derive() };
+        *self.fingerprints.borrow_mut().entry(file).or_insert_with(derive)
     }
 
     pub(crate) fn id(&self) -> NodeId {
@@ -443,6 +450,7 @@ impl Machine {
             installed: Root::at(&installed),
             boots: self.boots,
             rekeyed: self.rekeyed,
+            fingerprints: RefCell::default(),
             place: 0,
             daemon: None,
             init: StoryInit::new(&Root::at(&installed)),
