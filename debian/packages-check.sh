@@ -10,6 +10,7 @@ fail() { echo "check-packages: $*" >&2 && exit 1; }
 work=$PWD/target/packages-check
 [ "$(id -u)" = 0 ] || fail "this needs root. Run 'sudo make check-packages'."
 [ -e target/packages/InRelease ] || fail "there are no packages. Run 'make packages' first."
+unset LUCIA_VOLATILE_NODES # the power cuts here do lose what was not synced
 mkdir -p "$work" && work=$(mktemp -d "$work/XXXXXX")
 
 # The slow tests, with the packages' own programs posing as a newer version.

@@ -38,6 +38,8 @@ if [ -z "${TMPDIR:-}" ] && [ -w /dev/shm ] && ! findmnt -no OPTIONS /dev/shm | g
   [ "$(df --output=avail -k /dev/shm | tail -n 1)" -gt 4000000 ]; then
   export TMPDIR=/dev/shm
 fi
+# A container's power cut loses no cached write either, and one node's sync can stall all others. `make soak` still syncs.
+[ "$mode" != test ] || export LUCIA_VOLATILE_NODES=1
 
 free_gib=$(($(df --output=avail -k target/ | tail -n 1) / 1048576))
 status=0

@@ -298,6 +298,7 @@ fn prepare(spec: &NodeSpec, nspawn: bool) -> Result<BootPlan, NodeError> {
         plug: spec.network.clone(),
         cgroup: cgroup_name(&spec.name),
         nspawn,
+        is_volatile: std::env::var_os("LUCIA_VOLATILE_NODES").is_some_and(|value| value == "1"),
     })
 }
 

@@ -46,6 +46,8 @@ pub struct BootPlan {
     pub cgroup: String,
     /// Whether to use systemd-nspawn, because the host itself runs systemd.
     pub nspawn: bool,
+    /// Whether `fsync` in the node does nothing. Its files still survive its own power cut, but not the host's.
+    pub is_volatile: bool,
 }
 
 /// A file system over the extracted Debian.
@@ -159,9 +161,15 @@ fn mount_root(plan: &BootPlan) -> io::Result<()> {
     // Without attributes that it may set, an overlay cannot rename the directories that dpkg unpacks.
     let attributes =
         if fs::read_link("/proc/self/ns/user")? == Path::new(INITIAL_USER_NAMESPACE) { "" } else { ",userxattr" };
+    let volatile = if plan.is_volatile { ",volatile" } else { "" };
     for layers in std::iter::once(&plan.own).chain(&plan.target) {
+        // The kernel leaves this to prevent a second mount, in case the host has crashed.
+        let marker = layers.work.join("work/incompat/volatile");
+        if marker.exists() {
+            fs::remove_dir_all(marker)?;
+        }
         let [lower, upper, work] = [&plan.lower, &layers.upper, &layers.work].map(|path| path.display());
-        let options = format!("lowerdir={lower},upperdir={upper},workdir={work}{attributes}");
+        let options = format!("lowerdir={lower},upperdir={upper},workdir={work}{attributes}{volatile}");
         mount(Some("overlay"), &layers.root, Some("overlay"), MsFlags::empty(), Some(options.as_str()))?;
     }
     let machine_id = plan.own.root.join("etc/machine-id");
