@@ -185,8 +185,8 @@ pub(crate) struct Remove {
     yes: bool,
 }
 
-const WIPE_CAVEAT: &str = "A machine that is offline or frozen is removed within two minutes. If the order does not reach it, \
-    it wipes nothing, and keeps the fleet's SSH keys until you run lucia-node-agent leave --force on it.";
+const WIPE_CAVEAT: &str = "A machine that is offline or frozen is normally removed within two minutes. If the order does not \
+    reach it, it wipes nothing, and keeps the fleet's SSH keys until you run lucia-node-agent leave --force on it.";
 
 pub(super) async fn remove_node(session: &Session, args: Remove) -> Result<(), Failure> {
     let (client, node) = (&session.client, args.node.name());
@@ -484,6 +484,7 @@ pub(super) fn push_clone_fields(out: &mut String, view: &NodeView) {
         if let Some(code) = view.orders.as_ref().and_then(|status| status.decision.as_ref()) {
             push_field(out, "next", "an owner has decided, which takes a few minutes if the machines are running:");
             push_field(out, "", &format!("luciactl orders result {code}"));
+            push_field(out, "", &format!("luciactl nodes remove {}   if all of them are gone", view.node.hostname));
         } else if view.node.state == Liveness::Barred {
             push_field(out, "next", &format!("luciactl nodes remove {}", view.node.hostname));
         } else {
