@@ -86,6 +86,7 @@ pub fn move_store(config: &Config, fleet: Digest, to: &Destination, now: UnixTim
         Destination::Postgres(url) => Connection::postgres(url, &config.store)?,
     };
     let states = (SiteState::read(&mut source.reader(), fleet)?, SiteState::read(&mut destination, fleet)?);
+    let restored_at = SiteState::read_unfinished_restore(&mut source.reader())?;
     match states {
         (Some(SiteState::Moved(_)), Some(SiteState::InUse)) => return Ok(()),
         (Some(SiteState::Moved(id)), Some(SiteState::Incoming(incoming))) if id == incoming => {}
@@ -108,7 +109,7 @@ pub fn move_store(config: &Config, fleet: Digest, to: &Destination, now: UnixTim
             });
             copied.map_err(Failure::from).or_failed(format!("cannot copy the site to {to}; it is still in {from}"))?;
             crash_point!("controller/move-copied", &config.state_dir)?;
-            source.commit(vec![SiteState::Moved(id).put(fleet)?])?;
+            source.commit(vec![SiteState::Moved(id).put_with_restore(fleet, restored_at)?])?;
         }
         (Some(SiteState::InUse), Some(_)) => {
             return Err(Failure::new(format!(
@@ -120,7 +121,8 @@ pub fn move_store(config: &Config, fleet: Digest, to: &Destination, now: UnixTim
         }
         (state, _) => return Ok(SiteState::check_in_use(state)?),
     }
-    Ok(destination.transact(|destination| destination.write(vec![SiteState::InUse.put(fleet)?]))?)
+    let in_use = SiteState::InUse.put_with_restore(fleet, restored_at)?;
+    Ok(destination.transact(|destination| destination.write(vec![in_use]))?)
 }
 
 fn open_source(

@@ -16,6 +16,7 @@ use super::people::People;
 use crate::bridge::owners::OwnerQueue;
 use crate::lock::lock;
 use crate::store::StoreError;
+use crate::store::audited::Store;
 use crate::store::site::SiteState;
 
 /// The site's CAs and backups.
@@ -24,26 +25,29 @@ pub struct Maintenance {
     people: Arc<People>,
     enrollment: Arc<Enrollment>,
     queue: Arc<OwnerQueue>,
-    /// In the first start after a restore, until the worker's list of barred keys has been applied.
+    store: Arc<Store>,
+    fleet_id: Digest,
+    /// After a restore, until the worker's list of barred keys has been applied.
     restored_at: Mutex<Option<UnixTime>>,
 }
 
 impl Maintenance {
     /// Marks a restored database as used, so that no import replaces it any more.
     pub(super) fn open(
-        Foundation { store, verifier, .. }: &Foundation,
+        Foundation { clock, store, verifier, .. }: &Foundation,
         fleet: Arc<Fleet>,
         people: Arc<People>,
         enrollment: Arc<Enrollment>,
         queue: Arc<OwnerQueue>,
     ) -> Result<Self, StoreError> {
         let fleet_id: Digest = verifier.fleet_id();
-        let state = SiteState::read(&mut store.reader(), fleet_id)?;
-        let restored_at = if let Some(SiteState::Restored(at)) = state { Some(at) } else { None };
+        let restored_at = SiteState::read_unfinished_restore(&mut store.reader())?;
         if restored_at.is_some() {
-            store.commit(vec![SiteState::InUse.put(fleet_id)?])?;
+            store.commit(vec![SiteState::InUse.put_with_restore(fleet_id, restored_at)?])?;
         }
-        Ok(Self { fleet, people, enrollment, queue, restored_at: Mutex::new(restored_at) })
+        // If the clock was ahead during the restore, no list would ever be recent enough.
+        let restored_at = Mutex::new(restored_at.map(|at| at.min(clock.now())));
+        Ok(Self { fleet, people, enrollment, queue, store: Arc::clone(store), fleet_id, restored_at })
     }
 
     /// Returns `None` until the worker has published its report. Blocks on the disk.
@@ -62,14 +66,21 @@ impl Maintenance {
         let Some((at, barred)) = restored_at.zip(self.fleet.verified_revocations()) else { return };
         let listed = barred.payload().entries.iter().map(|key| key.node_id()).filter(|id| self.fleet.contains_node(id));
         let (later, due): (Vec<_>, Vec<_>) = listed.partition(|id| self.fleet.may_await_revocations(id));
+        let mut has_failed = false;
         for id in due {
             if let Err(refusal) = self.enrollment.remove_node_or_machine(&id, &EventActor::Controller) {
                 tracing::warn!(node = %id, "cannot remove a barred node: {refusal}");
+                has_failed = true;
             }
         }
         // Until then the list may be the one in the backup.
         if barred.payload().time >= at && later.is_empty() {
             *restored_at = None;
+            // After a failure, the next start tries again.
+            let finish = || self.store.commit(vec![SiteState::InUse.put(self.fleet_id)?]);
+            if !has_failed && let Err(error) = finish() {
+                tracing::warn!("cannot record the end of the restore: {error}");
+            }
         }
     }
 }

@@ -41,3 +41,18 @@ async fn move_refuses_large_rows_and_leaves_out_long_ids() {
         tokio::time::sleep(std::time::Duration::from_secs(1)).await;
     }
 }
+
+// spec: CL-13
+#[tokio::test(start_paused = true)]
+async fn move_does_not_finish_a_restore() {
+    if !has_postgres("database-move-restored") {
+        return;
+    }
+    let (world, restored_at) = (World::new(SEEDS[0]), "2026-01-01T00:00:00Z");
+    world.kill_controller().await;
+    let body = format!("json_set(CAST(body AS TEXT), '$.restoredAt', '{restored_at}')");
+    world.sql(&format!("UPDATE site SET body = CAST({body} AS BLOB) WHERE id = 'site'"));
+    world.move_without_starting().await;
+    let (_, row) = world.rows("site").into_iter().find(|(id, _)| id == "site").unwrap();
+    assert_eq!(serde_json::from_slice::<serde_json::Value>(row.as_ref()).unwrap()["restoredAt"], restored_at);
+}

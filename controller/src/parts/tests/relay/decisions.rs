@@ -192,6 +192,8 @@ fn wait_outlasts_a_restore_and_the_signers_removal() {
         if is_restored {
             world.parts.database.commit(vec![SiteState::Restored(fleet.now).put(fleet.fleet).unwrap()]).unwrap();
             world = world.restart();
+            world.parts.tick();
+            world = world.restart();
         }
         world.advance(100);
         world.parts.tick();
@@ -200,6 +202,7 @@ fn wait_outlasts_a_restore_and_the_signers_removal() {
         world.parts.tick();
         assert!(node.heartbeat(&world).is_err());
         assert_eq!(world.phase(&node).is_none(), is_restored, "a former owner's order removes nothing");
+        assert_eq!(SiteState::read_unfinished_restore(&mut world.parts.database.reader()).unwrap(), None);
     }
 }
 
