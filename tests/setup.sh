@@ -230,8 +230,8 @@ stack_engine() { docker_engine trixie docker.io,docker-cli,docker-compose,docker
 
 # These only answer tests, and compile faster without inlining and debug information.
 GO_OPTIONS=(-gcflags='all=-l -dwarf=false' -ldflags=-w)
-# A fifth of step-ca is key stores and databases that no test uses.
-GO_OPTIONS+=(-tags 'noawskms,noazurekms,nocloudkms,notpmkms,nobadger,nobbolt,nomysql,nopgx')
+# Leaves out key stores and databases of step-ca that no test uses. The tags for AWS and Google do not compile.
+GO_OPTIONS+=(-tags 'noazurekms,notpmkms,nobadger,nobbolt,nomysql,nopgx')
 # By default, the compiler spends a fifth of its time collecting garbage.
 export GOGC=400
 
