@@ -111,7 +111,10 @@ fn apt_installs_a_release_signed_with_the_given_key() {
         URL='https://example.org/$(id)' fails release
         release
         grep -x "address=$URL" dist/add-repository
-        fails grep -r 'PRIVATE KEY BLOCK' dist
+        for part in 'BEGIN PGP PRIVATE KEY BLOCK' "$(sed -n 4p <<<"$SIGNING_KEY")"; do
+            grep -qF "$part" "$1/../key.asc"
+            fails grep -rF "$part" dist
+        done
         test ! -e dist/unexpected.deb
         "$source/debian/release-check.sh" "$PWD/dist" "$source"/target/node-root{,-bookworm}
         echo >>dist/SHA256SUMS
