@@ -484,7 +484,8 @@ pub(super) fn push_clone_fields(out: &mut String, view: &NodeView) {
         if let Some(code) = view.orders.as_ref().and_then(|status| status.decision.as_ref()) {
             push_field(out, "next", "an owner has decided, which takes a few minutes if the machines are running:");
             push_field(out, "", &format!("luciactl orders result {code}"));
-            push_field(out, "", &format!("luciactl nodes remove {}   if all of them are gone", view.node.hostname));
+            push_field(out, "", "only if none of these machines will run again:");
+            push_field(out, "", &format!("luciactl nodes remove {}", view.node.hostname));
         } else if view.node.state == Liveness::Barred {
             push_field(out, "next", &format!("luciactl nodes remove {}", view.node.hostname));
         } else {
