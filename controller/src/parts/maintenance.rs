@@ -1,13 +1,15 @@
 //! The site's CAs and backups as the worker reports them, and the end of a restore.
 
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use lucia_people::maintenance::{MaintenanceView, OutdatedNodes};
 use lucia_proto::base::digest::Digest;
 use lucia_proto::base::limits::QUEUE_FILE_MAX;
-use lucia_proto::base::time::UnixTime;
+use lucia_proto::base::time::{Clock, UnixTime};
 use lucia_proto::files::journal::EventActor;
 use lucia_proto::files::maintenance::{MAINTENANCE_FILE, MaintenanceFile};
+use lucia_proto::orders::lists::RevokedKeys;
 
 use super::enrollment::Enrollment;
 use super::fleet::Fleet;
@@ -19,8 +21,12 @@ use crate::store::StoreError;
 use crate::store::audited::Store;
 use crate::store::site::SiteState;
 
+/// A list whose time is this close to the controller's clock has just been signed.
+const JUST_SIGNED: Duration = Duration::from_secs(60);
+
 /// The site's CAs and backups.
 pub struct Maintenance {
+    clock: Arc<dyn Clock>,
     fleet: Arc<Fleet>,
     people: Arc<People>,
     enrollment: Arc<Enrollment>,
@@ -28,7 +34,13 @@ pub struct Maintenance {
     store: Arc<Store>,
     fleet_id: Digest,
     /// After a restore, until the worker's list of barred keys has been applied.
-    restored_at: Mutex<Option<UnixTime>>,
+    restore: Mutex<Option<UnfinishedRestore>>,
+}
+
+struct UnfinishedRestore {
+    restored_at: UnixTime,
+    /// The first list that is newer than the restore. Nodes that are barred later are left to their orders, which wipe them.
+    final_list: Option<Arc<RevokedKeys>>,
 }
 
 impl Maintenance {
@@ -45,9 +57,9 @@ impl Maintenance {
         if restored_at.is_some() {
             store.commit(vec![SiteState::InUse.put_with_restore(fleet_id, restored_at)?])?;
         }
-        // If the clock was ahead during the restore, no list would ever be recent enough.
-        let restored_at = Mutex::new(restored_at.map(|at| at.min(clock.now())));
-        Ok(Self { fleet, people, enrollment, queue, store: Arc::clone(store), fleet_id, restored_at })
+        let (clock, store) = (Arc::clone(clock), Arc::clone(store));
+        let restore = Mutex::new(restored_at.map(|restored_at| UnfinishedRestore { restored_at, final_list: None }));
+        Ok(Self { clock, fleet, people, enrollment, queue, store, fleet_id, restore })
     }
 
     /// Returns `None` until the worker has published its report. Blocks on the disk.
@@ -62,8 +74,12 @@ impl Maintenance {
 
     /// After a restore, removes the nodes that were barred since the backup or in its review.
     pub(super) fn tick(&self) {
-        let mut restored_at = lock(&self.restored_at);
-        let Some((at, barred)) = restored_at.zip(self.fleet.verified_revocations()) else { return };
+        let mut unfinished = lock(&self.restore);
+        let Some(restore) = unfinished.as_mut() else { return };
+        let Some(barred) = restore.final_list.clone().or_else(|| self.fleet.verified_revocations()) else { return };
+        if is_signed_after_restore(barred.payload().time, restore.restored_at, self.clock.now()) {
+            restore.final_list = Some(Arc::clone(&barred));
+        }
         let listed = barred.payload().entries.iter().map(|key| key.node_id()).filter(|id| self.fleet.contains_node(id));
         let (later, due): (Vec<_>, Vec<_>) = listed.partition(|id| self.fleet.may_await_revocations(id));
         let mut has_failed = false;
@@ -73,14 +89,19 @@ impl Maintenance {
                 has_failed = true;
             }
         }
-        // Until then the list may be the one in the backup.
-        if barred.payload().time >= at && later.is_empty() {
-            *restored_at = None;
-            // After a failure, the next start tries again.
-            let finish = || self.store.commit(vec![SiteState::InUse.put(self.fleet_id)?]);
-            if !has_failed && let Err(error) = finish() {
-                tracing::warn!("cannot record the end of the restore: {error}");
-            }
+        if has_failed || !later.is_empty() || restore.final_list.is_none() {
+            return;
+        }
+        match SiteState::InUse.put(self.fleet_id).and_then(|in_use| self.store.commit(vec![in_use])) {
+            Ok(()) => *unfinished = None,
+            Err(error) => tracing::warn!("cannot record the end of the restore: {error}"),
         }
     }
+}
+
+/// Whether a list is not the one in the backup. If the restore is in the future, the clock is or was wrong, and the
+/// worker's next list counts.
+fn is_signed_after_restore(signed_at: UnixTime, restored_at: UnixTime, now: UnixTime) -> bool {
+    let is_just_signed = (now.minus(JUST_SIGNED)..=now.plus(JUST_SIGNED)).contains(&signed_at);
+    signed_at >= restored_at || (restored_at > now && is_just_signed)
 }

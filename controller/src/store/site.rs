@@ -18,7 +18,7 @@ struct SiteRow {
     /// SHA-256 of the root certificate.
     fleet: Digest,
     state: SiteState,
-    /// After the state `Restored` has ended: the time of a restore whose barred nodes may not be removed yet.
+    /// After the state `Restored` has ended: the time of a restore whose barred nodes may still need removing.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     restored_at: Option<UnixTime>,
 }

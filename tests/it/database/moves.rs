@@ -55,4 +55,8 @@ async fn move_does_not_finish_a_restore() {
     world.move_without_starting().await;
     let (_, row) = world.rows("site").into_iter().find(|(id, _)| id == "site").unwrap();
     assert_eq!(serde_json::from_slice::<serde_json::Value>(row.as_ref()).unwrap()["restoredAt"], restored_at);
+    // A move that is resumed reads it from the source.
+    let source = lucia_tests::database::open(&world.path("controller")).unwrap();
+    let select = "SELECT CAST(body AS TEXT) ->> 'restoredAt' FROM site WHERE id = 'site'";
+    assert_eq!(source.query_row(select, [], |row| row.get::<_, String>(0)).unwrap(), restored_at);
 }

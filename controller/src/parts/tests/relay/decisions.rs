@@ -1,13 +1,17 @@
 //! Two instances of one identity, and what each receives of the decision.
 
+use std::time::Duration;
+
 use lucia_people::host_api::KeepInstanceForm;
 use lucia_proto::base::ids::StartId;
+use lucia_proto::base::time::UnixTime;
 use lucia_proto::files::journal::EventActor;
 use lucia_proto::test_support::revoke_key;
 
 use super::*;
 use crate::parts::tests::lists::revoke;
 use crate::store::site::SiteState;
+use crate::store::sql::Table;
 
 // spec: CO-17
 #[test]
@@ -190,8 +194,7 @@ fn wait_outlasts_a_restore_and_the_signers_removal() {
         fleet.change_roster(|roster| roster.owners.retain(|owner| owner.name.as_str() != "bob"));
         publish_roster(&world, &fleet);
         if is_restored {
-            world.parts.database.commit(vec![SiteState::Restored(fleet.now).put(fleet.fleet).unwrap()]).unwrap();
-            world = world.restart();
+            world = restore(world, &fleet, fleet.now);
             world.parts.tick();
             world = world.restart();
         }
@@ -202,8 +205,51 @@ fn wait_outlasts_a_restore_and_the_signers_removal() {
         world.parts.tick();
         assert!(node.heartbeat(&world).is_err());
         assert_eq!(world.phase(&node).is_none(), is_restored, "a former owner's order removes nothing");
-        assert_eq!(SiteState::read_unfinished_restore(&mut world.parts.database.reader()).unwrap(), None);
+        assert!(is_restore_finished(&world));
     }
+}
+
+fn restore(world: World, fleet: &OrderWorld, at: UnixTime) -> World {
+    world.parts.database.commit(vec![SiteState::Restored(at).put(fleet.fleet).unwrap()]).unwrap();
+    world.restart()
+}
+
+fn is_restore_finished(world: &World) -> bool {
+    SiteState::read_unfinished_restore(&mut world.parts.database.reader()).unwrap().is_none()
+}
+
+// spec: CL-13
+#[test]
+fn restore_retries_failed_writes_and_spares_nodes_barred_later() {
+    // The removal, and the end of the restore, which is written after the list.
+    for (table, nth) in [(Table::Machines, 0), (Table::Site, 1)] {
+        let (world, fleet, node) = world_with_owners();
+        let barred_later = world.node(42);
+        let world = restore(world, &fleet, fleet.now);
+        let plan = fail_at(&world.commits_to(table), "database/write", nth, nix::libc::ENOSPC);
+        revoke(&world, &fleet, 5, &[&node]);
+        assert!(!is_restore_finished(&world), "{table:?}");
+        drop(plan);
+        revoke(&world, &fleet, 6, &[&node, &barred_later]);
+        assert!(world.phase(&barred_later).is_some(), "{table:?}");
+        assert_eq!((world.phase(&node), is_restore_finished(&world)), (None, true), "{table:?}");
+    }
+}
+
+#[test]
+fn restore_in_the_future_ends_with_a_new_list() {
+    let (world, mut fleet, node) = world_with_owners();
+    let (now, hour) = (fleet.now, Duration::from_secs(3600));
+    let world = restore(world, &fleet, now.plus(2 * hour));
+    // The list in the backup, if the clock was ahead during the restore and if it is behind now.
+    for (number, signed_at) in [(5, now.minus(hour)), (6, now.plus(hour))] {
+        fleet.now = signed_at;
+        revoke(&world, &fleet, number, &[]);
+        assert!(!is_restore_finished(&world));
+    }
+    fleet.now = now;
+    revoke(&world, &fleet, 7, &[&node]);
+    assert_eq!((world.phase(&node), is_restore_finished(&world)), (None, true));
 }
 
 // spec: CL-11
