@@ -173,7 +173,7 @@ fn agent_supports_rename(agents: &[AgentLine], node: &NodeId) -> bool {
 /// Remove a node or machine permanently, and refuse its key from then on.
 ///
 /// For an owner, this signs an order that makes the node delete its fleet data and become an unmanaged machine. A node
-/// that is offline or frozen is removed within two minutes, and deletes nothing.
+/// that is offline or frozen is normally removed within two minutes, and deletes nothing.
 #[derive(Debug, Args)]
 #[command(after_help = "Example:\n  luciactl nodes remove web-1")]
 #[command(mut_arg("nodes", |node| node.help("The node's hostname, id or verification code")))]

@@ -213,7 +213,9 @@ impl DraftLine {
             (true, true, true) => {
                 "It is waiting for the worker, and then for the node. If that takes more than a few seconds, run: luciactl status"
             }
-            _ if self.kind == OrderKind::CloneDecision => "It waits up to two minutes for earlier revocations.",
+            _ if self.kind == OrderKind::CloneDecision => {
+                "Running machines receive it after earlier revocations, which get two minutes."
+            }
             (true, false, _) | (false, _, _) => "Online nodes receive it immediately.",
         })
     }
