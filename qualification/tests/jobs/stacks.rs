@@ -400,10 +400,7 @@ fn check_crash_loop_is_visible_and_can_be_ended(fleet: &Quickstart, server: &Nod
         let is_restarting = stack.services.first.iter().any(|service| service.state == ServiceState::Restarting);
         stack.state == StackState::Changing && is_restarting
     });
-    // Docker locks a container while it restarts it. On a busy machine, a read can time out until the restarts back off.
-    let read = luciactl_line("stack logs shop");
-    let unless_timed_out = "cat errors; grep -q 'read timed out' errors";
-    as_owner(fleet, 0, &format!("for _ in 1 2 3 4; do ({read}) 2>errors && exit; {unless_timed_out}; done; false"));
+    as_owner(fleet, 0, &luciactl_line("stack logs shop"));
     change_stack(fleet, 0, "rollback shop");
     assert_ends(fleet, &code, "done 1", "rolled back");
     assert_serves(server, "first");
