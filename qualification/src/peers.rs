@@ -93,7 +93,11 @@ impl Peers {
             .arg(&self.dir)
             .arg("--config")
             .arg(settings);
-        Ok((self.start("adguard", command, format!("http://127.0.0.1:{port}"))?, dns_port))
+        let server = self.start("adguard", command, format!("http://127.0.0.1:{port}"))?;
+        // It listens before its API has routes. This one is added after the name server starts, and after those of rewrites.
+        let status_url = format!("{}/control/filtering/status", server.url);
+        self.wait_for_start("adguard", || self.curl(&[&status_url]).is_ok())?;
+        Ok((server, dns_port))
     }
 
     /// Starts Debian 13's ntfy, with that release's own libraries.
@@ -168,17 +172,26 @@ impl Peers {
     }
 
     fn start(&self, name: &str, mut command: Command, url: String) -> io::Result<PeerProcess> {
-        let log = self.file(&format!("{name}.log"));
-        let out = File::create(&log)?;
+        let out = File::create(self.log_file(name))?;
         let peer =
             PeerProcess { child: command.stdin(Stdio::null()).stdout(out.try_clone()?).stderr(out).spawn()?, url };
         // 7 is curl's code for a refused connection.
         let probe = || self.command("curl").args(["-s", "--max-time", "5", &peer.url]).output();
-        let is_listening = || probe().ok().filter(|output| output.status.code() != Some(7));
-        match wait_every(Duration::from_millis(100), Duration::from_secs(60), is_listening) {
-            Some(_) => Ok(peer),
-            None => Err(io::Error::other(format!("{name} did not start: {}", fs::read_to_string(log)?))),
+        self.wait_for_start(name, || probe().is_ok_and(|output| output.status.code() != Some(7)))?;
+        Ok(peer)
+    }
+
+    fn wait_for_start(&self, name: &str, has_started: impl Fn() -> bool) -> io::Result<()> {
+        match wait_every(Duration::from_millis(100), Duration::from_secs(60), || has_started().then_some(())) {
+            Some(()) => Ok(()),
+            None => {
+                Err(io::Error::other(format!("{name} did not start: {}", fs::read_to_string(self.log_file(name))?)))
+            }
         }
+    }
+
+    fn log_file(&self, name: &str) -> PathBuf {
+        self.file(&format!("{name}.log"))
     }
 }
 
