@@ -255,7 +255,7 @@ fn passkey_sign_in_approval_and_sign_out_work() {
             let has_button = browser.run("return document.querySelector('[data-act=menu]').offsetWidth > 0");
             assert_eq!(has_button, width < 1280, "the button for the menu, on {path} at {width}");
             let name = path.split('/').nth(1).filter(|name| !name.is_empty()).unwrap_or("list");
-            browser.screenshot(&format!("{name}-{width}-{scheme}"));
+            browser.screenshot_whole_page(&format!("{name}-{width}-{scheme}"));
         }
         assert_no_console_errors(&browser);
         // By keyboard: the first stop is the link that skips the navigation.

@@ -84,7 +84,7 @@ pub(crate) fn take_screenshots(browser: &Browser, name: &str) {
         browser.set_width(width);
         browser.set_color_scheme(scheme);
         assert!(browser.is_true("document.documentElement.scrollWidth <= innerWidth"), "{name} is too wide at {width}");
-        browser.screenshot(&format!("job-{name}-{width}-{scheme}"));
+        browser.screenshot_whole_page(&format!("job-{name}-{width}-{scheme}"));
     }
 }
 

@@ -475,13 +475,13 @@ fn server_overview_fits_a_laptop_screen() {
     assert_eq!(site.operator_call("POST", PeopleCall::AddDraft.path(), &body).status, 200);
     browser.wait_for_element("#to-sign:not([hidden])");
     assert!(browser.is_true("document.querySelector('[data-tab=overview]').hidden"), "a refresh keeps the tab");
-    for (width, scheme) in [(1280, "light"), (390, "dark")] {
+    for (width, scheme) in [(1280, "light"), (1280, "dark"), (390, "dark")] {
         browser.set_width(width);
         browser.set_color_scheme(scheme);
         for tab in ["overview", "updates", "services", "activity", "system", "settings"] {
             browser.open_tab(tab);
             assert!(browser.is_true("document.documentElement.scrollWidth <= innerWidth"), "{tab} at {width}");
-            browser.screenshot(&format!("tab-{tab}-{width}"));
+            browser.screenshot_whole_page(&format!("tab-{tab}-{width}-{scheme}"));
         }
     }
     for width in [1280, 390] {

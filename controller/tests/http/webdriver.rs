@@ -187,6 +187,16 @@ impl Browser {
         unwrap_step(self.browser.screenshot(&dir.join(format!("{name}.png"))));
     }
 
+    /// Saves a screenshot that also shows what is below the window, up to 3,000 px.
+    #[track_caller]
+    pub(crate) fn screenshot_whole_page(&self, name: &str) {
+        let size = self.run("return [innerWidth, Math.min(document.documentElement.scrollHeight, 3000)]");
+        let (width, height) = serde_json::from_value(size).unwrap();
+        unwrap_step(self.browser.set_size(width, height));
+        self.screenshot(name);
+        self.set_width(width);
+    }
+
     /// Sets the time zone, by its IANA name.
     #[track_caller]
     pub(crate) fn set_time_zone(&self, name: &str) {

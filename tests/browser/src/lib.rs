@@ -291,7 +291,12 @@ impl Browser {
 
     /// Sets the window's width.
     pub fn set_width(&self, width: u32) -> Result<(), BrowserError> {
-        let metrics = json!({"width": width, "height": 900, "deviceScaleFactor": 1, "mobile": false});
+        self.set_size(width, 900)
+    }
+
+    /// Sets the window's size, in CSS pixels.
+    pub fn set_size(&self, width: u32, height: u32) -> Result<(), BrowserError> {
+        let metrics = json!({"width": width, "height": height, "deviceScaleFactor": 1, "mobile": false});
         self.devtools("Emulation.setDeviceMetricsOverride", metrics).map(drop)
     }
 
