@@ -237,6 +237,15 @@ fn restore_retries_failed_writes_and_spares_nodes_barred_later() {
 }
 
 #[test]
+fn list_from_just_before_a_restore_does_not_end_it() {
+    let (world, mut fleet, _) = world_with_owners();
+    let world = restore(world, &fleet, fleet.now);
+    fleet.now = fleet.now.minus(Duration::from_secs(1));
+    revoke(&world, &fleet, 5, &[]);
+    assert!(!is_restore_finished(&world));
+}
+
+#[test]
 fn restore_in_the_future_ends_with_a_new_list() {
     let (world, mut fleet, node) = world_with_owners();
     let (now, hour) = (fleet.now, Duration::from_secs(3600));
