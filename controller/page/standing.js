@@ -17,6 +17,7 @@ export function agree(state) {
   if (state.dataset.waits === 'false') {
     by('draft-head').textContent = by('progress') ? 'Your stop order' : 'Your order';
     by('draft-sign').hidden = true;
+    by('draft-link').textContent = 'View the order';
   }
   return true;
 }
