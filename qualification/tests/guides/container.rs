@@ -1,10 +1,13 @@
 //! The commands of docs/container.md and docs/backup.md, typed on real machines.
 
 use std::fs;
+use std::path::Path;
 
 use lucia_qualification::backup::{fill_in_block, finish_review, reconnect, set_up_backups, start_review};
+use lucia_qualification::demo::scenes::restore::replace_host;
 use lucia_qualification::demo::timeline::Actor;
 use lucia_qualification::docker::{COMPOSE_PLUGIN, install_compose};
+use lucia_qualification::node::Node;
 use lucia_qualification::packages::{self, Suite};
 use lucia_qualification::program::Program;
 use lucia_qualification::quickstart::{Lab, Quickstart, first_block};
@@ -23,7 +26,7 @@ fn assert_script_runs(fleet: &Quickstart) {
     assert!(shown.contains("420815"), "{shown}");
 }
 
-// spec: IM-1, IM-2, IM-3, IM-4, IM-5
+// spec: IM-1, IM-2, IM-3, IM-4, IM-5, IM-6
 #[test]
 fn compose_runs_the_controller_beside_a_host_worker() {
     let (test, helper) = ("compose", built_program("lucia-qualification"));
@@ -47,8 +50,7 @@ fn compose_runs_the_controller_beside_a_host_worker() {
     if !docker::install(&fleet.site, test) {
         return;
     }
-    assert!(install_compose(&fleet.site).unwrap());
-    fs::copy(image, fleet.site.root().join("srv/lucia-controller.tar")).unwrap();
+    add_compose_and_image(&fleet.site, &image);
     let readme = ok(first_block("README.md")).into_iter().skip_while(|(who, _)| matches!(who, Actor::Operator));
     // The first block is "container.md#set-up-the-site".
     ok(fleet.type_lines(ok(first_block("docs/container.md")).into_iter().chain(readme).collect(), None));
@@ -93,6 +95,27 @@ fn compose_runs_the_controller_beside_a_host_worker() {
     sh(&fleet.servers["web-1"], "ip neigh flush all && systemctl restart lucia-node-agent");
     assert_script_runs(&fleet);
     back_up_and_restore(&fleet);
+    restore_on_a_new_host(&lab, &mut fleet, &image);
+}
+
+fn add_compose_and_image(host: &Node, image: &Path) {
+    assert!(install_compose(host).unwrap());
+    fs::copy(image, host.root().join("srv/lucia-controller.tar")).unwrap();
+}
+
+fn restore_on_a_new_host(lab: &Lab, fleet: &mut Quickstart, image: &Path) {
+    let list_ids = "id -u lucia-controller; id -u lucia-worker; getent group lucia-enrollment | cut -d: -f3";
+    let old_ids = sh(&fleet.site, list_ids);
+    ok(replace_host(lab, fleet));
+    assert!(lucia_qualification::docker::install(&fleet.site).unwrap());
+    add_compose_and_image(&fleet.site, image);
+    sh(&fleet.site, &ok(fill_in_block(fleet, "container.md#restore-on-a-new-host")));
+    let new_ids = sh(&fleet.site, list_ids);
+    assert!(old_ids.lines().zip(new_ids.lines()).all(|(old, new)| old != new), "{old_ids}\n{new_ids}");
+    let commands = ok(fill_in_block(fleet, "container.md#restore-on-a-new-host/2"));
+    ok(finish_review(ok(start_review(&fleet.site, &commands)), &[]));
+    ok(reconnect(fleet, &["web-1"]));
+    assert_script_runs(fleet);
 }
 
 fn back_up_and_restore(fleet: &Quickstart) {

@@ -71,7 +71,8 @@ until lucia-enrollment-worker confirm-removals web-2 2>/dev/null; do sleep 0.5; 
     fleet.as_owner("luciactl audit verify")?.finish().map(drop)
 }
 
-fn replace_host(lab: &Lab, fleet: &mut Quickstart) -> io::Result<()> {
+/// Stops the site's host, and gives its name to a new one that has the saved backup and its key, but no package.
+pub fn replace_host(lab: &Lab, fleet: &mut Quickstart) -> io::Result<()> {
     let (number, address) = NEW_HOST;
     let host = lab.boot("new-site", number, Suite::Trixie)?;
     let point_at_it = |machine: &Node| {
