@@ -243,6 +243,9 @@ fn list_from_just_before_a_restore_does_not_end_it() {
     fleet.now = fleet.now.minus(Duration::from_secs(1));
     revoke(&world, &fleet, 5, &[]);
     assert!(!is_restore_finished(&world));
+    fleet.now = fleet.now.plus(Duration::from_secs(1));
+    revoke(&world, &fleet, 6, &[]);
+    assert!(is_restore_finished(&world));
 }
 
 #[test]
