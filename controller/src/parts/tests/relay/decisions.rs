@@ -237,7 +237,7 @@ fn restore_retries_failed_writes_and_spares_nodes_barred_later() {
 }
 
 #[test]
-fn list_from_just_before_a_restore_does_not_end_it() {
+fn restore_ends_only_with_a_list_signed_since() {
     let (world, mut fleet, _) = world_with_owners();
     let world = restore(world, &fleet, fleet.now);
     fleet.now = fleet.now.minus(Duration::from_secs(1));
