@@ -86,16 +86,22 @@ fn compose_runs_the_controller_beside_a_host_worker() {
     eventually(&fleet.site, "docker exec lucia-controller-1 lucia-controller health 2>&1 | grep 'ready.*false'");
     assert_exit(1, &fleet.site, "docker exec lucia-controller-1 lucia-controller health");
 
-    fleet.site.power_cycle().unwrap();
-    lucia_qualification::docker::start(&fleet.site).unwrap();
+    power_cycle_site(&mut fleet);
     eventually(&fleet.site, "luciactl status && docker exec lucia-controller-1 lucia-controller health");
     sh(&fleet.site, &shell_block("container.md#upgrade"));
-    // A rebooted test machine has a new MAC address.
-    sh(&fleet.laptop, "ip neigh flush all");
-    sh(&fleet.servers["web-1"], "ip neigh flush all && systemctl restart lucia-node-agent");
+    sh(&fleet.servers["web-1"], "systemctl restart lucia-node-agent");
     assert_script_runs(&fleet);
-    back_up_and_restore(&fleet);
+    back_up_and_restore_the_controller(&fleet);
     restore_on_a_new_host(&lab, &mut fleet, &image);
+}
+
+fn power_cycle_site(fleet: &mut Quickstart) {
+    fleet.site.power_cycle().unwrap();
+    lucia_qualification::docker::start(&fleet.site).unwrap();
+    // A rebooted test machine has a new MAC address.
+    for machine in [&fleet.laptop, &fleet.servers["web-1"]] {
+        sh(machine, "ip neigh flush all");
+    }
 }
 
 fn add_compose_and_image(host: &Node, image: &Path) {
@@ -109,23 +115,25 @@ fn restore_on_a_new_host(lab: &Lab, fleet: &mut Quickstart, image: &Path) {
     ok(replace_host(lab, fleet));
     assert!(lucia_qualification::docker::install(&fleet.site).unwrap());
     add_compose_and_image(&fleet.site, image);
-    sh(&fleet.site, &ok(fill_in_block(fleet, "container.md#restore-on-a-new-host")));
+    let commands = ok(fill_in_block(fleet, "container.md#restore-on-a-new-host"));
+    let unfinished_review = ok(start_review(&fleet.site, &commands));
     let new_ids = sh(&fleet.site, list_ids);
     assert!(old_ids.lines().zip(new_ids.lines()).all(|(old, new)| old != new), "{old_ids}\n{new_ids}");
-    let commands = ok(fill_in_block(fleet, "container.md#restore-on-a-new-host/2"));
-    ok(finish_review(ok(start_review(&fleet.site, &commands)), &[]));
+    drop(unfinished_review);
+    power_cycle_site(fleet);
+    ok(finish_review(ok(start_review(&fleet.site, commands.lines().last().unwrap())), &[]));
     ok(reconnect(fleet, &["web-1"]));
     assert_script_runs(fleet);
 }
 
-fn back_up_and_restore(fleet: &Quickstart) {
+fn back_up_and_restore_the_controller(fleet: &Quickstart) {
     ok(set_up_backups(&fleet.site, "backup.md#set-up-backups"));
     sh(&fleet.site, "rm /var/lib/lucia/worker-backup/*; systemctl start lucia-backup; lucia-enrollment-worker doctor");
     sh(
         &fleet.site,
-        &format!("{COMPOSE} down; systemctl stop lucia-enrollment-worker; rm -r /etc/lucia /var/lib/lucia/*"),
+        &format!("{COMPOSE} down; systemctl stop lucia-enrollment-worker; rm -r /var/lib/lucia/controller"),
     );
-    let commands = ok(fill_in_block(fleet, "backup.md#restore-the-site"));
+    let commands = ok(fill_in_block(fleet, "backup.md#restore-only-the-controller/2"));
     ok(finish_review(ok(start_review(&fleet.site, commands.lines().last().unwrap())), &[]));
     ok(reconnect(fleet, &["web-1"]));
     assert_script_runs(fleet);

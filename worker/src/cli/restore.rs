@@ -4,6 +4,8 @@
 //! settings keeps every service from starting. So nothing has used what an interrupted restore wrote, and the next one
 //! starts over. Only settings files stay, so that a person can correct one in between.
 
+mod container;
+
 use std::path::{Path, PathBuf};
 
 use clap::{Args, ValueEnum};
@@ -19,6 +21,7 @@ use lucia_proto::pki::chain::Root;
 use nix::unistd::{Group, User};
 use zeroize::Zeroizing;
 
+use self::container::ContainerIds;
 use super::backup::read_last_restore;
 use super::ca::with_identity;
 use super::console::{VerbResult, format_next_steps, parse_argument, print, to_failure};
@@ -89,6 +92,7 @@ struct Restoration<'a> {
     site: Site<'a>,
     backup: Backup,
     root_key: Option<Zeroizing<String>>,
+    container: Option<ContainerIds>,
 }
 
 pub(super) fn run(args: &RestoreArgs, settings_path: &Path) -> VerbResult {
@@ -111,8 +115,12 @@ pub(super) fn run(args: &RestoreArgs, settings_path: &Path) -> VerbResult {
         return Ok(String::new());
     }
     let _lock = Recovery::lock(settings_path).map_err(unchanged)?;
-    let config = &load_settings(&backup, settings_path).map_err(unchanged)?;
-    let restoration = Restoration { args, site: Site { settings_path, config }, backup, root_key };
+    let mut config = load_settings(&backup, settings_path).map_err(unchanged)?;
+    let container = ContainerIds::find(&backup, settings_path, &config).map_err(unchanged)?;
+    if let Some(ids) = &container {
+        config.controller_uid = ids.controller_uid;
+    }
+    let restoration = Restoration { args, site: Site { settings_path, config: &config }, backup, root_key, container };
     restoration.check_nothing_is_overwritten().map_err(unchanged)?;
     Recovery::Restore
         .run(&restoration.site, args.only.map_or("", SitePart::option), || restoration.restore_and_review())?;
@@ -206,6 +214,10 @@ impl Restoration<'_> {
         }
         // Without settings, this host has no controller that the restore could disturb.
         if self.includes(SitePart::Controller) && root.is_some() && self.site.controller_settings_path().exists() {
+            // Docker starts nothing without the directories that it mounts, and a reboot empties /run.
+            if self.site.is_controller_in_container() {
+                self.create_directories()?;
+            }
             self.site.controller(&["store", "import", "--dry-run"])?.run()?;
         }
         Ok(())
@@ -285,6 +297,8 @@ impl Restoration<'_> {
         let dir = open_settings_dir(self.site.settings_path)?;
         let tree = FileTree::open(&dir.path().to_string_lossy())?;
         for (path, bytes, access) in self.backup.settings().filter(|(path, ..)| is_site_setting(path.as_str())) {
+            let rewritten = self.container.as_ref().and_then(|ids| ids.rewrite(path.as_str(), bytes));
+            let bytes = rewritten.as_ref().map_or(bytes, String::as_bytes);
             let file = dir.path().join(path.as_str());
             if file.symlink_metadata().is_ok() {
                 if std::fs::read(&file).ok().as_deref() != Some(bytes) {

@@ -20,6 +20,7 @@ use lucia_people::display::join_command;
 use nix::unistd::Uid;
 
 use self::host::SiteHost;
+pub(super) use self::names::set_value;
 pub(super) use self::plan::SetupArgs;
 pub(super) use self::root_key::{find_root_key, protected_dir, read_protected_root_key, write_protected_root_key};
 pub(super) use self::steps::create_exchange_dirs;

@@ -23,13 +23,13 @@ impl NameChange {
     }
 }
 
-/// Sets a top-level list in a settings file, and leaves the rest of its text as it is.
-pub(super) fn set_list(settings: &str, key: &str, values: &[String]) -> String {
+/// Sets a top-level number, name or list of names in a settings file, and leaves the rest of its text as it is.
+pub(in crate::cli) fn set_value(settings: &str, key: &str, value: impl std::fmt::Debug) -> String {
     let table = DeTable::parse(settings).ok();
     let entry = table.iter().flat_map(|table| table.get_ref()).find(|(name, _)| name.get_ref() == key);
-    let Some((_, value)) = entry else { return format!("{key} = {values:?}\n{settings}") };
+    let Some((_, old)) = entry else { return format!("{key} = {value:?}\n{settings}") };
     let mut edited = settings.to_owned();
-    edited.replace_range(value.span(), &format!("{values:?}"));
+    edited.replace_range(old.span(), &format!("{value:?}"));
     edited
 }
 
@@ -43,7 +43,7 @@ mod tests {
             ("# names = []\nnames = [\n 'a', # old\n] # mine\n[t]\n", "# names = []\nnames = [\"b\"] # mine\n[t]\n"),
             ("[t]\nnames = ['a']\n", "names = [\"b\"]\n[t]\nnames = ['a']\n"),
         ] {
-            assert_eq!(set_list(before, "names", &["b".to_owned()]), after);
+            assert_eq!(set_value(before, "names", ["b"]), after);
         }
     }
 }

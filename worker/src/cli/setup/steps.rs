@@ -16,7 +16,7 @@ use rustls::pki_types::ServerName;
 use tokio::time::{Instant, sleep};
 
 use super::host::{ROOT_KEY, SiteHost, open_or_create_dir};
-use super::names::set_list;
+use super::names::set_value;
 use super::root_key::{move_root_key, protect_root_key};
 use crate::cli::site::{CONTROLLER, WORKER};
 use crate::config::Config;
@@ -129,7 +129,7 @@ fn set_names(path: &Path, key: &str, names: &[String]) -> Result<(), Exit> {
     let path = &path.canonicalize()?;
     let (text, before) = (std::fs::read_to_string(path)?, path.metadata()?);
     let (dir, name) = open_parent(path)?;
-    Ok(dir.replace_like(&name, set_list(&text, key, names).as_bytes(), &before)?)
+    Ok(dir.replace_like(&name, set_value(&text, key, names).as_bytes(), &before)?)
 }
 
 /// Creates what the controller's package would, for the container's user.
