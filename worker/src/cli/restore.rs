@@ -212,6 +212,9 @@ impl Restoration<'_> {
         if !self.includes(SitePart::Controller) && !has_controller() {
             return Err(Exit::failed("this host has no controller's state; leave out --only worker"));
         }
+        if let Some(ids) = &self.container {
+            ids.check_existing_settings(settings_dir(settings_path))?;
+        }
         // Without settings, this host has no controller that the restore could disturb.
         if self.includes(SitePart::Controller) && root.is_some() && self.site.controller_settings_path().exists() {
             // Docker starts nothing without the directories that it mounts, and a reboot empties /run.

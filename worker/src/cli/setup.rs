@@ -21,7 +21,7 @@ use nix::unistd::Uid;
 
 use self::host::SiteHost;
 pub(super) use self::names::set_value;
-pub(super) use self::plan::SetupArgs;
+pub(super) use self::plan::{CONTAINER_TMPFILES, SetupArgs};
 pub(super) use self::root_key::{find_root_key, protected_dir, read_protected_root_key, write_protected_root_key};
 pub(super) use self::steps::create_exchange_dirs;
 use super::console::{VerbResult, print};

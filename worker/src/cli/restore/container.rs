@@ -1,15 +1,18 @@
 //! The settings of a controller in a container name users and groups by number, and a new host has other numbers.
 
-use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
 use lucia_daemon::exit::Exit;
 use nix::unistd::User;
 
 use crate::backup::archive::{Backup, Part, SettingPath};
-use crate::cli::setup::set_value;
-use crate::cli::user::settings_dir;
+use crate::cli::setup::{CONTAINER_TMPFILES, set_value};
 use crate::config::{Config, NameOrId, Settings};
+
+const WORKER_SETTINGS: &str = "worker.toml";
+const CONTROLLER_SETTINGS: &str = "container/controller.toml";
+const COMPOSE_FILE: &str = "container/compose.yaml";
+const QUOTES: [char; 2] = ['"', '\''];
 
 /// The numbers that a restore writes into those settings.
 pub(super) struct ContainerIds {
@@ -20,35 +23,37 @@ pub(super) struct ContainerIds {
 }
 
 impl ContainerIds {
-    /// Finds them on this host. Returns `None` unless the backup's controller ran in a container.
+    /// Finds them on this host. Returns `None` unless the restored controller will run in a container.
     pub(super) fn find(backup: &Backup, settings_path: &Path, config: &Config) -> Result<Option<Self>, Exit> {
-        let Some(former_controller_uid) = container_uid(backup) else { return Ok(None) };
-        let worker_uid = find_uid(&config.state_dir, "lucia-worker")?.ok_or_else(|| {
-            Exit::failed("this host has no user lucia-worker. Create it, and run this again:\n  systemd-sysusers")
-        })?;
-        let store = config.controller_state.join("store");
-        let controller_uid =
-            if settings_path.exists() { Some(config.controller_uid) } else { find_uid(&store, "lucia-controller")? };
-        let controller_uid = controller_uid.ok_or_else(|| {
-            Exit::failed(
-                "the backup's controller runs in a container, and this host has no user for it. Create one, and run this \
-                 again:\n  useradd --system --shell /usr/sbin/nologin lucia-controller",
-            )
-        })?;
-        let ids = Self { former_controller_uid, controller_uid, worker_uid, gid: config.group };
-        ids.check_users_differ(if settings_path.exists() { settings_dir(settings_path) } else { &store })?;
-        Ok(Some(ids))
+        let Some(former_controller_uid) = former_controller_uid(backup) else { return Ok(None) };
+        if settings_path.with_file_name("controller.toml").exists() {
+            return Ok(None);
+        }
+        // `setup` takes any id. But in settings that were copied from another host, it may be any account's.
+        let was_set_up_here = settings_path.exists() && Path::new(CONTAINER_TMPFILES).exists();
+        let controller_uid = if was_set_up_here {
+            config.controller_uid
+        } else {
+            find_uid("lucia-controller", "useradd --system --shell /usr/sbin/nologin lucia-controller")?
+        };
+        let worker_uid = find_uid("lucia-worker", "systemd-sysusers")?;
+        Ok(Some(Self { former_controller_uid, controller_uid, worker_uid, gid: config.group }))
     }
 
-    fn check_users_differ(&self, source: &Path) -> Result<(), Exit> {
-        if self.controller_uid != self.worker_uid {
+    /// A restore replaces no settings file, and the old host's number for the controller may be the worker's here.
+    pub(super) fn check_existing_settings(&self, dir: &Path) -> Result<(), Exit> {
+        let has_other_ids = |path: &&str| {
+            let Ok(text) = std::fs::read_to_string(dir.join(path)) else { return false };
+            self.rewrite(path, text.as_bytes()).is_some_and(|new| new.replace(QUOTES, "") != text.replace(QUOTES, ""))
+        };
+        let outdated = [WORKER_SETTINGS, CONTROLLER_SETTINGS, COMPOSE_FILE].into_iter().filter(has_other_ids);
+        let moves: Vec<_> = outdated.map(|path| format!("  mv {0} {0}.old", dir.join(path).display())).collect();
+        if moves.is_empty() {
             return Ok(());
         }
         Err(Exit::failed(format!(
-            "the controller would run as the worker's user ({}), who can read the CA. If {1} was copied from another \
-             host, move it aside, and run this again:\n  mv {1} {1}.old",
-            self.worker_uid,
-            source.display()
+            "some settings have user or group ids that are not this host's. Move them aside, and run this again:\n{}",
+            moves.join("\n")
         )))
     }
 
@@ -56,12 +61,12 @@ impl ContainerIds {
     pub(super) fn rewrite(&self, path: &str, bytes: &[u8]) -> Option<String> {
         let text = str::from_utf8(bytes).ok()?;
         match path {
-            "worker.toml" => Some(set_value(text, "controller-user", self.controller_uid)),
-            "container/controller.toml" => {
+            WORKER_SETTINGS => Some(set_value(text, "controller-user", self.controller_uid)),
+            CONTROLLER_SETTINGS => {
                 let text = set_value(text, "group", self.gid.to_string());
                 Some(set_value(&text, "worker-user", self.worker_uid.to_string()))
             }
-            "container/compose.yaml" => {
+            COMPOSE_FILE => {
                 let rewrite = |line: &str| self.rewrite_compose_user(line).unwrap_or_else(|| line.to_owned());
                 Some(text.split_inclusive('\n').map(rewrite).collect())
             }
@@ -72,34 +77,37 @@ impl ContainerIds {
     /// A service that the operator has added keeps its own user.
     fn rewrite_compose_user(&self, line: &str) -> Option<String> {
         let value = line.trim_start().strip_prefix("user:")?.split_whitespace().next()?;
-        let (uid, _) = value.trim_matches(['"', '\'']).split_once(':')?;
+        let (uid, _) = value.trim_matches(QUOTES).split_once(':')?;
         (uid.parse() == Ok(self.former_controller_uid))
             .then(|| line.replacen(value, &format!("\"{}:{}\"", self.controller_uid, self.gid), 1))
     }
 }
 
-fn container_uid(backup: &Backup) -> Option<u32> {
+fn former_controller_uid(backup: &Backup) -> Option<u32> {
     let setting = |path| backup.file(&Part::Setting(SettingPath::new(path)?));
-    if setting("container/compose.yaml").is_none() || setting("controller.toml").is_some() {
+    if setting(COMPOSE_FILE).is_none() || setting("controller.toml").is_some() {
         return None;
     }
-    match Settings::parse(str::from_utf8(setting("worker.toml")?).ok()?).ok()?.controller_user {
+    match Settings::parse(str::from_utf8(setting(WORKER_SETTINGS)?).ok()?).ok()?.controller_user {
         NameOrId::Id(uid) => Some(uid),
         NameOrId::Name(_) => None,
     }
 }
 
-/// The owner of a directory that is still on this host comes first, because `--only` keeps its files.
-fn find_uid(dir: &Path, user: &str) -> Result<Option<u32>, Exit> {
-    match dir.metadata() {
-        Ok(dir) if dir.uid() != 0 => Ok(Some(dir.uid())),
-        _ => Ok(User::from_name(user)?.map(|user| user.uid.as_raw())),
-    }
+fn find_uid(user: &str, create_command: &str) -> Result<u32, Exit> {
+    // With sssd, looking up an unknown user can be an error.
+    User::from_name(user).ok().flatten().map(|user| user.uid.as_raw()).ok_or_else(|| {
+        Exit::failed(format!(
+            "this site's controller runs in a container, and this host has no user {user}. \
+             Create it, and run this again:\n  {create_command}"
+        ))
+    })
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::fixture::Scratch;
 
     const IDS: ContainerIds = ContainerIds { former_controller_uid: 99, controller_uid: 1, worker_uid: 2, gid: 3 };
 
@@ -119,8 +127,19 @@ mod tests {
 
     // spec: IM-7
     #[test]
-    fn restored_controller_never_gets_the_workers_user() {
-        assert!(IDS.check_users_differ(Path::new("/etc/lucia")).is_ok());
-        assert!(ContainerIds { controller_uid: 2, ..IDS }.check_users_differ(Path::new("/etc/lucia")).is_err());
+    fn existing_settings_with_other_ids_are_refused() {
+        for (path, text, is_accepted) in [
+            (WORKER_SETTINGS, "controller-user = 1", true),
+            (WORKER_SETTINGS, "controller-user = 2", false),
+            (CONTROLLER_SETTINGS, "group = '3'\nworker-user = '2'", true),
+            (CONTROLLER_SETTINGS, "group = '3'\nworker-user = '8'", false),
+            (COMPOSE_FILE, "user: 1:3", true),
+            (COMPOSE_FILE, "user: 99:3", false),
+        ] {
+            let dir = Scratch::new();
+            std::fs::create_dir(dir.path().join("container")).unwrap();
+            std::fs::write(dir.path().join(path), text).unwrap();
+            assert_eq!(IDS.check_existing_settings(dir.path()).is_ok(), is_accepted, "{text}");
+        }
     }
 }

@@ -28,6 +28,7 @@ const CONTROLLER_TEMPLATE: &str = include_str!("../../../../controller/controlle
 const COMPOSE_TEMPLATE: &str = include_str!("../../../../controller/compose.yaml");
 /// Apart from /etc/lucia/controller.toml, which would start the controller's service if its package is installed.
 pub(super) const COMPOSE_FILE: &str = "/etc/lucia/container/compose.yaml";
+pub(in crate::cli) const CONTAINER_TMPFILES: &str = "/etc/tmpfiles.d/lucia-container.conf";
 
 #[derive(Debug, Args)]
 pub(in crate::cli) struct SetupArgs {
@@ -275,8 +276,7 @@ fn plan_container(
     let compose = COMPOSE_TEMPLATE
         .replace("UID:GID", &format!("{}:{}", config.controller_uid, config.group))
         .replace("source: /var/lib/lucia/controller", &format!("source: {}", config.controller_state.display()));
-    for (path, text) in [(COMPOSE_FILE, compose), ("/etc/tmpfiles.d/lucia-container.conf", socket_dir_tmpfiles_rules())]
-    {
+    for (path, text) in [(COMPOSE_FILE, compose), (CONTAINER_TMPFILES, socket_dir_tmpfiles_rules())] {
         if !Path::new(path).exists() {
             steps.push(SetupStep::Write(path.into(), text));
         }
