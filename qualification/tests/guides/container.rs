@@ -121,6 +121,8 @@ fn restore_on_a_new_host(lab: &Lab, fleet: &mut Quickstart, image: &Path) {
     assert!(old_ids.lines().zip(new_ids.lines()).all(|(old, new)| old != new), "{old_ids}\n{new_ids}");
     drop(unfinished_review);
     power_cycle_site(fleet);
+    let status = assert_exit(1, &fleet.site, "lucia-enrollment-worker status");
+    assert!(status.contains("lucia-enrollment-worker restore") && !status.contains("systemctl start"), "{status}");
     ok(finish_review(ok(start_review(&fleet.site, commands.lines().last().unwrap())), &[]));
     ok(reconnect(fleet, &["web-1"]));
     assert_script_runs(fleet);

@@ -12,6 +12,7 @@ use tracing::{debug, info};
 
 use super::console::{Output, VerbResult, print_report};
 use super::setup::find_root_key;
+use super::site::Recovery;
 use super::user::{become_state_dir_owner, load_and_drop_root};
 use crate::config::Config;
 use crate::cycle::{CycleSummary, Worker};
@@ -70,6 +71,11 @@ fn show_status(settings_path: &Path, output: Output) -> VerbResult {
     become_state_dir_owner(&config)?;
     let mut status = Status { root_key, ..status::collect_status(&config, now()) };
     status.acts.extend(super::provisioning::check_settings_applied(settings_path, &config));
+    // The other problems follow from this one, and no service would start as they advise.
+    if let Err(unfinished) = Recovery::refuse_if_unfinished(settings_path) {
+        status.problems = vec![unfinished.message];
+        status.ready = false;
+    }
     print_report(status.ready, &output.render(&status, Status::format_table)?)
 }
 
