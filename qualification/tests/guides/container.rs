@@ -131,12 +131,8 @@ fn restore_on_a_new_host(lab: &Lab, fleet: &mut Quickstart, image: &Path) {
 fn back_up_and_restore_the_controller(fleet: &Quickstart) {
     ok(set_up_backups(&fleet.site, "backup.md#set-up-backups"));
     sh(&fleet.site, "rm /var/lib/lucia/worker-backup/*; systemctl start lucia-backup; lucia-enrollment-worker doctor");
-    sh(
-        &fleet.site,
-        &format!("{COMPOSE} down; systemctl stop lucia-enrollment-worker; rm -r /var/lib/lucia/controller"),
-    );
-    let commands = ok(fill_in_block(fleet, "backup.md#restore-only-the-controller/2"));
-    ok(finish_review(ok(start_review(&fleet.site, commands.lines().last().unwrap())), &[]));
+    let commands = ok(fill_in_block(fleet, "container.md#restore-only-the-controller"));
+    ok(finish_review(ok(start_review(&fleet.site, &commands)), &[]));
     ok(reconnect(fleet, &["web-1"]));
     assert_script_runs(fleet);
 }
