@@ -26,7 +26,7 @@ fn assert_script_runs(fleet: &Quickstart) {
     assert!(shown.contains("420815"), "{shown}");
 }
 
-// spec: IM-1, IM-2, IM-3, IM-4, IM-5, IM-6
+// spec: IM-1, IM-2, IM-3, IM-4, IM-5, IM-6, IM-7
 #[test]
 fn compose_runs_the_controller_beside_a_host_worker() {
     let (test, helper) = ("compose", built_program("lucia-qualification"));
@@ -123,9 +123,15 @@ fn restore_on_a_new_host(lab: &Lab, fleet: &mut Quickstart, image: &Path) {
     power_cycle_site(fleet);
     let status = assert_exit(1, &fleet.site, "lucia-enrollment-worker status");
     assert!(status.contains("lucia-enrollment-worker restore") && !status.contains("systemctl start"), "{status}");
-    ok(finish_review(ok(start_review(&fleet.site, commands.lines().last().unwrap())), &[]));
+    let restore = commands.lines().last().unwrap();
+    ok(finish_review(ok(start_review(&fleet.site, restore)), &[]));
     ok(reconnect(fleet, &["web-1"]));
     assert_script_runs(fleet);
+
+    // As if it had been copied from a host where that id was the controller's.
+    sh(&fleet.site, r#"sed -i "s/^controller-user.*/controller-user = $(id -u lucia-worker)/" /etc/lucia/worker.toml"#);
+    let refusal = assert_exit(1, &fleet.site, &format!("{restore} --only controller"));
+    assert!(refusal.contains("mv /etc/lucia/worker.toml"), "{refusal}");
 }
 
 fn back_up_and_restore_the_controller(fleet: &Quickstart) {

@@ -29,14 +29,13 @@ impl ContainerIds {
         if settings_path.with_file_name("controller.toml").exists() {
             return Ok(None);
         }
+        let worker_uid = find_uid("lucia-worker", "systemd-sysusers")?;
         // `setup` takes any id. But in settings that were copied from another host, it may be any account's.
         let was_set_up_here = settings_path.exists() && Path::new(CONTAINER_TMPFILES).exists();
-        let controller_uid = if was_set_up_here {
-            config.controller_uid
-        } else {
-            find_uid("lucia-controller", "useradd --system --shell /usr/sbin/nologin lucia-controller")?
-        };
-        let worker_uid = find_uid("lucia-worker", "systemd-sysusers")?;
+        let custom_uid = Some(config.controller_uid).filter(|uid| was_set_up_here && *uid != worker_uid);
+        let controller_uid =
+            find_uid("lucia-controller", "useradd --system --shell /usr/sbin/nologin lucia-controller")
+                .or_else(|missing| custom_uid.ok_or(missing))?;
         Ok(Some(Self { former_controller_uid, controller_uid, worker_uid, gid: config.group }))
     }
 
