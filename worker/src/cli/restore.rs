@@ -121,7 +121,7 @@ pub(super) fn run(args: &RestoreArgs, settings_path: &Path) -> VerbResult {
         config.controller_uid = ids.controller_uid;
     }
     let restoration = Restoration { args, site: Site { settings_path, config: &config }, backup, root_key, container };
-    restoration.check_nothing_is_overwritten().map_err(unchanged)?;
+    restoration.run_preflight_checks().map_err(unchanged)?;
     Recovery::Restore
         .run(&restoration.site, args.only.map_or("", SitePart::option), || restoration.restore_and_review())?;
     Ok(format!("\nThe site is restored. {}", restoration.next_steps()))
@@ -163,7 +163,7 @@ impl Restoration<'_> {
         self.args.only.is_none_or(|only| only == part)
     }
 
-    fn check_nothing_is_overwritten(&self) -> Result<(), Exit> {
+    fn run_preflight_checks(&self) -> Result<(), Exit> {
         let Site { settings_path, config } = self.site;
         // A new worker ends a revocation that failed on the old one.
         if !self.includes(SitePart::Worker) {
@@ -213,6 +213,9 @@ impl Restoration<'_> {
             return Err(Exit::failed("this host has no controller's state; leave out --only worker"));
         }
         if let Some(ids) = &self.container {
+            if !self.includes(SitePart::Controller) {
+                ids.check_owns_existing_state(&config.controller_state, &self.site.stop_command())?;
+            }
             ids.check_existing_settings(settings_dir(settings_path))?;
         }
         // Without settings, this host has no controller that the restore could disturb.

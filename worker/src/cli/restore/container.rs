@@ -1,5 +1,6 @@
 //! The settings of a controller in a container name users and groups by number, and a new host has other numbers.
 
+use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
 use lucia_daemon::exit::Exit;
@@ -50,9 +51,24 @@ impl ContainerIds {
         if moves.is_empty() {
             return Ok(());
         }
+        let Self { controller_uid, worker_uid, gid, .. } = self;
         Err(Exit::failed(format!(
-            "some settings have user or group ids that are not this host's. Move them aside, and run this again:\n{}",
+            "some settings have other ids than this host's: {controller_uid} for the controller, {worker_uid} for the worker, \
+             and {gid} for their group. Correct them, or move them aside to get the backup's files. Then run this again:\n{}",
             moves.join("\n")
+        )))
+    }
+
+    /// With `--only worker`, the controller's files stay, and it could not open them under another id.
+    pub(super) fn check_owns_existing_state(&self, state_dir: &Path, stop_command: &str) -> Result<(), Exit> {
+        let (old, new) = (self.former_controller_uid, self.controller_uid);
+        if old == new || !state_dir.join("store").metadata().is_ok_and(|store| store.uid() == old) {
+            return Ok(());
+        }
+        Err(Exit::failed(format!(
+            "the controller's files belong to user {old}, but its container will run as user {new}. Change their owner, and \
+             run this again:\n  {stop_command}\n  chown -R --from={old} {new} {}",
+            state_dir.display()
         )))
     }
 
@@ -140,5 +156,18 @@ mod tests {
             std::fs::write(dir.path().join(path), text).unwrap();
             assert_eq!(IDS.check_existing_settings(dir.path()).is_ok(), is_accepted, "{text}");
         }
+    }
+
+    // spec: IM-8
+    #[test]
+    fn state_of_the_controllers_former_user_is_refused() {
+        let (dir, own) = (Scratch::new(), nix::unistd::geteuid().as_raw());
+        let is_accepted = |former_controller_uid, controller_uid| {
+            let ids = ContainerIds { former_controller_uid, controller_uid, ..IDS };
+            ids.check_owns_existing_state(dir.path(), "").is_ok()
+        };
+        assert!(is_accepted(own, own + 1), "a new host has no state");
+        std::fs::create_dir(dir.path().join("store")).unwrap();
+        assert_eq!([is_accepted(own, own), is_accepted(own + 1, own), is_accepted(own, own + 1)], [true, true, false]);
     }
 }
