@@ -156,8 +156,10 @@ pub(super) async fn rename_node(session: &Session, args: Rename) -> Result<(), F
         if found.former_hostname.is_none() && ![reported, &found.hostname].contains(&&args.name) {
             return Err(RenameError::NotReported(reported.clone(), args.name).into());
         }
-        let (id, hostname) = (&found.node_id, found.certified_name().clone());
-        let body = Body::Rename(RenameNode { hostname, new_hostname: args.name });
+        // During a rename, the order either repeats it or takes it back.
+        let hostname = if args.name == found.hostname { found.certified_name() } else { &found.hostname };
+        let body = Body::Rename(RenameNode { hostname: hostname.clone(), new_hostname: args.name });
+        let id = &found.node_id;
         let draft = order::draft_one_time_order(me, id.clone(), &body)?;
         return sign::confirm_submit_and_print(session, me, &draft, &[ResolvedNode::new(node, id)], "", args.yes).await;
     }

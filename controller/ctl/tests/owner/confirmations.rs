@@ -11,12 +11,13 @@ use lucia_proto::base::limits::{LIST_AGE_MAX, ORDER_LIFETIME_MAX};
 use lucia_proto::orders::lists::{NamedNode, SignedList};
 use lucia_proto::orders::{Body, Draft, OrderKind, Script};
 use lucia_proto::test_support::{OrderWorld, TestNode, key};
+use serde_json::json;
 
 use crate::orders::{
     accept_draft, accept_signature, assert_accepted, drafts_view, onboarding_view, parse_json, serve_roster,
     submitted_order, view_signed_by_bob,
 };
-use crate::server::{Caller, NAMES, ScriptedController, Step, names, names_of, refusal, respond_with, step};
+use crate::server::{AGENTS, Caller, NAMES, ScriptedController, Step, names, names_of, refusal, respond_with, step};
 use crate::workstation::{Workstation, assert_exit, output_text, path_arg, refusal_code, world};
 
 fn serve_draft(world: &OrderWorld, draft: &Draft) -> Step {
@@ -345,6 +346,29 @@ fn renamed_node_is_accepted_only_by_the_workers_name() {
     let text = Workstation::alice(&world, server.port).assert_refused(&["remove", next, "--yes"], 64, "name_mismatch");
     assert!(text.contains(former), "{text}");
     server.finish();
+}
+
+// spec: LC-364
+#[test]
+fn pending_rename_can_be_canceled_or_repeated() {
+    let world = world();
+    let (former, next, id) = (world.node.hostname.as_str(), "next-name", &world.node.node_id);
+    let kinds = [json!({"kind": "rename", "carried": true, "rule": "allow"})];
+    let agents = json!({"serverTime": world.now, "agents": [{"nodeId": id, "hostname": next, "kinds": kinds}]});
+    for (from, to) in [(next, former), (former, next)] {
+        let script = vec![
+            serve_roster(&world),
+            serve_node_lines(&world, &[node_line_json(&world.node, next, Some(former))]),
+            respond_with(AGENTS, &agents),
+            accept_draft(),
+            accept_signature(),
+        ];
+        let server = ScriptedController::new(world.clone(), script);
+        assert_exit(&Workstation::alice(&world, server.port).run(&["rename", id.as_str(), to, "--yes"]), 0, "");
+        let (body, ..) = assert_accepted(&world, &submitted_order(&server.finish()), OrderKind::Rename);
+        let Body::Rename(body) = body else { panic!("{body:?}") };
+        assert_eq!((body.hostname.as_str(), body.new_hostname.as_str()), (from, to));
+    }
 }
 
 /// An SSH key order has no name that the worker or the node could check.
