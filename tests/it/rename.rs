@@ -14,7 +14,7 @@ use lucia_proto::base::names::Hostname;
 use lucia_proto::base::time::Clock as _;
 use lucia_proto::calls::Endpoint;
 use lucia_proto::files::journal::EventActor;
-use lucia_proto::orders::{Body, RenameNode};
+use lucia_proto::orders::{Body, RemoveIdentity, RenameNode};
 use lucia_proto::owners::owner::Role;
 use lucia_proto::test_support::TestOwner;
 use lucia_worker::config::Settings;
@@ -377,4 +377,74 @@ async fn rename_order_updates_worker_controller_and_node() {
             machine.exits
         );
     }
+}
+
+/// Returns a stopped machine that the worker and the controller have renamed from `n1` to `web`. It does not know yet.
+async fn world_with_pending_rename(owner: &TestOwner) -> (World, Machine) {
+    let (world, mut machine) = world_with_node(SEEDS[0], false).await;
+    world.approve_owner(owner, Role::Owner);
+    let policy = "rename = 'allow'\nremove-identity = 'allow'\n";
+    std::fs::write(machine.path("etc/lucia/agent-policy.toml"), policy).unwrap();
+    set_hostname(&machine, "web");
+    machine.run(5 * MINUTE).await;
+    machine.kill();
+    let body = Body::Rename(RenameNode { hostname: name("n1"), new_hostname: name("web") });
+    world.submit_order(owner, &world.draft_one_off(owner, &machine.id(), &body, 1));
+    run_site(&world).await;
+    assert_eq!(node_line(&world, &machine).former_hostname, Some(name("n1")));
+    (world, machine)
+}
+
+/// Lets the worker and the controller do their parts of an order, without any machine.
+async fn run_site(world: &World) {
+    world.flush_controller();
+    world.run_worker_cycle(world.worker_clock().now());
+    world.sleep_through(Duration::from_secs(5)).await;
+    world.flush_controller();
+}
+
+// spec: NN-441
+#[tokio::test(start_paused = true)]
+async fn node_can_be_removed_during_its_rename() {
+    let alice = TestOwner::new("alice", 41);
+    for case in ["online", "off for a month", "renamed before the signature"] {
+        let (world, mut machine) = world_with_pending_rename(&alice).await;
+        let id = machine.id();
+        if case == "off for a month" {
+            world.sleep_through(30 * DAY).await;
+            run_site(&world).await;
+        }
+        // As luciactl and the page draft it.
+        let hostname = node_line(&world, &machine).certified_name().clone();
+        let removal = world.draft_one_off(&alice, &id, &Body::RemoveIdentity(RemoveIdentity { hostname }), 2);
+        if case == "renamed before the signature" {
+            machine.run_until(HOUR, |machine| has_name(&world, machine, "web")).await;
+        }
+        world.submit_order(&alice, &removal);
+        run_site(&world).await;
+        let listed = world.controller().people.signed_names().names.unwrap();
+        let listed = listed.verify(&world.worker_home().1.bundle, &world.fleet_id()).unwrap();
+        assert!(listed.get(&id).is_none(), "{case}: {:?}", world.order_line(&removal).outcomes);
+        if case != "off for a month" {
+            machine.run(10 * MINUTE).await;
+            run_site(&world).await;
+        }
+        assert_eq!(world.phase(&id), None, "{case}");
+        assert_eq!(machine.file("node.key").is_none(), case == "online", "{case}");
+    }
+}
+
+// spec: NN-442
+#[tokio::test(start_paused = true)]
+async fn pending_rename_is_canceled_by_another_order() {
+    let alice = TestOwner::new("alice", 41);
+    let (world, mut machine) = world_with_pending_rename(&alice).await;
+    set_hostname(&machine, "n1");
+    let body = Body::Rename(RenameNode { hostname: name("web"), new_hostname: name("n1") });
+    let cancel = world.draft_one_off(&alice, &machine.id(), &body, 2);
+    world.submit_order(&alice, &cancel);
+    run_site(&world).await;
+    world.run_until_state(&mut machine, &cancel, DraftState::Done).await;
+    machine.run_until(HOUR, |machine| has_name(&world, machine, "n1")).await;
+    assert_eq!(count_ledger_lines(&world, "renamed"), 2);
 }

@@ -166,9 +166,10 @@ fn keep_records(fleet: &Quickstart, peers: &Peers, adguard: &PeerProcess, dig: i
     assert_eq!(sh(site, "lucia-connector plan"), "");
 
     sh(server, "hostname web-2; echo web-2 >/etc/hostname");
-    wait_until("the rename", || {
-        fleet.as_owner("luciactl nodes rename web-1 web-2 --yes").and_then(|it| it.finish()).is_ok()
-    });
+    eventually(site, "luciactl nodes | grep web-2");
+    // So that the rename is still pending when the node is removed.
+    sh(server, "systemctl stop lucia-node-agent");
+    owner(fleet).run("luciactl nodes rename web-1 web-2 --yes");
     wait_until("the record has moved", || [dig("web-1"), dig("web-2")] == ["", "10.73.0.13"]);
 }
 

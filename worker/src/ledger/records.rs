@@ -41,6 +41,8 @@ pub struct Suspension {
 pub struct NodeRecord {
     /// Id, key and name.
     pub names: NodeNames,
+    /// Its name before its last rename.
+    former_hostname: Option<Hostname>,
     /// When it was admitted.
     pub admitted_at: UnixTime,
     /// By whom.
@@ -179,6 +181,13 @@ impl Records {
     pub fn node_with_former_name(&self, name: &Hostname, now: UnixTime) -> Option<(&NodeId, UnixTime)> {
         let (id, until) = self.former.get(name)?;
         (now <= *until && self.names.get(name) != Some(id)).then_some((id, *until))
+    }
+
+    /// Returns whether the node had this name before its last rename, and no node has it now. Unlike the name's
+    /// reservation, this does not expire, because a machine may never finish its rename.
+    #[must_use]
+    pub fn is_unused_former_name(&self, record: &NodeRecord, name: &Hostname) -> bool {
+        record.former_hostname.as_ref() == Some(name) && !self.names.contains_key(name)
     }
 
     /// Returns the serial number and expiry of the endpoint's newest certificate.
@@ -570,6 +579,7 @@ impl Records {
         }
         let record = NodeRecord {
             names: names.clone(),
+            former_hostname: None,
             admitted_at: at,
             by,
             suspended: None,
@@ -599,7 +609,7 @@ impl Records {
             return Err("a suspended node is renamed");
         }
         let until = record.leaf.as_ref().map(|(_, not_after)| *not_after);
-        record.names.hostname = new_name.clone();
+        record.former_hostname = Some(std::mem::replace(&mut record.names.hostname, new_name.clone()));
         record.acted_at = if by == AuthorizedBy::Operator { Some(at) } else { record.acted_at };
         self.names.remove(&node.hostname);
         self.names.insert(new_name.clone(), node.node_id.clone());

@@ -174,11 +174,7 @@ fn ledger_decides_the_effect_of_an_order() {
                 other => other,
             }
         }),
-        ("name_differs", OrderFixture::lapsed, |w| {
-            let (node, new) = (names(&w.fleet.node), "web".parse().unwrap());
-            w.add(Entry::Renamed { node, new, by: AuthorizedBy::Operator });
-            w.fleet.body(OrderKind::ReleaseLapse)
-        }),
+        ("name_differs", OrderFixture::lapsed, |_| removal_of("web")),
         ("n7 Note", OrderFixture::lapsed, |w| w.fleet.body(OrderKind::CloneDecision)),
         ("not_possible: Unknown", OrderFixture::new, |w| w.fleet.body(OrderKind::CloneDecision)),
         ("n7 Bar", OrderFixture::lapsed, split),
@@ -203,6 +199,28 @@ fn ledger_decides_the_effect_of_an_order() {
         let found = world.outcome(&world.order(&body));
         assert!(found.starts_with(want), "{number}: {found} instead of {want}");
     }
+}
+
+// spec: OA-441
+#[test]
+fn former_name_counts_until_another_node_has_it() {
+    let mut world = OrderFixture::lapsed();
+    let (node, other) = (names(&world.fleet.node), names(&world.fleet.other));
+    let outcome = |world: &OrderFixture, body: &Body| world.outcome(&world.order(body));
+    world.add(Entry::Renamed { node, new: "web".parse().unwrap(), by: AuthorizedBy::Owner });
+    world.add(Entry::Admitted { node: other.clone(), by: AuthorizedBy::Owner });
+    for (name, want) in [("web", "web Bar"), ("n7", "web Bar"), ("mail", "name_differs")] {
+        assert_eq!(outcome(&world, &removal_of(name)), want, "{name}");
+    }
+    assert_eq!(outcome(&world, &world.fleet.body(OrderKind::CloneDecision)), "web Note");
+    assert!(outcome(&world, &world.fleet.body(OrderKind::ReleaseLapse)).starts_with("web Release"));
+
+    world.entries.push((NOW, Entry::Renamed { node: other, new: "n7".parse().unwrap(), by: AuthorizedBy::Owner }));
+    assert_eq!(outcome(&world, &removal_of("n7")), "name_differs");
+}
+
+fn removal_of(name: &str) -> Body {
+    Body::RemoveIdentity(RemoveIdentity { hostname: name.parse().unwrap() })
 }
 
 /// An order about the lapse of a certificate that expired at this time.

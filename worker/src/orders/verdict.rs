@@ -98,7 +98,9 @@ fn verify_and_update_memory(
     let claimed_name = body.as_ref().and_then(Body::hostname);
     let of = |node: &NodeId| match context.records.node(node) {
         Some(record) if body.as_ref().is_none_or(|body| body.new_key().is_none()) => {
-            Some(record.names.hostname.clone())
+            // An order has the name in the node's certificate, which a rename changes later than the ledger.
+            let former_name = claimed_name.filter(|name| context.records.is_unused_former_name(record, name));
+            Some(former_name.unwrap_or(&record.names.hostname).clone())
         }
         Some(_) | None => claimed_name.cloned(),
     };

@@ -350,7 +350,8 @@ impl Orders {
             policy: &OrderPolicy::allow_all(),
             fleet: &self.verifier.fleet_id(),
             node,
-            hostname: &hostname,
+            // The worker checks the name. A rename may have changed it here since the order was drafted.
+            hostname: entry.body.hostname().unwrap_or(&hostname),
             roster: &roster,
             bundle_version,
             time: Some(WorkerTime::from_worker_clock(at, bundle_version, roster.version())),
