@@ -26,7 +26,7 @@ fn assert_script_runs(fleet: &Quickstart) {
     assert!(shown.contains("420815"), "{shown}");
 }
 
-// spec: IM-1, IM-2, IM-3, IM-4, IM-5, IM-6, IM-7
+// spec: IM-1, IM-2, IM-3, IM-4, IM-5, IM-6, IM-7, IM-8
 #[test]
 fn compose_runs_the_controller_beside_a_host_worker() {
     let (test, helper) = ("compose", built_program("lucia-qualification"));
@@ -128,10 +128,29 @@ fn restore_on_a_new_host(lab: &Lab, fleet: &mut Quickstart, image: &Path) {
     ok(reconnect(fleet, &["web-1"]));
     assert_script_runs(fleet);
 
+    restore_the_worker_after_a_change_of_ids(fleet);
+
     // As if it had been copied from a host where that id was the controller's.
     sh(&fleet.site, r#"sed -i "s/^controller-user.*/controller-user = $(id -u lucia-worker)/" /etc/lucia/worker.toml"#);
     let refusal = assert_exit(1, &fleet.site, &format!("{restore} --only controller"));
     assert!(refusal.contains("mv /etc/lucia/worker.toml"), "{refusal}");
+}
+
+fn restore_the_worker_after_a_change_of_ids(fleet: &Quickstart) {
+    let site = &fleet.site;
+    sh(site, "usermod --uid 5000 lucia-controller");
+    let commands = ok(fill_in_block(fleet, "backup.md#restore-only-the-worker"));
+    let (preparation, restore) = commands.rsplit_once('\n').unwrap();
+    sh(site, preparation);
+    for fix in ["chown", "mv"] {
+        let refusal = assert_exit(1, site, restore);
+        let advice: Vec<_> = refusal.lines().filter(|line| line.starts_with("  ")).collect();
+        assert!(advice.last().is_some_and(|line| line.trim().starts_with(fix)), "{refusal}");
+        sh(site, &advice.join(" &&"));
+    }
+    ok(finish_review(ok(start_review(site, restore)), &[]));
+    ok(reconnect(fleet, &["web-1"]));
+    assert_script_runs(fleet);
 }
 
 fn back_up_and_restore_the_controller(fleet: &Quickstart) {

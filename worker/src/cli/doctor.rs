@@ -31,7 +31,7 @@ use crate::error_chain;
 use crate::state_dir::StateDir;
 use crate::status::{Status, collect_status};
 
-const DEFAULT_SOCKET: &str = "/run/lucia/controller.sock";
+pub(super) const DEFAULT_SOCKET: &str = "/run/lucia/controller.sock";
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 /// The connector calls every 5 s.
 const CONNECTOR_WAIT_SECS: u32 = 10;

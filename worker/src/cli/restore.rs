@@ -25,6 +25,7 @@ use self::container::ContainerIds;
 use super::backup::read_last_restore;
 use super::ca::with_identity;
 use super::console::{VerbResult, format_next_steps, parse_argument, print, to_failure};
+use super::doctor::DEFAULT_SOCKET;
 use super::fleet::read_pem;
 use super::review::{remove_approved_controllers, review, revoke_tokens_and_orders};
 use super::setup::{create_exchange_dirs, protected_dir, read_protected_root_key, write_protected_root_key};
@@ -267,6 +268,10 @@ impl Restoration<'_> {
         let is_repeated = config.state_dir.join(RESTORE_MARKER).exists();
         self.restore_settings()?;
         self.site.stop_services()?;
+        if self.container.is_some() && self.site.has_units() {
+            // A stopped controller leaves its socket, which it could not replace under a new user id. There may be none.
+            let _ = std::fs::remove_file(DEFAULT_SOCKET);
+        }
         self.create_directories()?;
         let report = self.includes(SitePart::Controller).then(|| self.import_controller()).transpose()?;
         if self.includes(SitePart::Worker) {
