@@ -334,13 +334,23 @@ fn certificate_rows(
     facts
 }
 
-/// The order that accepts the hostname which a node reports, if its agent carries out such orders.
+/// The order that accepts the hostname which a node reports, or cancels a pending rename, if its agent takes such orders.
 fn rename_button(line: &NodeLine, agent: Option<&AgentLine>) -> Option<OrderButton> {
     agent.filter(|agent| matches!(agent.obstacle_for(OrderKind::Rename), None | Some(Obstacle::TwoOwners)))?;
-    let new_hostname = line.new_hostname.clone().filter(|_| line.former_hostname.is_none())?;
-    let words = format!("Renames {} to {new_hostname}. Nothing happens until you sign the order.", line.hostname);
-    let body = Body::Rename(RenameNode { hostname: line.certified_name().clone(), new_hostname });
-    OrderButton::new("Accept the new name…", &line.node_id, &body, words)
+    let hostname = line.hostname.clone();
+    let (label, new_hostname, effect) = match (&line.former_hostname, &line.new_hostname) {
+        _ if line.rename_step == Some(RenameStep::Heartbeat) => return None,
+        // The worker may have the new name already, and only an order changes it there.
+        (Some(former), _) => (
+            "Cancel the rename…",
+            former,
+            format!("Keeps the name {former}. First put that back in its /etc/hostname."),
+        ),
+        (None, Some(new)) => ("Accept the new name…", new, format!("Renames {hostname} to {new}.")),
+        (None, None) => return None,
+    };
+    let body = Body::Rename(RenameNode { hostname, new_hostname: new_hostname.clone() });
+    OrderButton::new(label, &line.node_id, &body, format!("{effect} Nothing happens until you sign the order."))
 }
 
 fn rename_prompt(view: &NodeView) -> Option<RenamePrompt> {

@@ -498,7 +498,10 @@ fn rename_uses_an_order_if_the_agent_supports_it() {
     let mut view = node_view();
     (view.node.frozen, view.frozen) = (false, None);
     let why = Diagnosis::from_view(&view, &[]);
-    for supported in [true, false] {
+    for (supported, former, want) in
+        [(true, None, Some("n1 n2")), (true, Some("n0"), Some("n1 n0")), (false, None, None)]
+    {
+        view.node.former_hostname = former.map(|name| name.parse().unwrap());
         let agent = format!(
             r#"{{"nodeId":"{}","hostname":"n1","kinds":[{{"kind":"rename","carried":{supported}}}]}}"#,
             view.node.node_id
@@ -510,7 +513,7 @@ fn rename_uses_an_order_if_the_agent_supports_it() {
             let Body::Rename(rename) = body else { return None };
             Some(format!("{} {}", rename.hostname, rename.new_hostname))
         });
-        assert_eq!(names.as_deref(), supported.then_some("n1 n2"));
+        assert_eq!(names.as_deref(), want);
         assert_eq!(text.contains("data-act=\"rename\""), !supported);
     }
 }
