@@ -157,7 +157,8 @@ pub(super) async fn rename_node(session: &Session, args: Rename) -> Result<(), F
             return Err(RenameError::NotReported(reported.clone(), args.name).into());
         }
         // During a rename, the order either repeats it or takes it back.
-        let hostname = if args.name == found.hostname { found.certified_name() } else { &found.hostname };
+        let hostname =
+            found.former_hostname.as_ref().filter(|_| args.name == found.hostname).unwrap_or(&found.hostname);
         let body = Body::Rename(RenameNode { hostname: hostname.clone(), new_hostname: args.name });
         let id = &found.node_id;
         let draft = order::draft_one_time_order(me, id.clone(), &body)?;

@@ -355,10 +355,12 @@ fn pending_rename_can_be_canceled_or_repeated() {
     let (former, next, id) = (world.node.hostname.as_str(), "next-name", &world.node.node_id);
     let kinds = [json!({"kind": "rename", "carried": true, "rule": "allow"})];
     let agents = json!({"serverTime": world.now, "agents": [{"nodeId": id, "hostname": next, "kinds": kinds}]});
-    for (from, to) in [(next, former), (former, next)] {
+    for (from, to, step) in [(next, former, "node"), (former, next, "node"), (former, next, "heartbeat")] {
+        let line = node_line_json(&world.node, next, Some(former));
+        let line = line.replace(r#""state""#, &format!(r#""renameStep":"{step}","state""#));
         let script = vec![
             serve_roster(&world),
-            serve_node_lines(&world, &[node_line_json(&world.node, next, Some(former))]),
+            serve_node_lines(&world, &[line]),
             respond_with(AGENTS, &agents),
             accept_draft(),
             accept_signature(),

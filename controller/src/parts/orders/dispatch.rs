@@ -350,7 +350,7 @@ impl Orders {
             policy: &OrderPolicy::allow_all(),
             fleet: &self.verifier.fleet_id(),
             node,
-            // The worker checks the name. A rename may have changed it here since the order was drafted.
+            // A rename may have changed the name here since the draft. No key is barred unless the worker accepts that name.
             hostname: entry.body.hostname().unwrap_or(&hostname),
             roster: &roster,
             bundle_version,

@@ -51,20 +51,21 @@ impl fmt::Display for PendingRename {
         match step {
             RenameStep::Node => write!(
                 f,
-                "the rename from {from} to {to} is waiting for the worker. Run on the worker's host: \
+                "the rename from {from} to {to} is waiting for the node, which requests a new certificate with its next \
+                 heartbeat if its /etc/hostname says {to}. If no owner signed the rename, also run on the worker's host: \
                  lucia-enrollment-worker rename {from} {to} (not needed if its admission setting is \"journal\"). \
-                 The node then requests a new certificate with its next heartbeat, provided its /etc/hostname says \
-                 {to}. To undo the rename: luciactl nodes rename {to} {from}"
+                 To cancel it, put {from} back in /etc/hostname, and then run: luciactl nodes rename {to} {from}"
             ),
             RenameStep::Worker => write!(
                 f,
                 "the rename from {from} to {to} is waiting for the worker. Run on the worker's host: \
-                 lucia-enrollment-worker rename {from} {to}. To undo the rename: luciactl nodes rename {to} {from}"
+                 lucia-enrollment-worker rename {from} {to}. To cancel it, put {from} back in the node's /etc/hostname, \
+                 and then run: luciactl nodes rename {to} {from}"
             ),
             RenameStep::Refused => write!(
                 f,
-                "the worker refused the rename from {from} to {to}: {}. Undo it with luciactl nodes rename {to} {from}, \
-                 then put {from} back in the node's /etc/hostname, or undo lucia-node-agent join --name",
+                "the worker refused the rename from {from} to {to}: {}. Put {from} back in the node's /etc/hostname, \
+                 or undo lucia-node-agent join --name. Then run: luciactl nodes rename {to} {from}",
                 refused.as_deref().unwrap_or("no reason given")
             ),
             RenameStep::Heartbeat => write!(
