@@ -6,7 +6,7 @@ use std::time::Duration;
 use lucia_agent::host::status::NameState;
 use lucia_controller::parts::Requester as Caller;
 use lucia_durable::crash_point::crash_at;
-use lucia_people::host_api::{NodeLine, RenameForm};
+use lucia_people::host_api::{NodeLine, RenameForm, RenameStep};
 use lucia_people::order_state::DraftState;
 use lucia_proto::base::actions::AuditAction;
 use lucia_proto::base::code::Code;
@@ -403,11 +403,11 @@ async fn run_site(world: &World) {
     world.flush_controller();
 }
 
-// spec: NN-441
+// spec: NN-441, NN-443
 #[tokio::test(start_paused = true)]
 async fn node_can_be_removed_during_its_rename() {
     let alice = TestOwner::new("alice", 41);
-    for case in ["online", "off for a month", "renamed before the signature"] {
+    for case in ["online", "off for a month", "renamed before the signature", "new certificate not stored yet"] {
         let (world, mut machine) = world_with_pending_rename(&alice).await;
         let id = machine.id();
         if case == "off for a month" {
@@ -415,7 +415,11 @@ async fn node_can_be_removed_during_its_rename() {
             run_site(&world).await;
         }
         // As luciactl and the page draft it.
-        let hostname = node_line(&world, &machine).certified_name().clone();
+        let mut line = node_line(&world, &machine);
+        if case == "new certificate not stored yet" {
+            line.rename_step = Some(RenameStep::Heartbeat);
+        }
+        let hostname = line.certified_name().clone();
         let removal = world.draft_one_off(&alice, &id, &Body::RemoveIdentity(RemoveIdentity { hostname }), 2);
         if case == "renamed before the signature" {
             machine.run_until(HOUR, |machine| has_name(&world, machine, "web")).await;
@@ -430,7 +434,7 @@ async fn node_can_be_removed_during_its_rename() {
             run_site(&world).await;
         }
         assert_eq!(world.phase(&id), None, "{case}");
-        assert_eq!(machine.file("node.key").is_none(), case == "online", "{case}");
+        assert_eq!(machine.file("node.key").is_none(), case != "off for a month", "{case}");
     }
 }
 

@@ -151,6 +151,7 @@ pub struct HeartbeatLoop<'a, T> {
     wanted_page: Option<(Digest, usize)>,
     /// When this machine booted, if its uptime is counted back from the controller's time.
     booted_at: Option<UnixTime>,
+    name_history: names::NameHistory,
 }
 
 /// Why a turn's heartbeat was not sent or not accepted.
@@ -171,7 +172,17 @@ impl<'a, T: Transport> HeartbeatLoop<'a, T> {
         shared: &'a DaemonState,
         inbox: &'a RefCell<OrderInbox>,
     ) -> Self {
-        Self { client, backoff, shared, inbox, starts: None, details: false, wanted_page: None, booted_at: None }
+        Self {
+            client,
+            backoff,
+            shared,
+            inbox,
+            starts: None,
+            details: false,
+            wanted_page: None,
+            booted_at: None,
+            name_history: names::NameHistory::EMPTY,
+        }
     }
 
     /// Runs one turn and returns the delay until the next.
@@ -185,6 +196,7 @@ impl<'a, T: Transport> HeartbeatLoop<'a, T> {
             let _ = timeout(WAIT_MAX, certificates.changed()).await;
             return Ok(Duration::ZERO);
         };
+        self.name_history.record(&certificate.hostname, self.shared.clock.since_boot());
         let mut gate = self.shared.directory_gate.subscribe();
         if !gate.borrow_and_update().open {
             // Owners must be able to log in before the node first reports itself.
@@ -406,6 +418,7 @@ impl<'a, T: Transport> HeartbeatLoop<'a, T> {
         let machine = machine.as_ref();
         let me = NodeContext {
             hostname,
+            former_hostname: self.name_history.recent_former_name(clock.since_boot()),
             machine,
             start_id,
             former_starts,

@@ -3,10 +3,36 @@
 //! The agent continues under the name in its certificate. It switches only when both sides agree: the controller has
 //! approved the new name, and `/etc/hostname` contains it.
 
+use std::time::Duration;
+
+use lucia_proto::base::limits::ORDER_LIFETIME_MAX;
 use lucia_proto::base::names::Hostname;
 
 use super::shared::DaemonState;
 use crate::host::status::{NameMismatch, NameState};
+
+/// The last change of the name in the certificate that this process has seen.
+pub(super) struct NameHistory {
+    current: Option<Hostname>,
+    /// The name before, and the time since boot of the change.
+    former: Option<(Hostname, Duration)>,
+}
+
+impl NameHistory {
+    pub(super) const EMPTY: Self = Self { current: None, former: None };
+
+    pub(super) fn record(&mut self, name: &Hostname, since_boot: Duration) {
+        if let Some(former) = self.current.replace(name.clone()).filter(|former| former != name) {
+            self.former = Some((former, since_boot));
+        }
+    }
+
+    /// Returns the former name for as long as an order from before the change can be valid.
+    pub(super) fn recent_former_name(&self, since_boot: Duration) -> Option<&Hostname> {
+        let (name, changed_at) = self.former.as_ref()?;
+        (since_boot.saturating_sub(*changed_at) <= ORDER_LIFETIME_MAX).then_some(name)
+    }
+}
 
 /// Returns the machine's hostname if it is valid and differs from `node_name`.
 pub(super) fn hostname_if_changed(node_name: &Hostname, machine_hostname: Option<&str>) -> Option<Hostname> {
@@ -33,6 +59,8 @@ pub(super) fn machine_hostname(shared: &DaemonState) -> Option<String> {
 
 fn update_name_mismatch(shared: &DaemonState, node_name: &Hostname, approved: Option<&Hostname>) {
     let machine = machine_hostname(shared);
+    // The approval stays known until the first reply under the new certificate.
+    let approved = approved.filter(|name| *name != node_name);
     let fleet = approved.unwrap_or(node_name);
     let differs = machine.filter(|name| name != fleet.as_str() || approved.is_some());
     let other = differs.map(|name| {
@@ -67,6 +95,20 @@ mod tests {
     use crate::managed::usage::{Readings, Sampler};
     use lucia_daemon::notify::Notifier;
 
+    // spec: NN-443
+    #[test]
+    fn former_name_is_forgotten_after_the_lifetime_of_an_order() {
+        let (old, new): (Hostname, Hostname) = ("old".parse().unwrap(), "new".parse().unwrap());
+        let (mut history, changed_at) = (NameHistory::EMPTY, Duration::from_secs(500));
+        history.record(&old, Duration::ZERO);
+        assert_eq!(history.recent_former_name(Duration::ZERO), None);
+        history.record(&new, changed_at);
+        let last = changed_at + ORDER_LIFETIME_MAX;
+        history.record(&new, last);
+        assert_eq!(history.recent_former_name(last), Some(&old));
+        assert_eq!(history.recent_former_name(last + Duration::from_secs(1)), None);
+    }
+
     // spec: NN-14
     #[test]
     fn rename_needs_both_approval_and_matching_hostname() {
@@ -88,6 +130,7 @@ mod tests {
             ("n7", None, None, None, None),
             ("web", None, None, Some(NameState::Reported), name("web")),
             ("web", name("web"), name("web"), Some(NameState::Approved), name("web")),
+            ("n7", name("n7"), name("n7"), None, None),
             ("web", name("mail"), None, Some(NameState::Reported), name("web")),
             // Approved under its previous hostname, or reverted after the certificate was stored.
             ("n7", name("web"), None, Some(NameState::Reported), None),

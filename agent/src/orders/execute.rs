@@ -21,6 +21,8 @@ use crate::keys::OrderedKeys;
 pub struct NodeContext<'a> {
     /// The name in its certificate.
     pub hostname: &'a Hostname,
+    /// The name in its previous certificate, for a day after a rename.
+    pub former_hostname: Option<&'a Hostname>,
     /// The machine's hostname, if it is a valid name.
     pub machine: Option<&'a Hostname>,
     /// The start that it reports.

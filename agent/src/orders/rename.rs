@@ -41,8 +41,15 @@ mod tests {
             let (hostname, machine) = (name(hostname), machine.map(name));
             let (since_boot, now) = (Duration::ZERO, UnixTime::EPOCH);
             let machine = machine.as_ref();
-            let node =
-                NodeContext { hostname: &hostname, machine, start_id: None, former_starts: &[], since_boot, now };
+            let node = NodeContext {
+                hostname: &hostname,
+                former_hostname: None,
+                machine,
+                start_id: None,
+                former_starts: &[],
+                since_boot,
+                now,
+            };
             let found = format!("{:?}", order.plan(&node));
             assert!(found.starts_with(want), "{hostname} {machine:?}: {found}");
         }

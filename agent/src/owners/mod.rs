@@ -383,6 +383,7 @@ impl OrderInbox {
             fleet: &self.fleet,
             node: &self.node_id,
             hostname,
+            aliases: &[],
             roster,
             bundle_version: bundle.bundle().version,
             time,
@@ -473,7 +474,10 @@ impl OrderInbox {
         let policy = self.read_policy();
         let lost = OrderRecord::lost();
         let record = self.record.as_ref().unwrap_or(&lost);
+        // A rename may be under way or just over, and the order has whichever name the owner saw.
+        let aliases: Vec<_> = node.former_hostname.into_iter().chain(node.machine).collect();
         let checker = self.check_context(record, &policy, node.hostname, node.since_boot)?;
+        let checker = CheckContext { aliases: &aliases, ..checker };
         match signed.verify(&checker) {
             Ok(verified) => record.with_order(signed, verified, |body| orders::plan(body, &node), node.now),
             Err(refusal) => {

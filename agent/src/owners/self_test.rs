@@ -26,7 +26,15 @@ impl OrderInbox {
         clock: &dyn Clock,
     ) -> Result<(), Failure> {
         let (since_boot, now) = (clock.since_boot(), clock.now());
-        let node = NodeContext { hostname, machine: None, start_id: None, former_starts: &[], since_boot, now };
+        let node = NodeContext {
+            hostname,
+            former_hostname: None,
+            machine: None,
+            start_id: None,
+            former_starts: &[],
+            since_boot,
+            now,
+        };
         let is_in_unit = |signed: &&SignedOrder| {
             let job = verified_body(signed).and_then(|body| job_for_order(signed.id(), &body));
             job.is_some_and(|job| Some(job.unit_name().as_str()) == job_unit)

@@ -107,8 +107,15 @@ impl InboxFixture {
         let hostname = self.world.node.hostname.clone();
         let now = NOW.plus(self.uptime);
         let (start_id, former_starts) = (self.starts.first(), &self.starts[1..]);
-        let me =
-            NodeContext { hostname: &hostname, machine: None, start_id, former_starts, since_boot: self.uptime, now };
+        let me = NodeContext {
+            hostname: &hostname,
+            former_hostname: None,
+            machine: None,
+            start_id,
+            former_starts,
+            since_boot: self.uptime,
+            now,
+        };
         self.inbox.process_offer(&self.state, Offer::parse(value), me)
     }
 

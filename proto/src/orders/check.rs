@@ -31,6 +31,8 @@ pub struct CheckContext<'a> {
     pub node: &'a NodeId,
     /// That node's name.
     pub hostname: &'a Hostname,
+    /// Other names that an order may use for it, because a rename reaches each executor at a different time.
+    pub aliases: &'a [&'a Hostname],
     /// The executor's roster.
     pub roster: &'a VerifiedRoster,
     /// The version of the executor's bundle.
@@ -85,6 +87,7 @@ impl SignedOrder {
         };
         if let Some(signed) = body.hostname()
             && signed != context.hostname
+            && !context.aliases.contains(&signed)
         {
             return Err(OrderRefusal::NameDiffers { signed: signed.clone(), found: context.hostname.clone() });
         }

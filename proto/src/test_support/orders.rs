@@ -283,6 +283,7 @@ impl OrderWorld {
             fleet: &self.fleet,
             node: &self.node.node_id,
             hostname: &self.node.hostname,
+            aliases: &[],
             roster: &self.roster,
             bundle_version: self.bundle.bundle().version,
             time: self.time,

@@ -183,11 +183,11 @@ impl Records {
         (now <= *until && self.names.get(name) != Some(id)).then_some((id, *until))
     }
 
-    /// Returns whether the node had this name before its last rename, and no node has it now. Unlike the name's
-    /// reservation, this does not expire, because a machine may never finish its rename.
+    /// Returns the node's name from before its last rename, unless a node has it now. Unlike the name's reservation,
+    /// this does not expire, because a machine may never finish its rename.
     #[must_use]
-    pub fn is_unused_former_name(&self, record: &NodeRecord, name: &Hostname) -> bool {
-        record.former_hostname.as_ref() == Some(name) && !self.names.contains_key(name)
+    pub fn unused_former_name(&self, id: &NodeId) -> Option<&Hostname> {
+        self.nodes.get(id)?.former_hostname.as_ref().filter(|name| !self.names.contains_key(*name))
     }
 
     /// Returns the serial number and expiry of the endpoint's newest certificate.

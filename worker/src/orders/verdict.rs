@@ -98,9 +98,7 @@ fn verify_and_update_memory(
     let claimed_name = body.as_ref().and_then(Body::hostname);
     let of = |node: &NodeId| match context.records.node(node) {
         Some(record) if body.as_ref().is_none_or(|body| body.new_key().is_none()) => {
-            // An order has the name in the node's certificate, which a rename changes later than the ledger.
-            let former_name = claimed_name.filter(|name| context.records.is_unused_former_name(record, name));
-            Some(former_name.unwrap_or(&record.names.hostname).clone())
+            Some(record.names.hostname.clone())
         }
         Some(_) | None => claimed_name.cloned(),
     };
@@ -111,12 +109,15 @@ fn verify_and_update_memory(
     let node = head.nodes.first().ok_or_else(|| unfit("nodes", "exactly one"))?;
     // The check refuses an unreadable body under any name.
     let hostname = of(node).or_else(|| "unknown".parse().ok()).ok_or_else(|| unfit("hostname", "a name"))?;
+    // An order has the name in the node's certificate, which a rename changes later than the ledger.
+    let former_name = context.records.unused_former_name(node);
     let checker = CheckContext {
         actor: Actor::Worker,
         policy: &context.config.order_policy,
         fleet: &context.roster.roster().fleet,
         node,
         hostname: &hostname,
+        aliases: former_name.as_slice(),
         roster: context.roster,
         bundle_version: context.bundle_version,
         time: Some(WorkerTime::from_worker_clock(now, context.bundle_version, context.roster.version())),

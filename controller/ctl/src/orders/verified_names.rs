@@ -4,7 +4,7 @@
 //! could still map a name to a stolen key. Otherwise the user identifies each machine by its code.
 //!
 //! The controller resolves a typed name, and could return the wrong node. So the name is accepted only if that list
-//! confirms it, or if the order contains the same name, which the worker and the node check.
+//! confirms it, or if the order contains the same name, which the worker and the node compare with the node's names.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -352,6 +352,7 @@ impl Orders {
             node,
             // A rename may have changed the name here since the draft. No key is barred unless the worker accepts that name.
             hostname: entry.body.hostname().unwrap_or(&hostname),
+            aliases: &[],
             roster: &roster,
             bundle_version,
             time: Some(WorkerTime::from_worker_clock(at, bundle_version, roster.version())),

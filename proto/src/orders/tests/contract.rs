@@ -26,7 +26,14 @@ fn every_kind_satisfies_the_order_contract() {
         assert_refused(&world.signed(&draft, besides), &by, OrderCode::NotAnOwner);
         assert_refused(&order, &CheckContext { node: &world.other.node_id, ..by }, OrderCode::NotNamed);
         if body.hostname().is_some() && body.new_key().is_none() {
-            assert_refused(&order, &CheckContext { hostname: &world.other.hostname, ..by }, OrderCode::NameDiffers);
+            let renamed = CheckContext { hostname: &world.other.hostname, ..by };
+            assert_refused(&order, &renamed, OrderCode::NameDiffers);
+            assert_refused(
+                &order,
+                &CheckContext { aliases: &[&world.other.hostname], ..renamed },
+                OrderCode::NameDiffers,
+            );
+            order.verify(&CheckContext { aliases: &[by.hostname], ..renamed }).unwrap();
         }
         // It cannot be saved for another day.
         let at = |now| Some(freshness::WorkerTime::from_worker_clock(now, 3, 5));
