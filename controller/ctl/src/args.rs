@@ -48,7 +48,7 @@ Environment:
 Exit codes:
   0   success
   1   failed; for a job, it ran and failed on a node
-  2   a node has not run the job, or has not answered
+  2   a node has not run the job or not answered, or a removal is unconfirmed
   64  invalid usage, or no terminal to ask on
   66  not found: no such node, order, key, token or script
   69  the controller is unreachable

@@ -20,7 +20,7 @@ use lucia_proto::base::text::{escape, pluralize};
 use lucia_proto::base::time::UnixTime;
 use lucia_proto::files::journal::Instance;
 use lucia_proto::node::liveness::Liveness;
-use lucia_proto::orders::{Body, CloneDecision, Decision, OrderKind, ReleaseLapse, RemoveIdentity, RenameNode};
+use lucia_proto::orders::{Body, CloneDecision, Decision, OrderKind, ReleaseLapse, RemoveIdentity};
 
 use super::chart::{Chart, recent_sample_charts};
 use super::fixes::{FixButton, fix_button};
@@ -337,7 +337,6 @@ fn certificate_rows(
 /// The order that accepts the hostname which a node reports, or cancels a pending rename, if its agent takes such orders.
 fn rename_button(line: &NodeLine, agent: Option<&AgentLine>) -> Option<OrderButton> {
     agent.filter(|agent| matches!(agent.obstacle_for(OrderKind::Rename), None | Some(Obstacle::TwoOwners)))?;
-    let hostname = line.hostname.clone();
     let (label, new_hostname, effect) = match (&line.former_hostname, &line.new_hostname) {
         _ if line.rename_step == Some(RenameStep::Heartbeat) => return None,
         // The worker may have the new name already, and only an order changes it there.
@@ -346,10 +345,10 @@ fn rename_button(line: &NodeLine, agent: Option<&AgentLine>) -> Option<OrderButt
             former,
             format!("Keeps the name {former}. First put that back in its /etc/hostname."),
         ),
-        (None, Some(new)) => ("Accept the new name…", new, format!("Renames {hostname} to {new}.")),
+        (None, Some(new)) => ("Accept the new name…", new, format!("Renames {} to {new}.", line.hostname)),
         (None, None) => return None,
     };
-    let body = Body::Rename(RenameNode { hostname, new_hostname: new_hostname.clone() });
+    let body = line.rename_order(new_hostname.clone());
     OrderButton::new(label, &line.node_id, &body, format!("{effect} Nothing happens until you sign the order."))
 }
 

@@ -2,7 +2,7 @@
 
 use lucia_people::audit::{AuditActor, AuditEntry, AuditVia};
 use lucia_people::diagnosis::{Diagnosis, Finding};
-use lucia_people::host_api::{EventLine, MachineView, NodeLine, NodeView, OnboardingView, WorkerView};
+use lucia_people::host_api::{EventLine, MachineView, NodeLine, NodeView, OnboardingView, RenameStep, WorkerView};
 use lucia_people::order_state::DraftState;
 use lucia_people::owner_api::DraftLine;
 use lucia_people::sign_in::{PasskeyView, SessionView};
@@ -498,9 +498,13 @@ fn rename_uses_an_order_if_the_agent_supports_it() {
     let mut view = node_view();
     (view.node.frozen, view.frozen) = (false, None);
     let why = Diagnosis::from_view(&view, &[]);
-    for (supported, former, want) in
-        [(true, None, Some("n1 n2")), (true, Some("n0"), Some("n1 n0")), (false, None, None)]
-    {
+    for (supported, former, step, want) in [
+        (true, None, None, Some("n1 n2")),
+        (true, Some("n0"), Some(RenameStep::Node), Some("n1 n0")),
+        (true, Some("n0"), Some(RenameStep::Heartbeat), None),
+        (false, None, None, None),
+    ] {
+        view.node.rename_step = step;
         view.node.former_hostname = former.map(|name| name.parse().unwrap());
         let agent = format!(
             r#"{{"nodeId":"{}","hostname":"n1","kinds":[{{"kind":"rename","carried":{supported}}}]}}"#,

@@ -23,6 +23,7 @@ use lucia_proto::node::inventory::HardwareInventory;
 use lucia_proto::node::liveness::Liveness;
 use lucia_proto::node::phase::{MachinePhase, TaskPhase};
 use lucia_proto::node::usage::{MountPoint, UsageDetail};
+use lucia_proto::orders::{Body, RenameNode};
 use lucia_proto::pki::key::{Fingerprint, VerificationCode};
 pub use rename::{Rename, RenameForm, RenameStep};
 
@@ -362,6 +363,14 @@ impl NodeLine {
             Some(RenameStep::Heartbeat) => &self.hostname,
             _ => self.former_hostname.as_ref().unwrap_or(&self.hostname),
         }
+    }
+
+    /// Returns the body of the order that gives it this name. During a rename, that repeats or cancels it.
+    #[must_use]
+    pub fn rename_order(&self, new_hostname: Hostname) -> Body {
+        let hostname =
+            self.former_hostname.as_ref().filter(|_| new_hostname == self.hostname).unwrap_or(&self.hostname);
+        Body::Rename(RenameNode { hostname: hostname.clone(), new_hostname })
     }
 }
 

@@ -19,12 +19,11 @@ use lucia_proto::base::time::UnixTime;
 use lucia_proto::files::journal::{Instance, NameChange};
 use lucia_proto::node::heartbeat::DirectoryState;
 use lucia_proto::node::liveness::Liveness;
-use lucia_proto::orders::{self, Body, OrderKind, RemoveIdentity, RenameNode};
+use lucia_proto::orders::{self, Body, OrderKind, RemoveIdentity};
 use lucia_proto::owners::policy::Rule;
 
 use super::onboarding;
 use super::sparklines::last_hour_charts;
-use crate::call_error::CallError;
 use crate::client::{Client, OwnerIdentity};
 use crate::orders::follow::{NOT_DONE, RETRY_GAP, is_temporary};
 use crate::orders::order;
@@ -48,8 +47,9 @@ problems! {
         Pending(name: Hostname) = "job_pending", NOT_DONE,
             ["{name} has not been removed yet."],
             ["See luciactl orders. A controller that has just started first gives the node two minutes to connect"];
-        NotBarred(name: Hostname) = "job_pending", NOT_DONE, ["the worker still lists {name}."],
-            ["See luciactl orders, and lucia-enrollment-worker status on the worker's host"];
+        NotBarred(name: Hostname, why: String) = "job_pending", NOT_DONE,
+            ["the worker has not confirmed the removal of {name}: {why}."],
+            ["luciactl orders shows whether it refused the order. If not, run lucia-enrollment-worker status on its host"];
     }
 }
 
@@ -156,12 +156,8 @@ pub(super) async fn rename_node(session: &Session, args: Rename) -> Result<(), F
         if found.former_hostname.is_none() && ![reported, &found.hostname].contains(&&args.name) {
             return Err(RenameError::NotReported(reported.clone(), args.name).into());
         }
-        // During a rename, the order either repeats it or takes it back.
-        let hostname =
-            found.former_hostname.as_ref().filter(|_| args.name == found.hostname).unwrap_or(&found.hostname);
-        let body = Body::Rename(RenameNode { hostname: hostname.clone(), new_hostname: args.name });
         let id = &found.node_id;
-        let draft = order::draft_one_time_order(me, id.clone(), &body)?;
+        let draft = order::draft_one_time_order(me, id.clone(), &found.rename_order(args.name))?;
         return sign::confirm_submit_and_print(session, me, &draft, &[ResolvedNode::new(node, id)], "", args.yes).await;
     }
     let (id, _) = find_node_or_machine(client, node).await?;
@@ -176,7 +172,8 @@ fn agent_supports_rename(agents: &[AgentLine], node: &NodeId) -> bool {
 /// Remove a node or machine permanently, and refuse its key from then on.
 ///
 /// For an owner, this signs an order that makes the node delete its fleet data and become an unmanaged machine. A node
-/// that is offline or frozen is normally removed within two minutes, and deletes nothing.
+/// that is offline or frozen is normally removed within two minutes, and deletes nothing. Unless a second owner must
+/// sign, the command waits for the worker to bar the key, and exits with 2 after about 20 seconds. The order stays signed.
 #[derive(Debug, Args)]
 #[command(after_help = "Example:\n  luciactl nodes remove web-1")]
 #[command(mut_arg("nodes", |node| node.help("The node's hostname, id or verification code")))]
@@ -188,6 +185,7 @@ pub(crate) struct Remove {
     yes: bool,
 }
 
+const REMOVAL_POLLS: usize = 20;
 const WIPE_CAVEAT: &str = "A machine that is offline or frozen is normally removed within two minutes. If the order does not \
     reach it, it wipes nothing, and keeps the fleet's SSH keys until you run lucia-node-agent leave --force on it.";
 
@@ -212,15 +210,20 @@ pub(super) async fn remove_node(session: &Session, args: Remove) -> Result<(), F
         let signature = sign::confirm_and_submit(session, me, &draft, &resolved, &sentence, args.yes).await?;
         let needs_second_owner = roster.policy().effective_rule(OrderKind::RemoveIdentity) == Rule::TwoOwners;
         let next_steps = sign::next_steps_message(&draft, &signature);
-        let text = if can_wipe || needs_second_owner {
-            next_steps
-        } else if wait_until_removed(client, id).await? {
-            format!("Removed {name}, without waiting for the machine.")
+        let result = if needs_second_owner {
+            Ok(next_steps.clone())
+        } else if let Err(why) = wait_until_unlisted(client, me, id).await {
+            Err(RemoveError::NotBarred(name.clone(), why))
+        } else if can_wipe {
+            let see = format!("To see whether the machine has wiped itself: luciactl why {}", found.hostname);
+            Ok(format!("The worker no longer lists {name}. {see}"))
+        } else if wait_until_removed(client, id).await {
+            Ok(format!("Removed {name}, without waiting for the machine."))
         } else {
-            session.out.print(&signature, || format!("{next_steps}\n"))?;
-            return Err(RemoveError::Pending(name.clone()).into());
+            Err(RemoveError::Pending(name.clone()))
         };
-        return session.out.print(&signature, || format!("{text}\n"));
+        session.out.print(&signature, || format!("{}\n", result.as_ref().unwrap_or(&next_steps)))?;
+        return Ok(result.map(drop)?);
     }
     let found = find_node_or_machine(client, node).await;
     if found.as_ref().is_err_and(|failure| matches!(failure.downcast_ref(), Some(FindError::NoNode(_))))
@@ -259,37 +262,45 @@ async fn withdraw_approval(
     let resolved = [ResolvedNode::new(name.as_str(), id)];
     let signature = sign::confirm_and_submit(session, me, &draft, &resolved, &sentence, assume_yes).await?;
     let needs_second_owner = roster.policy().effective_rule(kind) == Rule::TwoOwners;
-    if !needs_second_owner && wait_until_barred(client, me, id).await? {
+    let next_steps = sign::next_steps_message(&draft, &signature);
+    let result = if needs_second_owner {
+        Ok(next_steps.clone())
+    } else if let Err(why) = wait_until_unlisted(client, me, id).await {
+        Err(RemoveError::NotBarred(name, why))
+    } else {
         let reuse = format!("To give its name to another machine, approve that with --replaces {id}");
-        return session.out.print(&signature, || format!("The worker confirms that {name} is removed.\n{reuse}\n"));
-    }
-    session.out.print(&signature, || format!("{}\n", sign::next_steps_message(&draft, &signature)))?;
-    if needs_second_owner { Ok(()) } else { Err(RemoveError::NotBarred(name).into()) }
+        Ok(format!("The worker confirms that {name} is removed.\n{reuse}"))
+    };
+    session.out.print(&signature, || format!("{}\n", result.as_ref().unwrap_or(&next_steps)))?;
+    Ok(result.map(drop)?)
 }
 
-/// Like [`wait_until_removed`], for the worker's signed list.
-async fn wait_until_barred(client: &Client, me: &OwnerIdentity, id: &NodeId) -> Result<bool, CallError> {
-    for _ in 0..20 {
+/// Waits for a few of the worker's cycles until its signed list omits the node, or returns why it does not.
+async fn wait_until_unlisted(client: &Client, me: &OwnerIdentity, id: &NodeId) -> Result<(), String> {
+    let mut why = String::new();
+    for _ in 0..REMOVAL_POLLS {
+        why = match fetch_verified_names(client, me).await {
+            Ok(Ok(names)) if names.get(id).is_none() => return Ok(()),
+            Ok(Ok(_)) => "it still lists the node".to_owned(),
+            Ok(Err(why)) => why,
+            Err(error) if is_temporary(&error) => error.to_string(),
+            Err(error) => return Err(error.to_string()),
+        };
         tokio::time::sleep(RETRY_GAP).await;
-        match fetch_verified_names(client, me).await {
-            Ok(Ok(names)) if names.payload().entries.iter().all(|node| node.id != *id) => return Ok(true),
-            Err(error) if !is_temporary(&error) => return Err(error),
-            Ok(_) | Err(_) => {}
-        }
     }
-    Ok(false)
+    Err(why)
 }
 
-/// Waits for a few of the worker's cycles, and returns whether the controller has removed the node.
-async fn wait_until_removed(client: &Client, id: &NodeId) -> Result<bool, CallError> {
-    for _ in 0..20 {
+/// Waits as long again, and returns whether the controller has removed the node.
+async fn wait_until_removed(client: &Client, id: &NodeId) -> bool {
+    for _ in 0..REMOVAL_POLLS {
         match client.fetch_nodes().await {
-            Ok(view) if view.nodes.iter().all(|node| node.node_id != *id) => return Ok(true),
-            Err(error) if !is_temporary(&error) => return Err(error),
+            Ok(view) if view.nodes.iter().all(|node| node.node_id != *id) => return true,
+            Err(error) if !is_temporary(&error) => break,
             Ok(_) | Err(_) => tokio::time::sleep(RETRY_GAP).await,
         }
     }
-    Ok(false)
+    false
 }
 
 /// Allow a node to renew a certificate that expired too long ago.

@@ -17,7 +17,10 @@ use crate::orders::{
     accept_draft, accept_signature, assert_accepted, drafts_view, onboarding_view, parse_json, serve_roster,
     submitted_order, view_signed_by_bob,
 };
-use crate::server::{AGENTS, Caller, NAMES, ScriptedController, Step, names, names_of, refusal, respond_with, step};
+use crate::server::{
+    AGENTS, Caller, NAMES, ScriptedController, Step, confirm_removal, names, names_of, refusal, refuse_names,
+    respond_with, step,
+};
 use crate::workstation::{Workstation, assert_exit, output_text, path_arg, refusal_code, world};
 
 fn serve_draft(world: &OrderWorld, draft: &Draft) -> Step {
@@ -296,8 +299,9 @@ fn unverified_name_cannot_target_another_node() {
     // The user sees both names, and types the signed one.
     for (answer, goes_on) in [("yes", false), (meant.as_str(), false), (victim.as_str(), true)] {
         let script = [serve_roster(&world), serve_node_lines(&world, std::slice::from_ref(&lie))].into_iter();
-        let script =
-            script.chain(goes_on.then(|| [accept_draft(), accept_signature()]).into_iter().flatten()).collect();
+        let script = script
+            .chain(goes_on.then(|| [accept_draft(), accept_signature(), confirm_removal(&world)]).into_iter().flatten())
+            .collect();
         let server = ScriptedController::new(world.clone(), script);
         let (done, text) = Workstation::alice(&world, server.port).on_terminal(&["remove", &meant], &[answer, "yes"]);
         assert_eq!(done, goes_on, "{answer}: {text}");
@@ -326,6 +330,7 @@ fn renamed_node_is_accepted_only_by_the_workers_name() {
             serve_node_lines(&world, std::slice::from_ref(&renamed)),
             accept_draft(),
             accept_signature(),
+            confirm_removal(&world),
         ];
         let server = ScriptedController::new(world.clone(), script);
         assert_exit(&Workstation::alice(&world, server.port).run(&["remove", named, "--yes"]), 0, "");
@@ -336,7 +341,13 @@ fn renamed_node_is_accepted_only_by_the_workers_name() {
     // Once the certificate has the new name, that name is signed, although the worker's list may still have the old
     // one.
     let done = renamed.replace(r#""state""#, r#""renameStep":"heartbeat","state""#);
-    let script = vec![serve_roster(&world), serve_node_lines(&world, &[done]), accept_draft(), accept_signature()];
+    let script = vec![
+        serve_roster(&world),
+        serve_node_lines(&world, &[done]),
+        accept_draft(),
+        accept_signature(),
+        confirm_removal(&world),
+    ];
     let server = ScriptedController::new(world.clone(), script);
     let output = Workstation::alice(&world, server.port).run(&["remove", former, "--yes"]);
     assert_exit(&output, 0, "WARNING");
@@ -543,14 +554,20 @@ fn withheld_removal_blocks_unread_orders_for_that_node() {
     let world = world();
     let (site, name) = (Workstation::alice(&world, 1), world.node.hostname.as_str());
     let serve_node = || {
-        let script = vec![serve_roster(&world), crate::orders::serve_nodes(&world), accept_draft(), accept_signature()];
+        let script = vec![
+            serve_roster(&world),
+            crate::orders::serve_nodes(&world),
+            accept_draft(),
+            accept_signature(),
+            refuse_names(),
+        ];
         crate::jobs::serve(&world, &site, script)
     };
     let (exec, unread) =
         (["exec", name, "-c", "true", "--no-wait"], ["exec", name, "-c", "true", "--no-wait", "--yes"]);
     for _ in 0..2 {
         serve_node();
-        assert_exit(&site.run(&["remove", name, "--yes"]), 0, "");
+        assert_exit(&site.run(&["remove", name, "--yes"]), 2, "Signed order");
     }
     serve_node();
     site.assert_refused(&unread, 64, "node_removed");

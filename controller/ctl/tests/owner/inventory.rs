@@ -6,7 +6,7 @@ use lucia_proto::test_support::OrderWorld;
 use serde_json::{Value, json};
 
 use crate::orders::{accept_draft, accept_signature, serve_nodes, serve_roster};
-use crate::server::{NAMES, ScriptedController, Step, names, names_of, respond_with};
+use crate::server::{NAMES, ScriptedController, Step, names, names_of, refuse_names, respond_with};
 use crate::workstation::{Workstation, assert_exit, world};
 
 fn serve_fleet(world: &OrderWorld, names: &NamesView) -> [Step; 3] {
@@ -62,9 +62,9 @@ fn trusted_labels_form_groups_unless_two_share_one() {
 fn inventory_omits_a_node_whose_removal_was_signed() {
     let world = world();
     let site = Workstation::alice(&world, 1);
-    let removal = vec![serve_roster(&world), serve_nodes(&world), accept_draft(), accept_signature()];
+    let removal = vec![serve_roster(&world), serve_nodes(&world), accept_draft(), accept_signature(), refuse_names()];
     crate::jobs::serve(&world, &site, removal);
-    assert_exit(&site.run(&["remove", world.node.hostname.as_str(), "--yes"]), 0, "");
+    assert_exit(&site.run(&["remove", world.node.hostname.as_str(), "--yes"]), 2, "Signed order");
     crate::jobs::serve(&world, &site, serve_fleet(&world, &names(&world)).into());
     assert_eq!(inventory(&site, &[])["lucia"]["hosts"], json!([world.other.hostname]));
 }

@@ -487,6 +487,7 @@ fn node_decisions_are_signed_orders() {
     for (args, mut script, kind) in cases {
         script.insert(0, serve_roster(&world));
         script.extend([accept_draft(), accept_signature()]);
+        script.extend((kind == OrderKind::RemoveIdentity).then(|| crate::server::confirm_removal(&world)));
         let server = ScriptedController::new(world.clone(), script);
         let output = Workstation::alice(&world, server.port).run(&[args, &["--verbose"]].concat());
         assert_exit(&output, 0, kind.as_str());

@@ -305,6 +305,16 @@ pub(crate) fn names(world: &OrderWorld) -> NamesView {
     names_of(world, |list| list.entries = vec![named(&world.node), named(&world.other)])
 }
 
+/// The worker's next list, which confirms the removal of any node.
+pub(crate) fn confirm_removal(world: &OrderWorld) -> Step {
+    respond_with(NAMES, &names_of(world, |list| list.number += 1))
+}
+
+/// A controller that gives no list after a removal, which ends the wait for the worker at once.
+pub(crate) fn refuse_names() -> Step {
+    step(NAMES, Caller::Alice, |_, _| (403, refusal("role_required")))
+}
+
 /// The worker's list after `change`, sorted by id.
 pub(crate) fn names_of(world: &OrderWorld, change: impl FnOnce(&mut ListPayload<NamedNode>)) -> NamesView {
     let mut list = ListPayload { fleet: world.fleet, number: 5, time: world.now, entries: Vec::new() };

@@ -19,7 +19,9 @@ use crate::orders::{
     accept_draft, accept_signature, nodes_view, onboarding_view, serve_node, serve_nodes, serve_roster, unsigned_view,
     view_signed_by_bob,
 };
-use crate::server::{AGENTS, Caller, JOIN_TOKENS, NAMES, Step, names, names_of, refusal, respond_with, step};
+use crate::server::{
+    AGENTS, Caller, JOIN_TOKENS, NAMES, Step, confirm_removal, names, names_of, refusal, respond_with, step,
+};
 use crate::updates_and_logs::serve_updates;
 use crate::workstation::{Workstation, assert_exit, output_text, path_arg, world};
 
@@ -322,7 +324,7 @@ fn barred_or_offline_node_is_removed_at_once() {
         let mut steps = vec![serve_roster(&world), respond_with("GET /api/host/nodes", &before)];
         // The worker's list omits a barred node.
         steps.extend((state == Liveness::Barred).then(|| respond_with(NAMES, &names_of(&world, |_| ()))));
-        steps.extend([accept_draft(), accept_signature()]);
+        steps.extend([accept_draft(), accept_signature(), confirm_removal(&world)]);
         steps.extend([&before, &after].map(|view| respond_with("GET /api/host/nodes", view)));
         let site = Workstation::alice(&world, 1);
         let server = serve(&world, &site, steps);
@@ -333,16 +335,25 @@ fn barred_or_offline_node_is_removed_at_once() {
 
 // spec: LC-1121
 #[test]
-fn removal_that_the_worker_ignores_is_no_success() {
+fn removal_that_the_controller_delays_is_no_success() {
     let world = world();
     let mut nodes = nodes_view(&world);
     nodes.nodes[0].state = Liveness::Stale;
     let list = || respond_with("GET /api/host/nodes", &nodes);
-    let mut steps = vec![serve_roster(&world), list(), accept_draft(), accept_signature()];
+    let mut steps = vec![serve_roster(&world), list(), accept_draft(), accept_signature(), confirm_removal(&world)];
     steps.extend((0..20).map(|_| list()));
     let site = Workstation::alice(&world, 1);
     serve(&world, &site, steps);
     assert_exit(&site.run(&["nodes", "remove", "n7", "--yes"]), 2, "not been removed");
+}
+
+// spec: LC-365
+#[test]
+fn removal_that_the_worker_ignores_is_no_success() {
+    let world = world();
+    let site = Workstation::alice(&world, 1);
+    serve(&world, &site, vec![serve_roster(&world), serve_nodes(&world), accept_draft(), accept_signature()]);
+    assert_exit(&site.run(&["nodes", "remove", "n7", "--yes"]), 2, "not confirmed");
 }
 
 // spec: LC-1122
