@@ -175,8 +175,8 @@ pub enum Refusal {
     NameNotTheirs { name: Hostname, node: NodeId },
     /// Another node was renamed and still has a certificate for this name.
     #[error(
-        "hostname: node {owner} was named {name} and has a certificate for that name until {until}; choose another \
-         name, or wait until then"
+        "hostname: node {owner} was named {name} and has a certificate for that name until {until}; wait until then, or \
+         choose another name. If the machine has not joined yet, first run luciactl nodes remove CODE"
     )]
     NameStillCertified { name: Hostname, owner: NodeId, until: UnixTime },
     /// The node has a live certificate for another CSR.

@@ -459,6 +459,8 @@ pub struct Diagnosis {
     pub frozen: bool,
     /// The signed order that will keep, split or remove it.
     pub decision: Option<VerificationCode>,
+    /// Whether that order is known to be a removal.
+    is_being_removed: bool,
     /// Whether it can accept an order now.
     pub orders: Readiness,
     /// Orders that it will receive with its next heartbeats; empty while it is frozen.
@@ -480,7 +482,9 @@ impl Diagnosis {
             updates,
         };
         let refused = refused_orders_by_node(drafts).remove(&node.node_id).unwrap_or_default();
-        Self::from_input(&input, refused, view.server_time)
+        let diagnosis = Self::from_input(&input, refused, view.server_time);
+        let decision = drafts.iter().find(|draft| Some(&draft.code) == diagnosis.decision.as_ref());
+        Self { is_being_removed: decision.is_some_and(|draft| draft.kind == OrderKind::RemoveIdentity), ..diagnosis }
     }
 
     /// Diagnoses a node from list data. `refused` is its entry in [`refused_orders_by_node`].
@@ -522,12 +526,18 @@ impl Diagnosis {
             refused,
             frozen: node.frozen,
             decision: input.orders.and_then(|status| status.decision.clone()),
+            is_being_removed: false,
         }
     }
 
-    /// Describes the orders awaiting delivery, which are not a problem.
+    /// Describes its unfinished removal, or else the orders awaiting delivery. Neither is a problem.
     #[must_use]
     pub fn describe_pending_orders(&self) -> Option<String> {
+        if let Some(code) = self.decision.as_ref().filter(|_| self.is_being_removed) {
+            return Some(format!(
+                "order {code} removes it, and is not finished. It needs the worker first, and then the node"
+            ));
+        }
         let codes: Vec<&str> = self.waiting.iter().map(VerificationCode::as_str).collect();
         match codes.as_slice() {
             [] => None,
@@ -557,7 +567,7 @@ impl Diagnosis {
 }
 
 /// Groups the refusals of these orders by the node concerned. An order that waits, has expired or was replaced is not
-/// refused, and a refused job or clone decision no longer counts once the node has accepted a later one of its kind.
+/// refused, and a refused job, rename or clone decision no longer counts once a later one of its kind is accepted.
 /// `drafts` are newest first.
 #[must_use]
 pub fn refused_orders_by_node(drafts: &[DraftLine]) -> BTreeMap<NodeId, Vec<RefusedOrder>> {
@@ -575,6 +585,10 @@ pub fn refused_orders_by_node(drafts: &[DraftLine]) -> BTreeMap<NodeId, Vec<Refu
             let Some(refused) = refused else { continue };
             let order = RefusedOrder { code: draft.code.clone(), kind: draft.kind, at: outcome.at, refused };
             orders.entry(outcome.node_id.clone()).or_default().push(order);
+        }
+        // Several executors report on a rename, so one acceptance is not enough.
+        if draft.kind == OrderKind::Rename && draft.outcomes.iter().all(|outcome| outcome.refused.is_none()) {
+            accepted_later.extend(draft.outcomes.iter().map(|outcome| (&outcome.node_id, draft.kind)));
         }
     }
     orders

@@ -39,7 +39,7 @@ impl PendingRename {
         let Self { from, step, .. } = self;
         match step {
             RenameStep::Node | RenameStep::Heartbeat => format!("rename from {from} pending"),
-            RenameStep::Worker => format!("rename from {from} needs confirming on the worker's host"),
+            RenameStep::Worker => format!("rename from {from} waits for the worker"),
             RenameStep::Refused => format!("rename from {from} refused by the worker"),
         }
     }
@@ -54,18 +54,18 @@ impl fmt::Display for PendingRename {
                 "the rename from {from} to {to} is waiting for the node, which requests a new certificate with its next \
                  heartbeat if its /etc/hostname says {to}. If no owner signed the rename, also run on the worker's host: \
                  lucia-enrollment-worker rename {from} {to} (not needed if its admission setting is \"journal\"). \
-                 To cancel it, put {from} back in /etc/hostname, and then run: luciactl nodes rename {to} {from}"
+                 To cancel it, run `hostnamectl set-hostname {from}` on the node, and then: luciactl nodes rename {to} {from}"
             ),
             RenameStep::Worker => write!(
                 f,
-                "the rename from {from} to {to} is waiting for the worker. Run on the worker's host: \
-                 lucia-enrollment-worker rename {from} {to}. To cancel it, put {from} back in the node's /etc/hostname, \
-                 and then run: luciactl nodes rename {to} {from}"
+                "the rename from {from} to {to} is waiting for the worker. If no owner signed it, run on the worker's \
+                 host: lucia-enrollment-worker rename {from} {to}. To cancel it, run `hostnamectl set-hostname {from}` on \
+                 the node, and then: luciactl nodes rename {to} {from}"
             ),
             RenameStep::Refused => write!(
                 f,
-                "the worker refused the rename from {from} to {to}: {}. Put {from} back in the node's /etc/hostname, \
-                 or undo lucia-node-agent join --name. Then run: luciactl nodes rename {to} {from}",
+                "the worker refused the rename from {from} to {to}: {}. Run `hostnamectl set-hostname {from}` on the \
+                 node, or undo lucia-node-agent join --name. Then run: luciactl nodes rename {to} {from}",
                 refused.as_deref().unwrap_or("no reason given")
             ),
             RenameStep::Heartbeat => write!(

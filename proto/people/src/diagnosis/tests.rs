@@ -140,6 +140,10 @@ fn later_job_of_its_kind_clears_a_refusal() {
     assert!(!is_cleared([refused("exec"), accepted("exec")]));
     assert!(!is_cleared([accepted("restart"), refused("exec")]));
     assert!(!is_cleared([accepted("ssh-key"), refused("ssh-key")]), "it may be about another key");
+    assert!(is_cleared([accepted("rename"), refused("rename")]));
+    let at = r#"NODE,"at":"2026-11-29T19:30:00Z""#;
+    let only_worker_accepts = draft_with("rename", &format!(r#""outcomes":[{{{at}}},{{{at}{refusal}}}]"#));
+    assert!(!is_cleared([only_worker_accepts, accepted("rename")]));
 }
 
 // spec: PG-30, PG-96
@@ -190,6 +194,18 @@ fn pending_order_is_reported_but_is_no_finding() {
     // A frozen node shows only the pending decision.
     view.node.frozen = true;
     assert_eq!(Diagnosis::from_view(&view, &[]).describe_pending_orders(), None);
+}
+
+// spec: PG-113
+#[test]
+fn unfinished_removal_is_reported_before_the_node_can_get_it() {
+    let mut view = view(HEALTHY, NO_SAMPLES);
+    view.orders.as_mut().unwrap().decision = Some("1a2b-3c4d-5e6f".parse().unwrap());
+    let is_reported = |kind| {
+        let drafts = [draft_with(kind, r#""outcomes":[]"#)];
+        Diagnosis::from_view(&view, &drafts).describe_pending_orders().is_some()
+    };
+    assert_eq!(["remove-identity", "clone-decision"].map(is_reported), [true, false]);
 }
 
 // spec: PG-84
