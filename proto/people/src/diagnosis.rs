@@ -534,9 +534,7 @@ impl Diagnosis {
     #[must_use]
     pub fn describe_pending_orders(&self) -> Option<String> {
         if let Some(code) = self.decision.as_ref().filter(|_| self.is_being_removed) {
-            return Some(format!(
-                "order {code} removes it, and is not finished. It needs the worker first, and then the node"
-            ));
+            return Some(format!("order {code} removes it, and is not finished yet"));
         }
         let codes: Vec<&str> = self.waiting.iter().map(VerificationCode::as_str).collect();
         match codes.as_slice() {
@@ -586,7 +584,7 @@ pub fn refused_orders_by_node(drafts: &[DraftLine]) -> BTreeMap<NodeId, Vec<Refu
             let order = RefusedOrder { code: draft.code.clone(), kind: draft.kind, at: outcome.at, refused };
             orders.entry(outcome.node_id.clone()).or_default().push(order);
         }
-        // Several executors report on a rename, so one acceptance is not enough.
+        // Several executors report on a rename, and none may have refused it so far.
         if draft.kind == OrderKind::Rename && draft.outcomes.iter().all(|outcome| outcome.refused.is_none()) {
             accepted_later.extend(draft.outcomes.iter().map(|outcome| (&outcome.node_id, draft.kind)));
         }

@@ -48,8 +48,8 @@ problems! {
             ["{name} has not been removed yet."],
             ["See luciactl orders. A controller that has just started first gives the node two minutes to connect"];
         NotBarred(name: Hostname, why: String) = "job_pending", NOT_DONE,
-            ["the worker has not confirmed the removal of {name}: {why}."],
-            ["luciactl orders shows whether it refused the order. If not, run lucia-enrollment-worker status on its host"];
+            ["the worker has not confirmed the removal of {name}: {}.", why.trim_end_matches('.')],
+            ["See luciactl orders. If the order still waits, run lucia-enrollment-worker status on the worker's host"];
     }
 }
 
@@ -173,7 +173,8 @@ fn agent_supports_rename(agents: &[AgentLine], node: &NodeId) -> bool {
 ///
 /// For an owner, this signs an order that makes the node delete its fleet data and become an unmanaged machine. A node
 /// that is offline or frozen is normally removed within two minutes, and deletes nothing. Unless a second owner must
-/// sign, the command waits for the worker to bar the key, and exits with 2 after about 20 seconds. The order stays signed.
+/// sign, the command waits for the worker to bar the key. If that is not confirmed within about 20 seconds, it exits
+/// with 2, and the order stays signed.
 #[derive(Debug, Args)]
 #[command(after_help = "Example:\n  luciactl nodes remove web-1")]
 #[command(mut_arg("nodes", |node| node.help("The node's hostname, id or verification code")))]
