@@ -143,7 +143,8 @@ fn later_job_of_its_kind_clears_a_refusal() {
     assert!(is_cleared([accepted("rename"), refused("rename")]));
     let at = r#"NODE,"at":"2026-11-29T19:30:00Z""#;
     let only_worker_accepts = draft_with("rename", &format!(r#""outcomes":[{{{at}}},{{{at}{refusal}}}]"#));
-    assert!(!is_cleared([only_worker_accepts, accepted("rename")]));
+    let still_refused = refused_orders_by_node(&[only_worker_accepts, refused("rename")]);
+    assert_eq!(still_refused.values().flatten().count(), 2);
 }
 
 // spec: PG-30, PG-96
