@@ -8,6 +8,7 @@ use lucia_proto::base::limits::{BODY_MAX, DISCOVER_BODY_MAX};
 use crate::machine::Machine;
 use crate::observe::{METRICS, get, series_value};
 use crate::site::{Site, Tls, exchange, is_closed, read_response, request};
+use crate::slow::wait_until;
 
 const ID: &str = "0123456789abcdef0123456789abcdef";
 const JSON: (&str, &str) = ("Content-Type", "application/json");
@@ -130,12 +131,9 @@ fn hyper_refusals_use_our_format_and_are_counted() {
         }
         assert!(is_closed(&mut stream), "{shown:?}");
     }
-    let page = get(&site, "/metrics").body;
+    // A refusal is counted when its connection has ended, which the client can see first.
     for (code, count) in [("headers_too_large", 1.0), ("invalid_request", 3.0)] {
-        assert_eq!(
-            series_value(&page, &format!("lucia_controller_refusals_total{{code=\"{code}\"}}")),
-            Some(count),
-            "{page}"
-        );
+        let series = format!("lucia_controller_refusals_total{{code=\"{code}\"}}");
+        wait_until(&series, || series_value(&get(&site, "/metrics").body, &series) == Some(count));
     }
 }
