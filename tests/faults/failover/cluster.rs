@@ -186,6 +186,14 @@ impl Cluster {
         })
     }
 
+    /// Waits until a controller has learned, through the relay, whether the worker can issue certificates.
+    pub(super) fn wait_for_worker(&self, at: usize, is_available: bool) {
+        eventually("the worker's status", || {
+            let view: StatusView = serde_json::from_str(&self.ctl(at, &["status", "--json"]).ok()?).unwrap();
+            (view.worker_available == is_available).then_some(())
+        });
+    }
+
     pub(super) fn audit_log(&self) -> String {
         self.database.rows("audit").unwrap().into_values().collect()
     }
