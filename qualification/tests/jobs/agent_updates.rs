@@ -225,8 +225,10 @@ fn root_ends_trials(fleet: &Quickstart, server: &Node) {
     assert_ends(fleet, &second, "done 0", "0.6.1 replaced 0.6.2");
     assert_settles_on(server, "0.6.1");
     assert_exit(1, server, "lucia-node-agent release rollback");
-    let again = luciactl(fleet, "agents update /tmp/release --node web-1 --yes", &[]);
-    assert!(again.is_ok_and(|output| output.get("code").is_none()), "a node that runs the release gets no order");
+    // The verdict reaches the controller in a heartbeat, which can come after the job's result.
+    eventually(&fleet.site, "luciactl agents -o wide | grep web-1 | grep -F '0.6.1 confirmed'");
+    let again = luciactl(fleet, "agents update /tmp/release --node web-1 --yes", &[]).unwrap();
+    assert!(again.get("code").is_none(), "a node that runs the release gets no order: {again}");
 }
 
 // spec: SU-5, SU-7, SU-14, SU-15, SU-16, SU-25, SU-27
