@@ -90,6 +90,7 @@ fn compose_runs_the_controller_beside_a_host_worker() {
     eventually(&fleet.site, "luciactl status && docker exec lucia-controller-1 lucia-controller health");
     sh(&fleet.site, &shell_block("container.md#upgrade"));
     sh(&fleet.servers["web-1"], "systemctl restart lucia-node-agent");
+    eventually(&fleet.site, "luciactl nodes | grep 'web-1.*Online'");
     assert_script_runs(&fleet);
     back_up_and_restore_the_controller(&fleet);
     restore_on_a_new_host(&lab, &mut fleet, &image);

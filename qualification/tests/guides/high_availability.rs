@@ -135,6 +135,8 @@ fn recover_from_lost_commits(added: &FailoverSite, fleet: &Quickstart) {
     assert!(shown.contains("web-2"), "the removed node is back, and should be named: {shown}");
     ok(added.wait_until_ready(fleet));
     eventually(site, "lucia-enrollment-worker status");
+    // The dump has an old heartbeat, and `exec` does not wait for a node that seems to be offline.
+    eventually(site, "luciactl nodes | grep 'web-1.*Online'");
     alice.run("luciactl audit verify; luciactl exec web-1 -c true --yes");
 }
 
