@@ -157,8 +157,12 @@ impl Cluster {
         Ok(String::from_utf8(run_within(&self.site.bin.join("luciactl"), &args, Duration::from_secs(3))?.stdout)?)
     }
 
+    fn status_view(&self, at: usize) -> Option<StatusView> {
+        Some(serde_json::from_str(&self.ctl(at, &["status", "--json"]).ok()?).unwrap())
+    }
+
     pub(super) fn status(&self, at: usize) -> Option<FailoverView> {
-        serde_json::from_str::<StatusView>(&self.ctl(at, &["status", "--json"]).ok()?).unwrap().failover
+        self.status_view(at)?.failover
     }
 
     /// Waits until a controller serves, and points the site's socket at it.
@@ -186,12 +190,9 @@ impl Cluster {
         })
     }
 
-    /// Waits until a controller has learned, through the relay, whether the worker can issue certificates.
-    pub(super) fn wait_for_worker(&self, at: usize, is_available: bool) {
-        eventually("the worker's status", || {
-            let view: StatusView = serde_json::from_str(&self.ctl(at, &["status", "--json"]).ok()?).unwrap();
-            (view.worker_available == is_available).then_some(())
-        });
+    /// Waits until a controller reports the worker as available, or as unavailable.
+    pub(super) fn wait_until_worker_available_is(&self, at: usize, expected: bool) {
+        eventually("the worker's status", || (self.status_view(at)?.worker_available == expected).then_some(()));
     }
 
     pub(super) fn audit_log(&self) -> String {

@@ -194,11 +194,11 @@ async fn promoting_a_lagging_replica_is_reported() {
     cluster.services[RELAY].process = None;
     cluster.run("relay", &["doctor", "--accept-database"]).unwrap();
     cluster.start_service(RELAY);
-    cluster.wait_for_worker(active, false);
+    cluster.wait_until_worker_available_is(active, false);
     let export = fs::read(cluster.site.file("controller/onboarding/state.json")).unwrap();
     let generation = lucia_proto::files::journal::Journal::from_bytes(&export).unwrap().generation;
     cluster.worker_command(&["accept-journal", "--generation", &generation.to_string()]);
-    cluster.wait_for_worker(active, true);
+    cluster.wait_until_worker_available_is(active, true);
     cluster.wait_for_standby();
     cluster.ctl(active, &OPEN_WINDOW).unwrap();
     join_node(&cluster.site, &cluster.dialer(active), 3).await;
