@@ -1,6 +1,7 @@
 //! The guide to first contact, with our own machines and with a client made of curl and openssl.
 
 use lucia_qualification::first_contact::{CA_LINE, Orchestrator, boot_image, read_ca, start_with_volume};
+use lucia_qualification::node::Node;
 use lucia_qualification::packages::Suite;
 use lucia_qualification::quickstart::{Lab, Quickstart};
 
@@ -52,8 +53,7 @@ fn approve_by_console(lab: &Lab, fleet: &mut Quickstart) {
     eventually(&fleet.site, "luciactl why edge-1 | grep Announced");
 
     // A new key is announced too, even before the agent has a bundle.
-    sh(&machine, "lucia-node-agent rekey --yes");
-    eventually(&machine, &format!("grep pki: /root/console | tail -1 | grep -v {former}"));
+    rekey_and_wait_for_new_ca(&machine);
     let ca = ok(read_ca(&machine));
     // A signed approval cannot just be rejected.
     let (alice, code) = (owner(fleet), former.verification_code());
@@ -87,6 +87,14 @@ fn approve_by_console(lab: &Lab, fleet: &mut Quickstart) {
     );
     assert_eq!(ok(read_ca(&machine)), ca);
     fleet.servers.insert("edge-1".to_owned(), machine);
+}
+
+fn rekey_and_wait_for_new_ca(machine: &Node) {
+    // systemd does not watch the key while it handles an earlier change, such as the key's creation. See known-weaknesses.md.
+    eventually(machine, "systemctl show -P SubState lucia-node-contact-key.path | grep -x waiting");
+    let former = ok(read_ca(machine));
+    sh(machine, "lucia-node-agent rekey --yes");
+    eventually(machine, &format!("grep pki: /root/console | tail -1 | grep -v {former}"));
 }
 
 /// From a file, with the controller's address in place of its name.
@@ -163,9 +171,9 @@ fn bundle_version(fleet: &Quickstart) -> u64 {
 }
 
 fn rekey_and_leave(_: &Lab, fleet: &mut Quickstart) {
-    let (machine, former) = (&fleet.servers["edge-1"], ok(read_ca(&fleet.servers["edge-1"])));
-    sh(machine, "systemctl stop lucia-node-agent; lucia-node-agent rekey --yes");
-    eventually(machine, &format!("grep pki: /root/console | tail -1 | grep -v {former}"));
+    let machine = &fleet.servers["edge-1"];
+    sh(machine, "systemctl stop lucia-node-agent");
+    rekey_and_wait_for_new_ca(machine);
     sh(machine, "lucia-node-agent leave --yes --force; systemctl restart lucia-node-contact");
     assert_eq!(sh(machine, "lucia-node-agent key fingerprint"), "none\n");
     sh(
