@@ -34,7 +34,6 @@ fn help_names_every_verb_and_exit_code() {
     assert_eq!(run_agent(&["--version"]).status.code(), Some(0));
 }
 
-// spec: MR-8
 #[test]
 fn wrong_usage_is_64() {
     for arguments in
@@ -49,7 +48,6 @@ fn wrong_usage_is_64() {
     assert_eq!(run_agent(&["stage-managed", "--root", "/"]).status.code(), Some(64));
 }
 
-// spec: MR-2
 #[test]
 fn a_copy_elsewhere_does_not_run_as_the_daemon() {
     let output = run_agent(&["managed-run"]);
@@ -64,7 +62,6 @@ fn exit_code_is_unchanged_when_stderr_is_full() {
     assert_eq!(status.code(), Some(10));
 }
 
-// spec: LC-1123
 #[test]
 fn purge_keeps_the_policy_with_the_key() {
     let debian = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../debian");

@@ -63,7 +63,6 @@ fn reported_cause(output: &Output) -> String {
     json.pointer("/health/cause").unwrap().as_str().unwrap().to_owned()
 }
 
-// spec: AG-280
 #[test]
 fn why_and_status_detect_daemon_and_heartbeat_age() {
     if !can_create_namespaces() {

@@ -42,7 +42,7 @@ pub enum AppError {
     /// It cannot start, or one of its tasks ended unexpectedly.
     #[error(transparent)]
     Failed(#[from] Failure),
-    /// A commit has an unknown result (F-6), or another process has taken over (F-12).
+    /// A commit has an unknown result, or another process has taken over.
     #[error("stopping, because {0}. The next start uses whatever the database has")]
     WritingStopped(String),
 }

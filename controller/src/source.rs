@@ -192,7 +192,6 @@ mod tests {
         text.parse().unwrap()
     }
 
-    // spec: CO-5, HT-1152
     #[test]
     fn sources_have_own_buckets_and_overflow_shares_by_network() {
         let second = Duration::from_secs(1);
@@ -216,7 +215,6 @@ mod tests {
         assert_eq!(taken("192.0.2.1", second * 4), 3, "the flood is over");
     }
 
-    // spec: CO-220
     #[test]
     fn bucket_refills_evenly() {
         let rate = Rate::new(10, Duration::from_secs(1));
@@ -229,7 +227,6 @@ mod tests {
         assert_eq!(taken(9000), 10, "never more than a full one");
     }
 
-    // spec: CO-221
     #[test]
     fn eviction_picks_busiest_source_never_a_sole_entry() {
         let check = |sources: &[u8], newcomer: u8, want: Option<usize>| {

@@ -242,7 +242,7 @@ impl fmt::Debug for EndpointCertificate {
 }
 
 impl ResolvesServerCert for EndpointCertificate {
-    /// Returns the certificate, unless the client asks for a name that is not ours (H-10).
+    /// Returns the certificate, unless the client asks for a name that is not ours.
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
         if let Some(requested) = hello.server_name()
             && !self.names.iter().any(|name| matches!(name, EndpointName::Dns(name) if name.as_str() == requested))
@@ -324,7 +324,6 @@ mod tests {
         EndpointNames::new(texts.iter().map(|text| EndpointName::parse(text).unwrap()).collect()).unwrap()
     }
 
-    // spec: HT-200
     #[test]
     fn certificate_with_added_name_replaces_longer_lived_one() {
         let dir = nix::unistd::mkdtemp(&std::env::temp_dir().join("lucia-tls-XXXXXX")).unwrap();

@@ -110,7 +110,6 @@ fn wait_for(path: &Path) -> String {
     }
 }
 
-// spec: CT-3
 #[test]
 fn exit_codes_distinguish_failures() {
     let dir = Scratch::new();
@@ -146,7 +145,6 @@ fn exit_codes_distinguish_failures() {
     }
 }
 
-// spec: HT-25
 #[test]
 fn starts_notifies_systemd_and_stops_cleanly_on_sigterm() {
     let dir = Scratch::new();
@@ -214,7 +212,6 @@ fn starts_notifies_systemd_and_stops_cleanly_on_sigterm() {
     assert_eq!(running.terminate(), Some(0));
 }
 
-// spec: HT-25
 #[test]
 fn signal_during_the_start_is_not_lost() {
     let dir = Scratch::new();

@@ -272,7 +272,6 @@ mod tests {
     use super::*;
     use crate::base::ids::NodeId;
 
-    // spec: HT-1
     #[test]
     fn routes_are_unique_and_only_posts_take_bodies() {
         let mut seen = std::collections::BTreeSet::new();

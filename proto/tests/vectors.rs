@@ -42,7 +42,6 @@ macro_rules! vector {
 
 macro_rules! round_trips {
     ($($file:literal: $type:ty,)*) => {
-        // spec: GB-1
         #[test]
         fn every_message_reads_and_writes_its_golden_bytes() {
             $({
@@ -144,7 +143,6 @@ fn key() -> NodePublicKey {
     NodePublicKey::from_pem(&read::<DiscoverCall>(vector!("discover-call.json")).public_key_pem).unwrap()
 }
 
-// spec: GB-2
 #[test]
 fn header_forms_are_golden_too() {
     let next: NextChallenge = read(vector!("next-challenge.json"));
@@ -155,7 +153,6 @@ fn header_forms_are_golden_too() {
     assert_eq!(HeaderProof::from_header(vector!("header-proof-header.txt").as_bytes()).unwrap(), proof);
 }
 
-// spec: GB-3
 #[test]
 fn the_signed_text_and_its_signatures_are_golden() {
     let challenge: Challenge = read(vector!("challenge.json"));
@@ -177,7 +174,6 @@ fn the_signed_text_and_its_signatures_are_golden() {
     proof.verify::<Discover>(&challenge.nonce, &key, &id, Purpose::Discover).unwrap();
 }
 
-// spec: GB-4 (J-8)
 #[test]
 fn reencoded_report_fails_verification() {
     let challenge: Challenge = read(vector!("challenge.json"));
@@ -200,7 +196,6 @@ fn reencoded_report_fails_verification() {
     }
 }
 
-// spec: EN-20
 #[test]
 fn golden_files_are_mutually_consistent() {
     let journal = Journal::from_bytes(vector!("journal.json").as_bytes()).unwrap();

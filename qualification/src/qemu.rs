@@ -1,4 +1,4 @@
-//! The opt-in qualification on virtual machines ("Tests" in managed-nodes.md): `make qualify`.
+//! The opt-in qualification on virtual machines: `make qualify`.
 //!
 //! | module | holds |
 //! |---|---|

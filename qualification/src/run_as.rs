@@ -90,7 +90,6 @@ fn private_ancestor(directory: &Path) -> io::Result<Option<PathBuf>> {
 mod tests {
     use super::*;
 
-    // spec: DE-8
     #[test]
     fn topmost_private_ancestor_is_found() {
         let base = std::env::temp_dir().join(format!("lucia-seat-{}", std::process::id()));

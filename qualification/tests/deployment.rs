@@ -76,7 +76,6 @@ fn word_after<'a>(text: &'a str, label: &str) -> &'a str {
     text.split(label).nth(1).unwrap().split_whitespace().next().unwrap()
 }
 
-// spec: SD-17, ST-600, ST-601, ST-602
 #[test]
 fn the_documents_commands_make_a_fleet_and_its_first_node() {
     if skipped("the_documents_commands_make_a_fleet_and_its_first_node") {
@@ -206,7 +205,6 @@ fn set_up(host: &Node) {
     assert!(!sh(host, "lucia-enrollment-worker status").contains(ROOT_KEY));
 }
 
-// spec: ST-604
 #[test]
 fn killed_setup_resumes_or_gives_a_working_hint() {
     if skipped("killed_setup_resumes_or_gives_a_working_hint") {
@@ -254,7 +252,6 @@ fn killed_setup_resumes_or_gives_a_working_hint() {
     sh(&host, &format!("systemctl unmask lucia-controller && {setup}"));
 }
 
-// spec: ST-603
 #[test]
 fn setup_configures_the_worker_for_a_remote_controller() {
     if skipped("setup_configures_the_worker_for_a_remote_controller") {

@@ -68,8 +68,6 @@ fn unit_state(node: &Node) -> (String, String) {
     (show("ActiveState"), show("ExecMainStatus"))
 }
 
-// spec: SD-281
-// spec: AG-280
 #[test]
 fn expected_exit_keeps_system_running_and_why_explains_it() {
     if skipped("expected_exit_keeps_system_running_and_why_explains_it") {

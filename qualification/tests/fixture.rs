@@ -17,7 +17,6 @@ fn entries(dir: &Path) -> Vec<(String, Vec<u8>)> {
     fs::read_dir(dir).unwrap().map(Result::unwrap).map(read).collect()
 }
 
-// spec: QV-1
 #[test]
 fn missing_or_copied_marker_is_refused_and_nothing_is_written() {
     let scratch = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("fixture-{}", std::process::id()));

@@ -226,7 +226,6 @@ const CASES: &[fn(&Lab, &Quickstart)] = &[
     controller_gets_another_name,
 ];
 
-// spec: RS-41, RS-43, RS-44, RS-45, RS-46, RS-47, RS-48, RS-49
 #[test]
 fn messages_name_the_cause_and_their_fix_works() {
     after_the_readme("hints", Suite::Trixie, 1, |lab, fleet| {
@@ -241,7 +240,6 @@ fn messages_name_the_cause_and_their_fix_works() {
     });
 }
 
-// spec: RS-40, RS-42
 #[test]
 fn setup_corrects_a_mistyped_name() {
     in_a_lab("mistyped-name", |lab| {

@@ -46,7 +46,6 @@ const INSTALL: &str = "#cloud-config\nruncmd:
   - /usr/lib/apt/apt-helper download-file http://packages.example.org/lucia/add-repository /run/add-repository
   - sh /run/add-repository http://packages.example.org/lucia && apt-get install -y lucia-node-contact && touch /root/installed\n";
 
-// spec: FC-25
 #[test]
 fn scripts_of_the_reference_work_with_our_machines() {
     after_the_readme("interop", Suite::Trixie, 1, |lab, fleet| {

@@ -37,7 +37,6 @@ fn give_key(fleet: &Quickstart, account: &str, name: &str, address: &str) {
     eventually(&fleet.laptop, &format!("{SSH} {account}@{address} true"));
 }
 
-// spec: JN-601, JN-607, JN-610, JN-612, JN-617, JN-620
 #[test]
 fn trixie_server_joins_gives_access_and_leaves_no_trace() {
     after_the_readme("join-trixie", Suite::Trixie, 3, |lab, fleet| {
@@ -88,7 +87,6 @@ fn forbid_mounts(guest: &Node) {
     eventually(guest, "readlink /proc/1/exe | grep real && systemctl show -p Version");
 }
 
-// spec: RS-21, RS-24, RS-27
 #[test]
 fn guest_joins_without_a_mac_but_needs_namespaces() {
     after_the_readme("join-guest", Suite::Trixie, 1, |lab, fleet| {
@@ -151,7 +149,6 @@ async def main():
 asyncio.run(main())
 "#;
 
-// spec: JN-615
 #[track_caller]
 fn a_server_joins_and_leaves_through_a_proxy(lab: &Lab, fleet: &Quickstart) {
     let server = ok(lab.boot("dmz", 22, Suite::Trixie));
@@ -167,7 +164,6 @@ fn a_server_joins_and_leaves_through_a_proxy(lab: &Lab, fleet: &Quickstart) {
     sh(&fleet.site, "luciactl nodes | grep 'dmz.*Left'");
 }
 
-// spec: JN-608, JN-620
 #[test]
 fn bookworm_server_keeps_its_sssd_sshd_and_firewall() {
     after_the_readme("join-bookworm", Suite::Bookworm, 1, |lab, fleet| {
@@ -200,7 +196,6 @@ fn bookworm_server_keeps_its_sssd_sshd_and_firewall() {
     });
 }
 
-// spec: JN-630
 #[track_caller]
 fn install_runs_its_command_only_after_approval(lab: &Lab, fleet: &Quickstart) {
     let (mut live, new) = (ok(lab.spec("live", 21, Suite::Trixie)), ok(lab.spec("new-1", 21, Suite::Trixie)));

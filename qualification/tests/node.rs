@@ -35,7 +35,6 @@ fn leftovers_of(name: &str) -> Vec<String> {
     left
 }
 
-// spec: SD-1
 #[test]
 fn a_node_is_a_running_systemd_debian_of_its_own() {
     if skipped("a_node_is_a_running_systemd_debian_of_its_own") {
@@ -56,7 +55,6 @@ fn failed_units(node: &Node) -> String {
     stdout_of(node, &["systemctl", "--failed", "--plain"])
 }
 
-// spec: SD-2
 #[test]
 fn second_boot_keeps_files_and_changes_boot_id() {
     if skipped("second_boot_keeps_files_and_changes_boot_id") {
@@ -80,7 +78,6 @@ fn second_boot_keeps_files_and_changes_boot_id() {
     assert_eq!(seen, second.boot_id());
 }
 
-// spec: SD-3
 #[test]
 fn stopped_dropped_and_failed_nodes_leave_nothing() {
     if skipped("stopped_dropped_and_failed_nodes_leave_nothing") {
@@ -104,7 +101,6 @@ fn stopped_dropped_and_failed_nodes_leave_nothing() {
     assert_eq!(leftovers_of("gone-failed"), Vec::<String>::new());
 }
 
-// spec: SD-4
 #[test]
 fn nodes_reach_the_host_of_their_network_and_one_another() {
     if skipped("nodes_reach_the_host_of_their_network_and_one_another") {

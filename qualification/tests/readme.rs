@@ -99,7 +99,6 @@ fn help(program: &str, verb: &[&str]) -> String {
     String::from_utf8(output.stdout).unwrap()
 }
 
-// spec: SD-16
 #[test]
 fn every_command_of_the_documents_exists() {
     let commands = commands();

@@ -101,7 +101,6 @@ fn entry_count(dir: &Path) -> usize {
     fs::read_dir(dir).unwrap().count()
 }
 
-// spec: SD-21
 #[test]
 fn interrupted_setup_removes_its_policy_file() {
     let story = SetupFixture::new("signals");
@@ -121,7 +120,6 @@ fn interrupted_setup_removes_its_policy_file() {
     }
 }
 
-// spec: SD-21
 #[test]
 fn next_setup_removes_leftovers_but_never_an_administrators_file() {
     let story = SetupFixture::new("killed");

@@ -125,7 +125,6 @@ fn assert_other_processes_are_out_of_reach(node: &Node) {
     assert_eq!(sh(node, "find /var/lib/lucia/controller/store -user root"), "");
 }
 
-// spec: SD-240, SD-282
 #[test]
 fn a_stolen_controller_does_not_stop_the_worker() {
     if skipped("a_stolen_controller_does_not_stop_the_worker") {

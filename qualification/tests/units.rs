@@ -29,47 +29,40 @@ fn exposure_is_at_most(limit: u32, name: &str) {
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stdout));
 }
 
-// spec: SD-10
 #[test]
 fn the_agent_is_exposed_by_at_most_2_5() {
     exposure_is_at_most(25, "lucia-node-agent.service");
     exposure_is_at_most(25, "lucia-agent-watch.service");
 }
 
-// spec: SD-11
 #[test]
 fn the_controller_is_exposed_by_at_most_1_5() {
     exposure_is_at_most(15, "lucia-controller.service");
 }
 
-// spec: SD-12
 #[test]
 fn the_worker_is_exposed_by_at_most_1_5() {
     exposure_is_at_most(15, "lucia-enrollment-worker.service");
     exposure_is_at_most(15, USER_UNIT);
 }
 
-// spec: AL-31
 #[test]
 fn the_connector_is_exposed_by_at_most_1_5() {
     exposure_is_at_most(15, "lucia-connector.service");
     exposure_is_at_most(15, "lucia-relay.service");
 }
 
-// spec: FC-7
 #[test]
 fn first_contact_is_exposed_by_at_most_2_5() {
     exposure_is_at_most(25, "lucia-node-contact.service");
 }
 
-// spec: PV-18
 #[test]
 fn the_provisioning_helper_is_exposed_by_at_most_2_5() {
     exposure_is_at_most(25, "lucia-provisioning-helper@.service");
 }
 
 /// Every hardening line is explained, so a reader of the unit can see what breaks without it.
-// spec: SD-13
 #[test]
 fn every_hardening_line_is_explained() {
     let readme = fs::read_to_string(workspace().join("systemd/README.md")).unwrap();
@@ -102,7 +95,6 @@ const BOUNDS: [(&str, [&str; 5]); 7] = [
     (USER_UNIT, ["256M", "32", "256", "30s", "500"]),
 ];
 
-// spec: SD-18
 #[test]
 fn every_unit_bounds_its_memory_its_tasks_and_its_log() {
     assert_eq!(BOUNDS.len(), UNITS.len() + 3);
@@ -117,7 +109,6 @@ fn every_unit_bounds_its_memory_its_tasks_and_its_log() {
 }
 
 /// The ports that the shipped settings and docs name are those the controller may bind, and it may bind no other.
-// spec: SD-241
 #[test]
 fn controller_binds_only_its_configured_ports() {
     let text = fs::read_to_string(unit_path("lucia-controller.service")).unwrap();
@@ -236,7 +227,6 @@ fn install_units(root: &Path) {
     }
 }
 
-// spec: SD-14
 #[test]
 fn the_sandboxes_hold_and_leave_room_to_work() {
     if skipped("the_sandboxes_hold_and_leave_room_to_work") {
@@ -304,7 +294,6 @@ fn assert_units_verify(node: &Node) {
 
 /// The access that systemd/README.md grants to a worker with a directory or an external CA, which the plain unit
 /// denies.
-// spec: SD-20
 #[test]
 fn worker_reaches_its_directory_only_with_the_drop_in() {
     if skipped("worker_reaches_its_directory_only_with_the_drop_in") {
@@ -346,7 +335,6 @@ const CREATE_USER: &str = "useradd --create-home op && cd /home/op && install -d
 
 const AS_A_USER: &str = "runuser -u op -- env XDG_RUNTIME_DIR=/run/user/$(id -u op)";
 
-// spec: SD-19
 #[test]
 fn user_unit_sees_only_the_workers_home_files() {
     if skipped("user_unit_sees_only_the_workers_home_files") {

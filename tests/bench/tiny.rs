@@ -40,7 +40,6 @@ macro_rules! test_groups {
             run_group(stringify!($name))
         })+
 
-        // spec: DE-90
         #[test]
         fn every_benchmark_group_has_a_test() {
             assert_eq!(GROUPS.map(|group| group.name), [$(stringify!($name)),+]);

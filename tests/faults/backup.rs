@@ -83,7 +83,6 @@ fn eventually(operator: &Operator<'_>, command: &str) {
         .unwrap();
 }
 
-// spec: BK-10
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn every_backup_taken_under_load_restores() {
     let Some(RunningSite { services, site, target, node }) = start_site("backup-load").await else { return };
@@ -122,7 +121,6 @@ async fn every_backup_taken_under_load_restores() {
     }
 }
 
-// spec: BK-11
 #[tokio::test]
 async fn timer_makes_a_backup_only_after_a_change() {
     let Some(RunningSite { services: _services, site, .. }) = start_site("backup-due").await else { return };
@@ -143,7 +141,6 @@ async fn timer_makes_a_backup_only_after_a_change() {
 
 const AGE_THE_BACKUP: &str = r#"sed -i 's/"succeededAt":"[0-9]*/"succeededAt":"2020/' worker-backup/last-backup.json"#;
 
-// spec: BK-12
 #[tokio::test]
 async fn full_or_missing_directory_fails_and_is_reported() {
     if let Err(errno) = enter_private_mounts() {
@@ -194,7 +191,6 @@ async fn full_or_missing_directory_fails_and_is_reported() {
     assert_fails(&operator, "worker backup now", "not mounted");
 }
 
-// spec: BK-20, BK-22
 #[tokio::test]
 async fn refused_restore_writes_nothing() {
     let Some(RunningSite { services, site, .. }) = start_site("backup-refused").await else { return };
@@ -254,7 +250,6 @@ fn kill_at_sync(nth: usize) -> String {
     )
 }
 
-// spec: BK-9
 #[tokio::test]
 async fn thief_leaves_nothing_that_survives_a_revocation() {
     let Some(RunningSite { services, site, mut node, .. }) = start_site("revoke-thief").await else { return };
@@ -294,7 +289,6 @@ async fn thief_leaves_nothing_that_survives_a_revocation() {
     assert_heartbeat_is_accepted(&mut node).await;
 }
 
-// spec: BK-22
 #[tokio::test]
 async fn killed_revocation_can_be_repeated() {
     let Some(RunningSite { services, site, mut node, .. }) = start_site("revoke-killed").await else { return };
@@ -324,7 +318,6 @@ async fn killed_revocation_can_be_repeated() {
     assert!(before.contains(&code) && !after.contains(&code) && after.contains("alice"), "{shown}");
 }
 
-// spec: BK-22
 #[tokio::test]
 async fn killed_restore_can_be_repeated() {
     let Some(RunningSite { services, site, mut node, .. }) = start_site("backup-killed").await else { return };
@@ -357,7 +350,6 @@ async fn killed_restore_can_be_repeated() {
     }
 }
 
-// spec: BK-14
 #[tokio::test]
 async fn backup_moves_between_sqlite_and_postgres() {
     if installed_programs().is_none() {
@@ -390,7 +382,6 @@ fn diagnose(operator: &Operator<'_>, options: &str) -> (Vec<String>, String) {
     )
 }
 
-// spec: BK-30
 #[tokio::test]
 async fn doctor_names_each_problem_and_changes_nothing() {
     if let Err(errno) = enter_private_mounts() {
@@ -455,7 +446,6 @@ async fn doctor_names_each_problem_and_changes_nothing() {
     assert_unchanged(&site, &before);
 }
 
-// spec: BK-13, BK-22
 #[tokio::test]
 async fn interrupted_restore_offers_no_shortcut_and_loses_no_backup() {
     let Some(RunningSite { services, site, .. }) = start_site("backup-older").await else { return };
@@ -470,7 +460,6 @@ async fn interrupted_restore_offers_no_shortcut_and_loses_no_backup() {
     operator.run("worker backup now; worker backup now; test -e backups/$(cat newer)").unwrap();
 }
 
-// spec: BK-13
 #[tokio::test]
 async fn backup_for_the_old_key_outlasts_a_new_key() {
     let Some(RunningSite { services: _services, site, .. }) = start_site("backup-new-key").await else { return };

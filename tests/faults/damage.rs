@@ -1,4 +1,4 @@
-//! F-10, F-11, F-12: truncated, corrupted or foreign files, and two controllers on one directory.
+//! Truncated, corrupted or foreign files, and two controllers on one directory.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
@@ -39,11 +39,10 @@ fn start(world: &World) -> Result<Parts, String> {
     Parts::open(&world.controller_config(), clock, [9; 32]).map_err(|error| lucia_worker::error_chain(&error))
 }
 
-/// F-10: a damaged export stops the start and is left untouched, whatever the damage. `lucia-controller doctor
+/// A damaged export stops the start and is left untouched, whatever the damage. `lucia-controller doctor
 /// --accept-database` writes it again, and nothing is lost.
-// spec: FT-10
 #[tokio::test(start_paused = true)]
-async fn f_10_damaged_export_blocks_start_until_rewritten() {
+async fn damaged_export_blocks_start_until_rewritten() {
     let world = World::new(SEEDS[0]);
     world.admit_by_journal();
     let mut machine = Machine::new(&world, 1);
@@ -101,11 +100,10 @@ fn write_private(path: &Path, bytes: &[u8]) {
     fs::set_permissions(path, fs::Permissions::from_mode(0o600)).unwrap();
 }
 
-/// F-11: as long as the key is intact, all other damage is repaired or fetched again automatically, under the same key.
+/// As long as the key is intact, all other damage is repaired or fetched again automatically, under the same key.
 /// The agent never replaces a lost or damaged key: it reports the problem and does nothing else.
-// spec: FT-11
 #[tokio::test(start_paused = true)]
-async fn f_11_damaged_identity_heals_unless_key_is_damaged() {
+async fn damaged_identity_heals_unless_key_is_damaged() {
     let world = World::new(SEEDS[1]);
     world.admit_by_journal();
     let mut machine = Machine::new(&world, 1);
@@ -169,12 +167,11 @@ async fn f_11_damaged_identity_heals_unless_key_is_damaged() {
     machine.run_until(HOUR, |machine| machine.status().doing == AgentPhase::Heartbeating).await;
 }
 
-/// F-12: a second controller on the same directory is refused at once, naming the first. If the directory is taken over
+/// A second controller on the same directory is refused at once, naming the first. If the directory is taken over
 /// by force while the first is suspended (its lease removed, `doctor --accept-database`), the first writes nothing more when
 /// it resumes.
-// spec: FT-12
 #[tokio::test(start_paused = true)]
-async fn f_12_only_one_of_two_controllers_writes() {
+async fn only_one_of_two_controllers_writes() {
     let world = World::new(SEEDS[2]);
     world.admit_by_journal();
     let mut machine = Machine::new(&world, 1);

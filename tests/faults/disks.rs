@@ -1,4 +1,4 @@
-//! F-5, F-6, F-7: disks that are full, failing, read-only or out of inodes, under each of the three programs.
+//! Disks that are full, failing, read-only or out of inodes, under each of the three programs.
 
 use std::fs;
 use std::io::Write as _;
@@ -156,27 +156,24 @@ async fn renew_on_full_disk(faulty: Program, options: &'static str, take: fn(&Pa
     assert!(world.phase(&id).is_some() && issued_count(&world) == 2, "{what}: {} certificates", issued_count(&world));
 }
 
-// spec: FT-5
 #[test]
-fn f_5_full_disk_loses_no_heartbeat_and_recovers() {
+fn full_disk_loses_no_heartbeat_and_recovers() {
     for faulty in [Program::Controller, Program::Agent, Program::Worker] {
         with_mounts("faults-full", move || renew_on_full_disk(faulty, "size=512k", fill));
     }
 }
 
-// spec: FT-7
 #[test]
-fn f_7_inode_exhaustion_acts_as_full_disk() {
+fn inode_exhaustion_acts_as_full_disk() {
     for faulty in [Program::Controller, Program::Agent, Program::Worker] {
         with_mounts("faults-inodes", move || renew_on_full_disk(faulty, "size=2m,nr_inodes=60", fill_inodes));
     }
 }
 
-/// F-5 and F-7 for `/etc`: keys that cannot be written are reported, existing ones stay, a revoked one is still
+/// In `/etc`, keys that cannot be written are reported, existing ones stay, a revoked one is still
 /// removed, and the next turn does the rest.
-// spec: FT-5
 #[test]
-fn f_5_full_etc_keeps_keys_and_still_revokes() {
+fn full_etc_keeps_keys_and_still_revokes() {
     for options in ["size=16k", "size=1m,nr_inodes=12"] {
         with_mounts("faults-etc", async move || {
             let world = World::new(SEEDS[0]);
@@ -223,7 +220,7 @@ struct Failures {
     again: usize,
 }
 
-/// F-6: the `nth` sync of one program fails once. The program must not retry it and assume success: it exits or stops
+/// The `nth` sync of one program fails once. The program must not retry it and assume success: it exits or stops
 /// writing, is restarted as systemd would, and continues from what is really on disk.
 async fn renew_with_failing_sync(faulty: Program, nth: usize) -> bool {
     let world = World::new(SEEDS[nth % SEEDS.len()]);
@@ -281,9 +278,8 @@ async fn renew_with_failing_sync(faulty: Program, nth: usize) -> bool {
     failed.is_some()
 }
 
-// spec: FT-6
 #[tokio::test(start_paused = true)]
-async fn f_6_failed_sync_is_never_treated_as_success() {
+async fn failed_sync_is_never_treated_as_success() {
     for faulty in [Program::Agent, Program::Controller, Program::Worker] {
         let mut nth = 0;
         // Later syncs are of heartbeat records, which are all alike.
@@ -294,10 +290,9 @@ async fn f_6_failed_sync_is_never_treated_as_success() {
     }
 }
 
-/// F-7: one of the three programs cannot write for an hour, as after a read-only remount.
-// spec: FT-7
+/// One of the three programs cannot write for an hour, as after a read-only remount.
 #[tokio::test(start_paused = true)]
-async fn f_7_read_only_disk_loses_no_heartbeat_and_recovers() {
+async fn read_only_disk_loses_no_heartbeat_and_recovers() {
     for faulty in [Program::Agent, Program::Controller, Program::Worker] {
         let world = World::new(SEEDS[1]);
         world.admit_by_journal();
@@ -334,9 +329,8 @@ async fn f_7_read_only_disk_loses_no_heartbeat_and_recovers() {
     }
 }
 
-/// F-6 in the program itself: `serve` exits with an error when a journal sync fails, so that systemd restarts it on
+/// `serve` exits with an error when a journal sync fails, so that systemd restarts it on
 /// intact state.
-// spec: FT-6
 #[tokio::test]
 async fn controller_exits_when_a_commit_result_is_unknown() {
     use lucia_controller::app::{App, AppError};

@@ -38,10 +38,9 @@ async fn run_node(mut node: SimNode, number: u32, end: Instant) -> (SimNode, u32
     (node, missed, all)
 }
 
-/// H-2: 24 addresses fill all the slots for strangers, each with a maximum-size discovery that lacks its last byte,
+/// 24 addresses fill all the slots for strangers, each with a maximum-size discovery that lacks its last byte,
 /// first with the window closed and then open. The controller stays within a quarter of its unit's memory limit, and no
 /// known node misses a heartbeat.
-// spec: FT-210
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn body_flood_stays_within_memory_limit() {
     // Bodies are the smallest part of the unit's memory budget, so a quarter must be enough. If they accumulated

@@ -37,13 +37,11 @@ const ELSEWHERE: &[&str] = &[
     "/site",
 ];
 
-// spec: JB-30
 #[tokio::test(start_paused = true)]
 async fn crash_at_any_step_neither_loses_nor_repeats_job() {
     walk_a_job(World::new(1)).await;
 }
 
-// spec: DB-5
 #[tokio::test(start_paused = true)]
 async fn postgres_neither_loses_nor_repeats_a_job() {
     if lucia_tests::postgres::installed_programs().is_none() {

@@ -24,7 +24,6 @@ async fn node_offline_for(seed: u64, days: u32) -> (World, Machine) {
     (world, machine)
 }
 
-// spec: FT-30
 #[tokio::test(start_paused = true)]
 async fn node_offline_past_certificate_expiry_recovers_automatically() {
     for (seed, days) in SEEDS.into_iter().zip([8, 20, 29]) {
@@ -38,7 +37,6 @@ async fn node_offline_past_certificate_expiry_recovers_automatically() {
     }
 }
 
-// spec: FT-31
 #[tokio::test(start_paused = true)]
 async fn node_past_max_lapse_recovers_after_release() {
     for (seed, days) in SEEDS.into_iter().zip([39, 90, 300]) {

@@ -1,4 +1,4 @@
-//! F-13 on real sockets: the agent's own transport to the built controller, over a link that is slow or silently drops
+//! On real sockets: the agent's own transport to the built controller, over a link that is slow or silently drops
 //! large segments, as in an MTU black hole. The link is a forwarder in the test, so it needs neither privileges nor
 //! `netem`, which some kernels lack.
 
@@ -167,9 +167,8 @@ async fn check_black_hole_during_handshake(site: &Site, node: &SimNode, number: 
     send_heartbeat(&mut client, node).await.unwrap();
 }
 
-// spec: FT-13
 #[tokio::test]
-async fn f_13_agent_survives_latency_and_black_hole() {
+async fn agent_survives_latency_and_black_hole() {
     let Some(bin) = programs_dir() else { return skip("faults-line", "no built programs beside this test") };
     let site = Site::create(&bin, "faults-line", 16, "journal").unwrap();
     let (_worker, _controller) = site.up().await.unwrap();

@@ -138,20 +138,17 @@ async fn owner_and_machine_get_past_strangers(name: &str, allowed_network: &str)
     Some(fixture.controller.output())
 }
 
-// spec: HT-1150
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn strangers_in_allowed_networks_lock_no_one_out() {
     owner_and_machine_get_past_strangers("lockout-allowed", "127.0.0.0/8").await;
 }
 
-// spec: HT-1150, HT-1151
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn strangers_in_other_networks_are_dropped_and_logged() {
     let Some(log) = owner_and_machine_get_past_strangers("lockout-foreign", "127.0.0.0/24").await else { return };
     assert!(log.contains("127.10.0.1 is not in allowed-networks"), "{log}");
 }
 
-// spec: HT-1151
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn luciactl_names_allowed_networks_when_it_is_dropped() {
     let Some(mut fixture) = Fixture::start("lockout-hint", "127.0.0.0/24").await else { return };
@@ -166,7 +163,6 @@ async fn luciactl_names_allowed_networks_when_it_is_dropped() {
     assert!(error.contains("allowed-networks"), "{error}");
 }
 
-// spec: HT-1154
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn owners_address_is_known_after_a_restart() {
     let Some(mut fixture) = Fixture::start("lockout-restart", "127.0.0.0/8").await else { return };
@@ -186,7 +182,6 @@ async fn owners_address_is_known_after_a_restart() {
     assert!(connections.iter().all(|connection| !connection.is_closed()));
 }
 
-// spec: HT-1153
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn local_users_connections_do_not_cut_off_the_agent() {
     let Some(fixture) = Fixture::start("lockout-local", "127.0.0.0/8").await else { return };
@@ -203,7 +198,6 @@ fn request_head(path: &str) -> String {
     format!("POST {path} HTTP/1.1\r\nHost: c\r\nContent-Type: application/json\r\nContent-Length: {BODY}\r\n\r\n")
 }
 
-// spec: HT-1155
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn stolen_node_cannot_take_the_body_budget() {
     let Some(fixture) = Fixture::start("lockout-budget", "127.0.0.0/8").await else { return };

@@ -20,7 +20,6 @@ mod points;
 mod pressure;
 mod races;
 mod real_programs;
-mod table;
 mod takeover;
 mod time;
 mod walk;

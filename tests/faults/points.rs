@@ -228,11 +228,11 @@ pub(crate) const WRITES: &[(&str, usize)] = &[
     ("agent/src/directory/files.rs", 1),
     ("agent/src/host/state.rs", 12),
     ("agent/src/host/status.rs", 2),
-    // For releases and their trials, agent/src/release/store/tests.rs walks them (SU-3).
+    // For releases and their trials, agent/src/release/store/tests.rs walks them.
     ("agent/src/host/target.rs", 2),
     ("agent/src/identity/accept.rs", 1),
     ("agent/src/identity/installed.rs", 1),
-    // `key seal` and `key unseal`: the agent's own tests walk them (TP-3).
+    // `key seal` and `key unseal`: the agent's own tests walk them.
     ("agent/src/identity/key.rs", 3),
     ("agent/src/identity/mod.rs", 3),
     ("agent/src/identity/rekey.rs", 2),
@@ -240,21 +240,21 @@ pub(crate) const WRITES: &[(&str, usize)] = &[
     ("agent/src/install/mod.rs", 1),
     // The provisioning token, which a repeated `join` writes again.
     ("agent/src/join/admission.rs", 1),
-    // `join` and `leave`: tests/it/join.rs walks them (JN-604, JN-613).
+    // `join` and `leave`: tests/it/join.rs walks them.
     ("agent/src/join/leave.rs", 1),
     ("agent/src/join/trust.rs", 2),
     ("agent/src/keys/files.rs", 1),
     // tests/faults/jobs.rs walks them.
     ("agent/src/orders/job/files.rs", 4),
-    // orders.json, roster.json and bundle.json of a node with owners: the agent's own tests walk them (AO-4, AO-16) until a
+    // orders.json, roster.json and bundle.json of a node with owners: the agent's own tests walk them until a
     // world here has owners.
     ("agent/src/orders/record.rs", 1),
     ("agent/src/orders/remove_identity.rs", 3),
     ("agent/src/owners/mod.rs", 3),
     ("agent/src/owners/stored.rs", 1),
-    // `policy allow|two-owners|forbid`: the agent's own tests walk it (AG-442).
+    // `policy allow|two-owners|forbid`: the agent's own tests walk it.
     ("agent/src/owners/policy/edit.rs", 1),
-    // agent/src/stacks/directory/tests.rs and tests/it/stacks walk them (SK-16, SK-25).
+    // agent/src/stacks/directory/tests.rs and tests/it/stacks walk them.
     ("agent/src/stacks/directory.rs", 13),
     ("agent/src/stacks/record.rs", 2),
     // Replaces text, not a file.
@@ -271,7 +271,7 @@ pub(crate) const WRITES: &[(&str, usize)] = &[
     ("controller/src/store/last_seen.rs", 1),
     ("controller/src/failover/mirror.rs", 1),
     ("controller/src/store/export.rs", 5),
-    // controller/src/parts/tests/import.rs walks them (DB-3).
+    // controller/src/parts/tests/import.rs walks them.
     ("controller/src/store/import.rs", 5),
     ("controller/src/store/layout.rs", 5),
     ("controller/src/store/open.rs", 1),
@@ -293,22 +293,22 @@ pub(crate) const WRITES: &[(&str, usize)] = &[
     ("worker/src/ledger/records.rs", 3),
     ("worker/src/orders/store.rs", 1),
     ("worker/src/queue.rs", 1),
-    // New keys, CAs and bundles: worker/src/cycle/tests/rotation.rs crashes at each step (OA-91, FC-23, BK-3).
+    // New keys, CAs and bundles: worker/src/cycle/tests/rotation.rs crashes at each step.
     ("worker/src/bundle_update.rs", 3),
-    // Its own tests walk them (BK-13).
+    // Its own tests walk them.
     ("worker/src/backup/destination.rs", 2),
     // Each replaces one whole file.
     ("worker/src/backup/state.rs", 3),
     // They write to a pipe.
     ("worker/src/backup/archive.rs", 4),
-    // A recovery starts over when it is repeated. BK-22 kills it at each sync.
+    // A recovery starts over when it is repeated. The tests of backups kill it at each sync.
     ("worker/src/cli/ca.rs", 1),
     ("worker/src/cli/restore.rs", 8),
     ("worker/src/cli/site.rs", 2),
     ("worker/src/owners/roster.rs", 3),
     ("worker/src/cycle.rs", 3),
     ("worker/src/cycle/deliver.rs", 1),
-    // `setup` creates each file once, or replaces its list of names, and is safe to repeat. ST-604 kills it at each sync.
+    // `setup` creates each file once, or replaces its list of names, and is safe to repeat. Its own test kills it at each sync.
     ("worker/src/cli/setup/root_key.rs", 5),
     ("worker/src/cli/setup/steps.rs", 2),
     // In /run, and rewritten by each start.
@@ -439,7 +439,6 @@ fn count_writes() -> BTreeMap<String, usize> {
     out
 }
 
-// spec: FT-2
 #[test]
 fn every_durable_write_of_the_sources_is_registered() {
     let known: BTreeMap<String, usize> = WRITES.iter().map(|(file, count)| ((*file).to_owned(), *count)).collect();
@@ -463,7 +462,6 @@ fn every_durable_write_of_the_sources_is_registered() {
     );
 }
 
-// spec: FT-2
 #[test]
 fn every_durable_step_belongs_to_an_operation() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../proto/durable/src");

@@ -1,4 +1,4 @@
-//! F-24, F-25, F-26: few file descriptors, identical starting conditions, and an unreliable controller.
+//! Few file descriptors, identical starting conditions, and an unreliable controller.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -18,11 +18,10 @@ use crate::world::{Machine, SEEDS, Tamper, World};
 
 const HOUR: Duration = Duration::from_secs(3600);
 
-/// F-24: the controller has 64 file descriptors and receives two hundred connections. It survives with its state
+/// The controller has 64 file descriptors and receives two hundred connections. It survives with its state
 /// intact, and accepts calls again once they are gone.
-// spec: FT-24
 #[tokio::test]
-async fn f_24_controller_survives_descriptor_exhaustion() {
+async fn controller_survives_descriptor_exhaustion() {
     let limiter = PathBuf::from("/usr/bin/prlimit");
     let (Some(bin), true) = (programs_dir(), limiter.is_file()) else {
         return skip("faults-descriptors", "no built programs beside this test, or no prlimit");
@@ -55,12 +54,11 @@ async fn f_24_controller_survives_descriptor_exhaustion() {
     drop((controller, worker));
 }
 
-/// F-24: the controller runs under ever lower memory limits, each time with many half-sent requests and an operator
+/// The controller runs under ever lower memory limits, each time with many half-sent requests and an operator
 /// making a change. Whether it survives, fails to start or exits, its journal is intact and holds everything
 /// acknowledged, and it continues from there with normal memory.
-// spec: FT-24
 #[tokio::test]
-async fn f_24_controller_out_of_memory_keeps_its_state() {
+async fn controller_out_of_memory_keeps_its_state() {
     let limiter = PathBuf::from("/usr/bin/prlimit");
     let (Some(bin), true) = (programs_dir(), limiter.is_file()) else {
         return skip("faults-memory", "no built programs beside this test, or no prlimit");
@@ -127,11 +125,10 @@ async fn wait_until_up_or_exited(target: &Dialer, program: &mut Running) {
 const UNFINISHED_REQUEST: &str = "POST /api/boot/discover HTTP/1.1\r\nHost: controller.test\r\nContent-Type: application/json\r\n\
                     Content-Length: 32768\r\n\r\n";
 
-/// F-25, as far as one machine can show it: two guests of one image, with the same boot id, clock and hardware,
+/// As far as one machine can show it: two guests of one image, with the same boot id, clock and hardware,
 /// generate different keys and start ids. Only the kernel's random generator determines them.
-// spec: FT-25
 #[tokio::test(start_paused = true)]
-async fn f_25_guests_of_one_image_get_distinct_keys() {
+async fn guests_of_one_image_get_distinct_keys() {
     let keys: BTreeSet<String> = (0..8)
         .map(|_| {
             let world = World::new(SEEDS[0]);
@@ -141,10 +138,9 @@ async fn f_25_guests_of_one_image_get_distinct_keys() {
     assert_eq!(keys.len(), 8);
 }
 
-/// F-26: the default network behavior of every story.
-// spec: FT-26
+/// The default network behavior of every story.
 #[tokio::test(start_paused = true)]
-async fn f_26_simulated_controller_is_unreliable_by_default() {
+async fn simulated_controller_is_unreliable_by_default() {
     let (mut all, mut refused, mut busy, mut cut) = (0, 0, 0, 0);
     for seed in SEEDS {
         let world = World::new(seed);

@@ -1,4 +1,4 @@
-//! F-22: an attacker swaps files in the queue and in `/etc` as fast as possible, while the programs work on them.
+//! An attacker swaps files in the queue and in `/etc` as fast as possible, while the programs work on them.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -45,12 +45,11 @@ fn race_against(swap: impl Fn() + Sync, work: impl FnOnce()) -> u64 {
     swaps.load(Ordering::Relaxed)
 }
 
-/// F-22 in the queue: a node's request alternates between itself, a link to an outside file, a directory, and missing.
+/// In the queue, a node's request alternates between itself, a link to an outside file, a directory, and missing.
 /// So does the answer in the worker's own directory, which the worker may lose but must not follow. Nothing outside is
 /// written, and the ledger's content is unchanged.
-// spec: FT-22
 #[test]
-fn f_22_swapping_queue_files_moves_nothing_outside() {
+fn swapping_queue_files_moves_nothing_outside() {
     run_with_tmpfs(race_queue_files);
 }
 
@@ -107,10 +106,9 @@ async fn race_queue_files(fast: bool) {
     assert_eq!(world.ledger().iter().filter(|line| line["kind"] == "issued").count(), 1);
 }
 
-/// F-22 in `/etc`: the key directory alternates between itself and a link to an outside one, and so do its files.
-// spec: FT-22
+/// In `/etc`, the key directory alternates between itself and a link to an outside one, and so do its files.
 #[test]
-fn f_22_swapping_etc_moves_nothing_outside() {
+fn swapping_etc_moves_nothing_outside() {
     run_with_tmpfs(race_etc_files);
 }
 

@@ -1,4 +1,4 @@
-//! F-12 with real processes: a controller is suspended, as by SIGSTOP or a paused machine, and resumes after another
+//! With real processes: a controller is suspended, as by SIGSTOP or a paused machine, and resumes after another
 //! has taken over its state.
 
 use std::fs;
@@ -27,13 +27,12 @@ pub(crate) fn suspend(program: &Running) {
     panic!("{} did not stop within 10 s", program.pid());
 }
 
-/// F-12: the first controller is suspended with a heartbeat that it has not written yet. A second takes over the
+/// The first controller is suspended with a heartbeat that it has not written yet. A second takes over the
 /// directory by the documented procedure and is suspended too, so that any later change is the first one's doing. The
 /// first resumes, is asked for a change, and rechecks its state: it writes nothing, logs why, and exits. The second
 /// continues with all the state.
-// spec: FT-12
 #[tokio::test]
-async fn f_12_resumed_controller_writes_nothing_after_takeover() {
+async fn resumed_controller_writes_nothing_after_takeover() {
     let Some(bin) = programs_dir() else { return skip("faults-takeover", "no built programs beside this test") };
     let site = Site::create(&bin, "faults-takeover", 16, "journal").unwrap();
     let (mut worker, mut first) = site.up().await.unwrap();

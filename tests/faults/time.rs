@@ -1,4 +1,4 @@
-//! F-8, F-9, F-13, F-14: wrong clocks, long sleeps, partitions, and mass reconnection.
+//! Wrong clocks, long sleeps, partitions, and mass reconnection.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -46,12 +46,11 @@ fn clock<'a>(owner: ClockOwner, world: &'a World, machine: &'a Machine) -> &'a S
     }
 }
 
-/// F-8: one of the three programs has a wrong wall clock during a renewal, either from boot or suddenly. No damage
+/// One of the three programs has a wrong wall clock during a renewal, either from boot or suddenly. No damage
 /// lasts: the node sends heartbeats within two minutes of the correction, its key and identity are unchanged, and at
 /// most one certificate a day was signed.
-// spec: FT-8
 #[tokio::test(start_paused = true)]
-async fn f_8_wrong_clock_causes_no_lasting_damage() {
+async fn wrong_clock_causes_no_lasting_damage() {
     let since_1970 = i64::try_from(START.secs()).unwrap();
     let day = 86_400;
     for (at, wrong_by) in [day, TEN_YEARS, -day, -since_1970].into_iter().enumerate() {
@@ -89,11 +88,10 @@ async fn f_8_wrong_clock_causes_no_lasting_damage() {
     }
 }
 
-/// F-9: after being suspended for eight hours or eight days, the node sends one heartbeat, not a thousand. If its
+/// After being suspended for eight hours or eight days, the node sends one heartbeat, not a thousand. If its
 /// certificate expired meanwhile, it renews first.
-// spec: FT-9
 #[tokio::test(start_paused = true)]
-async fn f_9_a_suspended_node_resumes_with_one_heartbeat() {
+async fn a_suspended_node_resumes_with_one_heartbeat() {
     for seed in seeds() {
         for away in [10 * MINUTE, 8 * HOUR, 8 * DAY] {
             let (world, mut machine) = joined_node(seed).await;
@@ -112,12 +110,11 @@ async fn f_9_a_suspended_node_resumes_with_one_heartbeat() {
     }
 }
 
-/// F-13: five minutes or eight days without the controller, in one direction or both, or over a link that is lossy,
+/// Five minutes or eight days without the controller, in one direction or both, or over a link that is lossy,
 /// slow or truncates replies. After the short outage the node reports within thirty seconds; after the long one it
 /// renews first.
-// spec: FT-13
 #[tokio::test(start_paused = true)]
-async fn f_13_a_partition_that_heals_is_forgotten() {
+async fn a_partition_that_heals_is_forgotten() {
     type Line = fn(&OutgoingCall) -> Tamper;
     let lines: [(&str, Line); 7] = [
         ("nothing arrives", |_| Tamper::LoseRequest),
@@ -155,11 +152,10 @@ async fn f_13_a_partition_that_heals_is_forgotten() {
     }
 }
 
-/// F-13: a delay of three seconds each way, for an hour. Every heartbeat is accepted, none is sent twice, and the
+/// A delay of three seconds each way, for an hour. Every heartbeat is accepted, none is sent twice, and the
 /// intervals grow only by the link's delay.
-// spec: FT-13
 #[tokio::test(start_paused = true)]
-async fn f_13_three_seconds_each_way_cost_no_heartbeat() {
+async fn three_seconds_each_way_cost_no_heartbeat() {
     for seed in seeds() {
         let (world, mut machine) = joined_node(seed).await;
         machine.run(2 * MINUTE).await;
@@ -174,11 +170,10 @@ async fn f_13_three_seconds_each_way_cost_no_heartbeat() {
     }
 }
 
-/// F-14: two thousand nodes use the agent's own back-off while the controller is down for ten minutes. All report
+/// Two thousand nodes use the agent's own back-off while the controller is down for ten minutes. All report
 /// within a minute of its return, and the busiest second has at most three times the mean.
-// spec: FT-14
 #[test]
-fn f_14_two_thousand_nodes_return_spread_out() {
+fn two_thousand_nodes_return_spread_out() {
     const NODES: u64 = 2000;
     let away = 10 * MINUTE;
     let mut seconds: BTreeMap<u64, u64> = BTreeMap::new();

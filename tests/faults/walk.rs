@@ -73,7 +73,7 @@ fn decide_fate(
     if deaths.is_dead(program) {
         return StepFate::Die;
     }
-    // Which of these steps a story reaches depends on the clock, so the controller's own tests walk them (WV-21).
+    // Which of these steps a story reaches depends on the clock, so the controller's own tests walk them.
     // The lease is renewed in real time.
     if point.contains("store/history") || point.contains("store/leases") {
         return StepFate::Live;
@@ -373,8 +373,7 @@ async fn blank_world(seed: u64) -> World {
     world
 }
 
-/// F-1, F-2, F-3: fails if a registered point is never reached, or an unregistered one is.
-// spec: FT-1
+/// Fails if a registered point is never reached, or an unregistered one is.
 #[tokio::test(start_paused = true)]
 async fn lifecycle_survives_a_crash_at_every_point() {
     // A crash can bypass a later step, as when a crash before a rename skips the point after it. So repeat the story
@@ -405,7 +404,6 @@ async fn lifecycle_survives_a_crash_at_every_point() {
 }
 
 /// Tests each point between two durable steps in a fresh world, with no other crash before or after.
-// spec: FT-1
 #[tokio::test(start_paused = true)]
 async fn lifecycle_survives_each_single_crash() {
     for (at, name) in points::named_points().into_iter().filter(|name| !points::needs_postgres(name)).enumerate() {
@@ -424,7 +422,6 @@ async fn lifecycle_survives_each_single_crash() {
 }
 
 /// The same life cycle in PostgreSQL, between a move there and a move back.
-// spec: DB-5, DB-6
 #[tokio::test(start_paused = true)]
 async fn postgres_and_moves_survive_every_crash_point() {
     if lucia_tests::postgres::installed_programs().is_none() {

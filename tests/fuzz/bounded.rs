@@ -41,103 +41,86 @@ fn assert_no_panic(target: &FuzzTarget, bytes: &[u8], what: &str) {
     }
 }
 
-// spec: FZ-1
 #[test]
 fn json() {
     bounded("json");
 }
 
-// spec: FZ-2
 #[test]
 fn report() {
     bounded("report");
 }
 
-// spec: FZ-3
 #[test]
 fn csr() {
     bounded("csr");
 }
 
-// spec: FZ-4
 #[test]
 fn chain() {
     bounded("chain");
 }
 
-// spec: FZ-5
 #[test]
 fn queue() {
     bounded("queue");
 }
 
-// spec: FZ-6
 #[test]
 fn ledger() {
     bounded("ledger");
 }
 
-// spec: FZ-7
 #[test]
 fn bundle() {
     bounded("bundle");
 }
 
-// spec: FZ-8
 #[test]
 fn release() {
     bounded("release");
 }
 
-// spec: FZ-9
 #[test]
 fn order() {
     bounded("order");
 }
 
-// spec: FZ-10
 #[test]
 fn roster() {
     bounded("roster");
 }
 
-// spec: FZ-11
 #[test]
 fn freshness() {
     bounded("freshness");
 }
 
-// spec: FZ-12
 #[test]
 fn proof() {
     bounded("proof");
 }
 
-// spec: FZ-13
 #[test]
 fn sign_in() {
     bounded("sign-in");
 }
 
-// spec: FZ-14
 #[test]
 fn owner_queue() {
     bounded("owner-queue");
 }
 
-// spec: FZ-15
 #[test]
 fn audit() {
     bounded("audit");
 }
 
-// spec: FZ-16
 #[test]
 fn jwt() {
     bounded("jwt");
 }
 
-// spec: FZ-17
 #[test]
 fn helper() {
     bounded("helper");

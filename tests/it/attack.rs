@@ -1,4 +1,4 @@
-//! Attacks on challenges, proofs and identities (threat group S), through the whole HTTP edge.
+//! Attacks on challenges, proofs and identities, through the whole HTTP edge.
 
 use std::net::IpAddr;
 
@@ -51,9 +51,8 @@ fn malleated_signature(proof: &Proof) -> Proof {
 }
 
 /// A hundred connections send the same request at once. One is accepted, and no other form of it ever is.
-// spec: TS-17
 #[tokio::test(start_paused = true)]
-async fn s_3_only_one_concurrent_challenge_use_succeeds() {
+async fn only_one_concurrent_challenge_use_succeeds() {
     let (world, machine, mut client) = world_with_node().await;
     let report = heartbeat(&world);
     let challenge = client.challenge();
@@ -80,9 +79,8 @@ async fn s_3_only_one_concurrent_challenge_use_succeeds() {
 }
 
 /// A challenge is bound to one node, one address and one run of one controller.
-// spec: TS-18
 #[tokio::test(start_paused = true)]
-async fn s_4_foreign_challenge_is_refused_without_effect() {
+async fn foreign_challenge_is_refused_without_effect() {
     let (world, machine, mut client) = world_with_node().await;
     let report = heartbeat(&world);
     let other = Scope::Node(TestNode::new(2).node_id);
@@ -108,9 +106,8 @@ async fn s_4_foreign_challenge_is_refused_without_effect() {
 }
 
 /// A report signed for one purpose is rejected at any other endpoint, and under any other id.
-// spec: TS-19
 #[tokio::test(start_paused = true)]
-async fn s_8_signature_is_refused_for_other_purposes() {
+async fn signature_is_refused_for_other_purposes() {
     let (world, machine, mut client) = world_with_node().await;
     let before = world.durable_files();
     let (id, beat) = (machine.id(), heartbeat(&world));
@@ -141,9 +138,8 @@ async fn s_8_signature_is_refused_for_other_purposes() {
 }
 
 /// A removed node, an unknown node, a wrong key and a wrong certificate all get the same answer.
-// spec: TS-20
 #[tokio::test(start_paused = true)]
-async fn s_11_wrong_identities_get_identical_responses() {
+async fn wrong_identities_get_identical_responses() {
     let (world, machine, mut client) = world_with_node().await;
     let mut second = Machine::with_test_key(&world, 2);
     second.join().await;
@@ -182,9 +178,8 @@ async fn s_11_wrong_identities_get_identical_responses() {
 }
 
 /// An expired certificate can only renew. One that is not yet valid can do nothing.
-// spec: TS-21
 #[tokio::test(start_paused = true)]
-async fn s_12_expired_certificate_can_only_renew() {
+async fn expired_certificate_can_only_renew() {
     let (world, machine, mut client) = world_with_node().await;
     let (beat, own) = (heartbeat(&world), client.certificate_pem.clone());
     let test_node = TestNode::new(1);
@@ -212,9 +207,8 @@ async fn s_12_expired_certificate_can_only_renew() {
 }
 
 /// Replays every request that a node ever sent. Each is refused, and nothing changes.
-// spec: TS-22
 #[tokio::test(start_paused = true)]
-async fn b_3_no_recorded_request_works_a_second_time() {
+async fn no_recorded_request_works_a_second_time() {
     let world = World::new(SEEDS[2]);
     world.admit_by_journal();
     let mut machine = Machine::with_test_key(&world, 1);

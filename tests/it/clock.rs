@@ -1,4 +1,4 @@
-//! Wrong clocks (F-8) do no harm to any program.
+//! Wrong clocks do no harm to any program.
 
 use std::time::Duration;
 
@@ -17,9 +17,8 @@ fn signed_secs(span: Duration) -> i64 {
 }
 
 /// The clock is ten years off or back in 1970 from the first boot, and is corrected midway.
-// spec: TS-9
 #[tokio::test(start_paused = true)]
-async fn f_8_machine_works_with_any_clock() {
+async fn machine_works_with_any_clock() {
     let since_1970 = i64::try_from(START.secs()).unwrap();
     for (seed, wrong_by) in SEEDS.into_iter().zip([TEN_YEARS, -TEN_YEARS, -since_1970]) {
         let world = World::new(seed);
@@ -47,9 +46,8 @@ async fn f_8_machine_works_with_any_clock() {
 }
 
 /// The controller's wall clock jumps back and forth by an hour while nodes call.
-// spec: TS-10
 #[tokio::test(start_paused = true)]
-async fn f_8_controller_clock_steps_lose_nothing() {
+async fn controller_clock_steps_lose_nothing() {
     for seed in seeds() {
         let world = World::new(seed);
         world.admit_by_journal();
@@ -72,10 +70,9 @@ async fn f_8_controller_clock_steps_lose_nothing() {
     }
 }
 
-/// S-5: a challenge ages by elapsed time, whatever the wall clock says.
-// spec: TS-11
+/// A challenge ages by elapsed time, whatever the wall clock says.
 #[tokio::test(start_paused = true)]
-async fn s_5_challenge_age_ignores_the_wall_clock() {
+async fn challenge_age_ignores_the_wall_clock() {
     let world = World::new(SEEDS[0]);
     world.admit_by_journal();
     let mut machine = Machine::new(&world, 1);
@@ -96,9 +93,8 @@ async fn s_5_challenge_age_ignores_the_wall_clock() {
 }
 
 /// A worker whose clock is an hour off is not trusted, which only causes a delay.
-// spec: TS-10
 #[tokio::test(start_paused = true)]
-async fn f_8_wrong_worker_clock_only_delays_renewal() {
+async fn wrong_worker_clock_only_delays_renewal() {
     for seed in seeds() {
         let world = World::new(seed);
         world.admit_by_journal();

@@ -1,4 +1,4 @@
-//! One identity on two machines, and one machine that looks like two (threat group K, F-17).
+//! One identity on two machines, and one machine that looks like two.
 
 use std::net::IpAddr;
 use std::time::Duration;
@@ -41,7 +41,6 @@ fn is_frozen(world: &World, id: &NodeId) -> bool {
     world.journal().machine(id).unwrap().frozen.is_some()
 }
 
-// spec: TS-40
 #[tokio::test(start_paused = true)]
 async fn copied_state_freezes_both_without_losing_heartbeats() {
     for seed in seeds() {
@@ -91,7 +90,6 @@ async fn copied_state_freezes_both_without_losing_heartbeats() {
     }
 }
 
-// spec: TS-41
 #[tokio::test(start_paused = true)]
 async fn chosen_instance_continues_and_the_other_stays_frozen() {
     for (seed, keep_copy) in [(SEEDS[0], false), (SEEDS[1], true)] {
@@ -121,7 +119,6 @@ async fn chosen_instance_continues_and_the_other_stays_frozen() {
     }
 }
 
-// spec: TS-41
 #[tokio::test(start_paused = true)]
 async fn rejected_clone_needs_attention_only_while_it_calls() {
     let world = World::new(SEEDS[0]);
@@ -139,7 +136,6 @@ async fn rejected_clone_needs_attention_only_while_it_calls() {
     assert_eq!(rejected_clone(), None);
 }
 
-// spec: TS-41
 #[tokio::test(start_paused = true)]
 async fn new_freeze_replaces_the_rejected_clone_finding() {
     let world = World::new(SEEDS[0]);
@@ -156,7 +152,6 @@ async fn new_freeze_replaces_the_rejected_clone_finding() {
     assert_eq!(rejected_clone(), None);
 }
 
-// spec: CL-7
 #[tokio::test(start_paused = true)]
 async fn reverted_copy_cannot_replace_the_chosen_instance() {
     let world = World::new(SEEDS[0]);
@@ -170,7 +165,6 @@ async fn reverted_copy_cannot_replace_the_chosen_instance() {
     assert!(reverted_copy.status().frozen && is_frozen(&world, &id));
 }
 
-// spec: TS-42
 #[tokio::test(start_paused = true)]
 async fn split_removes_both_instances() {
     let world = World::new(SEEDS[2]);
@@ -187,8 +181,7 @@ async fn split_removes_both_instances() {
     assert_eq!((count_events(&world, AuditAction::CloneSplit), count_events(&world, AuditAction::Removed)), (1, 1));
 }
 
-/// F-17: a disk restored from yesterday.
-// spec: TS-43
+/// A disk restored from yesterday.
 #[tokio::test(start_paused = true)]
 async fn a_restored_snapshot_is_frozen_and_keeps_its_heartbeats() {
     let world = World::new(SEEDS[0]);
@@ -205,7 +198,6 @@ async fn a_restored_snapshot_is_frozen_and_keeps_its_heartbeats() {
 
 /// A thousand random events: a reboot, often at another address; an agent crash before or after a call; a disk failure
 /// during the agent's start; a lost request or reply; a controller crash that loses unwritten state.
-// spec: TS-44
 #[tokio::test(start_paused = true)]
 async fn a_thousand_honest_faults_freeze_nobody() {
     let world = World::new(SEEDS[1]).with_requests();

@@ -11,7 +11,6 @@ const MINUTES: Duration = Duration::from_secs(600);
 
 /// Discovered, approved by fingerprint, staged, enrolled, admitted on the worker's own host, and Managed by its first
 /// heartbeat.
-// spec: TS-1
 #[tokio::test(start_paused = true)]
 async fn machine_becomes_managed_only_at_first_heartbeat() {
     for seed in seeds() {
@@ -35,7 +34,6 @@ async fn machine_becomes_managed_only_at_first_heartbeat() {
 }
 
 /// Neither a machine's own claims nor its certificate make it a node; only a heartbeat under that certificate does.
-// spec: TS-2
 #[tokio::test(start_paused = true)]
 async fn progress_reports_and_certificates_make_nobody_managed() {
     let world = World::new(SEEDS[0]);

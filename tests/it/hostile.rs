@@ -1,4 +1,4 @@
-//! A fully hostile controller (threat actor C, B-3, B-4). Whatever it answers, the agent keeps its key and every
+//! A fully hostile controller. Whatever it answers, the agent keeps its key and every
 //! certificate, accepts nothing forged, and recovers by itself once the honest controller is back.
 
 use std::time::Duration;
@@ -94,7 +94,7 @@ async fn assert_recovers(world: &World, machine: &mut Machine, what: &str) {
     }
 }
 
-/// Plays every kind of hostile answer for eight minutes each, on an unreliable network (F-26).
+/// Plays every kind of hostile answer for eight minutes each, on an unreliable network.
 async fn play_tricks(seed: u64, which: usize, of: usize) {
     let (world, mut machine, node) = world_with_two_nodes(seed).await;
     let count = tricks(&ForgeryMaterial { ca: world.ca(), node: &node, now: world.now() }).len();
@@ -113,20 +113,17 @@ async fn play_tricks(seed: u64, which: usize, of: usize) {
     }
 }
 
-// spec: HC-1
 #[tokio::test(start_paused = true)]
 async fn hostile_controller_cannot_harm_a_node_first_half() {
     play_tricks(SEEDS[0], 0, 2).await;
 }
 
-// spec: HC-1
 #[tokio::test(start_paused = true)]
 async fn hostile_controller_cannot_harm_a_node_second_half() {
     play_tricks(SEEDS[1], 1, 2).await;
 }
 
 /// A renewing node is offered every kind of wrong certificate, then the right one.
-// spec: HC-2
 #[tokio::test(start_paused = true)]
 async fn no_forged_or_stolen_certificate_is_taken() {
     let (world, mut machine, node) = world_with_two_nodes(SEEDS[2]).await;
@@ -155,7 +152,6 @@ async fn no_forged_or_stolen_certificate_is_taken() {
 }
 
 /// A days-old answer is entirely valid, but never replaces a newer one, whatever time the controller claims.
-// spec: HC-3
 #[tokio::test(start_paused = true)]
 async fn its_own_old_answers_are_not_taken_again() {
     let (world, mut machine, _) = world_with_two_nodes(SEEDS[0]).await;

@@ -1,4 +1,4 @@
-//! The real worker with a shared directory under an attacker's control (threat group Q). Malformed requests are not
+//! The real worker with a shared directory under an attacker's control. Malformed requests are not
 //! answered, false ones are refused naming the field, and the worker's own files are unchanged.
 
 use std::collections::BTreeMap;
@@ -67,7 +67,6 @@ impl QueueFixture {
     }
 }
 
-// spec: HQ-1
 #[test]
 fn malformed_request_is_ignored_and_others_are_served() {
     let mut story = QueueFixture::with_first_certificate();
@@ -91,7 +90,6 @@ fn malformed_request_is_ignored_and_others_are_served() {
     assert_eq!(worker.run_cycle(NOW).unwrap().issued, 1, "and a right one is taken");
 }
 
-// spec: HQ-2
 #[test]
 fn a_request_that_lies_is_refused_naming_the_field() {
     let mut story = QueueFixture::with_first_certificate();
@@ -122,7 +120,6 @@ fn a_request_that_lies_is_refused_naming_the_field() {
     assert_eq!(worker.run_cycle(NOW).unwrap().issued, 1, "and a right one is taken");
 }
 
-// spec: HQ-2
 #[test]
 fn journal_mismatch_names_the_field() {
     for (name, field, change) in ROWS {
@@ -138,7 +135,6 @@ fn journal_mismatch_names_the_field() {
     }
 }
 
-// spec: HQ-3
 #[test]
 fn nothing_is_signed_on_a_journal_that_was_forged() {
     let mut story = QueueFixture::with_first_certificate();
@@ -174,7 +170,6 @@ fn nothing_is_signed_on_a_journal_that_was_forged() {
 }
 
 /// In the built program, `once` refuses, says why, and exits with the code in its man page.
-// spec: HQ-4
 #[test]
 fn the_program_itself_signs_nothing_for_an_enemy() {
     let Some(bin) = built_programs_dir() else {

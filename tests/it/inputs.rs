@@ -1,4 +1,4 @@
-//! Hostile JSON, certificates, CSRs and readings (threat groups J, C, V) through the whole stack. Each is refused, and
+//! Hostile JSON, certificates, CSRs and readings through the whole stack. Each is refused, and
 //! no stored state changes.
 
 use std::time::Duration;
@@ -34,25 +34,24 @@ fn replace_once(text: &str, from: &str, to: &str) -> Vec<u8> {
 }
 
 /// Correctly signed, but not JSON that we accept.
-// spec: TS-23
 #[tokio::test(start_paused = true)]
-async fn j_a_signed_report_in_strange_json_is_refused() {
+async fn a_signed_report_in_strange_json_is_refused() {
     let (world, mut client) = world_with_node().await;
     let (before, good) = (world.durable_files(), heartbeat(&world));
     let deep = format!(r#""extensions":{}{}"#, "[".repeat(100), "]".repeat(100));
     let rows = [
-        ("J-1", r#""purpose":"heartbeat""#, r#""purpose":"heartbeat","purpose":"heartbeat""#),
-        ("J-1 escaped", r#""purpose":"heartbeat""#, r#""purpose":"heartbeat","\u0070urpose":"heartbeat""#),
-        ("J-2 array", "{", "[{"),
-        ("J-2 null", r#""heartbeat""#, "null"),
-        ("J-3", r#""purpose":"heartbeat""#, r#""purpose":"heartbeat","isAdmin":true"#),
-        ("J-4 1e400", r#""purpose":"heartbeat""#, r#""purpose":"heartbeat","gpuPercent":1e400"#),
-        ("J-5", r#""purpose":"heartbeat""#, &format!(r#""purpose":"heartbeat",{deep}"#)),
-        ("J-6 surrogate", r#""osVersion":""#, r#""osVersion":"\ud800"#),
-        ("J-6 NUL", r#""osVersion":""#, r#""osVersion":"\u0000"#),
-        ("J-6 BOM", "{", "\u{feff}{"),
-        ("J-7 comment", "{", "{/**/"),
-        ("J-7 second", "{", "{}{"),
+        ("duplicate", r#""purpose":"heartbeat""#, r#""purpose":"heartbeat","purpose":"heartbeat""#),
+        ("escaped", r#""purpose":"heartbeat""#, r#""purpose":"heartbeat","\u0070urpose":"heartbeat""#),
+        ("array", "{", "[{"),
+        ("null", r#""heartbeat""#, "null"),
+        ("unknown member", r#""purpose":"heartbeat""#, r#""purpose":"heartbeat","isAdmin":true"#),
+        ("1e400", r#""purpose":"heartbeat""#, r#""purpose":"heartbeat","gpuPercent":1e400"#),
+        ("deep", r#""purpose":"heartbeat""#, &format!(r#""purpose":"heartbeat",{deep}"#)),
+        ("surrogate", r#""osVersion":""#, r#""osVersion":"\ud800"#),
+        ("NUL", r#""osVersion":""#, r#""osVersion":"\u0000"#),
+        ("BOM", "{", "\u{feff}{"),
+        ("comment", "{", "{/**/"),
+        ("second", "{", "{}{"),
     ];
     for (name, from, to) in rows {
         let report = String::from_utf8(replace_once(&good, from, to)).unwrap();
@@ -60,17 +59,16 @@ async fn j_a_signed_report_in_strange_json_is_refused() {
         assert!(matches!(reply.code(), Some(Code::InvalidBody)), "{name}: {reply:?}");
     }
     let trailing = client.send_report(Endpoint::Heartbeat, &format!("{good}x")).await;
-    assert_eq!(trailing.code(), Some(Code::InvalidBody), "J-7");
+    assert_eq!(trailing.code(), Some(Code::InvalidBody), "trailing");
     assert_eq!(world.durable_files(), before);
-    // J-8: another encoding of the same value is a different text, and a signature over those exact bytes is valid.
+    // Another encoding of the same value is a different text, and a signature over those exact bytes is valid.
     let spaced = String::from_utf8(replace_once(&good, "{", "{ \n")).unwrap();
     assert_eq!(client.send_report(Endpoint::Heartbeat, &spaced).await.status, 200);
 }
 
 /// The envelope is unsigned, and is refused before any key is checked.
-// spec: TS-23
 #[tokio::test(start_paused = true)]
-async fn j_a_strange_envelope_is_refused() {
+async fn a_strange_envelope_is_refused() {
     let (world, mut client) = world_with_node().await;
     let before = world.durable_files();
     let proof = client.prove(&heartbeat(&world), &client.challenge());
@@ -81,26 +79,26 @@ async fn j_a_strange_envelope_is_refused() {
     invalid[at] = 0xff;
     let operations = world.controller().counters().public_key_operations;
     for (name, bytes) in [
-        ("J-1", replace_once(&text, r#""proof":"#, r#""proof":{},"proof":"#)),
-        ("J-2 array", format!("[{text}]").into_bytes()),
-        ("J-2 positional", b"[\"pem\",{}]".to_vec()),
-        ("J-2 string", b"\"x\"".to_vec()),
-        ("J-2 number", b"1".to_vec()),
-        ("J-2 null", b"null".to_vec()),
-        ("J-3", replace_once(&text, r#""proof":"#, r#""extra":1,"proof":"#)),
-        ("J-3 inside", replace_once(&text, r#""challengeId":"#, r#""alg":"none","challengeId":"#)),
+        ("duplicate", replace_once(&text, r#""proof":"#, r#""proof":{},"proof":"#)),
+        ("array", format!("[{text}]").into_bytes()),
+        ("positional", b"[\"pem\",{}]".to_vec()),
+        ("string", b"\"x\"".to_vec()),
+        ("number", b"1".to_vec()),
+        ("null", b"null".to_vec()),
+        ("unknown member", replace_once(&text, r#""proof":"#, r#""extra":1,"proof":"#)),
+        ("inside", replace_once(&text, r#""challengeId":"#, r#""alg":"none","challengeId":"#)),
         (
-            "J-5",
+            "deep",
             replace_once(
                 &text,
                 r#""proof":"#,
                 &format!(r#""x":{}{},"proof":"#, "[".repeat(30_000), "]".repeat(30_000)),
             ),
         ),
-        ("J-6 UTF-8", invalid),
-        ("J-6 BOM", format!("\u{feff}{text}").into_bytes()),
-        ("J-7", format!("{text}{text}").into_bytes()),
-        ("J-7 empty", Vec::new()),
+        ("UTF-8", invalid),
+        ("BOM", format!("\u{feff}{text}").into_bytes()),
+        ("trailing", format!("{text}{text}").into_bytes()),
+        ("empty", Vec::new()),
     ] {
         let reply = client.send(&client.post_bytes(Endpoint::Heartbeat, bytes)).await;
         assert!(matches!(reply.code(), Some(Code::InvalidBody)), "{name}: {reply:?}");
@@ -110,10 +108,9 @@ async fn j_a_strange_envelope_is_refused() {
     assert_eq!(client.send(&good).await.status, 200);
 }
 
-/// C-9, C-10: as the certificate of a heartbeat, and of a renewal.
-// spec: TS-24
+/// As the certificate of a heartbeat, and of a renewal.
 #[tokio::test(start_paused = true)]
-async fn c_9_no_hostile_leaf_opens_a_call() {
+async fn no_hostile_leaf_opens_a_call() {
     let (world, mut client) = world_with_node().await;
     let (node, now) = (TestNode::new(1), world.now());
     let (before, beat) = (world.durable_files(), heartbeat(&world));
@@ -145,10 +142,9 @@ fn renewal(world: &World, csr: &str, purpose: &str) -> String {
     format!(r#"{{"nodeId":"{node}","purpose":"{purpose}","taskId":"{task}","csrPem":{csr}}}"#)
 }
 
-/// C-1 to C-8: an approved machine sends every kind of CSR except its own. Nothing is queued for the worker.
-// spec: TS-25
+/// An approved machine sends every kind of CSR except its own. Nothing is queued for the worker.
 #[tokio::test(start_paused = true)]
-async fn c_no_hostile_csr_reaches_the_worker() {
+async fn no_hostile_csr_reaches_the_worker() {
     let world = World::new(SEEDS[2]);
     world.admit_by_journal();
     let mut machine = Machine::with_test_key(&world, 1);
@@ -173,27 +169,26 @@ async fn c_no_hostile_csr_reaches_the_worker() {
     assert_eq!(world.phase(&machine.id()), Some(MachinePhase::AwaitingEnrollment));
 }
 
-/// V-1, V-2: impossible numbers and texts. The last good reading stays.
-// spec: TS-26
+/// Impossible numbers and texts. The last good reading stays.
 #[tokio::test(start_paused = true)]
-async fn v_1_v_2_out_of_range_readings_are_refused() {
+async fn out_of_range_readings_are_refused() {
     let (world, mut client) = world_with_node().await;
     let good = heartbeat(&world);
     let before = (world.durable_files(), world.controller().node_view(&client.id).unwrap());
     let value: serde_json::Value = serde_json::from_str(&good).unwrap();
     let features: Vec<String> = (0..10_000).map(|number| format!("f{number}")).collect();
     for (name, field, bad) in [
-        ("V-1 negative", "uptimeSeconds", serde_json::json!(-1)),
-        ("V-1 2^63", "uptimeSeconds", serde_json::json!(1_u64 << 63)),
-        ("V-1 load", "loadAverage", serde_json::json!(1e308)),
-        ("V-1 features", "features", serde_json::json!(features)),
-        ("V-1 hostname", "hostname", serde_json::json!("x".repeat(20_000))),
-        ("V-1 memory", "memoryAvailableBytes", serde_json::json!(1_u64 << 51)),
-        ("V-1 percent", "cpuPercent", serde_json::json!(100.5)),
-        ("V-2 ESC", "osVersion", serde_json::json!("Debian \u{1b}[2J")),
-        ("V-2 RTL", "osVersion", serde_json::json!("Debian \u{202e}")),
-        ("V-2 markup", "hostname", serde_json::json!("<script>")),
-        ("V-2 kernel", "kernel", serde_json::json!("unknown field")),
+        ("negative", "uptimeSeconds", serde_json::json!(-1)),
+        ("2^63", "uptimeSeconds", serde_json::json!(1_u64 << 63)),
+        ("load", "loadAverage", serde_json::json!(1e308)),
+        ("features", "features", serde_json::json!(features)),
+        ("hostname", "hostname", serde_json::json!("x".repeat(20_000))),
+        ("memory", "memoryAvailableBytes", serde_json::json!(1_u64 << 51)),
+        ("percent", "cpuPercent", serde_json::json!(100.5)),
+        ("ESC", "osVersion", serde_json::json!("Debian \u{1b}[2J")),
+        ("RTL", "osVersion", serde_json::json!("Debian \u{202e}")),
+        ("markup", "hostname", serde_json::json!("<script>")),
+        ("kernel", "kernel", serde_json::json!("unknown field")),
     ] {
         let mut report = value.clone();
         report[field] = bad;
@@ -201,16 +196,15 @@ async fn v_1_v_2_out_of_range_readings_are_refused() {
         assert!(matches!(reply.code(), Some(Code::InvalidBody | Code::BodyTooLarge)), "{name}: {reply:?}");
     }
     let nan = good.replacen(r#""purpose":"heartbeat""#, r#""purpose":"heartbeat","gpuPercent":NaN"#, 1);
-    assert_eq!(client.send_report(Endpoint::Heartbeat, &nan).await.code(), Some(Code::InvalidBody), "V-1 NaN");
+    assert_eq!(client.send_report(Endpoint::Heartbeat, &nan).await.code(), Some(Code::InvalidBody), "NaN");
     let long = format!("{good}{}", " ".repeat(33_000));
-    assert_eq!(client.send_report(Endpoint::Heartbeat, &long).await.code(), Some(Code::InvalidBody), "H-6");
+    assert_eq!(client.send_report(Endpoint::Heartbeat, &long).await.code(), Some(Code::InvalidBody), "too long");
     assert_eq!((world.durable_files(), world.controller().node_view(&client.id).unwrap()), before);
 }
 
-/// V-3: a flooding node is rate limited, and no other node loses a call.
-// spec: TS-27
+/// A flooding node is rate limited, and no other node loses a call.
 #[tokio::test(start_paused = true)]
-async fn v_3_flooding_node_affects_only_itself() {
+async fn flooding_node_affects_only_itself() {
     let (world, mut client) = world_with_node().await;
     let mut other = Machine::with_test_key(&world, 2);
     other.join().await;

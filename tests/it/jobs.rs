@@ -44,7 +44,6 @@ fn stop(world: &World, machine: &Machine, draft: &Draft, number: u8) {
     );
 }
 
-// spec: JB-20
 #[tokio::test(start_paused = true)]
 async fn scripts_start_immediately_in_order_four_at_once() {
     let (world, mut machine) = idle_node().await;
@@ -60,7 +59,6 @@ async fn scripts_start_immediately_in_order_four_at_once() {
     assert_eq!(*machine.init.ran.borrow(), ids);
 }
 
-// spec: JB-21
 #[tokio::test(start_paused = true)]
 async fn lost_responses_neither_lose_results_nor_repeat_jobs() {
     for seed in seeds() {
@@ -77,7 +75,6 @@ async fn lost_responses_neither_lose_results_nor_repeat_jobs() {
     }
 }
 
-// spec: JB-22
 #[tokio::test(start_paused = true)]
 async fn queued_job_rechecks_time_roster_and_policy() {
     for change in ["nothing", "time", "roster", "policy"] {
@@ -110,7 +107,6 @@ async fn running_job_can_see_that_its_signer_was_removed() {
     assert_eq!(are_authorized(&machine, orders), [true, false]);
 }
 
-// spec: SK-70
 #[tokio::test(start_paused = true)]
 async fn full_disk_hides_no_removal_from_a_running_job() {
     let (world, mut machine) = idle_node().await;
@@ -128,7 +124,6 @@ async fn full_disk_hides_no_removal_from_a_running_job() {
     assert_eq!(are_authorized(&machine, orders), [true, false]);
 }
 
-// spec: JB-23
 #[tokio::test(start_paused = true)]
 async fn returning_node_runs_only_unexpired_orders() {
     let (world, mut machine) = idle_node().await;
@@ -140,7 +135,6 @@ async fn returning_node_runs_only_unexpired_orders() {
     assert_eq!((world.order_line(&old).state, machine.init.ran.take()), (DraftState::Expired, vec![id(&new)]));
 }
 
-// spec: JB-24
 #[tokio::test(start_paused = true)]
 async fn a_stop_overtakes_its_script_and_stops_nothing_else() {
     let (world, mut machine) = idle_node().await;
@@ -160,7 +154,6 @@ async fn a_stop_overtakes_its_script_and_stops_nothing_else() {
     assert_eq!(*machine.init.ran.borrow(), [id(&running), id(&service)]);
 }
 
-// spec: JB-24
 #[tokio::test(start_paused = true)]
 async fn returning_node_applies_stops_before_queued_jobs() {
     let (world, mut machine) = idle_node().await;
@@ -172,7 +165,6 @@ async fn returning_node_applies_stops_before_queued_jobs() {
     assert_eq!(machine.init.ran.borrow().len(), 4);
 }
 
-// spec: JB-25
 #[tokio::test(start_paused = true)]
 async fn oldest_results_lose_output_beyond_64_pending() {
     let (world, mut machine) = idle_node().await;
@@ -189,7 +181,6 @@ async fn oldest_results_lose_output_beyond_64_pending() {
     }
 }
 
-// spec: JB-26
 #[tokio::test(start_paused = true)]
 async fn a_full_queue_refuses_jobs_and_still_takes_a_stop() {
     let (world, mut machine) = idle_node().await;
@@ -199,7 +190,6 @@ async fn a_full_queue_refuses_jobs_and_still_takes_a_stop() {
     assert_eq!(world.wait_for_result(&mut machine, &drafts[63]).await.summary.end, JobEnd::Stopped);
 }
 
-// spec: JB-27
 #[tokio::test(start_paused = true)]
 async fn idle_node_long_polls_and_heartbeats_are_rate_limited() {
     let (world, mut machine) = idle_node().await;
@@ -221,7 +211,6 @@ async fn idle_node_long_polls_and_heartbeats_are_rate_limited() {
     assert_eq!(world.request_times(Endpoint::Heartbeat, since).chunk_by(PartialEq::eq).map(<[_]>::len).max(), Some(5));
 }
 
-// spec: JB-28
 #[tokio::test(start_paused = true)]
 async fn a_frozen_node_starts_no_queued_job() {
     let (world, mut machine) = idle_node().await;
@@ -234,7 +223,6 @@ async fn a_frozen_node_starts_no_queued_job() {
     assert_eq!(machine.init.ran.borrow().len(), 4);
 }
 
-// spec: LG-21
 #[tokio::test(start_paused = true)]
 async fn usage_is_sampled_every_30_seconds() {
     let (world, mut machine) = idle_node().await;

@@ -24,7 +24,6 @@ async fn assert_becomes_managed(world: &World, machine: &mut Machine) {
     assert_eq!(machine.status().other_name, None);
 }
 
-// spec: JN-603
 #[tokio::test(start_paused = true)]
 async fn the_controllers_approval_alone_installs_nothing() {
     let (world, mut machine) = server();
@@ -40,7 +39,6 @@ async fn the_controllers_approval_alone_installs_nothing() {
     assert_becomes_managed(&world, &mut machine).await;
 }
 
-// spec: JN-604
 #[tokio::test(start_paused = true)]
 async fn join_cut_at_any_crash_point_continues() {
     for point in 0..500 {
@@ -56,7 +54,6 @@ async fn join_cut_at_any_crash_point_continues() {
     panic!("join has no last step");
 }
 
-// spec: JN-613
 #[tokio::test(start_paused = true)]
 async fn interrupted_leave_notifies_first_and_destroys_key_last() {
     for point in 0..500 {
@@ -80,7 +77,6 @@ async fn interrupted_leave_notifies_first_and_destroys_key_last() {
     panic!("leave has no last step");
 }
 
-// spec: JN-614
 #[tokio::test(start_paused = true)]
 async fn join_refuses_changed_machine_id_and_expired_approval() {
     let (world, mut machine) = server();

@@ -110,7 +110,6 @@ pub(crate) fn read_all_files(path: &Path) -> Vec<Vec<u8>> {
     }
 }
 
-// spec: JT-8, JT-9
 #[tokio::test(start_paused = true)]
 async fn server_joins_a_closed_window_and_sends_no_secret() {
     for seed in seeds() {
@@ -133,7 +132,6 @@ async fn server_joins_a_closed_window_and_sends_no_secret() {
     }
 }
 
-// spec: JT-3
 #[tokio::test(start_paused = true)]
 async fn hundred_parallel_joins_on_three_uses_admit_three() {
     let (world, token) = quiet_fleet(3);
@@ -146,7 +144,6 @@ async fn hundred_parallel_joins_on_three_uses_admit_three() {
     assert_eq!(world.queued_claims(), 0);
 }
 
-// spec: JT-10
 #[tokio::test(start_paused = true)]
 async fn every_refusal_looks_alike_and_owners_see_why() {
     let (world, good) = quiet_fleet(5);
@@ -177,7 +174,6 @@ async fn every_refusal_looks_alike_and_owners_see_why() {
     assert_eq!((errors.len(), errors[0].0, world.journal().machines.len()), (1, 403, 1), "{errors:?}");
 }
 
-// spec: JT-7
 #[tokio::test(start_paused = true)]
 async fn second_machine_with_one_name_waits_for_an_owner() {
     let (world, token) = quiet_fleet(5);
@@ -188,7 +184,6 @@ async fn second_machine_with_one_name_waits_for_an_owner() {
     assert_eq!((world.phase(&twins[waiting].id()), world.token_uses()), (Some(MachinePhase::Discovered), 1));
 }
 
-// spec: JT-4
 #[tokio::test(start_paused = true)]
 async fn controller_crash_at_any_point_costs_no_use() {
     for point in 0..500 {
@@ -216,7 +211,6 @@ async fn controller_crash_at_any_point_costs_no_use() {
     panic!("join has no last step");
 }
 
-// spec: JT-4
 #[tokio::test(start_paused = true)]
 async fn restored_controller_neither_returns_nor_repeats_a_use() {
     let (world, token) = quiet_fleet(1);
@@ -237,7 +231,6 @@ async fn restored_controller_neither_returns_nor_repeats_a_use() {
     assert_eq!(world.token_uses(), 1);
 }
 
-// spec: JT-2
 #[tokio::test(start_paused = true)]
 async fn replayed_or_forged_claim_reaches_no_queue() {
     let (world, token) = quiet_fleet(5);
@@ -249,7 +242,6 @@ async fn replayed_or_forged_claim_reaches_no_queue() {
     }
 }
 
-// spec: JT-17
 #[tokio::test(start_paused = true)]
 async fn stolen_token_fills_neither_queue_nor_waiting_list() {
     let (world, stolen) = quiet_fleet(2);
@@ -270,7 +262,6 @@ async fn stolen_token_fills_neither_queue_nor_waiting_list() {
     assert_eq!(world.queued_claims(), 0, "abandoned claims are withdrawn");
 }
 
-// spec: JT-17
 #[tokio::test(start_paused = true)]
 async fn token_with_many_uses_has_sixteen_machines_waiting() {
     let (world, token) = quiet_fleet(100);
@@ -282,7 +273,6 @@ async fn token_with_many_uses_has_sixteen_machines_waiting() {
     assert_eq!(world.journal().machines.len(), 1 + 16);
 }
 
-// spec: JT-10
 #[tokio::test(start_paused = true)]
 async fn machine_that_took_too_long_can_be_replaced() {
     let (world, token) = quiet_fleet(2);
@@ -302,7 +292,6 @@ async fn machine_that_took_too_long_can_be_replaced() {
     world.controller().enrollment.approve_installation(&heir.id(), &form, &EventActor::Operator(0)).unwrap();
 }
 
-// spec: JT-7
 #[tokio::test(start_paused = true)]
 async fn removed_node_loses_its_token_and_keeps_its_name() {
     let (world, token) = quiet_fleet(5);
@@ -321,7 +310,6 @@ async fn removed_node_loses_its_token_and_keeps_its_name() {
     assert_eq!((world.phase(&heir.id()), world.token_uses()), (Some(MachinePhase::Discovered), 2));
 }
 
-// spec: JT-1
 #[test]
 fn token_and_claim_match_their_vectors() {
     let vector = |name| std::fs::read(format!("{}/vectors/join-tokens-v1/{name}", env!("CARGO_MANIFEST_DIR"))).unwrap();
@@ -338,7 +326,6 @@ fn token_and_claim_match_their_vectors() {
     }
 }
 
-// spec: JT-16
 #[tokio::test(start_paused = true)]
 async fn revocation_in_the_middle_of_a_join_is_final() {
     let (world, token) = quiet_fleet(1);
@@ -353,7 +340,6 @@ async fn revocation_in_the_middle_of_a_join_is_final() {
     assert!(error.is::<TokenRefused>() && world.token_uses() == 1, "{error}");
 }
 
-// spec: JT-16
 #[tokio::test(start_paused = true)]
 async fn dismissed_machine_with_a_certificate_cannot_return() {
     let (world, token) = quiet_fleet(1);

@@ -494,13 +494,11 @@ impl Model {
     }
 }
 
-// spec: OS-1200
 #[tokio::test(start_paused = true)]
 async fn revoked_keys_stay_revoked_in_even_fleets() {
     run_every_other_fleet(0).await;
 }
 
-// spec: OS-1200
 #[tokio::test(start_paused = true)]
 async fn revoked_keys_stay_revoked_in_odd_fleets() {
     run_every_other_fleet(1).await;

@@ -11,8 +11,7 @@ use crate::world::{Machine, World, seeds};
 const HOUR: Duration = Duration::from_secs(3600);
 const DAY: Duration = Duration::from_secs(86_400);
 
-/// F-9, F-13, S-12: a node is away for eight days, then recovers without help.
-// spec: TS-6
+/// A node is away for eight days, then recovers without help.
 #[tokio::test(start_paused = true)]
 async fn lapsed_node_only_renews_and_then_recovers() {
     for seed in seeds() {

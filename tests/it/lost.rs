@@ -41,31 +41,27 @@ async fn at_every_call(acts: &[Tamper]) {
     }
 }
 
-// spec: TS-14
 #[tokio::test(start_paused = true)]
 async fn any_request_or_answer_may_be_lost() {
     at_every_call(&[Tamper::LoseRequest, Tamper::LoseAnswer]).await;
 }
 
-/// F-1: killed before and after each call, both in the installer and on the node.
-// spec: TS-15
+/// Killed before and after each call, both in the installer and on the node.
 #[tokio::test(start_paused = true)]
 async fn the_agent_may_die_at_any_call() {
     at_every_call(&[Tamper::AgentDies, Tamper::AgentDiesBefore]).await;
 }
 
-/// F-2: everything acknowledged survives, and the window is closed after each start.
-// spec: TS-15
+/// Everything acknowledged survives, and the window is closed after each start.
 #[tokio::test(start_paused = true)]
 async fn controller_and_worker_may_die_at_any_call() {
     at_every_call(&[Tamper::ControllerDies, Tamper::WorkerDies]).await;
 }
 
-/// F-1 and F-3 through the stack: the agent's or the worker's disk fails at a durable step, from enrollment on. Each
+/// The agent's or the worker's disk fails at a durable step, from enrollment on. Each
 /// crate tests all of its own steps; this tests every fourth, each on a different network.
-// spec: TS-16
 #[tokio::test(start_paused = true)]
-async fn f_1_f_3_crash_at_durable_steps_is_harmless() {
+async fn crash_at_durable_steps_is_harmless() {
     for worker in [false, true] {
         let mut tried = 0;
         while dies_at(worker, 4 * tried + usize::from(worker), SEEDS[tried % SEEDS.len()]).await {
@@ -96,11 +92,10 @@ async fn dies_at(worker: bool, nth: usize, seed: u64) -> bool {
     crashed.is_some()
 }
 
-/// F-2 through the stack: the controller's disk fails at a durable step, so it answers `persistence_failed` until it is
+/// The controller's disk fails at a durable step, so it answers `persistence_failed` until it is
 /// restarted. Everything that it acknowledged before survives.
-// spec: TS-16
 #[tokio::test(start_paused = true)]
-async fn f_2_controller_crash_loses_nothing_acknowledged() {
+async fn controller_crash_loses_nothing_acknowledged() {
     let mut tried = 0;
     while controller_dies_at(13 * tried, SEEDS[tried % SEEDS.len()]).await {
         tried += 1;
@@ -137,8 +132,7 @@ async fn controller_dies_at(nth: usize, seed: u64) -> bool {
     crashed.is_some()
 }
 
-/// F-13, F-14: after an hour's outage, the node reports again within two minutes.
-// spec: TS-29
+/// After an hour's outage, the node reports again within two minutes.
 #[tokio::test(start_paused = true)]
 async fn node_reports_promptly_after_a_controller_outage() {
     for seed in seeds() {

@@ -70,7 +70,6 @@ pub(crate) fn with_orders(mut reply: lucia_tests::hostile_controller::Reply, ord
     ReplyAction::Respond(reply)
 }
 
-// spec: OS-1, IN-27
 #[tokio::test(start_paused = true)]
 async fn an_owner_orders_keys_and_the_node_holds_them() {
     for seed in seeds() {
@@ -87,7 +86,6 @@ async fn an_owner_orders_keys_and_the_node_holds_them() {
     }
 }
 
-// spec: OS-2, IN-27
 #[tokio::test(start_paused = true)]
 async fn new_node_is_admitted_by_an_owner_order() {
     let (world, machine) = node_with_owners(SEEDS[0]).await;
@@ -114,7 +112,6 @@ async fn new_node_is_admitted_by_an_owner_order() {
     assert!(admitted >= 1);
 }
 
-// spec: OS-3
 #[tokio::test(start_paused = true)]
 async fn a_removed_owners_order_is_refused_at_the_next_heartbeat() {
     let (world, mut machine) = node_with_owners(SEEDS[1]).await;
@@ -128,9 +125,8 @@ async fn a_removed_owners_order_is_refused_at_the_next_heartbeat() {
     assert_eq!(stored_orders(&machine), before);
 }
 
-/// Threat actors W and C together: an attacker with the worker's key and the controller becomes an owner, in a roster
+/// An attacker with the worker's key and the controller becomes an owner, in a roster
 /// whose version no honest one will reach. The bundle that retires the key undoes all of it automatically.
-// spec: OS-90
 #[tokio::test(start_paused = true)]
 async fn retiring_a_stolen_worker_key_undoes_its_roster() {
     let (world, mut machine) = node_with_account(SEEDS[2]).await;
@@ -205,7 +201,6 @@ fn lying_trick(name: &str, began: UnixTime, says: ClaimedTime, order: Option<&Si
 }
 
 /// Takes effect within a day, even if the controller withholds the roster, replays old answers and lies about the time.
-// spec: OS-4
 #[tokio::test(start_paused = true)]
 async fn owner_removal_applies_within_a_day_despite_withholding() {
     // A controller that claims it is 2099 gets no heartbeats, since no certificate lasts that long. That one offers its
@@ -247,7 +242,6 @@ async fn owner_removal_applies_within_a_day_despite_withholding() {
     }
 }
 
-// spec: OS-16
 #[tokio::test(start_paused = true)]
 async fn withheld_roster_blocks_orders_after_restart_or_fresh_answer() {
     let (world, mut machine) = node_with_owners(SEEDS[1]).await;
@@ -276,7 +270,6 @@ async fn withheld_roster_blocks_orders_after_restart_or_fresh_answer() {
     assert_eq!(stored_orders(&machine), before);
 }
 
-// spec: OS-5
 #[tokio::test(start_paused = true)]
 async fn orders_forged_by_the_controller_are_never_executed() {
     let (world, mut machine) = node_with_account(SEEDS[0]).await;

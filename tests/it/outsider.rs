@@ -164,7 +164,6 @@ fn certificate_hash(file: &Value) -> String {
     Digest::of(&pem::decode_many(chain, "CERTIFICATE", CHAIN_PEM_MAX, CHAIN_CERTIFICATES_MAX).unwrap()[0]).to_string()
 }
 
-// spec: DO-4
 #[tokio::test]
 async fn independent_client_joins_renews_runs_an_order_and_leaves() {
     let Some(bin) = built_programs_dir() else { return skip("outsider", NO_PROGRAMS) };
@@ -242,7 +241,6 @@ async fn enroll(dialer: &Dialer, node: &mut SimNode, task_id: &TaskId) -> (u16, 
     (answer.status().as_u16(), waits)
 }
 
-// spec: DO-3
 #[tokio::test]
 async fn pending_response_says_who_it_waits_for() {
     let Some(bin) = built_programs_dir() else { return skip("outsider", NO_PROGRAMS) };

@@ -238,7 +238,6 @@ impl Peer {
     }
 }
 
-// spec: PV-4, PV-15
 #[tokio::test(start_paused = true)]
 async fn machine_joins_and_gets_its_own_server_jwt() {
     for seed in seeds() {
@@ -266,7 +265,6 @@ async fn machine_joins_and_gets_its_own_server_jwt() {
     }
 }
 
-// spec: PV-4
 #[tokio::test(start_paused = true)]
 async fn parallel_machines_get_no_more_than_the_uses() {
     let site = Site::with_server_jwts(3);
@@ -277,7 +275,6 @@ async fn parallel_machines_get_no_more_than_the_uses() {
     assert_eq!((site.world.token_uses(), refused.count(), with_jwt.count()), (3, 5, 3));
 }
 
-// spec: PV-4
 #[tokio::test(start_paused = true)]
 async fn join_token_admits_before_the_controller_has_loaded_it() {
     let site = Site::new(SEEDS[0], 1);
@@ -302,7 +299,6 @@ async fn join_token_admits_before_the_controller_has_loaded_it() {
     assert_eq!(world.phase(&machine.id()), Some(MachinePhase::Approved));
 }
 
-// spec: PV-4
 #[tokio::test(start_paused = true)]
 async fn with_provisioning_off_the_helper_never_starts() {
     let site = Site::new(SEEDS[0], 1);
@@ -312,7 +308,6 @@ async fn with_provisioning_off_the_helper_never_starts() {
     assert!(!machine.path("/credentials").exists());
 }
 
-// spec: PV-19
 #[tokio::test(start_paused = true)]
 async fn worker_crash_costs_no_use_and_no_seed() {
     for point in 0..200 {
@@ -341,7 +336,6 @@ async fn worker_crash_costs_no_use_and_no_seed() {
     panic!("join has no last step");
 }
 
-// spec: PV-19
 #[tokio::test(start_paused = true)]
 async fn lost_answer_or_restart_costs_no_use() {
     for fault in [Tamper::LoseAnswer, Tamper::ControllerDies, Tamper::WorkerDies] {
@@ -359,7 +353,6 @@ async fn lost_answer_or_restart_costs_no_use() {
     }
 }
 
-// spec: PV-19
 #[tokio::test(start_paused = true)]
 async fn revoked_token_brings_no_lost_node_back() {
     let site = Site::with_server_jwts(1);

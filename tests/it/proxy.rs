@@ -1,4 +1,4 @@
-//! Something other than the controller answers (B-4): a portal, a proxy or another server.
+//! Something other than the controller answers: a portal, a proxy or another server.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -24,9 +24,8 @@ const STRANGERS: [Tamper; 9] = [
 
 /// Whatever a stranger answers, and for however long, nothing is deleted, `why` explains it, and the node recovers
 /// afterwards.
-// spec: TS-12
 #[tokio::test(start_paused = true)]
-async fn b_4_node_behind_a_refusing_proxy_loses_nothing() {
+async fn node_behind_a_refusing_proxy_loses_nothing() {
     for (at, stranger) in STRANGERS.into_iter().enumerate() {
         let world = World::new(SEEDS[at % SEEDS.len()]);
         world.admit_by_journal();
@@ -54,9 +53,8 @@ async fn b_4_node_behind_a_refusing_proxy_loses_nothing() {
 }
 
 /// At every call on the way to Managed, the first attempts reach a stranger.
-// spec: TS-13
 #[tokio::test(start_paused = true)]
-async fn b_4_refusing_proxy_only_delays_joining() {
+async fn refusing_proxy_only_delays_joining() {
     for (at, stranger) in STRANGERS.into_iter().enumerate() {
         let world = World::new(SEEDS[at % SEEDS.len()]);
         world.admit_by_journal();

@@ -130,7 +130,6 @@ async fn waiting_server(world: &World, number: u8) -> Machine {
     machine
 }
 
-// spec: FC-17, FC-22
 #[tokio::test(start_paused = true)]
 async fn announcement_waits_for_approval_and_keeps_its_record() {
     let (world, first) = (World::with_registration().await, announcement("edge-1", None));
@@ -161,7 +160,6 @@ async fn announcement_waits_for_approval_and_keeps_its_record() {
     assert_eq!(world.poll(&id, SECRET), 404);
 }
 
-// spec: FC-17
 #[tokio::test(start_paused = true)]
 async fn no_refusal_asks_for_a_private_key() {
     let (world, valid) = (World::with_registration().await, announcement("edge-1", None));
@@ -181,7 +179,6 @@ async fn no_refusal_asks_for_a_private_key() {
     assert_eq!(world.controller().registration.view(), []);
 }
 
-// spec: FC-18, FC-20
 #[tokio::test(start_paused = true)]
 async fn flood_is_bounded_and_a_token_skips_the_queue() {
     let world = World::with_registration().await;
@@ -209,7 +206,6 @@ async fn flood_is_bounded_and_a_token_skips_the_queue() {
     assert_eq!(world.rows("announcements").len(), 1, "the trusted one stays");
 }
 
-// spec: FC-20
 #[tokio::test(start_paused = true)]
 async fn plain_token_counts_each_ca_once_whatever_crashes() {
     let world = World::with_registration().await;
@@ -234,7 +230,6 @@ async fn plain_token_counts_each_ca_once_whatever_crashes() {
     panic!("there is no last step");
 }
 
-// spec: FC-20
 #[tokio::test(start_paused = true)]
 async fn plain_token_ends_with_its_time_or_its_owner() {
     let (world, bob) = (World::with_registration().await, TestOwner::new("bob", 51));
@@ -251,7 +246,6 @@ async fn plain_token_ends_with_its_time_or_its_owner() {
     assert!(!is_admitted("of-alice"));
 }
 
-// spec: FC-19, FC-21
 #[tokio::test(start_paused = true)]
 async fn approval_lets_one_key_through_the_closed_window() {
     let world = World::with_registration().await;
@@ -281,7 +275,6 @@ async fn approval_lets_one_key_through_the_closed_window() {
     );
 }
 
-// spec: FC-16
 #[tokio::test(start_paused = true)]
 async fn approved_machine_joins_after_a_crash_in_its_discovery() {
     for dir in ["controller/store/machines", "controller/onboarding", "controller/store/announcements"] {
@@ -306,7 +299,6 @@ async fn approved_machine_joins_after_a_crash_in_its_discovery() {
     }
 }
 
-// spec: FC-11, FC-22
 #[test]
 fn announcement_and_answer_match_their_vectors() {
     let ca = TestCa::new(START);

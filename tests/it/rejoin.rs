@@ -52,7 +52,6 @@ async fn admit_replacement(world: &World, machine: &mut Machine, old: &NodeId) {
     assert_eq!(world.phase(old), None);
 }
 
-// spec: TS-300
 #[tokio::test(start_paused = true)]
 async fn removed_server_rejoins_with_the_printed_commands() {
     let (world, mut machine) = node_with_owner(SEEDS[0]).await;
@@ -72,7 +71,6 @@ async fn removed_server_rejoins_with_the_printed_commands() {
     admit_replacement(&world, &mut machine, &old).await;
 }
 
-// spec: TS-301
 #[tokio::test(start_paused = true)]
 async fn lost_key_is_replaced_only_on_request() {
     for (seed, damage) in [(SEEDS[0], None), (SEEDS[1], Some("no key"))] {

@@ -12,7 +12,6 @@ use crate::world::{Machine, RawClient, SEEDS, World, seeds};
 const HOUR: Duration = Duration::from_secs(3600);
 
 /// A removed node is refused like an unknown machine. It backs off, retries forever, and keeps its files.
-// spec: TS-7
 #[tokio::test(start_paused = true)]
 async fn removed_node_is_refused_and_backs_off() {
     for seed in seeds() {
@@ -41,9 +40,8 @@ async fn removed_node_is_refused_and_backs_off() {
     }
 }
 
-/// B-7: the name becomes free for a new approval, and nothing else is inherited. The worker still binds the name to the
+/// The name becomes free for a new approval, and nothing else is inherited. The worker still binds the name to the
 /// old key, so the new machine gets no certificate for it until that is decided on the worker.
-// spec: TS-8
 #[tokio::test(start_paused = true)]
 async fn a_new_node_under_the_old_name_inherits_nothing() {
     let world = World::new(SEEDS[0]);

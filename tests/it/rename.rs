@@ -98,7 +98,6 @@ async fn world_with_node(seed: u64, by_journal: bool) -> (World, Machine) {
     (world, machine)
 }
 
-// spec: NN-20
 #[tokio::test(start_paused = true)]
 async fn old_name_stays_until_the_new_one_is_approved() {
     for seed in seeds() {
@@ -150,7 +149,6 @@ async fn old_name_stays_until_the_new_one_is_approved() {
     }
 }
 
-// spec: NN-21
 #[tokio::test(start_paused = true)]
 async fn old_name_is_renewed_until_the_worker_approves() {
     for seed in seeds() {
@@ -258,25 +256,21 @@ async fn assert_rename_survives_crashes(dies: CrashingProgram) {
     }
 }
 
-// spec: NN-22
 #[tokio::test(start_paused = true)]
 async fn rename_survives_agent_crash_at_any_step() {
     assert_rename_survives_crashes(CrashingProgram::Agent).await;
 }
 
-// spec: NN-22
 #[tokio::test(start_paused = true)]
 async fn rename_survives_controller_crash_at_any_step() {
     assert_rename_survives_crashes(CrashingProgram::Controller).await;
 }
 
-// spec: NN-22
 #[tokio::test(start_paused = true)]
 async fn rename_survives_worker_crash_at_any_step() {
     assert_rename_survives_crashes(CrashingProgram::Worker).await;
 }
 
-// spec: NN-23
 #[tokio::test(start_paused = true)]
 async fn unavailable_name_is_reported_and_changes_nothing() {
     let (world, mut machine) = world_with_node(SEEDS[0], true).await;
@@ -315,7 +309,6 @@ async fn unavailable_name_is_reported_and_changes_nothing() {
 }
 
 /// A node learns of changes only through heartbeats, and a lapsed node sends none.
-// spec: NN-24
 #[tokio::test(start_paused = true)]
 async fn node_renamed_while_off_returns_under_new_name() {
     for acted in [false, true] {
@@ -340,7 +333,6 @@ async fn node_renamed_while_off_returns_under_new_name() {
     }
 }
 
-// spec: NN-440
 #[tokio::test(start_paused = true)]
 async fn rename_order_updates_worker_controller_and_node() {
     let alice = TestOwner::new("alice", 41);
@@ -403,7 +395,6 @@ async fn run_site(world: &World) {
     world.flush_controller();
 }
 
-// spec: NN-441, NN-443
 #[tokio::test(start_paused = true)]
 async fn node_can_be_removed_during_its_rename() {
     let alice = TestOwner::new("alice", 41);
@@ -438,7 +429,6 @@ async fn node_can_be_removed_during_its_rename() {
     }
 }
 
-// spec: NN-442
 #[tokio::test(start_paused = true)]
 async fn pending_rename_is_canceled_by_another_order() {
     let alice = TestOwner::new("alice", 41);

@@ -34,7 +34,6 @@ fn longest_silence(world: &World, from: UnixTime) -> Duration {
 }
 
 /// A healthy node keeps calling, hour after hour, and uses one certificate for the whole day.
-// spec: TS-3
 #[tokio::test(start_paused = true)]
 async fn a_day_of_heartbeats_ends_with_a_renewal() {
     let (world, mut machine) = world_with_node(SEEDS[1]).await;
@@ -52,7 +51,6 @@ async fn a_day_of_heartbeats_ends_with_a_renewal() {
 }
 
 /// Observed for half an hour each day.
-// spec: TS-3
 #[tokio::test(start_paused = true)]
 async fn node_renews_daily_with_the_same_key_and_csr() {
     for seed in seeds() {
@@ -71,8 +69,6 @@ async fn node_renews_daily_with_the_same_key_and_csr() {
     }
 }
 
-/// Covers F-15.
-// spec: TS-4
 #[tokio::test(start_paused = true)]
 async fn a_node_lives_through_five_days_without_a_worker() {
     for seed in seeds() {
@@ -104,7 +100,6 @@ async fn a_node_lives_through_five_days_without_a_worker() {
 }
 
 /// A lost answer does not cost a second certificate: the same request gets the same one.
-// spec: TS-5
 #[tokio::test(start_paused = true)]
 async fn lost_renewal_responses_yield_one_certificate() {
     for seed in seeds() {

@@ -20,7 +20,6 @@ fn event_kinds(world: &World, id: &lucia_proto::base::ids::NodeId) -> Vec<AuditA
 
 /// From the installer's second boot to Managed under the old name, in both admission modes. The approval removes the
 /// old identity, only a command on the worker transfers the name, and nothing else is inherited.
-// spec: TS-50
 #[tokio::test(start_paused = true)]
 async fn reinstalled_machine_regains_its_name_only_by_replacement() {
     for (seed, by_journal) in [(SEEDS[0], true), (SEEDS[1], false), (SEEDS[2], true)] {

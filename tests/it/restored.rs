@@ -9,7 +9,6 @@ use lucia_proto::node::phase::MachinePhase;
 
 use crate::world::{Machine, SEEDS, World};
 
-// spec: TS-260
 #[tokio::test(start_paused = true)]
 async fn removed_node_stays_revoked_after_controller_restore() {
     let world = World::new(SEEDS[0]);

@@ -34,7 +34,6 @@ pub(crate) fn skip(name: &str, why: &str) {
 }
 
 /// Takes three machines from discovery to heartbeats, and checks that replays are refused.
-// spec: TS-28
 #[tokio::test]
 async fn simulated_nodes_join_and_replays_are_refused() {
     let Some(bin) = built_programs_dir() else {

@@ -154,7 +154,6 @@ impl Workstation {
     }
 }
 
-// spec: LC-750, LC-751, LC-752, LC-753, LC-795
 #[tokio::test]
 async fn session_covers_reads_not_changes_and_ends_at_logout() {
     let Some(mut desk) = Workstation::new("sessions") else { return };
@@ -236,7 +235,6 @@ async fn session_covers_reads_not_changes_and_ends_at_logout() {
     assert_eq!((desk.json("logout").unwrap_err().as_str(), desk.session_file()), ("logout_incomplete", None));
 }
 
-// spec: LC-1110, LC-1111
 #[tokio::test]
 async fn one_passphrase_lasts_until_the_key_is_locked() {
     let Some(mut desk) = Workstation::new("unlock") else { return };
@@ -284,7 +282,6 @@ async fn one_passphrase_lasts_until_the_key_is_locked() {
     assert!(desk.needs_key("script list"));
 }
 
-// spec: LC-753, LC-760, LC-761
 #[tokio::test]
 async fn ssh_agent_key_signs_with_confirmation_unless_forwarded() {
     let program = Path::new("/usr/bin/ssh-agent");

@@ -384,7 +384,6 @@ impl Phase<'_> {
     }
 }
 
-// spec: AO-401
 #[test]
 fn upgrade_before_the_first_owner_is_no_loss() {
     let Some((before, ours)) = program_dirs() else { return };
@@ -404,7 +403,6 @@ fn upgrade_before_the_first_owner_is_no_loss() {
     }
 }
 
-// spec: VE-407, VE-409, VE-410, VE-411, VE-1200, FC-26, DB-3, DB-6
 #[tokio::test]
 async fn two_versions_interoperate_on_the_same_state() {
     let Some((before, ours)) = program_dirs() else { return };

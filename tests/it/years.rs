@@ -76,13 +76,11 @@ async fn run_for_five_years(should_renew: fn(&World) -> bool) -> usize {
 }
 
 /// The first CA of a story lasts one year, and each later one two.
-// spec: BK-1
 #[tokio::test(start_paused = true)]
 async fn timer_keeps_a_fleet_running_for_five_years() {
     assert_eq!(run_for_five_years(|world| is_renewal_due(&world.worker_home().1, world.now())).await, 3);
 }
 
-// spec: BK-1, BK-5
 #[tokio::test(start_paused = true)]
 async fn offline_root_needs_one_command_per_ca() {
     let is_warned = |world: &World| {
@@ -91,7 +89,6 @@ async fn offline_root_needs_one_command_per_ca() {
     assert_eq!(run_for_five_years(is_warned).await, 3);
 }
 
-// spec: BK-2
 #[tokio::test(start_paused = true)]
 async fn fleet_recovers_ten_days_after_its_ca_expired() {
     let (world, alice, mut machine) = fleet().await;
@@ -109,7 +106,6 @@ async fn fleet_recovers_ten_days_after_its_ca_expired() {
     assert_script_runs(&world, &alice, &mut machine).await;
 }
 
-// spec: BK-4
 #[tokio::test(start_paused = true)]
 async fn renewal_years_ahead_does_not_stop_the_fleet() {
     let (world, alice, mut machine) = fleet().await;
@@ -131,7 +127,6 @@ async fn renewal_years_ahead_does_not_stop_the_fleet() {
     assert_script_runs(&world, &alice, &mut machine).await;
 }
 
-// spec: BK-7, BK-8
 #[tokio::test(start_paused = true)]
 async fn node_keeps_its_key_and_remembers_a_revocation() {
     let (world, alice, mut machine) = fleet().await;
@@ -162,7 +157,6 @@ async fn node_keeps_its_key_and_remembers_a_revocation() {
     assert!(!cutoff(&machine).revokes(identity.bundle.issuing_cas().last().unwrap()));
 }
 
-// spec: BK-24
 #[tokio::test(start_paused = true)]
 async fn restore_freezes_no_node_that_restarted_often() {
     let (world, alice, mut machine) = fleet().await;
@@ -197,7 +191,6 @@ async fn back_up_and_restore(world: &World, change: impl FnOnce(&mut Vec<u8>)) -
     report
 }
 
-// spec: BK-33
 #[tokio::test(start_paused = true)]
 async fn restore_delivers_revocations_but_no_grant_or_script() {
     let (world, mut machine) = node_with_account(SEEDS[0]).await;
@@ -236,7 +229,6 @@ async fn restore_delivers_revocations_but_no_grant_or_script() {
     world.run_until_state(&mut machine, &order(grant_key("alice", 3, None)), DraftState::Done).await;
 }
 
-// spec: BK-34
 #[tokio::test(start_paused = true)]
 async fn forged_roster_mark_does_not_survive_a_restore() {
     let (world, alice, mut machine) = fleet().await;

@@ -1,4 +1,4 @@
-//! A shared directory under an attacker's control: what the worker's queue may contain (threat group Q), and what its
+//! A shared directory under an attacker's control: what the worker's queue may contain, and what its
 //! journal may claim.
 //!
 //! [`FILES`] are placed under a node's name in `enrollment-requests`, [`REQUESTS`] are well-formed but false, [`ROWS`]
@@ -152,39 +152,39 @@ type Put = fn(&Path, &Path, &[u8]) -> io::Result<()>;
 /// What may be placed under a node's name instead of a request. The worker must not read, answer or block on any of
 /// them. Each takes the path, the worker's directory, and the bytes of a good request.
 pub const FILES: &[(&str, Put)] = &[
-    ("Q-1 FIFO", |at, _, _| Ok(nix::unistd::mkfifo(at, Mode::from_bits_truncate(0o640))?)),
+    ("FIFO", |at, _, _| Ok(nix::unistd::mkfifo(at, Mode::from_bits_truncate(0o640))?)),
     // Binding would limit the path to 107 bytes.
-    ("Q-1 socket", |at, _, _| Ok(mknod(at, SFlag::S_IFSOCK, Mode::from_bits_truncate(0o640), 0)?)),
-    ("Q-1 directory", |at, _, _| fs::create_dir(at)),
-    ("Q-1 link to a device", |at, _, _| symlink("/dev/zero", at)),
-    ("Q-1 link to the CA's key", |at, worker, _| symlink(worker.join("ca/issuing.key"), at)),
-    ("Q-1 link to the ledger", |at, worker, _| symlink(worker.join("ledger.jsonl"), at)),
-    ("Q-1 hard link to the CA's key", |at, worker, _| fs::hard_link(worker.join("ca/issuing.key"), at)),
-    ("Q-1 link to nowhere", |at, _, _| symlink("nowhere", at)),
-    ("Q-1 link to itself", |at, _, _| symlink(at, at)),
-    ("Q-1 link to a good request", |at, _, good| {
+    ("socket", |at, _, _| Ok(mknod(at, SFlag::S_IFSOCK, Mode::from_bits_truncate(0o640), 0)?)),
+    ("directory", |at, _, _| fs::create_dir(at)),
+    ("link to a device", |at, _, _| symlink("/dev/zero", at)),
+    ("link to the CA's key", |at, worker, _| symlink(worker.join("ca/issuing.key"), at)),
+    ("link to the ledger", |at, worker, _| symlink(worker.join("ledger.jsonl"), at)),
+    ("hard link to the CA's key", |at, worker, _| fs::hard_link(worker.join("ca/issuing.key"), at)),
+    ("link to nowhere", |at, _, _| symlink("nowhere", at)),
+    ("link to itself", |at, _, _| symlink(at, at)),
+    ("link to a good request", |at, _, good| {
         let beside = at.with_extension("beside");
         write_with_mode(&beside, good, 0o640)?;
         symlink(&beside, at)
     }),
-    ("Q-2 10 GB of nothing", |at, _, _| {
+    ("10 GB of nothing", |at, _, _| {
         fs::File::create(at)?.set_len(10 << 30)?;
         fs::set_permissions(at, fs::Permissions::from_mode(0o640))
     }),
-    ("Q-2 a byte too many", |at, _, good| write_with_mode(at, &[good, &vec![b' '; 33 * 1024]].concat(), 0o640)),
-    ("Q-5 no bytes", |at, _, _| write_with_mode(at, b"", 0o640)),
-    ("Q-5 half of it", |at, _, good| write_with_mode(at, good.get(..good.len() / 2).unwrap_or_default(), 0o640)),
-    ("Q-5 twice", |at, _, good| write_with_mode(at, &good.repeat(2), 0o640)),
+    ("a byte too many", |at, _, good| write_with_mode(at, &[good, &vec![b' '; 33 * 1024]].concat(), 0o640)),
+    ("no bytes", |at, _, _| write_with_mode(at, b"", 0o640)),
+    ("half of it", |at, _, good| write_with_mode(at, good.get(..good.len() / 2).unwrap_or_default(), 0o640)),
+    ("twice", |at, _, good| write_with_mode(at, &good.repeat(2), 0o640)),
     ("writable by others", |at, _, good| write_with_mode(at, good, 0o666)),
-    ("J-1 a member twice", |at, _, good| edited(at, good, "{", r#"{"schemaVersion":1,"#)),
-    ("J-2 a list", |at, _, good| write_with_mode(at, &[b"[", good, b"]"].concat(), 0o640)),
-    ("J-3 a member more", |at, _, good| edited(at, good, "{", r#"{"sign":"anything","#)),
-    ("J-4 version 1.0", |at, _, good| edited(at, good, r#""schemaVersion":1"#, r#""schemaVersion":1.0"#)),
-    ("J-4 version 2", |at, _, good| edited(at, good, r#""schemaVersion":1"#, r#""schemaVersion":2"#)),
-    ("J-5 deep", |at, _, _| write_with_mode(at, &[b"{\"x\":".as_slice(), &[b'['; 16 * 1024]].concat(), 0o640)),
-    ("J-6 BOM", |at, _, good| write_with_mode(at, &[b"\xef\xbb\xbf", good].concat(), 0o640)),
-    ("J-6 not UTF-8", |at, _, good| edited_bytes(at, good, b"hostname\":\"", b"hostname\":\"\xff")),
-    ("J-7 a comment", |at, _, good| edited(at, good, "{", "{/**/")),
+    ("a member twice", |at, _, good| edited(at, good, "{", r#"{"schemaVersion":1,"#)),
+    ("a list", |at, _, good| write_with_mode(at, &[b"[", good, b"]"].concat(), 0o640)),
+    ("a member more", |at, _, good| edited(at, good, "{", r#"{"sign":"anything","#)),
+    ("version 1.0", |at, _, good| edited(at, good, r#""schemaVersion":1"#, r#""schemaVersion":1.0"#)),
+    ("version 2", |at, _, good| edited(at, good, r#""schemaVersion":1"#, r#""schemaVersion":2"#)),
+    ("deep", |at, _, _| write_with_mode(at, &[b"{\"x\":".as_slice(), &[b'['; 16 * 1024]].concat(), 0o640)),
+    ("BOM", |at, _, good| write_with_mode(at, &[b"\xef\xbb\xbf", good].concat(), 0o640)),
+    ("not UTF-8", |at, _, good| edited_bytes(at, good, b"hostname\":\"", b"hostname\":\"\xff")),
+    ("a comment", |at, _, good| edited(at, good, "{", "{/**/")),
     ("a name of two", |at, _, good| edited(at, good, r#""hostname":""#, r#""hostname":"a.b"#)),
     ("a name with a line end", |at, _, good| edited(at, good, r#""hostname":""#, r#""hostname":"\n"#)),
     ("an id of upper case", |at, _, good| edited(at, good, r#""nodeId":""#, r#""nodeId":"A"#)),
@@ -210,7 +210,7 @@ fn edited_bytes(at: &Path, good: &[u8], from: &[u8], to: &[u8]) -> io::Result<()
 /// Falsifies a well-formed request, with another node to borrow values from.
 type Lie = fn(&mut EnrollmentRequest, &TestNode);
 
-/// Requests that disagree with the journal, each with the fields of which the answer must name one (Q-6).
+/// Requests that disagree with the journal, each with the fields of which the answer must name one.
 pub const REQUESTS: &[(&str, &str, Lie)] = &[
     ("expired", "expiresAt", |request, _| request.expires_at = request.expires_at.minus(Duration::from_secs(601))),
     ("good for a day", "expiresAt", |request, _| {

@@ -57,7 +57,6 @@ fn every_path_the_documents_name_exists() {
     }
 }
 
-// spec: IM-20
 #[test]
 fn document_links_resolve_to_files_and_headings() {
     let (mut seen, mut broken) = (0, Vec::new());
@@ -76,7 +75,6 @@ fn document_links_resolve_to_files_and_headings() {
     assert!(seen > 50 && broken.is_empty(), "of {seen} links, these are broken: {broken:#?}");
 }
 
-// spec: IM-21
 #[test]
 fn guides_are_indexed_and_pictures_are_used_and_small() {
     let (index, all) = (links("docs/README.md"), documents().iter().flat_map(|doc| links(doc)).collect::<Vec<_>>());
@@ -96,7 +94,6 @@ fn guides_are_indexed_and_pictures_are_used_and_small() {
     assert!((1..1_000_000).contains(&bytes), "docs/pictures has {bytes} bytes");
 }
 
-// spec: RS-51
 #[test]
 fn every_block_of_a_guide_is_run_or_marked() {
     let on_machines = tree::rust_files().into_iter().filter(|path| path.starts_with("qualification/tests/"));
@@ -147,14 +144,5 @@ fn nothing_names_a_registry_or_a_path_of_one_machine() {
         for word in &words {
             assert!(!text.contains(word.as_str()), "{path} names `{word}`");
         }
-    }
-}
-
-// spec: WD-6
-#[test]
-fn summaries_stay_short() {
-    for name in ["SPECIFICATION.md", "THREATS.md"] {
-        let bytes = tree::read(name).len();
-        assert!(bytes < 15_000, "{name} has {bytes} bytes; move the details to its register in docs/");
     }
 }

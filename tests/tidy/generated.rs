@@ -216,13 +216,11 @@ fn assert_up_to_date(document: &str) {
     }
 }
 
-// spec: DO-1
 #[test]
 fn the_protocol_has_the_current_calls_codes_limits_and_vectors() {
     assert_up_to_date("docs/protocol.md");
 }
 
-// spec: DO-5
 #[test]
 fn troubleshooting_lists_every_code_with_its_hint() {
     assert_up_to_date("docs/troubleshooting.md");

@@ -197,7 +197,6 @@ fn every_program_has_an_integration_test() {
     }
 }
 
-// spec: AP-540
 #[test]
 fn schemas_are_for_tests_only() {
     for package in packages().iter().filter(|package| package.name.as_str() != "lucia-tests") {
@@ -240,7 +239,6 @@ fn assert_only_in(home: &str, words: &[&str]) {
     }
 }
 
-// spec: AG-322
 #[test]
 fn programs_connect_by_one_piece_of_code() {
     assert_only_in("proto/daemon/src/dial.rs", &["TcpStream::connect", "lookup_host", "to_socket_addrs"]);

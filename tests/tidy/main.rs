@@ -15,7 +15,6 @@ mod layers;
 mod lints;
 mod names;
 mod sizes;
-mod spec;
 mod tree;
 mod vectors;
 mod words;

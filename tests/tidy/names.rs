@@ -113,7 +113,6 @@ fn crate_of(path: &str) -> String {
     parts[..=last].join("/")
 }
 
-// spec: WD-4
 #[test]
 fn identifiers_and_file_names_use_standard_terms() {
     let mut found = Vec::new();
@@ -142,7 +141,6 @@ fn page_names(path: &str, source: &str) -> Vec<String> {
     names.filter(|name| !PAGE_WIRE_NAMES.contains(name)).map(str::to_owned).collect()
 }
 
-// spec: WD-4
 #[test]
 fn the_page_uses_standard_terms() {
     let is_page = |path: &String| path.starts_with("controller/page/") || path.starts_with("controller/templates/");
@@ -157,7 +155,6 @@ fn the_page_uses_standard_terms() {
     }
 }
 
-// spec: WD-4
 #[test]
 fn bad_names_are_found_in_code_but_not_in_text() {
     for (source, problems) in [
@@ -170,7 +167,6 @@ fn bad_names_are_found_in_code_but_not_in_text() {
     }
 }
 
-// spec: WD-5
 #[test]
 fn no_crate_defines_a_type_name_twice() {
     let mut definitions: BTreeMap<(String, String), Vec<String>> = BTreeMap::new();

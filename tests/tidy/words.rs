@@ -202,7 +202,6 @@ fn is_checked(path: &str) -> bool {
     !(is_data || is_test_data || is_foreign)
 }
 
-// spec: WD-1
 #[test]
 fn what_people_read_has_no_tell_tale_words() {
     let mut found = Vec::new();
@@ -214,7 +213,6 @@ fn what_people_read_has_no_tell_tale_words() {
     assert!(found.is_empty(), "{} tell-tale words:\n{}", found.len(), found.join("\n"));
 }
 
-// spec: WD-1
 #[test]
 fn prose_is_checked_everywhere_but_wire_names_are_not() {
     let help = "/// Signs anew.\n#[derive(Parser)]\nstruct Cli {\n    /// For whoever asks.\n    a: u8,\n}\n";
@@ -236,7 +234,6 @@ fn prose_is_checked_everywhere_but_wire_names_are_not() {
     }
 }
 
-// spec: WD-2
 #[test]
 fn no_type_has_an_ambiguous_name() {
     let mut found = Vec::new();
@@ -258,7 +255,6 @@ fn no_type_has_an_ambiguous_name() {
     assert!(found.is_empty(), "name these types for what they hold:\n{}", found.join("\n"));
 }
 
-// spec: WD-3
 #[test]
 fn recommended_commands_start_with_the_program_name() {
     let verbs = "accept-journal admit approve confirm-removals doctor init join onboarding owner pending policy \

@@ -197,7 +197,6 @@ mod tests {
     use super::*;
 
     /// Checks the verbatim text at the end of the program's and every verb's help.
-    // spec: AO-103
     #[test]
     fn help_examples_fit_in_80_columns() {
         fn long(command: &clap::Command) -> Vec<String> {

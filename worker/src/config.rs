@@ -343,7 +343,6 @@ impl NameOrId {
 mod tests {
     use super::*;
 
-    // spec: WK-10
     #[test]
     fn the_shipped_file_shows_every_default() {
         assert_eq!(Settings::parse(DEFAULT_FILE).unwrap(), Settings::default());
@@ -357,7 +356,6 @@ mod tests {
         assert_eq!(Settings::parse(&shown).unwrap(), Settings::default());
     }
 
-    // spec: WK-11
     #[test]
     fn settings_that_cannot_be_used_are_refused_by_name() {
         for (text, want) in [
@@ -385,7 +383,6 @@ mod tests {
         }
     }
 
-    // spec: WK-12
     #[test]
     fn reserved_names_can_only_grow() {
         let text = "controller-user = \"0\"\ngroup = 0\nreserved-names = [\"NAS\", \"printer.example\"]\n\

@@ -142,7 +142,6 @@ mod tests {
         journal
     }
 
-    // spec: WK-60
     #[test]
     fn only_a_continuation_of_the_seen_journal_is_accepted() {
         let seen = current_mark(&journal(10, 3));

@@ -80,7 +80,6 @@ mod tests {
         UnixTime::from_secs(1000 + secs)
     }
 
-    // spec: QU-7
     #[test]
     fn warning_is_logged_once_until_it_changes() {
         let mut throttle = LogThrottle::default();
@@ -103,7 +102,6 @@ mod tests {
         (lines, summaries)
     }
 
-    // spec: QU-21
     #[test]
     fn a_full_queue_does_not_fill_the_log() {
         let texts = |names: &[u64], text: &str| names.iter().map(|n| (n.to_string(), text.to_owned())).collect();

@@ -1,4 +1,4 @@
-//! Names that no node may have, whatever the journal says (C-7): some literal, some by pattern.
+//! Names that no node may have, whatever the journal says: some literal, some by pattern.
 
 use std::collections::BTreeSet;
 
@@ -100,7 +100,6 @@ fn first_label(name: &DnsName) -> String {
 mod tests {
     use super::*;
 
-    // spec: WK-13
     #[test]
     fn patterns_match_the_whole_name_in_lower_case() {
         for (pattern, yes, no) in [
@@ -120,7 +119,6 @@ mod tests {
         assert!(!long.matches(&"a".repeat(63).parse().unwrap()), "and at once");
     }
 
-    // spec: WK-13
     #[test]
     fn name_that_reads_as_an_id_is_always_denied() {
         let reserved = ReservedNames::new(&[], None, &[], true).unwrap();
@@ -128,7 +126,6 @@ mod tests {
         assert_eq!([31, 32, 33].map(is_denied), [false, true, false]);
     }
 
-    // spec: WK-13
     #[test]
     fn invalid_patterns_are_refused_and_defaults_are_replaceable() {
         for bad in ["", "*", "?*", "a.b", "a b", "[a-z]", "ä", "a\n", &"a".repeat(64)] {

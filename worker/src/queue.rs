@@ -283,7 +283,6 @@ mod tests {
         numbers.iter().map(|number| format!("{number:032x}").parse().unwrap()).collect()
     }
 
-    // spec: QU-6
     #[test]
     fn every_request_is_served_in_rotation() {
         let nodes = ids(&[1, 2, 3, 4, 5]);
@@ -301,7 +300,6 @@ mod tests {
         assert_eq!(next_batch_wrapping::<NodeId>(&[], None, 3), []);
     }
 
-    // spec: QU-8
     #[test]
     fn controller_request_is_named_after_a_hostname() {
         let longest = "a".repeat(63).parse().unwrap();
@@ -311,7 +309,6 @@ mod tests {
         }
     }
 
-    // spec: QU-8
     #[test]
     fn node_request_is_named_after_its_id() {
         for (name, is_node) in [

@@ -117,7 +117,6 @@ fn run_as_worker(settings: &Path, args: &[&str]) -> RunOutput {
     }
 }
 
-// spec: WK-240
 #[test]
 fn root_runs_every_verb_as_the_worker_user() {
     let Some(site) = installed_site("root_runs_every_verb_as_the_worker_user") else { return };
@@ -149,7 +148,6 @@ fn root_runs_every_verb_as_the_worker_user() {
     assert_owned_by_worker(&home, &["once"]);
 }
 
-// spec: WK-1150
 #[test]
 fn root_key_is_moved_out_of_the_workers_reach() {
     let Some(site) = installed_site("root_key_is_moved_out_of_the_workers_reach") else { return };
@@ -184,7 +182,6 @@ fn root_key_is_moved_out_of_the_workers_reach() {
     assert_eq!(fs::read(&new).unwrap(), key);
 }
 
-// spec: WK-241
 #[test]
 fn root_cannot_init_without_a_state_directory() {
     let Some(site) = installed_site("root_cannot_init_without_a_state_directory") else { return };
@@ -196,7 +193,6 @@ fn root_cannot_init_without_a_state_directory() {
 }
 
 /// For a directory with the wrong owner, the error names both users and does not suggest a chown to the caller.
-// spec: WK-242
 #[test]
 fn no_hint_suggests_chown_to_the_caller() {
     let Some(site) = installed_site("no_hint_suggests_chown_to_the_caller") else { return };
@@ -211,7 +207,6 @@ fn no_hint_suggests_chown_to_the_caller() {
 
 /// The controller's user cannot move the queues' parent directories, or else `status` says so. If it locks us out of
 /// its own directories, that is reported and blocks nothing else.
-// spec: QU-241
 #[test]
 fn movable_or_inaccessible_queues_are_reported() {
     let Some(site) = installed_site("movable_or_inaccessible_queues_are_reported") else { return };
@@ -322,7 +317,6 @@ fn printable_text(path: &Path, text: &str) -> String {
     }
 }
 
-// spec: WK-243
 #[test]
 fn every_printed_worker_command_parses() {
     let printed = printed_commands();

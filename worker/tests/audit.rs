@@ -45,7 +45,6 @@ impl Site {
     }
 }
 
-// spec: OA-42
 #[test]
 fn truncated_or_rewritten_export_is_refused() {
     let site = Site::new("");

@@ -1,4 +1,4 @@
-//! The real binary against a malicious controller (threat actor C). Its journal and queue are forged under its own
+//! The real binary against a malicious controller. Its journal and queue are forged under its own
 //! user, and the worker's answer names what it refuses.
 
 #![expect(
@@ -72,7 +72,6 @@ fn named(number: u8, name: &str) -> TestNode {
     node
 }
 
-// spec: WK-66
 #[test]
 fn forged_journal_and_queue_are_refused_with_reasons() {
     for more in ["", "admission = \"journal\""] {
@@ -123,7 +122,6 @@ fn forged_journal_and_queue_are_refused_with_reasons() {
     }
 }
 
-// spec: WK-60
 #[test]
 fn accept_journal_shows_both_and_asks_for_the_generation() {
     let mut site = Site::with_nodes("admission = \"journal\"", 1..=1);
@@ -160,7 +158,6 @@ fn accept_journal_shows_both_and_asks_for_the_generation() {
     assert_eq!(site.status_json()["journal"]["acceptances"], 1);
 }
 
-// spec: WK-61 WK-85
 #[test]
 fn rekeyed_machine_regains_its_name_with_replaces() {
     for more in ["", "admission = \"journal\""] {
@@ -204,7 +201,6 @@ fn rekeyed_machine_regains_its_name_with_replaces() {
     }
 }
 
-// spec: WK-64
 #[test]
 fn removals_beyond_five_wait_for_the_operator() {
     let mut site = Site::with_nodes("admission = \"journal\"", 1..=8);
@@ -246,7 +242,6 @@ fn removals_beyond_five_wait_for_the_operator() {
     assert_eq!((&json["suspended"], &json["barred"], &json["nodes"]), (&0.into(), &6.into(), &2.into()));
 }
 
-// spec: WK-260
 #[test]
 fn restored_journal_is_reported_with_its_revoked_nodes() {
     let mut site = Site::with_nodes("admission = \"journal\"", 1..=2);
@@ -289,7 +284,6 @@ fn add_lapsed_node(site: &mut Site, number: u8) -> TestNode {
     node
 }
 
-// spec: BK-26
 #[test]
 fn all_lapsed_nodes_are_released_by_their_number() {
     let mut site = Site::with_nodes("admission = \"journal\"", 1..=1);
@@ -302,7 +296,6 @@ fn all_lapsed_nodes_are_released_by_their_number() {
     nodes.iter().for_each(|node| site.accept(node));
 }
 
-// spec: RN-30
 #[test]
 fn release_lapse_shows_the_evidence_and_asks_for_the_code() {
     let mut site = Site::with_nodes("admission = \"journal\"", 1..=1);
@@ -326,7 +319,6 @@ fn release_lapse_shows_the_evidence_and_asks_for_the_code() {
     site.accept(&node);
 }
 
-// spec: WK-67
 #[test]
 fn once_processes_the_longest_queue() {
     let site = Site::new("");
@@ -354,7 +346,6 @@ impl Site {
     }
 }
 
-// spec: NN-9, NN-341
 #[test]
 fn journal_rename_waits_for_operator_confirmation() {
     let mut site = Site::with_nodes("", 1..=2);

@@ -25,7 +25,6 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use site::{Site, command, now, run_with};
 
-// spec: WK-50
 #[test]
 fn init_creates_a_fleet_once_and_overwrites_nothing() {
     let site = Site::bare("");
@@ -41,7 +40,6 @@ fn init_creates_a_fleet_once_and_overwrites_nothing() {
     site.once().expect_counts(0, &[("issued", 0)]);
 }
 
-// spec: WK-51
 #[test]
 fn init_writes_settings_only_if_missing() {
     let site = Site::bare("endpoint-names = [\"a.example\"]");
@@ -57,7 +55,6 @@ fn init_writes_settings_only_if_missing() {
     assert!(text.contains("\nendpoint-names = [\"controller.example\", \"192.0.2.7\"]\n"), "{text}");
 }
 
-// spec: WK-52, AO-94
 #[test]
 fn a_node_is_admitted_by_code_and_whole_fingerprint() {
     let mut site = Site::new("");
@@ -102,7 +99,6 @@ fn a_node_is_admitted_by_code_and_whole_fingerprint() {
     site.run(&["pending"]).exit(0);
 }
 
-// spec: WK-340
 #[test]
 fn pending_lists_only_requests_needing_attention() {
     let mut site = Site::new("admission = \"journal\"");
@@ -127,7 +123,6 @@ fn pending_lists_only_requests_needing_attention() {
     assert_eq!(listed(&site), ["\"controller\""]);
 }
 
-// spec: WK-53
 #[test]
 fn forged_requests_are_refused_naming_the_field() {
     let mut site = Site::new("admission = \"journal\"");
@@ -162,7 +157,6 @@ fn forged_requests_are_refused_naming_the_field() {
     site.accept(&node);
 }
 
-// spec: WK-54, AO-104
 #[test]
 fn status_reports_problems_with_hints() {
     let site = Site::bare("");
@@ -202,7 +196,6 @@ fn status_reports_problems_with_hints() {
     }
 }
 
-// spec: WK-55
 #[test]
 fn usage_and_settings_have_their_own_exit_codes() {
     let site = Site::bare("");
@@ -220,7 +213,6 @@ fn usage_and_settings_have_their_own_exit_codes() {
     }
 }
 
-// spec: AO-520
 #[test]
 fn config_option_works_before_or_after_the_verb() {
     let site = Site::new("");
@@ -230,7 +222,6 @@ fn config_option_works_before_or_after_the_verb() {
     }
 }
 
-// spec: JT-14
 #[test]
 fn token_in_an_argument_is_not_quoted() {
     let token = include_str!("../../tests/vectors/join-tokens-v1/token.txt");
@@ -306,7 +297,6 @@ impl Drop for Daemon {
     }
 }
 
-// spec: WK-56, QU-20
 #[test]
 fn run_notifies_systemd_answers_promptly_and_stops_on_sigterm() {
     let mut site = Site::new("admission = \"journal\"");
@@ -337,7 +327,6 @@ fn run_notifies_systemd_answers_promptly_and_stops_on_sigterm() {
     assert_eq!(daemon.wait_for_exit(), Some(0));
 }
 
-// spec: WK-244
 #[test]
 fn file_event_flood_does_not_spin_the_worker() {
     let mut site = Site::new("admission = \"journal\"");
@@ -370,7 +359,6 @@ fn file_event_flood_does_not_spin_the_worker() {
     assert_eq!(daemon.wait_for_exit(), Some(0));
 }
 
-// spec: WK-57
 #[test]
 fn admit_works_beside_a_running_worker() {
     let mut site = Site::new("");
@@ -388,7 +376,6 @@ fn admit_works_beside_a_running_worker() {
     site.accept(&node);
 }
 
-// spec: OA-17
 #[test]
 fn owners_come_and_go_beside_a_running_worker() {
     let site = Site::new("");
@@ -412,7 +399,6 @@ fn owners_come_and_go_beside_a_running_worker() {
     assert!(daemon.0.try_wait().unwrap().is_none(), "it runs on");
 }
 
-// spec: OA-91
 #[test]
 fn retire_key_needs_root_key_and_stopped_worker() {
     let site = Site::new("");

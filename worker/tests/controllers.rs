@@ -27,7 +27,6 @@ fn approve(site: &Site, name: &str, fingerprint: &str) -> RunOutput {
     site.run(&["controller", "approve", name, "--fingerprint", fingerprint])
 }
 
-// spec: WK-1907 WK-1904
 #[test]
 fn controller_commands_match_snapshot() {
     let site = Site::new(SETTINGS);
@@ -58,7 +57,6 @@ fn controller_commands_match_snapshot() {
     expect_file!["snapshots/controller.txt"].assert_eq(&site.normalize(&transcript.join("\n")));
 }
 
-// spec: WK-1907
 #[test]
 fn key_of_a_node_or_another_controller_is_refused() {
     let mut site = Site::new(SETTINGS);
@@ -77,7 +75,6 @@ fn key_of_a_node_or_another_controller_is_refused() {
     assert_eq!(site.count_ledger_lines("controllerApproved"), 1);
 }
 
-// spec: WK-1908
 #[test]
 fn no_output_shows_the_fingerprint_of_a_request() {
     let site = Site::new(SETTINGS);

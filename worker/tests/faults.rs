@@ -1,4 +1,4 @@
-//! Faults on the worker's host (F-3, F-5, F-7, F-21), with the real binary: killed at any moment, a full or read-only
+//! Faults on the worker's host, with the real binary: killed at any moment, a full or read-only
 //! disk, no inotify, and replaced directories.
 
 #![expect(
@@ -85,7 +85,6 @@ fn copy(from: &Path, to: &Path) {
     }
 }
 
-// spec: WK-80 F-3
 #[test]
 fn killed_worker_leaves_one_leaf_per_node() {
     let mut site = Site::new("admission = \"journal\"");
@@ -115,7 +114,6 @@ fn killed_worker_leaves_one_leaf_per_node() {
     site.run(&["status"]).exit(0);
 }
 
-// spec: WK-81 F-5
 #[test]
 fn full_disk_loses_nothing_and_recovers() {
     if !is_root("worker-full-disk") {
@@ -157,7 +155,6 @@ fn fill(filler: &Path, free_pages: u64) {
     file.set_len(length.saturating_sub(free_pages * 4096)).unwrap();
 }
 
-// spec: WK-81 F-7
 #[test]
 fn inode_exhaustion_and_read_only_disk_lose_nothing() {
     if !is_root("worker-read-only") {
@@ -235,7 +232,6 @@ fn assert_answered(site: &mut Site, number: u8) {
     site.accept(&node);
 }
 
-// spec: WK-82 F-21
 #[test]
 fn without_inotify_a_request_is_answered_within_ten_seconds() {
     if !is_root("worker-no-inotify") {
@@ -257,7 +253,6 @@ fn unshare_command() -> Command {
     Command::new("unshare")
 }
 
-// spec: WK-82 F-21
 #[test]
 fn replaced_directories_and_event_overflow_cost_one_poll() {
     let mut site = Site::new("admission = \"journal\"");

@@ -65,7 +65,6 @@ fn journal(now: UnixTime, part: usize) -> Vec<u8> {
     serde_json::to_vec(&Journal { machines: machines.collect(), ..Journal::empty() }).unwrap()
 }
 
-// spec: QU-23
 #[test]
 #[expect(clippy::disallowed_methods, reason = "this test starts the binary under test")]
 fn memory_limit_covers_largest_journal_and_fullest_queue() {

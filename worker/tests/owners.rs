@@ -1,5 +1,5 @@
 //! The real binary and owners: who becomes one, whose orders count, and what a malicious controller can do with files
-//! and orders (threat actors C and O).
+//! and orders.
 
 #![expect(
     clippy::unwrap_used,
@@ -95,7 +95,6 @@ impl Site {
     }
 }
 
-// spec: OA-220
 #[test]
 fn rejected_applicant_may_apply_again() {
     let site = Site::new("");
@@ -129,7 +128,6 @@ fn rejected_applicant_may_apply_again() {
     site.approve(&alice(), "owner");
 }
 
-// spec: OA-3
 #[test]
 fn owner_is_approved_by_fingerprint_and_removed_by_name() {
     let site = Site::new("");
@@ -231,7 +229,6 @@ fn owner_is_approved_by_fingerprint_and_removed_by_name() {
     site.approve(&again, "owner");
 }
 
-// spec: OA-14
 #[test]
 fn a_forged_application_makes_nobody_an_owner() {
     type Change<'a> = &'a dyn Fn(&mut ApplicationFile);
@@ -286,7 +283,6 @@ fn a_forged_application_makes_nobody_an_owner() {
     assert_eq!(site.json(&["owner", "list", "--json"]), serde_json::json!([]));
 }
 
-// spec: OA-13
 #[test]
 fn admission_mode_with_an_owner_is_enforced_and_shown() {
     for (more, admission, waits) in [
@@ -326,7 +322,6 @@ fn admission_mode_with_an_owner_is_enforced_and_shown() {
     }
 }
 
-// spec: OA-14
 #[test]
 fn only_a_valid_owner_order_admits_a_node() {
     let mut site = Site::new("");
@@ -403,7 +398,6 @@ fn only_a_valid_owner_order_admits_a_node() {
     assert_eq!(lines(&after), lines(&ledger), "nothing of it is in the ledger");
 }
 
-// spec: OA-4
 #[test]
 fn rolled_back_roster_prevents_start_with_a_hint() {
     let site = Site::new("");
@@ -426,7 +420,6 @@ fn rolled_back_roster_prevents_start_with_a_hint() {
     site.run(&["once"]).exit(0);
 }
 
-// spec: OA-15
 #[test]
 fn irregular_files_in_owner_queue_are_skipped() {
     type Put = fn(&Site, &Path);
@@ -504,7 +497,6 @@ fn irregular_files_in_owner_queue_are_skipped() {
     assert_eq!(site.controller.freshness(&node.node_id).unwrap().nonce, request.nonce);
 }
 
-// spec: ST-612
 #[test]
 fn interactive_approval_needs_the_matching_fingerprint() {
     let site = Site::new("");

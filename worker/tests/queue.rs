@@ -1,4 +1,4 @@
-//! Threat group Q with the real binary: unexpected entries in the shared directories. Each case is refused without
+//! The real binary meets unexpected entries in the shared directories. Each case is refused without
 //! changing receipts, ledger or answers, and another node is still served.
 
 #![expect(
@@ -102,29 +102,28 @@ const FORGED: &[u8] = br#"{"schemaVersion":1,"nodeId":"x","success":true}"#;
 
 type Put = fn(&Site, &Path);
 
-// spec: QU-24
 #[test]
-fn q1_q2_q3_q5_irregular_files_are_skipped_and_logged() {
+fn irregular_files_are_skipped_and_logged() {
     let valid = || request(&bad(), now().plus(secs(600))).to_bytes().unwrap();
     let rows: Vec<(&str, &str, Put)> = vec![
-        ("Q-1 FIFO", "", |_, at| nix::unistd::mkfifo(at, nix::sys::stat::Mode::from_bits_truncate(0o640)).unwrap()),
-        ("Q-1 socket", "", |_, at| drop(std::os::unix::net::UnixListener::bind(at).unwrap())),
-        ("Q-1 directory", "", |_, at| std::fs::create_dir(at).unwrap()),
-        ("Q-1 link to /dev/zero", "", |_, at| symlink("/dev/zero", at).unwrap()),
-        ("Q-1 link to the CA's key", "", |s, at| symlink(s.path("worker/ca/issuing.key"), at).unwrap()),
-        ("Q-1 hard link to the root's key", "", |s, at| {
+        ("FIFO", "", |_, at| nix::unistd::mkfifo(at, nix::sys::stat::Mode::from_bits_truncate(0o640)).unwrap()),
+        ("socket", "", |_, at| drop(std::os::unix::net::UnixListener::bind(at).unwrap())),
+        ("directory", "", |_, at| std::fs::create_dir(at).unwrap()),
+        ("link to /dev/zero", "", |_, at| symlink("/dev/zero", at).unwrap()),
+        ("link to the CA's key", "", |s, at| symlink(s.path("worker/ca/issuing.key"), at).unwrap()),
+        ("hard link to the root's key", "", |s, at| {
             std::fs::hard_link(s.path("worker/ca/root.key"), at).unwrap();
         }),
-        ("Q-1 dangling link", "", |_, at| symlink("nowhere", at).unwrap()),
-        ("Q-2 10 GB of nothing", "", |_, at| {
+        ("dangling link", "", |_, at| symlink("nowhere", at).unwrap()),
+        ("10 GB of nothing", "", |_, at| {
             std::fs::File::create(at).unwrap().set_len(10 << 30).unwrap();
             set_mode(at, 0o640);
         }),
-        ("Q-2 one byte over the cap", "", |_, at| {
+        ("one byte over the cap", "", |_, at| {
             std::fs::write(at, vec![b' '; EnrollmentRequest::MAX + 1]).unwrap();
             set_mode(at, 0o640);
         }),
-        ("Q-5 no bytes", "", |_, at| {
+        ("no bytes", "", |_, at| {
             std::fs::write(at, b"").unwrap();
             set_mode(at, 0o640);
         }),
@@ -139,12 +138,12 @@ fn q1_q2_q3_q5_irregular_files_are_skipped_and_logged() {
     }
     // Valid requests under other file names.
     for (name, file) in [
-        ("Q-3 not renamed yet", format!("{}.json.tmp", bad().node_id)),
-        ("Q-3 upper case", format!("{}.json", bad().node_id.as_str().to_uppercase())),
-        ("Q-3 a line end", format!("x\n{}", file_of(&bad()))),
-        ("Q-3 255 bytes", format!("{}.json", "a".repeat(250))),
-        ("Q-3 hidden", format!(".{}", file_of(&bad()))),
-        ("Q-5 written beside", format!(".{}.pending", file_of(&bad()))),
+        ("not renamed yet", format!("{}.json.tmp", bad().node_id)),
+        ("upper case", format!("{}.json", bad().node_id.as_str().to_uppercase())),
+        ("a line end", format!("x\n{}", file_of(&bad()))),
+        ("255 bytes", format!("{}.json", "a".repeat(250))),
+        ("hidden", format!(".{}", file_of(&bad()))),
+        ("written beside", format!(".{}.pending", file_of(&bad()))),
     ] {
         let site = site();
         site.controller.put(&format!("nodes/enrollment-requests/{file}"), &valid());
@@ -173,9 +172,8 @@ impl Drop for Stop<'_> {
     }
 }
 
-// spec: QU-24
 #[test]
-fn q2_q5_changing_file_is_answered_only_when_complete() {
+fn changing_file_is_answered_only_when_complete() {
     let site = site();
     let at = site.path(REQUESTS).join(file_of(&bad()));
     let whole = request(&bad(), now().plus(secs(600))).to_bytes().unwrap();
@@ -199,43 +197,41 @@ fn q2_q5_changing_file_is_answered_only_when_complete() {
         // Stop even if a turn below fails, or the scope would wait for the writers forever.
         let _stop = Stop(&stop);
         for _ in 0..20 {
-            run_timed("Q-2", &site);
+            run_timed("half written", &site);
         }
     });
     if let Some(answer) = site.controller.answer(&bad().node_id) {
         assert_eq!(answer.request_hash, request_hash(&whole), "only the whole of it is a request");
     }
     site.controller.put(&format!("nodes/enrollment-requests/{}", file_of(&bad())), &whole);
-    run_timed("Q-2", &site);
+    run_timed("half written", &site);
     site.accept(&bad());
     let ledger = std::fs::read_to_string(site.path("worker/ledger.jsonl")).unwrap();
     assert_eq!(ledger.matches("\"kind\":\"issued\"").count(), 1);
 }
 
-// spec: QU-24
 #[test]
-fn q4_100000_files_are_scanned_partially_and_reported() {
+fn huge_directories_are_scanned_partially_and_reported() {
     let site = site();
     let dir = site.path(REQUESTS);
     for number in 0..100_000_u32 {
         std::fs::File::create(dir.join(format!("rubbish-{number:06}"))).unwrap();
     }
     let before = worker_output(&site);
-    let outcome = run_timed("Q-4", &site);
+    let outcome = run_timed("many files", &site);
     outcome.expect(0, "65536");
     assert!(outcome.err.lines().count() < 80, "{} lines", outcome.err.lines().count());
     assert_eq!(worker_output(&site), before);
     for entry in std::fs::read_dir(&dir).unwrap() {
         std::fs::remove_file(entry.unwrap().path()).unwrap();
     }
-    assert_harmless("Q-4", &site);
+    assert_harmless("many files", &site);
 }
 
 type Change = fn(&mut Site, &mut EnrollmentRequest);
 
-// spec: QU-24
 #[test]
-fn q6_journal_mismatch_is_refused_by_field() {
+fn journal_mismatch_is_refused_by_field() {
     let rows: Vec<(&str, Change)> = vec![
         ("taskId", |_, queued| queued.task_id = TestNode::new(9).task_id),
         ("taskId", |site, _| {
@@ -295,9 +291,8 @@ fn q6_journal_mismatch_is_refused_by_field() {
     assert_eq!(worker_output(&site), before);
 }
 
-// spec: QU-24
 #[test]
-fn q7_existing_answer_path_is_replaced_never_followed() {
+fn existing_answer_path_is_replaced_never_followed() {
     let rows: Vec<(&str, Put)> = vec![
         ("a forged answer", |_, at| std::fs::write(at, FORGED).unwrap()),
         ("an answer of an older request", |site, at| {
@@ -332,26 +327,24 @@ fn q7_existing_answer_path_is_replaced_never_followed() {
     }
 }
 
-// spec: QU-24
 #[test]
-fn q8_expired_request_is_refused_and_leaf_is_reused() {
+fn expired_request_is_refused_and_leaf_is_reused() {
     let site = site();
     site.controller.put_request(&request(&bad(), now().minus(secs(1))));
-    run_timed("Q-8", &site).expect_counts(0, &[("refused", 1)]);
+    run_timed("expired", &site).expect_counts(0, &[("refused", 1)]);
     assert!(!site.controller.answer(&bad().node_id).unwrap().success);
     site.controller.request_certificate(&bad());
-    run_timed("Q-8", &site).expect_counts(0, &[("issued", 1)]);
+    run_timed("expired", &site).expect_counts(0, &[("issued", 1)]);
     site.accept(&bad());
     // The controller discards that answer and rewrites the request, and the same certificate goes out.
     std::fs::remove_file(site.path(ANSWERS).join(file_of(&bad()))).unwrap();
     site.controller.put_request(&request(&bad(), now().plus(secs(599))));
-    run_timed("Q-8", &site).expect_counts(0, &[("reused", 1)]);
+    run_timed("expired", &site).expect_counts(0, &[("reused", 1)]);
     site.accept(&bad());
     let ledger = std::fs::read_to_string(site.path("worker/ledger.jsonl")).unwrap();
     assert_eq!(ledger.matches("\"kind\":\"issued\"").count(), 1);
 }
 
-// spec: QU-240
 #[test]
 fn blocked_answer_paths_are_reported_and_block_nothing_else() {
     let site = site();

@@ -75,7 +75,6 @@ impl Site {
     }
 }
 
-// spec: OA-43
 #[test]
 fn additional_key_acts_for_same_person_until_revoked() {
     let mut site = Site::with_owner();
@@ -141,7 +140,6 @@ fn additional_key_acts_for_same_person_until_revoked() {
     assert_eq!(site.count_rosters(), 7);
 }
 
-// spec: OA-43
 #[test]
 fn keys_per_owner_are_limited() {
     let site = Site::with_owner();
@@ -169,7 +167,6 @@ fn page_kinds_args<'a>(args: &[&'a str]) -> Vec<&'a str> {
     [&["roster", "page-kinds"], args].concat()
 }
 
-// spec: OA-44
 #[test]
 fn rule_changes_are_shown_before_confirmation() {
     let bare = Site::new("");
@@ -236,7 +233,6 @@ fn rule_changes_are_shown_before_confirmation() {
 }
 
 /// A passkey for orders, from its owner's confirmation to the order that it signs.
-// spec: OA-45
 #[test]
 fn confirmed_passkey_signs_only_page_kinds() {
     let site = Site::with_owner();

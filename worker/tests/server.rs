@@ -42,7 +42,6 @@ fn ledger_lines(site: &Site) -> usize {
     std::fs::read_to_string(site.path("worker/ledger.jsonl")).unwrap().lines().count()
 }
 
-// spec: BK-30
 #[test]
 fn doctor_names_an_expiring_certificate_of_the_directory() {
     let site = Site::new(NAMES);
@@ -54,7 +53,6 @@ fn doctor_names_an_expiring_certificate_of_the_directory() {
     site.run(&["doctor"]).expect(1, "sign-directory");
 }
 
-// spec: LD-21
 #[test]
 fn directory_server_gets_configured_names_and_lifetime() {
     let site = Site::new(NAMES);
@@ -89,7 +87,6 @@ fn site_names() -> EndpointNames {
     EndpointNames::new(vec!["directory.example".parse().unwrap(), "192.0.2.7".parse().unwrap()]).unwrap()
 }
 
-// spec: LD-22
 #[test]
 fn other_names_are_refused_and_nothing_is_written() {
     let mut site = Site::new("admission = \"journal\"");
@@ -116,7 +113,6 @@ fn other_names_are_refused_and_nothing_is_written() {
     sign(&none, &["directory.example"]).expect(78, "[directory]");
 }
 
-// spec: LD-22
 #[test]
 fn former_node_name_is_refused_until_certificate_expires() {
     let mut site = Site::new("admission = \"journal\"");
@@ -142,7 +138,6 @@ fn former_node_name_is_refused_until_certificate_expires() {
     assert_eq!(ledger_lines(&site), before + 1);
 }
 
-// spec: LD-22
 #[test]
 fn no_node_gets_a_name_of_the_directorys_server() {
     let mut site = Site::new("admission = \"journal\"\n[directory]\nnames = [\"n1.example\"]\n");

@@ -184,7 +184,6 @@ impl Fleet {
     }
 }
 
-// spec: WK-63
 #[test]
 fn real_step_ca_signs_node_endpoint_and_directory_certificates() {
     if !has_step_ca("worker-step-ca") {
@@ -219,7 +218,6 @@ fn real_step_ca_signs_node_endpoint_and_directory_certificates() {
     assert_eq!(fleet.ca(1), None);
 }
 
-// spec: WK-63 F-15
 #[test]
 fn step_ca_refusal_is_reported_and_nothing_is_stored() {
     if !has_step_ca("worker-step-ca-refusals") {
@@ -249,7 +247,6 @@ fn step_ca_refusal_is_reported_and_nothing_is_stored() {
     fleet.site.accept(&node);
 }
 
-// spec: WK-79
 #[test]
 fn step_ca_init_validates_inputs_and_discards_root_key() {
     let fleet = Fleet::new();
@@ -281,7 +278,6 @@ fn step_ca_init_validates_inputs_and_discards_root_key() {
         .expect(1, "require [ca] kind = \"step-ca\"");
 }
 
-// spec: BK-6
 #[test]
 fn renewal_takes_a_newer_intermediate_of_step_ca() {
     if !has_step_ca("worker-step-ca-renewal") {
@@ -313,7 +309,6 @@ fn renewal_takes_a_newer_intermediate_of_step_ca() {
     fleet.site.accept(&node);
 }
 
-// spec: BK-22
 #[test]
 fn repeated_revocation_needs_the_new_intermediate_of_step_ca() {
     let fleet = Fleet::initialized();

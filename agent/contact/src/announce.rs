@@ -211,7 +211,6 @@ async fn connect(endpoint: &Endpoint) -> Result<TlsStream<TcpStream>, Failure> {
 mod tests {
     use super::*;
 
-    // spec: FC-12
     #[test]
     fn pauses_are_those_of_the_protocol() {
         let retries = [0, 1, 2, 3, 4, 5, u32::MAX].map(|failures| pause_after(None, failures).as_secs());
@@ -219,7 +218,6 @@ mod tests {
         assert_eq!([Progress::Waiting, Progress::Forgotten].map(|it| pause_after(Some(it), 3).as_secs()), [15, 3600]);
     }
 
-    // spec: FC-12
     #[test]
     fn only_the_specified_answers_are_accepted() {
         let parse = |was_poll, status, body: &str| {

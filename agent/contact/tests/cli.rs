@@ -23,7 +23,6 @@ fn iso(options: &str) -> String {
     format!("genisoimage -quiet {options} -o dev/sr0 user-data meta-data")
 }
 
-// spec: FC-8
 #[test]
 fn volume_labeled_cidata_is_read_as_iso_or_fat() {
     let fat = "mformat -C -f 1440 -v CIDATA -i dev/vdb1 ::; mcopy -i dev/vdb1 user-data ::";
@@ -33,7 +32,6 @@ fn volume_labeled_cidata_is_read_as_iso_or_fat() {
     }
 }
 
-// spec: FC-8, FC-9
 #[test]
 fn other_volumes_are_ignored_and_broken_ones_explained() {
     let after = |command: &str| format!("{command}; {}", iso("-V cidata -J -r"));
@@ -51,7 +49,6 @@ fn other_volumes_are_ignored_and_broken_ones_explained() {
     }
 }
 
-// spec: FC-10
 #[test]
 fn status_says_joined_only_while_it_is_a_node() {
     let with_agent_files =

@@ -182,7 +182,6 @@ mod tests {
         [read("a"), read("policies/b"), read_status(directory).unwrap().unwrap().hostname.to_string()]
     }
 
-    // spec: PV-15, PV-19
     #[test]
     fn crash_leaves_one_whole_set_and_the_same_key() {
         for point in 0..200 {

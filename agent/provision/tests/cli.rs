@@ -28,7 +28,6 @@ fn run(prepare: &str, arguments: &str) -> (Option<i32>, String) {
     (output.status.code(), String::from_utf8(output.stdout).unwrap())
 }
 
-// spec: PV-16
 #[test]
 fn status_fails_when_credentials_are_missing_expired_or_orphaned() {
     for (prepare, state, code) in [
@@ -44,7 +43,6 @@ fn status_fails_when_credentials_are_missing_expired_or_orphaned() {
     }
 }
 
-// spec: PV-15
 #[test]
 fn directory_that_the_timer_cannot_write_is_refused() {
     for (directory, code) in [("/root/choria", 78), ("/usr/local/etc", 78), ("choria", 78), ("/etc/choria", 1)] {
@@ -53,7 +51,6 @@ fn directory_that_the_timer_cannot_write_is_refused() {
     }
 }
 
-// spec: PV-16
 #[test]
 fn credentials_are_due_after_a_rename_or_rekey() {
     let is_due = |node: &str, name: &str| run(&write_set(2998, 2999), &format!("is-due {node} {name} 1800000000")).1;
@@ -63,7 +60,6 @@ fn credentials_are_due_after_a_rename_or_rekey() {
     );
 }
 
-// spec: PV-16
 #[test]
 fn renew_explains_an_agent_without_provisioning() {
     for (agent_exit, exit, is_explained) in [(0, 0, false), (78, 78, false), (64, 1, true)] {
@@ -75,7 +71,6 @@ fn renew_explains_an_agent_without_provisioning() {
     }
 }
 
-// spec: JT-14
 #[test]
 fn token_in_an_argument_is_not_quoted() {
     for arguments in ["eyJ9.e30.c2VjcmV0 2>&1", "renew eyJ9.e30.c2VjcmV0 2>&1"] {

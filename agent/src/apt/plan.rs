@@ -1,7 +1,7 @@
 //! The one resolver behind both the count and the installation.
 //!
 //! Packages are excluded by pins in a temporary file that only our own apt reads. The machine's holds and marks
-//! therefore never change, and an upgrade passes no package name to `apt-get` (E-5).
+//! therefore never change, and an upgrade passes no package name to `apt-get`.
 
 use std::collections::BTreeSet;
 use std::fs::File;

@@ -1,4 +1,4 @@
-//! Notices that an installation makes no progress, and names what it waits for. Nothing may interrupt dpkg (F-20), so
+//! Notices that an installation makes no progress, and names what it waits for. Nothing may interrupt dpkg, so
 //! a person has to decide.
 //!
 //! The job does this because the daemon's sandbox hides other processes. It leaves its note in a file for the daemon.

@@ -14,7 +14,6 @@ use super::version::{compare, newer_installed_kernel};
 use super::{check, machine};
 use crate::host::scratch::Scratch;
 
-// spec: UP-4
 #[test]
 fn versions_and_kernels_are_in_debians_order() {
     let rising =
@@ -37,7 +36,6 @@ fn versions_and_kernels_are_in_debians_order() {
     }
 }
 
-// spec: UP-3
 #[test]
 fn origins_decide_what_is_a_security_update() {
     let policy = |installed| {
@@ -64,7 +62,6 @@ fn origins_decide_what_is_a_security_update() {
     }
 }
 
-// spec: UP-5
 #[test]
 fn summaries_and_results_are_bounded_whatever_apt_prints() {
     let long = "\"\\\u{1b}語".repeat(70);
@@ -94,7 +91,6 @@ fn summaries_and_results_are_bounded_whatever_apt_prints() {
     assert!(json::to_string(&json::to_string(&result).unwrap()).unwrap().len() < 48 * 1024);
 }
 
-// spec: UP-2
 #[test]
 fn list_age_is_oldest_list_unless_refreshed() {
     let scratch = Scratch::new();
@@ -112,7 +108,6 @@ fn list_age_is_oldest_list_unless_refreshed() {
     }
 }
 
-// spec: UP-13
 #[tokio::test(start_paused = true)]
 async fn lock_wait_times_out_and_names_the_owner() {
     let (scratch, deadline) = (Scratch::new(), Instant::now() + Duration::from_secs(600));

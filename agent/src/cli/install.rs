@@ -96,7 +96,6 @@ fn is_live_system(mounts: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
-    // spec: JN-630
     #[test]
     fn disk_root_is_not_a_live_system() {
         for (mounts, live) in [

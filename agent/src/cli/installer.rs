@@ -318,7 +318,6 @@ mod tests {
     use super::*;
     use crate::host::scratch::Scratch;
 
-    // spec: AG-32
     #[test]
     fn oversized_binary_is_refused_not_truncated() {
         let scratch = Scratch::new();
@@ -333,7 +332,6 @@ mod tests {
         assert!(refused.code == 1 && refused.message.contains("64 MiB"), "{refused:?}");
     }
 
-    // spec: AG-441
     #[test]
     fn invalid_policy_is_refused_before_staging() {
         let scratch = Scratch::new();

@@ -216,7 +216,6 @@ mod tests {
         format!(r#"{{"schemaVersion":1,"memory":{memory},"keys":[],{more}"untold":[],"done":[]}}"#)
     }
 
-    // spec: AG-281
     #[test]
     fn runs_in_the_same_second_stay_distinct() {
         let boot: BootId = "00000000-0000-4000-8000-000000000001".parse().unwrap();
@@ -229,7 +228,6 @@ mod tests {
         assert_eq!((killed.exit, killed.began), (None, 100));
     }
 
-    // spec: AO-19
     #[test]
     fn stopped_instance_does_not_start_again() {
         let scratch = Scratch::new();
@@ -253,7 +251,6 @@ mod tests {
         assert!(!remove_identity::is_in_progress(&scratch.root()));
     }
 
-    // spec: SD-280
     #[test]
     fn intentional_exit_is_success_for_systemd() {
         let unit = crate::install::stage::UNIT;
@@ -261,7 +258,6 @@ mod tests {
         assert_eq!(line.split(' ').map(|word| word.parse::<u8>().unwrap()).collect::<Vec<_>>(), SUCCESS_CODES);
     }
 
-    // spec: AO-19
     #[test]
     fn systemd_does_not_restart_after_stop_or_removal() {
         let unit = crate::install::stage::UNIT;

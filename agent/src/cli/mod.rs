@@ -321,7 +321,6 @@ mod tests {
         }
     }
 
-    // spec: AO-102
     #[test]
     fn help_text_fits_in_80_columns() {
         let long: Vec<_> = AFTER_HELP.lines().filter(|line| line.chars().count() > 80).collect();

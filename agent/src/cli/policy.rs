@@ -181,7 +181,6 @@ mod tests {
     use super::*;
     use crate::host::scratch::Scratch;
 
-    // spec: AG-443
     #[test]
     fn subcommands_edit_policy_or_exit_78_if_invalid() {
         let scratch = Scratch::new();
@@ -205,7 +204,6 @@ mod tests {
         assert_eq!(code(PolicyVerb::Allow(kind())), Err(CONFIG));
     }
 
-    // spec: AG-443
     #[test]
     fn json_lists_each_kind_with_rule_and_source() {
         let rule = RuleInForce { kind: OrderKind::SshKey, rule: Rule::TwoOwners, from: RuleSource::BuiltIn };

@@ -117,7 +117,6 @@ mod tests {
     use crate::host::state::StateFile;
     use crate::identity::key;
 
-    // spec: AG-45
     #[test]
     fn rekey_needs_the_lock_a_key_and_confirmation() {
         let scratch = Scratch::new();
@@ -155,7 +154,6 @@ mod tests {
         assert!(status.summary().contains("lucia-node-agent join"), "{}", status.summary());
     }
 
-    // spec: AO-100
     #[test]
     fn rekey_after_removal_suggests_joining_again() {
         let scratch = Scratch::new();

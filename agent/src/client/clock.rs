@@ -52,7 +52,6 @@ mod tests {
 
     use super::*;
 
-    // spec: AG-7
     #[test]
     fn local_clock_jump_does_not_move_controller_time() {
         let start = UnixTime::from_secs(1_800_000_000);

@@ -245,7 +245,6 @@ mod tests {
         }
     }
 
-    // spec: AG-80
     #[test]
     fn proxy_setting_takes_a_ca_but_no_password() {
         let good = "controller-url = \"https://[fd00::1]:1\"\ncontroller-name = \"c\"\n[proxy]\n";

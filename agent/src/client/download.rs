@@ -1,4 +1,4 @@
-//! Downloads a file that an order names (T-10). The controller is trusted for nothing but the bytes' arrival.
+//! Downloads a file that an order names. The controller is trusted for nothing but the bytes' arrival.
 
 use std::time::Duration;
 
@@ -152,7 +152,6 @@ mod tests {
         CallError::Refused { code, message: String::new(), retry_after: Some(Duration::from_secs(seconds)) }
     }
 
-    // spec: SU-6 (T-10)
     #[tokio::test(start_paused = true)]
     async fn cut_download_resumes_and_obeys_retry_after() {
         let (content, took) = download(async |content| {
@@ -164,7 +163,6 @@ mod tests {
         assert!(took >= Duration::from_secs(20 * 40));
     }
 
-    // spec: SU-6 (T-10)
     #[tokio::test(start_paused = true)]
     async fn download_without_end_fails_after_thirty_minutes() {
         let slow = download(async |_| std::future::pending().await).await;
@@ -175,7 +173,6 @@ mod tests {
         }
     }
 
-    // spec: SU-5
     #[tokio::test(start_paused = true)]
     async fn other_bytes_and_final_refusals_end_the_download() {
         let (swapped, _) = download(async |content| {

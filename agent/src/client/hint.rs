@@ -87,7 +87,6 @@ mod tests {
     use super::*;
 
     /// The refusal is the same for every reason, so the fix lists them all and says where to find out which applies.
-    // spec: AO-95
     #[test]
     fn refused_identity_hint_lists_every_reason() {
         let hint = for_code(Code::NodeIdentityInvalid);

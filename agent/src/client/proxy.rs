@@ -281,7 +281,6 @@ mod tests {
         })
     }
 
-    // spec: AG-81
     #[test]
     fn only_a_bare_200_opens_the_tunnel() {
         for answer in [
@@ -323,7 +322,6 @@ mod tests {
         }
     }
 
-    // spec: AG-81
     #[tokio::test]
     async fn peer_that_sends_first_is_not_a_proxy() {
         let (ours, mut theirs) = tokio::io::duplex(1024);
@@ -332,7 +330,6 @@ mod tests {
         assert_eq!(ConnectFailure::from_error(&refused.unwrap_err()), ConnectFailure::Head(BadHead::NotHttp));
     }
 
-    // spec: AG-81
     #[test]
     fn an_endless_head_ends_at_eight_kilobytes() {
         let endless = format!("HTTP/1.1 200 OK\r\n{}", "X: aaaaaaaaaaaaaaaaaaaaaaaaaaa\r\n".repeat(2000));
@@ -343,7 +340,6 @@ mod tests {
         assert_eq!(connect_with_response(most.as_bytes(), 4096), Ok(()));
     }
 
-    // spec: AG-81
     #[test]
     fn mutated_response_never_opens_a_tunnel_or_panics() {
         let answer = b"HTTP/1.1 200 OK\r\nVia: 1.1 p\r\n\r\n".to_vec();
@@ -358,7 +354,6 @@ mod tests {
         }
     }
 
-    // spec: AG-82
     #[test]
     fn every_failure_has_its_own_hint() {
         let io = || io::Error::from(io::ErrorKind::Other);

@@ -130,7 +130,6 @@ pub fn parse_retry_after(value: &str) -> Option<Duration> {
 mod tests {
     use super::*;
 
-    // spec: AG-5
     #[test]
     fn pauses_stay_in_their_bounds_and_spread() {
         for policy in [RetryPolicy::UNREACHABLE, RetryPolicy::WAITING, RetryPolicy::AGENT_FAULT, RetryPolicy::REFUSED] {
@@ -148,7 +147,6 @@ mod tests {
         }
     }
 
-    // spec: AG-323
     #[test]
     fn backoff_counts_are_independent_per_policy() {
         let plain = |policy: RetryPolicy| RetryPolicy { jitter: false, ..policy };
@@ -179,7 +177,6 @@ mod tests {
         }
     }
 
-    // spec: RN-4
     #[test]
     fn renewal_takes_the_steps_of_the_reference() {
         let mut backoff = Backoff::new(1);
@@ -190,7 +187,6 @@ mod tests {
         assert_eq!(backoff.next_delay(RetryPolicy::RENEWAL, None).as_secs(), 30);
     }
 
-    // spec: AG-5
     #[test]
     fn retry_after_is_honoured_up_to_an_hour() {
         for (value, secs) in
@@ -214,7 +210,6 @@ mod tests {
     }
 
     /// The agent's reaction to every refusal.
-    // spec: AG-6
     #[test]
     fn only_a_refused_identity_backs_off_to_an_hour() {
         for code in Code::ALL {

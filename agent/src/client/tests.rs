@@ -38,7 +38,6 @@ fn replies(list: Vec<FakeReply>) -> impl FnMut(&SeenCall) -> FakeReply + 'static
     with_challenges(move |_| list.next().unwrap_or_else(|| FakeReply::Ok("{}".into())))
 }
 
-// spec: AG-11
 #[tokio::test(start_paused = true)]
 async fn response_includes_the_next_challenge() {
     let fake = FakeController::new(&node_key(), replies(vec![]));
@@ -54,7 +53,6 @@ async fn response_includes_the_next_challenge() {
     assert_eq!(fake.count(Endpoint::MachineChallenge), 2);
 }
 
-// spec: AG-12
 #[tokio::test(start_paused = true)]
 async fn refused_challenge_is_retried_exactly_once() {
     let fake = FakeController::new(&node_key(), replies(vec![]));
@@ -73,7 +71,6 @@ async fn refused_challenge_is_retried_exactly_once() {
     assert_eq!(fake.count(MachineState), 2);
 }
 
-// spec: AG-13
 #[tokio::test(start_paused = true)]
 async fn get_is_tried_three_times_and_post_once() {
     let fake = FakeController::new(&node_key(), replies(vec![FakeReply::Down, FakeReply::Down, FakeReply::Down]));
@@ -99,7 +96,6 @@ async fn get_is_tried_three_times_and_post_once() {
     assert_eq!(fake.count(Endpoint::Progress), 1);
 }
 
-// spec: AG-14
 #[tokio::test(start_paused = true)]
 async fn responses_from_other_servers_are_detected() {
     for status in [200, 202, 301, 302, 307, 400, 401, 403, 404, 407, 410, 451, 500, 502, 503] {
@@ -118,7 +114,6 @@ async fn responses_from_other_servers_are_detected() {
 }
 
 /// How the client handles every error code.
-// spec: AG-6
 #[tokio::test(start_paused = true)]
 async fn every_refusal_reaches_the_caller_with_its_code() {
     for code in Code::ALL {
@@ -133,7 +128,6 @@ async fn every_refusal_reaches_the_caller_with_its_code() {
     assert_eq!(error.retry_after(), Some(Duration::from_secs(77)));
 }
 
-// spec: AG-7
 #[tokio::test(start_paused = true)]
 async fn the_controllers_time_is_known_after_the_first_challenge() {
     let ten_years = Duration::from_secs(3650 * 86_400);
@@ -171,7 +165,6 @@ async fn only_node_calls_include_the_certificate() {
     assert!(matches!(error, CallError::NoCertificate));
 }
 
-// spec: AG-14
 #[tokio::test(start_paused = true)]
 async fn malformed_success_body_is_a_bad_answer() {
     let fake = FakeController::new(

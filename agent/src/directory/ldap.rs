@@ -156,7 +156,7 @@ async fn bind_and_search(
                 let _ = stream.shutdown().await;
                 return if code == 0 && shown { Ok(()) } else { Err(LdapError::Group(code)) };
             }
-            // Referrals are never followed (D-2).
+            // Referrals are never followed.
             _ => return Err(LdapError::Malformed),
         }
     }

@@ -65,7 +65,6 @@ pub fn custom_keys_file(effective_config: &str) -> Option<&str> {
 mod tests {
     use super::*;
 
-    // spec: DI-3
     #[test]
     fn drop_in_adds_a_location_and_keeps_defaults() {
         assert!(DROP_IN.starts_with(MARK) && DROP_IN.ends_with('\n'));
@@ -91,7 +90,6 @@ mod tests {
     }
 
     /// Debian reads drop-ins before its own file, so ours would win over an administrator's line there.
-    // spec: DI-13
     #[test]
     fn custom_key_locations_are_detected() {
         for none in [

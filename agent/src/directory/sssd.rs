@@ -1,5 +1,5 @@
 //! sssd's configuration (sssd.conf(5), sssd-ldap(5)). It is rendered from the answer, then parsed back and compared, so
-//! that no value can inject a line (D-3).
+//! that no value can inject a line.
 //!
 //! There is no `services =` line. Debian starts sssd's responders by their sockets, and with such a line the sockets fail
 //! and leave the system degraded.

@@ -1,5 +1,5 @@
 //! The directories under `/etc` that the agent writes to. Each is opened one component at a time from the root,
-//! checking every component through its own descriptor and following no symlinks (D-7).
+//! checking every component through its own descriptor and following no symlinks.
 
 use lucia_durable::{DirError, DirRules, FileContents, FileName, FileRules, Owner, PrivateDir, ReadError};
 
@@ -110,7 +110,6 @@ mod tests {
         scratch
     }
 
-    // spec: KF-7 (D-7)
     #[test]
     fn every_path_component_must_be_private() {
         for dir in EtcDir::ALL {

@@ -42,7 +42,6 @@ mod tests {
     use super::*;
     use crate::host::scratch::Scratch;
 
-    // spec: HB-31
     #[test]
     fn address_is_reported_with_the_mac_of_its_interface() {
         let scratch = Scratch::new();

@@ -88,7 +88,6 @@ pub(crate) fn local_file_systems(mountinfo: &str) -> Vec<LocalFileSystem<'_>> {
 mod tests {
     use super::*;
 
-    // spec: LG-20, RS-13
     #[test]
     fn disks_count_once_and_covered_ones_are_not_entered() {
         let mountinfo = [

@@ -70,7 +70,6 @@ pub(crate) fn sanitize<const MAX: usize>(text: &str) -> Option<Text<1, MAX>> {
 mod tests {
     use super::*;
 
-    // spec: AG-61
     #[test]
     fn hardware_text_is_sanitized_for_display() {
         for (text, want) in [

@@ -107,7 +107,6 @@ mod tests {
         RunExit::new(&run(began), before, Duration::from_secs(at), exit, "why".into())
     }
 
-    // spec: AG-281
     #[test]
     fn quick_exits_count_until_a_long_or_clean_run() {
         let first = end(100, None, 101, 78);
@@ -121,7 +120,6 @@ mod tests {
         assert_eq!(end(112, Some(&other), 113, 1).times, 1, "that was before a reboot");
     }
 
-    // spec: AG-281
     #[test]
     fn run_without_exit_record_counts_as_killed() {
         let before = |began: Option<u64>, ended: Option<&RunExit>, digit| {

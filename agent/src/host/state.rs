@@ -424,7 +424,6 @@ mod tests {
     use super::*;
     use crate::host::scratch::Scratch;
 
-    // spec: AG-3
     #[test]
     fn one_process_writes_and_a_reader_cannot() {
         let scratch = Scratch::new();
@@ -442,7 +441,6 @@ mod tests {
         assert_eq!(StateDir::subcommand_holding_lock(&root).unwrap(), None);
     }
 
-    // spec: AG-3
     #[test]
     fn modes_links_and_sizes_are_enforced() {
         use std::os::unix::fs::PermissionsExt as _;
@@ -462,7 +460,6 @@ mod tests {
         assert!(matches!(state.read(StateFile::Installed), Err(StateError::Read(_))));
     }
 
-    // spec: AG-3
     #[test]
     fn directory_open_to_others_is_refused() {
         use std::os::unix::fs::PermissionsExt as _;
@@ -483,7 +480,6 @@ mod tests {
         assert!(matches!(StateDir::lock(&root, "test"), Err(StateError::Dir(_))), "a link");
     }
 
-    // spec: OR-441
     #[test]
     fn file_from_newer_agent_is_refused_by_name() {
         for file in StateFile::ALL.iter().copied() {

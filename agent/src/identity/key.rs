@@ -208,7 +208,6 @@ mod tests {
         key.public().fingerprint().to_string()
     }
 
-    // spec: AG-8
     #[test]
     fn a_key_is_made_once() {
         let scratch = Scratch::new();
@@ -222,7 +221,6 @@ mod tests {
         assert_ne!(fingerprint(&load_or_generate(&mut state, KeyStorage::File).unwrap()), fingerprint(&first));
     }
 
-    // spec: AG-8
     #[test]
     fn a_lost_or_damaged_key_is_never_replaced() {
         let scratch = Scratch::new();
@@ -265,7 +263,6 @@ mod tests {
         }
     }
 
-    // spec: TP-2
     #[test]
     fn sealed_file_has_only_the_public_key() {
         let plain = generate(KeyStorage::File, &WORKING).unwrap();
@@ -277,7 +274,6 @@ mod tests {
         assert!((0..text.len()).all(|cut| KeyFile::parse(&text.as_bytes()[..cut]).is_err()));
     }
 
-    // spec: TP-3
     #[test]
     fn conversion_to_another_key_is_refused() {
         let plain = generate(KeyStorage::File, &WORKING).unwrap();
@@ -289,7 +285,6 @@ mod tests {
         assert!(matches!(store_converted(&state, &other), Err(KeyError::Changed)));
     }
 
-    // spec: TP-3
     #[test]
     fn crash_during_a_conversion_leaves_a_usable_key() {
         for (from, to) in [(KeyStorage::File, KeyStorage::Tpm), (KeyStorage::Tpm, KeyStorage::File)] {

@@ -194,7 +194,6 @@ mod tests {
         key::load(state).unwrap().public().fingerprint().node_id()
     }
 
-    // spec: AG-43
     #[test]
     fn rekey_replaces_the_key_and_backs_it_up() {
         let (scratch, mut state) = node();
@@ -214,7 +213,6 @@ mod tests {
         assert_ne!(again.backup, done.backup, "no former key takes another's place");
     }
 
-    // spec: AG-43
     #[test]
     fn crash_loses_no_key_and_retry_completes() {
         for nth in 0.. {
@@ -239,7 +237,6 @@ mod tests {
         }
     }
 
-    // spec: AG-300
     #[test]
     fn lost_or_damaged_key_is_replaced_despite_crashes() {
         for damaged in [None, Some(&b""[..]), Some(&b"no key"[..])] {
@@ -274,7 +271,6 @@ mod tests {
         }
     }
 
-    // spec: AG-301
     #[test]
     fn joining_machine_needs_no_installer_record() {
         let (_scratch, state) = node();
@@ -301,7 +297,6 @@ mod tests {
         assert_eq!(InstalledFacts::read(&state).unwrap(), Some(facts));
     }
 
-    // spec: AG-44
     #[test]
     fn new_identity_takes_over_an_existing_installation_only() {
         let (_scratch, mut state) = node();

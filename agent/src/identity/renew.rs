@@ -32,8 +32,6 @@ mod tests {
 
     use super::*;
 
-    // spec: RN-1
-    // spec: RN-2
     #[test]
     fn renewal_action_depends_on_time_left() {
         let end = UnixTime::from_secs(1_800_000_000);

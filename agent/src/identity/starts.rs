@@ -181,7 +181,6 @@ mod tests {
         Some(Digest::of(&[number]))
     }
 
-    // spec: CL-7
     #[test]
     fn faked_freezes_replace_half_the_history_at_most() {
         let scratch = Scratch::new();
@@ -203,7 +202,6 @@ mod tests {
         assert!(file.keys().eq(["answered", "formerStarts", "startId"]), "version 0.3 reads no other member");
     }
 
-    // spec: CL-9
     #[test]
     fn late_value_is_presented_until_the_freeze() {
         let scratch = Scratch::new();
@@ -217,7 +215,6 @@ mod tests {
         assert_eq!(starts.chain_digest(), None);
     }
 
-    // spec: AO-1201
     #[test]
     fn start_on_a_full_disk_makes_room() {
         use lucia_durable::crash_point::{StepFate, decide_with};
@@ -232,7 +229,6 @@ mod tests {
         assert_eq!(StartHistory::record_new_start(&state, NOW).unwrap().former_starts().len(), 1);
     }
 
-    // spec: AG-40
     #[test]
     fn start_is_persisted_first_and_lists_eight_predecessors() {
         let scratch = Scratch::new();
@@ -255,7 +251,6 @@ mod tests {
         assert_eq!(begun.len(), 12);
     }
 
-    // spec: AG-40
     #[test]
     fn unanswered_start_is_resumed() {
         let scratch = Scratch::new();
@@ -269,7 +264,6 @@ mod tests {
 
     /// After a crash at any step of either write, the last reported start is the current one or its predecessor, and a
     /// chain value is used only by a start that is never resumed.
-    // spec: AG-41
     #[test]
     fn crash_at_any_step_keeps_the_history_linked() {
         for nth in 0.. {
@@ -301,7 +295,6 @@ mod tests {
         }
     }
 
-    // spec: AG-285
     #[test]
     fn lost_history_falls_back_to_the_status_file() {
         let lost: [&dyn Fn(&StateDir); 3] = [
@@ -326,7 +319,6 @@ mod tests {
         }
     }
 
-    // spec: AG-42
     #[test]
     fn start_rotates_daily_and_damaged_history_resets() {
         let scratch = Scratch::new();

@@ -53,7 +53,6 @@ fn state_files(root: &HostRoot) -> std::collections::BTreeMap<String, Vec<u8>> {
         .collect()
 }
 
-// spec: EN-10
 #[test]
 fn hostile_answers_are_refused_and_not_stored() {
     let ca = TestCa::new(now());
@@ -86,7 +85,6 @@ fn hostile_answers_are_refused_and_not_stored() {
     assert!(opened.identity.certificate().is_some());
 }
 
-// spec: EN-11
 #[test]
 fn answer_is_checked_against_the_newest_bundle() {
     let ca = TestCa::new(now());
@@ -116,10 +114,9 @@ fn answer_is_checked_against_the_newest_bundle() {
     assert!(opened.identity.verify_and_store_answer(&opened.state, &old, now()).is_err());
 }
 
-/// F-1: a crash at each durable step of generating the key, storing the CSR and accepting an answer.
-// spec: AG-15
+/// A crash at each durable step of generating the key, storing the CSR and accepting an answer.
 #[test]
-fn f_1_restart_recovers_from_a_crash_at_any_step() {
+fn restart_recovers_from_a_crash_at_any_step() {
     let ca = TestCa::new(now());
     let story = |root: &HostRoot| -> Result<TestNode, String> {
         let mut opened = open(root, &ca)?;
@@ -155,10 +152,9 @@ fn f_1_restart_recovers_from_a_crash_at_any_step() {
     assert!(steps > 20, "only {steps} steps were tried");
 }
 
-/// F-11: the key is intact, and everything else is truncated or missing in every combination.
-// spec: AG-16
+/// The key is intact, and everything else is truncated or missing in every combination.
 #[test]
-fn f_11_intact_key_recovers_all_other_files() {
+fn intact_key_recovers_all_other_files() {
     let ca = TestCa::new(now());
     let names = ["certificate.pem", "answer.json", "bundle.json", "node.csr"];
     for damage in 0_u32..81 {
@@ -187,7 +183,7 @@ fn f_11_intact_key_recovers_all_other_files() {
     }
 }
 
-/// C-9 from the disk: a chain that was placed there by hand is rejected too.
+/// A chain that was placed there by hand is rejected too.
 #[test]
 fn hostile_certificate_on_disk_is_ignored_not_deleted() {
     let ca = TestCa::new(now());
@@ -236,7 +232,6 @@ fn newer_certificate_wins_after_a_partial_write() {
 }
 
 /// A newer bundle arrives while an answer is in flight. After a crash at any step, the disk never has the older one.
-// spec: AO-93
 #[test]
 fn older_bundle_in_answer_never_replaces_a_newer_one() {
     let ca = TestCa::new(now());
@@ -272,7 +267,6 @@ fn older_bundle_in_answer_never_replaces_a_newer_one() {
 }
 
 /// The bundle that retires the worker arrives while an answer signed with the stolen key is in flight.
-// spec: AO-97
 #[test]
 fn answer_from_a_retired_worker_is_refused() {
     let ca = TestCa::new(now());
@@ -295,8 +289,7 @@ fn answer_from_a_retired_worker_is_refused() {
     assert!(!root.state().join("answer.json").exists() && opened.identity.certificate().is_none());
 }
 
-/// B-3: an old answer is valid in every part, and a controller that lies about the time makes it look fresh.
-// spec: EN-13
+/// An old answer is valid in every part, and a controller that lies about the time makes it look fresh.
 #[test]
 fn older_answer_is_refused_whatever_the_claimed_time() {
     let ca = TestCa::new(now());

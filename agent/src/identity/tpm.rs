@@ -163,7 +163,6 @@ fn systemd_version(root: &Path) -> Option<u32> {
 mod tests {
     use super::*;
 
-    // spec: TP-1
     #[test]
     fn failure_is_named_after_its_first_cause() {
         let locked = "ERROR:esys:Esys_Load() Esys Finish ErrorCode (0x00000921)\nFailed to load HMAC key in TPM";
@@ -179,7 +178,6 @@ mod tests {
         }
     }
 
-    // spec: TP-7
     #[test]
     fn target_needs_the_libraries_and_no_older_systemd() {
         let system = |version: u32, libraries: &[&str]| {

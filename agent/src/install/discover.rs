@@ -54,7 +54,6 @@ pub fn render_verification_box(fingerprint: &Fingerprint) -> String {
 mod tests {
     use super::*;
 
-    // spec: AG-9, AO-94
     #[test]
     fn console_box_is_aligned_and_complete() {
         let fingerprint: Fingerprint = format!("{}{}", "ab".repeat(16), "cd".repeat(16)).parse().unwrap();

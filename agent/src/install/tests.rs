@@ -90,7 +90,6 @@ fn inventory(disk: &str) -> HardwareInventory {
 
 const DISK: &str = r#"{"id":"wwn-1","path":"/dev/sda","sizeBytes":1,"isRemovable":false,"isReadOnly":false}"#;
 
-// spec: AG-20, AG-302
 #[test]
 fn guard_passes_only_when_all_conditions_hold() {
     let now = start();
@@ -183,7 +182,6 @@ fn api_installation(can_request: bool) -> lucia_proto::node::first_contact::Inst
     }
 }
 
-// spec: AG-21
 #[tokio::test(start_paused = true)]
 async fn lost_grant_is_requested_again_with_same_id() {
     for lose in [false, true] {
@@ -209,7 +207,6 @@ async fn lost_grant_is_requested_again_with_same_id() {
 
 type ReplyFactory = fn() -> FakeReply;
 
-// spec: AG-22
 #[tokio::test(start_paused = true)]
 async fn permanent_failure_ends_the_wait() {
     let cases: Vec<(&str, ReplyFactory)> = vec![
@@ -257,7 +254,6 @@ async fn wait_with_stored(
     (ended, Installation::read(&state).unwrap())
 }
 
-// spec: AG-29
 #[tokio::test(start_paused = true)]
 async fn grant_that_differs_from_the_request_is_rejected() {
     type Change = fn(&mut Grant);
@@ -281,7 +277,6 @@ async fn grant_that_differs_from_the_request_is_rejected() {
     }
 }
 
-// spec: AG-29
 #[tokio::test(start_paused = true)]
 async fn grant_from_another_boot_or_task_is_not_reused() {
     let other_boot =
@@ -312,7 +307,6 @@ fn stage_into(dir: &Path) -> Result<crate::identity::installed::InstalledFacts, 
     )
 }
 
-// spec: AG-80
 #[test]
 fn proxy_and_its_ca_are_staged() {
     let scratch = Scratch::new();
@@ -357,7 +351,6 @@ fn snapshot_tree(dir: &Path) -> BTreeMap<String, (u32, Vec<u8>)> {
     out
 }
 
-// spec: AG-23
 #[test]
 fn staging_writes_every_file_and_is_idempotent() {
     let scratch = Scratch::new();
@@ -404,7 +397,6 @@ fn staging_writes_every_file_and_is_idempotent() {
     assert!(matches!(refused, Err(StageError::OtherKey)), "{refused:?}");
 }
 
-// spec: AG-441
 #[test]
 fn staging_installs_a_policy_but_never_replaces_one() {
     let strict = "ssh-key = \"forbid\"\n";
@@ -430,7 +422,6 @@ fn staging_installs_a_policy_but_never_replaces_one() {
     }
 }
 
-// spec: AG-29
 #[test]
 fn only_the_grant_of_this_boot_is_staged() {
     let scratch = Scratch::new();
@@ -444,7 +435,6 @@ fn only_the_grant_of_this_boot_is_staged() {
     assert!(matches!(stage::grant_for_boot(&state, &boot()), Err(StageError::NoGrant)));
 }
 
-// spec: AG-24
 #[test]
 fn symlink_in_target_is_refused_and_not_followed() {
     let places = [
@@ -485,7 +475,6 @@ fn symlink_in_target_is_refused_and_not_followed() {
     }
 }
 
-// spec: AG-24
 #[test]
 fn the_target_is_another_absolute_directory() {
     let scratch = Scratch::new();
@@ -504,7 +493,6 @@ fn the_target_is_another_absolute_directory() {
     assert!(matches!(InstallTarget::open(&dir), Err(TargetError::Dir(_))), "others can write there");
 }
 
-// spec: AG-25
 #[tokio::test(start_paused = true)]
 async fn staging_reports_start_end_and_failure() {
     let phases = Rc::new(RefCell::new(Vec::new()));

@@ -90,7 +90,6 @@ mod tests {
     use super::*;
     use crate::host::scratch::Scratch;
 
-    // spec: AG-66
     #[test]
     fn placeholder_values_are_absent() {
         for (text, is_real) in [
@@ -116,7 +115,6 @@ mod tests {
         }
     }
 
-    // spec: AG-66
     #[test]
     fn secure_boot_is_reported_or_unknown() {
         for (bytes, want) in [

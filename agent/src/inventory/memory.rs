@@ -55,7 +55,6 @@ fn parse(meminfo: &str) -> Option<Memory> {
 mod tests {
     use super::*;
 
-    // spec: RS-8
     #[test]
     fn zfs_cache_is_available_above_its_minimum() {
         let scratch = crate::host::scratch::Scratch::new();
@@ -70,7 +69,6 @@ mod tests {
         assert_eq!(available(), 1024, "a guest sees its host's cache");
     }
 
-    // spec: AG-68
     #[test]
     fn memory_is_in_bounds_or_absent() {
         let kib = |total: u64, available: u64| Some(Memory { total: total * 1024, available: available * 1024 });

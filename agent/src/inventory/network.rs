@@ -100,7 +100,6 @@ mod tests {
         gather(&scratch.root(), &[]).iter().map(|found| found.name.to_string()).collect()
     }
 
-    // spec: AG-65
     #[test]
     fn virtual_interfaces_are_only_a_fallback() {
         let scratch = Scratch::new();
@@ -120,7 +119,6 @@ mod tests {
         assert_eq!(gather(&scratch.root(), &[])[0].mac_address.as_str(), "02:00:00:00:00:0a");
     }
 
-    // spec: AG-65
     #[test]
     fn addresses_are_unique_sorted_and_bounded() {
         let scratch = Scratch::new();

@@ -13,7 +13,6 @@ fn disks(inventory: &HardwareInventory) -> Vec<(&str, &str)> {
     inventory.disks.iter().map(|disk| (disk.path.as_str(), disk.id.as_str())).collect()
 }
 
-// spec: AG-60
 #[test]
 fn server_is_described_completely() {
     let found = inventory_of("dell-server");
@@ -44,7 +43,6 @@ fn server_is_described_completely() {
     assert!(found.disks[3].is_removable);
 }
 
-// spec: AG-60
 #[test]
 fn a_guest_and_a_container_are_described_without_firmware() {
     let guest = inventory_of("firecracker-guest");
@@ -61,7 +59,6 @@ fn a_guest_and_a_container_are_described_without_firmware() {
     assert_eq!(disks(&container), [("/dev/sda", "path-pci-0000:00:1f.2-ata-1-scsi-0:0:0")]);
 }
 
-// spec: AG-61
 #[test]
 fn hostile_hardware_does_not_prevent_discovery() {
     let found = inventory_of("hostile");
@@ -81,7 +78,6 @@ fn hostile_hardware_does_not_prevent_discovery() {
     assert!(is_printable(&serde_json::to_string(&found).unwrap()));
 }
 
-// spec: AG-60
 #[test]
 fn the_same_machine_is_described_the_same_way() {
     for machine in fixture::MACHINES {
@@ -92,7 +88,6 @@ fn the_same_machine_is_described_the_same_way() {
     }
 }
 
-// spec: AG-62
 #[test]
 fn only_required_files_can_fail_the_inventory() {
     fixture::for_each_corruption(|machine, file, root| {
@@ -110,7 +105,6 @@ fn only_required_files_can_fail_the_inventory() {
     });
 }
 
-// spec: AG-62
 #[test]
 fn missing_source_is_named_in_the_error() {
     let scratch = Scratch::new();
@@ -129,7 +123,6 @@ fn missing_source_is_named_in_the_error() {
     assert!(gather(&scratch.root()).unwrap().disks.is_empty());
 }
 
-// spec: AG-63
 #[test]
 fn oversized_inventory_is_trimmed_to_one_report() {
     let scratch = Scratch::new();

@@ -75,7 +75,6 @@ mod tests {
     use crate::host::scratch::Scratch;
     use crate::systemd::fake::FakeRunner;
 
-    // spec: AG-1150
     #[test]
     fn keys_are_removed_while_the_policy_is_locked() {
         let scratch = Scratch::new();

@@ -54,7 +54,6 @@ mod tests {
     use super::*;
     use crate::keys::tests::key_line;
 
-    // spec: KF-1200
     #[test]
     fn end_time_is_written_for_sshd_and_read_back() {
         let line = KeyLine { key: key_line(1).parse().unwrap(), expires_at: "2026-11-29T20:05:09Z".parse().ok() };

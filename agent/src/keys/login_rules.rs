@@ -238,7 +238,6 @@ mod tests {
     use crate::host::scratch::Scratch;
     use crate::systemd::fake::{FakeRunner, RunnerCall, ScriptedResult};
 
-    // spec: RS-20
     #[test]
     fn patterns_match_as_in_sshd() {
         for (pattern, matches) in
@@ -248,7 +247,6 @@ mod tests {
         }
     }
 
-    // spec: RS-20
     #[tokio::test(start_paused = true)]
     async fn sshd_is_queried_only_when_its_answer_can_differ() {
         let (scratch, mut rules) = (Scratch::new(), LoginRules::default());
@@ -274,7 +272,6 @@ mod tests {
         }
     }
 
-    // spec: RS-20
     #[tokio::test(start_paused = true)]
     async fn failed_query_delays_no_other_account() {
         let (scratch, mut rules) = (Scratch::new(), LoginRules::default());

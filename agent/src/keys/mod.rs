@@ -1,4 +1,4 @@
-//! Keeps the authorized SSH keys on disk in line with what owners signed (D-4, D-5, D-7, B-27).
+//! Keeps the authorized SSH keys on disk in line with what owners signed.
 //!
 //! | module | holds |
 //! |---|---|

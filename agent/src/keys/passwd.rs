@@ -117,7 +117,6 @@ mod tests {
     use super::*;
     use crate::host::scratch::Scratch;
 
-    // spec: KF-5
     #[test]
     fn system_and_local_uids_get_no_keys() {
         let found = parse_key_eligibility(
@@ -130,7 +129,6 @@ mod tests {
         assert_eq!(found, [("alice", true), ("big", false), ("low", false), ("mallory", false), ("nobody", false)]);
     }
 
-    // spec: KF-4
     #[test]
     fn local_accounts_are_those_of_etc_passwd() {
         let scratch = Scratch::new();

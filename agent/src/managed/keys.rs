@@ -24,7 +24,7 @@ use crate::owners::{OrderInbox, policy};
 use crate::systemd::program::LOOK_UP_MAX;
 use crate::systemd::{Program, Runner};
 
-/// Keys that have gone unconfirmed this long raise a warning (D-5). They are kept, so that a controller outage causes
+/// Keys that have gone unconfirmed this long raise a warning. They are kept, so that a controller outage causes
 /// no lockout.
 pub const AGE_ALARM: Duration = Duration::from_secs(3600);
 /// The longest time between two turns.

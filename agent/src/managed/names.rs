@@ -95,7 +95,6 @@ mod tests {
     use crate::managed::usage::{Readings, Sampler};
     use lucia_daemon::notify::Notifier;
 
-    // spec: NN-443
     #[test]
     fn former_name_is_forgotten_after_the_lifetime_of_an_order() {
         let (old, new): (Hostname, Hostname) = ("old".parse().unwrap(), "new".parse().unwrap());
@@ -109,7 +108,6 @@ mod tests {
         assert_eq!(history.recent_former_name(last + Duration::from_secs(1)), None);
     }
 
-    // spec: NN-14
     #[test]
     fn rename_needs_both_approval_and_matching_hostname() {
         let scratch = Scratch::new();

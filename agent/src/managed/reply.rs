@@ -43,8 +43,6 @@ mod tests {
         json::from_str(text, 64 * 1024, JSON_DEPTH_MAX)
     }
 
-    // spec: AO-400
-    // spec: VE-402
     #[test]
     fn unsigned_keys_from_older_controller_are_ignored() {
         let old = include_str!("../../../tests/vectors/heartbeat-reply-keys.json");

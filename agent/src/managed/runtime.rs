@@ -94,7 +94,6 @@ mod tests {
         assert!(timeout(Duration::from_secs(seconds), running).await.is_err());
     }
 
-    // spec: RT-4, RT-12
     #[tokio::test(start_paused = true)]
     async fn check_runs_at_start_on_schedule_and_after_changes() {
         let (scratch, shared, wake) = (Scratch::new(), watch::Sender::new(None), Notify::new());
@@ -132,7 +131,6 @@ mod tests {
         assert_eq!(shared.borrow().as_ref().map(|report| report.state), Some(RuntimeState::Failed));
     }
 
-    // spec: RT-7
     #[tokio::test(start_paused = true)]
     async fn failing_nvidia_smi_clears_the_usage_and_runs_less() {
         let (scratch, shared, works) = (Scratch::new(), watch::Sender::default(), Rc::new(Cell::new(true)));

@@ -217,14 +217,12 @@ mod tests {
         check_start_conditions(&facts, installed).map(|_| ()).map_err(|error| error.exit_code())
     }
 
-    // spec: MR-1
     #[test]
     fn it_starts_when_all_four_hold() {
         let (scratch, installed) = installed_system();
         assert_eq!(check_start(&scratch, Some(installed)), Ok(()));
     }
 
-    // spec: MR-2
     #[test]
     fn a_copy_elsewhere_is_refused() {
         let (scratch, installed) = installed_system();
@@ -235,7 +233,6 @@ mod tests {
         assert_eq!(check_start(&scratch, Some(installed)), Err(10));
     }
 
-    // spec: MR-2
     #[test]
     fn two_missing_programs_are_not_the_same_one() {
         let (scratch, installed) = installed_system();
@@ -246,7 +243,6 @@ mod tests {
         assert_eq!(check_start(&scratch, Some(installed)), Err(10));
     }
 
-    // spec: MR-3
     #[test]
     fn another_root_is_refused() {
         let (scratch, installed) = installed_system();
@@ -264,7 +260,6 @@ mod tests {
         assert_eq!(check_start(&scratch, Some(installed)), Err(11));
     }
 
-    // spec: MR-4
     #[test]
     fn the_installers_boot_is_refused() {
         let (scratch, installed) = installed_system();
@@ -272,7 +267,6 @@ mod tests {
         assert_eq!(check_start(&scratch, Some(same)), Err(12));
     }
 
-    // spec: NN-3
     #[test]
     fn enrolled_node_starts_under_any_hostname() {
         let (scratch, installed) = installed_system();
@@ -290,7 +284,6 @@ mod tests {
         assert_eq!(check_start(&scratch, None), Err(11));
     }
 
-    // spec: MR-5
     #[test]
     fn another_hostname_is_refused() {
         let (scratch, installed) = installed_system();

@@ -188,7 +188,6 @@ fn call_times(ran: &RunResult, call: Endpoint) -> Vec<u64> {
     seen.map(|seen| seen.now.secs() - START).collect()
 }
 
-// spec: HB-31
 #[tokio::test(start_paused = true)]
 async fn new_address_is_reported_right_after_a_reconnection() {
     let world = DaemonFixture::with_certificate(i64::try_from(6 * DAY + 12 * HOUR).unwrap());
@@ -203,7 +202,6 @@ async fn new_address_is_reported_right_after_a_reconnection() {
     assert!(beats[1].now.since(beats[0].now).as_secs() <= 1 && beats[2].now.since(beats[1].now).as_secs() > 10);
 }
 
-// spec: HB-560
 #[tokio::test(start_paused = true)]
 async fn heartbeat_count_and_clock_rounding_change_nothing() {
     let after = |heartbeats| AgentStatus { doing: AgentPhase::Heartbeating, heartbeats, ..AgentStatus::default() };
@@ -219,8 +217,6 @@ async fn heartbeat_count_and_clock_rounding_change_nothing() {
     }
 }
 
-// spec: EN-12
-// spec: HB-10
 #[tokio::test(start_paused = true)]
 async fn from_no_certificate_to_heartbeats() {
     let world = DaemonFixture::new();
@@ -252,7 +248,6 @@ async fn from_no_certificate_to_heartbeats() {
     assert_eq!(csrs.len(), 1, "one CSR, the same each time");
 }
 
-// spec: AG-31
 #[tokio::test(start_paused = true)]
 async fn a_certificate_is_reported_before_the_first_heartbeat() {
     for (world, call) in
@@ -275,8 +270,6 @@ async fn a_certificate_is_reported_before_the_first_heartbeat() {
     }
 }
 
-// spec: RN-3
-// spec: RN-4
 #[tokio::test(start_paused = true)]
 async fn renewal_waits_in_steps_while_heartbeats_go_on() {
     let world = DaemonFixture::with_certificate(i64::try_from(6 * DAY - 1).unwrap());
@@ -295,7 +288,6 @@ async fn renewal_waits_in_steps_while_heartbeats_go_on() {
     assert!(ran.fake.seen().iter().filter(|seen| seen.call == Endpoint::Renew).all(|seen| seen.certificate.is_some()));
 }
 
-// spec: RN-1
 #[tokio::test(start_paused = true)]
 async fn a_certificate_is_renewed_about_once_a_day() {
     let world = DaemonFixture::with_certificate(i64::try_from(6 * DAY + 600).unwrap());
@@ -319,7 +311,6 @@ async fn a_certificate_is_renewed_about_once_a_day() {
 }
 
 /// In the last days of an issuing CA, no longer-lived certificate is available.
-// spec: CE-200
 #[tokio::test(start_paused = true)]
 async fn a_short_certificate_is_renewed_with_growing_pauses() {
     let world = DaemonFixture::with_certificate(i64::try_from(5 * DAY).unwrap());
@@ -339,7 +330,6 @@ async fn a_short_certificate_is_renewed_with_growing_pauses() {
 }
 
 /// A node was suspended until its certificate expired, so its heartbeat refusals no longer apply.
-// spec: AG-283
 #[tokio::test(start_paused = true)]
 async fn expired_certificate_reports_only_the_renewal_refusal() {
     let world = DaemonFixture::with_certificate(600);
@@ -361,8 +351,6 @@ async fn expired_certificate_reports_only_the_renewal_refusal() {
     assert_eq!((ran.status.doing, refusals(&ran)), (AgentPhase::Lapsed, vec![renew]));
 }
 
-/// S-12, node side.
-// spec: RN-5
 #[tokio::test(start_paused = true)]
 async fn a_lapsed_certificate_renews_and_does_nothing_else() {
     let world = DaemonFixture::with_certificate(-3600);
@@ -396,10 +384,9 @@ async fn a_lapsed_certificate_renews_and_does_nothing_else() {
     assert_eq!(call_times(&ran, Endpoint::Heartbeat)[0], *call_times(&ran, Endpoint::Renew).last().unwrap());
 }
 
-/// F-8, B-41: the machine's own clock decides nothing.
-// spec: AG-7
+/// The machine's own clock decides nothing.
 #[tokio::test(start_paused = true)]
-async fn f_8_clock_wrong_by_ten_years_changes_nothing() {
+async fn clock_wrong_by_ten_years_changes_nothing() {
     let ten_years = Duration::from_secs(3650 * DAY);
     for wall in [start_time().plus(ten_years), start_time().minus(ten_years), UnixTime::EPOCH] {
         let mut world = DaemonFixture::with_certificate(i64::try_from(6 * DAY + 600).unwrap());
@@ -423,10 +410,9 @@ async fn f_8_clock_wrong_by_ten_years_changes_nothing() {
     }
 }
 
-/// B-4: whatever the response, nothing is deleted and the agent keeps running.
-// spec: AG-14
+/// Whatever the response, nothing is deleted and the agent keeps running.
 #[tokio::test(start_paused = true)]
-async fn b_4_bad_responses_never_delete_key_or_certificate() {
+async fn bad_responses_never_delete_key_or_certificate() {
     let strange: Vec<(&str, MakeReply)> = vec![
         ("301", || FakeReply::Html(301)),
         ("401", || FakeReply::Html(401)),
@@ -461,7 +447,6 @@ async fn b_4_bad_responses_never_delete_key_or_certificate() {
     }
 }
 
-// spec: AG-17
 #[tokio::test(start_paused = true)]
 async fn refused_identity_retries_hourly_and_recovers() {
     let world = DaemonFixture::with_certificate(i64::try_from(6 * DAY + 5 * DAY / 6).unwrap());
@@ -483,7 +468,6 @@ async fn refused_identity_retries_hourly_and_recovers() {
     assert!(ran.status.refusals[0].hint.contains("luciactl why"));
 }
 
-// spec: AG-18
 #[tokio::test(start_paused = true)]
 async fn node_reconnects_within_a_minute_of_controller_return() {
     let world = DaemonFixture::with_certificate(i64::try_from(6 * DAY + 3600).unwrap());
@@ -499,10 +483,9 @@ async fn node_reconnects_within_a_minute_of_controller_return() {
     assert!(ran.status.refusals.is_empty());
 }
 
-/// F-26: 5% of valid challenges refused, 5% busy, 1% cut off.
-// spec: AG-19
+/// 5% of valid challenges refused, 5% busy, 1% cut off.
 #[tokio::test(start_paused = true)]
-async fn f_26_flaky_controller_is_tolerated() {
+async fn flaky_controller_is_tolerated() {
     let world = DaemonFixture::new();
     let answer = world.answer_factory();
     let mut draw = Backoff::new(26);
@@ -523,10 +506,9 @@ async fn f_26_flaky_controller_is_tolerated() {
     assert!(ran.status.heartbeats > 600, "{}", ran.status.heartbeats);
 }
 
-/// F-1 for the daemon: a crash at each durable step from the first start to the renewed certificate.
-// spec: AG-15
+/// A crash at each durable step from the first start to the renewed certificate.
 #[tokio::test(start_paused = true)]
-async fn f_1_daemon_recovers_from_a_crash_at_any_step() {
+async fn daemon_recovers_from_a_crash_at_any_step() {
     for nth in 0.. {
         let world = DaemonFixture::new();
         let answer = Rc::new(world.answer_factory());
@@ -556,7 +538,6 @@ async fn f_1_daemon_recovers_from_a_crash_at_any_step() {
 
 /// Each start of the daemon has its own id and lists its predecessors. A chain value is reported only after it was
 /// received, and by no other start.
-// spec: AG-46
 #[tokio::test(start_paused = true)]
 async fn restarted_daemon_reports_predecessors_and_chain() {
     let world = DaemonFixture::with_certificate(i64::try_from(6 * DAY + 3600).unwrap());

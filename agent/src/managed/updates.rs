@@ -111,7 +111,6 @@ mod tests {
     use crate::queries::updates::request_update_check;
     use crate::systemd::fake::{FakeRunner, RunnerCall, ScriptedResult};
 
-    // spec: UP-1
     #[tokio::test(start_paused = true)]
     async fn checks_follow_the_schedule_queries_and_installations() {
         let (scratch, shared, wake, mut count) = (Scratch::new(), SharedUpdates::default(), Notify::new(), 0);
@@ -159,7 +158,6 @@ mod tests {
         assert_eq!(request_update_check(&root, &shared).unwrap().checked_at, Some(UnixTime::from_secs(6)));
     }
 
-    // spec: UP-51
     #[tokio::test(start_paused = true)]
     async fn early_query_recounts_at_most_five_times() {
         let (scratch, shared, wake, mut count) = (Scratch::new(), SharedUpdates::default(), Notify::new(), 0);
@@ -198,7 +196,6 @@ mod tests {
         }
     }
 
-    // spec: UP-5
     #[test]
     fn update_summary_never_breaks_a_heartbeat() {
         let report = serde_json::json!({"nodeId": "0".repeat(32), "purpose": "heartbeat", "hostname": "n1", "osVersion": "x",

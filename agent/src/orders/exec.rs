@@ -1,4 +1,4 @@
-//! `exec`: the script goes into a private file, never into an argument (B-31).
+//! `exec`: the script goes into a private file, never into an argument.
 
 use std::fs::File;
 use std::io::Write as _;
@@ -77,7 +77,6 @@ fn check_time_limit(wanted: u32, allowed: u32) -> Result<(), Failure> {
 mod tests {
     use super::*;
 
-    // spec: RS-19
     #[test]
     fn time_limit_above_the_policy_is_refused() {
         assert_eq!([1800, 1801].map(|wanted| check_time_limit(wanted, 1800).is_ok()), [true, false]);

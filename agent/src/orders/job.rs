@@ -1,4 +1,4 @@
-//! Jobs: orders that run in their own unit and outlive the daemon (E-3, F-19).
+//! Jobs: orders that run in their own unit and outlive the daemon.
 //!
 //! The write that remembers an order also queues its job, in `orders.json`. The job's process records its start before it
 //! does anything, and its end before it exits. The daemon compares those records with PID 1's units and does what
@@ -163,7 +163,6 @@ mod tests {
     use super::Clearance::{Granted, Later, Unstartable, Withdrawn};
     use super::*;
 
-    // spec: JB-11
     #[test]
     fn each_state_of_a_job_has_one_next_step() {
         let boot = |number: u8| format!("{number:08}-0000-4000-8000-000000000000").parse::<BootId>().unwrap();

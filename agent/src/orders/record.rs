@@ -516,7 +516,6 @@ mod tests {
         }
     }
 
-    // spec: OR-440
     #[test]
     fn formats_one_and_two_are_read_alike() {
         let at = "1970-01-01T00:00:00Z";

@@ -205,7 +205,6 @@ mod tests {
     use crate::host::scratch::Scratch;
     use crate::systemd::fake::{FakeRunner, ScriptedResult};
 
-    // spec: AG-1208
     #[tokio::test]
     async fn key_file_that_stays_fails_the_removal() {
         let (scratch, runner) = (Scratch::new(), FakeRunner::new(|_| ScriptedResult::Exit(0, "")));

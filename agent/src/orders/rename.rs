@@ -26,7 +26,6 @@ mod tests {
 
     use super::*;
 
-    // spec: OR-443
     #[test]
     fn rename_requires_the_new_hostname_on_the_machine() {
         let name = |text: &str| text.parse::<Hostname>().unwrap();

@@ -1,4 +1,4 @@
-//! `install-updates`: waits for apt, checks, downloads, and then lets nothing interrupt dpkg (F-20).
+//! `install-updates`: waits for apt, checks, downloads, and then lets nothing interrupt dpkg.
 
 use std::collections::BTreeSet;
 use std::os::unix::fs::MetadataExt as _;

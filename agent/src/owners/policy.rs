@@ -242,7 +242,6 @@ mod tests {
 
     const PATH: &str = "etc/lucia/agent-policy.toml";
 
-    // spec: AO-1
     #[test]
     fn missing_file_allows_only_first_version_kinds() {
         let scratch = Scratch::new();
@@ -266,7 +265,6 @@ mod tests {
         assert_eq!(rules.effective_rule(OrderKind::RemoveIdentity), Rule::Forbid);
     }
 
-    // spec: AO-1
     #[test]
     fn untrusted_or_invalid_policy_forbids_everything() {
         let good = "default = \"allow\"\n";
@@ -311,7 +309,6 @@ mod tests {
         }
     }
 
-    // spec: AG-440
     #[test]
     fn each_rule_reports_its_source() {
         let scratch = Scratch::new();
@@ -336,7 +333,6 @@ mod tests {
         }
     }
 
-    // spec: AO-410
     #[test]
     fn unknown_kind_is_forbidden_without_affecting_others() {
         let scratch = Scratch::new();

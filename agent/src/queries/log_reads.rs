@@ -40,7 +40,6 @@ impl LogReads {
 mod tests {
     use super::*;
 
-    // spec: LC-1124
     #[test]
     fn first_read_of_each_log_in_ten_minutes_is_logged() {
         let (mut reads, start) = (LogReads::default(), Instant::now());

@@ -1,4 +1,4 @@
-//! Releases of the agent, and the trial that each new one must pass ("Agent self-update" in managed-nodes.md; F-18).
+//! Releases of the agent, and the trial that each new one must pass.
 //!
 //! ```text
 //! /usr/lib/lucia/package/        what dpkg owns; it never runs as the daemon

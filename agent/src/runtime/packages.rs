@@ -84,7 +84,6 @@ mod tests {
     use super::RuntimePart::{Client, Compose, Engine, Toolkit};
     use super::*;
 
-    // spec: RT-10
     #[test]
     fn packages_match_the_sources_and_the_installed_engine() {
         let bookworm = "docker.io=20.10.24+dfsg1-1 docker-cli=(none) docker-compose=1.29.2-3";

@@ -85,7 +85,6 @@ fn verdict(check: &RuntimeCheck) -> String {
     format!("{:?}{}", report.state, kinds.collect::<String>())
 }
 
-// spec: RT-1
 #[tokio::test]
 async fn ready_needs_a_running_engine_and_recent_compose() {
     let scratch = machine_with_engine();
@@ -115,7 +114,6 @@ async fn ready_needs_a_running_engine_and_recent_compose() {
     assert_eq!(verdict(&check(&scratch, &FakeRunner::expecting_no_calls()).await), "Failed NoClient");
 }
 
-// spec: RT-2
 #[tokio::test]
 async fn machine_without_docker_reports_only_its_gpus() {
     let scratch = Scratch::new();
@@ -128,7 +126,6 @@ async fn machine_without_docker_reports_only_its_gpus() {
     assert_eq!((report.is_installed(), report.gpus.len()), (false, 1));
 }
 
-// spec: RT-3
 #[tokio::test(start_paused = true)]
 async fn stopped_engine_is_left_alone_and_hung_one_fails() {
     let scratch = Scratch::new();
@@ -141,7 +138,6 @@ async fn stopped_engine_is_left_alone_and_hung_one_fails() {
     assert_eq!(verdict(&check(&scratch, &t4_runner()).await), "Failed EngineUnreachable");
 }
 
-// spec: RT-5
 #[tokio::test]
 async fn nvidia_gpu_needs_a_working_driver_and_the_toolkit() {
     let scratch = machine_with_engine();
@@ -167,7 +163,6 @@ async fn nvidia_gpu_needs_a_working_driver_and_the_toolkit() {
     assert_eq!(check.report.unwrap().gpus.len(), 1);
 }
 
-// spec: RT-6
 #[tokio::test]
 async fn gpus_and_versions_come_from_nvidia_smi() {
     let scratch = machine_with_engine();
@@ -207,7 +202,6 @@ async fn gpus_and_versions_come_from_nvidia_smi() {
     );
 }
 
-// spec: RT-7
 #[tokio::test]
 async fn nvidia_usage_is_in_bounds_or_absent() {
     let scratch = Scratch::new();

@@ -83,7 +83,6 @@ mod tests {
     use super::FileAction::{Leave, Remove, Write};
     use super::*;
 
-    // spec: SK-12
     #[test]
     fn each_combination_of_versions_has_one_action() {
         // A letter is a content, in upper case if the file is executable; `-` is no file, and `!` an obstacle.

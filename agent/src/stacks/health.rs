@@ -58,7 +58,6 @@ mod tests {
         .unwrap()
     }
 
-    // spec: SK-18
     #[test]
     fn healthy_means_running_and_checked_or_finished() {
         let services = r#"{"services":{"off":{"scale":0},"web":{"deploy":{"replicas":2}}}}"#;

@@ -1,4 +1,4 @@
-//! Stacks on a node (managed-nodes.md, StackRunner). The daemon may use only [`monitor`], since the rest starts programs.
+//! Stacks on a node. The daemon may use only [`monitor`], since the rest starts programs.
 //!
 //! | module | holds |
 //! |---|---|

@@ -244,7 +244,6 @@ mod tests {
 
     use super::*;
 
-    // spec: SK-40
     #[test]
     fn state_follows_from_the_order_and_the_containers() {
         use StackState::{ChangedByHand, Healthy, NotDeployed, Removed, Starting, Stopped, Unhealthy, Unknown};

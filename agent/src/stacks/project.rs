@@ -239,7 +239,6 @@ mod tests {
         Project::parse(&text.to_string(), Path::new("/copy"), Path::new("/shop")).unwrap()
     }
 
-    // spec: SK-68
     #[test]
     fn seccomp_profile_comes_from_the_signed_files() {
         let embed = |option: &str| {
@@ -268,7 +267,6 @@ mod tests {
         assert_eq!(project.services["web"].0, serde_json::json!({"labels": {"a": "signed"}}));
     }
 
-    // spec: SK-17
     #[test]
     fn only_services_that_use_a_change_are_recreated() {
         for (path, inline, stale) in [

@@ -6,7 +6,7 @@
 //!
 //! Each request opens its own connection: requests are rare, and a restart of the bus then does not matter. The unit is
 //! referenced (`AddRef`) until its exit status has been read. systemd then forgets it, failed or not, so that failures
-//! cannot fill its memory (B-32).
+//! cannot fill its memory.
 
 use std::collections::BTreeMap;
 use std::future::poll_fn;
@@ -497,7 +497,7 @@ fn unique_unit_name(invocation: &Invocation) -> Result<String, NoRandomness> {
     Ok(format!("lucia-{}-{:016x}.service", invocation.label, u64::from_be_bytes(*random)))
 }
 
-/// systemd expands variables in arguments. No type of argument admits `$`, so this is a second guard (B-31).
+/// systemd expands variables in arguments. No type of argument admits `$`, so this is a second guard.
 fn refuse_variables(arguments: &[String]) -> std::io::Result<()> {
     // Escaping is not enough: systemd 252 undoes it if it reloads before the unit starts.
     if arguments.iter().any(|argument| argument.contains('$')) {
@@ -544,7 +544,6 @@ fn invocation_properties(invocation: &Invocation) -> std::io::Result<(Properties
 mod tests {
     use super::*;
 
-    // spec: JB-10
     #[tokio::test]
     async fn argument_with_a_dollar_sign_is_refused() {
         for (argument, is_accepted) in [("alice", true), ("$A", false), ("a${B}", false)] {

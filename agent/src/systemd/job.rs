@@ -106,7 +106,7 @@ impl Job {
     pub(super) fn unit_properties(&self) -> Properties {
         let mut properties =
             base_unit_properties(AGENT_BINARY, &["job".to_owned(), self.order.to_string()], self.limits.sandbox);
-        // PID 1 must never kill dpkg, or a daemon that a package started (F-20).
+        // PID 1 must never kill dpkg, or a daemon that a package started.
         let kills = self.limits.sandbox != Sandbox::PackageManager;
         let limit = |span| to_micros_value(if kills { span } else { Duration::MAX });
         properties.extend([
@@ -139,7 +139,7 @@ pub(super) fn base_unit_properties(path: &str, arguments: &[String], sandbox: Sa
     let mut properties = vec![
         // Not `ExecStartEx`: systemd 252 cannot read that back, so a `daemon-reload` would invalidate the unit.
         ("ExecStart", vec![(path.to_owned(), argv, ignore_failure)].into()),
-        // Failed units must not pile up in PID 1 (B-32).
+        // Failed units must not pile up in PID 1.
         ("CollectMode", "inactive-or-failed".into()),
         ("StandardInput", "null".into()),
         ("LimitCORE", 0_u64.into()),
@@ -156,7 +156,6 @@ pub(super) fn to_micros_value(span: Duration) -> Value<'static> {
 mod tests {
     use super::*;
 
-    // spec: JB-10
     #[test]
     fn job_unit_properties_match_the_snapshot() {
         let mut text = String::new();

@@ -362,7 +362,6 @@ mod tests {
     use super::*;
 
     /// Changing this list changes what root runs on every node.
-    // spec: UN-1
     #[test]
     fn every_program_is_run_with_exactly_these_arguments() {
         let group = "cn=lucia-owners,ou=Groups,dc=lucia,dc=home,dc=arpa".parse().unwrap();
@@ -408,7 +407,6 @@ mod tests {
         }
     }
 
-    // spec: UN-1
     #[test]
     fn lookup_argument_list_is_bounded() {
         let names = (0..1000).map(|n| format!("user{n}").parse().unwrap()).collect();

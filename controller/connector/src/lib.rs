@@ -1,4 +1,4 @@
-//! The Lucia Nodes connector. It sends alerts, and keeps each node's DNS record and DHCP reservation (HB-31).
+//! The Lucia Nodes connector. It sends alerts, and keeps each node's DNS record and DHCP reservation.
 //!
 //! It has the credentials that the controller must not have, and trusts the controller with neither names nor
 //! destinations. Reading order, where each module uses only those before it:

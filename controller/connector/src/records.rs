@@ -1,4 +1,4 @@
-//! Keeps one record for each node on a server that others use too (HB-31).
+//! Keeps one record for each node on a server that others use too.
 //!
 //! The servers have no field for a record's creator, so the connector keeps a list of claims. A claim is on disk before
 //! its write is sent, and counts only while the server has exactly that record. Each pass reads the server first and

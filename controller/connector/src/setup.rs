@@ -223,7 +223,6 @@ fn start_service() -> Result<(), Failure> {
 mod tests {
     use super::*;
 
-    // spec: AL-34
     #[test]
     fn links_lead_to_where_people_can_sign_in() {
         for (settings, url) in [

@@ -38,7 +38,6 @@ fn invalid_usage_exits_with_64() {
     assert_eq!(run(&["--version"]), (0, format!("lucia-connector {}\n", env!("CARGO_PKG_VERSION"))));
 }
 
-// spec: AL-20
 #[test]
 fn every_command_refuses_invalid_settings_in_the_same_words() {
     let scratch = Scratch::new("connector-cli").unwrap();

@@ -190,7 +190,6 @@ mod tests {
         }
     }
 
-    // spec: LC-790
     #[test]
     fn help_lists_at_most_twenty_commands_under_headings() {
         let mut command = command();
@@ -202,7 +201,6 @@ mod tests {
         assert!(names.iter().all(|name| help.contains(&format!("\n  {name} "))), "{help}");
     }
 
-    // spec: CT-8
     #[test]
     fn help_and_man_page_name_the_hidden_commands() {
         let page = lucia_manual::render_main_page(command(), lucia_manual::Section::Commands).unwrap();
@@ -213,7 +211,6 @@ mod tests {
         }
     }
 
-    // spec: LC-96
     #[test]
     fn every_verb_shows_an_example() {
         let mut without = Vec::new();
@@ -222,7 +219,6 @@ mod tests {
     }
 
     /// Each example must parse as written, with values substituted for its uppercase placeholders.
-    // spec: LC-96
     #[test]
     fn every_example_parses() {
         fn collect_examples(command: &Command, all: &mut Vec<String>) {

@@ -146,7 +146,6 @@ impl CallError {
 mod tests {
     use super::*;
 
-    // spec: LC-91
     #[test]
     fn failed_call_reports_whether_signature_may_have_arrived() {
         let code = "1a2b-3c4d-5e6f".to_owned();

@@ -229,7 +229,6 @@ fn default_config_path(xdg_config_home: Option<OsString>, home: Option<OsString>
 mod tests {
     use super::*;
 
-    // spec: LC-1
     #[test]
     fn config_path_follows_the_environment() {
         for (xdg, home, want) in [
@@ -247,7 +246,6 @@ mod tests {
         }
     }
 
-    // spec: LC-1
     #[test]
     fn context_is_either_a_socket_or_an_owner() {
         let owner = r#"controller = "https://controller.test:8443"

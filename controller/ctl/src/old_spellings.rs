@@ -142,7 +142,6 @@ keys add bob k --label desk --nodes a,b => keys add bob k --name desk --node a,b
 keys add bob k --label=desk --node-label a=b => keys add bob k --name desk --node-label a=b
 keys remove bob desk --nodes a => keys remove bob desk --node a";
 
-    // spec: LC-791
     #[test]
     fn every_old_spelling_means_its_current_one() {
         let words = |line: &str| {

@@ -83,7 +83,6 @@ impl Drop for ProgressLine {
 mod tests {
     use super::*;
 
-    // spec: LC-40
     #[test]
     fn retry_after_is_honored_up_to_one_minute() {
         let headers = |value: &str| HeaderMap::from_iter([(header::RETRY_AFTER, value.parse().unwrap())]);

@@ -232,7 +232,6 @@ mod tests {
         .unwrap()
     }
 
-    // spec: LC-1203
     #[test]
     fn nodes_are_named_one_by_one() {
         let all = [node(1), node(2), node(3)];
@@ -243,7 +242,6 @@ mod tests {
         }
     }
 
-    // spec: LC-1203
     #[test]
     fn hostname_cannot_capture_another_nodes_id_or_code() {
         let victim = node(0xab);

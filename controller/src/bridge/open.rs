@@ -19,7 +19,7 @@ pub(crate) struct QueueEnds {
 }
 
 impl QueueEnds {
-    /// With `lease`, a program that was suspended while another took over the directories writes nothing (F-12).
+    /// With `lease`, a program that was suspended while another took over the directories writes nothing.
     pub(crate) fn in_files(dirs: QueueDirs, lease: Option<&Arc<ExportFile>>, exporter: Option<&Arc<Exporter>>) -> Self {
         let outbox = |kind, dir: PrivateDir| {
             let dir = match lease.cloned() {

@@ -120,7 +120,6 @@ impl fmt::Display for PostgresUrl {
 mod tests {
     use super::*;
 
-    // spec: DB-30
     #[test]
     fn url_needs_tls_and_takes_no_password() {
         for (url, uses_tls) in [

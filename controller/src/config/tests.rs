@@ -5,7 +5,6 @@ use super::*;
 /// The settings file as shipped.
 const DEFAULT: &str = include_str!("../../controller.toml");
 
-// spec: CF-1, JO-7
 #[test]
 fn shipped_file_documents_the_real_defaults() {
     let as_shipped = Config::parse(DEFAULT).unwrap();
@@ -45,7 +44,6 @@ fn shipped_file_documents_the_real_defaults() {
     }
 }
 
-// spec: CF-2, LB-7
 #[test]
 fn invalid_setting_is_named_in_the_error() {
     for (text, word) in [
@@ -75,7 +73,6 @@ fn invalid_setting_is_named_in_the_error() {
     }
 }
 
-// spec: PG-9
 #[test]
 fn page_origin_defaults_to_first_dns_name() {
     for (text, want) in [
@@ -95,7 +92,6 @@ fn empty_group_and_worker_user_mean_none() {
     assert_eq!((config.group, config.worker_user), (None, None));
 }
 
-// spec: OB-1
 #[test]
 fn metrics_are_loopback_only_and_off_by_default() {
     let parse = |listen: &str| Config::parse(&format!("names = [\"a\"]\n[metrics]\nlisten = \"{listen}\""));
@@ -109,7 +105,6 @@ fn metrics_are_loopback_only_and_off_by_default() {
     }
 }
 
-// spec: RS-11
 #[test]
 fn tailscale_addresses_are_allowed_by_default() {
     let networks = Config::parse(DEFAULT).unwrap().allowed_networks;

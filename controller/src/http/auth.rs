@@ -170,7 +170,6 @@ mod tests {
         headers
     }
 
-    // spec: PG-7
     #[test]
     fn session_cookie_and_origin_are_checked_strictly() {
         let token_of = |lines: &[&str]| session_token(&headers(header::COOKIE, lines)).map(str::to_owned);

@@ -230,7 +230,6 @@ mod tests {
         http::Request::post(path).header("host", "c.example:8443")
     }
 
-    // spec: HT-12
     #[test]
     fn only_plain_json_within_the_body_limit_is_accepted() {
         let heartbeat = format!("/api/nodes/{ID}/heartbeat");
@@ -253,9 +252,8 @@ mod tests {
         check(Framing::Chunked, get(), Err(Code::BodyTooLarge));
     }
 
-    // spec: HT-4
     #[test]
-    fn h_4_requires_origin_form_and_one_plain_host() {
+    fn requires_origin_form_and_one_plain_host() {
         let path = format!("/api/nodes/{ID}/challenge");
         let get = |uri: &str, host: &str| http::Request::get(uri).header("host", host);
         check(Framing::Length(0), get(&path, "[2001:db8::1]:8443"), Ok(Endpoint::NodeChallenge));

@@ -67,7 +67,6 @@ pub(super) fn unparsed_request_response(code: Code) -> Vec<u8> {
 mod tests {
     use super::*;
 
-    // spec: HT-11
     #[test]
     fn errors_share_one_shape_and_omit_log_text() {
         for code in Code::ALL.iter().copied() {

@@ -213,7 +213,6 @@ mod tests {
         LiveSnapshot { rows: rows.collect(), sequence, orders: 0 }
     }
 
-    // spec: PG-14, PG-37
     #[test]
     fn watchers_get_a_snapshot_then_only_changes() {
         let old = last_sent(&[("1", "0.1"), ("2", "0.2")], 7);
@@ -253,7 +252,6 @@ mod tests {
         assert!(hub.with_watchers(|watchers| watchers.is_empty()));
     }
 
-    // spec: PG-15
     #[test]
     fn streams_are_limited_per_person_and_in_total() {
         let hub = LiveUpdateHub::default();

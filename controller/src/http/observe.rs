@@ -132,7 +132,6 @@ mod tests {
     use super::*;
     use crate::http::wire::head::BadHead;
 
-    // spec: OB-2
     #[test]
     fn only_loopback_host_header_is_accepted() {
         for host in ["127.0.0.1:9464", "127.0.0.1", "localhost", "LocalHost:9464", "[::1]:9464", "[::1]", "127.1.2.3:1"]
@@ -146,7 +145,6 @@ mod tests {
         }
     }
 
-    // spec: OB-2
     #[test]
     fn only_get_of_three_paths_is_served() {
         let check = |verdict, method: &str, uri: &str| {

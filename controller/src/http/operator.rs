@@ -1,4 +1,4 @@
-//! The operator's Unix socket (B-43): mode 0600, with callers identified by the kernel.
+//! The operator's Unix socket: mode 0600, with callers identified by the kernel.
 
 use std::fs::{self, Permissions};
 use std::io;
@@ -62,7 +62,6 @@ const fn is_root_or_own_uid(peer_uid: u32, own_uid: u32) -> bool {
 mod tests {
     use super::*;
 
-    // spec: HT-14
     #[test]
     fn only_root_and_the_controller_user_may_connect() {
         for (uid, own, may) in [(0, 990, true), (990, 990, true), (1000, 990, false), (1, 0, false)] {

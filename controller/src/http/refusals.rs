@@ -63,7 +63,6 @@ impl RefusalLog {
 mod tests {
     use super::*;
 
-    // spec: HT-28
     #[test]
     fn refusals_beyond_fifty_per_second_are_only_counted() {
         let start = Instant::now();

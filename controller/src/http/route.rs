@@ -1,7 +1,7 @@
 //! Maps the raw bytes of method and path to a row of the call tables.
 //!
 //! Each path has one spelling. Nothing is decoded, normalised or case-folded: any other spelling looks exactly like an
-//! unknown path (H-8, B-35).
+//! unknown path.
 
 use std::fmt;
 
@@ -249,7 +249,6 @@ mod tests {
 
     const ID: &str = "0123456789abcdef0123456789abcdef";
 
-    // spec: HT-1
     #[test]
     fn each_route_is_found_only_on_its_listeners() {
         let (id, code): (NodeId, VerificationCode) = (ID.parse().unwrap(), "1a2b-3c4d-5e6f".parse().unwrap());
@@ -291,9 +290,8 @@ mod tests {
         }
     }
 
-    // spec: HT-10
     #[test]
-    fn h_8_alternative_path_spellings_are_not_found() {
+    fn alternative_path_spellings_are_not_found() {
         for path in [
             "/api/nodes/0123456789ABCDEF0123456789abcdef/challenge".to_owned(),
             format!("/api/nodes/{ID}%00/challenge"),

@@ -1,4 +1,4 @@
-//! The caller's address (H-9, B-36).
+//! The caller's address.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -53,9 +53,8 @@ mod tests {
         assert_eq!(got, want.map(|text| text.parse().unwrap()), "{peer} {forwarded:?}");
     }
 
-    // spec: HT-9
     #[test]
-    fn h_9_only_trusted_proxies_may_forward_addresses() {
+    fn only_trusted_proxies_may_forward_addresses() {
         check("192.0.2.9", &["192.0.2.1"], Some("192.0.2.9"));
         check("10.0.0.1", &[], Some("10.0.0.1"));
         check("10.0.0.1", &["192.0.2.1"], Some("192.0.2.1"));

@@ -55,8 +55,6 @@ mod tests {
     use lucia_people::calls::PeopleCall;
     use lucia_people::token::TokenScope;
 
-    // spec: AP-22
-    // spec: CO-401
     #[test]
     fn tokens_reach_only_impersonal_read_only_calls() {
         let scope_of = |row: &PeopleCall| row.member_access().and_then(|person| person.scope);
@@ -72,7 +70,6 @@ mod tests {
         }
     }
 
-    // spec: AP-23
     #[test]
     fn token_needs_exactly_one_bearer_header() {
         let of = |lines: &[&str]| {

@@ -54,7 +54,6 @@ fn refusals(count: u64) -> Vec<(Code, u64)> {
     Code::ALL.iter().map(|code| (*code, count)).collect()
 }
 
-// spec: OB-3
 #[test]
 fn the_page_is_in_prometheus_text_format() {
     let mut readings = Readings {
@@ -96,7 +95,6 @@ fn the_page_is_in_prometheus_text_format() {
     assert_eq!(parse_strictly(&render_prometheus_text(&seen)).len(), series.len() - 2);
 }
 
-// spec: OB-4
 #[test]
 fn readiness_needs_journal_worker_and_valid_certificate() {
     let refusals = refusals(0);

@@ -239,7 +239,6 @@ mod tests {
         }
     }
 
-    // spec: PG-31
     #[test]
     fn sparkline_shows_gaps() {
         assert_eq!(sparkline_path(&[None, None]), "");
@@ -248,7 +247,6 @@ mod tests {
         assert_eq!(sparkline_path(&[Some(4.0), None, Some(2.0), Some(2.0)]), "M0 1h0M10 8h0l5 0");
     }
 
-    // spec: PG-12
     #[test]
     fn hour_chart_has_gaps_and_a_text_alternative() {
         let now = UnixTime::from_secs(10_000);
@@ -269,7 +267,6 @@ mod tests {
         assert_eq!(Chart::area_polygon_points("1,5 2,6 3,7 "), "1,60 1,5 2,6 3,7 3,60");
     }
 
-    // spec: PG-344
     #[test]
     fn stale_value_shows_its_age() {
         let at = UnixTime::from_secs(10_000);

@@ -335,7 +335,6 @@ fn documents() -> Vec<(&'static str, String)> {
     ]
 }
 
-// spec: PG-11
 #[test]
 fn text_from_a_node_is_never_markup() {
     for (name, text) in documents().into_iter().chain(jobs::documents(&frame(""))).chain(updates::documents(&frame("")))
@@ -351,7 +350,6 @@ fn text_from_a_node_is_never_markup() {
     }
 }
 
-// spec: PG-13
 #[test]
 fn documents_have_landmarks_and_no_inline_code() {
     for (name, text) in documents().into_iter().chain(jobs::documents(&frame(""))).chain(updates::documents(&frame("")))
@@ -388,7 +386,6 @@ fn documents_have_landmarks_and_no_inline_code() {
     assert!(!Asset::Style.text().contains("url(") && !Asset::Style.text().contains("@import"));
 }
 
-// spec: PG-13
 #[test]
 fn the_page_of_300_nodes_stays_under_150_kib() {
     // Only the documents that use these load them.
@@ -436,7 +433,6 @@ fn lazy_asset_bytes(document: &str) -> usize {
     marks.iter().filter(|(_, mark)| document.contains(mark)).map(|(asset, _)| gzipped_size(*asset)).sum()
 }
 
-// spec: PG-12
 #[test]
 fn empty_lists_show_guidance() {
     let closed = OnboardingView { window_expires_at: None, ..onboarding(vec![]) };
@@ -492,7 +488,6 @@ fn draftable_orders(text: &str) -> Vec<(OrderKind, Body)> {
         .collect()
 }
 
-// spec: PG-560
 #[test]
 fn rename_uses_an_order_if_the_agent_supports_it() {
     let mut view = node_view();
@@ -522,7 +517,6 @@ fn rename_uses_an_order_if_the_agent_supports_it() {
     }
 }
 
-// spec: PG-32
 #[test]
 fn rename_is_offered_only_where_it_would_work() {
     use lucia_people::host_api::RenameStep::{Heartbeat, Worker};
@@ -545,7 +539,6 @@ fn rename_is_offered_only_where_it_would_work() {
     }
 }
 
-// spec: PG-32
 #[test]
 fn server_page_explains_problems_and_offers_valid_orders() {
     let documents = documents();
@@ -594,7 +587,6 @@ fn server_page_explains_problems_and_offers_valid_orders() {
     assert_eq!((admit.hostname.as_str(), admit.replaces.as_ref().map(|old| old.as_str().len())), ("web-1", Some(32)));
 }
 
-// spec: PG-33
 #[test]
 fn order_page_explains_where_to_sign() {
     let mut world = OrderWorld::new(time(NOW));
@@ -616,7 +608,6 @@ fn order_page_explains_where_to_sign() {
     }
 }
 
-// spec: PG-34
 #[test]
 fn owners_page_shows_applicants_and_the_approve_command() {
     let text = render(&OwnersPage::new(frame("/owners"), None, &[applicant()], None)).unwrap();

@@ -152,7 +152,6 @@ mod tests {
 
     use super::*;
 
-    // spec: DB-60
     #[test]
     fn large_fleet_waits_longer_than_between_heartbeats() {
         let long_polls = Arc::new(LongPolls::default());

@@ -212,7 +212,7 @@ impl ExportFile {
 
     /// Replaces the export with that of a valid journal.
     pub(crate) fn write(&self, journal: &Journal) -> Result<ExportPosition, Failure> {
-        // A controller that was suspended while another took over the directory must not write to it (F-12).
+        // A controller that was suspended while another took over the directory must not write to it.
         self.check_lease().or_failed(UNWRITABLE)?;
         let (file, bytes) = (parse_file_name(STATE)?, journal.to_export_bytes().or_failed(UNWRITABLE)?);
         self.dir.replace(&file, &bytes, SHARED_FILE).or_failed(UNWRITABLE)?;

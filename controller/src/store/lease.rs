@@ -227,7 +227,6 @@ mod tests {
         (0..count).fold(row.clone(), |row, _| row.after(LeaseStep::Change))
     }
 
-    // spec: DB-10
     #[test]
     fn candidate_waits_for_ten_unchanged_seconds() {
         let stored = |row: &LeaseRow| StoredLease {
@@ -247,7 +246,6 @@ mod tests {
         assert!(LEASE_LIFETIME + RENEW_INTERVAL < TAKEOVER_AFTER);
     }
 
-    // spec: DB-14
     #[test]
     fn gap_is_found_although_counters_repeat() {
         let replica = change(&take(&free_lease()), 5);

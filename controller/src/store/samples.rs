@@ -152,7 +152,6 @@ mod tests {
         .unwrap()
     }
 
-    // spec: HB-6
     #[test]
     fn retention_is_one_hour_and_180_samples() {
         let start = UnixTime::from_secs(1_000_000);
@@ -169,7 +168,6 @@ mod tests {
         assert!(samples.last_hour(end.plus(Duration::from_secs(9000))).is_empty());
     }
 
-    // spec: PG-31
     #[test]
     fn load_chart_uses_five_minute_means() {
         let mut samples = Samples::default();

@@ -1,4 +1,4 @@
-//! Every endpoint, called by every kind of caller (B-1).
+//! Every endpoint, called by every kind of caller.
 
 use std::fmt::Write as _;
 
@@ -37,7 +37,6 @@ fn call_without_proof(site: &Site, endpoint: Endpoint, who: &Machine) -> String 
     site.send(&request(endpoint.method(), &endpoint.path_for(who.id()), &[], body)).code()
 }
 
-// spec: HT-19
 #[test]
 fn every_endpoint_by_every_actor() {
     let site = Site::new();

@@ -57,7 +57,6 @@ fn send_report(site: &Site, token: &TokenSecret, node: &Machine) {
     );
 }
 
-// spec: AL-27
 #[test]
 fn connector_token_is_good_for_three_calls_until_replaced() {
     let (site, world) = site_with_owners();
@@ -83,7 +82,6 @@ fn connector_token_is_good_for_three_calls_until_replaced() {
     assert_eq!(fetch_fleet(&site, &second).code(), "actor_required");
 }
 
-// spec: AL-28
 #[test]
 fn snapshot_has_refused_orders_and_missing_signatures() {
     let (site, mut world) = site_with_owners();
@@ -107,7 +105,6 @@ fn snapshot_has_refused_orders_and_missing_signatures() {
     assert!(has_finding(AlertKind::SecondOwnerNeeded));
 }
 
-// spec: AL-6
 #[test]
 fn mutes_expire_and_are_audited() {
     let (site, world) = site_with_owners();
@@ -133,7 +130,6 @@ fn mutes_expire_and_are_audited() {
     assert_eq!(mutes.map(|entry| entry.until).collect::<Vec<_>>(), [until]);
 }
 
-// spec: AL-28, HB-31
 #[test]
 fn snapshot_has_findings_by_the_thresholds_and_both_addresses() {
     let site = Site::with_settings("[thresholds]\ndisk-percent = 70\n", Timeouts::default());
@@ -170,7 +166,6 @@ fn snapshot_has_findings_by_the_thresholds_and_both_addresses() {
     assert_eq!(names(&fetch_fleet(&site, &token).read::<Value>()["nodes"][0]["findings"]), ["certificate-expired"]);
 }
 
-// spec: AL-29
 #[test]
 fn page_shows_alerts_and_tests_and_mutes() {
     const TEST: &str = "page_shows_alerts_and_tests_and_mutes";

@@ -18,7 +18,6 @@ fn apply(site: &Site, application: &Application) -> RawResponse {
     site.send(&request("POST", PeopleCall::Apply.path(), &[], &json::to_string(application).unwrap()))
 }
 
-// spec: CO-6
 #[test]
 fn applicant_gets_only_a_code_and_a_file() {
     let (site, world) = site_with_owners();

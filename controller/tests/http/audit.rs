@@ -24,7 +24,6 @@ fn form(endpoint: PeopleCall) -> &'static str {
     }
 }
 
-// spec: AU-4
 #[test]
 fn every_change_is_audited_with_its_result() {
     let (site, world) = site_with_owners();

@@ -65,7 +65,6 @@ pub(crate) fn findings(browser: &Browser, path: &str) -> Vec<String> {
     found
 }
 
-// spec: PG-60
 #[test]
 fn no_document_has_serious_axe_findings() {
     const TEST: &str = "no_document_has_serious_axe_findings";

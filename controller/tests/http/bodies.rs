@@ -44,7 +44,6 @@ fn begin_upload_on<S: Read + Write>(mut stream: S, path: &str, length: usize) ->
     Err((answer.status, answer.code()))
 }
 
-// spec: HT-210
 #[test]
 fn head_refusals_come_before_the_body_is_read() {
     let settings = "trusted-proxies = [\"127.0.0.1\"]\nlimits = { devices = 1, tasks = 1 }\n";
@@ -70,7 +69,6 @@ fn head_refusals_come_before_the_body_is_read() {
     assert!(begin_upload(&site, "/api/boot/discover", DISCOVER_BODY_MAX).is_ok(), "its own address may come again");
 }
 
-// spec: HT-210
 #[test]
 fn refusal_reaches_a_client_that_cannot_finish_its_body() {
     let site = Site::new();
@@ -92,7 +90,6 @@ fn upload_at_once<S: Read + Write>(connect: impl Fn() -> S, path: &str, length: 
     (0..count).map(start).collect::<Vec<_>>().into_iter().map(finish).collect()
 }
 
-// spec: HT-211
 #[test]
 fn bodies_in_flight_are_bounded_but_heads_are_free() {
     let site = Site::new();
@@ -107,7 +104,6 @@ fn bodies_in_flight_are_bounded_but_heads_are_free() {
     assert_eq!(upload_at_once(|| site.operator(), "/api/host/orders", BODY_MAX, 2), [400; 2], "bytes are released");
 }
 
-// spec: HT-212
 #[test]
 fn hyper_refusals_use_our_format_and_are_counted() {
     let site = Site::with_settings(METRICS, Timeouts::default());

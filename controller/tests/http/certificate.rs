@@ -43,7 +43,6 @@ fn expires(site: &Site) -> Option<String> {
         .map(|at| at.to_string())
 }
 
-// spec: HT-23
 #[test]
 fn worker_certificates_are_served_immediately() {
     let site = Site::uncertified();
@@ -67,7 +66,6 @@ fn worker_certificates_are_served_immediately() {
     assert_eq!(std::fs::read(&request).unwrap(), original, "the request stays the same bytes");
 }
 
-// spec: HT-24
 #[test]
 fn manual_certificate_is_served_even_when_expired() {
     let site = Site::with_settings("", Timeouts::default());

@@ -1,4 +1,4 @@
-//! Threat group H as raw bytes. After each row the journal is unchanged and a valid request succeeds.
+//! Hostile HTTP as raw bytes. After each row the journal is unchanged and a valid request succeeds.
 
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
@@ -25,9 +25,8 @@ fn assert_refused(site: &Site, bytes: &[u8], status: u16) {
     assert_eq!(site.send(&request("GET", &format!("/api/nodes/{ID}/challenge"), &[], "")).status, 200, "{shown:?}");
 }
 
-// spec: HT-3
 #[test]
-fn h_3_to_h_5_ambiguous_head_is_refused() {
+fn ambiguous_head_is_refused() {
     let site = Site::new();
     let path = format!("/api/nodes/{ID}/heartbeat");
     for headers in [
@@ -67,9 +66,8 @@ fn h_3_to_h_5_ambiguous_head_is_refused() {
     }
 }
 
-// spec: HT-12
 #[test]
-fn h_6_h_7_body_is_capped_never_decompressed() {
+fn body_is_capped_never_decompressed() {
     let site = Site::new();
     // While the window is closed, the body of a first contact is never read.
     site.operator_call("POST", "/api/host/onboarding/window", r#"{"minutes":5}"#);
@@ -101,9 +99,8 @@ fn h_6_h_7_body_is_capped_never_decompressed() {
     assert!(exchange(&mut stream, &long).is_none_or(|answer| answer.status == 431));
 }
 
-// spec: HT-10
 #[test]
-fn h_8_alternative_path_spelling_looks_unknown() {
+fn alternative_path_spelling_looks_unknown() {
     let site = Site::new();
     let unknown = site.send(&request("GET", "/api/nodes/nothing", &[], ""));
     assert_eq!((unknown.status, unknown.code().as_str()), (404, "not_found"));
@@ -128,9 +125,8 @@ fn h_8_alternative_path_spelling_looks_unknown() {
     assert_eq!((other.status, other.header("allow")), (405, Some("GET")));
 }
 
-// spec: HT-9
 #[test]
-fn h_9_forwarded_address_needs_a_trusted_proxy() {
+fn forwarded_address_needs_a_trusted_proxy() {
     // The challenge is bound to the requesting address, so an accepted proof shows which address was used.
     let forwarded = |site: &Site, asks: &str, answers: &str| {
         let machine = Machine::new(1);
@@ -157,9 +153,8 @@ fn h_9_forwarded_address_needs_a_trusted_proxy() {
     assert_eq!(ask("10.0.0.1, 192.0.2.1"), "network_not_allowed");
 }
 
-// spec: HT-15
 #[test]
-fn h_10_requires_modern_tls_our_name_and_http1() {
+fn requires_modern_tls_our_name_and_http1() {
     let site = Site::new();
     assert_eq!(site.tls().protocol().as_deref(), Some(&b"http/1.1"[..]));
     assert!(site.dial("elsewhere.test").is_err(), "another name gets an alert");
@@ -188,9 +183,8 @@ fn read_raw_reply(mut stream: TcpStream) -> std::io::Cursor<Vec<u8>> {
     std::io::Cursor::new(received)
 }
 
-// spec: HT-8
 #[test]
-fn h_2_one_source_has_its_own_limit() {
+fn one_source_has_its_own_limit() {
     let site = Site::with_settings("connections = { max = 64, per-source = 4, reserved = 16 }\n", Timeouts::default());
     let mut streams: Vec<_> = (0..4).map(|_| site.tls()).collect();
     // A fifth is turned away until the oldest has had its moment to authenticate, and then takes its place.
@@ -202,7 +196,6 @@ fn h_2_one_source_has_its_own_limit() {
     }
 }
 
-// spec: HT-223
 #[test]
 fn rate_limited_calls_are_refused_before_the_body() {
     let site = Site::with_settings("connections = { max = 64, per-source = 4, reserved = 16 }\n", Timeouts::default());
@@ -225,7 +218,6 @@ fn rate_limited_calls_are_refused_before_the_body() {
     assert!(is_closed(&mut stream));
 }
 
-// spec: HT-7
 #[test]
 fn pipelined_request_is_not_read() {
     let site = Site::new();

@@ -46,7 +46,6 @@ fn order_update(site: &Site, content: &[u8]) -> OrderId {
     order
 }
 
-// spec: AF-45
 #[test]
 fn download_sends_the_bytes_from_the_offset() {
     let site = Site::new();
@@ -61,7 +60,6 @@ fn download_sends_the_bytes_from_the_offset() {
     assert_eq!(site.send(&download(&site, &node, order, text.as_bytes(), u64::MAX)).code(), "invalid_body");
 }
 
-// spec: AF-60
 #[test]
 fn the_baseline_is_not_shown_agent_updates() {
     let site = Site::new();
@@ -73,7 +71,6 @@ fn the_baseline_is_not_shown_agent_updates() {
     assert_eq!(["luciactl/0.3.0", "luciactl/0.4.0"].map(is_listed_for), [false, true]);
 }
 
-// spec: AF-46
 #[test]
 fn surplus_download_gets_503_until_stalled_readers_are_dropped() {
     let site = Site::with_settings("", Timeouts { idle: Duration::from_secs(4), ..Timeouts::default() });

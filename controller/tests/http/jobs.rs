@@ -99,7 +99,6 @@ fn report_job_done(site: &Site, node: &Machine, order: OrderId) {
     );
 }
 
-// spec: RQ-1, RQ-7, RQ-17
 #[test]
 fn script_progress_is_tracked_from_signature_to_end() {
     let (site, world, node) = fleet();
@@ -130,7 +129,6 @@ fn script_progress_is_tracked_from_signature_to_end() {
     assert_eq!(stage_after(&mut || report_job_done(&site, &node, order)), NodeStage::Done);
 }
 
-// spec: DB-66
 #[test]
 fn stalled_results_delay_no_call_without_any() {
     let (site, world, node) = fleet();
@@ -148,7 +146,6 @@ fn stalled_results_delay_no_call_without_any() {
     assert_eq!(page.read::<ResultsView>().results.len(), 1);
 }
 
-// spec: DB-68
 #[test]
 fn nodes_are_served_while_a_stop_saves_their_history() {
     let (mut site, _, node) = fleet();
@@ -160,7 +157,6 @@ fn nodes_are_served_while_a_stop_saves_their_history() {
     site.stop();
 }
 
-// spec: RQ-2
 #[test]
 fn long_poll_ends_on_disconnect_or_stop() {
     let (site, _, node) = fleet();
@@ -171,7 +167,6 @@ fn long_poll_ends_on_disconnect_or_stop() {
     assert_eq!(read_response(&mut waiting).unwrap().read::<RequestsReply>(), RequestsReply::default());
 }
 
-// spec: RQ-20, OW-751
 #[test]
 fn scripts_and_output_are_hidden_from_viewers_and_tokens() {
     let (site, world, node) = fleet();

@@ -1,11 +1,10 @@
-//! Threat group J through the whole stack: one strict parser for every call.
+//! Hostile JSON through the whole stack: one strict parser for every call.
 
 use lucia_proto::calls::Endpoint;
 
 use crate::machine::Machine;
 use crate::site::{Site, request};
 
-// spec: HT-20
 #[test]
 fn group_j_is_refused_in_every_envelope() {
     let site = Site::new();
@@ -15,26 +14,26 @@ fn group_j_is_refused_in_every_envelope() {
     let before = site.journal();
     let deep = format!(r#"{{"proof":{}{}}}"#, "[".repeat(100_000 / 8), "]".repeat(100_000 / 8));
     let rows: &[(&str, &[u8])] = &[
-        ("J-1", br#"{"proof":{},"proof":{}}"#),
-        ("J-1 escaped", br#"{"proof":{},"\u0070roof":{}}"#),
-        ("J-1 nested", br#"{"proof":{"signature":"a","signature":"a"}}"#),
-        ("J-2 array", b"[1]"),
-        ("J-2 null", b"null"),
-        ("J-2 text", b"\"a\""),
-        ("J-2 number", b"1"),
-        ("J-2 inner array", br#"{"proof":["a","b","c"]}"#),
-        ("J-3", br#"{"proof":{},"more":1}"#),
-        ("J-4", br#"{"more":1e400}"#),
-        ("J-4 minus", br#"{"more":-0}"#),
-        ("J-4 wide", br#"{"more":18446744073709551616}"#),
-        ("J-5", deep.as_bytes()),
-        ("J-6", b"{\"proof\":\"\xff\"}"),
-        ("J-6 bom", b"\xef\xbb\xbf{}"),
-        ("J-6 surrogate", br#"{"proof":"\ud800"}"#),
-        ("J-6 nul", br#"{"proof":"\u0000"}"#),
-        ("J-7", b"{}{}"),
-        ("J-7 comment", b"{}//"),
-        ("J-7 empty object", b"{}"),
+        ("duplicate", br#"{"proof":{},"proof":{}}"#),
+        ("escaped", br#"{"proof":{},"\u0070roof":{}}"#),
+        ("nested", br#"{"proof":{"signature":"a","signature":"a"}}"#),
+        ("array", b"[1]"),
+        ("null", b"null"),
+        ("text", b"\"a\""),
+        ("number", b"1"),
+        ("inner array", br#"{"proof":["a","b","c"]}"#),
+        ("unknown member", br#"{"proof":{},"more":1}"#),
+        ("1e400", br#"{"more":1e400}"#),
+        ("minus", br#"{"more":-0}"#),
+        ("wide", br#"{"more":18446744073709551616}"#),
+        ("deep", deep.as_bytes()),
+        ("UTF-8", b"{\"proof\":\"\xff\"}"),
+        ("bom", b"\xef\xbb\xbf{}"),
+        ("surrogate", br#"{"proof":"\ud800"}"#),
+        ("nul", br#"{"proof":"\u0000"}"#),
+        ("trailing", b"{}{}"),
+        ("comment", b"{}//"),
+        ("empty object", b"{}"),
     ];
     for endpoint in [
         Endpoint::Discover,

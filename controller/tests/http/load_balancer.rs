@@ -44,7 +44,6 @@ fn patient_site(settings: &str) -> Site {
     Site::with_settings(settings, Timeouts { handshake: Duration::from_secs(600), ..Timeouts::default() })
 }
 
-// spec: LB-1
 #[test]
 fn challenges_networks_and_audit_use_the_clients_address() {
     let mut site = patient_site(BEHIND_BALANCER);
@@ -60,7 +59,6 @@ fn challenges_networks_and_audit_use_the_clients_address() {
     assert!(is_closed(&mut site.connect_plain().unwrap()), "outside allowed-networks");
 }
 
-// spec: LB-1, LB-5
 #[test]
 fn each_client_has_its_own_connection_limit() {
     let mut site = patient_site(&format!("{BEHIND_BALANCER}connections = {{ max = 64, per-source = 2 }}\n"));
@@ -78,7 +76,6 @@ fn each_client_has_its_own_connection_limit() {
     }
 }
 
-// spec: LB-3
 #[test]
 fn missing_malformed_oversized_or_late_header_closes_the_connection() {
     let mut site = patient_site(BEHIND_BALANCER);
@@ -103,7 +100,6 @@ fn missing_malformed_oversized_or_late_header_closes_the_connection() {
     }
 }
 
-// spec: LB-4
 #[test]
 fn header_from_an_unlisted_address_is_never_believed() {
     for settings in ["proxy-protocol = true\ntrusted-proxies = [\"10.9.0.1\"]\n", "trusted-proxies = [\"127.0.0.1\"]\n"]
@@ -115,7 +111,6 @@ fn header_from_an_unlisted_address_is_never_believed() {
     }
 }
 
-// spec: LB-5
 #[test]
 fn forwarded_for_is_ignored_with_the_proxy_protocol() {
     let mut site = patient_site(BEHIND_BALANCER);
@@ -127,7 +122,6 @@ fn forwarded_for_is_ignored_with_the_proxy_protocol() {
     }
 }
 
-// spec: LB-2
 #[test]
 fn local_connection_has_the_balancers_own_address() {
     let mut site = patient_site(BEHIND_BALANCER);
@@ -142,7 +136,6 @@ fn local_connection_has_the_balancers_own_address() {
     }
 }
 
-// spec: LB-6
 #[test]
 fn connections_without_a_header_lock_nobody_out() {
     let mut site = patient_site(&format!("{BEHIND_BALANCER}connections = {{ max = 8, per-source = 8 }}\n"));
@@ -191,7 +184,6 @@ impl Drop for Haproxy {
     }
 }
 
-// spec: LB-8
 #[test]
 fn haproxy_finds_the_active_controller_and_passes_addresses() {
     if !Path::new(HAPROXY).exists() {

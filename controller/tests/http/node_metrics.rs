@@ -11,7 +11,6 @@ use serde_json::json;
 use crate::machine::Machine;
 use crate::site::{Site, request};
 
-// spec: IG-2, IG-3
 #[test]
 fn hostile_text_is_escaped_and_offline_usage_is_absent() {
     let site = Site::new();

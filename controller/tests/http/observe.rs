@@ -29,7 +29,6 @@ pub(crate) fn series_value(page: &str, series: &str) -> Option<f64> {
     page.lines().find_map(|line| line.strip_prefix(series)?.strip_prefix(' ')?.parse().ok())
 }
 
-// spec: OB-5
 #[test]
 fn metrics_count_what_happens_and_name_nobody() {
     let site = Site::with_settings(METRICS, Timeouts::default());
@@ -64,7 +63,6 @@ fn metrics_count_what_happens_and_name_nobody() {
     assert!(Site::new().metrics.is_none(), "off unless asked for");
 }
 
-// spec: OB-6
 #[test]
 fn liveness_is_immediate_readiness_needs_worker_and_certificate() {
     let site = Site::with_settings(METRICS, Timeouts::default());
@@ -81,7 +79,6 @@ fn liveness_is_immediate_readiness_needs_worker_and_certificate() {
     wait_until("readiness", || get(&site, "/health/ready").status == 200);
 }
 
-// spec: OB-7
 #[test]
 fn metrics_port_enforces_the_same_limits() {
     let site = Site::with_settings(METRICS, crate::slow::short_timeouts());
@@ -105,7 +102,6 @@ fn metrics_port_enforces_the_same_limits() {
 }
 
 /// A client that holds every slot blocks no one else, even with very long timeouts.
-// spec: OB-8
 #[test]
 fn idle_connections_cannot_block_scrapers() {
     let site = Site::with_settings(METRICS, Timeouts { head: Duration::from_secs(600), ..Timeouts::default() });

@@ -99,7 +99,6 @@ pub(crate) fn assert_conforms(request: &[u8], answer: &RawResponse) {
     }
 }
 
-// spec: AP-6
 #[test]
 fn undescribed_response_is_detected() {
     let answer = |status: u16, body: &str| RawResponse {
@@ -123,7 +122,6 @@ fn undescribed_response_is_detected() {
     assert!(caught(events, answer(200, "{}")) && !caught("GET /x HTTP/1.1\r\n", answer(200, "{}")));
 }
 
-// spec: AP-8
 #[test]
 fn the_description_is_served_to_everybody() {
     let site = Site::new();
@@ -136,7 +134,6 @@ fn the_description_is_served_to_everybody() {
     assert_eq!(description()["openapi"], "3.1.0");
 }
 
-// spec: AP-9
 #[test]
 fn nodes_are_paged_by_name() {
     let site = Site::new();

@@ -126,7 +126,6 @@ pub(crate) fn with_token(site: &Site, token: &str, method: &str, target: &str, b
 }
 
 /// Who removed a node is recorded in events and audit, which are separate scopes.
-// spec: CO-98
 #[test]
 fn node_token_learns_nothing_about_a_removed_node() {
     let (site, world) = site_with_owners();
@@ -144,7 +143,6 @@ fn node_token_learns_nothing_about_a_removed_node() {
     assert!(person.body.contains(name) && !program.body.contains(name), "{program:?}");
 }
 
-// spec: OW-21
 #[test]
 fn token_is_read_only() {
     let (site, world) = site_with_owners();
@@ -185,7 +183,6 @@ fn token_is_read_only() {
     assert_eq!(with_token(&site, token, "GET", "/api/host/nodes", "").body, refused.body);
 }
 
-// spec: OW-21
 #[test]
 fn a_token_ends_with_its_last_day() {
     let (site, world) = site_with_owners();
@@ -199,7 +196,6 @@ fn a_token_ends_with_its_last_day() {
     assert_eq!((expired.code().as_str(), &expired.body), ("actor_required", &wrong.body));
 }
 
-// spec: CO-1, OW-20
 #[test]
 fn every_row_of_both_tables_by_everyone() {
     let (site, mut world) = site_with_owners();
@@ -241,7 +237,6 @@ fn every_row_of_both_tables_by_everyone() {
     expect_test::expect_file!["owners.txt"].assert_eq(&table);
 }
 
-// spec: HT-440
 #[test]
 fn me_returns_the_caller_identity() {
     let (site, world) = site_with_owners();
@@ -254,7 +249,6 @@ fn me_returns_the_caller_identity() {
     assert!(matches!(operator, CallerView { actor: AuditActor::Operator(_), role: None, via: None }));
 }
 
-// spec: CO-3
 #[test]
 fn a_proof_is_for_one_request_once() {
     let (site, world) = site_with_owners();
@@ -331,7 +325,6 @@ fn a_proof_is_for_one_request_once() {
     assert_eq!(call(&site, &world.victor, "GET", "/api/host/events?after=0&limit=1", "").status, 200);
 }
 
-// spec: CO-4
 #[test]
 fn access_requires_current_roster_membership() {
     let site = Site::new();
@@ -355,7 +348,6 @@ fn access_requires_current_roster_membership() {
     assert_eq!(call(&site, &world.bob, "GET", "/api/host/nodes", "").status, 200);
 }
 
-// spec: IN-1202
 #[test]
 fn unsigned_calls_follow_the_rule_for_removals() {
     use lucia_proto::orders::OrderKind;

@@ -39,7 +39,6 @@ pub(crate) const DOCUMENTS: &[&str] = &[
     "/passkeys",
 ];
 
-// spec: PG-17
 #[test]
 fn documents_require_sign_in_and_have_security_headers() {
     let (site, world) = site_with_owners();
@@ -101,7 +100,6 @@ fn read_until(stream: &mut impl std::io::Read, words: &[&str]) -> String {
     heard
 }
 
-// spec: PG-15
 #[test]
 fn stream_delivers_changes_until_the_session_ends() {
     use std::io::Write as _;
@@ -132,7 +130,6 @@ fn assert_stream_ends(stream: &mut impl std::io::Read) {
     }
 }
 
-// spec: PG-81
 #[test]
 fn stream_ends_when_its_owner_leaves_the_roster() {
     use std::io::Write as _;
@@ -148,7 +145,6 @@ fn stream_ends_when_its_owner_leaves_the_roster() {
 }
 
 /// A stolen key is removed from the roster, while its owner stays with another key.
-// spec: CO-92
 #[test]
 fn only_streams_of_a_removed_key_end() {
     use std::io::Write as _;
@@ -195,7 +191,6 @@ fn assert_no_console_errors(browser: &Browser) {
     assert_eq!(browser.errors(), Vec::<String>::new(), "the console at {}", browser.path());
 }
 
-// spec: PG-18
 #[test]
 fn passkey_sign_in_approval_and_sign_out_work() {
     if !webdriver::is_available("passkey_sign_in_approval_and_sign_out_work") {
@@ -314,7 +309,6 @@ fn passkey_sign_in_approval_and_sign_out_work() {
 }
 
 /// The browser's clock runs so fast that the ticks come too late, as if the controller had stopped responding.
-// spec: PG-345
 #[test]
 fn page_without_ticks_shows_it_is_not_live() {
     if !webdriver::is_available("page_without_ticks_shows_it_is_not_live") {
@@ -349,7 +343,6 @@ fn phase(site: &Site, machine: &Machine) -> MachinePhase {
     view.machines.iter().find(|view_row| view_row.node_id == *machine.id()).expect("the machine").phase
 }
 
-// spec: PG-94
 #[test]
 fn not_found_is_html_for_browsers_json_for_programs() {
     let (site, world) = site_with_owners();
@@ -380,7 +373,6 @@ fn not_found_is_html_for_browsers_json_for_programs() {
     assert_eq!((posted.status, posted.header("content-type")), (404, Some("application/json")));
 }
 
-// spec: PG-95
 #[test]
 fn passkey_confirmation_appears_without_reload() {
     if !webdriver::is_available("passkey_confirmation_appears_without_reload") {

@@ -43,7 +43,6 @@ fn is_served(site: &Site, name: &str, certificate: &CertificateDer<'static>) -> 
     connection.complete_io(&mut site.connect_plain().unwrap()).is_ok()
 }
 
-// spec: IG-20
 #[test]
 fn page_certificate_needs_a_name_that_nodes_never_use() {
     let (dir, files) = (Path::new("/x"), file_settings(Path::new("/x")));
@@ -54,7 +53,6 @@ fn page_certificate_needs_a_name_that_nodes_never_use() {
     assert!(!is_valid(files));
 }
 
-// spec: IG-20, IG-21
 #[test]
 fn page_certificate_is_reloaded_unless_it_is_unusable() {
     let files = Scratch::new();
@@ -91,7 +89,6 @@ impl Drop for Caddy {
     }
 }
 
-// spec: IG-22
 #[test]
 #[expect(clippy::disallowed_methods, reason = "the test runs the real proxy")]
 fn passkeys_and_live_updates_work_behind_caddy() {

@@ -106,7 +106,6 @@ fn allow_stops_on_the_page(site: &Site, world: &mut OrderWorld, browser: &Browse
     publish_roster(site, world);
 }
 
-// spec: SC-20, SC-21
 #[test]
 fn saved_script_runs_stops_and_its_output_is_escaped() {
     const TEST: &str = "saved_script_runs_stops_and_its_output_is_escaped";
@@ -199,7 +198,6 @@ fn saved_script_runs_stops_and_its_output_is_escaped() {
     browser.wait_for_element("[data-live=scripts] .empty");
 }
 
-// spec: SC-1, SC-23
 #[test]
 fn nodes_are_labelled_and_restarted_by_label() {
     if !webdriver::is_available("nodes_are_labelled_and_restarted_by_label") {
@@ -239,7 +237,6 @@ fn nodes_are_labelled_and_restarted_by_label() {
     assert_eq!(browser.errors(), [""; 0]);
 }
 
-// spec: WV-63
 #[test]
 fn script_runs_in_waves_and_is_stopped_and_retried() {
     if !webdriver::is_available("script_runs_in_waves_and_is_stopped_and_retried") {
@@ -319,7 +316,6 @@ fn script_runs_in_waves_and_is_stopped_and_retried() {
     assert_eq!(browser.errors(), [""; 0]);
 }
 
-// spec: PG-595
 #[test]
 fn only_owners_see_and_find_a_script_by_name() {
     let (site, world) = site_with_owners();

@@ -28,7 +28,6 @@ fn exported(browser: &Browser, path: &str) -> String {
     browser.run("return window.saved").as_str().unwrap().to_owned()
 }
 
-// spec: PG-551, PG-553, PG-555
 #[test]
 fn audit_filter_export_and_token_removal_work() {
     const TEST: &str = "audit_filter_export_and_token_removal_work";
@@ -93,7 +92,6 @@ fn audit_filter_export_and_token_removal_work() {
     assert_eq!(call_in_session(&site, "none=1", "GET", "/export/audit", "").status, 303);
 }
 
-// spec: PG-554
 #[test]
 fn form_is_restored_except_for_private_keys() {
     if !webdriver::is_available("form_is_restored_except_for_private_keys") {

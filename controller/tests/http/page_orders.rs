@@ -170,7 +170,6 @@ fn assert_not_reloaded(browser: &Browser) {
     assert_eq!(browser.run("return window.here"), true, "the document was reloaded");
 }
 
-// spec: PG-36, PG-348, PG-570, PG-599
 #[test]
 fn ssh_key_is_added_by_keyboard_then_revoked() {
     if !webdriver::is_available("ssh_key_is_added_by_keyboard_then_revoked") {
@@ -266,7 +265,6 @@ fn ssh_key_is_added_by_keyboard_then_revoked() {
     assert_eq!(browser.errors(), Vec::<String>::new());
 }
 
-// spec: PG-561
 #[test]
 fn removed_node_name_shows_the_replace_command() {
     if !webdriver::is_available("removed_node_name_shows_the_replace_command") {
@@ -288,7 +286,6 @@ fn removed_node_name_shows_the_replace_command() {
     assert_eq!(browser.errors(), Vec::<String>::new());
 }
 
-// spec: PG-36
 #[test]
 fn clone_is_resolved_and_another_session_is_ended() {
     if !webdriver::is_available("clone_is_resolved_and_another_session_is_ended") {
@@ -393,7 +390,6 @@ fn clone_is_resolved_and_another_session_is_ended() {
     assert_eq!(browser.errors(), Vec::<String>::new());
 }
 
-// spec: PG-105
 #[test]
 fn errors_appear_beside_the_button_and_block_submission() {
     if !webdriver::is_available("errors_appear_beside_the_button_and_block_submission") {
@@ -446,7 +442,6 @@ fn errors_appear_beside_the_button_and_block_submission() {
     assert!(browser.errors().iter().all(|error| error.contains("0000-0000-0000")));
 }
 
-// spec: PG-200
 #[test]
 fn a_pasted_private_key_stays_in_no_field() {
     if !webdriver::is_available("a_pasted_private_key_stays_in_no_field") {
@@ -478,7 +473,6 @@ fn a_pasted_private_key_stays_in_no_field() {
     assert_eq!(drafts.drafts, []);
 }
 
-// spec: PG-201
 #[test]
 fn phone_column_labels_do_not_overlap_rows() {
     if !webdriver::is_available("phone_column_labels_do_not_overlap_rows") {
@@ -498,7 +492,6 @@ fn phone_column_labels_do_not_overlap_rows() {
     browser.screenshot("account-phone");
 }
 
-// spec: PG-34
 #[test]
 fn applicant_is_shown_with_the_approve_command() {
     let (site, world) = site_with_owners();
@@ -519,7 +512,6 @@ fn applicant_is_shown_with_the_approve_command() {
     assert!(shown.contains(&first) && !shown.contains(&key.fingerprint().to_string()), "{shown}");
 }
 
-// spec: PG-35
 #[test]
 fn orders_and_audit_accept_only_valid_paging_queries() {
     let (site, world) = site_with_owners();
@@ -541,7 +533,6 @@ fn orders_and_audit_accept_only_valid_paging_queries() {
     assert_eq!(site.send(&request("GET", "/audit?before=1", &[], "")).status, 303);
 }
 
-// spec: PG-90, PG-91
 #[test]
 fn order_for_a_removed_node_shows_its_end() {
     if !webdriver::is_available("order_for_a_removed_node_shows_its_end") {
@@ -583,7 +574,6 @@ fn order_for_a_removed_node_shows_its_end() {
     assert_eq!(browser.errors(), Vec::<String>::new());
 }
 
-// spec: PG-111
 #[test]
 fn open_page_follows_its_subject_through_changes() {
     if !webdriver::is_available("open_page_follows_its_subject_through_changes") {

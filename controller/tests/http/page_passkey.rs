@@ -15,7 +15,6 @@ use crate::page_orders::{beat, element_text, wait_for_state};
 use crate::sign_in::{add_passkey, call_in_session, cookie, origin, sign_in_with_passkey};
 use crate::webdriver::{self, Browser};
 
-// spec: PG-87
 #[test]
 fn order_passkey_signs_only_kinds_the_roster_allows() {
     const TEST: &str = "order_passkey_signs_only_kinds_the_roster_allows";

@@ -105,7 +105,6 @@ impl ListSite {
     }
 }
 
-// spec: PG-501, PG-502
 #[test]
 fn list_sorting_and_filter_survive_live_updates() {
     let Some(list) = ListSite::new("list_sorting_and_filter_survive_live_updates") else { return };
@@ -162,7 +161,6 @@ fn list_sorting_and_filter_survive_live_updates() {
     browser.wait_for_text("6.12.57-amd64");
 }
 
-// spec: PG-581, PG-582
 #[test]
 fn paged_list_searches_stays_live_and_keeps_the_selection() {
     let Some(list) = ListSite::new("paged_list_searches_stays_live_and_keeps_the_selection") else { return };
@@ -195,7 +193,6 @@ fn paged_list_searches_stays_live_and_keeps_the_selection() {
     list.assert_clean();
 }
 
-// spec: PG-503, PG-504, PG-507, PG-508
 #[test]
 fn columns_selection_keys_and_phone_rows() {
     let Some(list) = ListSite::new("columns_selection_keys_and_phone_rows") else { return };
@@ -258,7 +255,6 @@ fn columns_selection_keys_and_phone_rows() {
     list.assert_clean();
 }
 
-// spec: PG-597
 #[test]
 fn add_server_follows_a_machine_until_it_is_online() {
     let Some(list) = ListSite::new("add_server_follows_a_machine_until_it_is_online") else { return };
@@ -285,7 +281,6 @@ fn add_server_follows_a_machine_until_it_is_online() {
     list.assert_clean();
 }
 
-// spec: PG-598
 #[test]
 fn buttons_beside_findings_fix_them() {
     let Some(list) = ListSite::new("buttons_beside_findings_fix_them") else { return };
@@ -309,7 +304,6 @@ fn buttons_beside_findings_fix_them() {
     assert!(!browser.is_true("document.querySelector('.why').innerText.includes('disk')"));
 }
 
-// spec: PG-600
 #[test]
 fn sentences_and_filters_use_the_browsers_time_zone() {
     let Some(list) = ListSite::new("sentences_and_filters_use_the_browsers_time_zone") else { return };
@@ -328,7 +322,6 @@ fn sentences_and_filters_use_the_browsers_time_zone() {
     browser.wait_for_element("#since[value='2026-11-28']");
 }
 
-// spec: PG-509
 #[test]
 fn only_assets_and_list_are_compressed_on_request() {
     if !webdriver::is_available("only_assets_and_list_are_compressed_on_request") {
@@ -364,7 +357,6 @@ fn busy_beat(site: &Site, world: &OrderWorld, node: &Machine, (number, round): (
 }
 
 /// `make pictures` takes the README's picture from this test.
-// spec: PG-511
 #[test]
 fn a_laptop_screen_shows_24_servers() {
     if !webdriver::is_available("a_laptop_screen_shows_24_servers") {
@@ -424,7 +416,6 @@ fn simulate_month(site: &Site, world: &OrderWorld, node: &mut Machine) {
 }
 
 /// `make pictures` takes the picture of a server from this test.
-// spec: PG-590, PG-591, PG-592, PG-593
 #[test]
 fn server_overview_fits_a_laptop_screen() {
     if !webdriver::is_available("server_overview_fits_a_laptop_screen") {

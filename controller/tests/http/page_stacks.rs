@@ -38,7 +38,6 @@ fn deploy(site: &Site, world: &OrderWorld, node: &Machine, files: &[(&str, &str)
     code
 }
 
-// spec: SK-64
 #[test]
 fn stacks_page_shows_the_report_and_escapes_it() {
     let (site, world) = site_with_owners();
@@ -73,7 +72,6 @@ fn stacks_page_shows_the_report_and_escapes_it() {
     }
 }
 
-// spec: SK-65
 #[test]
 fn revision_page_escapes_files_and_only_names_secrets() {
     let (site, world) = site_with_owners();

@@ -103,7 +103,6 @@ impl UpdatesSite {
     }
 }
 
-// spec: CP-12, WV-50, WV-51
 #[test]
 fn updates_are_checked_and_installed_in_waves_until_one_fails() {
     let Some(updates_site) = UpdatesSite::new("updates_are_checked_and_installed_in_waves_until_one_fails") else {
@@ -194,7 +193,6 @@ fn updates_are_checked_and_installed_in_waves_until_one_fails() {
     assert_eq!(browser.errors(), [""; 0]);
 }
 
-// spec: UP-50, LC-780, PG-571
 #[test]
 fn a_failed_update_check_needs_attention_until_a_check_succeeds() {
     let Some(updates_site) = UpdatesSite::new("a_failed_update_check_needs_attention_until_a_check_succeeds") else {
@@ -220,7 +218,6 @@ fn a_failed_update_check_needs_attention_until_a_check_succeeds() {
         .until("no attention", |browser| browser.is_true("!document.body.innerText.includes('update check failed')"));
 }
 
-// spec: CP-13
 #[test]
 fn container_log_is_followed_escaped_ordered_and_bounded() {
     let Some(updates_site) = UpdatesSite::new("container_log_is_followed_escaped_ordered_and_bounded") else { return };
@@ -267,7 +264,6 @@ fn container_log_is_followed_escaped_ordered_and_bounded() {
     browser.wait_for_text("2 of 9906 lines");
 }
 
-// spec: PG-594
 #[test]
 fn updates_are_listed_by_package() {
     let Some(updates_site) = UpdatesSite::new("updates_are_listed_by_package") else { return };
@@ -284,7 +280,6 @@ fn updates_are_listed_by_package() {
     updates_site.assert_page_is_clean("packages");
 }
 
-// spec: CP-20
 #[test]
 fn logs_open_on_the_journal_and_list_its_units() {
     let Some(updates_site) = UpdatesSite::new("logs_open_on_the_journal_and_list_its_units") else { return };

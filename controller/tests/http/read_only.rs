@@ -46,7 +46,6 @@ fn own_path(session: &TestOwner) -> String {
     PeopleCall::EndSession.path_for(&session.key.public().fingerprint().verification_code())
 }
 
-// spec: OW-750, OW-751
 #[test]
 fn read_only_sessions_reach_only_their_scope() {
     const ALWAYS: &str = "Onboarding Status Nodes Agents Node Events Me Roster Names Drafts StateOrders Draft Progress \
@@ -86,7 +85,6 @@ fn read_only_sessions_reach_only_their_scope() {
     assert_eq!(site.journal(), before);
 }
 
-// spec: OW-752
 #[test]
 fn session_key_is_bound_to_owner_fleet_and_request() {
     let (site, world) = site_with_owners();
@@ -136,7 +134,6 @@ fn session_key_is_bound_to_owner_fleet_and_request() {
     assert_eq!(hand_in(&world.alice, &world.alice), "200");
 }
 
-// spec: OW-753
 #[test]
 fn session_ends_on_expiry_or_roster_change() {
     let (site, mut world) = site_with_owners();
@@ -166,7 +163,6 @@ fn session_ends_on_expiry_or_roster_change() {
     assert!(!can_read(&site, &session));
 }
 
-// spec: OW-754
 #[test]
 fn sessions_are_listed_audited_bounded_and_ended() {
     let (site, world) = site_with_owners();
@@ -197,7 +193,6 @@ fn sessions_are_listed_audited_bounded_and_ended() {
     assert!(!can_read(&site, &bobs));
 }
 
-// spec: OW-755
 #[test]
 fn session_rate_limit_does_not_affect_the_owner_key() {
     // 32 calls at once for each caller.

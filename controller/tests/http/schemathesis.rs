@@ -282,7 +282,6 @@ fn drafted(site: &Site, world: &OrderWorld, node: &Machine) -> String {
     OrderId::from_head_json(&draft.head_json).verification_code().to_string()
 }
 
-// spec: AP-7
 #[test]
 fn schemathesis_finds_no_answer_that_is_not_described() {
     if !is_installed("schemathesis_finds_no_answer_that_is_not_described") {

@@ -65,7 +65,6 @@ pub(crate) fn call_in_session(site: &Site, cookie: &str, method: &str, path: &st
     site.send(&request(method, path, &[("Cookie", cookie), ("Origin", origin(site).as_str())], body))
 }
 
-// spec: PG-7, PG-8, AU-42
 #[test]
 fn session_has_owner_rights_except_key_only_calls() {
     let (site, mut world) = site_with_owners();
@@ -161,7 +160,6 @@ fn session_has_owner_rights_except_key_only_calls() {
     assert_eq!(sign_in_with_passkey(&site, 71).code(), "actor_required");
 }
 
-// spec: CO-23
 #[test]
 fn session_changes_are_rate_limited_reads_are_not() {
     let (site, world) = site_with_owners();
@@ -181,7 +179,6 @@ fn session_changes_are_rate_limited_reads_are_not() {
     }
 }
 
-// spec: BK-25
 #[test]
 fn restore_lists_each_passkey_that_works_again() {
     let (site, world) = site_with_owners();
@@ -195,7 +192,6 @@ fn restore_lists_each_passkey_that_works_again() {
     assert_eq!(commands, [format!("luciactl account passkey remove {}", passkey.code)]);
 }
 
-// spec: BK-31
 #[test]
 fn export_fails_if_an_import_would_refuse_it() {
     for damage in [

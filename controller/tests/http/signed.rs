@@ -1,4 +1,4 @@
-//! Threat group S through the whole stack.
+//! Attacks on signed calls, through the whole stack.
 
 use lucia_proto::base::challenge::Challenge;
 use lucia_proto::calls::Endpoint;
@@ -11,7 +11,6 @@ fn status_and_code(answer: &RawResponse) -> (u16, String) {
     (answer.status, answer.code())
 }
 
-// spec: HT-18
 #[test]
 fn each_response_includes_the_next_challenge() {
     let site = Site::new();
@@ -36,7 +35,6 @@ fn each_response_includes_the_next_challenge() {
     assert_eq!(exchange(&mut stream, &node.node_request(Endpoint::Heartbeat, proof)).unwrap().status, 200);
 }
 
-// spec: HT-18, DO-2
 #[test]
 fn the_challenge_after_a_discovery_serves_the_next_call() {
     let (site, machine) = (Site::new(), Machine::new(1));
@@ -54,9 +52,8 @@ fn the_challenge_after_a_discovery_serves_the_next_call() {
     assert_eq!(machine.discover_over(&site, &next_challenge(&refused).into_challenge()).status, 200);
 }
 
-// spec: HT-21
 #[test]
-fn s_2_invalid_signature_does_not_consume_the_challenge() {
+fn invalid_signature_does_not_consume_the_challenge() {
     let site = Site::new();
     let node = Machine::managed(&site, 1);
     let before = site.journal();
@@ -80,9 +77,8 @@ fn s_2_invalid_signature_does_not_consume_the_challenge() {
     assert_eq!(node.node_call(&site, Endpoint::Heartbeat, good).status, 200, "the challenge was not used up");
 }
 
-// spec: HT-26
 #[test]
-fn s_3_s_4_challenge_is_single_use_per_node() {
+fn challenge_is_single_use_per_node() {
     let site = Site::new();
     let node = Machine::managed(&site, 1);
     let proof = node.sign(&site, &node.heartbeat_report());
@@ -98,9 +94,8 @@ fn s_3_s_4_challenge_is_single_use_per_node() {
     }
 }
 
-// spec: HT-22
 #[test]
-fn s_8_signature_is_bound_to_its_purpose() {
+fn signature_is_bound_to_its_purpose() {
     let site = Site::new();
     let node = Machine::managed(&site, 1);
     let other = Machine::new(2);

@@ -1,4 +1,4 @@
-//! Threat H-1 and shutdown, with deadlines shortened for testing.
+//! Slow callers and shutdown, with deadlines shortened for testing.
 
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
@@ -36,9 +36,8 @@ fn time_until_closed<S: std::io::Read>(connect: impl FnOnce() -> S) -> Duration 
     start.elapsed()
 }
 
-// spec: HT-6
 #[test]
-fn h_1_slow_clients_are_disconnected() {
+fn slow_clients_are_disconnected() {
     let limits = short_timeouts();
     let slack = Duration::from_secs(5);
     let site = Site::with_settings("", limits);
@@ -82,7 +81,6 @@ fn h_1_slow_clients_are_disconnected() {
     assert_eq!(site.send(&one).status, 200);
 }
 
-// spec: HT-16
 #[test]
 fn long_poll_outlives_deadlines_until_event_or_stop() {
     let mut site = Site::with_settings("", short_timeouts());
@@ -117,7 +115,6 @@ fn begin_call(site: &Site) -> Tls {
     stream
 }
 
-// spec: HT-17
 #[test]
 fn stop_finishes_current_calls_and_refuses_new_ones() {
     // Only the stop may end these calls, however busy this machine is.
@@ -138,7 +135,6 @@ fn stop_finishes_current_calls_and_refuses_new_ones() {
     site.stop();
 }
 
-// spec: HT-17
 #[test]
 fn stuck_call_delays_stop_only_until_drain_timeout() {
     let limits = Timeouts { request: Duration::from_secs(3600), drain: short_timeouts().drain, ..Timeouts::default() };

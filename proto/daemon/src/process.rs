@@ -74,7 +74,6 @@ pub fn drop_root(uid: nix::unistd::Uid, gid: nix::unistd::Gid, exchange: nix::un
 mod tests {
     use super::*;
 
-    // spec: AG-2, SD-242
     #[test]
     fn a_protected_process_leaves_no_core_file() {
         disable_core_dumps_and_ptrace().unwrap();

@@ -63,7 +63,6 @@ mod tests {
     use super::*;
     use crate::scratch::Scratch;
 
-    // spec: AG-1150
     #[test]
     fn lock_is_private_exclusive_and_times_out() {
         let scratch = Scratch::new();

@@ -96,7 +96,6 @@ mod tests {
         assert_eq!(FileName::hidden(text).is_ok(), hidden, "hidden({text:?})");
     }
 
-    // spec: DU-1
     #[test]
     fn names_are_checked() {
         check("state.json", true, false);

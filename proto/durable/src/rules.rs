@@ -225,7 +225,6 @@ mod tests {
         }
     }
 
-    // spec: DU-240
     #[test]
     fn owner_rules_allow_root_only_when_specified() {
         let us = nix::unistd::geteuid().as_raw();

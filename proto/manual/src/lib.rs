@@ -245,7 +245,6 @@ mod tests {
         command
     }
 
-    // spec: SD-93
     #[test]
     fn help_titles_become_sections_with_line_breaks_preserved() {
         let text = String::from_utf8(render_page(&command(), Section::Daemons).unwrap()).unwrap();
@@ -257,7 +256,6 @@ mod tests {
         assert!(!text.contains("EXTRA") && !text.contains("prog\\-man"), "{text}");
     }
 
-    // spec: LC-708
     #[test]
     fn every_page_has_footer_and_see_also() {
         let text = |command: &Command| String::from_utf8(render_page(command, Section::Daemons).unwrap()).unwrap();
@@ -268,7 +266,6 @@ mod tests {
         assert!(related(&main).contains("controller.toml\\fR(5)"), "{main}");
     }
 
-    // spec: SD-93
     #[test]
     fn each_visible_subcommand_has_a_page() {
         let dir = std::env::temp_dir().join(format!("lucia-manual-{}", std::process::id()));

@@ -385,8 +385,6 @@ mod tests {
     use super::*;
     use lucia_proto::calls::Endpoint;
 
-    // spec: OW-3
-    // spec: AU-2
     #[test]
     fn routes_are_unique_and_fleet_changes_need_an_owner() {
         let mut seen = std::collections::BTreeSet::new();

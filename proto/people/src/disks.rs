@@ -77,7 +77,6 @@ mod tests {
 
     use super::*;
 
-    // spec: RS-12
     #[test]
     fn every_mount_has_a_valid_label_of_its_own() {
         assert_eq!(["/", "/srv/backup"].map(ignore_label), ["disk.root=ignore", "disk.srv.backup=ignore"]);

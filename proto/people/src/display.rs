@@ -120,7 +120,6 @@ pub const fn describe_call_refusal(code: Code) -> &'static str {
 mod tests {
     use super::*;
 
-    // spec: PG-92
     #[test]
     fn labels_and_codes_have_display_text() {
         let mut shown = String::new();
@@ -156,7 +155,6 @@ mod tests {
         expect_test::expect_file!["snapshots/words.txt"].assert_eq(&shown);
     }
 
-    // spec: LC-601
     #[test]
     fn what_surrounds_a_pasted_row_is_ignored() {
         for line in [

@@ -75,7 +75,6 @@ pub struct LabelsView {
 mod tests {
     use super::*;
 
-    // spec: RQ-30
     #[test]
     fn selector_matches_nodes_with_all_its_labels() {
         let labels: Labels = "role=db rack=b".parse().unwrap();

@@ -23,7 +23,6 @@ pub fn natural_sort_key(name: &str) -> (Vec<u8>, String) {
 mod tests {
     use super::*;
 
-    // spec: LC-265
     #[test]
     fn numbers_in_names_compare_by_value() {
         let names = "db db-9 r2-n9 r2-n10 r10-n1 web web-0 web-02 web-2 web-2a web-10 web-099 web-100 \

@@ -210,7 +210,6 @@ mod tests {
         }
     }
 
-    // spec: PG-1
     #[test]
     fn sign_in_binds_challenge_origin_passkey_and_user_verification() {
         let right = passkey_challenge(&id(), &nonce());
@@ -242,7 +241,6 @@ mod tests {
         assert!(matches!(another, Err(AssertionError::Signature)));
     }
 
-    // spec: PG-2
     #[test]
     fn passkey_code_derives_from_key_and_id() {
         let form = |number: u8, id: u8| PasskeyForm {

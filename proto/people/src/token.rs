@@ -260,7 +260,6 @@ mod tests {
     use super::*;
     use lucia_proto::base::json;
 
-    // spec: AP-21
     #[test]
     fn token_has_one_encoding_and_redacted_debug() {
         let secret = TokenSecret::from_random(&[7; 32]);
@@ -284,8 +283,6 @@ mod tests {
         }
     }
 
-    // spec: AP-21
-    // spec: CO-401
     #[test]
     fn scopes_are_unique_and_lifetime_is_bounded() {
         for scope in TokenScope::ALL.iter().copied() {

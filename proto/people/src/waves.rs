@@ -273,7 +273,6 @@ impl RolloutView {
 mod tests {
     use super::*;
 
-    // spec: WV-60
     #[test]
     fn short_lifetime_grows_with_the_waves() {
         let rules = WaveRules { pause_seconds: 900, stop_after: 1, all_at_once: false };
@@ -285,7 +284,6 @@ mod tests {
         assert_eq!(together.check_plan(40, 20_000, Duration::from_secs(60)), Ok(()));
     }
 
-    // spec: WV-50
     #[test]
     fn retry_lists_nodes_that_failed_or_never_ran() {
         for (stages, expected) in [
@@ -325,7 +323,6 @@ mod tests {
         }
     }
 
-    // spec: WV-1
     #[test]
     fn nodes_are_split_in_order_and_each_once() {
         for (count, first, then, expected) in [

@@ -190,7 +190,6 @@ written!(in_journal, journal_name);
 mod tests {
     use super::*;
 
-    // spec: AU-440
     #[test]
     fn each_action_round_trips_through_its_names() {
         for act in AuditAction::ALL {

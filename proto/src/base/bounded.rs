@@ -11,7 +11,7 @@ use crate::base::text::{is_legacy_printable_char, is_printable, replace_unprinta
 /// The name by which [`Text`] identifies itself to a deserializer.
 pub(crate) const TEXT: &str = "lucia.text";
 
-/// `MIN` to `MAX` characters that are safe to display (V-2).
+/// `MIN` to `MAX` characters that are safe to display.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize)]
 pub struct Text<const MIN: usize, const MAX: usize>(String);
 
@@ -276,7 +276,6 @@ mod tests {
         assert_eq!(many, 4..100);
     }
 
-    // spec: JS-321
     #[test]
     fn legacy_text_loads_but_is_refused_as_new_input() {
         for (text, is_read) in [

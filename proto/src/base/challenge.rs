@@ -159,9 +159,8 @@ pub(crate) fn frame_with_challenge(head_line: &str, id: &ChallengeId, nonce: &No
 mod tests {
     use super::*;
 
-    // spec: CH-1
     #[test]
-    fn s_9_id_and_nonce_cannot_shift_the_frame() {
+    fn id_and_nonce_cannot_shift_the_frame() {
         let id = ChallengeId::from_parts(1, 2);
         for bad in
             [format!("{id}\n"), format!("\n{}", &id.as_str()[1..]), id.as_str().to_uppercase() + "A", String::new()]

@@ -226,7 +226,6 @@ pub enum ErrorKind {
 mod tests {
     use super::*;
 
-    // spec: AG-1
     #[test]
     fn every_code_has_unique_text_and_error_status() {
         let mut texts = std::collections::BTreeSet::new();
@@ -237,7 +236,6 @@ mod tests {
         }
     }
 
-    // spec: PR-8
     #[test]
     fn an_identity_failure_is_one_code() {
         let hourly: Vec<_> = Code::ALL.iter().filter(|code| code.agent_action() == AgentAction::Hourly).collect();

@@ -1,4 +1,4 @@
-//! A bounded place for members from other versions in otherwise strict messages (J-3).
+//! A bounded place for members from other versions in otherwise strict messages.
 
 use std::collections::BTreeMap;
 
@@ -60,7 +60,6 @@ mod tests {
     use super::*;
     use crate::base::json;
 
-    // spec: VE-402
     #[test]
     fn extensions_are_bounded_in_count_and_length() {
         let members = |count: usize, length: usize| {

@@ -85,7 +85,6 @@ pub(crate) fn format_uuid(bytes: [u8; 16], version: u8) -> String {
 mod tests {
     use super::*;
 
-    // spec: ID-1
     #[test]
     fn a_node_id_is_32_lower_case_hex_digits() {
         for (text, ok) in [

@@ -24,7 +24,7 @@ pub const ANSWER_MAX: usize = 64 * 1024;
 pub const JSON_DEPTH_MAX: usize = 24;
 /// A public key in PEM, which actually takes 178 characters.
 pub const PUBLIC_KEY_PEM_MAX: usize = 1024;
-/// A certificate chain in PEM, checked before parsing: protects path building (B-17).
+/// A certificate chain in PEM, checked before parsing: protects path building.
 pub const CHAIN_PEM_MAX: usize = 16 * 1024;
 /// Certificates in a chain, leaf included: the same protection.
 pub const CHAIN_CERTIFICATES_MAX: usize = 4;
@@ -134,9 +134,9 @@ pub const GPUS_MAX: usize = 16;
 pub const UPDATE_PACKAGES_MAX: usize = 50;
 /// Largest plausible count of upgradable packages.
 pub const UPDATE_COUNT_MAX: u32 = 100_000;
-/// Largest plausible uptime in seconds: 100 years (V-1).
+/// Largest plausible uptime in seconds: 100 years.
 pub const UPTIME_MAX: u64 = 100 * 366 * 24 * 3600;
-/// Largest plausible load average (V-1).
+/// Largest plausible load average.
 pub const LOAD_MAX: f64 = 1e6;
 /// Hard limit of machines in a journal, regardless of settings: protects its readers.
 pub const MACHINES_MAX: usize = 20_480;

@@ -17,7 +17,7 @@ fn is_dns_label(text: &str) -> bool {
         && inner(first)
         && inner(last)
         && bytes.iter().all(|b| inner(b) || *b == b'-')
-        // Punycode can display as a different name (B-16).
+        // Punycode can display as a different name.
         && !text.starts_with("xn--")
 }
 
@@ -144,7 +144,6 @@ mod tests {
         assert_eq!(text.parse::<Hostname>().is_ok(), ok, "{text:?}");
     }
 
-    // spec: ID-2
     #[test]
     fn hostnames() {
         let long = "a".repeat(63);

@@ -86,7 +86,6 @@ mod tests {
     use super::*;
     use crate::orders::Actor;
 
-    // spec: IN-1
     #[test]
     fn each_kind_has_a_unique_name_and_an_actor() {
         let mut words = BTreeSet::new();

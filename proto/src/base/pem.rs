@@ -1,7 +1,7 @@
 //! PEM as strictly as RFC 7468 allows: one label, LF line ends, 64 columns, nothing before, between or after.
 //!
 //! A text is accepted only if it round-trips through decoding and encoding (the final line end may be missing), so two
-//! parsers can never interpret it differently (C-1, C-2).
+//! parsers can never interpret it differently.
 
 use thiserror::Error;
 use x509_cert::der::pem::{self, LineEnding};
@@ -90,7 +90,6 @@ mod tests {
 
     const LABEL: &str = "PUBLIC KEY";
 
-    // spec: CE-1
     #[test]
     fn only_strict_pem_is_accepted() {
         let block = encode(&[7; 100], LABEL);

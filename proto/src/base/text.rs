@@ -11,7 +11,7 @@ const MARKS_MAX: u32 = 2;
 
 /// Returns whether `text` is safe to display unescaped, based on Unicode properties: no control characters, line or
 /// paragraph separators, bidirectional overrides, invisible characters, spaces other than U+0020, or stacked marks
-/// (V-2, B-15, B-33).
+///.
 #[must_use]
 pub fn is_printable(text: &str) -> bool {
     chars_with_printability(text).all(|(_, ok)| ok)
@@ -231,7 +231,6 @@ mod tests {
         }
     }
 
-    // spec: JS-320
     #[test]
     fn invisible_characters_are_not_printable() {
         for (what, hidden) in [
@@ -286,7 +285,6 @@ mod tests {
         }
     }
 
-    // spec: JS-320
     #[test]
     fn current_rule_is_stricter_than_legacy_rule() {
         let let_through: Vec<char> =

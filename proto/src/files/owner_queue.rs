@@ -276,7 +276,6 @@ mod tests {
 
     const NOW: UnixTime = UnixTime::from_secs(1_795_982_400);
 
-    // spec: OQ-1
     #[test]
     fn file_names_round_trip_and_others_are_rejected() {
         let (owner, node, order_id) =
@@ -305,7 +304,6 @@ mod tests {
         }
     }
 
-    // spec: OQ-2
     #[test]
     fn files_round_trip_and_reject_unknown_fields() {
         let application = ApplicationFile {
@@ -329,7 +327,6 @@ mod tests {
         assert!(OrderAnswerFile::from_bytes(second.as_bytes()).is_err());
     }
 
-    // spec: OQ-220
     #[test]
     fn rejection_holds_only_the_application_hash() {
         let rejection = RejectionFile { schema_version: Version, application: Digest::of(b"asked") };

@@ -68,7 +68,6 @@ impl WorkerStatus {
 mod tests {
     use super::*;
 
-    // spec: WK-1
     #[test]
     fn stale_after_45_seconds_and_refused_over_5_ahead() {
         let now = UnixTime::from_secs(1_000_000);

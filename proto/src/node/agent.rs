@@ -197,7 +197,6 @@ mod tests {
 
     use super::*;
 
-    // spec: VE-400
     #[test]
     fn supported_kinds_follow_features_or_legacy_default() {
         let (ours, none) = (supported_features(), Features::default());
@@ -210,7 +209,6 @@ mod tests {
         }
     }
 
-    // spec: VE-401
     #[test]
     fn policy_round_trips_through_heartbeat_extensions() {
         let all = OrderPolicy::allow_all();
@@ -233,7 +231,6 @@ mod tests {
         assert_eq!(reported_version(&Extensions::default()), None);
     }
 
-    // spec: VE-401
     #[test]
     fn stricter_duplicate_rule_wins_and_unknown_kinds_are_ignored() {
         let read = |allow: &str, two: &str| {

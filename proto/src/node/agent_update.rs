@@ -68,7 +68,6 @@ impl LastUpdate {
 mod tests {
     use super::*;
 
-    // spec: AF-63
     #[test]
     fn last_update_survives_a_heartbeat_and_nonsense_is_ignored() {
         let update = |stage, description: &str| LastUpdate {

@@ -1,7 +1,7 @@
 //! A node's directory settings: the server's address and the reader account to bind as.
 //!
 //! The grammars are far narrower than LDAP's, so that our values never need quoting in a DN, a search filter, an
-//! `olcAccess` rule or `sssd.conf` (D-1 to D-3).
+//! `olcAccess` rule or `sssd.conf`.
 
 use std::net::IpAddr;
 
@@ -14,7 +14,7 @@ use crate::pki::sealed::SealedSecret;
 /// Longest distinguished name: keeps implausible values out of files and the directory.
 const DN_MAX: usize = 256;
 const DN_PARTS_MAX: usize = 16;
-/// Longest group name (D-1).
+/// Longest group name.
 const GROUP_NAME_MAX: usize = 32;
 /// The entry below the base that contains the reader accounts.
 pub const SERVICES: &str = "ou=Services";
@@ -141,7 +141,6 @@ mod tests {
     use super::*;
     use crate::test_support::TestNode;
 
-    // spec: DR-1
     #[test]
     fn uris() {
         for (text, ok) in [
@@ -172,7 +171,6 @@ mod tests {
         assert_eq!("ldaps://a.b".parse::<LdapUri>().unwrap().host(), "a.b");
     }
 
-    // spec: DR-2
     #[test]
     fn distinguished_names() {
         for (text, ok) in [
@@ -210,7 +208,6 @@ mod tests {
         }
     }
 
-    // spec: DR-3
     #[test]
     fn groups_of_owners() {
         let group = |name: &str| format!("cn={name},ou=Groups,dc=a").parse::<GroupDn>();
@@ -223,7 +220,6 @@ mod tests {
         assert!("cn=lucia-owners".parse::<GroupDn>().is_err());
     }
 
-    // spec: DR-4
     #[test]
     fn reader_dn_contains_the_node_id() {
         let node = TestNode::new(7);

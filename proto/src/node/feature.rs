@@ -57,7 +57,6 @@ impl TryFrom<Vec<FeatureName>> for Features {
 mod tests {
     use super::*;
 
-    // spec: HB-3
     #[test]
     fn unknown_features_are_preserved_and_list_is_bounded() {
         let read = |names: Vec<&str>| {

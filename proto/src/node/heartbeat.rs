@@ -2,7 +2,7 @@
 //!
 //! Every field of a [`Heartbeat`] is in bounds: it is built from [`HeartbeatFields`] by one check, which
 //! deserialization also uses. Unknown fields are rejected, so a newer agent puts additions for an older controller in
-//! `extensions`, which is bounded, preserved and otherwise ignored (J-3).
+//! `extensions`, which is bounded, preserved and otherwise ignored.
 
 use std::ops::Deref;
 

@@ -1,4 +1,4 @@
-//! What a heartbeat says about the interface that it was sent from (HB-31).
+//! What a heartbeat says about the interface that it was sent from.
 
 use std::net::IpAddr;
 

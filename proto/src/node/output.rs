@@ -1,4 +1,4 @@
-//! A job's output: the first and the last 16 KiB, stored raw and escaped for display (E-4).
+//! A job's output: the first and the last 16 KiB, stored raw and escaped for display.
 
 use serde::{Deserialize, Serialize};
 
@@ -102,7 +102,6 @@ mod tests {
         buffer.snapshot()
     }
 
-    // spec: JB-1
     #[test]
     fn output_keeps_head_and_tail_at_character_boundaries() {
         // Text, bytes of head, omitted, bytes of tail.
@@ -127,7 +126,6 @@ mod tests {
         }
     }
 
-    // spec: JB-2
     #[test]
     fn output_is_stored_raw_and_escaped_when_shown() {
         let bytes = b"5%\r99%\r\r\na\tb\r\n\n\x1b[2J\0\xff\xe2\x80\xae\xc3\xa4";

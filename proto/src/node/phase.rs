@@ -288,19 +288,16 @@ mod tests {
         }
     }
 
-    // spec: ST-1
     #[test]
     fn machine_transitions_match_the_table() {
         assert_transitions(&MachinePhase::ALL, &MACHINE, MachinePhase::transition);
     }
 
-    // spec: ST-2
     #[test]
     fn task_transitions_match_the_table() {
         assert_transitions(TaskPhase::VARIANTS, &TASK, TaskPhase::transition);
     }
 
-    // spec: ST-3
     #[test]
     fn only_a_verified_heartbeat_leads_to_managed() {
         for &event in MachineEvent::VARIANTS {
@@ -317,7 +314,6 @@ mod tests {
         }
     }
 
-    // spec: ST-4
     #[test]
     fn machine_and_task_phases_stay_consistent() {
         for machine in MachinePhase::ALL {

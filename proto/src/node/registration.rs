@@ -224,7 +224,6 @@ mod tests {
         params.self_signed(&KeyPair::generate().unwrap()).unwrap().pem()
     }
 
-    // spec: FC-2
     #[test]
     fn only_our_ca_names_a_node_key() {
         let (node, ca) = (key(1).public().fingerprint(), IsCa::Ca(rcgen::BasicConstraints::Unconstrained));

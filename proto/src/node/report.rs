@@ -179,7 +179,7 @@ pub struct Verified<T> {
 }
 
 impl<T> Verified<T> {
-    /// Returns the signing key, which is the only key that may authorize what follows (B-12).
+    /// Returns the signing key, which is the only key that may authorize what follows.
     #[must_use]
     pub const fn signing_key(&self) -> &NodePublicKey {
         &self.key

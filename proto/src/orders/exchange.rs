@@ -87,7 +87,6 @@ mod tests {
         Heartbeat::try_from(fields)
     }
 
-    // spec: HB-7
     #[test]
     fn outcomes_are_bounded_and_unique_per_order() {
         let outcome = |text: &str| NodeOutcome { order_id: OrderId::from_head_json(text), refused: None };
@@ -100,7 +99,6 @@ mod tests {
         assert_eq!(report(vec![outcome("a"), refused]).unwrap_err().field, "orders.outcomes");
     }
 
-    // spec: HB-8
     #[test]
     fn everything_a_node_lacks_fits_one_reply() {
         let world = OrderWorld::new(NOW);

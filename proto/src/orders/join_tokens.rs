@@ -303,7 +303,6 @@ mod tests {
         JoinToken { controller: "controller.example.org:8443".to_owned(), fleet: Digest::of(b"root"), key: key(number) }
     }
 
-    // spec: JT-1
     #[test]
     fn token_survives_as_text_and_damage_is_noticed() {
         let text = token(1).reveal();
@@ -319,7 +318,6 @@ mod tests {
         }
     }
 
-    // spec: JT-14
     #[test]
     fn token_is_recognized_inside_any_argument() {
         let text = token(1).reveal();
@@ -328,7 +326,6 @@ mod tests {
         assert!(!["/root/lucia_join_token", "lucia_join_", ""].into_iter().any(contains_join_token));
     }
 
-    // spec: JT-15
     #[test]
     fn passkey_cannot_sign_a_token() {
         let (mut world, kind) = (OrderWorld::new(NOW), OrderKind::JoinToken);
@@ -338,7 +335,6 @@ mod tests {
         assert_eq!(order.verify(&world.check_context(kind)).unwrap_err().code(), OrderCode::PageNotAllowed);
     }
 
-    // spec: JT-2, PV-1
     #[test]
     fn claim_holds_for_one_fleet_key_and_name() {
         let terms = JoinTokenTerms {

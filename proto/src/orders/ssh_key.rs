@@ -1,4 +1,4 @@
-//! An SSH public key as installed on a node: only its type and blob (B-27, D-4).
+//! An SSH public key as installed on a node: only its type and blob.
 //!
 //! `authorized_keys` is read line by line, and a line may start with options, so a line feed could add a key and an
 //! option could add a right. Keys are therefore parsed and re-encoded: options are rejected, the comment is dropped,

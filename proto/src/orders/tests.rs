@@ -30,7 +30,6 @@ fn assert_refused(signed: &SignedOrder, by: &CheckContext<'_>, code: OrderCode) 
     }
 }
 
-// spec: IN-1202
 #[test]
 fn ending_an_identity_follows_the_rule_for_removals() {
     let world = world();
@@ -54,7 +53,6 @@ fn ending_an_identity_follows_the_rule_for_removals() {
     }
 }
 
-// spec: IN-6
 #[test]
 fn each_kind_is_accepted_only_by_its_actors() {
     let world = world();
@@ -78,7 +76,6 @@ fn each_kind_is_accepted_only_by_its_actors() {
     }
 }
 
-// spec: IN-7
 #[test]
 fn forged_edited_or_redirected_orders_are_refused() {
     let world = world();
@@ -90,7 +87,6 @@ fn forged_edited_or_redirected_orders_are_refused() {
     }
 }
 
-// spec: IN-8
 #[test]
 fn checks_run_in_order_with_distinct_codes() {
     let mut world = world();
@@ -149,7 +145,6 @@ fn checks_run_in_order_with_distinct_codes() {
     assert_refused(&bad, &by, OrderCode::AlreadyDone);
 }
 
-// spec: IN-11
 #[test]
 fn authority_is_rechecked_against_current_roster() {
     let mut world = world();
@@ -173,7 +168,6 @@ fn authority_is_rechecked_against_current_roster() {
     assert_eq!(code(&world, &good, &allow), Some(OrderCode::OwnerUnknown));
 }
 
-// spec: IN-9
 #[test]
 fn two_owner_rule_counts_people_not_keys() {
     let mut world = world();
@@ -224,7 +218,6 @@ fn two_owner_rule_counts_people_not_keys() {
     );
 }
 
-// spec: IN-10
 #[test]
 fn order_is_valid_from_first_to_last_second() {
     let mut world = world();
@@ -250,7 +243,6 @@ fn order_is_valid_from_first_to_last_second() {
     }
 }
 
-// spec: IN-11
 #[test]
 fn removed_owner_cannot_issue_orders() {
     let mut world = world();
@@ -276,7 +268,6 @@ fn removed_owner_cannot_issue_orders() {
     assert_refused(&of_alice, &world.check_context(OrderKind::RemoveIdentity), OrderCode::NotAnOwner);
 }
 
-// spec: IN-12
 #[test]
 fn every_code_has_unique_text_and_a_hint() {
     let mut texts = std::collections::BTreeSet::new();

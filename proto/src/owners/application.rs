@@ -223,7 +223,6 @@ mod tests {
     use crate::base::limits::HOST_BODY_MAX;
     use crate::test_support::{OrderWorld, TestOwner, key};
 
-    // spec: OW-4
     #[test]
     fn applicant_must_prove_key_possession() {
         let (fleet, now) = (Digest::of(b"root"), UnixTime::from_secs(1_795_982_400));
@@ -245,7 +244,6 @@ mod tests {
         assert!(with(&|application| application.public_key_pem.clear()).is_err());
     }
 
-    // spec: OW-60
     #[test]
     fn application_is_bound_to_fleet_and_time() {
         let (fleet, now) = (Digest::of(b"root"), UnixTime::from_secs(1_795_982_400));
@@ -267,7 +265,6 @@ mod tests {
         assert!(!at(now).is_same_request(&renamed));
     }
 
-    // spec: OW-41
     #[test]
     fn order_passkey_needs_its_owners_confirmation() {
         let world = OrderWorld::new(UnixTime::from_secs(1_795_982_400));

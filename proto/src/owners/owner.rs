@@ -139,7 +139,6 @@ mod tests {
     use super::*;
     use crate::test_support::key;
 
-    // spec: OW-1
     #[test]
     fn verification_code_depends_only_on_the_key() {
         let (mine, other) = (key(7), key(8));
@@ -155,7 +154,6 @@ mod tests {
         );
     }
 
-    // spec: OW-2
     #[test]
     fn names_ids_and_origins_have_one_form() {
         for (text, ok) in [
@@ -195,7 +193,6 @@ mod tests {
         }
     }
 
-    // spec: IN-40
     #[test]
     fn credential_id_has_1_to_256_bytes() {
         #[derive(Deserialize)]

@@ -165,7 +165,6 @@ mod tests {
         toml::from_str(text)
     }
 
-    // spec: IN-2
     #[test]
     fn unlisted_kind_follows_default_or_is_forbidden() {
         let policy = read("ssh-key = \"allow\"\nremove-identity = \"two-owners\"\n").unwrap();
@@ -183,7 +182,6 @@ mod tests {
         assert_eq!(read("").unwrap(), OrderPolicy::forbid_all());
     }
 
-    // spec: IN-3
     #[test]
     fn a_policy_that_cannot_be_read_forbids_everything() {
         for (name, text) in [
@@ -202,7 +200,6 @@ mod tests {
         assert_eq!(read("default = \"allow\"").unwrap().effective_rule(OrderKind::SshKey), Rule::Allow);
     }
 
-    // spec: IN-4
     #[test]
     fn stricter_of_two_policies_wins() {
         let all = [Rule::Allow, Rule::TwoOwners, Rule::Forbid];

@@ -244,7 +244,7 @@ impl NodePublicKey {
     /// Reads the DER of a SubjectPublicKeyInfo: exactly 91 bytes, named curve, a point on it.
     ///
     /// # Errors
-    /// [`KeyError::NotP256`] for anything else (S-10).
+    /// [`KeyError::NotP256`] for anything else.
     pub fn from_der(der: &[u8]) -> Result<Self, KeyError> {
         let der: [u8; SPKI_LEN] = der.try_into().map_err(|_| KeyError::NotP256)?;
         let point = der.strip_prefix(&SPKI_PREFIX).ok_or(KeyError::NotP256)?;

@@ -197,7 +197,6 @@ mod tests {
         [archive, vec![0; 2 * BLOCK]].concat()
     }
 
-    // spec: AF-62
     #[test]
     fn release_survives_its_archive_with_unknown_members() {
         let release = Release::new(b"program".to_vec(), manifest_json(1_002_003, b"program")).unwrap();
@@ -206,7 +205,6 @@ mod tests {
         assert_eq!(unpacked.manifest_json(), manifest_json(1_002_003, b"program"));
     }
 
-    // spec: AF-62
     #[test]
     fn archive_needs_exactly_a_program_and_its_manifest() {
         let (good, wrong_number) = (manifest_json(1_002_003, b"program"), manifest_json(9, b"program"));
@@ -221,7 +219,6 @@ mod tests {
         assert!(matches!(Release::from_archive(b"not a tar"), Err(ReleaseError::Archive(_))));
     }
 
-    // spec: AF-62
     #[test]
     fn versions_are_ordered_by_their_three_numbers() {
         let number = |text: &str| text.parse::<ReleaseVersion>().ok().map(|version| version.number());

@@ -1,4 +1,4 @@
-//! An agent release: its id and its only allowed archive format (threat group T).
+//! An agent release: its id and its only allowed archive format.
 //!
 //! The archive is flat ustar, and the reader accepts exactly one header for a given name and size: it builds the
 //! expected header and compares all 512 bytes. That leaves nothing to interpret: no links, long names, second size,

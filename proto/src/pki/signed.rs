@@ -163,7 +163,6 @@ mod tests {
         }
     }
 
-    // spec: BU-240
     #[test]
     fn every_signed_text_has_its_own_tag() {
         let mut all = BTreeMap::new();

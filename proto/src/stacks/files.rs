@@ -128,7 +128,6 @@ mod tests {
         (path, file)
     }
 
-    // spec: SK-2
     #[test]
     fn secret_files_are_recognized_by_path_or_key() {
         let is_secret = |path, text: &str| entry(path, text.as_bytes()).1.is_secret;
@@ -147,7 +146,6 @@ mod tests {
         assert!(!format!("{:?}", entry(".env", b"{")).contains("123"));
     }
 
-    // spec: SK-3
     #[test]
     fn revision_is_bounded_and_fits_one_directory() {
         let many = |count: usize| StackFiles::new((0..count).map(|number| entry(&number.to_string(), b"")));

@@ -51,7 +51,6 @@ mod tests {
     use super::*;
     use crate::test_support::key;
 
-    // spec: SK-30
     #[test]
     fn only_the_deployer_reads_the_end_of_a_log() {
         let public: Base64PublicKey = Base64PublicKey(key(1).public().clone()).to_string().parse().unwrap();

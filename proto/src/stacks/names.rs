@@ -43,7 +43,6 @@ impl std::borrow::Borrow<str> for StackPath {
 mod tests {
     use super::*;
 
-    // spec: SK-1
     #[test]
     fn path_cannot_leave_the_directory_or_hide_text() {
         let (longest_name, deepest) = ("n".repeat(246), format!("{}ab", "d/".repeat(255)));
@@ -58,7 +57,6 @@ mod tests {
         }
     }
 
-    // spec: SK-1
     #[test]
     fn name_is_a_valid_compose_project_and_directory() {
         for good in ["shop", "2fa", "my_app-1"] {

@@ -1,4 +1,4 @@
-//! Certificates, chains and answers that must be refused (C-9, C-10).
+//! Certificates, chains and answers that must be refused.
 
 use std::time::Duration;
 
@@ -53,12 +53,12 @@ pub fn hostile_leaves(ca: &TestCa, node: &TestNode, now: UnixTime) -> Vec<Hostil
 fn pem_cases(ca: &TestCa, node: &TestNode, now: UnixTime) -> Vec<HostileInput> {
     let pem = ca.issue(node, now);
     [
-        ("C-1 empty", String::new()),
-        ("C-1 wrong label", pem.replace("CERTIFICATE", "X509 CERTIFICATE")),
-        ("C-1 text between", pem.replacen("-----\n-----", "-----\n0 s:CN = x\n-----", 1)),
-        ("C-1 CRLF", pem.replace('\n', "\r\n")),
-        ("C-1 one megabyte", format!("{pem}{}", "\n".repeat(1 << 20))),
-        ("C-9 chain of five", format!("{pem}{}", ca.issuing_pem().repeat(3))),
+        ("empty", String::new()),
+        ("wrong label", pem.replace("CERTIFICATE", "X509 CERTIFICATE")),
+        ("text between", pem.replacen("-----\n-----", "-----\n0 s:CN = x\n-----", 1)),
+        ("CRLF", pem.replace('\n', "\r\n")),
+        ("one megabyte", format!("{pem}{}", "\n".repeat(1 << 20))),
+        ("chain of five", format!("{pem}{}", ca.issuing_pem().repeat(3))),
     ]
     .into_iter()
     .map(|(name, pem)| HostileInput { name, field: "pem", pem })
@@ -79,38 +79,38 @@ fn leaf_cases(ca: &TestCa, node: &TestNode, now: UnixTime) -> Vec<HostileInput> 
         encode_sequence(&names.iter().map(|name| name.get(2..).unwrap_or_default()).collect::<Vec<_>>())
     };
     let mut out = vec![
-        case("C-9 CN and SAN swapped", "subject", &|spec| {
+        case("CN and SAN swapped", "subject", &|spec| {
             spec.subject = subject(host);
             spec.replace(
                 SUBJECT_ALT_NAME,
                 Some(encode_extension(SUBJECT_ALT_NAME, false, &encode_single_dns_name(id))),
             );
         }),
-        case("C-9 subject empty", "subject", &|spec| spec.subject = encode_sequence(&[])),
-        case("C-9 another node's CN", "subject", &|spec| spec.subject = subject(TestNode::new(98).node_id.as_str())),
-        case("C-9 CN in upper case", "subject", &|spec| spec.subject = subject(&id.to_uppercase())),
-        case("C-9 two CNs", "subject", &|spec| spec.subject = parts(&[&subject(id), &subject("admin")])),
-        case("C-9 lifetime one second over 169 h", "validity", &|spec| {
+        case("subject empty", "subject", &|spec| spec.subject = encode_sequence(&[])),
+        case("another node's CN", "subject", &|spec| spec.subject = subject(TestNode::new(98).node_id.as_str())),
+        case("CN in upper case", "subject", &|spec| spec.subject = subject(&id.to_uppercase())),
+        case("two CNs", "subject", &|spec| spec.subject = parts(&[&subject(id), &subject("admin")])),
+        case("lifetime one second over 169 h", "validity", &|spec| {
             spec.validity = validity(from, from.plus(HOUR * 169 + Duration::from_secs(1)));
         }),
-        case("C-9 lifetime 170 h", "validity", &|spec| spec.validity = validity(from, from.plus(HOUR * 170))),
-        case("C-9 validity backwards", "validity", &|spec| spec.validity = validity(now, from)),
-        case("C-9 not yet valid", "not yet valid", &|spec| {
+        case("lifetime 170 h", "validity", &|spec| spec.validity = validity(from, from.plus(HOUR * 170))),
+        case("validity backwards", "validity", &|spec| spec.validity = validity(now, from)),
+        case("not yet valid", "not yet valid", &|spec| {
             spec.validity = validity(now.plus(Duration::from_secs(1)), now.plus(HOUR));
         }),
-        case("C-9 over", "expired", &|spec| spec.validity = validity(from, now.minus(Duration::from_secs(1)))),
-        case("C-9 another key", "subjectPublicKey", &|spec| spec.key = key(99).public().der().to_vec()),
-        case("C-9 version 1", "version", &|spec| spec.version = Vec::new()),
-        case("C-9 version 2", "version", &|spec| spec.version = encode_tlv(0xa0, &serial(&[1]))),
-        case("C-9 serial 0", "serialNumber", &|spec| spec.serial = serial(&[0])),
-        case("C-9 serial negative", "serialNumber", &|spec| spec.serial = serial(&[0x80, 1])),
-        case("C-9 serial of 21 bytes", "serialNumber", &|spec| spec.serial = serial(&[1; 21])),
-        case("C-9 issuer unique id", "uniqueID", &|spec| spec.unique_ids = encode_tlv(0x81, &[0, 1])),
-        case("C-9 subject unique id", "uniqueID", &|spec| spec.unique_ids = encode_tlv(0x82, &[0, 1])),
-        case("C-9 algorithms differ", "signatureAlgorithm", &|spec| {
+        case("over", "expired", &|spec| spec.validity = validity(from, now.minus(Duration::from_secs(1)))),
+        case("another key", "subjectPublicKey", &|spec| spec.key = key(99).public().der().to_vec()),
+        case("version 1", "version", &|spec| spec.version = Vec::new()),
+        case("version 2", "version", &|spec| spec.version = encode_tlv(0xa0, &serial(&[1]))),
+        case("serial 0", "serialNumber", &|spec| spec.serial = serial(&[0])),
+        case("serial negative", "serialNumber", &|spec| spec.serial = serial(&[0x80, 1])),
+        case("serial of 21 bytes", "serialNumber", &|spec| spec.serial = serial(&[1; 21])),
+        case("issuer unique id", "uniqueID", &|spec| spec.unique_ids = encode_tlv(0x81, &[0, 1])),
+        case("subject unique id", "uniqueID", &|spec| spec.unique_ids = encode_tlv(0x82, &[0, 1])),
+        case("algorithms differ", "signatureAlgorithm", &|spec| {
             spec.algorithm = encode_sequence(&[&encode_tlv(OID, &[0x2a, 0x86, 0x48, 0xce, 0x3d, 0x04, 0x03, 0x03])]);
         }),
-        case("C-9 outer algorithm with NULL", "signatureAlgorithm", &|spec| {
+        case("outer algorithm with NULL", "signatureAlgorithm", &|spec| {
             spec.outer_algorithm =
                 encode_sequence(&[&encode_tlv(OID, crate::base::der::ECDSA_WITH_SHA256), &[NULL, 0]]);
         }),
@@ -147,55 +147,49 @@ fn extension_cases(ca: &TestCa, node: &TestNode, now: UnixTime) -> Vec<HostileIn
     let bits = |bytes: &[u8]| Some(encode_tlv(BIT_STRING, bytes));
     let (san, ku, eku, bc) = (SUBJECT_ALT_NAME, KEY_USAGE, EXTENDED_KEY_USAGE, BASIC_CONSTRAINTS);
     vec![
-        case("C-9 no SAN", "subjectAltName", san, false, None),
-        case("C-9 another name", "subjectAltName", san, false, dns(&["other"])),
-        case("C-9 two names", "subjectAltName", san, false, dns(&[host, "other"])),
-        case("C-9 the name twice", "subjectAltName", san, false, dns(&[host, host])),
-        case("C-9 wildcard", "subjectAltName", san, false, dns(&["*"])),
-        case("C-9 name in upper case", "subjectAltName", san, false, dns(&[&host.to_uppercase()])),
-        case("C-9 an address besides", "subjectAltName", san, false, Some(with_address)),
-        case("C-9 SAN of no names", "subjectAltName", san, false, dns(&[])),
-        case("C-9 CA", "basicConstraints", bc, true, Some(basic_constraints(None))),
-        case("C-9 CA with path length", "basicConstraints", bc, true, Some(basic_constraints(Some(0)))),
-        case("C-9 CA not critical", "basicConstraints", bc, false, Some(basic_constraints(None))),
+        case("no SAN", "subjectAltName", san, false, None),
+        case("another name", "subjectAltName", san, false, dns(&["other"])),
+        case("two names", "subjectAltName", san, false, dns(&[host, "other"])),
+        case("the name twice", "subjectAltName", san, false, dns(&[host, host])),
+        case("wildcard", "subjectAltName", san, false, dns(&["*"])),
+        case("name in upper case", "subjectAltName", san, false, dns(&[&host.to_uppercase()])),
+        case("an address besides", "subjectAltName", san, false, Some(with_address)),
+        case("SAN of no names", "subjectAltName", san, false, dns(&[])),
+        case("CA", "basicConstraints", bc, true, Some(basic_constraints(None))),
+        case("CA with path length", "basicConstraints", bc, true, Some(basic_constraints(Some(0)))),
+        case("CA not critical", "basicConstraints", bc, false, Some(basic_constraints(None))),
         case(
-            "C-9 CA false written out",
+            "CA false written out",
             "basicConstraints",
             bc,
             true,
             Some(encode_sequence(&[&encode_tlv(BOOLEAN, &[0])])),
         ),
-        case("C-9 no keyUsage", "keyUsage", ku, true, None),
-        case("C-9 keyCertSign", "keyUsage", ku, true, bits(&[2, 0x04])),
-        case("C-9 digitalSignature and keyCertSign", "keyUsage", ku, true, bits(&[2, 0x84])),
-        case("C-9 keyEncipherment besides", "keyUsage", ku, true, bits(&[5, 0xa0])),
-        case("C-9 no usage bit", "keyUsage", ku, true, bits(&[0])),
-        case("C-9 usage bits with zeros", "keyUsage", ku, true, bits(&[0, 0x80])),
-        case("C-9 no EKU", "extKeyUsage", eku, false, None),
-        case("C-9 empty EKU", "extKeyUsage", eku, false, Some(usages(&[]))),
-        case("C-9 serverAuth alone", "extKeyUsage", eku, false, Some(usages(&[SERVER_AUTH]))),
-        case("C-9 codeSigning besides", "extKeyUsage", eku, false, Some(usages(&[CLIENT_AUTH, CODE_SIGNING]))),
-        case("C-9 clientAuth twice", "extKeyUsage", eku, false, Some(usages(&[CLIENT_AUTH, CLIENT_AUTH]))),
-        case("C-9 any usage", "extKeyUsage", eku, false, Some(usages(&[ANY_USAGE]))),
-        case("C-9 EKU as a SET", "extKeyUsage", eku, false, Some(encode_tlv(0x31, &encode_tlv(OID, CLIENT_AUTH)))),
+        case("no keyUsage", "keyUsage", ku, true, None),
+        case("keyCertSign", "keyUsage", ku, true, bits(&[2, 0x04])),
+        case("digitalSignature and keyCertSign", "keyUsage", ku, true, bits(&[2, 0x84])),
+        case("keyEncipherment besides", "keyUsage", ku, true, bits(&[5, 0xa0])),
+        case("no usage bit", "keyUsage", ku, true, bits(&[0])),
+        case("usage bits with zeros", "keyUsage", ku, true, bits(&[0, 0x80])),
+        case("no EKU", "extKeyUsage", eku, false, None),
+        case("empty EKU", "extKeyUsage", eku, false, Some(usages(&[]))),
+        case("serverAuth alone", "extKeyUsage", eku, false, Some(usages(&[SERVER_AUTH]))),
+        case("codeSigning besides", "extKeyUsage", eku, false, Some(usages(&[CLIENT_AUTH, CODE_SIGNING]))),
+        case("clientAuth twice", "extKeyUsage", eku, false, Some(usages(&[CLIENT_AUTH, CLIENT_AUTH]))),
+        case("any usage", "extKeyUsage", eku, false, Some(usages(&[ANY_USAGE]))),
+        case("EKU as a SET", "extKeyUsage", eku, false, Some(encode_tlv(0x31, &encode_tlv(OID, CLIENT_AUTH)))),
         case(
-            "C-9 EKU of a string",
+            "EKU of a string",
             "extKeyUsage",
             eku,
             false,
             Some(encode_sequence(&[&encode_tlv(UTF8_STRING, CLIENT_AUTH)])),
         ),
-        case(
-            "C-9 EKU with trailing bytes",
-            "extKeyUsage",
-            eku,
-            false,
-            Some([usages(&[CLIENT_AUTH]), vec![0]].concat()),
-        ),
-        case("C-9 unknown critical extension", "critical extension", UNKNOWN, true, Some(vec![NULL, 0])),
-        twice("C-9 SAN twice", san, &encode_single_dns_name(host)),
-        twice("C-9 EKU twice", eku, &usages(&[CLIENT_AUTH])),
-        twice("C-9 unknown extension twice", UNKNOWN, &[NULL, 0]),
+        case("EKU with trailing bytes", "extKeyUsage", eku, false, Some([usages(&[CLIENT_AUTH]), vec![0]].concat())),
+        case("unknown critical extension", "critical extension", UNKNOWN, true, Some(vec![NULL, 0])),
+        twice("SAN twice", san, &encode_single_dns_name(host)),
+        twice("EKU twice", eku, &usages(&[CLIENT_AUTH])),
+        twice("unknown extension twice", UNKNOWN, &[NULL, 0]),
     ]
 }
 
@@ -220,14 +214,14 @@ fn encoding_cases(ca: &TestCa, node: &TestNode, now: UnixTime) -> Vec<HostileInp
     other_true
         .replace(KEY_USAGE, Some(encode_sequence(&[&encode_tlv(OID, KEY_USAGE), &encode_tlv(BOOLEAN, &[1]), &usage])));
     vec![
-        raw("C-2 no bytes", "pem", &[]),
-        raw("C-2 trailing DER", "der", &[der.as_slice(), &[NULL, 0]].concat()),
-        raw("C-2 cut", "der", der.get(..der.len().saturating_sub(1)).unwrap_or_default()),
-        raw("C-2 long length", "der", &[&[SEQUENCE, 0x83, 0, high, low], content].concat()),
-        raw("C-2 indefinite length", "der", &[&[SEQUENCE, 0x80], content, &[0, 0]].concat()),
-        raw("C-2 GeneralizedTime before 2050", "canonical", &generalized.sign(&ca.issuing_key)),
-        raw("C-2 default written out", "canonical", &default_written.sign(&ca.issuing_key)),
-        raw("C-2 true as 1", "der", &other_true.sign(&ca.issuing_key)),
+        raw("no bytes", "pem", &[]),
+        raw("trailing DER", "der", &[der.as_slice(), &[NULL, 0]].concat()),
+        raw("cut", "der", der.get(..der.len().saturating_sub(1)).unwrap_or_default()),
+        raw("long length", "der", &[&[SEQUENCE, 0x83, 0, high, low], content].concat()),
+        raw("indefinite length", "der", &[&[SEQUENCE, 0x80], content, &[0, 0]].concat()),
+        raw("GeneralizedTime before 2050", "canonical", &generalized.sign(&ca.issuing_key)),
+        raw("default written out", "canonical", &default_written.sign(&ca.issuing_key)),
+        raw("true as 1", "der", &other_true.sign(&ca.issuing_key)),
     ]
 }
 
@@ -257,18 +251,18 @@ fn chain_cases(ca: &TestCa, node: &TestNode, now: UnixTime) -> Vec<HostileInput>
     crowd.extend(look_alikes.iter().map(Vec::as_slice));
     let case = |name, field, chain: &[&[u8]]| HostileInput { name, field, pem: chain_pem(chain) };
     vec![
-        case("C-9 leaf alone", "too short", &[&leaf]),
-        case("C-9 leaf twice", "issuer", &[&leaf, &leaf]),
-        case("C-9 self-signed", "path", &[&self_signed, &ca.issuing_der]),
-        case("C-9 self-signed, as its own issuer", "issuer", &[&self_signed, &self_signed]),
-        case("C-9 signed by the root itself", "path length", &[&by_root, &ca.issuing_der]),
-        case("C-9 leaf as issuer", "issuer", &[&by_leaf, &thief_leaf, &ca.issuing_der]),
-        case("C-9 chain to another root", "path", &[&other_leaf, &other.issuing_der]),
-        case("C-9 chain to another root, root included", "path", &[&other_leaf, &other.issuing_der, &other.root_der]),
-        case("C-9 issuing CA of the right name, another key", "path", &[&other_leaf, &ca.issuing_der]),
-        case("C-9 signature of the leaf changed", "path", &[&wrong_signature, &ca.issuing_der]),
-        case("C-10 three look-alike authorities", "path", &crowd),
-        case("C-9 issuing CA first", "subjectPublicKey", &[&ca.issuing_der, &leaf]),
+        case("leaf alone", "too short", &[&leaf]),
+        case("leaf twice", "issuer", &[&leaf, &leaf]),
+        case("self-signed", "path", &[&self_signed, &ca.issuing_der]),
+        case("self-signed, as its own issuer", "issuer", &[&self_signed, &self_signed]),
+        case("signed by the root itself", "path length", &[&by_root, &ca.issuing_der]),
+        case("leaf as issuer", "issuer", &[&by_leaf, &thief_leaf, &ca.issuing_der]),
+        case("chain to another root", "path", &[&other_leaf, &other.issuing_der]),
+        case("chain to another root, root included", "path", &[&other_leaf, &other.issuing_der, &other.root_der]),
+        case("issuing CA of the right name, another key", "path", &[&other_leaf, &ca.issuing_der]),
+        case("signature of the leaf changed", "path", &[&wrong_signature, &ca.issuing_der]),
+        case("three look-alike authorities", "path", &crowd),
+        case("issuing CA first", "subjectPublicKey", &[&ca.issuing_der, &leaf]),
     ]
 }
 
@@ -298,72 +292,70 @@ fn authority_cases(ca: &TestCa, node: &TestNode, now: UnixTime) -> Vec<HostileIn
         *last ^= 1;
     }
     vec![
-        HostileInput { name: "C-10 path length", field: "path", pem: too_long },
+        HostileInput { name: "path length", field: "path", pem: too_long },
         HostileInput {
-            name: "C-10 signature of the authority changed",
+            name: "signature of the authority changed",
             field: "path",
             pem: chain_pem(&[&leaf, &wrong_signature]),
         },
-        case("C-10 authority over", "expired", &|spec| {
+        case("authority over", "expired", &|spec| {
             spec.validity = validity(from, now.minus(Duration::from_secs(1)));
         }),
-        case("C-10 authority not yet valid", "not yet valid", &|spec| {
+        case("authority not yet valid", "not yet valid", &|spec| {
             spec.validity = validity(now.plus(Duration::from_secs(1)), now.plus(HOUR));
         }),
-        case("C-10 name constraints to another name", "path", &|spec| {
+        case("name constraints to another name", "path", &|spec| {
             spec.extensions.push(constraints(0xa0, "other"));
         }),
-        case("C-10 name constraints against this name", "path", &|spec| {
+        case("name constraints against this name", "path", &|spec| {
             spec.extensions.push(constraints(0xa1, node.hostname.as_str()));
         }),
-        case("C-10 name constraints of no subtrees", "issuer", &|spec| {
+        case("name constraints of no subtrees", "issuer", &|spec| {
             spec.extensions.push(encode_extension(NAME_CONSTRAINTS, true, &encode_sequence(&[])));
         }),
-        case("C-10 authority for servers only", "path", &|spec| {
+        case("authority for servers only", "path", &|spec| {
             spec.extensions.push(encode_extension(EXTENDED_KEY_USAGE, false, &usages(&[SERVER_AUTH])));
         }),
-        case("C-10 authority with empty EKU", "path", &|spec| {
+        case("authority with empty EKU", "path", &|spec| {
             spec.extensions.push(encode_extension(EXTENDED_KEY_USAGE, false, &usages(&[])));
         }),
-        case("C-10 no basicConstraints", "issuer", &|spec| spec.replace(BASIC_CONSTRAINTS, None)),
-        case("C-10 basicConstraints not critical", "issuer", &|spec| {
+        case("no basicConstraints", "issuer", &|spec| spec.replace(BASIC_CONSTRAINTS, None)),
+        case("basicConstraints not critical", "issuer", &|spec| {
             spec.replace(BASIC_CONSTRAINTS, Some(encode_extension(BASIC_CONSTRAINTS, false, &basic_constraints(None))));
         }),
-        case("C-10 CA false", "issuer", &|spec| {
+        case("CA false", "issuer", &|spec| {
             spec.replace(BASIC_CONSTRAINTS, Some(encode_extension(BASIC_CONSTRAINTS, true, &encode_sequence(&[]))));
         }),
-        case("C-10 negative path length", "issuer", &|spec| {
+        case("negative path length", "issuer", &|spec| {
             spec.replace(
                 BASIC_CONSTRAINTS,
                 Some(encode_extension(BASIC_CONSTRAINTS, true, &basic_constraints(Some(0xff)))),
             );
         }),
-        case("C-10 no keyUsage", "issuer", &|spec| spec.replace(KEY_USAGE, None)),
-        case("C-10 keyUsage without keyCertSign", "issuer", &|spec| {
+        case("no keyUsage", "issuer", &|spec| spec.replace(KEY_USAGE, None)),
+        case("keyUsage without keyCertSign", "issuer", &|spec| {
             spec.replace(KEY_USAGE, Some(encode_extension(KEY_USAGE, true, &encode_tlv(BIT_STRING, &[1, 0x02]))));
         }),
-        case("C-10 keyUsage empty", "issuer", &|spec| {
+        case("keyUsage empty", "issuer", &|spec| {
             spec.replace(KEY_USAGE, Some(encode_extension(KEY_USAGE, true, &encode_tlv(BIT_STRING, &[0]))));
         }),
-        case("C-10 unknown critical extension", "issuer", &|spec| {
+        case("unknown critical extension", "issuer", &|spec| {
             spec.extensions.push(encode_extension(UNKNOWN, true, &[NULL, 0]));
         }),
-        case("C-10 extension twice", "issuer", &|spec| {
+        case("extension twice", "issuer", &|spec| {
             spec.extensions
                 .extend([encode_extension(UNKNOWN, false, &[NULL, 0]), encode_extension(UNKNOWN, false, &[NULL, 0])]);
         }),
-        case("C-10 version 1", "issuer", &|spec| {
+        case("version 1", "issuer", &|spec| {
             spec.version = Vec::new();
             spec.extensions.clear();
         }),
-        case("C-10 authority with RSA", "issuer", &|spec| {
+        case("authority with RSA", "issuer", &|spec| {
             let modulus = encode_sequence(&[&encode_tlv(0x02, &[0x5a; 256]), &encode_tlv(0x02, &[1, 0, 1])]);
             let rsa = encode_tlv(OID, &[0x2a, 0x86, 0x48, 0x86, 0xf7, 0x0d, 0x01, 0x01, 0x01]);
             spec.key = encode_sequence(&[&encode_sequence(&[&rsa, &[NULL, 0]]), &encode_bit_string(&modulus)]);
         }),
-        case("C-10 authority of another name", "path", &|spec| {
-            spec.subject = encode_common_name(UTF8_STRING, "Other CA")
-        }),
+        case("authority of another name", "path", &|spec| spec.subject = encode_common_name(UTF8_STRING, "Other CA")),
     ]
 }
 

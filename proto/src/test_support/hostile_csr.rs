@@ -1,4 +1,4 @@
-//! Requests that must be refused (C-1 to C-6, C-8).
+//! Requests that must be refused.
 
 use super::spec::{CsrSpec, attributes, request, usages};
 use super::{TestNode, key};
@@ -72,18 +72,18 @@ fn changed_case(
 fn pem_cases(node: &TestNode) -> Vec<HostileInput> {
     let block = node.csr();
     [
-        ("C-1 empty", String::new()),
-        ("C-1 not PEM", "certificate, please".to_owned()),
-        ("C-1 wrong label", block.replace("CERTIFICATE REQUEST", "CERTIFICATE")),
-        ("C-1 old label", block.replace("CERTIFICATE REQUEST", "NEW CERTIFICATE REQUEST")),
-        ("C-1 two blocks", block.repeat(2)),
-        ("C-1 text before", format!("subject=/CN=x\n{block}")),
-        ("C-1 text after", format!("{block}trailer\n")),
-        ("C-1 CRLF", block.replace('\n', "\r\n")),
-        ("C-1 one megabyte", format!("{block}{}", "A".repeat(1 << 20))),
-        ("C-1 one megabyte of line ends", format!("{block}{}", "\n".repeat(1 << 20))),
-        ("C-1 headers", block.replacen("-----\n", "-----\nProc-Type: 4,ENCRYPTED\n\n", 1)),
-        ("C-1 DER", "0\u{81}\u{2}".to_owned()),
+        ("empty", String::new()),
+        ("not PEM", "certificate, please".to_owned()),
+        ("wrong label", block.replace("CERTIFICATE REQUEST", "CERTIFICATE")),
+        ("old label", block.replace("CERTIFICATE REQUEST", "NEW CERTIFICATE REQUEST")),
+        ("two blocks", block.repeat(2)),
+        ("text before", format!("subject=/CN=x\n{block}")),
+        ("text after", format!("{block}trailer\n")),
+        ("CRLF", block.replace('\n', "\r\n")),
+        ("one megabyte", format!("{block}{}", "A".repeat(1 << 20))),
+        ("one megabyte of line ends", format!("{block}{}", "\n".repeat(1 << 20))),
+        ("headers", block.replacen("-----\n", "-----\nProc-Type: 4,ENCRYPTED\n\n", 1)),
+        ("DER", "0\u{81}\u{2}".to_owned()),
     ]
     .into_iter()
     .map(|(name, pem)| HostileInput { name, field: "pem", pem })
@@ -108,44 +108,40 @@ fn encoding_cases(node: &TestNode) -> Vec<HostileInput> {
         *first = 1;
     }
     vec![
-        hostile("C-2 no bytes", "pem", &[]),
-        hostile("C-2 trailing DER", "der", &[der.as_slice(), &[NULL, 0]].concat()),
-        hostile("C-2 cut", "der", der.get(..der.len().saturating_sub(1)).unwrap_or_default()),
-        hostile("C-2 long length", "der", &[&[SEQUENCE, 0x83, 0, high, low], content].concat()),
-        hostile("C-2 indefinite length", "der", &[&[SEQUENCE, 0x80], content, &[0, 0]].concat()),
-        hostile("C-2 a SET outside", "structure", &[&[SET], der.get(1..).unwrap_or_default()].concat()),
-        hostile("C-2 a SET inside", "structure", &{
+        hostile("no bytes", "pem", &[]),
+        hostile("trailing DER", "der", &[der.as_slice(), &[NULL, 0]].concat()),
+        hostile("cut", "der", der.get(..der.len().saturating_sub(1)).unwrap_or_default()),
+        hostile("long length", "der", &[&[SEQUENCE, 0x83, 0, high, low], content].concat()),
+        hostile("indefinite length", "der", &[&[SEQUENCE, 0x80], content, &[0, 0]].concat()),
+        hostile("a SET outside", "structure", &[&[SET], der.get(1..).unwrap_or_default()].concat()),
+        hostile("a SET inside", "structure", &{
             let set = [&[SET], info.get(1..).unwrap_or_default()].concat();
             encode_sequence(&[&set, &encode_ecdsa_with_sha256(), &encode_bit_string(&node.key.sign_der(&set))])
         }),
-        hostile("C-2 four parts", "structure", &encode_sequence(&[content, &[NULL, 0]])),
-        changed_case(node, "C-2 negative version", "version", |spec| spec.version = encode_tlv(INTEGER, &[0xff])),
-        changed_case(node, "C-2 version 1", "version", |spec| spec.version = encode_tlv(INTEGER, &[1])),
-        changed_case(node, "C-2 version in two bytes", "version", |spec| spec.version = encode_tlv(INTEGER, &[0, 0])),
-        changed_case(node, "C-2 no attributes", "structure", |spec| spec.attributes = Vec::new()),
-        changed_case(node, "C-2 algorithm with NULL", "signatureAlgorithm", |spec| {
+        hostile("four parts", "structure", &encode_sequence(&[content, &[NULL, 0]])),
+        changed_case(node, "negative version", "version", |spec| spec.version = encode_tlv(INTEGER, &[0xff])),
+        changed_case(node, "version 1", "version", |spec| spec.version = encode_tlv(INTEGER, &[1])),
+        changed_case(node, "version in two bytes", "version", |spec| spec.version = encode_tlv(INTEGER, &[0, 0])),
+        changed_case(node, "no attributes", "structure", |spec| spec.attributes = Vec::new()),
+        changed_case(node, "algorithm with NULL", "signatureAlgorithm", |spec| {
             spec.algorithm = encode_sequence(&[&encode_tlv(OID, crate::base::der::ECDSA_WITH_SHA256), &[NULL, 0]]);
         }),
-        changed_case(node, "C-2 SHA-384 named", "signatureAlgorithm", |spec| {
+        changed_case(node, "SHA-384 named", "signatureAlgorithm", |spec| {
             spec.algorithm = encode_sequence(&[&encode_tlv(OID, ECDSA_WITH_SHA384)]);
         }),
-        hostile("C-2 signature changed", "signature", &signature(&flipped)),
-        hostile("C-2 signature by another key", "signature", &spec.sign(&key(99))),
+        hostile("signature changed", "signature", &signature(&flipped)),
+        hostile("signature by another key", "signature", &spec.sign(&key(99))),
+        hostile("signature over something else", "signature", &signature(&[&[0], &*node.key.sign_der(b"x")].concat())),
+        hostile("signature with an unused bit", "signature", &signature(&unused_bit)),
+        hostile("signature empty", "signature", &signature(&[])),
+        hostile("signature of no bytes", "signature", &signature(&[0])),
+        hostile("signature with trailing bytes", "signature", &signature(&[&*signed, &[0]].concat())),
         hostile(
-            "C-2 signature over something else",
-            "signature",
-            &signature(&[&[0], &*node.key.sign_der(b"x")].concat()),
-        ),
-        hostile("C-2 signature with an unused bit", "signature", &signature(&unused_bit)),
-        hostile("C-2 signature empty", "signature", &signature(&[])),
-        hostile("C-2 signature of no bytes", "signature", &signature(&[0])),
-        hostile("C-2 signature with trailing bytes", "signature", &signature(&[&*signed, &[0]].concat())),
-        hostile(
-            "C-2 signature as OCTET STRING",
+            "signature as OCTET STRING",
             "signature",
             &encode_sequence(&[&info, &encode_ecdsa_with_sha256(), &encode_tlv(4, &signed)]),
         ),
-        hostile("C-2 r = s = 0", "signature", &signature(&[0, 0x30, 6, 2, 1, 0, 2, 1, 0])),
+        hostile("r = s = 0", "signature", &signature(&[0, 0x30, 6, 2, 1, 0, 2, 1, 0])),
     ]
 }
 
@@ -165,24 +161,24 @@ fn subject_cases(node: &TestNode) -> Vec<HostileInput> {
     let email = attribute(EMAIL_ADDRESS, IA5_STRING, b"a@b");
     let wide: Vec<u8> = id.encode_utf16().flat_map(u16::to_be_bytes).collect();
     [
-        ("C-3 empty subject", encode_sequence(&[])),
-        ("C-3 two common names", encode_sequence(&[&rdn(&[&cn]), &rdn(&[&other])])),
-        ("C-3 the same common name twice", encode_sequence(&[&rdn(&[&cn]), &rdn(&[&cn])])),
-        ("C-3 two common names in one RDN", encode_sequence(&[&rdn(&[&other, &cn])])),
-        ("C-3 organization in the RDN", encode_sequence(&[&rdn(&[&cn, &organization])])),
-        ("C-3 extra organization", encode_sequence(&[&rdn(&[&organization]), &rdn(&[&cn])])),
-        ("C-3 extra e-mail", encode_sequence(&[&rdn(&[&cn]), &rdn(&[&email])])),
-        ("C-3 PrintableString", encode_common_name(PRINTABLE_STRING, id)),
-        ("C-3 T61String", encode_common_name(T61_STRING, id)),
-        ("C-3 BMPString", encode_sequence(&[&rdn(&[&attribute(COMMON_NAME, BMP_STRING, &wide)])])),
-        ("C-3 NUL", encode_common_name(UTF8_STRING, &format!("{id}\0"))),
-        ("C-3 upper case", encode_common_name(UTF8_STRING, &id.to_uppercase())),
-        ("C-3 space before", encode_common_name(UTF8_STRING, &format!(" {id}"))),
-        ("C-3 space after", encode_common_name(UTF8_STRING, &format!("{id} "))),
-        ("C-3 dot after", encode_common_name(UTF8_STRING, &format!("{id}."))),
-        ("C-3 another node", encode_common_name(UTF8_STRING, TestNode::new(98).node_id.as_str())),
-        ("C-3 hostname", encode_common_name(UTF8_STRING, node.hostname.as_str())),
-        ("C-3 organization alone", encode_sequence(&[&rdn(&[&attribute(ORGANIZATION, UTF8_STRING, id.as_bytes())])])),
+        ("empty subject", encode_sequence(&[])),
+        ("two common names", encode_sequence(&[&rdn(&[&cn]), &rdn(&[&other])])),
+        ("the same common name twice", encode_sequence(&[&rdn(&[&cn]), &rdn(&[&cn])])),
+        ("two common names in one RDN", encode_sequence(&[&rdn(&[&other, &cn])])),
+        ("organization in the RDN", encode_sequence(&[&rdn(&[&cn, &organization])])),
+        ("extra organization", encode_sequence(&[&rdn(&[&organization]), &rdn(&[&cn])])),
+        ("extra e-mail", encode_sequence(&[&rdn(&[&cn]), &rdn(&[&email])])),
+        ("PrintableString", encode_common_name(PRINTABLE_STRING, id)),
+        ("T61String", encode_common_name(T61_STRING, id)),
+        ("BMPString", encode_sequence(&[&rdn(&[&attribute(COMMON_NAME, BMP_STRING, &wide)])])),
+        ("NUL", encode_common_name(UTF8_STRING, &format!("{id}\0"))),
+        ("upper case", encode_common_name(UTF8_STRING, &id.to_uppercase())),
+        ("space before", encode_common_name(UTF8_STRING, &format!(" {id}"))),
+        ("space after", encode_common_name(UTF8_STRING, &format!("{id} "))),
+        ("dot after", encode_common_name(UTF8_STRING, &format!("{id}."))),
+        ("another node", encode_common_name(UTF8_STRING, TestNode::new(98).node_id.as_str())),
+        ("hostname", encode_common_name(UTF8_STRING, node.hostname.as_str())),
+        ("organization alone", encode_sequence(&[&rdn(&[&attribute(ORGANIZATION, UTF8_STRING, id.as_bytes())])])),
     ]
     .into_iter()
     .map(|(name, subject)| changed_case(node, name, "subject", |spec| spec.subject = subject))
@@ -200,29 +196,29 @@ fn name_cases(node: &TestNode) -> Vec<HostileInput> {
     let directory = encode_common_name(UTF8_STRING, "admin");
     let long = format!("{}{}", "a.".repeat(126), "aa");
     [
-        ("C-4 no name", vec![]),
-        ("C-4 two names", vec![dns(host), dns("other")]),
-        ("C-4 the same name twice", vec![dns(host), dns(host)]),
-        ("C-4 another name", vec![dns("other")]),
-        ("C-4 wildcard", vec![dns("*")]),
-        ("C-4 upper case and a dot", vec![dns("H1.Example.")]),
-        ("C-4 upper case", vec![dns(&host.to_uppercase())]),
-        ("C-4 dot after", vec![dns(&format!("{host}."))]),
-        ("C-4 leading dot", vec![dns(&format!(".{host}"))]),
-        ("C-4 address as a name", vec![dns("192.0.2.1")]),
-        ("C-4 underscore", vec![dns("n_1")]),
-        ("C-4 254 bytes", vec![dns(&long)]),
-        ("C-4 punycode", vec![dns("xn--n-1ga")]),
-        ("C-4 letters beyond ASCII", vec![dns("nö")]),
-        ("C-4 NUL", vec![dns(&format!("{host}\0"))]),
-        ("C-4 empty name", vec![dns("")]),
-        ("C-5 URI", with(0x86, b"spiffe://a/b")),
-        ("C-5 address", with(0x87, &[192, 0, 2, 1])),
-        ("C-5 e-mail", with(0x81, b"a@b")),
-        ("C-5 other name", with(0xa0, &other_name)),
-        ("C-5 directory name", with(0xa4, &directory)),
-        ("C-5 registered id", with(0x88, UNKNOWN)),
-        ("C-5 URI alone", vec![encode_tlv(0x86, b"spiffe://a/b")]),
+        ("no name", vec![]),
+        ("two names", vec![dns(host), dns("other")]),
+        ("the same name twice", vec![dns(host), dns(host)]),
+        ("another name", vec![dns("other")]),
+        ("wildcard", vec![dns("*")]),
+        ("upper case and a dot", vec![dns("H1.Example.")]),
+        ("upper case", vec![dns(&host.to_uppercase())]),
+        ("dot after", vec![dns(&format!("{host}."))]),
+        ("leading dot", vec![dns(&format!(".{host}"))]),
+        ("address as a name", vec![dns("192.0.2.1")]),
+        ("underscore", vec![dns("n_1")]),
+        ("254 bytes", vec![dns(&long)]),
+        ("punycode", vec![dns("xn--n-1ga")]),
+        ("letters beyond ASCII", vec![dns("nö")]),
+        ("NUL", vec![dns(&format!("{host}\0"))]),
+        ("empty name", vec![dns("")]),
+        ("URI", with(0x86, b"spiffe://a/b")),
+        ("address", with(0x87, &[192, 0, 2, 1])),
+        ("e-mail", with(0x81, b"a@b")),
+        ("other name", with(0xa0, &other_name)),
+        ("directory name", with(0xa4, &directory)),
+        ("registered id", with(0x88, UNKNOWN)),
+        ("URI alone", vec![encode_tlv(0x86, b"spiffe://a/b")]),
     ]
     .into_iter()
     .map(|(name, names)| {
@@ -249,27 +245,27 @@ fn attribute_cases(node: &TestNode) -> Vec<HostileInput> {
     let two_values = encode_sequence(&[&encode_tlv(OID, crate::base::der::EXTENSION_REQUEST), &rdn(&[&one, &two])]);
     let no_values = encode_sequence(&[&encode_tlv(OID, crate::base::der::EXTENSION_REQUEST), &rdn(&[])]);
     [
-        ("C-4 critical subjectAltName", "subjectAltName", attributes(&[request(&[critical_san])])),
-        ("C-2 default written out", "subjectAltName", attributes(&[request(&[explicit_false])])),
-        ("C-4 no extension", "extensions", attributes(&[request(&[])])),
-        ("C-4 no attribute", "attributes", attributes(&[])),
+        ("critical subjectAltName", "subjectAltName", attributes(&[request(&[critical_san])])),
+        ("default written out", "subjectAltName", attributes(&[request(&[explicit_false])])),
+        ("no extension", "extensions", attributes(&[request(&[])])),
+        ("no attribute", "attributes", attributes(&[])),
         (
-            "C-6 another extension instead of the name",
+            "another extension instead of the name",
             "extensions",
             attributes(&[request(&[encode_extension(KEY_USAGE, true, &encode_tlv(BIT_STRING, &[7, 0x80]))])]),
         ),
-        ("C-6 CA", "extensions", with(ca)),
-        ("C-6 keyCertSign", "extensions", with(encode_extension(KEY_USAGE, true, &encode_tlv(BIT_STRING, &[2, 0x04])))),
-        ("C-6 serverAuth", "extensions", with(encode_extension(EXTENDED_KEY_USAGE, false, &usages(&[SERVER_AUTH])))),
-        ("C-6 unknown critical", "extensions", with(encode_extension(UNKNOWN, true, &[NULL, 0]))),
-        ("C-6 unknown", "extensions", with(encode_extension(UNKNOWN, false, &[NULL, 0]))),
-        ("C-6 duplicate subjectAltName", "extensions", with(san.clone())),
-        ("C-6 challengePassword", "attributes", attributes(&[password.clone(), right.clone()])),
-        ("C-6 challengePassword alone", "attributes", attributes(&[password])),
-        ("C-6 two extensionRequests", "attributes", attributes(&[right.clone(), right.clone()])),
-        ("C-6 two values", "extensions", attributes(&[two_values])),
-        ("C-6 no value", "extensions", attributes(&[no_values])),
-        ("C-6 attributes in a SET", "attributes", encode_tlv(SET, &right)),
+        ("CA", "extensions", with(ca)),
+        ("keyCertSign", "extensions", with(encode_extension(KEY_USAGE, true, &encode_tlv(BIT_STRING, &[2, 0x04])))),
+        ("serverAuth", "extensions", with(encode_extension(EXTENDED_KEY_USAGE, false, &usages(&[SERVER_AUTH])))),
+        ("unknown critical", "extensions", with(encode_extension(UNKNOWN, true, &[NULL, 0]))),
+        ("unknown", "extensions", with(encode_extension(UNKNOWN, false, &[NULL, 0]))),
+        ("duplicate subjectAltName", "extensions", with(san.clone())),
+        ("challengePassword", "attributes", attributes(&[password.clone(), right.clone()])),
+        ("challengePassword alone", "attributes", attributes(&[password])),
+        ("two extensionRequests", "attributes", attributes(&[right.clone(), right.clone()])),
+        ("two values", "extensions", attributes(&[two_values])),
+        ("no value", "extensions", attributes(&[no_values])),
+        ("attributes in a SET", "attributes", encode_tlv(SET, &right)),
     ]
     .into_iter()
     .map(|(name, field, attributes)| changed_case(node, name, field, |spec| spec.attributes = attributes))
@@ -279,7 +275,7 @@ fn attribute_cases(node: &TestNode) -> Vec<HostileInput> {
 fn key_cases(node: &TestNode) -> Vec<HostileInput> {
     let mut another = valid_spec(node);
     another.key = key(99).public().der().to_vec();
-    let mut out = vec![hostile("C-8 another key", "subjectPublicKey", &another.sign(&key(99)))];
+    let mut out = vec![hostile("another key", "subjectPublicKey", &another.sign(&key(99)))];
     out.extend(
         wrong_keys(node.key.public().der())
             .into_iter()
@@ -288,7 +284,7 @@ fn key_cases(node: &TestNode) -> Vec<HostileInput> {
     out
 }
 
-/// Derives keys that are not canonical P-256 from one that is (S-10, C-8).
+/// Derives keys that are not canonical P-256 from one that is.
 pub(super) fn wrong_keys(spki: &[u8]) -> Vec<(&'static str, Vec<u8>)> {
     let point = spki.get(26..).unwrap_or_default();
     let x = point.get(1..33).unwrap_or_default();
@@ -304,13 +300,13 @@ pub(super) fn wrong_keys(spki: &[u8]) -> Vec<(&'static str, Vec<u8>)> {
         *last ^= 1;
     }
     vec![
-        ("C-8 compressed point", key(&named(&p256), &[&[2], x].concat())),
-        ("C-8 point off the curve", key(&named(&p256), &off_curve)),
-        ("C-8 point at infinity", key(&named(&p256), &[0])),
-        ("C-8 explicit parameters", key(&named(&encode_sequence(&[&encode_tlv(INTEGER, &[1])])), point)),
-        ("C-8 P-384", key(&named(&p384), &[4; 97])),
-        ("C-8 P-256 named P-384", key(&named(&p384), point)),
-        ("C-8 RSA of 512 bits", key(&rsa, &modulus)),
-        ("C-8 no parameters", key(&encode_sequence(&[&ec]), point)),
+        ("compressed point", key(&named(&p256), &[&[2], x].concat())),
+        ("point off the curve", key(&named(&p256), &off_curve)),
+        ("point at infinity", key(&named(&p256), &[0])),
+        ("explicit parameters", key(&named(&encode_sequence(&[&encode_tlv(INTEGER, &[1])])), point)),
+        ("P-384", key(&named(&p384), &[4; 97])),
+        ("P-256 named P-384", key(&named(&p384), point)),
+        ("RSA of 512 bits", key(&rsa, &modulus)),
+        ("no parameters", key(&encode_sequence(&[&ec]), point)),
     ]
 }

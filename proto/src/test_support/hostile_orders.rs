@@ -1,5 +1,5 @@
 //! Orders that must be refused, each with its code: what a compromised controller, a viewer, a stranger or an attacker
-//! in the middle can make from valid orders (threat groups C and O).
+//! in the middle can make from valid orders.
 
 use super::orders::{OrderWorld, assertion};
 use super::{TestCa, key};

@@ -1,5 +1,5 @@
-//! Test support for the workspace: fixed keys, a CA that issues any certificate, and the hostile inputs of threat group
-//! C, so that the agent, controller and worker all run the same cases.
+//! Test support for the workspace: fixed keys, a CA that issues any certificate, and hostile certificates,
+//! so that the agent, controller and worker all run the same cases.
 //!
 //! Certificates are assembled from DER here, independently of the issuing code, so each catches the other's bugs and a
 //! hostile certificate can break any rule.

@@ -36,7 +36,6 @@ fn read<T: serde::de::DeserializeOwned>(text: &str) -> T {
     json::from_str(text, ANSWER_MAX, JSON_DEPTH_MAX).unwrap()
 }
 
-// spec: RO-6
 #[test]
 fn roster_matches_its_vector() {
     let world = world();
@@ -62,7 +61,6 @@ fn vector_of(kind: OrderKind, end: &str) -> String {
     newest.unwrap_or_else(|| panic!("tests/vectors/owners-*/{name} is not there"))
 }
 
-// spec: IN-26
 #[test]
 fn each_order_kind_matches_its_vector_and_description() {
     let world = world();
@@ -77,7 +75,6 @@ fn each_order_kind_matches_its_vector_and_description() {
     }
 }
 
-// spec: IN-26
 #[test]
 fn two_owner_passkey_order_matches_its_vector() {
     let world = world();
@@ -97,7 +94,6 @@ fn two_owner_order(world: &OrderWorld) -> SignedOrder {
     world.signed(&draft, vec![world.alice.sign_with_passkey(&draft, &OrderWorld::origin()), world.bob.sign(&draft)])
 }
 
-// spec: IN-26
 #[test]
 fn order_memory_matches_its_vector() {
     let text = vector!("memory.json");
@@ -109,14 +105,12 @@ fn order_memory_matches_its_vector() {
     assert_eq!(filled_memory(&world()).to_bytes().unwrap(), text.as_bytes());
 }
 
-// spec: IN-26
 #[test]
 fn revocation_matches_its_vector() {
     let order = world().key_order(super::revoke_key(Some("alice"), 1), NOW);
     assert_eq!(order.to_bytes().unwrap(), include_bytes!("../../../tests/vectors/owners-v6/ssh-key-revoke.json"));
 }
 
-// spec: AF-44
 #[test]
 fn download_request_matches_its_vector() {
     let text = include_str!("../../../tests/vectors/download-report.json");
@@ -148,7 +142,6 @@ fn freshness_exchange(world: &OrderWorld) -> (FreshnessRequest, SignedFreshness)
     (FreshnessRequest { schema_version: Version, node_id, nonce }, signed)
 }
 
-// spec: FR-6
 #[test]
 fn freshness_exchange_matches_its_vectors() {
     let world = world();
@@ -180,7 +173,6 @@ fn proof(world: &OrderWorld, owner: &TestOwner) -> OwnerProof {
     OwnerProof::sign(&request, &challenge(), &owner.key).unwrap()
 }
 
-// spec: OW-10
 #[test]
 fn owner_proof_and_application_match_their_vectors() {
     let world = world();

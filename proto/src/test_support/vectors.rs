@@ -22,7 +22,6 @@ macro_rules! vector {
     };
 }
 
-// spec: CS-6
 #[test]
 fn csrs_match_their_vectors() {
     let node = TestNode::new(7);
@@ -42,7 +41,6 @@ struct EndpointNamesFile {
     names: crate::pki::endpoint_names::EndpointNames,
 }
 
-// spec: CE-12
 #[test]
 fn leaf_chain_and_root_match_their_vectors() {
     let (ca, node) = (TestCa::new(NOW), TestNode::new(7));
@@ -59,7 +57,6 @@ macro_rules! vector_v2 {
     };
 }
 
-// spec: BU-5
 #[test]
 fn bundle_matches_its_vector() {
     let (before, text) = (vector!("bundle.json"), vector_v2!("bundle.json"));
@@ -70,7 +67,6 @@ fn bundle_matches_its_vector() {
     assert_eq!(json::to_string(&TestCa::new(NOW).signed_bundle(1, NOW)).unwrap(), text.trim_end());
 }
 
-// spec: EN-4
 #[test]
 fn answer_matches_its_vector() {
     let (ca, node) = (TestCa::new(NOW), TestNode::new(7));

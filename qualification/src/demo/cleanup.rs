@@ -65,7 +65,6 @@ mod tests {
         (program, child)
     }
 
-    // spec: SD-90
     #[test]
     fn only_the_demos_copy_named_in_pid_file_stops() {
         let dir = std::env::temp_dir().join(format!("lucia-left-{}", std::process::id()));

@@ -294,7 +294,6 @@ pub(super) fn quoted(text: &str) -> String {
 mod tests {
     use super::*;
 
-    // spec: DE-6
     #[test]
     fn only_an_unlocked_demo_directory_is_emptied() {
         let dir = std::env::temp_dir().join(format!("lucia-demo-place-{}", std::process::id()));

@@ -111,7 +111,6 @@ mod tests {
 
     use super::*;
 
-    // spec: DE-41
     #[test]
     fn forwards_loopback_bytes_until_dropped() {
         let controller = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();

@@ -134,7 +134,6 @@ pub(crate) fn now() -> Instant {
 mod tests {
     use super::*;
 
-    // spec: DE-7
     #[test]
     fn prefix_has_time_name_and_optional_color() {
         let plain = line_prefix(3.25, Actor::Controller, false);

@@ -77,7 +77,7 @@ impl Hardware {
 
     fn qemu_arguments(&self, tap: &str) -> Vec<String> {
         let name = self.name;
-        // GRUB for BIOS hangs without a graphics card. There is no random number device on purpose (F-25).
+        // GRUB for BIOS hangs without a graphics card. There is no random number device on purpose.
         let mut line = format!(
             "-machine q35 -m 2G -nodefaults -device VGA -display none -qmp unix:{name}.qmp,server=on,wait=off \
              -chardev stdio,id=console,signal=off,logfile={name}.console.log,logappend=on -serial chardev:console \

@@ -154,7 +154,6 @@ impl Report {
 mod tests {
     use super::*;
 
-    // spec: QV-2
     #[test]
     fn only_a_pass_with_the_same_packages_is_reused() {
         let dir = std::env::temp_dir().join(format!("lucia-fixture-{}", std::process::id()));

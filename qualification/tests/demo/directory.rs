@@ -32,7 +32,6 @@ fn wait_for_state(demo: &Demo, state: DirectoryState) -> String {
     found.unwrap().message.map(|text| text.to_string()).unwrap_or_default()
 }
 
-// spec: DE-9, DE-10
 #[track_caller]
 pub(crate) fn check_login_and_revocation(demo: &Demo) {
     let printed = demo.timeline.join("\n");
@@ -85,7 +84,6 @@ fn check_password_only_on_node(demo: &Demo) {
 }
 
 /// Using the demo's commands: stop the directory, log in with a local account anyway, and restart the directory.
-// spec: DE-11
 #[track_caller]
 fn check_directory_outage(demo: &Demo) {
     let pid = fs::read_to_string(demo.dir.join("state/directory/slapd.pid")).unwrap();
@@ -114,7 +112,6 @@ fn check_directory_outage(demo: &Demo) {
 
 /// A change that keeps sssd from starting is rolled back and reported, causes no lockout, and is applied automatically
 /// once the cause is gone. The agent retries after 30 s; `meanwhile` uses that time, and must not restart it.
-// spec: DE-11
 #[track_caller]
 pub(crate) fn check_bad_sssd_config_is_rolled_back(demo: &Demo, meanwhile: impl FnOnce()) {
     let root = |line: &str| {
@@ -159,7 +156,6 @@ pub(crate) fn check_bad_sssd_config_is_rolled_back(demo: &Demo, meanwhile: impl 
     );
 }
 
-// spec: JN-610, JN-616
 #[track_caller]
 pub(crate) fn check_join_and_leave_without_trace(demo: &Demo) {
     let sh = |line: &str| {
@@ -191,7 +187,6 @@ pub(crate) fn check_join_and_leave_without_trace(demo: &Demo) {
 
 /// Here the fleet's CA is a real step-ca, if `make setup` could build it, and Chromium trusts its root.
 /// This node keeps the real heartbeat interval.
-// spec: DE-12, DE-13, DE-40
 #[test]
 fn enrollment_waits_for_the_directory_and_resumes() {
     if page_skipped("enrollment_waits_for_the_directory_and_resumes") {

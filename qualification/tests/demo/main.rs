@@ -124,7 +124,6 @@ fn unknown_machine_becomes_a_node_in_one_command() {
     assert_eq!(fs::read_dir("/proc").unwrap().flatten().filter_map(|entry| runs(entry).then_some(())).count(), 0);
 }
 
-// spec: DE-1, DE-2, DE-3, DE-14
 #[track_caller]
 fn check_timeline(demo: &Demo) {
     let printed = demo.timeline.join("\n");
@@ -146,7 +145,6 @@ fn check_timeline(demo: &Demo) {
     }
 }
 
-// spec: DE-4, SD-91, SD-92
 #[track_caller]
 fn check_suggested_commands(demo: &Demo) {
     for (name, arguments, want) in [
@@ -182,7 +180,6 @@ fn check_suggested_commands(demo: &Demo) {
 }
 
 /// The instructions for the page are correct: the port, the root, the certificate's key and the commands.
-// spec: DE-42
 #[track_caller]
 fn check_page_instructions(demo: &Demo) {
     let offered = &demo.offered;
@@ -235,7 +232,6 @@ fn listening_addresses(pid: u32) -> Vec<String> {
     sockets.lines().filter_map(own_listener).collect::<BTreeSet<_>>().into_iter().collect()
 }
 
-// spec: MR-6
 #[track_caller]
 fn check_agent_runs_in_its_unit(demo: &Demo) {
     assert_eq!(
@@ -261,7 +257,6 @@ fn check_agent_runs_in_its_unit(demo: &Demo) {
     }
 }
 
-// spec: AG-10
 #[track_caller]
 fn check_agent_status(demo: &Demo) {
     let why = demo.command("node", &["lucia-node-agent", "why"]);
@@ -282,7 +277,6 @@ fn exit_code_and_errors(demo: &Demo, arguments: &[&str]) -> (Option<i32>, String
 }
 
 /// Two of the four conditions for refusing to run give their exit codes.
-// spec: MR-7
 #[track_caller]
 fn check_managed_run_refusals_by_hand(demo: &Demo) {
     let run = |arguments: &[&str]| exit_code_and_errors(demo, arguments);
@@ -300,7 +294,6 @@ fn check_managed_run_refusals_by_hand(demo: &Demo) {
 }
 
 /// The other two give theirs, and the node then continues normally.
-// spec: MR-7
 #[track_caller]
 fn check_managed_run_refusals_in_unit(demo: &Demo) {
     let run = |arguments: &[&str]| exit_code_and_errors(demo, arguments);
@@ -335,7 +328,6 @@ fn check_managed_run_refusals_in_unit(demo: &Demo) {
     assert_eq!(demo.run_on_node(&["systemctl", "is-system-running"]), "running");
 }
 
-// spec: DE-5
 #[test]
 fn missing_prerequisite_gives_a_hint_and_touches_nothing() {
     if site_skipped("missing_prerequisite_gives_a_hint_and_touches_nothing") {

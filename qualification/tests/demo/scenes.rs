@@ -53,7 +53,6 @@ fn type_second_block(fleet: &Quickstart) {
 /// The scene `ssh` needs the other fleet: `unknown_machine_becomes_a_node_in_one_command` plays it.
 /// The scene `failover` needs two servers and changes the site permanently: `guide_for_a_standby_works_as_written` plays it.
 /// So does `restore`, which `guides_for_losses_and_thefts_work_as_written` plays.
-// spec: AL-32, DE-50, SK-55, UP-22, LC-796, PV-20
 #[test]
 fn scenes_play_on_a_fleet_made_with_old_spellings() {
     let helper = built_program("lucia-qualification");
@@ -92,7 +91,6 @@ fn scenes_play_on_a_fleet_made_with_old_spellings() {
     }
 }
 
-// spec: DE-51
 #[test]
 fn make_lists_the_scenes_and_refuses_an_unknown_one() {
     let make = |scene: &str| {

@@ -13,7 +13,6 @@ use crate::reader::{block, owner, root};
 
 const TEST: &str = "guide-agent-updates";
 
-// spec: SU-21, SU-22
 #[test]
 fn baseline_node_upgrades_with_apt_and_then_with_luciactl() {
     let baseline = workspace().join("target/before/debug/lucia-node-agent");

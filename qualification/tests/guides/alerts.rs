@@ -200,7 +200,6 @@ fn move_to_another_host(fleet: &Quickstart) {
     assert_exit(69, &fleet.site, "luciactl alerts");
 }
 
-// spec: AL-4, AL-11, AL-20, AL-28, AL-31, AL-33, DN-6, DN-11, HB-31
 #[test]
 fn guides_lead_to_alerts_records_and_reservations() {
     if let Err(missing) = peers::check_prerequisites() {

@@ -26,7 +26,6 @@ fn assert_script_runs(fleet: &Quickstart) {
     assert!(shown.contains("420815"), "{shown}");
 }
 
-// spec: IM-1, IM-2, IM-3, IM-4, IM-5, IM-6, IM-7, IM-8
 #[test]
 fn compose_runs_the_controller_beside_a_host_worker() {
     let (test, helper) = ("compose", built_program("lucia-qualification"));

@@ -41,7 +41,6 @@ const CHAPTERS: &[Chapter] = &[
     people::use_a_directory,
 ];
 
-// spec: RS-50, WV-60, WV-62
 #[test]
 fn guides_for_daily_use_work_as_written() {
     after_the_readme("daily-use", Suite::Trixie, 2, |lab, fleet| {

@@ -23,7 +23,6 @@ announce() {
 poll() { call "/$(jq -r .id "$1.json")" -H "Authorization: Bearer ${2:-$(printf 's%.0s' {1..64})}"; }
 "#;
 
-// spec: FC-1, FC-2, FC-7, FC-8, FC-15, FC-17, FC-19, FC-20, FC-21, FC-22, FC-23, FC-24, FC-27
 #[test]
 fn machines_make_first_contact_as_the_guide_says() {
     after_the_readme("guide-first-contact", Suite::Trixie, 1, |lab, fleet| {

@@ -28,7 +28,6 @@ const EMPTY_THE_DATABASE: &str = "cd /; runuser -u postgres -- sh -c 'dropdb luc
 const SITE_ADDRESS: &str = "10.73.0.11";
 const SETTINGS: &str = "/etc/lucia/controller.toml";
 
-// spec: DB-50, DB-51, DB-52, DB-53, DB-54
 #[test]
 fn guide_for_a_standby_works_as_written() {
     if let Err(missing) = find_postgres() {

@@ -15,7 +15,6 @@ const TEST: &str = "guide-integrations";
 const CHAPTERS: &[Chapter] =
     &[join_with_the_playbook, use_the_inventory, scrape_with_prometheus, watch_for_drafts, certify_the_page];
 
-// spec: IG-1, IG-10, IG-12
 #[test]
 fn other_tools_work_as_the_guides_say() {
     if !node::unpacked_tools().join("usr/bin/ansible").exists() {

@@ -11,7 +11,6 @@ use crate::reader::{Shell, block, follow_chapters, last_code, owner, root};
 const JOIN: &str = "lucia-node-agent join --token-file /root/token";
 const REFUSED: i32 = 31;
 
-// spec: JT-6, JT-8, JT-11, JT-12, JT-13, JT-14, JT-18
 #[test]
 fn servers_join_with_tokens_as_the_guide_says() {
     after_the_readme("guide-join-tokens", Suite::Trixie, 1, |lab, fleet| {

@@ -16,7 +16,6 @@ const PROBE: &str = r#"ls /sys/class/net | grep -qv '^lo$' && [ "$(id -un)" = lu
     ! ls /var/lib/lucia/worker && ! cat /etc/lucia/choria.seed && ! test -w /run/lucia-provisioning-helper.sock &&
     ! ls /run/dbus >&2 && ! touch /run/lock/left && touch /dev/shm/left && echo {}"#;
 
-// spec: PV-14, PV-16, PV-18
 #[test]
 fn machines_are_provisioned_as_the_guide_says() {
     after_the_readme("guide-provisioning", Suite::Trixie, 1, |lab, fleet| {

@@ -17,7 +17,6 @@ const SERVICES: &str = "lucia-enrollment-worker lucia-controller";
 const ROOT_KEY: &str = "--root-key /media/usb/lucia/root.key";
 
 /// The scene follows "backup.md#set-up-backups" and "backup.md#restore-the-site".
-// spec: BK-7, BK-23, BK-25
 #[test]
 fn guides_for_losses_and_thefts_work_as_written() {
     after_the_readme("recovery", Suite::Bookworm, 3, |lab, fleet| {

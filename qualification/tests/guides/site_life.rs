@@ -35,7 +35,6 @@ const CHAPTERS: &[Chapter] = &[
     uninstall_without_packages,
 ];
 
-// spec: RS-50
 #[test]
 fn guides_for_a_sites_whole_life_work_as_written() {
     in_a_lab("site-life", |lab| {

@@ -14,7 +14,6 @@ printf '%s\n' '#!/bin/bash' 'test -e /etc/tpm && exec real-creds "${@/=tpm2/=hos
 echo 1 >/etc/lucia-test-unseal"#;
 const KEY: &str = "/var/lib/lucia/agent/node.key";
 
-// spec: TP-4, TP-5, TP-6
 #[test]
 fn key_is_sealed_unsealed_and_waited_for() {
     in_a_lab("guide-tpm", |lab| {

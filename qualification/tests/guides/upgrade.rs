@@ -60,7 +60,6 @@ fn upgrade(fleet: &Quickstart) {
     eventually(&fleet.site, "luciactl agents >/tmp/agents && ! grep update-agent /tmp/agents");
 }
 
-// spec: PK-622
 #[test]
 fn baseline_site_upgrades_and_uses_the_new_features() {
     let helper = built_program("lucia-qualification");

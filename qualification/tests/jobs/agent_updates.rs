@@ -1,4 +1,4 @@
-//! Updates of real agents, good and broken, by order and by apt (T-9, F-18).
+//! Updates of real agents, good and broken, by order and by apt.
 
 mod kills;
 
@@ -102,7 +102,6 @@ fn broken_releases(fleet: &mut Quickstart) {
     assert_eq!(sh(server, owned_by_dpkg), "");
 }
 
-// spec: SU-8, SU-9, SU-10, SU-11, SU-12, SU-13
 #[test]
 fn every_broken_release_ends_on_the_former_one() {
     on_both_suites("agent-broken", 1, broken_releases);
@@ -231,7 +230,6 @@ fn root_ends_trials(fleet: &Quickstart, server: &Node) {
     assert!(again.get("code").is_none(), "a node that runs the release gets no order: {again}");
 }
 
-// spec: SU-5, SU-7, SU-14, SU-15, SU-16, SU-25, SU-27
 #[test]
 fn updates_survive_bad_controllers_and_disks_and_obey_root() {
     on_both_suites("agent-faults", 1, |fleet| {
@@ -305,7 +303,6 @@ fn packages(fleet: &mut Quickstart) {
     assert_eq!(sh(server, "find /etc/ssh /usr/lib -path '*lucia*'"), "");
 }
 
-// spec: SU-17, SU-18, SU-19
 #[test]
 fn packages_are_on_trial_too() {
     on_both_suites("agent-packages", 1, packages);

@@ -74,7 +74,6 @@ fn assert_listed(fleet: &Quickstart, expected: &[&str]) {
     assert_eq!(found.or_else(listed).unwrap(), expected);
 }
 
-// spec: TS-1200
 #[test]
 fn keys_are_revocable_after_removing_a_node_or_owner() {
     on_both_suites("keys-removal", 2, |fleet| {
@@ -147,7 +146,6 @@ fn key_expires_while_the_controller_is_down(fleet: &Quickstart) {
     sh(&fleet.servers["web-1"], "grep ^expiry-time= /etc/ssh/lucia-authorized-keys/admin");
 }
 
-// spec: TS-1201
 #[test]
 fn revoked_keys_stay_revoked_after_restore_or_break_in() {
     on_both_suites("keys-restore", 1, |fleet| {

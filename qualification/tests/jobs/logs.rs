@@ -128,7 +128,6 @@ fn check_container_logs(fleet: &Quickstart, server: &Node) {
     }
 }
 
-// spec: LG-10, LG-11, LG-12, LG-14, LG-15
 #[test]
 fn logs_arrive_once_and_in_order_across_restarts() {
     on_both_suites("logs", 1, |fleet| {

@@ -1,4 +1,4 @@
-//! Jobs under a real systemd of both suites, ordered with the real `luciactl` (threat group E, F-19).
+//! Jobs under a real systemd of both suites, ordered with the real `luciactl`.
 
 #![expect(
     clippy::unwrap_used,

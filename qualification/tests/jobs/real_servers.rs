@@ -303,19 +303,16 @@ fn run_cases(fleet: &Quickstart, cases: &[Case]) {
     assert_eq!(cases.iter().filter(fails).count(), 0);
 }
 
-// spec: RS-1, RS-2, RS-3, RS-4, RS-5, RS-6, RS-7, RS-19, JB-43
 #[test]
 fn real_servers_work_like_test_machines() {
     on_both_suites("real-servers", 1, |fleet| run_cases(fleet, CASES));
 }
 
-// spec: RS-14, RS-15, RS-16, RS-17, RS-18
 #[test]
 fn updates_on_real_servers_hide_nothing() {
     on_both_suites("real-updates", 1, |fleet| run_cases(fleet, UPDATE_CASES));
 }
 
-// spec: RS-12, RS-13, RS-20, RS-22, RS-23, RS-28
 #[test]
 fn views_show_what_a_real_server_has() {
     on_both_suites("real-views", 1, |fleet| run_cases(fleet, VIEW_CASES));

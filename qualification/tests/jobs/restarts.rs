@@ -37,7 +37,6 @@ fn check_restarts(fleet: &mut Quickstart) {
     assert_ends(fleet, &exec(fleet, "", "sleep 7"), "done 0", "");
 }
 
-// spec: JB-42, JB-43
 #[test]
 fn a_restart_happens_once_and_only_where_it_may() {
     on_both_suites("restarts", 1, check_restarts);

@@ -123,7 +123,6 @@ fn check_nvidia(fleet: &Quickstart, server: &Node) {
     assert_eq!(later["runtime"]["state"], "Preparing");
 }
 
-// spec: RT-8, RT-11
 #[test]
 fn runtime_is_installed_and_checked_on_a_real_node() {
     on_both_suites("runtime", 1, |fleet| {

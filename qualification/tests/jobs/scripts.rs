@@ -133,13 +133,11 @@ fn check_mishaps(fleet: &mut Quickstart) {
     eventually(server, &format!("! systemctl is-active lucia-exec-{code} && ! ls {state}/jobs"));
 }
 
-// spec: JB-40
 #[test]
 fn every_script_ends_once_within_its_limits() {
     on_both_suites("scripts", 1, check_scripts);
 }
 
-// spec: JB-41
 #[test]
 fn a_job_outlives_the_agent_or_is_lost_once() {
     on_both_suites("mishaps", 1, check_mishaps);

@@ -305,7 +305,6 @@ fn check_removal(fleet: &Quickstart, server: &Node) {
     eventually(&fleet.site, r#"test "$(luciactl --json stack list)" = '[]'"#);
 }
 
-// spec: SK-41, SK-42, SK-43, SK-44, SK-45, SK-46, SK-47, SK-57, SK-33, SK-35, SK-69, BK-27
 #[test]
 fn stack_is_deployed_rolled_back_and_removed() {
     on_both_suites("stacks", 1, |fleet| {
@@ -479,7 +478,6 @@ fn check_node_removal_and_purge(fleet: &Quickstart, server: &Node) {
     sh(server, "docker restart shop-db-1 && docker exec shop-db-1 cat /run/secrets/key");
 }
 
-// spec: SK-27, SK-28, SK-32, SK-48, SK-49
 #[test]
 fn stack_outlives_reboots_kills_and_the_agent() {
     on_both_suites("stack-faults", 1, |fleet| {

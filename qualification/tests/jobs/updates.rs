@@ -261,7 +261,6 @@ fn kernels_and_reboots(fleet: &mut Quickstart) {
     assert_eq!(check(fleet)["restartRequired"], false);
 }
 
-// spec: UP-2, UP-4, UP-10, UP-11, UP-12, UP-13, UP-14
 #[test]
 fn an_installation_upgrades_what_was_counted_or_says_why_not() {
     on_both_suites("updates", 1, |fleet| {

@@ -39,21 +39,18 @@ fn on_host(scratch: &Scratch, argument: &Path, script: &str) {
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&[output.stderr, output.stdout].concat()));
 }
 
-// spec: PK-603, PK-604, PK-605
 #[test]
 fn a_fleet_survives_upgrade_removal_and_purge() {
     let Some(versions) = versions("a_fleet_survives_upgrade_removal_and_purge") else { return };
     stories::check_lifecycle(&versions, [Suite::Bookworm, Suite::Trixie]);
 }
 
-// spec: PK-606
 #[test]
 fn each_package_alone_is_inert_and_leaves_no_trace() {
     let Some(versions) = versions("each_package_alone_is_inert_and_leaves_no_trace") else { return };
     stories::check_no_trace(&versions, Suite::Trixie);
 }
 
-// spec: PK-1150
 #[test]
 fn owner_of_the_copied_repository_cannot_become_root() {
     let Some(versions) = versions("owner_of_the_copied_repository_cannot_become_root") else { return };
@@ -73,7 +70,6 @@ fn owner_of_the_copied_repository_cannot_become_root() {
     assert_eq!(sh(&node, "find /var/lib -name shadow.deb"), "");
 }
 
-// spec: PK-607
 #[test]
 fn make_install_and_the_packages_lay_the_same_tree() {
     let Some(versions) = versions("make_install_and_the_packages_lay_the_same_tree") else { return };
@@ -92,7 +88,6 @@ fn make_install_and_the_packages_lay_the_same_tree() {
     on_host(&Scratch::new("same-tree"), &versions.present, script);
 }
 
-// spec: PK-620, PK-621
 #[test]
 fn apt_installs_a_release_signed_with_the_given_key() {
     let test = "apt_installs_a_release_signed_with_the_given_key";
@@ -124,7 +119,6 @@ fn apt_installs_a_release_signed_with_the_given_key() {
     on_host(&Scratch::new("release"), &versions.present, script);
 }
 
-// spec: SD-15, SD-94
 #[test]
 fn install_stays_below_prefix_and_uninstall_reverts_it() {
     let script = r#"
@@ -146,7 +140,6 @@ fn install_stays_below_prefix_and_uninstall_reverts_it() {
     on_host(&Scratch::new("prefix"), &programs(), script);
 }
 
-// spec: PK-611
 #[test]
 fn bash_completes_the_commands_and_options_of_the_daemons() {
     let script = r#"PATH=$1:$PATH
@@ -166,7 +159,6 @@ fn the_packages_have_the_version_of_the_programs() {
     assert!(changelog.starts_with(concat!("lucia-nodes (", env!("CARGO_PKG_VERSION"), ")")), "add to debian/changelog");
 }
 
-// spec: SU-1
 #[test]
 fn release_archive_has_the_files_of_the_package() {
     let Some(versions) = versions("release_archive_has_the_files_of_the_package") else { return };

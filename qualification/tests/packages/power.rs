@@ -63,7 +63,6 @@ fn upgrade(server: &Node, at: Option<usize>, cut: impl FnOnce()) -> Vec<String> 
     calls
 }
 
-// spec: PK-609
 #[test]
 fn node_survives_a_power_cut_anywhere_in_an_upgrade() {
     let scratch = Scratch::new("power");

@@ -34,7 +34,6 @@ fn the_lifecycle_holds_on_both_suites() {
     }
 }
 
-// spec: PK-608
 #[test]
 fn site_upgrade_costs_at_most_one_heartbeat() {
     let scratch = Scratch::new("live-site");
@@ -52,7 +51,6 @@ fn site_upgrade_costs_at_most_one_heartbeat() {
     assert!(done.is_some() && gaps.iter().all(|gap| *gap < HEARTBEAT_INTERVAL.as_secs() * 5 / 2));
 }
 
-// spec: PK-602
 #[test]
 fn package_takes_over_an_unpackaged_running_agent() {
     let scratch = Scratch::new("take-over");
@@ -83,7 +81,6 @@ fn the_autopkgtests_pass() {
     }
 }
 
-// spec: PK-610
 #[test]
 fn apt_refuses_a_repository_that_was_tampered_with() {
     let scratch = Scratch::new("tampered");

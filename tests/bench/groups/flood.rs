@@ -1,4 +1,4 @@
-//! Measures what known nodes lose while strangers flood the controller (threat actor L). It should be nothing.
+//! Measures what known nodes lose while strangers flood the controller. It should be nothing.
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::Path;

@@ -13,7 +13,6 @@ fn wait_for_role(cluster: &Cluster, role: ControllerRole) -> Option<String> {
     eventually(&format!("the role {role}"), || cluster.status(0)?.controllers.pop().filter(|b| b.role == role)).problem
 }
 
-// spec: DB-63, DB-64
 #[tokio::test]
 async fn standby_reports_what_keeps_it_from_taking_over() {
     let Some((mut cluster, _)) = Cluster::start("failover-mistakes").await else { return };
@@ -63,7 +62,6 @@ async fn standby_reports_what_keeps_it_from_taking_over() {
     cluster.wait_for_active();
 }
 
-// spec: DB-65
 #[tokio::test]
 async fn relay_trusts_no_size_and_survives_unreadable_answers() {
     let Some((cluster, _)) = Cluster::start("failover-sizes").await else { return };

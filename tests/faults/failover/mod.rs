@@ -68,7 +68,6 @@ fn assert_exits_saying(cluster: &mut Cluster, at: usize, words: &str) {
     assert!(process.wait_for_exit().is_some_and(|status| !status.success()) && process.output().contains(words));
 }
 
-// spec: DB-11, DB-40
 #[tokio::test]
 async fn standby_takes_over_and_refuses_earlier_proofs() {
     let Some((mut cluster, mut node)) = Cluster::start("failover-crash").await else { return };
@@ -105,7 +104,6 @@ async fn standby_takes_over_and_refuses_earlier_proofs() {
     assert!(!cluster.database.rows("leases").unwrap()["controller"].contains("owner"));
 }
 
-// spec: DB-12
 #[tokio::test]
 async fn frozen_or_partitioned_controller_commits_nothing_more() {
     let Some((mut cluster, mut node)) = Cluster::start("failover-freeze").await else { return };
@@ -137,7 +135,6 @@ async fn frozen_or_partitioned_controller_commits_nothing_more() {
     assert_eq!(cluster.opened_windows(), before);
 }
 
-// spec: DB-13
 #[tokio::test]
 async fn commit_that_missed_the_replica_is_not_acknowledged() {
     let Some((mut cluster, node)) = Cluster::start("failover-cancel").await else { return };
@@ -164,7 +161,6 @@ async fn commit_that_missed_the_replica_is_not_acknowledged() {
     move_node(&cluster, node, active).await;
 }
 
-// spec: DB-15, DB-69
 #[tokio::test]
 async fn promoting_a_lagging_replica_is_reported() {
     let Some((mut cluster, node)) = Cluster::start("failover-gap").await else { return };
@@ -213,7 +209,6 @@ async fn promoting_a_lagging_replica_is_reported() {
     assert_eq!(frozen.last(), Some(&true));
 }
 
-// spec: DB-17
 #[tokio::test]
 async fn full_database_disk_refuses_changes_and_damages_nothing() {
     if crate::real_programs::enter_private_mounts().is_err() {
@@ -239,7 +234,6 @@ async fn full_database_disk_refuses_changes_and_damages_nothing() {
     cluster.run("relay", &["doctor"]).unwrap();
 }
 
-// spec: DB-17
 #[tokio::test]
 async fn full_disk_under_the_log_loses_nothing_acknowledged() {
     if crate::real_programs::enter_private_mounts().is_err() {
@@ -289,7 +283,6 @@ async fn full_disk_under_the_log_loses_nothing_acknowledged() {
     cluster.run("relay", &["doctor"]).unwrap();
 }
 
-// spec: DB-31, DB-41, DB-42, DB-43
 #[tokio::test]
 async fn database_access_gives_no_key_and_no_certificate() {
     let Some((mut cluster, _)) = Cluster::start("failover-forged").await else { return };
@@ -350,7 +343,6 @@ async fn database_access_gives_no_key_and_no_certificate() {
     assert!(refusal(URL, URL).contains("chmod o="));
 }
 
-// spec: DB-19, DB-44
 #[tokio::test]
 async fn expired_controller_yields_and_relay_bounds_its_disk() {
     let Some((mut cluster, _)) = Cluster::start("failover-limits").await else { return };

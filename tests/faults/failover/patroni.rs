@@ -43,7 +43,6 @@ fn start_under_patroni(server: &mut PostgresServer, host: &Host) {
     host.run(|| server.start_with(PATRONI, &[&file])).unwrap();
 }
 
-// spec: DB-18
 #[tokio::test]
 async fn site_survives_the_loss_of_patronis_primary() {
     if !Path::new(PATRONI).exists() {

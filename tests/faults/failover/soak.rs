@@ -24,7 +24,6 @@ pub(super) fn save_script(cluster: &Cluster, text: &str, acknowledged: &mut Vec<
     is_saved
 }
 
-// spec: DB-16
 #[tokio::test]
 async fn random_faults_lose_no_change_and_repeat_no_job() {
     let Some((mut cluster, mut node)) = Cluster::start("failover-soak").await else { return };

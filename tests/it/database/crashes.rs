@@ -155,13 +155,11 @@ async fn walk_tables(is_in_postgres: bool) {
     lucia_controller::store::verify_audit(&world.controller_config(), world.fleet_id()).unwrap();
 }
 
-// spec: DB-2
 #[tokio::test(start_paused = true)]
 async fn every_table_survives_each_crash_in_sqlite() {
     walk_tables(false).await;
 }
 
-// spec: DB-5
 #[tokio::test(start_paused = true)]
 async fn every_table_survives_each_crash_in_postgres() {
     if has_postgres("database-crashes") {

@@ -68,7 +68,6 @@ impl World {
     }
 }
 
-// spec: DB-22
 #[tokio::test(start_paused = true)]
 async fn lost_commits_repeat_no_job_and_no_proof() {
     if !has_postgres("database-lost-jobs") {
@@ -114,7 +113,6 @@ async fn lost_commits_repeat_no_job_and_no_proof() {
     assert_eq!(world.controller().node_view(&node).unwrap().node.state, Liveness::Online);
 }
 
-// spec: DB-69
 #[tokio::test(start_paused = true)]
 async fn noticed_loss_cancels_waiting_orders_once() {
     if !has_postgres("database-lost-stop") {
@@ -148,7 +146,6 @@ async fn noticed_loss_cancels_waiting_orders_once() {
     assert_eq!(*machine.init.ran.borrow(), [id(&later)]);
 }
 
-// spec: DB-23
 #[tokio::test(start_paused = true)]
 async fn lost_commits_restore_a_token_but_no_owner() {
     if !has_postgres("database-lost-owner") {
@@ -186,7 +183,6 @@ async fn lost_commits_restore_a_token_but_no_owner() {
     }
 }
 
-// spec: DB-23
 #[tokio::test(start_paused = true)]
 async fn removed_and_replaced_keys_stay_barred_after_lost_commits() {
     if !has_postgres("database-lost-nodes") {

@@ -10,7 +10,6 @@ use crate::world::{SEEDS, World};
 const ID_MAX: usize = 256;
 const ROW_MAX: usize = 16 << 20;
 
-// spec: DB-9
 #[tokio::test(start_paused = true)]
 async fn move_refuses_large_rows_and_leaves_out_long_ids() {
     if !has_postgres("database-moves") {
@@ -42,7 +41,6 @@ async fn move_refuses_large_rows_and_leaves_out_long_ids() {
     }
 }
 
-// spec: CL-13
 #[tokio::test(start_paused = true)]
 async fn move_does_not_finish_a_restore() {
     if !has_postgres("database-move-restored") {

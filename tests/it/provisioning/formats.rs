@@ -44,7 +44,6 @@ fn key_files() -> Scratch {
     dir
 }
 
-// spec: PV-2
 #[test]
 fn tokens_from_choria_verify_with_each_form_of_key() {
     let Some(peer) = Peer::find("choria-tokens") else { return };
@@ -72,7 +71,6 @@ fn tokens_from_choria_verify_with_each_form_of_key() {
     }
 }
 
-// spec: PV-7
 #[test]
 fn choria_accepts_our_server_jwt_and_no_broken_chain() {
     let Some(peer) = Peer::find("choria-server-jwt") else { return };
@@ -95,7 +93,6 @@ fn choria_accepts_our_server_jwt_and_no_broken_chain() {
     }
 }
 
-// spec: PV-9
 #[test]
 fn signing_token_must_be_this_keys_unexpired_provisioner() {
     let Some(peer) = Peer::find("choria-signing-token") else { return };
@@ -111,7 +108,6 @@ fn signing_token_must_be_this_keys_unexpired_provisioner() {
     }
 }
 
-// spec: PV-8
 #[test]
 fn claims_merge_in_the_references_order() {
     let (signer, now) = (signer(SIGNING_SEED, None), UnixTime::from_secs(1_800_000_000));
@@ -149,14 +145,12 @@ fn claims_merge_in_the_references_order() {
     assert_eq!(claims_of(&issue(&signer, &json!({}), HOUR, now))["exp"], after(DEFAULT_VALIDITY.as_secs()));
 }
 
-// spec: PV-13
 #[test]
 fn members_without_effect_are_named_for_the_log() {
     let output = br#"{"upgrade": "2", "ssldir": "", "new": [1], "ca": "x", "msg": null, "configuration": {"a": null}}"#;
     assert_eq!(HelperOutput::parse(output).unwrap().ignored_members(), ["upgrade", "ca", "new"]);
 }
 
-// spec: PV-8
 #[test]
 fn no_claim_may_appear_twice() {
     for (claims, is_valid) in [
@@ -171,7 +165,6 @@ fn no_claim_may_appear_twice() {
     }
 }
 
-// spec: PV-10
 #[test]
 fn csr_may_ask_only_for_the_identity() {
     let dir = key_files();
@@ -202,7 +195,6 @@ fn csr_may_ask_only_for_the_identity() {
     }
 }
 
-// spec: PV-11
 #[test]
 fn deny_list_adds_to_the_defaults_unless_replaced() {
     let patterns = ["/^db-/".to_owned(), "ADMIN".to_owned()];
@@ -212,7 +204,6 @@ fn deny_list_adds_to_the_defaults_unless_replaced() {
     assert_eq!(denied(true), [false, false, true, true, false, false]);
 }
 
-// spec: PV-11, PV-17
 #[test]
 fn invalid_settings_stop_the_start() {
     let is_valid = |lines: &str| {
@@ -233,7 +224,6 @@ fn invalid_settings_stop_the_start() {
     }
 }
 
-// spec: PV-6
 #[test]
 fn invalid_response_is_refused_with_the_fields_name() {
     let (nonce, identity) = ("a".repeat(32).parse().unwrap(), IDENTITY.parse().unwrap());
@@ -261,7 +251,6 @@ fn invalid_response_is_refused_with_the_fields_name() {
     }
 }
 
-// spec: PV-12
 #[test]
 fn go_decrypts_the_helpers_key() {
     let Some(peer) = Peer::find("choria-key") else { return };

@@ -24,7 +24,6 @@ fn assert_has_certificate(site: &Site, machine: &Machine) {
     assert_eq!(sh(&machine.path("/credentials/current"), &script), "certificate.pem: OK\n600\n644\n644\n");
 }
 
-// spec: PV-10, PV-13
 #[tokio::test(start_paused = true)]
 async fn shell_helper_signs_the_machines_request() {
     let site = Site::with_certificates();
@@ -39,7 +38,6 @@ async fn shell_helper_signs_the_machines_request() {
     assert!(inventory["facts"]["interfaces"].is_array() && inventory["agents"].is_array());
 }
 
-// spec: PV-12, PV-15
 #[tokio::test(start_paused = true)]
 async fn helpers_own_key_arrives_and_wrong_certificates_are_refused() {
     let site = Site::with_certificates();
@@ -67,7 +65,6 @@ async fn helpers_own_key_arrives_and_wrong_certificates_are_refused() {
     }
 }
 
-// spec: PV-13, PV-14
 #[tokio::test(start_paused = true)]
 async fn failing_or_deferring_helper_spends_no_use() {
     let site = Site::with_server_jwts(1);
@@ -99,7 +96,6 @@ async fn failing_or_deferring_helper_spends_no_use() {
     assert_eq!((credential(&machine, "policies/rego/a.rego").len(), site.reason(&machine)), (1_048_500, None));
 }
 
-// spec: PV-13
 #[tokio::test(start_paused = true)]
 async fn slow_helpers_are_limited_and_hold_up_nothing_else() {
     let site = Site::with_server_jwts(9);
@@ -123,7 +119,6 @@ async fn slow_helpers_are_limited_and_hold_up_nothing_else() {
     }
 }
 
-// spec: PV-14
 #[tokio::test(start_paused = true)]
 async fn shutdown_stands_until_an_owner_admits_the_machine() {
     let site = Site::with_server_jwts(1);
@@ -148,7 +143,6 @@ async fn shutdown_stands_until_an_owner_admits_the_machine() {
     assert_eq!(machine.renew_credentials(false).await.unwrap(), Renewed);
 }
 
-// spec: PV-1, PV-14
 #[tokio::test(start_paused = true)]
 async fn revocation_or_owner_removal_wins_against_a_running_helper() {
     for end_token in [Site::revoke_issuer, |site: &Site| site.world.remove_owner(&alice())] {
@@ -167,7 +161,6 @@ async fn revocation_or_owner_removal_wins_against_a_running_helper() {
     }
 }
 
-// spec: PV-1, PV-11
 #[tokio::test(start_paused = true)]
 async fn taken_or_denied_name_does_not_reach_the_helper() {
     let site = Site::new(SEEDS[0], 5);
@@ -180,7 +173,6 @@ async fn taken_or_denied_name_does_not_reach_the_helper() {
     assert_eq!((site.world.phase(&twin.id()), site.helper_inputs().len()), (Some(MachinePhase::Discovered), 1));
 }
 
-// spec: PV-13
 #[tokio::test(start_paused = true)]
 async fn abandoned_runs_count_against_the_hourly_limit() {
     let site = Site::with_server_jwts(1);
@@ -201,7 +193,6 @@ async fn abandoned_runs_count_against_the_hourly_limit() {
     assert!(machine.renew_credentials(true).await.is_err() && site.helper_inputs().len() == 20);
 }
 
-// spec: PV-10
 #[tokio::test(start_paused = true)]
 async fn refused_token_is_not_saved() {
     let site = Site::with_certificates();

@@ -110,7 +110,6 @@ fn hostile_tokens(rsa: &str, rsa_public: &str, now: u64) -> Vec<(String, ClaimRe
     kinds.into_iter().flat_map(|(tokens, reason)| tokens.into_iter().map(move |token| (token, reason))).collect()
 }
 
-// spec: PV-3
 #[tokio::test(start_paused = true)]
 async fn hostile_tokens_get_one_refusal_and_no_helper() {
     let site = Site::with_server_jwts(5);
@@ -166,7 +165,6 @@ fn ask_worker(world: &World, key: &NodePublicKey, request: SignedRequest) -> Opt
     Some(ProvisioningAnswerFile::from_bytes(&fs::read(answer).ok()?).unwrap())
 }
 
-// spec: PV-5, PV-6
 #[tokio::test(start_paused = true)]
 async fn controller_gains_nothing_from_recorded_messages() {
     let site = Site::with_server_jwts(5);
@@ -189,7 +187,6 @@ async fn controller_gains_nothing_from_recorded_messages() {
     }
 }
 
-// spec: PV-6
 #[tokio::test(start_paused = true)]
 async fn response_works_once() {
     for site in [Site::with_server_jwts(1), Site::with_certificates()] {
@@ -203,7 +200,6 @@ async fn response_works_once() {
     }
 }
 
-// spec: PV-19
 #[tokio::test(start_paused = true)]
 async fn machine_that_is_not_a_node_gets_no_certificate() {
     let site = Site::with_certificates();
@@ -232,7 +228,6 @@ async fn machine_that_is_not_a_node_gets_no_certificate() {
     );
 }
 
-// spec: PV-22
 #[tokio::test(start_paused = true)]
 async fn only_a_small_call_waits_for_the_worker() {
     let site = Site::with_server_jwts(1);
@@ -246,7 +241,6 @@ async fn only_a_small_call_waits_for_the_worker() {
     }
 }
 
-// spec: PV-22
 #[tokio::test(start_paused = true)]
 async fn rival_calls_each_write_to_the_queue_once() {
     let site = Site::with_server_jwts(1);
@@ -272,7 +266,6 @@ fn challenge_reply() -> ProvisioningReply {
     ProvisioningReply { state: ReplyState::Challenged, message: None, challenge: Some(challenge), credentials: None }
 }
 
-// spec: PV-5, PV-6
 #[tokio::test(start_paused = true)]
 async fn machine_signs_no_nonce_of_the_controllers_choice() {
     let site = Site::with_server_jwts(1);
@@ -300,7 +293,6 @@ async fn machine_signs_no_nonce_of_the_controllers_choice() {
     assert_eq!(fs::read_to_string(machine.path("/provision.log")).unwrap(), "exchange\n", "only that of its join");
 }
 
-// spec: PV-6
 #[tokio::test(start_paused = true)]
 async fn nonce_lasts_two_minutes() {
     let site = Site::with_server_jwts(1);
@@ -320,7 +312,6 @@ async fn nonce_lasts_two_minutes() {
     site.world.clear_fault_script();
 }
 
-// spec: PV-21
 #[test]
 fn messages_match_their_vectors() {
     let (ca, node, encryption_key) = (TestCa::new(START), key(7), key(8));

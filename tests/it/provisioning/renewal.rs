@@ -8,7 +8,6 @@ use super::*;
 
 const DAY: Duration = Duration::from_secs(24 * 3600);
 
-// spec: PV-16
 #[tokio::test(start_paused = true)]
 async fn server_jwt_renews_after_its_provisioning_token_expired() {
     let mut site = Site::new(SEEDS[0], 1);
@@ -40,7 +39,6 @@ async fn server_jwt_renews_after_its_provisioning_token_expired() {
     assert_eq!(site.helper_inputs().iter().map(|input| &input["jwt"]["extensions"]).collect::<Vec<_>>(), ["first"; 2]);
 }
 
-// spec: PV-15
 #[tokio::test(start_paused = true)]
 async fn settings_alone_replace_no_valid_credential() {
     let site = Site::with_server_jwts(2);
@@ -59,7 +57,6 @@ async fn settings_alone_replace_no_valid_credential() {
     assert_eq!(machine.renew_credentials(true).await.unwrap(), Renewed);
 }
 
-// spec: PV-19
 #[tokio::test(start_paused = true)]
 async fn renewal_survives_five_lost_connections() {
     let site = Site::with_server_jwts(1);
@@ -75,7 +72,6 @@ async fn renewal_survives_five_lost_connections() {
     }
 }
 
-// spec: PV-17
 #[tokio::test(start_paused = true)]
 async fn only_pki_works_without_a_provisioning_token() {
     let site = Site::with_certificates();
@@ -89,7 +85,6 @@ async fn only_pki_works_without_a_provisioning_token() {
     assert_eq!((credential(&machine, "server.jwt").is_empty(), site.world.token_uses()), (false, 0));
 }
 
-// spec: PV-16
 #[tokio::test(start_paused = true)]
 async fn removed_frozen_and_lapsed_nodes_get_nothing() {
     let site = Site::with_server_jwts(3);
@@ -121,7 +116,6 @@ fn status_mentions(world: &World, text: &str) -> bool {
     collect_status(&config, world.worker_clock().now()).acts.iter().any(|line| line.contains(text))
 }
 
-// spec: PV-8
 #[tokio::test(start_paused = true)]
 async fn status_warns_of_a_validity_that_is_ignored() {
     let site = Site::new(SEEDS[0], 1);
@@ -131,7 +125,6 @@ async fn status_warns_of_a_validity_that_is_ignored() {
     }
 }
 
-// spec: PV-9
 #[tokio::test(start_paused = true)]
 async fn signing_files_are_read_for_each_server_and_watched() {
     let (site, day) = (Site::new(SEEDS[0], 1), DAY.as_secs());
@@ -171,7 +164,6 @@ async fn signing_files_are_read_for_each_server_and_watched() {
     }
 }
 
-// spec: PV-16
 #[tokio::test(start_paused = true)]
 async fn rekeyed_node_renews_after_its_join_token_ended() {
     let site = Site::with_server_jwts(1);
@@ -183,7 +175,6 @@ async fn rekeyed_node_renews_after_its_join_token_ended() {
     assert_ne!(credential(&machine, "server.seed"), seed);
 }
 
-// spec: PV-16
 #[tokio::test(start_paused = true)]
 async fn node_keeps_its_token_unless_the_new_one_is_accepted() {
     let site = Site::with_server_jwts(2);
@@ -203,7 +194,6 @@ async fn node_keeps_its_token_unless_the_new_one_is_accepted() {
     }
 }
 
-// spec: PV-16
 #[tokio::test(start_paused = true)]
 async fn ended_join_token_vouches_for_no_new_token() {
     for (uses, age) in [(1, 60 * MINUTE), (2, DAY)] {

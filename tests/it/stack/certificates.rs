@@ -54,7 +54,6 @@ fn csr_report(node: &TestNode, purpose: &str, csr: &str) -> String {
     format!(r#"{{"nodeId":"{}","purpose":"{purpose}","taskId":"{}","csrPem":{csr}}}"#, node.node_id, node.task_id)
 }
 
-// spec: TS-63
 #[tokio::test]
 async fn group_c_no_hostile_leaf_opens_a_call() {
     let Some(mut stack) = Stack::up("stack-leaves").await else { return };
@@ -87,7 +86,6 @@ async fn group_c_no_hostile_leaf_opens_a_call() {
     stack.assert_node_works().await;
 }
 
-// spec: TS-63
 #[tokio::test]
 async fn group_c_no_hostile_csr_becomes_a_request() {
     let Some(mut stack) = Stack::up("stack-csrs").await else { return };

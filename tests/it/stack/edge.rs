@@ -14,37 +14,37 @@ fn rows(id: &str) -> Vec<(String, Vec<u8>, u16)> {
     let beat = format!("/api/nodes/{id}/heartbeat");
     let json = "Content-Type: application/json\r\n";
     for (name, headers) in [
-        ("H-3 CL and TE", "Host: c\r\nContent-Length: 2\r\nTransfer-Encoding: chunked\r\n"),
-        ("H-3 TE and CL", "Host: c\r\nTransfer-Encoding: chunked\r\nContent-Length: 2\r\n"),
-        ("H-3 gzip, chunked", "Host: c\r\nTransfer-Encoding: gzip, chunked\r\n"),
-        ("H-3 two CL", "Host: c\r\nContent-Length: 2\r\nContent-Length: 3\r\n"),
-        ("H-3 two CL alike", "Host: c\r\nContent-Length: 2\r\nContent-Length: 2\r\n"),
-        ("H-3 CL +2", "Host: c\r\nContent-Length: +2\r\n"),
-        ("H-3 CL list", "Host: c\r\nContent-Length: 2, 2\r\n"),
-        ("H-4 no host", "Content-Length: 2\r\n"),
-        ("H-4 two hosts", "Host: c\r\nHost: c\r\nContent-Length: 2\r\n"),
-        ("H-4 host with user", "Host: user@c\r\nContent-Length: 2\r\n"),
-        ("H-5 bare LF", "Host: c\r\nX: a\nContent-Length: 2\r\n"),
-        ("H-5 folded", "Host: c\r\nX: a\r\n b\r\nContent-Length: 2\r\n"),
-        ("H-5 NUL", "Host: c\r\nX: a\0b\r\nContent-Length: 2\r\n"),
-        ("H-5 8 bit", "Host: c\r\nX: \u{e9}\r\nContent-Length: 2\r\n"),
+        ("CL and TE", "Host: c\r\nContent-Length: 2\r\nTransfer-Encoding: chunked\r\n"),
+        ("TE and CL", "Host: c\r\nTransfer-Encoding: chunked\r\nContent-Length: 2\r\n"),
+        ("gzip, chunked", "Host: c\r\nTransfer-Encoding: gzip, chunked\r\n"),
+        ("two CL", "Host: c\r\nContent-Length: 2\r\nContent-Length: 3\r\n"),
+        ("two CL alike", "Host: c\r\nContent-Length: 2\r\nContent-Length: 2\r\n"),
+        ("CL +2", "Host: c\r\nContent-Length: +2\r\n"),
+        ("CL list", "Host: c\r\nContent-Length: 2, 2\r\n"),
+        ("no host", "Content-Length: 2\r\n"),
+        ("two hosts", "Host: c\r\nHost: c\r\nContent-Length: 2\r\n"),
+        ("host with user", "Host: user@c\r\nContent-Length: 2\r\n"),
+        ("bare LF", "Host: c\r\nX: a\nContent-Length: 2\r\n"),
+        ("folded", "Host: c\r\nX: a\r\n b\r\nContent-Length: 2\r\n"),
+        ("NUL", "Host: c\r\nX: a\0b\r\nContent-Length: 2\r\n"),
+        ("8 bit", "Host: c\r\nX: \u{e9}\r\nContent-Length: 2\r\n"),
     ] {
         let text = format!("POST {beat} HTTP/1.1\r\n{json}{headers}\r\n{{}}");
         rows.push((name.to_owned(), text.into_bytes(), 400));
     }
     let elsewhere = format!("GET https://elsewhere.test{beat} HTTP/1.1\r\nHost: {CONTROLLER_NAME}\r\n\r\n");
-    rows.push(("H-4 absolute".to_owned(), elsewhere.into_bytes(), 400));
+    rows.push(("absolute".to_owned(), elsewhere.into_bytes(), 400));
     for (path, max) in [(beat.clone(), BODY_MAX), ("/api/boot/discover".to_owned(), DISCOVER_BODY_MAX)] {
         let head = format!("POST {path} HTTP/1.1\r\nHost: c\r\n{json}");
         let by_length = format!("{head}Content-Length: {}\r\n\r\n", max + 1);
-        rows.push((format!("H-6 {path} by length"), by_length.into_bytes(), 413));
+        rows.push((format!("{path} by length"), by_length.into_bytes(), 413));
         let chunk = format!("1000\r\n{}\r\n", "a".repeat(0x1000));
         let endless = format!("{head}Transfer-Encoding: chunked\r\n\r\n{}", chunk.repeat(max / 0x1000 + 2));
-        rows.push((format!("H-6 {path} endless"), endless.into_bytes(), 413));
+        rows.push((format!("{path} endless"), endless.into_bytes(), 413));
     }
     let gzip =
         format!("POST {beat} HTTP/1.1\r\nHost: c\r\n{json}Content-Encoding: gzip\r\nContent-Length: 2\r\n\r\n{{}}");
-    rows.push(("H-7 gzip".to_owned(), gzip.into_bytes(), 415));
+    rows.push(("gzip".to_owned(), gzip.into_bytes(), 415));
     for path in [
         format!("/api/nodes/{}/challenge", id.to_uppercase()),
         format!("/api/nodes/%2e%2e/nodes/{id}/challenge"),
@@ -54,14 +54,13 @@ fn rows(id: &str) -> Vec<(String, Vec<u8>, u16)> {
         format!("/api/nodes/{id}/challenge?token=x"),
         "/metrics".to_owned(),
     ] {
-        rows.push((format!("H-8 {path}"), format!("GET {path} HTTP/1.1\r\nHost: c\r\n\r\n").into_bytes(), 404));
+        rows.push((format!("{path}"), format!("GET {path} HTTP/1.1\r\nHost: c\r\n\r\n").into_bytes(), 404));
     }
     // Owner calls require a proof.
-    rows.push(("B-1 /api/host/nodes".to_owned(), b"GET /api/host/nodes HTTP/1.1\r\nHost: c\r\n\r\n".to_vec(), 403));
+    rows.push(("/api/host/nodes".to_owned(), b"GET /api/host/nodes HTTP/1.1\r\nHost: c\r\n\r\n".to_vec(), 403));
     rows
 }
 
-// spec: TS-60
 #[tokio::test]
 async fn group_h_is_refused_and_changes_nothing() {
     let Some(mut stack) = Stack::up("stack-edge").await else { return };
@@ -75,7 +74,7 @@ async fn group_h_is_refused_and_changes_nothing() {
         let line = String::from_utf8_lossy(&received[..received.len().min(12)]).into_owned();
         assert_eq!(line, format!("HTTP/1.1 {status}"), "{name}");
     }
-    // H-9: no proxy is configured, so a forwarded address is just a header.
+    // No proxy is configured, so a forwarded address is just a header.
     let mut stranger = stack.stranger().await;
     let challenge = stranger.challenge(stack.id()).await;
     let proof = stack.prove(stack.key(), &challenge, &stack.beat);
@@ -87,28 +86,27 @@ async fn group_h_is_refused_and_changes_nothing() {
         .body(http_body_util::Full::new(serde_json::to_vec(&call).unwrap().into()))
         .unwrap();
     let reply = stranger.send(request).await;
-    assert_eq!(reply.code(), Some(lucia_proto::base::code::Code::NodeIdentityInvalid), "H-9: {reply:?}");
+    assert_eq!(reply.code(), Some(lucia_proto::base::code::Code::NodeIdentityInvalid), "{reply:?}");
     stack.assert_unchanged(&before);
     stack.assert_node_works().await;
 }
 
-// spec: TS-60
 #[tokio::test]
 async fn group_h_foreign_tls_fails_at_the_handshake() {
     let Some(mut stack) = Stack::up("stack-tls").await else { return };
     let before = stack.files();
     let elsewhere = Dialer::new(stack.site.address, "elsewhere.test", &stack.site.root_pem().unwrap()).unwrap();
-    assert!(elsewhere.connect_tls().await.is_err(), "H-10 another name");
+    assert!(elsewhere.connect_tls().await.is_err(), "another name");
     for version in [1, 2] {
         // A TLS 1.0 or 1.1 ClientHello with one legacy cipher suite.
         let hello = [&[3, version][..], &[7; 32], &[0, 0, 2, 0xc0, 0x09, 1, 0]].concat();
         let length = u8::try_from(hello.len()).unwrap();
         let message = [&[1, 0, 0, length][..], &hello].concat();
         let received = send_plain(&stack.target, &[&[22, 3, 1, 0, length + 4][..], &message].concat()).await;
-        assert_eq!(received.first(), Some(&21), "H-10 TLS 1.{}: an alert, not {received:?}", version - 1);
+        assert_eq!(received.first(), Some(&21), "TLS 1.{}: an alert, not {received:?}", version - 1);
     }
     let received = send_plain(&stack.target, b"GET / HTTP/1.1\r\nHost: c\r\n\r\n").await;
-    assert!(!received.starts_with(b"HTTP"), "H-10 plain HTTP: {received:?}");
+    assert!(!received.starts_with(b"HTTP"), "plain HTTP: {received:?}");
     stack.assert_unchanged(&before);
     stack.assert_node_works().await;
 }

@@ -94,7 +94,6 @@ fn mode(path: &Path, mode: u32) {
     std::fs::set_permissions(path, std::fs::Permissions::from_mode(mode)).unwrap();
 }
 
-// spec: HC-4
 #[tokio::test]
 async fn agent_client_accepts_nothing_from_a_lying_controller() {
     let Some(stack) = Stack::up("stack-hostile").await else { return };

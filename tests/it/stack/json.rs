@@ -17,26 +17,26 @@ fn reports(good: &str) -> Vec<(&'static str, String)> {
     let more = |text: &str| replace_once(good, purpose, &format!("{purpose},{text}"));
     let deep = format!(r#""extensions":{}{}"#, "[".repeat(129), "]".repeat(129));
     vec![
-        ("J-1", more(purpose)),
-        ("J-1 escaped", more(r#""\u0070urpose":"heartbeat""#)),
-        ("J-1 nested", more(r#""extensions":{"a":1,"a":1}"#)),
-        ("J-2 list", format!("[{good}]")),
-        ("J-2 null", replace_once(good, r#""heartbeat""#, "null")),
-        ("J-2 text", format!("{good:?}")),
-        ("J-3", more(r#""isAdmin":true"#)),
-        ("J-4 1e400", more(r#""gpuPercent":1e400"#)),
-        ("J-4 minus nothing", more(r#""gpuPercent":-0"#)),
-        ("J-4 30 digits", more(r#""gpuPercent":0.123456789012345678901234567890"#)),
-        ("J-4 fraction", replace_once(good, r#""uptimeSeconds":"#, r#""uptimeSeconds":1.0,"x":"#)),
-        ("J-4 2^53 + 1", more(r#""storageTotalBytes":9007199254740993"#)),
-        ("J-5", more(&deep)),
-        ("J-6 surrogate", replace_once(good, r#""osVersion":""#, r#""osVersion":"\ud800"#)),
-        ("J-6 NUL", replace_once(good, r#""osVersion":""#, r#""osVersion":"\u0000"#)),
-        ("J-6 U+FFFE", replace_once(good, r#""osVersion":""#, "\"osVersion\":\"\u{fffe}")),
-        ("J-6 BOM", format!("\u{feff}{good}")),
-        ("J-7 bytes", format!("{good}x")),
-        ("J-7 second", format!("{good}{good}")),
-        ("J-7 comment", replace_once(good, "{", "{/**/")),
+        ("duplicate", more(purpose)),
+        ("escaped", more(r#""\u0070urpose":"heartbeat""#)),
+        ("nested", more(r#""extensions":{"a":1,"a":1}"#)),
+        ("list", format!("[{good}]")),
+        ("null", replace_once(good, r#""heartbeat""#, "null")),
+        ("text", format!("{good:?}")),
+        ("unknown member", more(r#""isAdmin":true"#)),
+        ("1e400", more(r#""gpuPercent":1e400"#)),
+        ("minus nothing", more(r#""gpuPercent":-0"#)),
+        ("30 digits", more(r#""gpuPercent":0.123456789012345678901234567890"#)),
+        ("fraction", replace_once(good, r#""uptimeSeconds":"#, r#""uptimeSeconds":1.0,"x":"#)),
+        ("2^53 + 1", more(r#""storageTotalBytes":9007199254740993"#)),
+        ("deep", more(&deep)),
+        ("surrogate", replace_once(good, r#""osVersion":""#, r#""osVersion":"\ud800"#)),
+        ("NUL", replace_once(good, r#""osVersion":""#, r#""osVersion":"\u0000"#)),
+        ("U+FFFE", replace_once(good, r#""osVersion":""#, "\"osVersion\":\"\u{fffe}")),
+        ("BOM", format!("\u{feff}{good}")),
+        ("bytes", format!("{good}x")),
+        ("second", format!("{good}{good}")),
+        ("comment", replace_once(good, "{", "{/**/")),
     ]
 }
 
@@ -49,26 +49,25 @@ fn envelopes(good: &str) -> Vec<(&'static str, Vec<u8>)> {
     let mut overlong = good.as_bytes().to_vec();
     overlong.splice(at..at + 1, [0xc0, 0xaf]);
     vec![
-        ("J-1", before(r#""proof":{}"#)),
-        ("J-1 escaped", before(r#""\u0070roof":{}"#)),
-        ("J-2 list", format!("[{good}]").into_bytes()),
-        ("J-2 by place", b"[\"pem\",{}]".to_vec()),
-        ("J-2 null", b"null".to_vec()),
-        ("J-2 text", b"\"x\"".to_vec()),
-        ("J-2 number", b"1".to_vec()),
-        ("J-3", before(r#""extra":1"#)),
-        ("J-3 inside", replace_once(good, r#""challengeId":"#, r#""alg":"none","challengeId":"#).into_bytes()),
-        ("J-4", before(r#""x":1e400"#)),
-        ("J-5", before(&format!(r#""x":{}{}"#, "[".repeat(30_000), "]".repeat(30_000)))),
-        ("J-6 UTF-8", invalid),
-        ("J-6 overlong", overlong),
-        ("J-6 BOM", format!("\u{feff}{good}").into_bytes()),
-        ("J-7", format!("{good}{good}").into_bytes()),
-        ("J-7 empty", Vec::new()),
+        ("duplicate", before(r#""proof":{}"#)),
+        ("escaped", before(r#""\u0070roof":{}"#)),
+        ("list", format!("[{good}]").into_bytes()),
+        ("by place", b"[\"pem\",{}]".to_vec()),
+        ("null", b"null".to_vec()),
+        ("text", b"\"x\"".to_vec()),
+        ("number", b"1".to_vec()),
+        ("unknown member", before(r#""extra":1"#)),
+        ("inside", replace_once(good, r#""challengeId":"#, r#""alg":"none","challengeId":"#).into_bytes()),
+        ("1e400", before(r#""x":1e400"#)),
+        ("deep", before(&format!(r#""x":{}{}"#, "[".repeat(30_000), "]".repeat(30_000)))),
+        ("UTF-8", invalid),
+        ("overlong", overlong),
+        ("BOM", format!("\u{feff}{good}").into_bytes()),
+        ("trailing", format!("{good}{good}").into_bytes()),
+        ("empty", Vec::new()),
     ]
 }
 
-// spec: TS-61
 #[tokio::test]
 async fn group_j_is_refused_and_changes_nothing() {
     let Some(mut stack) = Stack::up("stack-json").await else { return };
@@ -94,12 +93,12 @@ async fn group_j_is_refused_and_changes_nothing() {
         }
     }
     stack.assert_unchanged(&before);
-    // J-8: the signature covers the exact bytes, and this is the same value encoded differently.
+    // The signature covers the exact bytes, and this is the same value encoded differently.
     let spaced = replace_once(&good, "{", "{ \n");
     let mut proof = stack.prove(stack.key(), &challenge, &good);
     proof.report_json = spaced.clone();
     let reply = stranger.send_proof(Endpoint::Heartbeat, stack.id(), &certificate, proof).await;
-    assert_eq!(reply.code(), Some(Code::NodeIdentityInvalid), "J-8: {reply:?}");
+    assert_eq!(reply.code(), Some(Code::NodeIdentityInvalid), "{reply:?}");
     stack.assert_unchanged(&before);
     stack.assert_node_works().await;
 }

@@ -1,4 +1,4 @@
-//! Threat groups H, J, S and C through the whole stack: the built controller and worker, over TLS on loopback.
+//! Hostile HTTP, JSON, proofs and certificates through the whole stack: the built controller and worker, over TLS on loopback.
 //!
 //! Each row is refused with its code, and leaves every file of controller and worker unchanged, byte for byte. `cargo
 //! test -p lucia-tests` alone builds no programs; without them the tables count as skipped.

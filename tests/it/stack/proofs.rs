@@ -18,7 +18,7 @@ const N: [u8; 32] = [
     0x17, 0x9e, 0x84, 0xf3, 0xb9, 0xca, 0xc2, 0xfc, 0x63, 0x25, 0x51,
 ];
 
-/// S-2: malformed and degenerate signatures.
+/// Malformed and degenerate signatures.
 fn signatures(good: &str) -> Vec<(&'static str, String)> {
     let bytes = STANDARD.decode(good).unwrap();
     let (r, s) = bytes.split_at(32);
@@ -47,7 +47,6 @@ fn is_identity_refusal(reply: &StackReply) -> bool {
     matches!(reply.code(), Some(Code::NodeIdentityInvalid | Code::InvalidBody | Code::ChallengeRefused))
 }
 
-// spec: TS-62
 #[tokio::test]
 async fn group_s_is_refused_and_changes_nothing() {
     let Some(mut stack) = Stack::up("stack-proofs").await else { return };
@@ -55,7 +54,7 @@ async fn group_s_is_refused_and_changes_nothing() {
     let id = stack.id().clone();
     let mut stranger = stack.stranger().await;
 
-    // S-4: challenges from before the restart, for another node, address or use, and made up.
+    // Challenges from before the restart, for another node, address or use, and made up.
     let mut challenges = vec![("of before the restart", stranger.challenge(&id).await)];
     stack.restart().await;
     open_window(&stack.site);
@@ -77,29 +76,28 @@ async fn group_s_is_refused_and_changes_nothing() {
     for (name, challenge) in &challenges {
         let proof = stack.prove(stack.key(), challenge, &beat);
         let reply = stranger.send_proof(Endpoint::Heartbeat, &id, &certificate, proof).await;
-        assert_eq!((reply.status, reply.code()), (401, Some(Code::ChallengeRefused)), "S-4 {name}: {reply:?}");
-        assert!(reply.headers.contains_key("lucia-challenge"), "S-4 {name}: the next comes with it");
+        assert_eq!((reply.status, reply.code()), (401, Some(Code::ChallengeRefused)), "{name}: {reply:?}");
+        assert!(reply.headers.contains_key("lucia-challenge"), "{name}: the next comes with it");
     }
 
-    // S-2
     let challenge: Challenge = stranger.challenge(&id).await;
     let good = stack.prove(stack.key(), &challenge, &beat);
     for (name, signature) in signatures(&good.signature) {
         let proof = Proof { signature, ..good.clone() };
         let reply = stranger.send_proof(Endpoint::Heartbeat, &id, &certificate, proof).await;
-        assert!(is_identity_refusal(&reply), "S-2 {name}: {reply:?}");
+        assert!(is_identity_refusal(&reply), "{name}: {reply:?}");
     }
-    // S-9: a newline that shifts the field boundaries in the signed text.
+    // A newline that shifts the field boundaries in the signed text.
     for (challenge_id, nonce) in [("\\n", ""), ("a\\nb", ""), ("00000000-0000-7000-8000-00000000000\\n", "x")] {
         let body = format!(
             r#"{{"certificatePem":"x","proof":{{"challengeId":"{challenge_id}","reportJson":"{nonce}{{}}","signature":"{}"}}}}"#,
             good.signature
         );
         let reply = stranger.post(&Endpoint::Heartbeat.path_for(&id), body).await;
-        assert!(is_identity_refusal(&reply), "S-9 {challenge_id:?}: {reply:?}");
+        assert!(is_identity_refusal(&reply), "{challenge_id:?}: {reply:?}");
     }
 
-    // S-8: each report at every endpoint that it was not made for, and for another node.
+    // Each report at every endpoint that it was not made for, and for another node.
     let (task, csr) = (stack.task.to_string(), "x".to_owned());
     let of = |purpose: &str, more: &str| format!(r#"{{"nodeId":"{id}","purpose":"{purpose}"{more}}}"#);
     let certified = format!(r#","taskId":"{task}","csrPem":"{csr}""#);
@@ -117,18 +115,18 @@ async fn group_s_is_refused_and_changes_nothing() {
             let proof = stack.prove(stack.key(), &challenge, report);
             let reply = stranger.send_proof(*shown_to, &id, &certificate, proof).await;
             let refused = matches!(reply.code(), Some(Code::NodeIdentityInvalid | Code::InvalidBody));
-            assert!(refused, "S-8 {made_for:?} at {shown_to:?}: {reply:?}");
+            assert!(refused, "{made_for:?} at {shown_to:?}: {reply:?}");
             tokio::time::sleep(std::time::Duration::from_millis(110)).await;
         }
         let of_other = report.replace(id.as_str(), other.as_str());
         let challenge = stranger.challenge(&id).await;
         let proof = stack.prove(stack.key(), &challenge, &of_other);
         let reply = stranger.send_proof(*made_for, &id, &certificate, proof).await;
-        assert_eq!(reply.code(), Some(Code::NodeIdentityInvalid), "S-8 {made_for:?} naming another: {reply:?}");
+        assert_eq!(reply.code(), Some(Code::NodeIdentityInvalid), "{made_for:?} naming another: {reply:?}");
         tokio::time::sleep(std::time::Duration::from_millis(110)).await;
     }
 
-    // S-10: unacceptable keys at first contact.
+    // Unacceptable keys at first contact.
     let spki = stack.key().public().to_pem();
     for (name, pem) in [
         ("nothing", String::new()),
@@ -148,10 +146,10 @@ async fn group_s_is_refused_and_changes_nothing() {
         });
         let reply = stranger.post(Endpoint::Discover.path(), body.to_string()).await;
         let refused = matches!(reply.code(), Some(Code::BadKey | Code::InvalidBody));
-        assert!(refused, "S-10 {name}: {reply:?}");
+        assert!(refused, "{name}: {reply:?}");
     }
 
-    // S-11: all unknown callers get the same answer.
+    // All unknown callers get the same answer.
     let mut answers = Vec::new();
     for (name, who, pem, signer) in [
         ("unknown", key(99).public().fingerprint().node_id(), certificate.clone(), key(99)),
@@ -162,13 +160,13 @@ async fn group_s_is_refused_and_changes_nothing() {
         let challenge = stranger.challenge(&who).await;
         let proof = stack.prove(&signer, &challenge, &beat.replace(id.as_str(), who.as_str()));
         let reply = stranger.send_proof(Endpoint::Heartbeat, &who, &pem, proof).await;
-        assert_eq!((reply.status, reply.code()), (403, Some(Code::NodeIdentityInvalid)), "S-11 {name}: {reply:?}");
+        assert_eq!((reply.status, reply.code()), (403, Some(Code::NodeIdentityInvalid)), "{name}: {reply:?}");
         answers.push(reply.body);
     }
-    assert!(answers.windows(2).all(|pair| pair[0] == pair[1]), "S-11");
+    assert!(answers.windows(2).all(|pair| pair[0] == pair[1]), "the refusals differ");
     stack.assert_unchanged(&before);
 
-    // S-3: a proof is accepted only once, in any form.
+    // A proof is accepted only once, in any form.
     let challenge = stranger.challenge(&id).await;
     let proof = stack.prove(stack.key(), &challenge, &beat);
     assert_eq!(stranger.send_proof(Endpoint::Heartbeat, &id, &certificate, proof.clone()).await.status, 200);
@@ -177,7 +175,7 @@ async fn group_s_is_refused_and_changes_nothing() {
         [("again", proof.clone()), ("again, with a new signature", again), ("(r, n - s)", malleated_signature(&proof))]
     {
         let reply = stranger.send_proof(Endpoint::Heartbeat, &id, &certificate, proof).await;
-        assert_eq!((reply.status, reply.code()), (401, Some(Code::ChallengeRefused)), "S-3 {name}: {reply:?}");
+        assert_eq!((reply.status, reply.code()), (401, Some(Code::ChallengeRefused)), "{name}: {reply:?}");
     }
 }
 

@@ -28,7 +28,6 @@ fn recreated_since(before: &[String]) -> Vec<String> {
     new.map(|line| line.split(' ').next().unwrap().to_owned()).collect()
 }
 
-// spec: SK-14, SK-17, SK-18, SK-22
 #[tokio::test]
 async fn change_recreates_only_the_services_that_use_it() {
     if !is_on_node() {
@@ -106,7 +105,6 @@ services:
 configs: {inline: {content: 'price $$5'}}
 "#;
 
-// spec: SK-26
 #[tokio::test]
 async fn containers_are_those_that_compose_itself_would_make() {
     if !is_on_node() {
@@ -126,7 +124,6 @@ async fn containers_are_those_that_compose_itself_would_make() {
     assert_eq!((before.len(), recreated_since(&before)), (5, vec![]));
 }
 
-// spec: SK-19, SK-21, SK-23
 #[tokio::test]
 async fn early_failure_touches_nothing_and_quotes_no_secret() {
     if !is_on_node() {
@@ -186,7 +183,6 @@ async fn early_failure_touches_nothing_and_quotes_no_secret() {
     assert_eq!((open().current_revision(), sh(&format!("cat {summary}"))), (Some(id_of(&good)), saved));
 }
 
-// spec: SK-29
 #[tokio::test]
 async fn deploy_that_never_starts_leaves_no_built_image() {
     if !is_on_node() {
@@ -212,7 +208,6 @@ async fn deploy_that_never_starts_leaves_no_built_image() {
     assert_eq!(read_in("web", "/version"), "good");
 }
 
-// spec: SK-36
 #[tokio::test]
 async fn container_name_that_is_taken_blocks_no_revision() {
     if !is_on_node() {
@@ -235,7 +230,6 @@ async fn container_name_that_is_taken_blocks_no_revision() {
     assert_eq!((running(), containers().len()), ("front app".into(), 2));
 }
 
-// spec: SK-34
 #[tokio::test]
 async fn stopped_service_is_not_started_at_boot() {
     if !is_on_node() {
@@ -250,7 +244,6 @@ async fn stopped_service_is_not_started_at_boot() {
     assert_eq!((open().start(next_order(), 120).await.unwrap(), state()), (Healthy, "running always".into()));
 }
 
-// spec: SK-31
 #[tokio::test]
 async fn deletion_needs_a_removal_and_spares_external_volumes() {
     if !is_on_node() {
@@ -296,7 +289,6 @@ async fn deletion_needs_a_removal_and_spares_external_volumes() {
     sh(&format!("test ! -e {DIRECTORY}/compose.yaml; docker volume inspect shop_precious"));
 }
 
-// spec: SK-19, SK-20, SK-24
 #[tokio::test]
 async fn rollback_restores_image_files_and_secrets_but_not_data() {
     if !is_on_node() {
@@ -351,7 +343,6 @@ async fn rollback_restores_image_files_and_secrets_but_not_data() {
     assert!(containers()[0].starts_with("shop-added-1 exited"));
 }
 
-// spec: SK-18, SK-20
 #[tokio::test]
 async fn service_that_never_works_is_rolled_back_once() {
     if !is_on_node() {
@@ -377,7 +368,6 @@ async fn service_that_never_works_is_rolled_back_once() {
     assert!(recreated_since(&before).contains(&"shop-db-1".to_owned()));
 }
 
-// spec: SK-25
 #[tokio::test]
 async fn interrupted_deploy_ends_on_one_revision() {
     if !is_on_node() {

@@ -395,7 +395,6 @@ impl AttackTarget {
 }
 
 /// Every kind that an actor carries out has many rows, so a new kind cannot be forgotten.
-// spec: OS-10
 #[test]
 fn every_kind_has_attacks_for_each_executor() {
     let mut pairs = 0;

@@ -1,4 +1,4 @@
-//! An attacker has replaced the controller, and has its disk, TLS key and address (threat actor C). Runs against the
+//! An attacker has replaced the controller, and has its disk, TLS key and address. Runs against the
 //! built worker and the built agent, over TLS, in real time.
 //!
 //! [`attacks`] lists every attack on every kind of order, with the code that refuses it. By then the roster has two

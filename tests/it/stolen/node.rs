@@ -250,7 +250,6 @@ fn order_outcome(status: &AgentStatus, order: &SignedOrder) -> Option<RecentOrde
     status.owners.as_ref()?.orders.iter().find(|seen| seen.code == code).cloned()
 }
 
-// spec: OS-14, OS-15, IN-27
 #[test]
 fn agent_executes_only_orders_signed_by_an_owner() {
     if let Some(why) = jail::unavailable_reason() {

@@ -92,13 +92,11 @@ impl StolenFleet {
     }
 }
 
-// spec: OS-11, OS-12
 #[test]
 fn worker_executes_only_orders_signed_by_an_owner() {
     attack_with_orders(Access::Disk);
 }
 
-// spec: DB-45
 #[test]
 fn database_writer_gets_no_order_past_the_worker() {
     attack_with_orders(Access::Database);
@@ -165,13 +163,11 @@ fn attack_with_orders(access: Access) {
     assert_unchanged(&before, &story.worker_files(), "again");
 }
 
-// spec: OS-13
 #[test]
 fn forged_journal_and_queue_admit_nobody() {
     attack_with_forgeries(Access::Disk);
 }
 
-// spec: DB-45
 #[test]
 fn forged_rows_admit_nobody() {
     attack_with_forgeries(Access::Database);

@@ -1,6 +1,6 @@
 //! A story's in-memory network, from the agent's transport to the controller's real HTTP edge.
 //!
-//! Unless a story decides otherwise, the network is unreliable (F-26): 5 % of good challenges are refused, 5 % of calls
+//! Unless a story decides otherwise, the network is unreliable: 5 % of good challenges are refused, 5 % of calls
 //! find the controller busy, 1 % of answers are truncated, and each takes up to two seconds.
 
 use std::net::IpAddr;

@@ -1,4 +1,4 @@
-//! A fully hostile controller (threat actor C). It has an honest one's files and endpoint key, and answers as it likes.
+//! A fully hostile controller. It has an honest one's files and endpoint key, and answers as it likes.
 //!
 //! [`Tape`] is its recording, a [`Trick`] alters answers, and [`tricks`](tricks()) lists them all. They are independent of the
 //! network: a story alters answers in memory, and [`serve`](serve()) alters a real controller's over TLS with its own key.

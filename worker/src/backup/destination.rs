@@ -102,7 +102,6 @@ mod tests {
         known_file_name(&file_name(Digest::of(&[fleet]), UnixTime::from_secs(20_000 * DAY + seconds)))
     }
 
-    // spec: BK-13
     #[test]
     fn last_backup_of_thirty_days_stays() {
         // Every third day has two backups.
@@ -122,7 +121,6 @@ mod tests {
         assert_eq!([Digest::ZERO, Digest::of(b"other")].map(|fleet| has_backup(scratch.path(), fleet)), [true, false]);
     }
 
-    // spec: BK-13
     #[test]
     fn crash_or_failure_leaves_one_complete_backup() {
         for nth in 0.. {

@@ -1,4 +1,4 @@
-//! Backoff after an external CA fails (F-15), and the limit on CA requests per turn.
+//! Backoff after an external CA fails, and the limit on CA requests per turn.
 //!
 //! A CA that is unreachable, slow or broken is paused entirely. One that refuses, or returns the wrong certificate for
 //! a node, is paused for that node only, so that one request cannot hold up the others.

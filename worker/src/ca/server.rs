@@ -218,7 +218,6 @@ F5OSHUeKjqZUrVhBKkpRc3KXPNvJY8xShj8/Z8+lSnY=
         params.serialize_request(&KeyPair::from_pem(&key(7).to_pem().unwrap()).unwrap()).unwrap().pem().unwrap()
     }
 
-    // spec: LD-20
     #[test]
     fn requests_of_common_tools_are_read() {
         let allowed = endpoint_names(&["directory.example", "192.0.2.7", "spare.example"]);
@@ -234,7 +233,6 @@ F5OSHUeKjqZUrVhBKkpRc3KXPNvJY8xShj8/Z8+lSnY=
         );
     }
 
-    // spec: LD-20
     #[test]
     fn invalid_key_or_names_get_specific_errors() {
         let allowed = endpoint_names(&["directory.example"]);

@@ -24,7 +24,6 @@ fn checked_csr(node: &TestNode) -> CheckedCsr {
     csr::check_node(&node.csr(), &node.node_id, &node.hostname, &node.fingerprint).unwrap()
 }
 
-// spec: CE-20
 #[test]
 fn issued_leaf_has_expected_validity_serial_and_usage() {
     let (root, ca) = fleet();
@@ -44,7 +43,6 @@ fn issued_leaf_has_expected_validity_serial_and_usage() {
     }
 }
 
-// spec: CE-21
 #[test]
 fn root_lasts_20_years_and_issuing_ca_two() {
     let (root, ca) = fleet();
@@ -59,7 +57,6 @@ fn root_lasts_20_years_and_issuing_ca_two() {
     ));
 }
 
-// spec: CE-200
 #[test]
 fn no_leaf_outlives_its_issuing_ca() {
     let (root, ca) = fleet();
@@ -92,7 +89,6 @@ fn a_key_of_another_ca_is_refused() {
     assert!(matches!(EmbeddedCa::from_pem("x", &key(5).to_pem().unwrap()), Err(CaError::Issuing)));
 }
 
-// spec: CE-22
 #[test]
 fn the_endpoint_gets_exactly_its_names() {
     let (_, ca) = fleet();
@@ -139,7 +135,6 @@ impl Ca for ForeignCa<'_> {
     }
 }
 
-// spec: CE-23
 #[test]
 fn no_hostile_leaf_of_a_foreign_ca_is_taken() {
     let (ca, node) = (TestCa::new(NOW), TestNode::new(1));

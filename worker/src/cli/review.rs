@@ -209,7 +209,6 @@ mod tests {
     use super::*;
     use crate::ledger::NodeNames;
 
-    // spec: BK-32
     #[test]
     fn name_that_is_another_nodes_id_hides_neither() {
         let [honest, mut impostor] = [1, 2].map(TestNode::new).map(|node| NodeNames {

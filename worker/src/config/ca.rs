@@ -113,7 +113,6 @@ mod tests {
         settings.to_step_ca_config().map_err(|error| error.to_string())
     }
 
-    // spec: WK-63
     #[test]
     fn step_ca_needs_valid_url_and_provisioner() {
         assert_eq!(section(""), Ok(None));

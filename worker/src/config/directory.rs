@@ -163,7 +163,6 @@ mod tests {
         settings.validate_if_enabled().map_err(|error| error.to_string())
     }
 
-    // spec: LD-1
     #[test]
     fn ldap_directory_needs_valid_settings() {
         assert_eq!(section(""), Ok(None));

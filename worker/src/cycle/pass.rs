@@ -356,7 +356,7 @@ impl Pass<'_> {
         Ok(RequestProgress::Done)
     }
 
-    /// Records a certificate whose request expired before the answer left. It stays in its receipt, so the node's
+    /// Records a certificate whose request expired before the answer left. It stays in its receipt, so the node's
     /// next request gets it instead of a second one.
     fn record_undelivered_certificate(
         &mut self,

@@ -148,7 +148,6 @@ fn copy(from: &std::path::Path, to: &std::path::Path) {
     }
 }
 
-// spec: WK-59
 #[test]
 fn init_refuses_a_fleet_whose_files_are_lost() {
     let story = Story::new("");
@@ -180,7 +179,6 @@ fn cycle_summary_matches_snapshot() {
     expect_test::expect_file!["snapshots/once.txt"].assert_eq(&views.describe());
 }
 
-// spec: EN-41
 #[test]
 fn an_approved_node_gets_an_answer_it_accepts() {
     let mut story = Story::with_journal_admission();
@@ -197,7 +195,6 @@ fn an_approved_node_gets_an_answer_it_accepts() {
     assert_eq!((story.count_ledger_lines("admitted"), story.count_ledger_lines("issued")), (1, 1));
 }
 
-// spec: EN-42
 #[test]
 fn repeated_request_or_csr_gets_the_same_answer() {
     let mut story = Story::with_journal_admission();
@@ -230,7 +227,6 @@ fn repeated_request_or_csr_gets_the_same_answer() {
     assert_eq!(story.count_ledger_lines("issued"), 2);
 }
 
-// spec: QU-12
 #[test]
 fn a_refusal_names_the_field_and_is_not_repeated() {
     let mut story = Story::with_journal_admission();
@@ -248,9 +244,8 @@ fn a_refusal_names_the_field_and_is_not_repeated() {
     assert_eq!(story.run_cycle(NOW.plus(secs(10))).issued, 1);
 }
 
-// spec: QU-13
 #[test]
-fn q6_without_a_readable_journal_nothing_is_issued() {
+fn without_a_readable_journal_nothing_is_issued() {
     type Damage = fn(&Story);
     let cases: [(&str, Damage); 7] = [
         ("no journal", |s| std::fs::remove_file(s.controller.dir.join("onboarding/state.json")).unwrap()),
@@ -290,9 +285,8 @@ fn q6_without_a_readable_journal_nothing_is_issued() {
     }
 }
 
-// spec: QU-18
 #[test]
-fn q8_expired_request_is_refused_and_next_reuses_leaf() {
+fn expired_request_is_refused_and_next_reuses_leaf() {
     let mut story = Story::with_journal_admission();
     let node = TestNode::new(1);
     story.controller.approve(&node);
@@ -316,7 +310,6 @@ fn q8_expired_request_is_refused_and_next_reuses_leaf() {
     assert_eq!(story.count_ledger_lines("issued"), 1);
 }
 
-// spec: WK-40
 #[test]
 fn a_crash_at_each_durable_step_leaves_one_live_leaf() {
     let mut prepared = Story::with_journal_admission();
@@ -342,7 +335,6 @@ fn a_crash_at_each_durable_step_leaves_one_live_leaf() {
     }
 }
 
-// spec: WK-41
 #[test]
 fn a_full_disk_is_waited_out() {
     for (step, under) in [("replace/write", "worker"), ("append/write", "worker"), ("replace/write", "controller")] {
@@ -361,7 +353,6 @@ fn a_full_disk_is_waited_out() {
     }
 }
 
-// spec: WK-42
 #[test]
 fn removal_counts_only_once_journal_drops_the_node() {
     let mut story = Story::with_journal_admission();
@@ -407,7 +398,6 @@ fn endpoint_answer(story: &Story) -> EndpointAnswer {
     EndpointAnswer::from_bytes(&bytes).unwrap()
 }
 
-// spec: WK-43
 #[test]
 fn endpoint_is_renewed_daily_for_configured_names_only() {
     let story = Story::new("endpoint-names = [\"controller.example\", \"192.0.2.7\"]");
@@ -436,7 +426,6 @@ fn endpoint_is_renewed_daily_for_configured_names_only() {
     assert!(endpoint_answer(&story).message.as_str().contains("endpoint-names"));
 }
 
-// spec: WK-44
 #[test]
 fn a_damaged_journal_does_not_take_the_endpoint_down() {
     let story = Story::new("endpoint-names = [\"controller.example\"]");
@@ -446,7 +435,6 @@ fn a_damaged_journal_does_not_take_the_endpoint_down() {
     assert!(summary.endpoint && !summary.ready);
 }
 
-// spec: WK-45
 #[test]
 fn keys_bundle_and_ledger_of_different_fleets_stop_the_start() {
     let (story, other) = (Story::with_journal_admission(), Story::with_journal_admission());

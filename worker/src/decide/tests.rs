@@ -153,7 +153,6 @@ fn assert_outcomes(start: fn() -> DecisionFixture, cases: &[(&str, Change)]) {
     }
 }
 
-// spec: WK-20
 #[test]
 fn new_node_follows_the_admission_setting() {
     assert_outcomes(
@@ -171,9 +170,8 @@ fn new_node_follows_the_admission_setting() {
     );
 }
 
-// spec: QU-10
 #[test]
-fn q6_request_disagreeing_with_journal_is_refused_by_field() {
+fn request_disagreeing_with_journal_is_refused_by_field() {
     assert_outcomes(
         DecisionFixture::admitted,
         &[
@@ -205,7 +203,6 @@ fn q6_request_disagreeing_with_journal_is_refused_by_field() {
     );
 }
 
-// spec: WK-21
 #[test]
 fn ledger_overrides_the_journal() {
     assert_outcomes(
@@ -232,9 +229,8 @@ fn ledger_overrides_the_journal() {
     );
 }
 
-// spec: QU-11
 #[test]
-fn c7_reserved_and_taken_names_are_always_refused() {
+fn reserved_and_taken_names_are_always_refused() {
     for name in ["controller", "ca", "ldap", "step-ca", "worker", "directory", "lucia", "nas"] {
         for admission in [Admission::Operator, Admission::Journal] {
             let mut node = TestNode::new(1);
@@ -261,7 +257,6 @@ fn c7_reserved_and_taken_names_are_always_refused() {
     );
 }
 
-// spec: WK-22
 #[test]
 fn leaf_is_reused_until_under_six_days_remain() {
     for (age, want) in [
@@ -286,7 +281,6 @@ fn leaf_is_reused_until_under_six_days_remain() {
     assert_eq!(world.outcome(), "issue");
 }
 
-// spec: CE-200
 #[test]
 fn last_leaf_of_issuing_ca_is_reused_until_expiry() {
     let age = secs(5 * 24 * 3600);
@@ -313,7 +307,6 @@ fn last_leaf_of_issuing_ca_is_reused_until_expiry() {
     );
 }
 
-// spec: EN-40
 #[test]
 fn every_hostile_csr_is_refused_naming_the_field() {
     let node = TestNode::new(1);
@@ -331,7 +324,6 @@ fn every_hostile_csr_is_refused_naming_the_field() {
     }
 }
 
-// spec: NN-4
 #[test]
 fn rename_needs_confirmation_unless_journal_admits() {
     let suspended = |w: &mut DecisionFixture| {
@@ -391,7 +383,6 @@ fn rename_needs_confirmation_unless_journal_admits() {
     );
 }
 
-// spec: NN-5
 #[test]
 fn node_keeps_its_certificate_until_rename_is_confirmed() {
     let mut world = DecisionFixture::renamed();

@@ -111,7 +111,6 @@ mod tests {
         rules.iter().map(|rule| (*rule).to_owned()).collect()
     }
 
-    // spec: LD-10
     #[test]
     fn two_rules_lead_and_are_added_once() {
         let [deny, read] = reader_rules(&base());
@@ -127,7 +126,6 @@ mod tests {
         assert!(reader_rules(&"dc=a.b".parse().unwrap())[0].contains("dc=a[.]b"));
     }
 
-    // spec: LD-27
     #[test]
     fn site_may_prepend_extra_deny_rules() {
         let [deny, read] = reader_rules(&base());
@@ -148,7 +146,6 @@ mod tests {
         }
     }
 
-    // spec: LD-11
     #[test]
     fn foreign_rule_about_readers_is_drift() {
         let [deny, read] = reader_rules(&base());

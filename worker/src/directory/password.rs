@@ -89,7 +89,6 @@ impl TryFrom<String> for PasswordHash {
 mod tests {
     use super::*;
 
-    // spec: LD-2
     #[test]
     fn password_needs_no_quoting_and_is_redacted() {
         let (one, two) = (NewPassword::generate().unwrap(), NewPassword::generate().unwrap());

@@ -3,7 +3,7 @@
 //! A node's receipt holds the stored forms of its reader's current and previous passwords. A new password is added to
 //! the directory alongside the current one *from the receipt* before it is stored or sent. A crash at any point thus
 //! leaves an entry that the node can still bind with, and the next turn starts from the receipt again, so nothing needs
-//! cleaning up (F-3).
+//! cleaning up.
 
 use std::time::Duration;
 
@@ -240,7 +240,7 @@ impl Readers {
         self.scan.as_ref().and_then(|scan| scan.after.as_ref())
     }
 
-    /// Deletes the readers of barred nodes, recreates those that the directory lost (F-16), and returns the number of
+    /// Deletes the readers of barred nodes, recreates those that the directory lost, and returns the number of
     /// entries changed. Takes the readers after [`Readers::scan_resume_position`] in `DesiredReader::position` order, and
     /// defers what does not fit in this turn. Entries of unknown nodes are left alone, since another fleet may share
     /// the directory.

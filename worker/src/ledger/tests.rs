@@ -43,7 +43,6 @@ fn add(ledger: &mut Ledger, dir: &PrivateDir, entries: &[Entry]) -> Result<(), L
     transaction.commit()
 }
 
-// spec: WK-30
 #[test]
 fn lines_survive_and_add_up() {
     let (_scratch, dir) = new_ledger();
@@ -61,7 +60,6 @@ fn lines_survive_and_add_up() {
     assert_eq!(read.records().node_with_name(&names(2).hostname).unwrap().names, names(2));
 }
 
-// spec: WK-31
 #[test]
 fn two_processes_add_without_losing_a_line() {
     let (_scratch, dir) = new_ledger();
@@ -76,7 +74,6 @@ fn two_processes_add_without_losing_a_line() {
     Ledger::try_lock(&dir).unwrap();
 }
 
-// spec: WK-32
 #[test]
 fn an_entry_that_contradicts_the_ledger_is_never_written() {
     let (_scratch, dir) = new_ledger();
@@ -110,7 +107,6 @@ fn an_entry_that_contradicts_the_ledger_is_never_written() {
     add(&mut ledger, &dir, &[admitted(3)]).unwrap();
 }
 
-// spec: WK-33
 #[test]
 fn damaged_ledger_stops_the_worker_with_advice() {
     type Damage = fn(&mut Vec<String>);
@@ -147,7 +143,6 @@ fn damaged_ledger_stops_the_worker_with_advice() {
     }
 }
 
-// spec: WK-34
 #[test]
 fn a_ledger_that_became_shorter_is_noticed() {
     let (_scratch, dir) = new_ledger();
@@ -159,7 +154,6 @@ fn a_ledger_that_became_shorter_is_noticed() {
     assert!(matches!(add(&mut ledger, &dir, &[admitted(2)]), Err(LedgerError::Shrunk { .. })));
 }
 
-// spec: WK-35
 #[test]
 fn torn_last_line_is_dropped_and_recorded() {
     let (_scratch, dir) = new_ledger();
@@ -186,7 +180,6 @@ fn torn_last_line_is_dropped_and_recorded() {
     }
 }
 
-// spec: WK-33
 #[test]
 fn invalid_head_fails_and_missing_head_is_accepted() {
     let (_scratch, dir) = new_ledger();
@@ -207,7 +200,6 @@ fn servers() -> EndpointNames {
     EndpointNames::new(vec!["directory.example".parse().unwrap(), "192.0.2.7".parse().unwrap()]).unwrap()
 }
 
-// spec: WK-30
 #[test]
 fn every_kind_of_line_round_trips() {
     let mark = JournalMark { generation: 7, last_event_id: 5, chain_head: Digest::of(b"x") };
@@ -289,7 +281,6 @@ fn replay(entries: &[Entry]) -> Result<Records, &'static str> {
     entries.iter().try_for_each(|entry| records.apply(NOW, entry)).map(|()| records)
 }
 
-// spec: WK-32
 #[test]
 fn contradictory_controller_entries_are_rejected() {
     let approved = |name, key| Entry::ControllerApproved { name: names(name).hostname, key: names(key).fingerprint };
@@ -305,7 +296,6 @@ fn contradictory_controller_entries_are_rejected() {
     }
 }
 
-// spec: WK-61
 #[test]
 fn name_moves_only_to_the_recorded_successor() {
     let heir = |number, name_of| NodeNames { hostname: names(name_of).hostname, ..names(number) };
@@ -338,7 +328,6 @@ fn name_moves_only_to_the_recorded_successor() {
     }
 }
 
-// spec: WK-64
 #[test]
 fn contradictory_suspension_revocation_and_release_are_rejected() {
     let node = names(1);
@@ -370,7 +359,6 @@ fn contradictory_suspension_revocation_and_release_are_rejected() {
     assert!(replay(&[mark(2), mark(2), mark(3)]).is_ok() && replay(&[mark(2), mark(1)]).is_err());
 }
 
-// spec: NN-6
 #[test]
 fn former_name_stays_reserved_until_its_leaf_expires() {
     let called = |number: u8, name: &str| NodeNames { hostname: name.parse().unwrap(), ..names(number) };
@@ -446,7 +434,6 @@ fn former_name_stays_reserved_until_its_leaf_expires() {
 }
 
 /// A line of every kind, as stored on disk.
-// spec: WK-440
 #[test]
 fn ledger_of_previous_version_verifies_and_can_grow() {
     const BEFORE: &str = include_str!("../../../tests/vectors/state-0.1/ledger.jsonl");
@@ -474,7 +461,6 @@ impl Records {
     }
 }
 
-// spec: BK-35
 #[test]
 fn line_that_could_not_be_read_back_is_refused() {
     let (_scratch, dir) = new_ledger();

@@ -64,7 +64,6 @@ mod tests {
         }
     }
 
-    // spec: OA-440
     #[test]
     fn ledger_decides_whether_rename_is_possible() {
         let node = || names(&OrderWorld::new(NOW).node);

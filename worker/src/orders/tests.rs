@@ -101,7 +101,6 @@ fn admit_as(node: &TestNode, name: &str, replaces: Option<&TestNode>) -> Body {
     Body::Admit(Admit { fingerprint: node.fingerprint, hostname: name.parse().unwrap(), replaces })
 }
 
-// spec: OA-9
 #[test]
 fn no_hostile_order_does_anything_here() {
     let world = OrderFixture::lapsed();
@@ -126,7 +125,6 @@ fn no_hostile_order_does_anything_here() {
     assert!(seen > 100, "{seen} cases only");
 }
 
-// spec: OA-10
 #[test]
 fn ledger_decides_the_effect_of_an_order() {
     type Start = fn() -> OrderFixture;
@@ -201,7 +199,6 @@ fn ledger_decides_the_effect_of_an_order() {
     }
 }
 
-// spec: OA-441
 #[test]
 fn former_name_counts_until_another_node_has_it() {
     let mut world = OrderFixture::lapsed();
@@ -237,7 +234,6 @@ fn signed_since(world: &mut OrderFixture, not_after: UnixTime) {
     world.add(Entry::Issued { node, serial: "8f".to_owned(), not_after, address: None });
 }
 
-// spec: OA-60
 #[test]
 fn lapse_is_released_even_if_last_certificate_unfetched() {
     let fetched = NOW.minus(secs(40 * DAY));
@@ -261,7 +257,6 @@ fn split(world: &mut OrderFixture) -> Body {
     Body::CloneDecision(CloneDecision { hostname, decision: Decision::Split, start_id: None })
 }
 
-// spec: OA-11
 #[test]
 fn order_is_remembered_until_it_expires() {
     let mut world = OrderFixture::lapsed();

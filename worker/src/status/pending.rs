@@ -68,7 +68,6 @@ mod tests {
     use crate::decide::node_names;
     use crate::fixture::request;
 
-    // spec: WK-58
     #[test]
     fn pending_table_matches_snapshot_and_aligns() {
         let nobody = Survey::default();

@@ -20,7 +20,6 @@ fn answer_payload(controller: &FakeController, node: &TestNode) -> Option<Answer
     Some(json::from_slice(signed.parts().payload(), SIGNED_PAYLOAD_MAX, JSON_DEPTH_MAX).unwrap())
 }
 
-// spec: LD-9 F-16
 #[test]
 fn request_waits_for_directory_then_gets_working_password() {
     let (now, scratch) = (now(), Scratch::new());

@@ -1,4 +1,4 @@
-//! Faults with a real directory (F-3, F-16): a full database, a restore from an old copy, and a worker that dies
+//! Faults with a real directory: a full database, a restore from an old copy, and a worker that dies
 //! between the directory write and its own receipt.
 
 use std::path::Path;
@@ -76,7 +76,6 @@ fn copy(from: &Path, to: &Path) {
     }
 }
 
-// spec: LD-8 F-16
 #[test]
 fn reader_missing_after_backup_restore_is_recreated() {
     let Some((mut site, mut slapd)) = Site::start("worker-directory-backup") else { return };
@@ -98,7 +97,6 @@ fn reader_missing_after_backup_restore_is_recreated() {
     slapd.try_bind(&access.bind_dn, &password).unwrap();
 }
 
-// spec: LD-9 F-16
 #[test]
 fn a_full_directory_is_waited_out() {
     let Some((mut site, slapd)) = Site::start("worker-directory-full") else { return };
@@ -143,7 +141,6 @@ fn a_full_directory_is_waited_out() {
     slapd.try_bind(&access.bind_dn, &password).unwrap();
 }
 
-// spec: LD-6 F-3
 #[test]
 fn crash_around_directory_write_leaves_one_working_reader() {
     let Some((mut site, slapd)) = Site::start("worker-directory-crash") else { return };
@@ -169,7 +166,6 @@ fn crash_around_directory_write_leaves_one_working_reader() {
     assert_eq!(ledger.matches("\"kind\":\"issued\"").count(), 1, "{ledger}");
 }
 
-// spec: LD-16 F-3
 #[test]
 fn reader_of_unanswered_node_is_deleted_on_removal() {
     let Some((mut site, slapd)) = Site::start("worker-directory-orphan") else { return };
@@ -205,7 +201,6 @@ fn wait_for_exit(mut child: std::process::Child) -> Option<i32> {
     panic!("a turn did not end within a minute");
 }
 
-// spec: LD-6 F-3
 #[test]
 #[expect(clippy::disallowed_methods, reason = "the real binary, to be killed")]
 fn killed_worker_leaves_one_reader_and_one_leaf() {

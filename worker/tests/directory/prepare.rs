@@ -49,7 +49,6 @@ fn rules(slapd: &Slapd) -> Vec<String> {
     lucia_worker::directory::acl::sort_by_position(found[0].values("olcAccess")).unwrap()
 }
 
-// spec: LD-12
 #[test]
 fn prepare_is_idempotent() {
     let Some(slapd) = slapd::start("worker-directory-prepare", now(), None) else { return };
@@ -69,7 +68,6 @@ fn prepare_is_idempotent() {
     assert_eq!((rules(&slapd), backup_count(&slapd)), (after, 1));
 }
 
-// spec: LD-13
 #[test]
 fn a_reader_reads_accounts_and_no_password_and_writes_nothing() {
     let Some(slapd) = slapd::start("worker-directory-reader", now(), None) else { return };
@@ -107,7 +105,6 @@ fn a_reader_reads_accounts_and_no_password_and_writes_nothing() {
     assert_eq!(ldap.connector().with_session(None, find).unwrap().len(), 0, "nobody sees anything without binding");
 }
 
-// spec: LD-14
 #[test]
 fn drifted_rules_are_left_untouched() {
     let Some(slapd) = slapd::start("worker-directory-drift", now(), None) else { return };
@@ -125,7 +122,6 @@ fn drifted_rules_are_left_untouched() {
     assert_eq!((rules(&slapd), backup_count(&slapd)), (before, 0));
 }
 
-// spec: LD-27
 #[test]
 fn secret_attributes_are_reported_and_can_be_denied() {
     let Some(slapd) = slapd::start("worker-directory-secrets", now(), None) else { return };
@@ -191,7 +187,6 @@ fn secret_attributes_are_reported_and_can_be_denied() {
     assert_eq!((rules(&slapd), backup_count(&slapd)), (before, 1));
 }
 
-// spec: LD-28
 #[test]
 fn no_cn_config_for_the_caller_is_reported_as_such() {
     let Some(slapd) = slapd::start("worker-directory-no-config", now(), None) else { return };
@@ -213,7 +208,6 @@ fn no_cn_config_for_the_caller_is_reported_as_such() {
     assert!(!message.contains("base-dn"), "{message}");
 }
 
-// spec: LD-15
 #[test]
 fn root_prepares_it_by_the_socket_without_a_password() {
     let Some(slapd) = slapd::start("worker-directory-socket", now(), None) else { return };
@@ -234,7 +228,6 @@ fn root_prepares_it_by_the_socket_without_a_password() {
     assert!(refused.contains("directory-config.password"), "{refused}");
 }
 
-// spec: LD-15
 #[test]
 #[expect(clippy::disallowed_methods, reason = "the real binary, as root starts it")]
 fn prepare_as_root_leaves_no_root_owned_files() {

@@ -27,7 +27,6 @@ fn binds(slapd: &Slapd, node: &TestNode, password: &NewPassword) -> Result<(), D
     slapd.try_bind(&dn(node), &password.clear)
 }
 
-// spec: LD-3
 #[test]
 fn both_passwords_work_while_one_follows_the_other() {
     let Some(slapd) = slapd::start("worker-directory-rotation", now(), None) else { return };
@@ -59,7 +58,6 @@ fn both_passwords_work_while_one_follows_the_other() {
     assert_eq!(slapd.readers().len(), 1);
 }
 
-// spec: LD-4 D-2
 #[test]
 fn directory_needs_the_right_server_and_a_password() {
     let Some(slapd) = slapd::start("worker-directory-server", now(), None) else { return };
@@ -128,7 +126,6 @@ fn as_writer(slapd: &Slapd) -> Ldap {
     Ldap::open(&slapd.config(), site, &slapd.root).unwrap()
 }
 
-// spec: LD-23
 #[test]
 fn readers_beyond_slapd_size_limit_are_all_scanned() {
     let Some(slapd) = slapd::start("worker-directory-many", now(), None) else { return };
@@ -173,7 +170,6 @@ fn readers_beyond_slapd_size_limit_are_all_scanned() {
     assert!(slapd.readers().is_empty());
 }
 
-// spec: LD-24
 #[test]
 fn a_directory_that_takes_seconds_is_reported() {
     let Some(slapd) = slapd::start("worker-directory-slow", now(), None) else { return };

@@ -85,7 +85,6 @@ fn admitted(trust: &FleetTrust) -> Value {
     json!({"id": "a1", "admitted": true, "trust": trust})
 }
 
-// spec: FC-11, FC-12
 #[tokio::test]
 async fn machine_announces_once_and_polls_across_restarts() {
     let fleet = TestFleet::new(201);
@@ -119,7 +118,6 @@ async fn machine_announces_once_and_polls_across_restarts() {
     );
 }
 
-// spec: FC-14
 #[tokio::test]
 async fn hostile_endpoint_receives_no_key_and_no_token() {
     let fleet = TestFleet::new(201);
@@ -135,7 +133,6 @@ async fn hostile_endpoint_receives_no_key_and_no_token() {
     assert!(!body.contains("PRIVATE") && !body.contains(&token[30..90]), "{body}");
 }
 
-// spec: FC-13
 #[tokio::test]
 async fn foreign_old_or_forged_trust_is_refused() {
     let (fleet, other) = (TestFleet::new(201), TestFleet::new(211));
@@ -171,7 +168,6 @@ async fn foreign_old_or_forged_trust_is_refused() {
     assert_eq!(by_address.serve(&machine, 201, admitted(&other.trust(3))).await, None);
 }
 
-// spec: FC-13
 #[tokio::test]
 async fn endpoint_is_verified_by_the_root_or_its_ca() {
     let (fleet, other, stranger) = (TestFleet::new(201), TestFleet::new(211), TestFleet::new(221));

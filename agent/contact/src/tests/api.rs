@@ -104,7 +104,6 @@ async fn wants_restart(daemon: &Daemon) -> bool {
     timeout(Duration::ZERO, daemon.restart.notified()).await.is_ok()
 }
 
-// spec: FC-4
 #[tokio::test]
 async fn role_and_issuer_decide_what_a_certificate_may_do() {
     let (fleet, other) = (TestFleet::new(201), TestFleet::new(211));
@@ -135,7 +134,6 @@ async fn role_and_issuer_decide_what_a_certificate_may_do() {
     assert_eq!(admin.call::<()>("SystemService/Reboot", ()).await, Err(Unimplemented));
 }
 
-// spec: FC-4
 #[tokio::test]
 async fn controller_has_the_roles_of_the_user_it_names() {
     let fleet = TestFleet::new(201);
@@ -156,7 +154,6 @@ async fn controller_has_the_roles_of_the_user_it_names() {
     assert_eq!(reader.trust_set(fleet.trust(1)).await, Err(PermissionDenied));
 }
 
-// spec: FC-5, FC-6
 #[tokio::test]
 async fn root_is_pinned_once_and_bundles_only_advance() {
     let (machine, fleet, other) = (Machine::new(), TestFleet::new(201), TestFleet::new(211));
@@ -185,7 +182,6 @@ async fn root_is_pinned_once_and_bundles_only_advance() {
     assert_eq!((remote.trust_get().await, local.trust_set(other.trust(1)).await), (Err(NO_CONNECTION), Ok(1)));
 }
 
-// spec: FC-1, FC-5
 #[tokio::test]
 async fn rotation_ends_the_old_credential_but_not_the_old_pin() {
     let machine = Machine::new();
@@ -212,7 +208,6 @@ async fn rotation_ends_the_old_credential_but_not_the_old_pin() {
     assert!(new.trust_get().await.is_ok() && Caller { pinned_ca: current.pem(), ..new }.trust_get().await.is_ok());
 }
 
-// spec: FC-5
 #[tokio::test]
 async fn reset_starts_again_as_at_first_boot() {
     let fleet = TestFleet::new(201);
@@ -231,7 +226,6 @@ async fn reset_starts_again_as_at_first_boot() {
     assert!(machine.start().contains("PRIVATE KEY") && machine.ca() != former && machine.state().fleet.is_none());
 }
 
-// spec: FC-7
 #[tokio::test]
 async fn only_trust_get_works_on_a_node() {
     let (machine, fleet) = (Machine::new(), TestFleet::new(201));
@@ -246,7 +240,6 @@ async fn only_trust_get_works_on_a_node() {
     }
 }
 
-// spec: FC-4
 #[tokio::test]
 async fn idle_strangers_lock_no_client_out() {
     let machine = Machine::new();
@@ -262,7 +255,6 @@ async fn idle_strangers_lock_no_client_out() {
     assert!(matches!(idle[0].try_read(&mut [0]), Ok(0)), "the oldest was closed");
 }
 
-// spec: FC-4
 #[tokio::test]
 async fn idle_reader_locks_no_admin_out() {
     let fleet = TestFleet::new(201);

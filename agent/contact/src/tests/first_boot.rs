@@ -29,7 +29,6 @@ fn register(machine: &Machine, fleet: Fleet) {
     state.save(&machine.0).unwrap();
 }
 
-// spec: FC-1, FC-2, FC-6
 #[test]
 fn ca_lasts_as_long_as_the_node_key() {
     let machine = Machine::new();
@@ -57,7 +56,6 @@ fn ca_lasts_as_long_as_the_node_key() {
     assert!(machine.start().contains(CA_LINE) && machine.state().ca.certificate.node_key().is_none());
 }
 
-// spec: FC-1
 #[test]
 fn ca_line_reaches_every_console() {
     let machine = Machine::new();
@@ -67,7 +65,6 @@ fn ca_line_reaches_every_console() {
     assert!(["dev/ttyS0", "dev/tty0"].iter().all(|console| machine.text(console).contains(CA_LINE)));
 }
 
-// spec: FC-3
 #[test]
 fn no_message_can_be_taken_for_the_ca_line() {
     let (machine, forged) = (Machine::new(), format!("{CA_LINE}{}", "0".repeat(64)));
@@ -89,7 +86,6 @@ fn no_message_can_be_taken_for_the_ca_line() {
     assert!(!console.contains("forged") && console.ends_with(&format!("{}\n", machine.ca())), "{console}");
 }
 
-// spec: FC-6
 #[test]
 fn credential_is_only_for_a_machine_without_fleet_or_endpoint() {
     let fleet = TestFleet::new(201);
@@ -105,7 +101,6 @@ fn credential_is_only_for_a_machine_without_fleet_or_endpoint() {
     }
 }
 
-// spec: FC-9
 #[test]
 fn one_invalid_part_rejects_all_user_data() {
     let (fleet, other) = (TestFleet::new(201), TestFleet::new(211));
@@ -141,7 +136,6 @@ fn one_invalid_part_rejects_all_user_data() {
     }
 }
 
-// spec: FC-8
 #[test]
 fn bundle_of_another_implementation_is_accepted() {
     let fleet = TestFleet::new(201);
@@ -152,7 +146,6 @@ fn bundle_of_another_implementation_is_accepted() {
     assert_eq!(machine.state().fleet.unwrap().bundle.bundle().issued.to_string(), "2026-12-29T09:00:00Z");
 }
 
-// spec: FC-10
 #[test]
 fn later_user_data_changes_nothing() {
     let (fleet, other) = (TestFleet::new(201), TestFleet::new(211));
@@ -171,7 +164,6 @@ fn later_user_data_changes_nothing() {
     }
 }
 
-// spec: FC-6
 #[test]
 fn user_data_that_comes_late_ends_the_credential() {
     let machine = Machine::new();
@@ -182,7 +174,6 @@ fn user_data_that_comes_late_ends_the_credential() {
     assert!(machine.state().fleet.is_some() && machine.ca() != ca);
 }
 
-// spec: FC-16
 #[test]
 fn crash_at_any_step_loses_no_user_data() {
     let fleet = TestFleet::new(201);
@@ -205,7 +196,6 @@ fn crash_at_any_step_loses_no_user_data() {
     panic!("there is no last step");
 }
 
-// spec: FC-15
 #[test]
 fn machine_joins_only_the_lucia_fleet_in_its_user_data() {
     let (fleet, other) = (TestFleet::new(201), TestFleet::new(211));
@@ -232,7 +222,6 @@ fn machine_joins_only_the_lucia_fleet_in_its_user_data() {
     }
 }
 
-// spec: FC-15
 #[test]
 fn machine_that_was_admitted_or_left_stays_away() {
     let fleet = TestFleet::new(201);
@@ -261,7 +250,6 @@ fn machine_that_was_admitted_or_left_stays_away() {
     }
 }
 
-// spec: FC-10
 #[test]
 fn first_boot_file_stays_until_it_has_taken_effect() {
     let (machine, file) = (Machine::new(), "etc/lucia/first-boot.json");
@@ -273,7 +261,6 @@ fn first_boot_file_stays_until_it_has_taken_effect() {
     assert!(machine.state().is_configured && machine.text(file).is_empty());
 }
 
-// spec: FC-14, FC-15
 #[test]
 fn refused_token_falls_back_on_an_owners_approval() {
     let fleet = TestFleet::new(201);
@@ -290,7 +277,6 @@ fn refused_token_falls_back_on_an_owners_approval() {
     assert_eq!((machine.text("agent.log"), machine.text(SAVED)), (with_token.repeat(2) + &without, String::new()));
 }
 
-// spec: FC-7
 #[test]
 fn node_follows_the_bundle_of_its_agent() {
     let (fleet, other) = (TestFleet::new(201), TestFleet::new(211));
@@ -306,7 +292,6 @@ fn node_follows_the_bundle_of_its_agent() {
     assert!(machine.state().announcing.is_none() && machine.text(SAVED).is_empty());
 }
 
-// spec: FC-16
 #[test]
 fn damaged_state_stops_the_start_and_stays() {
     let machine = Machine::new();

@@ -62,7 +62,6 @@ const ORDER: [Cause; 20] = [
     Cause::Healthy,
 ];
 
-// spec: AG-282
 #[test]
 fn precedence_does_not_depend_on_input_order() {
     for (at, one) in ORDER.iter().enumerate() {
@@ -113,7 +112,6 @@ fn inject_cause(status: &mut AgentStatus, cause: Cause) {
     }
 }
 
-// spec: AG-282
 #[test]
 fn higher_precedence_cause_is_reported() {
     use Cause::{
@@ -156,7 +154,6 @@ fn higher_precedence_cause_is_reported() {
     assert_eq!((health.cause, health.healthy, health.heartbeat_age_seconds), (Cause::Healthy, true, Some(12)));
 }
 
-// spec: AG-282
 #[test]
 fn new_run_has_grace_period_for_worker_time() {
     let boot = boot_id('a');
@@ -170,7 +167,6 @@ fn new_run_has_grace_period_for_worker_time() {
 
 /// A node that was suspended for a long time: its identity was refused on heartbeats, and its certificate has since
 /// expired.
-// spec: AG-283
 #[test]
 fn expired_certificate_reports_renewal_and_never_suggests_rekey() {
     let boot = boot_id('a');
@@ -204,7 +200,6 @@ fn expired_certificate_reports_renewal_and_never_suggests_rekey() {
     assert_eq!(health_input(&status, Some(DAEMON), &boot).diagnose().hint, Some(refusal("renew", None).hint));
 }
 
-// spec: CL-282
 #[test]
 fn a_frozen_machine_says_whether_its_memory_was_lost() {
     let boot = boot_id('a');
@@ -217,7 +212,6 @@ fn a_frozen_machine_says_whether_its_memory_was_lost() {
     }
 }
 
-// spec: AG-284
 #[test]
 fn clock_set_back_is_reported_as_the_cause() {
     let boot = boot_id('a');
@@ -241,7 +235,6 @@ fn clock_set_back_is_reported_as_the_cause() {
     assert!(health.message.contains("6 min ahead"), "{}", health.message);
 }
 
-// spec: AG-281
 #[test]
 fn stopped_daemon_reports_how_it_exited() {
     let (here, other) = (boot_id('a'), boot_id('b'));

@@ -48,7 +48,6 @@ fn render_status(input: HealthInput<'_>) -> String {
     format_status_table(&input, &input.diagnose())
 }
 
-// spec: AG-10
 #[test]
 fn why_is_one_sentence_with_hint_and_clock() {
     let mut status = healthy_status();
@@ -229,10 +228,6 @@ fn code(text: &str) -> VerificationCode {
     OrderId::from_head_json(text).verification_code()
 }
 
-// spec: AO-18
-// spec: AO-41
-// spec: AO-101
-// spec: AO-401, AO-402
 #[test]
 fn status_and_why_show_owners_and_order_outcomes() {
     let mut owners = owners_status();

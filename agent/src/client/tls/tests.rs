@@ -129,7 +129,6 @@ fn get() -> Request {
     }
 }
 
-// spec: BK-8
 #[tokio::test]
 async fn revoked_ca_is_rejected_even_on_an_open_connection() {
     let (ca, scratch) = (Ca::new(), Scratch::new());
@@ -162,7 +161,6 @@ async fn revoked_ca_is_rejected_even_on_an_open_connection() {
     new.send(&get()).await.unwrap();
 }
 
-// spec: AG-26
 #[tokio::test]
 async fn only_pinned_root_and_exact_name_are_trusted() {
     let (ours, other) = (Ca::new(), Ca::new());
@@ -186,7 +184,6 @@ async fn only_pinned_root_and_exact_name_are_trusted() {
     assert_eq!(transport(&ours.root(), port).send(&get()).await.unwrap().status, 200);
 }
 
-// spec: AG-27
 #[tokio::test]
 async fn connection_is_reused_and_reopened_after_close() {
     let ca = Ca::new();
@@ -217,7 +214,6 @@ async fn connection_is_reused_and_reopened_after_close() {
     assert_eq!(connections.load(Ordering::SeqCst), 3);
 }
 
-// spec: AG-28
 #[tokio::test]
 async fn answers_are_capped_and_redirects_are_not_followed() {
     let ca = Ca::new();
@@ -246,7 +242,6 @@ async fn closed_port_is_a_connect_error() {
     assert!(matches!(refused, Err(TransportError::Connect { .. })), "{refused:?}");
 }
 
-// spec: HT-1151
 #[tokio::test]
 async fn dropped_connection_names_allowed_networks() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -256,7 +251,6 @@ async fn dropped_connection_names_allowed_networks() {
     assert!(error.hint().contains("allowed-networks"), "{error:?}");
 }
 
-// spec: AG-13
 #[tokio::test(start_paused = true)]
 async fn silent_server_times_out_after_ten_seconds() {
     let ca = Ca::new();
@@ -281,7 +275,6 @@ async fn blackhole_address() -> (SocketAddr, Vec<TcpStream>, TcpListener) {
     (address, queued, listener)
 }
 
-// spec: AG-322
 #[tokio::test]
 async fn controller_is_found_after_leaving_a_blackholed_address() {
     let ca = Ca::new();
@@ -293,7 +286,6 @@ async fn controller_is_found_after_leaving_a_blackholed_address() {
     assert_eq!(transport.send(&get()).await.unwrap().status, 200);
 }
 
-// spec: SU-5 (T-10)
 #[tokio::test]
 async fn download_stops_reading_at_the_signed_size() {
     let ca = Ca::new();

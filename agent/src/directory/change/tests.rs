@@ -88,7 +88,6 @@ fn texts(wanted: &ConfigContents) -> [Option<String>; 2] {
     ConfigFile::ALL.map(|file| wanted.text(file).map(str::to_owned))
 }
 
-// spec: DI-4
 #[tokio::test(start_paused = true)]
 async fn change_is_applied_verified_and_not_repeated() {
     let node = DirectoryNode::new();
@@ -120,7 +119,6 @@ async fn change_is_applied_verified_and_not_repeated() {
     assert_eq!(node.texts(), texts(&wanted("two")));
 }
 
-// spec: JN-617
 #[tokio::test(start_paused = true)]
 async fn local_accounts_configure_sshd_once_without_sssd() {
     let (runner, directory) = (FakeRunner::new(succeed), FakeDirectory(|_: &ReaderAccount| Ok(())));
@@ -143,9 +141,8 @@ async fn local_accounts_configure_sshd_once_without_sssd() {
     assert_eq!(node.texts(), texts(&wanted("one")));
 }
 
-/// D-8, D-9: which step fails, what runs until then and what runs during rollback, both on a node that never had a
+/// Which step fails, what runs until then and what runs during rollback, both on a node that never had a
 /// directory and on one that did.
-// spec: DI-5
 #[tokio::test(start_paused = true)]
 async fn failure_at_any_step_rolls_back() {
     use ChangeError::{CustomKeysFile, GroupLookup, Sshd, Unit};
@@ -253,7 +250,6 @@ fn rollback_order<'a>(words: &[&'a str], had_drop_in: bool) -> Vec<&'a str> {
     words.filter(|word| had_drop_in || *word != "sshd-show").collect()
 }
 
-// spec: DI-5
 #[tokio::test(start_paused = true)]
 async fn failed_rollback_is_reported() {
     let node = DirectoryNode::configured("one").await;
@@ -268,7 +264,6 @@ async fn failed_rollback_is_reported() {
     assert_eq!(node.texts(), texts(&wanted("one")), "the files are back all the same");
 }
 
-// spec: DI-6
 #[tokio::test(start_paused = true)]
 async fn foreign_configuration_is_left_alone() {
     for file in ConfigFile::ALL {
@@ -287,8 +282,7 @@ async fn foreign_configuration_is_left_alone() {
     }
 }
 
-/// D-7: something unexpected exists where a file will be written.
-// spec: DI-7
+/// Something unexpected exists where a file will be written.
 #[tokio::test(start_paused = true)]
 async fn links_and_special_files_are_refused() {
     type PlantFile = fn(&std::path::Path, &std::path::Path);
@@ -318,7 +312,6 @@ async fn links_and_special_files_are_refused() {
     }
 }
 
-// spec: DI-8
 #[tokio::test(start_paused = true)]
 async fn removing_the_directory_removes_its_files() {
     let node = DirectoryNode::configured("one").await;
@@ -336,7 +329,6 @@ async fn removing_the_directory_removes_its_files() {
 }
 
 /// The agent crashes at each step in turn, and the next start reaches the same result as without the crash.
-// spec: DI-9
 #[tokio::test(start_paused = true)]
 async fn next_start_recovers_from_a_crash_at_any_step() {
     for fails in [false, true] {
@@ -371,7 +363,6 @@ async fn next_start_recovers_from_a_crash_at_any_step() {
 }
 
 /// sssd would answer from its cache, so the directory is queried first and nothing changes unless it answers.
-// spec: DI-12
 #[tokio::test(start_paused = true)]
 async fn a_directory_that_refuses_the_reader_changes_nothing() {
     for before in [None, Some("one")] {
@@ -398,7 +389,6 @@ async fn a_directory_that_refuses_the_reader_changes_nothing() {
     }
 }
 
-// spec: DI-4
 #[tokio::test(start_paused = true)]
 async fn overriding_drop_in_is_reported() {
     let node = DirectoryNode::configured("one").await;
@@ -412,7 +402,6 @@ async fn overriding_drop_in_is_reported() {
     assert_eq!((runner.take_calls(), node.texts()), (vec!["sshd-show".to_owned()], texts(&wanted("one"))));
 }
 
-// spec: DI-13
 #[tokio::test(start_paused = true)]
 async fn sshd_without_pam_gets_no_drop_in() {
     let node = DirectoryNode::new();
@@ -425,7 +414,6 @@ async fn sshd_without_pam_gets_no_drop_in() {
     assert_eq!((runner.take_calls(), node.texts()), (ALL[..1].iter().map(ToString::to_string).collect(), [None, None]));
 }
 
-// spec: JN-609
 #[tokio::test(start_paused = true)]
 async fn existing_drop_in_does_not_bypass_the_pam_check() {
     let node = DirectoryNode::new();

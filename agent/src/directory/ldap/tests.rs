@@ -60,7 +60,6 @@ fn good_responses() -> [Vec<u8>; 3] {
     [message(1, BIND_RESPONSE, &result(0)), message(2, SEARCH_ENTRY, &entry), message(2, SEARCH_DONE, &result(0))]
 }
 
-// spec: DI-12
 #[tokio::test(start_paused = true)]
 async fn probe_succeeds_if_reader_binds_and_sees_group() {
     let (answer, sent) = run_query(good_responses().concat(), "the-password-of-the-reader").await;
@@ -80,8 +79,7 @@ async fn probe_succeeds_if_reader_binds_and_sees_group() {
     assert_eq!((short.host(), short.port()), ("192.0.2.7", 1636));
 }
 
-/// D-2: every other response that a directory or an impostor might send.
-// spec: DI-12
+/// Every other response that a directory or an impostor might send.
 #[tokio::test(start_paused = true)]
 async fn every_other_response_is_refused() {
     let [bound, entry, done] = good_responses();

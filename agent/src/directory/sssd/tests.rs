@@ -12,7 +12,6 @@ fn access() -> DirectoryAccess {
     answer.directory.unwrap()
 }
 
-// spec: DI-1
 #[test]
 fn rendered_file_matches_the_template() {
     let text = render_config(&access(), PASSWORD, "/etc/lucia/root.pem").unwrap();
@@ -41,8 +40,6 @@ fn rendered_file_matches_the_template() {
     assert!(filtered("filter_users") > 20 && filtered("filter_groups") > 40);
 }
 
-/// D-2.
-// spec: DI-2
 #[test]
 fn only_worker_generated_passwords_are_written() {
     for bad in [
@@ -77,8 +74,7 @@ fn only_worker_generated_passwords_are_written() {
     }
 }
 
-/// D-3: even if a value's grammar were widened, the round-trip comparison would still reject it.
-// spec: DI-2
+/// Even if a value's grammar were widened, the round-trip comparison would still reject it.
 #[test]
 fn value_that_does_not_round_trip_is_refused() {
     for bad in [

@@ -1,7 +1,6 @@
 use super::*;
 use crate::host::scratch::Scratch;
 
-// spec: AG-4
 #[test]
 fn refusal_is_persisted_but_heartbeat_is_not() {
     let scratch = Scratch::new();
@@ -45,7 +44,6 @@ fn refusal_is_persisted_but_heartbeat_is_not() {
     assert_eq!(error_gist(&after.refusals[0].what), "outer: inner");
 }
 
-// spec: AO-2
 #[test]
 fn executed_order_is_persisted_but_refused_is_not() {
     use lucia_proto::orders::OrderId;

@@ -81,7 +81,6 @@ fn assert_name_on_disk(state: &StateDir, identity: &Identity, name: &str) {
     );
 }
 
-// spec: NN-15
 #[test]
 fn crash_during_rename_leaves_one_consistent_name() {
     let ca = TestCa::new(at(0));
@@ -116,7 +115,6 @@ fn crash_during_rename_leaves_one_consistent_name() {
     assert!(ends.iter().all(|count| *count > 0), "{ends:?}: both ends were seen");
 }
 
-// spec: NN-14
 #[test]
 fn requested_name_changes_nothing_until_accepted() {
     let ca = TestCa::new(at(0));

@@ -39,7 +39,6 @@ impl DiskFixture {
 
 const SATA: &str = "pci0000:00/0000:00:1f.2/ata2/host1/target1:0:0/1:0:0:0/block";
 
-// spec: AG-64
 #[test]
 fn best_available_name_becomes_the_id() {
     let machine = DiskFixture::new();
@@ -64,7 +63,6 @@ fn best_available_name_becomes_the_id() {
     assert_eq!(machine.ids(), ["wwn-0x5000c500a1b2c3d4"]);
 }
 
-// spec: AG-64
 #[test]
 fn ids_of_other_buses() {
     for (way, name, attributes, id) in [
@@ -108,7 +106,6 @@ fn ids_of_other_buses() {
     assert_eq!(machine.disks()[0].path.as_str(), "/dev/cciss/c0d0");
 }
 
-// spec: AG-64
 #[test]
 fn id_is_independent_of_kernel_numbering() {
     let ids = [("sda", 1, 2), ("sdb", 7, 9)].map(|(name, host, ata)| {
@@ -121,7 +118,6 @@ fn id_is_independent_of_kernel_numbering() {
     assert_eq!(ids[0], ids[1]);
 }
 
-// spec: AG-67
 #[test]
 fn name_claimed_by_two_disks_is_used_by_neither() {
     let machine = DiskFixture::new();
@@ -137,7 +133,6 @@ fn name_claimed_by_two_disks_is_used_by_neither() {
     assert_eq!(machine.ids(), ["name-sda", "name-sdc", "path-pci-0000:00:14.0-usb-2-scsi-0:0:0"]);
 }
 
-// spec: AG-67
 #[test]
 fn removable_disks_are_flagged_and_listed_last() {
     let machine = DiskFixture::new();

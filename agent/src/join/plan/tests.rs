@@ -16,7 +16,6 @@ fn machine(hostname: &str) -> Scratch {
     scratch
 }
 
-// spec: JN-602
 #[test]
 fn name_defaults_to_the_lowercase_first_label() {
     for (hostname, given, want) in [
@@ -35,7 +34,6 @@ fn name_defaults_to_the_lowercase_first_label() {
     }
 }
 
-// spec: JN-606
 #[test]
 fn only_a_persons_local_account_can_be_allowed() {
     let scratch = machine("web-1");
@@ -46,7 +44,6 @@ fn only_a_persons_local_account_can_be_allowed() {
     assert!(passwd::read_local_accounts(&scratch.root(), &BTreeSet::new()).unwrap().is_denied_keys("admin"));
 }
 
-// spec: JN-606
 #[test]
 fn accounts_and_rules_coexist_and_bad_lists_allow_nothing() {
     use lucia_proto::orders::OrderKind;
@@ -67,7 +64,6 @@ fn accounts_and_rules_coexist_and_bad_lists_allow_nothing() {
     }
 }
 
-// spec: JN-605
 #[test]
 fn directory_needs_the_flag_and_an_unconfigured_sssd() {
     for (requested, files, want) in [
@@ -87,7 +83,6 @@ fn directory_needs_the_flag_and_an_unconfigured_sssd() {
     }
 }
 
-// spec: JN-611
 #[test]
 fn only_managed_lines_are_removed_from_edited_files() {
     assert_eq!(sshd::strip_managed_lines(sshd::DROP_IN), None);

@@ -94,8 +94,6 @@ fn texts(accounts: &[(&str, &[u8])]) -> BTreeMap<String, String> {
     accounts.iter().map(|(name, bytes)| ((*name).to_owned(), text(bytes))).collect()
 }
 
-// spec: KF-1
-// spec: KF-3
 #[test]
 fn key_files_follow_the_orders() {
     let node = KeysNode::with(&[("alice", &[1, 2]), ("bob", &[3])]);
@@ -106,7 +104,7 @@ fn key_files_follow_the_orders() {
     // Only what changed is written.
     let report = node.sync(&ordered(&[("alice", &[1, 2]), ("bob", &[4])]));
     assert_eq!((report.changed, inode("alice")), (1, before));
-    // Revoke one key, one account, then everything (D-5).
+    // Revoke one key, one account, then everything.
     for (now, changed) in [(&[("alice", &[2][..]), ("bob", &[4][..])][..], 1), (&[("alice", &[2][..])], 1), (&[], 1)] {
         assert_eq!(node.sync(&ordered(now)).changed, changed);
         assert_eq!(node.texts(), texts(now));
@@ -120,7 +118,6 @@ fn key_files_follow_the_orders() {
     assert_eq!(node.texts(), texts(&[("alice", &[1])]));
 }
 
-// spec: KF-4
 #[test]
 fn local_account_gets_no_keys() {
     let node = KeysNode::with(&[("alice", &[1])]);
@@ -141,7 +138,6 @@ fn local_account_gets_no_keys() {
 }
 
 /// Anyone with a shell can fill a disk or use up its inodes.
-// spec: KF-10
 #[test]
 fn a_full_disk_keeps_no_withdrawn_key() {
     let node = KeysNode::with(&[("alice", &[1, 2])]);
@@ -157,7 +153,6 @@ fn a_full_disk_keeps_no_withdrawn_key() {
     assert!(node.texts().is_empty());
 }
 
-// spec: KF-4
 #[test]
 fn missing_directory_or_passwd_restricts_keys() {
     let node = KeysNode::with(&[("alice", &[1])]);
@@ -172,8 +167,7 @@ fn missing_directory_or_passwd_restricts_keys() {
     assert!(node.texts().is_empty());
 }
 
-/// D-7, B-26: something unexpected at an account's path, both while it has keys and after they are revoked.
-// spec: KF-6
+/// Something unexpected at an account's path, both while it has keys and after they are revoked.
 #[test]
 fn links_and_special_files_are_removed_and_reported() {
     type PlantKeyFile = fn(&std::path::Path, &std::path::Path);
@@ -211,8 +205,7 @@ fn links_and_special_files_are_removed_and_reported() {
     }
 }
 
-/// D-7: a file that cannot be replaced or removed, as with `chattr +i`.
-// spec: KF-6
+/// A file that cannot be replaced or removed, as with `chattr +i`.
 #[test]
 fn an_immutable_file_is_reported_and_others_go_on() {
     let node = KeysNode::with(&[("alice", &[1]), ("bob", &[1])]);
@@ -235,7 +228,6 @@ fn an_immutable_file_is_reported_and_others_go_on() {
     assert_eq!(node.sync(&ordered(&[])).dropped, []);
 }
 
-// spec: KF-8
 #[test]
 fn next_sync_recovers_from_a_crash_at_any_step() {
     let before: [(&str, &[u8]); 3] = [("alice", &[1, 2]), ("bob", &[3]), ("carol", &[4])];
@@ -259,8 +251,7 @@ fn next_sync_recovers_from_a_crash_at_any_step() {
     }
 }
 
-/// F-22, D-7: the directory is swapped for a symlink while files are written; nothing is written elsewhere.
-// spec: KF-7
+/// The directory is swapped for a symlink while files are written; nothing is written elsewhere.
 #[test]
 fn swapping_the_directory_never_redirects_writes() {
     let node = KeysNode::new();
@@ -290,8 +281,6 @@ fn swapping_the_directory_never_redirects_writes() {
     assert_eq!(fs::read_dir(&outside).unwrap().count(), 0, "something was written outside");
 }
 
-// spec: AO-13
-// spec: AO-401
 #[test]
 fn an_account_that_no_order_names_has_no_file() {
     let node = KeysNode::with(&[("alice", &[1]), ("bob", &[2]), ("carol", &[3])]);
@@ -306,7 +295,6 @@ fn an_account_that_no_order_names_has_no_file() {
     assert_eq!(node.sync(&OrderedKeys::none()).unordered, ["m".repeat(32)]);
 }
 
-// spec: AO-402
 #[test]
 fn where_orders_were_lost_only_keys_that_are_named_change() {
     let node = KeysNode::with(&[("alice", &[1]), ("bob", &[2]), ("carol", &[2, 3])]);
@@ -324,7 +312,6 @@ fn where_orders_were_lost_only_keys_that_are_named_change() {
     assert_eq!((report.dropped.len(), report.others, node.names().len()), (1, 3, 3));
 }
 
-// spec: KF-1201
 #[test]
 fn report_shows_the_files_and_explains_what_is_missing() {
     let node = KeysNode::with(&[("alice", &[1, 2])]);
@@ -346,7 +333,6 @@ fn report_shows_the_files_and_explains_what_is_missing() {
     assert!(report().problem.is_some(), "a line that the agent cannot read may still let someone in");
 }
 
-// spec: KF-1207
 #[test]
 fn harmless_wrong_modes_are_repaired_and_block_no_revocation() {
     let mode = |path: PathBuf| fs::metadata(path).unwrap().permissions().mode() & 0o7777;
@@ -362,7 +348,6 @@ fn harmless_wrong_modes_are_repaired_and_block_no_revocation() {
     assert!(KeyFiles::open(&node.0.root()).is_err());
 }
 
-// spec: KF-1207 (D-7)
 #[test]
 fn no_mode_is_changed_through_a_link_or_for_others() {
     for is_link in [true, false] {

@@ -126,7 +126,6 @@ pub(super) fn sent_heartbeats(ran: &RunResult) -> Vec<Value> {
     beats.map(|seen| serde_json::from_str(&seen.report).unwrap()).collect()
 }
 
-// spec: AO-105
 #[tokio::test(start_paused = true)]
 async fn directory_outage_is_reported_within_a_minute() {
     let world = DaemonFixture { down: 300..1000, ..DaemonFixture::with_directory(FakeRunner::new(succeed)) };
@@ -143,7 +142,6 @@ async fn directory_outage_is_reported_within_a_minute() {
     assert!(looks <= 3, "{:?}", world.runner.calls());
 }
 
-// spec: DI-200
 #[tokio::test(start_paused = true)]
 async fn shadowing_local_group_is_reported_but_not_fatal() {
     let world = DaemonFixture::with_directory(FakeRunner::new(succeed));
@@ -158,7 +156,6 @@ async fn shadowing_local_group_is_reported_but_not_fatal() {
     assert!(world.run_with_reply(100, plain_reply).await.status.refusals.is_empty());
 }
 
-// spec: DI-10
 #[tokio::test(start_paused = true)]
 async fn first_heartbeat_waits_for_the_directory() {
     let begun = tokio::time::Instant::now();
@@ -196,7 +193,6 @@ async fn first_heartbeat_waits_for_the_directory() {
     );
 }
 
-// spec: DI-10
 #[tokio::test(start_paused = true)]
 async fn failed_directory_setup_blocks_heartbeats_and_says_why() {
     let world = DaemonFixture::with_directory(FakeRunner::new(|request| match request {
@@ -212,7 +208,6 @@ async fn failed_directory_setup_blocks_heartbeats_and_says_why() {
     assert!((7..=9).contains(&tries), "{tries}");
 }
 
-// spec: DI-11
 #[tokio::test(start_paused = true)]
 async fn password_sealed_to_another_node_is_not_used() {
     let world = DaemonFixture::with_directory(FakeRunner::expecting_no_calls());
@@ -234,8 +229,7 @@ async fn password_sealed_to_another_node_is_not_used() {
     assert!(fs::read_dir(world.root().join("/etc/sssd")).unwrap().next().is_none());
 }
 
-/// D-5, D-4: keys are stored, changed and revoked within one heartbeat.
-// spec: KF-3
+/// Keys are stored, changed and revoked within one heartbeat.
 #[tokio::test(start_paused = true)]
 async fn keys_follow_the_orders() {
     let world = DaemonFixture::with_directory(FakeRunner::new(succeed));
@@ -277,7 +271,6 @@ async fn keys_follow_the_orders() {
     assert_eq!((ran.status.ssh_accounts, ran.status.ssh_removed.len()), (Some(0), 0), "all was withdrawn by orders");
 }
 
-// spec: KF-5
 #[tokio::test(start_paused = true)]
 async fn unknown_account_gets_no_keys_and_is_retried() {
     let world = DaemonFixture::with_directory(FakeRunner::new(succeed));
@@ -299,8 +292,7 @@ async fn unknown_account_gets_no_keys_and_is_retried() {
     assert!((6..=8).contains(&lookups), "{lookups} questions in ten minutes");
 }
 
-/// D-5: a controller outage causes no lockout, but revokes nothing either, which is reported.
-// spec: KF-9
+/// A controller outage causes no lockout, but revokes nothing either, which is reported.
 #[tokio::test(start_paused = true)]
 async fn unconfirmed_keys_stay_and_warn_after_an_hour() {
     let world = DaemonFixture::with_directory(FakeRunner::new(succeed));

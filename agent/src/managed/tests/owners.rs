@@ -154,7 +154,6 @@ pub(super) fn accounts_with_keys(world: &DaemonFixture) -> Vec<String> {
 }
 
 /// Whatever an older or compromised controller sends alongside the orders.
-// spec: AO-400
 #[tokio::test(start_paused = true)]
 async fn unsigned_keys_in_a_reply_are_ignored() {
     let good = key_line(77);
@@ -177,7 +176,6 @@ async fn unsigned_keys_in_a_reply_are_ignored() {
     }
 }
 
-// spec: VE-401
 #[tokio::test(start_paused = true)]
 async fn heartbeat_reports_version_features_and_current_rules() {
     let world = DaemonFixture::with_directory(FakeRunner::new(succeed));
@@ -206,7 +204,6 @@ async fn heartbeat_reports_version_features_and_current_rules() {
 }
 
 /// Files that an older agent wrote, on a node that is upgraded.
-// spec: AO-401
 #[tokio::test(start_paused = true)]
 async fn unordered_key_files_are_removed_and_reported() {
     let lay = |world: &DaemonFixture| {
@@ -243,7 +240,6 @@ async fn unordered_key_files_are_removed_and_reported() {
     }
 }
 
-// spec: AO-402
 #[tokio::test(start_paused = true)]
 async fn key_that_stayed_after_a_loss_is_removed_when_due() {
     let world = DaemonFixture::with_directory(FakeRunner::new(succeed));
@@ -259,7 +255,6 @@ async fn key_that_stayed_after_a_loss_is_removed_when_due() {
     assert_eq!(accounts_with_keys(&world), ["carol"]);
 }
 
-// spec: AO-13
 #[tokio::test(start_paused = true)]
 async fn signed_keys_are_installed_even_without_a_controller() {
     let world = DaemonFixture::with_directory(FakeRunner::new(succeed));
@@ -288,7 +283,6 @@ async fn signed_keys_are_installed_even_without_a_controller() {
 }
 
 /// Orders are bounded by the worker time, whatever the controller's and the machine's clocks say.
-// spec: AO-8
 #[tokio::test(start_paused = true)]
 async fn orders_are_refused_a_day_after_last_worker_time() {
     let mut world = DaemonFixture::with_directory(FakeRunner::new(succeed));
@@ -332,7 +326,6 @@ async fn orders_are_refused_a_day_after_last_worker_time() {
     assert!((110..=130).contains(&nonces.len()), "one question for ten minutes: {}", nonces.len());
 }
 
-// spec: AO-8
 #[tokio::test(start_paused = true)]
 async fn worker_time_is_requested_again_after_a_pause() {
     for (seconds, requests) in [(10, 1), (600, 2)] {
@@ -352,8 +345,7 @@ async fn worker_time_is_requested_again_after_a_pause() {
     }
 }
 
-/// HB-22, node side: a node's stored state costs nothing while nothing changes.
-// spec: AO-14
+/// A node's stored state costs nothing while nothing changes.
 #[tokio::test(start_paused = true)]
 async fn steady_heartbeats_write_no_order_state() {
     let world = DaemonFixture::with_directory(FakeRunner::new(succeed));
@@ -403,7 +395,6 @@ fn remaining_files(world: &DaemonFixture) -> Vec<String> {
     out
 }
 
-// spec: AO-15
 #[tokio::test(start_paused = true)]
 async fn removed_identity_sends_a_final_report_then_wipes() {
     for hears in [true, false] {
@@ -464,7 +455,6 @@ async fn removed_identity_sends_a_final_report_then_wipes() {
 }
 
 /// The machine crashes at each durable step of the removal, anywhere on its disk.
-// spec: AO-16
 #[tokio::test(start_paused = true)]
 async fn interrupted_removal_is_finished_by_the_next_start() {
     let first = DaemonFixture::with_directory(FakeRunner::new(succeed));
@@ -532,7 +522,6 @@ fn state_has(world: &DaemonFixture, file: StateFile) -> bool {
     world.root().state().join(file.as_str()).exists()
 }
 
-// spec: AO-16
 #[tokio::test(start_paused = true)]
 async fn nothing_is_removed_without_an_order() {
     let world = DaemonFixture::with_certificate(i64::try_from(6 * DAY + 3600).unwrap());
@@ -542,7 +531,6 @@ async fn nothing_is_removed_without_an_order() {
     assert!(world.state_files() == before);
 }
 
-// spec: AO-7
 #[tokio::test(start_paused = true)]
 async fn the_first_heartbeat_has_the_roster_of_the_enrollment_answer() {
     let world = DaemonFixture::new();

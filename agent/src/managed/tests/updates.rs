@@ -28,13 +28,11 @@ async fn reported_rollback_time(rolled_back_at: u64, key_created_at: u64) -> Opt
     LastUpdate::from_extensions(&heartbeat.extensions).map(|update| update.at.secs())
 }
 
-// spec: SU-26
 #[tokio::test(start_paused = true)]
 async fn rollback_is_reported_in_the_controllers_time() {
     assert_eq!(reported_rollback_time(START - DAY, START - 2 * DAY).await, Some(START - DAY + HOUR));
 }
 
-// spec: SU-26
 #[tokio::test(start_paused = true)]
 async fn rollback_under_an_earlier_key_is_not_reported() {
     assert_eq!(reported_rollback_time(START - DAY, START - DAY).await, None);

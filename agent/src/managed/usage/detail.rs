@@ -148,7 +148,6 @@ mod tests {
     use super::*;
     use crate::host::scratch::Scratch;
 
-    // spec: RS-9
     #[test]
     fn each_byte_is_counted_on_one_interface() {
         for (links, expected) in [
@@ -174,7 +173,6 @@ mod tests {
         }
     }
 
-    // spec: RS-13
     #[test]
     fn disks_that_do_not_fit_are_announced() {
         for (count, length, has_more_full, expected) in [
@@ -189,7 +187,6 @@ mod tests {
         }
     }
 
-    // spec: LG-20
     #[test]
     fn traffic_is_a_rate() {
         let (scratch, mut traffic) = (Scratch::new(), TrafficCounters::default());

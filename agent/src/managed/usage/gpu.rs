@@ -55,7 +55,6 @@ mod tests {
         }
     }
 
-    // spec: AG-73
     #[test]
     fn busiest_and_hottest_gpu_are_reported() {
         let scratch = Scratch::new();
@@ -88,7 +87,6 @@ mod tests {
         assert_eq!(read_gpu_usage(&scratch.root()), GpuUsage { percent: Some(4.0), celsius: Some(61.5) });
     }
 
-    // spec: AG-73
     #[test]
     fn invalid_gpu_readings_are_absent() {
         for (busy, want) in [

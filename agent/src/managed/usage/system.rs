@@ -91,7 +91,6 @@ mod tests {
     use super::*;
     use crate::host::scratch::Scratch;
 
-    // spec: AG-72
     #[test]
     fn os_name_is_unquoted_like_a_shell() {
         for (text, want) in [
@@ -118,7 +117,6 @@ mod tests {
         assert_eq!(os_version(&usr.root()).unwrap().as_str(), "Usr");
     }
 
-    // spec: AG-71
     #[test]
     fn a_broken_sensor_is_absent_and_the_others_count() {
         let hwmon = |chip: &str, values: &[(&str, &str)]| {
@@ -140,7 +138,6 @@ mod tests {
         assert_eq!(hwmon("nvme", &[("Composite", "60000")]), None);
     }
 
-    // spec: AG-71
     #[test]
     fn thermal_zones_stand_in_for_hwmon() {
         let scratch = Scratch::new();

@@ -16,7 +16,6 @@ fn heartbeat_for(readings: &Readings) -> Result<Heartbeat, lucia_proto::base::bo
     )
 }
 
-// spec: AG-70
 #[test]
 fn server_readings_are_complete() {
     let readings = Sampler::new(&fixture::root("dell-server")).sample().unwrap();
@@ -32,7 +31,6 @@ fn server_readings_are_complete() {
     assert!(total > 0 && available <= total);
 }
 
-// spec: AG-70
 #[test]
 fn missing_readings_never_invalidate_the_heartbeat() {
     for machine in fixture::MACHINES {
@@ -46,7 +44,6 @@ fn missing_readings_never_invalidate_the_heartbeat() {
     assert_eq!(hostile.memory_available_bytes, hostile.memory_total_bytes);
 }
 
-// spec: AG-70
 #[test]
 fn corrupt_files_never_produce_invalid_readings() {
     fixture::for_each_corruption(|machine, file, root| {
@@ -60,7 +57,6 @@ fn corrupt_files_never_produce_invalid_readings() {
     });
 }
 
-// spec: AG-69
 #[test]
 fn processor_use_is_between_two_readings() {
     let scratch = Scratch::new();
@@ -91,7 +87,6 @@ fn processor_use_is_between_two_readings() {
     }
 }
 
-// spec: AG-70
 #[test]
 fn numbers_are_in_bounds_or_absent() {
     for (text, want) in [

@@ -61,7 +61,6 @@ mod tests {
     use super::*;
     use crate::host::scratch::Scratch;
 
-    // spec: JB-12
     #[test]
     fn usage_is_read_only_from_the_jobs_cgroup() {
         let scratch = Scratch::new();

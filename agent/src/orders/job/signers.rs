@@ -101,7 +101,6 @@ mod tests {
     use crate::host::scratch::Scratch;
     use crate::host::status::{AgentStatus, StatusFile};
 
-    // spec: SK-70
     #[test]
     fn saved_roster_is_refused_while_the_status_is_unreadable() {
         let scratch = Scratch::new();
@@ -113,7 +112,6 @@ mod tests {
         assert!(load_roster_unless_stale(&root, &state).is_err());
     }
 
-    // spec: SK-69
     #[test]
     fn heartbeat_counts_for_a_minute_of_the_same_run() {
         let scratch = Scratch::new();

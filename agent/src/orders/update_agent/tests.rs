@@ -44,7 +44,6 @@ async fn try_install(
     install(order, release, cause, &node.root(), &runner, async || Ok(())).await.map_err(|error| error_chain(&*error))
 }
 
-// spec: SU-2, SU-8 (T-8)
 #[tokio::test]
 async fn release_that_is_not_as_ordered_leaves_nothing() {
     let (node, good) = (node(), build("0.6.0", |_| ()));
@@ -76,7 +75,6 @@ async fn release_that_is_not_as_ordered_leaves_nothing() {
     assert_eq!(release::read_manifest(&node.root(), CURRENT).as_ref(), Some(good.manifest()));
 }
 
-// spec: SU-25
 #[tokio::test]
 async fn order_withdrawn_after_its_download_installs_nothing() {
     // With the first, the program's check would fail, so the error shows that it did not run.
@@ -92,7 +90,6 @@ async fn order_withdrawn_after_its_download_installs_nothing() {
     }
 }
 
-// spec: RL-20, SU-15 (T-8)
 #[tokio::test]
 async fn node_goes_back_only_on_a_new_order_for_that() {
     let node = node();

@@ -236,7 +236,6 @@ mod tests {
         std::fs::read_to_string(scratch.root().join(PATH)).unwrap()
     }
 
-    // spec: AG-441
     #[test]
     fn default_policy_allows_every_supported_kind() {
         let scratch = Scratch::new();
@@ -259,7 +258,6 @@ mod tests {
         }
     }
 
-    // spec: JB-13
     #[test]
     fn list_of_logs_allows_no_other_log() {
         let scratch = Scratch::new();
@@ -271,7 +269,6 @@ mod tests {
         }
     }
 
-    // spec: AG-442
     #[test]
     fn editing_one_rule_preserves_the_rest() {
         let scratch = Scratch::new();
@@ -292,7 +289,6 @@ mod tests {
         }
     }
 
-    // spec: AG-442
     #[test]
     fn invalid_or_uneditable_file_stays_unchanged() {
         let long = format!("{}\n", "#".repeat(16 * 1024 - 5));
@@ -312,7 +308,6 @@ mod tests {
         assert!(matches!(set_rule(&scratch.root(), OrderKind::SshKey, Rule::Forbid), Err(EditError::Failed(_))));
     }
 
-    // spec: AG-442
     #[test]
     fn crash_leaves_the_old_or_the_new_policy() {
         let scratch = Scratch::new();
@@ -334,7 +329,6 @@ mod tests {
         }
     }
 
-    // spec: AG-1150
     #[test]
     fn local_users_locks_do_not_delay_an_edit() {
         let scratch = Scratch::new();
@@ -346,7 +340,6 @@ mod tests {
         assert_eq!(receiver.recv_timeout(LOCK_TIMEOUT), Ok(true));
     }
 
-    // spec: JB-13
     #[test]
     fn query_is_forbidden_until_the_policy_allows_it() {
         for text in

@@ -3,7 +3,6 @@
 use super::*;
 
 /// An unauthorized sender cannot make this node write anything.
-// spec: AO-2
 #[test]
 fn hostile_orders_are_neither_executed_nor_written() {
     let mut fixture = InboxFixture::ready();
@@ -40,7 +39,6 @@ fn hostile_orders_are_neither_executed_nor_written() {
     assert_eq!(fixture.deliver(&fixture.grant(4)), Some(None), "a good one is");
 }
 
-// spec: AO-2
 #[test]
 fn order_forbidden_by_local_policy_is_refused() {
     for (policy, code) in [
@@ -60,7 +58,6 @@ fn order_forbidden_by_local_policy_is_refused() {
 }
 
 /// A controller keeps a refused order and delivers it again before it expires.
-// spec: AO-91
 #[test]
 fn refused_order_stays_refused_after_the_obstacle_clears() {
     type MakeScenario = fn() -> (InboxFixture, SignedOrder);
@@ -136,7 +133,6 @@ fn refused_order_stays_refused_after_the_obstacle_clears() {
 }
 
 /// An owner's orders fill the file completely, and the next one is refused.
-// spec: AO-96
 #[test]
 fn refusal_that_does_not_fit_leaves_the_record_intact() {
     let room = |fixture: &mut InboxFixture, room: usize| {
@@ -180,7 +176,6 @@ fn refusal_that_does_not_fit_leaves_the_record_intact() {
 }
 
 /// Passkeys, the second form of signature, for the kinds that were enabled on the worker's host.
-// spec: AO-42
 #[test]
 fn passkey_signs_only_kinds_the_roster_allows() {
     for named in [true, false] {
@@ -202,7 +197,6 @@ fn passkey_signs_only_kinds_the_roster_allows() {
     }
 }
 
-// spec: AO-3
 #[test]
 fn each_node_kind_is_executed_once() {
     let mut fixture = InboxFixture::ready();
@@ -264,7 +258,6 @@ fn each_node_kind_is_executed_once() {
 }
 
 /// The intended machine may have rebooted since, and an earlier start may also be in the other machine's history.
-// spec: AO-20
 #[test]
 fn decision_for_a_former_start_stops_nothing() {
     let start = |byte| StartId::from_random([byte; 16]);
@@ -291,7 +284,6 @@ fn decision_for_a_former_start_stops_nothing() {
 
 /// After a crash at any step, the order was either accepted or not. When resent, it is carried out or its outcome is
 /// reported.
-// spec: AO-4
 #[test]
 fn crash_neither_loses_nor_repeats_an_order() {
     type MakeOrder = fn(&InboxFixture) -> SignedOrder;
@@ -338,7 +330,6 @@ fn crash_neither_loses_nor_repeats_an_order() {
 }
 
 /// The same for the stored roster and bundle.
-// spec: AO-4
 #[test]
 fn crash_leaves_the_old_or_the_new_roster() {
     for nth in 0.. {
@@ -370,7 +361,6 @@ fn crash_leaves_the_old_or_the_new_roster() {
     }
 }
 
-// spec: AO-4
 #[test]
 fn order_is_accepted_on_resend_after_a_full_disk() {
     let mut fixture = InboxFixture::ready();
@@ -383,7 +373,6 @@ fn order_is_accepted_on_resend_after_a_full_disk() {
     assert_eq!(fixture.deliver(&order), Some(None));
 }
 
-// spec: AO-11
 #[test]
 fn outcome_is_reported_until_acknowledged_across_restarts() {
     let mut fixture = InboxFixture::ready();
@@ -409,9 +398,7 @@ fn outcome_is_reported_until_acknowledged_across_restarts() {
     assert_eq!(fixture.status().orders.len(), 10);
 }
 
-/// B-25 with a lost file: earlier orders may be older than those that were in force.
-// spec: AO-12
-// spec: AO-402
+/// With a lost file, earlier orders may be older than those that were in force.
 #[test]
 fn lost_record_restarts_and_refuses_earlier_orders() {
     for how in ["gone", "broken"] {
@@ -447,8 +434,6 @@ fn lost_record_restarts_and_refuses_earlier_orders() {
     assert_eq!(fixture.deliver(&old), Some(None));
 }
 
-// spec: AO-12
-// spec: AO-402
 #[test]
 fn tampered_order_on_disk_grants_no_keys() {
     let mut fixture = InboxFixture::ready();

@@ -13,7 +13,6 @@ impl InboxFixture {
     }
 }
 
-// spec: AO-1200
 #[test]
 fn revocation_works_after_a_loss_without_worker_time() {
     let mut fixture = InboxFixture::ready();
@@ -31,7 +30,6 @@ fn revocation_works_after_a_loss_without_worker_time() {
     );
 }
 
-// spec: AO-402
 #[test]
 fn losing_the_roster_too_brings_no_revoked_grant_back() {
     let mut fixture = InboxFixture::ready();
@@ -46,7 +44,6 @@ fn losing_the_roster_too_brings_no_revoked_grant_back() {
 }
 
 /// Only version 0.3 saves a status that says "no roster yet".
-// spec: AO-402
 #[test]
 fn restart_does_not_turn_a_loss_into_a_new_node() {
     let mut fixture = InboxFixture::new();
@@ -68,7 +65,6 @@ fn restart_does_not_turn_a_loss_into_a_new_node() {
 }
 
 /// Anyone with a shell can fill a disk.
-// spec: AO-1201
 #[test]
 fn revocation_applies_on_a_full_disk_and_survives_restart() {
     for has_room_again in [false, true] {
@@ -91,7 +87,6 @@ fn revocation_applies_on_a_full_disk_and_survives_restart() {
     }
 }
 
-// spec: AO-1202
 #[test]
 fn grant_from_the_future_waits_for_time_and_roster() {
     for is_removed in [false, true] {
@@ -108,7 +103,6 @@ fn grant_from_the_future_waits_for_time_and_roster() {
     }
 }
 
-// spec: AO-1203
 #[test]
 fn revocation_from_the_future_does_not_block_for_good() {
     let mut fixture = InboxFixture::ready();
@@ -120,7 +114,6 @@ fn revocation_from_the_future_does_not_block_for_good() {
     assert_eq!(fixture.deliver(&fixture.revocation(1, NOW.plus(HOUR))), Some(Some(OrderCode::LaterGrant)));
 }
 
-// spec: AO-1204
 #[test]
 fn clock_going_back_stays_unknown_until_a_worker_time() {
     let mut fixture = InboxFixture::ready();
@@ -145,7 +138,6 @@ fn clock_going_back_stays_unknown_until_a_worker_time() {
 }
 
 /// The controller withholds the worker time, and a time server holds the clock back in small steps.
-// spec: AO-1204
 #[test]
 fn clock_that_stands_still_is_replaced_by_worker_time() {
     let mut fixture = InboxFixture::ready();
@@ -157,7 +149,6 @@ fn clock_that_stands_still_is_replaced_by_worker_time() {
     assert_eq!(fixture.inbox.expiry_time(NOW, fixture.uptime), Some(NOW.plus(HOUR)));
 }
 
-// spec: AO-1205
 #[test]
 fn whole_set_stays_through_upgrade_and_can_be_revoked() {
     let mut fixture = InboxFixture::ready();
@@ -180,7 +171,6 @@ fn whole_set_stays_through_upgrade_and_can_be_revoked() {
     );
 }
 
-// spec: AO-402
 #[test]
 fn delayed_worker_time_does_not_postdate_a_loss() {
     let mut fixture = InboxFixture::ready();
@@ -194,7 +184,6 @@ fn delayed_worker_time_does_not_postdate_a_loss() {
     assert_eq!(fixture.deliver(&grant), Some(None));
 }
 
-// spec: AO-1204
 #[test]
 fn late_worker_time_ends_no_key_early() {
     for (local_time, want) in [(NOW, NOW), (NOW.minus(HOUR), NOW.plus(SECOND * 300))] {
@@ -208,7 +197,6 @@ fn late_worker_time_ends_no_key_early() {
     }
 }
 
-// spec: AO-1201
 #[test]
 fn new_owner_can_revoke_on_a_full_disk() {
     let mut fixture = InboxFixture::new();
@@ -222,7 +210,6 @@ fn new_owner_can_revoke_on_a_full_disk() {
     assert!(fixture.status().believed, "the roster is saved once there is room");
 }
 
-// spec: SU-21
 #[test]
 fn orders_that_the_former_release_cannot_store_wait() {
     let mut fixture = InboxFixture::ready();
@@ -247,7 +234,6 @@ fn orders_that_the_former_release_cannot_store_wait() {
     assert_eq!([0, 1].map(|index| fixture.deliver(&waiting[index])), [Some(None); 2]);
 }
 
-// spec: SU-24
 #[test]
 fn self_test_verifies_the_order_that_installed_the_agent() {
     let mut fixture = InboxFixture::ready();
@@ -268,7 +254,6 @@ fn self_test_verifies_the_order_that_installed_the_agent() {
     assert_eq!([passes(&fixture, Some(&unit)), passes(&fixture, None)], [false, true], "with a policy that forbids it");
 }
 
-// spec: SK-66
 #[test]
 fn replayed_or_older_deploy_is_not_run() {
     let mut fixture = InboxFixture::ready();

@@ -3,7 +3,6 @@
 use super::*;
 
 /// Older, conflicting, foreign, forged and damaged parts, each alongside a valid one.
-// spec: AO-5
 #[test]
 fn rejected_bundle_or_roster_affects_nothing_else() {
     let mut fixture = InboxFixture::ready();
@@ -68,7 +67,6 @@ fn rejected_bundle_or_roster_affects_nothing_else() {
     }
 }
 
-// spec: AO-6
 #[test]
 fn newer_bundle_and_roster_are_stored_without_rollback() {
     let mut fixture = InboxFixture::ready();
@@ -121,7 +119,6 @@ fn newer_bundle_and_roster_are_stored_without_rollback() {
 }
 
 /// An attacker with a worker's key signs a version that no honest roster will ever reach.
-// spec: AO-90
 #[test]
 fn retired_workers_roster_version_no_longer_binds() {
     for restarts in [false, true] {
@@ -164,7 +161,6 @@ fn retired_workers_roster_version_no_longer_binds() {
 }
 
 /// The same answer is delivered again, with its original roster.
-// spec: AO-7
 #[test]
 fn enrollment_roster_is_stored_unless_older() {
     let mut fixture = InboxFixture::new();
@@ -187,7 +183,6 @@ fn enrollment_roster_is_stored_unless_older() {
 }
 
 /// A stolen worker key may have signed anything. None of it counts once a bundle retires that worker.
-// spec: AO-81
 #[test]
 fn retired_workers_time_is_discarded() {
     let mut fixture = InboxFixture::ready();
@@ -213,7 +208,6 @@ fn retired_workers_time_is_discarded() {
 }
 
 /// A retired worker can no longer change the owners, even through an answer that was in flight.
-// spec: AO-80
 #[test]
 fn enrollment_roster_is_checked_against_the_newest_bundle() {
     let mut fixture = InboxFixture::ready();
@@ -231,8 +225,6 @@ fn enrollment_roster_is_checked_against_the_newest_bundle() {
     assert_eq!(fixture.state_files(), before);
 }
 
-// spec: AO-8
-// spec: AO-41
 #[test]
 fn worker_time_needs_worker_signature_and_lasts_a_day() {
     let mut fixture = InboxFixture::ready();
@@ -268,7 +260,6 @@ fn worker_time_needs_worker_signature_and_lasts_a_day() {
     assert_eq!(fixture.deliver(&fixture.grant(5)), Some(None));
 }
 
-// spec: AO-9
 #[test]
 fn removed_owners_order_is_refused_within_a_day() {
     // An honest controller brings the roster without alice with the next reply.
@@ -298,8 +289,6 @@ fn removed_owners_order_is_refused_within_a_day() {
     }
 }
 
-// spec: AO-401
-// spec: AO-402
 #[test]
 fn ordered_keys_depend_only_on_the_record() {
     let mut fixture = InboxFixture::new();

@@ -31,7 +31,6 @@ fn container_page(members: &Value, id: &str, tty: bool, log: &[(u8, u32, String)
     reader.finish(true).unwrap()
 }
 
-// spec: LG-1
 #[test]
 fn logs_query_has_bounds_and_fixed_arguments() {
     for source in [
@@ -74,7 +73,6 @@ fn logs_query_has_bounds_and_fixed_arguments() {
     assert!(kernel.arguments.iter().any(|argument| argument == "_TRANSPORT=kernel"));
 }
 
-// spec: LG-2
 #[test]
 fn following_a_container_yields_each_line_once_whatever_its_time() {
     let times = [1, 2].into_iter().chain([5; 50]).chain([4, 5, 9, 7, 8, 9, 10]);
@@ -96,7 +94,6 @@ fn following_a_container_yields_each_line_once_whatever_its_time() {
     }
 }
 
-// spec: LG-3
 #[test]
 fn split_lines_are_joined_and_pages_are_bounded() {
     let part = |nanos| (1, nanos, "x".repeat(16_384));
@@ -127,7 +124,6 @@ fn split_lines_are_joined_and_pages_are_bounded() {
     }
 }
 
-// spec: LG-5
 #[test]
 fn split_line_survives_interleaving_with_the_other_stream() {
     let log =
@@ -145,7 +141,6 @@ fn split_line_survives_interleaving_with_the_other_stream() {
     }
 }
 
-// spec: LG-4
 #[test]
 fn a_journal_message_cannot_pose_as_another_entry() {
     let export = b"__CURSOR=s=1\n__REALTIME_TIMESTAMP=1000000\nMESSAGE=one\n\n\
@@ -164,7 +159,6 @@ fn a_journal_message_cannot_pose_as_another_entry() {
     }
 }
 
-// spec: LG-4
 #[test]
 fn program_name_cannot_forge_an_entry_or_stall_following() {
     let entry = |cursor: &str, name: &[u8]| {

@@ -47,7 +47,6 @@ fn assert_rolled_back((step, second): (WatchStep, u64), part: &str, at: u64) {
     assert!(matches!(&step, WatchStep::RollBack(why) if why.contains(part)) && second == at, "{step:?} at {second}");
 }
 
-// spec: SU-9
 #[test]
 fn confirmation_needs_three_unbroken_minutes_and_the_self_test() {
     assert_eq!(monitor(true, running(|_| true, true)), (WatchStep::Confirm, 181));
@@ -59,7 +58,6 @@ fn confirmation_needs_three_unbroken_minutes_and_the_self_test() {
     assert!(matches!(monitor(true, stale), (WatchStep::RollBack(_), 600)), "the report is of an earlier run");
 }
 
-// spec: SU-10 (T-9)
 #[test]
 fn three_failures_or_a_final_one_roll_back() {
     let crashes = |lifetime: u64| {
@@ -82,7 +80,6 @@ fn three_failures_or_a_final_one_roll_back() {
     assert_rolled_back(monitor(true, |_, _| (None, None)), "never reported", 600);
 }
 
-// spec: SU-17
 #[test]
 fn offline_node_only_has_to_stay_up() {
     assert_eq!(monitor(false, running(|_| false, false)), (WatchStep::Confirm, 181));

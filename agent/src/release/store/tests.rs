@@ -42,7 +42,6 @@ fn count_entries(scratch: &Scratch, dir: &str) -> usize {
     fs::read_dir(scratch.root().join(dir)).unwrap().count()
 }
 
-// spec: PK-601
 #[test]
 fn highest_number_wins_and_two_releases_remain() {
     let scratch = Scratch::new();
@@ -64,7 +63,6 @@ fn highest_number_wins_and_two_releases_remain() {
     assert_eq!(linked_program(&scratch, CURRENT), "older");
 }
 
-// spec: PK-601
 #[test]
 fn a_damaged_package_changes_nothing() {
     let scratch = Scratch::new();
@@ -77,7 +75,6 @@ fn a_damaged_package_changes_nothing() {
     }
 }
 
-// spec: PK-601
 #[test]
 fn a_newer_staged_agent_becomes_a_release_and_stays() {
     let scratch = Scratch::new();
@@ -89,7 +86,6 @@ fn a_newer_staged_agent_becomes_a_release_and_stays() {
     assert_eq!(linked_program(&scratch, CURRENT), "staged");
 }
 
-// spec: PK-602
 #[test]
 fn crash_at_any_step_leaves_a_complete_agent() {
     // From a plain directory, so that the walk passes through the exchange and then the ordinary switch.
@@ -115,7 +111,6 @@ fn crash_at_any_step_leaves_a_complete_agent() {
     }
 }
 
-// spec: SU-4, SU-18
 #[test]
 fn former_is_always_a_confirmed_release() {
     use TrialOutcome::{Confirmed, RolledBack};
@@ -143,7 +138,6 @@ fn former_is_always_a_confirmed_release() {
     }
 }
 
-// spec: SU-3 (F-18)
 #[test]
 fn crash_at_any_step_of_a_trial_loses_no_release() {
     for outcome in [TrialOutcome::Confirmed, TrialOutcome::RolledBack] {
@@ -170,7 +164,6 @@ fn crash_at_any_step_of_a_trial_loses_no_release() {
     }
 }
 
-// spec: SU-3
 #[test]
 fn crash_before_the_switch_leaves_the_cleanup_to_the_watcher() {
     let new = describe_own_program(b"new".into(), "1.0.1").unwrap();
@@ -192,7 +185,6 @@ fn crash_before_the_switch_leaves_the_cleanup_to_the_watcher() {
     }
 }
 
-// spec: SU-3
 #[test]
 fn rollback_frees_its_release_before_it_needs_space() {
     let scratch = Scratch::new();
@@ -209,7 +201,6 @@ fn rollback_frees_its_release_before_it_needs_space() {
     );
 }
 
-// spec: SU-22
 #[test]
 fn release_watches_itself_after_one_without_a_watcher() {
     let scratch = Scratch::new();
@@ -218,7 +209,6 @@ fn release_watches_itself_after_one_without_a_watcher() {
     assert_eq!([linked_program(&scratch, WATCHER), linked_program(&scratch, FORMER)], ["new", "old"]);
 }
 
-// spec: SU-4
 #[test]
 fn heartbeat_confirms_a_release_that_had_no_trial() {
     for (last_heartbeat, former) in [(NOW, "a"), (NOW.plus(Duration::from_secs(1)), "unwatched")] {

@@ -61,7 +61,6 @@ fn mode(path: &Path) -> u32 {
     fs::metadata(path).unwrap().mode() & 0o7777
 }
 
-// spec: SK-13
 #[test]
 fn deploy_changes_only_its_own_files() {
     let scratch = Scratch::new();
@@ -82,7 +81,6 @@ fn deploy_changes_only_its_own_files() {
     assert_eq!(files_in(&path), expected(&[], data));
 }
 
-// spec: SK-13
 #[test]
 fn conflicts_are_all_named_before_any_change() {
     let scratch = Scratch::new();
@@ -101,7 +99,6 @@ fn conflicts_are_all_named_before_any_change() {
     assert_eq!(conflicts(Overwrite::Changed), all[1..]);
 }
 
-// spec: SK-13
 #[test]
 fn file_changed_after_the_plan_is_not_lost() {
     for (path, fails) in [(".env", true), ("run.sh", true), ("gone", false)] {
@@ -122,7 +119,6 @@ fn file_changed_after_the_plan_is_not_lost() {
     assert!(directory.apply().is_err(), "it is too large to save");
 }
 
-// spec: SK-14
 #[test]
 fn only_root_enters_but_any_container_user_reads() {
     nix::sys::stat::umask(nix::sys::stat::Mode::from_bits_truncate(0o077));
@@ -139,7 +135,6 @@ fn only_root_enters_but_any_container_user_reads() {
     assert_eq!((mode(&path.join(".env")), fs::metadata(path.join(".env")).unwrap().uid()), (0o640, uid));
 }
 
-// spec: SK-15
 #[test]
 fn rollback_restores_what_the_node_had() {
     let scratch = Scratch::new();
@@ -156,7 +151,6 @@ fn rollback_restores_what_the_node_had() {
     assert_eq!(files_in(directory.path()), expected(NEW, &changed[1..]));
 }
 
-// spec: SK-15
 #[test]
 fn obstacle_to_a_rollback_blocks_no_later_deploy() {
     for obstacle in ["conf/cache", "..env.pending/planted"] {
@@ -187,7 +181,6 @@ fn assert_recovers(scratch: &Scratch, go_on: bool, what: &str) {
     assert_eq!(fs::read_dir(directory.contents.path()).unwrap().count(), 0, "{what}");
 }
 
-// spec: SK-16
 #[test]
 fn crash_at_any_step_ends_in_one_revision() {
     for (is_committed, go_on) in [(true, true), (true, false), (false, false)] {
@@ -208,7 +201,6 @@ fn crash_at_any_step_ends_in_one_revision() {
     }
 }
 
-// spec: SK-16
 #[test]
 fn full_disk_at_any_write_leaves_the_old_revision() {
     let is_finished_despite_failure_of = |nth| {
@@ -228,7 +220,6 @@ fn full_disk_at_any_write_leaves_the_old_revision() {
     assert!((0..100).find(|nth| is_finished_despite_failure_of(*nth)).unwrap() > 8);
 }
 
-// spec: SK-16
 #[test]
 fn damaged_state_is_never_used() {
     let scratch = Scratch::new();

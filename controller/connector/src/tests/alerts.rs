@@ -127,7 +127,6 @@ impl AlertWorld {
 
 const NOTHING: [&str; 0] = [];
 
-// spec: AL-1, AL-2
 #[test]
 fn offline_node_that_then_flaps_causes_two_messages() {
     let mut world = AlertWorld::new(3);
@@ -147,7 +146,6 @@ fn offline_node_that_then_flaps_causes_two_messages() {
     assert_eq!(ids[0], ids[1]);
 }
 
-// spec: AL-3
 #[test]
 fn three_hundred_nodes_cause_two_messages() {
     let mut world = AlertWorld::new(300);
@@ -167,7 +165,6 @@ fn three_hundred_nodes_cause_two_messages() {
     assert_eq!(few.run(12 * MINUTE).len(), 4);
 }
 
-// spec: AL-1
 #[test]
 fn reboots_and_short_problems_send_nothing() {
     let mut world = AlertWorld::new(1);
@@ -188,7 +185,6 @@ fn reboots_and_short_problems_send_nothing() {
     assert_eq!(world.run(2 * MINUTE + 5), ["web-1: services-failed"]);
 }
 
-// spec: AL-4
 #[test]
 fn stopped_controller_alerts_and_nodes_get_their_delay_again() {
     let mut world = AlertWorld::new(2);
@@ -201,7 +197,6 @@ fn stopped_controller_alerts_and_nodes_get_their_delay_again() {
     assert_eq!(world.run(5), ["web-1: offline"]);
 }
 
-// spec: AL-4
 #[test]
 fn crash_loop_alerts_and_hides_no_problem() {
     let (mut world, mut titles) = (AlertWorld::new(1), Vec::new());
@@ -219,7 +214,6 @@ fn crash_loop_alerts_and_hides_no_problem() {
     assert!(world.run(HOUR).iter().map(|title| title.starts_with("Resolved")).eq([true]));
 }
 
-// spec: AL-5
 #[test]
 fn node_that_leaves_resolves_nothing() {
     let mut world = AlertWorld::new(1);
@@ -231,7 +225,6 @@ fn node_that_leaves_resolves_nothing() {
     assert_eq!(world.run(HOUR), ["Closed, node removed: web-1: offline"]);
 }
 
-// spec: AL-5
 #[test]
 fn unknown_state_closes_no_alert() {
     let mut world = AlertWorld::new(2);
@@ -245,7 +238,6 @@ fn unknown_state_closes_no_alert() {
     assert_eq!(world.run(6 * MINUTE), ["Closed, node removed: web-2: disk-full"]);
 }
 
-// spec: AL-6
 #[test]
 fn only_a_problem_that_outlasts_its_mute_is_sent() {
     let mut world = AlertWorld::new(2);
@@ -258,7 +250,6 @@ fn only_a_problem_that_outlasts_its_mute_is_sent() {
     assert_eq!(world.run(HOUR), ["web-1: offline"]);
 }
 
-// spec: AL-7
 #[test]
 fn receivers_filter_by_severity_name_label_and_time() {
     let filters = [
@@ -289,7 +280,6 @@ fn receivers_filter_by_severity_name_label_and_time() {
     assert_eq!(world.run(5), ["web-1: offline", "web-3: reboot-required"]);
 }
 
-// spec: AL-8
 #[test]
 fn beyond_thirty_an_hour_messages_arrive_as_a_digest() {
     let mut world = AlertWorld::new(50);
@@ -306,7 +296,6 @@ fn beyond_thirty_an_hour_messages_arrive_as_a_digest() {
     assert_eq!(world.sent.iter().map(|(.., it)| it.notification.data.count).sum::<u32>(), 50);
 }
 
-// spec: AL-9
 #[test]
 fn open_alerts_and_unsent_messages_survive_a_restart() {
     let mut world = AlertWorld::new(1);
@@ -323,7 +312,6 @@ fn open_alerts_and_unsent_messages_survive_a_restart() {
     assert_eq!(world.run(6 * MINUTE), ["Resolved after 1 h 12 min: web-1: offline"]);
 }
 
-// spec: AL-10
 #[test]
 fn failing_receiver_and_dropped_messages_reach_the_others() {
     let mut world = AlertWorld::with_receivers(1, &[("phone", ""), ("chat", "")]);
@@ -337,7 +325,6 @@ fn failing_receiver_and_dropped_messages_reach_the_others() {
     assert!(world.sent.iter().any(|(to, _, it)| to == "chat" && title(&it.notification) == "web-1: offline"));
 }
 
-// spec: AL-8
 #[test]
 fn controller_cannot_flood_a_receiver_with_tests() {
     let mut world = AlertWorld::new(0);
@@ -350,7 +337,6 @@ fn controller_cannot_flood_a_receiver_with_tests() {
     assert_ne!(world.sent[0].2.id, world.sent[1].2.id);
 }
 
-// spec: AL-10
 #[test]
 fn refused_message_does_not_block_other_alerts() {
     let mut world = AlertWorld::new(2);
@@ -367,7 +353,6 @@ fn refused_message_does_not_block_other_alerts() {
     assert_eq!(world.run(5), ["Test alert from Lucia Nodes", "Resolved after 3 min: web-2: disk-full"]);
 }
 
-// spec: AL-10
 #[test]
 fn refused_end_does_not_follow_the_next_start() {
     let mut world = AlertWorld::new(1);
@@ -380,7 +365,6 @@ fn refused_end_does_not_follow_the_next_start() {
     assert_eq!((world.run(HOUR).len(), world.sent.len()), (0, 2));
 }
 
-// spec: AL-10
 #[test]
 fn old_refusals_delay_no_retry_of_a_new_message() {
     let mut world = AlertWorld::new(5);
@@ -394,7 +378,6 @@ fn old_refusals_delay_no_retry_of_a_new_message() {
     assert_eq!(world.run(30), ["web-5: frozen"]);
 }
 
-// spec: AL-10
 #[test]
 fn receivers_that_refuse_one_message_alert_each_other_once() {
     let mut world = AlertWorld::with_receivers(3, &[("phone", ""), ("chat", "")]);
@@ -408,7 +391,6 @@ fn receivers_that_refuse_one_message_alert_each_other_once() {
     }
 }
 
-// spec: AL-11
 #[test]
 fn message_passed_within_its_second_stops_no_heartbeat() {
     let mut world = AlertWorld::new(2);
@@ -418,7 +400,6 @@ fn message_passed_within_its_second_stops_no_heartbeat() {
     assert!(world.alerting.can_deliver());
 }
 
-// spec: AL-10, AL-21
 #[test]
 fn refusals_do_not_lengthen_the_pause_after_an_outage() {
     let mut outage = Outage::new("phone");
@@ -429,7 +410,6 @@ fn refusals_do_not_lengthen_the_pause_after_an_outage() {
     );
 }
 
-// spec: AL-10, AL-11
 #[test]
 fn refused_message_blocks_neither_a_group_nor_a_retry() {
     let mut world = AlertWorld::new(6);
@@ -450,7 +430,6 @@ fn refused_message_blocks_neither_a_group_nor_a_retry() {
     assert_eq!(world.run(HOUR), NOTHING);
 }
 
-// spec: AL-8
 #[test]
 fn corrected_receiver_is_not_limited_by_its_refusals() {
     let mut world = AlertWorld::new(40);
@@ -485,7 +464,6 @@ fn run_random_faults(world: &mut AlertWorld) {
     }
 }
 
-// spec: AL-2, AL-8, AL-9, AL-10
 #[test]
 fn receiver_learns_the_truth_after_any_sequence_of_faults() {
     for _ in 0..rounds(5, 500) {
@@ -510,7 +488,6 @@ fn receiver_learns_the_truth_after_any_sequence_of_faults() {
     }
 }
 
-// spec: AL-11
 #[test]
 fn heartbeat_url_waits_only_for_alerts_that_fail() {
     let mut world = AlertWorld::new(1);

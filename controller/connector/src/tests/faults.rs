@@ -31,7 +31,6 @@ async fn send_to_slack(message: &Message, response: &str, filler: &str) -> (Resu
     tokio::join!(slack.send(message, START), respond(&listener, response, filler))
 }
 
-// spec: AL-21
 #[tokio::test]
 async fn bad_responses_fail_without_repeating_a_credential() {
     for (response, filler, part, retry_after) in [
@@ -48,7 +47,6 @@ async fn bad_responses_fail_without_repeating_a_credential() {
     }
 }
 
-// spec: AL-21
 #[tokio::test]
 async fn silent_peers_time_out() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -60,7 +58,6 @@ async fn silent_peers_time_out() {
     assert_eq!(<[String; 3]>::from(errors), ["no response within 10 s"; 3]);
 }
 
-// spec: AL-21
 #[test]
 fn retries_back_off_and_honor_retry_after() {
     let mut outage = Outage::new("peer");
@@ -73,7 +70,6 @@ fn retries_back_off_and_honor_retry_after() {
     assert_eq!(outage.record::<()>(&Err(PeerError::new("down"))), Some(Duration::from_secs(5)));
 }
 
-// spec: DN-2
 #[tokio::test]
 async fn login_page_is_not_taken_for_an_empty_list() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -87,7 +83,6 @@ async fn login_page_is_not_taken_for_an_empty_list() {
     assert!(tokio::join!(list, respond(&listener, "HTTP/1.1 200 OK\r\nContent-Length: 6\r\n\r\n<html>", "")).0);
 }
 
-// spec: AL-23
 #[tokio::test]
 async fn node_text_cannot_mention_anyone_in_slack() {
     let hostile = message(1, "<!channel> @here [a](https://example.org)\nforged line");
@@ -98,7 +93,6 @@ async fn node_text_cannot_mention_anyone_in_slack() {
     assert_eq!(["<!", "@here", "](", "\nforged"].iter().find(|part| text.contains(**part)), None);
 }
 
-// spec: AL-22
 #[test]
 fn only_private_addresses_may_be_unencrypted() {
     let private = |text: &&str| is_private(text.parse().unwrap());

@@ -33,7 +33,6 @@ pub(super) fn verified_names(view: &NamesView, current: Option<&NameList>, now: 
     NameList::verify(view, &CA.with(TestCa::root), current, now)
 }
 
-// spec: DN-7
 #[test]
 fn only_a_newer_list_of_the_worker_is_accepted() {
     let current = verified_names(&names_view(5, START, &[1, 2]), None, START).unwrap();
@@ -73,7 +72,6 @@ fn random_report(number: u64, now: UnixTime) -> NodeSnapshot {
     }
 }
 
-// spec: DN-8
 #[tokio::test]
 async fn controller_can_neither_add_a_name_nor_delete_one() {
     let names = verified_names(&names_view(1, START, &[1, 2]), None, START).unwrap();
@@ -97,7 +95,6 @@ async fn controller_can_neither_add_a_name_nor_delete_one() {
     }
 }
 
-// spec: DN-7
 #[test]
 fn no_address_changes_under_a_list_older_than_a_day() {
     let names = verified_names(&names_view(1, START, &[1]), None, START).unwrap();

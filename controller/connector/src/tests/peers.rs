@@ -33,7 +33,6 @@ fn pin(peers: &Peers) -> String {
     format!("certificate-sha256 = '{}'\n", Digest::of(&CertificateDer::from_pem_file(peers.file("peer.pem")).unwrap()))
 }
 
-// spec: AL-23, AL-24, AL-34
 #[tokio::test]
 async fn ntfy_gets_whole_titles_and_bounded_messages() {
     let Some(peers) = start("connector-ntfy") else { return };
@@ -53,7 +52,6 @@ async fn ntfy_gets_whole_titles_and_bounded_messages() {
     );
 }
 
-// spec: AL-23, AL-25
 #[tokio::test]
 async fn email_arrives_over_starttls_with_a_login() {
     let Some(peers) = start("connector-email") else { return };
@@ -74,7 +72,6 @@ async fn email_arrives_over_starttls_with_a_login() {
     assert!(mail["body"].as_str().unwrap().contains("Priority: max"), "{mail}");
 }
 
-// spec: AL-22, AL-26
 #[tokio::test]
 async fn standardwebhooks_accepts_every_delivery_through_a_rotation() {
     let Some(peers) = start("connector-webhook") else { return };
@@ -101,7 +98,6 @@ async fn standardwebhooks_accepts_every_delivery_through_a_rotation() {
     assert_eq!(accepted[0]["body"], json!(message(2, HOSTILE).notification));
 }
 
-// spec: DN-9, HB-31
 #[tokio::test]
 async fn adguard_home_follows_nodes_and_keeps_edits_by_hand() {
     let Some(peers) = start("connector-adguard") else { return };
@@ -136,7 +132,6 @@ async fn adguard_home_follows_nodes_and_keeps_edits_by_hand() {
     assert_eq!(left, json!([{"domain": "nas.lan.example.org", "answer": "10.0.0.200", "enabled": true}]));
 }
 
-// spec: DN-10, HB-31
 #[tokio::test]
 async fn unifi_reservations_work_with_each_kind_of_login() {
     let Some(peers) = start("connector-unifi") else { return };

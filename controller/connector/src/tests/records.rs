@@ -23,7 +23,6 @@ fn states(plan: &Plan) -> Vec<RecordState> {
     plan.records.iter().map(|record| record.state).collect()
 }
 
-// spec: DN-3, HB-31
 #[tokio::test]
 async fn record_follows_only_a_stable_address_of_the_node() {
     let names = verified_names(&names_view(1, START, &[1]), None, START).unwrap();
@@ -65,7 +64,6 @@ async fn record_follows_only_a_stable_address_of_the_node() {
     assert_eq!(after(1070, moved).await, (RecordState::Current, Some(address(7))));
 }
 
-// spec: DN-4
 #[tokio::test]
 async fn offline_node_keeps_its_record_through_rename_and_loss() {
     let (mut server, mut claims) = (DnsModel::default(), Vec::new());
@@ -78,7 +76,6 @@ async fn offline_node_keeps_its_record_through_rename_and_loss() {
     }
 }
 
-// spec: DN-3
 #[tokio::test]
 async fn skipped_node_may_keep_a_record_made_by_hand() {
     let mut server = DnsModel { records: vec![foreign("a.lan.example.org", 9)], ..DnsModel::default() };
@@ -86,7 +83,6 @@ async fn skipped_node_may_keep_a_record_made_by_hand() {
     assert_eq!(states(&pass(&mut server, &fleet, &mut Vec::new()).await), [RecordState::BehindNat]);
 }
 
-// spec: DN-5
 #[tokio::test]
 async fn reservation_needs_the_client_that_unifi_sees() {
     let fleet = [1, 2, 3, 4].map(|number| listed(number, &format!("n{number}"), number));
@@ -103,7 +99,6 @@ async fn reservation_needs_the_client_that_unifi_sees() {
     assert_eq!(server.writes, 1);
 }
 
-// spec: DN-6
 #[tokio::test]
 async fn adopt_takes_only_records_that_match() {
     async fn check<const IS_DNS: bool>(names: [&str; 2]) {
@@ -123,7 +118,6 @@ async fn adopt_takes_only_records_that_match() {
     check::<false>([&mac(1), &mac(2)]).await;
 }
 
-// spec: DN-2
 #[tokio::test]
 async fn crash_at_any_durable_step_loses_no_record() {
     let run = async |state: &StateDir, server: &mut DnsModel, last| {

@@ -199,7 +199,6 @@ async fn play_sequence<const IS_DNS: bool>() {
     assert_eq!(server.writes, writes);
 }
 
-// spec: DN-1, DN-2, HB-31
 #[tokio::test]
 async fn random_sequences_end_with_one_record_for_each_node() {
     for _ in 0..rounds(200, 10_000) {

@@ -13,7 +13,6 @@ fn refusal(text: &str) -> String {
     error_chain(&*Config::parse(text).err().unwrap_or_else(|| panic!("accepted: {text}")))
 }
 
-// spec: AL-20
 #[test]
 fn errors_name_the_setting_and_never_its_value() {
     let ntfy = "[alerts.a]\nntfy = 'https://example.org/SECRET'\n";
@@ -52,7 +51,6 @@ fn errors_name_the_setting_and_never_its_value() {
     }
 }
 
-// spec: AL-20
 #[test]
 fn every_example_is_valid_unless_others_can_read_it() {
     let scratch = Scratch::new("settings").unwrap();
@@ -69,7 +67,6 @@ fn every_example_is_valid_unless_others_can_read_it() {
     assert_eq!((parse_settings(&text).receivers.len(), parse_settings(TEMPLATE).receivers.len()), (4, 0));
 }
 
-// spec: AL-9
 #[test]
 fn damaged_or_newer_state_is_refused_by_name() {
     let scratch = Scratch::new("state").unwrap();
@@ -82,7 +79,6 @@ fn damaged_or_newer_state_is_refused_by_name() {
     }
 }
 
-// spec: AL-30
 #[test]
 fn guide_lists_every_alert_with_its_severity() {
     let guide = include_str!("../../../../docs/alert-rules.md");

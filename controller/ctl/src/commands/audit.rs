@@ -427,7 +427,6 @@ fn describe_verification(chain: &AuditChain, anchor: Option<&AuditChain>) -> Str
 mod tests {
     use super::*;
 
-    // spec: LC-94
     #[test]
     fn audit_and_events_name_actors_alike() {
         let entry = |actor: &str, more: &str| {

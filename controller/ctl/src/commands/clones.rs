@@ -138,7 +138,6 @@ fn describe_split(view: &NodeView) -> String {
 mod tests {
     use super::*;
 
-    // spec: CT-40
     #[test]
     fn each_decision_describes_every_instance() {
         let start = |digit: char| digit.to_string().repeat(32);

@@ -70,7 +70,6 @@ fn format_series_chart(view: &HistoryView, HistorySeries { name, unit, value }: 
 mod tests {
     use super::*;
 
-    // spec: CP-1
     #[test]
     fn a_chart_is_blank_where_the_node_was_offline() {
         let text = r#"{"serverTime":"2026-01-01T00:11:00Z","from":"2026-01-01T00:00:00Z","stepSeconds":300,"keepDays":30,

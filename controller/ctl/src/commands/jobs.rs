@@ -570,7 +570,6 @@ mod tests {
     use crate::args::Args;
     use crate::commands::Commands;
 
-    // spec: LC-792
     #[test]
     fn nodes_are_chosen_alike_and_exec_finds_its_file() {
         let parse = |line: &str| Args::try_parse_from(format!("luciactl {line}").split(' ')).ok();

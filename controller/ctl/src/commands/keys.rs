@@ -233,7 +233,6 @@ mod tests {
 
     const KEY: &str = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIAABAgMEBQYHCAkKCwwNDg8QERITFBUWFxgZGhscHR4f";
 
-    // spec: LC-783
     #[test]
     fn label_defaults_to_comment_then_file_name() {
         for (rest, file, want) in [

@@ -360,7 +360,6 @@ mod tests {
     use super::*;
     use lucia_proto::base::code::{ErrorBody, ErrorKind, ErrorText};
 
-    // spec: LC-5
     #[test]
     fn only_temporary_errors_are_retried() {
         let refused = |code| {

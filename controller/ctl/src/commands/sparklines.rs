@@ -81,7 +81,6 @@ mod tests {
         (NOW.minus(Duration::from_secs(minutes * 60)), value)
     }
 
-    // spec: CT-60
     #[test]
     fn sparkline_runs_from_oldest_minute_to_now() {
         let draw = |values: &[(UnixTime, f64)], columns, scale| sparkline(values, NOW, columns, scale);
@@ -99,7 +98,6 @@ mod tests {
         }
     }
 
-    // spec: CT-60
     #[test]
     fn only_measured_metrics_get_a_line_and_each_fits() {
         let text = format!(

@@ -129,7 +129,6 @@ mod tests {
     use super::*;
     use lucia_proto::test_support::key;
 
-    // spec: LC-3
     #[test]
     fn key_opens_only_with_its_passphrase() {
         let sealed = encrypt_to_pem(&key(7), "correct horse", [5; 32]).unwrap();

@@ -114,7 +114,6 @@ mod tests {
         [vec![SIGN_RESPONSE], encode_ssh_string(&blob)].concat()
     }
 
-    // spec: LC-760
     #[test]
     fn signature_numbers_are_padded_and_truncated_responses_refused() {
         let whole = response(&[&[0][..], &[0x80; 32]].concat(), &[7; 31]);

@@ -213,7 +213,6 @@ mod tests {
     use super::*;
     use lucia_proto::test_support::key;
 
-    // spec: LC-1111
     #[test]
     fn peer_of_another_user_is_refused() {
         let ((stream, _peer), own) = (UnixStream::pair().unwrap(), Uid::effective());
@@ -221,7 +220,6 @@ mod tests {
         assert!(check_peer_user(&stream, Uid::from_raw(own.as_raw() + 1)).is_err());
     }
 
-    // spec: LC-1111
     #[test]
     fn unlocked_key_signs_until_it_expires_or_is_locked() {
         let top = std::env::temp_dir().join(format!("luciactl-unlocked-{}", std::process::id()));

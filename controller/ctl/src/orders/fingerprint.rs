@@ -63,7 +63,6 @@ pub(crate) fn argument_or_prompt(argument: Option<Fingerprint>, assume_yes: bool
 mod tests {
     use super::*;
 
-    // spec: LC-97
     #[test]
     fn fingerprint_parses_in_every_displayed_form() {
         let key: Fingerprint = "1a2b3c4d5e6f00000000000000000000ffffffffffffffffffffffffffffffff".parse().unwrap();

@@ -213,7 +213,6 @@ mod tests {
     use lucia_proto::orders::OrderKind;
     use lucia_proto::test_support::OrderWorld;
 
-    // spec: LC-104, LC-1100
     #[test]
     fn no_kind_shows_a_hash_and_admissions_show_rows() {
         let world = OrderWorld::new(UnixTime::from_secs(1_800_000_000));

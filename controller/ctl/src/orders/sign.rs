@@ -276,7 +276,6 @@ mod tests {
     use lucia_proto::orders::{OrderHead, OrderKind};
     use lucia_proto::test_support::OrderWorld;
 
-    // spec: LC-6
     #[test]
     fn draft_must_match_its_code_and_fleet() {
         let world = OrderWorld::new(UnixTime::from_secs(1_800_000_000));

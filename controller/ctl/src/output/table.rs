@@ -263,7 +263,6 @@ mod tests {
         cells.iter().map(|cell| ((*cell).to_owned(), Tone::Plain)).collect()
     }
 
-    // spec: CT-9
     #[test]
     fn a_table_fits_the_terminal() {
         let rows = [row(&["web-1", "Online", "10.0.0.5"]), row(&["a", "Stale", "2001:db8::1"])];
@@ -280,7 +279,6 @@ mod tests {
         assert_eq!(narrow, "HOSTNAME  STATE   ADD…\nweb-1     Online  10.…\na         Stale   200…\n");
     }
 
-    // spec: CT-9, LC-95
     #[test]
     fn widest_column_is_truncated_first_and_never_wraps() {
         let (key, id) = ("f".repeat(64), "0".repeat(32));
@@ -301,7 +299,6 @@ mod tests {
         assert!(narrow.contains("2026-11-30T20:00:00Z"), "{narrow}");
     }
 
-    // spec: LC-703
     #[test]
     fn values_that_other_commands_take_are_never_cut() {
         let (name, code) = ("a-rather-long-hostname-in-rack-seven", "1a2b-3c4d-5e6f");
@@ -315,7 +312,6 @@ mod tests {
         }
     }
 
-    // spec: LC-706
     #[test]
     fn times_are_relative_on_screen_and_exact_in_pipes() {
         let (now, offset) = (clock::now(), std::time::Duration::from_secs(330));
@@ -327,7 +323,6 @@ mod tests {
         assert_eq!(PIPE.format_time(now), now.to_string());
     }
 
-    // spec: LC-102
     #[test]
     fn empty_columns_are_dropped_first_and_omissions_noted() {
         let heading = ["HOSTNAME", "TEMPERATURE", "STORAGE FREE"];
@@ -355,7 +350,6 @@ mod tests {
         assert_eq!((list.format_row(&row(&["12345", "b"]), narrow).as_str(), list.has_omitted), ("12345\n", true));
     }
 
-    // spec: LC-95
     #[test]
     fn terminal_has_a_width_and_pipe_needs_columns() {
         for (terminal, reported, columns, want) in [
@@ -373,7 +367,6 @@ mod tests {
         }
     }
 
-    // spec: CT-10
     #[test]
     fn control_characters_in_cells_are_escaped() {
         let rows = [row(&["\u{1b}[31mred\u{1b}[0m", "line\nbreak"])];

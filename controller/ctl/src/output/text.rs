@@ -122,7 +122,6 @@ fn make_commands_unbreakable(text: &str) -> String {
 mod tests {
     use super::*;
 
-    // spec: LC-101
     #[test]
     fn lines_wrap_between_words_with_a_hanging_indent() {
         let text = "  finding      its certificate ended 3 d ago, so an owner lets it renew: luciactl nodes release-lapse web-1\n";
@@ -142,7 +141,6 @@ mod tests {
         assert_eq!(wrapped(plain, Some(20)), "No devices. Open the\nwindow first.\nAnd then\n");
     }
 
-    // spec: LC-101
     #[test]
     fn codes_and_commands_are_never_broken() {
         let command =
@@ -166,7 +164,6 @@ mod tests {
         assert!(text.contains("lucia-enrollment-worker admit web-1 --replaces web-2\n"), "{text}");
     }
 
-    // spec: LC-101
     #[test]
     fn colours_take_no_column() {
         let text = "  state        \u{1b}[32mready\u{1b}[0m and so on\n";

@@ -128,7 +128,6 @@ mod tests {
 
     use super::*;
 
-    // spec: SK-50
     #[test]
     fn a_revision_has_only_plain_files_that_are_not_ignored() {
         let top = &std::env::temp_dir().join(format!("luciactl-stack-{}", std::process::id()));

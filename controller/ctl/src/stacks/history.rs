@@ -128,7 +128,6 @@ mod tests {
 
     use super::*;
 
-    // spec: SK-53
     #[test]
     fn only_signed_orders_choose_the_default_nodes() {
         let world = OrderWorld::new(UnixTime::from_secs(1_800_000_000));

@@ -240,7 +240,6 @@ fn find_password(bytes: &[u8]) -> Option<usize> {
 mod tests {
     use super::*;
 
-    // spec: SK-51
     #[test]
     fn only_literal_passwords_are_found() {
         for line in
@@ -260,7 +259,6 @@ mod tests {
         }
     }
 
-    // spec: SK-52
     #[test]
     fn diff_is_escaped_and_hides_what_became_secret() {
         let [conf, key]: [StackPath; 2] = ["conf", "key"].map(|path| path.parse().unwrap());

@@ -161,7 +161,6 @@ const NODE: &str = r#"{"nodeId":"1a2b3c4d5e6f00000000000000000000","hostname":"w
 const OLD: &str = "0a0a0a0a0a0a0a0a0a0a0a0a0a0a0a0a";
 const NEW: &str = "0b0b0b0b0b0b0b0b0b0b0b0b0b0b0b0b";
 
-// spec: CT-4
 #[test]
 fn empty_lists_suggest_the_next_step() {
     let mut shown = String::new();
@@ -198,7 +197,6 @@ fn empty_lists_suggest_the_next_step() {
     expect_file!["snapshots/first.txt"].assert_eq(&shown);
 }
 
-// spec: CT-5
 #[test]
 fn approval_needs_full_fingerprint_and_confirmation() {
     let seen = || (200, onboarding_json(true, &[machine_json("Discovered", "")]));
@@ -229,7 +227,6 @@ fn approval_needs_full_fingerprint_and_confirmation() {
     }
 }
 
-// spec: CT-42
 #[test]
 fn replacement_approval_names_old_node_and_worker_command() {
     let seen = || (200, onboarding_json(true, &[machine_json("Discovered", "")]));
@@ -292,7 +289,6 @@ fn replacement_approval_names_old_node_and_worker_command() {
     assert!(output.contains(&act) && output.contains(OLD), "{output}");
 }
 
-// spec: CT-300
 #[test]
 fn running_machine_is_approved_without_a_disk() {
     let runs = || (200, onboarding_json(true, &[machine_json("Discovered", r#","running":true"#)]));
@@ -314,7 +310,6 @@ fn running_machine_is_approved_without_a_disk() {
     assert!(text.contains("luciactl machines approve 1a2b-3c4d-5e6f --hostname NAME --fingerprint HEX"), "{text}");
 }
 
-// spec: CT-6
 #[test]
 fn each_command_sends_the_expected_requests() {
     let list = || (200, onboarding_json(true, &[machine_json("Rejected", "")]));
@@ -364,7 +359,6 @@ fn each_command_sends_the_expected_requests() {
     }
 }
 
-// spec: CT-7
 #[test]
 fn programs_get_json_and_exit_codes() {
     let output = FakeController::new(vec![(200, nodes_json(NODE))]).run(&["nodes", "--json"]);
@@ -406,7 +400,6 @@ fn programs_get_json_and_exit_codes() {
     }
 }
 
-// spec: CT-43, RT-21
 #[test]
 fn node_shows_directory_and_gpus_when_present() {
     let plain = nodes_json(NODE);
@@ -445,7 +438,6 @@ fn node_shows_directory_and_gpus_when_present() {
     expect_file!["snapshots/node.txt"].assert_eq(&format!("{bare}\n{shown}"));
 }
 
-// spec: LC-95, LC-101
 #[test]
 fn columns_variable_sets_width_without_a_terminal() {
     let empty = onboarding_json(true, &[]);
@@ -470,7 +462,6 @@ fn columns_variable_sets_width_without_a_terminal() {
     assert!(widest(&text) <= 40 && text.split_whitespace().any(|word| word == "lucia-node-agent"), "{text}");
 }
 
-// spec: LC-98
 #[test]
 fn status_describes_its_counters() {
     let view = r#"{"version":"1.0.0","startedAt":"2026-11-29T19:00:00Z","workerAvailable":true,"auditBytes":2048,
@@ -486,7 +477,6 @@ fn status_describes_its_counters() {
     expect_file!["snapshots/status.txt"].assert_eq(&[text, many, wide].join("\n"));
 }
 
-// spec: CT-8, LC-103
 #[test]
 fn manual_and_completions_come_from_the_program_itself() {
     let output = luciactl().arg("man").output().unwrap();
@@ -536,7 +526,6 @@ struct JsonErrorBody {
     hint: Option<String>,
 }
 
-// spec: LC-200, CT-440
 #[test]
 fn errors_are_json_with_json_flag() {
     let refusal = r#"{"error":{"code":"busy","message":"Wait.","type":"server_error"}}"#;
@@ -563,7 +552,6 @@ fn errors_are_json_with_json_flag() {
     assert!(String::from_utf8(prose.stderr).unwrap().starts_with("luciactl: "));
 }
 
-// spec: CT-10
 #[test]
 fn hostile_response_cannot_control_the_terminal() {
     let hostile = r#"{"error":{"code":"busy","message":"\u0009x","type":"server_error"}}"#;

@@ -27,7 +27,6 @@ fn frozen_node_json() -> String {
     node_json(&format!(r#","frozen":{{"at":"2026-11-29T19:59:00Z","holders":[{instances}]}}"#))
 }
 
-// spec: CT-40
 #[test]
 fn clone_decision_needs_confirmation_and_a_frozen_node() {
     let keep = ["clone", "keep", "web-1", "--start", NEW];
@@ -80,7 +79,6 @@ fn clone_decision_needs_confirmation_and_a_frozen_node() {
     }
 }
 
-// spec: NN-341
 #[test]
 fn renamed_node_is_found_by_both_names() {
     let renamed = NODE.replace(r#""state""#, r#""formerHostname":"n1","renameStep":"worker","state""#);
@@ -96,7 +94,6 @@ fn renamed_node_is_found_by_both_names() {
     }
 }
 
-// spec: CT-41
 #[test]
 fn both_instances_are_shown() {
     let output = FakeController::new(vec![(200, nodes_json(NODE)), (200, frozen_node_json())]).run(&["node", "web-1"]);
@@ -122,7 +119,6 @@ fn both_instances_are_shown() {
     );
 }
 
-// spec: NN-30, LC-94, LC-104
 #[test]
 fn a_rename_is_shown_with_both_names() {
     let names = r#""names":{"from":"n1","to":"web-1"}"#;
@@ -170,7 +166,6 @@ fn node_shows_since_when_its_agent_is_seen() {
     assert!(text.lines().any(|line| line.contains("since 2026-11-29T19:52:00Z") && line.contains(NEW)), "{text}");
 }
 
-// spec: LC-780
 #[test]
 fn the_list_says_which_nodes_need_attention() {
     let list = |node: &str| output_text(&FakeController::new(vec![(200, nodes_json(node))]).run(&["nodes"]));
@@ -179,7 +174,6 @@ fn the_list_says_which_nodes_need_attention() {
     assert!(text.contains("luciactl why") && text.ends_with("\n  web-1  update check failed\n"), "{text}");
 }
 
-// spec: LC-793
 #[test]
 fn the_list_shows_usage_and_updates_only_where_known() {
     let row = |state: &str, checked: &str| {

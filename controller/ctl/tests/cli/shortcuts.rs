@@ -22,7 +22,6 @@ fn two_nodes(name: &str) -> (u16, String) {
     (200, nodes_json(&format!("{NODE},{other}")))
 }
 
-// spec: LC-700
 #[test]
 fn a_prefix_selects_a_node_only_for_reading() {
     let history = |typed: &str| {
@@ -57,7 +56,6 @@ fn unknown_option_gets_no_advice_that_fails() {
     assert!(!output_text(&output).contains("-- -u"), "{}", output_text(&output));
 }
 
-// spec: LC-701
 #[test]
 fn a_prefix_rejects_a_machine_and_never_approves_one() {
     let list = || (200, onboarding_json(true, &[machine_json("Discovered", "")]));
@@ -79,7 +77,6 @@ fn a_prefix_rejects_a_machine_and_never_approves_one() {
     }
 }
 
-// spec: LC-709
 #[test]
 fn not_found_and_refused_have_their_own_exit_codes() {
     for (status, code, exit) in [
@@ -99,7 +96,6 @@ fn not_found_and_refused_have_their_own_exit_codes() {
     }
 }
 
-// spec: VE-411
 #[test]
 fn answer_of_a_newer_controller_suggests_an_upgrade() {
     let unknown_code = r#"{"error":{"code":"client_too_old","message":"needs 9.0\u202e","later":1}}"#;
@@ -113,7 +109,6 @@ fn answer_of_a_newer_controller_suggests_an_upgrade() {
     }
 }
 
-// spec: LC-794
 #[test]
 fn list_does_what_its_noun_does_alone() {
     for noun in ["nodes", "orders", "machines"] {
@@ -125,7 +120,6 @@ fn list_does_what_its_noun_does_alone() {
     }
 }
 
-// spec: LC-792
 #[test]
 fn unit_follows_the_node_however_it_is_chosen() {
     for command in ["logs", "services"] {
@@ -145,7 +139,6 @@ fn unit_follows_the_node_however_it_is_chosen() {
     }
 }
 
-// spec: LC-702
 #[test]
 fn bash_completes_node_names_where_a_node_belongs() {
     for (line, want) in [
@@ -201,7 +194,6 @@ fn on_terminal(socket: &Path, wrapper: &str) -> String {
     text
 }
 
-// spec: LC-707
 #[test]
 fn a_slow_command_shows_a_spinner_only_on_a_terminal() {
     let fake = FakeController::new(Vec::new());

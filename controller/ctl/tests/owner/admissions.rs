@@ -101,7 +101,6 @@ fn submitted_admission(world: &OrderWorld, calls: &[SeenRequest]) -> Option<Admi
     Some(admit)
 }
 
-// spec: ST-620, LC-784
 #[test]
 fn forty_machines_are_admitted_under_two_confirmations() {
     let world = world();
@@ -123,7 +122,6 @@ fn forty_machines_are_admitted_under_two_confirmations() {
     }
 }
 
-// spec: ST-621
 #[test]
 fn nothing_is_approved_without_the_fingerprint_and_a_yes() {
     let world = world();
@@ -141,7 +139,6 @@ fn nothing_is_approved_without_the_fingerprint_and_a_yes() {
     Workstation::alice(&world, 1).assert_refused(&APPROVE, 64, "usage");
 }
 
-// spec: ST-622
 #[test]
 fn a_taken_name_is_replaced_only_on_request() {
     let world = world();
@@ -163,7 +160,6 @@ fn a_taken_name_is_replaced_only_on_request() {
     }
 }
 
-// spec: SK-67
 #[test]
 fn replacement_of_a_decoy_is_refused() {
     let world = world();
@@ -179,7 +175,6 @@ fn replacement_of_a_decoy_is_refused() {
     assert!(!done && admitted.is_empty() && text.contains(world.node.node_id.as_str()), "{text}");
 }
 
-// spec: ST-623
 #[test]
 fn a_refused_machine_does_not_stop_the_others() {
     let world = world();

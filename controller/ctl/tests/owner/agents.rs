@@ -83,7 +83,6 @@ pub(crate) fn serve_earlier_update(world: &OrderWorld, stage: &str) -> Step {
     respond_with("GET /api/host/orders", &json!({"serverTime": world.now, "drafts": [line]}))
 }
 
-// spec: AF-50, AF-51
 #[test]
 fn update_uploads_and_signs_the_local_archives() {
     let world = world();
@@ -110,7 +109,6 @@ fn update_uploads_and_signs_the_local_archives() {
     assert_eq!(Digest::of(&sent.collect::<Vec<_>>()), release.update.archives[0].sha256);
 }
 
-// spec: AF-51, AF-52
 #[test]
 fn nodes_that_cannot_or_need_not_update_are_named() {
     let world = world();
@@ -150,7 +148,6 @@ fn nodes_that_cannot_or_need_not_update_are_named() {
     assert!(submitted_order(&server.finish()).body.contains(r#""downgrade":true"#));
 }
 
-// spec: AF-53
 #[test]
 fn path_must_hold_exactly_one_valid_release() {
     let world = world();
@@ -169,7 +166,6 @@ fn path_must_hold_exactly_one_valid_release() {
 }
 
 /// A signature or an upload would be a call beyond the script.
-// spec: AF-54
 #[test]
 fn draft_with_the_controllers_own_hash_is_not_signed() {
     let world = world();
@@ -209,7 +205,6 @@ fn draft_with_the_controllers_own_hash_is_not_signed() {
     }
 }
 
-// spec: AF-49
 #[test]
 fn stopped_rollout_names_the_node_and_its_reason() {
     let world = world();
@@ -226,7 +221,6 @@ fn stopped_rollout_names_the_node_and_its_reason() {
     }
 }
 
-// spec: AF-56
 #[test]
 fn agents_lists_releases_packages_and_last_updates() {
     let world = world();
@@ -241,7 +235,6 @@ fn agents_lists_releases_packages_and_last_updates() {
     expect_test::expect_file!["snapshots/agents.txt"].assert_eq(&output_text(&site.run(&["agents"])));
 }
 
-// spec: AF-56
 #[test]
 fn one_command_allows_every_forbidden_kind() {
     let world = world();

@@ -45,7 +45,6 @@ fn audit_page(after: u64, entries: &[AuditEntry], chain: &AuditChain) -> Step {
     respond_with(format!("GET /api/host/audit?after={after}"), &view)
 }
 
-// spec: LC-12, LC-94
 #[test]
 fn the_audit_is_shown_and_written_out_whole() {
     let world = world();
@@ -68,7 +67,6 @@ fn the_audit_is_shown_and_written_out_whole() {
     server.finish();
 }
 
-// spec: LC-704
 #[test]
 fn the_audit_is_filtered_by_time_actor_node_and_count() {
     let world = world();
@@ -100,7 +98,6 @@ fn the_audit_is_filtered_by_time_actor_node_and_count() {
     }
 }
 
-// spec: LC-12
 #[test]
 fn cut_edited_or_rewritten_audit_log_is_detected() {
     let world = world();
@@ -162,7 +159,6 @@ fn cut_edited_or_rewritten_audit_log_is_detected() {
 
 /// The run that saw less may finish last. It must not move the mark back, or losing the lines in between would go
 /// unnoticed.
-// spec: LC-80
 #[test]
 fn slower_run_does_not_roll_back_the_anchor() {
     let world = world();
@@ -187,7 +183,6 @@ fn slower_run_does_not_roll_back_the_anchor() {
 }
 
 /// A controller that rewrote the audit log still has the old one, and could serve it for the anchor check.
-// spec: LC-80
 #[test]
 fn both_anchors_are_checked_in_one_pass() {
     let world = world();
@@ -213,7 +208,6 @@ fn no_restore(world: &OrderWorld) -> Step {
     respond_with("GET /api/host/roster", &roster_view(world))
 }
 
-// spec: BK-23
 #[test]
 fn only_a_later_signed_restore_excuses_a_gap() {
     let (world, hour) = (world(), Duration::from_secs(3600));
@@ -250,7 +244,6 @@ fn only_a_later_signed_restore_excuses_a_gap() {
     }
 }
 
-// spec: LC-12
 #[test]
 fn an_exported_file_is_checked_without_a_controller() {
     let world = world();

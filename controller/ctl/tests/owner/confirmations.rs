@@ -29,7 +29,6 @@ fn serve_draft(world: &OrderWorld, draft: &Draft) -> Step {
 }
 
 /// A lying controller drafts an order for a thief's key, and claims that alice drafted it.
-// spec: LC-260
 #[test]
 fn drafted_admission_needs_its_typed_fingerprint() {
     let world = world();
@@ -62,7 +61,6 @@ fn drafted_admission_needs_its_typed_fingerprint() {
 }
 
 /// Names signed by the worker are shown instead of the ids.
-// spec: LC-261
 #[test]
 fn nodes_show_names_and_are_marked_new_until_signed() {
     let world = world();
@@ -90,7 +88,6 @@ fn nodes_show_names_and_are_marked_new_until_signed() {
     assert_exit(&site.run(&["sign", code.as_str(), "--yes"]), 0, NEW);
 }
 
-// spec: LC-261, LC-264, LC-265
 #[test]
 fn script_follows_terms_and_own_admission_counts_as_seen() {
     let world = world();
@@ -138,7 +135,6 @@ fn script_follows_terms_and_own_admission_counts_as_seen() {
 const NEW: &str = "first seen";
 
 /// With an old list, or one that is not the worker's, no name is shown and the user types each node's code.
-// spec: LC-262
 #[test]
 fn codes_are_typed_without_a_fresh_verified_list() {
     let world = world();
@@ -205,7 +201,6 @@ fn codes_are_typed_without_a_fresh_verified_list() {
     Workstation::alice(&world, server.port).assert_refused(&["sign", code.as_str(), "--yes"], 64, "code_needed");
 }
 
-// spec: LC-263
 #[test]
 fn name_list_rollback_is_rejected() {
     let world = world();
@@ -252,7 +247,6 @@ fn serve_node_view(world: &OrderWorld, node: &TestNode, line: &str, more: &str) 
 }
 
 /// A lying controller fakes a rename, to resolve the typed name to another node.
-// spec: LC-360
 #[test]
 fn unverified_name_cannot_target_another_node() {
     let world = world();
@@ -316,7 +310,6 @@ fn unverified_name_cannot_target_another_node() {
 }
 
 /// While the worker knows only the former name.
-// spec: LC-361
 #[test]
 fn renamed_node_is_accepted_only_by_the_workers_name() {
     let world = world();
@@ -359,7 +352,6 @@ fn renamed_node_is_accepted_only_by_the_workers_name() {
     server.finish();
 }
 
-// spec: LC-364
 #[test]
 fn pending_rename_can_be_canceled_or_repeated() {
     let world = world();
@@ -385,7 +377,6 @@ fn pending_rename_can_be_canceled_or_repeated() {
 }
 
 /// An SSH key order has no name that the worker or the node could check.
-// spec: LC-362
 #[test]
 fn ssh_keys_need_a_verified_name_or_code() {
     let world = world();
@@ -433,7 +424,6 @@ fn ssh_keys_need_a_verified_name_or_code() {
 const KEY: &str = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIB8eHRwbGhkYFxYVFBMSERAPDg0MCwoJCAcGBQQDAgEA";
 
 /// An admission bars the key of the node that it replaces.
-// spec: LC-363
 #[test]
 fn replaced_node_needs_verified_name_id_or_code() {
     let world = world();
@@ -490,7 +480,6 @@ fn replaced_node_needs_verified_name_id_or_code() {
     }
 }
 
-// spec: SC-2
 #[test]
 fn removed_node_needs_no_code_under_its_own_name() {
     let world = world();
@@ -511,7 +500,6 @@ fn removed_node_needs_no_code_under_its_own_name() {
     }
 }
 
-// spec: IG-30
 #[test]
 fn watch_offers_each_draft_once_and_ignores_type_ahead() {
     let world = world();
@@ -548,7 +536,6 @@ fn watch_offers_each_draft_once_and_ignores_type_ahead() {
     server.finish();
 }
 
-// spec: SK-67
 #[test]
 fn withheld_removal_blocks_unread_orders_for_that_node() {
     let world = world();
@@ -578,7 +565,6 @@ fn withheld_removal_blocks_unread_orders_for_that_node() {
     assert_exit(&site.run(&unread), 0, "");
 }
 
-// spec: SK-67
 #[test]
 fn removal_of_a_decoy_is_refused() {
     let world = world();
@@ -598,7 +584,6 @@ fn removal_of_a_decoy_is_refused() {
     }
 }
 
-// spec: SK-67
 #[test]
 fn decoy_of_a_known_but_unlisted_node_is_refused() {
     let world = world();

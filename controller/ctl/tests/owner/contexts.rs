@@ -12,7 +12,6 @@ fn empty_fleet(now: lucia_proto::base::time::UnixTime) -> NodesView {
     NodesView { server_time: now, nodes: Vec::new(), next: None }
 }
 
-// spec: LC-1
 #[test]
 fn contexts_are_listed_used_shown_and_forgotten() {
     let site = Workstation::alice(&world(), 8443);
@@ -35,7 +34,6 @@ fn contexts_are_listed_used_shown_and_forgotten() {
     assert_exit(&site.run(&["context", "list"]), 0, "luciactl login");
 }
 
-// spec: LC-1
 #[test]
 fn socket_needs_no_user_files() {
     let site = Workstation::alice(&world(), 8443);
@@ -47,7 +45,6 @@ fn socket_needs_no_user_files() {
     }
 }
 
-// spec: LC-2
 #[test]
 fn files_writable_by_others_are_refused() {
     let world = world();

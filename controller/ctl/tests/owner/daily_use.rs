@@ -16,7 +16,6 @@ fn rate_limited(line: &str) -> Step {
     step(line, Caller::Alice, |_, _| (429, refusal("too_many_requests")))
 }
 
-// spec: LC-40
 #[test]
 fn rate_limited_call_is_retried() {
     let world = world();
@@ -47,7 +46,6 @@ fn serve_sampled_node(world: &OrderWorld) -> Step {
     respond_with(format!("GET /api/host/nodes/{id}"), &parse_json::<lucia_people::host_api::NodeView>(&text))
 }
 
-// spec: CT-60
 #[test]
 fn node_watch_prints_successive_views() {
     let world = world();
@@ -73,7 +71,6 @@ fn node_watch_prints_successive_views() {
     assert_exit(&Workstation::alice(&world, 1).run(&["node", name, "--every", "1"]), 64, "--watch");
 }
 
-// spec: LC-41
 #[test]
 fn sessions_are_listed_and_ended_after_a_yes() {
     let world = world();
@@ -107,7 +104,6 @@ fn sessions_are_listed_and_ended_after_a_yes() {
     server.finish();
 }
 
-// spec: LC-13
 #[test]
 fn passkey_approval_needs_owner_key_and_confirmation() {
     let world = world();
@@ -131,7 +127,6 @@ fn passkey_approval_needs_owner_key_and_confirmation() {
     server.finish();
 }
 
-// spec: LC-7, LC-97
 #[test]
 fn a_fingerprint_that_was_not_given_is_typed() {
     let world = world();
@@ -178,7 +173,6 @@ fn a_fingerprint_that_was_not_given_is_typed() {
     server.finish();
 }
 
-// spec: LC-42, DB-61
 #[test]
 fn why_says_whether_a_node_takes_orders_now() {
     let world = world();
@@ -211,7 +205,6 @@ fn serve_events(after: u64, events: &str, last: u64) -> Step {
     step(line, Caller::Alice, move |_, _| (200, answer))
 }
 
-// spec: PG-91, LC-100
 #[test]
 fn why_and_node_relay_the_refusal_for_removed_nodes() {
     let world = world();
@@ -248,7 +241,6 @@ fn why_and_node_relay_the_refusal_for_removed_nodes() {
     }
 }
 
-// spec: LC-100
 #[test]
 fn unavailable_events_are_not_reported_as_unknown_node() {
     let world = world();
@@ -266,7 +258,6 @@ fn unavailable_events_are_not_reported_as_unknown_node() {
     server.finish();
 }
 
-// spec: LC-100
 #[test]
 fn why_and_node_show_a_pending_machines_next_step() {
     let world = world();
@@ -293,7 +284,6 @@ fn why_and_node_show_a_pending_machines_next_step() {
     }
 }
 
-// spec: PG-90, PG-98
 #[test]
 fn list_shows_replaced_orders_and_those_without_nodes() {
     let world = world();

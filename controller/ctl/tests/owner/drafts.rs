@@ -10,7 +10,6 @@ use crate::orders::{drafts_view, serve_node, serve_nodes, serve_roster};
 use crate::server::{Caller, ScriptedController, refusal, respond_with, step};
 use crate::workstation::{Workstation, assert_exit, normalize_output, output_text, refusal_code, world};
 
-// spec: LC-11
 #[test]
 fn long_order_list_is_paged() {
     let world = world();
@@ -57,7 +56,6 @@ fn long_order_list_is_paged() {
     server.finish();
 }
 
-// spec: LC-11, LC-99, LC-104
 #[test]
 fn orders_are_listed_with_what_became_of_them() {
     let world = world();

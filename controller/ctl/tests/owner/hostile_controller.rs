@@ -14,7 +14,6 @@ fn ssh_key_draft(world: &OrderWorld) -> Draft {
     world.draft(OrderKind::SshKey, |_| ())
 }
 
-// spec: LC-6
 #[test]
 fn only_the_order_with_the_code_is_signed() {
     let world = world();
@@ -61,7 +60,6 @@ fn only_the_order_with_the_code_is_signed() {
     server.finish();
 }
 
-// spec: LC-9
 #[test]
 fn a_controller_that_keeps_another_draft_gets_no_signature() {
     let world = world();
@@ -96,7 +94,6 @@ fn a_controller_that_keeps_another_draft_gets_no_signature() {
     server.finish();
 }
 
-// spec: LC-10
 #[test]
 fn only_a_controller_certified_by_the_root_is_called() {
     let world = world();
@@ -117,7 +114,6 @@ fn only_a_controller_certified_by_the_root_is_called() {
     assert_exit(&Workstation::alice(&world, port).run(&["nodes"]), 69, "localhost");
 }
 
-// spec: LC-10
 #[test]
 fn responses_neither_redirect_nor_control_the_terminal() {
     let world = world();

@@ -23,7 +23,6 @@ fn inventory(site: &Workstation, options: &[&str]) -> Value {
     serde_json::from_slice(&output.stdout).unwrap()
 }
 
-// spec: IG-11
 #[test]
 fn inventory_has_only_signed_names() {
     let world = world();
@@ -46,7 +45,6 @@ fn inventory_has_only_signed_names() {
     server.finish();
 }
 
-// spec: IG-12
 #[test]
 fn trusted_labels_form_groups_unless_two_share_one() {
     let world = world();
@@ -57,7 +55,6 @@ fn trusted_labels_form_groups_unless_two_share_one() {
     server.finish();
 }
 
-// spec: SK-67
 #[test]
 fn inventory_omits_a_node_whose_removal_was_signed() {
     let world = world();
@@ -69,7 +66,6 @@ fn inventory_omits_a_node_whose_removal_was_signed() {
     assert_eq!(inventory(&site, &[])["lucia"]["hosts"], json!([world.other.hostname]));
 }
 
-// spec: IG-12
 #[test]
 fn inventory_fails_if_a_confirmed_label_is_gone_or_changed() {
     let world = world();

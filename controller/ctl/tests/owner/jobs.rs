@@ -104,7 +104,6 @@ fn signing_steps(world: &OrderWorld, then: Vec<Step>) -> Vec<Step> {
     [serve_roster(world), serve_nodes(world), accept_draft(), accept_signature()].into_iter().chain(then).collect()
 }
 
-// spec: SC-10, SC-12
 #[test]
 fn exec_signs_what_it_showed_and_survives_controller_restart() {
     let world = world();
@@ -133,7 +132,6 @@ fn exec_signs_what_it_showed_and_survives_controller_restart() {
     expect_test::expect_file!["snapshots/exec.txt"].assert_eq(&String::from_utf8(run.stdout).unwrap());
 }
 
-// spec: DB-67
 #[test]
 fn many_results_are_fetched_in_pages() {
     let world = world();
@@ -186,7 +184,6 @@ fn command_without_its_option_is_a_missing_script_file() {
     assert_exit(&Workstation::alice(&world, 1).run(&["exec", "web-1", "uptime"]), 66, "-c");
 }
 
-// spec: LC-770, LC-782
 #[test]
 fn exec_all_names_every_remaining_node() {
     let world = world();
@@ -209,7 +206,6 @@ fn exec_all_names_every_remaining_node() {
     }
 }
 
-// spec: SC-11, PG-571
 #[test]
 fn exit_status_distinguishes_failed_from_not_run() {
     let world = world();
@@ -236,7 +232,6 @@ fn exit_status_distinguishes_failed_from_not_run() {
     }
 }
 
-// spec: SC-13
 #[test]
 fn result_shows_partial_output_waits_and_escapes_unless_raw() {
     let world = world();
@@ -272,7 +267,6 @@ fn result_shows_partial_output_waits_and_escapes_unless_raw() {
     assert_eq!((run.status.code(), run.stdout.as_slice()), (Some(0), HOSTILE));
 }
 
-// spec: SC-14
 #[test]
 fn unconfirmed_labelled_node_is_marked_and_needs_confirmation() {
     let world = world();
@@ -315,7 +309,6 @@ fn unconfirmed_labelled_node_is_marked_and_needs_confirmation() {
     }
 }
 
-// spec: SC-15
 #[test]
 fn swapped_saved_script_is_never_signed_unread() {
     let world = world();
@@ -354,7 +347,6 @@ fn swapped_saved_script_is_never_signed_unread() {
     assert_exit(&site.run(&["script", "show", "disk"]), 0, r"\u{1b}[2J");
 }
 
-// spec: SC-16
 #[test]
 fn stop_needs_a_signed_script_matching_the_code() {
     let world = world();
@@ -386,7 +378,6 @@ fn stop_needs_a_signed_script_matching_the_code() {
     }
 }
 
-// spec: SC-17
 #[test]
 fn each_job_has_its_body_and_lifetime() {
     let world = world();
@@ -412,7 +403,6 @@ fn each_job_has_its_body_and_lifetime() {
     }
 }
 
-// spec: SC-10
 #[test]
 fn script_is_never_truncated_or_run_against_its_shebang() {
     let world = world();
@@ -430,7 +420,6 @@ fn script_is_never_truncated_or_run_against_its_shebang() {
     server.finish();
 }
 
-// spec: SC-18
 #[test]
 fn labels_filter_the_list_and_choose_nodes_for_keys() {
     let world = world();
@@ -466,7 +455,6 @@ fn labels_filter_the_list_and_choose_nodes_for_keys() {
     );
 }
 
-// spec: SC-11
 #[test]
 fn offline_node_is_given_up_after_fifteen_minutes() {
     let world = world();
@@ -478,7 +466,6 @@ fn offline_node_is_given_up_after_fifteen_minutes() {
     server.finish();
 }
 
-// spec: SC-19
 #[test]
 fn padding_does_not_hide_part_of_a_drafted_script() {
     let world = world();
@@ -504,7 +491,6 @@ fn padding_does_not_hide_part_of_a_drafted_script() {
     assert!(text.split_once("| uptime").unwrap().1.contains("(502 lines, 594 bytes) as root"), "{text}");
 }
 
-// spec: LC-792, SC-14
 #[test]
 fn label_narrows_result_and_stop_to_nodes_of_the_order() {
     let world = world();
@@ -548,7 +534,6 @@ fn label_narrows_result_and_stop_to_nodes_of_the_order() {
     site.assert_refused(&["exec", "--label", "role=db", "-c", "true", "--no-wait", "--yes"], 64, "label_unconfirmed");
 }
 
-// spec: RS-10
 #[test]
 fn script_from_a_windows_editor_is_refused_unsigned() {
     // No controller listens, so a script that is accepted fails later and differently.

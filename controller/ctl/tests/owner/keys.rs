@@ -64,7 +64,6 @@ fn remove(site: &Workstation, more: &[&str]) -> std::process::Output {
     site.run(&[&["keys", "remove", "--yes", "--no-wait"], more].concat())
 }
 
-// spec: VE-406
 #[test]
 fn expected_refusal_and_its_fix_are_shown_before_signing() {
     let world = world();
@@ -88,7 +87,6 @@ fn expected_refusal_and_its_fix_are_shown_before_signing() {
     assert!(!output_text(&output).contains("update lucia-node-agent"), "{}", output_text(&output));
 }
 
-// spec: LC-8
 #[test]
 fn revocation_without_a_controller_says_that_nothing_was_signed() {
     let port = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
@@ -96,7 +94,6 @@ fn revocation_without_a_controller_says_that_nothing_was_signed() {
     assert_exit(&output, 69, "Nothing was signed");
 }
 
-// spec: LC-8
 #[test]
 fn grant_has_only_the_typed_key_and_the_worker_time() {
     let world = world();
@@ -116,7 +113,6 @@ fn grant_has_only_the_typed_key_and_the_worker_time() {
     assert_eq!((head.issued_at, head.terms, head.nodes.len()), (date, Terms::State, 2));
 }
 
-// spec: LC-1200
 #[test]
 fn only_a_revocation_does_without_a_fresh_worker_time() {
     let world = world();
@@ -140,7 +136,6 @@ fn only_a_revocation_does_without_a_fresh_worker_time() {
     assert_eq!(parts(&submitted_order(&server.finish())).1, revoke_key(None, 1));
 }
 
-// spec: LC-560, LC-703
 #[test]
 fn name_is_resolved_only_from_signed_grants() {
     let world = world();
@@ -169,7 +164,6 @@ fn name_is_resolved_only_from_signed_grants() {
     }
 }
 
-// spec: LC-600
 #[test]
 fn revocation_is_sent_again_to_a_controller_without_it() {
     let world = world();
@@ -183,7 +177,6 @@ fn revocation_is_sent_again_to_a_controller_without_it() {
     assert_eq!(submitted_order(&server.finish()[first.len()..]), submitted_order(&first));
 }
 
-// spec: LC-1201
 #[test]
 fn revocation_empties_the_account_on_an_old_agent() {
     let world = world();
@@ -203,7 +196,6 @@ fn revocation_empties_the_account_on_an_old_agent() {
     assert_eq!(head.nodes, std::slice::from_ref(&world.node.node_id));
 }
 
-// spec: CL-400
 #[test]
 fn keys_without_an_owner_context_suggests_login() {
     let world = world();
@@ -221,7 +213,6 @@ fn keys_without_an_owner_context_suggests_login() {
     }
 }
 
-// spec: SC-1
 #[test]
 fn list_shows_skipped_keys_and_never_takes_unknown_for_none() {
     let world = world();
@@ -234,7 +225,6 @@ fn list_shows_skipped_keys_and_never_takes_unknown_for_none() {
     }
 }
 
-// spec: LC-1202
 #[test]
 fn drafted_grant_needs_its_key_and_a_current_date() {
     let world = world();
@@ -269,7 +259,6 @@ fn drafted_grant_needs_its_key_and_a_current_date() {
     sign(keys, &|head| head.terms = read.head().terms.clone(), Some(1), Some("not_possible"));
 }
 
-// spec: LC-560
 #[test]
 fn name_that_a_removed_owners_key_shares_is_ambiguous() {
     let world = world();
@@ -288,7 +277,6 @@ fn name_that_a_removed_owners_key_shares_is_ambiguous() {
     server.finish();
 }
 
-// spec: LC-560
 #[test]
 fn name_of_a_revoked_key_never_hides_its_successor() {
     let world = world();
@@ -300,7 +288,6 @@ fn name_of_a_revoked_key_never_hides_its_successor() {
     server.finish();
 }
 
-// spec: LC-1200
 #[test]
 fn revocation_is_never_dated_before_a_known_grant() {
     let world = world();
@@ -313,7 +300,6 @@ fn revocation_is_never_dated_before_a_known_grant() {
     assert_eq!(parts(&submitted_order(&server.finish())).0.issued_at, world.now.minus(MINUTE * 9));
 }
 
-// spec: LC-1204
 #[test]
 fn misspelled_account_fails_and_a_replaced_grant_is_announced() {
     let world = world();

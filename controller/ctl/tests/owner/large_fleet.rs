@@ -66,7 +66,6 @@ fn assert_all_shown_and_signed(fleet: &[NamedNode], drafts: &[Draft], requests: 
     assert!(fleet.iter().all(|node| words.contains(node.hostname.as_str())));
 }
 
-// spec: WV-70, WV-72
 #[test]
 fn exec_reaches_the_largest_fleet_with_one_confirmation() {
     let world = world();
@@ -89,7 +88,6 @@ fn exec_reaches_the_largest_fleet_with_one_confirmation() {
     }
 }
 
-// spec: WV-72, WV-73
 #[test]
 fn key_orders_are_split_and_shown_whole() {
     let world = world();
@@ -114,7 +112,6 @@ fn key_orders_are_split_and_shown_whole() {
     }
 }
 
-// spec: WV-73
 #[test]
 fn failure_after_the_first_order_reports_what_was_sent() {
     let world = world();
@@ -130,7 +127,6 @@ fn failure_after_the_first_order_reports_what_was_sent() {
     assert!(!run.status.success() && text.contains("1 of the 2") && !text.contains("Nothing was signed"), "{text}");
 }
 
-// spec: WV-74
 #[test]
 fn stop_covers_every_wave_that_is_running() {
     let world = world();

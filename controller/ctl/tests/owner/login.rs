@@ -58,7 +58,6 @@ fn roster_with_key(world: &OrderWorld, key: &PrivateKey) -> RosterView {
     RosterView { restores: None, roster: Some(signed), bundle: Some(world.bundle.signed().clone()) }
 }
 
-// spec: LC-3, LC-4
 #[test]
 fn login_creates_a_private_encrypted_key() {
     let world = world();
@@ -111,7 +110,6 @@ fn login_creates_a_private_encrypted_key() {
     assert_eq!(server.requests().len(), 1);
 }
 
-// spec: LC-4
 #[test]
 fn the_same_login_asks_again_with_the_same_key() {
     let world = world();
@@ -144,7 +142,6 @@ fn the_same_login_asks_again_with_the_same_key() {
     assert_eq!(server.requests().len(), 2);
 }
 
-// spec: LC-3
 #[test]
 fn unencrypted_key_is_created_only_on_request() {
     let world = world();
@@ -167,7 +164,6 @@ fn unencrypted_key_is_created_only_on_request() {
     server.finish();
 }
 
-// spec: LC-4
 #[test]
 fn existing_key_is_not_used_under_another_name() {
     let world = world();
@@ -187,7 +183,6 @@ fn existing_key_is_not_used_under_another_name() {
     server.finish();
 }
 
-// spec: LC-4
 #[test]
 fn an_answer_about_another_key_ends_the_login() {
     let world = world();
@@ -205,7 +200,6 @@ fn an_answer_about_another_key_ends_the_login() {
     server.finish();
 }
 
-// spec: LC-5
 #[test]
 fn login_waits_for_a_verified_roster_with_the_key() {
     let world = world();
@@ -260,7 +254,6 @@ fn login_waits_for_a_verified_roster_with_the_key() {
     }
 }
 
-// spec: LC-5
 #[test]
 fn whoami_and_owners_go_by_the_checked_roster() {
     let world = world();
@@ -295,7 +288,6 @@ fn whoami_and_owners_go_by_the_checked_roster() {
     assert!(!text.contains("victor"), "{text}");
 }
 
-// spec: LC-3
 #[test]
 fn new_passphrase_is_typed_twice_without_echo() {
     let world = world();
@@ -322,7 +314,6 @@ fn new_passphrase_is_typed_twice_without_echo() {
 }
 
 /// The passkey from the page is confirmed with the owner key; the page itself sends nothing.
-// spec: LC-51, LC-99
 #[test]
 fn order_passkey_application_needs_owner_key_and_confirmation() {
     let world = world();
@@ -368,7 +359,6 @@ fn order_passkey_application_needs_owner_key_and_confirmation() {
     assert_eq!(application.passkey.unwrap().owner, world.alice.id);
 }
 
-// spec: LC-5
 #[test]
 fn roster_rollback_is_rejected() {
     let world = world();
@@ -411,7 +401,6 @@ fn roster_rollback_is_rejected() {
     server.finish();
 }
 
-// spec: ST-610
 #[test]
 fn the_root_is_fetched_by_its_hash_given_or_typed() {
     let world = world();
@@ -429,7 +418,6 @@ fn the_root_is_fetched_by_its_hash_given_or_typed() {
     server.finish();
 }
 
-// spec: ST-611
 #[test]
 fn with_a_lying_controller_login_sends_and_writes_nothing() {
     let world = world();

@@ -11,7 +11,6 @@ use crate::workstation::{Workstation, assert_exit, world};
 
 /// An attacker with a stolen worker key and the controller's address serves a bogus roster, along with the older bundle
 /// that still lists that key.
-// spec: LC-89
 #[test]
 fn retired_worker_neither_blocks_new_rosters_nor_returns() {
     let world = world();
@@ -45,7 +44,6 @@ fn retired_worker_neither_blocks_new_rosters_nor_returns() {
 }
 
 /// A run by another user leaves a lock that is not ours, and another user's symlink is not followed.
-// spec: LC-92
 #[test]
 fn unusable_lock_is_named_and_nothing_is_recorded() {
     let world = world();

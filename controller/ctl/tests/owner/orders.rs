@@ -152,7 +152,6 @@ pub(crate) fn drafts_view(world: &OrderWorld, of: &[(&Draft, DraftState, Vec<Out
     DraftsView { server_time: world.now, drafts: of.iter().map(line).collect() }
 }
 
-// spec: LC-6
 #[test]
 fn what_is_signed_is_what_was_shown() {
     let world = world();
@@ -214,7 +213,6 @@ fn what_is_signed_is_what_was_shown() {
     }
 }
 
-// spec: LC-6
 #[test]
 fn only_typing_yes_confirms() {
     let world = world();
@@ -238,7 +236,6 @@ fn only_typing_yes_confirms() {
     }
 }
 
-// spec: LC-6
 #[test]
 fn second_owner_signs_and_nobody_signs_twice() {
     let world = world();
@@ -265,7 +262,6 @@ fn second_owner_signs_and_nobody_signs_twice() {
 }
 
 /// An owner with two machines, whose second key was added to the same roster entry.
-// spec: LC-50
 #[test]
 fn additional_key_signs_as_its_roster_owner() {
     let mut world = Arc::into_inner(world()).unwrap();
@@ -301,7 +297,6 @@ fn additional_key_signs_as_its_roster_owner() {
     order.check_signature(&signature, OrderKind::RemoveIdentity, &world.roster).unwrap();
 }
 
-// spec: LC-7
 #[test]
 fn approval_also_signs_the_admission() {
     let world = world();
@@ -357,7 +352,6 @@ fn approval_also_signs_the_admission() {
     server.finish();
 }
 
-// spec: LC-340
 #[test]
 fn foreseeable_refusal_comes_before_the_order_is_shown() {
     let world = world();
@@ -379,7 +373,6 @@ fn foreseeable_refusal_comes_before_the_order_is_shown() {
     }
 }
 
-// spec: LC-7
 #[test]
 fn admit_signs_no_unconfirmed_name_or_replacement() {
     let world = world();
@@ -445,7 +438,6 @@ fn admit_signs_no_unconfirmed_name_or_replacement() {
     }
 }
 
-// spec: LC-9
 #[test]
 fn node_decisions_are_signed_orders() {
     let world = world();
@@ -531,7 +523,6 @@ fn node_decisions_are_signed_orders() {
     server.finish();
 }
 
-// spec: VE-406
 #[test]
 fn rename_uses_plain_call_with_older_agent_or_controller() {
     let world = world();
@@ -555,7 +546,6 @@ fn rename_uses_plain_call_with_older_agent_or_controller() {
     server.finish();
 }
 
-// spec: LC-10
 #[test]
 fn request_is_signed_again_once_after_refused_challenge() {
     let world = world();
@@ -569,7 +559,6 @@ fn request_is_signed_again_once_after_refused_challenge() {
     server.finish();
 }
 
-// spec: LC-781
 #[test]
 fn rename_is_refused_until_machine_reports_the_name() {
     let world = world();

@@ -25,7 +25,6 @@ fn serve_changed_roster(world: &OrderWorld, change: impl FnOnce(&mut Roster)) ->
     )
 }
 
-// spec: LC-90
 #[test]
 fn unauthorized_signer_is_refused_before_order_is_shown() {
     let world = world();
@@ -79,7 +78,6 @@ fn unauthorized_signer_is_refused_before_order_is_shown() {
     }
 }
 
-// spec: LC-90
 #[test]
 fn expired_order_is_not_shown() {
     let world = world();
@@ -100,7 +98,6 @@ fn expired_order_is_not_shown() {
     server.finish();
 }
 
-// spec: LC-91
 #[test]
 fn failure_after_showing_an_order_reports_signing_outcome() {
     let world = world();
@@ -177,7 +174,6 @@ fn failure_after_showing_an_order_reports_signing_outcome() {
     server.finish();
 }
 
-// spec: LC-92
 #[test]
 fn bundle_rollback_is_rejected() {
     let world = world();
@@ -227,7 +223,6 @@ fn bundle_rollback_is_rejected() {
 }
 
 /// Two fleets with one key, in hand-written contexts.
-// spec: LC-92
 #[test]
 fn marks_are_per_fleet_and_survive_concurrent_runs() {
     let world = world();

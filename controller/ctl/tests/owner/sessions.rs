@@ -6,7 +6,6 @@ use std::os::unix::fs::DirBuilderExt as _;
 use crate::server::{Caller, ScriptedController, refusal, respond_with, step};
 use crate::workstation::{Workstation, path_arg, program, refusal_code, roster_view, world};
 
-// spec: LC-754
 #[test]
 fn an_older_controller_is_read_with_the_owner_key() {
     let world = world();

@@ -15,7 +15,6 @@ fn fetch(draft: &Draft) -> Step {
     respond_with(format!("{LIST}/{}", draft.parse().unwrap().verification_code()), &unsigned_view(draft.clone()))
 }
 
-// spec: LC-701
 #[test]
 fn a_prefix_signs_only_an_order_that_was_read() {
     let world = world();
@@ -35,7 +34,6 @@ fn a_prefix_signs_only_an_order_that_was_read() {
     server.finish();
 }
 
-// spec: LC-705
 #[test]
 fn sign_without_a_code_asks_about_each_waiting_order() {
     let world = world();
@@ -59,7 +57,6 @@ fn sign_without_a_code_asks_about_each_waiting_order() {
     assert!(signature.line.contains(new.parse().unwrap().verification_code().as_str()), "{signature:?}");
 }
 
-// spec: LC-702
 #[test]
 fn completion_needs_neither_the_key_nor_the_controller() {
     let world = world();

@@ -44,7 +44,6 @@ fn code_of(draft: &Draft) -> String {
     draft.parse().unwrap().verification_code().to_string()
 }
 
-// spec: LC-1100
 #[test]
 fn exec_screen_has_four_lines_and_no_hash() {
     let world = world();
@@ -59,7 +58,6 @@ fn exec_screen_has_four_lines_and_no_hash() {
 }
 
 /// Even a person who reads it cannot tell who has the token.
-// spec: JT-15
 #[test]
 fn join_token_drafted_by_the_controller_is_never_signed() {
     let world = world();
@@ -90,7 +88,6 @@ fn collect_commands_with_yes(site: &Workstation, command: &[&str], found: &mut B
 
 /// The controller offers its own draft of every kind, and gives the typed name `web-1` to a node that the worker knows as
 /// `n7`. A call beyond the script, such as a signature, fails the test.
-// spec: LC-1102
 #[test]
 fn yes_signs_nothing_that_a_lying_controller_chose() {
     let world = world();
@@ -206,7 +203,6 @@ fn yes_signs_nothing_that_a_lying_controller_chose() {
     assert_eq!(all, covered, "a new command with --yes needs a row");
 }
 
-// spec: LC-1103
 #[test]
 fn draft_that_the_controller_should_refuse_is_not_signed() {
     let mut world = Arc::into_inner(world()).unwrap();
@@ -237,7 +233,6 @@ fn draft_that_the_controller_should_refuse_is_not_signed() {
     }
 }
 
-// spec: LC-1103
 #[test]
 fn second_signature_is_announced_only_after_a_first() {
     let world = world();
@@ -250,7 +245,6 @@ fn second_signature_is_announced_only_after_a_first() {
     }
 }
 
-// spec: LC-1104
 #[test]
 fn order_that_was_not_given_exits_with_64_or_more() {
     let world = world();
@@ -280,7 +274,6 @@ fn order_that_was_not_given_exits_with_64_or_more() {
     }
 }
 
-// spec: LC-1105
 #[test]
 fn node_name_is_not_taken_for_a_script_file() {
     let world = world();
@@ -295,7 +288,6 @@ fn node_name_is_not_taken_for_a_script_file() {
     }
 }
 
-// spec: LC-1106
 #[test]
 fn all_warns_about_nodes_that_the_controller_omits() {
     let world = world();
@@ -313,7 +305,6 @@ fn all_warns_about_nodes_that_the_controller_omits() {
     }
 }
 
-// spec: LC-1120, LC-1121
 #[test]
 fn barred_or_offline_node_is_removed_at_once() {
     let world = world();
@@ -333,7 +324,6 @@ fn barred_or_offline_node_is_removed_at_once() {
     }
 }
 
-// spec: LC-1121
 #[test]
 fn removal_that_the_controller_delays_is_no_success() {
     let world = world();
@@ -347,7 +337,6 @@ fn removal_that_the_controller_delays_is_no_success() {
     assert_exit(&site.run(&["nodes", "remove", "n7", "--yes"]), 2, "not been removed");
 }
 
-// spec: LC-365
 #[test]
 fn removal_that_the_worker_ignores_is_no_success() {
     let world = world();
@@ -356,7 +345,6 @@ fn removal_that_the_worker_ignores_is_no_success() {
     assert_exit(&site.run(&["nodes", "remove", "n7", "--yes"]), 2, "not confirmed");
 }
 
-// spec: LC-1122
 #[test]
 fn name_that_only_the_worker_knows_needs_replaces() {
     let world = world();

@@ -49,7 +49,6 @@ pub(crate) fn serve_archive(code: &VerificationCode, compose: &str) -> Step {
     respond_with(format!("GET /api/host/orders/{code}/archive?after=0"), &chunk)
 }
 
-// spec: SK-54
 #[test]
 fn second_owner_signs_a_revision_only_as_shown() {
     let world = world();
@@ -87,7 +86,6 @@ pub(crate) fn write_stack(site: &Workstation) -> String {
     path_arg(&site.path("shop")).to_owned()
 }
 
-// spec: SK-51, SK-56
 #[test]
 fn deploy_sends_nothing_for_a_substituted_node_key() {
     let world = world();
@@ -105,7 +103,6 @@ fn deploy_sends_nothing_for_a_substituted_node_key() {
     assert!(shown.contains("--name blog") && shown.contains("compose.yaml:2"), "{shown}");
 }
 
-// spec: SK-57
 #[test]
 fn deploy_does_not_expose_a_removed_owners_secret() {
     let world = world();
@@ -122,7 +119,6 @@ fn deploy_does_not_expose_a_removed_owners_secret() {
     assert!(output_text(&output).contains("--secret compose.yaml"));
 }
 
-// spec: SK-57
 #[test]
 fn unattended_deploy_needs_to_know_the_earlier_secrets() {
     let world = world();

@@ -6,7 +6,6 @@ use lucia_people::token::{TokenForm, TokenSecret};
 use crate::server::{Caller, ScriptedController, respond_with, step};
 use crate::workstation::{Workstation, assert_exit, output_text, world};
 
-// spec: AP-29
 #[test]
 fn token_is_created_shown_once_and_removed_by_name() {
     let world = world();
@@ -59,7 +58,6 @@ fn token_is_created_shown_once_and_removed_by_name() {
     assert_exit(&site.run(&["token", "add", "--help"]), 0, "luciactl account token add prometheus");
 }
 
-// spec: AP-9
 #[test]
 fn node_list_is_paged_and_repeating_pages_are_rejected() {
     let world = world();

@@ -66,7 +66,6 @@ pub(crate) fn rollout_json(waves: &[&str]) -> String {
     format!(r#"{{"code":"1a2b-3c4d-5e6f",{RULES},"waves":[{}]}}"#, waves.join(","))
 }
 
-// spec: CP-1
 #[test]
 fn updates_services_and_usage_are_shown() {
     let world = world();
@@ -109,7 +108,6 @@ fn updates_services_and_usage_are_shown() {
     assert_exit(&site.run(&["node", name]), 0, "/var: 75 %");
 }
 
-// spec: CP-2
 #[test]
 fn check_waits_for_the_new_count() {
     let world = world();
@@ -135,7 +133,6 @@ fn check_waits_for_the_new_count() {
     }
 }
 
-// spec: CP-3, LC-1101
 #[test]
 fn waves_are_confirmed_once_and_offline_nodes_go_last() {
     let world = world();
@@ -181,7 +178,6 @@ fn waves_are_confirmed_once_and_offline_nodes_go_last() {
     }
 }
 
-// spec: CP-4
 #[test]
 fn controller_cannot_slip_an_order_into_a_rollout() {
     let world = world();
@@ -216,7 +212,6 @@ fn controller_cannot_slip_an_order_into_a_rollout() {
     }
 }
 
-// spec: CP-5
 #[test]
 fn result_follows_all_waves_and_says_why_they_stopped() {
     let world = world();
@@ -270,7 +265,6 @@ fn serve_order(view: &DraftView) -> Step {
     respond_with("GET /api/host/orders/*", view)
 }
 
-// spec: WV-50, WV-61
 #[test]
 fn retry_repeats_only_what_an_owner_had_signed() {
     let world = world();
@@ -321,7 +315,6 @@ fn retry_repeats_only_what_an_owner_had_signed() {
     }
 }
 
-// spec: WV-60
 #[test]
 fn long_script_is_sent_once_for_all_waves() {
     let world = world();
@@ -335,7 +328,6 @@ fn long_script_is_sent_once_for_all_waves() {
     assert!(sent.len() < 2 * script.len() && drafts.len() == 2 && drafts.iter().all(|draft| draft.parse().is_ok()));
 }
 
-// spec: WV-62
 #[test]
 fn stop_finds_the_running_wave_by_any_code() {
     let world = world();
@@ -375,7 +367,6 @@ fn stop_finds_the_running_wave_by_any_code() {
     }
 }
 
-// spec: CP-6
 #[test]
 fn follow_prints_each_line_once_across_outages() {
     let world = world();

@@ -31,7 +31,6 @@ fn enrollment_request(desired: &CertificateRequest, expires_at: UnixTime) -> Enr
     }
 }
 
-// spec: QU-19
 #[test]
 fn open_request_refuses_any_differing_field() {
     let now = UnixTime::from_secs(1_000_000);
@@ -58,7 +57,6 @@ fn open_request_refuses_any_differing_field() {
     assert!(REQUEST_LIFETIME <= REQUEST_LIFETIME_MAX);
 }
 
-// spec: QU-9
 #[test]
 fn symlinked_or_world_writable_answer_is_rejected() {
     use crate::parts::tests::bench::World;

@@ -1,5 +1,5 @@
 //! Words answers about orders for `luciactl` 0.3, which fails on a kind, state, stage or code that it does not know
-//! (VE-411).
+//!.
 
 use http::{HeaderMap, header};
 use lucia_proto::orders::{OrderCode, OrderKind};
@@ -80,7 +80,6 @@ mod tests {
         value
     }
 
-    // spec: VE-411
     #[test]
     fn the_baseline_gets_only_words_that_it_knows() {
         let view = |state, stages: [&str; 4], refused| {

@@ -90,7 +90,6 @@ mod tests {
 
     use super::*;
 
-    // spec: AP-9
     #[test]
     fn nodes_query_accepts_after_and_limit() {
         let accepted = PeopleCall::Nodes.row().query;
@@ -117,7 +116,6 @@ mod tests {
         }
     }
 
-    // spec: HT-13
     #[test]
     fn events_query_accepts_after_limit_and_wait() {
         let accepted = PeopleCall::Events.row().query;

@@ -51,7 +51,6 @@ fn missing_members(root: &Value, schema: &Value, value: &Value) -> Vec<String> {
     lacking
 }
 
-// spec: AP-4
 #[test]
 fn schemas_and_parsers_accept_the_same_values() {
     let root = committed_description();
@@ -106,7 +105,6 @@ fn schemas_and_parsers_accept_the_same_values() {
     assert!(checks > 2000, "{checks}");
 }
 
-// spec: AP-5
 #[test]
 fn schemas_are_valid_and_use_only_known_keywords() {
     const KEYWORDS: &str = "$ref additionalProperties anyOf const contentEncoding default description enum format items \

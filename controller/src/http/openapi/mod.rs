@@ -216,14 +216,12 @@ fn committed_description() -> Value {
     serde_json::from_slice(super::calls::DESCRIPTION).unwrap()
 }
 
-// spec: AP-1
 #[test]
 fn committed_description_is_up_to_date() {
     let made = serde_json::to_string_pretty(&description()).unwrap() + "\n";
     expect_test::expect_file!["../../../openapi.json"].assert_eq(&made);
 }
 
-// spec: VE-405
 #[test]
 fn unknown_members_are_ignored_in_responses_refused_in_forms() {
     let takes: BTreeSet<_> = PeopleCall::ALL.iter().filter_map(|call| schema_names(*call).0).collect();
@@ -238,7 +236,6 @@ fn unknown_members_are_ignored_in_responses_refused_in_forms() {
     }
 }
 
-// spec: AP-2
 #[test]
 fn description_lists_exactly_the_people_calls() {
     let committed = committed_description();
@@ -260,7 +257,6 @@ fn description_lists_exactly_the_people_calls() {
     assert_eq!(calls.sum::<usize>(), ids.len(), "there is nothing else in it");
 }
 
-// spec: AP-3
 #[test]
 fn codes_match_their_status_and_lists_are_bounded() {
     let committed = committed_description();

@@ -22,7 +22,6 @@ fn with_app_state(test: impl AsyncFnOnce(AppState)) {
     runtime.enable_time().start_paused(true).max_blocking_threads(1).build().unwrap().block_on(test(state));
 }
 
-// spec: HT-500
 #[test]
 fn call_blocked_on_disk_times_out_after_one_minute() {
     for (seconds, status) in [(59, "HTTP/1.1 200"), (61, "HTTP/1.1 503")] {
@@ -44,7 +43,6 @@ fn call_blocked_on_disk_times_out_after_one_minute() {
     }
 }
 
-// spec: HT-501
 #[test]
 fn oversized_response_is_refused() {
     for (path, max) in [("/api/boot/challenge", ANSWER_MAX), ("/api/host/nodes", HOST_ANSWER_MAX)] {

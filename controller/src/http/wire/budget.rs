@@ -1,4 +1,4 @@
-//! The memory budget for bodies and answers, and how it is shared (H-2).
+//! The memory budget for bodies and answers, and how it is shared.
 //!
 //! A body is charged as it arrives, so a request head takes nothing. Unauthenticated callers share part of the budget,
 //! and when there is no room their oldest unfinished body gives way. The last part is a floor for each proven caller.
@@ -290,7 +290,6 @@ mod tests {
         }
     }
 
-    // spec: HT-213
     #[test]
     fn strangers_cannot_exhaust_the_reserved_or_others_shares() {
         let budget = Arc::<MemoryBudget>::default();
@@ -317,7 +316,6 @@ mod tests {
         assert_eq!([usage.all, usage.unproven, usage.strangers, usage.by_account.len(), usage.charges.len()], [0; 5]);
     }
 
-    // spec: HT-213
     #[test]
     fn known_callers_are_limited_after_their_first_reservation() {
         let budget = Arc::<MemoryBudget>::default();
@@ -328,7 +326,6 @@ mod tests {
         drop((large, reservations));
     }
 
-    // spec: HT-1155
     #[test]
     fn proven_callers_keep_a_floor_in_an_exhausted_budget() {
         let budget = Arc::<MemoryBudget>::default();
@@ -341,7 +338,6 @@ mod tests {
         assert!(floors.iter().all(Result::is_ok));
     }
 
-    // spec: HT-1155
     #[test]
     fn oldest_unfinished_body_of_largest_account_gives_way() {
         let budget = Arc::<MemoryBudget>::default();

@@ -86,7 +86,6 @@ impl DownloadSlot {
 mod tests {
     use super::*;
 
-    // spec: AF-46
     #[test]
     fn downloads_are_bounded_in_total_and_per_node() {
         let downloads = Arc::<Downloads>::default();

@@ -1,4 +1,4 @@
-//! Connection limits, and how connections are shared (H-2).
+//! Connection limits, and how connections are shared.
 //!
 //! A share is reserved for addresses from which a node recently authenticated, so a flood from elsewhere costs no known
 //! node a heartbeat. Dropping the [`ConnectionPermit`] releases the slot, however a connection ends.

@@ -1,4 +1,4 @@
-//! Scans the raw bytes of each request head before they are parsed (H-3..H-5, B-35).
+//! Scans the raw bytes of each request head before they are parsed.
 //!
 //! A parser resolves ambiguities silently: hyper drops a Content-Length that follows a Transfer-Encoding or repeats an
 //! equal one, and accepts a bare line feed as a line ending. A proxy in front may have resolved them differently, so an
@@ -258,9 +258,8 @@ mod tests {
         format!("POST /api/boot/discover HTTP/1.1\r\nHost: c.example\r\n{headers}\r\n").into_bytes()
     }
 
-    // spec: HT-3
     #[test]
-    fn h_3_a_body_has_one_length() {
+    fn a_body_has_one_length() {
         for (headers, want) in [
             ("", Framing::Length(0)),
             ("Content-Length: 3\r\n", Framing::Length(3)),
@@ -288,17 +287,15 @@ mod tests {
         }
     }
 
-    // spec: HT-4
     #[test]
-    fn h_4_a_request_has_one_host() {
+    fn a_request_has_one_host() {
         check(b"GET / HTTP/1.1\r\n\r\n", Framing::Bad(BadHead::Hosts));
         check(b"GET / HTTP/1.1\r\nHost: a\r\nhost: a\r\n\r\n", Framing::Bad(BadHead::Hosts));
         check(b"GET / HTTP/1.1\r\nHost: a\r\n\r\n", Framing::Length(0));
     }
 
-    // spec: HT-5
     #[test]
-    fn h_5_head_must_be_ascii_with_crlf() {
+    fn head_must_be_ascii_with_crlf() {
         for (head, reason) in [
             (&b"GET / HTTP/1.1\nHost: a\r\n\r\n"[..], BadHead::LineFeed),
             (b"GET / HTTP/1.1\r\nHost: a\n\r\n", BadHead::LineFeed),

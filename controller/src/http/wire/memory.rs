@@ -114,7 +114,6 @@ mod tests {
     /// The unit, as it is shipped.
     const UNIT: &str = include_str!("../../../../systemd/lucia-controller.service");
 
-    // spec: HT-214
     #[test]
     fn unit_memory_limit_leaves_headroom_over_defaults() {
         let given = UNIT.lines().find_map(|line| line.strip_prefix("MemoryMax=")?.strip_suffix('M'));
@@ -126,7 +125,6 @@ mod tests {
         assert!(usual * 2 > given, "the unit gives more than twice what is reckoned");
     }
 
-    // spec: RQ-40
     #[test]
     fn largest_fleet_gets_two_connections_per_node() {
         let files = UNIT.lines().find_map(|line| line.strip_prefix("LimitNOFILE=")).unwrap().parse().unwrap();
@@ -140,7 +138,6 @@ mod tests {
         assert!(connection_limit_warning(&config("[connections]\nmax = 8192"), files).is_some());
     }
 
-    // spec: HT-214
     #[test]
     fn settings_beyond_the_unit_limit_are_reported() {
         let text = |more: &str| format!("names = [\"controller.test\"]\n{more}");

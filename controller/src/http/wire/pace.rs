@@ -1,4 +1,4 @@
-//! A connection's stream and its deadlines (H-1).
+//! A connection's stream and its deadlines.
 //!
 //! hyper's header timeout also runs between requests, so with it either a node's connection dies between heartbeats or
 //! a slow head may take minutes. Instead the stream tracks its own phase: idle, in a head, working or answering. Each

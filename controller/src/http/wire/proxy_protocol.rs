@@ -155,7 +155,6 @@ mod tests {
         [&IPV4[..], &[0xea], &u16::try_from(value.len()).unwrap().to_be_bytes(), &value].concat()
     }
 
-    // spec: LB-2
     #[tokio::test]
     async fn header_gives_the_source_and_leaves_the_rest() {
         let client = |address: &str| ProxyHeader::Client(address.parse().unwrap());
@@ -177,7 +176,6 @@ mod tests {
         }
     }
 
-    // spec: LB-3
     #[tokio::test]
     async fn hostile_headers_are_refused() {
         let valid = header(0x21, 0x11, &IPV4);
@@ -201,7 +199,6 @@ mod tests {
         }
     }
 
-    // spec: LB-6
     #[tokio::test(start_paused = true)]
     async fn only_the_oldest_is_evicted_at_the_limit() {
         let mut pending = PendingHeaders::default();

@@ -136,7 +136,6 @@ mod tests {
         assert!(connections.all.subnets.is_empty() && connections.all.connections.is_empty());
     }
 
-    // spec: HT-1152
     #[tokio::test]
     async fn oldest_connection_of_the_busiest_network_is_evicted() {
         check(&[], "10.0.0.1", [None; 2]);

@@ -4,7 +4,6 @@ use lucia_proto::orders::ssh_key::BadSshKey;
 
 use super::*;
 
-// spec: PG-101
 #[test]
 fn order_list_shows_subject_and_reporting_nodes() {
     let mut line = draft_line(DraftState::Done);
@@ -24,7 +23,6 @@ fn order_list_shows_subject_and_reporting_nodes() {
     assert!(signed.contains(&format!("data-words=\"{}\"", escaped(&sentence))) && sentence.contains("immediately"));
 }
 
-// spec: PG-102
 #[test]
 fn key_form_has_the_controller_error_messages() {
     let (_, text) = documents().into_iter().find(|(name, _)| *name == "keys").unwrap();
@@ -42,7 +40,6 @@ fn key_form_has_the_controller_error_messages() {
     assert!(text.contains("data-kinds=\"ssh-ed25519 ecdsa-sha2-nistp256 ssh-rsa sk-ssh-ed25519@openssh.com"));
 }
 
-// spec: PG-103
 #[test]
 fn keys_page_offers_revocation_and_names_nodes_without_report() {
     let document = |has_keys| render(&KeysPage::new(frame("/keys"), &[node_states(has_keys)])).unwrap();
@@ -52,7 +49,6 @@ fn keys_page_offers_revocation_and_names_nodes_without_report() {
     }
 }
 
-// spec: CO-1207
 #[test]
 fn one_node_cannot_crowd_others_off_the_keys_page() {
     let (mut flooding, mut honest) = (node_states(true), node_states(true));
@@ -68,7 +64,6 @@ fn one_node_cannot_crowd_others_off_the_keys_page() {
     assert!(text.contains(&account) && text.contains("data-key=\"omitted\"") && text.matches("<tr").count() < 300);
 }
 
-// spec: PG-104
 #[test]
 fn audit_shows_time_and_links_only_existing_orders() {
     let line = draft_line(DraftState::Done);

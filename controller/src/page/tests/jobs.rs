@@ -59,7 +59,6 @@ pub(super) fn documents(frame: &PageContext) -> Vec<(&'static str, String)> {
     ]
 }
 
-// spec: SC-21
 #[test]
 fn only_owners_see_scripts_and_output() {
     let (owners, viewers) = (documents(&frame("")), documents(&snapshot::viewer("")));
@@ -69,7 +68,6 @@ fn only_owners_see_scripts_and_output() {
     expect_test::expect_file!["snapshots/jobs.txt"].assert_eq(&snapshot::join_states(&[owners, viewers].concat()));
 }
 
-// spec: AF-54
 #[test]
 fn stopped_agent_update_is_retried_only_with_luciactl() {
     let offers_retry = |frame: &PageContext, kind, stage: &str| {
@@ -106,7 +104,6 @@ fn stopped_agent_update_is_retried_only_with_luciactl() {
     assert_eq!(offers_retry(&snapshot::viewer(""), OrderKind::UpdateAgent, "failed"), (false, false));
 }
 
-// spec: SC-22
 #[test]
 fn large_job_shows_failures_first_and_links_the_rest() {
     let (fine, failed) = (exited(0), exited(1));
@@ -116,7 +113,6 @@ fn large_job_shows_failures_first_and_links_the_rest() {
     assert_eq!(text.matches("href=\"?node=").count(), 510);
 }
 
-// spec: PG-596
 #[test]
 fn failures_come_first_and_equal_output_is_shown_once() {
     let text = render_job(&frame(""), &[&exited(0), &exited(3), &exited(0)], "same-output");

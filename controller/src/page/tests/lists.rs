@@ -94,7 +94,6 @@ fn refusal_that_the_node_took_back_is_no_failure() {
     assert!(!audit(&entries).contains("tag bad"));
 }
 
-// spec: PG-35
 #[test]
 fn audit_pages_newest_first_and_links_preserve_filter() {
     let entries = numbered(vec![audit_entry(); 60]);
@@ -110,7 +109,6 @@ fn audit_pages_newest_first_and_links_preserve_filter() {
     assert!(result.contains("2 more calls") && refused.contains(">session</span>"), "{refused}");
 }
 
-// spec: PG-550
 #[test]
 fn folded_order_entries_still_show_refusals() {
     let entries = numbered([order_entries("one", 300), vec![audit_entry()]].concat());
@@ -127,7 +125,6 @@ fn folded_order_entries_still_show_refusals() {
     assert!(row_keys(&audit(&many)).len() == 50 && audit(&many).len() < 72 * 1024, "{}", audit(&many).len());
 }
 
-// spec: PG-551
 #[test]
 fn each_filter_of_the_audit_selects_its_entries() {
     let yesterday = AuditEntry { at: time(NOW - 20 * 3600 - 1), node: None, ..audit_entry() };
@@ -167,7 +164,6 @@ fn each_filter_of_the_audit_selects_its_entries() {
     assert!(!audit_with("q=%22%3E%3Cimg+src%3Dx%3E", &entries, &[]).contains("<img"));
 }
 
-// spec: PG-550, PG-551
 #[test]
 fn orders_filter_across_pages_and_rollouts_fold() {
     let mut lines = with_unique_codes(vec![draft_line(DraftState::Done); 120]);
@@ -191,7 +187,6 @@ fn orders_filter_across_pages_and_rollouts_fold() {
     assert!(search("after=1a2b-3c4d-5e6f", &lines, |search| search.to_csv_chunk()).is_none());
 }
 
-// spec: PG-553
 #[test]
 fn export_is_paged_and_escapes_formulas() {
     // Where a spreadsheet splits at semicolons, it ignores our quotes after the first cell.

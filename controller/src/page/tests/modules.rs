@@ -23,7 +23,6 @@ fn is_keyword(word: &str) -> bool {
     matches!(word, "async" | "function" | "function*" | "const" | "let" | "class")
 }
 
-// spec: PG-440
 #[test]
 fn module_imports_exist_and_have_no_cycles() {
     let texts: BTreeMap<&str, &str> =

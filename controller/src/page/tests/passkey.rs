@@ -25,7 +25,6 @@ pub(super) fn render_unsigned_order(
     render(&OrderPage::new(frame, &facts)).unwrap()
 }
 
-// spec: PG-86
 #[test]
 fn page_signing_needs_allowed_kind_and_order_passkey() {
     let mut world = OrderWorld::new(time(NOW));
@@ -72,7 +71,6 @@ pub(super) fn waiting_passkey() -> WaitingPasskey {
     WaitingPasskey { code: passkey().code, label: "<b>alice".parse().unwrap(), source: "2001:db8::/64".to_owned() }
 }
 
-// spec: PG-221
 #[test]
 fn owner_can_see_and_dismiss_waiting_passkeys() {
     let waiting = waiting_passkey();
@@ -89,7 +87,6 @@ fn owner_can_see_and_dismiss_waiting_passkeys() {
     }
 }
 
-// spec: PG-87
 #[test]
 fn only_owners_get_the_order_passkey_form() {
     let text = |frame: PageContext| render(&AccountPage::new(frame, "c.test", &[], &[], None)).unwrap();
@@ -109,7 +106,6 @@ fn only_owners_get_the_order_passkey_form() {
     }
 }
 
-// spec: PG-83
 #[test]
 fn delivered_order_says_it_cannot_be_recalled() {
     let roster = roster();
@@ -119,7 +115,6 @@ fn delivered_order_says_it_cannot_be_recalled() {
     assert!(signed(true).contains("data-handed-out") && !signed(false).contains("data-handed-out"));
 }
 
-// spec: PG-84
 #[test]
 fn a_node_says_whether_it_takes_orders() {
     let mut view = node_view();
@@ -148,7 +143,6 @@ fn a_node_says_whether_it_takes_orders() {
     }
 }
 
-// spec: AF-55
 #[test]
 fn order_with_files_is_never_offered_to_a_passkey() {
     let (mut world, kinds) = (OrderWorld::new(time(NOW)), [OrderKind::UpdateAgent]);

@@ -23,7 +23,6 @@ pub(super) fn varied_row(number: u32) -> ServerRow {
     row
 }
 
-// spec: PG-500
 #[test]
 fn the_worst_come_first_and_are_counted() {
     let mut rows: Vec<ServerRow> = (0..6).map(varied_row).collect();
@@ -50,7 +49,6 @@ fn the_worst_come_first_and_are_counted() {
     assert!(list.contains(&escaped(HOSTILE)) && !list.contains("<img"));
 }
 
-// spec: DB-61
 #[test]
 fn list_names_the_controllers_and_a_missing_standby() {
     let list = |second_role: &str, relay_problem: Option<&str>| {
@@ -69,7 +67,6 @@ fn list_names_the_controllers_and_a_missing_standby() {
     assert!(broken.contains("failover-2") && broken.contains("systemctl status") && !broken.contains("<img"));
 }
 
-// spec: BK-5, BK-15
 #[test]
 fn list_warns_of_an_expiring_ca_and_failed_backup() {
     let status = serde_json::json!({"rootExpiresAt": "2090-01-01T00:00:00Z", "caExpiresAt": time(NOW), "backup": {"failure": HOSTILE}});
@@ -91,7 +88,6 @@ fn listed_numbers(list: &str) -> Vec<u32> {
     list.split(">web-").skip(1).map(|rest| rest.split_once('<').unwrap().0.parse().unwrap()).collect()
 }
 
-// spec: PG-580
 #[test]
 fn large_fleet_is_paged_and_counted_whole() {
     let mut rows: Vec<ServerRow> = (0..20_000).map(varied_row).collect();
@@ -103,7 +99,6 @@ fn large_fleet_is_paged_and_counted_whole() {
     assert_eq!([500, 501].map(|count| listed_numbers(&paged_list(&rows[..count], None)).len()), [500, 100]);
 }
 
-// spec: PG-581
 #[test]
 fn query_searches_and_sorts_the_whole_fleet() {
     let mut rows: Vec<ServerRow> = (0..250).map(varied_row).collect();
@@ -135,7 +130,6 @@ fn query_searches_and_sorts_the_whole_fleet() {
     }
 }
 
-// spec: PG-506
 #[test]
 fn server_page_shows_kernel_orders_and_outages() {
     let document = |line: NodeLine| {

@@ -72,7 +72,6 @@ fn closed_window() -> OnboardingView {
     OnboardingView { window_expires_at: None, ..onboarding(vec![]) }
 }
 
-// spec: PG-12, PG-96, FC-19
 #[test]
 fn servers() {
     let none = rendered("no node, the window closed", ServersPage::new(frame("/"), &closed_window(), &[]));
@@ -96,7 +95,6 @@ fn servers() {
     expect_file!["snapshots/servers.txt"].assert_eq(&join_states(&[full_document("servers"), none, open, announced]));
 }
 
-// spec: PG-12, PG-32
 #[test]
 fn server() {
     let mut well = node_view();
@@ -116,7 +114,6 @@ fn server() {
     expect_file!["snapshots/server.txt"].assert_eq(&join_states(&[full_document("server"), bare, viewed]));
 }
 
-// spec: PG-97, PG-114
 #[test]
 fn machine_page() {
     let of = |name, machine: &MachineView, line: Option<&DraftLine>| {
@@ -144,7 +141,6 @@ fn machine_page() {
     ]));
 }
 
-// spec: PG-101
 #[test]
 fn orders() {
     let lines: Vec<DraftLine> = [DraftState::Drafted, DraftState::Signed, DraftState::Done, DraftState::Refused]
@@ -157,7 +153,6 @@ fn orders() {
     expect_file!["snapshots/orders.txt"].assert_eq(&join_states(&[all, none]));
 }
 
-// spec: PG-33, PG-83, PG-86, PG-101
 #[test]
 fn order() {
     let mut world = OrderWorld::new(time(NOW));
@@ -177,7 +172,6 @@ fn order() {
     ]));
 }
 
-// spec: PG-102, PG-103
 #[test]
 fn keys() {
     let none = rendered("none", KeysPage::new(frame("/keys"), &[]));
@@ -185,14 +179,12 @@ fn keys() {
     expect_file!["snapshots/keys.txt"].assert_eq(&join_states(&[full_document("keys"), unknown, none]));
 }
 
-// spec: PG-34, PG-99
 #[test]
 fn owners() {
     let none = rendered("no roster", OwnersPage::new(frame("/owners"), None, &[], None));
     expect_file!["snapshots/owners.txt"].assert_eq(&join_states(&[full_document("owners"), none]));
 }
 
-// spec: PG-35, PG-92
 #[test]
 fn audit() {
     let (empty, refused) = (("empty", lists::audit(&[])), ("refused", lists::audit(&[refused_in_a_session()])));
@@ -200,7 +192,6 @@ fn audit() {
     expect_file!["snapshots/audit.txt"].assert_eq(&join_states(&[full_document("audit"), refused, folded, empty]));
 }
 
-// spec: PG-12
 #[test]
 fn add_server() {
     let closed = rendered("closed", AddServerPage::new(frame("/add-server"), &closed_window(), &[]));
@@ -208,7 +199,6 @@ fn add_server() {
     expect_file!["snapshots/add-server.txt"].assert_eq(&join_states(&[full_document("add-server"), closed, viewed]));
 }
 
-// spec: JT-10
 #[test]
 fn join_tokens() {
     let empty = ("none, for a viewer", join_tokens::render_page(viewer("/join-tokens"), Some(&[])));
@@ -216,7 +206,6 @@ fn join_tokens() {
     expect_file!["snapshots/join-tokens.txt"].assert_eq(&join_states(&[full_document("join-tokens"), empty, unknown]));
 }
 
-// spec: PG-87, PG-221
 #[test]
 fn account() {
     let mut open = frame("/passkeys");
@@ -235,7 +224,6 @@ fn account() {
     ]));
 }
 
-// spec: PG-91
 #[test]
 fn removed() {
     expect_file!["snapshots/removed.txt"].assert_eq(&join_states(&[full_document("removed")]));

@@ -3,7 +3,6 @@
 use super::*;
 
 /// A machine whose request the worker refused permanently while its admission is unsigned.
-// spec: PG-341
 #[test]
 fn permanent_worker_refusal_replaces_the_signing_hint() {
     let mut machine = approved_machine();
@@ -22,7 +21,6 @@ fn permanent_worker_refusal_replaces_the_signing_hint() {
 }
 
 /// Its first half minute: it has a certificate but no heartbeat yet, then a heartbeat but no worker time yet.
-// spec: PG-342
 #[test]
 fn new_node_needs_no_attention_at_first() {
     use lucia_proto::base::limits::{LEAF_BACKDATE, LEAF_LIFETIME};
@@ -40,7 +38,6 @@ fn new_node_needs_no_attention_at_first() {
     }
 }
 
-// spec: PG-344
 #[test]
 fn stale_node_values_are_marked_in_the_list() {
     let document = |state: Liveness| {

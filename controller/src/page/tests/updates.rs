@@ -68,7 +68,6 @@ pub(super) fn documents(frame: &PageContext) -> Vec<(&'static str, String)> {
     ]
 }
 
-// spec: CP-10
 #[test]
 fn viewers_see_updates_and_usage_but_cannot_query() {
     for (name, text) in documents(&snapshot::viewer("")) {
@@ -81,7 +80,6 @@ fn viewers_see_updates_and_usage_but_cannot_query() {
     expect_test::expect_file!["snapshots/updates.txt"].assert_eq(&snapshot::join_states(&owners));
 }
 
-// spec: CP-10
 #[test]
 fn chart_has_a_gap_while_offline() {
     assert_eq!(
@@ -90,7 +88,6 @@ fn chart_has_a_gap_while_offline() {
     );
 }
 
-// spec: PG-510
 #[test]
 fn history_opens_at_shortest_complete_range() {
     let fitting = |days: u64| {
@@ -101,7 +98,6 @@ fn history_opens_at_shortest_complete_range() {
     assert_eq!([0, 1, 2, 7, 8, 31].map(fitting), [1, 1, 7, 7, 30, 30]);
 }
 
-// spec: CP-11
 #[test]
 fn the_updates_of_300_nodes_stay_under_150_kib() {
     let loaded = Asset::ALL.iter().filter(|asset| {

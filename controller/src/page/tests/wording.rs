@@ -16,7 +16,6 @@ pub(super) fn token() -> lucia_people::token::TokenView {
     ))
 }
 
-// spec: PG-93
 #[test]
 fn fingerprint_is_shown_in_rows_never_in_commands() {
     let print = "0123456789abcdef".repeat(4);
@@ -32,7 +31,6 @@ fn fingerprint_is_shown_in_rows_never_in_commands() {
     assert!(!script().contains("--fingerprint $"), "nor by what the script says");
 }
 
-// spec: PG-97
 #[test]
 fn machine_page_shows_only_the_next_step() {
     let document = |machine: &MachineView| render(&MachinePage::new(frame("/devices/{id}"), machine, None)).unwrap();
@@ -60,7 +58,6 @@ fn machine_page_shows_only_the_next_step() {
     }
 }
 
-// spec: PG-12
 #[test]
 fn chart_line_at_maximum_is_not_clipped() {
     let sample = from_json(&format!(
@@ -75,7 +72,6 @@ fn chart_line_at_maximum_is_not_clipped() {
     assert!(text.contains("points=\"300.0,0.0 ") && text.contains("viewBox=\"-2 -2 304 64\""), "{text}");
 }
 
-// spec: PG-92
 #[test]
 fn audit_shows_names_and_descriptions_beside_codes() {
     let node = node_line().node_id;
@@ -99,7 +95,6 @@ fn audit_shows_names_and_descriptions_beside_codes() {
     assert!(orders.contains("by alice<") && !orders.contains("owner:alice"), "{orders}");
 }
 
-// spec: PG-96
 #[test]
 fn the_list_counts_what_a_servers_document_lists() {
     let view = node_view();
@@ -131,7 +126,6 @@ fn the_list_counts_what_a_servers_document_lists() {
     assert!(list.contains("<strong>1</strong> attention") && list.contains("<title>(1) "), "{list}");
 }
 
-// spec: PG-99
 #[test]
 fn tokens_are_listed_with_add_and_remove_actions() {
     let with = |tokens: &[lucia_people::token::TokenView]| {
@@ -161,7 +155,6 @@ pub(super) fn order_nobody_left() -> String {
     render(&OrderPage::new(frame("/orders/{code}"), &facts)).unwrap()
 }
 
-// spec: PG-90
 #[test]
 fn order_without_remaining_nodes_names_the_removed() {
     let (line, text) = (nobody_left(), order_nobody_left());
@@ -193,7 +186,6 @@ pub(super) fn render_removed() -> String {
     render(&RemovedPage::new(frame("/servers/{id}"), &removed(), &[event()])).unwrap()
 }
 
-// spec: PG-91
 #[test]
 fn removed_node_page_shows_next_steps() {
     let text = render_removed();
@@ -207,7 +199,6 @@ fn removed_node_page_shows_next_steps() {
     }
 }
 
-// spec: PG-114
 #[test]
 fn machine_page_shows_name_disks_and_admission_first() {
     let waiting = draft_line(DraftState::Drafted);

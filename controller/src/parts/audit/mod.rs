@@ -292,7 +292,6 @@ mod tests {
     use crate::parts::tests::owners::{order_world, publish_roster};
     use lucia_proto::base::limits::AUDIT_HEAD_INTERVAL;
 
-    // spec: PG-552
     #[test]
     fn search_is_bounded_and_resumes_without_gaps() {
         let world = World::new();
@@ -319,7 +318,6 @@ mod tests {
         assert_eq!(audit.scan_backward(u64::MAX, u64::MAX, |_| true).unwrap(), Some(last - SEARCH_SHORT + 1));
     }
 
-    // spec: AU-50
     #[test]
     fn audit_head_is_published_at_start_and_after_changes() {
         let world = World::new();

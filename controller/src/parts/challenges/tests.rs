@@ -10,7 +10,6 @@ fn challenges() -> (Challenges, Scope, IpAddr) {
     (challenges, scope, "192.0.2.1".parse().unwrap())
 }
 
-// spec: CH-3
 #[test]
 fn each_bit_of_an_id_is_sealed() {
     let (challenges, scope, from) = challenges();
@@ -45,7 +44,6 @@ fn nonce_matches_the_issued_one_and_is_unique() {
     assert_ne!(a.challenge_id, b.challenge_id);
 }
 
-// spec: CH-222
 #[test]
 fn discoveries_of_all_strangers_together_are_bounded() {
     let (challenges, _, _) = challenges();
@@ -60,9 +58,8 @@ fn discoveries_of_all_strangers_together_are_bounded() {
     challenges.consume(&id, ChallengeUser::Machine(&"0123456789abcdef0123456789abcdef".parse().unwrap())).unwrap();
 }
 
-// spec: CH-2
 #[test]
-fn s_3_challenge_verified_twice_is_consumed_once() {
+fn challenge_verified_twice_is_consumed_once() {
     let (challenges, scope, from) = challenges();
     let id = challenges.issue(&scope, from).challenge_id;
     let whose = ChallengeUser::Stranger(Source::from_address(from));
@@ -74,7 +71,6 @@ fn s_3_challenge_verified_twice_is_consumed_once() {
     assert_eq!(challenges.verify_and_derive_nonce(&id, &scope, from).unwrap_err().code, Code::ChallengeRefused);
 }
 
-// spec: CH-8
 #[test]
 fn challenge_pruned_after_verification_is_not_accepted() {
     let clock = Arc::new(ManualClock::at(UnixTime::from_secs(1_795_982_400)));

@@ -101,7 +101,7 @@ impl Fleet {
     }
 
     /// Whether the clock is days behind this controller's own last write, as after a boot before the time is set. No
-    /// certificate is checked against such a clock (F-8).
+    /// certificate is checked against such a clock.
     fn is_clock_behind(&self, now: UnixTime) -> bool {
         self.journal
             .snapshot()

@@ -72,7 +72,6 @@ mod tests {
 
     use super::*;
 
-    // spec: DB-66
     #[test]
     fn batches_are_bounded_and_lose_no_call() {
         let (running, (results, answers)) = ([OrderId::from_head_json("{}")].into_iter().collect(), Default::default());

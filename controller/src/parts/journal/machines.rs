@@ -102,7 +102,7 @@ fn add_machine(journal: &mut Journal, id: &NodeId, discovery: Discovery<'_>, now
     append_event(journal, now, AuditAction::Discovered, MACHINE, Some(id), None)
 }
 
-/// Refuses a source with many machines awaiting a decision, so that one host cannot fill the registry.
+/// Refuses a source with many machines awaiting a decision, so that one host cannot fill the registry.
 fn check_source_limit(journal: &Journal, address: IpAddr, now: UnixTime) -> Result<(), Refusal> {
     let waits = |machine: &&MachineRow| machine.phase == MachinePhase::Discovered && machine.expires_at > now;
     let from_here = |machine: &&MachineRow| Source::from_address(machine.address) == Source::from_address(address);

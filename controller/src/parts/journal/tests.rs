@@ -15,7 +15,6 @@ fn discovery(machine: &Machine) -> Discovery<'_> {
     }
 }
 
-// spec: JO-19
 #[test]
 fn verification_code_collision_is_refused() {
     let (machine, other) = (Machine::new(1), Machine::new(2));

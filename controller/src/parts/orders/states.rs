@@ -540,7 +540,6 @@ mod tests {
         all.last_report(&node).unwrap().report.clone()
     }
 
-    // spec: CO-1207
     #[test]
     fn huge_reports_are_cut_and_crowd_out_no_usual_one() {
         let (mut all, huge, usual) = (NodeReports::default(), report(STATUS_ENTRIES_MAX), report(20));

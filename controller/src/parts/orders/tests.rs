@@ -62,7 +62,6 @@ fn nth_draft(fleet: &OrderWorld, n: u64) -> Draft {
     })
 }
 
-// spec: CO-9, PG-102
 #[test]
 fn signable_draft_is_accepted_once() {
     let (world, mut fleet) = world_with_owners();
@@ -122,7 +121,6 @@ fn signable_draft_is_accepted_once() {
     assert_refused(world.parts.orders.add_draft(third, &OPERATOR), Code::NoRoster, "");
 }
 
-// spec: CO-10
 #[test]
 fn draft_becomes_an_order_with_enough_signatures() {
     let (world, mut fleet) = world_with_owners();
@@ -191,7 +189,6 @@ fn draft_becomes_an_order_with_enough_signatures() {
     );
 }
 
-// spec: CO-22
 #[test]
 fn index_is_built_without_the_relay_lock() {
     let (world, fleet) = world_with_owners();
@@ -207,7 +204,6 @@ fn index_is_built_without_the_relay_lock() {
     assert!(index.decisions.is_empty());
 }
 
-// spec: CO-12
 #[test]
 fn signed_order_survives_a_crash_at_every_step() {
     let begin = || {
@@ -243,7 +239,6 @@ fn signed_order_survives_a_crash_at_every_step() {
     }
 }
 
-// spec: CO-12
 #[test]
 fn damaged_order_prevents_startup_with_a_hint() {
     let (mut world, fleet) = world_with_owners();

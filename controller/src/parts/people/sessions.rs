@@ -161,7 +161,6 @@ mod tests {
         Some(Role::Owner)
     }
 
-    // spec: PG-5
     #[test]
     fn session_ends_on_idle_timeout_lifetime_or_role_change() {
         let mut sessions = Sessions::default();
@@ -186,7 +185,6 @@ mod tests {
         }
     }
 
-    // spec: PG-6
     #[test]
     fn ninth_session_evicts_the_least_recently_used() {
         let mut sessions = Sessions::default();

@@ -123,7 +123,6 @@ mod tests {
         json::to_string(value).unwrap().into_bytes()
     }
 
-    // spec: CO-2
     #[test]
     fn foreign_or_older_roster_is_rejected() {
         let mut world = OrderWorld::new(NOW);
@@ -168,8 +167,7 @@ mod tests {
         assert!(refused.is_empty() && same.unwrap().roster.unwrap().version() == 5);
     }
 
-    /// Threat W: a stolen worker key signs a version that no honest roster will ever reach.
-    // spec: CO-90
+    /// A stolen worker key signs a version that no honest roster will ever reach.
     #[test]
     fn retiring_a_worker_resets_the_roster_version_floor() {
         let mut world = OrderWorld::new(NOW);

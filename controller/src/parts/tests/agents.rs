@@ -34,7 +34,6 @@ fn agents(world: &World) -> Vec<AgentLine> {
     world.parts.fleet.agents_after(None, 1000).agents
 }
 
-// spec: VE-404
 #[test]
 fn version_and_rules_are_those_of_the_last_heartbeat() {
     let world = World::new();
@@ -70,7 +69,6 @@ fn version_and_rules_are_those_of_the_last_heartbeat() {
     assert_eq!(agents(&world)[0].version, None);
 }
 
-// spec: VE-404
 #[test]
 fn agents_come_by_name_and_in_parts() {
     let world = World::new();
@@ -86,7 +84,6 @@ fn agents_come_by_name_and_in_parts() {
     assert!(rest.agents[0].hostname > next);
 }
 
-// spec: LC-265
 #[test]
 fn views_sort_naturally_and_pages_sort_by_bytes() {
     let world = World::new();
@@ -101,7 +98,6 @@ fn views_sort_naturally_and_pages_sort_by_bytes() {
     assert_eq!([&nodes.nodes[0].node_id, &agents.agents[0].node_id], [two.id(); 2]);
 }
 
-// spec: AF-56, AF-57
 #[test]
 fn views_show_builds_and_a_rollback_needs_attention() {
     let world = World::new();

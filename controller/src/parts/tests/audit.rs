@@ -42,7 +42,6 @@ fn audit_entries(world: &World) -> Vec<AuditEntry> {
     world.parts.audit.entries_after(0, AUDIT_PER_ANSWER_MAX).unwrap().entries
 }
 
-// spec: AU-5, DB-2
 #[test]
 fn audit_log_survives_a_crash_at_every_step() {
     let steps = {
@@ -74,7 +73,6 @@ fn audit_log_survives_a_crash_at_every_step() {
     }
 }
 
-// spec: AU-6
 #[test]
 fn unwritable_audit_log_blocks_changes() {
     let world = World::new();
@@ -98,7 +96,6 @@ fn unwritable_audit_log_blocks_changes() {
     assert_eq!(results, [Some(Code::PersistenceFailed), None]);
 }
 
-// spec: AU-7
 #[test]
 fn tampering_prevents_startup_until_the_log_is_discarded() {
     let world = World::new();
@@ -129,7 +126,6 @@ fn tampering_prevents_startup_until_the_log_is_discarded() {
     open_window_audited(&world.restart()).unwrap();
 }
 
-// spec: AU-40
 #[test]
 fn start_verifies_only_the_lines_since_the_anchor() {
     let world = World::new();
@@ -148,7 +144,6 @@ fn start_verifies_only_the_lines_since_the_anchor() {
     assert!(matches!(start_error(&world), OpenError::Audit(AuditLogError::Damaged(_))));
 }
 
-// spec: AU-8
 #[test]
 fn audit_pages_can_start_at_any_entry() {
     let world = World::new();
@@ -178,7 +173,6 @@ fn audit_pages_can_start_at_any_entry() {
     }
 }
 
-// spec: AU-9
 #[test]
 fn order_is_audited_from_draft_to_outcome() {
     use lucia_proto::base::bounded::Version;
@@ -221,7 +215,6 @@ fn order_is_audited_from_draft_to_outcome() {
     assert_eq!(entries, want);
 }
 
-// spec: AU-41
 #[test]
 fn refusals_beyond_ten_per_minute_share_one_line() {
     let world = World::new();

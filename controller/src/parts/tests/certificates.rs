@@ -15,9 +15,8 @@ fn assert_identity_invalid(answer: Result<(), Refusal>) -> String {
     refusal.message
 }
 
-// spec: CE-30
 #[test]
-fn c_hostile_certificates_are_refused_and_change_nothing() {
+fn hostile_certificates_are_refused_and_change_nothing() {
     let world = World::new();
     let machine = world.node(1);
     let journal = world.journal_bytes();
@@ -42,17 +41,16 @@ fn c_hostile_certificates_are_refused_and_change_nothing() {
             }
         }
     }
-    // An expired but otherwise valid certificate may renew; see RN-2.
-    assert_eq!(lapsed, ["C-9 over", "C-10 authority over"]);
+    // An expired but otherwise valid certificate may renew.
+    assert_eq!(lapsed, ["over", "authority over"]);
     assert_eq!(messages.len(), 1);
     assert_eq!(world.journal_bytes(), journal);
     assert_eq!(world.parts.node_view(machine.id()).unwrap().node.last_seen_at, seen);
     machine.heartbeat(&world).unwrap();
 }
 
-// spec: PR-9
 #[test]
-fn s_11_identity_failures_are_indistinguishable() {
+fn identity_failures_are_indistinguishable() {
     let world = World::new();
     let (machine, other) = (world.node(1), world.node(2));
     let stranger = Machine::new(50);
@@ -101,7 +99,6 @@ fn s_11_identity_failures_are_indistinguishable() {
     world.parts.handle_heartbeat(machine.id(), &machine.heartbeat_call(&challenge), machine.from).unwrap();
 }
 
-// spec: HB-22
 #[test]
 fn steady_heartbeat_costs_one_verification_and_no_write() {
     let world = World::new();
@@ -122,7 +119,6 @@ fn steady_heartbeat_costs_one_verification_and_no_write() {
     assert_identity_invalid(machine.heartbeat(&world));
 }
 
-// spec: PR-10
 #[test]
 fn malformed_proof_is_refused_before_verification() {
     let world = World::new();
@@ -159,7 +155,6 @@ fn malformed_proof_is_refused_before_verification() {
     assert_eq!(world.parts.counters().public_key_operations, before);
 }
 
-// spec: PR-11
 #[test]
 fn machine_call_requires_the_machines_own_key() {
     let world = World::new();

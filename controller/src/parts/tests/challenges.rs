@@ -1,4 +1,4 @@
-//! Threats S-4, S-5, S-6 and S-7, through the parts' interface.
+//! Misused challenges, through the parts' interface.
 
 use std::net::IpAddr;
 
@@ -8,9 +8,8 @@ use lucia_proto::base::time::Clock as _;
 
 use super::bench::{Machine, World, refusal_code};
 
-// spec: CH-4
 #[test]
-fn s_4_challenge_is_bound_to_node_and_process() {
+fn challenge_is_bound_to_node_and_process() {
     let world = World::new();
     let (a, b) = (world.node(1), world.node(2));
     let operations = world.parts.counters().public_key_operations;
@@ -35,9 +34,8 @@ fn s_4_challenge_is_bound_to_node_and_process() {
     a.heartbeat(&world).unwrap();
 }
 
-// spec: CH-5
 #[test]
-fn s_5_challenge_lifetime_ignores_the_wall_clock() {
+fn challenge_lifetime_ignores_the_wall_clock() {
     for (wait, wall, ok) in
         [(119, 0, true), (121, 0, false), (119, 3600, true), (121, -3600, false), (119, -3600, true)]
     {
@@ -53,9 +51,8 @@ fn s_5_challenge_lifetime_ignores_the_wall_clock() {
     }
 }
 
-// spec: CH-6
 #[test]
-fn s_6_the_source_address_binds_by_setting() {
+fn the_source_address_binds_by_setting() {
     let v4: IpAddr = "192.0.2.10".parse().unwrap();
     let mapped: IpAddr = "::ffff:192.0.2.10".parse().unwrap();
     let other: IpAddr = "192.0.2.11".parse().unwrap();
@@ -82,9 +79,8 @@ fn s_6_the_source_address_binds_by_setting() {
     }
 }
 
-// spec: CH-7
 #[test]
-fn s_7_issuing_challenges_stores_nothing() {
+fn issuing_challenges_stores_nothing() {
     let world = World::new();
     let machine = world.node(1);
     let used = world.parts.counters().used_challenges;
@@ -99,7 +95,6 @@ fn s_7_issuing_challenges_stores_nothing() {
     machine.heartbeat(&world).unwrap();
 }
 
-// spec: CH-8
 #[test]
 fn used_challenges_are_pruned_after_two_minutes() {
     let world = World::new();
@@ -123,7 +118,6 @@ fn used_challenges_are_pruned_after_two_minutes() {
     );
 }
 
-// spec: CH-9
 #[test]
 fn node_is_limited_to_ten_proofs_per_second() {
     let world = World::new();

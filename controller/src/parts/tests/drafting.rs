@@ -9,7 +9,6 @@ use super::bench::{World, refusal_code};
 use super::owners::{order_world, publish_roster};
 use crate::parts::Requester;
 
-// spec: PG-441
 #[test]
 fn form_becomes_a_canonical_draft_of_its_owner() {
     let world = World::new();

@@ -27,7 +27,6 @@ pub(crate) fn stopped(world: World) -> World {
     World { scratch, clock, ca, config, parts: elsewhere.parts }
 }
 
-// spec: JO-10
 #[test]
 fn a_second_controller_is_refused_naming_the_first() {
     let world = World::new();
@@ -37,9 +36,8 @@ fn a_second_controller_is_refused_naming_the_first() {
     assert!(text.contains(".onboarding.lease") && text.contains("pid"), "{text}");
 }
 
-// spec: JO-11
 #[test]
-fn f_10_damaged_export_prevents_startup() {
+fn damaged_export_prevents_startup() {
     let world = World::new();
     let machine = world.node(1);
     let world = stopped(world);
@@ -70,7 +68,6 @@ fn f_10_damaged_export_prevents_startup() {
     assert!(path.exists() && world.phase(&machine) == Some(P::Managed));
 }
 
-// spec: DB-1
 #[test]
 fn lost_or_foreign_database_is_never_recreated() {
     let world = World::new();
@@ -107,7 +104,6 @@ fn lost_or_foreign_database_is_never_recreated() {
     assert_eq!(world.restart().phase(&machine), Some(P::Managed));
 }
 
-// spec: DB-7
 #[test]
 fn restore_over_a_crashed_site_replays_no_later_log() {
     let copy = |world: &World| -> Vec<_> {
@@ -122,7 +118,6 @@ fn restore_over_a_crashed_site_replays_no_later_log() {
     assert_eq!(world.rows(Table::Machines).len(), 0);
 }
 
-// spec: JO-45
 #[test]
 fn doctor_suggests_rewriting_only_a_damaged_export() {
     let world = World::new();
@@ -151,7 +146,6 @@ fn doctor_suggests_rewriting_only_a_damaged_export() {
     }
 }
 
-// spec: JO-12
 #[test]
 fn export_without_its_lease_is_refused() {
     let world = stopped(World::new());
@@ -171,7 +165,6 @@ fn export_without_its_lease_is_refused() {
     assert!(matches!(foreign, OpenError::Export(ExportError::Lease(LeaseError::Foreign { .. }))), "{foreign:?}");
 }
 
-// spec: JO-13
 #[test]
 fn leftovers_prevent_only_the_first_start() {
     let world = World::new();
@@ -192,7 +185,6 @@ fn leftovers_prevent_only_the_first_start() {
     assert!(!world.file("onboarding/state.json").exists());
 }
 
-// spec: JO-14
 #[test]
 fn worker_can_read_the_export_but_not_the_database() {
     let world = World::new();
@@ -210,7 +202,6 @@ fn worker_can_read_the_export_but_not_the_database() {
     assert!(row.contains("macAddress") && !export.contains("macAddress"));
 }
 
-// spec: JO-15
 #[test]
 fn commit_with_unknown_result_blocks_changes_until_restart() {
     let world = World::new();
@@ -236,9 +227,8 @@ fn commit_with_unknown_result_blocks_changes_until_restart() {
     other.discover(&world).unwrap();
 }
 
-// spec: JO-16
 #[test]
-fn f_5_full_disk_refuses_changes_but_not_heartbeats() {
+fn full_disk_refuses_changes_but_not_heartbeats() {
     let world = World::new();
     let machine = world.node(1);
     let journal = world.journal_bytes();
@@ -252,7 +242,6 @@ fn f_5_full_disk_refuses_changes_but_not_heartbeats() {
     other.discover(&world).unwrap();
 }
 
-// spec: JO-44
 #[test]
 fn failure_before_the_commit_refuses_only_that_change() {
     let world = World::new();
@@ -272,9 +261,8 @@ fn failure_before_the_commit_refuses_only_that_change() {
     assert_eq!(lucia_proto::files::journal::Journal::from_bytes(&world.journal_bytes()).unwrap().machines.len(), 2);
 }
 
-// spec: JO-17
 #[test]
-fn f_2_removal_recovers_from_every_crash() {
+fn removal_recovers_from_every_crash() {
     let steps = {
         let world = World::new();
         let machine = world.node(1);
@@ -308,9 +296,8 @@ fn f_2_removal_recovers_from_every_crash() {
     }
 }
 
-// spec: JO-50 (F-8)
 #[test]
-fn f_8_unset_clock_refuses_nodes_only_temporarily() {
+fn unset_clock_refuses_nodes_only_temporarily() {
     let world = World::new();
     let machine = world.node(1);
     machine.heartbeat(&world).unwrap();
@@ -322,7 +309,6 @@ fn f_8_unset_clock_refuses_nodes_only_temporarily() {
     machine.heartbeat(&world).unwrap();
 }
 
-// spec: HB-23
 #[test]
 fn records_are_written_in_batches_and_flushed() {
     let world = World::new();
@@ -344,7 +330,6 @@ fn records_are_written_in_batches_and_flushed() {
     assert_eq!(commits_and_rows(&|| world.parts.flush()), (1, 20));
 }
 
-// spec: HB-24
 #[test]
 fn a_foreign_or_damaged_record_stops_the_start() {
     let world = World::new();
@@ -354,7 +339,6 @@ fn a_foreign_or_damaged_record_stops_the_start() {
     world.assert_row_is_refused(Table::NodeRecords, other.id(), &record[..record.len() / 2]);
 }
 
-// spec: VE-408
 #[test]
 fn newer_format_prevents_startup_and_is_left_untouched() {
     let world = World::new();

@@ -40,7 +40,6 @@ fn only_a_first_heartbeat_waits_for_the_disk() {
     assert_eq!(world.journal_bytes(), before);
 }
 
-// spec: EN-31
 #[test]
 fn repeated_request_is_idempotent_and_conflicting_one_refused() {
     let world = World::new();
@@ -86,7 +85,6 @@ fn repeated_request_is_idempotent_and_conflicting_one_refused() {
     }
 }
 
-// spec: EN-32
 #[test]
 fn unanswered_request_expires_after_ten_minutes() {
     let world = World::new();
@@ -106,7 +104,6 @@ fn unanswered_request_expires_after_ten_minutes() {
     assert!(!path.exists());
 }
 
-// spec: EN-33
 #[test]
 fn worker_silent_for_45_seconds_is_unavailable() {
     let world = World::new();
@@ -127,7 +124,6 @@ fn worker_silent_for_45_seconds_is_unavailable() {
     assert!(world.parts.enrollment.onboarding_view().worker.message.is_some());
 }
 
-// spec: EN-34
 #[test]
 fn worker_refusal_is_returned_until_resubmission() {
     let world = World::new();
@@ -144,7 +140,6 @@ fn worker_refusal_is_returned_until_resubmission() {
     assert_eq!(machine.enroll(&world).unwrap(), CertificateStatus::Pending);
 }
 
-// spec: EN-35
 #[test]
 fn answer_must_match_the_exact_request_bytes() {
     let world = World::new();
@@ -176,7 +171,6 @@ fn answer_must_match_the_exact_request_bytes() {
     }
 }
 
-// spec: EN-37
 #[test]
 fn answer_for_another_node_or_task_is_rejected() {
     use lucia_proto::node::enrollment::EnrollmentAnswerFile;
@@ -196,7 +190,6 @@ fn answer_for_another_node_or_task_is_rejected() {
     assert!(matches!(machine.enroll(&world).unwrap(), CertificateStatus::Ready(_)));
 }
 
-// spec: EN-38
 #[test]
 fn enrollment_must_finish_before_the_grant_expires() {
     let world = World::new();
@@ -217,7 +210,6 @@ fn enrollment_must_finish_before_the_grant_expires() {
     node.heartbeat(&world).unwrap();
 }
 
-// spec: RN-21
 #[test]
 fn renewal_is_idempotent_and_old_certificate_stays_valid() {
     let world = World::new();
@@ -243,9 +235,8 @@ fn renewal_is_idempotent_and_old_certificate_stays_valid() {
     assert_eq!(refusal_code(machine.heartbeat(&world)), Some(Code::NodeIdentityInvalid));
 }
 
-// spec: RN-22
 #[test]
-fn s_12_expired_certificate_can_only_renew() {
+fn expired_certificate_can_only_renew() {
     let world = World::new();
     let mut machine = world.node(1);
     world.advance(20 * 24 * 3600);
@@ -277,9 +268,8 @@ fn s_12_expired_certificate_can_only_renew() {
     machine.renew(&world).unwrap();
 }
 
-// spec: ST-7
 #[test]
-fn s_11_removed_node_leaves_nothing_to_inherit() {
+fn removed_node_leaves_nothing_to_inherit() {
     let world = World::new();
     let machine = world.node(1);
     machine.heartbeat(&world).unwrap();
@@ -328,7 +318,6 @@ fn s_11_removed_node_leaves_nothing_to_inherit() {
     assert_eq!(world.phase(&again), Some(P::AwaitingEnrollment));
 }
 
-// spec: ST-8
 #[test]
 fn a_failed_installation_leaves_no_certificate_to_the_next() {
     let world = World::new();
@@ -343,7 +332,6 @@ fn a_failed_installation_leaves_no_certificate_to_the_next() {
     assert_eq!(refusal_code(machine.heartbeat(&world)), Some(Code::NodeIdentityInvalid));
 }
 
-// spec: HB-21
 #[test]
 fn heartbeat_is_stored_and_shown() {
     let world = World::new();
@@ -371,7 +359,6 @@ fn heartbeat_is_stored_and_shown() {
     }
 }
 
-// spec: EN-36
 #[test]
 fn the_endpoints_certificate_comes_through_the_same_queue() {
     use lucia_proto::base::bounded::Version;

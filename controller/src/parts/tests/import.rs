@@ -48,7 +48,6 @@ fn old_site(files: &BTreeMap<String, String>) -> World {
     world
 }
 
-// spec: AU-441, DB-3
 #[test]
 fn import_loses_nothing_wherever_it_crashes() {
     for nth in 0.. {
@@ -72,7 +71,6 @@ fn import_loses_nothing_wherever_it_crashes() {
     }
 }
 
-// spec: DB-4
 #[test]
 fn damaged_old_file_stops_the_import_and_is_named() {
     for (name, damaged) in
@@ -90,7 +88,6 @@ fn damaged_old_file_stops_the_import_and_is_named() {
     }
 }
 
-// spec: DB-4
 #[test]
 fn import_drops_a_torn_last_line_and_says_so() {
     let world = old_site(&[("audit/audit.jsonl".to_owned(), format!("{AUDIT}{{\"seq"))].into()).restart();
@@ -102,7 +99,6 @@ fn import_drops_a_torn_last_line_and_says_so() {
     assert_eq!(world.journal_bytes(), JOURNAL);
 }
 
-// spec: DB-3
 #[test]
 fn files_that_changed_after_an_interrupted_import_count() {
     let world = old_site(&old_files());

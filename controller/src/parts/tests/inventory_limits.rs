@@ -51,7 +51,6 @@ fn fill_shared_room(world: &World) {
     world.parts.journal.transact(fill).unwrap();
 }
 
-// spec: JO-47
 #[test]
 fn large_inventories_leave_room_for_other_machines() {
     let world = World::with("[limits]\ndevices = 400\ntasks = 400");
@@ -74,7 +73,6 @@ fn large_inventories_leave_room_for_other_machines() {
     other.discover(&world).unwrap();
 }
 
-// spec: JO-48
 #[test]
 fn inventory_changes_are_limited_to_one_per_minute() {
     let world = World::new();

@@ -21,7 +21,6 @@ fn join_form(machine: &Machine) -> ApproveForm {
     ApproveForm { disk_id: None, confirmation: None, ..machine.form() }
 }
 
-// spec: JO-300
 #[test]
 fn only_an_installer_is_approved_with_a_disk() {
     let world = World::new();
@@ -58,7 +57,6 @@ fn only_an_installer_is_approved_with_a_disk() {
     assert!(row.running && row.task.as_ref().unwrap().disk_id.is_none());
 }
 
-// spec: JO-301
 #[test]
 fn switch_to_running_voids_approval_but_not_grant() {
     let world = World::new();
@@ -81,7 +79,6 @@ fn switch_to_running_voids_approval_but_not_grant() {
     assert!(world.parts.enrollment.onboarding_view().machines[0].running);
 }
 
-// spec: ST-630
 #[test]
 fn equal_machine_ids_are_pointed_out() {
     let world = World::new();
@@ -120,7 +117,6 @@ fn state(world: &World) -> Liveness {
     world.parts.list_nodes().nodes[0].state
 }
 
-// spec: ST-631
 #[test]
 fn departed_node_is_shown_as_left_with_its_name() {
     let world = World::new();
@@ -147,7 +143,6 @@ fn departed_node_is_shown_as_left_with_its_name() {
     }
 }
 
-// spec: ST-632
 #[test]
 fn heartbeat_after_leaving_shows_the_node_online() {
     let world = World::new();

@@ -22,7 +22,6 @@ use crate::store::layout::Layout;
 use crate::store::open::SqliteSite;
 use crate::store::results::ResultStore;
 
-// spec: PA-400
 #[test]
 fn each_part_needs_only_the_parts_below_it() {
     let scratch = Scratch::new();

@@ -45,7 +45,6 @@ fn state(world: &World, machine: &Machine) -> Liveness {
     world.parts.node_view(machine.id()).unwrap().node.state
 }
 
-// spec: CO-260
 #[test]
 fn revoked_key_is_refused_and_marked_in_views() {
     let world = World::new();
@@ -101,7 +100,6 @@ fn revoked_key_is_refused_and_marked_in_views() {
     assert_eq!(world.parts.list_nodes().nodes.len(), 1);
 }
 
-// spec: CO-370
 #[test]
 fn revocations_survive_restart_without_a_matching_bundle() {
     let world = World::new();
@@ -138,7 +136,6 @@ fn revocations_survive_restart_without_a_matching_bundle() {
     assert_ne!(world.row(Table::Site, "barred").unwrap(), stored);
 }
 
-// spec: CO-371
 #[test]
 fn damaged_stored_list_prevents_startup() {
     let world = World::new();
@@ -149,7 +146,6 @@ fn damaged_stored_list_prevents_startup() {
     world.assert_row_is_refused(Table::Site, "barred", &json::to_string(&stored).unwrap());
 }
 
-// spec: CO-261
 #[test]
 fn only_newer_lists_from_our_worker_are_accepted() {
     let world = World::new();
@@ -199,7 +195,6 @@ fn only_newer_lists_from_our_worker_are_accepted() {
     assert_eq!(heartbeat_refusal(&world, &gone), None);
 }
 
-// spec: CO-262
 #[test]
 fn revoked_key_is_flagged_and_cannot_be_approved() {
     let world = World::new();
@@ -227,7 +222,6 @@ fn revoked_key_is_flagged_and_cannot_be_approved() {
     assert_eq!(refusal_code(other.grant_with(&world, &other.grant_request())), Some(Code::NodeIdentityInvalid));
 }
 
-// spec: CO-263
 #[test]
 fn revoked_node_can_still_receive_its_removal() {
     let world = World::new();
@@ -244,7 +238,6 @@ fn revoked_node_can_still_receive_its_removal() {
     assert!(world.parts.list_nodes().nodes.is_empty());
 }
 
-// spec: LC-1120
 #[test]
 fn removal_of_a_revoked_node_does_not_lift_the_bar() {
     let world = World::new();
@@ -261,7 +254,6 @@ fn removal_of_a_revoked_node_does_not_lift_the_bar() {
     assert_eq!(state, lucia_people::order_state::DraftState::Done);
 }
 
-// spec: PG-91
 #[test]
 fn removed_node_needs_no_confirmation_once_it_is_barred() {
     let world = World::new();
@@ -275,7 +267,6 @@ fn removed_node_needs_no_confirmation_once_it_is_barred() {
     assert_eq!(command(), None);
 }
 
-// spec: CO-264
 #[test]
 fn names_are_relayed_as_signed() {
     let world = World::new();

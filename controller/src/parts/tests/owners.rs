@@ -48,7 +48,6 @@ fn application_count(world: &World) -> usize {
     names.filter(|name| name.to_string_lossy().starts_with("application-")).count()
 }
 
-// spec: CO-7
 #[test]
 fn applications_are_bounded_and_expire_after_an_hour() {
     let world = World::new();
@@ -102,7 +101,6 @@ fn applications_are_bounded_and_expire_after_an_hour() {
     apply_as(&world, "p0", &key(60), ip(1)).unwrap();
 }
 
-// spec: CO-223
 #[test]
 fn rejected_application_is_dropped() {
     let world = World::new();
@@ -131,7 +129,6 @@ fn rejected_application_is_dropped() {
     assert!(request(60).is_ok());
 }
 
-// spec: CO-222
 #[test]
 fn full_application_list_evicts_from_the_largest_source() {
     let world = World::new();
@@ -162,7 +159,6 @@ fn full_application_list_evicts_from_the_largest_source() {
     assert_eq!(application_count(&world), APPLICATIONS_MAX);
 }
 
-// spec: CO-7
 #[test]
 fn granted_and_invalid_applications_are_removed() {
     let world = World::new();
@@ -199,7 +195,6 @@ fn granted_and_invalid_applications_are_removed() {
 }
 
 /// It is relayed like any application, and decided on the worker's host.
-// spec: CO-53
 #[test]
 fn owner_confirmed_order_passkey_is_relayed() {
     let world = World::new();
@@ -246,7 +241,6 @@ fn owner_confirmed_order_passkey_is_relayed() {
     assert_eq!(application_count(&world), 0);
 }
 
-// spec: CO-8
 #[test]
 fn an_application_survives_every_crash_whole_or_not_at_all() {
     let steps = {
@@ -275,7 +269,6 @@ fn an_application_survives_every_crash_whole_or_not_at_all() {
     }
 }
 
-// spec: CO-2
 #[test]
 fn older_roster_is_rejected_even_after_restart() {
     let world = World::new();

@@ -36,7 +36,6 @@ fn machine_in_phase(world: &World, number: u8, phase: P) -> Machine {
     machine
 }
 
-// spec: ST-3, ST-6
 #[test]
 fn every_call_in_every_phase() {
     use Code as C;
@@ -113,7 +112,6 @@ fn bad_identity() -> Option<Code> {
     Some(Code::NodeIdentityInvalid)
 }
 
-// spec: JO-31
 #[test]
 fn nobody_is_discovered_while_the_window_is_closed() {
     let world = World::new();
@@ -139,7 +137,6 @@ fn nobody_is_discovered_while_the_window_is_closed() {
     assert_eq!(refusal_code(machine.discover(&world)), Some(Code::AdmissionClosed));
 }
 
-// spec: JO-32
 #[test]
 fn the_window_is_closed_at_every_start() {
     let world = World::new();
@@ -154,7 +151,6 @@ fn the_window_is_closed_at_every_start() {
     assert_eq!(world.parts.journal.events_after(0, 500).last_sequence, 2);
 }
 
-// spec: JO-33
 #[test]
 fn discovery_is_repeatable_and_other_hardware_voids_an_approval() {
     let world = World::new();
@@ -188,7 +184,6 @@ fn discovery_is_repeatable_and_other_hardware_voids_an_approval() {
     assert_eq!((state.phase, state.inventory_revision, state.task_id), (P::Discovered, 3, None));
 }
 
-// spec: JO-34
 #[test]
 fn approval_requires_an_eligible_disk_and_free_name() {
     let world = World::new();
@@ -228,7 +223,6 @@ fn approval_requires_an_eligible_disk_and_free_name() {
     );
 }
 
-// spec: JO-35
 #[test]
 fn grant_is_issued_once_and_is_idempotent() {
     let world = World::new();
@@ -261,7 +255,6 @@ fn grant_is_issued_once_and_is_idempotent() {
     assert_eq!(refusal_code(second.grant(&world)), Some(Code::RequestReused));
 }
 
-// spec: JO-6
 #[test]
 fn session_approval_and_grant_expire() {
     let world = World::new();
@@ -296,7 +289,6 @@ fn session_approval_and_grant_expire() {
     assert!(kinds.contains(&"AdmissionExpired".to_owned()));
 }
 
-// spec: JO-7
 #[test]
 fn registry_enforces_configured_limits() {
     let world = World::with("[limits]\ndevices = 2\ntasks = 2");
@@ -316,9 +308,8 @@ fn registry_enforces_configured_limits() {
     assert_eq!(refusal_code(a.state(&world)), Some(Code::NodeIdentityInvalid));
 }
 
-// spec: JO-43
 #[test]
-fn r_3_one_address_cannot_fill_the_registry() {
+fn one_address_cannot_fill_the_registry() {
     let world = World::with("[limits]\ndevices = 64\ntasks = 64");
     world.open_window();
     for number in 1..=16 {
@@ -341,7 +332,6 @@ fn r_3_one_address_cannot_fill_the_registry() {
     next.discover(&world).unwrap();
 }
 
-// spec: JO-18
 #[test]
 fn only_ended_tasks_are_evicted() {
     let world = World::with("[limits]\ndevices = 2\ntasks = 2");
@@ -394,7 +384,6 @@ fn only_ended_tasks_are_evicted() {
     assert!(pinned.phase(&a) == Some(P::Failed) && a.state(&pinned).unwrap().task_id.is_some());
 }
 
-// spec: JO-8
 #[test]
 fn rejected_machine_stays_rejected_until_restored() {
     let world = World::new();
@@ -426,7 +415,6 @@ fn rejected_machine_stays_rejected_until_restored() {
     );
 }
 
-// spec: JO-221
 #[test]
 fn a_discovered_machine_is_dismissed_whatever_the_time() {
     let world = World::new();
@@ -443,7 +431,6 @@ fn a_discovered_machine_is_dismissed_whatever_the_time() {
     assert_eq!(world.journal_bytes(), journal);
 }
 
-// spec: JO-42
 #[test]
 fn an_approval_late_in_the_session_ends_with_it() {
     let world = World::new();

@@ -1,4 +1,4 @@
-//! Threat S-3: one challenge, many callers.
+//! One challenge, many callers.
 
 use std::sync::Barrier;
 use std::sync::mpsc::channel;
@@ -38,9 +38,8 @@ fn count_winners<T>(
     won.into_inner()
 }
 
-// spec: CH-2
 #[test]
-fn s_3_concurrent_challenge_uses_have_one_winner() {
+fn concurrent_challenge_uses_have_one_winner() {
     let world = World::new();
     let machine = world.node(1);
     world.advance(1);
@@ -63,9 +62,8 @@ fn s_3_concurrent_challenge_uses_have_one_winner() {
     );
 }
 
-// spec: CH-2
 #[test]
-fn s_3_the_same_holds_for_discovery() {
+fn the_same_holds_for_discovery() {
     let world = World::new();
     world.open_window();
     let machine = Machine::new(1);
@@ -78,7 +76,6 @@ fn s_3_the_same_holds_for_discovery() {
     assert_eq!(world.parts.enrollment.onboarding_view().machines.len(), 1);
 }
 
-// spec: JO-9
 #[test]
 fn of_two_approvals_of_one_name_one_wins() {
     let world = World::new();
@@ -94,7 +91,6 @@ fn of_two_approvals_of_one_name_one_wins() {
     assert_eq!(won, 1);
 }
 
-// spec: HB-25
 #[test]
 fn slow_renewal_write_does_not_block_heartbeats() {
     let world = World::new();
@@ -130,7 +126,6 @@ fn slow_renewal_write_does_not_block_heartbeats() {
 }
 
 /// These checks run on the one thread that also serves heartbeats.
-// spec: DB-8
 #[test]
 fn stalled_commit_delays_no_check_of_a_caller() {
     let world = World::new();

@@ -120,7 +120,6 @@ fn key_draft(fleet: &OrderWorld, sequence: u64) -> Draft {
     })
 }
 
-// spec: CO-13
 #[test]
 fn orders_are_delivered_oldest_first_until_reported() {
     let (world, fleet, node) = world_with_owners();
@@ -162,8 +161,7 @@ fn orders_are_delivered_oldest_first_until_reported() {
     assert_eq!(world.parts.handle_heartbeat(node.id(), &call, node.from).unwrap().orders, None);
 }
 
-/// Threat M: a compromised node can give a different reason to wait with each of its ten calls a second.
-// spec: CO-80
+/// A compromised node can give a different reason to wait with each of its ten calls a second.
 #[test]
 fn changing_refusal_reasons_cannot_flood_disk_or_audit() {
     let (world, fleet, node) = world_with_owners();
@@ -196,7 +194,6 @@ fn bobs_key_draft(fleet: &OrderWorld) -> Draft {
     Draft::new(fleet.head(OrderKind::SshKey), &Body::SshKey(grant_key("bob", 1, None))).unwrap()
 }
 
-// spec: CO-21
 #[test]
 fn order_and_its_audit_entry_commit_together() {
     for (step, is_stored) in [("database/write", false), ("database/commit", true)] {
@@ -216,7 +213,6 @@ fn order_and_its_audit_entry_commit_together() {
     }
 }
 
-// spec: CO-14
 #[test]
 fn later_order_wins_whichever_arrives_first() {
     for (one, other) in [(4, 5), (5, 4)] {
@@ -235,7 +231,6 @@ fn later_order_wins_whichever_arrives_first() {
     }
 }
 
-// spec: HT-560
 #[test]
 fn in_force_lists_every_signed_state_order() {
     let (world, fleet, _node) = world_with_owners();
@@ -258,7 +253,6 @@ fn in_force_lists_every_signed_state_order() {
     );
 }
 
-// spec: CO-14, PG-98
 #[test]
 fn superseded_order_can_still_be_reported_accepted() {
     let (world, fleet, node) = world_with_owners();
@@ -276,7 +270,6 @@ fn superseded_order_can_still_be_reported_accepted() {
     assert_eq!(delivered_order(&world, &node, &fleet), Some(later));
 }
 
-// spec: CO-15
 #[test]
 fn worker_goes_first_and_its_refusal_is_final() {
     let (world, fleet, node) = world_with_owners();
@@ -307,7 +300,6 @@ fn worker_goes_first_and_its_refusal_is_final() {
     assert!(String::from_utf8(world.journal_bytes()).unwrap().contains("owner:alice"));
 }
 
-// spec: CO-15, LC-1121
 #[test]
 fn offline_node_is_removed_without_waiting_for_it() {
     let (world, fleet, node) = world_with_owners();
@@ -334,7 +326,6 @@ fn offline_node_is_removed_without_waiting_for_it() {
     assert_eq!(order_line(&world, removed).state, DraftState::Expired);
 }
 
-// spec: CO-16
 #[test]
 fn second_signature_redelivers_to_executors_that_required_it() {
     let (world, fleet, node) = world_with_owners();
@@ -366,7 +357,6 @@ fn second_signature_redelivers_to_executors_that_required_it() {
 }
 
 /// One node's refusal does not bind the others, which get the order again. It ends only when no node is left.
-// spec: CO-51
 #[test]
 fn second_signature_counts_despite_one_nodes_refusal() {
     let (world, fleet, node) = world_with_owners();
@@ -408,7 +398,6 @@ fn second_signature_counts_despite_one_nodes_refusal() {
     }
 }
 
-// spec: CO-18
 #[test]
 fn freshness_query_is_relayed_without_extra_writes() {
     let (world, fleet, node) = world_with_owners();
@@ -475,7 +464,6 @@ fn freshness_query_is_relayed_without_extra_writes() {
     assert!(!file.exists());
 }
 
-// spec: CO-19
 #[test]
 fn reply_contains_only_what_the_node_lacks() {
     let (world, fleet, node) = world_with_owners();
@@ -491,7 +479,6 @@ fn reply_contains_only_what_the_node_lacks() {
     assert_eq!((reply.bundle, reply.roster), (None, None), "never an older one");
 }
 
-// spec: HB-22
 #[test]
 fn steady_orders_heartbeat_costs_one_verification_and_no_write() {
     let (world, fleet, node) = world_with_owners();
@@ -509,7 +496,6 @@ fn steady_orders_heartbeat_costs_one_verification_and_no_write() {
     assert_eq!(after.public_key_operations - before.public_key_operations, 20);
 }
 
-// spec: PG-113
 #[test]
 fn pending_order_appears_in_diagnosis_until_reported() {
     let (world, fleet, node) = world_with_owners();

@@ -66,7 +66,6 @@ fn world_with_pending_rename() -> (World, Machine) {
     (world, machine)
 }
 
-// spec: HB-240
 #[test]
 fn heartbeat_hostname_must_match_the_certificate() {
     let world = World::new();
@@ -79,7 +78,6 @@ fn heartbeat_hostname_must_match_the_certificate() {
     machine.heartbeat(&world).unwrap();
 }
 
-// spec: NN-10
 #[test]
 fn node_can_only_take_the_name_it_reports() {
     let world = World::new();
@@ -120,7 +118,6 @@ fn node_can_only_take_the_name_it_reports() {
     other.heartbeat(&world).unwrap();
 }
 
-// spec: NN-30
 #[test]
 fn renames_are_recorded_and_recent_ones_shown() {
     let (world, machine) = world_with_pending_rename();
@@ -142,7 +139,6 @@ fn renames_are_recorded_and_recent_ones_shown() {
     assert_eq!(shown, want[want.len() - 8..]);
 }
 
-// spec: NN-11
 #[test]
 fn both_names_work_until_the_new_one_is_used() {
     let (world, machine) = world_with_pending_rename();
@@ -181,7 +177,6 @@ fn both_names_work_until_the_new_one_is_used() {
     assert!(!view.samples.is_empty() && view.node.former_hostname.is_none());
 }
 
-// spec: NN-12
 #[test]
 fn pending_rename_can_only_be_undone() {
     let (world, machine) = world_with_pending_rename();
@@ -207,7 +202,6 @@ fn pending_rename_can_only_be_undone() {
 }
 
 /// Asking for the former name for another machine gets advice on how to free it, and that advice works.
-// spec: NN-29
 #[test]
 fn reserved_former_name_is_refused_with_working_hints() {
     use lucia_people::host_api::ApproveForm;
@@ -249,7 +243,6 @@ fn reserved_former_name_is_refused_with_working_hints() {
     approve(&world, &new, "n1", None).unwrap();
 }
 
-// spec: NN-13
 #[test]
 fn frozen_identity_cannot_be_renamed() {
     let world = World::new();
@@ -281,7 +274,6 @@ fn findings(world: &World, machine: &Machine) -> String {
     why.findings.iter().map(ToString::to_string).collect::<Vec<_>>().join("\n")
 }
 
-// spec: NN-340
 #[test]
 fn pending_rename_finding_shows_the_worker_command() {
     let (world, machine) = world_with_pending_rename();
@@ -300,7 +292,6 @@ fn pending_rename_finding_shows_the_worker_command() {
     assert!(!findings(&world, &machine).contains(WORKER_REFUSES));
 }
 
-// spec: NN-340
 #[test]
 fn certified_rename_waits_only_for_a_heartbeat() {
     let (world, machine) = world_with_pending_rename();

@@ -25,7 +25,6 @@ fn approve(world: &World, machine: &Machine, replaces: Option<&NodeId>) -> Resul
     world.parts.enrollment.approve_installation(machine.id(), &form, OPERATOR)
 }
 
-// spec: JO-54
 #[test]
 fn name_in_use_requires_replaces() {
     let world = World::new();
@@ -62,7 +61,6 @@ fn name_in_use_requires_replaces() {
     assert_eq!(refusal_code(world.parts.node_view(old.id())), Some(Code::UnknownNode));
 }
 
-// spec: JO-51
 #[test]
 fn only_the_node_with_that_name_can_be_replaced() {
     let world = World::new();
@@ -97,7 +95,6 @@ fn only_the_node_with_that_name_can_be_replaced() {
 }
 
 /// The controller has forgotten the node but the worker has not. The journal says which node the worker must ask about.
-// spec: JO-52
 #[test]
 fn a_node_that_was_removed_before_can_be_named() {
     let world = World::new();
@@ -114,7 +111,6 @@ fn a_node_that_was_removed_before_can_be_named() {
     assert_eq!(world.parts.journal.snapshot().tasks[0].replaces.as_ref(), Some(old.id()));
 }
 
-// spec: LC-1122
 #[test]
 fn name_of_a_removed_node_needs_replaces() {
     let world = World::new();
@@ -131,7 +127,6 @@ fn name_of_a_removed_node_needs_replaces() {
     approve(&world, &discovered_with_name_of(&world, 4, &abandoned), None).unwrap();
 }
 
-// spec: JO-53
 #[test]
 fn replacement_is_atomic_across_crashes() {
     let prepared = || {

@@ -78,8 +78,7 @@ fn token(begun: Result<NewSession, Refusal>) -> String {
     begun.unwrap().token
 }
 
-/// Threat C: with a shared key, a page could turn what a person signs at sign-in into an order.
-// spec: PG-80
+/// With a shared key, a page could turn what a person signs at sign-in into an order.
 #[test]
 fn passkey_cannot_both_sign_orders_and_sign_in() {
     let world = World::new();
@@ -118,7 +117,6 @@ fn passkey_cannot_both_sign_orders_and_sign_in() {
 }
 
 /// Removing a stolen owner key revokes everything that it confirmed.
-// spec: PG-82
 #[test]
 fn removing_a_key_revokes_its_passkeys_and_sessions() {
     let world = World::new();
@@ -149,7 +147,6 @@ fn removing_a_key_revokes_its_passkeys_and_sessions() {
     sign_in_with(&world, 72).unwrap();
 }
 
-// spec: CO-23
 #[test]
 fn session_changes_share_the_proof_rate_limit() {
     let world = World::new();
@@ -184,7 +181,6 @@ fn session_changes_share_the_proof_rate_limit() {
     assert_eq!(taken, usize::try_from(OWNER_CALLS_PER_SOURCE).unwrap() - usize::from(most));
 }
 
-// spec: AU-42
 #[test]
 fn sign_in_and_passkey_changes_are_audited() {
     let world = World::new();
@@ -221,7 +217,6 @@ fn sign_in_and_passkey_changes_are_audited() {
     assert_eq!(seen, want, "{entries:?}");
 }
 
-// spec: PG-3, LC-93
 #[test]
 fn passkey_signs_in_its_confirmer_only_after_confirmation() {
     let world = World::new();
@@ -278,7 +273,6 @@ fn passkey_signs_in_its_confirmer_only_after_confirmation() {
     assert_eq!(refusal_code(world.parts.people.submit_passkey_for_approval(other, ip(9))), Some(Code::BadKey));
 }
 
-// spec: PG-3
 #[test]
 fn pending_passkeys_are_bounded_and_expire() {
     let world = World::new();
@@ -315,7 +309,6 @@ fn pending_passkeys_are_bounded_and_expire() {
     assert_eq!(refusal_code(add_passkey(&world, 180, &fleet.alice)), Some(Code::InvalidOnboardingRequest));
 }
 
-// spec: PG-220
 #[test]
 fn only_owners_can_dismiss_pending_passkeys() {
     let world = World::new();
@@ -344,7 +337,6 @@ fn only_owners_can_dismiss_pending_passkeys() {
     assert_eq!(refusal_code(confirm(&world, &form(71).verification_code(), &fleet.alice)), Some(Code::PasskeyNotFound));
 }
 
-// spec: PG-4
 #[test]
 fn failed_sign_ins_are_indistinguishable() {
     let world = World::new();
@@ -388,7 +380,6 @@ fn failed_sign_ins_are_indistinguishable() {
     assert!(attempt_sign_in(&world, (71, 71), &page, ip(5), same).is_ok(), "from elsewhere one goes on");
 }
 
-// spec: PG-85
 #[test]
 fn a_passkey_for_orders_signs_nobody_in() {
     let world = World::new();
@@ -435,7 +426,6 @@ fn a_passkey_for_orders_signs_nobody_in() {
     assert!(sign_in_with(&world, 74).is_ok());
 }
 
-// spec: PG-5, PG-6
 #[test]
 fn session_is_private_and_ends_on_role_change() {
     let world = World::new();
@@ -478,7 +468,6 @@ fn session_is_private_and_ends_on_role_change() {
     assert!(!world.parts.people.is_session_live(&one) && !world.parts.people.is_session_live(&two));
 }
 
-// spec: PG-10
 #[test]
 fn a_passkey_survives_every_crash_whole_or_not_at_all() {
     let steps = {

@@ -10,7 +10,6 @@ use super::super::challenges::ChallengeUser;
 use super::bench::{Machine, OPERATOR, World, refusal_code};
 use crate::source::Source;
 
-// spec: JO-220
 #[test]
 fn ipv6_64_prefix_counts_as_one_source() {
     let world = World::with("[limits]\ndevices = 64\ntasks = 64");
@@ -28,9 +27,8 @@ fn ipv6_64_prefix_counts_as_one_source() {
     machine(62, "::ffff:192.0.2.1").discover(&world).unwrap();
 }
 
-// spec: CH-220
 #[test]
-fn ch_9_proof_rate_holds_across_second_boundaries() {
+fn proof_rate_holds_across_second_boundaries() {
     let world = World::new();
     let node = world.node(1);
     // Wherever in a second the node's proofs began, a boundary falls within the next one.
@@ -45,7 +43,6 @@ fn ch_9_proof_rate_holds_across_second_boundaries() {
     assert!(taken <= 10, "{taken} proofs within 90 ms");
 }
 
-// spec: CH-221
 #[test]
 fn discovery_flood_does_not_starve_other_machines() {
     let world = World::with("[limits]\ndevices = 64\ntasks = 64");

@@ -46,7 +46,6 @@ fn world_with_owners() -> (World, OrderWorld) {
     (world, fleet)
 }
 
-// spec: AP-24
 #[test]
 fn token_grants_its_scopes_until_it_expires() {
     let (world, fleet) = world_with_owners();
@@ -84,7 +83,6 @@ fn token_grants_its_scopes_until_it_expires() {
     assert!(!world.row(Table::Site, "tokens").unwrap().contains("prometheus"));
 }
 
-// spec: AP-25
 #[test]
 fn token_is_permanently_revoked_with_its_owner() {
     for left in [true, false] {
@@ -117,7 +115,6 @@ fn token_is_permanently_revoked_with_its_owner() {
     }
 }
 
-// spec: AP-26
 #[test]
 fn tokens_are_bounded_named_and_removed_per_owner() {
     let (world, fleet) = world_with_owners();
@@ -156,7 +153,6 @@ fn tokens_are_bounded_named_and_removed_per_owner() {
     assert_eq!((of(AuditAction::TokenMade, "t1"), of(AuditAction::TokenRemoved, "one")), (1, 1));
 }
 
-// spec: AP-27
 #[test]
 fn calls_with_tokens_are_counted_by_source_and_by_token() {
     let (world, fleet) = world_with_owners();
@@ -178,7 +174,6 @@ fn calls_with_tokens_are_counted_by_source_and_by_token() {
     assert_eq!((good(ip(1)), good(ip(99))), (None, None));
 }
 
-// spec: AL-27, AP-27
 #[test]
 fn strangers_at_its_address_cannot_delay_the_connector() {
     let (world, fleet) = world_with_owners();
@@ -191,7 +186,6 @@ fn strangers_at_its_address_cannot_delay_the_connector() {
     }
 }
 
-// spec: AP-28
 #[test]
 fn a_token_survives_every_crash_whole_or_not_at_all() {
     let steps = {

@@ -18,7 +18,6 @@ fn generation(world: &World) -> u64 {
     world.parts.journal.snapshot().generation
 }
 
-// spec: RN-31
 #[test]
 fn renewal_updates_the_journal_address_but_heartbeat_does_not() {
     let world = World::new();
@@ -74,7 +73,6 @@ fn heartbeat_from_start(world: &World, machine: &Machine, number: u8) {
 
 /// Among many nodes with pending writes, one keeps restarting. Whenever the controller is killed, that node is still
 /// not taken for a clone.
-// spec: CL-20
 #[test]
 fn record_with_a_new_start_is_written_first() {
     let mut world = World::new();

@@ -20,9 +20,8 @@ fn blank_world() -> World {
     world
 }
 
-// spec: JO-40
 #[test]
-fn f_2_interrupted_first_start_recovers() {
+fn interrupted_first_start_recovers() {
     for nth in 0.. {
         let world = blank_world();
         let plan = crash_at(world.scratch.path(), nth);
@@ -34,9 +33,8 @@ fn f_2_interrupted_first_start_recovers() {
     }
 }
 
-// spec: JO-41
 #[test]
-fn f_2_interrupted_change_is_atomic() {
+fn interrupted_change_is_atomic() {
     for nth in 0.. {
         let (world, machine) = (World::new(), crate::parts::tests::bench::Machine::new(1));
         world.open_window();
@@ -52,7 +50,6 @@ fn f_2_interrupted_change_is_atomic() {
     }
 }
 
-// spec: JO-12
 #[test]
 fn foreign_files_are_refused_at_every_start() {
     for foreign in ["state.json", "state.json.1"] {
@@ -71,7 +68,6 @@ fn foreign_files_are_refused_at_every_start() {
     }
 }
 
-// spec: DB-21
 #[test]
 fn large_journal_is_exported_before_a_dependent_request() {
     let world = World::new();

@@ -28,7 +28,6 @@ fn entry_count(world: &World) -> usize {
     world.rows(Table::FileChunks).len()
 }
 
-// spec: AF-40
 #[test]
 fn only_the_announced_bytes_get_the_name() {
     let (world, good) = (World::new(), file(b"good"));
@@ -48,7 +47,6 @@ fn only_the_announced_bytes_get_the_name() {
     assert!(upload(&store, b"good", &[], NOW).unwrap());
 }
 
-// spec: AF-41
 #[test]
 fn unfinished_uploads_are_bounded_and_time_out() {
     let world = World::new();
@@ -62,7 +60,6 @@ fn unfinished_uploads_are_bounded_and_time_out() {
     begin(UPLOADS_MAX).unwrap();
 }
 
-// spec: AF-42
 #[test]
 fn eviction_takes_the_oldest_file_that_nothing_needs() {
     let world = World::new();
@@ -77,7 +74,6 @@ fn eviction_takes_the_oldest_file_that_nothing_needs() {
     assert_eq!(entry_count(&world), 3);
 }
 
-// spec: AF-43
 #[test]
 fn crash_leaves_each_file_complete_or_absent() {
     for nth in 0.. {
@@ -105,7 +101,6 @@ fn crash_leaves_each_file_complete_or_absent() {
     }
 }
 
-// spec: AF-43
 #[test]
 fn chunks_of_any_size_make_the_same_file() {
     let world = World::new();

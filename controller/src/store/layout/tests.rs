@@ -22,7 +22,6 @@ fn collect_dirs(dir: &Path, at: &str, found: &mut BTreeSet<String>) {
 }
 
 /// On a host the controller cannot create its directories, because their parents belong to root.
-// spec: SD-243
 #[test]
 fn tmpfiles_creates_every_controller_directory() {
     let world = World::new();

@@ -97,7 +97,6 @@ const SIX_TOO: &str = "[2001:db8::2]:443";
 const FOUR: &str = "192.0.2.1:443";
 const FOUR_TOO: &str = "192.0.2.2:443";
 
-// spec: AG-320
 #[tokio::test(start_paused = true)]
 async fn unresponsive_address_does_not_block_the_next() {
     for (what, behavior, want, within) in [
@@ -142,7 +141,6 @@ async fn unresponsive_address_does_not_block_the_next() {
     assert!(connect_scripted(&behavior).await.1 <= 300, "the other family has its turn");
 }
 
-// spec: AG-321
 #[tokio::test(start_paused = true)]
 async fn moved_server_is_found_while_old_address_drops_packets() {
     let script = scripted_network(&[(FOUR, PeerBehavior::Good(5))]);
@@ -166,7 +164,6 @@ async fn moved_server_is_found_while_old_address_drops_packets() {
     assert_eq!(script.lookups.get(), 4, "the name is looked up at each try");
 }
 
-// spec: AG-321
 #[tokio::test(start_paused = true)]
 async fn last_good_address_is_used_without_dns() {
     for (names, within) in [(DnsBehavior::Fails, 10), (DnsBehavior::Drops, 1010)] {
@@ -186,7 +183,6 @@ async fn last_good_address_is_used_without_dns() {
     }
 }
 
-// spec: AG-320
 #[tokio::test(start_paused = true)]
 async fn most_informative_failure_is_reported() {
     let classify = |found: Result<SocketAddr, ConnectError<&str>>| match found {
@@ -210,7 +206,6 @@ async fn most_informative_failure_is_reported() {
     }
 }
 
-// spec: AG-320
 #[test]
 fn addresses_alternate_by_family() {
     let found = [SIX, SIX_TOO, SIX, FOUR, FOUR_TOO].map(addr);

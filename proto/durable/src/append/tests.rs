@@ -56,7 +56,6 @@ fn only_complete_lines_are_accepted() {
     assert_eq!(on_disk(&scratch), "");
 }
 
-// spec: DU-14
 #[test]
 fn torn_line_is_detected_and_truncated_on_request() {
     let long = "x".repeat(3 * BLOCK);
@@ -86,7 +85,6 @@ fn torn_line_is_detected_and_truncated_on_request() {
     }
 }
 
-// spec: DU-15
 #[test]
 fn synced_lines_survive_every_crash() {
     let entry = b"a line of some length\n";
@@ -114,7 +112,6 @@ fn synced_lines_survive_every_crash() {
     }
 }
 
-// spec: DU-16 (F-5, F-6)
 #[test]
 fn failed_write_rolls_back_and_failed_sync_stops_appends() {
     for (step, errno) in [("append/write", ENOSPC), ("append/half-written", ENOSPC), ("append/half-written", EIO)] {

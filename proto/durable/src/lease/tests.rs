@@ -21,7 +21,6 @@ fn on_disk(scratch: &Scratch) -> String {
     std::fs::read_to_string(scratch.path().join("lease")).unwrap()
 }
 
-// spec: DU-17 (F-12)
 #[test]
 fn second_taker_is_refused_with_the_process_name() {
     let scratch = Scratch::new();
@@ -40,7 +39,6 @@ fn second_taker_is_refused_with_the_process_name() {
     drop(second);
 }
 
-// spec: DU-17
 #[test]
 fn dropped_lease_is_free_despite_inherited_descriptor() {
     let scratch = Scratch::new();
@@ -50,7 +48,6 @@ fn dropped_lease_is_free_despite_inherited_descriptor() {
     take(&scratch.open(), "pid 8").unwrap();
 }
 
-// spec: DU-280
 #[test]
 fn inspecting_the_lease_does_not_take_it() {
     let scratch = Scratch::new();
@@ -67,7 +64,6 @@ fn inspecting_the_lease_does_not_take_it() {
     take(&dir, "pid 8").unwrap();
 }
 
-// spec: DU-18
 #[test]
 fn marker_distinguishes_first_start_from_lost_state() {
     let scratch = Scratch::new();
@@ -90,7 +86,6 @@ fn marker_distinguishes_first_start_from_lost_state() {
     assert_eq!(on_disk(&scratch), "lucia controller journal v4\npid 4\n");
 }
 
-// spec: DU-19
 #[test]
 fn first_start_recovers_from_every_crash() {
     let start = |dir: &PrivateDir| -> Result<MarkerState, LeaseError> {
@@ -126,7 +121,6 @@ fn first_start_recovers_from_every_crash() {
     }
 }
 
-// spec: DU-20
 #[test]
 fn foreign_lease_file_prevents_startup() {
     for (content, found) in [
@@ -193,7 +187,6 @@ fn a_failed_confirm_keeps_the_lease() {
     }
 }
 
-// spec: DU-17
 #[test]
 fn replaced_lease_file_cannot_be_taken() {
     let scratch = Scratch::new();
@@ -228,7 +221,6 @@ fn concurrent_takers_have_one_winner() {
     assert_eq!(marker_of(&scratch.open()), MarkerState::Starting);
 }
 
-// spec: DU-22 (F-12)
 #[test]
 fn check_detects_a_takeover() {
     let scratch = Scratch::new();
@@ -244,7 +236,6 @@ fn check_detects_a_takeover() {
     assert!(matches!(first.check_still_owned(&dir), Err(LeaseError::TakenOver { .. })));
 }
 
-// spec: DU-23 (F-12)
 #[test]
 fn guarded_writes_fail_after_a_takeover() {
     let (home, beside) = (Scratch::new(), Scratch::new());

@@ -36,7 +36,6 @@ fn dir_with(mode: u32) -> impl FnOnce(&Path) {
     }
 }
 
-// spec: DU-2
 #[test]
 fn open_enforces_directory_rules() {
     let private = DirRules::private();
@@ -72,7 +71,6 @@ fn a_sub_directory_keeps_the_rules_too() {
     assert!(matches!(dir.create_subdir(&name("sub"), DirRules::private()), Err(DirError::Refused { .. })));
 }
 
-// spec: DU-3
 #[test]
 fn created_directory_has_exact_mode_after_any_crash() {
     let rules = DirRules { mode: 0o2750, owner: Owner::Us, group: Some(nix::unistd::getegid().as_raw()) };
@@ -111,7 +109,6 @@ fn create_accepts_existing_directory_unless_too_permissive() {
     assert!(matches!(PrivateDir::create(&orphan, DirRules::private()), Err(DirError::Failed { doing: "make", .. })));
 }
 
-// spec: DU-4
 #[test]
 fn list_is_bounded_sorted_and_knows_our_names_only() {
     let scratch = Scratch::new();

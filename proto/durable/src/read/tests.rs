@@ -37,7 +37,6 @@ fn check(prepare: impl FnOnce(&Path), rules: FileRules, want: &str) {
     assert!(got.starts_with(want), "{got} instead of {want}");
 }
 
-// spec: DU-5
 #[test]
 fn read_enforces_file_rules() {
     let private = FileRules::private();
@@ -83,7 +82,6 @@ fn special_files_are_refused_before_opening() {
     }
 }
 
-// spec: DU-6
 #[test]
 fn file_larger_than_its_reported_size_is_an_error() {
     // Files in /proc report size 0 but have contents, just like a file that grows while it is read.
@@ -107,7 +105,6 @@ impl Drop for StopOnDrop<'_> {
     }
 }
 
-// spec: DU-7 (F-22)
 #[test]
 fn concurrent_swaps_never_redirect_a_read() {
     let scratch = Scratch::new();
@@ -139,7 +136,6 @@ fn concurrent_swaps_never_redirect_a_read() {
     });
 }
 
-// spec: DU-21
 #[test]
 fn constantly_replaced_file_is_never_refused() {
     let scratch = Scratch::new();
@@ -177,7 +173,6 @@ fn refusal_names_the_file_and_a_hint() {
     assert_eq!(FileContents::Missing.into_bytes(), None);
 }
 
-// spec: VE-407
 #[test]
 fn newer_format_is_refused_before_parsing() {
     let schema = FormatVersion::in_schema_version_field(2);

@@ -52,7 +52,6 @@ fn crash_at_each_step(
     all
 }
 
-// spec: DU-8
 #[test]
 fn replace_leaves_old_or_new_at_every_crash() {
     let new = vec![b'n'; 10_000];
@@ -67,7 +66,6 @@ fn replace_leaves_old_or_new_at_every_crash() {
     assert_eq!(steps, want.map(|step| format!("replace/{step}")));
 }
 
-// spec: RS-40
 #[test]
 fn replaced_file_has_its_owner_at_every_crash() {
     let scratch = Scratch::new();
@@ -86,7 +84,6 @@ fn replaced_file_has_its_owner_at_every_crash() {
     );
 }
 
-// spec: DU-9
 #[test]
 fn replace_all_leaves_each_file_whole_at_every_crash() {
     let batch = [(name("f"), "new f"), (name("g"), "new g"), (name("h"), "new h")];
@@ -101,7 +98,6 @@ fn replace_all_leaves_each_file_whole_at_every_crash() {
     );
 }
 
-// spec: DU-10
 #[test]
 fn create_new_is_whole_or_absent_and_never_overwrites() {
     let steps = crash_at_each_step(
@@ -152,7 +148,6 @@ fn the_kernel_decides_who_was_first() {
     assert_eq!(std::fs::read(scratch.path().join("key")).unwrap(), b"first");
 }
 
-// spec: DU-11 (F-5, F-6)
 #[test]
 fn disk_failure_leaves_the_old_file_without_retry() {
     for errno in [EIO, ENOSPC] {
@@ -177,7 +172,6 @@ fn disk_failure_leaves_the_old_file_without_retry() {
     }
 }
 
-// spec: DU-12 (F-6)
 #[test]
 fn failed_directory_sync_is_never_reported_as_success() {
     type Write = fn(&PrivateDir) -> Result<(), WriteError>;
@@ -231,7 +225,6 @@ fn a_batch_with_an_error_changes_nothing() {
     dir.replace_all::<&[u8]>(&[], 0o600).unwrap();
 }
 
-// spec: DU-13
 #[test]
 fn links_and_leftovers_are_replaced_not_followed() {
     let scratch = Scratch::new();
@@ -291,7 +284,6 @@ fn writers_of_one_name_do_not_mix() {
     });
 }
 
-// spec: DU-11 (F-5), on a disk that is really full
 #[test]
 fn a_full_disk_leaves_the_old_file() {
     let scratch = Scratch::new();

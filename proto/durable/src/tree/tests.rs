@@ -8,7 +8,6 @@ fn tree_in(scratch: &Scratch) -> FileTree {
     FileTree::create(&scratch.open(), &name("tree")).unwrap()
 }
 
-// spec: SK-11
 #[test]
 fn links_are_never_followed() {
     let (scratch, outside) = (Scratch::new(), Scratch::new());
@@ -41,7 +40,6 @@ fn links_are_never_followed() {
     assert_eq!(fs::read(&target).unwrap(), b"outside");
 }
 
-// spec: SK-11
 #[test]
 fn reads_are_bounded() {
     let scratch = Scratch::new();

@@ -227,7 +227,6 @@ mod tests {
     use super::*;
     use crate::failover::LostChangesView;
 
-    // spec: DB-61
     #[test]
     fn failover_problems_become_findings() {
         use ControllerRole::{Active, Blocked, Offline, Standby, Uncertified};

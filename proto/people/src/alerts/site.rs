@@ -91,7 +91,6 @@ mod tests {
 
     use super::*;
 
-    // spec: BK-5, BK-15
     #[test]
     fn expiry_and_missed_backups_become_findings() {
         let (now, hours) = (UnixTime::from_secs(1_800_000_000), |count: u64| Duration::from_secs(count * 3600));

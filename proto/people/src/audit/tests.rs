@@ -31,7 +31,6 @@ fn sample_log() -> (String, AuditChain) {
     (text, chain)
 }
 
-// spec: AU-1
 #[test]
 fn truncation_edits_and_reordering_are_detected() {
     let (text, chain) = sample_log();
@@ -70,7 +69,6 @@ fn truncation_edits_and_reordering_are_detected() {
     assert!(matches!(verify_whole_log(text.as_bytes(), Some(&other)), Err(AuditError::Chain { number: 6 })));
 }
 
-// spec: AU-2
 #[test]
 fn an_actor_has_the_members_of_its_kind() {
     for bad in [
@@ -87,7 +85,6 @@ fn an_actor_has_the_members_of_its_kind() {
     }
 }
 
-// spec: AU-42
 #[test]
 fn entry_distinguishes_session_from_key() {
     let mut chain = AuditChain::default();
@@ -102,7 +99,6 @@ fn entry_distinguishes_session_from_key() {
     }
 }
 
-// spec: AU-3
 #[test]
 fn the_golden_lines_never_change() {
     let (text, chain) = sample_log();

@@ -54,7 +54,6 @@ mod tests {
         lucia_proto::base::json::from_str(&text, 4096, 8).unwrap()
     }
 
-    // spec: CL-282
     #[test]
     fn instance_without_start_history_is_named() {
         let one = instance("a", "192.0.2.1", "1", 2);
@@ -67,7 +66,6 @@ mod tests {
         }
     }
 
-    // spec: CL-340
     #[test]
     fn same_address_and_boot_suggest_a_restored_machine() {
         let one = instance("a", "192.0.2.1", "1", 2);

@@ -201,7 +201,6 @@ mod tests {
         lucia_proto::base::json::from_str(&text, 1 << 16, 24).unwrap()
     }
 
-    // spec: PG-110, PG-341
     #[test]
     fn next_step_includes_its_deadline() {
         let after = |name: &str, secs: u64| format!(r#","{name}":"{}""#, NOW.plus(Duration::from_secs(secs)));

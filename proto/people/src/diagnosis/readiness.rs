@@ -108,7 +108,6 @@ mod tests {
 
     const NOW: UnixTime = UnixTime::from_secs(1_800_000_000);
 
-    // spec: LC-42, PG-84, PG-343
     #[test]
     fn readiness_explains_why_orders_are_paused() {
         let status = |answered: Option<u64>, awaits_worker_time, roster_version| NodeOrderStatus {

@@ -157,7 +157,6 @@ impl fmt::Display for RemovalSummary {
 mod tests {
     use super::*;
 
-    // spec: PG-91, PG-112
     #[test]
     fn removal_describes_time_actor_and_pending_step() {
         let code = || "1a2b-3c4d-5e6f".parse().unwrap();

@@ -15,7 +15,6 @@ const NO_SAMPLES: &str = r#","samples":[]"#;
 const HEALTHY: &str =
     r#","state":"Online","lastSeenAt":"2026-11-29T19:59:50Z","certificateExpiresAt":"2026-12-06T20:00:00Z""#;
 
-// spec: PG-30
 #[test]
 fn each_finding_has_a_hint_and_a_summary() {
     let online = r#","state":"Online","lastSeenAt":"2026-11-29T19:59:50Z""#;
@@ -88,7 +87,6 @@ fn barred_node_is_not_expected_to_take_orders() {
     assert_eq!(why.orders, Readiness::Gone);
 }
 
-// spec: UP-50
 #[test]
 fn failed_update_check_is_a_finding_while_online() {
     let text = |node: &str, state: &str, message: &str| {
@@ -115,7 +113,6 @@ fn draft_with(kind: &str, member: &str) -> DraftLine {
     lucia_proto::base::json::from_str(&text, 4096, 8).unwrap()
 }
 
-// spec: AF-57
 #[test]
 fn running_update_is_mentioned_before_the_node_reports_it() {
     let view = view(HEALTHY, NO_SAMPLES);
@@ -127,7 +124,6 @@ fn running_update_is_mentioned_before_the_node_reports_it() {
     assert_eq!(cases.map(is_mentioned), [true, false, false]);
 }
 
-// spec: PG-30
 #[test]
 fn later_job_of_its_kind_clears_a_refusal() {
     let answer =
@@ -147,7 +143,6 @@ fn later_job_of_its_kind_clears_a_refusal() {
     assert_eq!(still_refused.values().flatten().count(), 2);
 }
 
-// spec: PG-30, PG-96
 #[test]
 fn refused_orders_are_reported_except_repeats() {
     let node = "1a2b3c4d5e6f00000000000000000000";
@@ -179,7 +174,6 @@ fn refused_orders_are_reported_except_repeats() {
     assert_eq!(Diagnosis::from_view(&frozen, &[]).problem_summaries().len(), 1);
 }
 
-// spec: PG-113
 #[test]
 fn pending_order_is_reported_but_is_no_finding() {
     let mut view = view(HEALTHY, NO_SAMPLES);
@@ -197,7 +191,6 @@ fn pending_order_is_reported_but_is_no_finding() {
     assert_eq!(Diagnosis::from_view(&view, &[]).describe_pending_orders(), None);
 }
 
-// spec: PG-113
 #[test]
 fn unfinished_removal_is_reported_before_the_node_can_get_it() {
     let mut view = view(HEALTHY, NO_SAMPLES);
@@ -209,7 +202,6 @@ fn unfinished_removal_is_reported_before_the_node_can_get_it() {
     assert_eq!(["remove-identity", "clone-decision"].map(is_reported), [true, false]);
 }
 
-// spec: PG-84
 #[test]
 fn paused_orders_are_the_last_finding() {
     let mut view = view(HEALTHY, NO_SAMPLES);

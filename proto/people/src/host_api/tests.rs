@@ -4,7 +4,6 @@ use super::*;
 use lucia_proto::base::json;
 use lucia_proto::base::limits::{HOST_BODY_MAX, JSON_DEPTH_MAX};
 
-// spec: HT-2
 #[test]
 fn a_window_is_1_to_60_minutes() {
     for (text, want) in [
@@ -24,7 +23,6 @@ fn a_window_is_1_to_60_minutes() {
     assert_eq!("x".parse::<Minutes>(), Err(BadMinutes));
 }
 
-// spec: ST-5
 #[test]
 fn node_is_online_for_two_minutes_after_heartbeat() {
     let now = UnixTime::from_secs(10_000);

@@ -280,7 +280,6 @@ pub struct StateOrder {
 mod tests {
     use super::*;
 
-    // spec: PG-90
     #[test]
     fn description_names_removed_nodes() {
         let id = "1a2b3c4d5e6f00000000000000000000";
@@ -312,7 +311,6 @@ mod tests {
         expect_test::expect_file!["snapshots/order-words.txt"].assert_eq(&shown);
     }
 
-    // spec: PG-101
     #[test]
     fn description_names_executors_and_next_step() {
         let id = "1a2b3c4d5e6f00000000000000000000";

@@ -1,4 +1,4 @@
-//! Strict JSON: the only JSON parser for input to any of the programs (J-1..J-9).
+//! Strict JSON: the only JSON parser for input to any of the programs.
 //!
 //! Parsing takes two passes. `scan` walks the whole text and rejects anything that two parsers could read differently:
 //! duplicate keys however they are escaped, numbers that a double cannot represent, characters that break logs and C

@@ -84,7 +84,6 @@ fn error_summary(text: &str) -> String {
     json_error_summary(&parse_outer(text).expect_err(text))
 }
 
-// spec: JS-1 (J-1)
 #[test]
 fn duplicate_keys_are_refused_however_escaped() {
     assert_refused(&[
@@ -108,7 +107,6 @@ fn duplicate_keys_are_refused_however_escaped() {
     assert_eq!(error_summary(r#"{"list":[{"n":1},{"n":1,"n":2}]}"#), "list[1].n: DuplicateKey");
 }
 
-// spec: JS-1
 #[test]
 fn duplicates_are_found_among_many_keys() {
     for count in [31, 32, 33, 34, 100, 5000] {
@@ -126,7 +124,6 @@ fn duplicates_are_found_among_many_keys() {
     }
 }
 
-// spec: JS-2 (J-2)
 #[test]
 fn structs_must_be_objects_and_enums_strings() {
     assert_refused(&[
@@ -181,7 +178,6 @@ fn structs_must_be_objects_and_enums_strings() {
     assert!(from_str::<BTreeMap<Word, u8>>(r#"{"Many":1}"#, MAX, DEPTH).is_err());
 }
 
-// spec: JS-3 (J-3)
 #[test]
 fn errors_name_the_field_but_not_its_value() {
     for (text, error) in [
@@ -206,7 +202,6 @@ fn errors_name_the_field_but_not_its_value() {
     assert_eq!((error.path(), error.kind()), ("a[0].b", &JsonErrorKind::Syntax));
 }
 
-// spec: JS-3
 #[test]
 fn custom_error_messages_are_escaped_and_bounded() {
     #[derive(Debug, Deserialize)]
@@ -225,7 +220,6 @@ fn custom_error_messages_are_escaped_and_bounded() {
     assert!(error.len() < 250 && error.is_ascii() && error.ends_with(".."), "{error}");
 }
 
-// spec: JS-4 (J-4)
 #[test]
 fn numbers_are_exact_everywhere() {
     assert_refused(&[
@@ -286,7 +280,6 @@ fn numbers_are_exact_everywhere() {
     assert_eq!(parse_outer(r#"{"inner":{"n":1,"f":2}}"#).map(|o| o.inner.map(|i| i.f)), Ok(Some(2.0)));
 }
 
-// spec: JS-5 (J-5)
 #[test]
 fn depth_is_bounded_in_ignored_places_too() {
     let nested = |depth: usize| format!("{{\"a\":{}{}}}", "[".repeat(depth - 1), "]".repeat(depth - 1));
@@ -309,7 +302,6 @@ fn depth_is_bounded_in_ignored_places_too() {
     assert_eq!(json_error_summary(&ignored), "ignored.x: DuplicateKey");
 }
 
-// spec: JS-6 (J-6)
 #[test]
 fn ambiguous_text_is_refused() {
     for (bad, name) in [
@@ -384,7 +376,6 @@ fn ambiguous_text_is_refused() {
     ]);
 }
 
-// spec: JS-7 (J-7)
 #[test]
 fn input_must_be_exactly_one_object() {
     assert_refused(&[
@@ -471,7 +462,6 @@ fn plain_length_stops_at_first_special_byte() {
     }
 }
 
-// spec: JS-8
 #[test]
 fn size_is_checked_first() {
     assert!(from_str::<Value>("{}", 2, DEPTH).is_ok());

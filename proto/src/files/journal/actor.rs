@@ -60,7 +60,6 @@ impl std::str::FromStr for EventActor {
 mod tests {
     use super::*;
 
-    // spec: AU-541
     #[test]
     fn actor_round_trips_byte_for_byte() {
         let known = [

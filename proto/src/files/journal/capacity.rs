@@ -57,7 +57,6 @@ mod tests {
         serde_json::to_vec(value).unwrap().len()
     }
 
-    // spec: JO-46
     #[test]
     fn no_row_exceeds_its_reserved_size() {
         let (mut machine, mut task) =

@@ -185,7 +185,6 @@ mod tests {
     }
 
     proptest! {
-        // spec: DB-20
         #[test]
         fn changes_turn_the_former_rows_into_the_new(steps in prop::collection::vec((0..8_u8, 0..4_u8, any::<bool>()), 0..40)) {
             let (mut rows, mut former, mut stored) = (Rows::<(u8, u8)>::new(), Rows::new(), BTreeMap::new());

@@ -98,7 +98,6 @@ fn journal() -> Journal {
 
 type Change = fn(&mut Journal);
 
-// spec: JO-21
 #[test]
 fn journal_round_trips_through_bytes() {
     for journal in [Journal::empty(), journal()] {
@@ -107,7 +106,6 @@ fn journal_round_trips_through_bytes() {
     }
 }
 
-// spec: JO-320
 #[test]
 fn journal_with_legacy_text_still_loads() {
     let hidden = "Acme\u{a0}Pro \u{3164}\u{fe0f}";
@@ -124,7 +122,6 @@ fn journal_with_legacy_text_still_loads() {
     assert_eq!(Journal::from_bytes(&bytes), Ok(journal));
 }
 
-// spec: JO-22
 #[test]
 fn inconsistent_rows_are_refused() {
     let cases: [(&str, Change); 43] = [
@@ -203,7 +200,6 @@ fn inconsistent_rows_are_refused() {
     }
 }
 
-// spec: JO-22
 #[test]
 fn checking_a_change_agrees_with_checking_the_whole() {
     // Each changes one machine or its task, with a value from another. Many leave the journal valid.
@@ -256,7 +252,6 @@ fn checking_a_change_agrees_with_checking_the_whole() {
     assert!(changed.validate().is_err() && changed.validate_change(&former).is_ok());
 }
 
-// spec: JO-22
 #[test]
 fn ended_installation_releases_its_hostname() {
     let mut journal = journal();
@@ -265,7 +260,6 @@ fn ended_installation_releases_its_hostname() {
     assert_eq!(journal.validate(), Ok(()));
 }
 
-// spec: JO-23
 #[test]
 fn the_chain_covers_every_event_and_its_order() {
     let cases: [(&str, Change); 11] = [
@@ -299,7 +293,6 @@ fn the_chain_covers_every_event_and_its_order() {
     assert_eq!(wrapped.validate(), Err(JournalError::Sequence { sequence: 2 }));
 }
 
-// spec: JO-24
 #[test]
 fn chain_continues_when_old_events_are_dropped() {
     assert_eq!(EVENTS_MAX, 2048);
@@ -322,7 +315,6 @@ fn chain_continues_when_old_events_are_dropped() {
     assert_eq!(journal.validate(), Err(JournalError::TooMany { what: "events", max: EVENTS_MAX }));
 }
 
-// spec: JO-25
 #[test]
 fn the_schema_is_strict() {
     let text = String::from_utf8(journal().to_bytes().unwrap()).unwrap();
@@ -352,7 +344,6 @@ fn the_schema_is_strict() {
     assert_eq!(many.validate(), Err(JournalError::TooMany { what: "tasks", max: crate::base::limits::TASKS_MAX }));
 }
 
-// spec: JO-49
 #[test]
 fn clone_fields_are_bounded_and_require_a_managed_node() {
     let start = |number: u8| StartId::from_random([number; 16]);
@@ -400,7 +391,6 @@ fn clone_fields_are_bounded_and_require_a_managed_node() {
     }
 }
 
-// spec: NN-1
 #[test]
 fn former_hostname_is_unique_and_requires_a_managed_node() {
     let with = |phase: MachinePhase, former: &str| {
@@ -427,7 +417,6 @@ fn former_hostname_is_unique_and_requires_a_managed_node() {
     assert_eq!(field(other.validate()), Some("hostname"));
 }
 
-// spec: NN-30
 #[test]
 fn only_rename_events_have_two_distinct_names() {
     let named = |kind, from: &str, to: &str, actor: &str| {
@@ -471,7 +460,6 @@ fn only_rename_events_have_two_distinct_names() {
     }
 }
 
-// spec: PG-91
 #[test]
 fn only_removal_events_have_a_hostname() {
     let removed = |kind, actor: &str| {

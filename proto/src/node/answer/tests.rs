@@ -25,7 +25,6 @@ fn accept_as_node(
     })
 }
 
-// spec: EN-1
 #[test]
 fn worker_answer_for_this_node_is_accepted() {
     let (ca, node) = (TestCa::new(NOW), TestNode::new(7));
@@ -40,7 +39,6 @@ fn worker_answer_for_this_node_is_accepted() {
     assert_eq!(accepted.bundle().bundle().version, 1);
 }
 
-// spec: EN-2
 #[test]
 fn any_other_answer_is_refused_naming_what_is_wrong() {
     let (ca, node) = (TestCa::new(NOW), TestNode::new(7));
@@ -50,7 +48,6 @@ fn any_other_answer_is_refused_naming_what_is_wrong() {
     }
 }
 
-// spec: EN-3
 #[test]
 fn answer_cannot_roll_back_the_bundle() {
     let (ca, node) = (TestCa::new(NOW), TestNode::new(7));
@@ -66,7 +63,6 @@ fn answer_cannot_roll_back_the_bundle() {
     assert_eq!(accept_as_node(&with(3), &node, &root, Some(&current)).unwrap().bundle().bundle().version, 3);
 }
 
-// spec: EN-5
 #[test]
 fn directory_settings_must_belong_to_this_node() {
     let (ca, node) = (TestCa::new(NOW), TestNode::new(7));
@@ -100,7 +96,6 @@ fn directory_settings_must_belong_to_this_node() {
     }
 }
 
-// spec: EN-6
 #[test]
 fn enclosed_roster_must_be_worker_signed_for_this_fleet() {
     let (world, node) = (crate::test_support::OrderWorld::new(NOW), TestNode::new(7));

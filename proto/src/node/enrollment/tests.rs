@@ -32,7 +32,6 @@ fn check_with(change: Change) -> Result<(), &'static str> {
     check_against_journal(&request, &journal, NOW).map_err(|disagreement| disagreement.field)
 }
 
-// spec: QU-1
 #[test]
 fn the_first_field_that_differs_is_named() {
     let cases: [(&str, Change); 22] = [
@@ -73,7 +72,6 @@ fn other_key() -> Fingerprint {
     crate::test_support::key(200).public().fingerprint()
 }
 
-// spec: QU-2
 #[test]
 fn matching_request_is_accepted_until_it_expires() {
     let cases: [Change; 5] = [
@@ -93,7 +91,6 @@ fn matching_request_is_accepted_until_it_expires() {
     }
 }
 
-// spec: QU-3
 #[test]
 fn only_two_phase_pairs_allow_issuance() {
     for machine in MachinePhase::ALL {
@@ -111,7 +108,6 @@ fn only_two_phase_pairs_allow_issuance() {
     }
 }
 
-// spec: QU-4
 #[test]
 fn a_request_has_exactly_its_keys() {
     let text = String::from_utf8(request().to_bytes().unwrap()).unwrap();
@@ -135,7 +131,6 @@ fn a_request_has_exactly_its_keys() {
     assert_eq!(read(&padded(QUEUE_FILE_MAX + 1)).map(drop), Err(": TooLarge".to_owned()));
 }
 
-// spec: QU-5
 #[test]
 fn success_and_content_go_together() {
     let good = include_str!("../../../../tests/vectors/enrollment-answer.json");
@@ -155,7 +150,6 @@ fn success_and_content_go_together() {
     assert_eq!(read(&failed.replace("\"success\":false", "\"success\":true")).map(|_| ()), rule);
 }
 
-// spec: HB-5
 #[test]
 fn node_is_online_for_under_two_minutes() {
     let record = include_bytes!("../../../../tests/vectors/identity-record.json");
@@ -170,7 +164,6 @@ fn node_is_online_for_under_two_minutes() {
     assert!(record.last_heartbeat.as_ref().is_some_and(|heartbeat: &Heartbeat| heartbeat.node_id == record.node_id));
 }
 
-// spec: NN-2
 #[test]
 fn renaming_node_may_request_either_name_only() {
     let ask = |hostname: &str, change: Change| {

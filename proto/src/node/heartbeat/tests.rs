@@ -16,7 +16,6 @@ fn validate_with(change: Change) -> Result<Heartbeat, OutOfBounds> {
     Heartbeat::try_from(fields)
 }
 
-// spec: HB-1 (V-1)
 #[test]
 fn every_field_is_bounded() {
     let cases: [(&str, Change); 43] = [
@@ -86,7 +85,6 @@ fn package(fields: &HeartbeatFields) -> Package {
     fields.updates.as_ref().unwrap().packages[0].clone()
 }
 
-// spec: HB-1
 #[test]
 fn boundary_values_are_accepted() {
     let cases: [Change; 13] = [
@@ -112,7 +110,6 @@ fn boundary_values_are_accepted() {
     }
 }
 
-// spec: HB-1
 #[test]
 fn a_checked_heartbeat_can_always_be_read_back() {
     let heartbeat = validate_with(|f| {
@@ -128,7 +125,6 @@ fn a_checked_heartbeat_can_always_be_read_back() {
     assert_eq!(json::from_str::<Heartbeat>(&text, REPORT_MAX, JSON_DEPTH_MAX), Ok(heartbeat));
 }
 
-// spec: HB-2 (V-1, V-2, J-3)
 #[test]
 fn json_is_validated_and_errors_name_the_field() {
     let text = json::to_string(&full_heartbeat()).unwrap();
@@ -171,7 +167,6 @@ fn json_is_validated_and_errors_name_the_field() {
     assert_eq!(read(&text.replacen("\"exec\"", &features, 1)).unwrap_err(), "features: Refused");
 }
 
-// spec: HB-4
 #[test]
 fn reply_rejects_unsigned_ssh_keys() {
     let read = |text: &str| json::from_str::<HeartbeatReply>(text, 1000, JSON_DEPTH_MAX);

@@ -36,7 +36,6 @@ fn fields() -> InventoryFields {
 
 type Change = fn(&mut InventoryFields);
 
-// spec: ID-10
 #[test]
 fn every_count_and_size_is_bounded() {
     let cases: [(&str, Change); 14] = [
@@ -75,7 +74,6 @@ fn every_count_and_size_is_bounded() {
     }
 }
 
-// spec: ID-11
 #[test]
 fn hash_ignores_only_addresses_and_order() {
     let hash = |change: Change| {
@@ -109,7 +107,6 @@ fn hash_ignores_only_addresses_and_order() {
     }
 }
 
-// spec: ID-12
 #[test]
 fn json_is_validated_and_errors_name_the_field() {
     let text = json::to_string(&fields()).unwrap();

@@ -31,7 +31,6 @@ fn verify(proof: &Proof, key: &PrivateKey) -> Result<Verified<BareReport>, Proof
     proof.verify(&challenge(1).nonce, key.public(), &node, Purpose::MachineState)
 }
 
-// spec: PR-4
 #[test]
 fn a_good_proof_becomes_a_verified_report() {
     let key = key(7);
@@ -43,9 +42,8 @@ fn a_good_proof_becomes_a_verified_report() {
     assert_eq!(verified.into_report(), report);
 }
 
-// spec: PR-5
 #[test]
-fn s_8_proof_binds_challenge_key_node_and_purpose() {
+fn proof_binds_challenge_key_node_and_purpose() {
     let (mine, other) = (key(7), key(8));
     let proof = Proof::sign(&bare_report(&mine, Purpose::MachineState), &challenge(1), &mine).unwrap();
     let node = mine.public().fingerprint().node_id();
@@ -79,9 +77,8 @@ fn s_8_proof_binds_challenge_key_node_and_purpose() {
     ));
 }
 
-// spec: PR-6
 #[test]
-fn j_8_signature_covers_exact_bytes() {
+fn signature_covers_exact_bytes() {
     let key = key(7);
     let id = key.public().fingerprint().node_id();
     let plain = format!("{{\"nodeId\":\"{id}\",\"purpose\":\"device-state\"}}");
@@ -93,7 +90,6 @@ fn j_8_signature_covers_exact_bytes() {
     assert!(matches!(verify(&swapped, &key), Err(ProofError::Signature(KeyError::Mismatch))));
 }
 
-// spec: PR-4
 #[test]
 fn signature_is_verified_before_parsing() {
     let (signer, other) = (key(7), key(8));
@@ -103,7 +99,6 @@ fn signature_is_verified_before_parsing() {
     }
 }
 
-// spec: PR-12
 #[test]
 fn signed_report_is_parsed_strictly_and_size_limited() {
     let key = key(7);
@@ -127,7 +122,6 @@ fn signed_report_is_parsed_strictly_and_size_limited() {
     assert!(matches!(verify(&signed_raw("{", &key), &key), Err(ProofError::Size { size: 1, .. })));
 }
 
-// spec: PR-7
 #[test]
 fn a_body_proof_covers_one_text() {
     let key = key(7);

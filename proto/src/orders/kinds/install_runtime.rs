@@ -1,4 +1,4 @@
-//! `install-runtime`: nodes install what they lack of Docker and Compose. The order names no package and no source (E-5).
+//! `install-runtime`: nodes install what they lack of Docker and Compose. The order names no package and no source.
 
 use serde::{Deserialize, Serialize};
 

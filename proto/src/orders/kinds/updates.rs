@@ -1,4 +1,4 @@
-//! `install-updates`: nodes upgrade their packages. The order names no package (E-5).
+//! `install-updates`: nodes upgrade their packages. The order names no package.
 
 use serde::{Deserialize, Serialize};
 

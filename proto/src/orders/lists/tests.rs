@@ -107,7 +107,6 @@ fn assert_list_rules<E: ListEntry + PartialEq + std::fmt::Debug>(good: &ListPayl
     }
 }
 
-// spec: LI-260, LI-261, LI-262
 #[test]
 fn both_lists_enforce_fleet_signer_order_and_version() {
     let world = OrderWorld::new(NOW);
@@ -119,7 +118,6 @@ fn both_lists_enforce_fleet_signer_order_and_version() {
     assert_eq!(listed.get(&TestNode::new(9).node_id), None);
 }
 
-// spec: LI-263
 #[test]
 fn longest_lists_fit_their_limits() {
     let world = OrderWorld::new(NOW);
@@ -158,7 +156,6 @@ macro_rules! vector {
     };
 }
 
-// spec: LI-264
 #[test]
 fn the_golden_lists_never_change() {
     let world = OrderWorld::new(NOW);

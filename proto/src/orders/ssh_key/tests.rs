@@ -1,4 +1,4 @@
-//! B-27 and D-4: which lines are accepted as keys. These are disposable keys whose private halves were not kept.
+//! Which lines are accepted as keys. These are disposable keys whose private halves were not kept.
 
 use super::*;
 
@@ -49,7 +49,6 @@ fn with_changed_blob(line: &str, change: impl FnOnce(&mut Vec<u8>)) -> String {
     format!("{kind} {}", STANDARD.encode(blob))
 }
 
-// spec: KY-1
 #[test]
 fn five_key_kinds_parse_to_canonical_text() {
     for (line, kind) in [
@@ -68,9 +67,8 @@ fn five_key_kinds_parse_to_canonical_text() {
     }
 }
 
-// spec: KY-2
 #[test]
-fn d_4_options_and_extra_lines_are_refused() {
+fn options_and_extra_lines_are_refused() {
     for options in
         ["command=\"id\" ", "from=\"*\" ", "cert-authority ", "environment=\"A=b\" ", "restrict,pty ", "# ", " "]
     {
@@ -84,9 +82,8 @@ fn d_4_options_and_extra_lines_are_refused() {
     assert_refused("", BadSshKey::Kind);
 }
 
-// spec: KY-3
 #[test]
-fn d_4_blob_must_be_one_key_of_named_kind() {
+fn blob_must_be_one_key_of_named_kind() {
     assert_refused("ssh-ed25519", BadSshKey::Blob);
     assert_refused(ECDSA.trim_end_matches('='), BadSshKey::Base64);
     assert_refused(&ED25519.replace("AAAA", "AA-_"), BadSshKey::Base64);
@@ -104,7 +101,6 @@ fn d_4_blob_must_be_one_key_of_named_kind() {
     assert_refused(&with_changed_blob(ECDSA, |blob| *blob.last_mut().unwrap() ^= 1), BadSshKey::Blob);
 }
 
-// spec: KY-10
 #[test]
 fn fido_key_needs_an_ssh_application() {
     let application = |text: &[u8]| {
@@ -136,7 +132,6 @@ fn fido_key_needs_an_ssh_application() {
     );
 }
 
-// spec: KY-4
 #[test]
 fn rsa_key_needs_valid_size_and_exponent() {
     assert_refused(RSA_1024, BadSshKey::Rsa);

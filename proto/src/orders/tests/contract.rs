@@ -1,10 +1,9 @@
-//! The contract for every order kind, present or future. Its bytes and words have vectors (IN-26), its words are
-//! complete (IN-24), and a table over all kinds covers who may not sign it (IN-7).
+//! The contract for every order kind, present or future. Its bytes and words have vectors, its words are
+//! complete, and a table over all kinds covers who may not sign it.
 
 use super::*;
 use crate::base::limits::ORDER_BODY_MAX;
 
-// spec: OR-442
 #[test]
 fn every_kind_satisfies_the_order_contract() {
     let world = world();

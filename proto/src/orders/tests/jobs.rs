@@ -1,4 +1,4 @@
-//! The bounds of the kinds that run as jobs (E-1, E-2).
+//! The bounds of the kinds that run as jobs.
 
 use serde_json::json;
 
@@ -9,7 +9,6 @@ fn is_valid(kind: OrderKind, body: &serde_json::Value) -> bool {
     Body::parse(kind, &body.to_string()).is_ok_and(|body| body.check_head(&[], None).is_ok())
 }
 
-// spec: RS-10
 #[test]
 fn script_that_would_be_misread_cannot_be_signed() {
     for (interpreter, text, expected) in [
@@ -21,7 +20,6 @@ fn script_that_would_be_misread_cannot_be_signed() {
     }
 }
 
-// spec: JB-3
 #[test]
 fn exec_body_is_bounded_and_names_no_program() {
     let script = |bytes: &[u8]| json!(Base64::<20_000>::truncated(bytes));
@@ -51,7 +49,6 @@ fn exec_body_is_bounded_and_names_no_program() {
     }
 }
 
-// spec: JB-4
 #[test]
 fn service_must_be_a_valid_non_agent_unit() {
     let is_valid = |name| is_valid(OrderKind::RestartService, &json!({"service": name}));
@@ -66,7 +63,6 @@ fn service_must_be_a_valid_non_agent_unit() {
     }
 }
 
-// spec: JB-5
 #[test]
 fn scripts_leave_memory_capacity_for_a_stop() {
     let world = world();

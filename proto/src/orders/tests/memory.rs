@@ -38,7 +38,6 @@ fn accept(world: &mut OrderWorld, order: &SignedOrder) -> Result<Order, OrderRef
     world.memory.record_for_execution(verified)
 }
 
-// spec: IN-13
 #[test]
 fn one_shot_order_runs_only_once() {
     let mut world = world();
@@ -62,8 +61,7 @@ fn one_shot_order_runs_only_once() {
     assert!(accept(&mut world, &fresh).is_ok());
 }
 
-/// Threat group C: an attacker on the controller holds back a refused order until the obstacle is gone.
-// spec: IN-90
+/// An attacker on the controller holds back a refused order until the obstacle is gone.
 #[test]
 fn refused_one_shot_order_stays_refused() {
     let fresh = world();
@@ -112,9 +110,8 @@ fn refused_one_shot_order_stays_refused() {
     assert_eq!((refusal.code(), keys.memory_with_refusal(&by, &refusal)), (OrderCode::KindForbidden, None));
 }
 
-/// Threat group O: an owner who may not issue an order alone reuses the nonce of two other owners' draft in an order
+/// An owner who may not issue an order alone reuses the nonce of two other owners' draft in an order
 /// that is refused.
-// spec: IN-90
 #[test]
 fn refused_order_does_not_cancel_others_with_its_nonce() {
     let mut world = world();
@@ -135,7 +132,6 @@ fn refused_order_does_not_cancel_others_with_its_nonce() {
     );
 }
 
-// spec: IN-14
 #[test]
 fn floor_keeps_forgotten_orders_expired() {
     let mut world = world();
@@ -159,7 +155,6 @@ fn floor_keeps_forgotten_orders_expired() {
     assert_eq!(world.memory.worker_time_lower_bound(), NOW.plus(ORDER_LIFETIME_MAX).plus(SECOND));
 }
 
-// spec: IN-14
 #[test]
 fn runaway_clock_alone_does_not_raise_the_floor() {
     let mut world = world();
@@ -180,7 +175,6 @@ fn runaway_clock_alone_does_not_raise_the_floor() {
     assert_eq!(world.memory.worker_time_lower_bound(), NOW);
 }
 
-// spec: IN-16
 #[test]
 fn reset_memory_refuses_earlier_orders() {
     let mut world = world();
@@ -193,7 +187,6 @@ fn reset_memory_refuses_earlier_orders() {
     assert!(accept(&mut world, &order).is_ok());
 }
 
-// spec: IN-17
 #[test]
 fn memory_is_bounded_and_drops_expired_entries() {
     let mut world = world();

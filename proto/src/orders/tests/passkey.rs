@@ -24,7 +24,6 @@ fn signed_by_passkey(world: &OrderWorld, draft: &Draft, key: &PrivateKey, assert
     world.signed(draft, vec![OrderSignature::from_passkey(world.alice.id.clone(), fingerprint, assertion)])
 }
 
-// spec: IN-18
 #[test]
 fn passkey_signs_only_kinds_the_roster_allows() {
     let world = world_with_page_signing();
@@ -46,7 +45,6 @@ fn passkey_signs_only_kinds_the_roster_allows() {
 
 type Change = dyn Fn(&mut String, &mut Vec<u8>);
 
-// spec: IN-19
 #[test]
 fn assertion_binds_origin_order_and_user_verification() {
     let world = world_with_page_signing();
@@ -117,7 +115,6 @@ fn assertion_binds_origin_order_and_user_verification() {
     assert_refused(&order, &world.check_context(KIND), OrderCode::SignatureInvalid);
 }
 
-// spec: IN-20
 #[test]
 fn sign_in_signature_cannot_authorize_an_order() {
     let world = world_with_page_signing();
@@ -145,7 +142,6 @@ fn sign_in_signature_cannot_authorize_an_order() {
     }
 }
 
-// spec: AF-55
 #[test]
 fn passkey_never_signs_an_order_with_files() {
     let (mut world, kind) = (OrderWorld::new(NOW), OrderKind::UpdateAgent);
@@ -156,7 +152,6 @@ fn passkey_never_signs_an_order_with_files() {
     assert_eq!(refusal.map(|refusal| refusal.code()), Some(OrderCode::PageNotAllowed));
 }
 
-// spec: IN-1202
 #[test]
 fn passkey_replaces_nodes_only_if_it_may_remove_them() {
     let (mut world, kind) = (world(), OrderKind::Admit);

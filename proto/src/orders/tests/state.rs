@@ -23,7 +23,6 @@ fn change(body: &SshKeyOrder, age: usize) -> DatedChange {
     body.state_change().unwrap().dated(OrderKind::SshKey, NOW.minus(SECOND * u32::try_from(age).unwrap()), id)
 }
 
-// spec: IN-15
 #[test]
 fn later_order_wins_in_every_order_of_arrival() {
     let mut world = world();
@@ -50,7 +49,6 @@ fn later_order_wins_in_every_order_of_arrival() {
     }
 }
 
-// spec: IN-1200
 #[test]
 fn revocation_needs_one_owner_and_nothing_else() {
     let mut world = world();
@@ -78,7 +76,6 @@ fn revocation_needs_one_owner_and_nothing_else() {
     assert_refused(&SignedOrder { body: draft.body, ..grant }, &by, OrderCode::SecondOwnerNeeded);
 }
 
-// spec: IN-28
 #[test]
 fn full_log_drops_oldest_revocation_and_refuses_older_grants() {
     let mut world = world();
@@ -98,7 +95,6 @@ fn full_log_drops_oldest_revocation_and_refuses_older_grants() {
     assert_eq!(world.memory.state_log().changes().len(), REVOCATIONS_MAX + 1);
 }
 
-// spec: IN-17
 #[test]
 fn grants_are_bounded_and_revocations_still_fit() {
     let mut world = world();
@@ -115,7 +111,6 @@ fn grants_are_bounded_and_revocations_still_fit() {
     }
 }
 
-// spec: IN-1201
 #[test]
 fn expired_grant_does_not_bring_back_an_older_one() {
     let mut world = world();
@@ -128,7 +123,6 @@ fn expired_grant_does_not_bring_back_an_older_one() {
     assert_eq!((accept(&mut world, &forever), granted_accounts(&world).len()), (Err(OrderCode::Overridden), 0));
 }
 
-// spec: HB-1200
 #[test]
 fn pages_of_a_report_are_small_and_complete() {
     let entry = |key: u16| StateStatus {

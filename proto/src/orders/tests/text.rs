@@ -14,7 +14,6 @@ fn parse(text: &str) -> Result<OrderHead, String> {
     OrderHead::parse(text).map_err(|error| json_error_summary(&error).split(": ").next().unwrap().to_owned())
 }
 
-// spec: IN-5
 #[test]
 fn order_head_is_bounded_and_canonical() {
     let world = world();
@@ -71,7 +70,6 @@ fn mismatched_field(head: OrderHead, body: &Body) -> &'static str {
     }
 }
 
-// spec: IN-21
 #[test]
 fn head_and_body_must_match() {
     let world = world();
@@ -116,7 +114,6 @@ fn head_and_body_must_match() {
     assert!(matches!(Draft::new(world.head(OrderKind::Admit), &body(OrderKind::SshKey)), Err(DraftError::Body(_))));
 }
 
-// spec: IN-22
 #[test]
 fn ordered_ssh_key_must_be_bare() {
     let world = world();
@@ -144,7 +141,6 @@ fn ordered_ssh_key_must_be_bare() {
     }
 }
 
-// spec: IN-320
 #[test]
 fn unprintable_label_parses_but_cannot_be_signed() {
     let world = world();
@@ -164,7 +160,6 @@ fn unprintable_label_parses_but_cannot_be_signed() {
     }
 }
 
-// spec: IN-23
 #[test]
 fn only_a_fully_parsed_draft_is_shown_or_signed() {
     let world = world();
@@ -194,7 +189,6 @@ fn only_a_fully_parsed_draft_is_shown_or_signed() {
     assert_eq!(json::from_str::<Draft>(&text, 1 << 16, 4).unwrap(), draft);
 }
 
-// spec: IN-24
 #[test]
 fn description_contains_everything_signed() {
     let world = world();
@@ -282,7 +276,6 @@ fn unquote_lines(lines: &[String]) -> Option<String> {
     Some(out.join("\n"))
 }
 
-// spec: IN-25
 #[test]
 fn quoted_script_shows_every_character() {
     for (text, want) in [
@@ -312,7 +305,6 @@ fn quoted_script_shows_every_character() {
 }
 
 proptest! {
-    // spec: IN-25
     #[test]
     fn two_scripts_never_look_alike(text in "[a\\\\u{9}\t\n\u{1b}|!: ]{0,24}|(a|\t| |   ){0,8}") {
         let lines = quote_lines(&text);
@@ -322,7 +314,6 @@ proptest! {
     }
 }
 
-// spec: PG-100
 #[test]
 fn summary_describes_the_order_briefly() {
     let world = world();

@@ -43,7 +43,6 @@ impl FreshnessFixture {
     }
 }
 
-// spec: FR-1
 #[test]
 fn time_is_worker_time_plus_elapsed_since_request() {
     let mut world = FreshnessFixture::new();
@@ -59,7 +58,6 @@ fn time_is_worker_time_plus_elapsed_since_request() {
     assert_eq!(world.fresh.worker_time(UP).map(|time| time.now()), Some(NOW));
 }
 
-// spec: FR-2
 #[test]
 fn worker_time_expires_after_a_day() {
     let mut world = FreshnessFixture::new();
@@ -82,7 +80,6 @@ fn worker_time_expires_after_a_day() {
     assert!(world.fresh.is_request_due(UP - SECOND));
 }
 
-// spec: FR-3
 #[test]
 fn answer_must_match_latest_request_and_counts_once() {
     let mut world = FreshnessFixture::new();
@@ -106,7 +103,6 @@ fn answer_must_match_latest_request_and_counts_once() {
     assert!(matches!(FreshnessFixture::new().accept(&good), Err(FreshnessError::NotRequested)));
 }
 
-// spec: FR-7
 #[test]
 fn pending_request_is_repeated_for_ten_minutes() {
     let mut world = FreshnessFixture::new();
@@ -129,7 +125,6 @@ fn pending_request_is_repeated_for_ten_minutes() {
     assert_eq!(world.request(7, UP + HOUR * 6).nonce, Nonce::from_bytes(&[7; 32]));
 }
 
-// spec: FR-4
 #[test]
 fn only_a_bundle_worker_can_sign_the_time() {
     let mut world = FreshnessFixture::new();
@@ -170,7 +165,6 @@ fn only_a_bundle_worker_can_sign_the_time() {
     world.accept_signed(&good).unwrap();
 }
 
-// spec: FR-5
 #[test]
 fn withholding_controller_cannot_extend_removed_owner_past_a_day() {
     let mut world = FreshnessFixture::new();

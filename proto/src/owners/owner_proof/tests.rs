@@ -42,7 +42,6 @@ fn signed_proof(world: &OrderWorld, owner: &TestOwner) -> OwnerProof {
     OwnerProof::sign(&request(world, owner), &challenge(1), &owner.key).unwrap()
 }
 
-// spec: OW-5
 #[test]
 fn proof_binds_request_owner_and_challenge() {
     let world = OrderWorld::new(NOW);
@@ -83,7 +82,6 @@ fn proof_binds_request_owner_and_challenge() {
 }
 
 /// The key identifies the caller; the id derived from the key alone is never another person's.
-// spec: OW-40
 #[test]
 fn additional_key_authenticates_only_its_owner() {
     let mut world = OrderWorld::new(NOW);
@@ -102,7 +100,6 @@ fn additional_key_authenticates_only_its_owner() {
     }
 }
 
-// spec: OW-6
 #[test]
 fn all_authentication_failures_have_the_same_code() {
     let world = OrderWorld::new(NOW);
@@ -152,7 +149,6 @@ fn all_authentication_failures_have_the_same_code() {
     assert_eq!(verify(&world, &proof, &received_request(&world)).unwrap_err().code(), Code::ActorRequired);
 }
 
-// spec: OW-7
 #[test]
 fn request_signatures_are_domain_separated() {
     let world = OrderWorld::new(NOW);
@@ -180,7 +176,6 @@ fn request_signatures_are_domain_separated() {
     assert!(refused.is_err());
 }
 
-// spec: OW-8
 #[test]
 fn viewer_lacks_the_owner_role() {
     let world = OrderWorld::new(NOW);
@@ -200,7 +195,6 @@ fn viewer_lacks_the_owner_role() {
     );
 }
 
-// spec: OW-9
 #[test]
 fn a_header_is_bounded_and_strict() {
     let world = OrderWorld::new(NOW);

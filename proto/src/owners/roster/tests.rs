@@ -17,7 +17,6 @@ fn verify(world: &OrderWorld, signed: &SignedRoster) -> Result<VerifiedRoster, R
     signed.verify(&world.bundle, &world.fleet)
 }
 
-// spec: RO-1
 #[test]
 fn worker_signed_roster_round_trips() {
     let world = OrderWorld::new(NOW);
@@ -44,7 +43,6 @@ fn worker_signed_roster_round_trips() {
     assert!(verify(&world, &sign(&world, |roster| roster.owners.clear())).is_ok());
 }
 
-// spec: RO-2
 #[test]
 fn one_invalid_entry_invalidates_the_roster() {
     let world = OrderWorld::new(NOW);
@@ -132,7 +130,6 @@ fn one_invalid_entry_invalidates_the_roster() {
     );
 }
 
-// spec: RO-3
 #[test]
 fn only_a_workers_signature_over_the_exact_bytes_counts() {
     let world = OrderWorld::new(NOW);
@@ -177,7 +174,6 @@ fn only_a_workers_signature_over_the_exact_bytes_counts() {
     }
 }
 
-// spec: RO-4
 #[test]
 fn roster_cannot_roll_back_or_conflict() {
     let world = OrderWorld::new(NOW);
@@ -207,9 +203,8 @@ fn roster_cannot_roll_back_or_conflict() {
     assert_eq!(accept_unless_rollback(Some(&mark), again.clone(), &bundle).unwrap(), again);
 }
 
-/// Threat group W: the thief of a worker key signs the highest possible version, or keeps raising it. The next bundle
+/// The thief of a worker key signs the highest possible version, or keeps raising it. The next bundle
 /// stops both.
-// spec: RO-90
 #[test]
 fn high_water_mark_binds_until_its_signer_is_retired() {
     let world = OrderWorld::new(NOW);
@@ -258,7 +253,6 @@ fn high_water_mark_binds_until_its_signer_is_retired() {
     assert!(matches!(refused, Err(RosterError::Older { current, offered: 6 }) if current == most));
 }
 
-// spec: RO-5
 #[test]
 fn key_lookup_requires_matching_owner_and_use() {
     let world = OrderWorld::new(NOW);
@@ -283,7 +277,6 @@ fn resigned(world: &OrderWorld, change: impl FnOnce(String) -> String) -> Signed
     SignedRoster::from_parts(text, signature)
 }
 
-// spec: RO-400
 #[test]
 fn unknown_kind_is_preserved_and_allows_nothing() {
     let mut world = OrderWorld::new(NOW);
@@ -321,7 +314,6 @@ fn unknown_kind_is_preserved_and_allows_nothing() {
     assert_eq!(OrderKind::from_name("later"), None);
 }
 
-// spec: RO-401
 #[test]
 fn malformed_kind_name_invalidates_the_roster() {
     let mut world = OrderWorld::new(NOW);

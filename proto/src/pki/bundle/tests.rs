@@ -11,7 +11,6 @@ fn sign(ca: &TestCa, change: impl FnOnce(&mut Bundle)) -> SignedBundle {
     SignedBundle::sign(&bundle, &ca.root_key).unwrap()
 }
 
-// spec: BU-1
 #[test]
 fn root_signed_bundle_round_trips() {
     let ca = TestCa::new(NOW);
@@ -27,7 +26,6 @@ fn root_signed_bundle_round_trips() {
     assert_eq!(verified.signed(), &signed);
 }
 
-// spec: BU-2
 #[test]
 fn one_invalid_entry_invalidates_the_bundle() {
     let (ca, other, node) = (TestCa::new(NOW), TestCa::with_keys(NOW, 211), TestNode::new(7));
@@ -64,7 +62,6 @@ fn one_invalid_entry_invalidates_the_bundle() {
     check("nine limits", &|bundle| bundle.limits = (0..9_u8).map(|at| (Digest::of(&[at]), Vec::new())).collect(), nine);
 }
 
-// spec: BU-3
 #[test]
 fn only_the_roots_signature_over_the_exact_bytes_counts() {
     let ca = TestCa::new(NOW);
@@ -90,7 +87,6 @@ fn only_the_roots_signature_over_the_exact_bytes_counts() {
 }
 
 /// A bundle signed without a first line is accepted; a payload that contains one is invalid in both forms.
-// spec: BU-241
 #[test]
 fn untagged_legacy_bundle_is_accepted_and_new_is_tagged() {
     let ca = TestCa::new(NOW);
@@ -146,7 +142,6 @@ fn the_wire_form_is_strict() {
     }
 }
 
-// spec: BU-4
 #[test]
 fn bundle_cannot_roll_back_or_conflict() {
     let ca = TestCa::new(NOW);

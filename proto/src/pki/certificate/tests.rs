@@ -10,7 +10,6 @@ use crate::test_support::{CertificateSpec, TestCa, TestNode, hostile_leaves, ver
 const NOW: UnixTime = UnixTime::from_secs(1_795_982_400);
 const HOUR: Duration = Duration::from_secs(3600);
 
-// spec: CE-2
 #[test]
 fn issued_leaf_is_accepted_and_exposes_its_fields() {
     let (ca, node) = (TestCa::new(NOW), TestNode::new(7));
@@ -24,7 +23,6 @@ fn issued_leaf_is_accepted_and_exposes_its_fields() {
     assert!(!leaf.has_server_auth());
 }
 
-// spec: CE-3
 #[test]
 fn hostile_leaves_are_refused_naming_the_field() {
     let (ca, node) = (TestCa::new(NOW), TestNode::new(7));
@@ -39,7 +37,6 @@ fn hostile_leaves_are_refused_naming_the_field() {
     assert!(wrong.is_empty(), "{wrong:#?}");
 }
 
-// spec: CE-4
 #[test]
 fn permitted_ca_variations_are_accepted() {
     let (ca, node) = (TestCa::new(NOW), TestNode::new(7));
@@ -89,7 +86,6 @@ fn leaf_binds_node_name_and_key() {
     }
 }
 
-// spec: CE-5
 #[test]
 fn size_and_count_are_decided_before_parsing() {
     let ca = TestCa::new(NOW);
@@ -143,7 +139,6 @@ fn a_chain_made_by_another_library_is_accepted() {
 }
 
 proptest! {
-    // spec: CE-6
     #[test]
     fn no_bytes_make_it_panic(bytes in proptest::collection::vec(any::<u8>(), 0..400)) {
         prop_assert!(Leaf::parse(&pem::encode(&bytes, LABEL)).is_err());

@@ -17,7 +17,6 @@ fn error_field<T>(result: Result<T, ChainError>) -> Result<(), &'static str> {
     result.map(|_| ()).map_err(|error| error.field())
 }
 
-// spec: CE-7
 #[test]
 fn proof_expires_with_the_earliest_certificate() {
     let (ca, node) = (TestCa::new(NOW), TestNode::new(7));
@@ -56,7 +55,6 @@ fn proof_expires_with_the_earliest_certificate() {
     assert!(verify_leaf_chain(&leaf, &[root, ca.root()], NOW.plus(HOUR), Usage::Client).is_ok());
 }
 
-// spec: CE-8
 #[test]
 fn validity_includes_first_and_last_second_only() {
     let (ca, node) = (TestCa::new(NOW), TestNode::new(7));
@@ -72,7 +70,6 @@ fn validity_includes_first_and_last_second_only() {
     }
 }
 
-// spec: CE-9
 #[test]
 fn lapsed_leaf_is_verified_as_of_issuance() {
     let (ca, node) = (TestCa::new(NOW), TestNode::new(7));
@@ -146,7 +143,6 @@ fn set_path_length(spec: &mut CertificateSpec, length: u8) {
     spec.replace(BASIC_CONSTRAINTS, Some(encode_extension(BASIC_CONSTRAINTS, true, &value)));
 }
 
-// spec: CE-10
 #[test]
 fn path_lengths_count_the_roots_too() {
     let (ca, node) = (TestCa::new(NOW), TestNode::new(7));
@@ -169,7 +165,6 @@ fn path_lengths_count_the_roots_too() {
     }
 }
 
-// spec: CE-11
 #[test]
 fn root_must_be_a_self_signed_ca() {
     let (ca, node) = (TestCa::new(NOW), TestNode::new(7));

@@ -7,7 +7,6 @@ fn check_for_node(node: &TestNode, text: &str) -> Result<CheckedCsr, &'static st
     check_node(text, &node.node_id, &node.hostname, &node.fingerprint).map_err(|error| error.field())
 }
 
-// spec: CS-1
 #[test]
 fn csr_matches_the_template_and_is_deterministic() {
     let node = TestNode::new(7);
@@ -32,7 +31,6 @@ fn rcgen_parses_the_same_names() {
     assert_eq!(read.params.distinguished_name.iter().collect::<Vec<_>>(), [(&rcgen::DnType::CommonName, &cn)]);
 }
 
-// spec: CS-2
 #[test]
 fn hostile_csrs_are_refused_naming_the_field() {
     let node = TestNode::new(7);
@@ -46,7 +44,6 @@ fn hostile_csrs_are_refused_naming_the_field() {
     assert!(wrong.is_empty(), "{wrong:#?}");
 }
 
-// spec: CS-3
 #[test]
 fn csr_binds_node_name_and_key() {
     let (node, other) = (TestNode::new(7), TestNode::new(8));
@@ -71,7 +68,6 @@ fn names(list: &[&str]) -> EndpointNames {
     EndpointNames::new(list.iter().map(|name| name.parse().unwrap()).collect()).unwrap()
 }
 
-// spec: CS-4
 #[test]
 fn an_endpoint_request_has_exactly_the_configured_names() {
     let key = key(9);
@@ -113,7 +109,6 @@ fn endpoint_csr_follows_the_common_rules() {
 }
 
 proptest! {
-    // spec: CS-5
     #[test]
     fn no_bytes_make_it_panic(bytes in proptest::collection::vec(any::<u8>(), 0..400)) {
         let node = TestNode::new(7);

@@ -40,7 +40,6 @@ fn assert_header_refused(at: usize, bytes: &[u8], field: &'static str) {
     assert_eq!(error, ArchiveError::Header { block: 0, field }, "{at} {bytes:?}");
 }
 
-// spec: RL-1
 #[test]
 fn plain_files_round_trip() {
     let contents: [&[u8]; 5] = [b"", b"x", &[7; BLOCK - 1], &[8; BLOCK], &[9; BLOCK + 1]];
@@ -52,7 +51,6 @@ fn plain_files_round_trip() {
     }
 }
 
-// spec: RL-1
 #[test]
 fn gnu_tar_writes_the_same_header() {
     // tar --format=ustar --owner=0 --group=0 --numeric-owner --mtime=@0 --mode=0755 --sort=name -b1 -cf - agent
@@ -70,7 +68,6 @@ fn gnu_tar_writes_the_same_header() {
     assert_eq!(ours, theirs);
 }
 
-// spec: RL-2 (T-1, T-2)
 #[test]
 fn only_plain_files() {
     for kind in *b"123456789\0xgLKSVMNDA " {
@@ -82,7 +79,6 @@ fn only_plain_files() {
     assert_header_refused(263, b"01", "version");
 }
 
-// spec: RL-2 (T-3)
 #[test]
 fn only_plain_names() {
     let names: [&[u8]; 17] = [
@@ -120,7 +116,6 @@ fn only_plain_names() {
     assert!(twice("agent", "agent2").is_ok());
 }
 
-// spec: RL-2 (T-4)
 #[test]
 fn only_plain_numbers() {
     for bad in [
@@ -160,7 +155,6 @@ fn only_plain_numbers() {
     assert!(build_header(&name("a"), (1 << 33) - 1, (1 << 21) - 1).is_some());
 }
 
-// spec: RL-3 (T-5)
 #[test]
 fn archive_must_end_with_exactly_two_zero_blocks() {
     let whole = archive(&[file("a", &[1; 700]), file("b", b"")]);
@@ -185,7 +179,6 @@ fn archive_must_end_with_exactly_two_zero_blocks() {
     assert_eq!(read_files(&hidden), Err(ArchiveError::Padding { block: 2 }));
 }
 
-// spec: RL-4 (T-6)
 #[test]
 fn counts_and_sizes_are_bounded() {
     let named = |count: usize| (0..count).map(|n| file(&format!("f{n}"), b"")).collect::<Vec<_>>();
@@ -210,7 +203,6 @@ fn counts_and_sizes_are_bounded() {
     assert!(matches!(error, ArchiveError::LimitExceeded { .. }), "{error}");
 }
 
-// spec: RL-5 (T-7)
 #[test]
 fn the_release_id_names_every_file_and_its_content() {
     let entry = |name_: &str, content: &str| (name(name_), Digest::of(content.as_bytes()));

@@ -12,7 +12,6 @@ fn sealed(node: &TestNode) -> SealedSecret {
     SealedSecret::seal(SECRET, node.key.public(), &node.node_id, &node.csr_sha256(), &seed(5)).unwrap()
 }
 
-// spec: SE-1
 #[test]
 fn only_the_node_itself_opens_it() {
     let (node, other) = (TestNode::new(7), TestNode::new(8));
@@ -28,7 +27,6 @@ fn only_the_node_itself_opens_it() {
     }
 }
 
-// spec: SE-2
 #[test]
 fn tampered_secret_does_not_open() {
     let node = TestNode::new(7);
@@ -49,7 +47,6 @@ fn tampered_secret_does_not_open() {
     }
 }
 
-// spec: SE-3
 #[test]
 fn only_the_canonical_form_is_parsed() {
     let text = json::to_string(&sealed(&TestNode::new(7))).unwrap();
@@ -94,7 +91,6 @@ struct KnownAnswer {
 
 /// The vector comes from an independent implementation (RFC 9180 in Python, using HMAC, ECDH and AES-GCM from
 /// `cryptography` 48), so that it would expose a bug in our code or the library.
-// spec: SE-4
 #[test]
 fn known_answer_vector_matches() {
     let known: KnownAnswer =

@@ -40,7 +40,6 @@ fn replaced(bytes: &[u8], old: &str, new: &str) -> Vec<u8> {
     [&bytes[..start], new.as_bytes(), &bytes[start + old.len()..]].concat()
 }
 
-// spec: SK-4
 #[test]
 fn only_the_named_nodes_read_secret_files() {
     let shop = shop_with(PASSWORD);
@@ -60,14 +59,12 @@ fn only_the_named_nodes_read_secret_files() {
     assert!(archive.listing().eq(expected));
 }
 
-// spec: SK-4
 #[test]
 fn revision_without_secrets_needs_no_key() {
     let plain = files(&[("compose.yaml", "services: {}\n")]);
     assert_eq!(parsed(&packed(&plain, 1)).unwrap().unpack(&key(3)).unwrap(), plain);
 }
 
-// spec: SK-5
 #[test]
 fn archive_reveals_no_text_hash_or_length_of_secrets() {
     let shop = shop_with(PASSWORD);
@@ -86,14 +83,12 @@ fn archive_reveals_no_text_hash_or_length_of_secrets() {
     assert_eq!((streams.len(), ephemerals.len()), (3, 6));
 }
 
-// spec: SK-6
 #[test]
 fn key_of_another_machine_is_no_recipient() {
     let node = key(1).public().fingerprint().node_id();
     assert!(matches!(Recipient::new(&node, key(2).public().clone()), Err(StackArchiveError::WrongKey(_))));
 }
 
-// spec: SK-7
 #[test]
 fn archive_with_another_hash_is_refused() {
     let bytes = packed(&shop_with(PASSWORD), 1);
@@ -101,7 +96,6 @@ fn archive_with_another_hash_is_refused() {
     assert!(matches!(StackArchive::parse(&swapped, &Digest::of(&bytes)), Err(StackArchiveError::WrongHash)));
 }
 
-// spec: SK-8
 #[test]
 fn secrets_do_not_open_in_another_revision() {
     let bytes = packed(&shop_with(PASSWORD), 1);
@@ -117,7 +111,6 @@ fn secrets_do_not_open_in_another_revision() {
     }
 }
 
-// spec: SK-9
 #[test]
 fn signed_archive_of_a_bad_shape_is_refused() {
     let (bytes, plain) = (packed(&shop_with(PASSWORD), 1), packed(&files(&[("a", "1")]), 1));
@@ -142,7 +135,6 @@ fn signed_archive_of_a_bad_shape_is_refused() {
     }
 }
 
-// spec: SK-9
 #[test]
 fn encrypted_bytes_must_match_the_listed_files() {
     let unpacks = |contents: &[&[u8]]| {
@@ -155,7 +147,6 @@ fn encrypted_bytes_must_match_the_listed_files() {
     assert!(!unpacks(&[b"a", b"b", b"c"]) && !unpacks(&[&[1; 1020]]));
 }
 
-// spec: SK-3
 #[test]
 fn largest_revision_for_most_nodes_fits_an_order() {
     // A quote doubles in JSON.
@@ -173,7 +164,6 @@ fn largest_revision_for_most_nodes_fits_an_order() {
     }
 }
 
-// spec: SK-10
 #[test]
 fn archive_has_the_bytes_of_its_vector() {
     let bytes = packed(&shop_with(PASSWORD), 1);

@@ -1,4 +1,4 @@
-//! Copies of a node's disk, and a pause (F-17).
+//! Copies of a node's disk, and a pause.
 
 use std::io;
 use std::time::Duration;
@@ -15,7 +15,6 @@ use crate::qemu::rig::{NODE, Rig, text_at};
 
 const PAUSE: Duration = Duration::from_secs(600);
 
-// spec: QV-7
 pub(super) fn clone_freezes_and_becomes_a_second_node(rig: &Rig<'_>) -> io::Result<()> {
     let original = rig.new_node(Suite::Bookworm)?;
     let (hardware, copy) = (original.hardware.clone(), Hardware::new("copy", 2));
@@ -46,7 +45,6 @@ pub(super) fn become_second_node(rig: &Rig<'_>, copy: &mut Guest<'_>, rekey_opti
     rig.join(copy, "web-2", "")
 }
 
-// spec: QV-8
 pub(super) fn restored_disk_freezes_and_a_pause_does_not(rig: &Rig<'_>) -> io::Result<()> {
     let mut guest = rig.new_node(Suite::Bookworm)?;
     let (hardware, snapshot) = (guest.hardware.clone(), Hardware::new("snapshot", 1));

@@ -12,7 +12,6 @@ const MAKE_VOLUME: &str = r#"jq -n --rawfile root root.crt --slurpfile bundle bu
   controller_address: "controller.example.org:8443", controller_ca_cert: $root, network: {hostname: "edge-1"}}' >user-data
 touch meta-data; genisoimage -quiet -V cidata -J -r -o seed.iso user-data meta-data"#;
 
-// spec: QV-13
 pub(super) fn machine_is_pinned_and_approved_from_its_console(rig: &Rig<'_>) -> io::Result<()> {
     rig.fleet.site.shell("lucia-enrollment-worker orchestrator-ca && lucia-enrollment-worker setup --registration")?;
     let (orchestrator, hardware) = (Orchestrator::new(&rig.lab, &rig.fleet, &rig.dir)?, Hardware::new("node", 1));

@@ -57,7 +57,6 @@ echo the-password | install -m 600 -o lucia-worker /dev/stdin /var/lib/lucia/wor
 printf '[Service]\nPrivateNetwork=no\nRestrictAddressFamilies=AF_INET AF_INET6\nIPAddressAllow=SITE\n' |
   systemctl edit --stdin lucia-enrollment-worker"#;
 
-// spec: QV-3
 pub(super) fn debian_installer_gives_an_online_node(rig: &Rig<'_>) -> io::Result<()> {
     serve_example(rig, "preseed.cfg")?;
     let hardware = Hardware::new("node", 1);
@@ -102,7 +101,6 @@ pub(super) fn debian_installer_gives_an_online_node(rig: &Rig<'_>) -> io::Result
     Ok(())
 }
 
-// spec: QV-4
 pub(super) fn live_system_installs_only_the_approved_disk(rig: &Rig<'_>) -> io::Result<()> {
     serve_example(rig, "install-debian.sh")?;
     start_directory(rig)?;
@@ -141,7 +139,6 @@ pub(super) fn live_system_installs_only_the_approved_disk(rig: &Rig<'_>) -> io::
     save_disk(rig, guest, Suite::Trixie)
 }
 
-// spec: QV-4
 pub(super) fn live_system_installs_debian_12_for_bios(rig: &Rig<'_>) -> io::Result<()> {
     serve_example(rig, "install-debian.sh")?;
     let hardware = Hardware::new("node", 1);

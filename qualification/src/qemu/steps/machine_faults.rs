@@ -1,4 +1,4 @@
-//! A new kernel, a wrong clock (F-8), and a failing disk.
+//! A new kernel, a wrong clock, and a failing disk.
 
 use std::io;
 use std::time::Duration;
@@ -13,7 +13,6 @@ const HASH_IDENTITY: &str = "cd /var/lib/lucia/agent; sha256sum node.key certifi
 const FILL_DISK: &str = "sync; for size in 1G 64M 4M 256K 4K; do for _ in $(seq 64); do fallocate -l $size /fill/$SRANDOM || break; done; done";
 const CLOCK_RECOVERY_LIMIT: Duration = Duration::from_secs(120);
 
-// spec: QV-6
 pub(super) fn restart_boots_the_new_kernel(rig: &Rig<'_>) -> io::Result<()> {
     let mut guest = rig.new_node(Suite::Bookworm)?;
     let old_kernel = guest.run("uname -r")?;
@@ -44,7 +43,6 @@ pub(super) fn restart_boots_the_new_kernel(rig: &Rig<'_>) -> io::Result<()> {
     Ok(())
 }
 
-// spec: QV-9
 pub(super) fn node_recovers_from_a_wrong_clock(rig: &Rig<'_>) -> io::Result<()> {
     let mut guest = rig.new_node(Suite::Bookworm)?;
     let (hardware, identity) = (guest.hardware.clone(), guest.run(HASH_IDENTITY)?);
@@ -69,7 +67,6 @@ pub(super) fn node_recovers_from_a_wrong_clock(rig: &Rig<'_>) -> io::Result<()> 
     Ok(())
 }
 
-// spec: QV-11
 pub(super) fn node_recovers_from_disk_faults(rig: &Rig<'_>) -> io::Result<()> {
     let mut guest = rig.new_node(Suite::Bookworm)?;
     let (hardware, identity) = (guest.hardware.clone(), guest.run(HASH_IDENTITY)?);

@@ -1,4 +1,4 @@
-//! Hard resets at random moments of everything that writes to a node's disk (F-4).
+//! Hard resets at random moments of everything that writes to a node's disk.
 
 use std::io;
 use std::time::Duration;
@@ -38,7 +38,6 @@ impl Activity {
     }
 }
 
-// spec: QV-5
 pub(super) fn node_survives_twenty_resets(rig: &Rig<'_>) -> io::Result<()> {
     // Each certificate is due for renewal by the next boot.
     rig.fleet

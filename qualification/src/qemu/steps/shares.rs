@@ -28,7 +28,6 @@ const SERVICES: &str = "services:
 const LIST_RUNNING: &str = "docker ps --format '{{.Names}}' | sort | xargs";
 const TWO_RETRY_PERIODS: Duration = Duration::from_secs(50);
 
-// spec: QV-10
 pub(super) fn services_wait_for_their_shares(rig: &Rig<'_>) -> io::Result<()> {
     // NFS needs file handles, which a container's overlay does not have.
     let (mut spec, export) = (rig.lab.spec("nas", 3, Suite::Trixie)?, rig.dir.join("export"));

@@ -23,7 +23,6 @@ const KEY_FILE: &str = "/var/lib/lucia/agent/node.key";
 /// Where the secret number is in a P-256 key's PKCS #8 form (RFC 5958, RFC 5915).
 const SCALAR: std::ops::Range<usize> = 36..68;
 
-// spec: QV-12
 pub(super) fn sealed_key_stays_with_its_machine(rig: &Rig<'_>, suite: Suite) -> io::Result<()> {
     let hardware = Hardware { has_tpm: true, ..Hardware::new("node", 1) };
     let mut guest = rig.boot_installed(suite, &hardware)?;

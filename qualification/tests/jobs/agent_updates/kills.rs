@@ -63,7 +63,6 @@ fn kills_and_power_cuts(fleet: &mut Quickstart) {
     eprintln!("kills of agent, job, watcher, controller: {counts:?}; ends: {ends:?}");
 }
 
-// spec: SU-20
 #[test]
 fn kills_and_power_cuts_end_on_a_confirmed_release() {
     on_both_suites("agent-kills", 1, kills_and_power_cuts);

@@ -53,7 +53,6 @@ fn hundred_kills(fleet: &mut Quickstart) {
     assert!(counts.iter().all(|count| *count >= kills / 4));
 }
 
-// spec: UP-20
 #[test]
 fn two_hundred_kills_lose_no_result_and_break_no_package() {
     on_both_suites("update-kills", 1, hundred_kills);

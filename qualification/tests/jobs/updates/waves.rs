@@ -23,7 +23,6 @@ fn broken_agent_reaches_one_node(fleet: &Quickstart) {
     assert_eq!(fleet.servers.values().filter(has_tried).count(), 1);
 }
 
-// spec: UP-21, SU-23
 #[test]
 fn rollout_stops_after_the_wave_with_a_failure() {
     after_the_readme("update-waves", Suite::Trixie, 10, |_, fleet| {

@@ -200,7 +200,6 @@ fn run_suite(suite: Suite) {
     );
 }
 
-// spec: JB-31, LG-13
 #[test]
 fn a_hostile_controller_leaves_no_file_and_no_unit() {
     std::thread::scope(|scope| {

@@ -66,7 +66,6 @@ fn with_entry(archive: &[u8], path: &str, kind: EntryType, size: u64) -> Vec<u8>
     [&archive[..1024], header.as_bytes(), &archive[1024..]].concat()
 }
 
-// spec: BK-20
 #[test]
 fn modified_forged_foreign_and_newer_backups_are_refused() {
     let fleet = Fleet::new();
@@ -86,7 +85,6 @@ fn modified_forged_foreign_and_newer_backups_are_refused() {
     }
 }
 
-// spec: BK-20
 #[test]
 fn bundle_of_another_root_cannot_vouch_for_a_backup() {
     let (fleet, forger) = (Fleet::new(), Fleet::new());
@@ -94,7 +92,6 @@ fn bundle_of_another_root_cannot_vouch_for_a_backup() {
     assert!(fleet.refusal(&forger.archive(b"")).contains("forged"));
 }
 
-// spec: BK-20
 #[test]
 fn archive_cut_anywhere_is_refused() {
     let fleet = Fleet::new();
@@ -105,7 +102,6 @@ fn archive_cut_anywhere_is_refused() {
     }
 }
 
-// spec: BK-21
 #[test]
 fn special_files_and_outside_paths_are_refused() {
     let fleet = Fleet::new();
@@ -123,7 +119,6 @@ fn special_files_and_outside_paths_are_refused() {
     }
 }
 
-// spec: BK-20
 #[test]
 fn file_swapped_after_verification_is_never_used() {
     let fleet = Fleet::new();
@@ -133,7 +128,6 @@ fn file_swapped_after_verification_is_never_used() {
 }
 
 /// Backups outlive the version that wrote them.
-// spec: BK-16
 #[test]
 fn archive_of_the_first_format_is_still_read() {
     let fleet = "a0cf093ba6c05d16baf3b771af58980acc5c26996df6abbab564412221fc62ff".parse().unwrap();

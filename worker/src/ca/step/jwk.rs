@@ -119,7 +119,6 @@ mod tests {
         "y":"x_FEzRu9m36HLN_tue659LNpXW6pCyStikYjKIWI5a0","d":"jpsQnnGQmL-YBIffH1136cspYG6-0iY7X1fCE9-E9LI"}"#;
     const NOW: UnixTime = UnixTime::from_secs(1_795_982_400);
 
-    // spec: WK-70
     #[test]
     fn token_has_the_claims_the_provisioner_expects() {
         let key = ProvisionerKey::from_jwk(KEY).unwrap();
@@ -143,7 +142,6 @@ mod tests {
         key.key.public().verify(format!("{}.{}", parts[0], parts[1]).as_bytes(), &signature).unwrap();
     }
 
-    // spec: WK-70
     #[test]
     fn a_key_that_is_invalid_is_refused() {
         let good: serde_json::Value = serde_json::from_str(KEY).unwrap();

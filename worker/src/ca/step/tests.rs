@@ -162,7 +162,6 @@ impl StepFixture {
     }
 }
 
-// spec: WK-71
 #[test]
 fn valid_response_is_accepted_and_request_is_well_formed() {
     let (site, node) = (StepFixture::new(), TestNode::new(1));
@@ -180,7 +179,6 @@ fn valid_response_is_accepted_and_request_is_well_formed() {
     assert!(claims["aud"].as_str().unwrap().starts_with("https://127.0.0.1:"));
 }
 
-// spec: WK-72
 #[test]
 fn each_bad_response_has_a_distinct_error() {
     let (site, node) = (StepFixture::new(), TestNode::new(1));
@@ -250,7 +248,6 @@ fn each_bad_response_has_a_distinct_error() {
     }
 }
 
-// spec: WK-72 C-9
 #[test]
 fn no_hostile_leaf_is_taken_over_the_wire() {
     let (site, node) = (StepFixture::new(), TestNode::new(1));
@@ -262,7 +259,6 @@ fn no_hostile_leaf_is_taken_over_the_wire() {
     }
 }
 
-// spec: WK-73
 #[test]
 fn only_the_named_fleet_server_receives_requests() {
     let (site, node) = (StepFixture::new(), TestNode::new(1));
@@ -278,7 +274,6 @@ fn only_the_named_fleet_server_receives_requests() {
     assert!(matches!(refused, CaError::Step(StepError::Unreachable { .. })), "{refused:?}");
 }
 
-// spec: WK-70
 #[test]
 fn invalid_or_exposed_key_file_prevents_start() {
     let site = StepFixture::new();
@@ -303,7 +298,6 @@ fn invalid_or_exposed_key_file_prevents_start() {
     }
 }
 
-// spec: WK-74
 #[test]
 fn server_certificate_must_match_the_request() {
     let (site, names) = (StepFixture::new(), addresses(&["192.0.2.7"]));

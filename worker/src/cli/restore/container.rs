@@ -150,7 +150,6 @@ mod tests {
         assert_eq!(IDS.rewrite("connector.toml", b"group = '7'"), None);
     }
 
-    // spec: IM-7
     #[test]
     fn existing_settings_with_other_ids_are_refused() {
         for (path, text, is_accepted) in [

@@ -16,7 +16,6 @@ impl Story {
     }
 }
 
-// spec: OA-41
 #[test]
 fn audit_log_is_anchored_hourly_and_never_shrinks() {
     let story = Story::new("");
@@ -64,7 +63,6 @@ fn audit_log_is_anchored_hourly_and_never_shrinks() {
     assert_eq!(story.anchored(), [7, 9, 12, 13]);
 }
 
-// spec: OA-41
 #[test]
 fn a_crash_at_each_step_anchors_once() {
     let prepared = Story::new("");

@@ -60,7 +60,6 @@ impl Story {
     }
 }
 
-// spec: WK-60
 #[test]
 fn rolled_back_journal_stops_everything_until_accepted() {
     let mut story = Story::with_nodes(1..=1);
@@ -100,7 +99,6 @@ fn rolled_back_journal_stops_everything_until_accepted() {
     assert!(worker.run_cycle(NOW).unwrap().ready);
 }
 
-// spec: WK-60
 #[test]
 fn constantly_changing_journal_does_not_flood_the_ledger() {
     let mut story = Story::with_journal_admission();
@@ -126,7 +124,6 @@ fn constantly_changing_journal_does_not_flood_the_ledger() {
     assert_eq!(story.records().journal_mark().unwrap().generation, story.controller.journal.generation);
 }
 
-// spec: WK-64
 #[test]
 fn removals_suspend_immediately_and_revoke_five_per_hour() {
     let mut story = Story::with_nodes(1..=8);
@@ -177,7 +174,6 @@ fn removals_suspend_immediately_and_revoke_five_per_hour() {
     assert!(story.record(unconfirmed[1]).removed_at.is_some());
 }
 
-// spec: WK-64
 #[test]
 fn the_event_alone_suspends_and_absence_alone_does_not() {
     let mut story = Story::with_nodes(1..=3);
@@ -198,7 +194,6 @@ fn the_event_alone_suspends_and_absence_alone_does_not() {
     assert_eq!(story.run_cycle(NOW).suspended, 0);
 }
 
-// spec: WK-61
 #[test]
 fn taken_name_moves_only_after_operator_action() {
     let mut story = Story::with_nodes(1..=1);
@@ -228,7 +223,6 @@ fn taken_name_moves_only_after_operator_action() {
     assert!(!story.worker_file(&format!("receipts/{}.json", old.node_id)).exists());
 }
 
-// spec: WK-62
 #[test]
 fn hourly_limits_cap_admissions_and_certificates() {
     let mut story = Story::new("admission = \"journal\"\nnew-nodes-per-hour = 3\ncertificates-per-hour = 4");
@@ -255,7 +249,6 @@ fn hourly_limits_cap_admissions_and_certificates() {
     assert_eq!(story.run_cycle(next).issued, 1);
 }
 
-// spec: WK-65
 #[test]
 fn endpoint_gets_at_most_four_certificates_per_hour() {
     let story = Story::new("endpoint-names = [\"controller.example\"]");
@@ -272,7 +265,6 @@ fn endpoint_gets_at_most_four_certificates_per_hour() {
     assert!(endpoint_answer(&story).success);
 }
 
-// spec: RN-30
 #[test]
 fn lapsed_node_renews_after_release() {
     let end = NOW.plus(LEAF_LIFETIME).minus(secs(300));
@@ -309,9 +301,8 @@ fn lapsed_node_renews_after_release() {
     assert_eq!(story.run_cycle(late).refused, 1);
 }
 
-// spec: QU-18
 #[test]
-fn q8_orphaned_leaf_is_recorded_once() {
+fn orphaned_leaf_is_recorded_once() {
     let mut story = Story::with_journal_admission();
     let node = TestNode::new(1);
     story.controller.approve(&node);
@@ -364,8 +355,6 @@ fn busy_story() -> (Story, UnixTime) {
     (story, at)
 }
 
-/// Covers threat F-3.
-// spec: WK-40
 #[test]
 fn crash_at_every_point_converges_to_same_state() {
     let (prepared, at) = busy_story();
@@ -405,7 +394,6 @@ fn crash_at_every_point_converges_to_same_state() {
     }
 }
 
-// spec: DB-62
 #[test]
 fn journal_is_parsed_again_only_after_a_change() {
     let (mut story, mut cache) = (Story::with_nodes(1..=1), JournalCache::default());

@@ -1,4 +1,4 @@
-//! Turns with an external CA that is down, slow or wrong (F-15): nodes wait with a reason, no part of a bad response is
+//! Turns with an external CA that is down, slow or wrong: nodes wait with a reason, no part of a bad response is
 //! stored, and the CA is paused for 30 s to 15 min.
 
 use super::*;
@@ -77,7 +77,6 @@ fn by_id(numbers: std::ops::RangeInclusive<u8>) -> Vec<TestNode> {
     nodes
 }
 
-// spec: WK-75 F-15
 #[test]
 fn unreachable_ca_is_retried_with_backoff_without_loss() {
     let mut site = ScriptedCaStory::new(1..=2);
@@ -109,7 +108,6 @@ fn unreachable_ca_is_retried_with_backoff_without_loss() {
     nodes.iter().for_each(|node| drop(site.story.accept(node, at)));
 }
 
-// spec: WK-76 F-15
 #[test]
 fn bad_response_is_discarded_and_blocks_no_other_node() {
     let nodes = by_id(1..=3);
@@ -136,7 +134,6 @@ fn bad_response_is_discarded_and_blocks_no_other_node() {
     nodes.iter().for_each(|node| drop(site.story.accept(node, at)));
 }
 
-// spec: WK-77
 #[test]
 fn three_ca_requests_per_cycle_and_rest_follow_immediately() {
     let nodes = by_id(1..=7);
@@ -152,7 +149,6 @@ fn three_ca_requests_per_cycle_and_rest_follow_immediately() {
     assert_eq!(site.run_cycle(NOW).reused, 0);
 }
 
-// spec: WK-78
 #[test]
 fn endpoint_request_waits_for_the_ca_without_refusal() {
     let story = Story::new("endpoint-names = [\"controller.example\"]");
@@ -179,7 +175,6 @@ fn endpoint_request_waits_for_the_ca_without_refusal() {
     assert!(endpoint_answer(&story).success);
 }
 
-// spec: WK-1903
 #[test]
 fn controllers_beyond_the_ca_quota_follow_in_the_next_cycle() {
     let story = Story::new("endpoint-names = [\"controller.example\"]");

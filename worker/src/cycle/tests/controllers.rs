@@ -36,7 +36,6 @@ fn count_answers(story: &Story) -> usize {
     files.filter(|file| file.as_ref().unwrap().file_name().to_str().unwrap().starts_with("controller-")).count()
 }
 
-// spec: WK-1900
 #[test]
 fn approved_controller_is_certified_at_once_and_renewed_daily() {
     let story = Story::new(SETTINGS);
@@ -56,7 +55,6 @@ fn approved_controller_is_certified_at_once_and_renewed_daily() {
     assert_eq!(story.count_ledger_lines("controllerIssued"), 2);
 }
 
-// spec: WK-1901
 #[test]
 fn forged_request_gets_nothing_and_is_refused_once() {
     let story = Story::new(SETTINGS);
@@ -85,7 +83,6 @@ fn forged_request_gets_nothing_and_is_refused_once() {
     assert!(answer(&story, "a").success);
 }
 
-// spec: WK-1902
 #[test]
 fn flood_of_names_is_bounded_and_starves_no_controller() {
     let story = Story::new(SETTINGS);
@@ -112,7 +109,6 @@ fn flood_of_names_is_bounded_and_starves_no_controller() {
     assert_eq!(answer(&story, "z"), certified, "withdrawing a request costs no certificate");
 }
 
-// spec: WK-1903
 #[test]
 fn each_controller_has_its_own_hourly_limit() {
     let story = Story::new(SETTINGS);
@@ -137,7 +133,6 @@ fn each_controller_has_its_own_hourly_limit() {
     assert_eq!(answer(&story, "a").request_hash, request_hash(&bytes));
 }
 
-// spec: WK-1904
 #[test]
 fn removal_or_another_key_stops_renewal() {
     let prepared = Story::new(SETTINGS);
@@ -158,7 +153,6 @@ fn removal_or_another_key_stops_renewal() {
     assert!(answer(&replaced, "a").success);
 }
 
-// spec: WK-1905
 #[test]
 fn unnamed_request_needs_an_approved_key_once_one_exists() {
     let story = Story::new(SETTINGS);
@@ -176,7 +170,6 @@ fn unnamed_request_needs_an_approved_key_once_one_exists() {
     assert!(is_certified(8));
 }
 
-// spec: WK-1906
 #[test]
 fn crash_at_any_step_leaves_each_controller_one_certificate() {
     let prepared = Story::new(SETTINGS);
@@ -200,7 +193,6 @@ fn crash_at_any_step_leaves_each_controller_one_certificate() {
     }
 }
 
-// spec: WK-1908
 #[test]
 fn status_omits_expired_endpoint_certificate_once_controllers_are_approved() {
     let story = Story::new(SETTINGS);

@@ -20,7 +20,6 @@ fn worker(story: &Story, millis: u64) -> (Worker, MemoryDirectory) {
     (worker, memory)
 }
 
-// spec: LD-26
 #[test]
 fn slow_directory_neither_trips_watchdog_nor_starves_nodes() {
     let mut story = Story::with_journal_admission();
@@ -53,7 +52,6 @@ fn slow_directory_neither_trips_watchdog_nor_starves_nodes() {
     assert_eq!(worker.run_cycle(NOW.plus(secs(cycles))).unwrap().problems, [""; 0]);
 }
 
-// spec: LD-25
 #[test]
 fn externally_revoked_node_loses_its_reader_next_cycle() {
     let mut story = Story::with_journal_admission();

@@ -1,4 +1,4 @@
-//! A failed sync is never retried as if it had worked (F-6): the worker exits, nothing that it could not store has been
+//! A failed sync is never retried as if it had worked: the worker exits, nothing that it could not store has been
 //! delivered, and the next worker starts from what is on disk.
 
 use lucia_durable::crash_point::{StepFate, decide_with};
@@ -6,7 +6,6 @@ use lucia_proto::base::text::error_chain;
 
 use super::*;
 
-// spec: WK-83 F-6
 #[test]
 fn failed_sync_stops_worker_and_restart_issues_once() {
     let mut prepared = Story::with_journal_admission();
@@ -37,7 +36,6 @@ fn failed_sync_stops_worker_and_restart_issues_once() {
     }
 }
 
-// spec: WK-84
 #[test]
 fn endpoint_gets_same_certificate_after_a_crash() {
     let prepared = Story::new("endpoint-names = [\"controller.example\"]");
@@ -68,7 +66,6 @@ fn endpoint_gets_same_certificate_after_a_crash() {
     }
 }
 
-// spec: WK-84
 #[test]
 fn endpoint_receipt_is_reused_only_if_intact_and_current() {
     let mut story = Story::new("endpoint-names = [\"controller.example\"]");
@@ -87,7 +84,6 @@ fn endpoint_receipt_is_reused_only_if_intact_and_current() {
     assert_eq!(story.count_ledger_lines("endpointIssued"), 2);
 }
 
-// spec: VE-408
 #[test]
 fn file_from_newer_worker_prevents_start() {
     let story = Story::new("");

@@ -100,7 +100,6 @@ impl Story {
     }
 }
 
-// spec: JT-3
 #[test]
 fn hundred_claims_on_three_uses_admit_three() {
     let story = Story::with_token(3);
@@ -116,8 +115,7 @@ fn hundred_claims_on_three_uses_admit_three() {
     assert!(others.iter().all(|claim| records.node(&claim.fingerprint.node_id()).is_none()));
 }
 
-/// Threat actor C: the controller has recorded an unanswered claim, and the token has uses left.
-// spec: JT-2
+/// The controller has recorded an unanswered claim, and the token has uses left.
 #[test]
 fn recorded_claim_admits_no_other_key_or_name() {
     let mut story = Story::with_token(3);
@@ -141,7 +139,6 @@ fn recorded_claim_admits_no_other_key_or_name() {
     assert!(story.ledger().node(&own.node_id).is_none());
 }
 
-// spec: JT-4
 #[test]
 fn use_is_counted_once_after_any_crash() {
     let prepared = Story::with_token(1);
@@ -158,7 +155,6 @@ fn use_is_counted_once_after_any_crash() {
     }
 }
 
-// spec: JT-4
 #[test]
 fn retry_is_one_use_and_removal_returns_none() {
     let story = Story::with_token(1);
@@ -176,7 +172,6 @@ fn retry_is_one_use_and_removal_returns_none() {
     );
 }
 
-// spec: JT-5
 #[test]
 fn token_ends_by_time_revocation_or_signers_removal() {
     let mut prepared = Story::with_token(5);
@@ -205,7 +200,6 @@ fn token_ends_by_time_revocation_or_signers_removal() {
     assert!([revoked, orphaned].iter().all(|story| !story.ledger().is_revoked(&first.fingerprint)));
 }
 
-// spec: JT-6
 #[test]
 fn rule_for_admit_binds_creation_but_not_revocation() {
     let story = Story::with_token(5);
@@ -224,7 +218,6 @@ fn rule_for_admit_binds_creation_but_not_revocation() {
     assert_eq!(story.decide(&claim, NOW), ClaimVerdict::Refused(ClaimRefusal::SignerRemoved));
 }
 
-// spec: JT-7
 #[test]
 fn taken_reserved_and_other_names_cost_no_use() {
     let story = Story::with_owner("reserved-names = [\"web-ca\"]");
@@ -242,7 +235,6 @@ fn taken_reserved_and_other_names_cost_no_use() {
 }
 
 /// A thief has the worker admit a key, and stays away until the owners have looked.
-// spec: JT-16
 #[test]
 fn admission_without_a_certificate_does_not_last() {
     let mut prepared = Story::with_token(2);
@@ -267,7 +259,6 @@ fn admission_without_a_certificate_does_not_last() {
     }
 }
 
-// spec: JT-16
 #[test]
 fn unreadable_owners_queue_does_not_stop_the_barring() {
     let story = Story::with_token(1);
@@ -279,7 +270,6 @@ fn unreadable_owners_queue_does_not_stop_the_barring() {
 }
 
 /// The owner chose the key from a list that predates the second token.
-// spec: JT-5
 #[test]
 fn revocation_ends_every_token_of_that_name() {
     let story = Story::with_token(1);
@@ -289,7 +279,6 @@ fn revocation_ends_every_token_of_that_name() {
     assert_eq!(story.ledger().join_tokens().values().filter(|token| token.is_revoked).count(), 2);
 }
 
-// spec: JT-5
 #[test]
 fn full_list_shows_the_revocation_of_an_old_token() {
     let story = Story::with_token(1);

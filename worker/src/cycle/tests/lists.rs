@@ -37,7 +37,6 @@ impl Story {
     }
 }
 
-// spec: WK-261
 #[test]
 fn revocations_and_names_are_published_in_the_same_cycle() {
     let (mut story, one, two) = Story::with_two_nodes();
@@ -57,7 +56,6 @@ fn revocations_and_names_are_published_in_the_same_cycle() {
     assert!(story.lists_as_revoked(&two) && story.published(REVOKED_FILE) != before);
 }
 
-// spec: WK-262
 #[test]
 fn lists_are_signed_hourly_and_never_roll_back() {
     let (story, _, _) = Story::with_two_nodes();
@@ -97,7 +95,6 @@ fn lists_are_signed_hourly_and_never_roll_back() {
     );
 }
 
-// spec: WK-263
 #[test]
 fn lists_match_the_ledger_after_any_crash() {
     let (mut prepared, one, two) = Story::with_two_nodes();

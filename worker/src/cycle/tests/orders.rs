@@ -30,7 +30,6 @@ pub(super) fn remove_body(node: &TestNode) -> Body {
     Body::RemoveIdentity(RemoveIdentity { hostname: node.hostname.clone() })
 }
 
-// spec: OA-8 OA-13
 #[test]
 fn admit_order_runs_once_and_ledger_records_signer() {
     let mut story = Story::with_owner("");
@@ -71,7 +70,6 @@ fn admit_order_runs_once_and_ledger_records_signer() {
     assert_eq!(story.controller.outcome(id), None);
 }
 
-// spec: OA-8
 #[test]
 fn orders_revoke_retain_and_replace_like_operator_commands() {
     let mut story = Story::with_owner("admission = \"journal\"");
@@ -109,7 +107,6 @@ fn orders_revoke_retain_and_replace_like_operator_commands() {
     assert_eq!(story.run_cycle(NOW).ordered, 0);
 }
 
-// spec: OA-12
 #[test]
 fn order_is_executed_once_and_reported_after_any_crash() {
     let mut prepared = Story::with_owner("");
@@ -143,7 +140,6 @@ fn order_is_executed_once_and_reported_after_any_crash() {
     }
 }
 
-// spec: OA-12
 #[test]
 fn remembered_order_executes_despite_missing_file_and_expiry() {
     let prepared = Story::with_owner("");
@@ -184,8 +180,7 @@ fn remembered_order_executes_despite_missing_file_and_expiry() {
     }
 }
 
-/// Threat actor C: the controller keeps a refused order until its obstacle is gone.
-// spec: OA-90
+/// The controller keeps a refused order until its obstacle is gone.
 #[test]
 fn refused_order_stays_refused_after_any_crash() {
     let prepared = Story::with_owner("");
@@ -222,7 +217,6 @@ fn refused_order_stays_refused_after_any_crash() {
 }
 
 /// The power failed between memory and ledger, and an owner left the roster before the next turn.
-// spec: OA-40
 #[test]
 fn remembered_order_is_dropped_if_its_owner_left() {
     for (leaves, want) in [("alice", Some(OrderCode::OwnerUnknown)), ("bob", None)] {
@@ -254,7 +248,6 @@ fn remembered_order_is_dropped_if_its_owner_left() {
 
 /// The controller resubmits such an order without the removed owner's signature. It must not be reported as done, since
 /// it never was.
-// spec: OA-40
 #[test]
 fn dropped_order_is_never_reported_as_done() {
     let story = Story::with_owner("");

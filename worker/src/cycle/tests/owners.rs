@@ -114,7 +114,6 @@ impl Story {
     }
 }
 
-// spec: OA-6
 #[test]
 fn bundle_and_roster_are_published_and_included_in_answers() {
     let mut story = Story::with_journal_admission();
@@ -157,7 +156,6 @@ fn bundle_and_roster_are_published_and_included_in_answers() {
     assert_eq!(story.published("roster.json").unwrap(), std::fs::read(story.worker_file("roster.json")).unwrap());
 }
 
-// spec: OA-5 OA-43 OA-44
 #[test]
 fn roster_change_is_atomic_across_crashes() {
     type Change = fn(&Story) -> Result<VerifiedRoster, Box<dyn std::error::Error>>;
@@ -220,7 +218,6 @@ fn roster_change_is_atomic_across_crashes() {
     }
 }
 
-// spec: OA-4
 #[test]
 fn mismatched_roster_stops_the_worker_with_advice() {
     type Damage = fn(&Story);
@@ -290,7 +287,6 @@ fn mismatched_roster_stops_the_worker_with_advice() {
     story.run_cycle(NOW);
 }
 
-// spec: OA-7
 #[test]
 fn only_ledger_nodes_get_worker_time() {
     let mut story = Story::with_owner("admission = \"journal\"");
@@ -353,7 +349,6 @@ fn only_ledger_nodes_get_worker_time() {
     assert_eq!(heard, [true, true, false]);
 }
 
-// spec: OA-7
 #[test]
 fn freshness_request_flood_starves_no_node() {
     let mut story = Story::with_owner("admission = \"journal\"");
@@ -370,7 +365,6 @@ fn freshness_request_flood_starves_no_node() {
     assert!(story.controller.freshness(&node.node_id).is_some());
 }
 
-// spec: OA-16
 #[test]
 fn controller_without_owner_support_blocks_nothing() {
     let mut story = Story::with_journal_admission();
@@ -396,7 +390,6 @@ fn controller_without_owner_support_blocks_nothing() {
     assert!(summary.problems[0].contains("owner-responses"), "{summary:?}");
 }
 
-// spec: OA-15
 #[test]
 fn application_flood_is_truncated_and_reported() {
     let story = Story::new("");
@@ -412,7 +405,6 @@ fn application_flood_is_truncated_and_reported() {
     assert!(found.problems[0].starts_with("45 more applications"), "{}", found.problems[0]);
 }
 
-// spec: OA-18
 #[test]
 fn journal_removal_revokes_nothing_once_an_owner_exists() {
     let mut story = Story::with_owner("admission = \"journal\"");
@@ -461,7 +453,6 @@ fn journal_removal_revokes_nothing_once_an_owner_exists() {
 }
 
 /// Twelve people with a few keys each fill a roster; approving another explains how to make room.
-// spec: OA-80
 #[test]
 fn oversized_roster_is_refused_with_advice() {
     let story = Story::with_owner("");

@@ -1,4 +1,4 @@
-//! Threat group Q: unexpected entries in the shared directories.
+//! Unexpected entries in the shared directories.
 
 use std::os::unix::fs::{PermissionsExt as _, symlink};
 
@@ -16,9 +16,8 @@ use crate::survey::{Outlook, survey_by_code, survey_queue};
 /// Puts something under a name in the requests directory.
 type Put = fn(&Story, &std::path::Path);
 
-// spec: QU-14
 #[test]
-fn q1_q2_irregular_files_are_skipped_and_others_served() {
+fn irregular_files_are_skipped_and_others_served() {
     let cases: [(&str, Put); 10] = [
         ("FIFO", |_, at| nix::unistd::mkfifo(at, nix::sys::stat::Mode::from_bits_truncate(0o640)).unwrap()),
         ("socket", |_, at| drop(std::os::unix::net::UnixListener::bind(at).unwrap())),
@@ -55,9 +54,8 @@ fn q1_q2_irregular_files_are_skipped_and_others_served() {
     }
 }
 
-// spec: QU-14
 #[test]
-fn q2_request_replaced_after_reading_is_not_answered() {
+fn request_replaced_after_reading_is_not_answered() {
     let mut story = Story::with_journal_admission();
     let node = TestNode::new(1);
     story.controller.approve(&node);
@@ -81,9 +79,8 @@ fn q2_request_replaced_after_reading_is_not_answered() {
     assert_eq!(worker.run_cycle(NOW).unwrap().refused, 1);
 }
 
-// spec: QU-15
 #[test]
-fn q3_q5_unexpected_and_pending_names_are_ignored() {
+fn unexpected_and_pending_names_are_ignored() {
     let mut story = Story::with_journal_admission();
     let node = TestNode::new(1);
     story.controller.approve(&node);
@@ -108,9 +105,8 @@ fn q3_q5_unexpected_and_pending_names_are_ignored() {
     assert_eq!(story.count_ledger_lines("issued"), 0);
 }
 
-// spec: QU-16
 #[test]
-fn q4_a_full_directory_starves_nobody() {
+fn a_full_directory_starves_nobody() {
     let mut story = Story::with_journal_admission();
     let node = TestNode::new(1);
     story.controller.approve(&node);
@@ -134,9 +130,8 @@ fn q4_a_full_directory_starves_nobody() {
     assert_eq!((cycles, issued), (8, 1));
 }
 
-// spec: QU-17
 #[test]
-fn q7_answers_are_renamed_into_our_own_directory() {
+fn answers_are_renamed_into_our_own_directory() {
     let mut story = Story::with_journal_admission();
     let node = TestNode::new(1);
     story.controller.approve(&node);
@@ -159,7 +154,6 @@ fn q7_answers_are_renamed_into_our_own_directory() {
     assert!(!summary.ready && summary.problems[0].contains("chmod 2750"), "{summary:?}");
 }
 
-// spec: QU-22
 #[test]
 fn survey_truncates_flood_but_shows_waiting_requests() {
     let mut story = Story::new("");
@@ -192,7 +186,6 @@ fn survey_truncates_flood_but_shows_waiting_requests() {
     assert_eq!(of_code(&code), 256);
 }
 
-// spec: QU-242
 #[test]
 fn notes_and_refusals_are_deleted_with_their_requests() {
     let mut story = Story::new("admission = \"operator\"");

@@ -63,7 +63,6 @@ fn names(hostname: &str) -> NodeNames {
     NodeNames { node_id: node.node_id, fingerprint: node.fingerprint, hostname: hostname.parse().unwrap() }
 }
 
-// spec: NN-7
 #[test]
 fn journal_rename_issues_one_leaf_despite_crashes() {
     let mut story = Story::with_one_node("admission = \"journal\"");
@@ -94,7 +93,6 @@ fn journal_rename_issues_one_leaf_despite_crashes() {
     }
 }
 
-// spec: NN-8
 #[test]
 fn rename_waits_for_the_operator_in_operator_mode() {
     let mut story = Story::with_one_node("");

@@ -44,7 +44,6 @@ impl Story {
     }
 }
 
-// spec: OA-19
 #[test]
 fn new_worker_key_re_signs_roster_despite_crashes() {
     let prepared = Story::with_owner("");
@@ -94,9 +93,8 @@ impl Story {
     }
 }
 
-/// Threat actor W: the signing key was stolen. After a crash at any step, either the old or the new key signs, the next
+/// The signing key was stolen. After a crash at any step, either the old or the new key signs, the next
 /// attempt completes the rotation, and the roster remains the one that the ledger names.
-// spec: OA-91
 #[test]
 fn key_retirement_completes_despite_crashes() {
     let prepared = Story::with_owner("");
@@ -159,7 +157,6 @@ fn key_retirement_completes_despite_crashes() {
     }
 }
 
-// spec: FC-23
 #[test]
 fn ca_for_orchestrators_is_replaced_despite_crashes() {
     let prepared = Story::with_owner("");
@@ -188,7 +185,6 @@ fn ca_for_orchestrators_is_replaced_despite_crashes() {
     panic!("there is no last step");
 }
 
-// spec: BK-3
 #[test]
 fn crash_during_renewal_leaves_one_working_ca() {
     let mut prepared = Story::with_owner("admission = \"journal\"");
@@ -230,7 +226,6 @@ fn crash_during_renewal_leaves_one_working_ca() {
     }
 }
 
-// spec: BK-4
 #[test]
 fn clock_that_is_behind_cannot_lower_a_revocation() {
     let story = Story::new("");

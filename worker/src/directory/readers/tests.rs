@@ -99,7 +99,6 @@ fn unseal_password(node: &TestNode, reader: &Reader) -> Vec<u8> {
     reader.access.bind_password.unseal(&node.key, &node.node_id, &node.csr_sha256()).unwrap().to_vec()
 }
 
-// spec: LD-5
 #[test]
 fn password_rotates_with_certificate_and_former_stays_valid() {
     let (mut readers, memory) = readers("ldaps://localhost");
@@ -120,7 +119,6 @@ fn password_rotates_with_certificate_and_former_stays_valid() {
     assert_ne!(moved.record.current, two.record.current, "another directory learns no password of this one");
 }
 
-// spec: LD-6 F-3
 #[test]
 fn node_password_stays_valid_after_any_crash() {
     let (mut readers, memory) = readers("ldaps://localhost");
@@ -141,7 +139,6 @@ fn node_password_stays_valid_after_any_crash() {
     assert_eq!(memory.0.lock().unwrap().entries.len(), 1);
 }
 
-// spec: LD-7 F-16
 #[test]
 fn unreachable_directory_is_retried_with_backoff() {
     let (mut readers, memory) = readers("ldaps://localhost");
@@ -175,7 +172,6 @@ fn unreachable_directory_is_retried_with_backoff() {
     );
 }
 
-// spec: LD-8
 #[test]
 fn scan_deletes_revoked_readers_and_restores_lost_ones() {
     let (mut readers, memory) = readers("ldaps://localhost");
@@ -207,7 +203,6 @@ fn scan_deletes_revoked_readers_and_restores_lost_ones() {
     assert!(readers.is_scan_due(1, at(701)), "a look that failed is made up for");
 }
 
-// spec: LD-25
 #[test]
 fn revocation_triggers_scan_with_revoked_readers_first() {
     let (mut readers, memory) = readers("ldaps://localhost");
@@ -238,7 +233,6 @@ fn revocation_triggers_scan_with_revoked_readers_first() {
     assert!(gone(7), "it does not wait for the end of the look");
 }
 
-// spec: LD-26
 #[test]
 fn slow_directory_spreads_scan_over_several_cycles() {
     let bound = SCAN_SHARE + 2 * QUERY_TIMEOUT;
@@ -268,7 +262,6 @@ fn slow_directory_spreads_scan_over_several_cycles() {
     }
 }
 
-// spec: LD-26
 #[test]
 fn refused_entry_does_not_block_others() {
     let (mut readers, memory) = readers("ldaps://localhost");
@@ -291,7 +284,6 @@ fn refused_entry_does_not_block_others() {
     assert!(!readers.is_scan_due(0, at(664)) && readers.is_scan_due(0, at(665)));
 }
 
-// spec: LD-26
 #[test]
 fn answers_and_scan_have_separate_budgets() {
     let (mut readers, memory) = readers("ldaps://localhost");

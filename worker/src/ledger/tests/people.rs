@@ -2,7 +2,6 @@
 
 use super::*;
 
-// spec: OA-1
 #[test]
 fn order_line_is_atomic_and_unique() {
     let heir = |number, name_of| NodeNames { hostname: names(name_of).hostname, ..names(number) };
@@ -51,7 +50,6 @@ fn order_line_is_atomic_and_unique() {
     assert!(moved.node(&names(2).node_id).unwrap().has_human_action_since(NOW));
 }
 
-// spec: OA-2
 #[test]
 fn roster_version_increases_and_only_members_can_leave() {
     let come = |number: u8, version, role| Entry::OwnerApproved {
@@ -77,7 +75,6 @@ fn roster_version_increases_and_only_members_can_leave() {
     }
 }
 
-// spec: OA-43
 #[test]
 fn keys_are_never_reused_and_last_key_is_irrevocable() {
     let print = |number: u8| key(number).public().fingerprint();

@@ -106,7 +106,6 @@ fn expect_proxy_error(refused: Result<Response, TransportError>, port: u16) -> P
     source
 }
 
-// spec: AG-83
 #[tokio::test]
 async fn controller_is_authenticated_through_a_proxy() {
     let (ours, proxys, other) = (Ca::new(), Ca::new(), Ca::new());
@@ -136,7 +135,6 @@ async fn controller_is_authenticated_through_a_proxy() {
     }
 }
 
-// spec: AG-84
 #[tokio::test]
 async fn tls_proxy_is_verified_by_its_own_ca() {
     let (ours, theirs) = (Ca::new(), Ca::new());
@@ -160,7 +158,6 @@ async fn tls_proxy_is_verified_by_its_own_ca() {
 }
 
 /// Failures unrelated to certificates are not reported as certificate errors.
-// spec: AG-86
 #[tokio::test]
 async fn a_proxy_without_tls_is_distinguished_from_a_stranger() {
     let (ours, theirs) = (Ca::new(), Ca::new());
@@ -208,7 +205,6 @@ async fn start_raw_server(text: &'static [u8]) -> u16 {
     port
 }
 
-// spec: AG-85
 #[tokio::test]
 async fn proxy_failures_are_reported_with_a_hint() {
     let ca = Ca::new();
@@ -255,7 +251,6 @@ async fn proxy_failures_are_reported_with_a_hint() {
     assert!(matches!(refused, Err(TransportError::Proxy(_, ProxyError::Name(_)))), "{refused:?}");
 }
 
-// spec: AG-85
 #[tokio::test(start_paused = true)]
 async fn silent_proxy_times_out_after_ten_seconds() {
     let ca = Ca::new();
@@ -267,7 +262,6 @@ async fn silent_proxy_times_out_after_ten_seconds() {
     assert_eq!(begun.elapsed().as_secs(), 10);
 }
 
-// spec: AG-80
 #[test]
 fn proxy_ca_is_loaded_with_the_settings() {
     let scratch = Scratch::new();

@@ -13,9 +13,6 @@ fn clone_order(owners: &OrderWorld, decision: Decision, start_id: Option<&str>) 
 }
 
 /// An owner decides which instance continues.
-// spec: AO-17
-// spec: AO-20
-// spec: AO-40
 #[tokio::test(start_paused = true)]
 async fn superseded_instance_stops_and_chosen_one_continues() {
     type Decide = fn(&OrderWorld, &Value) -> SignedOrder;
@@ -72,7 +69,6 @@ async fn superseded_instance_stops_and_chosen_one_continues() {
     }
 }
 
-// spec: CL-7
 #[tokio::test(start_paused = true)]
 async fn start_changes_only_after_the_queued_decision() {
     let world = DaemonFixture::with_directory(FakeRunner::new(succeed));
@@ -97,7 +93,6 @@ async fn start_changes_only_after_the_queued_decision() {
     assert_eq!(heartbeats.last().unwrap()["formerStarts"][0], heartbeats[0]["startId"]);
 }
 
-// spec: CL-9
 #[tokio::test(start_paused = true)]
 async fn outcome_in_a_late_heartbeat_is_sent_again() {
     let world = DaemonFixture::with_directory(FakeRunner::new(succeed));
@@ -124,7 +119,6 @@ async fn outcome_in_a_late_heartbeat_is_sent_again() {
 }
 
 /// A frozen identity keeps the start that its owner is deciding about.
-// spec: AO-17
 #[tokio::test(start_paused = true)]
 async fn a_frozen_start_does_not_end_by_itself() {
     for frozen in [true, false] {

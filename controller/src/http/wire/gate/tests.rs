@@ -19,7 +19,6 @@ async fn is_evicted(permit: &ConnectionPermit) -> bool {
     tokio::time::timeout(Duration::ZERO, permit.wait_for_eviction()).await.is_ok()
 }
 
-// spec: HT-1152
 #[tokio::test(start_paused = true)]
 async fn full_gate_evicts_only_unauthenticated_connections() {
     let gate = gate(5, 8, 1);
@@ -40,7 +39,6 @@ async fn full_gate_evicts_only_unauthenticated_connections() {
     assert_eq!(gate.connection_counts().all, 0);
 }
 
-// spec: HT-1153
 #[tokio::test(start_paused = true)]
 async fn source_at_its_limit_loses_its_oldest_connection() {
     let gate = gate(100, 4, 25);
@@ -55,9 +53,8 @@ async fn source_at_its_limit_loses_its_oldest_connection() {
     assert_eq!((reopened.len(), is_evicted(&agent).await), (3, false));
 }
 
-// spec: HT-8
 #[tokio::test(start_paused = true)]
-async fn h_2_flood_leaves_reserved_slots_to_known_addresses() {
+async fn flood_leaves_reserved_slots_to_known_addresses() {
     let gate = gate(100, 8, 25);
     let node = gate.try_acquire(ip(1), Instant::now()).unwrap();
     node.mark_authenticated(ip(1), Some("node"), Instant::now());
@@ -73,7 +70,6 @@ async fn h_2_flood_leaves_reserved_slots_to_known_addresses() {
     assert!(!is_known(&gate, ip(1)), "after ten minutes it is a stranger");
 }
 
-// spec: HT-27
 #[tokio::test(start_paused = true)]
 async fn node_addresses_stay_known_across_restart() {
     let gate = gate(8, 8, 4);
@@ -111,7 +107,6 @@ async fn mapped_addresses_share_a_limit_and_proxies_have_none() {
     assert_eq!(many.len(), 9, "every free slot");
 }
 
-// spec: HT-367
 #[tokio::test(start_paused = true)]
 async fn proxy_that_has_every_slot_locks_nobody_out() {
     let gate = gate(10, 1, 5);
@@ -123,7 +118,6 @@ async fn proxy_that_has_every_slot_locks_nobody_out() {
     assert_eq!(gate.connection_counts().all, 2);
 }
 
-// spec: HT-220
 #[tokio::test(start_paused = true)]
 async fn ipv6_64_prefix_counts_as_one_source() {
     let gate = gate(100, 8, 25);
@@ -134,7 +128,6 @@ async fn ipv6_64_prefix_counts_as_one_source() {
     assert!(gate.try_acquire(from(1 << 64), now).is_some());
 }
 
-// spec: HT-221
 #[tokio::test(start_paused = true)]
 async fn connections_behind_one_address_are_limited_per_node() {
     let gate = gate(1000, 64, 25);
@@ -157,7 +150,6 @@ async fn connections_behind_one_address_are_limited_per_node() {
     assert_eq!((slots.all, slots.strangers.len(), slots.neighbors.len()), (0, 0, 0), "all places come back");
 }
 
-// spec: HT-222
 #[tokio::test(start_paused = true)]
 async fn calls_are_limited_per_source_or_per_node() {
     let gate = gate(1000, 64, 25);
@@ -187,7 +179,6 @@ fn net(n: u32) -> IpAddr {
     IpAddr::V6(std::net::Ipv6Addr::from_bits((0x2001_0db8_u128 << 96) | (u128::from(n) << 64)))
 }
 
-// spec: HT-365
 #[tokio::test(start_paused = true)]
 async fn many_strangers_cannot_lock_out_known_sources() {
     let gate = gate(2048, 64, 512);
@@ -211,7 +202,6 @@ async fn many_strangers_cannot_lock_out_known_sources() {
     assert!((240..=256).contains(&again), "it has the same rate as any: {again}");
 }
 
-// spec: HT-366
 #[tokio::test(start_paused = true)]
 async fn reconnecting_does_not_reset_the_call_limit() {
     let gate = gate(1000, 64, 25);
@@ -226,7 +216,6 @@ async fn reconnecting_does_not_reset_the_call_limit() {
     assert_eq!((calls(), calls()), (64, 0));
 }
 
-// spec: HT-367
 #[tokio::test(start_paused = true)]
 async fn proxied_node_is_known_by_its_own_address() {
     let gate = gate(1000, 64, 25);
@@ -241,7 +230,6 @@ async fn proxied_node_is_known_by_its_own_address() {
     assert!(!lock(&gate.slots).known.contains_key(&Source::from_address(at)), "nor is the proxy");
 }
 
-// spec: HT-368
 #[tokio::test(start_paused = true)]
 async fn known_sources_per_node_are_bounded_oldest_evicted() {
     let gate = gate(2048, 64, 512);
@@ -286,7 +274,6 @@ async fn known_sources_per_node_are_bounded_oldest_evicted() {
     assert_eq!((slots.all, slots.strangers.len(), slots.neighbors.len()), (0, 0, 0), "all places come back");
 }
 
-// spec: HT-369
 #[tokio::test(start_paused = true)]
 async fn authenticated_node_has_one_budget_across_sources() {
     use crate::http::state::{Peer, budget_account};
@@ -308,7 +295,6 @@ async fn authenticated_node_has_one_budget_across_sources() {
     assert_eq!(whose(99, None).0, BudgetAccount::Stranger(Source::from_address(net(99))));
 }
 
-// spec: HT-366
 #[tokio::test(start_paused = true)]
 async fn principals_are_bounded_and_expire() {
     let gate = gate(100, 64, 25);

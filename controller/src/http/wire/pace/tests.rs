@@ -7,7 +7,6 @@ use super::*;
 
 const GET: &[u8] = b"GET / HTTP/1.1\r\nHost: a\r\n\r\n";
 
-// spec: HT-6
 #[tokio::test(start_paused = true)]
 async fn each_request_phase_has_its_own_deadline() {
     let timeouts = Timeouts::default();
@@ -37,7 +36,6 @@ async fn each_request_phase_has_its_own_deadline() {
     assert_eq!(pace.mark_request_dispatched().until, begun + timeouts.request);
 }
 
-// spec: HT-6
 #[tokio::test(start_paused = true)]
 async fn closing_connection_lingers_only_briefly() {
     let pace = ConnectionDeadlines::new(Timeouts::default());
@@ -52,7 +50,6 @@ async fn closing_connection_lingers_only_briefly() {
     assert_eq!(pace.current_deadline(), over);
 }
 
-// spec: PG-16
 #[tokio::test(start_paused = true)]
 async fn unread_stream_times_out() {
     let timeouts = Timeouts::default();
@@ -101,7 +98,6 @@ fn get(letter: char) -> Vec<u8> {
     format!("GET /{letter} HTTP/1.1\r\nHost: a\r\n\r\n").into_bytes()
 }
 
-// spec: HT-370
 #[tokio::test(start_paused = true)]
 async fn client_that_never_reads_times_out() {
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -120,7 +116,6 @@ async fn client_that_never_reads_times_out() {
     }
 }
 
-// spec: HT-371
 #[tokio::test(start_paused = true)]
 async fn request_during_a_response_is_answered_next() {
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -187,7 +182,6 @@ async fn serve_long_polls(
     whole
 }
 
-// spec: HT-460
 #[tokio::test(start_paused = true)]
 async fn long_poll_is_answered_after_dropping_hyper_state() {
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -260,7 +254,6 @@ async fn serve_streamed_response(
     }
 }
 
-// spec: HT-461
 #[tokio::test(start_paused = true)]
 async fn long_stream_uses_bounded_memory() {
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -313,7 +306,6 @@ async fn long_stream_uses_bounded_memory() {
     }
 }
 
-// spec: HT-7
 #[test]
 fn pipelined_data_closes_the_connection() {
     for (bytes, closes) in [

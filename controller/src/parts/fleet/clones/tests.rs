@@ -56,7 +56,6 @@ fn claim_with<'a>(
     InstanceClaim { start, former, chain, boot: None, from: address(1), order }
 }
 
-// spec: CL-1
 #[test]
 fn decision_table() {
     use CloneEvidence::{NoStart, StaleChain, Superseded, TwoStarts};
@@ -138,7 +137,6 @@ fn decision_table() {
 }
 
 /// `starts.json` was lost, which shows in that the machine names no earlier start.
-// spec: CL-280
 #[test]
 fn state_loss_is_accepted_only_within_one_boot() {
     use CloneEvidence::TwoStarts;
@@ -183,7 +181,6 @@ fn state_loss_is_accepted_only_within_one_boot() {
 }
 
 /// A false claim of lost state is exposed by the running machine's next heartbeat, like any clone.
-// spec: CL-281
 #[test]
 fn false_state_loss_is_exposed_by_next_heartbeat() {
     let boot: BootId = "aaaaaaaa-0000-4000-8000-000000000000".parse().unwrap();
@@ -203,7 +200,6 @@ fn false_state_loss_is_exposed_by_next_heartbeat() {
     assert_eq!(lineage.unwrap().instances.len(), 2);
 }
 
-// spec: CL-283
 #[test]
 fn claimed_state_loss_cannot_restore_a_refused_instance() {
     let boot: BootId = "aaaaaaaa-0000-4000-8000-000000000000".parse().unwrap();
@@ -219,7 +215,6 @@ fn claimed_state_loss_cannot_restore_a_refused_instance() {
     assert_eq!((back.verdict, back.frozen), (HeartbeatVerdict::Frozen(CloneEvidence::TwoStarts), true));
 }
 
-// spec: BK-24
 #[test]
 fn restore_keeps_rejected_instances_out_and_frozen_ones_frozen() {
     let (mut lineage, _) = known_lineage();
@@ -241,7 +236,6 @@ fn restore_keeps_rejected_instances_out_and_frozen_ones_frozen() {
 }
 
 /// The view distinguishes lost state from two instances with their own history.
-// spec: CL-282
 #[test]
 fn freeze_records_whether_state_was_lost() {
     for (former, lost) in [(starts(&[]), true), (starts(&[8]), false)] {
@@ -377,7 +371,6 @@ impl SplitMix64 {
 /// Everything that can happen to one machine and its controller: reboots, crashes before and after a start is written,
 /// lost requests and answers, reordered requests, new addresses, and controllers that lose unwritten state. A hundred
 /// runs of three thousand heartbeats each.
-// spec: CL-2
 #[test]
 fn nothing_that_happens_to_one_machine_freezes_it() {
     for seed in 0..100 {
@@ -439,7 +432,6 @@ fn nothing_that_happens_to_one_machine_freezes_it() {
 }
 
 /// The original signs over the challenge from its last reply, so whatever the copy sends meanwhile is newer.
-// spec: CL-3
 #[test]
 fn busy_copy_cannot_hide_the_running_original() {
     type Trick = fn(&mut AgentModel, u64);
@@ -473,7 +465,6 @@ fn busy_copy_cannot_hide_the_running_original() {
 }
 
 /// A restarted controller accepts any first value. The original must not be sent one that it could then repeat.
-// spec: CL-3
 #[test]
 fn copy_cannot_make_the_late_value_current() {
     let (mut site, mut original) = (ControllerModel::new(), AgentModel::new(1));
@@ -485,7 +476,6 @@ fn copy_cannot_make_the_late_value_current() {
 }
 
 /// A machine and a copy of its disk or memory, reporting independently, are frozen after at most two heartbeats each.
-// spec: CL-3
 #[test]
 fn clones_are_frozen_within_two_heartbeats() {
     for seed in 0..500 {
@@ -535,7 +525,6 @@ fn clones_are_frozen_within_two_heartbeats() {
     }
 }
 
-// spec: CL-4
 #[test]
 fn a_restored_state_is_frozen() {
     let (mut site, mut agent, mut next) = (ControllerModel::new(), AgentModel::new(1), 1);
@@ -552,7 +541,6 @@ fn a_restored_state_is_frozen() {
 
 /// The kept instance continues, whichever it is. The other stays refused for as long as it names the rejected start,
 /// and then freezes the node again.
-// spec: CL-5
 #[test]
 fn decision_applies_to_both_instances_and_later_starts() {
     for keep_first in [true, false] {
@@ -590,7 +578,6 @@ fn decision_applies_to_both_instances_and_later_starts() {
     }
 }
 
-// spec: CL-10
 #[test]
 fn rejected_copy_cannot_have_the_chosen_instance_refused() {
     // The chosen start 5 descends from the rejected start 6, and may have been followed by 7.
@@ -651,7 +638,6 @@ fn frozen_after_calls(calls: &[(u8, u8, u8)]) -> Lineage {
     Lineage { frozen_at: Some(NOW), instances, ..empty_lineage() }
 }
 
-// spec: CL-8
 #[test]
 fn copy_cannot_hide_another_address() {
     let lineage = frozen_after_calls(&[(7, 5, 6), (8, 0, 6), (9, 0, 9), (10, 0, 6), (11, 9, 6)]);
@@ -662,7 +648,6 @@ fn copy_cannot_hide_another_address() {
     assert_eq!(returned.instances[0].start_id, Some(start(5)));
 }
 
-// spec: CL-8
 #[test]
 fn copy_that_conflicts_with_itself_lists_the_earlier_address() {
     let (mut site, mut original, mut next) = (ControllerModel::new(), AgentModel::new(1), 1);
@@ -676,7 +661,6 @@ fn copy_that_conflicts_with_itself_lists_the_earlier_address() {
     assert_eq!(addresses, [2, 2, 1].map(address));
 }
 
-// spec: CL-8
 #[test]
 fn moved_instance_is_chosen_only_by_its_current_start() {
     let choose = |call, number| {
@@ -687,7 +671,6 @@ fn moved_instance_is_chosen_only_by_its_current_start() {
     assert_eq!(choose((7, 5, 9), 5), Err(KeepError::UnknownStart));
 }
 
-// spec: CL-8
 #[test]
 fn former_address_of_the_chosen_instance_is_not_blamed() {
     let mut lineage = Some(frozen_after_calls(&[(5, 4, 9)]));
@@ -697,7 +680,6 @@ fn former_address_of_the_chosen_instance_is_not_blamed() {
 }
 
 /// A crash between any two writes of freezing and deciding: the journal wins, and what only a record has is written.
-// spec: CL-6
 #[test]
 fn journal_and_record_agree_after_any_crash() {
     let frozen = FrozenRow { at: NOW, instances: vec![instance_at(5), instance_at(6)] };

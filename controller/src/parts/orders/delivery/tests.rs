@@ -23,7 +23,6 @@ fn delivery_with_trust(world: &OrderWorld) -> DeliveryState {
     delivery
 }
 
-// spec: CO-19
 #[test]
 fn overflow_is_sent_with_the_next_heartbeat() {
     let world = OrderWorld::new(NOW);
@@ -71,7 +70,6 @@ fn overflow_is_sent_with_the_next_heartbeat() {
     );
 }
 
-// spec: VE-403
 #[test]
 fn unsupported_order_waits_without_blocking_later_ones() {
     let world = OrderWorld::new(NOW);
@@ -112,7 +110,6 @@ fn nonces() -> [Nonce; 3] {
     [1, 2, 3].map(|byte| Nonce::from_bytes(&[byte; 32]))
 }
 
-// spec: CO-20
 #[test]
 fn instances_cannot_displace_each_others_queries() {
     let world = OrderWorld::new(NOW);
@@ -194,7 +191,6 @@ fn instances_cannot_displace_each_others_queries() {
 }
 
 /// However often someone with the key starts a new instance, a waiting question stays, and their number is bounded.
-// spec: CO-52
 #[test]
 fn queries_are_per_instance_and_bounded_per_node() {
     let world = OrderWorld::new(NOW);
@@ -229,7 +225,6 @@ fn queries_are_per_instance_and_bounded_per_node() {
     assert_eq!(delivery.unwritten_freshness_queries(8, at), [(node.clone(), nonce(2))], "who waits longest");
 }
 
-// spec: CO-20
 #[test]
 fn oldest_query_is_written_first() {
     let nodes: Vec<NodeId> = (0..9).map(|n| format!("{n:032x}").parse().unwrap()).collect();

@@ -56,7 +56,6 @@ fn executed_key_order(world: &World, fleet: &OrderWorld, sequence: u64) -> Draft
 }
 
 /// What `luciactl` and the page rely on for pagination.
-// spec: CO-97
 #[test]
 fn truncated_listing_reports_more_pages() {
     let (world, fleet) = world_with_owners();
@@ -81,7 +80,6 @@ fn truncated_listing_reports_more_pages() {
     assert_eq!((seen, answers), (20, 3));
 }
 
-// spec: CO-11
 #[test]
 fn full_book_evicts_oldest_finished_drafts() {
     let (world, fleet) = world_with_owners();
@@ -114,7 +112,6 @@ fn full_book_evicts_oldest_finished_drafts() {
     assert_eq!(gone, 1, "only one order is evicted");
 }
 
-// spec: CO-40
 #[test]
 fn unsigned_drafts_cannot_evict_other_peoples() {
     let (world, fleet) = world_with_owners();
@@ -138,7 +135,6 @@ fn unsigned_drafts_cannot_evict_other_peoples() {
     assert!(known(0) && known(most));
 }
 
-// spec: CO-40
 #[test]
 fn pending_orders_are_limited_per_owner() {
     let (world, fleet) = world_with_owners();
@@ -158,7 +154,6 @@ fn pending_orders_are_limited_per_owner() {
     world.parts.orders.add_draft(bobs, &OPERATOR).unwrap();
 }
 
-// spec: CO-41
 #[test]
 fn latest_order_of_a_subject_is_evicted_last() {
     let (world, fleet) = world_with_owners();
@@ -188,7 +183,6 @@ fn latest_order_of_a_subject_is_evicted_last() {
     assert!(known(&executed));
 }
 
-// spec: CO-1204
 #[test]
 fn no_limit_blocks_a_revocation() {
     let (world, fleet) = world_with_owners();
@@ -209,7 +203,6 @@ fn no_limit_blocks_a_revocation() {
     }
 }
 
-// spec: WV-71
 #[test]
 fn largest_rollouts_fit_until_the_shared_surplus_is_used() {
     let (world, fleet) = world_with_owners();

@@ -27,7 +27,6 @@ impl JobFixture {
     }
 }
 
-// spec: AF-40, AF-44, AF-47
 #[test]
 fn order_is_signed_only_once_its_files_are_stored() {
     let story = JobFixture::new();
@@ -49,7 +48,6 @@ fn order_is_signed_only_once_its_files_are_stored() {
     }
 }
 
-// spec: AF-43, AF-44
 #[test]
 fn download_needs_an_open_order_naming_node_and_file() {
     let (story, order) = JobFixture::with_signed_update();
@@ -72,7 +70,6 @@ fn download_needs_an_open_order_naming_node_and_file() {
     assert_eq!(story.download(&story.node, order, ARCHIVE), Err(Code::DraftNotFound));
 }
 
-// spec: AF-44
 #[test]
 fn expired_order_and_frozen_or_removed_node_get_nothing() {
     let (mut story, order) = JobFixture::with_signed_update();
@@ -95,7 +92,6 @@ fn expired_order_and_frozen_or_removed_node_get_nothing() {
     assert_eq!(story.download(&story.node, order, ARCHIVE), Err(Code::NodeIdentityInvalid));
 }
 
-// spec: AF-42
 #[test]
 fn file_stays_while_its_order_is_open() {
     let (mut story, order) = JobFixture::with_signed_update();

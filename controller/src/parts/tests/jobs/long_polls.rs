@@ -54,7 +54,6 @@ impl JobFixture {
     }
 }
 
-// spec: RQ-1
 #[test]
 fn signing_wakes_the_node_and_no_wake_is_lost() {
     let story = JobFixture::new();
@@ -74,7 +73,6 @@ fn signing_wakes_the_node_and_no_wake_is_lost() {
     assert!(story.restart().is_woken_at_once());
 }
 
-// spec: RQ-2
 #[test]
 fn a_second_call_releases_the_first() {
     let story = JobFixture::new();
@@ -88,7 +86,6 @@ fn a_second_call_releases_the_first() {
     assert_eq!(story.world.parts.collect_metrics().jobs.open_polls, 0);
 }
 
-// spec: RQ-3
 #[test]
 fn stops_go_first_then_signing_order() {
     let story = JobFixture::new();
@@ -106,7 +103,6 @@ fn stops_go_first_then_signing_order() {
     assert_eq!(delivered.take(10).collect::<Vec<_>>(), expected);
 }
 
-// spec: RQ-3
 #[test]
 fn forged_sequence_damages_no_later_order() {
     let story = JobFixture::new();
@@ -120,7 +116,6 @@ fn forged_sequence_damages_no_later_order() {
     assert_eq!([story.beat(&[]), story.beat(&[(first, None)])], [Some(first), Some(second)]);
 }
 
-// spec: RQ-4
 #[test]
 fn deferred_order_blocks_none_and_wakes_when_ready() {
     let mut story = JobFixture::new();
@@ -151,7 +146,6 @@ fn deferred_order_blocks_none_and_wakes_when_ready() {
     assert!(story.reply(&call).unwrap().wake);
 }
 
-// spec: RQ-5
 #[test]
 fn older_agent_gets_no_jobs_polls_or_queries() {
     let story = JobFixture::new();
@@ -176,7 +170,6 @@ fn older_agent_gets_no_jobs_polls_or_queries() {
     assert_eq!(story.progress(order).waiting, Some(WaitReason::Offline));
 }
 
-// spec: RQ-6
 #[test]
 fn frozen_node_gets_no_calls_until_resolved() {
     let story = JobFixture::new();
@@ -201,7 +194,6 @@ fn frozen_node_gets_no_calls_until_resolved() {
     assert_eq!(story.output(order).unwrap(), "2");
 }
 
-// spec: RQ-7, RQ-8
 #[test]
 fn queries_are_bounded_validated_and_answered_by_their_node() {
     let story = JobFixture::new();
@@ -245,7 +237,6 @@ fn queries_are_bounded_validated_and_answered_by_their_node() {
     );
 }
 
-// spec: OW-756
 #[test]
 fn varying_a_query_body_adds_no_audit_lines() {
     let story = JobFixture::new();
@@ -263,7 +254,6 @@ fn varying_a_query_body_adds_no_audit_lines() {
     assert_eq!(story.audit_lines(AuditAction::NodeQueried).len(), 3);
 }
 
-// spec: RQ-9
 #[test]
 fn drafted_stop_lasts_a_day_and_restart_an_hour() {
     let story = JobFixture::new();
@@ -284,7 +274,6 @@ fn drafted_stop_lasts_a_day_and_restart_an_hour() {
     }
 }
 
-// spec: RQ-19
 #[test]
 fn script_is_withheld_until_its_stop_is_accepted() {
     for refused in [None, Some(OrderCode::KindForbidden), Some(OrderCode::NoFreshness)] {

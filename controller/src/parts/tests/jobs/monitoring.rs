@@ -53,7 +53,6 @@ impl JobFixture {
     }
 }
 
-// spec: WV-10, WV-11, RS-26
 #[test]
 fn updates_sort_worst_first_and_details_are_not_persisted() {
     let story = JobFixture::new();
@@ -91,7 +90,6 @@ fn updates_sort_worst_first_and_details_are_not_persisted() {
     assert_eq!((parts.collect_metrics().nodes.disk_full, listed), (3, 3));
 }
 
-// spec: RS-30
 #[test]
 fn full_disk_stays_a_finding_until_it_is_measured() {
     let story = JobFixture::new();
@@ -115,7 +113,6 @@ fn full_disk_stays_a_finding_until_it_is_measured() {
     assert_eq!(full(), 1, "the root file system is measured without details too");
 }
 
-// spec: WV-12
 #[test]
 fn following_a_log_writes_one_audit_line() {
     let story = JobFixture::new();
@@ -135,7 +132,6 @@ fn following_a_log_writes_one_audit_line() {
     assert_eq!(logs, ["ssh.service", "container:web"]);
 }
 
-// spec: WV-13
 #[test]
 fn answers_are_validated_and_refusals_have_hints() {
     let read = |kind, mut answer: Value| {
@@ -155,7 +151,6 @@ fn answers_are_validated_and_refusals_have_hints() {
     assert!(read(QueryKind::Logs, value!({"refused": "forbidden"})).unwrap_err().message.contains("logs = ["));
 }
 
-// spec: WV-20
 #[test]
 fn history_survives_restart_and_is_deleted_with_node() {
     let story = JobFixture::with("[history]\nkeep-days = 1");
@@ -188,7 +183,6 @@ fn history_survives_restart_and_is_deleted_with_node() {
     assert!(off.history_points(288).is_empty() && off.stored_history().is_empty());
 }
 
-// spec: PG-505
 #[test]
 fn history_records_node_outages_but_not_controller_downtime() {
     let story = JobFixture::new();
@@ -210,7 +204,6 @@ fn history_records_node_outages_but_not_controller_downtime() {
     assert_eq!(outages(&story), [600, 4000]);
 }
 
-// spec: WV-21
 #[test]
 fn history_is_trimmed_and_survives_damage_and_crashes() {
     let mut story = JobFixture::new();
@@ -245,7 +238,6 @@ fn history_is_trimmed_and_survives_damage_and_crashes() {
     assert_eq!((story.world.parts.collect_metrics().history_failures, story.world.hints()), (1, Vec::new()));
 }
 
-// spec: RT-2, RT-20
 #[test]
 fn unchecked_runtime_is_unknown_and_none_is_a_finding() {
     let (story, mut findings) = (JobFixture::new(), Vec::new());

@@ -8,7 +8,6 @@ use lucia_proto::base::limits::{DRAFTS_MAX, ORDERS_PER_OWNER_MAX};
 use super::*;
 use crate::store::drafts::OrderRow;
 
-// spec: RQ-10, RS-22, RS-25
 #[test]
 fn job_state_follows_reports_and_survives_restart() {
     use DraftState as Order;
@@ -93,7 +92,6 @@ fn job_state_follows_reports_and_survives_restart() {
     }
 }
 
-// spec: RQ-10
 #[test]
 fn an_order_is_open_until_its_last_node_has_ended() {
     let story = JobFixture::new();
@@ -107,7 +105,6 @@ fn an_order_is_open_until_its_last_node_has_ended() {
     assert_eq!(story.state(order), DraftState::Failed);
 }
 
-// spec: PR-20
 #[test]
 fn results_body_must_match_its_signed_hash() {
     let story = JobFixture::new();
@@ -129,7 +126,6 @@ fn results_body_must_match_its_signed_hash() {
     assert_eq!((send(call.clone()), send(call)), (None, Some(Code::ChallengeRefused)));
 }
 
-// spec: RQ-11
 #[test]
 fn only_the_first_awaited_result_is_written() {
     let story = JobFixture::new();
@@ -159,7 +155,6 @@ fn assert_ended_once(story: &JobFixture, order: OrderId) {
     assert_eq!(story.row_count(Table::Results), 1);
 }
 
-// spec: RQ-12
 #[test]
 fn result_is_recorded_exactly_once_despite_crashes() {
     for nth in 0.. {
@@ -180,7 +175,6 @@ fn result_is_recorded_exactly_once_despite_crashes() {
     }
 }
 
-// spec: RQ-12
 #[test]
 fn a_result_is_not_acknowledged_while_the_disk_is_full() {
     for table in [Table::Results, Table::Orders] {
@@ -197,7 +191,6 @@ fn a_result_is_not_acknowledged_while_the_disk_is_full() {
     }
 }
 
-// spec: DB-66
 #[test]
 fn results_of_an_order_share_commits_and_failures() {
     let story = JobFixture::new();
@@ -228,7 +221,6 @@ fn results_of_an_order_share_commits_and_failures() {
     assert_eq!((story.row_count(Table::Results), story.audit_lines(AuditAction::JobEnded).len()), (2, 2));
 }
 
-// spec: DB-67
 #[test]
 fn results_are_paged_in_the_order_they_were_stored() {
     let story = JobFixture::new();
@@ -259,7 +251,6 @@ fn results_are_paged_in_the_order_they_were_stored() {
     assert_eq!(page(&story, first.last).results.len(), second.results.len() - 1);
 }
 
-// spec: RQ-13
 #[test]
 fn oldest_results_are_pruned_by_size_and_age() {
     let story = JobFixture::with("[results]\nmax-mib = 1\nkeep-days = 2");
@@ -277,7 +268,6 @@ fn oldest_results_are_pruned_by_size_and_age() {
     assert_eq!((story.output(orders[24]), story.state(orders[24])), (Err(Code::ResultNotFound), DraftState::Done));
 }
 
-// spec: RQ-14
 #[test]
 fn replacement_inherits_no_results_or_labels() {
     let story = JobFixture::new();
@@ -306,7 +296,6 @@ fn replacement_inherits_no_results_or_labels() {
     assert_eq!((story.row_count(Table::Results), story.row_count(Table::Labels)), (0, 0));
 }
 
-// spec: RQ-15
 #[test]
 fn archived_job_retains_results_and_accepts_late_ones() {
     let mut story = JobFixture::new();
@@ -346,7 +335,6 @@ fn archived_job_retains_results_and_accepts_late_ones() {
     assert_eq!((story.row_count(Table::Results), story.output(ended)), (0, Err(Code::DraftNotFound)));
 }
 
-// spec: RQ-16
 #[test]
 fn only_the_new_kinds_are_written_in_the_new_format() {
     let story = JobFixture::new();
@@ -377,7 +365,6 @@ fn with_waiting_jobs(count: usize) -> (JobFixture, OrderId) {
     (story.restart(), first)
 }
 
-// spec: RQ-1150
 #[test]
 fn jobs_for_an_offline_node_block_no_other_job() {
     for (waiting, oldest_stage) in [(ORDERS_PER_OWNER_MAX, NodeStage::Waiting), (DRAFTS_MAX / 2, NodeStage::Expired)] {
@@ -397,7 +384,6 @@ fn jobs_for_an_offline_node_block_no_other_job() {
     }
 }
 
-// spec: RQ-18
 #[test]
 fn pending_jobs_leave_room_for_a_stop() {
     let (mut story, first) = with_waiting_jobs(ORDERS_PER_OWNER_MAX);
@@ -413,7 +399,6 @@ fn pending_jobs_leave_room_for_a_stop() {
     assert_eq!(add(&story, OrderKind::Exec), None, "an accepted job does not count");
 }
 
-// spec: RQ-33
 #[test]
 fn damaged_rows_do_not_block_new_results() {
     let mut story = JobFixture::new();

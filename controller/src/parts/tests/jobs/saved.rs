@@ -23,7 +23,6 @@ fn label(story: &JobFixture, set: &str, remove: &[&str]) -> Option<Code> {
     refusal_code(story.world.parts.labels.update_node_labels(story.node.id(), &form))
 }
 
-// spec: RQ-31
 #[test]
 fn labels_are_merged_bounded_and_survive_a_restart() {
     let mut story = JobFixture::new();
@@ -41,7 +40,6 @@ fn labels_are_merged_bounded_and_survive_a_restart() {
     }
 }
 
-// spec: RQ-32
 #[test]
 fn saved_scripts_are_bounded_replaceable_and_audited() {
     let story = JobFixture::new();
@@ -62,7 +60,6 @@ fn saved_scripts_are_bounded_replaceable_and_audited() {
     assert_eq!(story.row_count(Table::Scripts), SCRIPTS_MAX - 1);
 }
 
-// spec: RQ-33
 #[test]
 fn doctor_names_the_damaged_rows_that_stop_the_start() {
     let story = JobFixture::new();
@@ -77,7 +74,6 @@ fn doctor_names_the_damaged_rows_that_stop_the_start() {
     );
 }
 
-// spec: RS-10
 #[test]
 fn page_cannot_draft_or_save_a_windows_script() {
     let story = JobFixture::new();

@@ -52,7 +52,6 @@ impl JobFixture {
     }
 }
 
-// spec: SK-60
 #[test]
 fn returning_node_gets_the_latest_deploy_and_stop() {
     let mut story = JobFixture::new();
@@ -70,7 +69,6 @@ fn returning_node_gets_the_latest_deploy_and_stop() {
     assert_eq!(story.beat(&[]), None);
 }
 
-// spec: SK-62
 #[test]
 fn full_store_keeps_the_current_and_the_previous_revision() {
     let mut story = JobFixture::new();
@@ -88,7 +86,6 @@ fn full_store_keeps_the_current_and_the_previous_revision() {
     assert_eq!(stored, ["previous", "current", "last"]);
 }
 
-// spec: SK-63
 #[test]
 fn labeled_node_without_the_stack_has_a_problem() {
     let story = JobFixture::new();

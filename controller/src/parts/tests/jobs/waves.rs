@@ -77,7 +77,6 @@ impl JobFixture {
     }
 }
 
-// spec: WV-2, WV-3
 #[test]
 fn rollout_advances_by_wave_until_a_failure() {
     let story = JobFixture::new();
@@ -113,7 +112,6 @@ fn rollout_advances_by_wave_until_a_failure() {
     assert_eq!((view.code, story.audit_lines(AuditAction::RolloutStopped).len()), (waves[0].verification_code(), 1));
 }
 
-// spec: WV-2, WV-3, PG-572
 #[test]
 fn failures_accumulate_and_success_needs_a_heartbeat() {
     let story = JobFixture::new();
@@ -138,7 +136,6 @@ fn failures_accumulate_and_success_needs_a_heartbeat() {
     story.assert_wave(waves[3], WaveState::Stopped, &causes);
 }
 
-// spec: WV-4
 #[test]
 fn rollout_can_be_dropped_canceled_or_expire() {
     let story = JobFixture::new();
@@ -163,7 +160,6 @@ fn rollout_can_be_dropped_canceled_or_expire() {
     }
 }
 
-// spec: WV-1
 #[test]
 fn a_plan_that_cannot_work_is_refused_whole() {
     let story = JobFixture::new();
@@ -189,7 +185,6 @@ fn a_plan_that_cannot_work_is_refused_whole() {
     assert_eq!([add(&fresh, AT_ONCE), add(&fresh, AT_ONCE)], [None; 2]);
 }
 
-// spec: WV-70
 #[test]
 fn simultaneous_waves_start_together_once_all_are_signed() {
     let story = JobFixture::new();
@@ -203,7 +198,6 @@ fn simultaneous_waves_start_together_once_all_are_signed() {
     assert_eq!(story.next_wave(&nodes[1..]), [0, 1], "the first wave's node holds up no other");
 }
 
-// spec: WV-1, WV-60
 #[test]
 fn every_job_and_nothing_else_runs_in_waves() {
     for kind in OrderKind::ALL.iter().copied().filter(|kind| kind.is_job() || *kind == OrderKind::ExecStop) {
@@ -223,7 +217,6 @@ fn every_job_and_nothing_else_runs_in_waves() {
     }
 }
 
-// spec: WV-5
 #[test]
 fn crash_never_starts_early_or_loses_a_wave() {
     let mut story = JobFixture::new();
@@ -249,7 +242,6 @@ fn crash_never_starts_early_or_loses_a_wave() {
     }
 }
 
-// spec: DB-2
 #[test]
 fn refused_rollout_is_not_audited_as_drafted() {
     let story = JobFixture::new();
@@ -265,7 +257,6 @@ fn refused_rollout_is_not_audited_as_drafted() {
     assert_eq!((results, story.row_count(Table::Orders)), (vec![Some(Code::PersistenceFailed)], 0));
 }
 
-// spec: AF-48
 #[test]
 fn ten_node_rollout_stops_at_the_first_rollback() {
     let story = JobFixture::new();
@@ -293,7 +284,6 @@ fn ten_node_rollout_stops_at_the_first_rollback() {
     assert_eq!(story.download(&nodes[1], waves[1], b"archive"), Err(Code::DraftNotFound));
 }
 
-// spec: SK-61
 #[test]
 fn stopped_stack_rollout_is_withheld_and_replaces_nothing() {
     let story = JobFixture::new();

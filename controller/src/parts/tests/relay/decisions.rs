@@ -13,7 +13,6 @@ use crate::parts::tests::lists::revoke;
 use crate::store::site::SiteState;
 use crate::store::sql::Table;
 
-// spec: CO-17
 #[test]
 fn frozen_identity_receives_only_the_decision() {
     let (world, fleet, node) = world_with_owners();
@@ -77,7 +76,6 @@ fn execute(world: &World, node: &Machine, order: OrderId) {
     world.parts.tick();
 }
 
-// spec: CL-11
 #[test]
 fn newer_decision_replaces_an_undelivered_one() {
     let (world, fleet, node) = world_with_owners();
@@ -102,7 +100,6 @@ fn newer_decision_replaces_an_undelivered_one() {
     assert!(order_line(&world, newer).state.is_finished());
 }
 
-// spec: CL-11
 #[test]
 fn second_decision_about_one_freeze_is_refused() {
     let (world, fleet, node) = world_with_owners();
@@ -114,7 +111,6 @@ fn second_decision_about_one_freeze_is_refused() {
     assert_eq!([1, 2].map(|start| call_as(&world, &fleet, &node, start)), [Some(first); 2]);
 }
 
-// spec: CL-13
 #[test]
 fn frozen_node_is_removed_without_waiting_for_it() {
     let (world, fleet, node) = world_with_owners();
@@ -130,7 +126,6 @@ fn sign_revocation(world: &World, fleet: &OrderWorld, key: u16) -> OrderId {
     issue_order(world, fleet, &Draft::new(fleet.head(OrderKind::SshKey), &body).unwrap())
 }
 
-// spec: CL-13
 #[test]
 fn nothing_cuts_off_a_clone_before_its_revocation() {
     for decision in [None, Some(Decision::Keep), Some(Decision::Split)] {
@@ -178,7 +173,6 @@ fn nothing_cuts_off_a_clone_before_its_revocation() {
     }
 }
 
-// spec: CL-13
 #[test]
 fn wait_outlasts_a_restore_and_the_signers_removal() {
     for is_restored in [false, true] {
@@ -218,7 +212,6 @@ fn is_restore_finished(world: &World) -> bool {
     SiteState::read_unfinished_restore(&mut world.parts.database.reader()).unwrap().is_none()
 }
 
-// spec: CL-13
 #[test]
 fn restore_retries_failed_writes_and_spares_nodes_barred_later() {
     // The removal, and the end of the restore, which is written after the list.
@@ -264,7 +257,6 @@ fn restore_in_the_future_ends_with_a_new_list() {
     assert_eq!((world.phase(&node), is_restore_finished(&world)), (None, true));
 }
 
-// spec: CL-11
 #[test]
 fn first_of_several_delayed_decisions_counts() {
     let (world, fleet, node) = world_with_owners();
@@ -281,7 +273,6 @@ fn first_of_several_delayed_decisions_counts() {
     assert_eq!(later.map(|order| order_line(&world, order).state), [DraftState::Refused; 3]);
 }
 
-// spec: CL-12
 #[test]
 fn decision_restores_the_chosen_instances_address() {
     let (world, fleet, mut node) = world_with_owners();
@@ -299,7 +290,6 @@ fn decision_restores_the_chosen_instances_address() {
     assert_eq!(address(&world.restart()), Some(original));
 }
 
-// spec: CL-9
 #[test]
 fn late_heartbeat_gets_no_order_and_changes_nothing() {
     let (world, fleet, node) = world_with_owners();
@@ -320,7 +310,6 @@ fn late_heartbeat_gets_no_order_and_changes_nothing() {
 }
 
 /// A split keeps no instance, so both must receive it before the controller forgets them.
-// spec: CO-50
 #[test]
 fn split_is_offered_to_both_instances_before_removal() {
     for both in [true, false] {

@@ -23,7 +23,6 @@ fn change_and_publish_roster(
     publish_roster(world, fleet);
 }
 
-// spec: CO-43
 #[test]
 fn former_owners_orders_are_not_delivered() {
     for (name, want) in
@@ -85,7 +84,6 @@ fn issue_with_two_signatures(
 }
 
 /// An order stays valid if the signatures of the remaining owners suffice.
-// spec: CO-91
 #[test]
 fn order_survives_if_remaining_signatures_suffice() {
     for (name, two, want) in [("one is enough", false, None), ("two are asked", true, Some(OrderCode::OwnerUnknown))] {
@@ -128,7 +126,6 @@ fn order_survives_if_remaining_signatures_suffice() {
 }
 
 /// A completed order lists all its signers, including those who have since left.
-// spec: CO-96
 #[test]
 fn completed_order_retains_all_signatures() {
     let (world, mut fleet, node) = world_with_owners();
@@ -148,7 +145,6 @@ fn completed_order_retains_all_signatures() {
 
 /// The worker publishes the roster in the same pass in which it checks its orders, and the controller sees its refusal
 /// first.
-// spec: CO-91
 #[test]
 fn order_is_redelivered_without_the_stale_signature() {
     let (world, mut fleet, node) = world_with_owners();
@@ -190,7 +186,6 @@ fn first_actor(signed: &SignedOrder) -> Actor {
     OrderHead::parse(&signed.head_json).unwrap().kind.executors()[0]
 }
 
-// spec: CO-43
 #[test]
 fn done_order_stays_done_after_its_owner_leaves() {
     let (world, mut fleet, node) = world_with_owners();
@@ -203,7 +198,6 @@ fn done_order_stays_done_after_its_owner_leaves() {
     assert_eq!([done, released].map(|order| order_line(&world, order).state), [ACCEPTED, DraftState::Done]);
 }
 
-// spec: CO-44
 #[test]
 fn delivered_order_cannot_be_dropped() {
     let (world, fleet, node) = world_with_owners();

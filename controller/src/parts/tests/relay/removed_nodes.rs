@@ -10,7 +10,6 @@ use super::{
     OPERATOR, delivered_order, issue_order, key_draft, order_line, report_outcome, worker_reports, world_with_owners,
 };
 
-// spec: PG-90
 #[test]
 fn order_for_a_removed_node_is_not_done() {
     let (world, fleet, node) = world_with_owners();
@@ -40,9 +39,8 @@ fn order_for_a_removed_node_is_not_done() {
     world.parts.orders.drop_draft(&line.code, &OPERATOR).unwrap();
 }
 
-/// Threat O: an owner signs keys alone where two signatures are required, and has the node removed. The next order
+/// An owner signs keys alone where two signatures are required, and has the node removed. The next order
 /// about the account starts from the keys of the last issued one.
-// spec: CO-99
 #[test]
 fn half_signed_draft_stays_a_draft_after_node_removal() {
     let (world, mut fleet, node) = world_with_owners();
@@ -62,7 +60,6 @@ fn half_signed_draft_stays_a_draft_after_node_removal() {
     world.parts.orders.drop_draft(&code, &OPERATOR).unwrap();
 }
 
-// spec: PG-90, RS-29
 #[test]
 fn outcomes_survive_node_removal() {
     let (world, fleet, node) = world_with_owners();
@@ -84,7 +81,6 @@ fn outcomes_survive_node_removal() {
     assert_eq!(order_line(&world, id).state, DraftState::NobodyLeft);
 }
 
-// spec: PG-91, PG-112
 #[test]
 fn removed_node_view_shows_time_actor_and_next_step() {
     let (world, fleet, node) = world_with_owners();
@@ -130,7 +126,6 @@ fn removed_node_view_shows_time_actor_and_next_step() {
     assert!(unknown.message.contains(stranger.as_str()) && !unknown.message.contains("lucia-"), "{unknown}");
 }
 
-// spec: LC-782
 #[test]
 fn node_shows_as_removing_from_signature_until_refusal() {
     let (world, fleet, node) = world_with_owners();

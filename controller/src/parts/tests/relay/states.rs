@@ -63,7 +63,6 @@ fn findings(world: &World, node: &Machine) -> usize {
     world.parts.node_view(node.id()).unwrap().orders.unwrap().differences.len()
 }
 
-// spec: CO-1200
 #[test]
 fn views_show_the_report_and_mark_each_difference() {
     let (world, mut fleet, node) = world_with_owners();
@@ -95,7 +94,6 @@ fn views_show_the_report_and_mark_each_difference() {
     assert_eq!(conditions(&world), [Orphaned]);
 }
 
-// spec: CO-1201
 #[test]
 fn node_that_reports_a_revoked_key_gets_the_revocation() {
     let (world, fleet, named) = world_with_owners();
@@ -113,7 +111,6 @@ fn node_that_reports_a_revoked_key_gets_the_revocation() {
     }
 }
 
-// spec: CL-13
 #[test]
 fn copy_cannot_answer_a_revocation_for_the_real_machine() {
     let (world, fleet, node) = world_with_owners();
@@ -130,7 +127,6 @@ fn copy_cannot_answer_a_revocation_for_the_real_machine() {
     assert_eq!(call("1", vec![]), Some(order_id));
 }
 
-// spec: HB-1200
 #[test]
 fn long_report_arrives_in_pages() {
     let (world, fleet, node) = world_with_owners();
@@ -140,7 +136,6 @@ fn long_report_arrives_in_pages() {
     assert_eq!(conditions(&world), [Installed; 100]);
 }
 
-// spec: CO-1202
 #[test]
 fn revocation_goes_first_despite_policy_and_needs_key_to_drop() {
     let (world, mut fleet, node) = world_with_owners();
@@ -159,7 +154,6 @@ fn revocation_goes_first_despite_policy_and_needs_key_to_drop() {
     assert_eq!(delivered_order(&world, &node, &fleet), Some(revocations[1]));
 }
 
-// spec: CO-1203
 #[test]
 fn old_agent_gets_only_whole_sets_that_are_empty() {
     let (world, fleet, node) = world_with_owners();
@@ -174,7 +168,6 @@ fn old_agent_gets_only_whole_sets_that_are_empty() {
     assert!(!world.parts.orders.states_after(None, 1).nodes[0].is_fully_reported());
 }
 
-// spec: CO-1205
 #[test]
 fn lost_record_does_not_revive_an_old_revocation() {
     let (world, fleet, node) = world_with_owners();
@@ -187,7 +180,6 @@ fn lost_record_does_not_revive_an_old_revocation() {
     assert_eq!(conditions(&world), [Unexplained]);
 }
 
-// spec: CO-1205
 #[test]
 fn key_that_an_undelivered_set_omits_is_marked() {
     let (world, fleet, node) = world_with_owners();
@@ -198,7 +190,6 @@ fn key_that_an_undelivered_set_omits_is_marked() {
     assert_eq!(conditions(&world), [Revoked, Installed]);
 }
 
-// spec: CO-1206
 #[test]
 fn stolen_node_cannot_shape_advice_or_other_rows() {
     let (world, fleet, node) = world_with_owners();
@@ -213,7 +204,6 @@ fn stolen_node_cannot_shape_advice_or_other_rows() {
     assert!(groups.iter().all(|group| !group.line.describe_difference("n8").contains("curl")));
 }
 
-// spec: CO-1201
 #[test]
 fn restored_node_gets_the_grant_that_ended_its_key() {
     let (world, fleet, node) = world_with_owners();
@@ -227,7 +217,6 @@ fn restored_node_gets_the_grant_that_ended_its_key() {
     assert_eq!(conditions(&world), [Revoked]);
 }
 
-// spec: CO-1201
 #[test]
 fn grant_that_extends_a_key_is_not_sent_again() {
     let (world, fleet, node) = world_with_owners();
@@ -241,7 +230,6 @@ fn grant_that_extends_a_key_is_not_sent_again() {
     assert_eq!(conditions(&world), [Installed]);
 }
 
-// spec: CO-1200
 #[test]
 fn offline_nodes_dead_keys_are_not_shown_as_working() {
     let (world, fleet, node) = world_with_owners();
@@ -257,7 +245,6 @@ fn offline_nodes_dead_keys_are_not_shown_as_working() {
     assert_eq!(conditions(&world), [Installed, Skipped], "the node says that it still has it");
 }
 
-// spec: CO-1200
 #[test]
 fn keys_that_a_node_cannot_read_are_unknown() {
     let (world, fleet, node) = world_with_owners();
@@ -287,7 +274,6 @@ fn keys_that_a_node_cannot_read_are_unknown() {
     assert!(world.parts.node_view(node.id()).unwrap().orders.unwrap().states_problem.is_some());
 }
 
-// spec: CO-1200
 #[test]
 fn revocation_that_a_node_cannot_apply_stays_in_view() {
     let (world, fleet, node) = world_with_owners();
@@ -311,7 +297,6 @@ fn revocation_that_a_node_cannot_apply_stays_in_view() {
     assert_eq!(states(), (vec![], DraftState::Done, DraftState::Done));
 }
 
-// spec: RS-29
 #[test]
 fn last_verdict_outlasts_the_key_and_the_node() {
     for (problem, reports, expected) in [
@@ -338,7 +323,6 @@ fn last_verdict_outlasts_the_key_and_the_node() {
     }
 }
 
-// spec: RS-29
 #[test]
 fn key_that_worked_stays_done_however_it_ends() {
     for is_revoked in [true, false] {
@@ -360,7 +344,6 @@ fn key_that_worked_stays_done_however_it_ends() {
     }
 }
 
-// spec: RS-29
 #[test]
 fn one_report_rewrites_only_a_few_orders_per_tick() {
     let (world, fleet, node) = world_with_owners();
@@ -376,7 +359,6 @@ fn one_report_rewrites_only_a_few_orders_per_tick() {
     assert_eq!([1, 2].map(saved_after_a_tick), [8, 12]);
 }
 
-// spec: RS-29
 #[test]
 fn failed_revocation_stays_failed_after_a_later_grant() {
     let (world, fleet, node) = world_with_owners();
@@ -395,7 +377,6 @@ fn failed_revocation_stays_failed_after_a_later_grant() {
     assert_eq!(order_line(&world, id).stages[0].stage, NodeStage::Failed);
 }
 
-// spec: RS-29
 #[test]
 fn revoked_grant_keeps_what_was_last_known() {
     // The first is what a restored controller sees before it has the revocation again.

@@ -53,7 +53,6 @@ fn jsonish() -> impl Strategy<Value = String> {
 proptest! {
     #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::with_cases(2000) })]
 
-    // spec: JS-9
     #[test]
     fn accepted_input_agrees_with_serde_json(text in jsonish()) {
         if let Ok(ours) = parse_value(&text) {
@@ -62,7 +61,6 @@ proptest! {
         let _ = parse_outer(&text);
     }
 
-    // spec: JS-9
     #[test]
     fn serde_json_output_is_accepted(numbers in prop::collection::btree_map("[a-z]{1,3}", any::<f64>(), 0..40)) {
         let sound: BTreeMap<_, _> = numbers.into_iter().filter(|(_, n)| n.is_finite()).map(|(k, n)| (k, n + 0.0)).collect();
@@ -70,14 +68,12 @@ proptest! {
         prop_assert_eq!(from_str::<BTreeMap<String, f64>>(&text, MAX, DEPTH), Ok(sound));
     }
 
-    // spec: JS-9
     #[test]
     fn no_bytes_make_it_panic(raw in prop::collection::vec(any::<u8>(), 0..200), text in "\\PC{0,100}") {
         let _ = parse_bytes(&raw);
         let _ = parse_value(&format!("{{\"a\":{text}}}"));
     }
 
-    // spec: JS-9
     #[test]
     fn no_change_of_one_byte_makes_it_panic(text in jsonish(), at in any::<prop::sample::Index>(), byte in any::<u8>()) {
         let mut changed = text.into_bytes();
