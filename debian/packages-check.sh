@@ -23,7 +23,7 @@ on_nodes() {
   fi
   # Private mounts and one test at a time: no other node may hold on to the disk whose power is cut.
   PRESENT_PACKAGES=$PWD/target/packages NEWER_PACKAGES=$work/newer unshare --mount \
-    qualification/cargo.sh test --workspace --test packages-slow -- --test-threads=1 --nocapture "$@"
+    qualification/cargo.sh test --workspace --test it -- --test-threads=1 --nocapture "$@"
 }
 
 mapfile -t architectures < <(sed -n 's/^Architecture: //p' target/packages/Packages | sort -u)
@@ -54,8 +54,8 @@ for check; do
       done
       ;;
     arm64) debian/arm64-check.sh "$work/arm64" ;;
-    lifecycle) on_nodes --skip power:: ;;
-    power) on_nodes power:: ;;
+    lifecycle) on_nodes packages::opt_in:: --skip power:: ;;
+    power) on_nodes packages::opt_in::power:: ;;
     rebuild)
       # Another path, time, umask and time zone, with a build root of its own and nothing cached.
       mkdir "$work/elsewhere"

@@ -1,7 +1,6 @@
 //! End-to-end stories on the libraries: one file per story, all in one binary.
 #![cfg(test)]
 
-#[allow(dead_code, reason = "shared with tests/faults, whose stories need more of it")]
 mod world;
 
 mod attack;
@@ -9,6 +8,8 @@ mod clock;
 mod clones;
 mod database;
 mod enroll;
+mod faults;
+mod fuzz;
 mod hostile;
 mod hostile_queue;
 mod inputs;
@@ -22,6 +23,7 @@ mod orders;
 mod outsider;
 mod provisioning;
 mod proxy;
+mod real_programs;
 mod registration;
 mod rejoin;
 mod remove;
@@ -32,7 +34,15 @@ mod restored;
 mod second;
 mod sessions;
 mod stack;
-mod stacks;
 mod stolen;
+#[path = "../tidy/mod.rs"]
+mod tidy;
 mod versions;
 mod years;
+
+mod system {
+    mod disks;
+    mod failover;
+    mod flood;
+    mod stacks;
+}

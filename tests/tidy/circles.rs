@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use syn::visit::{self, Visit};
 
-use crate::tree;
+use super::tree;
 
 /// The crates whose files are ranked, by their source folders.
 const CRATES: &[&str] = &[

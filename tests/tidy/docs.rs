@@ -4,7 +4,7 @@ use std::path::Path;
 
 use lucia_qualification::guide::{all_blocks, anchor};
 
-use crate::tree;
+use super::tree;
 
 const DOCS: &[&str] = &[
     "README.md",
@@ -108,7 +108,7 @@ fn every_block_of_a_guide_is_run_or_marked() {
     }
     assert!(
         blocks.len() > 50 && wrong.is_empty(),
-        "run each block in qualification/tests/guides, or put `<!-- not run: REASON -->` above it: {wrong:#?}"
+        "run each block in qualification/tests/it/system/guides, or put `<!-- not run: REASON -->` above it: {wrong:#?}"
     );
 }
 

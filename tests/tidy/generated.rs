@@ -13,7 +13,7 @@ use lucia_proto::calls::{Caller, Endpoint};
 use lucia_proto::orders::OrderCode;
 use serde_json::Value;
 
-use crate::tree;
+use super::tree;
 
 fn table<const N: usize>(head: [&str; N], rows: impl IntoIterator<Item = [String; N]>) -> String {
     let line = |cells: [String; N]| format!("| {} |\n", cells.map(|cell| cell.replace('|', "\\|")).join(" | "));
@@ -211,7 +211,10 @@ fn assert_up_to_date(document: &str) {
     }
     if wanted != text {
         let update = std::env::var_os("UPDATE_EXPECT").is_some();
-        assert!(update, "{document} is out of date; run `UPDATE_EXPECT=1 cargo test --test tidy generated`");
+        assert!(
+            update,
+            "{document} is out of date; run `UPDATE_EXPECT=1 cargo test --workspace --test it tidy::generated`"
+        );
         std::fs::write(tree::root().join(document), wanted).expect("a writable document");
     }
 }

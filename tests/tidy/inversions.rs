@@ -1,6 +1,6 @@
 //! The named inversions: each row of the table must refer to an existing function and test.
 
-use crate::tree;
+use super::tree;
 
 const TABLE: &str = "tests/inversions.txt";
 /// Each row adds a few seconds to `make invert`.

@@ -142,7 +142,7 @@ const ORDER: &[(&str, &[&str])] = &[
 ];
 
 fn packages() -> Vec<Package> {
-    let metadata = MetadataCommand::new().manifest_path(crate::tree::root().join("Cargo.toml")).no_deps().exec();
+    let metadata = MetadataCommand::new().manifest_path(super::tree::root().join("Cargo.toml")).no_deps().exec();
     metadata.expect("cargo metadata").packages
 }
 
@@ -218,8 +218,8 @@ fn upward_imports<'o>(order: &[&'o str], module: &str, text: &str) -> Vec<&'o st
 
 /// Asserts that `home` is the only file of the programs with any of these words, and that it has the first.
 fn assert_only_in(home: &str, words: &[&str]) {
-    assert!(crate::tree::read(home).contains(words[0]), "{home} no longer has `{}`", words[0]);
-    for path in crate::tree::rust_files() {
+    assert!(super::tree::read(home).contains(words[0]), "{home} no longer has `{}`", words[0]);
+    for path in super::tree::rust_files() {
         let is_program = [
             "agent/src/",
             "agent/contact/src/",
@@ -234,7 +234,7 @@ fn assert_only_in(home: &str, words: &[&str]) {
         if is_test || path == home || !is_program.iter().any(|folder| path.starts_with(folder)) {
             continue;
         }
-        let text = crate::tree::read(&path);
+        let text = super::tree::read(&path);
         assert_eq!(words.iter().find(|word| text.contains(**word)), None, "{path} does what {home} is for");
     }
 }
@@ -262,14 +262,14 @@ fn programs_share_one_wrapper_for_any_error() {
 #[test]
 fn modules_name_only_modules_to_their_left() {
     for (krate, order) in ORDER {
-        for path in crate::tree::rust_files() {
+        for path in super::tree::rust_files() {
             let Some(rest) = path.strip_prefix(&format!("{krate}/src/")) else { continue };
             // Tests may use higher modules.
             if rest.ends_with("tests.rs") || rest.contains("/tests/") {
                 continue;
             }
             let module = rest.trim_end_matches(".rs").split('/').next().expect("a first part");
-            let text = crate::tree::read(&path);
+            let text = super::tree::read(&path);
             // Inline tests of `proto` build their input from whole orders and heartbeats, which are in higher folders.
             let code = text.split_once("\nmod tests {").filter(|_| *krate == "proto").map_or(&*text, |(code, _)| code);
             let named = upward_imports(order, module, code);

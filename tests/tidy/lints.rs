@@ -1,6 +1,6 @@
 //! The workspace's lints hold everywhere, and each exception says why.
 
-use crate::tree;
+use super::tree;
 
 #[test]
 fn every_member_inherits_the_lints() {

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use proc_macro2::{TokenStream, TokenTree};
 
-use crate::tree;
+use super::tree;
 
 /// Words that no identifier or file name contains, and what to write instead.
 const BANNED: &[(&str, &str)] = &[

@@ -1,6 +1,6 @@
 //! A file must be short enough to read whole: 800 lines at most.
 
-use crate::tree;
+use super::tree;
 
 const LINES_MAX: usize = 800;
 

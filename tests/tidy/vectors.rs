@@ -5,7 +5,7 @@ use std::fs;
 
 use lucia_proto::base::digest::Digest;
 
-use crate::tree;
+use super::tree;
 
 /// `tests/vectors/SHA256SUMS` is append-only, with one `<hex>  <name>` per line.
 #[test]

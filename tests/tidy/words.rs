@@ -1,6 +1,6 @@
 //! Plain English: no tell-tale words in what people read, and no type names with several meanings.
 
-use crate::tree;
+use super::tree;
 
 /// Phrases to avoid everywhere, and what to write instead.
 const PHRASES: &[(&str, &str)] = &[

@@ -1,5 +1,5 @@
 //! Tests of the connector. The whole program is tested in `tests/cli.rs`, and on nodes in
-//! `qualification/tests/guides/alerts.rs`.
+//! `qualification/tests/it/system/guides/alerts.rs`.
 
 mod alerts;
 mod faults;

@@ -1,5 +1,5 @@
 //! A crash at each step of a change to each table that neither a node's life nor a job writes, on both databases.
-//! `tests/faults` walks the others.
+//! `tests/it/faults` walks the others.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
@@ -20,10 +20,10 @@ use crate::orders::{alice, node_with_owners};
 use crate::registration::announcement;
 use crate::world::{Machine, SEEDS, World, requester};
 
-/// Tables that `tests/faults/walk.rs` and `tests/faults/jobs.rs` walk, on both databases.
+/// Tables that `tests/it/faults/walk.rs` and `tests/it/faults/jobs.rs` walk, on both databases.
 const WALKED_ELSEWHERE: [&str; 10] =
     ["machines", "tasks", "events", "node_records", "states", "orders", "results", "audit", "requests", "answers"];
-/// Written in real time, so `tests/faults/failover` kills their writers.
+/// Written in real time, so `tests/it/system/failover` kills their writers.
 const WRITTEN_BY_THE_CLOCK: [&str; 2] = ["leases", "controllers"];
 
 /// Two of these fill a row of `file_chunks`, so that one is committed before its file is complete.

@@ -1,4 +1,4 @@
-//! A replica that is more than 100 commits behind is promoted. `tests/faults/failover` checks how that is reported.
+//! A replica that is more than 100 commits behind is promoted. `tests/it/system/failover` checks how that is reported.
 
 use std::time::Duration;
 

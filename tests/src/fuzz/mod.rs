@@ -1,4 +1,4 @@
-//! Fuzz targets, each a function over arbitrary bytes. `tests/fuzz/bounded.rs` runs them over every seed and a fixed
+//! Fuzz targets, each a function over arbitrary bytes. `tests/it/fuzz.rs` runs them over every seed and a fixed
 //! number of mutations, and `make fuzz` for as long as you like (tests/fuzz/README.md).
 //!
 //! Every target checks more than the absence of panics: accepted input is parsed by a second reader, or rebuilt and

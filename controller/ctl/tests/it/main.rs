@@ -1,0 +1,30 @@
+//! Runs the real `luciactl` as an owner over TLS: against a scripted controller that checks every proof, and against
+//! lying controllers, which get nothing signed.
+
+#![expect(clippy::unwrap_used, clippy::indexing_slicing, reason = "helpers of tests stop the test where it stands")]
+
+mod admissions;
+mod agents;
+mod audit;
+mod cli;
+mod confirmations;
+mod contexts;
+mod daily_use;
+mod drafts;
+mod hostile_controller;
+mod inventory;
+mod jobs;
+mod keys;
+mod large_fleet;
+mod login;
+mod marks;
+mod orders;
+mod preflight;
+mod server;
+mod sessions;
+mod shortcuts;
+mod signing;
+mod stacks;
+mod tokens;
+mod updates_and_logs;
+mod workstation;

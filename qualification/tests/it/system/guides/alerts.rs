@@ -1,0 +1,227 @@
+//! The guides to alerts and to DNS and DHCP, with real peers on the site's host.
+
+use std::fs;
+use std::time::Duration;
+
+use lucia_qualification::guide::block_text;
+use lucia_qualification::node::Node;
+use lucia_qualification::packages::Suite;
+use lucia_qualification::peers::{self, API_KEY, PASSWORD, PeerProcess, Peers};
+use lucia_qualification::quickstart::Quickstart;
+use lucia_qualification::skip;
+use lucia_qualification::wait::wait_every;
+use serde_json::json;
+
+use super::reader::{block, finish, lend_program, owner, remove_name_server, root, shorten_heartbeats};
+use crate::fleet::{after_the_readme, assert_exit, eventually, ok, sh};
+
+const TEST: &str = "guide-alerts";
+const SETTINGS: &str = "/etc/lucia/connector.toml";
+const SHORTEN_DELAYS: &str = "cd /etc; echo 2 | tee lucia-test-alert-problem lucia-test-alert-recovery \
+                              lucia-test-address-stable lucia-test-records; echo 1 >lucia-test-connector-poll";
+
+/// Appends a block of settings, with this site's values for the examples.
+fn append_settings(site: &Node, name: &str, values: &[(&str, &str)], more: &str) {
+    let text = values.iter().fold(ok(block_text(name)), |text, (example, actual)| text.replace(example, actual));
+    let path = site.root().join(&SETTINGS[1..]);
+    fs::write(&path, fs::read_to_string(&path).unwrap() + &text + more).unwrap();
+}
+
+fn write_secret(site: &Node, file: &str, secret: &str) {
+    let mut commands = block("alerts.md#store-a-credential").with("smtp.password", file);
+    commands.run_next(root(site));
+    assert!(commands.next_command().contains("editor"));
+    sh(site, &format!("echo '{secret}' >/etc/lucia/{file}"));
+}
+
+#[track_caller]
+fn wait_until(what: &str, mut is_true: impl FnMut() -> bool) {
+    assert!(
+        wait_every(Duration::from_millis(250), Duration::from_secs(120), || is_true().then_some(())).is_some(),
+        "{what}"
+    );
+}
+
+#[track_caller]
+fn follow_fix_of_check_config(site: &Node) {
+    let refusal = assert_exit(78, site, "lucia-connector check-config");
+    sh(site, &refusal.split_once("Run: ").unwrap().1.replace("sudo ", ""));
+}
+
+fn send_first_alert(fleet: &Quickstart, peers: &Peers, topic: &str) {
+    let site = &fleet.site;
+    for command in ["luciactl alerts", "luciactl alerts test phone"] {
+        assert!(assert_exit(69, site, command).contains("lucia-connector setup"));
+    }
+    block("alerts.md#set-up-the-connector").run(root(site));
+    append_settings(site, "alerts.md#send-a-test-alert", &[("https://ntfy.example.org/servers", topic)], "");
+    block("alerts.md#send-a-test-alert/2").run(root(site));
+    assert!(ok(peers.ntfy_messages(topic)).iter().any(|message| message["title"] == "Test alert from Lucia Nodes"));
+    assert!(assert_exit(66, site, "luciactl alerts test fone").contains("phone"));
+
+    // This URL of ntfy publishes a message with a GET.
+    sh(site, &format!("sed -i 's|^#heartbeat-url.*|heartbeat-url = \"{topic}-beats/trigger\"|' {SETTINGS}"));
+
+    assert!(assert_exit(1, site, "luciactl alerts test phone").contains("restart"));
+
+    // The fix must not replace the fleet's root, which has this name.
+    sh(site, &format!("echo tk_1 >/tmp/root.pem; echo \"token-file = '/tmp/root.pem'\" >>{SETTINGS}"));
+    follow_fix_of_check_config(site);
+    sh(
+        site,
+        &format!(
+            "sed -i 's|/tmp/root.pem|/etc/lucia/2-root.pem|' {SETTINGS}; lucia-connector check-config && sed -i '$d' {SETTINGS}"
+        ),
+    );
+
+    sh(site, &format!("chmod o+r {SETTINGS}; ! systemctl restart lucia-connector"));
+    assert_eq!(sh(site, "systemctl show -P ExecMainStatus lucia-connector").trim(), "78");
+    follow_fix_of_check_config(site);
+    sh(site, "systemctl restart lucia-connector");
+    wait_until("heartbeat-url", || !ok(peers.ntfy_messages(&format!("{topic}-beats"))).is_empty());
+
+    owner(fleet).run("! luciactl exec web-1 --yes -c false");
+    eventually(site, "luciactl alerts | grep order-failed");
+    owner(fleet).run("luciactl exec web-1 --yes -c true");
+    eventually(site, "! luciactl alerts | grep order-failed");
+
+    lend_program(site, "curl");
+    let forge = r#"curl -fk https://controller.example.org:8443/api/host/connector/report -H 'Content-Type: application/json' \
+        -H "Authorization: Bearer $(grep -oP 'token = "\K[^"]*' /etc/lucia/connector.credentials)" \
+        -d '{"alerts": {"count": 0, "first": []}, "receivers": [], "deliveries": []}'"#;
+    sh(site, forge);
+    eventually(site, "luciactl alerts | grep phone");
+
+    let token = || sh(site, "grep token /etc/lucia/connector.credentials");
+    let first = token();
+    assert_eq!((sh(site, "lucia-connector setup"), token()).1, first);
+    assert_ne!((sh(site, "luciactl alerts disconnect; lucia-connector setup"), token()).1, first);
+}
+
+fn add_other_receivers(fleet: &Quickstart, peers: &Peers) {
+    let (site, [mail, webhook]) = (&fleet.site, ["mail", "webhook"].map(|kind| ok(peers.python(kind))));
+    fs::copy(peers.file("peer.pem"), site.root().join("etc/lucia/peer.pem")).unwrap();
+    let trust = "ca-file = '/etc/lucia/peer.pem'\nonly = ['frozen']\n";
+    write_secret(site, "smtp.password", PASSWORD);
+    let values = [("smtp://mail.example.org:587", &*mail.url), ("user = \"lucia@example.org\"", "user = 'lucia'")];
+    append_settings(site, "alerts.md#email", &values, trust);
+    block("alerts.md#signed-webhook").run(root(site));
+    ok(peers.write_private("webhook.secret", sh(site, "cat /etc/lucia/webhook.secret").trim()));
+    append_settings(site, "alerts.md#signed-webhook/2", &[("https://automation.example.org", &webhook.url)], trust);
+    // Nothing listens there.
+    append_settings(site, "alerts.md#slack-and-compatible-servers", &[("hooks.example.org", "127.0.0.1:9")], "");
+    append_settings(site, "alerts.md#choose-what-a-receiver-gets", &[], "");
+    sh(site, "systemctl restart lucia-connector");
+    owner(fleet).run("luciactl alerts test mail; luciactl alerts test automation");
+    assert_eq!(["mail", "webhook"].map(|kind| ok(peers.accepted_by(kind)).len()), [1, 1]);
+    assert!(assert_exit(1, site, "luciactl alerts test chat").contains("127.0.0.1:9"));
+    assert!(
+        assert_exit(1, site, "touch /etc/lucia/smtp.password; luciactl alerts test mail").contains("smtp.password")
+    );
+    assert!(!sh(site, "luciactl --json alerts; journalctl -u lucia-connector").contains("services/0123"));
+    assert!(block("alerts.md#mute-a-node").run(owner(fleet)).contains("web-1 is muted until"));
+}
+
+fn keep_records(fleet: &Quickstart, peers: &Peers, adguard: &PeerProcess, dig: impl Fn(&str) -> String) {
+    let (site, server, unifi) = (&fleet.site, &fleet.servers["web-1"], ok(peers.python("unifi-os")));
+    let mac = sh(server, "ip -o link | grep -o 'ether [^ ]*'").replace("ether", "").trim().to_owned();
+    ok(peers.update_unifi(&unifi, &json!([{"mac": mac, "ip": "10.73.0.13"}])));
+    write_secret(site, "adguard.password", PASSWORD);
+    write_secret(site, "unifi.key", API_KEY);
+    let network = ("192.168.10.0", "10.73.0.0");
+    append_settings(
+        site,
+        "dns-and-dhcp.md#dns-with-adguard-home",
+        &[("https://dns.example.org", &adguard.url), network],
+        "",
+    );
+    let values = [
+        ("https://192.168.10.1", &*unifi.url),
+        network,
+        ("certificate-sha256 = \"HEX\"", "ca-file = '/etc/lucia/peer.pem'"),
+    ];
+    append_settings(site, "dns-and-dhcp.md#dhcp-with-unifi", &values, "");
+    let mut commands = block("dns-and-dhcp.md#apply-the-settings");
+    assert_eq!(commands.run_next(root(site)).matches(": add ").count(), 2);
+    assert_eq!(dig("web-1"), "");
+    commands.run(root(site));
+    eventually(site, "test $(luciactl alerts records | grep -c 'web-1.*current') = 2");
+    assert_eq!(
+        (dig("web-1"), ok(peers.read_with_aiounifi(&unifi))),
+        ("10.73.0.13".to_owned(), json!({&mac: "10.73.0.13"}))
+    );
+    assert!(sh(site, "luciactl why web-1").contains("web-1.lan.example.org"));
+    let credentials = "/etc/lucia/connector.* /etc/lucia/*.password /etc/lucia/*.secret /etc/lucia/unifi.key /var/lib/lucia/connector";
+    sh(
+        site,
+        &format!(
+            "for file in {credentials}; do test -e $file && ! runuser -u lucia-controller -- test -r $file || exit 1; done"
+        ),
+    );
+
+    sh(site, "systemctl stop lucia-connector; rm /var/lib/lucia/connector/*; systemctl start lucia-connector");
+    eventually(site, "luciactl why web-1 | grep adopt");
+    assert_ne!(sh(site, "lucia-connector plan"), "");
+    block("dns-and-dhcp.md#take-over-existing-records").run(root(site));
+    assert_eq!(sh(site, "lucia-connector plan"), "");
+
+    sh(server, "hostname web-2; echo web-2 >/etc/hostname");
+    eventually(site, "luciactl nodes | grep web-2");
+    // So that the rename is still pending when the node is removed.
+    sh(server, "systemctl stop lucia-node-agent");
+    owner(fleet).run("luciactl nodes rename web-1 web-2 --yes");
+    wait_until("the record has moved", || [dig("web-1"), dig("web-2")] == ["", "10.73.0.13"]);
+}
+
+fn stop_the_controller(fleet: &Quickstart, peers: &Peers, topic: &str) {
+    let has_message = |title: &str| ok(peers.ntfy_messages(topic)).iter().any(|it| it["title"] == title);
+    let count_beats = || ok(peers.ntfy_messages(&format!("{topic}-beats"))).len();
+    sh(&fleet.site, "systemctl stop lucia-controller");
+    wait_until("the alert", || has_message("controller down"));
+    // A connector that has just started would call `heartbeat-url` at once.
+    let before = count_beats();
+    sh(
+        &fleet.site,
+        "systemctl restart lucia-connector; systemctl status lucia-connector | grep 'Cannot use' && sleep 3",
+    );
+    assert_eq!(count_beats(), before);
+}
+
+fn move_to_another_host(fleet: &Quickstart) {
+    let mut commands = block("alerts.md#run-the-connector-on-another-host").with("HEX", &fleet.root_sha256);
+    commands.run_next(root(&fleet.laptop));
+    let mut setup = commands.start_next(root(&fleet.laptop));
+    ok(setup.read_until("luciactl alerts connect "));
+    owner(fleet).run(&format!("luciactl alerts connect {}", ok(setup.read_until("\n")).trim()));
+    finish(setup, &[]);
+    eventually(&fleet.site, "luciactl alerts | grep 'No receiver'");
+    eventually(&fleet.site, "systemctl status lucia-connector | grep 'does not accept'");
+    block("alerts.md#remove-the-connector").with("apt purge", "apt purge -y").run(owner(fleet));
+    assert_exit(69, &fleet.site, "luciactl alerts");
+}
+
+#[test]
+fn guides_lead_to_alerts_records_and_reservations() {
+    if let Err(missing) = peers::check_prerequisites() {
+        return skip::record(TEST, &missing.to_string()).unwrap();
+    }
+    after_the_readme(TEST, Suite::Bookworm, 1, |_, fleet| {
+        let peers = ok(Peers::new(Some(&fleet.site)));
+        let (ntfy, (adguard, port)) = (ok(peers.ntfy()), ok(peers.adguard()));
+        let (topic, dig) =
+            (format!("{}/servers", ntfy.url), |name: &str| peers.dig(port, &format!("{name}.lan.example.org")));
+        remove_name_server(&fleet.site);
+        sh(&fleet.site, SHORTEN_DELAYS);
+        shorten_heartbeats(&fleet.servers["web-1"]);
+
+        send_first_alert(fleet, &peers, &topic);
+        add_other_receivers(fleet, &peers);
+        keep_records(fleet, &peers, &adguard, dig);
+        stop_the_controller(fleet, &peers, &topic);
+        assert_eq!(dig("web-2"), "10.73.0.13");
+        sh(&fleet.site, "systemctl start lucia-controller");
+        owner(fleet).run("luciactl nodes remove web-2 --yes");
+        wait_until("the record is deleted", || dig("web-2").is_empty());
+        move_to_another_host(fleet);
+    });
+}

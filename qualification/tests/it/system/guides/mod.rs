@@ -1,0 +1,17 @@
+//! The guides in `docs`, followed on real machines. `tests/tidy` checks that no block of commands is left out.
+
+mod agent_updates;
+mod alerts;
+mod container;
+mod daily_use;
+mod first_contact;
+mod high_availability;
+mod integrations;
+mod join_tokens;
+mod people;
+mod provisioning;
+mod reader;
+mod recovery;
+mod site_life;
+mod tpm;
+mod upgrade;

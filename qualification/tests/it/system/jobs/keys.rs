@@ -1,0 +1,234 @@
+//! Ways in which a revoked SSH key once kept working or came back. Each is judged by a login with the real `ssh`.
+
+use std::time::Duration;
+
+use lucia_qualification::backup::{fill_in_block, finish_review, set_up_backups, start_review};
+use lucia_qualification::quickstart::{PASSPHRASE, Quickstart, URL, answer_approval_prompts};
+use lucia_qualification::terminal::Terminal;
+use serde_json::Value;
+
+use super::owner::{luciactl, luciactl_line, on_both_suites};
+use crate::fleet::{assert_exit, eventually, ok, sh, shell_block};
+
+const WEB_1: &str = "10.73.0.13";
+const WEB_2: &str = "10.73.0.14";
+
+/// Lets orders give keys to `admin` on every server.
+fn allow_admin(fleet: &Quickstart) {
+    for server in fleet.servers.values() {
+        // sshd would block the laptop after a few refused logins.
+        sh(
+            server,
+            "! sshd -T | grep -q ^persourcepenalties || echo 'PerSourcePenalties no' >/etc/ssh/sshd_config.d/a.conf",
+        );
+        sh(server, "useradd -m admin && lucia-node-agent join --ssh-account admin && systemctl reload ssh");
+    }
+}
+
+/// Runs `luciactl` as a user of the laptop, and checks its exit status.
+#[track_caller]
+fn run_as(fleet: &Quickstart, user: &str, code: i32, line: &str) -> String {
+    assert_exit(code, &fleet.laptop, &format!("runuser -u {user} -- sh -c '{}'", luciactl_line(line)))
+}
+
+/// Makes a key pair with this name, and grants it to `admin`. It must work as soon as the command ends.
+#[track_caller]
+fn grant(fleet: &Quickstart, owner: &str, key: &str, options: &str) {
+    sh(&fleet.laptop, &format!("test -e /srv/{key} || ssh-keygen -q -t ed25519 -N '' -C {key} -f /srv/{key}"));
+    run_as(fleet, owner, 0, &format!("keys add admin /srv/{key}.pub {options} --yes"));
+    assert!(logs_in(fleet, key, WEB_1), "{key}");
+}
+
+#[track_caller]
+fn revoke(fleet: &Quickstart, key: &str) {
+    run_as(fleet, "alice", 0, &format!("keys remove admin {key} --yes"));
+    assert!(!logs_in(fleet, key, WEB_1), "{key}");
+}
+
+/// Returns whether sshd accepts the key. Any failure other than its refusal stops the test.
+#[track_caller]
+fn logs_in(fleet: &Quickstart, key: &str, address: &str) -> bool {
+    let options = "-o BatchMode=yes -o StrictHostKeyChecking=no -o UserKnownHostsFile=/dev/null";
+    let output =
+        fleet.laptop.exec(&["sh", "-c", &format!("ssh -i /srv/{key} {options} admin@{address} true")]).unwrap();
+    let is_refused = String::from_utf8_lossy(&output.stderr).contains("Permission denied");
+    assert!(output.status.success() || is_refused, "{output:?}");
+    !is_refused
+}
+
+/// Waits until `keys list` shows exactly these keys on `web-1`, each as `name: condition`.
+#[track_caller]
+fn assert_listed(fleet: &Quickstart, expected: &[&str]) {
+    let listed = || {
+        let list = luciactl(fleet, "keys list web-1", &[]).ok()?;
+        let describe = |line: &Value| {
+            let name = line["status"]["origin"]["label"].as_str().unwrap_or("-");
+            format!("{name}: {}", line["condition"].as_str().unwrap())
+        };
+        let mut lines: Vec<_> = list["nodes"][0]["lines"].as_array()?.iter().map(describe).collect();
+        lines.sort();
+        Some(lines)
+    };
+    let is_expected = || listed().filter(|lines| lines == expected);
+    let found = lucia_qualification::wait::wait_every(Duration::from_millis(500), Duration::from_secs(90), is_expected);
+    assert_eq!(found.or_else(listed).unwrap(), expected);
+}
+
+#[test]
+fn keys_are_revocable_after_removing_a_node_or_owner() {
+    on_both_suites("keys-removal", 2, |fleet| {
+        allow_admin(fleet);
+        key_of_a_removed_owner_is_marked_and_revoked(fleet);
+        rekey_removes_the_old_nodes_keys(fleet);
+        key_is_revoked_after_one_of_its_nodes_was_removed(fleet);
+        key_expires_while_the_controller_is_down(fleet);
+    });
+}
+
+fn key_of_a_removed_owner_is_marked_and_revoked(fleet: &Quickstart) {
+    sh(&fleet.laptop, "useradd -m bob");
+    let login = format!("--json login {URL} --name bob --root-sha256 {} --no-wait", fleet.root_sha256);
+    let shown = run_as(fleet, "bob", 0, &format!("{login} 2>/dev/null"));
+    let applied: Value = serde_json::from_str(&shown).unwrap();
+    let [code, fingerprint] = ["verificationCode", "fingerprint"].map(|name| applied[name].as_str().unwrap());
+    eventually(&fleet.site, &format!("lucia-enrollment-worker owner approve {code} --fingerprint {fingerprint}"));
+    eventually(&fleet.laptop, &format!("runuser -u bob -- sh -c '{}'", luciactl_line("nodes")));
+    grant(fleet, "bob", "bobs", "web-1");
+    assert!(sh(&fleet.site, "lucia-enrollment-worker owner remove bob --yes").contains("luciactl keys review"));
+    assert_listed(fleet, &["bobs: orphaned"]);
+    assert!(logs_in(fleet, "bobs", WEB_1));
+
+    // Another key for the same account neither fails nor hides it.
+    grant(fleet, "alice", "next", "web-1");
+    assert_listed(fleet, &["bobs: orphaned", "next: installed"]);
+    let mut review = ok(fleet.as_owner("luciactl keys review"));
+    ok(answer_approval_prompts(&mut review, &[].into()));
+    ok(review.finish());
+    assert!(!logs_in(fleet, "bobs", WEB_1) && logs_in(fleet, "next", WEB_1));
+    assert_listed(fleet, &["next: installed"]);
+}
+
+fn rekey_removes_the_old_nodes_keys(fleet: &Quickstart) {
+    let server = &fleet.servers["web-1"];
+    sh(server, "systemctl stop lucia-node-agent && lucia-node-agent rekey --yes");
+    assert!(!logs_in(fleet, "next", WEB_1));
+    run_as(fleet, "alice", 0, "machines window open");
+    let mut join = ok(Terminal::open(server, "root", "lucia-node-agent join"));
+    let fingerprint = ok(join.read_fingerprint("Fingerprint:"));
+    let code = [&fingerprint[..4], &fingerprint[4..8], &fingerprint[8..12]].join("-");
+    eventually(&fleet.site, &format!("luciactl machines | grep {code}"));
+    let approve =
+        format!("machines approve {code} --fingerprint {fingerprint} --hostname web-1 --replaces web-1 --yes");
+    run_as(fleet, "alice", 0, &approve);
+    ok(join.finish());
+    assert!(!logs_in(fleet, "next", WEB_1));
+    assert_listed(fleet, &[]);
+}
+
+fn key_is_revoked_after_one_of_its_nodes_was_removed(fleet: &Quickstart) {
+    grant(fleet, "alice", "both", "web-1,web-2");
+    assert!(logs_in(fleet, "both", WEB_2));
+    run_as(fleet, "alice", 0, "nodes remove web-2 --yes");
+    eventually(&fleet.site, "! luciactl nodes | grep web-2");
+    revoke(fleet, "both");
+    assert!(!logs_in(fleet, "both", WEB_2));
+}
+
+/// With the agent stopped too, only sshd can end the key.
+fn key_expires_while_the_controller_is_down(fleet: &Quickstart) {
+    grant(fleet, "alice", "visitor", "web-1 --expires 30s");
+    sh(&fleet.servers["web-1"], "systemctl stop lucia-node-agent");
+    sh(&fleet.site, "systemctl stop lucia-controller");
+    let has_expired = || (!logs_in(fleet, "visitor", WEB_1)).then_some(());
+    assert!(
+        lucia_qualification::wait::wait_every(Duration::from_secs(1), Duration::from_secs(45), has_expired).is_some()
+    );
+    sh(&fleet.servers["web-1"], "grep ^expiry-time= /etc/ssh/lucia-authorized-keys/admin");
+}
+
+#[test]
+fn revoked_keys_stay_revoked_after_restore_or_break_in() {
+    on_both_suites("keys-restore", 1, |fleet| {
+        allow_admin(fleet);
+        grant(fleet, "alice", "old", "web-1");
+        ok(set_up_backups(&fleet.site, "backup.md#set-up-backups"));
+        keys_and_revocations_outlast_a_restore(fleet);
+        revocation_shown_as_a_draft_still_holds(fleet);
+        key_signed_for_a_thief_is_found_and_revoked(fleet);
+    });
+}
+
+/// Replaces the controller with the backup, as the guide says, and has the node call at once.
+fn replace_controller(fleet: &Quickstart) {
+    sh(&fleet.site, "rm -rf /root/controller-evidence && systemctl reset-failed");
+    let commands = ok(fill_in_block(fleet, "break-in.md#replace-the-controller"));
+    ok(finish_review(ok(start_review(&fleet.site, &commands)), &[]));
+    reconnect(fleet);
+}
+
+fn reconnect(fleet: &Quickstart) {
+    eventually(&fleet.site, "luciactl status");
+    sh(&fleet.servers["web-1"], "systemctl reset-failed && systemctl restart lucia-node-agent");
+    eventually(&fleet.site, "luciactl nodes | grep Online");
+}
+
+fn keys_and_revocations_outlast_a_restore(fleet: &Quickstart) {
+    revoke(fleet, "old");
+    grant(fleet, "alice", "one", "web-1");
+    grant(fleet, "alice", "two", "web-1");
+    replace_controller(fleet);
+    assert_listed(fleet, &["one: installed", "two: installed"]);
+    revoke(fleet, "one");
+    revoke(fleet, "two");
+    grant(fleet, "alice", "three", "web-1");
+    grant(fleet, "alice", "four", "web-1");
+    for key in ["old", "one", "two"] {
+        assert!(!logs_in(fleet, key, WEB_1), "{key}");
+    }
+}
+
+fn revocation_shown_as_a_draft_still_holds(fleet: &Quickstart) {
+    revoke(fleet, "three");
+    sh(&fleet.site, "systemctl stop lucia-controller");
+    let mut forged = 0;
+    let database = super::owner::open_database(fleet);
+    let mut select = database.prepare("SELECT id, body FROM orders").unwrap();
+    let rows: Vec<(String, Vec<u8>)> = select.query_map([], |row| row.try_into()).unwrap().flatten().collect();
+    for (id, body) in rows {
+        let mut row: Value = serde_json::from_slice(&body).unwrap();
+        if row["draft"]["body"].as_str().is_some_and(|body| body.contains("revoke")) {
+            row.as_object_mut().unwrap().retain(|name, _| !["signedAt", "nodes", "sequence"].contains(&name.as_str()));
+            row["signatures"] = Value::Array(Vec::new());
+            database.execute("UPDATE orders SET body = ?1 WHERE id = ?2", (row.to_string().into_bytes(), id)).unwrap();
+            forged += 1;
+        }
+    }
+    assert_eq!(forged, 4);
+    sh(&fleet.site, "systemctl start lucia-controller");
+    reconnect(fleet);
+    grant(fleet, "alice", "five", "web-1");
+    assert!(!logs_in(fleet, "three", WEB_1));
+}
+
+fn key_signed_for_a_thief_is_found_and_revoked(fleet: &Quickstart) {
+    grant(fleet, "alice", "thief", "web-1");
+    let tls_key = "cat /var/lib/lucia/controller/tls/*key*";
+    let stolen = sh(&fleet.site, tls_key);
+    replace_controller(fleet);
+    assert_ne!(sh(&fleet.site, tls_key), stolen);
+    sh(&fleet.site, &shell_block("break-in.md#check-the-workers-records"));
+    assert_listed(fleet, &["five: installed", "four: installed", "thief: installed"]);
+
+    let commands = shell_block("break-in.md#check-ssh-keys-and-orders");
+    let script = format!(
+        "echo {PASSPHRASE} >~/p; chmod 600 ~/p\n{}",
+        commands.replace("luciactl", "luciactl --passphrase-file ~/p")
+    );
+    let output = fleet.laptop.exec(&["runuser", "-l", "alice", "-c", &script]).unwrap();
+    assert!(output.status.success(), "{output:?}");
+    let shown = String::from_utf8(output.stdout).unwrap();
+    let row = shown.lines().find(|line| line.contains("thief")).unwrap();
+    let fingerprint = row.split_whitespace().find(|word| word.starts_with("SHA256:")).unwrap();
+    run_as(fleet, "alice", 0, &format!("keys remove --all-accounts {fingerprint} --yes"));
+    assert!(!logs_in(fleet, "thief", WEB_1) && logs_in(fleet, "four", WEB_1));
+}

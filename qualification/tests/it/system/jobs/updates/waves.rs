@@ -1,0 +1,51 @@
+//! A rollout over ten real nodes.
+
+use lucia_qualification::packages::Suite;
+use lucia_qualification::quickstart::Quickstart;
+
+use super::publish_packages;
+use crate::fleet::{after_the_readme, ok, sh};
+use crate::system::jobs::agent_updates::{publish_agent, shorten_trials, with_samples};
+
+fn broken_agent_reaches_one_node(fleet: &Quickstart) {
+    shorten_trials(&fleet.servers["web-1"], "");
+    publish_agent(&fleet.servers["web-1"], "0.5.0 exit-at-once");
+    with_samples(&fleet.laptop, "release /tmp/release 0.5.1 exit-at-once");
+    for (command, version) in [("updates install", "0.5.0"), ("agents update /tmp/release", "0.5.1")] {
+        let line = format!("luciactl {command} --all --first 1 --then 25% --pause 1s --yes; test $? = 1");
+        let shown = ok(ok(fleet.as_owner(&line)).finish());
+        println!("{shown}");
+        let reason = format!("{version} was rolled back to 0.4.0");
+        assert!(shown.rsplit_once("stopped").is_some_and(|(_, why)| why.contains("web-1") && why.contains(&reason)));
+    }
+    let has_tried =
+        |server: &&lucia_qualification::node::Node| server.root().join("usr/lib/lucia/updates.json").exists();
+    assert_eq!(fleet.servers.values().filter(has_tried).count(), 1);
+}
+
+#[test]
+fn rollout_stops_after_the_wave_with_a_failure() {
+    after_the_readme("update-waves", Suite::Trixie, 10, |_, fleet| {
+        broken_agent_reaches_one_node(fleet);
+        for server in fleet.servers.values() {
+            publish_packages(server, "have shop; POSTINST='test $(hostname) != web-2' sample shop 2");
+        }
+        let nodes: String = fleet.servers.keys().map(|name| format!(" --node {name}")).collect();
+        let line = format!(
+            "luciactl updates install{nodes} --first 1 --then 25% --pause 1s --stop-after 1 --yes; test $? = 1"
+        );
+        let shown = ok(ok(fleet.as_owner(&line)).finish());
+        println!("{shown}");
+        assert!(shown.rsplit_once("stopped").is_some_and(|(_, why)| why.contains("web-2")));
+        assert!(shown.contains("dpkg --configure -a"));
+        let states: Vec<_> = fleet
+            .servers
+            .values()
+            .map(|server| sh(server, "dpkg-query -Wf '${db:Status-Abbrev}${Version}' shop"))
+            .collect();
+        assert_eq!(
+            ["ii 2", "iF 2", "ii 1"].map(|state| states.iter().filter(|found| *found == state).count()),
+            [3, 1, 6]
+        );
+    });
+}
